@@ -40,3 +40,9 @@
   to: 'return k.keepsAny || '
   package: cmd/fencerider/internal/deadletters
   test: TestScanOfALargeQueueKeepsFewBodiesInMemory
+- rule: A job is not resent through an exchange that also delivers it to another queue.
+  file: cmd/fencerider/internal/setup/rabbitmq/onlyqueue.go
+  from: 'case b.DestinationType == "queue" && b.Destination != queue:'
+  to: 'case false:'
+  package: cmd/fencerider/internal/setup/rabbitmq
+  test: TestReachesOnlyNeedsProof

@@ -8,24 +8,35 @@ import (
 	"strconv"
 )
 
+// upstreamFun defines Upstream, which returns the names of the exchanges from which bindings lead
+// to some queues, directly or through other exchanges. It leaves out the default exchange.
+const upstreamFun = `Walk = fun Visit([], Seen) -> Seen;
+  Visit([Target | Rest], Seen) ->
+    New = lists:usort([element(2, B) || B <- rabbit_binding:list_for_destination(Target)]) -- Seen,
+    Visit(New ++ Rest, New ++ Seen) end,
+Upstream = fun(Ends) -> [element(4, X) || X <- Walk([Resource(queue, N) || N <- Ends], [])] -- [<<>>] end,
+`
+
 // factsStep prints the version, the policies, and the queues and exchanges of a [query]. The
 // ordinary commands of rabbitmqctl cannot replace it: each takes about a second to start, and
 // RabbitMQ 3.10 lists a stale length for a quorum queue.
 //
 // For a queue in Followed, the step also prints the dead-letter exchanges that its arguments and
 // policies name, and up to 100 queues that their bindings name. That only saves further calls.
-const factsStep = `{Named, Counted, Followed, NamedExchanges, Validates} = {%s, %s, %s, %s, %t},
+// With ReadsUpstream, it also prints the exchanges that lead to the queues in Named.
+const factsStep = upstreamFun + `{Named, Counted, Followed, NamedExchanges, Validates, ReadsUpstream} = {%s, %s, %s, %s, %t, %t},
 Lookup = fun(Name) -> [Q || {ok, Q} <- [rabbit_amqqueue:lookup(Resource(queue, Name))]] end,
 Policies = [{user, P} || P <- rabbit_policy:list(VHost)] ++ [{operator, P} || P <- rabbit_policy:list_op(VHost)],
 Matches = fun(Name, P) -> re:run(Name, Get(pattern, P)) =/= nomatch end,
 Given = fun(Key) -> [V || Name <- Followed, Q <- Lookup(Name), {K, V} <-
   [{A, B} || {<<"x-", A/binary>>, _, B} <- amqqueue:get_arguments(Q)] ++
   [Pair || {_, P} <- Policies, Matches(Name, P), Pair <- Get(definition, P)], K =:= Key, is_binary(V)] end,
-Exchanges = lists:usort(NamedExchanges ++ Given(<<"dead-letter-exchange">>)) -- [<<>>],
+Wanted = lists:usort(NamedExchanges ++ Given(<<"dead-letter-exchange">>)) -- [<<>>],
+Exchanges = lists:usort(Wanted ++ Upstream([Name || ReadsUpstream, Name <- Named])),
 Bindings = [[binding, X, To, Type, Key] || X <- Exchanges,
   {binding, _, Key, {resource, _, Type, To}, _} <- rabbit_binding:list_for_source(Resource(exchange, X))],
 Nearby = Given(<<"dead-letter-routing-key">>) ++
-  [Name || Followed =/= [], [_, _, To, queue, Key] <- Bindings, Name <- [To, Key]],
+  [Name || Followed =/= [], [_, X, To, queue, Key] <- Bindings, lists:member(X, Wanted), Name <- [To, Key]],
 Queues = lists:usort(Named ++ Counted ++ lists:sublist(Nearby, 100)),
 %% A key such as ha-params is valid only together with the other keys of its validator.
 Validators = [{atom_to_binary(N, utf8), M} || {N, M} <- rabbit_registry:lookup_all(policy_validator)],
@@ -58,8 +69,8 @@ Say([[version, list_to_binary(rabbit_misc:version())]] ++
   [[argument, Name, K, is_binary(V), V] || Name <- Queues, Q <- Lookup(Name), {K, _, V} <- amqqueue:get_arguments(Q)] ++
   [R || Name <- Counted, Q <- Lookup(Name), R <- StateRows(Name, Q)] ++
   [[askedexchange, Name] || Name <- Exchanges] ++
-  %% The fields 3 to 5 of an exchange are its type, durable and auto_delete.
-  [[exchange, Name, atom_to_binary(element(3, X), utf8), element(4, X), element(5, X)] ||
+  %% The fields 3 to 6 of an exchange are its type, durable, auto_delete and internal.
+  [[exchange, Name, atom_to_binary(element(3, X), utf8), element(4, X), element(5, X), element(6, X)] ||
     Name <- Exchanges, {ok, X} <- [rabbit_exchange:lookup(Resource(exchange, Name))]] ++
   Bindings ++ lists:flatmap(PolicyRows, Policies))`
 
@@ -72,11 +83,14 @@ type query struct {
 	exchanges []string
 	// validates asks which keys of the matching policies the broker would refuse in a new policy.
 	validates bool
+	// readsUpstream asks for the exchanges that lead to the queues.
+	readsUpstream bool
 }
 
 func (q query) step() string {
 	program := betweenLines.ReplaceAllString(factsStep, " ") // a comment's percent signs are no verbs
-	return fmt.Sprintf(program, erlangList(q.queues), erlangList(q.counted), erlangList(q.followed), erlangList(q.exchanges), q.validates)
+	return fmt.Sprintf(program, erlangList(q.queues), erlangList(q.counted), erlangList(q.followed), erlangList(q.exchanges),
+		q.validates, q.readsUpstream)
 }
 
 // snapshot is the result of [factsStep]. A queue or exchange is nil if it does not exist, and is
@@ -114,7 +128,7 @@ func parseSnapshot(vhost string, rows []row) (snapshot, error) {
 				VHost: vhost, Name: name, Type: queueType, AutoDelete: r.field(2) == "true", Arguments: table{},
 			}}
 		case "exchange":
-			s.exchanges[name] = &exchange{resource: resource{
+			s.exchanges[name] = &exchange{Internal: r.field(4) == "true", resource: resource{
 				VHost: vhost, Name: name, Type: r.field(1), Durable: r.field(2) == "true", AutoDelete: r.field(3) == "true",
 			}}
 		case "binding":
@@ -217,7 +231,9 @@ type controlSource struct {
 
 // Facts returns a view whose first use reads all that concerns the routes, in one call.
 func (c Control) Facts(vhost string, routes ...Route) *Facts {
-	return &Facts{vhost: vhost, source: c.newSource(vhost, routes)}
+	s := c.newSource(vhost, routes)
+	s.query.readsUpstream = true
+	return &Facts{vhost: vhost, source: s}
 }
 
 func (c Control) newSource(vhost string, routes []Route) *controlSource {
@@ -304,6 +320,16 @@ func (s *controlSource) exchange(ctx context.Context, name string) (exchange, er
 		return exchange{}, errAbsent
 	}
 	return *s.current.exchanges[name], nil
+}
+
+func (s *controlSource) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	if err := s.loadUnless(ctx, func(*snapshot) bool { return true }); err != nil {
+		return exchange{}, err
+	}
+	if x := s.current.exchanges[name]; x != nil {
+		return *x, nil
+	}
+	return exchange{}, errAbsent
 }
 
 func (s *controlSource) policies(ctx context.Context) (Policies, error) {

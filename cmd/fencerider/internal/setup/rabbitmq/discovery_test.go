@@ -33,6 +33,10 @@ func (s topology) exchange(_ context.Context, name string) (exchange, error) {
 	return exchange{}, errAbsent
 }
 
+func (s topology) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	return s.exchange(ctx, name)
+}
+
 func (s topology) policies(context.Context) (Policies, error) { return s.inVHost, nil }
 
 func TestFindDeadQueueTakesOnlyASingleQueueThatStoresRejectedJobs(t *testing.T) {
@@ -41,7 +45,7 @@ func TestFindDeadQueueTakesOnlyASingleQueueThatStoresRejectedJobs(t *testing.T) 
 		return Binding{Destination: queue, DestinationType: "queue", RoutingKey: key}
 	}
 	of := func(exchangeType string, bindings ...Binding) exchange {
-		return exchange{resource{Type: exchangeType}, bindings}
+		return exchange{resource: resource{Type: exchangeType}, bindings: bindings}
 	}
 	toExchange := func(name string) Binding { return Binding{Destination: name, DestinationType: "exchange"} }
 	const several, none = "several queues (dlq, other). Name one with --dead-queue", "no queue that stores"

@@ -27,6 +27,9 @@ type source interface {
 	queue(ctx context.Context, name string, need detail) (Queue, error)
 	// exchange fails with errAbsent if the exchange does not exist.
 	exchange(ctx context.Context, name string) (exchange, error)
+	// upstreamExchange is exchange, but may also fail with errAbsent if no bindings lead from the
+	// exchange to a job queue.
+	upstreamExchange(ctx context.Context, name string) (exchange, error)
 	policies(ctx context.Context) (Policies, error)
 }
 
@@ -45,6 +48,8 @@ const (
 // exchange is an exchange with the bindings whose source it is.
 type exchange struct {
 	resource
+	// Internal is set if clients may not publish to the exchange.
+	Internal bool `json:"internal"`
 	bindings []Binding
 }
 

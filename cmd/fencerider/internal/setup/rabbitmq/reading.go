@@ -90,10 +90,14 @@ func (s *apiSource) queue(ctx context.Context, name string, need detail) (q Queu
 }
 
 func (s *apiSource) exchange(ctx context.Context, name string) (x exchange, err error) {
-	if err = s.management.read(ctx, &x.resource, "exchanges", s.vhost, name); err == nil {
+	if err = s.management.read(ctx, &x, "exchanges", s.vhost, name); err == nil {
 		err = s.management.read(ctx, &x.bindings, "exchanges", s.vhost, name, "bindings", "source")
 	}
 	return x, err
+}
+
+func (s *apiSource) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	return s.exchange(ctx, name)
 }
 
 func (s *apiSource) policies(ctx context.Context) (Policies, error) {

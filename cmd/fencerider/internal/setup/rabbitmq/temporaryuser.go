@@ -36,8 +36,11 @@ Say([[creating, Name]]),
 rabbit_auth_backend_internal:put_user(#{name => Name, password_hash => Hash, tags => <<"impersonator">>,
   hashing_algorithm => <<"rabbit_password_hashing_sha256">>}, Actor)`
 
-	permitStep = `[Name, Configure, Write, Read] = %s,
-ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, Write, Read, Actor)`
+	// permitStep adds the exchanges that lead to the job queues to Write. Each byte of their names is
+	// written as a hexadecimal escape; 92 is a backslash, and 36 a dollar sign.
+	permitStep = upstreamFun + `[Name, Configure, Write, Read | Jobs] = %s,
+Further = [["|^", [io_lib:format("~cx~2.16.0b", [92, C]) || <<C>> <= X], 36] || X <- Upstream(Jobs)],
+ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, iolist_to_binary([Write, Further]), Read, Actor)`
 
 	deleteStep = `[rabbit_auth_backend_internal:delete_user(Get(user, U), Actor) ||
   U <- rabbit_auth_backend_internal:list_users(), Get(user, U) =:= %s]`
@@ -67,6 +70,7 @@ func (c Control) createUser(ctx context.Context, now time.Time, vhost string, ro
 		Name: nameAt(now) + "-" + rand.Text()[:8], Password: rand.Text() + rand.Text(),
 		source: c.newSource(vhost, routes), routes: slices.Clone(routes),
 	}
+	u.source.query.readsUpstream = true
 	create := fmt.Sprintf(createStep, erlangBinaries(u.Name, saltedHash(u.Password), temporaryName, nameAt(now.Add(-abandonedAfter))))
 
 	// A call that is cut short could create the user after the attempt to delete it.
@@ -99,14 +103,16 @@ const ResendExchangePrefix = "fencerider.resend."
 
 // permitStep grants what a scan or a resend of the routes needs, and nothing else.
 func (u *TemporaryUser) permitStep(routes []Route) string {
-	var configure, read []string
+	var configure, read, jobs []string
 	write := []string{"amq.default"}
 	for _, r := range routes {
 		configure = append(configure, r.Queue, r.dead(), r.dead()+".lock")
 		write = append(write, r.Queue) // to bind it
 		read = append(read, r.dead())
+		jobs = append(jobs, r.Queue)
 	}
-	return fmt.Sprintf(permitStep, erlangList([]string{u.Name, permissionFor(configure), permissionFor(write), permissionFor(read)}))
+	fixed := []string{u.Name, permissionFor(configure), permissionFor(write), permissionFor(read)}
+	return fmt.Sprintf(permitStep, erlangList(append(fixed, jobs...)))
 }
 
 // permissionFor returns a pattern that matches some names, and those with [ResendExchangePrefix].
