@@ -111,11 +111,14 @@ func (b Broker) count(ctx context.Context, q Queues) (n int, err error) {
 	return n, err
 }
 
-// newSender takes the cautious answer to each question that the facts cannot answer.
-func (b Broker) newSender(ctx context.Context, conn *connection, q Queues) *sender {
+// newSender takes the cautious answer to each question that the facts cannot answer. isSameBroker
+// is set if the facts are already known to describe the broker at the AMQP address.
+func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSameBroker bool) *sender {
 	t := topology{
 		mayHaveQueue:       func(string) bool { return true },
 		mayDeadLetterByKey: func() bool { return true },
+		reachesOnlyQueue:   func(string, []string) bool { return false },
+		mayRefuseKeys:      !b.Login.IsTemporary,
 	}
 	if b.Facts == nil {
 		return newSender(conn, q, t, true)
@@ -131,13 +134,17 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues) *send
 	if err != nil {
 		// A wrong address would answer "no such queue" to every question.
 		t.mayHaveQueue = func(string) bool { return true }
+	} else {
+		reachesOnly := b.Facts.ReachesOnly(steady, q.Queue)
+		isTrusted := sync.OnceValue(func() bool { return isSameBroker || b.checkSameBroker(steady, q) == nil })
+		t.reachesOnlyQueue = func(exchange string, keys []string) bool { return reachesOnly(exchange, keys) && isTrusted() }
 	}
 	return newSender(conn, q, t, copiesRefused || err != nil)
 }
 
-// mayBeAutoDelete reports whether a queue may be auto-delete. Without facts, it redeclares the queue
-// as durable and not auto-delete: RabbitMQ compares these two flags before the arguments, and its
-// refusal names the first difference. A transient queue is classic, so basic.get suits it, too.
+// mayBeAutoDelete reports whether a queue may be auto-delete. Without facts, it redeclares the
+// queue as durable and not auto-delete: RabbitMQ compares these two flags before the arguments, and
+// its refusal names the first difference. A transient queue is classic, so basic.get suits it, too.
 func (b Broker) mayBeAutoDelete(ctx context.Context, conn *connection, queue string) bool {
 	if b.Facts != nil {
 		if q, err := b.Facts.Queue(ctx, queue); err == nil {

@@ -34,7 +34,9 @@
 // # Routing
 //
 // A resent job must reach only its own queue, but keep its routing key: workers dispatch on that
-// key, and a dead-letter exchange may route by it. See [routeOf] and [router].
+// key, and a dead-letter exchange may route by it. Workers also publish retry messages to the
+// exchange and key of a delivery, so that route should still lead to the queue after the command
+// has exited. See [routeOf] and [router].
 //
 // # Limits
 //
@@ -59,8 +61,11 @@
 //   - RabbitMQ doesn't record the keys of a BCC header, so a resent job loses them.
 //   - A job whose headers exceed one frame, or nest deeper than rabbit/wire reads, can be listed
 //     and dropped, but not resent.
-//   - A killed resend can leave its temporary exchange behind. The next resend that needs the
-//     exchange deletes it.
+//   - The fanout exchange of a resend is transient, so a broker restart can delete it while its
+//     jobs still wait. A retry message to that exchange then closes the worker's channel.
+//   - If a job is resent through the default exchange with its own key, a retry message on the
+//     route of its delivery reaches no queue.
+//   - The bindings of an original exchange are read once, so a resend misses later changes.
 //   - Through the management API, "keep" and the setup refuse a virtual host with a policy whose
 //     pattern has rare syntax of PCRE, such as \h. Simplify that pattern, or use rabbitmqctl.
 //   - RabbitMQ 4 delivers dead letters of a higher priority first, and 4.3 also does so for those

@@ -27,6 +27,7 @@ const (
 	errAlarm       knownError = "RabbitMQ is short of memory or disk, and takes no message"
 	errFull        knownError = "is full, or cannot store a job"
 	errGone        knownError = "has been deleted"
+	errUnrouted    knownError = "has been deleted, or an exchange or binding that led to it has changed; repeat the command"
 	errWithheld    knownError = "its dead letters were not delivered within 30 s; stop other consumers of them"
 	errMayNotWrite knownError = "the user lacks a permission: it must write to amq.default"
 )

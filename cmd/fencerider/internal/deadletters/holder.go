@@ -33,7 +33,7 @@ func (b Broker) scan(ctx context.Context, q Queues, t task) (err error) {
 	h.terms, err = b.prepareScan(ctx, conns, q, t.verb)
 	var out *sender
 	if err == nil && t.verb == Resend {
-		out = b.newSender(ctx, conns.target, q)
+		out = b.newSender(ctx, conns.target, q, true)
 	}
 	// Once messages are held, a signal only prevents further changes.
 	if !conns.outlastSignal() {

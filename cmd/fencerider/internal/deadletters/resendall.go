@@ -53,7 +53,7 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 		}
 	}
 	if err == nil && m.total > 0 {
-		m.out = b.newSender(ctx, conns.target, q)
+		m.out = b.newSender(ctx, conns.target, q, false)
 		m.in = newReceiver(conns, q, b.mayBeAutoDelete(ctx, conns.target, q.dead()), m.out.awaitConfirms)
 	}
 	if !conns.outlastSignal() {

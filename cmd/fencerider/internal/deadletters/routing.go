@@ -32,6 +32,10 @@ type route struct {
 	mayNeedKeys bool
 	// needsDefaultExchange is set if the worker publishes retries to the exchange of the delivery.
 	needsDefaultExchange bool
+	// exchange and originalKeys are what the job was published with. exchange is empty if it is
+	// unknown, the default exchange, or the fanout exchange of an earlier resend.
+	exchange     string
+	originalKeys []string
 }
 
 // routeOf returns the route on which a job last reached its queue. If that is unknown, the routing
@@ -58,11 +62,14 @@ func routeOf(j *job, queue string) route {
 
 	wasKeyReplaced := len(all) == 1 && j.RoutingKey != keys[0]
 	r := route{keys: keys[:1], mayNeedKeys: !wasKeyReplaced && j.Exchange != queue+".dead-letters"}
+	if len(own.exchange) <= maxKeyBytes && !strings.HasPrefix(own.exchange, rabbitmq.ResendExchangePrefix) {
+		r.exchange, r.originalKeys = own.exchange, keys
+	}
 	if r.mayNeedKeys {
 		r.keys = keys
 	}
-	// Celery dispatches on a header, but publishes a retry on the route of the delivery. A temporary
-	// exchange would be gone by then, and after the default exchange, Celery takes the key for the
+	// Celery dispatches on a header, but publishes a retry on the route of the delivery. The fanout
+	// exchange could be gone by then, and after the default exchange, Celery takes the key for the
 	// name of a queue.
 	if _, isTask := celery.TaskOf(headersOf(j.properties)); isTask {
 		r.needsDefaultExchange = true
@@ -77,6 +84,18 @@ type address struct {
 	exchange, key string
 	// headers are encoded fields to add to the job.
 	headers []byte
+	// isOriginal is set if the exchange is the one to which the job was first published.
+	isOriginal bool
+}
+
+// original returns the address to which a job was first published. Further keys are in CC again, so
+// that a retry message with the job's headers takes the same route.
+func (r route) original() address {
+	a := address{exchange: r.exchange, key: r.originalKeys[0], isOriginal: true}
+	if len(r.originalKeys) > 1 {
+		a.headers = wire.AppendTextsField(nil, "CC", r.originalKeys[1:])
+	}
+	return a
 }
 
 func (r route) through(exchange string, furtherKeys ...string) address {
@@ -90,18 +109,25 @@ func (r route) through(exchange string, furtherKeys ...string) address {
 	return a
 }
 
-// topology answers a [router]'s questions that AMQP cannot answer. In doubt, both return true.
+// topology answers a [router]'s questions that AMQP cannot answer. In doubt, those that begin
+// with "may" answer true.
 type topology struct {
 	mayHaveQueue func(name string) bool
 	// mayDeadLetterByKey is false if the job queue's rejected jobs are kept whatever their key is.
 	mayDeadLetterByKey func() bool
+	// reachesOnlyQueue is true if an exchange is certain to route some keys to the job queue alone.
+	reachesOnlyQueue func(exchange string, keys []string) bool
+	// mayRefuseKeys is set if the user may have topic permissions.
+	mayRefuseKeys bool
 }
 
 // router finds the address that brings a job to one queue only, with its routing keys.
 //
-// It prefers a temporary fanout exchange that is bound to that queue. If the user may not use one,
-// it takes the default exchange, with the queue's name in BCC. That exchange also delivers to
-// every queue that is named like a key, so the router first rules out such a queue.
+// Many workers publish a retry message to the exchange and key of the delivery. The router
+// therefore prefers the job's original exchange, and then a fanout exchange that stays bound to the
+// queue. If the user may use neither, it takes the default exchange, with the queue's name in BCC.
+// That exchange also delivers to every queue that is named like a key, so the router first rules
+// out such a queue.
 type router struct {
 	conn     *connection
 	queues   Queues
@@ -112,10 +138,12 @@ type router struct {
 	isDeclared, isBound, isForbidden bool
 	// isQueue has the keys that were looked up.
 	isQueue map[string]bool
+	// isRefused has the original exchanges to which RabbitMQ has refused a publish.
+	isRefused map[string]bool
 }
 
-// exchange returns the name of the temporary exchange. It is the same for every resend between two
-// queues, so killed commands leave at most one behind.
+// exchange returns the name of the fanout exchange. It is the same for every resend between two
+// queues, so they share one exchange.
 func (r *router) exchange() string {
 	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.dead()))
 	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
@@ -131,6 +159,9 @@ const (
 // only key.
 func (r *router) find(wanted route) (address, error) {
 	queue := r.queues.Queue
+	if wanted.exchange != "" && !r.isRefused[wanted.exchange] && r.topology.reachesOnlyQueue(wanted.exchange, wanted.originalKeys) {
+		return wanted.original(), nil
+	}
 	direct := address{key: queue}
 	if slices.Equal(wanted.keys, []string{queue}) {
 		return direct, nil
@@ -158,7 +189,7 @@ func (r *router) find(wanted route) (address, error) {
 	return wanted.through("", queue), nil
 }
 
-// bindExchange creates the temporary exchange, or learns that the user may not.
+// bindExchange creates the fanout exchange, or learns that the user may not.
 func (r *router) bindExchange() error {
 	if r.isBound || r.isForbidden {
 		return nil
@@ -166,9 +197,14 @@ func (r *router) bindExchange() error {
 	if err := r.settle(); err != nil {
 		return err
 	}
-	_, err := r.conn.try(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
-	if r.isDeclared = err == nil; r.isDeclared {
-		_, err = r.conn.try(wire.AppendBind(nil, channel, r.queues.Queue, r.exchange()), wire.QueueBindOK)
+	// Binding comes first, so that close never deletes the exchange of an earlier resend.
+	bind := wire.AppendBind(nil, channel, r.queues.Queue, r.exchange())
+	_, err := r.conn.try(bind, wire.QueueBindOK)
+	if refusal(err) == amqp091.NotFound {
+		_, err = r.conn.try(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
+		if r.isDeclared = err == nil; r.isDeclared {
+			_, err = r.conn.try(bind, wire.QueueBindOK)
+		}
 	}
 	r.isBound = err == nil
 	// A limit on the number of exchanges is a failed precondition.
@@ -208,9 +244,10 @@ func (r *router) leadsElsewhere(key string) (bool, error) {
 	return isQueue, nil
 }
 
-// close deletes the temporary exchange. If that fails, the exchange stays unused.
+// close deletes a new fanout exchange that could not be bound. A bound exchange stays for the retry
+// messages of workers, and RabbitMQ deletes it together with the queue.
 func (r *router) close() {
-	if r.isDeclared && r.conn.reopen() == nil {
+	if r.isDeclared && !r.isBound && r.conn.reopen() == nil {
 		_, _ = r.conn.try(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 )
 
 // routed is a job queue that shares a topic exchange with another queue. Its dead-letter exchange
@@ -103,7 +105,7 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	require.NoError(t, job.Reject(false))
 	r.awaitLength(r.dead(), 1)
 
-	// Without the temporary exchange, the job stays: its next failure would delete it.
+	// Without the fanout exchange, the job stays: its next failure would delete it.
 	r.withDocumentedPermissions()
 	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
 		assert.ErrorContains(t, eachResend[kind](r.live), "RabbitMQ could delete each at its next failure", kind)
@@ -112,6 +114,9 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	r.has(r.key)
 	r.has(r.Queue)
 
+	// The fanout exchange is deleted together with the queue.
+	_, err := r.channel.QueueDelete(r.Queue, false, false, false)
+	require.NoError(t, err)
 	conn, err := amqp091.Dial(r.url.String())
 	require.NoError(t, err)
 	defer conn.Close()
@@ -158,4 +163,74 @@ func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {
 
 		assert.Equal(t, []string{c.want}, routeOf(j, "jobs").keys, name)
 	}
+}
+
+// retries does what a common worker does with a failed job: it publishes the job to the exchange
+// and routing key of its delivery, and acknowledges it. The retry must reach only the job's queue.
+func (r routed) retries(job amqp091.Delivery) {
+	r.t.Helper()
+	retry := amqp091.Publishing{MessageId: "retry", Headers: job.Headers}
+	require.NoError(r.t, r.channel.Publish(job.Exchange, job.RoutingKey, false, false, retry))
+	require.NoError(r.t, job.Ack(false))
+	r.awaitLength(r.Queue, 1)
+	r.has(r.Queue, "retry")
+	r.has(r.other)
+	r.has(r.dead())
+}
+
+// asTemporaryUser makes the commands log in as they do through rabbitmqctl.
+func (r routed) asTemporaryUser() {
+	user, facts, err := r.control.CreateUser(r.t.Context(), "/", rabbitmq.Route{Queue: r.Queue})
+	require.NoError(r.t, err)
+	r.t.Cleanup(func() { assert.NoError(r.t, user.Delete(r.t.Context())) })
+	r.broker.Facts = facts
+	r.broker.Login.Broker.URI.Username, r.broker.Login.Broker.URI.Password = user.Name, user.Password
+}
+
+func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
+	t.Parallel()
+	r := newRouted(t, "classic")
+	// Only the job queue receives *.sent, also through the exchange front.
+	front, sent := r.Queue+"-(é", r.Queue+".sent"
+	require.NoError(t, r.channel.ExchangeDeclare(front, "fanout", false, true, false, false, nil))
+	require.NoError(t, r.channel.ExchangeBind(r.exchange, "", front, false, nil))
+	require.NoError(t, r.channel.QueueBind(r.Queue, "*.sent", r.exchange, false, nil))
+	require.NoError(t, r.channel.QueueBind(r.dead(), "*.sent", r.Queue+"-out", false, nil))
+	resend := func(kind, exchange, key string, headers amqp091.Table) amqp091.Delivery {
+		require.NoError(t, r.channel.Publish(exchange, key, false, false, amqp091.Publishing{Headers: headers}))
+		require.NoError(t, r.get(r.Queue).Reject(false))
+		r.awaitLength(r.dead(), 1)
+		require.NoError(t, eachResend[kind](r.live))
+		job := r.get(r.Queue)
+		r.retries(job)
+		assert.Equal(t, key, job.RoutingKey)
+		return job
+	}
+	r.asTemporaryUser()
+
+	for _, kind := range []string{"selection", "unfiltered"} {
+		assert.Equal(t, r.exchange, resend(kind, r.exchange, sent, nil).Exchange)
+		assert.Equal(t, front, resend(kind, front, sent, nil).Exchange)
+		assert.Equal(t, r.exchange, resend(kind, r.exchange, "first", amqp091.Table{"CC": []any{sent}}).Exchange)
+
+		// The original exchange would deliver a copy of this job to the other queue.
+		r.failsFirst(r.key, nil)
+		require.NoError(t, eachResend[kind](r.live))
+		r.retries(r.get(r.Queue))
+	}
+
+	// This user may not write to the original exchange.
+	r.logInWith(".*", "^(fencerider.*|"+r.Queue+"(?!.))", ".*")
+	assert.Contains(t, resend("unfiltered", r.exchange, sent, nil).Exchange, rabbitmq.ResendExchangePrefix)
+
+	// A job whose binding was removed after the facts were read stays dead-lettered.
+	r.live = r.operator()
+	_, err := r.broker.Facts.Queue(t.Context(), r.Queue)
+	require.NoError(t, err)
+	require.NoError(t, r.channel.Publish(r.exchange, sent, false, false, amqp091.Publishing{}))
+	require.NoError(t, r.get(r.Queue).Reject(false))
+	r.awaitLength(r.dead(), 1)
+	require.NoError(t, r.channel.QueueUnbind(r.Queue, "*.sent", r.exchange, nil))
+	require.ErrorIs(t, r.resendAll(t.Context()), errUnrouted)
+	r.awaitLength(r.dead(), 1)
 }

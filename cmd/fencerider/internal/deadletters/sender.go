@@ -44,7 +44,11 @@ type sender struct {
 	left     int
 	// keysLost counts the jobs that were published without their routing key.
 	keysLost int
-	wasFull  bool
+	// unroutable counts the jobs whose delivery names an exchange and a key that lead to no queue.
+	unroutable int
+	// usedOriginal is set once a job was published to its original exchange.
+	usedOriginal bool
+	wasFull      bool
 }
 
 func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sender {
@@ -57,7 +61,7 @@ func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sen
 		userIDs:        map[string]bool{},
 		refusals:       map[string]int{},
 	}
-	s.router = &router{conn: conn, queues: q, topology: t, settle: s.awaitConfirms, isQueue: map[string]bool{}}
+	s.router = &router{conn: conn, queues: q, topology: t, settle: s.awaitConfirms, isQueue: map[string]bool{}, isRefused: map[string]bool{}}
 	return s
 }
 
@@ -114,13 +118,18 @@ func (s *sender) publish(j *job) error {
 		return s.leave(fmt.Sprintf("each has properties of more than %d bytes", s.conn.client.FrameMax))
 	}
 
-	goesAlone := s.mayCopyRefused || !s.exchanges[to.exchange] || hasUserID && !isKnown || len(j.body) > s.largest
+	permission := to.exchange
+	if to.isOriginal && s.router.topology.mayRefuseKeys {
+		permission += "\x00" + to.key + "\x00" + string(to.headers)
+	}
+	goesAlone := s.mayCopyRefused || !s.exchanges[permission] || hasUserID && !isKnown || len(j.body) > s.largest
 	if goesAlone {
 		if err := s.awaitConfirms(); err != nil {
 			return err
 		}
 	}
 	frames := append(wire.Publish{Exchange: to.exchange, RoutingKey: to.key, Mandatory: true}.Append(nil, channel), header...)
+	s.usedOriginal = s.usedOriginal || to.isOriginal
 	s.conn.published++
 	s.unconfirmed[s.conn.published] = j
 	err = s.conn.send(wire.AppendBody(frames, channel, j.body, s.conn.client.FrameMax))
@@ -128,12 +137,17 @@ func (s *sender) publish(j *job) error {
 		if err = s.awaitConfirms(); err != nil {
 			return s.handleRefusal(j, to, err)
 		}
-		s.exchanges[to.exchange] = true
+		if len(s.exchanges) < maxKnownNames {
+			s.exchanges[permission] = true
+		}
 		s.largest = max(s.largest, len(j.body))
 		s.rememberUserID(j, true)
 	}
 	if err == nil && losesKey {
 		s.keysLost++
+	}
+	if err == nil && to.exchange == "" && to.key != s.queues.Queue {
+		s.unroutable++
 	}
 	return err
 }
@@ -156,6 +170,9 @@ func (s *sender) handleRefusal(j *job, to address, failure error) error {
 		return err
 	}
 	switch {
+	case code == amqp091.AccessRefused && to.isOriginal:
+		s.router.isRefused[to.exchange] = true
+		return s.publish(j)
 	case code == amqp091.AccessRefused && to.exchange != "":
 		s.router.isForbidden = true
 		return s.publish(j)
@@ -181,9 +198,12 @@ func (s *sender) leave(cause string) error {
 func (s *sender) awaitConfirms() (failure error) {
 	for len(s.unconfirmed) > 0 {
 		f, err := s.conn.await(wire.BasicAck, wire.BasicNack, wire.BasicReturn)
-		// A returned job is confirmed, too, so no later confirm counts. The temporary exchange is
+		// A returned job is confirmed, too, so no later confirm counts. The fanout exchange is
 		// deleted together with the queue.
 		if refusal(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
+			if s.usedOriginal {
+				return errUnrouted // later jobs may have reached the queue through other bindings
+			}
 			return errGone
 		}
 		if err != nil {
@@ -213,12 +233,16 @@ func isCertain(err error) bool {
 	return errors.Is(err, errFull) || errors.Is(err, errGone) || errors.Is(err, errMayNotWrite)
 }
 
-// finish deletes the temporary exchange, and prints a warning about lost routing keys. Its error
+// finish closes the router, and prints warnings about jobs whose route has changed. Its error
 // has a line for each cause for which jobs were refused.
 func (s *sender) finish(p Printer) error {
 	s.router.close()
 	if s.keysLost > 0 {
 		p.remark(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
+	}
+	if s.unroutable > 0 {
+		p.remark(s.queues, "warning: jobs sent through the default exchange: %d; a worker that republishes such a job to the exchange "+
+			"and routing key of its delivery loses it; see docs/dead-letters.md#the-routing-key", s.unroutable)
 	}
 	var lines []error
 	for _, cause := range slices.Sorted(maps.Keys(s.refusals)) {
