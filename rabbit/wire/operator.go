@@ -21,11 +21,11 @@ const (
 	queueBind       Method = 50<<16 | 20
 )
 
-// AppendFanoutExchange writes exchange.declare for a transient fanout exchange, which the broker
+// AppendFanoutExchange writes exchange.declare for a durable fanout exchange, which the broker
 // deletes together with its last binding.
 func AppendFanoutExchange(dst []byte, channel uint16, name string) []byte {
-	const autoDelete = 4
-	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "fanout"), autoDelete)
+	const durable, autoDelete = 2, 4
+	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "fanout"), durable|autoDelete)
 	return AppendMethod(dst, channel, exchangeDeclare, appendLong(args, nil))
 }
 

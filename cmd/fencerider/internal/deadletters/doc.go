@@ -61,8 +61,6 @@
 //   - RabbitMQ doesn't record the keys of a BCC header, so a resent job loses them.
 //   - A job whose headers exceed one frame, or nest deeper than rabbit/wire reads, can be listed
 //     and dropped, but not resent.
-//   - The fanout exchange of a resend is transient, so a broker restart can delete it while its
-//     jobs still wait. A retry message to that exchange then closes the worker's channel.
 //   - If a job is resent through the default exchange with its own key, a retry message on the
 //     route of its delivery reaches no queue.
 //   - The bindings of an original exchange are read once, so a resend misses later changes.
