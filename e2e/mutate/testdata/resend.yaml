@@ -18,7 +18,7 @@
   test: TestQueueNamedLikeTheRoutingKeyGetsNoCopy
 - rule: A queue that is named like the routing key gets no copy of a resent job.
   file: cmd/fencerider/internal/deadletters/routing.go
-  from: 'case key == "" || key == r.queues.Queue:'
+  from: 'case key == "":'
   to: 'case true:'
   package: cmd/fencerider/internal/deadletters
   test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt

@@ -61,8 +61,6 @@
 //   - RabbitMQ doesn't record the keys of a BCC header, so a resent job loses them.
 //   - A job whose headers exceed one frame, or nest deeper than rabbit/wire reads, can be listed
 //     and dropped, but not resent.
-//   - If a job is resent through the default exchange with its own key, a retry message on the
-//     route of its delivery reaches no queue.
 //   - The bindings of an original exchange are read once, so a resend misses later changes.
 //   - Through the management API, "keep" and the setup refuse a virtual host with a policy whose
 //     pattern has rare syntax of PCRE, such as \h. Simplify that pattern, or use rabbitmqctl.

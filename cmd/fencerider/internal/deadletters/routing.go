@@ -72,10 +72,16 @@ func routeOf(j *job, queue string) route {
 	// exchange could be gone by then, and after the default exchange, Celery takes the key for the
 	// name of a queue.
 	if _, isTask := celery.TaskOf(headersOf(j.properties)); isTask {
-		r.needsDefaultExchange = true
-		hidden := slices.DeleteFunc(slices.Clone(r.keys), func(key string) bool { return key == queue || !r.mayNeedKeys })
-		r.keys = append([]string{queue}, hidden...)
+		r = r.byQueueName(queue)
 	}
+	return r
+}
+
+// byQueueName returns the route for the default exchange. The worker sees the queue's name as the
+// routing key, and the original keys remain only if a dead-letter exchange may need them.
+func (r route) byQueueName(queue string) route {
+	hidden := slices.DeleteFunc(slices.Clone(r.keys), func(key string) bool { return key == queue || !r.mayNeedKeys })
+	r.keys, r.needsDefaultExchange = append([]string{queue}, hidden...), true
 	return r
 }
 
@@ -98,13 +104,11 @@ func (r route) original() address {
 	return a
 }
 
-func (r route) through(exchange string, furtherKeys ...string) address {
+func (r route) through(exchange string) address {
 	a := address{exchange: exchange, key: r.keys[0]}
 	if len(r.keys) > 1 {
 		a.headers = wire.AppendTextsField(nil, keysHeader, r.keys)
-	}
-	if hidden := slices.Concat(r.keys[1:], furtherKeys); len(hidden) > 0 {
-		a.headers = wire.AppendTextsField(a.headers, "BCC", hidden)
+		a.headers = wire.AppendTextsField(a.headers, "BCC", r.keys[1:])
 	}
 	return a
 }
@@ -125,9 +129,10 @@ type topology struct {
 //
 // Many workers publish a retry message to the exchange and key of the delivery. The router
 // therefore prefers the job's original exchange, and then a fanout exchange that stays bound to the
-// queue. If the user may use neither, it takes the default exchange, with the queue's name in BCC.
-// That exchange also delivers to every queue that is named like a key, so the router first rules
-// out such a queue.
+// queue. If the user may use neither, it takes the default exchange with the queue's name as the
+// key, because a retry message with any other key would reach no queue there. The original keys
+// then go into BCC. The default exchange also delivers to every queue that is named like such a
+// key, so the router first rules out those queues.
 type router struct {
 	conn     *connection
 	queues   Queues
@@ -155,8 +160,8 @@ const (
 	errKeyNeeded knownError = "the job must not be sent without its routing keys"
 )
 
-// find returns the address for a route. With [errKeyLost], the address has the queue's name as its
-// only key.
+// find returns the address for a route. With [errKeyLost], the address is valid, but the worker sees
+// the queue's name in place of the routing key.
 func (r *router) find(wanted route) (address, error) {
 	queue := r.queues.Queue
 	if wanted.exchange != "" && !r.isRefused[wanted.exchange] && r.topology.reachesOnlyQueue(wanted.exchange, wanted.originalKeys) {
@@ -171,22 +176,22 @@ func (r *router) find(wanted route) (address, error) {
 			return wanted.through(r.exchange()), err
 		}
 	}
-	for _, key := range wanted.keys {
+	var keyLost error
+	if wanted.keys[0] != queue {
+		keyLost = errKeyLost
+	}
+	wanted = wanted.byQueueName(queue)
+	for _, key := range wanted.keys[1:] {
 		switch isTaken, err := r.leadsElsewhere(key); {
 		case err != nil:
 			return address{}, err
-		case isTaken && wanted.mayNeedKeys && r.topology.mayDeadLetterByKey():
+		case isTaken && r.topology.mayDeadLetterByKey():
 			return address{}, errKeyNeeded
-		case isTaken && wanted.keys[0] == queue:
-			return direct, nil
 		case isTaken:
-			return direct, errKeyLost
+			return direct, keyLost
 		}
 	}
-	if slices.Contains(wanted.keys, queue) {
-		return wanted.through(""), nil
-	}
-	return wanted.through("", queue), nil
+	return wanted.through(""), keyLost
 }
 
 // bindExchange creates the fanout exchange, or learns that the user may not.
@@ -217,7 +222,7 @@ func (r *router) bindExchange() error {
 // leadsElsewhere reports whether the default exchange may route a key to another destination.
 func (r *router) leadsElsewhere(key string) (bool, error) {
 	switch isQueue, isKnown := r.isQueue[key]; {
-	case key == "" || key == r.queues.Queue:
+	case key == "":
 		return false, nil
 	case isKnown:
 		return isQueue, nil

@@ -77,13 +77,16 @@ func TestResentJobKeepsItsRoutingKeysAndReachesOnlyItsQueue(t *testing.T) {
 				// Celery would publish the task's retry to a queue that is named like the key.
 				"a Celery task": {r.key, amqp091.Table{"task": "ship", "id": "1"}, r.Queue},
 			} {
+				if !mayDeclare {
+					c.wantKey = r.Queue // only the dead-letter exchange sees the original keys
+				}
 				r.failsFirst(c.key, c.headers)
 
 				for _, kind := range []string{"selection", "unfiltered", "selection"} {
 					job := r.failsAgain(kind)
 					require.Equal(t, c.wantKey, job.RoutingKey, name)
 					assert.NotContains(t, job.Headers, "CC", name)
-					assert.Equal(t, mayDeclare && c.wantKey != r.Queue, job.Exchange != "", name)
+					assert.Equal(t, c.wantKey != r.Queue, job.Exchange != "", name)
 				}
 
 				r.has(r.other)
@@ -221,7 +224,9 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 
 	// This user may not write to the original exchange.
 	r.logInWith(".*", "^(fencerider.*|"+r.Queue+"(?!.))", ".*")
-	assert.Contains(t, resend("unfiltered", r.exchange, sent, nil).Exchange, rabbitmq.ResendExchangePrefix)
+	fanout := resend("unfiltered", r.exchange, sent, nil).Exchange
+	assert.Contains(t, fanout, rabbitmq.ResendExchangePrefix)
+	require.NoError(t, r.channel.ExchangeDeclare(fanout, "fanout", true, true, false, false, nil), "the exchange must be durable")
 
 	// A job whose binding was removed after the facts were read stays dead-lettered.
 	r.live = r.operator()
@@ -233,4 +238,16 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 	require.NoError(t, r.channel.QueueUnbind(r.Queue, "*.sent", r.exchange, nil))
 	require.ErrorIs(t, r.resendAll(t.Context()), errUnrouted)
 	r.awaitLength(r.dead(), 1)
+}
+
+func TestWorkerCanRetryAJobThatWasResentThroughTheDefaultExchange(t *testing.T) {
+	t.Parallel()
+	r := newRouted(t, "classic")
+	r.withDocumentedPermissions()
+	r.failsFirst(r.key, nil)
+
+	require.NoError(t, r.resendAll(t.Context()))
+
+	r.retries(r.get(r.Queue))
+	assert.Contains(t, r.output.String(), "fencerider.resend.*")
 }

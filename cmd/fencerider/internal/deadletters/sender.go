@@ -44,8 +44,6 @@ type sender struct {
 	left     int
 	// keysLost counts the jobs that were published without their routing key.
 	keysLost int
-	// unroutable counts the jobs whose delivery names an exchange and a key that lead to no queue.
-	unroutable int
 	// usedOriginal is set once a job was published to its original exchange.
 	usedOriginal bool
 	wasFull      bool
@@ -93,7 +91,8 @@ func isHistory(header string) bool { return history.MatchString(header) }
 const (
 	foreignUser = "each has the user-id of another user, which needs the tag impersonator"
 	// keyAdvice follows a statement about jobs that cannot keep their routing key.
-	keyAdvice = "another queue may be named like that key and would get a copy; see docs/dead-letters.md#the-routing-key"
+	keyAdvice = "to keep the key, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
+		"see docs/dead-letters.md#the-routing-key"
 )
 
 // publish sends a job, or counts it as refused.
@@ -109,7 +108,8 @@ func (s *sender) publish(j *job) error {
 	to, err := s.router.find(routeOf(j, s.queues.Queue))
 	losesKey := errors.Is(err, errKeyLost)
 	if errors.Is(err, errKeyNeeded) {
-		return s.leave("without its routing key, RabbitMQ could delete each at its next failure, but " + keyAdvice)
+		return s.leave("without its routing key, RabbitMQ could delete each at its next failure, " +
+			"and another queue may be named like that key; " + keyAdvice)
 	} else if err != nil && !losesKey {
 		return err
 	}
@@ -145,9 +145,6 @@ func (s *sender) publish(j *job) error {
 	}
 	if err == nil && losesKey {
 		s.keysLost++
-	}
-	if err == nil && to.exchange == "" && to.key != s.queues.Queue {
-		s.unroutable++
 	}
 	return err
 }
@@ -239,10 +236,6 @@ func (s *sender) finish(p Printer) error {
 	s.router.close()
 	if s.keysLost > 0 {
 		p.remark(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
-	}
-	if s.unroutable > 0 {
-		p.remark(s.queues, "warning: jobs sent through the default exchange: %d; a worker that republishes such a job to the exchange "+
-			"and routing key of its delivery loses it; see docs/dead-letters.md#the-routing-key", s.unroutable)
 	}
 	var lines []error
 	for _, cause := range slices.Sorted(maps.Keys(s.refusals)) {
