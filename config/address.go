@@ -42,9 +42,9 @@ func hostMisplaced(u *url.URL) bool {
 	return u.Fragment != "" || strings.Contains(u.RawQuery, "@") || found && strings.ContainsAny(behind, "/:")
 }
 
-// options lists the query options that each URL setting allows. Other options are refused, because
+// urlOptions lists the query options that each URL setting allows. Other options are refused, because
 // they have no effect and somebody may rely on them.
-var options = map[string][]string{
+var urlOptions = map[string][]string{
 	"VALKEY_URL":   {"master_set", "cluster", "addr", "protocol", "dial_timeout"},
 	"COUCHDB_URL":  nil,
 	"AMQP_URL":     nil,
@@ -62,8 +62,8 @@ func (c *Config) HasSkipVerify() bool {
 }
 
 // checkOptions refuses options of addresses that have no effect.
-func checkOptions(name string, u *url.URL, bad func(name, format string, args ...any)) {
-	known, isURL := options[name]
+func checkOptions(name string, u *url.URL, report func(name, format string, args ...any)) {
+	known, isURL := urlOptions[name]
 	if u == nil || !isURL {
 		return
 	}
@@ -71,12 +71,12 @@ func checkOptions(name string, u *url.URL, bad func(name, format string, args ..
 		switch {
 		case slices.Contains(known, option), name == "VALKEY_URL" && option == skipVerify:
 		case len(known) == 0:
-			bad(Prefix+name, "has the option %q, which has no effect here; remove everything after the question mark", option)
+			report(Prefix+name, "has the option %q, which has no effect here; remove everything after the question mark", option)
 		default:
-			bad(Prefix+name, "has the option %q, which has no effect here; known are %s", option, strings.Join(known, ", "))
+			report(Prefix+name, "has the option %q, which has no effect here; known are %s", option, strings.Join(known, ", "))
 		}
 	}
 	if number := strings.Trim(u.Path, "/"); name == "VALKEY_URL" && u.Scheme != "unix" && number != "" && number != "0" {
-		bad(Prefix+name, "names a database number; leases are in database 0, and %sNAMESPACE separates deployments", Prefix)
+		report(Prefix+name, "names a database number; leases are in database 0, and %sNAMESPACE separates deployments", Prefix)
 	}
 }

@@ -19,22 +19,22 @@ var schemes = map[string][]string{
 }
 
 // check validates ranges, and combinations of settings.
-func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
+func check(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	v := reflect.ValueOf(*c)
 	for _, f := range fields() {
 		value := v.Field(f.index)
-		if whole && f.need && value.IsZero() {
-			bad(f.name, "is not set, and nothing runs without it")
+		if requireAll && f.required && value.IsZero() {
+			report(f.name, "is not set, and nothing runs without it")
 		}
 		if problem := f.choiceProblem(value); problem != "" {
-			bad(f.name, "%s", problem)
+			report(f.name, "%s", problem)
 		}
 		if f.min == "" {
 			continue
 		}
 		if value.CanFloat() {
 			if x := value.Float(); !(x >= decimal(f.min) && x <= decimal(f.max)) {
-				bad(f.name, "must be from %s to %s", f.min, f.max)
+				report(f.name, "must be from %s to %s", f.min, f.max)
 			}
 			continue
 		}
@@ -45,72 +45,72 @@ func check(c *Config, whole bool, bad func(name, format string, args ...any)) {
 			n, low, high = value.Int(), number(f.min), number(f.max)
 		}
 		if n < low || n > high {
-			bad(f.name, "must be from %s to %s", f.min, f.max)
+			report(f.name, "must be from %s to %s", f.min, f.max)
 		}
 	}
 	p := Prefix
-	if whole && c.CouchDBURL.u == nil && c.AMQPURL.u == nil {
-		bad(p+"COUCHDB_URL", "is not set, and %sAMQP_URL is not either: there is no server to proxy", p)
+	if requireAll && c.CouchDBURL.u == nil && c.AMQPURL.u == nil {
+		report(p+"COUCHDB_URL", "is not set, and %sAMQP_URL is not either: there is no server to proxy", p)
 	}
 	for name, u := range map[string]URL{
 		"VALKEY_URL": c.ValkeyURL, "COUCHDB_URL": c.CouchDBURL, "AMQP_URL": c.AMQPURL,
 		"API_URL": c.APIURL, "REGISTRY_URL": c.RegistryURL, "OTLP_ENDPOINT": c.OTLPEndpoint,
 	} {
 		if u.u != nil && !slices.Contains(schemes[name], u.u.Scheme) {
-			bad(p+name, "has the scheme %q; known are %s", u.u.Scheme, strings.Join(schemes[name], ", "))
+			report(p+name, "has the scheme %q; known are %s", u.u.Scheme, strings.Join(schemes[name], ", "))
 		}
-		checkOptions(name, u.u, bad)
+		checkOptions(name, u.u, report)
 	}
 	if c.WorkersFile != "" && c.WorkerPassword.Reveal() != "" {
-		bad(p+"WORKERS_FILE", "is set, and %sWORKER_PASSWORD is, too: each worker has a token of its own", p)
+		report(p+"WORKERS_FILE", "is set, and %sWORKER_PASSWORD is, too: each worker has a token of its own", p)
 	}
 	if c.WorkersFile != "" && c.WorkerUID != 0 {
-		bad(p+"WORKERS_FILE", "is set, and %sWORKER_UID is, too: name each worker's uid in the file", p)
+		report(p+"WORKERS_FILE", "is set, and %sWORKER_UID is, too: name each worker's uid in the file", p)
 	}
-	checkRegistry(c, whole, bad)
-	checkAPI(c, whole, bad)
+	checkRegistry(c, requireAll, report)
+	checkAPI(c, requireAll, report)
 	if _, err := strconv.ParseUint(c.SocketMode, 8, 9); err != nil {
-		bad(p+"SOCKET_MODE", "must be an octal mode such as 0600")
+		report(p+"SOCKET_MODE", "must be an octal mode such as 0600")
 	}
-	checkListeners(c, bad)
-	checkLogin(c, whole, bad)
+	checkListeners(c, report)
+	checkLogin(c, requireAll, report)
 	if c.TTLDefault <= c.TTLMin {
-		bad(p+"TTL_DEFAULT", "must be longer than %sTTL_MIN", p)
+		report(p+"TTL_DEFAULT", "must be longer than %sTTL_MIN", p)
 	}
 	if c.TTLMax < c.TTLDefault {
-		bad(p+"TTL_MAX", "must not be shorter than %sTTL_DEFAULT", p)
+		report(p+"TTL_MAX", "must not be shorter than %sTTL_DEFAULT", p)
 	}
 	if c.MaxLifetimeCeiling < c.MaxLifetimeDefault {
-		bad(p+"MAX_LIFETIME_CEILING", "must not be shorter than %sMAX_LIFETIME_DEFAULT", p)
+		report(p+"MAX_LIFETIME_CEILING", "must not be shorter than %sMAX_LIFETIME_DEFAULT", p)
 	}
 	if c.LeaseTTL > c.TTLMax {
-		bad(p+"LEASE_TTL", "must not be longer than %sTTL_MAX", p)
+		report(p+"LEASE_TTL", "must not be longer than %sTTL_MAX", p)
 	}
 	if c.LeaseTTL != 0 && c.LeaseTTL <= c.TTLMin {
-		bad(p+"LEASE_TTL", "must be longer than %sTTL_MIN", p)
+		report(p+"LEASE_TTL", "must be longer than %sTTL_MIN", p)
 	}
 	if c.LeaseMaxLifetime > c.MaxLifetimeCeiling {
-		bad(p+"LEASE_MAX_LIFETIME", "must not be longer than %sMAX_LIFETIME_CEILING", p)
+		report(p+"LEASE_MAX_LIFETIME", "must not be longer than %sMAX_LIFETIME_CEILING", p)
 	}
-	resolveJobTimeout(c, bad)
+	resolveJobTimeout(c, report)
 	if c.JobTimeout <= c.TTLMin {
-		bad(c.JobTimeoutName(), "must be longer than %sTTL_MIN", p)
+		report(c.JobTimeoutName(), "must be longer than %sTTL_MIN", p)
 	}
 	if c.DrainTimeout > c.ShutdownTimeout {
-		bad(p+"DRAIN_TIMEOUT", "must not be longer than %sSHUTDOWN_TIMEOUT", p)
+		report(p+"DRAIN_TIMEOUT", "must not be longer than %sSHUTDOWN_TIMEOUT", p)
 	}
 	if c.DeadlineCeiling < c.Deadline {
-		bad(p+"DEADLINE_CEILING", "must not be shorter than %sDEADLINE_DEFAULT", p)
+		report(p+"DEADLINE_CEILING", "must not be shorter than %sDEADLINE_DEFAULT", p)
 	}
 	hasCertificates := c.ValkeyCAFile != "" || c.ValkeyCertFile != ""
 	if u := c.ValkeyURL.u; hasCertificates && u != nil && u.Scheme != "valkeys" && u.Scheme != "rediss" {
-		bad(p+"VALKEY_CA_FILE", "or a certificate is set, and %sVALKEY_URL is not valkeys://", p)
+		report(p+"VALKEY_CA_FILE", "or a certificate is set, and %sVALKEY_URL is not valkeys://", p)
 	}
 }
 
 // checkListeners validates the listen addresses, and refuses a public one that
 // EXPOSE does not name.
-func checkListeners(c *Config, bad func(name, format string, args ...any)) {
+func checkListeners(c *Config, report func(name, format string, args ...any)) {
 	p := Prefix
 	listeners := [...]struct{ name, setting, addr string }{
 		{"couch", "COUCH_LISTEN", c.CouchListen}, {"amqp", "AMQP_LISTEN", c.AMQPListen}, {"admin", "ADMIN_LISTEN", c.AdminListen},
@@ -120,18 +120,18 @@ func checkListeners(c *Config, bad func(name, format string, args ...any)) {
 		switch {
 		case l.name == "admin" && l.addr == "off":
 		case err != nil:
-			bad(p+l.setting, "must be an address such as 127.0.0.1:5984")
-		case !Loopback(host) && !slices.Contains(c.Expose, l.name):
-			bad(p+l.setting, "is reachable from elsewhere; if that is meant, put %s into %sEXPOSE", l.name, p)
+			report(p+l.setting, "must be an address such as 127.0.0.1:5984")
+		case !IsLoopback(host) && !slices.Contains(c.Expose, l.name):
+			report(p+l.setting, "is reachable from elsewhere; if that is meant, put %s into %sEXPOSE", l.name, p)
 		}
 	}
 }
 
 // checkLogin validates the settings for logging in to CouchDB and RabbitMQ on
 // the workers' behalf.
-func checkLogin(c *Config, whole bool, bad func(name, format string, args ...any)) {
+func checkLogin(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
-	mine := false
+	sidecarLogsIn := false
 	for _, l := range [...]struct {
 		setting, login, urlName, listener string
 		url                               URL
@@ -143,19 +143,19 @@ func checkLogin(c *Config, whole bool, bad func(name, format string, args ...any
 		if l.login != "sidecar" {
 			continue
 		}
-		mine = true
+		sidecarLogsIn = true
 		switch u := l.url.u; {
-		case u == nil && whole:
-			bad(p+l.setting, "is sidecar, and %s%s is not set", p, l.urlName)
+		case u == nil && requireAll:
+			report(p+l.setting, "is sidecar, and %s%s is not set", p, l.urlName)
 		case u != nil && !hasCredentials(u, l.password):
-			bad(p+l.setting, "is sidecar, and %s%s has no user name or no password", p, l.urlName)
+			report(p+l.setting, "is sidecar, and %s%s has no user name or no password", p, l.urlName)
 		}
 		if slices.Contains(c.Expose, l.listener) && c.WorkerPassword.Reveal() == "" && c.WorkersFile == "" {
-			bad(p+l.setting, "is sidecar and others reach the listener; set %sWORKER_PASSWORD, or %sWORKERS_FILE", p, p)
+			report(p+l.setting, "is sidecar and others reach the listener; set %sWORKER_PASSWORD, or %sWORKERS_FILE", p, p)
 		}
 	}
-	if c.WorkerPassword.Reveal() != "" && !mine {
-		bad(p+"WORKER_PASSWORD", "is set, and neither %sCOUCH_LOGIN nor %sAMQP_LOGIN is sidecar: nobody would ask for it", p, p)
+	if c.WorkerPassword.Reveal() != "" && !sidecarLogsIn {
+		report(p+"WORKER_PASSWORD", "is set, and neither %sCOUCH_LOGIN nor %sAMQP_LOGIN is sidecar: nobody would ask for it", p, p)
 	}
 }
 
@@ -170,16 +170,16 @@ func hasCredentials(u *url.URL, password Secret) bool {
 }
 
 // checkRegistry validates the settings of the registry.
-func checkRegistry(c *Config, whole bool, bad func(name, format string, args ...any)) {
+func checkRegistry(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
 	switch {
-	case whole && c.Registry == "couchdb" && c.RegistryURL.u == nil && c.CouchDBURL.u == nil:
-		bad(p+"REGISTRY", "is couchdb, and neither %sREGISTRY_URL nor %sCOUCHDB_URL is set. Without a registry it must be off, or trust-store", p, p)
+	case requireAll && c.Registry == "couchdb" && c.RegistryURL.u == nil && c.CouchDBURL.u == nil:
+		report(p+"REGISTRY", "is couchdb, and neither %sREGISTRY_URL nor %sCOUCHDB_URL is set. Without a registry it must be off, or trust-store", p, p)
 	case c.Registry != "couchdb" && (c.RegistryURL.u != nil || c.RegistryCAFile != ""):
-		bad(p+"REGISTRY_URL", "or %sREGISTRY_CA_FILE is set, and %sREGISTRY is %s", p, p, c.Registry)
+		report(p+"REGISTRY_URL", "or %sREGISTRY_CA_FILE is set, and %sREGISTRY is %s", p, p, c.Registry)
 	}
 	if !databaseName.MatchString(c.RegistryDatabase) {
-		bad(p+"REGISTRY_DATABASE", "must be the name of a CouchDB database")
+		report(p+"REGISTRY_DATABASE", "must be the name of a CouchDB database")
 	}
 }
 
@@ -188,13 +188,13 @@ var databaseName = regexp.MustCompile(`^[a-z][a-z0-9_$()+/-]{0,237}$`)
 
 // checkAPI validates the settings of the lease API, of certificates and of
 // cluster nodes.
-func checkAPI(c *Config, whole bool, bad func(name, format string, args ...any)) {
+func checkAPI(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
 	if c.APIKeysFile != "" && c.APIKeys.Reveal() != "" {
-		bad(p+"API_KEYS", "is set, and %sAPI_KEYS_FILE is, too; set one", p)
+		report(p+"API_KEYS", "is set, and %sAPI_KEYS_FILE is, too; set one", p)
 	}
 	if c.HasAPIKeys() != (c.APIPepper.Reveal() != "") {
-		bad(p+"API_KEYS_FILE", "and %sAPI_PEPPER go together; only one of them is set", p)
+		report(p+"API_KEYS_FILE", "and %sAPI_PEPPER go together; only one of them is set", p)
 	}
 	for _, pair := range [...]struct{ cert, key, certName, keyName string }{
 		{c.APICertFile, c.APIKeyFile, "API_TLS_CERT_FILE", "API_TLS_KEY_FILE"}, {c.AMQPCertFile, c.AMQPKeyFile, "AMQP_CERT_FILE", "AMQP_KEY_FILE"},
@@ -203,7 +203,7 @@ func checkAPI(c *Config, whole bool, bad func(name, format string, args ...any))
 		{c.CouchListenCert, c.CouchListenKey, "COUCH_LISTEN_CERT_FILE", "COUCH_LISTEN_KEY_FILE"},
 	} {
 		if (pair.cert == "") != (pair.key == "") {
-			bad(p+pair.certName, "and %s%s go together; only one of them is set", p, pair.keyName)
+			report(p+pair.certName, "and %s%s go together; only one of them is set", p, pair.keyName)
 		}
 	}
 	for _, list := range [...]struct {
@@ -214,41 +214,41 @@ func checkAPI(c *Config, whole bool, bad func(name, format string, args ...any))
 		{"COUCHDB_HOSTS", "COUCHDB_URL", "couch-1:5984", c.CouchDBURL, c.CouchDBHosts},
 		{"AMQP_HOSTS", "AMQP_URL", "rabbit-1:5672", c.AMQPURL, c.AMQPHosts},
 	} {
-		if len(list.hosts) > 0 && whole && list.of.u == nil {
-			bad(p+list.name, "is set, and %s%s is not: it gives the scheme and the path", p, list.url)
+		if len(list.hosts) > 0 && requireAll && list.of.u == nil {
+			report(p+list.name, "is set, and %s%s is not: it gives the scheme and the path", p, list.url)
 		}
 		for _, host := range list.hosts {
 			if _, _, err := net.SplitHostPort(host); err != nil {
-				bad(p+list.name, "must be addresses such as %s, with commas between", list.example)
+				report(p+list.name, "must be addresses such as %s, with commas between", list.example)
 				break
 			}
 		}
 	}
 	if u := c.CouchDBURL.u; u != nil && u.Scheme != "https" && c.CouchDBCAFile != "" {
-		bad(p+"COUCHDB_CA_FILE", "is set, and %sCOUCHDB_URL is not https://", p)
+		report(p+"COUCHDB_CA_FILE", "is set, and %sCOUCHDB_URL is not https://", p)
 	}
 	if u := c.AMQPURL.u; u != nil && u.Scheme != "amqps" && (c.AMQPCAFile != "" || c.AMQPCertFile != "") {
-		bad(p+"AMQP_CA_FILE", "or a certificate is set, and %sAMQP_URL is not amqps://", p)
+		report(p+"AMQP_CA_FILE", "or a certificate is set, and %sAMQP_URL is not amqps://", p)
 	}
 	if c.APIListen != "off" {
 		if !c.HasAPIKeys() {
-			bad(p+"API_LISTEN", "is set, and %sAPI_KEYS_FILE is not: nobody could use it", p)
+			report(p+"API_LISTEN", "is set, and %sAPI_KEYS_FILE is not: nobody could use it", p)
 		}
 		host, _, err := net.SplitHostPort(c.APIListen)
 		switch {
 		case err != nil:
-			bad(p+"API_LISTEN", "must be an address such as 127.0.0.1:9443, or off")
-		case c.APICertFile == "" && !Loopback(host):
-			bad(p+"API_LISTEN", "is reachable from elsewhere, and %sAPI_TLS_CERT_FILE is not set: keys would cross the network in the clear", p)
+			report(p+"API_LISTEN", "must be an address such as 127.0.0.1:9443, or off")
+		case c.APICertFile == "" && !IsLoopback(host):
+			report(p+"API_LISTEN", "is reachable from elsewhere, and %sAPI_TLS_CERT_FILE is not set: keys would cross the network in the clear", p)
 		}
 	}
-	if whole && c.AuditDatabase != "" && c.CouchDBURL.u == nil {
-		bad(p+"AUDIT_DATABASE", "is set, and %sCOUCHDB_URL is not", p)
+	if requireAll && c.AuditDatabase != "" && c.CouchDBURL.u == nil {
+		report(p+"AUDIT_DATABASE", "is set, and %sCOUCHDB_URL is not", p)
 	}
 }
 
-// Loopback reports whether a host can be reached from this machine only.
-func Loopback(host string) bool {
+// IsLoopback reports whether a host can be reached from this machine only.
+func IsLoopback(host string) bool {
 	a, err := netip.ParseAddr(host)
 	return strings.EqualFold(host, "localhost") || err == nil && a.IsLoopback()
 }

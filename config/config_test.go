@@ -14,13 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// least is an environment that is just enough.
-func least(more ...string) []string {
+// minimalEnv is an environment that is just enough.
+func minimalEnv(more ...string) []string {
 	return append([]string{"HOME=/x", Prefix + "VALKEY_URL=valkey://u:hunter2@127.0.0.1:6379", Prefix + "AMQP_URL=amqp://u:hunter2@127.0.0.1/", Prefix + "REGISTRY=off"}, more...)
 }
 
 func TestLoadDefaults(t *testing.T) {
-	c, err := Load(least())
+	c, err := Load(minimalEnv())
 	require.NoError(t, err)
 	assert.Equal(t, 5*time.Second, c.ArrivalBound, "%+v", c)
 	assert.Equal(t, "fencerider", c.Namespace, "%+v", c)
@@ -35,14 +35,14 @@ func TestLoadDefaults(t *testing.T) {
 
 func TestAuditDatabaseMayBeWrittenAsInAURL(t *testing.T) {
 	for value, want := range map[string]string{"audit": "audit", "/audit/": "audit", "team%2Faudit": "team/audit", "a%b": "a%b"} {
-		c, err := Load(least(Prefix+"COUCHDB_URL=http://127.0.0.1:1", Prefix+"AUDIT_DATABASE="+value))
+		c, err := Load(minimalEnv(Prefix+"COUCHDB_URL=http://127.0.0.1:1", Prefix+"AUDIT_DATABASE="+value))
 		require.NoError(t, err, "the value %s", value)
 		assert.Equal(t, want, c.AuditDatabase, "the database of the value %s", value)
 	}
 }
 
-func TestNothingShowsASecret(t *testing.T) {
-	c, err := Load(least(Prefix + "VALKEY_PASSWORD=hunter2"))
+func TestSecretsAreNeverPrinted(t *testing.T) {
+	c, err := Load(minimalEnv(Prefix + "VALKEY_PASSWORD=hunter2"))
 	require.NoError(t, err)
 	j, err := c.JSON()
 	require.NoError(t, err)
@@ -56,7 +56,7 @@ func TestNothingShowsASecret(t *testing.T) {
 	if c.ValkeyPassword.Reveal() != "hunter2" {
 		t.Error("the secret is gone")
 	}
-	_, err = Load(least(Prefix+"COUCHDB_URL=://hunter2", Prefix+"VALKEY_URL=hunter2"))
+	_, err = Load(minimalEnv(Prefix+"COUCHDB_URL=://hunter2", Prefix+"VALKEY_URL=hunter2"))
 	if assert.Error(t, err) {
 		assert.NotContains(t, err.Error(), "hunter2", "%v", err)
 	}
@@ -71,44 +71,44 @@ func TestLoadRefuses(t *testing.T) {
 		{[]string{Prefix + "VALKEY_URL=valkey://x"}, "no server to proxy"},
 		{[]string{"AMQP_URL=amqp://x"}, "FENCERIDER_AMQP_URL: is not set; give it the address in AMQP_URL"},
 		{[]string{Prefix + "VALKEY_URL=valkey://x", "COUCHDB_URL=http://x"}, "FENCERIDER_COUCHDB_URL: is not set; give it the address in COUCHDB_URL"},
-		{least(Prefix + "VALKEY_ULR=x"), "did you mean FENCERIDER_VALKEY_URL?"},
-		{least(Prefix + "SOMETHING_ELSE_ENTIRELY=x"), "is not a setting"},
-		{least(Prefix + "ARRIVAL_BOUND=soon"), "ARRIVAL_BOUND: must be a time"},
-		{least(Prefix + "ARRIVAL_BOUND=2h"), "ARRIVAL_BOUND: must be from 100ms to 60s"},
-		{least(Prefix + "LOG_MAX_ENTRIES=many"), "LOG_MAX_ENTRIES: must be a number"},
-		{least(Prefix + "LEASE_ON_LOSS=perhaps"), "LEASE_ON_LOSS: must be stay, exit or reacquire"},
-		{least(Prefix + "WORKER_PASSWORD="), "WORKER_PASSWORD: is set to nothing"},
-		{least(Prefix + "LEASE_TTL=10m"), "LEASE_TTL: must not be longer than FENCERIDER_TTL_MAX"},
-		{least(Prefix + "LEASE_TTL=500ms"), "LEASE_TTL: must be longer than FENCERIDER_TTL_MIN"},
-		{least(Prefix + "JOB_TIMEOUT=1s"), "JOB_TIMEOUT: must be longer than FENCERIDER_TTL_MIN"},
-		{least(Prefix + "LEASE_MAX_LIFETIME=48h"), "LEASE_MAX_LIFETIME: must not be longer than FENCERIDER_MAX_LIFETIME_CEILING"},
-		{least(Prefix + "LEND_HOLD=1s"), "LEND_HOLD: must be longer than FENCERIDER_TTL_MIN"},
-		{least(Prefix + "DRAIN_TIMEOUT=30s"), "DRAIN_TIMEOUT: must not be longer than FENCERIDER_SHUTDOWN_TIMEOUT"},
-		{least(Prefix + "LEASE_ON_LOSS_CONSUMERS=drop"), "LEASE_ON_LOSS_CONSUMERS: must be keep or stop"},
-		{least(Prefix + "MODE=off"), "MODE: must be enforce or observe"},
-		{least(Prefix + "LEASE_ON_CONFLICT=stay"), "LEASE_ON_CONFLICT: must be wait or exit"},
-		{least(Prefix + "ALLOW_VOLATILE_STORE=perhaps"), "ALLOW_VOLATILE_STORE: must be true or false"},
-		{least(Prefix + "COUCHDB_URL=ftp://x"), `scheme "ftp"`},
-		{least(Prefix+"WORKER_UID=1000", Prefix+"WORKERS_FILE=workers.yaml"), "name each worker's uid in the file"},
-		{least(Prefix + "SOCKET_MODE=rw"), "SOCKET_MODE: must be an octal mode"},
-		{least(Prefix + "LOG_LEVEL=loud"), "LOG_LEVEL"},
-		{least(Prefix + "AMQP_LOGIN=root"), "AMQP_LOGIN: must be worker or sidecar"},
-		{least(Prefix + "COUCH_LOGIN=sidecar"), "COUCHDB_URL is not set"},
-		{least(Prefix+"COUCH_LOGIN=sidecar", Prefix+"COUCHDB_URL=http://name@host"), "no user name or no password"},
-		{least(Prefix+"COUCH_LOGIN=sidecar", Prefix+"COUCHDB_URL=http://name:pw@host", Prefix+"EXPOSE=couch"), "set FENCERIDER_WORKER_PASSWORD"},
-		{least(Prefix + "WORKER_PASSWORD=x"), "nobody would ask for it"},
-		{least(Prefix + "LOG_FORMAT=xml"), "LOG_FORMAT"},
-		{least(Prefix + "COUCH_LISTEN=0.0.0.0:5984"), "put couch into FENCERIDER_EXPOSE"},
-		{least(Prefix + "AMQP_LISTEN=:5672"), "put amqp into FENCERIDER_EXPOSE"},
-		{least(Prefix+"ADMIN_LISTEN=10.0.0.1:9464", Prefix+"EXPOSE=couch,amqp"), "put admin into FENCERIDER_EXPOSE"},
-		{least(Prefix + "EXPOSE=api"), "must be couch, amqp or admin"},
-		{least(Prefix + "COUCH_LISTEN=5984"), "COUCH_LISTEN: must be an address"},
-		{least(Prefix+"TTL_DEFAULT=1s", Prefix+"TTL_MIN=2s"), "TTL_DEFAULT: must be longer"},
-		{least(Prefix + "VALKEY_CA_FILE=x"), "VALKEY_CA_FILE"},
-		{least(Prefix + "REGISTRY=maybe"), "REGISTRY: must be couchdb, off or trust-store"},
-		{least(Prefix + "REGISTRY=couchdb"), "neither FENCERIDER_REGISTRY_URL nor FENCERIDER_COUCHDB_URL is set"},
-		{least(Prefix + "REGISTRY_URL=http://x"), "REGISTRY is off"},
-		{least(Prefix + "REGISTRY_DATABASE=Upper"), "REGISTRY_DATABASE: must be the name"},
+		{minimalEnv(Prefix + "VALKEY_ULR=x"), "did you mean FENCERIDER_VALKEY_URL?"},
+		{minimalEnv(Prefix + "SOMETHING_ELSE_ENTIRELY=x"), "is not a setting"},
+		{minimalEnv(Prefix + "ARRIVAL_BOUND=soon"), "ARRIVAL_BOUND: must be a time"},
+		{minimalEnv(Prefix + "ARRIVAL_BOUND=2h"), "ARRIVAL_BOUND: must be from 100ms to 60s"},
+		{minimalEnv(Prefix + "LOG_MAX_ENTRIES=many"), "LOG_MAX_ENTRIES: must be a number"},
+		{minimalEnv(Prefix + "LEASE_ON_LOSS=perhaps"), "LEASE_ON_LOSS: must be stay, exit or reacquire"},
+		{minimalEnv(Prefix + "WORKER_PASSWORD="), "WORKER_PASSWORD: is set to nothing"},
+		{minimalEnv(Prefix + "LEASE_TTL=10m"), "LEASE_TTL: must not be longer than FENCERIDER_TTL_MAX"},
+		{minimalEnv(Prefix + "LEASE_TTL=500ms"), "LEASE_TTL: must be longer than FENCERIDER_TTL_MIN"},
+		{minimalEnv(Prefix + "JOB_TIMEOUT=1s"), "JOB_TIMEOUT: must be longer than FENCERIDER_TTL_MIN"},
+		{minimalEnv(Prefix + "LEASE_MAX_LIFETIME=48h"), "LEASE_MAX_LIFETIME: must not be longer than FENCERIDER_MAX_LIFETIME_CEILING"},
+		{minimalEnv(Prefix + "LEND_HOLD=1s"), "LEND_HOLD: must be longer than FENCERIDER_TTL_MIN"},
+		{minimalEnv(Prefix + "DRAIN_TIMEOUT=30s"), "DRAIN_TIMEOUT: must not be longer than FENCERIDER_SHUTDOWN_TIMEOUT"},
+		{minimalEnv(Prefix + "LEASE_ON_LOSS_CONSUMERS=drop"), "LEASE_ON_LOSS_CONSUMERS: must be keep or stop"},
+		{minimalEnv(Prefix + "MODE=off"), "MODE: must be enforce or observe"},
+		{minimalEnv(Prefix + "LEASE_ON_CONFLICT=stay"), "LEASE_ON_CONFLICT: must be wait or exit"},
+		{minimalEnv(Prefix + "ALLOW_VOLATILE_STORE=perhaps"), "ALLOW_VOLATILE_STORE: must be true or false"},
+		{minimalEnv(Prefix + "COUCHDB_URL=ftp://x"), `scheme "ftp"`},
+		{minimalEnv(Prefix+"WORKER_UID=1000", Prefix+"WORKERS_FILE=workers.yaml"), "name each worker's uid in the file"},
+		{minimalEnv(Prefix + "SOCKET_MODE=rw"), "SOCKET_MODE: must be an octal mode"},
+		{minimalEnv(Prefix + "LOG_LEVEL=loud"), "LOG_LEVEL"},
+		{minimalEnv(Prefix + "AMQP_LOGIN=root"), "AMQP_LOGIN: must be worker or sidecar"},
+		{minimalEnv(Prefix + "COUCH_LOGIN=sidecar"), "COUCHDB_URL is not set"},
+		{minimalEnv(Prefix+"COUCH_LOGIN=sidecar", Prefix+"COUCHDB_URL=http://name@host"), "no user name or no password"},
+		{minimalEnv(Prefix+"COUCH_LOGIN=sidecar", Prefix+"COUCHDB_URL=http://name:pw@host", Prefix+"EXPOSE=couch"), "set FENCERIDER_WORKER_PASSWORD"},
+		{minimalEnv(Prefix + "WORKER_PASSWORD=x"), "nobody would ask for it"},
+		{minimalEnv(Prefix + "LOG_FORMAT=xml"), "LOG_FORMAT"},
+		{minimalEnv(Prefix + "COUCH_LISTEN=0.0.0.0:5984"), "put couch into FENCERIDER_EXPOSE"},
+		{minimalEnv(Prefix + "AMQP_LISTEN=:5672"), "put amqp into FENCERIDER_EXPOSE"},
+		{minimalEnv(Prefix+"ADMIN_LISTEN=10.0.0.1:9464", Prefix+"EXPOSE=couch,amqp"), "put admin into FENCERIDER_EXPOSE"},
+		{minimalEnv(Prefix + "EXPOSE=api"), "must be couch, amqp or admin"},
+		{minimalEnv(Prefix + "COUCH_LISTEN=5984"), "COUCH_LISTEN: must be an address"},
+		{minimalEnv(Prefix+"TTL_DEFAULT=1s", Prefix+"TTL_MIN=2s"), "TTL_DEFAULT: must be longer"},
+		{minimalEnv(Prefix + "VALKEY_CA_FILE=x"), "VALKEY_CA_FILE"},
+		{minimalEnv(Prefix + "REGISTRY=maybe"), "REGISTRY: must be couchdb, off or trust-store"},
+		{minimalEnv(Prefix + "REGISTRY=couchdb"), "neither FENCERIDER_REGISTRY_URL nor FENCERIDER_COUCHDB_URL is set"},
+		{minimalEnv(Prefix + "REGISTRY_URL=http://x"), "REGISTRY is off"},
+		{minimalEnv(Prefix + "REGISTRY_DATABASE=Upper"), "REGISTRY_DATABASE: must be the name"},
 	} {
 		_, err := Load(tc.env)
 		if err == nil || !strings.Contains(err.Error(), tc.want) {
@@ -116,11 +116,11 @@ func TestLoadRefuses(t *testing.T) {
 		}
 	}
 	// Everything at once.
-	_, err := Load(least(Prefix+"LOG_LEVEL=loud", Prefix+"SOCKET_MODE=rw"))
+	_, err := Load(minimalEnv(Prefix+"LOG_LEVEL=loud", Prefix+"SOCKET_MODE=rw"))
 	if assert.Error(t, err) {
 		assert.Len(t, strings.Split(err.Error(), "\n"), 2, "%v", err)
 	}
-	_, err = Load(least(Prefix+"TEST_X=1", Prefix+"SERVICE_HOST=1", Prefix+"PORT_80_TCP=x", Prefix+"PORT=x", Prefix+"NAMESPACE=", Prefix+"LEASE_ID=x", Prefix+"EXPOSE=couch,amqp,admin", Prefix+"COUCH_LISTEN=0.0.0.0:1", Prefix+"AMQP_LISTEN=[::]:2", Prefix+"ADMIN_LISTEN=off"))
+	_, err = Load(minimalEnv(Prefix+"TEST_X=1", Prefix+"SERVICE_HOST=1", Prefix+"PORT_80_TCP=x", Prefix+"PORT=x", Prefix+"NAMESPACE=", Prefix+"LEASE_ID=x", Prefix+"EXPOSE=couch,amqp,admin", Prefix+"COUCH_LISTEN=0.0.0.0:1", Prefix+"AMQP_LISTEN=[::]:2", Prefix+"ADMIN_LISTEN=off"))
 	assert.NoError(t, err, "not ours")
 }
 
@@ -132,14 +132,14 @@ func TestSecretsFromFiles(t *testing.T) {
 		return p
 	}
 	v := Prefix + "VALKEY_PASSWORD"
-	c, err := Load(least(v + "_FILE=" + write("ok", "hunter2\n", 0o600)))
+	c, err := Load(minimalEnv(v + "_FILE=" + write("ok", "hunter2\n", 0o600)))
 	require.NoError(t, err)
 	require.Equal(t, "hunter2", c.ValkeyPassword.Reveal())
 	for name, env := range map[string][]string{
 		"open to all": {v + "_FILE=" + write("w", "x", 0o644)}, "missing": {v + "_FILE=/nowhere"}, "empty": {v + "_FILE=" + write("e", "\n", 0o600)},
 		"directory": {v + "_FILE=" + t.TempDir()}, "both": {v + "=x", v + "_FILE=" + write("b", "x", 0o600)}, "large": {v + "_FILE=" + write("l", strings.Repeat("x", maxSecretFile+1), 0o600)},
 	} {
-		_, err := Load(least(env...))
+		_, err := Load(minimalEnv(env...))
 		assert.ErrorContains(t, err, v, name)
 	}
 }

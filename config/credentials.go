@@ -7,12 +7,12 @@ import (
 	"syscall"
 )
 
-// credentialOf returns the path of systemd's copy of a secret file, if this process cannot open the file itself. Otherwise
+// systemdCredentialPath returns the path of systemd's copy of a secret file, if this process cannot open the file itself. Otherwise
 // the result is empty.
 //
 // A unit's env file can therefore name the files of root. An operator's commands read those files, and the unit reads the
 // copies that LoadCredential= has made under the same base names.
-func credentialOf(environ []string, path string) string {
+func systemdCredentialPath(environ []string, path string) string {
 	dir := Lookup(environ, "CREDENTIALS_DIRECTORY")
 	if dir == "" || path == "" || canRead(path) {
 		return ""
@@ -40,7 +40,7 @@ func canRead(path string) bool {
 // loadKeysCredential replaces the file of API keys by the content of its credential, if there is one. A credential never
 // changes, and its mode may let a group read it.
 func loadKeysCredential(environ []string, vars map[string]string) error {
-	credential := credentialOf(environ, vars[Prefix+"API_KEYS_FILE"])
+	credential := systemdCredentialPath(environ, vars[Prefix+"API_KEYS_FILE"])
 	if credential == "" || vars[Prefix+"API_KEYS"] != "" {
 		return nil
 	}
@@ -56,7 +56,7 @@ func loadKeysCredential(environ []string, vars map[string]string) error {
 func useCredentials(environ []string, vars map[string]string) {
 	for name, path := range vars {
 		if strings.HasSuffix(name, "_KEY_FILE") || name == Prefix+"WORKERS_FILE" {
-			vars[name] = cmp.Or(credentialOf(environ, path), path)
+			vars[name] = cmp.Or(systemdCredentialPath(environ, path), path)
 		}
 	}
 }

@@ -37,8 +37,8 @@ func WithEnvFiles(environ []string, paths ...string) ([]string, error) {
 	return (&envFiles{environ: environ}).read(paths...)
 }
 
-// OfEnvFile returns the variables of one env file. ${NAME} takes a default while no line has set that variable.
-func OfEnvFile(path string, defaults map[string]string) ([]string, error) {
+// ParseEnvFile returns the variables of one env file. ${NAME} takes a default while no line has set that variable.
+func ParseEnvFile(path string, defaults map[string]string) ([]string, error) {
 	return (&envFiles{defaults: defaults}).read(path)
 }
 
@@ -106,24 +106,24 @@ var (
 	comment     = regexp.MustCompile(`[\t\pZ]#.*`)
 	// secondSetting matches a setting that a shell would read from the same line.
 	secondSetting = regexp.MustCompile(`\s` + Prefix + `\w+=`)
-	// special matches the escapes and expansions that apply outside single quotes.
-	special = regexp.MustCompile(`\\["\\$]|\$\{[^}]*\}?|\$\(|\$\w+`)
+	// expansionPattern matches the escapes and expansions that apply outside single quotes.
+	expansionPattern = regexp.MustCompile(`\\["\\$]|\$\{[^}]*\}?|\$\(|\$\w+`)
 )
 
-// Text returns a file as editors save it, in UTF-8 or with a byte order mark in UTF-16, as UTF-8 with the line ends of Unix.
-func Text(raw string) string {
+// NormalizeText returns a file as editors save it, in UTF-8 or with a byte order mark in UTF-16, as UTF-8 with the line ends of Unix.
+func NormalizeText(raw string) string {
 	text, _, _ := transform.String(utf.BOMOverride(encoding.Nop.NewDecoder()), raw) // the decoders replace what they cannot read
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 
 // parse reads the text of one file.
 func (f *envFiles) parse(raw []byte) error {
-	text := Text(string(raw))
+	text := NormalizeText(string(raw))
 	if strings.ContainsRune(text, 0) {
 		return errors.New("is not text; save it as UTF-8")
 	}
 	for rest := text; ; {
-		if rest = strings.TrimLeftFunc(rest, invisible); rest == "" {
+		if rest = strings.TrimLeftFunc(rest, isInvisible); rest == "" {
 			return nil
 		}
 		next, err := f.line(rest)
@@ -134,9 +134,9 @@ func (f *envFiles) parse(raw []byte) error {
 	}
 }
 
-// invisible reports whether a character is white space, or an invisible character that editors and browsers leave in a
+// isInvisible reports whether a character is white space, or an invisible character that editors and browsers leave in a
 // text.
-func invisible(r rune) bool {
+func isInvisible(r rune) bool {
 	return unicode.IsSpace(r) || r == '\uFEFF' || r == '\u200B' || r == '\x1A'
 }
 
@@ -179,7 +179,7 @@ func (f *envFiles) value(text string) (value, rest string, err error) {
 		return value, text[len(m[0]):], err
 	}
 	value, rest, _ = strings.Cut(text, "\n")
-	value = strings.TrimFunc(comment.ReplaceAllString(value, ""), invisible)
+	value = strings.TrimFunc(comment.ReplaceAllString(value, ""), isInvisible)
 	switch first, _ := utf8.DecodeRuneInString(value); {
 	case first == '"' || first == '\'':
 		return "", "", errors.New("has a quote that is not closed, or text after its closing quote")
@@ -198,7 +198,7 @@ func (f *envFiles) value(text string) (value, rest string, err error) {
 // error if a variable of that name is set.
 func (f *envFiles) expand(value string) (string, error) {
 	var problem string
-	value = special.ReplaceAllStringFunc(value, func(s string) string {
+	value = expansionPattern.ReplaceAllStringFunc(value, func(s string) string {
 		name, fallback, optional := strings.Cut(strings.Trim(s, "${}"), ":-")
 		found := cmp.Or(f.values[name], Lookup(f.environ, name), f.defaults[name])
 		switch {

@@ -18,7 +18,7 @@ func parsed(text string) (map[string]string, error) {
 	return f.values, err
 }
 
-func TestEnvFileIsReadAsPeopleSaveIt(t *testing.T) {
+func TestEnvFileAcceptsCommonFormats(t *testing.T) {
 	for text, want := range map[string]string{
 		"A=b":                             "b",
 		"\uFEFFA=b\r\n":                   "b",
@@ -40,7 +40,7 @@ func TestEnvFileIsReadAsPeopleSaveIt(t *testing.T) {
 	}
 }
 
-func TestEnvFileNamesItsMistakeAndNoValue(t *testing.T) {
+func TestEnvFileErrorsOmitValues(t *testing.T) {
 	for text, want := range map[string]string{
 		"A=b\r\n\r\nsecret":              "line 3: must be NAME=value",
 		"A='\n'\nB=\"secret":             "line 3: B has a quote",
@@ -64,7 +64,7 @@ func TestEnvFileNamesItsMistakeAndNoValue(t *testing.T) {
 	}
 }
 
-func TestEnvFilesYieldToLaterOnesAndToTheEnvironment(t *testing.T) {
+func TestLaterEnvFilesAndEnvironmentTakePrecedence(t *testing.T) {
 	var paths []string
 	for _, text := range []string{"A=1\nB=1\nC=1\nD=1", "A=2\nB=2"} {
 		paths = append(paths, filepath.Join(t.TempDir(), "env"))

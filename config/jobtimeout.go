@@ -12,13 +12,13 @@ func (c *Config) JobTimeoutName() string {
 func (c *Config) IsJobTimeoutSet() bool { return c.IsSet("JOB_TIMEOUT") || c.IsSet("LEND_HOLD") }
 
 // resolveJobTimeout gives both names of the setting the value in force.
-func resolveJobTimeout(c *Config, bad func(name, format string, args ...any)) {
+func resolveJobTimeout(c *Config, report func(name, format string, args ...any)) {
 	switch {
 	case !c.IsSet("LEND_HOLD"):
 		c.LendHold = c.JobTimeout
 	case !c.IsSet("JOB_TIMEOUT"):
 		c.JobTimeout = c.LendHold
 	case c.JobTimeout != c.LendHold:
-		bad(Prefix+"JOB_TIMEOUT", "differs from %sLEND_HOLD, which is another name of it; set one", Prefix)
+		report(Prefix+"JOB_TIMEOUT", "differs from %sLEND_HOLD, which is another name of it; set one", Prefix)
 	}
 }

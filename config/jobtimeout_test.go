@@ -19,7 +19,7 @@ func TestJobTimeoutHasTwoNames(t *testing.T) {
 		{[]string{hold + "=1h", timeout + "="}, hold},
 		{[]string{hold + "=60min", timeout + "=1h"}, timeout},
 	} {
-		c, err := Load(least(tc.set...))
+		c, err := Load(minimalEnv(tc.set...))
 		require.NoError(t, err, tc.set)
 		assert.Equal(t, time.Hour, c.JobTimeout, tc.set)
 		assert.Equal(t, tc.name, c.JobTimeoutName(), tc.set)
@@ -27,6 +27,6 @@ func TestJobTimeoutHasTwoNames(t *testing.T) {
 		assert.Contains(t, c.Effective(), hold+"=1h0m0s", tc.set)
 	}
 
-	_, err := Load(least(hold+"=1h", timeout+"=2h"))
+	_, err := Load(minimalEnv(hold+"=1h", timeout+"=2h"))
 	assert.EqualError(t, err, timeout+": differs from "+hold+", which is another name of it; set one")
 }

@@ -23,8 +23,8 @@ const maxSecretFile = 64 << 10
 type field struct {
 	name, def, doc, min, max string
 	// choices are the values that a setting may have; nil means any.
-	choices    []string
-	need, file bool
+	choices        []string
+	required, file bool
 	// component is set if the value is compared with identities, which are in lower case.
 	component bool
 	index     int
@@ -41,7 +41,7 @@ func fields() []field {
 		g := t.Field(i).Tag
 		f := field{
 			name: Prefix + g.Get("env"), def: g.Get("default"), doc: g.Get("doc"), min: g.Get("min"), max: g.Get("max"),
-			need: g.Get("need") == "yes", file: g.Get("file") == "yes", component: g.Get("component") == "yes", index: i,
+			required: g.Get("need") == "yes", file: g.Get("file") == "yes", component: g.Get("component") == "yes", index: i,
 		}
 		if choices := g.Get("choice"); choices != "" {
 			f.choices = strings.Split(choices, ",")
@@ -63,10 +63,10 @@ func Names() []string {
 	return out
 }
 
-// ignored reports whether a variable has the prefix but is no setting: a variable of the
+// isIgnored reports whether a variable has the prefix but is no setting: a variable of the
 // tests, one that fencerider exec sets for its worker, or one that Kubernetes sets for a
 // Service named fencerider.
-func ignored(name string) bool {
+func isIgnored(name string) bool {
 	rest := strings.TrimPrefix(name, Prefix)
 	return slices.Contains([]string{"LEASE_ID", "FENCING_TOKEN", "EVENTS_SOCKET", "RUN_BY", "PORT"}, rest) ||
 		strings.HasPrefix(rest, "TEST_") || strings.HasPrefix(rest, "SERVICE_") || strings.HasPrefix(rest, "PORT_")
@@ -85,15 +85,15 @@ func (e *Error) Error() string { return strings.Join(e.Problems, "\n") }
 // The error is an [*Error].
 func Load(environ []string) (*Config, error) { return load(environ, true) }
 
-// LoadPart is Load for commands that need only some settings. It validates the settings that
+// LoadPartial is Load for commands that need only some settings. It validates the settings that
 // are present, and requires none.
-func LoadPart(environ []string) (*Config, error) { return load(environ, false) }
+func LoadPartial(environ []string) (*Config, error) { return load(environ, false) }
 
 // load reads the settings. With whole, it requires all those that a sidecar needs.
-func load(environ []string, whole bool) (*Config, error) {
+func load(environ []string, requireAll bool) (*Config, error) {
 	vars := make(map[string]string)
 	var problems []string
-	bad := func(name, format string, args ...any) {
+	report := func(name, format string, args ...any) {
 		problems = append(problems, name+": "+fmt.Sprintf(format, args...))
 	}
 	known := Names()
@@ -103,20 +103,20 @@ func load(environ []string, whole bool) (*Config, error) {
 			continue
 		}
 		if !slices.Contains(known, name) {
-			if ignored(name) || isLink(name, value) {
+			if isIgnored(name) || isServiceLink(name, value) {
 				continue
 			}
-			if near := meantSetting(name[:min(len(name), 128)], known); near != "" {
-				bad(name, "is not a setting; did you mean %s?", near)
+			if near := suggestSetting(name[:min(len(name), 128)], known); near != "" {
+				report(name, "is not a setting; did you mean %s?", near)
 			} else {
-				bad(name, "is not a setting; `fencerider config --table` lists them")
+				report(name, "is not a setting; `fencerider config --table` lists them")
 			}
 			continue
 		}
 		// An empty variable counts as not set, since templates leave out a setting that way.
 		// An empty WORKER_PASSWORD is refused, since without a password everybody gets in.
 		if value == "" && name == Prefix+"WORKER_PASSWORD" {
-			bad(name, "is set to nothing, which would let everybody in; unset it if that is meant")
+			report(name, "is set to nothing, which would let everybody in; unset it if that is meant")
 		}
 		if value != "" {
 			vars[name] = value
@@ -132,51 +132,51 @@ func load(environ []string, whole bool) (*Config, error) {
 		}
 		delete(vars, f.name+"_FILE")
 		if _, both := vars[f.name]; both {
-			bad(f.name, "is set, and %s_FILE is, too; set one", f.name)
+			report(f.name, "is set, and %s_FILE is, too; set one", f.name)
 			continue
 		}
-		secret, err := readSecret(cmp.Or(credentialOf(environ, path), path))
+		secret, err := readSecret(cmp.Or(systemdCredentialPath(environ, path), path))
 		if err != nil && isUnusedCredential(environ, vars, f.name) {
 			continue
 		}
 		if err != nil {
-			bad(f.name+"_FILE", "%v", err)
+			report(f.name+"_FILE", "%v", err)
 			continue
 		}
 		vars[f.name] = secret
 	}
 	useCredentials(environ, vars)
 	if err := loadKeysCredential(environ, vars); err != nil {
-		bad(Prefix+"API_KEYS_FILE", "%v", err)
+		report(Prefix+"API_KEYS_FILE", "%v", err)
 	}
 	for _, f := range fields() {
 		if value, set := vars[f.name]; set {
 			if !f.file && strings.Contains(value, "${") && !strings.Contains(value, "{any:") {
-				bad(f.name, "has a ${...} that was not replaced")
+				report(f.name, "has a ${...} that was not replaced")
 				delete(vars, f.name)
 				continue
 			}
-			vars[f.name] = f.typed(value)
+			vars[f.name] = f.normalize(value)
 			if vars[f.name] == "" {
 				delete(vars, f.name)
 			}
 		}
 	}
-	c := &Config{given: slices.Sorted(maps.Keys(vars))}
+	c := &Config{setVariables: slices.Sorted(maps.Keys(vars))}
 	err := env.ParseWithOptions(c, env.Options{Environment: vars, Prefix: Prefix, DefaultValueTagName: "default"})
 	if agg, ok := errors.AsType[env.AggregateError](err); ok {
 		for _, e := range agg.Errors {
-			bad(nameOf(e), "%s", reasonOf(e))
+			report(nameOf(e), "%s", reasonOf(e))
 		}
 	} else if err != nil {
-		bad("environment", "cannot be read")
+		report("environment", "cannot be read")
 	}
 	c.AuditDatabase = databaseOf(c.AuditDatabase)
 	if len(problems) == 0 {
-		check(c, whole, bad)
+		check(c, requireAll, report)
 	}
-	if whole && vars[Prefix+"COUCHDB_URL"]+vars[Prefix+"AMQP_URL"] == "" {
-		problems = append(problems, Unprefixed(environ)...)
+	if requireAll && vars[Prefix+"COUCHDB_URL"]+vars[Prefix+"AMQP_URL"] == "" {
+		problems = append(problems, MissingPrefixHints(environ)...)
 	}
 	if len(problems) > 0 {
 		slices.Sort(problems)

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// shown is a field's value as it may be shown.
-func shown(v reflect.Value) string {
+// displayValue is a field's value as it may be shown.
+func displayValue(v reflect.Value) string {
 	switch x := v.Interface().(type) {
 	case []string:
 		return strings.Join(x, ",")
@@ -30,7 +30,7 @@ func Table() string {
 		if f.min != "" {
 			doc += fmt.Sprintf(" (%s to %s)", f.min, f.max)
 		}
-		if f.need {
+		if f.required {
 			doc += ". Required"
 		}
 		if f.file {
@@ -47,8 +47,8 @@ func (c *Config) Effective() string {
 	var b strings.Builder
 	v := reflect.ValueOf(*c)
 	for _, f := range fields() {
-		value := shown(v.Field(f.index))
-		if inForce := c.withoutSetting(f.name); inForce != "" {
+		value := displayValue(v.Field(f.index))
+		if inForce := c.describeUnset(f.name); inForce != "" {
 			fmt.Fprintf(&b, "# %s is not set: %s\n", f.name, inForce)
 			value = ""
 		}
@@ -57,8 +57,8 @@ func (c *Config) Effective() string {
 	return b.String()
 }
 
-// withoutSetting describes the limit in force if a setting is not set, and its default alone would mislead. Otherwise it is empty.
-func (c *Config) withoutSetting(variable string) string {
+// describeUnset describes the limit in force if a setting is not set, and its default alone would mislead. Otherwise it is empty.
+func (c *Config) describeUnset(variable string) string {
 	switch name := strings.TrimPrefix(variable, Prefix); {
 	case c.IsSet(name):
 	case name == "JOB_TIMEOUT" && !c.IsJobTimeoutSet():
@@ -79,7 +79,7 @@ func (c *Config) JSON() ([]byte, error) {
 	out := make(map[string]string)
 	v := reflect.ValueOf(*c)
 	for _, f := range fields() {
-		out[f.name] = shown(v.Field(f.index))
+		out[f.name] = displayValue(v.Field(f.index))
 	}
 	return json.MarshalIndent(out, "", "  ")
 }

@@ -9,15 +9,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestCopiedLineSetsNoLimitThatWasNotSet(t *testing.T) {
-	c, err := Load(least())
+func TestCopyingEffectiveOutputSetsNoNewLimit(t *testing.T) {
+	c, err := Load(minimalEnv())
 	require.NoError(t, err)
 
 	for _, name := range []string{"JOB_TIMEOUT", "LEND_HOLD", "EFFECT_MAX_BYTES", "COUCH_MAX_BODY_BYTES"} {
 		line := regexp.MustCompile("(?m)^" + Prefix + name + "=.*$").FindString(c.Effective())
 		require.NotEmpty(t, line, name)
 
-		copied, err := Load(least(line))
+		copied, err := Load(minimalEnv(line))
 
 		require.NoError(t, err)
 		assert.False(t, copied.IsSet(name), name)
@@ -26,15 +26,15 @@ func TestCopiedLineSetsNoLimitThatWasNotSet(t *testing.T) {
 }
 
 func TestLimitThatIsSetToItsDefaultIsShown(t *testing.T) {
-	c, err := Load(least(Prefix+"JOB_TIMEOUT=10m", Prefix+"EFFECT_MAX_BYTES=1MiB"))
+	c, err := Load(minimalEnv(Prefix+"JOB_TIMEOUT=10m", Prefix+"EFFECT_MAX_BYTES=1MiB"))
 	require.NoError(t, err)
 
 	assert.Contains(t, c.Effective(), "FENCERIDER_JOB_TIMEOUT=10m0s\n")
 	assert.Contains(t, c.Effective(), "FENCERIDER_EFFECT_MAX_BYTES=1048576\n")
 }
 
-func TestProgramsGetTheDefaultOfALimitThatIsNotSet(t *testing.T) {
-	c, err := Load(least())
+func TestJSONShowsTheDefaultOfAnUnsetLimit(t *testing.T) {
+	c, err := Load(minimalEnv())
 	require.NoError(t, err)
 	text, err := c.JSON()
 	require.NoError(t, err)

@@ -1,7 +1,7 @@
 package config
 
-// Unprefixed has a line for each server whose address is in the worker's variable, but not in the sidecar's setting.
-func Unprefixed(environ []string) (lines []string) {
+// MissingPrefixHints has a line for each server whose address is in the worker's variable, but not in the sidecar's setting.
+func MissingPrefixHints(environ []string) (lines []string) {
 	for _, name := range []string{"COUCHDB_URL", "AMQP_URL"} {
 		if Lookup(environ, name) != "" && Lookup(environ, Prefix+name) == "" {
 			lines = append(lines, Prefix+name+": is not set; give it the address in "+name+", which only `fencerider dev` reads")

@@ -54,8 +54,8 @@ func digest(data []byte) string {
 	return "md5-" + base64.StdEncoding.EncodeToString(sum[:])
 }
 
-// noise is data that does not compress, always the same.
-func noise(n int) []byte {
+// randomBytes is data that does not compress, always the same.
+func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{7}).Read(b)
 	return b
@@ -129,7 +129,7 @@ func TestAttachmentConditions(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestStaleHoldersAttachmentsAreRefused(t *testing.T) {
+func TestAttachmentsOfAStaleLeaseAreRefused(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.leases.Refs = []leaseclient.Ref{fencetest.Ref("x", 7)}
@@ -190,7 +190,7 @@ func TestMultipartDocuments(t *testing.T) {
 		t.Helper()
 		return s.must(s.via("PUT", path, body, "Content-Type", ct), want)
 	}
-	big := string(noise(maxInline + 1))
+	big := string(randomBytes(maxInline + 1))
 	follows := func(name string, data string) string {
 		return fmt.Sprintf(`"%s":{"follows":true,"content_type":"x/y","length":%d,"digest":"%s"}`, name, len(data), digest([]byte(data)))
 	}
@@ -249,13 +249,13 @@ func TestLostLeaseStopsAStreamBeforeItsLastByte(t *testing.T) {
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}
 	}
-	s.refused(s.via("PUT", "/doc/a", string(noise(maxInline+1))), leaseclient.CodeLost)
+	s.refused(s.via("PUT", "/doc/a", string(randomBytes(maxInline+1))), leaseclient.CodeLost)
 	if s.stored("/doc").code != 404 {
 		t.Error("the attachment of a lost lease is there")
 	}
 	s.gate.Refuse, s.gate.Bound = nil, -1
 	s.gate.Settle = func(*fence.Accepted) leaseclient.Outcome { return leaseclient.OutcomeRefused }
-	r := s.via("PUT", "/doc/a", string(noise(maxInline+1)))
+	r := s.via("PUT", "/doc/a", string(randomBytes(maxInline+1)))
 	assert.Equal(t, 503, r.code, r.body)
 	assert.Equal(t, "upstream_unavailable", r.header.Get("Fencerider-Code"), r.body)
 	if s.stored("/doc").code != 404 {
@@ -278,7 +278,7 @@ func TestCompressedAndChunkedAttachments(t *testing.T) {
 	}
 	// The body does not declare its length.
 	for _, n := range []int{10, maxInline + 1} {
-		data := noise(n)
+		data := randomBytes(n)
 		path := fmt.Sprintf("/chunked%d/a", n)
 		r, err := http.NewRequest("PUT", s.url+"/"+s.db+path, io.MultiReader(bytes.NewReader(data)))
 		require.NoError(t, err)
@@ -344,7 +344,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 func TestAttachmentsOverTheLimitAreRefused(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.MaxAttachment = maxInline + 1 })
-	big := string(noise(maxInline + 2))
+	big := string(randomBytes(maxInline + 2))
 	if r := s.via("PUT", "/doc/a", big); r.code != 413 {
 		t.Errorf("an attachment above the limit is answered %d %s", r.code, r.body)
 	}
@@ -360,10 +360,10 @@ func TestAttachmentsOverTheLimitAreRefused(t *testing.T) {
 	}
 }
 
-func TestUnfencedUploadTakesItsTime(t *testing.T) {
+func TestUnfencedUploadHasNoWriteTimeout(t *testing.T) {
 	t.Parallel()
 	// The timeout bounds the pause between two pieces, which can take seconds on a busy machine.
-	s, _ := setupWatched(t, func(o *Options) { o.Timeout = 4 * time.Second })
+	s, _ := setupRecording(t, func(o *Options) { o.Timeout = 4 * time.Second })
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"free:*\", fence: off}\n    - {database: DB, identity: {target_id: x}}\n")
 	// One piece every 200 ms, for longer than the time limit of a fenced write.
 	tick := time.NewTicker(200 * time.Millisecond)

@@ -44,8 +44,8 @@ func TestRefusalHasOneCorrelationID(t *testing.T) {
 	}
 }
 
-// TestRefusalOfCouchDBIsNoDecisionOfTheFence: who shows no login hears CouchDB's own answer.
-func TestRefusalOfCouchDBIsNoDecisionOfTheFence(t *testing.T) {
+// TestCouchDBRefusalIsNotReportedAsFenceResult: who shows no login hears CouchDB's own answer.
+func TestCouchDBRefusalIsNotReportedAsFenceResult(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	var seen []fence.WriteResult
@@ -59,8 +59,8 @@ func TestRefusalOfCouchDBIsNoDecisionOfTheFence(t *testing.T) {
 	}
 }
 
-// TestUnreachableCouchDBIsReportedAsTheWorkerIsTold: status and metrics have the code of the worker's answer.
-func TestUnreachableCouchDBIsReportedAsTheWorkerIsTold(t *testing.T) {
+// TestUnreachableCouchDBIsReportedWithTheWorkersError: status and metrics have the code of the worker's answer.
+func TestUnreachableCouchDBIsReportedWithTheWorkersError(t *testing.T) {
 	t.Parallel()
 	gone := httptest.NewServer(http.NotFoundHandler())
 	up, err := url.Parse(gone.URL)
@@ -68,7 +68,7 @@ func TestUnreachableCouchDBIsReportedAsTheWorkerIsTold(t *testing.T) {
 	gone.Close()
 	var seen []fence.WriteResult
 	h, err := New(withLimits(t, Options{
-		Upstream: clientOf(t, up), Policy: func() *policy.Policy { return nil }, Gate: &fencetest.Gate{}, Memory: &fencetest.Memory{},
+		Upstream: clientOf(t, up), Policy: func() *policy.Policy { return nil }, Gate: &fencetest.Gate{}, Memos: &fencetest.MemoStore{},
 		Leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, OnResult: func(v fence.WriteResult) { seen = append(seen, v) },
 	}))
 	require.NoError(t, err)

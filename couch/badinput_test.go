@@ -22,8 +22,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// watched is a scripted CouchDB that records the requests it gets.
-type watched struct {
+// recordingCouch is a scripted CouchDB that records the requests it gets.
+type recordingCouch struct {
 	scriptedCouch
 	mu       sync.Mutex
 	requests []string
@@ -31,7 +31,7 @@ type watched struct {
 }
 
 // ServeHTTP implements [http.Handler].
-func (c *watched) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (c *recordingCouch) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	c.mu.Lock()
 	c.requests = append(c.requests, r.Method+" "+r.RequestURI)
 	c.headers = append(c.headers, r.Header.Clone())
@@ -40,7 +40,7 @@ func (c *watched) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // changes lists the requests that were not reads.
-func (c *watched) changes() []string {
+func (c *recordingCouch) changes() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var out []string
@@ -52,10 +52,10 @@ func (c *watched) changes() []string {
 	return out
 }
 
-// setupWatched returns a handler in front of a server that records its requests.
-func setupWatched(t *testing.T, mod ...func(*Options)) (*setup, *watched) {
+// setupRecording returns a handler in front of a server that records its requests.
+func setupRecording(t *testing.T, mod ...func(*Options)) (*setup, *recordingCouch) {
 	t.Helper()
-	c := &watched{scriptedCouch: scriptedCouch{docs: make(map[string]*scriptedDoc)}}
+	c := &recordingCouch{scriptedCouch: scriptedCouch{docs: make(map[string]*scriptedDoc)}}
 	srv := httptest.NewServer(c)
 	t.Cleanup(srv.Close)
 	u, err := url.Parse(srv.URL)
@@ -67,9 +67,9 @@ func setupWatched(t *testing.T, mod ...func(*Options)) (*setup, *watched) {
 	return s, c
 }
 
-// wire sends raw bytes to the handler, and reads until the handler closes the connection. cut
+// sendRaw sends raw bytes to the handler, and reads until the handler closes the connection. cut
 // closes the sending side first.
-func (s *setup) wire(raw string, cut bool) string {
+func (s *setup) sendRaw(raw string, cut bool) string {
 	s.t.Helper()
 	c, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	require.NoError(s.t, err)
@@ -124,9 +124,9 @@ func TestSmuggledRequestsDoNotPassTheFence(t *testing.T) {
 		"an asterisk":         "OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n",
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, c := setupWatched(t)
+			s, c := setupRecording(t)
 			const last = "GET /db HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
-			out := s.wire(head+hidden+last, strings.Contains(name, "cut"))
+			out := s.sendRaw(head+hidden+last, strings.Contains(name, "cut"))
 			for _, r := range c.changes() {
 				// Where Go reads exactly one request, that request may reach CouchDB. The hidden
 				// request must not.
@@ -149,8 +149,8 @@ func TestSmuggledRequestsDoNotPassTheFence(t *testing.T) {
 
 func TestDatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
 	t.Parallel()
-	s, c := setupWatched(t)
-	out := s.wire("PUT /db/doc HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}DELETE /db HTTP/1.1\r\nHost: x\r\n\r\nPUT /db/doc?rev=%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}GET /db/doc HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", false)
+	s, c := setupRecording(t)
+	out := s.sendRaw("PUT /db/doc HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}DELETE /db HTTP/1.1\r\nHost: x\r\n\r\nPUT /db/doc?rev=%zz HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}GET /db/doc HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", false)
 	var got []string
 	for _, line := range strings.Split(out, "\r\n") {
 		if strings.Contains(line, "HTTP/1.1 ") {
@@ -168,7 +168,7 @@ func TestDatabasesDeletionIsRefusedOnTheSameConnection(t *testing.T) {
 
 func TestHeadersThatChooseAnotherPathAreDropped(t *testing.T) {
 	t.Parallel()
-	s, c := setupWatched(t)
+	s, c := setupRecording(t)
 	for _, method := range []string{"GET", "PUT"} {
 		body := ""
 		if method == "PUT" {
@@ -190,7 +190,7 @@ func TestHeadersThatChooseAnotherPathAreDropped(t *testing.T) {
 
 func TestBombsAreBounded(t *testing.T) {
 	t.Parallel()
-	s, c := setupWatched(t, func(o *Options) { o.MaxBody = 64 << 10 })
+	s, c := setupRecording(t, func(o *Options) { o.MaxBody = 64 << 10 })
 	var z bytes.Buffer
 	w := gzip.NewWriter(&z)
 	chunk := make([]byte, 64<<10)
@@ -225,14 +225,14 @@ func TestBombsAreBounded(t *testing.T) {
 	}
 }
 
-func TestStreamThatStallsGivesItsPlaceBack(t *testing.T) {
+func TestStalledStreamReleasesItsWriteSlot(t *testing.T) {
 	t.Parallel()
 	// The timeout also bounds the write that must succeed, which can take seconds on a busy machine.
-	s, c := setupWatched(t, func(o *Options) { o.Timeout = 5 * time.Second; o.MaxWrites = 1 })
+	s, c := setupRecording(t, func(o *Options) { o.Timeout = 5 * time.Second; o.MaxWrites = 1 })
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	require.NoError(t, err)
 	defer conn.Close()
-	_, err = fmt.Fprintf(conn, "PUT /%s/slow/att HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n\r\n%s", s.db, noise(1<<20))
+	_, err = fmt.Fprintf(conn, "PUT /%s/slow/att HTTP/1.1\r\nHost: x\r\nContent-Length: 10000000\r\n\r\n%s", s.db, randomBytes(1<<20))
 	require.NoError(t, err)
 	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	if b, err := io.ReadAll(conn); assert.NoError(t, err, "%s", b) {
@@ -247,10 +247,10 @@ func TestStreamThatStallsGivesItsPlaceBack(t *testing.T) {
 
 func TestWorkerThatHangsUpInAStreamWritesNothing(t *testing.T) {
 	t.Parallel()
-	s, _ := setupWatched(t)
+	s, _ := setupRecording(t)
 	conn, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	require.NoError(t, err)
-	_, err = fmt.Fprintf(conn, "PUT /%s/cut/att HTTP/1.1\r\nHost: x\r\nContent-Length: 2000000\r\n\r\n%s", s.db, noise(1999999))
+	_, err = fmt.Fprintf(conn, "PUT /%s/cut/att HTTP/1.1\r\nHost: x\r\nContent-Length: 2000000\r\n\r\n%s", s.db, randomBytes(1999999))
 	require.NoError(t, err)
 	_ = conn.Close()
 	// The refused writes no longer count as writes under way. Nothing was accepted or stored.

@@ -23,13 +23,13 @@ func badRequest(reason string) error {
 func (h *Handler) readBody(r *http.Request) ([]byte, error) {
 	switch enc := r.Header.Get("Content-Encoding"); enc {
 	case "", "identity":
-		return h.readWithin(r.Context(), r.Body, r.ContentLength)
+		return h.readWithinBudget(r.Context(), r.Body, r.ContentLength)
 	case "gzip":
 		z, err := gzip.NewReader(r.Body)
 		if err != nil {
 			return nil, badRequest("Request body is not properly gzipped.")
 		}
-		return h.readWithin(r.Context(), z, -1)
+		return h.readWithinBudget(r.Context(), z, -1)
 	default:
 		return nil, &docwrite.CouchError{
 			Status: http.StatusUnsupportedMediaType, Name: "bad_content_encoding", Reason: "Content-Encoding must be gzip or nothing",
@@ -48,14 +48,14 @@ func (h *Handler) bodyTooLarge() error {
 // specialFields are the fields with a leading underscore that CouchDB accepts, besides those of the replicator.
 var specialFields = []string{"_id", "_rev", "_deleted", "_attachments", "_conflicts", "_deleted_conflicts", "_revs_info", "_local_seq", "_access"}
 
-// parseWhole parses one document of a write. Attachments may follow it in a multipart body.
-func (h *Handler) parseWhole(body []byte) (*jsonedit.Object, error) {
+// parseMultipartDocument parses one document of a write. Attachments may follow it in a multipart body.
+func (h *Handler) parseMultipartDocument(body []byte) (*jsonedit.Object, error) {
 	o, err := jsonedit.ParseObject(body, jsonedit.Limits{MaxBytes: int(h.opts.MaxBody)})
 	switch {
 	case errors.Is(err, jsonedit.ErrNotObject):
 		return nil, badRequest("Document must be a JSON object")
 	case err != nil:
-		return nil, notJSON(err)
+		return nil, jsonParseError(err)
 	}
 	if _, found := o.Field("_revisions"); found {
 		return nil, unsupported("_revisions disables the revision check of a write; send _rev")
@@ -71,7 +71,7 @@ func (h *Handler) parseWhole(body []byte) (*jsonedit.Object, error) {
 
 // parseDocument parses one document that no attachments follow.
 func (h *Handler) parseDocument(body []byte) (*jsonedit.Object, error) {
-	o, err := h.parseWhole(body)
+	o, err := h.parseMultipartDocument(body)
 	if err != nil {
 		return nil, err
 	}
@@ -88,16 +88,16 @@ func (h *Handler) parseDocument(body []byte) (*jsonedit.Object, error) {
 	return o, nil
 }
 
-// condition returns the revision that a write of one document names. The revision can be in the
+// requestedRevision returns the revision that a write of one document names. The revision can be in the
 // body, in the query and in the If-Match header. They must agree.
-func condition(r *http.Request, req *exchange, o *jsonedit.Object) (request.Revision, error) {
+func requestedRevision(r *http.Request, req *exchange, o *jsonedit.Object) (request.Revision, error) {
 	var found request.Revision
 	take := func(text, clash string) error {
 		rev, ok := request.ParseRevision(text)
 		if !ok {
 			return badRequest("Invalid rev format")
 		}
-		if !found.None() && found != rev {
+		if !found.IsZero() && found != rev {
 			return badRequest(clash)
 		}
 		found = rev

@@ -49,22 +49,22 @@ func (p *testPool) used() []string {
 
 // testHandle is a use of a lease of a [testPool].
 type testHandle struct {
-	pool   *testPool
-	target string
+	pool *testPool
+	key  string
 }
 
-func (h testHandle) Ref() leaseclient.Ref { return fencetest.Ref(h.target, 5) }
+func (h testHandle) Ref() leaseclient.Ref { return fencetest.Ref(h.key, 5) }
 func (testHandle) Lost() <-chan struct{}  { return nil }
 
 func (h testHandle) Release(fence.Linger) {
 	h.pool.mu.Lock()
 	defer h.pool.mu.Unlock()
-	i := slices.Index(h.pool.inUse, h.target)
+	i := slices.Index(h.pool.inUse, h.key)
 	h.pool.inUse = slices.Delete(h.pool.inUse, i, i+1)
 }
 
-// fences gives the handler a policy with this section couch.
-func (s *setup) fences(section string) {
+// setPolicy gives the handler a policy with this section couch.
+func (s *setup) setPolicy(section string) {
 	s.t.Helper()
 	const head = "version: 2\ndefaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}\ncouch: "
 	var err error
@@ -72,8 +72,8 @@ func (s *setup) fences(section string) {
 	require.NoError(s.t, err)
 }
 
-// bulkOfTargets returns a _bulk_docs that creates the documents t000, t001 and so on, the last one first.
-func bulkOfTargets(n int) string {
+// bulkOfKeys returns a _bulk_docs that creates the documents t000, t001 and so on, the last one first.
+func bulkOfKeys(n int) string {
 	var docs []string
 	for i := range n {
 		docs = append(docs, fmt.Sprintf(`{"_id":"t%03d"}`, n-1-i))
@@ -81,7 +81,7 @@ func bulkOfTargets(n int) string {
 	return `{"docs":[` + strings.Join(docs, ",") + `]}`
 }
 
-func TestBulkWaitsForATargetOnlyWithTheLeasesBeforeIt(t *testing.T) {
+func TestBulkHoldsOnlyEarlierLeasesWhileWaitingForAKey(t *testing.T) {
 	t.Parallel()
 	pool := &testPool{busy: []string{"t004", "t030"}}
 	pool.onWait = func(_ context.Context, target string) bool {
@@ -91,19 +91,19 @@ func TestBulkWaitsForATargetOnlyWithTheLeasesBeforeIt(t *testing.T) {
 		return true
 	}
 	s := newSetup(t, func(o *Options) { o.Pool = pool })
-	s.fences(`{rules: [` + ownTargets + `]}`)
-	if r := s.must(s.via("POST", "/_bulk_docs", bulkOfTargets(100)), 201); strings.Count(r.body, `"ok":true`) != 100 {
+	s.setPolicy(`{rules: [` + ownTargets + `]}`)
+	if r := s.must(s.via("POST", "/_bulk_docs", bulkOfKeys(100)), 201); strings.Count(r.body, `"ok":true`) != 100 {
 		t.Errorf("not every document is stored: %s", r.body)
 	}
 	s.requireCommitsEnded()
 }
 
-func TestBulkStoresTheFreeTargetsAfterItsWaitsHaveRunOut(t *testing.T) {
+func TestBulkStoresFreeKeysAfterItsWaitsTimeOut(t *testing.T) {
 	t.Parallel()
 	pool := &testPool{busy: []string{"t001", "t005"}, onWait: func(ctx context.Context, _ string) bool { <-ctx.Done(); return false }}
 	s := newSetup(t, func(o *Options) { o.Pool, o.Timeout = pool, 5*time.Second })
-	s.fences(`{rules: [` + ownTargets + `]}`)
-	r := s.must(s.via("POST", "/_bulk_docs", bulkOfTargets(10)), 201)
+	s.setPolicy(`{rules: [` + ownTargets + `]}`)
+	r := s.must(s.via("POST", "/_bulk_docs", bulkOfKeys(10)), 201)
 	if strings.Count(r.body, `"ok":true`) != 8 || strings.Count(r.body, `"reason":"lease_conflict`) != 2 {
 		t.Errorf("want eight stored documents and two busy targets: %s", r.body)
 	}
@@ -113,13 +113,13 @@ func TestBulkStoresTheFreeTargetsAfterItsWaitsHaveRunOut(t *testing.T) {
 func TestBulkSendsItsAcceptedRowsWhileAnotherLockIsBlocked(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.Pool, o.Timeout = &testPool{}, time.Minute })
-	s.fences(`{rules: [` + ownTargets + `]}`)
+	s.setPolicy(`{rules: [` + ownTargets + `]}`)
 	s.gate.Delay = func(_ context.Context, ref leaseclient.Ref) {
 		if ref.Identity.TargetID == "t001" {
 			s.stored("/_changes?feed=longpoll&timeout=30000") // returns when another row is stored
 		}
 	}
-	r := s.must(s.via("POST", "/_bulk_docs", bulkOfTargets(3)), 201)
+	r := s.must(s.via("POST", "/_bulk_docs", bulkOfKeys(3)), 201)
 	if late := s.gate.Abandoned(); strings.Count(r.body, `"ok":true`) != 3 || len(late) > 0 {
 		t.Errorf("%d rows were left to settlement, and the answer is %s", len(late), r.body)
 	}
@@ -129,7 +129,7 @@ func TestBulkSendsItsAcceptedRowsWhileAnotherLockIsBlocked(t *testing.T) {
 func TestBulkWithAnIllegalIDAmongManyStoredOnes(t *testing.T) {
 	t.Parallel()
 	s := layout{partitioned: true}.setup(t)
-	many := strings.ReplaceAll(bulkOfTargets(200), `"t`, `"p:`)
+	many := strings.ReplaceAll(bulkOfKeys(200), `"t`, `"p:`)
 	s.must(s.via("POST", "/_bulk_docs", strings.ReplaceAll(many, `"}`, `","text":"`+strings.Repeat("x", 1000)+`"}`)), 201)
 	body := strings.Replace(many, "]", `,{"_id":"illegal"}]`, 1)
 	direct, through := s.do("POST", s.direct+"/"+s.db+"/_bulk_docs", body, nil), s.via("POST", "/_bulk_docs", body)

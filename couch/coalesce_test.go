@@ -17,8 +17,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// recordingWay counts the requests to CouchDB, and keeps the bodies of those that several documents can share.
-type recordingWay struct {
+// recordingTransport counts the requests to CouchDB, and keeps the bodies of those that several documents can share.
+type recordingTransport struct {
 	http.RoundTripper
 	mu     sync.Mutex
 	asked  map[string]int
@@ -26,7 +26,7 @@ type recordingWay struct {
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (s *recordingWay) RoundTrip(r *http.Request) (*http.Response, error) {
+func (s *recordingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	kind := r.Method
 	if i := strings.LastIndex(r.URL.Path, "/_"); i >= 0 {
 		kind = r.URL.Path[i+1:]
@@ -49,7 +49,7 @@ func (s *recordingWay) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // carried reports whether one request has had a text at least n times.
-func (s *recordingWay) carried(text string, n int) bool {
+func (s *recordingTransport) carried(text string, n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.shared, func(body string) bool { return strings.Count(body, text) >= n })
@@ -61,7 +61,7 @@ func (s *recordingWay) carried(text string, n int) bool {
 func TestCreationsThatWaitAreCoalesced(t *testing.T) {
 	way := client.NewTransport(client.Options{})
 	t.Cleanup(way.CloseIdleConnections)
-	recorded := &recordingWay{RoundTripper: way, asked: make(map[string]int)}
+	recorded := &recordingTransport{RoundTripper: way, asked: make(map[string]int)}
 	s := newSetup(t, func(o *Options) { o.Upstream.Transport = recorded })
 	const validation = `{"validate_doc_update":"function(n) { if (n.no) throw({forbidden: 'not this one'}); if (n.bad) n.a.b.c; }"}`
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/v", validation, nil), 201)
@@ -118,13 +118,13 @@ func (s *setup) createsAtOnce(prefix string, alone reply, refusedBody string, st
 	}
 }
 
-// TestCreationWithAMadeUpIDNeedsNoRead: nobody else can have created the document, and CouchDB has
+// TestCreationWithAGeneratedIDNeedsNoRead: nobody else can have created the document, and CouchDB has
 // just let its worker use the database.
-func TestCreationWithAMadeUpIDNeedsNoRead(t *testing.T) {
+func TestCreationWithAGeneratedIDNeedsNoRead(t *testing.T) {
 	t.Parallel()
 	way := client.NewTransport(client.Options{})
 	t.Cleanup(way.CloseIdleConnections)
-	counted := &recordingWay{RoundTripper: way}
+	counted := &recordingTransport{RoundTripper: way}
 	s := newSetup(t, func(o *Options) { o.Upstream.Transport = counted })
 	for _, c := range []struct {
 		name, path, body string

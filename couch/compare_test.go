@@ -66,7 +66,7 @@ func (l layout) setup(t *testing.T) *setup {
 		s.must(s.do("PUT", s.direct+"/"+s.db+"?q=1&partitioned=true", "", nil), 201)
 	}
 	if l.rules != "" {
-		s.fences(l.rules)
+		s.setPolicy(l.rules)
 	}
 	return s
 }
@@ -240,12 +240,12 @@ func (s *sequence) feed() string {
 		rows = append(rows, fmt.Sprintf("\n%s %s", row.Changes, row.Doc))
 	}
 	// The changes of one request are in the order of their ids, and some ids are random.
-	slices.SortFunc(rows, func(a, b string) int { return strings.Compare(withoutChance(a), withoutChance(b)) })
+	slices.SortFunc(rows, func(a, b string) int { return strings.Compare(withoutRandomParts(a), withoutRandomParts(b)) })
 	return text + strings.Join(rows, "")
 }
 
-// withoutChance removes from a text what differs by chance or by the stamp.
-func withoutChance(text string) string {
+// withoutRandomParts removes from a text what differs by chance or by the stamp.
+func withoutRandomParts(text string) string {
 	return madeID.ReplaceAllString(madeHash.ReplaceAllString(stampMember.ReplaceAllString(text, ""), "-"), "ID")
 }
 
@@ -263,7 +263,7 @@ func (s *sequence) step() string {
 	}
 	text := fmt.Sprintf("%s %s %v %s\n%d %s %s %sfeed %s", method, path, header, body,
 		r.code, r.header.Get("Etag"), strings.TrimPrefix(r.header.Get("Location"), s.base), r.body, feed)
-	return withoutChance(text)
+	return withoutRandomParts(text)
 }
 
 // TestSequencesAreAlikeDirectlyAndThroughTheSidecar compares answers, documents and feed after every request.
@@ -288,7 +288,7 @@ func compare(t *testing.T, l layout, seed uint64) {
 	for i := range sides {
 		s := l.setup(t)
 		if rule := ordinaryRules[seed%uint64(len(ordinaryRules))]; rule != "" {
-			s.validates("function (n, o) { " + rule + " }")
+			s.installValidation("function (n, o) { " + rule + " }")
 		}
 		sides[i] = &sequence{
 			setup: s, partitioned: l.partitioned, base: []string{s.direct, s.url}[i] + "/" + s.db,
@@ -304,8 +304,8 @@ func compare(t *testing.T, l layout, seed uint64) {
 	sides[1].requireCommitsEnded()
 }
 
-// validates gives the database a validation function.
-func (s *setup) validates(function string) {
+// installValidation gives the database a validation function.
+func (s *setup) installValidation(function string) {
 	s.t.Helper()
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/_design/rules", `{"validate_doc_update":`+strconv.Quote(function)+`}`, nil), 201)
 }

@@ -195,8 +195,8 @@ func gzipped(body string) string {
 	return z.String()
 }
 
-// plainAnswer returns an answer without the parts that differ from run to run.
-func (d *side) plainAnswer(r reply) string {
+// normalizedResponse returns an answer without the parts that differ from run to run.
+func (d *side) normalizedResponse(r reply) string {
 	var b strings.Builder
 	fmt.Fprintln(&b, r.code)
 	for _, k := range slices.Sorted(maps.Keys(r.header)) {
@@ -263,9 +263,9 @@ func unstamped(v any) any {
 	return v
 }
 
-// intended lists the recorded requests whose answers differ on purpose, even with a policy that
+// intendedDifferences lists the recorded requests whose answers differ on purpose, even with a policy that
 // opens everything. Each has the name of the test that shows the difference.
-var intended = map[string]string{
+var intendedDifferences = map[string]string{
 	"validate rejects":       "diff_02: a document without a stamp gets one",
 	"validate accepts":       "diff_02: and so the one before it was stored",
 	"validate stale token":   "diff_02: the worker's own stamp is replaced",
@@ -298,7 +298,7 @@ func openPolicy(t *testing.T, dbs ...string) *policy.Policy {
 	return p
 }
 
-func TestSameRequestsAreAnsweredAlike(t *testing.T) {
+func TestResponsesMatchCouchDB(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	through := &side{s, s.url, s.db + "v", map[string]string{}}
@@ -323,23 +323,23 @@ func TestSameRequestsAreAnsweredAlike(t *testing.T) {
 			// one that comes before it.
 			a.body, b.body = "", ""
 		}
-		want, got := direct.plainAnswer(a), through.plainAnswer(b)
-		if (want != got) != (intended[r.Name] != "") {
+		want, got := direct.normalizedResponse(a), through.normalizedResponse(b)
+		if (want != got) != (intendedDifferences[r.Name] != "") {
 			t.Errorf("%s: %s %s\ndirectly:\n%s\nthrough the sidecar:\n%s", r.Name, r.Request.Method, r.Request.Path, want, got)
 		}
 	}
 	s.requireCommitsEnded()
 }
 
-// TestRecordedAnswersAreGivenAgain sends recorded requests through the sidecar to a scripted
+// TestResponsesMatchRecordings sends recorded requests through the sidecar to a scripted
 // server and compares what the worker hears with the recording.
-func TestRecordedAnswersAreGivenAgain(t *testing.T) {
+func TestResponsesMatchRecordings(t *testing.T) {
 	t.Parallel()
 	s := setupAt(t, newScriptedCouch(t))
 	through := &side{s, s.url, s.db, map[string]string{}}
 	asked := 0
 	for _, r := range recordings(t) {
-		if !slices.Contains(scriptedAnswers, r.Name) {
+		if !slices.Contains(scriptedResponses, r.Name) {
 			continue
 		}
 		asked++
@@ -360,8 +360,8 @@ func TestRecordedAnswersAreGivenAgain(t *testing.T) {
 			}
 		}
 	}
-	if asked != len(scriptedAnswers) {
-		t.Errorf("%d requests of %d are in the recording", asked, len(scriptedAnswers))
+	if asked != len(scriptedResponses) {
+		t.Errorf("%d requests of %d are in the recording", asked, len(scriptedResponses))
 	}
 	s.requireCommitsEnded()
 }

@@ -15,10 +15,10 @@ func (h *Handler) findDeleted(r *http.Request, req *exchange, x *documentWrite, 
 		x.deleted = x.Winner.Body
 		return h.findLoser(r, req, x, id)
 	}
-	if !keyed(r) || x.Rev == "" {
+	if !hasIdempotencyKey(r) || x.Rev == "" {
 		return nil
 	}
-	d, err := h.up.At(r.Context(), req.class.Database, id, req.policy.StampPath(), x.Revision(), credentials(r))
+	d, err := h.upstream.FetchRevision(r.Context(), req.class.Database, id, req.policy.StampPath(), x.Revision(), credentials(r))
 	if d != nil {
 		x.deleted = d.Body
 	}
@@ -31,7 +31,7 @@ func (h *Handler) findLoser(r *http.Request, req *exchange, x *documentWrite, id
 	if d := x.Winner; x.Rev == "" || !d.Exists || d.Rev == x.Revision() {
 		return nil
 	}
-	leaves, err := h.up.Leaves(r.Context(), req.class.Database, id, req.policy.StampPath(), credentials(r))
+	leaves, err := h.upstream.Leaves(r.Context(), req.class.Database, id, req.policy.StampPath(), credentials(r))
 	if err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (x *documentWrite) nothingToDelete(kind request.Kind) error {
 // conflict with such rows, and the deleted leaves would take the merged content with them.
 func (h *Handler) protectMerges(r *http.Request, req *exchange, rows []*bulkRow) {
 	deletions := make(map[string][]*documentWrite)
-	for _, row := range fenced(rows) {
+	for _, row := range fencedRows(rows) {
 		if row.write.Deletes {
 			deletions[row.id] = append(deletions[row.id], row.write)
 		}
@@ -73,7 +73,7 @@ func (h *Handler) protectMerges(r *http.Request, req *exchange, rows []*bulkRow)
 		if len(others) == 0 || row.write != nil && row.write.Deletes {
 			continue
 		}
-		if refusal := h.ownRefusal(r, req, row, others[0].Winner); refusal != nil {
+		if refusal := h.sidecarOnlyRefusal(r, req, row, others[0].Winner); refusal != nil {
 			for _, x := range others {
 				x.Refusal = refusal
 			}
@@ -82,9 +82,9 @@ func (h *Handler) protectMerges(r *http.Request, req *exchange, rows []*bulkRow)
 	}
 }
 
-// ownRefusal returns the error of a row that the sidecar refuses, although CouchDB might store it. CouchDB extends a
+// sidecarOnlyRefusal returns the error of a row that the sidecar refuses, although CouchDB might store it. CouchDB extends a
 // losing leaf, too.
-func (h *Handler) ownRefusal(r *http.Request, req *exchange, row *bulkRow, winner *docwrite.Document) error {
+func (h *Handler) sidecarOnlyRefusal(r *http.Request, req *exchange, row *bulkRow, winner *docwrite.Document) error {
 	if row.err != nil || row.write == nil {
 		return row.err
 	}

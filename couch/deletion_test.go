@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// targetInField gives the handler a policy that reads the target of a document from a field.
-func (s *setup) targetInField(field string) {
+// keyInField gives the handler a policy that reads the target of a document from a field.
+func (s *setup) keyInField(field string) {
 	s.t.Helper()
 	var err error
 	s.policy, err = policy.Parse([]byte(`
@@ -23,10 +23,10 @@ couch: {rules: [{database: `+s.db+`, identity: {target_id: "{doc.`+field+`}"}}]}
 	require.NoError(s.t, err)
 }
 
-func TestDeletionOfADocumentThatIsGoneNeedsNoTarget(t *testing.T) {
+func TestDeletionOfAMissingDocumentNeedsNoKey(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	s.targetInField("order")
+	s.keyInField("order")
 	rev := s.must(s.via("PUT", "/draft", `{"order":"x"}`), 201).member("rev")
 	tombstone := s.must(s.via("DELETE", "/draft?rev="+rev, ""), 200).member("rev")
 
@@ -58,7 +58,7 @@ func TestMergeThatTheSidecarRefusesDeletesNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := newSetup(t)
-			s.targetInField("order")
+			s.keyInField("order")
 			leaves := fmt.Sprintf(`{"_id":"doc","_rev":%q,"order":"x"},{"_id":"doc","_rev":%q,"order":"x"}`, winner, loser)
 			s.must(s.do("POST", s.direct+"/"+s.db+"/_bulk_docs", `{"new_edits":false,"docs":[`+leaves+`]}`, nil), 201)
 

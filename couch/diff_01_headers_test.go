@@ -8,7 +8,7 @@ import (
 
 // diff_01: answers that the sidecar gives in CouchDB's words carry none of the
 // headers by which CouchDB names itself and its request.
-func TestDiff01OwnAnswersNameNoServer(t *testing.T) {
+func TestDiff01SidecarResponsesLackServerHeader(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{}`), 201)

@@ -7,7 +7,7 @@ import (
 
 // diff_07: bodies of fenced writes are bounded by the sidecar's own limits, in
 // bytes after decompression, in documents of one _bulk_docs, and in depth.
-func TestDiff07OwnLimits(t *testing.T) {
+func TestDiff07SidecarLimits(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.MaxBody = 10_000; o.MaxBulkDocs = 2 })
 	for limit, r := range map[string]reply{

@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Explained is the decision of a policy about one document of a request.
-type Explained struct {
+// DocumentDecision is the decision of a policy about one document of a request.
+type DocumentDecision struct {
 	// ID is the document's id. It is empty if CouchDB or the sidecar would choose one.
 	ID       string
 	Decision policy.Decision
@@ -27,7 +27,7 @@ type Explanation struct {
 	// Fenced is set for a write that needs a lease for its documents. A request that is neither
 	// fenced nor refused is forwarded as it is.
 	Fenced    bool
-	Documents []Explained
+	Documents []DocumentDecision
 }
 
 // Explain applies the table of endpoints and a policy to a request, exactly as the proxy does. It sends nothing. target
@@ -47,7 +47,7 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 	if !out.Fenced {
 		return out, nil
 	}
-	switch open, err := options(&exchange{method: method, target: t, policy: p, class: c}); {
+	switch open, err := checkQueryOptions(&exchange{method: method, target: t, policy: p, class: c}); {
 	case err != nil:
 		out.Fenced, out.Refused = false, leaseclient.AsError(err).Public()
 		return out, nil
@@ -62,17 +62,17 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 		}
 		// If the identity cannot be built, the decision is a refusal with its reason, so the error can be ignored.
 		d, _ := p.ResolveDocument(policy.DocumentWrite{
-			Database: c.Database, ID: id, Doc: doc, Sent: sent, Creates: creates(c, t, header, doc), Header: headerSource(header),
+			Database: c.Database, ID: id, Doc: doc, Sent: sent, Creates: isCreation(c, t, header, doc), Header: headerSource(header),
 		})
 		switch d.Verdict {
-		case policy.Fenced, policy.SingleLease, policy.InHand:
+		case policy.Fenced, policy.SingleLease, policy.AtWorker:
 			// A tombstone can always carry the stamp, whatever document it deletes.
-			if err := docwrite.TakesStamp(doc, p.StampPath()); c.Kind != request.Delete && leaseclient.CodeOf(err) == leaseclient.CodePolicyDenied {
+			if err := docwrite.CheckStampable(doc, p.StampPath()); c.Kind != request.Delete && leaseclient.CodeOf(err) == leaseclient.CodePolicyDenied {
 				d.Verdict, d.Reason = policy.Deny, leaseclient.AsError(err).Detail
 			}
 		case policy.Deny, policy.Off, policy.Pass:
 		}
-		out.Documents = append(out.Documents, Explained{ID: id, Decision: d})
+		out.Documents = append(out.Documents, DocumentDecision{ID: id, Decision: d})
 	}
 	if c.Kind != request.Bulk {
 		add(c.ID, body)
@@ -98,8 +98,8 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 	return out, nil
 }
 
-// creates reports whether a request sends a whole document without a revision.
-func creates(c request.Class, t request.Target, header http.Header, doc []byte) bool {
+// isCreation reports whether a request sends a whole document without a revision.
+func isCreation(c request.Class, t request.Target, header http.Header, doc []byte) bool {
 	o, err := jsonedit.ParseObject(doc, jsonedit.Limits{MaxBytes: len(doc)})
 	if err != nil || c.Kind != request.Put && c.Kind != request.Create && c.Kind != request.Bulk {
 		return false

@@ -42,8 +42,8 @@ func (c countedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// TestRowsGoTogetherAndNoneIsHeldBack: CouchDB sends a list row by row.
-func TestRowsGoTogetherAndNoneIsHeldBack(t *testing.T) {
+// TestRowsAreBatchedAndFlushedPromptly: CouchDB sends a list row by row.
+func TestRowsAreBatchedAndFlushedPromptly(t *testing.T) {
 	const rows = 400
 	read := make(chan struct{})
 	up := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -64,7 +64,7 @@ func TestRowsGoTogetherAndNoneIsHeldBack(t *testing.T) {
 	t.Cleanup(up.Close)
 	u, err := url.Parse(up.URL)
 	require.NoError(t, err)
-	h, err := New(withLimits(t, Options{Upstream: clientOf(t, u), Leases: &fencetest.Leases{}, Memory: &fencetest.Memory{}, Gate: &fencetest.Gate{}}))
+	h, err := New(withLimits(t, Options{Upstream: clientOf(t, u), Leases: &fencetest.Leases{}, Memos: &fencetest.MemoStore{}, Gate: &fencetest.Gate{}}))
 	require.NoError(t, err)
 	srv := httptest.NewUnstartedServer(h)
 	counted := &countedListener{Listener: srv.Listener}

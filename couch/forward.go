@@ -31,16 +31,16 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 		Rewrite: func(p *httputil.ProxyRequest) {
 			req, _ := p.In.Context().Value(requestKey{}).(*exchange)
 			p.Out.Method = req.method
-			p.Out.URL = h.up.Address(req.target)
-			p.Out.Host = h.up.URL.Host
+			p.Out.URL = h.upstream.Address(req.target)
+			p.Out.Host = h.upstream.URL.Host
 			p.Out.Header = forwardHeaders(p.In.Header)
-			h.refer(p.Out.Header, req.address)
-			replayable(p.Out, req.class.Kind == request.Read)
+			h.rewriteReferer(p.Out.Header, req.address)
+			makeRetryable(p.Out, req.class.Kind == request.Read)
 		},
 		ModifyResponse: func(res *http.Response) error {
 			req, _ := res.Request.Context().Value(requestKey{}).(*exchange)
-			req.awaited.responds(res.Request.Context(), res.StatusCode)
-			h.relocate(res.Header, req.address)
+			req.tracker.recordStatus(res.Request.Context(), res.StatusCode)
+			h.rewriteLocation(res.Header, req.address)
 			h.cacheRead(res, req)
 			if req.observeResponse != nil {
 				req.observeResponse(res)
@@ -66,10 +66,10 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 			}
 			req, _ := r.Context().Value(requestKey{}).(*exchange)
 			a, r := h.newLocalResponse(w, r)
-			a.awaited = req.awaited
-			h.refuse(a, r, passError(err, req.class.Kind == request.Read))
+			a.tracker = req.tracker
+			h.refuse(a, r, passThroughError(err, req.class.Kind == request.Read))
 		},
-		ErrorLog: log.New(libraryLines{h.opts.Logger}, "", 0),
+		ErrorLog: log.New(proxyLogWriter{h.opts.Logger}, "", 0),
 	}
 }
 
@@ -88,31 +88,31 @@ func (b *buffers) Put(p []byte) { b.pool.Put((*[32 << 10]byte)(p)) }
 // requestKey is the key of the [*exchange] in a context.
 type requestKey struct{}
 
-// pass forwards a request unchanged.
-func (h *Handler) pass(w http.ResponseWriter, r *http.Request, req *exchange) {
+// passThrough forwards a request unchanged.
+func (h *Handler) passThrough(w http.ResponseWriter, r *http.Request, req *exchange) {
 	if a, own := w.(*localResponse); own {
 		// CouchDB's response has its own headers.
 		w = a.ResponseWriter
-		req.awaited = a.awaited
+		req.tracker = a.tracker
 	}
 	if feed, _ := req.target.First("feed"); feed != "" && feed != "normal" {
-		req.awaited.becomesFeed()
+		req.tracker.markFeed()
 	}
 	if r.Method == http.MethodOptions || r.Header.Get("If-None-Match") != "" {
-		w = keepLength{w}
+		w = contentLengthWriter{w}
 	}
 	h.forward.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), requestKey{}, req)))
 }
 
-// keepLength keeps the Content-Length that CouchDB sends with the statuses 204 and 304. The HTTP library removes that
+// contentLengthWriter keeps the Content-Length that CouchDB sends with the statuses 204 and 304. The HTTP library removes that
 // header there, but does not recognize it in lower case.
-type keepLength struct{ http.ResponseWriter }
+type contentLengthWriter struct{ http.ResponseWriter }
 
 // Unwrap is for [http.ResponseController].
-func (w keepLength) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+func (w contentLengthWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteHeader implements [http.ResponseWriter].
-func (w keepLength) WriteHeader(code int) {
+func (w contentLengthWriter) WriteHeader(code int) {
 	header := w.Header()
 	if length, there := header["Content-Length"]; there && (code == http.StatusNoContent || code == http.StatusNotModified) {
 		delete(header, "Content-Length")
@@ -121,21 +121,21 @@ func (w keepLength) WriteHeader(code int) {
 	w.ResponseWriter.WriteHeader(code)
 }
 
-// passError returns the error for an unfenced request without a response. It is certain that nothing has changed only
+// passThroughError returns the error for an unfenced request without a response. It is certain that nothing has changed only
 // if nothing was sent, or if the request only reads.
-func passError(err error, reads bool) error {
+func passThroughError(err error, reads bool) error {
 	if _, notSent := errors.AsType[*client.NotSentError](err); notSent || reads {
 		return upstreamError(err)
 	}
-	return unfencedUnknown(err)
+	return unfencedOutcomeUnknown(err)
 }
 
-// libraryLines logs messages of the HTTP library, without the parts of a response that they quote.
-type libraryLines struct{ log *zap.Logger }
+// proxyLogWriter logs messages of the HTTP library, without the parts of a response that they quote.
+type proxyLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
-func (l libraryLines) Write(line []byte) (int, error) {
-	l.log.Info("the HTTP library reports a problem", zap.String("problem", client.Unquoted(string(line))))
+func (l proxyLogWriter) Write(line []byte) (int, error) {
+	l.log.Info("the HTTP library reports a problem", zap.String("problem", client.CutAtQuote(string(line))))
 	return len(line), nil
 }
 
@@ -152,32 +152,32 @@ func addressOf(r *http.Request) url.URL {
 	return u
 }
 
-// relocate replaces the upstream's address in a Location by the address that the worker knows.
-func (h *Handler) relocate(header http.Header, address url.URL) {
+// rewriteLocation replaces the upstream's address in a Location by the address that the worker knows.
+func (h *Handler) rewriteLocation(header http.Header, address url.URL) {
 	loc := header.Get("Location")
 	if loc == "" {
 		return
 	}
 	u, err := url.Parse(loc)
-	if err != nil || u.Host != h.up.URL.Host {
+	if err != nil || u.Host != h.upstream.URL.Host {
 		return
 	}
 	u.Scheme, u.Host = address.Scheme, address.Host
 	path := u.EscapedPath()
-	u.RawPath = strings.TrimPrefix(path, strings.TrimSuffix(h.up.URL.EscapedPath(), "/"))
+	u.RawPath = strings.TrimPrefix(path, strings.TrimSuffix(h.upstream.URL.EscapedPath(), "/"))
 	u.Path, _ = url.PathUnescape(u.RawPath)
 	header.Set("Location", u.String())
 }
 
-// refer replaces the address that the worker knows by the upstream's own one in a Referer. CouchDB
+// rewriteReferer replaces the address that the worker knows by the upstream's own one in a Referer. CouchDB
 // accepts a form only from a page of the server that receives it.
-func (h *Handler) refer(header http.Header, address url.URL) {
+func (h *Handler) rewriteReferer(header http.Header, address url.URL) {
 	referer := header.Get("Referer")
 	if referer == "" {
 		return
 	}
 	if u, err := url.Parse(referer); err == nil && u.Host != "" && u.Host == address.Host {
-		u.Host = h.up.URL.Host
+		u.Host = h.upstream.URL.Host
 		header.Set("Referer", u.String())
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// linked is a setup whose connections to CouchDB a test can break.
-func linked(t *testing.T) (*setup, *leasetest.Link) {
+// setupWithLink is a setup whose connections to CouchDB a test can break.
+func setupWithLink(t *testing.T) (*setup, *leasetest.Link) {
 	t.Helper()
 	up := couchURL(t)
 	link := leasetest.NewLink(t, up.Host)
@@ -20,11 +20,11 @@ func linked(t *testing.T) (*setup, *leasetest.Link) {
 	return newSetup(t, func(o *Options) { o.Upstream.URL = up }), link
 }
 
-// TestUnfencedWriteWithoutAnAnswerIsUnknown: the policy lets writes of this database pass
+// TestUnfencedWriteWithoutResponseHasUnknownOutcome: the policy lets writes of this database pass
 // without a fence. So nobody finds out whether such a write was done.
-func TestUnfencedWriteWithoutAnAnswerIsUnknown(t *testing.T) {
+func TestUnfencedWriteWithoutResponseHasUnknownOutcome(t *testing.T) {
 	t.Parallel()
-	s, link := linked(t)
+	s, link := setupWithLink(t)
 	var err error
 	s.policy, err = policy.Parse([]byte("version: 1\ncouch: {rules: [{database: '*', fence: off}]}\n"), policy.ParseOptions{})
 	require.NoError(t, err)
@@ -33,8 +33,8 @@ func TestUnfencedWriteWithoutAnAnswerIsUnknown(t *testing.T) {
 		func() reply { return s.via("PUT", "/doc", `{"n":1}`) },
 		func() reply { return s.via("POST", "/_bulk_docs", `{"docs":[{"n":1}]}`) },
 	} {
-		link.LoseAnswers(false)
-		link.LoseAnswersTo(`"n":1`)
+		link.DropReplies(false)
+		link.DropRepliesTo(`"n":1`)
 		r := write()
 		assert.Equal(t, 503, r.code, "%v %s", r.header, r.body)
 		assert.Equal(t, "lease_outcome_unknown", r.header.Get(HeaderCode), "%v %s", r.header, r.body)
@@ -44,15 +44,15 @@ func TestUnfencedWriteWithoutAnAnswerIsUnknown(t *testing.T) {
 			t.Errorf("the write was done once, and CouchDB holds %s", got.body)
 		}
 	}
-	if len(link.Dropped()) != 3 {
-		t.Errorf("%d connections were cut", len(link.Dropped()))
+	if len(link.DroppedReplies()) != 3 {
+		t.Errorf("%d connections were cut", len(link.DroppedReplies()))
 	}
 }
 
 // TestReadIsSentAgainWhereCouchDBHasClosedTheConnection is about connections that were idle.
 func TestReadIsSentAgainWhereCouchDBHasClosedTheConnection(t *testing.T) {
 	t.Parallel()
-	s, link := linked(t)
+	s, link := setupWithLink(t)
 	s.must(s.via("PUT", "/doc", `{"n":1}`), 201)
 	for i, read := range []func() reply{
 		func() reply { return s.via("GET", "/doc", "") },

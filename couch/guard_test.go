@@ -41,13 +41,13 @@ func (s *setup) guarded(o GuardOptions) *Guard {
 func (s *setup) awaitRefusal(st *fence.Stamp) {
 	s.t.Helper()
 	leasetest.AwaitValidation(s.t, s.db, func() bool {
-		return s.round(leaseclient.NewID("probe"), "", st).code == 403
+		return s.writeDirectly(leaseclient.NewID("probe"), "", st).code == 403
 	})
 }
 
-// round writes a document directly to CouchDB, without the sidecar. With a nil stamp the document
+// writeDirectly writes a document directly to CouchDB, without the sidecar. With a nil stamp the document
 // has none.
-func (s *setup) round(id, rev string, st *fence.Stamp) reply {
+func (s *setup) writeDirectly(id, rev string, st *fence.Stamp) reply {
 	s.t.Helper()
 	doc := `{"round":true`
 	if rev != "" {
@@ -59,7 +59,7 @@ func (s *setup) round(id, rev string, st *fence.Stamp) reply {
 	return s.do("PUT", s.direct+"/"+s.db+"/"+id, doc+"}", nil)
 }
 
-func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
+func TestGuardRefusesWritesThatBypassTheSidecar(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.guarded(GuardOptions{})
@@ -76,13 +76,13 @@ func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
 		r    reply
 		code string
 	}{
-		"a new document without a stamp": {s.round("new", "", nil), "not_stamped"},
-		"the next revision without one":  {s.round("doc", rev, nil), "not_stamped"},
-		"the stamp of the write before":  {s.round("doc", rev, &stored), "not_stamped"},
-		"a lower token":                  {s.round("doc", rev, with(func(st *fence.Stamp) { st.Token = 4 })), "lease_lost"},
-		"another lease with the token":   {s.round("doc", rev, with(func(st *fence.Stamp) { st.LeaseID = "lease_other" })), "lease_lost"},
-		"another lock":                   {s.round("doc", rev, with(func(st *fence.Stamp) { st.LockKey, st.Token = "other", 99 })), "lock_mismatch"},
-		"half a stamp":                   {s.round("doc", rev, with(func(st *fence.Stamp) { st.LeaseID = "" })), "not_stamped"},
+		"a new document without a stamp": {s.writeDirectly("new", "", nil), "not_stamped"},
+		"the next revision without one":  {s.writeDirectly("doc", rev, nil), "not_stamped"},
+		"the stamp of the write before":  {s.writeDirectly("doc", rev, &stored), "not_stamped"},
+		"a lower token":                  {s.writeDirectly("doc", rev, with(func(st *fence.Stamp) { st.Token = 4 })), "lease_lost"},
+		"another lease with the token":   {s.writeDirectly("doc", rev, with(func(st *fence.Stamp) { st.LeaseID = "lease_other" })), "lease_lost"},
+		"another lock":                   {s.writeDirectly("doc", rev, with(func(st *fence.Stamp) { st.LockKey, st.Token = "other", 99 })), "lock_mismatch"},
+		"half a stamp":                   {s.writeDirectly("doc", rev, with(func(st *fence.Stamp) { st.LeaseID = "" })), "not_stamped"},
 		"a deletion":                     {s.do("DELETE", s.direct+"/"+s.db+"/doc?rev="+rev, "", nil), "not_stamped"},
 		"an attachment":                  {s.do("PUT", s.direct+"/"+s.db+"/doc/b?rev="+rev, "y", nil), "not_stamped"},
 		"the end of an attachment":       {s.do("DELETE", s.direct+"/"+s.db+"/doc/a?rev="+rev, "", nil), "not_stamped"},
@@ -116,19 +116,19 @@ func TestGuardRefusesWhatWentRoundTheSidecar(t *testing.T) {
 func TestGuardAdoptsDocumentsThatHaveNoStamp(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	rev := s.must(s.round("old", "", nil), 201).member("rev")
+	rev := s.must(s.writeDirectly("old", "", nil), 201).member("rev")
 	g := s.guarded(GuardOptions{Adopt: true})
-	rev = s.must(s.round("old", rev, nil), 201).member("rev")
-	s.must(s.round("new", "", nil), 201)
+	rev = s.must(s.writeDirectly("old", rev, nil), 201).member("rev")
+	s.must(s.writeDirectly("new", "", nil), 201)
 	rev = s.must(s.via("PUT", "/old", `{"v":1,"_rev":"`+rev+`"}`), 201).member("rev")
-	s.must(s.round("old", rev, nil), 403)
+	s.must(s.writeDirectly("old", rev, nil), 403)
 	// Without Adopt, the first stamped write is accepted, and no other.
 	changed, err := g.Install(t.Context(), s.db, GuardOptions{StampPath: "fence"})
 	require.NoError(t, err)
 	require.True(t, changed, "changed is false")
 	s.awaitRefusal(nil)
 	next := s.stored("/new").member("_rev")
-	s.must(s.round("new", next, nil), 403)
+	s.must(s.writeDirectly("new", next, nil), 403)
 	s.must(s.via("PUT", "/new", `{"v":1,"_rev":"`+next+`"}`), 201)
 	if s.stampOf("/new").Token != 5 {
 		t.Error("stamp")
@@ -142,13 +142,13 @@ func TestGuardOfSharedDocumentsAndLateWrites(t *testing.T) {
 	now := time.Now().UnixMilli()
 	ref := fencetest.Ref("x", 5)
 	st := fence.Stamp{LockKey: ref.LockKey, LeaseID: ref.LeaseID, Token: 5, CommitID: "c1", AcceptedAt: leaseclient.StoreTime(now), NotAfter: leaseclient.StoreTime(now + 60_000)}
-	rev := s.must(s.round("doc", "", &st), 201).member("rev")
+	rev := s.must(s.writeDirectly("doc", "", &st), 201).member("rev")
 	other := st
 	other.LockKey, other.Token, other.CommitID = "other", 2, "c2"
-	rev = s.must(s.round("doc", rev, &other), 201).member("rev")
+	rev = s.must(s.writeDirectly("doc", rev, &other), 201).member("rev")
 	late := other
 	late.CommitID, late.NotAfter = "c3", leaseclient.StoreTime(now-5000)
-	r := s.must(s.round("doc", rev, &late), 403)
+	r := s.must(s.writeDirectly("doc", rev, &late), 403)
 	assert.True(t, strings.HasPrefix(r.member("reason"), "lease_lost: "), "the text has the wrong beginning: %s", r.body)
 	if s.stored("/doc").member("_rev") != rev {
 		t.Error("a late write is there")

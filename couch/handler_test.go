@@ -80,7 +80,7 @@ func TestLostLeaseWritesNothing(t *testing.T) {
 	s.refused(s.via("PUT", "/doc", `{}`), leaseclient.CodeLost)
 }
 
-func TestStoreOutOfReachIs503(t *testing.T) {
+func TestUnreachableStoreIs503(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.gate.Refuse = func(leaseclient.Ref, []leaseclient.Commit) error {
@@ -142,7 +142,7 @@ func TestDeleteBecomesAStampedTombstone(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
+func TestPostCreatesWithAGeneratedID(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	r := s.must(s.via("POST", "", `{"a":1}`), 201)
@@ -156,7 +156,7 @@ func TestPostCreatesWithAnIDOfTheSidecars(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestBulkJudgesEveryDocument(t *testing.T) {
+func TestBulkChecksEveryDocument(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	rev := s.must(s.via("PUT", "/a", `{}`), 201).member("rev")
@@ -281,7 +281,7 @@ func TestChangesAreNotHeldBack(t *testing.T) {
 
 func TestGzipBodiesAndLimits(t *testing.T) {
 	t.Parallel()
-	s := newSetup(t, func(o *Options) { o.MaxBody = 10_000; o.MaxEffect = 1000 })
+	s := newSetup(t, func(o *Options) { o.MaxBody = 10_000; o.MaxPayload = 1000 })
 	var z bytes.Buffer
 	w := gzip.NewWriter(&z)
 	_, _ = w.Write([]byte(`{"a":1}`))
@@ -304,7 +304,7 @@ func TestGzipBodiesAndLimits(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestBodyThatNeverComesGivesItsPlaceBack(t *testing.T) {
+func TestMissingBodyReleasesItsWriteSlot(t *testing.T) {
 	t.Parallel()
 	// The timeout also bounds the write that must succeed, which can take seconds on a busy machine.
 	s := newSetup(t, func(o *Options) { o.Timeout = 5 * time.Second; o.MaxWrites = 1 })
@@ -452,13 +452,13 @@ func cutServer(t *testing.T, up *url.URL, through bool) *url.URL {
 	return u
 }
 
-func TestAnswerThatNeverCameIsSettled(t *testing.T) {
+func TestWriteWithoutResponseIsSettled(t *testing.T) {
 	t.Parallel()
 	for _, through := range []bool{true, false} {
 		t.Run(fmt.Sprint("through=", through), func(t *testing.T) {
 			cut := cutServer(t, couchURL(t), through)
 			s := newSetup(t, func(o *Options) { o.Upstream.URL = cut })
-			e := NewEffector(EffectorOptions{Memory: s.memory, Upstream: clientOf(t, couchURL(t))})
+			e := NewReplayer(ReplayerOptions{Memos: s.memory, Upstream: clientOf(t, couchURL(t))})
 			s.gate.Settle = func(a *fence.Accepted) leaseclient.Outcome {
 				out, err := e.Settle(t.Context(), []leaseclient.Entry{fencetest.EntryOf(a)}, fence.Claim{})
 				if err != nil || len(out) != 1 {
@@ -479,12 +479,12 @@ func TestAnswerThatNeverCameIsSettled(t *testing.T) {
 	}
 }
 
-func TestCouchDBOutOfReach(t *testing.T) {
+func TestUnreachableCouchDB(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	dead, err := url.Parse("http://127.0.0.1:1")
 	require.NoError(t, err)
-	h, err := New(withLimits(t, Options{Upstream: clientOf(t, dead), Leases: s.leases, Gate: s.gate, Memory: s.memory}))
+	h, err := New(withLimits(t, Options{Upstream: clientOf(t, dead), Leases: s.leases, Gate: s.gate, Memos: s.memory}))
 	require.NoError(t, err)
 	srv := httptest.NewServer(h)
 	defer srv.Close()
@@ -499,13 +499,13 @@ func TestCouchDBOutOfReach(t *testing.T) {
 func TestSettle(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	e := NewEffector(EffectorOptions{Memory: s.memory, Upstream: clientOf(t, couchURL(t))})
+	e := NewReplayer(ReplayerOptions{Memos: s.memory, Upstream: clientOf(t, couchURL(t))})
 	entry := func(id, rev, doc, db string, token uint64) leaseclient.Entry {
-		b, err := docwrite.Effect{Version: 1, Database: db, ID: id, Rev: rev, StampPath: "fence", Doc: []byte(doc)}.Encode()
+		b, err := docwrite.Payload{Version: 1, Database: db, ID: id, Rev: rev, StampPath: "fence", Doc: []byte(doc)}.Encode()
 		require.NoError(t, err)
 		r := fencetest.Ref("x", token)
 		return leaseclient.Entry{
-			Commit:  leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindDocument, Target: docwrite.TargetOf(db, id), Effect: b},
+			Commit:  leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindDocument, Target: docwrite.CommitTarget(db, id), Effect: b},
 			LockKey: r.LockKey, LeaseID: r.LeaseID, Token: token, ExecutionID: "e", TraceID: "t", AcceptedAt: 1, NotAfter: 2, ExpiresAt: 3,
 		}
 	}
@@ -566,7 +566,7 @@ func TestSettle(t *testing.T) {
 	}
 	down, err := url.Parse("http://127.0.0.1:1")
 	require.NoError(t, err)
-	dead := NewEffector(EffectorOptions{Memory: s.memory, Upstream: clientOf(t, down)})
+	dead := NewReplayer(ReplayerOptions{Memos: s.memory, Upstream: clientOf(t, down)})
 	if out, err := dead.Settle(t.Context(), []leaseclient.Entry{first}, fence.Claim{}); err == nil || len(out) != 0 {
 		t.Fatalf("server down: %v", out)
 	}

@@ -15,12 +15,12 @@ import (
 // probeTimeout bounds a request that only fetches headers or a setting.
 const probeTimeout = 2 * time.Second
 
-// maxOrigins bounds the origins whose headers are remembered.
-const maxOrigins = 64
+// maxCORSOrigins bounds the origins whose headers are remembered.
+const maxCORSOrigins = 64
 
-// carried reports whether a header of CouchDB must be in every response to a worker: the renewed session cookie, and
+// isSessionOrCORSHeader reports whether a header of CouchDB must be in every response to a worker: the renewed session cookie, and
 // the CORS headers.
-func carried(name string) bool {
+func isSessionOrCORSHeader(name string) bool {
 	return name == "Set-Cookie" || strings.HasPrefix(name, "Access-Control-")
 }
 
@@ -38,8 +38,8 @@ type localResponse struct {
 	written        bool
 	// refusal is the error with which the sidecar has responded; nil for none.
 	refusal error
-	// awaited is nil for a preflight.
-	awaited *awaited
+	// tracker is nil for a preflight.
+	tracker *outageTracker
 }
 
 // localResponseKey carries an [*localResponse] to the transport.
@@ -52,7 +52,7 @@ func (a *localResponse) Unwrap() http.ResponseWriter { return a.ResponseWriter }
 func (a *localResponse) WriteHeader(code int) {
 	if !a.written {
 		a.written = true
-		a.awaited.responds(a.r.Context(), code)
+		a.tracker.recordStatus(a.r.Context(), code)
 		for name, values := range a.headers() {
 			if _, there := a.Header()[name]; !there {
 				a.Header()[name] = values
@@ -78,7 +78,7 @@ func (a *localResponse) record(header http.Header) {
 		a.upstreamHeader = make(http.Header)
 	}
 	for name, values := range header {
-		if carried(name) {
+		if isSessionOrCORSHeader(name) {
 			a.upstreamHeader[name] = values
 		}
 	}
@@ -102,16 +102,16 @@ func (a *localResponse) headers() http.Header {
 	if upstreamHeader == nil && (origin != "" || err == nil) {
 		ctx, cancel := context.WithTimeout(context.WithValue(context.WithoutCancel(a.r.Context()), localResponseKey{}, a), probeTimeout)
 		defer cancel()
-		if _, err := a.h.up.Get(ctx, http.MethodHead, request.Target{}, credentials(a.r)); err != nil {
+		if _, err := a.h.upstream.Get(ctx, http.MethodHead, request.Target{}, credentials(a.r)); err != nil {
 			// The headers for an origin depend on CouchDB's settings alone.
-			return a.h.origins.get(origin)
+			return a.h.cors.get(origin)
 		}
 		a.mu.Lock()
 		upstreamHeader = a.upstreamHeader
 		a.mu.Unlock()
 	}
 	if origin != "" && upstreamHeader != nil {
-		a.h.origins.put(origin, upstreamHeader)
+		a.h.cors.put(origin, upstreamHeader)
 	}
 	return upstreamHeader
 }
@@ -144,35 +144,35 @@ func (h *Handler) newLocalResponse(w http.ResponseWriter, r *http.Request) (*loc
 	return a, r.WithContext(context.WithValue(r.Context(), localResponseKey{}, a))
 }
 
-// origins remembers which headers CouchDB sends to the web pages of an origin. They are used while
+// corsCache remembers which headers CouchDB sends to the web pages of an origin. They are used while
 // CouchDB cannot be reached. origins is safe for concurrent use.
-type origins struct {
+type corsCache struct {
 	mu    sync.Mutex
 	known map[string]http.Header
 }
 
 // get returns the headers for an origin; nil if none are known.
-func (o *origins) get(origin string) http.Header {
+func (o *corsCache) get(origin string) http.Header {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.known[origin]
 }
 
 // put remembers the headers for an origin.
-func (o *origins) put(origin string, header http.Header) {
+func (o *corsCache) put(origin string, header http.Header) {
 	header = maps.Clone(header)
 	delete(header, "Set-Cookie")
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.known == nil || len(o.known) >= maxOrigins {
+	if o.known == nil || len(o.known) >= maxCORSOrigins {
 		o.known = make(map[string]http.Header)
 	}
 	o.known[origin] = header
 }
 
-// preflight reports whether a request is a CORS preflight. CouchDB handles a preflight before anything else, from its
+// isPreflight reports whether a request is a CORS preflight. CouchDB handles a preflight before anything else, from its
 // settings alone.
-func preflight(r *http.Request) bool {
+func isPreflight(r *http.Request) bool {
 	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
 }
 
@@ -184,5 +184,5 @@ func (h *Handler) passPreflight(w http.ResponseWriter, r *http.Request) {
 	if err != nil || class.Kind != request.Read || slices.Contains(h.opts.Reserved, class.Database) {
 		t = request.Target{}
 	}
-	h.pass(w, r, &exchange{method: http.MethodOptions, target: t, address: addressOf(r), class: request.Class{Kind: request.Read}, policy: h.opts.Policy()})
+	h.passThrough(w, r, &exchange{method: http.MethodOptions, target: t, address: addressOf(r), class: request.Class{Kind: request.Read}, policy: h.opts.Policy()})
 }

@@ -53,8 +53,8 @@ func TestPreflightsPass(t *testing.T) {
 	}
 }
 
-// TestPageCanReadEveryAnswer: without these headers a browser shows "Failed to fetch" in place of the answer.
-func TestPageCanReadEveryAnswer(t *testing.T) {
+// TestEveryResponseHasCORSHeaders: without these headers a browser shows "Failed to fetch" in place of the answer.
+func TestEveryResponseHasCORSHeaders(t *testing.T) {
 	s := newSetup(t)
 	withCORS(s)
 	page := []string{"Origin", "http://app.example"}
@@ -81,8 +81,8 @@ func TestPageCanReadEveryAnswer(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-// TestSessionIsRenewedByEveryAnswer: CouchDB renews a cookie with any answer when a tenth of its time is over.
-func TestSessionIsRenewedByEveryAnswer(t *testing.T) {
+// TestEveryResponseRenewsTheSession: CouchDB renews a cookie with any answer when a tenth of its time is over.
+func TestEveryResponseRenewsTheSession(t *testing.T) {
 	s := newSetup(t)
 	s.config("chttpd_auth", "timeout", "10")
 	password, _ := s.user.Password()

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-func TestNextNodeIsTakenWhenOneIsAway(t *testing.T) {
+func TestFailsOverToTheNextNode(t *testing.T) {
 	t.Parallel()
 	c := &scriptedCouch{docs: make(map[string]*scriptedDoc)}
 	var hits [2]int

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// keyed reports whether a request has an Idempotency-Key, so that it may have been sent before.
-func keyed(r *http.Request) bool { return r.Header.Get("Idempotency-Key") != "" }
+// hasIdempotencyKey reports whether a request has an Idempotency-Key, so that it may have been sent before.
+func hasIdempotencyKey(r *http.Request) bool { return r.Header.Get("Idempotency-Key") != "" }
 
 // commitID returns the id of a commit. The id is derived from the Idempotency-Key if the worker has sent one, so a
 // repeated request has the same id. Otherwise it is random.
@@ -25,10 +25,10 @@ func commitID(r *http.Request, lockKey, part string) string {
 	return "commit_" + hex.EncodeToString(sum[:16])
 }
 
-// repeatableID returns an id for a document that came without one. A request with an
+// idempotentDocumentID returns an id for a document that came without one. A request with an
 // Idempotency-Key gets the same id each time, so that a repeated creation is the same write. part
 // tells the documents of one request apart.
-func repeatableID(r *http.Request, database, part string) string {
+func idempotentDocumentID(r *http.Request, database, part string) string {
 	key := r.Header.Get("Idempotency-Key")
 	if key == "" {
 		return newDocumentID()
@@ -41,8 +41,8 @@ func repeatableID(r *http.Request, database, part string) string {
 // that the sidecar has read from CouchDB.
 func (x *documentWrite) digest() func() (string, error) {
 	h := sha256.New()
-	fmt.Fprintf(h, "%q %s", x.Rev, x.asked)
-	if x.asked == nil {
+	fmt.Fprintf(h, "%q %s", x.Rev, x.digestInput)
+	if x.digestInput == nil {
 		h.Write(x.Doc)
 	}
 	sum := hex.EncodeToString(h.Sum(nil)[:16])
@@ -60,7 +60,7 @@ func (s *stream) digest(document func() (string, error)) func() (string, error) 
 	}
 	return sync.OnceValues(func() (string, error) {
 		for _, p := range s.parts[opened:] {
-			if _, err := io.Copy(io.Discard, &exact{s: s, left: p.length}); err != nil {
+			if _, err := io.Copy(io.Discard, &exactReader{s: s, left: p.length}); err != nil {
 				return "", err
 			}
 		}

@@ -16,10 +16,10 @@ import (
 // key returns the header Idempotency-Key.
 func key(text string) []string { return []string{"Idempotency-Key", text} }
 
-func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
+func TestIdempotencyKeyStaysBoundAfterADeletion(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
-	long := string(noise(maxInline))
+	long := string(randomBytes(maxInline))
 	for name, c := range map[string]struct{ method, path, body string }{
 		"creation":      {"PUT", "/ID", `{"v":"CONTENT"}`},
 		"long":          {"PUT", "/ID", `{"v":"CONTENT",` + tooLong + `}`},
@@ -56,17 +56,17 @@ func TestKeyBelongsToOneRequestAlsoAfterADeletion(t *testing.T) {
 	d.requireCommitsEnded()
 }
 
-func TestKeyRepeatsARefusal(t *testing.T) {
+func TestIdempotencyKeyRepeatsARefusal(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	s.validates(`function () { throw {forbidden: 'no ' + Math.random()}; }`)
+	s.installValidation(`function () { throw {forbidden: 'no ' + Math.random()}; }`)
 	first := s.must(s.via("PUT", "/doc", `{}`, key("k")...), 403)
 	if again := s.must(s.via("PUT", "/doc", `{}`, key("k")...), 403); again.body != first.body {
 		t.Errorf("first %s, then %s", first.body, again.body)
 	}
 }
 
-func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
+func TestIdempotencyKeyRetriesAnUnstoredWrite(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, true)
 	d.guarded(GuardOptions{StampPath: "fence"})
@@ -75,21 +75,21 @@ func TestKeyCarriesOutWhatWasNotWritten(t *testing.T) {
 	rev := d.must(d.via("PUT", "/doc", body, key("create")...), 201).member("rev")
 	d.arrives(409)
 	// Each failed attempt leaves a barrier in the place of the revision that the worker names.
-	path, upload := "/doc/a?rev="+rev, string(noise(maxInline+1))
+	path, upload := "/doc/a?rev="+rev, string(randomBytes(maxInline+1))
 	for range 2 {
 		d.must(d.inDoubt(leaseclient.OutcomeRefused, "PUT", path, upload, key("upload")...), 503)
 	}
 	d.refused(d.via("PUT", path, "?"+upload[:maxInline], key("upload")...), leaseclient.CodeIdempotencyConflict)
 	d.must(d.via("PUT", path, upload, key("upload")...), 201)
-	d.holds("/doc", "1")
+	d.requireValue("/doc", "1")
 	if d.stored("/doc/a").body != upload {
 		t.Error("the attachment is not stored")
 	}
 	d.requireCommitsEnded()
 }
 
-// TestKeyOfAReleasedVersionIsKnown: those versions have kept the outcome and no memo.
-func TestKeyOfAReleasedVersionIsKnown(t *testing.T) {
+// TestIdempotencyKeyOfAnEarlierReleaseIsRecognized: those versions have kept the outcome and no memo.
+func TestIdempotencyKeyOfAnEarlierReleaseIsRecognized(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	first := s.must(s.via("PUT", "/doc", `{"v": 1.0}`, key("k")...), 201)
@@ -100,7 +100,7 @@ func TestKeyOfAReleasedVersionIsKnown(t *testing.T) {
 	}
 }
 
-func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
+func TestIdempotencyKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.leaf("doc", "1-"+hashOf("f"), "", false, "")
@@ -113,7 +113,7 @@ func TestKeyCoversSeveralRowsOfOneDocument(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
+func TestIdempotentRequestOvertakenByItsRetry(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	var overtaken atomic.Bool
@@ -127,24 +127,24 @@ func TestKeyOfARequestThatIsOvertakenByItsRepetition(t *testing.T) {
 	assert.Equal(t, r.member("rev"), d.stored("/doc").member("_rev"), r.body)
 }
 
-func TestKeyKeepsNoRefusalOfALeaseOrALogin(t *testing.T) {
+func TestIdempotencyKeyStoresNoLeaseOrAuthRefusal(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	for id, reason := range map[string]string{"/late": "lease_lost: the write has arrived too late", "/expired": "writers_only: this user may read here"} {
 		var refused atomic.Bool
 		d.before = func(r *http.Request) *http.Response {
 			if r.Method == http.MethodPut && !refused.Swap(true) {
-				return gatewayAnswer(403, `{"error":"forbidden","reason":"`+reason+`"}`)
+				return gatewayResponse(403, `{"error":"forbidden","reason":"`+reason+`"}`)
 			}
 			return nil
 		}
 		d.must(d.via("PUT", id, `{"v":"1"}`, key("k")...), 403)
 		d.must(d.via("PUT", id, `{"v":"1"}`, key("k")...), 201)
-		d.holds(id, "1")
+		d.requireValue(id, "1")
 	}
 }
 
-func TestKeyRepeatsAConflictAfterACompaction(t *testing.T) {
+func TestIdempotencyKeyRepeatsAConflictAfterCompaction(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.must(d.via("PUT", "/doc", `{}`), 201)
@@ -155,14 +155,14 @@ func TestKeyRepeatsAConflictAfterACompaction(t *testing.T) {
 	d.must(d.via("PUT", "/doc?rev="+read, `{}`, key("k")...), 409)
 	d.before = func(r *http.Request) *http.Response {
 		if r.URL.Query().Has("rev") {
-			return gatewayAnswer(404, `{"error":"not_found","reason":"missing"}`)
+			return gatewayResponse(404, `{"error":"not_found","reason":"missing"}`)
 		}
 		return nil
 	}
 	d.must(d.via("PUT", "/doc?rev="+read, `{}`, key("k")...), 409)
 }
 
-func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
+func TestRetryOfAStoredWriteIsNeverReportedAsUnwritten(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	rev := d.must(d.via("PUT", "/old", `{}`), 201).member("rev")
@@ -176,7 +176,7 @@ func TestKeyOfAStoredWriteIsNeverToldThatNothingWasWritten(t *testing.T) {
 	}
 }
 
-func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
+func TestIdempotencyKeyRepeatsAMissedQuorumOfARow(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.before = func(r *http.Request) *http.Response {
@@ -185,9 +185,9 @@ func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
 		}
 		a, err := (&docwrite.Client{Couch: client.Couch{Transport: d.way}}).Send(r)
 		if err != nil {
-			return gatewayAnswer(400, err.Error())
+			return gatewayResponse(400, err.Error())
 		}
-		return gatewayAnswer(202, strings.Replace(string(a.Body), "}", `,"accepted":true}`, 1))
+		return gatewayResponse(202, strings.Replace(string(a.Body), "}", `,"accepted":true}`, 1))
 	}
 	for range 2 {
 		r := d.must(d.via("POST", "/_bulk_docs", `{"docs":[{"_id":"a"}]}`, key("k")...), 202)
@@ -195,7 +195,7 @@ func TestKeyRepeatsThatCopiesOfARowAreMissing(t *testing.T) {
 	}
 }
 
-func TestKeyGivesADocumentWithoutAnIDTheSameID(t *testing.T) {
+func TestIdempotencyKeyGeneratesTheSameDocumentID(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	post := func(key string) string {
@@ -206,9 +206,9 @@ func TestKeyGivesADocumentWithoutAnIDTheSameID(t *testing.T) {
 	}
 }
 
-func TestIDsFollowFromTheKeyAndItsScope(t *testing.T) {
+func TestIDsDeriveFromIdempotencyKeyAndScope(t *testing.T) {
 	t.Parallel()
-	for name, id := range map[string]func(*http.Request, string, string) string{"commit": commitID, "document": repeatableID} {
+	for name, id := range map[string]func(*http.Request, string, string) string{"commit": commitID, "document": idempotentDocumentID} {
 		seen := make(map[string]bool)
 		// The scope is the lock of a commit, and the database of a document.
 		for _, c := range [][3]string{{"k", "scope", "part"}, {"other", "scope", "part"}, {"k", "other", "part"}, {"k", "scope", "other"}} {
@@ -222,12 +222,12 @@ func TestIDsFollowFromTheKeyAndItsScope(t *testing.T) {
 	}
 }
 
-func TestKeyIsNotUsedUpByARefusalOfTheGate(t *testing.T) {
+func TestIdempotencyKeyIsReusableAfterGateRefusal(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ method, path, body string }{
 		"document": {"PUT", "/doc", `{"v":"CONTENT"}`},
 		"bulk":     {"POST", "/_bulk_docs", `{"docs":[{"_id":"doc","v":"CONTENT"}]}`},
-		"stream":   {"PUT", "/doc/a", string(noise(maxInline)) + "CONTENT"},
+		"stream":   {"PUT", "/doc/a", string(randomBytes(maxInline)) + "CONTENT"},
 	} {
 		s := newSetup(t)
 		send := func(content string) reply {
@@ -254,18 +254,18 @@ func TestKeyIsNotUsedUpByARefusalOfTheGate(t *testing.T) {
 	}
 }
 
-func TestKeyIsFreeAfterTheGuardHasRefusedTheLease(t *testing.T) {
+func TestIdempotencyKeyIsReusableAfterGuardRefusal(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	var refused atomic.Bool
 	d.before = func(r *http.Request) *http.Response {
 		if r.Method == http.MethodPut && !refused.Swap(true) {
-			return gatewayAnswer(403, `{"error":"forbidden","reason":"lease_lost: the write has arrived too late"}`)
+			return gatewayResponse(403, `{"error":"forbidden","reason":"lease_lost: the write has arrived too late"}`)
 		}
 		return nil
 	}
 	d.refused(d.via("PUT", "/doc", `{"v":"1"}`, key("k")...), leaseclient.CodeLost)
 	d.must(d.via("PUT", "/doc", `{"v":"2"}`, key("k")...), 201)
 	d.refused(d.via("PUT", "/doc", `{"v":"1"}`, key("k")...), leaseclient.CodeIdempotencyConflict)
-	d.holds("/doc", "2")
+	d.requireValue("/doc", "2")
 }

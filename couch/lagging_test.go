@@ -24,7 +24,7 @@ func TestLaggingReplicaHidesNoDocumentFromABulk(t *testing.T) {
 	})
 
 	assert.NotContains(t, r.verdicts(withPlain(false)), "conflict")
-	assert.False(t, r.asked("_revs_diff"))
+	assert.False(t, r.requested("_revs_diff"))
 }
 
 // The server takes a write to a losing leaf, as a replica does that has missed the winner.
@@ -42,11 +42,11 @@ func TestLaggingReplicaGetsNoWriteOfAnOldRevision(t *testing.T) {
 	r.must(r.via("PUT", "/p:plain0?rev="+firstRev, `{}`), 409)
 }
 
-// clusterWay is [asCluster] without a proxy, which would hide how CouchDB breaks off a response.
-type clusterWay struct{ http.RoundTripper }
+// clusterTransport is [asCluster] without a proxy, which would hide how CouchDB breaks off a response.
+type clusterTransport struct{ http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
-func (c clusterWay) RoundTrip(r *http.Request) (*http.Response, error) {
+func (c clusterTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	res, err := c.RoundTripper.RoundTrip(r)
 	if err == nil {
 		asCluster(nil, path.Base(r.URL.Path), res)
@@ -56,7 +56,7 @@ func (c clusterWay) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestBulkWithAnIllegalIDInACluster(t *testing.T) {
 	t.Parallel()
-	s := newSetup(t, func(o *Options) { o.Upstream.Transport = clusterWay{o.Upstream.Transport} })
+	s := newSetup(t, func(o *Options) { o.Upstream.Transport = clusterTransport{o.Upstream.Transport} })
 	s.must(s.do("DELETE", s.direct+"/"+s.db, "", nil), 200)
 	s.db += "-partitioned"
 	s.must(s.do("PUT", s.direct+"/"+s.db+"?q=1&partitioned=true", "", nil), 201)

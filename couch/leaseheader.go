@@ -11,17 +11,19 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// named returns the lease that a request names.
-func named(r *http.Request) string { return strings.TrimSpace(r.Header.Get(fence.HTTPHeaderLease)) }
+// leaseIDFrom returns the lease that a request names.
+func leaseIDFrom(r *http.Request) string {
+	return strings.TrimSpace(r.Header.Get(fence.HTTPHeaderLease))
+}
 
-// checkName counts a fenced write that names no lease, and refuses it under "unnamed: deny". Observe mode only counts. d and
+// checkLeaseID counts a fenced write that names no lease, and refuses it under "unnamed: deny". Observe mode only counts. d and
 // unresolved are the policy's.
-func (h *Handler) checkName(r *http.Request, req *exchange, database string, d policy.Decision, unresolved error) (refusal error) {
+func (h *Handler) checkLeaseID(r *http.Request, req *exchange, database string, d policy.Decision, unresolved error) (refusal error) {
 	if req.observer == nil {
-		refusal = fence.RequireName(req.leases, d, named(r), fence.HTTPHeaderLease)
+		refusal = fence.RequireLeaseID(req.leases, d, leaseIDFrom(r), fence.HTTPHeaderLease)
 	}
-	if fence.IsUnnamed(d, unresolved, named(r)) {
-		h.opts.Names.NoteUnnamed(fence.UnnamedSource{Adapter: fence.AdapterCouch, Place: database}, d.Identity, refusal != nil)
+	if fence.LacksLeaseID(d, unresolved, leaseIDFrom(r)) {
+		h.opts.LeaseIDMonitor.RecordMissingID(fence.MissingIDSource{Adapter: fence.AdapterCouch, Place: database}, d.Identity, refusal != nil)
 	}
 	return refusal
 }
@@ -30,7 +32,7 @@ func (h *Handler) checkName(r *http.Request, req *exchange, database string, d p
 func (h *Handler) warnOfWrongHeader(r *http.Request) {
 	for header := range r.Header {
 		forMessages := strings.EqualFold(header, fence.HeaderLease) || strings.EqualFold(header, jobs.HeaderJobLease)
-		if forMessages && named(r) == "" {
+		if forMessages && leaseIDFrom(r) == "" {
 			h.wrongHeader.Do(func() {
 				h.opts.Logger.Warn("a request has its lease in the wrong header, and so names none; use Fencerider-Lease",
 					zap.String("header", header))

@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
+func TestOnlySidecarCredentialsReachCouchDB(t *testing.T) {
 	t.Parallel()
 	for session, want := range map[string]string{
 		`{"info":{"authentication_handlers":["cookie","default"]}}`: "boss",
@@ -23,7 +23,7 @@ func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
 		d := newDoubtSetup(t, false, func(o *Options) { o.Login = login.New("") })
 		d.before = func(r *http.Request) *http.Response {
 			if r.URL.Path == sessionPath {
-				return gatewayAnswer(200, session)
+				return gatewayResponse(200, session)
 			}
 			if got := r.Header.Get("X-Forwarded-User"); got != want {
 				t.Errorf("%s: %s %s names the user %q", session, r.Method, r.URL.Path, got)
@@ -35,7 +35,7 @@ func TestLoginOfTheSidecarIsTheOnlyOneThatReachesCouchDB(t *testing.T) {
 	}
 }
 
-func TestLoginInAHeaderOfAnyNameReachesCouchDB(t *testing.T) {
+func TestCredentialsInAnyHeaderReachCouchDB(t *testing.T) {
 	t.Parallel()
 	d := newDoubtSetup(t, false)
 	d.before = func(r *http.Request) *http.Response {
@@ -63,7 +63,7 @@ func TestRefusalOfTheSidecarsOwnLoginIsAnOutage(t *testing.T) {
 		d := newDoubtSetup(t, false, func(o *Options) { o.Login = c.login })
 		body := `{"error":"unauthorized","reason":"` + c.reason + `"}`
 		d.before = func(r *http.Request) *http.Response {
-			res := gatewayAnswer(c.status, body)
+			res := gatewayResponse(c.status, body)
 			res.Request = r
 			return res
 		}
@@ -80,7 +80,7 @@ func TestRefusalOfTheSidecarsOwnLoginIsAnOutage(t *testing.T) {
 	}
 }
 
-func TestValidationInTheWordsOfARefusedLoginReachesTheWorker(t *testing.T) {
+func TestValidationErrorResemblingAuthFailureReachesTheWorker(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t, func(o *Options) { o.Login = login.New("") })
 	const rules = `{"validate_doc_update":"function (doc) { if (doc.thrown) throw(doc.thrown) }"}`

@@ -26,7 +26,7 @@ func FuzzMultipart(f *testing.F) {
 	f.Add("--sep\r\nContent-Type: application/json\r\n\r\n{}")
 	f.Fuzz(func(t *testing.T, body string) {
 		h := &Handler{opts: Options{MaxBody: 1 << 16, MaxAttachment: 1 << 20}}
-		rec := &recorder{r: strings.NewReader(body)}
+		rec := &recordingReader{r: strings.NewReader(body)}
 		parts := multipart.NewReader(rec, "sep")
 		raw, err := h.firstPart(t.Context(), parts)
 		if !strings.HasPrefix(body, rec.read.String()) {
@@ -38,7 +38,7 @@ func FuzzMultipart(f *testing.F) {
 		if int64(len(raw)) > h.opts.MaxBody {
 			t.Fatalf("a document of %d bytes", len(raw))
 		}
-		o, err := h.parseWhole(raw)
+		o, err := h.parseMultipartDocument(raw)
 		if err != nil {
 			return
 		}
@@ -55,7 +55,7 @@ func FuzzMultipart(f *testing.F) {
 			if total += p.length; total > 1<<20 {
 				return // the limit of what is streamed is another's
 			}
-			data, err := io.ReadAll(&exact{s: s, left: p.length})
+			data, err := io.ReadAll(&exactReader{s: s, left: p.length})
 			if int64(len(data)) > p.length || err == nil && int64(len(data)) != p.length {
 				t.Fatalf("%q: read %d bytes of %d, %v", p.name, len(data), p.length, err)
 			}
@@ -99,10 +99,10 @@ func FuzzBulk(f *testing.F) {
 			if row.err != nil {
 				continue
 			}
-			if row.id == "" || row.write == nil || seen[row.id+" "+row.write.part] {
+			if row.id == "" || row.write == nil || seen[row.id+" "+row.write.commitIDSuffix] {
 				t.Fatalf("the row %+v has no commit id of its own", row)
 			}
-			seen[row.id+" "+row.write.part] = true
+			seen[row.id+" "+row.write.commitIDSuffix] = true
 			if strings.HasPrefix(row.id, "_") {
 				t.Fatalf("the reserved id %q is written without a rule that names it", row.id)
 			}

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// TestFormIsTakenFromAPageOfTheServer: the page knows the sidecar as the server.
-func TestFormIsTakenFromAPageOfTheServer(t *testing.T) {
+// TestFormWithSameOriginRefererIsAccepted: the page knows the sidecar as the server.
+func TestFormWithSameOriginRefererIsAccepted(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	var err error

@@ -13,7 +13,7 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	if h.opts.Observe != nil {
 		o = h.opts.Observe.OriginOf(x.Ref.Identity)
 	} else {
-		o = h.opts.Results.OriginOf(x.Ref, req.named)
+		o = h.opts.Results.OriginOf(x.Ref, req.leaseID)
 	}
 	if o.Gap == "" {
 		return o.Origin
@@ -25,15 +25,15 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	return fence.Origin{}
 }
 
-// noteSuperseded lets each superseded write count as stored: no result is lost, and another run would be refused, too.
+// markSupersededStored lets each superseded write count as stored: no result is lost, and another run would be refused, too.
 //
 // A write under the lease of a lost job stays a failure. A later job may have made it, whose own origin is not superseded.
-func (h *Handler) noteSuperseded(req *exchange, all []result) {
+func (h *Handler) markSupersededStored(req *exchange, all []writeResult) {
 	for i, x := range all {
 		superseded := x.write != nil && leaseclient.CodeOf(x.err) == leaseclient.CodeSuperseded
-		if superseded && req.leases.RunUnder(x.write.Ref.LeaseID) != fence.LostRun {
+		if superseded && req.leases.AttemptStateOf(x.write.Ref.LeaseID) != fence.StaleAttempt {
 			all[i].stored, all[i].err = true, nil
-			h.opts.Results.WriteSuperseded(x.write.Ref, req.named)
+			h.opts.Results.WriteSuperseded(x.write.Ref, req.leaseID)
 		}
 	}
 }

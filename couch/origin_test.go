@@ -24,14 +24,14 @@ func TestTombstoneOfALoserKeepsTheOriginsOfTheWinner(t *testing.T) {
 	s.leaf("doc", root.String(), "", false, "")
 	s.leaf("doc", "2-"+hashOf("b"), root.String(), false, string(later.Document()))
 	s.leaf("doc", "2-"+hashOf("c"), root.String(), false, stampText(6, 1, "loser"))
-	login := client.Couch{URL: s.up}.Login()
+	login := client.Couch{URL: s.up}.AuthHeader()
 
-	_, err = s.h.up.Resolve(t.Context(), docwrite.Resolution{
+	_, err = s.h.upstream.Resolve(t.Context(), docwrite.Resolution{
 		Database: s.db, ID: "doc", StampPath: "fence", Header: login, Late: func() bool { return false }, Replaced: root, Stamp: kept,
 	})
 
 	require.NoError(t, err)
-	leaves, err := s.h.up.Leaves(t.Context(), s.db, "doc", "fence", login)
+	leaves, err := s.h.upstream.Leaves(t.Context(), s.db, "doc", "fence", login)
 	require.NoError(t, err)
 	require.Len(t, leaves, 2)
 	for _, leaf := range leaves {

@@ -9,9 +9,9 @@ import (
 const (
 	minPause = 100 * time.Microsecond
 	maxPause = 50 * time.Millisecond
-	// pauseShare divides the time that a list has taken so far. No pause is longer than the result, so a
+	// pauseDivisor divides the time that a list has taken so far. No pause is longer than the result, so a
 	// short list is hardly delayed.
-	pauseShare = 16
+	pauseDivisor = 16
 )
 
 // pacedBody is the body of a list. CouchDB sends a list row by row, and waking up for a row costs more
@@ -29,7 +29,7 @@ type pacedBody struct {
 // Read implements [io.Reader].
 func (b *pacedBody) Read(p []byte) (int, error) {
 	if b.drained {
-		time.Sleep(min(b.pause, time.Since(b.begun)/pauseShare))
+		time.Sleep(min(b.pause, time.Since(b.begun)/pauseDivisor))
 	}
 	n, err := b.ReadCloser.Read(p)
 	b.drained = n < len(p)

@@ -25,14 +25,14 @@ func (h *Handler) precheck(w http.ResponseWriter, r *http.Request) bool {
 	defer cancel()
 	header := credentials(r)
 	header.Set("Accept", "application/json")
-	res, err := h.up.Get(ctx, http.MethodGet, request.Target{Segments: t.Segments[:1]}, header)
+	res, err := h.upstream.Get(ctx, http.MethodGet, request.Target{Segments: t.Segments[:1]}, header)
 	if err != nil {
 		return false
 	}
 	switch res.Status {
 	case http.StatusUnauthorized, http.StatusForbidden:
 	case http.StatusNotFound:
-		if creates := request.Classify(request.EffectiveMethod(r), t).Endpoint == policy.EndpointCreateDatabase; creates || !docwrite.NoDatabase(res.Body) {
+		if creates := request.Classify(request.EffectiveMethod(r), t).Endpoint == policy.EndpointCreateDatabase; creates || !docwrite.IsNoDatabase(res.Body) {
 			return false
 		}
 	default:

@@ -4,8 +4,8 @@ import (
 	"testing"
 )
 
-// TestPrecheckAnswersBeforeARequestIsRead: the login and the database come first.
-func TestPrecheckAnswersBeforeARequestIsRead(t *testing.T) {
+// TestPrecheckRespondsBeforeARequestIsRead: the login and the database come first.
+func TestPrecheckRespondsBeforeARequestIsRead(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	type ask struct{ method, path, body string }

@@ -25,7 +25,7 @@ func (h *Handler) cacheRead(res *http.Response, req *exchange) {
 		return
 	case res.ContentLength <= 0 || res.ContentLength > maxCachedRead || res.Header.Get("Content-Encoding") != "":
 		return
-	case !strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") || req.policy.Free(c.Database):
+	case !strings.HasPrefix(res.Header.Get("Content-Type"), "application/json") || req.policy.FullyUnfenced(c.Database):
 		return
 	}
 	body := make([]byte, res.ContentLength)
@@ -42,10 +42,10 @@ func (h *Handler) cacheRead(res *http.Response, req *exchange) {
 	stampPath := req.policy.StampPath()
 	if res.StatusCode == http.StatusNotFound {
 		if _, reason := (&docwrite.ResponseError{Body: body}).NameAndReason(); reason == "missing" {
-			h.cache.Shown(c.Database, c.ID, stampPath, credentials(res.Request), docwrite.Document{})
+			h.cache.RecordRead(c.Database, c.ID, stampPath, credentials(res.Request), docwrite.Document{})
 		}
 	} else if d, err := docwrite.ReadDocument(body, stampPath); err == nil && !d.Deleted {
-		h.cache.Shown(c.Database, c.ID, stampPath, credentials(res.Request), *d)
+		h.cache.RecordRead(c.Database, c.ID, stampPath, credentials(res.Request), *d)
 	}
 }
 

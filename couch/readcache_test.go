@@ -11,7 +11,7 @@ import (
 
 func TestReadCacheSavesTheReadOfAnUpdate(t *testing.T) {
 	t.Parallel()
-	s, c := setupWatched(t)
+	s, c := setupRecording(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
 	asked := func(f func()) []string {
 		t.Helper()

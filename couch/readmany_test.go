@@ -34,7 +34,7 @@ type bulkReader struct {
 func newBulkReader(t *testing.T, partitioned bool, change func(s *setup, endpoint string, res *http.Response)) *bulkReader {
 	t.Helper()
 	r := &bulkReader{}
-	r.setup = setupAt(t, behind(t, couchURL(t), func(res *http.Response) {
+	r.setup = setupAt(t, modifyingProxy(t, couchURL(t), func(res *http.Response) {
 		endpoint := path.Base(res.Request.URL.Path)
 		r.endpoints.Store(endpoint, true)
 		if change != nil {
@@ -52,7 +52,7 @@ func newBulkReader(t *testing.T, partitioned bool, change func(s *setup, endpoin
 	return r
 }
 
-func (r *bulkReader) asked(endpoint string) bool {
+func (r *bulkReader) requested(endpoint string) bool {
 	_, found := r.endpoints.Load(endpoint)
 	return found
 }
@@ -164,12 +164,12 @@ func TestBulkGetsTheSameVerdictsFromEitherRead(t *testing.T) {
 			t.Parallel()
 			for _, deletes := range []bool{false, true} {
 				r := newBulkReader(t, c.partitioned, c.change)
-				r.fences(`{rules: [{database: "*", documents: "_design/*", identity: {target_id: x}}, {database: "*", identity: {target_id: x}}]}`)
+				r.setPolicy(`{rules: [{database: "*", documents: "_design/*", identity: {target_id: x}}, {database: "*", identity: {target_id: x}}]}`)
 				rows, want := r.storeEveryKind(deletes)
 
 				assert.Equal(t, want, r.verdicts(withPlain(deletes, rows...)), rows)
 				isCouchDB := strings.HasPrefix(r.stored("").header.Get("Server"), "CouchDB/")
-				assert.Equal(t, c.bulkGet && isCouchDB, r.asked("_bulk_get"))
+				assert.Equal(t, c.bulkGet && isCouchDB, r.requested("_bulk_get"))
 			}
 		})
 	}
@@ -180,8 +180,8 @@ func TestBulkOfPlainDocumentsNeedsNoOtherRead(t *testing.T) {
 	r := newBulkReader(t, false, nil)
 
 	assert.NotContains(t, r.verdicts(withPlain(false)), "conflict")
-	assert.False(t, r.asked("_all_docs"))
-	assert.False(t, r.asked("p:plain0"))
+	assert.False(t, r.requested("_all_docs"))
+	assert.False(t, r.requested("p:plain0"))
 }
 
 func TestBulkIsCheckedAgainstALeafThatArrivesAfterTheListOfLeaves(t *testing.T) {
@@ -216,7 +216,7 @@ func TestBulkOfAUserWhoMayNotReadIsNotAccepted(t *testing.T) {
 
 		got := r.must(r.via("POST", "/_bulk_docs", withPlain(false), login...), 403)
 		assert.Equal(t, "You are not allowed to access this db.", got.member("reason"))
-		assert.False(t, r.asked("_session"), "the writes have come as far as the gate")
+		assert.False(t, r.requested("_session"), "the writes have come as far as the gate")
 	}
 }
 
@@ -231,12 +231,12 @@ func TestBulkInASystemDatabaseIsReadWithAllDocs(t *testing.T) {
 	r := newBulkReader(t, false, responding("_revs_diff", 200, "{"+strings.Join(leaves, ",")+"}"))
 	r.do("PUT", r.direct+"/_users", "", nil)
 	password, _ := r.user.Password()
-	admin := http.Header{"Authorization": {as(r.user.Username(), password)["Authorization"]}}
+	admin := http.Header{"Authorization": {basicAuthHeader(r.user.Username(), password)["Authorization"]}}
 
-	_, err := r.h.up.FetchWinners(t.Context(), r.h.cache, "_users", ids, "fence", admin)
+	_, err := r.h.upstream.FetchWinners(t.Context(), r.h.cache, "_users", ids, "fence", admin)
 	require.NoError(t, err)
-	assert.True(t, r.asked("_all_docs"))
-	assert.False(t, r.asked("_bulk_get"))
+	assert.True(t, r.requested("_all_docs"))
+	assert.False(t, r.requested("_bulk_get"))
 }
 
 // CouchDB extends any leaf, so the success of a worker's own write cannot replace the read before its next one.

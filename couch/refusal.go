@@ -24,10 +24,10 @@ type refusal struct {
 	Retryable   *bool  `json:"retryable,omitempty"`
 }
 
-// status maps a code to a status and an error name that CouchDB clients understand. A lost lease is
+// statusForCode maps a code to a status and an error name that CouchDB clients understand. A lost lease is
 // never 409, 408, 429 or 5xx. Clients take 409 for "already there", and repeat the others without
 // end.
-func status(code leaseclient.Code) (int, string) {
+func statusForCode(code leaseclient.Code) (int, string) {
 	switch code {
 	case leaseclient.CodeUnavailable, leaseclient.CodeOutcomeUnknown, leaseclient.CodeDeadlineExceeded, leaseclient.CodeConflict:
 		return http.StatusServiceUnavailable, "service_unavailable"
@@ -49,7 +49,7 @@ func status(code leaseclient.Code) (int, string) {
 // refusalOf is the body for an error.
 func refusalOf(err error) refusal {
 	e := leaseclient.AsError(err)
-	_, name := status(e.Code)
+	_, name := statusForCode(e.Code)
 	retryable := e.Code.Info().Retryable && !errors.Is(e, errUnfenced)
 	return refusal{
 		Error: name, Reason: string(e.Code) + ": " + e.Public(), Code: string(e.Code),
@@ -60,9 +60,9 @@ func refusalOf(err error) refusal {
 // errUnfenced marks a write whose outcome is never settled.
 var errUnfenced = errors.New("the write is not fenced")
 
-// unfencedUnknown returns the error for an unfenced write without a response. A worker that sends it again may write
+// unfencedOutcomeUnknown returns the error for an unfenced write without a response. A worker that sends it again may write
 // twice.
-func unfencedUnknown(cause error) error {
+func unfencedOutcomeUnknown(cause error) error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", Err: errors.Join(errUnfenced, cause),
 		Detail: "CouchDB did not answer, and this write is not fenced, so its outcome is unknown: read before you write again",
@@ -71,7 +71,7 @@ func unfencedUnknown(cause error) error {
 
 // refuse responds with an error of the sidecar itself, and logs it once.
 func (h *Handler) refuse(w http.ResponseWriter, r *http.Request, err error) {
-	code, _ := status(leaseclient.AsError(err).Code)
+	code, _ := statusForCode(leaseclient.AsError(err).Code)
 	h.refuseWith(w, r, code, err)
 }
 
@@ -79,7 +79,7 @@ func (h *Handler) refuse(w http.ResponseWriter, r *http.Request, err error) {
 func (h *Handler) refuseWith(w http.ResponseWriter, r *http.Request, code int, err error) {
 	e := leaseclient.AsError(err)
 	body := refusalOf(err)
-	h.opts.Logger.Info("refused a request", h.fields(r, "", e, body.Correlation)...)
+	h.opts.Logger.Info("refused a request", h.refusalLogFields(r, "", e, body.Correlation)...)
 	if a, ok := r.Context().Value(localResponseKey{}).(*localResponse); ok {
 		a.refusal = err
 	}
@@ -90,8 +90,8 @@ func (h *Handler) refuseWith(w http.ResponseWriter, r *http.Request, code int, e
 	writeJSON(w, code, body)
 }
 
-// couchError sends an error exactly as CouchDB would.
-func couchError(w http.ResponseWriter, code int, name, reason string) {
+// writeCouchError sends an error exactly as CouchDB would.
+func writeCouchError(w http.ResponseWriter, code int, name, reason string) {
 	writeJSON(w, code, refusal{Error: name, Reason: reason})
 }
 

@@ -14,14 +14,14 @@ import (
 
 func TestClientsRetryExactlyTheRetryableCodes(t *testing.T) {
 	for _, c := range leaseclient.Codes() {
-		code, _ := status(c.Code)
+		code, _ := statusForCode(c.Code)
 
 		retried := code == http.StatusTooManyRequests || code == http.StatusServiceUnavailable
 		assert.Equal(t, c.Retryable, retried, "%s has the status %d", c.Code, code)
 	}
 }
 
-func TestManualHasEachCodeOfARefusal(t *testing.T) {
+func TestEveryRefusalCodeIsDocumented(t *testing.T) {
 	page, err := os.ReadFile("../docs/errors.md")
 	require.NoError(t, err)
 

@@ -13,14 +13,14 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// replicates refuses a replication that would write into a database of the sidecar itself. Observe
+// checkReplication refuses a replication that would write into a database of the sidecar itself. Observe
 // mode and the policy can open the endpoint, but only for the databases of workers. The body of the
 // request can still be read afterwards.
-func (h *Handler) replicates(r *http.Request, req *exchange) error {
+func (h *Handler) checkReplication(r *http.Request, req *exchange) error {
 	if req.class.Kind != request.Endpoint || req.class.Endpoint != policy.EndpointReplicate || r.Body == nil {
 		return nil
 	}
-	rec := &recorder{r: r.Body}
+	rec := &recordingReader{r: r.Body}
 	dryRun := r.Clone(r.Context())
 	dryRun.Body = io.NopCloser(rec)
 	body, err := h.readBody(dryRun)
@@ -32,16 +32,16 @@ func (h *Handler) replicates(r *http.Request, req *exchange) error {
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(rec.read.Bytes()), r.Body), r.Body}
 	// json.Valid also bounds the depth of the nesting.
-	if json.Valid(body) && h.intoReserved(json.NewDecoder(bytes.NewReader(body)), false) {
+	if json.Valid(body) && h.usesReservedDatabase(json.NewDecoder(bytes.NewReader(body)), false) {
 		return unsupported("this replication uses a database that is the sidecar's own")
 	}
 	return nil
 }
 
-// intoReserved looks for a reserved database among the targets of replications, and with the sidecar's login among
+// usesReservedDatabase looks for a reserved database among the targets of replications, and with the sidecar's login among
 // their sources. A target can be a name, a URL or an object with a URL, and replications can be nested in documents. If
-// a name occurs twice, intoReserved reads both fields, since CouchDB may use either.
-func (h *Handler) intoReserved(d *json.Decoder, target bool) bool {
+// a name occurs twice, usesReservedDatabase reads both fields, since CouchDB may use either.
+func (h *Handler) usesReservedDatabase(d *json.Decoder, target bool) bool {
 	found := false
 	switch t, _ := d.Token(); t := t.(type) {
 	case string:
@@ -55,7 +55,7 @@ func (h *Handler) intoReserved(d *json.Decoder, target bool) bool {
 				namesDatabase := key == "target" || key == "source" && h.opts.Login != nil
 				inside = namesDatabase || target && key == "url"
 			}
-			found = h.intoReserved(d, inside) || found
+			found = h.usesReservedDatabase(d, inside) || found
 		}
 		_, _ = d.Token()
 	}

@@ -6,9 +6,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// readsReserved refuses a read of a database of the sidecar itself with the sidecar's login. These databases hold the
+// checkReservedRead refuses a read of a database of the sidecar itself with the sidecar's login. These databases hold the
 // targets and lease ids of all tenants. For a worker with its own login, CouchDB checks the permissions.
-func (h *Handler) readsReserved(database string) error {
+func (h *Handler) checkReservedRead(database string) error {
 	if h.opts.Login == nil || database == "" || !slices.Contains(h.opts.Reserved, database) {
 		return nil
 	}

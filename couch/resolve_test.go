@@ -25,8 +25,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// behind is a server that forwards everything and can change the answers.
-func behind(t *testing.T, up *url.URL, change func(*http.Response)) *url.URL {
+// modifyingProxy is a server that forwards everything and can change the answers.
+func modifyingProxy(t *testing.T, up *url.URL, change func(*http.Response)) *url.URL {
 	t.Helper()
 	bare := *up
 	bare.User = nil
@@ -112,7 +112,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 				r.SetBasicAuth(s.user.Username(), pw)
 			}
 			ref := fencetest.Ref("x", 9)
-			best, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{
+			best, err := s.h.upstream.Resolve(t.Context(), docwrite.Resolution{
 				Database: s.db, ID: id, StampPath: "fence", Header: header, Replaced: request.Revision{Gen: 1, Hash: hashOf("a")}, Late: func() bool { return false },
 				Stamp: fence.Stamp{LockKey: ref.LockKey, LeaseID: ref.LeaseID, Token: 9, CommitID: "now", AcceptedAt: 99},
 			})
@@ -130,7 +130,7 @@ func TestConflictsAreResolvedByTokenAndAcceptance(t *testing.T) {
 				t.Errorf("stored %s", got.body)
 			}
 			// A second run changes nothing, since removals are never winners.
-			again, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{Database: s.db, ID: id, StampPath: "fence", Header: header, Replaced: request.Revision{Gen: 1, Hash: hashOf("a")}, Late: func() bool { return true }})
+			again, err := s.h.upstream.Resolve(t.Context(), docwrite.Resolution{Database: s.db, ID: id, StampPath: "fence", Header: header, Replaced: request.Revision{Gen: 1, Hash: hashOf("a")}, Late: func() bool { return true }})
 			if assert.NoError(t, err) {
 				assert.Equal(t, best.Rev, again.Rev, "%v", again)
 			}
@@ -147,9 +147,9 @@ func TestEditThatCameByReplicationIsNotRemoved(t *testing.T) {
 	s.leaf("doc", "2-"+hashOf("f"), root, false, "")
 	s.leaf("doc", old, "", false, stampText(6, 1, "of another site"))
 	header := make(http.Header)
-	header.Set("Authorization", client.Couch{URL: s.up}.Login().Get("Authorization"))
+	header.Set("Authorization", client.Couch{URL: s.up}.AuthHeader().Get("Authorization"))
 	replaced, _ := request.ParseRevision(root)
-	best, err := s.h.up.Resolve(t.Context(), docwrite.Resolution{
+	best, err := s.h.upstream.Resolve(t.Context(), docwrite.Resolution{
 		Database: s.db, ID: "doc", StampPath: "fence", Header: header, Late: func() bool { return false }, Replaced: replaced,
 		Stamp: fence.Stamp{LockKey: "l", LeaseID: "l", Token: 9, CommitID: "now", AcceptedAt: 99},
 	})
@@ -164,7 +164,7 @@ func TestEditThatCameByReplicationIsNotRemoved(t *testing.T) {
 // quorumMissed makes a server answer 202 to a write, after somebody else wrote
 // the same document on another node.
 func quorumMissed(t *testing.T, s **setup, stamp string) *url.URL {
-	return behind(t, couchURL(t), func(res *http.Response) {
+	return modifyingProxy(t, couchURL(t), func(res *http.Response) {
 		bulk := strings.HasSuffix(res.Request.URL.Path, "/_bulk_docs")
 		if res.StatusCode != 201 || res.Request.Method == http.MethodGet {
 			return
@@ -181,7 +181,7 @@ func quorumMissed(t *testing.T, s **setup, stamp string) *url.URL {
 	})
 }
 
-func TestWriteWithoutQuorumStandsOrIsRefused(t *testing.T) {
+func TestWriteWithoutQuorumWinsOrIsRefused(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		stamp string
@@ -253,7 +253,7 @@ func TestConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 	var s *setup
 	missed := quorumMissed(t, &s, stampText(4, 1, "other"))
 	var written atomic.Bool
-	up := behind(t, missed, func(res *http.Response) {
+	up := modifyingProxy(t, missed, func(res *http.Response) {
 		if res.Request.Method == http.MethodPut {
 			written.Store(true)
 		}
@@ -268,7 +268,7 @@ func TestConflictThatCannotBeReadIsNotASuccess(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
+func TestWriteWithoutResponseIsReadBackImmediately(t *testing.T) {
 	t.Parallel()
 	cut := cutServer(t, couchURL(t), true)
 	s := newSetup(t, func(o *Options) { o.Upstream.URL = cut })
@@ -285,7 +285,7 @@ func TestAnswerThatNeverCameIsReadBackAtOnce(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestRepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
+func TestRepeatedRequestGetsTheOriginalResponse(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	seen := map[string]bool{}
@@ -319,7 +319,7 @@ func TestRepeatedRequestIsAnsweredAsTheFirstTime(t *testing.T) {
 	}
 }
 
-func TestBulkComplaintsAreCouchDBsOwn(t *testing.T) {
+func TestBulkErrorsMatchCouchDB(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	for body, reason := range map[string]string{

@@ -11,14 +11,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// conclude interprets the result of a fenced write, whichever request has brought the write. It returns the error for the
+// interpretResult interprets the result of a fenced write, whichever request has brought the write. It returns the error for the
 // worker, or nil if the worker gets CouchDB's response.
-func (h *Handler) conclude(x *documentWrite, res docwrite.Result) error {
+func (h *Handler) interpretResult(x *documentWrite, res docwrite.Result) error {
 	if res.Err != nil {
 		return fence.Correlate(res.Err)
 	}
 	if res.Response.Status < http.StatusMultipleChoices {
-		h.firstStamp(x)
+		h.reportFirstStamp(x)
 	}
 	return fence.Correlate(guardRefusal(res.Response.Status, res.Response.Body))
 }
@@ -37,9 +37,9 @@ func (h *Handler) reportWrite(x *documentWrite, err error) {
 // accepted reports whether there is a write, and the gate has accepted it.
 func (x *documentWrite) accepted() bool { return x != nil && x.Accepted != nil }
 
-// firstStamp reports that an existing document has got its first stamp.
-func (h *Handler) firstStamp(x *documentWrite) {
-	if x.First {
+// reportFirstStamp reports that an existing document has got its first stamp.
+func (h *Handler) reportFirstStamp(x *documentWrite) {
+	if x.FirstStamp {
 		h.opts.Logger.Info("stamped a document that had no stamp", zap.String("adapter", "couch"),
 			zap.String("target_id", x.Ref.Identity.TargetID), zap.String("lease_id", x.Ref.LeaseID),
 			zap.Uint64("fencing_token", x.Ref.Token), zap.String("commit_id", x.Commit.ID), zap.String("rule", x.decision.Rule))

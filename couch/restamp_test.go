@@ -27,7 +27,7 @@ import (
 // restamper returns a restamper for the database of a setup.
 func (s *setup) restamper(mod ...func(*RestamperOptions)) *Restamper {
 	s.t.Helper()
-	o := RestamperOptions{Upstream: clientOf(s.t, s.up), Gate: s.gate, StampPath: "fence", MaxEffect: 1 << 20, Timeout: 15 * time.Second, Logger: zap.NewNop()}
+	o := RestamperOptions{Upstream: clientOf(s.t, s.up), Gate: s.gate, StampPath: "fence", MaxPayload: 1 << 20, Timeout: 15 * time.Second, Logger: zap.NewNop()}
 	for _, m := range mod {
 		m(&o)
 	}
@@ -36,7 +36,7 @@ func (s *setup) restamper(mod ...func(*RestamperOptions)) *Restamper {
 }
 
 // read reads a document that must exist.
-func (s *setup) read(m *Restamper, id string) *Stored {
+func (s *setup) read(m *Restamper, id string) *StoredDocument {
 	s.t.Helper()
 	d, err := m.Read(s.t.Context(), s.db, id)
 	require.NoError(s.t, err, id)
@@ -44,7 +44,7 @@ func (s *setup) read(m *Restamper, id string) *Stored {
 	return d
 }
 
-func TestMoveWritesADocumentAgainUnderAnotherLock(t *testing.T) {
+func TestRestampRewritesADocumentUnderAnotherLock(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
@@ -56,7 +56,7 @@ func TestMoveWritesADocumentAgainUnderAnotherLock(t *testing.T) {
 	require.NotNil(t, d.Stamp, "%+v", d)
 	require.NotEqual(t, other.LockKey, d.Stamp.LockKey, "%+v", d)
 	require.NoError(t, d.Err, "%+v", d)
-	require.Empty(t, d.Others, "%+v", d)
+	require.Empty(t, d.Conflicts, "%+v", d)
 	require.NoError(t, m.Restamp(t.Context(), s.db, d, other))
 	st := s.stampOf("/doc")
 	assert.Equal(t, other.LockKey, st.LockKey, "%+v", st)
@@ -64,7 +64,7 @@ func TestMoveWritesADocumentAgainUnderAnotherLock(t *testing.T) {
 	assert.Equal(t, other.LeaseID, st.LeaseID, "%+v", st)
 	same := func(body string) string {
 		for _, member := range []string{"_rev", "fence", "_attachments"} {
-			if o, err := editable([]byte(body)); err == nil {
+			if o, err := parseForEdit([]byte(body)); err == nil {
 				body = string(o.Without(member))
 			}
 		}
@@ -86,7 +86,7 @@ func TestMoveWritesADocumentAgainUnderAnotherLock(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
+func TestRestampOfUnstampedAndDeletedDocuments(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
@@ -111,12 +111,12 @@ func TestMoveOfWhatHasNoStampAndOfWhatIsGone(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-// TestMoveThatIsSettledElsewhere: the commit log has everything that a settler needs to finish the
+// TestRestampSettledByAnotherSidecar: the commit log has everything that a settler needs to finish the
 // move, or to find out that it is no longer possible.
-func TestMoveThatIsSettledElsewhere(t *testing.T) {
+func TestRestampSettledByAnotherSidecar(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	e := NewEffector(EffectorOptions{Memory: s.memory, Upstream: clientOf(s.t, s.up)})
+	e := NewReplayer(ReplayerOptions{Memos: s.memory, Upstream: clientOf(s.t, s.up)})
 	var outcomes []leaseclient.Outcome
 	s.gate.Bound = -1 // every commit is late at once, and so abandoned
 	s.gate.Settle = func(a *fence.Accepted) leaseclient.Outcome {
@@ -130,7 +130,7 @@ func TestMoveThatIsSettledElsewhere(t *testing.T) {
 	}
 	m := s.restamper()
 	old := fencetest.Ref("x", 50)
-	ef := docwrite.Effect{Version: docwrite.EffectVersion, Database: s.db, ID: "doc", StampPath: "fence", Doc: []byte(`{"n":1}`)}
+	ef := docwrite.Payload{Version: docwrite.PayloadVersion, Database: s.db, ID: "doc", StampPath: "fence", Doc: []byte(`{"n":1}`)}
 	b, err := ef.Stamped(fence.Stamp{LockKey: old.LockKey, LeaseID: old.LeaseID, Token: old.Token, CommitID: "commit_old"})
 	require.NoError(t, err)
 	s.must(s.do("PUT", s.direct+"/"+s.db+"/doc", string(b), nil), 201)
@@ -143,7 +143,7 @@ func TestMoveThatIsSettledElsewhere(t *testing.T) {
 	late, err := ef.Encode()
 	require.NoError(t, err)
 	entry := leaseclient.Entry{
-		Commit:  leaseclient.Commit{ID: "commit_late", Kind: leaseclient.KindDocument, Target: docwrite.TargetOf(s.db, "doc"), Effect: late},
+		Commit:  leaseclient.Commit{ID: "commit_late", Kind: leaseclient.KindDocument, Target: docwrite.CommitTarget(s.db, "doc"), Effect: late},
 		LockKey: old.LockKey, LeaseID: old.LeaseID, Token: 51,
 	}
 	if got, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{}); assert.NoError(t, err) {
@@ -156,7 +156,7 @@ func TestMoveThatIsSettledElsewhere(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestMoveWhereTheGuardIsInstalled(t *testing.T) {
+func TestRestampWithGuardInstalled(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	m := s.restamper()
@@ -209,8 +209,8 @@ func TestPagesOfLongDocuments(t *testing.T) {
 	t.Cleanup(srv.Close)
 	u, err := url.Parse(srv.URL)
 	require.NoError(t, err)
-	m := NewRestamper(RestamperOptions{Upstream: clientOf(t, u), Gate: &fencetest.Gate{}, StampPath: "fence", MaxEffect: 1 << 20, Timeout: 15 * time.Second, Logger: zap.NewNop()})
-	m.up.Bound = bound
+	m := NewRestamper(RestamperOptions{Upstream: clientOf(t, u), Gate: &fencetest.Gate{}, StampPath: "fence", MaxPayload: 1 << 20, Timeout: 15 * time.Second, Logger: zap.NewNop()})
+	m.upstream.MaxDocument = bound
 	var got []string
 	after := ""
 	for more := true; more; {

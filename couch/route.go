@@ -16,11 +16,11 @@ func route(c request.Class, p *policy.Policy, reserved []string) (fenced bool, e
 		return false, nil
 	case c.Database != "" && slices.Contains(reserved, c.Database):
 		return false, unsupported("this database is the sidecar's own")
-	case c.Kind == request.Endpoint && openTo(p, c):
+	case c.Kind == request.Endpoint && isEndpointOpen(p, c):
 		return false, nil
 	case c.Kind == request.Endpoint:
 		return false, unsupported(string(c.Endpoint) + " is not fenced and not opened by the policy")
-	case c.Database != "" && p.Free(c.Database):
+	case c.Database != "" && p.FullyUnfenced(c.Database):
 		return false, nil
 	case c.Kind == request.Unfenceable:
 		return false, unsupported(c.Description + " cannot be fenced; write the whole document instead")
@@ -30,14 +30,14 @@ func route(c request.Class, p *policy.Policy, reserved []string) (fenced bool, e
 	return true, nil
 }
 
-// openTo reports whether the policy opens an endpoint.
-func openTo(p *policy.Policy, c request.Class) bool {
-	return p.Opened(c.Database, c.Endpoint) || (c.Database != "" && p.Free(c.Database) && harmless(c.Endpoint))
+// isEndpointOpen reports whether the policy opens an endpoint.
+func isEndpointOpen(p *policy.Policy, c request.Class) bool {
+	return p.Opened(c.Database, c.Endpoint) || (c.Database != "" && p.FullyUnfenced(c.Database) && staysInDatabase(c.Endpoint))
 }
 
-// harmless reports whether an endpoint changes only its own database. A database without a fence
+// staysInDatabase reports whether an endpoint changes only its own database. A database without a fence
 // may use such endpoints freely.
-func harmless(e policy.Endpoint) bool {
+func staysInDatabase(e policy.Endpoint) bool {
 	switch e {
 	case policy.EndpointRewrite, policy.EndpointReplicate, policy.EndpointNode:
 		return false
@@ -51,9 +51,9 @@ func unsupported(detail string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "classify", Detail: detail}
 }
 
-// options finds query parameters that remove the revision condition from a write. Such a write is forwarded unchanged
+// checkQueryOptions finds query parameters that remove the revision condition from a write. Such a write is forwarded unchanged
 // if the policy has opened the parameter, and refused otherwise.
-func options(req *exchange) (open bool, err error) {
+func checkQueryOptions(req *exchange) (open bool, err error) {
 	var asked []policy.Endpoint
 	if v, ok := req.target.Last("new_edits"); ok && v != "true" {
 		asked = append(asked, policy.EndpointNewEdits)
@@ -65,15 +65,15 @@ func options(req *exchange) (open bool, err error) {
 		asked = append(asked, policy.EndpointQuorum)
 	}
 	for _, e := range asked {
-		if !req.opened(e) {
-			return false, unconditional(e)
+		if !req.isOpened(e) {
+			return false, unconditionalWriteError(e)
 		}
 	}
 	return len(asked) > 0, nil
 }
 
-// unconditional is the refusal of a write without a revision condition.
-func unconditional(e policy.Endpoint) error {
+// unconditionalWriteError is the refusal of a write without a revision condition.
+func unconditionalWriteError(e policy.Endpoint) error {
 	name := string(e)
 	if e == policy.EndpointNewEdits {
 		name += "=false"

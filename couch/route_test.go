@@ -41,7 +41,7 @@ couch:
 		if c.Kind != request.Endpoint {
 			t.Fatalf("%s %s: class %d", tc.method, tc.path, c.Kind)
 		}
-		if got := openTo(p, c); got != tc.open {
+		if got := isEndpointOpen(p, c); got != tc.open {
 			t.Errorf("%s %s: open %v", tc.method, tc.path, got)
 		}
 	}

@@ -59,16 +59,16 @@ func newScriptedCouch(t *testing.T) *url.URL {
 	return u
 }
 
-// answer writes JSON.
-func (c *scriptedCouch) answer(w http.ResponseWriter, code int, body any) {
+// respond writes JSON.
+func (c *scriptedCouch) respond(w http.ResponseWriter, code int, body any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	_ = json.NewEncoder(w).Encode(body)
 }
 
-// fails writes an error.
-func (c *scriptedCouch) fails(w http.ResponseWriter, code int, word, reason string) {
-	c.answer(w, code, map[string]string{"error": word, "reason": reason})
+// respondError writes an error.
+func (c *scriptedCouch) respondError(w http.ResponseWriter, code int, word, reason string) {
+	c.respond(w, code, map[string]string{"error": word, "reason": reason})
 }
 
 // ServeHTTP implements [http.Handler].
@@ -83,10 +83,10 @@ func (c *scriptedCouch) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut {
 			code = 201
 		}
-		c.answer(w, code, map[string]bool{"ok": true})
+		c.respond(w, code, map[string]bool{"ok": true})
 	case len(parts) == 2 && parts[1] == "_bulk_docs":
 		// The sidecar forwards a _bulk_docs unchanged only when it has no documents.
-		c.answer(w, http.StatusCreated, []string{})
+		c.respond(w, http.StatusCreated, []string{})
 	case len(parts) == 2 && r.Method == http.MethodPut:
 		c.put(w, r, parts[0], parts[1])
 	case len(parts) == 2:
@@ -119,20 +119,20 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 	if ct := r.Header.Get("Content-Type"); strings.HasPrefix(ct, "multipart/related;") {
 		_, params, err := mime.ParseMediaType(ct)
 		if err != nil {
-			c.fails(w, 400, "bad_request", "boundary")
+			c.respondError(w, 400, "bad_request", "boundary")
 			return
 		}
 		parts = multipart.NewReader(r.Body, params["boundary"])
 		first, err := parts.NextRawPart()
 		if err != nil {
-			c.fails(w, 400, "bad_request", "no document")
+			c.respondError(w, 400, "bad_request", "no document")
 			return
 		}
 		in = first
 	}
 	var body map[string]json.RawMessage
 	if err := json.NewDecoder(in).Decode(&body); err != nil {
-		c.fails(w, 400, "bad_request", "invalid UTF-8 JSON")
+		c.respondError(w, 400, "bad_request", "invalid UTF-8 JSON")
 		return
 	}
 	next := scriptedRev{body: body, deleted: string(body["_deleted"]) == "true"}
@@ -157,7 +157,7 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 		}
 		name, _ := dec.Token()
 		if err := dec.Decode(&m); err != nil {
-			c.fails(w, 400, "bad_request", "attachment")
+			c.respondError(w, 400, "bad_request", "attachment")
 			return
 		}
 		a := scriptedAtt{name: fmt.Sprint(name), contentType: m.ContentType, encoding: m.Encoding, revpos: gen(old.rev) + 1}
@@ -171,14 +171,14 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 				}
 			}
 			if !found {
-				c.fails(w, 412, "missing_stub", "Invalid attachment stub")
+				c.respondError(w, 412, "missing_stub", "Invalid attachment stub")
 				return
 			}
 			next.atts = append(next.atts, a)
 			continue
 		case m.Follows:
 			if parts == nil {
-				c.fails(w, 500, "unknown_error", "undefined")
+				c.respondError(w, 500, "unknown_error", "undefined")
 				return
 			}
 			part, err := parts.NextRawPart()
@@ -206,7 +206,7 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 	if d := c.docs[id]; d != nil {
 		now := d.revs[len(d.revs)-1]
 		if !named && now.rev != base && !(now.deleted && base == "") {
-			c.fails(w, 409, "conflict", "Document update conflict.")
+			c.respondError(w, 409, "conflict", "Document update conflict.")
 			return
 		}
 		old = now
@@ -232,7 +232,7 @@ func (c *scriptedCouch) put(w http.ResponseWriter, r *http.Request, db, id strin
 	if next.deleted {
 		code = 200
 	}
-	c.answer(w, code, map[string]any{"ok": true, "id": id, "rev": next.rev})
+	c.respond(w, code, map[string]any{"ok": true, "id": id, "rev": next.rev})
 }
 
 // gen is the generation of a revision.
@@ -277,14 +277,14 @@ func (c *scriptedCouch) get(w http.ResponseWriter, r *http.Request, id string) {
 	defer c.mu.Unlock()
 	d := c.docs[id]
 	if d == nil {
-		c.fails(w, 404, "not_found", "missing")
+		c.respondError(w, 404, "not_found", "missing")
 		return
 	}
 	v := d.revs[len(d.revs)-1]
 	q := r.URL.Query()
 	switch {
 	case q.Get("open_revs") == "all":
-		c.answer(w, 200, []any{map[string]any{"ok": v.show(id, false, false)}})
+		c.respond(w, 200, []any{map[string]any{"ok": v.show(id, false, false)}})
 		return
 	case q.Get("rev") != "":
 		found := false
@@ -294,11 +294,11 @@ func (c *scriptedCouch) get(w http.ResponseWriter, r *http.Request, id string) {
 			}
 		}
 		if !found {
-			c.fails(w, 404, "not_found", "missing")
+			c.respondError(w, 404, "not_found", "missing")
 			return
 		}
 	case v.deleted:
-		c.fails(w, 404, "not_found", "deleted")
+		c.respondError(w, 404, "not_found", "deleted")
 		return
 	}
 	w.Header().Set("Etag", `"`+v.rev+`"`)
@@ -319,7 +319,7 @@ func (c *scriptedCouch) get(w http.ResponseWriter, r *http.Request, id string) {
 		_ = mw.Close()
 		return
 	}
-	c.answer(w, 200, v.show(id, false, q.Get("attachments") == "true"))
+	c.respond(w, 200, v.show(id, false, q.Get("attachments") == "true"))
 }
 
 // getAttachment reads an attachment.
@@ -338,11 +338,11 @@ func (c *scriptedCouch) getAttachment(w http.ResponseWriter, id, name string) {
 			}
 		}
 	}
-	c.fails(w, 404, "not_found", "Document is missing attachment")
+	c.respondError(w, 404, "not_found", "Document is missing attachment")
 }
 
-// scriptedAnswers are the recorded requests that scriptedCouch can answer.
-var scriptedAnswers = []string{
+// scriptedResponses are the recorded requests that scriptedCouch can answer.
+var scriptedResponses = []string{
 	"put new document", "put without rev on existing", "put with stale rev", "put with malformed rev", "put with rev in body", "put with rev in query",
 	"put with If-Match", "put with If-Match unquoted", "query rev and body rev disagree", "body rev and If-Match disagree", "id in body differs from path",
 	"put identical body twice, first", "put identical body twice, second", "post new without id", "post new with id", "post existing id",

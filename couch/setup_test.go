@@ -29,7 +29,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type setup struct {
 	t      *testing.T
 	gate   *fencetest.Gate
-	memory *fencetest.Memory
+	memory *fencetest.MemoStore
 	leases *fencetest.Leases
 	policy *policy.Policy
 	h      *Handler
@@ -56,12 +56,12 @@ func newSetup(t *testing.T, mod ...func(*Options)) *setup {
 func setupAt(t *testing.T, up *url.URL, mod ...func(*Options)) *setup {
 	t.Helper()
 	s := &setup{t: t, gate: &fencetest.Gate{}, leases: &fencetest.Leases{Refs: []leaseclient.Ref{fencetest.Ref("x", 5)}}, user: up.User, up: up}
-	s.memory = &fencetest.Memory{Gate: s.gate}
+	s.memory = &fencetest.MemoStore{Gate: s.gate}
 	s.db = "t" + strings.TrimPrefix(leaseclient.NewID(""), "_")
 	bare := *up
 	bare.User = nil
 	s.direct = strings.TrimSuffix(bare.String(), "/")
-	o := withLimits(t, Options{Upstream: clientOf(t, up), Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate, Memory: s.memory})
+	o := withLimits(t, Options{Upstream: clientOf(t, up), Policy: func() *policy.Policy { return s.policy }, Leases: s.leases, Gate: s.gate, Memos: s.memory})
 	for _, m := range mod {
 		m(&o)
 	}
@@ -208,6 +208,6 @@ func withLimits(t testing.TB, o Options) Options {
 	o.Budget = fencetest.Budget(t, 1<<30)
 	o.Results, o.AwaitMessages = jobstest.NoResults{}, fencetest.NoMessages
 	o.MaxBody, o.MaxBulkDocs, o.MaxWrites = testMaxBody, testMaxBulkDocs, testMaxWrites
-	o.MaxAttachment, o.MaxEffect, o.Timeout = 1<<30, 1<<20, 15*time.Second
+	o.MaxAttachment, o.MaxPayload, o.Timeout = 1<<30, 1<<20, 15*time.Second
 	return o
 }

@@ -19,32 +19,32 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// hidden sends a text through the filter, in the pieces that the reader returns.
-func hidden(t *testing.T, r io.Reader) string {
+// filterStamps sends a text through the filter, in the pieces that the reader returns.
+func filterStamps(t *testing.T, r io.Reader) string {
 	t.Helper()
 	b, err := io.ReadAll(&stampFilter{in: io.NopCloser(r), key: []byte(`"fence"`)})
 	require.NoError(t, err)
 	return string(b)
 }
 
-func TestStampsAreTakenOutOfARunningText(t *testing.T) {
+func TestStampsAreRemovedFromAStream(t *testing.T) {
 	t.Parallel()
 	st := stampText(5, 1, "c")
 	for in, want := range map[string]string{
-		`{"a":1,"fence":` + st + `}`:                                      `{"a":1}`,
-		`{"fence":` + st + `,"a":1}`:                                      `{"a":1}`,
-		`{"fence":` + st + `}`:                                            `{}`,
-		`{ "x" : [ 1 , {"fence" : ` + st + ` , "b" : "}\"{" } ] }`:        `{ "x" : [ 1 , {  "b" : "}\"{" } ] }`,
-		`{"fence":{"mine":1},"a":"\"fence\":{"}`:                          `{"fence":{"mine":1},"a":"\"fence\":{"}`,
-		`{"fence":7,"b":{"fence":null}}`:                                  `{"fence":7,"b":{"fence":null}}`,
-		`{"fence":{"long":"` + strings.Repeat("x", maxHidden) + `"}}`:     `{"fence":{"long":"` + strings.Repeat("x", maxHidden) + `"}}`,
-		"{\"seq\":1,\"doc\":{\"a\":1,\"fence\":" + st + "}}\n\n{\"b\":2}": "{\"seq\":1,\"doc\":{\"a\":1}}\n\n{\"b\":2}",
-		"event: heartbeat\ndata: \n\ndata: {\"fence\":" + st + "}\nid: 5": "event: heartbeat\ndata: \n\ndata: {}\nid: 5",
-		`{"cut":{"fence":{"lock_key":"k`:                                  `{"cut":{"fence":{"lock_key":"k`,
-		`"fence"`:                                                         `"fence"`, ``: ``, `[]`: `[]`,
+		`{"a":1,"fence":` + st + `}`:                                       `{"a":1}`,
+		`{"fence":` + st + `,"a":1}`:                                       `{"a":1}`,
+		`{"fence":` + st + `}`:                                             `{}`,
+		`{ "x" : [ 1 , {"fence" : ` + st + ` , "b" : "}\"{" } ] }`:         `{ "x" : [ 1 , {  "b" : "}\"{" } ] }`,
+		`{"fence":{"mine":1},"a":"\"fence\":{"}`:                           `{"fence":{"mine":1},"a":"\"fence\":{"}`,
+		`{"fence":7,"b":{"fence":null}}`:                                   `{"fence":7,"b":{"fence":null}}`,
+		`{"fence":{"long":"` + strings.Repeat("x", maxStampBuffer) + `"}}`: `{"fence":{"long":"` + strings.Repeat("x", maxStampBuffer) + `"}}`,
+		"{\"seq\":1,\"doc\":{\"a\":1,\"fence\":" + st + "}}\n\n{\"b\":2}":  "{\"seq\":1,\"doc\":{\"a\":1}}\n\n{\"b\":2}",
+		"event: heartbeat\ndata: \n\ndata: {\"fence\":" + st + "}\nid: 5":  "event: heartbeat\ndata: \n\ndata: {}\nid: 5",
+		`{"cut":{"fence":{"lock_key":"k`:                                   `{"cut":{"fence":{"lock_key":"k`,
+		`"fence"`:                                                          `"fence"`, ``: ``, `[]`: `[]`,
 	} {
 		for _, r := range []io.Reader{strings.NewReader(in), iotest.OneByteReader(strings.NewReader(in)), iotest.HalfReader(strings.NewReader(in))} {
-			if got := hidden(t, r); got != want {
+			if got := filterStamps(t, r); got != want {
 				t.Errorf("%s\nbecame %s\nwant   %s", in, got, want)
 			}
 		}
@@ -56,11 +56,11 @@ func requireFilteredAsByteByByte(t *testing.T, text string) {
 	t.Helper()
 	slow := &stampFilter{key: []byte(`"fence"`)}
 	for _, c := range []byte(text) {
-		slow.take(c)
+		slow.processByte(c)
 	}
-	slow.release()
+	slow.flush()
 	inHalves := io.MultiReader(strings.NewReader(text[:len(text)/2]), strings.NewReader(text[len(text)/2:]))
-	require.Equal(t, slow.out.String(), hidden(t, inHalves), "%q", text)
+	require.Equal(t, slow.out.String(), filterStamps(t, inHalves), "%q", text)
 }
 
 func TestStringsAreFilteredAsByteByByte(t *testing.T) {
@@ -87,7 +87,7 @@ func FuzzHideStamps(f *testing.F) {
 		if json.Unmarshal(in, &want) != nil {
 			return
 		}
-		got := hidden(t, iotest.OneByteReader(bytes.NewReader(in)))
+		got := filterStamps(t, iotest.OneByteReader(bytes.NewReader(in)))
 		if !strings.Contains(string(in), "lock_key") && got != string(in) {
 			t.Fatalf("%q became %q", in, got)
 		}
@@ -104,7 +104,7 @@ func FuzzHideStamps(f *testing.F) {
 			}
 			stamped := string(in[:i+1]) + `"fence":` + stampText(5, 1, "c") + comma + string(in[i+1:])
 			var back any
-			if err := json.Unmarshal([]byte(hidden(t, strings.NewReader(stamped))), &back); err != nil || !reflect.DeepEqual(back, want) {
+			if err := json.Unmarshal([]byte(filterStamps(t, strings.NewReader(stamped))), &back); err != nil || !reflect.DeepEqual(back, want) {
 				t.Fatalf("%q became %v (%v)", stamped, back, err)
 			}
 		}
@@ -145,7 +145,7 @@ func TestPolicyHidesStampsFromReaders(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
+func TestFirstStampFollowsTheRuleAndIsReported(t *testing.T) {
 	t.Parallel()
 	var told []leaseclient.Ref
 	s := newSetup(t, func(o *Options) { o.OnFirstStamp = func(r leaseclient.Ref) { told = append(told, r) } })
@@ -172,7 +172,7 @@ func TestFirstStampIsTakenByRuleAndTold(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestSharedDocumentsGoFromLockToLock(t *testing.T) {
+func TestSharedDocumentsMoveBetweenLocks(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.parsePolicy("  rules:\n    - {database: DB, documents: \"shared:*\", identity: {target_id: \"{header.x-target}\"}, locks: shared}\n    - {database: DB, identity: {target_id: \"{header.x-target}\"}}\n")

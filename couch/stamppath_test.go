@@ -55,7 +55,7 @@ func (s *setup) extensionsOf(path string) (map[string]json.RawMessage, fence.Sta
 	return doc.Extensions, st
 }
 
-func TestStampInsideAnotherMember(t *testing.T) {
+func TestNestedStamp(t *testing.T) {
 	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
@@ -100,7 +100,7 @@ func TestStampInsideAnotherMember(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestStampHasNoPlaceInADocument(t *testing.T) {
+func TestDocumentThatCannotCarryANestedStamp(t *testing.T) {
 	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
@@ -127,7 +127,7 @@ func TestStampHasNoPlaceInADocument(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
+func TestObservedDocumentThatCannotCarryAStampIsReported(t *testing.T) {
 	t.Parallel()
 	var seen []fence.WriteResult
 	s := newSetup(t, func(o *Options) {
@@ -142,7 +142,7 @@ func TestObservedDocumentWithoutRoomForItsStampIsTold(t *testing.T) {
 	}
 }
 
-func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
+func TestGuardReadsNestedStamp(t *testing.T) {
 	t.Parallel()
 	s := pathSetup(t)
 	rev := s.must(s.via("PUT", "/doc", `{"n":1}`), 201).member("rev")
@@ -169,7 +169,7 @@ func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
 		"the stamp of the write before":    {write("doc", rev, &st), "not_stamped"},
 		"a lower token":                    {write("doc", rev, &low), "lease_lost"},
 		"another lock":                     {write("doc", rev, &other), "lock_mismatch"},
-		"a stamp at the top":               {s.round("doc", rev, &st), "not_stamped"},
+		"a stamp at the top":               {s.writeDirectly("doc", rev, &st), "not_stamped"},
 		"something else where the path is": {s.do("PUT", s.direct+"/"+s.db+"/new", `{"extensions":null}`, nil), "not_stamped"},
 	} {
 		assert.Equal(t, 403, tc.r.code, "%s: %s", name, tc.r.body)
@@ -185,17 +185,17 @@ func TestGuardReadsTheStampInsideAnotherMember(t *testing.T) {
 	}
 }
 
-func TestSettlementAndMovesOfStampsInsideAnotherMember(t *testing.T) {
+func TestSettlementAndRestampWithNestedStamps(t *testing.T) {
 	t.Parallel()
 	s := pathSetup(t)
-	e := NewEffector(EffectorOptions{Memory: s.memory, Upstream: clientOf(s.t, s.up), StampPath: func() policy.StampPath { return "fence" }})
+	e := NewReplayer(ReplayerOptions{Memos: s.memory, Upstream: clientOf(s.t, s.up), StampPath: func() policy.StampPath { return "fence" }})
 	ref := fencetest.Ref("x", 5)
 	settle := func(id, rev, doc string, token uint64) leaseclient.Outcome {
 		t.Helper()
-		b, err := docwrite.Effect{Version: docwrite.EffectVersion, Database: s.db, ID: "doc", Rev: rev, StampPath: inExtensions, Doc: []byte(doc)}.Encode()
+		b, err := docwrite.Payload{Version: docwrite.PayloadVersion, Database: s.db, ID: "doc", Rev: rev, StampPath: inExtensions, Doc: []byte(doc)}.Encode()
 		require.NoError(t, err)
 		out, err := e.Settle(t.Context(), []leaseclient.Entry{{
-			Commit:  leaseclient.Commit{ID: id, Kind: leaseclient.KindDocument, Target: docwrite.TargetOf(s.db, "doc"), Effect: b},
+			Commit:  leaseclient.Commit{ID: id, Kind: leaseclient.KindDocument, Target: docwrite.CommitTarget(s.db, "doc"), Effect: b},
 			LockKey: ref.LockKey, LeaseID: fmt.Sprintf("lease_x_%d", token), Token: token, AcceptedAt: 1, NotAfter: 2,
 		}}, fence.Claim{})
 		require.NoError(t, err, "%v", out)
@@ -242,7 +242,7 @@ func TestDotInTheNameOfTheStampOfVersion1(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestHiddenStampInsideAnotherMember(t *testing.T) {
+func TestNestedStampIsHidden(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.pathPolicy("  stamp_on_reads: hide\n")

@@ -37,16 +37,16 @@ func (s *stream) discard() {
 // errStopped is the error of a body that is no longer needed.
 var errStopped = errors.New("the write was given up")
 
-// exact reads one part, and returns an error when the part is shorter or longer than its declared
+// exactReader reads one part, and returns an error when the part is shorter or longer than its declared
 // length.
-type exact struct {
+type exactReader struct {
 	s    *stream
 	r    io.Reader
 	left int64
 }
 
 // Read implements [io.Reader].
-func (e *exact) Read(p []byte) (int, error) {
+func (e *exactReader) Read(p []byte) (int, error) {
 	if e.r == nil {
 		r, err := e.s.next()
 		if err != nil {
@@ -81,15 +81,15 @@ func (e *exact) Read(p []byte) (int, error) {
 // accepted.
 type gatedBody struct {
 	src io.Reader
-	// before counts the bytes that may still be sent before the write is accepted.
-	before int64
+	// ungated counts the bytes that may still be sent before the write is accepted.
+	ungated int64
 	// accept begins the commit. It is called once, when the rest of src has been read.
 	accept func() (*fence.Accepted, error)
 
 	mu      sync.Mutex
 	opened  bool
 	stopped bool
-	rest    *docwrite.LateBody
+	rest    *docwrite.DeadlineBody
 	a       *fence.Accepted
 	err     error
 }
@@ -101,9 +101,9 @@ func (b *gatedBody) Read(p []byte) (int, error) {
 	if b.stopped || b.err != nil {
 		return 0, errors.Join(errStopped, b.err)
 	}
-	if b.before > 0 {
-		n, err := b.src.Read(p[:min(int64(len(p)), b.before)])
-		b.before -= int64(n)
+	if b.ungated > 0 {
+		n, err := b.src.Read(p[:min(int64(len(p)), b.ungated)])
+		b.ungated -= int64(n)
 		if err != nil {
 			b.err = err
 		}
@@ -120,7 +120,7 @@ func (b *gatedBody) Read(p []byte) (int, error) {
 		if b.err != nil {
 			return 0, b.err
 		}
-		b.rest = &docwrite.LateBody{Accepted: []*fence.Accepted{b.a}, R: bytes.NewReader(rest)}
+		b.rest = &docwrite.DeadlineBody{Accepted: []*fence.Accepted{b.a}, R: bytes.NewReader(rest)}
 	}
 	return b.rest.Read(p)
 }
@@ -146,7 +146,7 @@ func (s *stream) render(boundary string, doc []byte) (src io.Reader, total, befo
 	total += int64(len(doc))
 	for _, p := range s.parts {
 		fixed("\r\n--" + boundary + "\r\n\r\n")
-		readers = append(readers, &exact{s: s, left: p.length})
+		readers = append(readers, &exactReader{s: s, left: p.length})
 		if total += p.length; p.length > 0 {
 			before = total - 1
 		}
@@ -155,14 +155,14 @@ func (s *stream) render(boundary string, doc []byte) (src io.Reader, total, befo
 	return io.MultiReader(readers...), total, before
 }
 
-// stream sends a document together with its attachments.
-func (h *Handler) stream(w http.ResponseWriter, r *http.Request, req *exchange, x *documentWrite, s *stream) {
+// writeStreamed sends a document together with its attachments.
+func (h *Handler) writeStreamed(w http.ResponseWriter, r *http.Request, req *exchange, x *documentWrite, s *stream) {
 	send := func(ctx context.Context, doc []byte, accept func() (*fence.Accepted, error)) (*docwrite.Response, error) {
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		boundary := newDocumentID()
 		src, total, before := s.render(boundary, doc)
-		body := &gatedBody{src: src, before: before, accept: func() (*fence.Accepted, error) {
+		body := &gatedBody{src: src, ungated: before, accept: func() (*fence.Accepted, error) {
 			a, err := accept()
 			if err == nil {
 				// CouchDB has the whole body from here on. Only its response is still to come.
@@ -171,9 +171,9 @@ func (h *Handler) stream(w http.ResponseWriter, r *http.Request, req *exchange, 
 			return a, err
 		}}
 		t := request.Document(x.Database, x.ID, x.Query...)
-		put := h.up.Request(ctx, http.MethodPut, t, writeHeaders(r.Header, "multipart/related; boundary="+boundary), body, total)
-		replayable(put, false)
-		res, err := h.up.Send(put)
+		put := h.upstream.Request(ctx, http.MethodPut, t, writeHeaders(r.Header, "multipart/related; boundary="+boundary), body, total)
+		makeRetryable(put, false)
+		res, err := h.upstream.Send(put)
 		accepted, failed := body.stop()
 		failpoint.Hit("couch.after-effect")
 		switch {

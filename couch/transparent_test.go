@@ -65,7 +65,7 @@ func (s *setup) raw(r reply) string {
 	return boundaryText.ReplaceAllString(strings.ReplaceAll(text, s.url, "http://HOST"), "BOUNDARY")
 }
 
-func TestReadsAreAnsweredByteForByte(t *testing.T) {
+func TestReadsPassByteForByte(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	ddoc := `{"language":"javascript","views":{"v":{"map":"function (doc) { emit(doc.n, null); }","reduce":"_count"}},"filters":{"f":"function (doc) { return doc.n > 2; }"}}`
@@ -159,7 +159,7 @@ func readUntil(t *testing.T, r io.Reader, text string) string {
 	return got.String()
 }
 
-func TestFeedsRunAsTheyCome(t *testing.T) {
+func TestFeedsAreStreamedWithoutDelay(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
@@ -197,7 +197,7 @@ func TestWorkerThatHangsUpEndsTheReadUpstream(t *testing.T) {
 	}
 }
 
-func TestConnectionsOfBothSidesAreTheirOwn(t *testing.T) {
+func TestWorkerAndUpstreamConnectionsAreIndependent(t *testing.T) {
 	t.Parallel()
 	var served atomic.Int32
 	s := scripted(t, func(w http.ResponseWriter, r *http.Request) {
@@ -228,9 +228,9 @@ func TestConnectionsOfBothSidesAreTheirOwn(t *testing.T) {
 	}
 }
 
-func TestOldAndExpectantRequests(t *testing.T) {
+func TestHTTP10AndExpectContinueRequests(t *testing.T) {
 	t.Parallel()
-	s, _ := setupWatched(t)
+	s, _ := setupRecording(t)
 	put := "PUT /" + s.db + "/doc HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 2\r\nConnection: close\r\n\r\n"
 	c, err := net.Dial("tcp", strings.TrimPrefix(s.url, "http://"))
 	require.NoError(t, err)
@@ -245,11 +245,11 @@ func TestOldAndExpectantRequests(t *testing.T) {
 	if b, err := io.ReadAll(in); assert.NoError(t, err, "%s", b) {
 		assert.Contains(t, string(b), "201 Created")
 	}
-	out := s.wire("GET /"+s.db+"/doc HTTP/1.0\r\n\r\n", false)
+	out := s.sendRaw("GET /"+s.db+"/doc HTTP/1.0\r\n\r\n", false)
 	assert.True(t, strings.HasPrefix(out, "HTTP/1.0 200 "), "%q has the wrong beginning", out)
 	assert.NotContains(t, out, "Transfer-Encoding")
 	assert.Contains(t, out, `"_id":"doc"`)
-	out = s.wire("PUT /"+s.db+"/old HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}", false)
+	out = s.sendRaw("PUT /"+s.db+"/old HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}", false)
 	assert.True(t, strings.HasPrefix(out, "HTTP/1.0 201 "), "%q has the wrong beginning", out)
 	if s.stampOf("/doc").Token != 5 || s.stampOf("/old").Token != 5 {
 		t.Error("stamps")

@@ -39,8 +39,8 @@ func forwardHeaders(in http.Header) http.Header {
 	return out
 }
 
-// requestHeaders begin the names of headers that describe a request and say nothing about its sender.
-var requestHeaders = []string{
+// nonAuthHeaderPrefixes begin the names of headers that describe a request and say nothing about its sender.
+var nonAuthHeaderPrefixes = []string{
 	"Accept", "Content-", "If-", "Range", "Expect", "Destination", "Cache-Control", "Pragma", "Prefer", "Origin", "Referer", "User-Agent", "Sec-",
 	"X-Couch-Full-Commit", "X-Couch-Request-Id",
 }
@@ -51,7 +51,7 @@ var requestHeaders = []string{
 func credentials(r *http.Request) http.Header {
 	out := forwardHeaders(r.Header)
 	maps.DeleteFunc(out, func(name string, _ []string) bool {
-		return slices.ContainsFunc(requestHeaders, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
+		return slices.ContainsFunc(nonAuthHeaderPrefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 	})
 	return out
 }

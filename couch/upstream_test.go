@@ -8,18 +8,18 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// TestHeadersAreNamedAsTheServerNamesThem: names are compared as they are written.
-func TestHeadersAreNamedAsTheServerNamesThem(t *testing.T) {
+// TestHeaderNamesAreCanonical: names are compared as they are written.
+func TestHeaderNamesAreCanonical(t *testing.T) {
 	t.Parallel()
-	for _, name := range slices.Concat(droppedHeaders, credentialHeaders, ownBodyHeaders) {
+	for _, name := range slices.Concat(droppedHeaders, credentialHeaders, workerBodyHeaders) {
 		if name != http.CanonicalHeaderKey(name) {
 			t.Errorf("%s would never be found", name)
 		}
 	}
 }
 
-// TestForwardedHeadersLeaveTheWorkersAlone: they share their values.
-func TestForwardedHeadersLeaveTheWorkersAlone(t *testing.T) {
+// TestForwardHeadersDoesNotModifyItsInput: they share their values.
+func TestForwardHeadersDoesNotModifyItsInput(t *testing.T) {
 	t.Parallel()
 	in := http.Header{
 		"Accept": append(make([]string, 0, 4), "a"), "Connection": {"x-one, close"}, "X-One": {"1"}, "Te": {"trailers"}, "Fencerider-Lease": {"l"},

@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// TestRevisionsThatClientsMadeUp: replication can bring revisions with any hash into the database.
-func TestRevisionsThatClientsMadeUp(t *testing.T) {
+// TestClientGeneratedRevisions: replication can bring revisions with any hash into the database.
+func TestClientGeneratedRevisions(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	s.must(s.via("PUT", "/doc", `{}`), 201)

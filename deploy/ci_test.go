@@ -27,14 +27,14 @@ func failCheck(t *testing.T, script string) (calls, report string) {
 	return string(out), said.String()
 }
 
-func TestCIEndsAtItsFirstFailure(t *testing.T) {
+func TestCIStopsAtItsFirstFailure(t *testing.T) {
 	calls, report := failCheck(t, "run")
 
 	assert.Equal(t, "test\ncheck\n", calls)
 	assert.Contains(t, report, "FAILED in make check")
 }
 
-func TestNightGoesOnAfterAFailure(t *testing.T) {
+func TestNightlyTestsContinueAfterAFailure(t *testing.T) {
 	calls, report := failCheck(t, "night")
 
 	assert.Equal(t, "test SEED=7\ncheck SEED=7\ntest-all SEED=7\ntest-bare SEED=7\n"+

@@ -38,7 +38,7 @@ func TestDeadLettersScriptRunsOnAHostWithOnlyItsFolderAndTheBinary(t *testing.T)
 		})
 		return job
 	}
-	script := copied(t, "rabbitmq/dead-letters.sh")
+	script := isolatedCopy(t, "rabbitmq/dead-letters.sh")
 	run := func(command string, code int, env ...string) string {
 		cmd := exec.Command(script, command, queue)
 		cmd.Env = append(append(os.Environ(), "RABBITMQCTL=./services.sh ctl "+services), env...)

@@ -24,7 +24,7 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-func TestComposeIsSound(t *testing.T) {
+func TestComposeFileIsValid(t *testing.T) {
 	var file struct {
 		Services map[string]struct {
 			Image       string                            `yaml:"image"`
@@ -110,7 +110,7 @@ func TestValkeyOfTheTestsRunsOnACopyOfTheShippedSettings(t *testing.T) {
 	assert.Contains(t, string(info), "config_file:"+leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")+"/")
 }
 
-func TestShippedStoreSettingsAreWhatTheStoreDemands(t *testing.T) {
+func TestShippedValkeySettingsMeetTheStoreRequirements(t *testing.T) {
 	conf := read(t, "valkey/valkey.conf")
 	for _, line := range []string{"appendonly yes", "maxmemory-policy noeviction", "appendfsync always"} {
 		if !strings.Contains(conf, "\n"+line+"\n") {

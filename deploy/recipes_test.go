@@ -32,16 +32,16 @@ func secretFile(t *testing.T, text string) string {
 	return path
 }
 
-// copied returns a script in a copy of its folder alone, as on a server's own host. No source or binary is beside that copy.
-func copied(t *testing.T, script string) string {
+// isolatedCopy returns a script in a copy of its folder alone, as on a server's own host. No source or binary is beside that copy.
+func isolatedCopy(t *testing.T, script string) string {
 	t.Helper()
 	dir := t.TempDir()
 	require.NoError(t, exec.Command("cp", "-R", filepath.Dir(script), dir).Run())
 	return filepath.Join(dir, script)
 }
 
-// runs runs a script with more variables in its environment. The script must not print a password.
-func runs(t *testing.T, env []string, script string, args ...string) error {
+// runScript runs a script with more variables in its environment. The script must not print a password.
+func runScript(t *testing.T, env []string, script string, args ...string) error {
 	t.Helper()
 	cmd := exec.Command(script, args...)
 	cmd.Env = append(os.Environ(), env...)
@@ -121,7 +121,7 @@ func TestCouchDBSetup(t *testing.T) {
 	})
 	// The second run finds all users and databases of the first.
 	for range 2 {
-		require.NoError(t, runs(t, env, "couchdb/setup.sh", db))
+		require.NoError(t, runScript(t, env, "couchdb/setup.sh", db))
 	}
 
 	for name, role := range map[string]string{sidecar: "fencerider", worker: "fencerider-worker"} {
@@ -172,12 +172,12 @@ func TestCouchDBSetup(t *testing.T) {
 	checkSetupAdds(s, env, id)
 
 	for name, bad := range map[string][]string{"an empty name": {""}, "a name that needs escapes": {"a/b"}} {
-		if err := runs(t, env, "couchdb/setup.sh", bad...); err == nil {
+		if err := runScript(t, env, "couchdb/setup.sh", bad...); err == nil {
 			t.Errorf("%s: no error", name)
 		}
 	}
 	withQuote := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+secretFile(t, `hunter2"`))
-	refusal := runs(t, withQuote, "couchdb/setup.sh", db)
+	refusal := runScript(t, withQuote, "couchdb/setup.sh", db)
 	require.ErrorContains(t, refusal, "quote")
 	assert.NotContains(t, refusal.Error(), "replaced the password")
 }
@@ -207,7 +207,7 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 	t.Cleanup(func() { s.admin(http.MethodDelete, "/"+named, nil) })
 	s.admin(http.MethodPut, "/"+named, nil)
 	s.admin(http.MethodPut, "/"+named+"/_security", object{"members": object{"names": []string{web}}})
-	cmd := exec.Command(copied(t, "couchdb/setup.sh"), closed, open, named)
+	cmd := exec.Command(isolatedCopy(t, "couchdb/setup.sh"), closed, open, named)
 	cmd.Env = append(append(os.Environ(), env...), "WORKER_PASSWORD_FILE=", "WORKER_USER="+web)
 	said, err := cmd.CombinedOutput()
 	for _, want := range []string{closed + ": added the roles", `"` + web + `", whose writes`, open + ": stays open to everybody"} {
@@ -224,7 +224,7 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 	if _, got := s.admin(http.MethodGet, "/"+closed+"/_security", nil); fmt.Sprint(got) != want {
 		t.Errorf("the database's security is %v, want %v", got, want)
 	}
-	require.NoError(t, runs(t, append(env, "WORKER_USER="+web), "couchdb/setup.sh"))
+	require.NoError(t, runScript(t, append(env, "WORKER_USER="+web), "couchdb/setup.sh"))
 	if code, user := s.admin(http.MethodGet, account, nil); fmt.Sprint(user["roles"]) != "[shop fencerider-worker]" || user["note"] != odd {
 		t.Errorf("a user that existed has lost something: %d %v", code, user)
 	}
@@ -232,14 +232,14 @@ func checkSetupAdds(s couchServer, env []string, id string) {
 
 func TestRabbitMQSetup(t *testing.T) {
 	t.Parallel()
-	if !leasetest.Prepared() {
-		leasetest.Lacks(t, "a RabbitMQ of its own")
+	if !leasetest.SkipsForbidden() {
+		leasetest.SkipOrFail(t, "a RabbitMQ of its own")
 	}
 	// RabbitMQ needs a short path, and that of t.TempDir is long.
 	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // said above
 	require.NoError(t, err)
 	services := func(command string, more ...string) error {
-		return runs(t, nil, "./services.sh", append([]string{command, dir}, more...)...)
+		return runScript(t, nil, "./services.sh", append([]string{command, dir}, more...)...)
 	}
 	t.Cleanup(func() {
 		assert.NoError(t, services("stop"))
@@ -267,7 +267,7 @@ func TestRabbitMQSetup(t *testing.T) {
 	}
 	const exchanges, queues = "documents", "jobs"
 	for _, want := range []string{"user worker: may write ^(documents)$", "user worker: permissions unchanged"} {
-		cmd := exec.Command(copied(t, "rabbitmq/setup.sh"), exchanges, queues)
+		cmd := exec.Command(isolatedCopy(t, "rabbitmq/setup.sh"), exchanges, queues)
 		cmd.Env = append(os.Environ(), env...)
 		if said, err := cmd.CombinedOutput(); err != nil || !bytes.Contains(said, []byte(want)) || bytes.Contains(said, []byte("hunter2")) {
 			t.Fatalf("the script must say %q, and no password: %v\n%s", want, err, said)
@@ -354,11 +354,11 @@ func TestRabbitMQSetup(t *testing.T) {
 	}
 	// A refused run leaves the sidecar its password.
 	withoutFile := append(env, "SIDECAR_PASSWORD_FILE="+secretFile(t, "hunter2-new"), "WORKER_PASSWORD_FILE="+filepath.Join(dir, "missing"))
-	require.Error(t, runs(t, withoutFile, "rabbitmq/setup.sh", exchanges, queues))
+	require.Error(t, runScript(t, withoutFile, "rabbitmq/setup.sh", exchanges, queues))
 	assert.Zero(t, as(sidecar, publish("documents", "")), "the sidecar after a refused run")
 	// This run names another exchange. The users keep the first one, and their tags.
 	require.NoError(t, services("ctl", "set_user_tags", "fencerider", "monitoring", "other"))
-	require.NoError(t, runs(t, append(env, "IMPERSONATE=true"), "rabbitmq/setup.sh", "documents-2", queues))
+	require.NoError(t, runScript(t, append(env, "IMPERSONATE=true"), "rabbitmq/setup.sh", "documents-2", queues))
 	if got := as(worker, publish("documents-2", "")); got != 0 {
 		t.Errorf("the worker cannot publish to the exchange that was added: %d", got)
 	}

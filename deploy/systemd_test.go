@@ -123,8 +123,8 @@ func TestSystemdSidecar(t *testing.T) {
 	assert.Equal(t, "/run/fencerider/a", c.SocketDir, "%s %s", c.StateFile, c.LeaseTargetID)
 	assert.Equal(t, "/var/lib/fencerider/a/state.json", c.StateFile, "%s %s", c.SocketDir, c.LeaseTargetID)
 	assert.NotEmpty(t, c.LeaseTargetID, "%s %s", c.SocketDir, c.StateFile)
-	if c.LeaseOnLoss != "exit" || !c.WorkerEnds {
-		t.Errorf("a lease that was lost stays lost: %s %v", c.LeaseOnLoss, c.WorkerEnds)
+	if c.LeaseOnLoss != "exit" || !c.WorkerEndsWithSidecar {
+		t.Errorf("a lease that was lost stays lost: %s %v", c.LeaseOnLoss, c.WorkerEndsWithSidecar)
 	}
 	if stop := u.seconds(t, "TimeoutStopSec"); stop <= c.ShutdownTimeout {
 		t.Errorf("it is killed after %v, and may take %v to end", stop, c.ShutdownTimeout)

@@ -16,15 +16,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// moved returns a URL with another scheme and host.
-func moved(u *url.URL, scheme, host string) string {
+// withSchemeAndHost returns a URL with another scheme and host.
+func withSchemeAndHost(u *url.URL, scheme, host string) string {
 	out := *u
 	out.Scheme, out.Host = scheme, host
 	return out.String()
 }
 
-// logs waits until the log of a sidecar has a line with all texts.
-func logs(t *testing.T, s *harness.Sidecar, texts ...string) {
+// waitForLogs waits until the log of a sidecar has a line with all texts.
+func waitForLogs(t *testing.T, s *harness.Sidecar, texts ...string) {
 	t.Helper()
 	leasetest.Eventually(t, "the log says "+strings.Join(texts, " and "), func() bool {
 		for line := range strings.Lines(s.Logs()) {
@@ -40,8 +40,8 @@ func logs(t *testing.T, s *harness.Sidecar, texts ...string) {
 	})
 }
 
-// TestAdviceFitsAWrongAddress checks that doctor, the sidecar's log, and init or dev name the same cause and remedy.
-func TestAdviceFitsAWrongAddress(t *testing.T) {
+// TestAdviceForAWrongAddress checks that doctor, the sidecar's log, and init or dev name the same cause and remedy.
+func TestAdviceForAWrongAddress(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// With the race detector on a busy machine, parsing the system's certificates outlasts the time for a connection.
@@ -53,18 +53,18 @@ func TestAdviceFitsAWrongAddress(t *testing.T) {
 	gateway := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, _ *http.Request) { rw.WriteHeader(http.StatusBadGateway) }))
 	t.Cleanup(gateway.Close)
 	for name, tc := range map[string]struct{ server, url, cause, remedy string }{
-		"valkey without TLS":   {"VALKEY", moved(w.Valkey, "valkeys", w.Valkey.Host), "does not speak TLS", "use valkey://"},
-		"valkey with TLS":      {"VALKEY", moved(w.Valkey, "valkey", withTLS(w.Valkey)), "expects TLS", "use valkeys://"},
-		"valkey's CA":          {"VALKEY", moved(w.Valkey, "valkeys", withTLS(w.Valkey)), "not trusted", "FENCERIDER_VALKEY_CA_FILE"},
-		"valkey's password":    {"VALKEY", with(w.Valkey, "nobody", "wrong-password"), "refuses the user or its password", "_PASSWORD"},
-		"couchdb without TLS":  {"COUCHDB", moved(w.Couch, "https", w.Couch.Host), "does not speak TLS", "use http://"},
-		"couchdb with TLS":     {"COUCHDB", moved(w.Couch, "http", withTLS(w.Couch)), "expects TLS", "use https://"},
-		"couchdb's CA":         {"COUCHDB", moved(w.Couch, "https", withTLS(w.Couch)), "not trusted", "FENCERIDER_COUCHDB_CA_FILE"},
-		"couchdb is rabbitmq":  {"COUCHDB", moved(w.Couch, "http", w.AMQP.Host), "RabbitMQ listens at its port", "correct the port"},
-		"rabbitmq without TLS": {"AMQP", moved(w.AMQP, "amqps", w.AMQP.Host), "does not speak TLS", "use amqp://"},
-		"rabbitmq with TLS":    {"AMQP", moved(w.AMQP, "amqp", withTLS(w.AMQP)), "expects TLS", "use amqps://"},
-		"rabbitmq's CA":        {"AMQP", moved(w.AMQP, "amqps", withTLS(w.AMQP)), "not trusted", "FENCERIDER_AMQP_CA_FILE"},
-		"rabbitmq is down":     {"AMQP", moved(w.AMQP, "amqp", harness.FreeAddr(t)), "nothing listens", "start RabbitMQ"},
+		"valkey without TLS":   {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", w.Valkey.Host), "does not speak TLS", "use valkey://"},
+		"valkey with TLS":      {"VALKEY", withSchemeAndHost(w.Valkey, "valkey", withTLS(w.Valkey)), "expects TLS", "use valkeys://"},
+		"valkey's CA":          {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", withTLS(w.Valkey)), "not trusted", "FENCERIDER_VALKEY_CA_FILE"},
+		"valkey's password":    {"VALKEY", withCredentials(w.Valkey, "nobody", "wrong-password"), "refuses the user or its password", "_PASSWORD"},
+		"couchdb without TLS":  {"COUCHDB", withSchemeAndHost(w.Couch, "https", w.Couch.Host), "does not speak TLS", "use http://"},
+		"couchdb with TLS":     {"COUCHDB", withSchemeAndHost(w.Couch, "http", withTLS(w.Couch)), "expects TLS", "use https://"},
+		"couchdb's CA":         {"COUCHDB", withSchemeAndHost(w.Couch, "https", withTLS(w.Couch)), "not trusted", "FENCERIDER_COUCHDB_CA_FILE"},
+		"couchdb is rabbitmq":  {"COUCHDB", withSchemeAndHost(w.Couch, "http", w.AMQP.Host), "RabbitMQ listens at its port", "correct the port"},
+		"rabbitmq without TLS": {"AMQP", withSchemeAndHost(w.AMQP, "amqps", w.AMQP.Host), "does not speak TLS", "use amqp://"},
+		"rabbitmq with TLS":    {"AMQP", withSchemeAndHost(w.AMQP, "amqp", withTLS(w.AMQP)), "expects TLS", "use amqps://"},
+		"rabbitmq's CA":        {"AMQP", withSchemeAndHost(w.AMQP, "amqps", withTLS(w.AMQP)), "not trusted", "FENCERIDER_AMQP_CA_FILE"},
+		"rabbitmq is down":     {"AMQP", withSchemeAndHost(w.AMQP, "amqp", harness.FreeAddr(t)), "nothing listens", "start RabbitMQ"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -72,8 +72,8 @@ func TestAdviceFitsAWrongAddress(t *testing.T) {
 			s := w.Start("guarded", setting)
 			by, _ := doctor(w, []string{setting})
 			check := map[string]string{"VALKEY": "lease store", "COUCHDB": "couchdb", "AMQP": "rabbitmq"}[tc.server]
-			is(t, by, check+": reach", "failed", tc.cause, tc.remedy)
-			logs(t, s, tc.cause, tc.remedy)
+			assertFinding(t, by, check+": reach", "failed", tc.cause, tc.remedy)
+			waitForLogs(t, s, tc.cause, tc.remedy)
 			args := []string{"dev", "--", "true"}
 			if tc.server == "VALKEY" {
 				args = []string{"init"}
@@ -85,14 +85,14 @@ func TestAdviceFitsAWrongAddress(t *testing.T) {
 		})
 	}
 	by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB).String(), "FENCERIDER_REGISTRY_URL=" + gateway.URL})
-	is(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
-	is(t, by, "registry", "failed", "answers 502", "a proxy cannot reach it")
+	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
+	assertFinding(t, by, "registry", "failed", "answers 502", "a proxy cannot reach it")
 	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB+"-missing").String()})
-	is(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
-	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{"/_session": `{"userCtx":{"name":"sidecar"}}`})})
-	is(t, by, "couchdb: login", "ok", "as sidecar", "") // behind a gateway that hides the root
-	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+with(w.AMQP, "nobody", "wrong-password"), "FENCERIDER_AMQP_LOGIN=sidecar")
-	logs(t, s, "not ready", "password is wrong", "FENCERIDER_AMQP_PASSWORD")
+	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
+	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"sidecar"}}`})})
+	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "") // behind a gateway that hides the root
+	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+withCredentials(w.AMQP, "nobody", "wrong-password"), "FENCERIDER_AMQP_LOGIN=sidecar")
+	waitForLogs(t, s, "not ready", "password is wrong", "FENCERIDER_AMQP_PASSWORD")
 }
 
 func TestAdviceFitsTheStateOfTheLeaseStore(t *testing.T) {
@@ -116,8 +116,8 @@ func TestAdviceFitsTheStateOfTheLeaseStore(t *testing.T) {
 			w := store.World()
 			store.Do(tc.command...)
 			by, _ := doctor(w, nil)
-			is(t, by, "lease store: namespace "+w.Namespace, "failed", tc.cause, tc.remedy)
-			logs(t, w.Start("guarded"), tc.cause, tc.remedy)
+			assertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", tc.cause, tc.remedy)
+			waitForLogs(t, w.Start("guarded"), tc.cause, tc.remedy)
 		})
 	}
 }
@@ -128,13 +128,13 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	store := harness.NewStore(t)
 	w := store.World()
 	by, _ := doctor(w, nil)
-	is(t, by, check, "ok", "same arguments", "")
+	assertFinding(t, by, check, "ok", "same arguments", "")
 	store.Do("ACL", "SETUSER", "fencerider", "on")
 	by, _ = doctor(w, nil)
-	is(t, by, check, "warning", "no configuration file", "command line")
-	assert.Error(t, store.Ask("CONFIG", "REWRITE"))
+	assertFinding(t, by, check, "warning", "no configuration file", "command line")
+	assert.Error(t, store.Try("CONFIG", "REWRITE"))
 	by, _ = doctor(w, nil)
-	is(t, by, check, "failed", "CONFIG REWRITE has failed", "with a configuration file")
+	assertFinding(t, by, check, "failed", "CONFIG REWRITE has failed", "with a configuration file")
 
 	store.Kill()
 	file := filepath.Join(store.Dir, "valkey.conf")
@@ -143,24 +143,24 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	store.Start()
 	store.Do("ACL", "SETUSER", "fencerider", "on")
 	by, _ = doctor(w, nil)
-	is(t, by, check, "ok", "only after ACL SAVE", "")
+	assertFinding(t, by, check, "ok", "only after ACL SAVE", "")
 	store.Do("CONFIG", "SET", "maxmemory", "1gb")
 	by, _ = doctor(w, nil)
-	is(t, by, check, "not checked", "is not known", "CONFIG REWRITE")
+	assertFinding(t, by, check, "not checked", "is not known", "CONFIG REWRITE")
 	store.Do("CONFIG", "REWRITE")
 	by, _ = doctor(w, nil)
 	assert.Equal(t, finding{Check: check, State: "ok", Found: "keeps everything"}, by[check])
 }
 
-func TestDueUpgradeIsNamed(t *testing.T) {
+func TestPendingUpgradeIsReported(t *testing.T) {
 	t.Parallel()
-	w := harness.NewStore(t).WorldOfFormat(2)
+	w := harness.NewStore(t).WorldWithFormat(2)
 	by, _ := doctor(w, nil)
-	is(t, by, "lease store: format", "warning", "older format", "fencerider upgrade")
-	logs(t, w.Start("guarded"), "older format", "fencerider upgrade")
-	harness.Must(t, w.Command(nil, "upgrade"))
+	assertFinding(t, by, "lease store: format", "warning", "older format", "fencerider upgrade")
+	waitForLogs(t, w.Start("guarded"), "older format", "fencerider upgrade")
+	harness.MustRun(t, w.Command(nil, "upgrade"))
 	by, _ = doctor(w, nil)
-	is(t, by, "lease store: format", "ok", "latest", "")
+	assertFinding(t, by, "lease store: format", "ok", "latest", "")
 }
 
 func TestDoctorNamesWhatThePolicyMisspells(t *testing.T) {

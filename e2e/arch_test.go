@@ -57,16 +57,16 @@ func packages(t *testing.T) []pkg {
 	return all
 }
 
-// room returns the first folder of an import path inside the module.
-func room(path string) string {
+// topLevelPackage returns the first folder of an import path inside the module.
+func topLevelPackage(path string) string {
 	r, _, _ := strings.Cut(strings.TrimPrefix(path, harness.Module), "/")
 	return r
 }
 
-func TestArrowsPointOneWay(t *testing.T) {
+func TestImportsFollowLayering(t *testing.T) {
 	t.Parallel()
 	for _, p := range packages(t) {
-		from := room(p.ImportPath)
+		from := topLevelPackage(p.ImportPath)
 		may, known := allowed[from]
 		if !known {
 			t.Errorf("%s is in no room that is planned", p.ImportPath)
@@ -79,7 +79,7 @@ func TestArrowsPointOneWay(t *testing.T) {
 		// Only programs choose a store: the sidecar, and the one that measures the store alone.
 		opensStore := from == "cmd" || p.ImportPath == harness.Module+"e2e/bench/jobcalls"
 		for _, i := range p.Imports {
-			if to := room(i); strings.HasPrefix(i, harness.Module) && to != from && !slices.Contains(may, to) {
+			if to := topLevelPackage(i); strings.HasPrefix(i, harness.Module) && to != from && !slices.Contains(may, to) {
 				t.Errorf("%s imports %s", p.ImportPath, i)
 			}
 			if strings.Contains(i, "valkey-go") && !slices.Contains(seeValkey, strings.TrimPrefix(p.ImportPath, harness.Module)) {
@@ -98,23 +98,23 @@ func TestArrowsPointOneWay(t *testing.T) {
 	}
 }
 
-func TestNothingThatShipsImportsALibraryForTests(t *testing.T) {
+func TestProductionCodeImportsNoTestLibrary(t *testing.T) {
 	t.Parallel()
 	list := exec.Command("go", append([]string{"list", "-deps", "./cmd/fencerider"}, harness.GoPackages...)...)
-	imported := harness.Must(t, list)
+	imported := harness.MustRun(t, list)
 	require.Contains(t, imported, "valkey-go", "the list of imports is incomplete")
 	for _, library := range []string{"testify", "goleak"} {
 		assert.NotContains(t, imported, library, "the binary or a promised package imports a library for tests")
 	}
 
-	promised := harness.Must(t, exec.Command("go", append([]string{"list", "-deps"}, harness.GoPackages...)...))
+	promised := harness.MustRun(t, exec.Command("go", append([]string{"list", "-deps"}, harness.GoPackages...)...))
 	assert.NotContains(t, promised, "miniredis", "a promised package imports the embedded store of dev")
 
-	foreign := harness.Must(t, exec.Command("go", "list", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "./leaseclient/job"))
+	foreign := harness.MustRun(t, exec.Command("go", "list", "-deps", "-f", "{{if not .Standard}}{{.ImportPath}}{{end}}", "./leaseclient/job"))
 	assert.Equal(t, harness.Module+"leaseclient/job", strings.TrimSpace(foreign), "the library for workers has a dependency")
 }
 
-func TestEveryPackageSaysWhatItIsFor(t *testing.T) {
+func TestEveryPackageHasADocComment(t *testing.T) {
 	t.Parallel()
 	for _, p := range packages(t) {
 		if len(p.GoFiles) > 0 && len(p.Doc) < 40 {

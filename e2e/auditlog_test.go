@@ -19,16 +19,16 @@ func TestDefaultAuditHasEveryRequestAndTheFirstRefusalOfEachLease(t *testing.T) 
 	const leases, lateWrites = 25, 3
 	w := harness.NewWorld(t)
 	s := w.Start("guarded", "FENCERIDER_LOG_LEVEL=info")
-	s.Ready()
+	s.WaitReady()
 
 	var ids []string
 	for i := range leases {
-		id := s.Acquired(fmt.Sprintf(`{"target_id":"order-%d"}`, i))
+		id := s.MustAcquire(fmt.Sprintf(`{"target_id":"order-%d"}`, i))
 		require.Equal(t, http.StatusOK, s.Control("/v1/leases/release", `{"lease_id":"`+id+`"}`).Code)
 		for range lateWrites {
 			r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/late", strings.NewReader("{}"))
 			require.NoError(t, err)
-			w.Credentials(r)
+			w.SetCredentials(r)
 			r.Header.Set("Fencerider-Lease", id)
 			a, err := w.Send(r)
 			require.NoError(t, err)

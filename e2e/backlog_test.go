@@ -23,32 +23,32 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 	queue := w.Queue + "-jobs"
 	link, through := harness.Link(t, w.AMQP)
 	s, asked := w.Start("plain"), w.Start("plain", "FENCERIDER_AMQP_URL="+through)
-	s.Ready()
-	asked.Ready()
+	s.WaitReady()
+	asked.WaitReady()
 	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte("no key")}))
 	for n := range 20 {
 		sendJob(w, "order-"+strconv.Itoa(n), "")
 	}
 
-	prints(asked, "sidecars", queue+" / 21 0 0")
+	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0")
 	findings, _ := doctor(w, nil)
 	assert.Equal(t, "is there, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
 
-	ch, _ := taker(s, queue, 4)
-	prints(asked, "sidecars", queue+" / 17 0 4")
+	ch, _ := startConsumer(s, queue, 4)
+	waitForCommandOutput(asked, "sidecars", queue+" / 17 0 4")
 	var o why.Overview
-	_, out := askSocket(asked, "sidecars --json")
+	_, out := runSocketCommand(asked, "sidecars --json")
 	require.NoError(t, json.Unmarshal([]byte(out), &o), out)
 	assert.Equal(t, []why.Backlog{{Queue: queue, VHost: "/", ReadyCount: why.ReadyCount{Ready: new(17)}, AtWorkers: 4}}, o.Backlogs)
 
-	release := link.HoldAnswers()
-	prints(asked, "sidecars", queue+" / unknown 0 4", "RabbitMQ is unreachable")
+	release := link.HoldReplies()
+	waitForCommandOutput(asked, "sidecars", queue+" / unknown 0 4", "RabbitMQ is unreachable")
 	release()
 
 	require.NoError(t, ch.Close())
 	_, err := w.Channel.QueueDelete(queue, false, false, false)
 	require.NoError(t, err)
-	prints(asked, "sidecars", queue+" / unknown 0 0", "the queue doesn't exist")
+	waitForCommandOutput(asked, "sidecars", queue+" / unknown 0 0", "the queue doesn't exist")
 }
 
 func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
@@ -57,7 +57,7 @@ func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
 	w.WithJobs()
 	queue, vhost := w.Queue+"-jobs", w.Queue+"-shop"
 	rabbitmqctl := func(words ...string) {
-		harness.Must(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, words...)...))
+		harness.MustRun(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, words...)...))
 	}
 	rabbitmqctl("add_vhost", vhost)
 	t.Cleanup(func() { rabbitmqctl("delete_vhost", vhost) })
@@ -70,12 +70,12 @@ func TestBacklogIsCountedInTheWorkersVirtualHost(t *testing.T) {
 	}
 	sendJob(w, "order-8", "in the sidecar's own virtual host")
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 
 	_, err = channelIn(t, url.URL{Scheme: "amqp", User: w.AMQP.User, Host: s.AMQP}, vhost).Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 
-	prints(s, "sidecars", queue+" "+vhost+" 0 2 1")
+	waitForCommandOutput(s, "sidecars", queue+" "+vhost+" 0 2 1")
 }
 
 func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
@@ -83,14 +83,14 @@ func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
 	for key, want := range map[string]string{"order-7": "has the key order-7", "": "has no key"} {
 		w := harness.NewWorld(t)
 		w.WithJobs()
-		k := jobTaker{Sidecar: w.Start("plain")}
-		k.Ready()
-		k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 4)
+		k := jobConsumer{Sidecar: w.Start("plain")}
+		k.WaitReady()
+		k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 4)
 
-		k.gets(key, "", "hanging")
-		k.gets("order-8", "", "healthy")
+		k.receive(key, "", "hanging")
+		k.receive("order-8", "", "healthy")
 
-		prints(k.Sidecar, "why order-8", "what helps The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
-		assert.NotContains(t, prints(k.Sidecar, "why order-7"), "oldest job")
+		waitForCommandOutput(k.Sidecar, "why order-8", "what helps The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
+		assert.NotContains(t, waitForCommandOutput(k.Sidecar, "why order-7"), "oldest job")
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// talk sends bytes to an address and returns the whole answer.
-func talk(t *testing.T, addr string, in []byte) string {
+// sendRaw sends bytes to an address and returns the whole answer.
+func sendRaw(t *testing.T, addr string, in []byte) string {
 	t.Helper()
 	c, err := net.Dial("tcp", addr)
 	require.NoError(t, err)
@@ -34,12 +34,12 @@ func talk(t *testing.T, addr string, in []byte) string {
 	return string(out)
 }
 
-func TestBadInputHurtsNobodyElse(t *testing.T) {
+func TestBadInputDoesNotAffectOtherClients(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
 	k := s.Worker()
-	k.Confirmed("before")
+	k.MustPublish("before")
 
 	handshake := "AMQP\x00\x00\x09\x01"
 	for in, want := range map[string]string{
@@ -49,15 +49,15 @@ func TestBadInputHurtsNobodyElse(t *testing.T) {
 		handshake + "\xff\xff\xff\xff\xff\xff\xff\xff":           "FRAME_ERROR",
 		handshake + "\x01\x00\x00\xff\xff\xff\xff" + "oversized": "frame_too_large",
 	} {
-		if got := talk(t, s.AMQP, []byte(in)); !strings.Contains(got, want) {
+		if got := sendRaw(t, s.AMQP, []byte(in)); !strings.Contains(got, want) {
 			t.Errorf("%q was answered %q", in, got)
 		}
 	}
 
 	// A client sends half a frame, and then nothing.
-	talk(t, s.AMQP, []byte(handshake+"\x01\x00\x00\x00"))
+	sendRaw(t, s.AMQP, []byte(handshake+"\x01\x00\x00\x00"))
 
-	if got := talk(t, s.Couch, []byte("\x00\x01\x02garbage\r\n\r\n")); !strings.Contains(got, "400") {
+	if got := sendRaw(t, s.Couch, []byte("\x00\x01\x02garbage\r\n\r\n")); !strings.Contains(got, "400") {
 		t.Errorf("garbage on the CouchDB port was answered %q", got)
 	}
 	for body, want := range map[string]int{`{"a":`: 400, `[]`: 400, `"x"`: 400, "{\"a\":\"\xff\"}": 400, `{"_rev":1}`: 400} {
@@ -77,8 +77,8 @@ func TestBadInputHurtsNobodyElse(t *testing.T) {
 	a := s.Control("/v1/nothing", `{}`)
 	assert.Equal(t, http.StatusNotFound, a.Code, "%+v", a)
 
-	k.Confirmed("after")
-	ms := w.Received()
+	k.MustPublish("after")
+	ms := w.DrainQueue()
 	assert.Len(t, ms, 2, harness.Bodies(ms))
 	s.Stop()
 }
@@ -97,7 +97,7 @@ rabbit:
   rules:
     - {exchange: "", routing_key: `+w.Queue+`, identity: {target_id: "{body.target}"}}
 `), 0o600))
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 
 	a, err := s.Put("doc", `{"nothing":1}`)
 	if assert.NoError(t, err) {
@@ -118,32 +118,32 @@ rabbit:
 
 	k := s.Worker()
 	returns := k.Channel.NotifyReturn(make(chan amqp091.Return, 1))
-	if !k.Refused("not json") {
+	if !k.PublishFails("not json") {
 		t.Error("a message without an identity was confirmed")
 	}
 	r := <-returns
 	assert.Contains(t, r.ReplyText, "policy_denied")
-	k.Confirmed(`{"target":"target"}`)
+	k.MustPublish(`{"target":"target"}`)
 	s.Stop()
 }
 
-// silent returns the URL with an address where nobody listens.
-func silent(t *testing.T, u *url.URL) string {
+// unreachableURL returns the URL with an address where nobody listens.
+func unreachableURL(t *testing.T, u *url.URL) string {
 	t.Helper()
 	v := *u
 	v.Host = harness.FreeAddr(t)
 	return v.String()
 }
 
-func TestServicesOutOfReach(t *testing.T) {
+func TestUnreachableServices(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	vk, viaValkey := harness.Link(t, w.Valkey)
 	cd, viaCouch := harness.Link(t, w.Couch)
 	mq, viaAMQP := harness.Link(t, w.AMQP)
-	vk.Down(true)
-	cd.Down(true)
-	mq.Down(true)
+	vk.SetDown(true)
+	cd.SetDown(true)
+	mq.SetDown(true)
 
 	// The lease must outlast the second outage of the lease store. Writes without an outage must not time out.
 	s := w.Start("guarded", "FENCERIDER_VALKEY_URL="+viaValkey, "FENCERIDER_COUCHDB_URL="+viaCouch, "FENCERIDER_AMQP_URL="+viaAMQP,
@@ -171,18 +171,18 @@ func TestServicesOutOfReach(t *testing.T) {
 	}
 
 	// When the services are back, the sidecar recovers by itself.
-	vk.Down(false)
-	cd.Down(false)
-	mq.Down(false)
-	s.Ready()
+	vk.SetDown(false)
+	cd.SetDown(false)
+	mq.SetDown(false)
+	s.WaitReady()
 	if a, err := s.Put("doc", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusCreated, a.Code, "%+v", a)
 	}
 	k := s.Worker()
-	k.Confirmed("alive")
+	k.MustPublish("alive")
 
 	// Without the lease store, a write under a held lease gets another code than with a lost lease.
-	vk.Down(true)
+	vk.SetDown(true)
 	a, err := s.Put("doc2", `{}`)
 	if c := a.Header.Get("Fencerider-Code"); assert.NoError(t, err) {
 		assert.Equal(t, 503, a.Code, "%+v", a)
@@ -190,21 +190,21 @@ func TestServicesOutOfReach(t *testing.T) {
 			assert.Equal(t, "lease_outcome_unknown", c, "%+v", a)
 		}
 	}
-	vk.Down(false)
-	s.Ready()
+	vk.SetDown(false)
+	s.WaitReady()
 
-	cd.Down(true)
+	cd.SetDown(true)
 	if a, err := s.Put("doc3", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, 503, a.Code, "%+v", a)
 	}
-	cd.Down(false)
+	cd.SetDown(false)
 
-	mq.Down(true)
-	if !k.Refused("cut") {
+	mq.SetDown(true)
+	if !k.PublishFails("cut") {
 		t.Error("confirmed without a broker")
 	}
-	mq.Down(false)
-	s.Worker().Confirmed("again")
+	mq.SetDown(false)
+	s.Worker().MustPublish("again")
 
 	s.Stop()
 	if !strings.Contains(s.Logs(), "shutdown phase done") {
@@ -215,10 +215,10 @@ func TestServicesOutOfReach(t *testing.T) {
 func TestAddressWhereNobodyListens(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
 	s.Stop()
 
-	b := w.Start("guarded", "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_COUCHDB_URL="+silent(t, w.Couch), "FENCERIDER_AMQP_URL="+silent(t, w.AMQP), "FENCERIDER_LEASE_TARGET_ID=target")
+	b := w.Start("guarded", "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_COUCHDB_URL="+unreachableURL(t, w.Couch), "FENCERIDER_AMQP_URL="+unreachableURL(t, w.AMQP), "FENCERIDER_LEASE_TARGET_ID=target")
 	leasetest.Eventually(t, "the lease is held", func() bool { _, body := b.Readiness(); return strings.Contains(body, `"state":"held"`) })
 
 	if a, err := b.Put("doc", `{}`); assert.NoError(t, err) {

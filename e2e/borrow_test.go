@@ -17,17 +17,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// server starts the sidecar of a server whose writes name leases of StarIntel.
-func (w *oneLock) server(settings ...string) *harness.Sidecar {
+// startServerSidecar starts the sidecar of a server whose writes name leases of StarIntel.
+func (w *sharedLockWorld) startServerSidecar(settings ...string) *harness.Sidecar {
 	w.T.Helper()
 	w.WithPolicy("borrow.yaml")
 	s := w.Start("guarded", settings...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
-// namingLease returns a JSON object that names a lease, with more fields.
-func namingLease(l *leasetest.StarIntelLease, more ...string) string {
+// bodyWithLease returns a JSON object that names a lease, with more fields.
+func bodyWithLease(l *leasetest.StarIntelLease, more ...string) string {
 	named := fmt.Sprintf(`"target_id":%q,"lease_id":%q,"fencing_token":%d`, l.Identity.TargetID, l.LeaseID, l.Token)
 	return "{" + strings.Join(append(more, named), ",") + "}"
 }
@@ -40,39 +40,39 @@ func refusalOf(s *harness.Sidecar, method, path, body string) string {
 	return a.Header.Get("Fencerider-Code")
 }
 
-func TestWritePassesExactlyWhileTheLeaseThatItNamesIsCurrent(t *testing.T) {
+func TestWriteWithLeaseIDPassesOnlyWhileLeaseIsCurrent(t *testing.T) {
 	t.Parallel()
-	w := newOneLock(t, "guarded")
-	server, id := w.server(w.setting), w.identity("one")
+	w := newSharedLockWorld(t, "guarded")
+	server, id := w.startServerSidecar(w.setting), w.identity("one")
 	former := w.grant(id, time.Hour)
-	server.Wrote("first", namingLease(former))
-	w.end(former)
+	server.MustPut("first", bodyWithLease(former))
+	w.endLease(former)
 	current := w.grant(id, time.Hour)
 
-	server.Wrote("second", namingLease(current))
-	server.Worker().Confirmed(namingLease(current))
-	assert.Equal(t, current, w.there(id), "StarIntel's record after the writes")
+	server.MustPut("second", bodyWithLease(current))
+	server.Worker().MustPublish(bodyWithLease(current))
+	assert.Equal(t, current, w.starIntelHolder(id), "StarIntel's record after the writes")
 
 	wrongToken := *current
 	wrongToken.Token++
-	for _, body := range []string{namingLease(former), namingLease(&wrongToken), fmt.Sprintf(`{"target_id":%q}`, id.TargetID)} {
+	for _, body := range []string{bodyWithLease(former), bodyWithLease(&wrongToken), fmt.Sprintf(`{"target_id":%q}`, id.TargetID)} {
 		assert.Equal(t, "lease_lost", refusalOf(server, http.MethodPut, "/stale", body), body)
-		assert.True(t, server.Worker().Refused(body), body)
+		assert.True(t, server.Worker().PublishFails(body), body)
 	}
-	refusalOf(server, http.MethodPost, "/_bulk_docs", `{"docs":[`+namingLease(current, `"_id":"row"`)+","+namingLease(former, `"_id":"stale"`)+"]}")
+	refusalOf(server, http.MethodPost, "/_bulk_docs", `{"docs":[`+bodyWithLease(current, `"_id":"row"`)+","+bodyWithLease(former, `"_id":"stale"`)+"]}")
 
-	assert.EqualValues(t, former.Token, w.Stamp("first"))
-	assert.EqualValues(t, current.Token, w.Stamp("second"))
-	assert.EqualValues(t, current.Token, w.Stamp("row"))
+	assert.EqualValues(t, former.Token, w.DocumentToken("first"))
+	assert.EqualValues(t, current.Token, w.DocumentToken("second"))
+	assert.EqualValues(t, current.Token, w.DocumentToken("row"))
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
-	assert.Equal(t, fmt.Sprint(namingLease(current), "/", current.Token), harness.Bodies(w.Received()))
+	assert.Equal(t, fmt.Sprint(bodyWithLease(current), "/", current.Token), harness.Bodies(w.DrainQueue()))
 }
 
-func TestStoredDocumentLendsItsLeaseToNobody(t *testing.T) {
+func TestLeaseInStoredDocumentCannotBeBorrowed(t *testing.T) {
 	t.Parallel()
-	w := newOneLock(t, "guarded")
-	server, l := w.server(w.setting), w.grant(w.identity("one"), time.Hour)
-	server.Wrote("doc", namingLease(l))
+	w := newSharedLockWorld(t, "guarded")
+	server, l := w.startServerSidecar(w.setting), w.grant(w.identity("one"), time.Hour)
+	server.MustPut("doc", bodyWithLease(l))
 	rev := fmt.Sprint(w.Get("doc")["_rev"])
 	tombstone := fmt.Sprintf(`"_id":"doc","_rev":%q,"_deleted":true`, rev)
 
@@ -82,35 +82,35 @@ func TestStoredDocumentLendsItsLeaseToNobody(t *testing.T) {
 	refusalOf(server, http.MethodPost, "/_bulk_docs", `{"docs":[{`+tombstone+"}]}")
 	assert.Equal(t, rev, w.Get("doc")["_rev"])
 
-	assert.Empty(t, refusalOf(server, http.MethodPut, "/doc", namingLease(l, tombstone)), "a tombstone that names the lease")
+	assert.Empty(t, refusalOf(server, http.MethodPut, "/doc", bodyWithLease(l, tombstone)), "a tombstone that names the lease")
 	w.Direct(http.MethodGet, "/doc", "", http.StatusNotFound)
 }
 
-func TestServerWritesBesideTheActorUntilItsAcknowledgement(t *testing.T) {
+func TestServerSharesTheActorsLeaseUntilTheAck(t *testing.T) {
 	t.Parallel()
-	w := newOneLock(t, "guarded")
+	w := newSharedLockWorld(t, "guarded")
 	jobs, target := "bbp."+w.Queue, w.Namespace+":one"
-	_, actor, deliveries := w.actorOf(jobs, w.Queue+"-documents")
+	_, actor, deliveries := w.startActor(jobs, w.Queue+"-documents")
 	w.WithPolicy("borrow.yaml")
 	policy, err := os.ReadFile(w.Policy)
 	require.NoError(t, err)
 	harness.MustWrite(t, w.Policy, strings.Replace(string(policy), "tenant, program_id: program, target_namespace: ns, actor_name: actor",
 		"tenant-main, program_id: program-a, target_namespace: starintel-target, actor_name: bbp", 1))
 	server := w.Start("guarded", w.setting)
-	server.Ready()
+	server.WaitReady()
 	l := w.grant(targetOfStarIntel(t, target), time.Hour)
 
-	server.Wrote("accepted", namingLease(l))
+	server.MustPut("accepted", bodyWithLease(l))
 	w.dispatch(jobs, target, l)
 	job := nextJob(t, deliveries)
-	server.Wrote("running", namingLease(l))
-	w.result(actor, target)
+	server.MustPut("running", bodyWithLease(l))
+	w.publishResult(actor, target)
 	require.NoError(t, job.Ack(false))
-	leasetest.Eventually(t, "the target is free", func() bool { return w.there(*l.Identity) == nil })
+	leasetest.Eventually(t, "the target is free", func() bool { return w.starIntelHolder(*l.Identity) == nil })
 
-	assert.Equal(t, "lease_lost", refusalOf(server, http.MethodPut, "/late", namingLease(l)))
+	assert.Equal(t, "lease_lost", refusalOf(server, http.MethodPut, "/late", bodyWithLease(l)))
 	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
-	results := w.Received()
+	results := w.DrainQueue()
 	require.Len(t, results, 1)
 	assert.Equal(t, l.LeaseID, results[0].Headers["x-fence-lease-id"], "the lease of the actor's result")
 }
@@ -121,51 +121,51 @@ func TestBorrowedLeaseThatAFailoverRevivesWritesNothing(t *testing.T) {
 	primary := harness.NewStore(t, "--repl-diskless-sync-delay", "0")
 	cut := leasetest.NewLink(t, primary.Addr)
 	replica := replicaOf(t, cut.Addr())
-	w := &oneLock{World: primary.World(), setting: "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix}
+	w := &sharedLockWorld{World: primary.World(), setting: "FENCERIDER_STARINTEL_PREFIX=" + leasetest.StarIntelPrefix}
 	w.star = leasetest.StarIntel{Client: w.Admin, Prefix: leasetest.StarIntelPrefix}
-	before := w.server(w.setting)
+	before := w.startServerSidecar(w.setting)
 	revived, surviving := w.grant(w.identity("revived"), time.Hour), w.grant(w.identity("surviving"), time.Hour)
-	before.Wrote("by-revived", namingLease(revived))
-	before.Wrote("by-surviving", namingLease(surviving))
+	before.MustPut("by-revived", bodyWithLease(revived))
+	before.MustPut("by-surviving", bodyWithLease(surviving))
 	primary.Do("SET", "replicated", "yes")
 	leasetest.Eventually(t, "the replica has both leases", func() bool {
-		text, _ := replica.Text("GET", "replicated")
+		text, _ := replica.DoString("GET", "replicated")
 		return text == "yes"
 	})
 
-	cut.Down(true)
-	w.end(revived)
+	cut.SetDown(true)
+	w.endLease(revived)
 	successor := w.grant(*revived.Identity, time.Hour)
-	before.Wrote("by-successor", namingLease(successor))
+	before.MustPut("by-successor", bodyWithLease(successor))
 	primary.Kill()
 	replica.Do("REPLICAOF", "NO", "ONE")
 	promoted, err := replica.Client()
 	require.NoError(t, err)
 	t.Cleanup(promoted.Close)
 	w.star.Client = promoted
-	require.Equal(t, revived.LeaseID, w.there(*revived.Identity).LeaseID)
-	after := w.server(w.setting, "FENCERIDER_VALKEY_URL="+replica.URL().String())
+	require.Equal(t, revived.LeaseID, w.starIntelHolder(*revived.Identity).LeaseID)
+	after := w.startServerSidecar(w.setting, "FENCERIDER_VALKEY_URL="+replica.URL().String())
 
-	after.Wrote("surviving-again", namingLease(surviving))
-	assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", namingLease(revived)))
+	after.MustPut("surviving-again", bodyWithLease(surviving))
+	assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", bodyWithLease(revived)))
 
-	w.end(revived)
+	w.endLease(revived)
 	next := w.grant(*revived.Identity, time.Hour)
 	if next.Token == successor.Token {
-		assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", namingLease(next)), "a repeated token")
-		w.end(next)
+		assert.Equal(t, "lease_lost", refusalOf(after, http.MethodPut, "/stale", bodyWithLease(next)), "a repeated token")
+		w.endLease(next)
 		next = w.grant(*revived.Identity, time.Hour)
 	}
-	after.Wrote("by-next", namingLease(next))
-	assert.Greater(t, w.Stamp("by-next"), w.Stamp("by-successor"))
+	after.MustPut("by-next", bodyWithLease(next))
+	assert.Greater(t, w.DocumentToken("by-next"), w.DocumentToken("by-successor"))
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
 }
 
 func TestPolicyWithAdoptNamesTheMissingPrefix(t *testing.T) {
 	t.Parallel()
 	const missing = "FENCERIDER_STARINTEL_PREFIX is not set"
-	w := newOneLock(t, "guarded")
-	server := w.server()
+	w := newSharedLockWorld(t, "guarded")
+	server := w.startServerSidecar()
 	doctor := func(settings ...string) string {
 		out, _ := w.Command(settings, "doctor").CombinedOutput()
 		return string(out)
@@ -175,7 +175,7 @@ func TestPolicyWithAdoptNamesTheMissingPrefix(t *testing.T) {
 	assert.Contains(t, doctor(), missing)
 	assert.NotContains(t, doctor(w.setting), missing)
 
-	a, err := server.Put("doc", namingLease(w.grant(w.identity("one"), time.Hour)))
+	a, err := server.Put("doc", bodyWithLease(w.grant(w.identity("one"), time.Hour)))
 	require.NoError(t, err)
 	assert.Contains(t, a.Body, missing)
 	w.Direct(http.MethodGet, "/doc", "", http.StatusNotFound)
@@ -186,16 +186,16 @@ func TestStampsCarryTheIDsOfTheDispatch(t *testing.T) {
 	for _, shipped := range []string{"starintel.yaml", "starintel-one-lock.yaml"} {
 		t.Run(shipped, func(t *testing.T) {
 			t.Parallel()
-			w := newOneLock(t, "guarded")
+			w := newSharedLockWorld(t, "guarded")
 			jobs, target := "bbp."+w.Queue, w.Namespace+":one"
-			_, actor, deliveries := w.actorUnder(filepath.Join("deploy/policies", shipped), jobs, w.Queue+"-documents")
+			_, actor, deliveries := w.startActorWithPolicy(filepath.Join("deploy/policies", shipped), jobs, w.Queue+"-documents")
 			body := fmt.Sprintf(`{"_id":%q,"extensions":{"target_execution_id":"target-execution:0A1b","target_trace_id":"01K7TRACE"}}`, target)
 
 			require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", jobs, true, false, amqp091.Publishing{Body: []byte(body)}))
 			nextJob(t, deliveries)
-			w.result(actor, target)
+			w.publishResult(actor, target)
 
-			results := w.Received()
+			results := w.DrainQueue()
 			require.Len(t, results, 1)
 			assert.Equal(t, "target-execution:0A1b", results[0].Headers["x-fence-execution-id"])
 			assert.Equal(t, "01K7TRACE", results[0].Headers["x-fence-trace-id"])

@@ -15,24 +15,24 @@ import (
 // The lease outlasts the outage, so a mark would pass. The messages must not be lost meanwhile.
 func TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow(t *testing.T) {
 	t.Parallel()
-	w := newOneLock(t, "guarded")
+	w := newSharedLockWorld(t, "guarded")
 	store, url := harness.Link(t, w.Valkey)
-	server, l := w.server(w.setting, "FENCERIDER_VALKEY_URL="+url), w.grant(w.identity("one"), time.Hour)
+	server, l := w.startServerSidecar(w.setting, "FENCERIDER_VALKEY_URL="+url), w.grant(w.identity("one"), time.Hour)
 	plain, err := server.Worker().Conn.Channel()
 	require.NoError(t, err)
-	bodies := []string{namingLease(l, `"n":1`), namingLease(l, `"n":2`)}
+	bodies := []string{bodyWithLease(l, `"n":1`), bodyWithLease(l, `"n":2`)}
 
-	store.Down(true)
+	store.SetDown(true)
 	for _, body := range bodies {
 		require.NoError(t, plain.PublishWithContext(t.Context(), "", w.Queue, true, false, amqp091.Publishing{Body: []byte(body)}))
 	}
-	require.True(t, server.Worker().Refused(namingLease(l)), "a message with a confirm in the outage")
-	store.Down(false)
+	require.True(t, server.Worker().PublishFails(bodyWithLease(l)), "a message with a confirm in the outage")
+	store.SetDown(false)
 
 	_, err = plain.QueueDeclarePassive(w.Queue, true, false, false, false, nil) // answered behind the messages
 	require.NoError(t, err, "the channel of the messages stays open")
-	leasetest.Eventually(t, "both messages arrive", func() bool { return w.Waiting(w.Queue) == len(bodies) })
-	for i, m := range w.Received() {
+	leasetest.Eventually(t, "both messages arrive", func() bool { return w.QueueDepth(w.Queue) == len(bodies) })
+	for i, m := range w.DrainQueue() {
 		assert.Equal(t, bodies[i], string(m.Body))
 		assert.Equal(t, l.Token, harness.Token(m))
 	}

@@ -22,7 +22,7 @@ func TestLoginByCertificate(t *testing.T) {
 	ca := leasetest.NewAuthority(t)
 	server, shown, nobody := ca.Issue("broker"), ca.Issue("guest"), ca.Issue("nobody")
 	addr := harness.FreeAddr(t)
-	b := harness.NewOwnBroker(t, fmt.Sprintf(`listeners.ssl.1 = %s
+	b := harness.NewDedicatedBroker(t, fmt.Sprintf(`listeners.ssl.1 = %s
 ssl_options.cacertfile = @DIR@/ca.pem
 ssl_options.certfile = @DIR@/broker.pem
 ssl_options.keyfile = @DIR@/broker-key.pem
@@ -33,12 +33,12 @@ auth_mechanisms.1 = EXTERNAL
 auth_mechanisms.2 = PLAIN
 `, addr), "rabbitmq_auth_mechanism_ssl", ca.File, server.CertFile, server.KeyFile)
 	w := harness.NewWorld(t)
-	w.On(b)
+	w.UseBroker(b)
 	env := []string{
 		"FENCERIDER_AMQP_URL=amqps://guest:guest@" + addr + "/", "FENCERIDER_AMQP_CA_FILE=" + ca.File,
 		"FENCERIDER_AMQP_CERT_FILE=" + shown.CertFile, "FENCERIDER_AMQP_KEY_FILE=" + shown.KeyFile,
 	}
-	s := w.Holding("guarded", "target", env...)
+	s := w.StartWithLease("guarded", "target", env...)
 	login := amqp091.Config{SASL: []amqp091.Authentication{&amqp091.ExternalAuth{}}}
 	conn, err := amqp091.DialConfig("amqp://"+s.AMQP+"/", login)
 	require.NoError(t, err)
@@ -57,7 +57,7 @@ auth_mechanisms.2 = PLAIN
 		return nil
 	}
 	require.NoError(t, publish("guest"))
-	if ms := w.Received(); assert.Len(t, ms, 1) {
+	if ms := w.DrainQueue(); assert.Len(t, ms, 1) {
 		assert.Equal(t, int64(1), harness.Token(ms[0]), "%+v", ms)
 		assert.Equal(t, "guest", ms[0].UserId, "%+v", ms)
 	}
@@ -68,10 +68,10 @@ auth_mechanisms.2 = PLAIN
 	if e := <-closed; e == nil || e.Code != 406 {
 		t.Errorf("another user: %v", e)
 	}
-	assert.Empty(t, w.Received())
+	assert.Empty(t, w.DrainQueue())
 
 	// With the certificate of an unknown user, the worker gets the broker's own refusal.
-	other := w.Holding("guarded", "other", append(env, "FENCERIDER_AMQP_CERT_FILE="+nobody.CertFile, "FENCERIDER_AMQP_KEY_FILE="+nobody.KeyFile)...)
+	other := w.StartWithLease("guarded", "other", append(env, "FENCERIDER_AMQP_CERT_FILE="+nobody.CertFile, "FENCERIDER_AMQP_KEY_FILE="+nobody.KeyFile)...)
 	direct := login
 	direct.TLSClientConfig = &tls.Config{RootCAs: ca.Pool, Certificates: []tls.Certificate{nobody.Pair}, MinVersion: tls.VersionTLS12}
 	_, want := amqp091.DialConfig("amqps://"+addr+"/", direct)
@@ -94,7 +94,7 @@ func sameRefusal(a, b error) bool {
 func TestUpdateSecret(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	update := func(host string) error {
 		u := *w.AMQP
 		u.Host = host
@@ -124,10 +124,10 @@ func TestUpdateSecret(t *testing.T) {
 // gets the broker's own refusal, and the commit log is empty afterwards.
 func TestMessageOverTheBrokersLimit(t *testing.T) {
 	t.Parallel()
-	b := harness.NewOwnBroker(t, "max_message_size = 65536\n", "")
+	b := harness.NewDedicatedBroker(t, "max_message_size = 65536\n", "")
 	w := harness.NewWorld(t)
-	w.On(b)
-	s := w.Holding("guarded", "target")
+	w.UseBroker(b)
+	s := w.StartWithLease("guarded", "target")
 	u := *b.URL
 	u.Host = s.AMQP
 	conn, err := amqp091.Dial(u.String())
@@ -140,11 +140,11 @@ func TestMessageOverTheBrokersLimit(t *testing.T) {
 	if e := <-closed; e == nil || e.Code != 406 || !strings.Contains(e.Reason, "larger than configured max size 65536") {
 		t.Errorf("worker heard %v", e)
 	}
-	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.HasUnsettledCommits() })
 	if rows := w.Quarantined(); len(rows) != 0 {
 		t.Errorf("%d commits in quarantine", len(rows))
 	}
-	if ms := w.Received(); len(ms) != 0 {
+	if ms := w.DrainQueue(); len(ms) != 0 {
 		t.Errorf("%d messages in the queue", len(ms))
 	}
 }

@@ -17,29 +17,29 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// oneThread is the socket of a client that neither sends nor misses heartbeats while it is blocked.
-type oneThread struct {
+// singleThreadedConn is the socket of a client that neither sends nor misses heartbeats while it is blocked.
+type singleThreadedConn struct {
 	net.Conn
 	blocked *atomic.Bool
 }
 
-func (c oneThread) Write(p []byte) (int, error) {
+func (c singleThreadedConn) Write(p []byte) (int, error) {
 	if c.blocked.Load() && string(p) == string(wire.Heartbeat) {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)
 }
 
-func (oneThread) SetReadDeadline(time.Time) error { return nil }
+func (singleThreadedConn) SetReadDeadline(time.Time) error { return nil }
 
 // blockingChannel opens a channel on a new connection with the shortest heartbeat.
 func blockingChannel(s *harness.Sidecar, blocked *atomic.Bool) *amqp091.Channel {
 	t := s.World.T
 	dial := func(network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(t.Context(), network, address)
-		return oneThread{conn, blocked}, err
+		return singleThreadedConn{conn, blocked}, err
 	}
-	conn, err := amqp091.DialConfig(harness.Through(s.World.AMQP, s.AMQP), amqp091.Config{Heartbeat: time.Second, Dial: dial})
+	conn, err := amqp091.DialConfig(harness.WithHost(s.World.AMQP, s.AMQP), amqp091.Config{Heartbeat: time.Second, Dial: dial})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
@@ -53,12 +53,12 @@ func startBlockingJob(t *testing.T, blocked *atomic.Bool, settings ...string) (*
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	s := w.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=2m")...)
-	s.Ready()
+	s.WaitReady()
 	publishJobs(w, w.Queue+"-jobs", "x")
 	ch := blockingChannel(s, blocked)
 	jobs, err := ch.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	return s, ch, nextJobIs(w, jobs, 0)
+	return s, ch, expectNextJob(w, jobs, 0)
 }
 
 func TestJobOutlastsTheHeartbeatsOfItsWorker(t *testing.T) {
@@ -81,11 +81,11 @@ func TestJobOutlastsTheHeartbeatsOfItsWorker(t *testing.T) {
 	require.NoError(t, results.Publish("", s.World.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("done")}))
 	require.NoError(t, job.Ack(false))
 	requireOnlyResult(s.World, "done")
-	s.World.Released("x")
-	assert.Zero(t, s.World.Waiting(s.World.Queue+"-jobs"))
+	s.World.WaitForRelease("x")
+	assert.Zero(t, s.World.QueueDepth(s.World.Queue+"-jobs"))
 }
 
-func TestTimeLimitEndsTheConnectionOfASilentWorker(t *testing.T) {
+func TestJobTimeoutClosesTheConnectionOfASilentWorker(t *testing.T) {
 	t.Parallel()
 	var blocked atomic.Bool
 	s, ch, _ := startBlockingJob(t, &blocked, "FENCERIDER_JOB_TIMEOUT=6s")

@@ -23,15 +23,15 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// onCall is a world with the operator's API key and an audit file.
-type onCall struct {
+// operator is a world with the operator's API key and an audit file.
+type operator struct {
 	*harness.World
 	dir string
 }
 
-func withOperator(w *harness.World) onCall {
+func withOperator(w *harness.World) operator {
 	w.T.Helper()
-	o := onCall{World: w, dir: w.T.TempDir()}
+	o := operator{World: w, dir: w.T.TempDir()}
 	harness.CreateOperatorKey(w.T, o.dir)
 	w.Settings = append(w.Settings,
 		"FENCERIDER_API_KEYS_FILE="+filepath.Join(o.dir, "keys.json"),
@@ -40,14 +40,14 @@ func withOperator(w *harness.World) onCall {
 	return o
 }
 
-// newOnCall returns a world whose rejected jobs go to its queue. Its rule gives up no job of a test.
-func newOnCall(t *testing.T, arguments amqp091.Table) onCall {
+// newOperator returns a world whose rejected jobs go to its queue. Its rule gives up no job of a test.
+func newOperator(t *testing.T, arguments amqp091.Table) operator {
 	t.Helper()
-	return withOperator(limitedWorld(t, 1000, arguments))
+	return withOperator(worldWithMaxRequeues(t, 1000, arguments))
 }
 
-// runs runs a command with the settings, and no running sidecar.
-func (o onCall) runs(words ...string) (int, string) {
+// run runs a command with the settings, and no running sidecar.
+func (o operator) run(words ...string) (int, string) {
 	o.T.Helper()
 	services := leasetest.Service(o.T, "FENCERIDER_TEST_SERVICES_DIR")
 	env := []string{"FENCERIDER_SOCKET_DIR=" + o.dir, "RABBITMQCTL=deploy/services.sh ctl " + services}
@@ -55,23 +55,23 @@ func (o onCall) runs(words ...string) (int, string) {
 }
 
 // withKey adds the operator's API key and further flags to a command.
-func (o onCall) withKey(words []string, flags ...string) []string {
+func (o operator) withKey(words []string, flags ...string) []string {
 	return slices.Concat(words, flags, []string{"--env-file", filepath.Join(o.dir, "operator.env")})
 }
 
-// cancels runs a command that `why` has advised, without the check of dead letters.
-func (o onCall) cancels(words []string, flags ...string) (int, string) {
+// cancel runs a command that `why` has advised, without the check of dead letters.
+func (o operator) cancel(words []string, flags ...string) (int, string) {
 	o.T.Helper()
-	return o.runs(o.withKey(words, append(flags, "--may-delete")...)...)
+	return o.run(o.withKey(words, append(flags, "--may-delete")...)...)
 }
 
 var cancelLine = regexp.MustCompile(`(?m)^ +fencerider (cancel .*)`)
 
-// advice waits until `why order-7` prints the command that cancels, and returns its words.
-func (o onCall) advice() (words []string) {
+// suggestedCancelCommand waits until `why order-7` prints the command that cancels, and returns its words.
+func (o operator) suggestedCancelCommand() (words []string) {
 	o.T.Helper()
 	leasetest.Eventually(o.T, "why advises a cancellation", func() bool {
-		_, out := o.runs("why", "order-7")
+		_, out := o.run("why", "order-7")
 		if line := cancelLine.FindStringSubmatch(out); line != nil {
 			words = strings.Fields(line[1])
 		}
@@ -80,8 +80,8 @@ func (o onCall) advice() (words []string) {
 	return words
 }
 
-// audited returns the code, the principal and the reason of each privileged event.
-func (o onCall) audited() (events []string) {
+// auditEvents returns the code, the principal and the reason of each privileged event.
+func (o operator) auditEvents() (events []string) {
 	o.T.Helper()
 	lines, err := os.ReadFile(filepath.Join(o.dir, "audit"))
 	require.NoError(o.T, err)
@@ -94,7 +94,7 @@ func (o onCall) audited() (events []string) {
 	return events
 }
 
-func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
+func TestCancelledAttemptCannotWriteAndItsKeyIsUnblocked(t *testing.T) {
 	t.Parallel()
 	for name, arguments := range map[string]amqp091.Table{
 		"classic": nil,
@@ -102,13 +102,13 @@ func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := newOnCall(t, arguments)
-			worker := startTaker(o.World, "plain")
-			hung := worker.gets("order-7", "", "bad")
+			o := newOperator(t, arguments)
+			worker := startJobConsumer(o.World, "plain")
+			hung := worker.receive("order-7", "", "bad")
 			sendJob(o.World, "order-7", "next")
-			words := o.advice()
+			words := o.suggestedCancelCommand()
 
-			code, out := o.cancels(words)
+			code, out := o.cancel(words)
 
 			require.Zero(t, code, out)
 			assert.Equal(t, "bad", deadLetter(o.World).MessageId)
@@ -117,12 +117,12 @@ func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
 
 			require.NoError(t, hung.Nack(false, true))
 			assert.Equal(t, "next", awaitJob(o.World, worker.jobs).MessageId)
-			worker.Wrote("next", `{"target":"order-7"}`)
+			worker.MustPut("next", `{"target":"order-7"}`)
 
-			code, out = o.cancels(words)
+			code, out = o.cancel(words)
 			assert.Equal(t, 8, code, "the repeated command: %s", out)
-			assert.ElementsMatch(t, []string{"cancel_requested operator stuck", "lease_released operator stuck", "job_rejected operator stuck"}, o.audited())
-			prints(worker.Sidecar, "failures", "rejected (cancelled) order-7", "an operator has cancelled the job: stuck")
+			assert.ElementsMatch(t, []string{"cancel_requested operator stuck", "lease_released operator stuck", "job_rejected operator stuck"}, o.auditEvents())
+			waitForCommandOutput(worker.Sidecar, "failures", "rejected (cancelled) order-7", "an operator has cancelled the job: stuck")
 			assert.Equal(t, []string{"bad"}, failedIDs(worker.Sidecar, "--all"))
 		})
 	}
@@ -131,10 +131,10 @@ func TestCancelledRunCannotWriteAndItsKeyGoesOn(t *testing.T) {
 func TestCancelFindsAJobThatAFullReportOmits(t *testing.T) {
 	t.Parallel()
 	const olderJobs = 510
-	o := newOnCall(t, nil)
+	o := newOperator(t, nil)
 	s := o.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
-	s.Ready()
-	_, jobs := taker(s, o.Queue+"-jobs", olderJobs+1)
+	s.WaitReady()
+	_, jobs := startConsumer(s, o.Queue+"-jobs", olderJobs+1)
 	for i := range olderJobs {
 		sendJob(o.World, fmt.Sprint("older-", i), "healthy")
 	}
@@ -142,7 +142,7 @@ func TestCancelFindsAJobThatAFullReportOmits(t *testing.T) {
 		awaitJob(o.World, jobs)
 	}
 	leasetest.Eventually(t, "the sidecar's report is full", func() bool {
-		_, out := o.runs("why", "older-0")
+		_, out := o.run("why", "older-0")
 		return strings.Contains(out, "more jobs and leases than its report holds")
 	})
 	sendJob(o.World, "order-7", "bad")
@@ -150,22 +150,22 @@ func TestCancelFindsAJobThatAFullReportOmits(t *testing.T) {
 
 	var offer []string
 	leasetest.Eventually(t, "cancel offers the job", func() bool {
-		_, out := o.runs("cancel", "order-7")
+		_, out := o.run("cancel", "order-7")
 		offer = cancelLine.FindStringSubmatch(out)
 		return offer != nil
 	})
-	code, out := o.cancels(strings.Fields(offer[1]))
+	code, out := o.cancel(strings.Fields(offer[1]))
 
 	require.Zero(t, code, out)
 	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
 }
 
-// restartAdvice waits until `why order-7` prints the command that also restarts the worker, and returns its words.
-func (o onCall) restartAdvice() []string {
+// suggestedRestartCommand waits until `why order-7` prints the command that also restarts the worker, and returns its words.
+func (o operator) suggestedRestartCommand() []string {
 	o.T.Helper()
-	words := append(o.advice(), "--restart-worker")
+	words := append(o.suggestedCancelCommand(), "--restart-worker")
 	leasetest.Eventually(o.T, "why advises a restart", func() bool {
-		_, out := o.runs("why", "order-7")
+		_, out := o.run("why", "order-7")
 		return strings.Contains(out, strings.Join(words, " ")+"\n")
 	})
 	return words
@@ -175,33 +175,33 @@ func (o onCall) restartAdvice() []string {
 func TestRequestedRestartLetsNoStaleWritePassAndLosesNoJob(t *testing.T) {
 	t.Parallel()
 	const outlivesSIGTERM = `trap 'echo term' TERM; echo start; until rm "$1/exit" 2>/dev/null; do sleep 0.1; done`
-	o, out := newOnCall(t, nil), &harness.Output{}
+	o, out := newOperator(t, nil), &harness.Output{}
 	s := o.StartWith("plain", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", outlivesSIGTERM, "sh", o.dir}, "FENCERIDER_TTL_DEFAULT=2m")
 	exits := func() { harness.MustWrite(t, filepath.Join(o.dir, "exit"), "") }
 	t.Cleanup(exits)
-	s.Says(out, "start")
-	old := jobTaker{Sidecar: s}
-	old.channel, old.jobs = taker(s, o.Queue+"-jobs", 4)
-	old.gets("order-7", "", "bad")
-	old.gets("order-8", "", "buffered")
-	words := o.restartAdvice()
+	s.WaitForOutput(out, "start")
+	old := jobConsumer{Sidecar: s}
+	old.channel, old.jobs = startConsumer(s, o.Queue+"-jobs", 4)
+	old.receive("order-7", "", "bad")
+	old.receive("order-8", "", "buffered")
+	words := o.suggestedRestartCommand()
 
-	outcome := harness.Meanwhile(t, func() string { _, said := o.cancels(words); return said })
+	outcome := harness.Async(t, func() string { _, said := o.cancel(words); return said })
 	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
 	sendJob(o.World, "order-7", "next")
 	sendJob(o.World, "order-9", "other")
-	s.Says(out, "term")
+	s.WaitForOutput(out, "term")
 
 	assert.Equal(t, http.StatusForbidden, sendThrough(s, http.MethodPut, "/late", `{"target":"order-7"}`).Code)
 	assert.Empty(t, old.jobs, "the hung worker gets no job")
 
 	exits()
-	s.Says(out, "term\nstart")
-	_, jobs := taker(s, o.Queue+"-jobs", 4)
+	s.WaitForOutput(out, "term\nstart")
+	_, jobs := startConsumer(s, o.Queue+"-jobs", 4)
 	var done []string
 	for range 3 {
 		job := awaitJob(o.World, jobs)
-		s.Wrote(job.MessageId, fmt.Sprintf(`{"target":%q}`, job.Headers["target"]))
+		s.MustPut(job.MessageId, fmt.Sprintf(`{"target":%q}`, job.Headers["target"]))
 		require.NoError(t, job.Ack(false))
 		done = append(done, job.MessageId)
 	}
@@ -214,11 +214,11 @@ func TestRequestedRestartLetsNoStaleWritePassAndLosesNoJob(t *testing.T) {
 
 func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
-	worker := startTaker(o.World, "plain")
+	o := newOperator(t, nil)
+	worker := startJobConsumer(o.World, "plain")
 	sendJob(o.World, "order-7", "bad")
 	sendJob(o.World, "order-7", "next")
-	next := harness.Meanwhile(t, func() string {
+	next := harness.Async(t, func() string {
 		for job := range worker.jobs {
 			if job.MessageId != "bad" || job.Nack(false, true) != nil {
 				return job.MessageId
@@ -226,9 +226,9 @@ func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
 		}
 		return ""
 	})
-	prints(worker.Sidecar, "why order-7", "in every run")
+	waitForCommandOutput(worker.Sidecar, "why order-7", "in every run")
 
-	code, out := o.cancels([]string{"cancel", "order-7", "--job", "bad", "--reason", "it fails"})
+	code, out := o.cancel([]string{"cancel", "order-7", "--job", "bad", "--reason", "it fails"})
 
 	require.Zero(t, code, out)
 	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
@@ -237,20 +237,20 @@ func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
 
 func TestJobIsCancelledWhileNoSidecarRuns(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
-	killed := startTaker(o.World, "plain")
-	killed.gets("order-7", "", "bad")
+	o := newOperator(t, nil)
+	killed := startJobConsumer(o.World, "plain")
+	killed.receive("order-7", "", "bad")
 	sendJob(o.World, "order-7", "next")
-	killed.leaves()
+	killed.closeChannel()
 	killed.Stop()
-	words := o.advice()
+	words := o.suggestedCancelCommand()
 
-	code, out := o.cancels(words, "--wait", "100ms")
+	code, out := o.cancel(words, "--wait", "100ms")
 	assert.Equal(t, 1, code, out)
 
-	outcome := harness.Meanwhile(t, func() string { _, out := o.cancels(words, "--wait", "2m"); return out })
-	leasetest.Eventually(t, "the second request is audited", func() bool { return len(o.audited()) == 2 })
-	restarted := startTaker(o.World, "plain")
+	outcome := harness.Async(t, func() string { _, out := o.cancel(words, "--wait", "2m"); return out })
+	leasetest.Eventually(t, "the second request is audited", func() bool { return len(o.auditEvents()) == 2 })
+	restarted := startJobConsumer(o.World, "plain")
 
 	assert.Contains(t, outcome(), "cancelled: RabbitMQ has received")
 	assert.Equal(t, "bad", deadLetter(o.World).MessageId)
@@ -259,71 +259,71 @@ func TestJobIsCancelledWhileNoSidecarRuns(t *testing.T) {
 
 func TestCancelReportsNoSuccessThatRabbitMQHasNotSeen(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
+	o := newOperator(t, nil)
 	broker, brokerURL := harness.Link(t, o.AMQP)
-	worker := startTaker(o.World, "plain", "FENCERIDER_AMQP_URL="+brokerURL)
-	worker.gets("order-7", "", "bad")
-	words := o.advice()
+	worker := startJobConsumer(o.World, "plain", "FENCERIDER_AMQP_URL="+brokerURL)
+	worker.receive("order-7", "", "bad")
+	words := o.suggestedCancelCommand()
 	defer broker.HoldRequests()()
 
-	code, out := o.cancels(words, "--wait", "2s")
+	code, out := o.cancel(words, "--wait", "2s")
 
 	assert.Equal(t, 6, code, out)
-	assert.Zero(t, o.Waiting(o.Queue), "dead letters")
+	assert.Zero(t, o.QueueDepth(o.Queue), "dead letters")
 }
 
-func TestCancelNeedsTheKeyAndDeadLetters(t *testing.T) {
+func TestCancelRequiresAPIKeyAndDeadLetterQueue(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	o, queue := withOperator(w), w.Queue+"-jobs"
-	worker := startTaker(w, "plain")
-	worker.gets("order-7", "", "bad")
-	words := o.advice()
+	worker := startJobConsumer(w, "plain")
+	worker.receive("order-7", "", "bad")
+	words := o.suggestedCancelCommand()
 
-	code, out := o.runs("cancel", "order-7")
+	code, out := o.run("cancel", "order-7")
 	assert.Equal(t, 2, code, out)
 	assert.Contains(t, out, strings.Join(words, " "))
 
-	code, out = o.runs(words...)
+	code, out = o.run(words...)
 	assert.Equal(t, 7, code, out)
 	withKey := strings.Fields(cancelLine.FindStringSubmatch(out)[1])
 
-	code, out = o.runs(withKey...)
+	code, out = o.run(withKey...)
 	assert.Equal(t, 1, code, out)
 	assert.Contains(t, out, "fencerider dead-letters keep "+queue)
-	worker.Wrote("still-running", `{"target":"order-7"}`)
+	worker.MustPut("still-running", `{"target":"order-7"}`)
 
-	code, out = o.runs("dead-letters", "keep", queue)
+	code, out = o.run("dead-letters", "keep", queue)
 	require.Zero(t, code, out)
 	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue+".dead", false, false, false) })
-	code, out = o.runs(withKey...)
+	code, out = o.run(withKey...)
 
 	require.Zero(t, code, out)
-	leasetest.Eventually(t, "the job is a dead letter", func() bool { return w.Waiting(queue+".dead") == 1 })
-	assert.Contains(t, o.audited(), "invalid_credential  stuck")
+	leasetest.Eventually(t, "the job is a dead letter", func() bool { return w.QueueDepth(queue+".dead") == 1 })
+	assert.Contains(t, o.auditEvents(), "invalid_credential  stuck")
 }
 
 func TestCancelRefusesAQueueWithItsOwnExchange(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
-	startTaker(o.World, "plain").gets("order-7", "", "bad")
+	o := newOperator(t, nil)
+	startJobConsumer(o.World, "plain").receive("order-7", "", "bad")
 
-	code, out := o.runs(o.withKey(o.advice())...)
+	code, out := o.run(o.withKey(o.suggestedCancelCommand())...)
 
 	assert.Equal(t, 1, code, out)
 	assert.Contains(t, out, "has its own dead-letter exchange")
 }
 
-func TestPageAndJSONHaveTheCommandThatCancels(t *testing.T) {
+func TestStatusPageAndJSONShowTheCancelCommand(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
-	worker := startTaker(o.World, "plain")
-	worker.gets("order-7", "", "bad")
-	command := "fencerider " + strings.Join(o.advice(), " ")
+	o := newOperator(t, nil)
+	worker := startJobConsumer(o.World, "plain")
+	worker.receive("order-7", "", "bad")
+	command := "fencerider " + strings.Join(o.suggestedCancelCommand(), " ")
 
 	var answer why.Answer
-	_, out := o.runs("why", "order-7", "--json")
+	_, out := o.run("why", "order-7", "--json")
 	require.NoError(t, json.Unmarshal([]byte(out), &answer), out)
 	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+worker.Admin+"/?key=order-7", nil)
 	require.NoError(t, err)
@@ -331,19 +331,19 @@ func TestPageAndJSONHaveTheCommandThatCancels(t *testing.T) {
 
 	require.NoError(t, err)
 	assert.Contains(t, page.Body, command)
-	assert.Equal(t, command, answer.Locks[0].Begun[0].Command(answer.Locks[0].Identity))
+	assert.Equal(t, command, answer.Locks[0].Begun[0].CancelCommand(answer.Locks[0].Identity))
 }
 
-func TestCancelThatRejectsNothingPrintsItsAuditIfNothingKeepsIt(t *testing.T) {
+func TestNoOpCancelPrintsItsAuditRecordWithoutAnAuditLog(t *testing.T) {
 	t.Parallel()
-	o := newOnCall(t, nil)
+	o := newOperator(t, nil)
 	o.Settings = append(o.Settings, "FENCERIDER_AUDIT_FILE=")
-	worker := startTaker(o.World, "plain")
-	worker.gets("order-7", "", "bad")
-	words := o.advice()
-	worker.Ended(syscall.SIGKILL)
+	worker := startJobConsumer(o.World, "plain")
+	worker.receive("order-7", "", "bad")
+	words := o.suggestedCancelCommand()
+	worker.SignalAndWait(syscall.SIGKILL)
 
-	code, out := o.cancels(words, "--wait", "1s")
+	code, out := o.cancel(words, "--wait", "1s")
 
 	assert.Equal(t, 1, code, out)
 	assert.Contains(t, out, `"code":"lease_released"`)

@@ -34,30 +34,30 @@ func TestCancelChecksTheVirtualHostOfItsJob(t *testing.T) {
 	queue, vhost := w.Queue+"-jobs", w.Queue+"-shop"
 	rabbitmqctl := func(words ...string) {
 		control := []string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}
-		harness.Must(t, exec.Command("deploy/services.sh", append(control, words...)...))
+		harness.MustRun(t, exec.Command("deploy/services.sh", append(control, words...)...))
 	}
 	rabbitmqctl("add_vhost", vhost)
 	t.Cleanup(func() { rabbitmqctl("delete_vhost", vhost) })
 	rabbitmqctl("set_permissions", "-p", vhost, w.AMQP.User.Username(), ".*", ".*", ".*")
 	// Only the queue of that name in the sidecar's own virtual host keeps dead letters.
-	code, out := o.runs("dead-letters", "keep", queue)
+	code, out := o.run("dead-letters", "keep", queue)
 	require.Zero(t, code, out)
 	shop := channelIn(t, *w.AMQP, vhost)
 	_, err := shop.QueueDeclare(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	require.NoError(t, shop.Publish("", queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "order-7"}, MessageId: "bad"}))
 	sidecar := w.Start("plain")
-	sidecar.Ready()
+	sidecar.WaitReady()
 	jobs, err := channelIn(t, url.URL{Scheme: "amqp", User: w.AMQP.User, Host: sidecar.AMQP}, vhost).Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	awaitJob(w, jobs)
 
-	code, out = o.runs(o.withKey(o.advice())...)
+	code, out = o.run(o.withKey(o.suggestedCancelCommand())...)
 
 	assert.Equal(t, 1, code, out)
 	assert.Contains(t, out, "run `VHOST="+vhost+" fencerider dead-letters keep "+queue+"`")
 
-	code, out = o.cancels(o.advice())
+	code, out = o.cancel(o.suggestedCancelCommand())
 
 	assert.Zero(t, code, out)
 	assert.Contains(t, out, "  VHOST="+vhost+" fencerider dead-letters resend "+queue+" --id bad")

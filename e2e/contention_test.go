@@ -23,7 +23,7 @@ func TestReplicasShareALeaseThatComesWithWrites(t *testing.T) {
 	const rounds = 15
 	w := harness.NewWorld(t)
 	var wg sync.WaitGroup
-	for n, s := range []*harness.Sidecar{pooling(w, "FENCERIDER_LEND_IDLE=5m"), pooling(w, "FENCERIDER_LEND_IDLE=5m")} {
+	for n, s := range []*harness.Sidecar{startWithPool(w, "FENCERIDER_LEND_IDLE=5m"), startWithPool(w, "FENCERIDER_LEND_IDLE=5m")} {
 		worker := s.Worker()
 		u := w.WorkerAMQP()
 		u.Host = s.AMQP
@@ -40,17 +40,17 @@ func TestReplicasShareALeaseThatComesWithWrites(t *testing.T) {
 			for i := range rounds {
 				a, err := s.Put(fmt.Sprint(n, "-", i), `{"target":"common"}`)
 				assert.True(t, err == nil && a.Code == 201, "%v: %+v", err, a)
-				worker.Confirmed("message")
+				worker.MustPublish("message")
 				assert.NoError(t, errors.Join(publish(), publish(), tx.TxCommit()))
 			}
 		})
 	}
 	wg.Wait()
 	assert.Len(t, w.Changes(), 2*rounds)
-	assert.Len(t, w.Received(), 2*3*rounds)
+	assert.Len(t, w.DrainQueue(), 2*3*rounds)
 }
 
-func TestJobThatWaitsForItsCallerIsNamed(t *testing.T) {
+func TestJobThatWaitsForItsCallerIsReported(t *testing.T) {
 	t.Parallel()
 	const policy = `{version: 2, defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: ACTOR},
 couch: {rules: [{database: DATABASE, identity: {target_id: "{doc.order}"}, locks: shared}]},
@@ -71,7 +71,7 @@ rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_i
 				text := strings.NewReplacer("ACTOR", actor, "DATABASE", w.DB, "RULE", c.rule).Replace(policy)
 				require.NoError(t, os.WriteFile(w.Policy, []byte(text), 0o600))
 				s := w.Start("guarded")
-				s.Ready()
+				s.WaitReady()
 				ch := s.Worker().Channel
 				jobs, err := ch.Consume(queue, "", false, false, false, false, nil)
 				require.NoError(t, err)
@@ -80,13 +80,13 @@ rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_i
 			call := amqp091.Publishing{Body: []byte(`{"order":"order-7"}`), ReplyTo: "replies"}
 			caller, callerChannel, orders := serve("default", w.Queue)
 			require.NoError(t, w.Channel.Publish("", w.Queue, false, false, call))
-			harness.Next(t, "the calling job", orders)
-			caller.Wrote("by-caller", string(call.Body))
+			harness.Receive(t, "the calling job", orders)
+			caller.MustPut("by-caller", string(call.Body))
 
 			called, _, _ := serve("default", prices)
 			require.NoError(t, callerChannel.Publish("", prices, false, false, call))
-			prints(called, "status", c.says)
-			prints(caller, "why order-7", "1 job from "+prices+": "+c.says, "its own actor_name")
+			waitForCommandOutput(called, "status", c.says)
+			waitForCommandOutput(caller, "why order-7", "1 job from "+prices+": "+c.says, "its own actor_name")
 			leasetest.Eventually(t, "the log names the wait", func() bool {
 				return strings.Contains(called.Logs(), "a job waits for the lease of the job that called it")
 			})
@@ -94,9 +94,9 @@ rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_i
 			// The advice helps while the caller still runs, also for the caller's document.
 			called.Stop()
 			called, _, calls := serve("prices", prices)
-			harness.Next(t, "the called job", calls)
-			called.Wrote("by-caller", fmt.Sprintf(`{"order":"order-7","_rev":%q}`, w.Get("by-caller")["_rev"]))
-			caller.Wrote("by-caller", fmt.Sprintf(`{"order":"order-7","_rev":%q}`, w.Get("by-caller")["_rev"]))
+			harness.Receive(t, "the called job", calls)
+			called.MustPut("by-caller", fmt.Sprintf(`{"order":"order-7","_rev":%q}`, w.Get("by-caller")["_rev"]))
+			caller.MustPut("by-caller", fmt.Sprintf(`{"order":"order-7","_rev":%q}`, w.Get("by-caller")["_rev"]))
 		})
 	}
 }

@@ -23,10 +23,10 @@ import (
 // contractIndex lists the tests that prove each rule of leaseclient/CONTRACT.md, as PACKAGE.NAME.
 var contractIndex = map[string][]string{
 	"ID-1": {"proxy/api.TestEquivalentIdentitiesAreOneLock", "leaseclient.TestLockKeyVectors"},
-	"ID-2": {"leaseclient.TestEveryComponentSeparates"},
+	"ID-2": {"leaseclient.TestEveryComponentChangesTheLockKey"},
 	"ID-3": {"leaseclient.TestLockKeyVectors"},
-	"ID-4": {"leaseclient.TestIdentifiersAreBounded", "proxy/api.TestEveryWrongMemberIsRefusedByNameAndChangesNothing"},
-	"ID-5": {"proxy/api.TestClassOutsideTheClosedListIsRefused", "leaseclient/valkeystore.TestClassOutsideTheListOfAProgramIsRefused", "cmd/fencerider/internal/cli.TestClassOfTheEnvironmentIsInTheClosedList"},
+	"ID-4": {"leaseclient.TestIdentifiersAreBounded", "proxy/api.TestEveryInvalidFieldIsRefusedByNameAndChangesNothing"},
+	"ID-5": {"proxy/api.TestClassOutsideTheClosedListIsRefused", "leaseclient/valkeystore.TestClassOutsideTheListOfAProgramIsRefused", "cmd/fencerider/internal/cli.TestConfiguredOperationClassMustBeAllowed"},
 	"ID-6": {"leaseclient/valkeystore.TestEveryCorruptionIsRefusedListedReportedAndLeftAlone", "leaseclient/valkeystore.TestAdoptRefusesARecordOfAnotherIdentity"},
 
 	"RC-1": {"leaseclient.TestRecordHasExactlyTheMembersOfTheGoldenFile", "leaseclient/valkeystore.TestStoredRecordHasTheMembersOfTheGoldenFile"},
@@ -40,84 +40,84 @@ var contractIndex = map[string][]string{
 	"ST-3": {"leaseclient/valkeystore.TestStateTable", "leaseclient/valkeystore.TestNothingRevivesAnExpiredLease"},
 	"ST-4": {"leaseclient/valkeystore.TestNothingRevivesAnExpiredLease", "leaseclient/valkeystore.TestRace03RenewRacesExpiryAndTheStoreDecides"},
 	"ST-5": {"leaseclient/valkeystore.TestRace06DelayedCleanUpLeavesTheSuccessorAlone"},
-	"ST-6": {"leaseclient/valkeystore.TestIdleLocksAreReclaimedAndTheirTokensGoOnRising", "leaseclient/valkeystore.TestTokensGrowAndSurviveEveryEnd"},
-	"ST-7": {"leaseclient/valkeystore.TestExpiryIsSeenByExactlyOne"},
+	"ST-6": {"leaseclient/valkeystore.TestIdleLocksAreReclaimedAndTheirTokensKeepRising", "leaseclient/valkeystore.TestTokensGrowAndSurviveEveryEnd"},
+	"ST-7": {"leaseclient/valkeystore.TestExpiryIsReportedByExactlyOneClient"},
 	"ST-8": {"leaseclient/valkeystore.TestBeginNeedsTheExactActiveLease", "leaseclient/valkeystore.TestStateTable"},
 
 	"OP-1":  {"leaseclient/valkeystore.TestAcquireConflictChangesNothing", "leaseclient/valkeystore.TestConcurrentAcquiresHaveOneWinner"},
 	"OP-2":  {"leaseclient/valkeystore.TestRenewAndReleaseNeedEveryField", "leaseclient/valkeystore.TestRenewExtendsWithinTheLifetimeOnly"},
-	"OP-3":  {"leaseclient/valkeystore.TestRenewAndReleaseNeedEveryField", "leaseclient/valkeystore.TestReleaseKeepsEvidence"},
+	"OP-3":  {"leaseclient/valkeystore.TestRenewAndReleaseNeedEveryField", "leaseclient/valkeystore.TestReleaseKeepsTheLeaseRecord"},
 	"OP-4":  {"leaseclient/valkeystore.TestAdoptComparesEveryPartOfTheEnvelope", "proxy/api.TestHolderGetsTheEnvelopeOfItsJob"},
 	"OP-5":  {"leaseclient/valkeystore.TestInspectByLeaseIDFollowsItToItsEnd"},
 	"OP-6":  {"leaseclient/valkeystore.TestListingsAreCompleteStableAndPaged", "proxy/api.TestListingIsCompleteAndStableOverPages", "proxy/api.TestListingCannotCrossItsScope"},
-	"OP-7":  {"leaseclient/valkeystore.TestHistoryTellsEveryEndOnceNewestFirst", "leaseclient/valkeystore.TestHistoryIsBounded"},
-	"OP-8":  {"leaseclient/valkeystore.TestInvalidationEndsExactlyTheObservedLease", "leaseclient/valkeystore.TestInvalidationNeedsAReason", "proxy/api.TestKeyDoesNotTakeAwayWhatItAcquired"},
+	"OP-7":  {"leaseclient/valkeystore.TestHistoryListsEachEndedLeaseOnceNewestFirst", "leaseclient/valkeystore.TestHistoryIsBounded"},
+	"OP-8":  {"leaseclient/valkeystore.TestInvalidationEndsExactlyTheObservedLease", "leaseclient/valkeystore.TestInvalidationNeedsAReason", "proxy/api.TestAPIKeyCannotInvalidateItsOwnLease"},
 	"OP-9":  {"leaseclient/valkeystore.TestInvalidationIsDurableOrUnknown"},
 	"OP-10": {"leaseclient/valkeystore.TestStateTable", "leaseclient/valkeystore.TestRace08FormerHolderDoesNotCommitAfterANewAcquisition"},
 
-	"RP-1": {"leaseclient/valkeystore.TestAcquireReplayReturnsTheFirstResult", "proxy/api.TestRepeatedAcquisitionReturnsItsFirstLeaseAndToken", "proxy/api.TestRepeatedRenewalReturnsItsFirstResultAndExtendsNothing", "proxy/api.TestRepeatedReleaseReturnsItsFirstResultAndSparesTheSuccessor", "proxy/api.TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor", "proxy/api.TestRepetitionOnTheControlSocketOutlivesTheSidecar", "proxy/api.TestRepetitionWithARotatedKeyFindsItsLease", "proxy/api.TestRepeatedAcquisitionIsAnsweredWhereNewOnesAreRefused", "proxy/api.TestRepeatedRevocationIsNotDeniedWhileASinkIsBroken"},
-	"RP-2": {"leaseclient/valkeystore.TestAcquireReplayOfAnExpiredLease", "proxy/api.TestRepeatedAcquisitionTellsWhatBecameOfItsLease"},
+	"RP-1": {"leaseclient/valkeystore.TestAcquireReplayReturnsTheFirstResult", "proxy/api.TestRepeatedAcquisitionReturnsItsFirstLeaseAndToken", "proxy/api.TestRepeatedRenewalReturnsItsFirstResultAndExtendsNothing", "proxy/api.TestRepeatedReleaseReturnsItsFirstResultAndSparesTheSuccessor", "proxy/api.TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor", "proxy/api.TestControlSocketIdempotencySurvivesSidecarRestart", "proxy/api.TestRetryWithRotatedAPIKeyFindsItsLease", "proxy/api.TestRepeatedAcquisitionIsAnsweredWhereNewOnesAreRefused", "proxy/api.TestRepeatedRevocationIsNotDeniedWhileASinkIsBroken"},
+	"RP-2": {"leaseclient/valkeystore.TestAcquireReplayOfAnExpiredLease", "proxy/api.TestRepeatedAcquisitionReportsCurrentLeaseState"},
 	"RP-3": {"leaseclient/valkeystore.TestRace09RequestIDWithAnotherBodyChangesNothing"},
 	"RP-4": {"proxy/api.TestOneRequestIDOfTwoPrincipalsIsTwoRequests"},
-	"RP-5": {"leaseclient/valkeystore.TestEvidenceOutlivesEveryResultThatPointsAtIt"},
-	"RP-6": {"leaseclient/valkeystore.TestDeadlineIsJudgedByTheScript"},
-	"RP-7": {"proxy/api.TestRepetitionIsRecordedAsOne"},
+	"RP-5": {"leaseclient/valkeystore.TestLeaseRecordOutlivesEveryResultThatRefersToIt"},
+	"RP-6": {"leaseclient/valkeystore.TestScriptEnforcesTheDeadline"},
+	"RP-7": {"proxy/api.TestRepeatedRequestIsAuditedAsReplay"},
 
 	"TM-1": {"leaseclient/valkeystore.TestRace03RenewRacesExpiryAndTheStoreDecides", "leaseclient/valkeystore.TestNothingRevivesAnExpiredLease"},
-	"TM-2": {"leaseclient/valkeystore.TestPolicyBoundsTimes", "leaseclient.TestEffectiveTimesAreWholeMilliseconds", "proxy/api.TestZeroIsNotLeftOut"},
-	"TM-3": {"leaseclient/valkeystore.TestDeadlineIsJudgedByTheScript", "proxy/api.TestFarDeadlineIsCappedAndMissingOneIsTheServers", "proxy/api.TestDeadlineBoundsTheWholeCall"},
+	"TM-2": {"leaseclient/valkeystore.TestPolicyBoundsTimes", "leaseclient.TestEffectiveTimesAreWholeMilliseconds", "proxy/api.TestZeroIsNotTreatedAsOmitted"},
+	"TM-3": {"leaseclient/valkeystore.TestScriptEnforcesTheDeadline", "proxy/api.TestDeadlineIsCappedAndHasDefault", "proxy/api.TestDeadlineBoundsTheWholeCall"},
 	"TM-4": {"leaseclient.TestWaitIsBounded", "leaseclient.TestWaitersAreBoundedAndEndWithTheirContext", "proxy/api.TestWaitEndsAtTheDeadline", "proxy/api.TestWaitingAcquisitionTakesOverWhenAnotherServerReleases"},
-	"TM-5": {"leaseclient.TestRenewalThatCameTooLateNeedsAnInspection", "leaseclient.TestLossIsToldAtItsTimeWhateverIsUnderWay"},
-	"TM-6": {"leaseclient/valkeystore.TestClockThatJumpsOrStandsStillIsNot", "leaseclient/valkeystore.TestUnsteadyClockClosesTheStoreForGrants"},
-	"TM-7": {"leaseclient.TestKeeperRenewsAtAThird", "leaseclient.TestKeeperLosses", "leaseclient.TestKeeperHearsAtOnceThatItsLeaseWasTaken", "e2e.TestPausedSidecarTellsItsWorkerAtOnce", "e2e.TestTakenLeaseIsToldToItsWorkerWithoutARenewal", "e2e.TestBrokenSubscriptionIsMadeUpByRenewal", "leaseclient.TestLossIsToldAtItsTimeWhateverIsUnderWay"},
+	"TM-5": {"leaseclient.TestRenewalThatCameTooLateNeedsAnInspection", "leaseclient.TestLossIsReportedOnTimeDespiteCallsInFlight"},
+	"TM-6": {"leaseclient/valkeystore.TestClockThatJumpsOrStallsIsNotTrusted", "leaseclient/valkeystore.TestUnsteadyClockClosesTheStoreForGrants"},
+	"TM-7": {"leaseclient.TestKeeperRenewsAfterAThirdOfTheTTL", "leaseclient.TestKeeperLosses", "leaseclient.TestKeeperIsNotifiedAtOnceOfInvalidation", "e2e.TestPausedSidecarNotifiesItsWorkerImmediately", "e2e.TestWorkerIsNotifiedOfInvalidationWithoutARenewal", "e2e.TestRenewalCompensatesForABrokenSubscription", "leaseclient.TestLossIsReportedOnTimeDespiteCallsInFlight"},
 
 	"CM-1": {"leaseclient/valkeystore.TestBeginNeedsTheExactActiveLease", "leaseclient/valkeystore.TestRace07FormerHolderDoesNotCommitAfterExpiry"},
 	"CM-2": {"leaseclient/valkeystore.TestHighWaterMarkOfAnotherLeaseUnderOneToken", "leaseclient/valkeystore.TestRace08FormerHolderDoesNotCommitAfterANewAcquisition"},
 	"CM-3": {"leaseclient/valkeystore.TestSuccessorBeginsOnlyWhenThePredecessorIsSettled", "e2e.TestSweeperFinishesWhatAKilledPublisherLeft", "e2e.TestSweeperFinishesWhatAKilledWriterLeft"},
-	"CM-4": {"leaseclient/valkeystore.TestEndingsGoThroughWhenMemoryIsFull", "leaseclient/valkeystore.TestSweepLeavesAStandingLeaseAlone"},
+	"CM-4": {"leaseclient/valkeystore.TestEndSucceedsWhenMemoryIsFull", "leaseclient/valkeystore.TestSweepSkipsAnActiveLease"},
 	"CM-5": {
-		"leaseclient/valkeystore.TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished", "e2e.TestLeaseTakenUpAgainHasItsOwnWritesFirst",
-		"e2e.TestMessagesOfBeforeARestartComeFirst", "e2e.TestAdopterReadsWhatItsDispatcherHadAccepted",
+		"leaseclient/valkeystore.TestWriterWaitsForOtherWritersOfItsLease", "e2e.TestResumedLeaseSettlesItsOwnWritesFirst",
+		"e2e.TestMessagesFromBeforeARestartArriveFirst", "e2e.TestAdopterReadsWhatItsDispatcherHadAccepted",
 	},
 	"CM-6": {"fence.TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure"},
 	"CM-7": {"fence.TestCommitThatTheLogHasForgotten", "e2e.TestMessageThatTheStoreHasForgottenArrives"},
-	"CM-8": {"fence.TestRefusalWaitsUntilTheStoreHasItsEnding", "e2e.TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt"},
+	"CM-8": {"fence.TestRefusalWaitsUntilTheStoreHasItsOutcome", "e2e.TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt"},
 
-	"FL-1": {"leaseclient/valkeystore.TestStoreOutOfReach", "e2e.TestServicesOutOfReach"},
-	"FL-2": {"leaseclient/valkeystore.TestLostAnswerIsUnknownAndTheRequestIDResolvesIt", "proxy/api.TestOutcomeOfALostAnswerIsUnknownAndResolvedByItsRequestID", "e2e.TestAcquireWhoseAnswerIsCutOff"},
-	"FL-3": {"leaseclient/valkeystore.TestEveryCorruptionIsRefusedListedReportedAndLeftAlone", "leaseclient/valkeystore.TestInvalidationOverCorruptionDoesNothing", "leaseclient/valkeystore.TestAlertsTellWhatDoesNotMendItself"},
+	"FL-1": {"leaseclient/valkeystore.TestUnreachableStore", "e2e.TestUnreachableServices"},
+	"FL-2": {"leaseclient/valkeystore.TestLostReplyIsUnknownAndTheRequestIDResolvesIt", "proxy/api.TestLostReplyIsUnknownOutcomeResolvedByRequestID", "e2e.TestAcquireWhoseResponseIsLost"},
+	"FL-3": {"leaseclient/valkeystore.TestEveryCorruptionIsRefusedListedReportedAndLeftAlone", "leaseclient/valkeystore.TestInvalidationOverCorruptionDoesNothing", "leaseclient/valkeystore.TestAlertsReportProblemsThatNeedAnOperator"},
 	"FL-4": {"leaseclient/valkeystore.TestTokenCeilingAndEpochs", "leaseclient/valkeystore.TestAtTheCeilingAcquisitionIsRefusedWithAnAlertAndNothingChanges"},
-	"FL-5": {"leaseclient/valkeystore.TestServerThatMayForgetOrEvictIsRefusedWithTheReasonAndTheWayOut"},
-	"FL-6": {"leaseclient.TestCodesAreClosed", "proxy/api.TestCodesOfTheDocumentAreThoseOfTheTable"},
-	"FL-7": {"leaseclient/valkeystore.TestTLSServesEveryOperationToTheShippedUserAndNothingGoesInTheClear", "leaseclient/valkeystore.TestTLSRefusesAServerThatCannotProveItself", "leaseclient/valkeystore.TestShippedUserMayDoNothingElse", "leaseclient/valkeystore.TestRightThatIsTakenAwayNeverMakesAFalseGrant"},
-	"FL-8": {"leaseclient/valkeystore.TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow", "leaseclient/valkeystore.TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother", "leaseclient/valkeystore.TestServerThatIsNotThePrimaryAnyMoreIsLeft", "leaseclient/valkeystore.TestConnectionsHaveALongestLife"},
+	"FL-5": {"leaseclient/valkeystore.TestVolatileServerIsRefusedWithReasonAndRemedy"},
+	"FL-6": {"leaseclient.TestCodesAreClosed", "proxy/api.TestOpenAPISpecMatchesCodeTable"},
+	"FL-7": {"leaseclient/valkeystore.TestTLSServesEveryOperationToTheShippedUserAndNothingGoesInTheClear", "leaseclient/valkeystore.TestTLSRefusesAnUnverifiedServer", "leaseclient/valkeystore.TestShippedUserMayDoNothingElse", "leaseclient/valkeystore.TestRemovedPermissionNeverCausesAFalseGrant"},
+	"FL-8": {"leaseclient/valkeystore.TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow", "leaseclient/valkeystore.TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother", "leaseclient/valkeystore.TestClientLeavesADemotedPrimary", "leaseclient/valkeystore.TestConnectionsHaveAMaxLifetime"},
 	"FL-9": {"leaseclient/valkeystore.TestClusterServesEveryOperationOnEveryNode", "leaseclient/valkeystore.TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt", "leaseclient/valkeystore.TestClusterSlotThatMigratesIsNeverGrantedTwice"},
 
 	"ME-1": {"couch/registry.TestEntryIsOnlyEverRaised", "couch/registry.TestRevokedTokensAreRefusedFromThenOn", "couch/registry.TestTwoLeasesOfOneTokenHaveOneWinner", "couch/registry.TestConflictingRevisionsAreReadAsTheHighestOfEach", "couch/registry.TestWriteOnTooFewNodesIsNoSuccess", "couch/registry.TestCorruptEntryIsRefusedAndLeftAlone"},
-	"ME-2": {"e2e.TestRegistryOutOfReach"},
-	"ME-3": {"fence.TestSettlerSendsNoForgottenCommitAfterThePause", "e2e.TestSnapshotOfYesterdayOverANewerWorld", "e2e.TestRestartsCostNoLease", "e2e.TestRestoredStoreIsFoundOutWhereNobodyAcquires", "leaseclient/valkeystore.TestBackupOfTheLeaseStoreIsNoRestart", "leaseclient/valkeystore.TestPauseAfterARestartIsCountedFromTheRestart", "leaseclient/valkeystore.TestPauseAfterAFailoverIsOneForAllShards", "couch/registry.TestCopyThatHasMissedAWriteProvesNothing"},
-	"ME-4": {"e2e.TestCounterThatWasDeletedByHandClosesTheNamespace", "e2e.TestSnapshotOfYesterdayOverANewerWorld", "e2e.TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered"},
+	"ME-2": {"e2e.TestUnreachableRegistry"},
+	"ME-3": {"fence.TestSettlerSendsNoForgottenCommitAfterThePause", "e2e.TestOldSnapshotRestoredOverNewerData", "e2e.TestLeasesSurviveStoreRestarts", "e2e.TestRestoredStoreIsDetectedWithoutAnAcquisition", "leaseclient/valkeystore.TestBackupOfTheLeaseStoreIsNoRestart", "leaseclient/valkeystore.TestPauseAfterARestartIsCountedFromTheRestart", "leaseclient/valkeystore.TestPauseAfterAFailoverIsOneForAllShards", "couch/registry.TestLaggingReplicaIsNotTrusted"},
+	"ME-4": {"e2e.TestCounterThatWasDeletedByHandClosesTheNamespace", "e2e.TestOldSnapshotRestoredOverNewerData", "e2e.TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered"},
 	"ME-5": {"leaseclient/valkeystore.TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt", "e2e.TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt"},
-	"ME-6": {"e2e.TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered", "e2e.TestFlushedStoreIsClosedExplainedAndRecovered", "e2e.TestRecoveryFromDocumentsWhereTheRegistryIsGone", "e2e.TestRecoveryIsAuditedAndWantsAReason"},
-	"ME-7": {"e2e.TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn"},
-	"ME-8": {"e2e.TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary"},
-	"ME-9": {"e2e.TestRestartsCostNoLease", "leaseclient/valkeystore.TestCleanRestartWithTheShippedFilesKeepsEverything"},
+	"ME-6": {"e2e.TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered", "e2e.TestFlushedStoreIsClosedExplainedAndRecovered", "e2e.TestRecoveryFromDocumentsWhereTheRegistryIsGone", "e2e.TestRecoveryIsAuditedAndRequiresAReason"},
+	"ME-7": {"e2e.TestKilledRecoveryStaysClosedAndCanBeResumed"},
+	"ME-8": {"e2e.TestPromotedStaleReplicaNeverCommitsAlongsideOldPrimary"},
+	"ME-9": {"e2e.TestLeasesSurviveStoreRestarts", "leaseclient/valkeystore.TestCleanRestartWithTheShippedFilesKeepsEverything"},
 	"ME-10": {
-		"e2e.TestWithoutARegistryAnyRestartWantsTheNextEpoch", "e2e.TestStoreThatIsTrustedGoesOnAfterARestart",
+		"e2e.TestWithoutARegistryAnyRestartRequiresANewEpoch", "e2e.TestTrustedStoreContinuesAfterARestart",
 		"e2e.TestRecoveryWithoutARegistryContinuesAboveARestoredBackup",
 		"leaseclient/valkeystore.TestAllShardsContinueAboveTheClockAfterARestart",
 	},
 	"ME-11": {"e2e.TestHandoverOfAThousandUnconfirmedMessages"},
 	"ME-15": {
-		"e2e.TestJobsGoOnAfterTheStoreHasLostGrants", "e2e.TestFixedTargetGoesOnAfterABackupIsRestored",
-		"leaseclient/valkeystore.TestLostGrantsAreToldAndTheirLeasesStayOver",
+		"e2e.TestJobsContinueAfterTheStoreHasLostGrants", "e2e.TestFixedKeyResumesAfterABackupIsRestored",
+		"leaseclient/valkeystore.TestLostGrantsAreReportedAndTheirLeasesStayInvalid",
 	},
 	"ME-14": {"e2e.TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain"},
-	"ME-13": {"e2e.TestKilledSidecarTakesItsLeaseUpAgain", "e2e.TestLeaseThatWasLostMeanwhileIsNotTakenUp", "e2e.TestAcquisitionWhoseAnswerIsLostInACrashIsFoundAgain", "e2e.TestStateFileThatDoesNotFitIsLeftAside"},
-	"ME-12": {"e2e.TestTroubleAtTheStore", "e2e.TestClockOfTheStoreThatIsSetOrStandsStill"},
+	"ME-13": {"e2e.TestKilledSidecarResumesItsLease", "e2e.TestLeaseThatWasLostMeanwhileIsNotResumed", "e2e.TestAcquisitionWhoseResponseIsLostInACrashIsRecovered", "e2e.TestMismatchedStateFileIsIgnored"},
+	"ME-12": {"e2e.TestStoreFailures", "e2e.TestStoreClockJumpsOrStops"},
 
 	"RA-1":  {"leaseclient/valkeystore.TestRace01TwoConcurrentAcquiresHaveOneWinner"},
-	"RA-2":  {"leaseclient/valkeystore.TestRace02AcquireWhoseAnswerIsLostIsFoundByItsRequestID"},
+	"RA-2":  {"leaseclient/valkeystore.TestRace02AcquireWhoseReplyIsLostIsFoundByItsRequestID"},
 	"RA-3":  {"leaseclient/valkeystore.TestRace03RenewRacesExpiryAndTheStoreDecides"},
 	"RA-4":  {"leaseclient/valkeystore.TestRace04RenewRacesReleaseAndRevoke"},
 	"RA-5":  {"leaseclient/valkeystore.TestRace05StaleReleaseLeavesTheSuccessorAlone"},
@@ -127,38 +127,38 @@ var contractIndex = map[string][]string{
 	"RA-9":  {"leaseclient/valkeystore.TestRace09RequestIDWithAnotherBodyChangesNothing"},
 	"RA-10": {"leaseclient/valkeystore.TestRace10ServiceThatCrashedAfterTheGrantFindsIt"},
 	"RA-11": {"leaseclient/valkeystore.TestRace11ServiceThatCrashedBeforeTheGrantMayStillMakeItOnce"},
-	"RA-12": {"leaseclient/valkeystore.TestRace12StoreOutOfReachBeforeTheRequestLeft"},
+	"RA-12": {"leaseclient/valkeystore.TestRace12StoreUnreachableBeforeTheRequestIsSent"},
 	"RA-13": {"leaseclient/valkeystore.TestRace13TimeoutAfterSubmissionIsUnknownUntilResolved"},
 	"RA-14": {"leaseclient/valkeystore.TestRace14CorruptRecordIsNeverAcquiredOver"},
 	"RA-15": {"leaseclient/valkeystore.TestRace15PartitionedHolderLosesItsLeaseAndIsRefused"},
 	"RA-16": {"leaseclient/valkeystore.TestRace16CounterAtItsLimitRefusesAndAlerts"},
-	"RA-17": {"leaseclient/valkeystore.TestHistoriesAreLinearizable", "leaseclient/valkeystore.TestModelFindsWhatIsPlanted"},
+	"RA-17": {"leaseclient/valkeystore.TestHistoriesAreLinearizable", "leaseclient/valkeystore.TestModelDetectsInjectedBugs"},
 
 	"HT-1":  {"proxy/api.TestEveryRowOfTheStatusTableIsReached", "proxy/api.TestCorrelationIDIsEchoedOrReplaced"},
-	"HT-2":  {"proxy/api.TestDocumentAndRoutesAreTheSame", "proxy/api.TestDocumentIsServedToEverybody"},
-	"HT-3":  {"proxy/api.TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields", "proxy/api.TestAnothersLeaseIsShownWithoutWhatNamesItsWork"},
-	"HT-4":  {"proxy/api.TestMutationOfAnothersLeaseIsAnsweredAsOfOneThatIsNotThere", "proxy/api.TestInspectionByIDOutOfScopeIsAnsweredAsOfOneThatIsNotThere"},
+	"HT-2":  {"proxy/api.TestOpenAPISpecMatchesRoutes", "proxy/api.TestOpenAPISpecNeedsNoCredentials"},
+	"HT-3":  {"proxy/api.TestNoOutputContainsSecretsOrOtherOwnersFields", "proxy/api.TestOtherOwnersLeaseIsShownWithoutWorkIDs"},
+	"HT-4":  {"proxy/api.TestMutationTreatsOtherOwnersLeaseAsMissing", "proxy/api.TestInspectByIDTreatsOutOfScopeLeaseAsMissing"},
 	"HT-5":  {"proxy/api.TestRetryAfterOfAConflictSaysNothingOfTheOwnersExpiry"},
-	"HT-6":  {"proxy/api.TestEveryWrongMemberIsRefusedByNameAndChangesNothing", "proxy/api.TestEveryMemberOfTheDocumentIsInTheTableOfWrongOnes", "proxy/api.TestBodiesThatAreNotOneStrictObjectAreRefused", "proxy/api.TestBodyOfTenMegabytesIsTooLarge", "proxy/api.TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds"},
-	"HT-7":  {"proxy/api.TestEveryBadCredentialGetsOneAnswerByteForByte", "proxy/api.TestRevokedKeyIsRefusedFromTheNextRequestOn"},
-	"HT-8":  {"proxy/api.TestEveryOperationNeedsItsCapability", "proxy/api.TestScopeDecidesAndDenialWins", "proxy/api.TestTakingALeaseAwayNeedsAKeyOnTheControlSocketToo"},
-	"HT-9":  {"proxy/api.TestCursorCountsForItsPrincipalAndFilterOnly"},
-	"HT-10": {"proxy/api.TestEveryRowOfTheStatusTableIsReached", "proxy/api.TestAcquisitionsAtOneTimeDoNotPassTheQuota", "proxy/api.TestFailedCredentialsOfOneAddressAreLimited"},
-	"HT-11": {"proxy/api.TestHistoryIsForTheAuditAndTellsWhoEndedALease"},
+	"HT-6":  {"proxy/api.TestEveryInvalidFieldIsRefusedByNameAndChangesNothing", "proxy/api.TestInvalidFieldTableCoversOpenAPISpec", "proxy/api.TestBodiesThatAreNotOneStrictObjectAreRefused", "proxy/api.TestBodyOfTenMegabytesIsTooLarge", "proxy/api.TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds"},
+	"HT-7":  {"proxy/api.TestAllBadCredentialsGetIdenticalResponse", "proxy/api.TestRevokedKeyIsRefusedFromTheNextRequestOn"},
+	"HT-8":  {"proxy/api.TestEveryOperationNeedsItsCapability", "proxy/api.TestScopeDecidesAndDenialWins", "proxy/api.TestInvalidationNeedsAPIKeyOnControlSocket"},
+	"HT-9":  {"proxy/api.TestCursorIsValidOnlyForItsPrincipalAndFilter"},
+	"HT-10": {"proxy/api.TestEveryRowOfTheStatusTableIsReached", "proxy/api.TestConcurrentAcquisitionsDoNotExceedQuota", "proxy/api.TestFailedCredentialsOfOneAddressAreLimited"},
+	"HT-11": {"proxy/api.TestHistoryNeedsAuditCapabilityAndShowsWhoEndedLease"},
 
-	"AU-1": {"proxy/api.TestEventOfEveryOperationHasTheFieldsOfTheContract", "proxy/api.TestEventOfEveryRefusalHasItsClass", "proxy/api.TestEventOfARefusalNamesWhatWasAskedFor", "leaseclient.TestEveryRenewalOfAKeeperIsTold", "proxy/audit.TestLogWithoutASinkCountsOnlyRoutineEvents"},
-	"AU-2": {"proxy/api.TestNothingThatLeavesTheProcessHoldsASecretOrAnothersFields"},
-	"AU-3": {"proxy/api.TestLeaseIsNotTakenAwayWhileASinkIsBroken", "proxy/api.TestTakenAwayLeaseThatWasNotRecordedIsUnknownAndRecordedByItsRepetition", "proxy/api.TestSuccessOfTakingALeaseAwayIsRecordedBeforeItIsReported"},
-	"AU-4": {"proxy/audit.TestFloodsAreCountedInTheLogAndWholeInTheFile", "proxy/api.TestFloodsAreCountedInTheLogAndKeptInTheSink"},
+	"AU-1": {"proxy/api.TestEventOfEveryOperationHasTheFieldsOfTheContract", "proxy/api.TestEventOfEveryRefusalHasItsClass", "proxy/api.TestEventOfARefusalNamesWhatWasAskedFor", "leaseclient.TestKeeperReportsEveryRenewal", "proxy/audit.TestLogWithoutSinkSamplesOnlyRoutineEvents"},
+	"AU-2": {"proxy/api.TestNoOutputContainsSecretsOrOtherOwnersFields"},
+	"AU-3": {"proxy/api.TestLeaseIsNotInvalidatedWhileSinkIsBroken", "proxy/api.TestUnauditedInvalidationIsUnknownAndAuditedOnRetry", "proxy/api.TestInvalidationIsAuditedBeforeResponse"},
+	"AU-4": {"proxy/audit.TestFloodsAreSampledInLogAndCompleteInFile", "proxy/api.TestFloodsAreCountedInTheLogAndKeptInTheSink"},
 	"AU-5": {"e2e.TestRefusedCommitsAreAudited", "e2e.TestDefaultAuditHasEveryRequestAndTheFirstRefusalOfEachLease"},
-	"AU-6": {"e2e.TestWorkersWordThatItHasStoppedIsShownAndRecorded"},
+	"AU-6": {"e2e.TestWorkerStopReportIsShownAndRecorded"},
 
 	"EN-1": {"e2e.TestStaleHolderOfEveryKindOfDocument", "couch.TestLostLeaseWritesNothing"},
 	"EN-2": {"e2e.TestStaleHolderOfAnExclusiveResult", "rabbit.TestRefusalInConfirmModeKeepsTheChannel", "e2e.TestStoppedPublisherNeverLandsAfterItsSuccessor"},
 	"EN-3": {"rabbit.TestStaleHolderCannotAcknowledge"},
 	"EN-4": {"e2e.TestStoppedWriterNeverLandsAfterItsSuccessor", "e2e.TestStoppedPublisherNeverLandsAfterItsSuccessor"},
-	"EN-5": {"e2e.TestWithoutTheGateTheSameWriteCheckFails", "e2e.TestWithoutTheGateTheSamePublishCheckFails", "e2e/nemesis.TestWithoutTheGateTheSameLoadIsFoundOut"},
-	"EN-6": {"e2e/nemesis.TestPublishersUnderLoadAndFaults", "e2e/nemesis.TestAuditFindsWhatIsPlanted"},
+	"EN-5": {"e2e.TestWithoutTheGateTheSameWriteCheckFails", "e2e.TestWithoutTheGateTheSamePublishCheckFails", "e2e/nemesis.TestAuditDetectsViolationsWithoutTheGate"},
+	"EN-6": {"e2e/nemesis.TestPublishersUnderLoadAndFaults", "e2e/nemesis.TestAuditDetectsInjectedViolations"},
 }
 
 // contractRules returns the ids of the rules in the contract.
@@ -192,9 +192,9 @@ func runIndexed(t *testing.T) io.Reader {
 	return &out
 }
 
-// broken lists the faults of an index: rules without a test, entries without a rule, and tests that
+// indexProblems lists the faults of an index: rules without a test, entries without a rule, and tests that
 // did not run or did not pass.
-func broken(rules []string, index map[string][]string, results map[string]string) []string {
+func indexProblems(rules []string, index map[string][]string, results map[string]string) []string {
 	var out []string
 	for _, rule := range rules {
 		if len(index[rule]) == 0 {
@@ -228,7 +228,7 @@ func TestContractIndex(t *testing.T) {
 		results = harness.Outcomes(t, runIndexed(t))
 	}
 	rules := contractRules(t)
-	for _, b := range broken(rules, contractIndex, results) {
+	for _, b := range indexProblems(rules, contractIndex, results) {
 		t.Error(b)
 	}
 	passed := 0
@@ -259,7 +259,7 @@ func TestContractIndexFindsWhatIsMissing(t *testing.T) {
 {"Action":"pass","Package":"`+harness.Module+`a"}
 `))
 	rules := []string{"AA-1", "AA-2", "AA-3", "AA-4", "AA-5"}
-	got := broken(rules, map[string][]string{
+	got := indexProblems(rules, map[string][]string{
 		"AA-1": {"a.TestGood"}, "AA-2": {"a.TestBad", "a.TestLate"}, "AA-3": {"a.TestHalf"}, "AA-4": {"a.TestNone"}, "BB-1": {"a.TestGood"},
 	}, results)
 	want := []string{

@@ -39,8 +39,8 @@ func publishJobs(w *harness.World, queue string, targets ...string) {
 	}
 }
 
-// taker opens a worker's channel that consumes from a queue. It sets no prefetch if that is 0.
-func taker(s *harness.Sidecar, queue string, prefetch int) (*amqp091.Channel, <-chan amqp091.Delivery) {
+// startConsumer opens a worker's channel that consumes from a queue. It sets no prefetch if that is 0.
+func startConsumer(s *harness.Sidecar, queue string, prefetch int) (*amqp091.Channel, <-chan amqp091.Delivery) {
 	s.World.T.Helper()
 	ch, err := s.Worker().Conn.Channel()
 	require.NoError(s.World.T, err)
@@ -52,18 +52,18 @@ func taker(s *harness.Sidecar, queue string, prefetch int) (*amqp091.Channel, <-
 	return ch, jobs
 }
 
-// of decodes the job in a message.
-func of(t testing.TB, d amqp091.Delivery) job {
+// decodeJob decodes the job in a message.
+func decodeJob(t testing.TB, d amqp091.Delivery) job {
 	t.Helper()
 	var j job
 	require.NoError(t, json.Unmarshal(d.Body, &j))
 	return j
 }
 
-// count does the work of a job: it reads the target's document, thinks, and writes it back with a
+// incrementCounter does the work of a job: it reads the target's document, thinks, and writes it back with a
 // count that is one higher, over whatever revision is stored by then. The count is right only if no
 // other worker has the target.
-func count(s *harness.Sidecar, j job, think time.Duration) (harness.Answer, error) {
+func incrementCounter(s *harness.Sidecar, j job, think time.Duration) (harness.Response, error) {
 	read := func() (n int, rev string) {
 		var doc struct {
 			N   int    `json:"n"`
@@ -83,14 +83,14 @@ func count(s *harness.Sidecar, j job, think time.Duration) (harness.Answer, erro
 	}
 	b, err := json.Marshal(body)
 	if err != nil {
-		return harness.Answer{}, err
+		return harness.Response{}, err
 	}
 	return s.Put(j.Target, string(b))
 }
 
-// TestDeliveriesBringTheirLease runs workers behind three sidecars that know nothing of leases.
+// TestLeaseIsAcquiredOnDelivery runs workers behind three sidecars that know nothing of leases.
 // They take jobs of a few targets, and every job must count once.
-func TestDeliveriesBringTheirLease(t *testing.T) {
+func TestLeaseIsAcquiredOnDelivery(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
@@ -108,9 +108,9 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 	finished := make(chan struct{})
 	for range 3 {
 		s := w.Start("guarded")
-		s.Ready()
+		s.WaitReady()
 		for _, prefetch := range []int{0, 1} {
-			ch, jobs := taker(s, w.Queue, prefetch)
+			ch, jobs := startConsumer(s, w.Queue, prefetch)
 			g.Go(func() {
 				for {
 					select {
@@ -121,7 +121,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 							t.Error("a channel was closed")
 							return
 						}
-						if r, err := count(s, of(t, d), 5*time.Millisecond); assert.NoError(t, err, "%s", d.Body) {
+						if r, err := incrementCounter(s, decodeJob(t, d), 5*time.Millisecond); assert.NoError(t, err, "%s", d.Body) {
 							assert.Equal(t, http.StatusCreated, r.Code, "%s: %+v", d.Body, r)
 						}
 						assert.NoError(t, d.Ack(false))
@@ -152,7 +152,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 		}
 		leasetest.Eventually(t, "the lease of "+name+" is given back", func() bool { return stateOf(w, name) == "" })
 	}
-	if n := w.Waiting(w.Queue); n != 0 {
+	if n := w.QueueDepth(w.Queue); n != 0 {
 		t.Errorf("%d jobs are left", n)
 	}
 
@@ -161,7 +161,7 @@ func TestDeliveriesBringTheirLease(t *testing.T) {
 		byTarget[c.ID] = append(byTarget[c.ID], c)
 	}
 	for name, cs := range byTarget {
-		v := harness.Disorder(cs)
+		v := harness.OutOfOrderChanges(cs)
 		assert.Empty(t, v, "%s: %s", name, strings.Join(v, "\n"))
 	}
 }
@@ -174,17 +174,17 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
 	other := w.Start("guarded")
-	other.Ready()
+	other.WaitReady()
 	a := w.Start("guarded", "FENCERIDER_LEND_WAIT=500ms")
-	a.Ready()
+	a.WaitReady()
 
 	for _, queue := range []string{w.Queue, w.Queue + "-back"} {
-		busy := other.Acquired(`{"target_id":"busy","ttl_ms":300000}`)
+		busy := other.MustAcquire(`{"target_id":"busy","ttl_ms":300000}`)
 		publishJobs(w, queue, "busy", "free")
-		ch, jobs := taker(a, queue, 1)
+		ch, jobs := startConsumer(a, queue, 1)
 		does := func(want string) {
-			d := harness.Next(t, "the job of "+want, jobs)
-			if r, err := count(a, of(t, d), 0); of(t, d).Target != want || err != nil || r.Code != http.StatusCreated {
+			d := harness.Receive(t, "the job of "+want, jobs)
+			if r, err := incrementCounter(a, decodeJob(t, d), 0); decodeJob(t, d).Target != want || err != nil || r.Code != http.StatusCreated {
 				t.Errorf("%s, want %s: %v %+v", d.Body, want, err, r)
 			}
 			require.NoError(t, d.Ack(false))
@@ -200,7 +200,7 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 		does("busy")
 		leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "busy") == "" && stateOf(w, "free") == "" })
 		assert.NoError(t, ch.Close())
-		if n := w.Waiting(queue); n != 0 {
+		if n := w.QueueDepth(queue); n != 0 {
 			t.Errorf("%d jobs are left in %s", n, queue)
 		}
 	}
@@ -209,58 +209,58 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 	other.Stop()
 }
 
-// TestLossTakesDeliveriesBack revokes the lease of a job. The sidecar closes the channel, the job
+// TestLeaseLossRequeuesDeliveries revokes the lease of a job. The sidecar closes the channel, the job
 // returns to its queue, and late writes of its worker are refused.
-func TestLossTakesDeliveriesBack(t *testing.T) {
+func TestLeaseLossRequeuesDeliveries(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
 	a := w.Start("guarded")
-	a.Ready()
+	a.WaitReady()
 
 	publishJobs(w, w.Queue, "x", "y")
-	ch, jobs := taker(a, w.Queue, 1)
+	ch, jobs := startConsumer(a, w.Queue, 1)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	first := <-jobs
 
-	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
 	if e := <-closed; assert.NotNil(t, e) {
 		assert.Equal(t, amqp091.AccessRefused, e.Code, "%v", e)
 		assert.Contains(t, e.Reason, "lease_lost", "%v", e)
 	}
-	leasetest.Eventually(t, "the jobs are back", func() bool { return w.Waiting(w.Queue) == 2 })
-	if r, err := count(a, of(t, first), 0); assert.NoError(t, err) {
+	leasetest.Eventually(t, "the jobs are back", func() bool { return w.QueueDepth(w.Queue) == 2 })
+	if r, err := incrementCounter(a, decodeJob(t, first), 0); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%+v", r)
 	}
 
 	// After the death of a sidecar, another one gets its job when the lease has expired.
 	b := w.Start("guarded")
-	b.Ready()
-	_, jobs = taker(b, w.Queue, 1)
+	b.WaitReady()
+	_, jobs = startConsumer(b, w.Queue, 1)
 	d := <-jobs
 	assert.True(t, d.Redelivered, "d.Redelivered is false: %+v", d)
-	assert.Equal(t, "x", of(t, d).Target, "%+v", d)
+	assert.Equal(t, "x", decodeJob(t, d).Target, "%+v", d)
 
 	b.Signal(syscall.SIGKILL)
 	<-b.Exited
 	c := w.Start("guarded")
-	c.Ready()
-	_, jobs = taker(c, w.Queue, 0)
+	c.WaitReady()
+	_, jobs = startConsumer(c, w.Queue, 0)
 
 	for range 2 {
 		d := <-jobs
-		if r, err := count(c, of(t, d), 0); assert.NoError(t, err, "%s", d.Body) {
+		if r, err := incrementCounter(c, decodeJob(t, d), 0); assert.NoError(t, err, "%s", d.Body) {
 			assert.Equal(t, http.StatusCreated, r.Code, "%s: %+v", d.Body, r)
 		}
 		require.NoError(t, d.Ack(false))
 	}
 
 	leasetest.Eventually(t, "everything is given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "y") == "" })
-	if n := w.Stamp("x"); n != 3 {
+	if n := w.DocumentToken("x"); n != 3 {
 		t.Errorf("written under token %d", n)
 	}
-	if c.Stop(); w.Waiting(w.Queue) != 0 {
+	if c.Stop(); w.QueueDepth(w.Queue) != 0 {
 		t.Error("jobs are left")
 	}
 }

@@ -26,7 +26,7 @@
 // A test that fails a login at CouchDB does so with a user of its own, and at most four times. CouchDB 3.4 and later then
 // lock that user out for five minutes.
 //
-// A test gets its server from leasetest.Service, and asks for a tool with leasetest.Needs. If that is missing, a plain
+// A test gets its server from leasetest.Service, and asks for a tool with leasetest.RequireTool. If that is missing, a plain
 // `go test` skips the test. Under make, or once the servers are started, the test fails. deploy/services.sh says which CouchDB
 // the tests take. Servers keep their data in /dev/shm if 8 GiB are free, unless TMPDIR is set.
 package e2e

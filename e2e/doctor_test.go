@@ -43,48 +43,48 @@ func doctor(w *harness.World, more []string, flags ...string) (map[string]findin
 	return by, cmd.ProcessState.ExitCode()
 }
 
-// is checks the state of a check, and that its finding and its remedy contain the given words.
-func is(t *testing.T, by map[string]finding, check, state, found, do string) {
+// assertFinding checks the state of a check, and that its finding and its remedy contain the given words.
+func assertFinding(t *testing.T, by map[string]finding, check, state, found, do string) {
 	t.Helper()
 	if f := by[check]; f.State != state || !strings.Contains(f.Found, found) || !strings.Contains(f.Do, do) || (state == "ok") != (f.Do == "") && state != "not checked" {
 		t.Errorf("%s: %+v, want %s %q %q", check, f, state, found, do)
 	}
 }
 
-// with returns a URL with another user and password.
-func with(u *url.URL, user, password string) string {
+// withCredentials returns a URL with another user and password.
+func withCredentials(u *url.URL, user, password string) string {
 	out := *u
 	out.User = url.UserPassword(user, password)
 	return out.String()
 }
 
-func TestDoctorOfASoundDeployment(t *testing.T) {
+func TestDoctorOnAHealthyDeployment(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// This server answers as a well configured CouchDB: the sidecar has a user of its own, and the
 	// database has members. The CouchDB of the tests may have no users.
-	env := []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
+	env := []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
 		"/": `{"couchdb":"Welcome","version":"3.5.2"}`, "/_session": `{"ok":true,"userCtx":{"name":"sidecar","roles":["fencerider"]}}`,
 		"/results": `{"db_name":"results"}`, "/results/_security": `{"members":{"roles":["workers"]}}`, "/fencerider-registry": `{"db_name":"fencerider-registry"}`,
 	})}
 	by, exit := doctor(w, env, "--database", "results")
-	is(t, by, "lease store: reach", "ok", "Valkey", "")
-	is(t, by, "lease store: clock", "ok", "from this machine's", "")
-	is(t, by, "lease store: rights", "ok", "a user of its own", "")
-	is(t, by, "lease store: restart", "ok", "keeps everything", "")
-	is(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
-	is(t, by, "registry", "ok", "", "")
-	is(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
-	is(t, by, "couchdb: login", "ok", "as sidecar", "")
-	is(t, by, "couchdb: database results", "ok", "is there", "")
-	is(t, by, "couchdb: database results: guard", "warning", "is not installed", "fencerider guard install results")
-	is(t, by, "couchdb: database results: members", "ok", "1 roles", "")
-	is(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
-	is(t, by, "rabbitmq: rights", "ok", "may publish", "")
-	is(t, by, "going round: couchdb", "not checked", "", "--worker-couchdb-url")
-	is(t, by, "going round: rabbitmq", "not checked", "", "--worker-amqp-url")
-	is(t, by, "policy", "ok", "", "")
-	is(t, by, "sockets", "ok", "", "")
+	assertFinding(t, by, "lease store: reach", "ok", "Valkey", "")
+	assertFinding(t, by, "lease store: clock", "ok", "from this machine's", "")
+	assertFinding(t, by, "lease store: rights", "ok", "a user of its own", "")
+	assertFinding(t, by, "lease store: restart", "ok", "keeps everything", "")
+	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
+	assertFinding(t, by, "registry", "ok", "", "")
+	assertFinding(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
+	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "")
+	assertFinding(t, by, "couchdb: database results", "ok", "is there", "")
+	assertFinding(t, by, "couchdb: database results: guard", "warning", "is not installed", "fencerider guard install results")
+	assertFinding(t, by, "couchdb: database results: members", "ok", "1 roles", "")
+	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
+	assertFinding(t, by, "rabbitmq: rights", "ok", "may publish", "")
+	assertFinding(t, by, "going round: couchdb", "not checked", "", "--worker-couchdb-url")
+	assertFinding(t, by, "going round: rabbitmq", "not checked", "", "--worker-amqp-url")
+	assertFinding(t, by, "policy", "ok", "", "")
+	assertFinding(t, by, "sockets", "ok", "", "")
 	if exit != 0 {
 		t.Errorf("exit code %d: %v", exit, by)
 	}
@@ -99,14 +99,14 @@ func TestDoctorOfASoundDeployment(t *testing.T) {
 	}
 }
 
-func TestDoctorJudgesRightsByWhatWorkersNeed(t *testing.T) {
+func TestDoctorChecksPermissionsThatWorkersNeed(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	for _, args := range [][]string{{"add_user", w.DB, w.Queue}, {"set_permissions", w.DB, ".*", "^documents$", ".*"}} {
-		harness.Must(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, args...)...))
+		harness.MustRun(t, exec.Command("deploy/services.sh", append([]string{"ctl", leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")}, args...)...))
 	}
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
-	w.Settings = []string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, w.DB, w.Queue), "FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, w.DB, w.Queue), "FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
 		"/": `{}`, "/_session": `{"userCtx":{"name":"admin","roles":["_admin"]}}`, "/results": `{}`,
 		"/results/_security": `{"members":{"roles":["_admin"]},"admins":{"roles":["_admin"]}}`,
 	})}
@@ -114,8 +114,8 @@ func TestDoctorJudgesRightsByWhatWorkersNeed(t *testing.T) {
 		harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n},
 			rabbit: {rules: [{exchange: "`+c.exchange+`", identity: {target_id: x}}]}}`)
 		by, _ := doctor(w, []string{"FENCERIDER_COUCH_LOGIN=" + c.login}, "--database", "results")
-		is(t, by, "couchdb: database results: members", c.state, "", "")
-		is(t, by, "rabbitmq: rights", c.state, "default exchange", "")
+		assertFinding(t, by, "couchdb: database results: members", c.state, "", "")
+		assertFinding(t, by, "rabbitmq: rights", c.state, "default exchange", "")
 	}
 }
 
@@ -130,11 +130,11 @@ func TestDoctorLeavesNothingBehind(t *testing.T) {
 	by, _ := doctor(w, nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.AMQP.String())
 	f := by["going round: couchdb"]
 	assert.NotEqual(t, "not checked", f.State, "%+v", f)
-	is(t, by, "couchdb: database "+w.DB, "ok", "is there", "")
+	assertFinding(t, by, "couchdb: database "+w.DB, "ok", "is there", "")
 	if after := seq(); after != before {
 		t.Errorf("the database was written: %v, before %v", after, before)
 	}
-	if ms := w.Received(); len(ms) != 0 {
+	if ms := w.DrainQueue(); len(ms) != 0 {
 		t.Errorf("messages: %s", harness.Bodies(ms))
 	}
 }
@@ -150,7 +150,7 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 	// CouchDB opens a new database to administrators only. This database has no members at all.
 	w.Direct(http.MethodPut, "/_security", `{}`, http.StatusOK)
 	// This server does not know the sidecar's user.
-	turnsAway := couchAnswers(t, map[string]string{"/": `{"couchdb":"Welcome","version":"3.5.2"}`})
+	turnsAway := fakeCouchDB(t, map[string]string{"/": `{"couchdb":"Welcome","version":"3.5.2"}`})
 	nobody := (&url.URL{Scheme: "http", Host: harness.FreeAddr(t)}).String()
 	for name, tc := range map[string]struct {
 		env                     []string
@@ -160,14 +160,14 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider init"},
 		"a lost namespace":     {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider recover"},
 		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "does not answer", "VALKEY_URL"},
-		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + with(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
+		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + withCredentials(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
 		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "not to be reached", "COUCHDB_URL"},
 		"couchdb's password":   {[]string{"FENCERIDER_COUCHDB_URL=" + turnsAway}, nil, "couchdb: login", "failed", "password is wrong", "COUCHDB_PASSWORD"},
 		"registry's password":  {[]string{"FENCERIDER_REGISTRY_URL=" + turnsAway}, nil, "registry", "failed", "answers 401", "REGISTRY_URL"},
 		"no registry":          {[]string{"FENCERIDER_REGISTRY=off"}, nil, "registry", "warning", "off", "REGISTRY=couchdb"},
 		"the store's word":     {[]string{"FENCERIDER_REGISTRY=trust-store"}, nil, "registry", "warning", "tokens can repeat", "REGISTRY=couchdb"},
 		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + harness.FreeAddr(t)}, nil, "rabbitmq: reach", "failed", "not to be reached", "AMQP_URL"},
-		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
+		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
 		"virtual host":         {[]string{"FENCERIDER_AMQP_URL=" + strings.TrimSuffix(w.AMQP.String(), "/") + "/nowhere"}, nil, "rabbitmq: login", "failed", "virtual host", "deploy/rabbitmq"},
 		"no database":          {[]string{policy("couch: {rules: [{database: nowhere, identity: {target_id: x}}]}\n")}, nil, "couchdb: database nowhere", "failed", "is not there", "create it"},
 		"no members":           {nil, []string{"--database", w.DB}, "couchdb: database " + w.DB + ": members", "warning", "has none", "deploy/couchdb"},
@@ -176,15 +176,15 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		"observe mode":         {[]string{"FENCERIDER_MODE=observe"}, nil, "mode", "warning", "nothing is protected", "MODE=enforce"},
 		"everybody reaches it": {[]string{"FENCERIDER_COUCH_LISTEN=0.0.0.0:0", "FENCERIDER_EXPOSE=couch"}, nil, "listener couch", "warning", "other machines", "WORKERS_FILE"},
 		"no audit":             {[]string{"FENCERIDER_AUDIT_FILE="}, nil, "audit", "warning", "in the log only", "AUDIT_FILE"},
-		"worker goes round":    {nil, []string{"--worker-couchdb-url", couchAnswers(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
+		"worker goes round":    {nil, []string{"--worker-couchdb-url", fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
 		"worker has no user":   {nil, []string{"--worker-couchdb-url", turnsAway}, "going round: couchdb", "ok", "of no use", ""},
 		"nobody is there":      {nil, []string{"--worker-couchdb-url", nobody}, "going round: couchdb", "not checked", "does not answer", "look at the address"},
 		"worker publishes":     {nil, []string{"--worker-amqp-url", w.AMQP.String()}, "going round: rabbitmq", "failed", "may publish", "AMQP_LOGIN=sidecar"},
-		"worker cannot log in": {nil, []string{"--worker-amqp-url", with(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "of no use", ""},
+		"worker cannot log in": {nil, []string{"--worker-amqp-url", withCredentials(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "of no use", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			by, exit := doctor(w, tc.env, tc.flags...)
-			is(t, by, tc.check, tc.state, tc.found, tc.do)
+			assertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
 			failed := false
 			for _, f := range by {
 				failed = failed || f.State == "failed"
@@ -211,17 +211,17 @@ func TestDoctorFindsAUserListThatLosesData(t *testing.T) {
 	_, rights, _ := strings.Cut(string(list), "#@PASSWORD_SHA256@ ")
 	s.Do(append([]string{"ACL", "SETUSER", "fencerider", "on", ">a-password"}, strings.Fields(strings.Replace(rights, "+acl|dryrun", "", 1))...)...)
 	s.Do("ACL", "SETUSER", "default", "reset", "off")
-	by, exit := doctor(w, []string{"FENCERIDER_VALKEY_URL=" + with(s.URL(), "fencerider", "a-password")})
-	is(t, by, "lease store: restart", "failed", "may lose leases, counters and accepted writes", "ACL SETUSER default off ~* &* +@all")
-	is(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
+	by, exit := doctor(w, []string{"FENCERIDER_VALKEY_URL=" + withCredentials(s.URL(), "fencerider", "a-password")})
+	assertFinding(t, by, "lease store: restart", "failed", "may lose leases, counters and accepted writes", "ACL SETUSER default off ~* &* +@all")
+	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
 	if exit != 1 {
 		t.Errorf("exit code %d", exit)
 	}
 }
 
-// couchAnswers starts a server with fixed answers by path, and returns its URL. Tests use it for
+// fakeCouchDB starts a server with fixed answers by path, and returns its URL. Tests use it for
 // users and databases that the real server may not have.
-func couchAnswers(t *testing.T, answers map[string]string) string {
+func fakeCouchDB(t *testing.T, answers map[string]string) string {
 	t.Helper()
 	srv := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		text, ok := answers[r.URL.Path]
@@ -238,10 +238,10 @@ func couchAnswers(t *testing.T, answers map[string]string) string {
 	t.Cleanup(srv.Close)
 	u, err := url.Parse(srv.URL)
 	require.NoError(t, err)
-	return with(u, "sidecar", "password")
+	return withCredentials(u, "sidecar", "password")
 }
 
-func TestDoctorJudgesRoles(t *testing.T) {
+func TestDoctorChecksRoles(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	const about, db = `{"couchdb":"Welcome","version":"3.5.2"}`, `{"db_name":"results"}`
@@ -260,19 +260,19 @@ func TestDoctorJudgesRoles(t *testing.T) {
 		"members":                 {map[string]string{"/": about, "/_session": session(`"sidecar"`, ""), "/results": db, "/results/_security": closed}, "couchdb: database results: members", "ok", "1 roles", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
-			is(t, by, tc.check, tc.state, tc.found, tc.do)
+			by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, tc.answers), "FENCERIDER_REGISTRY=off", "FENCERIDER_COUCH_LOGIN=sidecar"}, "--database", "results")
+			assertFinding(t, by, tc.check, tc.state, tc.found, tc.do)
 		})
 	}
 	// The worker can log in to CouchDB directly. Once the database has a guard, and once it has none.
-	url := couchAnswers(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
+	url := fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
 	by, _ := doctor(w, nil, "--database", "results", "--worker-couchdb-url", url)
-	is(t, by, "going round: couchdb: results", "failed", "no guard", "guard install results")
+	assertFinding(t, by, "going round: couchdb: results", "failed", "no guard", "guard install results")
 	w.Direct(http.MethodGet, "", "", http.StatusOK)
 	out, err := w.Command(nil, "guard", "install", w.DB).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	url = couchAnswers(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
+	url = fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
 	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", url)
-	is(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
-	is(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
+	assertFinding(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
+	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
 }

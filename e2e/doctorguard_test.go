@@ -30,22 +30,22 @@ func TestDoctorAdvisesAGuardThatSuitsThePolicy(t *testing.T) {
 	}
 	const exempt = `rules: [{database: "*", documents: "note:*", fence: off}, {database: "*", key: id}]`
 
-	is(t, examine(exempt), check, "warning", "is not installed", "guard install "+w.DB+" --adopt,")
+	assertFinding(t, examine(exempt), check, "warning", "is not installed", "guard install "+w.DB+" --adopt,")
 
 	follow("fencerider guard install --late --skew 5s " + w.DB)
-	is(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
-	is(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
-	is(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
+	assertFinding(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
+	assertFinding(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
+	assertFinding(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
 	by := examine(exempt)
-	is(t, by, check, "failed", "refuses the documents", "--adopt --late --skew 5s,")
+	assertFinding(t, by, check, "failed", "refuses the documents", "--adopt --late --skew 5s,")
 
 	follow(by[check].Do)
-	worker := couchAnswers(t, map[string]string{"/_session": `{"ok":true,"userCtx":{"name":"worker"}}`, "/" + w.DB: `{"db_name":"results"}`})
+	worker := fakeCouchDB(t, map[string]string{"/_session": `{"ok":true,"userCtx":{"name":"worker"}}`, "/" + w.DB: `{"db_name":"results"}`})
 	by = examine(exempt, "--worker-couchdb-url", worker)
-	is(t, by, check, "ok", "is installed", "")
-	is(t, by, "going round: couchdb: "+w.DB, "warning", "only documents that have a stamp", "COUCH_LOGIN")
+	assertFinding(t, by, check, "ok", "is installed", "")
+	assertFinding(t, by, "going round: couchdb: "+w.DB, "warning", "only documents that have a stamp", "COUCH_LOGIN")
 
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 	assert.Equal(t, http.StatusCreated, sendThrough(s, http.MethodPut, "/note:1", `{}`).Code)
 }

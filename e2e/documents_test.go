@@ -14,10 +14,10 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// kind is a kind of document that only the holder of the target's lease may write. It has the
+// documentKind is a kind of document that only the holder of the target's lease may write. It has the
 // stored document at the time when the lease changes hands, and the write that the former holder
 // still tries.
-type kind struct {
+type documentKind struct {
 	name   string
 	id     string
 	stands string
@@ -28,7 +28,7 @@ type kind struct {
 }
 
 // kinds lists the kinds of documents that the contract names.
-var kinds = []kind{
+var kinds = []documentKind{
 	{name: "target acceptance", id: "target:1", stands: `{"target_id":"target","state":"new"}`, stale: `{"target_id":"target","state":"accepted","_rev":"REV"}`},
 	{name: "target state", id: "target:2", stands: `{"target_id":"target","state":"accepted"}`, stale: `{"target_id":"target","state":"running","_rev":"REV"}`},
 	{name: "new result", id: "result:new", stale: `{"target_id":"target","found":"stale"}`},
@@ -44,11 +44,11 @@ var kinds = []kind{
 }
 
 // sendThrough sends a request of a worker through the sidecar.
-func sendThrough(s *harness.Sidecar, method, path, body string, header ...string) harness.Answer {
+func sendThrough(s *harness.Sidecar, method, path, body string, header ...string) harness.Response {
 	s.World.T.Helper()
 	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
 	require.NoError(s.World.T, err)
-	s.World.Credentials(r)
+	s.World.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	for i := 0; i+1 < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
@@ -62,7 +62,7 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 	t.Parallel()
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	w.WithPolicy("documents.yaml")
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 
 	revs := map[string]string{}
 	for _, k := range kinds {
@@ -77,9 +77,9 @@ func TestStaleHolderOfEveryKindOfDocument(t *testing.T) {
 
 	events := a.Events()
 	a.Signal(syscall.SIGSTOP)
-	b := w.Holding("guarded", "target")
+	b := w.StartWithLease("guarded", "target")
 	a.Signal(syscall.SIGCONT)
-	harness.Until(t, events, "lease_lost")
+	harness.WaitForEvent(t, events, "lease_lost")
 
 	for _, k := range kinds {
 		t.Run(k.name, func(t *testing.T) {
@@ -141,7 +141,7 @@ func uploadSize() int {
 
 func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 	t.Parallel()
-	for _, p := range points("couch") {
+	for _, p := range failpoints("couch") {
 		if p.syscall {
 			// After the last check of the lease, only the revision protects the document from a
 			// late upload.
@@ -150,20 +150,20 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 		t.Run(p.name, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
-			a := w.Holding("guarded", "target")
+			a := w.StartWithLease("guarded", "target")
 			events := a.Events()
 			first, err := a.Put("shared", `{"by":"a0"}`)
 			require.NoError(t, err)
 			require.Equal(t, http.StatusCreated, first.Code, "%+v", first)
 			rev, _ := first.JSON()["rev"].(string)
 
-			a.Arm(p.name)
+			a.ArmFailpoint(p.name)
 			body := strings.Repeat("upload", uploadSize()/6)
-			uploaded := harness.Meanwhile(t, func() harness.Answer { return sendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
-			a.Hit(p.name)
+			uploaded := harness.Async(t, func() harness.Response { return sendThrough(a, http.MethodPut, "/shared/page?rev="+rev, body) })
+			a.WaitForFailpoint(p.name)
 			a.Signal(syscall.SIGSTOP)
 
-			b := w.Holding("guarded", "target")
+			b := w.StartWithLease("guarded", "target")
 			r, err := b.Put("y", `{"by":"b1"}`)
 			require.NoError(t, err)
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
@@ -180,9 +180,9 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			r = sendThrough(b, http.MethodPut, "/shared/page?rev="+next, "successor")
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 
-			a.Let(p.name)
+			a.ReleaseFailpoint(p.name)
 			a.Signal(syscall.SIGCONT)
-			harness.Until(t, events, "lease_lost")
+			harness.WaitForEvent(t, events, "lease_lost")
 			answer := uploaded()
 			if !p.accepted && (answer.Code != http.StatusForbidden || answer.Header.Get("Fencerider-Code") != "lease_lost") {
 				t.Errorf("a lost lease was answered %+v", answer)
@@ -194,19 +194,19 @@ func TestStoppedUploadNeverLandsAfterItsSuccessor(t *testing.T) {
 			if got := w.Direct(http.MethodGet, "/shared/page", "", http.StatusOK); got.Body != "successor" {
 				t.Errorf("%d bytes are there", len(got.Body))
 			}
-			assert.Empty(t, harness.Disorder(w.Changes()))
+			assert.Empty(t, harness.OutOfOrderChanges(w.Changes()))
 			a.Stop()
 			b.Stop()
 		})
 	}
 }
 
-// TestOnlyDevTakesOverTheDefaultTarget checks that "default" is an ordinary target outside of `fencerider dev`.
-func TestOnlyDevTakesOverTheDefaultTarget(t *testing.T) {
+// TestOnlyDevTakesOverTheDefaultKey checks that "default" is an ordinary target outside of `fencerider dev`.
+func TestOnlyDevTakesOverTheDefaultKey(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	w.Holding("guarded", "default").Wrote("doc", `{"by":"default"}`)
-	r, err := w.Holding("guarded", "other").Put("doc", fmt.Sprintf(`{"_rev":%q,"by":"other"}`, w.Get("doc")["_rev"]))
+	w.StartWithLease("guarded", "default").MustPut("doc", `{"by":"default"}`)
+	r, err := w.StartWithLease("guarded", "other").Put("doc", fmt.Sprintf(`{"_rev":%q,"by":"other"}`, w.Get("doc")["_rev"]))
 	require.NoError(t, err)
 	assert.Contains(t, r.Body, "lock_mismatch")
 	assert.Equal(t, "default", w.Get("doc")["by"])

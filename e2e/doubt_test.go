@@ -17,11 +17,11 @@ import (
 func TestCreationInDoubtIsKnownToEverySidecar(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	killedAt(a, "couch.after-begin", func() { _, _ = a.Put("doc", `{}`) })
-	w.Holding("guarded", "target").Stop()
-	c := w.Holding("guarded", "target")
-	r := sendThrough(c, http.MethodDelete, fmt.Sprint("/doc?rev=", member(w, "doc", "_rev", http.StatusOK)), "")
+	w.StartWithLease("guarded", "target").Stop()
+	c := w.StartWithLease("guarded", "target")
+	r := sendThrough(c, http.MethodDelete, fmt.Sprint("/doc?rev=", documentField(w, "doc", "_rev", http.StatusOK)), "")
 	assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
 	assert.Equal(t, true, r.JSON()["retryable"], "%+v", r)
 	w.Direct(http.MethodGet, "/doc", "", http.StatusOK)
@@ -33,7 +33,7 @@ func TestQuarantineRetryReplacesTheBarrierOfItsWrite(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.Direct(http.MethodPut, "/_design/rules", `{"validate_doc_update":"function (n, o, user) { if (!user.name) throw {forbidden: 'log in'}; }"}`, http.StatusCreated)
 	rev := w.Direct(http.MethodPut, "/doc", `{"v":"old"}`, http.StatusCreated).JSON()["rev"]
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	password, _ := w.Couch.User.Password()
 	login, err := http.NewRequest(http.MethodPost, "http://"+a.Couch+"/_session", strings.NewReader(fmt.Sprintf(`{"name":%q,"password":%q}`, w.Couch.User.Username(), password)))
 	require.NoError(t, err)
@@ -45,11 +45,11 @@ func TestQuarantineRetryReplacesTheBarrierOfItsWrite(t *testing.T) {
 	cookie, _, _ := strings.Cut(session.Header.Get("Set-Cookie"), ";")
 	update.Header.Set("Cookie", cookie)
 	killedAt(a, "couch.after-begin", func() { _, _ = w.Send(update) })
-	w.Holding("guarded", "target")
+	w.StartWithLease("guarded", "target")
 	if got := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON(); got["v"] != "old" || got["_rev"] == rev {
 		t.Fatalf("no barrier: %v", got)
 	}
-	if exit, out := harness.ExitCode(w.Command(nil, "quarantine", "retry", "--all")); exit != 0 || member(w, "doc", "v", http.StatusOK) != "new" {
+	if exit, out := harness.ExitCode(w.Command(nil, "quarantine", "retry", "--all")); exit != 0 || documentField(w, "doc", "v", http.StatusOK) != "new" {
 		t.Errorf("not delivered: %d %s", exit, out)
 	}
 }
@@ -64,10 +64,10 @@ func TestDoctorTellsWhereSettlementCanWrite(t *testing.T) {
 		{string(writers), "fencerider-reader", "failed", "may not write", "role fencerider"},
 		{"function (n, o, user) { if (n.by !== user.name) throw 'no'; }", "fencerider", "warning", "_design/rules", "FENCERIDER_COUCH_LOGIN"},
 	} {
-		by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + couchAnswers(t, map[string]string{
+		by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{
 			"/": `{}`, "/results": `{}`, "/_session": fmt.Sprintf(`{"userCtx":{"name":"sidecar","roles":[%q]}}`, c.role),
 			"/results/_all_docs": fmt.Sprintf(`{"rows":[{"id":"_design/rules","doc":{"validate_doc_update":%q}}]}`, c.function),
 		})}, "--database", "results")
-		is(t, by, "couchdb: database results: settlement", c.state, c.found, c.do)
+		assertFinding(t, by, "couchdb: database results: settlement", c.state, c.found, c.do)
 	}
 }

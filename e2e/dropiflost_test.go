@@ -13,13 +13,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// namedBy returns a message that names the lease of a job.
-func namedBy(job amqp091.Delivery, body string, dropIfLost bool) amqp091.Publishing {
+// messageWithLease returns a message that names the lease of a job.
+func messageWithLease(job amqp091.Delivery, body string, dropIfLost bool) amqp091.Publishing {
 	headers := amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease], "target": "x", "x-fencerider-drop-if-lost": dropIfLost}
 	return amqp091.Publishing{Headers: headers, Body: []byte(body)}
 }
 
-func TestUnfencedMessageOfALostRunIsWithheldIfItAsks(t *testing.T) {
+func TestUnfencedDropIfLostMessageOfStaleAttemptIsDiscarded(t *testing.T) {
 	t.Parallel()
 	for mode, send := range map[string]func(*testing.T, *amqp091.Channel, string, amqp091.Publishing){
 		"without confirms": func(t *testing.T, ch *amqp091.Channel, queue string, m amqp091.Publishing) {
@@ -39,45 +39,45 @@ func TestUnfencedMessageOfALostRunIsWithheldIfItAsks(t *testing.T) {
 	} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			x := newLostTask(t)
+			x := newStaleTask(t)
 			w, ch := x.World, plainChannel(x.Sidecar)
-			showsJob(x.Sidecar, "may still run")
+			waitForJobStatus(x.Sidecar, "may still run")
 			require.NoError(t, x.lost.Ack(false))
 			second := awaitJob(w, x.jobs)
 
-			send(t, ch, w.Queue, namedBy(x.lost, "stale", true))
-			send(t, ch, w.Queue, namedBy(x.lost, "only named", false))
-			send(t, ch, w.Queue, namedBy(second, "healthy", true))
+			send(t, ch, w.Queue, messageWithLease(x.lost, "stale", true))
+			send(t, ch, w.Queue, messageWithLease(x.lost, "only named", false))
+			send(t, ch, w.Queue, messageWithLease(second, "healthy", true))
 
-			leasetest.Eventually(t, "two messages arrive", func() bool { return w.Waiting(w.Queue) >= 2 })
-			arrived := w.Received()
+			leasetest.Eventually(t, "two messages arrive", func() bool { return w.QueueDepth(w.Queue) >= 2 })
+			arrived := w.DrainQueue()
 			require.Len(t, arrived, 2)
 			assert.Equal(t, []string{"only named", "healthy"}, []string{string(arrived[0].Body), string(arrived[1].Body)})
 			assert.NotContains(t, arrived[1].Headers, "x-fencerider-drop-if-lost")
-			assert.InDelta(t, 1, x.Metric(withheldMessages), 0)
+			assert.InDelta(t, 1, x.Metric(discardedMessagesMetric), 0)
 			assert.InDelta(t, 2, x.Metric(`fencerider_unfenced_writes_total{adapter="rabbit"}`), 0)
-			x.logs(t, `withheld a message of a lost run.*"target_id":"x"`)
-			x.logs(t, `target_lease_commit_rejected.*"adapter":"rabbit"`)
+			x.waitForLog(t, `withheld a message of a lost run.*"target_id":"x"`)
+			x.waitForLog(t, `target_lease_commit_rejected.*"adapter":"rabbit"`)
 		})
 	}
 }
 
-// logs waits for a line of the log.
-func (x *lostTask) logs(t *testing.T, pattern string) {
+// waitForLog waits for a line of the log.
+func (x *staleTask) waitForLog(t *testing.T, pattern string) {
 	t.Helper()
 	leasetest.Eventually(t, "the log has "+pattern, func() bool { return regexp.MustCompile(pattern).MatchString(x.Logs()) })
 }
 
-func TestMessageIsWithheldIfItsRunIsLostBeforeTheCommit(t *testing.T) {
+func TestMessageIsDiscardedIfLeaseIsLostBeforeCommit(t *testing.T) {
 	t.Parallel()
-	x := newLostTask(t)
+	x := newStaleTask(t)
 	w, ch := x.World, plainChannel(x.Sidecar)
-	showsJob(x.Sidecar, "may still run")
+	waitForJobStatus(x.Sidecar, "may still run")
 	require.NoError(t, x.lost.Ack(false))
 	second := awaitJob(w, x.jobs)
 	require.NoError(t, ch.Tx())
-	require.NoError(t, ch.Publish("", w.Queue, false, false, namedBy(second, "stale", true)))
-	require.NoError(t, ch.Publish("", w.Queue, false, false, namedBy(second, "only named", false)))
+	require.NoError(t, ch.Publish("", w.Queue, false, false, messageWithLease(second, "stale", true)))
+	require.NoError(t, ch.Publish("", w.Queue, false, false, messageWithLease(second, "only named", false)))
 	require.NoError(t, ch.Qos(1, 0, false), "the sidecar has both messages")
 
 	require.NoError(t, x.ch.Close())

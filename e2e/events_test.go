@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// keyed returns the settings of a sidecar whose lease API accepts API keys.
-func keyed(t *testing.T) []string {
+// apiKeySettings returns the settings of a sidecar whose lease API accepts API keys.
+func apiKeySettings(t *testing.T) []string {
 	t.Helper()
 	dir := t.TempDir()
 	pepper := filepath.Join(dir, "pepper")
@@ -45,14 +45,14 @@ func createKey(w *harness.World, t *testing.T, settings []string, flags ...strin
 func TestEventsOverTCP(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	settings := keyed(t)
+	settings := apiKeySettings(t)
 	id, good := createKey(w, t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/a*")
 	_, reader := createKey(w, t, settings, "--may", "targets:read", "--allow", "*:*:*:*")
 	api := harness.FreeAddr(t)
 	s := w.Start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
-	s.Ready()
-	a1 := s.Acquired(`{"target_id":"a1","ttl_ms":60000}`)
-	s.Acquired(`{"target_id":"b1","ttl_ms":60000}`)
+	s.WaitReady()
+	a1 := s.MustAcquire(`{"target_id":"a1","ttl_ms":60000}`)
+	s.MustAcquire(`{"target_id":"b1","ttl_ms":60000}`)
 
 	open := func(method, key string) *http.Response {
 		t.Helper()
@@ -102,11 +102,11 @@ func TestEventsOverTCP(t *testing.T) {
 		return ""
 	}
 	assert.Contains(t, next("snapshot"), a1)
-	s.Acquired(`{"target_id":"b2","ttl_ms":60000}`)
-	a2 := s.Acquired(`{"target_id":"a2","ttl_ms":60000}`)
+	s.MustAcquire(`{"target_id":"b2","ttl_ms":60000}`)
+	a2 := s.MustAcquire(`{"target_id":"a2","ttl_ms":60000}`)
 	assert.Contains(t, next("lease_acquired"), a2)
-	w.Take(harness.Target(t, "b1"), leaseclient.StateRevoked)
-	w.Take(harness.Target(t, "a1"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "b1"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "a1"), leaseclient.StateRevoked)
 	e := next("lease_lost")
 	assert.Contains(t, e, a1)
 	assert.Contains(t, e, `"revoked"`)
@@ -140,15 +140,15 @@ func TestEventsOverTCP(t *testing.T) {
 	}
 }
 
-// TestStreamEndsWhenItsKeyMaySeeSomethingElse changes the scopes of a key while a stream is open.
-func TestStreamEndsWhenItsKeyMaySeeSomethingElse(t *testing.T) {
+// TestEventStreamClosesWhenAPIKeyScopeChanges changes the scopes of a key while a stream is open.
+func TestEventStreamClosesWhenAPIKeyScopeChanges(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	settings := keyed(t)
+	settings := apiKeySettings(t)
 	_, key := createKey(w, t, settings, "--may", "targets:events", "--allow", "tenant:program:*:ns/secret*")
 	api := harness.FreeAddr(t)
 	s := w.Start("guarded", append(settings, "FENCERIDER_API_LISTEN="+api)...)
-	s.Ready()
+	s.WaitReady()
 	r, err := http.NewRequest(http.MethodGet, "http://"+api+"/v1/events", nil)
 	require.NoError(t, err)
 	r.Header.Set("Authorization", "Bearer "+key)

@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// roomyTimes leave a test time to act while a sidecar waits at a fail point.
-var roomyTimes = []string{"FENCERIDER_ARRIVAL_BOUND=8s", "FENCERIDER_TTL_DEFAULT=8s"}
+// generousTimeouts leave a test time to act while a sidecar waits at a fail point.
+var generousTimeouts = []string{"FENCERIDER_ARRIVAL_BOUND=8s", "FENCERIDER_TTL_DEFAULT=8s"}
 
 // publishToFullQueue publishes the message "rejected", and calls accepted before RabbitMQ gets it. The queue is empty
 // afterwards, and has room for one message.
@@ -28,54 +28,54 @@ func publishToFullQueue(t *testing.T, s *harness.Sidecar, accepted func()) {
 	require.NoError(t, err)
 	_, err = w.Channel.QueueDeclare(w.Queue, true, false, false, false, amqp091.Table{"x-max-length": 1, "x-overflow": "reject-publish"})
 	require.NoError(t, err)
-	k.Confirmed("filling")
-	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	k.MustPublish("filling")
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.HasUnsettledCommits() })
 
-	s.Arm("rabbit.after-begin")
+	s.ArmFailpoint("rabbit.after-begin")
 	confirm, err := k.Publish("rejected")
 	require.NoError(t, err)
-	s.Hit("rabbit.after-begin")
+	s.WaitForFailpoint("rabbit.after-begin")
 	accepted()
-	s.Let("rabbit.after-begin")
+	s.ReleaseFailpoint("rabbit.after-begin")
 	require.False(t, confirm.Wait(), "the worker gets a nack")
-	require.Equal(t, "filling/1", harness.Bodies(w.Received()))
+	require.Equal(t, "filling/1", harness.Bodies(w.DrainQueue()))
 }
 
 // nextMessages waits for a message in the world's queue, and returns the bodies and tokens of all.
 func nextMessages(w *harness.World) string {
 	w.T.Helper()
-	leasetest.Eventually(w.T, "a message arrives", func() bool { return w.Waiting(w.Queue) > 0 })
-	return harness.Bodies(w.Received())
+	leasetest.Eventually(w.T, "a message arrives", func() bool { return w.QueueDepth(w.Queue) > 0 })
+	return harness.Bodies(w.DrainQueue())
 }
 
 func TestRejectedMessageArrivesIfItsSidecarCannotRecordTheNack(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	w.Settings = roomyTimes
+	w.Settings = generousTimeouts
 	store, via := harness.Link(t, w.Valkey)
-	s := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+via)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+via)
 
-	publishToFullQueue(t, s, func() { store.Down(true) })
-	s.Ended(syscall.SIGKILL)
+	publishToFullQueue(t, s, func() { store.SetDown(true) })
+	s.SignalAndWait(syscall.SIGKILL)
 
 	w.Start("guarded")
 	assert.Equal(t, "rejected/1", nextMessages(w))
 }
 
-func TestRefusedWriteArrivesLateIfTheStoreLosesItsEnding(t *testing.T) {
+func TestRefusedWriteArrivesLateIfTheStoreLosesItsOutcome(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	w.Settings = roomyTimes
-	s := w.Holding("guarded", "target")
+	w.Settings = generousTimeouts
+	s := w.StartWithLease("guarded", "target")
 
 	var backup string
 	publishToFullQueue(t, s, func() { backup = own.Backup() })
 	s.Stop()
-	w.Holding("guarded", "target").Worker().Confirmed("next")
+	w.StartWithLease("guarded", "target").Worker().MustPublish("next")
 	require.Equal(t, "next/2", nextMessages(w))
 
-	own.BackTo(backup)
+	own.Restore(backup)
 	assert.Equal(t, "rejected/1", nextMessages(w))
 }
 
@@ -86,11 +86,11 @@ func TestForgottenMessageOfAJobFollowsThatOfTheNextJob(t *testing.T) {
 	w.WithJobs()
 	broker, via := harness.Link(t, w.AMQP)
 	first, second := w.Start("guarded", "FENCERIDER_AMQP_URL="+via), w.Start("guarded")
-	first.Ready()
-	second.Ready()
+	first.WaitReady()
+	second.WaitReady()
 	startJob := func(s *harness.Sidecar) *harness.Worker {
 		w.QueueJobs("x")
-		_, jobs := taker(s, w.Queue+"-jobs", 1)
+		_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 		awaitJob(w, jobs)
 		return s.Worker()
 	}
@@ -106,12 +106,12 @@ func TestForgottenMessageOfAJobFollowsThatOfTheNextJob(t *testing.T) {
 	require.True(t, publish(k, "in-time").Wait())
 	resume := broker.HoldRequests()
 	defer resume()
-	first.Arm("rabbit.before-send")
+	first.ArmFailpoint("rabbit.before-send")
 	old := publish(k, "old")
-	first.Hit("rabbit.before-send")
-	first.Let("rabbit.before-send")
+	first.WaitForFailpoint("rabbit.before-send")
+	first.ReleaseFailpoint("rabbit.before-send")
 
-	own.BackTo(backup)
+	own.Restore(backup)
 	require.True(t, publish(startJob(second), "new").Wait())
 	resume()
 
@@ -121,18 +121,18 @@ func TestForgottenMessageOfAJobFollowsThatOfTheNextJob(t *testing.T) {
 
 // withForgottenWrite returns a sidecar that waits before it sends the document "old". The store has forgotten that write
 // and its lease.
-func withForgottenWrite(t *testing.T, bound string) (*harness.Sidecar, <-chan harness.Answer) {
+func withForgottenWrite(t *testing.T, bound string) (*harness.Sidecar, <-chan harness.Response) {
 	t.Helper()
 	own := harness.NewStore(t)
 	w := own.World()
 	w.Settings = []string{"FENCERIDER_ARRIVAL_BOUND=" + bound, "FENCERIDER_WRITE_TIMEOUT=2m", "FENCERIDER_TTL_DEFAULT=1m"}
 	backup, s := own.Backup(), w.Start("guarded")
-	s.Ready()
-	s.Acquired(`{"target_id":"target"}`)
-	s.Arm("couch.after-begin")
+	s.WaitReady()
+	s.MustAcquire(`{"target_id":"target"}`)
+	s.ArmFailpoint("couch.after-begin")
 	answer := putInBackground(s, "old")
-	s.Hit("couch.after-begin")
-	own.BackTo(backup)
+	s.WaitForFailpoint("couch.after-begin")
+	own.Restore(backup)
 	return s, answer
 }
 
@@ -141,12 +141,12 @@ func TestForgottenWriteArrivesAfterTheNextHolderHasRead(t *testing.T) {
 	s, answer := withForgottenWrite(t, "60s")
 
 	next := s.World.Start("guarded")
-	next.Ready()
-	next.Acquired(`{"target_id":"target"}`)
+	next.WaitReady()
+	next.MustAcquire(`{"target_id":"target"}`)
 	s.World.Direct(http.MethodGet, "/old", "", http.StatusNotFound)
 
-	s.Let("couch.after-begin")
-	harness.Next(t, "the worker's answer", answer)
+	s.ReleaseFailpoint("couch.after-begin")
+	harness.Receive(t, "the worker's answer", answer)
 	s.World.Direct(http.MethodGet, "/old", "", http.StatusOK)
 }
 
@@ -154,9 +154,9 @@ func TestForgottenWriteIsLostWithItsSidecar(t *testing.T) {
 	t.Parallel()
 	s, answer := withForgottenWrite(t, "2s")
 
-	s.Ended(syscall.SIGKILL)
-	writesAgain(s.World.Holding("guarded", "target"), "next")
+	s.SignalAndWait(syscall.SIGKILL)
+	waitUntilWritable(s.World.StartWithLease("guarded", "target"), "next")
 
-	assert.Zero(t, harness.Next(t, "the end of the request", answer).Code)
+	assert.Zero(t, harness.Receive(t, "the end of the request", answer).Code)
 	s.World.Direct(http.MethodGet, "/old", "", http.StatusNotFound)
 }

@@ -35,9 +35,9 @@ func alive(t *testing.T, file string) bool {
 func TestWorkerOfExecHasItsLeaseAndNoSecrets(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `env; curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}`+w.DB+`/doc"; exit 7`, nil,
-		"AUTH="+w.Basic(), "COUCHDB_URL=http://elsewhere/", "KEPT=yes")
-	if n := s.Status(); n != 7 {
+	s, out := w.StartExec("target", `env; curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}`+w.DB+`/doc"; exit 7`, nil,
+		"AUTH="+w.BasicAuthHeader(), "COUCHDB_URL=http://elsewhere/", "KEPT=yes")
+	if n := s.WaitExitCode(); n != 7 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	got := out.String()
@@ -55,7 +55,7 @@ func TestWorkerOfExecHasItsLeaseAndNoSecrets(t *testing.T) {
 		t.Errorf("stored under token %d", n)
 	}
 	// The sidecar has released the lease, and has not left it to expire.
-	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
@@ -63,20 +63,20 @@ func TestWorkerOfExecHasItsLeaseAndNoSecrets(t *testing.T) {
 func TestWorkerOfExecEndsWithItsLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`, nil)
-	s.Says(out, "up")
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	if n := s.Status(); n != 5 || !strings.Contains(out.String(), "asked") {
+	s, out := w.StartExec("target", `trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`, nil)
+	s.WaitForOutput(out, "up")
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	if n := s.WaitExitCode(); n != 5 || !strings.Contains(out.String(), "asked") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 
 	// A worker that ignores SIGTERM is killed, with every process that it has started.
 	dir := t.TempDir()
 	stubborn := fmt.Sprintf(`trap "" TERM; bash -c 'trap "" TERM; echo $$ > %[1]s/below; while :; do sleep 0.1; done' & echo $$ > %[1]s/above; while [ ! -s %[1]s/below ]; do sleep 0.05; done; echo up; wait; while :; do sleep 0.1; done`, dir)
-	s, out = w.Execs("other", stubborn, []string{"--grace", "300ms"})
-	s.Says(out, "up")
-	w.Take(harness.Target(t, "other"), leaseclient.StateRevoked)
-	if n := s.Status(); n != 5 {
+	s, out = w.StartExec("other", stubborn, []string{"--grace", "300ms"})
+	s.WaitForOutput(out, "up")
+	w.InvalidateLease(harness.Identity(t, "other"), leaseclient.StateRevoked)
+	if n := s.WaitExitCode(); n != 5 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"above", "below"} {
@@ -90,8 +90,8 @@ func TestWorkerOfExecDiesWithItsSidecar(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s, out := w.Execs("target", `trap "" TERM; echo $$ > `+file+`; echo up; while :; do sleep 0.1; done`, nil)
-	s.Says(out, "up")
+	s, out := w.StartExec("target", `trap "" TERM; echo $$ > `+file+`; echo up; while :; do sleep 0.1; done`, nil)
+	s.WaitForOutput(out, "up")
 	s.Signal(syscall.SIGKILL)
 	<-s.Exited
 	leasetest.Eventually(t, "the worker is gone", func() bool { return !alive(t, file) })
@@ -101,8 +101,8 @@ func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s, out := w.Execs("target", `(bash -c 'echo $$ > `+file+`; exec sleep 0.3' &) ; echo up; while :; do sleep 0.1; done`, nil)
-	s.Says(out, "up")
+	s, out := w.StartExec("target", `(bash -c 'echo $$ > `+file+`; exec sleep 0.3' &) ; echo up; while :; do sleep 0.1; done`, nil)
+	s.WaitForOutput(out, "up")
 	leasetest.Eventually(t, "the orphan is gone and noted", func() bool {
 		raw, err := os.ReadFile(file)
 		if err != nil || len(raw) == 0 {
@@ -112,7 +112,7 @@ func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 		return err != nil
 	})
 	s.Signal(syscall.SIGTERM)
-	if n := s.Status(); n != 128+int(syscall.SIGTERM) {
+	if n := s.WaitExitCode(); n != 128+int(syscall.SIGTERM) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
@@ -120,17 +120,17 @@ func TestOrphansOfTheWorkerOfExecLeaveNoZombies(t *testing.T) {
 func TestSignalsReachTheWorkerOfExec(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `trap "echo usr1" USR1; trap "echo term; exit 3" TERM; echo up; while :; do sleep 0.1; done`, nil)
-	s.Says(out, "up")
+	s, out := w.StartExec("target", `trap "echo usr1" USR1; trap "echo term; exit 3" TERM; echo up; while :; do sleep 0.1; done`, nil)
+	s.WaitForOutput(out, "up")
 	s.Signal(syscall.SIGUSR1)
-	s.Says(out, "usr1")
+	s.WaitForOutput(out, "usr1")
 	s.Signal(syscall.SIGTERM)
-	if n := s.Status(); n != 3 || !strings.Contains(out.String(), "term") {
+	if n := s.WaitExitCode(); n != 3 || !strings.Contains(out.String(), "term") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	// The exit status shows whether a signal has ended the worker.
-	s, out = w.Execs("other", `echo up; kill -KILL $$`, nil)
-	if n := s.Status(); n != 128+int(syscall.SIGKILL) {
+	s, out = w.StartExec("other", `echo up; kill -KILL $$`, nil)
+	if n := s.WaitExitCode(); n != 128+int(syscall.SIGKILL) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
@@ -138,12 +138,12 @@ func TestSignalsReachTheWorkerOfExec(t *testing.T) {
 func TestWorkerOfExecIsStartedAgainUnderANewLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `echo "life $FENCERIDER_FENCING_TOKEN"; trap "exit 0" TERM; while :; do sleep 0.1; done`, []string{"--restart"})
-	s.Says(out, "life 1")
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	s.Says(out, "life 2")
+	s, out := w.StartExec("target", `echo "life $FENCERIDER_FENCING_TOKEN"; trap "exit 0" TERM; while :; do sleep 0.1; done`, []string{"--restart"})
+	s.WaitForOutput(out, "life 1")
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	s.WaitForOutput(out, "life 2")
 	s.Signal(syscall.SIGTERM)
-	if n := s.Status(); n != 0 {
+	if n := s.WaitExitCode(); n != 0 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
@@ -151,7 +151,7 @@ func TestWorkerOfExecIsStartedAgainUnderANewLease(t *testing.T) {
 func TestExecThatCannotStart(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	holder := w.Holding("guarded", "target")
+	holder := w.StartWithLease("guarded", "target")
 	for name, c := range map[string]struct {
 		args []string
 		env  []string
@@ -168,12 +168,12 @@ func TestExecThatCannotStart(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := w.StartWith("guarded", nil, c.args, c.env...)
-			if n := s.Status(); n != c.want || !strings.Contains(s.Logs(), c.text) {
+			if n := s.WaitExitCode(); n != c.want || !strings.Contains(s.Logs(), c.text) {
 				t.Errorf("status %d, want %d with %q:\n%s", n, c.want, c.text, s.Logs())
 			}
 		})
 	}
-	if n := w.Counter(harness.Target(t, "free")); n != 0 {
+	if n := w.LastToken(harness.Identity(t, "free")); n != 0 {
 		t.Errorf("token %d was given out for a command that is not there", n)
 	}
 	holder.Stop()
@@ -182,16 +182,16 @@ func TestExecThatCannotStart(t *testing.T) {
 func TestStandbyOfExecStopsWithZeroAndAScheduledJobNeedNotWait(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	holder := w.Holding("guarded", "nightly")
+	holder := w.StartWithLease("guarded", "nightly")
 	command := []string{"exec", "--target", "nightly", "--", "false"}
 
 	standby := w.StartWith("guarded", nil, command)
-	pageThatSays(t, standby, process(holder))
+	waitForPageText(t, standby, processLabel(holder))
 	standby.Signal(syscall.SIGTERM)
-	assert.Zero(t, standby.Status())
+	assert.Zero(t, standby.WaitExitCode())
 
 	scheduled := w.StartWith("guarded", nil, command, "FENCERIDER_LEASE_ON_CONFLICT=exit")
-	assert.Equal(t, 4, scheduled.Status())
+	assert.Equal(t, 4, scheduled.WaitExitCode())
 }
 
 // TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker starts a second `fencerider exec` with the socket directory of the first. Its
@@ -199,21 +199,21 @@ func TestStandbyOfExecStopsWithZeroAndAScheduledJobNeedNotWait(t *testing.T) {
 func TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	first, out := w.Execs("target", "echo up; sleep 60", nil)
-	first.Says(out, "up")
-	second, _ := w.Execs("target", "true", nil, "FENCERIDER_SOCKET_DIR="+filepath.Join(first.Dir, "s"))
-	if n := second.Status(); n != 1 || !strings.Contains(second.Logs(), "needs a FENCERIDER_SOCKET_DIR of its own") {
+	first, out := w.StartExec("target", "echo up; sleep 60", nil)
+	first.WaitForOutput(out, "up")
+	second, _ := w.StartExec("target", "true", nil, "FENCERIDER_SOCKET_DIR="+filepath.Join(first.Dir, "s"))
+	if n := second.WaitExitCode(); n != 1 || !strings.Contains(second.Logs(), "needs a FENCERIDER_SOCKET_DIR of its own") {
 		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, second.Logs())
 	}
 	if strings.Contains(second.Logs(), "worker started") {
 		t.Errorf("a worker started without a lease of its own:\n%s", second.Logs())
 	}
-	third, _ := w.Execs("other", "true", nil, "FENCERIDER_AMQP_LISTEN="+first.AMQP)
-	if n := third.Status(); n != 1 || !strings.Contains(third.Logs(), "FENCERIDER_AMQP_LISTEN: "+first.AMQP+" is in use") {
+	third, _ := w.StartExec("other", "true", nil, "FENCERIDER_AMQP_LISTEN="+first.AMQP)
+	if n := third.WaitExitCode(); n != 1 || !strings.Contains(third.Logs(), "FENCERIDER_AMQP_LISTEN: "+first.AMQP+" is in use") {
 		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, third.Logs())
 	}
 	first.Signal(syscall.SIGTERM)
-	first.Status()
+	first.WaitExitCode()
 }
 
 func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
@@ -224,8 +224,8 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	// parent. They must end with the worker all the same.
 	escape := `setsid bash -c 'trap "" TERM HUP; (trap "" TERM HUP; while :; do sleep 0.1; done) & echo $! > %[1]s/far$$; mv %[1]s/far$$ %[1]s/far; echo $$ > %[1]s/near; wait' & while [ ! -s %[1]s/near ]; do sleep 0.05; done; `
 
-	s, out := w.Execs("returns", fmt.Sprintf(escape+`echo up; exit 3`, dir), nil)
-	if n := s.Status(); n != 3 {
+	s, out := w.StartExec("returns", fmt.Sprintf(escape+`echo up; exit 3`, dir), nil)
+	if n := s.WaitExitCode(); n != 3 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"near", "far"} {
@@ -239,18 +239,18 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	second := t.TempDir()
 	script := fmt.Sprintf(`if [ $FENCERIDER_FENCING_TOKEN = 1 ]; then `+escape+`trap "exit 0" TERM; echo "life 1"; while :; do sleep 0.1; done; fi
 		for p in near far; do kill -0 $(cat %[1]s/$p) 2>/dev/null && echo "$p lives"; done; echo "life 2"; exit 0`, second)
-	s, out = w.Execs("again", script, []string{"--restart"})
-	s.Says(out, "life 1")
-	w.Take(harness.Target(t, "again"), leaseclient.StateRevoked)
-	s.Says(out, "life 2")
-	if n := s.Status(); n != 0 || strings.Contains(out.String(), "lives") {
+	s, out = w.StartExec("again", script, []string{"--restart"})
+	s.WaitForOutput(out, "life 1")
+	w.InvalidateLease(harness.Identity(t, "again"), leaseclient.StateRevoked)
+	s.WaitForOutput(out, "life 2")
+	if n := s.WaitExitCode(); n != 0 || strings.Contains(out.String(), "lives") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 
 	// After a second signal the sidecar ends at once, and no process of the worker is left.
 	third := t.TempDir()
-	s, out = w.Execs("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
-	s.Says(out, "up")
+	s, out = w.StartExec("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
+	s.WaitForOutput(out, "up")
 	s.Signal(syscall.SIGTERM)
 	leasetest.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "worker is asked to end") })
 	leasetest.Eventually(t, "a second one ends it", func() bool {
@@ -262,7 +262,7 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 			return false
 		}
 	})
-	if n := s.Status(); n != 130 {
+	if n := s.WaitExitCode(); n != 130 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	for _, p := range []string{"worker", "near", "far"} {
@@ -270,16 +270,16 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	}
 }
 
-// TestSignalsThatComeTogetherAreOne sends two signals at once, as timeout(1) does: one to the
+// TestSimultaneousSignalsCountAsOne sends two signals at once, as timeout(1) does: one to the
 // process and one to its group. The second one must not shorten the worker's grace.
-func TestSignalsThatComeTogetherAreOne(t *testing.T) {
+func TestSimultaneousSignalsCountAsOne(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `trap "sleep 0.3; exit 3" TERM INT; echo up; while :; do sleep 0.1; done`, nil)
-	s.Says(out, "up")
+	s, out := w.StartExec("target", `trap "sleep 0.3; exit 3" TERM INT; echo up; while :; do sleep 0.1; done`, nil)
+	s.WaitForOutput(out, "up")
 	s.Signal(syscall.SIGTERM)
 	s.Signal(syscall.SIGINT)
-	if n := s.Status(); n != 3 {
+	if n := s.WaitExitCode(); n != 3 {
 		t.Errorf("status %d: %s", n, out)
 	}
 }
@@ -292,25 +292,25 @@ func TestLeaseOfExecIsReleasedAfterTheWorkerHasEnded(t *testing.T) {
 		trap "put late; echo done; exit 0" TERM
 		curl -s -o /dev/null -X POST --unix-socket "$FENCERIDER_CONTROL_SOCKET" http://x/quitquitquit
 		echo asked; while :; do sleep 0.1; done`
-	s, out := w.Execs("target", script, nil, "AUTH="+w.Basic())
-	if n := s.Status(); n != 0 {
+	s, out := w.StartExec("target", script, nil, "AUTH="+w.BasicAuthHeader())
+	if n := s.WaitExitCode(); n != 0 {
 		t.Errorf("status %d\n%s", n, out)
 	}
 	if got := out.String(); !strings.Contains(got, "late 201\n") || !strings.Contains(got, "done") {
 		t.Errorf("the worker said:\n%s", got)
 	}
 	w.Direct("GET", "/late", "", 200)
-	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
 
-func TestFlagsOfExecNameTheLease(t *testing.T) {
+func TestExecFlagsSelectTheLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("environment", `echo up; while :; do sleep 0.1; done`, []string{"--target", "flag"})
-	s.Says(out, "up")
-	_, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "flag"), Deadline: time.Now().Add(5 * time.Second)})
+	s, out := w.StartExec("environment", `echo up; while :; do sleep 0.1; done`, []string{"--target", "flag"})
+	s.WaitForOutput(out, "up")
+	_, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "flag"), Deadline: time.Now().Add(5 * time.Second)})
 	assert.NoError(t, err)
 }
 
@@ -333,7 +333,7 @@ func TestTerminalOfExec(t *testing.T) {
 	s.Cmd.Path, s.Cmd.Args = "/bin/bash", []string{"bash", "--norc", "--noprofile", "-i"}
 	s.Cmd.Stdin, s.Cmd.Stderr = shell, shell
 	s.Cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	s.Begin()
+	s.Launch()
 	t.Cleanup(func() {
 		if raw, err := os.ReadFile(logs); t.Failed() && err == nil {
 			t.Logf("the screen:\n%s\nthe log:\n%s", screen, raw)
@@ -365,7 +365,7 @@ func TestTerminalOfExec(t *testing.T) {
 	keys("\x1a")
 	leasetest.Eventually(t, "both are stopped again", func() bool { return strings.Count(screen.String(), "prompt>") == 4 })
 	leasetest.Eventually(t, "the lease has run out", func() bool {
-		in, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)})
+		in, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(5 * time.Second)})
 		return err == nil && in.Lease.State == leaseclient.StateExpired || leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 	})
 	before := strings.Count(screen.String(), "prompt>")
@@ -387,12 +387,12 @@ func TestExecOutlivesTheReaderOfItsLog(t *testing.T) {
 	require.NoError(t, err)
 	s := w.Prepare("guarded", out, []string{"exec", "--", "bash", "-c", `exec 2>/dev/null; trap "echo asked; exit 0" TERM; echo up; while :; do sleep 0.1; done`}, "FENCERIDER_LEASE_TARGET_ID=target")
 	s.Cmd.Stderr = log
-	s.Begin()
+	s.Launch()
 	_ = log.Close()
-	s.Says(out, "up")
+	s.WaitForOutput(out, "up")
 	_ = r.Close()
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	if n := s.Status(); n != 5 || !strings.Contains(out.String(), "asked") {
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	if n := s.WaitExitCode(); n != 5 || !strings.Contains(out.String(), "asked") {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }

@@ -16,23 +16,25 @@ import (
 )
 
 // replicaOf starts a lease store as a replica of the server at host.
-func replicaOf(t testing.TB, host string) *harness.OwnStore {
+func replicaOf(t testing.TB, host string) *harness.DedicatedStore {
 	t.Helper()
 	h, p, _ := strings.Cut(host, ":")
 	return harness.NewStore(t, "--replicaof", h+" "+p, "--repl-diskless-sync-delay", "0")
 }
 
-// TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary cuts the replication and
+// TestPromotedStaleReplicaNeverCommitsAlongsideOldPrimary cuts the replication and
 // promotes the replica. A holder at the old primary and a successor at the new one write at the
 // same time, and only one of them may succeed.
-func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *testing.T) {
+func TestPromotedStaleReplicaNeverCommitsAlongsideOldPrimary(t *testing.T) {
 	t.Parallel()
 	primary := harness.NewStore(t, "--repl-diskless-sync-delay", "0")
 	cut := leasetest.NewLink(t, primary.Addr)
 	replica := replicaOf(t, cut.Addr())
-	leasetest.Eventually(t, "the replica is there", func() bool { return primary.Ask("WAIT", "1", "100") == nil && storeSays(primary, "connected_slaves:1") })
+	leasetest.Eventually(t, "the replica is there", func() bool {
+		return primary.Try("WAIT", "1", "100") == nil && storeLogContains(primary, "connected_slaves:1")
+	})
 	w := primary.World("FENCERIDER_VALKEY_MIN_REPLICAS=1")
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	events := a.Events()
 
 	var mu sync.Mutex
@@ -59,11 +61,11 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	counts := func() (int, int) { mu.Lock(); defer mu.Unlock(); return accepted, refused }
 	leasetest.Eventually(t, "the holder writes", func() bool { n, _ := counts(); return n > 20 })
 
-	cut.Down(true)
+	cut.SetDown(true)
 	replica.Do("REPLICAOF", "NO", "ONE")
 	second := replicaOf(t, replica.Addr)
 	defer second.Kill()
-	b := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+replica.URL().String())
+	b := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+replica.URL().String())
 	for i := range 20 {
 		leasetest.Eventually(t, "the successor writes", func() bool {
 			r, err := b.Put(fmt.Sprint("b-", i), `{"by":"b"}`)
@@ -91,7 +93,7 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	writing.Wait()
 
 	cs := w.Changes()
-	v := harness.Disorder(cs)
+	v := harness.OutOfOrderChanges(cs)
 	assert.Empty(t, v, "%s %v", strings.Join(v, "\n"), cs)
 	holders := map[string]bool{}
 	for _, c := range cs {
@@ -102,8 +104,8 @@ func TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary(t *t
 	}
 }
 
-// storeSays reports whether INFO of the server contains a line.
-func storeSays(s *harness.OwnStore, line string) bool {
+// storeLogContains reports whether INFO of the server contains a line.
+func storeLogContains(s *harness.DedicatedStore, line string) bool {
 	c, err := s.Client()
 	if err != nil {
 		return false
@@ -113,44 +115,44 @@ func storeSays(s *harness.OwnStore, line string) bool {
 	return err == nil && strings.Contains(text, line+"\r\n")
 }
 
-// TestTroubleAtTheStore makes a lease store fail in several ways. Writes are refused meanwhile, the
+// TestStoreFailures makes a lease store fail in several ways. Writes are refused meanwhile, the
 // lease stays, and the sidecar recovers by itself.
-func TestTroubleAtTheStore(t *testing.T) {
+func TestStoreFailures(t *testing.T) {
 	t.Parallel()
 	trouble := map[string]struct {
 		args  []string
 		wrap  string
-		begin func(t *testing.T, s *harness.OwnStore)
-		end   func(t *testing.T, s *harness.OwnStore)
+		begin func(t *testing.T, s *harness.DedicatedStore)
+		end   func(t *testing.T, s *harness.DedicatedStore)
 	}{
 		"memory is full": {
-			begin: func(_ *testing.T, s *harness.OwnStore) { s.Do("CONFIG", "SET", "maxmemory", "1mb") },
-			end:   func(_ *testing.T, s *harness.OwnStore) { s.Do("CONFIG", "SET", "maxmemory", "0") },
+			begin: func(_ *testing.T, s *harness.DedicatedStore) { s.Do("CONFIG", "SET", "maxmemory", "1mb") },
+			end:   func(_ *testing.T, s *harness.DedicatedStore) { s.Do("CONFIG", "SET", "maxmemory", "0") },
 		},
 		"a script of another client holds it": {
 			args: []string{"--busy-reply-threshold", "100"},
-			begin: func(t *testing.T, s *harness.OwnStore) {
-				go func() { _ = s.Ask("EVAL", "while true do end", "0") }()
+			begin: func(t *testing.T, s *harness.DedicatedStore) {
+				go func() { _ = s.Try("EVAL", "while true do end", "0") }()
 				storeAnswers(s, t, "BUSY")
 			},
-			end: func(_ *testing.T, s *harness.OwnStore) { s.Do("SCRIPT", "KILL") },
+			end: func(_ *testing.T, s *harness.DedicatedStore) { s.Do("SCRIPT", "KILL") },
 		},
 		"its disk is full": {
 			args: []string{"--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"},
 			wrap: "trap '' XFSZ;",
-			begin: func(t *testing.T, s *harness.OwnStore) {
-				harness.Limit(t, s.Cmd.Process.Pid, 1)
+			begin: func(t *testing.T, s *harness.DedicatedStore) {
+				harness.LimitFileSize(t, s.Cmd.Process.Pid, 1)
 				storeAnswers(s, t, "MISCONF", "SET", "x", "y")
 			},
-			end: func(t *testing.T, s *harness.OwnStore) { harness.Limit(t, s.Cmd.Process.Pid, 1<<40) },
+			end: func(t *testing.T, s *harness.DedicatedStore) { harness.LimitFileSize(t, s.Cmd.Process.Pid, 1<<40) },
 		},
 		"its user has lost a right": {
-			begin: func(_ *testing.T, s *harness.OwnStore) { s.Do("ACL", "SETUSER", "sidecar", "-evalsha", "-eval") },
-			end:   func(_ *testing.T, s *harness.OwnStore) { s.Do("ACL", "SETUSER", "sidecar", "+evalsha", "+eval") },
+			begin: func(_ *testing.T, s *harness.DedicatedStore) { s.Do("ACL", "SETUSER", "sidecar", "-evalsha", "-eval") },
+			end:   func(_ *testing.T, s *harness.DedicatedStore) { s.Do("ACL", "SETUSER", "sidecar", "+evalsha", "+eval") },
 		},
 		"it is stopped": {
-			begin: func(_ *testing.T, s *harness.OwnStore) { _ = s.Cmd.Process.Signal(syscall.SIGSTOP) },
-			end:   func(_ *testing.T, s *harness.OwnStore) { _ = s.Cmd.Process.Signal(syscall.SIGCONT) },
+			begin: func(_ *testing.T, s *harness.DedicatedStore) { _ = s.Cmd.Process.Signal(syscall.SIGSTOP) },
+			end:   func(_ *testing.T, s *harness.DedicatedStore) { _ = s.Cmd.Process.Signal(syscall.SIGCONT) },
 		},
 	}
 
@@ -162,10 +164,10 @@ func TestTroubleAtTheStore(t *testing.T) {
 			own.Start()
 			own.Do("ACL", "SETUSER", "sidecar", "on", "nopass", "~*", "&*", "+@all")
 			w := own.World()
-			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=2m", "FENCERIDER_VALKEY_URL=valkey://sidecar:x@"+own.Addr)
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=2m", "FENCERIDER_VALKEY_URL=valkey://sidecar:x@"+own.Addr)
 			k := s.Worker()
-			s.Wrote("one", `{}`)
-			k.Confirmed("m1")
+			s.MustPut("one", `{}`)
+			k.MustPublish("m1")
 
 			tc.begin(t, own)
 			a, err := s.Put("two", `{}`)
@@ -179,13 +181,13 @@ func TestTroubleAtTheStore(t *testing.T) {
 			w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 
 			tc.end(t, own)
-			writesAgain(s, "three")
+			waitUntilWritable(s, "three")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
-			s.Worker().Confirmed("m2")
-			if got := w.Stamp("three"); got != 1 {
+			s.Worker().MustPublish("m2")
+			if got := w.DocumentToken("three"); got != 1 {
 				t.Errorf("token %d: the lease was lost for it", got)
 			}
-			ms := w.Received()
+			ms := w.DrainQueue()
 			assert.GreaterOrEqual(t, len(ms), 2, harness.Bodies(ms))
 			w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 		})
@@ -193,20 +195,20 @@ func TestTroubleAtTheStore(t *testing.T) {
 }
 
 // storeAnswers waits until the server answers a command with an error of the given class, such as BUSY.
-func storeAnswers(s *harness.OwnStore, t *testing.T, class string, command ...string) {
+func storeAnswers(s *harness.DedicatedStore, t *testing.T, class string, command ...string) {
 	t.Helper()
 	if len(command) == 0 {
 		command = []string{"GET", "x"}
 	}
 	leasetest.Eventually(t, "the lease store says "+class, func() bool {
-		err := s.Ask(command...)
+		err := s.Try(command...)
 		return err != nil && strings.HasPrefix(err.Error(), class)
 	})
 }
 
-// TestClockOfTheStoreThatIsSetOrStandsStill changes the lease store's clock. The sidecar must
+// TestStoreClockJumpsOrStops changes the lease store's clock. The sidecar must
 // accept no write by such a clock, no lease may last longer, and the sidecar recovers by itself.
-func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
+func TestStoreClockJumpsOrStops(t *testing.T) {
 	t.Parallel()
 	for name, set := range map[string]func() string{
 		"an hour ahead": func() string { return "3600" }, "an hour back": func() string { return "-3600" },
@@ -215,15 +217,15 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			own := harness.PrepareStore(t)
-			own.Settable()
+			own.EnableFakeClock()
 			own.Start()
 			w := own.World()
-			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=20s", "FENCERIDER_LEASE_ON_LOSS=reacquire")
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=20s", "FENCERIDER_LEASE_ON_LOSS=reacquire")
 			events := s.Events()
-			harness.Until(t, events, "snapshot")
-			s.Wrote("one", `{}`)
+			harness.WaitForEvent(t, events, "snapshot")
+			s.MustPut("one", `{}`)
 
-			own.Shows(set())
+			own.SetClock(set())
 			// A clock that was set ahead has ended the lease. In the other cases the lease is still
 			// held, and nobody else may write.
 			other := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
@@ -235,10 +237,10 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 			})
 			other.Signal(syscall.SIGKILL)
 
-			own.Shows("0")
-			writesAgain(s, "two")
+			own.SetClock("0")
+			waitUntilWritable(s, "two")
 			leasetest.Eventually(t, "it is ready", func() bool { ok, _ := s.Readiness(); return ok })
-			v := harness.Disorder(w.Changes())
+			v := harness.OutOfOrderChanges(w.Changes())
 			assert.Empty(t, v, strings.Join(v, "\n"))
 		})
 	}
@@ -250,32 +252,32 @@ func TestClockOfTheStoreThatIsSetOrStandsStill(t *testing.T) {
 func TestClockThatWasAheadLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	own := harness.PrepareStore(t)
-	own.Settable()
+	own.EnableFakeClock()
 	own.Start()
 	w := own.World()
 
-	own.Shows("3600")
+	own.SetClock("3600")
 	for _, name := range []string{"taken-over", "left-alone"} {
-		s := w.Holding("guarded", name)
-		s.Arm("couch.after-begin")
+		s := w.StartWithLease("guarded", name)
+		s.ArmFailpoint("couch.after-begin")
 		gone := make(chan struct{})
 		go func() { defer close(gone); _, _ = s.Put(name, `{}`) }()
-		s.Hit("couch.after-begin")
+		s.WaitForFailpoint("couch.after-begin")
 		s.Signal(syscall.SIGKILL)
 		<-s.Exited
 		<-gone
 	}
 
-	own.Shows("0")
-	s := w.Holding("guarded", "taken-over")
+	own.SetClock("0")
+	s := w.StartWithLease("guarded", "taken-over")
 	w.Direct(http.MethodGet, "/taken-over", "", http.StatusOK)
-	s.Wrote("after", `{}`)
-	if got := w.Stamp("after"); got != 2 {
+	s.MustPut("after", `{}`)
+	if got := w.DocumentToken("after"); got != 2 {
 		t.Errorf("token %d", got)
 	}
 
 	// Nobody acquires the other lock, so the sweeper must finish its accepted write.
-	leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.HasUnsettledCommits() })
 	w.Direct(http.MethodGet, "/left-alone", "", http.StatusOK)
 	s.Stop()
 }

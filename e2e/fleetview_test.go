@@ -15,21 +15,21 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// requeues has the worker requeue its next jobs.
-func (k jobTaker) requeues(times int) {
+// requeue has the worker requeue its next jobs.
+func (k jobConsumer) requeue(times int) {
 	k.World.T.Helper()
 	for range times {
 		require.NoError(k.World.T, awaitJob(k.World, k.jobs).Nack(false, true))
 	}
 }
 
-// crashes ends the worker's channel in the middle of its next jobs.
-func (k *jobTaker) crashes(times int) {
+// crash ends the worker's channel in the middle of its next jobs.
+func (k *jobConsumer) crash(times int) {
 	k.World.T.Helper()
 	for range times {
 		awaitJob(k.World, k.jobs)
-		k.leaves()
-		k.channel, k.jobs = taker(k.Sidecar, k.World.Queue+"-jobs", 1)
+		k.closeChannel()
+		k.channel, k.jobs = startConsumer(k.Sidecar, k.World.Queue+"-jobs", 1)
 	}
 }
 
@@ -51,43 +51,43 @@ func addToRule(t *testing.T, path, field string) {
 	harness.MustWrite(t, path, strings.Replace(string(content), "acquire: on_delivery", "acquire: on_delivery, "+field, 1))
 }
 
-func TestStatusAndFleetNameTheJobsThatWereGivenUp(t *testing.T) {
+func TestStatusAndFleetListJobsRejectedForMaxRequeues(t *testing.T) {
 	t.Parallel()
-	w := limitedWorld(t, 1, nil)
-	k := startTaker(w, "plain")
+	w := worldWithMaxRequeues(t, 1, nil)
+	k := startJobConsumer(w, "plain")
 	other := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s")
-	other.Ready()
+	other.WaitReady()
 
 	for _, key := range []string{"order-7", "order-8"} {
 		sendJob(w, key, "bad-"+key)
 		sendJob(w, key, "next")
-		k.requeuesUntil("next")
+		k.requeueUntil("next")
 	}
 
-	status := prints(k.Sidecar, "status", "ready; jobs given up in 24 hours: 2", "id bad-order-7", "id bad-order-8")
+	status := waitForCommandOutput(k.Sidecar, "status", "ready; jobs given up in 24 hours: 2", "id bad-order-7", "id bad-order-8")
 	assert.NotContains(t, status, "id next")
-	assert.Contains(t, pageThatSays(t, k.Sidecar, "ready, 2 jobs given up</span></h1>"), "Jobs given up in the last 24 hours")
-	prints(other, "sidecars", "ready, jobs given up in 24 hours: 2")
-	pageThatSays(t, other, "ready, 2 jobs given up</td>")
+	assert.Contains(t, waitForPageText(t, k.Sidecar, "ready, 2 jobs given up</span></h1>"), "Jobs given up in the last 24 hours")
+	waitForCommandOutput(other, "sidecars", "ready, jobs given up in 24 hours: 2")
+	waitForPageText(t, other, "ready, 2 jobs given up</td>")
 }
 
-func TestJobThatKeepsEndingItsChannelIsAFailure(t *testing.T) {
+func TestJobThatKeepsClosingItsChannelIsAFailure(t *testing.T) {
 	t.Parallel()
-	w := limitedWorld(t, 1, nil)
+	w := worldWithMaxRequeues(t, 1, nil)
 	addToRule(t, w.Policy, "lost_job: ends_with_channel")
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 	sendJob(w, "order-7", "too-large")
 
-	k.crashes(10)
-	prints(k.Sidecar, "failures --all", "10 times since")
+	k.crash(10)
+	waitForCommandOutput(k.Sidecar, "failures --all", "10 times since")
 	require.Empty(t, failedIDs(k.Sidecar, ""), "a rolling deploy of ten workers can interrupt a job as often")
 
-	k.crashes(1)
+	k.crash(1)
 	awaitJob(w, k.jobs)
 
-	prints(k.Sidecar, "failures", "id too-large", "11 times since", "prefetched")
-	prints(k.Sidecar, "why order-7", "id too-large) keep ending with their channels", "fencerider cancel order-7 --job")
-	pageThatSays(t, k.Sidecar, "crashes the worker")
+	waitForCommandOutput(k.Sidecar, "failures", "id too-large", "11 times since", "prefetched")
+	waitForCommandOutput(k.Sidecar, "why order-7", "id too-large) keep ending with their channels", "fencerider cancel order-7 --job")
+	waitForPageText(t, k.Sidecar, "crashes the worker")
 	assert.Zero(t, alertsOfKind(k.Sidecar, "job_given_up"))
 }
 
@@ -100,29 +100,29 @@ func TestReloadAndWhyNameTheSidecarThatLacksTheNewLimit(t *testing.T) {
 	otherPolicy, otherPath := ownPolicy(w)
 	addToRule(t, otherPath, "lost_job: ends_with_channel")
 	onPurpose := w.Start("plain", otherPolicy, "FENCERIDER_ARRIVAL_BOUND=30s")
-	onPurpose.Ready()
-	second := startTaker(w, "plain", secondPolicy)
-	require.NoError(t, second.gets("order-1", "ship", "healthy").Ack(false))
-	second.leaves()
-	first := startTaker(w, "plain", firstPolicy)
-	prints(first.Sidecar, "sidecars", fmt.Sprint(second.Cmd.Process.Pid), fmt.Sprint(onPurpose.Cmd.Process.Pid))
+	onPurpose.WaitReady()
+	second := startJobConsumer(w, "plain", secondPolicy)
+	require.NoError(t, second.receive("order-1", "ship", "healthy").Ack(false))
+	second.closeChannel()
+	first := startJobConsumer(w, "plain", firstPolicy)
+	waitForCommandOutput(first.Sidecar, "sidecars", fmt.Sprint(second.Cmd.Process.Pid), fmt.Sprint(onPurpose.Cmd.Process.Pid))
 
 	addToRule(t, firstPath, "max_requeues: 50")
-	prints(first.Sidecar, "status", "ready; the policy file was edited")
-	_, said := askSocket(first.Sidecar, "reload")
-	assert.Contains(t, said, "1 other sidecar still runs the previous policy: "+process(second.Sidecar))
-	assert.NotContains(t, prints(first.Sidecar, "status"), "was edited")
+	waitForCommandOutput(first.Sidecar, "status", "ready; the policy file was edited")
+	_, said := runSocketCommand(first.Sidecar, "reload")
+	assert.Contains(t, said, "1 other sidecar still runs the previous policy: "+processLabel(second.Sidecar))
+	assert.NotContains(t, waitForCommandOutput(first.Sidecar, "status"), "was edited")
 
 	sendJob(w, "order-7", "bad")
-	first.requeues(8)
-	answer := prints(first.Sidecar, "why order-7", "whose policy lacks that field: "+process(second.Sidecar))
+	first.requeue(8)
+	answer := waitForCommandOutput(first.Sidecar, "why order-7", "whose policy lacks that field: "+processLabel(second.Sidecar))
 	assert.NotContains(t, answer, "rejects it after")
-	assert.NotContains(t, answer, process(onPurpose))
+	assert.NotContains(t, answer, processLabel(onPurpose))
 
 	addToRule(t, secondPath, "max_requeues: 50")
-	_, said = askSocket(second.Sidecar, "reload")
+	_, said = runSocketCommand(second.Sidecar, "reload")
 	assert.NotContains(t, said, "previous policy")
-	prints(first.Sidecar, "why order-7", "rejects it after 51 runs")
+	waitForCommandOutput(first.Sidecar, "why order-7", "rejects it after 51 runs")
 }
 
 func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
@@ -130,21 +130,21 @@ func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	bystander := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s")
-	bystander.Ready()
-	first := startTaker(w, "plain")
+	bystander.WaitReady()
+	first := startJobConsumer(w, "plain")
 	sendJob(w, "order-7", "bad")
 
-	first.requeues(7)
+	first.requeue(7)
 	awaitJob(w, first.jobs)
-	second := startTaker(w, "plain")
-	first.leaves()
-	second.requeues(7)
+	second := startJobConsumer(w, "plain")
+	first.closeChannel()
+	second.requeue(7)
 
-	list := prints(bystander, "sidecars", "requeue in every run", process(first.Sidecar), process(second.Sidecar))
+	list := waitForCommandOutput(bystander, "sidecars", "requeue in every run", processLabel(first.Sidecar), processLabel(second.Sidecar))
 	assert.Equal(t, 1, strings.Count(list, "id bad"))
-	page := pageThatSays(t, bystander, "Jobs that the workers requeue in every run")
+	page := waitForPageText(t, bystander, "Jobs that the workers requeue in every run")
 	assert.Contains(t, rowWith(page, `data-name="at"`), "order-7")
-	assert.NotContains(t, prints(bystander, "why order-7", "14 times since"), "times in a row")
+	assert.NotContains(t, waitForCommandOutput(bystander, "why order-7", "14 times since"), "times in a row")
 }
 
 func TestNoSidecarNamesAnotherTenantsFailingJobWithoutAKey(t *testing.T) {
@@ -152,35 +152,35 @@ func TestNoSidecarNamesAnotherTenantsFailingJobWithoutAKey(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	sameTenant := w.Start("plain")
-	sameTenant.Ready()
+	sameTenant.WaitReady()
 	otherTenant := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
-	otherTenant.Ready()
+	otherTenant.WaitReady()
 	harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor},
 		rabbit: {unmatched: pass, acks: [{queue: `+w.Queue+`-jobs, key: order_id}]}}`)
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 	keyless := amqp091.Publishing{MessageId: "bad", Body: []byte("{}")}
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, keyless))
 
-	k.requeues(14)
+	k.requeue(14)
 
-	prints(sameTenant, "sidecars", "requeue in every run", "no key", "id bad")
-	assert.NotContains(t, prints(otherTenant, "sidecars", fmt.Sprint(k.Cmd.Process.Pid)), "id bad")
-	assert.NotContains(t, prints(otherTenant, "sidecars --json", fmt.Sprint(k.Cmd.Process.Pid)), `"bad"`)
+	waitForCommandOutput(sameTenant, "sidecars", "requeue in every run", "no key", "id bad")
+	assert.NotContains(t, waitForCommandOutput(otherTenant, "sidecars", fmt.Sprint(k.Cmd.Process.Pid)), "id bad")
+	assert.NotContains(t, waitForCommandOutput(otherTenant, "sidecars --json", fmt.Sprint(k.Cmd.Process.Pid)), `"bad"`)
 }
 
-func TestPageKeepsEachCauseBesideAFloodOfRejections(t *testing.T) {
+func TestStatusPageKeepsEachCauseDuringAFloodOfRejections(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 
-	k.rejects("order-0", "bill", "rare")
+	k.reject("order-0", "bill", "rare")
 	leasetest.Eventually(t, "the first job has its row", func() bool { return len(failedIDs(k.Sidecar, "")) == 1 })
 	for n := range 20 {
-		k.rejects(fmt.Sprint("order-", n+1), "ship", fmt.Sprint("deploy-", n))
+		k.reject(fmt.Sprint("order-", n+1), "ship", fmt.Sprint("deploy-", n))
 	}
 
-	page := pageThatSays(t, k.Sidecar, "id deploy-19")
+	page := waitForPageText(t, k.Sidecar, "id deploy-19")
 	assert.Contains(t, page, "id rare")
 	assert.NotContains(t, page, "id deploy-0)")
 }
@@ -198,11 +198,11 @@ func TestDoctorWarnsOfSidecarsWithDifferentArrivalBounds(t *testing.T) {
 		})
 	}
 
-	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").Ready()
-	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").Ready()
+	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").WaitReady()
+	w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=30s").WaitReady()
 	verdict("ok", "30s at ")
 
 	odd := w.Start("plain", "FENCERIDER_ARRIVAL_BOUND=20s")
-	odd.Ready()
-	verdict("warning", "20s at "+process(odd))
+	odd.WaitReady()
+	verdict("warning", "20s at "+processLabel(odd))
 }

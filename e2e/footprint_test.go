@@ -32,11 +32,11 @@ type measuredJob struct {
 }
 
 // request sends a request that must succeed. header has names and values.
-func (j measuredJob) request(method, path, body string, header ...string) harness.Answer {
+func (j measuredJob) request(method, path, body string, header ...string) harness.Response {
 	j.Helper()
 	r, err := http.NewRequest(method, "http://"+j.s.Couch+"/"+j.s.World.DB+path, strings.NewReader(body))
 	require.NoError(j, err)
-	j.s.World.Credentials(r)
+	j.s.World.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	for i := 0; i < len(header); i += 2 {
 		r.Header.Set(header[i], header[i+1])
@@ -69,8 +69,8 @@ func (j measuredJob) plain() {
 	j.publish(amqp091.Publishing{}, false)
 }
 
-// TestWhatAJobLeavesUnderEveryOption keeps the sizing true. With -v it prints the figures.
-func TestWhatAJobLeavesUnderEveryOption(t *testing.T) {
+// TestJobFootprintUnderEveryOption keeps the sizing true. With -v it prints the figures.
+func TestJobFootprintUnderEveryOption(t *testing.T) {
 	t.Parallel()
 	const jobs = 8
 	for name, tc := range map[string]struct {
@@ -110,7 +110,7 @@ func TestWhatAJobLeavesUnderEveryOption(t *testing.T) {
 			work: func(j measuredJob) { j.create("Idempotency-Key", leaseclient.NewID("key")) }, extra: keyedWriteBytes,
 		},
 		"a message with a key": {
-			work: func(j measuredJob) { j.publish(harness.Repeatable(leaseclient.NewID("m")), false) }, extra: keyedMessageBytes,
+			work: func(j measuredJob) { j.publish(harness.IdempotentMessage(leaseclient.NewID("m")), false) }, extra: keyedMessageBytes,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -118,23 +118,23 @@ func TestWhatAJobLeavesUnderEveryOption(t *testing.T) {
 			w := harness.NewWorld(t)
 			w.WithJobs(tc.rule...)
 			s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")
-			s.Ready()
+			s.WaitReady()
 			k := s.Worker()
 			work := func(n int) int64 {
 				for range n {
 					w.QueueJobs("a")
-					ch, deliveries := taker(s, w.Queue+"-jobs", 1)
-					d := harness.Next(t, "the job", deliveries)
+					ch, deliveries := startConsumer(s, w.Queue+"-jobs", 1)
+					d := harness.Receive(t, "the job", deliveries)
 					tc.work(measuredJob{t, s, k, d})
 					if tc.nack {
 						require.NoError(t, d.Reject(false))
 					} else {
 						require.NoError(t, d.Ack(false))
 					}
-					w.Released("a")
+					w.WaitForRelease("a")
 					require.NoError(t, ch.Close())
 				}
-				return w.LastingBytes()
+				return w.LongLivedBytes()
 			}
 			before := work(1)
 			each := (work(jobs) - before) / jobs

@@ -17,12 +17,12 @@ func putInto(t *testing.T, s *harness.Sidecar, database, id string) {
 	address := "http://" + s.Couch + "/" + url.PathEscape(database) + "/" + url.PathEscape(id)
 	r, err := http.NewRequest(http.MethodPut, address, strings.NewReader("{}"))
 	require.NoError(t, err)
-	s.World.Credentials(r)
+	s.World.SetCredentials(r)
 	_, err = s.World.Send(r)
 	require.NoError(t, err)
 }
 
-func TestLostResultNamesADatabaseWithASlash(t *testing.T) {
+func TestDroppedResultNamesADatabaseWithASlash(t *testing.T) {
 	t.Parallel()
 	s := startWithPolicy(t, keyedPolicy)
 	job := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
@@ -30,8 +30,8 @@ func TestLostResultNamesADatabaseWithASlash(t *testing.T) {
 	putInto(t, s, "shop/orders", "a")
 	require.NoError(t, job.Ack(false))
 
-	logs(t, s, "refused a request", `"database":"shop/orders"`)
-	logs(t, s, "a result is lost", "a write to shop/orders was refused")
+	waitForLogs(t, s, "refused a request", `"database":"shop/orders"`)
+	waitForLogs(t, s, "a result is lost", "a write to shop/orders was refused")
 }
 
 func TestObserveModeNamesAWholeDocument(t *testing.T) {
@@ -42,6 +42,6 @@ func TestObserveModeNamesAWholeDocument(t *testing.T) {
 	putInto(t, s, "shop/orders", long)
 	putInto(t, s, "shop", strings.Repeat("€", 2000))
 
-	logs(t, s, "would be refused", `"database":"shop/orders"`, `"document":"`+long+`"`)
-	logs(t, s, "would be refused", `"document":"`+strings.Repeat("€", 4096/3)+`..."`)
+	waitForLogs(t, s, "would be refused", `"database":"shop/orders"`, `"document":"`+long+`"`)
+	waitForLogs(t, s, "would be refused", `"document":"`+strings.Repeat("€", 4096/3)+`..."`)
 }

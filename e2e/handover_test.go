@@ -23,16 +23,16 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 	w := harness.NewRecommendedWorld(t, harness.SidecarLogin)
 	cut, via := harness.Link(t, w.AMQP)
 	bound := "FENCERIDER_ARRIVAL_BOUND=8s"
-	a := w.Holding("guarded", "target", bound, "FENCERIDER_AMQP_URL="+via)
+	a := w.StartWithLease("guarded", "target", bound, "FENCERIDER_AMQP_URL="+via)
 	k := a.Worker()
 
 	// From here on the broker gets no message of this sidecar.
-	cut.TakeRequests("m-")
+	cut.DropRequests("m-")
 	for i := range n {
 		_, err := k.Publish(fmt.Sprintf("m-%04d", i))
 		require.NoError(t, err)
 	}
-	leasetest.Eventually(t, "all are accepted", func() bool { return w.Accepted(harness.Target(t, "target")) == n })
+	leasetest.Eventually(t, "all are accepted", func() bool { return w.OpenCommitCount(harness.Identity(t, "target")) == n })
 
 	out, err := w.Command(nil, "log", "list", "--json").Output()
 	var logs []struct {
@@ -49,17 +49,17 @@ func TestHandoverOfAThousandUnconfirmedMessages(t *testing.T) {
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
-	if ms := w.Received(); len(ms) > 0 {
+	if ms := w.DrainQueue(); len(ms) > 0 {
 		t.Fatalf("%d messages have arrived: the test shows nothing", len(ms))
 	}
 
-	b := w.Holding("guarded", "target", bound)
+	b := w.StartWithLease("guarded", "target", bound)
 	start := time.Now()
-	b.Worker().Confirmed("successor")
+	b.Worker().MustPublish("successor")
 	took := time.Since(start)
 
-	ms := w.Received()
-	v := harness.Violations(ms, "successor", false)
+	ms := w.DrainQueue()
+	v := harness.FencingViolations(ms, "successor", false)
 	require.Empty(t, v, strings.Join(v, "\n"))
 	if len(ms) != n+1 {
 		t.Fatalf("%d messages", len(ms))

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-func TestCommandsFindAHashedKeyAsTheJobSpellsIt(t *testing.T) {
+func TestCommandsFindAHashedKeyByItsOriginalValue(t *testing.T) {
 	t.Parallel()
 	const key = "Example.org"
 	w := harness.NewWorld(t)
@@ -24,24 +24,24 @@ defaults: {tenant_id: tenant, program_id: program, actor_name: actor, target_nam
 rabbit: {acks: [{queue: "*", identity: {target_id: "host-{sha256:body}"}, acquire: on_delivery}]}`)
 	w.Settings = []string{"FENCERIDER_AUDIT_FILE=" + filepath.Join(t.TempDir(), "audit.log"), "FENCERIDER_TTL_DEFAULT=1m"}
 	s := w.Start("guarded", w.Settings...)
-	s.Ready()
+	s.WaitReady()
 	jobs, err := s.Worker().Channel.Consume(w.Queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	target := fmt.Sprintf("host-%x", sha256.Sum256([]byte(key)))
 
 	for ended := range 2 {
 		require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(key)}))
-		job := harness.Next(t, "a job", jobs)
-		prints(s, "lease inspect --target "+key, target)
-		prints(s, "lease list --namespace ns --target "+key, target)
+		job := harness.Receive(t, "a job", jobs)
+		waitForCommandOutput(s, "lease inspect --target "+key, target)
+		waitForCommandOutput(s, "lease list --namespace ns --target "+key, target)
 		require.NoError(t, job.Ack(false))
-		prints(s, "lease history --target "+key, fmt.Sprint("released ", ended+1))
+		waitForCommandOutput(s, "lease history --target "+key, fmt.Sprint("released ", ended+1))
 	}
 
-	_, cursor, _ := strings.Cut(prints(s, "lease history --limit 1 --target "+key, "more: "), "more: ")
-	prints(s, "lease history --target "+key+" "+cursor, "released 1")
-	prints(s, "audit search --target "+key, target)
-	assert.NotContains(t, prints(s, "lease history --target other.org", "ENDED"), "released")
+	_, cursor, _ := strings.Cut(waitForCommandOutput(s, "lease history --limit 1 --target "+key, "more: "), "more: ")
+	waitForCommandOutput(s, "lease history --target "+key+" "+cursor, "released 1")
+	waitForCommandOutput(s, "audit search --target "+key, target)
+	assert.NotContains(t, waitForCommandOutput(s, "lease history --target other.org", "ENDED"), "released")
 
 	s.Stop()
 	_, out := harness.ExitCode(w.Command([]string{"FENCERIDER_POLICY_FILE=" + w.Policy}, "audit", "search", "--target", key))

@@ -14,11 +14,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// tellsOfHealing waits until the audit and the log of a sidecar say what the store has lost.
-func tellsOfHealing(t *testing.T, s *harness.Sidecar, file, what string) {
+// waitForRecoveryReport waits until the audit and the log of a sidecar say what the store has lost.
+func waitForRecoveryReport(t *testing.T, s *harness.Sidecar, file, what string) {
 	t.Helper()
 	leasetest.Eventually(t, "the audit says: "+what, func() bool {
-		for _, e := range audited(t, file, "target_lease_recover") {
+		for _, e := range auditRecords(t, file, "target_lease_recover") {
 			if e["code"] == "recovery_healed" && strings.Contains(fmt.Sprint(e["reason"]), what) {
 				return true
 			}
@@ -28,32 +28,32 @@ func tellsOfHealing(t *testing.T, s *harness.Sidecar, file, what string) {
 	assert.Contains(t, s.Logs(), `"alert":"healed"`)
 }
 
-// countsAgain repeats the write of a job until the store accepts writes.
-func countsAgain(t *testing.T, s *harness.Sidecar, j job) {
+// waitUntilCounterIncrements repeats the write of a job until the store accepts writes.
+func waitUntilCounterIncrements(t *testing.T, s *harness.Sidecar, j job) {
 	t.Helper()
 	leasetest.Eventually(t, "the job writes", func() bool {
-		r, err := count(s, j, 0)
+		r, err := incrementCounter(s, j, 0)
 		return err == nil && r.Code == http.StatusCreated
 	})
 }
 
-func TestJobsGoOnAfterTheStoreHasLostGrants(t *testing.T) {
+func TestJobsContinueAfterTheStoreHasLostGrants(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
 	w.WithPolicy("delivery.yaml")
 	file := filepath.Join(t.TempDir(), "audit")
 	s := w.Start("guarded", "FENCERIDER_AUDIT_FILE="+file)
-	s.Ready()
+	s.WaitReady()
 	work := func() uint64 {
 		publishJobs(w, w.Queue, "x")
-		ch, jobs := taker(s, w.Queue, 1)
+		ch, jobs := startConsumer(s, w.Queue, 1)
 		d := awaitJob(w, jobs)
-		countsAgain(t, s, of(t, d))
+		waitUntilCounterIncrements(t, s, decodeJob(t, d))
 		require.NoError(t, d.Ack(false))
-		w.Released("x")
+		w.WaitForRelease("x")
 		require.NoError(t, ch.Close())
-		return w.Stamp("x")
+		return w.DocumentToken("x")
 	}
 
 	work()
@@ -61,48 +61,48 @@ func TestJobsGoOnAfterTheStoreHasLostGrants(t *testing.T) {
 	work()
 	lost := work()
 
-	own.BackTo(before)
+	own.Restore(before)
 	assert.Greater(t, work(), lost, "the token after the loss")
-	hasCounted(w, 4)
-	tellsOfHealing(t, s, file, "has forgotten its last 2 grants")
+	assertCounter(w, 4)
+	waitForRecoveryReport(t, s, file, "has forgotten its last 2 grants")
 }
 
-func TestJobInHandSurvivesARestartOfTheStore(t *testing.T) {
+func TestJobAtWorkerSurvivesAStoreRestart(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
 	w.WithPolicy("delivery.yaml")
 	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=30s")
-	s.Ready()
+	s.WaitReady()
 	publishJobs(w, w.Queue, "x")
-	_, jobs := taker(s, w.Queue, 1)
+	_, jobs := startConsumer(s, w.Queue, 1)
 	d := awaitJob(w, jobs)
 	own.Restart()
-	countsAgain(t, s, of(t, d))
-	assert.EqualValues(t, 1, w.Stamp("x"), "the job has written under another lease")
+	waitUntilCounterIncrements(t, s, decodeJob(t, d))
+	assert.EqualValues(t, 1, w.DocumentToken("x"), "the job has written under another lease")
 	assert.NotContains(t, s.Logs(), `"alert"`)
 }
 
-func TestFixedTargetGoesOnAfterABackupIsRestored(t *testing.T) {
+func TestFixedKeyResumesAfterABackupIsRestored(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
 
 	var backup string
 	for _, id := range []string{"one", "two"} {
-		s := w.Holding("guarded", "target")
-		writesAgain(s, id)
+		s := w.StartWithLease("guarded", "target")
+		waitUntilWritable(s, id)
 		s.Stop()
 		if backup == "" {
-			backup = own.Yesterday()
+			backup = own.BackupAndRestart()
 		}
 	}
 
-	own.BackTo(backup)
+	own.Restore(backup)
 	file := filepath.Join(t.TempDir(), "audit")
-	s := w.Holding("guarded", "target", "FENCERIDER_AUDIT_FILE="+file)
-	writesAgain(s, "three")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_AUDIT_FILE="+file)
+	waitUntilWritable(s, "three")
 
-	rising(w, "two", "three")
-	tellsOfHealing(t, s, file, "the lease store has lost data")
+	assertTokenIncreased(w, "two", "three")
+	waitForRecoveryReport(t, s, file, "the lease store has lost data")
 }

@@ -74,12 +74,12 @@ func advisedDocument(id, stored, fields string) advisedWrite {
 	return func(s *harness.Sidecar, lease string) bool {
 		w, rev := s.World, ""
 		if stored != "" {
-			_, _ = w.Do(w.Bare(), http.MethodPut, "/"+id, stored) // the second call meets a conflict
+			_, _ = w.Do(w.CouchURLWithoutAuth(), http.MethodPut, "/"+id, stored) // the second call meets a conflict
 			rev = fmt.Sprint("?rev=", w.Get(id)["_rev"])
 		}
 		r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/"+id+rev, strings.NewReader(fields))
 		require.NoError(w.T, err)
-		w.Credentials(r)
+		w.SetCredentials(r)
 		r.Header.Set("Content-Type", "application/json")
 		if lease != "" {
 			r.Header.Set("Fencerider-Lease", lease)
@@ -104,12 +104,12 @@ func advisedMessage(exchange, body string) advisedWrite {
 // adviceOf returns the advice in a sidecar's status.
 func adviceOf(s *harness.Sidecar) []string {
 	var status control.Status
-	_, out := askSocket(s, "status --json")
+	_, out := runSocketCommand(s, "status --json")
 	require.NoError(s.World.T, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
 	return status.Hints
 }
 
-func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
+func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 	t.Parallel()
 	const x, y, keyless, byPosition = `{"t":"x"}`, `{"t":"y"}`, `{}`, `[[100,"X"],{},{}]`
 	put, publish := advisedDocument, advisedMessage
@@ -169,7 +169,7 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 			_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
 			require.NoError(t, err)
 			t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
-			_, jobs := taker(s, queue, 4)
+			_, jobs := startConsumer(s, queue, 4)
 			send := func(body string, headers amqp091.Table) {
 				require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body), Headers: headers}))
 			}
@@ -186,12 +186,12 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 				job, passed := run(first, put("fenced-first", "", first))
 				require.True(t, passed && publish("", first)(s, ""), "each rule is spelt right")
 				require.NoError(t, job.Ack(false))
-				prints(s, "status", "no lease is held")
+				waitForCommandOutput(s, "status", "no lease is held")
 			}
 
 			job, passed := run(cmp.Or(c.job, x), c.write)
 			require.False(t, passed, "the write passes at once")
-			prints(s, "status", "advice for", c.says)
+			waitForCommandOutput(s, "status", "advice for", c.says)
 			advice := adviceOf(s)[0]
 			require.NoError(t, job.Ack(false))
 			leasetest.Eventually(t, "the log has the advice", func() bool { return strings.Contains(s.Logs(), "follow this advice") })
@@ -203,7 +203,7 @@ func TestAdviceThatIsFollowedLetsTheWritePassAtItsPrice(t *testing.T) {
 				changed, paysPrice = followAdvice(t, advice, c.selector), true
 			}
 			harness.MustWrite(t, w.Policy, changed)
-			code, out := askSocket(s, "reload")
+			code, out := runSocketCommand(s, "reload")
 			require.Zero(t, code, out)
 			assert.NotContains(t, out, "get other locks")
 			_, passed = run(cmp.Or(c.newJob, c.job, x), c.write)
@@ -232,11 +232,11 @@ func startWithPolicy(t *testing.T, text string, settings ...string) *harness.Sid
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, text)
 	s := w.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=20s")...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
-func TestRefusalThatTheFenceIsForNamesNoLine(t *testing.T) {
+func TestIntendedRefusalSuggestsNoPolicyChange(t *testing.T) {
 	t.Parallel()
 	s := startWithPolicy(t, hintedPolicy)
 	refused := func(body string) bool {
@@ -246,8 +246,8 @@ func TestRefusalThatTheFenceIsForNamesNoLine(t *testing.T) {
 	require.True(t, refused(`{"t":"x"}`), "without a job")
 
 	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
-	s.World.Take((*policy.Policy)(nil).Complete(leaseclient.Identity{TargetID: "x"}), leaseclient.StateRevoked)
-	showsJob(s, " lost for ")
+	s.World.InvalidateLease((*policy.Policy)(nil).Complete(leaseclient.Identity{TargetID: "x"}), leaseclient.StateRevoked)
+	waitForJobStatus(s, " lost for ")
 	require.True(t, refused(`{"t":"x"}`) && refused(`{"t":"y"}`) && refused(`{}`), "by a lost job")
 	require.False(t, advisedDocument("fenced-a", "", `{}`)(s, fmt.Sprint(lost.Headers["x-fencerider-job-lease"])), "under its name")
 
@@ -270,9 +270,9 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 		takeTask(s, "tasks.bill", `[["z"],{},{}]`)
 		advisedDocument("fenced-z", "", `{"t":"z"}`)(s, "")
 
-		logs(t, s, "runs without a lease", "tasks.bill", "t is no keyword argument")
-		logs(t, s, "follow this advice", "tasks.bill has the write's key")
-		_, out := askSocket(s, "status --json")
+		waitForLogs(t, s, "runs without a lease", "tasks.bill", "t is no keyword argument")
+		waitForLogs(t, s, "follow this advice", "tasks.bill has the write's key")
+		_, out := runSocketCommand(s, "status --json")
 		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
 		require.Len(t, status.Unleased, 1)
 		assert.Equal(t, "tasks.bill", status.Unleased[0].Kind)
@@ -294,11 +294,11 @@ func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 
 	require.True(t, advisedDocument("a", "", `{}`)(s, "") && advisedMessage("", `{}`)(s, ""))
 
-	logs(t, s, "a write passes without a lease", "couch.unmatched")
-	logs(t, s, "a write passes without a lease", "rabbit.unmatched")
+	waitForLogs(t, s, "a write passes without a lease", "couch.unmatched")
+	waitForLogs(t, s, "a write passes without a lease", "rabbit.unmatched")
 }
 
-func TestObserveModeForetellsThatUnleasedWritesPass(t *testing.T) {
+func TestObserveModePredictsThatUnleasedWritesPass(t *testing.T) {
 	t.Parallel()
 	for _, queue := range []string{"-jobs", "-without-a-rule"} {
 		s := startWithPolicy(t, keyedPolicy+"unleased_writes: pass\n", "FENCERIDER_MODE=observe")
@@ -306,7 +306,7 @@ func TestObserveModeForetellsThatUnleasedWritesPass(t *testing.T) {
 
 		require.True(t, advisedDocument("fenced-a", "", `{}`)(s, ""))
 
-		logs(t, s, "a write passes without a lease", "unleased_writes")
+		waitForLogs(t, s, "a write passes without a lease", "unleased_writes")
 		assert.False(t, statusHas(s, "latest refusals"), queue)
 	}
 }
@@ -319,11 +319,11 @@ func takeTask(s *harness.Sidecar, task, body string) {
 	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
 	call := amqp091.Publishing{Body: []byte(body), Headers: amqp091.Table{"task": task, "id": task}}
 	require.NoError(w.T, w.Channel.Publish("", queue, false, false, call))
-	_, jobs := taker(s, queue, 1)
+	_, jobs := startConsumer(s, queue, 1)
 	awaitJob(w, jobs)
 }
 
-func TestOwnTasksOfCeleryDrawNoWarning(t *testing.T) {
+func TestBuiltInCeleryTasksLogNoWarning(t *testing.T) {
 	t.Parallel()
 	s := startWithPolicy(t, `{version: 2, rabbit: {acks: [{queue: "*-jobs", key: t}], unmatched: pass}}`)
 
@@ -334,7 +334,7 @@ func TestOwnTasksOfCeleryDrawNoWarning(t *testing.T) {
 	require.True(t, confirm.Wait())
 	takeTask(s, "celery.starmap", `[[],{},{}]`)
 
-	logs(t, s, "runs without a lease", "celery.starmap")
+	waitForLogs(t, s, "runs without a lease", "celery.starmap")
 	assert.NotContains(t, s.Logs(), "backend_cleanup")
 	assert.NotContains(t, s.Logs(), "a write passes without a lease")
 }

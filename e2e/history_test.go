@@ -17,8 +17,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// recovered runs `fencerider recover` and returns its report.
-func recovered(w *harness.World, args ...string) map[string]any {
+// runRecover runs `fencerider recover` and returns its report.
+func runRecover(w *harness.World, args ...string) map[string]any {
 	w.T.Helper()
 	out, err := w.Command(nil, append([]string{"recover", "--reason", "a test", "--json", "--shards", "2"}, args...)...).Output()
 	if err != nil {
@@ -29,8 +29,8 @@ func recovered(w *harness.World, args ...string) map[string]any {
 	return r
 }
 
-// highest returns the highest fencing token in the database and the queue. It changes neither.
-func highest(w *harness.World) uint64 {
+// highestToken returns the highest fencing token in the database and the queue. It changes neither.
+func highestToken(w *harness.World) uint64 {
 	w.T.Helper()
 	var out uint64
 	var page struct {
@@ -47,28 +47,28 @@ func highest(w *harness.World) uint64 {
 			out = max(out, s.Token)
 		}
 	}
-	for _, d := range w.Received() {
+	for _, d := range w.DrainQueue() {
 		out = max(out, uint64(harness.Token(d)))
 	}
 	return out
 }
 
-// writesAgain repeats a write until it succeeds.
-func writesAgain(s *harness.Sidecar, id string) {
+// waitUntilWritable repeats a write until it succeeds.
+func waitUntilWritable(s *harness.Sidecar, id string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "it writes again", func() bool { a, err := s.Put(id, `{}`); return err == nil && a.Code == http.StatusCreated })
 }
 
-// rising checks that the later document has a higher fencing token than the earlier one.
-func rising(w *harness.World, earlier, later string) {
+// assertTokenIncreased checks that the later document has a higher fencing token than the earlier one.
+func assertTokenIncreased(w *harness.World, earlier, later string) {
 	w.T.Helper()
-	if before, after := w.Stamp(earlier), w.Stamp(later); after <= before {
+	if before, after := w.DocumentToken(earlier), w.DocumentToken(later); after <= before {
 		w.T.Errorf("token %d after %d", after, before)
 	}
 }
 
-// closed waits until the sidecar logs that the namespace is closed, and checks that a write is refused.
-func closed(s *harness.Sidecar, id string) {
+// requireNamespaceClosed waits until the sidecar logs that the namespace is closed, and checks that a write is refused.
+func requireNamespaceClosed(s *harness.Sidecar, id string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the sidecar answers", func() bool {
 		a, err := s.Put(id, `{}`)
@@ -86,27 +86,27 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 	w := own.World("FENCERIDER_ALLOW_VOLATILE_STORE=true")
 
 	for round := range 3 {
-		s := w.Holding("guarded", "target")
-		s.Wrote(fmt.Sprint("doc-", round), `{}`)
-		s.Worker().Confirmed(fmt.Sprint("m", round))
+		s := w.StartWithLease("guarded", "target")
+		s.MustPut(fmt.Sprint("doc-", round), `{}`)
+		s.Worker().MustPublish(fmt.Sprint("m", round))
 		s.Stop()
 	}
-	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	a.Wrote("last", `{}`)
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
+	a.MustPut("last", `{}`)
 
 	own.Restart()
-	closed(a, "refused")
+	requireNamespaceClosed(a, "refused")
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
-	closed(b, "refused")
-	if w.Direct(http.MethodGet, "/refused", "", http.StatusNotFound); w.Counter(harness.Target(t, "target")) != 0 {
+	requireNamespaceClosed(b, "refused")
+	if w.Direct(http.MethodGet, "/refused", "", http.StatusNotFound); w.LastToken(harness.Identity(t, "target")) != 0 {
 		t.Error("a counter was made anew")
 	}
-	before := highest(w)
+	before := highestToken(w)
 	if before != 4 {
 		t.Fatalf("the highest token is %d", before)
 	}
 
-	report := recovered(w)
+	report := runRecover(w)
 	assert.Equal(t, 1.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 
@@ -120,12 +120,12 @@ func TestStoreThatForgotEverythingGrantsNothingUntilItIsRecovered(t *testing.T) 
 		}
 		return false
 	})
-	s.Worker().Confirmed("after")
+	s.Worker().MustPublish("after")
 
-	if got := w.Stamp("after"); got <= before {
+	if got := w.DocumentToken("after"); got <= before {
 		t.Errorf("token %d after %d", got, before)
 	}
-	for _, d := range w.Received() {
+	for _, d := range w.DrainQueue() {
 		if uint64(harness.Token(d)) <= before {
 			t.Errorf("message of token %d after %d", harness.Token(d), before)
 		}
@@ -136,59 +136,59 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=21s")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=21s")
+	s.MustPut("one", `{}`)
 
 	own.Do("FLUSHALL")
-	closed(s, "two")
+	requireNamespaceClosed(s, "two")
 
-	dry := recovered(w, "--dry-run")
-	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.Counter(harness.Target(t, "target")) != 0 {
+	dry := runRecover(w, "--dry-run")
+	if dry["dry_run"] != true || dry["forgotten"] != 1.0 || w.LastToken(harness.Identity(t, "target")) != 0 {
 		t.Errorf("dry run: %v", dry)
 	}
 
 	// The pauses between renewals grow, so the recovery ends well before the next one, and before the lease does.
 	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "a renewal failed") >= 6 })
-	recovered(w)
+	runRecover(w)
 	// The recovery has ended the lease, so the sidecar is ready only with a new one.
-	s.Ready()
-	s.Wrote("two", `{}`)
-	rising(w, "one", "two")
+	s.WaitReady()
+	s.MustPut("two", `{}`)
+	assertTokenIncreased(w, "one", "two")
 }
 
 func TestCounterThatWasDeletedByHandClosesTheNamespace(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("one", `{}`)
 	s.Stop()
 
 	// The commit log and the history would also show that the counter is missing. They are deleted
 	// with the counter, so that only the registry knows it.
 	for _, part := range []string{"fence", "done", "doneq", "hist"} {
-		own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
+		own.Do(append([]string{"DEL"}, w.ValkeyKeys(part, harness.Identity(t, "target"))...)...)
 	}
 
 	other := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
 	leasetest.Eventually(t, "somebody is told why", func() bool {
 		return strings.Contains(other.Logs(), "the registry knows fencing token 1") && strings.Contains(other.Logs(), `"alert":"forgotten"`)
 	})
-	closed(other, "two")
+	requireNamespaceClosed(other, "two")
 
 	// Other targets are closed, too, since the store may have lost more.
 	third := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=another")
-	closed(third, "three")
+	requireNamespaceClosed(third, "three")
 
-	dry := recovered(w, "--dry-run")
+	dry := runRecover(w, "--dry-run")
 	why, _ := dry["closed"].(string)
 	assert.Contains(t, why, "fencing token 1", "%v", dry)
 	assert.Equal(t, 1.0, dry["raised"], "%v", dry)
 
-	recovered(w)
-	other.Ready()
-	other.Wrote("two", `{}`)
-	rising(w, "one", "two")
+	runRecover(w)
+	other.WaitReady()
+	other.MustPut("two", `{}`)
+	assertTokenIncreased(w, "one", "two")
 }
 
 func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
@@ -196,10 +196,10 @@ func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	// The edited lease cannot be renewed, and must last until the recovery finds it.
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
+	s.MustPut("one", `{}`)
 
-	for _, key := range w.KeysOf("lease", harness.Target(t, "target")) {
+	for _, key := range w.ValkeyKeys("lease", harness.Identity(t, "target")) {
 		if n, err := w.Admin.Do(t.Context(), w.Admin.B().Exists().Key(key).Build()).AsInt64(); err == nil && n == 1 {
 			own.Do("HSET", key, "fencing_token", "7")
 		}
@@ -208,107 +208,107 @@ func TestActiveRecordThatWasEditedByHandIsRefusedAndRecovered(t *testing.T) {
 		assert.Equal(t, http.StatusServiceUnavailable, a.Code, "%+v", a)
 	}
 
-	report := recovered(w)
+	report := runRecover(w)
 	assert.Equal(t, 1.0, report["damaged"], "%v", report)
 	assert.Equal(t, 1.0, report["removed"], "%v", report)
-	s.Ready()
-	writesAgain(s, "two")
-	rising(w, "one", "two")
+	s.WaitReady()
+	waitUntilWritable(s, "two")
+	assertTokenIncreased(w, "one", "two")
 }
 
-// TestSnapshotOfYesterdayOverANewerWorld restores old data of a lease store of format 2. No write is accepted
+// TestOldSnapshotRestoredOverNewerData restores old data of a lease store of format 2. No write is accepted
 // until a recovery, and no fencing token is given out twice.
-func TestSnapshotOfYesterdayOverANewerWorld(t *testing.T) {
+func TestOldSnapshotRestoredOverNewerData(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
-	w := own.WorldOfFormat(2)
-	s := w.Holding("guarded", "target")
-	s.Wrote("one", `{}`)
+	w := own.WorldWithFormat(2)
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("one", `{}`)
 	s.Stop()
-	yesterday := own.Yesterday()
+	yesterday := own.BackupAndRestart()
 
 	for round := range 3 {
-		s := w.Holding("guarded", "target")
-		s.Wrote(fmt.Sprint("newer-", round), `{}`)
+		s := w.StartWithLease("guarded", "target")
+		s.MustPut(fmt.Sprint("newer-", round), `{}`)
 		s.Stop()
 	}
-	before := highest(w)
+	before := highestToken(w)
 
-	own.BackTo(yesterday)
+	own.Restore(yesterday)
 	// The old data has an outdated counter of the first target, and nothing of the second one.
 	a := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	closed(a, "stale")
+	requireNamespaceClosed(a, "stale")
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
 
-	report := recovered(w)
+	report := runRecover(w)
 	assert.Equal(t, 1.0, report["raised"], "%v", report)
 	assert.Equal(t, 0.0, report["forgotten"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 
-	a.Ready()
-	a.Wrote("after", `{}`)
-	if got := w.Stamp("after"); got <= before {
+	a.WaitReady()
+	a.MustPut("after", `{}`)
+	if got := w.DocumentToken("after"); got <= before {
 		t.Errorf("token %d after %d", got, before)
 	}
 }
 
-// TestRestoredStoreIsFoundOutWhereNobodyAcquires restores old data of format 2 while nobody uses the affected
+// TestRestoredStoreIsDetectedWithoutAnAcquisition restores old data of format 2 while nobody uses the affected
 // target. The first sidecar that notices the restart compares every lock with the registry.
-func TestRestoredStoreIsFoundOutWhereNobodyAcquires(t *testing.T) {
+func TestRestoredStoreIsDetectedWithoutAnAcquisition(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
-	w := own.WorldOfFormat(2)
-	s := w.Holding("guarded", "elsewhere")
-	s.Wrote("one", `{}`)
+	w := own.WorldWithFormat(2)
+	s := w.StartWithLease("guarded", "elsewhere")
+	s.MustPut("one", `{}`)
 	s.Stop()
-	yesterday := own.Yesterday()
+	yesterday := own.BackupAndRestart()
 
-	s = w.Holding("guarded", "elsewhere")
-	s.Wrote("two", `{}`)
+	s = w.StartWithLease("guarded", "elsewhere")
+	s.MustPut("two", `{}`)
 	s.Stop()
 
-	own.BackTo(yesterday)
+	own.Restore(yesterday)
 	// This sidecar has a new target, which the old data does not affect.
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
 	leasetest.Eventually(t, "the proof fails", func() bool { return strings.Contains(b.Logs(), "the proof of counters was not finished") })
-	closed(b, "refused")
+	requireNamespaceClosed(b, "refused")
 }
 
-// remaining returns the time that the sidecar's lease has left, as the sidecar knows it. A renewal whose
+// remainingTTL returns the time that the sidecar's lease has left, as the sidecar knows it. A renewal whose
 // answer was lost does not count, though the lease store has made it.
-func remaining(s *harness.Sidecar, t *testing.T) time.Duration {
+func remainingTTL(s *harness.Sidecar, t *testing.T) time.Duration {
 	t.Helper()
 	var status struct {
 		Leases []struct {
 			RemainingMS int64 `json:"remaining_ms"`
 		} `json:"leases"`
 	}
-	require.NoError(t, json.Unmarshal([]byte(s.Shows(t)), &status))
+	require.NoError(t, json.Unmarshal([]byte(s.StatusJSON(t)), &status))
 	if len(status.Leases) == 0 {
 		return 0
 	}
 	return time.Duration(status.Leases[0].RemainingMS) * time.Millisecond
 }
 
-// TestRestartsCostNoLease restarts a durable lease store a hundred times. No lease is lost, and
+// TestLeasesSurviveStoreRestarts restarts a durable lease store a hundred times. No lease is lost, and
 // accepted writes keep their order.
-func TestRestartsCostNoLease(t *testing.T) {
+func TestLeasesSurviveStoreRestarts(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=10s", "FENCERIDER_TTL_MAX=10m")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=10s", "FENCERIDER_TTL_MAX=10m")
 	events := s.Events()
-	harness.Until(t, events, "snapshot")
+	harness.WaitForEvent(t, events, "snapshot")
 
 	for range 100 {
 		own.Restart()
 		// A restart takes less than half the TTL. If less than that is left, wait for the next renewal.
-		leasetest.Eventually(t, "more than half of the lease is left", func() bool { return remaining(s, t) > 5*time.Second })
+		leasetest.Eventually(t, "more than half of the lease is left", func() bool { return remainingTTL(s, t) > 5*time.Second })
 	}
 
 	// The first write can fail, on a connection that broke with the store.
-	writesAgain(s, "after")
-	s.Worker().Confirmed("m")
+	waitUntilWritable(s, "after")
+	s.Worker().MustPublish("m")
 
 	for quiet := false; !quiet; {
 		select {
@@ -321,7 +321,7 @@ func TestRestartsCostNoLease(t *testing.T) {
 			quiet = true
 		}
 	}
-	if got := w.Stamp("after"); got != 1 {
+	if got := w.DocumentToken("after"); got != 1 {
 		t.Errorf("token %d: the lease was lost on the way", got)
 	}
 	if !strings.Contains(s.Logs(), "every registered counter is proved") {
@@ -329,18 +329,18 @@ func TestRestartsCostNoLease(t *testing.T) {
 	}
 }
 
-// TestRegistryOutOfReach cuts off the registry. A lease cannot begin to write then, but leases that
+// TestUnreachableRegistry cuts off the registry. A lease cannot begin to write then, but leases that
 // have written before can go on.
-func TestRegistryOutOfReach(t *testing.T) {
+func TestUnreachableRegistry(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	cut, via := harness.Link(t, w.Couch)
-	s := w.Holding("guarded", "running", "FENCERIDER_REGISTRY_URL="+via)
-	fresh := w.Holding("guarded", "fresh", "FENCERIDER_REGISTRY_URL="+via)
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "running", "FENCERIDER_REGISTRY_URL="+via)
+	fresh := w.StartWithLease("guarded", "fresh", "FENCERIDER_REGISTRY_URL="+via)
+	s.MustPut("one", `{}`)
 
-	cut.Down(true)
-	s.Wrote("two", `{}`)
+	cut.SetDown(true)
+	s.MustPut("two", `{}`)
 	a, err := fresh.Put("three", `{}`)
 	if assert.NoError(t, err) {
 		assert.Equal(t, http.StatusServiceUnavailable, a.Code, "%+v", a)
@@ -348,7 +348,7 @@ func TestRegistryOutOfReach(t *testing.T) {
 	}
 	w.Direct(http.MethodGet, "/three", "", http.StatusNotFound)
 
-	cut.Down(false)
+	cut.SetDown(false)
 	leasetest.Eventually(t, "it goes on by itself", func() bool { a, err := fresh.Put("three", `{}`); return err == nil && a.Code == http.StatusCreated })
 }
 
@@ -359,12 +359,12 @@ func TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=5m")
-	s.Wrote("one", `{}`)
-	before := own.Yesterday()
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=5m")
+	s.MustPut("one", `{}`)
+	before := own.BackupAndRestart()
 
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	own.BackTo(before)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	own.Restore(before)
 
 	// The lease is active again in the restored store, and its former holder tries to write.
 	leasetest.Eventually(t, "the namespace is closed", func() bool {

@@ -14,27 +14,27 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestUnansweredJobStopsOnlyItsOwnTargetAndRaisesAnAlert(t *testing.T) {
+func TestUnackedJobBlocksOnlyItsOwnKeyAndRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
 		s := q.replica("FENCERIDER_JOB_TIMEOUT=4s")
 		q.send("x")
-		_, jobs := taker(s, q.name, 4)
-		forgotten := nextJobIs(q.World, jobs, 0)
-		require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+		_, jobs := startConsumer(s, q.name, 4)
+		forgotten := expectNextJob(q.World, jobs, 0)
+		require.NoError(t, expectNextJob(q.World, jobs, 0).Ack(false))
 
 		q.send(strings.Repeat("x", 60) + "yz")
-		q.does(jobs, 61, 62)
+		q.ackInOrder(jobs, 61, 62)
 
 		leasetest.EventuallyIn(t, time.Minute, "the alert is raised", func() bool {
 			return s.Metric(`fencerider_alerts_total{kind="job_hung"}`) == 1 && strings.Contains(s.Logs(), "restart the worker")
 		})
 		require.NoError(t, forgotten.Ack(false))
-		nextJobIs(q.World, jobs, 1)
+		expectNextJob(q.World, jobs, 1)
 	})
 }
 
-func TestSidecarThatMayNotRunATargetLeavesItToOthers(t *testing.T) {
+func TestSidecarThatMayNotRunAKeyLeavesItToOthers(t *testing.T) {
 	t.Parallel()
 	for _, cause := range []string{"lost job", "revocation"} {
 		t.Run(cause, func(t *testing.T) {
@@ -42,20 +42,20 @@ func TestSidecarThatMayNotRunATargetLeavesItToOthers(t *testing.T) {
 			eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
 				a, b := q.replica("FENCERIDER_LEND_PAUSE=10m"), q.replica()
 				q.send("x")
-				ch, jobs := taker(a, q.name, 4)
-				old := nextJobIs(q.World, jobs, 0)
+				ch, jobs := startConsumer(a, q.name, 4)
+				old := expectNextJob(q.World, jobs, 0)
 				require.NoError(t, ch.Cancel(old.ConsumerTag, false))
-				_, jobs = taker(b, q.name, 4)
-				q.Take(harness.Target(t, "x"), leaseclient.StateReleased)
-				require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+				_, jobs = startConsumer(b, q.name, 4)
+				q.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateReleased)
+				require.NoError(t, expectNextJob(q.World, jobs, 0).Ack(false))
 				if cause == "revocation" {
 					require.NoError(t, old.Ack(false))
 				}
-				taker(a, q.name, 4)
+				startConsumer(a, q.name, 4)
 
 				for n := 1; n <= 6; n++ {
 					q.send("x")
-					require.NoError(t, nextJobIs(q.World, jobs, n).Ack(false))
+					require.NoError(t, expectNextJob(q.World, jobs, n).Ack(false))
 				}
 			})
 		})
@@ -67,17 +67,17 @@ func TestLongJobsCostAWaitingJobNoAttempt(t *testing.T) {
 	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
 		a, b := q.replica(), q.replica()
 		q.send("x")
-		_, first := taker(a, q.name, 1)
-		x := nextJobIs(q.World, first, 0)
-		_, second := taker(b, q.name, 1)
+		_, first := startConsumer(a, q.name, 1)
+		x := expectNextJob(q.World, first, 0)
+		_, second := startConsumer(b, q.name, 1)
 		q.send("xy")
-		y := nextJobIs(q.World, second, 2)
+		y := expectNextJob(q.World, second, 2)
 
-		q.staysIdle(second, 12*time.Second) // longer than FENCERIDER_LEND_WAIT
+		q.assertIdle(second, 12*time.Second) // longer than FENCERIDER_LEND_WAIT
 		require.NoError(t, y.Ack(false))
 		require.NoError(t, x.Ack(false))
 
-		assert.Empty(t, nextJobIs(q.World, second, 1).Headers["x-delivery-count"])
+		assert.Empty(t, expectNextJob(q.World, second, 1).Headers["x-delivery-count"])
 	})
 }
 
@@ -104,10 +104,10 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 			w, out := harness.NewWorld(t), &harness.Output{}
 			w.WithJobs()
 			s := w.StartWith("guarded", out, []string{"exec", "--grace", "5m", "--", "sh", "-c", pool, "sh", t.TempDir()})
-			s.Says(out, "start")
+			s.WaitForOutput(out, "start")
 
 			require.NoError(t, w.Channel.Publish("", w.Queue+c.queue, false, false, amqp091.Publishing{Headers: c.headers}))
-			ch, jobs := taker(s, w.Queue+c.queue, 1)
+			ch, jobs := startConsumer(s, w.Queue+c.queue, 1)
 			other := awaitJob(w, jobs)
 			require.NoError(t, ch.Cancel(other.ConsumerTag, false))
 			if c.hangsUp {
@@ -121,11 +121,11 @@ trap 'exec 3>&-; wait; echo end; exit' TERM; echo start; wait`
 			}
 
 			w.QueueJobs("x", "x")
-			_, jobs = taker(s, w.Queue+"-jobs", 2)
+			_, jobs = startConsumer(s, w.Queue+"-jobs", 2)
 			awaitJob(w, jobs)
-			w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+			w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
 
-			s.Says(out, "start\n"+c.want)
+			s.WaitForOutput(out, "start\n"+c.want)
 		})
 	}
 }

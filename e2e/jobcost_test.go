@@ -12,26 +12,26 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestJobOfAKnownTargetNeverAsksTheRegistryAndLeavesLittle(t *testing.T) {
+func TestJobOfAKnownKeySkipsTheRegistryAndStoresLittle(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	setting, requests := w.CountRegistry()
+	setting, requests := w.CountRegistryRequests()
 	s := w.Start("guarded", setting, "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_ARRIVAL_BOUND=10s")
-	s.Ready()
+	s.WaitReady()
 	k := w.JobWorker(s.Couch, s.AMQP, 1)
 	work := func(jobs int) (asked, bytes int64) {
 		w.QueueJobs(slices.Repeat([]string{"a"}, jobs)...)
 		k.Work(jobs)
-		w.Released("a")
-		return requests.Load(), w.LastingBytes()
+		w.WaitForRelease("a")
+		return requests.Load(), w.LongLivedBytes()
 	}
 	const jobs = 10
 	askedBefore, bytesBefore := work(1)
 	if asked, bytes := work(jobs); asked != askedBefore || bytes-bytesBefore > 500*jobs {
 		t.Errorf("%d jobs: %d requests to the registry, %d bytes stay", jobs, asked-askedBefore, bytes-bytesBefore)
 	}
-	if counted, ended := w.Get("a")["jobs"], len(w.History("a")); counted != jobs+1.0 || ended != jobs+1 {
+	if counted, ended := w.Get("a")["jobs"], len(w.LeaseHistory("a")); counted != jobs+1.0 || ended != jobs+1 {
 		t.Errorf("the document counts %v jobs, the history %d", counted, ended)
 	}
 }
@@ -48,7 +48,7 @@ func TestStoreThatIsNearlyFullShowsInDoctorAndMetrics(t *testing.T) {
 	if by, _ := doctor(w, nil); by[check].State != "warning" {
 		t.Errorf("a nearly full store: %+v", by[check])
 	}
-	r, err := http.NewRequest(http.MethodGet, "http://"+w.Holding("guarded", "a").Admin+"/metrics", nil)
+	r, err := http.NewRequest(http.MethodGet, "http://"+w.StartWithLease("guarded", "a").Admin+"/metrics", nil)
 	require.NoError(t, err)
 	leasetest.Eventually(t, "the metric is above the limit of the alert", func() bool {
 		a, _ := w.Send(r)

@@ -11,25 +11,25 @@ import (
 )
 
 // The release admits the acknowledgement, and the sidecar dies before it has sent the frame.
-func TestJobRunsAgainWhenItsSidecarDiesBehindTheRelease(t *testing.T) {
+func TestJobIsRetriedWhenItsSidecarDiesAfterTheRelease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
 	// With this TTL only a release frees the target within the test.
 	a, b := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=5m"), w.Start("guarded")
-	a.Ready()
-	b.Ready()
+	a.WaitReady()
+	b.WaitReady()
 	publishJobs(w, w.Queue, "x")
-	_, jobs := taker(a, w.Queue, 1)
+	_, jobs := startConsumer(a, w.Queue, 1)
 	job := awaitJob(w, jobs)
-	written, err := count(a, of(t, job), 0)
+	written, err := incrementCounter(a, decodeJob(t, job), 0)
 	require.NoError(t, err, "the job's write")
 	require.Equal(t, http.StatusCreated, written.Code, "the job's write")
-	a.Arm("rabbit.after-begin")
+	a.ArmFailpoint("rabbit.after-begin")
 	require.NoError(t, job.Ack(false))
-	a.Hit("rabbit.after-begin")
-	w.Released("x")
-	a.Ended(syscall.SIGKILL)
-	finishesOne(b)
-	hasCounted(w, 2)
+	a.WaitForFailpoint("rabbit.after-begin")
+	w.WaitForRelease("x")
+	a.SignalAndWait(syscall.SIGKILL)
+	finishOneJob(b)
+	assertCounter(w, 2)
 }

@@ -13,19 +13,19 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func TestDeliveryHasOnlyTheTokenOfItsOwnRun(t *testing.T) {
+func TestDeliveryHasOnlyTheTokenOfItsOwnAttempt(t *testing.T) {
 	t.Parallel()
 	const header = "x-fencerider-job-token"
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	w.QueueJobs("x")
 	s := w.Start("plain")
-	s.Ready()
-	ch, jobs := taker(s, w.Queue+"-jobs", 1)
+	s.WaitReady()
+	ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 	var latest uint64
 	nextRun := func() amqp091.Delivery {
 		d := awaitJob(w, jobs)
-		held, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "x"), Deadline: time.Now().Add(time.Minute)})
+		held, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "x"), Deadline: time.Now().Add(time.Minute)})
 		require.NoError(t, err)
 		require.Equal(t, strconv.FormatUint(held.Lease.Token, 10), d.Headers[header])
 		require.Greater(t, held.Lease.Token, latest)
@@ -39,8 +39,8 @@ func TestDeliveryHasOnlyTheTokenOfItsOwnRun(t *testing.T) {
 	copied := amqp091.Publishing{Headers: second.Headers}
 	require.NoError(t, ch.Publish("", w.Queue, false, false, copied))
 	require.NoError(t, second.Ack(false))
-	w.Released("x")
-	stored := w.Received()
+	w.WaitForRelease("x")
+	stored := w.DrainQueue()
 	require.Len(t, stored, 1)
 	assert.NotContains(t, stored[0].Headers, header, "a copy that has passed the sidecar")
 
@@ -53,6 +53,6 @@ func TestDeliveryHasOnlyTheTokenOfItsOwnRun(t *testing.T) {
 	assert.NotContains(t, awaitJob(w, jobs).Headers, header, "a job without a target")
 
 	require.NoError(t, w.Channel.Publish("", w.Queue, false, false, copied))
-	_, others := taker(s, w.Queue, 1)
+	_, others := startConsumer(s, w.Queue, 1)
 	assert.NotContains(t, awaitJob(w, others).Headers, header, "a queue without leases")
 }

@@ -21,24 +21,24 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// jobTaker is a worker of the queue of [harness.World.WithJobs], with one job at a time.
-type jobTaker struct {
+// jobConsumer is a worker of the queue of [harness.World.WithJobs], with one job at a time.
+type jobConsumer struct {
 	*harness.Sidecar
 	channel *amqp091.Channel
 	jobs    <-chan amqp091.Delivery
 }
 
-// startTaker starts a sidecar whose leases outlast a busy machine, and its worker.
-func startTaker(w *harness.World, build string, settings ...string) jobTaker {
+// startJobConsumer starts a sidecar whose leases outlast a busy machine, and its worker.
+func startJobConsumer(w *harness.World, build string, settings ...string) jobConsumer {
 	w.T.Helper()
-	k := jobTaker{Sidecar: w.Start(build, append([]string{"FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s", "FENCERIDER_LOG_LEVEL=info"}, settings...)...)}
-	k.Ready()
-	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 1)
+	k := jobConsumer{Sidecar: w.Start(build, append([]string{"FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s", "FENCERIDER_LOG_LEVEL=info"}, settings...)...)}
+	k.WaitReady()
+	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 1)
 	return k
 }
 
-// gets sends a job, and returns its delivery. A job with an empty key has none.
-func (k jobTaker) gets(key, kind, id string) amqp091.Delivery {
+// receive sends a job, and returns its delivery. A job with an empty key has none.
+func (k jobConsumer) receive(key, kind, id string) amqp091.Delivery {
 	w := k.World
 	w.T.Helper()
 	job := amqp091.Publishing{Headers: amqp091.Table{"task": kind}, MessageId: id}
@@ -49,29 +49,29 @@ func (k jobTaker) gets(key, kind, id string) amqp091.Delivery {
 	return awaitJob(w, k.jobs)
 }
 
-func (k jobTaker) rejects(key, kind, id string) {
+func (k jobConsumer) reject(key, kind, id string) {
 	k.World.T.Helper()
-	require.NoError(k.World.T, k.gets(key, kind, id).Reject(false))
+	require.NoError(k.World.T, k.receive(key, kind, id).Reject(false))
 }
 
-// completes does a job that stores a new document.
-func (k jobTaker) completes(key, kind, id string) {
+// complete does a job that stores a new document.
+func (k jobConsumer) complete(key, kind, id string) {
 	k.World.T.Helper()
-	job := k.gets(key, kind, id)
-	k.Wrote(id, `{"target":"`+key+`"}`)
+	job := k.receive(key, kind, id)
+	k.MustPut(id, `{"target":"`+key+`"}`)
 	require.NoError(k.World.T, job.Ack(false))
 }
 
-// losesResult does a job that writes for another key, and is rejected.
-func (k jobTaker) losesResult(key, kind, id, foreignKey string) {
+// dropResult does a job that writes for another key, and is rejected.
+func (k jobConsumer) dropResult(key, kind, id, foreignKey string) {
 	k.World.T.Helper()
-	job := k.gets(key, kind, id)
+	job := k.receive(key, kind, id)
 	require.Equal(k.World.T, http.StatusForbidden, sendThrough(k.Sidecar, http.MethodPut, "/"+id, `{"target":"`+foreignKey+`"}`).Code)
 	require.NoError(k.World.T, job.Reject(false))
 }
 
-// leaves closes the worker's channel, so that the next job goes to another worker.
-func (k jobTaker) leaves() {
+// closeChannel closes the worker's channel, so that the next job goes to another worker.
+func (k jobConsumer) closeChannel() {
 	k.World.T.Helper()
 	require.NoError(k.World.T, k.channel.Close())
 }
@@ -80,7 +80,7 @@ func (k jobTaker) leaves() {
 func failedIDs(s *harness.Sidecar, flags string) (ids []string) {
 	s.World.T.Helper()
 	var found why.Failures
-	_, out := askSocket(s, "failures --json "+flags)
+	_, out := runSocketCommand(s, "failures --json "+flags)
 	require.NoError(s.World.T, json.Unmarshal([]byte(out), &found), out)
 	for _, r := range found.Rows {
 		ids = append(ids, r.MessageID)
@@ -88,32 +88,32 @@ func failedIDs(s *harness.Sidecar, flags string) (ids []string) {
 	return ids
 }
 
-func journalKeys(t *testing.T, own *harness.OwnStore) string {
+func journalKeys(t *testing.T, own *harness.DedicatedStore) string {
 	t.Helper()
-	keys, err := own.Text("EVAL", "return table.concat(redis.call('KEYS', '*journal*'), ' ')", "0")
+	keys, err := own.DoString("EVAL", "return table.concat(redis.call('KEYS', '*journal*'), ' ')", "0")
 	require.NoError(t, err)
 	return keys
 }
 
-func TestFailedRunsAreFoundAfterADeploy(t *testing.T) {
+func TestFailedAttemptsAreFoundAfterADeploy(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	hanging := startTaker(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
-	hanging.gets("order-7", "ship", "hung")
-	prints(hanging.Sidecar, "failures", "hung")
-	hanging.Ended(syscall.SIGKILL)
-	old := startTaker(w, "plain")
+	hanging := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
+	hanging.receive("order-7", "ship", "hung")
+	waitForCommandOutput(hanging.Sidecar, "failures", "hung")
+	hanging.SignalAndWait(syscall.SIGKILL)
+	old := startJobConsumer(w, "plain")
 	require.NoError(t, awaitJob(w, old.jobs).Ack(false))
-	old.losesResult("order-7", "ship", "lost", "user-1")
-	old.rejects("", "mail", "keyless")
-	old.completes("order-8", "bill", "healthy")
-	old.gets("order-8", "bill", "cut-off")
-	old.leaves()
+	old.dropResult("order-7", "ship", "lost", "user-1")
+	old.reject("", "mail", "keyless")
+	old.complete("order-8", "bill", "healthy")
+	old.receive("order-8", "bill", "cut-off")
+	old.closeChannel()
 
 	old.Stop()
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 
 	for flags, want := range map[string][]string{
 		"":                                  {"keyless", "lost", "hung"},
@@ -127,14 +127,14 @@ func TestFailedRunsAreFoundAfterADeploy(t *testing.T) {
 	} {
 		assert.Equal(t, want, failedIDs(s, flags), flags)
 	}
-	prints(s, "failures", "result_lost (rejected) order-7", "(ship, id lost)", "a write for user-1 was refused: lease_lost")
-	prints(s, "why order-7", "lost results "+process(old.Sidecar)+", gone)", "id lost", "run: result_lost (rejected)", "run: repeated (time_exceeded)")
-	prints(s, "why user-1", "lost results", "id lost", "order-7")
-	assert.Contains(t, harness.Must(t, w.Command(nil, "failures")), "id lost", "without a sidecar")
+	waitForCommandOutput(s, "failures", "result_lost (rejected) order-7", "(ship, id lost)", "a write for user-1 was refused: lease_lost")
+	waitForCommandOutput(s, "why order-7", "lost results "+processLabel(old.Sidecar)+", gone)", "id lost", "run: result_lost (rejected)", "run: repeated (time_exceeded)")
+	waitForCommandOutput(s, "why user-1", "lost results", "id lost", "order-7")
+	assert.Contains(t, harness.MustRun(t, w.Command(nil, "failures")), "id lost", "without a sidecar")
 }
 
-// reports sends the error of a job on the event socket, as a worker without a library does.
-func (k jobTaker) reports(job amqp091.Delivery, errorType, message string) {
+// reportError sends the error of a job on the event socket, as a worker without a library does.
+func (k jobConsumer) reportError(job amqp091.Delivery, errorType, message string) {
 	t := k.World.T
 	t.Helper()
 	conn, err := net.Dial("unix", filepath.Join(k.Dir, "s", "events.sock"))
@@ -149,15 +149,15 @@ func TestErrorThatComesAfterTheRowIsShownWithoutItsSecret(t *testing.T) {
 	for setting, want := range map[string]string{"message": "KeyError: no user for token=*** <b>", "type": "KeyError"} {
 		w := harness.NewWorld(t)
 		w.WithJobs()
-		k := startTaker(w, "plain", "FENCERIDER_JOB_ERRORS="+setting)
-		job := k.gets("order-7", "ship", "late")
+		k := startJobConsumer(w, "plain", "FENCERIDER_JOB_ERRORS="+setting)
+		job := k.receive("order-7", "ship", "late")
 		require.NoError(t, job.Reject(false))
-		prints(k.Sidecar, "failures", "its log may say why")
+		waitForCommandOutput(k.Sidecar, "failures", "its log may say why")
 
-		k.reports(job, "KeyError", "no user for token=hunter2 <b>")
+		k.reportError(job, "KeyError", "no user for token=hunter2 <b>")
 
-		shown := prints(k.Sidecar, "failures --json", `"times":1`, "KeyError") + prints(k.Sidecar, "failures", want) + prints(k.Sidecar, "why order-7", want)
-		shown += pageThatSays(t, k.Sidecar, want) + k.Logs()
+		shown := waitForCommandOutput(k.Sidecar, "failures --json", `"times":1`, "KeyError") + waitForCommandOutput(k.Sidecar, "failures", want) + waitForCommandOutput(k.Sidecar, "why order-7", want)
+		shown += waitForPageText(t, k.Sidecar, want) + k.Logs()
 		assert.NotContains(t, shown, "hunter2")
 		assert.Equal(t, setting == "message", strings.Contains(shown, "no user"))
 	}
@@ -167,40 +167,40 @@ func TestJobThatItsWorkerRequeuesIsListedAndClosedChannelsAreCounted(t *testing.
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 
-	job := k.gets("order-7", "tasks.ship", "always-fails")
+	job := k.receive("order-7", "tasks.ship", "always-fails")
 	for range 3 {
 		require.NoError(t, job.Reject(true))
 		job = awaitJob(w, k.jobs)
 	}
 	require.NoError(t, job.Ack(false))
-	k.gets("order-8", "tasks.bill", "deployed")
-	k.leaves()
+	k.receive("order-8", "tasks.bill", "deployed")
+	k.closeChannel()
 
-	listed := prints(k.Sidecar, "failures", "3 1 requeued tasks.ship the worker has requeued the job", "1 row of a closed channel is left out", "--all")
+	listed := waitForCommandOutput(k.Sidecar, "failures", "3 1 requeued tasks.ship the worker has requeued the job", "1 row of a closed channel is left out", "--all")
 	assert.NotContains(t, listed, "deployed")
-	prints(k.Sidecar, "failures --id deployed", "no failed run was found", "1 row of a closed channel")
+	waitForCommandOutput(k.Sidecar, "failures --id deployed", "no failed run was found", "1 row of a closed channel")
 	assert.Equal(t, []string{"deployed", "always-fails"}, failedIDs(k.Sidecar, "--all --kind tasks.* --since 2d"))
-	assert.NotContains(t, pageThatSays(t, k.Sidecar, "always-fails"), "id deployed")
+	assert.NotContains(t, waitForPageText(t, k.Sidecar, "always-fails"), "id deployed")
 }
 
 func TestChannelThatRabbitMQClosesHasItsReasonInTheRowAndTheLog(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 	require.NoError(t, k.channel.Close())
-	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 2)
-	k.gets("order-7", "ship", "keyed")
-	k.gets("", "mail", "keyless")
+	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 2)
+	k.receive("order-7", "ship", "keyed")
+	k.receive("", "mail", "keyless")
 
 	_, err := k.channel.QueueDeclarePassive(w.Queue+"-missing", false, false, false, false, nil)
 
 	require.Error(t, err)
-	prints(k.Sidecar, "failures", "RabbitMQ itself has closed the channel in 2 of them")
+	waitForCommandOutput(k.Sidecar, "failures", "RabbitMQ itself has closed the channel in 2 of them")
 	for _, id := range []string{"keyed", "keyless"} {
-		prints(k.Sidecar, "failures --all --id "+id, "RabbitMQ has closed the channel: NOT_FOUND - no queue")
+		waitForCommandOutput(k.Sidecar, "failures --all --id "+id, "RabbitMQ has closed the channel: NOT_FOUND - no queue")
 	}
 	assert.Regexp(t, `RabbitMQ has closed a channel.*"jobs":2.*NOT_FOUND - no queue`, k.Logs())
 }
@@ -209,33 +209,33 @@ func TestWhyFindsAJobByItsID(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 
-	k.rejects("order-7", "ship", "2d94839c-rejected")
-	k.rejects("", "mail", "39272adf-keyless")
-	k.gets("order-8", "ship", "c81d5a36-running")
+	k.reject("order-7", "ship", "2d94839c-rejected")
+	k.reject("", "mail", "39272adf-keyless")
+	k.receive("order-8", "ship", "c81d5a36-running")
 
-	prints(k.Sidecar, "why 2d94839c-rejected", "is the id of a job", "order-7 is free", "run: rejected")
-	prints(k.Sidecar, "why 39272adf", "is the id of a job", "rejected no key", "id 39272adf-keyless")
-	prints(k.Sidecar, "why c81d5a36-running", "is the id of a job", "order-8 is held by")
-	prints(k.Sidecar, "why 2d94839", "no holder")
+	waitForCommandOutput(k.Sidecar, "why 2d94839c-rejected", "is the id of a job", "order-7 is free", "run: rejected")
+	waitForCommandOutput(k.Sidecar, "why 39272adf", "is the id of a job", "rejected no key", "id 39272adf-keyless")
+	waitForCommandOutput(k.Sidecar, "why c81d5a36-running", "is the id of a job", "order-8 is held by")
+	waitForCommandOutput(k.Sidecar, "why 2d94839", "no holder")
 	assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "?key=2d94839c").Body, "The latest leases of <strong>order-7")
 }
 
-func TestLostResultOfReportAndJournalIsShownOnce(t *testing.T) {
+func TestDroppedResultInReportAndJournalIsShownOnce(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 
 	for range 2 {
-		k.losesResult("order-7", "ship", "twice", "user-1")
+		k.dropResult("order-7", "ship", "twice", "user-1")
 	}
 
-	prints(k.Sidecar, "sidecars", "has lost results: 2")
-	assert.Equal(t, 1, strings.Count(prints(k.Sidecar, "why user-1", "2 times"), "id twice"))
+	waitForCommandOutput(k.Sidecar, "sidecars", "has lost results: 2")
+	assert.Equal(t, 1, strings.Count(waitForCommandOutput(k.Sidecar, "why user-1", "2 times"), "id twice"))
 	var answer why.Answer
-	require.NoError(t, json.Unmarshal([]byte(prints(k.Sidecar, "why --json user-1")), &answer))
+	require.NoError(t, json.Unmarshal([]byte(waitForCommandOutput(k.Sidecar, "why --json user-1")), &answer))
 	assert.Len(t, answer.Locks[0].LostResults, 2)
 	assert.EqualValues(t, 2, k.Metric(`fencerider_job_runs_total{outcome="result_lost"}`))
 	assert.EqualValues(t, 2, k.Metric(`fencerider_job_in_hand_seconds_count{kind="ship"}`))
@@ -256,27 +256,27 @@ func TestNobodyReadsTheRowsOfAnotherOwnerOrTenant(t *testing.T) {
 	fleet := map[string][]string{"alice": tenantOf("alice"), "bob": tenantOf("bob"), "stranger": append(tenantOf("alice"), "FENCERIDER_PRINCIPAL_ID=stranger")}
 	sidecars := map[string]*harness.Sidecar{}
 	for name, settings := range fleet {
-		k := startTaker(w, "plain", settings...)
-		k.rejects("order-7", "ship", "keyed-of-"+name)
-		k.rejects("", "mail", "keyless-of-"+name)
-		prints(k.Sidecar, "failures", "keyed-of-"+name, "keyless-of-"+name)
-		k.leaves()
+		k := startJobConsumer(w, "plain", settings...)
+		k.reject("order-7", "ship", "keyed-of-"+name)
+		k.reject("", "mail", "keyless-of-"+name)
+		waitForCommandOutput(k.Sidecar, "failures", "keyed-of-"+name, "keyless-of-"+name)
+		k.closeChannel()
 		sidecars[name] = k.Sidecar
 	}
 
 	for name, s := range sidecars {
-		page := pageThatSays(t, s, "keyless-of-"+name)
+		page := waitForPageText(t, s, "keyless-of-"+name)
 		assert.Contains(t, page, "rejected by hour: 2 in all")
-		shown := page + pageFor(t, s, "localhost", "?key=order-7").Body + prints(s, "why --json order-7", "keyed-of-"+name) + prints(s, "failures --all --json")
-		shown += prints(s, "why keyed-of-alice") + prints(s, "why keyless-of-stranger") + prints(s, "failures", "4 rows are of other owners or scopes")
+		shown := page + pageFor(t, s, "localhost", "?key=order-7").Body + waitForCommandOutput(s, "why --json order-7", "keyed-of-"+name) + waitForCommandOutput(s, "failures --all --json")
+		shown += waitForCommandOutput(s, "why keyed-of-alice") + waitForCommandOutput(s, "why keyless-of-stranger") + waitForCommandOutput(s, "failures", "4 rows are of other owners or scopes")
 		shown = strings.NewReplacer("keyed-of-alice:", "", "keyless-of-stranger:", "").Replace(shown) // the question of an empty answer
 		assert.NotRegexp(t, `(keyed|keyless)-of-`, strings.ReplaceAll(shown, "-of-"+name, ""), name)
 		assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "-of-", "a remote caller")
 	}
 
-	assert.Equal(t, 6, strings.Count(harness.Must(t, w.Command(nil, "failures", "--all-owners")), "-of-"))
+	assert.Equal(t, 6, strings.Count(harness.MustRun(t, w.Command(nil, "failures", "--all-owners")), "-of-"))
 	var answer why.Answer
-	require.NoError(t, json.Unmarshal([]byte(harness.Must(t, w.Command(fleet["bob"], "why", "--all-owners", "--json", "order-7"))), &answer))
+	require.NoError(t, json.Unmarshal([]byte(harness.MustRun(t, w.Command(fleet["bob"], "why", "--all-owners", "--json", "order-7"))), &answer))
 	assert.Len(t, answer.Locks, 2, "the rows name a lock that the policy does not")
 	for _, l := range answer.Locks {
 		for _, r := range l.Failed {
@@ -285,32 +285,32 @@ func TestNobodyReadsTheRowsOfAnotherOwnerOrTenant(t *testing.T) {
 	}
 }
 
-func TestFloodOfFailuresLeavesASmallValkeyToTheJobs(t *testing.T) {
+func TestFloodOfFailuresDoesNotFillASmallValkey(t *testing.T) {
 	t.Parallel()
 	const flood, room = 2400, 1 << 20
 	own := harness.NewStore(t, "--appendfsync", "everysec")
 	w := own.World()
 	w.WithJobs()
-	k := startTaker(w, "plain", "FENCERIDER_LOG_LEVEL=error")
-	k.completes("order-1", "ship", "first")
-	k.rejects("order-1", "ship", "before")
-	prints(k.Sidecar, "failures", "id before")
+	k := startJobConsumer(w, "plain", "FENCERIDER_LOG_LEVEL=error")
+	k.complete("order-1", "ship", "first")
+	k.reject("order-1", "ship", "before")
+	waitForCommandOutput(k.Sidecar, "failures", "id before")
 	memory, err := w.Store.Memory(t.Context())
 	require.NoError(t, err)
 	own.Do("CONFIG", "SET", "maxmemory", strconv.FormatInt((memory.Used+room/4)*10/7, 10))
 
 	// Jobs without a key need no memory but for their rows, which have about 2 MB.
 	for n := range flood {
-		if k.rejects("", strings.Repeat("k", 100), fmt.Sprintf("%0255d", n)); n%100 == 99 {
-			k.completes("order-1", "ship", fmt.Sprint("healthy-", n))
+		if k.reject("", strings.Repeat("k", 100), fmt.Sprintf("%0255d", n)); n%100 == 99 {
+			k.complete("order-1", "ship", fmt.Sprint("healthy-", n))
 			leasetest.Eventually(t, "the sidecar has written most rows", func() bool {
 				return n%400 != 399 || len(failedIDs(k.Sidecar, ""))+int(k.Metric("fencerider_journal_dropped_total")) > n
 			})
 		}
 	}
 
-	pageThatSays(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", flood+1))
-	prints(k.Sidecar, "failures --id before", "id before", "Rows are missing")
+	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", flood+1))
+	waitForCommandOutput(k.Sidecar, "failures --id before", "id before", "Rows are missing")
 	assert.Equal(t, flood+1, len(failedIDs(k.Sidecar, ""))+int(k.Metric("fencerider_journal_dropped_total")))
 	assert.EqualValues(t, flood/100+1, k.Metric(`fencerider_job_runs_total{outcome="acknowledged"}`))
 	assert.Zero(t, k.Metric(`fencerider_job_runs_total{outcome="repeated"}`))
@@ -326,31 +326,31 @@ func TestNoJobWaitsForTheJournalInAFrozenValkey(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	w.WithJobs()
-	k := startTaker(w, "plain")
-	k.rejects("", "mail", "before")
-	prints(k.Sidecar, "failures", "id before")
+	k := startJobConsumer(w, "plain")
+	k.reject("", "mail", "before")
+	waitForCommandOutput(k.Sidecar, "failures", "id before")
 
 	require.NoError(t, own.Cmd.Process.Signal(syscall.SIGSTOP))
 	// Jobs without a key need no lease. They go on until the sidecar has given up a call, and holds no more rows.
 	rejected := 1
 	leasetest.Eventually(t, "the sidecar drops rows", func() bool {
 		for range 50 {
-			k.rejects("", "mail", fmt.Sprint(rejected))
+			k.reject("", "mail", fmt.Sprint(rejected))
 			rejected++
 		}
-		return k.Metric("fencerider_journal_dropped_total") > 0 && strings.Contains(k.Shows(t), `"ready":false`)
+		return k.Metric("fencerider_journal_dropped_total") > 0 && strings.Contains(k.StatusJSON(t), `"ready":false`)
 	})
 	require.NoError(t, own.Cmd.Process.Signal(syscall.SIGCONT))
 
-	pageThatSays(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", rejected))
+	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", rejected))
 	leasetest.Eventually(t, "each run has a row, or is counted as dropped", func() bool {
 		return len(failedIDs(k.Sidecar, ""))+int(k.Metric("fencerider_journal_dropped_total")) == rejected
 	})
-	assert.NotContains(t, prints(k.Sidecar, "failures", "Rows are missing"), "times since")
+	assert.NotContains(t, waitForCommandOutput(k.Sidecar, "failures", "Rows are missing"), "times since")
 
 	require.NoError(t, own.Cmd.Process.Signal(syscall.SIGSTOP))
-	k.rejects("", "mail", "last")
-	k.leaves()
+	k.reject("", "mail", "last")
+	k.closeChannel()
 	k.Stop()
 	assert.Contains(t, k.Logs(), "has not taken the last failed runs")
 }
@@ -360,21 +360,21 @@ func TestJournalWritesNoKeyIntoAnEmptiedValkey(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	w.WithJobs()
-	k := startTaker(w, "plain", "FENCERIDER_LOG_LEVEL=debug")
-	k.completes("order-7", "ship", "healthy")
-	w.Released("order-7")
+	k := startJobConsumer(w, "plain", "FENCERIDER_LOG_LEVEL=debug")
+	k.complete("order-7", "ship", "healthy")
+	w.WaitForRelease("order-7")
 
 	own.Do("FLUSHALL")
-	k.rejects("", "mail", "meanwhile")
+	k.reject("", "mail", "meanwhile")
 	leasetest.Eventually(t, "the sidecar has tried to write", func() bool {
 		return strings.Contains(k.Logs(), "the journal of failed runs was not written") || journalKeys(t, own) != ""
 	})
 
 	assert.Empty(t, journalKeys(t, own))
-	code, text := askSocket(k.Sidecar, "failures")
+	code, text := runSocketCommand(k.Sidecar, "failures")
 	assert.NotZero(t, code, text)
-	harness.Must(t, w.Command(nil, "recover", "--reason", "emptied"))
-	prints(k.Sidecar, "failures", "id meanwhile")
+	harness.MustRun(t, w.Command(nil, "recover", "--reason", "emptied"))
+	waitForCommandOutput(k.Sidecar, "failures", "id meanwhile")
 }
 
 func TestHealthyAndObservedJobsLeaveNoRow(t *testing.T) {
@@ -382,14 +382,14 @@ func TestHealthyAndObservedJobsLeaveNoRow(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	w.WithJobs()
-	healthy := startTaker(w, "plain")
-	healthy.completes("order-7", "ship", "healthy")
-	healthy.leaves()
-	observer := startTaker(w, "plain", "FENCERIDER_MODE=observe")
-	observer.rejects("order-7", "ship", "observed")
-	observer.rejects("", "ship", "keyless")
-	observer.leaves()
-	prints(healthy.Sidecar, "failures", "no failed run was found", "1 sidecar records no failed runs")
+	healthy := startJobConsumer(w, "plain")
+	healthy.complete("order-7", "ship", "healthy")
+	healthy.closeChannel()
+	observer := startJobConsumer(w, "plain", "FENCERIDER_MODE=observe")
+	observer.reject("order-7", "ship", "observed")
+	observer.reject("", "ship", "keyless")
+	observer.closeChannel()
+	waitForCommandOutput(healthy.Sidecar, "failures", "no failed run was found", "1 sidecar records no failed runs")
 
 	healthy.Stop()
 	observer.Stop()
@@ -397,24 +397,24 @@ func TestHealthyAndObservedJobsLeaveNoRow(t *testing.T) {
 	assert.Empty(t, regexp.MustCompile(`\S+:journal:(kinds|writer):\S+ ?`).ReplaceAllString(journalKeys(t, own), ""))
 }
 
-func TestPageHasTheTimesOfEachKindForTheFleetAfterADeploy(t *testing.T) {
+func TestStatusPageHasFleetDurationsByKindAfterADeploy(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	for version := range 2 {
-		old := startTaker(w, "plain")
+		old := startJobConsumer(w, "plain")
 		for n := range 2 {
-			old.completes("order-7", "ship", fmt.Sprint("job-", version, "-", n))
+			old.complete("order-7", "ship", fmt.Sprint("job-", version, "-", n))
 		}
-		old.rejects("order-7", "bill", "failed")
-		old.leaves()
+		old.reject("order-7", "bill", "failed")
+		old.closeChannel()
 		old.Stop()
 	}
 
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 
-	assert.NotContains(t, pageThatSays(t, s, "ship by hour: 4 runs in all"), "bill by hour")
+	assert.NotContains(t, waitForPageText(t, s, "ship by hour: 4 runs in all"), "bill by hour")
 	assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "ship", "a remote caller")
 }
 
@@ -422,11 +422,11 @@ func TestJournalWorksOnACluster(t *testing.T) {
 	t.Parallel()
 	w := harness.NewCluster(t).World()
 	w.WithJobs()
-	k := startTaker(w, "plain")
+	k := startJobConsumer(w, "plain")
 
-	k.losesResult("order-7", "ship", "lost", "user-1")
+	k.dropResult("order-7", "ship", "lost", "user-1")
 
-	prints(k.Sidecar, "failures", "id lost")
-	prints(k.Sidecar, "why order-7", "run: result_lost")
-	pageThatSays(t, k.Sidecar, "result_lost by hour: 1 in all")
+	waitForCommandOutput(k.Sidecar, "failures", "id lost")
+	waitForCommandOutput(k.Sidecar, "why order-7", "run: result_lost")
+	waitForPageText(t, k.Sidecar, "result_lost by hour: 1 in all")
 }

@@ -73,8 +73,8 @@ type kubelet struct {
 	restarts int
 }
 
-// ask sends a probe and reports whether it succeeds.
-func (k *kubelet) ask(ctx context.Context, p probe) bool {
+// runProbe sends a probe and reports whether it succeeds.
+func (k *kubelet) runProbe(ctx context.Context, p probe) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.Timeout)*time.Second)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+k.admin+p.HTTPGet.Path, nil)
@@ -126,7 +126,7 @@ func (k *kubelet) run(ctx context.Context) error {
 func (k *kubelet) watch(ctx context.Context, ended <-chan struct{}) {
 	p, failed := k.startup, 0
 	for {
-		ok := k.ask(ctx, p)
+		ok := k.runProbe(ctx, p)
 		switch {
 		case ok && p == k.startup:
 			p, failed = k.liveness, 0
@@ -147,17 +147,17 @@ func (k *kubelet) watch(ctx context.Context, ended <-chan struct{}) {
 	}
 }
 
-// deafWorker returns a worker that knows nothing of leases. It ignores answers and signals, and writes
+// startWorkerIgnoringEvents returns a worker that knows nothing of leases. It ignores answers and signals, and writes
 // documents all the time. Each document has an id of the worker's process (its life).
-func deafWorker(s *harness.Sidecar) *exec.Cmd {
+func startWorkerIgnoringEvents(s *harness.Sidecar) *exec.Cmd {
 	cmd := exec.Command("bash", "-c", fmt.Sprintf(`trap "" TERM INT HUP; life=$(cat /proc/sys/kernel/random/uuid); n=0
 		while :; do n=$((n+1)); curl -s -m 5 -o /dev/null -X PUT -H "Authorization: %s" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "http://%s/%s/$life-$n"; sleep 0.1; done`,
-		s.World.Basic(), s.Couch, s.World.DB))
+		s.World.BasicAuthHeader(), s.Couch, s.World.DB))
 	return cmd
 }
 
-// lives returns the fencing tokens under which each life of a worker has written.
-func lives(w *harness.World) map[string]map[uint64]bool {
+// tokensByWorkerProcess returns the fencing tokens under which each life of a worker has written.
+func tokensByWorkerProcess(w *harness.World) map[string]map[uint64]bool {
 	w.T.Helper()
 	out := map[string]map[uint64]bool{}
 	rows, _ := w.Direct(http.MethodGet, "/_all_docs?include_docs=true", "", http.StatusOK).JSON()["rows"].([]any)
@@ -178,10 +178,10 @@ func lives(w *harness.World) map[string]map[uint64]bool {
 	return out
 }
 
-// oneLease checks that no life of a worker has written under more than one lease.
-func oneLease(w *harness.World) {
+// assertOneLeasePerProcess checks that no life of a worker has written under more than one lease.
+func assertOneLeasePerProcess(w *harness.World) {
 	w.T.Helper()
-	for life, tokens := range lives(w) {
+	for life, tokens := range tokensByWorkerProcess(w) {
 		if len(tokens) != 1 {
 			w.T.Errorf("life %s has written under the tokens %v", life, tokens)
 		}
@@ -190,7 +190,7 @@ func oneLease(w *harness.World) {
 
 // wroteUnder reports whether a worker has written under a token.
 func wroteUnder(w *harness.World, token uint64) bool {
-	for _, tokens := range lives(w) {
+	for _, tokens := range tokensByWorkerProcess(w) {
 		if tokens[token] {
 			return true
 		}
@@ -210,22 +210,22 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 		token string
 	}{
 		"sidecar killed, another one has had the target": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
-			s.Ended(syscall.SIGKILL)
-			b := w.Holding("guarded", "target")
-			b.Wrote("successor", `{}`)
+			s.SignalAndWait(syscall.SIGKILL)
+			b := w.StartWithLease("guarded", "target")
+			b.MustPut("successor", `{}`)
 			b.Stop()
-			return startAgain(s)
+			return restartSidecar(s)
 		}, 3, "token-of-the-manifest"},
 		"revoked, with a released manifest": {func(w *harness.World, s *harness.Sidecar) *harness.Sidecar {
-			w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
+			w.InvalidateLease(harness.Identity(w.T, "target"), leaseclient.StateRevoked)
 			return s
 		}, 2, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			s := w.Holding("guarded", "target", "FENCERIDER_EXPOSE=admin", "FENCERIDER_SERVICE_PROBE_TOKEN="+tc.token)
-			k := &kubelet{admin: s.Admin, token: tc.token, start: func() *exec.Cmd { return deafWorker(s) }}
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_EXPOSE=admin", "FENCERIDER_SERVICE_PROBE_TOKEN="+tc.token)
+			k := &kubelet{admin: s.Admin, token: tc.token, start: func() *exec.Cmd { return startWorkerIgnoringEvents(s) }}
 			k.startup, k.liveness = probes(t, "deploy/kubernetes/worker-with-sidecar.yaml")
 			var group sync.WaitGroup
 			ctx, end := context.WithCancel(t.Context())
@@ -239,8 +239,8 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 			lost := time.Now()
 			leasetest.EventuallyIn(t, time.Minute, "the worker is back at work", func() bool { return wroteUnder(w, tc.next) })
 			t.Logf("back at work after %v", time.Since(lost).Round(time.Second))
-			s.Ready()
-			oneLease(w)
+			s.WaitReady()
+			assertOneLeasePerProcess(w)
 			if warned := strings.Contains(s.Logs(), "pose as the kubelet"); warned != (tc.token == "") {
 				t.Errorf("the sidecar must warn of probes without a token, and of no others; it has warned: %v", warned)
 			}

@@ -21,7 +21,7 @@ func TestLateArrivalComesBeforeTheSuccessor(t *testing.T) {
 	t.Parallel()
 	for name, late := range map[string]amqp091.Publishing{
 		"a message":            {},
-		"a repeatable message": harness.Repeatable("a1"),
+		"a repeatable message": harness.IdempotentMessage("a1"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -35,16 +35,16 @@ func TestLateArrivalComesBeforeTheSuccessor(t *testing.T) {
 func lateArrival(t *testing.T, late amqp091.Publishing) {
 	w := harness.NewRecommendedWorld(t, harness.WorkerLogin)
 	link, via := harness.Link(t, w.AMQP)
-	a := w.Holding("guarded", "target", "FENCERIDER_AMQP_URL="+via)
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_AMQP_URL="+via)
 	k := a.Worker()
-	k.Confirmed("a0")
+	k.MustPublish("a0")
 	sent, arrives := link.Seen(string(late.Body)), link.HoldRequests()
 	defer arrives()
 	require.NoError(t, k.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, late))
 	<-sent
 	a.Signal(syscall.SIGKILL)
 
-	b := w.Holding("guarded", "target")
+	b := w.StartWithLease("guarded", "target")
 	next, err := b.Worker().Publish("b1")
 	require.NoError(t, err)
 	select {
@@ -57,10 +57,10 @@ func lateArrival(t *testing.T, late amqp091.Publishing) {
 	if ok, err := next.WaitContext(ctx); !ok || err != nil {
 		t.Fatalf("confirmed %v, %v", ok, err)
 	}
-	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.HasUnsettledCommits() })
 	var got []string
 	commits := map[any]string{}
-	for _, m := range w.Received() {
+	for _, m := range w.DrainQueue() {
 		id := m.Headers[fence.HeaderCommitID]
 		if commits[id] == "" {
 			got = append(got, string(m.Body))

@@ -15,11 +15,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
+func TestFiftyConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	t.Parallel()
 	const workers, rounds = 50, 200
 	w := harness.NewWorld(t)
-	id := harness.Target(t, "raced")
+	id := harness.Identity(t, "raced")
 	var last uint64
 
 	for round := range rounds {
@@ -57,7 +57,7 @@ func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
 			t.Fatalf("round %d: token %d after %d", round, l.Token, last)
 		}
 		last = l.Token
-		if n := w.Counter(id); n != last {
+		if n := w.LastToken(id); n != last {
 			t.Fatalf("round %d: counter %d, token %d", round, n, last)
 		}
 
@@ -69,19 +69,19 @@ func TestFiftyAtOnceHaveOneWinner(t *testing.T) {
 	}
 }
 
-func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
+func TestAcquireWhoseResponseIsLost(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	cut, via := harness.Link(t, w.Valkey)
 	s := w.Start("guarded", "FENCERIDER_VALKEY_URL="+via)
-	s.Ready()
+	s.WaitReady()
 	events := s.Events()
-	harness.Until(t, events, "snapshot")
+	harness.WaitForEvent(t, events, "snapshot")
 
 	const body = `{"target_id":"cut","request_id":"request_cut","ttl_ms":30000}`
-	cut.LoseAnswers(true)
+	cut.DropReplies(true)
 	first := s.Control("/v1/leases/acquire", body)
-	cut.LoseAnswers(false)
+	cut.DropReplies(false)
 	require.Equal(t, http.StatusServiceUnavailable, first.Code, "%+v", first)
 	c := first.JSON()["code"]
 	if c != "lease_outcome_unknown" {
@@ -90,7 +90,7 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 
 	var leases []map[string]any
 	for range 2 {
-		var a harness.Answer
+		var a harness.Response
 		leasetest.Eventually(t, "the store is back", func() bool {
 			a = s.Control("/v1/leases/acquire", body)
 			return a.Code == http.StatusOK
@@ -102,30 +102,30 @@ func TestAcquireWhoseAnswerIsCutOff(t *testing.T) {
 	assert.Equal(t, leases[1]["lease_id"], leases[0]["lease_id"], "%v %v", leases[0], leases[1])
 	assert.Equal(t, leases[1]["fencing_token"], leases[0]["fencing_token"], "%v %v", leases[0], leases[1])
 	assert.Equal(t, 1.0, leases[0]["fencing_token"], "%v %v", leases[0], leases[1])
-	if n := w.Counter(harness.Target(t, "cut")); n != 1 {
+	if n := w.LastToken(harness.Identity(t, "cut")); n != 1 {
 		t.Errorf("the counter moved to %d", n)
 	}
 
 	// Both requests returned the same lease, so there is one event.
-	harness.Until(t, events, "lease_acquired")
+	harness.WaitForEvent(t, events, "lease_acquired")
 	s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, leases[0]["lease_id"]))
-	harness.Until(t, events, "lease_released")
+	harness.WaitForEvent(t, events, "lease_released")
 	s.Stop()
 	for e := range events {
 		if e["event"] == "lease_acquired" || e["event"] == "lease_lost" {
 			t.Errorf("a second event: %v", e)
 		}
 	}
-	cut.Down(true)
+	cut.SetDown(true)
 }
 
 func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := w.Start("guarded")
-	s.Ready()
+	s.WaitReady()
 	events := s.Events()
-	harness.Until(t, events, "snapshot")
+	harness.WaitForEvent(t, events, "snapshot")
 
 	ids := map[string]string{}
 	for i := range 20 {
@@ -162,7 +162,7 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 	}
 
 	s.Stop()
-	if e := harness.Until(t, events, "shutting_down"); e == nil {
+	if e := harness.WaitForEvent(t, events, "shutting_down"); e == nil {
 		t.Error("nobody was told")
 	}
 }
@@ -170,54 +170,54 @@ func TestManyLeasesAtOnceOverTheControlSocket(t *testing.T) {
 func TestShutdownReleasesLeases(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s")
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=60s")
 	a.Stop()
-	b := w.Holding("guarded", "target")
-	if n := w.Counter(harness.Target(t, "target")); n != 2 {
+	b := w.StartWithLease("guarded", "target")
+	if n := w.LastToken(harness.Identity(t, "target")); n != 2 {
 		t.Errorf("counter %d", n)
 	}
 	b.Stop()
 }
 
-func TestLeaseThatIsNotToBeHadEndsWithItsOwnCode(t *testing.T) {
+func TestUnavailableLeaseHasItsOwnExitCode(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s")
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=60s")
 	for _, how := range []string{"FENCERIDER_LEASE_WAIT=500ms", "FENCERIDER_LEASE_ON_CONFLICT=exit"} {
 		b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target", how)
-		if code := b.Status(); code != 4 {
+		if code := b.WaitExitCode(); code != 4 {
 			t.Errorf("%s: exit code %d\n%s", how, code, b.Logs())
 		}
 	}
 	a.Stop()
 }
 
-func TestSidecarThatEndsWithItsLease(t *testing.T) {
+func TestSidecarThatExitsOnLeaseLoss(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		lose func(w *harness.World, s *harness.Sidecar)
 		want int
 	}{
 		"revoked": {func(w *harness.World, _ *harness.Sidecar) {
-			w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
+			w.InvalidateLease(harness.Identity(w.T, "target"), leaseclient.StateRevoked)
 		}, 5},
 		"released": {func(_ *harness.World, s *harness.Sidecar) {
-			s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, held(s)["lease_id"]))
+			s.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, statusLease(s)["lease_id"]))
 		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=exit", "FENCERIDER_LEASE_TTL=60s")
-			s.Wrote("x", `{}`)
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=exit", "FENCERIDER_LEASE_TTL=60s")
+			s.MustPut("x", `{}`)
 
 			tc.lose(w, s)
-			if code := s.Status(); code != tc.want {
+			if code := s.WaitExitCode(); code != tc.want {
 				t.Errorf("exit code %d\n%s", code, s.Logs())
 			}
 
 			// Another sidecar gets the target at once.
-			w.Holding("guarded", "target").Stop()
+			w.StartWithLease("guarded", "target").Stop()
 		})
 	}
 }

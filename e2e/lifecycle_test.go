@@ -18,12 +18,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestStartedReadyAndAliveAreThreeThings checks the three probes while a sidecar waits for its
+// TestStartupReadinessAndLivenessAreDistinct checks the three probes while a sidecar waits for its
 // lease, holds it, and has lost it.
-func TestStartedReadyAndAliveAreThreeThings(t *testing.T) {
+func TestStartupReadinessAndLivenessAreDistinct(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	holder := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=1m")
+	holder := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=1m")
 	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	expect := func(when string, start, live, ready int) {
 		t.Helper()
@@ -43,7 +43,7 @@ func TestStartedReadyAndAliveAreThreeThings(t *testing.T) {
 		t.Errorf("wait ended with %d: %s", n, text)
 	}
 	expect("ready with its lease", 200, 200, 200)
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	expect("started once and for all", 200, 200, 503)
 	if n, text := harness.ExitCode(w.Command([]string{"FENCERIDER_ADMIN_LISTEN=off"}, "wait")); n != 2 {
 		t.Errorf("wait for nobody ended with %d: %s", n, text)
@@ -51,12 +51,12 @@ func TestStartedReadyAndAliveAreThreeThings(t *testing.T) {
 	s.Stop()
 }
 
-// TestWorkerAsksItsSidecarToEnd covers a worker that is a job and ends its sidecar at its own end.
+// TestWorkerAsksItsSidecarToExit covers a worker that is a job and ends its sidecar at its own end.
 // The lease is released, and only users of the control socket can do this.
-func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
+func TestWorkerAsksItsSidecarToExit(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	ask := func(method, base string, tr *http.Transport) int {
 		t.Helper()
 		r, err := http.NewRequest(method, base+"/quitquitquit", nil)
@@ -70,10 +70,10 @@ func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
 	if n := ask(http.MethodPost, "http://"+s.Admin, &http.Transport{}); n != http.StatusNotFound {
 		t.Errorf("over the network: %d", n)
 	}
-	if n := ask(http.MethodGet, "http://local", s.Socket()); n == http.StatusAccepted {
+	if n := ask(http.MethodGet, "http://local", s.ControlTransport()); n == http.StatusAccepted {
 		t.Errorf("a GET was taken")
 	}
-	if n := ask(http.MethodPost, "http://local", s.Socket()); n != http.StatusAccepted {
+	if n := ask(http.MethodPost, "http://local", s.ControlTransport()); n != http.StatusAccepted {
 		t.Errorf("over the socket: %d", n)
 	}
 	select {
@@ -84,7 +84,7 @@ func TestWorkerAsksItsSidecarToEnd(t *testing.T) {
 	if s.Err != nil {
 		t.Errorf("ended with %v", s.Err)
 	}
-	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
@@ -95,7 +95,7 @@ func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("documents.yaml")
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	ask := func() (text string) {
 		t.Helper()
 		// The command gives the lookup three seconds, which can be too short on a busy machine.
@@ -114,12 +114,12 @@ func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 	assert.Contains(t, ask(), "lease:    nobody holds it")
 }
 
-// TestACommandThatHangsEnds checks that one signal ends a command that waits for its input.
-func TestACommandThatHangsEnds(t *testing.T) {
+// TestHungCommandExits checks that one signal ends a command that waits for its input.
+func TestHungCommandExits(t *testing.T) {
 	t.Parallel()
 	pipe := filepath.Join(t.TempDir(), "pipe")
 	require.NoError(t, syscall.Mkfifo(pipe, 0o600))
-	cmd := exec.Command(harness.Built(t, "guarded"), "policy", "check", pipe)
+	cmd := exec.Command(harness.Binary(t, "guarded"), "policy", "check", pipe)
 	require.NoError(t, cmd.Start())
 	over := time.AfterFunc(30*time.Second, func() { _ = cmd.Process.Kill() })
 	defer over.Stop()
@@ -132,10 +132,10 @@ func TestACommandThatHangsEnds(t *testing.T) {
 	assert.Equal(t, 130, cmd.ProcessState.ExitCode(), "%v", cmd.ProcessState)
 }
 
-func TestABuildThatGuardsNothingSaysSo(t *testing.T) {
+func TestBuildWithoutTheGateSaysSo(t *testing.T) {
 	t.Parallel()
 	for build, want := range map[string]bool{"guarded": false, "open": true} {
-		out, err := exec.Command(harness.Built(t, build), "version").Output()
+		out, err := exec.Command(harness.Binary(t, build), "version").Output()
 		if assert.NoError(t, err, "%s: %s", build, out) {
 			assert.Equal(t, want, strings.Contains(string(out), "+gateoff"), "%s: %s", build, out)
 		}

@@ -23,9 +23,9 @@ func TestSidecarLogsInForItsWorkers(t *testing.T) {
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte("of the worker\n"), 0o600))
-	s := w.Holding("guarded", "target", "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_WORKER_PASSWORD_FILE="+file)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_WORKER_PASSWORD_FILE="+file)
 
-	couch := func(base, method, path, user, password, body string) harness.Answer {
+	couch := func(base, method, path, user, password, body string) harness.Response {
 		t.Helper()
 		r, err := http.NewRequest(method, base+path, strings.NewReader(body))
 		require.NoError(t, err)
@@ -95,9 +95,9 @@ func TestSidecarLogsInForItsWorkers(t *testing.T) {
 			continue
 		}
 		assert.NoError(t, conn.UpdateSecret("another", "rotation"), "%s: a new secret", name)
-		w.WorkerOn(conn).Confirmed("by " + name)
+		w.WorkerOn(conn).MustPublish("by " + name)
 	}
-	if ms := w.Received(); assert.Len(t, ms, 2, harness.Bodies(ms)) {
+	if ms := w.DrainQueue(); assert.Len(t, ms, 2, harness.Bodies(ms)) {
 		assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
 	}
 	if strings.Contains(s.Logs(), "of the worker") {
@@ -113,8 +113,8 @@ func TestWorkerOfExecNeedsNoPassword(t *testing.T) {
 	for name, more := range map[string][]string{"open": nil, "shown": {"FENCERIDER_WORKER_PASSWORD=p w"}} {
 		t.Run(name, func(t *testing.T) {
 			script := `curl -s -o /dev/null -w "write %{http_code}\n" -X PUT -H "Content-Type: application/json" -d '{}' "${COUCHDB_URL}` + w.DB + `/` + name + `"; env | grep -c "` + w.Couch.User.String() + `"; echo end`
-			s, out := w.Execs(name, script, nil, append(more, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")...)
-			if n := s.Status(); n != 0 || !strings.Contains(out.String(), "write 201\n0\nend\n") {
+			s, out := w.StartExec(name, script, nil, append(more, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")...)
+			if n := s.WaitExitCode(); n != 0 || !strings.Contains(out.String(), "write 201\n0\nend\n") {
 				t.Errorf("status %d\n%s", n, out)
 			}
 		})
@@ -130,15 +130,15 @@ func TestWorkerCannotReadItsSidecarsSecrets(t *testing.T) {
 	script := `cat /proc/self/environ > /dev/null && echo own; for f in environ mem maps; do head -c 1 /proc/$PPID/$f > /dev/null 2>&1 && echo "read $f"; done; echo end`
 	out := &harness.Output{}
 	s := w.Prepare("guarded", out, []string{"exec", "--", "bash", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
-	for _, dir := range []string{s.Dir, s.Points} {
+	for _, dir := range []string{s.Dir, s.FailpointDir} {
 		require.NoError(t, os.Chown(dir, nobody, nobody))
 	}
 	if err := os.Chmod(filepath.Dir(s.Cmd.Path), 0o711); err != nil { //nolint:gosec // others run what is in it
 		t.Fatal(err)
 	}
 	s.Cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
-	s.Begin()
-	if n := s.Status(); n != 0 || out.String() != "own\nend\n" {
+	s.Launch()
+	if n := s.WaitExitCode(); n != 0 || out.String() != "own\nend\n" {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }

@@ -38,7 +38,7 @@ var ownTexts = map[string][]string{
 	"rabbit/jobmessages.go":                   {"adm.of.Kind()", "of.Kind()", "missing"},
 	"rabbit/presence.go":                      {"presenceTrouble(cl)"},
 	"rabbit/refusal.go":                       {"kind"},
-	"rabbit/settle/effector.go":               {"why"},
+	"rabbit/settle/replayer.go":               {"why"},
 	"rabbit/settle/queues.go":                 {"QueueRefusal(code)"},
 }
 

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// alerted waits until a sidecar has logged an alert. Each look at its readiness runs its checks.
-func alerted(s *harness.Sidecar, kind string) {
+// waitForAlert waits until a sidecar has logged an alert. Each look at its readiness runs its checks.
+func waitForAlert(s *harness.Sidecar, kind string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the alert "+kind, func() bool {
 		s.Readiness()
@@ -25,16 +25,16 @@ func TestLostShardShowsInReadinessDoctorAndAlerts(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	s := w.Start("guarded")
-	s.Ready()
+	s.WaitReady()
 	own.Do("DEL", "{"+w.Namespace+":s1}:marker")
-	alerted(s, "forgotten")
+	waitForAlert(s, "forgotten")
 	ready, checks := s.Readiness()
 	assert.False(t, ready, checks)
 	by, code := doctor(w, nil)
-	is(t, by, "lease store: shards", "failed", "shard 1 is absent", "fencerider recover")
+	assertFinding(t, by, "lease store: shards", "failed", "shard 1 is absent", "fencerider recover")
 	assert.Equal(t, 1, code, "the exit code of doctor")
-	recovered(w)
-	s.Ready()
+	runRecover(w)
+	s.WaitReady()
 }
 
 func TestLostRegistryIsRestoredBeforeTheNextRestart(t *testing.T) {
@@ -44,27 +44,27 @@ func TestLostRegistryIsRestoredBeforeTheNextRestart(t *testing.T) {
 	lose := func() {
 		registry.DeleteDatabase()
 		// A sidecar may create the database first.
-		_, _ = registry.Do(registry.Bare(), http.MethodPut, "", "")
+		_, _ = registry.Do(registry.CouchURLWithoutAuth(), http.MethodPut, "", "")
 	}
-	s := w.Holding("guarded", "a")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "a")
+	s.MustPut("one", `{}`)
 	s.Stop()
 	lose()
 	by, _ := doctor(w, nil)
-	is(t, by, "registry: reservations", "failed", "would close the namespace", "writes them again")
+	assertFinding(t, by, "registry: reservations", "failed", "would close the namespace", "writes them again")
 
 	s = w.Start("guarded")
-	alerted(s, "registry_lost")
-	s.Ready()
+	waitForAlert(s, "registry_lost")
+	s.WaitReady()
 	lose()
 	leasetest.Eventually(t, "the running sidecar notices the second loss", func() bool {
 		s.Readiness()
 		return strings.Count(s.Logs(), `"alert":"registry_lost"`) == 2
 	})
 	by, _ = doctor(w, nil)
-	is(t, by, "registry: reservations", "ok", "", "")
+	assertFinding(t, by, "registry: reservations", "ok", "", "")
 
 	own.Restart()
-	writesAgain(w.Holding("guarded", "a"), "two")
-	rising(w, "one", "two")
+	waitUntilWritable(w.StartWithLease("guarded", "a"), "two")
+	assertTokenIncreased(w, "one", "two")
 }

@@ -40,10 +40,10 @@ func startWatchedJob(t *testing.T, rule string, settings ...string) *watchedJob 
 	w.Settings = append(w.Settings, "FENCERIDER_TTL_DEFAULT=30s")
 	j := &watchedJob{broker: broker, store: store}
 	j.Sidecar = w.Start("guarded", append(settings, "FENCERIDER_AMQP_URL="+brokerURL, "FENCERIDER_VALKEY_URL="+storeURL)...)
-	j.Ready()
+	j.WaitReady()
 	j.events = j.Events()
 	publishJobs(w, w.Queue, "x")
-	channel, jobs := taker(j.Sidecar, w.Queue, 2)
+	channel, jobs := startConsumer(j.Sidecar, w.Queue, 2)
 	j.channel, j.delivery = channel, awaitJob(w, jobs)
 	j.leaseID = j.delivery.Headers["x-fencerider-job-lease"].(string)
 	return j
@@ -52,12 +52,12 @@ func startWatchedJob(t *testing.T, rule string, settings ...string) *watchedJob 
 // snapshot returns the first line of a new reader.
 func snapshot(s *harness.Sidecar) map[string]any {
 	s.World.T.Helper()
-	return harness.Until(s.World.T, s.Events(), "snapshot")
+	return harness.WaitForEvent(s.World.T, s.Events(), "snapshot")
 }
 
-func TestEachLostJobIsReported(t *testing.T) {
+func TestEachStaleAttemptIsReported(t *testing.T) {
 	t.Parallel()
-	x := harness.Target(t, "x")
+	x := harness.Identity(t, "x")
 	for name, c := range map[string]struct {
 		rule     string
 		settings []string
@@ -65,8 +65,8 @@ func TestEachLostJobIsReported(t *testing.T) {
 		reason   string
 		exits    bool
 	}{
-		"revocation":     {reason: "revoked", lose: func(j *watchedJob) { j.World.Take(x, leaseclient.StateRevoked) }},
-		"forced release": {reason: "force_released", lose: func(j *watchedJob) { j.World.Take(x, leaseclient.StateReleased) }},
+		"revocation":     {reason: "revoked", lose: func(j *watchedJob) { j.World.InvalidateLease(x, leaseclient.StateRevoked) }},
+		"forced release": {reason: "force_released", lose: func(j *watchedJob) { j.World.InvalidateLease(x, leaseclient.StateReleased) }},
 		"release by a caller": {reason: "released", lose: func(j *watchedJob) {
 			j.Control("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, j.leaseID))
 		}},
@@ -75,7 +75,7 @@ func TestEachLostJobIsReported(t *testing.T) {
 			publishJobs(j.World, j.World.Queue, "x")
 		}},
 		"outage of Valkey": {reason: "backend_unavailable", settings: []string{"FENCERIDER_TTL_DEFAULT=4s"}, lose: func(j *watchedJob) {
-			j.store.Down(true)
+			j.store.SetDown(true)
 		}},
 		"the worker closes the channel": {reason: "released", lose: func(j *watchedJob) { _ = j.channel.Close() }},
 		"RabbitMQ closes the channel": {reason: "released", lose: func(j *watchedJob) {
@@ -90,15 +90,15 @@ func TestEachLostJobIsReported(t *testing.T) {
 
 			c.lose(j)
 
-			lost := harness.Until(t, j.events, "lease_lost")
+			lost := harness.WaitForEvent(t, j.events, "lease_lost")
 			assert.Equal(t, c.reason, lost["reason"])
 			assert.Contains(t, fmt.Sprint(lost["lease"]), j.leaseID)
 			if c.reason == "released" {
-				assert.Equal(t, true, harness.Until(t, j.events, "lease_released")["job_lost"])
+				assert.Equal(t, true, harness.WaitForEvent(t, j.events, "lease_released")["job_lost"])
 			}
 			if c.exits {
-				j.Sidecar = startAgain(j.Sidecar)
-				j.Ready()
+				j.Sidecar = restartSidecar(j.Sidecar)
+				j.WaitReady()
 			}
 			late := snapshot(j.Sidecar)
 			assert.Contains(t, late["lost_jobs"], j.leaseID)
@@ -115,7 +115,7 @@ func TestAcknowledgedJobIsNotReportedAsLost(t *testing.T) {
 	require.NoError(t, j.delivery.Ack(false))
 	require.NoError(t, j.channel.Close())
 
-	assert.NotContains(t, harness.Until(t, j.events, "lease_released"), "job_lost")
+	assert.NotContains(t, harness.WaitForEvent(t, j.events, "lease_released"), "job_lost")
 	assert.NotContains(t, snapshot(j.Sidecar), "lost_jobs")
 }
 
@@ -125,26 +125,26 @@ func TestRecoveredJobIsNotReportedAsLost(t *testing.T) {
 
 	require.NoError(t, j.channel.Recover(true)) //nolint:staticcheck // workers still send it
 
-	assert.NotContains(t, harness.Until(t, j.events, "lease_released"), "job_lost")
+	assert.NotContains(t, harness.WaitForEvent(t, j.events, "lease_released"), "job_lost")
 	assert.NotContains(t, snapshot(j.Sidecar), "lost_jobs")
 }
 
-func TestSnapshotAfterACrashTellsLostJobsFromResumedLeases(t *testing.T) {
+func TestSnapshotAfterCrashSeparatesStaleAttemptsFromResumedLeases(t *testing.T) {
 	t.Parallel()
 	j := startWatchedJob(t, "")
-	own := j.Acquired(`{"target_id":"y"}`)
-	j.Saved(own)
+	own := j.MustAcquire(`{"target_id":"y"}`)
+	j.WaitForSavedLease(own)
 
-	j.Ended(syscall.SIGKILL)
-	j.store.Down(true)
-	s := startAgain(j.Sidecar)
+	j.SignalAndWait(syscall.SIGKILL)
+	j.store.SetDown(true)
+	s := restartSidecar(j.Sidecar)
 	leasetest.Eventually(t, "the sidecar runs", func() bool { return s.Probe("/livez") == http.StatusOK })
 
 	events := s.Events()
-	first := harness.Until(t, events, "snapshot")
+	first := harness.WaitForEvent(t, events, "snapshot")
 	assert.Equal(t, []any{j.leaseID}, first["lost_jobs"])
 	assert.Equal(t, []any{own}, first["resuming"])
-	j.store.Down(false)
-	harness.Until(t, events, "lease_acquired")
+	j.store.SetDown(false)
+	harness.WaitForEvent(t, events, "lease_acquired")
 	assert.NotContains(t, snapshot(s), "resuming")
 }

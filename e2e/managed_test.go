@@ -16,7 +16,7 @@ import (
 
 // managedNode is a server as a provider runs it. Its replica reaches it through a link.
 type managedNode struct {
-	*harness.OwnStore
+	*harness.DedicatedStore
 	replication *leasetest.Link
 }
 
@@ -45,16 +45,16 @@ func (n managedNode) addReplica(t *testing.T) managedNode {
 func (n managedNode) awaitCopy(t *testing.T, replica managedNode) {
 	t.Helper()
 	n.Do("INCR", "copied")
-	want, err := n.Text("GET", "copied")
+	want, err := n.DoString("GET", "copied")
 	require.NoError(t, err)
 	leasetest.Eventually(t, "the replica has all", func() bool {
-		has, _ := replica.Text("GET", "copied")
+		has, _ := replica.DoString("GET", "copied")
 		return has == want
 	})
 }
 
-// TestManagedStoreKeepsThePromisesUnderFailovers has a primary and a replica without an append-only file behind one address.
-func TestManagedStoreKeepsThePromisesUnderFailovers(t *testing.T) {
+// TestManagedStoreKeepsTheGuaranteesUnderFailovers has a primary and a replica without an append-only file behind one address.
+func TestManagedStoreKeepsTheGuaranteesUnderFailovers(t *testing.T) {
 	t.Parallel()
 	first := newManagedNode(t)
 	second := first.addReplica(t)
@@ -69,21 +69,21 @@ func TestManagedStoreKeepsThePromisesUnderFailovers(t *testing.T) {
 		"FENCERIDER_VALKEY_DURABILITY=replicas", "FENCERIDER_TTL_DEFAULT=2m")
 	w.WithPolicy("delivery.yaml")
 	by, _ := doctor(w, nil)
-	is(t, by, "lease store: namespace "+w.Namespace, "ok", "", "")
-	is(t, by, "lease store: restart", "ok", "keeps nothing", "")
+	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "", "")
+	assertFinding(t, by, "lease store: restart", "ok", "keeps nothing", "")
 	s, stale := w.Start("guarded"), w.Start("guarded", "FENCERIDER_VALKEY_URL="+first.URL().String())
-	s.Ready()
-	stale.Ready()
+	s.WaitReady()
+	stale.WaitReady()
 	var token uint64
 	finishQueued := func(when string) {
-		ch, jobs := taker(s, w.Queue, 1)
+		ch, jobs := startConsumer(s, w.Queue, 1)
 		d := awaitJob(w, jobs)
-		countsAgain(t, s, of(t, d))
+		waitUntilCounterIncrements(t, s, decodeJob(t, d))
 		require.NoError(t, d.Ack(false))
-		w.Released("x")
+		w.WaitForRelease("x")
 		require.NoError(t, ch.Close())
-		require.Greater(t, w.Stamp("x"), token, "the token %s", when)
-		token = w.Stamp("x")
+		require.Greater(t, w.DocumentToken("x"), token, "the token %s", when)
+		token = w.DocumentToken("x")
 	}
 	work := func(when string) {
 		publishJobs(w, w.Queue, "x")
@@ -93,13 +93,13 @@ func TestManagedStoreKeepsThePromisesUnderFailovers(t *testing.T) {
 
 	// The replica lacks a whole job and the lease of another. The old primary lives on, and a sidecar stays with it.
 	first.awaitCopy(t, second)
-	resume := first.replication.HoldAnswers()
+	resume := first.replication.HoldReplies()
 	work("while the replica is behind")
 	publishJobs(w, w.Queue, "x")
-	_, staleJobs := taker(stale, w.Queue, 1)
-	staleJob := of(t, awaitJob(w, staleJobs))
-	countsAgain(t, stale, staleJob)
-	token = w.Stamp("x")
+	_, staleJobs := startConsumer(stale, w.Queue, 1)
+	staleJob := decodeJob(t, awaitJob(w, staleJobs))
+	waitUntilCounterIncrements(t, stale, staleJob)
+	token = w.DocumentToken("x")
 	third := failOverTo(second)
 	resume()
 	work("after a failover that has lost leases")
@@ -107,10 +107,10 @@ func TestManagedStoreKeepsThePromisesUnderFailovers(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, http.StatusServiceUnavailable, late.Code, "a write on the old primary: %+v", late)
 	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
-	hasCounted(w, 4)
+	assertCounter(w, 4)
 
 	second.Do("SAVE")
-	stale.Ended(syscall.SIGKILL)
+	stale.SignalAndWait(syscall.SIGKILL)
 	finishQueued("of the job that the old primary had granted")
 	second.Restart()
 	second.awaitCopy(t, third)
@@ -119,10 +119,10 @@ func TestManagedStoreKeepsThePromisesUnderFailovers(t *testing.T) {
 
 	second.Kill()
 	failOverTo(newManagedNode(t))
-	alerted(s, "forgotten")
-	closed(s, "x")
-	recovered(w)
-	s.Ready()
+	waitForAlert(s, "forgotten")
+	requireNamespaceClosed(s, "x")
+	runRecover(w)
+	s.WaitReady()
 	work("after a failover to an empty node")
-	hasCounted(w, 7)
+	assertCounter(w, 7)
 }

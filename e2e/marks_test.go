@@ -20,22 +20,22 @@ func plainChannel(s *harness.Sidecar) *amqp091.Channel {
 	return ch
 }
 
-// sendsEvent publishes a message of the target x.
-func sendsEvent(w *harness.World, ch *amqp091.Channel) {
+// sendEvent publishes a message of the target x.
+func sendEvent(w *harness.World, ch *amqp091.Channel) {
 	require.NoError(w.T, ch.Publish("", w.Queue, false, false, amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("event")}))
 }
 
 func TestMarkedEventArrivesAfterAnOutageOfTheStore(t *testing.T) {
 	t.Parallel()
-	l := newLinked(t, 1, "FENCERIDER_WRITE_TIMEOUT=4s")
+	l := newFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=4s")
 	events := plainChannel(l.Sidecar)
 
-	l.store.Down(true)
-	sendsEvent(l.World, events)
-	marked := harness.Meanwhile(t, func() int { return l.puts(`"event":"published"`) })
-	showsJob(l.Sidecar, "waits for an earlier message without a confirm and the lease store")
+	l.store.SetDown(true)
+	sendEvent(l.World, events)
+	marked := harness.Async(t, func() int { return l.put(`"event":"published"`) })
+	waitForJobStatus(l.Sidecar, "waits for an earlier message without a confirm and the lease store")
 	<-time.After(12 * time.Second) // the outage is longer than a write waits
-	l.store.Down(false)
+	l.store.SetDown(false)
 
 	assert.Equal(t, http.StatusCreated, marked())
 	requireOnlyResult(l.World, "event")
@@ -45,14 +45,14 @@ func TestMarkWaitsUnderAFixedKey(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	store, address := harness.Link(t, w.Valkey)
-	s := w.Holding("plain", "x", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
+	s := w.StartWithLease("plain", "x", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
 	events := plainChannel(s)
 
-	store.Down(true)
-	sendsEvent(w, events)
-	marked := harness.Meanwhile(t, func() error { _, err := s.Put("mark", `{}`); return err })
-	showsJob(s, "a write waits for an earlier message without a confirm and the lease store")
-	store.Down(false)
+	store.SetDown(true)
+	sendEvent(w, events)
+	marked := harness.Async(t, func() error { _, err := s.Put("mark", `{}`); return err })
+	waitForJobStatus(s, "a write waits for an earlier message without a confirm and the lease store")
+	store.SetDown(false)
 
 	require.NoError(t, marked())
 	requireOnlyResult(w, "event")
@@ -60,18 +60,18 @@ func TestMarkWaitsUnderAFixedKey(t *testing.T) {
 
 func TestMarkIsRefusedWithTheLeaseOfItsEvent(t *testing.T) {
 	t.Parallel()
-	l := newLinked(t, 1, "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=10s")
+	l := newFaultFixture(t, 1, "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=10s")
 	events := plainChannel(l.Sidecar)
 
-	l.store.Down(true)
-	sendsEvent(l.World, events)
+	l.store.SetDown(true)
+	sendEvent(l.World, events)
 
-	assert.Equal(t, http.StatusForbidden, l.puts(`"event":"published"`))
+	assert.Equal(t, http.StatusForbidden, l.put(`"event":"published"`))
 	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
-	assert.Empty(t, l.World.Received())
+	assert.Empty(t, l.World.DrainQueue())
 }
 
-func TestCloseDirectlyBehindADroppedMessageFails(t *testing.T) {
+func TestCloseRightAfterADroppedMessageFails(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		between func(*amqp091.Channel) error
@@ -82,19 +82,19 @@ func TestCloseDirectlyBehindADroppedMessageFails(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			l := newLinked(t, 1)
+			l := newFaultFixture(t, 1)
 			events := plainChannel(l.Sidecar)
 			closed := events.NotifyClose(make(chan *amqp091.Error, 1))
-			l.World.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
+			l.World.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
 
-			sendsEvent(l.World, events)
+			sendEvent(l.World, events)
 			require.NoError(t, c.between(events))
 			_ = events.Close() // the listener has the error
 
 			if reason := <-closed; assert.Equal(t, c.fails, reason != nil, reason) && c.fails {
 				assert.Regexp(t, `403.*ACCESS_REFUSED - lease_lost`, reason.Error())
 			}
-			assert.Empty(t, l.World.Received())
+			assert.Empty(t, l.World.DrainQueue())
 		})
 	}
 }

@@ -27,18 +27,18 @@ import (
 
 const mib = 1 << 20
 
-// patient are settings with which large writes pass on a busy machine, too.
-var patient = []string{
+// longTimeouts are settings with which large writes pass on a busy machine, too.
+var longTimeouts = []string{
 	"FENCERIDER_ARRIVAL_BOUND=60s", "FENCERIDER_WRITE_TIMEOUT=5m", "FENCERIDER_TTL_DEFAULT=300s", "FENCERIDER_LOG_LEVEL=info",
 }
 
-// patientWorld is a world for the build without the race detector, which multiplies memory and time.
-func patientWorld(t *testing.T) *harness.World {
+// worldWithLongTimeouts is a world for the build without the race detector, which multiplies memory and time.
+func worldWithLongTimeouts(t *testing.T) *harness.World {
 	t.Helper()
 	store, admin := leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_URL"), leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL")
 	w := harness.NewWorldOn(t, store, admin)
-	w.Build, w.Settings = "plain", append(patient, "FENCERIDER_NAMESPACE="+w.Namespace+"-patient")
-	harness.Must(t, w.Command(nil, "init", "--shards", "1"))
+	w.Build, w.Settings = "plain", append(longTimeouts, "FENCERIDER_NAMESPACE="+w.Namespace+"-patient")
+	harness.MustRun(t, w.Command(nil, "init", "--shards", "1"))
 	return w
 }
 
@@ -74,7 +74,7 @@ func publishLarge(s *harness.Sidecar, ch *amqp091.Channel, size int) (bool, erro
 func dialChannel(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	t.Helper()
 	// While its write waits for memory, this client does not renew its own read deadline of 1.5 heartbeats.
-	conn, err := amqp091.DialConfig(harness.Through(s.World.AMQP, s.AMQP), amqp091.Config{Heartbeat: time.Minute})
+	conn, err := amqp091.DialConfig(harness.WithHost(s.World.AMQP, s.AMQP), amqp091.Config{Heartbeat: time.Minute})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	ch, err := conn.Channel()
@@ -82,8 +82,8 @@ func dialChannel(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	return ch
 }
 
-// confirming is dialChannel in confirm mode.
-func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
+// confirmChannel is dialChannel in confirm mode.
+func confirmChannel(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 	t.Helper()
 	ch := dialChannel(t, s)
 	require.NoError(t, ch.Confirm(false))
@@ -92,12 +92,12 @@ func confirming(t *testing.T, s *harness.Sidecar) *amqp091.Channel {
 
 // TestLargestWritesOfTheServersPassWithinTheChartsMemory sends all writes at once. The messages alone would take 768 MiB.
 func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
-	w := patientWorld(t)
-	s := w.Holding("plain", "target", asInChart)
+	w := worldWithLongTimeouts(t)
+	s := w.StartWithLease("plain", "target", asInChart)
 	const messages, rows = 12, 10_000
 	var writers sync.WaitGroup
 	for range messages {
-		ch := confirming(t, s)
+		ch := confirmChannel(t, s)
 		writers.Go(func() {
 			if confirmed, err := publishLarge(s, ch, 16*mib); !confirmed {
 				t.Errorf("a message of 16 MiB is not confirmed: %v", err)
@@ -114,11 +114,11 @@ func TestLargestWritesOfTheServersPassWithinTheChartsMemory(t *testing.T) {
 		})
 	}
 	writers.Wait()
-	if stored, queued := w.Get("")["doc_count"], w.Waiting(w.Queue); stored != float64(rows+1) || queued != messages {
+	if stored, queued := w.Get("")["doc_count"], w.QueueDepth(w.Queue); stored != float64(rows+1) || queued != messages {
 		t.Errorf("the servers have %v documents and %d messages, want %d and %d", stored, queued, rows+1, messages)
 	}
 	checkPeak(t, s)
-	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.StatusJSON(t), `"write_bytes":0,`) })
 }
 
 // sendWhole sends a whole request before it reads, as Python's http.client does, and returns status and body of the answer.
@@ -129,7 +129,7 @@ func sendWhole(s *harness.Sidecar, method, path, header string, body []byte) (st
 	}
 	defer conn.Close()
 	head := fmt.Sprintf("%s /%s%s HTTP/1.1\r\nHost: x\r\nAuthorization: %s\r\nContent-Type: application/json\r\n%sContent-Length: %d\r\n\r\n",
-		method, s.World.DB, path, s.World.Basic(), header, len(body))
+		method, s.World.DB, path, s.World.BasicAuthHeader(), header, len(body))
 	if _, err := conn.Write(append([]byte(head), body...)); err != nil {
 		return "", err
 	}
@@ -142,10 +142,10 @@ func sendWhole(s *harness.Sidecar, method, path, header string, body []byte) (st
 	return fmt.Sprintf("%d %s", res.StatusCode, text), err
 }
 
-func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
+func TestClientIsToldWhichLimitItExceeded(t *testing.T) {
 	t.Parallel()
-	w := patientWorld(t)
-	s := w.Holding("plain", "target", "FENCERIDER_COUCH_MAX_BODY_BYTES=1MiB", "FENCERIDER_AMQP_MAX_CONNECTIONS=1")
+	w := worldWithLongTimeouts(t)
+	s := w.StartWithLease("plain", "target", "FENCERIDER_COUCH_MAX_BODY_BYTES=1MiB", "FENCERIDER_AMQP_MAX_CONNECTIONS=1")
 	for want, header := range map[string]string{
 		`^413 .*too_large.*COUCH_MAX_BODY_BYTES`: "",
 		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
@@ -155,7 +155,7 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 			t.Errorf("the answer is %q (%v), want %s", got, err, want)
 		}
 	}
-	ch := confirming(t, s)
+	ch := confirmChannel(t, s)
 	second, err := net.Dial("tcp", s.AMQP)
 	require.NoError(t, err)
 	defer second.Close()
@@ -165,7 +165,7 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 	}
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	_, _ = publishLarge(s, ch, 17*mib)
-	reason := harness.Next(t, "the connection is closed", closed)
+	reason := harness.Receive(t, "the connection is closed", closed)
 	if reason == nil || !strings.Contains(reason.Reason, "limit of 16777216 bytes") {
 		t.Errorf("a message that is too large ends the connection with %v", reason)
 	}
@@ -174,21 +174,21 @@ func TestClientHearsWhichLimitItHasPassed(t *testing.T) {
 // TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome fills half of a small budget with an open transaction.
 func TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome(t *testing.T) {
 	t.Parallel()
-	w := patientWorld(t)
-	s := w.Holding("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=2s")
+	w := worldWithLongTimeouts(t)
+	s := w.StartWithLease("plain", "target", "GOMEMLIMIT=64MiB", "FENCERIDER_WRITE_TIMEOUT=2s")
 	holder := dialChannel(t, s)
 	require.NoError(t, errors.Join(holder.Tx(), holder.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 8*mib)})))
-	leasetest.Eventually(t, "the transaction has its memory", func() bool { return !strings.Contains(s.Shows(t), `"write_bytes":0,`) })
+	leasetest.Eventually(t, "the transaction has its memory", func() bool { return !strings.Contains(s.StatusJSON(t), `"write_bytes":0,`) })
 	const refusal = "rate_limited: other writes fill the sidecar's memory budget"
-	ch := confirming(t, s)
+	ch := confirmChannel(t, s)
 	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))
 	if confirmed, err := publishLarge(s, ch, 4*mib); confirmed || err != nil {
 		t.Fatalf("a message without memory must be refused; it is confirmed: %v (%v)", confirmed, err)
 	}
-	if r := harness.Next(t, "the message comes back", returns); !strings.Contains(r.ReplyText, refusal) || w.Waiting(w.Queue) != 0 {
+	if r := harness.Receive(t, "the message comes back", returns); !strings.Contains(r.ReplyText, refusal) || w.QueueDepth(w.Queue) != 0 {
 		t.Errorf("the refusal is %q, and the queue must be empty", r.ReplyText)
 	}
-	ch = confirming(t, s)
+	ch = confirmChannel(t, s)
 	document := fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", 6*mib))
 	leasetest.Eventually(t, "a document is refused", func() bool {
 		got, _ := sendWhole(s, http.MethodPut, "/doc", "", document)
@@ -203,15 +203,15 @@ func TestWritesThatFindNoMemoryAreRefusedUntilThereIsSome(t *testing.T) {
 
 func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
 	t.Parallel()
-	w := patientWorld(t)
+	w := worldWithLongTimeouts(t)
 	s := w.Start("plain", "FENCERIDER_MODE=observe",
 		"FENCERIDER_COUCH_MAX_BODY_BYTES=1024", "FENCERIDER_AMQP_MAX_MESSAGE_BYTES=1024", "FENCERIDER_EFFECT_MAX_BYTES=1024")
-	s.Ready()
+	s.WaitReady()
 	got, err := sendWhole(s, http.MethodPut, "/doc", "", fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", mib)))
 	if !strings.HasPrefix(got, "201") {
 		t.Errorf("a large document is answered %q (%v)", got, err)
 	}
-	if confirmed, err := publishLarge(s, confirming(t, s), mib); !confirmed {
+	if confirmed, err := publishLarge(s, confirmChannel(t, s), mib); !confirmed {
 		t.Errorf("a large message is not confirmed: %v", err)
 	}
 }
@@ -219,13 +219,13 @@ func TestObserveModeRefusesNothingForItsSize(t *testing.T) {
 // TestWaitingJobsStayWithinTheChartsMemory has a backlog for one target, of which the workers' prefetch asks for more than the
 // chart allows. Each job must reach a worker as it was sent.
 func TestWaitingJobsStayWithinTheChartsMemory(t *testing.T) {
-	w := patientWorld(t)
+	w := worldWithLongTimeouts(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, fmt.Sprintf(`version: 2
 defaults: {tenant_id: t, program_id: p, actor_name: a, target_namespace: n}
 rabbit: {acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: on_delivery}]}`, w.Queue))
 	s := w.Start("plain", asInChart)
-	s.Ready()
+	s.WaitReady()
 	const connections, prefetch = 8, 36
 	bodyOf := func(id string) []byte { return bytes.Repeat([]byte(id), mib/len(id)) }
 	jobs := make(chan amqp091.Delivery, connections*prefetch)
@@ -245,13 +245,13 @@ rabbit: {acks: [{queue: %s, identity: {target_id: "{header.target}"}, acquire: o
 		job := amqp091.Publishing{MessageId: id, Headers: amqp091.Table{"target": "one"}, Body: bodyOf(id)}
 		require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job))
 	}
-	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return strings.Count(s.Shows(t), `"queue":`) == cap(jobs) })
+	leasetest.Eventually(t, "the sidecar has all jobs", func() bool { return strings.Count(s.StatusJSON(t), `"queue":`) == cap(jobs) })
 	for range cap(jobs) {
-		job := harness.Next(t, "a worker gets a job", jobs)
+		job := harness.Receive(t, "a worker gets a job", jobs)
 		if !bytes.Equal(job.Body, bodyOf(job.MessageId)) || job.Redelivered || job.Ack(false) != nil {
 			t.Fatalf("%s has %d bytes that differ, has come twice, or cannot be acknowledged", job.MessageId, len(job.Body))
 		}
 	}
 	checkPeak(t, s)
-	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.Shows(t), `"job_bytes":0,`) })
+	leasetest.Eventually(t, "the budget is whole again", func() bool { return strings.Contains(s.StatusJSON(t), `"job_bytes":0,`) })
 }

@@ -18,8 +18,8 @@ const (
 	idleWorker       = "echo start; exec sleep 300"
 )
 
-// lacksConsumerFor waits until a sidecar has counted so many seconds without a consumer.
-func lacksConsumerFor(s *harness.Sidecar, seconds float64) {
+// waitWithoutConsumer waits until a sidecar has counted so many seconds without a consumer.
+func waitWithoutConsumer(s *harness.Sidecar, seconds float64) {
 	s.World.T.Helper()
 	leasetest.EventuallyIn(s.World.T, time.Minute, "the time without a consumer is counted", func() bool {
 		return s.Metric(noConsumerMetric) >= seconds
@@ -32,20 +32,20 @@ func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
 	w.WithJobs()
 	link, through := harness.Link(t, w.AMQP)
 	s := w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", idleWorker}, "FENCERIDER_AMQP_URL="+through)
-	s.Says(out, "start")
+	s.WaitForOutput(out, "start")
 	w.QueueJobs("x")
-	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 	awaitJob(w, jobs)
 
 	link.Cut()
-	lacksConsumerFor(s, 3)
+	waitWithoutConsumer(s, 3)
 
-	_, status := s.Ask("status")
+	_, status := s.RunCommand("status")
 	assert.Contains(t, status, "ready; the worker has had no consumer and no job for ")
 	assert.Equal(t, http.StatusOK, s.Probe("/readyz"))
 	assert.Equal(t, "start\n", out.String())
 
-	taker(s, w.Queue+"-jobs", 1)
+	startConsumer(s, w.Queue+"-jobs", 1)
 	leasetest.Eventually(t, "a consumer ends the count", func() bool { return s.Metric(noConsumerMetric) == 0 })
 }
 
@@ -58,16 +58,16 @@ func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
 			w.WithJobs()
 			w.Settings = append(w.Settings, "FENCERIDER_NO_CONSUMER_TIMEOUT=6s", "FENCERIDER_TTL_DEFAULT=30s")
 			s := supervise(t, w, out)
-			s.Ready()
-			s.Says(out, "start")
+			s.WaitReady()
+			s.WaitForOutput(out, "start")
 			w.QueueJobs("x")
-			ch, jobs := taker(s, w.Queue+"-jobs", 1)
+			ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 			awaitJob(w, jobs)
 
 			before := out.String()
 			require.NoError(t, ch.Close())
 
-			s.Says(out, before+"start\n")
+			s.WaitForOutput(out, before+"start\n")
 			assert.Contains(t, s.Logs(), "the worker is restarted, since the worker has had no consumer")
 			leasetest.Eventually(t, "the lost job ends with its worker", func() bool { return s.Metric(`fencerider_jobs{state="lost"}`) == 0 })
 			assert.Less(t, s.Metric(noConsumerMetric), 6.0, "the new worker gets the whole time")
@@ -79,33 +79,33 @@ func TestFixedKeyOfAWorkerWithoutAConsumerGoesToItsStandby(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	const limit = "FENCERIDER_NO_CONSUMER_TIMEOUT=3s"
-	first, out := w.Execs("target", idleWorker, nil, limit)
-	first.Says(out, "start")
-	standby, standbyOut := w.Execs("target", idleWorker, nil, limit)
+	first, out := w.StartExec("target", idleWorker, nil, limit)
+	first.WaitForOutput(out, "start")
+	standby, standbyOut := w.StartExec("target", idleWorker, nil, limit)
 
-	assert.Equal(t, 5, first.Status())
+	assert.Equal(t, 5, first.WaitExitCode())
 	assert.Contains(t, first.Logs(), "the lease is released, since the worker has had no consumer")
-	standby.Says(standbyOut, "start")
+	standby.WaitForOutput(standbyOut, "start")
 }
 
 // A second sidecar, which has no worker, shows when the limit has long passed.
-func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
+func TestWorkerIsNotRestartedForAMissingConsumer(t *testing.T) {
 	t.Parallel()
 	// Each case returns what the worker does again and again.
 	for name, begin := range map[string]func(t *testing.T, s *harness.Sidecar, broker *leasetest.Link) (again func()){
 		"with a consumer of an empty queue": func(_ *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
-			taker(s, s.World.Queue+"-jobs", 1)
+			startConsumer(s, s.World.Queue+"-jobs", 1)
 			return func() {}
 		},
 		"with a job in hand": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
 			s.World.QueueJobs("x")
-			ch, jobs := taker(s, s.World.Queue+"-jobs", 1)
+			ch, jobs := startConsumer(s, s.World.Queue+"-jobs", 1)
 			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
 			return func() {}
 		},
 		"with a job that needs no lease": func(t *testing.T, s *harness.Sidecar, _ *leasetest.Link) func() {
 			publishJobs(s.World, s.World.Queue, "x")
-			ch, jobs := taker(s, s.World.Queue, 1)
+			ch, jobs := startConsumer(s, s.World.Queue, 1)
 			require.NoError(t, ch.Cancel(awaitJob(s.World, jobs).ConsumerTag, false))
 			return func() {}
 		},
@@ -119,7 +119,7 @@ func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
 			}
 		},
 		"while the broker is unreachable": func(_ *testing.T, _ *harness.Sidecar, broker *leasetest.Link) func() {
-			broker.Down(true)
+			broker.SetDown(true)
 			return func() {}
 		},
 	} {
@@ -130,11 +130,11 @@ func TestWorkerIsNotRestartedForWantOfAConsumer(t *testing.T) {
 			link, through := harness.Link(t, w.AMQP)
 			s := w.StartWith("guarded", out, []string{"exec", "--", "sh", "-c", idleWorker},
 				"FENCERIDER_AMQP_URL="+through, "FENCERIDER_NO_CONSUMER_TIMEOUT=6s", "FENCERIDER_TTL_DEFAULT=30s")
-			s.Says(out, "start")
+			s.WaitForOutput(out, "start")
 			again := begin(t, s, link)
 
 			witness := w.Start("guarded")
-			witness.Ready()
+			witness.WaitReady()
 			leasetest.EventuallyIn(t, 2*time.Minute, "the limit has passed", func() bool {
 				again()
 				return witness.Metric(noConsumerMetric) >= 8
@@ -150,21 +150,21 @@ func TestWorkerThatHasStoppedConsumingIsNotListedAsReady(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	publisher, k := w.Start("plain"), startTaker(w, "plain")
-	k.gets("order-7", "", "hangs")
+	publisher, k := w.Start("plain"), startJobConsumer(w, "plain")
+	k.receive("order-7", "", "hangs")
 
-	k.leaves()
-	lacksConsumerFor(k.Sidecar, 20)
-	lacksConsumerFor(publisher, 20)
+	k.closeChannel()
+	waitWithoutConsumer(k.Sidecar, 20)
+	waitWithoutConsumer(publisher, 20)
 
-	listed := prints(publisher, "sidecars", " no consumer ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	listed := waitForCommandOutput(publisher, "sidecars", " no consumer ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
 	assert.Contains(t, listed, " 0 0 ready ", "a worker that only publishes")
-	assert.Contains(t, pageThatSays(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
-	pageThatSays(t, publisher, "ready; in the fleet: 1 other worker without a consumer")
+	assert.Contains(t, waitForPageText(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	waitForPageText(t, publisher, "ready; in the fleet: 1 other worker without a consumer")
 	assert.Equal(t, http.StatusOK, k.Probe("/readyz"))
 
-	taker(k.Sidecar, w.Queue+"-jobs", 1)
+	startConsumer(k.Sidecar, w.Queue+"-jobs", 1)
 	leasetest.Eventually(t, "a new consumer makes it ready", func() bool {
-		return !strings.Contains(prints(publisher, "sidecars"), "no consumer")
+		return !strings.Contains(waitForCommandOutput(publisher, "sidecars"), "no consumer")
 	})
 }

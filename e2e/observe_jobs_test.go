@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestObserveModeForetellsWhatIsEnforced runs one worker with right and wrong writes in both modes.
-func TestObserveModeForetellsWhatIsEnforced(t *testing.T) {
+// TestObserveModePredictsWhatIsEnforced runs one worker with right and wrong writes in both modes.
+func TestObserveModePredictsWhatIsEnforced(t *testing.T) {
 	t.Parallel()
 	want := []string{
 		"lease_lost other", "lock_mismatch taken", "policy_denied nameless", "lease_lost wrong", "lease_lost late", "lock_mismatch hand-1", "policy_denied hand-2", "lease_lost closed",
@@ -59,7 +59,7 @@ rabbit:
   acks: [{queue: "*", identity: {target_id: "{body.t}"}, acquire: on_delivery}]`)
 	w.Direct(http.MethodPut, "/taken", `{"t":"z"}`, http.StatusCreated)
 	s = w.Start("guarded", "FENCERIDER_MODE="+mode, "FENCERIDER_TTL_DEFAULT=1m")
-	s.Ready()
+	s.WaitReady()
 	consumer, publisher := s.Worker().Channel, s.Worker().Channel
 	returns := publisher.NotifyReturn(make(chan amqp091.Return, 100))
 	must(consumer.Qos(2, 0, false))
@@ -68,10 +68,10 @@ rabbit:
 	take := func(target string) amqp091.Delivery {
 		// The target is behind the first frame.
 		must(w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: fmt.Appendf(nil, `{%200000s"t":%q}`, "", target)}))
-		return harness.Next(t, "a job", jobs)
+		return harness.Receive(t, "a job", jobs)
 	}
 	write := func(id, target string) {
-		stored, err := w.Do(w.Bare(), http.MethodGet, "/"+id, "")
+		stored, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/"+id, "")
 		must(err)
 		path := id
 		if rev, ok := stored.JSON()["_rev"].(string); ok {
@@ -87,7 +87,7 @@ rabbit:
 		must(err)
 		return func() {
 			if !confirm.Wait() {
-				_, reason, _ := strings.Cut(harness.Next(t, "a reason", returns).ReplyText, " - ")
+				_, reason, _ := strings.Cut(harness.Receive(t, "a reason", returns).ReplyText, " - ")
 				code, _, _ := strings.Cut(reason, ":")
 				refused = append(refused, code+" "+key)
 			}
@@ -128,16 +128,16 @@ func TestObserverAdvisesAgainAfterARestartOfItsWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
-	k := startTaker(w, "plain", "FENCERIDER_MODE=observe")
-	k.gets("order-7", "ship", "interrupted")
-	k.leaves()
+	k := startJobConsumer(w, "plain", "FENCERIDER_MODE=observe")
+	k.receive("order-7", "ship", "interrupted")
+	k.closeChannel()
 
-	code, text := askSocket(k.Sidecar, "begin")
+	code, text := runSocketCommand(k.Sidecar, "begin")
 	require.Zero(t, code, text)
-	k.channel, k.jobs = taker(k.Sidecar, w.Queue+"-jobs", 1)
+	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 1)
 	require.NoError(t, awaitJob(w, k.jobs).Ack(false))
-	k.gets("order-8", "ship", "healthy")
-	k.Wrote("foreign", `{"target":"order-7"}`)
+	k.receive("order-8", "ship", "healthy")
+	k.MustPut("foreign", `{"target":"order-7"}`)
 
-	prints(k.Sidecar, "status", "acquire: on_write")
+	waitForCommandOutput(k.Sidecar, "status", "acquire: on_write")
 }

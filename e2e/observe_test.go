@@ -29,7 +29,7 @@ func observed(s *harness.Sidecar, t *testing.T, adapter string) map[string]float
 		}
 		Unprotected []string
 	}
-	require.NoError(t, json.Unmarshal([]byte(s.Shows(t)), &v))
+	require.NoError(t, json.Unmarshal([]byte(s.StatusJSON(t)), &v))
 	if v.Mode != "observe" || len(v.Unprotected) == 0 {
 		t.Errorf("the status says mode %q, unprotected %v", v.Mode, v.Unprotected)
 	}
@@ -46,9 +46,9 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := w.Start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_LEASE_TARGET_ID=target")
-	s.Ready()
+	s.WaitReady()
 	// In observe mode a sidecar is ready without its lease.
-	leasetest.Eventually(t, "the lease is held", func() bool { return strings.Contains(s.Shows(t), `"fencing_token":1`) })
+	leasetest.Eventually(t, "the lease is held", func() bool { return strings.Contains(s.StatusJSON(t), `"fencing_token":1`) })
 	large := strings.Repeat("x", 3<<20)
 	// write sends every kind of write. Each must be counted with the given code, and stored unchanged.
 	write := func(round, code string) {
@@ -101,8 +101,8 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 	}
 	write("-held", "accepted")
 	events := s.Events()
-	w.Take(harness.Target(t, "target"), "revoked")
-	harness.Until(t, events, "lease_lost")
+	w.InvalidateLease(harness.Identity(t, "target"), "revoked")
+	harness.WaitForEvent(t, events, "lease_lost")
 	write("-lost", "lease_lost")
 	ok, body := s.Readiness()
 	assert.True(t, ok, "the sidecar is not ready: %s", body)
@@ -118,7 +118,7 @@ func TestObserveModeLetsDocumentsPassAndSaysWhatItWouldRefuse(t *testing.T) {
 	// The sidecar's own databases are closed in observe mode, too.
 	r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/fencerider-registry/x", strings.NewReader(`{}`))
 	require.NoError(t, err)
-	w.Credentials(r)
+	w.SetCredentials(r)
 	if a, err := w.Send(r); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, a.Code, "%+v", a)
 	}
@@ -130,12 +130,12 @@ func TestObserveModeLetsMessagesPass(t *testing.T) {
 	w := harness.NewWorld(t)
 	store, addr := harness.Link(t, w.Valkey)
 	s := w.Start("guarded", "FENCERIDER_MODE=observe", "FENCERIDER_VALKEY_URL="+addr)
-	s.Ready()
+	s.WaitReady()
 	k := s.Worker()
-	k.Confirmed("no lease")
+	k.MustPublish("no lease")
 	// Writes do not wait for the lease store.
-	store.Down(true)
-	k.Confirmed("no store")
+	store.SetDown(true)
+	k.MustPublish("no store")
 	if r, err := s.Put("doc", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	}
@@ -144,7 +144,7 @@ func TestObserveModeLetsMessagesPass(t *testing.T) {
 	require.NoError(t, ch.Tx())
 	require.NoError(t, ch.PublishWithContext(context.Background(), "", w.Queue, false, false, amqp091.Publishing{Body: []byte("in a transaction")}))
 	require.NoError(t, ch.TxCommit())
-	ms := w.Received()
+	ms := w.DrainQueue()
 	assert.Equal(t, "no lease/0 no store/0 in a transaction/0", harness.Bodies(ms))
 	for _, m := range ms {
 		if len(m.Headers) != 0 {

@@ -18,13 +18,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// losesResults runs one job without a lease for each key, all at once. Each job has its write refused, and is acknowledged.
-func losesResults(w *harness.World, keys ...string) *harness.Sidecar {
+// startWithDroppedResults runs one job without a lease for each key, all at once. Each job has its write refused, and is acknowledged.
+func startWithDroppedResults(w *harness.World, keys ...string) *harness.Sidecar {
 	w.T.Helper()
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
-	s.Ready()
-	_, jobs := taker(s, w.Queue+"-jobs", len(keys))
+	s.WaitReady()
+	_, jobs := startConsumer(s, w.Queue+"-jobs", len(keys))
 	var last amqp091.Delivery
 	for range keys {
 		require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.refund"}}))
@@ -38,7 +38,7 @@ func losesResults(w *harness.World, keys ...string) *harness.Sidecar {
 	return s
 }
 
-func TestLostResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
+func TestDroppedResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	var orders []string
@@ -46,46 +46,46 @@ func TestLostResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 		orders = append(orders, fmt.Sprint("order-", n+1))
 	}
 
-	s := losesResults(w, orders...)
+	s := startWithDroppedResults(w, orders...)
 
-	prints(s, "status", ", ready; results lost: 30", "order-11 ", "and 10 earlier ones")
-	code, text := s.Ask("status", "--json")
+	waitForCommandOutput(s, "status", ", ready; results lost: 30", "order-11 ", "and 10 earlier ones")
+	code, text := s.RunCommand("status", "--json")
 	assert.Zero(t, code, "the exit code")
 	assert.Contains(t, text, `"lost_results_total":30`)
-	pageThatSays(t, s, "ready, 30 results lost</span></h1>")
+	waitForPageText(t, s, "ready, 30 results lost</span></h1>")
 
 	neighbour := w.Start("plain")
-	prints(neighbour, "sidecars", "has lost results: 30")
-	prints(neighbour, "why order-30", "lost results "+process(s), "tasks.refund", "one of 30 jobs", "If nobody has done so", "send the job again")
-	prints(neighbour, "why order-1", "no earlier lease was found", "has lost more results than it reports")
+	waitForCommandOutput(neighbour, "sidecars", "has lost results: 30")
+	waitForCommandOutput(neighbour, "why order-30", "lost results "+processLabel(s), "tasks.refund", "one of 30 jobs", "If nobody has done so", "send the job again")
+	waitForCommandOutput(neighbour, "why order-1", "no earlier lease was found", "has lost more results than it reports")
 
 	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger")
-	assert.NotContains(t, prints(stranger, "why order-30", "lost results another owner"), "tasks.refund")
+	assert.NotContains(t, waitForCommandOutput(stranger, "why order-30", "lost results another owner"), "tasks.refund")
 
 	elsewhere := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
-	assert.NotContains(t, prints(elsewhere, "sidecars --json", "lost_results"), "order-30")
-	prints(elsewhere, "why order-30", "no earlier lease was found")
+	assert.NotContains(t, waitForCommandOutput(elsewhere, "sidecars --json", "lost_results"), "order-30")
+	waitForCommandOutput(elsewhere, "why order-30", "no earlier lease was found")
 }
 
-func TestStatusOfAnEmptiedStoreNamesTheCommandThatMendsIt(t *testing.T) {
+func TestStatusOfAnEmptiedStoreSuggestsTheFix(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
 	s := w.Start("plain")
-	s.Ready()
-	s.Acquired(`{"target_id":"x"}`)
+	s.WaitReady()
+	s.MustAcquire(`{"target_id":"x"}`)
 
 	own.Do("FLUSHALL")
-	code, text := s.Ask("status")
+	code, text := s.RunCommand("status")
 
 	assert.Equal(t, 3, code)
 	advice := regexp.MustCompile("`fencerider (recover[^`]*)`").FindStringSubmatch(text)
 	require.NotNil(t, advice, text)
-	pageThatSays(t, s, advice[0])
+	waitForPageText(t, s, advice[0])
 
 	out, err := w.Command(nil, strings.Fields(advice[1])...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	assert.NotContains(t, prints(s, "status", ", ready"), advice[0])
+	assert.NotContains(t, waitForCommandOutput(s, "status", ", ready"), advice[0])
 }
 
 func TestStatusShowsASlowStore(t *testing.T) {
@@ -96,10 +96,10 @@ func TestStatusShowsASlowStore(t *testing.T) {
 	store := *w.Valkey
 	store.Host = link.Addr()
 	s := w.Start("plain", "FENCERIDER_VALKEY_URL="+store.String())
-	s.Ready()
+	s.WaitReady()
 
-	link.Slow(1<<20, delay)
-	_, text := s.Ask("status", "--json")
+	link.Throttle(1<<20, delay)
+	_, text := s.RunCommand("status", "--json")
 
 	var status struct {
 		Calls map[string]struct {
@@ -108,17 +108,17 @@ func TestStatusShowsASlowStore(t *testing.T) {
 	}
 	require.NoError(t, json.NewDecoder(strings.NewReader(text)).Decode(&status))
 	require.GreaterOrEqual(t, status.Calls["lease_store"].SlowestMS, float64(delay.Milliseconds()))
-	prints(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
-	pageThatSays(t, s, "Calls in the last minute")
+	waitForCommandOutput(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
+	waitForPageText(t, s, "Calls in the last minute")
 }
 
-func TestStoreThatLoadsItsDataNeedsOnlyPatience(t *testing.T) {
+func TestLoadingStoreOnlyRequiresWaiting(t *testing.T) {
 	t.Parallel()
 	const wait = "wait; the sidecars continue by themselves"
 	own := harness.NewStore(t)
 	w := own.World()
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 	// Many short scripts stay within the client's timeout on a busy machine.
 	for range 100 {
 		own.Do("EVAL", "for i = 1, 100 do redis.call('SET', redis.call('INCR', 'keys'), string.rep('x', 1024)) end", "0")
@@ -126,7 +126,7 @@ func TestStoreThatLoadsItsDataNeedsOnlyPatience(t *testing.T) {
 	own.Do("CONFIG", "SET", "rdbcompression", "no")
 	own.Do("BGREWRITEAOF")
 	leasetest.Eventually(t, "the file is rewritten", func() bool {
-		info, _ := own.Text("INFO", "persistence")
+		info, _ := own.DoString("INFO", "persistence")
 		return strings.Contains(info, "aof_rewrite_in_progress:0")
 	})
 
@@ -136,5 +136,5 @@ func TestStoreThatLoadsItsDataNeedsOnlyPatience(t *testing.T) {
 	own.Cmd = exec.Command(leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER"), slowly...)
 	require.NoError(t, own.Cmd.Start())
 
-	prints(s, "status", wait)
+	waitForCommandOutput(s, "status", wait)
 }

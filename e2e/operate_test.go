@@ -34,7 +34,7 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	write("couch: {rules: [{database: '" + w.DB + "', documents: 'a*', identity: {}}]}\n" + rabbit)
 	ca := leasetest.NewAuthority(t)
 	front := ca.Issue("front")
-	s := w.Holding("guarded", "target", "FENCERIDER_POLICY_FILE="+policy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_POLICY_FILE="+policy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)
 	dial := func() *amqp091.Connection {
 		t.Helper()
 		conn, err := s.DialTLS(ca.Pool)
@@ -43,15 +43,15 @@ func TestReloadDisturbsNothing(t *testing.T) {
 		return conn
 	}
 	k := w.WorkerOn(dial())
-	k.Confirmed("before")
+	k.MustPublish("before")
 	if a, err := s.Put("b1", `{}`); err != nil || a.Code != http.StatusForbidden {
 		t.Errorf("a document without a rule: %v %v", a.Code, err)
 	}
 
 	// `fencerider reload` prints the result.
 	write("couch: {rules: [{database: '" + w.DB + "', documents: 'b*', identity: {}}]}\n" + rabbit)
-	ca.Issue("front", leasetest.Named("second"))
-	n, text := s.Ask("reload")
+	ca.Issue("front", leasetest.WithCommonName("second"))
+	n, text := s.RunCommand("reload")
 	assert.Zero(t, n, text)
 	assert.Contains(t, text, "policy: read anew")
 	assert.Contains(t, text, "workers' way to RabbitMQ: read anew")
@@ -61,25 +61,25 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	if a, err := s.Put("a1", `{}`); err != nil || a.Code != http.StatusForbidden {
 		t.Errorf("the old policy still counts: %v %v", a.Code, err)
 	}
-	k.Confirmed("after")
+	k.MustPublish("after")
 	if name := dial().ConnectionState().PeerCertificates[0].Subject.CommonName; name != "second" {
 		t.Errorf("a new connection sees the certificate of %s", name)
 	}
 
 	// A policy with a mistake is not used. The new certificate is, all the same.
 	write("couch: {rulez: []}\n")
-	ca.Issue("front", leasetest.Named("third"))
-	n, text = s.Ask("reload")
+	ca.Issue("front", leasetest.WithCommonName("third"))
+	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, `did you mean "rules"`)
 	assert.Contains(t, text, "stays as it was")
 	assert.Contains(t, text, "workers' way to RabbitMQ: read anew")
 	write("couch: {stamp: other}\n")
-	n, text = s.Ask("reload")
+	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, "needs a restart")
 	require.NoError(t, os.Remove(front.KeyFile))
-	n, text = s.Ask("reload")
+	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, "the private key of workers' way to RabbitMQ")
 	if a, err := s.Put("b2", `{}`); err != nil || a.Code != http.StatusCreated {
@@ -88,7 +88,7 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	if name := dial().ConnectionState().PeerCertificates[0].Subject.CommonName; name != "third" {
 		t.Errorf("a new connection sees the certificate of %s", name)
 	}
-	k.Confirmed("after a bad file")
+	k.MustPublish("after a bad file")
 
 	// SIGHUP reloads, too.
 	write("couch: {rules: [{database: '" + w.DB + "', documents: 'c*', identity: {}}]}\n" + rabbit)
@@ -97,8 +97,8 @@ func TestReloadDisturbsNothing(t *testing.T) {
 		a, err := s.Put("c1", `{}`)
 		return err == nil && (a.Code == http.StatusCreated || a.Code == http.StatusConflict)
 	})
-	k.Confirmed("after the signal")
-	ms := w.Received()
+	k.MustPublish("after the signal")
+	ms := w.DrainQueue()
 	assert.Len(t, ms, 4, harness.Bodies(ms))
 	if !strings.Contains(s.Logs(), "target_lease_reload") {
 		t.Error("the audit knows of no reload")
@@ -106,15 +106,15 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	s.Stop()
 }
 
-// TestPassiveSidecarFinishesWhatItHas takes a sidecar out of service and back.
-func TestPassiveSidecarFinishesWhatItHas(t *testing.T) {
+// TestPassiveSidecarFinishesItsCurrentWork takes a sidecar out of service and back.
+func TestPassiveSidecarFinishesItsCurrentWork(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	events := s.Events()
-	n, text := s.Ask("passive")
+	n, text := s.RunCommand("passive")
 	require.Zero(t, n, text)
-	harness.Until(t, events, "passive")
+	harness.WaitForEvent(t, events, "passive")
 	if ok, text := s.Readiness(); ok || !strings.Contains(text, "passive") {
 		t.Errorf("ready: %s", text)
 	}
@@ -124,14 +124,14 @@ func TestPassiveSidecarFinishesWhatItHas(t *testing.T) {
 	if a, err := s.Put("doc", `{}`); err != nil || a.Code != http.StatusCreated {
 		t.Errorf("a write under the lease that is held: %v %v", a.Code, err)
 	}
-	s.Worker().Confirmed("while passive")
-	if a := s.Control("/v1/leases/renew", `{"lease_id":"`+held(s)["lease_id"].(string)+`"}`); a.Code != http.StatusOK {
+	s.Worker().MustPublish("while passive")
+	if a := s.Control("/v1/leases/renew", `{"lease_id":"`+statusLease(s)["lease_id"].(string)+`"}`); a.Code != http.StatusOK {
 		t.Errorf("a renewal: %d %s", a.Code, a.Body)
 	}
-	n, text = s.Ask("passive", "--off")
+	n, text = s.RunCommand("passive", "--off")
 	require.Zero(t, n, text)
-	harness.Until(t, events, "active")
-	s.Ready()
+	harness.WaitForEvent(t, events, "active")
+	s.WaitReady()
 	if a := s.Control("/v1/leases/acquire", `{"target_id":"other"}`); a.Code != http.StatusOK {
 		t.Errorf("a new lease: %d %s", a.Code, a.Body)
 	}
@@ -142,31 +142,31 @@ func TestPassiveSidecarFinishesWhatItHas(t *testing.T) {
 func TestLogLevelChangesAtRunTime(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target", "FENCERIDER_LOG_LEVEL=error")
-	n, text := s.Ask("log-level")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LOG_LEVEL=error")
+	n, text := s.RunCommand("log-level")
 	assert.Zero(t, n, text)
 	assert.Equal(t, "error", strings.TrimSpace(text))
-	n, text = s.Ask("log-level", "debug")
+	n, text = s.RunCommand("log-level", "debug")
 	assert.Zero(t, n, text)
 	assert.Equal(t, "debug", strings.TrimSpace(text))
-	n, text = s.Ask("log-level", "loud")
+	n, text = s.RunCommand("log-level", "loud")
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, "debug, info, warn or error")
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	leasetest.Eventually(t, "the log says what happens", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
 	if strings.Contains(s.Logs(), "lease acquired") {
 		t.Error("the log said more than it was asked to")
 	}
-	n, text = s.Ask("quit")
+	n, text = s.RunCommand("quit")
 	assert.Zero(t, n, text)
 	<-s.Exited
-	n, text = s.Ask("reload")
+	n, text = s.RunCommand("reload")
 	assert.Equal(t, 3, n, text)
 	assert.Contains(t, text, "Nobody answers at")
 }
 
-// TestServiceManagerIsTold checks the notifications to systemd. The test reads them in its place.
-func TestServiceManagerIsTold(t *testing.T) {
+// TestServiceManagerIsNotified checks the notifications to systemd. The test reads them in its place.
+func TestServiceManagerIsNotified(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	path := filepath.Join(t.TempDir(), "n")
@@ -195,7 +195,7 @@ func TestServiceManagerIsTold(t *testing.T) {
 			}
 		})
 	}
-	s := w.Holding("guarded", "target", "NOTIFY_SOCKET="+path, "WATCHDOG_USEC=200000")
+	s := w.StartWithLease("guarded", "target", "NOTIFY_SOCKET="+path, "WATCHDOG_USEC=200000")
 	says("READY=1")
 	says("WATCHDOG=1")
 	s.Signal(syscall.SIGHUP)
@@ -206,20 +206,20 @@ func TestServiceManagerIsTold(t *testing.T) {
 	<-s.Exited
 }
 
-// TestMetricsTellWhatHappened compares the metrics with the writes that the test has made.
-func TestMetricsTellWhatHappened(t *testing.T) {
+// TestMetricsReflectActivity compares the metrics with the writes that the test has made.
+func TestMetricsReflectActivity(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	for _, id := range []string{"a", "b"} {
 		a, err := s.Put(id, `{}`)
 		require.NoError(t, err)
 		require.Equal(t, http.StatusCreated, a.Code)
 	}
 	k := s.Worker()
-	k.Confirmed("one")
-	k.Confirmed("two")
-	k.Confirmed("three")
+	k.MustPublish("one")
+	k.MustPublish("two")
+	k.MustPublish("three")
 	is := func(name string, want float64) {
 		t.Helper()
 		leasetest.Eventually(t, fmt.Sprintf("%s is %v", name, want), func() bool { return s.Metric(name) == want })
@@ -243,7 +243,7 @@ func TestMetricsTellWhatHappened(t *testing.T) {
 			t.Errorf("%s is nothing", some)
 		}
 	}
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	is(`fencerider_lease_losses_total{reason="revoked"}`, 1)
 	is("fencerider_leases_held", 0)
 	a, err := s.Put("c", `{}`)
@@ -276,7 +276,7 @@ func TestTraceOfTheWorkerIsInTheStamp(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, ok, "the publish is refused")
 	}
-	s := w.Holding("guarded", "without")
+	s := w.StartWithLease("guarded", "without")
 	write(s, "a")
 	if got := stamped("a"); got != trace {
 		t.Errorf("stamped with the trace %v", got)
@@ -288,36 +288,36 @@ func TestTraceOfTheWorkerIsInTheStamp(t *testing.T) {
 		t.Errorf("a write that names no trace is stamped with %q", got)
 	}
 	s.Stop()
-	s = w.Holding("guarded", "with", "FENCERIDER_LEASE_TRACE_ID=run-7")
+	s = w.StartWithLease("guarded", "with", "FENCERIDER_LEASE_TRACE_ID=run-7")
 	write(s, "c")
 	if got := stamped("c"); got != "run-7" {
 		t.Errorf("stamped with the trace %v", got)
 	}
 	s.Stop()
-	for i, m := range w.Received() {
+	for i, m := range w.DrainQueue() {
 		want := []string{trace, "run-7"}[i]
 		assert.Equal(t, parent, m.Headers["traceparent"], "%v", m.Headers)
 		assert.Equal(t, want, m.Headers[fence.HeaderTrace], "%v", m.Headers)
 	}
 }
 
-// TestWorkerHearsThatItsLeaseComesToItsEnd checks that lease_expiring comes before the lease
+// TestWorkerIsNotifiedBeforeItsLeaseEnds checks that lease_expiring comes before the lease
 // reaches its maximum lifetime.
-func TestWorkerHearsThatItsLeaseComesToItsEnd(t *testing.T) {
+func TestWorkerIsNotifiedBeforeItsLeaseEnds(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The test has 6 s to connect before the event, and 6 s to write after it.
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=6s", "FENCERIDER_LEASE_MAX_LIFETIME=12s", "FENCERIDER_LEASE_EXPIRING=6s")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=6s", "FENCERIDER_LEASE_MAX_LIFETIME=12s", "FENCERIDER_LEASE_EXPIRING=6s")
 	events := s.Events()
-	e := harness.Until(t, events, "lease_expiring")
+	e := harness.WaitForEvent(t, events, "lease_expiring")
 	ms, _ := e["remaining_ms"].(float64)
 	assert.Greater(t, ms, float64(0), "%v", e)
 	assert.LessOrEqual(t, ms, float64(6000), "%v", e)
-	assert.Equal(t, leaseOf(e), held(s)["lease_id"], "%v", e)
+	assert.Equal(t, leaseOf(e), statusLease(s)["lease_id"], "%v", e)
 	if a, err := s.Put("checkpoint", `{}`); err != nil || a.Code != http.StatusCreated {
 		t.Errorf("there is no time left: %v %v", a.Code, err)
 	}
-	e = harness.Until(t, events, "lease_lost")
+	e = harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, "max_lifetime", e["reason"], "%v", e)
 	if n := strings.Count(s.Logs(), "comes to the end"); n != 1 {
 		t.Errorf("told %d times", n)

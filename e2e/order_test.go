@@ -54,22 +54,22 @@ func (q *jobQueue) send(targets string) {
 // replica starts a sidecar whose leases outlast a busy machine's pauses.
 func (q *jobQueue) replica(settings ...string) *harness.Sidecar {
 	s := q.Start("plain", append(settings, "FENCERIDER_TTL_DEFAULT=30s")...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
-// does acknowledges the next jobs, which must have these numbers and be first runs.
-func (q *jobQueue) does(jobs <-chan amqp091.Delivery, numbers ...int) {
+// ackInOrder acknowledges the next jobs, which must have these numbers and be first runs.
+func (q *jobQueue) ackInOrder(jobs <-chan amqp091.Delivery, numbers ...int) {
 	q.T.Helper()
 	for _, n := range numbers {
-		d := nextJobIs(q.World, jobs, n)
+		d := expectNextJob(q.World, jobs, n)
 		require.False(q.T, d.Redelivered, "the first run of job %d is marked as redelivered", n)
 		require.NoError(q.T, d.Ack(false))
 	}
 }
 
-// staysIdle checks that a worker gets no job for a time.
-func (q *jobQueue) staysIdle(jobs <-chan amqp091.Delivery, d time.Duration) {
+// assertIdle checks that a worker gets no job for a time.
+func (q *jobQueue) assertIdle(jobs <-chan amqp091.Delivery, d time.Duration) {
 	q.T.Helper()
 	select {
 	case early := <-jobs:
@@ -89,12 +89,12 @@ func TestSingleActiveConsumerKeepsTheOrderThroughAGracefulStop(t *testing.T) {
 			eachQueueType(t, true, func(t *testing.T, q *jobQueue) {
 				a, b := q.replica(), q.replica()
 				q.send("xxxxxxxx")
-				ch, jobs := taker(a, q.name, 3)
-				running := nextJobIs(q.World, jobs, 0)
-				_, jobs = taker(b, q.name, 3)
+				ch, jobs := startConsumer(a, q.name, 3)
+				running := expectNextJob(q.World, jobs, 0)
+				_, jobs = startConsumer(b, q.name, 3)
 
 				require.NoError(t, ch.Cancel(running.ConsumerTag, false))
-				q.staysIdle(jobs, leaseclient.TurnLifetime)
+				q.assertIdle(jobs, leaseclient.TurnLifetime)
 				switch end {
 				case "ack":
 					require.NoError(t, running.Ack(false))
@@ -104,9 +104,9 @@ func TestSingleActiveConsumerKeepsTheOrderThroughAGracefulStop(t *testing.T) {
 				require.NoError(t, ch.Close())
 
 				if end != "ack" {
-					require.NoError(t, nextJobIs(q.World, jobs, 0).Ack(false))
+					require.NoError(t, expectNextJob(q.World, jobs, 0).Ack(false))
 				}
-				q.does(jobs, 1, 2, 3, 4, 5, 6, 7)
+				q.ackInOrder(jobs, 1, 2, 3, 4, 5, 6, 7)
 			})
 		})
 	}
@@ -117,42 +117,42 @@ func TestSingleActiveConsumerKeepsTheOrderThroughTwoStopsAtOnce(t *testing.T) {
 	eachQueueType(t, true, func(t *testing.T, q *jobQueue) {
 		a, b, c := q.replica(), q.replica(), q.replica()
 		q.send("xxxxxxxx")
-		first, jobs := taker(a, q.name, 3)
-		running := nextJobIs(q.World, jobs, 0)
-		second, jobs := taker(b, q.name, 3)
+		first, jobs := startConsumer(a, q.name, 3)
+		running := expectNextJob(q.World, jobs, 0)
+		second, jobs := startConsumer(b, q.name, 3)
 
 		require.NoError(t, first.Cancel(running.ConsumerTag, false))
-		q.staysIdle(jobs, time.Second)
-		_, jobs = taker(c, q.name, 3)
+		q.assertIdle(jobs, time.Second)
+		_, jobs = startConsumer(c, q.name, 3)
 		require.NoError(t, second.Close())
-		q.staysIdle(jobs, time.Second)
+		q.assertIdle(jobs, time.Second)
 		require.NoError(t, running.Ack(false))
 
 		// A delivery can cross the close of the second channel, and is then marked as redelivered.
 		for n := 1; n <= 7; n++ {
-			require.NoError(t, nextJobIs(q.World, jobs, n).Ack(false))
+			require.NoError(t, expectNextJob(q.World, jobs, n).Ack(false))
 		}
 	})
 }
 
-func TestLongJobOfAStoppingWorkerDelaysOnlyItsOwnTarget(t *testing.T) {
+func TestLongJobOfAStoppingWorkerDelaysOnlyItsOwnKey(t *testing.T) {
 	t.Parallel()
 	eachQueueType(t, false, func(t *testing.T, q *jobQueue) {
 		a, b := q.replica(), q.replica()
 		q.send("xxyyz")
-		ch, jobs := taker(a, q.name, 5)
-		long, short := nextJobIs(q.World, jobs, 0), nextJobIs(q.World, jobs, 2)
-		q.does(jobs, 4)
+		ch, jobs := startConsumer(a, q.name, 5)
+		long, short := expectNextJob(q.World, jobs, 0), expectNextJob(q.World, jobs, 2)
+		q.ackInOrder(jobs, 4)
 		require.NoError(t, ch.Cancel(long.ConsumerTag, false))
-		_, jobs = taker(b, q.name, 5)
+		_, jobs = startConsumer(b, q.name, 5)
 		q.send("xy")
-		showsJob(b, behindAnotherReplica)
+		waitForJobStatus(b, behindAnotherReplica)
 
 		require.NoError(t, short.Ack(false))
-		q.does(jobs, 3, 6)
+		q.ackInOrder(jobs, 3, 6)
 
 		require.NoError(t, long.Ack(false))
-		q.does(jobs, 1, 5)
+		q.ackInOrder(jobs, 1, 5)
 	})
 }
 
@@ -164,10 +164,10 @@ func TestRequeuedJobDoesNotWaitForLaterJobs(t *testing.T) {
 		const longRequests, beforeTheirTimeout = "FENCERIDER_LEND_WAIT=30s", 25 * time.Second
 		a, b := q.replica(longRequests), q.replica(longRequests)
 		// The queue serves these consumers in turn.
-		_, first := taker(a, q.name, 4)
-		_, second := taker(a, q.name, 4)
-		_, third := taker(b, q.name, 4)
-		_, fourth := taker(b, q.name, 4)
+		_, first := startConsumer(a, q.name, 4)
+		_, second := startConsumer(a, q.name, 4)
+		_, third := startConsumer(b, q.name, 4)
+		_, fourth := startConsumer(b, q.name, 4)
 		q.send("xx")
 		var running amqp091.Delivery
 		next := func() {
@@ -182,7 +182,7 @@ func TestRequeuedJobDoesNotWaitForLaterJobs(t *testing.T) {
 		}
 		next()
 		q.send("x")
-		q.staysIdle(third, time.Second)
+		q.assertIdle(third, time.Second)
 
 		require.NoError(t, running.Nack(false, true))
 		for range q.sent {

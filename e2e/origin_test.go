@@ -17,7 +17,7 @@ import (
 func TestLateResultDoesNotReplaceANewerOne(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c, replica := p.storer(), p.storer()
+	c, replica := p.startStoringWorker(), p.startStoringWorker()
 	old, later := p.twoScans("ordered", "late", "alone", "turn", "edited")
 	ofOtherLock := p.scan("b", "other", "turn")["turn"]
 
@@ -43,7 +43,7 @@ func TestLateResultDoesNotReplaceANewerOne(t *testing.T) {
 
 	for _, worker := range []*consumer{c, replica} {
 		require.NoError(t, worker.Channel.Close())
-		assert.Zero(t, p.Waiting(worker.queue), "every job is done")
+		assert.Zero(t, p.QueueDepth(worker.queue), "every job is done")
 		assert.NotContains(t, worker.sidecar.Logs(), `"alert"`)
 	}
 }
@@ -51,14 +51,14 @@ func TestLateResultDoesNotReplaceANewerOne(t *testing.T) {
 func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	copies := map[string]func(amqp091.Delivery) amqp091.Publishing{
 		"whole": unchanged,
 		"bare":  func(job amqp091.Delivery) amqp091.Publishing { return amqp091.Publishing{Body: job.Body} },
 		"new-id": func(job amqp091.Delivery) amqp091.Publishing {
 			return amqp091.Publishing{MessageId: job.MessageId + "-retry", Body: job.Body}
 		},
-		"named": func(job amqp091.Delivery) amqp091.Publishing { return naming(job, string(job.Body)) },
+		"named": func(job amqp091.Delivery) amqp091.Publishing { return withLeaseID(job, string(job.Body)) },
 	}
 
 	for name, copyOf := range copies {
@@ -82,8 +82,8 @@ func TestCopyOfAResultKeepsItsOrigin(t *testing.T) {
 	assert.NotContains(t, event.Headers, fence.HeaderOrigin, "an event is a new result")
 }
 
-// passOn sends a job's body to another queue, under a new id.
-func (c *consumer) passOn(m amqp091.Publishing) amqp091.Publishing {
+// forward sends a job's body to another queue, under a new id.
+func (c *consumer) forward(m amqp091.Publishing) amqp091.Publishing {
 	c.T.Helper()
 	job := c.take(m)
 	m = c.send(amqp091.Publishing{MessageId: leaseclient.NewID("event"), Body: job.Body})
@@ -91,23 +91,23 @@ func (c *consumer) passOn(m amqp091.Publishing) amqp091.Publishing {
 	return m
 }
 
-func TestResultsThatArePassedOnKeepTheirOrder(t *testing.T) {
+func TestForwardedResultsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	storer := p.storer()
+	storer := p.startStoringWorker()
 	indexer := p.consume(p.startWith(strings.Replace(storerPolicy, "storer", "indexer", 1)), "-results")
 	ofA, ofB := p.scan("a", "old", "event", "retry"), p.scan("b", "new", "event", "retry")
 
-	first, second := storer.passOn(ofA["event"]), storer.passOn(ofB["event"])
+	first, second := storer.forward(ofA["event"]), storer.forward(ofB["event"])
 	assert.Equal(t, "stored, superseded", indexer.store(second, first), "the events of two senders")
-	assert.Equal(t, "superseded", indexer.store(indexer.passOn(first)), "the indexer's delayed retry")
+	assert.Equal(t, "superseded", indexer.store(indexer.forward(first)), "the indexer's delayed retry")
 	assert.Equal(t, "new", p.value("event"))
 
-	first, second = storer.passOn(ofA["retry"]), storer.passOn(ofB["retry"])
+	first, second = storer.forward(ofA["retry"]), storer.forward(ofB["retry"])
 	assert.Equal(t, "stored, stored", storer.store(second, first), "delayed retries have no order of their own")
 
 	old, later := p.twoScans("swapped")
-	first, second = storer.passOn(later["swapped"]), storer.passOn(old["swapped"])
+	first, second = storer.forward(later["swapped"]), storer.forward(old["swapped"])
 	assert.Equal(t, "stored, stored, stored, superseded", indexer.store(second, first, first, second), "one sender's order comes first")
 	assert.Equal(t, "new", p.value("swapped"))
 }
@@ -145,10 +145,10 @@ couch: {rules: [{database: "*", key: _id, origin: ordered}]}`)
 func TestDeletionKeepsTheOrderOfResults(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c, replica := p.storer(), p.storer()
+	c, replica := p.startStoringWorker(), p.startStoringWorker()
 	old, later := p.twoScans("deleted", "kept", "missed")
 	remove := func(c *consumer, id string, m amqp091.Publishing) string {
-		return c.during(m, func() string { return c.outcome(http.MethodDelete, "/"+id+"?rev="+c.revision(id), "") })
+		return c.duringJob(m, func() string { return c.outcome(http.MethodDelete, "/"+id+"?rev="+c.revision(id), "") })
 	}
 
 	c.store(old["deleted"])
@@ -165,6 +165,6 @@ func TestDeletionKeepsTheOrderOfResults(t *testing.T) {
 	replica.store(later["missed"])
 	remove(replica, "missed", later["missed"])
 	create := func() string { return c.outcome(http.MethodPost, "", string(old["missed"].Body)) }
-	assert.Equal(t, "superseded", c.during(old["missed"], create))
+	assert.Equal(t, "superseded", c.duringJob(old["missed"], create))
 	assert.Empty(t, p.value("missed"))
 }

@@ -19,7 +19,7 @@ func alertsOfKind(s *harness.Sidecar, kind string) float64 {
 func TestJobThatComesBackAfterSupersededRaisesAnAlert(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	requeuing := p.storer()
+	requeuing := p.startStoringWorker()
 	retrying := p.consume(requeuing.sidecar, "-results")
 	old, later := p.twoScans("requeued", "retried")
 	requeuing.store(later["requeued"], later["retried"])
@@ -30,7 +30,7 @@ func TestJobThatComesBackAfterSupersededRaisesAnAlert(t *testing.T) {
 		require.Equal(t, "superseded", requeuing.write(job.Body))
 		require.Equal(t, "superseded", requeuing.write(job.Body))
 		require.NoError(t, job.Nack(false, true))
-		job = harness.Next(t, "the next run", requeuing.jobs)
+		job = harness.Receive(t, "the next run", requeuing.jobs)
 	}
 	assert.Zero(t, alerts())
 	requeuing.write(job.Body)
@@ -44,7 +44,7 @@ func TestJobThatComesBackAfterSupersededRaisesAnAlert(t *testing.T) {
 		require.NoError(t, job.Ack(false))
 	}
 	assert.Equal(t, 2.0, alerts())
-	prints(requeuing.sidecar, "status", "job_superseded requeued "+requeuing.queue, "job_superseded retried "+retrying.queue)
+	waitForCommandOutput(requeuing.sidecar, "status", "job_superseded requeued "+requeuing.queue, "job_superseded retried "+retrying.queue)
 }
 
 func TestStoringWorkerThatSharesTheSendersLockRaisesAnAlert(t *testing.T) {
@@ -53,12 +53,12 @@ func TestStoringWorkerThatSharesTheSendersLockRaisesAnAlert(t *testing.T) {
 	c := p.consume(p.startWith(strings.Replace(storerPolicy, "actor_name: storer", "actor_name: scanner", 1)), "-results")
 	old, later := p.twoScans("a")
 
-	c.during(later["a"], func() string { return "no write" })
+	c.duringJob(later["a"], func() string { return "no write" })
 	assert.Zero(t, alertsOfKind(c.sidecar, "origin_shared_lock"))
 
 	assert.Equal(t, "stored, stored", c.store(later["a"], old["a"]))
 	assert.Equal(t, 1.0, alertsOfKind(c.sidecar, "origin_shared_lock"))
-	prints(c.sidecar, "status", "origin_shared_lock a "+c.queue, "another actor_name")
+	waitForCommandOutput(c.sidecar, "status", "origin_shared_lock a "+c.queue, "another actor_name")
 	r, err := http.NewRequest(http.MethodGet, "http://"+c.sidecar.Admin+"/", nil)
 	require.NoError(t, err)
 	page, err := p.Send(r)

@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestObserveModeForetellsSupersededResults(t *testing.T) {
+func TestObserveModePredictsSupersededResults(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer("FENCERIDER_MODE=observe")
+	c := p.startStoringWorker("FENCERIDER_MODE=observe")
 	old, later := p.twoScans("ordered", "late", "retried")
 	// The sidecar sees an acknowledgement before a later command of its channel.
 	store := func(results ...amqp091.Publishing) {

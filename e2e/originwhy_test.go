@@ -13,7 +13,7 @@ import (
 func TestWhyNamesTheOriginsOfADocument(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	_, later := p.twoScans("page")
 	last := p.scan("b", "other", "page")["page"]
 	c.store(later["page"], last)
@@ -25,7 +25,7 @@ func TestWhyNamesTheOriginsOfADocument(t *testing.T) {
 	assert.Regexp(t, `origin +b \(actor scanner\), token 1, `+sender+`, sent by .*\n +origin +a \(actor scanner\), token 2\n`, out)
 
 	onlyStorer := p.startWith(storerPolicy, "FENCERIDER_LEASE_ACTOR_NAME=storer")
-	shown := prints(onlyStorer, "why --document "+p.DB+"/page", "out of scope, token 1", "out of scope, token 2")
+	shown := waitForCommandOutput(onlyStorer, "why --document "+p.DB+"/page", "out of scope, token 1", "out of scope, token 2")
 	assert.NotContains(t, shown, sender)
 	assert.NotContains(t, shown, "scanner")
 }

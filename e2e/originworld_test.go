@@ -54,7 +54,7 @@ func (p *pipeline) policyFile(policy string) string {
 func (p *pipeline) startWith(policy string, settings ...string) *harness.Sidecar {
 	p.T.Helper()
 	s := p.Start("guarded", append([]string{p.policyFile(policy), "FENCERIDER_TTL_DEFAULT=1m"}, settings...)...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
@@ -77,8 +77,8 @@ func (p *pipeline) consume(s *harness.Sidecar, suffix string) *consumer {
 	return c
 }
 
-// storer starts a sidecar with the policy of a storing worker, and that worker.
-func (p *pipeline) storer(settings ...string) *consumer {
+// startStoringWorker starts a sidecar with the policy of a storing worker, and that worker.
+func (p *pipeline) startStoringWorker(settings ...string) *consumer {
 	p.T.Helper()
 	return p.consume(p.startWith(storerPolicy, settings...), "-results")
 }
@@ -87,7 +87,7 @@ func (p *pipeline) storer(settings ...string) *consumer {
 func (c *consumer) take(m amqp091.Publishing) amqp091.Delivery {
 	c.T.Helper()
 	require.NoError(c.T, c.World.Channel.Publish("", c.queue, false, false, m))
-	return harness.Next(c.T, "a job", c.jobs)
+	return harness.Receive(c.T, "a job", c.jobs)
 }
 
 // send publishes a message through the worker's sidecar, and returns it as the broker has it.
@@ -96,7 +96,7 @@ func (c *consumer) send(m amqp091.Publishing) amqp091.Publishing {
 	confirm, err := c.Channel.PublishWithDeferredConfirm("", c.World.Queue, false, false, m)
 	require.NoError(c.T, err)
 	require.True(c.T, confirm.Wait(), "the message is confirmed")
-	arrived := c.World.Received()
+	arrived := c.World.DrainQueue()
 	require.Len(c.T, arrived, 1)
 	return unchanged(arrived[0])
 }
@@ -126,16 +126,16 @@ func (p *pipeline) twoScans(documents ...string) (old, later map[string]amqp091.
 }
 
 // request sends a request about the world's database through the worker's sidecar. headers has names and values.
-func (c *consumer) request(method, path, body string, headers ...string) (harness.Answer, error) {
+func (c *consumer) request(method, path, body string, headers ...string) (harness.Response, error) {
 	r, err := http.NewRequest(method, "http://"+c.sidecar.Couch+"/"+c.World.DB+path, strings.NewReader(body))
 	if err != nil {
-		return harness.Answer{}, err
+		return harness.Response{}, err
 	}
 	r.Header.Set("Content-Type", "application/json")
 	for i := 0; i < len(headers); i += 2 {
 		r.Header.Set(headers[i], headers[i+1])
 	}
-	c.World.Credentials(r)
+	c.World.SetCredentials(r)
 	return c.World.Send(r)
 }
 
@@ -179,8 +179,8 @@ func (c *consumer) write(doc []byte, headers ...string) string {
 	return c.outcome(http.MethodPost, "", c.revised(doc), headers...)
 }
 
-// during takes a message, makes a write, and acknowledges the job. It returns the outcome of the write.
-func (c *consumer) during(m amqp091.Publishing, write func() string) string {
+// duringJob takes a message, makes a write, and acknowledges the job. It returns the outcome of the write.
+func (c *consumer) duringJob(m amqp091.Publishing, write func() string) string {
 	c.T.Helper()
 	job := c.take(m)
 	outcome := write()
@@ -193,7 +193,7 @@ func (c *consumer) store(results ...amqp091.Publishing) string {
 	c.T.Helper()
 	var outcomes []string
 	for _, m := range results {
-		outcomes = append(outcomes, c.during(m, func() string { return c.write(m.Body) }))
+		outcomes = append(outcomes, c.duringJob(m, func() string { return c.write(m.Body) }))
 	}
 	return strings.Join(outcomes, ", ")
 }
@@ -201,7 +201,7 @@ func (c *consumer) store(results ...amqp091.Publishing) string {
 // value returns the value that CouchDB holds in a document; empty if there is none.
 func (p *pipeline) value(id string) string {
 	p.T.Helper()
-	a, err := p.Do(p.Bare(), http.MethodGet, "/"+id, "")
+	a, err := p.Do(p.CouchURLWithoutAuth(), http.MethodGet, "/"+id, "")
 	require.NoError(p.T, err)
 	value, _ := a.JSON()["value"].(string)
 	return value

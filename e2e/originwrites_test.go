@@ -19,7 +19,7 @@ import (
 func TestBulkRefusesOnlyItsSupersededRows(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	old, later := p.twoScans("late")
 	c.store(later["late"])
 	bulk := func(docs ...string) (codes []string) {
@@ -47,7 +47,7 @@ func TestBulkRefusesOnlyItsSupersededRows(t *testing.T) {
 func TestCopyRequestIsOrderedByItsDestination(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	old, later := p.twoScans("source")
 	c.store(later["source"])
 	copyTo := func(destination string) func() string {
@@ -60,33 +60,33 @@ func TestCopyRequestIsOrderedByItsDestination(t *testing.T) {
 	assert.Equal(t, "stored", copyTo("plain")())
 	assert.Empty(t, p.stampOf("plain").Origins.All(), "the origins of the source are not copied")
 
-	assert.Equal(t, "stored", c.during(old["source"], copyTo("twin")))
-	assert.Equal(t, "stored", c.during(later["source"], copyTo("twin")))
-	assert.Equal(t, "superseded", c.during(old["source"], copyTo("twin")))
+	assert.Equal(t, "stored", c.duringJob(old["source"], copyTo("twin")))
+	assert.Equal(t, "stored", c.duringJob(later["source"], copyTo("twin")))
+	assert.Equal(t, "superseded", c.duringJob(old["source"], copyTo("twin")))
 	assert.Equal(t, p.stampOf("source").Origins, p.stampOf("twin").Origins)
 }
 
 func TestStreamedAttachmentKeepsTheOrderOfResults(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	old, later := p.twoScans("page")
 	c.store(old["page"])
 	attach := func() string {
 		return c.outcome(http.MethodPut, "/page/file?rev="+c.revision("page"), strings.Repeat("x", 2<<20), "Content-Type", "text/plain")
 	}
 
-	assert.Equal(t, "stored", c.during(later["page"], attach))
+	assert.Equal(t, "stored", c.duringJob(later["page"], attach))
 
-	assert.Equal(t, "superseded", c.during(old["page"], attach))
+	assert.Equal(t, "superseded", c.duringJob(old["page"], attach))
 	assert.Equal(t, "superseded", c.store(old["page"]))
 	assert.Contains(t, p.Get("page"), "_attachments")
 }
 
-func TestWriteHasTheOriginOfTheJobThatItNames(t *testing.T) {
+func TestWriteWithLeaseIDHasTheOriginOfThatJob(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	old, later := p.twoScans("one", "two", "index")
 	c.store(later["index"])
 	stale, fresh := c.take(old["one"]), c.take(later["two"])
@@ -103,7 +103,7 @@ func TestWriteHasTheOriginOfTheJobThatItNames(t *testing.T) {
 	assert.Equal(t, "new new", p.value("index")+" "+p.value("one"))
 }
 
-func TestUnnamedWriteBesideALostStaleJobRaisesAnAlert(t *testing.T) {
+func TestWriteWithoutLeaseIDDuringOutdatedStaleAttemptRaisesAlert(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
 	c := p.consume(p.startWith(strings.Replace(storerPolicy, "with_job", "with_job, lost_job: names_lease", 1)), "-results")
@@ -123,7 +123,7 @@ func TestUnnamedWriteBesideALostStaleJobRaisesAnAlert(t *testing.T) {
 func TestCopyInATransactionKeepsItsOrigin(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	c := p.storer()
+	c := p.startStoringWorker()
 	old, later := p.twoScans("page")
 	transacted, err := c.Conn.Channel()
 	require.NoError(t, err)
@@ -140,7 +140,7 @@ func TestCopyInATransactionKeepsItsOrigin(t *testing.T) {
 func TestRelockKeepsTheOrderOfResults(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	before := p.storer()
+	before := p.startStoringWorker()
 	old, later := p.twoScans("page")
 	before.store(later["page"])
 	before.sidecar.Stop()
@@ -156,7 +156,7 @@ func TestRelockKeepsTheOrderOfResults(t *testing.T) {
 func TestReplicasStoreShuffledResultsInOrder(t *testing.T) {
 	t.Parallel()
 	p := newPipeline(t)
-	replicas := []*consumer{p.storer(), p.storer()}
+	replicas := []*consumer{p.startStoringWorker(), p.startStoringWorker()}
 	var documents []string
 	for n := range 12 {
 		documents = append(documents, fmt.Sprint("page-", n))

@@ -13,10 +13,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestSidecarOutlastsALackOfDescriptors(t *testing.T) {
+func TestSidecarSurvivesFileDescriptorExhaustion(t *testing.T) {
 	t.Parallel()
-	s := harness.NewWorld(t).Holding("guarded", "x", "FENCERIDER_TTL_DEFAULT=30s")
-	s.Ready()
+	s := harness.NewWorld(t).StartWithLease("guarded", "x", "FENCERIDER_TTL_DEFAULT=30s")
+	s.WaitReady()
 	var usual unix.Rlimit
 	pid := s.Cmd.Process.Pid
 	require.NoError(t, unix.Prlimit(pid, unix.RLIMIT_NOFILE, nil, &usual))
@@ -38,6 +38,6 @@ func TestSidecarOutlastsALackOfDescriptors(t *testing.T) {
 
 	require.NoError(t, unix.Prlimit(pid, unix.RLIMIT_NOFILE, &usual, nil))
 	require.Len(t, snapshot(s)["leases"], 1)
-	s.Wrote("x", `{}`)
-	s.Worker().Confirmed("after")
+	s.MustPut("x", `{}`)
+	s.Worker().MustPublish("after")
 }

@@ -93,8 +93,8 @@ func (r planRow) fits(kind partKind) bool {
 	return false
 }
 
-// planFaults finds the rows that would run nothing, and the files below e2e without exactly one stage.
-func planFaults(rows []planRow, tests []declaredTest) (faults []string) {
+// planProblems finds the rows that would run nothing, and the files below e2e without exactly one stage.
+func planProblems(rows []planRow, tests []declaredTest) (faults []string) {
 	for _, row := range rows {
 		switch part := row.stage + " " + row.part; {
 		case !row.fits(planParts[part]):
@@ -197,12 +197,12 @@ func TestRowsThatSelectNoSubtestAreFound(t *testing.T) {
 func TestPlanGivesEachFileAStage(t *testing.T) {
 	t.Parallel()
 
-	faults := planFaults(readPlan(t), declaredTests(t))
+	faults := planProblems(readPlan(t), declaredTests(t))
 
 	assert.Empty(t, faults, "e2e/plan.txt must say when each test runs")
 }
 
-func TestFaultsOfAPlanAreFound(t *testing.T) {
+func TestPlanProblemsAreFound(t *testing.T) {
 	t.Parallel()
 	tests := []declaredTest{
 		{folder: "fence", file: "fence/a_test.go", name: "TestNeedsNoRow"},
@@ -230,5 +230,5 @@ func TestFaultsOfAPlanAreFound(t *testing.T) {
 		"e2e/sim/a_test.go has no reason for the night",
 		"e2e/new_test.go has no row",
 		"e2e/sim/a_test.go has several rows",
-	}, planFaults(rows, tests))
+	}, planProblems(rows, tests))
 }

@@ -23,8 +23,8 @@ func newLimitedQueue(t *testing.T, limit int) *jobQueue {
 	return q
 }
 
-// pollsOnce connects, does a job if basic.get returns one, and disconnects. It returns the number of that job.
-func (q *jobQueue) pollsOnce(s *harness.Sidecar) (done []int) {
+// pollOnce connects, does a job if basic.get returns one, and disconnects. It returns the number of that job.
+func (q *jobQueue) pollOnce(s *harness.Sidecar) (done []int) {
 	q.T.Helper()
 	conn := s.Worker().Conn
 	ch, err := conn.Channel()
@@ -33,50 +33,50 @@ func (q *jobQueue) pollsOnce(s *harness.Sidecar) (done []int) {
 	require.NoError(q.T, err)
 	if ok {
 		require.NoError(q.T, d.Ack(false))
-		done = append(done, of(q.T, d).N)
+		done = append(done, decodeJob(q.T, d).N)
 	}
 	require.NoError(q.T, conn.Close())
 	return done
 }
 
-func TestBacklogOfABusyTargetOutlivesShortLivedPollers(t *testing.T) {
+func TestBacklogOfABusyKeyOutlivesShortLivedPollers(t *testing.T) {
 	t.Parallel()
 	const limit, polls = 5, 20
 	q := newLimitedQueue(t, limit)
 	a, b := q.replica(), q.replica()
 	q.send("x")
-	ch, jobs := taker(a, q.name, 1)
-	long := nextJobIs(q.World, jobs, 0)
+	ch, jobs := startConsumer(a, q.name, 1)
+	long := expectNextJob(q.World, jobs, 0)
 	require.NoError(t, ch.Cancel(long.ConsumerTag, false))
 
 	q.send("xxx")
 	for range polls {
-		require.Empty(t, q.pollsOnce(b), "a job of the busy target")
+		require.Empty(t, q.pollOnce(b), "a job of the busy target")
 	}
 	require.NoError(t, long.Ack(false))
 
 	var done []int
 	leasetest.Eventually(t, "all jobs have run", func() bool {
-		done = append(done, q.pollsOnce(b)...)
+		done = append(done, q.pollOnce(b)...)
 		return len(done) == q.sent-1
 	})
 	require.ElementsMatch(t, []int{1, 2, 3}, done)
 }
 
-func TestAlertNamesAJobThatStoppingSidecarsKeepReturning(t *testing.T) {
+func TestAlertNamesAJobThatStoppingSidecarsKeepRequeuing(t *testing.T) {
 	t.Parallel()
 	const limit, firstAlert = 20, 5
 	q := newLimitedQueue(t, limit)
 	q.send("x")
-	ch, jobs := taker(q.replica(), q.name, 1)
-	long := nextJobIs(q.World, jobs, 0)
+	ch, jobs := startConsumer(q.replica(), q.name, 1)
+	long := expectNextJob(q.World, jobs, 0)
 	require.NoError(t, ch.Cancel(long.ConsumerTag, false))
 	q.send("x")
 
 	for returns := 1; returns <= firstAlert; returns++ {
 		s := q.replica()
-		taker(s, q.name, 1)
-		showsJob(s, behindAnotherReplica)
+		startConsumer(s, q.name, 1)
+		waitForJobStatus(s, behindAnotherReplica)
 		s.Stop()
 
 		if returns < firstAlert {

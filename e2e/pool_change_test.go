@@ -28,7 +28,7 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// A write has a quarter of this time to end under the old lease.
-	s := pooling(w, "FENCERIDER_JOB_TIMEOUT=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
+	s := startWithPool(w, "FENCERIDER_JOB_TIMEOUT=16s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
 	group := harness.NewGroup(t)
 	writing, stop := context.WithCancel(group.Ctx)
 	defer stop()
@@ -40,16 +40,16 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 				if r, err := s.Put(fmt.Sprintf("%d-%d", i, n), `{"target":"x"}`); err != nil || r.Code != http.StatusCreated {
 					t.Errorf("document %d: %v %+v", n, err, r)
 				}
-				if k.Refused(fmt.Sprint("m", n)) {
+				if k.PublishFails(fmt.Sprint("m", n)) {
 					t.Errorf("message %d was refused", n)
 				}
 			}
 		})
 	}
 	leasetest.Eventually(t, "the lease has changed twice", func() bool {
-		return slices.ContainsFunc(w.Received(), func(d amqp091.Delivery) bool { return harness.Token(d) > 2 })
+		return slices.ContainsFunc(w.DrainQueue(), func(d amqp091.Delivery) bool { return harness.Token(d) > 2 })
 	})
-	leasetest.Eventually(t, "so has that of the documents", func() bool { return w.Counter(harness.Target(t, "x")) > 2 })
+	leasetest.Eventually(t, "so has that of the documents", func() bool { return w.LastToken(harness.Identity(t, "x")) > 2 })
 	stop()
 	group.Wait()
 	s.Stop()
@@ -60,7 +60,7 @@ func TestPoolReplacesALeaseWithoutARefusal(t *testing.T) {
 func TestTransactionKeepsItsPoolLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_TTL_DEFAULT=5m")
+	s := startWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_TTL_DEFAULT=5m")
 	ch, err := s.Worker().Conn.Channel()
 	require.NoError(t, err)
 	require.NoError(t, ch.Tx())
@@ -72,7 +72,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 		send("one")
 		leasetest.Eventually(t, "the transaction has its lease", func() bool { return stateOf(w, "message") == leaseclient.StateActive })
 		// A lease without a transaction is released meanwhile, although it was used later.
-		s.Wrote(fmt.Sprint("aside-", i), `{"target":"x"}`)
+		s.MustPut(fmt.Sprint("aside-", i), `{"target":"x"}`)
 		leasetest.Eventually(t, "the other lease is given back", func() bool { return stateOf(w, "x") == "" })
 		if got := stateOf(w, "message"); got != leaseclient.StateActive {
 			t.Errorf("in the transaction its lease is %q", got)
@@ -81,7 +81,7 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 		require.NoError(t, end())
 		leasetest.Eventually(t, "the lease is given back", func() bool { return stateOf(w, "message") == "" })
 	}
-	ms := w.Received()
+	ms := w.DrainQueue()
 	assert.Len(t, ms, 4, harness.Bodies(ms))
 	// When a worker closes its channel in the middle of a transaction, the lease is released, too.
 	send("three")
@@ -95,19 +95,19 @@ func TestTransactionKeepsItsPoolLease(t *testing.T) {
 func TestPoolLeaseThatEndsUnderAWrite(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := pooling(w, "FENCERIDER_LEND_IDLE=1m")
-	s.Wrote("one", `{"target":"x"}`)
+	s := startWithPool(w, "FENCERIDER_LEND_IDLE=1m")
+	s.MustPut("one", `{"target":"x"}`)
 	events := s.Events()
-	s.Arm("couch.before-begin")
-	done := make(chan harness.Answer, 1)
+	s.ArmFailpoint("couch.before-begin")
+	done := make(chan harness.Response, 1)
 	go func() {
 		r, _ := s.Put("two", `{"target":"x"}`)
 		done <- r
 	}()
-	s.Hit("couch.before-begin")
-	w.Take(harness.Target(t, "x"), leaseclient.StateRevoked)
-	harness.Until(t, events, "lease_lost")
-	s.Let("couch.before-begin")
+	s.WaitForFailpoint("couch.before-begin")
+	w.InvalidateLease(harness.Identity(t, "x"), leaseclient.StateRevoked)
+	harness.WaitForEvent(t, events, "lease_lost")
+	s.ReleaseFailpoint("couch.before-begin")
 	r := <-done
 	assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
 	assert.Equal(t, "lease_conflict", r.Header.Get("Fencerider-Code"), "%+v", r)
@@ -117,56 +117,56 @@ func TestPoolLeaseThatEndsUnderAWrite(t *testing.T) {
 	s.Stop()
 }
 
-// TestLostAnswerToAnAcquisitionOfThePool loses the answer to an acquisition. The sidecar does not
+// TestLostResponseToAPoolAcquisition loses the answer to an acquisition. The sidecar does not
 // know whether it has the lease, but it has certainly not written the document. The error must say
 // that.
-func TestLostAnswerToAnAcquisitionOfThePool(t *testing.T) {
+func TestLostResponseToAPoolAcquisition(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	l, via := harness.Link(t, w.Valkey)
 	// Nobody renews the lease of the lost answer, so its TTL must last until the write is repeated.
-	s := pooling(w, "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=5m", "FENCERIDER_LEND_IDLE=100ms")
+	s := startWithPool(w, "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=5m", "FENCERIDER_LEND_IDLE=100ms")
 	// After this write the lease store knows the script and the target, so the next lease takes one
 	// request.
-	s.Wrote("zero", `{"target":"x"}`)
+	s.MustPut("zero", `{"target":"x"}`)
 	leasetest.Eventually(t, "it is given back", func() bool { return stateOf(w, "x") == "" })
 	// From here on only acquisitions contain this text.
-	l.LoseAnswersTo("execution_")
+	l.DropRepliesTo("execution_")
 	r, err := s.Put("one", `{"target":"x"}`)
 	if assert.NoError(t, err) {
 		assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
 		assert.Equal(t, "lease_backend_unavailable", r.Header.Get("Fencerider-Code"), "%+v", r)
 	}
-	if n := w.Counter(harness.Target(t, "x")); n != 2 {
+	if n := w.LastToken(harness.Identity(t, "x")); n != 2 {
 		t.Errorf("token %d: the lease was not granted, so this shows nothing", n)
 	}
-	l.LoseAnswersTo("nothing that anybody says")
-	l.LoseAnswers(false)
+	l.DropRepliesTo("nothing that anybody says")
+	l.DropReplies(false)
 	leasetest.Eventually(t, "the write goes through, under the lease of the lost answer", func() bool {
 		r, err := s.Put("one", `{"target":"x"}`)
 		return err == nil && r.Code == http.StatusCreated
 	})
-	if w.Stamp("one") != 2 {
-		t.Errorf("written under token %d", w.Stamp("one"))
+	if w.DocumentToken("one") != 2 {
+		t.Errorf("written under token %d", w.DocumentToken("one"))
 	}
 	s.Stop()
 }
 
-// TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAgain takes a lease away from a sidecar that acquires
+// TestInvalidatedLeaseIsNotReacquiredImmediately takes a lease away from a sidecar that acquires
 // it by itself. Others must have time to get the lease first.
-func TestOperatorsWordHoldsWhereTheLeaseIsAcquiredAgain(t *testing.T) {
+func TestInvalidatedLeaseIsNotReacquiredImmediately(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEND_PAUSE=10s")
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEND_PAUSE=10s")
 	events := a.Events()
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	harness.Until(t, events, "lease_lost")
-	b := w.Holding("guarded", "target")
-	if n := w.Counter(harness.Target(t, "target")); n != 2 {
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	harness.WaitForEvent(t, events, "lease_lost")
+	b := w.StartWithLease("guarded", "target")
+	if n := w.LastToken(harness.Identity(t, "target")); n != 2 {
 		t.Errorf("token %d: it was acquired anew at once", n)
 	}
 	b.Stop()
-	a.Ready()
+	a.WaitReady()
 	a.Stop()
 }
 
@@ -183,14 +183,14 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 			g := harness.NewGroup(t)
 			ready := make(chan struct{})
 			for i, order := range [][]string{{"x", "y"}, {"y", "x"}} {
-				s := pooling(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
+				s := startWithPool(w, "FENCERIDER_LEND_IDLE=1s", "FENCERIDER_LEND_WAIT=10s")
 				defer s.Stop()
 				k := s.Worker()
 				g.Go(func() {
 					<-ready
 					for n := range 2 {
 						// Each sidecar already holds the first lease that it needs.
-						s.Wrote(fmt.Sprint("first-", i, n), `{"target":"`+order[0]+`"}`)
+						s.MustPut(fmt.Sprint("first-", i, n), `{"target":"`+order[0]+`"}`)
 						if how == "documents" {
 							r := sendThrough(s, http.MethodPost, "/_bulk_docs", fmt.Sprintf(`{"docs":[{"_id":"%d-%d-0","target":%q},{"_id":"%d-%d-1","target":%q}]}`, i, n, order[0], i, n, order[1]))
 							if strings.Count(r.Body, `"ok":true`) != 2 {
@@ -221,33 +221,33 @@ func TestSidecarsThatNeedTheSameLeasesInAnotherOrder(t *testing.T) {
 	}
 }
 
-// TestLastWritesOfAWorkerThatKnowsNoLeases ends a worker that writes once more after its SIGTERM.
+// TestLastWritesOfALeaseUnawareWorker ends a worker that writes once more after its SIGTERM.
 // The sidecar must still acquire the lease for that write.
-func TestLastWritesOfAWorkerThatKnowsNoLeases(t *testing.T) {
+func TestLastWritesOfALeaseUnawareWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("pool.yaml")
-	s, out := w.Execs("own", `trap 'curl -s -w " write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"target\":\"x\"}" "${COUCHDB_URL}`+w.DB+`/last"; exit 0' TERM
-		echo works; while :; do sleep 0.05; done`, nil, "AUTH="+w.Basic())
-	s.Says(out, "works")
+	s, out := w.StartExec("own", `trap 'curl -s -w " write %{http_code}\n" -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"target\":\"x\"}" "${COUCHDB_URL}`+w.DB+`/last"; exit 0' TERM
+		echo works; while :; do sleep 0.05; done`, nil, "AUTH="+w.BasicAuthHeader())
+	s.WaitForOutput(out, "works")
 	r := s.Control("/quitquitquit", "")
 	require.Equal(t, http.StatusAccepted, r.Code, "%+v", r)
-	if n := s.Status(); n != 0 || !strings.Contains(out.String(), "write 201") {
+	if n := s.WaitExitCode(); n != 0 || !strings.Contains(out.String(), "write 201") {
 		t.Errorf("status %d\n%s", n, out)
 	}
-	if w.Stamp("last") != 1 || stateOf(w, "x") != "" {
-		t.Errorf("token %d, and the lease is %q", w.Stamp("last"), stateOf(w, "x"))
+	if w.DocumentToken("last") != 1 || stateOf(w, "x") != "" {
+		t.Errorf("token %d, and the lease is %q", w.DocumentToken("last"), stateOf(w, "x"))
 	}
 }
 
-// TestEndDoesNotWaitForAnotherHolder ends a sidecar while a write waits for another holder's lease.
+// TestShutdownDoesNotWaitForAnotherHolder ends a sidecar while a write waits for another holder's lease.
 // The write is refused at once.
-func TestEndDoesNotWaitForAnotherHolder(t *testing.T) {
+func TestShutdownDoesNotWaitForAnotherHolder(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := pooling(w, "FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
-	other := w.Holding("guarded", "x")
-	done := make(chan harness.Answer, 1)
+	s := startWithPool(w, "FENCERIDER_LEND_WAIT=20s", "FENCERIDER_WRITE_TIMEOUT=30s")
+	other := w.StartWithLease("guarded", "x")
+	done := make(chan harness.Response, 1)
 	go func() {
 		r, _ := s.Put("one", `{"target":"x"}`)
 		done <- r
@@ -280,8 +280,8 @@ func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 	w.WithPolicy("pool-many.yaml")
 	// The lease store has more time to answer than a busy machine needs for all of them.
 	const patient = "FENCERIDER_ARRIVAL_BOUND=20s"
-	s := pooling(w, "FENCERIDER_API_CONCURRENCY=4", patient)
-	other := w.Holding("guarded", "held", patient)
+	s := startWithPool(w, "FENCERIDER_API_CONCURRENCY=4", patient)
+	other := w.StartWithLease("guarded", "held", patient)
 	var group sync.WaitGroup
 	for i := range 40 {
 		group.Go(func() {
@@ -305,22 +305,22 @@ func TestPoolAcquiresManyLeasesAtOnce(t *testing.T) {
 	s.Stop()
 }
 
-// TestJobsGoOnWhenTheirLeaseChanges delivers jobs of one target for longer than
+// TestJobsContinueWhenTheirLeaseChanges delivers jobs of one target for longer than
 // FENCERIDER_JOB_TIMEOUT. The sidecar must replace the lease between two jobs, not during one.
-func TestJobsGoOnWhenTheirLeaseChanges(t *testing.T) {
+func TestJobsContinueWhenTheirLeaseChanges(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("delivery.yaml")
 	publishJobs(w, w.Queue, strings.Split(strings.Repeat("x,", 29)+"x", ",")...)
 	// Each job must end within this time, on a busy machine, too. All jobs together take at least 9 s.
 	s := w.Start("guarded", "FENCERIDER_JOB_TIMEOUT=8s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=30s")
-	s.Ready()
-	ch, jobs := taker(s, w.Queue, 2)
+	s.WaitReady()
+	ch, jobs := startConsumer(s, w.Queue, 2)
 	closed := ch.NotifyClose(make(chan *amqp091.Error, 1))
 	for n := range 30 {
 		select {
 		case d := <-jobs:
-			if r, err := count(s, of(t, d), 300*time.Millisecond); err != nil || r.Code != http.StatusCreated || d.Redelivered {
+			if r, err := incrementCounter(s, decodeJob(t, d), 300*time.Millisecond); err != nil || r.Code != http.StatusCreated || d.Redelivered {
 				t.Errorf("job %d, redelivered %v: %v %+v", n, d.Redelivered, err, r)
 			}
 			require.NoError(t, d.Ack(false))
@@ -328,29 +328,29 @@ func TestJobsGoOnWhenTheirLeaseChanges(t *testing.T) {
 			t.Fatalf("job %d: %v", n, e)
 		}
 	}
-	if n := w.Counter(harness.Target(t, "x")); n < 2 {
+	if n := w.LastToken(harness.Identity(t, "x")); n < 2 {
 		t.Errorf("token %d: the lease did not change", n)
 	}
 	s.Stop()
 }
 
-// TestOperatorsWordThatDidNotComeThrough revokes the lease of a sidecar that is cut off from the
+// TestSidecarThatMissesARevocationNotice revokes the lease of a sidecar that is cut off from the
 // lease store, so that it misses the notice.
-func TestOperatorsWordThatDidNotComeThrough(t *testing.T) {
+func TestSidecarThatMissesARevocationNotice(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithPolicy("pool.yaml")
 	l, via := harness.Link(t, w.Valkey)
-	s := w.Holding("guarded", "env", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=20s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	s.Wrote("one", `{"target":"x"}`)
+	s := w.StartWithLease("guarded", "env", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_TTL_DEFAULT=20s", "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEASE_ON_LOSS=reacquire")
+	s.MustPut("one", `{"target":"x"}`)
 	events := s.Events()
-	l.Down(true)
+	l.SetDown(true)
 	for _, name := range []string{"x", "env"} {
-		w.Take(harness.Target(t, name), leaseclient.StateRevoked)
+		w.InvalidateLease(harness.Identity(t, name), leaseclient.StateRevoked)
 	}
-	l.Down(false)
+	l.SetDown(false)
 	for range 2 {
-		if e := harness.Until(t, events, "lease_lost"); e["reason"] != "renewal_rejected" {
+		if e := harness.WaitForEvent(t, events, "lease_lost"); e["reason"] != "renewal_rejected" {
 			t.Errorf("the word came through, so this shows nothing: %v", e)
 		}
 	}
@@ -361,8 +361,8 @@ func TestOperatorsWordThatDidNotComeThrough(t *testing.T) {
 		}
 		return err == nil && r.Code == http.StatusForbidden && r.Header.Get("Fencerider-Code") == "lease_lost"
 	})
-	b := w.Holding("guarded", "env")
-	if n := w.Counter(harness.Target(t, "env")); n != 2 {
+	b := w.StartWithLease("guarded", "env")
+	if n := w.LastToken(harness.Identity(t, "env")); n != 2 {
 		t.Errorf("token %d", n)
 	}
 	b.Stop()

@@ -25,7 +25,7 @@ import (
 // stateOf returns the state of a target's lease in the lease store. It is empty when there is no lease.
 func stateOf(w *harness.World, name string) leaseclient.State {
 	w.T.Helper()
-	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(w.T, name), Deadline: time.Now().Add(5 * time.Second)})
+	in, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: harness.Identity(w.T, name), Deadline: time.Now().Add(5 * time.Second)})
 	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
 		return ""
 	}
@@ -33,30 +33,30 @@ func stateOf(w *harness.World, name string) leaseclient.State {
 	return in.Lease.State
 }
 
-// pooling starts a sidecar whose lease pool acquires the leases that its workers' writes need.
-func pooling(w *harness.World, more ...string) *harness.Sidecar {
+// startWithPool starts a sidecar whose lease pool acquires the leases that its workers' writes need.
+func startWithPool(w *harness.World, more ...string) *harness.Sidecar {
 	w.T.Helper()
 	if w.Policy == "" {
 		w.WithPolicy("pool.yaml")
 	}
 	s := w.Start("guarded", more...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
-func TestWriteOfAWorkerThatKnowsNoLeases(t *testing.T) {
+func TestWriteOfALeaseUnawareWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The test must see the lease before its idle time ends, on a busy machine, too.
-	a := pooling(w, "FENCERIDER_LEND_IDLE=6s", "FENCERIDER_TTL_DEFAULT=5m")
+	a := startWithPool(w, "FENCERIDER_LEND_IDLE=6s", "FENCERIDER_TTL_DEFAULT=5m")
 
-	a.Wrote("one", `{"target":"x"}`)
-	if s := stateOf(w, "x"); w.Stamp("one") != 1 || s != leaseclient.StateActive {
-		t.Errorf("written under token %d, and the lease is %q", w.Stamp("one"), s)
+	a.MustPut("one", `{"target":"x"}`)
+	if s := stateOf(w, "x"); w.DocumentToken("one") != 1 || s != leaseclient.StateActive {
+		t.Errorf("written under token %d, and the lease is %q", w.DocumentToken("one"), s)
 	}
 
-	a.Worker().Confirmed("message")
-	if ms := w.Received(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
+	a.Worker().MustPublish("message")
+	if ms := w.DrainQueue(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
 	}
 
@@ -69,9 +69,9 @@ func TestWriteOfAWorkerThatKnowsNoLeases(t *testing.T) {
 
 	// Idle leases are released long before they expire.
 	leasetest.Eventually(t, "the leases are given back", func() bool { return stateOf(w, "x") == "" && stateOf(w, "message") == "" })
-	a.Wrote("two", `{"target":"x"}`)
-	if w.Stamp("two") != 2 {
-		t.Errorf("written under token %d", w.Stamp("two"))
+	a.MustPut("two", `{"target":"x"}`)
+	if w.DocumentToken("two") != 2 {
+		t.Errorf("written under token %d", w.DocumentToken("two"))
 	}
 
 	if a.Stop(); stateOf(w, "x") != "" {
@@ -83,10 +83,10 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The wait also bounds the acquisition of a free lease, which can take seconds on a busy machine.
-	a, b := pooling(w, "FENCERIDER_LEND_WAIT=5s", "FENCERIDER_TTL_DEFAULT=30s"), pooling(w, "FENCERIDER_LEND_WAIT=20s")
+	a, b := startWithPool(w, "FENCERIDER_LEND_WAIT=5s", "FENCERIDER_TTL_DEFAULT=30s"), startWithPool(w, "FENCERIDER_LEND_WAIT=20s")
 	other := w.Start("guarded")
-	other.Ready()
-	id := other.Acquired(`{"target_id":"x","ttl_ms":300000}`)
+	other.WaitReady()
+	id := other.MustAcquire(`{"target_id":"x","ttl_ms":300000}`)
 
 	r, err := a.Put("one", `{"target":"x"}`)
 	if assert.NoError(t, err) {
@@ -104,7 +104,7 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	assert.Equal(t, 2, strings.Count(bulk.Body, `"ok":true`), "%+v", bulk)
 	assert.Contains(t, bulk.Body, "lease_conflict", "%+v", bulk)
 
-	done := make(chan harness.Answer, 1)
+	done := make(chan harness.Response, 1)
 	go func() {
 		r, _ := b.Put("one", `{"target":"x"}`)
 		done <- r
@@ -113,24 +113,24 @@ func TestLeaseThatSomebodyElseHoldsIsWaitedFor(t *testing.T) {
 	require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 	r = <-done
 	assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
-	assert.Equal(t, uint64(2), w.Stamp("one"), "%+v", r)
+	assert.Equal(t, uint64(2), w.DocumentToken("one"), "%+v", r)
 
 	a.Stop()
 	b.Stop()
 	other.Stop()
 }
 
-func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
+func TestOperatorInvalidationAppliesToSidecarManagedLeases(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The late write must arrive within the pause, on a busy machine, too.
-	a := pooling(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=6s", "FENCERIDER_TTL_DEFAULT=30s")
-	a.Wrote("one", `{"target":"x"}`)
+	a := startWithPool(w, "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_LEND_PAUSE=6s", "FENCERIDER_TTL_DEFAULT=30s")
+	a.MustPut("one", `{"target":"x"}`)
 
 	for _, to := range []leaseclient.State{leaseclient.StateRevoked, leaseclient.StateReleased} {
 		events := a.Events()
-		w.Take(harness.Target(t, "x"), to)
-		harness.Until(t, events, "lease_lost")
+		w.InvalidateLease(harness.Identity(t, "x"), to)
+		harness.WaitForEvent(t, events, "lease_lost")
 		if r, err := a.Put("late", `{"target":"x"}`); assert.NoError(t, err, "%s", to) {
 			assert.Equal(t, http.StatusForbidden, r.Code, "%s: %+v", to, r)
 			assert.Equal(t, "lease_lost", r.Header.Get("Fencerider-Code"), "%s: %+v", to, r)
@@ -151,7 +151,7 @@ func TestOperatorsWordHoldsWhereTheSidecarAcquires(t *testing.T) {
 		assert.Equal(t, http.StatusServiceUnavailable, r.Code, "%+v", r)
 		assert.Empty(t, stateOf(w, "new"), "%+v", r)
 	}
-	a.Wrote("old", `{"target":"x"}`)
+	a.MustPut("old", `{"target":"x"}`)
 	a.Stop()
 }
 
@@ -165,7 +165,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	acknowledged := map[string]bool{}
 
 	for _, name := range []string{"a", "b"} {
-		s := pooling(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_JOB_TIMEOUT=1s", "FENCERIDER_LEND_WAIT=20s")
+		s := startWithPool(w, "FENCERIDER_LEND_IDLE=100ms", "FENCERIDER_JOB_TIMEOUT=1s", "FENCERIDER_LEND_WAIT=20s")
 		defer s.Stop()
 		for worker := range 3 {
 			group.Go(func() {
@@ -204,7 +204,7 @@ func TestPoolsOfTwoSidecarsTakeTurns(t *testing.T) {
 	}
 
 	for of, cs := range byTarget {
-		if v := harness.Disorder(cs); len(v) > 0 {
+		if v := harness.OutOfOrderChanges(cs); len(v) > 0 {
 			t.Errorf("target %s: %s", of, strings.Join(v, "\n"))
 		}
 		if last := cs[len(cs)-1]; last.Token < 2 {
@@ -219,10 +219,10 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS="+how, "FENCERIDER_LEASE_TTL=60s")
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS="+how, "FENCERIDER_LEASE_TTL=60s")
 			k := s.Worker()
 			for i := range 3 {
-				k.Confirmed(fmt.Sprint("job ", i))
+				k.MustPublish(fmt.Sprint("job ", i))
 			}
 
 			taker, err := k.Conn.Channel()
@@ -235,8 +235,8 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 			require.Equal(t, "job 0", string(first.Body))
 
 			events := s.Events()
-			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-			harness.Until(t, events, "lease_lost")
+			w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+			harness.WaitForEvent(t, events, "lease_lost")
 
 			if how == "keep" {
 				// Without a policy an acknowledgement needs no lease, so the next job comes.
@@ -261,7 +261,7 @@ func TestConsumersStopWithTheirLease(t *testing.T) {
 				q, err := w.Channel.QueueDeclarePassive(w.Queue, true, false, false, false, nil)
 				return err == nil && q.Messages == 3 && q.Consumers == 0
 			})
-			if ms := w.Received(); assert.Len(t, ms, 3, harness.Bodies(ms)) {
+			if ms := w.DrainQueue(); assert.Len(t, ms, 3, harness.Bodies(ms)) {
 				assert.True(t, ms[0].Redelivered, "ms[0].Redelivered is false: %s", harness.Bodies(ms))
 			}
 		})
@@ -276,10 +276,10 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 	w := harness.NewWorld(t)
 	// The leases outlive the restart, so the next sidecar finds both of them active.
 	same := []string{"FENCERIDER_STATE_FILE=" + filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEND_IDLE=1m", "FENCERIDER_TTL_DEFAULT=1m"}
-	a := pooling(w, same...)
+	a := startWithPool(w, same...)
 
-	kept := a.Acquired(`{"target_id":"kept","ttl_ms":60000}`)
-	a.Wrote("one", `{"target":"x"}`)
+	kept := a.MustAcquire(`{"target_id":"kept","ttl_ms":60000}`)
+	a.MustPut("one", `{"target":"x"}`)
 	by, _ := w.Get("one")["fence"].(map[string]any)
 	pooled, _ := by["lease_id"].(string)
 	leasetest.Eventually(t, "it is in the state file", func() bool {
@@ -289,14 +289,14 @@ func TestPoolLeaseIsReleasedAfterACrash(t *testing.T) {
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
-	b := pooling(w, same...)
+	b := startWithPool(w, same...)
 
-	leasetest.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.Shows(t), kept) })
+	leasetest.Eventually(t, "the lease that a worker acquired is taken up", func() bool { return strings.Contains(b.StatusJSON(t), kept) })
 	// Other sidecars need not wait until the lease expires.
 	leasetest.Eventually(t, "the lease of the pool is released", func() bool { return w.Inspect(pooled).State == leaseclient.StateReleased })
-	b.Wrote("two", `{"target":"x"}`)
-	if w.Stamp("two") != 2 {
-		t.Errorf("written under token %d", w.Stamp("two"))
+	b.MustPut("two", `{"target":"x"}`)
+	if w.DocumentToken("two") != 2 {
+		t.Errorf("written under token %d", w.DocumentToken("two"))
 	}
 	b.Stop()
 }

@@ -15,11 +15,11 @@ import (
 func TestCheckOfAnAPIKeyTakesAllProcessors(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	settings := keyed(t)
+	settings := apiKeySettings(t)
 	_, key := createKey(w, t, settings, "--may", "targets:read", "--allow", "*:*:*:*")
 	api := harness.FreeAddr(t)
 	s := w.Start("plain", append(settings, "FENCERIDER_API_LISTEN="+api, "GOMAXPROCS=")...)
-	s.Ready()
+	s.WaitReady()
 	processors := func() float64 { return s.Metric("go_sched_gomaxprocs_threads") }
 	leasetest.Eventually(t, "the idle sidecar has one processor", func() bool { return processors() == 1 })
 	r, err := http.NewRequest(http.MethodGet, "http://"+api+"/v1/events", nil)

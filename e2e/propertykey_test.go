@@ -34,7 +34,7 @@ func TestJobWithItsKeyInAPropertyWritesAndRetries(t *testing.T) {
 			t.Parallel()
 			s := startWithPolicy(t, keyInAProperty)
 			w := s.World
-			_, jobs := taker(s, w.Queue, 2)
+			_, jobs := startConsumer(s, w.Queue, 2)
 			job.Body = []byte(`{"attempt":1}`)
 			require.NoError(t, w.Channel.Publish("", w.Queue, false, false, job))
 			awaitJob(w, jobs)
@@ -46,7 +46,7 @@ func TestJobWithItsKeyInAPropertyWritesAndRetries(t *testing.T) {
 			retry, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, job)
 			require.NoError(t, err)
 			require.True(t, retry.Wait(), "the retry needs no rule")
-			showsJob(s, "an earlier job of x")
+			waitForJobStatus(s, "an earlier job of x")
 		})
 	}
 }
@@ -57,14 +57,14 @@ func TestObserveModeFindsAKeyInAProperty(t *testing.T) {
 		t.Run(property, func(t *testing.T) {
 			t.Parallel()
 			s := startWithPolicy(t, keyInAProperty, "FENCERIDER_MODE=observe")
-			_, jobs := taker(s, s.World.Queue, 1)
+			_, jobs := startConsumer(s, s.World.Queue, 1)
 			require.NoError(t, s.World.Channel.Publish("", s.World.Queue, false, false, job))
-			harness.Next(t, "a job", jobs)
+			harness.Receive(t, "a job", jobs)
 
-			s.Wrote("own", `{"t":"x"}`)
-			s.Wrote("foreign", `{"t":"other"}`)
+			s.MustPut("own", `{"t":"x"}`)
+			s.MustPut("foreign", `{"t":"other"}`)
 
-			logs(t, s, "would be refused", `"foreign"`)
+			waitForLogs(t, s, "would be refused", `"foreign"`)
 			assert.NotRegexp(t, `would be refused.*"own"`, s.Logs())
 		})
 	}

@@ -27,24 +27,24 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	}
 	declare()
 	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(exchange, false, false) })
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	k := a.Worker()
-	a.Arm("rabbit.before-send")
+	a.ArmFailpoint("rabbit.before-send")
 	for _, body := range []string{"one", "two"} {
 		m := amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}
 		_, err := k.Channel.PublishWithDeferredConfirmWithContext(context.Background(), exchange, "k", false, false, m)
 		require.NoError(t, err)
 	}
-	a.Hit("rabbit.before-send")
+	a.WaitForFailpoint("rabbit.before-send")
 	leasetest.Eventually(t, "both are accepted", func() bool {
-		n, err := w.Store.InFlight(t.Context(), harness.Target(t, "target"), time.Now().Add(10*time.Second))
+		n, err := w.Store.InFlight(t.Context(), harness.Identity(t, "target"), time.Now().Add(10*time.Second))
 		return err == nil && n == 2
 	})
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	require.NoError(t, w.Channel.ExchangeDelete(exchange, false, false))
 	// Another sidecar tries to deliver both messages, and puts them into quarantine.
-	b := w.Holding("guarded", "other")
+	b := w.StartWithLease("guarded", "other")
 	leasetest.Eventually(t, "both are set aside", func() bool { return len(w.Quarantined()) == 2 })
 	leasetest.Eventually(t, "it is logged", func() bool { return strings.Contains(b.Logs(), `"alert":"quarantined"`) })
 	rows := w.Quarantined()
@@ -54,7 +54,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 		}
 	}
 	first, second := rows[0]["commit_id"].(string), rows[1]["commit_id"].(string)
-	prints(b, "why target", "its exchange does not exist", "fencerider quarantine retry "+first+" "+second)
+	waitForCommandOutput(b, "why target", "its exchange does not exist", "fencerider quarantine retry "+first+" "+second)
 	file := filepath.Join(t.TempDir(), "audit.jsonl")
 	env := []string{"FENCERIDER_AUDIT_FILE=" + file}
 
@@ -78,20 +78,20 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "retry", first))
 	assert.Zero(t, c, text)
 	assert.Contains(t, text, first+" is delivered")
-	ms := w.Received()
+	ms := w.DrainQueue()
 	if assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, "one", string(ms[0].Body), harness.Bodies(ms))
 		assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
-		assert.Equal(t, first, harness.CommitOf(ms[0]), harness.Bodies(ms))
+		assert.Equal(t, first, harness.CommitID(ms[0]), harness.Bodies(ms))
 	}
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "drop", second, "--reason", "of no use"))
 	assert.Zero(t, c, text)
 	assert.Contains(t, text, second+" is dropped")
 	assert.Empty(t, w.Quarantined())
-	ms = w.Received()
+	ms = w.DrainQueue()
 	assert.Empty(t, ms, harness.Bodies(ms))
 	var codes []any
-	for _, e := range audited(t, file, "target_lease_quarantine") {
+	for _, e := range auditRecords(t, file, "target_lease_quarantine") {
 		codes = append(codes, e["code"])
 	}
 	if len(codes) != 2 || codes[0] != "quarantine_retried" || codes[1] != "quarantine_dropped" {

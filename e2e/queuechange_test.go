@@ -18,7 +18,7 @@ const cancelledAlerts = `fencerider_alerts_total{kind="consumer_cancelled"}`
 // startWithWaitingJobs gives a worker the job job-0, while job-1 and job-2 of the same key wait in its sidecar.
 func startWithWaitingJobs(t *testing.T, w *harness.World) (s *harness.Sidecar, worker *harness.Worker, first amqp091.Delivery) {
 	t.Helper()
-	s = startWithLine(t, w, "")
+	s = startWithPolicyLine(t, w, "")
 	worker = s.Worker()
 	require.NoError(t, worker.Channel.Qos(3, 0, false))
 	job := func(n int) amqp091.Publishing {
@@ -50,7 +50,7 @@ func TestLogNamesTheWaitingJobsOfEachOfManyDeletedQueues(t *testing.T) {
 	t.Parallel()
 	const deletions = 25
 	w := harness.NewWorld(t)
-	s, queue := startWithLine(t, w, ""), w.Queue+"-jobs"
+	s, queue := startWithPolicyLine(t, w, ""), w.Queue+"-jobs"
 	worker, job := s.Worker(), amqp091.Publishing{Body: []byte(`{"t":"own"}`)}
 
 	for n := range deletions {
@@ -68,7 +68,7 @@ func TestLogNamesTheWaitingJobsOfEachOfManyDeletedQueues(t *testing.T) {
 }
 
 // The steps are those of docs/operations.md#changing-a-queue.
-func TestQueueChangesItsTypeWithoutALostJob(t *testing.T) {
+func TestQueueChangesItsTypeWithoutLosingAJob(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	queue := w.Queue + "-jobs"
@@ -82,14 +82,14 @@ func TestQueueChangesItsTypeWithoutALostJob(t *testing.T) {
 			require.NoError(t, w.Channel.Publish("", to, false, false, amqp091.Publishing{MessageId: job.MessageId, Body: job.Body}))
 			require.NoError(t, job.Ack(false))
 		}
-		leasetest.Eventually(t, "the jobs have moved", func() bool { return w.Waiting(to) == 2 })
+		leasetest.Eventually(t, "the jobs have moved", func() bool { return w.QueueDepth(to) == 2 })
 	}
 
 	require.NoError(t, worker.Channel.Cancel(first.ConsumerTag, false))
 	require.NoError(t, first.Ack(false))
 	require.NoError(t, worker.Conn.Close())
 	s.Stop()
-	leasetest.Eventually(t, "all jobs are ready", func() bool { return w.Waiting(queue) == 2 })
+	leasetest.Eventually(t, "all jobs are ready", func() bool { return w.QueueDepth(queue) == 2 })
 
 	move(queue, w.Queue)
 	const ifUnused, ifEmpty = true, true
@@ -99,10 +99,10 @@ func TestQueueChangesItsTypeWithoutALostJob(t *testing.T) {
 	require.NoError(t, err)
 	move(w.Queue, queue)
 
-	jobs, err := startWithLine(t, w, "").Worker().Channel.Consume(queue, "", false, false, false, false, nil)
+	jobs, err := startWithPolicyLine(t, w, "").Worker().Channel.Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	for _, id := range []string{"job-1", "job-2"} {
-		job := harness.Next(t, id, jobs)
+		job := harness.Receive(t, id, jobs)
 		assert.Equal(t, id, job.MessageId)
 		require.NoError(t, job.Ack(false))
 	}

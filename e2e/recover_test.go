@@ -23,16 +23,16 @@ import (
 // epochTokens is the number of fencing tokens in an epoch.
 const epochTokens = 1 << 40
 
-// forget deletes the world's entries from the registry.
-func forget(w *harness.World) {
+// deleteRegistryEntries deletes the world's entries from the registry.
+func deleteRegistryEntries(w *harness.World) {
 	w.T.Helper()
 	base := *w.Couch
 	base.User = nil
 	dir := base.JoinPath(registry.DefaultDatabase).String()
-	send := func(method, path, body string) harness.Answer {
+	send := func(method, path, body string) harness.Response {
 		r, err := http.NewRequest(method, dir+path, strings.NewReader(body))
 		require.NoError(w.T, err)
-		w.Credentials(r)
+		w.SetCredentials(r)
 		r.Header.Set("Content-Type", "application/json")
 		a, err := w.Send(r)
 		require.NoError(w.T, err)
@@ -54,14 +54,14 @@ func forget(w *harness.World) {
 	}
 }
 
-func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
+func TestKilledRecoveryStaysClosedAndCanBeResumed(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// The recovery finds the lease active, since it does not take as long as the TTL.
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
 	events := s.Events()
-	harness.Until(t, events, "snapshot")
-	s.Wrote("one", `{}`)
+	harness.WaitForEvent(t, events, "snapshot")
+	s.MustPut("one", `{}`)
 
 	cmd := w.Command(nil, "recover", "--reason", "a test", "--next-epoch")
 	out, err := cmd.StderrPipe()
@@ -80,24 +80,24 @@ func TestRecoveryThatIsKilledHalfWayStaysClosedAndGoesOn(t *testing.T) {
 	if generation == "" {
 		t.Fatal("it did not get that far")
 	}
-	closed(s, "two")
+	requireNamespaceClosed(s, "two")
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 
-	report := recovered(w)
+	report := runRecover(w)
 	if report["generation"] != generation || report["shards"].(map[string]any)["recovering"] != 2.0 {
 		t.Errorf("it did not go on: %v, want generation %s", report, generation)
 	}
 
 	// The recovery has ended all leases. The holder gets lease_lost and acquires a new one.
-	e := harness.Until(t, events, "lease_lost")
+	e := harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, "lease_lost", e["code"], "%v", e)
-	harness.Until(t, events, "lease_acquired")
-	writesAgain(s, "two")
-	if w.Stamp("two") <= w.Stamp("one") {
-		t.Errorf("token %d after %d", w.Stamp("two"), w.Stamp("one"))
+	harness.WaitForEvent(t, events, "lease_acquired")
+	waitUntilWritable(s, "two")
+	if w.DocumentToken("two") <= w.DocumentToken("one") {
+		t.Errorf("token %d after %d", w.DocumentToken("two"), w.DocumentToken("one"))
 	}
 
-	page, err := w.Store.History(t.Context(), leaseclient.HistoryRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(10 * time.Second)})
+	page, err := w.Store.History(t.Context(), leaseclient.HistoryRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(10 * time.Second)})
 	if assert.NoError(t, err) && assert.Len(t, page.Entries, 1, "%+v", page) {
 		assert.Equal(t, leaseclient.StateRevoked, page.Entries[0].Lease.State, "%+v", page)
 		assert.Equal(t, "recovery", page.Entries[0].EndedBy, "%+v", page)
@@ -108,53 +108,53 @@ func TestRecoveryFromDocumentsWhereTheRegistryIsGone(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "known")
-	s.Wrote("known-1", `{}`)
+	s := w.StartWithLease("guarded", "known")
+	s.MustPut("known-1", `{}`)
 	s.Stop()
-	yesterday := own.Yesterday()
+	yesterday := own.BackupAndRestart()
 
-	s = w.Holding("guarded", "known")
-	s.Wrote("known-2", `{}`)
+	s = w.StartWithLease("guarded", "known")
+	s.MustPut("known-2", `{}`)
 	a := s.World.Direct(http.MethodGet, "/known-2", "", http.StatusOK)
-	token := w.Stamp("known-2")
+	token := w.DocumentToken("known-2")
 	// The recovery reads the stamps of deleted documents, too.
 	r, err := w.Do("http://"+s.Couch, http.MethodDelete, "/known-2?rev="+fmt.Sprint(a.JSON()["_rev"]), "")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 	s.Stop()
 
-	own.BackTo(yesterday)
-	forget(w)
-	report := recovered(w, "--from-documents", w.DB)
+	own.Restore(yesterday)
+	deleteRegistryEntries(w)
+	report := runRecover(w, "--from-documents", w.DB)
 	assert.Equal(t, 0.0, report["registered"], "%v", report)
 	assert.Equal(t, 1.0, report["raised"], "%v", report)
 	assert.Equal(t, 0.0, report["unknown"], "%v", report)
 	assert.Equal(t, 2.0, report["documents"], "%v", report)
 	assert.Equal(t, float64(token), report["highest_token"], "%v", report)
-	if n := w.Counter(harness.Target(t, "known")); n != token {
+	if n := w.LastToken(harness.Identity(t, "known")); n != token {
 		t.Errorf("the counter is at %d", n)
 	}
 
 	// The lease store is empty, so it learns of the locks only from the documents.
 	own.Do("FLUSHALL")
-	report = recovered(w, "--from-documents", w.DB)
+	report = runRecover(w, "--from-documents", w.DB)
 	assert.Equal(t, 1.0, report["unknown"], "%v", report)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
 
-	s = w.Holding("guarded", "known")
-	s.Wrote("after", `{}`)
-	if got := w.Stamp("after"); got <= epochTokens {
+	s = w.StartWithLease("guarded", "known")
+	s.MustPut("after", `{}`)
+	if got := w.DocumentToken("after"); got <= epochTokens {
 		t.Errorf("token %d", got)
 	}
 }
 
-func TestWithoutARegistryAnyRestartWantsTheNextEpoch(t *testing.T) {
+func TestWithoutARegistryAnyRestartRequiresANewEpoch(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World("FENCERIDER_REGISTRY=off")
 	// The lease cannot be renewed after the restart, and must last for the three writes that follow.
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_ON_LOSS=reacquire", "FENCERIDER_LEASE_TTL=15s")
+	s.MustPut("one", `{}`)
 
 	own.Restart()
 	for range 3 {
@@ -163,12 +163,12 @@ func TestWithoutARegistryAnyRestartWantsTheNextEpoch(t *testing.T) {
 		}
 	}
 	fresh := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
-	closed(fresh, "three")
+	requireNamespaceClosed(fresh, "three")
 
-	report := recovered(w)
+	report := runRecover(w)
 	assert.Equal(t, 1.0, report["epoch"], "%v", report)
-	writesAgain(s, "two")
-	if got := w.Stamp("two"); got <= epochTokens {
+	waitUntilWritable(s, "two")
+	if got := w.DocumentToken("two"); got <= epochTokens {
 		t.Errorf("token %d", got)
 	}
 
@@ -179,35 +179,35 @@ func TestWithoutARegistryAnyRestartWantsTheNextEpoch(t *testing.T) {
 	assert.Equal(t, 2, n, out)
 	assert.Contains(t, out, "higher than ever before")
 
-	report = recovered(w, "--epoch", "7")
+	report = runRecover(w, "--epoch", "7")
 	if report["epoch"] != 7.0 {
 		assert.Equal(t, 8.0, report["epoch"], "%v", report)
 	}
-	writesAgain(s, "three")
-	if got := w.Stamp("three"); got <= 7*epochTokens {
+	waitUntilWritable(s, "three")
+	if got := w.DocumentToken("three"); got <= 7*epochTokens {
 		t.Errorf("token %d", got)
 	}
 }
 
-func TestStoreThatIsTrustedGoesOnAfterARestart(t *testing.T) {
+func TestTrustedStoreContinuesAfterARestart(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World("FENCERIDER_REGISTRY=trust-store")
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=20s")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=20s")
+	s.MustPut("one", `{}`)
 	own.Restart()
-	writesAgain(s, "two")
-	if w.Stamp("two") != 1 {
+	waitUntilWritable(s, "two")
+	if w.DocumentToken("two") != 1 {
 		t.Error("the lease was lost")
 	}
 }
 
-func TestRecoveryIsAuditedAndWantsAReason(t *testing.T) {
+func TestRecoveryIsAuditedAndRequiresAReason(t *testing.T) {
 	t.Parallel()
 	own := harness.NewStore(t)
 	w := own.World()
-	s := w.Holding("guarded", "target")
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("one", `{}`)
 	s.Stop()
 
 	if n, out := harness.ExitCode(w.Command(nil, "recover")); n != 2 || !strings.Contains(out, "--reason") {
@@ -223,7 +223,7 @@ func TestRecoveryIsAuditedAndWantsAReason(t *testing.T) {
 	}
 
 	var codes []string
-	for _, e := range audited(t, file, "target_lease_recover") {
+	for _, e := range auditRecords(t, file, "target_lease_recover") {
 		codes = append(codes, fmt.Sprint(e["code"]))
 		assert.Equal(t, "inc-7", e["incident_id"], "%v", e)
 	}
@@ -233,8 +233,8 @@ func TestRecoveryIsAuditedAndWantsAReason(t *testing.T) {
 	if n, out := harness.ExitCode(w.Command([]string{"FENCERIDER_AUDIT_DATABASE=audit", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_REGISTRY_URL=" + w.Couch.String()}, "recover", "--reason", "x")); n == 0 || !strings.Contains(out, "audit") {
 		t.Errorf("recover does not refuse as it should: exit code %d, %s", n, out)
 	}
-	if s := w.Holding("guarded", "target"); s != nil {
-		s.Wrote("after", `{}`)
+	if s := w.StartWithLease("guarded", "target"); s != nil {
+		s.MustPut("after", `{}`)
 	}
 }
 
@@ -245,15 +245,15 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World()
 	s := w.Start("guarded")
-	s.Ready()
+	s.WaitReady()
 
 	old := `{"target_id":"target","request_id":"request_old"}`
 	first := s.Control("/v1/leases/acquire", old)
 	require.Equal(t, http.StatusOK, first.Code, "%+v", first)
-	s.Wrote("one", `{}`)
+	s.MustPut("one", `{}`)
 
 	own.Do("FLUSHALL")
-	recovered(w)
+	runRecover(w)
 	unknown := func(when string) {
 		t.Helper()
 		leasetest.Eventually(t, "the store is open", func() bool { ok, _ := s.Readiness(); return ok })
@@ -272,37 +272,37 @@ func TestRequestThatTheStoreHasForgottenIsNeverGrantedAgain(t *testing.T) {
 	unknown("after another had it")
 }
 
-// TestLockWhoseEndingsAreHalfGoneIsRecovered deletes one of the two keys that hold the outcomes of
+// TestLockWithPartlyLostOutcomesIsRecovered deletes one of the two keys that hold the outcomes of
 // a lock's writes. An eviction can do that, and a clock that is an hour ahead for a moment.
-func TestLockWhoseEndingsAreHalfGoneIsRecovered(t *testing.T) {
+func TestLockWithPartlyLostOutcomesIsRecovered(t *testing.T) {
 	t.Parallel()
 	for _, part := range []string{"done", "doneq"} {
 		t.Run(part, func(t *testing.T) {
 			t.Parallel()
 			own := harness.NewStore(t)
 			w := own.World()
-			s := w.Holding("guarded", "target")
+			s := w.StartWithLease("guarded", "target")
 
 			// The store keeps an ending only where somebody may ask for it.
 			r, err := http.NewRequest(http.MethodPut, "http://"+s.Couch+"/"+w.DB+"/one", strings.NewReader(`{}`))
 			require.NoError(t, err)
-			w.Credentials(r)
+			w.SetCredentials(r)
 			r.Header.Set("Idempotency-Key", "one")
 			_, err = w.Send(r)
 			require.NoError(t, err)
 			s.Stop()
 
-			own.Do(append([]string{"DEL"}, w.KeysOf(part, harness.Target(t, "target"))...)...)
+			own.Do(append([]string{"DEL"}, w.ValkeyKeys(part, harness.Identity(t, "target"))...)...)
 			b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 			leasetest.Eventually(t, "somebody is told why", func() bool { return strings.Contains(b.Logs(), "log: its keys contradict each other") })
 
-			report := recovered(w)
+			report := runRecover(w)
 			assert.Equal(t, 1.0, report["damaged"], "%v", report)
 			assert.Equal(t, 1.0, report["removed"], "%v", report)
 
-			b.Ready()
-			b.Wrote("two", `{}`)
-			rising(w, "one", "two")
+			b.WaitReady()
+			b.MustPut("two", `{}`)
+			assertTokenIncreased(w, "one", "two")
 		})
 	}
 }
@@ -312,17 +312,17 @@ func TestRecoveryWithoutARegistryContinuesAboveARestoredBackup(t *testing.T) {
 	own := harness.NewStore(t)
 	w := own.World("FENCERIDER_REGISTRY=off")
 	write := func(document string) {
-		s := w.Holding("guarded", "target")
-		s.Wrote(document, `{}`)
+		s := w.StartWithLease("guarded", "target")
+		s.MustPut(document, `{}`)
 		s.Stop()
 	}
 	write("first")
-	night := own.Yesterday()
-	recovered(w)
+	night := own.BackupAndRestart()
+	runRecover(w)
 	write("restarted")
 
-	own.BackTo(night)
-	recovered(w)
+	own.Restore(night)
+	runRecover(w)
 	write("restored")
 
 	// An empty store needs an epoch, but any will do.
@@ -330,18 +330,18 @@ func TestRecoveryWithoutARegistryContinuesAboveARestoredBackup(t *testing.T) {
 	code, out := harness.ExitCode(w.Command(nil, "recover", "--dry-run"))
 	assert.Equal(t, 2, code, out)
 	assert.Contains(t, out, "--epoch 1 is enough")
-	recovered(w, "--epoch", "1")
+	runRecover(w, "--epoch", "1")
 	write("emptied")
 
-	rising(w, "first", "restarted")
-	rising(w, "restarted", "restored")
-	rising(w, "restored", "emptied")
+	assertTokenIncreased(w, "first", "restarted")
+	assertTokenIncreased(w, "restarted", "restored")
+	assertTokenIncreased(w, "restored", "emptied")
 }
 
 func TestRecoveryWithBadInputLeavesTheNamespaceOpen(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 
 	for _, flags := range [][]string{{"--epoch", "8192"}, {"--from-documents", w.DB + ",no-such-database"}} {
 		dry, _ := harness.ExitCode(w.Command(nil, append([]string{"recover", "--dry-run"}, flags...)...))
@@ -349,5 +349,5 @@ func TestRecoveryWithBadInputLeavesTheNamespaceOpen(t *testing.T) {
 		assert.NotZero(t, code, out)
 		assert.Equal(t, code, dry, "the exit code of the dry run with %v", flags)
 	}
-	s.Wrote("one", `{}`)
+	s.MustPut("one", `{}`)
 }

@@ -28,7 +28,7 @@ func busyCouchDB(w *harness.World, before func()) string {
 		http.Error(out, `{"error":"too_many_requests","reason":"busy"}`, http.StatusTooManyRequests)
 	}))
 	w.T.Cleanup(gateway.Close)
-	return "FENCERIDER_COUCHDB_URL=" + harness.Through(w.Couch, gateway.Listener.Addr().String())
+	return "FENCERIDER_COUCHDB_URL=" + harness.WithHost(w.Couch, gateway.Listener.Addr().String())
 }
 
 func TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt(t *testing.T) {
@@ -43,23 +43,23 @@ func TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt(t *testing.T) {
 			w.Settings = []string{"FENCERIDER_ARRIVAL_BOUND=8s", "FENCERIDER_LEASE_TTL=1m"}
 			store, via := harness.Link(t, w.Valkey)
 			cutsStore := make(chan bool, 1)
-			s := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+via, busyCouchDB(w, func() { store.Down(<-cutsStore) }))
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+via, busyCouchDB(w, func() { store.SetDown(<-cutsStore) }))
 			defer close(cutsStore)
 
 			cutsStore <- false
 			refused, err := w.Do("http://"+s.Couch, write.method, write.path, write.body)
 			require.NoError(t, err)
 			assert.Equal(t, http.StatusTooManyRequests, refused.Code, refused.Body)
-			assert.Zero(t, w.Accepted(harness.Target(t, "target")), "writes in the commit log")
+			assert.Zero(t, w.OpenCommitCount(harness.Identity(t, "target")), "writes in the commit log")
 
 			cutsStore <- true
 			unknown, err := w.Do("http://"+s.Couch, write.method, write.path, write.body)
 			require.NoError(t, err)
 			assert.Equal(t, "lease_outcome_unknown", unknown.Header.Get("Fencerider-Code"), unknown.Body)
 
-			w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-			w.Holding("guarded", "target").Wrote("next", `{}`)
-			rising(w, "order", "next")
+			w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+			w.StartWithLease("guarded", "target").MustPut("next", `{}`)
+			assertTokenIncreased(w, "order", "next")
 		})
 	}
 }
@@ -69,26 +69,26 @@ func TestRefusedWriteThatASettlerHasStoredIsNotReportedAsRefused(t *testing.T) {
 	w := harness.NewWorld(t)
 	store, via := harness.Link(t, w.Valkey)
 	cut := make(chan struct{}, 1)
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_VALKEY_URL="+via, busyCouchDB(w, func() {
-		store.Down(true)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_VALKEY_URL="+via, busyCouchDB(w, func() {
+		store.SetDown(true)
 		cut <- struct{}{}
 	}))
 
 	answer := putInBackground(s, "order")
-	harness.Next(t, "CouchDB refuses the write", cut)
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
-	w.Holding("guarded", "target").Wrote("next", `{}`)
-	store.Down(false)
+	harness.Receive(t, "CouchDB refuses the write", cut)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
+	w.StartWithLease("guarded", "target").MustPut("next", `{}`)
+	store.SetDown(false)
 
-	rising(w, "order", "next")
-	a := harness.Next(t, "the worker's answer", answer)
+	assertTokenIncreased(w, "order", "next")
+	a := harness.Receive(t, "the worker's answer", answer)
 	timedOut := a.Header.Get("Fencerider-Code") == "lease_outcome_unknown"
 	assert.True(t, a.Code == http.StatusCreated || timedOut, "%d %s", a.Code, a.Body)
 }
 
 // putInBackground creates a document. The answer is empty if the sidecar gives none.
-func putInBackground(s *harness.Sidecar, id string) <-chan harness.Answer {
-	answer := make(chan harness.Answer, 1)
+func putInBackground(s *harness.Sidecar, id string) <-chan harness.Response {
+	answer := make(chan harness.Response, 1)
 	go func() {
 		a, _ := s.Put(id, `{}`)
 		answer <- a

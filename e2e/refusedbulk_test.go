@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-func TestRefusedBulkIsOneLostResult(t *testing.T) {
+func TestRefusedBulkIsOneDroppedResult(t *testing.T) {
 	t.Parallel()
 	s := startWithPolicy(t, keyedPolicy)
 	job := takeFromNewQueue(t, s, "-jobs", `{"t":"x"}`)
@@ -24,10 +24,10 @@ func TestRefusedBulkIsOneLostResult(t *testing.T) {
 
 	sendThrough(s, http.MethodPost, "/_bulk_docs", `{"docs":[`+strings.Join(docs, ",")+`]}`)
 	require.NoError(t, job.Ack(false))
-	prints(s, "status", "results lost")
+	waitForCommandOutput(s, "status", "results lost")
 
 	var status control.Status
-	_, out := askSocket(s, "status --json")
+	_, out := runSocketCommand(s, "status --json")
 	require.NoError(t, json.Unmarshal([]byte(out), &status), out)
 	require.Equal(t, 1, status.LostTotal)
 	assert.Equal(t, "item-0", status.LostResults[0].TargetID)

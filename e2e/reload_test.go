@@ -18,7 +18,7 @@ func TestReloadSaysWhetherAFileHasChanged(t *testing.T) {
 	front := ca.Issue("front")
 	s := startWithPolicy(t, keyedPolicy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)
 	reload := func(wantCode int) string {
-		code, out := askSocket(s, "reload")
+		code, out := runSocketCommand(s, "reload")
 		require.Equal(t, wantCode, code, out)
 		return out
 	}

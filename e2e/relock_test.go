@@ -35,16 +35,16 @@ func policyOf(w *harness.World, target string, rest ...string) {
 	require.NoError(w.T, os.WriteFile(w.Policy, []byte(text), 0o600))
 }
 
-// under runs write with a sidecar that holds the lease of a target, and then stops the sidecar.
-func under(w *harness.World, target string, write func(s *harness.Sidecar)) {
+// withLease runs write with a sidecar that holds the lease of a target, and then stops the sidecar.
+func withLease(w *harness.World, target string, write func(s *harness.Sidecar)) {
 	w.T.Helper()
-	s := w.Holding("guarded", target)
+	s := w.StartWithLease("guarded", target)
 	write(s)
 	s.Stop()
 }
 
-// relocked is the result of a run of `fencerider relock`.
-type relocked struct {
+// relockResult is the result of a run of `fencerider relock`.
+type relockResult struct {
 	code   int
 	stderr string
 	left   []map[string]any
@@ -52,24 +52,24 @@ type relocked struct {
 }
 
 // relock runs `fencerider relock` and returns its result.
-func relock(w *harness.World, args ...string) relocked {
+func relock(w *harness.World, args ...string) relockResult {
 	w.T.Helper()
 	return relockWith(w, nil, args...)
 }
 
 // relockWith runs `fencerider relock` with more settings.
-func relockWith(w *harness.World, more []string, args ...string) relocked {
+func relockWith(w *harness.World, more []string, args ...string) relockResult {
 	w.T.Helper()
 	var out, errs bytes.Buffer
 	cmd := w.Command(more, append([]string{"relock", "--json", "--database", w.DB}, args...)...)
 	cmd.Stdout, cmd.Stderr = &out, &errs
-	return said(w, cmd, cmd.Run(), &out, &errs)
+	return parseRelockResult(w, cmd, cmd.Run(), &out, &errs)
 }
 
-// said reads the output of a run.
-func said(w *harness.World, cmd *exec.Cmd, err error, out, errs *bytes.Buffer) relocked {
+// parseRelockResult reads the output of a run.
+func parseRelockResult(w *harness.World, cmd *exec.Cmd, err error, out, errs *bytes.Buffer) relockResult {
 	w.T.Helper()
-	r := relocked{code: cmd.ProcessState.ExitCode(), stderr: errs.String()}
+	r := relockResult{code: cmd.ProcessState.ExitCode(), stderr: errs.String()}
 	_, exited := errors.AsType[*exec.ExitError](err)
 	if err != nil {
 		require.True(w.T, exited, "relock has not run: %v", err)
@@ -91,8 +91,8 @@ func said(w *harness.World, cmd *exec.Cmd, err error, out, errs *bytes.Buffer) r
 	return r
 }
 
-// wants checks the exit code and the number of moved documents.
-func (r relocked) wants(t testing.TB, code int, moved float64) {
+// expect checks the exit code and the number of moved documents.
+func (r relockResult) expect(t testing.TB, code int, moved float64) {
 	t.Helper()
 	if r.code != code || r.report["moved"] != moved {
 		t.Fatalf("ended with %d, want %d, and %v moved, want %v: %v\n%v\n%s", r.code, code, r.report["moved"], moved, r.report, r.left, r.stderr)
@@ -100,7 +100,7 @@ func (r relocked) wants(t testing.TB, code int, moved float64) {
 }
 
 // reason returns the reason why a document was skipped.
-func (r relocked) reason(id string) any {
+func (r relockResult) reason(id string) any {
 	for _, l := range r.left {
 		if l["document"] == id {
 			return l["reason"]
@@ -150,11 +150,11 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
-		s.Wrote("a", `{"target":"x","n":1.50,"text":"\u00e9 <&>","nested":{"b":[1,2,{"c":null}]}}`)
-		s.Wrote("b", `{"target":"y"}`)
-		s.Wrote("no-target", `{}`)
-		s.Wrote("gone", `{"target":"x"}`)
+	withLease(w, "old", func(s *harness.Sidecar) {
+		s.MustPut("a", `{"target":"x","n":1.50,"text":"\u00e9 <&>","nested":{"b":[1,2,{"c":null}]}}`)
+		s.MustPut("b", `{"target":"y"}`)
+		s.MustPut("no-target", `{}`)
+		s.MustPut("gone", `{"target":"x"}`)
 		r := sendThrough(s, http.MethodDelete, "/gone?rev="+revisionOf(w, "gone"), "")
 		require.Equal(t, http.StatusOK, r.Code, "%+v", r)
 		r = sendThrough(s, http.MethodPut, "/a/file.txt?rev="+revisionOf(w, "a"), "attached", "Content-Type", "text/plain")
@@ -164,7 +164,7 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	w.Direct(http.MethodPut, "/off:1", `{}`, http.StatusCreated)
 	w.Direct(http.MethodPut, "/_design/views", `{"views":{}}`, http.StatusCreated)
 	policyOf(w, "{doc.target}")
-	under(w, "x", func(s *harness.Sidecar) {
+	withLease(w, "x", func(s *harness.Sidecar) {
 		r := sendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
 		require.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 		require.Equal(t, "lock_mismatch", r.Header.Get("Fencerider-Code"), "%+v", r)
@@ -172,13 +172,13 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 
 	before := seq(w)
 	dry := relock(w, "--dry-run")
-	dry.wants(t, 1, 2)
+	dry.expect(t, 1, 2)
 	locks, _ := dry.report["locks"].([]any)
 	first, _ := locks[0].(map[string]any)
 	if assert.Len(t, locks, 2) {
-		assert.Equal(t, harness.Target(t, "old").LockKey(), first["from_lock"], "%v", locks)
-		assert.Equal(t, harness.Target(t, "old").Canonical(), first["from_identity"], "%v", locks)
-		assert.Contains(t, fmt.Sprint(locks), harness.Target(t, "x").Canonical())
+		assert.Equal(t, harness.Identity(t, "old").LockKey(), first["from_lock"], "%v", locks)
+		assert.Equal(t, harness.Identity(t, "old").Canonical(), first["from_identity"], "%v", locks)
+		assert.Contains(t, fmt.Sprint(locks), harness.Identity(t, "x").Canonical())
 	}
 	left, _ := dry.report["left"].(map[string]any)
 	assert.Equal(t, 1.0, left["unstamped"], "%v", left)
@@ -188,14 +188,14 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	n, out := harness.ExitCode(w.Command(nil, "relock", "--database", w.DB, "--dry-run"))
 	assert.Equal(t, 1, n, out)
 	assert.Contains(t, out, "nothing was changed")
-	assert.Contains(t, out, harness.Target(t, "old").Canonical())
-	if after := seq(w); after != before || w.Counter(harness.Target(t, "y")) != 0 {
+	assert.Contains(t, out, harness.Identity(t, "old").Canonical())
+	if after := seq(w); after != before || w.LastToken(harness.Identity(t, "y")) != 0 {
 		t.Errorf("a dry run went from %v to %v", before, after)
 	}
 
 	content := contentOf(w, "a")
 	r := relock(w)
-	r.wants(t, 1, 2)
+	r.expect(t, 1, 2)
 	assert.Equal(t, "unresolved", r.reason("no-target"), "%v", r.left)
 	assert.Len(t, r.left, 1)
 	if got := contentOf(w, "a"); got != content || !strings.Contains(got, `"file.txt"`) {
@@ -205,13 +205,13 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	assert.Equal(t, "attached", a.Body, "%+v", a)
 	for id, of := range map[string]string{"a": "x", "b": "y", "no-target": "old"} {
 		got := lockOf(w, id)
-		assert.Equal(t, harness.Target(t, of).LockKey(), got, id)
+		assert.Equal(t, harness.Identity(t, of).LockKey(), got, id)
 	}
 	w.Direct(http.MethodGet, "/gone", "", http.StatusNotFound)
 	if stateOf(w, "x") != "" || stateOf(w, "y") != "" {
 		t.Error("the leases were not given back")
 	}
-	under(w, "x", func(s *harness.Sidecar) {
+	withLease(w, "x", func(s *harness.Sidecar) {
 		r := sendThrough(s, http.MethodPut, "/a?rev="+revisionOf(w, "a"), `{"target":"x"}`)
 		assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	})
@@ -219,51 +219,51 @@ func TestRelockAfterAChangeOfThePolicy(t *testing.T) {
 	// A second run finds nothing to do.
 	before = seq(w)
 	again := relock(w, "--documents", "[ab]*")
-	again.wants(t, 0, 0)
+	again.expect(t, 0, 0)
 	again = relock(w, "--documents", "?")
-	again.wants(t, 0, 0)
+	again.expect(t, 0, 0)
 	if after := seq(w); after != before {
 		t.Errorf("from %v to %v", before, after)
 	}
 	// --unstamped also moves documents without a stamp.
-	relock(w, "--unstamped", "--documents", "u*").wants(t, 0, 1)
+	relock(w, "--unstamped", "--documents", "u*").expect(t, 0, 1)
 	got := lockOf(w, "unstamped")
-	assert.Equal(t, harness.Target(t, "x").LockKey(), got)
+	assert.Equal(t, harness.Identity(t, "x").LockKey(), got)
 }
 
 func TestRelockLeavesALockThatIsHeld(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
-		s.Wrote("a", `{"target":"x"}`)
-		s.Wrote("b", `{"target":"y"}`)
-		s.Wrote("c", `{"target":"x"}`)
+	withLease(w, "old", func(s *harness.Sidecar) {
+		s.MustPut("a", `{"target":"x"}`)
+		s.MustPut("b", `{"target":"y"}`)
+		s.MustPut("c", `{"target":"x"}`)
 	})
 	policyOf(w, "{doc.target}")
-	s := w.Holding("guarded", "x")
+	s := w.StartWithLease("guarded", "x")
 	r := relock(w, "--wait", "300ms")
-	r.wants(t, 1, 1)
+	r.expect(t, 1, 1)
 	assert.Equal(t, "lock_held", r.reason("a"), "%v", r.left)
 	assert.Equal(t, "lock_held", r.reason("c"), "%v", r.left)
-	assert.Equal(t, lockOf(w, "a"), harness.Target(t, "old").LockKey(), "%v", r.left)
-	assert.Equal(t, lockOf(w, "b"), harness.Target(t, "y").LockKey(), "%v", r.left)
+	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.left)
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "y").LockKey(), "%v", r.left)
 	// With --wait, relock waits for the holder of the new lock.
-	moved := harness.Meanwhile(t, func() relocked { return relock(w, "--wait", "30s") })
+	moved := harness.Async(t, func() relockResult { return relock(w, "--wait", "30s") })
 	s.Stop()
 	got := moved()
-	got.wants(t, 0, 2)
+	got.expect(t, 0, 2)
 }
 
-// TestRelockBesideAWorkerOfTheOldLock runs relock while a worker of the old lock writes the same
+// TestRelockWhileAWorkerUsesTheOldLock runs relock while a worker of the old lock writes the same
 // document. Whichever write comes first, no acknowledged write is lost.
-func TestRelockBesideAWorkerOfTheOldLock(t *testing.T) {
+func TestRelockWhileAWorkerUsesTheOldLock(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	s := w.Holding("guarded", "old")
+	s := w.StartWithLease("guarded", "old")
 	for _, id := range []string{"worker-first", "move-first"} {
-		s.Wrote(id, `{"target":"x","n":1}`)
+		s.MustPut(id, `{"target":"x","n":1}`)
 	}
 	policyOf(w, "{doc.target}")
 
@@ -273,7 +273,7 @@ func TestRelockBesideAWorkerOfTheOldLock(t *testing.T) {
 		harness.MustWrite(t, filepath.Join(points, point+".armed"), "")
 	}
 	arm("couch.after-begin")
-	moved := harness.Meanwhile(t, func() relocked {
+	moved := harness.Async(t, func() relockResult {
 		return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}, "--documents", "worker-first")
 	})
 	leasetest.Eventually(t, "the move is accepted", func() bool {
@@ -285,19 +285,19 @@ func TestRelockBesideAWorkerOfTheOldLock(t *testing.T) {
 	}
 	harness.MustWrite(t, filepath.Join(points, "couch.after-begin.release"), "")
 	r := moved()
-	r.wants(t, 0, 1)
-	if got := contentOf(w, "worker-first"); !strings.Contains(got, `"n":2`) || lockOf(w, "worker-first") != harness.Target(t, "x").LockKey() {
+	r.expect(t, 0, 1)
+	if got := contentOf(w, "worker-first"); !strings.Contains(got, `"n":2`) || lockOf(w, "worker-first") != harness.Identity(t, "x").LockKey() {
 		t.Errorf("%s under %v", got, lockOf(w, "worker-first"))
 	}
 
 	rev := revisionOf(w, "move-first")
-	s.Arm("couch.before-begin")
-	refused := harness.Meanwhile(t, func() harness.Answer {
+	s.ArmFailpoint("couch.before-begin")
+	refused := harness.Async(t, func() harness.Response {
 		return sendThrough(s, http.MethodPut, "/move-first?rev="+rev, `{"target":"x","n":2}`)
 	})
-	s.Hit("couch.before-begin")
-	relock(w, "--documents", "move-first").wants(t, 0, 1)
-	s.Let("couch.before-begin")
+	s.WaitForFailpoint("couch.before-begin")
+	relock(w, "--documents", "move-first").expect(t, 0, 1)
+	s.ReleaseFailpoint("couch.before-begin")
 	// The worker's revision is outdated, so it gets a conflict. With the new revision it gets
 	// lock_mismatch.
 	a := refused()
@@ -305,7 +305,7 @@ func TestRelockBesideAWorkerOfTheOldLock(t *testing.T) {
 	a = sendThrough(s, http.MethodPut, "/move-first?rev="+revisionOf(w, "move-first"), `{"target":"x","n":2}`)
 	assert.Equal(t, http.StatusForbidden, a.Code, "%+v", a)
 	assert.Equal(t, "lock_mismatch", a.Header.Get("Fencerider-Code"), "%+v", a)
-	if got := contentOf(w, "move-first"); !strings.Contains(got, `"n":1`) || lockOf(w, "move-first") != harness.Target(t, "x").LockKey() {
+	if got := contentOf(w, "move-first"); !strings.Contains(got, `"n":1`) || lockOf(w, "move-first") != harness.Identity(t, "x").LockKey() {
 		t.Errorf("%s under %v", got, lockOf(w, "move-first"))
 	}
 	s.Stop()
@@ -318,9 +318,9 @@ func TestRelockUnderLoad(t *testing.T) {
 	const workers, each = 3, 5
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	s := w.Holding("guarded", "old")
+	s := w.StartWithLease("guarded", "old")
 	for i := range workers * each {
-		s.Wrote(fmt.Sprintf("c-%02d", i), `{"target":"x","n":0}`)
+		s.MustPut(fmt.Sprintf("c-%02d", i), `{"target":"x","n":0}`)
 	}
 	policyOf(w, "{doc.target}")
 	var mu sync.Mutex
@@ -375,7 +375,7 @@ func TestRelockUnderLoad(t *testing.T) {
 		id := fmt.Sprintf("c-%02d", i)
 		d := w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
 		n, _ := d["n"].(float64)
-		if int(n) != acknowledged[id] && !(unknown[id] && int(n) == acknowledged[id]+1) || lockOf(w, id) != harness.Target(t, "x").LockKey() {
+		if int(n) != acknowledged[id] && !(unknown[id] && int(n) == acknowledged[id]+1) || lockOf(w, id) != harness.Identity(t, "x").LockKey() {
 			t.Errorf("%s has %v, acknowledged was %d, under %v", id, n, acknowledged[id], lockOf(w, id))
 		}
 		if acknowledged[id] == 0 {
@@ -393,25 +393,25 @@ func TestRelockFinishesWhatTheOldLockHasAccepted(t *testing.T) {
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
 	// The first relock must end before the lease of the killed sidecar expires.
-	s := w.Holding("guarded", "old", "FENCERIDER_LEASE_TTL=12s")
-	s.Wrote("a", `{"target":"x","n":1}`)
-	s.Wrote("b", `{"target":"x","n":1}`)
+	s := w.StartWithLease("guarded", "old", "FENCERIDER_LEASE_TTL=12s")
+	s.MustPut("a", `{"target":"x","n":1}`)
+	s.MustPut("b", `{"target":"x","n":1}`)
 	// A commit ends after its response, and the kill must leave only the next one open.
-	leasetest.Eventually(t, "both commits have ended", func() bool { return !w.Unsettled() })
-	s.Arm("couch.after-begin")
+	leasetest.Eventually(t, "both commits have ended", func() bool { return !w.HasUnsettledCommits() })
+	s.ArmFailpoint("couch.after-begin")
 	rev := revisionOf(w, "a")
 	go func() { _, _ = w.Do("http://"+s.Couch, http.MethodPut, "/a?rev="+rev, `{"target":"x","n":2}`) }()
-	s.Hit("couch.after-begin")
+	s.WaitForFailpoint("couch.after-begin")
 	s.Signal(syscall.SIGKILL)
 	<-s.Exited
 	policyOf(w, "{doc.target}")
 	r := relock(w, "--wait", "0s")
-	r.wants(t, 1, 1)
+	r.expect(t, 1, 1)
 	assert.Equal(t, "unfinished", r.reason("a"), "%v", r.left)
-	assert.Equal(t, lockOf(w, "b"), harness.Target(t, "x").LockKey(), "%v", r.left)
-	assert.Equal(t, lockOf(w, "a"), harness.Target(t, "old").LockKey(), "%v", r.left)
-	relock(w, "--wait", "30s").wants(t, 0, 1)
-	if got := contentOf(w, "a"); !strings.Contains(got, `"n":2`) || lockOf(w, "a") != harness.Target(t, "x").LockKey() {
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "x").LockKey(), "%v", r.left)
+	assert.Equal(t, lockOf(w, "a"), harness.Identity(t, "old").LockKey(), "%v", r.left)
+	relock(w, "--wait", "30s").expect(t, 0, 1)
+	if got := contentOf(w, "a"); !strings.Contains(got, `"n":2`) || lockOf(w, "a") != harness.Identity(t, "x").LockKey() {
 		t.Errorf("%s under %v", got, lockOf(w, "a"))
 	}
 }
@@ -423,7 +423,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 	const n = 1000
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
+	withLease(w, "old", func(s *harness.Sidecar) {
 		for i := 0; i < n; i += 100 {
 			var docs []string
 			for j := i; j < i+100; j++ {
@@ -455,7 +455,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 		require.NoError(t, cmd.Start())
 		leasetest.Eventually(t, "a page is finished", func() bool { return last() > at })
 		_ = cmd.Process.Signal(sig)
-		r := said(w, cmd, cmd.Wait(), &out, &errs)
+		r := parseRelockResult(w, cmd, cmd.Wait(), &out, &errs)
 		if at = last(); at == "" || at >= fmt.Sprintf("d-%05d", n-1) {
 			t.Fatalf("it was stopped behind %q", at)
 		}
@@ -502,7 +502,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 		d := row.Doc
 		require.Equal(t, fmt.Sprintf("d-%05d", i), d.ID, "%+v", d)
 		require.Equal(t, i, d.N, "%+v", d)
-		require.Equal(t, harness.Target(t, d.Target).LockKey(), d.Fence.LockKey, "%+v", d)
+		require.Equal(t, harness.Identity(t, d.Target).LockKey(), d.Fence.LockKey, "%+v", d)
 		require.True(t, strings.HasPrefix(d.Rev, "2-"), "%q has the wrong beginning: %+v", d.Rev, d)
 	}
 	if len(page.Rows) != n {
@@ -517,7 +517,7 @@ func TestRelockThatIsKilledInTheMiddleOfAWrite(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) { s.Wrote("a", `{"target":"x"}`) })
+	withLease(w, "old", func(s *harness.Sidecar) { s.MustPut("a", `{"target":"x"}`) })
 	policyOf(w, "{doc.target}")
 	for _, point := range []string{"couch.after-begin", "couch.after-effect"} {
 		points := t.TempDir()
@@ -532,12 +532,12 @@ func TestRelockThatIsKilledInTheMiddleOfAWrite(t *testing.T) {
 		_ = cmd.Wait()
 		r := relock(w, "--wait", "30s")
 		require.Zero(t, r.code, "%s: %v %s", point, r.report, r.stderr)
-		require.Equal(t, lockOf(w, "a"), harness.Target(t, "x").LockKey(), "%s: %v %s", point, r.report, r.stderr)
+		require.Equal(t, lockOf(w, "a"), harness.Identity(t, "x").LockKey(), "%s: %v %s", point, r.report, r.stderr)
 		// Move the document back for the second round.
 		policyOf(w, "old")
-		relock(w, "--wait", "30s").wants(t, 0, 1)
+		relock(w, "--wait", "30s").expect(t, 0, 1)
 		policyOf(w, "{doc.target}")
-		if n := w.Accepted(harness.Target(t, "x")); n != 0 {
+		if n := w.OpenCommitCount(harness.Identity(t, "x")); n != 0 {
 			t.Errorf("%s: %d commits are left", point, n)
 		}
 	}
@@ -547,15 +547,15 @@ func TestRelockIsAudited(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
-		s.Wrote("a", `{"target":"x"}`)
-		s.Wrote("b", `{}`)
+	withLease(w, "old", func(s *harness.Sidecar) {
+		s.MustPut("a", `{"target":"x"}`)
+		s.MustPut("b", `{}`)
 	})
 	policyOf(w, "{doc.target}")
 	file := filepath.Join(t.TempDir(), "audit")
 	audit := []string{"FENCERIDER_AUDIT_FILE=" + file}
-	relockWith(w, audit, "--reason", "a test").wants(t, 1, 1)
-	events := audited(t, file, "target_lease_relock")
+	relockWith(w, audit, "--reason", "a test").expect(t, 1, 1)
+	events := auditRecords(t, file, "target_lease_relock")
 	require.Len(t, events, 2)
 	require.Equal(t, "relock_started", events[0]["code"], "%v", events)
 	require.Equal(t, "relock_finished", events[1]["code"], "%v", events)
@@ -567,7 +567,7 @@ func TestRelockIsAudited(t *testing.T) {
 	if c, _ := events[1]["counts"].(map[string]any); c["moved"] != 1.0 || c["skipped_unresolved"] != 1.0 || c["read"] != 2.0 {
 		t.Errorf("the audit event has the wrong counts: %v", events[1])
 	}
-	if a, r := audited(t, file, "target_lease_acquire"), audited(t, file, "target_lease_release"); assert.Len(t, a, 1, "%v", r) {
+	if a, r := auditRecords(t, file, "target_lease_acquire"), auditRecords(t, file, "target_lease_release"); assert.Len(t, a, 1, "%v", r) {
 		if assert.Len(t, r, 1, "%v", a) {
 			assert.Equal(t, "lease_acquired", a[0]["code"], "%v %v", a, r)
 			assert.Equal(t, "lease_released", r[0]["code"], "%v %v", a, r)
@@ -594,16 +594,16 @@ func TestRelockIsAudited(t *testing.T) {
 	assert.Contains(t, out, "does not exist", "%d", n)
 }
 
-func TestRelockTellsOfConflictsAndOfLeasesTakenAway(t *testing.T) {
+func TestRelockReportsConflictsAndInvalidatedLeases(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) { s.Wrote("a", `{"target":"x","n":1}`) })
+	withLease(w, "old", func(s *harness.Sidecar) { s.MustPut("a", `{"target":"x","n":1}`) })
 	w.Direct(http.MethodPost, "/_bulk_docs", `{"new_edits":false,"docs":[{"_id":"a","_rev":"1-0000000000000000000000000000000a","target":"x","n":2}]}`, http.StatusCreated)
 	winner := contentOf(w, "a")
 	policyOf(w, "{doc.target}")
 	r := relock(w)
-	r.wants(t, 0, 1)
+	r.expect(t, 0, 1)
 	if assert.Len(t, r.left, 1, "%v", r.report) {
 		if assert.Equal(t, 1.0, r.report["with_other_revisions"], "%v %v", r.left, r.report) {
 			if assert.Len(t, r.left[0]["other_revisions"].([]any), 1, "%v %v", r.left, r.report) {
@@ -618,28 +618,28 @@ func TestRelockTellsOfConflictsAndOfLeasesTakenAway(t *testing.T) {
 	policyOf(w, "y")
 	points := t.TempDir()
 	harness.MustWrite(t, filepath.Join(points, "couch.before-begin.armed"), "")
-	moved := harness.Meanwhile(t, func() relocked { return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}) })
+	moved := harness.Async(t, func() relockResult { return relockWith(w, []string{"FENCERIDER_TEST_FAILPOINTS=" + points}) })
 	leasetest.Eventually(t, "it is about to begin", func() bool {
 		_, err := os.Stat(filepath.Join(points, "couch.before-begin.hit"))
 		return err == nil
 	})
-	w.Take(harness.Target(t, "y"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "y"), leaseclient.StateRevoked)
 	harness.MustWrite(t, filepath.Join(points, "couch.before-begin.release"), "")
 	r = moved()
-	r.wants(t, 1, 0)
-	if r.reason("a") != "lease_taken" || !slices.Contains([]any{harness.Target(t, "x").LockKey()}, lockOf(w, "a")) {
+	r.expect(t, 1, 0)
+	if r.reason("a") != "lease_taken" || !slices.Contains([]any{harness.Identity(t, "x").LockKey()}, lockOf(w, "a")) {
 		t.Errorf("want a skipped for lease_taken and under the lock of x; skipped: %v", r.left)
 	}
 }
 
-// TestRelockOutlivesWhoeverReadsIt closes the pipe with relock's output. That must not end relock.
-func TestRelockOutlivesWhoeverReadsIt(t *testing.T) {
+// TestRelockSurvivesAClosedOutputPipe closes the pipe with relock's output. That must not end relock.
+func TestRelockSurvivesAClosedOutputPipe(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
-		s.Wrote("a", `{}`)
-		s.Wrote("b", `{"target":"x"}`)
+	withLease(w, "old", func(s *harness.Sidecar) {
+		s.MustPut("a", `{}`)
+		s.MustPut("b", `{"target":"x"}`)
 	})
 	policyOf(w, "{doc.target}")
 	r, out, err := os.Pipe()
@@ -654,7 +654,7 @@ func TestRelockOutlivesWhoeverReadsIt(t *testing.T) {
 	n := cmd.ProcessState.ExitCode()
 	assert.Equal(t, 1, n)
 	assert.Contains(t, errs.String(), "write the report")
-	if lockOf(w, "b") != harness.Target(t, "x").LockKey() || stateOf(w, "x") != "" {
+	if lockOf(w, "b") != harness.Identity(t, "x").LockKey() || stateOf(w, "x") != "" {
 		t.Errorf("b is under %v, and the lease is %q", lockOf(w, "b"), stateOf(w, "x"))
 	}
 }
@@ -666,14 +666,14 @@ func TestRelockRemembersWhatWasSkippedBefore(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) {
-		s.Wrote("a", `{}`)
-		s.Wrote("b", `{"target":"x"}`)
+	withLease(w, "old", func(s *harness.Sidecar) {
+		s.MustPut("a", `{}`)
+		s.MustPut("b", `{"target":"x"}`)
 	})
 	policyOf(w, "{doc.target}")
 	r := relock(w, "--continue", filepath.Join(t.TempDir(), "no", "checkpoint"))
 	assert.Equal(t, 2, r.code, r.stderr)
-	assert.Equal(t, lockOf(w, "b"), harness.Target(t, "old").LockKey(), r.stderr)
+	assert.Equal(t, lockOf(w, "b"), harness.Identity(t, "old").LockKey(), r.stderr)
 	checkpoint := filepath.Join(t.TempDir(), "checkpoint")
 	// A run that could not write its audit event moves nothing, and leaves the file as it is.
 	relockWith(w, []string{"FENCERIDER_AUDIT_FILE=/dev/full"}, "--continue", checkpoint)
@@ -682,7 +682,7 @@ func TestRelockRemembersWhatWasSkippedBefore(t *testing.T) {
 	// This file looks as after a run that was stopped behind the first page.
 	harness.MustWrite(t, checkpoint, strings.NewReplacer(`"last_document":""`, `"last_document":"a"`, `"skipped":0`, `"skipped":1`).Replace(string(b)))
 	r = relock(w, "--continue", checkpoint)
-	r.wants(t, 1, 1)
+	r.expect(t, 1, 1)
 	assert.Contains(t, r.stderr, "1 documents were skipped, 1 of them before")
 	r = relock(w, "--continue", checkpoint)
 	assert.Equal(t, 1, r.code, "%v", r.left)
@@ -693,7 +693,7 @@ func TestDryRunOfRelockRefusesWhatRelockRefuses(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	policyOf(w, "old")
-	under(w, "old", func(s *harness.Sidecar) { s.Wrote("a", `{}`) })
+	withLease(w, "old", func(s *harness.Sidecar) { s.MustPut("a", `{}`) })
 	policyOf(w, "new")
 
 	for refusal, setting := range map[string]string{

@@ -39,18 +39,18 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 		return ok
 	}
 
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	events, k := a.Events(), a.Worker()
 	if !confirmed(k, "first") {
 		t.Fatal("the holder's own result was refused")
 	}
 	// The next holder would deliver messages that are still in the commit log.
-	leasetest.Eventually(t, "the log is empty", func() bool { return !w.Unsettled() })
+	leasetest.Eventually(t, "the log is empty", func() bool { return !w.HasUnsettledCommits() })
 
 	a.Signal(syscall.SIGSTOP)
-	b := w.Holding("guarded", "target")
+	b := w.StartWithLease("guarded", "target")
 	a.Signal(syscall.SIGCONT)
-	harness.Until(t, events, "lease_lost")
+	harness.WaitForEvent(t, events, "lease_lost")
 
 	returned := k.Channel.NotifyReturn(make(chan amqp091.Return, 1))
 	if confirmed(k, "stale") {
@@ -77,7 +77,7 @@ func TestStaleHolderOfAnExclusiveResult(t *testing.T) {
 	}
 
 	var found []string
-	for _, m := range w.Received() {
+	for _, m := range w.DrainQueue() {
 		found = append(found, string(m.Body))
 		if harness.Token(m) != int64(len(found)) {
 			t.Errorf("%s has token %d", m.Body, harness.Token(m))

@@ -24,43 +24,43 @@ func leaseOf(event map[string]any) any {
 	return l["lease_id"]
 }
 
-func TestTakenLeaseIsToldToItsWorkerWithoutARenewal(t *testing.T) {
+func TestWorkerIsNotifiedOfInvalidationWithoutARenewal(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	for to, reason := range map[leaseclient.State]string{leaseclient.StateRevoked: "revoked", leaseclient.StateReleased: "force_released"} {
 		t.Run(reason, func(t *testing.T) {
 			// The next renewal is twenty minutes away. Only the lease store's notice can tell the
 			// sidecar earlier.
-			s := w.Holding("guarded", "taken-"+reason, "FENCERIDER_LEASE_TTL=1h", "FENCERIDER_LEASE_MAX_LIFETIME=2h", "FENCERIDER_TTL_MAX=2h")
+			s := w.StartWithLease("guarded", "taken-"+reason, "FENCERIDER_LEASE_TTL=1h", "FENCERIDER_LEASE_MAX_LIFETIME=2h", "FENCERIDER_TTL_MAX=2h")
 			events := s.Events()
-			harness.Until(t, events, "snapshot")
+			harness.WaitForEvent(t, events, "snapshot")
 
-			l := w.Take(harness.Target(t, "taken-"+reason), to)
-			e := harness.Until(t, events, "lease_lost")
+			l := w.InvalidateLease(harness.Identity(t, "taken-"+reason), to)
+			e := harness.WaitForEvent(t, events, "lease_lost")
 			assert.Equal(t, reason, e["reason"], "%v", e)
 			assert.Equal(t, l.LeaseID, leaseOf(e), "%v", e)
 		})
 	}
 }
 
-// TestBrokenSubscriptionIsMadeUpByRenewal cuts a sidecar off from the lease store while its lease
+// TestRenewalCompensatesForABrokenSubscription cuts a sidecar off from the lease store while its lease
 // is revoked. The notice is lost, and the next renewal must show the loss.
-func TestBrokenSubscriptionIsMadeUpByRenewal(t *testing.T) {
+func TestRenewalCompensatesForABrokenSubscription(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	cut, via := harness.Link(t, w.Valkey)
-	s := w.Holding("guarded", "cut-off", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEASE_TTL=60s")
+	s := w.StartWithLease("guarded", "cut-off", "FENCERIDER_VALKEY_URL="+via, "FENCERIDER_LEASE_TTL=60s")
 	events := s.Events()
-	harness.Until(t, events, "snapshot")
-	cut.Down(true)
-	l := w.Take(harness.Target(t, "cut-off"), leaseclient.StateRevoked)
-	cut.Down(false)
-	e := harness.Until(t, events, "lease_lost")
+	harness.WaitForEvent(t, events, "snapshot")
+	cut.SetDown(true)
+	l := w.InvalidateLease(harness.Identity(t, "cut-off"), leaseclient.StateRevoked)
+	cut.SetDown(false)
+	e := harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, l.LeaseID, leaseOf(e), "%v", e)
 }
 
-// audited returns the events of a type from a sidecar's audit file.
-func audited(t *testing.T, file, kind string) []map[string]any {
+// auditRecords returns the events of a type from a sidecar's audit file.
+func auditRecords(t *testing.T, file, kind string) []map[string]any {
 	t.Helper()
 	f, err := os.Open(file)
 	require.NoError(t, err)
@@ -83,25 +83,25 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "audit.jsonl")
-	s := w.Holding("guarded", "refused", "FENCERIDER_AUDIT_FILE="+file)
+	s := w.StartWithLease("guarded", "refused", "FENCERIDER_AUDIT_FILE="+file)
 	k := s.Worker()
-	k.Confirmed("good")
+	k.MustPublish("good")
 	a, err := s.Put("good", `{"x":1}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, a.Code, "%+v", a)
 
-	l := w.Take(harness.Target(t, "refused"), leaseclient.StateRevoked)
+	l := w.InvalidateLease(harness.Identity(t, "refused"), leaseclient.StateRevoked)
 	refused, err := s.Put("stale", `{"x":1}`)
 	require.NoError(t, err)
 	require.NotEqual(t, http.StatusCreated, refused.Code, "%+v", refused)
-	if !k.Refused("stale") {
+	if !k.PublishFails("stale") {
 		t.Fatal("a stale publish was confirmed")
 	}
 	w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
 
-	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(audited(t, file, "target_lease_commit_rejected")) >= 2 })
+	leasetest.Eventually(t, "both refusals are in the file", func() bool { return len(auditRecords(t, file, "target_lease_commit_rejected")) >= 2 })
 	adapters := map[any]bool{}
-	for _, e := range audited(t, file, "target_lease_commit_rejected") {
+	for _, e := range auditRecords(t, file, "target_lease_commit_rejected") {
 		adapters[e["adapter"]] = true
 		assert.Equal(t, "lease_lost", e["code"], "%v", e)
 		assert.Equal(t, "stale", e["class"], "%v", e)
@@ -119,25 +119,25 @@ func TestRefusedCommitsAreAudited(t *testing.T) {
 	}
 }
 
-// TestWorkersWordThatItHasStoppedIsShownAndRecorded covers the line {"ack":...} of a worker. It
+// TestWorkerStopReportIsShownAndRecorded covers the line {"ack":...} of a worker. It
 // appears in the status and the audit, and nothing waits for it.
-func TestWorkersWordThatItHasStoppedIsShownAndRecorded(t *testing.T) {
+func TestWorkerStopReportIsShownAndRecorded(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "audit")
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_AUDIT_FILE="+file)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_AUDIT_FILE="+file)
 	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	require.NoError(t, err)
 	defer c.Close()
 
-	l := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	l := w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	for _, line := range []string{"garbage", `{"ack":"` + l.LeaseID + `"}`} {
 		_, err := c.Write([]byte(line + "\n"))
 		require.NoError(t, err)
 	}
 
 	leasetest.Eventually(t, "it is recorded", func() bool {
-		es := audited(t, file, "target_lease_acknowledge")
+		es := auditRecords(t, file, "target_lease_acknowledge")
 		return len(es) == 1 && es[0]["lease_id"] == l.LeaseID && es[0]["code"] == "loss_acknowledged" && es[0]["target_id"] == "target"
 	})
 	out, err := exec.Command("curl", "-s", "--unix-socket", filepath.Join(s.Dir, "s", "control.sock"), "http://x/v1/status").Output()

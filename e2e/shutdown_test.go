@@ -19,24 +19,24 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// begins sends a PUT with only the first part of its body.
-func begins(s *harness.Sidecar, path string, length int, half string) net.Conn {
+// startPartialPut sends a PUT with only the first part of its body.
+func startPartialPut(s *harness.Sidecar, path string, length int, half string) net.Conn {
 	s.World.T.Helper()
 	c, err := net.Dial("tcp", s.Couch)
 	require.NoError(s.World.T, err)
 	s.World.T.Cleanup(func() { _ = c.Close() })
-	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.World.DB, path, s.World.Basic(), length, half)
+	fmt.Fprintf(c, "PUT /%s/%s HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", s.World.DB, path, s.World.BasicAuthHeader(), length, half)
 	return c
 }
 
-// TestWhatHasBegunIsFinishedAtTheEnd ends a sidecar during an upload and a series of publishes. It
+// TestShutdownFinishesInFlightRequests ends a sidecar during an upload and a series of publishes. It
 // must finish the upload and every accepted message.
-func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
+func TestShutdownFinishesInFlightRequests(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	first, second := `{"text":"`+strings.Repeat("a", 100_000), strings.Repeat("b", 100_000)+`"}`
-	upload := begins(s, "doc", len(first)+len(second), first)
+	upload := startPartialPut(s, "doc", len(first)+len(second), first)
 
 	// This client has an idle connection, which must not delay the end.
 	idle, err := net.Dial("tcp", s.Couch)
@@ -74,7 +74,7 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 	if res.StatusCode != http.StatusCreated {
 		t.Errorf("the upload ended with %d", res.StatusCode)
 	}
-	if n := s.Status(); n != 0 {
+	if n := s.WaitExitCode(); n != 0 {
 		t.Errorf("status %d", n)
 	}
 	if text, _ := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()["text"].(string); len(text) != 200_000 {
@@ -91,7 +91,7 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 		default:
 		}
 	}
-	ms := w.Received()
+	ms := w.DrainQueue()
 	seen := map[string]int{}
 	for _, m := range ms {
 		seen[string(m.Body)]++
@@ -108,36 +108,36 @@ func TestWhatHasBegunIsFinishedAtTheEnd(t *testing.T) {
 	if confirmed == 0 || len(seen) < confirmed {
 		t.Errorf("%d confirmed, %d there", confirmed, len(seen))
 	}
-	if w.Unsettled() {
+	if w.HasUnsettledCommits() {
 		t.Error("something is left to finish")
 	}
-	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
+	if _, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "target"), Deadline: time.Now().Add(5 * time.Second)}); leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
 		t.Errorf("the lease is still there: %v", err)
 	}
 }
 
-// TestTheEndHasAnEnd ends a sidecar whose clients all hang. It must exit within
+// TestShutdownRespectsItsTimeout ends a sidecar whose clients all hang. It must exit within
 // FENCERIDER_SHUTDOWN_TIMEOUT.
-func TestTheEndHasAnEnd(t *testing.T) {
+func TestShutdownRespectsItsTimeout(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	store, at := harness.Link(t, w.Valkey)
-	s := w.Holding("guarded", "target", "FENCERIDER_VALKEY_URL="+at, "FENCERIDER_DRAIN_TIMEOUT=500ms", "FENCERIDER_SHUTDOWN_TIMEOUT=1500ms",
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+at, "FENCERIDER_DRAIN_TIMEOUT=500ms", "FENCERIDER_SHUTDOWN_TIMEOUT=1500ms",
 		"FENCERIDER_AUDIT_FILE="+filepath.Join(t.TempDir(), "audit"))
 	// The clients are an upload that stops in the middle, a feed that never ends, a reader of
 	// events that does not read, and a publisher that gets no confirms.
-	begins(s, "doc", 1<<20, "{")
+	startPartialPut(s, "doc", 1<<20, "{")
 	feed, err := net.Dial("tcp", s.Couch)
 	require.NoError(t, err)
 	defer func() { _ = feed.Close() }()
-	fmt.Fprintf(feed, "GET /%s/_changes?feed=continuous HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\n\r\n", w.DB, w.Basic())
+	fmt.Fprintf(feed, "GET /%s/_changes?feed=continuous HTTP/1.1\r\nHost: couch\r\nAuthorization: %s\r\n\r\n", w.DB, w.BasicAuthHeader())
 	_, err = http.ReadResponse(bufio.NewReader(feed), nil)
 	require.NoError(t, err)
 	deaf, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	require.NoError(t, err)
 	defer func() { _ = deaf.Close() }()
 	k := s.Worker()
-	store.TakeRequests("EVAL")
+	store.DropRequests("EVAL")
 	for i := range 100 {
 		if _, err := k.Publish(fmt.Sprint(i)); err != nil {
 			break
@@ -145,7 +145,7 @@ func TestTheEndHasAnEnd(t *testing.T) {
 	}
 	began := time.Now()
 	s.Signal(syscall.SIGTERM)
-	if n := s.Status(); n != 0 {
+	if n := s.WaitExitCode(); n != 0 {
 		t.Errorf("status %d", n)
 	}
 	t.Logf("it took %v", time.Since(began))

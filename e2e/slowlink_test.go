@@ -18,14 +18,14 @@ func TestUnfencedMessageOnASlowLinkOutlastsItsPublisher(t *testing.T) {
 	w.WithJobsAndMessages(false)
 	link, address := harness.Link(t, w.AMQP)
 	s := w.Start("plain", "FENCERIDER_AMQP_URL="+address)
-	s.Ready()
+	s.WaitReady()
 	publisher, socket := publisherWithSocket(t, s)
 
-	link.Slow(32<<10, 125*time.Millisecond) // the message takes 8 s, which is longer than a heartbeat
+	link.Throttle(32<<10, 125*time.Millisecond) // the message takes 8 s, which is longer than a heartbeat
 	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Body: make([]byte, 2*mib)}))
 	require.NoError(t, socket.Close())
 
-	leasetest.Eventually(t, "the message arrives", func() bool { return w.Waiting(w.Queue) == 1 })
+	leasetest.Eventually(t, "the message arrives", func() bool { return w.QueueDepth(w.Queue) == 1 })
 }
 
 func TestUnfencedMessageOnASlowLinkDelaysNoShutdown(t *testing.T) {
@@ -34,15 +34,15 @@ func TestUnfencedMessageOnASlowLinkDelaysNoShutdown(t *testing.T) {
 	w.WithJobsAndMessages(false)
 	link, address := harness.Link(t, w.AMQP)
 	s := w.Start("plain", "FENCERIDER_AMQP_URL="+address, "FENCERIDER_DRAIN_TIMEOUT=5m", "FENCERIDER_SHUTDOWN_TIMEOUT=10m")
-	s.Ready()
+	s.WaitReady()
 	publisher, socket := publisherWithSocket(t, s)
 
 	onItsWay := link.Seen("last words")
-	link.Slow(1<<10, 250*time.Millisecond) // the message takes two minutes
-	defer link.Slow(0, 0)
+	link.Throttle(1<<10, 250*time.Millisecond) // the message takes two minutes
+	defer link.Throttle(0, 0)
 	require.NoError(t, publisher.Publish("", w.Queue, false, false, amqp091.Publishing{Type: "last words", Body: make([]byte, mib/2)}))
 	require.NoError(t, socket.Close())
-	require.True(t, harness.Soon(onItsWay), "the message is on its way")
+	require.True(t, harness.WaitForSignal(onItsWay), "the message is on its way")
 
 	s.Stop() // fails after 40 s
 }

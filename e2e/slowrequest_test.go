@@ -17,33 +17,33 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// keptConn is one connection to a sidecar's listener for CouchDB.
-type keptConn struct {
+// keepAliveConn is one connection to a sidecar's listener for CouchDB.
+type keepAliveConn struct {
 	*harness.Sidecar
 	conn net.Conn
 }
 
-func keepConn(s *harness.Sidecar) keptConn {
+func dialKeepAlive(s *harness.Sidecar) keepAliveConn {
 	s.World.T.Helper()
 	conn, err := net.Dial("tcp", s.Couch)
 	require.NoError(s.World.T, err)
 	s.World.T.Cleanup(func() { _ = conn.Close() })
 	require.NoError(s.World.T, conn.SetDeadline(time.Now().Add(2*time.Minute)))
-	return keptConn{s, conn}
+	return keepAliveConn{s, conn}
 }
 
 // send sends a request for a path in the test's database.
-func (c keptConn) send(method, path, body string) {
+func (c keepAliveConn) send(method, path, body string) {
 	c.World.T.Helper()
 	r, err := http.NewRequest(method, "http://"+c.Couch+"/"+c.World.DB+path, strings.NewReader(body))
 	require.NoError(c.World.T, err)
-	c.World.Credentials(r)
+	c.World.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	require.NoError(c.World.T, r.Write(c.conn))
 }
 
 // status reads a whole response.
-func (c keptConn) status() int {
+func (c keepAliveConn) status() int {
 	c.World.T.Helper()
 	response, err := http.ReadResponse(bufio.NewReader(c.conn), nil)
 	require.NoError(c.World.T, err)
@@ -62,16 +62,16 @@ func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
 			t.Parallel()
 			const timeout = 3 * time.Second
 			j := startWatchedJob(t, "", "FENCERIDER_WRITE_TIMEOUT="+timeout.String())
-			j.Wrote("x", `{"target":"x"}`)
+			j.MustPut("x", `{"target":"x"}`)
 			path := fmt.Sprint(slow.path, "?rev=", j.World.Get("x")["_rev"])
-			c := keepConn(j.Sidecar)
+			c := dialKeepAlive(j.Sidecar)
 
 			// A job's write waits for the store beyond its time limit.
-			j.store.Down(true)
+			j.store.SetDown(true)
 			c.send(slow.method, path, "")
 			require.Equal(t, http.StatusServiceUnavailable, c.status())
-			j.store.Down(false)
-			j.Ready()
+			j.store.SetDown(false)
+			j.WaitReady()
 
 			c.send(http.MethodGet, "/_changes?feed=longpoll&since=now&timeout=1500", "") // a quick request can outrun its cancellation
 			assert.Equal(t, http.StatusOK, c.status())
@@ -79,32 +79,32 @@ func TestSlowWriteWithoutABodyKeepsItsConnection(t *testing.T) {
 	}
 }
 
-func TestShutdownReleasesLeasesBesideOpenReads(t *testing.T) {
+func TestShutdownReleasesLeasesDespiteOpenReads(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	couch, url := harness.Link(t, w.Couch)
-	s := w.Holding("guarded", "x", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_TTL_DEFAULT=30s",
+	s := w.StartWithLease("guarded", "x", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_TTL_DEFAULT=30s",
 		"FENCERIDER_DRAIN_TIMEOUT=10m", "FENCERIDER_SHUTDOWN_TIMEOUT=10m")
-	s.Ready()
+	s.WaitReady()
 	events := s.Events()
-	open := func(path string) keptConn {
-		c, seen := keepConn(s), couch.Seen(path)
+	open := func(path string) keepAliveConn {
+		c, seen := dialKeepAlive(s), couch.Seen(path)
 		c.send(http.MethodGet, path, "")
-		require.True(t, harness.Soon(seen), path)
+		require.True(t, harness.WaitForSignal(seen), path)
 		return c
 	}
 	open("/_changes?feed=continuous&heartbeat=1000")
 	open("/_changes?feed=longpoll&heartbeat=1000&since=now")
-	release := couch.HoldAnswers()
+	release := couch.HoldReplies()
 	defer release()
 	slow, poll := open("/_all_docs"), open("/_changes?feed=longpoll&timeout=100")
 
 	s.Signal(syscall.SIGTERM)
 
-	harness.Until(t, events, "lease_released")
+	harness.WaitForEvent(t, events, "lease_released")
 	release()
-	w.Released("x")
+	w.WaitForRelease("x")
 	assert.Equal(t, http.StatusOK, slow.status(), "the slow read")
 	assert.Equal(t, http.StatusOK, poll.status(), "the feed with a short timeout")
-	assert.Zero(t, s.Status())
+	assert.Zero(t, s.WaitExitCode())
 }

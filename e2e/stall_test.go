@@ -11,44 +11,44 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// stalling is a sidecar whose leases outlast a stall. Its queue has the jobs 0 and 1 of the target x.
-type stalling struct {
+// stallFixture is a sidecar whose leases outlast a stall. Its queue has the jobs 0 and 1 of the target x.
+type stallFixture struct {
 	*harness.Sidecar
 	relay *harness.HeartbeatRelay
 }
 
-func newStalling(t *testing.T, fenced bool) stalling {
+func newStallFixture(t *testing.T, fenced bool) stallFixture {
 	w := harness.NewWorld(t)
 	w.WithJobsAndMessages(fenced)
 	relay := w.HeartbeatRelay()
 	s := w.Start("plain", relay.Setting, "FENCERIDER_TTL_DEFAULT=5m")
-	s.Ready()
+	s.WaitReady()
 	publishJobs(w, w.Queue+"-jobs", "x", "x")
-	return stalling{s, relay}
+	return stallFixture{s, relay}
 }
 
-func (s stalling) connects(fate harness.Fate) *amqp091.Channel {
+func (s stallFixture) connect(fate harness.StallBehavior) *amqp091.Channel {
 	return s.World.ChannelWith(fate, s.AMQP)
 }
 
-func (s stalling) consumes(ch *amqp091.Channel) <-chan amqp091.Delivery {
+func (s stallFixture) consume(ch *amqp091.Channel) <-chan amqp091.Delivery {
 	require.NoError(s.World.T, ch.Qos(1, 0, false))
 	jobs, err := ch.Consume(s.World.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(s.World.T, err)
 	return jobs
 }
 
-func (s stalling) finishes(job amqp091.Delivery, publisher *amqp091.Channel) {
+func (s stallFixture) finish(job amqp091.Delivery, publisher *amqp091.Channel) {
 	result := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("result")}
 	require.NoError(s.World.T, publisher.Publish("", s.World.Queue, false, false, result))
 	require.NoError(s.World.T, job.Ack(false))
 }
 
-func (s stalling) awaitsClose() {
-	require.True(s.World.T, harness.Soon(s.relay.Closed), "RabbitMQ closes the exposed connection")
+func (s stallFixture) waitForClose() {
+	require.True(s.World.T, harness.WaitForSignal(s.relay.Closed), "RabbitMQ closes the exposed connection")
 }
 
-func (s stalling) reruns(cause string) int {
+func (s stallFixture) retryCount(cause string) int {
 	return int(s.Metric(`fencerider_job_reruns_total{cause="` + cause + `"}`))
 }
 
@@ -57,51 +57,51 @@ func TestJobRunsAgainIfAStallHasClosedItsPublisher(t *testing.T) {
 	for name, fenced := range map[string]bool{"fenced": true, "unfenced": false} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newStalling(t, fenced)
-			jobs, publisher := s.consumes(s.connects(harness.Kept)), s.connects(harness.Exposed)
-			job := nextJobIs(s.World, jobs, 0)
+			s := newStallFixture(t, fenced)
+			jobs, publisher := s.consume(s.connect(harness.KeptAliveInStall)), s.connect(harness.ClosedInStall)
+			job := expectNextJob(s.World, jobs, 0)
 
 			resume := s.Stall()
-			s.finishes(job, publisher)
-			s.awaitsClose()
+			s.finish(job, publisher)
+			s.waitForClose()
 			resume()
 
-			s.finishes(nextJobIs(s.World, jobs, 0), s.connects(harness.Kept))
+			s.finish(expectNextJob(s.World, jobs, 0), s.connect(harness.KeptAliveInStall))
 
-			nextJobIs(s.World, jobs, 1)
-			leasetest.Eventually(t, "the result arrives", func() bool { return s.World.Waiting(s.World.Queue) > 0 })
-			assert.Equal(t, 1, s.reruns("sidecar_stalled")+s.reruns("write_refused"), "a fenced message can be refused first")
+			expectNextJob(s.World, jobs, 1)
+			leasetest.Eventually(t, "the result arrives", func() bool { return s.World.QueueDepth(s.World.Queue) > 0 })
+			assert.Equal(t, 1, s.retryCount("sidecar_stalled")+s.retryCount("write_refused"), "a fenced message can be refused first")
 		})
 	}
 }
 
-func TestRerunIsCountedIfAStallHasClosedTheConsumer(t *testing.T) {
+func TestRetryIsCountedIfAStallHasClosedTheConsumer(t *testing.T) {
 	t.Parallel()
-	s := newStalling(t, true)
-	consumer := s.connects(harness.Exposed)
+	s := newStallFixture(t, true)
+	consumer := s.connect(harness.ClosedInStall)
 	require.NoError(t, consumer.Confirm(false))
-	job := nextJobIs(s.World, s.consumes(consumer), 0)
+	job := expectNextJob(s.World, s.consume(consumer), 0)
 
 	resume := s.Stall()
 	require.NoError(t, job.Ack(false))
-	s.awaitsClose()
+	s.waitForClose()
 	resume()
 	leasetest.Eventually(t, "the worker is told", consumer.IsClosed)
 
-	nextJobIs(s.World, s.consumes(s.connects(harness.Kept)), 0)
-	assert.Equal(t, 1, s.reruns("sidecar_stalled"))
+	expectNextJob(s.World, s.consume(s.connect(harness.KeptAliveInStall)), 0)
+	assert.Equal(t, 1, s.retryCount("sidecar_stalled"))
 }
 
 func TestJobRunsOnceIfItsPublisherIsCutWithoutAStall(t *testing.T) {
 	t.Parallel()
-	s := newStalling(t, false)
-	jobs, publisher := s.consumes(s.connects(harness.Kept)), s.connects(harness.Exposed)
-	job := nextJobIs(s.World, jobs, 0)
+	s := newStallFixture(t, false)
+	jobs, publisher := s.consume(s.connect(harness.KeptAliveInStall)), s.connect(harness.ClosedInStall)
+	job := expectNextJob(s.World, jobs, 0)
 
 	s.relay.Cut()
 	leasetest.Eventually(t, "the worker is told", publisher.IsClosed)
-	s.finishes(job, s.connects(harness.Kept))
+	s.finish(job, s.connect(harness.KeptAliveInStall))
 
-	nextJobIs(s.World, jobs, 1)
+	expectNextJob(s.World, jobs, 1)
 	requireOnlyResult(s.World, "result")
 }

@@ -31,8 +31,8 @@ func withStalledLog(w *harness.World, args []string, settings ...string) (*harne
 	require.NoError(w.T, err)
 	s := w.Prepare("guarded", nil, args, append(settings, "FENCERIDER_LEASE_TARGET_ID=x")...)
 	s.Cmd.Stderr = stderr
-	s.Begin()
-	s.Ready()
+	s.Launch()
+	s.WaitReady()
 	return s, log
 }
 
@@ -55,11 +55,11 @@ func TestStalledLogStopsNoLease(t *testing.T) {
 			leasetest.Eventually(t, "the lease outlasts its TTL", func() bool {
 				return w.Inspect(first.LeaseID).RenewedAt.Sub(first.ExpiresAt) > 0
 			})
-			s.Wrote("x", `{}`)
-			assert.Equal(t, first.Token, w.Stamp("x"))
+			s.MustPut("x", `{}`)
+			assert.Equal(t, first.Token, w.DocumentToken("x"))
 
-			s.Ended(syscall.SIGTERM)
-			assert.EqualValues(t, "released", w.History("x")[0].Lease.State)
+			s.SignalAndWait(syscall.SIGTERM)
+			assert.EqualValues(t, "released", w.LeaseHistory("x")[0].Lease.State)
 		})
 	}
 }
@@ -67,11 +67,11 @@ func TestStalledLogStopsNoLease(t *testing.T) {
 func TestRevocationWaitsForTheLogThatIsItsOnlyAudit(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	settings, api := keyed(t), harness.FreeAddr(t)
+	settings, api := apiKeySettings(t), harness.FreeAddr(t)
 	_, key := createKey(w, t, settings, "--may", "targets:force-release", "--allow", "*:*:*:*")
 	s, log := withStalledLog(w, []string{"run"}, append(settings, "FENCERIDER_API_LISTEN="+api, "FENCERIDER_LEASE_ON_LOSS=stay")...)
 	held := fixedLease(s)
-	revoke := func() harness.Answer {
+	revoke := func() harness.Response {
 		body := fmt.Sprintf(`{"lease_id":%q,"fencing_token":%d,"reason":"hung","request_id":"once"}`, held.LeaseID, held.Token)
 		r, err := http.NewRequest(http.MethodPost, "http://"+api+"/v1/leases/revoke", strings.NewReader(body))
 		require.NoError(t, err)
@@ -82,7 +82,7 @@ func TestRevocationWaitsForTheLogThatIsItsOnlyAudit(t *testing.T) {
 	}
 
 	require.Contains(t, revoke().Body, "lease_outcome_unknown")
-	w.Released("x")
+	w.WaitForRelease("x")
 
 	go io.Copy(s, log)
 	assert.Equal(t, http.StatusOK, revoke().Code)

@@ -20,8 +20,8 @@ func stampsAt(w *harness.World, path, target string) {
 	harness.MustWrite(w.T, w.Policy, fmt.Sprintf("version: 2\ndefaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\ncouch: {stamp: %s, rules: [{database: %s, identity: {target_id: %s}}]}\n", path, w.DB, target))
 }
 
-// inner is the stamp of a document that has it in extensions.fence.
-func inner(w *harness.World, id string) map[string]any {
+// nestedStamp is the stamp of a document that has it in extensions.fence.
+func nestedStamp(w *harness.World, id string) map[string]any {
 	w.T.Helper()
 	doc := w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
 	extensions, _ := doc["extensions"].(map[string]any)
@@ -38,27 +38,27 @@ func TestStampsInsideAnotherMemberAreSettledGuardedAndRelocked(t *testing.T) {
 	out, err := w.Command(nil, "guard", "install", "--shared", w.DB).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	w.Direct(http.MethodPut, "/round", `{"extensions":{}}`, http.StatusForbidden)
-	a := w.Holding("guarded", "old")
-	a.Wrote("doc", `{"extensions":{"mine":1}}`)
-	a.Arm("couch.after-begin")
+	a := w.StartWithLease("guarded", "old")
+	a.MustPut("doc", `{"extensions":{"mine":1}}`)
+	a.ArmFailpoint("couch.after-begin")
 	go func() { _, _ = a.Put("left", `{"by":"a"}`) }()
-	a.Hit("couch.after-begin")
+	a.WaitForFailpoint("couch.after-begin")
 	a.Signal(syscall.SIGKILL)
-	b := w.Holding("guarded", "old")
+	b := w.StartWithLease("guarded", "old")
 	leasetest.Eventually(t, "the write is finished", func() bool {
 		left, err := w.Do(w.Couch.String(), http.MethodGet, "/left", "")
 		return err == nil && left.Code == http.StatusOK
 	})
-	if by, own := inner(w, "left")["fencing_token"], inner(w, "doc")["fencing_token"]; by != own {
+	if by, own := nestedStamp(w, "left")["fencing_token"], nestedStamp(w, "doc")["fencing_token"]; by != own {
 		t.Errorf("finished with token %v instead of %v", by, own)
 	}
 	b.Stop()
 	stampsAt(w, "extensions.fence", "new")
-	relock(w).wants(t, 0, 2)
-	if got := inner(w, "doc")["lock_key"]; got != harness.Target(t, "new").LockKey() {
+	relock(w).expect(t, 0, 2)
+	if got := nestedStamp(w, "doc")["lock_key"]; got != harness.Identity(t, "new").LockKey() {
 		t.Errorf("moved to %v", got)
 	}
 	stampsAt(w, "fence", "new")
 	by, _ := doctor(w, nil, "--database", w.DB)
-	is(t, by, "couchdb: database "+w.DB+": guard", "failed", "expects stamps in extensions.fence", "guard install")
+	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "failed", "expects stamps in extensions.fence", "guard install")
 }

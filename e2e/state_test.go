@@ -16,10 +16,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// held returns the lease that the sidecar's status shows.
-func held(s *harness.Sidecar) map[string]any {
+// statusLease returns the lease that the sidecar's status shows.
+func statusLease(s *harness.Sidecar) map[string]any {
 	s.World.T.Helper()
-	e := harness.Until(s.World.T, s.Events(), "snapshot")
+	e := harness.WaitForEvent(s.World.T, s.Events(), "snapshot")
 	ls, _ := e["leases"].([]any)
 	if len(ls) != 1 {
 		s.World.T.Fatalf("snapshot: %v", e)
@@ -28,14 +28,14 @@ func held(s *harness.Sidecar) map[string]any {
 	return l
 }
 
-func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
+func TestKilledSidecarResumesItsLease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "state")
 	same := []string{"FENCERIDER_STATE_FILE=" + file, "FENCERIDER_LEASE_TTL=20s"}
-	a := w.Holding("guarded", "target", same...)
-	a.Wrote("one", `{}`)
-	before := held(a)
+	a := w.StartWithLease("guarded", "target", same...)
+	a.MustPut("one", `{}`)
+	before := statusLease(a)
 	if fi, err := os.Stat(file); assert.NoError(t, err) {
 		assert.Equal(t, os.FileMode(0o600), fi.Mode().Perm(), "the mode of the state file")
 	}
@@ -47,16 +47,16 @@ func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
-	b := w.Holding("guarded", "target", same...)
+	b := w.StartWithLease("guarded", "target", same...)
 
-	after := held(b)
+	after := statusLease(b)
 	for _, member := range []string{"lease_id", "fencing_token", "acquired_at"} {
 		if before[member] != after[member] {
 			t.Errorf("%s: %v, before %v", member, after[member], before[member])
 		}
 	}
-	b.Wrote("two", `{}`)
-	if w.Stamp("two") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
+	b.MustPut("two", `{}`)
+	if w.DocumentToken("two") != 1 || w.LastToken(harness.Identity(t, "target")) != 1 {
 		t.Error("another token was allocated")
 	}
 
@@ -71,19 +71,19 @@ func TestKilledSidecarTakesItsLeaseUpAgain(t *testing.T) {
 		assert.Empty(t, c.Leases, "%s", raw)
 	}
 
-	d := w.Holding("guarded", "target", same...)
-	if held(d)["lease_id"] == before["lease_id"] {
+	d := w.StartWithLease("guarded", "target", same...)
+	if statusLease(d)["lease_id"] == before["lease_id"] {
 		t.Error("a lease that was given back is held again")
 	}
 }
 
-func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
+func TestLeaseThatWasLostMeanwhileIsNotResumed(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	file := filepath.Join(t.TempDir(), "state")
 	same := []string{"FENCERIDER_STATE_FILE=" + file}
-	a := w.Holding("guarded", "target", same...)
-	before := held(a)
+	a := w.StartWithLease("guarded", "target", same...)
+	before := statusLease(a)
 	leasetest.Eventually(t, "the lease is on disk", func() bool {
 		raw, err := os.ReadFile(file)
 		return err == nil && strings.Contains(string(raw), before["lease_id"].(string))
@@ -91,7 +91,7 @@ func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
-	b := w.Holding("guarded", "target")
+	b := w.StartWithLease("guarded", "target")
 
 	c := w.Start("guarded", append(same, "FENCERIDER_LEASE_TARGET_ID=target")...)
 	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "a lease of before is lost") })
@@ -99,44 +99,44 @@ func TestLeaseThatWasLostMeanwhileIsNotTakenUp(t *testing.T) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 	}
 
-	b.Wrote("one", `{}`)
-	if held(b)["lease_id"] == before["lease_id"] {
+	b.MustPut("one", `{}`)
+	if statusLease(b)["lease_id"] == before["lease_id"] {
 		t.Error("the successor has its predecessor's lease")
 	}
 }
 
-// TestAcquisitionWhoseAnswerIsLostInACrashIsFoundAgain kills a sidecar while it waits for the
+// TestAcquisitionWhoseResponseIsLostInACrashIsRecovered kills a sidecar while it waits for the
 // answer to an acquisition. The state file has the request id, so the next sidecar repeats the
 // request and gets the same lease.
-func TestAcquisitionWhoseAnswerIsLostInACrashIsFoundAgain(t *testing.T) {
+func TestAcquisitionWhoseResponseIsLostInACrashIsRecovered(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	// After this the lease store knows the script, so the first answer is the grant.
-	w.Holding("guarded", "another").Stop()
+	w.StartWithLease("guarded", "another").Stop()
 	cut, via := harness.Link(t, w.Valkey)
 	file := filepath.Join(t.TempDir(), "state")
 	same := []string{"FENCERIDER_STATE_FILE=" + file, "FENCERIDER_LEASE_TTL=1m", "FENCERIDER_LEASE_TARGET_ID=target"}
 
 	// Only the request after the comparison with the registry has this text.
-	cut.LoseAnswersTo("registry\r\n$40\r\n")
+	cut.DropRepliesTo("registry\r\n$40\r\n")
 	a := w.Start("guarded", append(same, "FENCERIDER_VALKEY_URL="+via)...)
-	leasetest.Eventually(t, "the lease is granted", func() bool { return w.Counter(harness.Target(t, "target")) == 1 })
+	leasetest.Eventually(t, "the lease is granted", func() bool { return w.LastToken(harness.Identity(t, "target")) == 1 })
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 	b := w.Start("guarded", same...)
-	b.Ready()
+	b.WaitReady()
 
-	b.Wrote("one", `{}`)
-	if w.Stamp("one") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
+	b.MustPut("one", `{}`)
+	if w.DocumentToken("one") != 1 || w.LastToken(harness.Identity(t, "target")) != 1 {
 		t.Error("another lease was taken")
 	}
 }
 
-func TestStateFileThatDoesNotFitIsLeftAside(t *testing.T) {
+func TestMismatchedStateFileIsIgnored(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_STATE_FILE="+filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m")
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_STATE_FILE="+filepath.Join(t.TempDir(), "state"), "FENCERIDER_LEASE_TTL=1m")
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
 
@@ -147,7 +147,7 @@ func TestStateFileThatDoesNotFitIsLeftAside(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "state")
 		harness.MustWrite(t, file, text)
 		s := w.Start("guarded", "FENCERIDER_STATE_FILE="+file, "FENCERIDER_LEASE_TARGET_ID=other-"+strings.ReplaceAll(name, " ", "-"))
-		s.Ready()
+		s.WaitReady()
 		if !strings.Contains(s.Logs(), "is left aside") {
 			t.Errorf("%s: nothing was told", name)
 		}

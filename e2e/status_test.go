@@ -27,7 +27,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	w := harness.NewWorld(t)
 	// The leases must outlast the start of a browser on a busy machine.
 	const ttl = 2 * time.Minute
-	s := w.Holding("guarded", "target-1", "FENCERIDER_TTL_DEFAULT="+ttl.String(), "FENCERIDER_ARRIVAL_BOUND=30s")
+	s := w.StartWithLease("guarded", "target-1", "FENCERIDER_TTL_DEFAULT="+ttl.String(), "FENCERIDER_ARRIVAL_BOUND=30s")
 	a := s.Control("/v1/leases/acquire", `{"target_id":"target-2"}`)
 	require.Equal(t, http.StatusOK, a.Code, a.Body)
 	put := func(id, lease string, want int) {
@@ -38,7 +38,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 	leases := map[string]string{}
 	status := func() map[string]any {
 		t.Helper()
-		_, text := s.Ask("status", "--json")
+		_, text := s.RunCommand("status", "--json")
 		var v map[string]any
 		require.NoError(t, json.Unmarshal([]byte(text[:strings.IndexByte(text, '\n')+1]), &v), text)
 		return v
@@ -51,12 +51,12 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		}
 	}
 	put("a", leases["target-2"], http.StatusCreated)
-	w.Take(harness.Target(t, "target-2"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target-2"), leaseclient.StateRevoked)
 	leasetest.Eventually(t, "the loss is known", func() bool { return len(status()["losses"].([]any)) == 1 })
 	put("b", leases["target-2"], http.StatusForbidden)
 	put("c", leases["target-2"], http.StatusForbidden)
 
-	n, text := s.Ask("status")
+	n, text := s.RunCommand("status")
 	if n != 0 {
 		t.Errorf("status %d", n)
 	}
@@ -66,7 +66,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		}
 	}
 
-	page := func() harness.Answer {
+	page := func() harness.Response {
 		t.Helper()
 		r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/", nil)
 		require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		require.NoError(t, err)
 		return a
 	}
-	s.Control("/v1/leases/release", `{"lease_id":"`+s.Acquired(`{"target_id":"`+strings.Repeat("long", 60)+`"}`)+`"}`)
+	s.Control("/v1/leases/release", `{"lease_id":"`+s.MustAcquire(`{"target_id":"`+strings.Repeat("long", 60)+`"}`)+`"}`)
 	// The frame has the width of a phone. The script replaces it by its content, and counts what would have to be scrolled sideways.
 	phone := filepath.Join(t.TempDir(), "phone.html")
 	harness.MustWrite(t, phone, `<iframe width="390" srcdoc="`+html.EscapeString(page().Body)+`" onload="const d = this.contentDocument;
@@ -92,9 +92,9 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 		}
 	}
 	// After the loss of its lease, the command and the page say that the sidecar is not ready.
-	w.Take(harness.Target(t, "target-1"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target-1"), leaseclient.StateRevoked)
 	leasetest.Eventually(t, "the command says that it is not ready", func() bool {
-		n, text := s.Ask("status")
+		n, text := s.RunCommand("status")
 		return n == 3 && strings.Contains(text, "not ready") && strings.Contains(text, "no lease is held")
 	})
 	a = page()
@@ -106,7 +106,7 @@ func TestStatusShowsWhatHappens(t *testing.T) {
 func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	holder := w.Holding("guarded", "target")
+	holder := w.StartWithLease("guarded", "target")
 	standby := w.Prepare("guarded", nil, []string{"run"}, "FENCERIDER_LEASE_TARGET_ID=target")
 	wait := func(s *harness.Sidecar, admin, most string) (int, string) {
 		return harness.ExitCode(w.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_ADMIN_LISTEN=" + admin}, "wait", "--max", most))
@@ -114,7 +114,7 @@ func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
 	if n, text := wait(standby, holder.Admin, "1s"); n != 3 || !strings.Contains(text, "nobody answers") {
 		t.Errorf("before the start: %d %s", n, text)
 	}
-	standby.Begin()
+	standby.Launch()
 	leasetest.Eventually(t, "wait names the standby's missing lease", func() bool {
 		n, text := wait(standby, holder.Admin, "1s")
 		return n == 3 && strings.Contains(text, "lease: not held")
@@ -135,33 +135,33 @@ func TestLeaseCommandsTakeTheIdentityFromThePolicy(t *testing.T) {
 	harness.MustWrite(t, w.Policy, `{version: 2, defaults: {tenant_id: t, program_id: p, actor_name: a, workflow_name: nightly},
 		couch: {rules: [{database: results, identity: {target_namespace: pages, target_id: "{doc._id}"}}]}}`)
 	s := w.Start("guarded")
-	s.Ready()
-	lease := s.Acquired(`{"target_id":"x"}`)
+	s.WaitReady()
+	lease := s.MustAcquire(`{"target_id":"x"}`)
 	for _, command := range []string{"lease list", "lease list --target x", "lease inspect --target x"} {
-		prints(s, command, lease, "pages/x", "nightly")
+		waitForCommandOutput(s, command, lease, "pages/x", "nightly")
 	}
-	whole := s.Acquired(`{"tenant_id":"t","program_id":"p","actor_name":"a","target_namespace":"pages","target_id":"x"}`)
+	whole := s.MustAcquire(`{"tenant_id":"t","program_id":"p","actor_name":"a","target_namespace":"pages","target_id":"x"}`)
 	if got := w.Inspect(whole).WorkflowName; got != "default" {
 		t.Errorf("the policy has moved a complete request to the workflow %s", got)
 	}
 }
 
-func TestBrokerThatIsAwayIsNoRefusedLogin(t *testing.T) {
+func TestUnreachableBrokerIsNotReportedAsRefusedLogin(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	broker, brokerURL := harness.Link(t, w.AMQP)
-	broker.Down(true)
+	broker.SetDown(true)
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+brokerURL, "FENCERIDER_AMQP_LOGIN=sidecar")
-	prints(s, "status", "+ service")
+	waitForCommandOutput(s, "status", "+ service")
 	_, out := harness.ExitCode(exec.Command(harness.Python, "-c", "import pika, sys; pika.BlockingConnection(pika.URLParameters(sys.argv[1]))", "amqp://"+s.AMQP))
 	assert.Contains(t, out, "upstream_unavailable")
 	assert.NotContains(t, out, "Probable")
 	bunny := func() *exec.Cmd {
 		return exec.Command("ruby", "-rbunny", "-e", "Bunny.new(ARGV[0]).start.close", "amqp://"+s.AMQP)
 	}
-	broker.Down(false)
-	harness.Must(t, bunny())
-	broker.Down(true)
+	broker.SetDown(false)
+	harness.MustRun(t, bunny())
+	broker.SetDown(true)
 	_, out = harness.ExitCode(bunny())
 	assert.Contains(t, out, "ECONNRESET")
 }
@@ -175,8 +175,8 @@ func TestStatusNamesARefusedLogin(t *testing.T) {
 		}
 	}))
 	t.Cleanup(couch.Close)
-	w.Settings = []string{"FENCERIDER_AMQP_URL=" + with(w.AMQP, "nobody", "wrong-password")}
-	prints(w.Start("guarded", "FENCERIDER_AMQP_LOGIN=worker"), "status", "+ couchdb ok", "+ rabbitmq login refused")
+	w.Settings = []string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, "nobody", "wrong-password")}
+	waitForCommandOutput(w.Start("guarded", "FENCERIDER_AMQP_LOGIN=worker"), "status", "+ couchdb ok", "+ rabbitmq login refused")
 	s := w.Start("guarded", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCHDB_URL=http://nobody:wrong-password@"+couch.Listener.Addr().String())
-	prints(s, "status", "- couchdb login refused", "- rabbitmq login refused")
+	waitForCommandOutput(s, "status", "- couchdb login refused", "- rabbitmq login refused")
 }

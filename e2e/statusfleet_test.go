@@ -42,7 +42,7 @@ func rowWith(page, piece string) string {
 }
 
 // pageFor loads a sidecar's status page once, with a query and the header Host.
-func pageFor(t *testing.T, s *harness.Sidecar, host, query string) harness.Answer {
+func pageFor(t *testing.T, s *harness.Sidecar, host, query string) harness.Response {
 	t.Helper()
 	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/"+query, nil)
 	require.NoError(t, err)
@@ -73,23 +73,23 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	holder, bystander, odd := fleet[0], fleet[8], fleet[9]
 	// Each sidecar has a queue of its own, since one whose job waits would take the next job, too.
 	give := func(s *harness.Sidecar, order string) {
-		s.Ready()
+		s.WaitReady()
 		queue := fmt.Sprint(w.Queue, "-", s.Cmd.Process.Pid)
 		_, err := w.Channel.QueueDeclare(queue, true, false, false, false, nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { _, _ = w.Channel.QueueDelete(queue, false, false, false) })
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": "shop.ship"}, MessageId: "job-" + order, Body: []byte(`{"id":` + order + `}`)}
 		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
-		taker(s, queue, 1)
+		startConsumer(s, queue, 1)
 	}
 
 	give(holder, "7")
-	showsJob(holder, " in_hand ")
+	waitForJobStatus(holder, " in_hand ")
 	for i, order := range []string{"7", "7", "12", "31"} {
 		give(fleet[1+i], order)
 	}
 
-	pageThatSays(t, holder, `warn">ready, others wait</span></h1>`)
+	waitForPageText(t, holder, `warn">ready, others wait</span></h1>`)
 	for _, s := range []*harness.Sidecar{bystander, holder} {
 		leasetest.Eventually(t, "all sidecars have reported", func() bool {
 			page := pageFor(t, s, "localhost", "").Body
@@ -111,27 +111,27 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	assert.Contains(t, rowOf(odd), "differs")
 	assert.Equal(t, 1, strings.Count(page, "differs"))
 	hung := rowWith(page, `data-name="key"`)
-	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(process(holder))+`\) \S+ 2 `, hung)
-	assert.Contains(t, hung, process(fleet[1]))
-	assert.Contains(t, hung, process(fleet[2]))
+	assert.Regexp(t, `^order-7 `+regexp.QuoteMeta(processLabel(holder))+`\) \S+ 2 `, hung)
+	assert.Contains(t, hung, processLabel(fleet[1]))
+	assert.Contains(t, hung, processLabel(fleet[2]))
 	assert.Contains(t, page, `<a href="?why">`)
 
 	link := regexp.MustCompile(`href="(\?key=.*?)"`).FindStringSubmatch(page)[1]
 	answer := inBrowser(t, "http://"+bystander.Admin+"/"+link)
-	assert.Contains(t, answer, "order-7 is held by "+process(holder))
+	assert.Contains(t, answer, "order-7 is held by "+processLabel(holder))
 	assert.Contains(t, answer, "what helps")
 }
 
-func TestStatusPageKeepsTheFleetFromOtherCallers(t *testing.T) {
+func TestStatusPageHidesTheFleetFromOtherCallers(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	w.Holding("plain", "of-a-colleague")
-	stranger := w.Holding("plain", "of-a-stranger", "FENCERIDER_PRINCIPAL_ID=stranger")
-	s := w.Holding("plain", "own")
-	s.Wrote("document", `{}`)
+	w.StartWithLease("plain", "of-a-colleague")
+	stranger := w.StartWithLease("plain", "of-a-stranger", "FENCERIDER_PRINCIPAL_ID=stranger")
+	s := w.StartWithLease("plain", "own")
+	s.MustPut("document", `{}`)
 
-	pageThatSays(t, s, "of-a-colleague")
-	page := pageThatSays(t, s, "1 sidecar of another owner is left out")
+	waitForPageText(t, s, "of-a-colleague")
+	page := waitForPageText(t, s, "1 sidecar of another owner is left out")
 	assert.NotContains(t, page, "of-a-stranger")
 	assert.NotContains(t, page, fmt.Sprint("pid ", stranger.Cmd.Process.Pid))
 
@@ -151,15 +151,15 @@ func TestStatusPageShowsItsOwnPartWithoutValkey(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	link, address := harness.Link(t, w.Valkey)
-	s := w.Holding("plain", "own", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
-	s.Control("/v1/leases/release", `{"lease_id":"`+s.Acquired(`{"target_id":"finished"}`)+`"}`)
-	s.Acquired(`{"target_id":"taken"}`)
-	w.Take(harness.Target(t, "taken"), leaseclient.StateRevoked)
-	pageThatSays(t, s, "revoked")
+	s := w.StartWithLease("plain", "own", "FENCERIDER_VALKEY_URL="+address, "FENCERIDER_TTL_DEFAULT=2m")
+	s.Control("/v1/leases/release", `{"lease_id":"`+s.MustAcquire(`{"target_id":"finished"}`)+`"}`)
+	s.MustAcquire(`{"target_id":"taken"}`)
+	w.InvalidateLease(harness.Identity(t, "taken"), leaseclient.StateRevoked)
+	waitForPageText(t, s, "revoked")
 
-	link.Down(true)
+	link.SetDown(true)
 
-	page := pageThatSays(t, s, "The lease store does not answer")
+	page := waitForPageText(t, s, "The lease store does not answer")
 	assert.Contains(t, page, "<strong>own</strong>")
 	assert.Regexp(t, `(?s)<h2>Lost leases</h2>.*>taken<.*<h2>Released leases</h2>.*>finished<`, page)
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// pageThatSays loads a sidecar's status page until it has a text.
-func pageThatSays(t *testing.T, s *harness.Sidecar, text string) (page string) {
+// waitForPageText loads a sidecar's status page until it has a text.
+func waitForPageText(t *testing.T, s *harness.Sidecar, text string) (page string) {
 	t.Helper()
 	leasetest.Eventually(t, "the status page says "+text, func() bool {
 		answer, err := http.Get("http://" + s.Admin + "/")
@@ -40,25 +40,25 @@ func TestStatusPageNamesItsHostAndTheHolder(t *testing.T) {
 	const target = "FENCERIDER_LEASE_TARGET_ID=busy"
 	w := harness.NewWorld(t)
 	holder := w.Start("guarded", target)
-	holder.Ready()
+	holder.WaitReady()
 	standby, stranger := w.Start("guarded", target), w.Start("guarded", target, "FENCERIDER_PRINCIPAL_ID=stranger")
 	host, err := os.Hostname()
 	require.NoError(t, err, "read the host name")
 
-	page := pageThatSays(t, standby, process(holder))
+	page := waitForPageText(t, standby, processLabel(holder))
 	assert.Contains(t, page, "host <strong>"+host+"</strong>", "the page must name its own host")
-	page = pageThatSays(t, stranger, "another owner")
-	assert.NotContains(t, page, process(holder), "the page must not name another owner's process")
+	page = waitForPageText(t, stranger, "another owner")
+	assert.NotContains(t, page, processLabel(holder), "the page must not name another owner's process")
 }
 
-func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
+func TestStatusPageShowsJobKindsAndADroppedResult(t *testing.T) {
 	t.Parallel()
 	const kind = `<td data-name="kind">`
 	w := harness.NewWorld(t)
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
-	s.Ready()
-	_, jobs := taker(s, w.Queue+"-jobs", 2)
+	s.WaitReady()
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 2)
 	run := func(task string) amqp091.Delivery {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
@@ -66,32 +66,32 @@ func TestStatusPageShowsKindsOfJobAndALostResult(t *testing.T) {
 	}
 
 	withoutRule := run("tasks.refund")
-	assert.Contains(t, pageThatSays(t, s, kind+"tasks.refund"), ">ready</span></h1>")
+	assert.Contains(t, waitForPageText(t, s, kind+"tasks.refund"), ">ready</span></h1>")
 
-	refusal, err := w.Do(harness.Through(w.Couch, s.Couch), http.MethodPut, "/y", `{"target":"y"}`)
+	refusal, err := w.Do(harness.WithHost(w.Couch, s.Couch), http.MethodPut, "/y", `{"target":"y"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, refusal.Code)
 	require.NoError(t, withoutRule.Ack(false))
-	page := pageThatSays(t, s, `bad">ready, 1 result lost</span></h1>`)
+	page := waitForPageText(t, s, `bad">ready, 1 result lost</span></h1>`)
 	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
 	neighbour := w.Start("plain")
-	neighbour.Ready()
-	assert.Contains(t, pageThatSays(t, neighbour, `bad">ready, 1 result lost</td>`), `bad">ready; in the fleet: 1 result lost</span></h1>`)
+	neighbour.WaitReady()
+	assert.Contains(t, waitForPageText(t, neighbour, `bad">ready, 1 result lost</td>`), `bad">ready; in the fleet: 1 result lost</span></h1>`)
 
 	run("tasks.ship")
-	pageThatSays(t, s, kind+"tasks.ship")
+	waitForPageText(t, s, kind+"tasks.ship")
 }
 
 func TestStatusPageWrapsOnlyLongKeys(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := losesResults(w, strings.Repeat("long", 50))
-	taker(s, w.Queue+"-jobs", 2)
+	s := startWithDroppedResults(w, strings.Repeat("long", 50))
+	startConsumer(s, w.Queue+"-jobs", 2)
 	job := amqp091.Publishing{Headers: amqp091.Table{"task": "tasks.ship", "target": "mug"}, MessageId: "9b2e07d4-4f1c-88a0-c81d-5a369b2e07d4"}
 	for range 3 {
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
 	}
-	pageThatSays(t, s, "an earlier job of mug is running")
+	waitForPageText(t, s, "an earlier job of mug is running")
 	page := pageFor(t, s, "localhost", "?paused").Body
 
 	// Each frame counts its short keys of more than one line, and what would have to be scrolled sideways.

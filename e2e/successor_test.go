@@ -19,20 +19,20 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// startAgain starts the sidecar again with the same settings, addresses and folder, as a supervisor
+// restartSidecar starts the sidecar again with the same settings, addresses and folder, as a supervisor
 // would that does not restart the worker.
-func startAgain(s *harness.Sidecar, more ...string) *harness.Sidecar {
+func restartSidecar(s *harness.Sidecar, more ...string) *harness.Sidecar {
 	s.World.T.Helper()
 	<-s.Exited
 	b := s.World.Prepare("guarded", nil, s.Cmd.Args[1:])
-	b.Dir, b.Couch, b.AMQP, b.Admin, b.Points = s.Dir, s.Couch, s.AMQP, s.Admin, s.Points
+	b.Dir, b.Couch, b.AMQP, b.Admin, b.FailpointDir = s.Dir, s.Couch, s.AMQP, s.Admin, s.FailpointDir
 	b.Cmd.Path, b.Cmd.Env = s.Cmd.Path, append(append([]string(nil), s.Cmd.Env...), more...)
-	b.Begin()
+	b.Launch()
 	return b
 }
 
-// waits waits until the sidecar says that its worker must be restarted.
-func waits(s *harness.Sidecar) {
+// waitForRestartRequired waits until the sidecar says that its worker must be restarted.
+func waitForRestartRequired(s *harness.Sidecar) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the sidecar waits for a new worker", func() bool {
 		_, body := s.Readiness()
@@ -53,12 +53,12 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 		// between runs while the sidecar is down.
 		between func(t *testing.T, s *harness.Sidecar)
 	}{
-		"killed":       {end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) }},
-		"failed probe": {end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGTERM) }},
+		"killed":       {end: func(_ *harness.World, s *harness.Sidecar) { s.SignalAndWait(syscall.SIGKILL) }},
+		"failed probe": {end: func(_ *harness.World, s *harness.Sidecar) { s.SignalAndWait(syscall.SIGTERM) }},
 		"ends with its lease": {
 			settings: []string{"FENCERIDER_LEASE_ON_LOSS=exit"},
 			end: func(w *harness.World, s *harness.Sidecar) {
-				w.Take(harness.Target(w.T, "target"), leaseclient.StateRevoked)
+				w.InvalidateLease(harness.Identity(w.T, "target"), leaseclient.StateRevoked)
 				<-s.Exited
 			},
 		},
@@ -68,57 +68,57 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 			end:      func(_ *harness.World, s *harness.Sidecar) { <-s.Exited },
 		},
 		"state file lost": {
-			end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) },
+			end: func(_ *harness.World, s *harness.Sidecar) { s.SignalAndWait(syscall.SIGKILL) },
 			between: func(t *testing.T, s *harness.Sidecar) {
 				require.NoError(t, os.RemoveAll(filepath.Join(s.Dir, "s")))
 			},
 		},
 		"state file damaged": {
-			end: func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGKILL) },
+			end: func(_ *harness.World, s *harness.Sidecar) { s.SignalAndWait(syscall.SIGKILL) },
 			between: func(t *testing.T, s *harness.Sidecar) {
 				harness.MustWrite(t, filepath.Join(s.Dir, "s", "state.json"), `{"version":1,`)
 			},
 		},
 		"no state file": {
 			settings: []string{"FENCERIDER_STATE_FILE=off"},
-			end:      func(_ *harness.World, s *harness.Sidecar) { s.Ended(syscall.SIGTERM) },
+			end:      func(_ *harness.World, s *harness.Sidecar) { s.SignalAndWait(syscall.SIGTERM) },
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			a := w.Holding("guarded", "target", tc.settings...)
-			a.Wrote("doc", `{"by":"first"}`)
+			a := w.StartWithLease("guarded", "target", tc.settings...)
+			a.MustPut("doc", `{"by":"first"}`)
 			read := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 			tc.end(w, a)
 			if tc.between != nil {
 				tc.between(t, a)
 			}
-			b := w.Holding("guarded", "target")
+			b := w.StartWithLease("guarded", "target")
 			r, err := b.Put("doc", fmt.Sprintf(`{"by":"successor","_rev":%q}`, read["_rev"]))
 			require.NoError(t, err)
 			require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 			b.Stop()
 
-			a = startAgain(a)
-			waits(a)
+			a = restartSidecar(a)
+			waitForRestartRequired(a)
 			latest := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON()
 			for range 3 {
 				if r, err := a.Put("doc", fmt.Sprintf(`{"by":"first, later","_rev":%q}`, latest["_rev"])); err != nil || r.Code != http.StatusForbidden {
 					t.Errorf("the old worker was answered: %v %+v", err, r)
 				}
 			}
-			if k := a.Worker(); !k.Refused("stale") {
+			if k := a.Worker(); !k.PublishFails("stale") {
 				t.Error("a publish of the old worker was confirmed")
 			}
-			if got := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON(); got["by"] != "successor" || w.Stamp("doc") != 2 {
+			if got := w.Direct(http.MethodGet, "/doc", "", http.StatusOK).JSON(); got["by"] != "successor" || w.DocumentToken("doc") != 2 {
 				t.Errorf("the store holds %v", got)
 			}
-			if ms := w.Received(); len(ms) != 0 {
+			if ms := w.DrainQueue(); len(ms) != 0 {
 				t.Errorf("%d messages of the old worker arrived", len(ms))
 			}
 			// While the sidecar waits for a new worker, others can acquire the target.
-			w.Holding("guarded", "target").Stop()
+			w.StartWithLease("guarded", "target").Stop()
 		})
 	}
 }
@@ -128,14 +128,14 @@ func TestSidecarThatRestartsAloneGivesAnOldWorkerNothing(t *testing.T) {
 func TestSidecarThatRestartsInTimeDisturbsNobody(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
-	a.Wrote("one", `{}`)
-	a.Ended(syscall.SIGKILL)
-	a = startAgain(a)
-	a.Ready()
-	a.Wrote("two", `{}`)
-	if w.Stamp("two") != 1 || w.Counter(harness.Target(t, "target")) != 1 {
-		t.Errorf("token %d", w.Stamp("two"))
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=30s")
+	a.MustPut("one", `{}`)
+	a.SignalAndWait(syscall.SIGKILL)
+	a = restartSidecar(a)
+	a.WaitReady()
+	a.MustPut("two", `{}`)
+	if w.DocumentToken("two") != 1 || w.LastToken(harness.Identity(t, "target")) != 1 {
+		t.Errorf("token %d", w.DocumentToken("two"))
 	}
 	a.Stop()
 }
@@ -145,107 +145,107 @@ func TestSidecarThatRestartsInTimeDisturbsNobody(t *testing.T) {
 func TestSidecarWithoutAWorkerStartsAgain(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target")
-	a.Ended(syscall.SIGTERM)
-	a = startAgain(a)
-	a.Ready()
-	a.Wrote("one", `{}`)
-	if n := w.Stamp("one"); n != 2 {
+	a := w.StartWithLease("guarded", "target")
+	a.SignalAndWait(syscall.SIGTERM)
+	a = restartSidecar(a)
+	a.WaitReady()
+	a.MustPut("one", `{}`)
+	if n := w.DocumentToken("one"); n != 2 {
 		t.Errorf("token %d", n)
 	}
 	a.Stop()
 }
 
-// follows starts a worker like [sidecar.deaf] under `fencerider follow`.
-func follows(s *harness.Sidecar, more ...string) *harness.Sidecar {
+// startUnderFollow starts a worker like [sidecar.deaf] under `fencerider follow`.
+func startUnderFollow(s *harness.Sidecar, more ...string) *harness.Sidecar {
 	s.World.T.Helper()
-	deaf := deafWorker(s)
+	deaf := startWorkerIgnoringEvents(s)
 	f := s.World.Prepare("guarded", nil, append([]string{"follow", "--restart", "--grace", "1s", "--"}, deaf.Args...), append(more, "FENCERIDER_EVENTS_SOCKET="+filepath.Join(s.Dir, "s", "events.sock"))...)
-	f.Begin()
+	f.Launch()
 	return f
 }
 
-// TestFollowEndsAWorkerWithItsLease runs a worker that ignores everything under `fencerider
+// TestFollowStopsAWorkerOnLeaseLoss runs a worker that ignores everything under `fencerider
 // follow`. Its sidecar is killed and comes back in time, then comes back after another worker has
 // had the target, and then loses its lease to an operator.
-func TestFollowEndsAWorkerWithItsLease(t *testing.T) {
+func TestFollowStopsAWorkerOnLeaseLoss(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=8s")
-	f := follows(s)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=8s")
+	f := startUnderFollow(s)
 	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
 
-	s.Ended(syscall.SIGKILL)
-	s = startAgain(s)
-	s.Ready()
-	before := len(lives(w))
+	s.SignalAndWait(syscall.SIGKILL)
+	s = restartSidecar(s)
+	s.WaitReady()
+	before := len(tokensByWorkerProcess(w))
 	leasetest.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "sidecar is away") })
-	s.Wrote("same", `{}`)
-	if n := w.Stamp("same"); n != 1 || len(lives(w)) != before {
-		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, lives(w))
+	s.MustPut("same", `{}`)
+	if n := w.DocumentToken("same"); n != 1 || len(tokensByWorkerProcess(w)) != before {
+		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, tokensByWorkerProcess(w))
 	}
 
-	s.Ended(syscall.SIGKILL)
-	b := w.Holding("guarded", "target")
-	b.Wrote("successor", `{}`)
+	s.SignalAndWait(syscall.SIGKILL)
+	b := w.StartWithLease("guarded", "target")
+	b.MustPut("successor", `{}`)
 	b.Stop()
-	s = startAgain(s)
+	s = restartSidecar(s)
 	leasetest.Eventually(t, "the next life writes under the next lease", func() bool { return wroteUnder(w, 3) })
 
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	leasetest.EventuallyIn(t, time.Minute, "and the one after it", func() bool { return wroteUnder(w, 4) })
-	oneLease(w)
+	assertOneLeasePerProcess(w)
 	f.Signal(syscall.SIGTERM)
-	f.Status()
+	f.WaitExitCode()
 	s.Stop()
 }
 
-// TestWorkerThatSaysSoBeginsAgain covers a worker that sends {"begin":"anew"} and continues in the
+// TestWorkerBeginsAnewInTheSameProcess covers a worker that sends {"begin":"anew"} and continues in the
 // same process. Requests from before that line must not pass.
-func TestWorkerThatSaysSoBeginsAgain(t *testing.T) {
+func TestWorkerBeginsAnewInTheSameProcess(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
-	s.Wrote("one", `{}`)
-	s.Ended(syscall.SIGTERM)
-	s = startAgain(s)
-	waits(s)
-	events, c := s.Talks()
-	e := harness.Until(t, events, "snapshot")
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("one", `{}`)
+	s.SignalAndWait(syscall.SIGTERM)
+	s = restartSidecar(s)
+	waitForRestartRequired(s)
+	events, c := s.DialEvents()
+	e := harness.WaitForEvent(t, events, "snapshot")
 	assert.Equal(t, true, e["restart_worker"], "%v", e)
 	// This request begins before the line, and its body comes under the next lease.
-	late := begins(s, "late", 12, `{"text":`)
+	late := startPartialPut(s, "late", 12, `{"text":`)
 	_, err := c.Write([]byte("{\"begin\":\"anew\"}\n"))
 	require.NoError(t, err)
-	e = harness.Until(t, events, "lease_acquired")
+	e = harness.WaitForEvent(t, events, "lease_acquired")
 	assert.Equal(t, true, e["configured"], "%v", e)
 	_, _ = late.Write([]byte(`1   }`))
-	s.Wrote("two", `{}`)
-	if n := w.Stamp("two"); n != 2 {
+	s.MustPut("two", `{}`)
+	if n := w.DocumentToken("two"); n != 2 {
 		t.Errorf("token %d", n)
 	}
 	w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
 	// When the sidecar does not wait for the line, it answers with the lease that it holds.
 	_, err = c.Write([]byte("{\"begin\":\"anew\"}\n"))
 	require.NoError(t, err)
-	harness.Until(t, events, "lease_acquired")
+	harness.WaitForEvent(t, events, "lease_acquired")
 	s.Stop()
 }
 
-// TestScriptSaysThatThereIsANewWorker covers `fencerider begin`, for scripts that start workers.
-func TestScriptSaysThatThereIsANewWorker(t *testing.T) {
+// TestScriptAnnouncesANewWorker covers `fencerider begin`, for scripts that start workers.
+func TestScriptAnnouncesANewWorker(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
-	s.Wrote("one", `{}`)
-	s.Ended(syscall.SIGTERM)
-	s = startAgain(s)
-	waits(s)
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("one", `{}`)
+	s.SignalAndWait(syscall.SIGTERM)
+	s = restartSidecar(s)
+	waitForRestartRequired(s)
 	own := []string{"FENCERIDER_SOCKET_DIR=" + filepath.Join(s.Dir, "s"), "FENCERIDER_ADMIN_LISTEN=" + s.Admin}
 	n, text := harness.ExitCode(w.Command(own, "begin", "--max", "20s"))
 	require.Zero(t, n, text)
-	s.Wrote("two", `{}`)
-	if n := w.Stamp("two"); n != 2 {
+	s.MustPut("two", `{}`)
+	if n := w.DocumentToken("two"); n != 2 {
 		t.Errorf("token %d", n)
 	}
 	s.Stop()
@@ -259,14 +259,14 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 		t.Run(point, func(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
-			s := w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=4s")
-			s.Wrote("one", `{}`)
-			s.Ended(syscall.SIGTERM)
-			s = startAgain(s)
-			waits(s)
-			s.Arm(point)
+			s := w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=4s")
+			s.MustPut("one", `{}`)
+			s.SignalAndWait(syscall.SIGTERM)
+			s = restartSidecar(s)
+			waitForRestartRequired(s)
+			s.ArmFailpoint(point)
 			s.Control("/begin", "")
-			s.Hit(point)
+			s.WaitForFailpoint(point)
 			// Without the lease in its state file, the next sidecar would repeat the request for it, and get
 			// the same one.
 			leasetest.Eventually(t, "the state file has the next lease", func() bool {
@@ -274,16 +274,16 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 				b, err := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
 				return err == nil && json.Unmarshal(b, &kept) == nil && len(kept.Leases) == 1
 			})
-			s.Ended(syscall.SIGKILL)
-			s = startAgain(s)
-			waits(s)
+			s.SignalAndWait(syscall.SIGKILL)
+			s = restartSidecar(s)
+			waitForRestartRequired(s)
 			if r, err := s.Put("stale", `{}`); assert.NoError(t, err) {
 				assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 			}
 			s.Control("/begin", "")
-			s.Ready()
-			s.Wrote("two", `{}`)
-			if n := w.Stamp("two"); n != 3 {
+			s.WaitReady()
+			s.MustPut("two", `{}`)
+			if n := w.DocumentToken("two"); n != 3 {
 				t.Errorf("token %d", n)
 			}
 			w.Direct(http.MethodGet, "/stale", "", http.StatusNotFound)
@@ -298,39 +298,39 @@ func TestSidecarThatIsKilledWhileItHandsOver(t *testing.T) {
 func TestSidecarThatIsKilledAtTheFirstConnection(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
-	s.Arm("proxy.connected")
+	s := w.StartWithLease("guarded", "target")
+	s.ArmFailpoint("proxy.connected")
 	done := make(chan error, 1)
 	go func() { _, err := s.Put("one", `{}`); done <- err }()
-	s.Hit("proxy.connected")
-	s.Ended(syscall.SIGKILL)
+	s.WaitForFailpoint("proxy.connected")
+	s.SignalAndWait(syscall.SIGKILL)
 	if err := <-done; err == nil {
 		t.Error("it was served before it was noted")
 	}
-	s = startAgain(s)
-	s.Ready()
-	s.Wrote("two", `{}`)
+	s = restartSidecar(s)
+	s.WaitReady()
+	s.MustPut("two", `{}`)
 	s.Stop()
 }
 
-// TestWhatAKilledExecHasLeftIsEnded kills `fencerider exec`. The kernel ends only the worker's
+// TestOrphansOfAKilledExecAreStopped kills `fencerider exec`. The kernel ends only the worker's
 // first process with it. The next `exec` must end the worker's other processes before it acquires
 // the lease.
-func TestWhatAKilledExecHasLeftIsEnded(t *testing.T) {
+func TestOrphansOfAKilledExecAreStopped(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s, out := w.Execs("target", `setsid bash -c 'life=$(cat /proc/sys/kernel/random/uuid); n=0; while :; do n=$((n+1))
+	s, out := w.StartExec("target", `setsid bash -c 'life=$(cat /proc/sys/kernel/random/uuid); n=0; while :; do n=$((n+1))
 			curl -s -m 5 -o /dev/null -X PUT -H "Authorization: $AUTH" -H "Content-Type: application/json" -d "{\"life\":\"$life\"}" "${COUCHDB_URL}`+w.DB+`/$life-$n"; sleep 0.1; done' >/dev/null 2>&1 &
-		echo up; wait`, nil, "AUTH="+w.Basic())
-	s.Says(out, "up")
+		echo up; wait`, nil, "AUTH="+w.BasicAuthHeader())
+	s.WaitForOutput(out, "up")
 	leasetest.Eventually(t, "the worker writes", func() bool { return wroteUnder(w, 1) })
-	s.Ended(syscall.SIGKILL)
-	s = startAgain(s)
+	s.SignalAndWait(syscall.SIGKILL)
+	s = restartSidecar(s)
 	leasetest.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
-	oneLease(w)
+	assertOneLeasePerProcess(w)
 	if !strings.Contains(s.Logs(), "has left processes") {
 		t.Error("nothing is said of what was left")
 	}
 	s.Signal(syscall.SIGTERM)
-	s.Status()
+	s.WaitExitCode()
 }

@@ -14,12 +14,12 @@ import (
 func TestWorkerReachesNothingOfAnotherTenant(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	other := w.Holding("guarded", "secret-target")
-	other.Wrote("result", `{}`)
+	other := w.StartWithLease("guarded", "secret-target")
+	other.MustPut("result", `{}`)
 	w.UseQueueExample("jobs")
 	s := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_COUCH_LOGIN=sidecar")
-	s.Ready()
-	s.Acquired(`{"target_id":"own-target"}`)
+	s.WaitReady()
+	s.MustAcquire(`{"target_id":"own-target"}`)
 	for path, body := range map[string]string{
 		"/v1/leases/list":    `{"tenant_id":"tenant"}`,
 		"/v1/leases/acquire": `{"tenant_id":"tenant","target_id":"free-target"}`,
@@ -29,7 +29,7 @@ func TestWorkerReachesNothingOfAnotherTenant(t *testing.T) {
 			t.Errorf("%s for another tenant is answered %d: %s", path, a.Code, a.Body)
 		}
 	}
-	if _, said := s.Ask("why", "secret-target"); strings.Contains(said, "lease_") {
+	if _, said := s.RunCommand("why", "secret-target"); strings.Contains(said, "lease_") {
 		t.Errorf("why shows the lease of another tenant:\n%s", said)
 	}
 	for path, want := range map[string]int{
@@ -43,7 +43,7 @@ func TestWorkerReachesNothingOfAnotherTenant(t *testing.T) {
 		}
 	}
 	wide := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_LOCAL_SCOPE=any")
-	wide.Ready()
+	wide.WaitReady()
 	if a := wide.Control("/v1/leases/list", `{"tenant_id":"tenant"}`); !strings.Contains(a.Body, "secret-target") {
 		t.Errorf("with the scope any, a listing of another tenant is answered %d: %s", a.Code, a.Body)
 	}

@@ -24,7 +24,7 @@ func TestWorkerInheritsNoTimerSlack(t *testing.T) {
 
 	s := w.StartWith("static", out, []string{"exec", "--", "sh", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
 
-	s.Says(out, fmt.Sprintf("worker %s, sidecar 1000000.", strings.TrimSpace(string(own))))
+	s.WaitForOutput(out, fmt.Sprintf("worker %s, sidecar 1000000.", strings.TrimSpace(string(own))))
 }
 
 func TestSidecarStartsWithoutRoomForASignal(t *testing.T) {
@@ -35,7 +35,7 @@ func TestSidecarStartsWithoutRoomForASignal(t *testing.T) {
 	s.Cmd.Args = []string{prlimit, "--sigpending=0", s.Cmd.Path, "run"}
 	s.Cmd.Path = prlimit
 
-	s.Begin()
+	s.Launch()
 
-	s.Ready()
+	s.WaitReady()
 }

@@ -18,9 +18,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// terminate listens with TLS and passes the plain bytes on to an address. Clients must have a
+// startTLSProxy listens with TLS and passes the plain bytes on to an address. Clients must have a
 // certificate of the authority.
-func terminate(t testing.TB, a *leasetest.Authority, to string) string {
+func startTLSProxy(t testing.TB, a *leasetest.Authority, to string) string {
 	t.Helper()
 	return leasetest.NewTLSLink(t, to, &tls.Config{
 		Certificates: []tls.Certificate{a.Issue("broker").Pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: a.Pool, MinVersion: tls.VersionTLS12,
@@ -32,26 +32,26 @@ func TestBothLegsOverTLS(t *testing.T) {
 	w := harness.NewWorld(t)
 	ca, stranger := leasetest.NewAuthority(t), leasetest.NewAuthority(t)
 	up := *w.AMQP
-	up.Scheme, up.Host = "amqps", terminate(t, ca, w.AMQP.Host)
+	up.Scheme, up.Host = "amqps", startTLSProxy(t, ca, w.AMQP.Host)
 	shown, front := ca.Issue("sidecar-at-broker"), ca.Issue("sidecar")
 	env := []string{
 		"FENCERIDER_AMQP_URL=" + up.String(), "FENCERIDER_AMQP_CA_FILE=" + ca.File, "FENCERIDER_AMQP_CERT_FILE=" + shown.CertFile, "FENCERIDER_AMQP_KEY_FILE=" + shown.KeyFile,
 		"FENCERIDER_AMQP_LISTEN_CERT_FILE=" + front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE=" + front.KeyFile,
 		"FENCERIDER_COUCH_LISTEN_CERT_FILE=" + front.CertFile, "FENCERIDER_COUCH_LISTEN_KEY_FILE=" + front.KeyFile,
 	}
-	s := w.Holding("guarded", "target", env...)
+	s := w.StartWithLease("guarded", "target", env...)
 	conn, err := s.DialTLS(ca.Pool)
 	require.NoError(t, err)
 	defer conn.Close()
-	w.WorkerOn(conn).Confirmed("over TLS")
-	if ms := w.Received(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
+	w.WorkerOn(conn).MustPublish("over TLS")
+	if ms := w.DrainQueue(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, "over TLS", string(ms[0].Body), harness.Bodies(ms))
 		assert.Equal(t, int64(1), harness.Token(ms[0]), harness.Bodies(ms))
 	}
 	cl := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}}
 	r, err := http.NewRequest(http.MethodPut, "https://"+s.Couch+"/"+w.DB+"/doc", strings.NewReader(`{"x":1}`))
 	require.NoError(t, err)
-	w.Credentials(r)
+	w.SetCredentials(r)
 	res, err := cl.Do(r)
 	require.NoError(t, err)
 	_ = res.Body.Close()
@@ -98,7 +98,7 @@ func TestBothLegsOverTLS(t *testing.T) {
 			}
 			b.Stop()
 			by, _ := doctor(w, env)
-			is(t, by, "rabbitmq: reach", "failed", tc.want, "_CA_FILE")
+			assertFinding(t, by, "rabbitmq: reach", "failed", tc.want, "_CA_FILE")
 		})
 	}
 	require.NoError(t, os.Chmod(front.KeyFile, 0o644))
@@ -107,10 +107,10 @@ func TestBothLegsOverTLS(t *testing.T) {
 	}
 }
 
-// TestEveryWayToCouchDBKnowsItsNodesAndAuthorities uses a CouchDB with a private authority, whose
+// TestEveryCouchDBClientUsesConfiguredNodesAndCAs uses a CouchDB with a private authority, whose
 // URL names a host that does not answer. Documents, the registry, the audit, the guard and all
 // commands must use the nodes and the authority of the settings. So must the checks of the broker.
-func TestEveryWayToCouchDBKnowsItsNodesAndAuthorities(t *testing.T) {
+func TestEveryCouchDBClientUsesConfiguredNodesAndCAs(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	ca := leasetest.NewAuthority(t)
@@ -129,8 +129,8 @@ func TestEveryWayToCouchDBKnowsItsNodesAndAuthorities(t *testing.T) {
 		"FENCERIDER_COUCHDB_CA_FILE="+ca.File, "FENCERIDER_AUDIT_DATABASE="+events,
 		"FENCERIDER_AMQP_URL="+broker.String(), "FENCERIDER_AMQP_HOSTS="+w.AMQP.Host)
 	t.Cleanup(func() { _, _ = w.Do(to.String(), http.MethodDelete, "-audit", "") })
-	s := w.Holding("guarded", "target")
-	s.Wrote("doc", `{}`)
+	s := w.StartWithLease("guarded", "target")
+	s.MustPut("doc", `{}`)
 	s.Stop()
 	for _, args := range [][]string{
 		{"audit", "search", "--code", "lease_acquired", "--target", "target"}, {"guard", "install", w.DB}, {"guard", "status", w.DB},
@@ -140,8 +140,8 @@ func TestEveryWayToCouchDBKnowsItsNodesAndAuthorities(t *testing.T) {
 		assert.Zero(t, n, "%v: %s", args, out)
 	}
 	by, _ := doctor(w, []string{"FENCERIDER_AUDIT_FILE="}, "--database", w.DB)
-	is(t, by, "registry", "ok", "", "")
-	is(t, by, "couchdb: reach", "ok", "version", "")
-	is(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
-	is(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
+	assertFinding(t, by, "registry", "ok", "", "")
+	assertFinding(t, by, "couchdb: reach", "ok", "version", "")
+	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
+	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
 }

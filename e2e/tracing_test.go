@@ -44,18 +44,18 @@ func startCollector(t *testing.T) (srv *httptest.Server, mu *sync.Mutex, got map
 	return srv, mu, got
 }
 
-func TestRunGetsASpanInItsJobsTraceWithoutItsKey(t *testing.T) {
+func TestAttemptGetsASpanInItsJobsTraceWithoutItsKey(t *testing.T) {
 	t.Parallel()
 	const trace, parent = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	srv, mu, got := startCollector(t)
-	k := startTaker(w, "plain", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	k := startJobConsumer(w, "plain", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	headers := amqp091.Table{"task": "ship", "target": "order-7", "traceparent": "00-" + trace + "-" + parent + "-01"}
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers, MessageId: "order-7"}))
 
 	require.NoError(t, awaitJob(w, k.jobs).Reject(false))
-	k.leaves()
+	k.closeChannel()
 	k.Stop()
 
 	mu.Lock()
@@ -79,7 +79,7 @@ func TestSpansGoToTheCollector(t *testing.T) {
 		a := sendThrough(s, http.MethodPut, "/"+doc, `{}`, "traceparent", parent)
 		require.Equal(t, want, a.Code, "%+v", a)
 	}
-	s := w.Holding("guarded", "target", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	s := w.StartWithLease("guarded", "target", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	put(s, "a", "00-"+document+"-00f067aa0ba902b7-01", http.StatusCreated)
 	put(s, "b", "00-"+unsampled+"-00f067aa0ba902b7-00", http.StatusCreated)
 	k := s.Worker()
@@ -88,7 +88,7 @@ func TestSpansGoToTheCollector(t *testing.T) {
 	ok, err := d.WaitContext(t.Context())
 	require.NoError(t, err)
 	require.True(t, ok, "the publish is refused")
-	w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	put(s, "c", "00-"+document+"-00f067aa0ba902b7-01", http.StatusForbidden)
 	s.Stop() // the sidecar exports the remaining spans at its end
 	mu.Lock()
@@ -123,7 +123,7 @@ func TestSpansGoToTheCollector(t *testing.T) {
 
 	// Writes do not wait for a collector that is down.
 	srv.Close()
-	s = w.Holding("guarded", "other", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
+	s = w.StartWithLease("guarded", "other", "FENCERIDER_OTLP_ENDPOINT="+srv.URL)
 	put(s, "d", "00-"+document+"-00f067aa0ba902b7-01", http.StatusCreated)
 	s.Stop()
 }

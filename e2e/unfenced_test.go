@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-func TestWritesWithoutARuleOrATargetAreCountedAndLoggedOnce(t *testing.T) {
+func TestWritesWithoutARuleOrAKeyAreCountedAndLoggedOnce(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
@@ -25,11 +25,11 @@ couch: {rules: [{database: `+w.DB+`, identity: {target_id: "{doc.target}"}, unid
 rabbit: {rules: [{exchange: "", lease: in_hand, unidentified: pass}]}
 `)
 	s := w.Start("guarded")
-	s.Ready()
+	s.WaitReady()
 	worker := s.Worker()
 	for _, id := range []string{"first", "second"} {
-		s.Wrote(id, `{"error":"timeout"}`)
-		worker.Confirmed(id)
+		s.MustPut(id, `{"error":"timeout"}`)
+		worker.MustPublish(id)
 	}
 	rev, _ := w.Get("first")["_rev"].(string)
 	for path, doc := range map[string]string{"first": `{"_rev":"` + rev + `"}`, "first?rev=" + rev: "{}", "third": `{"target":"a"}`} {
@@ -72,18 +72,18 @@ func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
 		w := harness.NewWorld(t)
 		w.Policy = policy
 		s := w.Start("plain")
-		s.Ready()
+		s.WaitReady()
 		return w, s
 	}
 
 	for _, policy := range shipped {
-		w := newOneLock(t, "guarded")
+		w := newSharedLockWorld(t, "guarded")
 		w.Policy = policy
 		if text, _ := os.ReadFile(policy); strings.Contains(string(text), "adopt:") {
 			w.Settings = append(w.Settings, w.setting)
 		}
 		s := w.Start("plain")
-		s.Ready()
+		s.WaitReady()
 		s.Stop()
 		assert.Empty(t, warnings(s), policy)
 	}
@@ -94,7 +94,7 @@ func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
 	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(control, false, false) })
 	worker := s.Worker()
 	require.NoError(t, worker.Channel.Publish(control, "", false, false, amqp091.Publishing{Body: []byte("hello")}))
-	worker.Confirmed("a result without a rule")
+	worker.MustPublish("a result without a rule")
 	s.Stop()
 	assert.Equal(t, 2, strings.Count(s.Logs(), "a write passes without a lease"))
 	if lines := warnings(s); assert.Len(t, lines, 1) {

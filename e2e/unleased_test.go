@@ -13,14 +13,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
+func TestMisspelledKeyShowsInStatusAndMetrics(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	w.QueueJobs("x")
 	s := w.Start("plain")
-	s.Ready()
-	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	s.WaitReady()
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 
 	require.NoError(t, awaitJob(w, jobs).Ack(false))
 	assert.False(t, statusHas(s, "jobs without a lease"))
@@ -32,7 +32,7 @@ func TestMisspeltKeyShowsInStatusAndMetrics(t *testing.T) {
 	}
 
 	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
-	_, status := harness.ExitCode(w.Command(beside(s), "status"))
+	_, status := harness.ExitCode(w.Command(clientSettings(s), "status"))
 	assert.Contains(t, status, "; jobs without a lease: 2\n")
 	assert.Regexp(t, w.Queue+`-jobs +2 times .*header\.target`, status)
 	assert.NotContains(t, status, "a-private-value")
@@ -43,8 +43,8 @@ func TestRefusalNamesTheKeyThatTheJobLacks(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	s := w.Start("plain")
-	s.Ready()
-	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	s.WaitReady()
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 	misspelt := amqp091.Publishing{Headers: amqp091.Table{"tagret": "a-private-value"}}
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, misspelt))
 	awaitJob(w, jobs)
@@ -61,8 +61,8 @@ func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs("when: {header.task: tasks.ship}")
 	s := w.Start("plain")
-	s.Ready()
-	_, jobs := taker(s, w.Queue+"-jobs", 3)
+	s.WaitReady()
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 3)
 
 	for _, task := range []string{"tasks.ship", "tasks.refund", "tasks.refund"} {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": task, "target": "x"}}
@@ -72,7 +72,7 @@ func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
 
 	assert.Equal(t, 2.0, s.Metric("fencerider_unleased_jobs_total"))
 	assert.Equal(t, 2.0, s.Metric(`fencerider_unleased_jobs_by_kind_total{kind="tasks.refund"}`))
-	_, status := s.Ask("status")
+	_, status := s.RunCommand("status")
 	assert.Contains(t, status, "(tasks.ship)")
 	assert.Regexp(t, `\(tasks.refund\) +2 times +no "when"`, status)
 	leasetest.Eventually(t, "the log names the kind", func() bool { return strings.Contains(s.Logs(), `"kind":"tasks.refund"`) })
@@ -83,9 +83,9 @@ func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	s := w.Start("plain")
-	s.Ready()
+	s.WaitReady()
 	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Body: []byte("names no target")}))
-	_, jobs := taker(s, w.Queue+"-jobs", 1)
+	_, jobs := startConsumer(s, w.Queue+"-jobs", 1)
 	job := awaitJob(w, jobs)
 
 	answer, err := s.Put("x", `{"target":"x"}`)
@@ -93,11 +93,11 @@ func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, answer.Code)
 	require.NoError(t, job.Ack(false))
 
-	showsJob(s, "lost results")
+	waitForJobStatus(s, "lost results")
 	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
 
-func TestMisspeltQueueGetsItsWarningAndItsLostResult(t *testing.T) {
+func TestMisspelledQueueLogsAWarningAndADroppedResult(t *testing.T) {
 	t.Parallel()
 	const lostResults = `fencerider_alerts_total{kind="lost_result"}`
 	for _, top := range []string{"", "unleased_writes: pass\n"} {
@@ -115,7 +115,7 @@ func TestMisspeltQueueGetsItsWarningAndItsLostResult(t *testing.T) {
 		assert.Zero(t, s.Metric(lostResults), "for a job that comes back")
 
 		require.NoError(t, refusedJob("-josb").Ack(false))
-		prints(s, "status", "lost results", "-josb a job has no rule")
+		waitForCommandOutput(s, "status", "lost results", "-josb a job has no rule")
 		assert.InDelta(t, 1, s.Metric(lostResults), 0)
 	}
 }
@@ -139,43 +139,43 @@ func TestQueuesOfRepliesAndControlMessagesGetNoWarning(t *testing.T) {
 		messages, err := ch.Consume(q.Name, "", c.autoAck, false, false, false, nil)
 		require.NoError(t, err)
 		require.NoError(t, s.World.Channel.Publish("", q.Name, false, false, amqp091.Publishing{}))
-		harness.Next(t, "a message", messages)
+		harness.Receive(t, "a message", messages)
 	}
 
 	assert.False(t, statusHas(s, "without a lease"))
 	assert.NotContains(t, s.Logs(), "without a lease")
 }
 
-func TestWorkerThatDeclaresNamesLeaseAndNamesNoneIsTold(t *testing.T) {
+func TestWorkerThatDeclaresLeaseIDsButSendsNoneIsWarned(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs("lost_job: names_lease")
 	s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
-	s.Ready()
+	s.WaitReady()
 	publishJobs(w, w.Queue+"-jobs", "x")
-	ch, jobs := taker(s, w.Queue+"-jobs", 1)
-	nextJobIs(w, jobs, 0)
+	ch, jobs := startConsumer(s, w.Queue+"-jobs", 1)
+	expectNextJob(w, jobs, 0)
 
-	s.Wrote("first", `{"target":"x"}`)
+	s.MustPut("first", `{"target":"x"}`)
 	leasetest.Eventually(t, "the log warns", func() bool { return strings.Contains(s.Logs(), "a write names no lease") })
 
 	require.NoError(t, ch.Close())
-	_, jobs = taker(s, w.Queue+"-jobs", 1)
-	again := nextJobIs(w, jobs, 0)
+	_, jobs = startConsumer(s, w.Queue+"-jobs", 1)
+	again := expectNextJob(w, jobs, 0)
 	answer, err := s.Put("second", `{"target":"x"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, answer.Code, "beside the lost job")
 	require.NoError(t, again.Ack(false))
-	prints(s, "status", "lost results", "does not name its leases")
+	waitForCommandOutput(s, "status", "lost results", "does not name its leases")
 }
 
-func TestLostResultNamesTheJobsThatMayHaveWritten(t *testing.T) {
+func TestDroppedResultListsTheJobsThatMayHaveWritten(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	s, queue := w.Start("plain"), w.Queue+"-jobs"
-	s.Ready()
-	_, jobs := taker(s, queue, 10)
+	s.WaitReady()
+	_, jobs := startConsumer(s, queue, 10)
 	run := func(id, target string) amqp091.Delivery {
 		job := amqp091.Publishing{Headers: amqp091.Table{"task": "ship", "id": id, "target": target}}
 		require.NoError(t, w.Channel.Publish("", queue, false, false, job))
@@ -190,12 +190,12 @@ func TestLostResultNamesTheJobsThatMayHaveWritten(t *testing.T) {
 
 	lose(run("\x1b"+strings.Repeat("x", 1000), "a"))
 	bounded := queue + " (ship, id ?" + strings.Repeat("x", 254) + ")"
-	prints(s, "status", "other "+bounded+" lease_lost")
+	waitForCommandOutput(s, "status", "other "+bounded+" lease_lost")
 	leasetest.Eventually(t, "the alert names the job", func() bool { return strings.Contains(s.Logs(), `"job":"`+bounded+`"`) })
 
 	for _, id := range strings.Fields("b c d e f g") {
 		run(id, id)
 	}
 	lose(run("keyless", ""))
-	prints(s, "status", "one of 7 jobs: "+queue+" (ship, id keyless) or "+queue+" (ship, id b) or", "(ship, id e) or others")
+	waitForCommandOutput(s, "status", "one of 7 jobs: "+queue+" (ship, id keyless) or "+queue+" (ship, id b) or", "(ship, id e) or others")
 }

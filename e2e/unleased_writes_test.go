@@ -27,25 +27,25 @@ rabbit:
   rules: [{exchange: "", identity: {target_id: "{body.t}"}}]
   acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]`)
 	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_LEND_WAIT=2s", "FENCERIDER_ARRIVAL_BOUND=20s")
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
 // takeFromNewQueue gives the worker of a sidecar one job, from a queue whose name ends as given.
-func takeFromNewQueue(t *testing.T, s *harness.Sidecar, ending, body string) amqp091.Delivery {
+func takeFromNewQueue(t *testing.T, s *harness.Sidecar, suffix, body string) amqp091.Delivery {
 	t.Helper()
-	direct, queue := s.World.Channel, s.World.Queue+ending
+	direct, queue := s.World.Channel, s.World.Queue+suffix
 	_, err := direct.QueueDeclare(queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = direct.QueueDelete(queue, false, false, false) })
 	require.NoError(t, direct.Publish("", queue, false, false, amqp091.Publishing{Body: []byte(body)}))
 	jobs, err := s.Worker().Channel.Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
-	return harness.Next(t, "a job", jobs)
+	return harness.Receive(t, "a job", jobs)
 }
 
-// arrivingWrites makes a write of each kind for a target, and returns the kinds that the servers hold afterwards.
-func arrivingWrites(t *testing.T, s *harness.Sidecar, target string) (arrived []string) {
+// acceptedWrites makes a write of each kind for a target, and returns the kinds that the servers hold afterwards.
+func acceptedWrites(t *testing.T, s *harness.Sidecar, target string) (arrived []string) {
 	t.Helper()
 	w, body := s.World, fmt.Sprintf(`{"t":%q}`, target)
 	for kind, doc := range map[string]string{"put": body, "keyless": `{}`, "hand": `{}`} {
@@ -59,13 +59,13 @@ func arrivingWrites(t *testing.T, s *harness.Sidecar, target string) (arrived []
 	confirm.Wait()
 
 	for _, kind := range []string{"put", "keyless", "hand", "bulk"} {
-		stored, err := w.Do(w.Bare(), http.MethodGet, "/"+kind+"-"+target, "")
+		stored, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/"+kind+"-"+target, "")
 		require.NoError(t, err)
 		if stored.Code == http.StatusOK {
 			arrived = append(arrived, kind)
 		}
 	}
-	if len(w.Received()) > 0 {
+	if len(w.DrainQueue()) > 0 {
 		arrived = append(arrived, "message")
 	}
 	return arrived
@@ -79,19 +79,19 @@ func TestWritesOfAJobWithoutALeaseArrive(t *testing.T) {
 			t.Parallel()
 			w := harness.NewWorld(t)
 			s, other := startWithUnleasedWrites(t, w), startWithUnleasedWrites(t, w)
-			require.Empty(t, arrivingWrites(t, s, "early"), "without any job")
+			require.Empty(t, acceptedWrites(t, s, "early"), "without any job")
 
 			takeFromNewQueue(t, s, queue, `{}`)
-			assert.Equal(t, all, arrivingWrites(t, s, "free"))
+			assert.Equal(t, all, acceptedWrites(t, s, "free"))
 			assert.Contains(t, w.Get("put-free"), "fence", "a document of a free target gets a lease")
 
 			takeFromNewQueue(t, other, "-long-jobs", `{"t":"busy"}`)
-			assert.Equal(t, all, arrivingWrites(t, s, "busy"), "while another replica keeps the target")
+			assert.Equal(t, all, acceptedWrites(t, s, "busy"), "while another replica keeps the target")
 		})
 	}
 }
 
-func TestRevokedRunIsFencedBesideAJobWithoutALease(t *testing.T) {
+func TestRevokedAttemptIsFencedAlongsideAJobWithoutALease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithUnleasedWrites(t, w)
@@ -99,16 +99,16 @@ func TestRevokedRunIsFencedBesideAJobWithoutALease(t *testing.T) {
 	job := takeFromNewQueue(t, s, "-jobs", `{"t":"revoked"}`)
 	require.NoError(t, job.Acknowledger.(*amqp091.Channel).Cancel(job.ConsumerTag, false))
 
-	w.Take(w.Inspect(job.Headers["x-fencerider-job-lease"].(string)).Identity, leaseclient.StateRevoked)
+	w.InvalidateLease(w.Inspect(job.Headers["x-fencerider-job-lease"].(string)).Identity, leaseclient.StateRevoked)
 	first, err := s.Put("first", `{"t":"revoked"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, first.Code)
-	leasetest.Eventually(t, "the lost job is requeued", func() bool { return w.Waiting(w.Queue+"-jobs") == 1 })
+	leasetest.Eventually(t, "the lost job is requeued", func() bool { return w.QueueDepth(w.Queue+"-jobs") == 1 })
 
-	assert.Empty(t, arrivingWrites(t, s, "revoked"))
+	assert.Empty(t, acceptedWrites(t, s, "revoked"))
 }
 
-func TestFailedWriteRepeatsOnlyItsOwnJobBesideAJobWithoutALease(t *testing.T) {
+func TestFailedWriteRetriesOnlyItsOwnJobAlongsideAJobWithoutALease(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
@@ -118,12 +118,12 @@ couch: {rules: [{database: "*", identity: {target_id: "{doc.t}"}}]}
 rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on_delivery}]}`)
 	couch, url := harness.Link(t, w.Couch)
 	s := w.Start("plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String(), "FENCERIDER_TTL_DEFAULT=1m")
-	s.Ready()
+	s.WaitReady()
 	takeFromNewQueue(t, s, "-keyless-jobs", `{}`)
 	saves := takeFromNewQueue(t, s, "-first-jobs", `{"t":"saves-a-result"}`)
 	mails := takeFromNewQueue(t, s, "-second-jobs", `{"t":"sends-a-mail"}`)
 
-	couch.Down(true)
+	couch.SetDown(true)
 	answer, err := s.Put("result", `{"t":"saves-a-result"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, answer.Code)
@@ -136,13 +136,13 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 	assert.False(t, logs("a job runs again", "sends-a-mail"), "the other job runs again")
 }
 
-func TestJobOfAnExpiringQueueLosesNoResultInSilence(t *testing.T) {
+func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := startWithUnleasedWrites(t, w)
 	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"lost"}`)
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
-	showsJob(s, "may still run")
+	waitForJobStatus(s, "may still run")
 
 	ch, queue := s.Worker().Channel, w.Queue+"-nightly"
 	_, err := ch.QueueDeclare(queue, true, false, false, false, amqp091.Table{"x-expires": int32(120_000)})
@@ -150,7 +150,7 @@ func TestJobOfAnExpiringQueueLosesNoResultInSilence(t *testing.T) {
 	jobs, err := ch.Consume(queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	require.NoError(t, w.Channel.Publish("", queue, false, false, amqp091.Publishing{}))
-	job := harness.Next(t, "the nightly job", jobs)
+	job := harness.Receive(t, "the nightly job", jobs)
 
 	leasetest.Eventually(t, "a write is refused as the lost job's", func() bool {
 		answer, err := s.Put(leaseclient.NewID("hand-report"), `{}`)

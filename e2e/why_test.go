@@ -32,26 +32,26 @@ func queueWorld(t *testing.T) *harness.World {
 	return w
 }
 
-// askSocket runs a command that has no setting but the sidecar's socket.
-func askSocket(s *harness.Sidecar, command string) (int, string) {
+// runSocketCommand runs a command that has no setting but the sidecar's socket.
+func runSocketCommand(s *harness.Sidecar, command string) (int, string) {
 	return harness.ExitCode(s.World.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_VALKEY_URL=", "FENCERIDER_POLICY_FILE="}, strings.Fields(command)...))
 }
 
-// prints repeats a command beside a sidecar until its output has all texts, and returns that output with single spaces.
-func prints(s *harness.Sidecar, command string, texts ...string) (out string) {
+// waitForCommandOutput repeats a command beside a sidecar until its output has all texts, and returns that output with single spaces.
+func waitForCommandOutput(s *harness.Sidecar, command string, texts ...string) (out string) {
 	t := s.World.T
 	t.Helper()
 	defer func() { t.Logf("%s: %s", command, out) }()
 	leasetest.Eventually(t, fmt.Sprintf("%s prints %q", command, texts), func() bool {
-		_, out = askSocket(s, command)
+		_, out = runSocketCommand(s, command)
 		out = strings.Join(strings.Fields(out), " ")
 		return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(out, text) })
 	})
 	return out
 }
 
-// process is how `why` begins to name a sidecar.
-func process(s *harness.Sidecar) string {
+// processLabel is how `why` begins to name a sidecar.
+func processLabel(s *harness.Sidecar) string {
 	host, _ := os.Hostname()
 	return fmt.Sprintf("%s (pid %d", host, s.Cmd.Process.Pid)
 }
@@ -62,7 +62,7 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	w := queueWorld(t)
 	consume := func(message amqp091.Publishing) (*harness.Sidecar, <-chan amqp091.Delivery) {
 		s := w.Start("guarded")
-		s.Ready()
+		s.WaitReady()
 		ch := s.Worker().Channel
 		message.Body = []byte(job)
 		require.NoError(t, errors.Join(ch.Qos(1, 0, false), w.Channel.Publish("", w.Queue, false, false, message)))
@@ -71,38 +71,38 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 		return s, jobs
 	}
 	a, jobsOfA := consume(amqp091.Publishing{MessageId: "unused", Headers: amqp091.Table{"task": "tasks.ship", "id": "t-1"}})
-	first := harness.Next(t, "the first job", jobsOfA)
-	a.Wrote("page", job)
+	first := harness.Receive(t, "the first job", jobsOfA)
+	a.MustPut("page", job)
 	b, jobsOfB := consume(amqp091.Publishing{MessageId: "m-2"})
 	leasetest.Eventually(t, "the wait is measured", func() bool { return b.Metric("fencerider_target_wait_seconds") > 1.5 })
 	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
-	prints(b, "status", "ready; has waited", "waiting for other holders", "(id m-2)")
-	prints(b, "why "+target, "is held by "+process(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+process(b),
+	waitForCommandOutput(b, "status", "ready; has waited", "waiting for other holders", "(id m-2)")
+	waitForCommandOutput(b, "why "+target, "is held by "+processLabel(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+processLabel(b),
 		"1 job from "+w.Queue+":", "; oldest job (id m-2)",
 		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
 	file, _ := os.ReadFile(w.Policy)
-	prints(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")
+	waitForCommandOutput(a, "sidecars", fmt.Sprintf("%.6x", sha256.Sum256(file)), "ago 1 0 ready", "ago 0 1 ready")
 
 	require.NoError(t, first.Ack(false))
-	harness.Next(t, "the second job", jobsOfB)
+	harness.Receive(t, "the second job", jobsOfB)
 	if n := b.Metric("fencerider_targets_awaited"); n != 0 {
 		t.Errorf("%v targets are waited for after the grant", n)
 	}
 	a.Stop()
-	prints(b, "why "+w.DB+"/page", "was written by "+process(a)+", gone)", "is held by "+process(b), "last leases token 1 "+process(a))
+	waitForCommandOutput(b, "why "+w.DB+"/page", "was written by "+processLabel(a)+", gone)", "is held by "+processLabel(b), "last leases token 1 "+processLabel(a))
 	w.Direct(http.MethodPut, "/plain", `{}`, http.StatusCreated)
-	prints(b, "why --document "+w.DB+"/plain", "has no stamp")
+	waitForCommandOutput(b, "why --document "+w.DB+"/plain", "has no stamp")
 	for command, want := range map[string]int{"why unknown": 0, "why --document " + w.DB + "/absent": 8, "why --document " + w.DB + "/_changes": 2, "why --document unfenced/a": 2} {
-		n, text := askSocket(b, command)
+		n, text := runSocketCommand(b, command)
 		assert.Equal(t, want, n, "%s: %s", command, text)
 	}
 	// The settings serve when no sidecar is left.
-	b.Ended(syscall.SIGKILL)
-	n, text := b.Ask("why", target)
+	b.SignalAndWait(syscall.SIGKILL)
+	n, text := b.RunCommand("why", target)
 	assert.Zero(t, n, text)
-	assert.Contains(t, text, "is held by "+process(b))
+	assert.Contains(t, text, "is held by "+processLabel(b))
 }
 
 func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
@@ -110,67 +110,67 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.Settings = []string{"FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_ARRIVAL_BOUND=30s"}
 	other := w.Start("guarded", "FENCERIDER_PRINCIPAL_ID=secret-owner", "FENCERIDER_INSTANCE_ID=secret-instance", "FENCERIDER_LOCAL_SCOPE=any")
-	other.Ready()
-	foreign := other.Acquired(`{"target_id":"target","tenant_id":"secret-tenant"}`)
-	other.Wrote("foreign", `{}`)
+	other.WaitReady()
+	foreign := other.MustAcquire(`{"target_id":"target","tenant_id":"secret-tenant"}`)
+	other.MustPut("foreign", `{}`)
 	other.Control("/v1/leases/release", `{"lease_id":"`+foreign+`"}`)
-	other.Control("/v1/leases/release", `{"lease_id":"`+other.Acquired(`{"target_id":"target"}`)+`"}`)
-	lease := other.Acquired(`{"target_id":"target"}`)
-	other.Wrote("page", `{}`)
-	other.Arm("rabbit.before-send")
-	defer other.Ended(syscall.SIGKILL) // its worker cannot close a connection that stands at a fail point
+	other.Control("/v1/leases/release", `{"lease_id":"`+other.MustAcquire(`{"target_id":"target"}`)+`"}`)
+	lease := other.MustAcquire(`{"target_id":"target"}`)
+	other.MustPut("page", `{}`)
+	other.ArmFailpoint("rabbit.before-send")
+	defer other.SignalAndWait(syscall.SIGKILL) // its worker cannot close a connection that stands at a fail point
 	_, err := other.Worker().Publish("secret content")
 	require.NoError(t, err)
-	other.Hit("rabbit.before-send")
-	other.Acquired(`{"target_id":"target","tenant_id":"secret-tenant"}`)
+	other.WaitForFailpoint("rabbit.before-send")
+	other.MustAcquire(`{"target_id":"target","tenant_id":"secret-tenant"}`)
 	s := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=target")
 	leasetest.Eventually(t, "the lease store's user sees everything", func() bool {
-		_, text := s.Ask("why", "target", "--all-owners")
-		return strings.Count(text, "is held by "+process(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
+		_, text := s.RunCommand("why", "target", "--all-owners")
+		return strings.Count(text, "is held by "+processLabel(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
 	})
-	shown := prints(s, "why target", "is held by another owner", "waiting "+process(s), "unfinished -", "token 1 another owner") +
-		prints(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
-		prints(s, "why --document "+w.DB+"/foreign", "there is no document") +
-		prints(s, "why target --tenant secret-tenant", "no holder") +
-		prints(s, "sidecars --json", `"of_other_owners":1`)
-	for _, private := range []string{"secret", lease, w.Queue, process(other), "starintel:target-lease"} {
+	shown := waitForCommandOutput(s, "why target", "is held by another owner", "waiting "+processLabel(s), "unfinished -", "token 1 another owner") +
+		waitForCommandOutput(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
+		waitForCommandOutput(s, "why --document "+w.DB+"/foreign", "there is no document") +
+		waitForCommandOutput(s, "why target --tenant secret-tenant", "no holder") +
+		waitForCommandOutput(s, "sidecars --json", `"of_other_owners":1`)
+	for _, private := range []string{"secret", lease, w.Queue, processLabel(other), "starintel:target-lease"} {
 		if strings.Contains(shown, private) {
 			t.Errorf("%q is shown", private)
 		}
 	}
-	prints(other, "why target --tenant tenant", "waiting another owner")
+	waitForCommandOutput(other, "why target --tenant tenant", "waiting another owner")
 }
 
 func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target", "FENCERIDER_TTL_DEFAULT=1m")
-	a.Arm("couch.before-send")
+	a := w.StartWithLease("guarded", "target", "FENCERIDER_TTL_DEFAULT=1m")
+	a.ArmFailpoint("couch.before-send")
 	var writer sync.WaitGroup
 	writer.Go(func() { _, _ = a.Put("page", `{}`) })
-	a.Hit("couch.before-send")
-	a.Ended(syscall.SIGKILL)
+	a.WaitForFailpoint("couch.before-send")
+	a.SignalAndWait(syscall.SIGKILL)
 	writer.Wait()
 	w.DeleteDatabase()
 	defer w.Direct(http.MethodPut, "", "", http.StatusCreated)
 	// This sidecar replaces the report of the dead one, and knows no tenant.
-	dead := w.Take(harness.Target(t, "target"), leaseclient.StateRevoked)
+	dead := w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	b := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_INSTANCE_ID="+dead.InstanceID)
-	b.Ready()
-	prints(b, "why TARGET", "target is free", "in quarantine", "its database does not exist", "revoked after")
+	b.WaitReady()
+	waitForCommandOutput(b, "why TARGET", "target is free", "in quarantine", "its database does not exist", "revoked after")
 }
 
 func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
 	t.Parallel()
 	w := queueWorld(t)
 	s, stranger := w.Start("guarded"), w.Start("guarded", "FENCERIDER_PRINCIPAL_ID=stranger")
-	s.Ready()
+	s.WaitReady()
 	require.NoError(t, w.Channel.Publish("", w.Queue, false, false, amqp091.Publishing{Body: []byte(`{"target_id":"tasks.nightly"}`)}))
 
-	_, jobs := taker(s, w.Queue, 1)
-	harness.Next(t, "the job", jobs)
+	_, jobs := startConsumer(s, w.Queue, 1)
+	harness.Receive(t, "the job", jobs)
 
-	prints(s, "why nightly", "tasks.nightly is held by "+process(s))
-	prints(s, "why ightly", "no holder")
-	prints(stranger, "why nightly", "no holder")
+	waitForCommandOutput(s, "why nightly", "tasks.nightly is held by "+processLabel(s))
+	waitForCommandOutput(s, "why ightly", "no holder")
+	waitForCommandOutput(stranger, "why nightly", "no holder")
 }

@@ -17,13 +17,13 @@ func TestRefusalSaysWhyTheLeaseIsNotHeld(t *testing.T) {
 	w.WithJobs()
 	w.QueueJobs("acknowledged", "revoked")
 	s := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=60s")
-	s.Ready()
+	s.WaitReady()
 	jobs, err := s.Worker().Channel.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	require.NoError(t, harness.Next(t, "the first job", jobs).Ack(false))
-	harness.Next(t, "the second job", jobs)
-	w.Released("acknowledged")
-	w.Take(harness.Target(t, "revoked"), leaseclient.StateRevoked)
+	require.NoError(t, harness.Receive(t, "the first job", jobs).Ack(false))
+	harness.Receive(t, "the second job", jobs)
+	w.WaitForRelease("acknowledged")
+	w.InvalidateLease(harness.Identity(t, "revoked"), leaseclient.StateRevoked)
 	for target, cause := range map[string]string{
 		"acknowledged": "has acknowledged or rejected it before this write",
 		"revoked":      "an operator has revoked the lease",

@@ -35,8 +35,8 @@ func workersFile(t *testing.T, lines ...string) string {
 	return "FENCERIDER_WORKERS_FILE=" + name
 }
 
-// shown sends a request with a worker's token as the password.
-func shown(s *harness.Sidecar, t *testing.T, token, method, path, body string) harness.Answer {
+// requestWithToken sends a request with a worker's token as the password.
+func requestWithToken(s *harness.Sidecar, t *testing.T, token, method, path, body string) harness.Response {
 	t.Helper()
 	r, err := http.NewRequest(method, "http://"+s.Couch+"/"+s.World.DB+path, strings.NewReader(body))
 	require.NoError(t, err)
@@ -63,17 +63,17 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 		t.Errorf("tokens that nobody can show: %d %s", n, out)
 	}
 	s := w.Start("guarded", file, "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")
-	s.Ready()
+	s.WaitReady()
 	leases := map[string]string{}
 	for _, target := range []string{"a1", "b1", "b2"} {
-		leases[target] = s.Acquired(`{"target_id":"` + target + `","ttl_ms":60000}`)
+		leases[target] = s.MustAcquire(`{"target_id":"` + target + `","ttl_ms":60000}`)
 	}
 	// Without a policy, a worker's writes use its only lease. Worker b has two leases and must name
 	// one.
-	r := shown(s, t, token["a"], "PUT", "/one", `{}`)
+	r := requestWithToken(s, t, token["a"], "PUT", "/one", `{}`)
 	assert.Equal(t, 201, r.Code, "%+v", r)
-	assert.Equal(t, uint64(1), w.Stamp("one"), "%+v", r)
-	r = shown(s, t, token["b"], "PUT", "/two", `{}`)
+	assert.Equal(t, uint64(1), w.DocumentToken("one"), "%+v", r)
+	r = requestWithToken(s, t, token["b"], "PUT", "/two", `{}`)
 	assert.Equal(t, 403, r.Code, "%+v", r)
 	assert.Contains(t, r.Body, "policy_denied", "%+v", r)
 	for _, tc := range []struct {
@@ -116,7 +116,7 @@ func TestWorkersOfOneSidecarHaveTheirOwnLeases(t *testing.T) {
 			t.Errorf("a message under %s was confirmed: %v", lease, got)
 		}
 	}
-	if ms := w.Received(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
+	if ms := w.DrainQueue(); assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, leases["a1"], string(ms[0].Body), harness.Bodies(ms))
 	}
 	for _, c := range w.Changes() {
@@ -136,13 +136,13 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 		fmt.Sprintf("name: mine, uid: %d, leases: [{target_id: mine}]", os.Getuid()),
 		fmt.Sprintf("name: other, uid: %d, leases: [{target_id: other}]", other),
 	), "FENCERIDER_SOCKET_MODE=0666")
-	s.Ready()
+	s.WaitReady()
 	for _, dir := range []string{s.Dir, filepath.Join(s.Dir, "s")} {
 		if err := os.Chmod(dir, 0o755); err != nil { //nolint:gosec // another user must reach the sockets
 			t.Fatal(err)
 		}
 	}
-	mine := s.Acquired(`{"target_id":"mine","ttl_ms":60000}`)
+	mine := s.MustAcquire(`{"target_id":"mine","ttl_ms":60000}`)
 	// as runs a shell script as a user.
 	as := func(uid uint32, script string) string {
 		t.Helper()
@@ -155,7 +155,7 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 	}
 	socket := "curl -s --unix-socket " + filepath.Join(s.Dir, "s", "control.sock") + " http://x"
 	put := func(id string) string {
-		return fmt.Sprintf(`curl -s -o /dev/null -w '%%{http_code} %%header{fencerider-code}' -X PUT -H 'Authorization: %s' -H 'Content-Type: application/json' -d '{}' http://%s/%s/%s`, w.Basic(), s.Couch, w.DB, id)
+		return fmt.Sprintf(`curl -s -o /dev/null -w '%%{http_code} %%header{fencerider-code}' -X PUT -H 'Authorization: %s' -H 'Content-Type: application/json' -d '{}' http://%s/%s/%s`, w.BasicAuthHeader(), s.Couch, w.DB, id)
 	}
 	if got := as(other, put("early")); got != "403 lease_lost" {
 		t.Errorf("without a lease of its own: %s", got)
@@ -168,9 +168,9 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, events.Start())
 	t.Cleanup(func() { _ = events.Process.Kill(); _ = events.Wait() })
-	s.Says(said, "snapshot")
+	s.WaitForOutput(said, "snapshot")
 	fmt.Fprintf(hold, "{\"bind\":%q}\n", mine)
-	s.Says(said, `"refused"`)
+	s.WaitForOutput(said, `"refused"`)
 
 	var got struct {
 		Code  string
@@ -184,7 +184,7 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 			assert.Equal(t, want, got.Code, "%s: %s", body, out)
 		}
 		if want == "lease_acquired" {
-			s.Says(said, got.Lease.ID)
+			s.WaitForOutput(said, got.Lease.ID)
 		}
 	}
 	for path, want := range map[string]string{
@@ -215,9 +215,9 @@ func TestWorkersAreKnownByTheirUsers(t *testing.T) {
 	s.Stop()
 }
 
-// TestWorkerGoesOnWhenAnothersLeaseIsLost revokes the lease of one of two workers. The consumers of
+// TestWorkerContinuesWhenAnotherWorkersLeaseIsLost revokes the lease of one of two workers. The consumers of
 // the other worker must stay open.
-func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
+func TestWorkerContinuesWhenAnotherWorkersLeaseIsLost(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	var lines []string
@@ -226,11 +226,11 @@ func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 		lines = append(lines, fmt.Sprintf("name: %s, token_sha256: %s, leases: [{target_id: %s}]", name, hex.EncodeToString(sum[:]), name))
 	}
 	s := w.Start("guarded", workersFile(t, lines...), "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop")
-	s.Ready()
+	s.WaitReady()
 	closed := map[string]chan *amqp091.Error{}
 	jobs := map[string]<-chan amqp091.Delivery{}
 	for _, name := range []string{"a", "b"} {
-		s.Acquired(`{"target_id":"` + name + `","ttl_ms":60000}`)
+		s.MustAcquire(`{"target_id":"` + name + `","ttl_ms":60000}`)
 		c, err := amqp091.Dial((&url.URL{Scheme: "amqp", User: url.UserPassword("w", "token-of-"+name+"-0123456789"), Host: s.AMQP, Path: "/"}).String())
 		require.NoError(t, err)
 		t.Cleanup(func() { _ = c.Close() })
@@ -240,7 +240,7 @@ func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 		jobs[name], err = ch.Consume(w.Queue, "", true, false, false, false, nil)
 		require.NoError(t, err)
 	}
-	w.Take(harness.Target(t, "a"), "revoked")
+	w.InvalidateLease(harness.Identity(t, "a"), "revoked")
 	if e := <-closed["a"]; assert.NotNil(t, e) {
 		assert.Contains(t, e.Reason, "lease_lost", "%v", e)
 	}
@@ -254,17 +254,17 @@ func TestWorkerGoesOnWhenAnothersLeaseIsLost(t *testing.T) {
 	s.Stop()
 }
 
-// TestObserveModeLetsStrangersPassAndSaysSo sends writes of a worker that is not in the workers
+// TestObserveModeLetsUnknownWorkersPassAndReportsThem sends writes of a worker that is not in the workers
 // file. In observe mode they pass, and the metrics count them.
-func TestObserveModeLetsStrangersPassAndSaysSo(t *testing.T) {
+func TestObserveModeLetsUnknownWorkersPassAndReportsThem(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	s := w.Start("guarded", workersFile(t, "name: other, uid: 54321, leases: [{target_id: other}]"), "FENCERIDER_MODE=observe")
-	s.Ready()
+	s.WaitReady()
 	if r, err := s.Put("one", `{"n":1}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	}
-	s.Worker().Confirmed("message")
+	s.Worker().MustPublish("message")
 	for _, adapter := range []string{"couch", "rabbit"} {
 		if n := observed(s, t, adapter)["access_denied"]; n != 1 {
 			t.Errorf("%s: told of %v strangers", adapter, n)

@@ -16,12 +16,12 @@ func TestLongJobKeepsItsLeaseUntilSomebodyWaits(t *testing.T) {
 	const request = `{"target_id":"x","wait_ms":25000}`
 	for waiter, getsTarget := range map[string]func(q *jobQueue, holder *harness.Sidecar){
 		"a job at another replica": func(q *jobQueue, _ *harness.Sidecar) {
-			_, jobs := taker(q.replica(), q.name, 2)
+			_, jobs := startConsumer(q.replica(), q.name, 2)
 			q.send("x")
 			awaitJob(q.World, jobs)
 		},
-		"a caller at another replica":  func(q *jobQueue, _ *harness.Sidecar) { q.replica().Acquired(request) },
-		"a caller at the same replica": func(_ *jobQueue, holder *harness.Sidecar) { holder.Acquired(request) },
+		"a caller at another replica":  func(q *jobQueue, _ *harness.Sidecar) { q.replica().MustAcquire(request) },
+		"a caller at the same replica": func(_ *jobQueue, holder *harness.Sidecar) { holder.MustAcquire(request) },
 	} {
 		t.Run(waiter, func(t *testing.T) {
 			t.Parallel()
@@ -30,12 +30,12 @@ func TestLongJobKeepsItsLeaseUntilSomebodyWaits(t *testing.T) {
 			q := &jobQueue{World: w, name: w.Queue + "-jobs"}
 			holder := q.replica()
 			q.send("x")
-			ch, jobs := taker(holder, q.name, 1)
-			long := nextJobIs(w, jobs, 0)
+			ch, jobs := startConsumer(holder, q.name, 1)
+			long := expectNextJob(w, jobs, 0)
 
-			q.staysIdle(jobs, 3*time.Second)
-			holder.Wrote("early", `{"target":"x"}`)
-			require.Empty(t, w.History("x"), "the leases that have ended")
+			q.assertIdle(jobs, 3*time.Second)
+			holder.MustPut("early", `{"target":"x"}`)
+			require.Empty(t, w.LeaseHistory("x"), "the leases that have ended")
 
 			require.NoError(t, ch.Cancel(long.ConsumerTag, false))
 			getsTarget(q, holder)
@@ -44,7 +44,7 @@ func TestLongJobKeepsItsLeaseUntilSomebodyWaits(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, http.StatusForbidden, late.Code)
 			w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
-			assert.Contains(t, holder.Shows(t), "the limit from yield_after")
+			assert.Contains(t, holder.StatusJSON(t), "the limit from yield_after")
 		})
 	}
 }
@@ -55,9 +55,9 @@ func TestJobTimeoutThatIsSetEndsAJobWithYieldAfter(t *testing.T) {
 	w.WithJobs("yield_after: 1h")
 	q := &jobQueue{World: w, name: w.Queue + "-jobs"}
 	q.send("x")
-	_, jobs := taker(q.replica("FENCERIDER_JOB_TIMEOUT=4s"), q.name, 1)
+	_, jobs := startConsumer(q.replica("FENCERIDER_JOB_TIMEOUT=4s"), q.name, 1)
 
-	nextJobIs(w, jobs, 0)
+	expectNextJob(w, jobs, 0)
 
-	assert.True(t, nextJobIs(w, jobs, 0).Redelivered)
+	assert.True(t, expectNextJob(w, jobs, 0).Redelivered)
 }

@@ -14,7 +14,7 @@ import (
 )
 
 func TestAbandonSettlesAtOnceAndHoldsLaterCommits(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		r := &recorder{blocked: make(chan struct{})}
 		c, _ := b.coordinator(t, r, -1)
 		l := b.acquire(t, "one")
@@ -42,7 +42,7 @@ func TestAbandonSettlesAtOnceAndHoldsLaterCommits(t *testing.T) {
 }
 
 func TestAbandonedCommitThatASuccessorFinished(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		mine := &recorder{}
 		c, _ := b.coordinator(t, mine, -1)
 		l := b.acquire(t, "one")
@@ -96,8 +96,8 @@ func TestAbandonDoesNotWaitForTheArrivalBound(t *testing.T) {
 	})
 }
 
-// TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses has the store grant the claim all the same.
-func TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses(t *testing.T) {
+// TestSettlerReleasesClaimAndBacksOffAfterLostReply has the store grant the claim all the same.
+func TestSettlerReleasesClaimAndBacksOffAfterLostReply(t *testing.T) {
 	var claims []time.Time
 	log := &tap{fault: func(op string) (bool, bool) {
 		if op == "claim" {
@@ -111,7 +111,7 @@ func TestSettlerWhoseClaimHadNoAnswerGivesItUpAndPauses(t *testing.T) {
 		if log.claimed() {
 			t.Error("the claim stands in the pause")
 		}
-		if got := s.Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed || claims[1].Sub(claims[0]) < settleFirst/2 {
+		if got := s.Wait(t.Context()); got[0] != leaseclient.OutcomeConfirmed || claims[1].Sub(claims[0]) < settleRetryFirst/2 {
 			t.Errorf("outcome %v, with claims at %v", got, claims)
 		}
 	})

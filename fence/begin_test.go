@@ -54,7 +54,7 @@ func TestWithdrawalWaitsUntilTheStoreCannotAcceptAnyMore(t *testing.T) {
 		require.NoError(t, err, "begin")
 		log.mu.Lock()
 		defer log.mu.Unlock()
-		if len(log.endsAt) != 2 || log.endsAt[1].Sub(start) < DefaultBound || given.Sub(start) > DefaultBound+askMax {
+		if len(log.endsAt) != 2 || log.endsAt[1].Sub(start) < DefaultBound || given.Sub(start) > DefaultBound+beginRetryMax {
 			t.Errorf("withdrawn after %v, the answer came after %v; want the withdrawal past %v", log.endsAt, given.Sub(start), DefaultBound)
 		}
 		if id := log.ended[1].ID; id != "c2" || log.ended[1].Attempt == "" {
@@ -107,23 +107,23 @@ func TestBeginThatComesLateIsSentAgain(t *testing.T) {
 	})
 }
 
-// losesAnswers lets the link swallow answers from now on: those to requests, not
+// dropReplies lets the link swallow answers from now on: those to requests, not
 // those to a first greeting.
-func (b *bench) losesAnswers(t *testing.T, c *Coordinator, l leaseclient.Lease) {
+func (b *fixture) dropReplies(t *testing.T, c *Coordinator, l leaseclient.Lease) {
 	t.Helper()
 	c.End(begin(t, c, l, "c0")[0], leaseclient.OutcomeConfirmed)
 	require.NoError(t, c.Drain(t.Context()))
-	b.link.LoseAnswersTo(c.name + ":")
+	b.link.DropRepliesTo(c.name + ":")
 }
 
-func TestLostAnswerOfBeginIsResolvedByItsIDs(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+func TestLostBeginReplyIsResolvedByCommitIDs(t *testing.T) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
-		b.losesAnswers(t, c, l)
+		b.dropReplies(t, c, l)
 		go func() {
-			<-b.link.Dropped()
-			b.link.LoseAnswers(false)
+			<-b.link.DroppedReplies()
+			b.link.DropReplies(false)
 		}()
 		as := begin(t, c, l, "c1")
 		if n := b.open(t, l, "c1"); n != 1 {
@@ -137,18 +137,18 @@ func TestLostAnswerOfBeginIsResolvedByItsIDs(t *testing.T) {
 }
 
 func TestUnknownBeginIsWithdrawnBeforeAnythingElse(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		r := &recorder{}
 		c, _ := b.coordinator(t, r, -1)
 		l := b.acquire(t, "one")
-		b.losesAnswers(t, c, l)
+		b.dropReplies(t, c, l)
 		ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 		defer cancel()
 		_, err := c.Begin(ctx, l.Ref(), publishes("c1"))
 		if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown {
 			t.Fatalf("begin: %v", err)
 		}
-		b.link.LoseAnswers(false)
+		b.link.DropReplies(false)
 		as := begin(t, c, l, "c2")
 		if n := b.open(t, l, "c1"); n != 0 {
 			t.Error("the withdrawn commit is still in the log after a later one began")
@@ -160,18 +160,18 @@ func TestUnknownBeginIsWithdrawnBeforeAnythingElse(t *testing.T) {
 	})
 }
 
-func TestUnknownBeginIsNotAskedAboutForLongerThanItCouldBeSent(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+func TestUnknownBeginIsRetriedOnlyWithinArrivalBound(t *testing.T) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
-		b.losesAnswers(t, c, l)
+		b.dropReplies(t, c, l)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		_, err := c.Begin(ctx, l.Ref(), publishes("c1"))
 		if leaseclient.CodeOf(err) != leaseclient.CodeOutcomeUnknown || ctx.Err() != nil {
 			t.Fatalf("begin: %v", err)
 		}
-		b.link.LoseAnswers(false)
+		b.link.DropReplies(false)
 		begin(t, c, l, "c2")
 	})
 }
@@ -222,18 +222,18 @@ func TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure(t *testing.T) {
 }
 
 func TestBeginCountsTheTimeToSendFromItsRequest(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
-		c, _ := runs(t, Options{Log: slowAnswers{b.store}, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
+	virtual(t, func(t *testing.T, b *fixture) {
+		c, _ := runs(t, Options{Log: slowReplies{b.store}, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
 		if a := begin(t, c, b.acquire(t, "one"), "c1")[0]; !a.Late() {
 			t.Errorf("%v are left after not_after", a.Remaining())
 		}
 	})
 }
 
-// slowAnswers holds the answer to a Begin for the arrival bound.
-type slowAnswers struct{ leaseclient.CommitLog }
+// slowReplies holds the answer to a Begin for the arrival bound.
+type slowReplies struct{ leaseclient.CommitLog }
 
-func (s slowAnswers) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+func (s slowReplies) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
 	defer advance(bound)
 	return s.CommitLog.Begin(ctx, r)
 }
@@ -291,7 +291,7 @@ func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
 		{store: 3 * time.Second, sidecar: 2 * time.Second, want: 1800 * time.Millisecond},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			b := virtualBench(t, valkeystore.LatestFormat, c.store)
+			b := virtualFixture(t, valkeystore.LatestFormat, c.store)
 			gate, _ := runs(t, Options{Log: b.store, Clock: b.options.Clock, Bound: c.sidecar, SweepInterval: -1})
 			l := b.acquire(t, "one")
 			first := begin(t, gate, l, "c1")[0]
@@ -299,14 +299,14 @@ func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
 			advance(c.want - 1)
 			assert.False(t, first.Late(), "%+v: late in the last nanosecond", c)
 			second := begin(t, gate, l, "c2")[0]
-			assert.True(t, first.Sooner(second) && !second.Sooner(first), "%+v: the order of the deadlines", c)
+			assert.True(t, first.DueBefore(second) && !second.DueBefore(first), "%+v: the order of the deadlines", c)
 			advance(1)
 			assert.True(t, first.Late(), "%+v: late afterwards", c)
 		})
 	}
 }
 
-func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
+func TestCancelledBeginIsWithdrawnOnlyIfStoreDoesNotReply(t *testing.T) {
 	for _, tc := range []struct {
 		repliesAfter, returnsAfter time.Duration
 		code                       leaseclient.Code
@@ -315,7 +315,7 @@ func TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent(t *testing.T) {
 		{repliesAfter: bound, returnsAfter: bound / 2, code: leaseclient.CodeOutcomeUnknown},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			b := virtualBench(t, valkeystore.LatestFormat, bound)
+			b := virtualFixture(t, valkeystore.LatestFormat, bound)
 			l, start := b.acquire(t, "one"), time.Now()
 			log := &repliesFrom{CommitLog: b.store, at: start.Add(tc.repliesAfter)}
 			c, _ := runs(t, Options{Log: log, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})

@@ -11,58 +11,58 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Wait is the cause that blocks a lock.
-type Wait string
+// BlockReason is the cause that blocks a lock.
+type BlockReason string
 
 // The causes that can block a lock.
 const (
-	ForSidecar    Wait = "other_sidecar"
-	ForStore      Wait = "lease_store"
-	ForCouchDB    Wait = "couchdb"
-	ForRabbitMQ   Wait = "rabbitmq"
-	ForAlarm      Wait = "rabbitmq_alarm"
-	ForConnection Wait = "rabbitmq_connection"
-	ForQuarantine Wait = "quarantine"
+	BlockedBySidecar    BlockReason = "other_sidecar"
+	BlockedByStore      BlockReason = "lease_store"
+	BlockedByCouchDB    BlockReason = "couchdb"
+	BlockedByRabbitMQ   BlockReason = "rabbitmq"
+	BlockedByAlarm      BlockReason = "rabbitmq_alarm"
+	BlockedByConnection BlockReason = "rabbitmq_connection"
+	BlockedByQuarantine BlockReason = "quarantine"
 )
 
 // Text describes the cause in a sentence for operators.
-func (w Wait) Text() string {
-	return map[Wait]string{
-		ForSidecar:    "another sidecar has to finish accepted writes",
-		ForStore:      "the lease store is slow or unreachable, or delays writes after its restart",
-		ForCouchDB:    "CouchDB is unreachable, or refuses accepted writes from the sidecar's user",
-		ForRabbitMQ:   "RabbitMQ is unreachable, or refuses accepted messages from the sidecar's user",
-		ForAlarm:      "RabbitMQ is short of memory or disk and takes no messages",
-		ForConnection: "RabbitMQ may still deliver messages from an earlier connection",
-		ForQuarantine: "the quarantine of the lock is full; `fencerider quarantine retry` or `drop` makes room",
+func (w BlockReason) Text() string {
+	return map[BlockReason]string{
+		BlockedBySidecar:    "another sidecar has to finish accepted writes",
+		BlockedByStore:      "the lease store is slow or unreachable, or delays writes after its restart",
+		BlockedByCouchDB:    "CouchDB is unreachable, or refuses accepted writes from the sidecar's user",
+		BlockedByRabbitMQ:   "RabbitMQ is unreachable, or refuses accepted messages from the sidecar's user",
+		BlockedByAlarm:      "RabbitMQ is short of memory or disk and takes no messages",
+		BlockedByConnection: "RabbitMQ may still deliver messages from an earlier connection",
+		BlockedByQuarantine: "the quarantine of the lock is full; `fencerider quarantine retry` or `drop` makes room",
 	}[w]
 }
 
-// WaitError is the error of an [Effector] that knows why it cannot continue.
-type WaitError struct{ For Wait }
+// BlockedError is the error of an [Replayer] that knows why it cannot continue.
+type BlockedError struct{ Reason BlockReason }
 
 // Error implements error.
-func (e *WaitError) Error() string { return e.For.Text() }
+func (e *BlockedError) Error() string { return e.Reason.Text() }
 
-// waitOf returns the cause that blocks an entry whose effector has failed.
-func waitOf(kind leaseclient.Kind, err error) Wait {
-	w, known := errors.AsType[*WaitError](err)
+// blockReasonOf returns the cause that blocks an entry whose effector has failed.
+func blockReasonOf(kind leaseclient.Kind, err error) BlockReason {
+	w, known := errors.AsType[*BlockedError](err)
 	switch {
 	case known:
-		return w.For
-	case errors.Is(err, errNoEffector):
-		return ForSidecar
+		return w.Reason
+	case errors.Is(err, errNoReplayer):
+		return BlockedBySidecar
 	case kind == leaseclient.KindDocument:
-		return ForCouchDB
+		return BlockedByCouchDB
 	}
-	return ForRabbitMQ
+	return BlockedByRabbitMQ
 }
 
 // Blocked is a lock whose new writes wait or are refused, as this process sees it.
 type Blocked struct {
 	LockKey  string
 	Identity leaseclient.Identity
-	For      Wait
+	For      BlockReason
 	// Time is how long the lock has made no progress.
 	Time time.Duration
 }
@@ -92,8 +92,8 @@ type lockWaits struct {
 	byLock map[string]*lockWait
 }
 
-// note records that a lock waits.
-func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait, own bool) {
+// record records that a lock waits.
+func (l *lockWaits) record(lockKey string, id leaseclient.Identity, cause BlockReason, own bool) {
 	now := l.clock.Boot()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -107,14 +107,14 @@ func (l *lockWaits) note(lockKey string, id leaseclient.Identity, cause Wait, ow
 	}
 	// Failing settlers take turns with the claim. Keep the cause of their failure, which says more than
 	// "another sidecar".
-	if cause != ForSidecar {
+	if cause != BlockedBySidecar {
 		w.For = cause
 	}
 	w.Identity, w.seen, w.own = cmp.Or(id, w.Identity), now, w.own || own
 }
 
-// lasts records that a lock is still blocked, if it has a recorded wait.
-func (l *lockWaits) lasts(lockKey string) {
+// refresh records that a lock is still blocked, if it has a recorded wait.
+func (l *lockWaits) refresh(lockKey string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if w := l.byLock[lockKey]; w != nil {
@@ -122,20 +122,20 @@ func (l *lockWaits) lasts(lockKey string) {
 	}
 }
 
-// settled clears the wait of a lock whose settlement has made progress. A wait for a full quarantine
+// onSettled clears the wait of a lock whose settlement has made progress. A wait for a full quarantine
 // stays, because settlement frees no room there.
-func (l *lockWaits) settled(lockKey string) {
-	l.end(lockKey, func(w *lockWait) bool { return w.For != ForQuarantine })
+func (l *lockWaits) onSettled(lockKey string) {
+	l.clearIf(lockKey, func(w *lockWait) bool { return w.For != BlockedByQuarantine })
 }
 
-// accepted clears the wait of a lock that has accepted a commit. A wait for this process's own commits
+// onAccepted clears the wait of a lock that has accepted a commit. A wait for this process's own commits
 // stays, because it may block only the other kind of commit.
-func (l *lockWaits) accepted(lockKey string) {
-	l.end(lockKey, func(w *lockWait) bool { return !w.own || w.For == ForQuarantine })
+func (l *lockWaits) onAccepted(lockKey string) {
+	l.clearIf(lockKey, func(w *lockWait) bool { return !w.own || w.For == BlockedByQuarantine })
 }
 
-// end forgets the wait of a lock if the wait is over.
-func (l *lockWaits) end(lockKey string, over func(*lockWait) bool) {
+// clearIf forgets the wait of a lock if the wait is over.
+func (l *lockWaits) clearIf(lockKey string, over func(*lockWait) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if w := l.byLock[lockKey]; w != nil && over(w) {
@@ -156,8 +156,8 @@ func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
 	defer c.mu.Unlock()
 	slow := make(map[string]Blocked)
 	for key, q := range c.queues {
-		if call := cmp.Or(q.ending.Load(), q.asking.Load()); call != nil && now-call.since >= blockedAfter {
-			slow[key] = Blocked{LockKey: key, Identity: call.identity, For: ForStore, Time: now - call.since}
+		if call := cmp.Or(q.pendingEndCall.Load(), q.pendingBeginCall.Load()); call != nil && now-call.since >= blockedAfter {
+			slow[key] = Blocked{LockKey: key, Identity: call.identity, For: BlockedByStore, Time: now - call.since}
 		}
 	}
 	return slow

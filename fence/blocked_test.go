@@ -22,7 +22,7 @@ func failing(err error) *recorder {
 }
 
 // awaitBlocked waits until a coordinator shows the lock of a lease as blocked, for a cause.
-func awaitBlocked(t *testing.T, c *Coordinator, l leaseclient.Lease, cause Wait) {
+func awaitBlocked(t *testing.T, c *Coordinator, l leaseclient.Lease, cause BlockReason) {
 	t.Helper()
 	leasetest.Eventually(t, "the lock waits for "+string(cause), func() bool {
 		all := c.Blocked()
@@ -32,7 +32,7 @@ func awaitBlocked(t *testing.T, c *Coordinator, l leaseclient.Lease, cause Wait)
 
 func TestFullQuarantineRefusesNewCommitsAndDropsNone(t *testing.T) {
 	t.Parallel()
-	b := realBench(t, valkeystore.LatestFormat)
+	b := realFixture(t, valkeystore.LatestFormat)
 	c, _ := b.coordinator(t, &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) { return leaseclient.OutcomeQuarantined, nil }}, -1)
 	l := b.acquire(t, "one")
 	ids := []string{"c1", "c2", "c3", "c4"}
@@ -45,7 +45,7 @@ func TestFullQuarantineRefusesNewCommitsAndDropsNone(t *testing.T) {
 		if leaseclient.CodeOf(err) != leaseclient.CodeRateLimited || !errors.Is(err, leaseclient.ErrQuarantineFull) {
 			t.Fatalf("before %s has left the quarantine: %v", id, err)
 		}
-		awaitBlocked(t, c, l, ForQuarantine)
+		awaitBlocked(t, c, l, BlockedByQuarantine)
 		_, err = b.store.Unquarantine(t.Context(), l.LockKey, id)
 		require.NoError(t, err)
 	}
@@ -56,19 +56,19 @@ func TestFullQuarantineRefusesNewCommitsAndDropsNone(t *testing.T) {
 }
 
 func TestSettlerThatWaitsForTheWriterLetsItEndTheCommit(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		old, _ := b.coordinator(t, &recorder{}, -1)
 		first := b.acquire(t, "one")
 		open := begin(t, old, first, "a1")
 		b.release(t, first)
 
-		c, _ := b.coordinator(t, failing(&WaitError{For: ForConnection}), -1)
+		c, _ := b.coordinator(t, failing(&BlockedError{Reason: BlockedByConnection}), -1)
 		second := b.acquire(t, "two")
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		settled := make(chan error, 1)
 		go func() { settled <- c.SettleBefore(ctx, second.Ref()) }()
-		awaitBlocked(t, c, second, ForConnection)
+		awaitBlocked(t, c, second, BlockedByConnection)
 		old.End(open[0], leaseclient.OutcomeConfirmed)
 		require.NoError(t, <-settled)
 		if left := c.Blocked(); len(left) > 0 {
@@ -78,11 +78,11 @@ func TestSettlerThatWaitsForTheWriterLetsItEndTheCommit(t *testing.T) {
 }
 
 func TestSettlerWithoutItsServerLetsAnotherOneSettle(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		cutOff, _ := b.coordinator(t, failing(errors.New("no route")), -1)
 		first := b.acquire(t, "one")
 		cutOff.Abandon(begin(t, cutOff, first, "a1")...)
-		awaitBlocked(t, cutOff, first, ForRabbitMQ)
+		awaitBlocked(t, cutOff, first, BlockedByRabbitMQ)
 		b.release(t, first)
 
 		r := &recorder{}
@@ -96,11 +96,11 @@ func TestSettlerWithoutItsServerLetsAnotherOneSettle(t *testing.T) {
 }
 
 func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
-		c.waits.note(l.LockKey, l.Identity, ForAlarm, false)
-		awaitBlocked(t, c, l, ForAlarm)
+		c.waits.record(l.LockKey, l.Identity, BlockedByAlarm, false)
+		awaitBlocked(t, c, l, BlockedByAlarm)
 		begin(t, c, l, "next")
 		if left := c.Blocked(); len(left) > 0 {
 			t.Errorf("still shown: %+v", left)
@@ -109,12 +109,12 @@ func TestAcceptedCommitEndsTheShownWaitForOthers(t *testing.T) {
 }
 
 func TestBlockedLockNamesWhatItWaitsFor(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
-		c, _ := b.coordinator(t, failing(&WaitError{For: ForAlarm}), -1)
+	virtual(t, func(t *testing.T, b *fixture) {
+		c, _ := b.coordinator(t, failing(&BlockedError{Reason: BlockedByAlarm}), -1)
 		l := b.acquire(t, "one")
 		c.Abandon(begin(t, c, l, "a1")...)
 		advance(2 * blockedAfter)
-		if all := c.Blocked(); len(all) != 1 || all[0].Identity != l.Identity || all[0].For != ForAlarm {
+		if all := c.Blocked(); len(all) != 1 || all[0].Identity != l.Identity || all[0].For != BlockedByAlarm {
 			t.Errorf("blocked: %+v", all)
 		}
 	})
@@ -149,7 +149,7 @@ func blockedTimes(c *Coordinator) (all []string) {
 }
 
 func TestBlockedLocksAreShownAfterASecondWithTheLongestWaitFirst(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, failing(errors.New("no route")), -1)
 		advance(time.Second)
 		c.Abandon(begin(t, c, b.acquireOn(t, "message", "one"), "c1")...)
@@ -166,8 +166,8 @@ func TestBlockedLocksAreShownAfterASecondWithTheLongestWaitFirst(t *testing.T) {
 }
 
 func TestLockStaysBlockedForMessagesWhileDocumentsPass(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
-		c, _ := b.coordinator(t, failing(&WaitError{For: ForAlarm}), -1)
+	virtual(t, func(t *testing.T, b *fixture) {
+		c, _ := b.coordinator(t, failing(&BlockedError{Reason: BlockedByAlarm}), -1)
 		l := b.acquire(t, "one")
 		c.Abandon(begin(t, c, l, "c1")...)
 		advance(2 * time.Second)

@@ -20,7 +20,7 @@ func borrowing(ref leaseclient.Ref) policy.Decision {
 	}
 }
 
-func TestHeaderGivesAWriteNoOtherLeaseThanItsBodyNames(t *testing.T) {
+func TestHeaderCannotOverrideLeaseInBody(t *testing.T) {
 	former, held := fencetest.Ref("x", 1), fencetest.Ref("x", 2)
 	leases := &fencetest.Leases{Refs: []leaseclient.Ref{held}}
 

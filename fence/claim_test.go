@@ -10,9 +10,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// slowEffector needs the whole arrival bound before it can send anything. It calls meanwhile first.
-func slowEffector(sent *recorder, meanwhile func()) Effector {
-	return effectorFunc(func(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+// slowReplayer needs the whole arrival bound before it can send anything. It calls meanwhile first.
+func slowReplayer(sent *recorder, meanwhile func()) Replayer {
+	return replayerFunc(func(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 		meanwhile()
 		advance(bound)
 		return sent.Settle(ctx, entries, claim)
@@ -20,9 +20,9 @@ func slowEffector(sent *recorder, meanwhile func()) Effector {
 }
 
 func TestSettlerSendsNoForgottenCommitAfterThePause(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		sent, forgetTheLease := &recorder{}, b.server.Backup()
-		c, _ := b.coordinator(t, slowEffector(sent, forgetTheLease), -1)
+		c, _ := b.coordinator(t, slowReplayer(sent, forgetTheLease), -1)
 
 		got := c.Abandon(begin(t, c, b.acquire(t, "one"), "c1")...).Wait(t.Context())
 
@@ -32,12 +32,12 @@ func TestSettlerSendsNoForgottenCommitAfterThePause(t *testing.T) {
 }
 
 func TestSettlementProgressesWithAServerThatNeedsTheWholeBound(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, nil, -1)
 		l, sent := b.acquire(t, "one"), &recorder{}
 		begin(t, dead, l, "left1", "left2")
 		stop()
-		c, _ := b.coordinator(t, slowEffector(sent, func() {}), -1)
+		c, _ := b.coordinator(t, slowReplayer(sent, func() {}), -1)
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

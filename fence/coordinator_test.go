@@ -17,7 +17,7 @@ import (
 )
 
 func TestBeginAndEnd(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
 		as := begin(t, c, l, "c1", "c2")
@@ -42,7 +42,7 @@ func TestBeginAndEnd(t *testing.T) {
 
 func TestSuccessorSettlesFirstAndInOrder(t *testing.T) {
 	t.Parallel()
-	b := realBench(t, valkeystore.LatestFormat)
+	b := realFixture(t, valkeystore.LatestFormat)
 	dead, stop := b.coordinator(t, &recorder{}, -1)
 	first := b.acquire(t, "one")
 	begin(t, dead, first, "a1", "a2", "a3")
@@ -64,8 +64,8 @@ func TestSuccessorSettlesFirstAndInOrder(t *testing.T) {
 	}
 }
 
-func TestSuccessorWaitsForAnEffectorThatFailsAtFirst(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+func TestSuccessorWaitsForAReplayerThatFailsAtFirst(t *testing.T) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		first := b.acquire(t, "one")
 		begin(t, dead, first, "a1", "a2")
@@ -94,7 +94,7 @@ func TestSuccessorWaitsForAnEffectorThatFailsAtFirst(t *testing.T) {
 }
 
 func TestBeginGivesUpWithItsContextWhileAPredecessorIsUnsettled(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		first := b.acquire(t, "one")
 		begin(t, dead, first, "a1")
@@ -118,10 +118,10 @@ func TestBeginGivesUpWithItsContextWhileAPredecessorIsUnsettled(t *testing.T) {
 }
 
 func TestBeginFailsWhileTheStoreIsDown(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		c, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
-		b.link.Down(true)
+		b.link.SetDown(true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		// The first call may still find the old connection breaking under it.
@@ -129,7 +129,7 @@ func TestBeginFailsWhileTheStoreIsDown(t *testing.T) {
 		if code := leaseclient.CodeOf(err); code != leaseclient.CodeUnavailable && code != leaseclient.CodeOutcomeUnknown {
 			t.Fatalf("begin: %v", err)
 		}
-		b.link.Down(false)
+		b.link.SetDown(false)
 		leasetest.Eventually(t, "the store takes commits again", func() bool {
 			as, err := c.Begin(t.Context(), l.Ref(), publishes(leaseclient.NewID("c")))
 			if err != nil {
@@ -143,7 +143,7 @@ func TestBeginFailsWhileTheStoreIsDown(t *testing.T) {
 
 func TestConcurrentBeginsKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	b := realBench(t, valkeystore.LatestFormat)
+	b := realFixture(t, valkeystore.LatestFormat)
 	c, _ := b.coordinator(t, &recorder{}, -1)
 	l := b.acquire(t, "one")
 	var wg sync.WaitGroup

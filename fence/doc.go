@@ -17,7 +17,7 @@
 //
 //  1. A calls Begin for the document d1. The store accepts it. A sends d1 and calls End, which removes it from the log.
 //  2. A calls Begin for d2, and stalls. Its lease expires, and sidecar B gets the token 8.
-//  3. B's first Begin gets "unsettled". B claims d2, has CouchDB's [Effector] deliver it, ends it, and repeats its Begin.
+//  3. B's first Begin gets "unsettled". B claims d2, has CouchDB's [Replayer] deliver it, ends it, and repeats its Begin.
 //  4. A wakes up. [Accepted.Late] is true, so A calls Abandon and sends nothing. Its Begin for d3 gets lease_lost.
 //
 // # Scope
@@ -55,7 +55,7 @@
 //
 // The package never accepts a commit from local state, such as a cache or a keeper: the store's
 // script decides about each. The local clock only ends the time in which an accepted commit may be
-// sent. The package never talks to CouchDB or RabbitMQ itself. Each adapter provides an [Effector]
+// sent. The package never talks to CouchDB or RabbitMQ itself. Each adapter provides an [Replayer]
 // for its kind of commit.
 //
 // # The protocol
@@ -116,7 +116,7 @@
 // ([leaseclient.Commit].Once), nobody can ask for its outcome, and the store keeps no record.
 //
 // A settler sends whatever it finds in the log. So a refusal is true only once the store has its
-// ending ([Accepted.AwaitEnding]).
+// ending ([Accepted.AwaitOutcomeStored]).
 //
 // Endings without an outcome record are sent with the next Begin of their lock, or with the
 // release of a job's lease. The endings of a lock are in one of these states:
@@ -130,7 +130,7 @@
 //	paused    they wait after that failure                  ready; sending, with a call that takes them along
 //
 // A lock is busy if a Begin has carried endings, or if a request had many. A lock that is neither
-// busy nor a job's ([Gathering]) does not rest, because no further call is expected and a crash
+// busy nor a job's ([OutcomeBatch]) does not rest, because no further call is expected and a crash
 // would repeat a confirmed message. If a Begin is refused or gets no reply, the endings that it
 // carried get a request of their own.
 //

@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-func TestEventsTellHowLongBeginsAndCommitsTook(t *testing.T) {
+func TestEventsReportBeginAndCommitDurations(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		log := new(tap).attach(t)
 		log.begin = func(context.Context, leaseclient.BeginRequest) error {
@@ -48,7 +48,7 @@ func TestSettlementThatSucceedsReportsItsCommitsAndNoFailure(t *testing.T) {
 		var settled []string
 		rounds := 0
 		c, stop := runs(t, Options{
-			Log: log, Clock: log.options.Clock, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: &recorder{}},
+			Log: log, Clock: log.options.Clock, Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: &recorder{}},
 			Events: Events{
 				Settled: func(e leaseclient.Entry, _ leaseclient.ClaimMode, _ leaseclient.Outcome) {
 					settled = append(settled, e.ID)
@@ -65,10 +65,10 @@ func TestSettlementThatSucceedsReportsItsCommitsAndNoFailure(t *testing.T) {
 	})
 }
 
-// lateAnswers is a commit log whose replies to Begin take a while.
-type lateAnswers struct{ *tap }
+// lateReplies is a commit log whose replies to Begin take a while.
+type lateReplies struct{ *tap }
 
-func (l lateAnswers) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
+func (l lateReplies) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leaseclient.Begun, error) {
 	defer advance(300 * time.Millisecond)
 	return l.tap.Begin(ctx, r)
 }
@@ -78,7 +78,7 @@ func TestSlowStoreDoesNotCountAsTheTimeOfAPublish(t *testing.T) {
 		log := new(tap).attach(t)
 		var got []time.Duration
 		events := Events{Published: func(took time.Duration) { got = append(got, took) }}
-		c, _ := runs(t, Options{Log: lateAnswers{log}, Clock: log.options.Clock, SweepInterval: -1, Events: events})
+		c, _ := runs(t, Options{Log: lateReplies{log}, Clock: log.options.Clock, SweepInterval: -1, Events: events})
 		as := begin(t, c, log.lease(1), "c1", "c2")
 
 		advance(time.Millisecond)

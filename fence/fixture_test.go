@@ -34,7 +34,7 @@ type recorder struct {
 	blocked chan struct{}
 }
 
-// Settle implements [Effector].
+// Settle implements [Replayer].
 func (r *recorder) Settle(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 	if r.blocked != nil {
 		select {
@@ -70,8 +70,8 @@ func (r *recorder) settled() []string {
 	return slices.Clone(r.ids)
 }
 
-// bench is a namespace of the lease store, behind a link that can be cut.
-type bench struct {
+// fixture is a namespace of the lease store, behind a link that can be cut.
+type fixture struct {
 	store *valkeystore.Store
 	link  *leasetest.Link
 	// server is nil for the real one.
@@ -81,26 +81,26 @@ type bench struct {
 }
 
 // virtual runs a test in virtual time, with the real scripts on an in-memory server.
-func virtual(t *testing.T, f func(t *testing.T, b *bench)) {
+func virtual(t *testing.T, f func(t *testing.T, b *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) { f(t, virtualBench(t, valkeystore.LatestFormat, bound)) })
+	bubble.Test(t, func(t *testing.T) { f(t, virtualFixture(t, valkeystore.LatestFormat, bound)) })
 }
 
-// virtualBench makes a namespace inside a bubble.
-func virtualBench(t *testing.T, format int, bound time.Duration) *bench {
+// virtualFixture makes a namespace inside a bubble.
+func virtualFixture(t *testing.T, format int, bound time.Duration) *fixture {
 	t.Helper()
-	b := &bench{server: leasetest.NewValkey(t)}
+	b := &fixture{server: leasetest.NewValkey(t)}
 	b.link = b.server.Link(t)
 	b.options = valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: b.link.Dial, Clock: &leasetest.Clock{}, Bound: bound, ClaimTime: 3 * time.Second, TrustHistory: true}
 	b.init(t, valkeystore.InitOptions{Shards: 1, Format: format})
 	return b
 }
 
-// realBench makes a namespace of a format on the real server.
-func realBench(t *testing.T, format int) *bench {
+// realFixture makes a namespace of a format on the real server.
+func realFixture(t *testing.T, format int) *fixture {
 	t.Helper()
 	u := leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_URL")
-	b := &bench{link: leasetest.NewLink(t, u.Host)}
+	b := &fixture{link: leasetest.NewLink(t, u.Host)}
 	u.Host = b.link.Addr()
 	b.options = valkeystore.Options{URL: u.String(), Namespace: "fencerider-" + strings.ReplaceAll(leaseclient.NewID("t"), "_", "-"), Bound: bound, ClaimTime: 5 * time.Second, MaxQuarantined: quarantined}
 	b.init(t, valkeystore.InitOptions{Shards: 2, Format: format})
@@ -108,7 +108,7 @@ func realBench(t *testing.T, format int) *bench {
 }
 
 // init makes the namespace. Its leases outlast every test.
-func (b *bench) init(t *testing.T, o valkeystore.InitOptions) {
+func (b *fixture) init(t *testing.T, o valkeystore.InitOptions) {
 	t.Helper()
 	b.options.Policy = leaseclient.DefaultTimePolicy()
 	b.options.Policy.DefaultTTL = b.options.Policy.MaxTTL
@@ -118,7 +118,7 @@ func (b *bench) init(t *testing.T, o valkeystore.InitOptions) {
 }
 
 // connect opens the store anew, as the next process does.
-func (b *bench) connect(t *testing.T) {
+func (b *fixture) connect(t *testing.T) {
 	t.Helper()
 	s, err := valkeystore.Open(b.options)
 	require.NoError(t, err)
@@ -128,11 +128,11 @@ func (b *bench) connect(t *testing.T) {
 
 // coordinator starts one that runs until the returned function is called, or the
 // test ends.
-func (b *bench) coordinator(t *testing.T, e Effector, sweep time.Duration) (*Coordinator, func()) {
+func (b *fixture) coordinator(t *testing.T, e Replayer, sweep time.Duration) (*Coordinator, func()) {
 	t.Helper()
 	return runs(t, Options{
 		Log: b.store, Clock: b.options.Clock, Bound: bound, SweepInterval: sweep,
-		Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: e, leaseclient.KindDocument: e},
+		Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: e, leaseclient.KindDocument: e},
 	})
 }
 
@@ -153,13 +153,13 @@ func runs(t *testing.T, o Options) (*Coordinator, func()) {
 }
 
 // acquire grants a lease on the test's target.
-func (b *bench) acquire(t *testing.T, who string) leaseclient.Lease {
+func (b *fixture) acquire(t *testing.T, who string) leaseclient.Lease {
 	t.Helper()
 	return b.acquireOn(t, "x", who)
 }
 
 // acquireOn grants a lease on a target of its own.
-func (b *bench) acquireOn(t *testing.T, target, who string) leaseclient.Lease {
+func (b *fixture) acquireOn(t *testing.T, target, who string) leaseclient.Lease {
 	t.Helper()
 	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: target, ActorName: "a"}.Normalize()
 	require.NoError(t, err)
@@ -173,7 +173,7 @@ func (b *bench) acquireOn(t *testing.T, target, who string) leaseclient.Lease {
 }
 
 // renew extends a lease.
-func (b *bench) renew(t *testing.T, l leaseclient.Lease) {
+func (b *fixture) renew(t *testing.T, l leaseclient.Lease) {
 	t.Helper()
 	_, err := b.store.Renew(t.Context(), leaseclient.RenewRequest{
 		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(5 * time.Second)}, Identity: l.Identity,
@@ -183,7 +183,7 @@ func (b *bench) renew(t *testing.T, l leaseclient.Lease) {
 }
 
 // release gives a lease back.
-func (b *bench) release(t *testing.T, l leaseclient.Lease) {
+func (b *fixture) release(t *testing.T, l leaseclient.Lease) {
 	t.Helper()
 	_, err := b.store.Release(t.Context(), leaseclient.ReleaseRequest{
 		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(5 * time.Second)}, Identity: l.Identity,
@@ -219,7 +219,7 @@ func begin(t *testing.T, c *Coordinator, l leaseclient.Lease, ids ...string) []*
 }
 
 // open counts the entries of a lock that others could settle, whatever their age.
-func (b *bench) open(t *testing.T, l leaseclient.Lease, ids ...string) int {
+func (b *fixture) open(t *testing.T, l leaseclient.Lease, ids ...string) int {
 	t.Helper()
 	c, err := b.store.Claim(t.Context(), leaseclient.ClaimRequest{LockKey: l.LockKey, Mode: leaseclient.ClaimOwn, Claimer: "probe", IDs: ids, Deadline: time.Now().Add(5 * time.Second)})
 	require.NoError(t, err)

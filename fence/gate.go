@@ -36,7 +36,7 @@ type Gate interface {
 	// End removes a commit from the log with its outcome. Call it when the
 	// effect has arrived, or can never arrive. End returns at once, and the
 	// gate retries in the background until the store has the ending.
-	// [Accepted.AwaitEnding] waits for that.
+	// [Accepted.AwaitOutcomeStored] waits for that.
 	End(a *Accepted, outcome leaseclient.Outcome)
 
 	// Abandon hands accepted commits over to settlement: the caller does not
@@ -57,16 +57,16 @@ type Accepted struct {
 	prior leaseclient.Outcome
 	// cutoff is the boot time from which the effect must not be sent.
 	cutoff time.Duration
-	// begun is the boot time at which the commit's Begin was sent, and answered that of its reply.
-	begun, answered time.Duration
-	clock           leaseclient.Clock
+	// begunAt is the boot time at which the commit's Begin was sent, and answered that of its reply.
+	begunAt, repliedAt time.Duration
+	clock              leaseclient.Clock
 	// lockKey names the entry's log, ref its lease, and attempt the request
 	// that created it. receipt is the store's receipt for the entry. It is
 	// empty if a copy of the Begin may still be in flight.
 	lockKey, attempt, receipt string
 	ref                       leaseclient.Ref
-	// returned is set by the first End or Abandon.
-	returned atomic.Bool
+	// handedBack is set by the first End or Abandon.
+	handedBack atomic.Bool
 	// refusal is set by an End whose outcome says that the effect has not arrived.
 	refusal *refusal
 }
@@ -88,8 +88,8 @@ func (a *Accepted) Prior() (leaseclient.Outcome, bool) { return a.prior, a.prior
 // Use it as the deadline of the upstream call.
 func (a *Accepted) Remaining() time.Duration { return a.cutoff - a.clock.Boot() }
 
-// Sooner reports whether the time to send this effect ends before that of another one.
-func (a *Accepted) Sooner(than *Accepted) bool { return a.cutoff < than.cutoff }
+// DueBefore reports whether the time to send this effect ends before that of another one.
+func (a *Accepted) DueBefore(than *Accepted) bool { return a.cutoff < than.cutoff }
 
 // Late is the last check, directly before the first byte is sent. If it is
 // true, the caller must not send. It calls Abandon, and settlement finds the
@@ -131,10 +131,10 @@ func (s *Settlement) Wait(ctx context.Context) []leaseclient.Outcome {
 	}
 }
 
-// Effector finishes accepted commits that their own sidecar did not finish. An
+// Replayer finishes accepted commits that their own sidecar did not finish. An
 // adapter implements it for its kind and rebuilds exactly the bytes that the
 // adapter would have sent, stamp included.
-type Effector interface {
+type Replayer interface {
 	// Settle finishes the entries in order, and returns the outcomes of a
 	// prefix of them. An entry's effect may already have arrived, and Settle
 	// must detect that if its server allows it. An error says why Settle

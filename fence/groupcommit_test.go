@@ -148,9 +148,9 @@ func TestGroupIsBounded(t *testing.T) {
 			return publishes(ids...)
 		}
 		large := publishes("large")
-		large[0].Effect = make([]byte, groupBytes)
+		large[0].Effect = make([]byte, maxGroupBytes)
 		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"),
-			func() ([]*Accepted, error) { return c.Begin(t.Context(), log.under(1), many("x", groupCommits-1)) },
+			func() ([]*Accepted, error) { return c.Begin(t.Context(), log.under(1), many("x", maxGroupCommits-1)) },
 			asks(t.Context(), c, log.under(1), "last"),
 			asks(t.Context(), c, log.under(1), "over"),
 			func() ([]*Accepted, error) { return c.Begin(t.Context(), log.under(1), large) },
@@ -162,7 +162,7 @@ func TestGroupIsBounded(t *testing.T) {
 		for _, ids := range log.asked {
 			sizes = append(sizes, len(ids))
 		}
-		if want := []int{1, groupCommits, 1, 1, 1}; !slices.Equal(sizes, want) {
+		if want := []int{1, maxGroupCommits, 1, 1, 1}; !slices.Equal(sizes, want) {
 			t.Errorf("calls of %v commits, want %v", sizes, want)
 		}
 	})
@@ -300,7 +300,7 @@ func TestGroupDropsAMemberThatHasLeft(t *testing.T) {
 func TestGroupExcludesABeginWithLittleTime(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
-		short, cancel := context.WithTimeout(t.Context(), groupTime/2)
+		short, cancel := context.WithTimeout(t.Context(), groupMinTimeLeft/2)
 		defer cancel()
 		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"), asks(t.Context(), c, log.under(1), "b"),
 			asks(short, c, log.under(1), "hurried"), asks(t.Context(), c, log.under(1), "c"), asks(t.Context(), c, log.under(1), "d"))
@@ -316,8 +316,8 @@ func TestGroupWaitsForEveryHold(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		close(log.open)
-		l := c.queue(log.lease(1).LockKey)
-		defer c.leave(l)
+		l := c.retainQueue(log.lease(1).LockKey)
+		defer c.releaseQueue(l)
 		release := l.hold(leaseclient.KindPublish)
 		got := queued(t, c, asks(t.Context(), c, log.under(1), "a"), asks(t.Context(), c, log.under(1), "b"))
 		again := l.hold(leaseclient.KindPublish)
@@ -357,17 +357,17 @@ func TestStoreCannotAcceptAGroupAfterTheDeadlineOfAnyOfItsBegins(t *testing.T) {
 	}
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		ctx, ref := t.Context(), log.under(1)
-		short, cancel := context.WithTimeout(ctx, groupTime)
+		short, cancel := context.WithTimeout(ctx, groupMinTimeLeft)
 		defer cancel()
 		got := queued(t, c, asks(ctx, c, ref, "a"), asks(ctx, c, ref, "b"), asks(short, c, ref, "c"), asks(ctx, c, ref, "d"))
 		close(log.open)
 		got()
 		log.want(t, "a b+c+d")
-		assert.Equal(t, groupTime, left)
+		assert.Equal(t, groupMinTimeLeft, left)
 	})
 }
 
-func TestBeginOfARefusedGroupTakesNoLaterOneAlong(t *testing.T) {
+func TestBeginOfRefusedGroupIsRetriedAlone(t *testing.T) {
 	log := newTurnstile()
 	log.run(t, func(t *testing.T, c *Coordinator) {
 		refuse := make(chan struct{})

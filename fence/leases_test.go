@@ -38,18 +38,18 @@ func (*pool) Release(fence.Linger) {}
 func TestLeasesOfOneWorker(t *testing.T) {
 	x, y := fencetest.Ref("x", 1), fencetest.Ref("y", 2)
 	all := &fencetest.Leases{Refs: []leaseclient.Ref{x, y}}
-	mine := fence.Only(all, func(id leaseclient.Identity) bool { return id == x.Identity })
+	mine := fence.Restrict(all, func(id leaseclient.Identity) bool { return id == x.Identity })
 	ref, ok := mine.Held(x.Identity)
 	assert.True(t, ok, "the own lease is not found by its identity: %+v", ref)
 	assert.Equal(t, x, ref)
 	if _, ok := mine.Held(y.Identity); ok {
 		t.Error("another worker's lease is held")
 	}
-	ref, ok = mine.Named(x.LeaseID)
+	ref, ok = mine.ByID(x.LeaseID)
 	assert.True(t, ok, "the own lease is not found by its id: %+v", ref)
 	assert.Equal(t, x, ref)
 	for _, id := range []string{y.LeaseID, "lease_none"} {
-		if _, ok := mine.Named(id); ok {
+		if _, ok := mine.ByID(id); ok {
 			t.Errorf("%s is this worker's", id)
 		}
 	}
@@ -132,7 +132,7 @@ func TestChoose(t *testing.T) {
 		{before: "x", want: later},
 		{want: lost},
 	} {
-		l := fence.Only(&fencetest.Leases{Refs: refs(tc.held), Before: refs(tc.before)}, func(id leaseclient.Identity) bool { return id.TargetID != "others" })
+		l := fence.Restrict(&fencetest.Leases{Refs: refs(tc.held), Resumable: refs(tc.before)}, func(id leaseclient.Identity) bool { return id.TargetID != "others" })
 		d, right := policy.Decision{Verdict: policy.SingleLease}, "x"
 		if tc.needs != "" {
 			d = policy.Decision{Verdict: policy.Fenced, Identity: fencetest.Ref(tc.needs, 1).Identity}
@@ -191,31 +191,31 @@ func TestCoordinatorRefusesInvalidOptionsAndAnEmptyBegin(t *testing.T) {
 	}
 }
 
-// inHand is a table whose worker has a job in hand under each lease.
-type inHand struct{ fencetest.Leases }
+// jobsAtWorker is a table whose worker has a job in hand under each lease.
+type jobsAtWorker struct{ fencetest.Leases }
 
-func (l *inHand) NoteWriteInHand(_ string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
+func (l *jobsAtWorker) RecordWriteAtWorker(_ string, fits func(leaseclient.Identity) bool) []leaseclient.Ref {
 	return slices.DeleteFunc(slices.Clone(l.Refs), func(r leaseclient.Ref) bool { return !fits(r.Identity) })
 }
 
-func TestWriteUsesTheOnlyJobThatItsWorkerHasInHand(t *testing.T) {
+func TestWriteUsesLeaseOfOnlyJobAtWorker(t *testing.T) {
 	x, y := fencetest.Ref("x", 1), fencetest.Ref("y", 2)
-	all := &inHand{fencetest.Leases{Refs: []leaseclient.Ref{x, y}}}
-	d := policy.Decision{Verdict: policy.InHand}
-	mine := fence.Only(all, func(id leaseclient.Identity) bool { return id == y.Identity })
+	all := &jobsAtWorker{fencetest.Leases{Refs: []leaseclient.Ref{x, y}}}
+	d := policy.Decision{Verdict: policy.AtWorker}
+	mine := fence.Restrict(all, func(id leaseclient.Identity) bool { return id == y.Identity })
 	ref, err := fence.Choose(mine, d, "")
 	require.NoError(t, err)
 	assert.Equal(t, y, ref)
-	assert.Nil(t, fence.MayOf(all))
-	assert.False(t, fence.MayOf(mine)(x.Identity), "the worker may use the lease of another one")
+	assert.Nil(t, fence.RestrictionOf(all))
+	assert.False(t, fence.RestrictionOf(mine)(x.Identity), "the worker may use the lease of another one")
 
 	_, err = fence.Choose(all, d, "")
 	assert.ErrorContains(t, err, "several targets in hand")
-	_, err = fence.Choose(&inHand{}, d, "")
+	_, err = fence.Choose(&jobsAtWorker{}, d, "")
 	assert.ErrorContains(t, err, "no message in hand")
 }
 
-func TestOnlyAWriteWithATargetAndWithoutANamedLeaseAcquiresOne(t *testing.T) {
+func TestOnlyWriteWithKeyAndWithoutLeaseIDAcquiresLease(t *testing.T) {
 	onWrite := policy.Decision{Verdict: policy.Fenced, OnWrite: true}
 	assert.True(t, fence.Acquires(&fencetest.Leases{}, &pool{}, onWrite, ""))
 	assert.False(t, fence.Acquires(&fencetest.Leases{}, nil, onWrite, ""), "without a pool")

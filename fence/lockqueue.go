@@ -13,16 +13,16 @@ type lockQueue struct {
 	lockKey string
 	// users counts the callers that use the queue. The coordinator guards it.
 	users int
-	// asking is the Begin that waits for the store's reply, or nil. ending is a refusal that
+	// pendingBeginCall is the Begin that waits for the store's reply, or nil. ending is a refusal that
 	// waits until the store has its ending.
-	asking, ending atomic.Pointer[storeCall]
+	pendingBeginCall, pendingEndCall atomic.Pointer[storeCall]
 
 	mu sync.Mutex
 	// pending holds the Begins that were not sent to the store yet, in the order in
 	// which they came. led is set while one Begin is the leader: it builds the next
 	// request.
-	pending []*pendingBegin
-	led     bool
+	pending   []*pendingBegin
+	hasLeader bool
 	// held counts, by kind, the settlements that must end before new commits of that
 	// kind begin. changed is closed and renewed when a count falls.
 	held    map[leaseclient.Kind]int
@@ -34,8 +34,8 @@ type lockQueue struct {
 	takeover *takeover
 }
 
-// queue returns the queue of a lock. Every call is paired with leave.
-func (c *Coordinator) queue(lockKey string) *lockQueue {
+// retainQueue returns the queue of a lock. Every call is paired with leave.
+func (c *Coordinator) retainQueue(lockKey string) *lockQueue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q := c.queues[lockKey]
@@ -47,8 +47,8 @@ func (c *Coordinator) queue(lockKey string) *lockQueue {
 	return q
 }
 
-// leave forgets a queue that nobody uses.
-func (c *Coordinator) leave(q *lockQueue) {
+// releaseQueue forgets a queue that nobody uses.
+func (c *Coordinator) releaseQueue(q *lockQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q.users--

@@ -77,7 +77,7 @@ func (n *network) Begin(ctx context.Context, r leaseclient.BeginRequest) (*lease
 func TestLockQueueKeepsItsOrderUnderFaults(t *testing.T) {
 	accepted, refused := 0, 0
 	for seed := range uint64(8) {
-		virtual(t, func(t *testing.T, b *bench) {
+		virtual(t, func(t *testing.T, b *fixture) {
 			n := &network{CommitLog: b.store, t: t, random: rand.New(rand.NewPCG(seed, 1)), asked: map[string]string{}, position: map[string]uint64{}}
 			c, stop := runs(t, Options{Log: n, Clock: b.options.Clock, Bound: bound, SweepInterval: -1})
 			defer stop()

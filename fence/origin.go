@@ -22,10 +22,10 @@ type Origin struct {
 	ViaToken uint64 `json:"via_fencing_token,omitempty"`
 }
 
-func (o Origin) via() Origin { return Origin{LockKey: o.ViaLock, Token: o.ViaToken}.checked() }
+func (o Origin) via() Origin { return Origin{LockKey: o.ViaLock, Token: o.ViaToken}.sanitized() }
 
-// checked returns the origin, or none if its lock key or its token is invalid. Invalid ids are left out.
-func (o Origin) checked() Origin {
+// sanitized returns the origin, or none if its lock key or its token is invalid. Invalid ids are left out.
+func (o Origin) sanitized() Origin {
 	if _, err := leaseclient.ParseLockKey(o.LockKey); err != nil || o.Token == 0 || o.Token > leaseclient.MaxToken {
 		return Origin{}
 	}
@@ -49,7 +49,7 @@ type Origins struct{ encoded string }
 func originsOf(all []Origin) Origins {
 	var kept []Origin
 	for _, o := range all {
-		o = o.checked()
+		o = o.sanitized()
 		o.ViaLock, o.ViaToken = "", 0
 		listed := slices.ContainsFunc(kept, func(k Origin) bool { return k.LockKey == o.LockKey })
 		if o.Token == 0 || listed || len(kept) == MaxOrigins {
@@ -86,8 +86,8 @@ func (s Origins) Supersedes(o Origin) bool {
 	return hasLater(o) || !followsLast && hasLater(o.via())
 }
 
-// Superseded returns the refusal of a write under a lease, whose origin the document supersedes.
-func Superseded(ref leaseclient.Ref) error {
+// SupersededError returns the refusal of a write under a lease, whose origin the document supersedes.
+func SupersededError(ref leaseclient.Ref) error {
 	return withRef(&leaseclient.Error{
 		Code: leaseclient.CodeSuperseded, Op: "check winner",
 		Detail: "the document has the result of a later lease than this job's message; go on with the job, and acknowledge it",

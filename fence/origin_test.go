@@ -93,8 +93,8 @@ couch: {rules: [{database: results, identity: {target_id: own}, origin: ordered}
 		"a copy of none":    {headers{HeaderOrigin: new(JobOrigin).ForCopy(), HeaderLockKey: lockNumber(2), HeaderToken: "9"}, JobOrigin{}},
 		"a damaged copy":    {headers{HeaderOrigin: "{", HeaderLockKey: lockNumber(2), HeaderToken: "9"}, JobOrigin{}},
 		"no stamp":          {nil, JobOrigin{}},
-		"a short stamp":     {headers{HeaderToken: "5"}, JobOrigin{Gap: GapShortStamp}},
-		"the job's lock":    {headers{HeaderToken: "5", HeaderLockKey: d.Identity.LockKey()}, JobOrigin{Gap: GapOwnLock}},
+		"a short stamp":     {headers{HeaderToken: "5"}, JobOrigin{Gap: NoOriginShortStamp}},
+		"the job's lock":    {headers{HeaderToken: "5", HeaderLockKey: d.Identity.LockKey()}, JobOrigin{Gap: NoOriginOwnLock}},
 		"a damaged lock":    {headers{HeaderToken: "5", HeaderLockKey: "lock"}, JobOrigin{}},
 		"a negative token":  {headers{HeaderToken: "-5", HeaderLockKey: lockNumber(1)}, JobOrigin{}},
 		"too large a token": {headers{HeaderToken: strings.Repeat("9", 30), HeaderLockKey: lockNumber(1)}, JobOrigin{}},
@@ -103,8 +103,8 @@ couch: {rules: [{database: results, identity: {target_id: own}, origin: ordered}
 	}
 
 	assert.Empty(t, read(nil, d, stamp).ForCopy(), "a policy without the field adds no header")
-	assert.Equal(t, &JobOrigin{Gap: GapRule}, read(p, policy.Decision{WithJob: true}, stamp))
-	assert.Equal(t, &JobOrigin{Gap: GapRule}, read(p, policy.Decision{Alone: true}, stamp))
+	assert.Equal(t, &JobOrigin{Gap: NoOriginRule}, read(p, policy.Decision{WithJob: true}, stamp))
+	assert.Equal(t, &JobOrigin{Gap: NoOriginRule}, read(p, policy.Decision{OnePerKey: true}, stamp))
 }
 
 func TestOnlyAJobThatWasPassedOnHasASecondLock(t *testing.T) {
@@ -112,7 +112,7 @@ func TestOnlyAJobThatWasPassedOnHasASecondLock(t *testing.T) {
 rabbit: {acks: [{queue: results, key: id}]}
 couch: {rules: [{database: results, key: id, origin: ordered}]}`), policy.ParseOptions{})
 	require.NoError(t, err)
-	d := policy.Decision{Alone: true, WithJob: true}
+	d := policy.Decision{OnePerKey: true, WithJob: true}
 	own, other, sender := d.Identity.LockKey(), lockNumber(2), Origin{LockKey: lockNumber(1), Token: 5}
 	read := func(retryLock, stampLock string) JobOrigin {
 		carried := JobOrigin{Origin: sender, RetryLock: retryLock}

@@ -29,7 +29,7 @@ func (l *tap) outage(kinds ...string) *atomic.Int64 {
 }
 
 // The worker keeps writing, and each of its Begins carries the ending and brings it back.
-func TestEndingIsRepeatedAboutEveryTwoSecondsDuringAnOutage(t *testing.T) {
+func TestOutcomeIsRepeatedAboutEveryTwoSecondsDuringAnOutage(t *testing.T) {
 	log := &tap{}
 	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
 		as, err := c.Begin(t.Context(), log.under(1), publishesOnce("c1"))
@@ -87,7 +87,7 @@ func TestFailingTakeoverStopsWhenNobodyWaitsForIt(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.Error(t, c.SettleBefore(ctx, log.under(1)))
-		advance(2 * settleMax)
+		advance(2 * settleRetryMax)
 		claims.Store(0)
 		advance(time.Minute)
 		assert.Zero(t, claims.Load(), "further claims")
@@ -95,7 +95,7 @@ func TestFailingTakeoverStopsWhenNobodyWaitsForIt(t *testing.T) {
 }
 
 // Only a call of its own can bring the first ending to the store, because the store must record its outcome.
-func TestBeginCarriesNoEndingPastAnEarlierOne(t *testing.T) {
+func TestBeginCarriesNoOutcomePastAnEarlierOne(t *testing.T) {
 	log := &tap{}
 	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
 		as, err := c.Begin(t.Context(), log.under(1), append(publishes("c1"), publishesOnce("c2")...))
@@ -121,8 +121,8 @@ func TestTakeoverDoesNotCoverALaterPositionOfItsLease(t *testing.T) {
 		log.fault = func(string) (fails, done bool) { return time.Now().Before(end), false }
 		go func() { assert.NoError(t, c.SettleBefore(t.Context(), ref)) }()
 		synctest.Wait()
-		q := c.queue(ref.LockKey)
-		defer c.leave(q)
+		q := c.retainQueue(ref.LockKey)
+		defer c.releaseQueue(q)
 		covered, err := c.settleOthers(t.Context(), q, ref, math.MaxUint64)
 		require.NoError(t, err)
 		assert.False(t, covered)

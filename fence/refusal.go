@@ -9,20 +9,20 @@ type refusal struct {
 	stored chan struct{}
 }
 
-// AwaitEnding waits until a commit that was ended as refused or cancelled has left the log. Until then a
+// AwaitOutcomeStored waits until a commit that was ended as refused or cancelled has left the log. Until then a
 // settler can still send the effect, so nobody may be told that nothing was written. The result is false
 // if ctx ends first. If the commit is [Accepted.Late] afterwards, a settler may have ended it first.
-func (a *Accepted) AwaitEnding(ctx context.Context) bool {
+func (a *Accepted) AwaitOutcomeStored(ctx context.Context) bool {
 	r := a.refusal
 	if r == nil {
 		return true
 	}
-	q := r.c.queue(a.lockKey)
+	q := r.c.retainQueue(a.lockKey)
 	call := &storeCall{identity: a.ref.Identity, since: r.c.opts.Clock.Boot()}
-	q.ending.CompareAndSwap(nil, call)
+	q.pendingEndCall.CompareAndSwap(nil, call)
 	leave := func() {
-		q.ending.CompareAndSwap(call, nil)
-		r.c.leave(q)
+		q.pendingEndCall.CompareAndSwap(call, nil)
+		r.c.releaseQueue(q)
 	}
 	if r.await(ctx) {
 		leave()
@@ -56,9 +56,9 @@ func (r *refusal) await(ctx context.Context) bool {
 	}
 }
 
-// followRefusal returns the receiver of the ending for which [Accepted.AwaitEnding] waits.
-func (c *Coordinator) followRefusal(a *Accepted) withdrawal {
+// trackRefusal returns the receiver of the ending for which [Accepted.AwaitOutcomeStored] waits.
+func (c *Coordinator) trackRefusal(a *Accepted) outcomeWaiter {
 	r := &refusal{c: c, stored: make(chan struct{})}
 	a.refusal = r
-	return withdrawal{through: func() { close(r.stored) }}
+	return outcomeWaiter{onStored: func() { close(r.stored) }}
 }

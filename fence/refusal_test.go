@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func TestRefusalWaitsUntilTheStoreHasItsEnding(t *testing.T) {
+func TestRefusalWaitsUntilTheStoreHasItsOutcome(t *testing.T) {
 	for _, outcome := range []leaseclient.Outcome{leaseclient.OutcomeCancelled, leaseclient.OutcomeRefused} {
 		var unreachable atomic.Bool
 		log := &tap{fault: func(op string) (bool, bool) { return op == "end" && unreachable.Load(), false }}
@@ -26,14 +26,14 @@ func TestRefusalWaitsUntilTheStoreHasItsEnding(t *testing.T) {
 			defer cancel()
 			blocked := make(chan []Blocked, 1)
 			time.AfterFunc(2*time.Second, func() { blocked <- c.Blocked() })
-			require.False(t, a.AwaitEnding(ctx))
-			assert.Equal(t, []Blocked{{a.lockKey, a.ref.Identity, ForStore, 2 * time.Second}}, <-blocked)
+			require.False(t, a.AwaitOutcomeStored(ctx))
+			assert.Equal(t, []Blocked{{a.lockKey, a.ref.Identity, BlockedByStore, 2 * time.Second}}, <-blocked)
 
 			_, err := c.Begin(t.Context(), log.under(1), publishes("c2"))
 			assert.Equal(t, leaseclient.CodeDeadlineExceeded, leaseclient.CodeOf(err), "a later commit")
 
 			unreachable.Store(false)
-			assert.True(t, a.AwaitEnding(t.Context()))
+			assert.True(t, a.AwaitOutcomeStored(t.Context()))
 			synctest.Wait()
 			assert.Zero(t, log.left())
 			assert.Empty(t, c.Blocked())
@@ -53,7 +53,7 @@ func TestRefusalWaitsUntilNoCopyOfItsBeginCanBeAccepted(t *testing.T) {
 	tapped(t, log, nil, func(t *testing.T, c *Coordinator) {
 		a := begin(t, c, log.lease(1), "c1")[0]
 		c.End(a, leaseclient.OutcomeCancelled)
-		require.True(t, a.AwaitEnding(t.Context()))
+		require.True(t, a.AwaitOutcomeStored(t.Context()))
 
 		_, err := log.store.Begin(t.Context(), *delayed)
 		assert.Equal(t, leaseclient.CodeDeadlineExceeded, leaseclient.CodeOf(err))

@@ -51,7 +51,7 @@ func (c distantConn) Write(p []byte) (int, error) {
 func TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound(t *testing.T) {
 	for takes := bound - 5*roundTrip; takes <= bound+roundTrip; takes += roundTrip / 2 {
 		bubble.Test(t, func(t *testing.T) {
-			b := virtualBench(t, valkeystore.LatestFormat, bound)
+			b := virtualFixture(t, valkeystore.LatestFormat, bound)
 			b.options.Registry, b.options.TrustHistory = slowRegistry{takes: takes}, false
 			b.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				c, err := b.link.Dial(ctx, addr)

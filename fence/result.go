@@ -24,20 +24,20 @@ type WriteResult struct {
 // ResultOf converts an error of [Choose] or [Gate].Begin to a result. nil means accepted.
 func ResultOf(err error) WriteResult {
 	v := WriteResult{Code: leaseclient.CodeOf(err)}
-	if p, ok := errors.AsType[*presented](err); ok {
+	if p, ok := errors.AsType[*refusalError](err); ok {
 		v.Ref, v.Correlation = p.ref, p.correlation
 	}
 	return v
 }
 
-// LostLease returns the refusal of a write under a lease that the sidecar knows to be lost.
-func LostLease(ref leaseclient.Ref) error {
+// LeaseLostError returns the refusal of a write under a lease that the sidecar knows to be lost.
+func LeaseLostError(ref leaseclient.Ref) error {
 	return withRef(&leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}, ref)
 }
 
-// presented is an error with the lease that the refused write presented. Its text
+// refusalError is an error with the lease that the refused write presented. Its text
 // is the error's alone.
-type presented struct {
+type refusalError struct {
 	error
 	ref         leaseclient.Ref
 	correlation string
@@ -46,7 +46,7 @@ type presented struct {
 // Correlate attaches a correlation id to a refusal that has none. The worker, the log and the
 // audit all show that id. The error's text stays the same.
 func Correlate(err error) error {
-	if _, ok := errors.AsType[*presented](err); ok {
+	if _, ok := errors.AsType[*refusalError](err); ok {
 		return err
 	}
 	return withRef(err, leaseclient.Ref{})
@@ -54,18 +54,18 @@ func Correlate(err error) error {
 
 // CorrelationOf returns the id of [Correlate], or a new one if the refusal has none.
 func CorrelationOf(err error) string {
-	if p, ok := errors.AsType[*presented](err); ok {
+	if p, ok := errors.AsType[*refusalError](err); ok {
 		return p.correlation
 	}
 	return leaseclient.NewID("corr")
 }
 
-func (p *presented) Unwrap() error { return p.error }
+func (p *refusalError) Unwrap() error { return p.error }
 
 // withRef attaches the presented lease and a new correlation id to a refusal.
 func withRef(err error, ref leaseclient.Ref) error {
 	if err == nil {
 		return nil
 	}
-	return &presented{err, ref, leaseclient.NewID("corr")}
+	return &refusalError{err, ref, leaseclient.NewID("corr")}
 }

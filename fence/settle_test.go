@@ -18,9 +18,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// goesOn has the next lease commit, and looks whether everything before it was ended in order,
+// requireSuccessorCommits has the next lease commit, and looks whether everything before it was ended in order,
 // once, and has left nothing behind.
-func (l *tap) goesOn(t *testing.T, c *Coordinator) {
+func (l *tap) requireSuccessorCommits(t *testing.T, c *Coordinator) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -32,7 +32,7 @@ func (l *tap) goesOn(t *testing.T, c *Coordinator) {
 	c.End(as[0], leaseclient.OutcomeConfirmed)
 	require.NoError(t, c.Drain(ctx))
 	// Settlements that nobody waits for any more find that there is nothing left.
-	advance(settleMax)
+	advance(settleRetryMax)
 	synctest.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -58,7 +58,7 @@ func (l *tap) accepts(t *testing.T) []*Accepted {
 
 // finishes has accepted commits finished in one of the three ways, by a sidecar whose log and
 // effector may fail.
-func (l *tap) finishes(t *testing.T, e Effector, way leaseclient.ClaimMode, fault func(op string) (fails, done bool)) {
+func (l *tap) finishes(t *testing.T, e Replayer, way leaseclient.ClaimMode, fault func(op string) (fails, done bool)) {
 	t.Helper()
 	as := l.accepts(t)
 	advance(DefaultBound)
@@ -81,7 +81,7 @@ func (l *tap) finishes(t *testing.T, e Effector, way leaseclient.ClaimMode, faul
 		})
 	case leaseclient.ClaimBefore: // by the next commit
 	}
-	l.goesOn(t, c)
+	l.requireSuccessorCommits(t, c)
 	stop()
 }
 
@@ -98,17 +98,17 @@ func everyWay(t *testing.T, name string, f func(t *testing.T, l *tap, way leasec
 	}
 }
 
-// effectorFunc is an [Effector].
-type effectorFunc func(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error)
+// replayerFunc is an [Replayer].
+type replayerFunc func(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error)
 
-// Settle implements [Effector].
-func (f effectorFunc) Settle(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+// Settle implements [Replayer].
+func (f replayerFunc) Settle(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 	return f(ctx, entries, claim)
 }
 
-// TestEffectorIsBelievedOnlyWhatItCanKnow has the first answer about two commits be wrong. What
+// TestInvalidReplayerOutcomesAreNotTrusted has the first answer about two commits be wrong. What
 // it says of those behind the mistake, refused, must not come true.
-func TestEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
+func TestInvalidReplayerOutcomesAreNotTrusted(t *testing.T) {
 	const yes, no, unknown = leaseclient.OutcomeConfirmed, leaseclient.OutcomeRefused, leaseclient.OutcomeUnknown
 	for name, first := range map[string]struct {
 		outcomes []leaseclient.Outcome
@@ -127,7 +127,7 @@ func TestEffectorIsBelievedOnlyWhatItCanKnow(t *testing.T) {
 	} {
 		everyWay(t, name, func(t *testing.T, l *tap, way leaseclient.ClaimMode) {
 			calls, finished := 0, map[string]bool{"next": true}
-			l.finishes(t, effectorFunc(func(_ context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+			l.finishes(t, replayerFunc(func(_ context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 				if claim.Late() {
 					t.Errorf("asked for %s when the claim had run out", entries[0].ID)
 				}
@@ -174,10 +174,10 @@ func TestSettlementLeavesUnknownKindsToOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		l.accepts(t)
-		c, stop := runs(t, Options{Log: l, Clock: l.options.Clock, SweepInterval: time.Second, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: &recorder{}}})
+		c, stop := runs(t, Options{Log: l, Clock: l.options.Clock, SweepInterval: time.Second, Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: &recorder{}}})
 		ctx, cancel := context.WithTimeout(t.Context(), 2*DefaultBound)
 		defer cancel()
-		if err := c.SettleBefore(ctx, l.under(2)); !errors.Is(err, errNoEffector) {
+		if err := c.SettleBefore(ctx, l.under(2)); !errors.Is(err, errNoReplayer) {
 			t.Errorf("settled: %v", err)
 		}
 		stop()
@@ -185,7 +185,7 @@ func TestSettlementLeavesUnknownKindsToOthers(t *testing.T) {
 			t.Errorf("ended %v, claimed: %v", l.finished, l.claimed())
 		}
 		c, stop = l.sidecar(t, &recorder{}, -1)
-		l.goesOn(t, c)
+		l.requireSuccessorCommits(t, c)
 		stop()
 	})
 }
@@ -193,10 +193,10 @@ func TestSettlementLeavesUnknownKindsToOthers(t *testing.T) {
 // advance lets the time of a bubble pass, which takes none.
 func advance(d time.Duration) { <-time.After(d) }
 
-// TestWaitThatIsGivenUpLeavesNothingBehind has everything wait that can, and then the caller go
+// TestCancelledWaitLeaksNoState has everything wait that can, and then the caller go
 // away or the whole sidecar end. Nothing slips past what it waited for, no claim keeps others
 // waiting, and the next lease goes on in order.
-func TestWaitThatIsGivenUpLeavesNothingBehind(t *testing.T) {
+func TestCancelledWaitLeaksNoState(t *testing.T) {
 	type scene struct {
 		log *tap
 		c   *Coordinator
@@ -303,7 +303,7 @@ func TestWaitThatIsGivenUpLeavesNothingBehind(t *testing.T) {
 							s.c.End(a, leaseclient.OutcomeConfirmed)
 						}
 					}
-					s.log.goesOn(t, s.c)
+					s.log.requireSuccessorCommits(t, s.c)
 					stop()
 				})
 			})
@@ -374,10 +374,10 @@ func TestSettleBeforeCoversItsOwnLease(t *testing.T) {
 	})
 }
 
-func TestEffectorStopsAMarginBeforeTheEndOfItsClaim(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+func TestReplayerStopsAMarginBeforeTheEndOfItsClaim(t *testing.T) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		first := true
-		c, _ := b.coordinator(t, effectorFunc(func(ctx context.Context, _ []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
+		c, _ := b.coordinator(t, replayerFunc(func(ctx context.Context, _ []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error) {
 			if first {
 				first = false
 				advance(b.options.ClaimTime - 499*time.Millisecond)

@@ -19,8 +19,8 @@ const (
 	// sweepBackoff and sweepBackoffMax space attempts at a lock that failed.
 	sweepBackoff    = 2 * time.Second
 	sweepBackoffMax = time.Minute
-	// sweepRemembered bounds the locks whose failures are remembered.
-	sweepRemembered = 10_000
+	// maxSweepFailures bounds the locks whose failures are remembered.
+	maxSweepFailures = 10_000
 )
 
 // sweeper settles the open commits of locks that nobody acquires again. Every
@@ -28,16 +28,16 @@ const (
 type sweeper struct {
 	c *Coordinator
 	// failures has the backoff of each lock whose settlement has failed.
-	failures map[string]failure
+	failures map[string]sweepFailure
 	// resume has the cursor at which the next round continues, for each shard
 	// that the last round did not finish.
 	resume map[int]leaseclient.UnsettledCursor
 }
 
-// failure is when a lock may be tried again, on the boot clock.
-type failure struct {
-	pauses retry.Backoff
-	next   time.Duration
+// sweepFailure is when a lock may be tried again, on the boot clock.
+type sweepFailure struct {
+	backoff retry.Backoff
+	next    time.Duration
 }
 
 // sweep makes rounds until ctx ends.
@@ -46,10 +46,10 @@ func sweep(ctx context.Context, c *Coordinator) {
 		<-ctx.Done()
 		return
 	}
-	s := &sweeper{c: c, failures: make(map[string]failure), resume: make(map[int]leaseclient.UnsettledCursor)}
+	s := &sweeper{c: c, failures: make(map[string]sweepFailure), resume: make(map[int]leaseclient.UnsettledCursor)}
 	// The jitter keeps sidecars that were started together apart.
-	pauses := retry.Backoff{First: c.opts.SweepInterval, Max: c.opts.SweepInterval}
-	for pauses.Wait(ctx) {
+	backoff := retry.Backoff{First: c.opts.SweepInterval, Max: c.opts.SweepInterval}
+	for backoff.Wait(ctx) {
 		s.round(ctx)
 	}
 }
@@ -65,7 +65,7 @@ func (s *sweeper) round(ctx context.Context) {
 	// A random start keeps several sweepers out of each other's way.
 	start, left, seen := rand.N(shards), sweepLocks, 0
 	for i := range shards {
-		n, err := s.shard(ctx, (start+i)%shards, left)
+		n, err := s.sweepShard(ctx, (start+i)%shards, left)
 		if err != nil {
 			s.report(ctx, err)
 			return
@@ -80,9 +80,9 @@ func (s *sweeper) round(ctx context.Context) {
 	}
 }
 
-// shard sweeps up to limit locks of one shard, page by page, and returns how
+// sweepShard sweeps up to limit locks of one shard, page by page, and returns how
 // many it saw.
-func (s *sweeper) shard(ctx context.Context, shard, limit int) (int, error) {
+func (s *sweeper) sweepShard(ctx context.Context, shard, limit int) (int, error) {
 	var end leaseclient.UnsettledCursor
 	at, seen := s.resume[shard], 0
 	for {
@@ -94,7 +94,7 @@ func (s *sweeper) shard(ctx context.Context, shard, limit int) (int, error) {
 			if ctx.Err() != nil {
 				return seen, nil
 			}
-			s.lock(ctx, key)
+			s.sweepLock(ctx, key)
 		}
 		seen += len(keys)
 		if next == end {
@@ -111,22 +111,22 @@ func (s *sweeper) shard(ctx context.Context, shard, limit int) (int, error) {
 // report reports a failure, unless the sweeper is shutting down.
 func (s *sweeper) report(ctx context.Context, err error) {
 	if ctx.Err() == nil {
-		s.c.failed("sweep", err)
+		s.c.reportFailure("sweep", err)
 	}
 }
 
-// lock settles one lock until it is done or a step fails.
-func (s *sweeper) lock(ctx context.Context, key string) {
-	s.c.waits.lasts(key)
+// sweepLock settles one lock until it is done or a step fails.
+func (s *sweeper) sweepLock(ctx context.Context, key string) {
+	s.c.waits.refresh(key)
 	now := s.c.opts.Clock.Boot()
 	if f, ok := s.failures[key]; ok && now < f.next {
 		return
 	}
-	work := s.c.newSettlement(leaseclient.Identity{}, leaseclient.ClaimRequest{LockKey: key, Mode: leaseclient.ClaimSweep})
+	work := s.c.newSettler(leaseclient.Identity{}, leaseclient.ClaimRequest{LockKey: key, Mode: leaseclient.ClaimSweep})
 	defer work.unclaim()
 	work.run(ctx, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {
 		if err != nil {
-			if !errors.Is(err, errNoEffector) {
+			if !errors.Is(err, errNoReplayer) {
 				s.report(ctx, err)
 			}
 			s.postpone(key)
@@ -140,11 +140,11 @@ func (s *sweeper) lock(ctx context.Context, key string) {
 
 // postpone spaces the attempts at a lock that cannot be settled now.
 func (s *sweeper) postpone(key string) {
-	if len(s.failures) >= sweepRemembered {
+	if len(s.failures) >= maxSweepFailures {
 		clear(s.failures)
 	}
 	f := s.failures[key]
-	f.pauses.First, f.pauses.Max = sweepBackoff, sweepBackoffMax
-	f.next = s.c.opts.Clock.Boot() + f.pauses.Next()
+	f.backoff.First, f.backoff.Max = sweepBackoff, sweepBackoffMax
+	f.next = s.c.opts.Clock.Boot() + f.backoff.Next()
 	s.failures[key] = f
 }

@@ -21,8 +21,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-func TestSweeperFinishesWhatNobodyTakes(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+func TestSweeperSettlesLockWithoutSuccessor(t *testing.T) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
 		begin(t, dead, l, "a1", "a2")
@@ -48,7 +48,7 @@ func TestSweeperFinishesWhatNobodyTakes(t *testing.T) {
 
 func TestSweeperAfterRelease(t *testing.T) {
 	t.Parallel()
-	b := realBench(t, valkeystore.LatestFormat)
+	b := realFixture(t, valkeystore.LatestFormat)
 	dead, stop := b.coordinator(t, &recorder{}, -1)
 	l := b.acquire(t, "one")
 	var want []string
@@ -68,9 +68,9 @@ func TestSweeperAfterRelease(t *testing.T) {
 	}
 }
 
-func TestSweeperPassesLocksThatCannotBeSettled(t *testing.T) {
+func TestSweeperSkipsLocksThatCannotBeSettled(t *testing.T) {
 	t.Parallel()
-	b := realBench(t, valkeystore.LatestFormat)
+	b := realFixture(t, valkeystore.LatestFormat)
 	dead, stop := b.coordinator(t, &recorder{}, -1)
 	// Two shards get more of them than one page holds, and they wait longest.
 	for i := range 2*sweepPage + 50 {
@@ -144,9 +144,9 @@ func TestSweeperRoundIsBounded(t *testing.T) {
 	})
 }
 
-// TestSweeperThatEndsLetsOthersGoOn has it end while it finishes the first of two commits, when
+// TestStoppedSweeperDoesNotBlockOthers has it end while it finishes the first of two commits, when
 // the second may still be on its way.
-func TestSweeperThatEndsLetsOthersGoOn(t *testing.T) {
+func TestStoppedSweeperDoesNotBlockOthers(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		c, stop := l.sidecar(t, nil, -1)
@@ -156,7 +156,7 @@ func TestSweeperThatEndsLetsOthersGoOn(t *testing.T) {
 		l.lease(2)
 		stop()
 		asked := make(chan struct{})
-		_, stop = l.sidecar(t, effectorFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
+		_, stop = l.sidecar(t, replayerFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
 			close(asked)
 			advance(time.Second)
 			return slices.Repeat([]leaseclient.Outcome{leaseclient.OutcomeConfirmed}, len(entries)), nil
@@ -167,13 +167,13 @@ func TestSweeperThatEndsLetsOthersGoOn(t *testing.T) {
 			t.Errorf("ended %v, claimed: %v", l.finished, l.claimed())
 		}
 		c, stop = l.sidecar(t, &recorder{}, -1)
-		l.goesOn(t, c)
+		l.requireSuccessorCommits(t, c)
 		stop()
 	})
 }
 
 func TestSweeperAloneFinishesALockThatNobodyAcquires(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
 		begin(t, dead, l, "a1", "a2")
@@ -233,7 +233,7 @@ func TestSweeperTriesAFailingLockLessAndLessOften(t *testing.T) {
 	assert.Zero(t, failures, "reported failures less attempts")
 	require.Len(t, blocked, 3)
 	for _, b := range blocked {
-		assert.Equal(t, ForStore, b.For)
+		assert.Equal(t, BlockedByStore, b.For)
 		assert.Greater(t, b.Time, 9*time.Minute, "the wait lasts between two attempts")
 	}
 }

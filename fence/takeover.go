@@ -18,8 +18,8 @@ type takeover struct {
 	// upTo is the position up to which other writers' commits under the same lease are
 	// settled too. It is zero until the store has reported it.
 	upTo uint64
-	// through is set, before done is closed, if everything was settled.
-	through bool
+	// settled is set, before done is closed, if everything was settled.
+	settled bool
 	// waiters counts the waiting Begins. A failing takeover stops when there are none.
 	waiters int
 	// failure is the error of the last failed step.
@@ -54,7 +54,7 @@ func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leasec
 	}()
 	select {
 	case <-j.done:
-		return j.through && (j.token > ref.Token || j.token == ref.Token && j.upTo >= upTo), c.work.Err()
+		return j.settled && (j.token > ref.Token || j.token == ref.Token && j.upTo >= upTo), c.work.Err()
 	case <-ctx.Done():
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -71,14 +71,14 @@ func (c *Coordinator) SettleBefore(ctx context.Context, ref leaseclient.Ref) err
 	if gateOff {
 		return nil
 	}
-	q := c.queue(ref.LockKey)
-	defer c.leave(q)
+	q := c.retainQueue(ref.LockKey)
+	defer c.releaseQueue(q)
 	for {
-		through, err := c.settleOthers(ctx, q, ref, 0)
+		settled, err := c.settleOthers(ctx, q, ref, 0)
 		if err != nil {
 			return fmt.Errorf("settle earlier commits: %w", err)
 		}
-		if through {
+		if settled {
 			return nil
 		}
 	}
@@ -94,7 +94,7 @@ func (q *lockQueue) finish(j *takeover) {
 
 // runTakeover settles until the store says that nothing is left.
 func (c *Coordinator) runTakeover(q *lockQueue, j *takeover, id leaseclient.Identity) {
-	s := c.newSettlement(id, leaseclient.ClaimRequest{
+	s := c.newSettler(id, leaseclient.ClaimRequest{
 		LockKey: q.lockKey, Mode: leaseclient.ClaimBefore, Token: j.token, Writer: c.name, UpTo: j.upTo,
 	})
 	defer func() {
@@ -102,15 +102,15 @@ func (c *Coordinator) runTakeover(q *lockQueue, j *takeover, id leaseclient.Iden
 		// Release the claim, because the log may have newer entries of other writers.
 		s.unclaim()
 		// The queue may have been kept only for this takeover.
-		c.leave(c.queue(q.lockKey))
+		c.releaseQueue(c.retainQueue(q.lockKey))
 	}()
 	s.run(c.work, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {
-		j.upTo, j.through = max(j.upTo, claimed.UpTo), claimed.Settled
+		j.upTo, j.settled = max(j.upTo, claimed.UpTo), claimed.Settled
 		s.request.UpTo = j.upTo
 		if err == nil {
-			return j.through
+			return j.settled
 		}
-		c.failed("settle earlier commits", err)
+		c.reportFailure("settle earlier commits", err)
 		q.mu.Lock()
 		defer q.mu.Unlock()
 		j.failure = err

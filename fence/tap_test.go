@@ -19,7 +19,7 @@ import (
 // them fail where a test says so.
 type tap struct {
 	t *testing.T
-	*bench
+	*fixture
 	// fault is asked about every call: whether it fails, and whether it is done all the same and only its
 	// answer is lost.
 	fault func(op string) (fails, done bool)
@@ -43,12 +43,12 @@ type tap struct {
 // attach connects the tap to a new store inside a bubble.
 func (l *tap) attach(t *testing.T) *tap {
 	t.Helper()
-	l.t, l.bench, l.outcomes = t, virtualBench(t, valkeystore.LatestFormat, DefaultBound), make(map[string]leaseclient.Outcome)
+	l.t, l.fixture, l.outcomes = t, virtualFixture(t, valkeystore.LatestFormat, DefaultBound), make(map[string]leaseclient.Outcome)
 	return l
 }
 
 // tapped runs a test with a coordinator behind a tap.
-func tapped(t *testing.T, l *tap, e Effector, f func(t *testing.T, c *Coordinator)) {
+func tapped(t *testing.T, l *tap, e Replayer, f func(t *testing.T, c *Coordinator)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		c, _ := l.attach(t).sidecar(t, e, -1)
@@ -57,9 +57,9 @@ func tapped(t *testing.T, l *tap, e Effector, f func(t *testing.T, c *Coordinato
 }
 
 // sidecar starts a coordinator behind the tap.
-func (l *tap) sidecar(t *testing.T, e Effector, sweep time.Duration) (*Coordinator, func()) {
+func (l *tap) sidecar(t *testing.T, e Replayer, sweep time.Duration) (*Coordinator, func()) {
 	t.Helper()
-	return runs(t, Options{Log: l, Clock: l.options.Clock, SweepInterval: sweep, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: e, leaseclient.KindDocument: e}})
+	return runs(t, Options{Log: l, Clock: l.options.Clock, SweepInterval: sweep, Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: e, leaseclient.KindDocument: e}})
 }
 
 // lease returns the n-th lease of the lock. Earlier ones are released.
@@ -133,18 +133,18 @@ func (l *tap) Begin(ctx context.Context, r leaseclient.BeginRequest) (out *lease
 	return out, err
 }
 
-func (l *tap) End(ctx context.Context, lockKey, claimer string, endings []leaseclient.Ending) error {
+func (l *tap) End(ctx context.Context, lockKey, claimer string, outcomeList []leaseclient.Ending) error {
 	if l.end != nil {
 		if err := l.end(lockKey); err != nil {
 			return err
 		}
 	}
 	return l.do("end", func() error {
-		if err := l.store.End(ctx, lockKey, claimer, endings); err != nil {
+		if err := l.store.End(ctx, lockKey, claimer, outcomeList); err != nil {
 			return err
 		}
-		l.ended, l.endsAt = append(l.ended, endings...), append(l.endsAt, time.Now())
-		for _, e := range endings {
+		l.ended, l.endsAt = append(l.ended, outcomeList...), append(l.endsAt, time.Now())
+		for _, e := range outcomeList {
 			if l.outcomes[e.ID] == "" && slices.Contains(l.accepted, e.ID) {
 				l.finished, l.outcomes[e.ID] = append(l.finished, e.ID), e.Outcome
 			}

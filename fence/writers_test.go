@@ -15,12 +15,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst: the process before has died with
+// TestResumedLeaseFinishesItsOwnCommitsFirst: the process before has died with
 // two commits accepted, and the lease stands.
-func TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst(t *testing.T) {
+func TestResumedLeaseFinishesItsOwnCommitsFirst(t *testing.T) {
 	for _, told := range []bool{true, false} {
 		t.Run(map[bool]string{true: "before the worker is told", false: "before the first commit"}[told], func(t *testing.T) {
-			virtual(t, func(t *testing.T, b *bench) {
+			virtual(t, func(t *testing.T, b *fixture) {
 				dead, stop := b.coordinator(t, &recorder{}, -1)
 				l := b.acquire(t, "one")
 				begin(t, dead, l, "a1", "a2")
@@ -46,7 +46,7 @@ func TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst(t *testing.T) {
 
 // TestCommitRepeatedAfterARestartGetsItsSettledOutcome: the worker asks for nothing else.
 func TestCommitRepeatedAfterARestartGetsItsSettledOutcome(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		dead, stop := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
 		begin(t, dead, l, "a1")
@@ -62,7 +62,7 @@ func TestCommitRepeatedAfterARestartGetsItsSettledOutcome(t *testing.T) {
 // adopted its lease both write. Each waits for what the other has open, and nothing is
 // sent twice.
 func TestTwoWritersOfOneLeaseDoNotKeepEachOtherOut(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		r := &recorder{}
 		l := b.acquire(t, "one")
 		var wg sync.WaitGroup
@@ -89,13 +89,13 @@ func TestTwoWritersOfOneLeaseDoNotKeepEachOtherOut(t *testing.T) {
 // TestLateEndDoesNotLetASuccessorOvertakeASettler: the effect is being sent for the second
 // time when its own sidecar hears that the first time was enough.
 func TestLateEndDoesNotLetASuccessorOvertakeASettler(t *testing.T) {
-	virtual(t, func(t *testing.T, b *bench) {
+	virtual(t, func(t *testing.T, b *fixture) {
 		first, _ := b.coordinator(t, &recorder{}, -1)
 		l := b.acquire(t, "one")
 		as := begin(t, first, l, "a1")
 		b.release(t, l)
 		sending, arrives := make(chan struct{}), make(chan struct{})
-		settles := effectorFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
+		settles := replayerFunc(func(_ context.Context, entries []leaseclient.Entry, _ Claim) ([]leaseclient.Outcome, error) {
 			close(sending)
 			<-arrives
 			return slices.Repeat([]leaseclient.Outcome{leaseclient.OutcomeConfirmed}, len(entries)), nil
@@ -129,7 +129,7 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 				l, r := new(tap).attach(t), &recorder{}
 				var forgotten []string
 				c, stop := runs(t, Options{
-					Log: l, Clock: l.options.Clock, SweepInterval: -1, Effectors: map[leaseclient.Kind]Effector{leaseclient.KindPublish: r},
+					Log: l, Clock: l.options.Clock, SweepInterval: -1, Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: r},
 					Events: Events{Forgotten: func(cm leaseclient.Commit, _ leaseclient.Ref) { forgotten = append(forgotten, cm.ID) }},
 				})
 				defer stop()
@@ -160,8 +160,8 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 	}
 }
 
-// TestEndingThatTheLogHasForgotten: the entry is back, and nothing is sent for it.
-func TestEndingThatTheLogHasForgotten(t *testing.T) {
+// TestOutcomeThatTheLogHasForgotten: the entry is back, and nothing is sent for it.
+func TestOutcomeThatTheLogHasForgotten(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l, r := new(tap).attach(t), &recorder{}
 		c, stop := l.sidecar(t, r, -1)

@@ -24,14 +24,14 @@ func ComponentOf(text string) string {
 	}
 	sum := sha256.Sum256([]byte(text))
 	hash := hex.EncodeToString(sum[:hashBytes])
-	if named, err := normalizeComponent(readable(text) + "-" + hash); err == nil {
+	if named, err := normalizeComponent(readablePrefix(text) + "-" + hash); err == nil {
 		return named
 	}
 	return hash
 }
 
-// readable returns the first words of a text, joined by '-'. A single dot between two words is kept, as in a host name.
-func readable(text string) string {
+// readablePrefix returns the first words of a text, joined by '-'. A single dot between two words is kept, as in a host name.
+func readablePrefix(text string) string {
 	var b strings.Builder
 	gap := ""
 	for _, r := range text {

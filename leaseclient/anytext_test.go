@@ -11,7 +11,7 @@ import (
 )
 
 // Locks depend on these names.
-func TestComponentOfKeepsItsNames(t *testing.T) {
+func TestComponentOfIsStable(t *testing.T) {
 	for text, words := range map[string]string{
 		"https://Example.com/a?b=1": "https-example.com-a-b-1-", "192.0.2.0/24": "192.0.2.0-24-", "info@example.com": "info-example.com-",
 		"*.example.com": "example.com-", "two words": "two-words-", "भारत": "भरत-", "a..b": "a-b-", "::": "", " ": "",
@@ -58,7 +58,7 @@ func FuzzComponentOf(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) { checkComponentOf(t, text) })
 }
 
-func TestTypedTargetTakesAnyTextInItsFormOnly(t *testing.T) {
+func TestTypedKeyAcceptsArbitraryTextOnlyInAnyForm(t *testing.T) {
 	for typed, want := range map[string]string{"A": "a", "{any:A}": "a", "{any:a/{b}}": ComponentOf("a/{b}"), "a/b": "", "{any:}": "", "{any:a": ""} {
 		id, err := Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: typed, ActorName: "a"}.NormalizeTyped()
 		assert.Equal(t, want, id.TargetID, "%q: %v", typed, err)

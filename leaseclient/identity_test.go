@@ -56,7 +56,7 @@ func TestLockKeyVectors(t *testing.T) {
 	}
 }
 
-func TestEveryComponentSeparates(t *testing.T) {
+func TestEveryComponentChangesTheLockKey(t *testing.T) {
 	base := leaseclient.Identity{TenantID: "a", ProgramID: "a", TargetNamespace: "a", TargetID: "a", ActorName: "a", WorkflowName: "a", OperationClass: "a"}
 	seen := map[string]bool{base.LockKey(): true}
 	for _, change := range []func(*leaseclient.Identity){

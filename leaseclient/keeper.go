@@ -77,10 +77,10 @@ type Keeper struct {
 
 	mu    sync.Mutex
 	lease Lease
-	// end is the boot time until which the lease is known to last.
-	end  time.Duration
-	loss Loss
-	over bool
+	// expiry is the boot time until which the lease is known to last.
+	expiry time.Duration
+	loss   Loss
+	isLost bool
 }
 
 // StartKeeper starts to renew a lease. The keeper stops when the lease is lost or
@@ -93,8 +93,8 @@ func StartKeeper(ctx context.Context, o KeeperOptions) *Keeper {
 	ctx, stop := context.WithCancel(ctx)
 	k := &Keeper{
 		opts: o, stop: stop, done: make(chan struct{}), lost: make(chan struct{}),
-		lease: o.Acquired.Lease,
-		end:   localEnd(o.Acquired.Lease.ExpiresAt, o.Acquired.Now, o.Acquired.Sent),
+		lease:  o.Acquired.Lease,
+		expiry: localExpiry(o.Acquired.Lease.ExpiresAt, o.Acquired.Now, o.Acquired.Sent),
 	}
 	// Subscribe before anybody else can see the keeper, so that no notice is missed.
 	k.sub = o.Notices.subscribe(k.lease.LockKey)
@@ -102,10 +102,10 @@ func StartKeeper(ctx context.Context, o KeeperOptions) *Keeper {
 	return k
 }
 
-// localEnd converts a lease's expiry to boot time, counting from the moment when the
+// localExpiry converts a lease's expiry to boot time, counting from the moment when the
 // request was sent. The store decided later than that, so the real expiry is never
 // earlier than the result.
-func localEnd(expires, now StoreTime, sent time.Duration) time.Duration {
+func localExpiry(expires, now StoreTime, sent time.Duration) time.Duration {
 	return sent + expires.Sub(now)
 }
 
@@ -132,15 +132,15 @@ func (k *Keeper) Lease() Lease {
 func (k *Keeper) Remaining() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.over {
+	if k.isLost {
 		return 0
 	}
-	return max(0, k.end-k.opts.Clock.Boot())
+	return max(0, k.expiry-k.opts.Clock.Boot())
 }
 
 // Stop stops the keeper, and reports the lease as lost for the given reason. Only
 // the first reason is kept.
-func (k *Keeper) Stop(reason LossReason) { k.lose(reason, nil) }
+func (k *Keeper) Stop(reason LossReason) { k.markLost(reason, nil) }
 
 // Wait returns when the keeper's goroutine has ended.
 func (k *Keeper) Wait() { <-k.done }
@@ -149,7 +149,7 @@ func (k *Keeper) Wait() { <-k.done }
 // sends the request, because nobody may rely on the lease from then on. If this
 // owner no longer holds the lease, the result is an [*Error] with [CodeLost].
 func (k *Keeper) Release(ctx context.Context, call Call) (*Released, error) {
-	if k.watches() {
+	if k.isWatchOnly() {
 		return nil, errAcquirerOnly("release")
 	}
 	k.Stop(LossReleased)
@@ -163,8 +163,8 @@ func (k *Keeper) Release(ctx context.Context, call Call) (*Released, error) {
 // Adopted reports whether the lease is another process's.
 func (k *Keeper) Adopted() bool { return k.opts.Adopted }
 
-// watches reports whether somebody else renews the lease.
-func (k *Keeper) watches() bool { return k.opts.Adopted && !k.opts.Renewable }
+// isWatchOnly reports whether somebody else renews the lease.
+func (k *Keeper) isWatchOnly() bool { return k.opts.Adopted && !k.opts.Renewable }
 
 // errAcquirerOnly returns the error for an operation that only the acquirer of a lease
 // may perform.
@@ -172,14 +172,14 @@ func errAcquirerOnly(op string) error {
 	return &Error{Code: CodeLost, Op: op, Detail: "an adopted lease is renewed and released by the process that acquired it"}
 }
 
-// lose records the first reason and wakes everybody.
-func (k *Keeper) lose(reason LossReason, err error) {
+// markLost records the first reason and wakes everybody.
+func (k *Keeper) markLost(reason LossReason, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.over {
+	if k.isLost {
 		return
 	}
-	k.over = true
+	k.isLost = true
 	k.loss = Loss{Reason: reason, Err: err}
 	close(k.lost)
 	k.stop()
@@ -194,18 +194,18 @@ func (k *Keeper) run(ctx context.Context) {
 	defer k.renewals.Wait()
 	defer k.stop()
 	defer k.opts.Notices.unsubscribe(k.sub)
-	pauses := retry.Backoff{First: retryFirst, Max: retryMax}
+	backoff := retry.Backoff{First: retryFirst, Max: retryMax}
 	var lastErr error
-	next := k.schedule()
+	next := k.nextRenewal()
 	for {
 		l, end := k.snapshot()
 		deadline := end - Margin(l.TTL())
 		switch now := k.opts.Clock.Boot(); {
 		case now >= end:
-			k.lose(k.endReason(l), lastErr)
+			k.markLost(k.expiryReason(l), lastErr)
 			return
 		case now >= deadline && lastErr != nil:
-			k.lose(LossBackendUnavailable, lastErr)
+			k.markLost(LossBackendUnavailable, lastErr)
 			return
 		case now < next:
 			until := min(next, end)
@@ -217,13 +217,13 @@ func (k *Keeper) run(ctx context.Context) {
 				sleep = min(sleep, maxSleep)
 			}
 			switch k.wait(ctx, sleep, l) {
-			case waitedOut:
-			case heardGap:
+			case waitElapsed:
+			case waitGap:
 				// A notice may have been missed, so renew soon. The random delay
 				// keeps the keepers from all asking at once.
 				next = min(next, now+rand.N(min(maxGapSpread, l.TTL()/10)+1))
-			case ended:
-				k.lose(LossShuttingDown, ctx.Err())
+			case waitStopped:
+				k.markLost(LossShuttingDown, ctx.Err())
 				return
 			}
 			continue
@@ -233,14 +233,14 @@ func (k *Keeper) run(ctx context.Context) {
 		case ctx.Err() != nil:
 			// Return whatever the reply was. A stopped keeper does not extend its
 			// lease, so the next renewal would be due at once.
-			k.lose(LossShuttingDown, ctx.Err())
+			k.markLost(LossShuttingDown, ctx.Err())
 			return
 		case err == nil:
 			lastErr = nil
-			pauses.Reset()
-			next = k.schedule()
+			backoff.Reset()
+			next = k.nextRenewal()
 		case CodeOf(err) == CodeLost:
-			k.lose(LossRenewalRejected, err)
+			k.markLost(LossRenewalRejected, err)
 			return
 		default:
 			// A failed renewal never ends the loop. The next renewal has a request id of its
@@ -249,14 +249,14 @@ func (k *Keeper) run(ctx context.Context) {
 			if k.opts.OnFailed != nil {
 				k.opts.OnFailed(l, err)
 			}
-			next = k.opts.Clock.Boot() + pauses.Next()
+			next = k.opts.Clock.Boot() + backoff.Next()
 		}
 	}
 }
 
-// endReason distinguishes a lease that has reached its maximum lifetime from one
+// expiryReason distinguishes a lease that has reached its maximum lifetime from one
 // that was not renewed in time.
-func (k *Keeper) endReason(l Lease) LossReason {
+func (k *Keeper) expiryReason(l Lease) LossReason {
 	if l.ExpiresAt >= l.LastInstant() {
 		return LossMaxLifetime
 	}
@@ -267,23 +267,23 @@ func (k *Keeper) endReason(l Lease) LossReason {
 func (k *Keeper) snapshot() (Lease, time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.lease, k.end
+	return k.lease, k.expiry
 }
 
-// schedule returns the boot time of the next renewal: when a third of the TTL has
+// nextRenewal returns the boot time of the next renewal: when a third of the TTL has
 // passed, or up to a tenth sooner, so that sidecars which started together do not
 // renew together. A lease at its maximum lifetime is not renewed.
 //
 // The time is rounded to one of forty ticks per third of the TTL, so that the leases
 // of one process renew in groups. Waking up is most of the cost of a renewal, and
 // the lease store syncs its log once for a whole group.
-func (k *Keeper) schedule() time.Duration {
+func (k *Keeper) nextRenewal() time.Duration {
 	l, end := k.snapshot()
 	if l.ExpiresAt >= l.LastInstant() {
 		return end
 	}
 	third := l.TTL() / 3
-	if k.watches() {
+	if k.isWatchOnly() {
 		// The end of an adopted lease moves when its acquirer renews, not when the keeper inspects it.
 		now := k.opts.Clock.Boot()
 		left := (end - Margin(l.TTL()) - now) / 2
@@ -293,43 +293,43 @@ func (k *Keeper) schedule() time.Duration {
 	return (end - l.TTL() + third - rand.N(3*beat+1)).Truncate(beat)
 }
 
-// waited says why a wait of the keeper ended.
-type waited int
+// waitResult says why a wait of the keeper ended.
+type waitResult int
 
 const (
-	waitedOut waited = iota
-	heardGap
-	ended
+	waitElapsed waitResult = iota
+	waitGap
+	waitStopped
 )
 
 // wait sleeps until d has passed, ctx ends, or a notice arrives. A notice about this
 // lease marks it as lost.
-func (k *Keeper) wait(ctx context.Context, d time.Duration, l Lease) waited {
+func (k *Keeper) wait(ctx context.Context, d time.Duration, l Lease) waitResult {
 	t := time.NewTimer(max(d, time.Millisecond))
 	defer t.Stop()
 	select {
 	case <-t.C:
-		return waitedOut
+		return waitElapsed
 	case <-ctx.Done():
-		return ended
+		return waitStopped
 	case <-k.sub.ready:
 	}
-	out := waitedOut
+	out := waitElapsed
 	for _, n := range k.sub.take() {
 		switch {
 		case n.Gap:
-			out = heardGap
+			out = waitGap
 		case n.LeaseID != l.LeaseID || n.Token != l.Token:
 		case n.State == StateRevoked:
-			k.lose(LossRevoked, nil)
+			k.markLost(LossRevoked, nil)
 		case n.Forced:
-			k.lose(LossForceReleased, nil)
+			k.markLost(LossForceReleased, nil)
 		default:
-			k.lose(LossReleased, nil)
+			k.markLost(LossReleased, nil)
 		}
 	}
 	if ctx.Err() != nil {
-		return ended
+		return waitStopped
 	}
 	return out
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// scripted is a store whose renewals are scripted. It keeps its own time.
-type scripted struct {
+// scriptedStore is a store whose renewals are scripted. It keeps its own time.
+type scriptedStore struct {
 	leaseclient.Store
 	clock *leasetest.Clock
 
@@ -29,11 +29,11 @@ type scripted struct {
 	lease    leaseclient.Lease
 }
 
-func (s *scripted) now() leaseclient.StoreTime {
+func (s *scriptedStore) now() leaseclient.StoreTime {
 	return leaseclient.StoreTime(1_700_000_000_000 + s.clock.Boot().Milliseconds())
 }
 
-func (s *scripted) acquired(ttl, life time.Duration) *leaseclient.Acquired {
+func (s *scriptedStore) acquired(ttl, life time.Duration) *leaseclient.Acquired {
 	now := s.now()
 	s.lease = leaseclient.Lease{
 		LeaseID: "lease_1", Token: 1, AcquiredAt: now, RenewedAt: now, ExpiresAt: now.Add(min(ttl, life)),
@@ -42,7 +42,7 @@ func (s *scripted) acquired(ttl, life time.Duration) *leaseclient.Acquired {
 	return &leaseclient.Acquired{Lease: s.lease, Current: leaseclient.StateActive, Now: now, Sent: s.clock.Boot()}
 }
 
-func (s *scripted) Renew(ctx context.Context, _ leaseclient.RenewRequest) (*leaseclient.Renewed, error) {
+func (s *scriptedStore) Renew(ctx context.Context, _ leaseclient.RenewRequest) (*leaseclient.Renewed, error) {
 	sent := s.clock.Boot()
 	s.mu.Lock()
 	s.renewals = append(s.renewals, sent)
@@ -64,7 +64,7 @@ func (s *scripted) Renew(ctx context.Context, _ leaseclient.RenewRequest) (*leas
 	return &leaseclient.Renewed{Lease: s.lease, Now: now, Sent: sent}, nil
 }
 
-func (s *scripted) Inspect(context.Context, leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
+func (s *scriptedStore) Inspect(context.Context, leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.inspect != nil {
@@ -75,7 +75,7 @@ func (s *scripted) Inspect(context.Context, leaseclient.InspectRequest) (*leasec
 	return &leaseclient.Inspected{Lease: s.lease, Now: s.now(), Sent: s.clock.Boot()}, nil
 }
 
-func (s *scripted) Release(context.Context, leaseclient.ReleaseRequest) (*leaseclient.Released, error) {
+func (s *scriptedStore) Release(context.Context, leaseclient.ReleaseRequest) (*leaseclient.Released, error) {
 	s.released++
 	return &leaseclient.Released{}, nil
 }
@@ -83,8 +83,8 @@ func (s *scripted) Release(context.Context, leaseclient.ReleaseRequest) (*leasec
 // advance lets the bubble's time pass.
 func advance(d time.Duration) { <-time.After(d) }
 
-// keep runs a keeper inside a bubble.
-func keep(t *testing.T, ttl, life time.Duration, s *scripted, f func(k *leaseclient.Keeper)) {
+// withKeeper runs a keeper inside a bubble.
+func withKeeper(t *testing.T, ttl, life time.Duration, s *scriptedStore, f func(k *leaseclient.Keeper)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		s.clock = &leasetest.Clock{}
@@ -95,9 +95,9 @@ func keep(t *testing.T, ttl, life time.Duration, s *scripted, f func(k *leasecli
 	})
 }
 
-func TestKeeperRenewsAtAThird(t *testing.T) {
-	s := &scripted{}
-	keep(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+func TestKeeperRenewsAfterAThirdOfTheTTL(t *testing.T) {
+	s := &scriptedStore{}
+	withKeeper(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 		advance(100 * time.Second)
 		select {
 		case <-k.Lost():
@@ -123,10 +123,10 @@ func TestKeeperRenewsAtAThird(t *testing.T) {
 func TestKeepersOfOneProcessRenewTogether(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		clock := &leasetest.Clock{}
-		stores := make([]*scripted, 1000)
+		stores := make([]*scriptedStore, 1000)
 		var keepers []*leaseclient.Keeper
 		for i := range stores {
-			stores[i] = &scripted{clock: clock}
+			stores[i] = &scriptedStore{clock: clock}
 			acquired := stores[i].acquired(30*time.Second, time.Hour)
 			keepers = append(keepers, leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{Store: stores[i], Clock: clock, Acquired: acquired}))
 			advance(7 * time.Millisecond)
@@ -148,13 +148,13 @@ func TestKeepersOfOneProcessRenewTogether(t *testing.T) {
 }
 
 func TestKeeperSurvivesFailedRenewals(t *testing.T) {
-	s := &scripted{renew: func(n int) error {
+	s := &scriptedStore{renew: func(n int) error {
 		if n%2 == 1 {
 			return &leaseclient.Error{Code: leaseclient.CodeUnavailable}
 		}
 		return nil
 	}}
-	keep(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+	withKeeper(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 		advance(10 * time.Minute)
 		if k.Loss().Reason != "" {
 			t.Errorf("lost: %v", k.Loss())
@@ -180,8 +180,8 @@ func TestKeeperLosses(t *testing.T) {
 			leaseclient.LossMaxLifetime, [2]time.Duration{45 * time.Second, 45300 * time.Millisecond}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			s := &scripted{renew: tc.renew}
-			keep(t, tc.ttl, tc.life, s, func(k *leaseclient.Keeper) {
+			s := &scriptedStore{renew: tc.renew}
+			withKeeper(t, tc.ttl, tc.life, s, func(k *leaseclient.Keeper) {
 				start := time.Now()
 				<-k.Lost()
 				if d := time.Since(start); d < tc.after[0] || d > tc.after[1] {
@@ -196,10 +196,10 @@ func TestKeeperLosses(t *testing.T) {
 	}
 }
 
-// TestKeepersShareALookAtTheClock holds that a suspension is noticed as soon by many
+// TestKeepersShareOneClockWatcher holds that a suspension is noticed as soon by many
 // keepers that sleep through as by one that looks by itself, and that OnLost is called
 // once.
-func TestKeepersShareALookAtTheClock(t *testing.T) {
+func TestKeepersShareOneClockWatcher(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		clock := &leasetest.Clock{}
@@ -213,13 +213,13 @@ func TestKeepersShareALookAtTheClock(t *testing.T) {
 		told := make(chan *leaseclient.Keeper, 10)
 		var keepers []*leaseclient.Keeper
 		for range 3 {
-			s := &scripted{clock: clock, renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeUnavailable} }}
+			s := &scriptedStore{clock: clock, renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeUnavailable} }}
 			keepers = append(keepers, leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 				Store: s, Clock: clock, Acquired: s.acquired(300*time.Second, time.Hour), Notices: &notices, OnLost: func(k *leaseclient.Keeper) { told <- k },
 			}))
 		}
 		advance(time.Second)
-		clock.Leap(10 * time.Minute)
+		clock.Suspend(10 * time.Minute)
 		start := time.Now()
 		for _, k := range keepers {
 			<-k.Lost()
@@ -239,10 +239,10 @@ func TestKeepersShareALookAtTheClock(t *testing.T) {
 }
 
 func TestKeeperCountsSuspension(t *testing.T) {
-	s := &scripted{renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeLost} }}
-	keep(t, 300*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+	s := &scriptedStore{renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeLost} }}
+	withKeeper(t, 300*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 		advance(time.Second)
-		s.clock.Leap(10 * time.Minute)
+		s.clock.Suspend(10 * time.Minute)
 		start := time.Now()
 		<-k.Lost()
 		if d := time.Since(start); d > 300*time.Millisecond || k.Loss().Reason != leaseclient.LossExpired {
@@ -253,12 +253,12 @@ func TestKeeperCountsSuspension(t *testing.T) {
 
 func TestRenewalThatCameTooLateNeedsAnInspection(t *testing.T) {
 	for _, gone := range []bool{false, true} {
-		s := &scripted{}
-		s.renew = func(int) error { s.clock.Leap(time.Minute); s.renew = nil; return nil }
+		s := &scriptedStore{}
+		s.renew = func(int) error { s.clock.Suspend(time.Minute); s.renew = nil; return nil }
 		if gone {
 			s.inspect = func() error { return &leaseclient.Error{Code: leaseclient.CodeNotFound} }
 		}
-		keep(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+		withKeeper(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 			advance(11 * time.Second)
 			if lost := k.Loss().Reason != ""; lost != gone {
 				t.Errorf("gone=%v: %+v", gone, k.Loss())
@@ -268,8 +268,8 @@ func TestRenewalThatCameTooLateNeedsAnInspection(t *testing.T) {
 }
 
 func TestKeeperReleasesOnce(t *testing.T) {
-	s := &scripted{}
-	keep(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+	s := &scriptedStore{}
+	withKeeper(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 		_, err := k.Release(t.Context(), leaseclient.Call{RequestID: "r", Deadline: time.Now().Add(time.Second)})
 		require.NoError(t, err)
 		<-k.Lost()
@@ -283,12 +283,12 @@ func TestKeeperReleasesOnce(t *testing.T) {
 	})
 }
 
-// TestLossIsToldAtItsTimeWhateverIsUnderWay: a store that does not answer a worker's renewal,
+// TestLossIsReportedOnTimeDespiteCallsInFlight: a store that does not answer a worker's renewal,
 // or the keeper's own, delays nothing, and what it answers later revives nothing.
-func TestLossIsToldAtItsTimeWhateverIsUnderWay(t *testing.T) {
-	s := &scripted{}
+func TestLossIsReportedOnTimeDespiteCallsInFlight(t *testing.T) {
+	s := &scriptedStore{}
 	s.renew = func(int) error { advance(2 * time.Minute); return nil }
-	keep(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
+	withKeeper(t, 30*time.Second, time.Hour, s, func(k *leaseclient.Keeper) {
 		start, answer := time.Now(), make(chan error, 1)
 		go func() {
 			_, err := k.Renew(context.Background(), leaseclient.Call{RequestID: "r", Deadline: time.Now().Add(time.Hour)})
@@ -304,12 +304,12 @@ func TestLossIsToldAtItsTimeWhateverIsUnderWay(t *testing.T) {
 	})
 }
 
-// TestEveryRenewalOfAKeeperIsTold, with its request id and how long it took, the one that ends
+// TestKeeperReportsEveryRenewal, with its request id and how long it took, the one that ends
 // the lease included.
-func TestEveryRenewalOfAKeeperIsTold(t *testing.T) {
+func TestKeeperReportsEveryRenewal(t *testing.T) {
 	var told []leaseclient.Attempt
 	bubble.Test(t, func(t *testing.T) {
-		s := &scripted{clock: &leasetest.Clock{}}
+		s := &scriptedStore{clock: &leasetest.Clock{}}
 		s.renew = func(n int) error {
 			advance(20 * time.Millisecond)
 			if n == 2 {

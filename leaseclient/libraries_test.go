@@ -24,7 +24,7 @@ func TestLibrariesForPythonAndNode(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			leasetest.Needs(t, c.program, "--version")
+			leasetest.RequireTool(t, c.program, "--version")
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			cmd := exec.CommandContext(ctx, c.program, c.file)

@@ -16,10 +16,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// told is a watcher whose notices the test sends.
-type told struct{ ch chan leaseclient.Notice }
+// fakeWatcher is a watcher whose notices the test sends.
+type fakeWatcher struct{ ch chan leaseclient.Notice }
 
-func (w told) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
+func (w fakeWatcher) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
 	for {
 		select {
 		case n := <-w.ch:
@@ -30,11 +30,11 @@ func (w told) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
 	}
 }
 
-// watching runs notices inside a bubble until the test function ends.
-func watching(t *testing.T, f func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice))) {
+// withNotices runs notices inside a bubble until the test function ends.
+func withNotices(t *testing.T, f func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice))) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		h, w := new(leaseclient.Notices), told{make(chan leaseclient.Notice)}
+		h, w := new(leaseclient.Notices), fakeWatcher{make(chan leaseclient.Notice)}
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { _ = h.Run(ctx, w) })
@@ -44,7 +44,7 @@ func watching(t *testing.T, f func(t *testing.T, h *leaseclient.Notices, tell fu
 	})
 }
 
-func TestKeeperHearsAtOnceThatItsLeaseWasTaken(t *testing.T) {
+func TestKeeperIsNotifiedAtOnceOfInvalidation(t *testing.T) {
 	mine := leaseclient.Notice{LeaseID: "lease_1", Token: 1, State: leaseclient.StateReleased}
 	forced, revoked, other, older := mine, mine, mine, mine
 	forced.Forced = true
@@ -62,14 +62,14 @@ func TestKeeperHearsAtOnceThatItsLeaseWasTaken(t *testing.T) {
 		"another token":  {older, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			watching(t, func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice)) {
-				s := &scripted{clock: &leasetest.Clock{}}
+			withNotices(t, func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice)) {
+				s := &scriptedStore{clock: &leasetest.Clock{}}
 				k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 					Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Notices: h,
 				})
 				advance(time.Second)
 				start := time.Now()
-				tell(c.n)
+				notify(c.n)
 				if got := k.Loss().Reason; got != c.want || time.Since(start) > 0 {
 					t.Errorf("loss %q after %v, want %q at once", got, time.Since(start), c.want)
 				}
@@ -80,14 +80,14 @@ func TestKeeperHearsAtOnceThatItsLeaseWasTaken(t *testing.T) {
 	}
 }
 
-func TestKeeperAsksAfterAGap(t *testing.T) {
-	watching(t, func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice)) {
-		s := &scripted{clock: &leasetest.Clock{}, renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeLost} }}
+func TestKeeperRenewsAfterANoticeGap(t *testing.T) {
+	withNotices(t, func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice)) {
+		s := &scriptedStore{clock: &leasetest.Clock{}, renew: func(int) error { return &leaseclient.Error{Code: leaseclient.CodeLost} }}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Notices: h,
 		})
 		advance(time.Second)
-		tell(leaseclient.Notice{Gap: true})
+		notify(leaseclient.Notice{Gap: true})
 		start := time.Now()
 		<-k.Lost()
 		if d := time.Since(start); d > 1500*time.Millisecond || k.Loss().Reason != leaseclient.LossRenewalRejected {
@@ -97,9 +97,9 @@ func TestKeeperAsksAfterAGap(t *testing.T) {
 	})
 }
 
-func TestAdoptedLeaseIsLookedAtAndNeverRenewed(t *testing.T) {
+func TestAdoptedLeaseIsInspectedAndNeverRenewed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &scripted{clock: &leasetest.Clock{}}
+		s := &scriptedStore{clock: &leasetest.Clock{}}
 		looks := 0
 		s.inspect = func() error { looks++; return nil }
 		a := s.acquired(30*time.Second, time.Hour)
@@ -139,7 +139,7 @@ func TestAdoptedLeaseIsLookedAtAndNeverRenewed(t *testing.T) {
 // TestAdoptedLeaseOfStarIntelIsRenewedAndReleased: nobody else does it.
 func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &scripted{clock: &leasetest.Clock{}}
+		s := &scriptedStore{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true, Renewable: true,
 		})
@@ -160,7 +160,7 @@ func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
 
 func TestAdoptedLeaseEndsWithItsRecord(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		s := &scripted{clock: &leasetest.Clock{}}
+		s := &scriptedStore{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true,
 		})
@@ -173,15 +173,15 @@ func TestAdoptedLeaseEndsWithItsRecord(t *testing.T) {
 	})
 }
 
-// contended is a store whose lease is in the way until it is freed.
-type contended struct {
+// contendedStore is a store whose lease is in the way until it is freed.
+type contendedStore struct {
 	leaseclient.Store
 	mu       sync.Mutex
 	attempts []string
 	answer   func(n int) error
 }
 
-func (s *contended) Acquire(_ context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
+func (s *contendedStore) Acquire(_ context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.attempts = append(s.attempts, r.RequestID)
@@ -208,10 +208,10 @@ func waitRequest(deadline time.Duration) leaseclient.AcquireRequest {
 	}
 }
 
-func TestWaitingAcquireTakesOverWhenTheReleaseIsTold(t *testing.T) {
-	watching(t, func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice)) {
+func TestWaitingAcquireSucceedsOnReleaseNotice(t *testing.T) {
+	withNotices(t, func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice)) {
 		free := false
-		s := &contended{answer: func(int) error {
+		s := &contendedStore{answer: func(int) error {
 			if free {
 				return nil
 			}
@@ -226,7 +226,7 @@ func TestWaitingAcquireTakesOverWhenTheReleaseIsTold(t *testing.T) {
 		free = true
 		s.mu.Unlock()
 		start := time.Now()
-		tell(leaseclient.Notice{LockKey: r.Identity.LockKey(), LeaseID: "lease_0", Token: 1, State: leaseclient.StateReleased})
+		notify(leaseclient.Notice{LockKey: r.Identity.LockKey(), LeaseID: "lease_0", Token: 1, State: leaseclient.StateReleased})
 		require.NoError(t, <-done)
 		if d := time.Since(start); d > 100*time.Millisecond {
 			t.Errorf("took over after %v", d)
@@ -271,7 +271,7 @@ func TestWaitIsBounded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				start := time.Now()
-				w := leaseclient.NewWaiter(&contended{answer: c.answer}, nil, 0, 0)
+				w := leaseclient.NewWaiter(&contendedStore{answer: c.answer}, nil, 0, 0)
 				_, err := w.Acquire(t.Context(), waitRequest(c.deadline), c.wait)
 				if leaseclient.CodeOf(err) != c.want {
 					t.Errorf("%v, want %s", err, c.want)
@@ -286,7 +286,7 @@ func TestWaitIsBounded(t *testing.T) {
 
 func TestWaitersAreBoundedAndEndWithTheirContext(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		w := leaseclient.NewWaiter(&contended{answer: func(int) error { return conflict() }}, nil, time.Minute, 3)
+		w := leaseclient.NewWaiter(&contendedStore{answer: func(int) error { return conflict() }}, nil, time.Minute, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 3)
 		for range 3 {
@@ -309,9 +309,9 @@ func TestWaitersAreBoundedAndEndWithTheirContext(t *testing.T) {
 	})
 }
 
-func TestSlowSubscriberLearnsThatThereWasMore(t *testing.T) {
-	watching(t, func(t *testing.T, h *leaseclient.Notices, tell func(leaseclient.Notice)) {
-		s := &scripted{clock: &leasetest.Clock{}}
+func TestSlowSubscriberGetsAGapNotice(t *testing.T) {
+	withNotices(t, func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice)) {
+		s := &scriptedStore{clock: &leasetest.Clock{}}
 		blocked := make(chan struct{})
 		s.renew = func(n int) error {
 			if n == 1 {
@@ -324,7 +324,7 @@ func TestSlowSubscriberLearnsThatThereWasMore(t *testing.T) {
 		})
 		advance(10500 * time.Millisecond)
 		for i := range 40 {
-			tell(leaseclient.Notice{LeaseID: fmt.Sprint("lease_other_", i), State: leaseclient.StateReleased})
+			notify(leaseclient.Notice{LeaseID: fmt.Sprint("lease_other_", i), State: leaseclient.StateReleased})
 		}
 		close(blocked)
 		advance(2 * time.Second)

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestEachRequestRefusesWhatItCannotMean(t *testing.T) {
+func TestRequestsRefuseInvalidFields(t *testing.T) {
 	at := time.Now().Add(time.Minute)
 	call := Call{RequestID: "request_1", Deadline: at}
 	id := Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "x", ActorName: "a", WorkflowName: "default", OperationClass: "default"}
@@ -60,7 +60,7 @@ func TestEachRequestRefusesWhatItCannotMean(t *testing.T) {
 	}
 }
 
-func TestIdentitiesThatAreNotCanonicalAreNoKeys(t *testing.T) {
+func TestNonCanonicalIdentitiesAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		`nonsense`:  "parse canonical identity",
 		`["t","p"]`: "2 components instead of 7",
@@ -99,7 +99,7 @@ func TestContradictingTimes(t *testing.T) {
 	assert.NoError(t, good.Validate())
 }
 
-func TestErrorsOfTheLogNameNobody(t *testing.T) {
+func TestCommitLogErrorsRevealNoOwner(t *testing.T) {
 	for want, err := range map[string]error{
 		"earlier commits of this lock are not settled":                                &UnsettledError{Count: 1},
 		"another attempt at this commit is in flight":                                 &InFlightError{},
@@ -114,7 +114,7 @@ func TestErrorsOfTheLogNameNobody(t *testing.T) {
 	}
 }
 
-func TestWaiterRefusesWhatItsBoundsForbid(t *testing.T) {
+func TestWaiterEnforcesItsLimits(t *testing.T) {
 	w := NewWaiter(nil, nil, time.Second, 1)
 	for _, wait := range []time.Duration{-1, 2 * time.Second} {
 		_, err := w.Acquire(context.Background(), AcquireRequest{}, wait)

@@ -19,7 +19,7 @@ type Attempt struct {
 // the result. It never revives a lease that the keeper has reported as lost. In that
 // case only a repeated request succeeds, with its first result.
 func (k *Keeper) Renew(ctx context.Context, call Call) (*Renewed, error) {
-	if k.watches() {
+	if k.isWatchOnly() {
 		return nil, errAcquirerOnly("renew")
 	}
 	l, end := k.snapshot()
@@ -34,13 +34,13 @@ func (k *Keeper) Renew(ctx context.Context, call Call) (*Renewed, error) {
 		return nil, &Error{Code: CodeLost, Op: "renew"}
 	case err != nil:
 		if CodeOf(err) == CodeLost {
-			k.lose(LossRenewalRejected, err)
+			k.markLost(LossRenewalRejected, err)
 		}
 		return nil, err
 	case r.Replayed:
 		return r, nil
 	}
-	granted, err := k.granted(ctx, r, end)
+	granted, err := k.expiryAfterRenewal(ctx, r, end)
 	if err != nil {
 		return nil, err
 	}
@@ -51,13 +51,13 @@ func (k *Keeper) Renew(ctx context.Context, call Call) (*Renewed, error) {
 	return r, nil
 }
 
-// granted returns the local expiry after a renewal. If the reply arrived after the
+// expiryAfterRenewal returns the local expiry after a renewal. If the reply arrived after the
 // previous expiry, an inspection must first confirm that the lease is still active.
-func (k *Keeper) granted(ctx context.Context, r *Renewed, end time.Duration) (time.Duration, error) {
+func (k *Keeper) expiryAfterRenewal(ctx context.Context, r *Renewed, end time.Duration) (time.Duration, error) {
 	if k.opts.Clock.Boot() < end {
-		return localEnd(r.Lease.ExpiresAt, r.Now, r.Sent), nil
+		return localExpiry(r.Lease.ExpiresAt, r.Now, r.Sent), nil
 	}
-	return k.confirm(ctx, r.Lease)
+	return k.confirmActive(ctx, r.Lease)
 }
 
 // checkAdopted replaces the renewal for an adopted lease: it reads the state and the
@@ -72,14 +72,14 @@ func (k *Keeper) checkAdopted(ctx context.Context, l Lease) error {
 	}
 	switch in.Lease.State {
 	case StateActive:
-		k.extend(in.Lease, localEnd(in.Lease.ExpiresAt, in.Now, in.Sent))
+		k.extend(in.Lease, localExpiry(in.Lease.ExpiresAt, in.Now, in.Sent))
 		return nil
 	case StateRevoked:
-		k.lose(LossRevoked, nil)
+		k.markLost(LossRevoked, nil)
 	case StateReleased:
-		k.lose(LossReleased, nil)
+		k.markLost(LossReleased, nil)
 	default:
-		k.lose(LossExpired, nil)
+		k.markLost(LossExpired, nil)
 	}
 	return nil
 }
@@ -93,7 +93,7 @@ func (k *Keeper) renewInGoroutine(ctx context.Context, l Lease, end time.Duratio
 	for {
 		left := end - k.opts.Clock.Boot()
 		if left <= 0 {
-			return errEnded
+			return errExpiredBeforeReply
 		}
 		t := time.NewTimer(min(left, maxSleep))
 		select {
@@ -105,8 +105,8 @@ func (k *Keeper) renewInGoroutine(ctx context.Context, l Lease, end time.Duratio
 	}
 }
 
-// errEnded means that the lease expired before the reply to its renewal arrived.
-var errEnded = &Error{Code: CodeOutcomeUnknown, Op: "renew", Detail: "the lease ended before the answer came"}
+// errExpiredBeforeReply means that the lease expired before the reply to its renewal arrived.
+var errExpiredBeforeReply = &Error{Code: CodeOutcomeUnknown, Op: "renew", Detail: "the lease ended before the answer came"}
 
 // renew sends one renewal, bounded by the local end of the lease.
 func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
@@ -116,7 +116,7 @@ func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
 	wait := max(left/2, minMargin/2)
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	if k.watches() {
+	if k.isWatchOnly() {
 		return k.checkAdopted(ctx, l)
 	}
 	call, start := Call{RequestID: NewID("request"), Deadline: time.Now().Add(wait)}, k.opts.Clock.Boot()
@@ -134,7 +134,7 @@ func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
 	if err != nil {
 		return err
 	}
-	granted, err := k.granted(ctx, r, end)
+	granted, err := k.expiryAfterRenewal(ctx, r, end)
 	if err != nil {
 		return err
 	}
@@ -145,10 +145,10 @@ func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
 // extend stores the result of a renewal, and reports whether the lease is still held.
 func (k *Keeper) extend(l Lease, end time.Duration) bool {
 	k.mu.Lock()
-	held := !k.over
+	held := !k.isLost
 	if held {
 		k.lease = l
-		k.end = max(k.end, end)
+		k.expiry = max(k.expiry, end)
 	}
 	k.mu.Unlock()
 	if held && k.opts.OnRenewed != nil {
@@ -157,9 +157,9 @@ func (k *Keeper) extend(l Lease, end time.Duration) bool {
 	return held
 }
 
-// confirm asks the store whether a lease is still the current one, and returns
+// confirmActive asks the store whether a lease is still the current one, and returns
 // its local end.
-func (k *Keeper) confirm(ctx context.Context, l Lease) (time.Duration, error) {
+func (k *Keeper) confirmActive(ctx context.Context, l Lease) (time.Duration, error) {
 	in, err := k.inspect(ctx, l)
 	if err != nil {
 		return 0, err
@@ -167,7 +167,7 @@ func (k *Keeper) confirm(ctx context.Context, l Lease) (time.Duration, error) {
 	if in.Lease.LeaseID != l.LeaseID || in.Lease.Token != l.Token || in.Lease.State != StateActive {
 		return 0, &Error{Code: CodeLost, Op: "confirm renewal"}
 	}
-	return localEnd(in.Lease.ExpiresAt, in.Now, in.Sent), nil
+	return localExpiry(in.Lease.ExpiresAt, in.Now, in.Sent), nil
 }
 
 // inspect reads the record of a lease in any state.

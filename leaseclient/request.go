@@ -112,9 +112,9 @@ func NewID(prefix string) string {
 // begin with "trace_".
 func MadeUpTrace(id string) bool { return strings.HasPrefix(id, "trace_") }
 
-// plain reports whether an identifier needs no escaping in logs, headers and JSON. It runs for
+// isPlainIdentifier reports whether an identifier needs no escaping in logs, headers and JSON. It runs for
 // every commit.
-func plain(id string) bool {
+func isPlainIdentifier(id string) bool {
 	for i := range len(id) {
 		c := id[i]
 		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
@@ -137,7 +137,7 @@ func ValidateIdentifier(field, value string) error {
 		return &InvalidError{Field: field, Reason: fmt.Sprintf("longer than %d bytes", MaxIdentifierBytes)}
 	case strings.Contains(value, ".."):
 		return &InvalidError{Field: field, Reason: "contains path syntax"}
-	case !plain(value):
+	case !isPlainIdentifier(value):
 		return &InvalidError{Field: field, Reason: "must start with a letter or a digit and hold only letters, digits and . _ : @ / + = -"}
 	}
 	return nil
@@ -150,8 +150,8 @@ func (c Call) validate() error {
 	return validateDeadline(c.Deadline)
 }
 
-// validateExact checks the tuple that renewal and release compare.
-func validateExact(c Call, id Identity, leaseID, principal, instance string, token uint64) error {
+// validateLeaseCall checks the tuple that renewal and release compare.
+func validateLeaseCall(c Call, id Identity, leaseID, principal, instance string, token uint64) error {
 	if err := c.validate(); err != nil {
 		return err
 	}
@@ -159,7 +159,7 @@ func validateExact(c Call, id Identity, leaseID, principal, instance string, tok
 		return err
 	}
 	if err := validateIdentifiers(
-		named{"lease_id", leaseID}, named{"owner_principal_id", principal}, named{"service_instance_id", instance},
+		namedValue{"lease_id", leaseID}, namedValue{"owner_principal_id", principal}, namedValue{"service_instance_id", instance},
 	); err != nil {
 		return err
 	}
@@ -168,12 +168,12 @@ func validateExact(c Call, id Identity, leaseID, principal, instance string, tok
 
 // Validate checks the request's form; the store decides everything else.
 func (r RenewRequest) Validate() error {
-	return validateExact(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
+	return validateLeaseCall(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
 }
 
 // Validate checks the request's form; the store decides everything else.
 func (r ReleaseRequest) Validate() error {
-	return validateExact(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
+	return validateLeaseCall(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
 }
 
 // Validate checks the request's form. The store's [TimePolicy] checks the TTL and the lifetime.
@@ -185,9 +185,9 @@ func (r AcquireRequest) Validate() error {
 		return err
 	}
 	if err := validateIdentifiers(
-		named{"owner_principal_id", r.Owner.PrincipalID}, named{"owner_client_id", r.Owner.ClientID},
-		named{"owner_credential_id", r.Owner.CredentialID}, named{"service_instance_id", r.Owner.InstanceID},
-		named{"execution_id", r.ExecutionID}, named{"job_id", r.JobID}, named{"trace_id", r.TraceID},
+		namedValue{"owner_principal_id", r.Owner.PrincipalID}, namedValue{"owner_client_id", r.Owner.ClientID},
+		namedValue{"owner_credential_id", r.Owner.CredentialID}, namedValue{"service_instance_id", r.Owner.InstanceID},
+		namedValue{"execution_id", r.ExecutionID}, namedValue{"job_id", r.JobID}, namedValue{"trace_id", r.TraceID},
 	); err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (r AdoptRequest) Validate() error {
 		return &InvalidError{Field: "lock_key", Reason: "is not a lock key"}
 	}
 	if err := validateIdentifiers(
-		named{"lease_id", r.LeaseID}, named{"execution_id", r.ExecutionID}, named{"trace_id", r.TraceID},
+		namedValue{"lease_id", r.LeaseID}, namedValue{"execution_id", r.ExecutionID}, namedValue{"trace_id", r.TraceID},
 	); err != nil {
 		return err
 	}
@@ -243,7 +243,7 @@ func (r AdoptRequest) validateStarIntel() error {
 	if err := ValidateIdentifier("lease_id", r.LeaseID); err != nil {
 		return err
 	}
-	for _, f := range []named{{"execution_id", r.ExecutionID}, {"trace_id", r.TraceID}} {
+	for _, f := range []namedValue{{"execution_id", r.ExecutionID}, {"trace_id", r.TraceID}} {
 		if f.value == "" {
 			continue
 		}
@@ -290,14 +290,14 @@ func (r ListRequest) Validate() error {
 	if err := validateLimit(r.Limit); err != nil {
 		return err
 	}
-	want := []named{{"tenant_id", r.TenantID}, {"program_id", r.ProgramID}}
+	want := []namedValue{{"tenant_id", r.TenantID}, {"program_id", r.ProgramID}}
 	switch r.By {
 	case ListByOwner:
 		if err := ValidateIdentifier("owner_principal_id", r.PrincipalID); err != nil {
 			return err
 		}
 	case ListByTarget:
-		want = append(want, named{"target_namespace", r.TargetNamespace}, named{"target_id", r.TargetID})
+		want = append(want, namedValue{"target_namespace", r.TargetNamespace}, namedValue{"target_id", r.TargetID})
 	case ListByProgram:
 	default:
 		return &InvalidError{Field: "by", Reason: "want owner, target or program"}
@@ -347,9 +347,9 @@ func (r InvalidateRequest) ValidateRequest() error {
 		return err
 	}
 	if err := validateIdentifiers(
-		named{"owner_principal_id", r.Admin.PrincipalID}, named{"service_instance_id", r.Admin.InstanceID},
-		named{"owner_client_id", r.Admin.ClientID}, named{"owner_credential_id", r.Admin.CredentialID},
-		named{"correlation_id", r.CorrelationID}, named{"decision_id", r.DecisionID},
+		namedValue{"owner_principal_id", r.Admin.PrincipalID}, namedValue{"service_instance_id", r.Admin.InstanceID},
+		namedValue{"owner_client_id", r.Admin.ClientID}, namedValue{"owner_credential_id", r.Admin.CredentialID},
+		namedValue{"correlation_id", r.CorrelationID}, namedValue{"decision_id", r.DecisionID},
 	); err != nil {
 		return err
 	}
@@ -381,10 +381,10 @@ func ValidateText(field, value string) error {
 	return nil
 }
 
-// named is a value with the name of its request field.
-type named struct{ name, value string }
+// namedValue is a value with the name of its request field.
+type namedValue struct{ name, value string }
 
-func validateIdentifiers(list ...named) error {
+func validateIdentifiers(list ...namedValue) error {
 	for _, f := range list {
 		if err := ValidateIdentifier(f.name, f.value); err != nil {
 			return err

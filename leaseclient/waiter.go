@@ -74,7 +74,7 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 	// Subscribe before the first attempt, so that no release is missed.
 	sub := w.notices.subscribe(r.Identity.LockKey())
 	defer w.notices.unsubscribe(sub)
-	pauses := retry.Backoff{First: waitFirst, Max: waitMax}
+	backoff := retry.Backoff{First: waitFirst, Max: waitMax}
 	for {
 		a, err := w.store.Acquire(ctx, r)
 		if CodeOf(err) != CodeConflict {
@@ -90,16 +90,16 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 		}
 		// If the other lease expires before the next pause ends, retry at its
 		// expiry.
-		next := min(pauses.Next(), max(AsError(err).RetryAfter, time.Millisecond))
+		next := min(backoff.Next(), max(AsError(err).RetryAfter, time.Millisecond))
 		next = min(next, end.Sub(now), r.Deadline.Sub(now))
 		select {
 		case <-time.After(next):
 		case <-sub.ready:
 			// Only one process is told of its turn, so it need not spread its request.
-			if called := slices.ContainsFunc(sub.take(), func(n Notice) bool { return n.Turn }); !called {
+			if isNext := slices.ContainsFunc(sub.take(), func(n Notice) bool { return n.Turn }); !isNext {
 				retry.Sleep(ctx, rand.N(wakeSpread))
 			}
-			pauses.Reset()
+			backoff.Reset()
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {

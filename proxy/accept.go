@@ -13,35 +13,35 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// The pause after a failed accept grows from acceptFirst to acceptMax, as in net/http.
+// The pause after a failed accept grows from acceptBackoffMin to acceptBackoffMax, as in net/http.
 const (
-	acceptFirst = 5 * time.Millisecond
-	acceptMax   = time.Second
+	acceptBackoffMin = 5 * time.Millisecond
+	acceptBackoffMax = time.Second
 )
 
-// shortages are the errors of accept that end when descriptors or memory are free again.
-var shortages = []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM}
+// resourceErrnos are the errors of accept that end when descriptors or memory are free again.
+var resourceErrnos = []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM}
 
-// patientListener outlasts a shortage. Meanwhile new connections wait in the kernel.
-type patientListener struct {
+// retryListener outlasts a shortage. Meanwhile new connections wait in the kernel.
+type retryListener struct {
 	net.Listener
 	log    *zap.Logger
 	open   context.Context //nolint:containedctx // it lives as long as the listener
 	cancel context.CancelFunc
 }
 
-func (s *Sidecar) patient(name string, ln net.Listener) net.Listener {
-	l := &patientListener{Listener: ln, log: s.log.With(zap.String("listener", name))}
+func (s *Sidecar) withAcceptRetry(name string, ln net.Listener) net.Listener {
+	l := &retryListener{Listener: ln, log: s.log.With(zap.String("listener", name))}
 	l.open, l.cancel = context.WithCancel(context.Background())
 	return l
 }
 
 // Accept implements [net.Listener].
-func (l *patientListener) Accept() (net.Conn, error) {
-	pauses := retry.Backoff{First: acceptFirst, Max: acceptMax}
+func (l *retryListener) Accept() (net.Conn, error) {
+	pauses := retry.Backoff{First: acceptBackoffMin, Max: acceptBackoffMax}
 	for {
 		c, err := l.Listener.Accept()
-		if errno, _ := errors.AsType[syscall.Errno](err); !slices.Contains(shortages, errno) {
+		if errno, _ := errors.AsType[syscall.Errno](err); !slices.Contains(resourceErrnos, errno) {
 			return c, err
 		}
 		l.log.Warn("new connections wait until the sidecar can accept them", zap.Error(err))
@@ -52,7 +52,7 @@ func (l *patientListener) Accept() (net.Conn, error) {
 }
 
 // Close implements [net.Listener].
-func (l *patientListener) Close() error {
+func (l *retryListener) Close() error {
 	l.cancel()
 	return l.Listener.Close()
 }

@@ -53,7 +53,7 @@ func (s *Sidecar) controlHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// A worker that shares the sidecar with others may use its leases, but may not control
 		// the sidecar.
-		if s.within(r.Context()) == nil {
+		if s.leaseFilter(r.Context()) == nil {
 			mux.ServeHTTP(w, r)
 			return
 		}
@@ -61,7 +61,7 @@ func (s *Sidecar) controlHandler() http.Handler {
 			local.ServeHTTP(w, r)
 			return
 		}
-		api.Fail(w, leaseclient.NewID("corr"), "",
+		api.WriteError(w, leaseclient.NewID("corr"), "",
 			&leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "control", Detail: "Only the sidecar's user may do this"})
 	})
 }
@@ -84,15 +84,15 @@ func (s *Sidecar) setPassive(passive bool) {
 // apiBegin handles the request of a supervisor that starts a new worker.
 func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 	if s.hasQueueWorker() {
-		if !s.queue.Begin(r.Context()) {
-			api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: leases.ShuttingDown})
+		if !s.queueWorker.Begin(r.Context()) {
+			api.WriteError(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "begin", Detail: leases.ShuttingDown})
 			return
 		}
 		api.Respond(w, http.StatusAccepted, map[string]bool{"waits_for_lease": false})
 		return
 	}
 	if s.fixed == nil {
-		api.Fail(w, leaseclient.NewID("corr"), "",
+		api.WriteError(w, leaseclient.NewID("corr"), "",
 			&leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin", Detail: "this sidecar has no lease of its own"})
 		return
 	}

@@ -18,13 +18,13 @@ import (
 type blockedGate struct{ gate }
 
 func (*blockedGate) Blocked() []fence.Blocked {
-	return []fence.Blocked{{LockKey: "key", Identity: leaseclient.Identity{TargetID: "target"}, For: fence.ForCouchDB, Time: 40 * time.Second}}
+	return []fence.Blocked{{LockKey: "key", Identity: leaseclient.Identity{TargetID: "target"}, For: fence.BlockedByCouchDB, Time: 40 * time.Second}}
 }
 
 func TestBlockedLockIsInTheStatusAndTheMetric(t *testing.T) {
 	r := start(t, func(o *setup) { o.Gate = &blockedGate{} })
-	shown, err := json.Marshal(r.statusNow(t.Context()))
-	want := fmt.Sprintf(`"blocked_locks":[{"target_id":"target","lock_key":"key","waiting_ms":40000,"waits_for":"couchdb","cause":%q}]`, fence.ForCouchDB.Text())
+	shown, err := json.Marshal(r.currentStatus(t.Context()))
+	want := fmt.Sprintf(`"blocked_locks":[{"target_id":"target","lock_key":"key","waiting_ms":40000,"waits_for":"couchdb","cause":%q}]`, fence.BlockedByCouchDB.Text())
 	if err != nil || !strings.Contains(string(shown), want) {
 		t.Errorf("the status is %s, error %v", shown, err)
 	}

@@ -12,17 +12,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// connectTime is how long a child may take to connect for AMQP without a warning.
-const connectTime = time.Minute
+// bypassWarningDelay is how long a child may take to connect for AMQP without a warning.
+const bypassWarningDelay = time.Minute
 
-// notingListener sets used at its first connection.
-type notingListener struct {
+// usageListener sets used at its first connection.
+type usageListener struct {
 	net.Listener
 	used *atomic.Bool
 }
 
 // Accept implements [net.Listener].
-func (l notingListener) Accept() (net.Conn, error) {
+func (l usageListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
 	if err == nil {
 		l.used.Store(true)
@@ -30,14 +30,14 @@ func (l notingListener) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// warnOfBypass logs one line if the sidecar's child should take jobs, and does not connect. Nothing else reveals an address in its code.
-func (s *Sidecar) warnOfBypass(ctx context.Context) {
+// warnIfBypassed logs one line if the sidecar's child should take jobs, and does not connect. Nothing else reveals an address in its code.
+func (s *Sidecar) warnIfBypassed(ctx context.Context) {
 	select {
 	case <-s.opts.Child.Started:
 	case <-ctx.Done():
 		return
 	}
-	if !retry.Sleep(ctx, connectTime) || s.amqpUsed.Load() || !s.opts.Policy().FencesAcks() {
+	if !retry.Sleep(ctx, bypassWarningDelay) || s.amqpUsed.Load() || !s.opts.Policy().FencesAcks() {
 		return
 	}
 	s.log.Warn("the worker has not connected to the sidecar's AMQP port a minute after its start; "+

@@ -15,10 +15,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// briefRabbit closes one connection, and returns.
-type briefRabbit struct{ Rabbit }
+// stubRabbit closes one connection, and returns.
+type stubRabbit struct{ Rabbit }
 
-func (briefRabbit) Serve(_ context.Context, ln net.Listener) error {
+func (stubRabbit) Serve(_ context.Context, ln net.Listener) error {
 	c, err := ln.Accept()
 	if err != nil {
 		return err
@@ -52,9 +52,9 @@ func TestWorkerThatNeverConnectsGetsOneWarning(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			started := make(chan struct{})
 			s := &Sidecar{log: zap.New(core), opts: Options{
-				Rabbit: briefRabbit{}, Policy: func() *policy.Policy { return rules }, Child: Child{Started: started},
+				Rabbit: stubRabbit{}, Policy: func() *policy.Policy { return rules }, Child: Child{Started: started},
 			}}
-			go s.warnOfBypass(t.Context())
+			go s.warnIfBypassed(t.Context())
 
 			time.Sleep(time.Hour) // as a standby waits
 			close(started)

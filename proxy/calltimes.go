@@ -8,44 +8,44 @@ import (
 )
 
 // The times of calls are kept for a minute, in slots that expire one by one.
-const callSlots, callSlotTime = 6, 10 * time.Second
+const callSlots, callSlotDuration = 6, 10 * time.Second
 
 // CallTimes measures the latest calls to each server, including those of the sidecar's own checks.
 // The zero value is ready, and safe for concurrent use.
 type CallTimes struct {
 	mu     sync.Mutex
 	starts [callSlots]time.Time // the newest first
-	slots  [callSlots]map[string]control.Calls
+	slots  [callSlots]map[string]control.CallStats
 }
 
 // Add records a call that has ended. server is the name of its readiness check.
 func (c *CallTimes) Add(server string, took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if time.Since(c.starts[0]) >= callSlotTime {
+	if time.Since(c.starts[0]) >= callSlotDuration {
 		copy(c.slots[1:], c.slots[:])
 		copy(c.starts[1:], c.starts[:])
-		c.starts[0], c.slots[0] = time.Now(), map[string]control.Calls{}
+		c.starts[0], c.slots[0] = time.Now(), map[string]control.CallStats{}
 	}
 	all, ms := c.slots[0], float64(took.Microseconds())/1000
-	all[server] = together(all[server], control.Calls{Count: 1, MeanMS: ms, SlowestMS: ms})
+	all[server] = mergeCalls(all[server], control.CallStats{Count: 1, MeanMS: ms, SlowestMS: ms})
 }
 
-func (c *CallTimes) lastMinute() map[string]control.Calls {
+func (c *CallTimes) lastMinute() map[string]control.CallStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	all := map[string]control.Calls{}
+	all := map[string]control.CallStats{}
 	for i, slot := range c.slots {
 		for server, calls := range slot {
-			if time.Since(c.starts[i]) < callSlots*callSlotTime {
-				all[server] = together(all[server], calls)
+			if time.Since(c.starts[i]) < callSlots*callSlotDuration {
+				all[server] = mergeCalls(all[server], calls)
 			}
 		}
 	}
 	return all
 }
 
-func together(a, b control.Calls) control.Calls {
+func mergeCalls(a, b control.CallStats) control.CallStats {
 	n, total := a.Count+b.Count, a.MeanMS*float64(a.Count)+b.MeanMS*float64(b.Count)
-	return control.Calls{Count: n, MeanMS: total / float64(n), SlowestMS: max(a.SlowestMS, b.SlowestMS)}
+	return control.CallStats{Count: n, MeanMS: total / float64(n), SlowestMS: max(a.SlowestMS, b.SlowestMS)}
 }

@@ -22,17 +22,17 @@ func TestCallTimesCoverTheLastMinute(t *testing.T) {
 		<-time.After(45 * time.Second)
 		times.Add("couchdb", 5*time.Millisecond)
 		times.Add("couchdb", 15*time.Millisecond)
-		assert.Equal(t, control.Calls{Count: 3, MeanMS: 30, SlowestMS: 70}, times.lastMinute()["couchdb"])
+		assert.Equal(t, control.CallStats{Count: 3, MeanMS: 30, SlowestMS: 70}, times.lastMinute()["couchdb"])
 
 		<-time.After(15 * time.Second)
-		assert.Equal(t, control.Calls{Count: 2, MeanMS: 10, SlowestMS: 15}, times.lastMinute()["couchdb"])
+		assert.Equal(t, control.CallStats{Count: 2, MeanMS: 10, SlowestMS: 15}, times.lastMinute()["couchdb"])
 
 		<-time.After(45 * time.Second)
 		assert.Empty(t, times.lastMinute())
 	})
 }
 
-func TestCallTimesLeaveOutFeeds(t *testing.T) {
+func TestCallTimesExcludeFeeds(t *testing.T) {
 	m := NewMetrics("test")
 	couchdb := m.Transport("couchdb")(http.NewFileTransportFS(fstest.MapFS{}))
 

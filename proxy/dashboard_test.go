@@ -51,8 +51,8 @@ const runsOfANight = `tests:
       - {eval_time: 11m, expr: %q, exp_samples: [{labels: '{kind="nightly"}', value: 3}]}
 `
 
-func TestDashboardHasTheFirstRunOfAKindAndItsMean(t *testing.T) {
-	leasetest.Needs(t, "promtool", "--version")
+func TestDashboardShowsFirstAttemptOfKindAndMean(t *testing.T) {
+	leasetest.RequireTool(t, "promtool", "--version")
 	file := filepath.Join(t.TempDir(), "test.yaml")
 	text := fmt.Sprintf(runsOfANight, queryOfPanel(t, "Mean time in hand by kind of job"), queryOfPanel(t, "Time in hand by kind of job"))
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))

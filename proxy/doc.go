@@ -24,7 +24,7 @@
 //     waited in that backlog for 10 to 15 s. The backlog holds 256 events, and four for each lease that the sidecar may hold.
 //     It is dropped, so the client reads only what its socket holds, and the last line may be cut. The client's lines are
 //     still read, and its bound leases last until it closes the connection.
-//   - A lost job gets lease_lost before its lease is released; [leases.Manager.LoseJob] has the exceptions. Jobs that share a
+//   - A lost job gets lease_lost before its lease is released; [leases.Manager.MarkStale] has the exceptions. Jobs that share a
 //     lease get one event. If that lease is revoked or expires before its release, a second lease_lost has that reason.
 //   - A lease id is in at most one list of a snapshot, and is in "leases" before its job is delivered. "lost_jobs" lacks the
 //     jobs that end with their channel, and those from before a restart without a state file. A lease that cannot be resumed

@@ -10,36 +10,36 @@ import (
 // eventQueue has the lines that wait for one reader of events. All readers share the bytes of a line. Leases can be bound to a
 // reader, so it implements [leases.Conn].
 type eventQueue struct {
-	// may says which leases the reader may hear of; nil means all.
-	may func(leaseclient.Identity) bool
+	// allowed says which leases the reader may hear of; nil means all.
+	allowed func(leaseclient.Identity) bool
 
 	mu      sync.Mutex
 	changed sync.Cond
 	lines   []queuedLine
 	closed  bool
-	// beats counts the heartbeats. losses has, for each waiting line that reports a loss, that count at its arrival.
-	beats  int
-	losses []int
+	// heartbeats counts the heartbeats. losses has, for each waiting line that reports a loss, that count at its arrival.
+	heartbeats int
+	losses     []int
 }
 
 // queuedLine is an encoded event. loss is set if the event tells a worker to stop.
 type queuedLine struct {
-	text []byte
-	loss bool
+	text   []byte
+	isLoss bool
 }
 
-// lineOf encodes an event for the queues.
-func lineOf(e control.Event) queuedLine {
-	return queuedLine{encode(e), e.Event == control.EventLost || e.Event == control.EventRestart || e.JobLost}
+// newQueuedLine encodes an event for the queues.
+func newQueuedLine(e control.Event) queuedLine {
+	return queuedLine{encodeEvent(e), e.Event == control.EventLost || e.Event == control.EventRestart || e.JobLost}
 }
 
-func newEventQueue(may func(leaseclient.Identity) bool) *eventQueue {
-	q := &eventQueue{may: may}
+func newEventQueue(allowed func(leaseclient.Identity) bool) *eventQueue {
+	q := &eventQueue{allowed: allowed}
 	q.changed.L = &q.mu
 	return q
 }
 
-// Ended implements [leases.Conn]. The hub reports the end of a reader with onGone.
+// Ended implements [leases.Conn]. The hub reports the end of a reader with onDisconnect.
 func (*eventQueue) Ended() bool { return false }
 
 // push queues a line, unless limit lines wait already or the queue is closed.
@@ -50,19 +50,19 @@ func (q *eventQueue) push(line queuedLine, limit int) bool {
 		return false
 	}
 	q.lines = append(q.lines, line)
-	if line.loss {
-		q.losses = append(q.losses, q.beats)
+	if line.isLoss {
+		q.losses = append(q.losses, q.heartbeats)
 	}
 	q.changed.Signal()
 	return true
 }
 
-// beat counts a heartbeat, and reports whether a loss has waited for [lossBeats] of them.
-func (q *eventQueue) beat() (overdue bool) {
+// countHeartbeat counts a heartbeat, and reports whether a loss has waited for [maxLossDelayHeartbeats] of them.
+func (q *eventQueue) countHeartbeat() (overdue bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.beats++
-	return len(q.losses) > 0 && q.beats-q.losses[0] >= lossBeats
+	q.heartbeats++
+	return len(q.losses) > 0 && q.heartbeats-q.losses[0] >= maxLossDelayHeartbeats
 }
 
 // next waits for a line. It reports false when the queue is closed and empty.
@@ -77,7 +77,7 @@ func (q *eventQueue) next() ([]byte, bool) {
 	}
 	line := q.lines[0]
 	q.lines[0], q.lines = queuedLine{}, q.lines[1:]
-	if line.loss {
+	if line.isLoss {
 		q.losses = q.losses[1:]
 	}
 	return line.text, true

@@ -17,7 +17,7 @@ import (
 
 // readBehindBurst publishes a burst and then a last event, beside a sidecar's heartbeats. A reader takes ten lines a second, until
 // it has the last event or its stream ends. Call it in a bubble.
-func readBehindBurst(t *testing.T, burst int, last control.Event) (heard bool, after time.Duration) {
+func readBehindBurst(t *testing.T, burst int, last control.Event) (received bool, after time.Duration) {
 	t.Helper()
 	snapshot := func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }
 	s := &Sidecar{hub: newHub(zap.NewNop(), hubLeases, snapshot, nil, nil, func() {})}
@@ -39,13 +39,13 @@ func readBehindBurst(t *testing.T, burst int, last control.Event) (heard bool, a
 
 	start := time.Now()
 	// The reader takes ten lines a second, in virtual time.
-	for lines := bufio.NewScanner(worker); !heard && lines.Scan(); time.Sleep(100 * time.Millisecond) {
-		heard = strings.Contains(lines.Text(), last.Detail)
+	for lines := bufio.NewScanner(worker); !received && lines.Scan(); time.Sleep(100 * time.Millisecond) {
+		received = strings.Contains(lines.Text(), last.Detail)
 	}
-	return heard, time.Since(start)
+	return received, time.Since(start)
 }
 
-func TestSlowReaderHearsOfALossOrOfTheEndInTime(t *testing.T) {
+func TestSlowReaderGetsLossOrEOFInTime(t *testing.T) {
 	const stated = 15*time.Second + time.Second/2 // with the time for the lines in the socket
 	for name, c := range map[string]struct {
 		burst int
@@ -77,12 +77,12 @@ func TestSlowReaderKeepsItsStreamWhileNoLossWaits(t *testing.T) {
 
 func TestLossThatWasSentIsNeverOverdue(t *testing.T) {
 	q := newEventQueue(nil)
-	q.push(lineOf(newEvent(control.EventLost)), eventBacklog)
-	q.push(lineOf(newEvent(control.EventReleased)), eventBacklog)
+	q.push(newQueuedLine(newEvent(control.EventLost)), eventBacklog)
+	q.push(newQueuedLine(newEvent(control.EventReleased)), eventBacklog)
 
 	q.next()
 
-	for range lossBeats {
-		assert.False(t, q.beat())
+	for range maxLossDelayHeartbeats {
+		assert.False(t, q.countHeartbeat())
 	}
 }

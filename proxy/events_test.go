@@ -9,36 +9,36 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// TestReadersOfOneUserLeavePlacesToOthers: a worker that opens one connection after the other
+// TestReaderLimitIsPerUser: a worker that opens one connection after the other
 // does not keep the next one from hearing of its lease.
-func TestReadersOfOneUserLeavePlacesToOthers(t *testing.T) {
+func TestReaderLimitIsPerUser(t *testing.T) {
 	h := newHub(zap.NewNop(), 0, func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
 	const greedy, modest = 1001, 1002
 	for n := range maxReaders {
-		if _, ok := h.take(greedy, nil); !ok {
+		if _, ok := h.joinSocket(greedy, nil); !ok {
 			t.Fatalf("only %d readers", n)
 		}
 	}
-	if _, ok := h.take(greedy, nil); ok {
+	if _, ok := h.joinSocket(greedy, nil); ok {
 		t.Error("a user has more readers than there are places")
 	}
-	if _, ok := h.take(modest, nil); !ok {
+	if _, ok := h.joinSocket(modest, nil); !ok {
 		t.Error("another user has no place")
 	}
-	h.done(modest)
+	h.releaseSlot(modest)
 	for range maxReaders {
-		h.done(greedy)
+		h.releaseSlot(greedy)
 	}
-	if len(h.onSocket) != 0 {
-		t.Errorf("places that nobody has: %v", h.onSocket)
+	if len(h.readersByUID) != 0 {
+		t.Errorf("places that nobody has: %v", h.readersByUID)
 	}
 }
 
-func TestEachProcessOfALargePoolHasAPlace(t *testing.T) {
+func TestReaderLimitFitsLargePool(t *testing.T) {
 	h := newHub(zap.NewNop(), 0, func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }, nil, nil, nil)
 	const processes, mainProcess, supervisor = 1024, 1, 1
 	for n := range processes + mainProcess + supervisor {
-		if _, ok := h.take(1001, nil); !ok {
+		if _, ok := h.joinSocket(1001, nil); !ok {
 			t.Fatalf("only %d readers", n)
 		}
 	}

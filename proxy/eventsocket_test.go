@@ -83,7 +83,7 @@ func (h *connectedHub) expect(calls ...string) {
 	}
 }
 
-func TestLinesOfAWorkerThatHasClosedAreHeard(t *testing.T) {
+func TestMessagesAreHandledAfterWorkerCloses(t *testing.T) {
 	for name, end := range map[string]string{"with a newline": "\n", "without one": ""} {
 		t.Run(name, func(t *testing.T) {
 			h := newConnectedHub(t)
@@ -97,7 +97,7 @@ func TestLinesOfAWorkerThatHasClosedAreHeard(t *testing.T) {
 	}
 }
 
-func TestClosedConnectionFreesItsPlaceWithoutAnEvent(t *testing.T) {
+func TestClosedConnectionFreesReaderSlotWithoutEvent(t *testing.T) {
 	h := newConnectedHub(t)
 	h.accept()
 	_, err := bufio.NewReader(h.worker).ReadString('\n')
@@ -108,9 +108,9 @@ func TestClosedConnectionFreesItsPlaceWithoutAnEvent(t *testing.T) {
 	h.expect("gone", "served")
 }
 
-func TestLineThatWaitsEndsAfterItsWorkerHasClosed(t *testing.T) {
+func TestBlockedMessageHandlerIsCancelledAfterWorkerCloses(t *testing.T) {
 	h := newConnectedHub(t)
-	h.heard = func(ctx context.Context, _ leases.Conn, _ workerMessage) *control.Event {
+	h.onMessage = func(ctx context.Context, _ leases.Conn, _ workerMessage) *control.Event {
 		<-ctx.Done()
 		return nil
 	}
@@ -122,7 +122,7 @@ func TestLineThatWaitsEndsAfterItsWorkerHasClosed(t *testing.T) {
 	h.expect("gone", "served")
 }
 
-func TestWorkerThatDoesNotReadIsNotGone(t *testing.T) {
+func TestWorkerThatDoesNotReadStaysConnected(t *testing.T) {
 	for name, c := range map[string]struct {
 		events int
 		end    func(h *connectedHub)
@@ -132,7 +132,7 @@ func TestWorkerThatDoesNotReadIsNotGone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newConnectedHub(t)
-			h.stall = time.Second
+			h.writeTimeout = time.Second
 			require.NoError(t, h.sidecar.(*net.UnixConn).SetWriteBuffer(1))
 			h.accept()
 			h.workerSends(`{"alive":"before"}` + "\n")
@@ -165,7 +165,7 @@ func TestReaderThatKeepsReadingSurvivesABurst(t *testing.T) {
 			defer sidecar.Close()
 			h.stream(sidecar, r)
 		}()
-		remote, leave := h.follow(nil)
+		remote, leave := h.subscribe(nil)
 		defer leave()
 
 		const burst = 4 * hubLeases
@@ -175,7 +175,7 @@ func TestReaderThatKeepsReadingSurvivesABurst(t *testing.T) {
 		h.close()
 
 		for range 3 {
-			time.Sleep(eventStall - time.Second)
+			time.Sleep(eventWriteTimeout - time.Second)
 			_, err := worker.Read(make([]byte, 1))
 			require.NoError(t, err)
 		}

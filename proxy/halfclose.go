@@ -10,8 +10,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// halfClosedEvery is the pause between two checks whether a client that has closed its sending side still waits.
-const halfClosedEvery = 250 * time.Millisecond
+// halfClosePollInterval is the pause between two checks whether a client that has closed its sending side still waits.
+const halfClosePollInterval = 250 * time.Millisecond
 
 // serveHalfClosed lets a request go on while its client has closed only its sending side, as `nc -N` does. The HTTP server
 // cancels a request at the end of the input. That stays so for a client that has left: its write could wait in the sidecar,
@@ -23,7 +23,7 @@ func serveHalfClosed(next http.Handler) http.Handler {
 		defer cancel()
 		stop := context.AfterFunc(r.Context(), func() {
 			defer cancel()
-			for workers.HalfClosed(conn) && retry.Sleep(ctx, halfClosedEvery) {
+			for workers.HalfClosed(conn) && retry.Sleep(ctx, halfClosePollInterval) {
 				// The handler's return ends this loop, too.
 			}
 		})

@@ -18,20 +18,20 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// notProtected is the warning of a sidecar in observe mode.
-const notProtected = "observe mode: every write passes, nothing is protected"
+// observeModeWarning is the warning of a sidecar in observe mode.
+const observeModeWarning = "observe mode: every write passes, nothing is protected"
 
-// probeTime bounds one check of readiness.
-const probeTime = 3 * time.Second
+// probeTimeout bounds one check of readiness.
+const probeTimeout = 3 * time.Second
 
-// check runs all readiness checks.
-func (s *Sidecar) check(ctx context.Context) ([]control.Check, bool) {
+// checkReadiness runs all readiness checks.
+func (s *Sidecar) checkReadiness(ctx context.Context) ([]control.Check, bool) {
 	return s.addOwnChecks(s.checkServers(ctx))
 }
 
 // checkServers runs the checks of the servers concurrently.
 func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	out := make([]control.Check, len(s.opts.Checks))
 	var wg sync.WaitGroup
@@ -45,28 +45,28 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 			}
 			if err != nil {
 				e := leaseclient.AsError(err)
-				word := string(e.Code)
+				state := string(e.Code)
 				if cause := certs.Cause(err); cause != "" {
-					word = "unreachable: " + cause
+					state = "unreachable: " + cause
 				} else if e.Code == leaseclient.CodeInternal {
-					word = "unreachable"
+					state = "unreachable"
 				}
 				for _, cause := range []error{
 					leaseclient.ErrReplicas, leaseclient.ErrNoRoom, leaseclient.ErrNoWaitAOF, leaseclient.ErrNoWait,
 					leaseclient.ErrNeedsUpgrade, leaseclient.ErrForgotten, leaseclient.ErrRegistryBehind, leaseclient.ErrUnproved, leaseclient.ErrUser,
 				} {
 					if errors.Is(err, cause) {
-						word += ": " + cause.Error()
+						state += ": " + cause.Error()
 					}
 				}
-				out[i] = control.Check{Name: c.Name, State: word, Err: err}
+				out[i] = control.Check{Name: c.Name, State: state, Err: err}
 				if c.Remedy != nil && !s.opts.Observe {
 					out[i].Remedy = c.Remedy(err)
 				}
-			} else if err := c.Login.refusal(ctx); err != nil {
-				out[i] = control.Check{Name: c.Name, OK: !c.Login.Needed, State: control.LoginRefused, Err: err}
+			} else if err := c.Login.check(ctx); err != nil {
+				out[i] = control.Check{Name: c.Name, OK: !c.Login.Required, State: control.LoginRefused, Err: err}
 			} else {
-				out[i].Err = c.Login.neverReached()
+				out[i].Err = c.Login.unreachedError()
 			}
 			if couchclient.IsLockout(out[i].Err) {
 				out[i].State = control.LockedOut
@@ -101,7 +101,7 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 	}
 	service := control.Check{Name: "service", OK: true, State: "active"}
 	switch {
-	case s.ending():
+	case s.isShuttingDown():
 		service = control.Check{Name: "service", State: "shutting down"}
 	case s.leases.Passive():
 		service = control.Check{Name: "service", State: "passive"}
@@ -114,7 +114,7 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 				out[i].OK, out[i].Err, out[i].State = true, nil, out[i].State+", not needed in observe mode"
 			}
 		}
-		out = append(out, control.Check{Name: "protection", OK: true, State: notProtected})
+		out = append(out, control.Check{Name: "protection", OK: true, State: observeModeWarning})
 	}
 	ready := !slices.ContainsFunc(out, fails)
 	if ready {
@@ -134,7 +134,7 @@ func (s *Sidecar) adminHandler() http.Handler {
 			api.Respond(w, http.StatusMisdirectedRequest, map[string]string{"status": "this is another sidecar"})
 			return
 		}
-		checks, ready := s.check(r.Context())
+		checks, ready := s.checkReadiness(r.Context())
 		code := http.StatusOK
 		if !ready {
 			code = http.StatusServiceUnavailable
@@ -143,15 +143,15 @@ func (s *Sidecar) adminHandler() http.Handler {
 	}
 	mux.HandleFunc("GET /startupz", func(w http.ResponseWriter, r *http.Request) {
 		// Report the sidecar as started while it waits for its worker's restart, too.
-		if s.wasReady.Load() || s.handover.Needed() {
+		if s.wasReady.Load() || s.handover.NeedsRestart() {
 			api.Respond(w, http.StatusOK, map[string]string{"status": "started"})
 			return
 		}
 		probe(w, r)
 	})
 	mux.HandleFunc("GET /readyz", probe)
-	mux.HandleFunc("GET /worker/livez", s.workerAlive)
-	mux.HandleFunc("GET /worker/startupz", s.workerStarted)
+	mux.HandleFunc("GET /worker/livez", s.serveWorkerLiveness)
+	mux.HandleFunc("GET /worker/startupz", s.serveWorkerStartup)
 	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
 		api.Respond(w, http.StatusOK, map[string]string{"version": s.opts.Version})
 	})

@@ -20,13 +20,13 @@ import (
 
 // Bounds of the sidecar's HTTP servers.
 const (
-	headerTime = 10 * time.Second
-	idleTime   = 2 * time.Minute
-	maxHeaders = 64 << 10
-	// maxCouchHeaders is above the limit of the CouchDB adapter, whose refusal names that limit.
-	maxCouchHeaders = 1 << 20
-	// couchIdleTime is how long CouchDB itself waits for a connection's first or next request.
-	couchIdleTime = 5 * time.Minute
+	readHeaderTimeout = 10 * time.Second
+	idleTimeout       = 2 * time.Minute
+	maxHeaderBytes    = 64 << 10
+	// maxCouchHeaderBytes is above the limit of the CouchDB adapter, whose refusal names that limit.
+	maxCouchHeaderBytes = 1 << 20
+	// couchIdleTimeout is how long CouchDB itself waits for a connection's first or next request.
+	couchIdleTimeout = 5 * time.Minute
 )
 
 // server is one listener with the functions that run and stop it.
@@ -54,7 +54,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		}
 	}()
 	plain := func(ln net.Listener) net.Listener { return ln }
-	way := func(wrap func(net.Listener) net.Listener) func(net.Listener) net.Listener {
+	pausable := func(wrap func(net.Listener) net.Listener) func(net.Listener) net.Listener {
 		return func(ln net.Listener) net.Listener { return wrap(s.pausable(ln)) }
 	}
 	// Wrap connections below TLS, because the HTTP server must see the *tls.Conn itself.
@@ -68,7 +68,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 			return fmt.Errorf("%s: %w", setting, err)
 		}
 		s.mu.Lock()
-		s.bound[name] = ln.Addr().String()
+		s.addrs[name] = ln.Addr().String()
 		s.mu.Unlock()
 		for _, ln := range s.withIPv6(name, ln) {
 			if ln = wrap(ln); cert != nil {
@@ -85,9 +85,9 @@ func (s *Sidecar) listen() (servers []server, err error) {
 			return nil, fmt.Errorf("listen for %s: %w", name, err)
 		}
 		s.mu.Lock()
-		s.bound[name] = path
+		s.addrs[name] = path
 		s.mu.Unlock()
-		g := guarded{Listener: ln, log: s.log, workers: []int{s.opts.WorkerUID}}
+		g := uidListener{Listener: ln, log: s.log, workers: []int{s.opts.WorkerUID}}
 		if s.opts.Workers != nil {
 			g.workers = s.opts.Workers.UIDs()
 		}
@@ -97,7 +97,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	if err != nil {
 		return servers, err
 	}
-	servers = append(servers, s.httpServer("control", controlListener{ln, s.leases.Gone}, s.controlHandler()))
+	servers = append(servers, s.httpServer("control", controlListener{ln, s.leases.ConnClosed}, s.controlHandler()))
 	if ln, err = unix("events"); err != nil {
 		return servers, err
 	}
@@ -116,13 +116,13 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	}
 	if s.opts.Couch != nil {
 		serve := func(ln net.Listener) server { return s.httpServer("couch", ln, s.opts.Couch, s.handover.ConnState) }
-		if err = tcp("couch", s.opts.CouchListen, s.opts.CouchTLS, way(s.opts.Metrics.meter), serve); err != nil {
+		if err = tcp("couch", s.opts.CouchListen, s.opts.CouchTLS, pausable(s.opts.Metrics.meter), serve); err != nil {
 			return servers, err
 		}
 		s.opts.Metrics.watchConnections("couch", func() int { return int(s.opts.Metrics.conns.Load()) })
 	}
 	if s.opts.Rabbit != nil {
-		if err = tcp("amqp", s.opts.AMQPListen, s.opts.AMQPTLS, way(plain), s.rabbitServer); err != nil {
+		if err = tcp("amqp", s.opts.AMQPListen, s.opts.AMQPTLS, pausable(plain), s.rabbitServer); err != nil {
 			return servers, err
 		}
 		s.opts.Metrics.watchConnections("amqp", s.opts.Rabbit.Connections)
@@ -153,7 +153,7 @@ func (s *Sidecar) pausable(ln net.Listener) net.Listener {
 	}
 	enter := func() bool { return true }
 	if s.fixed != nil {
-		s.fixed.ListensAt(ln)
+		s.fixed.AddListener(ln)
 		enter = s.fixed.Connected
 	}
 	ln, run := s.handover.Listen(ln, enter)
@@ -164,23 +164,23 @@ func (s *Sidecar) pausable(ln net.Listener) net.Listener {
 // httpServer serves HTTP on a listener. states are called when a connection changes its state.
 func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, states ...func(net.Conn, http.ConnState)) server {
 	srv := &http.Server{
-		Handler: h, ReadHeaderTimeout: headerTime, IdleTimeout: idleTime, MaxHeaderBytes: maxHeaders, ConnContext: withConn,
+		Handler: h, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ConnContext: withConn,
 		ErrorLog: zap.NewStdLog(s.log.With(zap.String("listener", name))),
 		ConnState: func(c net.Conn, to http.ConnState) {
-			connState(c, to)
+			trackIdle(c, to)
 			for _, f := range states {
 				f(c, to)
 			}
 		},
 	}
 	if name == "couch" {
-		srv.Handler, srv.MaxHeaderBytes = serveHalfClosed(h), maxCouchHeaders
-		srv.ReadHeaderTimeout, srv.IdleTimeout = couchIdleTime, couchIdleTime
+		srv.Handler, srv.MaxHeaderBytes = serveHalfClosed(h), maxCouchHeaderBytes
+		srv.ReadHeaderTimeout, srv.IdleTimeout = couchIdleTimeout, couchIdleTimeout
 	}
 	v := server{
 		name: name, ln: ln,
 		serve: func() error {
-			if err := srv.Serve(s.patient(name, ln)); !errors.Is(err, http.ErrServerClosed) {
+			if err := srv.Serve(s.withAcceptRetry(name, ln)); !errors.Is(err, http.ErrServerClosed) {
 				return err
 			}
 			return nil
@@ -212,11 +212,11 @@ func (s *Sidecar) stopWrites(ctx context.Context, srv *http.Server) error {
 
 // rabbitServer serves AMQP.
 func (s *Sidecar) rabbitServer(ln net.Listener) server {
-	ln = notingListener{Listener: ln, used: &s.amqpUsed}
+	ln = usageListener{Listener: ln, used: &s.amqpUsed}
 	ctx, cancel := context.WithCancel(context.Background())
 	return server{
 		name: "amqp", ln: ln,
-		serve: func() error { return s.opts.Rabbit.Serve(ctx, s.patient("amqp", ln)) },
+		serve: func() error { return s.opts.Rabbit.Serve(ctx, s.withAcceptRetry("amqp", ln)) },
 		stop: func(end context.Context) error {
 			cancel()
 			return s.opts.Rabbit.Shutdown(end)
@@ -227,7 +227,7 @@ func (s *Sidecar) rabbitServer(ln net.Listener) server {
 // eventServer serves readers of events. It is stopped by closing the hub.
 func (s *Sidecar) eventServer(ln net.Listener) server {
 	var readers sync.WaitGroup
-	ln = s.patient("events", ln)
+	ln = s.withAcceptRetry("events", ln)
 	return server{
 		name: "events", ln: ln,
 		serve: func() error {
@@ -242,9 +242,9 @@ func (s *Sidecar) eventServer(ln net.Listener) server {
 				}
 				readers.Go(func() {
 					uid, err := peerUID(c)
-					may := s.withinUID(uid, err)
-					s.showsUp(nil, may)
-					s.hub.serve(c, uid, may)
+					allowed := s.leaseFilterForUID(uid, err)
+					s.recordWorkerActivity(nil, allowed)
+					s.hub.serve(c, uid, allowed)
 				})
 			}
 		},

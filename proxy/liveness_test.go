@@ -33,7 +33,7 @@ type client struct {
 }
 
 // connect opens one.
-func (r *running) connect(t *testing.T) *client {
+func (r *testSidecar) connect(t *testing.T) *client {
 	t.Helper()
 	c, err := net.Dial("unix", filepath.Join(r.dir, "control.sock"))
 	require.NoError(t, err)
@@ -65,7 +65,7 @@ type reader struct {
 	s *bufio.Scanner
 }
 
-func (r *running) reader(t *testing.T) *reader {
+func (r *testSidecar) reader(t *testing.T) *reader {
 	t.Helper()
 	c, err := net.Dial("unix", filepath.Join(r.dir, "events.sock"))
 	require.NoError(t, err)
@@ -94,13 +94,13 @@ func (r *reader) next(name string) control.Event {
 	return control.Event{}
 }
 
-// stored reports whether the store has a lease.
-func (r *running) stored(id string) bool {
+// isLeaseStored reports whether the store has a lease.
+func (r *testSidecar) isLeaseStored(id string) bool {
 	in, err := r.store.Inspect(context.Background(), leaseclient.InspectRequest{LeaseID: id, Deadline: newCall().Deadline})
 	return err == nil && in.Lease.State == leaseclient.StateActive
 }
 
-func TestRepetitionCannotTieALeaseToItsWorker(t *testing.T) {
+func TestRetriedAcquireCannotBindLeaseToWorker(t *testing.T) {
 	r := start(t)
 	first := r.connect(t)
 	id, _ := first.acquire(`{"target_id":"x","request_id":"one"}`)
@@ -131,15 +131,15 @@ func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 		t.Fatalf("%s, first %s", again, id)
 	}
 	_ = c.c.Close()
-	if other, _ := second.acquire(`{"target_id":"other"}`); other == "" || !r.stored(id) {
+	if other, _ := second.acquire(`{"target_id":"other"}`); other == "" || !r.isLeaseStored(id) {
 		t.Error("it ended with the first of two connections")
 	}
 	_ = second.c.Close()
 	e := events.next(control.EventLost)
 	assert.Equal(t, id, e.Lease.LeaseID, "%+v", e)
 	assert.Equal(t, leaseclient.LossWorkerGone, e.Reason, "%+v", e)
-	leasetest.EventuallyIn(t, 10*time.Second, "the lease is released", func() bool { return !r.stored(id) })
-	if !r.stored(kept) {
+	leasetest.EventuallyIn(t, 10*time.Second, "the lease is released", func() bool { return !r.isLeaseStored(id) })
+	if !r.isLeaseStored(kept) {
 		t.Error("an unbound lease ended with the connection")
 	}
 }
@@ -147,24 +147,24 @@ func TestLeaseEndsWithTheConnectionThatAcquiredIt(t *testing.T) {
 func TestBoundConnectionMayBeIdle(t *testing.T) {
 	for _, tc := range []struct{ keeps, idle bool }{{false, true}, {true, false}, {true, true}} {
 		near, far := net.Pipe()
-		c := &controlConn{Conn: near, gone: func(leases.Conn) {}}
-		c.keeps.Store(tc.keeps)
+		c := &controlConn{Conn: near, onClose: func(leases.Conn) {}}
+		c.hasBoundLease.Store(tc.keeps)
 		if tc.idle {
-			connState(c, http.StateIdle)
+			trackIdle(c, http.StateIdle)
 		}
-		may := tc.keeps && tc.idle
+		allowed := tc.keeps && tc.idle
 		require.NoError(t, c.SetReadDeadline(time.Now().Add(-time.Second)))
-		if may {
+		if allowed {
 			go func() { _, _ = far.Write([]byte("x")) }()
 		}
 		_, err := c.Read(make([]byte, 1))
-		assert.Equal(t, may, err == nil, "%+v: %v", tc, err)
+		assert.Equal(t, allowed, err == nil, "%+v: %v", tc, err)
 		_, _ = c.Close(), far.Close()
 	}
 }
 
-// TestBoundConnectionDoesNotHoldUpTheEnd: its server must see that it is idle.
-func TestBoundConnectionDoesNotHoldUpTheEnd(t *testing.T) {
+// TestBoundConnectionDoesNotDelayShutdown: its server must see that it is idle.
+func TestBoundConnectionDoesNotDelayShutdown(t *testing.T) {
 	logs, seen := observer.New(zap.WarnLevel)
 	r := start(t, func(o *setup) { o.Logger = zap.New(logs) })
 	id, code := r.connect(t).acquire(`{"target_id":"x","bind":"connection"}`)
@@ -205,7 +205,7 @@ func (s unsettledStore) Acquire(ctx context.Context, r leaseclient.AcquireReques
 	return a, err
 }
 
-func TestLeaseThatIsLostBeforeItsWorkerIsTold(t *testing.T) {
+func TestLeaseLostBeforeWorkerIsNotified(t *testing.T) {
 	g := &slowGate{asked: make(chan leaseclient.Ref, 1), done: make(chan struct{})}
 	r := start(t, g.use)
 	code := make(chan string, 1)
@@ -220,9 +220,9 @@ func TestLeaseThatIsLostBeforeItsWorkerIsTold(t *testing.T) {
 	}
 }
 
-// TestLeaseIsAcquiredAgainForTheWorkerThatItIsFor: one that has just started knows no
+// TestLeaseIsReacquiredOnlyForItsOwnWorker: one that has just started knows no
 // lease that it could speak of, and one that works on something else is not meant.
-func TestLeaseIsAcquiredAgainForTheWorkerThatItIsFor(t *testing.T) {
+func TestLeaseIsReacquiredOnlyForItsOwnWorker(t *testing.T) {
 	// The gate holds the first of four leases back until the reader is connected, so the reader cannot miss the loss.
 	g := &slowGate{asked: make(chan leaseclient.Ref, 4), done: make(chan struct{})}
 	r := start(t, func(o *setup) {
@@ -289,21 +289,21 @@ func TestWorkerMessages(t *testing.T) {
 	assert.Equal(t, leaseclient.CodeLost, e.Code, "%+v", e)
 }
 
-// awayForReleases is a store that cannot be reached for the first releases.
-type awayForReleases struct {
+// releaseOutageStore is a store that cannot be reached for the first releases.
+type releaseOutageStore struct {
 	leases.Store
 	left atomic.Int64
 }
 
-func (s *awayForReleases) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*leaseclient.Released, error) {
+func (s *releaseOutageStore) Release(ctx context.Context, r leaseclient.ReleaseRequest) (*leaseclient.Released, error) {
 	if s.left.Add(-1) >= 0 {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "release"}
 	}
 	return s.Store.Release(ctx, r)
 }
 
-func TestLeaseIsGivenBackWhenTheStoreIsThereAgain(t *testing.T) {
-	s := &awayForReleases{}
+func TestLeaseIsReleasedWhenStoreRecovers(t *testing.T) {
+	s := &releaseOutageStore{}
 	s.left.Store(2)
 	r := start(t, func(o *setup) {
 		s.Store = o.Store
@@ -312,31 +312,31 @@ func TestLeaseIsGivenBackWhenTheStoreIsThereAgain(t *testing.T) {
 	c := r.connect(t)
 	id, _ := c.acquire(`{"target_id":"x","bind":"connection"}`)
 	_ = c.c.Close()
-	leasetest.Eventually(t, "it is released", func() bool { return !r.stored(id) })
+	leasetest.Eventually(t, "it is released", func() bool { return !r.isLeaseStored(id) })
 }
 
-// TestWorkerThatTalksNonsenseIsHeardSlowly: each of its words is a line of the log, or an
+// TestInvalidWorkerMessagesAreThrottled: each of its words is a line of the log, or an
 // event that is synced to disk.
-func TestWorkerThatTalksNonsenseIsHeardSlowly(t *testing.T) {
+func TestInvalidWorkerMessagesAreThrottled(t *testing.T) {
 	logs, seen := observer.New(zap.InfoLevel)
 	r := start(t, func(o *setup) { o.Logger = zap.New(logs) })
 	events := r.reader(t)
 	start := time.Now()
-	for i := range 2 * idleBurst {
+	for i := range 2 * loggedMessageBurst {
 		_, _ = fmt.Fprintln(events.c, []string{"nonsense", `{"ack":"lease_of_nobody"}`}[i%2])
 	}
 	_, _ = fmt.Fprintln(events.c, `{"alive":"lease_of_nobody"}`)
 	for e := events.next(control.EventRefused); e.LeaseID == ""; e = events.next(control.EventRefused) {
 		continue
 	}
-	if took := time.Since(start); took < idleBurst*time.Second/idleRate*9/10 {
+	if took := time.Since(start); took < loggedMessageBurst*time.Second/loggedMessageRate*9/10 {
 		t.Errorf("%d words were heard within %v", seen.Len(), took)
 	}
 }
 
-// TestLeaseOfTheEnvironmentThatRunsOutWhileTheSidecarStarts: a store or a machine under load
+// TestFixedLeaseExpiresDuringStartup: a store or a machine under load
 // must not leave a sidecar that is never ready.
-func TestLeaseOfTheEnvironmentThatRunsOutWhileTheSidecarStarts(t *testing.T) {
+func TestFixedLeaseExpiresDuringStartup(t *testing.T) {
 	g := &slowGate{asked: make(chan leaseclient.Ref, 2), done: make(chan struct{})}
 	r := start(t, func(o *setup) {
 		id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "env", ActorName: "a"}.Normalize()

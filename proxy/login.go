@@ -9,11 +9,11 @@ import (
 )
 
 const (
-	// loginEvery is the pause after a login that was accepted.
-	loginEvery = time.Minute
-	// The pause after a refused login grows from loginFirst to loginEvery. The user may be created a moment after the sidecar has
+	// loginCheckInterval is the pause after a login that was accepted.
+	loginCheckInterval = time.Minute
+	// The pause after a refused login grows from loginBackoffMin to loginCheckInterval. The user may be created a moment after the sidecar has
 	// started, and servers lock out a user who fails often.
-	loginFirst = 2 * time.Second
+	loginBackoffMin = 2 * time.Second
 )
 
 // ErrLoginRefused is the error of a check whose server refuses the sidecar's credentials.
@@ -23,23 +23,23 @@ var ErrLoginRefused = errors.New("the server refuses the sidecar's login")
 type Login struct {
 	// Try logs in once. A refusal may come with its cause. After any other error the previous result still applies.
 	Try func(ctx context.Context) (refused bool, err error)
-	// Needed says that workers cannot work while the login is refused.
-	Needed bool
+	// Required says that workers cannot work while the login is refused.
+	Required bool
 
 	mu   sync.Mutex
 	next time.Time
-	// pause is zero unless the last result was a refusal.
-	pause time.Duration
+	// backoff is zero unless the last result was a refusal.
+	backoff time.Duration
 	// reached is set once the server has accepted or refused a login. failure is the error of the last try.
 	reached bool
-	failure error
-	// cause is the error that came with the last refusal.
-	cause error
+	lastErr error
+	// refusalErr is the error that came with the last refusal.
+	refusalErr error
 }
 
-// neverReached returns the error of the last try, as long as the server has never accepted or refused a login. Its port
+// unreachedError returns the error of the last try, as long as the server has never accepted or refused a login. Its port
 // may then belong to another kind of server.
-func (l *Login) neverReached() error {
+func (l *Login) unreachedError() error {
 	if l == nil {
 		return nil
 	}
@@ -48,48 +48,48 @@ func (l *Login) neverReached() error {
 	if l.reached {
 		return nil
 	}
-	return l.failure
+	return l.lastErr
 }
 
-// refresh makes the next check repeat a login that the server has accepted more than loginFirst ago.
+// refresh makes the next check repeat a login that the server has accepted more than loginBackoffMin ago.
 func (l *Login) refresh() {
 	if l == nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.pause == 0 && l.failure == nil && time.Until(l.next) < loginEvery-loginFirst {
+	if l.backoff == 0 && l.lastErr == nil && time.Until(l.next) < loginCheckInterval-loginBackoffMin {
 		l.next = time.Time{}
 	}
 }
 
-// refusal returns an error if the server has refused the last login. A nil Login is never refused.
-func (l *Login) refusal(ctx context.Context) error {
+// check returns an error if the server has refused the last login. A nil Login is never refused.
+func (l *Login) check(ctx context.Context) error {
 	if l == nil {
 		return nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !time.Now().Before(l.next) {
-		wait := loginEvery
+		wait := loginCheckInterval
 		refused, err := l.Try(ctx)
 		if refused {
-			l.cause, err = err, nil
+			l.refusalErr, err = err, nil
 		}
-		l.reached, l.failure = l.reached || err == nil, err
+		l.reached, l.lastErr = l.reached || err == nil, err
 		switch {
 		case err != nil:
-			wait = loginFirst
+			wait = loginBackoffMin
 		case refused:
-			l.pause = min(max(loginFirst, 3*l.pause), loginEvery)
-			wait = l.pause
+			l.backoff = min(max(loginBackoffMin, 3*l.backoff), loginCheckInterval)
+			wait = l.backoff
 		default:
-			l.pause = 0
+			l.backoff = 0
 		}
 		l.next = time.Now().Add(wait)
 	}
-	if l.pause == 0 {
+	if l.backoff == 0 {
 		return nil
 	}
-	return cmp.Or(l.cause, ErrLoginRefused)
+	return cmp.Or(l.refusalErr, ErrLoginRefused)
 }

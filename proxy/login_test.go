@@ -20,7 +20,7 @@ func TestLoginIsTriedRarelyAndFollowsTheServer(t *testing.T) {
 			tries, got := 0, false
 			l.Try = func(context.Context) (bool, error) { tries++; return step.refuses, step.err }
 			for range 61 {
-				got = l.refusal(t.Context()) != nil
+				got = l.check(t.Context()) != nil
 				time.Sleep(time.Second)
 			}
 			if got != step.want || tries > step.most {

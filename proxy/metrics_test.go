@@ -23,17 +23,17 @@ import (
 
 var update = flag.Bool("update", false, "write the table of metrics in docs/metrics.md")
 
-// described is one metric as it registers itself.
-type described struct{ name, help, labels string }
+// metricDesc is one metric as it registers itself.
+type metricDesc struct{ name, help, labels string }
 
 // metrics lists every metric of a sidecar, with those that have no values yet.
-func metrics(t *testing.T) []described {
+func metrics(t *testing.T) []metricDesc {
 	t.Helper()
 	m := NewMetrics("test")
 	m.watchJobs(func() []jobs.Status { return nil })
 	m.watchLeases(func() []leases.View { return nil }, func() int { return 0 }, func() int { return 0 })
 	m.watchBlocked(nil)
-	m.watchNames(nil)
+	m.watchWritesWithoutLeaseID(nil)
 	m.watchWaits(nil)
 	m.watchNoConsumer(nil)
 	m.WatchLog(nil)
@@ -47,27 +47,27 @@ func metrics(t *testing.T) []described {
 	// A description shows its parts in this text only.
 	parts := regexp.MustCompile(`^Desc\{fqName: "([^"]+)", help: "(.*)", unit: "[^"]*", constLabels: \{([^}]*)\}, variableLabels: \{([^}]*)\}\}$`)
 	constant := regexp.MustCompile(`="[^"]*"`)
-	var out []described
+	var out []metricDesc
 	for d := range ch {
 		p := parts.FindStringSubmatch(d.String())
 		if p == nil {
 			t.Fatalf("cannot read %s", d)
 		}
 		labels := strings.ReplaceAll(constant.ReplaceAllString(p[3], "")+p[4], ",", ", ")
-		out = append(out, described{p[1], strings.ReplaceAll(p[2], `\"`, `"`), labels})
+		out = append(out, metricDesc{p[1], strings.ReplaceAll(p[2], `\"`, `"`), labels})
 	}
-	slices.SortFunc(out, func(a, b described) int { return strings.Compare(a.name, b.name) })
+	slices.SortFunc(out, func(a, b metricDesc) int { return strings.Compare(a.name, b.name) })
 	return slices.Compact(out) // a metric with constant labels is described once for each value
 }
 
-// named finds the metrics in expressions.
-func named(text string) []string {
+// metricNamesIn finds the metrics in expressions.
+func metricNamesIn(text string) []string {
 	return regexp.MustCompile(`\b(?:fencerider|process|go)_[a-z_]+\b`).FindAllString(text, -1)
 }
 
 // exists reports whether a name in an expression is a metric's, or a histogram's part.
-func exists(all []described, name string) bool {
-	return slices.ContainsFunc(all, func(d described) bool {
+func exists(all []metricDesc, name string) bool {
+	return slices.ContainsFunc(all, func(d metricDesc) bool {
 		part, _ := strings.CutPrefix(name, d.name)
 		return d.name == name || strings.HasSuffix(d.name, "_seconds") && slices.Contains([]string{"_bucket", "_count", "_sum"}, part)
 	})
@@ -86,7 +86,7 @@ func TestDashboardNamesMetricsThatExistAndAllOfThem(t *testing.T) {
 	all, shown := metrics(t), map[string]bool{}
 	for _, p := range board.Panels {
 		for _, target := range p.Targets {
-			names := named(target.Expr)
+			names := metricNamesIn(target.Expr)
 			if ofBroker := strings.Contains(target.Expr, "rabbitmq_queue_messages{"); len(names) == 0 && !ofBroker {
 				t.Errorf("%s: %s names no metric", p.Title, target.Expr)
 			}
@@ -120,7 +120,7 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 	all := metrics(t)
 	for _, g := range file.Groups {
 		for _, r := range g.Rules {
-			names := named(r.Expr)
+			names := metricNamesIn(r.Expr)
 			ofBroker := strings.Contains(r.Expr, "rabbitmq_queue_messages{")
 			isExplained := r.Record != "" || r.Annotations["summary"] != "" && r.Annotations["description"] != ""
 			if len(names) == 0 && !ofBroker || !isExplained {
@@ -136,7 +136,7 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 			}
 		}
 	}
-	leasetest.Needs(t, "promtool", "--version")
+	leasetest.RequireTool(t, "promtool", "--version")
 	for _, args := range [][]string{{"check", "rules", "../deploy/prometheus/fencerider.rules.yaml"}, {"test", "rules", "../deploy/testdata/rules_test.yaml"}} {
 		if out, err := exec.Command("promtool", args...).CombinedOutput(); err != nil {
 			t.Errorf("promtool %s: %v\n%s", args[0], err, out)

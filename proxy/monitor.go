@@ -11,44 +11,44 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// monitorEvery is the pause between two checks of the servers.
-const monitorEvery = 15 * time.Second
+// monitorInterval is the pause between two checks of the servers.
+const monitorInterval = 15 * time.Second
 
-// remindEvery is the pause between two warnings about not being protected.
-const remindEvery = 5 * time.Minute
+// observeWarningInterval is the pause between two warnings about not being protected.
+const observeWarningInterval = 5 * time.Minute
 
-// recheckAfter is the pause after a first check at which a server has failed. Somebody may be watching the start.
-const recheckAfter = time.Second
+// startupRecheckDelay is the pause after a first check at which a server has failed. Somebody may be watching the start.
+const startupRecheckDelay = time.Second
 
 // monitor checks the servers until ctx ends. It logs their failures, and updates the metrics of the checks and the quarantine.
 func (s *Sidecar) monitor(ctx context.Context) {
-	reminded, log, checkFormat := time.Now(), newReadiness(s.log, s.opts.Checks), s.opts.CheckFormat
-	failsAtStart := slices.ContainsFunc(s.tally(ctx, log), func(c control.Check) bool { return c.Err != nil })
-	if failsAtStart && retry.Sleep(ctx, recheckAfter) {
-		s.tally(ctx, log)
+	reminded, log, checkFormat := time.Now(), newReadinessLogger(s.log, s.opts.Checks), s.opts.CheckFormat
+	failsAtStart := slices.ContainsFunc(s.runChecks(ctx, log), func(c control.Check) bool { return c.Err != nil })
+	if failsAtStart && retry.Sleep(ctx, startupRecheckDelay) {
+		s.runChecks(ctx, log)
 	}
-	for ; ctx.Err() == nil; s.tally(ctx, log) {
+	for ; ctx.Err() == nil; s.runChecks(ctx, log) {
 		s.measureStore(ctx)
 		if checkFormat != nil && checkFormat(ctx) == nil {
 			checkFormat = nil
 		}
-		if !retry.Sleep(ctx, monitorEvery) {
+		if !retry.Sleep(ctx, monitorInterval) {
 			return
 		}
-		if s.opts.Observe && time.Since(reminded) > remindEvery {
+		if s.opts.Observe && time.Since(reminded) > observeWarningInterval {
 			reminded = time.Now()
-			s.log.Warn(notProtected)
+			s.log.Warn(observeModeWarning)
 		}
 	}
 }
 
-// tally runs the checks once, and returns their results.
-func (s *Sidecar) tally(ctx context.Context, log *readiness) []control.Check {
-	checks, _ := s.check(ctx)
+// runChecks runs the checks once, and returns their results.
+func (s *Sidecar) runChecks(ctx context.Context, log *readinessLogger) []control.Check {
+	checks, _ := s.checkReadiness(ctx)
 	if ctx.Err() != nil {
 		return nil
 	}
-	log.tell(ctx, checks)
+	log.logChanges(ctx, checks)
 	for _, c := range checks {
 		ok := 0.0
 		if c.OK {
@@ -64,13 +64,13 @@ func (s *Sidecar) measureStore(ctx context.Context) {
 	if s.opts.StoreMemory != nil {
 		// Ignore an error: the checks already report an unreachable store.
 		if m, err := s.opts.StoreMemory(ctx); err == nil {
-			s.opts.Metrics.storeFull.Set(m.Share())
+			s.opts.Metrics.storeMemoryRatio.Set(m.Share())
 		}
 	}
-	if s.opts.Aside != nil {
-		n, err := s.opts.Aside(ctx)
+	if s.opts.CountQuarantined != nil {
+		n, err := s.opts.CountQuarantined(ctx)
 		if err == nil {
-			s.opts.Metrics.aside.Set(float64(n))
+			s.opts.Metrics.quarantined.Set(float64(n))
 		} else if ctx.Err() == nil {
 			s.log.Debug("quarantined writes could not be counted", zap.Error(err))
 		}

@@ -13,21 +13,21 @@ import (
 )
 
 const (
-	// consumerEvery is the pause between two checks whether the worker has a consumer.
-	consumerEvery = 500 * time.Millisecond
-	// probeShare bounds the time between two probes of the broker, to one part in so many of the time that is counted.
+	// consumerCheckInterval is the pause between two checks whether the worker has a consumer.
+	consumerCheckInterval = 500 * time.Millisecond
+	// brokerProbeDivisor bounds the time between two probes of the broker, to one part in so many of the time that is counted.
 	// An outage that falls between two probes is counted, too.
-	probeShare = 10
-	// shownFrom is the shortest time without a consumer that is shown. A worker needs a moment to start or to reconnect.
-	shownFrom = 2 * time.Second
-	// stoppedFrom is the time without a consumer from which the sidecar's state is "no consumer"
+	brokerProbeDivisor = 10
+	// minReportedNoConsumer is the shortest time without a consumer that is shown. A worker needs a moment to start or to reconnect.
+	minReportedNoConsumer = 2 * time.Second
+	// noConsumerStateAfter is the time without a consumer from which the sidecar's state is "no consumer"
 	// instead of "ready". It is long enough that an ordinary restart of the worker doesn't show.
-	stoppedFrom = 20 * time.Second
+	noConsumerStateAfter = 20 * time.Second
 )
 
-// noConsumer measures how long the worker has had neither a consumer nor a job, and has not polled. Only the time between two
+// noConsumerTimer measures how long the worker has had neither a consumer nor a job, and has not polled. Only the time between two
 // successful probes of the broker counts. Its methods are safe for concurrent use, but there must be only one call of run.
-type noConsumer struct {
+type noConsumerTimer struct {
 	// consuming is [Rabbit.Consuming]. reachable probes the broker.
 	consuming func() bool
 	reachable func(context.Context) bool
@@ -35,44 +35,44 @@ type noConsumer struct {
 	expected func(seen bool) bool
 
 	counted atomic.Int64
-	// restarted is set by reset, until run has noticed that.
-	restarted atomic.Bool
+	// resetPending is set by reset, until run has noticed that.
+	resetPending atomic.Bool
 }
 
-// time returns the time that has been counted.
-func (n *noConsumer) time() time.Duration {
-	if n.restarted.Load() {
+// elapsed returns the time that has been counted.
+func (n *noConsumerTimer) elapsed() time.Duration {
+	if n.resetPending.Load() {
 		return 0
 	}
 	return time.Duration(n.counted.Load())
 }
 
-// shown returns the time for the status and the metric.
-func (n *noConsumer) shown() time.Duration {
-	if d := n.time(); d >= shownFrom {
+// reported returns the time for the status and the metric.
+func (n *noConsumerTimer) reported() time.Duration {
+	if d := n.elapsed(); d >= minReportedNoConsumer {
 		return d
 	}
 	return 0
 }
 
 // reset gives a new worker the whole time.
-func (n *noConsumer) reset() { n.restarted.Store(true) }
+func (n *noConsumerTimer) reset() { n.resetPending.Store(true) }
 
 // run counts until ctx ends, and calls onCount after each step. It counts steps and not the clock's time, so a pause of the
 // whole machine costs the worker nothing.
-func (n *noConsumer) run(ctx context.Context, onCount func()) {
+func (n *noConsumerTimer) run(ctx context.Context, onCount func()) {
 	var seen, reached bool
 	var unprobed time.Duration
-	for retry.Sleep(ctx, consumerEvery) {
+	for retry.Sleep(ctx, consumerCheckInterval) {
 		consuming := n.consuming()
 		seen = seen || consuming
-		if consuming || n.restarted.Load() || !n.expected(seen) {
+		if consuming || n.resetPending.Load() || !n.expected(seen) {
 			n.counted.Store(0)
-			n.restarted.Store(false)
+			n.resetPending.Store(false)
 			reached, unprobed = false, 0
 			continue
 		}
-		if unprobed += consumerEvery; unprobed < min(max(n.time()/probeShare, time.Second), monitorEvery) {
+		if unprobed += consumerCheckInterval; unprobed < min(max(n.elapsed()/brokerProbeDivisor, time.Second), monitorInterval) {
 			continue
 		}
 		before := reached
@@ -91,7 +91,7 @@ func (s *Sidecar) watchConsumers(ctx context.Context) {
 	}
 	n := &s.noConsumer
 	n.consuming, n.reachable, n.expected = s.opts.Rabbit.Consuming, s.brokerReachable, s.expectsConsumer
-	n.run(ctx, s.releaseWithoutConsumer)
+	n.run(ctx, s.releaseIfNoConsumer)
 }
 
 // expectsConsumer reports whether the worker should have a consumer. A sidecar that has just started knows that only from
@@ -112,44 +112,44 @@ func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 	if i < 0 {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	check := s.opts.Checks[i]
 	probe := check.Probe
 	if s.opts.NoConsumerTimeout > 0 {
 		probe = check.Handshake
 	}
-	return probe(ctx) == nil && (check.Login.refusal(ctx) == nil || !check.Login.Needed)
+	return probe(ctx) == nil && (check.Login.check(ctx) == nil || !check.Login.Required)
 }
 
-// lacksConsumer reports whether the worker must be restarted for want of a consumer. Observe mode disturbs no worker.
-func (s *Sidecar) lacksConsumer() bool {
+// noConsumerTimedOut reports whether the worker must be restarted for want of a consumer. Observe mode disturbs no worker.
+func (s *Sidecar) noConsumerTimedOut() bool {
 	limit := s.opts.NoConsumerTimeout
-	return limit > 0 && !s.opts.Observe && s.noConsumer.time() >= limit
+	return limit > 0 && !s.opts.Observe && s.noConsumer.elapsed() >= limit
 }
 
 // hasStoppedConsuming reports whether the worker has received jobs with leases, and has since been
-// without a consumer for [stoppedFrom]. A worker that only publishes has never received such a job.
+// without a consumer for [noConsumerStateAfter]. A worker that only publishes has never received such a job.
 func (s *Sidecar) hasStoppedConsuming() bool {
-	return s.noConsumer.time() >= stoppedFrom && len(s.jobs.Queues()) > 0
+	return s.noConsumer.elapsed() >= noConsumerStateAfter && len(s.jobs.Queues()) > 0
 }
 
-// releaseWithoutConsumer releases the fixed lease of a worker that lacks a consumer, so that a standby can take over.
+// releaseIfNoConsumer releases the fixed lease of a worker that lacks a consumer, so that a standby can take over.
 // As after any loss of that lease, the worker must then be restarted.
-func (s *Sidecar) releaseWithoutConsumer() {
-	if s.fixed == nil || !s.lacksConsumer() {
+func (s *Sidecar) releaseIfNoConsumer() {
+	if s.fixed == nil || !s.noConsumerTimedOut() {
 		return
 	}
 	if ref, held := s.leases.Held(s.fixed.Identity()); held {
-		s.log.Warn("the lease is released, since "+handover.NoConsumer, zap.String("target_id", ref.Identity.TargetID))
-		s.leases.WorkerSilent(ref.LeaseID)
+		s.log.Warn("the lease is released, since "+handover.CauseNoConsumer, zap.String("target_id", ref.Identity.TargetID))
+		s.leases.ReleaseForSilentWorker(ref.LeaseID)
 		s.noConsumer.reset() // the next lease can come before the next check
 	}
 }
 
-// newWorker is called when nothing of the previous worker is left.
-func (s *Sidecar) newWorker() {
-	s.jobs.NewWorker()
+// onNewWorker is called when nothing of the previous worker is left.
+func (s *Sidecar) onNewWorker() {
+	s.jobs.RecordNewWorker()
 	s.opts.OnNewWorker()
 	s.noConsumer.reset()
 }

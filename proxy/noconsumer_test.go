@@ -16,15 +16,15 @@ import (
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
-// watchedWorker is a [noConsumer] whose worker and broker obey the test.
+// watchedWorker is a [noConsumerTimer] whose worker and broker obey the test.
 type watchedWorker struct {
-	noConsumer
+	noConsumerTimer
 	consumes, brokerDown atomic.Bool
 	probes               atomic.Int64
 }
 
-// measuring runs a test in virtual time. The worker is expected to consume once it has done so, and has just stopped.
-func measuring(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
+// withWatchedWorker runs a test in virtual time. The worker is expected to consume once it has done so, and has just stopped.
+func withWatchedWorker(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
 	bubble.Test(t, func(t *testing.T) {
 		m := &watchedWorker{}
 		m.consuming, m.expected = m.consumes.Load, func(seen bool) bool { return seen }
@@ -35,7 +35,7 @@ func measuring(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
 		defer stop()
 		group.Go(func() { m.run(ctx, func() {}) })
 		time.Sleep(time.Hour)
-		assert.Zero(t, m.time(), "a worker that only publishes")
+		assert.Zero(t, m.elapsed(), "a worker that only publishes")
 		m.consumes.Store(true)
 		time.Sleep(time.Hour + time.Millisecond)
 		assert.Zero(t, m.probes.Load(), "the broker is probed only while time is counted")
@@ -45,42 +45,42 @@ func measuring(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
 }
 
 func TestTimeWithoutAConsumerIsNeverCountedTooHigh(t *testing.T) {
-	measuring(t, func(t *testing.T, m *watchedWorker) {
+	withWatchedWorker(t, func(t *testing.T, m *watchedWorker) {
 		for passed := time.Second; passed < time.Hour; passed += time.Second {
 			time.Sleep(time.Second)
-			assert.LessOrEqual(t, m.time(), passed)
-			assert.GreaterOrEqual(t, m.time(), passed-min(passed/probeShare, monitorEvery)-2*time.Second)
+			assert.LessOrEqual(t, m.elapsed(), passed)
+			assert.GreaterOrEqual(t, m.elapsed(), passed-min(passed/brokerProbeDivisor, monitorInterval)-2*time.Second)
 		}
 		assert.Less(t, m.probes.Load(), int64(300))
 	})
 }
 
 func TestOutageOfTheBrokerDoesNotCountAsTimeWithoutAConsumer(t *testing.T) {
-	measuring(t, func(t *testing.T, m *watchedWorker) {
+	withWatchedWorker(t, func(t *testing.T, m *watchedWorker) {
 		time.Sleep(10 * time.Second)
-		before := m.time()
+		before := m.elapsed()
 
 		m.brokerDown.Store(true)
 		time.Sleep(time.Hour)
-		assert.Equal(t, before, m.time())
+		assert.Equal(t, before, m.elapsed())
 
 		m.brokerDown.Store(false)
 		time.Sleep(5 * time.Second)
-		assert.InDelta(t, 3.5, (m.time() - before).Seconds(), 0.5)
+		assert.InDelta(t, 3.5, (m.elapsed() - before).Seconds(), 0.5)
 	})
 }
 
-func TestConsumerOrNewWorkerStartsTheCountAgain(t *testing.T) {
-	measuring(t, func(t *testing.T, m *watchedWorker) {
+func TestConsumerOrNewWorkerResetsTimer(t *testing.T) {
+	withWatchedWorker(t, func(t *testing.T, m *watchedWorker) {
 		time.Sleep(time.Minute)
 		m.reset()
-		assert.Zero(t, m.time())
+		assert.Zero(t, m.elapsed())
 		time.Sleep(10 * time.Second)
-		assert.InDelta(t, 9, m.shown().Seconds(), 1)
+		assert.InDelta(t, 9, m.reported().Seconds(), 1)
 
 		m.consumes.Store(true)
-		time.Sleep(consumerEvery)
-		assert.Zero(t, m.time())
+		time.Sleep(consumerCheckInterval)
+		assert.Zero(t, m.elapsed())
 	})
 }
 
@@ -98,8 +98,8 @@ func TestReacquiredLeaseGetsTheWholeTimeWithoutAConsumer(t *testing.T) {
 	leasetest.Eventually(t, "the lease is held", held)
 	r.noConsumer.counted.Store(int64(time.Minute))
 
-	r.releaseWithoutConsumer()
+	r.releaseIfNoConsumer()
 
 	leasetest.Eventually(t, "the lease is released", func() bool { return !held() })
-	assert.Zero(t, r.noConsumer.time())
+	assert.Zero(t, r.noConsumer.elapsed())
 }

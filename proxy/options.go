@@ -112,8 +112,8 @@ type Options struct {
 	ErrorTypesOnly bool
 	// StopConsumers stops the consumers that take messages for a lost lease.
 	StopConsumers bool
-	// Drain bounds the wait for accepted commits at shutdown, and Shutdown bounds the whole shutdown.
-	Drain, Shutdown time.Duration
+	// DrainTimeout bounds the wait for accepted commits at shutdown, and Shutdown bounds the whole shutdown.
+	DrainTimeout, ShutdownTimeout time.Duration
 
 	Listeners
 	Health
@@ -124,8 +124,8 @@ type Options struct {
 	// Audit records every request.
 	Audit   *audit.Log
 	Metrics *Metrics
-	// Names counts the writes that name no lease. It may be nil.
-	Names *fence.NameWatch
+	// LeaseIDs counts the writes that name no lease. It may be nil.
+	LeaseIDs *fence.LeaseIDMonitor
 	// Recent has the latest refusals and losses, and Budget is the memory of the adapters. The status shows both.
 	Recent *Recent
 	Budget *budget.Budget
@@ -158,8 +158,8 @@ type Health struct {
 	Probes Probes
 	// StoreMemory returns how full the lease store is. It may be nil.
 	StoreMemory func(ctx context.Context) (leaseclient.Memory, error)
-	// Aside counts the locks of the namespace that have quarantined commits. It may be nil.
-	Aside func(ctx context.Context) (int, error)
+	// CountQuarantined counts the locks of the namespace that have quarantined commits. It may be nil.
+	CountQuarantined func(ctx context.Context) (int, error)
 	// Releases are the releases that wait for the registry. It may be nil.
 	Releases Releases
 	// CheckFormat, if set, warns of a namespace that needs an upgrade. It is called until it has succeeded once.
@@ -202,10 +202,10 @@ type Child struct {
 	Started <-chan struct{}
 	// Stopping is closed when a signal asks the worker to end. The sidecar's own shutdown follows the worker's exit.
 	Stopping <-chan struct{}
-	// Ended is closed when the worker has exited. Its lease is not released before that. If the worker runs for
+	// Exited is closed when the worker has exited. Its lease is not released before that. If the worker runs for
 	// longer than Time, its lease is left to expire.
-	Ended <-chan struct{}
-	Time  time.Duration
+	Exited      <-chan struct{}
+	GracePeriod time.Duration
 }
 
 // CouchAdapter serves the workers' requests for CouchDB.

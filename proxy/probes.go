@@ -21,22 +21,22 @@ const probeHeader = "Fencerider-Probe"
 type Probes struct {
 	// Token is the secret that the pod's manifest gives to both the sidecar and the probes.
 	Token string
-	// Unproved trusts the kubelet's User-Agent if there is no token. The manifests of released versions need that.
-	Unproved bool
+	// TrustUserAgent trusts the kubelet's User-Agent if there is no token. The manifests of released versions need that.
+	TrustUserAgent bool
 }
 
-// kubelet reports whether a request is a probe of the kubelet, and when it was sent. Other requests say nothing about the
+// kubeletProbe reports whether a request is a probe of the kubelet, and when it was sent. Other requests say nothing about the
 // worker's container.
-func (s *Sidecar) kubelet(r *http.Request) (sent time.Time, ok bool) {
+func (s *Sidecar) kubeletProbe(r *http.Request) (sent time.Time, ok bool) {
 	c, _ := r.Context().Value(connKey{}).(*net.TCPConn)
 	if c == nil || !strings.HasPrefix(r.UserAgent(), "kube-probe/") {
 		return time.Time{}, false
 	}
 	probes := s.opts.Probes
 	if probes.Token != "" && subtle.ConstantTimeCompare([]byte(r.Header.Get(probeHeader)), []byte(probes.Token)) == 1 {
-		return handover.LastHeard(c), true
+		return handover.LastReceived(c), true
 	}
-	trusted := probes.Token == "" && probes.Unproved
+	trusted := probes.Token == "" && probes.TrustUserAgent
 	s.probeWarning.Do(func() {
 		text := "a probe of the worker lacks the sidecar's token and is ignored: it restarts no worker"
 		if trusted {
@@ -44,26 +44,26 @@ func (s *Sidecar) kubelet(r *http.Request) (sent time.Time, ok bool) {
 		}
 		s.log.Warn(text, zap.String("from", r.RemoteAddr), zap.String("remedy", "run `fencerider inject` on the workload, or upgrade its chart"))
 	})
-	return handover.LastHeard(c), trusted
+	return handover.LastReceived(c), trusted
 }
 
-// workerAlive is the liveness probe of the worker's container: it fails while the worker must
+// serveWorkerLiveness is the liveness probe of the worker's container: it fails while the worker must
 // be restarted and the lease for the next one is held.
-func (s *Sidecar) workerAlive(w http.ResponseWriter, r *http.Request) {
-	if sent, ok := s.kubelet(r); ok && !s.handover.Alive(sent) {
+func (s *Sidecar) serveWorkerLiveness(w http.ResponseWriter, r *http.Request) {
+	if sent, ok := s.kubeletProbe(r); ok && !s.handover.HandleLivenessProbe(sent) {
 		api.Respond(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: it has lost its lease or its consumer"})
 		return
 	}
 	api.Respond(w, http.StatusOK, map[string]string{"status": "alive"})
 }
 
-// workerStarted is the startup probe of the worker's container. It never fails.
-func (s *Sidecar) workerStarted(w http.ResponseWriter, r *http.Request) {
-	if sent, ok := s.kubelet(r); ok {
-		if !s.handover.Needed() {
+// serveWorkerStartup is the startup probe of the worker's container. It never fails.
+func (s *Sidecar) serveWorkerStartup(w http.ResponseWriter, r *http.Request) {
+	if sent, ok := s.kubeletProbe(r); ok {
+		if !s.handover.NeedsRestart() {
 			s.noConsumer.reset() // otherwise the handover does that
 		}
-		s.handover.Started(sent)
+		s.handover.HandleStartupProbe(sent)
 	}
 	api.Respond(w, http.StatusOK, map[string]string{"status": "started"})
 }

@@ -65,7 +65,7 @@ func newCall() leaseclient.Call {
 }
 
 // endLease releases a lease behind the back of the sidecar.
-func (r *running) endLease(t *testing.T, leaseID string) {
+func (r *testSidecar) endLease(t *testing.T, leaseID string) {
 	t.Helper()
 	in, err := r.store.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: leaseID, Deadline: newCall().Deadline})
 	require.NoError(t, err, "inspect the lease")
@@ -84,8 +84,8 @@ func (g *gate) Open() int                     { return 0 }
 func (g *gate) Blocked() []fence.Blocked      { return nil }
 func (g *gate) Drain(context.Context) error   { return nil }
 
-// running is a sidecar with its store.
-type running struct {
+// testSidecar is a sidecar with its store.
+type testSidecar struct {
 	*Sidecar
 	store *valkeystore.Store
 	link  *leasetest.Link
@@ -103,22 +103,22 @@ type setup struct {
 func (s setup) withLeases() Options {
 	o := s.Options
 	o.Leases = leases.NewManager(leases.Options{
-		Store: o.Waits.Noting(o.Store), Settler: o.Gate, State: o.State, Owner: o.Owner, Audit: audit.Leases{Log: o.Audit, Owner: o.Owner},
-		Pool:  leases.PoolOptions{Wait: 10 * time.Second, Idle: 5 * time.Second, Hold: 10 * time.Minute, Ceiling: 24 * time.Hour, Pause: time.Minute},
-		Clock: leaseclient.SystemClock(), Logger: o.Logger, Deadline: o.API.Deadline, Drain: o.Drain, MaxLeases: o.API.MaxLeases,
-		Settle: s.Settle, Expiring: s.Expiring, FirstHeartbeat: s.HeartbeatFirst,
+		Store: o.Waits.WrapStore(o.Store), Settler: o.Gate, State: o.State, Owner: o.Owner, Audit: audit.LeaseRecorder{Log: o.Audit, Owner: o.Owner},
+		Pool:  leases.PoolOptions{Wait: 10 * time.Second, Idle: 5 * time.Second, MaxHold: 10 * time.Minute, MaxLifetime: 24 * time.Hour, ReacquirePause: time.Minute},
+		Clock: leaseclient.SystemClock(), Logger: o.Logger, Deadline: o.API.Deadline, DrainTimeout: o.DrainTimeout, MaxLeases: o.API.MaxLeases,
+		SettleTimeout: s.Settle, ExpiryWarning: s.Expiring, FirstHeartbeat: s.HeartbeatFirst,
 	})
-	o.Jobs = jobs.New(jobs.Options{Pool: o.Leases, Waiter: o.Owner.InstanceID, Hold: 10 * time.Minute, Logger: o.Logger})
+	o.Jobs = jobs.New(jobs.Options{Pool: o.Leases, Waiter: o.Owner.InstanceID, JobTimeout: 10 * time.Minute, Logger: o.Logger})
 	return o
 }
 
 // start runs a sidecar until the test ends.
-func start(t *testing.T, mod ...func(*setup)) *running {
+func start(t *testing.T, mod ...func(*setup)) *testSidecar {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "fr") //nolint:usetesting // the path of a unix socket must be short
 	require.NoError(t, err)
 	store, link := newStore(t)
-	r := &running{store: store, link: link, dir: filepath.Join(dir, "s")}
+	r := &testSidecar{store: store, link: link, dir: filepath.Join(dir, "s")}
 	identity := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", ActorName: "a"}
 	owner := leaseclient.Owner{PrincipalID: "prn", ClientID: "c", CredentialID: "k", InstanceID: "i"}
 	o := setup{HeartbeatFirst: time.Minute, Settle: 15 * time.Second, Options: Options{
@@ -129,8 +129,8 @@ func start(t *testing.T, mod ...func(*setup)) *running {
 			Classes: []string{"default"}, Deadline: 5 * time.Second, DeadlineCeiling: time.Minute,
 			Rate: 50, Burst: 100, Concurrency: 256, MaxLeases: 10_000,
 		},
-		Listeners: Listeners{CouchListen: "127.0.0.1:0", AdminListen: "127.0.0.1:0", SocketDir: r.dir, SocketMode: 0o600},
-		Drain:     10 * time.Second, Shutdown: 20 * time.Second,
+		Listeners:    Listeners{CouchListen: "127.0.0.1:0", AdminListen: "127.0.0.1:0", SocketDir: r.dir, SocketMode: 0o600},
+		DrainTimeout: 10 * time.Second, ShutdownTimeout: 20 * time.Second,
 		Audit: audit.New(audit.Options{Logger: zap.NewNop()}), Metrics: NewMetrics("test"), Recent: NewRecent(), Logger: zap.NewNop(), Version: "test",
 	}}
 	for _, m := range mod {
@@ -162,7 +162,7 @@ func start(t *testing.T, mod ...func(*setup)) *running {
 }
 
 // post sends a request to the control socket.
-func (r *running) post(t *testing.T, path, body string, header ...string) (int, map[string]any) {
+func (r *testSidecar) post(t *testing.T, path, body string, header ...string) (int, map[string]any) {
 	t.Helper()
 	tr := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
 		return net.Dial("unix", filepath.Join(r.dir, "control.sock"))
@@ -182,9 +182,9 @@ func (r *running) post(t *testing.T, path, body string, header ...string) (int, 
 	return res.StatusCode, m
 }
 
-// TestObserveModeNeverEndsOverALease: it is on the way to the stores, which nothing
+// TestObserveModeNeverExitsBecauseOfLease: it is on the way to the stores, which nothing
 // may close.
-func TestObserveModeNeverEndsOverALease(t *testing.T) {
+func TestObserveModeNeverExitsBecauseOfLease(t *testing.T) {
 	logs, seen := observer.New(zap.DebugLevel)
 	var other *leaseclient.Acquired
 	r := start(t, func(o *setup) {
@@ -194,7 +194,7 @@ func TestObserveModeNeverEndsOverALease(t *testing.T) {
 		other, err = o.Store.Acquire(t.Context(), req)
 		require.NoError(t, err)
 		o.Observe, o.Logger = true, zap.New(logs)
-		o.Fixed = &fixedtarget.Lease{Request: req, AtOnce: true, Wait: time.Millisecond, OnLoss: fixedtarget.OnLossExit}
+		o.Fixed = &fixedtarget.Lease{Request: req, FailOnConflict: true, AcquireTimeout: time.Millisecond, OnLoss: fixedtarget.OnLossExit}
 	})
 	events := r.reader(t)
 	// The second attempt comes after the wait of the fixed target has ended.
@@ -230,9 +230,9 @@ func (s *slowRenewals) Renew(ctx context.Context, r leaseclient.RenewRequest) (*
 	return s.Store.Renew(ctx, r)
 }
 
-// TestLeasesAreTakenUpSideBySide: one that takes its time must neither let the others
+// TestLeasesAreResumedConcurrently: one that takes its time must neither let the others
 // run out nor fall out of the state file, should this process be killed as well.
-func TestLeasesAreTakenUpSideBySide(t *testing.T) {
+func TestLeasesAreResumedConcurrently(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
 	file, err := state.Open(path, "ns")
 	require.NoError(t, err)
@@ -300,7 +300,7 @@ func TestEnvelopes(t *testing.T) {
 	code, m = r.post(t, "/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, lease["lease_id"]))
 	assert.Equal(t, 200, code, "%v", m)
 	assert.Equal(t, "lease_released", m["code"], "%v", m)
-	r.link.Down(true)
+	r.link.SetDown(true)
 	code, m = r.post(t, "/v1/leases/acquire", `{"target_id":"x"}`)
 	text := fmt.Sprint(m)
 	assert.Equal(t, 503, code, "%v", m)
@@ -319,7 +319,7 @@ func TestEnvelopes(t *testing.T) {
 	}
 }
 
-func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
+func TestEventsArriveInOrderAndSlowReadersAreDropped(t *testing.T) {
 	r := start(t)
 	c, err := net.Dial("unix", filepath.Join(r.dir, "events.sock"))
 	require.NoError(t, err)
@@ -365,7 +365,7 @@ func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
 	require.Equal(t, "renewal_rejected", e["reason"], "%v", e)
 	require.Equal(t, "lease_lost", e["code"], "%v", e)
 	require.Equal(t, id, l["lease_id"], "%v", e)
-	if _, ok := r.leases.Named(id); !ok {
+	if _, ok := r.leases.ByID(id); !ok {
 		t.Error("a lost lease is not presented any more")
 	}
 
@@ -377,7 +377,7 @@ func TestEventsTellInOrderAndDropSlowReaders(t *testing.T) {
 	for range r.hub.backlog + 20*eventBacklog {
 		r.hub.publish(pad)
 	}
-	if testutil.ToFloat64(r.opts.Metrics.dropped) == 0 {
+	if testutil.ToFloat64(r.opts.Metrics.droppedStreams) == 0 {
 		t.Error("a reader that never reads was waited for")
 	}
 	assert.NoError(t, r.stop())
@@ -478,7 +478,7 @@ func TestPassiveIsACheckThatPasses(t *testing.T) {
 	}{{"/passive", 0}, {"/active", 1}} {
 		code, m := r.post(t, step.path, "")
 		require.Equal(t, 200, code, "%s: %v", step.path, m)
-		r.tally(context.Background(), newReadiness(zap.NewNop(), nil))
+		r.runChecks(context.Background(), newReadinessLogger(zap.NewNop(), nil))
 		if got := gauge(); got != step.want {
 			t.Errorf("after %s the check has the value %v", step.path, got)
 		}

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
-// readyEvery is the pause between two checks whether a queue worker can be served.
-const readyEvery = 100 * time.Millisecond
+// readyPollInterval is the pause between two checks whether a queue worker can be served.
+const readyPollInterval = 100 * time.Millisecond
 
 // restartError ends a sidecar so that its supervisor restarts the worker with it. Its value is the cause. The exit code is
 // that of a lost lease.
@@ -35,42 +35,42 @@ func (s *Sidecar) hasQueueWorker() bool {
 
 // beginQueueWorker replies to a supervisor when its worker may start. With a workers file, no supervisor speaks for all workers.
 func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *control.Event {
-	s.queue.Leave(conn)
-	if s.opts.Workers == nil && !s.queue.Begin(ctx) {
+	s.queueWorker.Leave(conn)
+	if s.opts.Workers == nil && !s.queueWorker.Begin(ctx) {
 		return nil
 	}
-	for !s.ending() {
-		if _, ready := s.check(ctx); ready {
+	for !s.isShuttingDown() {
+		if _, ready := s.checkReadiness(ctx); ready {
 			s.knowsJobs.Store(true)
 			s.noConsumer.reset()
 			e := newEvent(control.EventStart)
 			return &e
 		}
-		if !retry.Sleep(ctx, readyEvery) {
+		if !retry.Sleep(ctx, readyPollInterval) {
 			return nil
 		}
 	}
 	return nil
 }
 
-// supervises handles a supervisor's message that it runs a queue worker. A worker that is older than this process is restarted, unless
+// registerSupervisor handles a supervisor's message that it runs a queue worker. A worker that is older than this process is restarted, unless
 // a state file says which jobs it had.
-func (s *Sidecar) supervises(conn leases.Conn) *control.Event {
+func (s *Sidecar) registerSupervisor(conn leases.Conn) *control.Event {
 	if s.fixed != nil || s.opts.Observe {
 		return nil
 	}
 	if s.opts.Workers == nil {
-		s.queue.Join(conn)
+		s.queueWorker.Join(conn)
 	}
-	if s.knowsJobs.Load() && !s.handover.Needed() {
+	if s.knowsJobs.Load() && !s.handover.NeedsRestart() {
 		return nil
 	}
 	e := newEvent(control.EventRestart)
 	return &e
 }
 
-// readerGone is called when a reader of events has closed its sending side.
-func (s *Sidecar) readerGone(conn leases.Conn) {
-	s.leases.Gone(conn)
-	s.queue.Leave(conn)
+// onReaderDisconnect is called when a reader of events has closed its sending side.
+func (s *Sidecar) onReaderDisconnect(conn leases.Conn) {
+	s.leases.ConnClosed(conn)
+	s.queueWorker.Leave(conn)
 }

@@ -10,36 +10,36 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// readiness logs each failure of a check once, and again if its cause changes or it ends.
-type readiness struct {
+// readinessLogger logs each failure of a check once, and again if its cause changes or it ends.
+type readinessLogger struct {
 	log *zap.Logger
 	// servers are the checks that can explain their errors.
 	servers []Check
 	// started is set by the first call of tell. A sidecar that has just started need not be ready.
 	started  bool
-	failures map[string]failure
+	failures map[string]checkFailure
 	now      func() time.Time
 }
 
-// failure is a logged failure of a check.
-type failure struct {
+// checkFailure is a logged failure of a check.
+type checkFailure struct {
 	since time.Time
 	cause string
 }
 
-func newReadiness(log *zap.Logger, servers []Check) *readiness {
-	return &readiness{log: log, servers: servers, failures: make(map[string]failure), now: time.Now}
+func newReadinessLogger(log *zap.Logger, servers []Check) *readinessLogger {
+	return &readinessLogger{log: log, servers: servers, failures: make(map[string]checkFailure), now: time.Now}
 }
 
-// tell logs the checks that have started or stopped failing since the last call.
-func (r *readiness) tell(ctx context.Context, checks []control.Check) {
+// logChanges logs the checks that have started or stopped failing since the last call.
+func (r *readinessLogger) logChanges(ctx context.Context, checks []control.Check) {
 	if !r.started {
 		r.started = true
 		return
 	}
 	for _, c := range checks {
 		if !c.OK || c.Err != nil {
-			r.failed(ctx, c)
+			r.logFailure(ctx, c)
 		} else if f, failing := r.failures[c.Name]; failing {
 			delete(r.failures, c.Name)
 			r.log.Info("ready again", zap.String("check", c.Name), zap.Duration("after", r.now().Sub(f.since).Round(time.Millisecond)))
@@ -47,8 +47,8 @@ func (r *readiness) tell(ctx context.Context, checks []control.Check) {
 	}
 }
 
-// failed logs a failure, unless the last line about the check had the same cause.
-func (r *readiness) failed(ctx context.Context, c control.Check) {
+// logFailure logs a failure, unless the last line about the check had the same cause.
+func (r *readinessLogger) logFailure(ctx context.Context, c control.Check) {
 	cause, remedy := r.explain(ctx, c)
 	last, failing := r.failures[c.Name]
 	if failing && last.cause == cause || ctx.Err() != nil {
@@ -57,7 +57,7 @@ func (r *readiness) failed(ctx context.Context, c control.Check) {
 	if !failing {
 		last.since = r.now()
 	}
-	r.failures[c.Name] = failure{last.since, cause}
+	r.failures[c.Name] = checkFailure{last.since, cause}
 	message, fields := "not ready", []zap.Field{zap.String("check", c.Name), zap.String("state", c.State)}
 	if c.OK {
 		message, fields = "the sidecar cannot log in to a server", fields[:1]
@@ -72,7 +72,7 @@ func (r *readiness) failed(ctx context.Context, c control.Check) {
 }
 
 // explain returns the cause of a failure and its remedy. Either may be empty.
-func (r *readiness) explain(ctx context.Context, c control.Check) (cause, remedy string) {
+func (r *readinessLogger) explain(ctx context.Context, c control.Check) (cause, remedy string) {
 	i := slices.IndexFunc(r.servers, func(s Check) bool { return s.Name == c.Name && s.Explain != nil })
 	switch {
 	case i >= 0:

@@ -14,15 +14,15 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-func TestReadinessIsToldOnceForEachCause(t *testing.T) {
+func TestReadinessIsLoggedOncePerCause(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	explain := func(_ context.Context, err error) (string, string) { return err.Error(), "mend it" }
-	r := newReadiness(zap.New(core), []Check{{Name: "couchdb", Explain: explain}})
+	r := newReadinessLogger(zap.New(core), []Check{{Name: "couchdb", Explain: explain}})
 	now := time.Unix(1000, 0)
 	r.now = func() time.Time { return now }
 	down, password := errors.New("down"), errors.New("password")
 	for _, err := range []error{down, nil, down, down, password, nil, nil} {
-		r.tell(t.Context(), []control.Check{{Name: "couchdb", OK: err == nil, State: "unreachable", Err: err}, {Name: "service", OK: true}})
+		r.logChanges(t.Context(), []control.Check{{Name: "couchdb", OK: err == nil, State: "unreachable", Err: err}, {Name: "service", OK: true}})
 		now = now.Add(15 * time.Second)
 	}
 	var got []string

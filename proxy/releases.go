@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// releasesTime is how long a shutdown waits for the registry. It is half of the time that Docker gives a container to stop.
-const releasesTime = 5 * time.Second
+// releaseFlushTimeout is how long a shutdown waits for the registry. It is half of the time that Docker gives a container to stop.
+const releaseFlushTimeout = 5 * time.Second
 
 // Releases are the releases that the lease store has accepted and the registry has not taken yet. A release waits up to one
 // second for the registry, and then continues in the background. Releases of up to 100,000 locks can wait. A shutdown logs a
@@ -18,7 +18,7 @@ type Releases interface {
 	FinishReleases(ctx context.Context) error
 }
 
-func (s *Sidecar) untoldReleases() int {
+func (s *Sidecar) pendingReleases() int {
 	if s.opts.Releases == nil {
 		return 0
 	}
@@ -26,7 +26,7 @@ func (s *Sidecar) untoldReleases() int {
 }
 
 func (s *Sidecar) finishReleases(ctx context.Context) error {
-	if s.untoldReleases() == 0 {
+	if s.pendingReleases() == 0 {
 		return nil
 	}
 	return s.opts.Releases.FinishReleases(ctx)

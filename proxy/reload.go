@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// laggardsTime bounds the search for the sidecars that a reload has left behind.
-const laggardsTime = 2 * time.Second
+// stalePolicyTimeout bounds the search for the sidecars that a reload has left behind.
+const stalePolicyTimeout = 2 * time.Second
 
 // apiReload reads the policy and the certificates again.
 func (s *Sidecar) apiReload(w http.ResponseWriter, r *http.Request) {
@@ -27,13 +27,13 @@ func (s *Sidecar) apiReload(w http.ResponseWriter, r *http.Request) {
 	}
 	isPolicy := func(f control.Reloaded) bool { return f.Name == control.PolicyFile && f.OK }
 	if i := slices.IndexFunc(out.Reloaded, isPolicy); i >= 0 {
-		out.Reloaded[i].Warnings = append(out.Reloaded[i].Warnings, s.warnOfLaggards(r.Context())...)
+		out.Reloaded[i].Warnings = append(out.Reloaded[i].Warnings, s.stalePolicyWarnings(r.Context())...)
 	}
 	api.Respond(w, code, out)
 }
 
-// warnOfLaggards names the other sidecars that still run a policy which this one has replaced.
-func (s *Sidecar) warnOfLaggards(ctx context.Context) []string {
+// stalePolicyWarnings names the other sidecars that still run a policy which this one has replaced.
+func (s *Sidecar) stalePolicyWarnings(ctx context.Context) []string {
 	if s.opts.Why == nil || s.opts.ReplacedPolicies == nil {
 		return nil
 	}
@@ -41,13 +41,13 @@ func (s *Sidecar) warnOfLaggards(ctx context.Context) []string {
 	if len(replaced) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, laggardsTime)
+	ctx, cancel := context.WithTimeout(ctx, stalePolicyTimeout)
 	defer cancel()
 	list, err := s.opts.Why.Sidecars(ctx)
 	if err != nil {
 		return []string{"the lease store does not say whether other sidecars still run the previous policy"}
 	}
-	return why.WarnOfLaggards(list, why.Reload{
+	return why.StalePolicyWarnings(list, why.Reload{
 		Instance: s.opts.Owner.InstanceID,
 		Replaced: replaced,
 		Queues:   s.jobs.Queues(),

@@ -14,9 +14,9 @@ import (
 // shutdown ends the sidecar in named phases. Each phase has a time limit. A phase that exceeds it is logged, and the next phase begins.
 // Nothing is lost by that: accepted writes are in the commit log, and other sidecars finish them.
 func (s *Sidecar) shutdown(servers []server, stopGate func()) {
-	all, cancel := context.WithTimeout(context.Background(), s.opts.Shutdown+s.opts.Child.Time)
+	all, cancel := context.WithTimeout(context.Background(), s.opts.ShutdownTimeout+s.opts.Child.GracePeriod)
 	defer cancel()
-	outlived := false
+	workerStillRunning := false
 	by := func(names ...string) []server {
 		var out []server
 		for _, v := range servers {
@@ -33,37 +33,37 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		limit time.Duration
 		run   func(ctx context.Context) error
 	}{
-		{"unready", s.opts.Shutdown, func(context.Context) error {
+		{"unready", s.opts.ShutdownTimeout, func(context.Context) error {
 			s.mu.Lock()
-			s.end = true
+			s.shuttingDown = true
 			s.mu.Unlock()
 			s.jobs.RecordShutdown()
 			return nil
 		}},
-		{"tell workers", s.opts.Shutdown, func(context.Context) error {
+		{"tell workers", s.opts.ShutdownTimeout, func(context.Context) error {
 			s.hub.publish(newEvent(control.EventShuttingDown))
 			return nil
 		}},
-		{"wait for the worker", s.opts.Child.Time, func(ctx context.Context) error {
+		{"wait for the worker", s.opts.Child.GracePeriod, func(ctx context.Context) error {
 			defer s.graceOver.Store(true)
 			select {
-			case <-s.opts.Child.Ended:
+			case <-s.opts.Child.Exited:
 				return nil
 			case <-ctx.Done():
-				outlived = true
+				workerStillRunning = true
 				return ctx.Err()
 			}
 		}},
-		{"forward what the worker has sent", min(s.opts.Child.Time, s.opts.Drain), s.flush},
-		{"stop accepting", s.opts.Drain, func(ctx context.Context) error {
+		{"forward what the worker has sent", min(s.opts.Child.GracePeriod, s.opts.DrainTimeout), s.flush},
+		{"stop accepting", s.opts.DrainTimeout, func(ctx context.Context) error {
 			// A write that waits for another holder would use up the time of all.
-			s.leases.EndPool()
+			s.leases.StopPool()
 			return s.stopAll(ctx, by("couch", "amqp"))
 		}},
-		{"finish accepted commits", s.opts.Drain, s.opts.Gate.Drain},
+		{"finish accepted commits", s.opts.DrainTimeout, s.opts.Gate.Drain},
 		{"release leases", s.opts.API.Deadline, func(ctx context.Context) error {
-			if outlived {
-				return errOutlived
+			if workerStillRunning {
+				return errWorkerStillRunning
 			}
 			s.leases.ReleaseAll(ctx)
 			return nil
@@ -73,8 +73,8 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 			stopGate()
 			return s.stopAll(ctx, by("control", "api", "admin", "events"))
 		}},
-		{"write releases to the registry", min(s.opts.Drain, releasesTime), s.finishReleases},
-		{"finish reads", s.opts.Drain, func(ctx context.Context) (err error) {
+		{"write releases to the registry", min(s.opts.DrainTimeout, releaseFlushTimeout), s.finishReleases},
+		{"finish reads", s.opts.DrainTimeout, func(ctx context.Context) (err error) {
 			for _, v := range by("couch") {
 				err = errors.Join(err, v.finish(ctx))
 			}
@@ -104,13 +104,13 @@ func (s *Sidecar) flush(ctx context.Context) error {
 	return s.opts.Rabbit.Flush(ctx)
 }
 
-// errOutlived is the reason why leases are not released at shutdown: the worker has not exited in time.
-var errOutlived = errors.New("the worker still runs, its leases are left to expire")
+// errWorkerStillRunning is the reason why leases are not released at shutdown: the worker has not exited in time.
+var errWorkerStillRunning = errors.New("the worker still runs, its leases are left to expire")
 
-// abortTime is how long a server may take to close its connections after its phase has timed out.
-const abortTime = 500 * time.Millisecond
+// abortTimeout is how long a server may take to close its connections after its phase has timed out.
+const abortTimeout = 500 * time.Millisecond
 
-// stopAll stops several servers at the same time. A server that is still cleaning up abortTime after
+// stopAll stops several servers at the same time. A server that is still cleaning up abortTimeout after
 // the end of ctx is left to finish in the background, so that the leases are still released in time.
 func (s *Sidecar) stopAll(ctx context.Context, servers []server) (err error) {
 	results := make(chan error, len(servers))
@@ -124,7 +124,7 @@ func (s *Sidecar) stopAll(ctx context.Context, servers []server) (err error) {
 		case result := <-results:
 			err, left = cmp.Or(err, result), left-1
 		case <-timedOut:
-			timedOut, tooLate = nil, time.After(abortTime)
+			timedOut, tooLate = nil, time.After(abortTimeout)
 		case <-tooLate:
 			return ctx.Err()
 		}

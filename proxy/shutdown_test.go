@@ -25,8 +25,8 @@ func (g *undrainedGate) Drain(context.Context) error {
 	return nil
 }
 
-// askToQuit returns a reader that has heard of the shutdown.
-func (r *running) askToQuit(t *testing.T) *reader {
+// requestQuit returns a reader that has heard of the shutdown.
+func (r *testSidecar) requestQuit(t *testing.T) *reader {
 	t.Helper()
 	events := r.reader(t)
 	code, _ := r.post(t, "/quitquitquit", "")
@@ -35,12 +35,12 @@ func (r *running) askToQuit(t *testing.T) *reader {
 	return events
 }
 
-func TestHeartbeatsGoOnDuringASlowShutdown(t *testing.T) {
+func TestHeartbeatsContinueDuringSlowShutdown(t *testing.T) {
 	t.Parallel()
-	slowWorker := start(t, func(o *setup) { o.Child = Child{Ended: t.Context().Done(), Time: time.Hour} })
+	slowWorker := start(t, func(o *setup) { o.Child = Child{Exited: t.Context().Done(), GracePeriod: time.Hour} })
 	slowWrites := start(t, func(o *setup) { o.Gate = &undrainedGate{drained: t.Context().Done()} })
 
-	for _, events := range []*reader{slowWorker.askToQuit(t), slowWrites.askToQuit(t)} {
+	for _, events := range []*reader{slowWorker.requestQuit(t), slowWrites.requestQuit(t)} {
 		events.next(control.EventHeartbeat)
 	}
 }
@@ -49,10 +49,10 @@ func TestWorkerGetsLeasesUntilItsGraceIsOver(t *testing.T) {
 	worker, exit := context.WithCancel(t.Context())
 	defer exit()
 	r := start(t, func(o *setup) {
-		o.Child = Child{Ended: worker.Done(), Time: time.Hour}
+		o.Child = Child{Exited: worker.Done(), GracePeriod: time.Hour}
 		o.Gate = &undrainedGate{drained: t.Context().Done()}
 	})
-	r.askToQuit(t)
+	r.requestQuit(t)
 
 	leaseID, code := r.connect(t).acquire(`{"target_id":"last"}`)
 	require.NotEmpty(t, leaseID, code)
@@ -64,12 +64,12 @@ func TestWorkerGetsLeasesUntilItsGraceIsOver(t *testing.T) {
 	assert.EqualValues(t, leaseclient.CodeUnavailable, code)
 }
 
-func TestWorkerHearsOfItsTimeLimitDuringItsGrace(t *testing.T) {
+func TestWorkerIsNotifiedOfTimeoutDuringGracePeriod(t *testing.T) {
 	t.Parallel()
 	r := start(t, func(o *setup) {
-		o.Child, o.Expiring = Child{Ended: t.Context().Done(), Time: time.Hour}, time.Minute
+		o.Child, o.Expiring = Child{Exited: t.Context().Done(), GracePeriod: time.Hour}, time.Minute
 	})
-	events := r.askToQuit(t)
+	events := r.requestQuit(t)
 
 	leaseID, code := r.connect(t).acquire(`{"target_id":"short","ttl_ms":10000,"maximum_lifetime_ms":10000}`)
 

@@ -60,26 +60,26 @@ func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 	return ln, nil
 }
 
-// own reports whether a user is the sidecar's own or root, who may do everything on its sockets.
-func own(uid int) bool { return uid == 0 || uid == os.Getuid() }
+// isOwnerOrRoot reports whether a user is the sidecar's own or root, who may do everything on its sockets.
+func isOwnerOrRoot(uid int) bool { return uid == 0 || uid == os.Getuid() }
 
-// guarded accepts only processes of this user, of root, and of the workers' users. The file mode of the socket alone
+// uidListener accepts only processes of this user, of root, and of the workers' users. The file mode of the socket alone
 // could admit others by mistake.
-type guarded struct {
+type uidListener struct {
 	net.Listener
 	log     *zap.Logger
 	workers []int
 }
 
 // Accept implements [net.Listener].
-func (g guarded) Accept() (net.Conn, error) {
+func (g uidListener) Accept() (net.Conn, error) {
 	for {
 		c, err := g.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
 		uid, err := peerUID(c)
-		if err == nil && (own(uid) || slices.Contains(g.workers, uid)) {
+		if err == nil && (isOwnerOrRoot(uid) || slices.Contains(g.workers, uid)) {
 			return c, nil
 		}
 		g.log.Warn("refused another user's process on a socket", zap.Int("uid", uid), zap.Error(err))

@@ -48,17 +48,17 @@ func (s *Sidecar) mode() string {
 func (s *Sidecar) unprotected() []string {
 	out := []string{}
 	if s.opts.Observe {
-		out = append(out, notProtected)
+		out = append(out, observeModeWarning)
 	}
 	return append(out, s.opts.Policy().Unprotected()...)
 }
 
-// warnOfUnprotected logs one line if any write passes without a lease. It is a warning only if nothing needs a lease. Most
+// warnIfUnprotected logs one line if any write passes without a lease. It is a warning only if nothing needs a lease. Most
 // policies let some writes pass on purpose, and the adapters warn of a write that passes for want of a rule when it comes.
-func (s *Sidecar) warnOfUnprotected() {
+func (s *Sidecar) warnIfUnprotected() {
 	switch {
 	case s.opts.Observe:
-		s.log.Warn(notProtected)
+		s.log.Warn(observeModeWarning)
 	case len(s.unprotected()) == 0:
 	case s.opts.Policy().NeedsNoLease():
 		s.log.Warn("no rule of the policy asks for a lease, so nothing is fenced")
@@ -67,20 +67,20 @@ func (s *Sidecar) warnOfUnprotected() {
 	}
 }
 
-// statusNow collects the status.
-func (s *Sidecar) statusNow(ctx context.Context) control.Status {
-	status := s.statusWith(s.checkServers(ctx))
+// currentStatus collects the status.
+func (s *Sidecar) currentStatus(ctx context.Context) control.Status {
+	status := s.buildStatus(s.checkServers(ctx))
 	status.PolicyEdited = s.isPolicyEdited(ctx)
 	return status
 }
 
-// statusWith collects the status without a call to any server.
-func (s *Sidecar) statusWith(servers []control.Check) control.Status {
+// buildStatus collects the status without a call to any server.
+func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 	checks, ready := s.addOwnChecks(servers)
 	out := control.Status{
 		Status: "success", Version: s.opts.Version, Instance: s.opts.Owner.InstanceID, Ready: ready, Passive: s.leases.Passive(),
 		Mode: s.mode(), Checks: checks,
-		Leases: []control.HeldLease{}, Jobs: s.jobStatus(), CommitsOpen: s.opts.Gate.Open(), Unprotected: s.unprotected(), Acknowledged: s.hub.acknowledged(),
+		Leases: []control.HeldLease{}, Jobs: s.jobStatus(), CommitsOpen: s.opts.Gate.Open(), Unprotected: s.unprotected(), Acknowledged: s.hub.recentAcks(),
 	}
 	for _, k := range s.leases.All() {
 		out.Leases = append(out.Leases, control.HeldLease{
@@ -90,11 +90,11 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	}
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
 	out.CallTimes = s.opts.Metrics.Calls.lastMinute()
-	out.Waiting = cmp.Or(longestWait(out), s.jobs.Awaited())
-	out.NoConsumerMS = s.noConsumer.shown().Milliseconds()
+	out.Waiting = cmp.Or(longestWait(out), s.jobs.WaitDetail())
+	out.NoConsumerMS = s.noConsumer.reported().Milliseconds()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
-	out.ReleasesWaiting = s.untoldReleases()
-	out.LostResults, out.Hints = s.jobs.LostResults(), s.jobs.Hints()
+	out.ReleasesWaiting = s.pendingReleases()
+	out.LostResults, out.Hints = s.jobs.DroppedResults(), s.jobs.Hints()
 	if len(out.LostResults) > 0 {
 		out.LostTotal = out.LostResults[0].Number
 	}
@@ -104,12 +104,12 @@ func (s *Sidecar) statusWith(servers []control.Check) control.Status {
 	interrupted := s.opts.Crashes.Jobs()
 	out.Interrupted = interrupted[:min(len(interrupted), maxFailingShown)]
 	out.InterruptedTotal = len(interrupted)
-	out.GivenUp, out.GivenUpTotal = s.jobs.GivenUpJobs()
-	out.UnnamedWrites = new(s.opts.Names.Unnamed())
-	out.LatestUnnamed = s.opts.Names.LatestUnnamed()
+	out.GivenUp, out.GivenUpTotal = s.jobs.MaxRequeuesJobs()
+	out.UnnamedWrites = new(s.opts.LeaseIDs.MissingIDCount())
+	out.LatestUnnamed = s.opts.LeaseIDs.LatestMissingID()
 	out.OriginAlerts = s.jobs.OriginAlerts()
 	out.Unleased = s.opts.Recent.unleasedJobs()
-	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.show()
+	out.Refusals, out.Losses, out.Verdicts = s.opts.Recent.snapshot()
 	return out
 }
 
@@ -128,20 +128,20 @@ func longestWait(v control.Status) string {
 	if longest.AgeMS < time.Second.Milliseconds() {
 		return ""
 	}
-	return "has waited " + display.Span(longest.AgeMS) + " for " + longest.Identity.TargetID
+	return "has waited " + display.Duration(longest.AgeMS) + " for " + longest.Identity.TargetID
 }
 
 // apiStatus responds with the status as JSON.
 func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet {
 		w.Header().Set("Allow", http.MethodGet)
-		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeMethodNotAllowed, Op: "status"})
+		api.WriteError(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeMethodNotAllowed, Op: "status"})
 		return
 	}
 	for _, c := range s.opts.Checks {
 		c.Login.refresh() // an operator may just have changed a password
 	}
-	api.Respond(w, http.StatusOK, s.statusNow(r.Context()))
+	api.Respond(w, http.StatusOK, s.currentStatus(r.Context()))
 }
 
 //go:embed status.html statusfleet.html statusruns.html
@@ -150,8 +150,8 @@ var pageFiles embed.FS
 // page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
 // question has a page of its own.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
-	"seconds": display.Span, "join": strings.Join, "count": display.Count, "ending": why.Ending, "reason": why.Reason, "chart": chartOf,
-	"exactly": exactSpan, "word": display.ShellWord,
+	"seconds": display.Duration, "join": strings.Join, "count": display.Count, "ending": why.OutcomeText, "reason": why.Reason, "chart": chartOf,
+	"exactly": preciseDuration, "word": display.ShellWord,
 	"waitNote":      func() string { return why.WaitNote },
 	"resendAdvice":  func() string { return why.ResendAdvice },
 	"keylessAdvice": func() string { return crashloop.KeylessAdvice },
@@ -178,7 +178,7 @@ type pageView struct {
 	Failed     why.Recent
 	FleetKinds kindChart
 	// Kinds has the times of this sidecar alone.
-	Kinds []kindTimes
+	Kinds []kindDurations
 	// Key and Answer are a question to `why`, and its answer.
 	Key    string
 	Answer pageAnswer
@@ -195,14 +195,14 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	read := s.readOverview(r.Context())
-	v := pageView{Status: s.statusWith(read.servers), Holders: read.holders}
+	v := pageView{Status: s.buildStatus(read.servers), Holders: read.holders}
 	v.PolicyEdited = read.policyEdited
 	s.setHeadline(&v, read.fleet)
 	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
 	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
-	v.Kinds = s.opts.Metrics.Runs.slowest()
-	v.Lost, v.Released = s.opts.Recent.ends()
+	v.Kinds = s.opts.Metrics.Attempts.slowestKinds()
+	v.Lost, v.Released = s.opts.Recent.endedLeases()
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
 	if s.maySeeFleet(r) {
 		v.Fleet = &read.fleet
@@ -221,7 +221,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if !query.Has("paused") {
-		v.Refresh = int(pageReadPause.Seconds())
+		v.Refresh = int(pageCacheTTL.Seconds())
 	}
 	s.render(w, http.StatusOK, page.Name(), v)
 }
@@ -246,7 +246,7 @@ func (s *Sidecar) serveAnswer(w http.ResponseWriter, r *http.Request, key string
 
 // render responds with one of the page's templates.
 func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageView) {
-	v.Now = moment()
+	v.Now = timestampNow()
 	if s.opts.About != nil {
 		v.Host = s.opts.About().Host
 	}

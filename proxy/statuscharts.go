@@ -11,12 +11,12 @@ import (
 // The pictures of the status page have widths in per cent and heights in pixels, so their text keeps its size on any screen.
 
 const (
-	// tallestBar is the height of the highest count of a lane.
-	tallestBar = 26
-	// lowestBar is the height of a count that would be too small to see.
-	lowestBar = 3
-	// barShare is the part of an hour's width that its bar fills.
-	barShare = 0.9
+	// maxBarHeight is the height of the highest count of a lane.
+	maxBarHeight = 26
+	// minBarHeight is the height of a count that would be too small to see.
+	minBarHeight = 3
+	// barWidthRatio is the part of an hour's width that its bar fills.
+	barWidthRatio = 0.9
 )
 
 // bar is a box of a picture: an hour, or a lease.
@@ -75,9 +75,9 @@ func hourlyLane(name string, start time.Time, counts [journal.Hours]int64) lane 
 		l.Total += n
 		l.Bars = append(l.Bars, bar{
 			Left:   float64(hour) * step,
-			Width:  step * barShare,
+			Width:  step * barWidthRatio,
 			Count:  n,
-			Height: max(lowestBar, tallestBar*n/highest),
+			Height: max(minBarHeight, maxBarHeight*n/highest),
 			Title:  start.Add(time.Duration(hour) * time.Hour).Format("15:04"),
 		})
 	}

@@ -17,8 +17,8 @@ func TestStatusPageHidesEmptyColumns(t *testing.T) {
 		"key queue state for":            {Jobs: []jobs.Status{{}}},
 		"key queue state for why":        {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
 		"key queue kind state for left":  {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
-		"when refusal":                   {LostResults: []jobs.LostResult{{}}},
-		"when key queue kind refusal":    {LostResults: []jobs.LostResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
+		"when refusal":                   {LostResults: []jobs.DroppedResult{{}}},
+		"when key queue kind refusal":    {LostResults: []jobs.DroppedResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
 		"latest queue cause jobs":        {Unleased: []control.UnleasedJobs{{}}},
 		"latest queue kind cause jobs":   {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
 		"when by code times":             {Refusals: []control.Refusal{{}}},
@@ -44,8 +44,8 @@ func TestStatusPageShowsTheIDsOfJobsAsText(t *testing.T) {
 	one, other := jobs.Label{Queue: "q", MessageID: "<b>1"}, jobs.Label{Queue: "q", MessageID: "2"}
 	for want, status := range map[string]control.Status{
 		`<code>&lt;b&gt;0</code>`:                    {Jobs: []jobs.Status{{MessageID: "<b>0"}}},
-		`<code>&lt;b&gt;1</code>`:                    {LostResults: []jobs.LostResult{{Jobs: []jobs.Label{one}}, {}}},
-		`one of 2 jobs: .*id &lt;b&gt;1.* or .*id 2`: {LostResults: []jobs.LostResult{{Jobs: []jobs.Label{one, other}}}},
+		`<code>&lt;b&gt;1</code>`:                    {LostResults: []jobs.DroppedResult{{Jobs: []jobs.Label{one}}, {}}},
+		`one of 2 jobs: .*id &lt;b&gt;1.* or .*id 2`: {LostResults: []jobs.DroppedResult{{Jobs: []jobs.Label{one, other}}}},
 	} {
 		var html strings.Builder
 
@@ -56,8 +56,8 @@ func TestStatusPageShowsTheIDsOfJobsAsText(t *testing.T) {
 }
 
 func TestStatusPageShowsEachAdviceOnce(t *testing.T) {
-	lost := jobs.LostResult{Cause: "lease_lost; advice: correct the key"}
-	status := control.Status{LostResults: []jobs.LostResult{lost, lost}, Hints: []string{"correct the key"}}
+	lost := jobs.DroppedResult{Cause: "lease_lost; advice: correct the key"}
+	status := control.Status{LostResults: []jobs.DroppedResult{lost, lost}, Hints: []string{"correct the key"}}
 	var html strings.Builder
 
 	require.NoError(t, page.Execute(&html, pageView{Status: status}))

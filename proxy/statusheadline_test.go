@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-func TestHeadlineNamesTheTroubleOfTheFleet(t *testing.T) {
+func TestHeadlineShowsFleetProblems(t *testing.T) {
 	beside := func(instance string, a roster.Activity) why.Fleet {
 		return why.Fleet{Members: []why.Member{{Sidecar: roster.Sidecar{About: roster.About{Instance: instance}, Activity: a}}}}
 	}

@@ -33,14 +33,14 @@ type kindLane struct {
 func (c kindChart) All() []kindLane { return slices.Concat(c.Lanes, c.Faster) }
 
 func readKindChart(ctx context.Context, e *why.Explainer) kindChart {
-	times, err := e.KindTimes(ctx)
+	times, err := e.KindDurations(ctx)
 	if err != nil {
 		return kindChart{Note: "The times of the kinds of job could not be read."}
 	}
 	return kindChartOf(times)
 }
 
-func kindChartOf(times journal.KindTimes) kindChart {
+func kindChartOf(times journal.KindDurations) kindChart {
 	var lanes []kindLane
 	for kind, hours := range times.Kinds {
 		lanes = append(lanes, kindLaneOf(kind, times.Start, hours))
@@ -85,8 +85,8 @@ func (b bar) ShortMean() string {
 	return fmt.Sprintf("%.0fm", b.Mean.Minutes())
 }
 
-// exactSpan formats a time with about three digits, so that a kind that gets slower shows it.
-func exactSpan(d time.Duration) string {
+// preciseDuration formats a time with about three digits, so that a kind that gets slower shows it.
+func preciseDuration(d time.Duration) string {
 	unit := time.Second
 	switch {
 	case d < time.Second:

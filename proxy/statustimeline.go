@@ -9,27 +9,27 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// narrowestLease is the width of a lease that would be too short to see.
-const narrowestLease = 0.6
+// minLeaseWidth is the width of a lease that would be too short to see.
+const minLeaseWidth = 0.6
 
-// timeLine is the picture of a lock's latest leases, with one lane for each sidecar.
-type timeLine struct {
+// timeline is the picture of a lock's latest leases, with one lane for each sidecar.
+type timeline struct {
 	Key   string
 	From  leaseclient.StoreTime
 	To    leaseclient.StoreTime
 	Lanes []lane
 	// Leases has the same leases for the table, the newest first.
-	Leases []why.Ended
+	Leases []why.EndedLease
 }
 
-// timeLineOf draws a lock. The result has no lane if the lock has had no lease.
-func timeLineOf(l why.Lock) timeLine {
-	t := timeLine{
+// timelineOf draws a lock. The result has no lane if the lock has had no lease.
+func timelineOf(l why.Lock) timeline {
+	t := timeline{
 		Key:    l.Identity.TargetID,
 		Leases: leasesOf(l),
 	}
 	for _, lease := range t.Leases {
-		if from := waitedFrom(lease); t.From == 0 || from < t.From {
+		if from := waitStart(lease); t.From == 0 || from < t.From {
 			t.From = from
 		}
 		t.To = max(t.To, lease.EndedAt)
@@ -44,44 +44,44 @@ func timeLineOf(l why.Lock) timeLine {
 }
 
 // leasesOf returns the present lease of a lock and its ended ones, the newest first.
-func leasesOf(l why.Lock) []why.Ended {
+func leasesOf(l why.Lock) []why.EndedLease {
 	if l.Holder == nil {
 		return l.Last
 	}
-	held := why.Ended{
+	held := why.EndedLease{
 		Lease:   l.Holder.Lease,
 		State:   leaseclient.StateActive,
 		EndedAt: l.Holder.AcquiredAt + leaseclient.StoreTime(l.Holder.HeldMS),
 	}
-	return append([]why.Ended{held}, l.Last...)
+	return append([]why.EndedLease{held}, l.Last...)
 }
 
-// waitedFrom returns when the job of a lease has begun to wait, as far as that is known. A row has the wait of its latest run only.
-func waitedFrom(lease why.Ended) leaseclient.StoreTime {
+// waitStart returns when the job of a lease has begun to wait, as far as that is known. A row has the wait of its latest run only.
+func waitStart(lease why.EndedLease) leaseclient.StoreTime {
 	if lease.Run == nil || lease.Run.Tokens[0] != lease.Token {
 		return lease.AcquiredAt
 	}
 	return lease.AcquiredAt - leaseclient.StoreTime(lease.Run.WaitedMS)
 }
 
-// place returns the position of a time.
-func (t *timeLine) place(at leaseclient.StoreTime) float64 {
+// position returns the position of a time.
+func (t *timeline) position(at leaseclient.StoreTime) float64 {
 	share := float64(at-t.From) / float64(max(1, t.To-t.From))
-	return share * (100 - narrowestLease)
+	return share * (100 - minLeaseWidth)
 }
 
-func (t *timeLine) barOf(lease why.Ended) bar {
-	left := t.place(lease.AcquiredAt)
+func (t *timeline) barOf(lease why.EndedLease) bar {
+	left := t.position(lease.AcquiredAt)
 	b := bar{
 		Left:       left,
-		Width:      max(narrowestLease, t.place(lease.EndedAt)-left),
-		WaitedFrom: t.place(waitedFrom(lease)),
-		Title:      fmt.Sprintf("token %d, %s", lease.Token, display.Span(lease.HeldMS)),
+		Width:      max(minLeaseWidth, t.position(lease.EndedAt)-left),
+		WaitedFrom: t.position(waitStart(lease)),
+		Title:      fmt.Sprintf("token %d, %s", lease.Token, display.Duration(lease.HeldMS)),
 	}
 	switch {
 	case lease.Run != nil:
 		b.Failure = string(lease.Run.Outcome)
-		b.Title += ", " + why.Ending(*lease.Run)
+		b.Title += ", " + why.OutcomeText(*lease.Run)
 	case lease.State == leaseclient.StateExpired, lease.State == leaseclient.StateRevoked:
 		// A sidecar that is killed leaves no row.
 		b.Failure = string(lease.State)
@@ -91,7 +91,7 @@ func (t *timeLine) barOf(lease why.Ended) bar {
 }
 
 // add puts a bar into the lane of a sidecar.
-func (t *timeLine) add(sidecar string, b bar) {
+func (t *timeline) add(sidecar string, b bar) {
 	i := slices.IndexFunc(t.Lanes, func(l lane) bool { return l.Name == sidecar })
 	if i < 0 {
 		i = len(t.Lanes)

@@ -12,11 +12,11 @@ import (
 func TestLeaseThatWasNotReleasedIsNotDrawnAsHealthy(t *testing.T) {
 	lock := why.Lock{
 		Holder: &why.Holder{},
-		Last:   []why.Ended{{State: leaseclient.StateReleased}, {State: leaseclient.StateRevoked}, {State: leaseclient.StateExpired}},
+		Last:   []why.EndedLease{{State: leaseclient.StateReleased}, {State: leaseclient.StateRevoked}, {State: leaseclient.StateExpired}},
 	}
 
 	var drawn []string
-	for _, b := range timeLineOf(lock).Lanes[0].Bars {
+	for _, b := range timelineOf(lock).Lanes[0].Bars {
 		drawn = append(drawn, b.Failure)
 	}
 

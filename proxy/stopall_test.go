@@ -14,7 +14,7 @@ import (
 func TestShutdownDoesNotWaitForAServerThatOverrunsItsPhase(t *testing.T) {
 	const limit = 10 * time.Second
 	errAborted := errors.New("aborted")
-	for cleanUp, want := range map[time.Duration]error{abortTime / 2: errAborted, time.Minute: context.DeadlineExceeded} {
+	for cleanUp, want := range map[time.Duration]error{abortTimeout / 2: errAborted, time.Minute: context.DeadlineExceeded} {
 		bubble.Test(t, func(t *testing.T) {
 			s, start := &Sidecar{}, time.Now()
 			defer s.group.Wait()
@@ -29,7 +29,7 @@ func TestShutdownDoesNotWaitForAServerThatOverrunsItsPhase(t *testing.T) {
 			err := s.stopAll(ctx, []server{quick, slow})
 
 			require.ErrorIs(t, err, want)
-			require.Equal(t, limit+min(cleanUp, abortTime), time.Since(start))
+			require.Equal(t, limit+min(cleanUp, abortTimeout), time.Since(start))
 		})
 	}
 }

@@ -43,8 +43,8 @@ func FuzzWorkerMessage(f *testing.F) {
 		// The events that answer it can always be written.
 		e := newEvent(control.EventRefused)
 		e.LeaseID = w.Ack + w.Alive + w.Bind
-		if !json.Valid(encode(e)) {
-			t.Fatalf("the event is no JSON: %s", encode(e))
+		if !json.Valid(encodeEvent(e)) {
+			t.Fatalf("the event is no JSON: %s", encodeEvent(e))
 		}
 	})
 }

@@ -2,21 +2,23 @@ package rabbit
 
 import "time"
 
-// afterBlock is how long arrival bounds are not enforced after the broker has unblocked a
+// unblockGrace is how long arrival bounds are not enforced after the broker has unblocked a
 // connection. The broker first reads the frames that waited.
-const afterBlock = 10 * time.Second
+const unblockGrace = 10 * time.Second
 
 // alarm tracks a memory or disk alarm of the broker on one connection.
 type alarm struct {
 	// blocked is set between connection.blocked and connection.unblocked. freed is the time of the last unblock.
-	blocked bool
-	freed   time.Time
+	blocked     bool
+	unblockedAt time.Time
 	// leaseLost is set if a lease was lost during the current awaitBroker.
 	leaseLost bool
 }
 
-// excuses reports whether the broker may take longer than the arrival bound.
-func (a *alarm) excuses(now time.Time) bool { return a.blocked || now.Sub(a.freed) < afterBlock }
+// suspendsDeadlines reports whether the broker may take longer than the arrival bound.
+func (a *alarm) suspendsDeadlines(now time.Time) bool {
+	return a.blocked || now.Sub(a.unblockedAt) < unblockGrace
+}
 
 // onBlocked handles connection.blocked and connection.unblocked.
 func (l *loop) onBlocked(blocked bool) {
@@ -26,7 +28,7 @@ func (l *loop) onBlocked(blocked bool) {
 		l.log.Warn("RabbitMQ is short of memory or disk and has blocked a connection; its publishes wait")
 		return
 	}
-	l.alarm.freed = l.host.now()
+	l.alarm.unblockedAt = l.host.now()
 	l.log.Info("RabbitMQ has unblocked a connection")
 }
 
@@ -34,7 +36,7 @@ func (l *loop) onBlocked(blocked bool) {
 // blocked connection a lost lease also ends the wait: the store then refuses the messages, and the worker is told at once.
 func (l *loop) awaitBroker(met func() bool) {
 	l.alarm.leaseLost = false
-	l.await(func() bool { return met() || l.session.Lost() || l.alarm.blocked && l.alarm.leaseLost })
+	l.await(func() bool { return met() || l.session.BrokerLost() || l.alarm.blocked && l.alarm.leaseLost })
 }
 
 // awaitUnblocked waits until the broker unblocks the connection, as the worker would without the sidecar.

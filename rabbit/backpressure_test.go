@@ -63,7 +63,7 @@ func TestConfirmIsReadPastASlowConsumer(t *testing.T) {
 	}
 }
 
-func TestWorkerThatNeverReadsIsGivenUp(t *testing.T) {
+func TestWorkerThatNeverReadsIsDisconnected(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t, script{gate: &fencetest.Gate{Bound: 2 * time.Second}})
 	w, b := s.start()

@@ -18,27 +18,27 @@ type batch struct {
 	// resolved counts the commands whose leases are known. decision is the policy's decision for the next command.
 	resolved int
 	decision policy.Decision
-	// patience is the deadline until which the commands wait for leases that somebody else holds.
-	patience time.Time
+	// leaseDeadline is the deadline until which the commands wait for leases that somebody else holds.
+	leaseDeadline time.Time
 	// presence is the name of the presence queue.
 	presence string
 	groups   []*group
 	// completed counts the groups whose Begin has returned.
 	completed int
-	// forJobs is set when a refusal or the end of the connection could make a job run again, or lose a message without a
+	// retriesBegin is set when a refusal or the end of the connection could make a job run again, or lose a message without a
 	// confirm.
-	forJobs bool
+	retriesBegin bool
 	// deadline is when the batch stops retrying Begins that the store accepts too late.
 	deadline time.Time
 }
 
 // group has the commands of a batch that need the same lease. They share one Begin.
 type group struct {
-	// at has the indexes of the commands in the batch. left counts those that were not executed yet.
-	at   []int
-	left int
-	// mayFinish is the result of [batch.mayFinish], from before the batch's Begins have changed any admission.
-	mayFinish bool
+	// indexes has the indexes of the commands in the batch. left counts those that were not executed yet.
+	indexes []int
+	left    int
+	// canReleaseForAck is the result of [batch.canReleaseForAck], from before the batch's Begins have changed any admission.
+	canReleaseForAck bool
 	// cancel ends the Begin early; done is set when it has ended.
 	cancel context.CancelFunc
 	done   bool
@@ -46,19 +46,19 @@ type group struct {
 	withdrawn bool
 }
 
-// impatient reports whether the next publish must not wait for a lease that somebody else holds. That is so after the
+// mustNotWait reports whether the next publish must not wait for a lease that somebody else holds. That is so after the
 // batch's deadline, and if earlier commands of the batch hold leases.
-func (b *batch) impatient() bool { return len(b.groups) > 0 || time.Now().After(b.patience) }
+func (b *batch) mustNotWait() bool { return len(b.groups) > 0 || time.Now().After(b.leaseDeadline) }
 
 // join adds a command to the group of its lease.
 func (b *batch) join(i int) {
 	adm := &b.admissions[i]
-	n := slices.IndexFunc(b.groups, func(g *group) bool { return b.admissions[g.at[0]].ref == adm.ref })
+	n := slices.IndexFunc(b.groups, func(g *group) bool { return b.admissions[g.indexes[0]].ref == adm.ref })
 	if n < 0 {
 		n, b.groups = len(b.groups), append(b.groups, &group{})
 	}
 	g := b.groups[n]
-	adm.group, g.at, g.left = g, append(g.at, i), g.left+1
+	adm.group, g.indexes, g.left = g, append(g.indexes, i), g.left+1
 }
 
 // tightestDeadline returns the shortest time left to send among the accepted messages that were not executed yet. found is
@@ -68,7 +68,7 @@ func (b *batch) tightestDeadline() (least time.Duration, found bool) {
 		if !g.done || g.left == 0 || g.withdrawn {
 			continue
 		}
-		for _, i := range g.at {
+		for _, i := range g.indexes {
 			if a := b.admissions[i].accepted; a != nil {
 				_, prior := a.Prior()
 				if left := a.Remaining(); !prior && (!found || left < least) {

@@ -7,7 +7,7 @@ const (
 	// readAhead batches may always wait.
 	readAhead = 3
 	// More batches may wait below these two limits. So messages that are sent one by one get about the room of a burst, and
-	// a document need not wait for them unless they are of its lease (marks.go).
+	// a document need not wait for them unless they are of its lease (documentwait.go).
 	readAheadCommands = readAhead * batchCommands
 	readAheadBytes    = 256 << 10
 )

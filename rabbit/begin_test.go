@@ -45,12 +45,12 @@ func TestMessageOfAJobIsAcceptedAgainIfLessThanATenthOfItsTimeIsLeft(t *testing.
 func TestMessageOfAJobIsRefusedIfTheStoreKeepsAcceptingItTooLate(t *testing.T) {
 	t.Parallel()
 	gate := &fencetest.Gate{Bound: -1}
-	assert.Equal(t, "worker basic.nack 1 1", withJobs(t, gate, true, 2*latePause).sends(message("x")).String())
+	assert.Equal(t, "worker basic.nack 1 1", withJobs(t, gate, true, 2*lateRetryPause).sends(message("x")).String())
 	missing, _ := gate.Open()
 	assert.Empty(t, missing, "open commits")
 }
 
-func TestBeginThatTimesOutIsRepeatedOnlyForAJobInHand(t *testing.T) {
+func TestBeginTimeoutIsRetriedOnlyForAJobAtTheWorker(t *testing.T) {
 	t.Parallel()
 	for working, want := range map[bool]string{true: "broker basic.publish 1", false: "worker basic.nack 1 1"} {
 		var refused atomic.Bool
@@ -65,7 +65,7 @@ func TestBeginThatTimesOutIsRepeatedOnlyForAJobInHand(t *testing.T) {
 }
 
 // The message for x is accepted at once, but must follow that for y. The Begin for y takes longer than x has.
-func TestSlowLockCostsNoMessageOfAJob(t *testing.T) {
+func TestSlowLockFailsNoMessageOfAJob(t *testing.T) {
 	t.Parallel()
 	gate := &fencetest.Gate{Bound: 200 * time.Millisecond}
 	gate.Delay = func(ctx context.Context, ref leaseclient.Ref) {
@@ -124,7 +124,7 @@ func TestOnlyMessagesThatAreStillToBeSentLimitTheWaitForAnotherLock(t *testing.T
 	t.Parallel()
 	b := &batch{}
 	add := func(g group, left time.Duration, prior leaseclient.Outcome) {
-		g.at = []int{len(b.admissions)}
+		g.indexes = []int{len(b.admissions)}
 		b.groups = append(b.groups, &g)
 		b.admissions = append(b.admissions, admission{accepted: fence.NewAccepted(leaseclient.Commit{}, fence.Stamp{}, stoppedClock{}, left, prior)})
 	}

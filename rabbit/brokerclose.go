@@ -7,9 +7,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// noteBrokerClose gives the broker's reason to the jobs of each channel that a frame closes, and logs it if the worker has such jobs.
+// recordBrokerClose gives the broker's reason to the jobs of each channel that a frame closes, and logs it if the worker has such jobs.
 // Any other close is the worker's own affair: clients probe for queues with declarations that fail.
-func (l *loop) noteBrokerClose(f wire.Frame) {
+func (l *loop) recordBrokerClose(f wire.Frame) {
 	closesAll := f.Method() == wire.ConnectionClose
 	if !closesAll && f.Method() != wire.ChannelClose {
 		return
@@ -18,14 +18,14 @@ func (l *loop) noteBrokerClose(f wire.Frame) {
 	if err != nil {
 		return
 	}
-	inHand := 0
+	atWorker := 0
 	for ch := range l.session.All() {
 		if closesAll || ch.ID() == f.Channel() {
-			inHand += dispatch.Of(ch).RecordBrokerClose(closing.Text)
+			atWorker += dispatch.Of(ch).RecordBrokerClose(closing.Text)
 		}
 	}
-	if inHand > 0 {
+	if atWorker > 0 {
 		l.log.Warn("RabbitMQ has closed a channel, so the worker's jobs go back to their queues",
-			zap.Int("jobs", inHand), zap.Uint16("reply_code", closing.Code), zap.String("why", closing.Text))
+			zap.Int("jobs", atWorker), zap.Uint16("reply_code", closing.Code), zap.String("why", closing.Text))
 	}
 }

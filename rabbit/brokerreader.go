@@ -15,10 +15,10 @@ func (c *conn) readBroker() {
 	var err error
 	for ending := false; err == nil; {
 		// A broker that is silent for longer than the heartbeat allows is gone. While the connection is
-		// being closed, leaveBroker bounds the time instead. The deadline is set once more when the closing
+		// being closed, closeBroker bounds the time instead. The deadline is set once more when the closing
 		// begins, since it may have passed while the reader waited for room in the worker's queue.
 		if now := time.Now(); now.Sub(set) > c.upHeartbeat/4 && !ending {
-			set, ending = now, c.loop.leaving.Load() && !c.flushing.Load()
+			set, ending = now, c.loop.closing.Load() && !c.flushing.Load()
 			_ = c.up.SetReadDeadline(now.Add(c.silenceLimit(ending)))
 		}
 		var frames []wire.Frame
@@ -42,7 +42,7 @@ func (c *conn) readFrames() (frames []wire.Frame, fills bool, err error) {
 			return frames, fills, err
 		}
 		if len(frames) == 0 {
-			c.loop.silence.heard(time.Now(), c.upHeartbeat)
+			c.loop.silence.recordFrame(time.Now(), c.upHeartbeat)
 		}
 		if f.Type() == wire.FrameHeartbeat {
 			continue

@@ -39,7 +39,7 @@ func TestMessageOverTheBrokersLimit(t *testing.T) {
 }
 
 // From 4.1 on RabbitMQ accepts no frame size below 8,192, so that is the least that it offers.
-func TestFrameSizeMayBeTheLeastOfLaterBrokers(t *testing.T) {
+func TestFrameSizeMayBeTheMinimumOfNewerBrokers(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t, script{frameMax: 8192})
 	w, b := s.starts()

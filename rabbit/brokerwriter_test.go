@@ -74,16 +74,16 @@ func TestLateCommitIsNotSent(t *testing.T) {
 	t.Parallel()
 	s := newConfirming(t)
 	ch := s.l.session.Open(1)
-	way, refusal := s.l.session.SelectTransactions(ch)
-	require.Equal(t, session.Sends, way, refusal)
+	action, refusal := s.l.session.SelectTransactions(ch)
+	require.Equal(t, session.ActionSend, action, refusal)
 	s.gate.Bound = -1
 	as, err := s.gate.Begin(t.Context(), fencetest.Ref("x", 1), []leaseclient.Commit{{ID: "1"}})
 	require.NoError(t, err)
 	m := session.Outbound{Channel: ch, Message: &session.Message{Accepted: as[0]}}
 	s.l.session.Add(ch, m.Message)
 	var commit brokerWrite
-	s.l.place(&outbound{Outbound: m}, &brokerWrite{})
-	s.l.place(&outbound{Outbound: session.Outbound{Channel: ch, Step: session.Commits, Due: m.Message}, bytes: []byte("commit")}, &commit)
+	s.l.appendToWrite(&outbound{Outbound: m}, &brokerWrite{})
+	s.l.appendToWrite(&outbound{Outbound: session.Outbound{Channel: ch, Step: session.StepCommit, DeadlineOf: m.Message}, bytes: []byte("commit")}, &commit)
 	if held := commit.messages; !slices.Equal(held, []*session.Message{m.Message}) {
 		t.Errorf("the write of the commit is held against %d messages", len(held))
 	}

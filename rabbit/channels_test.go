@@ -32,7 +32,7 @@ rabbit:
 	require.NoError(t, err)
 	s.policy = p
 	s.leases.Refs[0].Identity, s.leases.Refs[0].LockKey = d.Identity, d.Identity.LockKey()
-	w := s.byHand(upstream.InitialFrame - stampRoom)
+	w := s.byHand(upstream.InitialFrameMax - stampOverhead)
 	_, err = w.Write(openFrame(5))
 	require.NoError(t, err)
 	_, err = w.Expect(wire.ChannelOpenOK)
@@ -56,7 +56,7 @@ rabbit:
 func TestChannelClosedByWorkerAndBroker(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	w := s.byHand(upstream.InitialFrame - stampRoom)
+	w := s.byHand(upstream.InitialFrameMax - stampOverhead)
 	for range 20 {
 		_, err := w.Write(openFrame(5))
 		require.NoError(t, err)

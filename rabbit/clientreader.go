@@ -19,9 +19,9 @@ import (
 const (
 	batchCommands = 128
 	batchBytes    = 1 << 20
-	// maxHeld bounds the bytes of incomplete messages on all channels together. If the maximum message size is larger, that
+	// maxPartialBytes bounds the bytes of incomplete messages on all channels together. If the maximum message size is larger, that
 	// size is the limit.
-	maxHeld = 64 << 20
+	maxPartialBytes = 64 << 20
 )
 
 // protocolError is a protocol violation that ends the connection. It has the reply code that a broker would use.
@@ -32,8 +32,8 @@ type protocolError struct {
 
 func (e *protocolError) Error() string { return fmt.Sprintf("%d %s", e.code, e.text) }
 
-// protocolOf returns the protocol violation that has caused a read error, or nil for any other error.
-func protocolOf(err error) *protocolError {
+// asProtocolError returns the protocol violation that has caused a read error, or nil for any other error.
+func asProtocolError(err error) *protocolError {
 	if pe, ok := errors.AsType[*protocolError](err); ok {
 		return pe
 	}
@@ -53,17 +53,17 @@ func (c *conn) readClient() {
 	before := func() error {
 		if c.heartbeat > 0 {
 			now := time.Now()
-			c.intake.heard.Store(now.UnixNano())
-			c.intake.silence = now.Add(maxWorkerSilence(c.heartbeat))
+			c.intake.waitingSince.Store(now.UnixNano())
+			c.intake.heartbeatDeadline = now.Add(maxWorkerSilence(c.heartbeat))
 		}
-		c.intake.between = len(a.open) == 0 && c.cr.Buffered() == 0
-		return c.intake.arm(0)
+		c.intake.betweenMessages = len(a.open) == 0 && c.cr.Buffered() == 0
+		return c.intake.setReadDeadline(0)
 	}
 	c.intake.setReading(c.worker, true)
 	defer c.intake.setReading(c.worker, false)
 	for !c.intake.stopped.Load() {
 		commands, err := readBatch(c.cr, a, c.upFrameMax+wire.Overhead, before)
-		a.notePositions(commands)
+		a.recordPositions(commands)
 		if len(commands) > 0 {
 			c.intake.count(commands, nil)
 			c.batches.put(commands)
@@ -71,7 +71,7 @@ func (c *conn) readClient() {
 		if err == nil {
 			continue
 		}
-		if pe := protocolOf(err); pe != nil {
+		if pe := asProtocolError(err); pe != nil {
 			c.violated.Store(true)
 			c.post(func(l *loop) { l.onViolation(pe) })
 		}
@@ -82,9 +82,9 @@ func (c *conn) readClient() {
 	}
 }
 
-// content is a publish that is being read. header is set once its content header has arrived. raw then has the properties,
+// partialPublish is a publish that is being read. header is set once its content header has arrived. raw then has the properties,
 // and want the size of the body.
-type content struct {
+type partialPublish struct {
 	publish wire.Publish
 	began   time.Time
 	header  bool
@@ -103,14 +103,14 @@ type assembler struct {
 	// reserve is [conn.reserve].
 	reserve func(size int, mayWait bool) (int64, error)
 	// open has the incomplete messages, by channel. held counts their body bytes that have arrived.
-	open map[uint16]*content
-	held int
-	// published is the channel of the latest command, if that was a publish.
-	published uint16
+	open         map[uint16]*partialPublish
+	partialBytes int
+	// lastPublishChannel is the channel of the latest command, if that was a publish.
+	lastPublishChannel uint16
 }
 
 func newAssembler(maxMessage int, reserve func(size int, mayWait bool) (int64, error)) *assembler {
-	return &assembler{maxMessage: maxMessage, reserve: reserve, open: make(map[uint16]*content)}
+	return &assembler{maxMessage: maxMessage, reserve: reserve, open: make(map[uint16]*partialPublish)}
 }
 
 // add consumes a frame, and returns the command that it completes. ok is false for a heartbeat, and if the message has
@@ -138,7 +138,7 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 		if err != nil {
 			return command{}, false, err
 		}
-		a.open[ch] = &content{publish: p, began: time.Now()}
+		a.open[ch] = &partialPublish{publish: p, began: time.Now()}
 		return command{}, false, nil
 	case wire.FrameHeader:
 		if c == nil || c.header {
@@ -165,9 +165,9 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 		if c.got > c.want {
 			return command{}, false, &protocolError{501, "FRAME_ERROR - body is longer than its header says"}
 		}
-		limit := max(maxHeld, a.maxMessage)
-		a.held += len(p)
-		if a.held > limit {
+		limit := max(maxPartialBytes, a.maxMessage)
+		a.partialBytes += len(p)
+		if a.partialBytes > limit {
 			return command{}, false, &protocolError{506, fmt.Sprintf("RESOURCE_ERROR - more than %d bytes of unfinished messages", limit)}
 		}
 		switch {
@@ -184,18 +184,18 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 }
 
 // finish returns a message when its body is complete.
-func (a *assembler) finish(ch uint16, c *content) (command, bool, error) {
+func (a *assembler) finish(ch uint16, c *partialPublish) (command, bool, error) {
 	if c.got < c.want {
 		return command{}, false, nil
 	}
 	delete(a.open, ch)
-	a.held -= int(c.got)
+	a.partialBytes -= int(c.got)
 	props, err := wire.ParseProperties(c.raw)
 	if err != nil {
 		return command{}, false, err
 	}
 	m := &settle.Message{Publish: c.publish, Props: props, Raw: c.raw, Body: c.body}
-	return command{channel: ch, method: wire.BasicPublish, publish: m, began: c.began, reserved: c.reserved, dropped: c.dropped}, true, nil
+	return command{channel: ch, method: wire.BasicPublish, publish: m, began: c.began, reserved: c.reserved, dropErr: c.dropped}, true, nil
 }
 
 // readBatch blocks for the first command, and then adds those that are already in the
@@ -213,7 +213,7 @@ func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error)
 			}
 		}
 		// Return the commands before a large message waits for memory. They may hold the memory that it waits for.
-		if len(commands) > 0 && announcesLarge(r) {
+		if len(commands) > 0 && nextIsLargeHeader(r) {
 			return commands, nil
 		}
 		f, err := wire.ReadFrame(r, frameMax)
@@ -246,8 +246,8 @@ func hasFrame(r *bufio.Reader) bool {
 	return uint64(r.Buffered()) >= uint64(binary.BigEndian.Uint32(head[3:]))+wire.Overhead
 }
 
-// announcesLarge reports whether the next frame is the header of a message that is larger than the buffer.
-func announcesLarge(r *bufio.Reader) bool {
+// nextIsLargeHeader reports whether the next frame is the header of a message that is larger than the buffer.
+func nextIsLargeHeader(r *bufio.Reader) bool {
 	const sizeAt = 7 + 4
 	head, err := r.Peek(min(r.Buffered(), sizeAt+8))
 	return err == nil && len(head) == sizeAt+8 && head[0] == wire.FrameHeader && binary.BigEndian.Uint64(head[sizeAt:]) > uint64(r.Size())

@@ -52,7 +52,7 @@ func TestFramesThatBreakTheProtocolEndTheConnectionWithTheBrokersCode(t *testing
 func TestUnfinishedMessagesOfAllChannelsAreBounded(t *testing.T) {
 	t.Parallel()
 	// Bodies that find no memory are counted, but not kept.
-	a := newAssembler(maxHeld/2, func(int, bool) (int64, error) { return 0, errors.New("no memory") })
+	a := newAssembler(maxPartialBytes/2, func(int, bool) (int64, error) { return 0, errors.New("no memory") })
 	piece := bodyFrame(0, 1<<20)
 	send := func(ch uint16, announced, pieces int) (err error) {
 		piece[2] = byte(ch)

@@ -17,8 +17,8 @@ import (
 const (
 	// clientQueueSoft is the size above which the broker reader waits for a slow worker.
 	clientQueueSoft = 8 << 20
-	// clientQueueCrowded replaces clientQueueSoft while the memory budget for jobs is short.
-	clientQueueCrowded = 64 << 10
+	// clientQueueLowMemory replaces clientQueueSoft while the memory budget for jobs is short.
+	clientQueueLowMemory = 64 << 10
 	// clientQueueHard is the size at which a worker that does not read loses its connection. The sidecar adds its own frames
 	// beyond clientQueueSoft: waiting for room could deadlock with a worker that waits for the sidecar.
 	clientQueueHard = 64 << 20
@@ -46,22 +46,22 @@ type clientWriter struct {
 	left map[uint16]int64
 	// pending has, by channel, the sidecar's frames that wait for the end of a partly queued message. held is their total
 	// size.
-	pending map[uint16][]byte
-	held    int
-	// eager is set while the broker reader must keep reading beyond the soft limit. A confirm may be behind the deliveries
+	pending      map[uint16][]byte
+	pendingBytes int
+	// confirmPending is set while the broker reader must keep reading beyond the soft limit. A confirm may be behind the deliveries
 	// that a slow worker does not read.
-	eager atomic.Bool
-	// loose is set once the broker connection is gone. Nobody waits for room from then on.
-	loose  bool
-	closed bool
-	err    error
-	wrote  time.Time
+	confirmPending atomic.Bool
+	// nonBlocking is set once the broker connection is gone. Nobody waits for room from then on.
+	nonBlocking bool
+	closed      bool
+	err         error
+	lastWrite   time.Time
 }
 
 // newClientWriter returns an empty queue. The caller must run write in a goroutine, and stop it with close.
 func newClientWriter(c net.Conn, onBytes func(in, out int)) *clientWriter {
 	w := &clientWriter{
-		conn: c, onBytes: onBytes, left: make(map[uint16]int64), pending: make(map[uint16][]byte), wrote: time.Now(),
+		conn: c, onBytes: onBytes, left: make(map[uint16]int64), pending: make(map[uint16][]byte), lastWrite: time.Now(),
 	}
 	w.cond = sync.NewCond(&w.mu)
 	return w
@@ -71,7 +71,7 @@ func newClientWriter(c net.Conn, onBytes func(in, out int)) *clientWriter {
 func (w *clientWriter) push(f wire.Frame) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.err != nil || w.closed || w.loose {
+	if w.err != nil || w.closed || w.nonBlocking {
 		_ = w.conn.SetReadDeadline(time.Unix(1, 0))
 		return
 	}
@@ -93,38 +93,38 @@ func (w *clientWriter) push(f wire.Frame) {
 		delete(w.left, ch)
 		if p := w.pending[ch]; p != nil {
 			delete(w.pending, ch)
-			w.held -= len(p)
+			w.pendingBytes -= len(p)
 			w.add(p)
 		}
 	}
 }
 
-// crowded reports whether the broker reader must wait for the worker. w.mu must be held.
-func (w *clientWriter) crowded() bool {
+// isFull reports whether the broker reader must wait for the worker. w.mu must be held.
+func (w *clientWriter) isFull() bool {
 	// The dispatcher's held deliveries do not count, and the prefetch bounds them. They wait for leases, and the worker that
 	// has such a lease may need a reply of the broker before it can release it.
-	return w.size+w.held > clientQueueHard || w.overSoftLimit() && !w.eager.Load()
+	return w.size+w.pendingBytes > clientQueueHard || w.overSoftLimit() && !w.confirmPending.Load()
 }
 
-// overSoftLimit reports whether the queue is longer than clientQueueSoft or clientQueueCrowded allows. w.mu must be held.
+// overSoftLimit reports whether the queue is longer than clientQueueSoft or clientQueueLowMemory allows. w.mu must be held.
 func (w *clientWriter) overSoftLimit() bool {
-	return w.size > clientQueueSoft || w.size > clientQueueCrowded && w.budget.CrowdedByJobs()
+	return w.size > clientQueueSoft || w.size > clientQueueLowMemory && w.budget.ShouldSpillJobs()
 }
 
 // awaitRoom blocks the broker reader while a slow worker's queue is too long.
 func (w *clientWriter) awaitRoom() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.crowded() && !w.loose && !w.closed && w.err == nil {
+	for w.isFull() && !w.nonBlocking && !w.closed && w.err == nil {
 		w.cond.Wait()
 	}
 }
 
-// room blocks until the queue is within its soft limit, even while a confirm is pending.
-func (w *clientWriter) room() {
+// awaitSoftLimit blocks until the queue is within its soft limit, even while a confirm is pending.
+func (w *clientWriter) awaitSoftLimit() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for w.overSoftLimit() && !w.loose && !w.closed && w.err == nil {
+	for w.overSoftLimit() && !w.nonBlocking && !w.closed && w.err == nil {
 		w.cond.Wait()
 	}
 }
@@ -138,12 +138,12 @@ func (w *clientWriter) inContent(channel uint16) bool {
 	return open
 }
 
-// setEager records whether a confirm is pending, so that the broker reader must not wait for a slow worker.
-func (w *clientWriter) setEager(eager bool) {
-	if was := w.eager.Swap(eager); eager && !was {
+// setConfirmPending records whether a confirm is pending, so that the broker reader must not wait for a slow worker.
+func (w *clientWriter) setConfirmPending(eager bool) {
+	if was := w.confirmPending.Swap(eager); eager && !was {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.size > clientQueueCrowded {
+		if w.size > clientQueueLowMemory {
 			w.cond.Broadcast()
 		}
 	}
@@ -153,7 +153,7 @@ func (w *clientWriter) setEager(eager bool) {
 func (w *clientWriter) stopBlocking() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.loose = true
+	w.nonBlocking = true
 	w.cond.Broadcast()
 }
 
@@ -164,31 +164,31 @@ func (w *clientWriter) inject(channel uint16, frames []byte) error {
 	if w.err != nil || w.closed {
 		return net.ErrClosed
 	}
-	if w.size+w.held > clientQueueHard {
+	if w.size+w.pendingBytes > clientQueueHard {
 		return errSlowWorker
 	}
-	w.place(channel, frames)
+	w.addOrDefer(channel, frames)
 	return nil
 }
 
-// hand queues complete deliveries without blocking. It returns no error, because the writing goroutine notices a broken
+// queueDeliveries queues complete deliveries without blocking. It returns no error, because the writing goroutine notices a broken
 // connection.
-func (w *clientWriter) hand(channel uint16, deliveries [][]byte) {
+func (w *clientWriter) queueDeliveries(channel uint16, deliveries [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err == nil && !w.closed {
 		for _, frames := range deliveries {
-			w.place(channel, frames)
+			w.addOrDefer(channel, frames)
 		}
 	}
 }
 
-// place queues the sidecar's own frames, or defers them while a message is partly queued on their channel. w.mu must be
+// addOrDefer queues the sidecar's own frames, or defers them while a message is partly queued on their channel. w.mu must be
 // held.
-func (w *clientWriter) place(channel uint16, frames []byte) {
+func (w *clientWriter) addOrDefer(channel uint16, frames []byte) {
 	if _, open := w.left[channel]; open {
 		w.pending[channel] = append(w.pending[channel], frames...)
-		w.held += len(frames)
+		w.pendingBytes += len(frames)
 		return
 	}
 	w.add(frames)
@@ -220,7 +220,7 @@ func (w *clientWriter) write() {
 		w.unwritten.Add(-int64(n))
 		w.onBytes(0, int(wrote))
 		w.mu.Lock()
-		w.wrote = time.Now()
+		w.lastWrite = time.Now()
 		if err != nil {
 			w.err = err
 			w.cond.Broadcast()
@@ -235,7 +235,7 @@ func (w *clientWriter) write() {
 func (w *clientWriter) idle() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return time.Since(w.wrote)
+	return time.Since(w.lastWrite)
 }
 
 // close stops the writing goroutine once the queue is written, at the latest after linger.

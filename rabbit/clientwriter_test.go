@@ -66,10 +66,10 @@ func TestSlowWorkerStopsTheBrokerReaderAndTheNextJob(t *testing.T) {
 			if c.crowded {
 				w.budget = budget.New(0)
 			}
-			w.hand(1, [][]byte{filler[:c.bytes]})
-			reader, job := blocks(w.awaitRoom), blocks(w.room)
+			w.queueDeliveries(1, [][]byte{filler[:c.bytes]})
+			reader, job := blocks(w.awaitRoom), blocks(w.awaitSoftLimit)
 			synctest.Wait()
-			w.setEager(c.confirmDue)
+			w.setConfirmPending(c.confirmDue)
 			assert.Equal(t, c.stopsReader, reader(), "%s: the broker reader waits", name)
 			assert.Equal(t, c.stopsJob, job(), "%s: the next job waits", name)
 		})
@@ -84,11 +84,11 @@ func TestNothingWaitsForAWorkerWhoseConnectionEnds(t *testing.T) {
 		"the worker disconnects": func(_ *clientWriter, worker net.Conn) { _ = worker.Close() },
 	} {
 		queueing(t, func(t *testing.T, w *clientWriter, worker net.Conn) {
-			w.hand(1, [][]byte{{0}})
+			w.queueDeliveries(1, [][]byte{{0}})
 			go w.write()
 			synctest.Wait()
-			w.hand(1, [][]byte{filler})
-			reader, job := blocks(w.awaitRoom), blocks(w.room)
+			w.queueDeliveries(1, [][]byte{filler})
+			reader, job := blocks(w.awaitRoom), blocks(w.awaitSoftLimit)
 			require.True(t, reader() && job(), "%s: both wait before", name)
 			end(w, worker)
 			assert.False(t, reader() || job(), "%s: one still waits", name)
@@ -96,7 +96,7 @@ func TestNothingWaitsForAWorkerWhoseConnectionEnds(t *testing.T) {
 			queued := w.unwritten.Load()
 			w.push(openFrame(1))
 			assert.Equal(t, queued, w.unwritten.Load(), "%s: a frame of the broker is queued", name)
-			w.hand(1, [][]byte{{0}})
+			w.queueDeliveries(1, [][]byte{{0}})
 			takesOwnFrames := name == "the broker is lost"
 			assert.Equal(t, takesOwnFrames, w.unwritten.Load() > queued, "%s: a delivery is queued", name)
 			assert.Equal(t, takesOwnFrames, !errors.Is(w.inject(0, nil), net.ErrClosed), "%s: the queue is open", name)
@@ -132,14 +132,14 @@ func TestOwnFramesWaitForTheEndOfAMessageOnTheirChannel(t *testing.T) {
 func TestDeferredFramesCountTowardsTheHardLimit(t *testing.T) {
 	t.Parallel()
 	queueing(t, func(t *testing.T, w *clientWriter, _ net.Conn) {
-		w.setEager(true)
+		w.setConfirmPending(true)
 		w.push(deliverFrame(1))
 		must(t, w.inject(1, filler[:100]))
 		w.push(headerFrame(1, 0))
 		w.push(deliverFrame(1))
 		must(t, w.inject(1, filler[:10]))
 		must(t, w.inject(1, filler[:10]))
-		w.hand(2, [][]byte{filler[:clientQueueHard-20-w.unwritten.Load()]})
+		w.queueDeliveries(2, [][]byte{filler[:clientQueueHard-20-w.unwritten.Load()]})
 		assert.False(t, blocks(w.awaitRoom)(), "the broker reader waits at the limit")
 		require.NoError(t, w.inject(2, filler[:1]), "at the limit")
 		assert.True(t, blocks(w.awaitRoom)(), "the broker reader waits above the limit")

@@ -27,7 +27,7 @@ func refusedBy(cl wire.Close) func(m *settle.Message) bool {
 		text = after
 		if strings.HasPrefix(text, "topic '") {
 			return func(m *settle.Message) bool {
-				keys, _ := moreKeys(m)
+				keys, _ := ccRoutingKeys(m)
 				refused := func(key string) bool { return strings.HasPrefix(text, "topic '"+key+"' in "+exchangeText(m)) }
 				return slices.ContainsFunc(append(keys, m.RoutingKey), refused)
 			}
@@ -72,7 +72,7 @@ func refusedMessages(cl wire.Close) func(*session.Message) bool {
 		return nil
 	}
 	return func(m *session.Message) bool {
-		_, p, err := settle.DecodeEffect(m.Accepted.Commit.Effect)
+		_, p, err := settle.DecodePayload(m.Accepted.Commit.Effect)
 		return err == nil && is(p)
 	}
 }

@@ -45,7 +45,7 @@ func TestMessageThatTheBrokerRefusesIsNotSettled(t *testing.T) {
 			abandoned := s.gate.Abandoned()
 			for _, batch := range s.gate.Begun() {
 				for _, cm := range batch {
-					_, m, err := settle.DecodeEffect(cm.Effect)
+					_, m, err := settle.DecodePayload(cm.Effect)
 					require.NoError(t, err)
 					o, _ := s.gate.Outcome(cm.ID)
 					if refused := string(m.Body) == "refused"; refused != (o == leaseclient.OutcomeRefused) || refused && slices.Contains(abandoned, cm.ID) {

@@ -60,7 +60,7 @@ func (f *confirming) publish(id uint16, fenced, confirm bool) {
 		f.l.session.Open(id)
 		f.sent[id], f.heard[id], f.confirms[id] = 0, map[uint64]bool{}, false
 	}
-	adm := &admission{free: !fenced}
+	adm := &admission{needsNoLease: !fenced}
 	if confirm && !f.confirms[id] {
 		f.confirms[id] = true
 		f.l.execute(command{channel: id, method: wire.ConfirmSelect}, nil)

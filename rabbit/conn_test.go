@@ -112,7 +112,7 @@ func TestConnectionCarriesManyChannels(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-func TestWorkerThatEndsItsHalfIsServedToTheEnd(t *testing.T) {
+func TestHalfClosedWorkerIsServedToTheEnd(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t, script{})
 	w, b := s.start()
@@ -187,7 +187,7 @@ func TestShutdownConfirmsWhatWasAccepted(t *testing.T) {
 	}
 }
 
-func TestSilentBrokerIsGivenUp(t *testing.T) {
+func TestSilentBrokerIsDisconnected(t *testing.T) {
 	t.Parallel()
 	s := newScripted(t, script{heartbeat: 1})
 	w, b := s.starts()

@@ -3,7 +3,7 @@ package rabbit
 // Consuming reports whether a worker has a consumer or a job, or has sent basic.consume or basic.get since the last call.
 // Each call uses up those requests, so there must be only one caller.
 func (s *Server) Consuming() bool {
-	if s.asked.Swap(false) {
+	if s.consumeRequested.Swap(false) {
 		return true
 	}
 	s.mu.Lock()

@@ -125,10 +125,10 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 	case !ok:
 		t.Fatalf("%s> %v: unknown method", who, words)
 	case who == "worker":
-		s := sheet{channel: id, method: m}
+		s := modelFrame{channel: id, method: m}
 		switch m {
 		case wire.BasicPublish:
-			s.letter = w.letterOf(t, id, words[2:])
+			s.message = w.messageOf(t, id, words[2:])
 		case wire.BasicConsume:
 			s.frame = wire.AppendMethod(nil, id, m, w.consumeArgs(&consumer{tag: words[2], queue: words[3]}, 1))
 		case wire.BasicCancel:
@@ -142,7 +142,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		default:
 		}
 		w.toSidecar = append(w.toSidecar, s)
-		w.hands(1)
+		w.handOverCommands(1)
 		return
 	case m == wire.BasicAck, m == wire.BasicNack:
 		f := wire.Frame(wire.AppendAck(nil, id, number(2)))
@@ -155,7 +155,7 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 		w.fromBroker = append(w.fromBroker, f)
 	case m == wire.BasicDeliver, m == wire.BasicGetOK:
 		if w.broker[id] == nil {
-			w.broker[id] = &side{}
+			w.broker[id] = &channelState{}
 		}
 		var c *consumer
 		if m == wire.BasicDeliver {
@@ -172,10 +172,10 @@ func (w *world) hears(t *testing.T, who string, words []string) {
 	}
 }
 
-// letterOf reads a message: its name, its admission, and its exchange.
-func (w *world) letterOf(t *testing.T, id uint16, words []string) *letter {
+// messageOf reads a message: its name, its admission, and its exchange.
+func (w *world) messageOf(t *testing.T, id uint16, words []string) *modelMessage {
 	t.Helper()
-	l := &letter{n: len(w.letters), name: words[0], channel: id, rule: "x", exchange: "good"}
+	l := &modelMessage{n: len(w.letters), name: words[0], channel: id, rule: "x", exchange: "good"}
 	switch words[1] {
 	case "accepted":
 	case "refused", "free":

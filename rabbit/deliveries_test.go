@@ -97,7 +97,7 @@ func (l *testPool) table(t testing.TB) *jobs.Table {
 	table := jobs.New(jobs.Options{Pool: struct {
 		fence.LeaseTable
 		*testPool
-	}{l.leases, l}, Hold: 10 * time.Minute})
+	}{l.leases, l}, JobTimeout: 10 * time.Minute})
 	t.Cleanup(table.Close)
 	return table
 }
@@ -242,13 +242,13 @@ func TestHeldMessagesDoNotBelongToTheWorker(t *testing.T) {
 	// The channel is still open, and gets the messages when the lease is free.
 	l.occupy("y", false)
 	again := consumes(t, ch, s.queue)
-	comeAgain(t, again, "1", "3")
+	expectRedelivered(t, again, "1", "3")
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.requireCommitsEnded()
 }
 
-// comeAgain expects redelivered messages in their order, and acknowledges them.
-func comeAgain(t *testing.T, msgs <-chan amqp091.Delivery, bodies ...string) {
+// expectRedelivered expects redelivered messages in their order, and acknowledges them.
+func expectRedelivered(t *testing.T, msgs <-chan amqp091.Delivery, bodies ...string) {
 	t.Helper()
 	for _, want := range bodies {
 		d := <-msgs
@@ -319,9 +319,9 @@ func (s *setup) onePerChannel() (*amqp091.Connection, [2]*amqp091.Channel) {
 	return conn, both
 }
 
-// TestLostLeaseTakesItsChannelOnly: a lost lease closes the channel that has its message. Messages
+// TestLostLeaseClosesOnlyItsChannel: a lost lease closes the channel that has its message. Messages
 // of other leases stay with their worker.
-func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
+func TestLostLeaseClosesOnlyItsChannel(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "y")
@@ -346,9 +346,9 @@ func TestLostLeaseTakesItsChannelOnly(t *testing.T) {
 	}
 }
 
-// TestTargetIsOnOneChannelAtATime: the channels of one sidecar share a lease, but only one of
+// TestKeyIsOnOneChannelAtATime: the channels of one sidecar share a lease, but only one of
 // them at a time has a message of the target.
-func TestTargetIsOnOneChannelAtATime(t *testing.T) {
+func TestKeyIsOnOneChannelAtATime(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	s.jobs("x", "x")
@@ -359,7 +359,7 @@ func TestTargetIsOnOneChannelAtATime(t *testing.T) {
 	select {
 	case d := <-msgs:
 		t.Errorf("%s was given out beside %s", d.Body, a.Body)
-	case <-time.After(3 * tickEvery):
+	case <-time.After(3 * tickInterval):
 	}
 	require.NoError(t, a.Ack(false))
 	require.NoError(t, (<-msgs).Ack(false))
@@ -397,8 +397,8 @@ func TestLargeMessagesWithLeases(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-// TestRecoveredMessagesComeAgain: basic.recover also puts held messages back.
-func TestRecoveredMessagesComeAgain(t *testing.T) {
+// TestRecoveredMessagesAreRedelivered: basic.recover also puts held messages back.
+func TestRecoveredMessagesAreRedelivered(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	l.occupy("y", true)
@@ -411,7 +411,7 @@ func TestRecoveredMessagesComeAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.occupy("y", false)
-	comeAgain(t, msgs, "0", "1")
+	expectRedelivered(t, msgs, "0", "1")
 	leasetest.Eventually(t, "everything is given back", func() bool { return l.inUse() == 0 })
 	s.requireCommitsEnded()
 }
@@ -471,9 +471,9 @@ func TestHeldMessagesDoNotStopOtherConsumers(t *testing.T) {
 	s.requireCommitsEnded()
 }
 
-// TestAcknowledgementSparesWhatGoesBack: a message is on its way back to its queue while the worker
+// TestAcknowledgementExcludesRequeuedMessages: a message is on its way back to its queue while the worker
 // acknowledges everything up to a later one. The broker must not take the message for done.
-func TestAcknowledgementSparesWhatGoesBack(t *testing.T) {
+func TestAcknowledgementExcludesRequeuedMessages(t *testing.T) {
 	t.Parallel()
 	for range 5 { // the sidecar may happen to reject the message in time
 		var in atomic.Int64

@@ -10,9 +10,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestJobOfABusyTargetIsNotLost has a queue that drops a message when it comes back five times, and
+// TestJobOfABusyKeyIsNotDropped has a queue that drops a message when it comes back five times, and
 // a target that is busy for longer than that.
-func TestJobOfABusyTargetIsNotLost(t *testing.T) {
+func TestJobOfABusyKeyIsNotDropped(t *testing.T) {
 	t.Parallel()
 	const enough = 15 // so often the sidecar tries to acquire the lease, and could put the message back
 	prepare := func(t *testing.T) (*setup, *testPool, *amqp091.Channel) {

@@ -12,26 +12,26 @@ import (
 
 // headerDropIfLost asks the sidecar to withhold a message that needs no lease, if the lease that it names is a lost run's.
 // A fenced message needs no such header, since the gate refuses it. The header has no effect under fence: off, and for the
-// leases that fence/jobs/forfeit.go lists. The lease store is not asked, so the sidecar must know of the loss.
+// leases that fence/jobs/discard.go lists. The lease store is not asked, so the sidecar must know of the loss.
 const headerDropIfLost = "x-fencerider-drop-if-lost"
 
-// withholdsUnfenced reports whether a message that needs no lease is withheld at its own request. If so, it records that in
+// discardUnfenced reports whether a message that needs no lease is withheld at its own request. If so, it records that in
 // the metrics, the audit trail and the log. The message is charged to no job, since its run is lost already.
-func (l *loop) withholdsUnfenced(p *settle.Message) bool {
-	asked := directivesOf(p)
-	if !asked.dropIfLost || asked.lease == "" || l.opts.Observe != nil {
+func (l *loop) discardUnfenced(p *settle.Message) bool {
+	headers := directivesOf(p)
+	if !headers.dropIfLost || headers.lease == "" || l.opts.Observe != nil {
 		return false
 	}
 	if d, err := l.resolver.askPolicy(p); err == nil && d.Verdict == policy.Off {
 		return false
 	}
-	ref, lost := l.opts.Jobs.Withholds(asked.lease)
+	ref, lost := l.opts.Jobs.ShouldDiscard(headers.lease)
 	if !lost {
 		return false
 	}
-	result := fence.ResultOf(fence.LostLease(ref))
+	result := fence.ResultOf(fence.LeaseLostError(ref))
 	l.opts.OnResult(result)
-	l.opts.OnWithheld()
+	l.opts.OnDiscarded()
 	l.log.Info("withheld a message of a lost run, as its header "+headerDropIfLost+" asks",
 		zap.String("code", string(result.Code)), zap.String("correlation_id", result.Correlation),
 		zap.String("target_id", ref.Identity.TargetID), zap.String("lease_id", ref.LeaseID),
@@ -41,15 +41,15 @@ func (l *loop) withholdsUnfenced(p *settle.Message) bool {
 
 // dropIfLost withholds a publish of a lost run that asks for it, and reports whether it has done so.
 func (l *loop) dropIfLost(cmd command, ch *session.Channel, adm *admission) bool {
-	if !adm.free || ch == nil || ch.Ended() {
+	if !adm.needsNoLease || ch == nil || ch.Ended() {
 		return false
 	}
-	if l.withholdsUnfenced(cmd.publish) {
-		l.confirmWithheld(cmd, ch)
+	if l.discardUnfenced(cmd.publish) {
+		l.confirmDiscarded(cmd, ch)
 		return true
 	}
 	if !ch.Transacted() {
-		l.countUnfenced(adm.uncounted, cmd.publish)
+		l.countUnfenced(adm.unfencedRule, cmd.publish)
 	}
 	return false
 }
@@ -57,17 +57,17 @@ func (l *loop) dropIfLost(cmd command, ch *session.Channel, adm *admission) bool
 // dropIfLostAtCommit takes the messages out of a transaction that ask for it, and whose runs were lost after the publish.
 func (l *loop) dropIfLostAtCommit(tx *session.Transaction) {
 	tx.Drop(func(m *session.Message) bool {
-		withheld := m.Planned == nil && l.withholdsUnfenced(l.uncommitted[m].publish)
-		if withheld {
-			l.forget(m)
+		discarded := m.Planned == nil && l.discardUnfenced(l.uncommitted[m].publish)
+		if discarded {
+			l.takeUncommitted(m)
 		}
-		return withheld
+		return discarded
 	})
 }
 
 // countUnfenced reports a message that passes without a lease under a rule. An empty rule reports nothing.
 func (t *connParams) countUnfenced(rule string, p *settle.Message) {
-	if rule != "" && t.opts.OnUnfenced != nil && !(policy.Delivery{Header: dispatch.Headers(p.Props)}).OfCelery() {
+	if rule != "" && t.opts.OnUnfenced != nil && !(policy.Delivery{Header: dispatch.Headers(p.Props)}).IsCeleryBuiltin() {
 		t.opts.OnUnfenced(rule, p.Exchange, p.RoutingKey)
 	}
 }

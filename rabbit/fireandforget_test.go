@@ -97,7 +97,7 @@ func TestMessageWithoutAConfirmOutlastsEachTemporaryRefusal(t *testing.T) {
 	}
 }
 
-func TestMessageWithoutAConfirmIsGivenUpWithItsLease(t *testing.T) {
+func TestMessageWithoutAConfirmFailsWhenItsLeaseIsLost(t *testing.T) {
 	t.Parallel()
 	o := newOutage(t, leaseclient.CodeUnavailable)
 	o.holdsMessages(message("x"))
@@ -262,13 +262,13 @@ func TestMessageWithoutAConfirmWaitsForRoomInTheLog(t *testing.T) {
 	o.broker.until(wire.BasicPublish)
 }
 
-// hesitantPool answers each request for a lease with the next error that the test sends. nil grants the lease.
-type hesitantPool struct {
+// flakyPool answers each request for a lease with the next error that the test sends. nil grants the lease.
+type flakyPool struct {
 	asked   chan struct{}
 	answers chan error
 }
 
-func (p hesitantPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
+func (p flakyPool) Acquire(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	p.asked <- struct{}{}
 	if err := <-p.answers; err != nil {
 		return nil, err
@@ -287,7 +287,7 @@ func TestStatusShowsTheWholeWaitForABorrowedLease(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			pool := hesitantPool{make(chan struct{}), make(chan error)}
+			pool := flakyPool{make(chan struct{}), make(chan error)}
 			borrowing := rabbitPolicy(t, `{rules: [{exchange: "", identity: {target_id: y},`+
 				` adopt: {lease_id: "lease-{routing_key}", fencing_token: "{routing_key}"}}]}`)
 			o := newOutage(t, leaseclient.CodeUnavailable, func(o *Options) {

@@ -22,7 +22,7 @@ import (
 func TestHandshakeFailsWithoutABroker(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	s.link.Down(true)
+	s.link.SetDown(true)
 	up := brokerURL(t)
 	via := *up
 	via.Host = s.addr
@@ -51,7 +51,7 @@ func TestHandshakeFailsWithoutABroker(t *testing.T) {
 	if !ok || !strings.Contains(e.Reason, "upstream_unavailable") {
 		t.Fatalf("worker heard %v", err)
 	}
-	s.link.Down(false)
+	s.link.SetDown(false)
 	_, ch := s.worker()
 	require.NoError(t, s.send(ch, "alive"))
 	s.await(1)

@@ -153,9 +153,9 @@ func (s *setup) reads(t *testing.T, prefetch int) (*amqp091.Connection, *pausabl
 	return conn, p
 }
 
-// TestHeldMessagesReturnWhenTheWorkerLeaves: when a worker goes, its leases are released and its messages are
+// TestHeldMessagesAreRequeuedWhenTheWorkerDisconnects: when a worker goes, its leases are released and its messages are
 // in the queue again, in whatever way it goes and however much is held for it.
-func TestHeldMessagesReturnWhenTheWorkerLeaves(t *testing.T) {
+func TestHeldMessagesAreRequeuedWhenTheWorkerDisconnects(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*amqp091.Connection, *pausable){
 		"it closes":     func(c *amqp091.Connection, _ *pausable) { _ = c.Close() },
@@ -273,9 +273,9 @@ func TestPolicyReloadReleasesHeldMessages(t *testing.T) {
 	}
 }
 
-// TestPolicyReloadWhileAJobIsInHand: a worker has a message with its lease, and a reloaded policy asks for
+// TestPolicyReloadWhileAJobIsAtTheWorker: a worker has a message with its lease, and a reloaded policy asks for
 // no lease. The lease is still released with the acknowledgement.
-func TestPolicyReloadWhileAJobIsInHand(t *testing.T) {
+func TestPolicyReloadWhileAJobIsAtTheWorker(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	var mu sync.Mutex
@@ -383,9 +383,9 @@ func TestRecoverWithMessagesOnTheirWay(t *testing.T) {
 	}
 }
 
-// TestAcknowledgementOfEverythingWithNothingInHand: an acknowledgement of everything does not
+// TestAcknowledgementOfAllWithNoJobAtTheWorker: an acknowledgement of everything does not
 // include a message that is still on its way to the worker.
-func TestAcknowledgementOfEverythingWithNothingInHand(t *testing.T) {
+func TestAcknowledgementOfAllWithNoJobAtTheWorker(t *testing.T) {
 	t.Parallel()
 	w, b, _ := poolScripted(t)
 	w.put(wire.Ack{Multiple: true}.Append(nil, 1, wire.BasicAck), wire.Qos{Messages: 5}.Append(nil, 1))

@@ -67,7 +67,7 @@ func reading(t *testing.T, between bool, test func(t *testing.T, in *intake, wor
 			defer in.setReading(nil, false)
 			buffer := make([]byte, 1<<20)
 			for err := error(nil); err == nil; {
-				in.between = between
+				in.betweenMessages = between
 				_, err = in.Read(buffer)
 			}
 		}()
@@ -137,7 +137,7 @@ func TestQuietBarrierWaitsLongerOnceAMessageFollows(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			reading(t, true, func(t *testing.T, in *intake, worker net.Conn) {
 				waited := make(chan time.Duration)
-				m := in.addQuietBarrier(nil, firstQuiet)
+				m := in.addQuietBarrier(nil, initialQuietPeriod)
 				go func() { waited <- passesAfter(m) }()
 
 				publish := []command{{publish: &settle.Message{}}}
@@ -172,6 +172,6 @@ func TestWorkerThatNeverPausesDoesNotHoldABarrierUp(t *testing.T) {
 		assert.True(t, waits(), "the barrier passes before the bytes that a send buffer can hold")
 		send(1)
 		assert.False(t, waits(), "the barrier waits for more bytes than a send buffer can hold")
-		assert.Equal(t, restOfMessage, passesAfter(second), "a later barrier")
+		assert.Equal(t, partialMessageWait, passesAfter(second), "a later barrier")
 	})
 }

@@ -44,7 +44,7 @@ rabbit: {acks: [{queue: "`+r.queue+`", identity: {target_id: "{header.target}"},
 `), policy.ParseOptions{})
 	must(t, err)
 	r.policy, r.out = p, r.queueWith(nil)
-	r.server.runs = runs.NewTable(func() time.Time { return time.Now().Add(time.Duration(r.skipped.Load())) })
+	r.server.attempts = runs.NewTable(func() time.Time { return time.Now().Add(time.Duration(r.skipped.Load())) })
 	job := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, ReplyTo: r.out, CorrelationId: "request", Body: []byte("job")}
 	must(t, r.direct.PublishWithContext(t.Context(), "", r.queue, false, false, job))
 	_, r.ch = r.worker()
@@ -69,7 +69,7 @@ func (r *retrying) replies(text string) {
 	r.sends(amqp091.Publishing{CorrelationId: "request", Body: []byte(text)}, true)
 }
 
-func copyOf(d amqp091.Delivery) amqp091.Publishing {
+func retryMessageOf(d amqp091.Delivery) amqp091.Publishing {
 	return amqp091.Publishing{Headers: d.Headers, Body: d.Body}
 }
 
@@ -99,7 +99,7 @@ func (r *retrying) settled() {
 	must(r.t, err)
 }
 
-func TestCopyAndReplyOfARunThatCountsPass(t *testing.T) {
+func TestRetryMessageAndReplyOfAValidAttemptPass(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
 	d := gets(t, r.jobs, "job")
@@ -107,17 +107,17 @@ func TestCopyAndReplyOfARunThatCountsPass(t *testing.T) {
 	r.sends(amqp091.Publishing{Headers: d.Headers, Body: []byte("other")}, false)
 	must(t, d.Reject(false))
 	r.settled()
-	r.sends(copyOf(d), true)
+	r.sends(retryMessageOf(d), true)
 	r.replies("late")
 	r.arrived("progress+", "job", "late")
 }
 
-func TestCopyAndReplyOfALostRunAreWithheld(t *testing.T) {
+func TestRetryMessageAndReplyOfAStaleAttemptAreDiscarded(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
 	d := gets(t, r.jobs, "job")
 	r.pool.lose(r.server, r.pool.leases.Refs[0])
-	r.sends(copyOf(d), true)
+	r.sends(retryMessageOf(d), true)
 	// The next run cannot start before the reply has come.
 	r.pool.occupy("x", true)
 	must(t, d.Ack(false))
@@ -129,19 +129,19 @@ func TestCopyAndReplyOfALostRunAreWithheld(t *testing.T) {
 }
 
 // The worker may go on with a job for a long time after the job's channel has closed.
-func TestLateRetryOfARunWithoutAChannelIsWithheld(t *testing.T) {
+func TestLateRetryMessageOfAnAttemptWithoutAChannelIsDiscarded(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
-	retry := copyOf(gets(t, r.jobs, "job"))
+	retry := retryMessageOf(gets(t, r.jobs, "job"))
 	must(t, r.ch.Close())
-	r.skipped.Store(int64(2 * runs.EndedMemory))
+	r.skipped.Store(int64(2 * runs.EndedRetention))
 	_, r.ch = r.worker()
 	must(t, r.ch.Confirm(false))
 	r.sends(retry, true)
 	r.arrived()
 }
 
-func TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy(t *testing.T) {
+func TestJobIsRetriedWhenTheStoreRefusesItsRetryMessage(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
 	var away atomic.Bool
@@ -153,7 +153,7 @@ func TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy(t *testing.T) {
 	}
 	d := gets(t, r.jobs, "job")
 	away.Store(true)
-	r.sends(copyOf(d), true)
+	r.sends(retryMessageOf(d), true)
 	away.Store(false)
 	r.replies("will be retried")
 	must(t, d.Ack(false))
@@ -161,25 +161,25 @@ func TestJobRunsAgainWhenTheStoreDoesNotAcceptItsCopy(t *testing.T) {
 	r.arrived()
 }
 
-func TestCopyThatIsTooLargeForTheLogPassesAndIsCounted(t *testing.T) {
+func TestRetryMessageTooLargeForTheLogPassesAndIsCounted(t *testing.T) {
 	t.Parallel()
 	var unfenced atomic.Int64
 	r := newRetrying(t, "with_job", func(o *Options) {
-		o.MaxEffect, o.OnUnfenced = 1, func(_, _, _ string) { unfenced.Add(1) }
+		o.MaxPayload, o.OnUnfenced = 1, func(_, _, _ string) { unfenced.Add(1) }
 	})
-	r.sends(copyOf(gets(t, r.jobs, "job")), true)
+	r.sends(retryMessageOf(gets(t, r.jobs, "job")), true)
 	r.arrived("job")
 	if n := unfenced.Load(); n != 1 {
 		t.Errorf("%d messages are counted as unfenced, want 1", n)
 	}
 }
 
-func TestJobStaysWhenThePolicyRefusesItsCopy(t *testing.T) {
+func TestJobIsKeptWhenThePolicyRefusesItsRetryMessage(t *testing.T) {
 	t.Parallel()
 	core, logs := observer.New(zap.WarnLevel)
 	r := newRetrying(t, "by_rules", func(o *Options) { o.Logger = zap.New(core) })
 	d := gets(t, r.jobs, "job")
-	r.sends(copyOf(d), false)
+	r.sends(retryMessageOf(d), false)
 	must(t, d.Reject(false))
 	gets(t, r.jobs, "job")
 	r.arrived()
@@ -188,7 +188,7 @@ func TestJobStaysWhenThePolicyRefusesItsCopy(t *testing.T) {
 	}
 }
 
-func TestJobWhoseCopyHasGoneOutDoesNotRunAgainForItsAcknowledgement(t *testing.T) {
+func TestRefusedAckDoesNotRetryAJobThatSentItsRetryMessage(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
 	r.gate.Refuse = func(_ leaseclient.Ref, commits []leaseclient.Commit) error {
@@ -200,13 +200,13 @@ func TestJobWhoseCopyHasGoneOutDoesNotRunAgainForItsAcknowledgement(t *testing.T
 	next := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte("next")}
 	must(t, r.direct.PublishWithContext(t.Context(), "", r.queue, false, false, next))
 	d := gets(t, r.jobs, "job")
-	r.sends(copyOf(d), true)
+	r.sends(retryMessageOf(d), true)
 	must(t, d.Ack(false))
 	gets(t, r.jobs, "next")
 	r.arrived("job+")
 }
 
-func TestMessageOfALostJobClosesNoChannelOfOtherJobs(t *testing.T) {
+func TestMessageOfAStaleAttemptClosesNoChannelOfOtherJobs(t *testing.T) {
 	t.Parallel()
 	s, out := newResultSetup(t, func() {})
 	s.gate.Refuse = func(ref leaseclient.Ref, _ []leaseclient.Commit) error {
@@ -225,7 +225,7 @@ func TestMessageOfALostJobClosesNoChannelOfOtherJobs(t *testing.T) {
 }
 
 // The worker moves delayed jobs back into their queue. Such a message has the body of a lost run, but is the job itself.
-func TestJobThatHasComeThroughADelayQueueIsNoCopyOfItsLostRun(t *testing.T) {
+func TestJobFromADelayQueueIsNoRetryMessageOfItsStaleAttempt(t *testing.T) {
 	t.Parallel()
 	for body, want := range map[string]string{jobOfX: "broker basic.publish 1", `{"target": "y"}`: ""} {
 		d := consuming(t, nil, "", "with_job", nil)
@@ -238,7 +238,7 @@ func TestJobThatHasComeThroughADelayQueueIsNoCopyOfItsLostRun(t *testing.T) {
 	}
 }
 
-func TestJobRunsAgainIfItsCopyIsDroppedWithAChannelThatTheBrokerHasClosed(t *testing.T) {
+func TestJobIsRetriedIfABrokerCloseDropsItsRetryMessage(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		retries, body string
@@ -254,7 +254,7 @@ func TestJobRunsAgainIfItsCopyIsDroppedWithAChannelThatTheBrokerHasClosed(t *tes
 	}
 }
 
-func TestJobStaysWhenThePolicyRefusesAMessageThatLooksLikeItsRetry(t *testing.T) {
+func TestJobIsKeptWhenThePolicyRefusesAMessageThatLooksLikeItsRetry(t *testing.T) {
 	t.Parallel()
 	for body, retry := range map[string]bool{`{"target": "x", "try": 2}`: true, `{"note": "x"}`: false} {
 		core, logs := observer.New(zap.WarnLevel)
@@ -296,7 +296,7 @@ func TestLogNamesTheMissingRuleForARetryThatFollowsItsAcknowledgement(t *testing
 	assert.Equal(t, 1, logs.FilterMessageSnippet("add `retry_and_reply: with_job`").Len(), "the log has %v", logs.All())
 }
 
-func TestRetryOfALostRunIsWithheldEvenIfTheWorkerRequeuesTheJob(t *testing.T) {
+func TestRetryMessageOfAStaleAttemptIsDiscardedEvenIfTheWorkerRequeuesTheJob(t *testing.T) {
 	t.Parallel()
 	r := newRetrying(t, "with_job")
 	d := gets(t, r.jobs, "job")
@@ -305,11 +305,11 @@ func TestRetryOfALostRunIsWithheldEvenIfTheWorkerRequeuesTheJob(t *testing.T) {
 	r.pool.lose(&Server{}, r.pool.leases.Refs[0])
 	must(t, d.Reject(true))
 	r.settled()
-	r.sends(copyOf(d), true)
+	r.sends(retryMessageOf(d), true)
 	r.arrived()
 }
 
-func TestMessageOfALostJobIsNackedOnAChannelWithConfirms(t *testing.T) {
+func TestMessageOfAStaleAttemptIsNackedOnAChannelWithConfirms(t *testing.T) {
 	t.Parallel()
 	d := consuming(t, refusing(map[string]leaseclient.Code{"x": leaseclient.CodeLost}), byRoutingKey, "by_rules", nil)
 	d.delivers("jobs", jobOfX, nil)

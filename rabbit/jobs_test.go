@@ -42,9 +42,9 @@ func gets(t *testing.T, msgs <-chan amqp091.Delivery, body string) amqp091.Deliv
 	return amqp091.Delivery{}
 }
 
-// TestWorkerHasOneMessageOfATargetAtATime: the next message of a target waits until the worker has
+// TestWorkerHasOneMessageOfAKeyAtATime: the next message of a target waits until the worker has
 // acknowledged the last one, even if the prefetch allows more.
-func TestWorkerHasOneMessageOfATargetAtATime(t *testing.T) {
+func TestWorkerHasOneMessageOfAKeyAtATime(t *testing.T) {
 	t.Parallel()
 	s, _ := newPoolSetup(t, "hold")
 	s.latest("")
@@ -106,7 +106,7 @@ func (s *setup) nothingLeft(conn *amqp091.Connection) {
 	}
 }
 
-func TestMessageThatNamesNoTargetDoesNotStopAQueue(t *testing.T) {
+func TestMessageWithoutAKeyDoesNotBlockAQueue(t *testing.T) {
 	t.Parallel()
 	for unidentified, delivered := range map[string]bool{"": true, ", unidentified: deliver": true, ", unidentified: dead_letter": false} {
 		s, _ := newPoolSetup(t, "hold")
@@ -122,9 +122,9 @@ func TestMessageThatNamesNoTargetDoesNotStopAQueue(t *testing.T) {
 	}
 }
 
-// TestWritesNeedTheLeaseInHand: a publish uses the lease of the job that the worker has. No rule
+// TestWritesNeedTheLeaseOfAJobAtTheWorker: a publish uses the lease of the job that the worker has. No rule
 // names an identity for it.
-func TestWritesNeedTheLeaseInHand(t *testing.T) {
+func TestWritesNeedTheLeaseOfAJobAtTheWorker(t *testing.T) {
 	t.Parallel()
 	s, l := newPoolSetup(t, "hold")
 	p, err := policy.Parse([]byte(`
@@ -156,7 +156,7 @@ rabbit:
 		t.Error("published with two targets in hand")
 	}
 	require.NoError(t, x.Ack(false))
-	leasetest.Eventually(t, "one message is in hand", func() bool { return len(l.jobs.NoteWriteInHand("", policy.Decision{}.Fits)) == 1 })
+	leasetest.Eventually(t, "one message is in hand", func() bool { return len(l.jobs.RecordWriteAtWorker("", policy.Decision{}.Fits)) == 1 })
 	if !publish() {
 		t.Error("refused with one target in hand")
 	}
@@ -168,8 +168,8 @@ rabbit:
 	s.nothingLeft(conn)
 }
 
-// TestHandoverInOrderIdlesNobody has two consumers behind a sidecar whose worker nobody restarts.
-func TestHandoverInOrderIdlesNobody(t *testing.T) {
+// TestOrderedHandoverLeavesNoWorkerIdle has two consumers behind a sidecar whose worker nobody restarts.
+func TestOrderedHandoverLeavesNoWorkerIdle(t *testing.T) {
 	t.Parallel()
 	s, _ := newJobSetup(t, "", nil)
 	s.jobs("x", "x")

@@ -21,9 +21,9 @@ type ledger struct {
 	mu sync.Mutex
 	// presenceEntries has, for each repeatable message, the commit log entry that names its presence queue.
 	presenceEntries map[*fence.Accepted]*presenceEntry
-	// effects has the sizes of the effects that the connection holds, and effectBytes their sum.
-	effects     map[*fence.Accepted]int
-	effectBytes atomic.Int64
+	// payloadSizes has the sizes of the effects that the connection holds, and payloadBytes their sum.
+	payloadSizes map[*fence.Accepted]int
+	payloadBytes atomic.Int64
 }
 
 // presenceEntry is an entry of the commit log that names a connection's presence queue for repeatable messages. The effect
@@ -45,13 +45,13 @@ func (g *ledger) encodePresenceEntry(queue string, commits []leaseclient.Commit)
 		if g.user == "" || cm.Once {
 			continue
 		}
-		if _, m, err := settle.DecodeEffect(cm.Effect); err == nil {
+		if _, m, err := settle.DecodePayload(cm.Effect); err == nil {
 			if permission := g.unverifiedPermission(m.Exchange); permission != "" {
 				unverified[cm.ID] = permission
 			}
 		}
 	}
-	return settle.EncodeNaming(g.vhost, queue, unverified)
+	return settle.EncodePresenceEntry(g.vhost, queue, unverified)
 }
 
 // begin calls the gate for the commits of one lease. If one of them is repeatable, it may put a presence entry before them.
@@ -64,7 +64,7 @@ func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, c
 		ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: "connection " + queue,
 		Effect: g.encodePresenceEntry(queue, commits), Once: true,
 	}}
-	var named *fence.Accepted
+	var entry *fence.Accepted
 	all := commits
 	if len(commits) < session.MaxTxMessages {
 		all = slices.Concat(first, commits)
@@ -73,19 +73,19 @@ func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, c
 		if err != nil {
 			return nil, err
 		}
-		named = as[0]
+		entry = as[0]
 	}
 	as, err := gate.Begin(ctx, ref, all)
 	switch {
-	case err != nil && named != nil:
-		gate.End(named, leaseclient.OutcomeCancelled)
+	case err != nil && entry != nil:
+		gate.End(entry, leaseclient.OutcomeCancelled)
 		return nil, err
 	case err != nil:
 		return nil, err
-	case named == nil:
-		named, as = as[0], as[1:]
+	case entry == nil:
+		entry, as = as[0], as[1:]
 	}
-	n := &presenceEntry{a: named}
+	n := &presenceEntry{a: entry}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i, a := range as {
@@ -95,7 +95,7 @@ func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, c
 		}
 	}
 	if n.open == 0 {
-		gate.End(named, leaseclient.OutcomeCancelled)
+		gate.End(entry, leaseclient.OutcomeCancelled)
 	}
 	return as, nil
 }
@@ -121,15 +121,15 @@ func (g *ledger) cancel(a *fence.Accepted) {
 }
 
 // finish ends the commit of a message according to the broker's result.
-func (g *ledger) finish(e session.Ending) {
-	if e.Result == session.Rejected && e.Fenced() && e.Tag == 0 {
+func (g *ledger) finish(e session.MessageResult) {
+	if e.Result == session.Nacked && e.Fenced() && e.Tag == 0 {
 		g.log.Warn("RabbitMQ has rejected an accepted message, since a queue is full or has failed; "+
 			"its worker has not asked for confirms and is not told",
 			zap.String("commit_id", e.Accepted.Commit.ID), zap.String("exchange_and_routing_key", e.Accepted.Commit.Target))
 	}
 	// Even a nack shows that the user has the permission, because only a queue sends one.
 	if e.Permission != "" {
-		g.opts.Effector.Rights.Show(e.Permission, e.Result != session.Refused)
+		g.opts.Replayer.Permissions.Record(e.Permission, e.Result != session.Refused)
 	}
 	if e.Fenced() {
 		g.end(e.Accepted, e.Outcome())
@@ -138,16 +138,16 @@ func (g *ledger) finish(e session.Ending) {
 
 // abandon hands messages over to settlement, in their order, and then the presence entries that have no open message left.
 // lives is set if only the messages' channels have closed, and the connection stays open.
-func (g *ledger) abandon(all []*session.Message, presence string, lives bool) {
+func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool) {
 	var messages, presenceEntries []*fence.Accepted
 	for _, m := range all {
 		switch {
 		case !m.Fenced():
 			continue
-		case lives:
-			g.opts.Effector.Hand(m.Accepted.Commit.ID, settle.Notes{Right: m.Permission})
+		case connOpen:
+			g.opts.Replayer.SetMetadata(m.Accepted.Commit.ID, settle.Metadata{Permission: m.Permission})
 		case m.Repeatable:
-			g.opts.Effector.Hand(m.Accepted.Commit.ID, settle.Notes{Presence: presence, Right: m.Permission})
+			g.opts.Replayer.SetMetadata(m.Accepted.Commit.ID, settle.Metadata{Presence: presence, Permission: m.Permission})
 		}
 		messages = append(messages, m.Accepted)
 		if n := g.untrack(m.Accepted, true); n != nil {
@@ -164,7 +164,7 @@ func (g *ledger) abandon(all []*session.Message, presence string, lives bool) {
 // So if this process dies in between, other sidecars still find the entry before the messages. This process does not need
 // the entry: its effector knows the presence queue of each message.
 func (g *ledger) handOver(n *presenceEntry) *fence.Accepted {
-	g.opts.Effector.Hand(n.a.Commit.ID, settle.Notes{})
+	g.opts.Replayer.SetMetadata(n.a.Commit.ID, settle.Metadata{})
 	return n.a
 }
 
@@ -173,8 +173,8 @@ func (g *ledger) handOver(n *presenceEntry) *fence.Accepted {
 func (g *ledger) untrack(a *fence.Accepted, abandoned bool) *presenceEntry {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.effectBytes.Add(-int64(g.effects[a]))
-	delete(g.effects, a)
+	g.payloadBytes.Add(-int64(g.payloadSizes[a]))
+	delete(g.payloadSizes, a)
 	n := g.presenceEntries[a]
 	if n == nil {
 		return nil

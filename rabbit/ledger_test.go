@@ -22,10 +22,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// TestRepeatableMessagesNameTheirConnection: an entry of the log names the connection of repeatable
+// TestRepeatableMessagesLogTheirPresenceQueue: an entry of the log names the connection of repeatable
 // messages, and ends with the last of them. That also holds for the largest transaction that the
 // store takes.
-func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
+func TestRepeatableMessagesLogTheirPresenceQueue(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.transacted()
@@ -44,7 +44,7 @@ func TestRepeatableMessagesNameTheirConnection(t *testing.T) {
 				t.Errorf("%d commits were begun together", len(b))
 			}
 		}
-		_, queue, _, ok := settle.DecodeNaming(all[0].Effect)
+		_, queue, _, ok := settle.DecodePresenceEntry(all[0].Effect)
 		if len(all) != n+1 || !ok || !strings.HasPrefix(queue, "fencerider.presence.") {
 			t.Errorf("%d commits for %d messages, and the first one names %q", len(all), n, queue)
 		}
@@ -92,7 +92,7 @@ func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
 	require.NoError(t, s.send(ch, "first"))
 	s.await(1)
-	s.link.LoseAnswers(true)
+	s.link.DropReplies(true)
 	for i := range 5 {
 		require.NoError(t, s.send(ch, fmt.Sprint(i)))
 	}
@@ -100,7 +100,7 @@ func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	if err2 == nil || err2.Code != 320 || !strings.Contains(err2.Reason, "upstream_unavailable") {
 		t.Errorf("worker heard %v", err2)
 	}
-	s.link.LoseAnswers(false)
+	s.link.DropReplies(false)
 	leasetest.Eventually(t, "the connection is given up", func() bool { return s.server.Connections() == 0 })
 	s.requireCommitsEnded()
 	// The messages that were accepted before the connection broke arrive, in order. The others may be
@@ -108,7 +108,7 @@ func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	var want []string
 	for _, batch := range s.gate.Begun() {
 		for _, cm := range batch {
-			_, m, err := settle.DecodeEffect(cm.Effect)
+			_, m, err := settle.DecodePayload(cm.Effect)
 			require.NoError(t, err)
 			if string(m.Body) != "first" {
 				want = append(want, string(m.Body))
@@ -128,13 +128,13 @@ func TestUnconfirmedMessagesAreSettledWhenTheBrokerIsLost(t *testing.T) {
 	}
 }
 
-func TestEffectCarriesTheVirtualHost(t *testing.T) {
+func TestPayloadCarriesTheVirtualHost(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
 	_, ch := s.worker()
 	require.NoError(t, s.send(ch, "x"))
 	s.await(1)
-	vhost, m, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
+	vhost, m, err := settle.DecodePayload(s.gate.Begun()[0][0].Effect)
 	uri, uriErr := amqp091.ParseURI(brokerURL(t).String())
 	if assert.NoError(t, err, "%q", vhost) && assert.NoError(t, uriErr, "%q", vhost) {
 		assert.Equal(t, uri.Vhost, vhost)
@@ -145,7 +145,7 @@ func TestEffectCarriesTheVirtualHost(t *testing.T) {
 	// When a virtual host does not exist, its messages must not be delivered to another one.
 	p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("astray")}
 	p.RoutingKey = s.queue
-	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: settle.EncodeEffect("no-such-vhost", p)}, Token: 5, LeaseID: "l", LockKey: "k"}
+	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: "c", Effect: settle.EncodePayload("no-such-vhost", p)}, Token: 5, LeaseID: "l", LockKey: "k"}
 	if out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{}); assert.NoError(t, err) {
 		assert.Equal(t, []leaseclient.Outcome{leaseclient.OutcomeQuarantined}, out)
 	}
@@ -224,7 +224,7 @@ func TestCommitLogNamesThePermissionOfARepeatableMessageUntilItIsVerified(t *tes
 	t.Parallel()
 	d := newScripted(t, script{options: func(o *Options) {
 		var err error
-		o.Effector, err = settle.New(settle.Options{Upstream: o.Upstream})
+		o.Replayer, err = settle.New(settle.Options{Upstream: o.Upstream})
 		require.NoError(t, err)
 	}}).opened()
 	d.sends(methodFrame(1, wire.TxSelect))
@@ -236,7 +236,7 @@ func TestCommitLogNamesThePermissionOfARepeatableMessageUntilItIsVerified(t *tes
 		d.worker.until(wire.TxCommitOK)
 		commits := d.gate.Begun()[i]
 		require.Len(t, commits, 3, "the presence entry and two messages")
-		_, _, unverified, _ := settle.DecodeNaming(commits[0].Effect)
+		_, _, unverified, _ := settle.DecodePresenceEntry(commits[0].Effect)
 		assert.Empty(t, unverified[commits[1].ID], "the first message has its permission in its own effect")
 		assert.Equal(t, verified, unverified[commits[2].ID] == "", "transaction %d names no permission", i)
 	}

@@ -60,7 +60,7 @@ func TestSidecarLogsInOnlyForAWorkerWithItsPassword(t *testing.T) {
 	s := newScripted(t, script{options: sidecarLogin})
 	w, reply := s.logsIn("", "right")
 	b := s.opens(w, reply)
-	assert.True(t, s.login.Is("sidecar", "secret"), "the broker has got the sidecar's credentials")
+	assert.True(t, s.login.HasCredentials("sidecar", "secret"), "the broker has got the sidecar's credentials")
 	w.put(methodFrame(0, wire.UpdateSecret), openFrame(1))
 	assert.Equal(t, wire.ChannelOpen, b.next().Method(), "the broker gets no new secret of the worker")
 	assert.Equal(t, wire.UpdateSecretOK, w.next().Method())
@@ -135,11 +135,11 @@ func TestOneChannelNumberIsKeptForTheSidecar(t *testing.T) {
 		{0, most - 1, 0, 0, most},
 	} {
 		tune := wire.Tune{ChannelMax: c.broker}.Append(nil, wire.ConnectionTune)
-		f, err := offered(tune)
+		f, err := tuneForWorker(tune)
 		require.NoError(t, err)
 		offer, _ := wire.ParseTune(f.Payload())
 		agreed := &conn{}
-		f, err = agreed.tuned(tune, wire.Tune{ChannelMax: c.worker}.Append(nil, wire.ConnectionTuneOK))
+		f, err = agreed.handleTuneOK(tune, wire.Tune{ChannelMax: c.worker}.Append(nil, wire.ConnectionTuneOK))
 		require.NoError(t, err)
 		told, _ := wire.ParseTune(f.Payload())
 		assert.Equal(t, []uint16{c.offer, c.toBroker, c.own}, []uint16{offer.ChannelMax, told.ChannelMax, agreed.ownChannel}, "%+v", c)
@@ -150,7 +150,7 @@ func TestBrokerGetsAHeartbeatOfAtMostFiveSeconds(t *testing.T) {
 	t.Parallel()
 	for worker, want := range map[uint16]uint16{0: 5, 3: 3, 60: 5} {
 		agreed := &conn{}
-		f, err := agreed.tuned(wire.Tune{}.Append(nil, wire.ConnectionTune), wire.Tune{Heartbeat: worker}.Append(nil, wire.ConnectionTuneOK))
+		f, err := agreed.handleTuneOK(wire.Tune{}.Append(nil, wire.ConnectionTune), wire.Tune{Heartbeat: worker}.Append(nil, wire.ConnectionTuneOK))
 		require.NoError(t, err)
 		told, _ := wire.ParseTune(f.Payload())
 		assert.Equal(t, want, told.Heartbeat)

@@ -28,7 +28,7 @@ func TestRuleSetsTheLookAhead(t *testing.T) {
 			s.queueHas(3-jobs, some)
 			l.keepsAsking(t)
 			s.queueHas(3-jobs, some)
-		}, impatient)
+		}, shortLendWait)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestNoLookAheadBehindTheWorkersOwnJob(t *testing.T) {
 	})
 }
 
-func TestFullWorkerGivesItsLookAheadBack(t *testing.T) {
+func TestFullWorkerRequeuesItsLookAheadJobs(t *testing.T) {
 	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, l *testPool, shared bool) {
 		l.occupy("y", true)
@@ -56,7 +56,7 @@ func TestFullWorkerGivesItsLookAheadBack(t *testing.T) {
 		_, msgs := s.consumer(1, shared)
 		gets(t, msgs, "4")
 		leasetest.Eventually(t, "at most the broker's prefetch is held beside the job in hand", func() bool { return s.unacked(5) <= 2 })
-	}, impatient)
+	}, shortLendWait)
 }
 
 func TestHeldJobsKeepThePrioritiesOfTheirQueue(t *testing.T) {

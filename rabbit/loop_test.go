@@ -11,7 +11,7 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-func TestLateConfirmCutsTheConnectionExceptInAnAlarm(t *testing.T) {
+func TestLateConfirmResetsTheConnectionExceptInAnAlarm(t *testing.T) {
 	w := newWorld(1, true)
 	w.connect(modelPolicies()[0], 1, 0)
 	// The model objects to a cut that it does not expect.
@@ -20,17 +20,17 @@ func TestLateConfirmCutsTheConnectionExceptInAnAlarm(t *testing.T) {
 	late := &session.Message{Accepted: fence.NewAccepted(leaseclient.Commit{}, fence.Stamp{}, stoppedClock{}, 0, "")}
 	ch := s.Open(1)
 	s.Add(ch, late)
-	s.Place(session.Outbound{Channel: ch, Message: late})
+	s.PrepareSend(session.Outbound{Channel: ch, Message: late})
 
 	w.l.onBlocked(true)
-	if w.passes(time.Hour); s.Lost() {
+	if w.passes(time.Hour); s.BrokerLost() {
 		t.Fatal("the connection is cut while the broker reads nothing")
 	}
 	w.l.onBlocked(false)
-	if w.passes(afterBlock - 1); s.Lost() {
+	if w.passes(unblockGrace - 1); s.BrokerLost() {
 		t.Fatal("the connection is cut before the broker has read what waited")
 	}
-	if w.passes(1); !s.Lost() {
+	if w.passes(1); !s.BrokerLost() {
 		t.Error("the connection stays although a confirm is late")
 	}
 }

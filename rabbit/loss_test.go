@@ -27,7 +27,7 @@ func TestFinishedJobWakesConnectionsOnlyDuringAnAlarm(t *testing.T) {
 	})
 }
 
-func TestLostJobGoesBackHoweverManyLeasesEndWithIt(t *testing.T) {
+func TestStaleAttemptIsRequeuedHoweverManyLeasesAreLost(t *testing.T) {
 	t.Parallel()
 	s, pool := newPoolSetup(t, "hold")
 	s.latest("")

@@ -39,9 +39,9 @@ func TestConfirmedMessageReturnsItsMemory(t *testing.T) {
 
 func TestMessageWaitsForMemory(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, budget.Small)
+	memory := fencetest.Budget(t, budget.SmallWriteBytes)
 	others := memory.Open()
-	others.Add(budget.Small)
+	others.Add(budget.SmallWriteBytes)
 	s := newScripted(t, script{options: withBudget(memory, patience)})
 	c := s.confirming()
 	c.worker.put(publishFrames(1, "", "q", make([]byte, 32<<10)))
@@ -53,10 +53,10 @@ func TestMessageWaitsForMemory(t *testing.T) {
 
 func TestMessageThatFindsNoMemoryInTimeIsRefused(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, budget.Small)
+	memory := fencetest.Budget(t, budget.SmallWriteBytes)
 	others := memory.Open()
 	defer others.Close()
-	others.Add(budget.Small)
+	others.Add(budget.SmallWriteBytes)
 	s := newScripted(t, script{options: withBudget(memory, time.Millisecond)})
 	got := s.confirming().sends(publishFrames(1, "", "q", []byte("one")))
 	assert.Equal(t, "worker basic.return 1, worker basic.nack 1 1", got.String())
@@ -67,10 +67,10 @@ func TestMessageThatFindsNoMemoryInTimeIsRefused(t *testing.T) {
 // Other connections crowd the memory, and have used all temporary files but one.
 func TestWaitingJobsAreSpilledWithinTheLimitOfFiles(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, 64*budget.Small)
+	memory := fencetest.Budget(t, 64*budget.SmallWriteBytes)
 	others := memory.Open()
 	defer others.Close()
-	others.SetJobs(8 * budget.Small)
+	others.SetJobs(8 * budget.SmallWriteBytes)
 	s, l := newJobSetup(t, "", nil, withBudget(memory, patience))
 	s.server.spilled.Store(maxSpilled - 1)
 	ch, msgs := s.consumer(2, false)
@@ -83,7 +83,7 @@ func TestWaitingJobsAreSpilledWithinTheLimitOfFiles(t *testing.T) {
 		}
 		leasetest.Eventually(t, "the sidecar holds both jobs", func() bool { return len(l.jobs.Status()) == 2 })
 		must(t, ch.Qos(2, 0, false)) // the connection reports its memory before it handles this
-		inMemory := (memory.Status().Jobs - 8*budget.Small) / (2 * size)
+		inMemory := (memory.Status().Jobs - 8*budget.SmallWriteBytes) / (2 * size)
 		require.EqualValues(t, 1, inMemory, "the jobs in memory in round %d, with one file to spare", round)
 		l.occupy("x", false)
 		for range 2 {
@@ -96,23 +96,23 @@ func TestWaitingJobsAreSpilledWithinTheLimitOfFiles(t *testing.T) {
 // A message that waited here would keep its own connection from reading the end of the other one.
 func TestMessagesWhoseFramesInterleaveDoNotWaitForMemory(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, budget.Small)
+	memory := fencetest.Budget(t, budget.SmallWriteBytes)
 	c := newScripted(t, script{policy: rabbitPolicy(t, "{unmatched: pass}"), options: withBudget(memory, time.Millisecond)}).confirming()
 	c.sends(openFrame(2))
 	const size = 100 << 10
 	others := memory.Open()
 	defer others.Close()
-	others.Add(budget.Small - 5*size)
+	others.Add(budget.SmallWriteBytes - 5*size)
 	got := c.sends(publishFrame(1), headerFrame(1, size), publishFrame(2), headerFrame(2, size), bodyFrame(2, size), bodyFrame(1, size))
 	assert.Contains(t, got.String(), "broker basic.publish 2, broker basic.publish 1")
 }
 
 func TestObserveModeRefusesNoMessageForLackOfMemory(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, budget.Small)
+	memory := fencetest.Budget(t, budget.SmallWriteBytes)
 	others := memory.Open()
 	defer others.Close()
-	others.Add(budget.Small)
+	others.Add(budget.SmallWriteBytes)
 	o := newObserved(t, "", withBudget(memory, time.Millisecond))
 	got := o.sends(publishFrames(1, "", "q", []byte("the body")))
 	assert.Contains(t, got.bytes(), "the body")
@@ -132,7 +132,7 @@ func TestOpenTransactionHoldsMemory(t *testing.T) {
 
 func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, 8*budget.Small)
+	memory := fencetest.Budget(t, 8*budget.SmallWriteBytes)
 	s := newScripted(t, script{options: withBudget(memory, patience)})
 	w, b := s.start()
 	w.put(openFrame(1))
@@ -150,8 +150,8 @@ func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
 func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
-		memory := budget.New(budget.Small)
-		memory.Open().Add(budget.Small)
+		memory := budget.New(budget.SmallWriteBytes)
+		memory.Open().Add(budget.SmallWriteBytes)
 		s := &Server{opts: Options{Timeout: time.Second}}
 		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context(), intake: &intake{}}
 		start := time.Now()
@@ -165,7 +165,7 @@ func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 // No confirm tells the connection that this message has left.
 func TestLargeUnfencedMessageReturnsItsMemoryOnceItIsWritten(t *testing.T) {
 	t.Parallel()
-	memory := fencetest.Budget(t, 64*budget.Small)
+	memory := fencetest.Budget(t, 64*budget.SmallWriteBytes)
 	d := newScripted(t, script{policy: rabbitPolicy(t, "{unmatched: pass}"), options: withBudget(memory, patience)}).opened()
 	d.worker.put(publishFrames(1, "", "q", filler[:2*keptWriteBytes]))
 	d.broker.until(wire.BasicPublish)
@@ -175,11 +175,11 @@ func TestLargeUnfencedMessageReturnsItsMemoryOnceItIsWritten(t *testing.T) {
 func TestMessageIsNotDroppedForMemoryThatAWaitingDocumentHolds(t *testing.T) {
 	t.Parallel()
 	bubble.Test(t, func(t *testing.T) {
-		memory := budget.New(budget.Small)
-		memory.Open().Add(budget.Small)
+		memory := budget.New(budget.SmallWriteBytes)
+		memory.Open().Add(budget.SmallWriteBytes)
 		s := &Server{opts: Options{Timeout: time.Second}}
 		c := &conn{connParams: connParams{server: s, opts: &s.opts, account: memory.Open()}, reading: t.Context()}
-		c.intake = &intake{asked: []*barrier{{forMark: true}}}
+		c.intake = &intake{pending: []*barrier{{forDocument: true}}}
 
 		_, err := c.reserve(1, true)
 

@@ -111,7 +111,7 @@ func (w *barrierWorld) runReader() {
 	synctest.Wait()
 }
 
-func (*barrierWorld) passTime() { <-time.After(restOfMessage * 2 / 3) }
+func (*barrierWorld) passTime() { <-time.After(partialMessageWait * 2 / 3) }
 
 // send writes a heartbeat, a message, or a part of a message.
 func (w *barrierWorld) send() {
@@ -132,14 +132,14 @@ func (w *barrierWorld) send() {
 func (w *barrierWorld) decide() {
 	if len(w.c.batches.waiting) > 0 {
 		commands := <-w.c.batches.waiting
-		w.decided += results(commands)
+		w.decided += countPublishes(commands)
 		w.c.intake.count(nil, commands)
 	}
 }
 
 func (w *barrierWorld) acknowledge() {
 	w.barriers = append(w.barriers, modelBarrier{w.c.intake.addBarrier(nil), w.sent, len(w.unsent) > 0, time.Now()})
-	if w.c.intake.unplaced() == 0 {
+	if w.c.intake.pendingBarriers() == 0 {
 		w.unwoken++
 	}
 }
@@ -147,7 +147,7 @@ func (w *barrierWorld) acknowledge() {
 // takePassed removes the barriers that are passed, and reports for each whether that is right.
 func (w *barrierWorld) takePassed() (right []bool) {
 	w.barriers = slices.DeleteFunc(w.barriers, func(m modelBarrier) bool {
-		if m.partly && time.Since(m.at) < restOfMessage {
+		if m.partly && time.Since(m.at) < partialMessageWait {
 			m.sent++
 		}
 		if m.isPassed() {

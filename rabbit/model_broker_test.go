@@ -12,8 +12,8 @@ func (w *world) loses() {
 	w.note("the connection is lost")
 	w.cut = true
 	w.fromBroker = nil
-	if w.l.onBrokerEnd(io.EOF); w.l.leaving.Load() {
-		w.l.cut(io.EOF) // the next write would fail
+	if w.l.onBrokerEnd(io.EOF); w.l.closing.Load() {
+		w.l.resetBroker(io.EOF) // the next write would fail
 	}
 	// The broker may still read some of what was sent.
 	w.toBroker = w.toBroker[:w.r.IntN(len(w.toBroker)+1)]
@@ -46,13 +46,13 @@ func (w *world) brokerReads() bool {
 			w.fail("504: channel %d is opened twice", f.channel)
 			return true
 		}
-		w.broker[f.channel] = &side{open: true, letters: make(map[uint64]*letter)}
+		w.broker[f.channel] = &channelState{open: true, letters: make(map[uint64]*modelMessage)}
 		w.speaks(wire.AppendMethod(nil, f.channel, wire.ChannelOpenOK, nil))
 	case ch == nil:
 		w.fail("504: %s, which is not open", f)
 	case f.method == wire.ChannelClose:
 		// RabbitMQ may forget to answer this close if the answer to its own comes directly behind it.
-		behind := slices.ContainsFunc(w.toBroker, func(s sheet) bool { return s.channel == f.channel && s.method == wire.ChannelCloseOK })
+		behind := slices.ContainsFunc(w.toBroker, func(s modelFrame) bool { return s.channel == f.channel && s.method == wire.ChannelCloseOK })
 		if !ch.closing || !behind {
 			w.speaks(wire.AppendMethod(nil, f.channel, wire.ChannelCloseOK, nil))
 		}
@@ -107,8 +107,8 @@ func (w *world) speaks(f wire.Frame) {
 }
 
 // routes takes a publish.
-func (w *world) routes(ch *side, f sheet) {
-	l := f.letter
+func (w *world) routes(ch *channelState, f modelFrame) {
+	l := f.message
 	if l.commit != nil && l.commit.presence != w.presence {
 		w.fail("%s arrives without the presence queue that the log names", l)
 	}
@@ -134,7 +134,7 @@ func (w *world) routes(ch *side, f sheet) {
 }
 
 // arrives notes that a message is in its queues.
-func (w *world) arrives(l *letter) {
+func (w *world) arrives(l *modelMessage) {
 	for _, o := range w.letters[l.n+1:] {
 		if o.arrived && o.channel == l.channel && o.life == l.life {
 			w.fail("%s arrives after %s", l, o)

@@ -13,18 +13,18 @@ func (w *world) workerActs() bool {
 	}
 	if w.acts--; w.acts == 0 && w.r.IntN(2) == 0 {
 		w.leaves = true
-		w.toSidecar = append(w.toSidecar, sheet{method: wire.ConnectionClose})
+		w.toSidecar = append(w.toSidecar, modelFrame{method: wire.ConnectionClose})
 		return true
 	}
 	id := uint16(1 + w.r.IntN(3))
 	ch := w.worker[id]
-	say := func(m wire.Method, l *letter) bool {
-		w.say("    the worker says %s", sheet{channel: id, method: m, letter: l})
-		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: m, letter: l})
+	say := func(m wire.Method, l *modelMessage) bool {
+		w.say("    the worker says %s", modelFrame{channel: id, method: m, message: l})
+		w.toSidecar = append(w.toSidecar, modelFrame{channel: id, method: m, message: l})
 		return true
 	}
 	if ch == nil {
-		w.worker[id] = &side{open: true, life: len(w.letters), letters: make(map[uint64]*letter)}
+		w.worker[id] = &channelState{open: true, life: len(w.letters), letters: make(map[uint64]*modelMessage)}
 		say(wire.ChannelOpen, nil)
 		switch w.r.IntN(4) {
 		case 0:
@@ -45,7 +45,7 @@ func (w *world) workerActs() bool {
 		return say(wire.ChannelClose, nil)
 	case n < 5 && ch.tx:
 		// The number of the transaction stands behind the method, for the broker.
-		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: wire.TxCommit, frame: wire.AppendMethod(nil, id, wire.TxCommit, []byte{byte(len(w.transactions))})})
+		w.toSidecar = append(w.toSidecar, modelFrame{channel: id, method: wire.TxCommit, frame: wire.AppendMethod(nil, id, wire.TxCommit, []byte{byte(len(w.transactions))})})
 		w.transactions, ch.held = append(w.transactions, ch.held), nil
 		return true
 	case n == 5 && ch.tx:
@@ -54,7 +54,7 @@ func (w *world) workerActs() bool {
 	case n < 14 && (w.jobs > 0 || len(ch.has) > 0):
 		return w.workerTakes(id, ch)
 	}
-	l := &letter{n: len(w.letters), channel: id, life: ch.life, exchange: "good", tx: ch.tx}
+	l := &modelMessage{n: len(w.letters), channel: id, life: ch.life, exchange: "good", tx: ch.tx}
 	l.rule = []string{"free", "x", "x", "x", "acquired"}[w.r.IntN(5)]
 	l.repeatable, l.unroutable = w.r.IntN(4) == 0, w.r.IntN(10) == 0
 	switch n := w.r.IntN(40); {
@@ -101,7 +101,7 @@ func (w *world) workerReads() bool {
 			w.fail("the worker hears of the end of channel %d, which it does not use", id)
 			return true
 		}
-		w.toSidecar = append(w.toSidecar, sheet{channel: id, method: wire.ChannelCloseOK})
+		w.toSidecar = append(w.toSidecar, modelFrame{channel: id, method: wire.ChannelCloseOK})
 		if !ch.closing || w.eager {
 			delete(w.worker, id)
 		}

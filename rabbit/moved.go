@@ -22,7 +22,7 @@ func (m *movedJobs) add(a *dispatch.Arrival) {
 	m.all[a] = true
 }
 
-// take implements [dispatch.Rules.Moved].
+// take implements [dispatch.Rules.TakeMoved].
 func (m *movedJobs) take() (all []*dispatch.Arrival) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -13,21 +13,21 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-func TestNodeThatIsAwayIsSkipped(t *testing.T) {
+func TestUnreachableNodeIsSkipped(t *testing.T) {
 	t.Parallel()
 	host := brokerURL(t).Host
 	one, two := leasetest.NewLink(t, host), leasetest.NewLink(t, host)
 	away := leasetest.NewLink(t, host)
-	away.Down(true)
+	away.SetDown(true)
 	names := []string{away.Addr(), one.Addr(), two.Addr()}
 	s := newSetup(t, func(o *Options) { o.Hosts = names })
 	// The host of the URL is not one of the nodes.
-	s.link.Down(true)
+	s.link.SetDown(true)
 	conn, ch := s.worker()
 	require.NoError(t, s.send(ch, "first"))
 	s.await(1)
 	gone := conn.NotifyClose(make(chan *amqp091.Error, 1))
-	one.Down(true)
+	one.SetDown(true)
 	if e := <-gone; e == nil || e.Code != 320 {
 		t.Errorf("worker heard %v", e)
 	}
@@ -40,7 +40,7 @@ func TestNodeThatIsAwayIsSkipped(t *testing.T) {
 	require.NoError(t, err)
 	m := &settle.Message{Raw: []byte{0, 0}, Body: []byte("settled")}
 	m.Exchange, m.RoutingKey = "", s.queue
-	effect := settle.EncodeEffect("/", m)
+	effect := settle.EncodePayload("/", m)
 	entry := leaseclient.Entry{Commit: leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Effect: effect}}
 	out, err := e.Settle(t.Context(), []leaseclient.Entry{entry}, fence.Claim{})
 	if err != nil || len(out) != 1 || out[0] != leaseclient.OutcomeConfirmed {
@@ -49,7 +49,7 @@ func TestNodeThatIsAwayIsSkipped(t *testing.T) {
 	s.await(1)
 
 	// No node is left.
-	two.Down(true)
+	two.SetDown(true)
 	via := *brokerURL(t)
 	via.Host = s.addr
 	if _, err := amqp091.Dial(via.String()); err == nil || !strings.Contains(err.Error(), "upstream_unavailable") || strings.Contains(err.Error(), names[1]) {

@@ -23,7 +23,7 @@ const maxObservedBody = 16 << 20
 // Outside observe mode it has no channels.
 type tap struct {
 	*connParams
-	channels map[uint16]*tapped
+	channels map[uint16]*tappedChannel
 	// settings has the prefetch and transaction mode of each channel.
 	settings map[uint16]channelSettings
 	// temporary has the latest temporary queues that the connection has declared.
@@ -32,12 +32,12 @@ type tap struct {
 
 // channelSettings has a channel's prefetch for each new consumer, its global prefetch, and whether it uses transactions.
 type channelSettings struct {
-	each, shared int
-	transacted   bool
+	consumerPrefetch, globalPrefetch int
+	transacted                       bool
 }
 
-// configures records a command that changes the settings of its channel, declares a queue, or starts a consumer.
-func (t *tap) configures(cmd command) {
+// recordSettings records a command that changes the settings of its channel, declares a queue, or starts a consumer.
+func (t *tap) recordSettings(cmd command) {
 	s := t.settings[cmd.channel]
 	switch cmd.method {
 	case wire.ChannelOpen:
@@ -46,9 +46,9 @@ func (t *tap) configures(cmd command) {
 		s.transacted = true
 	case wire.BasicQos:
 		if q, _ := wire.ParseQos(cmd.frame.Payload()); q.Global { // the broker closes the connection for a malformed frame
-			s.shared = int(q.Messages)
+			s.globalPrefetch = int(q.Messages)
 		} else {
-			s.each, s.shared = int(q.Messages), 0
+			s.consumerPrefetch, s.globalPrefetch = int(q.Messages), 0
 		}
 	case wire.QueueDeclare:
 		if q, _ := wire.ParseQueueDeclare(cmd.frame.Payload()); q.Temporary {
@@ -57,11 +57,11 @@ func (t *tap) configures(cmd command) {
 	case wire.BasicConsume:
 		if q, err := wire.ParseConsume(cmd.frame.Payload()); err == nil {
 			from := traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck, Temporary: slices.Contains(t.temporary, q.Queue)}
-			t.channel(cmd.channel).Consumes(from, min(cmp.Or(s.each, s.shared), cmp.Or(s.shared, s.each)))
+			t.channel(cmd.channel).RecordConsumer(from, min(cmp.Or(s.consumerPrefetch, s.globalPrefetch), cmp.Or(s.globalPrefetch, s.consumerPrefetch)))
 		}
 	case wire.BasicGet:
 		if q, err := wire.ParseGet(cmd.frame.Payload()); err == nil {
-			t.channel(cmd.channel).Polls(traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck, Temporary: slices.Contains(t.temporary, q.Queue)})
+			t.channel(cmd.channel).RecordGet(traffic.Consumer{Queue: q.Queue, AutoAck: q.NoAck, Temporary: slices.Contains(t.temporary, q.Queue)})
 		}
 	default:
 		return
@@ -72,8 +72,8 @@ func (t *tap) configures(cmd command) {
 	t.settings[cmd.channel] = s
 }
 
-// tapped is a channel that has consumed a queue.
-type tapped struct {
+// tappedChannel is a channel that has consumed a queue.
+type tappedChannel struct {
 	*observe.Channel
 	// arriving is the delivery whose frames are still arriving. left is the number of body bytes that it lacks.
 	arriving *observe.Delivery
@@ -81,22 +81,22 @@ type tapped struct {
 }
 
 // channel returns a channel, which it creates at its first use.
-func (t *tap) channel(id uint16) *tapped {
+func (t *tap) channel(id uint16) *tappedChannel {
 	if t.channels == nil {
-		t.channels = make(map[uint16]*tapped)
+		t.channels = make(map[uint16]*tappedChannel)
 	}
 	if t.channels[id] == nil {
-		t.channels[id] = &tapped{Channel: t.opts.Observe.Channel()}
+		t.channels[id] = &tappedChannel{Channel: t.opts.Observe.Channel()}
 	}
 	return t.channels[id]
 }
 
-// begins records the first frame of a delivery.
-func (t *tap) begins(ch *session.Channel, v wire.Delivery, from traffic.Consumer) {
+// beginDelivery records the first frame of a delivery.
+func (t *tap) beginDelivery(ch *session.Channel, v wire.Delivery, from traffic.Consumer) {
 	d := &observe.Delivery{Consumer: from, Tag: v.Tag}
 	d.Message = traffic.Message{Exchange: v.Exchange, RoutingKey: v.RoutingKey, Transacted: ch.Transacted()}
 	if t.worker != nil {
-		d.May = t.worker.May
+		d.Allows = t.worker.Allows
 	}
 	t.channel(ch.ID()).arriving = d
 }
@@ -118,9 +118,9 @@ func (t *tap) fromBroker(f wire.Frame) {
 	case f.Type() == wire.FrameHeader:
 		h, _ := wire.ParseHeader(f.Payload()) // a malformed header gives no properties and no body size
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
-			d.Shown, d.Headers = runMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
+			d.Full, d.Headers = attemptMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
-				return t.noteUnleased(jobs.UnleasedJob{Reason: reason}, m, props, lack)
+				return t.recordUnleased(jobs.UnleasedJob{Reason: reason}, m, props, lack)
 			}
 		}
 		if ch.left = h.BodySize; ch.left <= maxObservedBody {
@@ -135,24 +135,24 @@ func (t *tap) fromBroker(f wire.Frame) {
 	if ch.left > 0 {
 		return
 	}
-	ch.arriving, d.Shown.Body = nil, d.Body
+	ch.arriving, d.Full.Body = nil, d.Body
 	if err := ch.Deliver(*d); err != nil {
-		t.wouldRefuse("delivery", err, zap.String("queue", d.Queue))
+		t.recordWouldRefuse("delivery", err, zap.String("queue", d.Queue))
 	}
 }
 
 // fromWorker observes a command of the worker. All earlier commands must be decided.
 func (t *tap) fromWorker(cmd command) {
-	t.configures(cmd)
+	t.recordSettings(cmd)
 	switch ch, p := t.channels[cmd.channel], cmd.publish; {
 	case p != nil:
 		m := traffic.Message{Exchange: p.Exchange, RoutingKey: p.RoutingKey, Headers: headerTexts(p.Props), Body: p.Body}
 		m.Transacted = t.settings[cmd.channel].transacted
-		t.opts.Observe.Publish(m, runMessageOf(p))
+		t.opts.Observe.Publish(m, attemptMessageOf(p))
 	case ch == nil:
-	case cmd.recovers():
+	case cmd.isRecover():
 		ch.Requeue()
-	case cmd.acknowledges():
+	case cmd.isAckOrReject():
 		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // the broker closes the connection for a malformed frame
 		if a.Requeue {
 			ch.End(a.Tag, a.Multiple)
@@ -160,7 +160,7 @@ func (t *tap) fromWorker(cmd command) {
 		}
 		for _, job := range ch.Acknowledge(a.Tag, a.Multiple) {
 			if job.Err != nil {
-				t.wouldRefuse("acknowledgement", job.Err, zap.String("queue", job.Queue), zap.String("target_id", job.Target))
+				t.recordWouldRefuse("acknowledgement", job.Err, zap.String("queue", job.Queue), zap.String("target_id", job.Key))
 			} else {
 				t.opts.OnResult(fence.WriteResult{Acknowledgement: true})
 			}

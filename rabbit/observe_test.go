@@ -50,7 +50,7 @@ func newObserved(t *testing.T, section string, mod ...func(*Options)) *observed 
 	o.dialogue = newScripted(t, script{policy: p, gate: lostGate(), options: func(to *Options) {
 		to.Observe = observe.New(observe.Options{
 			Leases: knownLeases{leasesOf("held", "lost")}, Policy: to.Policy, Traffic: o.traffic,
-			Hold: time.Hour, Now: time.Now, Logger: zap.NewNop(),
+			JobTimeout: time.Hour, Now: time.Now, Logger: zap.NewNop(),
 		})
 		to.Logger, to.Jobs = zap.New(core), &otherJobs{}
 		to.OnResult = func(v fence.WriteResult) {
@@ -65,7 +65,7 @@ func newObserved(t *testing.T, section string, mod ...func(*Options)) *observed 
 	return o
 }
 
-// wouldRefuse returns the kind, the target and the code of each refusal that was logged since the last call.
+// recordWouldRefuse returns the kind, the target and the code of each refusal that was logged since the last call.
 func (o *observed) wouldRefuse() string {
 	var all []string
 	for _, line := range o.logs.TakeAll() {

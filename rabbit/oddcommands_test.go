@@ -22,7 +22,7 @@ import (
 // amq.direct under the lease of the job at the worker.
 func newFencedResultSetup(t *testing.T, mod ...func(*Options)) (*setup, *testPool) {
 	t.Helper()
-	s, l := newPoolSetup(t, "hold", append([]func(*Options){patient}, mod...)...)
+	s, l := newPoolSetup(t, "hold", append([]func(*Options){longLendWait}, mod...)...)
 	p, err := policy.Parse([]byte(`
 version: 2
 defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}

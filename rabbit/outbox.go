@@ -25,9 +25,9 @@ type outbound struct {
 	// bytes has the frames of a command. If publish is set, it has the properties to send with that message.
 	bytes   []byte
 	publish *settle.Message
-	// drains is set if this entry must wait until the broker has confirmed every earlier fenced message of its channel.
+	// awaitsConfirms is set if this entry must wait until the broker has confirmed every earlier fenced message of its channel.
 	// Without a channel it waits for all channels.
-	drains bool
+	awaitsConfirms bool
 	// last is set for connection.close and connection.close-ok.
 	last bool
 }
@@ -82,13 +82,15 @@ func (o *outbox) needsWriter() bool {
 func (l *loop) sendUrgent(frames []byte) {
 	l.outbox.urgent = append(l.outbox.urgent, frames...)
 	if len(l.outbox.urgent) > writeBytes {
-		l.cut(errBrokerLost)
+		l.resetBroker(errBrokerLost)
 	}
 }
 
 // drained reports whether no confirm is pending on a channel, or on any channel if ch is nil. It is also true once the
 // broker is lost, so the timeout for confirms bounds a wait for it.
-func (l *loop) drained(ch *session.Channel) bool { return l.session.Lost() || l.session.Drained(ch) }
+func (l *loop) drained(ch *session.Channel) bool {
+	return l.session.BrokerLost() || l.session.Drained(ch)
+}
 
 // forward moves the head of the outbox into one write, unless a write is in progress. It reports whether it has taken
 // anything from the outbox.
@@ -101,10 +103,10 @@ func (l *loop) forward() bool {
 	n := 0
 	for ; n < len(o.queue) && len(w.frames) < writeBytes; n++ {
 		out := &o.queue[n]
-		if out.drains && (len(w.frames) > 0 || !l.drained(out.Channel)) {
+		if out.awaitsConfirms && (len(w.frames) > 0 || !l.drained(out.Channel)) {
 			break
 		}
-		l.place(out, w)
+		l.appendToWrite(out, w)
 		o.size -= out.size()
 	}
 	o.queue = slices.Delete(o.queue, 0, n)
@@ -112,27 +114,27 @@ func (l *loop) forward() bool {
 	switch {
 	case len(w.frames) == 0:
 		return n > 0
-	case l.session.Lost():
+	case l.session.BrokerLost():
 		l.onWritten(errBrokerLost)
 	default:
 		o.writing = true
-		w.excused, w.present, w.grace = l.excused(l.host.now()), l.presence.exists, l.grace()
+		w.deadlinesSuspended, w.hasPresenceQueue, w.grace = l.deadlinesSuspended(l.host.now()), l.presence.exists, l.grace()
 		l.host.write(*w)
 	}
 	return true
 }
 
-// place adds the frames of an outbox entry to a write, unless the session decides not to send them.
-func (l *loop) place(out *outbound, w *brokerWrite) {
+// appendToWrite adds the frames of an outbox entry to a write, unless the session decides not to send them.
+func (l *loop) appendToWrite(out *outbound, w *brokerWrite) {
 	if out.last {
-		l.leaving.Store(true)
+		l.closing.Store(true)
 	}
-	p := l.session.Place(out.Outbound)
+	p := l.session.PrepareSend(out.Outbound)
 	if p.Refused {
-		l.ledger.finish(session.Ending{Message: out.Message, Result: session.Refused})
+		l.ledger.finish(session.MessageResult{Message: out.Message, Result: session.Refused})
 	}
-	if p.Held != nil {
-		w.messages = append(w.messages, p.Held)
+	if p.DeadlineOf != nil {
+		w.messages = append(w.messages, p.DeadlineOf)
 	}
 	if p.SelectFirst {
 		w.frames = wire.AppendMethod(w.frames, out.Channel.ID(), wire.ConfirmSelect, []byte{1})
@@ -151,8 +153,8 @@ func (l *loop) place(out *outbound, w *brokerWrite) {
 func (l *loop) onWritten(err error) {
 	o, w := &l.outbox, l.outbox.current
 	if err != nil {
-		l.cut(err)
-		l.session.Unsent(w.messages)
+		l.resetBroker(err)
+		l.session.AbandonUnsent(w.messages)
 	}
 	for _, m := range w.messages {
 		if err == nil && m.EndsWithWrite() {

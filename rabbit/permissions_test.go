@@ -21,14 +21,14 @@ import (
 )
 
 // withOwnUser starts a proxy whose workers log in as another user than the sidecar's.
-func withOwnUser(t *testing.T) (*setup, *settle.Effector) {
+func withOwnUser(t *testing.T) (*setup, *settle.Replayer) {
 	t.Helper()
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	require.NoError(t, err)
 	return newSetup(t, func(o *Options) {
 		other := *o.Upstream
 		other.User = url.UserPassword("sidecar", "secret")
-		o.Upstream, o.Effector = &other, e
+		o.Upstream, o.Replayer = &other, e
 	}), e
 }
 
@@ -75,7 +75,7 @@ func TestMessageWithUnverifiedPermissionIsQuarantined(t *testing.T) {
 	defer conn.Close()
 	ch, err := conn.Channel()
 	must(t, err)
-	s.link.TakeRequests("burst")
+	s.link.DropRequests("burst")
 	must(t, worker.atOnce(func() {
 		for range 20 {
 			m := amqp091.Publishing{Body: []byte("burst"), MessageId: leaseclient.NewID("m"), Headers: amqp091.Table{headerIdempotent: true}}
@@ -116,7 +116,7 @@ func TestUnverifiedPermissionAllowsOneTransaction(t *testing.T) {
 		must(t, ch.PublishWithContext(t.Context(), "", s.queue, false, false, amqp091.Publishing{Body: []byte("burst")}))
 		channels = append(channels, ch)
 	}
-	s.link.TakeRequests("burst")
+	s.link.DropRequests("burst")
 	var commits sync.WaitGroup
 	for _, ch := range channels {
 		commits.Go(func() { _ = ch.TxCommit() }) // the arrival bound ends the connection
@@ -137,7 +137,7 @@ func TestTransactionVerifiesAPermission(t *testing.T) {
 	must(t, ch.TxCommit())
 	ch, err := conn.Channel()
 	must(t, err)
-	if right := s.unprovedFor(ch, ""); right != "" {
+	if right := s.unverifiedFor(ch, ""); right != "" {
 		t.Errorf("the next message names the right %q", right)
 	}
 }
@@ -151,7 +151,7 @@ func TestSettlementHasThePermissionsOfTheWorker(t *testing.T) {
 	logged := func(n int) (entry leaseclient.Entry, m *settle.Message) {
 		t.Helper()
 		entry = fencetest.EntryOf(fence.NewAccepted(s.gate.Begun()[n][0], fence.Stamp{LockKey: "k:l", LeaseID: "l", Token: 5}, leaseclient.SystemClock(), 0, ""))
-		_, m, err := settle.DecodeEffect(entry.Effect)
+		_, m, err := settle.DecodePayload(entry.Effect)
 		require.NoError(t, err)
 		return entry, m
 	}
@@ -161,10 +161,10 @@ func TestSettlementHasThePermissionsOfTheWorker(t *testing.T) {
 		s.requireCommitsEnded()
 	}
 	first, m := logged(0)
-	if m.Notes.Right == "" {
+	if m.Metadata.Permission == "" {
 		t.Error("the first message of a user names no right")
 	}
-	if _, m := logged(1); m.Notes.Right != "" {
+	if _, m := logged(1); m.Metadata.Permission != "" {
 		t.Error("the user has shown that it may publish there")
 	}
 	require.NoError(t, ch.Close())
@@ -175,7 +175,7 @@ func TestSettlementHasThePermissionsOfTheWorker(t *testing.T) {
 	another, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	require.NoError(t, err)
 	for _, tc := range []struct {
-		by    *settle.Effector
+		by    *settle.Replayer
 		claim fence.Claim
 		want  leaseclient.Outcome
 	}{
@@ -193,8 +193,8 @@ func TestSettlementHasThePermissionsOfTheWorker(t *testing.T) {
 	}
 }
 
-// unprovedFor publishes a message to an exchange, and returns the right that its commit names.
-func (s *setup) unprovedFor(ch *amqp091.Channel, exchange string) string {
+// unverifiedFor publishes a message to an exchange, and returns the right that its commit names.
+func (s *setup) unverifiedFor(ch *amqp091.Channel, exchange string) string {
 	s.t.Helper()
 	must(s.t, ch.Confirm(false))
 	if !confirm(s.t, ch, func() (*amqp091.DeferredConfirmation, error) {
@@ -203,9 +203,9 @@ func (s *setup) unprovedFor(ch *amqp091.Channel, exchange string) string {
 		s.t.Fatalf("the message for exchange %q is refused", exchange)
 	}
 	begun := s.gate.Begun()
-	_, m, err := settle.DecodeEffect(begun[len(begun)-1][0].Effect)
+	_, m, err := settle.DecodePayload(begun[len(begun)-1][0].Effect)
 	must(s.t, err)
-	return m.Notes.Right
+	return m.Metadata.Permission
 }
 
 func TestPermissionIsVerifiedForOneExchange(t *testing.T) {
@@ -213,7 +213,7 @@ func TestPermissionIsVerifiedForOneExchange(t *testing.T) {
 	s, _ := withOwnUser(t)
 	_, ch := s.worker()
 	for i, exchange := range []string{"", "amq.direct", "", "amq.direct"} {
-		if right := s.unprovedFor(ch, exchange); (right != "") != (i < 2) {
+		if right := s.unverifiedFor(ch, exchange); (right != "") != (i < 2) {
 			t.Errorf("message %d, for exchange %q, names the right %q", i, exchange, right)
 		}
 	}
@@ -223,7 +223,7 @@ func TestNoPermissionIsUnverifiedWhenTheSidecarLogsIn(t *testing.T) {
 	t.Parallel()
 	e, err := settle.New(settle.Options{Upstream: brokerURL(t)})
 	must(t, err)
-	s := newSetup(t, func(o *Options) { o.Login, o.Effector = login.New("of the worker"), e })
+	s := newSetup(t, func(o *Options) { o.Login, o.Replayer = login.New("of the worker"), e })
 	via := *brokerURL(t)
 	via.Host, via.User = s.addr, url.UserPassword("worker", "of the worker")
 	conn, err := amqp091.Dial(via.String())
@@ -231,7 +231,7 @@ func TestNoPermissionIsUnverifiedWhenTheSidecarLogsIn(t *testing.T) {
 	defer conn.Close()
 	ch, err := conn.Channel()
 	must(t, err)
-	if right := s.unprovedFor(ch, ""); right != "" {
+	if right := s.unverifiedFor(ch, ""); right != "" {
 		t.Errorf("the first message names the right %q, so settlement would put it into quarantine", right)
 	}
 }

@@ -216,7 +216,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 	message := func(ch uint16) []byte {
 		p := &settle.Message{Raw: []byte{0, 0}, Body: []byte("sneaked")}
 		p.RoutingKey = s.queue
-		return p.AppendTo(nil, ch, p.Raw, upstream.InitialFrame)
+		return p.AppendTo(nil, ch, p.Raw, upstream.InitialFrameMax)
 	}
 	open := func(ch uint16) []byte { return wire.AppendMethod(nil, ch, wire.ChannelOpen, []byte{0}) }
 	end := func(ch uint16) []byte { return wire.Close{Code: 200}.Append(nil, ch, wire.ChannelClose) }
@@ -234,7 +234,7 @@ func TestPipeliningDoesNotGetRoundTheFence(t *testing.T) {
 		require.NoError(t, err)
 		_ = c.SetReadDeadline(time.Now().Add(patience))
 		for {
-			f, err := wire.ReadFrame(r, upstream.InitialFrame+wire.Overhead)
+			f, err := wire.ReadFrame(r, upstream.InitialFrameMax+wire.Overhead)
 			if err != nil {
 				t.Errorf("%s: the connection ended without a word: %v", name, err)
 				break
@@ -307,7 +307,7 @@ rabbit:
 
 func TestPublishTooLargeForTheLogIsRefused(t *testing.T) {
 	t.Parallel()
-	s := newSetup(t, func(o *Options) { o.MaxEffect = 1000; o.MaxMessage = 100_000 })
+	s := newSetup(t, func(o *Options) { o.MaxPayload = 1000; o.MaxMessage = 100_000 })
 	conn, ch := s.worker()
 	require.NoError(t, ch.Confirm(false))
 	returns := ch.NotifyReturn(make(chan amqp091.Return, 1))

@@ -60,7 +60,7 @@ func TestRandomWorkers(t *testing.T) {
 	workers := make([]*randomWorker, 8)
 	for i := range workers {
 		w := &randomWorker{
-			s: s, p: s.byHand(upstream.InitialFrame - stampRoom), r: rand.New(rand.NewPCG(seed, uint64(i))), name: i, frames: make(chan wire.Frame, 10_000),
+			s: s, p: s.byHand(upstream.InitialFrameMax - stampOverhead), r: rand.New(rand.NewPCG(seed, uint64(i))), name: i, frames: make(chan wire.Frame, 10_000),
 			channels: make(map[uint16]*randomChannel), confirmed: make(map[string]bool), refused: make(map[string]bool),
 			strays: make(map[uint16]int),
 		}

@@ -13,15 +13,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// maxText is the maximum length of an AMQP short string.
-const maxText = 255
+// maxReplyText is the maximum length of an AMQP short string.
+const maxReplyText = 255
 
 // refusalText returns the reply text of a refusal. It begins with the error class that the broker would use, and with the
 // stable code, so that a program can parse it. It ends with the correlation id, which finds the refusal in the log.
 func refusalText(class string, e *leaseclient.Error, correlation string) string {
 	text, id := class+" - "+string(e.Code)+": "+e.Public(), " ("+correlation+")"
-	if len(text)+len(id) > maxText {
-		text = strings.ToValidUTF8(text[:maxText-len(id)], "")
+	if len(text)+len(id) > maxReplyText {
+		text = strings.ToValidUTF8(text[:maxReplyText-len(id)], "")
 	}
 	return text + id
 }
@@ -38,9 +38,9 @@ func refusalOf(kind string, err error) fence.WriteResult {
 	return v
 }
 
-// refused records a refusal in the metrics, the audit trail and the log, and returns the text for the worker. kind and
+// recordRefusal records a refusal in the metrics, the audit trail and the log, and returns the text for the worker. kind and
 // subject describe the refused command in the log line.
-func (t *connParams) refused(kind, class string, err error, subject ...zap.Field) string {
+func (t *connParams) recordRefusal(kind, class string, err error, subject ...zap.Field) string {
 	err = fence.Correlate(err)
 	t.opts.OnResult(refusalOf(kind, err))
 	e, id := leaseclient.AsError(err), fence.CorrelationOf(err)
@@ -48,18 +48,18 @@ func (t *connParams) refused(kind, class string, err error, subject ...zap.Field
 	return refusalText(class, e, id)
 }
 
-// refusedCommand logs that the sidecar closes a channel because of a command that RabbitMQ would
+// logRefusedCommand logs that the sidecar closes a channel because of a command that RabbitMQ would
 // accept, and returns the text for the worker. The log line matters because many workers swallow the
 // error. The logger limits the rate of each message, so kind must be a constant.
-func (t *connParams) refusedCommand(kind, class, cause string, subject ...zap.Field) string {
+func (t *connParams) logRefusedCommand(kind, class, cause string, subject ...zap.Field) string {
 	t.log.Warn("refused "+kind+" and closed its channel", append(subject,
 		zap.String("cause", cause), zap.String("do", "see docs/errors.md#commands-that-the-sidecar-refuses"))...)
 	return class + " - " + string(leaseclient.CodeUnsupported) + ": " + cause
 }
 
-// refusedPublish records the refusal of one message, and returns the text for the worker.
-func (t *connParams) refusedPublish(p *settle.Message, err error) string {
-	return t.refused("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
+// recordRefusedPublish records the refusal of one message, and returns the text for the worker.
+func (t *connParams) recordRefusedPublish(p *settle.Message, err error) string {
+	return t.recordRefusal("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
 }
 
 // misreadsReturns reports whether a client library mishandles basic.return followed by basic.nack. aiormq, which aio-pika
@@ -75,17 +75,17 @@ func misreadsReturns(product string, mandatory bool) bool {
 // refuseConfirm reports the refusal of a publish in confirm mode, and returns the frames for the
 // worker in the form that its client understands.
 func (t *connParams) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
-	text := t.refusedPublish(p, err)
+	text := t.recordRefusedPublish(p, err)
 	form := t.opts.Policy().Refusal()
 	if form == policy.RefusalNack || form == policy.RefusalAuto && misreadsReturns(t.product, p.Mandatory) {
 		return wire.AppendNack(nil, channel, tag)
 	}
-	return rejectConfirm(channel, p, tag, text, t.frameMax)
+	return returnAndNack(channel, p, tag, text, t.frameMax)
 }
 
-// rejectConfirm returns the frames that refuse one publish in confirm mode: a basic.return with the reason, and a
+// returnAndNack returns the frames that refuse one publish in confirm mode: a basic.return with the reason, and a
 // basic.nack. Both go to the worker in one write, because clients attribute a later nack to another message.
-func rejectConfirm(channel uint16, p *settle.Message, tag uint64, text string, frameMax int) []byte {
+func returnAndNack(channel uint16, p *settle.Message, tag uint64, text string, frameMax int) []byte {
 	props := p.Raw
 	if len(props)+wire.HeaderSize+wire.Overhead > frameMax {
 		// The worker has sent a larger frame than it agreed on, and may not accept one of that size.
@@ -97,15 +97,15 @@ func rejectConfirm(channel uint16, p *settle.Message, tag uint64, text string, f
 	return wire.AppendNack(out, channel, tag)
 }
 
-// refusedTx reports the refusal of a transaction, and returns the text for the worker. The channel
+// recordRefusedTx reports the refusal of a transaction, and returns the text for the worker. The channel
 // is closed with it, so that the broker rolls its part of the transaction back.
-func (t *connParams) refusedTx(err error) string {
-	return t.refused("a transaction", "PRECONDITION_FAILED", err)
+func (t *connParams) recordRefusedTx(err error) string {
+	return t.recordRefusal("a transaction", "PRECONDITION_FAILED", err)
 }
 
-// wouldRefuse records in the metrics, the audit trail and the log that observe mode forwards a command that the fence would
+// recordWouldRefuse records in the metrics, the audit trail and the log that observe mode forwards a command that the fence would
 // refuse.
-func (t *connParams) wouldRefuse(kind string, err error, subject ...zap.Field) {
+func (t *connParams) recordWouldRefuse(kind string, err error, subject ...zap.Field) {
 	err = fence.Correlate(err)
 	v := refusalOf(kind, err)
 	v.Observed = true

@@ -187,7 +187,7 @@ func (s *setup) byHand(frameMax int) *upstream.Client {
 
 // rawClient is byHand with the usual frame size.
 func (s *setup) rawClient() (net.Conn, *bufio.Reader) {
-	c := s.byHand(upstream.InitialFrame)
+	c := s.byHand(upstream.InitialFrameMax)
 	return c.Conn, c.Reader
 }
 
@@ -204,7 +204,7 @@ const testMaxEffect = 1 << 20
 // at the end of the test.
 func withLimits(t testing.TB, o Options) Options {
 	o.Budget, o.Jobs = fencetest.Budget(t, 1<<30), (&testPool{leases: &fencetest.Leases{}}).table(t)
-	o.MaxConnections, o.MaxMessage, o.MaxEffect, o.Timeout = 1000, 16<<20, testMaxEffect, 15*time.Second
+	o.MaxConnections, o.MaxMessage, o.MaxPayload, o.Timeout = 1000, 16<<20, testMaxEffect, 15*time.Second
 	o.LendWait, o.LendPrefetch, o.LendReturns = 10*time.Second, 10, 5
 	return o
 }

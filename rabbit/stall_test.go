@@ -31,19 +31,19 @@ func newStallable() *stallable {
 	p.world, p.others = unconfirmed()
 	p.l.host = p
 	p.reads(wire.ChannelOpen)
-	p.runs(tickEvery)
+	p.runs(tickInterval)
 	return p
 }
 
 func (p *stallable) Boot() time.Duration    { return p.boot }
-func (p *stallable) step(wakeup)            { p.runs(tickEvery) }
+func (p *stallable) step(wakeup)            { p.runs(tickInterval) }
 func (p *stallable) pauses(d time.Duration) { p.boot += d }
 func (p *stallable) losesBroker()           { p.l.onBrokerEnd(io.EOF) }
 
 func (p *stallable) runs(d time.Duration) {
-	for range d / tickEvery {
-		p.boot += tickEvery
-		p.l.intake.stall.ticked(p, 5*time.Second)
+	for range d / tickInterval {
+		p.boot += tickInterval
+		p.l.intake.stall.recordTick(p, 5*time.Second)
 	}
 }
 
@@ -65,11 +65,11 @@ func TestJobsRunAgainIfAStallMayHaveLostTheirMessages(t *testing.T) {
 		"the wall clock steps ahead": {0, func(p *stallable) { p.clock = p.clock.Add(time.Hour) }, false},
 		"the wall clock steps back":  {time.Minute, func(p *stallable) { p.clock = p.clock.Add(-time.Minute) }, true},
 		"the close shows late":       {time.Hour, func(p *stallable) { p.runs(10 * time.Second) }, true},
-		"the stall is long ago":      {time.Hour, func(p *stallable) { p.runs(10*time.Second + tickEvery) }, false},
+		"the stall is long ago":      {time.Hour, func(p *stallable) { p.runs(10*time.Second + tickInterval) }, false},
 		"the worker has confirms":    {time.Hour, func(p *stallable) { p.reads(wire.ConfirmSelect) }, false},
 		"the channel is closed":      {time.Hour, func(p *stallable) { p.reads(wire.BasicPublish, wire.ChannelClose) }, true},
-		"a close gets no reply":      {time.Hour, func(p *stallable) { p.l.leaving.Store(true) }, true},
-		"a close gets its reply":     {time.Hour, func(p *stallable) { p.l.leaving.Store(true); p.l.session.BrokerLeaves() }, false},
+		"a close gets no reply":      {time.Hour, func(p *stallable) { p.l.closing.Store(true) }, true},
+		"a close gets its reply":     {time.Hour, func(p *stallable) { p.l.closing.Store(true); p.l.session.HandleBrokerClose() }, false},
 	} {
 		p := newStallable()
 
@@ -81,7 +81,7 @@ func TestJobsRunAgainIfAStallMayHaveLostTheirMessages(t *testing.T) {
 	}
 }
 
-func TestWithoutAStallOnlyACutThatMayLoseAMessageRepeatsJobs(t *testing.T) {
+func TestWithoutAStallOnlyAResetThatMayLoseAMessageRetriesJobs(t *testing.T) {
 	t.Parallel()
 	sent := func(p *stallable) { p.l.sentUnfenced = true }
 	for name, c := range map[string]struct {
@@ -100,7 +100,7 @@ func TestWithoutAStallOnlyACutThatMayLoseAMessageRepeatsJobs(t *testing.T) {
 		p := newStallable()
 		c.given(p)
 
-		p.l.cut(c.reason)
+		p.l.resetBroker(c.reason)
 
 		assert.Equal(t, c.again, p.others.markedFor(jobs.MessagesUndecided) > 0, name)
 	}
@@ -121,10 +121,10 @@ func TestAcknowledgementsWaitOnceAfterAStall(t *testing.T) {
 	assert.Zero(t, waitAfter(0), "the next acknowledgement")
 
 	p.pauses(time.Minute)
-	p.runs(tickEvery)
-	assert.Equal(t, time.Second-2*tickEvery, waitAfter(5*time.Second), "a second pause does not replace the wait")
+	p.runs(tickInterval)
+	assert.Equal(t, time.Second-2*tickInterval, waitAfter(5*time.Second), "a second pause does not replace the wait")
 
-	other.in.stall.ticked(p, 5*time.Second)
+	other.in.stall.recordTick(p, 5*time.Second)
 	p.runs(time.Minute)
 	assert.Equal(t, time.Second, waitAfter(0), "only the other connection has stood still")
 
@@ -133,7 +133,7 @@ func TestAcknowledgementsWaitOnceAfterAStall(t *testing.T) {
 	assert.Zero(t, waitAfter(0), "the other connection has ended")
 }
 
-func TestJobsThatStartBeforeTheWorkerHearsOfAStallsCloseRunAgain(t *testing.T) {
+func TestJobsStartedBeforeTheWorkerSeesTheCloseAfterAStallAreRetried(t *testing.T) {
 	t.Parallel()
 	var clock leasetest.Clock
 	others := &otherJobs{}
@@ -142,7 +142,7 @@ func TestJobsThatStartBeforeTheWorkerHearsOfAStallsCloseRunAgain(t *testing.T) {
 	worker.reads(&s.group, nil).put(openFrame(1))
 	worker.until(wire.ChannelOpenOK)
 
-	clock.Leap(time.Minute)
+	clock.Suspend(time.Minute)
 	_ = broker.Close()
 	worker.until(wire.ConnectionClose)
 	_ = worker.Close()
@@ -151,7 +151,7 @@ func TestJobsThatStartBeforeTheWorkerHearsOfAStallsCloseRunAgain(t *testing.T) {
 	assert.Equal(t, 2, others.markedFor(jobs.SidecarStalled), "the jobs are marked at the close, and when the worker has heard of it")
 }
 
-func (j *otherJobs) MarkAllForRerun(cause jobs.RerunCause, affected func(leaseclient.Identity, uint64) bool) {
+func (j *otherJobs) MarkAllForRerun(cause jobs.RetryCause, affected func(leaseclient.Identity, uint64) bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	const channelElsewhere = 1 << 40
@@ -161,7 +161,7 @@ func (j *otherJobs) MarkAllForRerun(cause jobs.RerunCause, affected func(leasecl
 }
 
 // markedFor returns how often the jobs were marked for a cause.
-func (j *otherJobs) markedFor(cause jobs.RerunCause) (n int) {
+func (j *otherJobs) markedFor(cause jobs.RetryCause) (n int) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for _, mark := range j.marks {

@@ -58,13 +58,13 @@ func TestConsumerWithSmallFrames(t *testing.T) {
 func TestLongHeadersCostOneMessage(t *testing.T) {
 	t.Parallel()
 	s := newSetup(t)
-	w := s.byHand(upstream.InitialFrame - stampRoom) // the size that was offered; some clients send longer headers
+	w := s.byHand(upstream.InitialFrameMax - stampOverhead) // the size that was offered; some clients send longer headers
 	for _, tc := range []struct {
 		size  int
 		taken bool
 	}{{128_000, true}, {129_500, true}, {131_000, false}, {10, true}} {
 		m := s.withHeader(tc.size)
-		_, err := w.Write(m.AppendTo(nil, 1, m.Raw, upstream.InitialFrame))
+		_, err := w.Write(m.AppendTo(nil, 1, m.Raw, upstream.InitialFrameMax))
 		require.NoError(t, err)
 		for {
 			f, err := w.Next()
@@ -106,9 +106,9 @@ rabbit: {rules: [{exchange: "", identity: {target_namespace: ns, target_id: x}, 
 		}
 	}
 	// Settlement sends the same bytes.
-	_, m, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
-	if err != nil || !m.Short {
-		t.Errorf("the log has a message with a short stamp: %v %v", m.Short, err)
+	_, m, err := settle.DecodePayload(s.gate.Begun()[0][0].Effect)
+	if err != nil || !m.ShortStamp {
+		t.Errorf("the log has a message with a short stamp: %v %v", m.ShortStamp, err)
 	}
 }
 
@@ -129,9 +129,9 @@ rabbit: {stamp_headers: text, rules: [{exchange: "", identity: {target_namespace
 	if token := s.await(1)[0].Headers[fence.HeaderToken]; token != "5" {
 		t.Errorf("the fencing token is %#v, not a text", token)
 	}
-	_, logged, err := settle.DecodeEffect(s.gate.Begun()[0][0].Effect)
+	_, logged, err := settle.DecodePayload(s.gate.Begun()[0][0].Effect)
 	must(t, err)
-	if !logged.Text {
+	if !logged.TextStamp {
 		t.Error("settlement would publish the fencing token as an integer")
 	}
 }

@@ -46,19 +46,19 @@ func (l *loop) deferAcks(read []command) []command {
 			delete(l.transactions, cmd.channel)
 		case cmd.method == wire.TxRollback:
 			l.transactions[cmd.channel] = nil
-		case cmd.recovers() && len(acks) > 0:
+		case cmd.isRecover() && len(acks) > 0:
 			acks[0].recovered = true
 		case cmd.method == wire.TxCommit && len(acks) > 0:
 			l.transactions[cmd.channel] = nil
 			out = append(append(out, commitPlaceholder(cmd.channel)), acks...)
 			cmd.deferred = true
-		case cmd.acknowledges() && len(acks) >= dispatch.MaxUnacked:
+		case cmd.isAckOrReject() && len(acks) >= dispatch.MaxUnacked:
 			l.transactions[cmd.channel] = nil
 			cmd = refusedCommit(cmd.channel, &leaseclient.Error{
 				Code: leaseclient.CodeTooLarge, Op: "transaction",
 				Detail: "a transaction may have at most " + strconv.Itoa(dispatch.MaxUnacked) + " acknowledgements",
 			})
-		case cmd.acknowledges() && l.dispatch.HasHadJobs(cmd.channel):
+		case cmd.isAckOrReject() && l.dispatch.HasHadJobs(cmd.channel):
 			cmd.deferred = true
 			cmd.lastTag = dispatch.Of(l.session.Channel(cmd.channel)).LastTag()
 			l.transactions[cmd.channel] = append(acks, cmd)
@@ -72,10 +72,10 @@ func (l *loop) deferAcks(read []command) []command {
 // splitDeferred is [dispatch.Channel.SplitAck] for an acknowledgement that has waited for its
 // tx.commit. It covers only the deliveries that the worker had when it sent the acknowledgement. The
 // tag is unknown if it was not yet assigned at that time, or if basic.recover has followed.
-func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.Part {
+func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.AckPart {
 	a, err := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload())
 	if err == nil && (cmd.recovered || a.Tag > cmd.lastTag) {
-		return []dispatch.Part{dispatch.UnknownTag(cmd.frame, a.Tag)}
+		return []dispatch.AckPart{dispatch.UnknownTag(cmd.frame, a.Tag)}
 	}
 	if f := ch.LimitAck(cmd.frame, cmd.lastTag); f != nil {
 		return ch.SplitAck(f)
@@ -98,7 +98,7 @@ func commitPlaceholder(channel uint16) command {
 
 // refusedCommit returns a command that refuses the open transaction of a channel.
 func refusedCommit(channel uint16, cause error) command {
-	return command{channel: channel, method: wire.TxCommit, deferred: true, dropped: cause}
+	return command{channel: channel, method: wire.TxCommit, deferred: true, dropErr: cause}
 }
 
 // errStaleTransaction returns the refusal of a transaction that publishes messages and acknowledges a
@@ -114,15 +114,15 @@ func errStaleTransaction() error {
 // endCommittedJobs ends the jobs whose acknowledgements were part of a transaction with publishes.
 // They keep their leases until the store has accepted or refused that transaction.
 func (l *loop) endCommittedJobs(ch *session.Channel, accepted bool) {
-	for _, use := range l.committing {
+	for _, ackGroup := range l.committingAcks {
 		if accepted {
-			countRuns(use)
+			completeAttempts(ackGroup)
 		} else {
-			use.Dropped()
+			ackGroup.MarkDropped()
 		}
-		l.dispatch.Done(use)
+		l.dispatch.Done(ackGroup)
 	}
-	l.committing = nil
+	l.committingAcks = nil
 	dispatch.Of(ch).EndTransaction(false)
 	l.advance(ch)
 }

@@ -186,7 +186,7 @@ func TestAcknowledgementsOfATransactionAreBounded(t *testing.T) {
 	out := l.deferAcks([]command{{channel: 1, method: wire.BasicAck}})
 
 	require.Len(t, out, 1)
-	assert.Equal(t, leaseclient.CodeTooLarge, leaseclient.CodeOf(out[0].dropped))
+	assert.Equal(t, leaseclient.CodeTooLarge, leaseclient.CodeOf(out[0].dropErr))
 	assert.Empty(t, l.transactions[1])
 }
 

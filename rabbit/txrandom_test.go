@@ -38,7 +38,7 @@ type txWorker struct {
 	// hand has the jobs without a committed acknowledgement, by their delivery tags.
 	hand map[uint64]amqp091.Delivery
 	// open has the effect of the open transaction on each job, and published its messages.
-	open      map[uint64]txEffect
+	open      map[uint64]txResult
 	published []string
 	// stale has the tags of the jobs that have lost their leases. Any answer requeues such a job.
 	stale map[uint64]bool
@@ -49,10 +49,10 @@ type txWorker struct {
 	consumer string
 }
 
-type txEffect int
+type txResult int
 
 const (
-	txAck txEffect = iota
+	txAck txResult = iota
 	txReject
 	txRequeue
 )
@@ -79,7 +79,7 @@ func newTxWorker(t *testing.T, seed uint64, viaSidecar bool) *txWorker {
 	s, pool := newFencedResultSetup(t)
 	w := &txWorker{
 		setup: s, random: rand.New(rand.NewPCG(seed, 0)), results: s.resultQueue(), dead: s.queueWith(nil),
-		hand: map[uint64]amqp091.Delivery{}, open: map[uint64]txEffect{}, stale: map[uint64]bool{},
+		hand: map[uint64]amqp091.Delivery{}, open: map[uint64]txResult{}, stale: map[uint64]bool{},
 	}
 	_, err := s.direct.QueueDelete(s.queue, false, false, false)
 	must(t, err)
@@ -234,7 +234,7 @@ func (w *txWorker) answer(mayRemove func(tag uint64) bool) {
 			tag = 0
 		}
 	}
-	effect := txEffect(w.random.IntN(3))
+	effect := txResult(w.random.IntN(3))
 	if slices.ContainsFunc(covered, func(tag uint64) bool { return !mayRemove(tag) }) {
 		effect = txRequeue
 	}

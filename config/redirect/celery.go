@@ -26,14 +26,14 @@ func RunsCelery(commandLine string) bool { return celeryCommand.MatchString(comm
 // CeleryBrokers are the variables from which every application of Celery takes a broker.
 var CeleryBrokers = []string{CeleryBroker, "CELERY_BROKER_READ_URL", "CELERY_BROKER_WRITE_URL"}
 
-// OtherBroker reports whether a value names a broker that does not speak AMQP, such as Redis.
-func OtherBroker(value string) bool {
+// IsNonAMQPBroker reports whether a value names a broker that does not speak AMQP, such as Redis.
+func IsNonAMQPBroker(value string) bool {
 	scheme, _, isAddress := strings.Cut(strings.ToLower(value), "://")
 	return isAddress && !strings.Contains(scheme, "amqp") && !strings.Contains(scheme, "rabbitmq")
 }
 
-// CouchDBBackend reports whether a value names CouchDB as Celery's result backend.
-func CouchDBBackend(value string) bool {
+// IsCouchDBBackend reports whether a value names CouchDB as Celery's result backend.
+func IsCouchDBBackend(value string) bool {
 	a, _ := Parse(value)
 	return strings.EqualFold(a.Scheme, CeleryCouchDB)
 }

@@ -39,11 +39,13 @@ func ParseNodes(list string) (nodes []Node) {
 	return nodes
 }
 
-// NamesHost reports whether a variable is named like one with a host, such as RABBITMQ_HOST.
-func NamesHost(name string) bool { return hostName.MatchString(name) && !NamesVirtualHost(name) }
+// IsHostVariable reports whether a variable is named like one with a host, such as RABBITMQ_HOST.
+func IsHostVariable(name string) bool {
+	return hostName.MatchString(name) && !IsVirtualHostVariable(name)
+}
 
-// NamesVirtualHost reports whether a variable is named like one with a virtual host of RabbitMQ.
-func NamesVirtualHost(name string) bool { return virtualHost.MatchString(name) }
+// IsVirtualHostVariable reports whether a variable is named like one with a virtual host of RabbitMQ.
+func IsVirtualHostVariable(name string) bool { return virtualHost.MatchString(name) }
 
 // Stem returns the part of a name that the variables of one server share: RABBITMQ_ for RABBITMQ_HOST.
 func Stem(hostVariable string) string { return hostName.ReplaceAllString(hostVariable, "$1") }

@@ -11,28 +11,28 @@ import (
 	"strings"
 )
 
-// parts finds scheme, login, host, path and options of the first address of a list.
-var parts = regexp.MustCompile(`^(\w+)://([^/\s]*@|[^/:\s]*:\d*[^/\d\s][^@\s]*@)?([^/?;\s]*)([^?;\s]*)([^;\s]*)\S*$`)
+// addressPattern finds scheme, login, host, path and options of the first address of a list.
+var addressPattern = regexp.MustCompile(`^(\w+)://([^/\s]*@|[^/:\s]*:\d*[^/\d\s][^@\s]*@)?([^/?;\s]*)([^?;\s]*)([^;\s]*)\S*$`)
 
 // Address is a URL in its parts, each as it was written.
 type Address struct {
 	Scheme string
-	// Login ends with its @, and Options begin with their question mark.
-	Login, Host, Path, Options string
+	// Userinfo ends with its @, and Options begin with their question mark.
+	Userinfo, Host, Path, Options string
 }
 
 // Parse reads an address. From a list of addresses, as Celery allows, it takes the first.
 func Parse(text string) (Address, bool) {
 	first := Split(strings.TrimSpace(text))[0]
-	m := parts.FindStringSubmatch(strings.TrimRight(first, ",; \t\r\n"))
+	m := addressPattern.FindStringSubmatch(strings.TrimRight(first, ",; \t\r\n"))
 	if m == nil {
 		return Address{}, false
 	}
-	return Address{Scheme: m[1], Login: m[2], Host: m[3], Path: m[4], Options: m[5]}, true
+	return Address{Scheme: m[1], Userinfo: m[2], Host: m[3], Path: m[4], Options: m[5]}, true
 }
 
 // String returns the address as a URL.
-func (a Address) String() string { return a.Scheme + "://" + a.Login + a.Host + a.Path + a.Options }
+func (a Address) String() string { return a.Scheme + "://" + a.Userinfo + a.Host + a.Path + a.Options }
 
 // Listener is the sidecar's address that replaces the address of a server.
 type Listener struct {
@@ -45,15 +45,15 @@ type Listener struct {
 	Prefix string
 }
 
-// For returns the address that replaces a worker's own. It keeps the database, the virtual host and the options, and also
+// Rewrite returns the address that replaces a worker's own. It keeps the database, the virtual host and the options, and also
 // the credentials unless the sidecar logs in.
-func (l Listener) For(own Address) string {
+func (l Listener) Rewrite(own Address) string {
 	to := l.Address
 	if strings.EqualFold(own.Scheme, CeleryCouchDB) {
 		to.Scheme = own.Scheme
 	}
 	if !l.LogsIn {
-		to.Login = own.Login
+		to.Userinfo = own.Userinfo
 	}
 	path := own.Path
 	if prefix := strings.TrimSuffix(l.Prefix, "/"); strings.HasPrefix(path+"/", prefix+"/") {

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-func TestWorkerKeepsWhatItsAddressSaysBesidesTheServer(t *testing.T) {
+func TestRewriteChangesOnlyTheServer(t *testing.T) {
 	couch := Listener{Address: Address{Scheme: "http", Host: "sidecar", Path: "/"}, Prefix: "/couch/"}
-	broker := Listener{Address: Address{Scheme: "amqp", Login: "worker:token@", Host: "sidecar", Path: "/set"}, LogsIn: true}
+	broker := Listener{Address: Address{Scheme: "amqp", Userinfo: "worker:token@", Host: "sidecar", Path: "/set"}, LogsIn: true}
 	for _, c := range []struct {
 		listener  Listener
 		own, want string
@@ -21,7 +21,7 @@ func TestWorkerKeepsWhatItsAddressSaysBesidesTheServer(t *testing.T) {
 		{broker, "amqp://$(HOST)", "amqp://worker:token@sidecar/set"},
 	} {
 		own, ok := Parse(c.own)
-		if got := c.listener.For(own); !ok || got != c.want {
+		if got := c.listener.Rewrite(own); !ok || got != c.want {
 			t.Errorf("%s becomes %s, want %s", c.own, got, c.want)
 		}
 	}

@@ -29,7 +29,7 @@ type Couch struct {
 	// Transport sends the requests.
 	Transport http.RoundTripper
 
-	own *Transport
+	transport *Transport
 }
 
 // New returns a client with connections of its own. It does not connect.
@@ -38,16 +38,16 @@ func New(u *url.URL, o Options) Couch {
 	return Couch{u, t, t}
 }
 
-// Through returns a client whose requests pass through a wrapper, such as one that measures them.
-func (c Couch) Through(wrap func(http.RoundTripper) http.RoundTripper) Couch {
+// WithMiddleware returns a client whose requests pass through a wrapper, such as one that measures them.
+func (c Couch) WithMiddleware(wrap func(http.RoundTripper) http.RoundTripper) Couch {
 	c.Transport = wrap(c.Transport)
 	return c
 }
 
 // Close closes idle connections.
 func (c Couch) Close() {
-	if c.own != nil {
-		c.own.CloseIdleConnections()
+	if c.transport != nil {
+		c.transport.CloseIdleConnections()
 	}
 }
 
@@ -59,8 +59,8 @@ func (c Couch) Validate() error {
 	return nil
 }
 
-// Login returns the headers of a raw request with the credentials of the URL.
-func (c Couch) Login() http.Header {
+// AuthHeader returns the headers of a raw request with the credentials of the URL.
+func (c Couch) AuthHeader() http.Header {
 	header := http.Header{"Accept": {"application/json"}, "User-Agent": {"fencerider"}}
 	if u := c.URL.User; u != nil {
 		password, _ := u.Password()

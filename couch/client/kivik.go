@@ -16,8 +16,8 @@ import (
 
 // Size limits of a response, in bytes.
 const (
-	// ShortResponse is enough for everything but documents.
-	ShortResponse = 1 << 20
+	// MaxShortResponse is enough for everything but documents.
+	MaxShortResponse = 1 << 20
 	// MaxResponse bounds documents that are held in memory.
 	MaxResponse = 64 << 20
 )
@@ -39,7 +39,7 @@ func (c Couch) Kivik(maxResponse int64) Kivik {
 
 // GetJSON reads an endpoint for which kivik has no method. The path is escaped.
 func (c Couch) GetJSON(ctx context.Context, path string, into any) error {
-	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, ShortResponse}}, c.root(), kivik.Params(nil)) // as in Kivik
+	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxShortResponse}}, c.root(), kivik.Params(nil)) // as in Kivik
 	return k.DoJSON(ctx, http.MethodGet, path, nil, into)
 }
 
@@ -63,9 +63,9 @@ func (c Couch) root() string {
 	return (&url.URL{Scheme: c.URL.Scheme, Host: c.URL.Host, Path: "/"}).String()
 }
 
-// Refusal returns the status and the reason of the response that caused an error of kivik. The status is zero if the
+// StatusAndReason returns the status and the reason of the response that caused an error of kivik. The status is zero if the
 // server has not responded; [kivik.HTTPStatus] would invent one.
-func Refusal(err error) (status int, reason string) {
+func StatusAndReason(err error) (status int, reason string) {
 	if e, ok := errors.AsType[*chttp.HTTPError](err); ok {
 		return e.HTTPStatus(), e.Reason
 	}
@@ -76,8 +76,8 @@ func Refusal(err error) (status int, reason string) {
 // out a user whose login fails often.
 func (c Couch) Ping(ctx context.Context) error {
 	c.URL = c.withPath("", "")
-	_, err := c.Kivik(ShortResponse).Ping(ctx)
-	if status, _ := Refusal(err); status != 0 && status < http.StatusInternalServerError {
+	_, err := c.Kivik(MaxShortResponse).Ping(ctx)
+	if status, _ := StatusAndReason(err); status != 0 && status < http.StatusInternalServerError {
 		return nil
 	}
 	return err
@@ -110,7 +110,7 @@ func (t kivikTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	leavesTLS := t.URL.Scheme == "https" && r.URL.Scheme != "https"
 	if t.URL.User != nil && r.URL.Hostname() == t.URL.Hostname() && !leavesTLS {
-		r.Header["Authorization"] = t.Login()["Authorization"]
+		r.Header["Authorization"] = t.AuthHeader()["Authorization"]
 	}
 	res, err := t.Transport.RoundTrip(r)
 	if err == nil {

@@ -22,14 +22,14 @@ func serve(t *testing.T, h http.HandlerFunc) Couch {
 	return c
 }
 
-func TestOwnRequestHasItsPathLoginAndLength(t *testing.T) {
+func TestKivikRequestHasPathCredentialsAndLength(t *testing.T) {
 	c := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		assert.Equal(t, "/base/a%2Fb%2Bc/d%2Fe", r.RequestURI, "the path")
 		assert.Equal(t, "Basic dTpw", r.Header.Get("Authorization"), "the login")
 		assert.Positive(t, r.ContentLength, "the length of the body")
 		_, _ = io.WriteString(w, `{"id":"d/e","rev":"1-a"}`)
 	})
-	rev, err := c.Kivik(ShortResponse).DB("a/b+c").Put(t.Context(), "d/e", map[string]int{"n": 1})
+	rev, err := c.Kivik(MaxShortResponse).DB("a/b+c").Put(t.Context(), "d/e", map[string]int{"n": 1})
 	require.NoError(t, err)
 	assert.Equal(t, "1-a", rev, "the revision")
 }
@@ -43,7 +43,7 @@ func TestWriteThatIsRedirectedToAReadFails(t *testing.T) {
 			}
 			_, _ = io.WriteString(w, `[{"id":"doc","rev":"1-a"}]`)
 		})
-		_, err := c.Kivik(ShortResponse).DB("db").BulkDocs(t.Context(), []any{map[string]int{"n": 1}})
+		_, err := c.Kivik(MaxShortResponse).DB("db").BulkDocs(t.Context(), []any{map[string]int{"n": 1}})
 		assert.Equal(t, kept, err == nil, "whether a write succeeds after the status %d: %v", status, err)
 	}
 }
@@ -56,8 +56,8 @@ func TestDatabaseWithAColonGetsTheServersRefusal(t *testing.T) {
 		_, _ = io.WriteString(w, `{}`)
 	})
 	for _, name := range []string{"results:prod", "my_db:prod", "127.0.0.1:5984"} {
-		_, err := c.Kivik(ShortResponse).DB(name).Stats(t.Context())
-		status, _ := Refusal(err)
+		_, err := c.Kivik(MaxShortResponse).DB(name).Stats(t.Context())
+		status, _ := StatusAndReason(err)
 		assert.Equal(t, http.StatusNotFound, status, "the status for the database %s: %v", name, err)
 	}
 }
@@ -92,13 +92,13 @@ func TestLoginFollowsARedirectOnlyToTheSameHostAndNeverOutOfTLS(t *testing.T) {
 	} {
 		server := &redirector{to: c.to}
 		couch := Couch{URL: &url.URL{Scheme: c.scheme, Host: "db", User: url.UserPassword("u", "p")}, Transport: server}
-		_, err := couch.Kivik(ShortResponse).Version(t.Context())
+		_, err := couch.Kivik(MaxShortResponse).Version(t.Context())
 		require.NoError(t, err, "a redirect to %s", c.to)
 		assert.Equal(t, c.follows, server.login != "", "whether the login goes from %s to %s", c.scheme, c.to)
 	}
 }
 
-func TestAnswerBeyondItsBoundFails(t *testing.T) {
+func TestOversizedResponseFails(t *testing.T) {
 	c := serve(t, func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"version":"`+strings.Repeat("3", 100)+`"}`)
 	})
@@ -108,7 +108,7 @@ func TestAnswerBeyondItsBoundFails(t *testing.T) {
 	require.ErrorIs(t, err, io.ErrUnexpectedEOF, "an answer beyond the bound")
 }
 
-func TestPingAndLoginJudgeTheAnswer(t *testing.T) {
+func TestPingAndTryLoginInterpretTheStatus(t *testing.T) {
 	for _, tc := range []struct {
 		status      int
 		reason      string

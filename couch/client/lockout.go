@@ -15,22 +15,22 @@ import (
 // The first pause is short, since the user may be created a moment after the sidecar has started. At a CouchDB that cannot lock
 // users out, every pause is the first one.
 const (
-	firstPause  = 3 * time.Second
-	secondPause = 30 * time.Second
-	longPause   = 160 * time.Second
+	firstBackoff  = 3 * time.Second
+	secondBackoff = 30 * time.Second
+	maxBackoff    = 160 * time.Second
 )
 
 // loginTimeout bounds one try of a login.
 const loginTimeout = 10 * time.Second
 
-// Logins keeps a process with a wrong password from locking out other processes of the same user and address.
+// LoginThrottle keeps a process with a wrong password from locking out other processes of the same user and address.
 //
 // Until CouchDB has accepted a login, requests with that login wait for one shared try. During the pause after a refusal they are
 // not sent, and get a copy of the refusal. Nothing limits the requests that are under way when a password changes, and each
 // process counts only its own tries.
 //
 // The zero value is ready, and safe for concurrent use.
-type Logins struct {
+type LoginThrottle struct {
 	mu       sync.Mutex
 	accounts map[accountName]*account
 }
@@ -38,13 +38,13 @@ type Logins struct {
 // accountName identifies a login at one server.
 type accountName struct{ host, authorization string }
 
-// Paced returns a client that shares its tries with the other clients of the same server and credentials. Requests with other
+// Wrap returns a client that shares its tries with the other clients of the same server and credentials. Requests with other
 // credentials pass unchanged.
-func (l *Logins) Paced(c Couch) Couch {
+func (l *LoginThrottle) Wrap(c Couch) Couch {
 	if c.URL == nil || c.URL.User == nil {
 		return c
 	}
-	name := accountName{c.URL.Host, c.Login().Get("Authorization")}
+	name := accountName{c.URL.Host, c.AuthHeader().Get("Authorization")}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.accounts == nil {
@@ -53,18 +53,18 @@ func (l *Logins) Paced(c Couch) Couch {
 	if l.accounts[name] == nil {
 		l.accounts[name] = &account{accountName: name}
 	}
-	c.Transport = pacedTransport{c, l.accounts[name]}
+	c.Transport = throttledTransport{c, l.accounts[name]}
 	return c
 }
 
-// pacedTransport is the transport of [Logins.Paced].
-type pacedTransport struct {
+// throttledTransport is the transport of [LoginThrottle.Wrap].
+type throttledTransport struct {
 	server  Couch
 	account *account
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (t pacedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t throttledTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	// CouchDB prefers a worker's cookie to the password.
 	if r.Header.Get("Authorization") != t.account.authorization || r.Header.Get("Cookie") != "" {
 		return t.server.Transport.RoundTrip(r)
@@ -83,7 +83,7 @@ func (t pacedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 // send sends a request, and starts a pause if CouchDB refuses its login.
-func (t pacedTransport) send(r *http.Request) (*http.Response, error) {
+func (t throttledTransport) send(r *http.Request) (*http.Response, error) {
 	res, err := t.server.Transport.RoundTrip(r)
 	if err != nil {
 		return nil, err
@@ -93,7 +93,7 @@ func (t pacedTransport) send(r *http.Request) (*http.Response, error) {
 		return res, nil
 	}
 	_ = res.Body.Close()
-	t.account.noteRefusal(refused, requests)
+	t.account.recordRefusal(refused, requests)
 	return refused.responseTo(r), nil
 }
 
@@ -118,7 +118,7 @@ func (a *account) await(ctx context.Context, server Couch) (*refusedLogin, error
 		return refused, nil
 	}
 	// loginTimeout ends the goroutine of the try.
-	tried := a.tries.DoChan("", func() (any, error) { return nil, a.try(server) })
+	tried := a.tries.DoChan("", func() (any, error) { return nil, a.tryLogin(server) })
 	select {
 	case result := <-tried:
 		refused, _ = a.state()
@@ -134,40 +134,40 @@ func (a *account) state() (refused *refusedLogin, due bool) {
 	return a.refused, !a.accepted && !time.Now().Before(a.nextTry)
 }
 
-// try logs in once. It returns an error only if the server cannot be reached.
-func (a *account) try(server Couch) error {
+// tryLogin logs in once. It returns an error only if the server cannot be reached.
+func (a *account) tryLogin(server Couch) error {
 	earlier, due := a.state()
 	if !due {
 		return nil // another try has just ended
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
 	defer cancel()
-	status, refused, err := server.askSession(ctx)
+	status, refused, err := server.fetchSession(ctx)
 	if notSent, ok := errors.AsType[*NotSentError](err); ok {
 		return notSent.Err
 	}
 	switch {
 	case refused != nil:
 		if refused.version == "" {
-			refused.version = server.askVersion(ctx)
+			refused.version = server.fetchVersion(ctx)
 		}
-		a.noteRefusal(refused, 1)
+		a.recordRefusal(refused, 1)
 	case err == nil && status < http.StatusInternalServerError:
-		a.noteAccepted()
+		a.recordAccepted()
 	case earlier != nil:
-		a.noteRefusal(earlier, 1) // CouchDB may have counted this try
+		a.recordRefusal(earlier, 1) // CouchDB may have counted this try
 	}
 	return nil
 }
 
-func (a *account) noteAccepted() {
+func (a *account) recordAccepted() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.accepted, a.refused, a.failures = true, nil, 0
 }
 
-// noteRefusal counts refused requests, and starts a pause unless one is running.
-func (a *account) noteRefusal(refused *refusedLogin, requests int) {
+// recordRefusal counts refused requests, and starts a pause unless one is running.
+func (a *account) recordRefusal(refused *refusedLogin, requests int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	// During a lockout CouchDB checks no password, so it counts no try.
@@ -175,12 +175,12 @@ func (a *account) noteRefusal(refused *refusedLogin, requests int) {
 	if counted {
 		a.failures += requests
 	}
-	pause := longPause
+	pause := maxBackoff
 	switch {
 	case a.refused == nil, !counted, a.failures == 1, !mayLockOut(refused.version):
-		pause = firstPause
+		pause = firstBackoff
 	case a.failures == 2:
-		pause = secondPause
+		pause = secondBackoff
 	}
 	a.accepted, a.refused = false, refused
 	if now := time.Now(); !now.Before(a.nextTry) {

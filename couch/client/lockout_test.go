@@ -66,7 +66,7 @@ func (s *lockingServer) client(password string) Couch {
 // statusFor sends a request with the client's login.
 func statusFor(t *testing.T, c Couch, method, database string) int {
 	t.Helper()
-	res, err := c.Transport.RoundTrip(c.Request(t.Context(), method, request.Target{Segments: []string{database}}, c.Login(), nil, 0))
+	res, err := c.Transport.RoundTrip(c.Request(t.Context(), method, request.Target{Segments: []string{database}}, c.AuthHeader(), nil, 0))
 	require.NoError(t, err)
 	return res.StatusCode
 }
@@ -75,9 +75,9 @@ func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodPut} {
 		for _, wasRight := range []bool{false, true} {
 			bubble.Test(t, func(t *testing.T) {
-				var logins Logins
+				var logins LoginThrottle
 				server := &lockingServer{password: "new"}
-				ask := func() int { return statusFor(t, logins.Paced(server.client("old")), method, "db") }
+				ask := func() int { return statusFor(t, logins.Wrap(server.client("old")), method, "db") }
 				if wasRight {
 					server.password = "old"
 					require.Equal(t, http.StatusOK, ask())
@@ -95,17 +95,17 @@ func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 				}
 
 				server.password = "old"
-				time.Sleep(longPause) // virtual time: the pause of the logins ends
+				time.Sleep(maxBackoff) // virtual time: the pause of the logins ends
 				assert.Equal(t, http.StatusOK, ask())
 			})
 		}
 	}
 }
 
-func TestLockoutIsNamedAndItsEndIsNoticedSoon(t *testing.T) {
+func TestLockoutIsReportedAndItsEndDetectedQuickly(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		server := &lockingServer{password: "right"}
-		healthy := new(Logins).Paced(server.client("right"))
+		healthy := new(LoginThrottle).Wrap(server.client("right"))
 		start := time.Now()
 		for range 5 {
 			statusFor(t, server.client("wrong"), http.MethodGet, "db")
@@ -116,15 +116,15 @@ func TestLockoutIsNamedAndItsEndIsNoticedSoon(t *testing.T) {
 			require.ErrorIs(t, err, ErrLockedOut)
 		}
 
-		time.Sleep(firstPause) // virtual time: the pause of the logins ends
+		time.Sleep(firstBackoff) // virtual time: the pause of the logins ends
 		assert.Equal(t, http.StatusOK, statusFor(t, healthy, http.MethodPut, "db"))
 	})
 }
 
-func TestOnlyTheOwnLoginStartsAPause(t *testing.T) {
+func TestOnlySidecarCredentialsStartABackoff(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		server := &lockingServer{password: "right"}
-		own, worker := new(Logins).Paced(server.client("right")), server.client("wrong")
+		own, worker := new(LoginThrottle).Wrap(server.client("right")), server.client("wrong")
 		worker.Transport = own.Transport
 
 		require.Equal(t, http.StatusUnauthorized, statusFor(t, worker, http.MethodGet, "db"))
@@ -134,7 +134,7 @@ func TestOnlyTheOwnLoginStartsAPause(t *testing.T) {
 	})
 }
 
-func TestLongPauseIsOnlyForAServerThatMayLockOut(t *testing.T) {
+func TestLongBackoffOnlyIfServerMayLockOut(t *testing.T) {
 	const oldWelcome, newWelcome = `{"couchdb":"Welcome","version":"3.3.3"}`, `{"couchdb":"Welcome","version":"3.4.0"}`
 	for name, server := range map[string]*lockingServer{
 		"3.3":                {header: "CouchDB/3.3.1 (Erlang OTP/24)", harmless: true},
@@ -147,13 +147,13 @@ func TestLongPauseIsOnlyForAServerThatMayLockOut(t *testing.T) {
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			server.password = "other"
-			sidecar := new(Logins).Paced(server.client("own"))
+			sidecar := new(LoginThrottle).Wrap(server.client("own"))
 			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) { // virtual time: one request a second
 				require.Equal(t, http.StatusUnauthorized, statusFor(t, sidecar, http.MethodGet, "db"), name)
 			}
 
 			server.password = "own"
-			time.Sleep(firstPause) // virtual time: the pause of the logins ends
+			time.Sleep(firstBackoff) // virtual time: the pause of the logins ends
 
 			assert.Equal(t, server.harmless, statusFor(t, sidecar, http.MethodGet, "db") == http.StatusOK, name)
 		})

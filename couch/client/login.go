@@ -28,14 +28,14 @@ var ErrLockedOut = errors.New("CouchDB has locked the user out")
 
 // IsLockout reports whether an error of kivik or of [Couch.TryLogin] is CouchDB's lockout.
 func IsLockout(err error) bool {
-	status, reason := Refusal(err)
+	status, reason := StatusAndReason(err)
 	return errors.Is(err, ErrLockedOut) || status == http.StatusForbidden && reason == LockedOut
 }
 
 // TryLogin reports whether CouchDB refuses the credentials of the URL. A lockout is a refusal with [ErrLockedOut].
 func (c Couch) TryLogin(ctx context.Context) (refused bool, err error) {
-	_, err = c.Kivik(ShortResponse).Session(ctx)
-	status, _ := Refusal(err)
+	_, err = c.Kivik(MaxShortResponse).Session(ctx)
+	status, _ := StatusAndReason(err)
 	switch {
 	case status == 0:
 		return false, err
@@ -57,8 +57,8 @@ func (c Couch) RefusesLogin(r *http.Request, res *http.Response) bool {
 // A validation function can throw the very words of a refused login, and the response to HEAD has no words. In these cases a
 // request for the session decides.
 func (c Couch) refusalOf(r *http.Request, res *http.Response) (refused *refusedLogin, requests int) {
-	if known, ok := res.Body.(repeatedBody); ok {
-		return known.of, 0
+	if known, ok := res.Body.(cachedRefusalBody); ok {
+		return known.refusal, 0
 	}
 	refused = readRefusal(res)
 	mayRunCode := r.Method != http.MethodGet || callsDesignFunction(r.URL.EscapedPath())
@@ -66,7 +66,7 @@ func (c Couch) refusalOf(r *http.Request, res *http.Response) (refused *refusedL
 	if !inDoubt {
 		return refused, 1
 	}
-	switch status, confirmed, _ := c.askSession(r.Context()); {
+	switch status, confirmed, _ := c.fetchSession(r.Context()); {
 	case confirmed != nil:
 		return confirmed, 2
 	case status == http.StatusOK:
@@ -75,15 +75,15 @@ func (c Couch) refusalOf(r *http.Request, res *http.Response) (refused *refusedL
 	return refused, 1
 }
 
-// askSession logs in once.
-func (c Couch) askSession(ctx context.Context) (status int, refused *refusedLogin, err error) {
+// fetchSession logs in once.
+func (c Couch) fetchSession(ctx context.Context) (status int, refused *refusedLogin, err error) {
 	session := request.Target{Segments: []string{"_session"}}
-	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, session, c.Login(), nil, 0))
+	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, session, c.AuthHeader(), nil, 0))
 	if err != nil {
 		return 0, nil, err
 	}
 	refused = readRefusal(res)
-	_, _ = io.CopyN(io.Discard, res.Body, ShortResponse) // an unread body would cost the connection
+	_, _ = io.CopyN(io.Discard, res.Body, MaxShortResponse) // an unread body would cost the connection
 	_ = res.Body.Close()
 	return res.StatusCode, refused, nil
 }
@@ -123,10 +123,10 @@ func readRefusal(res *http.Response) *refusedLogin {
 	return &refusedLogin{res.StatusCode, res.Header.Clone(), start, versionIn(res.Header)}
 }
 
-// repeatedBody marks a response that is known to refuse the login.
-type repeatedBody struct {
+// cachedRefusalBody marks a response that is known to refuse the login.
+type cachedRefusalBody struct {
 	io.ReadCloser
-	of *refusedLogin
+	refusal *refusedLogin
 }
 
 // responseTo repeats the refusal for a request.
@@ -139,7 +139,7 @@ func (l *refusedLogin) responseTo(r *http.Request) *http.Response {
 		StatusCode: l.status, Status: strconv.Itoa(l.status) + " " + http.StatusText(l.status),
 		Proto: "HTTP/1.1", ProtoMajor: 1, ProtoMinor: 1,
 		Header: l.header.Clone(), ContentLength: int64(len(l.body)),
-		Body:    repeatedBody{io.NopCloser(bytes.NewReader(body)), l},
+		Body:    cachedRefusalBody{io.NopCloser(bytes.NewReader(body)), l},
 		Request: r,
 	}
 }

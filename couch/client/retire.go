@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// checked returns the [checkedConn] below a connection of the HTTP library.
-func checked(c net.Conn) *checkedConn {
+// asCheckedConn returns the [checkedConn] below a connection of the HTTP library.
+func asCheckedConn(c net.Conn) *checkedConn {
 	if secure, ok := c.(*tls.Conn); ok {
 		c = secure.NetConn()
 	}
@@ -55,17 +55,17 @@ func (c *checkedConn) retire(res *http.Response) {
 		_ = c.Close()
 		return
 	}
-	res.Body = lastBody{res.Body, c}
+	res.Body = connClosingBody{res.Body, c}
 }
 
-// lastBody is the body of the last response on a connection.
-type lastBody struct {
+// connClosingBody is the body of the last response on a connection.
+type connClosingBody struct {
 	io.ReadCloser
 	conn net.Conn
 }
 
 // Close implements [io.Closer].
-func (b lastBody) Close() error {
+func (b connClosingBody) Close() error {
 	err := b.ReadCloser.Close()
 	_ = b.conn.Close() // the library may have closed it
 	return err

@@ -45,9 +45,9 @@ type Transport struct {
 	probing atomic.Bool
 
 	mu sync.Mutex
-	// node is the context of the connections to the current node. leaveNode cancels it, which closes these connections.
-	node      context.Context
-	leaveNode context.CancelFunc
+	// nodeCtx is the context of the connections to the current node. cancelNode cancels it, which closes these connections.
+	nodeCtx    context.Context
+	cancelNode context.CancelFunc
 	// current is the pool for new requests, and started is when it was created. previous only finishes its running
 	// requests.
 	current, previous *http.Transport
@@ -57,7 +57,7 @@ type Transport struct {
 // NewTransport returns a transport. It does not connect.
 func NewTransport(o Options) *Transport {
 	t := &Transport{opts: o, nodes: nodes.New(o.Hosts...), now: time.Now}
-	t.node, t.leaveNode = context.WithCancel(context.Background())
+	t.nodeCtx, t.cancelNode = context.WithCancel(context.Background())
 	return t
 }
 
@@ -79,11 +79,11 @@ func (e *NotSentError) Unwrap() error { return e.Err }
 func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	for {
 		res, err := t.try(r)
-		var broken *brokenError
+		var broken *reusedConnError
 		if !errors.As(err, &broken) {
 			return res, err
 		}
-		if r.Context().Err() != nil || !repeatable(r, broken.err) {
+		if r.Context().Err() != nil || !isRetryable(r, broken.err) {
 			return nil, broken.err
 		}
 		again := r.Clone(r.Context())
@@ -96,14 +96,14 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// brokenError is the failure of a connection that had served other requests.
-type brokenError struct{ err error }
+// reusedConnError is the failure of a connection that had served other requests.
+type reusedConnError struct{ err error }
 
 // Error implements the error interface.
-func (e *brokenError) Error() string { return e.err.Error() }
+func (e *reusedConnError) Error() string { return e.err.Error() }
 
-// repeatable reports whether a failed request is safe to send again, and its body can be read again.
-func repeatable(r *http.Request, err error) bool {
+// isRetryable reports whether a failed request is safe to send again, and its body can be read again.
+func isRetryable(r *http.Request, err error) bool {
 	_, notSent := errors.AsType[*NotSentError](err)
 	_, idempotent := r.Header["Idempotency-Key"]
 	reads := idempotent || r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodOptions
@@ -115,7 +115,7 @@ func repeatable(r *http.Request, err error) bool {
 func (t *Transport) try(r *http.Request) (*http.Response, error) {
 	if len(t.opts.Hosts) > 1 {
 		server := url.URL{Scheme: r.URL.Scheme, Host: r.URL.Host, Path: "/"}
-		defer time.AfterFunc(probeAfter, func() { t.leaveSilentNode(server) }).Stop()
+		defer time.AfterFunc(probeAfter, func() { t.failOverIfUnresponsive(server) }).Stop()
 	}
 	// The library calls both hooks on this goroutine, once for each of its own attempts.
 	var conn *checkedConn
@@ -130,9 +130,9 @@ func (t *Transport) try(r *http.Request) (*http.Response, error) {
 	trace := &httptrace.ClientTrace{
 		GetConn: func(string) { release() },
 		GotConn: func(info httptrace.GotConnInfo) {
-			conn, reused = checked(info.Conn), info.Reused
+			conn, reused = asCheckedConn(info.Conn), info.Reused
 			conn.inUse.Lock()
-			conn.begins.Store(reused)
+			conn.beforeFirstWrite.Store(reused)
 		},
 	}
 	res, err := t.currentPool().RoundTrip(r.WithContext(httptrace.WithClientTrace(r.Context(), trace)))
@@ -142,43 +142,43 @@ func (t *Transport) try(r *http.Request) (*http.Response, error) {
 		}
 		return res, nil
 	}
-	err = withoutQuotes(err)
+	err = redactError(err)
 	switch {
 	case conn == nil:
 		return nil, &NotSentError{err}
-	case conn.begins.Load():
-		return nil, &brokenError{&NotSentError{err}}
+	case conn.beforeFirstWrite.Load():
+		return nil, &reusedConnError{&NotSentError{err}}
 	case reused:
-		return nil, &brokenError{err}
+		return nil, &reusedConnError{err}
 	}
 	return nil, err
 }
 
-// Unquoted cuts a message of the HTTP library at its first quotation mark. The library quotes the malformed parts of a
+// CutAtQuote cuts a message of the HTTP library at its first quotation mark. The library quotes the malformed parts of a
 // response, and responses must not reach the log.
-func Unquoted(text string) string {
+func CutAtQuote(text string) string {
 	before, _, _ := strings.Cut(text, `"`)
 	return strings.TrimSpace(before)
 }
 
-// unquotedError is an error whose text was cut.
-type unquotedError struct {
+// redactedError is an error whose text was cut.
+type redactedError struct {
 	text string
 	err  error
 }
 
 // Error implements the error interface.
-func (e *unquotedError) Error() string { return e.text }
+func (e *redactedError) Error() string { return e.text }
 
 // Unwrap returns the whole error.
-func (e *unquotedError) Unwrap() error { return e.err }
+func (e *redactedError) Unwrap() error { return e.err }
 
-// withoutQuotes removes quoted parts of a response from an error. Certificate errors stay whole, since they quote no
+// redactError removes quoted parts of a response from an error. Certificate errors stay whole, since they quote no
 // response.
-func withoutQuotes(err error) error {
+func redactError(err error) error {
 	_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
 	if text := err.Error(); !certificate && strings.Contains(text, `"`) {
-		return &unquotedError{Unquoted(text), err}
+		return &redactedError{CutAtQuote(text), err}
 	}
 	return err
 }
@@ -212,7 +212,7 @@ func (t *Transport) newPool() *http.Transport {
 // dial connects to a node.
 func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	t.mu.Lock()
-	node := t.node
+	node := t.nodeCtx
 	t.mu.Unlock()
 	c, err := t.nodes.DialContext(ctx, network, addr)
 	if err != nil {
@@ -249,8 +249,8 @@ type checkedConn struct {
 	// inUse is held from the start of a request until its response has been checked with [unsafeToReuse]. If the
 	// response has no body, the library hands the connection to the next request before that check.
 	inUse sync.Mutex
-	// begins is set from the start of a request on a reused connection until its first write.
-	begins atomic.Bool
+	// beforeFirstWrite is set from the start of a request on a reused connection until its first write.
+	beforeFirstWrite atomic.Bool
 	// retired is set when the connection must begin no further request.
 	retired atomic.Bool
 	// detach stops closing the connection when its node is left.
@@ -265,9 +265,9 @@ func (c *checkedConn) Close() error {
 
 // Write implements [net.Conn]. An error of the check means that nothing was written.
 func (c *checkedConn) Write(p []byte) (int, error) {
-	if c.begins.Load() && (c.retired.Load() || socket.Peek(c.Conn) != socket.Quiet) {
+	if c.beforeFirstWrite.Load() && (c.retired.Load() || socket.Peek(c.Conn) != socket.Quiet) {
 		return 0, errStaleConn
 	}
-	c.begins.Store(false)
+	c.beforeFirstWrite.Store(false)
 	return c.Conn.Write(p)
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
-// ask sends a request and returns the body of its answer.
-func ask(t *testing.T, tr *Transport, method, url, body string) (string, error) {
+// doRequest sends a request and returns the body of its answer.
+func doRequest(t *testing.T, tr *Transport, method, url, body string) (string, error) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
 	require.NoError(t, err)
@@ -33,8 +33,8 @@ func ask(t *testing.T, tr *Transport, method, url, body string) (string, error) 
 	return string(b), err
 }
 
-// TestRequestsFollowANameThatMoves: the connection to the server of before is alive all the time.
-func TestRequestsFollowANameThatMoves(t *testing.T) {
+// TestRequestsFollowADNSChange: the connection to the server of before is alive all the time.
+func TestRequestsFollowADNSChange(t *testing.T) {
 	server := func(name string) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, name) }))
 		t.Cleanup(srv.Close)
@@ -53,13 +53,13 @@ func TestRequestsFollowANameThatMoves(t *testing.T) {
 		want string
 	}{{before, 0, "before"}, {after, 59 * time.Second, "before"}, {after, time.Second, "after"}, {after, time.Hour, "after"}} {
 		at, now = step.at, now.Add(step.pass)
-		if got, err := ask(t, tr, http.MethodGet, "http://couchdb.example/", ""); got != step.want || err != nil {
+		if got, err := doRequest(t, tr, http.MethodGet, "http://couchdb.example/", ""); got != step.want || err != nil {
 			t.Errorf("after %s: %q %v", now.Sub(time.Unix(0, 0)), got, err)
 		}
 	}
 }
 
-func TestWhatWasNotSentIsKnown(t *testing.T) {
+func TestUnsentRequestReturnsNotSentError(t *testing.T) {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	heard := make(chan error, 1)
@@ -78,20 +78,20 @@ func TestWhatWasNotSentIsKnown(t *testing.T) {
 	tr := NewTransport(Options{})
 	t.Cleanup(tr.CloseIdleConnections)
 	url := "http://" + ln.Addr().String()
-	_, err = ask(t, tr, http.MethodPost, url, "{}")
+	_, err = doRequest(t, tr, http.MethodPost, url, "{}")
 	if _, notSent := errors.AsType[*NotSentError](err); err == nil || notSent {
 		t.Errorf("a request that was heard: %v", err)
 	}
 	require.NoError(t, <-heard)
 	_ = ln.Close()
-	_, err = ask(t, tr, http.MethodPost, url, "{}")
+	_, err = doRequest(t, tr, http.MethodPost, url, "{}")
 	if _, notSent := errors.AsType[*NotSentError](err); !notSent {
 		t.Errorf("nobody listens: %v", err)
 	}
 }
 
-// TestErrorsQuoteNoAnswer: errors go into logs, and answers hold documents.
-func TestErrorsQuoteNoAnswer(t *testing.T) {
+// TestErrorsDoNotQuoteTheResponse: errors go into logs, and answers hold documents.
+func TestErrorsDoNotQuoteTheResponse(t *testing.T) {
 	for _, answer := range []string{"secret", "HTTP/1.1 secret\r\n\r\n", "HTTP/1.1 200 OK\r\nsecret\r\n\r\n", "HTTP/1.1 200 OK\r\nContent-Length: secret\r\n\r\n"} {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			c, _, err := http.NewResponseController(w).Hijack()
@@ -103,7 +103,7 @@ func TestErrorsQuoteNoAnswer(t *testing.T) {
 			_ = c.Close()
 		}))
 		tr := NewTransport(Options{})
-		_, err := ask(t, tr, http.MethodGet, srv.URL, "")
+		_, err := doRequest(t, tr, http.MethodGet, srv.URL, "")
 		if assert.Error(t, err, "%q", answer) {
 			assert.NotContains(t, err.Error(), "secret", "%q: %v", answer, err)
 		}
@@ -112,8 +112,8 @@ func TestErrorsQuoteNoAnswer(t *testing.T) {
 	}
 }
 
-// TestNoRequestBeginsOnAConnectionThatIsOver holds what the kernel knows before the HTTP library does.
-func TestNoRequestBeginsOnAConnectionThatIsOver(t *testing.T) {
+// TestNoRequestStartsOnAStaleConnection holds what the kernel knows before the HTTP library does.
+func TestNoRequestStartsOnAStaleConnection(t *testing.T) {
 	for name, tc := range map[string]struct {
 		does func(c net.Conn) error
 		want error
@@ -142,7 +142,7 @@ func TestNoRequestBeginsOnAConnectionThatIsOver(t *testing.T) {
 				}
 			}
 			c := &checkedConn{Conn: conn}
-			c.begins.Store(true)
+			c.beforeFirstWrite.Store(true)
 			if _, err := c.Write([]byte("x")); !errors.Is(err, tc.want) {
 				t.Errorf("%v, want %v", err, tc.want)
 			}

@@ -26,15 +26,15 @@ func versionIn(header http.Header) string {
 	return ""
 }
 
-// askVersion returns the version in the welcome message, or an empty text. The request has no login, so it counts as no try.
-func (c Couch) askVersion(ctx context.Context) string {
+// fetchVersion returns the version in the welcome message, or an empty text. The request has no login, so it counts as no try.
+func (c Couch) fetchVersion(ctx context.Context) string {
 	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, request.Target{}, http.Header{}, nil, 0))
 	if err != nil {
 		return ""
 	}
 	defer func() { _ = res.Body.Close() }()
 	var welcome struct{ CouchDB, Version string }
-	if json.NewDecoder(io.LimitReader(res.Body, ShortResponse)).Decode(&welcome) != nil || welcome.CouchDB == "" {
+	if json.NewDecoder(io.LimitReader(res.Body, MaxShortResponse)).Decode(&welcome) != nil || welcome.CouchDB == "" {
 		return ""
 	}
 	return welcome.Version

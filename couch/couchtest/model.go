@@ -21,8 +21,8 @@ type Node struct {
 	Deleted     bool
 	Body        map[string]json.RawMessage
 	Stamp       *fence.Stamp
-	// Marked is set for a revision whose stamp says that it only removes a loser.
-	Marked bool
+	// ResolvesConflict is set for a revision whose stamp says that it only removes a loser.
+	ResolvesConflict bool
 }
 
 // Document is a document with its revision tree, as one node of CouchDB keeps it.
@@ -69,16 +69,16 @@ type Server struct {
 	Docs map[string]*Document
 	// Rule is the validation function of the database.
 	Rule Rule
-	// Writers is the source of the function of [ByRole].
-	Writers string
-	// Expired is set when the login of [Session] has ended.
-	Expired bool
-	// Landed is called for every revision that is added.
-	Landed func(id string, n *Node, before, after *Node)
-	seq    int
+	// WritersSource is the source of the function of [ByRole].
+	WritersSource string
+	// SessionExpired is set when the login of [Session] has ended.
+	SessionExpired bool
+	// OnStored is called for every revision that is added.
+	OnStored func(id string, n *Node, before, after *Node)
+	seq      int
 }
 
-// Rule is a validation function. Each one also throws a text at the document [Never].
+// Rule is a validation function. Each one also throws a text at the document [ForbiddenID].
 type Rule int
 
 const (
@@ -88,24 +88,24 @@ const (
 	NotEve
 	// ByRole is the function of the recommended installation. Eve may only read.
 	ByRole
-	// Changes refuses a revision with the content of the one before it, and so every barrier.
-	Changes
+	// MustChange refuses a revision with the content of the one before it, and so every barrier.
+	MustChange
 	// Anybody lets every user write.
 	Anybody
-	// Rules is the number of rules.
-	Rules
+	// NumRules is the number of rules.
+	NumRules
 )
 
-// Never is the id of a document that nobody may write.
-const Never = "never"
+// ForbiddenID is the id of a document that nobody may write.
+const ForbiddenID = "never"
 
 // Session is a login of bob that expires.
 const Session = "session"
 
-// May reports whether the validation function lets a user write a document.
-func (c *Server) May(user, id string) bool {
+// MayWrite reports whether the validation function lets a user write a document.
+func (c *Server) MayWrite(user, id string) bool {
 	switch {
-	case id == Never, user == "wrong":
+	case id == ForbiddenID, user == "wrong":
 		return false
 	case c.Rule == OnlyBob:
 		return user == "bob" || user == Session
@@ -120,9 +120,9 @@ func (c *Server) validate(user, id string, body map[string]json.RawMessage) *htt
 		old = d.Nodes[strings.Trim(string(body["_rev"]), `"`)]
 	}
 	switch {
-	case id == Never:
+	case id == ForbiddenID:
 		return Error(500, "unknown_error", "no")
-	case !c.May(user, id), c.Rule == Changes && old != nil && old.Body["ok"] != nil && bytes.Equal(old.Body["ok"], body["ok"]):
+	case !c.MayWrite(user, id), c.Rule == MustChange && old != nil && old.Body["ok"] != nil && bytes.Equal(old.Body["ok"], body["ok"]):
 		return Error(403, "forbidden", "no")
 	}
 	return nil
@@ -141,7 +141,7 @@ func Error(code int, word, reason string) *http.Response {
 
 // Serve handles a request as CouchDB does.
 func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *http.Response {
-	if user == "wrong" || user == Session && c.Expired {
+	if user == "wrong" || user == Session && c.SessionExpired {
 		return Error(401, "unauthorized", "Name or password is incorrect.")
 	}
 	id := strings.TrimPrefix(u.Path, "/db/")
@@ -158,7 +158,7 @@ func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *htt
 	case id == "_bulk_docs":
 		return c.bulk(user, body)
 	case id == "_all_docs":
-		return c.designs()
+		return c.listDesignDocs()
 	case method == http.MethodPut:
 		return c.Put(id, user, q.Get("new_edits") == "false", body)
 	}
@@ -170,12 +170,12 @@ func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *htt
 	case q.Get("open_revs") == "all":
 		var rows []any
 		for _, n := range d.Leaves() {
-			rows = append(rows, map[string]any{"ok": d.show(id, n, true)})
+			rows = append(rows, map[string]any{"ok": d.render(id, n, true)})
 		}
 		return Reply(200, rows)
 	case q.Get("rev") != "":
 		if n := d.Nodes[q.Get("rev")]; n != nil && n.Body != nil {
-			return Reply(200, d.show(id, n, false))
+			return Reply(200, d.render(id, n, false))
 		}
 		return Error(404, "not_found", "missing")
 	}
@@ -183,13 +183,13 @@ func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *htt
 	if w.Deleted {
 		return Error(404, "not_found", "deleted")
 	}
-	res := Reply(200, d.show(id, w, false))
+	res := Reply(200, d.render(id, w, false))
 	res.Header.Set("Etag", `"`+w.Rev+`"`)
 	return res
 }
 
-// show is a revision as CouchDB shows it.
-func (d *Document) show(id string, n *Node, revs bool) map[string]any {
+// render is a revision as CouchDB shows it.
+func (d *Document) render(id string, n *Node, revs bool) map[string]any {
 	out := map[string]any{"_id": id, "_rev": n.Rev}
 	for k, v := range n.Body {
 		out[k] = v
@@ -224,11 +224,11 @@ func (c *Server) revsDiff(body []byte) *http.Response {
 	return Reply(200, out)
 }
 
-// designs lists the one design document of the database.
-func (c *Server) designs() *http.Response {
+// listDesignDocs lists the one design document of the database.
+func (c *Server) listDesignDocs() *http.Response {
 	source := "function(n, o) { if (!n.ok) throw({forbidden: 'no'}); }"
 	if c.Rule == ByRole {
-		source = c.Writers
+		source = c.WritersSource
 	}
 	if c.Rule == OnlyBob || c.Rule == NotEve {
 		source = "function(n, o, u) { if (u.name !== 'bob') throw({forbidden: 'no'}); }"
@@ -257,7 +257,7 @@ func (c *Server) bulk(user string, body []byte) *http.Response {
 }
 
 // Put writes one revision.
-func (c *Server) Put(id, user string, named bool, raw []byte) *http.Response {
+func (c *Server) Put(id, user string, keepRev bool, raw []byte) *http.Response {
 	var body map[string]json.RawMessage
 	if json.Unmarshal(raw, &body) != nil {
 		return Error(400, "bad_request", "invalid UTF-8 JSON")
@@ -271,12 +271,12 @@ func (c *Server) Put(id, user string, named bool, raw []byte) *http.Response {
 		Start uint64
 		IDs   []string
 	}
-	if named {
+	if keepRev {
 		_ = json.Unmarshal(body["_revisions"], &history)
 	}
 	if s, err := fence.ParseDocument(body["fence"]); err == nil {
 		n.Stamp = &s
-		n.Marked = strings.Contains(string(body["fence"]), `"resolves"`)
+		n.ResolvesConflict = strings.Contains(string(body["fence"]), `"resolves"`)
 	}
 	for _, k := range []string{"_id", "_rev", "_revisions", "_deleted"} {
 		delete(body, k)
@@ -287,14 +287,14 @@ func (c *Server) Put(id, user string, named bool, raw []byte) *http.Response {
 		d = &Document{Nodes: map[string]*Node{}}
 	}
 	before := d.Winner()
-	if named {
+	if keepRev {
 		c.merge(d, n, rev, history.Start, history.IDs)
 	} else if !c.extend(d, n, rev) {
 		return Error(409, "conflict", "Document update conflict.")
 	}
 	c.Docs[id] = d
-	if c.Landed != nil && d.Nodes[n.Rev] == n {
-		c.Landed(id, n, before, d.Winner())
+	if c.OnStored != nil && d.Nodes[n.Rev] == n {
+		c.OnStored(id, n, before, d.Winner())
 	}
 	return Reply(201, map[string]any{"ok": true, "id": id, "rev": n.Rev})
 }
@@ -343,9 +343,9 @@ func (c *Server) merge(d *Document, n *Node, rev string, start uint64, ids []str
 	d.add(n)
 }
 
-// Lives reports whether a revision has a living leaf among its successors, without a deletion in
+// HasLiveDescendant reports whether a revision has a living leaf among its successors, without a deletion in
 // between.
-func (d *Document) Lives(n *Node) bool {
+func (d *Document) HasLiveDescendant(n *Node) bool {
 	return slices.ContainsFunc(d.Leaves(), func(l *Node) bool {
 		for m := l; m != nil && !m.Deleted; m = d.Nodes[m.Parent] {
 			if m == n {

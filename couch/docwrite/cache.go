@@ -15,13 +15,13 @@ import (
 const (
 	// maxCached bounds the entries of the cache.
 	maxCached = 4096
-	// freshFor is how long the cache assumes that a revision which CouchDB has returned is still the winner, and
+	// winnerTTL is how long the cache assumes that a revision which CouchDB has returned is still the winner, and
 	// that a database keeps its number of replicas.
-	freshFor = 10 * time.Second
-	// missingFor is how long the cache trusts that a document has never been written.
-	missingFor = 2 * time.Second
-	// rolesFor is how long the cache trusts the roles of a login.
-	rolesFor = time.Minute
+	winnerTTL = 10 * time.Second
+	// missingTTL is how long the cache trusts that a document has never been written.
+	missingTTL = 2 * time.Second
+	// rolesTTL is how long the cache trusts the roles of a login.
+	rolesTTL = time.Minute
 )
 
 // Cache has recent results of CouchDB for each login: winners, access to databases, and roles. It is safe for
@@ -44,10 +44,10 @@ type cacheKey struct {
 
 // cacheEntry is one result of CouchDB, with the boot time at which it expires.
 type cacheEntry struct {
-	writer bool
-	layout layout
-	winner *Document
-	until  time.Duration
+	mayWrite bool
+	layout   layout
+	winner   *Document
+	until    time.Duration
 }
 
 // NewCache returns an empty cache.
@@ -55,12 +55,12 @@ func NewCache() *Cache {
 	return &Cache{clock: leaseclient.SystemClock(), entries: make(map[cacheKey]cacheEntry)}
 }
 
-// digestOf returns a digest of headers, so that no credentials are kept. It leaves out
+// headerDigest returns a digest of headers, so that no credentials are kept. It leaves out
 // headers that identify a single request.
-func digestOf(header http.Header) [sha256.Size]byte {
+func headerDigest(header http.Header) [sha256.Size]byte {
 	names := make([]string, 0, 16)
 	for name := range header {
-		if !slices.Contains(perRequest, name) {
+		if !slices.Contains(perRequestHeaders, name) {
 			names = append(names, name)
 		}
 	}
@@ -100,27 +100,27 @@ func (c *Cache) get(t cacheKey) (cacheEntry, bool) {
 	return s, known && c.clock.Boot() <= s.until
 }
 
-// admit remembers that CouchDB has let a worker use a database.
-func (c *Cache) admit(database string, login http.Header) {
-	c.put(cacheKey{user: digestOf(login), database: database}, cacheEntry{}, freshFor)
+// recordAccess remembers that CouchDB has let a worker use a database.
+func (c *Cache) recordAccess(database string, login http.Header) {
+	c.put(cacheKey{user: headerDigest(login), database: database}, cacheEntry{}, winnerTTL)
 }
 
-// Admitted reports whether CouchDB has just let the same worker use a database.
-func (c *Cache) Admitted(database string, login http.Header) bool {
-	_, known := c.get(cacheKey{user: digestOf(login), database: database})
+// HasAccess reports whether CouchDB has just let the same worker use a database.
+func (c *Cache) HasAccess(database string, login http.Header) bool {
+	_, known := c.get(cacheKey{user: headerDigest(login), database: database})
 	return known
 }
 
-// Shown caches the winner that a worker has just read, or the fact that the document has never been written. The
+// RecordRead caches the winner that a worker has just read, or the fact that the document has never been written. The
 // worker's next write of the document then needs no read: CouchDB has checked the worker's access, and a single replica
 // refuses the write if the winner has changed.
-func (c *Cache) Shown(database, id string, stampPath policy.StampPath, login http.Header, winner Document) {
-	keep := freshFor
+func (c *Cache) RecordRead(database, id string, stampPath policy.StampPath, login http.Header, winner Document) {
+	keep := winnerTTL
 	if !winner.Exists {
-		keep = missingFor
+		keep = missingTTL
 	}
 	winner.Body = nil
 	if len(database)+len(id) <= leaseclient.MaxTargetBytes {
-		c.put(cacheKey{digestOf(login), database, id, stampPath}, cacheEntry{winner: &winner}, keep)
+		c.put(cacheKey{headerDigest(login), database, id, stampPath}, cacheEntry{winner: &winner}, keep)
 	}
 }

@@ -62,18 +62,18 @@ type winnerQuery struct {
 	err    error
 }
 
-// winnerBefore reads the winner of a document that is to be created. Concurrent lookups of the same worker share a
+// winnerBeforeCreate reads the winner of a document that is to be created. Concurrent lookups of the same worker share a
 // request.
-func (w *Writer) winnerBefore(ctx context.Context, x *Write) (*Document, error) {
+func (w *Writer) winnerBeforeCreate(ctx context.Context, x *Write) (*Document, error) {
 	q := &winnerQuery{Write: x, ctx: ctx}
 	if !nearDeadline(ctx) {
-		w.winnerQueries.Do(shareKey{Database: x.Database, Header: digestOf(x.Login)}, q, len(x.ID), w.queryCoalesced)
+		w.winnerQueries.Do(shareKey{Database: x.Database, Header: headerDigest(x.Login)}, q, len(x.ID), w.queryCoalesced)
 	}
 	if q.winner == nil && q.err == nil {
 		w.queryCoalesced([]*winnerQuery{q})
 	}
 	if q.err == nil {
-		w.Cache.admit(x.Database, x.Login)
+		w.Cache.recordAccess(x.Database, x.Login)
 	}
 	return q.winner, q.err
 }
@@ -112,12 +112,12 @@ type creation struct {
 	ctx      context.Context //nolint:containedctx // the context of the waiting call
 	doc      []byte
 	response *Response
-	// again is set when the creation must be sent in a request of its own.
-	again bool
+	// sendAlone is set when the creation must be sent in a request of its own.
+	sendAlone bool
 }
 
-// perRequest are headers that identify a single request. CouchDB does not read them.
-var perRequest = []string{
+// perRequestHeaders are headers that identify a single request. CouchDB does not read them.
+var perRequestHeaders = []string{
 	"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id",
 	"B3", "X-B3-Traceid", "X-B3-Spanid", "X-B3-Parentspanid", "Uber-Trace-Id", "Sentry-Trace", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
 	"X-Datadog-Trace-Id", "X-Datadog-Parent-Id", "X-Datadog-Tags",
@@ -132,13 +132,13 @@ func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Response {
 		return w.put(ctx, x, doc)
 	}
 	c := &creation{Write: x, ctx: ctx, doc: doc}
-	w.creations.Do(shareKey{Database: x.Database, Header: digestOf(x.Header)}, c, len(doc), func(group []*creation) {
+	w.creations.Do(shareKey{Database: x.Database, Header: headerDigest(x.Header)}, c, len(doc), func(group []*creation) {
 		if len(group) == 1 {
 			group[0].response = w.put(group[0].ctx, group[0].Write, group[0].doc)
 			return
 		}
 		header := x.Header.Clone()
-		for _, name := range perRequest {
+		for _, name := range perRequestHeaders {
 			header.Del(name)
 		}
 		w.createCoalesced(header, group)
@@ -149,7 +149,7 @@ func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Response {
 // responseTo returns the response to a creation. If the shared request has no usable result for it, the creation is
 // sent again by itself.
 func (w *Writer) responseTo(c *creation) *Response {
-	if c.again {
+	if c.sendAlone {
 		return w.put(c.ctx, c.Write, c.doc)
 	}
 	return c.response
@@ -163,8 +163,8 @@ func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 	var ids []string
 	var docs [][]byte
 	for _, c := range group {
-		c.again = c.Accepted.Late() || slices.Contains(ids, c.ID)
-		if c.again {
+		c.sendAlone = c.Accepted.Late() || slices.Contains(ids, c.ID)
+		if c.sendAlone {
 			continue
 		}
 		sent, ids, xs, docs = append(sent, c), append(ids, c.ID), append(xs, c.Write), append(docs, c.doc)
@@ -174,20 +174,20 @@ func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 	}
 	res := w.Client.PostMany(sent[0].ctx, sent[0].Database, header, xs, fmt.Appendf(nil, `{"docs":[%s]}`, bytes.Join(docs, []byte(","))))
 	for i, a := range RowResponses(res, ids) {
-		switch c := sent[i]; MeaningOf(a) {
-		case Done, Partial:
+		switch c := sent[i]; ClassifyResponse(a) {
+		case Done, MissedQuorum:
 			rev, _ := revisionIn(a.Body)
-			c.response = w.saved(c.Write, rev)
+			c.response = w.savedResponse(c.Write, rev)
 			c.response.Status = a.Status
 			shareHeaders(c.response, res)
 		case Conflict:
 			c.response = &Response{a.Status, responseHeader(), fmt.Appendf(nil, "{\"error\":%q,\"reason\":%q}\n", ErrConflict.Name, ErrConflict.Reason)}
 			shareHeaders(c.response, res)
 		case Refused, Failed, LoginRefused:
-			c.again = true
-		case Gone, Busy:
+			c.sendAlone = true
+		case DatabaseMissing, Busy:
 			c.response = &Response{a.Status, a.Header.Clone(), a.Body}
-		case Doubt:
+		case InDoubt:
 		}
 	}
 }
@@ -203,18 +203,20 @@ func shareHeaders(one, group *Response) {
 
 // put sends a stamped document in a request of its own. The result is nil if no response arrived.
 func (w *Writer) put(ctx context.Context, x *Write, doc []byte) *Response {
-	in := func() io.Reader { return &LateBody{Accepted: []*fence.Accepted{x.Accepted}, R: bytes.NewReader(doc)} }
+	in := func() io.Reader {
+		return &DeadlineBody{Accepted: []*fence.Accepted{x.Accepted}, R: bytes.NewReader(doc)}
+	}
 	a, err := w.Client.Put(ctx, x.Database, x.ID, x.Header, in, int64(len(doc)), x.Query...)
 	failpoint.Hit("couch.after-effect")
 	if err != nil {
-		noteNotSent(err, x)
+		markNotSent(err, x)
 		return nil
 	}
 	return a
 }
 
-// noteNotSent marks writes whose request has failed before its first byte.
-func noteNotSent(err error, xs ...*Write) {
+// markNotSent marks writes whose request has failed before its first byte.
+func markNotSent(err error, xs ...*Write) {
 	_, notSent := errors.AsType[*client.NotSentError](err)
 	for _, x := range xs {
 		x.notSent = notSent

@@ -98,7 +98,7 @@ func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 					for _, database := range []string{"one", "two"} {
 						id := user + database + name
 						group.Go(func() {
-							d, err := w.winnerBefore(t.Context(), &Write{Effect: Effect{Database: database, ID: id}, Login: login(user)})
+							d, err := w.winnerBeforeCreate(t.Context(), &Write{Payload: Payload{Database: database, ID: id}, Login: login(user)})
 							if assert.NoError(t, err, id) {
 								assert.Equal(t, id, d.Rev.Hash, "%v", d)
 							}
@@ -122,9 +122,9 @@ func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 	}
 }
 
-// behind holds the request with the given name, starts the calls in order while that request is under way, and
+// queueBehind holds the request with the given name, starts the calls in order while that request is under way, and
 // lets it go after a pause. The first call must send that request. bulk, when set, answers every _bulk_docs.
-func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, calls ...func()) (early, late string) {
+func (s *fixture) queueBehind(held string, pause time.Duration, bulk *http.Response, calls ...func()) (early, late string) {
 	release := make(chan struct{})
 	s.before = func(call string, _ []byte) *http.Response {
 		switch call {
@@ -135,7 +135,7 @@ func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, ca
 		}
 		return nil
 	}
-	s.asked()
+	s.requests()
 	var group sync.WaitGroup
 	for _, call := range calls {
 		group.Go(call)
@@ -143,29 +143,29 @@ func (s *scene) behind(held string, pause time.Duration, bulk *http.Response, ca
 	}
 	time.Sleep(pause) // virtual time
 	synctest.Wait()
-	early = s.asked()
+	early = s.requests()
 	close(release)
 	group.Wait()
-	return early, s.asked()
+	return early, s.requests()
 }
 
-func TestQuestionsWaitForTheOneBeforeThemFor50ms(t *testing.T) {
+func TestQueriesWaitForThePreviousOneFor50ms(t *testing.T) {
 	for pause, want := range map[time.Duration][2]string{
 		50*time.Millisecond - 1: {"GET a", "GET _shards, POST _revs_diff, GET old"},
 		50 * time.Millisecond:   {"GET a, GET _shards, POST _revs_diff, GET old", ""},
 	} {
-		inScene(t, func(t *testing.T, s *scene) {
+		withFixture(t, func(t *testing.T, s *fixture) {
 			s.stored("old")
 			asks := func(id string) func() {
 				return func() {
-					if d, err := s.writer.winnerBefore(t.Context(), bobs(id, "", `{}`)); assert.NoError(t, err, id) {
+					if d, err := s.writer.winnerBeforeCreate(t.Context(), bobsWrite(id, "", `{}`)); assert.NoError(t, err, id) {
 						if assert.NotNil(t, d, id) {
 							assert.Equal(t, id == "old", d.Exists, "%s: %+v", id, d)
 						}
 					}
 				}
 			}
-			if early, late := s.behind("GET a", pause, nil, asks("a"), asks("b"), asks("old")); [2]string{early, late} != want {
+			if early, late := s.queueBehind("GET a", pause, nil, asks("a"), asks("b"), asks("old")); [2]string{early, late} != want {
 				t.Errorf("within %s CouchDB has got %q, and then %q; want %q", pause, early, late, want)
 			}
 		})
@@ -173,7 +173,7 @@ func TestQuestionsWaitForTheOneBeforeThemFor50ms(t *testing.T) {
 }
 
 // sends returns a call that sends an accepted write, and expects a status. Zero means no answer.
-func (s *scene) sends(x *Write, want int) func() {
+func (s *fixture) sends(x *Write, want int) func() {
 	return func() {
 		got := 0
 		if a := s.writer.send(s.t.Context(), x); a != nil {
@@ -186,43 +186,43 @@ func (s *scene) sends(x *Write, want int) func() {
 }
 
 func TestOnlyCreationsOfOneLoginShareARequest(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
-		eves := bobs("eves", "", `{}`)
+	withFixture(t, func(t *testing.T, s *fixture) {
+		eves := bobsWrite("eves", "", `{}`)
 		eves.Login, eves.Header = login("eve"), login("eve")
 		var calls []func()
-		for _, x := range []*Write{bobs("a", "", `{}`), bobs("b", "", `{}`), bobs("old", s.stored("old"), `{}`), eves, bobs("c", "", `{}`)} {
+		for _, x := range []*Write{bobsWrite("a", "", `{}`), bobsWrite("b", "", `{}`), bobsWrite("old", s.stored("old"), `{}`), eves, bobsWrite("c", "", `{}`)} {
 			calls = append(calls, s.sends(s.accepted(x), http.StatusCreated))
 		}
-		if early, late := s.behind("PUT a", 0, nil, calls...); early != "PUT a, PUT old, PUT eves" || late != "POST _bulk_docs" {
+		if early, late := s.queueBehind("PUT a", 0, nil, calls...); early != "PUT a, PUT old, PUT eves" || late != "POST _bulk_docs" {
 			t.Errorf("CouchDB has got %q, and then %q", early, late)
 		}
 	})
 }
 
 func TestLateCreationIsLeftOutOfItsGroup(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
-		a, b, late := s.accepted(bobs("a", "", `{}`)), s.accepted(bobs("b", "", `{}`)), s.accepted(bobs("late", "", `{}`))
+	withFixture(t, func(t *testing.T, s *fixture) {
+		a, b, late := s.accepted(bobsWrite("a", "", `{}`)), s.accepted(bobsWrite("b", "", `{}`)), s.accepted(bobsWrite("late", "", `{}`))
 		late.Accepted = fence.NewAccepted(late.Commit, late.Accepted.Stamp, s, 5*time.Millisecond, "")
-		s.behind("PUT a", 10*time.Millisecond, nil, s.sends(a, http.StatusCreated), s.sends(b, http.StatusCreated), s.sends(late, 0))
+		s.queueBehind("PUT a", 10*time.Millisecond, nil, s.sends(a, http.StatusCreated), s.sends(b, http.StatusCreated), s.sends(late, 0))
 		if s.server.Docs["late"] != nil {
 			t.Error("the late creation is stored")
 		}
 	})
 }
 
-func TestGroupWithoutAClearAnswerLeavesEachCreationInDoubt(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+func TestUnclearGroupResponseLeavesEachCreationInDoubt(t *testing.T) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		var calls []func()
 		for _, id := range []string{"a", "b", "c"} {
 			calls = append(calls, func() {
-				x := bobs(id, "", `{}`)
+				x := bobsWrite(id, "", `{}`)
 				s.do(x)
 				if got, _ := s.gate.Outcome(x.Commit.ID); got != leaseclient.OutcomeConfirmed {
 					t.Errorf("the commit of %s ends as %q", id, got)
 				}
 			})
 		}
-		s.behind("PUT a", 0, couchtest.Error(http.StatusBadGateway, "gateway", ""), calls...)
+		s.queueBehind("PUT a", 0, couchtest.Error(http.StatusBadGateway, "gateway", ""), calls...)
 		if left := s.gate.Abandoned(); len(left) != 2 {
 			t.Errorf("settlement has got %v, want the two creations of the group", left)
 		}

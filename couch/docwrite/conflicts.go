@@ -57,8 +57,8 @@ func outranks(a, b *Document, shared bool) bool {
 	return b.Rev.Less(a.Rev)
 }
 
-// resolves reports whether a leaf is a tombstone that only removes the loser of a conflict.
-func (d *Document) resolves(stampPath policy.StampPath) bool {
+// isResolutionTombstone reports whether a leaf is a tombstone that only removes the loser of a conflict.
+func (d *Document) isResolutionTombstone(stampPath policy.StampPath) bool {
 	o, err := jsonedit.ParseObject(d.Body, jsonedit.Limits{MaxBytes: MaxResponse})
 	if err != nil {
 		return false
@@ -68,15 +68,15 @@ func (d *Document) resolves(stampPath policy.StampPath) bool {
 	return d.Deleted && found
 }
 
-// rival reports whether other replicas may have stored this leaf instead of the write. Such a leaf was written through
+// isRival reports whether other replicas may have stored this leaf instead of the write. Such a leaf was written through
 // a sidecar, and replaces the same revision. Any other leaf comes from replication, and is left for the application to
 // merge. Two creations are rivals only if their fencing tokens differ, since the other worker may have got 201.
-func (n Resolution) rival(d *Document) bool {
+func (n Resolution) isRival(d *Document) bool {
 	switch {
 	case d.Stamp == nil:
 		return false
-	case n.Replaced.None():
-		return d.Carries(n.Stamp.CommitID) || d.Stamp.LockKey == n.Stamp.LockKey && d.Stamp.Token != n.Stamp.Token
+	case n.Replaced.IsZero():
+		return d.WrittenBy(n.Stamp.CommitID) || d.Stamp.LockKey == n.Stamp.LockKey && d.Stamp.Token != n.Stamp.Token
 	}
 	return slices.Contains(d.Ancestors(), n.Replaced)
 }
@@ -92,7 +92,7 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 		}
 		var best *Document
 		for _, d := range leaves {
-			if n.rival(d) && !d.resolves(n.StampPath) && (best == nil || outranks(d, best, n.Shared)) {
+			if n.isRival(d) && !d.isResolutionTombstone(n.StampPath) && (best == nil || outranks(d, best, n.Shared)) {
 				best = d
 			}
 		}
@@ -101,7 +101,7 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 		}
 		again := false
 		for _, d := range leaves {
-			if d == best || d.Deleted || !n.rival(d) {
+			if d == best || d.Deleted || !n.isRival(d) {
 				continue
 			}
 			// The tombstone can become the winner when the document is deleted.
@@ -133,7 +133,7 @@ func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.R
 	if err != nil {
 		return 0, err
 	}
-	body, err := Effect{ID: n.ID, Rev: rev.String(), StampPath: n.StampPath, Doc: []byte(`{"_deleted":true}`)}.With(marked)
+	body, err := Payload{ID: n.ID, Rev: rev.String(), StampPath: n.StampPath, Doc: []byte(`{"_deleted":true}`)}.WithEncodedStamp(marked)
 	if err != nil {
 		return 0, err
 	}

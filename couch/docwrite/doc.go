@@ -1,7 +1,7 @@
 // Package docwrite writes documents so that no write of a lease can land after the first commit of the next lease.
-// [Writer] takes a write from the check of the stored document to the response. [Effector] finishes writes whose
+// [Writer] takes a write from the check of the stored document to the response. [Replayer] finishes writes whose
 // sidecar is gone. The handler, _bulk_docs, attachments, copies and relock use the same writer. This package does not
-// know the worker's HTTP request, and sees the lease store only as a [fence.Gate] and a [Memory].
+// know the worker's HTTP request, and sees the lease store only as a [fence.Gate] and a [MemoStore].
 //
 // # The states of a write
 //
@@ -49,7 +49,7 @@
 //     of its own. A losing leaf gets no barrier, since the new revision could win.
 //   - A creation is an ordinary write without a revision. CouchDB takes it whenever the document has no
 //     living leaf. Settlement makes the document exist, and the first request is a conflict from then on.
-//     Before that, settlement notes the document in the [Memory], and no sidecar deletes it for a minute.
+//     Before that, settlement notes the document in the [MemoStore], and no sidecar deletes it for a minute.
 //
 // A creation could bring its own revision along (new_edits=false), which CouchDB never takes twice. But CouchDB treats
 // such a write as replication: it finds no conflict, reports no missed quorum, and shows validation functions other
@@ -58,12 +58,12 @@
 // # Repetitions
 //
 // The commit id of a request with an Idempotency-Key follows from the key, the lock and the document. Before the write
-// is accepted, the [Memory] gets a digest of the worker's request. CouchDB's response is added before the worker gets
+// is accepted, the [MemoStore] gets a digest of the worker's request. CouchDB's response is added before the worker gets
 // it. A repetition gets that response, or the revision that carries the commit id. If no attempt has written anything
 // and none is open, the repetition is a new commit whose id has the number of the attempt. It replaces the barrier of
 // an earlier attempt.
 //
-// The digest of a request that the gate has refused stays in the [Memory], but must not block the key for a different
+// The digest of a request that the gate has refused stays in the [MemoStore], but must not block the key for a different
 // request. So if the log has no attempt, the key is unbound, and the first request that the log accepts binds it. An
 // accepted write that is refused with lease_lost unbinds its key, too.
 //
@@ -115,7 +115,7 @@
 // _revs_diff lists the leaves of all documents, and so finds those that have never been written. If ten or more have a
 // single leaf, _bulk_get reads these. _all_docs reads the others, at four times the cost. A tombstone is read by itself.
 //
-// A request with deletions also asks the [Memory] whether a creation of its documents may still arrive.
+// A request with deletions also asks the [MemoStore] whether a creation of its documents may still arrive.
 //
 // The documents are read 250 at a time. In a cluster, _all_docs reads all of them, since it also repairs replicas that lag.
 // Those of a system database are read one by one there.
@@ -175,7 +175,7 @@
 //   - A creation, or a write to the loser of a conflict, is not repeated. Neither can be barred.
 //   - A creation arrives after its document was deleted: after the minute, by a client without a sidecar, or by a
 //     deletion that was under way before settlement. The same applies to a copy that a gateway sends after it has
-//     responded. The [Memory] holds the latest 20,000 creations of a database.
+//     responded. The [MemoStore] holds the latest 20,000 creations of a database.
 //   - The lease store has forgotten the write, and CouchDB holds its request for longer than the arrival bound.
 //   - A sidecar of v0.2.0 or earlier takes part: it deletes documents in doubt, and withdraws writes that a settler
 //     has tried.

@@ -17,32 +17,32 @@ import (
 func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, error) {
 	var r Result
 	if _, ended := x.Accepted.Prior(); ended {
-		r = w.Ended(ctx, x)
-	} else if r, ended = w.end(ctx, x, a); !ended {
+		r = w.PriorResult(ctx, x)
+	} else if r, ended = w.tryEnd(ctx, x, a); !ended {
 		r = w.abandon(ctx, x)[0]
-	} else if x.revivable {
-		waiting, cancel := forEndings(ctx)
+	} else if x.replayable {
+		waiting, cancel := withOutcomeTimeout(ctx)
 		defer cancel()
-		r = w.provenRefusal(waiting, x, r)
+		r = w.verifyRefusal(waiting, x, r)
 	}
-	w.KeepResult(ctx, x, r)
+	w.SaveResult(ctx, x, r)
 	return r.Response, r.Err
 }
 
-// end ends a commit if CouchDB's response or the document shows the outcome. It returns false for a write that stays in
+// tryEnd ends a commit if CouchDB's response or the document shows the outcome. It returns false for a write that stays in
 // doubt.
-func (w *Writer) end(ctx context.Context, x *Write, a *Response) (Result, bool) {
+func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, bool) {
 	as := func(o leaseclient.Outcome, r Result) (Result, bool) {
 		w.Gate.End(x.Accepted, o)
-		x.revivable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
+		x.replayable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
 		return r, true
 	}
 	// After the time limit of the write, a settler may have repeated it.
-	m, late := MeaningOf(a), x.Accepted.Late()
+	m, late := ClassifyResponse(a), x.Accepted.Late()
 	switch {
-	case m == Done, m == Partial && x.Loser != nil:
+	case m == Done, m == MissedQuorum && x.Loser != nil:
 		return as(leaseclient.OutcomeConfirmed, Result{Response: a})
-	case (m == Refused || m == Gone) && !late:
+	case (m == Refused || m == DatabaseMissing) && !late:
 		return as(leaseclient.OutcomeRefused, Result{Response: a})
 	case (m == Busy || m == LoginRefused) && !late:
 		return as(leaseclient.OutcomeCancelled, Result{Response: a})
@@ -52,26 +52,26 @@ func (w *Writer) end(ctx context.Context, x *Write, a *Response) (Result, bool) 
 	}
 	ctx, cancel := detached(ctx)
 	defer cancel()
-	if m == Partial {
+	if m == MissedQuorum {
 		// Other replicas may have stored a different write.
 		switch best, err := w.Client.Resolve(ctx, Resolution{
 			Database: x.Database, ID: x.ID, StampPath: x.StampPath, Shared: x.Shared, Stamp: x.Accepted.Stamp, Replaced: x.Revision(),
 			Header: x.Login, Late: func() bool { return false },
 		}); {
 		case err != nil:
-		case best.Carries(x.Commit.ID):
+		case best.WrittenBy(x.Commit.ID):
 			return as(leaseclient.OutcomeConfirmed, Result{Response: a})
 		default:
-			return as(leaseclient.OutcomeRefused, Result{Err: cmp.Or[error](CheckStamp(best.Stamp, x.terms()), ErrConflict)})
+			return as(leaseclient.OutcomeRefused, Result{Err: cmp.Or[error](CheckStamp(best.Stamp, x.stampCheck()), ErrConflict)})
 		}
 	}
-	switch f, err := w.Client.find(ctx, x.Effect, x.Commit.ID, x.Login); {
+	switch f, err := w.Client.findWrite(ctx, x.Payload, x.Commit.ID, x.Login); {
 	case err != nil:
-	case f.writeState == landed && m == Partial:
+	case f.writeState == stateStored && m == MissedQuorum:
 		return as(leaseclient.OutcomeConfirmed, Result{Response: a})
-	case f.writeState == landed:
-		return as(leaseclient.OutcomeConfirmed, Result{Response: w.saved(x, f.made.Rev)})
-	case f.writeState == aside, late && (f.writeState == unclear || m == Conflict && x.Rev == ""):
+	case f.writeState == stateStored:
+		return as(leaseclient.OutcomeConfirmed, Result{Response: w.savedResponse(x, f.revision.Rev)})
+	case f.writeState == stateQuarantined, late && (f.writeState == stateUnknown || m == Conflict && x.Rev == ""):
 	case m == Conflict && !errors.Is(x.supersededError(f.winner), ErrConflict):
 		return as(leaseclient.OutcomeRefused, Result{Err: x.supersededError(f.winner)})
 	case m == Conflict, m == Failed, m == Refused:
@@ -95,14 +95,14 @@ func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
 		if o != leaseclient.OutcomeUnknown {
 			w.Pending.drop(xs[i].Commit.ID)
 		}
-		out[i] = w.ended(ctx, xs[i], o, w.Pending.leave(pending[i]))
+		out[i] = w.settledResult(ctx, xs[i], o, w.Pending.detach(pending[i]))
 	}
 	return out
 }
 
-// ended returns the result of a commit that somebody else has ended. repeated is CouchDB's response to the settler of
+// settledResult returns the result of a commit that somebody else has ended. repeated is CouchDB's response to the settler of
 // this process, if there was one.
-func (w *Writer) ended(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Response) Result {
+func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Response) Result {
 	if o != leaseclient.OutcomeConfirmed && o != leaseclient.OutcomeRefused {
 		return Result{Err: OutcomeUnknown()}
 	}
@@ -111,11 +111,11 @@ func (w *Writer) ended(ctx context.Context, x *Write, o leaseclient.Outcome, rep
 		repeated.Header.Del("Set-Cookie")
 		return Result{Response: repeated}
 	}
-	switch f, err := w.Client.find(ctx, x.Effect, x.Commit.ID, x.Login); {
+	switch f, err := w.Client.findWrite(ctx, x.Payload, x.Commit.ID, x.Login); {
 	case err != nil:
-	case f.writeState == landed:
-		return Result{Response: w.saved(x, f.made.Rev)}
-	case f.writeState == dead && o == leaseclient.OutcomeRefused:
+	case f.writeState == stateStored:
+		return Result{Response: w.savedResponse(x, f.revision.Rev)}
+	case f.writeState == stateSuperseded && o == leaseclient.OutcomeRefused:
 		return Result{Err: x.supersededError(f.winner)}
 	}
 	return Result{Err: OutcomeUnknown()}
@@ -123,17 +123,17 @@ func (w *Writer) ended(ctx context.Context, x *Write, o leaseclient.Outcome, rep
 
 // supersededError returns the error for a write whose revision another write has replaced.
 func (x *Write) supersededError(winner *Document) error {
-	if x.Digest != nil && winner.bars(x.Commit.ID) {
+	if x.Digest != nil && winner.isBarrierFor(x.Commit.ID) {
 		return notWritten()
 	}
-	if err := CheckStamp(winner.Stamp, x.terms()); leaseclient.CodeOf(err) == leaseclient.CodeLost {
+	if err := CheckStamp(winner.Stamp, x.stampCheck()); leaseclient.CodeOf(err) == leaseclient.CodeLost {
 		return err
 	}
 	return ErrConflict
 }
 
-// saved builds the response that CouchDB has sent for a write that was later found in the database.
-func (w *Writer) saved(x *Write, rev request.Revision) *Response {
+// savedResponse builds the response that CouchDB has sent for a write that was later found in the database.
+func (w *Writer) savedResponse(x *Write, rev request.Revision) *Response {
 	a := &Response{http.StatusCreated, responseHeader(), append(savedRow(x.ID, rev), '\n')}
 	a.Header.Set("Etag", `"`+rev.String()+`"`)
 	a.Header.Set("Location", w.Client.Address(request.Document(x.Database, x.ID)).String())

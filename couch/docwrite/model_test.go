@@ -47,8 +47,8 @@ type world struct {
 	log    *modelLog
 	// fault is a fault that the run puts into the program on purpose.
 	fault fault
-	// memory has the memos. None expires, so every slow write arrives within [doubtFor].
-	memory fencetest.Memory
+	// memory has the memos. None expires, so every slow write arrives within [deletionBlockTTL].
+	memory fencetest.MemoStore
 	// deleting has the documents of which a deletion was admitted, by the name of their memo.
 	deleting map[string]bool
 	// met has creations in doubt that have met another creation whose deletion may have been under way.
@@ -70,21 +70,21 @@ type world struct {
 type fault string
 
 const (
-	sound         fault = ""
-	deletesAtOnce fault = "a document is deleted while its creation is in doubt"
-	noBarrier     fault = "a write ends as refused while it can still land"
-	cutIsRefused  fault = "a connection that was cut is taken for a write that did not happen"
-	blindToUsers  fault = "settlement does not care who may write"
-	asksLater     fault = "a write is accepted before it is judged"
-	blindToRoles  fault = "everybody who may read counts as a writer"
-	keepsLogin    fault = "settlement stays with a login that has expired"
-	deafToBarrier fault = "the refusal of a barrier is taken for success"
-	givesUpBusy   fault = "an accepted write is given up on 429"
-	admitsAll     fault = "whom CouchDB has let at a database does not matter"
-	oneForAll     fault = "the answer to a group counts for each of its creations"
+	sound          fault = ""
+	deletesAtOnce  fault = "a document is deleted while its creation is in doubt"
+	noBarrier      fault = "a write ends as refused while it can still land"
+	cutIsRefused   fault = "a connection that was cut is taken for a write that did not happen"
+	ignoresUsers   fault = "settlement does not care who may write"
+	asksLater      fault = "a write is accepted before it is judged"
+	ignoresRoles   fault = "everybody who may read counts as a writer"
+	keepsLogin     fault = "settlement stays with a login that has expired"
+	ignoresBarrier fault = "the refusal of a barrier is taken for success"
+	givesUpBusy    fault = "an accepted write is given up on 429"
+	admitsAll      fault = "whom CouchDB has let at a database does not matter"
+	oneForAll      fault = "the answer to a group counts for each of its creations"
 )
 
-func (w *world) say(format string, args ...any) {
+func (w *world) logf(format string, args ...any) {
 	if w.loud {
 		w.trace = append(w.trace, fmt.Sprintf(format, args...))
 	}
@@ -94,7 +94,7 @@ func (w *world) say(format string, args ...any) {
 func (w *world) fail(format string, args ...any) {
 	if w.err == nil {
 		w.err = fmt.Errorf(format, args...)
-		w.say("VIOLATED: %v", w.err)
+		w.logf("VIOLATED: %v", w.err)
 	}
 }
 
@@ -173,7 +173,7 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	user, _, _ := r.BasicAuth()
 	method, u := r.Method, *r.URL
 	writes := method == http.MethodPut || strings.HasSuffix(u.Path, "/_bulk_docs")
-	if w.fault == blindToRoles && u.Path == "/_session" {
+	if w.fault == ignoresRoles && u.Path == "/_session" {
 		user = "bob"
 	}
 	serve := func() *http.Response {
@@ -183,7 +183,7 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 			res = couchtest.Reply(201, json.RawMessage(bytes.ReplaceAll(rows, []byte(`"error":`), []byte(`"ok":true,"was":`))))
 		}
 		if writes {
-			w.say("%s: %s %s %s as %s -> %d", a.name, method, u.Path, clip(body), user, res.StatusCode)
+			w.logf("%s: %s %s %s as %s -> %d", a.name, method, u.Path, clip(body), user, res.StatusCode)
 		}
 		return res
 	}
@@ -191,7 +191,7 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	if !a.yield(struct{}{}) {
 		if writes && w.rng.IntN(4) > 0 {
 			// The request of a sidecar that is killed has mostly left.
-			w.fly(&u, user, body, serve)
+			w.addInFlight(&u, user, body, serve)
 		}
 		panic(killed{})
 	}
@@ -206,19 +206,19 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	case n < 9:
 		return couchtest.Error(503, "service_unavailable", "x"), nil
 	case writes && n < 17:
-		w.say("%s: a write is slow: %s", a.name, clip(body))
-		w.fly(&u, user, body, serve)
+		w.logf("%s: a write is slow: %s", a.name, clip(body))
+		w.addInFlight(&u, user, body, serve)
 		return nil, errCut
 	case writes && n < 21:
 		serve()
-		w.say("%s: the answer is lost", a.name)
+		w.logf("%s: the answer is lost", a.name)
 		return nil, errCut
 	case writes && n < 24 && !bytes.Contains(body, []byte(`"_rev"`)):
 		// A gateway repeats the request. Nobody can know of a copy of a creation that it sends later.
 		serve()
 		return serve(), nil
 	case writes && n < 24:
-		w.fly(&u, user, body, serve)
+		w.addInFlight(&u, user, body, serve)
 		return serve(), nil
 	case n < 27:
 		return nil, errCut
@@ -228,7 +228,7 @@ func (a *actor) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-// Memo implements [Memory].
+// Memo implements [MemoStore].
 func (w *world) Memo(ctx context.Context, scope, name string) (string, error) {
 	if w.fault == deletesAtOnce {
 		return "", nil
@@ -238,12 +238,12 @@ func (w *world) Memo(ctx context.Context, scope, name string) (string, error) {
 	return text, err
 }
 
-// HasMemos implements [Memory].
+// HasMemos implements [MemoStore].
 func (w *world) HasMemos(ctx context.Context, scope string) (bool, error) {
 	return w.memory.HasMemos(ctx, scope)
 }
 
-// KeepMemo implements [Memory].
+// KeepMemo implements [MemoStore].
 func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep time.Duration) (string, error) {
 	x := w.wrote[commitID]
 	if d := w.couch.Docs[x.ID]; d != nil && d.Winner().Rev != x.Plan.Tombstone && w.made(x) == nil && w.deleting[name] {
@@ -252,12 +252,12 @@ func (w *world) KeepMemo(ctx context.Context, scope, name, commitID string, keep
 	return w.memory.KeepMemo(ctx, scope, name, commitID, keep)
 }
 
-// ReplaceMemo implements [Memory].
+// ReplaceMemo implements [MemoStore].
 func (w *world) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
 	return w.memory.ReplaceMemo(ctx, scope, name, old, text, keep)
 }
 
-// Outcome implements [Memory].
+// Outcome implements [MemoStore].
 func (w *world) Outcome(_ context.Context, _, commitID string) (leaseclient.Outcome, error) {
 	return w.log.ended[commitID], nil
 }
@@ -267,7 +267,7 @@ func (w *world) mayLandLate(x *Write) bool {
 	if w.log.ended[x.Commit.ID] != leaseclient.OutcomeQuarantined {
 		return w.met[x.Commit.ID]
 	}
-	return x.Rev == "" || w.couch.Rule == couchtest.OnlyBob || w.couch.Rule == couchtest.Changes || len(w.couch.Docs[x.ID].Leaves()) > 1
+	return x.Rev == "" || w.couch.Rule == couchtest.OnlyBob || w.couch.Rule == couchtest.MustChange || len(w.couch.Docs[x.ID].Leaves()) > 1
 }
 
 // clip shortens a body for the trace.
@@ -280,7 +280,7 @@ func clip(b []byte) string {
 
 // modelLog is the commit log of all locks. Begin accepts only commits of the current lease, and
 // only when the log has no commits of an earlier lease. Each actor uses the log as a [fence.Gate]
-// through [gateOf].
+// through [modelGate].
 type modelLog struct {
 	current map[string]uint64
 	entries map[string][]leaseclient.Entry
@@ -289,16 +289,16 @@ type modelLog struct {
 	began map[string]uint64
 }
 
-// gateOf is the gate of one actor.
-type gateOf struct {
+// modelGate is the gate of one actor.
+type modelGate struct {
 	a        *actor
-	effector *Effector
+	effector *Replayer
 }
 
-var _ fence.Gate = gateOf{}
+var _ fence.Gate = modelGate{}
 
 // settle finishes entries of a lock, and reports whether it could.
-func (g gateOf) settle(lock string, which func(leaseclient.Entry) bool) bool {
+func (g modelGate) settle(lock string, which func(leaseclient.Entry) bool) bool {
 	log := g.a.w.log
 	for tries := 0; tries < 400; {
 		i := slices.IndexFunc(log.entries[lock], which)
@@ -315,7 +315,7 @@ func (g gateOf) settle(lock string, which func(leaseclient.Entry) bool) bool {
 			tries++
 			continue
 		}
-		g.a.w.say("%s settles %s: %s", g.a.name, e.ID, o)
+		g.a.w.logf("%s settles %s: %s", g.a.name, e.ID, o)
 		log.end(lock, e.ID, o)
 	}
 	g.a.w.fail("%s cannot settle the lock %s", g.a.name, lock)
@@ -323,7 +323,7 @@ func (g gateOf) settle(lock string, which func(leaseclient.Entry) bool) bool {
 }
 
 // outcome returns the outcome from the effector, or the one of a fault.
-func (g gateOf) outcome(e leaseclient.Entry) (leaseclient.Outcome, error) {
+func (g modelGate) outcome(e leaseclient.Entry) (leaseclient.Outcome, error) {
 	out, err := g.effector.Settle(context.Background(), []leaseclient.Entry{e}, fence.Claim{})
 	if err != nil {
 		if g.a.w.fault == givesUpBusy && strings.Contains(err.Error(), "429") {
@@ -342,7 +342,7 @@ func (l *modelLog) end(lock, id string, o leaseclient.Outcome) {
 }
 
 // Begin implements [fence.Gate].
-func (g gateOf) Begin(_ context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+func (g modelGate) Begin(_ context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	w := g.a.w
 	g.a.pause()
 	log, lock := w.log, ref.LockKey
@@ -361,7 +361,7 @@ func (g gateOf) Begin(_ context.Context, ref leaseclient.Ref, commits []leasecli
 		a := fence.NewAccepted(c, s, leaseTime{leaseclient.SystemClock(), log, lock, ref.Token}, 1, log.ended[c.ID])
 		if log.ended[c.ID] == "" {
 			log.entries[lock] = append(log.entries[lock], fencetest.EntryOf(a))
-			w.say("%s: %s accepted", g.a.name, c.ID)
+			w.logf("%s: %s accepted", g.a.name, c.ID)
 		}
 		out = append(out, a)
 	}
@@ -387,12 +387,12 @@ func (t leaseTime) Boot() time.Duration {
 }
 
 // End implements [fence.Gate].
-func (g gateOf) End(a *fence.Accepted, o leaseclient.Outcome) {
+func (g modelGate) End(a *fence.Accepted, o leaseclient.Outcome) {
 	g.a.w.log.end(a.Stamp.LockKey, a.Commit.ID, o)
 }
 
 // Abandon implements [fence.Gate].
-func (g gateOf) Abandon(as ...*fence.Accepted) *fence.Settlement {
+func (g modelGate) Abandon(as ...*fence.Accepted) *fence.Settlement {
 	w := g.a.w
 	out := make([]leaseclient.Outcome, len(as))
 	for i, a := range as {
@@ -423,20 +423,20 @@ var logins = func() map[string]http.Header {
 // login is the header of a user.
 func login(user string) http.Header { return logins[user] }
 
-// quietly is the transport of settlement where a fault is put in. It keeps these requests out of
+// quietTransport is the transport of settlement where a fault is put in. It keeps these requests out of
 // the trace.
-type quietly struct {
+type quietTransport struct {
 	a *actor
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
+func (q quietTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	switch fault := q.a.w.fault; {
-	case fault == blindToUsers && strings.HasSuffix(r.URL.Path, "/_all_docs"):
+	case fault == ignoresUsers && strings.HasSuffix(r.URL.Path, "/_all_docs"):
 		return couchtest.Reply(200, map[string]any{"rows": []any{}}), nil
-	case fault == keepsLogin && basicUser(r.Header) == couchtest.Session && q.a.w.couch.Expired:
+	case fault == keepsLogin && basicUser(r.Header) == couchtest.Session && q.a.w.couch.SessionExpired:
 		return couchtest.Error(500, "internal_server_error", "x"), nil
-	case (fault == noBarrier || fault == deafToBarrier && q.a.w.couch.Rule == couchtest.Changes) && r.Method == http.MethodPut:
+	case (fault == noBarrier || fault == ignoresBarrier && q.a.w.couch.Rule == couchtest.MustChange) && r.Method == http.MethodPut:
 		b, err := io.ReadAll(r.Body)
 		if err != nil {
 			return nil, err
@@ -453,8 +453,8 @@ func (q quietly) RoundTrip(r *http.Request) (*http.Response, error) {
 func (a *actor) sidecar() *Writer {
 	base := &url.URL{Scheme: "http", Host: "couch"}
 	pending := NewPending()
-	e := &Effector{Client: &Client{Couch: client.Couch{URL: base, Transport: quietly{a}}}, Login: login("admin"), Memory: a.w, Pending: pending, StampPath: func() policy.StampPath { return "fence" }, Logger: zap.NewNop()}
-	return &Writer{Client: &Client{Couch: client.Couch{URL: base, Transport: a}}, Gate: gateOf{a, e}, Cache: NewCache(), Memory: a.w, Pending: pending, MaxEffect: 1 << 20}
+	e := &Replayer{Client: &Client{Couch: client.Couch{URL: base, Transport: quietTransport{a}}}, Login: login("admin"), Memos: a.w, Pending: pending, StampPath: func() policy.StampPath { return "fence" }, Logger: zap.NewNop()}
+	return &Writer{Client: &Client{Couch: client.Couch{URL: base, Transport: a}}, Gate: modelGate{a, e}, Cache: NewCache(), Memos: a.w, Pending: pending, MaxPayload: 1 << 20}
 }
 
 // anyRef has the fields that the leases of all actors have in common.
@@ -472,7 +472,7 @@ func (a *actor) work(n int, ids []string) {
 	w, out := a.w, a.sidecar()
 	for range n {
 		if w.rng.IntN(12) == 0 {
-			a.together(out, append([]string{couchtest.Never}, ids...))
+			a.writeConcurrently(out, append([]string{couchtest.ForbiddenID}, ids...))
 			continue
 		}
 		w.seq++
@@ -485,9 +485,9 @@ func (a *actor) work(n int, ids []string) {
 		}
 		if w.rng.IntN(8) == 0 {
 			// The sidecar has chosen the id.
-			x.ID, x.Fresh = fmt.Sprintf("new-%d", w.seq), true
+			x.ID, x.GeneratedID = fmt.Sprintf("new-%d", w.seq), true
 			if w.fault == admitsAll {
-				out.Cache.admit(x.Database, x.Login)
+				out.Cache.recordAccess(x.Database, x.Login)
 			}
 		} else if d, err := out.Client.FetchWinner(context.Background(), "db", x.ID, "fence", reader); err != nil {
 			continue
@@ -499,7 +499,7 @@ func (a *actor) work(n int, ids []string) {
 		w.wrote[x.Commit.ID], w.users[x.Commit.ID] = x, a.user
 		if w.rng.IntN(4) == 0 {
 			x.Doc = append(x.Doc[:len(x.Doc)-1], `,"fill":"`+strings.Repeat("x", 40)+`"}`...)
-			out.MaxEffect = 30
+			out.MaxPayload = 30
 		}
 		if w.fault == asksLater {
 			x.Winner = &Document{}
@@ -510,8 +510,8 @@ func (a *actor) work(n int, ids []string) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 		res, err := out.Do(ctx, x)
 		cancel()
-		a.tell(x, res, err)
-		out.MaxEffect = 1 << 20
+		a.recordResult(x, res, err)
+		out.MaxPayload = 1 << 20
 	}
 }
 
@@ -545,7 +545,7 @@ func run(seed uint64, f fault, loud bool) *world {
 	}
 	ids := []string{"a", "b"}[:1+w.rng.IntN(2)]
 	w.deleting, w.met = map[string]bool{}, map[string]bool{}
-	w.couch = &couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Rule(w.rng.IntN(int(couchtest.Rules))), Writers: writersFunction, Landed: w.landed}
+	w.couch = &couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Rule(w.rng.IntN(int(couchtest.NumRules))), WritersSource: writersFunction, OnStored: w.landed}
 	user := []string{"bob", "bob", couchtest.Session, couchtest.Session, "eve", "wrong"}[w.rng.IntN(6)]
 	expiry, slowness := w.rng.IntN(40), 4<<w.rng.IntN(6)
 	if w.rng.IntN(2) == 0 {
@@ -559,14 +559,14 @@ func run(seed uint64, f fault, loud bool) *world {
 	// had happened, or comes back with the same lease.
 	change, again := w.rng.IntN(40), w.rng.IntN(4) == 0
 	for step := 0; step < 3000; step++ {
-		w.couch.Expired = step >= expiry
+		w.couch.SessionExpired = step >= expiry
 		if step < change && actors[0].updating && w.rng.IntN(3) == 0 {
 			change = step
 		}
 		if step == change {
 			a := actors[0]
 			if w.rng.IntN(3) > 0 {
-				w.say("A is killed")
+				w.logf("A is killed")
 				a.stop()
 				a.done = true
 			}
@@ -580,7 +580,7 @@ func run(seed uint64, f fault, loud bool) *world {
 			}
 			w.log.current["one"] = next.token
 			actors = append(actors, w.start(next, func(b *actor) {
-				g := b.sidecar().Gate.(gateOf)
+				g := b.sidecar().Gate.(modelGate)
 				g.settle("one", func(leaseclient.Entry) bool { return true })
 				b.work(3, ids)
 			}))
@@ -616,7 +616,7 @@ func (w *world) land() {
 	i := w.rng.IntN(len(w.flying))
 	f := w.flying[i]
 	w.flying = slices.Delete(w.flying, i, i+1)
-	w.say("a slow write arrives")
+	w.logf("a slow write arrives")
 	f()
 }
 
@@ -631,7 +631,7 @@ func (w *world) replicate(ids []string) {
 	n := d.Winner()
 	body := fmt.Sprintf(`{"_rev":"%d-%032x","_revisions":{"start":%d,"ids":["%032x","%s"]},"from":"phone"}`,
 		couchtest.RevOf(n.Rev).Gen+1, 1<<40+w.seq, couchtest.RevOf(n.Rev).Gen+1, 1<<40+w.seq, couchtest.RevOf(n.Rev).Hash)
-	w.say("an edit comes by replication")
+	w.logf("an edit comes by replication")
 	w.couch.Put(id, "bob", true, []byte(body))
 }
 
@@ -646,7 +646,7 @@ func (w *world) landed(id string, n, before, after *couchtest.Node) {
 		}
 		return
 	}
-	if n.Marked {
+	if n.ResolvesConflict {
 		if p := w.couch.Docs[id].Nodes[n.Parent]; p != nil && p.Stamp == nil {
 			w.fail("an edit that came by replication was removed")
 		}
@@ -655,7 +655,7 @@ func (w *world) landed(id string, n, before, after *couchtest.Node) {
 	if n.Stamp.Token < w.log.began[n.Stamp.LockKey] && before != after && !w.mayLandLate(w.wrote[n.Stamp.CommitID]) {
 		w.fail("%s of token %d has landed on %s after the successor's first commit", n.Stamp.CommitID, n.Stamp.Token, id)
 	}
-	if user := w.users[n.Stamp.CommitID]; !w.couch.May(user, id) {
+	if user := w.users[n.Stamp.CommitID]; !w.couch.MayWrite(user, id) {
 		w.fail("%s was written for %s, who may not", n.Stamp.CommitID, user)
 	}
 	if w.told[n.Stamp.CommitID] == "no" && !w.met[n.Stamp.CommitID] {
@@ -687,7 +687,7 @@ func (w *world) finish() {
 		if w.log.ended[id] == leaseclient.OutcomeRefused && w.made(x) != nil && !w.met[id] {
 			w.fail("%s ended as refused and is stored", id)
 		}
-		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.Rule >= couchtest.ByRole && x.Plan.Writer && !x.Plan.BodyOmitted && !w.superseded(x) && w.couch.May(w.users[id], x.ID) {
+		if w.log.ended[id] == leaseclient.OutcomeQuarantined && w.couch.Rule >= couchtest.ByRole && x.Plan.Writer && !x.Plan.BodyOmitted && !w.superseded(x) && w.couch.MayWrite(w.users[id], x.ID) {
 			w.fail("%s is in quarantine, though any sidecar could finish it", id)
 		}
 		if w.told[id] == "" && w.log.ended[id] == leaseclient.OutcomeConfirmed && w.made(x) == nil {
@@ -705,7 +705,7 @@ func (w *world) single(x *Write, n *couchtest.Node) {
 		if o == n || o.Parent != n.Parent || o.Stamp == nil || w.told[o.Stamp.CommitID] != "yes" || w.wrote[o.Stamp.CommitID].Rev != "" {
 			continue
 		}
-		if d.Lives(o) && d.Lives(n) {
+		if d.HasLiveDescendant(o) && d.HasLiveDescendant(n) {
 			w.fail("%s and %s have both created %s", o.Stamp.CommitID, x.Commit.ID, x.ID)
 		}
 	}
@@ -715,7 +715,7 @@ func (w *world) single(x *Write, n *couchtest.Node) {
 func (w *world) superseded(x *Write) bool {
 	d := w.couch.Docs[x.ID]
 	return d != nil && slices.ContainsFunc(d.Order, func(n *couchtest.Node) bool {
-		return n.Parent == x.base().String() && !(&Document{Stamp: n.Stamp}).bars(x.Commit.ID)
+		return n.Parent == x.base().String() && !(&Document{Stamp: n.Stamp}).isBarrierFor(x.Commit.ID)
 	})
 }
 
@@ -723,7 +723,7 @@ func (w *world) superseded(x *Write) bool {
 // something else was written in its place.
 func (w *world) lost() {
 	for id, x := range w.wrote {
-		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.BodyOmitted || !w.couch.May(w.users[id], x.ID) {
+		if w.log.ended[id] != leaseclient.OutcomeRefused || w.told[id] != "" || x.Plan.BodyOmitted || !w.couch.MayWrite(w.users[id], x.ID) {
 			continue
 		}
 		if !w.superseded(x) {
@@ -757,10 +757,10 @@ func TestModel(t *testing.T) {
 	group.Wait()
 }
 
-// TestModelFindsHoles puts faults into the program, one at a time. The model must find each of
+// TestModelDetectsInjectedBugs puts faults into the program, one at a time. The model must find each of
 // them.
-func TestModelFindsHoles(t *testing.T) {
-	for _, f := range []fault{deletesAtOnce, noBarrier, cutIsRefused, blindToUsers, asksLater, blindToRoles, keepsLogin, deafToBarrier, givesUpBusy, admitsAll, oneForAll} {
+func TestModelDetectsInjectedBugs(t *testing.T) {
+	for _, f := range []fault{deletesAtOnce, noBarrier, cutIsRefused, ignoresUsers, asksLater, ignoresRoles, keepsLogin, ignoresBarrier, givesUpBusy, admitsAll, oneForAll} {
 		t.Run(string(f), func(t *testing.T) {
 			for seed := range uint64(20_000) {
 				if w := run(seed+1, f, false); w.err != nil {

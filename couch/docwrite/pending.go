@@ -40,8 +40,8 @@ func (p *Pending) put(commitID string, w *pendingWrite) {
 	}
 }
 
-// use calls f with the write of a commit, if that write is known.
-func (p *Pending) use(commitID string, f func(*pendingWrite)) {
+// with calls f with the write of a commit, if that write is known.
+func (p *Pending) with(commitID string, f func(*pendingWrite)) {
 	if p == nil {
 		return
 	}
@@ -52,8 +52,8 @@ func (p *Pending) use(commitID string, f func(*pendingWrite)) {
 	}
 }
 
-// leave drops the document of a write whose worker has stopped waiting, and returns CouchDB's response to the settler.
-func (p *Pending) leave(w *pendingWrite) *Response {
+// detach drops the document of a write whose worker has stopped waiting, and returns CouchDB's response to the settler.
+func (p *Pending) detach(w *pendingWrite) *Response {
 	if p == nil {
 		return nil
 	}

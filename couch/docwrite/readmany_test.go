@@ -18,7 +18,7 @@ func shardsOn(nodes ...string) *http.Response {
 }
 
 // asCluster gives the scene's database three replicas, and fixed responses to some calls.
-func (s *scene) asCluster(responses map[string]string) {
+func (s *fixture) asCluster(responses map[string]string) {
 	s.before = func(call string, _ []byte) *http.Response {
 		if call == "GET _shards" {
 			return shardsOn("a", "b", "c")
@@ -31,7 +31,7 @@ func (s *scene) asCluster(responses map[string]string) {
 }
 
 func TestReplicasAreCountedOnceIn10s(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		hasOne := func(database string, response *http.Response) bool {
 			s.before = func(string, []byte) *http.Response { return response }
 			return s.writer.Client.HasOneReplica(t.Context(), s.writer.Cache, database, login("bob"))
@@ -41,11 +41,11 @@ func TestReplicasAreCountedOnceIn10s(t *testing.T) {
 		assert.True(t, hasOne("db", shardsOn("a")), "a failure is not remembered")
 		assert.False(t, hasOne("other", shardsOn("a", "b")))
 
-		s.asked()
+		s.requests()
 		time.Sleep(10 * time.Second) // virtual time
 		assert.True(t, hasOne("db", nil))
 		assert.False(t, hasOne("other", nil))
-		assert.Empty(t, s.asked())
+		assert.Empty(t, s.requests())
 
 		time.Sleep(time.Millisecond) // virtual time
 		assert.False(t, hasOne("db", shardsOn("a", "b", "c")), "the database has grown, or was created again")
@@ -53,22 +53,22 @@ func TestReplicasAreCountedOnceIn10s(t *testing.T) {
 }
 
 func TestSharedLookupInAClusterAsksAQuorum(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.asCluster(map[string]string{
 			"POST _all_docs": `{"rows":[{"key":"new","error":"not_found"},{"key":"missed","id":"missed","value":{"rev":"1-a"}}]}`,
 		})
-		group := []*winnerQuery{{Write: bobs("new", "", `{}`), ctx: t.Context()}, {Write: bobs("missed", "", `{}`), ctx: t.Context()}}
+		group := []*winnerQuery{{Write: bobsWrite("new", "", `{}`), ctx: t.Context()}, {Write: bobsWrite("missed", "", `{}`), ctx: t.Context()}}
 
 		s.writer.queryCoalesced(group)
 
 		assert.Equal(t, &Document{}, group[0].winner)
 		assert.Nil(t, group[1].winner)
-		assert.Equal(t, "GET _shards, POST _all_docs", s.asked())
+		assert.Equal(t, "GET _shards, POST _all_docs", s.requests())
 	})
 }
 
 func TestDocumentsOfAnAbsentNodeAreNotTakenForMissing(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		const noLeaves = `{"missing":["` + HighRev + `"]}`
 		s.before = func(call string, _ []byte) *http.Response {
 			switch call {
@@ -79,7 +79,7 @@ func TestDocumentsOfAnAbsentNodeAreNotTakenForMissing(t *testing.T) {
 			}
 			return couchtest.Error(http.StatusPreconditionFailed, "nodedown", "progress not possible")
 		}
-		group := []*winnerQuery{{Write: bobs("a", "", `{}`), ctx: t.Context()}, {Write: bobs("b", "", `{}`), ctx: t.Context()}}
+		group := []*winnerQuery{{Write: bobsWrite("a", "", `{}`), ctx: t.Context()}, {Write: bobsWrite("b", "", `{}`), ctx: t.Context()}}
 
 		found, err := s.writer.Client.FetchWinners(t.Context(), s.writer.Cache, "db", []string{"a", "b"}, "fence", login("bob"))
 		s.writer.queryCoalesced(group)
@@ -92,19 +92,19 @@ func TestDocumentsOfAnAbsentNodeAreNotTakenForMissing(t *testing.T) {
 }
 
 func TestSystemDatabaseOfAClusterIsReadOneByOne(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.asCluster(nil)
 
 		found, err := s.writer.Client.FetchWinners(t.Context(), s.writer.Cache, "_users", []string{"a"}, "fence", login("bob"))
 
 		require.NoError(t, err)
 		assert.Empty(t, found)
-		assert.Equal(t, "GET _shards", s.asked())
+		assert.Equal(t, "GET _shards", s.requests())
 	})
 }
 
 func TestValidationFunctionsOfAClusterAreReadFromAQuorum(t *testing.T) {
-	inScene(t, func(t *testing.T, s *scene) {
+	withFixture(t, func(t *testing.T, s *fixture) {
 		s.asCluster(map[string]string{
 			"GET _all_docs": `{"rows":[{"id":"_design/changed","doc":{}},{"id":"_design/deleted","doc":{"validate_doc_update":"?"}}]}`,
 			"GET changed":   `{"validate_doc_update":"function (doc, stored, user) { user.name }"}`,

@@ -72,8 +72,8 @@ func TestCallsThatWaitShareARequest(t *testing.T) {
 	}
 }
 
-// TestASlowRequestHoldsUpOneGroup: later calls wait for the next request.
-func TestASlowRequestHoldsUpOneGroup(t *testing.T) {
+// TestSlowRequestDelaysOneGroup: later calls wait for the next request.
+func TestSlowRequestDelaysOneGroup(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var s sharedRequests[int]
 		var group sync.WaitGroup

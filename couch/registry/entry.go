@@ -33,20 +33,20 @@ func (r *Registry) idOf(id leaseclient.Identity) string {
 	return r.prefix() + strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix)
 }
 
-// entryOf returns the entry of an identity.
-func (r *Registry) entryOf(id leaseclient.Identity) record[document, leaseclient.Registered] {
+// entryRecord returns the entry of an identity.
+func (r *Registry) entryRecord(id leaseclient.Identity) record[document, leaseclient.Registered] {
 	return record[document, leaseclient.Registered]{
-		r: r, id: r.idOf(id), none: leaseclient.Registered{Identity: id}, decode: r.entry, merge: merged,
+		r: r, id: r.idOf(id), none: leaseclient.Registered{Identity: id}, decode: r.decodeEntry, merge: mergeEntries,
 		encode: func(e leaseclient.Registered, rev string) (document, bool) {
-			return r.document(e, rev), e.Highest() > 0
+			return r.encodeEntry(e, rev), e.Highest() > 0
 		},
 	}
 }
 
-// entry validates a stored document, and returns its content.
-func (r *Registry) entry(d *document) (leaseclient.Registered, error) {
+// decodeEntry validates a stored document, and returns its content.
+func (r *Registry) decodeEntry(d *document) (leaseclient.Registered, error) {
 	bad := func(problem string) (leaseclient.Registered, error) {
-		return leaseclient.Registered{}, fmt.Errorf("%w: %s: %s", ErrDamaged, d.ID, problem)
+		return leaseclient.Registered{}, fmt.Errorf("%w: %s: %s", ErrCorrupt, d.ID, problem)
 	}
 	var canonical bytes.Buffer
 	if d.Version != 1 {
@@ -88,8 +88,8 @@ func appendRequests(known []string, requests ...string) []string {
 	return out[max(0, len(out)-leaseclient.MaxRegisteredRequests):]
 }
 
-// merged merges two conflicting revisions of an entry.
-func merged(a, b leaseclient.Registered) leaseclient.Registered {
+// mergeEntries merges two conflicting revisions of an entry.
+func mergeEntries(a, b leaseclient.Registered) leaseclient.Registered {
 	out := a
 	out.RevokedThrough, out.Requests = max(a.RevokedThrough, b.RevokedThrough), appendRequests(a.Requests, b.Requests...)
 	switch {
@@ -104,8 +104,8 @@ func merged(a, b leaseclient.Registered) leaseclient.Registered {
 // ambiguous replaces the lease id, or the history, on which two conflicting revisions disagree.
 const ambiguous = "-"
 
-// document is the form in which an entry is stored.
-func (r *Registry) document(e leaseclient.Registered, rev string) document {
+// encodeEntry is the form in which an entry is stored.
+func (r *Registry) encodeEntry(e leaseclient.Registered, rev string) document {
 	return document{
 		head:    head{ID: r.idOf(e.Identity), Rev: rev},
 		Version: 1, LockKey: e.Identity.LockKey(), Identity: json.RawMessage(e.Identity.Canonical()),

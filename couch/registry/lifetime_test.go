@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/couch/registry"
 )
 
-func TestRegistryLeavesAConnectionAfterItsLifetime(t *testing.T) {
+func TestRegistryReplacesAConnectionAfterItsLifetime(t *testing.T) {
 	var peers sync.Map
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, used := peers.LoadOrStore(r.RemoteAddr, true); used {

@@ -28,18 +28,18 @@ func (r *Registry) checkDatabase(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("reach the registry: %w", err)
 	}
-	r.noteSize(about)
-	copies := 1
+	r.recordSize(about)
+	replicas := 1
 	if about.Cluster != nil {
-		copies = max(copies, about.Cluster.Replicas)
+		replicas = max(replicas, about.Cluster.Replicas)
 	}
-	r.copies.Store(int32(min(copies, 1<<10)))
+	r.replicas.Store(int32(min(replicas, 1<<10)))
 	return nil
 }
 
-// noteSize remembers the counts of the database, and tells if one has fallen. The update sequence
+// recordSize remembers the counts of the database, and tells if one has fallen. The update sequence
 // begins with the number of updates.
-func (r *Registry) noteSize(about *kivik.DBStats) {
+func (r *Registry) recordSize(about *kivik.DBStats) {
 	count, _, _ := strings.Cut(about.UpdateSeq, "-")
 	updates, _ := strconv.ParseInt(count, 10, 64)
 	fewerUpdates, fewerDocuments := r.updates.Swap(updates) > updates, r.documents.Swap(about.DocCount) > about.DocCount
@@ -48,17 +48,17 @@ func (r *Registry) noteSize(about *kivik.DBStats) {
 	}
 }
 
-// replicated reports whether the server keeps several replicas of an entry. A cluster serves a listing from one
+// isReplicated reports whether the server keeps several replicas of an entry. A cluster serves a listing from one
 // replica, and also a read if the other replicas are slow. That replica may have missed a write. So an entry from a
 // cluster is trusted only after it was written again, which succeeds only if most replicas have the revision that was
 // read.
-func (r *Registry) replicated(ctx context.Context) (bool, error) {
-	if r.copies.Load() == 0 {
+func (r *Registry) isReplicated(ctx context.Context) (bool, error) {
+	if r.replicas.Load() == 0 {
 		if err := r.checkDatabase(ctx); err != nil {
 			return false, err
 		}
 	}
-	return r.copies.Load() > 1, nil
+	return r.replicas.Load() > 1, nil
 }
 
 // confirm writes entries again unchanged. If that fails, because the entry has changed or came from a stale replica,
@@ -69,7 +69,7 @@ func (r *Registry) confirm(ctx context.Context, entries []leaseclient.Registered
 	}
 	docs := make([]any, len(entries))
 	for i, e := range entries {
-		docs[i] = r.document(e, revs[i])
+		docs[i] = r.encodeEntry(e, revs[i])
 	}
 	results, err := r.client.DB(r.opts.Database).BulkDocs(ctx, docs)
 	if err != nil {
@@ -97,9 +97,9 @@ type probe struct {
 	UpdatedAt string `json:"updated_at"`
 }
 
-// probeOf returns the id of a probe in the same shard as a document. CouchDB shards by the CRC-32 of the id; this
+// probeID returns the id of a probe in the same shard as a document. CouchDB shards by the CRC-32 of the id; this
 // function assumes at most 256 shards.
-func probeOf(docID string) string {
+func probeID(docID string) string {
 	part := crc32.ChecksumIEEE([]byte(docID)) >> 24
 	for n := 0; ; n++ {
 		if id := fmt.Sprintf("quorum-%02x-%d", part, n); crc32.ChecksumIEEE([]byte(id))>>24 == part {
@@ -112,9 +112,9 @@ func probeOf(docID string) string {
 // because CouchDB reports a missed quorum only for a new revision.
 func (r *Registry) checkQuorum(ctx context.Context, docID string) error {
 	db := r.client.DB(r.opts.Database)
-	id := probeOf(docID)
-	pauses := conflictPauses()
-	for range attempts {
+	id := probeID(docID)
+	pauses := conflictBackoff()
+	for range maxAttempts {
 		var p probe
 		if err := db.Get(ctx, id).ScanDoc(&p); err != nil && kivik.HTTPStatus(err) != http.StatusNotFound {
 			return fmt.Errorf("read a probe of the registry: %w", err)

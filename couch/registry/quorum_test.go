@@ -20,9 +20,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// lagging is a cluster whose reads come from a copy that has missed the latest writes. The
+// laggingReplica is a cluster whose reads come from a copy that has missed the latest writes. The
 // real server takes the writes, and refuses what does not follow its latest revision.
-type lagging struct {
+type laggingReplica struct {
 	mu sync.Mutex
 	// old holds the answers of the lagging copy, by request; nil while it is in step.
 	old map[string][]byte
@@ -35,7 +35,7 @@ type lagging struct {
 }
 
 // lag keeps what the server answers to some requests.
-func (l *lagging) lag(c *corner, misses int, paths ...string) {
+func (l *laggingReplica) lag(c *fixture, misses int, paths ...string) {
 	c.t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,7 +46,7 @@ func (l *lagging) lag(c *corner, misses int, paths ...string) {
 }
 
 // cluster returns a registry that goes through it.
-func (l *lagging) cluster(c *corner) *registry.Registry {
+func (l *laggingReplica) cluster(c *fixture) *registry.Registry {
 	c.t.Helper()
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: c.u.Scheme, Host: c.u.Host})
 	proxy.ModifyResponse = func(res *http.Response) error {
@@ -89,12 +89,12 @@ func (l *lagging) cluster(c *corner) *registry.Registry {
 	c.t.Cleanup(front.Close)
 	u := *c.u
 	u.Host = strings.TrimPrefix(front.URL, "http://")
-	return c.another(&u)
+	return c.openAnother(&u)
 }
 
-// TestCopyThatHasMissedAWriteProvesNothing: what a cluster answers to a read may be old, and
+// TestLaggingReplicaIsNotTrusted: what a cluster answers to a read may be old, and
 // a token that is judged by it could be given out again.
-func TestCopyThatHasMissedAWriteProvesNothing(t *testing.T) {
+func TestLaggingReplicaIsNotTrusted(t *testing.T) {
 	for name, tc := range map[string]struct {
 		// before is registered when the copy is in step, zero for nothing.
 		before uint64
@@ -102,7 +102,7 @@ func TestCopyThatHasMissedAWriteProvesNothing(t *testing.T) {
 		misses int
 	}{"of an entry": {5, 2}, "of a new entry": {0, 1}} {
 		t.Run(name, func(t *testing.T) {
-			c, l := open(t), &lagging{}
+			c, l := open(t), &laggingReplica{}
 			r := l.cluster(c)
 			id, other := identity(t, "a"), identity(t, "b")
 			require.NoError(t, c.Register(t.Context(), other, 1, "lease_other", "request_other"))
@@ -133,10 +133,10 @@ func TestCopyThatHasMissedAWriteProvesNothing(t *testing.T) {
 	}
 }
 
-// TestAbsenceIsWrittenInAClusterAndHidesNothing: an identity that never committed gets no
+// TestMissingEntryInAClusterIsVerifiedByAProbeWrite: an identity that never committed gets no
 // entry that somebody could see, however often it is looked up.
-func TestAbsenceIsWrittenInAClusterAndHidesNothing(t *testing.T) {
-	c, l := open(t), &lagging{}
+func TestMissingEntryInAClusterIsVerifiedByAProbeWrite(t *testing.T) {
+	c, l := open(t), &laggingReplica{}
 	r := l.cluster(c)
 	id := identity(t, "a")
 	for range 3 {
@@ -171,7 +171,7 @@ func TestAbsenceIsWrittenInAClusterAndHidesNothing(t *testing.T) {
 // TestWriteInAClusterIsReadAgain has another lease get the same token beside the write. Two writers of a
 // cluster can both be told that they have succeeded.
 func TestWriteInAClusterIsReadAgain(t *testing.T) {
-	c, l := open(t), &lagging{}
+	c, l := open(t), &laggingReplica{}
 	id := identity(t, "a")
 	require.NoError(t, c.Register(t.Context(), id, 5, "lease_other", "request_other"))
 	other := c.stored(id)
@@ -181,11 +181,11 @@ func TestWriteInAClusterIsReadAgain(t *testing.T) {
 	// A second database gets that entry as a conflicting revision, directly behind the write.
 	c = open(t)
 	l.written = func() { c.do(http.MethodPost, "/_bulk_docs", rival) }
-	refused(t, l.cluster(c).Register(t.Context(), id, 5, "lease_a", "request_a"))
+	requireRefused(t, l.cluster(c).Register(t.Context(), id, 5, "lease_a", "request_a"))
 }
 
 func TestCeilingsOfAClusterComeFromAQuorum(t *testing.T) {
-	c, l := open(t), &lagging{}
+	c, l := open(t), &laggingReplica{}
 	shard := func(n int) leaseclient.Shard { return leaseclient.Shard{Number: n, Of: 4} }
 	require.NoError(t, c.Reserve(t.Context(), shard(0), raise))
 	_, listing := c.do(http.MethodGet, "/_all_docs?include_docs=true", nil)

@@ -65,19 +65,19 @@ func (x record[D, T]) read(ctx context.Context) (head, T, error) {
 	return d.revisions(), known, nil
 }
 
-// change replaces the document with the result of f, and retries after a conflict. In a cluster it reads once more
+// update replaces the document with the result of f, and retries after a conflict. In a cluster it reads once more
 // after its write: two writers can both be told that they have succeeded there.
-func (x record[D, T]) change(ctx context.Context, f func(known T) (T, error)) error {
+func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, x.r.opts.Timeout)
 	defer cancel()
-	replicated, err := x.r.replicated(ctx)
+	replicated, err := x.r.isReplicated(ctx)
 	if err != nil {
 		return err
 	}
 	db := x.r.client.DB(x.r.opts.Database)
 	written, reached, broken := "", false, false
-	pauses := conflictPauses()
-	for attempt := range attempts {
+	pauses := conflictBackoff()
+	for attempt := range maxAttempts {
 		stored, known, err := x.read(ctx)
 		if err != nil {
 			return err
@@ -138,7 +138,7 @@ func connectionBroke(err error) bool {
 	return ok && !e.Timeout() && !errors.Is(err, errTooFewNodes)
 }
 
-// conflictPauses keep several writers of one entry from colliding again.
-func conflictPauses() retry.Backoff {
+// conflictBackoff keep several writers of one entry from colliding again.
+func conflictBackoff() retry.Backoff {
 	return retry.Backoff{First: 4 * time.Millisecond, Max: 60 * time.Millisecond}
 }

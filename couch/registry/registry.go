@@ -22,9 +22,9 @@ const (
 	DefaultTimeout = 5 * time.Second
 	// MaxPage bounds a page.
 	MaxPage = 1000
-	// attempts bounds how often an entry is read again because somebody else has
+	// maxAttempts bounds how often an entry is read again because somebody else has
 	// changed it.
-	attempts = 16
+	maxAttempts = 16
 	// maxShards is the most shards that a namespace has, and reservationsPerRead how many of them one request reads.
 	maxShards, reservationsPerRead = 4096, 256
 )
@@ -45,16 +45,16 @@ type Options struct {
 	OnShrunk func()
 }
 
-// ErrDamaged is wrapped by the error of a call that has read a malformed entry. The entry is left unchanged.
-var ErrDamaged = errors.New("registry entry is damaged")
+// ErrCorrupt is wrapped by the error of a call that has read a malformed entry. The entry is left unchanged.
+var ErrCorrupt = errors.New("registry entry is damaged")
 
 // Registry implements [leaseclient.Registry] and [leaseclient.Reserver]. It is safe for concurrent use.
 // Close it when done.
 type Registry struct {
 	opts   Options
 	client client.Kivik
-	// copies is how many replicas the server keeps of an entry; zero while it is not known.
-	copies atomic.Int32
+	// replicas is how many replicas the server keeps of an entry; zero while it is not known.
+	replicas atomic.Int32
 	// updates and documents are the counts of the database at its last check. updates includes the own writes since.
 	updates, documents atomic.Int64
 	reads              sharedReads
@@ -79,7 +79,7 @@ func Open(o Options) (*Registry, error) {
 	if o.Timeout <= 0 {
 		o.Timeout = DefaultTimeout
 	}
-	server := o.Couch.Through(func(next http.RoundTripper) http.RoundTripper { return transport{next} })
+	server := o.Couch.WithMiddleware(func(next http.RoundTripper) http.RoundTripper { return quorumTransport{next} })
 	return &Registry{opts: o, client: server.Kivik(client.MaxResponse)}, nil
 }
 
@@ -99,7 +99,7 @@ func (r *Registry) create(ctx context.Context) error {
 
 // Register implements [leaseclient.Registry].
 func (r *Registry) Register(ctx context.Context, id leaseclient.Identity, token uint64, leaseID, request string) error {
-	return r.entryOf(id).change(ctx, func(known leaseclient.Registered) (leaseclient.Registered, error) {
+	return r.entryRecord(id).update(ctx, func(known leaseclient.Registered) (leaseclient.Registered, error) {
 		if token < known.Token || token <= known.RevokedThrough || token == known.Token && leaseID != known.LeaseID {
 			return known, &leaseclient.RegistryError{Known: known, Token: token, LeaseID: leaseID}
 		}
@@ -110,7 +110,7 @@ func (r *Registry) Register(ctx context.Context, id leaseclient.Identity, token 
 
 // Revoke implements [leaseclient.Registry].
 func (r *Registry) Revoke(ctx context.Context, id leaseclient.Identity, token uint64) error {
-	return r.entryOf(id).change(ctx, func(known leaseclient.Registered) (leaseclient.Registered, error) {
+	return r.entryRecord(id).update(ctx, func(known leaseclient.Registered) (leaseclient.Registered, error) {
 		known.RevokedThrough = max(known.RevokedThrough, token)
 		return known, nil
 	})
@@ -120,15 +120,15 @@ func (r *Registry) Revoke(ctx context.Context, id leaseclient.Identity, token ui
 func (r *Registry) Lookup(ctx context.Context, id leaseclient.Identity) (leaseclient.Registered, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
-	replicated, err := r.replicated(ctx)
+	replicated, err := r.isReplicated(ctx)
 	if err != nil {
 		return leaseclient.Registered{Identity: id}, err
 	}
 	if !replicated {
-		return r.lookup(ctx, r.entryOf(id))
+		return r.lookup(ctx, r.entryRecord(id))
 	}
 	known := leaseclient.Registered{Identity: id}
-	err = r.entryOf(id).change(ctx, func(k leaseclient.Registered) (leaseclient.Registered, error) {
+	err = r.entryRecord(id).update(ctx, func(k leaseclient.Registered) (leaseclient.Registered, error) {
 		known = k
 		return k, nil
 	})
@@ -139,7 +139,7 @@ func (r *Registry) Lookup(ctx context.Context, id leaseclient.Identity) (leasecl
 func (r *Registry) Page(ctx context.Context, after string, limit int) ([]leaseclient.Registered, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
-	replicated, err := r.replicated(ctx)
+	replicated, err := r.isReplicated(ctx)
 	if err != nil {
 		return nil, "", err
 	}
@@ -163,9 +163,9 @@ func (r *Registry) Page(ctx context.Context, after string, limit int) ([]leasecl
 			next = d.ID
 			continue
 		}
-		known, err := r.entry(&d)
+		known, err := r.decodeEntry(&d)
 		if err == nil && len(d.Conflicts) > 0 {
-			_, known, err = r.entryOf(known.Identity).read(ctx)
+			_, known, err = r.entryRecord(known.Identity).read(ctx)
 		}
 		if err != nil {
 			return nil, "", err

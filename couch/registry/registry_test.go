@@ -37,8 +37,8 @@ func server(t *testing.T) *url.URL {
 	return u
 }
 
-// corner is one test's database.
-type corner struct {
+// fixture is one test's database.
+type fixture struct {
 	*registry.Registry
 	t  *testing.T
 	u  *url.URL
@@ -46,16 +46,16 @@ type corner struct {
 }
 
 // open opens a registry on a database that does not exist yet.
-func open(t *testing.T) *corner {
+func open(t *testing.T) *fixture {
 	t.Helper()
-	c := &corner{t: t, u: server(t), db: strings.ToLower(strings.ReplaceAll(leaseclient.NewID("r"), "_", "-"))}
-	c.Registry = c.another(c.u)
+	c := &fixture{t: t, u: server(t), db: strings.ToLower(strings.ReplaceAll(leaseclient.NewID("r"), "_", "-"))}
+	c.Registry = c.openAnother(c.u)
 	t.Cleanup(func() { c.do(http.MethodDelete, "", nil) })
 	return c
 }
 
-// another opens one more registry on the same database, by way of a URL.
-func (c *corner) another(u *url.URL) *registry.Registry {
+// openAnother opens one more registry on the same database, by way of a URL.
+func (c *fixture) openAnother(u *url.URL) *registry.Registry {
 	c.t.Helper()
 	r, err := registry.Open(registry.Options{Couch: client.New(u, client.Options{}), Database: c.db, Namespace: "ns"})
 	require.NoError(c.t, err)
@@ -64,7 +64,7 @@ func (c *corner) another(u *url.URL) *registry.Registry {
 }
 
 // do sends a request to the database.
-func (c *corner) do(method, path string, body []byte) (int, []byte) {
+func (c *fixture) do(method, path string, body []byte) (int, []byte) {
 	c.t.Helper()
 	r, err := http.NewRequest(method, c.u.JoinPath(c.db).String()+path, bytes.NewReader(body))
 	require.NoError(c.t, err)
@@ -85,7 +85,7 @@ func path(id leaseclient.Identity) string {
 }
 
 // stored is what the database holds for an identity.
-func (c *corner) stored(id leaseclient.Identity) map[string]any {
+func (c *fixture) stored(id leaseclient.Identity) map[string]any {
 	c.t.Helper()
 	code, b := c.do(http.MethodGet, path(id), nil)
 	require.Equal(c.t, http.StatusOK, code, "%s", b)
@@ -95,15 +95,15 @@ func (c *corner) stored(id leaseclient.Identity) map[string]any {
 }
 
 // identity makes one.
-func identity(t *testing.T, target string) leaseclient.Identity {
+func identity(t *testing.T, key string) leaseclient.Identity {
 	t.Helper()
-	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: target, ActorName: "actor"}.Normalize()
+	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: key, ActorName: "actor"}.Normalize()
 	require.NoError(t, err)
 	return id
 }
 
-// refused wants the registry to contradict.
-func refused(t *testing.T, err error) {
+// requireRefused wants the registry to contradict.
+func requireRefused(t *testing.T, err error) {
 	t.Helper()
 	if _, ok := errors.AsType[*leaseclient.RegistryError](err); !ok {
 		t.Errorf("not refused: %v", err)
@@ -127,7 +127,7 @@ func TestEntryIsOnlyEverRaised(t *testing.T) {
 		if step.ok && err != nil {
 			t.Errorf("the registration %+v is refused: %v", step, err)
 		} else if !step.ok {
-			refused(t, err)
+			requireRefused(t, err)
 		}
 	}
 	if m := c.stored(id); m["fencing_token"] != float64(1<<52) || m["lease_id"] != "lease_d" || m["lock_key"] != id.LockKey() {
@@ -162,8 +162,8 @@ func TestRevokedTokensAreRefusedFromThenOn(t *testing.T) {
 	for _, err := range []error{c.Register(t.Context(), id, 5, "lease_a", "request_a"), c.Revoke(t.Context(), id, 5), c.Revoke(t.Context(), id, 3), c.Revoke(t.Context(), fresh, 2)} {
 		require.NoError(t, err)
 	}
-	refused(t, c.Register(t.Context(), id, 5, "lease_a", "request_a"))
-	refused(t, c.Register(t.Context(), fresh, 2, "lease_x", "request_a"))
+	requireRefused(t, c.Register(t.Context(), id, 5, "lease_a", "request_a"))
+	requireRefused(t, c.Register(t.Context(), fresh, 2, "lease_x", "request_a"))
 	assert.NoError(t, c.Register(t.Context(), id, 6, "lease_b", "request_a"))
 	if got, err := c.Lookup(t.Context(), id); assert.NoError(t, err) {
 		assert.Equal(t, uint64(6), got.Token, "%+v", got)
@@ -171,8 +171,8 @@ func TestRevokedTokensAreRefusedFromThenOn(t *testing.T) {
 	}
 }
 
-// TestManyAtOnceLeaveTheHighest has many leases of one identity register at once.
-func TestManyAtOnceLeaveTheHighest(t *testing.T) {
+// TestConcurrentRegistrationsKeepTheHighestToken has many leases of one identity register at once.
+func TestConcurrentRegistrationsKeepTheHighestToken(t *testing.T) {
 	const n = 20
 	c := open(t)
 	id := identity(t, "a")
@@ -198,7 +198,7 @@ func TestManyAtOnceLeaveTheHighest(t *testing.T) {
 // TestTwoLeasesOfOneTokenHaveOneWinner is what the registry is for.
 func TestTwoLeasesOfOneTokenHaveOneWinner(t *testing.T) {
 	c := open(t)
-	other := c.another(c.u)
+	other := c.openAnother(c.u)
 	for round := range 50 {
 		id := identity(t, fmt.Sprint("round-", round))
 		var wg sync.WaitGroup
@@ -214,7 +214,7 @@ func TestTwoLeasesOfOneTokenHaveOneWinner(t *testing.T) {
 		if errs[winner] != nil || errs[1-winner] == nil {
 			t.Fatalf("round %d: %v", round, errs)
 		}
-		refused(t, errs[1-winner])
+		requireRefused(t, errs[1-winner])
 		if m := c.stored(id); m["lease_id"] != fmt.Sprint("lease_", winner) {
 			t.Fatalf("round %d: %v", round, m)
 		}
@@ -223,7 +223,7 @@ func TestTwoLeasesOfOneTokenHaveOneWinner(t *testing.T) {
 
 // conflict adds a revision that does not follow the one that is there. What is changed to nil is
 // left out.
-func (c *corner) conflict(id leaseclient.Identity, rev string, change map[string]any) {
+func (c *fixture) conflict(id leaseclient.Identity, rev string, change map[string]any) {
 	c.t.Helper()
 	doc := c.stored(id)
 	for k, v := range change {
@@ -249,7 +249,7 @@ func TestConflictingRevisionsAreReadAsTheHighestOfEach(t *testing.T) {
 		assert.Equal(t, "lease_z", got.LeaseID, "%+v", got)
 		assert.Equal(t, uint64(3), got.RevokedThrough, "%+v", got)
 	}
-	refused(t, c.Register(t.Context(), id, 6, "lease_b", "request_a"))
+	requireRefused(t, c.Register(t.Context(), id, 6, "lease_b", "request_a"))
 	got, _, err := c.Page(t.Context(), "", 10)
 	if err != nil || len(got) != 1 || got[0].Token != 9 {
 		t.Errorf("page: %+v %v", got, err)
@@ -261,8 +261,8 @@ func TestConflictingRevisionsAreReadAsTheHighestOfEach(t *testing.T) {
 	assert.Nil(t, m["_conflicts"], "%v", m)
 	// Two leases of one token: it is nobody's.
 	c.conflict(id, "1-0000000000000000000000000000000b", map[string]any{"fencing_token": 10, "lease_id": "lease_d"})
-	refused(t, c.Register(t.Context(), id, 10, "lease_c", "request_a"))
-	refused(t, c.Register(t.Context(), id, 10, "lease_d", "request_a"))
+	requireRefused(t, c.Register(t.Context(), id, 10, "lease_c", "request_a"))
+	requireRefused(t, c.Register(t.Context(), id, 10, "lease_d", "request_a"))
 }
 
 func TestCorruptEntryIsRefusedAndLeftAlone(t *testing.T) {
@@ -351,7 +351,7 @@ func TestWriteOnTooFewNodesIsNoSuccess(t *testing.T) {
 	defer front.Close()
 	u := *c.u
 	u.Host = strings.TrimPrefix(front.URL, "http://")
-	r := c.another(&u)
+	r := c.openAnother(&u)
 	err := r.Register(t.Context(), id, 5, "lease_a", "request_a")
 	assert.ErrorContains(t, err, "fewer nodes")
 	if strings.Contains(fmt.Sprint(err), c.u.User.String()) {
@@ -366,19 +366,19 @@ func TestWriteOnTooFewNodesIsNoSuccess(t *testing.T) {
 	}
 }
 
-// by is the way to CouchDB with a function in it.
-type by func(r *http.Request) (*http.Response, error)
+// roundTripFunc is the way to CouchDB with a function in it.
+type roundTripFunc func(r *http.Request) (*http.Response, error)
 
 // RoundTrip implements [http.RoundTripper].
-func (f by) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
 // refusing opens a registry on the same database whose requests are answered with a status where
 // that is wanted, and counts them.
-func (c *corner) refusing(refuse func(r *http.Request) bool, status int, timeout time.Duration) (r *registry.Registry, asked *int) {
+func (c *fixture) refusing(refuse func(r *http.Request) bool, status int, timeout time.Duration) (r *registry.Registry, asked *int) {
 	c.t.Helper()
 	asked = new(int)
-	server := client.New(c.u, client.Options{}).Through(func(next http.RoundTripper) http.RoundTripper {
-		return by(func(r *http.Request) (*http.Response, error) {
+	server := client.New(c.u, client.Options{}).WithMiddleware(func(next http.RoundTripper) http.RoundTripper {
+		return roundTripFunc(func(r *http.Request) (*http.Response, error) {
 			if *asked++; !refuse(r) {
 				return next.RoundTrip(r)
 			}
@@ -392,16 +392,16 @@ func (c *corner) refusing(refuse func(r *http.Request) bool, status int, timeout
 	return r, asked
 }
 
-// TestWriteOnAConnectionThatBreaksIsMadeAgain: CouchDB closes connections that are kept for
+// TestWriteOnABrokenConnectionIsRetried: CouchDB closes connections that are kept for
 // the next request, and a lease must not be refused for that.
-func TestWriteOnAConnectionThatBreaksIsMadeAgain(t *testing.T) {
+func TestWriteOnABrokenConnectionIsRetried(t *testing.T) {
 	for name, taken := range map[string]bool{"before CouchDB has it": false, "before the answer": true} {
 		c := open(t)
 		id := identity(t, "a")
 		require.NoError(t, c.Register(t.Context(), id, 1, "lease_a", "request_a"))
 		breaks := 1
-		server := client.New(c.u, client.Options{}).Through(func(next http.RoundTripper) http.RoundTripper {
-			return by(func(r *http.Request) (*http.Response, error) {
+		server := client.New(c.u, client.Options{}).WithMiddleware(func(next http.RoundTripper) http.RoundTripper {
+			return roundTripFunc(func(r *http.Request) (*http.Response, error) {
 				if r.Method != http.MethodPut || breaks == 0 {
 					return next.RoundTrip(r)
 				}
@@ -429,9 +429,9 @@ func TestWriteOnAConnectionThatBreaksIsMadeAgain(t *testing.T) {
 	}
 }
 
-// TestWhatCouchDBRefusesIsNotDone has it refuse everything from one request on. No call reports
+// TestCouchDBRefusalFailsTheCall has it refuse everything from one request on. No call reports
 // success for that, nor takes it for the word of another lease.
-func TestWhatCouchDBRefusesIsNotDone(t *testing.T) {
+func TestCouchDBRefusalFailsTheCall(t *testing.T) {
 	calls := map[string]func(r *registry.Registry, id leaseclient.Identity) error{
 		"register": func(r *registry.Registry, id leaseclient.Identity) error {
 			return r.Register(t.Context(), id, 9, "lease_b", "request_b")
@@ -474,8 +474,8 @@ func TestWhatCouchDBRefusesIsNotDone(t *testing.T) {
 	}
 }
 
-// TestAnEntryThatOthersChangeAllTheTimeIsGivenUp after a number of attempts, or when time is up.
-func TestAnEntryThatOthersChangeAllTheTimeIsGivenUp(t *testing.T) {
+// TestUpdateFailsAfterRepeatedConflicts after a number of attempts, or when time is up.
+func TestUpdateFailsAfterRepeatedConflicts(t *testing.T) {
 	for timeout, want := range map[time.Duration]string{0: "others change it all the time", 50 * time.Millisecond: context.DeadlineExceeded.Error()} {
 		c := open(t)
 		r, asked := c.refusing(func(r *http.Request) bool { return r.Method == http.MethodPut && strings.Count(r.URL.Path, "/") > 1 }, http.StatusConflict, timeout)
@@ -485,7 +485,7 @@ func TestAnEntryThatOthersChangeAllTheTimeIsGivenUp(t *testing.T) {
 	}
 }
 
-func TestOptionsThatCannotBeAreRefused(t *testing.T) {
+func TestInvalidOptionsAreRefused(t *testing.T) {
 	for name, o := range map[string]registry.Options{
 		"no URL": {Namespace: "ns"}, "another scheme": {Couch: client.New(&url.URL{Scheme: "ftp", Host: "x"}, client.Options{}), Namespace: "ns"}, "no namespace": {Couch: client.New(&url.URL{Scheme: "http", Host: "x"}, client.Options{})},
 	} {
@@ -504,12 +504,12 @@ func TestOptionsThatCannotBeAreRefused(t *testing.T) {
 	}
 }
 
-// TestReadyNamesAWrongLogin: the status of a sidecar shows this code, not that the registry is unreachable.
-func TestReadyNamesAWrongLogin(t *testing.T) {
+// TestReadyReportsWrongCredentials: the status of a sidecar shows this code, not that the registry is unreachable.
+func TestReadyReportsWrongCredentials(t *testing.T) {
 	c := open(t)
 	u := *c.u
 	u.User = url.UserPassword("nobody", "wrong")
-	if err := c.another(&u).Ready(t.Context()); leaseclient.CodeOf(err) != leaseclient.CodeInvalidCredential {
+	if err := c.openAnother(&u).Ready(t.Context()); leaseclient.CodeOf(err) != leaseclient.CodeInvalidCredential {
 		t.Errorf("a wrong login is %q: %v", leaseclient.CodeOf(err), err)
 	}
 }

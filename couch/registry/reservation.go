@@ -25,23 +25,23 @@ type reservation struct {
 	UpdatedAt string `json:"updated_at"`
 }
 
-// reservedPrefix begins the ids of the namespace's reservations.
-func (r *Registry) reservedPrefix() string { return r.opts.Namespace + "~reserved:" }
+// reservationPrefix begins the ids of the namespace's reservations.
+func (r *Registry) reservationPrefix() string { return r.opts.Namespace + "~reserved:" }
 
-// reservedID is the id of a shard's reservation.
-func (r *Registry) reservedID(shard leaseclient.Shard) string {
-	return fmt.Sprintf("%s%d-of-%d", r.reservedPrefix(), shard.Number, shard.Of)
+// reservationID is the id of a shard's reservation.
+func (r *Registry) reservationID(shard leaseclient.Shard) string {
+	return fmt.Sprintf("%s%d-of-%d", r.reservationPrefix(), shard.Number, shard.Of)
 }
 
 func (d reservation) shard() leaseclient.Shard {
 	return leaseclient.Shard{Number: d.Shard, Of: d.Shards}
 }
 
-// reservationOf returns the reservation of a shard.
-func (r *Registry) reservationOf(shard leaseclient.Shard) record[reservation, leaseclient.Reservation] {
-	id := r.reservedID(shard)
+// reservationRecord returns the reservation of a shard.
+func (r *Registry) reservationRecord(shard leaseclient.Shard) record[reservation, leaseclient.Reservation] {
+	id := r.reservationID(shard)
 	return record[reservation, leaseclient.Reservation]{
-		r: r, id: id, decode: r.reserved, merge: mergedReservation,
+		r: r, id: id, decode: r.decodeReservation, merge: mergeReservations,
 		encode: func(v leaseclient.Reservation, rev string) (reservation, bool) {
 			return reservation{
 				head: head{ID: id, Rev: rev}, Version: 1, Shard: shard.Number, Shards: shard.Of,
@@ -51,18 +51,18 @@ func (r *Registry) reservationOf(shard leaseclient.Shard) record[reservation, le
 	}
 }
 
-// reserved validates a stored reservation, and returns its content.
-func (r *Registry) reserved(d *reservation) (leaseclient.Reservation, error) {
+// decodeReservation validates a stored reservation, and returns its content.
+func (r *Registry) decodeReservation(d *reservation) (leaseclient.Reservation, error) {
 	ordered := d.Voided <= d.Floor && d.Floor <= d.Ceiling && d.Ceiling <= leaseclient.MaxToken
-	named := d.ID == r.reservedID(d.shard()) && (d.History == "") == (d.Ceiling == 0)
+	named := d.ID == r.reservationID(d.shard()) && (d.History == "") == (d.Ceiling == 0)
 	if d.Version != 1 || !ordered || !named {
-		return leaseclient.Reservation{}, fmt.Errorf("%w: %s: the reservation is malformed", ErrDamaged, d.ID)
+		return leaseclient.Reservation{}, fmt.Errorf("%w: %s: the reservation is malformed", ErrCorrupt, d.ID)
 	}
 	return leaseclient.Reservation{Ceiling: d.Ceiling, History: d.History, Floor: d.Floor, Voided: d.Voided}, nil
 }
 
-// mergedReservation merges two conflicting revisions of a reservation.
-func mergedReservation(a, b leaseclient.Reservation) leaseclient.Reservation {
+// mergeReservations merges two conflicting revisions of a reservation.
+func mergeReservations(a, b leaseclient.Reservation) leaseclient.Reservation {
 	if a.History != b.History {
 		a.History = ambiguous
 	}
@@ -74,26 +74,26 @@ func mergedReservation(a, b leaseclient.Reservation) leaseclient.Reservation {
 func (r *Registry) Reserve(
 	ctx context.Context, shard leaseclient.Shard, next func(leaseclient.Reservation) (leaseclient.Reservation, error),
 ) error {
-	return r.reservationOf(shard).change(ctx, next)
+	return r.reservationRecord(shard).update(ctx, next)
 }
 
 // Ceilings implements [leaseclient.Reserver]. The listing of a cluster may lag, so it only tells the number of shards.
 // The reservations of all those shards are then read by their ids, from a quorum.
 func (r *Registry) Ceilings(ctx context.Context) (map[leaseclient.Shard]uint64, error) {
-	ceilings, err := r.readCeilings(ctx, kivik.Param("startkey", r.reservedPrefix()), kivik.Param("endkey", r.reservedPrefix()+"\ufff0"))
+	ceilings, err := r.readCeilings(ctx, kivik.Param("startkey", r.reservationPrefix()), kivik.Param("endkey", r.reservationPrefix()+"\ufff0"))
 	if err != nil || len(ceilings) == 0 {
 		return ceilings, err
 	}
 	timed, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
-	if replicated, err := r.replicated(timed); !replicated {
+	if replicated, err := r.isReplicated(timed); !replicated {
 		return ceilings, err
 	}
 	var ids []string
 	seen := make(map[int]bool)
 	for listed := range ceilings {
 		for n := 0; n < min(listed.Of, maxShards) && !seen[listed.Of]; n++ {
-			ids = append(ids, r.reservedID(leaseclient.Shard{Number: n, Of: listed.Of}))
+			ids = append(ids, r.reservationID(leaseclient.Shard{Number: n, Of: listed.Of}))
 		}
 		seen[listed.Of] = true
 	}
@@ -123,9 +123,9 @@ func (r *Registry) readCeilings(ctx context.Context, which ...kivik.Option) (map
 		if err := rows.ScanDoc(&d); err != nil {
 			return nil, fmt.Errorf("read the registry: %w", err)
 		}
-		known, err := r.reserved(&d)
+		known, err := r.decodeReservation(&d)
 		if err == nil && len(d.Conflicts) > 0 {
-			_, known, err = r.reservationOf(d.shard()).read(ctx)
+			_, known, err = r.reservationRecord(d.shard()).read(ctx)
 		}
 		if err != nil {
 			return nil, err

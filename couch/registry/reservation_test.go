@@ -24,14 +24,14 @@ func raise(known leaseclient.Reservation) (leaseclient.Reservation, error) {
 }
 
 // storeReservation writes a revision of shard 0 as a replication does.
-func (c *corner) storeReservation(rev, fields string) {
+func (c *fixture) storeReservation(rev, fields string) {
 	c.t.Helper()
 	body := fmt.Sprintf(`{"new_edits":false,"docs":[{"_id":"ns~reserved:0-of-2","_rev":%q,"shards":2,%s}]}`, rev, fields)
 	code, answer := c.do(http.MethodPost, "/_bulk_docs", []byte(body))
 	require.Equal(c.t, http.StatusCreated, code, "%s", answer)
 }
 
-func TestReservationsAtOnceDoNotOverlapAndAreNoEntries(t *testing.T) {
+func TestConcurrentReservationsDoNotOverlapAndAreNotEntries(t *testing.T) {
 	c := open(t)
 	ceilings, err := c.Ceilings(t.Context())
 	require.NoError(t, err)
@@ -74,11 +74,11 @@ func TestCorruptReservationIsRefused(t *testing.T) {
 		c := open(t)
 		require.NoError(t, c.Ready(t.Context()))
 		c.storeReservation("1-0000000000000000000000000000000a", fields)
-		assert.ErrorIs(t, c.Reserve(t.Context(), first, raise), registry.ErrDamaged, fields)
+		assert.ErrorIs(t, c.Reserve(t.Context(), first, raise), registry.ErrCorrupt, fields)
 	}
 }
 
-func TestReadyTellsOfADatabaseThatHasLostAWrite(t *testing.T) {
+func TestReadyReportsADatabaseThatLostAWrite(t *testing.T) {
 	c, shrunk := open(t), 0
 	r, err := registry.Open(registry.Options{
 		Couch: client.New(c.u, client.Options{}), Database: c.db, Namespace: "ns", OnShrunk: func() { shrunk++ },

@@ -33,12 +33,12 @@ func (r *Registry) RevokeAll(ctx context.Context, tokens map[leaseclient.Identit
 		known := leaseclient.Registered{Identity: id}
 		d, exists := stored[key]
 		if exists {
-			if known, err = r.entry(&d); err != nil || len(d.Conflicts) > 0 {
+			if known, err = r.decodeEntry(&d); err != nil || len(d.Conflicts) > 0 {
 				continue
 			}
 		}
 		known.RevokedThrough = max(known.RevokedThrough, tokens[id])
-		docs = append(docs, r.document(known, d.Rev))
+		docs = append(docs, r.encodeEntry(known, d.Rev))
 	}
 	if len(docs) == 0 {
 		return nil, nil

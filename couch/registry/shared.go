@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// maxShared bounds the entries of a shared read, whose ids must fit into a URL.
-	maxShared = 32
-	// maxGather bounds the wait for the read before, so that a slow or hanging request delays no other by more.
-	maxGather = 10 * time.Millisecond
+	// maxSharedIDs bounds the entries of a shared read, whose ids must fit into a URL.
+	maxSharedIDs = 32
+	// maxGatherWait bounds the wait for the read before, so that a slow or hanging request delays no other by more.
+	maxGatherWait = 10 * time.Millisecond
 )
 
 // sharedRead asks in one request which of several entries do not exist. That is the usual result for a new lock.
@@ -38,7 +38,7 @@ type sharedReads struct {
 func (s *sharedReads) join(id string) (read, before *sharedRead, first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if first = s.gathering == nil || len(s.gathering.ids) == maxShared; first {
+	if first = s.gathering == nil || len(s.gathering.ids) == maxSharedIDs; first {
 		before, s.gathering = s.latest, &sharedRead{done: make(chan struct{})}
 		s.latest = s.gathering
 	}
@@ -60,14 +60,14 @@ func (s *sharedReads) seal(read *sharedRead) {
 func (r *Registry) lookup(ctx context.Context, entry record[document, leaseclient.Registered]) (leaseclient.Registered, error) {
 	read, before, first := r.reads.join(entry.id)
 	if first {
-		before.await(ctx, maxGather)
+		before.await(ctx, maxGatherWait)
 		r.reads.seal(read)
 		if len(read.ids) == 1 {
 			defer close(read.done)
 			_, known, err := entry.read(ctx)
 			return known, err
 		}
-		read.missing = r.missing(ctx, read.ids)
+		read.missing = r.findMissing(ctx, read.ids)
 		close(read.done)
 	}
 	// The other half of the time is for a read of its own.
@@ -92,8 +92,8 @@ func (s *sharedRead) await(ctx context.Context, limit time.Duration) bool {
 	return false
 }
 
-// missing returns the ids for which CouchDB says that it has no document. It returns none if the request fails.
-func (r *Registry) missing(ctx context.Context, ids []string) map[string]bool {
+// findMissing returns the ids for which CouchDB says that it has no document. It returns none if the request fails.
+func (r *Registry) findMissing(ctx context.Context, ids []string) map[string]bool {
 	// kivik drops the error of a row.
 	var listing struct {
 		Rows []struct{ Key, Error string }

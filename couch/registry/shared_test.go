@@ -72,39 +72,39 @@ func newLookups(t *testing.T, couch *slowCouch) *lookups {
 	t.Helper()
 	couch.docs = map[string]document{}
 	server := client.New(&url.URL{Scheme: "http", Host: "couch"}, client.Options{})
-	r, err := Open(Options{Couch: server.Through(func(http.RoundTripper) http.RoundTripper { return couch }), Database: "db", Namespace: "ns"})
+	r, err := Open(Options{Couch: server.WithMiddleware(func(http.RoundTripper) http.RoundTripper { return couch }), Database: "db", Namespace: "ns"})
 	require.NoError(t, err)
-	r.copies.Store(1)
+	r.replicas.Store(1)
 	return &lookups{Registry: r, t: t, couch: couch}
 }
 
-func (l *lookups) identity(target string) leaseclient.Identity {
-	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: target, ActorName: "a"}.Normalize()
+func (l *lookups) identity(key string) leaseclient.Identity {
+	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: key, ActorName: "a"}.Normalize()
 	require.NoError(l.t, err)
 	return id
 }
 
 // store gives a target an entry.
-func (l *lookups) store(target string, token uint64) {
+func (l *lookups) store(key string, token uint64) {
 	l.couch.mu.Lock()
 	defer l.couch.mu.Unlock()
-	d := l.document(leaseclient.Registered{Identity: l.identity(target), Token: token, LeaseID: "lease_a"}, "1-a")
+	d := l.encodeEntry(leaseclient.Registered{Identity: l.identity(key), Token: token, LeaseID: "lease_a"}, "1-a")
 	l.couch.docs[d.ID] = d
 }
 
 // start begins a lookup that must find a token, and returns when the lookup waits.
-func (l *lookups) start(target string, token uint64) {
-	id := l.identity(target)
+func (l *lookups) start(key string, token uint64) {
+	id := l.identity(key)
 	l.group.Go(func() {
 		known, err := l.Lookup(l.t.Context(), id)
-		assert.NoError(l.t, err, target)
-		assert.Equal(l.t, token, known.Token, target)
+		assert.NoError(l.t, err, key)
+		assert.Equal(l.t, token, known.Token, key)
 		assert.Equal(l.t, id, known.Identity)
 	})
 	synctest.Wait()
 }
 
-func TestRealCouchDBNamesTheMissingEntries(t *testing.T) {
+func TestRealCouchDBReportsMissingEntries(t *testing.T) {
 	server := client.New(leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL"), client.Options{})
 	r, err := Open(Options{Couch: server, Database: strings.ToLower(leaseclient.NewID("r")), Namespace: "ns"})
 	require.NoError(t, err)
@@ -114,7 +114,7 @@ func TestRealCouchDBNamesTheMissingEntries(t *testing.T) {
 	_, err = r.client.DB(r.opts.Database).Put(t.Context(), "ns:known", struct{}{})
 	require.NoError(t, err)
 
-	missing := r.missing(t.Context(), []string{"ns:known", "ns:new"})
+	missing := r.findMissing(t.Context(), []string{"ns:known", "ns:new"})
 
 	assert.Equal(t, map[string]bool{"ns:known": false, "ns:new": true}, missing)
 }
@@ -123,7 +123,7 @@ func TestLookupsThatArriveDuringAReadShareTheNext(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newLookups(t, &slowCouch{delay: time.Millisecond})
 
-		for i := range 1 + 2*maxShared {
+		for i := range 1 + 2*maxSharedIDs {
 			l.start(fmt.Sprint("new-", i), 0)
 		}
 		l.group.Wait()
@@ -169,6 +169,6 @@ func TestSlowReadDelaysTheNextByNoMoreThanTheBound(t *testing.T) {
 		l.start("second", 0)
 		l.group.Wait()
 
-		assert.Equal(t, l.couch.delay+maxGather, time.Since(start))
+		assert.Equal(t, l.couch.delay+maxGatherWait, time.Since(start))
 	})
 }

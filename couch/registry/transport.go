@@ -7,10 +7,10 @@ import (
 
 var errTooFewNodes = errors.New("fewer nodes than needed have taken the write")
 
-// transport turns the status 202, a missed quorum, into an error.
-type transport struct{ next http.RoundTripper }
+// quorumTransport turns the status 202, a missed quorum, into an error.
+type quorumTransport struct{ next http.RoundTripper }
 
-func (t transport) RoundTrip(req *http.Request) (*http.Response, error) {
+func (t quorumTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	res, err := t.next.RoundTrip(req)
 	if err == nil && res.StatusCode == http.StatusAccepted {
 		_ = res.Body.Close()

@@ -49,8 +49,8 @@ type Class struct {
 	Description string
 }
 
-// overrides are the methods that CouchDB takes from X-HTTP-Method-Override.
-var overrides = []string{"GET", "HEAD", "POST", "PUT", "DELETE", "TRACE", "CONNECT", "COPY"}
+// overrideMethods are the methods that CouchDB takes from X-HTTP-Method-Override.
+var overrideMethods = []string{"GET", "HEAD", "POST", "PUT", "DELETE", "TRACE", "CONNECT", "COPY"}
 
 // EffectiveMethod returns the method that CouchDB acts on. CouchDB takes another method from a
 // header only for a POST, and ignores the part behind a semicolon.
@@ -60,14 +60,14 @@ func EffectiveMethod(r *http.Request) string {
 		return r.Method
 	}
 	v, _, _ := strings.Cut(strings.Join(values, ", "), ";")
-	if v = strings.TrimSpace(v); slices.Contains(overrides, v) {
+	if v = strings.TrimSpace(v); slices.Contains(overrideMethods, v) {
 		return v
 	}
 	return r.Method
 }
 
-// reading reports whether a method only reads, at every endpoint that can be read.
-func reading(method string) bool {
+// isReadMethod reports whether a method only reads, at every endpoint that can be read.
+func isReadMethod(method string) bool {
 	return method == http.MethodGet || method == http.MethodHead
 }
 
@@ -79,8 +79,8 @@ func readIf(c Class, ok bool) Class {
 	return c
 }
 
-// needs returns the class of a request whose endpoint the policy must open.
-func needs(c Class, e policy.Endpoint) Class {
+// needsEndpoint returns the class of a request whose endpoint the policy must open.
+func needsEndpoint(c Class, e policy.Endpoint) Class {
 	c.Kind, c.Endpoint = Endpoint, e
 	return c
 }
@@ -100,27 +100,27 @@ func Classify(method string, t Target) Class {
 	s := t.Segments
 	switch {
 	case len(s) == 0:
-		return readIf(Class{}, reading(method) || method == http.MethodOptions)
+		return readIf(Class{}, isReadMethod(method) || method == http.MethodOptions)
 	case s[0][0] == '_' && !slices.Contains(systemDatabases, s[0]), s[0] == "favicon.ico":
 		return classifyServer(method, s)
 	}
 	c := Class{Database: s[0]}
 	if s[0] == "_replicator" || strings.HasSuffix(s[0], "/_replicator") {
 		// A document in this database makes CouchDB write to other databases.
-		if !reading(method) && !(method == http.MethodPost && len(s) == 2 && slices.Contains(postReads, s[1])) {
-			return needs(c, policy.EndpointReplicate)
+		if !isReadMethod(method) && !(method == http.MethodPost && len(s) == 2 && slices.Contains(postReads, s[1])) {
+			return needsEndpoint(c, policy.EndpointReplicate)
 		}
 	}
 	if len(s) == 1 {
 		switch {
-		case reading(method), method == http.MethodOptions:
+		case isReadMethod(method), method == http.MethodOptions:
 			c.Kind = Read
 		case method == http.MethodPost:
 			c.Kind = Create
 		case method == http.MethodPut:
-			return needs(c, policy.EndpointCreateDatabase)
+			return needsEndpoint(c, policy.EndpointCreateDatabase)
 		case method == http.MethodDelete:
-			return needs(c, policy.EndpointDeleteDatabase)
+			return needsEndpoint(c, policy.EndpointDeleteDatabase)
 		}
 		return c
 	}
@@ -136,28 +136,28 @@ func classifyServer(method string, s []string) Class {
 		// For these endpoints, CouchDB responds with 405 to every method that does not read.
 		return readIf(c, true)
 	case "_reshard":
-		if reading(method) {
+		if isReadMethod(method) {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointNode)
+		return needsEndpoint(c, policy.EndpointNode)
 	case "_replicate":
-		return needs(c, policy.EndpointReplicate)
+		return needsEndpoint(c, policy.EndpointReplicate)
 	case "_cluster_setup":
-		if reading(method) {
+		if isReadMethod(method) {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointNode)
+		return needsEndpoint(c, policy.EndpointNode)
 	case "_reload_query_servers":
-		return needs(c, policy.EndpointNode)
+		return needsEndpoint(c, policy.EndpointNode)
 	case "_node":
-		if reading(method) && (len(s) == 2 || len(s) >= 3 && slices.Contains(nodeReads, s[2])) {
+		if isReadMethod(method) && (len(s) == 2 || len(s) >= 3 && slices.Contains(nodeReads, s[2])) {
 			return readIf(c, true)
 		}
 		// This endpoint gives access to every part of the server, including the shards.
-		return needs(c, policy.EndpointNode)
+		return needsEndpoint(c, policy.EndpointNode)
 	}
 	// CouchDB takes the segment for the name of a database, which cannot exist.
-	return readIf(c, reading(method))
+	return readIf(c, isReadMethod(method))
 }
 
 // nodeReads are the parts of /_node/{name} that only read on GET.
@@ -182,7 +182,7 @@ func classifyDatabase(method string, c Class, s []string) Class {
 	if (s[0] == "_design" || s[0] == "_local") && len(s) == 1 {
 		return classifyIllegalID(method, c, s)
 	}
-	get, post := reading(method), method == http.MethodPost
+	get, post := isReadMethod(method), method == http.MethodPost
 	switch s[0] {
 	case "_bulk_docs":
 		if post && len(s) == 1 {
@@ -202,30 +202,30 @@ func classifyDatabase(method string, c Class, s []string) Class {
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointIndex)
+		return needsEndpoint(c, policy.EndpointIndex)
 	case "_sync_shards":
-		return needs(c, policy.EndpointSyncShards)
+		return needsEndpoint(c, policy.EndpointSyncShards)
 	case "_compact":
-		return needs(c, policy.EndpointCompact)
+		return needsEndpoint(c, policy.EndpointCompact)
 	case "_view_cleanup", "_search_cleanup", "_nouveau_cleanup":
-		return needs(c, policy.EndpointCleanup)
+		return needsEndpoint(c, policy.EndpointCleanup)
 	case "_security":
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointSecurity)
+		return needsEndpoint(c, policy.EndpointSecurity)
 	case "_revs_limit":
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointRevsLimit)
+		return needsEndpoint(c, policy.EndpointRevsLimit)
 	case "_purged_infos_limit":
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointPurgedLimit)
+		return needsEndpoint(c, policy.EndpointPurgedLimit)
 	case "_purge":
-		return needs(c, policy.EndpointPurge)
+		return needsEndpoint(c, policy.EndpointPurge)
 	case "_partition":
 		return classifyPartition(method, c, s[1:])
 	case "_design":
@@ -234,7 +234,7 @@ func classifyDatabase(method string, c Class, s []string) Class {
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointLocal)
+		return needsEndpoint(c, policy.EndpointLocal)
 	}
 	return classifyIllegalID(method, c, s)
 }
@@ -244,12 +244,12 @@ func classifyIllegalID(method string, c Class, s []string) Class {
 	if method == http.MethodPut || method == http.MethodDelete || method == "COPY" && len(s) == 1 {
 		c.IllegalID = s[0]
 	}
-	return readIf(c, reading(method))
+	return readIf(c, isReadMethod(method))
 }
 
 // classifyPartition classifies requests to a partition. s begins with its name.
 func classifyPartition(method string, c Class, s []string) Class {
-	get, post := reading(method), method == http.MethodPost
+	get, post := isReadMethod(method), method == http.MethodPost
 	if len(s) >= 2 {
 		if rest, ok := strings.CutPrefix(s[1], "_design/"); ok {
 			s = append([]string{s[0], "_design", rest}, s[2:]...)
@@ -264,7 +264,7 @@ func classifyPartition(method string, c Class, s []string) Class {
 		if get {
 			return readIf(c, true)
 		}
-		return needs(c, policy.EndpointIndex)
+		return needsEndpoint(c, policy.EndpointIndex)
 	case s[1] == "_design":
 		// In a partition only functions of a design document can be called. The document itself and
 		// its attachments cannot be reached there.
@@ -278,7 +278,7 @@ func classifyPartition(method string, c Class, s []string) Class {
 
 // classifyDesign classifies requests to a design document. s begins with its name.
 func classifyDesign(method string, c Class, s []string) Class {
-	get, post := reading(method), method == http.MethodPost
+	get, post := isReadMethod(method), method == http.MethodPost
 	if len(s) == 0 {
 		return readIf(c, get)
 	}
@@ -295,10 +295,10 @@ func classifyDesign(method string, c Class, s []string) Class {
 	case "_update":
 		// An update function can write on every method but GET and HEAD. For those two, only the query server of its language
 		// prevents a write.
-		return needs(c, policy.EndpointUpdate)
+		return needsEndpoint(c, policy.EndpointUpdate)
 	case "_rewrite":
 		// A rewrite can turn a GET into any other request.
-		return needs(c, policy.EndpointRewrite)
+		return needsEndpoint(c, policy.EndpointRewrite)
 	}
 	return classifyDocument(method, c, "_design/"+s[0], s[1:])
 }
@@ -307,7 +307,7 @@ func classifyDesign(method string, c Class, s []string) Class {
 // for an attachment.
 func classifyDocument(method string, c Class, id string, rest []string) Class {
 	c.ID, c.Attachment = id, strings.Join(rest, "/")
-	if reading(method) || method == http.MethodOptions {
+	if isReadMethod(method) || method == http.MethodOptions {
 		return readIf(c, true)
 	}
 	if len(rest) > 0 {

@@ -10,21 +10,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// effectOn is what CouchDB does with a request: whether the request can change anything, and which
+// dispatchResult is what CouchDB does with a request: whether the request can change anything, and which
 // document it writes. It follows the dispatch of CouchDB 3.5.2, clause by clause, and does not use
 // the table that it is compared with.
-type effectOn struct {
+type dispatchResult struct {
 	writes bool
 	// id and attachment are set where one document is written.
 	id, attachment string
 }
 
 // couchDispatch is CouchDB's routing. In doubt it says that a request writes.
-func couchDispatch(method string, parts []string) effectOn {
+func couchDispatch(method string, parts []string) dispatchResult {
 	if method == http.MethodHead {
 		method = http.MethodGet
 	}
-	none := effectOn{}
+	none := dispatchResult{}
 	if len(parts) == 0 {
 		return none
 	}
@@ -33,14 +33,14 @@ func couchDispatch(method string, parts []string) effectOn {
 		"_membership", "_db_updates", "_search_analyze", "_nouveau_analyze":
 		return none
 	case "_replicate", "_cluster_setup", "_reload_query_servers":
-		return effectOn{writes: method == http.MethodPost}
+		return dispatchResult{writes: method == http.MethodPost}
 	case "_reshard":
-		return effectOn{writes: method != http.MethodGet}
+		return dispatchResult{writes: method != http.MethodGet}
 	case "_node":
 		// The node sends every request that it does not know to the old server behind it, whatever
 		// the method is.
 		known := []string{"_stats", "_system", "_prometheus", "_versions", "_smoosh", "_config"}
-		return effectOn{writes: len(parts) > 2 && (method != http.MethodGet || !slices.Contains(known, parts[2]))}
+		return dispatchResult{writes: len(parts) > 2 && (method != http.MethodGet || !slices.Contains(known, parts[2]))}
 	}
 	if parts[0][0] == '_' && parts[0] != "_users" && parts[0] != "_replicator" && parts[0] != "_global_changes" {
 		return none
@@ -49,19 +49,19 @@ func couchDispatch(method string, parts []string) effectOn {
 }
 
 // dispatchDatabase is the part of the routing that begins with a database.
-func dispatchDatabase(method string, parts []string) effectOn {
-	some, none := effectOn{writes: true}, effectOn{}
+func dispatchDatabase(method string, parts []string) dispatchResult {
+	some, none := dispatchResult{writes: true}, dispatchResult{}
 	get, post := method == http.MethodGet, method == http.MethodPost
 	if len(parts) == 1 {
-		return effectOn{writes: method == http.MethodPut || method == http.MethodDelete || post}
+		return dispatchResult{writes: method == http.MethodPut || method == http.MethodDelete || post}
 	}
 	switch parts[1] {
 	case "_view_cleanup", "_compact", "_search_cleanup", "_nouveau_cleanup", "_sync_shards":
-		return effectOn{writes: post}
+		return dispatchResult{writes: post}
 	case "_temp_view", "_changes", "_shards", "_explain", "_find":
 		return none
 	case "_index":
-		return effectOn{writes: post || method == http.MethodDelete}
+		return dispatchResult{writes: post || method == http.MethodDelete}
 	case "_partition":
 		if len(parts) < 4 {
 			return none
@@ -88,9 +88,9 @@ func dispatchDatabase(method string, parts []string) effectOn {
 	if len(parts) == 2 {
 		switch parts[1] {
 		case "_bulk_docs", "_purge":
-			return effectOn{writes: post}
+			return dispatchResult{writes: post}
 		case "_security", "_revs_limit", "_purged_infos_limit":
-			return effectOn{writes: method == http.MethodPut}
+			return dispatchResult{writes: method == http.MethodPut}
 		case "_ensure_full_commit", "_bulk_get", "_missing_revs", "_revs_diff", "_all_docs", "_design_docs", "_local_docs":
 			if post {
 				return none
@@ -110,9 +110,9 @@ func dispatchDatabase(method string, parts []string) effectOn {
 		id, rest = id+"/"+parts[2], parts[3:]
 	}
 	if len(rest) > 0 {
-		return effectOn{method == http.MethodPut || method == http.MethodDelete, id, strings.Join(rest, "/")}
+		return dispatchResult{method == http.MethodPut || method == http.MethodDelete, id, strings.Join(rest, "/")}
 	}
-	return effectOn{method == http.MethodPut || method == http.MethodDelete || method == "COPY" || post, id, ""}
+	return dispatchResult{method == http.MethodPut || method == http.MethodDelete || method == "COPY" || post, id, ""}
 }
 
 // checkAgainstDispatch compares the table with CouchDB's routing.
@@ -349,7 +349,7 @@ func TestEveryEndpointWithEveryMethod(t *testing.T) {
 			require.NoError(t, err)
 			r.Header.Set("X-HTTP-Method-Override", m)
 			want := m
-			if !slices.Contains(overrides, m) {
+			if !slices.Contains(overrideMethods, m) {
 				want = http.MethodPost
 			}
 			if got := Classify(EffectiveMethod(r), tg); got.Kind != Classify(want, tg).Kind {

@@ -22,8 +22,8 @@ var errTarget = errors.New("request target is malformed")
 // Param is one decoded key and value of a query.
 type Param struct{ Key, Value string }
 
-// With returns a parameter of a query.
-func With(key, value string) Param { return Param{key, value} }
+// NewParam returns a parameter of a query.
+func NewParam(key, value string) Param { return Param{key, value} }
 
 // Target is a request's target as CouchDB reads it. Empty segments are ignored, a plus sign is a
 // space, and every character may be percent-encoded. Ampersands and semicolons separate the
@@ -31,9 +31,9 @@ func With(key, value string) Param { return Param{key, value} }
 type Target struct {
 	Segments []string
 	Query    []Param
-	// Slash is set if the target ends with a slash. CouchDB ignores that slash, but redirects of its web interface depend
+	// TrailingSlash is set if the target ends with a slash. CouchDB ignores that slash, but redirects of its web interface depend
 	// on it.
-	Slash bool
+	TrailingSlash bool
 }
 
 // Document returns the target of a document.
@@ -47,8 +47,8 @@ func Document(database, id string, query ...Param) Target {
 	return t
 }
 
-// ErrManyParts says that a target has too many segments or parameters.
-var ErrManyParts = fmt.Errorf("the URL has more than the limit of %d segments or %d parameters", MaxSegments, maxParams)
+// ErrTooManyParts says that a target has too many segments or parameters.
+var ErrTooManyParts = fmt.Errorf("the URL has more than the limit of %d segments or %d parameters", MaxSegments, maxParams)
 
 // ParseTarget reads a raw request target, in origin form or absolute form.
 func ParseTarget(raw string) (Target, error) {
@@ -68,7 +68,7 @@ func ParseTarget(raw string) (Target, error) {
 	}
 	raw, _, _ = strings.Cut(raw, "#")
 	path, query, _ := strings.Cut(raw, "?")
-	t := Target{Slash: len(path) > 1 && strings.HasSuffix(path, "/")}
+	t := Target{TrailingSlash: len(path) > 1 && strings.HasSuffix(path, "/")}
 	for s := range strings.SplitSeq(path, "/") {
 		if s == "" {
 			continue
@@ -78,7 +78,7 @@ func ParseTarget(raw string) (Target, error) {
 			return Target{}, err
 		}
 		if len(t.Segments) == MaxSegments {
-			return Target{}, ErrManyParts
+			return Target{}, ErrTooManyParts
 		}
 		t.Segments = append(t.Segments, d)
 	}
@@ -93,7 +93,7 @@ func ParseTarget(raw string) (Target, error) {
 			return Target{}, err
 		}
 		if len(t.Query) == maxParams {
-			return Target{}, ErrManyParts
+			return Target{}, ErrTooManyParts
 		}
 		t.Query = append(t.Query, Param{key, value})
 	}
@@ -183,7 +183,7 @@ func (t Target) Path() string {
 		b.WriteByte('/')
 		b.WriteString(Encode(s))
 	}
-	if b.Len() == 0 || t.Slash {
+	if b.Len() == 0 || t.TrailingSlash {
 		b.WriteByte('/')
 	}
 	return b.String()
@@ -220,7 +220,7 @@ func (t Target) Last(key string) (string, bool) {
 
 // Without returns the target without the given keys in its query.
 func (t Target) Without(keys ...string) Target {
-	out := Target{Segments: t.Segments, Slash: t.Slash}
+	out := Target{Segments: t.Segments, TrailingSlash: t.TrailingSlash}
 next:
 	for _, p := range t.Query {
 		for _, k := range keys {

@@ -21,10 +21,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestStampsAreReadToTheLastOrNotAtAll reads a real database of more than one page by way of a
+// TestReadReturnsAllStampsOrFails reads a real database of more than one page by way of a
 // proxy that spoils the answers. A stamp that is passed over in silence would let a recovery open
 // a namespace too low.
-func TestStampsAreReadToTheLastOrNotAtAll(t *testing.T) {
+func TestReadReturnsAllStampsOrFails(t *testing.T) {
 	const stamped = 1200
 	u := leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL")
 	db := strings.ToLower(strings.ReplaceAll(leaseclient.NewID("r"), "_", "-"))

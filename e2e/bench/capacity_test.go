@@ -36,7 +36,7 @@ var storeRows = []struct {
 
 // shippedStore prepares a lease store with the shipped settings and the shipped user, whose permissions the server
 // checks for each command of a script. The password of that user is any text.
-func shippedStore(b *testing.B) *harness.OwnStore {
+func shippedStore(b *testing.B) *harness.DedicatedStore {
 	conf, err := filepath.Abs("deploy/valkey/valkey.conf")
 	require.NoError(b, err)
 	users, err := os.ReadFile("deploy/valkey/users.acl")
@@ -46,11 +46,11 @@ func shippedStore(b *testing.B) *harness.OwnStore {
 }
 
 // addReplica gives a lease store a replica until the benchmark ends.
-func addReplica(b *testing.B, primary *harness.OwnStore) {
+func addReplica(b *testing.B, primary *harness.DedicatedStore) {
 	host, port, _ := net.SplitHostPort(primary.Addr)
 	harness.NewStore(b, "--replicaof", host+" "+port)
 	leasetest.EventuallyIn(b, time.Minute, "the replica is online", func() bool {
-		info, _ := primary.Text("INFO", "replication")
+		info, _ := primary.DoString("INFO", "replication")
 		return strings.Contains(info, "state=online")
 	})
 }
@@ -63,14 +63,14 @@ func buildJobCalls(b *testing.B) (earlier, present string) {
 		program := filepath.Join(b.TempDir(), "jobcalls")
 		cmd := exec.Command("go", "build", "-o", program, file)
 		cmd.Dir = source
-		harness.Must(b, cmd)
+		harness.MustRun(b, cmd)
 		return program
 	}
 	return build(harness.ReleasedSource(b, lastRelease)), build(".")
 }
 
 // startJobCalls starts a build of jobcalls, and returns a function that has it run n jobs.
-func startJobCalls(b *testing.B, program string, store *harness.OwnStore, flags string) func(n int) {
+func startJobCalls(b *testing.B, program string, store *harness.DedicatedStore, flags string) func(n int) {
 	cmd := exec.Command(program, append(strings.Fields(flags),
 		"-valkey", "valkey://fencerider:any@"+store.Addr, "-couch", leasetest.Service(b, "FENCERIDER_TEST_COUCHDB_URL"))...)
 	cmd.Stderr = os.Stderr
@@ -122,7 +122,7 @@ func BenchmarkJobCapacity(b *testing.B) {
 var callgrindTotal = regexp.MustCompile(`(?m)^(?:summary|totals): (\d+)`)
 
 // instructions returns how many instructions a server under callgrind has run since the last call.
-func instructions(b *testing.B, store *harness.OwnStore) float64 {
+func instructions(b *testing.B, store *harness.DedicatedStore) float64 {
 	store.Do("LOLWUT", "VERSION", "1")
 	files, err := filepath.Glob(fmt.Sprintf("%s/count.%d.*", store.Dir, store.Cmd.Process.Pid))
 	require.NoError(b, err)
@@ -140,7 +140,7 @@ func instructions(b *testing.B, store *harness.OwnStore) float64 {
 // depend on the machine's load.
 func BenchmarkJobInstructions(b *testing.B) {
 	const jobs = 64
-	leasetest.Needs(b, "valgrind", "--version")
+	leasetest.RequireTool(b, "valgrind", "--version")
 	earlier, present := buildJobCalls(b)
 	for _, row := range storeRows {
 		b.Run(row.name, func(b *testing.B) {

@@ -78,14 +78,14 @@ type arena struct {
 
 // direct returns a contender whose workers have no sidecar.
 func (a arena) direct(name string, open func(*testing.B) lockSession) contender {
-	return contender{name: name, broker: a.broker, entries: []string{distant(a.b, a.broker, a.delay).String()}, open: open}
+	return contender{name: name, broker: a.broker, entries: []string{withLatency(a.b, a.broker, a.delay).String()}, open: open}
 }
 
 // ownWorld starts a Valkey with the shipped settings for one contender.
-func (a arena) ownWorld() (*harness.World, *harness.OwnStore) {
+func (a arena) ownWorld() (*harness.World, *harness.DedicatedStore) {
 	store := shippedStore(a.b)
 	store.Start()
-	admin := distant(a.b, store.URL(), a.delay)
+	admin := withLatency(a.b, store.URL(), a.delay)
 	user := *admin
 	user.User = url.UserPassword("fencerider", "any")
 	return harness.NewWorldOn(a.b, &user, admin), store
@@ -104,7 +104,7 @@ func (a arena) lockWithRequeue() contender {
 func (a arena) advisoryLock() contender {
 	server, err := url.Parse(harness.Postgres(a.b))
 	require.NoError(a.b, err)
-	server = distant(a.b, server, a.delay)
+	server = withLatency(a.b, server, a.delay)
 	return a.direct("postgres", func(b *testing.B) lockSession { return waitingAdvisoryLocks{dialPostgres(b, server)} })
 }
 
@@ -121,20 +121,20 @@ rabbit:
 `
 
 // sidecars starts n sidecars of a build, in a namespace with the default number of shards.
-func (a arena) sidecars(name, build string, n int, settings ...string) (contender, *harness.OwnStore) {
+func (a arena) sidecars(name, build string, n int, settings ...string) (contender, *harness.DedicatedStore) {
 	w, store := a.ownWorld()
 	w.Build, w.Policy = build, filepath.Join(a.b.TempDir(), "policy.yaml")
 	harness.MustWrite(a.b, w.Policy, crewPolicy)
 	w.Settings = []string{
 		"FENCERIDER_NAMESPACE=" + w.Namespace + "-fleet",
-		"FENCERIDER_AMQP_URL=" + distant(a.b, a.broker, a.delay).String(),
-		"FENCERIDER_COUCHDB_URL=" + distant(a.b, w.Couch, a.delay).String(),
+		"FENCERIDER_AMQP_URL=" + withLatency(a.b, a.broker, a.delay).String(),
+		"FENCERIDER_COUCHDB_URL=" + withLatency(a.b, w.Couch, a.delay).String(),
 	}
-	harness.Must(a.b, w.Command(nil, "init"))
+	harness.MustRun(a.b, w.Command(nil, "init"))
 	c := contender{name: name, broker: a.broker, open: openNoLocks}
 	for range n {
 		s := jobSidecar(w, build, settings...)
-		c.entries, c.pids = append(c.entries, harness.Through(a.broker, s.AMQP)), append(c.pids, s.Cmd.Process.Pid)
+		c.entries, c.pids = append(c.entries, harness.WithHost(a.broker, s.AMQP)), append(c.pids, s.Cmd.Process.Pid)
 	}
 	return c, store
 }

@@ -21,7 +21,7 @@ func BenchmarkContentionThreads(b *testing.B) {
 	jobs := distinctJobs(2*threads, 100*time.Millisecond)
 	var peers []*peer
 	for _, c := range []contender{a.blockingLock(), released, present} {
-		k := c.hire(b, crewShape{workers: 1, threads: threads, prefetch: threads})
+		k := c.startWorkers(b, poolShape{workers: 1, threads: threads, prefetch: threads})
 		peers = append(peers, &peer{name: c.name, pids: c.pids, work: func() {
 			for range backlogs {
 				k.run(b, jobs)
@@ -53,11 +53,11 @@ var keyLoads = []keyLoad{
 // to the number of threads. It runs only if the prefetch is higher, because the setting has no effect otherwise.
 func BenchmarkContentionKeys(b *testing.B) {
 	const mostWorkers = 8
-	a := arena{b: b, broker: harness.NewOwnBroker(b, "", "rabbitmq_consistent_hash_exchange").URL}
+	a := arena{b: b, broker: harness.NewDedicatedBroker(b, "", "rabbitmq_consistent_hash_exchange").URL}
 	released, _ := a.sidecars("release", lastRelease, mostWorkers)
 	present, _ := a.sidecars("sidecar", "plain", mostWorkers)
 	all := []contender{present, released, a.blockingLock(), a.lockWithRequeue(), a.advisoryLock(), a.hashExchange()}
-	for _, shape := range []crewShape{
+	for _, shape := range []poolShape{
 		{workers: mostWorkers, threads: 1, prefetch: 1},
 		{workers: mostWorkers, threads: 1, prefetch: 4},
 		{workers: mostWorkers, threads: 1, prefetch: 16},
@@ -65,14 +65,14 @@ func BenchmarkContentionKeys(b *testing.B) {
 		{workers: 4, threads: 4, prefetch: 16},
 	} {
 		b.Run(shape.String(), func(b *testing.B) {
-			var crews []*crew
+			var crews []*workerPool
 			for _, c := range all {
-				crews = append(crews, c.hire(b, shape))
+				crews = append(crews, c.startWorkers(b, shape))
 			}
 			if shape.prefetch > shape.threads {
 				setting := fmt.Sprint("FENCERIDER_CONCURRENCY=", shape.threads)
 				limited, _ := arena{b: b, broker: a.broker}.sidecars("concurrency", "plain", shape.workers, setting)
-				crews = append(crews, limited.hire(b, shape))
+				crews = append(crews, limited.startWorkers(b, shape))
 			}
 			for _, traffic := range keyLoads {
 				b.Run(traffic.name, func(b *testing.B) { compareSchedules(b, crews, shape, traffic) })
@@ -82,7 +82,7 @@ func BenchmarkContentionKeys(b *testing.B) {
 }
 
 // compareSchedules gives all crews the same jobs at the same time, so that the machine disturbs them alike.
-func compareSchedules(b *testing.B, crews []*crew, shape crewShape, traffic keyLoad) {
+func compareSchedules(b *testing.B, crews []*workerPool, shape poolShape, traffic keyLoad) {
 	const stagger = 70 * time.Millisecond // keeps the crews' bursts apart
 	ratios := map[string][]float64{}
 	for round := 0; b.Loop(); round++ {

@@ -59,15 +59,17 @@ func cpuTime(b *testing.B, pids []int) (sum time.Duration) {
 // bound. A busy server can take longer than the short bound of the tests.
 func plainSidecar(b *testing.B, w *harness.World) *harness.Sidecar {
 	b.Helper()
-	return holding(w, "plain", "target")
+	return sidecarWithLease(w, "plain", "target")
 }
 
 // releasedSidecar is [plainSidecar] for the last release, with a target of its own.
-func releasedSidecar(w *harness.World) *harness.Sidecar { return holding(w, lastRelease, "earlier") }
+func releasedSidecar(w *harness.World) *harness.Sidecar {
+	return sidecarWithLease(w, lastRelease, "earlier")
+}
 
-func holding(w *harness.World, build, target string) *harness.Sidecar {
+func sidecarWithLease(w *harness.World, build, target string) *harness.Sidecar {
 	// On a small machine, the last of 16 concurrent _bulk_docs can wait for longer than the default write timeout.
-	return w.Holding(build, target, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_WRITE_TIMEOUT=2m")
+	return w.StartWithLease(build, target, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_WRITE_TIMEOUT=2m")
 }
 
 // activeKey returns the key of an active lease of the world in the lease store.
@@ -83,7 +85,7 @@ func activeKey(w *harness.World) string {
 // store before each request whether the lease is held, as many people do today.
 func nginx(b *testing.B, w *harness.World, key string) peer {
 	b.Helper()
-	leasetest.Needs(b, "test", "-e", "/usr/lib/nginx/modules/ngx_http_lua_module.so")
+	leasetest.RequireTool(b, "test", "-e", "/usr/lib/nginx/modules/ngx_http_lua_module.so")
 	dir := b.TempDir()
 	addr := harness.FreeAddr(b)
 	check := ""
@@ -173,7 +175,7 @@ func load(w *harness.World, b *testing.B, database string, connections, n int, u
 		if err != nil {
 			return nil, err
 		}
-		w.Credentials(r)
+		w.SetCredentials(r)
 		r.Header.Set("Content-Type", "application/json")
 		res, err := tr.RoundTrip(r)
 		if err != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// distant returns the URL of a relay that adds a delay to each round trip to a server. Without a delay there is no relay.
-func distant(b *testing.B, server *url.URL, delay time.Duration) *url.URL {
+// withLatency returns the URL of a relay that adds a delay to each round trip to a server. Without a delay there is no relay.
+func withLatency(b *testing.B, server *url.URL, delay time.Duration) *url.URL {
 	if delay == 0 {
 		return server
 	}
@@ -35,7 +35,7 @@ func distant(b *testing.B, server *url.URL, delay time.Duration) *url.URL {
 				return
 			}
 			context.AfterFunc(ctx, func() { _ = client.Close() })
-			relays.Go(func() { relayLate(client, server.Host, delay) })
+			relays.Go(func() { relayWithDelay(client, server.Host, delay) })
 		}
 	})
 	relay := *server
@@ -43,8 +43,8 @@ func distant(b *testing.B, server *url.URL, delay time.Duration) *url.URL {
 	return &relay
 }
 
-// relayLate serves one connection. Like a network, it delays each packet of the server without holding back the next one.
-func relayLate(client net.Conn, address string, delay time.Duration) {
+// relayWithDelay serves one connection. Like a network, it delays each packet of the server without holding back the next one.
+func relayWithDelay(client net.Conn, address string, delay time.Duration) {
 	var directions sync.WaitGroup
 	defer directions.Wait()
 	defer client.Close()

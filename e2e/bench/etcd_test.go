@@ -30,7 +30,7 @@ type etcd struct {
 
 func startEtcd(b *testing.B) *etcd {
 	b.Helper()
-	leasetest.Needs(b, "etcd", "--version")
+	leasetest.RequireTool(b, "etcd", "--version")
 	transport := &http.Transport{Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	e := &etcd{url: "http://" + harness.FreeAddr(b), client: &http.Client{Transport: transport, Timeout: time.Minute}}
@@ -119,23 +119,23 @@ func etcdMutexes(b *testing.B) lockService {
 	}}
 }
 
-func (s etcdSession) key(target string) []byte { return fmt.Appendf(nil, "%s/%x/", target, s.lease) }
+func (s etcdSession) key(name string) []byte { return fmt.Appendf(nil, "%s/%x/", name, s.lease) }
 
-func (s etcdSession) lock(target string) error {
+func (s etcdSession) lock(name string) error {
 	const ascending, byCreation = 1, 2
-	key := s.key(target)
+	key := s.key(name)
 	neverCreated := protoBytes(1, protoNumber(2, 1), protoBytes(3, key), protoNumber(5, 0))
 	put := protoBytes(2, protoBytes(2, protoBytes(1, key), protoNumber(3, s.lease)))
-	prefix, afterPrefix := protoBytes(1, []byte(target+"/")), protoBytes(2, []byte(target+"0"))
+	prefix, afterPrefix := protoBytes(1, []byte(name+"/")), protoBytes(2, []byte(name+"0"))
 	oldest := protoBytes(2, protoBytes(1, prefix, afterPrefix, protoNumber(3, 1), protoNumber(5, ascending), protoNumber(6, byCreation)))
 	result, err := s.call("KV/Txn", neverCreated, put, oldest)
 	if err == nil && !bytes.Contains(result, key) {
-		return errors.Join(errEtcdLockHeld, s.unlock(target))
+		return errors.Join(errEtcdLockHeld, s.unlock(name))
 	}
 	return err
 }
 
-func (s etcdSession) unlock(target string) error {
-	_, err := s.call("KV/DeleteRange", protoBytes(1, s.key(target)))
+func (s etcdSession) unlock(name string) error {
+	_, err := s.call("KV/DeleteRange", protoBytes(1, s.key(name)))
 	return err
 }

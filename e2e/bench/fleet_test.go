@@ -16,7 +16,7 @@ import (
 type storeUse struct{ scripts, writes, cpuMicros, seconds float64 }
 
 // useDuring measures a Valkey while work runs. It reads the counters over one connection, which adds one write.
-func useDuring(b *testing.B, store *harness.OwnStore, work func()) storeUse {
+func useDuring(b *testing.B, store *harness.DedicatedStore, work func()) storeUse {
 	client, err := store.Client()
 	require.NoError(b, err)
 	defer client.Close()
@@ -28,7 +28,7 @@ func useDuring(b *testing.B, store *harness.OwnStore, work func()) storeUse {
 	before, start := read(), time.Now()
 	work()
 	after := read()
-	growthOf := func(name string) float64 { return figureIn(b, after, name) - figureIn(b, before, name) }
+	growthOf := func(name string) float64 { return parseInfoValue(b, after, name) - parseInfoValue(b, before, name) }
 	return storeUse{
 		scripts:   growthOf("cmdstat_evalsha:calls"),
 		writes:    growthOf("total_writes_processed"),
@@ -63,9 +63,9 @@ func BenchmarkContentionFleet(b *testing.B) {
 }
 
 // measureFreeKeys reports the cost of an idle sidecar, and of a job for which nobody waits. It returns the idle fleet's use.
-func measureFreeKeys(b *testing.B, fleet contender, store *harness.OwnStore) storeUse {
+func measureFreeKeys(b *testing.B, fleet contender, store *harness.DedicatedStore) storeUse {
 	const jobs, twoSweeps = 500, 8750 * time.Millisecond
-	k := fleet.hire(b, crewShape{workers: 1, threads: 1, prefetch: 1})
+	k := fleet.startWorkers(b, poolShape{workers: 1, threads: 1, prefetch: 1})
 	time.Sleep(twoSweeps / 2) // a sidecar's first sweep comes this long after its start
 
 	idle := useDuring(b, store, func() { time.Sleep(twoSweeps) })
@@ -79,10 +79,10 @@ func measureFreeKeys(b *testing.B, fleet contender, store *harness.OwnStore) sto
 }
 
 // measureOneKey lets every sidecar but one wait for a long job, and then run a job of 50 ms.
-func measureOneKey(b *testing.B, fleet contender, store *harness.OwnStore, idle storeUse) {
+func measureOneKey(b *testing.B, fleet contender, store *harness.DedicatedStore, idle storeUse) {
 	const settling, watched = 1500 * time.Millisecond, 4375 * time.Millisecond
 	waiters := len(fleet.entries) - 1
-	k := fleet.hire(b, crewShape{workers: waiters + 1, threads: 1, prefetch: 1})
+	k := fleet.startWorkers(b, poolShape{workers: waiters + 1, threads: 1, prefetch: 1})
 	jobs := schedule{{key: "hot", work: settling + watched + 100*time.Millisecond}}
 	for range waiters {
 		jobs = append(jobs, timedJob{key: "hot", arrives: 300 * time.Millisecond, work: 50 * time.Millisecond})

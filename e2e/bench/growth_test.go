@@ -48,12 +48,12 @@ func growth(b *testing.B, sizes []int, units int, unit string, work func(size, r
 	}
 }
 
-// shipped starts a sidecar as it is shipped.
-func shipped(b *testing.B, w *harness.World, more ...string) *harness.Sidecar {
+// startDefaultSidecar starts a sidecar as it is shipped.
+func startDefaultSidecar(b *testing.B, w *harness.World, more ...string) *harness.Sidecar {
 	b.Helper()
 	plainSidecar(b, w).Stop()
 	s := w.Start("plain", append(more, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s")...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
@@ -61,12 +61,12 @@ func shipped(b *testing.B, w *harness.World, more ...string) *harness.Sidecar {
 func BenchmarkGrowthLeases(b *testing.B) {
 	oneRound(b)
 	w := harness.NewWorld(b)
-	s := shipped(b, w, "FENCERIDER_LEASES_MAX=20000")
-	ask := asker(s)
-	empty, have := resident(b, s.Cmd.Process.Pid), 0
+	s := startDefaultSidecar(b, w, "FENCERIDER_LEASES_MAX=20000")
+	ask := controlClient(s)
+	empty, have := residentMemory(b, s.Cmd.Process.Pid), 0
 	b.ReportMetric(0, "ns/op")
 	for _, size := range []int{1, 100, 1000, 10_000} {
-		side(b, size-have, func(i int) error {
+		runConcurrently(b, size-have, func(i int) error {
 			if code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":"t-%d","ttl_ms":30000}`, have+i)); code != http.StatusOK {
 				return fmt.Errorf("%d %v", code, answer)
 			}
@@ -78,7 +78,7 @@ func BenchmarkGrowthLeases(b *testing.B) {
 		used := cpuTime(b, []int{s.Cmd.Process.Pid}) - before
 		b.ReportMetric(100*used.Seconds()/idleTime.Seconds(), fmt.Sprintf("%%-of-a-core_at_%d", size))
 		b.ReportMetric(float64(used.Microseconds())/idleTime.Seconds()/float64(size), fmt.Sprintf("µs-a-second/lease_at_%d", size))
-		b.ReportMetric((resident(b, s.Cmd.Process.Pid)-empty)*1024/float64(size), fmt.Sprintf("KiB/lease_at_%d", size))
+		b.ReportMetric((residentMemory(b, s.Cmd.Process.Pid)-empty)*1024/float64(size), fmt.Sprintf("KiB/lease_at_%d", size))
 	}
 	s.Stop()
 }
@@ -96,16 +96,16 @@ func publishers(b *testing.B, u *url.URL, n int) []*amqp091.Channel {
 	return out
 }
 
-// via returns the broker's URL with the sidecar's address.
-func via(s *harness.Sidecar) *url.URL {
+// amqpURLOf returns the broker's URL with the sidecar's address.
+func amqpURLOf(s *harness.Sidecar) *url.URL {
 	u := *s.World.AMQP
 	u.Host = s.AMQP
 	return &u
 }
 
-// publishes publishes n messages, divided among the channels, and waits for the confirms. All channels
+// publishMany publishes n messages, divided among the channels, and waits for the confirms. All channels
 // together have one window, so the number of unconfirmed messages is the same at every size.
-func publishes(b *testing.B, chs []*amqp091.Channel, n int, message func(i int) (exchange, key string, p amqp091.Publishing)) {
+func publishMany(b *testing.B, chs []*amqp091.Channel, n int, message func(i int) (exchange, key string, p amqp091.Publishing)) {
 	b.Helper()
 	window := make(chan struct{}, benchWindow)
 	var group sync.WaitGroup
@@ -136,8 +136,8 @@ func publishes(b *testing.B, chs []*amqp091.Channel, n int, message func(i int) 
 	}
 }
 
-// empties purges the queue of a world.
-func empties(w *harness.World, b *testing.B) {
+// purgeQueue purges the queue of a world.
+func purgeQueue(w *harness.World, b *testing.B) {
 	b.Helper()
 	_, err := w.Channel.QueuePurge(w.Queue, false)
 	require.NoError(b, err)
@@ -148,8 +148,8 @@ func empties(w *harness.World, b *testing.B) {
 func BenchmarkGrowthConnections(b *testing.B) {
 	w := harness.NewWorld(b)
 	plainSidecar(b, w).Stop()
-	s := w.Holding("plain", "target", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_AMQP_MAX_CONNECTIONS=2000")
-	growthOfConnections(b, w, via(s))
+	s := w.StartWithLease("plain", "target", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_AMQP_MAX_CONNECTIONS=2000")
+	growthOfConnections(b, w, amqpURLOf(s))
 }
 
 // BenchmarkGrowthConnectionsDirect does the same without a sidecar. It shows what the connections cost RabbitMQ.
@@ -163,8 +163,8 @@ func growthOfConnections(b *testing.B, w *harness.World, at *url.URL) {
 	sizes, n := []int{1, 10, 100, 1000}, 4000
 	chs := publishers(b, at, sizes[len(sizes)-1])
 	growth(b, sizes, n, "message", func(size, _ int) {
-		empties(w, b)
-		publishes(b, chs[:size], n, func(int) (string, string, amqp091.Publishing) { return "", w.Queue, kibibyte })
+		purgeQueue(w, b)
+		publishMany(b, chs[:size], n, func(int) (string, string, amqp091.Publishing) { return "", w.Queue, kibibyte })
 	})
 }
 
@@ -173,11 +173,11 @@ func growthOfConnections(b *testing.B, w *harness.World, at *url.URL) {
 func BenchmarkGrowthMessage(b *testing.B) {
 	w := harness.NewWorld(b)
 	plainSidecar(b, w).Stop()
-	s := w.Holding("plain", "target", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=30s", "FENCERIDER_EFFECT_MAX_BYTES=16777216", "FENCERIDER_LOG_MAX_BYTES=1073741824")
+	s := w.StartWithLease("plain", "target", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=30s", "FENCERIDER_EFFECT_MAX_BYTES=16777216", "FENCERIDER_LOG_MAX_BYTES=1073741824")
 	// The commit log takes 16 MiB for a message with its properties.
 	const most = 15 << 20
 	body := bytes.Repeat([]byte("x"), most)
-	fenced, direct := publishers(b, via(s), 1), publishers(b, w.AMQP, 1)
+	fenced, direct := publishers(b, amqpURLOf(s), 1), publishers(b, w.AMQP, 1)
 	sizes := []int{1 << 10, 64 << 10, 1 << 20, most}
 	message := func(size int) func(int) (string, string, amqp091.Publishing) {
 		return func(int) (string, string, amqp091.Publishing) {
@@ -187,7 +187,7 @@ func BenchmarkGrowthMessage(b *testing.B) {
 	var peers []*peer
 	for _, size := range sizes {
 		for name, chs := range map[string][]*amqp091.Channel{"direct": direct, "sidecar": fenced} {
-			peers = append(peers, &peer{name: fmt.Sprintf("%s_%d", name, size), before: func() { empties(w, b) }, work: func() { publishes(b, chs, most/size, message(size)) }})
+			peers = append(peers, &peer{name: fmt.Sprintf("%s_%d", name, size), before: func() { purgeQueue(w, b) }, work: func() { publishMany(b, chs, most/size, message(size)) }})
 		}
 	}
 	round := 0
@@ -222,15 +222,15 @@ func BenchmarkGrowthLocks(b *testing.B) {
 	require.NoError(b, w.Channel.QueueBind(w.Queue, "#", exchange, false, nil))
 	w.Policy = filepath.Join(b.TempDir(), "policy.yaml")
 	require.NoError(b, os.WriteFile(w.Policy, []byte("version: 1\ndefaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}\nrabbit:\n  rules: [{exchange: "+exchange+", identity: {target_id: '{routing_key}'}}]\n"), 0o600))
-	s := shipped(b, w)
-	ask := asker(s)
+	s := startDefaultSidecar(b, w)
+	ask := controlClient(s)
 	for i := range 64 {
-		acquires(b, ask, fmt.Sprintf("t-%d", i))
+		mustAcquire(b, ask, fmt.Sprintf("t-%d", i))
 	}
-	chs, n := publishers(b, via(s), 1), 4000
+	chs, n := publishers(b, amqpURLOf(s), 1), 4000
 	growth(b, []int{1, 8, 64}, n, "message", func(size, _ int) {
-		empties(w, b)
-		publishes(b, chs, n, func(i int) (string, string, amqp091.Publishing) {
+		purgeQueue(w, b)
+		publishMany(b, chs, n, func(i int) (string, string, amqp091.Publishing) {
 			return exchange, fmt.Sprintf("t-%d", i%size), kibibyte
 		})
 	})
@@ -257,7 +257,7 @@ func BenchmarkGrowthIdentities(b *testing.B) {
 		return err
 	}
 	require.NoError(b, once("pattern"))
-	copies := copier(w, b, harness.Target(b, "pattern"))
+	copies := newLeaseCopier(w, b, harness.Identity(b, "pattern"))
 	known := 1
 	b.ReportMetric(0, "ns/op")
 	var first float64
@@ -265,7 +265,7 @@ func BenchmarkGrowthIdentities(b *testing.B) {
 		copies(size - known)
 		known = size
 		start := time.Now()
-		side(b, n, func(i int) error { return once(fmt.Sprintf("at-%d-%d", size, i)) })
+		runConcurrently(b, n, func(i int) error { return once(fmt.Sprintf("at-%d-%d", size, i)) })
 		each := float64(time.Since(start).Microseconds()) / n
 		if first == 0 {
 			first = each
@@ -288,9 +288,9 @@ func storeMiB(w *harness.World, b *testing.B) float64 {
 	return n / (1 << 20)
 }
 
-// copier returns a function that copies the permanent keys of an identity's lock to n other names.
+// newLeaseCopier returns a function that copies the permanent keys of an identity's lock to n other names.
 // The copies are deleted at the end.
-func copier(w *harness.World, b *testing.B, id leaseclient.Identity) func(n int) {
+func newLeaseCopier(w *harness.World, b *testing.B, id leaseclient.Identity) func(n int) {
 	b.Helper()
 	hash := strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix)
 	keys, err := w.Admin.Do(b.Context(), w.Admin.B().Keys().Pattern("*"+w.Namespace+"*"+hash+"*").Build()).AsStrSlice()

@@ -33,13 +33,13 @@ const (
 type ingestion struct {
 	*harness.World
 	names   starintel.Names
-	store   *harness.OwnStore
+	store   *harness.DedicatedStore
 	sidecar *harness.Sidecar
 }
 
 func newIngestion(b *testing.B, settings ...string) *ingestion {
 	store := harness.NewStore(b)
-	w := store.WorldOf("plain")
+	w := store.WorldWithBuild("plain")
 	names := starintel.Names{Database: w.DB, Unique: w.Queue}
 	b.Cleanup(func() { names.Remove(w.Channel, starintel.IngestQueue) })
 	require.NoError(b, names.Declare(w.Channel, starintel.IngestQueue))
@@ -52,8 +52,8 @@ func newIngestion(b *testing.B, settings ...string) *ingestion {
 		"FENCERIDER_LOG_LEVEL=info", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_SWEEP_INTERVAL=5s")
 	s := w.Prepare(w.Build, nil, []string{"run"}, settings...)
 	s.Cmd.Stderr = nil // the log of 200,000 jobs is too long to keep
-	s.Begin()
-	s.Ready()
+	s.Launch()
+	s.WaitReady()
 	return &ingestion{World: w, names: names, store: store, sidecar: s}
 }
 
@@ -62,22 +62,22 @@ func (in *ingestion) server(couch, amqp string) *starintel.Server {
 	client := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 32}}
 	in.T.Cleanup(client.CloseIdleConnections)
 	return &starintel.Server{
-		Names: in.names, AMQP: harness.Through(in.AMQP, amqp), Prefetch: ingestPrefetch,
-		DB:     starintel.Database{URL: harness.Through(in.Couch.JoinPath(in.DB), couch), HTTP: client},
+		Names: in.names, AMQP: harness.WithHost(in.AMQP, amqp), Prefetch: ingestPrefetch,
+		DB:     starintel.Database{URL: harness.WithHost(in.Couch.JoinPath(in.DB), couch), HTTP: client},
 		Before: func(starintel.Step, string) error { return nil },
 	}
 }
 
 // queue publishes results of 1 KiB for n new documents, with an actor's stamp.
 func (in *ingestion) queue(b *testing.B, n int) {
-	empties(in.World, b)
-	stamp := amqp091.Table{fence.HeaderLockKey: harness.Target(b, "scanned").LockKey(), fence.HeaderToken: "1"}
-	for _, id := range targets(leaseclient.NewID("host"), n) {
+	purgeQueue(in.World, b)
+	stamp := amqp091.Table{fence.HeaderLockKey: harness.Identity(b, "scanned").LockKey(), fence.HeaderToken: "1"}
+	for _, id := range makeKeys(leaseclient.NewID("host"), n) {
 		message := starintel.Message{ID: id, Type: "host", Event: id, Text: strings.Repeat("x", 900)}.Publishing()
 		message.Headers = stamp
 		require.NoError(b, in.Channel.Publish(in.names.Of(starintel.DocumentsExchange), "documents.ingest.host", false, false, message))
 	}
-	leasetest.EventuallyIn(b, time.Minute, "the results are in their queue", func() bool { return in.Waiting(in.names.Of(starintel.IngestQueue.Name)) == n })
+	leasetest.EventuallyIn(b, time.Minute, "the results are in their queue", func() bool { return in.QueueDepth(in.names.Of(starintel.IngestQueue.Name)) == n })
 }
 
 // ingest lets a server handle the n messages in the queue. It fails if one of them needs a retry.
@@ -154,8 +154,8 @@ func BenchmarkIngestionMemory(b *testing.B) {
 			theirs, err := in.Admin.Do(b.Context(), in.Admin.B().Keys().Pattern(leasetest.StarIntelPrefix+":*").Build()).AsStrSlice()
 			require.NoError(b, err)
 			b.ReportMetric(float64(len(theirs)), "keys_of_starintel")
-			b.ReportMetric(float64(in.LastingBytes())/(1<<20), "lasting_MiB")
-			b.ReportMetric(figure(b, in.store, "used_memory")/(1<<20), "used_MiB")
+			b.ReportMetric(float64(in.LongLivedBytes())/(1<<20), "lasting_MiB")
+			b.ReportMetric(infoValue(b, in.store, "used_memory")/(1<<20), "used_MiB")
 			b.ReportMetric(0, "ns/op")
 		})
 	}

@@ -21,12 +21,12 @@ import (
 func jobSidecar(w *harness.World, build string, more ...string) *harness.Sidecar {
 	s := w.Start(build, append(more,
 		"FENCERIDER_LOG_LEVEL=info", "FENCERIDER_ARRIVAL_BOUND=5s", "FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_SWEEP_INTERVAL=5s")...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
-// targets returns the names of n targets.
-func targets(prefix string, n int) []string {
+// makeKeys returns the names of n targets.
+func makeKeys(prefix string, n int) []string {
 	out := make([]string, n)
 	for i := range out {
 		out[i] = fmt.Sprint(prefix, "-", i)
@@ -34,16 +34,16 @@ func targets(prefix string, n int) []string {
 	return out
 }
 
-// figure returns the number that follows a text in a server's INFO.
-func figure(b *testing.B, store *harness.OwnStore, name string) float64 {
+// infoValue returns the number that follows a text in a server's INFO.
+func infoValue(b *testing.B, store *harness.DedicatedStore, name string) float64 {
 	b.Helper()
-	info, err := store.Text("INFO", "everything")
+	info, err := store.DoString("INFO", "everything")
 	require.NoError(b, err)
-	return figureIn(b, info, name)
+	return parseInfoValue(b, info, name)
 }
 
-// figureIn is [figure] for a reply to INFO.
-func figureIn(b *testing.B, info, name string) float64 {
+// parseInfoValue is [infoValue] for a reply to INFO.
+func parseInfoValue(b *testing.B, info, name string) float64 {
 	b.Helper()
 	found := regexp.MustCompile(`(?m)^` + name + `[:=]([0-9.]+)`).FindStringSubmatch(info)
 	if found == nil {
@@ -54,14 +54,14 @@ func figureIn(b *testing.B, info, name string) float64 {
 }
 
 // storeMicros returns the processor time that a server has used.
-func storeMicros(b *testing.B, store *harness.OwnStore) float64 {
-	return 1e6 * (figure(b, store, "used_cpu_user") + figure(b, store, "used_cpu_sys"))
+func storeMicros(b *testing.B, store *harness.DedicatedStore) float64 {
+	return 1e6 * (infoValue(b, store, "used_cpu_user") + infoValue(b, store, "used_cpu_sys"))
 }
 
 // BenchmarkJobs compares whole jobs through a sidecar with the same worker that takes a bare lock for each job,
 // with the floor of the protocol, with a mutex of etcd, with an advisory lock of PostgreSQL, and with a sidecar of the last release.
 func BenchmarkJobs(b *testing.B) {
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.WithJobs()
 	compareJobs(b, w, otherLocks(b), []jobRow{
 		{1, 40, "new", 0}, {1, 40, "known", 0}, {1, 40, "same", 0}, {16, 160, "new", 0}, {16, 160, "known", 0},
@@ -77,7 +77,7 @@ var knownTargets = []jobRow{{1, 40, "known", 0}, {16, 160, "known", 0}}
 
 // BenchmarkJobsWithRetries is [BenchmarkJobs] under the rule that `policy suggest` writes.
 func BenchmarkJobsWithRetries(b *testing.B) {
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.WithJobs("retry_and_reply: with_job")
 	compareJobs(b, w, nil, knownTargets)
 }
@@ -86,7 +86,7 @@ func BenchmarkJobsWithRetries(b *testing.B) {
 func BenchmarkJobsWithReplica(b *testing.B) {
 	store := harness.NewStore(b, "--repl-diskless-sync-delay", "0")
 	addReplica(b, store)
-	w := store.WorldOf("plain")
+	w := store.WorldWithBuild("plain")
 	w.WithJobs()
 	compareJobs(b, w, nil, knownTargets, "FENCERIDER_VALKEY_MIN_REPLICAS=1")
 }
@@ -107,8 +107,8 @@ func (r jobRow) String() string {
 	return name
 }
 
-// working returns a job that waits before its first effect, as it would for another service.
-func working(job harness.Job, work time.Duration) harness.Job {
+// withWorkTime returns a job that waits before its first effect, as it would for another service.
+func withWorkTime(job harness.Job, work time.Duration) harness.Job {
 	return func(before func(effect []byte) error) error {
 		wait := sync.OnceFunc(func() { <-time.After(work) })
 		return job(func(effect []byte) error {
@@ -134,30 +134,30 @@ func compareJobs(b *testing.B, w *harness.World, locks []lockService, rows []job
 			return errors.Join(job(nil), bareUnlock(w, target))
 		}
 		least := w.JobWorker(couch.base, broker.base, row.consumers)
-		least.Around = floor(w)
+		least.Around = withBareLock(w)
 		released, mine := &peer{name: lastRelease, pids: []int{earlier.Cmd.Process.Pid}}, &peer{name: "sidecar", pids: []int{s.Cmd.Process.Pid}}
 		peers, workers := []*peer{{name: "bare-lock"}, {name: "floor"}}, []*harness.JobWorker{bare, least}
 		for _, l := range locks {
 			k := w.JobWorker(w.Couch.Host, w.AMQP.Host, row.consumers)
-			k.Around = l.around(row.consumers)
+			k.Around = l.jobWrapper(row.consumers)
 			peers, workers = append(peers, &peer{name: l.name}), append(workers, k)
 		}
 		peers = append(peers, released, mine)
 		workers = append(workers, w.JobWorker(earlier.Couch, earlier.AMQP, row.consumers), w.JobWorker(s.Couch, s.AMQP, row.consumers))
 		for i, k := range workers {
 			if around := k.Around; row.work > 0 {
-				k.Around = func(target string, job harness.Job) error { return around(target, working(job, row.work)) }
+				k.Around = func(target string, job harness.Job) error { return around(target, withWorkTime(job, row.work)) }
 			}
 			var names []string
 			peers[i].work = func() { k.Work(row.jobs) }
 			peers[i].before = func() {
 				if names == nil || row.kind == "new" {
-					names = targets(leaseclient.NewID("t"), row.jobs)
+					names = makeKeys(leaseclient.NewID("t"), row.jobs)
 				}
 				if row.kind == "same" {
 					names = slices.Repeat(names[:1], row.jobs)
 				}
-				empties(w, b)
+				purgeQueue(w, b)
 				w.QueueJobs(names...)
 			}
 		}
@@ -177,37 +177,37 @@ func compareJobs(b *testing.B, w *harness.World, locks []lockService, rows []job
 // costMeter is a sidecar on a lease store of its own, so that all work of that store is the sidecar's.
 type costMeter struct {
 	*harness.Sidecar
-	store    *harness.OwnStore
+	store    *harness.DedicatedStore
 	requests *atomic.Int64
 }
 
 func newCostMeter(b *testing.B) *costMeter {
 	store := harness.NewStore(b)
-	w := store.WorldOf("plain")
+	w := store.WorldWithBuild("plain")
 	w.WithJobs()
-	setting, requests := w.CountRegistry()
+	setting, requests := w.CountRegistryRequests()
 	return &costMeter{Sidecar: jobSidecar(w, w.Build, setting), store: store, requests: requests}
 }
 
 // counters returns what has been used so far, by the name of the figure.
 func (m *costMeter) counters(b *testing.B) map[string]float64 {
 	return map[string]float64{
-		"script_calls": figure(b, m.store, "cmdstat_evalsha:calls"), "registry_requests": float64(m.requests.Load()),
-		"log_bytes": figure(b, m.store, "aof_current_size"), "store_cpu_µs": storeMicros(b, m.store),
+		"script_calls": infoValue(b, m.store, "cmdstat_evalsha:calls"), "registry_requests": float64(m.requests.Load()),
+		"log_bytes": infoValue(b, m.store, "aof_current_size"), "store_cpu_µs": storeMicros(b, m.store),
 		"sidecar_cpu_µs": float64(cpuTime(b, []int{m.Cmd.Process.Pid}).Microseconds()),
 	}
 }
 
 // work does a job for each target, and adds what they have used to the sums.
 func (m *costMeter) work(b *testing.B, k *harness.JobWorker, names []string, sums map[string]float64) {
-	empties(m.World, b)
+	purgeQueue(m.World, b)
 	m.World.QueueJobs(names...)
 	before := m.counters(b)
 	k.Work(len(names))
 	for name, after := range m.counters(b) {
 		sums[name] += after - before[name]
 	}
-	m.World.Released(names...)
+	m.World.WaitForRelease(names...)
 }
 
 // BenchmarkJobCost counts what a job asks of the lease store and of the registry, and what it leaves in the store.
@@ -219,14 +219,14 @@ func BenchmarkJobCost(b *testing.B) {
 		k := m.World.JobWorker(m.Couch, m.AMQP, consumers)
 		for _, kind := range []string{"new", "known"} {
 			b.Run(fmt.Sprintf("consumers=%d/targets=%s", consumers, kind), func(b *testing.B) {
-				names := targets(leaseclient.NewID("t"), jobs)
+				names := makeKeys(leaseclient.NewID("t"), jobs)
 				used := map[string]float64{}
 				m.work(b, k, names, used)
 				clear(used)
-				lasting := m.World.LastingBytes()
+				lasting := m.World.LongLivedBytes()
 				for b.Loop() {
 					if kind == "new" {
-						names = targets(leaseclient.NewID("t"), jobs)
+						names = makeKeys(leaseclient.NewID("t"), jobs)
 					}
 					m.work(b, k, names, used)
 				}
@@ -234,7 +234,7 @@ func BenchmarkJobCost(b *testing.B) {
 				for name := range used {
 					b.ReportMetric(used[name]/all, name+"/job")
 				}
-				b.ReportMetric(float64(m.World.LastingBytes()-lasting)/all, "lasting_bytes/job")
+				b.ReportMetric(float64(m.World.LongLivedBytes()-lasting)/all, "lasting_bytes/job")
 			})
 		}
 	}
@@ -243,12 +243,12 @@ func BenchmarkJobCost(b *testing.B) {
 // BenchmarkJobCluster measures the processor time of each node of a Valkey Cluster for whole jobs.
 func BenchmarkJobCluster(b *testing.B) {
 	nodes := harness.NewCluster(b)
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.Valkey = nodes.URL()
-	harness.Must(b, w.Command(nil, "init"))
+	harness.MustRun(b, w.Command(nil, "init"))
 	w.WithJobs()
 	s := jobSidecar(w, w.Build)
-	k, names := w.JobWorker(s.Couch, s.AMQP, 16), targets("t", 160)
+	k, names := w.JobWorker(s.Couch, s.AMQP, 16), makeKeys("t", 160)
 	w.QueueJobs(names...)
 	k.Work(len(names))
 	var before []float64

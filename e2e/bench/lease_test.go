@@ -20,8 +20,8 @@ var (
 	bareRelease = valkey.NewLuaScript(`if redis.call("GET", KEYS[1]) == ARGV[1] then return redis.call("DEL", KEYS[1]) end return 0`)
 )
 
-// side runs do n times, on benchConns connections.
-func side(b *testing.B, n int, do func(i int) error) {
+// runConcurrently runs do n times, on benchConns connections.
+func runConcurrently(b *testing.B, n int, do func(i int) error) {
 	b.Helper()
 	var group sync.WaitGroup
 	work := make(chan int)
@@ -45,7 +45,7 @@ func side(b *testing.B, n int, do func(i int) error) {
 func leaseRequest(b *testing.B, name string) leaseclient.AcquireRequest {
 	b.Helper()
 	return leaseclient.AcquireRequest{
-		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}, Identity: harness.Target(b, name),
+		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}, Identity: harness.Identity(b, name),
 		Owner: leaseclient.Owner{PrincipalID: "bench", ClientID: "bench", CredentialID: "bench", InstanceID: "bench"},
 		TTL:   30 * time.Second, MaxLifetime: time.Hour, ExecutionID: "e", JobID: "j", TraceID: "t",
 	}
@@ -57,7 +57,7 @@ func BenchmarkLeaseAcquireRelease(b *testing.B) {
 	w := harness.NewWorld(b)
 	const n = 500
 	rounds(b, []*peer{{name: "bare-key"}, {name: "lease"}}, n, "lease", func(p *peer, round int) {
-		side(b, n, func(i int) error {
+		runConcurrently(b, n, func(i int) error {
 			name, ctx := fmt.Sprintf("t-%d", i), context.Background()
 			if p.name == "bare-key" {
 				key := w.Namespace + ":bare:" + name
@@ -84,7 +84,7 @@ func BenchmarkLeaseRenew(b *testing.B) {
 	w := harness.NewWorld(b)
 	const n = 500
 	held := make([]leaseclient.Lease, n)
-	side(b, n, func(i int) error {
+	runConcurrently(b, n, func(i int) error {
 		name := fmt.Sprintf("t-%d", i)
 		a, err := w.Store.Acquire(context.Background(), leaseRequest(b, name))
 		if err != nil {
@@ -94,7 +94,7 @@ func BenchmarkLeaseRenew(b *testing.B) {
 		return w.Admin.Do(context.Background(), w.Admin.B().Set().Key(w.Namespace+":bare:"+name).Value(name).PxMilliseconds(600_000).Build()).Error()
 	})
 	rounds(b, []*peer{{name: "bare-key"}, {name: "lease"}}, n, "renewal", func(p *peer, _ int) {
-		side(b, n, func(i int) error {
+		runConcurrently(b, n, func(i int) error {
 			name, ctx := fmt.Sprintf("t-%d", i), context.Background()
 			if p.name == "bare-key" {
 				return bareRenew.Exec(ctx, w.Admin, []string{w.Namespace + ":bare:" + name}, []string{name, "600000"}).Error()

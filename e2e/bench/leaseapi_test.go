@@ -11,16 +11,16 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// pairsOf returns a function that acquires and releases a target over a sidecar's control socket.
-func pairsOf(s *harness.Sidecar) func(target string) error {
-	ask := asker(s)
-	return func(target string) error {
-		code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, target))
+// acquireReleaseFunc returns a function that acquires and releases a target over a sidecar's control socket.
+func acquireReleaseFunc(s *harness.Sidecar) func(key string) error {
+	ask := controlClient(s)
+	return func(key string) error {
+		code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, key))
 		if l, ok := answer["lease"].(map[string]any); ok {
 			code, answer = ask("/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, l["lease_id"]))
 		}
 		if code != http.StatusOK {
-			return fmt.Errorf("%s is answered %d %v", target, code, answer)
+			return fmt.Errorf("%s is answered %d %v", key, code, answer)
 		}
 		return nil
 	}
@@ -42,7 +42,7 @@ func BenchmarkLeaseAPI(b *testing.B) {
 		b.Run(kind, func(b *testing.B) {
 			w := harness.NewWorld(b)
 			earlier, s := jobSidecar(w, lastRelease), jobSidecar(w, "plain")
-			pair := map[string]func(string) error{"etcd": startEtcd(b).pair, lastRelease: pairsOf(earlier), "sidecar": pairsOf(s)}
+			pair := map[string]func(string) error{"etcd": startEtcd(b).pair, lastRelease: acquireReleaseFunc(earlier), "sidecar": acquireReleaseFunc(s)}
 			peers := []*peer{{name: "etcd"}, {name: lastRelease, pids: []int{earlier.Cmd.Process.Pid}}, {name: "sidecar", pids: []int{s.Cmd.Process.Pid}}}
 			work := func(p *peer, round int) {
 				if kind == "known" {
@@ -50,7 +50,7 @@ func BenchmarkLeaseAPI(b *testing.B) {
 				}
 				var group errgroup.Group
 				group.SetLimit(clients)
-				for _, target := range targets(fmt.Sprint(p.name, "-", round), n) {
+				for _, target := range makeKeys(fmt.Sprint(p.name, "-", round), n) {
 					group.Go(func() error { return pair[p.name](target) })
 				}
 				require.NoError(b, group.Wait())

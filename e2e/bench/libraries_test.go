@@ -21,14 +21,14 @@ func BenchmarkLibraries(b *testing.B) {
 				peers := []*peer{shortJobs(b, library, "plain", "plain", "WORKER_PLAIN=1"), shortJobs(b, library, "library", "plain")}
 				rounds(b, peers, libraryJobs, "job", func(p *peer, _ int) { p.work() })
 			})
-			b.Run("revocation", func(b *testing.B) { hearsRevocation(b, library) })
+			b.Run("revocation", func(b *testing.B) { measureRevocationLatency(b, library) })
 		})
 	}
 }
 
 // BenchmarkReleaseTasks compares short Celery tasks with those under the last release's library and sidecar.
 func BenchmarkReleaseTasks(b *testing.B) {
-	released := harness.InstallLibraryOf(b, "Celery", harness.ReleasedSource(b, lastRelease))
+	released := harness.InstallLibraryFrom(b, "Celery", harness.ReleasedSource(b, lastRelease))
 	peers := []*peer{
 		shortJobs(b, released, lastRelease, lastRelease),
 		shortJobs(b, harness.InstallLibrary(b, "Celery"), "library", "plain"),
@@ -40,7 +40,7 @@ func BenchmarkReleaseTasks(b *testing.B) {
 const libraryJobs = 40
 
 func libraryWorker(b *testing.B, library harness.Library, build string, env ...string) (*harness.World, *harness.LibraryWorker) {
-	w := harness.NewWorldOf(b, build)
+	w := harness.NewWorldWithBuild(b, build)
 	w.WithLibraryJobs(harness.LibraryPolicy{}, nil)
 	s := jobSidecar(w, w.Build, "FENCERIDER_LEND_PAUSE=1s")
 	return w, library.Start(w, append(s.WorkerEnv(), env...)...)
@@ -52,29 +52,29 @@ func shortJobs(b *testing.B, library harness.Library, name, build string, env ..
 	results, err := w.Channel.Consume(w.Queue, "", true, false, false, false, nil)
 	require.NoError(b, err)
 	p := &peer{name: name, work: func() {
-		for _, target := range targets("t", libraryJobs) {
+		for _, target := range makeKeys("t", libraryJobs) {
 			worker.Send(harness.LibraryJob{Target: target})
 		}
 		for range libraryJobs {
-			harness.Next(b, "a result", results)
+			harness.Receive(b, "a result", results)
 		}
 	}}
 	p.work()
 	return p
 }
 
-// hearsRevocation measures from the operator's first request to Valkey until the job says that it is cancelled.
-func hearsRevocation(b *testing.B, library harness.Library) {
+// measureRevocationLatency measures from the operator's first request to Valkey until the job says that it is cancelled.
+func measureRevocationLatency(b *testing.B, library harness.Library) {
 	w, worker := libraryWorker(b, library, "plain")
 	var took []time.Duration
 	for b.Loop() {
 		target := fmt.Sprint("t", len(took))
-		next := worker.Direct(harness.LibraryJob{Target: target})
+		next := worker.SendControlled(harness.LibraryJob{Target: target})
 		run := next()
 		var start time.Time
-		run.CancelledBy(func() {
+		run.RequireInterruptedBy(func() {
 			start = time.Now()
-			w.Take(harness.Target(b, target), leaseclient.StateRevoked)
+			w.InvalidateLease(harness.Identity(b, target), leaseclient.StateRevoked)
 		})
 		took = append(took, time.Since(start))
 		run.End()

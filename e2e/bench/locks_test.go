@@ -31,19 +31,19 @@ func (l lockService) requireExclusion(b *testing.B) {
 	require.NoError(b, other.lock("contested"), l.name)
 }
 
-// around returns a function that runs each job under its target's lock, with a session for each consumer.
-func (l lockService) around(consumers int) func(target string, job harness.Job) error {
+// jobWrapper returns a function that runs each job under its target's lock, with a session for each consumer.
+func (l lockService) jobWrapper(consumers int) func(key string, job harness.Job) error {
 	idle := make(chan lockSession, consumers)
 	for range consumers {
 		idle <- l.open()
 	}
-	return func(target string, job harness.Job) error {
+	return func(key string, job harness.Job) error {
 		s := <-idle
 		defer func() { idle <- s }()
-		if err := s.lock(target); err != nil {
+		if err := s.lock(key); err != nil {
 			return err
 		}
-		return errors.Join(job(nil), s.unlock(target))
+		return errors.Join(job(nil), s.unlock(key))
 	}
 }
 

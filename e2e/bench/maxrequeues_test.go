@@ -13,7 +13,7 @@ import (
 // BenchmarkMaxRequeues compares the sidecar's CPU time for a healthy job under a rule with max_requeues and under one without.
 func BenchmarkMaxRequeues(b *testing.B) {
 	const jobs, field = 200, "max_requeues: 5"
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.WithJobs(field)
 	limited, err := os.ReadFile(w.Policy)
 	require.NoError(b, err)
@@ -23,7 +23,7 @@ func BenchmarkMaxRequeues(b *testing.B) {
 	for i, file := range []string{unlimited, w.Policy} {
 		s := jobSidecar(w, w.Build, "FENCERIDER_POLICY_FILE="+file)
 		peers[i].pids = []int{s.Cmd.Process.Pid}
-		peers[i].work = rival{Sidecar: s}.doesJobs(peers[i], 8, jobs)
+		peers[i].work = comparedSidecar{Sidecar: s}.jobRunner(peers[i], 8, jobs)
 	}
 
 	rounds(b, peers, jobs, "job", func(p *peer, _ int) { p.work() })

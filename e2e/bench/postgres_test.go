@@ -63,20 +63,20 @@ func (s *postgresSession) exchange(kind, body string) (row []byte, err error) {
 }
 
 // advisory calls a function of advisory locks for a target, and demands that it returns true.
-func (s *postgresSession) advisory(function, target string) error {
-	row, err := s.exchange("Q", fmt.Sprintf("select %s(hashtextextended('%s', 0))\x00", function, target))
+func (s *postgresSession) advisory(function, key string) error {
+	row, err := s.exchange("Q", fmt.Sprintf("select %s(hashtextextended('%s', 0))\x00", function, key))
 	if err == nil && !bytes.HasSuffix(row, []byte("t")) {
-		return errors.New(function + " returns false for " + target)
+		return errors.New(function + " returns false for " + key)
 	}
 	return err
 }
 
-func (s *postgresSession) lock(target string) error {
-	return s.advisory("pg_try_advisory_lock", target)
+func (s *postgresSession) lock(key string) error {
+	return s.advisory("pg_try_advisory_lock", key)
 }
 
-func (s *postgresSession) unlock(target string) error {
-	return s.advisory("pg_advisory_unlock", target)
+func (s *postgresSession) unlock(key string) error {
+	return s.advisory("pg_advisory_unlock", key)
 }
 
 // advisoryLocks starts PostgreSQL. Each session is a connection, and its locks are advisory locks.

@@ -70,7 +70,7 @@ func benchmarkRestart(b *testing.B) {
 	oneRound(b)
 	b.ReportMetric(0, "ns/op")
 	direct, p := newPressure(b, "plain"), newPressure(b, "plain")
-	directly, behind := direct.restart(direct.w.AMQP), p.restart(via(p.sidecar))
+	directly, behind := direct.restart(direct.w.AMQP), p.restart(amqpURLOf(p.sidecar))
 	b.ReportMetric(float64(directly.Milliseconds()), "direct_ms")
 	b.ReportMetric(float64(behind.Milliseconds()), "sidecar_ms")
 	b.ReportMetric(float64((behind - directly).Milliseconds()), "more_ms")
@@ -98,7 +98,7 @@ rabbit:
 	if build == lastRelease {
 		p.patience = releasePatience
 	}
-	p.channel = channelOf(b, via(p.sidecar))
+	p.channel = channelOf(b, amqpURLOf(p.sidecar))
 	b.Cleanup(p.kill)
 	return p
 }
@@ -114,7 +114,7 @@ func (p *pressure) send(n, keys, size int) {
 		body := fmt.Appendf(nil, `{"key": "k%d", "n": %d, "lines": [%s{}]}`, i%keys, i, records)
 		require.NoError(p.b, p.w.Channel.Publish("", p.w.Queue, false, false, amqp091.Publishing{Body: body}))
 	}
-	leasetest.EventuallyIn(p.b, time.Minute, "the jobs are in their queue", func() bool { return p.w.Waiting(p.w.Queue) == n })
+	leasetest.EventuallyIn(p.b, time.Minute, "the jobs are in their queue", func() bool { return p.w.QueueDepth(p.w.Queue) == n })
 }
 
 func (p *pressure) consume(prefetch int) (err error) {
@@ -164,7 +164,7 @@ func (p *pressure) backlog(prefetch int) (time.Duration, error) {
 // restart has a worker fetch the whole backlog, and close its connection. It returns how long the next worker waits for its
 // first job, once the backlog is in its queue again.
 func (p *pressure) restart(broker *url.URL) time.Duration {
-	queued := func(n int) func() bool { return func() bool { return p.w.Waiting(p.w.Queue) == n } }
+	queued := func(n int) func() bool { return func() bool { return p.w.QueueDepth(p.w.Queue) == n } }
 	start := func() *amqp091.Connection {
 		conn, err := amqp091.Dial(broker.String())
 		require.NoError(p.b, err)
@@ -196,7 +196,7 @@ func (p *pressure) handout(keys int) (time.Duration, error) {
 // connections gives the worker further connections, which do nothing.
 func (p *pressure) connections(n int) (time.Duration, error) {
 	for range n - 1 {
-		channelOf(p.b, via(p.sidecar))
+		channelOf(p.b, amqpURLOf(p.sidecar))
 	}
 	p.send(pressureJobs, pressureJobs, 0)
 	return p.work(pressureJobs, 1, true)

@@ -35,7 +35,7 @@ const (
 // haproxy starts a proxy that only passes bytes on. No proxy can be much faster.
 func haproxy(b *testing.B, to string) peer {
 	b.Helper()
-	leasetest.Needs(b, "/usr/sbin/haproxy", "-v")
+	leasetest.RequireTool(b, "/usr/sbin/haproxy", "-v")
 	addr := harness.FreeAddr(b)
 	file := filepath.Join(b.TempDir(), "haproxy.cfg")
 	conf := fmt.Sprintf("global\n  nbthread 2\ndefaults\n  mode tcp\n  timeout connect 5s\n  timeout client 60s\n  timeout server 60s\nlisten broker\n  bind %s\n  server one %s\n", addr, to)
@@ -107,7 +107,7 @@ func newRabbitBench(b *testing.B, confirms bool, names ...string) *rabbitBench {
 			proxy := haproxy(b, w.AMQP.Host)
 			p.base, p.pids = proxy.base, proxy.pids
 		case "check":
-			k.check = checks(w, b)
+			k.check = leaseChecker(w, b)
 		case lastRelease:
 			earlier := releasedSidecar(w)
 			p.base, p.pids = earlier.AMQP, []int{earlier.Cmd.Process.Pid}
@@ -138,8 +138,8 @@ func channelOf(b *testing.B, u *url.URL) *amqp091.Channel {
 	return ch
 }
 
-// checks returns a function that asks the lease store whether the lease is held.
-func checks(w *harness.World, b *testing.B) func() error {
+// leaseChecker returns a function that asks the lease store whether the lease is held.
+func leaseChecker(w *harness.World, b *testing.B) func() error {
 	key := activeKey(w)
 	id, err := w.Admin.Do(b.Context(), w.Admin.B().Hget().Key(key).Field("lease_id").Build()).ToString()
 	require.NoError(b, err)

@@ -21,9 +21,9 @@ import (
 // time with that in the last release without records, and has some per cent of noise. record_% times the record's own steps.
 func BenchmarkRecords(b *testing.B) {
 	const batches, perBatch = 8, 64
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.WithJobs()
-	names := targets("t", perBatch)
+	names := makeKeys("t", perBatch)
 	var sidecars []*harness.Sidecar
 	var workers []*harness.JobWorker
 	for _, build := range []string{"plain", harness.LastWithoutJournal} {
@@ -72,21 +72,21 @@ func (noLeases) SaveJobs(map[uint64]*state.Job) error { return nil }
 // the table, the metrics and the journal. Other processes do not add to that time.
 func cpuOfARecord(b *testing.B) time.Duration {
 	const runs = 500_000
-	metrics := proxy.NewMetrics("bench").Runs
+	metrics := proxy.NewMetrics("bench").Attempts
 	writer := journal.NewWriter(journal.Options{})
-	table := jobs.New(jobs.Options{Pool: noLeases{}, OnRun: func(r jobs.Record) {
+	table := jobs.New(jobs.Options{Pool: noLeases{}, OnRecord: func(r jobs.Record) {
 		r.Token = 7 // a job with a lease has a wait, too
-		writer.AddTime(metrics.Count(r), r)
+		writer.AddDuration(metrics.Observe(r), r)
 		writer.Add(r)
 	}})
 	defer table.Close()
-	names := &fence.NameWatch{Logger: zap.NewNop(), KindOf: table.KindInHand}
+	names := &fence.LeaseIDMonitor{Logger: zap.NewNop(), KindOf: table.KindAtWorker}
 	job := jobs.UnleasedJob{Kind: "tasks.ship", Answer: func() jobs.Outcome { return jobs.Acknowledged }}
 
 	before := cpuTime(b, []int{os.Getpid()})
 	for range runs {
 		end := table.AddUnleased(job)
-		names.NoteUnnamed(fence.UnnamedSource{Adapter: fence.AdapterCouch, Place: "orders"}, leaseclient.Identity{}, false)
+		names.RecordMissingID(fence.MissingIDSource{Adapter: fence.AdapterCouch, Place: "orders"}, leaseclient.Identity{}, false)
 		end(true)
 	}
 	return (cpuTime(b, []int{os.Getpid()}) - before) / runs

@@ -30,7 +30,7 @@ func sizesOf(w *harness.World) registrySizes {
 // revisions as the database's _revs_limit says, and writes all of them with each change.
 func BenchmarkJobRegistry(b *testing.B) {
 	const earlier, jobs = 1000, 40
-	id := harness.Target(b, "busy")
+	id := harness.Identity(b, "busy")
 	var peers []*peer
 	figures := map[string]float64{}
 	for _, limit := range []int{1000, 20} {

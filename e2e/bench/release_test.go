@@ -15,36 +15,36 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// rival is a sidecar of a comparison with the last release.
-type rival struct {
+// comparedSidecar is a sidecar of a comparison with the last release.
+type comparedSidecar struct {
 	*harness.Sidecar
 	ask func(path, body string) (int, map[string]any)
 }
 
 // againstRelease runs n units of work at a sidecar of the last release and at the present one, in alternating rounds. prepare
 // returns a peer's work, and may set its function before.
-func againstRelease(b *testing.B, n int, unit string, prepare func(r rival, p *peer) func()) {
+func againstRelease(b *testing.B, n int, unit string, prepare func(r comparedSidecar, p *peer) func()) {
 	b.Helper()
-	w := harness.NewWorldOf(b, "plain")
+	w := harness.NewWorldWithBuild(b, "plain")
 	w.WithJobs()
 	peers := []*peer{{name: lastRelease}, {name: "sidecar"}}
 	for i, build := range []string{lastRelease, w.Build} {
 		s := jobSidecar(w, build)
 		peers[i].pids = []int{s.Cmd.Process.Pid}
-		peers[i].work = prepare(rival{Sidecar: s, ask: asker(s)}, peers[i])
+		peers[i].work = prepare(comparedSidecar{Sidecar: s, ask: controlClient(s)}, peers[i])
 	}
 	rounds(b, peers, n, unit, func(p *peer, _ int) { p.work() })
 	b.ReportMetric(peers[1].cpu.Seconds()/peers[0].cpu.Seconds(), "sidecar_cpu_of_"+lastRelease)
 }
 
-// doesJobs returns the work of n short jobs, which are queued before each round.
-func (r rival) doesJobs(p *peer, consumers, n int) func() {
+// jobRunner returns the work of n short jobs, which are queued before each round.
+func (r comparedSidecar) jobRunner(p *peer, consumers, n int) func() {
 	w := r.World
 	k := w.JobWorker(r.Couch, r.AMQP, consumers)
 	p.before = func() {
 		_, err := w.Channel.QueuePurge(w.Queue, false)
 		require.NoError(w.T, err)
-		w.QueueJobs(targets("t", n)...)
+		w.QueueJobs(makeKeys("t", n)...)
 	}
 	p.before()
 	k.Work(n)
@@ -55,7 +55,7 @@ func (r rival) doesJobs(p *peer, consumers, n int) func() {
 func BenchmarkReleaseJobs(b *testing.B) {
 	for _, row := range []jobRow{{1, 150, "known", 0}, {16, 400, "known", 0}} {
 		b.Run(row.String(), func(b *testing.B) {
-			againstRelease(b, row.jobs, "job", func(r rival, p *peer) func() { return r.doesJobs(p, row.consumers, row.jobs) })
+			againstRelease(b, row.jobs, "job", func(r comparedSidecar, p *peer) func() { return r.jobRunner(p, row.consumers, row.jobs) })
 		})
 	}
 }
@@ -63,8 +63,8 @@ func BenchmarkReleaseJobs(b *testing.B) {
 // BenchmarkReleaseBurst gives 64 consumers a burst of jobs, after a quiet minute of both sidecars.
 func BenchmarkReleaseBurst(b *testing.B) {
 	const jobs = 256
-	againstRelease(b, jobs, "job", func(r rival, p *peer) func() {
-		work := r.doesJobs(p, 64, jobs)
+	againstRelease(b, jobs, "job", func(r comparedSidecar, p *peer) func() {
+		work := r.jobRunner(p, 64, jobs)
 		queue := p.before
 		p.before = func() {
 			<-time.After(30 * time.Second) // the other sidecar's turn is the other half
@@ -77,19 +77,19 @@ func BenchmarkReleaseBurst(b *testing.B) {
 // BenchmarkReleaseRevocation measures the time from a revocation to the worker's event.
 func BenchmarkReleaseRevocation(b *testing.B) {
 	const n = 40
-	againstRelease(b, n, "revocation", func(r rival, p *peer) func() {
+	againstRelease(b, n, "revocation", func(r comparedSidecar, p *peer) func() {
 		events := r.Events()
-		names := targets(p.name, n)
+		names := makeKeys(p.name, n)
 		p.before = func() {
-			names = targets(leaseclient.NewID("t"), n)
+			names = makeKeys(leaseclient.NewID("t"), n)
 			for _, name := range names {
-				acquires(b, r.ask, name)
+				mustAcquire(b, r.ask, name)
 			}
 		}
 		return func() {
 			for _, name := range names {
-				r.World.Take(harness.Target(b, name), leaseclient.StateRevoked)
-				harness.Until(b, events, "lease_lost")
+				r.World.InvalidateLease(harness.Identity(b, name), leaseclient.StateRevoked)
+				harness.WaitForEvent(b, events, "lease_lost")
 			}
 		}
 	})
@@ -104,13 +104,13 @@ func BenchmarkReleaseBesideLargeWrites(b *testing.B) {
 			_, err := send(http.MethodPut, "/"+id, body, http.StatusCreated)
 			return err
 		},
-		"attachment=64MiB": attaches(strings.Repeat("x", 64<<20)),
+		"attachment=64MiB": attachmentWriter(strings.Repeat("x", 64<<20)),
 	} {
 		b.Run(name, func(b *testing.B) {
 			renewals := map[string][]time.Duration{}
-			againstRelease(b, jobs, "job", func(r rival, p *peer) func() {
-				work := r.doesJobs(p, 1, jobs)
-				return func() { renewals[p.name] = append(renewals[p.name], r.beside(b, write, work)...) }
+			againstRelease(b, jobs, "job", func(r comparedSidecar, p *peer) func() {
+				work := r.jobRunner(p, 1, jobs)
+				return func() { renewals[p.name] = append(renewals[p.name], r.whileWriting(b, write, work)...) }
 			})
 			for name, all := range renewals {
 				slices.Sort(all)
@@ -121,23 +121,23 @@ func BenchmarkReleaseBesideLargeWrites(b *testing.B) {
 	}
 }
 
-// attaches returns a write that creates a document of the target "large", and adds an attachment.
-func attaches(content string) func(send sender, id string) error {
+// attachmentWriter returns a write that creates a document of the target "large", and adds an attachment.
+func attachmentWriter(content string) func(send sender, id string) error {
 	return func(send sender, id string) error {
 		created, err := send(http.MethodPut, "/"+id, `{"target":"large"}`, http.StatusCreated)
 		if err != nil {
 			return err
 		}
-		rev := harness.Answer{Body: string(created)}.JSON()["rev"]
+		rev := harness.Response{Body: string(created)}.JSON()["rev"]
 		_, err = send(http.MethodPut, fmt.Sprintf("/%s/file?rev=%s", id, rev), content, http.StatusCreated)
 		return err
 	}
 }
 
-// beside does some work beside a series of writes, and returns the times of the renewals of their lease meanwhile.
-func (r rival) beside(b *testing.B, write func(send sender, id string) error, work func()) (renewals []time.Duration) {
+// whileWriting does some work beside a series of writes, and returns the times of the renewals of their lease meanwhile.
+func (r comparedSidecar) whileWriting(b *testing.B, write func(send sender, id string) error, work func()) (renewals []time.Duration) {
 	b.Helper()
-	lease := fmt.Sprintf(`{"lease_id":%q}`, acquires(b, r.ask, "large")["lease_id"])
+	lease := fmt.Sprintf(`{"lease_id":%q}`, mustAcquire(b, r.ask, "large")["lease_id"])
 	done := make(chan struct{})
 	lasts := func(pause time.Duration) bool {
 		select {

@@ -25,11 +25,11 @@ func BenchmarkResend(b *testing.B) {
 				d.Fill(jobs, func(_ int, job *amqp091.Publishing) { job.Body = make([]byte, 1000) })
 				resend := d.Command("resend")
 				if backend == "rabbitmqctl" {
-					resend = d.Look(services, "resend")
+					resend = d.RabbitmqctlCommand(services, "resend")
 				}
 				b.StartTimer()
 
-				harness.Must(b, resend)
+				harness.MustRun(b, resend)
 			}
 			b.ReportMetric(float64(b.N*jobs)/b.Elapsed().Seconds(), "jobs/s")
 		})
@@ -42,12 +42,12 @@ func BenchmarkListLetters(b *testing.B) {
 	for _, letters := range []int{1000, 10_000} {
 		b.Run(strconv.Itoa(letters), func(b *testing.B) {
 			d := harness.NewDeadLetters(b, harness.NewWorld(b), nil)
-			d.AllowLooks(services)
+			d.AllowScans(services)
 			d.Fill(letters, func(_ int, job *amqp091.Publishing) { job.Body = make([]byte, 1000) })
-			harness.Built(b, "plain")
+			harness.Binary(b, "plain")
 
 			for b.Loop() {
-				harness.Must(b, d.Look(services, "list"))
+				harness.MustRun(b, d.RabbitmqctlCommand(services, "list"))
 			}
 			b.ReportMetric(float64(b.N*letters)/b.Elapsed().Seconds(), "letters/s")
 		})
@@ -57,12 +57,12 @@ func BenchmarkListLetters(b *testing.B) {
 // BenchmarkHostedLetters lists 10,000 such letters through the management API, and sends half of them again.
 func BenchmarkHostedLetters(b *testing.B) {
 	const letters = 10_000
-	broker, management := harness.NewManagedBroker(b, "")
+	broker, management := harness.NewBrokerWithManagementAPI(b, "")
 	w := harness.NewWorld(b)
-	w.On(broker)
+	w.UseBroker(broker)
 	d := harness.NewDeadLetters(b, w, nil)
-	d.AllowLooks(broker.Dir())
-	harness.Built(b, "plain")
+	d.AllowScans(broker.Dir())
+	harness.Binary(b, "plain")
 	fill := func() {
 		_, err := d.Channel.QueuePurge(d.Dead, false)
 		require.NoError(b, err)
@@ -79,7 +79,7 @@ func BenchmarkHostedLetters(b *testing.B) {
 				fill()
 				b.StartTimer()
 
-				harness.Must(b, d.Hosted(management, words[0], words[1:]...))
+				harness.MustRun(b, d.ManagementAPICommand(management, words[0], words[1:]...))
 			}
 		})
 	}

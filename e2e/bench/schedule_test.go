@@ -36,7 +36,7 @@ const (
 
 // distinctJobs returns jobs that have a key each, and arrive at once.
 func distinctJobs(n int, work time.Duration) (jobs schedule) {
-	for _, key := range targets("distinct", n) {
+	for _, key := range makeKeys("distinct", n) {
 		jobs = append(jobs, timedJob{key: key, work: work})
 	}
 	return jobs
@@ -74,11 +74,11 @@ func backlogJobs(r *rand.Rand) schedule {
 
 // burstyJobs returns jobs of distinct keys that arrive at random, and three bursts among them.
 func burstyJobs(r *rand.Rand) (jobs schedule) {
-	for _, key := range targets("calm", roundJobs/2) {
+	for _, key := range makeKeys("calm", roundJobs/2) {
 		jobs = append(jobs, randomJob(r, key, upTo(r, arrivalTime)))
 	}
 	arrives := 250 * time.Millisecond
-	for _, key := range targets("burst", 3) {
+	for _, key := range makeKeys("burst", 3) {
 		for range burstJobs {
 			jobs = append(jobs, randomJob(r, key, arrives))
 		}

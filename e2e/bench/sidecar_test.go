@@ -20,8 +20,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// resident returns the resident memory of a process, in MiB.
-func resident(b *testing.B, pid int) float64 {
+// residentMemory returns the resident memory of a process, in MiB.
+func residentMemory(b *testing.B, pid int) float64 {
 	b.Helper()
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	require.NoError(b, err)
@@ -48,9 +48,9 @@ func millis(b *testing.B, d time.Duration, unit string) {
 	b.ReportMetric(float64(d.Microseconds())/1000, unit)
 }
 
-// asker returns a function that sends requests to the control socket and reuses its connections.
-func asker(s *harness.Sidecar) func(path, body string) (int, map[string]any) {
-	tr := s.Socket()
+// controlClient returns a function that sends requests to the control socket and reuses its connections.
+func controlClient(s *harness.Sidecar) func(path, body string) (int, map[string]any) {
+	tr := s.ControlTransport()
 	tr.DisableKeepAlives, tr.MaxIdleConnsPerHost = false, 64
 	cl := &http.Client{Timeout: time.Minute, Transport: tr}
 	s.World.T.Cleanup(cl.CloseIdleConnections)
@@ -67,8 +67,8 @@ func asker(s *harness.Sidecar) func(path, body string) (int, map[string]any) {
 	}
 }
 
-// acquires acquires the lease of a target and returns it.
-func acquires(b *testing.B, ask func(path, body string) (int, map[string]any), name string) map[string]any {
+// mustAcquire acquires the lease of a target and returns it.
+func mustAcquire(b *testing.B, ask func(path, body string) (int, map[string]any), name string) map[string]any {
 	b.Helper()
 	code, answer := ask("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q}`, name))
 	l, _ := answer["lease"].(map[string]any)
@@ -108,9 +108,9 @@ func BenchmarkSidecarMemory(b *testing.B) {
 	s := plainSidecar(b, w)
 	<-time.After(idleTime)
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(resident(b, s.Cmd.Process.Pid), "MiB-idle")
+	b.ReportMetric(residentMemory(b, s.Cmd.Process.Pid), "MiB-idle")
 
-	ask := asker(s)
+	ask := controlClient(s)
 	var group sync.WaitGroup
 	next := make(chan int)
 	for range 16 {
@@ -130,7 +130,7 @@ func BenchmarkSidecarMemory(b *testing.B) {
 	before := cpuTime(b, []int{s.Cmd.Process.Pid})
 	<-time.After(idleTime)
 	used := cpuTime(b, []int{s.Cmd.Process.Pid}) - before
-	b.ReportMetric(resident(b, s.Cmd.Process.Pid), "MiB-1000-leases")
+	b.ReportMetric(residentMemory(b, s.Cmd.Process.Pid), "MiB-1000-leases")
 	b.ReportMetric(100*used.Seconds()/idleTime.Seconds(), "%-of-a-core-1000-leases")
 	began := time.Now()
 	s.Stop()
@@ -143,15 +143,15 @@ func BenchmarkRevoke(b *testing.B) {
 	oneRound(b)
 	w := harness.NewWorld(b)
 	s := plainSidecar(b, w)
-	events, ask := s.Events(), asker(s)
+	events, ask := s.Events(), controlClient(s)
 	var took, revoked []time.Duration
 	for i := range 50 {
 		name := fmt.Sprintf("t-%d", i)
-		l := acquires(b, ask, name)
+		l := mustAcquire(b, ask, name)
 		call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
 		began := time.Now()
 		if _, err := w.Store.Invalidate(b.Context(), leaseclient.InvalidateRequest{
-			Call: call, To: leaseclient.StateRevoked, Identity: harness.Target(b, name), LeaseID: l["lease_id"].(string), Token: uint64(l["fencing_token"].(float64)),
+			Call: call, To: leaseclient.StateRevoked, Identity: harness.Identity(b, name), LeaseID: l["lease_id"].(string), Token: uint64(l["fencing_token"].(float64)),
 			Admin:  leaseclient.Owner{PrincipalID: "admin", ClientID: "admin", CredentialID: "key_admin", InstanceID: "instance_admin"},
 			Reason: "bench", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
 		}); err != nil {
@@ -178,12 +178,12 @@ func BenchmarkTakeover(b *testing.B) {
 	oneRound(b)
 	w := harness.NewWorld(b)
 	one, two := plainSidecar(b, w), w.Start("plain", "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND=5s")
-	two.Ready()
-	first, second := asker(one), asker(two)
+	two.WaitReady()
+	first, second := controlClient(one), controlClient(two)
 	var took []time.Duration
 	for i := range 30 {
 		name := fmt.Sprintf("t-%d", i)
-		l := acquires(b, first, name)
+		l := mustAcquire(b, first, name)
 		done := make(chan time.Time, 1)
 		go func() {
 			if code, answer := second("/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":20000}`, name)); code != http.StatusOK {
@@ -205,7 +205,7 @@ func BenchmarkTakeover(b *testing.B) {
 	var over []time.Duration
 	for i := range 3 {
 		name := fmt.Sprintf("k-%d", i)
-		a := w.Holding("plain", name, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND="+bound.String(), "FENCERIDER_LEASE_TTL="+ttl.String())
+		a := w.StartWithLease("plain", name, "FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_ARRIVAL_BOUND="+bound.String(), "FENCERIDER_LEASE_TTL="+ttl.String())
 		if r, err := a.Put(name, `{"by":"a"}`); err != nil || r.Code != http.StatusCreated {
 			b.Fatalf("the holder's write is answered %v: %v", r, err)
 		}

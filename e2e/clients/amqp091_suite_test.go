@@ -82,14 +82,14 @@ func suiteRun(t testing.TB, dir, url, tests string) map[string]string {
 // sidecar that holds its lease all the time. The same tests must pass.
 func TestAmqp091IntegrationSuite(t *testing.T) {
 	t.Parallel()
-	harness.NeedsMake(t, "a client that it compiles")
+	harness.SkipUnlessPrepared(t, "a client that it compiles")
 	dir := t.TempDir()
-	module := strings.TrimSpace(harness.Must(t, exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rabbitmq/amqp091-go")))
+	module := strings.TrimSpace(harness.MustRun(t, exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/rabbitmq/amqp091-go")))
 	require.NoError(t, os.CopyFS(dir, os.DirFS(module)))
 	lengthenTimeouts(t, dir)
 	build := exec.Command("go", "test", "-c", "-race=false", "-vet=off", "-ldflags=-s -w", "-tags", "integration", "-o", "suite", ".")
 	build.Dir = dir
-	harness.Must(t, build)
+	harness.MustRun(t, build)
 
 	except := regexp.MustCompile("^(" + strings.Join(slices.Collect(maps.Keys(amqp091Exceptions)), "|") + ")$")
 	run := slices.DeleteFunc(suiteTests(t, dir), except.MatchString)

@@ -42,7 +42,7 @@ func newAMQPRun(t *testing.T) *amqpRun {
 	require.NoError(t, w.Channel.PublishWithContext(t.Context(), "", r.jobs, false, false, amqp091.Publishing{Body: []byte("job")}))
 	// The lease must not expire while a client starts slowly, and a message may be late on a busy machine.
 	// The limit of fenced messages is low, so that a client can show how it reports a refusal by size.
-	r.s = w.Holding("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=20s",
+	r.s = w.StartWithLease("guarded", "target", "FENCERIDER_LEASE_TTL=60s", "FENCERIDER_ARRIVAL_BOUND=20s",
 		"FENCERIDER_EFFECT_MAX_BYTES=1048576")
 	u := *w.AMQP
 	u.Host = r.s.AMQP
@@ -62,7 +62,7 @@ func (r *amqpRun) takeLease(held int) {
 		require.NoError(r.w.T, err)
 		return q.Messages == held
 	})
-	r.w.Take(harness.Target(r.w.T, "target"), leaseclient.StateRevoked)
+	r.w.InvalidateLease(harness.Identity(r.w.T, "target"), leaseclient.StateRevoked)
 }
 
 // client runs a command that publishes the given number of messages, prints `ready`, and then reads a
@@ -112,12 +112,12 @@ func (r *amqpRun) delivered(bodies ...string) {
 	r.w.T.Helper()
 	r.s.Stop()
 	var got, commits []string
-	for _, d := range r.w.Received() {
+	for _, d := range r.w.DrainQueue() {
 		got = append(got, string(d.Body))
-		if harness.Token(d) != 1 || harness.CommitOf(d) == "" || slices.Contains(commits, harness.CommitOf(d)) {
+		if harness.Token(d) != 1 || harness.CommitID(d) == "" || slices.Contains(commits, harness.CommitID(d)) {
 			r.w.T.Errorf("stamp of %s: %v", d.Body, d.Headers)
 		}
-		commits = append(commits, harness.CommitOf(d))
+		commits = append(commits, harness.CommitID(d))
 	}
 	slices.Sort(got)
 	if !slices.Equal(got, bodies) {
@@ -130,7 +130,7 @@ func (r *amqpRun) delivered(bodies ...string) {
 
 func TestAMQPClientPika(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	r := newAMQPRun(t)
 	r.client(2, exec.Command(harness.Python, harness.AMQPFile(t, "pika_client.py"), r.url, r.w.Queue))
 	r.expect(map[string]string{
@@ -142,7 +142,7 @@ func TestAMQPClientPika(t *testing.T) {
 
 func TestAMQPClientAioPika(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import aio_pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import aio_pika")
 	r := newAMQPRun(t)
 	r.client(1, exec.Command(harness.Python, harness.AMQPFile(t, "aio_pika_client.py"), r.url, r.w.Queue))
 	r.expect(map[string]string{"large": "DeliveryError", "confirmed": "Ack", "job": "job", "refused": "DeliveryError"})
@@ -167,13 +167,13 @@ func TestAMQPClientAmqplib(t *testing.T) {
 // connection with one channel.
 func TestAMQPClientTools(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "amqp-publish", "--help")
+	leasetest.RequireTool(t, "amqp-publish", "--help")
 	r := newAMQPRun(t)
-	harness.Must(t, exec.Command("amqp-publish", "-u", r.url, "-r", r.w.Queue, "-p", "-H", "kind: greeting", "-b", "one"))
+	harness.MustRun(t, exec.Command("amqp-publish", "-u", r.url, "-r", r.w.Queue, "-p", "-H", "kind: greeting", "-b", "one"))
 	lines := exec.Command("amqp-publish", "-u", r.url, "-r", r.w.Queue, "-l")
 	lines.Stdin = strings.NewReader("three\ntwo\n")
-	harness.Must(t, lines)
-	if job := harness.Must(t, exec.Command("amqp-consume", "-u", r.url, "-q", r.jobs, "-c", "1", "cat")); job != "job" {
+	harness.MustRun(t, lines)
+	if job := harness.MustRun(t, exec.Command("amqp-consume", "-u", r.url, "-q", r.jobs, "-c", "1", "cat")); job != "job" {
 		t.Errorf("consumed %q", job)
 	}
 	r.takeLease(3)
@@ -186,7 +186,7 @@ func TestAMQPClientTools(t *testing.T) {
 
 func TestAMQPClientKombu(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	r := newAMQPRun(t)
 	r.client(2, exec.Command(harness.Python, harness.AMQPFile(t, "kombu_client.py"), r.url, r.w.Queue))
 	r.expect(map[string]string{
@@ -200,7 +200,7 @@ func TestAMQPClientKombu(t *testing.T) {
 // task.
 func TestAMQPClientCelery(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	r := newAMQPRun(t)
 	// Celery creates an exchange with the name of its queue.
 	t.Cleanup(func() { _ = r.w.Channel.ExchangeDelete(r.w.Queue, false, false) })
@@ -210,14 +210,14 @@ func TestAMQPClientCelery(t *testing.T) {
 		"refused": "AccessRefused 403 lease_lost", "dropped": "AccessRefused 403 lease_lost",
 	})
 	r.s.Stop()
-	if left := r.w.Received(); len(left) != 0 {
+	if left := r.w.DrainQueue(); len(left) != 0 {
 		t.Errorf("in the queue: %v", left)
 	}
 }
 
 func TestAMQPClientBunny(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "ruby", "-e", "require 'bunny'")
+	leasetest.RequireTool(t, "ruby", "-e", "require 'bunny'")
 	r := newAMQPRun(t)
 	r.client(2, exec.Command("ruby", harness.AMQPFile(t, "bunny.rb"), r.url, r.w.Queue))
 	r.expect(map[string]string{
@@ -237,7 +237,7 @@ func (r *amqpRun) php(script string) *exec.Cmd {
 
 func TestAMQPClientPHPAmqplib(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "php", "-r", "require 'PhpAmqpLib/autoload.php';")
+	leasetest.RequireTool(t, "php", "-r", "require 'PhpAmqpLib/autoload.php';")
 	r := newAMQPRun(t)
 	r.client(2, r.php("amqplib.php"))
 	r.expect(map[string]string{
@@ -249,7 +249,7 @@ func TestAMQPClientPHPAmqplib(t *testing.T) {
 
 func TestAMQPClientPHPExtension(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "php", "-r", "new AMQPConnection();")
+	leasetest.RequireTool(t, "php", "-r", "new AMQPConnection();")
 	r := newAMQPRun(t)
 	r.client(2, r.php("amqp.php"))
 	r.expect(map[string]string{
@@ -275,24 +275,24 @@ func TestAMQPClientGo(t *testing.T) {
 		require.NoError(t, plain.PublishWithContext(t.Context(), "", r.w.Queue, false, false, amqp091.Publishing{Body: []byte(body)}))
 	}
 
-	k.Confirmed("confirmed")
+	k.MustPublish("confirmed")
 	loose("sent")
 	jobs, err := other.Consume(r.jobs, "worker", false, false, false, false, nil)
 	require.NoError(t, err)
-	d := harness.Next(t, "the job", jobs)
+	d := harness.Receive(t, "the job", jobs)
 	if err := d.Ack(false); string(d.Body) != "job" || err != nil {
 		t.Errorf("consumed %q, %v", d.Body, err)
 	}
 	r.takeLease(2)
 
-	if !k.Refused("refused") {
+	if !k.PublishFails("refused") {
 		t.Error("a message was confirmed without a lease")
 	}
-	if back := harness.Next(t, "the message that comes back", returned); back.ReplyCode != 403 || !strings.HasPrefix(back.ReplyText, "ACCESS_REFUSED - lease_lost: ") {
+	if back := harness.Receive(t, "the message that comes back", returned); back.ReplyCode != 403 || !strings.HasPrefix(back.ReplyText, "ACCESS_REFUSED - lease_lost: ") {
 		t.Errorf("returned with %d %s", back.ReplyCode, back.ReplyText)
 	}
 	loose("dropped")
-	if e := harness.Next(t, "the end of the channel", closed); e == nil || e.Code != 403 || !strings.HasPrefix(e.Reason, "ACCESS_REFUSED - lease_lost: ") {
+	if e := harness.Receive(t, "the end of the channel", closed); e == nil || e.Code != 403 || !strings.HasPrefix(e.Reason, "ACCESS_REFUSED - lease_lost: ") {
 		t.Errorf("closed with %v", e)
 	}
 	for _, ch := range []*amqp091.Channel{k.Channel, other} {

@@ -72,12 +72,12 @@ func (c clientRun) stored(bulk ...string) {
 }
 
 // runClient runs a client against a sidecar with the lease and one without.
-func runClient(t *testing.T, prefix string, command func(holder, lost, db string) *exec.Cmd) clientRun {
+func runClient(t *testing.T, prefix string, command func(holder, stale, db string) *exec.Cmd) clientRun {
 	t.Helper()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	b := w.Start("guarded")
-	b.Ready()
+	b.WaitReady()
 	url := func(s *harness.Sidecar) string {
 		u := *w.Couch
 		u.Host = s.Couch
@@ -89,7 +89,7 @@ func runClient(t *testing.T, prefix string, command func(holder, lost, db string
 		cmd.Env = append(os.Environ(), "COUCH_USER="+u.Username(), "COUCH_PASSWORD="+pw)
 	}
 	c := clientRun{w: w, prefix: prefix, out: map[string]any{}}
-	text := harness.Must(t, cmd)
+	text := harness.MustRun(t, cmd)
 	if json.Unmarshal([]byte(text), &c.out) != nil {
 		for line := range strings.Lines(text) {
 			k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
@@ -112,8 +112,8 @@ func bare(raw string) string {
 func TestClientNano(t *testing.T) {
 	t.Parallel()
 	dir := npmModules(t)
-	c := runClient(t, "nano", func(holder, lost, db string) *exec.Cmd {
-		return exec.Command("node", filepath.Join(dir, "nano.js"), holder, lost, db)
+	c := runClient(t, "nano", func(holder, stale, db string) *exec.Cmd {
+		return exec.Command("node", filepath.Join(dir, "nano.js"), holder, stale, db)
 	})
 	c.expect(map[string]string{"conflict": "409 conflict", "attachment": "hello", "rows": "ok ok conflict", "read": "nano-b1", "lost": "403 forbidden lease_lost"})
 	c.stored("b1", "b2")
@@ -122,8 +122,8 @@ func TestClientNano(t *testing.T) {
 func TestClientPouchDB(t *testing.T) {
 	t.Parallel()
 	dir := npmModules(t)
-	c := runClient(t, "pouch", func(holder, lost, db string) *exec.Cmd {
-		return exec.Command("node", filepath.Join(dir, "pouchdb.js"), holder, lost, db)
+	c := runClient(t, "pouch", func(holder, stale, db string) *exec.Cmd {
+		return exec.Command("node", filepath.Join(dir, "pouchdb.js"), holder, stale, db)
 	})
 	c.expect(map[string]string{
 		"conflict": "409 conflict", "attachment": "hello", "rows": "ok ok conflict", "read": "pouch-b1", "lost": "403 forbidden lease_lost",
@@ -135,21 +135,21 @@ func TestClientPouchDB(t *testing.T) {
 
 func TestClientKivik(t *testing.T) {
 	t.Parallel()
-	harness.NeedsMake(t, "a client that it compiles")
+	harness.SkipUnlessPrepared(t, "a client that it compiles")
 	exe := filepath.Join(t.TempDir(), "kivik")
 	build := exec.Command("go", "build", "-race=false", "-ldflags=-s -w", "-o", exe, ".")
 	build.Dir = clientFile(t, "kivik")
-	harness.Must(t, build)
-	c := runClient(t, "kivik", func(holder, lost, db string) *exec.Cmd { return exec.Command(exe, bare(holder), bare(lost), db) })
+	harness.MustRun(t, build)
+	c := runClient(t, "kivik", func(holder, stale, db string) *exec.Cmd { return exec.Command(exe, bare(holder), bare(stale), db) })
 	c.expect(map[string]string{"conflict": "409", "attachment": "hello", "rows": "ok ok 409", "read": "kivik-b1", "lost": "403 lease_lost"})
 	c.stored("b1", "b2")
 }
 
 func TestClientDrakma(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "test", "-e", "/usr/share/common-lisp/source/drakma/drakma.asd")
-	c := runClient(t, "lisp", func(holder, lost, db string) *exec.Cmd {
-		return exec.Command("sbcl", "--script", clientFile(t, "drakma.lisp"), bare(holder), bare(lost), db)
+	leasetest.RequireTool(t, "test", "-e", "/usr/share/common-lisp/source/drakma/drakma.asd")
+	c := runClient(t, "lisp", func(holder, stale, db string) *exec.Cmd {
+		return exec.Command("sbcl", "--script", clientFile(t, "drakma.lisp"), bare(holder), bare(stale), db)
 	})
 	c.expect(map[string]string{"conflict": "409 conflict", "attachment": "hello", "rows": "ok conflict", "lost": "403 forbidden lease_lost"})
 	c.stored("b1")
@@ -175,7 +175,7 @@ echo "created=$(ask -X POST -H "$json" "$1/$3" -d '{"made":"without an id"}')"
 echo "head=$(curl -sS -I -o /dev/null -w '%{http_code}' "$1/$3/curl-b1")"
 echo "lost=$(ask -X PUT "$2/$3/curl-lost" -d '{}') $(cut -d: -f3 "$tmp" | tr -d '"')"
 `), 0o700))
-	c := runClient(t, "curl", func(holder, lost, db string) *exec.Cmd { return exec.Command("bash", script, holder, lost, db) })
+	c := runClient(t, "curl", func(holder, stale, db string) *exec.Cmd { return exec.Command("bash", script, holder, stale, db) })
 	c.expect(map[string]string{"conflict": "409", "attachment": "hello-from-curl", "copied": "201", "created": "201", "head": "200", "lost": "403 lease_lost"})
 	c.stored("b1")
 }

@@ -70,7 +70,7 @@ func (x example) sidecar(policy string, settings ...string) *harness.Sidecar {
 	x.Policy = filepath.Join(x.T.TempDir(), "policy.yaml")
 	harness.MustWrite(x.T, x.Policy, policy)
 	s := x.Start("guarded", append(settings, "FENCERIDER_TTL_DEFAULT=30s")...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
@@ -86,7 +86,7 @@ func (x example) send(key string) {
 
 // count returns the count in a key's document, or 0 without a document.
 func (x example) count(key string) int {
-	answer, err := x.Do(x.Bare(), http.MethodGet, "/"+key, "")
+	answer, err := x.Do(x.CouchURLWithoutAuth(), http.MethodGet, "/"+key, "")
 	require.NoError(x.T, err)
 	count, _ := answer.JSON()["count"].(float64)
 	return int(count)
@@ -96,10 +96,10 @@ func (x example) count(key string) int {
 func (x example) terminatedInAJob(s *harness.Sidecar) (*exec.Cmd, delayedWrite) {
 	first := delayFirstWrite(x.T, s.Couch)
 	worker, out := beginWorker(x.World, &harness.Sidecar{Couch: first.address, AMQP: s.AMQP}, x.worker)
-	require.True(x.T, harness.Soon(first.reached), "the job does not write")
+	require.True(x.T, harness.WaitForSignal(first.reached), "the job does not write")
 	require.NoError(x.T, worker.Process.Signal(syscall.SIGTERM))
 	if x.task != "" {
-		s.Says(out, "Warm shutdown")
+		s.WaitForOutput(out, "Warm shutdown")
 	}
 	return worker, first
 }
@@ -107,7 +107,7 @@ func (x example) terminatedInAJob(s *harness.Sidecar) (*exec.Cmd, delayedWrite) 
 func (x example) awaitExit(worker *exec.Cmd) error {
 	ended := make(chan error, 1)
 	go func() { ended <- worker.Wait() }()
-	return harness.Next(x.T, "the worker exits", ended)
+	return harness.Receive(x.T, "the worker exits", ended)
 }
 
 func TestExamplesFinishTheirJobAtSIGTERM(t *testing.T) {
@@ -122,23 +122,23 @@ func TestExamplesFinishTheirJobAtSIGTERM(t *testing.T) {
 		s.Stop()
 
 		assert.Equal(t, 1, x.count("a"), "finished jobs")
-		leasetest.Eventually(t, "only the second job waits", func() bool { return x.Waiting(x.Queue) == 1 })
+		leasetest.Eventually(t, "only the second job waits", func() bool { return x.QueueDepth(x.Queue) == 1 })
 	})
 }
 
 // At the loss of a fixed key, the worker gets SIGTERM, and the job in hand is refused. A Celery task does not hear of that signal.
 func TestExamplesRequeueAJobThatIsRefusedAfterSIGTERM(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {
-		s := x.Holding("guarded", "fixed", "FENCERIDER_TTL_DEFAULT=30s")
+		s := x.StartWithLease("guarded", "fixed", "FENCERIDER_TTL_DEFAULT=30s")
 		x.send("a")
 
 		worker, write := x.terminatedInAJob(s)
-		x.Take(harness.Target(t, "fixed"), leaseclient.StateRevoked)
+		x.InvalidateLease(harness.Identity(t, "fixed"), leaseclient.StateRevoked)
 		close(write.resume)
-		assert.Equal(t, "lease_lost", harness.Next(t, "the write is answered", write.code))
+		assert.Equal(t, "lease_lost", harness.Receive(t, "the write is answered", write.code))
 		require.NoError(t, x.awaitExit(worker))
 
-		leasetest.Eventually(t, "the job waits", func() bool { return x.Waiting(x.Queue) == 1 })
+		leasetest.Eventually(t, "the job waits", func() bool { return x.QueueDepth(x.Queue) == 1 })
 	}, "named_tasks.py", "celery_worker.py")
 }
 
@@ -180,7 +180,7 @@ func TestCeleryApplicationRetriesAConflict(t *testing.T) {
 		write := delayFirstWrite(t, s.Couch)
 		beginWorker(x.World, &harness.Sidecar{Couch: write.address, AMQP: s.AMQP}, x.worker)
 		x.send("a")
-		require.True(t, harness.Soon(write.reached), "the job does not write")
+		require.True(t, harness.WaitForSignal(write.reached), "the job does not write")
 
 		x.Direct(http.MethodPut, "/a", `{"order_id": "a", "count": 10}`, http.StatusCreated)
 		close(write.resume)
@@ -189,19 +189,19 @@ func TestCeleryApplicationRetriesAConflict(t *testing.T) {
 	}, "worker.py", "named_worker.py", "named_worker.js", "pika_worker.py", "once_worker.py", "amqplib_worker.js", "celery_worker.py")
 }
 
-func TestCeleryApplicationCountsOnceIfTheAnswerToItsWriteIsLost(t *testing.T) {
+func TestCeleryApplicationCountsOnceIfWriteResponseIsLost(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {
 		s := x.sidecar(x.rightPolicy())
 		toSidecar := leasetest.NewLink(t, s.Couch)
-		toSidecar.LoseAnswersTo("PUT /")
+		toSidecar.DropRepliesTo("PUT /")
 		x.worker.command = append(x.worker.command, "-l", "info")
 		_, out := beginWorker(x.World, &harness.Sidecar{Couch: toSidecar.Addr(), AMQP: s.AMQP}, x.worker)
 		x.send("a")
 
-		harness.Next(t, "the answer is lost", toSidecar.Dropped())
-		toSidecar.LoseAnswers(false)
+		harness.Receive(t, "the answer is lost", toSidecar.DroppedReplies())
+		toSidecar.DropReplies(false)
 
-		s.Says(out, "succeeded")
+		s.WaitForOutput(out, "succeeded")
 		assert.Contains(t, out.String(), "Retry in")
 		assert.Equal(t, 1, x.count("a"))
 	}, "worker.py", "named_worker.py", "named_worker.js", "pika_worker.py", "once_worker.py", "amqplib_worker.js", "celery_worker.py")

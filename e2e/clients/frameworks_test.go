@@ -22,7 +22,7 @@ type framework struct {
 	job func(order string) amqp091.Publishing
 	// attempts is how often a job runs that always fails.
 	attempts int
-	// succeeded and failed are what the outside hears of a job's end: see [shop.endings].
+	// succeeded and failed are what the outside hears of a job's end: see [frameworkWorker.endings].
 	succeeded, failed string
 }
 
@@ -45,7 +45,7 @@ func nodeWorker(t *testing.T, script string) (command, env []string) {
 
 func TestFrameworkCelery(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	tryFramework(t, framework{
 		command: strings.Fields(harness.Python + " -m celery -A celery_app worker -c 2 --without-mingle --without-gossip"),
 		env:     []string{"PYTHONPATH=" + frameworkFile(t, "."), "PYTHONDONTWRITEBYTECODE=1"},
@@ -60,7 +60,7 @@ func TestFrameworkCelery(t *testing.T) {
 
 func TestFrameworkSymfonyMessenger(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "php", "-r", "require 'Symfony/Component/Messenger/Bridge/Amqp/autoload.php';")
+	leasetest.RequireTool(t, "php", "-r", "require 'Symfony/Component/Messenger/Bridge/Amqp/autoload.php';")
 	tryFramework(t, framework{
 		command: []string{"php", frameworkFile(t, "symfony.php"), "messenger:consume", "jobs", "--sleep=0.05", "-vv"},
 		env:     []string{"STATE_DIR=" + t.TempDir()},
@@ -93,11 +93,11 @@ func TestFrameworkNestJS(t *testing.T) {
 
 func TestFrameworkWatermill(t *testing.T) {
 	t.Parallel()
-	harness.NeedsMake(t, "a client that it compiles")
+	harness.SkipUnlessPrepared(t, "a client that it compiles")
 	exe := filepath.Join(t.TempDir(), "watermill")
 	build := exec.Command("go", "build", "-race=false", "-ldflags=-s -w", "-o", exe, ".")
 	build.Dir = frameworkFile(t, "watermill")
-	harness.Must(t, build)
+	harness.MustRun(t, build)
 	tryFramework(t, framework{command: []string{exe}, job: orderJob, attempts: 1, succeeded: "result", failed: "dead letter"})
 }
 
@@ -105,21 +105,21 @@ func TestFrameworkWatermill(t *testing.T) {
 // and a lost run must leave no trace.
 func tryFramework(t *testing.T, f framework) {
 	t.Helper()
-	x := newShop(t, f)
+	x := newFrameworkWorker(t, f)
 	x.start("observe")
 	x.send("secret-1", "secret-2", "secret-3")
 	for _, order := range []string{"secret-1", "secret-2", "secret-3"} {
-		x.awaitEnd(order, 1, f.succeeded)
+		x.awaitOutcome(order, 1, f.succeeded)
 	}
 	x.stopWorker()
 	useSuggestion(t, x.sidecar)
 
 	x.start("enforce")
 	x.send(orderRevoked, orderFailsOnce, orderAlwaysFails, orderSucceeds)
-	if !harness.Soon(x.stalled) {
+	if !harness.WaitForSignal(x.stalled) {
 		t.Fatal("the worker does not begin the job whose lease is to be revoked")
 	}
-	x.Take(harness.Target(t, orderRevoked), leaseclient.StateRevoked)
+	x.InvalidateLease(harness.Identity(t, orderRevoked), leaseclient.StateRevoked)
 	x.resume()
 	wanted := []struct {
 		order        string
@@ -130,14 +130,14 @@ func tryFramework(t *testing.T, f framework) {
 		{orderAlwaysFails, f.attempts, 0, f.failed}, {orderRevoked, 2, 1, f.succeeded},
 	}
 	for _, want := range wanted {
-		x.awaitEnd(want.order, want.runs, want.ending)
+		x.awaitOutcome(want.order, want.runs, want.ending)
 	}
-	x.Released(orderSucceeds, orderFailsOnce, orderAlwaysFails, orderRevoked)
+	x.WaitForRelease(orderSucceeds, orderFailsOnce, orderAlwaysFails, orderRevoked)
 	x.stopWorker()
 	x.sidecar.Stop()
 
 	for _, want := range wanted {
-		runs, endings := x.story(want.order)
+		runs, endings := x.attemptsAndOutcomes(want.order)
 		if writes := x.fencedWrites(want.order); runs != want.runs || writes != want.writes || endings != want.ending {
 			t.Errorf("the job %s has %d runs, %d fenced writes and the endings %q; want %+v", want.order, runs, writes, endings, want)
 		}

@@ -96,10 +96,10 @@ func TestCeleryRejectsOnlyTasksThatFail(t *testing.T) {
 }
 
 // deadLettersOf runs tasks one after the other, and returns those that have become dead letters.
-func deadLettersOf(t *testing.T, python, application string, tasks []string) (letters []string) {
+func deadLettersOf(t *testing.T, python, application string, tasks []string) (messages []string) {
 	t.Helper()
 	x, dir := example{World: harness.NewWorld(t), key: "key"}, t.TempDir()
-	dead, s := keepDeadLetters(x.World), x.sidecar(x.rightPolicy())
+	dead, s := configureDeadLetterQueue(x.World), x.sidecar(x.rightPolicy())
 	link := leasetest.NewLink(t, s.AMQP)
 	harness.MustWrite(t, dir+"/failing.py", application)
 	command := fmt.Sprint(python, " -m celery --workdir ", dir, " -A failing worker -c 1 --without-mingle --without-gossip --without-heartbeat")
@@ -110,22 +110,22 @@ func deadLettersOf(t *testing.T, python, application string, tasks []string) (le
 		x.task = strings.Replace(task, "terminated", "revoked", 1)
 		x.send(task)
 		if task == "cancelled" {
-			s.Says(out, "the task waits")
+			s.WaitForOutput(out, "the task waits")
 			link.Cut()
-			s.Says(out, "the task runs again")
+			s.WaitForOutput(out, "the task runs again")
 		}
 	}
-	s.Says(out, "the own class reports")
+	s.WaitForOutput(out, "the own class reports")
 	x.task = "last"
 	x.send("last")
 
 	arriving, err := x.Channel.Consume(dead, "", true, false, false, false, nil)
 	require.NoError(t, err)
 	for {
-		task := fmt.Sprint(harness.Next(t, "a dead letter", arriving).Headers["task"])
+		task := fmt.Sprint(harness.Receive(t, "a dead letter", arriving).Headers["task"])
 		if task == "last" {
-			return letters
+			return messages
 		}
-		letters = append(letters, task)
+		messages = append(messages, task)
 	}
 }

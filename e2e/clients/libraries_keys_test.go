@@ -25,7 +25,7 @@ func TestCeleryTaskGetsTheLeaseOfAPositionalKey(t *testing.T) {
 		w.WithLibraryJobs(harness.LibraryPolicy{}, nil)
 		harness.MustWrite(t, w.Policy, fmt.Sprintf(positionalPolicy, w.DB, w.Queue))
 		sidecar := w.Start("guarded", "FENCERIDER_TTL_DEFAULT=30s")
-		sidecar.Ready()
+		sidecar.WaitReady()
 
 		folder := "WORKER_FOLDER=" + t.TempDir()
 		worker.Command[slices.Index(worker.Command, "celery_worker")] = "positional_tasks"
@@ -39,7 +39,7 @@ func TestCeleryTaskGetsTheLeaseOfAPositionalKey(t *testing.T) {
 			"beat", "by-name", "head", "link", "part-1", "part-2", "callback",
 			"first-try", "retry-by-keyword", "retry-by-position", "replacement", "no-lease",
 		}
-		leasetest.EventuallyIn(t, harness.Patience, "each task stores its document", func() bool { return len(w.Changes()) >= len(want) })
+		leasetest.EventuallyIn(t, harness.FaultTimeout, "each task stores its document", func() bool { return len(w.Changes()) >= len(want) })
 		var stored []string
 		for _, c := range w.Changes() {
 			stored = append(stored, c.By)

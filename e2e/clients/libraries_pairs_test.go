@@ -16,7 +16,7 @@ type pair struct {
 	values [2]string
 }
 
-func (s scene) pairs() (all []pair) {
+func (s taskScenario) pairs() (all []pair) {
 	values := []string{s.ending, s.work, s.finally, s.handler}
 	for second := range values {
 		for first := range second {
@@ -26,12 +26,12 @@ func (s scene) pairs() (all []pair) {
 	return all
 }
 
-func everyScene() (all []scene) {
-	for _, way := range sceneEndings() {
+func allTaskScenarios() (all []taskScenario) {
+	for _, mode := range scenarioTerminations() {
 		for _, work := range kindsOfWork {
 			for _, finally := range cleanUps {
 				for _, handler := range cleanUps {
-					all = append(all, scene{ending: way.name, work: work, finally: finally, handler: handler})
+					all = append(all, taskScenario{ending: mode.name, work: work, finally: finally, handler: handler})
 				}
 			}
 		}
@@ -39,15 +39,15 @@ func everyScene() (all []scene) {
 	return all
 }
 
-// pairwiseScenes returns few scenes that have every pair of values. Another seed gives other scenes.
-func pairwiseScenes(t *testing.T) (chosen []scene) {
+// pairwiseTaskScenarios returns few scenes that have every pair of values. Another seed gives other scenes.
+func pairwiseTaskScenarios(t *testing.T) (chosen []taskScenario) {
 	t.Helper()
-	candidates := everyScene()
+	candidates := allTaskScenarios()
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	random.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
 
 	covered := map[pair]bool{}
-	newPairs := func(s scene) int {
+	newPairs := func(s taskScenario) int {
 		return len(slices.DeleteFunc(s.pairs(), func(p pair) bool { return covered[p] }))
 	}
 	for wanted := len(candidates[0].pairs()); wanted > 0; wanted-- {
@@ -64,12 +64,12 @@ func pairwiseScenes(t *testing.T) (chosen []scene) {
 	return chosen
 }
 
-func TestScenesHaveEveryPairOfValues(t *testing.T) {
+func TestTaskScenariosCoverEveryPairOfValues(t *testing.T) {
 	t.Parallel()
-	chosen := pairwiseScenes(t)
+	chosen := pairwiseTaskScenarios(t)
 
 	missing := map[pair]bool{}
-	for _, s := range everyScene() {
+	for _, s := range allTaskScenarios() {
 		for _, p := range s.pairs() {
 			missing[p] = true
 		}
@@ -81,5 +81,5 @@ func TestScenesHaveEveryPairOfValues(t *testing.T) {
 	}
 
 	assert.Empty(t, missing)
-	assert.Less(t, len(chosen), len(everyScene())/20)
+	assert.Less(t, len(chosen), len(allTaskScenarios())/20)
 }

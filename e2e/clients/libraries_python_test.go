@@ -25,85 +25,85 @@ func TestLibraryForPythonWithoutServers(t *testing.T) {
 	for name, python := range versions {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			leasetest.Needs(t, python, "-c", "import celery, django, pip")
+			leasetest.RequireTool(t, python, "-c", "import celery, django, pip")
 			for _, file := range files {
 				cmd := exec.Command(python, file)
 				cmd.Env = append(cmd.Environ(), harness.LibraryPaths(t)...)
-				harness.Must(t, cmd)
+				harness.MustRun(t, cmd)
 			}
 		})
 	}
 }
 
-func TestPauseOfAPythonWorkerCancelsNoJob(t *testing.T) {
+func TestPausingPythonWorkerInterruptsNoJob(t *testing.T) {
 	t.Parallel()
-	x := newStage(t, harness.InstallLibrary(t, "pika"), libraryScenario{settings: []string{"FENCERIDER_TTL_DEFAULT=8s"}})
+	x := newFixture(t, harness.InstallLibrary(t, "pika"), libraryScenario{settings: []string{"FENCERIDER_TTL_DEFAULT=8s"}})
 	run, _ := x.job("a")
-	events, _ := x.sidecar.Talks()
+	events, _ := x.sidecar.DialEvents()
 
 	// Four heartbeats take longer than the 14 s of silence that end this lease.
 	require.NoError(t, syscall.Kill(run.Pid, syscall.SIGSTOP))
 	for range 4 {
-		harness.Until(t, events, "heartbeat")
+		harness.WaitForEvent(t, events, "heartbeat")
 	}
 	require.NoError(t, syscall.Kill(run.Pid, syscall.SIGCONT))
 
-	x.writes(run, "a")
+	x.requireWriteAccepted(run, "a")
 	run.Do("check", "ok")
 	x.checkStores()
 }
 
 // The second run finds its work done, so the lost run's subtask is the only one.
-func TestCeleryTaskKeepsTheSubtaskThatItSendsBeforeItHearsOfItsLoss(t *testing.T) {
+func TestCeleryKeepsSubtaskSentBeforeLeaseLossNotification(t *testing.T) {
 	t.Parallel()
-	x := newStage(t, harness.InstallLibrary(t, "Celery"), libraryScenario{
+	x := newFixture(t, harness.InstallLibrary(t, "Celery"), libraryScenario{
 		policy: harness.LibraryPolicy{Queue: "lost_job: names_lease", Writes: "unidentified: pass"}, env: []string{"FENCERIDER_EVENTS_SOCKET="},
 	})
-	lost, next := x.job("a")
+	stale, next := x.job("a")
 	x.revoke()
 	next().End()
 
-	lost.Do("subtask", "ok")
+	stale.Do("subtask", "ok")
 
-	subtasks := x.Received()
+	subtasks := x.DrainQueue()
 	require.Len(t, subtasks, 1)
-	assert.Contains(t, string(subtasks[0].Body), fmt.Sprintf("[[%d]", lost.Token))
+	assert.Contains(t, string(subtasks[0].Body), fmt.Sprintf("[[%d]", stale.Token))
 }
 
-func TestCeleryReportsTheLostTasksThatDoNotRun(t *testing.T) {
-	withEachCelery(t, reportsLostTasks)
+func TestCeleryReportsStaleTasksThatAreNotRunning(t *testing.T) {
+	withEachCelery(t, checkReportsStaleTasks)
 }
 
-func reportsLostTasks(t *testing.T, library harness.Library) {
+func checkReportsStaleTasks(t *testing.T, library harness.Library) {
 	oneProcess := []string{"-c", "1", "-l", "info"}
 
 	t.Run("dropped beside a running one", func(t *testing.T) {
 		t.Parallel()
-		x := newStage(t, library, libraryScenario{flags: oneProcess, env: []string{`WORKER_INSTALL={"stop": false}`}})
+		x := newFixture(t, library, libraryScenario{flags: oneProcess, env: []string{`WORKER_INSTALL={"stop": false}`}})
 		running, again := x.job("a")
 		lease := x.snapshot("leases")[0].(map[string]any)["lease_id"]
-		dropped := x.worker.Direct(harness.LibraryJob{Target: "b"})
-		x.workerSays(2, "] received")
+		dropped := x.worker.SendControlled(harness.LibraryJob{Target: "b"})
+		x.awaitWorkerOutput(2, "] received")
 
-		running.CancelledBy(x.toBroker.Cut)
+		running.RequireInterruptedBy(x.toBroker.Cut)
 
 		// Celery receives the two tasks again only after its first report.
-		x.workerSays(4, "] received")
+		x.awaitWorkerOutput(4, "] received")
 		leasetest.Eventually(t, "the dropped task is reported", func() bool { return len(x.snapshot("lost_jobs")) < 2 })
 		assert.Equal(t, []any{lease}, x.snapshot("lost_jobs"))
 
 		// Celery has sent one of the two to the busy process, which reports it later.
 		x.toBroker.Cut()
-		x.workerSays(6, "] received")
+		x.awaitWorkerOutput(6, "] received")
 		assert.Contains(t, x.snapshot("lost_jobs"), lease)
 		running.End()
 		inAnyOrder := harness.NewGroup(t)
 		inAnyOrder.Go(func() { again().End() })
 		inAnyOrder.Go(func() { dropped().End() })
 		inAnyOrder.Wait()
-		for _, target := range []string{"a", "b"} {
-			later, _ := x.job(target)
-			x.writes(later, target)
+		for _, key := range []string{"a", "b"} {
+			later, _ := x.job(key)
+			x.requireWriteAccepted(later, key)
 			later.End()
 		}
 		x.checkStores()
@@ -111,51 +111,51 @@ func reportsLostTasks(t *testing.T, library harness.Library) {
 
 	t.Run("ended before it hears of its loss", func(t *testing.T) {
 		t.Parallel()
-		x := newStage(t, library, libraryScenario{flags: oneProcess, env: []string{"WORKER_DEAF=1"}})
-		lost, again := x.job("a")
+		x := newFixture(t, library, libraryScenario{flags: oneProcess, env: []string{"WORKER_DEAF=1"}})
+		stale, again := x.job("a")
 
 		x.toBroker.Cut()
-		x.workerSays(2, "] received")
+		x.awaitWorkerOutput(2, "] received")
 		assert.Len(t, x.snapshot("lost_jobs"), 1)
-		lost.End()
+		stale.End()
 
 		leasetest.Eventually(t, "the task is reported", func() bool { return len(x.snapshot("lost_jobs")) == 0 })
 		again().End()
 		later, _ := x.job("a")
-		x.writes(later, "a")
+		x.requireWriteAccepted(later, "a")
 		x.checkStores()
 	})
 
 	t.Run("stopped while the sidecar is down", func(t *testing.T) {
 		t.Parallel()
-		x := newStage(t, library, libraryScenario{flags: oneProcess})
-		lost, again := x.job("a")
+		x := newFixture(t, library, libraryScenario{flags: oneProcess})
+		stale, again := x.job("a")
 
-		lost.CancelledBy(x.kill)
-		lost.End()
-		x.workerSays(1, "so its process exits")
-		x.startAgain()
+		stale.RequireInterruptedBy(x.kill)
+		stale.End()
+		x.awaitWorkerOutput(1, "so its process exits")
+		x.restart()
 
 		again().End()
 		later, _ := x.job("a")
-		x.writes(later, "a")
+		x.requireWriteAccepted(later, "a")
 		x.checkStores()
 	})
 }
 
-func TestCeleryLineWorksOrWarnsWhereverItStands(t *testing.T) {
-	withEachCelery(t, worksOrWarns)
+func TestCelerySetupCallWorksOrWarnsInAnyPosition(t *testing.T) {
+	withEachCelery(t, checkWorksOrWarns)
 }
 
-func worksOrWarns(t *testing.T, library harness.Library) {
-	leasetest.Needs(t, library.Command[0], "-c", "import gevent")
+func checkWorksOrWarns(t *testing.T, library harness.Library) {
+	leasetest.RequireTool(t, library.Command[0], "-c", "import gevent")
 	library.Command[slices.Index(library.Command, "celery_worker")] = "celery_ways"
-	stops := func(x *stage) { replacesProcess(x, (*harness.Run).End) }
+	stops := func(x *fixture) { checkReplacesProcess(x, (*harness.Attempt).End) }
 	for name, c := range map[string]struct {
 		way, spawns, warning string
-		play                 func(x *stage)
+		play                 func(x *fixture)
 	}{
-		"behind gevent's patch":      {way: "gevent", play: keepsProcess},
+		"behind gevent's patch":      {way: "gevent", play: checkKeepsProcess},
 		"at the start of the worker": {way: "worker_init", play: stops},
 		"at the start of a process":  {way: "worker_process_init", play: stops, warning: "not called in the main process"},
 		"with a registered proxy":    {way: "register_task", play: stops},
@@ -165,7 +165,7 @@ func worksOrWarns(t *testing.T, library harness.Library) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			x := newStage(t, library, libraryScenario{
+			x := newFixture(t, library, libraryScenario{
 				flags: []string{"-c", "1"}, env: []string{"WORKER_PLAIN=1", "WORKER_WAY=" + c.way, "FORKED_BY_MULTIPROCESSING=" + c.spawns},
 			})
 			if c.play != nil {
@@ -175,23 +175,23 @@ func worksOrWarns(t *testing.T, library harness.Library) {
 			if c.warning == "" {
 				assert.NotContains(t, x.worker.String(), "fencerider.install")
 			} else {
-				x.workerSays(1, c.warning)
+				x.awaitWorkerOutput(1, c.warning)
 			}
 		})
 	}
 }
 
 // snapshot returns a list of the sidecar's current snapshot.
-func (x *stage) snapshot(field string) []any {
+func (x *fixture) snapshot(field string) []any {
 	x.T.Helper()
-	events, conn := x.sidecar.Talks()
+	events, conn := x.sidecar.DialEvents()
 	defer conn.Close()
-	list, _ := harness.Until(x.T, events, "snapshot")[field].([]any)
+	list, _ := harness.WaitForEvent(x.T, events, "snapshot")[field].([]any)
 	return list
 }
 
-// workerSays waits until the worker has logged a text at least that often.
-func (x *stage) workerSays(times int, text string) {
+// awaitWorkerOutput waits until the worker has logged a text at least that often.
+func (x *fixture) awaitWorkerOutput(times int, text string) {
 	x.T.Helper()
 	leasetest.Eventually(x.T, "the worker says "+text, func() bool { return strings.Count(x.worker.String(), text) >= times })
 }

@@ -14,39 +14,39 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestThreadThatOutlivesItsTaskWritesUnlessNamesAreDemanded(t *testing.T) {
+func TestThreadThatOutlivesItsTaskWritesUnlessLeaseIDIsRequired(t *testing.T) {
 	t.Parallel()
 	library := harness.InstallLibrary(t, "Celery")
 	for line, isRefused := range map[string]bool{"unnamed: allow": false, "unnamed: deny": true} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
-			x := newStage(t, library, libraryScenario{policy: harness.LibraryPolicy{Writes: line}, flags: []string{"-P", "threads"}})
+			x := newFixture(t, library, libraryScenario{policy: harness.LibraryPolicy{Writes: line}, flags: []string{"-P", "threads"}})
 			thread, again := x.job("a")
 			thread.Do("leave", "ok")
 
 			x.revoke()
 			again().End()
 			later, _ := x.job("a")
-			x.writes(later, "a")
+			x.requireWriteAccepted(later, "a")
 
 			if isRefused {
-				x.isRefused(thread, "a")
+				x.requireWriteRefused(thread, "a")
 			} else {
-				x.writes(thread, "a")
+				x.requireWriteAccepted(thread, "a")
 			}
 			x.checkStores()
 		})
 	}
 }
 
-func TestCeleryLeavesNoToolOfATerminatedTask(t *testing.T) {
+func TestCeleryLeavesNoSubprocessOfTerminatedTask(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
 		// The task hears of no loss, so SIGTERM comes first, as it can when Celery cancels the task.
 		env := []string{"WORKER_DEAF=1", `WORKER_INSTALL={"grace": 1}`}
-		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
+		x := newFixture(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
 		run, _ := x.job("a")
-		run.Tell("shell")
-		commandLine := "/proc/" + run.Hear() + "/cmdline"
+		run.Send("shell")
+		commandLine := "/proc/" + run.ReadLine() + "/cmdline"
 		require.FileExists(t, commandLine)
 
 		require.NoError(t, syscall.Kill(run.Pid, syscall.SIGTERM))
@@ -58,27 +58,27 @@ func TestCeleryLeavesNoToolOfATerminatedTask(t *testing.T) {
 	})
 }
 
-func TestToolOfATerminatedTaskCleansUpWhileItsLeaseLasts(t *testing.T) {
+func TestSubprocessOfTerminatedTaskCleansUpWhileLeaseIsValid(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
-		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}})
+		x := newFixture(t, library, libraryScenario{flags: []string{"-c", "1"}})
 		run, _ := x.job("a")
 		run.Do("tidy", "started")
 
 		require.NoError(t, syscall.Kill(run.Pid, syscall.SIGTERM))
 
-		assert.Equal(t, "cleaned", run.Hear())
+		assert.Equal(t, "cleaned", run.ReadLine())
 	})
 }
 
-func TestToolOfARevokedTaskGetsNoGraceBeyondItsLease(t *testing.T) {
+func TestSubprocessOfRevokedTaskGetsNoGraceBeyondLease(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
 		env := []string{"WORKER_REVOKES=" + leasetest.Service(t, "FENCERIDER_TEST_AMQP_URL")}
-		x := newStage(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
+		x := newFixture(t, library, libraryScenario{flags: []string{"-c", "1"}, env: env})
 		run, _ := x.job("a")
 
-		run.Tell("revoke")
+		run.Send("revoke")
 
-		tool, err := strconv.Atoi(run.Hear())
+		tool, err := strconv.Atoi(run.ReadLine())
 		require.NoError(t, err)
 		leasetest.Eventually(t, "the tool exits", func() bool { return !isRunning(tool) })
 	})
@@ -92,15 +92,15 @@ func isRunning(pid int) bool {
 
 func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
-		x := newStage(t, library, libraryScenario{flags: []string{"-c", "2"}, env: []string{"WORKER_STRATEGY=1"}})
+		x := newFixture(t, library, libraryScenario{flags: []string{"-c", "2"}, env: []string{"WORKER_STRATEGY=1"}})
 		x.job("a")
 
 		// Celery receives the task again only after its first report.
 		x.toBroker.Cut()
-		x.workerSays(2, "] received")
+		x.awaitWorkerOutput(2, "] received")
 
 		require.Len(t, x.snapshot("lost_jobs"), 1)
 		assert.NotContains(t, x.sidecar.Logs(), "a worker says that it has stopped")
-		x.workerSays(1, "does not cover the task work, which has its own Strategy: its writes may name no lease")
+		x.awaitWorkerOutput(1, "does not cover the task work, which has its own Strategy: its writes may name no lease")
 	})
 }

@@ -27,24 +27,24 @@ func TestLibraries(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			library := harness.InstallLibrary(t, name)
-			playScenarios(t, library, slices.Concat(libraryScenarios, specialScenarios[name]))
+			runScenarios(t, library, slices.Concat(libraryScenarios, specialScenarios[name]))
 			// Celery and aio-pika have the listener of pika.
 			if name != "Celery" && name != "aio-pika" {
 				t.Run("orders of events", func(t *testing.T) {
 					t.Parallel()
-					followsEvents(t, library)
+					checkFollowsEvents(t, library)
 				})
 			}
 		})
 	}
 }
 
-func playScenarios(t *testing.T, library harness.Library, scenarios []libraryScenario) {
+func runScenarios(t *testing.T, library harness.Library, scenarios []libraryScenario) {
 	t.Helper()
 	for _, s := range scenarios {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
-			x := newStage(t, library, s)
+			x := newFixture(t, library, s)
 			s.play(x)
 			x.checkStores()
 		})
@@ -60,11 +60,11 @@ type libraryScenario struct {
 	reconnects bool
 	// settings are the sidecar's; env and flags are the worker's.
 	settings, env, flags []string
-	play                 func(x *stage)
+	play                 func(x *fixture)
 }
 
-// stage has the parts of a scenario.
-type stage struct {
+// fixture has the parts of a scenario.
+type fixture struct {
 	*harness.World
 	library                       string
 	sidecar                       *harness.Sidecar
@@ -77,9 +77,9 @@ type stage struct {
 	wanted []string
 }
 
-func newStage(t *testing.T, library harness.Library, s libraryScenario) *stage {
+func newFixture(t *testing.T, library harness.Library, s libraryScenario) *fixture {
 	t.Helper()
-	x := &stage{World: harness.NewWorld(t), library: library.Name}
+	x := &fixture{World: harness.NewWorld(t), library: library.Name}
 	// After a new connection, Celery's default pool gives tasks to processes that are still busy.
 	x.inTurn = s.reconnects && library.Name == "Celery"
 	x.WithLibraryJobs(s.policy, s.queue)
@@ -90,104 +90,104 @@ func newStage(t *testing.T, library harness.Library, s libraryScenario) *stage {
 		"FENCERIDER_VALKEY_URL=" + valkey, "FENCERIDER_AMQP_URL=" + broker, "FENCERIDER_LOG_LEVEL=info",
 		"FENCERIDER_TTL_DEFAULT=30s", "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LEND_WAIT=1s",
 	}, s.settings...)...)
-	x.sidecar.Ready()
+	x.sidecar.WaitReady()
 
 	x.toSidecar = leasetest.NewLink(t, x.sidecar.AMQP)
 	library.Command = slices.Concat(library.Command, s.flags)
-	env := slices.Concat(x.sidecar.WorkerEnv(), s.env, []string{"AMQP_URL=" + harness.Through(x.AMQP, x.toSidecar.Addr())})
+	env := slices.Concat(x.sidecar.WorkerEnv(), s.env, []string{"AMQP_URL=" + harness.WithHost(x.AMQP, x.toSidecar.Addr())})
 	x.startWorker = func() *harness.LibraryWorker { return library.Start(x.World, env...) }
 	x.worker = x.startWorker()
 	return x
 }
 
 // job queues a job of a target, and returns its first run and a function that waits for the next one.
-func (x *stage) job(target string) (first *harness.Run, next func() *harness.Run) {
+func (x *fixture) job(key string) (first *harness.Attempt, next func() *harness.Attempt) {
 	x.T.Helper()
-	next = x.worker.Direct(harness.LibraryJob{Target: target})
+	next = x.worker.SendControlled(harness.LibraryJob{Target: key})
 	return next(), next
 }
 
 // revoke takes the lease of target a away.
-func (x *stage) revoke() { x.Take(harness.Target(x.T, "a"), leaseclient.StateRevoked) }
+func (x *fixture) revoke() { x.InvalidateLease(harness.Identity(x.T, "a"), leaseclient.StateRevoked) }
 
-func (x *stage) kill() { x.sidecar.Ended(syscall.SIGKILL) }
+func (x *fixture) kill() { x.sidecar.SignalAndWait(syscall.SIGKILL) }
 
-// startAgain replaces a sidecar that has ended.
-func (x *stage) startAgain() {
+// restart replaces a sidecar that has ended.
+func (x *fixture) restart() {
 	x.T.Helper()
 	old := x.sidecar
 	x.sidecar = &harness.Sidecar{World: x.World, Dir: old.Dir, Couch: old.Couch, AMQP: old.AMQP, Admin: old.Admin, Exited: make(chan struct{})}
 	x.sidecar.Cmd = exec.Command(old.Cmd.Path, "run")
 	x.sidecar.Cmd.Env, x.sidecar.Cmd.Stderr = old.Cmd.Env, x.sidecar
-	x.sidecar.Begin()
-	x.sidecar.Ready()
+	x.sidecar.Launch()
+	x.sidecar.WaitReady()
 }
 
-// writes makes a run send a document and a message, which must both arrive.
-func (x *stage) writes(r *harness.Run, target string) {
+// requireWriteAccepted makes a run send a document and a message, which must both arrive.
+func (x *fixture) requireWriteAccepted(r *harness.Attempt, key string) {
 	x.T.Helper()
-	r.Do("write "+target, "201")
+	r.Do("write "+key, "201")
 	x.wanted = append(x.wanted, fmt.Sprint(r.Token))
 }
 
-// isRefused makes a run send a document and a message, of which none may arrive.
-func (x *stage) isRefused(r *harness.Run, target string) {
+// requireWriteRefused makes a run send a document and a message, of which none may arrive.
+func (x *fixture) requireWriteRefused(r *harness.Attempt, key string) {
 	x.T.Helper()
 	var status string
 	leasetest.Eventually(x.T, "the write gets a final answer", func() bool {
-		r.Tell("write " + target)
-		status = r.Hear()
+		r.Send("write " + key)
+		status = r.ReadLine()
 		return status != "503"
 	})
 	require.Equal(x.T, "403", status)
 }
 
-// redone checks that a fault cancels a job, and that only its second run can write from then on.
-func (x *stage) redone(fault, repair func()) (second *harness.Run) {
+// requireRetryAfter checks that a fault cancels a job, and that only its second run can write from then on.
+func (x *fixture) requireRetryAfter(fault, repair func()) (second *harness.Attempt) {
 	x.T.Helper()
 	first, next := x.job("a")
-	x.writes(first, "a")
+	x.requireWriteAccepted(first, "a")
 
-	first.CancelledBy(fault)
+	first.RequireInterruptedBy(fault)
 	repair()
 
-	return x.replaced(first, next)
+	return x.requireReplaced(first, next)
 }
 
-// replaced makes a lost run write, if possible while the next run has its lease in the same worker.
-func (x *stage) replaced(lost *harness.Run, next func() *harness.Run) (second *harness.Run) {
+// requireReplaced makes a lost run write, if possible while the next run has its lease in the same worker.
+func (x *fixture) requireReplaced(stale *harness.Attempt, next func() *harness.Attempt) (second *harness.Attempt) {
 	x.T.Helper()
 	if x.inTurn {
 		// The sidecar can report a loss shortly before the lease is released or expires.
 		leasetest.Eventually(x.T, "the lease ends", func() bool {
-			seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(x.T, "a"), Deadline: time.Now().Add(time.Minute)})
+			seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Identity(x.T, "a"), Deadline: time.Now().Add(time.Minute)})
 			if err != nil {
 				return leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 			}
-			return seen.Lease.State != leaseclient.StateActive || seen.Lease.Token > uint64(lost.Token)
+			return seen.Lease.State != leaseclient.StateActive || seen.Lease.Token > uint64(stale.Token)
 		})
-		x.isRefused(lost, "a")
-		lost.End()
+		x.requireWriteRefused(stale, "a")
+		stale.End()
 		second = next()
 	} else {
 		second = next()
-		x.isRefused(lost, "a")
+		x.requireWriteRefused(stale, "a")
 	}
-	x.writes(second, "a")
+	x.requireWriteAccepted(second, "a")
 	return second
 }
 
 // checkStores checks that CouchDB and RabbitMQ have the wanted writes, and no other.
-func (x *stage) checkStores() {
+func (x *fixture) checkStores() {
 	x.T.Helper()
 	var documents, messages []string
 	for _, c := range x.Changes() {
 		documents = append(documents, c.By)
 	}
 	seen := map[string]bool{}
-	for _, d := range x.Received() {
+	for _, d := range x.DrainQueue() {
 		// Settlement repeats the last messages of a sidecar that was killed.
-		commit := harness.CommitOf(d)
+		commit := harness.CommitID(d)
 		if harness.Token(d) > 0 && seen[commit] {
 			continue
 		}

@@ -25,6 +25,6 @@ func withEachCelery(t *testing.T, test func(*testing.T, harness.Library)) {
 
 func TestPoolsOfEachCelery(t *testing.T) {
 	withEachCelery(t, func(t *testing.T, library harness.Library) {
-		playScenarios(t, library, celeryScenarios)
+		runScenarios(t, library, celeryScenarios)
 	})
 }

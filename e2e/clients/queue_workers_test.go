@@ -23,33 +23,33 @@ type queueWorker struct {
 	queue   string
 	command []string
 	// job returns a message that makes the worker count in a target's document.
-	job func(target string) amqp091.Publishing
+	job func(key string) amqp091.Publishing
 	env []string
 }
 
 // plainJob is a job that names its target in a JSON body.
-func plainJob(target string) amqp091.Publishing {
-	return amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, target)}
+func plainJob(key string) amqp091.Publishing {
+	return amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, key)}
 }
 
 // celeryJob is a task as Celery sends it, with the target as its argument.
-func celeryJob(target string) amqp091.Publishing {
+func celeryJob(key string) amqp091.Publishing {
 	id := leaseclient.NewID("task")
 	return amqp091.Publishing{
 		ContentType: "application/json", ContentEncoding: "utf-8", CorrelationId: id,
 		Headers: amqp091.Table{"lang": "py", "task": "celery_worker.count_in", "id": id, "root_id": id},
-		Body:    fmt.Appendf(nil, `[[%q],{},{}]`, target),
+		Body:    fmt.Appendf(nil, `[[%q],{},{}]`, key),
 	}
 }
 
 func TestQueueWorkerPika(t *testing.T) {
 	t.Parallel()
-	countsEveryJob(t, queueWorker{queue: "jobs", command: []string{harness.Python, "pika_worker.py"}, job: plainJob})
+	checkCountsEveryJob(t, queueWorker{queue: "jobs", command: []string{harness.Python, "pika_worker.py"}, job: plainJob})
 }
 
 func TestQueueWorkerAmqplib(t *testing.T) {
 	t.Parallel()
-	countsEveryJob(t, queueWorker{
+	checkCountsEveryJob(t, queueWorker{
 		queue: "jobs", command: []string{"node", "amqplib_worker.js"}, job: plainJob,
 		env: []string{"NODE_PATH=" + filepath.Join(npmModules(t), "node_modules")},
 	})
@@ -57,16 +57,16 @@ func TestQueueWorkerAmqplib(t *testing.T) {
 
 func TestQueueWorkerCelery(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
-	countsEveryJob(t, queueWorker{
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
+	checkCountsEveryJob(t, queueWorker{
 		queue: "celery", job: celeryJob,
 		command: []string{harness.Python, "-m", "celery", "-A", "celery_worker", "worker", "--concurrency", "4", "--without-mingle", "--without-gossip"},
 	})
 }
 
-// countsEveryJob runs two workers, each behind a sidecar of its own with the shipped policy. The
+// checkCountsEveryJob runs two workers, each behind a sidecar of its own with the shipped policy. The
 // jobs are for a few targets, and every job must count once.
-func countsEveryJob(t *testing.T, k queueWorker) {
+func checkCountsEveryJob(t *testing.T, k queueWorker) {
 	t.Helper()
 	w := harness.NewWorld(t)
 	w.UseQueueExample(k.queue)
@@ -78,17 +78,17 @@ func countsEveryJob(t *testing.T, k queueWorker) {
 	}
 	for range 2 {
 		s := w.Start("guarded")
-		s.Ready()
+		s.WaitReady()
 		beginWorker(w, s, k)
 	}
 	for n := range targets {
 		name := fmt.Sprint("t", n)
 		leasetest.Eventually(t, "every job of "+name+" counts", func() bool {
-			r, err := w.Do(w.Bare(), http.MethodGet, "/"+name, "")
+			r, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/"+name, "")
 			return err == nil && r.JSON()["count"] == float64(each)
 		})
 	}
-	leasetest.Eventually(t, "nothing is left in the queue", func() bool { return w.Waiting(w.Queue) == 0 })
+	leasetest.Eventually(t, "nothing is left in the queue", func() bool { return w.QueueDepth(w.Queue) == 0 })
 	for n := range targets {
 		doc := w.Direct(http.MethodGet, fmt.Sprint("/t", n), "", http.StatusOK).JSON()
 		if rev, _ := doc["_rev"].(string); !strings.HasPrefix(rev, fmt.Sprintf("%d-", each)) {
@@ -103,7 +103,7 @@ func beginWorker(w *harness.World, s *harness.Sidecar, k queueWorker) (*exec.Cmd
 	out := &harness.Output{}
 	cmd := exec.Command(k.command[0], k.command[1:]...)
 	cmd.Dir = harness.ExampleFile(w.T, "queue")
-	cmd.Env = append(append(os.Environ(), k.env...), "COUCHDB_URL="+harness.Through(w.Couch, s.Couch), "AMQP_URL="+harness.Through(w.AMQP, s.AMQP), "WORKER_DATABASE="+w.DB, "WORKER_QUEUE="+w.Queue, "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(append(os.Environ(), k.env...), "COUCHDB_URL="+harness.WithHost(w.Couch, s.Couch), "AMQP_URL="+harness.WithHost(w.AMQP, s.AMQP), "WORKER_DATABASE="+w.DB, "WORKER_QUEUE="+w.Queue, "PYTHONDONTWRITEBYTECODE=1")
 	cmd.Stdout, cmd.Stderr = out, out
 	require.NoError(w.T, cmd.Start())
 	w.T.Cleanup(func() {

@@ -19,13 +19,13 @@ couch:
   rules: [{database: "*", key: %s}]
 `
 
-func TestExamplesRejectAJobThatIsRefusedForGood(t *testing.T) {
+func TestExamplesRejectPermanentlyRefusedJob(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {
 		mistakes := map[string][2]string{"jobs": {"absent", x.key}, "documents": {x.key, "absent"}}
 		if x.publishes {
 			mistakes["messages"] = [2]string{x.key, x.key}
 		}
-		dead := keepDeadLetters(x.World)
+		dead := configureDeadLetterQueue(x.World)
 		for rule, keys := range mistakes {
 			s := x.sidecar(fmt.Sprintf(policyWithKeys, x.Queue, keys[0], keys[1]))
 			beginWorker(x.World, s, x.worker)
@@ -50,11 +50,11 @@ couch: {rules: [{database: "*", %s}]}
 `
 	const needsBusyKey = "identity: {target_id: busy}, acquire: on_write"
 	withEachExample(t, func(t *testing.T, x example) {
-		documents, id := needsBusyKey, harness.Target(t, "busy")
+		documents, id := needsBusyKey, harness.Identity(t, "busy")
 		if x.publishes {
 			documents = "fence: off"
 		}
-		holder := x.Holding("guarded", "busy", "FENCERIDER_TTL_DEFAULT=30s")
+		holder := x.StartWithLease("guarded", "busy", "FENCERIDER_TTL_DEFAULT=30s")
 		s := x.sidecar(fmt.Sprintf(policy, id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName, needsBusyKey, documents),
 			"FENCERIDER_WRITE_TIMEOUT=2s")
 		beginWorker(x.World, s, x.worker)
@@ -63,29 +63,29 @@ couch: {rules: [{database: "*", %s}]}
 		leasetest.Eventually(t, "a write is refused", func() bool { return strings.Contains(s.Logs(), "lease_conflict") })
 		holder.Stop()
 
-		leasetest.Eventually(t, "the job writes under the free key", func() bool { return x.Counter(id) > 1 })
+		leasetest.Eventually(t, "the job writes under the free key", func() bool { return x.LastToken(id) > 1 })
 	})
 }
 
-func TestExamplesOutlastAnOutageOfCouchDB(t *testing.T) {
+func TestExamplesSurviveCouchDBOutage(t *testing.T) {
 	withEachExample(t, func(t *testing.T, x example) {
 		couch, url := harness.Link(t, x.Couch)
 		s := x.sidecar(x.rightPolicy(), "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+x.Couch.String())
 		beginWorker(x.World, s, x.worker)
 
-		couch.Down(true)
+		couch.SetDown(true)
 		x.send("a")
 		leasetest.Eventually(t, "a read fails", func() bool { return strings.Contains(s.Logs(), "refused a request") })
-		couch.Down(false)
+		couch.SetDown(false)
 
 		leasetest.Eventually(t, "the job counts", func() bool { return x.count("a") == 1 })
 	})
 }
 
-// keepDeadLetters runs the shipped script, and returns the queue of dead letters.
-func keepDeadLetters(w *harness.World) string {
+// configureDeadLetterQueue runs the shipped script, and returns the queue of dead letters.
+func configureDeadLetterQueue(w *harness.World) string {
 	ctl := "RABBITMQCTL=deploy/services.sh ctl " + leasetest.Service(w.T, "FENCERIDER_TEST_SERVICES_DIR")
-	harness.Must(w.T, exec.Command("env", ctl, harness.Built(w.T, "plain"), "dead-letters", "keep", w.Queue))
+	harness.MustRun(w.T, exec.Command("env", ctl, harness.Binary(w.T, "plain"), "dead-letters", "keep", w.Queue))
 	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(w.Queue+".dead", false, false, false) })
 	return w.Queue + ".dead"
 }

@@ -38,19 +38,19 @@ func TestQueueWorkerAmqplibKeepsResultsOfASecondChannel(t *testing.T) {
 	for _, create := range []string{"createChannel", "createConfirmChannel"} {
 		t.Run(create, func(t *testing.T) {
 			t.Parallel()
-			keepsResultsOfASecondChannel(t, create)
+			checkKeepsSecondChannelResults(t, create)
 		})
 	}
 }
 
-func keepsResultsOfASecondChannel(t *testing.T, create string) {
+func checkKeepsSecondChannelResults(t *testing.T, create string) {
 	const replicas, jobs, each = 3, 60, 20
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	var sidecars []*harness.Sidecar
 	for range replicas {
 		s := w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m")
-		s.Ready()
+		s.WaitReady()
 		sidecars = append(sidecars, s)
 		beginWorker(w, s, queueWorker{
 			command: []string{"node", "-e", twoChannels, strconv.Itoa(each), create},
@@ -69,7 +69,7 @@ func keepsResultsOfASecondChannel(t *testing.T, create string) {
 	}
 
 	for done := 1; done <= jobs; done++ {
-		leasetest.Eventually(t, "the results of a further job arrive", func() bool { return w.Waiting(w.Queue) >= done*each })
+		leasetest.Eventually(t, "the results of a further job arrive", func() bool { return w.QueueDepth(w.Queue) >= done*each })
 	}
 	for _, s := range sidecars {
 		require.NotContains(t, s.Logs(), "a result is lost")

@@ -28,8 +28,8 @@ const (
 	orderRevoked     = "revoked"
 )
 
-// shop runs the worker of a framework behind a sidecar, and does the work of its jobs.
-type shop struct {
+// frameworkWorker runs the worker of a framework behind a sidecar, and does the work of its jobs.
+type frameworkWorker struct {
 	*harness.World
 	framework
 	workURL    string
@@ -48,9 +48,9 @@ type shop struct {
 	orders map[string]string
 }
 
-func newShop(t *testing.T, f framework) *shop {
+func newFrameworkWorker(t *testing.T, f framework) *frameworkWorker {
 	t.Helper()
-	x := &shop{
+	x := &frameworkWorker{
 		World: harness.NewWorld(t), framework: f, stalled: make(chan struct{}, 1), resumed: make(chan struct{}),
 		runs: map[string]int{}, endings: map[string][]string{}, orders: map[string]string{},
 	}
@@ -66,7 +66,7 @@ func newShop(t *testing.T, f framework) *shop {
 	}
 	routes := http.NewServeMux()
 	routes.HandleFunc("/work/{order}", func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(x.work(r.PathValue("order"))) })
-	routes.HandleFunc("/read/{order}", func(_ http.ResponseWriter, r *http.Request) { x.ends(r.PathValue("order"), "result") })
+	routes.HandleFunc("/read/{order}", func(_ http.ResponseWriter, r *http.Request) { x.recordOutcome(r.PathValue("order"), "result") })
 	server := httptest.NewServer(routes)
 	x.workURL = server.URL
 	t.Cleanup(server.Close)
@@ -75,18 +75,18 @@ func newShop(t *testing.T, f framework) *shop {
 }
 
 // start starts a sidecar in a mode, and a worker behind it.
-func (x *shop) start(mode string) {
+func (x *frameworkWorker) start(mode string) {
 	t := x.T
 	t.Helper()
 	// No lease may expire and no message may be late on a busy machine, since the test counts runs.
 	s := x.Start("guarded", "FENCERIDER_MODE="+mode,
 		"FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=20s", "FENCERIDER_LEND_PAUSE=1s")
-	s.Ready()
+	s.WaitReady()
 	x.mu.Lock()
 	x.sidecar = s
 	x.mu.Unlock()
 	// Some clients take a last slash for a virtual host without a name.
-	broker := strings.TrimSuffix(harness.Through(x.AMQP, s.AMQP), "/")
+	broker := strings.TrimSuffix(harness.WithHost(x.AMQP, s.AMQP), "/")
 	out, cmd := &harness.Output{}, exec.Command(x.command[0], x.command[1:]...)
 	cmd.Env = slices.Concat(os.Environ(), x.env, []string{
 		"AMQP_URL=" + broker, "DIRECT_URL=" + x.AMQP.String(), "QUEUE=" + x.Queue, "WORK_URL=" + x.workURL,
@@ -116,7 +116,7 @@ func (x *shop) start(mode string) {
 }
 
 // send publishes a job for each order. A job with a correlation id asks for a reply.
-func (x *shop) send(orders ...string) {
+func (x *frameworkWorker) send(orders ...string) {
 	x.T.Helper()
 	for _, order := range orders {
 		job := x.job(order)
@@ -128,7 +128,7 @@ func (x *shop) send(orders ...string) {
 }
 
 // work does one run of an order's job, and returns the status for the worker. A run that does not fail counts in the order's document.
-func (x *shop) work(order string) int {
+func (x *frameworkWorker) work(order string) int {
 	x.mu.Lock()
 	x.runs[order]++
 	first, s := x.runs[order] == 1, x.sidecar
@@ -157,9 +157,9 @@ func (x *shop) work(order string) int {
 }
 
 // fencedWrites returns how often an order's document was written. It is zero where the document has no stamp.
-func (x *shop) fencedWrites(order string) (n int) {
+func (x *frameworkWorker) fencedWrites(order string) (n int) {
 	x.T.Helper()
-	stored, err := x.Do(x.Bare(), http.MethodGet, "/"+order, "")
+	stored, err := x.Do(x.CouchURLWithoutAuth(), http.MethodGet, "/"+order, "")
 	require.NoError(x.T, err)
 	if rev, ok := stored.JSON()["_rev"].(string); ok && harness.StampToken(stored) > 0 {
 		_, _ = fmt.Sscanf(rev, "%d-", &n) // a revision begins with its number
@@ -167,14 +167,14 @@ func (x *shop) fencedWrites(order string) (n int) {
 	return n
 }
 
-func (x *shop) ends(order, how string) {
+func (x *frameworkWorker) recordOutcome(order, how string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.endings[order] = append(x.endings[order], how)
 }
 
 // drain takes all messages out of one of the shop's queues.
-func (x *shop) drain(suffix string) (all []amqp091.Delivery) {
+func (x *frameworkWorker) drain(suffix string) (all []amqp091.Delivery) {
 	x.T.Helper()
 	for {
 		d, ok, err := x.Channel.Get(x.Queue+suffix, true)
@@ -186,39 +186,39 @@ func (x *shop) drain(suffix string) (all []amqp091.Delivery) {
 	}
 }
 
-// story returns how often the job of an order has run, and what the outside has heard of its end.
-func (x *shop) story(order string) (runs int, endings string) {
+// attemptsAndOutcomes returns how often the job of an order has run, and what the outside has heard of its end.
+func (x *frameworkWorker) attemptsAndOutcomes(order string) (runs int, endings string) {
 	x.T.Helper()
 	for _, d := range x.drain("-replies") {
 		switch of := x.orders[d.CorrelationId]; {
 		case bytes.Contains(d.Body, []byte(`"done"`)):
-			x.ends(of, "reply")
+			x.recordOutcome(of, "reply")
 		case !bytes.Contains(d.Body, []byte(`"RETRY"`)) || of == orderRevoked:
-			x.ends(of, "error")
+			x.recordOutcome(of, "error")
 		}
 	}
 	for _, d := range x.drain("-dead") {
-		x.ends(strings.TrimSuffix(strings.TrimPrefix(string(d.Body), `{"order_id":"`), `"}`), "dead letter")
+		x.recordOutcome(strings.TrimSuffix(strings.TrimPrefix(string(d.Body), `{"order_id":"`), `"}`), "dead letter")
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.runs[order], strings.Join(x.endings[order], ", ")
 }
 
-// awaitEnd waits until the job of an order has run so often, and has come to its end.
-func (x *shop) awaitEnd(order string, runs int, ending string) {
+// awaitOutcome waits until the job of an order has run so often, and has come to its end.
+func (x *frameworkWorker) awaitOutcome(order string, runs int, ending string) {
 	x.T.Helper()
-	leasetest.EventuallyIn(x.T, harness.Patience, fmt.Sprintf("the job %s has run %d times and has ended", order, runs), func() bool {
+	leasetest.EventuallyIn(x.T, harness.FaultTimeout, fmt.Sprintf("the job %s has run %d times and has ended", order, runs), func() bool {
 		select {
 		case <-x.exited:
 			x.T.Fatal("the worker has ended")
 		default:
 		}
-		ran, endings := x.story(order)
+		ran, endings := x.attemptsAndOutcomes(order)
 		if ending != "" {
 			return ran >= runs && endings != ""
 		}
-		stored, err := x.Do(x.Bare(), http.MethodGet, "/"+order, "")
+		stored, err := x.Do(x.CouchURLWithoutAuth(), http.MethodGet, "/"+order, "")
 		return ran >= runs && err == nil && stored.Code == http.StatusOK
 	})
 }

@@ -37,8 +37,8 @@ func (a *actor) pid() int {
 	return n
 }
 
-// both sends a signal to the actor and its sidecar.
-func (a *actor) both(sig syscall.Signal) {
+// signalBoth sends a signal to the actor and its sidecar.
+func (a *actor) signalBoth(sig syscall.Signal) {
 	_ = syscall.Kill(a.pid(), sig)
 	a.Signal(sig)
 }
@@ -48,7 +48,7 @@ func (a *actor) both(sig syscall.Signal) {
 // One replica is paused in the middle of a target, and the other one gets that target.
 func TestActorsOfStarIntel(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	for _, policy := range []string{"starintel", "starintel-one-lock"} {
 		t.Run(policy, func(t *testing.T) { replayActors(t, "deploy/policies/"+policy+".yaml") })
 	}
@@ -80,7 +80,7 @@ func replayActors(t *testing.T, policy string) {
 		var err error
 		a.in, err = a.Cmd.StdinPipe()
 		require.NoError(t, err)
-		a.Begin()
+		a.Launch()
 		return a
 	}
 	var a, b *actor
@@ -88,7 +88,7 @@ func replayActors(t *testing.T, policy string) {
 		t.Helper()
 		require.NoError(t, w.Channel.PublishWithContext(t.Context(), documents, key, true, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent}))
 	}
-	target := func(name string, long bool) {
+	key := func(name string, long bool) {
 		t.Helper()
 		dispatch("documents.target.dispatch.bbp", fmt.Sprintf(`{"_id":%q,"dtype":"target","data":{"actor":"nmap","target":"example.org","long":%t},"extensions":{"target_lease_id":"none"}}`, name, long))
 	}
@@ -108,7 +108,7 @@ func replayActors(t *testing.T, policy string) {
 	everyKind := func(suffix string) {
 		dispatch("documents.target.dispatch.bbp", `{"id":"flat`+suffix+`","schemaVersion":"0.10.1","dtype":"target","actor":"nmap","capture":true}`)
 		said("done flat" + suffix)
-		target("target: one/1"+suffix, false)
+		key("target: one/1"+suffix, false)
 		said("done target: one/1" + suffix)
 		dispatch("documents.new.domain", `{"_id":"domain:example.org`+suffix+`","dtype":"domain"}`)
 		said("done domain:example.org" + suffix)
@@ -120,7 +120,7 @@ func replayActors(t *testing.T, policy string) {
 		b = a
 		everyKind("-secret")
 		useSuggestion(t, a.Sidecar)
-		w.Received()
+		w.DrainQueue()
 	} else {
 		shipped, err := os.ReadFile(policy)
 		require.NoError(t, err)
@@ -132,24 +132,24 @@ func replayActors(t *testing.T, policy string) {
 	b.pid()
 	everyKind("")
 
-	target("long", true)
+	key("long", true)
 	paused := said("half long")
 	other := b
 	if paused == b {
 		other = a
 	}
 	// With an open commit, the successor would wait until the broker has dropped the paused connection.
-	leasetest.Eventually(t, "the first result has left the commit log", func() bool { return !w.Unsettled() })
-	paused.both(syscall.SIGSTOP)
-	target("long", false)
-	other.Says(other.out, "done long")
-	paused.both(syscall.SIGCONT)
+	leasetest.Eventually(t, "the first result has left the commit log", func() bool { return !w.HasUnsettledCommits() })
+	paused.signalBoth(syscall.SIGSTOP)
+	key("long", false)
+	other.WaitForOutput(other.out, "done long")
+	paused.signalBoth(syscall.SIGCONT)
 	_, err = paused.in.Write([]byte("\n"))
 	require.NoError(t, err)
-	paused.Says(paused.out, "refused long")
+	paused.WaitForOutput(paused.out, "refused long")
 
 	free, tokens := 0, map[string][]int64{}
-	for _, m := range w.Received() {
+	for _, m := range w.DrainQueue() {
 		var doc struct {
 			Extensions struct {
 				Server struct {

@@ -72,19 +72,19 @@ func (x *stress) sendJobs(rng *rand.Rand) (stop func()) {
 }
 
 // queue sends a job that every kind of worker can read. Celery takes its arguments from the field args.
-func (x *stress) queue(target string, director net.Addr) {
+func (x *stress) queue(key string, director net.Addr) {
 	_, port, _ := net.SplitHostPort(director.String())
 	id := leaseclient.NewID("task")
-	fields := fmt.Sprintf(`"target":%q,"director":%q`, target, port)
+	fields := fmt.Sprintf(`"target":%q,"director":%q`, key, port)
 	assert.NoError(x.T, x.Channel.Publish("", x.Queue+"-jobs", false, false, amqp091.Publishing{
-		Headers:     amqp091.Table{"target": target, "task": "work", "id": id, "lang": "py"},
+		Headers:     amqp091.Table{"target": key, "task": "work", "id": id, "lang": "py"},
 		ContentType: "application/json", ContentEncoding: "utf-8", CorrelationId: id, DeliveryMode: amqp091.Persistent,
 		Body: fmt.Appendf(nil, `{%s,"args":[{%[1]s}],"kwargs":{}}`, fields),
 	}))
 }
 
-// stressRun is one run of a [stressJob].
-type stressRun struct {
+// stressAttempt is one run of a [stressJob].
+type stressAttempt struct {
 	*stress
 	stressJob
 	lease   *leaseRecord
@@ -109,9 +109,9 @@ func (x *stress) direct(ctx context.Context, j stressJob, conn net.Conn) {
 	if err != nil || at < 0 {
 		return // the process has exited
 	}
-	r := &stressRun{stress: x, stressJob: j, replica: x.replicas[at], conn: conn, answers: make(chan string, 8)}
-	r.lease = x.noteRun(grant{j.target, token}, r.replica)
-	defer x.noteEnd(r.lease)
+	r := &stressAttempt{stress: x, stressJob: j, replica: x.replicas[at], conn: conn, answers: make(chan string, 8)}
+	r.lease = x.recordAttempt(grant{j.target, token}, r.replica)
+	defer x.recordEnd(r.lease)
 	go func() {
 		defer close(r.answers)
 		for lines.Scan() {
@@ -120,41 +120,41 @@ func (x *stress) direct(ctx context.Context, j stressJob, conn net.Conn) {
 	}()
 
 	switch {
-	case r.writes() && r.works(j.work) && r.writes():
+	case r.write() && r.work(j.work) && r.write():
 		j.settle()
-	case !r.awaitsLoss():
+	case !r.awaitLoss():
 		// A worker acknowledges a job that has failed, so this one may never run again.
 		x.failed.Add(1)
 		j.settle()
 	case j.careless || r.replica.frozen.Load():
-		r.writesLate(ctx)
+		r.writeLate(ctx)
 	default:
-		r.awaitsStop(ctx)
+		r.awaitStop(ctx)
 	}
 }
 
-// tell sends a command, and does not wait for its answer.
-func (r *stressRun) tell(command string) {
+// send sends a command, and does not wait for its answer.
+func (r *stressAttempt) send(command string) {
 	r.owed++
 	fmt.Fprintln(r.conn, command)
 }
 
-// tellWrites orders a document and a fenced message. A task of Celery first sends a message that no rule fences, like a subtask.
-func (r *stressRun) tellWrites() {
-	r.noteWrite(r.lease, r.replica)
+// sendWriteCommands orders a document and a fenced message. A task of Celery first sends a message that no rule fences, like a subtask.
+func (r *stressAttempt) sendWriteCommands() {
+	r.recordWrite(r.lease, r.replica)
 	if r.replica.kind == "Celery" {
-		r.tell("send " + r.target + " " + r.unfenced)
+		r.send("send " + r.target + " " + r.unfenced)
 	}
-	r.tell("write " + r.target)
+	r.send("write " + r.target)
 }
 
-// hear returns the answer to the last command, or "" if the run has ended, or until is closed before.
-func (r *stressRun) hear(until <-chan struct{}) (answer string) {
+// receive returns the answer to the last command, or "" if the run has ended, or until is closed before.
+func (r *stressAttempt) receive(until <-chan struct{}) (answer string) {
 	for ; r.owed > 0; r.owed-- {
 		select {
 		case answer = <-r.answers:
 			if answer == "cancelled" {
-				r.noteHeard(r.lease)
+				r.recordNotified(r.lease)
 			}
 		case <-until:
 			return ""
@@ -163,19 +163,19 @@ func (r *stressRun) hear(until <-chan struct{}) (answer string) {
 	return answer
 }
 
-// writes reports whether the run has stored a document. Like a worker, it tries again after an outage.
-func (r *stressRun) writes() bool {
+// write reports whether the run has stored a document. Like a worker, it tries again after an outage.
+func (r *stressAttempt) write() bool {
 	for {
-		r.tellWrites()
-		status, err := strconv.Atoi(r.hear(r.lease.lost))
-		if err != nil || status < 500 || !r.works(300*time.Millisecond) {
+		r.sendWriteCommands()
+		status, err := strconv.Atoi(r.receive(r.lease.lost))
+		if err != nil || status < 500 || !r.work(300*time.Millisecond) {
 			return status == 201
 		}
 	}
 }
 
-// works reports whether the run has lasted for a time without a loss.
-func (r *stressRun) works(length time.Duration) bool {
+// work reports whether the run has lasted for a time without a loss.
+func (r *stressAttempt) work(length time.Duration) bool {
 	select {
 	case <-time.After(length):
 		return true
@@ -184,28 +184,28 @@ func (r *stressRun) works(length time.Duration) bool {
 	}
 }
 
-// awaitsLoss reports whether a run that cannot go on is lost. A refusal can overtake the sidecar's event.
-func (r *stressRun) awaitsLoss() bool { return !r.works(successorWait) }
+// awaitLoss reports whether a run that cannot go on is lost. A refusal can overtake the sidecar's event.
+func (r *stressAttempt) awaitLoss() bool { return !r.work(successorWait) }
 
-func (r *stressRun) writesLate(ctx context.Context) {
-	r.tellWrites()
-	r.hear(ctx.Done())
+func (r *stressAttempt) writeLate(ctx context.Context) {
+	r.sendWriteCommands()
+	r.receive(ctx.Done())
 	for limit := time.Now().Add(successorWait); !r.isReplaced(r.lease) && time.Now().Before(limit); {
 		time.Sleep(50 * time.Millisecond) // paces the polling
 	}
-	r.tellWrites()
-	r.hear(ctx.Done())
+	r.sendWriteCommands()
+	r.receive(ctx.Done())
 }
 
-// awaitsStop waits until the library cancels the run, or ends its process.
-func (r *stressRun) awaitsStop(ctx context.Context) {
-	patience, cancel := context.WithTimeout(ctx, harness.Patience)
+// awaitStop waits until the library cancels the run, or ends its process.
+func (r *stressAttempt) awaitStop(ctx context.Context) {
+	patience, cancel := context.WithTimeout(ctx, harness.FaultTimeout)
 	defer cancel()
 	inWrite := r.owed > 0
-	for r.tell("check"); r.hear(patience.Done()) == "ok"; r.tell("check") {
+	for r.send("check"); r.receive(patience.Done()) == "ok"; r.send("check") {
 		time.Sleep(10 * time.Millisecond) // paces the polling
 	}
-	took, announced := r.noteStop(r.lease)
+	took, announced := r.recordStop(r.lease)
 	if took > time.Second {
 		r.T.Logf("%s has stopped the run %v after %v; in a write: %t, announced: %t", r.replica.kind, r.lease.grant, took, inWrite, announced)
 	}

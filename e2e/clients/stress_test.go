@@ -44,8 +44,8 @@ func TestLibrariesUnderRandomFaults(t *testing.T) {
 	for seed := first; seed < first+*stressSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			x := newStress(t, seed, libraries)
-			x.play()
-			x.judge()
+			x.run()
+			x.verify()
 			stops = append(stops, x.stops...)
 		})
 	}
@@ -57,7 +57,7 @@ type stress struct {
 	*harness.World
 	*ledger
 	seed     uint64
-	store    *harness.OwnStore
+	store    *harness.DedicatedStore
 	replicas []*replica
 	// unfenced is the queue of the messages that no rule fences.
 	unfenced string
@@ -114,7 +114,7 @@ func (x *stress) startReplica(library harness.Library) *replica {
 
 // listenTo waits for a replica's sidecar, and records each loss that it announces.
 func (x *stress) listenTo(r *replica) {
-	r.sidecar.Ready()
+	r.sidecar.WaitReady()
 	events := r.sidecar.Events()
 	go func() {
 		for e := range events {
@@ -131,12 +131,14 @@ func (x *stress) listenTo(r *replica) {
 type fault func(x *stress, r *replica, victim grant, length time.Duration)
 
 var faults = []fault{
-	func(x *stress, _ *replica, victim grant, _ time.Duration) { x.take(victim, leaseclient.StateRevoked) },
 	func(x *stress, _ *replica, victim grant, _ time.Duration) {
-		x.take(victim, leaseclient.StateReleased)
+		x.endLease(victim, leaseclient.StateRevoked)
+	},
+	func(x *stress, _ *replica, victim grant, _ time.Duration) {
+		x.endLease(victim, leaseclient.StateReleased)
 	},
 	func(_ *stress, r *replica, _ grant, _ time.Duration) { r.toBroker.Cut() },
-	(*stress).stallAndTake, (*stress).stallAndTake, (*stress).killSidecar,
+	(*stress).stallAndEndLease, (*stress).stallAndEndLease, (*stress).killSidecar,
 	func(_ *stress, r *replica, _ grant, length time.Duration) { pause(r.sidecar.Cmd.Process.Pid, length) },
 	func(_ *stress, r *replica, _ grant, length time.Duration) { r.stall(func() { time.Sleep(length) }) },
 }
@@ -148,18 +150,18 @@ func pause(process int, length time.Duration) {
 	_ = syscall.Kill(process, syscall.SIGCONT)
 }
 
-// take ends the present lease of the victim's target, as an operator does. It fails while Valkey is down.
-func (x *stress) take(victim grant, to leaseclient.State) {
-	if lease, err := x.TryTake(harness.Target(x.T, victim.target), to); err == nil {
-		x.noteTaken(grant{victim.target, int64(lease.Token)})
+// endLease ends the present lease of the victim's target, as an operator does. It fails while Valkey is down.
+func (x *stress) endLease(victim grant, to leaseclient.State) {
+	if lease, err := x.TryInvalidateLease(harness.Identity(x.T, victim.target), to); err == nil {
+		x.recordTakenAway(grant{victim.target, int64(lease.Token)})
 	}
 }
 
-// stallAndTake lets runs write before their library has heard of the loss: the commands wait in their sockets when they wake.
-func (x *stress) stallAndTake(r *replica, _ grant, length time.Duration) {
+// stallAndEndLease lets runs write before their library has heard of the loss: the commands wait in their sockets when they wake.
+func (x *stress) stallAndEndLease(r *replica, _ grant, length time.Duration) {
 	r.stall(func() {
-		for _, victim := range x.healthyRunsOf(r) {
-			x.take(victim, leaseclient.StateReleased)
+		for _, victim := range x.healthyAttemptsOf(r) {
+			x.endLease(victim, leaseclient.StateReleased)
 		}
 		time.Sleep(time.Second + length)
 	})
@@ -176,13 +178,13 @@ func (r *replica) stall(meanwhile func()) {
 
 func (x *stress) killSidecar(r *replica, _ grant, length time.Duration) {
 	old := r.sidecar
-	old.Ended(syscall.SIGKILL)
-	x.noteKill(r)
+	old.SignalAndWait(syscall.SIGKILL)
+	x.recordKill(r)
 	time.Sleep(length)
 	r.sidecar = &harness.Sidecar{World: x.World, Dir: old.Dir, Couch: old.Couch, AMQP: old.AMQP, Admin: old.Admin, Exited: make(chan struct{})}
 	r.sidecar.Cmd = exec.Command(old.Cmd.Path, "run")
 	r.sidecar.Cmd.Env, r.sidecar.Cmd.Stderr = old.Cmd.Env, r.sidecar
-	r.sidecar.Begin()
+	r.sidecar.Launch()
 	x.listenTo(r)
 }
 
@@ -192,8 +194,8 @@ func upTo(rng *rand.Rand, most time.Duration) time.Duration {
 	return time.Duration(rng.Int64N(int64(most)))
 }
 
-// play sends jobs until every replica has met its faults, and then waits for the jobs.
-func (x *stress) play() {
+// run sends jobs until every replica has met its faults, and then waits for the jobs.
+func (x *stress) run() {
 	stopJobs := x.sendJobs(x.random(0))
 	defer stopJobs()
 
@@ -228,7 +230,7 @@ func (x *stress) play() {
 func (x *stress) victimIn(r *replica) grant {
 	var runs []grant
 	leasetest.EventuallyIn(x.T, 5*time.Minute, r.kind+" runs a job", func() bool {
-		runs = x.healthyRunsOf(r)
+		runs = x.healthyAttemptsOf(r)
 		return len(runs) > 0
 	})
 	return runs[0]

@@ -17,14 +17,14 @@ import (
 // useSuggestion gives later sidecars the policy that an observing one suggests, and ends that one.
 func useSuggestion(t *testing.T, s *harness.Sidecar) {
 	t.Helper()
-	code, text := s.Ask("policy", "suggest")
+	code, text := s.RunCommand("policy", "suggest")
 	if t.Log(text); code != 0 || strings.Contains(text, "secret") || strings.Contains(text, "on_write") {
 		t.Fatalf("exit code %d, or a policy with content or with weak rules", code)
 	}
 	s.World.Policy = filepath.Join(t.TempDir(), "suggested.yaml")
 	harness.MustWrite(t, s.World.Policy, text)
 	s.Signal(syscall.SIGTERM)
-	s.Status()
+	s.WaitExitCode()
 }
 
 // TestSuggestionWorksUnedited leaves Celery to the test of the README.
@@ -42,11 +42,11 @@ func TestSuggestionWorksUnedited(t *testing.T) {
 				for n := range 3 {
 					require.NoError(t, w.Channel.Publish("", w.Queue, false, false, plainJob(fmt.Sprint(prefix, n))))
 				}
-				s.Ready()
+				s.WaitReady()
 				beginWorker(w, s, k)
 				for n := range 3 {
 					leasetest.Eventually(t, "a job is done", func() bool {
-						a, err := w.Do(w.Bare(), http.MethodGet, fmt.Sprint("/", prefix, n), "")
+						a, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, fmt.Sprint("/", prefix, n), "")
 						return err == nil && a.Code == http.StatusOK
 					})
 					stamp, _ := w.Get(fmt.Sprint(prefix, n))["fence"].(map[string]any)

@@ -22,8 +22,8 @@ func rejectedInOutage(j *job, direct tally) bool {
 	return j.wave.fault == couchDown && j.failures == 0 && direct.deadLetters > 0
 }
 
-// extraRuns returns how many more runs than directly a job may have.
-func extraRuns(j *job, direct, fenced tally) int {
+// extraAttempts returns how many more runs than directly a job may have.
+func extraAttempts(j *job, direct, fenced tally) int {
 	revoked := j.wave.fault == revocation && j.struck
 	if revoked || fenced.longOutage || lostDirectly(j, direct) || rejectedInOutage(j, direct) {
 		return 1
@@ -41,7 +41,7 @@ func (s *scenario) differences(j *job, direct, fenced tally) (problems []string)
 	if undisturbed := j.wave.fault == noFault || j.wave.fault == burst; undisturbed && fenced.redelivered && !direct.redelivered {
 		problems = append(problems, fmt.Sprintf("%v, %s: its first run has the flag redelivered", j, j.wave.fault))
 	}
-	extra := extraRuns(j, direct, fenced)
+	extra := extraAttempts(j, direct, fenced)
 	within("runs", fenced.runs, direct.runs, direct.runs+extra)
 	deadLetters := direct.deadLetters
 	if rejectedInOutage(j, direct) {
@@ -82,8 +82,8 @@ func firstArrivals(results []int) (runs []int) {
 	return runs
 }
 
-// disorder names the runs that start behind a job of their target that was delivered later.
-func (s *scenario) disorder(o outcome) (problems []string) {
+// orderViolations names the runs that start behind a job of their target that was delivered later.
+func (s *scenario) orderViolations(o outcome) (problems []string) {
 	deliveries := map[int][]delivery{}
 	for _, d := range o.deliveries {
 		deliveries[d.job] = append(deliveries[d.job], d)
@@ -98,7 +98,7 @@ func (s *scenario) disorder(o outcome) (problems []string) {
 			if late == early || late.target != early.target || !keepsPlace(late) {
 				continue
 			}
-			if o.crossedCancel(late) || o.crossedCancel(early) {
+			if o.racedWithCancel(late) || o.racedWithCancel(early) {
 				continue
 			}
 			a, b := deliveries[late.number][0], deliveries[early.number][0]
@@ -116,7 +116,7 @@ func (s *scenario) overtaken(o outcome) (problems []string) {
 		return nil
 	}
 	latest := map[string]int{}
-	for _, j := range slices.DeleteFunc(slices.Clone(o.starts), o.crossedCancel) {
+	for _, j := range slices.DeleteFunc(slices.Clone(o.starts), o.racedWithCancel) {
 		if j.number < latest[j.target] && !o.tallies[j].longOutage {
 			problems = append(problems, fmt.Sprintf("%v, %s: it starts after job %d, which was published later", j, j.wave.fault, latest[j.target]))
 		}
@@ -179,7 +179,7 @@ func TestEachDifferenceIsFoundAndEachAllowanceIsNarrow(t *testing.T) {
 	}
 }
 
-func TestDisorderIsFound(t *testing.T) {
+func TestOrderViolationIsDetected(t *testing.T) {
 	w := &wave{fault: noFault}
 	first, second := &job{number: 0, target: "a", wave: w}, &job{number: 1, target: "a", wave: w}
 	deliver := func(j *job, connection int, tag uint64, after time.Duration) delivery {
@@ -201,6 +201,6 @@ func TestDisorderIsFound(t *testing.T) {
 		"a requeued job behind the next one": {requeues, again, []*job{first, second, first}, 1},
 	} {
 		sc := &scenario{afterError: c.afterError, replicas: 1, connections: 1, channels: 1}
-		assert.Len(t, sc.disorder(outcome{starts: c.starts, deliveries: c.deliveries}), c.want, name)
+		assert.Len(t, sc.orderViolations(outcome{starts: c.starts, deliveries: c.deliveries}), c.want, name)
 	}
 }

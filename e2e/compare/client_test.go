@@ -102,7 +102,7 @@ type record struct {
 }
 
 // statusError is an unexpected response of CouchDB or a sidecar.
-type statusError struct{ harness.Answer }
+type statusError struct{ harness.Response }
 
 func (e statusError) Error() string { return fmt.Sprintf("status %d, %.200q", e.Code, e.Body) }
 
@@ -133,12 +133,12 @@ func save(w *harness.World, couch string, j *job, lease string, change func(*rec
 }
 
 // put stores a document, and names its lease unless that is empty.
-func put(w *harness.World, url, lease string, body []byte) (harness.Answer, error) {
+func put(w *harness.World, url, lease string, body []byte) (harness.Response, error) {
 	r, err := http.NewRequest(http.MethodPut, url, bytes.NewReader(body))
 	if err != nil {
-		return harness.Answer{}, err
+		return harness.Response{}, err
 	}
-	w.Credentials(r)
+	w.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	if lease != "" {
 		r.Header.Set("Fencerider-Lease", lease)

@@ -24,9 +24,9 @@ var (
 
 func TestMain(m *testing.M) { os.Exit(harness.Main(m)) }
 
-func TestJobsFareNoWorseBehindASidecar(t *testing.T) {
+func TestJobsBehaveNoWorseBehindSidecar(t *testing.T) {
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	harness.Built(t, *build) // no job waits behind a compiler
+	harness.Binary(t, *build) // no job waits behind a compiler
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { compareSeed(t, seed, generate(seed)) })
 		if seed%orderEvery == 0 {
@@ -37,7 +37,7 @@ func TestJobsFareNoWorseBehindASidecar(t *testing.T) {
 
 func TestEachMessageOfAPipelineArrivesBehindASidecar(t *testing.T) {
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	harness.Built(t, *build)
+	harness.Binary(t, *build)
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		if seed%pipelineEvery == 0 {
 			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { comparePipeline(t, seed) })
@@ -47,9 +47,9 @@ func TestEachMessageOfAPipelineArrivesBehindASidecar(t *testing.T) {
 
 // In the scenario of this seed, workers publish without confirms and acknowledge at once, while RabbitMQ sends only
 // heartbeats for 18 s.
-func TestMessageThatHasLeftCostsNoJobItsConnection(t *testing.T) {
+func TestAlreadySentMessageClosesNoJobConnection(t *testing.T) {
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	harness.Built(t, *build)
+	harness.Binary(t, *build)
 	compareSeed(t, 186, generate(186))
 }
 
@@ -59,8 +59,8 @@ func compareSeed(t *testing.T, seed uint64, sc *scenario) {
 	var direct outcome
 	var beside sync.WaitGroup
 	defer beside.Wait()
-	beside.Go(func() { t.Run("directly", func(t *testing.T) { direct = newSide(t, sc, "").play() }) })
-	fenced := newSide(t, sc, *build).play()
+	beside.Go(func() { t.Run("directly", func(t *testing.T) { direct = newSide(t, sc, "").run() }) })
+	fenced := newSide(t, sc, *build).run()
 	beside.Wait()
 	require.NotEmpty(t, direct.tallies, "the direct side has not run")
 	require.NoError(t, direct.stuck, "directly\n%v\n%s", sc, direct.journal)
@@ -81,7 +81,7 @@ func (s *scenario) problems(direct, fenced outcome) (problems []string) {
 			problems = append(problems, s.differences(j, direct.tallies[j], got)...)
 		}
 	}
-	return slices.Concat(problems, s.disorder(fenced), s.overtaken(fenced))
+	return slices.Concat(problems, s.orderViolations(fenced), s.overtaken(fenced))
 }
 
 // table shows the outcome of each job on both sides.

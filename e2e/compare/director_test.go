@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// taskRun is what a director has seen of one run. A run whose process is killed is neither finished nor cancelled.
-type taskRun struct {
+// taskAttempt is what a director has seen of one run. A run whose process is killed is neither finished nor cancelled.
+type taskAttempt struct {
 	finished, cancelled, sent bool
 	// failed is set if a task has ended with another error than the loss of its lease.
 	failed bool
@@ -24,9 +24,9 @@ type taskRun struct {
 	sendBegan, ended time.Time
 }
 
-// fate is what has become of a shop's job.
-type fate struct {
-	runs []taskRun
+// jobOutcome is what has become of a shop's job.
+type jobOutcome struct {
+	runs []taskAttempt
 	// waiting is set when the first run has reached the step of its fault.
 	waiting             bool
 	documents, messages int
@@ -34,14 +34,16 @@ type fate struct {
 	shippedBy []int
 }
 
-func (f fate) finished() bool {
-	return slices.ContainsFunc(f.runs, func(r taskRun) bool { return r.finished })
+func (f jobOutcome) finished() bool {
+	return slices.ContainsFunc(f.runs, func(r taskAttempt) bool { return r.finished })
 }
 
-func (f fate) sent() bool { return slices.ContainsFunc(f.runs, func(r taskRun) bool { return r.sent }) }
+func (f jobOutcome) sent() bool {
+	return slices.ContainsFunc(f.runs, func(r taskAttempt) bool { return r.sent })
+}
 
 // count returns the number of runs that meet a condition.
-func (f fate) count(met func(taskRun) bool) (n int) {
+func (f jobOutcome) count(met func(taskAttempt) bool) (n int) {
 	for _, r := range f.runs {
 		if met(r) {
 			n++
@@ -50,8 +52,8 @@ func (f fate) count(met func(taskRun) bool) (n int) {
 	return n
 }
 
-func (f fate) allEnded() bool {
-	return f.count(func(r taskRun) bool { return r.ended.IsZero() }) == 0
+func (f jobOutcome) allEnded() bool {
+	return f.count(func(r taskAttempt) bool { return r.ended.IsZero() }) == 0
 }
 
 // director talks to the runs of a shop's jobs, and holds the struck ones for their fault. It is safe for concurrent use.
@@ -59,15 +61,15 @@ type director struct {
 	*journal
 	signals
 	t     *testing.T
-	shop  shop
+	shop  libraryScenario
 	talks sync.WaitGroup
 
 	mu    sync.Mutex
-	fates map[order]fate
+	fates map[order]jobOutcome
 }
 
-func newDirector(t *testing.T, s shop) *director {
-	d := &director{journal: newJournal(), signals: signals{make(chan struct{}), make(chan struct{})}, t: t, shop: s, fates: map[order]fate{}}
+func newDirector(t *testing.T, s libraryScenario) *director {
+	d := &director{journal: newJournal(), signals: signals{make(chan struct{}), make(chan struct{})}, t: t, shop: s, fates: map[order]jobOutcome{}}
 	t.Cleanup(func() {
 		d.talks.Wait()
 		if t.Failed() {
@@ -86,10 +88,10 @@ func (d *director) isOver() bool {
 	}
 }
 
-func (d *director) fateOf(o order) fate { return d.change(o, func(*fate) {}) }
+func (d *director) outcomeOf(o order) jobOutcome { return d.change(o, func(*jobOutcome) {}) }
 
 // change changes the fate of a job, and returns a copy.
-func (d *director) change(o order, change func(*fate)) fate {
+func (d *director) change(o order, change func(*jobOutcome)) jobOutcome {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	f := d.fates[o]
@@ -110,17 +112,17 @@ func (d *director) listen(o order) (port string) {
 			if err != nil {
 				return
 			}
-			d.change(o, func(f *fate) { f.runs = append(f.runs, taskRun{afterFault: d.isOver()}) })
-			k := talk{director: d, order: o, index: index, conn: conn, answers: bufio.NewScanner(conn)}
-			d.talks.Go(k.play)
+			d.change(o, func(f *jobOutcome) { f.runs = append(f.runs, taskAttempt{afterFault: d.isOver()}) })
+			k := attemptConn{director: d, order: o, index: index, conn: conn, answers: bufio.NewScanner(conn)}
+			d.talks.Go(k.serve)
 		}
 	})
 	_, port, _ = net.SplitHostPort(listener.Addr().String())
 	return port
 }
 
-// talk is the connection to one run.
-type talk struct {
+// attemptConn is the connection to one run.
+type attemptConn struct {
 	*director
 	order   order
 	index   int
@@ -128,34 +130,34 @@ type talk struct {
 	answers *bufio.Scanner
 }
 
-func (k talk) play() {
+func (k attemptConn) serve() {
 	defer k.conn.Close()
 	defer context.AfterFunc(k.t.Context(), func() { _ = k.conn.Close() })()
-	k.hear() // its process and its token
+	k.receive() // its process and its token
 	if k.shop.usesCelery() {
 		k.follow()
 	} else {
 		k.command()
 	}
-	k.note(func(r *taskRun) { r.ended = time.Now() })
+	k.record(func(r *taskAttempt) { r.ended = time.Now() })
 }
 
 // follow answers a task of celery_shop.py.
-func (k talk) follow() {
+func (k attemptConn) follow() {
 	fmt.Fprintln(k.conn, k.index)
-	for line := k.hear(); line != ""; line = k.hear() {
+	for line := k.receive(); line != ""; line = k.receive() {
 		switch line {
 		case "cancelled":
 		case "failed":
-			k.note(func(r *taskRun) { r.failed = true })
+			k.record(func(r *taskAttempt) { r.failed = true })
 		case "finished":
-			k.note(func(r *taskRun) { r.finished = true })
+			k.record(func(r *taskAttempt) { r.finished = true })
 		case "sent":
-			k.note(func(r *taskRun) { r.sent = true })
+			k.record(func(r *taskAttempt) { r.sent = true })
 		default:
 			k.stopAt(step(line))
 			if step(line) == stepSend {
-				k.note(func(r *taskRun) { r.sendBegan = time.Now() })
+				k.record(func(r *taskAttempt) { r.sendBegan = time.Now() })
 			}
 			fmt.Fprintln(k.conn, "go")
 		}
@@ -163,28 +165,28 @@ func (k talk) follow() {
 }
 
 // command plays a task with the commands of [harness.Library]. A fenced message is sent by every run, as the manual demands.
-func (k talk) command() {
+func (k attemptConn) command() {
 	k.stopAt(stepWrite)
 	if k.do("check") != "ok" || k.do("write "+k.order.target) != "201" {
 		return
 	}
-	k.note(func(r *taskRun) { r.sent = true })
+	k.record(func(r *taskAttempt) { r.sent = true })
 	k.stopAt(stepShip)
 	if k.do("check") != "ok" {
 		return
 	}
-	k.change(k.order, func(f *fate) {
+	k.change(k.order, func(f *jobOutcome) {
 		f.shippedBy = append(f.shippedBy, k.index)
 		f.runs[k.index].finished = true
 	})
 }
 
 // stopAt holds the first run of a struck job.
-func (k talk) stopAt(next step) {
+func (k attemptConn) stopAt(next step) {
 	if k.index > 0 || k.order.stopsAt != next {
 		return
 	}
-	k.change(k.order, func(f *fate) { f.waiting = true })
+	k.change(k.order, func(f *jobOutcome) { f.waiting = true })
 	until := k.begun
 	if k.order.late {
 		until = k.over
@@ -195,24 +197,24 @@ func (k talk) stopAt(next step) {
 	}
 }
 
-func (k talk) do(command string) (answer string) {
+func (k attemptConn) do(command string) (answer string) {
 	fmt.Fprintln(k.conn, command)
-	return k.hear()
+	return k.receive()
 }
 
-// hear returns the run's next line, or "" at its end.
-func (k talk) hear() string {
+// receive returns the run's next line, or "" at its end.
+func (k attemptConn) receive() string {
 	if !k.answers.Scan() {
 		return ""
 	}
 	line := k.answers.Text()
 	k.logf("%s, run %d: %s", k.order.target, k.index, line)
 	if line == "cancelled" {
-		k.note(func(r *taskRun) { r.cancelled = true })
+		k.record(func(r *taskAttempt) { r.cancelled = true })
 	}
 	return line
 }
 
-func (k talk) note(change func(*taskRun)) {
-	k.change(k.order, func(f *fate) { change(&f.runs[k.index]) })
+func (k attemptConn) record(change func(*taskAttempt)) {
+	k.change(k.order, func(f *jobOutcome) { change(&f.runs[k.index]) })
 }

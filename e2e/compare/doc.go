@@ -47,7 +47,7 @@
 //   - No healthy run is cancelled or repeated. A fault that ends leases may cancel one run of each job that it meets.
 //   - A lost run ships and sends nothing once its library has had the time to hear of the loss.
 //
-// The three exceptions are sentences of docs/celery.md, which shopcheck_test.go quotes. A subtask can be missing if its run was stopped
+// The three exceptions are sentences of docs/celery.md, which librarycheck_test.go quotes. A subtask can be missing if its run was stopped
 // behind its commit, or if it went to a stalled sidecar without a confirm. And it can arrive once for each run.
 //
 // A fault lasts for a fixed time, so a shop needs a machine on which a library hears of a loss within about 9 s.

@@ -100,8 +100,8 @@ func (w *wave) outlastsWait(took time.Duration) bool {
 	return w.fault == storeOutage || short && took > maxOutage
 }
 
-// begin starts the fault of a wave, and returns the function that ends it. It returns nil if there is nothing to end.
-func (s *side) begin(w *wave) (end func()) {
+// beginFault starts the fault of a wave, and returns the function that ends it. It returns nil if there is nothing to end.
+func (s *side) beginFault(w *wave) (end func()) {
 	switch w.fault {
 	case couchDown:
 		return down(s.couch)
@@ -138,8 +138,8 @@ func (s *side) begin(w *wave) (end func()) {
 	case storeFailover:
 		return s.failOver()
 	case storeSlow:
-		s.store.Slow(1<<20, storeLatency)
-		return func() { s.store.Slow(0, 0) }
+		s.store.Throttle(1<<20, storeLatency)
+		return func() { s.store.Throttle(0, 0) }
 	case storeFrozen:
 		return hold(s.store, w)
 	case registryDown:
@@ -155,21 +155,21 @@ func (s *side) begin(w *wave) (end func()) {
 
 // down cuts a link.
 func down(l *leasetest.Link) (end func()) {
-	l.Down(true)
-	return func() { l.Down(false) }
+	l.SetDown(true)
+	return func() { l.SetDown(false) }
 }
 
 // hold stops one direction of a link.
-func hold(l *leasetest.Link, w *wave) (end func()) { return either(w, l.HoldRequests, l.HoldAnswers)() }
+func hold(l *leasetest.Link, w *wave) (end func()) { return either(w, l.HoldRequests, l.HoldReplies)() }
 
 // either chooses a variant of a fault by its wave, so that both sides have the same one.
 func either[T any](w *wave, one, other T) T { return []T{one, other}[w.struck[0].number%2] }
 
 // revoke revokes the lease of a running job, as an operator would.
-func revoke(w *harness.World, target string) {
+func revoke(w *harness.World, key string) {
 	// The first call after a fault of Valkey can meet a broken connection.
-	leasetest.Eventually(w.T, "the lease of "+target+" is revoked", func() bool {
-		_, err := w.TryTake(harness.Target(w.T, target), leaseclient.StateRevoked)
+	leasetest.Eventually(w.T, "the lease of "+key+" is revoked", func() bool {
+		_, err := w.TryInvalidateLease(harness.Identity(w.T, key), leaseclient.StateRevoked)
 		return err == nil
 	})
 }
@@ -183,25 +183,25 @@ func (s *side) failOver() (end func()) {
 	replica := harness.NewStore(s.t, "--repl-diskless-sync-delay", "0")
 	replica.Do("REPLICAOF", host, port)
 	caughtUp := func() bool {
-		ofPrimary, _ := s.valkey.Text("INFO", "replication")
-		ofReplica, _ := replica.Text("INFO", "replication")
+		ofPrimary, _ := s.valkey.DoString("INFO", "replication")
+		ofReplica, _ := replica.DoString("INFO", "replication")
 		return strings.Contains(ofReplica, "master_link_status:up") && replicationOffset.FindString(ofReplica) == replicationOffset.FindString(ofPrimary)
 	}
 	leasetest.Eventually(s.t, "the replica follows the primary", caughtUp)
 	s.faultBegan = time.Now()
-	s.store.Down(true)
+	s.store.SetDown(true)
 	leasetest.Eventually(s.t, "the replica has the last writes", caughtUp)
 	s.valkey.Kill()
 	return func() {
 		replica.Do("REPLICAOF", "NO", "ONE")
 		s.valkey = replica
 		s.store.Redirect(replica.Addr)
-		s.store.Down(false)
+		s.store.SetDown(false)
 	}
 }
 
-// felt reports whether the struck jobs have met an outage as often as they do directly. An outage does not end before that.
-func (s *side) felt(w *wave) bool {
+// outageObserved reports whether the struck jobs have met an outage as often as they do directly. An outage does not end before that.
+func (s *side) outageObserved(w *wave) bool {
 	return all(w.struck, func(j *job) bool {
 		p := s.journal.of(j)
 		switch {

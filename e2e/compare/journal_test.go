@@ -68,8 +68,8 @@ func (l *journal) start(j *job) int {
 	}).runs
 }
 
-// mail records an effect outside the fence.
-func (l *journal) mail(j *job) { l.update(j, func(p *progress) { p.mails++ }) }
+// recordSideEffect records an effect outside the fence.
+func (l *journal) recordSideEffect(j *job) { l.update(j, func(p *progress) { p.mails++ }) }
 
 // succeed records that a run is about to acknowledge its job.
 func (l *journal) succeed() {

@@ -38,7 +38,7 @@ func generateOutbox(seed uint64) outbox {
 func TestEachMarkedEventArrivesBehindASidecar(t *testing.T) {
 	t.Parallel()
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	harness.Built(t, *build)
+	harness.Binary(t, *build)
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		if seed%outboxEvery != 0 {
 			continue
@@ -47,28 +47,28 @@ func TestEachMarkedEventArrivesBehindASidecar(t *testing.T) {
 			t.Parallel()
 			o := generateOutbox(seed)
 			t.Logf("make compare SEED=%d SEEDS=1: %+v", seed, o)
-			t.Run("directly", o.playDirectly)
-			t.Run("through a sidecar", o.playFenced)
+			t.Run("directly", o.runDirect)
+			t.Run("through a sidecar", o.runFenced)
 		})
 	}
 }
 
-func (o outbox) playDirectly(t *testing.T) {
+func (o outbox) runDirect(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	mark := func() bool {
 		return w.Direct(http.MethodPut, "/x", `{"target":"x"}`, http.StatusCreated).Code == http.StatusCreated
 	}
-	o.play(w, w.AMQP.String(), mark, func() {})
+	o.run(w, w.AMQP.String(), mark, func() {})
 }
 
-func (o outbox) playFenced(t *testing.T) {
+func (o outbox) runFenced(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs("lost_job: ends_with_channel")
 	w.Build = *build
 	store, address := harness.Link(t, w.Valkey)
 	s := w.Start(*build, append([]string{"FENCERIDER_VALKEY_URL=" + address, "FENCERIDER_LEND_PAUSE=1s"}, defaultTimes...)...)
-	s.Ready()
+	s.WaitReady()
 	mark := func() bool {
 		for {
 			// The worker repeats a write that may pass later.
@@ -78,20 +78,20 @@ func (o outbox) playFenced(t *testing.T) {
 		}
 	}
 	fail := func() {
-		end := func() { store.Down(false) }
+		end := func() { store.SetDown(false) }
 		if o.refuses {
-			store.Down(true)
+			store.SetDown(true)
 		} else {
 			end = sync.OnceFunc(store.HoldRequests())
 		}
 		timer := time.AfterFunc(o.outage, end)
 		t.Cleanup(func() { timer.Stop(); end() })
 	}
-	o.play(w, harness.Through(w.AMQP, s.AMQP), mark, fail)
+	o.run(w, harness.WithHost(w.AMQP, s.AMQP), mark, fail)
 }
 
-// play runs one job until its mark is stored, and requires its event.
-func (o outbox) play(w *harness.World, url string, mark func() bool, fail func()) {
+// run runs one job until its mark is stored, and requires its event.
+func (o outbox) run(w *harness.World, url string, mark func() bool, fail func()) {
 	open := func() *amqp091.Channel {
 		conn, err := amqp091.Dial(url)
 		require.NoError(w.T, err)
@@ -111,7 +111,7 @@ func (o outbox) play(w *harness.World, url string, mark func() bool, fail func()
 		case <-time.After(o.outage + patience):
 		}
 		require.NotNil(w.T, job.Acknowledger, "the job comes")
-		if a, err := w.Do(w.Bare(), http.MethodGet, "/x", ""); err == nil && a.Code == http.StatusOK {
+		if a, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/x", ""); err == nil && a.Code == http.StatusOK {
 			break
 		}
 		events := open()
@@ -125,5 +125,5 @@ func (o outbox) play(w *harness.World, url string, mark func() bool, fail func()
 		}
 	}
 
-	leasetest.Eventually(w.T, "the marked event arrives", func() bool { return w.Waiting(w.Queue) > 0 })
+	leasetest.Eventually(w.T, "the marked event arrives", func() bool { return w.QueueDepth(w.Queue) > 0 })
 }

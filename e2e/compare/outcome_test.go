@@ -64,7 +64,7 @@ func (s *side) outcome(played []*wave, stuck error) outcome {
 
 // read returns the results and the dead letters by the number of the job, from the servers themselves.
 func (s *side) read() map[int]stored {
-	for _, m := range s.w.Received() {
+	for _, m := range s.w.DrainQueue() {
 		var number, run int
 		_, err := fmt.Sscanf(string(m.Body), resultFormat, &number, &run)
 		require.NoError(s.t, err, "the result %q", m.Body)

@@ -24,7 +24,7 @@ type pause struct {
 	lasts, ttl time.Duration
 	jobs       int
 	fenced     bool
-	consumer   harness.Fate
+	consumer   harness.StallBehavior
 }
 
 // generatePause goes through all lengths from 8 to 20 s, with fenced and unfenced messages.
@@ -32,14 +32,14 @@ func generatePause(seed uint64) pause {
 	r, n := rand.New(rand.NewPCG(seed, 5)), seed/pauseEvery
 	return pause{
 		lasts: time.Duration(8+n*8%13) * time.Second, ttl: oneOf(r, 30*time.Second, 5*time.Minute),
-		jobs: 1 + r.IntN(4), fenced: n%2 == 0, consumer: []harness.Fate{harness.Exposed, harness.Kept, harness.Kept}[n%3],
+		jobs: 1 + r.IntN(4), fenced: n%2 == 0, consumer: []harness.StallBehavior{harness.ClosedInStall, harness.KeptAliveInStall, harness.KeptAliveInStall}[n%3],
 	}
 }
 
 func TestNoMessageIsLostToAPauseOfTheSidecar(t *testing.T) {
 	t.Parallel()
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	harness.Built(t, *build)
+	harness.Binary(t, *build)
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		if seed%pauseEvery == 0 {
 			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { comparePause(t, seed) })
@@ -53,44 +53,44 @@ func comparePause(t *testing.T, seed uint64) {
 	t.Logf("make compare SEED=%d SEEDS=1: a pause of %v, a TTL of %v, %d jobs, fenced: %t; the consumer is %s", seed, p.lasts, p.ttl, p.jobs, p.fenced, p.consumer)
 	w := harness.NewWorld(t)
 	w.WithJobsAndMessages(p.fenced)
-	direct := p.play(w, w.AMQP.Host, func(work func()) { work() })
+	direct := p.run(w, w.AMQP.Host, func(work func()) { work() })
 
 	w = harness.NewWorld(t)
 	w.WithJobsAndMessages(p.fenced)
 	w.Build = *build
 	s := w.Start(*build, w.HeartbeatRelay().Setting, "FENCERIDER_TTL_DEFAULT="+p.ttl.String(), "FENCERIDER_ARRIVAL_BOUND=5s")
-	s.Ready()
-	fenced := p.play(w, s.AMQP, func(work func()) {
+	s.WaitReady()
+	fenced := p.run(w, s.AMQP, func(work func()) {
 		resume := s.Stall()
 		work()
 		retry.Sleep(t.Context(), p.lasts)
 		resume()
 	})
 
-	for target, runs := range fenced {
-		assert.LessOrEqual(t, runs, direct[target]+1, "the runs of %s", target)
+	for key, runs := range fenced {
+		assert.LessOrEqual(t, runs, direct[key]+1, "the runs of %s", key)
 	}
 }
 
-// play works until the message of each job has arrived, and returns the runs by target.
-func (p pause) play(w *harness.World, host string, duringPause func(work func())) map[string]int {
-	consume := func(fate harness.Fate) <-chan amqp091.Delivery {
+// run works until the message of each job has arrived, and returns the runs by target.
+func (p pause) run(w *harness.World, host string, duringPause func(work func())) map[string]int {
+	consume := func(fate harness.StallBehavior) <-chan amqp091.Delivery {
 		jobs, err := w.ChannelWith(fate, host).Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 		require.NoError(w.T, err)
 		return jobs
 	}
 	runs := map[string]int{}
 	run := func(job amqp091.Delivery, publisher *amqp091.Channel) {
-		target := fmt.Sprint(job.Headers["target"])
-		runs[target]++
-		result := amqp091.Publishing{Headers: amqp091.Table{"target": target}, Body: []byte(target)}
+		key := fmt.Sprint(job.Headers["target"])
+		runs[key]++
+		result := amqp091.Publishing{Headers: amqp091.Table{"target": key}, Body: []byte(key)}
 		require.NoError(w.T, publisher.Publish("", w.Queue, false, false, result))
 		require.NoError(w.T, job.Ack(false))
 	}
 	w.QueueJobs([]string{"a", "b", "c", "d"}[:p.jobs]...)
 	jobs, inHand := consume(p.consumer), map[*amqp091.Channel]amqp091.Delivery{}
 	for range p.jobs {
-		inHand[w.ChannelWith(harness.Exposed, host)] = harness.Next(w.T, "a job comes", jobs)
+		inHand[w.ChannelWith(harness.ClosedInStall, host)] = harness.Receive(w.T, "a job comes", jobs)
 	}
 
 	duringPause(func() {
@@ -104,13 +104,13 @@ func (p pause) play(w *harness.World, host string, duringPause func(work func())
 		select {
 		case job, connected := <-jobs:
 			if connected {
-				run(job, w.ChannelWith(harness.Kept, host))
+				run(job, w.ChannelWith(harness.KeptAliveInStall, host))
 			} else {
-				jobs = consume(harness.Kept)
+				jobs = consume(harness.KeptAliveInStall)
 			}
 		default:
 		}
-		for _, m := range w.Received() {
+		for _, m := range w.DrainQueue() {
 			arrived[string(m.Body)] = true
 		}
 		return len(arrived) == p.jobs

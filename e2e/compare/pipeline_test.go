@@ -99,17 +99,17 @@ func comparePipeline(t *testing.T, seed uint64) {
 	var direct []string
 	var beside sync.WaitGroup
 	defer beside.Wait()
-	beside.Go(func() { t.Run("directly", func(t *testing.T) { direct = newPlant(t, p, "").play() }) })
-	fenced := newPlant(t, p, *build)
-	arrived := fenced.play()
+	beside.Go(func() { t.Run("directly", func(t *testing.T) { direct = newPipelineSide(t, p, "").run() }) })
+	fenced := newPipelineSide(t, p, *build)
+	arrived := fenced.run()
 	beside.Wait()
 
 	require.Len(t, direct, pipelineJobs*messagesPerJob, "directly\n%v", p)
 	require.Equal(t, direct, arrived, "make compare SEED=%d SEEDS=1\n%v\n%s", seed, p, fenced.journal)
 }
 
-// plant is one of the two ways in which a pipeline runs.
-type plant struct {
+// pipelineSide is one of the two ways in which a pipeline runs.
+type pipelineSide struct {
 	*pipeline
 	t                   *testing.T
 	w                   *harness.World
@@ -125,11 +125,11 @@ type plant struct {
 	asked atomic.Int32
 }
 
-// newPlant creates the queues, and starts the sidecars of a build. The direct side has no build.
-func newPlant(t *testing.T, p *pipeline, build string) *plant {
+// newPipelineSide creates the queues, and starts the sidecars of a build. The direct side has no build.
+func newPipelineSide(t *testing.T, p *pipeline, build string) *pipelineSide {
 	t.Helper()
 	w := harness.NewWorld(t)
-	x := &plant{pipeline: p, t: t, w: w, journal: newJournal(), stopped: make(chan struct{}), resumed: make(chan struct{})}
+	x := &pipelineSide{pipeline: p, t: t, w: w, journal: newJournal(), stopped: make(chan struct{}), resumed: make(chan struct{})}
 	var arguments amqp091.Table
 	if p.queue == quorum {
 		arguments = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": int32(deliveryLimit)}
@@ -142,14 +142,14 @@ func newPlant(t *testing.T, p *pipeline, build string) *plant {
 	harness.MustWrite(t, w.Policy, fmt.Sprintf(pipelinePolicy, w.Queue, x.jobQueue))
 	for range pipelineReplicas {
 		s := w.Start(build, append([]string{"FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LOG_LEVEL=" + *logLevel}, defaultTimes...)...)
-		s.Ready()
+		s.WaitReady()
 		x.sidecars = append(x.sidecars, s)
 	}
 	return x
 }
 
-// play runs the jobs, and returns the names of the messages that have arrived, sorted and without repetitions.
-func (x *plant) play() []string {
+// run runs the jobs, and returns the names of the messages that have arrived, sorted and without repetitions.
+func (x *pipelineSide) run() []string {
 	ctx, cancel := context.WithTimeout(x.t.Context(), patience)
 	var workers sync.WaitGroup
 	defer workers.Wait()
@@ -158,7 +158,7 @@ func (x *plant) play() []string {
 	for replica := range pipelineReplicas {
 		url := x.w.AMQP.String()
 		if x.sidecars != nil {
-			url = harness.Through(x.w.AMQP, x.sidecars[replica].AMQP)
+			url = harness.WithHost(x.w.AMQP, x.sidecars[replica].AMQP)
 		}
 		workers.Go(func() { newStepWorker(x, replica, url).work(ctx) })
 	}
@@ -179,7 +179,7 @@ func (x *plant) play() []string {
 }
 
 // holdFirstJob returns when the first job has met its fault: a revocation, a silence, or a worker that asks for the next job.
-func (x *plant) holdFirstJob(ctx context.Context) {
+func (x *pipelineSide) holdFirstJob(ctx context.Context) {
 	if x.revoked {
 		x.revoke()
 		return
@@ -193,18 +193,18 @@ func (x *plant) holdFirstJob(ctx context.Context) {
 	}
 }
 
-func (x *plant) revoke() {
+func (x *pipelineSide) revoke() {
 	if x.sidecars == nil {
 		return
 	}
 	leasetest.Eventually(x.t, "the lease of the first job is revoked", func() bool {
-		_, err := x.w.TryTake(harness.Target(x.t, x.orders[0]), leaseclient.StateRevoked)
+		_, err := x.w.TryInvalidateLease(harness.Identity(x.t, x.orders[0]), leaseclient.StateRevoked)
 		return err == nil
 	})
 }
 
 // send publishes a job.
-func (x *plant) send(number int) {
+func (x *pipelineSide) send(number int) {
 	id := fmt.Sprint(number)
 	m := amqp091.Publishing{AppId: id, DeliveryMode: amqp091.Persistent, Body: fmt.Appendf(nil, `{"order":%q}`, x.orders[number])}
 	switch x.next {
@@ -220,7 +220,7 @@ func (x *plant) send(number int) {
 }
 
 // take empties a queue, and returns the names of its messages.
-func (x *plant) take(queue string) (names []string) {
+func (x *pipelineSide) take(queue string) (names []string) {
 	for {
 		m, ok, err := x.w.Channel.Get(queue, true)
 		require.NoError(x.t, err)

@@ -166,8 +166,8 @@ func (s *scenario) addWave(r *rand.Rand, fault faultKind, lasts time.Duration) {
 		w.at = beforeWrite
 	default:
 	}
-	add := func(target int) *job {
-		j := &job{number: len(s.jobs), wave: w, target: fmt.Sprint("t", target)}
+	add := func(key int) *job {
+		j := &job{number: len(s.jobs), wave: w, target: fmt.Sprint("t", key)}
 		if s.queue == priority {
 			j.priority = uint8(r.IntN(3))
 		}
@@ -179,8 +179,8 @@ func (s *scenario) addWave(r *rand.Rand, fault faultKind, lasts time.Duration) {
 	if s.prefetch > 0 {
 		room = min(room, s.prefetch)
 	}
-	for target := range 1 + r.IntN(room) {
-		j := add(target)
+	for key := range 1 + r.IntN(room) {
+		j := add(key)
 		j.struck = true
 		w.struck = append(w.struck, j)
 	}

@@ -62,7 +62,7 @@ type side struct {
 
 	// These fields are empty on the direct side.
 	sidecars        []*harness.Sidecar
-	valkey          *harness.OwnStore
+	valkey          *harness.DedicatedStore
 	store, registry *leasetest.Link
 	// longOutages has the waves in which Valkey was down for longer than a write waits.
 	longOutages map[*wave]bool
@@ -122,19 +122,19 @@ func (s *side) startSidecars(build string) {
 	// The registry is a database of the same CouchDB, so a fault of CouchDB strikes the registry, too.
 	s.registry = leasetest.NewLink(s.t, s.couch.Addr())
 	settings := append([]string{
-		"FENCERIDER_COUCHDB_URL=" + harness.Through(w.Couch, s.couch.Addr()), "FENCERIDER_REGISTRY_URL=" + harness.Through(w.Couch, s.registry.Addr()),
-		"FENCERIDER_AMQP_URL=" + harness.Through(w.AMQP, s.tap.addr), "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LOG_LEVEL=" + *logLevel,
+		"FENCERIDER_COUCHDB_URL=" + harness.WithHost(w.Couch, s.couch.Addr()), "FENCERIDER_REGISTRY_URL=" + harness.WithHost(w.Couch, s.registry.Addr()),
+		"FENCERIDER_AMQP_URL=" + harness.WithHost(w.AMQP, s.tap.addr), "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_LOG_LEVEL=" + *logLevel,
 	}, defaultTimes...)
 	for range s.replicas {
 		s.sidecars = append(s.sidecars, w.Start(build, settings...))
 	}
 	for _, sidecar := range s.sidecars {
-		sidecar.Ready()
+		sidecar.WaitReady()
 	}
 }
 
-// play runs the waves, until one of them does not end.
-func (s *side) play() outcome {
+// run runs the waves, until one of them does not end.
+func (s *side) run() outcome {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var workers sync.WaitGroup
 	stop := sync.OnceFunc(func() {
@@ -150,24 +150,24 @@ func (s *side) play() outcome {
 		if s.sidecars != nil {
 			couch, amqp = s.sidecars[replica].Couch, s.sidecars[replica].AMQP
 		}
-		s.startWorker(ctx, &workers, replica, couch, harness.Through(s.w.AMQP, amqp))
+		s.startWorker(ctx, &workers, replica, couch, harness.WithHost(s.w.AMQP, amqp))
 	}
 	var err error
 	played := 0
 	for ; played < len(s.waves) && err == nil; played++ {
-		err = s.playWave(s.waves[played])
+		err = s.runWave(s.waves[played])
 	}
 	if err != nil {
 		for replica, sidecar := range s.sidecars {
-			s.journal.logf("status of replica %d:\n%s", replica, sidecar.Shows(s.t))
+			s.journal.logf("status of replica %d:\n%s", replica, sidecar.StatusJSON(s.t))
 		}
 	}
 	stop()
 	return s.outcome(s.waves[:played], err)
 }
 
-// playWave sends the jobs of a wave, has its fault strike, and waits for the end of the jobs.
-func (s *side) playWave(w *wave) error {
+// runWave sends the jobs of a wave, has its fault strike, and waits for the end of the jobs.
+func (s *side) runWave(w *wave) error {
 	if err := await(s.t, "every consumer is there", func() bool { return s.consuming() >= s.consumers() }); err != nil {
 		return err
 	}
@@ -185,7 +185,7 @@ func (s *side) playWave(w *wave) error {
 		retry.Sleep(s.t.Context(), orderGap+orderGap/10)
 		s.send(w.followers[half:])
 	}
-	if err := s.strike(w); err != nil {
+	if err := s.injectFault(w); err != nil {
 		return err
 	}
 	if outage {
@@ -194,17 +194,17 @@ func (s *side) playWave(w *wave) error {
 	return await(s.t, "the jobs end", func() bool { return s.ended(slices.Concat(w.struck, w.followers)) })
 }
 
-// strike begins the fault of a wave, lets the struck jobs go on, and ends the fault.
-func (s *side) strike(w *wave) error {
+// injectFault begins the fault of a wave, lets the struck jobs go on, and ends the fault.
+func (s *side) injectFault(w *wave) error {
 	defer close(s.signals[w].over)
 	s.faultBegan = time.Now()
-	end := s.begin(w)
+	end := s.beginFault(w)
 	s.journal.logf("== %s", w.fault)
 	close(s.signals[w].begun)
 	if end == nil {
 		return nil
 	}
-	err := await(s.t, "the struck jobs meet the outage", func() bool { return s.felt(w) })
+	err := await(s.t, "the struck jobs meet the outage", func() bool { return s.outageObserved(w) })
 	retry.Sleep(s.t.Context(), w.lasts)
 	end()
 	s.longOutages[w] = w.outlastsWait(time.Since(s.faultBegan))
@@ -267,7 +267,7 @@ func (s *side) ended(jobs []*job) bool {
 		p := s.journal.of(j)
 		return p.runs > 0 && p.running == 0 && !unacknowledged
 	}
-	if !all(jobs, idle) || s.w.Waiting(s.delayQueue) > 0 || s.w.Waiting(s.jobQueue) > 0 {
+	if !all(jobs, idle) || s.w.QueueDepth(s.delayQueue) > 0 || s.w.QueueDepth(s.jobQueue) > 0 {
 		return false
 	}
 	found := s.read()

@@ -20,7 +20,7 @@ var errChannelClosed = errors.New("the channel has closed")
 
 // stepWorker is the worker of a pipeline's replica. It runs one job at a time, and publishes on a connection of its own.
 type stepWorker struct {
-	*plant
+	*pipelineSide
 	replica int
 	url     string
 	out     *publisher
@@ -28,22 +28,22 @@ type stepWorker struct {
 	busy atomic.Bool
 }
 
-func newStepWorker(x *plant, replica int, url string) *stepWorker {
-	return &stepWorker{plant: x, replica: replica, url: url, out: &publisher{connection: &connection{url: url}, confirms: true}}
+func newStepWorker(x *pipelineSide, replica int, url string) *stepWorker {
+	return &stepWorker{pipelineSide: x, replica: replica, url: url, out: &publisher{connection: &connection{url: url}, confirms: true}}
 }
 
 // work connects again and again until ctx ends.
 func (k *stepWorker) work(ctx context.Context) {
 	defer k.out.connection.close()
 	for again := true; again; again = retry.Sleep(ctx, pollPause) {
-		if err := k.live(ctx); err != nil {
+		if err := k.runSession(ctx); err != nil {
 			k.journal.logf("replica %d has no connection: %v", k.replica, err)
 		}
 	}
 }
 
-// live runs the jobs of one connection.
-func (k *stepWorker) live(ctx context.Context) error {
+// runSession runs the jobs of one connection.
+func (k *stepWorker) runSession(ctx context.Context) error {
 	config := amqp091.Config{Heartbeat: time.Minute}
 	if k.fetches == blocks {
 		config = amqp091.Config{Heartbeat: time.Second, Dial: k.dialBlocking}

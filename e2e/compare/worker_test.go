@@ -108,8 +108,8 @@ func (c *consumer) consume(ctx context.Context) error {
 	}
 }
 
-// run is one run of a job.
-type run struct {
+// attempt is one run of a job.
+type attempt struct {
 	*consumer
 	job      *job
 	delivery amqp091.Delivery
@@ -126,7 +126,7 @@ func (c *consumer) run(ctx context.Context, d amqp091.Delivery, out *publisher) 
 		return
 	}
 	j := c.jobs[number]
-	r := &run{consumer: c, job: j, delivery: d, out: out, number: c.journal.start(j)}
+	r := &attempt{consumer: c, job: j, delivery: d, out: out, number: c.journal.start(j)}
 	defer c.journal.update(j, func(p *progress) { p.running-- })
 	if r.number == 1 {
 		c.journal.update(j, func(p *progress) { p.redelivered, p.stopWorker = d.Redelivered, c.cancel })
@@ -137,7 +137,7 @@ func (c *consumer) run(ctx context.Context, d amqp091.Delivery, out *publisher) 
 		r.attempt = r.number - 1
 	}
 	r.logf("starts at %s, attempt %d", c.name, r.attempt)
-	c.journal.mail(j)
+	c.journal.recordSideEffect(j)
 	retry.Sleep(ctx, j.takes)
 	r.reach(ctx, beforeWrite)
 	if j.struck && j.wave.fault == crash {
@@ -150,18 +150,18 @@ func (c *consumer) run(ctx context.Context, d amqp091.Delivery, out *publisher) 
 		r.logf("has handled the error: %v", r.handle(ctx))
 		return
 	}
-	c.journal.mail(j)
+	c.journal.recordSideEffect(j)
 	r.reach(ctx, beforeAck)
 	c.journal.succeed()
 	r.logf("succeeds, and acknowledges: %v", d.Ack(false))
 }
 
-func (r *run) logf(format string, args ...any) {
+func (r *attempt) logf(format string, args ...any) {
 	r.journal.logf("%v, run %d %s", r.job, r.number, fmt.Sprintf(format, args...))
 }
 
 // reach has the first run of a struck job wait for its fault.
-func (r *run) reach(ctx context.Context, now moment) {
+func (r *attempt) reach(ctx context.Context, now moment) {
 	if r.job.struck && r.number == 1 && r.job.wave.at == now {
 		r.journal.update(r.job, func(p *progress) { p.waiting = true })
 		wait(ctx, r.signals[r.job.wave].begun)
@@ -180,7 +180,7 @@ func wait(ctx context.Context, signal <-chan struct{}) {
 }
 
 // store writes the result of the run.
-func (r *run) store(ctx context.Context) error {
+func (r *attempt) store(ctx context.Context) error {
 	switch {
 	case r.attempt < r.job.failures:
 		return errJobFails
@@ -194,14 +194,14 @@ func (r *run) store(ctx context.Context) error {
 }
 
 // lease returns the lease that the run names in its writes; empty for none.
-func (r *run) lease() string {
+func (r *attempt) lease() string {
 	if id, ok := r.delivery.Headers["x-fencerider-job-lease"].(string); ok && r.namesLease {
 		return id
 	}
 	return ""
 }
 
-func (r *run) publish(ctx context.Context, queue string, m amqp091.Publishing) error {
+func (r *attempt) publish(ctx context.Context, queue string, m amqp091.Publishing) error {
 	if lease := r.lease(); lease != "" {
 		m.Headers["x-fencerider-lease"] = lease
 	}
@@ -209,7 +209,7 @@ func (r *run) publish(ctx context.Context, queue string, m amqp091.Publishing) e
 }
 
 // handle is the worker's handling of an error.
-func (r *run) handle(ctx context.Context) error {
+func (r *attempt) handle(ctx context.Context) error {
 	p := r.journal.update(r.job, func(p *progress) { p.errors++ })
 	if r.job.wave.fault == couchDown && p.errors >= errorsBeforeBackoff {
 		wait(ctx, r.signals[r.job.wave].over)
@@ -234,7 +234,7 @@ func (r *run) handle(ctx context.Context) error {
 }
 
 // storeNote marks the job's document as failed. It tries until the note is stored or forbidden.
-func (r *run) storeNote(ctx context.Context) {
+func (r *attempt) storeNote(ctx context.Context) {
 	for {
 		err := save(r.w, r.couchHost, r.job, r.lease(), func(doc *record) { doc.Results, doc.Note = nil, "failed" })
 		status, _ := errors.AsType[statusError](err)

@@ -84,8 +84,8 @@ func newProject(t *testing.T, r *release) *project {
 			"-q jobs", "-q "+w.Queue, "-r jobs", "-r "+w.Queue, "queue: jobs", "queue: "+w.Queue,
 		),
 	}
-	p.up("setup").succeeds()
-	p.up("init").succeeds()
+	p.up("setup").requireSuccess()
+	p.up("init").requireSuccess()
 	return p
 }
 
@@ -217,19 +217,19 @@ func (p *project) exec(name, user string, command ...string) *process {
 // exitCode waits for the end of the command.
 func (p *process) exitCode() int {
 	p.t.Helper()
-	require.True(p.t, harness.Soon(p.ended), "%s does not end", p.name)
+	require.True(p.t, harness.WaitForSignal(p.ended), "%s does not end", p.name)
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// succeeds waits for the exit code 0, and returns the command's output.
-func (p *process) succeeds() string {
+// requireSuccess waits for the exit code 0, and returns the command's output.
+func (p *process) requireSuccess() string {
 	p.t.Helper()
 	require.Zero(p.t, p.exitCode(), "the exit code of %s", p.name)
 	return p.String()
 }
 
-// says waits until the output has a text.
-func (p *process) says(text string) {
+// expectOutput waits until the output has a text.
+func (p *process) expectOutput(text string) {
 	p.t.Helper()
 	leasetest.Eventually(p.t, p.name+" says "+text, func() bool { return strings.Contains(p.String(), text) })
 }

@@ -53,20 +53,20 @@ func TestComposeFile(t *testing.T) {
 	t.Run("the worker stops a job whose lease is taken away as printed", func(t *testing.T) {
 		t.Parallel()
 		p := newProject(t, r)
-		steps, variables := printed(t, "Take a lease away"), map[string]string{}
+		steps, variables := documentedCommands(t, "Take a lease away"), map[string]string{}
 		require.Len(t, steps, 7)
-		variables["pepper"] = strings.TrimSpace(harness.Must(t, exec.Command("sh", "-ec", steps[0]+"; echo $pepper")))
+		variables["pepper"] = strings.TrimSpace(harness.MustRun(t, exec.Command("sh", "-ec", steps[0]+"; echo $pepper")))
 		sidecar := p.startSidecar("sidecar-a")
-		p.typeCommands(variables, steps[1])
+		p.runCommands(variables, steps[1])
 		p.recreate(sidecar, variables, steps[2])
 		worker := p.up("worker-a")
 
-		p.typeCommands(variables, steps[3])
-		worker.says("starts order-8")
-		p.typeCommands(variables, printed(t, "See all sidecars")[:2]...)
-		p.typeCommands(variables, steps[4], steps[5])
+		p.runCommands(variables, steps[3])
+		worker.expectOutput("starts order-8")
+		p.runCommands(variables, documentedCommands(t, "See all sidecars")[:2]...)
+		p.runCommands(variables, steps[4], steps[5])
 
-		worker.says("has lost order-8, which will run again")
+		worker.expectOutput("has lost order-8, which will run again")
 		p.Direct(http.MethodGet, "/order-8", "", http.StatusNotFound)
 	})
 
@@ -81,13 +81,13 @@ func TestComposeFile(t *testing.T) {
 		p.mountInSidecars(file + ":/password:ro")
 		// The file takes the place of the terminal.
 		own := strings.NewReplacer(" jobs ", " "+p.Queue+" ", "-user worker", "-user "+p.AMQP.User.Username()+" --rabbitmq-password-file /password")
-		steps := slices.DeleteFunc(printed(t, "On call"), func(line string) bool { return !strings.Contains(line, "--rabbitmq-user") })
+		steps := slices.DeleteFunc(documentedCommands(t, "On call"), func(line string) bool { return !strings.Contains(line, "--rabbitmq-user") })
 		require.Len(t, steps, 2, "count and resend")
 
-		p.typeCommands(map[string]string{}, own.Replace(steps[0]), own.Replace(steps[1]))
+		p.runCommands(map[string]string{}, own.Replace(steps[0]), own.Replace(steps[1]))
 
-		letters.Holds(p.Queue, 2)
-		letters.Holds(letters.Dead, 0)
+		letters.WaitForDepth(p.Queue, 2)
+		letters.WaitForDepth(letters.Dead, 0)
 	})
 
 	t.Run("the sockets admit the worker's user and no third one", func(t *testing.T) {
@@ -96,11 +96,11 @@ func TestComposeFile(t *testing.T) {
 		const stranger = "2000:2000"
 		sidecar := p.startSidecar("sidecar-a")
 
-		p.exec("worker-a", p.services["worker-a"].User, "fencerider", "status").succeeds()
+		p.exec("worker-a", p.services["worker-a"].User, "fencerider", "status").requireSuccess()
 
 		assert.NotZero(t, p.exec("worker-a", stranger, "fencerider", "quit").exitCode())
-		sidecar.says("refused another user's process")
-		p.exec("worker-a", stranger, "fencerider", "follow", "--", "true").says("FENCERIDER_WORKER_UID=2000")
+		sidecar.expectOutput("refused another user's process")
+		p.exec("worker-a", stranger, "fencerider", "follow", "--", "true").expectOutput("FENCERIDER_WORKER_UID=2000")
 		p.awaitHealth("sidecar-a")
 	})
 
@@ -119,8 +119,8 @@ func TestComposeFile(t *testing.T) {
 		p.request("sidecar-a", http.MethodPut, "127.0.0.1:5984/"+p.DB+"/order-7/picture", io.MultiReader(strings.NewReader(picture)))
 		assert.Len(t, p.Direct(http.MethodGet, "/order-7/picture", "", http.StatusOK).Body, len(picture))
 
-		p.exec("worker-a", s.User, "fencerider", "follow", "--", "true").succeeds()
-		p.up("worker-a").says("may not open its event socket; start the sidecar with FENCERIDER_WORKER_UID=1000")
+		p.exec("worker-a", s.User, "fencerider", "follow", "--", "true").requireSuccess()
+		p.up("worker-a").expectOutput("may not open its event socket; start the sidecar with FENCERIDER_WORKER_UID=1000")
 	})
 
 	t.Run("the image knows its version", func(t *testing.T) {
@@ -131,7 +131,7 @@ func TestComposeFile(t *testing.T) {
 		assert.Contains(t, r.must(t, "buildah", "run", "--network=host", container, "/fencerider", "--version"), version)
 
 		labels := r.inspect(t, image).Labels
-		commit := strings.TrimSpace(harness.Must(t, exec.Command("git", "rev-parse", "HEAD")))
+		commit := strings.TrimSpace(harness.MustRun(t, exec.Command("git", "rev-parse", "HEAD")))
 		assert.Equal(t, version, labels["org.opencontainers.image.version"])
 		assert.Equal(t, commit, labels["org.opencontainers.image.revision"])
 		assert.Equal(t, "Apache-2.0", labels["org.opencontainers.image.licenses"])
@@ -146,25 +146,25 @@ func revokeRunningJob(p *project) string {
 	p.startSidecar("sidecar-a")
 	a := p.up("worker-a")
 
-	p.typeCommands(map[string]string{}, printed(p.T, "Run the example")[2])
-	require.True(t, harness.Soon(reading), "worker a does not begin the job")
+	p.runCommands(map[string]string{}, documentedCommands(p.T, "Run the example")[2])
+	require.True(t, harness.WaitForSignal(reading), "worker a does not begin the job")
 	assert.Contains(t, p.statusPage("pod-a"), "order-7")
 
 	order, err := leaseclient.Identity{
 		TenantID: "default", ProgramID: "default", TargetNamespace: "default", TargetID: "order-7", ActorName: "default",
 	}.Normalize()
 	require.NoError(t, err)
-	revoked := p.Take(order, leaseclient.StateRevoked)
+	revoked := p.InvalidateLease(order, leaseclient.StateRevoked)
 
 	resume()
 	hasEnded := regexp.MustCompile(`has (lost|finished) order-7`)
 	leasetest.Eventually(t, "worker a ends its run", func() bool { return hasEnded.MatchString(a.String()) })
 
-	p.up("setup").succeeds() // as at each `docker compose up`
-	p.up("init").succeeds()
+	p.up("setup").requireSuccess() // as at each `docker compose up`
+	p.up("init").requireSuccess()
 	p.up("sidecar-b")
-	p.up("worker-b").says("has finished order-7")
-	assert.Greater(t, p.Stamp("order-7"), revoked.Token)
+	p.up("worker-b").expectOutput("has finished order-7")
+	assert.Greater(t, p.DocumentToken("order-7"), revoked.Token)
 	assert.Contains(t, p.statusPage("pod-b"), "order-7")
 	return a.String()
 }

@@ -29,11 +29,11 @@ type release struct {
 // buildRelease collects the files of a release, and builds each image of its compose file.
 func buildRelease(t *testing.T) *release {
 	t.Helper()
-	harness.NeedsMake(t, "minutes to build the image")
+	harness.SkipUnlessPrepared(t, "minutes to build the image")
 	if os.Geteuid() != 0 {
-		leasetest.Lacks(t, "root")
+		leasetest.SkipOrFail(t, "root")
 	}
-	leasetest.Needs(t, "buildah", "--version")
+	leasetest.RequireTool(t, "buildah", "--version")
 	store := t.TempDir()
 	settings := filepath.Join(store, "storage.conf")
 	harness.MustWrite(t, settings, fmt.Sprintf("[storage]\ndriver=\"vfs\"\ngraphroot=\"%[1]s/graph\"\nrunroot=\"%[1]s/run\"\n", store))
@@ -42,12 +42,12 @@ func buildRelease(t *testing.T) *release {
 	}}
 
 	// The binary only writes manual pages here. The umask of a release lets every user read its files.
-	harness.Must(t, exec.Command("sh", "-c", `umask 022; deploy/release-files.sh "$@"`, "sh", r.files, harness.Built(t, "plain"), version))
-	harness.Must(t, exec.Command("chmod", "-R", "a+rX", r.files))
+	harness.MustRun(t, exec.Command("sh", "-c", `umask 022; deploy/release-files.sh "$@"`, "sh", r.files, harness.Binary(t, "plain"), version))
+	harness.MustRun(t, exec.Command("chmod", "-R", "a+rX", r.files))
 
 	// The build has no network, so it takes its modules from this machine's cache.
-	harness.Must(t, exec.Command("go", "mod", "download"))
-	harness.Must(t, exec.Command("go", "mod", "download", "-modfile=.tools/notices.mod"))
+	harness.MustRun(t, exec.Command("go", "mod", "download"))
+	harness.MustRun(t, exec.Command("go", "mod", "download", "-modfile=.tools/notices.mod"))
 	bases := regexp.MustCompile(`(?s)\nFROM (golang:\S+).*\nFROM (debian:\S+)`).FindStringSubmatch(read(t, filepath.Join(r.files, "Dockerfile")))
 	require.NotNil(t, bases, "the Dockerfile has other base images than the stand-ins")
 	r.must(t, "e2e/containers/testdata/bases.sh", bases[1], bases[2])
@@ -72,7 +72,9 @@ func (r *release) path(relative string) string {
 // build builds one image. It shares Go and its caches with this machine.
 func (r *release) build(t *testing.T, b build) {
 	t.Helper()
-	folder := func(name string) string { return strings.TrimSpace(harness.Must(t, exec.Command("go", "env", name))) }
+	folder := func(name string) string {
+		return strings.TrimSpace(harness.MustRun(t, exec.Command("go", "env", name)))
+	}
 	r.must(t, "unshare", "--net", "buildah", "bud", "--pull=never", "--layers", "--format=docker", "--network=host",
 		"-v", folder("GOROOT")+":/usr/local/go:ro", "-v", folder("GOMODCACHE")+":/go/pkg/mod:ro", "-v", folder("GOCACHE")+":/root/.cache/go-build",
 		"--target="+b.Target, "--tag="+b.image(), r.path(b.Context))
@@ -88,7 +90,7 @@ func (r *release) command(args ...string) *exec.Cmd {
 // must runs such a command, and returns its output.
 func (r *release) must(t testing.TB, args ...string) string {
 	t.Helper()
-	return strings.TrimSpace(harness.Must(t, r.command(args...)))
+	return strings.TrimSpace(harness.MustRun(t, r.command(args...)))
 }
 
 // imageConfig is what an image says about its containers.
@@ -113,7 +115,7 @@ func buildWithoutGate(t *testing.T) string {
 	binary := filepath.Join(t.TempDir(), "fencerider")
 	cmd := exec.Command("go", "build", "-trimpath", "-buildvcs=false", "-tags=gateoff", "-ldflags=-s -w", "-o", binary, "./cmd/fencerider")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=-race=false")
-	harness.Must(t, cmd)
+	harness.MustRun(t, cmd)
 	require.NoError(t, os.Chmod(binary, 0o755)) //nolint:gosec // the image's user runs it
 	return binary
 }

@@ -127,5 +127,5 @@ func (n *network) client() *http.Client {
 		})
 		return conn, err
 	}
-	return &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: harness.Patience}
+	return &http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}, Timeout: harness.FaultTimeout}
 }

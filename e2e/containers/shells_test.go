@@ -14,7 +14,7 @@ import (
 
 // zsh, the shell of macOS, does not split a variable into words.
 func TestDockerGetsTheSameArgumentsFromBashAndZsh(t *testing.T) {
-	leasetest.Needs(t, "zsh", "--version")
+	leasetest.RequireTool(t, "zsh", "--version")
 	const recorder = `exec 3>&1
 openssl() { echo pepper; }
 docker() {
@@ -22,10 +22,10 @@ docker() {
   case "$*" in *' why '*) echo 'fencerider lease force-release --target order-8' ;; *) echo word ;; esac
 }
 `
-	commands := recorder + strings.Join(slices.Concat(printed(t, "Run the example"), printed(t, "Take a lease away")), "\n")
+	commands := recorder + strings.Join(slices.Concat(documentedCommands(t, "Run the example"), documentedCommands(t, "Take a lease away")), "\n")
 
-	fromBash := harness.Must(t, exec.Command("bash", "-ec", commands))
-	fromZsh := harness.Must(t, exec.Command("zsh", "-fec", commands))
+	fromBash := harness.MustRun(t, exec.Command("bash", "-ec", commands))
+	fromZsh := harness.MustRun(t, exec.Command("zsh", "-fec", commands))
 
 	assert.Contains(t, fromBash, "</fencerider><lease><force-release>")
 	assert.Equal(t, fromBash, fromZsh)

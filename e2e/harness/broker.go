@@ -14,22 +14,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// OwnBroker is a RabbitMQ that only one test uses. The test can configure, kill and restart it.
-type OwnBroker struct {
+// DedicatedBroker is a RabbitMQ that only one test uses. The test can configure, kill and restart it.
+type DedicatedBroker struct {
 	T   testing.TB
 	dir string
 	URL *url.URL
 }
 
-// NewOwnBroker starts a broker with lines of configuration and, unless it is empty, a plugin. It
+// NewDedicatedBroker starts a broker with lines of configuration and, unless it is empty, a plugin. It
 // copies files into the broker's folder. In the lines, @DIR@ stands for that folder.
-func NewOwnBroker(t testing.TB, conf, plugin string, files ...string) *OwnBroker {
+func NewDedicatedBroker(t testing.TB, conf, plugin string, files ...string) *DedicatedBroker {
 	t.Helper()
-	NeedsMake(t, "a RabbitMQ of its own")
+	SkipUnlessPrepared(t, "a RabbitMQ of its own")
 	// RabbitMQ needs a short path, and that of t.TempDir is long.
 	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // said above
 	require.NoError(t, err)
-	b := &OwnBroker{T: t, dir: dir}
+	b := &DedicatedBroker{T: t, dir: dir}
 	t.Cleanup(func() {
 		b.Stop()
 		_ = os.RemoveAll(dir)
@@ -43,7 +43,7 @@ func NewOwnBroker(t testing.TB, conf, plugin string, files ...string) *OwnBroker
 	}
 	file := filepath.Join(dir, "given.conf")
 	require.NoError(t, os.WriteFile(file, []byte(strings.ReplaceAll(conf, "@DIR@", dir)), 0o600))
-	b.Services("broker", file, plugin)
+	b.RunServicesScript("broker", file, plugin)
 	env, err := os.ReadFile(filepath.Join(dir, "env"))
 	require.NoError(t, err)
 	_, raw, _ := strings.Cut(strings.TrimSpace(string(env)), "=")
@@ -53,10 +53,10 @@ func NewOwnBroker(t testing.TB, conf, plugin string, files ...string) *OwnBroker
 }
 
 // Dir is the folder that deploy/services.sh has for the broker.
-func (b *OwnBroker) Dir() string { return b.dir }
+func (b *DedicatedBroker) Dir() string { return b.dir }
 
-// Services runs deploy/services.sh for the broker's folder.
-func (b *OwnBroker) Services(command string, more ...string) {
+// RunServicesScript runs deploy/services.sh for the broker's folder.
+func (b *DedicatedBroker) RunServicesScript(command string, more ...string) {
 	b.T.Helper()
 	out, err := exec.Command("deploy/services.sh", append([]string{command, b.dir}, more...)...).CombinedOutput()
 	if err != nil {
@@ -66,13 +66,13 @@ func (b *OwnBroker) Services(command string, more ...string) {
 }
 
 // Start starts the broker again, with its data.
-func (b *OwnBroker) Start() { b.T.Helper(); b.Services("broker") }
+func (b *DedicatedBroker) Start() { b.T.Helper(); b.RunServicesScript("broker") }
 
 // Stop ends the broker in order.
-func (b *OwnBroker) Stop() { b.T.Helper(); b.Services("stop") }
+func (b *DedicatedBroker) Stop() { b.T.Helper(); b.RunServicesScript("stop") }
 
 // Kill ends the broker with SIGKILL.
-func (b *OwnBroker) Kill() {
+func (b *DedicatedBroker) Kill() {
 	b.T.Helper()
 	raw, err := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "pid"))
 	require.NoError(b.T, err)
@@ -81,8 +81,8 @@ func (b *OwnBroker) Kill() {
 	require.NoError(b.T, syscall.Kill(pid, syscall.SIGKILL))
 }
 
-// On makes the world use this broker, and declares the world's queue there.
-func (w *World) On(b *OwnBroker) {
+// UseBroker makes the world use this broker, and declares the world's queue there.
+func (w *World) UseBroker(b *DedicatedBroker) {
 	w.T.Helper()
 	w.AMQP, w.brokerDir = b.URL, b.dir
 	conn, err := amqp091.Dial(b.URL.String())

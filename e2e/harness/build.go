@@ -65,14 +65,14 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// Built returns the path of a build. The first test that needs a build compiles it.
-func Built(t testing.TB, name string) string {
+// Binary returns the path of a build. The first test that needs a build compiles it.
+func Binary(t testing.TB, name string) string {
 	t.Helper()
 	switch {
 	case os.Getenv(oneBuildVariable) != "" && (name == "guarded" || name == "plain"):
 		name = "quick"
 	case name != "plain":
-		NeedsMake(t, "the race detector or the history of the repository")
+		SkipUnlessPrepared(t, "the race detector or the history of the repository")
 	}
 	path := filepath.Join(run.dir, name)
 	build, _ := run.built.LoadOrStore(name, sync.OnceValue(func() error { return makeBinary(name, path) }))
@@ -80,11 +80,11 @@ func Built(t testing.TB, name string) string {
 	return path
 }
 
-// NeedsMake skips the test in a plain `go test`, which must not start servers, install clients or compile for minutes.
-func NeedsMake(t testing.TB, what string) {
+// SkipUnlessPrepared skips the test in a plain `go test`, which must not start servers, install clients or compile for minutes.
+func SkipUnlessPrepared(t testing.TB, what string) {
 	t.Helper()
-	if !leasetest.Prepared() {
-		leasetest.Lacks(t, what)
+	if !leasetest.SkipsForbidden() {
+		leasetest.SkipOrFail(t, what)
 	}
 }
 
@@ -112,8 +112,8 @@ func makeBinary(name, path string) error {
 		return err
 	}
 	defer func() { _ = lock.Close() }()
-	kept := filepath.Join(cache, name)
-	args := append([]string{"build", "-o", kept, "-ldflags=-s -w", "-race=false"}, flags...)
+	cached := filepath.Join(cache, name)
+	args := append([]string{"build", "-o", cached, "-ldflags=-s -w", "-race=false"}, flags...)
 	if os.Getenv(oneBuildVariable) != "" {
 		args = append(args, "-race=false")
 	}
@@ -131,12 +131,12 @@ func makeBinary(name, path string) error {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w\n%s", err, out)
 	}
-	if os.Link(kept, path) == nil {
+	if os.Link(cached, path) == nil {
 		return nil
 	}
 	// A hard link is not possible where the cache is on another file system. A file that this process
 	// writes stays busy in each child that is forked meanwhile, so another process copies it.
-	return exec.Command("cp", kept, path).Run()
+	return exec.Command("cp", cached, path).Run()
 }
 
 // Module is the beginning of every import path of the project.

@@ -13,10 +13,10 @@ import (
 func TestMain(m *testing.M) { os.Exit(Main(m)) }
 
 func TestEveryBuildStarts(t *testing.T) {
-	for _, name := range slices.AppendSeq(Promised(t), maps.Keys(builds)) {
+	for _, name := range slices.AppendSeq(SupportedReleases(t), maps.Keys(builds)) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			out, err := exec.Command(Built(t, name), "version").CombinedOutput()
+			out, err := exec.Command(Binary(t, name), "version").CombinedOutput()
 			assert.NoError(t, err, "%s", out)
 		})
 	}

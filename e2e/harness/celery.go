@@ -22,9 +22,9 @@ echo "folder $cache/celery-latest"`
 // lease runs during the first installation. FENCERIDER_TEST_CELERIES="5.3 5.4" adds versions.
 func Pythons(t *testing.T) map[string]string {
 	t.Helper()
-	NeedsMake(t, "libraries that it installs")
+	SkipUnlessPrepared(t, "libraries that it installs")
 	found := map[string]string{"Debian": Python}
-	for line := range strings.Lines(Must(t, exec.Command("bash", "-ec", installCeleries))) {
+	for line := range strings.Lines(MustRun(t, exec.Command("bash", "-ec", installCeleries))) {
 		if folder, ok := strings.CutPrefix(strings.TrimSpace(line), "folder "); ok {
 			found[filepath.Base(folder)] = filepath.Join(folder, "bin/python")
 		}

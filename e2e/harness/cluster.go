@@ -11,11 +11,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// OwnCluster is a Valkey Cluster that only one test uses.
-type OwnCluster []*OwnStore
+// DedicatedCluster is a Valkey Cluster that only one test uses.
+type DedicatedCluster []*DedicatedStore
 
 // NewCluster starts three primaries without replicas. Each gets args.
-func NewCluster(t testing.TB, args ...string) (nodes OwnCluster) {
+func NewCluster(t testing.TB, args ...string) (nodes DedicatedCluster) {
 	t.Helper()
 	const size, slots = 3, 16384
 	for i := range size {
@@ -29,7 +29,7 @@ func NewCluster(t testing.TB, args ...string) (nodes OwnCluster) {
 	}
 	for _, n := range nodes {
 		leasetest.EventuallyIn(t, time.Minute, "the cluster is whole", func() bool {
-			info, _ := n.Text("CLUSTER", "INFO")
+			info, _ := n.DoString("CLUSTER", "INFO")
 			return strings.Contains(info, "cluster_state:ok")
 		})
 	}
@@ -37,14 +37,14 @@ func NewCluster(t testing.TB, args ...string) (nodes OwnCluster) {
 }
 
 // URL returns the cluster's URL.
-func (c OwnCluster) URL() *url.URL {
+func (c DedicatedCluster) URL() *url.URL {
 	u := c[0].URL()
 	u.RawQuery = "cluster=true"
 	return u
 }
 
 // World creates a world on the cluster.
-func (c OwnCluster) World() *World {
+func (c DedicatedCluster) World() *World {
 	c[0].T.Helper()
 	return NewWorldOn(c[0].T, c.URL(), c.URL())
 }

@@ -47,11 +47,11 @@ func (d *DeadLetters) Fill(jobs int, change func(number int, job *amqp091.Publis
 		}
 		require.NoError(d.T, d.Channel.Publish("", d.Dead, false, false, job))
 	}
-	d.Holds(d.Dead, jobs)
+	d.WaitForDepth(d.Dead, jobs)
 }
 
-// Holds waits until a number of messages wait in a queue.
-func (d *DeadLetters) Holds(queue string, messages int) {
+// WaitForDepth waits until a number of messages wait in a queue.
+func (d *DeadLetters) WaitForDepth(queue string, messages int) {
 	d.T.Helper()
 	leasetest.Eventually(d.T, fmt.Sprint(queue, " has ", messages, " messages"), func() bool {
 		q, err := d.Channel.QueueDeclarePassive(queue, true, false, false, false, nil)
@@ -63,32 +63,32 @@ func (d *DeadLetters) Holds(queue string, messages int) {
 // Command returns a subcommand of `fencerider dead-letters` for the queue. It has the world's login, with the password as its input.
 func (d *DeadLetters) Command(name string, flags ...string) *exec.Cmd {
 	login := []string{"dead-letters", name, d.Queue, "--rabbitmq-user", d.AMQP.User.Username(), "--rabbitmq-password-file", "/dev/stdin"}
-	cmd := exec.Command(Built(d.T, "plain"), append(login, flags...)...)
+	cmd := exec.Command(Binary(d.T, "plain"), append(login, flags...)...)
 	password, _ := d.AMQP.User.Password()
 	cmd.Env, cmd.Stdin = append(os.Environ(), "FENCERIDER_AMQP_URL=amqp://"+d.AMQP.Host), strings.NewReader(password)
 	return cmd
 }
 
-// AllowLooks gives the dead letters the delivery limit that the commands for single letters demand.
+// AllowScans gives the dead letters the delivery limit that the commands for single letters demand.
 // services is the folder that deploy/services.sh has for the broker.
-func (d *DeadLetters) AllowLooks(services string) {
+func (d *DeadLetters) AllowScans(services string) {
 	d.T.Helper()
-	Must(d.T, exec.Command("deploy/services.sh", "ctl", services,
+	MustRun(d.T, exec.Command("deploy/services.sh", "ctl", services,
 		"set_policy", "--apply-to", "queues", d.Dead, "^"+d.Dead, `{"delivery-limit": 1000000}`))
 }
 
-// Look returns a subcommand of `fencerider dead-letters` for the queue. It uses the rabbitmqctl of a broker's folder.
-func (d *DeadLetters) Look(services, name string, flags ...string) *exec.Cmd {
+// RabbitmqctlCommand returns a subcommand of `fencerider dead-letters` for the queue. It uses the rabbitmqctl of a broker's folder.
+func (d *DeadLetters) RabbitmqctlCommand(services, name string, flags ...string) *exec.Cmd {
 	words := []string{"dead-letters", name, d.Queue, "--rabbitmqctl", "deploy/services.sh ctl " + services}
-	cmd := exec.Command(Built(d.T, "plain"), append(words, flags...)...)
+	cmd := exec.Command(Binary(d.T, "plain"), append(words, flags...)...)
 	cmd.Env = append(os.Environ(), "FENCERIDER_AMQP_URL=amqp://"+d.AMQP.Host)
 	return cmd
 }
 
-// Hosted returns a subcommand of `fencerider dead-letters` for the queue. It uses the management API at an address with the
+// ManagementAPICommand returns a subcommand of `fencerider dead-letters` for the queue. It uses the management API at an address with the
 // world's login, and finds no other program.
-func (d *DeadLetters) Hosted(management, name string, flags ...string) *exec.Cmd {
-	cmd := exec.Command(Built(d.T, "plain"), append([]string{"dead-letters", name, d.Queue}, flags...)...)
+func (d *DeadLetters) ManagementAPICommand(management, name string, flags ...string) *exec.Cmd {
+	cmd := exec.Command(Binary(d.T, "plain"), append([]string{"dead-letters", name, d.Queue}, flags...)...)
 	cmd.Env = []string{
 		"FENCERIDER_AMQP_URL=amqp://" + d.AMQP.Host,
 		"DEAD_LETTERS_API=http://" + d.AMQP.User.String() + "@" + management,
@@ -97,10 +97,10 @@ func (d *DeadLetters) Hosted(management, name string, flags ...string) *exec.Cmd
 	return cmd
 }
 
-// NewManagedBroker starts a broker with further lines of configuration, and returns the address of its management API, too.
-func NewManagedBroker(t testing.TB, conf string) (*OwnBroker, string) {
+// NewBrokerWithManagementAPI starts a broker with further lines of configuration, and returns the address of its management API, too.
+func NewBrokerWithManagementAPI(t testing.TB, conf string) (*DedicatedBroker, string) {
 	t.Helper()
 	address := FreeAddr(t)
 	_, port, _ := strings.Cut(address, ":")
-	return NewOwnBroker(t, conf+"\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = "+port+"\n", "rabbitmq_management"), address
+	return NewDedicatedBroker(t, conf+"\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = "+port+"\n", "rabbitmq_management"), address
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Credentials adds a login to a request: the administrator's where it goes to CouchDB itself, else a worker's.
-func (w *World) Credentials(r *http.Request) {
+// SetCredentials adds a login to a request: the administrator's where it goes to CouchDB itself, else a worker's.
+func (w *World) SetCredentials(r *http.Request) {
 	u := w.WorkerCouch().User
 	if r.Host == w.Couch.Host {
 		u = w.Couch.User
@@ -26,45 +26,45 @@ func (w *World) Credentials(r *http.Request) {
 	}
 }
 
-// Answer is an HTTP response with its whole body.
-type Answer struct {
+// Response is an HTTP response with its whole body.
+type Response struct {
 	Code   int
 	Header http.Header
 	Body   string
 }
 
 // JSON decodes the body as an object. It returns nil for another body.
-func (a Answer) JSON() map[string]any {
+func (a Response) JSON() map[string]any {
 	var m map[string]any
 	_ = json.Unmarshal([]byte(a.Body), &m)
 	return m
 }
 
 // Do sends a request about the world's database to base, which is CouchDB or a sidecar.
-func (w *World) Do(base, method, path, body string) (Answer, error) {
+func (w *World) Do(base, method, path, body string) (Response, error) {
 	r, err := http.NewRequest(method, strings.TrimSuffix(base, "/")+"/"+w.DB+path, strings.NewReader(body))
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
-	w.Credentials(r)
+	w.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	return w.Send(r)
 }
 
 // Send sends a request on a new connection and reads the response.
-func (w *World) Send(r *http.Request) (Answer, error) {
+func (w *World) Send(r *http.Request) (Response, error) {
 	cl := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 60 * time.Second}
 	res, err := cl.Do(r)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
-	return Answer{res.StatusCode, res.Header, string(b)}, err
+	return Response{res.StatusCode, res.Header, string(b)}, err
 }
 
 // Direct sends a request to CouchDB without a sidecar, and fails the test at another status than want.
-func (w *World) Direct(method, path, body string, want int) Answer {
+func (w *World) Direct(method, path, body string, want int) Response {
 	w.T.Helper()
 	bare := *w.Couch
 	bare.User = nil
@@ -80,18 +80,18 @@ func (w *World) DeleteDatabase() {
 	w.T.Helper()
 	w.Direct(http.MethodDelete, "", "", http.StatusOK)
 	leasetest.Eventually(w.T, "CouchDB has finished the deletion", func() bool {
-		a, err := w.Do(w.Bare(), http.MethodGet, "", "")
+		a, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "", "")
 		return err == nil && a.Code != http.StatusInternalServerError
 	})
 }
 
 // Put writes a document through the sidecar.
-func (s *Sidecar) Put(id, body string) (Answer, error) {
+func (s *Sidecar) Put(id, body string) (Response, error) {
 	return s.World.Do("http://"+s.Couch, http.MethodPut, "/"+id, body)
 }
 
 // StampToken reads the fencing token of a document.
-func StampToken(a Answer) int64 {
+func StampToken(a Response) int64 {
 	var m struct {
 		Fence struct {
 			Token int64 `json:"fencing_token"`
@@ -101,10 +101,10 @@ func StampToken(a Answer) int64 {
 	return m.Fence.Token
 }
 
-// Basic returns the header Authorization with CouchDB's user and password.
-func (w *World) Basic() string {
+// BasicAuthHeader returns the header Authorization with CouchDB's user and password.
+func (w *World) BasicAuthHeader() string {
 	r := &http.Request{Header: make(http.Header)}
-	w.Credentials(r)
+	w.SetCredentials(r)
 	return r.Header.Get("Authorization")
 }
 
@@ -140,8 +140,8 @@ func (w *World) Changes() []Change {
 	return out
 }
 
-// Stamp returns the fencing token of a document.
-func (w *World) Stamp(id string) uint64 {
+// DocumentToken returns the fencing token of a document.
+func (w *World) DocumentToken(id string) uint64 {
 	w.T.Helper()
 	var doc struct {
 		Fence json.RawMessage `json:"fence"`
@@ -152,8 +152,8 @@ func (w *World) Stamp(id string) uint64 {
 	return s.Token
 }
 
-// Wrote writes a document and expects success.
-func (s *Sidecar) Wrote(id, body string) {
+// MustPut writes a document and expects success.
+func (s *Sidecar) MustPut(id, body string) {
 	s.World.T.Helper()
 	a, err := s.Put(id, body)
 	if err != nil || a.Code != http.StatusCreated {
@@ -167,15 +167,15 @@ func (w *World) Get(id string) map[string]any {
 	return w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
 }
 
-// Bare returns CouchDB's URL without credentials.
-func (w *World) Bare() string {
+// CouchURLWithoutAuth returns CouchDB's URL without credentials.
+func (w *World) CouchURLWithoutAuth() string {
 	u := *w.Couch
 	u.User = nil
 	return u.String()
 }
 
-// Disorder lists changes with a lower fencing token than an earlier change.
-func Disorder(cs []Change) []string {
+// OutOfOrderChanges lists changes with a lower fencing token than an earlier change.
+func OutOfOrderChanges(cs []Change) []string {
 	var out []string
 	high := int64(0)
 	for _, c := range cs {

@@ -45,9 +45,9 @@ func (g *Group) Wait() {
 	}
 }
 
-// Meanwhile runs f beside the test. The returned function waits for the result of f, and ends the test
+// Async runs f beside the test. The returned function waits for the result of f, and ends the test
 // if f has called t.Fatal.
-func Meanwhile[T any](t testing.TB, f func() T) (result func() T) {
+func Async[T any](t testing.TB, f func() T) (result func() T) {
 	done := make(chan T, 1)
 	go func() {
 		defer close(done)

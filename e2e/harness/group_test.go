@@ -20,7 +20,7 @@ func (e *fakeTest) FailNow() {
 	runtime.Goexit()
 }
 
-func TestPartThatFailsEndsItsTest(t *testing.T) {
+func TestFatalInGoroutineStopsTheTest(t *testing.T) {
 	t.Parallel()
 	for name, body := range map[string]func(inner *fakeTest){
 		"group": func(inner *fakeTest) {
@@ -30,7 +30,7 @@ func TestPartThatFailsEndsItsTest(t *testing.T) {
 			g.Wait()
 		},
 		"meanwhile": func(inner *fakeTest) {
-			harness.Meanwhile(inner, func() int { inner.FailNow(); return 1 })()
+			harness.Async(inner, func() int { inner.FailNow(); return 1 })()
 		},
 	} {
 		inner := &fakeTest{TB: t}

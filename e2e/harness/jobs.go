@@ -43,8 +43,8 @@ rabbit:
 
 func (w *World) jobQueue() string { return w.Queue + "-jobs" }
 
-// forTarget is a persistent message that names its target.
-func forTarget(target string, body []byte) amqp091.Publishing {
+// messageForKey is a persistent message that names its target.
+func messageForKey(target string, body []byte) amqp091.Publishing {
 	return amqp091.Publishing{Headers: amqp091.Table{"target": target}, DeliveryMode: amqp091.Persistent, Body: body}
 }
 
@@ -52,9 +52,9 @@ func forTarget(target string, body []byte) amqp091.Publishing {
 func (w *World) QueueJobs(targets ...string) {
 	w.T.Helper()
 	for _, target := range targets {
-		require.NoError(w.T, w.Channel.Publish("", w.jobQueue(), false, false, forTarget(target, nil)))
+		require.NoError(w.T, w.Channel.Publish("", w.jobQueue(), false, false, messageForKey(target, nil)))
 	}
-	leasetest.EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.Waiting(w.jobQueue()) == len(targets) })
+	leasetest.EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.QueueDepth(w.jobQueue()) == len(targets) })
 }
 
 // Job does one job. It calls before, if that is set, before the write, the publish and the acknowledgement.
@@ -78,7 +78,7 @@ func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
 		w: w, couch: couch, http: &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: consumers}},
 		Around: func(_ string, job Job) error { return job(nil) },
 	}
-	conn, err := amqp091.Dial(Through(w.WorkerAMQP(), amqp))
+	conn, err := amqp091.Dial(WithHost(w.WorkerAMQP(), amqp))
 	require.NoError(w.T, err)
 	w.T.Cleanup(func() {
 		k.http.CloseIdleConnections()
@@ -157,7 +157,7 @@ func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Deli
 	if err := before(body); err != nil {
 		return err
 	}
-	confirm, err := ch.PublishWithDeferredConfirm("", k.w.Queue, false, false, forTarget(target, body))
+	confirm, err := ch.PublishWithDeferredConfirm("", k.w.Queue, false, false, messageForKey(target, body))
 	if err != nil {
 		return err
 	}
@@ -176,7 +176,7 @@ func (k *JobWorker) request(ctx context.Context, method, id string, body []byte)
 	if err != nil {
 		return nil, err
 	}
-	k.w.Credentials(r)
+	k.w.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	res, err := k.http.Do(r)
 	if err != nil {
@@ -189,25 +189,25 @@ func (k *JobWorker) request(ctx context.Context, method, id string, body []byte)
 	return io.ReadAll(res.Body)
 }
 
-// CountRegistry returns a setting with which a sidecar's requests for entries of the registry are counted.
-func (w *World) CountRegistry() (setting string, requests *atomic.Int64) {
+// CountRegistryRequests returns a setting with which a sidecar's requests for entries of the registry are counted.
+func (w *World) CountRegistryRequests() (setting string, requests *atomic.Int64) {
 	requests = new(atomic.Int64)
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: w.Couch.Scheme, Host: w.Couch.Host})
-	way := &http.Transport{MaxIdleConnsPerHost: 32}
-	proxy.Transport = way
+	transport := &http.Transport{MaxIdleConnsPerHost: 32}
+	proxy.Transport = transport
 	front := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		if strings.Contains(strings.Trim(r.URL.Path, "/"), "/") {
 			requests.Add(1)
 		}
 		proxy.ServeHTTP(out, r)
 	}))
-	w.T.Cleanup(way.CloseIdleConnections)
+	w.T.Cleanup(transport.CloseIdleConnections)
 	w.T.Cleanup(front.Close)
-	return "FENCERIDER_REGISTRY_URL=" + Through(w.Couch, front.Listener.Addr().String()), requests
+	return "FENCERIDER_REGISTRY_URL=" + WithHost(w.Couch, front.Listener.Addr().String()), requests
 }
 
-// LastingBytes returns the memory of the world's keys that the lease store will still have in five minutes.
-func (w *World) LastingBytes() int64 {
+// LongLivedBytes returns the memory of the world's keys that the lease store will still have in five minutes.
+func (w *World) LongLivedBytes() int64 {
 	w.T.Helper()
 	n, err := w.Admin.Do(w.T.Context(), w.Admin.B().Eval().Script(`
 local sum = 0
@@ -220,21 +220,21 @@ return sum`).Numkeys(0).Arg("{"+w.Namespace+":*").Build()).AsInt64()
 	return n
 }
 
-// Released waits until nobody holds the targets.
-func (w *World) Released(targets ...string) {
+// WaitForRelease waits until nobody holds the targets.
+func (w *World) WaitForRelease(targets ...string) {
 	w.T.Helper()
 	for _, name := range targets {
 		leasetest.EventuallyIn(w.T, time.Minute, name+" is released", func() bool {
-			_, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: Target(w.T, name), Deadline: time.Now().Add(time.Minute)})
+			_, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: Identity(w.T, name), Deadline: time.Now().Add(time.Minute)})
 			return leaseclient.CodeOf(err) == leaseclient.CodeNotFound
 		})
 	}
 }
 
-// History returns the ended leases of a target, the latest first.
-func (w *World) History(target string) []leaseclient.Ended {
+// LeaseHistory returns the ended leases of a target, the latest first.
+func (w *World) LeaseHistory(target string) []leaseclient.Ended {
 	w.T.Helper()
-	page, err := w.Store.History(w.T.Context(), leaseclient.HistoryRequest{Identity: Target(w.T, target), Deadline: time.Now().Add(time.Minute)})
+	page, err := w.Store.History(w.T.Context(), leaseclient.HistoryRequest{Identity: Identity(w.T, target), Deadline: time.Now().Add(time.Minute)})
 	require.NoError(w.T, err)
 	return page.Entries
 }

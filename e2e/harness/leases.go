@@ -15,8 +15,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Unsettled reports whether any lock of the namespace has open commits.
-func (w *World) Unsettled() bool {
+// HasUnsettledCommits reports whether any lock of the namespace has open commits.
+func (w *World) HasUnsettledCommits() bool {
 	w.T.Helper()
 	for shard := range w.shards() {
 		key := fmt.Sprintf("{%s:s%d}:unsettled", w.Namespace, shard)
@@ -29,25 +29,25 @@ func (w *World) Unsettled() bool {
 	return false
 }
 
-// Accepted returns the number of open commits of a lock, from the lease store.
-func (w *World) Accepted(id leaseclient.Identity) int {
+// OpenCommitCount returns the number of open commits of a lock, from the lease store.
+func (w *World) OpenCommitCount(id leaseclient.Identity) int {
 	w.T.Helper()
 	l, err := w.Store.LoggedOf(w.T.Context(), id.LockKey())
 	require.NoError(w.T, err)
 	return l.Total
 }
 
-// Target returns the identity of the target with this name, as the sidecars of a world build it.
-func Target(t testing.TB, name string) leaseclient.Identity {
+// Identity returns the identity of the target with this name, as the sidecars of a world build it.
+func Identity(t testing.TB, name string) leaseclient.Identity {
 	t.Helper()
 	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: name, ActorName: "actor"}.Normalize()
 	require.NoError(t, err)
 	return id
 }
 
-// KeysOf returns the possible keys for a part of a lock in the lease store. The lock is in one of two
+// ValkeyKeys returns the possible keys for a part of a lock in the lease store. The lock is in one of two
 // shards, so there is one key for each.
-func (w *World) KeysOf(part string, id leaseclient.Identity) []string {
+func (w *World) ValkeyKeys(part string, id leaseclient.Identity) []string {
 	var out []string
 	for shard := range 2 {
 		out = append(out, fmt.Sprintf("{%s:s%d}:%s:%s", w.Namespace, shard, part, strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix)))
@@ -55,10 +55,10 @@ func (w *World) KeysOf(part string, id leaseclient.Identity) []string {
 	return out
 }
 
-// Counter reads the last fencing token of an identity from the lease store.
-func (w *World) Counter(id leaseclient.Identity) uint64 {
+// LastToken reads the last fencing token of an identity from the lease store.
+func (w *World) LastToken(id leaseclient.Identity) uint64 {
 	w.T.Helper()
-	for _, key := range w.KeysOf("fence", id) {
+	for _, key := range w.ValkeyKeys("fence", id) {
 		s, err := w.Admin.Do(w.T.Context(), w.Admin.B().Hget().Key(key).Field("token").Build()).ToString()
 		if err != nil {
 			continue
@@ -97,17 +97,17 @@ func (w *World) Quarantined() []map[string]any {
 	return rows
 }
 
-// Take force-releases or revokes the lease of an identity, as an administrator would, and returns
+// InvalidateLease force-releases or revokes the lease of an identity, as an administrator would, and returns
 // the lease.
-func (w *World) Take(id leaseclient.Identity, to leaseclient.State) leaseclient.Lease {
+func (w *World) InvalidateLease(id leaseclient.Identity, to leaseclient.State) leaseclient.Lease {
 	w.T.Helper()
-	l, err := w.TryTake(id, to)
+	l, err := w.TryInvalidateLease(id, to)
 	require.NoError(w.T, err)
 	return *l
 }
 
-// TryTake does the same as take, but returns an error when the lease has ended.
-func (w *World) TryTake(id leaseclient.Identity, to leaseclient.State) (*leaseclient.Lease, error) {
+// TryInvalidateLease does the same as take, but returns an error when the lease has ended.
+func (w *World) TryInvalidateLease(id leaseclient.Identity, to leaseclient.State) (*leaseclient.Lease, error) {
 	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
 	seen, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: id, Deadline: call.Deadline})
 	if err != nil {

@@ -41,24 +41,24 @@ var Libraries = []string{"pika", "aio-pika", "Celery", "Node", "Go"}
 // FENCERIDER_TEST_LIBRARIES, which then take the place of the checkout.
 func InstallLibrary(t testing.TB, name string) Library {
 	t.Helper()
-	return InstallLibraryFor(t, name, ".")
+	return InstallLibraryWithWorkerFrom(t, name, ".")
 }
 
-// InstallLibraryFor installs the present library for the worker of another checkout, such as that of a release.
-func InstallLibraryFor(t testing.TB, name, source string) Library {
+// InstallLibraryWithWorkerFrom installs the present library for the worker of another checkout, such as that of a release.
+func InstallLibraryWithWorkerFrom(t testing.TB, name, source string) Library {
 	t.Helper()
 	return installLibrary(t, name, source, ".")
 }
 
-// InstallLibraryOf installs the library of another checkout for the present worker.
-func InstallLibraryOf(t testing.TB, name, source string) Library {
+// InstallLibraryFrom installs the library of another checkout for the present worker.
+func InstallLibraryFrom(t testing.TB, name, source string) Library {
 	t.Helper()
 	return installLibrary(t, name, ".", source)
 }
 
 func installLibrary(t testing.TB, name, workerSource, librarySource string) Library {
 	t.Helper()
-	NeedsMake(t, "libraries that it installs")
+	SkipUnlessPrepared(t, "libraries that it installs")
 	root, err := filepath.Abs(librarySource)
 	require.NoError(t, err)
 	l := Library{Name: name, dir: t.TempDir()}
@@ -91,12 +91,12 @@ func installLibrary(t testing.TB, name, workerSource, librarySource string) Libr
 		script = `from=$FENCERIDER_TEST_LIBRARIES; cp "$from/worker" .; ` + pip + `"$from"/*.whl; ` + npm + `"$from"/*-node.tgz`
 	}
 	if l.Command[0] == Python {
-		leasetest.Needs(t, Python, "-c", "import aio_pika, celery, pika, pip")
+		leasetest.RequireTool(t, Python, "-c", "import aio_pika, celery, pika, pip")
 	}
 	install := exec.Command("sh", "-ec", script)
 	install.Dir = l.dir
 	install.Env = append(os.Environ(), "ROOT="+root, "MODULE="+strings.TrimSuffix(Module, "/"), "PYTHONDONTWRITEBYTECODE=1")
-	Must(t, install)
+	MustRun(t, install)
 	return l
 }
 

@@ -53,7 +53,7 @@ type LibraryWorker struct {
 // WorkerEnv returns the variables that lead a worker to the sidecar.
 func (s *Sidecar) WorkerEnv() []string {
 	return []string{
-		"COUCHDB_URL=" + Through(s.World.Couch, s.Couch), "AMQP_URL=" + Through(s.World.AMQP, s.AMQP),
+		"COUCHDB_URL=" + WithHost(s.World.Couch, s.Couch), "AMQP_URL=" + WithHost(s.World.AMQP, s.AMQP),
 		"FENCERIDER_EVENTS_SOCKET=" + filepath.Join(s.Dir, "s", "events.sock"),
 	}
 }
@@ -83,7 +83,7 @@ func (l Library) Exec(w *World, flags []string, env ...string) (*LibraryWorker, 
 	args := slices.Concat([]string{"exec"}, flags, []string{"--"}, l.Command)
 	s := w.Prepare(w.Build, nil, args, slices.Concat(l.variables(w), env)...)
 	s.Cmd.Dir, s.Cmd.Stdout = l.dir, s
-	s.Begin()
+	s.Launch()
 	return &LibraryWorker{w: w, library: l, Process: s.Cmd.Process}, s
 }
 
@@ -125,8 +125,8 @@ func (k *LibraryWorker) Send(job LibraryJob) {
 	require.NoError(t, k.w.Channel.Publish("", k.w.jobQueue(), false, false, message))
 }
 
-// Direct queues a job whose runs obey the test. The result waits for the job's next run.
-func (k *LibraryWorker) Direct(job LibraryJob) (next func() *Run) {
+// SendControlled queues a job whose runs obey the test. The result waits for the job's next run.
+func (k *LibraryWorker) SendControlled(job LibraryJob) (next func() *Attempt) {
 	t := k.w.T
 	t.Helper()
 	director, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -135,21 +135,21 @@ func (k *LibraryWorker) Direct(job LibraryJob) (next func() *Run) {
 	_, job.Director, _ = strings.Cut(director.Addr().String(), ":")
 	k.Send(job)
 
-	return func() *Run {
+	return func() *Attempt {
 		t.Helper()
-		require.NoError(t, director.SetDeadline(time.Now().Add(Patience)))
+		require.NoError(t, director.SetDeadline(time.Now().Add(FaultTimeout)))
 		conn, err := director.Accept()
 		require.NoError(t, err, "no run of %+v begins", job)
-		r := &Run{t: t, conn: conn, lines: bufio.NewScanner(conn)}
+		r := &Attempt{t: t, conn: conn, lines: bufio.NewScanner(conn)}
 		t.Cleanup(r.End)
-		_, err = fmt.Sscan(r.Hear(), &r.Pid, &r.Token)
+		_, err = fmt.Sscan(r.ReadLine(), &r.Pid, &r.Token)
 		require.NoError(t, err)
 		return r
 	}
 }
 
-// Run is one run of a job that obeys the test.
-type Run struct {
+// Attempt is one run of a job that obeys the test.
+type Attempt struct {
 	Pid   int
 	Token int64
 	t     testing.TB
@@ -157,11 +157,11 @@ type Run struct {
 	lines *bufio.Scanner
 }
 
-// Tell sends a command.
-func (r *Run) Tell(command string) { fmt.Fprintln(r.conn, command) }
+// Send sends a command.
+func (r *Attempt) Send(command string) { fmt.Fprintln(r.conn, command) }
 
-// Hear returns the run's next line, or "" if its process has exited.
-func (r *Run) Hear() string {
+// ReadLine returns the run's next line, or "" if its process has exited.
+func (r *Attempt) ReadLine() string {
 	r.t.Helper()
 	require.NoError(r.t, r.conn.SetReadDeadline(time.Now().Add(time.Minute)))
 	r.lines.Scan()
@@ -170,19 +170,19 @@ func (r *Run) Hear() string {
 }
 
 // Do sends a command, and checks the answer.
-func (r *Run) Do(command, want string) {
+func (r *Attempt) Do(command, want string) {
 	r.t.Helper()
-	r.Tell(command)
-	require.Equal(r.t, want, r.Hear(), command)
+	r.Send(command)
+	require.Equal(r.t, want, r.ReadLine(), command)
 }
 
-// CancelledBy checks that a fault cancels the run while it waits.
-func (r *Run) CancelledBy(fault func()) {
+// RequireInterruptedBy checks that a fault cancels the run while it waits.
+func (r *Attempt) RequireInterruptedBy(fault func()) {
 	r.t.Helper()
 	r.Do("wait", "waiting")
 	fault()
-	require.Equal(r.t, "cancelled", r.Hear())
+	require.Equal(r.t, "cancelled", r.ReadLine())
 }
 
 // End lets the run finish.
-func (r *Run) End() { _ = r.conn.Close() }
+func (r *Attempt) End() { _ = r.conn.Close() }

@@ -28,8 +28,8 @@ func WithoutPassword(server *url.URL) string {
 	return u.String()
 }
 
-// fromPage returns the groups of a pattern in a page of the manual.
-func fromPage(t testing.TB, page, pattern string) []string {
+// matchInPage returns the groups of a pattern in a page of the manual.
+func matchInPage(t testing.TB, page, pattern string) []string {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	require.NoError(t, err)
@@ -42,21 +42,21 @@ func fromPage(t testing.TB, page, pattern string) []string {
 func CreateOperatorKey(t testing.TB, dir string) {
 	t.Helper()
 	const page = "docs/api-keys.md"
-	commands := "umask 077; touch fencerider.env\n" + fromPage(t, page, `(?m)^    (.* >pepper)`)[0] + "\n" +
-		fromPage(t, page, `(?m)^    (.*fencerider key create .*)`)[0]
+	commands := "umask 077; touch fencerider.env\n" + matchInPage(t, page, `(?m)^    (.* >pepper)`)[0] + "\n" +
+		matchInPage(t, page, `(?m)^    (.*fencerider key create .*)`)[0]
 	bin := t.TempDir()
-	require.NoError(t, os.Symlink(Built(t, "plain"), filepath.Join(bin, "fencerider")))
+	require.NoError(t, os.Symlink(Binary(t, "plain"), filepath.Join(bin, "fencerider")))
 	cmd := exec.Command("bash", "-ec", commands)
 	cmd.Dir = dir
 	cmd.Env = []string{"PATH=" + bin + ":" + os.Getenv("PATH"), "FENCERIDER_API_KEYS_FILE=keys.json", "FENCERIDER_API_PEPPER_FILE=pepper"}
-	Must(t, cmd)
+	MustRun(t, cmd)
 }
 
 // TroubleshootingCommands returns how docs/troubleshooting.md runs a command under systemd or Kubernetes, without and with
 // the operator's key.
 func TroubleshootingCommands(t testing.TB, under string) (plain, withKey func(command string) string) {
 	t.Helper()
-	row := fromPage(t, "docs/troubleshooting.md", `(?m)^\| \[`+under+"\\].*?`(.* status\\b.*?)`.*`(--env-file .*?)`")
+	row := matchInPage(t, "docs/troubleshooting.md", `(?m)^\| \[`+under+"\\].*?`(.* status\\b.*?)`.*`(--env-file .*?)`")
 	plain = func(command string) string { return strings.Replace(row[0], "status", command, 1) }
 	return plain, func(command string) string { return plain(command) + " " + row[1] }
 }

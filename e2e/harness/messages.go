@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/fence"
 )
 
-// Received takes all messages out of the world's queue, without a sidecar.
-func (w *World) Received() []amqp091.Delivery {
+// DrainQueue takes all messages out of the world's queue, without a sidecar.
+func (w *World) DrainQueue() []amqp091.Delivery {
 	w.T.Helper()
 	var out []amqp091.Delivery
 	for {
@@ -70,16 +70,16 @@ func (k *Worker) Publish(body string) (*amqp091.DeferredConfirmation, error) {
 	return k.Channel.PublishWithDeferredConfirmWithContext(context.Background(), "", k.World.Queue, false, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
 }
 
-// Repeatable is a message that may be published again under its id. The store keeps a record of
+// IdempotentMessage is a message that may be published again under its id. The store keeps a record of
 // how such a message has ended.
-func Repeatable(id string) amqp091.Publishing {
+func IdempotentMessage(id string) amqp091.Publishing {
 	return amqp091.Publishing{
 		Body: []byte(id), MessageId: id, DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"x-fencerider-idempotent": true},
 	}
 }
 
-// Confirmed publishes a message and fails the test when it is not confirmed.
-func (k *Worker) Confirmed(body string) {
+// MustPublish publishes a message and fails the test when it is not confirmed.
+func (k *Worker) MustPublish(body string) {
 	k.T.Helper()
 	d, err := k.Publish(body)
 	require.NoError(k.T, err, "publish %s", body)
@@ -90,8 +90,8 @@ func (k *Worker) Confirmed(body string) {
 	}
 }
 
-// Refused publishes a message and reports whether it was not confirmed, for whatever reason.
-func (k *Worker) Refused(body string) bool {
+// PublishFails publishes a message and reports whether it was not confirmed, for whatever reason.
+func (k *Worker) PublishFails(body string) bool {
 	d, err := k.Publish(body)
 	if err != nil {
 		return true
@@ -108,29 +108,29 @@ func Token(d amqp091.Delivery) int64 {
 	return n
 }
 
-// CommitOf returns the commit id in a message's stamp.
-func CommitOf(d amqp091.Delivery) string {
+// CommitID returns the commit id in a message's stamp.
+func CommitID(d amqp091.Delivery) string {
 	s, _ := d.Headers[fence.HeaderCommitID].(string)
 	return s
 }
 
-// Waiting returns the number of messages in a queue that no consumer has.
-func (w *World) Waiting(queue string) int {
+// QueueDepth returns the number of messages in a queue that no consumer has.
+func (w *World) QueueDepth(queue string) int {
 	w.T.Helper()
 	q, err := w.Channel.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(w.T, err)
 	return q.Messages
 }
 
-// Violations checks messages, in the order of arrival, by the rules of the fence. first is the body
+// FencingViolations checks messages, in the order of arrival, by the rules of the fence. first is the body
 // of the successor's first message.
-func Violations(messages []amqp091.Delivery, first string, lateDuplicates bool) []string {
+func FencingViolations(messages []amqp091.Delivery, first string, lateDuplicates bool) []string {
 	var out []string
 	seen := map[string]bool{}
 	high := int64(0)
 	after := false
 	for i, m := range messages {
-		n, id := Token(m), CommitOf(m)
+		n, id := Token(m), CommitID(m)
 		if n == 0 || id == "" {
 			out = append(out, fmt.Sprintf("message %d (%s) has no stamp", i, m.Body))
 		}

@@ -41,8 +41,8 @@ func Link(t testing.TB, u *url.URL) (*leasetest.Link, string) {
 	return l, via.String()
 }
 
-// Through returns the URL of a service with the sidecar's address in place of the service's.
-func Through(service *url.URL, host string) string {
+// WithHost returns the URL of a service with the sidecar's address in place of the service's.
+func WithHost(service *url.URL, host string) string {
 	u := *service
 	u.Host = host
 	return u.String()

@@ -19,7 +19,7 @@ var installing sync.Mutex
 // copied there, too.
 func NpmInstall(t testing.TB, from string, files ...string) string {
 	t.Helper()
-	NeedsMake(t, "packages of npm")
+	SkipUnlessPrepared(t, "packages of npm")
 	installing.Lock()
 	defer installing.Unlock()
 	cache, err := os.UserCacheDir()
@@ -40,7 +40,7 @@ func NpmInstall(t testing.TB, from string, files ...string) string {
 	}
 	cmd := exec.Command("npm", "ci", "--no-audit", "--no-fund", "--omit=optional")
 	cmd.Dir = dir
-	Must(t, cmd)
+	MustRun(t, cmd)
 	require.NoError(t, os.WriteFile(done, nil, 0o644))
 	return dir
 }

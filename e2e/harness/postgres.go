@@ -19,7 +19,7 @@ func Postgres(t testing.TB) string {
 	t.Helper()
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
-		leasetest.Lacks(t, "PostgreSQL")
+		leasetest.SkipOrFail(t, "PostgreSQL")
 	}
 	dir, err := os.MkdirTemp("", "pg") //nolint:usetesting // another user must reach the directory
 	require.NoError(t, err)
@@ -37,7 +37,7 @@ func Postgres(t testing.TB) string {
 		cmd.Dir, cmd.SysProcAttr = dir, user
 		return cmd
 	}
-	Must(t, command("initdb", "--no-sync", "--no-locale", "--auth=trust", "--username=shop"))
+	MustRun(t, command("initdb", "--no-sync", "--no-locale", "--auth=trust", "--username=shop"))
 
 	address := FreeAddr(t)
 	host, port, _ := net.SplitHostPort(address)

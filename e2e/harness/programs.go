@@ -27,8 +27,8 @@ func AMQPFile(t testing.TB, name string) string {
 // Python is Debian's Python. Only this one finds the packages that Debian has installed.
 const Python = "/usr/bin/python3"
 
-// Must runs a command and returns its output. The test fails when the command fails.
-func Must(t testing.TB, cmd *exec.Cmd) string {
+// MustRun runs a command and returns its output. The test fails when the command fails.
+func MustRun(t testing.TB, cmd *exec.Cmd) string {
 	t.Helper()
 	var errs strings.Builder
 	cmd.Stderr = &errs
@@ -68,8 +68,8 @@ func MustWrite(t testing.TB, path, text string) {
 	require.NoError(t, atomicfile.Write(path, []byte(text)))
 }
 
-// Limit sets the largest size of files that a running process may write.
-func Limit(t *testing.T, pid int, bytes uint64) {
+// LimitFileSize sets the largest size of files that a running process may write.
+func LimitFileSize(t *testing.T, pid int, bytes uint64) {
 	t.Helper()
 	require.NoError(t, unix.Prlimit(pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil))
 }

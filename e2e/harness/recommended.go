@@ -37,10 +37,10 @@ func (l Login) Settings() []string {
 // The users that deploy/rabbitmq/setup.sh creates for all worlds of a broker: a pair for workers that
 // log in, and one for sidecars that log in for their workers.
 const (
-	brokerSidecar = "recommended-sidecar"
-	brokerWorker  = "recommended-worker"
-	brokerAlone   = "recommended-alone"
-	userPassword  = "recommended-password"
+	brokerSidecar     = "recommended-sidecar"
+	brokerWorker      = "recommended-worker"
+	brokerSidecarOnly = "recommended-alone"
+	userPassword      = "recommended-password"
 )
 
 // WritersDocument is the design document that deploy/couchdb/setup.sh writes.
@@ -49,19 +49,19 @@ const WritersDocument = "_design/fencerider-writers"
 // users are the names with which sidecars and workers log in. An empty name means the administrator.
 type users struct{ sidecarCouch, workerCouch, sidecarAMQP, workerAMQP string }
 
-// NewRecommendedWorld creates a world as [World.Recommend] describes it, whose sidecars all have one login.
+// NewRecommendedWorld creates a world as [World.ApplyRecommendedSetup] describes it, whose sidecars all have one login.
 func NewRecommendedWorld(t testing.TB, login Login) *World {
 	t.Helper()
 	w := NewWorld(t)
-	w.Recommend()
+	w.ApplyRecommendedSetup()
 	w.Settings = append(w.Settings, login.Settings()...)
 	return w
 }
 
-// Recommend runs the shipped set-up scripts. From then on the world's sidecars and workers have the
+// ApplyRecommendedSetup runs the shipped set-up scripts. From then on the world's sidecars and workers have the
 // users that the scripts create, whatever the addresses in their settings say. The test itself stays
 // administrator. PouchDB Server has no users, so there everybody does.
-func (w *World) Recommend() {
+func (w *World) ApplyRecommendedSetup() {
 	w.T.Helper()
 	w.setUpBroker()
 	if os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") != "pouchdb" {
@@ -84,7 +84,7 @@ func (w *World) setUpBroker() {
 		return
 	}
 	const queues = "q_.*"
-	for sidecar, worker := range map[string]string{brokerSidecar: brokerWorker, brokerAlone: ""} {
+	for sidecar, worker := range map[string]string{brokerSidecar: brokerWorker, brokerSidecarOnly: ""} {
 		w.setUp("rabbitmq", sidecar, worker, []string{"RABBITMQCTL=deploy/services.sh ctl " + dir, "CONFIGURE=" + queues}, `amq\.default|`+queues, queues)
 	}
 	MustWrite(w.T, done, "")
@@ -95,7 +95,7 @@ func (w *World) setUpCouchDB() {
 	sidecar, worker, netrc := w.DB+"-sidecar", w.DB+"-worker", filepath.Join(w.T.TempDir(), "netrc")
 	secret, _ := w.Couch.User.Password()
 	MustWrite(w.T, netrc, fmt.Sprintf("machine %s login %s password %s\n", w.Couch.Hostname(), w.Couch.User.Username(), secret))
-	w.setUp("couchdb", sidecar, worker, []string{"COUCHDB_URL=" + strings.TrimSuffix(w.Bare(), "/"), "COUCHDB_NETRC=" + netrc}, w.DB)
+	w.setUp("couchdb", sidecar, worker, []string{"COUCHDB_URL=" + strings.TrimSuffix(w.CouchURLWithoutAuth(), "/"), "COUCHDB_NETRC=" + netrc}, w.DB)
 	w.users.sidecarCouch, w.users.workerCouch = sidecar, worker
 	w.T.Cleanup(func() {
 		accounts := World{T: w.T, Couch: w.Couch, DB: "_users"}
@@ -120,8 +120,8 @@ func (w *World) setUp(server, sidecar, worker string, env []string, args ...stri
 	}
 }
 
-// as returns a server's address with a user, or with its own for an empty name.
-func as(server url.URL, user string) *url.URL {
+// withUser returns a server's address with a user, or with its own for an empty name.
+func withUser(server url.URL, user string) *url.URL {
 	if user != "" {
 		server.User = url.UserPassword(user, userPassword)
 	}
@@ -129,21 +129,21 @@ func as(server url.URL, user string) *url.URL {
 }
 
 // WorkerCouch returns CouchDB's address with the login of workers.
-func (w *World) WorkerCouch() *url.URL { return as(*w.Couch, w.users.workerCouch) }
+func (w *World) WorkerCouch() *url.URL { return withUser(*w.Couch, w.users.workerCouch) }
 
 // WorkerAMQP returns RabbitMQ's address with the login of workers.
-func (w *World) WorkerAMQP() *url.URL { return as(*w.AMQP, w.users.workerAMQP) }
+func (w *World) WorkerAMQP() *url.URL { return withUser(*w.AMQP, w.users.workerAMQP) }
 
-// logIn puts the sidecar's users into the addresses among its settings.
-func (u users) logIn(settings []string) {
+// applyTo puts the sidecar's users into the addresses among its settings.
+func (u users) applyTo(settings []string) {
 	if u.sidecarAMQP != "" && slices.Contains(settings, "FENCERIDER_AMQP_LOGIN=sidecar") {
-		u.sidecarAMQP = brokerAlone
+		u.sidecarAMQP = brokerSidecarOnly
 	}
 	userOf := map[string]string{"FENCERIDER_COUCHDB_URL": u.sidecarCouch, "FENCERIDER_AMQP_URL": u.sidecarAMQP}
 	for i, setting := range settings {
 		name, value, _ := strings.Cut(setting, "=")
 		if server, err := url.Parse(value); err == nil && server.Host != "" && userOf[name] != "" {
-			settings[i] = name + "=" + as(*server, userOf[name]).String()
+			settings[i] = name + "=" + withUser(*server, userOf[name]).String()
 		}
 	}
 }

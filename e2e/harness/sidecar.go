@@ -20,15 +20,15 @@ import (
 
 // Sidecar is one running sidecar.
 type Sidecar struct {
-	World  *World
-	Cmd    *exec.Cmd
-	Dir    string
-	Couch  string
-	AMQP   string
-	Admin  string
-	Points string
-	Exited chan struct{}
-	Err    error
+	World        *World
+	Cmd          *exec.Cmd
+	Dir          string
+	Couch        string
+	AMQP         string
+	Admin        string
+	FailpointDir string
+	Exited       chan struct{}
+	Err          error
 
 	mu  sync.Mutex
 	log bytes.Buffer
@@ -58,29 +58,29 @@ func (w *World) Start(build string, more ...string) *Sidecar {
 func (w *World) StartWith(build string, out io.Writer, args []string, more ...string) *Sidecar {
 	w.T.Helper()
 	s := w.Prepare(build, out, args, more...)
-	s.Begin()
+	s.Launch()
 	return s
 }
 
-// Prepare returns a sidecar whose process is not started yet. Call [Sidecar.Begin] to start it.
+// Prepare returns a sidecar whose process is not started yet. Call [Sidecar.Launch] to start it.
 func (w *World) Prepare(build string, out io.Writer, args []string, more ...string) *Sidecar {
 	w.T.Helper()
 	// The path of a unix socket must be short, and that of t.TempDir is long.
 	dir, err := os.MkdirTemp("", "fr")
 	require.NoError(w.T, err)
-	s := &Sidecar{World: w, Dir: dir, Couch: FreeAddr(w.T), AMQP: FreeAddr(w.T), Admin: FreeAddr(w.T), Points: filepath.Join(dir, "points"), Exited: make(chan struct{})}
-	require.NoError(w.T, os.Mkdir(s.Points, 0o700))
+	s := &Sidecar{World: w, Dir: dir, Couch: FreeAddr(w.T), AMQP: FreeAddr(w.T), Admin: FreeAddr(w.T), FailpointDir: filepath.Join(dir, "points"), Exited: make(chan struct{})}
+	require.NoError(w.T, os.Mkdir(s.FailpointDir, 0o700))
 	s.Cmd = w.Command(append([]string{
 		"FENCERIDER_COUCH_LISTEN=" + s.Couch, "FENCERIDER_AMQP_LISTEN=" + s.AMQP, "FENCERIDER_ADMIN_LISTEN=" + s.Admin,
-		"FENCERIDER_SOCKET_DIR=" + filepath.Join(dir, "s"), "FENCERIDER_TEST_FAILPOINTS=" + s.Points,
+		"FENCERIDER_SOCKET_DIR=" + filepath.Join(dir, "s"), "FENCERIDER_TEST_FAILPOINTS=" + s.FailpointDir,
 	}, more...), args...)
-	s.Cmd.Path = Built(w.T, build)
+	s.Cmd.Path = Binary(w.T, build)
 	s.Cmd.Stdout, s.Cmd.Stderr = out, s
 	return s
 }
 
-// Begin starts a prepared sidecar. It is killed at the end of the test.
-func (s *Sidecar) Begin() {
+// Launch starts a prepared sidecar. It is killed at the end of the test.
+func (s *Sidecar) Launch() {
 	w := s.World
 	w.T.Helper()
 	require.NoError(w.T, s.Cmd.Start())
@@ -102,11 +102,11 @@ func (s *Sidecar) Begin() {
 	})
 }
 
-// Holding starts a sidecar for a target and waits until it holds its lease.
-func (w *World) Holding(build, target string, more ...string) *Sidecar {
+// StartWithLease starts a sidecar for a target and waits until it holds its lease.
+func (w *World) StartWithLease(build, target string, more ...string) *Sidecar {
 	w.T.Helper()
 	s := w.Start(build, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...)
-	s.Ready()
+	s.WaitReady()
 	return s
 }
 
@@ -139,8 +139,8 @@ func (s *Sidecar) Readiness() (bool, string) {
 	return res.StatusCode == http.StatusOK, string(b)
 }
 
-// Ready waits until the sidecar is ready.
-func (s *Sidecar) Ready() {
+// WaitReady waits until the sidecar is ready.
+func (s *Sidecar) WaitReady() {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the sidecar is ready", func() bool {
 		select {
@@ -153,8 +153,8 @@ func (s *Sidecar) Ready() {
 	})
 }
 
-// Saved waits until the state file has a lease. The sidecar writes that file after it has answered the worker.
-func (s *Sidecar) Saved(leaseID string) {
+// WaitForSavedLease waits until the state file has a lease. The sidecar writes that file after it has answered the worker.
+func (s *Sidecar) WaitForSavedLease(leaseID string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the state file has the lease", func() bool {
 		text, _ := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
@@ -162,22 +162,22 @@ func (s *Sidecar) Saved(leaseID string) {
 	})
 }
 
-// Execs runs a shell script with `fencerider exec` and the lease of a target.
-func (w *World) Execs(target, script string, flags []string, more ...string) (*Sidecar, *Output) {
+// StartExec runs a shell script with `fencerider exec` and the lease of a target.
+func (w *World) StartExec(target, script string, flags []string, more ...string) (*Sidecar, *Output) {
 	w.T.Helper()
 	out := &Output{}
 	args := append(append([]string{"exec"}, flags...), "--", "bash", "-c", script)
 	return w.StartWith("guarded", out, args, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...), out
 }
 
-// Says waits until the output of the worker contains a text.
-func (s *Sidecar) Says(out *Output, text string) {
+// WaitForOutput waits until the output of the worker contains a text.
+func (s *Sidecar) WaitForOutput(out *Output, text string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
 }
 
-// Status waits for the end of the sidecar and returns its exit status.
-func (s *Sidecar) Status() int {
+// WaitExitCode waits for the end of the sidecar and returns its exit status.
+func (s *Sidecar) WaitExitCode() int {
 	s.World.T.Helper()
 	select {
 	case <-s.Exited:
@@ -191,8 +191,8 @@ func (s *Sidecar) Status() int {
 	return 0
 }
 
-// Ended sends a signal to the sidecar and waits for its end.
-func (s *Sidecar) Ended(sig syscall.Signal) {
+// SignalAndWait sends a signal to the sidecar and waits for its end.
+func (s *Sidecar) SignalAndWait(sig syscall.Signal) {
 	s.Signal(sig)
 	<-s.Exited
 }

@@ -17,43 +17,43 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Socket returns a transport to the control socket that opens a connection for each request.
-func (s *Sidecar) Socket() *http.Transport {
+// ControlTransport returns a transport to the control socket that opens a connection for each request.
+func (s *Sidecar) ControlTransport() *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(s.Dir, "s", "control.sock"))
 	}}
 }
 
 // Control sends a request to the control socket.
-func (s *Sidecar) Control(path, body string) Answer {
+func (s *Sidecar) Control(path, body string) Response {
 	s.World.T.Helper()
-	res, err := (&http.Client{Transport: s.Socket(), Timeout: 30 * time.Second}).Post("http://control"+path, "application/json", strings.NewReader(body))
+	res, err := (&http.Client{Transport: s.ControlTransport(), Timeout: 30 * time.Second}).Post("http://control"+path, "application/json", strings.NewReader(body))
 	require.NoError(s.World.T, err)
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
 	require.NoError(s.World.T, err)
-	return Answer{res.StatusCode, res.Header, string(b)}
+	return Response{res.StatusCode, res.Header, string(b)}
 }
 
 // Events reads the event socket until the test ends, and returns a channel with the events. It waits
 // for the first event, since the sidecar sends nothing to a reader that it has not accepted yet.
 func (s *Sidecar) Events() <-chan map[string]any {
 	s.World.T.Helper()
-	events, _ := s.Talks()
+	events, _ := s.DialEvents()
 	return events
 }
 
-// Talks returns the events and the connection, on which a worker can send lines.
-func (s *Sidecar) Talks() (<-chan map[string]any, net.Conn) {
+// DialEvents returns the events and the connection, on which a worker can send lines.
+func (s *Sidecar) DialEvents() (<-chan map[string]any, net.Conn) {
 	s.World.T.Helper()
 	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	require.NoError(s.World.T, err)
 	s.World.T.Cleanup(func() { _ = c.Close() })
 	out := make(chan map[string]any, 1000)
-	heard := make(chan struct{})
+	received := make(chan struct{})
 	go func() {
 		defer close(out)
-		first := sync.OnceFunc(func() { close(heard) })
+		first := sync.OnceFunc(func() { close(received) })
 		defer first()
 		sc := bufio.NewScanner(c)
 		for sc.Scan() {
@@ -64,7 +64,7 @@ func (s *Sidecar) Talks() (<-chan map[string]any, net.Conn) {
 			}
 		}
 	}()
-	<-heard
+	<-received
 	return out, c
 }
 
@@ -80,10 +80,10 @@ func (s *Sidecar) Probe(path string) int {
 	return a.Code
 }
 
-// Shows returns the answer of GET /v1/status.
-func (s *Sidecar) Shows(t *testing.T) string {
+// StatusJSON returns the answer of GET /v1/status.
+func (s *Sidecar) StatusJSON(t *testing.T) string {
 	t.Helper()
-	res, err := (&http.Client{Transport: s.Socket(), Timeout: 20 * time.Second}).Get("http://control/v1/status")
+	res, err := (&http.Client{Transport: s.ControlTransport(), Timeout: 20 * time.Second}).Get("http://control/v1/status")
 	require.NoError(t, err)
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
@@ -91,8 +91,8 @@ func (s *Sidecar) Shows(t *testing.T) string {
 	return string(b)
 }
 
-// Acquired acquires a lease over the control socket and returns its id.
-func (s *Sidecar) Acquired(body string) string {
+// MustAcquire acquires a lease over the control socket and returns its id.
+func (s *Sidecar) MustAcquire(body string) string {
 	s.World.T.Helper()
 	r := s.Control("/v1/leases/acquire", body)
 	l, _ := r.JSON()["lease"].(map[string]any)
@@ -102,8 +102,8 @@ func (s *Sidecar) Acquired(body string) string {
 	return id
 }
 
-// Ask runs a command against the sidecar's control socket, and returns its exit code and output.
-func (s *Sidecar) Ask(args ...string) (int, string) {
+// RunCommand runs a command against the sidecar's control socket, and returns its exit code and output.
+func (s *Sidecar) RunCommand(args ...string) (int, string) {
 	return ExitCode(s.World.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.Dir, "s", "control.sock")}, args...))
 }
 

@@ -21,13 +21,13 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// Fate says what becomes of a connection through a [HeartbeatRelay] while its sidecar stalls. It is the connection's name.
-type Fate string
+// StallBehavior says what becomes of a connection through a [HeartbeatRelay] while its sidecar stalls. It is the connection's name.
+type StallBehavior string
 
 // The relay sends heartbeats for a Kept connection. RabbitMQ closes an Exposed one after 10 to 15 s of silence.
 const (
-	Kept    Fate = "kept in a stall"
-	Exposed Fate = "exposed to a stall"
+	KeptAliveInStall StallBehavior = "kept in a stall"
+	ClosedInStall    StallBehavior = "exposed to a stall"
 )
 
 // HeartbeatRelay stands between a sidecar and RabbitMQ. Without it, chance decides which connections survive a stall.
@@ -39,8 +39,8 @@ type HeartbeatRelay struct {
 	// Cut ends the exposed connections, as the death of their node would.
 	Cut func()
 
-	cut        context.Context
-	noteClosed func()
+	cut          context.Context
+	signalClosed func()
 }
 
 // HeartbeatRelay relays to the world's broker until the test ends.
@@ -50,8 +50,8 @@ func (w *World) HeartbeatRelay() *HeartbeatRelay {
 	require.NoError(w.T, err)
 	closed := make(chan struct{})
 	r := &HeartbeatRelay{
-		Setting: "FENCERIDER_AMQP_URL=" + Through(w.AMQP, listener.Addr().String()),
-		Closed:  closed, noteClosed: sync.OnceFunc(func() { close(closed) }),
+		Setting: "FENCERIDER_AMQP_URL=" + WithHost(w.AMQP, listener.Addr().String()),
+		Closed:  closed, signalClosed: sync.OnceFunc(func() { close(closed) }),
 	}
 	r.cut, r.Cut = context.WithCancel(w.T.Context())
 	var relays sync.WaitGroup
@@ -96,11 +96,11 @@ func (r *HeartbeatRelay) relay(ctx context.Context, client net.Conn, broker stri
 			return
 		}
 		switch login := f.Method() == wire.ConnectionStartOK; {
-		case login && bytes.Contains(f, []byte(Exposed)):
+		case login && bytes.Contains(f, []byte(ClosedInStall)):
 			context.AfterFunc(r.cut, end)
-			context.AfterFunc(ctx, r.noteClosed)
+			context.AfterFunc(ctx, r.signalClosed)
 		case login:
-			kept = bytes.Contains(f, []byte(Kept))
+			kept = bytes.Contains(f, []byte(KeptAliveInStall))
 		case kept && f.Method() == wire.ConnectionOpen:
 			parts.Go(func() {
 				for retry.Sleep(ctx, time.Second) {
@@ -135,10 +135,10 @@ rabbit:
 }
 
 // ChannelWith opens a channel on a new connection to a host. The client has RabbitMQ's default heartbeat, and so outlasts a stall.
-func (w *World) ChannelWith(fate Fate, host string) *amqp091.Channel {
+func (w *World) ChannelWith(behavior StallBehavior, host string) *amqp091.Channel {
 	w.T.Helper()
-	config := amqp091.Config{Heartbeat: time.Minute, Properties: amqp091.Table{"connection_name": string(fate)}}
-	conn, err := amqp091.DialConfig(Through(w.AMQP, host), config)
+	config := amqp091.Config{Heartbeat: time.Minute, Properties: amqp091.Table{"connection_name": string(behavior)}}
+	conn, err := amqp091.DialConfig(WithHost(w.AMQP, host), config)
 	require.NoError(w.T, err)
 	w.T.Cleanup(func() { _ = conn.CloseDeadline(time.Now().Add(time.Second)) })
 	ch, err := conn.Channel()

@@ -21,8 +21,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// OwnStore is a Valkey that only one test uses. The test can kill it and change its data.
-type OwnStore struct {
+// DedicatedStore is a Valkey that only one test uses. The test can kill it and change its data.
+type DedicatedStore struct {
 	T    testing.TB
 	Addr string
 	Dir  string
@@ -30,13 +30,13 @@ type OwnStore struct {
 	env  []string
 	// Wrap is shell code that runs before the server starts.
 	Wrap string
-	// clock is the file that sets the server's clock, see [OwnStore.Settable].
+	// clock is the file that sets the server's clock, see [DedicatedStore.EnableFakeClock].
 	clock string
 	Cmd   *exec.Cmd
 }
 
 // NewStore starts a durable lease store, unless args make it volatile.
-func NewStore(t testing.TB, args ...string) *OwnStore {
+func NewStore(t testing.TB, args ...string) *DedicatedStore {
 	t.Helper()
 	s := PrepareStore(t, args...)
 	s.Start()
@@ -44,10 +44,10 @@ func NewStore(t testing.TB, args ...string) *OwnStore {
 }
 
 // PrepareStore returns a lease store that is not started yet.
-func PrepareStore(t testing.TB, args ...string) *OwnStore {
+func PrepareStore(t testing.TB, args ...string) *DedicatedStore {
 	t.Helper()
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
-	s := &OwnStore{T: t, Addr: FreeAddr(t), Dir: t.TempDir()}
+	s := &DedicatedStore{T: t, Addr: FreeAddr(t), Dir: t.TempDir()}
 	_, port, _ := net.SplitHostPort(s.Addr)
 	s.Args = append([]string{
 		"--bind", "127.0.0.1", "--port", port, "--dir", s.Dir, "--logfile", filepath.Join(s.Dir, "log"), "--save", "",
@@ -57,24 +57,24 @@ func PrepareStore(t testing.TB, args ...string) *OwnStore {
 	return s
 }
 
-// Settable gives the server a clock that [OwnStore.Shows] can change. Call it before the start.
-func (s *OwnStore) Settable() {
+// EnableFakeClock gives the server a clock that [DedicatedStore.SetClock] can change. Call it before the start.
+func (s *DedicatedStore) EnableFakeClock() {
 	s.T.Helper()
 	shim := filepath.Join(s.Dir, "clock.so")
 	if out, err := exec.Command("gcc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", shim, filepath.Join("e2e", "testdata", "clock.c")).CombinedOutput(); err != nil {
 		s.T.Fatalf("build the clock: %v\n%s", err, out)
 	}
 	s.clock = filepath.Join(s.Dir, "clock")
-	s.Shows("0")
+	s.SetClock("0")
 	s.env = []string{"LD_PRELOAD=" + shim, "TEST_CLOCK=" + s.clock}
 }
 
-// Shows sets the server's clock. The text is a number of seconds to add to the real time, or "="
+// SetClock sets the server's clock. The text is a number of seconds to add to the real time, or "="
 // and the second at which the clock stops.
-func (s *OwnStore) Shows(text string) { s.T.Helper(); MustWrite(s.T, s.clock, text) }
+func (s *DedicatedStore) SetClock(text string) { s.T.Helper(); MustWrite(s.T, s.clock, text) }
 
 // Start starts the server, also after it was killed.
-func (s *OwnStore) Start() {
+func (s *DedicatedStore) Start() {
 	s.T.Helper()
 	server := leasetest.Service(s.T, "FENCERIDER_TEST_VALKEY_SERVER")
 	s.Cmd = exec.Command(server, s.Args...)
@@ -86,11 +86,11 @@ func (s *OwnStore) Start() {
 	// still writes a file into its folder.
 	s.Cmd.Stdout = io.Discard
 	require.NoError(s.T, s.Cmd.Start())
-	leasetest.Eventually(s.T, "the lease store answers", func() bool { return s.Ask("PING") == nil })
+	leasetest.Eventually(s.T, "the lease store answers", func() bool { return s.Try("PING") == nil })
 }
 
 // Kill ends the server with SIGKILL.
-func (s *OwnStore) Kill() {
+func (s *DedicatedStore) Kill() {
 	if s.Cmd != nil {
 		_ = s.Cmd.Process.Signal(syscall.SIGCONT)
 		_ = s.Cmd.Process.Kill()
@@ -100,22 +100,22 @@ func (s *OwnStore) Kill() {
 }
 
 // URL returns the server's URL.
-func (s *OwnStore) URL() *url.URL { return &url.URL{Scheme: "valkey", Host: s.Addr} }
+func (s *DedicatedStore) URL() *url.URL { return &url.URL{Scheme: "valkey", Host: s.Addr} }
 
 // World creates a world on this lease store.
-func (s *OwnStore) World(settings ...string) *World {
+func (s *DedicatedStore) World(settings ...string) *World {
 	s.T.Helper()
 	return NewWorldOn(s.T, s.URL(), s.URL(), settings...)
 }
 
-// WorldOf creates a world on this lease store whose namespace is initialized by the given build.
-func (s *OwnStore) WorldOf(build string) *World {
+// WorldWithBuild creates a world on this lease store whose namespace is initialized by the given build.
+func (s *DedicatedStore) WorldWithBuild(build string) *World {
 	s.T.Helper()
 	return worldOn(s.T, build, s.URL(), s.URL())
 }
 
-// WorldOfFormat is World with a namespace of an earlier format.
-func (s *OwnStore) WorldOfFormat(format int) *World {
+// WorldWithFormat is World with a namespace of an earlier format.
+func (s *DedicatedStore) WorldWithFormat(format int) *World {
 	s.T.Helper()
 	w := s.World()
 	s.Do("FLUSHALL")
@@ -125,15 +125,15 @@ func (s *OwnStore) WorldOfFormat(format int) *World {
 }
 
 // Client opens a new connection.
-func (s *OwnStore) Client() (valkey.Client, error) {
+func (s *DedicatedStore) Client() (valkey.Client, error) {
 	return valkey.NewClient(valkey.ClientOption{
 		InitAddress: []string{s.Addr}, DisableCache: true, ForceSingleClient: true, DisableRetry: true, Dialer: net.Dialer{Timeout: time.Second},
 		ConnWriteTimeout: 2 * time.Second,
 	})
 }
 
-// Ask runs a command and returns its error.
-func (s *OwnStore) Ask(args ...string) error {
+// Try runs a command and returns its error.
+func (s *DedicatedStore) Try(args ...string) error {
 	c, err := s.Client()
 	if err != nil {
 		return err
@@ -143,23 +143,23 @@ func (s *OwnStore) Ask(args ...string) error {
 }
 
 // Do runs a command, and fails the test when it fails.
-func (s *OwnStore) Do(args ...string) {
+func (s *DedicatedStore) Do(args ...string) {
 	s.T.Helper()
-	err := s.Ask(args...)
+	err := s.Try(args...)
 	if err != nil {
 		require.True(s.T, valkey.IsValkeyNil(err), "valkey.IsValkeyNil(err) is false: %v: %v", args, err)
 	}
 }
 
 // Restart kills the server and starts it again with its data.
-func (s *OwnStore) Restart() {
+func (s *DedicatedStore) Restart() {
 	s.T.Helper()
 	s.Kill()
 	s.Start()
 }
 
-// Yesterday restarts the server, and copies its data to a folder meanwhile.
-func (s *OwnStore) Yesterday() string {
+// BackupAndRestart restarts the server, and copies its data to a folder meanwhile.
+func (s *DedicatedStore) BackupAndRestart() string {
 	s.T.Helper()
 	s.Kill()
 	defer s.Start()
@@ -167,15 +167,15 @@ func (s *OwnStore) Yesterday() string {
 }
 
 // Backup copies the data of the server to a folder. The server must not rewrite its files meanwhile.
-func (s *OwnStore) Backup() string {
+func (s *DedicatedStore) Backup() string {
 	s.T.Helper()
 	to := s.T.TempDir()
 	CopyTree(s.T, filepath.Join(s.Dir, "appendonlydir"), filepath.Join(to, "appendonlydir"))
 	return to
 }
 
-// BackTo restarts the server with older data from a folder.
-func (s *OwnStore) BackTo(from string) {
+// Restore restarts the server with older data from a folder.
+func (s *DedicatedStore) Restore(from string) {
 	s.T.Helper()
 	s.Kill()
 	defer s.Start()
@@ -196,8 +196,8 @@ func CopyTree(t testing.TB, from, to string) {
 	require.NoError(t, err)
 }
 
-// Text runs a command whose answer is a text.
-func (s *OwnStore) Text(args ...string) (string, error) {
+// DoString runs a command whose answer is a text.
+func (s *DedicatedStore) DoString(args ...string) (string, error) {
 	c, err := s.Client()
 	if err != nil {
 		return "", err
@@ -207,7 +207,7 @@ func (s *OwnStore) Text(args ...string) (string, error) {
 }
 
 // Time returns the server's time.
-func (s *OwnStore) Time() (time.Time, error) {
+func (s *DedicatedStore) Time() (time.Time, error) {
 	c, err := s.Client()
 	if err != nil {
 		return time.Time{}, err

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Until reads events up to the first one with the given name, and returns that one.
-func Until(t testing.TB, events <-chan map[string]any, name string) map[string]any {
+// WaitForEvent reads events up to the first one with the given name, and returns that one.
+func WaitForEvent(t testing.TB, events <-chan map[string]any, name string) map[string]any {
 	t.Helper()
 	limit := time.After(30 * time.Second)
 	for {
@@ -24,8 +24,8 @@ func Until(t testing.TB, events <-chan map[string]any, name string) map[string]a
 	}
 }
 
-// Next waits for a value from a channel, and fails the test when none comes in time.
-func Next[T any](t testing.TB, what string, from <-chan T) T {
+// Receive waits for a value from a channel, and fails the test when none comes in time.
+func Receive[T any](t testing.TB, what string, from <-chan T) T {
 	t.Helper()
 	select {
 	case v := <-from:
@@ -36,16 +36,16 @@ func Next[T any](t testing.TB, what string, from <-chan T) T {
 	}
 }
 
-// Patience is how long a fault waits for work that it can disturb. When a fault begins, the lease
+// FaultTimeout is how long a fault waits for work that it can disturb. When a fault begins, the lease
 // store may be closed and its clock may jump.
-const Patience = 2 * time.Minute
+const FaultTimeout = 2 * time.Minute
 
-// Soon waits for a signal, at most for patience.
-func Soon(ch <-chan struct{}) bool {
+// WaitForSignal waits for a signal, at most for patience.
+func WaitForSignal(ch <-chan struct{}) bool {
 	select {
 	case <-ch:
 		return true
-	case <-time.After(Patience):
+	case <-time.After(FaultTimeout):
 		return false
 	}
 }

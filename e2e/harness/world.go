@@ -57,11 +57,11 @@ const (
 // NewWorld creates a world with the present build.
 func NewWorld(t testing.TB) *World {
 	t.Helper()
-	return NewWorldOf(t, "guarded")
+	return NewWorldWithBuild(t, "guarded")
 }
 
-// NewWorldOf creates a world whose namespace is initialized by the given build.
-func NewWorldOf(t testing.TB, build string) *World {
+// NewWorldWithBuild creates a world whose namespace is initialized by the given build.
+func NewWorldWithBuild(t testing.TB, build string) *World {
 	t.Helper()
 	return worldOn(t, build, leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_URL"), leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL"))
 }
@@ -134,7 +134,7 @@ func (w *World) init() {
 // Command prepares a run of the binary with the world's settings, followed by more.
 func (w *World) Command(more []string, args ...string) *exec.Cmd {
 	w.T.Helper()
-	cmd := exec.Command(Built(w.T, w.Build), args...)
+	cmd := exec.Command(Binary(w.T, w.Build), args...)
 	cmd.Env = append(os.Environ(),
 		"FENCERIDER_VALKEY_URL="+w.Valkey.String(), "FENCERIDER_COUCHDB_URL="+w.Couch.String(), "FENCERIDER_AMQP_URL="+w.AMQP.String(),
 		"FENCERIDER_NAMESPACE="+w.Namespace, "FENCERIDER_TTL_MIN=200ms", "FENCERIDER_TTL_DEFAULT="+LeaseTTL.String(), "FENCERIDER_ARRIVAL_BOUND="+ArrivalBound.String(),
@@ -145,7 +145,7 @@ func (w *World) Command(more []string, args ...string) *exec.Cmd {
 		cmd.Env = append(cmd.Env, "FENCERIDER_POLICY_FILE="+w.Policy)
 	}
 	cmd.Env = append(append(cmd.Env, w.Settings...), more...)
-	w.users.logIn(cmd.Env)
+	w.users.applyTo(cmd.Env)
 	return cmd
 }
 

@@ -32,7 +32,7 @@ func startCluster(t *testing.T) cluster {
 	c := cluster{t, t.TempDir()}
 	check(t, os.CopyFS(filepath.Join(c.dir, "deploy/helm"), os.DirFS("deploy/helm")))
 	check(t, os.CopyFS(filepath.Join(c.dir, "deploy/kubernetes"), os.DirFS("deploy/kubernetes")))
-	check(t, os.Symlink(harness.Built(t, "plain"), filepath.Join(c.dir, "fencerider")))
+	check(t, os.Symlink(harness.Binary(t, "plain"), filepath.Join(c.dir, "fencerider")))
 	etcd, peer, api, token := "http://"+harness.FreeAddr(t), "http://"+harness.FreeAddr(t), harness.FreeAddr(t), rand.Text()
 	host, port, _ := net.SplitHostPort(api)
 	c.write("tokens", token+",admin,admin,system:masters\n")

@@ -19,7 +19,7 @@ const firstImage, secondImage = "registry.example.com/fencerider:1", "registry.e
 func TestCluster(t *testing.T) {
 	t.Run("kubernetes", func(t *testing.T) {
 		dir := startCluster(t).dir
-		t.Run("page", func(t *testing.T) { cluster{t, dir}.followPage() })
+		t.Run("page", func(t *testing.T) { cluster{t, dir}.runDocumentedSteps() })
 		t.Run("probes", func(t *testing.T) { cluster{t, dir}.replaceProbes() })
 		t.Run("examples", func(t *testing.T) { cluster{t, dir}.createExamples() })
 		t.Run("render", func(t *testing.T) { cluster{t, dir}.compareRender() })
@@ -33,8 +33,8 @@ func TestCluster(t *testing.T) {
 	})
 }
 
-// followPage runs the commands of docs/containers.md#kubernetes with the test's servers. In between it does the work of a node.
-func (c cluster) followPage() {
+// runDocumentedSteps runs the commands of docs/containers.md#kubernetes with the test's servers. In between it does the work of a node.
+func (c cluster) runDocumentedSteps() {
 	t, n := c.t, newNode(c.t)
 	for name, password := range n.passwords {
 		c.write(name, password)
@@ -56,7 +56,7 @@ func (c cluster) followPage() {
 				n.observe(c.template("crawler"), "observed")
 			}
 			if strings.Contains(line, chartDir) {
-				n.learn(c.list("configmaps"))
+				n.loadObjects(c.list("configmaps"))
 				for name := range n.passwords {
 					n.passwords[name] = c.run("kubectl get secret fencerider -o jsonpath={.data." + name + "} | base64 -d")
 				}

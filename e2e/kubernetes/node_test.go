@@ -67,13 +67,13 @@ type node struct {
 
 func newNode(t *testing.T) *node {
 	t.Helper()
-	n := &node{World: harness.NewWorldOf(t, "plain"), t: t, secrets: map[string]map[string]string{}, configMaps: map[string]map[string]string{}}
+	n := &node{World: harness.NewWorldWithBuild(t, "plain"), t: t, secrets: map[string]map[string]string{}, configMaps: map[string]map[string]string{}}
 	n.UseQueueExample("jobs")
 	n.passwords = harness.Passwords(n.World)
 	return n
 }
 
-func (n *node) learn(objects []object) {
+func (n *node) loadObjects(objects []object) {
 	for _, o := range objects {
 		if o.Kind == "ConfigMap" {
 			n.configMaps[o.Metadata.Name] = o.Data
@@ -107,7 +107,7 @@ func (n *node) schedule(s spec) pod {
 func (p pod) command(c container) *exec.Cmd {
 	p.t.Helper()
 	if c.Command == nil {
-		c.Command = []string{harness.Built(p.t, "plain")}
+		c.Command = []string{harness.Binary(p.t, "plain")}
 	}
 	cmd := exec.Command(c.Command[0], append(c.Command[1:], c.Args...)...)
 	// This namespace does not exist before the chart's job has run.
@@ -184,27 +184,27 @@ func (n *node) complete(s spec) {
 }
 
 // work runs a pod of the crawler, until its result for the target is stored with a stamp.
-func (n *node) work(s spec, target string) {
+func (n *node) work(s spec, key string) {
 	n.t.Helper()
-	assert.Positive(n.t, harness.StampToken(n.result(s, target)), "the result for %s has a stamp", target)
+	assert.Positive(n.t, harness.StampToken(n.result(s, key)), "the result for %s has a stamp", key)
 }
 
 // observe is work for a pod whose sidecar must pass the result on unchanged.
-func (n *node) observe(s spec, target string) {
+func (n *node) observe(s spec, key string) {
 	n.t.Helper()
-	assert.Zero(n.t, harness.StampToken(n.result(s, target)), "the result for %s has no stamp", target)
+	assert.Zero(n.t, harness.StampToken(n.result(s, key)), "the result for %s has no stamp", key)
 }
 
 // result runs a pod of the crawler, until it has stored its result for the target.
-func (n *node) result(s spec, target string) (stored harness.Answer) {
+func (n *node) result(s spec, key string) (stored harness.Response) {
 	n.t.Helper()
 	p, sidecar, worker := n.schedule(s), s.InitContainers[0], s.Containers[0]
 	defer p.start(sidecar, sidecar.StartupProbe, sidecar.LivenessProbe, sidecar.ReadinessProbe)()
 	defer p.start(worker, worker.StartupProbe, worker.LivenessProbe)()
-	check(n.t, n.Channel.PublishWithContext(n.t.Context(), "", n.Queue, false, false, amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, target)}))
-	leasetest.Eventually(n.t, "a result for "+target, func() bool {
+	check(n.t, n.Channel.PublishWithContext(n.t.Context(), "", n.Queue, false, false, amqp091.Publishing{Body: fmt.Appendf(nil, `{"target_id":%q}`, key)}))
+	leasetest.Eventually(n.t, "a result for "+key, func() bool {
 		var err error
-		stored, err = n.Do(n.Bare(), http.MethodGet, "/"+target, "")
+		stored, err = n.Do(n.CouchURLWithoutAuth(), http.MethodGet, "/"+key, "")
 		return err == nil && stored.Code == http.StatusOK
 	})
 	return stored
@@ -217,7 +217,7 @@ func TestInjectedWorkersAreFencedWithTheChartsSettings(t *testing.T) {
 		harness.WithoutPassword(n.Valkey), harness.WithoutPassword(n.Couch), harness.WithoutPassword(n.AMQP), read(t, n.Policy)))
 	check(t, err)
 	objects := decode[object](t, chart)
-	n.learn(objects)
+	n.loadObjects(objects)
 	job := objects[len(objects)-1].Spec.Template.Spec
 	n.complete(job)
 	checkFiles := func() (int, string) { return harness.ExitCode(n.schedule(job).command(job.InitContainers[0])) }

@@ -72,7 +72,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 
 func inject(t *testing.T, args ...string) string {
 	t.Helper()
-	return output(t, exec.Command(harness.Built(t, "plain"), append([]string{"inject"}, args...)...))
+	return output(t, exec.Command(harness.Binary(t, "plain"), append([]string{"inject"}, args...)...))
 }
 
 func TestManifestsFitTheSchema(t *testing.T) {
@@ -99,7 +99,7 @@ func TestManifestsFitTheSchema(t *testing.T) {
 // TestInjectPrintsNothingAfterARefusal keeps kubectl from applying half of the input.
 func TestInjectPrintsNothingAfterARefusal(t *testing.T) {
 	t.Parallel()
-	cmd := exec.Command(harness.Built(t, "plain"), "inject", crawlerFile, "-")
+	cmd := exec.Command(harness.Binary(t, "plain"), "inject", crawlerFile, "-")
 	cmd.Stdin = strings.NewReader(read(t, crawlerFile) + "      hostNetwork: true\n")
 	out, err := cmd.Output()
 	if said := harness.Stderr(err); assert.Empty(t, out, "%v: %s", err, said) {

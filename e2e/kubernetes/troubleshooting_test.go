@@ -33,7 +33,7 @@ func TestTroubleshootingWorksUnderTheChart(t *testing.T) {
 		harness.WithoutPassword(n.Valkey), harness.WithoutPassword(n.Couch), harness.WithoutPassword(n.AMQP)))
 	check(t, err)
 	objects := decode[object](t, chart)
-	n.learn(objects)
+	n.loadObjects(objects)
 	harness.CreateOperatorKey(t, dir)
 	n.createKeySecret(dir)
 	n.complete(objects[len(objects)-1].Spec.Template.Spec)

@@ -38,7 +38,7 @@ def nightly() -> None:
 
 func TestEachCeleryTaskGetsItsKeyAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
 	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
 	x.write("tasks.py", fourTasks)
@@ -49,7 +49,7 @@ func TestEachCeleryTaskGetsItsKeyAsPrinted(t *testing.T) {
 		}))
 	}
 	const worker = " -- python3 -m celery -A tasks worker -P threads -c 3"
-	shown := x.shown("docs/celery.md", "A key for each task")
+	shown := x.codeBlocks("docs/celery.md", "A key for each task")
 
 	delay("nightly", "")
 	for n := 1; n <= 3; n++ {
@@ -58,19 +58,19 @@ func TestEachCeleryTaskGetsItsKeyAsPrinted(t *testing.T) {
 		delay("welcome", fmt.Sprint(n))
 	}
 	run := x.start(x.addresses() + "fencerider dev --observe" + worker)
-	run.says("good night", "shipping 3", "invoice 3", "welcome 3")
+	run.waitForOutput("good night", "shipping 3", "invoice 3", "welcome 3")
 	run.stop()
 	report := strings.Split(strings.TrimSpace(strings.ReplaceAll(shown[2], `"celery"`, `"`+x.Queue+`"`)), "\n    ")
-	x.start(shown[1]).ends(0, report...)
+	x.start(shown[1]).expectExit(0, report...)
 
 	run = x.start(x.addresses() + "fencerider dev --policy policy.yaml" + worker)
 	delay("ship", "7")
-	run.says("shipping 7")
+	run.waitForOutput("shipping 7")
 	delay("invoice", `"ada",7`)
 	delay("welcome", "7")
 	delay("nightly", "")
-	run.says("released (target user:7", "released (target tasks.nightly")
+	run.waitForOutput("released (target user:7", "released (target tasks.nightly")
 
 	x.write("shipped", "")
-	run.says("invoice 7, shipped: True", "released (target order:7, token 2)")
+	run.waitForOutput("invoice 7, shipped: True", "released (target order:7, token 2)")
 }

@@ -22,7 +22,7 @@ import (
 // producer sends a URL by delay, with a countdown, for a retry and through a chain.
 func TestCeleryRecipe(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	w, dir := harness.NewWorld(t), t.TempDir()
 	run := func(env []string, command ...string) {
 		t.Helper()
@@ -39,22 +39,22 @@ func TestCeleryRecipe(t *testing.T) {
 
 	limited, producer := *w.AMQP, harness.AMQPFile(t, "celery_recipe.py")
 	limited.User = url.UserPassword(w.Queue, "secret")
-	declaresDelays(t, limited)
+	declareDelayQueues(t, limited)
 	env := []string{"PYTHONPATH=" + harness.ExampleFile(t, "queue") + ":" + filepath.Dir(producer) + ":" + os.Getenv("PYTHONPATH"), "PYTHONDONTWRITEBYTECODE=1", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue}
 	const page = "https://example.com/a b?c=1"
 	node := "celery@" + w.Queue
 	s := w.StartWith("guarded", &harness.Output{}, []string{"exec", "--", harness.Python, "-m", "celery", "-A", "celery_recipe", "worker", "-c", "2", "-n", node},
 		append(env, "FENCERIDER_AMQP_URL="+limited.String(), "FENCERIDER_AMQP_LOGIN=sidecar", "FENCERIDER_COUCH_LOGIN=sidecar")...)
 	defer s.Stop()
-	run(append(env, "AMQP_URL="+w.AMQP.String(), "COUCHDB_URL="+w.Bare()), harness.Python, producer, page, node)
+	run(append(env, "AMQP_URL="+w.AMQP.String(), "COUCHDB_URL="+w.CouchURLWithoutAuth()), harness.Python, producer, page, node)
 	leasetest.Eventually(t, "each of the six tasks has counted", func() bool {
-		a, err := w.Do(w.Bare(), http.MethodGet, "/"+url.PathEscape(page), "")
+		a, err := w.Do(w.CouchURLWithoutAuth(), http.MethodGet, "/"+url.PathEscape(page), "")
 		return err == nil && a.JSON()["count"] == 6.0 && harness.StampToken(a) > 0
 	})
 }
 
-// declaresDelays does what Celery does from version 5.5 on for the countdowns of a quorum queue. Debian's Celery is older.
-func declaresDelays(t *testing.T, broker url.URL) {
+// declareDelayQueues does what Celery does from version 5.5 on for the countdowns of a quorum queue. Debian's Celery is older.
+func declareDelayQueues(t *testing.T, broker url.URL) {
 	t.Helper()
 	conn, err := amqp091.Dial(broker.String())
 	require.NoError(t, err)

@@ -35,19 +35,19 @@ def hang(order_id: str) -> None:
     time.sleep(600)
 `
 
-// lettersUser creates one user for all tests. It has no permission on a queue of dead letters.
-var lettersUser sync.Once
+// deadLetterUser creates one user for all tests. It has no permission on a queue of dead letters.
+var deadLetterUser sync.Once
 
-// shopWithLetters has the policy of the orders, and the user of deploy/rabbitmq/setup.sh.
-type shopWithLetters struct {
+// deadLetterShop has the policy of the orders, and the user of deploy/rabbitmq/setup.sh.
+type deadLetterShop struct {
 	*terminal
 	dead string
 }
 
-func newShopWithLetters(t *testing.T, queueArguments func(queue string) amqp091.Table) shopWithLetters {
+func newDeadLetterShop(t *testing.T, queueArguments func(queue string) amqp091.Table) deadLetterShop {
 	t.Helper()
 	x := newTerminal(t)
-	s := shopWithLetters{x, x.Queue + ".dead"}
+	s := deadLetterShop{x, x.Queue + ".dead"}
 	_, err := x.Channel.QueueDelete(x.Queue, false, false, false)
 	require.NoError(t, err)
 	_, err = x.Channel.QueueDeclare(x.Queue, true, false, false, false, queueArguments(x.Queue))
@@ -59,11 +59,11 @@ func newShopWithLetters(t *testing.T, queueArguments func(queue string) amqp091.
 	x.env = append(x.env, "PYTHONPATH=leaseclient/python:deploy/examples/orders:"+os.Getenv("PYTHONPATH"),
 		"RABBITMQCTL="+root+"/deploy/services.sh ctl "+leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"),
 		"COUCHDB_URL="+x.Couch.String(), "AMQP_URL=amqp://letters:secret@"+x.AMQP.Host)
-	lettersUser.Do(func() {
+	deadLetterUser.Do(func() {
 		x.write("password", "secret")
-		x.start(`CELERY=true SIDECAR_USER=letters SIDECAR_PASSWORD_FILE=password ` + root + `/deploy/rabbitmq/setup.sh 'amq\.topic' 'q_[^.]*'`).ends(0)
+		x.start(`CELERY=true SIDECAR_USER=letters SIDECAR_PASSWORD_FILE=password ` + root + `/deploy/rabbitmq/setup.sh 'amq\.topic' 'q_[^.]*'`).expectExit(0)
 	})
-	s.follow("1. Keep rejected jobs")
+	s.runStep("1. Keep rejected jobs")
 	return s
 }
 
@@ -75,20 +75,20 @@ func retryingByItself(queue string) amqp091.Table {
 	return amqp091.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
 }
 
-// follow runs the commands of a step, which must print some texts.
-func (s shopWithLetters) follow(step string, texts ...string) {
+// runStep runs the commands of a step, which must print some texts.
+func (s deadLetterShop) runStep(step string, texts ...string) {
 	s.T.Helper()
-	s.start(s.commandsOf(step)).ends(0, texts...)
+	s.start(s.commandsOf(step)).expectExit(0, texts...)
 }
 
 // commandsOf returns the first commands of a step, for this shop's queue and broker.
-func (s shopWithLetters) commandsOf(step string) string {
+func (s deadLetterShop) commandsOf(step string) string {
 	s.T.Helper()
-	return strings.NewReplacer(" jobs", " "+s.Queue, "rabbit.internal:5672", s.AMQP.Host).Replace(s.shown(pageOfDeadLetters, step)[0])
+	return strings.NewReplacer(" jobs", " "+s.Queue, "rabbit.internal:5672", s.AMQP.Host).Replace(s.codeBlocks(pageOfDeadLetters, step)[0])
 }
 
 // work starts a worker. The policy's key is misspelt in the rule that ends with a text, if that is not empty.
-func (s shopWithLetters) work(worker, wrongRule string) *script {
+func (s deadLetterShop) work(worker, wrongRule string) *script {
 	policy := s.read(s.dir + "/deploy/examples/orders/policy.yaml")
 	if wrongRule != "" {
 		policy = strings.Replace(policy, wrongRule+", key: order_id", wrongRule+", key: orderid", 1)
@@ -97,60 +97,60 @@ func (s shopWithLetters) work(worker, wrongRule string) *script {
 	return s.start("fencerider dev --policy policy.yaml -- " + worker)
 }
 
-// waiting counts a queue's messages that no worker has.
-func (s shopWithLetters) waiting(queue string) int {
+// queueDepth counts a queue's messages that no worker has.
+func (s deadLetterShop) queueDepth(queue string) int {
 	q, err := s.Channel.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(s.T, err)
 	return q.Messages
 }
 
-func (s shopWithLetters) awaitDeadLetters(n int) {
+func (s deadLetterShop) awaitDeadLetters(n int) {
 	s.T.Helper()
-	leasetest.Eventually(s.T, fmt.Sprint(n, " jobs are dead letters"), func() bool { return s.waiting(s.dead) == n })
+	leasetest.Eventually(s.T, fmt.Sprint(n, " jobs are dead letters"), func() bool { return s.queueDepth(s.dead) == n })
 }
 
 // celery writes an application with the page's line, and returns its worker's command.
-func (s shopWithLetters) celery(python string) string {
-	printed := strings.Join(s.shown(pageOfDeadLetters, "Celery"), "\n")
+func (s deadLetterShop) celery(python string) string {
+	printed := strings.Join(s.codeBlocks(pageOfDeadLetters, "Celery"), "\n")
 	s.write("tasks.py", tasksThatMayFail+strings.TrimSpace(printed))
 	return python + " -m celery -A tasks worker -c 1 --without-mingle --without-gossip --without-heartbeat"
 }
 
-func (s shopWithLetters) sendTask(task, order string) {
+func (s deadLetterShop) sendTask(task, order string) {
 	require.NoError(s.T, s.Channel.Publish("", s.Queue, false, false, amqp091.Publishing{
 		ContentType: "application/json", Headers: amqp091.Table{"task": "tasks." + task, "id": order},
 		Body: fmt.Appendf(nil, `[[],{"order_id":%q},{}]`, order),
 	}))
 }
 
-// survivesWrongPolicy sends two jobs, each of which fails after some runs. It returns the worker with the right policy.
-func (s shopWithLetters) survivesWrongPolicy(worker, wrongRule string, runs int, send func(order string)) *script {
+// checkRecoveryFromWrongPolicy sends two jobs, each of which fails after some runs. It returns the worker with the right policy.
+func (s deadLetterShop) checkRecoveryFromWrongPolicy(worker, wrongRule string, runs int, send func(order string)) *script {
 	send("order-7")
 	send("order-8")
 	wrong := s.work(worker, wrongRule)
 	s.awaitDeadLetters(2)
 
-	s.follow("3. Send the jobs again", "dead letters: 2", "sent again: 2")
+	s.runStep("3. Send the jobs again", "dead letters: 2", "sent again: 2")
 	s.awaitDeadLetters(2)
 	wrong.stop()
 	assert.Equal(s.T, 2*(runs+1), strings.Count(wrong.out.String(), "starts order-"), "runs under the wrong policy")
 	assert.Contains(s.T, wrong.out.String(), pageOfDeadLetters, "the advice of lost_result")
 
 	right := s.work(worker, "")
-	s.follow("3. Send the jobs again", "sent again: 2")
-	s.stamped("order-7", `"count":1`)
-	s.stamped("order-8", `"count":1`)
+	s.runStep("3. Send the jobs again", "sent again: 2")
+	s.checkStamped("order-7", `"count":1`)
+	s.checkStamped("order-8", `"count":1`)
 
-	s.start("fencerider dev revoke").ends(0)
+	s.start("fencerider dev revoke").expectExit(0)
 	send("order-9")
-	right.says("released (target order-9, token 2)")
-	s.stamped("order-9", `"count":1`)
-	assert.Zero(s.T, s.waiting(s.dead), "a run that only loses its lease is a dead letter")
+	right.waitForOutput("released (target order-9, token 2)")
+	s.checkStamped("order-9", `"count":1`)
+	assert.Zero(s.T, s.queueDepth(s.dead), "a run that only loses its lease is a dead letter")
 	return right
 }
 
-// givesUpAfter waits for the runs of a refused job, and checks that it does not come back.
-func (s shopWithLetters) givesUpAfter(runs int, worker string) {
+// checkDeadLetteredAfter waits for the runs of a refused job, and checks that it does not come back.
+func (s deadLetterShop) checkDeadLetteredAfter(runs int, worker string) {
 	wrong := s.work(worker, `"*"`)
 	started := func() int { return strings.Count(wrong.out.String(), "starts order-") }
 	leasetest.Eventually(s.T, "each run has ended", func() bool {
@@ -159,7 +159,7 @@ func (s shopWithLetters) givesUpAfter(runs int, worker string) {
 	wrong.stop()
 
 	assert.Equal(s.T, runs, started())
-	assert.Zero(s.T, s.waiting(s.Queue))
+	assert.Zero(s.T, s.queueDepth(s.Queue))
 }
 
 func TestDeadLettersOfCeleryAsPrinted(t *testing.T) {
@@ -170,24 +170,24 @@ func TestDeadLettersOfCeleryAsPrinted(t *testing.T) {
 		for _, kind := range []string{"classic", "quorum"} {
 			t.Run(version+"/"+kind, func(t *testing.T) {
 				t.Parallel()
-				s := newShopWithLetters(t, ofType(kind))
+				s := newDeadLetterShop(t, ofType(kind))
 				wrongRule := map[string]string{"classic": s.Queue, "quorum": `"*"`}[kind]
-				worker := s.survivesWrongPolicy(s.celery(python), wrongRule, 2, func(order string) { s.sendTask("ship", order) })
+				worker := s.checkRecoveryFromWrongPolicy(s.celery(python), wrongRule, 2, func(order string) { s.sendTask("ship", order) })
 
 				s.sendTask("hang", "order-10")
 				s.awaitDeadLetters(1)
 				worker.stop()
 
 				assert.Equal(t, 1, strings.Count(worker.out.String(), "Hard time limit"))
-				assert.Zero(t, s.waiting(s.Queue))
+				assert.Zero(t, s.queueDepth(s.Queue))
 			})
 		}
 		t.Run(version+"/own exchange", func(t *testing.T) {
 			t.Parallel()
-			s := newShopWithLetters(t, retryingByItself)
+			s := newDeadLetterShop(t, retryingByItself)
 			s.sendTask("ship", "order-7")
 
-			s.givesUpAfter(7, s.celery(python)) // one is Celery's own retry
+			s.checkDeadLetteredAfter(7, s.celery(python)) // one is Celery's own retry
 		})
 	}
 }
@@ -198,17 +198,17 @@ func TestDeadLettersOfPikaAsPrinted(t *testing.T) {
 	for _, kind := range []string{"classic", "quorum"} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			s := newShopWithLetters(t, ofType(kind))
+			s := newDeadLetterShop(t, ofType(kind))
 			wrongRule := map[string]string{"classic": `"*"`, "quorum": s.Queue}[kind]
 
-			s.survivesWrongPolicy(worker, wrongRule, 1, func(order string) { s.send(`{"order_id":"` + order + `"}`) })
+			s.checkRecoveryFromWrongPolicy(worker, wrongRule, 1, func(order string) { s.send(`{"order_id":"` + order + `"}`) })
 		})
 	}
 	t.Run("own exchange", func(t *testing.T) {
 		t.Parallel()
-		s := newShopWithLetters(t, retryingByItself)
+		s := newDeadLetterShop(t, retryingByItself)
 		s.send(`{"order_id":"order-7"}`)
 
-		s.givesUpAfter(6, worker)
+		s.checkDeadLetteredAfter(6, worker)
 	})
 }

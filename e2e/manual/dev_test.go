@@ -24,14 +24,14 @@ func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'")
-	run.says("not for production")
+	run.waitForOutput("not for production")
 	x.send(`{"target_id":"a"}`)
-	run.says("released (target a, token 1)", "acquired (target a", "write    "+x.DB+"/a (target a", "ack      queue "+x.Queue)
-	x.start("fencerider status; fencerider dev revoke").ends(0, "accepted", "the next write loses its lease")
+	run.waitForOutput("released (target a, token 1)", "acquired (target a", "write    "+x.DB+"/a (target a", "ack      queue "+x.Queue)
+	x.start("fencerider status; fencerider dev revoke").expectExit(0, "accepted", "the next write loses its lease")
 	x.send(`{"target_id":"b"}`)
-	run.says("LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
-	x.stamped("b", `"fencing_token":2`)
-	x.stamped("b", `"count":1`)
+	run.waitForOutput("LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
+	x.checkStamped("b", `"fencing_token":2`)
+	x.checkStamped("b", `"count":1`)
 }
 
 // TestDevRunsShareOneStoreThatOutlivesThem has workers with CouchDB alone, behind a path, and with the database in their address.
@@ -45,18 +45,18 @@ func TestDevRunsShareOneStoreThatOutlivesThem(t *testing.T) {
 			x.Couch.User, gateway.Listener.Addr(), x.DB, id, then))
 	}
 	first := worker("1", "sleep 600")
-	first.says(`"ok":true`)
+	first.waitForOutput(`"ok":true`)
 	second := worker("2", "sleep 600")
-	second.says("dev revoke")
+	second.waitForOutput("dev revoke")
 	first.stop()
-	second.says(`"ok":true`)
-	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
-	second.ends(5, "LOST")
+	second.waitForOutput(`"ok":true`)
+	x.start("fencerider dev revoke").expectExit(0, "revoked the lease of default")
+	second.expectExit(5, "LOST")
 	if _, err := os.Stat(filepath.Join(x.dir, "fencerider", "valkey.sock")); err == nil {
 		t.Error("the private store outlives the last run")
 	}
-	worker("3", "exit 9").ends(9)
-	if got := fmt.Sprint(x.Stamp("1"), x.Stamp("2"), x.Stamp("3")); got != "1 2 3" {
+	worker("3", "exit 9").expectExit(9)
+	if got := fmt.Sprint(x.DocumentToken("1"), x.DocumentToken("2"), x.DocumentToken("3")); got != "1 2 3" {
 		t.Errorf("the documents have the tokens %s", got)
 	}
 }
@@ -67,19 +67,19 @@ func TestDevWithAPolicyTakesOverTheQuickStart(t *testing.T) {
 	x := newTerminal(t)
 	write := func(flags, id string) {
 		x.start(x.addresses()+fmt.Sprintf(`fencerider dev %s -- sh -c 'curl -sS -X PUT $COUCHDB_URL/%s/%s -d "$0"' '{"target_id":"%[3]s","count":1}'`,
-			flags, x.DB, id)).ends(0, `"ok":true`)
+			flags, x.DB, id)).expectExit(0, `"ok":true`)
 	}
 	write("", "tried")
 	write("--target other", "foreign")
 	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'")
 	x.send(`{"target_id":"tried"}`)
-	x.stamped("tried", `"count":2`)
-	x.start("fencerider doctor").ends(0, "couchdb: database "+x.DB+": is there", "rabbitmq: login", "namespace "+x.Namespace)
+	x.checkStamped("tried", `"count":2`)
+	x.start("fencerider doctor").expectExit(0, "couchdb: database "+x.DB+": is there", "rabbitmq: login", "namespace "+x.Namespace)
 	x.send(`{"target_id":"foreign"}`)
-	run.says("lock_mismatch")
-	x.start("fencerider relock --database "+x.DB).ends(0, "moved:    1")
+	run.waitForOutput("lock_mismatch")
+	x.start("fencerider relock --database "+x.DB).expectExit(0, "moved:    1")
 	x.send(`{"target_id":"foreign"}`)
-	run.says("write    " + x.DB + "/foreign (target foreign")
+	run.waitForOutput("write    " + x.DB + "/foreign (target foreign")
 
 	password, _ := x.Couch.User.Password()
 	assert.NotContains(t, x.read(filepath.Join(x.dir, "fencerider", "1", "env")), password)
@@ -89,8 +89,8 @@ func TestDevTakesCelerysBrokerAndANamedStore(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.start(fmt.Sprintf(`CELERY_BROKER_URL='py%s/?heartbeat=9' FENCERIDER_VALKEY_URL=%s fencerider dev --target t -- sh -c 'echo $CELERY_BROKER_URL; amqp-publish -u ${AMQP_URL%%//*} -r jobs -b hi'`,
-		x.AMQP, x.Valkey)).ends(0, "//?heartbeat=9", "publish ", "(target t, token 1)")
-	if got := harness.Bodies(x.Received()); got != "hi/1" {
+		x.AMQP, x.Valkey)).expectExit(0, "//?heartbeat=9", "publish ", "(target t, token 1)")
+	if got := harness.Bodies(x.DrainQueue()); got != "hi/1" {
 		t.Errorf("the queue has %s", got)
 	}
 }
@@ -98,37 +98,37 @@ func TestDevTakesCelerysBrokerAndANamedStore(t *testing.T) {
 func TestDevNamesWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.start("fencerider dev -- true").ends(2, "set COUCHDB_URL")
-	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").ends(2, "AMQP_URL: must be an address")
-	x.start("COUCHDB_URL=http://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach COUCHDB_URL")
-	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").ends(3, "cannot reach AMQP_URL")
-	x.start("fencerider dev revoke").ends(3, "no `fencerider dev`")
-	x.start("fencerider --env-file nowhere lease list").ends(2, "env file nowhere: cannot be read")
+	x.start("fencerider dev -- true").expectExit(2, "set COUCHDB_URL")
+	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").expectExit(2, "AMQP_URL: must be an address")
+	x.start("COUCHDB_URL=http://"+harness.FreeAddr(t)+" fencerider dev -- true").expectExit(3, "cannot reach COUCHDB_URL")
+	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").expectExit(3, "cannot reach AMQP_URL")
+	x.start("fencerider dev revoke").expectExit(3, "no `fencerider dev`")
+	x.start("fencerider --env-file nowhere lease list").expectExit(2, "env file nowhere: cannot be read")
 }
 
-func TestDevSaysWhyNoJobCanCome(t *testing.T) {
+func TestDevExplainsWhyNoJobCanArrive(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer silent.Close()
 
-	x.start("AMQP_URL=amqp://" + silent.Addr().String() + " fencerider dev -- true").says("waiting for a reply of RabbitMQ")
-	x.start("COUCHDB_URL=http://" + silent.Addr().String() + " fencerider dev -- true").says("waiting for a reply of CouchDB")
+	x.start("AMQP_URL=amqp://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply of RabbitMQ")
+	x.start("COUCHDB_URL=http://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply of CouchDB")
 
 	const withQueues = "fencerider dev --policy deploy/examples/queue/policy.yaml -- true"
-	x.start("COUCHDB_URL="+x.Couch.String()+" "+withQueues).ends(0, "AMQP_URL is not set")
+	x.start("COUCHDB_URL="+x.Couch.String()+" "+withQueues).expectExit(0, "AMQP_URL is not set")
 	complete := x.start(x.addresses() + withQueues)
-	complete.ends(0)
+	complete.expectExit(0)
 	assert.NotContains(t, complete.out.String(), "AMQP_URL is not set")
 }
 
-func TestExecHandsOnThePortThatItHasGot(t *testing.T) {
+func TestExecPassesItsAssignedPortToTheWorker(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	settings := x.production() + "export FENCERIDER_COUCH_LISTEN=127.0.0.1:0\n"
 	run := x.start(settings + `fencerider exec --env-file fencerider.env --target t -- sh -c 'echo "at $COUCHDB_URL;"; sleep 600' --env-file=the-workers`)
-	run.says("/;")
+	run.waitForOutput("/;")
 	address := regexp.MustCompile(`at (\S+)/;`).FindStringSubmatch(run.out.String())[1]
 	addresses := []string{address}
 	if ln, err := net.Listen("tcp", "[::1]:0"); err == nil {
@@ -137,13 +137,13 @@ func TestExecHandsOnThePortThatItHasGot(t *testing.T) {
 	}
 	for i, at := range addresses {
 		if a, err := x.Do(at, http.MethodPut, fmt.Sprint("/", i), "{}"); assert.NoError(t, err, at) {
-			assert.Equal(t, uint64(1), x.Stamp(fmt.Sprint(i)), "%s: %+v", at, a)
+			assert.Equal(t, uint64(1), x.DocumentToken(fmt.Sprint(i)), "%s: %+v", at, a)
 		}
 	}
-	x.start(settings+"fencerider follow --env-file fencerider.env -- true").ends(2, "has the port 0")
+	x.start(settings+"fencerider follow --env-file fencerider.env -- true").expectExit(2, "has the port 0")
 }
 
-func TestDevRevokeCostsOneRun(t *testing.T) {
+func TestDevRevokeCostsOneAttempt(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	command := x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'"
@@ -154,7 +154,7 @@ func TestDevRevokeCostsOneRun(t *testing.T) {
 		return err == nil && queue.Consumers == 2
 	})
 
-	x.start("fencerider dev revoke").ends(0, "the next write loses its lease")
+	x.start("fencerider dev revoke").expectExit(0, "the next write loses its lease")
 	for _, target := range []string{"a", "b"} {
 		x.send(`{"target_id":"` + target + `"}`)
 	}
@@ -162,17 +162,17 @@ func TestDevRevokeCostsOneRun(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(output(), "LOST"), output())
 }
 
-func TestDevRevokeSparesTheNextHolder(t *testing.T) {
+func TestDevRevokeDoesNotAffectTheNextHolder(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	holder := x.counter(1, "sleep 600")
-	holder.says(`"ok":true`)
+	holder.waitForOutput(`"ok":true`)
 	next := x.counter(2, "")
-	next.says("dev revoke")
+	next.waitForOutput("dev revoke")
 
-	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
-	holder.ends(5, "LOST")
-	next.ends(0, `"ok":true`)
+	x.start("fencerider dev revoke").expectExit(0, "revoked the lease of default")
+	holder.expectExit(5, "LOST")
+	next.expectExit(0, `"ok":true`)
 }
 
 func TestDevKeepsTheAddressOfItsStatusPage(t *testing.T) {
@@ -180,7 +180,7 @@ func TestDevKeepsTheAddressOfItsStatusPage(t *testing.T) {
 	x := newTerminal(t)
 	address := func() string {
 		run := x.start(x.addresses() + "fencerider dev -- true")
-		run.ends(0, "status page: ")
+		run.expectExit(0, "status page: ")
 		return regexp.MustCompile(`status page: \S+`).FindString(run.out.String())
 	}
 	first := address()
@@ -191,15 +191,15 @@ func TestCommandsThatAreAdvisedWorkUnderDev(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	run := x.counter(1, "sleep 600")
-	run.says(`"ok":true`)
+	run.waitForOutput(`"ok":true`)
 
 	for _, command := range []string{"status", "quarantine list", "log list", "recover --dry-run"} {
-		x.start("fencerider " + command).ends(0)
+		x.start("fencerider " + command).expectExit(0)
 	}
 	why := x.start("fencerider why default")
-	why.ends(0, "what helps")
-	x.start(regexp.MustCompile(`(?m)^ +fencerider .*`).FindString(why.out.String())).ends(0, "revoked the lease of default")
-	run.ends(5)
+	why.expectExit(0, "what helps")
+	x.start(regexp.MustCompile(`(?m)^ +fencerider .*`).FindString(why.out.String())).expectExit(0, "revoked the lease of default")
+	run.expectExit(5)
 }
 
 func TestDoctorFindsNothingWrongWithAHealthyRunOfDev(t *testing.T) {
@@ -211,9 +211,9 @@ version: 2
 couch: {rules: [{database: results, identity: {target_id: "{any:doc._id}"}}]}
 rabbit: {acks: [{queue: jobs, identity: {target_id: "{any:body.target_id}"}, acquire: on_delivery}]}
 `)
-	x.start(x.addresses() + "fencerider dev --policy policy.yaml -- sh -c 'echo started; sleep 600'").says("started")
+	x.start(x.addresses() + "fencerider dev --policy policy.yaml -- sh -c 'echo started; sleep 600'").waitForOutput("started")
 
-	x.start("fencerider doctor --strict").ends(0, "0 not checked, 0 warnings, 0 failed", "checks for production are left out")
+	x.start("fencerider doctor --strict").expectExit(0, "0 not checked, 0 warnings, 0 failed", "checks for production are left out")
 }
 
 func TestPolicyWithSeveralOpenRulesStartsWithOneWarning(t *testing.T) {
@@ -222,6 +222,6 @@ func TestPolicyWithSeveralOpenRulesStartsWithOneWarning(t *testing.T) {
 	x.write("policy.yaml", "{version: 2, couch: {unmatched: pass}, rabbit: {unmatched: pass}}")
 
 	run := x.start(x.addresses() + "fencerider dev --policy policy.yaml -- fencerider status")
-	run.ends(0, "couch.unmatched: pass", "rabbit.unmatched: pass")
+	run.expectExit(0, "couch.unmatched: pass", "rabbit.unmatched: pass")
 	assert.Equal(t, 1, strings.Count(run.out.String(), "fencerider warn"), run.out.String())
 }

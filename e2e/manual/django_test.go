@@ -16,10 +16,10 @@ import (
 
 func TestRecipeForDjangoCancelsItsStatementAndChecksItsToken(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import celery, django, psycopg2")
+	leasetest.RequireTool(t, harness.Python, "-c", "import celery, django, psycopg2")
 	x, database := newTerminal(t), harness.Postgres(t)
 	query := func(sql string) string {
-		return strings.TrimSpace(harness.Must(t, exec.Command("psql", database, "-XAtc", sql)))
+		return strings.TrimSpace(harness.MustRun(t, exec.Command("psql", database, "-XAtc", sql)))
 	}
 	becomes := func(sql, want string) {
 		leasetest.Eventually(t, sql+" gives "+want, func() bool { return query(sql) == want })
@@ -49,14 +49,14 @@ rabbit: {unmatched: pass, acks: [{queue: jobs, key: order_id}]}`)
 	pack("slow", byKeyword)
 	const sleepers = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 	becomes(sleepers, "1")
-	x.start("fencerider dev revoke").ends(0)
+	x.start("fencerider dev revoke").expectExit(0)
 
 	becomes(sleepers, "0")
-	worker.says("the statement of 3600 s has ended", "shop.pack[task-slow] succeeded")
+	worker.waitForOutput("the statement of 3600 s has ended", "shop.pack[task-slow] succeeded")
 	assert.Equal(t, "1", query("SELECT packed FROM orders WHERE id = 'slow'"))
 
 	pack("overtaken", byKeyword)
-	worker.says("shop.pack[task-overtaken] succeeded")
+	worker.waitForOutput("shop.pack[task-overtaken] succeeded")
 	assert.Equal(t, "0", query("SELECT packed FROM orders WHERE id = 'overtaken'"))
 
 	pack("unleased", byPosition)

@@ -67,7 +67,7 @@ func (x *terminal) killStore() {
 
 func TestEmbeddedStoreRunsTryItAsPrinted(t *testing.T) {
 	t.Parallel()
-	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "guarded"), ".")
+	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Binary(t, "guarded"), ".")
 	x.hideValkey()
 	tryQueueExample(x, "README.md", x.addresses())
 	assert.NoDirExists(t, filepath.Join(x.dir, "fencerider", "appendonlydir"), "valkey-server has run")
@@ -78,21 +78,21 @@ func TestEmbeddedStoreIsSharedAndOutlivesItsFirstRun(t *testing.T) {
 	x := newTerminal(t)
 	x.hideValkey()
 	first := x.counter(1, "sleep 600")
-	first.says(embeddedLine, `"ok":true`)
+	first.waitForOutput(embeddedLine, `"ok":true`)
 	second := x.counter(2, "sleep 600")
-	second.says(embeddedLine, "dev revoke")
-	x.start("fencerider why default").says("token 1")
-	assert.Equal(t, uint64(1), x.Stamp("d"), "the second run has not waited")
+	second.waitForOutput(embeddedLine, "dev revoke")
+	x.start("fencerider why default").waitForOutput("token 1")
+	assert.Equal(t, uint64(1), x.DocumentToken("d"), "the second run has not waited")
 
 	first.stop()
-	second.says(`"ok":true`)
-	assert.Equal(t, uint64(2), x.Stamp("d"))
+	second.waitForOutput(`"ok":true`)
+	assert.Equal(t, uint64(2), x.DocumentToken("d"))
 
 	production := fmt.Sprintf("FENCERIDER_COUCHDB_URL=%s FENCERIDER_VALKEY_URL=unix://%s fencerider init", x.Couch, x.storeSocket())
-	x.start(production).ends(3, "appendonly off")
+	x.start(production).expectExit(3, "appendonly off")
 
-	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
-	second.ends(5, "LOST")
+	x.start("fencerider dev revoke").expectExit(0, "revoked the lease of default")
+	second.expectExit(5, "LOST")
 	assert.NoFileExists(t, x.storeSocket(), "the store outlives the last run")
 }
 
@@ -103,32 +103,32 @@ func TestEmbeddedStoreLetsLaterRunsWriteTheSameDocument(t *testing.T) {
 	write := func(when, then string) *script {
 		count++
 		run := x.counter(count, then)
-		run.says("}\n")
+		run.waitForOutput("}\n")
 		require.Contains(t, run.out.String(), `"ok":true`, when)
-		require.Equal(t, uint64(count), x.Stamp("d"), when)
+		require.Equal(t, uint64(count), x.DocumentToken("d"), when)
 		return run
 	}
 
-	write("with valkey-server", "").ends(0)
-	write("with valkey-server again", "").ends(0)
+	write("with valkey-server", "").expectExit(0)
+	write("with valkey-server again", "").expectExit(0)
 	restore := x.hideValkey()
-	write("with the embedded store", "").ends(0, embeddedLine)
+	write("with the embedded store", "").expectExit(0, embeddedLine)
 	killed := write("after a run that has exited", "while kill -0 $PPID; do sleep 0.1; done")
 
 	require.NoError(t, killed.cmd.Process.Kill())
 	x.killStore()
-	write("after kill -9 of the run and its store", "").ends(0)
+	write("after kill -9 of the run and its store", "").expectExit(0)
 
 	restore()
 	last := write("with the old data of valkey-server", "")
-	last.ends(0)
+	last.expectExit(0)
 	assert.NotContains(t, last.out.String(), embeddedLine)
 }
 
 func TestEmbeddedStoreTakesLargeWrites(t *testing.T) {
 	t.Parallel()
 	// The race detector makes the embedded store's Lua ten times slower, so that this bulk would exceed the store's timeouts.
-	x := newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "plain"), ".")
+	x := newTerminalOf(t, harness.NewWorld(t), harness.Binary(t, "plain"), ".")
 	x.hideValkey()
 	const documents, largeBytes = 2000, 900_000
 	var docs []string
@@ -139,7 +139,7 @@ func TestEmbeddedStoreTakesLargeWrites(t *testing.T) {
 	x.write("bulk.json", `{"docs":[`+strings.Join(docs, ",")+`]}`)
 
 	x.start(x.addresses()+`fencerider dev --target größe -- sh -c 'curl -fsS -o /dev/null -H Content-Type:application/json $COUCHDB_URL/`+
-		x.DB+`/_bulk_docs -d @bulk.json' 2>&1 | grep -v ' write '`).ends(0, embeddedLine, "released")
-	assert.Equal(t, uint64(1), x.Stamp("large"))
-	assert.Equal(t, uint64(1), x.Stamp(strconv.Itoa(documents-1)))
+		x.DB+`/_bulk_docs -d @bulk.json' 2>&1 | grep -v ' write '`).expectExit(0, embeddedLine, "released")
+	assert.Equal(t, uint64(1), x.DocumentToken("large"))
+	assert.Equal(t, uint64(1), x.DocumentToken(strconv.Itoa(documents-1)))
 }

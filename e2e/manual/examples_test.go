@@ -62,9 +62,9 @@ func TestExampleInBash(t *testing.T) {
 
 func TestExampleInGo(t *testing.T) {
 	t.Parallel()
-	harness.NeedsMake(t, "a worker that it compiles")
+	harness.SkipUnlessPrepared(t, "a worker that it compiles")
 	exe := filepath.Join(t.TempDir(), "worker")
-	harness.Must(t, exec.Command("go", "build", "-race", "-ldflags=-s -w", "-o", exe, harness.ExampleFile(t, "go")))
+	harness.MustRun(t, exec.Command("go", "build", "-race", "-ldflags=-s -w", "-o", exe, harness.ExampleFile(t, "go")))
 	runExample(t, usesLibrary, true, exe)
 }
 
@@ -73,11 +73,11 @@ func TestExampleInLisp(t *testing.T) {
 	runExample(t, readsSocket, false, "sbcl", "--script", harness.ExampleFile(t, "worker.lisp"))
 }
 
-// listening is how an example hears of its lease.
-type listening int
+// notificationMode is how an example hears of its lease.
+type notificationMode int
 
 const (
-	doesNotListen listening = iota
+	doesNotListen notificationMode = iota
 	usesLibrary
 	readsSocket
 )
@@ -94,44 +94,46 @@ const longLease = "FENCERIDER_LEASE_TTL=60s"
 
 // runExample checks an example: its counts, its messages, and its exit status for each way in which
 // the work can end.
-func runExample(t *testing.T, how listening, publishes bool, command ...string) {
+func runExample(t *testing.T, how notificationMode, publishes bool, command ...string) {
 	t.Helper()
 	x := &example{harness.NewWorld(t), command, publishes}
-	x.asChild()
-	x.beside("revoked", 5, func(*harness.Sidecar, *os.Process) { x.Take(harness.Target(t, "revoked"), leaseclient.StateRevoked) })
-	x.beside("asked", 0, func(_ *harness.Sidecar, worker *os.Process) { _ = worker.Signal(syscall.SIGTERM) })
+	x.checkUnderExec()
+	x.runWithSidecar("revoked", 5, func(*harness.Sidecar, *os.Process) {
+		x.InvalidateLease(harness.Identity(t, "revoked"), leaseclient.StateRevoked)
+	})
+	x.runWithSidecar("asked", 0, func(_ *harness.Sidecar, worker *os.Process) { _ = worker.Signal(syscall.SIGTERM) })
 	kill := func(s *harness.Sidecar, _ *os.Process) { s.Signal(syscall.SIGKILL) }
 	if how == readsSocket {
-		x.beside("shutting-down", 0, func(s *harness.Sidecar, _ *os.Process) { s.Stop() })
-		x.beside("gone", 5, kill)
+		x.runWithSidecar("shutting-down", 0, func(s *harness.Sidecar, _ *os.Process) { s.Stop() })
+		x.runWithSidecar("gone", 5, kill)
 	} else {
-		x.beside("gone", 1, kill) // the lease may be resumed, but the connections fail
+		x.runWithSidecar("gone", 1, kill) // the lease may be resumed, but the connections fail
 	}
-	x.byAnswersAlone()
+	x.checkWithResponsesOnly()
 	if how != doesNotListen {
-		x.byEventsAlone(how)
+		x.checkWithEventsOnly(how)
 	}
 }
 
-// counted is the document in which an example counts.
-type counted struct {
+// counterDocument is the document in which an example counts.
+type counterDocument struct {
 	Rev   string `json:"_rev"`
 	Count int64  `json:"count"`
 	Kept  string `json:"kept"`
 	token int64
 }
 
-// counted reads the document from CouchDB. It returns an empty one if there is none.
-func (x *example) counted(document string) counted {
+// readCounter reads the document from CouchDB. It returns an empty one if there is none.
+func (x *example) readCounter(document string) counterDocument {
 	x.T.Helper()
 	bare := *x.Couch
 	bare.User = nil
 	a, err := x.Do(bare.String(), http.MethodGet, "/"+document, "")
 	require.NoError(x.T, err)
 	if a.Code == http.StatusNotFound {
-		return counted{}
+		return counterDocument{}
 	}
-	var c counted
+	var c counterDocument
 	require.NoError(x.T, json.Unmarshal([]byte(a.Body), &c))
 	c.token = harness.StampToken(a)
 	return c
@@ -142,9 +144,9 @@ func (x *example) work(document string) []string {
 	return []string{"WORKER_DATABASE=" + x.DB, "WORKER_DOCUMENT=" + document, "WORKER_QUEUE=" + x.Queue}
 }
 
-// asChild runs the worker twice as a child of its sidecar. The first run ends with a lost lease,
+// checkUnderExec runs the worker twice as a child of its sidecar. The first run ends with a lost lease,
 // the second with a SIGTERM.
-func (x *example) asChild() {
+func (x *example) checkUnderExec() {
 	x.T.Helper()
 	const document = "target:child"
 	// The worker must keep members of the document that it does not know.
@@ -160,41 +162,41 @@ func (x *example) asChild() {
 				x.T.Fatalf("it ended: %v\n%s\n%s", s.Err, out, s.Logs())
 			default:
 			}
-			c := x.counted(document)
+			c := x.readCounter(document)
 			return c.Count >= from+2 && c.token == token
 		})
 		return s, out
 	}
 	s, out := run(1, 0)
-	x.Take(harness.Target(x.T, "child"), leaseclient.StateRevoked)
-	if n := s.Status(); n != 5 {
+	x.InvalidateLease(harness.Identity(x.T, "child"), leaseclient.StateRevoked)
+	if n := s.WaitExitCode(); n != 5 {
 		x.T.Errorf("status %d\n%s", n, out)
 	}
-	left := x.counted(document)
+	left := x.readCounter(document)
 	// The next holder's sidecar finishes the worker's accepted writes before it is ready.
-	next := x.Holding("guarded", "child")
-	if now := x.counted(document); now != left {
+	next := x.StartWithLease("guarded", "child")
+	if now := x.readCounter(document); now != left {
 		x.T.Errorf("written after the worker's end: %+v, was %+v", now, left)
 	}
 	next.Stop()
 	s, out = run(3, left.Count)
 	s.Signal(syscall.SIGTERM)
-	if n := s.Status(); n != 0 {
+	if n := s.WaitExitCode(); n != 0 {
 		x.T.Errorf("status %d\n%s", n, out)
 	}
-	end := x.counted(document)
+	end := x.readCounter(document)
 	if want := fmt.Sprintf("%d-", end.Count+1); !strings.HasPrefix(end.Rev, want) || end.Kept != "yes" {
 		x.T.Errorf("not every write counts by one, or something is lost: %+v", end)
 	}
-	x.published(left.Count, end.Count)
+	x.checkPublished(left.Count, end.Count)
 }
 
-// published checks the messages of both runs.
-func (x *example) published(left, end int64) {
+// checkPublished checks the messages of both runs.
+func (x *example) checkPublished(left, end int64) {
 	x.T.Helper()
 	var counts int64
-	for _, d := range x.Received() {
-		var m counted
+	for _, d := range x.DrainQueue() {
+		var m counterDocument
 		require.NoError(x.T, json.Unmarshal(d.Body, &m))
 		if want := map[bool]int64{true: 1, false: 3}[m.Count <= left]; harness.Token(d) != want {
 			x.T.Errorf("count %d was published under token %d", m.Count, harness.Token(d))
@@ -227,37 +229,37 @@ func (x *example) begin(document string, env ...string) (*exec.Cmd, *harness.Out
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d/exe", cmd.Process.Pid)); err != nil {
 			x.T.Fatalf("it ended\n%s", out)
 		}
-		return x.counted(document).Count >= 2
+		return x.readCounter(document).Count >= 2
 	})
 	return cmd, out
 }
 
-// ends waits for the end of a worker, and checks its exit status and its document.
-func (x *example) ends(document string, cmd *exec.Cmd, out *harness.Output, want int) {
+// expectExit waits for the end of a worker, and checks its exit status and its document.
+func (x *example) expectExit(document string, cmd *exec.Cmd, out *harness.Output, want int) {
 	x.T.Helper()
 	defer time.AfterFunc(40*time.Second, func() { _ = cmd.Process.Kill() }).Stop()
 	_ = cmd.Wait()
 	if n := cmd.ProcessState.ExitCode(); n != want {
 		x.T.Errorf("%s: status %d, want %d\n%s", document, n, want, out)
 	}
-	if c := x.counted(document); c.Count > 0 && (c.token != 1 || !strings.HasPrefix(c.Rev, fmt.Sprintf("%d-", c.Count))) {
+	if c := x.readCounter(document); c.Count > 0 && (c.token != 1 || !strings.HasPrefix(c.Rev, fmt.Sprintf("%d-", c.Count))) {
 		x.T.Errorf("%s: not every write counts by one: %+v", document, c)
 	}
 }
 
-// ways returns the variables that name the sidecar's listeners, the lease of a target, and the given event socket.
-func (x *example) ways(s *harness.Sidecar, target, couch, events string) []string {
-	return []string{"FENCERIDER_LEASE_ID=" + x.lease(target), "COUCHDB_URL=" + harness.Through(x.Couch, couch), "AMQP_URL=" + harness.Through(x.AMQP, s.AMQP), "FENCERIDER_EVENTS_SOCKET=" + events}
+// sidecarEnv returns the variables that name the sidecar's listeners, the lease of a target, and the given event socket.
+func (x *example) sidecarEnv(s *harness.Sidecar, target, couch, events string) []string {
+	return []string{"FENCERIDER_LEASE_ID=" + x.lease(target), "COUCHDB_URL=" + harness.WithHost(x.Couch, couch), "AMQP_URL=" + harness.WithHost(x.AMQP, s.AMQP), "FENCERIDER_EVENTS_SOCKET=" + events}
 }
 
-// beside runs the worker beside a sidecar that holds the lease of the target with the document's
+// runWithSidecar runs the worker beside a sidecar that holds the lease of the target with the document's
 // name. end must make the worker exit with the status want.
-func (x *example) beside(document string, want int, end func(s *harness.Sidecar, worker *os.Process)) {
+func (x *example) runWithSidecar(document string, want int, end func(s *harness.Sidecar, worker *os.Process)) {
 	x.T.Helper()
-	s := x.Holding("guarded", document, longLease)
-	cmd, out := x.begin(document, x.ways(s, document, s.Couch, filepath.Join(s.Dir, "s", "events.sock"))...)
+	s := x.StartWithLease("guarded", document, longLease)
+	cmd, out := x.begin(document, x.sidecarEnv(s, document, s.Couch, filepath.Join(s.Dir, "s", "events.sock"))...)
 	end(s, cmd.Process)
-	x.ends(document, cmd, out, want)
+	x.expectExit(document, cmd, out, want)
 }
 
 // events opens an event socket for one worker. The worker gets the lines that the test sends to the
@@ -285,24 +287,24 @@ func (x *example) events(s *harness.Sidecar) (string, chan<- string) {
 // lease returns the id of a target's lease.
 func (x *example) lease(target string) string {
 	x.T.Helper()
-	seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Target(x.T, target), Deadline: time.Now().Add(time.Minute)})
+	seen, err := x.Store.Inspect(x.T.Context(), leaseclient.InspectRequest{Identity: harness.Identity(x.T, target), Deadline: time.Now().Add(time.Minute)})
 	require.NoError(x.T, err)
 	return seen.Lease.LeaseID
 }
 
-// held returns the snapshot event of a sidecar that holds the lease of a target.
-func (x *example) held(target string) string {
+// snapshotEvent returns the snapshot event of a sidecar that holds the lease of a target.
+func (x *example) snapshotEvent(target string) string {
 	return fmt.Sprintf(`{"event":"snapshot","leases":[{"state":"active","lease_id":%q}]}`, x.lease(target))
 }
 
-// byAnswersAlone runs the worker without events about its lease. After a 503 it must wait for the
+// checkWithResponsesOnly runs the worker without events about its lease. After a 503 it must wait for the
 // time in Retry-After, and it must stop when a write is refused with lease_lost.
-func (x *example) byAnswersAlone() {
+func (x *example) checkWithResponsesOnly() {
 	x.T.Helper()
 	const document = "deaf"
-	s := x.Holding("guarded", document, longLease)
+	s := x.StartWithLease("guarded", document, longLease)
 	events, lines := x.events(s)
-	lines <- x.held(document)
+	lines <- x.snapshotEvent(document)
 	var asked, waited atomic.Int64 // in nanoseconds
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.Couch})
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -320,31 +322,31 @@ func (x *example) byAnswersAlone() {
 		proxy.ServeHTTP(w, r)
 	}))
 	x.T.Cleanup(front.Close)
-	cmd, out := x.begin(document, x.ways(s, document, front.Listener.Addr().String(), events)...)
+	cmd, out := x.begin(document, x.sidecarEnv(s, document, front.Listener.Addr().String(), events)...)
 	if d := time.Duration(waited.Load()); d < 900*time.Millisecond {
 		x.T.Errorf("asked again after %v", d)
 	}
-	x.Take(harness.Target(x.T, document), leaseclient.StateRevoked)
-	x.ends(document, cmd, out, 5)
+	x.InvalidateLease(harness.Identity(x.T, document), leaseclient.StateRevoked)
+	x.expectExit(document, cmd, out, 5)
 }
 
-// byEventsAlone runs the worker where every write is accepted. It must stop when an event says that
+// checkWithEventsOnly runs the worker where every write is accepted. It must stop when an event says that
 // the lease is lost.
-func (x *example) byEventsAlone(how listening) {
+func (x *example) checkWithEventsOnly(how notificationMode) {
 	x.T.Helper()
 	const document = "told"
-	s := x.Holding("guarded", document, longLease)
+	s := x.StartWithLease("guarded", document, longLease)
 	events, lines := x.events(s)
 	lines <- `{"event":"snapshot"}`
 	lost := fmt.Sprintf(`{"event":"lease_lost","reason":"revoked","lease":{"lease_id":%q}}`, x.lease(document))
 	if how == usesLibrary {
 		lines <- lost // a library takes no snapshot for proof, since the lease may be resumed
 	}
-	cmd, out := x.start(document, x.ways(s, document, s.Couch, events)...)
-	x.ends(document, cmd, out, 5)
+	cmd, out := x.start(document, x.sidecarEnv(s, document, s.Couch, events)...)
+	x.expectExit(document, cmd, out, 5)
 	events, lines = x.events(s)
-	lines <- x.held(document)
-	cmd, out = x.begin(document, x.ways(s, document, s.Couch, events)...)
+	lines <- x.snapshotEvent(document)
+	cmd, out = x.begin(document, x.sidecarEnv(s, document, s.Couch, events)...)
 	lines <- lost
-	x.ends(document, cmd, out, 5)
+	x.expectExit(document, cmd, out, 5)
 }

@@ -57,7 +57,7 @@ const examplePolicy = "deploy/examples/orders/policy.yaml"
 
 func TestFirstPolicyFencesADocumentAndAMessageAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	x := newTerminal(t)
 
 	checkFence(x, printedPolicies(x.read("README.md"))[0])
@@ -70,19 +70,19 @@ func checkFence(x *terminal, policy string) {
 	x.write("worker.py", steppingWorker)
 	run := x.start(x.addresses() + "PYTHONPATH=deploy/examples/orders:$PYTHONPATH fencerider dev --policy policy.yaml -- python3 worker.py")
 	x.send(`{"order_id":"order-7"}`)
-	run.says("run 1 starts")
+	run.waitForOutput("run 1 starts")
 
-	x.start("fencerider dev revoke").ends(0)
+	x.start("fencerider dev revoke").expectExit(0)
 	x.write("go-1", "")
-	run.says("run 1: the document is refused", "run 1: the message is refused", "run 2 starts")
+	run.waitForOutput("run 1: the document is refused", "run 1: the message is refused", "run 2 starts")
 	x.Direct(http.MethodGet, "/order-7", "", http.StatusNotFound)
 
 	x.write("go-2", "")
-	message := harness.Next(t, "a message arrives", messages)
+	message := harness.Receive(t, "a message arrives", messages)
 	assert.JSONEq(t, `{"order_id":"order-7","run":"2"}`, string(message.Body))
 	assert.EqualValues(t, 2, harness.Token(message))
-	x.stamped("order-7", `"count":1`)
-	assert.EqualValues(t, 2, x.Stamp("order-7"))
+	x.checkStamped("order-7", `"count":1`)
+	assert.EqualValues(t, 2, x.DocumentToken("order-7"))
 }
 
 func TestEveryPartQuotesOneExamplePolicy(t *testing.T) {

@@ -17,38 +17,38 @@ func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
 	const page = "docs/without-a-queue.md"
 	x := newTerminal(t)
 	require.Contains(t, x.read(page), x.read("deploy/examples/follower/policy.yaml"))
-	steps := x.shown(page, "Try a takeover")
+	steps := x.codeBlocks(page, "Try a takeover")
 
 	followers := x.start(x.addresses() + steps[0] + "wait")
-	followers.says("has billed order-1")
+	followers.waitForOutput("has billed order-1")
 
-	x.start(x.addresses() + steps[1]).ends(0)
-	followers.says("LOST (target invoices, token 1)", "has billed order-2")
+	x.start(x.addresses() + steps[1]).expectExit(0)
+	followers.waitForOutput("LOST (target invoices, token 1)", "has billed order-2")
 
-	x.stamped("invoice-order-1", `"fencing_token":1`)
-	x.stamped("invoice-order-2", `"fencing_token":2`)
+	x.checkStamped("invoice-order-1", `"fencing_token":1`)
+	x.checkStamped("invoice-order-2", `"fencing_token":2`)
 	assert.Equal(t, 1, strings.Count(followers.out.String(), "has billed order-1"), "the standby starts at the checkpoint")
 }
 
 func TestRelayOfAnOutboxRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	events, blocks := x.announcements(), x.shown("docs/without-a-queue.md", "A relay of an outbox")
+	events, blocks := x.announcements(), x.codeBlocks("docs/without-a-queue.md", "A relay of an outbox")
 	x.write("relay.yaml", blocks[0])
 	x.write("policy.yaml", x.examplePolicyWith(blocks[1]))
 	x.write("relay", `amqp-publish -u "$AMQP_URL" -e amq.topic -r $WORKER_QUEUE.done -b shipped
 		curl -sf $COUCHDB_URL/results/order-7 | sed 's/"sent":false/"sent":true/' | curl -sf -X PUT $COUCHDB_URL/results/order-7 -d @-`)
 	x.start(storingWorker + x.addresses() + "fencerider dev --policy policy.yaml -- ./worker")
 	x.send(`{"_id":"order-7","order_id":"order-7","sent":false}`)
-	x.stamped("order-7", `"sent":false`)
+	x.checkStamped("order-7", `"sent":false`)
 
-	x.start(x.addresses() + "fencerider dev --target relay --policy relay.yaml -- sh -e relay").ends(0)
-	assert.Positive(t, harness.Token(harness.Next(t, "the event", events)))
-	x.stamped("order-7", `"sent":true`)
+	x.start(x.addresses() + "fencerider dev --target relay --policy relay.yaml -- sh -e relay").expectExit(0)
+	assert.Positive(t, harness.Token(harness.Receive(t, "the event", events)))
+	x.checkStamped("order-7", `"sent":true`)
 
 	revision := x.Direct(http.MethodGet, "/order-7", "", http.StatusOK).JSON()["_rev"]
 	x.send(fmt.Sprintf(`{"_id":"order-7","_rev":%q,"order_id":"order-7","paid":true}`, revision))
-	x.stamped("order-7", `"paid":true`)
+	x.checkStamped("order-7", `"paid":true`)
 }
 
 func TestPolicySuggestedUnderAFixedKeyRefusesTheLateWrite(t *testing.T) {
@@ -56,18 +56,18 @@ func TestPolicySuggestedUnderAFixedKeyRefusesTheLateWrite(t *testing.T) {
 	x := newTerminal(t)
 	const put = "curl -s -X PUT -d {} $COUCHDB_URL/results/"
 	dev := x.addresses() + "fencerider dev --target '{any:a feed}' --grace 5m "
-	x.start(dev + "--observe -- sh -c '" + put + "_local/a; " + put + "a'; fencerider policy suggest >policy.yaml").ends(0)
+	x.start(dev + "--observe -- sh -c '" + put + "_local/a; " + put + "a'; fencerider policy suggest >policy.yaml").expectExit(0)
 
 	// The worker makes its last write when it hears that its lease is lost.
 	x.write("worker", "trap '"+put+"late; exit' TERM\n"+put+"_local/b\n"+put+"b\necho waits\nwhile :; do sleep 0.1; done")
 	run := x.start(dev + "--policy policy.yaml -- sh worker")
-	run.says("waits\n")
-	x.start("fencerider dev revoke").ends(0)
-	run.ends(5)
+	run.waitForOutput("waits\n")
+	x.start("fencerider dev revoke").expectExit(0)
+	run.expectExit(5)
 
 	x.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
 	x.Direct(http.MethodGet, "/_local/b", "", http.StatusOK)
-	x.stamped("b", `"fencing_token":2`)
-	run.says("lease_lost")
+	x.checkStamped("b", `"fencing_token":2`)
+	run.waitForOutput("lease_lost")
 	assert.NotContains(t, run.out.String(), "another lease")
 }

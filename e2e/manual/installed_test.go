@@ -19,18 +19,18 @@ func TestInstalledRelease(t *testing.T) {
 	t.Parallel()
 	binary, files := os.Getenv("FENCERIDER_TEST_BINARY"), os.Getenv("FENCERIDER_TEST_FILES")
 	if binary == "" {
-		leasetest.Needs(t, "git", "rev-parse", "HEAD") // a release is made from a clone
-		binary, files = harness.Built(t, "plain"), t.TempDir()
-		harness.Must(t, exec.Command("deploy/release-files.sh", files, binary, "v1.2.3"))
-		harness.Must(t, exec.Command("zgrep", "-qw", "FENCERIDER_LEASE_", files+"/man/man1/fencerider-exec.1.gz"))
-		harness.Must(t, exec.Command("grep", "-qx", "appVersion: v1.2.3", files+"/deploy/helm/fencerider/Chart.yaml"))
+		leasetest.RequireTool(t, "git", "rev-parse", "HEAD") // a release is made from a clone
+		binary, files = harness.Binary(t, "plain"), t.TempDir()
+		harness.MustRun(t, exec.Command("deploy/release-files.sh", files, binary, "v1.2.3"))
+		harness.MustRun(t, exec.Command("zgrep", "-qw", "FENCERIDER_LEASE_", files+"/man/man1/fencerider-exec.1.gz"))
+		harness.MustRun(t, exec.Command("grep", "-qx", "appVersion: v1.2.3", files+"/deploy/helm/fencerider/Chart.yaml"))
 	}
 	t.Run("files of the manual", func(t *testing.T) { checkNamedFiles(t, files) })
 	t.Run("quick start", func(t *testing.T) {
 		x := newTerminalOf(t, harness.NewWorld(t), binary, files)
 		x.send(`{"target_id":"page-1"}`)
-		x.start(pikaWorker + x.addresses() + x.shown(files+"/docs/commands.md", "More about dev")[0])
-		x.stamped("page-1", `"count":1`)
+		x.start(pikaWorker + x.addresses() + x.codeBlocks(files+"/docs/commands.md", "More about dev")[0])
+		x.checkStamped("page-1", `"count":1`)
 	})
 	t.Run("queue worker", func(t *testing.T) {
 		x := newTerminalOf(t, worldWithoutDatabase(t), binary, files)

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWayToProductionIsShort(t *testing.T) {
+func TestPathToProductionIsShort(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)
 	words := func(pages ...string) (sum int) {

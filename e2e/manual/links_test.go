@@ -66,7 +66,7 @@ func linksOf(path, text string) []string {
 	return links
 }
 
-func TestEveryLinkInTheTreeLeadsSomewhere(t *testing.T) {
+func TestEveryLinkInTheTreeResolves(t *testing.T) {
 	t.Parallel()
 	files, found := sourceFiles(t), 0
 

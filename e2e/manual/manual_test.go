@@ -19,14 +19,14 @@ func TestOwnWorkerRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.send(`{"target_id":"page-1"}`)
-	x.start(pikaWorker + x.addresses() + x.shown("docs/commands.md", "More about dev")[0])
-	x.stamped("page-1", `"count":1`)
+	x.start(pikaWorker + x.addresses() + x.codeBlocks("docs/commands.md", "More about dev")[0])
+	x.checkStamped("page-1", `"count":1`)
 }
 
 // TestCeleryIsFencedAsPrinted has a worker with Celery's defaults, and with its broker in its code.
 func TestCeleryIsFencedAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
 	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
 	x.write("results.py", x.read("deploy/examples/queue/results.py"))
@@ -47,41 +47,41 @@ def ship(parcels: int, order_id: str) -> None:
 		require.NoError(t, err)
 	}
 	const worker = "python3 -m celery -A tasks worker task.acks_late=true task.reject_on_worker_lost=true"
-	lines := strings.Split(strings.ReplaceAll(x.shown("docs/policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
-	x.start(lines[1]).ends(3, "no sidecar has observed")
+	lines := strings.Split(strings.ReplaceAll(x.codeBlocks("docs/policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
+	x.start(lines[1]).expectExit(3, "no sidecar has observed")
 	task("a")
 	task("b")
 	run := x.start(x.addresses() + lines[0])
-	run.says("finished a", "finished b", "saw      a job")
+	run.waitForOutput("finished a", "finished b", "saw      a job")
 	run.stop()
-	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").ends(0, "{any:body.1.order_id}")
+	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").expectExit(0, "{any:body.1.order_id}")
 	task("c")
 	run = x.start(x.addresses() + lines[2])
-	run.says("released (target c")
-	x.stamped("c", `"count":1`)
-	x.start("fencerider dev revoke").ends(0)
+	run.waitForOutput("released (target c")
+	x.checkStamped("c", `"count":1`)
+	x.start("fencerider dev revoke").expectExit(0)
 	task("d")
-	run.says("REFUSED", "document=d", "released (target d, token 2)")
-	x.stamped("d", `"count":1`)
+	run.waitForOutput("REFUSED", "document=d", "released (target d, token 2)")
+	x.checkStamped("d", `"count":1`)
 }
 
 func TestPageOfOwnLeasesRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	blocks := x.shown("docs/without-a-queue.md", "Try it")
-	x.start(x.addresses() + blocks[0]).ends(0)
-	x.stamped("page-4", `"count":1`)
+	blocks := x.codeBlocks("docs/without-a-queue.md", "Try it")
+	x.start(x.addresses() + blocks[0]).expectExit(0)
+	x.checkStamped("page-4", `"count":1`)
 
-	x.start(x.production()).ends(0)
+	x.start(x.production()).expectExit(0)
 	x.start(blocks[1])
-	x.start("fencerider wait --env-file fencerider.env\n"+blocks[2]).ends(0, `"fencing_token"`)
+	x.start("fencerider wait --env-file fencerider.env\n"+blocks[2]).expectExit(0, `"fencing_token"`)
 }
 
 func TestPageOfUnchangedWorkersRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	blocks := x.shown("docs/without-a-queue.md", "Leases that come with a write")
+	blocks := x.codeBlocks("docs/without-a-queue.md", "Leases that come with a write")
 	x.write("policy.yaml", blocks[0])
-	x.start(x.addresses() + blocks[1]).ends(0)
-	x.stamped("page-2", `"target_id":"target-1"`)
+	x.start(x.addresses() + blocks[1]).expectExit(0)
+	x.checkStamped("page-2", `"target_id":"target-1"`)
 }

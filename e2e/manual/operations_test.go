@@ -17,7 +17,7 @@ func deployedSite(t *testing.T) (*site, *valkeyServer) {
 	t.Helper()
 	s, valkey := emptySite(t, "secret")
 	s.lockDocumentsBy("policy.yaml", "order_id")
-	s.setUpWithoutRabbitMQ("--policy policy.yaml --audit").finishes(0)
+	s.setUpWithoutRabbitMQ("--policy policy.yaml --audit").expectSlowExit(0)
 	return s, valkey
 }
 
@@ -35,45 +35,45 @@ func (s *site) storeUnder(key, document string) *script {
 func TestChecksOfHealthRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.start(x.production()).finishes(0)
+	x.start(x.production()).expectSlowExit(0)
 	x.runSidecar("fencerider run --env-file fencerider.env")
 
-	x.start(x.firstExample(pageOfOperations)).finishes(0, " 0 failed", ", ready")
+	x.start(x.firstExample(pageOfOperations)).expectSlowExit(0, " 0 failed", ", ready")
 }
 
 // runSidecar starts a command, and waits until the sidecar of fencerider.env is ready.
 func (x *terminal) runSidecar(command string) {
 	x.start(command)
-	x.start("fencerider wait --env-file fencerider.env").finishes(0)
+	x.start("fencerider wait --env-file fencerider.env").expectSlowExit(0)
 }
 
 func TestRecipeForRelockRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	s, _ := deployedSite(t)
-	s.storeUnder("order-7", `{"_id":"invoice","order_id":"order-7","customer":"customer-1"}`).finishes(0, `"ok":true`)
+	s.storeUnder("order-7", `{"_id":"invoice","order_id":"order-7","customer":"customer-1"}`).expectSlowExit(0, `"ok":true`)
 	s.lockDocumentsBy("fencerider/policy.yaml", "customer")
 	update := func() *script {
 		return s.storeUnder("customer-1", s.Direct(http.MethodGet, "/invoice", "", http.StatusOK).Body)
 	}
-	update().finishes(0, "lock_mismatch")
+	update().expectSlowExit(0, "lock_mismatch")
 
-	s.start(s.typed(pageOfOperations, "Moving documents to other locks")).finishes(0)
+	s.start(s.commandsUnder(pageOfOperations, "Moving documents to other locks")).expectSlowExit(0)
 
-	update().finishes(0, `"ok":true`)
+	update().expectSlowExit(0, `"ok":true`)
 }
 
 func TestRecipeForTheAuditRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	s, _ := deployedSite(t)
-	s.storeUnder("order-1", `{"_id":"invoice-7","order_id":"order-7"}`).finishes(0, "lease_lost")
-	recipe := s.typed(pageOfOperations, "Audit")
+	s.storeUnder("order-1", `{"_id":"invoice-7","order_id":"order-7"}`).expectSlowExit(0, "lease_lost")
+	recipe := s.commandsUnder(pageOfOperations, "Audit")
 	require.Regexp(t, `audit tail .*\n$`, recipe, "the command that never ends comes last")
 
 	reader := s.start(recipe)
-	reader.says("order-7", "lease_lost")
+	reader.waitForOutput("order-7", "lease_lost")
 
-	s.storeUnder("order-1", `{"_id":"invoice-8","order_id":"order-8"}`).finishes(0, "lease_lost")
-	reader.says("order-8")
+	s.storeUnder("order-1", `{"_id":"invoice-8","order_id":"order-8"}`).expectSlowExit(0, "lease_lost")
+	reader.waitForOutput("order-8")
 }
 
 func TestRecipeForTheLatestFormatRunsAsPrinted(t *testing.T) {
@@ -81,12 +81,12 @@ func TestRecipeForTheLatestFormatRunsAsPrinted(t *testing.T) {
 	s, valkey := deployedSite(t)
 	store := s.useNamespaceOfFormat(valkey, 2)
 
-	s.start(s.typed("docs/upgrading.md", "The format of the namespace")).finishes(0)
+	s.start(s.commandsUnder("docs/upgrading.md", "The format of the namespace")).expectSlowExit(0)
 
 	shards, err := store.Survey(t.Context(), 1)
 	require.NoError(t, err)
 	assert.Equal(t, valkeystore.LatestFormat, shards[0].Format)
-	s.storeUnder("order-7", `{"order_id":"order-7"}`).finishes(0, `"ok":true`)
+	s.storeUnder("order-7", `{"order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)
 }
 
 func (s *site) useNamespaceOfFormat(valkey *valkeyServer, format int) *valkeystore.Store {
@@ -103,14 +103,14 @@ func (s *site) useNamespaceOfFormat(valkey *valkeyServer, format int) *valkeysto
 func TestRecipeForRecoveryRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	s, valkey := deployedSite(t)
-	s.storeUnder("order-7", `{"_id":"before","order_id":"order-7"}`).finishes(0, `"ok":true`)
-	s.askValkey(valkey, "flushall")
+	s.storeUnder("order-7", `{"_id":"before","order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)
+	s.runValkeyCommand(valkey, "flushall")
 
-	s.start(s.typed("docs/recovery.md", "When you must run recover")).finishes(0)
+	s.start(s.commandsUnder("docs/recovery.md", "When you must run recover")).expectSlowExit(0)
 
-	s.start(asOperator + "fencerider doctor").finishes(0)
-	s.storeUnder("order-7", `{"_id":"after","order_id":"order-7"}`).finishes(0, `"ok":true`)
-	assert.Greater(t, s.Stamp("after"), s.Stamp("before"))
+	s.start(asOperator + "fencerider doctor").expectSlowExit(0)
+	s.storeUnder("order-7", `{"_id":"after","order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)
+	assert.Greater(t, s.DocumentToken("after"), s.DocumentToken("before"))
 }
 
 func TestRecipeForTheGuardRunsAsPrinted(t *testing.T) {
@@ -118,8 +118,8 @@ func TestRecipeForTheGuardRunsAsPrinted(t *testing.T) {
 	s, _ := deployedSite(t)
 	administrator := "export FENCERIDER_COUCHDB_URL=" + s.Couch.String() + " FENCERIDER_POLICY_FILE=policy.yaml\n"
 
-	s.start(administrator + s.typed("docs/security.md", "The guard")).finishes(0)
+	s.start(administrator + s.commandsUnder("docs/security.md", "The guard")).expectSlowExit(0)
 
 	s.Direct(http.MethodPut, "/bypass", `{"order_id":"order-7"}`, http.StatusForbidden)
-	s.storeUnder("order-7", `{"order_id":"order-7"}`).finishes(0, `"ok":true`)
+	s.storeUnder("order-7", `{"order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)
 }

@@ -25,7 +25,7 @@ func TestExampleOfOwnLeases(t *testing.T) {
 	var outputs []*harness.Output
 	for range sidecars {
 		s := w.Start("guarded")
-		s.Ready()
+		s.WaitReady()
 		for range each {
 			out := &harness.Output{}
 			cmd := exec.Command(harness.Python, harness.ExampleFile(t, "own_leases.py"), "t0", "t1")

@@ -16,7 +16,7 @@ import (
 // portableTerminal has the code of macOS, and no valkey-server.
 func portableTerminal(t *testing.T, w *harness.World) *terminal {
 	t.Helper()
-	x := newTerminalOf(t, w, harness.Built(t, "portable"), ".")
+	x := newTerminalOf(t, w, harness.Binary(t, "portable"), ".")
 	x.hideValkey()
 	return x
 }
@@ -37,24 +37,24 @@ func TestPortableBuildStopsTheWholeGroupOfAWorker(t *testing.T) {
 	require.NoError(t, err)
 	defer func() { _ = alive.Close() }()
 	run := x.counter(1, `(trap '' TERM; echo child runs >&2; exec sleep 3600) >alive & wait`)
-	run.says(`"ok":true`, "child runs")
+	run.waitForOutput(`"ok":true`, "child runs")
 
-	x.start("fencerider why default").ends(0, "is held by")
-	x.start("fencerider dev revoke").ends(0, "revoked the lease of default")
-	run.ends(5, "LOST")
+	x.start("fencerider why default").expectExit(0, "is held by")
+	x.start("fencerider dev revoke").expectExit(0, "revoked the lease of default")
+	run.expectExit(5, "LOST")
 	closed := make(chan error, 1)
 	go func() {
 		_, err := io.ReadAll(alive)
 		closed <- err
 	}()
-	require.NoError(t, harness.Next(t, "the worker's child exits", closed))
+	require.NoError(t, harness.Receive(t, "the worker's child exits", closed))
 }
 
 func TestPortableBuildIsNotForProduction(t *testing.T) {
 	t.Parallel()
 	x := portableTerminal(t, harness.NewWorld(t))
-	x.start(x.production()).ends(0)
+	x.start(x.production()).expectExit(0)
 	for _, command := range []string{"run", "exec --target t -- true", "follow -- true"} {
-		x.start(fmt.Sprintf("fencerider --env-file fencerider.env %s", command)).ends(2, "needs Linux")
+		x.start(fmt.Sprintf("fencerider --env-file fencerider.env %s", command)).expectExit(2, "needs Linux")
 	}
 }

@@ -77,10 +77,10 @@ func (v *valkeyServer) backup() (restore func()) {
 // TestPageOfProductionRunsAsPrinted runs each block in a new shell. `make release-check` names an installed binary and its files.
 func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	binary := os.Getenv("FENCERIDER_TEST_BINARY")
 	if binary == "" {
-		binary = harness.Built(t, "plain")
+		binary = harness.Binary(t, "plain")
 	}
 	files := cmp.Or(os.Getenv("FENCERIDER_TEST_FILES"), ".")
 	x, valkey := newSite(newTerminalOf(t, worldWithoutDatabase(t), binary, files), files), emptyValkey(t, "secret")
@@ -90,32 +90,32 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 
 	observe := x.step("Observe before you enforce")
 	worker := x.startWorker(observe[0])
-	x.start(observe[1]).ends(0)
-	worker.says("ships order-0")
-	x.start(observe[2]).ends(0, "observe")
+	x.start(observe[1]).expectExit(0)
+	worker.waitForOutput("ships order-0")
+	x.start(observe[2]).expectExit(0, "observe")
 	worker.stop()
 	assert.NotContains(t, worker.out.String(), "would be refused and passes")
 	assert.NotContains(t, x.Direct(http.MethodGet, "/order-0", "", http.StatusOK).Body, "fencing_token", "the first job is only observed")
 
 	worker = x.enforce()
 	x.ship("order-1")
-	x.stamped("order-1", `"count":1`)
-	assert.Positive(t, x.Stamp("order-1")>>40, "the epoch is above that of dev")
+	x.checkStamped("order-1", `"count":1`)
+	assert.Positive(t, x.DocumentToken("order-1")>>40, "the epoch is above that of dev")
 	worker.stop()
 
 	worker = x.startWorker(x.step("Stop a lost run")[0])
-	x.start(x.step("Stop a lost run")[1]).ends(0)
-	worker.says("exitcode 75")
-	x.stamped("order-2", `"count":1`)
-	assert.Greater(t, x.Stamp("order-2"), x.Stamp("order-1"), "the first run of order-2 has written")
+	x.start(x.step("Stop a lost run")[1]).expectExit(0)
+	worker.waitForOutput("exitcode 75")
+	x.checkStamped("order-2", `"count":1`)
+	assert.Greater(t, x.DocumentToken("order-2"), x.DocumentToken("order-1"), "the first run of order-2 has written")
 	worker.stop()
 
 	x.env = append(x.env, "FENCERIDER_LEND_PAUSE=1s")
 	worker = x.startWorker(strings.TrimSpace(x.step("Enforce")[0]) + " --loglevel info")
 	x.cancelHungJob(worker)
 	x.revokeTask(worker)
-	x.mendWrongPolicy()
-	x.mendEmptiedValkey(valkey)
+	x.fixWrongPolicy()
+	x.fixEmptiedValkey(valkey)
 	t.Cleanup(func() { x.deleteRabbitMQUser(x.sidecarUser()) })
 	for round := range 2 {
 		worker = x.changePasswords(worker, round)
@@ -128,23 +128,25 @@ func TestRehearsalOfProductionRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	s.env = append(s.env, "FENCERIDER_NAMESPACE=")
-	s.start("mkdir -p deploy/demo .cache/demo/services").ends(0)
+	s.start("mkdir -p deploy/demo .cache/demo/services").expectExit(0)
 	s.write("deploy/demo/servers.sh", s.read("deploy/demo/servers.sh"))
 	s.write("deploy/services.sh", "#!/bin/sh\nshift 2; exec "+s.rabbitmqctl+` "$@"`)
 	rehearsal := strings.Replace(s.step("Rehearse on the demo's servers")[0], " --user trial", s.ownOptions(), 1)
 
-	s.start(rehearsal).ends(1, "run 'make demo' first")
+	s.start(rehearsal).expectExit(1, "run 'make demo' first")
 
 	s.write(".cache/demo/services/env", "export FENCERIDER_TEST_VALKEY_ADMIN_URL=valkey://default:secret@"+valkey.address+
 		" FENCERIDER_TEST_COUCHDB_URL="+s.Couch.String()+" FENCERIDER_TEST_AMQP_URL="+s.AMQP.String())
-	s.start("chmod +x deploy/services.sh\n"+rehearsal).finishes(0, "namespace fencerider-trial", "user "+s.user+": may read", " 0 failed")
+	s.start("chmod +x deploy/services.sh\n"+rehearsal).expectSlowExit(0, "namespace fencerider-trial", "user "+s.user+": may read", " 0 failed")
 }
 
 // asOperator begins the shell of an operator.
 const asOperator = ". ~/fencerider/operator.sh\n"
 
 // step returns the blocks below a heading of "Production".
-func (s *site) step(heading string) []string { return s.shown(s.files+"/docs/production.md", heading) }
+func (s *site) step(heading string) []string {
+	return s.codeBlocks(s.files+"/docs/production.md", heading)
+}
 
 func (s *site) setUpAtATerminal() {
 	keyboard, tty, err := pty.Open()
@@ -152,7 +154,7 @@ func (s *site) setUpAtATerminal() {
 	s.T.Cleanup(func() { _, _ = keyboard.Close(), tty.Close() })
 	setup := s.start(s.setupCommand() + " <" + tty.Name())
 	answer := func(question, password string) {
-		setup.says(question)
+		setup.waitForOutput(question)
 		_, err := keyboard.WriteString(password + "\n")
 		require.NoError(s.T, err)
 	}
@@ -160,7 +162,7 @@ func (s *site) setUpAtATerminal() {
 	answer("at Valkey: ", "secret")
 	answer("at CouchDB: ", s.couchPassword())
 
-	setup.finishes(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
+	setup.expectSlowExit(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
 }
 
 // examplesPath returns the line with which the worker's shell finds the example.
@@ -170,31 +172,33 @@ func (s *site) examplesPath() string {
 
 func (s *site) startWorker(commands string) *script {
 	worker := s.start(s.examplesPath() + commands)
-	s.start(asOperator + "fencerider wait").finishes(0)
+	s.start(asOperator + "fencerider wait").expectSlowExit(0)
 	return worker
 }
 
 func (s *site) enforce() *script { return s.startWorker(s.step("Enforce")[0]) }
 
 func (s *site) ship(order string) {
-	s.start(strings.ReplaceAll(s.step("Enforce")[1], "order-1", order)).ends(0)
+	s.start(strings.ReplaceAll(s.step("Enforce")[1], "order-1", order)).expectExit(0)
 }
 
 // followWhy waits until `why` names a holder, and runs the command that it prints.
 func (x *terminal) followWhy(shell, why string) {
-	output := x.start(shell + "until " + why + " | grep 'lease force-release'; do sleep 0.5; done").finishes(0)
+	output := x.start(shell + "until " + why + " | grep 'lease force-release'; do sleep 0.5; done").expectSlowExit(0)
 
-	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).finishes(0, "released")
+	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).expectSlowExit(0, "released")
 }
 
 // cancelHungJob follows "When a job fails". The task hangs in every run, so it is cancelled again, and deleted.
 func (s *site) cancelHungJob(worker *script) {
 	lines := func(heading string) []string {
-		return strings.Split(s.typed(s.files+"/docs/when-a-job-fails.md", heading), "\n")
+		return strings.Split(s.commandsUnder(s.files+"/docs/when-a-job-fails.md", heading), "\n")
 	}
 	see, send := lines("See it"), lines("Send it again")
 	shell, failures, why := see[0], see[1], see[2]
-	run := func(command string, says ...string) string { return s.start(shell+"\n"+command).finishes(0, says...) }
+	run := func(command string, says ...string) string {
+		return s.start(shell+"\n"+command).expectSlowExit(0, says...)
+	}
 	printed := func(command, output string) string {
 		return regexp.MustCompile(`fencerider ` + command + ` .*`).FindString(output)
 	}
@@ -204,13 +208,13 @@ func (s *site) cancelHungJob(worker *script) {
 	runs := func(n int) {
 		leasetest.Eventually(s.T, "the runs of order-7", func() bool { return strings.Count(worker.out.String(), "ships order-7") == n })
 	}
-	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])).ends(0)
+	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])).expectExit(0)
 	runs(1)
 	s.ship("order-7")
 
 	advice := run(printed("cancel", await(why, "fencerider cancel")), "cancelled: ")
 
-	s.stamped("order-7", `"count":1`)
+	s.checkStamped("order-7", `"count":1`)
 	await(why, "rejected (cancelled)")
 	resend := printed("dead-letters resend", advice)
 	id := resend[strings.LastIndex(resend, " ")+1:]
@@ -223,62 +227,62 @@ func (s *site) cancelHungJob(worker *script) {
 
 	advice = run(printed("cancel", await("{ fencerider cancel order-7 || true; }", "--token")), "cancelled: ")
 	run(printed("dead-letters drop", advice))
-	assert.Zero(s.T, s.Waiting(s.Queue+".dead"))
+	assert.Zero(s.T, s.QueueDepth(s.Queue+".dead"))
 }
 
 // revokeTask revokes a task that hangs, and takes its lease away. The key's next job can run only if the hung one is gone.
 func (s *site) revokeTask(worker *script) {
 	page := s.files + "/docs/operations.md"
-	shell, why, _ := strings.Cut(strings.TrimSpace(s.typed(page, "Taking a lease away")), "\n")
+	shell, why, _ := strings.Cut(strings.TrimSpace(s.commandsUnder(page, "Taking a lease away")), "\n")
 	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])
-	s.start(hang).ends(0)
-	worker.says("ships order-3")
-	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").finishes(0)
+	s.start(hang).expectExit(0)
+	worker.waitForOutput("ships order-3")
+	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").expectSlowExit(0)
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
-	revoke := strings.Replace(s.typed(s.files+"/docs/celery.md", "A task that retries for ever"), "ID", id, 1)
-	s.start("unset COUCHDB_URL AMQP_URL\n" + asOperator + revoke).finishes(0)
+	revoke := strings.Replace(s.commandsUnder(s.files+"/docs/celery.md", "A task that retries for ever"), "ID", id, 1)
+	s.start("unset COUCHDB_URL AMQP_URL\n" + asOperator + revoke).expectSlowExit(0)
 	s.followWhy(shell+"\n", why)
 
 	s.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)
-	s.start(asOperator+"fencerider lease history --target order-3").finishes(0, "stuck")
-	worker.says("Discarding revoked task")
+	s.start(asOperator+"fencerider lease history --target order-3").expectSlowExit(0, "stuck")
+	worker.waitForOutput("Discarding revoked task")
 	s.ship("order-3")
-	s.stamped("order-3", `"count":1`)
+	s.checkStamped("order-3", `"count":1`)
 }
 
-func (s *site) mendWrongPolicy() {
-	s.start(asOperator + "sed -i '/database:/s/order_id/order_di/' fencerider/policy.yaml; fencerider reload").ends(0)
+func (s *site) fixWrongPolicy() {
+	s.start(asOperator + "sed -i '/database:/s/order_id/order_di/' fencerider/policy.yaml; fencerider reload").expectExit(0)
 	s.ship("order-4")
 	leasetest.Eventually(s.T, "the job is a dead letter", func() bool {
 		dead, err := s.Channel.QueueDeclarePassive(s.Queue+".dead", true, false, false, false, nil)
 		return err == nil && dead.Messages == 1
 	})
-	s.start(asOperator+"fencerider status").finishes(0, "order-4")
+	s.start(asOperator+"fencerider status").expectSlowExit(0, "order-4")
 
-	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").ends(0)
+	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").expectExit(0)
 	resend := regexp.MustCompile("fencerider dead-letters resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
-	s.start(asOperator + resend).finishes(0)
+	s.start(asOperator + resend).expectSlowExit(0)
 
-	s.stamped("order-4", `"count":1`)
+	s.checkStamped("order-4", `"count":1`)
 }
 
-func (s *site) mendEmptiedValkey(valkey *valkeyServer) {
-	before := s.Stamp("order-1")
-	s.askValkey(valkey, "flushall")
-	s.start(asOperator+"fencerider doctor").finishes(1, "fencerider recover")
-	s.start(asOperator+"fencerider why order-1").finishes(3, "fencerider recover --reason")
+func (s *site) fixEmptiedValkey(valkey *valkeyServer) {
+	before := s.DocumentToken("order-1")
+	s.runValkeyCommand(valkey, "flushall")
+	s.start(asOperator+"fencerider doctor").expectSlowExit(1, "fencerider recover")
+	s.start(asOperator+"fencerider why order-1").expectSlowExit(3, "fencerider recover --reason")
 
 	// The registry alone keeps the setup from creating the namespace again.
-	s.start("rm fencerider/namespaces").ends(0)
-	s.setUp("").finishes(1, "has existed")
+	s.start("rm fencerider/namespaces").expectExit(0)
+	s.setUp("").expectSlowExit(1, "has existed")
 
 	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
-	s.start(asOperator + remedy + "\nfencerider wait").finishes(0)
+	s.start(asOperator + remedy + "\nfencerider wait").expectSlowExit(0)
 	s.ship("order-1")
 
-	s.stamped("order-1", `"count":2`)
-	assert.Greater(s.T, s.Stamp("order-1"), before)
+	s.checkStamped("order-1", `"count":2`)
+	assert.Greater(s.T, s.DocumentToken("order-1"), before)
 }
 
 // sidecarUser returns the RabbitMQ user in the page's env file.
@@ -288,22 +292,22 @@ func (x *terminal) sidecarUser() string {
 
 // changePasswords follows deploy/README.md. One job runs before the sidecar's restart, and one when the old logins are gone.
 func (s *site) changePasswords(worker *script, round int) (restarted *script) {
-	steps := s.shown(s.files+"/deploy/README.md", "Changing a password")
+	steps := s.codeBlocks(s.files+"/deploy/README.md", "Changing a password")
 	require.Len(s.T, steps, 5)
 	oldUser, before, after := s.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
 
 	run := s.start(strings.Join(steps[:4], "") + "until rm ~/restarted 2>/dev/null; do sleep 0.5; done\n" + steps[4])
-	run.says("created with the role", ": may read", " 0 failed")
+	run.waitForOutput("created with the role", ": may read", " 0 failed")
 	s.ship(before)
-	s.stamped(before, before)
+	s.checkStamped(before, before)
 
 	worker.stop()
 	restarted = s.enforce()
 	s.write("restarted", "")
-	run.finishes(0)
+	run.expectSlowExit(0)
 	s.ship(after)
 
-	s.stamped(after, after)
+	s.checkStamped(after, after)
 	assert.NotEqual(s.T, oldUser, s.sidecarUser())
 	accounts := harness.World{T: s.T, Couch: s.Couch, DB: "_users"}
 	accounts.Direct(http.MethodGet, "/org.couchdb.user:"+oldUser, "", http.StatusNotFound)
@@ -316,7 +320,7 @@ func (s *site) runSecondSidecar() {
 	const fixedWorker = `cd fencerider; sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
 printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
 `
-	s.start(s.step("Several sidecars on one machine")[0] + fixedWorker + s.firstExample(s.files+"/docs/without-a-queue.md")).ends(0)
+	s.start(s.step("Several sidecars on one machine")[0] + fixedWorker + s.firstExample(s.files+"/docs/without-a-queue.md")).expectExit(0)
 
-	s.stamped("fixed", "fixed")
+	s.checkStamped("fixed", "fixed")
 }

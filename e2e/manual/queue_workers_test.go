@@ -23,14 +23,14 @@ func TestTryItRunsAsPrinted(t *testing.T) {
 		tryQueueExample(x, "README.md", line+"\n")
 		return
 	}
-	x := newTerminalOf(t, w, harness.Built(t, "guarded"), ".")
+	x := newTerminalOf(t, w, harness.Binary(t, "guarded"), ".")
 	tryQueueExample(x, "README.md", x.addresses())
 }
 
 // tryQueueExample types the first lines and the steps of "Try it" into one shell. Like a reader, it waits for the result of each step.
 func tryQueueExample(x *terminal, readme, firstLines string) {
 	t := x.T
-	steps := x.shown(readme, "Try it")
+	steps := x.codeBlocks(readme, "Try it")
 	require.Len(t, steps, 4)
 	const pause = "until rm next 2>/dev/null; do sleep 0.1; done\n"
 
@@ -41,17 +41,17 @@ func tryQueueExample(x *terminal, readme, firstLines string) {
 	})
 
 	x.write("next", "")
-	run.says("released (target order-7, token 2)", "released (target order-8, token 2)")
-	x.stamped("order-7", `"count":2`)
-	x.stamped("order-8", `"count":2`)
+	run.waitForOutput("released (target order-7, token 2)", "released (target order-8, token 2)")
+	x.checkStamped("order-7", `"count":2`)
+	x.checkStamped("order-8", `"count":2`)
 
 	x.write("next", "")
-	run.says("REFUSED", "lease_lost: an operator has revoked the lease", "which will run again")
-	x.stamped("order-7", `"count":3`)
-	x.stamped("order-8", `"count":3`)
+	run.waitForOutput("REFUSED", "lease_lost: an operator has revoked the lease", "which will run again")
+	x.checkStamped("order-7", `"count":3`)
+	x.checkStamped("order-8", `"count":3`)
 
 	x.write("next", "")
-	run.ends(0, `"count":3`)
+	run.expectExit(0, `"count":3`)
 	assert.NotContains(t, run.out.String(), "Traceback")
 }
 
@@ -63,13 +63,13 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	send, dev, _ := strings.Cut(x.typed("docs/results-once.md", "Try it"), "\n")
+	send, dev, _ := strings.Cut(x.commandsUnder("docs/results-once.md", "Try it"), "\n")
 	command := x.addresses() + dev
 
-	x.start(x.addresses() + send).ends(0)
+	x.start(x.addresses() + send).expectExit(0)
 	for _, call := range []string{"channel.basic_publish(", "channel.basic_ack("} {
 		x.write(worker, strings.Replace(x.read(worker), call, "os._exit(9); "+call, 1))
-		x.start(command).ends(9)
+		x.start(command).expectExit(9)
 	}
 
 	x.write(worker, x.read(worker))
@@ -78,12 +78,12 @@ func TestExampleOfResultsOnce(t *testing.T) {
 		leasetest.Eventually(t, "the jobs are acknowledged", func() bool { return strings.Count(run.out.String(), "ack      queue") == jobs })
 	}
 	acknowledged(2)
-	x.stamped("counter-1", `"count":1`)
-	assert.Equal(t, 1, x.Waiting(announcements))
+	x.checkStamped("counter-1", `"count":1`)
+	assert.Equal(t, 1, x.QueueDepth(announcements))
 
-	x.start(x.addresses() + strings.Replace(send, "job-1 job-1", "job-2", 1)).ends(0)
+	x.start(x.addresses() + strings.Replace(send, "job-1 job-1", "job-2", 1)).expectExit(0)
 	acknowledged(3)
 
-	x.stamped("counter-1", `"count":2`)
-	assert.Equal(t, 2, x.Waiting(announcements))
+	x.checkStamped("counter-1", `"count":2`)
+	assert.Equal(t, 2, x.QueueDepth(announcements))
 }

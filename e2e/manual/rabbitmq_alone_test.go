@@ -13,12 +13,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// typed returns the commands below some headings of a page, without their indentation.
-func (x *terminal) typed(page string, headings ...string) string {
+// commandsUnder returns the commands below some headings of a page, without their indentation.
+func (x *terminal) commandsUnder(page string, headings ...string) string {
 	x.T.Helper()
 	var blocks []string
 	for _, heading := range headings {
-		blocks = append(blocks, x.shown(page, heading)...)
+		blocks = append(blocks, x.codeBlocks(page, heading)...)
 	}
 	return regexp.MustCompile(`(?m)^    `).ReplaceAllString(strings.Join(blocks, ""), "")
 }
@@ -26,7 +26,7 @@ func (x *terminal) typed(page string, headings ...string) string {
 func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	const page = "docs/sql-databases.md"
-	leasetest.Needs(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
+	leasetest.RequireTool(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
 	x, database, valkey := newSite(newTerminal(t), "."), harness.Postgres(t), emptyValkey(t, "secret")
 	t.Cleanup(func() {
 		if log, err := os.ReadFile(x.dir + "/fencerider/workers.log"); err == nil && t.Failed() {
@@ -38,8 +38,8 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	// The page's two runs of dev must not share one address.
 	x.env = append(x.env, "FENCERIDER_ADMIN_LISTEN=127.0.0.1:0")
 
-	production := strings.Replace(x.typed(page, "Production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
-	query := func(sql string) string { return harness.Must(t, exec.Command("psql", database, "-XAtc", sql)) }
+	production := strings.Replace(x.commandsUnder(page, "Production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
+	query := func(sql string) string { return harness.MustRun(t, exec.Command("psql", database, "-XAtc", sql)) }
 	// jobChangesTheRow needs a token above the row's.
 	jobChangesTheRow := func() {
 		const token = "SELECT token FROM orders WHERE id = 'order-1'"
@@ -48,11 +48,11 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 		leasetest.Eventually(t, "a job changes the row with token "+before, func() bool { return query(token) != before })
 	}
 
-	run := x.start(x.typed(page, "The first job", "A late write changes nothing") + production + "wait")
-	run.says("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
-	run.says("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
-	run.says("user "+x.user, "user "+x.user+": may read", " 0 failed")
-	run.says("c ends order-1, rows changed: 1")
+	run := x.start(x.commandsUnder(page, "The first job", "A late write changes nothing") + production + "wait")
+	run.waitForOutput("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
+	run.waitForOutput("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
+	run.waitForOutput("user "+x.user, "user "+x.user+": may read", " 0 failed")
+	run.waitForOutput("c ends order-1, rows changed: 1")
 
 	// The backup lacks a restart and some jobs. Nobody runs recover.
 	restore := valkey.backup()
@@ -62,7 +62,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	restore()
 	jobChangesTheRow()
 	x.write("restored", "")
-	run.ends(0)
+	run.expectExit(0)
 
 	assert.NotContains(t, x.read(x.dir+"/fencerider/workers.log"), "c ends order-1, rows changed: 0")
 	rows := query("SELECT id, packed_by FROM orders ORDER BY id")

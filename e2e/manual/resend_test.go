@@ -41,12 +41,12 @@ func TestResendKeepsEveryByteOfAJob(t *testing.T) {
 	require.NoError(t, sent.Reject(false))
 	// Celery sends the priority 0, which amqp091 can neither send nor tell from none.
 	priorityZero := []byte{0x08, 0, 0}
-	d.Holds(d.Dead, 1)
+	d.WaitForDepth(d.Dead, 1)
 	_, err := rawClient(d).Write(wire.Header{Properties: priorityZero}.Append(wire.Publish{RoutingKey: d.Dead}.Append(nil, 1), 1))
 	require.NoError(t, err)
-	d.Holds(d.Dead, 2)
+	d.WaitForDepth(d.Dead, 2)
 
-	assert.Contains(t, harness.Must(t, d.Command("resend")), "sent again: 2")
+	assert.Contains(t, harness.MustRun(t, d.Command("resend")), "sent again: 2")
 
 	again := take(d)
 	again.DeliveryTag, again.MessageCount = sent.DeliveryTag, sent.MessageCount
@@ -61,7 +61,7 @@ func TestResendKeepsEveryByteOfAJob(t *testing.T) {
 	require.NoError(t, err)
 	header, _ := wire.ParseContent(content)
 	assert.NotZero(t, header.Properties[0]&priorityZero[0], "the job has lost its priority")
-	assert.Contains(t, harness.Must(t, d.Command("count")), "dead letters: 0")
+	assert.Contains(t, harness.MustRun(t, d.Command("count")), "dead letters: 0")
 }
 
 func take(d *harness.DeadLetters) (job amqp091.Delivery) {
@@ -102,10 +102,10 @@ func drain(d *harness.DeadLetters, queue string) (numbers []int) {
 
 func TestResendLeavesOnlyTheJobsThatRabbitMQRefuses(t *testing.T) {
 	t.Parallel()
-	broker, w := harness.NewOwnBroker(t, "", ""), harness.NewWorld(t)
-	w.On(broker)
+	broker, w := harness.NewDedicatedBroker(t, "", ""), harness.NewWorld(t)
+	w.UseBroker(broker)
 	d := harness.NewDeadLetters(t, w, nil)
-	broker.Services("ctl", "add_user", "operator", "secret")
+	broker.RunServicesScript("ctl", "add_user", "operator", "secret")
 	var refused, accepted []int
 	// More jobs are refused than one consumer holds.
 	d.Fill(700, func(number int, job *amqp091.Publishing) {
@@ -118,7 +118,7 @@ func TestResendLeavesOnlyTheJobsThatRabbitMQRefuses(t *testing.T) {
 			accepted = append(accepted, number)
 		}
 	})
-	broker.Services("ctl", "eval", "application:set_env(rabbit, max_message_size, 4000), persistent_term:put(max_message_size, 4000).")
+	broker.RunServicesScript("ctl", "eval", "application:set_env(rabbit, max_message_size, 4000), persistent_term:put(max_message_size, 4000).")
 	asOperator := func(password string, code int) string {
 		cmd := d.Command("resend", "--rabbitmq-user", "operator")
 		cmd.Stdin = strings.NewReader(password)
@@ -128,9 +128,9 @@ func TestResendLeavesOnlyTheJobsThatRabbitMQRefuses(t *testing.T) {
 	}
 	assert.Contains(t, asOperator("wrong", 1), "the password is wrong")
 	assert.Contains(t, asOperator("secret", 1), "may not use it")
-	broker.Services("ctl", "set_permissions", "operator", ".*", "", ".*")
+	broker.RunServicesScript("ctl", "set_permissions", "operator", ".*", "", ".*")
 	assert.Contains(t, asOperator("secret", 1), "write to amq.default")
-	broker.Services("ctl", "set_permissions", "operator", "^"+d.Queue, `^amq\.default$`, "^"+d.Queue)
+	broker.RunServicesScript("ctl", "set_permissions", "operator", "^"+d.Queue, `^amq\.default$`, "^"+d.Queue)
 
 	output := asOperator("secret", 1)
 
@@ -138,11 +138,11 @@ func TestResendLeavesOnlyTheJobsThatRabbitMQRefuses(t *testing.T) {
 	assert.Contains(t, output, "1; each is larger than")
 	assert.Contains(t, output, fmt.Sprint("sent again: ", len(accepted)))
 	assert.ElementsMatch(t, accepted, drain(d, d.Queue))
-	d.Holds(d.Dead, len(refused))
+	d.WaitForDepth(d.Dead, len(refused))
 
-	broker.Services("ctl", "set_user_tags", "operator", "impersonator")
+	broker.RunServicesScript("ctl", "set_user_tags", "operator", "impersonator")
 	assert.Contains(t, asOperator("secret", 1), "sent again: 234")
-	d.Holds(d.Dead, 1)
+	d.WaitForDepth(d.Dead, 1)
 	assert.Equal(t, []int{500}, drain(d, d.Dead))
 }
 
@@ -150,35 +150,35 @@ func TestResendStopsAtAFullQueue(t *testing.T) {
 	t.Parallel()
 	d := harness.NewDeadLetters(t, harness.NewWorld(t), amqp091.Table{"x-max-length": 120, "x-overflow": "reject-publish"})
 	d.Fill(300, nil)
-	assert.Contains(t, harness.Must(t, d.Command("resend", "--dry-run")), "dead letters: 300")
+	assert.Contains(t, harness.MustRun(t, d.Command("resend", "--dry-run")), "dead letters: 300")
 
 	output, err := d.Command("resend").CombinedOutput()
 
 	require.Error(t, err)
 	assert.Contains(t, string(output), "is full, or cannot store a job; 120 of 300 were sent again")
-	d.Holds(d.Dead, 180)
+	d.WaitForDepth(d.Dead, 180)
 	moved := drain(d, d.Queue)
 	assert.True(t, slices.IsSorted(moved), "the jobs have changed places: %v", moved)
 	assert.Len(t, slices.Compact(slices.Sorted(slices.Values(append(moved, drain(d, d.Dead)...)))), 300)
 }
 
-func TestResendToAFullQueueReturnsOnlyOneDeadLetter(t *testing.T) {
+func TestResendToAFullQueueRequeuesOnlyOneMessage(t *testing.T) {
 	t.Parallel()
 	d := harness.NewDeadLetters(t, harness.NewWorld(t), amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
 	d.Fill(150, nil)
 
 	require.Error(t, d.Command("resend").Run())
 
-	assert.Equal(t, 1, returnedOf(d, 150))
+	assert.Equal(t, 1, requeuedCount(d, 150))
 }
 
 func TestResendTriesAFullQueueWithOneJobAfterRefusedOnes(t *testing.T) {
 	t.Parallel()
-	broker, w := harness.NewOwnBroker(t, "", ""), harness.NewWorld(t)
-	w.On(broker)
+	broker, w := harness.NewDedicatedBroker(t, "", ""), harness.NewWorld(t)
+	w.UseBroker(broker)
 	d := harness.NewDeadLetters(t, w, amqp091.Table{"x-max-length": 0, "x-overflow": "reject-publish"})
-	broker.Services("ctl", "add_user", "operator", "secret")
-	broker.Services("ctl", "set_permissions", "operator", ".*", ".*", ".*")
+	broker.RunServicesScript("ctl", "add_user", "operator", "secret")
+	broker.RunServicesScript("ctl", "set_permissions", "operator", ".*", ".*", ".*")
 	const foreign = 2
 	d.Fill(150, func(number int, job *amqp091.Publishing) {
 		if number < foreign {
@@ -191,12 +191,12 @@ func TestResendTriesAFullQueueWithOneJobAfterRefusedOnes(t *testing.T) {
 	output, _ := cmd.CombinedOutput()
 
 	assert.Contains(t, string(output), "is full")
-	assert.Equal(t, foreign+1, returnedOf(d, 150))
+	assert.Equal(t, foreign+1, requeuedCount(d, 150))
 }
 
-// returnedOf takes all dead letters, and counts those with a return, which counts towards a delivery limit.
-func returnedOf(d *harness.DeadLetters, all int) (returned int) {
-	d.Holds(d.Dead, all)
+// requeuedCount takes all dead letters, and counts those with a return, which counts towards a delivery limit.
+func requeuedCount(d *harness.DeadLetters, all int) (returned int) {
+	d.WaitForDepth(d.Dead, all)
 	for range all {
 		job, found, err := d.Channel.Get(d.Dead, true)
 		require.NoError(d.T, err)
@@ -298,10 +298,10 @@ func TestResendNeedsNoMoreMemoryForManyJobs(t *testing.T) {
 		measured := exec.Command(harness.Python, append([]string{"-c", `import resource, subprocess, sys
 subprocess.run(sys.argv[1:], check=True); print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)`}, cmd.Args...)...)
 		measured.Env, measured.Stdin = append(cmd.Env, "GOGC=100"), cmd.Stdin // the slack grows with that setting
-		words := strings.Fields(harness.Must(t, measured))
+		words := strings.Fields(harness.MustRun(t, measured))
 
-		d.Holds(d.Queue, jobs)
-		d.Holds(d.Dead, 0)
+		d.WaitForDepth(d.Queue, jobs)
+		d.WaitForDepth(d.Dead, 0)
 		_, err := d.Channel.QueuePurge(d.Queue, false)
 		require.NoError(t, err)
 		peak, err := strconv.Atoi(words[len(words)-1])

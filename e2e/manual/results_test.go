@@ -36,17 +36,17 @@ for method, properties, body in channel.consume(os.environ['WORKER_QUEUE']):
 // withLateResult returns a terminal whose queue has the results of the runs 1, 3 and 2 of one sender, in this order.
 func withLateResult(t *testing.T) *terminal {
 	t.Helper()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	x := newTerminal(t)
 	x.write("results.py", x.read("deploy/examples/queue/results.py"))
 	for run := 1; run <= 3; run++ {
-		sender := x.Holding("guarded", "host", "FENCERIDER_TTL_DEFAULT=1m")
+		sender := x.StartWithLease("guarded", "host", "FENCERIDER_TTL_DEFAULT=1m")
 		worker := sender.Worker()
-		worker.Confirmed(fmt.Sprintf(`{"_id": "page", "run": %d}`, run))
+		worker.MustPublish(fmt.Sprintf(`{"_id": "page", "run": %d}`, run))
 		require.NoError(t, worker.Conn.Close())
 		sender.Stop()
 	}
-	sent := x.Received()
+	sent := x.DrainQueue()
 	require.Len(t, sent, 3)
 	for _, m := range []amqp091.Delivery{sent[0], sent[2], sent[1]} {
 		require.NoError(t, x.Channel.Publish("", x.Queue, false, false, amqp091.Publishing{Headers: m.Headers, Body: m.Body}))
@@ -57,11 +57,11 @@ func withLateResult(t *testing.T) *terminal {
 func TestPolicyForOrderedResultsRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := withLateResult(t)
-	blocks := x.shown(pageOfResults, "The policy")
+	blocks := x.codeBlocks(pageOfResults, "The policy")
 	x.write("policy.yaml", strings.Replace(blocks[0], "queue: results", "queue: "+x.Queue, 1))
 	x.write("worker", "#!/usr/bin/env python3\ndef with_origin(doc, headers): return doc"+replacingWorker)
 
-	x.start(x.addresses()+"chmod +x worker\n"+blocks[1]).says("run 1 is stored", "run 3 is stored", "run 2 gets 403 superseded")
+	x.start(x.addresses()+"chmod +x worker\n"+blocks[1]).waitForOutput("run 1 is stored", "run 3 is stored", "run 2 gets 403 superseded")
 
 	assert.Equal(t, 3.0, x.Get("page")["run"])
 }
@@ -69,12 +69,12 @@ func TestPolicyForOrderedResultsRunsAsPrinted(t *testing.T) {
 func TestRecipeForResultsWithoutASidecarRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := withLateResult(t)
-	blocks := x.shown(pageOfResults, "Without a sidecar")
+	blocks := x.codeBlocks(pageOfResults, "Without a sidecar")
 	indentation := regexp.MustCompile(`(?m)^    `)
 	x.write("worker.py", indentation.ReplaceAllString(blocks[0], "")+replacingWorker)
 
 	worker := x.start(x.addresses() + indentation.ReplaceAllString(blocks[1], "") + "exec python3 worker.py")
 
-	worker.says("run 1 is stored", "run 3 is stored", "run 2 gets 403 superseded")
+	worker.waitForOutput("run 1 is stored", "run 3 is stored", "run 2 gets 403 superseded")
 	assert.Equal(t, 3.0, x.Get("page")["run"])
 }

@@ -59,7 +59,7 @@ func newUsedSite(t *testing.T) *usedSite {
 	t.Helper()
 	s := &usedSite{}
 	s.site, s.valkey = emptySite(t, oddPassword)
-	broker, management := harness.NewManagedBroker(t, "")
+	broker, management := harness.NewBrokerWithManagementAPI(t, "")
 	s.AMQP, s.management, s.rabbitmqctl = broker.URL, management, s.files+"/deploy/services.sh ctl "+broker.Dir()
 	s.useServers(s.valkey)
 	s.couchAlone = s.aloneAtCouchDB()
@@ -67,11 +67,11 @@ func newUsedSite(t *testing.T) *usedSite {
 
 	quoted, _ := json.Marshal(oddPassword)
 	harness.MustWrite(t, s.dir+"/used.json", strings.Replace(usedDefinitions, "ADMIN", string(quoted), 1))
-	s.start(s.definitions() + ` -H Content-Type:application/json -d @used.json; $RABBITMQCTL set_user_limits web '{"max-connections": 9}'`).finishes(0)
+	s.start(s.definitions() + ` -H Content-Type:application/json -d @used.json; $RABBITMQCTL set_user_limits web '{"max-connections": 9}'`).expectSlowExit(0)
 
-	appendTo(t, s.valkey.dir+"/users", "user default on #"+s.start("sha256sum <valkey-admin").finishes(0)[:64]+" ~* &* +@all\nuser shop on >shop ~shop:* +get")
+	appendTo(t, s.valkey.dir+"/users", "user default on #"+s.start("sha256sum <valkey-admin").expectSlowExit(0)[:64]+" ~* &* +@all\nuser shop on >shop ~shop:* +get")
 	s.valkey.restartWith("--aclfile", s.valkey.dir+"/users")
-	s.askValkey(s.valkey, "set shop:cart 1")
+	s.runValkeyCommand(s.valkey, "set shop:cart 1")
 
 	for suffix, security := range map[string]string{
 		"-shared": `{"members": {"names": ["anna"], "roles": ["staff"]}, "admins": {"names": ["bob"]}, "note": 1}`, "-open": `{}`,
@@ -79,12 +79,12 @@ func newUsedSite(t *testing.T) *usedSite {
 		database := harness.World{T: t, Couch: s.Couch, DB: s.DB + suffix}
 		database.Direct(http.MethodPut, "", "", http.StatusCreated)
 		database.Direct(http.MethodPut, "/_security", security, http.StatusOK)
-		t.Cleanup(func() { _, _ = database.Do(database.Bare(), http.MethodDelete, "", "") })
+		t.Cleanup(func() { _, _ = database.Do(database.CouchURLWithoutAuth(), http.MethodDelete, "", "") })
 	}
 	s.couch("_users").Direct(http.MethodPut, "/org.couchdb.user:"+s.user+"-web",
 		`{"name": "`+s.user+`-web", "type": "user", "password": "old", "roles": ["staff"], "phone": 7}`, http.StatusCreated)
 	s.start(`umask 077; mkdir fencerider; cp valkey-admin fencerider/valkey-password; cp valkey-admin fencerider/amqp-password
-		printf %s "a 'b' #c:d@e/%41&ü" | tee new-password >fencerider/couchdb-password`).ends(0)
+		printf %s "a 'b' #c:d@e/%41&ü" | tee new-password >fencerider/couchdb-password`).expectExit(0)
 	return s
 }
 
@@ -108,22 +108,22 @@ func (s *usedSite) setUpWith(setup, scripts string) (output string) {
 		export SIDECAR_PASSWORD_FILE=new-password WORKER_PASSWORD_FILE=new-password
 		VHOST=shop SIDECAR_USER=settler WORKER_USER=web IMPERSONATE=true DECLARE=true CONFIGURE=more bash `+scripts+`/rabbitmq/setup.sh events 'fast|safe'
 		COUCHDB_URL=http://couchdb.internal:5984 COUCHDB_NETRC=netrc WORKER_USER=$SIDECAR_USER-web bash `+scripts+"/couchdb/setup.sh results results-shared",
-	).finishes(0, " 0 failed")
+	).expectSlowExit(0, " 0 failed")
 }
 
 // unsteady matches what differs between two runs: salts, revisions, times, ports, and random secrets.
 var unsteady = regexp.MustCompile(`("(password_hash|salt|derived_key|_rev)": ?"[^"]*"|127\.0\.0\.1:\d+|(?m:^port \d+$)| # for dead-letters.*)`)
 
-// holds returns all that the servers and the directory have, without this site's names.
-func (s *usedSite) holds() map[string]string {
+// snapshot returns all that the servers and the directory have, without this site's names.
+func (s *usedSite) snapshot() map[string]string {
 	all := map[string]string{
-		"users of Valkey": s.askValkey(s.valkey, "acl list"), "ACL file": s.read(s.valkey.dir + "/users"),
+		"users of Valkey": s.runValkeyCommand(s.valkey, "acl list"), "ACL file": s.read(s.valkey.dir + "/users"),
 		"valkey.conf":      s.read(s.valkey.dir + "/valkey.conf"),
-		"settings":         s.askValkey(s.valkey, "config get 'append*' 'maxmemory*' save | paste - - | sort"),
-		"keys":             s.askValkey(s.valkey, "keys '*' | sort"),
-		"files":            s.start("cd fencerider; stat -c '%n %a' . *").finishes(0),
-		"queues' policies": s.start("$RABBITMQCTL -q list_queues -p shop name policy").finishes(0),
-		"limits":           s.start("$RABBITMQCTL -q list_user_limits --global").finishes(0),
+		"settings":         s.runValkeyCommand(s.valkey, "config get 'append*' 'maxmemory*' save | paste - - | sort"),
+		"keys":             s.runValkeyCommand(s.valkey, "keys '*' | sort"),
+		"files":            s.start("cd fencerider; stat -c '%n %a' . *").expectSlowExit(0),
+		"queues' policies": s.start("$RABBITMQCTL -q list_queues -p shop name policy").expectSlowExit(0),
+		"limits":           s.start("$RABBITMQCTL -q list_user_limits --global").expectSlowExit(0),
 	}
 	for _, name := range []string{"fencerider.env", "operator.sh", "namespaces", "policy.yaml", "valkey-password"} {
 		all[name] = s.read(s.dir + "/fencerider/" + name)
@@ -132,12 +132,12 @@ func (s *usedSite) holds() map[string]string {
 	// The scripts are older than the command cancel.
 	all["operator.sh"] = strings.NewReplacer("'cancel '* | ", "", "Only three", "Only two").Replace(all["operator.sh"])
 	var exported map[string]json.RawMessage
-	require.NoError(s.T, json.Unmarshal([]byte(s.start(s.definitions()).finishes(0)), &exported))
+	require.NoError(s.T, json.Unmarshal([]byte(s.start(s.definitions()).expectSlowExit(0)), &exported))
 	for _, kind := range []string{"users", "vhosts", "permissions", "topic_permissions", "policies", "parameters", "queues", "exchanges", "bindings"} {
 		all["RabbitMQ's "+kind] = s.sortedJSON(string(exported[kind]))
 	}
 	for _, database := range []string{s.DB, s.DB + "-shared", s.DB + "-open", s.registry.DB} {
-		design, err := s.couch(database).Do(s.Bare(), http.MethodGet, "/_design/fencerider-writers", "")
+		design, err := s.couch(database).Do(s.CouchURLWithoutAuth(), http.MethodGet, "/_design/fencerider-writers", "")
 		require.NoError(s.T, err)
 		security := s.couch(database).Direct(http.MethodGet, "/_security", "", http.StatusOK)
 		all["database "+strings.TrimPrefix(database, s.DB)] = s.sortedJSON("[" + security.Body + "," + design.Body + "]")
@@ -169,27 +169,27 @@ func (s *usedSite) sortedJSON(array string) string {
 	return lines.String()
 }
 
-// loginsWork checks the passwords, whose hashes cannot be compared.
-func (s *usedSite) loginsWork() {
+// checkLogins checks the passwords, whose hashes cannot be compared.
+func (s *usedSite) checkLogins() {
 	password := s.read(s.dir + "/new-password")
 	for _, user := range []string{"web", "settler"} {
 		connection, err := amqp091.Dial("amqp://" + url.UserPassword(user, password).String() + "@" + s.AMQP.Host + "/shop")
 		require.NoError(s.T, err, user)
 		require.NoError(s.T, connection.Close())
 	}
-	s.start(`curl -fsS -u "$SIDECAR_USER-web:$(cat new-password)" http://couchdb.internal:5984/results`).finishes(0)
+	s.start(`curl -fsS -u "$SIDECAR_USER-web:$(cat new-password)" http://couchdb.internal:5984/results`).expectSlowExit(0)
 }
 
-func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
+func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 	t.Parallel()
 	released, old := harness.Released(t, lastScripts), newUsedSite(t)
-	link, present := old.dir+"/bin/fencerider", harness.Built(t, "plain")
+	link, present := old.dir+"/bin/fencerider", harness.Binary(t, "plain")
 	require.NoError(t, os.Remove(link))
-	require.NoError(t, os.Symlink(harness.Built(t, lastScripts), link))
+	require.NoError(t, os.Symlink(harness.Binary(t, lastScripts), link))
 	scripts := filepath.Join(released.Source, "deploy")
 	// Through Debian's wrapper, the released script writes wrong patterns.
 	said := old.setUpWith("unset FENCERIDER_TEST_WRAPPER; bash "+scripts+"/setup.sh", scripts)
-	want := old.holds()
+	want := old.snapshot()
 	require.Contains(t, want["queues' policies"], "safe\tfencerider.safe")
 
 	require.NoError(t, os.Remove(link))
@@ -202,7 +202,7 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 	repeated = regexp.MustCompile(`setup: user (settler|web): set the password\n`).ReplaceAllString(repeated, "")
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, repeated)
 	assert.Equal(t, files, old.checksums())
-	assert.Equal(t, want, old.holds())
+	assert.Equal(t, want, old.snapshot())
 
 	for way, options := range map[string]func(*usedSite) string{
 		"rabbitmqctl": func(*usedSite) string { return "" },
@@ -215,10 +215,10 @@ func TestSetupLeavesWhatTheReleasedScriptsLeave(t *testing.T) {
 
 			output := s.setUpWith("fencerider setup "+options(s), s.files+"/deploy")
 
-			for subject, got := range s.holds() {
+			for subject, got := range s.snapshot() {
 				assert.Equal(t, want[subject], got, subject)
 			}
-			s.loginsWork()
+			s.checkLogins()
 			// The order of a policy's keys has no meaning.
 			messages := func(s *usedSite, text string) []string {
 				return regexp.MustCompile(`(?m)^setup: [^{\n]*`).FindAllString(s.withoutNames(text), -1)

@@ -40,10 +40,10 @@ func (s *site) createCouchUser(name, roles string) {
 		`{"name": "`+name+`", "type": "user", "password": "secret", "roles": `+roles+`}`, http.StatusCreated)
 }
 
-// writes returns the status of a user's write to a database.
-func (s *site) writes(user, password, database string) string {
+// tryWrite returns the status of a user's write to a database.
+func (s *site) tryWrite(user, password, database string) string {
 	return s.start("curl -so /dev/null -w '%{http_code}' -H Content-Type:application/json -d {} -u " + user + ":" + password +
-		" http://couchdb.internal:5984/" + database).finishes(0)
+		" http://couchdb.internal:5984/" + database).expectSlowExit(0)
 }
 
 // teams is a site with several deployments. Each has a directory, a user and a database with its letter.
@@ -58,7 +58,7 @@ func newTeams(t *testing.T) teams {
 	s.Direct(http.MethodPut, "", "", http.StatusCreated) // the world deletes its own database
 	t.Cleanup(func() {
 		for _, team := range []string{"a", "b"} {
-			_, _ = s.couch(s.DB+team).Do(s.Bare(), http.MethodDelete, "", "")
+			_, _ = s.couch(s.DB+team).Do(s.CouchURLWithoutAuth(), http.MethodDelete, "", "")
 		}
 	})
 	return teams{s, s.aloneAtCouchDB()}
@@ -69,21 +69,21 @@ func (s teams) setUp(team, options string) *script {
 		" --user " + s.user + team + " --database " + s.DB + team + " " + options)
 }
 
-func (s teams) writesTo(team, databaseOf string) string {
-	return s.writes(s.user+team, s.read(s.dir+"/"+team+"/couchdb-password"), s.DB+databaseOf)
+func (s teams) tryWriteTo(team, databaseOf string) string {
+	return s.tryWrite(s.user+team, s.read(s.dir+"/"+team+"/couchdb-password"), s.DB+databaseOf)
 }
 
 func TestTeamsCannotWriteToEachOthersDatabases(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	s.setUp("a", "").finishes(0, "created with the role")
+	s.setUp("a", "").expectSlowExit(0, "created with the role")
 
-	s.setUp("b", "").finishes(0, "created without the role")
-	repeated := s.setUp("a", "").finishes(0) + s.setUp("b", "").finishes(0)
+	s.setUp("b", "").expectSlowExit(0, "created without the role")
+	repeated := s.setUp("a", "").expectSlowExit(0) + s.setUp("b", "").expectSlowExit(0)
 
 	assert.NotRegexp(t, "created|added|[ab]: stays open", repeated)
 	for pair, status := range map[[2]string]string{{"a", "a"}: "201", {"a", "b"}: "403", {"b", "a"}: "403", {"b", "b"}: "201"} {
-		assert.Equal(t, status, s.writesTo(pair[0], pair[1]), "the user of %s in the database of %s", pair[0], pair[1])
+		assert.Equal(t, status, s.tryWriteTo(pair[0], pair[1]), "the user of %s in the database of %s", pair[0], pair[1])
 	}
 }
 
@@ -93,59 +93,59 @@ const joinsOtherTeams = "warning: another setup has made the namespace"
 func TestSetupWarnsOfANamespaceWhoseWritesItsUserCannotFinish(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	assert.NotContains(t, s.setUp("a", "").finishes(0), joinsOtherTeams)
+	assert.NotContains(t, s.setUp("a", "").expectSlowExit(0), joinsOtherTeams)
 
 	for _, options := range []string{"--dry-run", "", ""} {
-		s.setUp("b", options).finishes(0, joinsOtherTeams, "cannot write to the databases", "--set FENCERIDER_NAMESPACE=", "each other's databases")
+		s.setUp("b", options).expectSlowExit(0, joinsOtherTeams, "cannot write to the databases", "--set FENCERIDER_NAMESPACE=", "each other's databases")
 	}
-	assert.NotContains(t, s.setUp("a", "").finishes(0), joinsOtherTeams)
+	assert.NotContains(t, s.setUp("a", "").expectSlowExit(0), joinsOtherTeams)
 
 	// The second team takes the namespace that the manual gives it.
 	own := regexp.MustCompile("A second team\n[^#]*`(--set FENCERIDER_NAMESPACE=fencerider-)NAME`").FindStringSubmatch(s.read("docs/setup.md"))
 	require.NotNil(t, own)
 	s.env = append(s.env, "FENCERIDER_NAMESPACE=")
 	for range 2 {
-		assert.NotContains(t, s.setUp("b", own[1]+"b").finishes(0, "namespace fencerider-b"), joinsOtherTeams)
+		assert.NotContains(t, s.setUp("b", own[1]+"b").expectSlowExit(0, "namespace fencerider-b"), joinsOtherTeams)
 	}
 }
 
 func TestSetupWarnsOfAnotherTeamsExchanges(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	broker := harness.NewOwnBroker(t, "", "")
+	broker := harness.NewDedicatedBroker(t, "", "")
 	options := "--rabbitmq " + broker.URL.Host + " --rabbitmqctl '" + strings.Fields(s.rabbitmqctl)[0] + " ctl " + broker.Dir() + "' --exchanges "
-	s.setUp("a", options+"orders").finishes(0)
+	s.setUp("a", options+"orders").expectSlowExit(0)
 
-	s.setUp("b", options+"invoices").finishes(0, "publish wherever the users "+s.user+"a can")
+	s.setUp("b", options+"invoices").expectSlowExit(0, "publish wherever the users "+s.user+"a can")
 
-	assert.NotContains(t, s.setUp("b", options+"orders --database "+s.DB+"a").finishes(0), joinsOtherTeams)
+	assert.NotContains(t, s.setUp("b", options+"orders --database "+s.DB+"a").expectSlowExit(0), joinsOtherTeams)
 }
 
 func TestSetupSaysWhereTeamsShareADatabase(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	s.setUp("a", "").finishes(0)
+	s.setUp("a", "").expectSlowExit(0)
 
-	s.setUp("b", "--database "+s.DB+"a").finishes(0, `that role also opens the databases of "`+s.user+`a"`)
-	s.setUp("a", "").finishes(0, "database "+s.DB+`a: stays open to "`+s.user+`b"`)
+	s.setUp("b", "--database "+s.DB+"a").expectSlowExit(0, `that role also opens the databases of "`+s.user+`a"`)
+	s.setUp("a", "").expectSlowExit(0, "database "+s.DB+`a: stays open to "`+s.user+`b"`)
 
-	assert.Equal(t, "201", s.writesTo("a", "a"))
-	assert.Equal(t, "201", s.writesTo("b", "a"))
+	assert.Equal(t, "201", s.tryWriteTo("a", "a"))
+	assert.Equal(t, "201", s.tryWriteTo("b", "a"))
 }
 
 func TestLaterUserGetsTheRoleThatItsDatabaseAdmits(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	s.setUp("a", "").finishes(0)
+	s.setUp("a", "").expectSlowExit(0)
 	own := s.couch(s.DB + "b")
 	own.Direct(http.MethodPut, "", "", http.StatusCreated)
 	own.Direct(http.MethodPut, "/_security", `{"members": {"roles": ["fencerider"]}}`, http.StatusOK)
 	own.Direct(http.MethodPut, "/_design/own", `{"validate_doc_update":
 		"function (doc, old, user) { if (user.roles.indexOf('fencerider') < 0) throw({forbidden: 'role'}) }"}`, http.StatusCreated)
 
-	s.setUp("b", "").finishes(0, "that role also opens the databases of")
+	s.setUp("b", "").expectSlowExit(0, "that role also opens the databases of")
 
-	assert.Equal(t, "201", s.writesTo("b", "b"))
+	assert.Equal(t, "201", s.tryWriteTo("b", "b"))
 }
 
 func TestSetupKeepsEveryWriterOfADatabase(t *testing.T) {
@@ -159,15 +159,15 @@ func TestSetupKeepsEveryWriterOfADatabase(t *testing.T) {
 			t.Parallel()
 			s := newTeams(t)
 			// These names are fixed, so an earlier run may have created the user.
-			_, _ = s.couch("_users").Do(s.Bare(), http.MethodPut, "/org.couchdb.user:"+user,
+			_, _ = s.couch("_users").Do(s.CouchURLWithoutAuth(), http.MethodPut, "/org.couchdb.user:"+user,
 				`{"name": "`+user+`", "type": "user", "password": "secret", "roles": `+c.roles+`}`)
 			s.couch(s.DB+"a").Direct(http.MethodPut, "", "", http.StatusCreated)
 			s.couch(s.DB+"a").Direct(http.MethodPut, "/_security", c.security, http.StatusOK)
 
-			s.setUp("a", "").finishes(0)
+			s.setUp("a", "").expectSlowExit(0)
 
-			assert.Equal(t, "201", s.writes(user, "secret", s.DB+"a"))
-			assert.Equal(t, "201", s.writesTo("a", "a"))
+			assert.Equal(t, "201", s.tryWrite(user, "secret", s.DB+"a"))
+			assert.Equal(t, "201", s.tryWriteTo("a", "a"))
 		})
 	}
 }
@@ -175,16 +175,16 @@ func TestSetupKeepsEveryWriterOfADatabase(t *testing.T) {
 func TestSetupAdvisesNoRecoveryOfAHealthyNamespace(t *testing.T) {
 	t.Parallel()
 	s := newTeams(t)
-	s.setUp("a", "").finishes(0)
+	s.setUp("a", "").expectSlowExit(0)
 	// The first lease gives the registry an entry.
-	s.start("fencerider exec --env-file a/fencerider.env --target one -- true").finishes(0)
+	s.start("fencerider exec --env-file a/fencerider.env --target one -- true").expectSlowExit(0)
 
-	s.setUp("b", "--dry-run").finishes(0, "-manual: unchanged")
+	s.setUp("b", "--dry-run").expectSlowExit(0, "-manual: unchanged")
 
 	ownValkey := " --valkey " + emptyValkey(t, "secret").address
 	for _, options := range []string{"--dry-run", ""} {
-		assert.NotContains(t, s.setUp("b", options+ownValkey).finishes(1, "--set FENCERIDER_NAMESPACE="), "fencerider recover")
+		assert.NotContains(t, s.setUp("b", options+ownValkey).expectSlowExit(1, "--set FENCERIDER_NAMESPACE="), "fencerider recover")
 	}
 	s.env = append(s.env, "FENCERIDER_NAMESPACE=", "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t))
-	s.setUp("b", ownValkey+" --set FENCERIDER_NAMESPACE=fencerider-b").finishes(0, "namespace fencerider-b was created")
+	s.setUp("b", ownValkey+" --set FENCERIDER_NAMESPACE=fencerider-b").expectSlowExit(0, "namespace fencerider-b was created")
 }

@@ -28,7 +28,7 @@ import (
 // emptySite has a Valkey with its defaults, and no database.
 func emptySite(t *testing.T, valkeyPassword string) (*site, *valkeyServer) {
 	t.Helper()
-	s := newSite(newTerminalOf(t, worldWithoutDatabase(t), harness.Built(t, "plain"), "."), ".")
+	s := newSite(newTerminalOf(t, worldWithoutDatabase(t), harness.Binary(t, "plain"), "."), ".")
 	valkey := emptyValkey(t, strconv.Quote(valkeyPassword))
 	s.useServers(valkey)
 	s.write("valkey-admin", valkeyPassword)
@@ -39,27 +39,29 @@ func (s *site) setUp(options string) *script {
 	return s.start(s.setupCommand() + passwordFiles + " " + options)
 }
 
-func (s *site) askValkey(v *valkeyServer, command string) string {
+func (s *site) runValkeyCommand(v *valkeyServer, command string) string {
 	_, port, _ := net.SplitHostPort(v.address)
-	return s.start(`REDISCLI_AUTH=$(cat valkey-admin) valkey-cli -e -p ` + port + " " + command).finishes(0)
+	return s.start(`REDISCLI_AUTH=$(cat valkey-admin) valkey-cli -e -p ` + port + " " + command).expectSlowExit(0)
 }
 
 func (s *site) checksums() string {
-	return s.start("find fencerider -type f | sort | xargs sha256sum").finishes(0, "valkey-password")
+	return s.start("find fencerider -type f | sort | xargs sha256sum").expectSlowExit(0, "valkey-password")
 }
 
 func (s *site) createCouchAdmin(password string) (name string) {
 	name = s.user + "-admin"
 	node := harness.World{T: s.T, Couch: s.Couch, DB: "_node"}
 	node.Direct(http.MethodPut, "/_local/_config/admins/"+name, strconv.Quote(password), http.StatusOK)
-	s.T.Cleanup(func() { _, _ = node.Do(node.Bare(), http.MethodDelete, "/_local/_config/admins/"+name, "") })
+	s.T.Cleanup(func() {
+		_, _ = node.Do(node.CouchURLWithoutAuth(), http.MethodDelete, "/_local/_config/admins/"+name, "")
+	})
 	s.write("couchdb-admin", password+"\r\n")
 	return name
 }
 
 func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "strace", "-V")
+	leasetest.RequireTool(t, "strace", "-V")
 	const word = "unmistakable"
 	const odd = `-` + word + ` "a" 'b' \n $(c) #d:e@f/%41&ü*\`
 	const directory = `a b's "$c"`
@@ -70,7 +72,7 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 
 	// The trace has the arguments and the environment of each process.
 	output := s.start("umask 000; mkdir tmp; TMPDIR=~/tmp strace -f --seccomp-bpf -v -s 99999 -e trace=execve -o trace "+
-		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").finishes(0, " 0 failed")
+		setup+" --couchdb "+admin+"@"+s.Couch.Host+"; rmdir tmp").expectSlowExit(0, " 0 failed")
 
 	shown := output + s.read(s.dir+"/trace")
 	require.Positive(t, strings.Count(shown, "add_user"), "the trace lacks the children of the setup")
@@ -84,12 +86,12 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 	for name, secret := range secrets {
 		assert.Zero(t, strings.Count(shown, secret), "%s is shown", name)
 	}
-	assert.Empty(t, s.start(`find "$odd_directory" -perm /077 ! -name policy.yaml; ! grep -r `+word+` "$odd_directory"`).finishes(0))
+	assert.Empty(t, s.start(`find "$odd_directory" -perm /077 ! -name policy.yaml; ! grep -r `+word+` "$odd_directory"`).expectSlowExit(0))
 
-	s.start(`. "$odd_directory/operator.sh"; fencerider doctor`).finishes(0, " 0 failed")
+	s.start(`. "$odd_directory/operator.sh"; fencerider doctor`).expectSlowExit(0, " 0 failed")
 	valkey.restartWith()
-	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user)
-	assert.Contains(t, s.askValkey(valkey, "config get appendonly"), "yes")
+	assert.Contains(t, s.runValkeyCommand(valkey, "acl users"), s.user)
+	assert.Contains(t, s.runValkeyCommand(valkey, "config get appendonly"), "yes")
 }
 
 func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
@@ -101,7 +103,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	s.write("spaced", "secret \n")
 	s.write("empty", "")
 	state := func() string {
-		return s.askValkey(valkey, "acl list") + s.askValkey(valkey, "config get appendonly") + s.read(valkey.dir+"/valkey.conf")
+		return s.runValkeyCommand(valkey, "acl list") + s.runValkeyCommand(valkey, "config get appendonly") + s.read(valkey.dir+"/valkey.conf")
 	}
 	before, closed := state(), harness.FreeAddr(t)
 
@@ -139,20 +141,20 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--rabbitmqctl false", "must reach a running RabbitMQ"},
 		{"--rabbitmq " + s.AMQP.Host + "/missing", "no virtual host missing"},
 	} {
-		output := s.setUp(c.options).finishes(2, c.cause, "nothing was changed")
+		output := s.setUp(c.options).expectSlowExit(2, c.cause, "nothing was changed")
 
 		assert.NotContains(t, output, "hidden-word")
 		require.NoDirExists(t, s.dir+"/fencerider", c.options)
 	}
-	s.start(s.setupCommand()).finishes(2, "without a terminal")
-	planned := s.setUp("--dry-run").finishes(0, "nothing was changed")
+	s.start(s.setupCommand()).expectSlowExit(2, "without a terminal")
+	planned := s.setUp("--dry-run").expectSlowExit(0, "nothing was changed")
 
 	require.NoDirExists(t, s.dir+"/fencerider")
 	assert.Equal(t, before, state())
 	s.Direct(http.MethodGet, "", "", http.StatusNotFound)
-	assert.NotContains(t, s.start(s.rabbitmqctl+" list_users").finishes(0), s.user)
+	assert.NotContains(t, s.start(s.rabbitmqctl+" list_users").expectSlowExit(0), s.user)
 
-	made := s.setUp("").finishes(0)
+	made := s.setUp("").expectSlowExit(0)
 
 	changes := func(prefix, output string) []string {
 		lines := regexp.MustCompile(`(?m)^setup: .*`).FindAllString(strings.ReplaceAll(output, prefix, "setup"), -1)
@@ -163,51 +165,51 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	assert.Len(t, changes("setup", made), len(want))
 }
 
-func TestSetupIsSafeToRepeat(t *testing.T) {
+func TestSetupIsIdempotent(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	s.write("failing", `[ "$1" != add_user ] && exec `+s.rabbitmqctl+` "$@"; echo "Error: $(cat) is too weak" >&2; exit 70`)
-	refused := s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "Error: PASSWORD is too weak", "RabbitMQ is not prepared")
+	refused := s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "Error: PASSWORD is too weak", "RabbitMQ is not prepared")
 	assert.NotContains(t, refused, "must reach a running RabbitMQ")
 	s.write("failing", `case $2 in *set_permissions*) exit 70; esac; exec `+s.rabbitmqctl+` "$@"`)
-	s.setUp("--rabbitmqctl 'sh failing'").finishes(1, "RabbitMQ: user "+s.user+": created", "RabbitMQ is not prepared")
-	s.setUp("").finishes(0, " 0 failed")
-	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").ends(0)
-	s.askValkey(valkey, "config set maxmemory 1gb")
+	s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "RabbitMQ: user "+s.user+": created", "RabbitMQ is not prepared")
+	s.setUp("").expectSlowExit(0, " 0 failed")
+	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").expectExit(0)
+	s.runValkeyCommand(valkey, "config set maxmemory 1gb")
 	before := s.checksums()
 
-	output := s.setUp("--set FENCERIDER_JOB_TIMEOUT=1h").finishes(0, "kept its own FENCERIDER_JOB_TIMEOUT", "policy.yaml: kept", " 0 failed")
+	output := s.setUp("--set FENCERIDER_JOB_TIMEOUT=1h").expectSlowExit(0, "kept its own FENCERIDER_JOB_TIMEOUT", "policy.yaml: kept", " 0 failed")
 
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may)\b`, output)
 	assert.Equal(t, before, s.checksums())
-	assert.Contains(t, s.askValkey(valkey, "config get maxmemory"), "1073741824")
+	assert.Contains(t, s.runValkeyCommand(valkey, "config get maxmemory"), "1073741824")
 
 	// Neither another address, nor a second machine, nor a stale file locks the sidecars out.
-	s.setUp("--valkey "+harness.FreeAddr(t)).finishes(2, "FENCERIDER_VALKEY_URL")
-	s.start("mv fencerider first").ends(0)
-	s.setUp("").finishes(2, "Valkey has the user")
+	s.setUp("--valkey "+harness.FreeAddr(t)).expectSlowExit(2, "FENCERIDER_VALKEY_URL")
+	s.start("mv fencerider first").expectExit(0)
+	s.setUp("").expectSlowExit(2, "Valkey has the user")
 	for file, server := range map[string]string{"valkey": "Valkey", "couchdb": "CouchDB", "amqp": "RabbitMQ"} {
-		s.start("cp -a first fencerider; printf stale >fencerider/" + file + "-password").ends(0)
-		s.setUp("").finishes(2, server+" has the user")
-		s.start("rm -r fencerider").ends(0)
+		s.start("cp -a first fencerider; printf stale >fencerider/" + file + "-password").expectExit(0)
+		s.setUp("").expectSlowExit(2, server+" has the user")
+		s.start("rm -r fencerider").expectExit(0)
 	}
-	s.start("mv first fencerider; . fencerider/operator.sh; fencerider doctor").finishes(0, " 0 failed")
+	s.start("mv first fencerider; . fencerider/operator.sh; fencerider doctor").expectSlowExit(0, " 0 failed")
 
-	s.askValkey(valkey, "flushall")
-	s.setUp("").finishes(1, "has existed", "fencerider recover")
-	assert.Equal(t, "0\n", s.askValkey(valkey, "dbsize"))
+	s.runValkeyCommand(valkey, "flushall")
+	s.setUp("").expectSlowExit(1, "has existed", "fencerider recover")
+	assert.Equal(t, "0\n", s.runValkeyCommand(valkey, "dbsize"))
 }
 
 func TestSetupTakesCelerysURLAndLeadsTheOperatorToTheDeadLetters(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").finishes(2, "must reach a running RabbitMQ")
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").expectSlowExit(2, "must reach a running RabbitMQ")
 
-	s.setUp("--rabbitmq amqp://rabbit.internal:5672//").finishes(0, " 0 failed")
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672//").expectSlowExit(0, " 0 failed")
 
 	const otherDeployment = "export RABBITMQCTL=false VHOST=other\n"
-	s.start(otherDeployment + asOperator + "/usr/share/fencerider/deploy/rabbitmq/dead-letters.sh count jobs").finishes(0)
-	s.start(otherDeployment+asOperator+"fencerider dead-letters count jobs").finishes(0, "dead letters: 0")
+	s.start(otherDeployment + asOperator + "/usr/share/fencerider/deploy/rabbitmq/dead-letters.sh count jobs").expectSlowExit(0)
+	s.start(otherDeployment+asOperator+"fencerider dead-letters count jobs").expectSlowExit(0, "dead letters: 0")
 }
 
 func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
@@ -215,15 +217,15 @@ func TestSetupWithoutRabbitMQKeepsTheSettingsOfAValkeyInUse(t *testing.T) {
 	s, valkey := emptySite(t, "secret")
 	s.write("users.acl", "user default on >secret ~* &* +@all\n")
 	valkey.restartWith("--aclfile", s.dir+"/users.acl", "--appendonly", "yes")
-	s.askValkey(valkey, "set theirs 1")
+	s.runValkeyCommand(valkey, "set theirs 1")
 
 	s.start("/usr/share/fencerider/deploy/setup.sh fencerider --valkey=redis://valkey.internal:6379/0 "+
-		"--couchdb http://admin@couchdb.internal:5984/ --database results"+s.ownOptions()+passwordFiles).finishes(0, " 0 failed")
+		"--couchdb http://admin@couchdb.internal:5984/ --database results"+s.ownOptions()+passwordFiles).expectSlowExit(0, " 0 failed")
 
 	valkey.restartWith()
-	assert.Contains(t, s.askValkey(valkey, "acl users"), s.user)
-	assert.Equal(t, "appendfsync\neverysec\n", s.askValkey(valkey, "config get appendfsync"))
-	assert.Equal(t, "maxmemory\n0\n", s.askValkey(valkey, "config get maxmemory"))
+	assert.Contains(t, s.runValkeyCommand(valkey, "acl users"), s.user)
+	assert.Equal(t, "appendfsync\neverysec\n", s.runValkeyCommand(valkey, "config get appendfsync"))
+	assert.Equal(t, "maxmemory\n0\n", s.runValkeyCommand(valkey, "config get maxmemory"))
 }
 
 func TestSetupCompletesADirectoryThatWasWrittenByHand(t *testing.T) {
@@ -231,24 +233,24 @@ func TestSetupCompletesADirectoryThatWasWrittenByHand(t *testing.T) {
 	s, _ := emptySite(t, "secret")
 	s.start("umask 077; mkdir fencerider; cd fencerider; cp ~/" + examplePolicy + ` .
 		for name in valkey couchdb amqp; do printf "my $name" >$name-password; done
-` + s.typed("deploy/README.md", "The settings") + "sha256sum $PWD/*-password >~/sums").ends(0)
+` + s.commandsUnder("deploy/README.md", "The settings") + "sha256sum $PWD/*-password >~/sums").expectExit(0)
 
 	// The page gives Valkey's user another name than the others, so the setup must take each from the env file.
 	setup := strings.Replace(s.setupCommand(), "--rabbitmqctl rabbitmqctl", "--rabbitmqctl '"+s.rabbitmqctl+"'", 1)
-	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").finishes(0, "added FENCERIDER_API_KEYS_FILE ", " 0 failed")
+	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").expectSlowExit(0, "added FENCERIDER_API_KEYS_FILE ", " 0 failed")
 
-	s.start("cd fencerider\n"+s.typed("deploy/README.md", "The namespace")).finishes(0, "already exists", " 0 failed")
-	s.start(". fencerider/operator.sh; fencerider recover --reason trial; fencerider audit search").finishes(0, "trial")
+	s.start("cd fencerider\n"+s.commandsUnder("deploy/README.md", "The namespace")).expectSlowExit(0, "already exists", " 0 failed")
+	s.start(". fencerider/operator.sh; fencerider recover --reason trial; fencerider audit search").expectSlowExit(0, "trial")
 }
 
 func TestSetupKeepsAnAPIKeyThatWasCreatedByHand(t *testing.T) {
 	t.Parallel()
 	s, _ := deployedSite(t)
 	s.start("cd fencerider; rm pepper keys.json operator.env; sed -i /FENCERIDER_API_/d fencerider.env; umask 022\n" +
-		s.typed("docs/api-keys.md", "The operator's API key")).ends(0)
+		s.commandsUnder("docs/api-keys.md", "The operator's API key")).expectExit(0)
 	before := s.checksums()
 
-	s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0, " 0 failed")
 
 	assert.Equal(t, before, s.checksums())
 }
@@ -264,7 +266,7 @@ func (s *site) commandWithoutRabbitMQ() string {
 }
 
 // CouchDB 3.4 and later compute a costly hash at a user's first login, and remember it.
-func TestSetupOutwaitsASlowFirstLogin(t *testing.T) {
+func TestSetupWaitsForASlowFirstLogin(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
 	var isRemembered atomic.Bool
@@ -282,26 +284,26 @@ func TestSetupOutwaitsASlowFirstLogin(t *testing.T) {
 	}))
 	t.Cleanup(slow.Close)
 
-	s.setUpWithoutRabbitMQ("--couchdb "+s.Couch.User.Username()+"@"+slow.Listener.Addr().String()).finishes(0, "waiting for CouchDB", " 0 failed")
+	s.setUpWithoutRabbitMQ("--couchdb "+s.Couch.User.Username()+"@"+slow.Listener.Addr().String()).expectSlowExit(0, "waiting for CouchDB", " 0 failed")
 }
 
 func TestSetupScriptFindsABinaryWhereverItIsInstalled(t *testing.T) {
 	t.Parallel()
-	s := newSite(newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "plain"), "."), ".")
-	s.start("mkdir old").ends(0)
+	s := newSite(newTerminalOf(t, harness.NewWorld(t), harness.Binary(t, "plain"), "."), ".")
+	s.start("mkdir old").expectExit(0)
 	s.write("old/fencerider", "#!/bin/sh\necho 'fencerider has no command'")
 	s.start(`chmod +x old/fencerider; mkdir -p archive usr/bin usr/share/fencerider module; binary=$(readlink bin/fencerider)
 		for to in archive usr/share/fencerider module; do cp -r ` + s.files + `/deploy $to; done
 		ln -s $binary archive/fencerider; ln -s $binary usr/bin/fencerider
-		(cd ` + s.files + `; cp -r go.* cmd config couch fence leaseclient proxy rabbit ~/module); chmod -R a-wx,a+X module`).finishes(0)
-	t.Cleanup(func() { harness.Must(t, exec.Command("chmod", "-R", "u+w", s.dir)) })
+		(cd ` + s.files + `; cp -r go.* cmd config couch fence leaseclient proxy rabbit ~/module); chmod -R a-wx,a+X module`).expectSlowExit(0)
+	t.Cleanup(func() { harness.MustRun(t, exec.Command("chmod", "-R", "u+w", s.dir)) })
 	s.names = strings.NewReplacer()
 	// Go's caches are in the real home.
 	const setUp = "HOME=$real_home PATH=$PWD/old:${PATH#*:} bash %s/deploy/setup.sh one two"
 	s.env = append(s.env, "real_home="+os.Getenv("HOME"))
 
 	for files, isBuilt := range map[string]bool{"archive": false, "usr/share/fencerider": false, "module": true} {
-		output := s.start(fmt.Sprintf(setUp, files)).finishes(2, "there are two directories")
+		output := s.start(fmt.Sprintf(setUp, files)).expectSlowExit(2, "there are two directories")
 
 		assert.Equal(t, isBuilt, strings.Contains(output, "Go builds it"), files)
 	}
@@ -311,8 +313,8 @@ func TestHealthySetupEndsWithItsChangesAndTheNextStep(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
 
-	healthy := s.setUpWithoutRabbitMQ("").finishes(0, "doctor: 0 failed, 0 warnings", "next, observe your worker")
-	unprotected := s.setUpWithoutRabbitMQ("--set FENCERIDER_MODE=observe").finishes(0, "doctor: 0 failed, 1 warnings")
+	healthy := s.setUpWithoutRabbitMQ("").expectSlowExit(0, "doctor: 0 failed, 0 warnings", "next, observe your worker")
+	unprotected := s.setUpWithoutRabbitMQ("--set FENCERIDER_MODE=observe").expectSlowExit(0, "doctor: 0 failed, 1 warnings")
 
 	assert.NotRegexp(t, `(?m)^(ok|warning|not checked) `, healthy)
 	assert.Regexp(t, `(?m)^warning +mode: observe`, unprotected)
@@ -321,15 +323,15 @@ func TestHealthySetupEndsWithItsChangesAndTheNextStep(t *testing.T) {
 func TestGuardIsInstalledAsDoctorAdvises(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	s.setUpWithoutRabbitMQ("").finishes(0)
-	s.start("chmod 600 couchdb-admin").ends(0)
-	found := s.start(asOperator + "fencerider doctor --database results").finishes(0)
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0)
+	s.start("chmod 600 couchdb-admin").expectExit(0)
+	found := s.start(asOperator + "fencerider doctor --database results").expectSlowExit(0)
 	advice := regexp.MustCompile(`-> (fencerider guard install .*), .* put (.*) before the command`).FindStringSubmatch(found)
 	require.NotNil(t, advice, found)
 
 	login := strings.NewReplacer("ADMIN@HOST:PORT", "admin@couchdb.internal:5984", "=FILE", "=couchdb-admin").Replace(advice[2])
 
-	s.start(asOperator+login+" "+advice[1]).finishes(0, "is installed")
+	s.start(asOperator+login+" "+advice[1]).expectSlowExit(0, "is installed")
 }
 
 func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
@@ -339,17 +341,17 @@ func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
 			t.Parallel()
 			s, _ := emptySite(t, "secret")
 			save := func(file string) {
-				s.start(`{ printf '\357\273\277'; sed 's/$/\r/' ` + file + "; } | iconv -f UTF-8 -t " + encoding + " >saved; cat saved >" + file).ends(0)
+				s.start(`{ printf '\357\273\277'; sed 's/$/\r/' ` + file + "; } | iconv -f UTF-8 -t " + encoding + " >saved; cat saved >" + file).expectExit(0)
 			}
 			s.write("valkey-admin", "secret\n\n \n")
 			save("valkey-admin")
 			save("couchdb-admin")
-			s.setUpWithoutRabbitMQ("").finishes(0)
+			s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 			save("fencerider/fencerider.env")
 
-			s.setUpWithoutRabbitMQ("--audit").finishes(0, "added FENCERIDER_AUDIT_FILE; restart")
+			s.setUpWithoutRabbitMQ("--audit").expectSlowExit(0, "added FENCERIDER_AUDIT_FILE; restart")
 
-			s.start(asOperator+"fencerider config").finishes(0, "audit.jsonl")
+			s.start(asOperator+"fencerider config").expectSlowExit(0, "audit.jsonl")
 		})
 	}
 }
@@ -358,19 +360,19 @@ func TestSetupPrintsItsChangesOfTheDirectory(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
 
-	output := s.setUpWithoutRabbitMQ("").finishes(0)
+	output := s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 
-	for _, path := range strings.Fields(s.start("find ~/fencerider -maxdepth 1 ! -name run ! -name '*.lock'").finishes(0)) {
+	for _, path := range strings.Fields(s.start("find ~/fencerider -maxdepth 1 ! -name run ! -name '*.lock'").expectSlowExit(0)) {
 		assert.Regexp(t, `(?m)^setup: (.* to )?`+regexp.QuoteMeta(path)+`(: created|: added|$)`, output)
 	}
 }
 
-func TestDoctorNamesBlankLinesBehindAPassword(t *testing.T) {
+func TestDoctorReportsBlankLinesAfterAPassword(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	s.setUpWithoutRabbitMQ("").finishes(0)
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 
-	s.start(`printf '\n\n' >>fencerider/valkey-password`).ends(0)
+	s.start(`printf '\n\n' >>fencerider/valkey-password`).expectExit(0)
 
-	s.start(asOperator+"fencerider doctor").finishes(1, "ends with white space or a blank line")
+	s.start(asOperator+"fencerider doctor").expectSlowExit(1, "ends with white space or a blank line")
 }

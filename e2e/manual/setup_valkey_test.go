@@ -36,11 +36,11 @@ func appendTo(t *testing.T, path, lines string) {
 
 func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "cc", "--version")
+	leasetest.RequireTool(t, "cc", "--version")
 	module := filepath.Join(t.TempDir(), "empty.so")
 	compile := exec.Command("cc", "-shared", "-fPIC", "-xc", "-o", module, "-")
 	compile.Stdin = strings.NewReader(emptyModule)
-	harness.Must(t, compile)
+	harness.MustRun(t, compile)
 	const other, admin = "user shop on >shop ~shop:* +get", "user default on >secret ~* &* +@all"
 
 	for name, c := range map[string]struct {
@@ -72,27 +72,27 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 				s.write("valkey-admin", "")
 			}
 			if c.isRewritten {
-				s.askValkey(valkey, "config rewrite")
+				s.runValkeyCommand(valkey, "config rewrite")
 			}
-			s.askValkey(valkey, "set theirs 1")
+			s.runValkeyCommand(valkey, "set theirs 1")
 			before := s.read(conf)
 
 			if c.isSaved {
-				s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+				s.setUpWithoutRabbitMQ("").expectSlowExit(0, " 0 failed")
 			} else {
-				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+conf)
-				output := s.setUpWithoutRabbitMQ("").finishes(1, " 0 failed", conf+" is unchanged")
+				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "you would have to add some lines to "+conf)
+				output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, " 0 failed", conf+" is unchanged")
 				require.Equal(t, before, s.read(conf))
-				repeated := s.setUpWithoutRabbitMQ("").finishes(1, conf+" is unchanged", "first run `CONFIG SET appendonly yes`")
+				repeated := s.setUpWithoutRabbitMQ("").expectSlowExit(1, conf+" is unchanged", "first run `CONFIG SET appendonly yes`")
 				require.Equal(t, linesToAdd(output), linesToAdd(repeated))
 				appendTo(t, conf, linesToAdd(output))
-				s.setUpWithoutRabbitMQ("").finishes(0)
+				s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 			}
 			valkey.kill()
 			valkey.start()
 
-			s.start(asOperator+"fencerider doctor").finishes(0, " 0 failed")
-			assert.Regexp(t, `(?m)^1$`, s.askValkey(valkey, "get theirs"))
+			s.start(asOperator+"fencerider doctor").expectSlowExit(0, " 0 failed")
+			assert.Regexp(t, `(?m)^1$`, s.runValkeyCommand(valkey, "get theirs"))
 		})
 	}
 }
@@ -112,16 +112,16 @@ func TestSetupFindsAnIncludeThatOverridesItsSettings(t *testing.T) {
 			valkey.restartWith()
 
 			if isOverridden {
-				s.setUpWithoutRabbitMQ("--dry-run").finishes(0, "you would have to add some lines to "+second)
-				s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")
+				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "you would have to add some lines to "+second)
+				s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" is unchanged")
 				valkey.restartWith()
-				s.askValkey(valkey, "config set appendonly yes")
-				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").finishes(1, second+" is unchanged")))
+				s.runValkeyCommand(valkey, "config set appendonly yes")
+				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" is unchanged")))
 			}
-			s.setUpWithoutRabbitMQ("").finishes(0)
+			s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 
 			valkey.restartWith()
-			assert.Equal(t, "appendonly\nyes\n", s.askValkey(valkey, "config get appendonly"))
+			assert.Equal(t, "appendonly\nyes\n", s.runValkeyCommand(valkey, "config get appendonly"))
 		})
 	}
 }
@@ -141,11 +141,11 @@ func TestValkeyStartsAgainAfterASetupThatCannotReadItsFiles(t *testing.T) {
 			s.write("valkey-admin", c.password)
 			setUp := func() *script { return s.setUpWithoutTheFilesOf(valkey) }
 
-			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().finishes(1, "valkey.conf is unchanged")))
-			setUp().finishes(1)
+			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().expectSlowExit(1, "valkey.conf is unchanged")))
+			setUp().expectSlowExit(1)
 			valkey.restartWith()
 
-			setUp().finishes(0, " 0 failed")
+			setUp().expectSlowExit(0, " 0 failed")
 		})
 	}
 }
@@ -163,44 +163,44 @@ func TestDebiansValkeyIsSavedAfterTheStepOfProduction(t *testing.T) {
 	step := regexp.MustCompile("`(CONFIG SET requirepass) PASSWORD`").FindStringSubmatch(s.read("docs/production.md"))
 	require.NotNil(t, step)
 
-	s.askValkey(valkey, step[1]+" chosen")
+	s.runValkeyCommand(valkey, step[1]+" chosen")
 	s.write("valkey-admin", "chosen")
-	s.setUpWithoutTheFilesOf(valkey).finishes(0, " 0 failed")
+	s.setUpWithoutTheFilesOf(valkey).expectSlowExit(0, " 0 failed")
 
 	valkey.restartWith()
-	s.start(asOperator+"fencerider doctor").finishes(0, " 0 failed")
+	s.start(asOperator+"fencerider doctor").expectSlowExit(0, " 0 failed")
 }
 
-func TestRepetitionSaysWhatIsLeftForAFileThatItCannotRead(t *testing.T) {
+func TestRepeatedSetupListsRemainingStepsForAnUnreadableFile(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "")
 	const left = "If you have, one step is left: restart Valkey, or remove "
-	first := s.setUpWithoutTheFilesOf(valkey).finishes(1, "valkey-unsaved: created")
+	first := s.setUpWithoutTheFilesOf(valkey).expectSlowExit(1, "valkey-unsaved: created")
 	assert.NotContains(t, first, left)
 	settings, user, _ := strings.Cut(linesToAdd(first), "\nuser ")
 
 	appendTo(t, valkey.dir+"/valkey.conf", "user "+user)
-	s.setUpWithoutTheFilesOf(valkey).finishes(1, left+s.dir+"/fencerider/valkey-unsaved")
+	s.setUpWithoutTheFilesOf(valkey).expectSlowExit(1, left+s.dir+"/fencerider/valkey-unsaved")
 
 	// Valkey would not start with a second line for the user.
 	valkey.restartWith()
 	for range 2 {
-		assert.NotContains(t, linesToAdd(s.setUpWithoutTheFilesOf(valkey).finishes(1)), "user ")
+		assert.NotContains(t, linesToAdd(s.setUpWithoutTheFilesOf(valkey).expectSlowExit(1)), "user ")
 	}
 
 	appendTo(t, valkey.dir+"/valkey.conf", settings)
 	valkey.restartWith()
-	s.setUpWithoutTheFilesOf(valkey).finishes(0, "valkey-unsaved: removed")
+	s.setUpWithoutTheFilesOf(valkey).expectSlowExit(0, "valkey-unsaved: removed")
 }
 
 func TestSetupPrintsOnlyTheLinesThatValkeysFileLacks(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	valkey.restartWith("--user", "shop")
-	settings, user, _ := strings.Cut(linesToAdd(s.setUpWithoutRabbitMQ("").finishes(1)), "\nuser ")
+	settings, user, _ := strings.Cut(linesToAdd(s.setUpWithoutRabbitMQ("").expectSlowExit(1)), "\nuser ")
 
 	appendTo(t, valkey.dir+"/valkey.conf", settings)
-	repeated := s.setUpWithoutRabbitMQ("").finishes(1)
+	repeated := s.setUpWithoutRabbitMQ("").expectSlowExit(1)
 
 	assert.Equal(t, "user "+user, linesToAdd(repeated))
 	assert.NotContains(t, repeated, "restart Valkey")
@@ -210,21 +210,21 @@ func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	valkey.restartWith("--user", "shop")
-	output := s.setUpWithoutRabbitMQ("").finishes(1, "first run `CONFIG SET appendonly yes`")
+	output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, "first run `CONFIG SET appendonly yes`")
 	signs := regexp.MustCompile(`aof_\w+:\w+`).FindAllString(output, -1)
 	require.Len(t, signs, 3)
 	valkey.restartWith()
-	s.askValkey(valkey, "set later 1")
+	s.runValkeyCommand(valkey, "set later 1")
 
-	s.askValkey(valkey, "config set appendonly yes")
+	s.runValkeyCommand(valkey, "config set appendonly yes")
 	leasetest.Eventually(t, "the append-only file is complete", func() bool {
-		info := s.askValkey(valkey, "info")
+		info := s.runValkeyCommand(valkey, "info")
 		return !slices.ContainsFunc(signs, func(sign string) bool { return !strings.Contains(info, sign) })
 	})
 	appendTo(t, valkey.dir+"/valkey.conf", linesToAdd(output))
 	valkey.restartWith()
 
-	assert.Equal(t, "1\n", s.askValkey(valkey, "get later"))
+	assert.Equal(t, "1\n", s.runValkeyCommand(valkey, "get later"))
 }
 
 func linesToAdd(output string) string {
@@ -240,22 +240,22 @@ func TestSetupPrintsTheLinesThatValkeyCannotWrite(t *testing.T) {
 	valkey.restartWith("--aclfile", folder+"/users")
 	require.NoError(t, os.Rename(folder, folder+"-away"))
 
-	output := s.setUpWithoutRabbitMQ("").finishes(1, folder+"/users is unchanged, since Valkey cannot write it")
+	output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, folder+"/users is unchanged, since Valkey cannot write it")
 
 	require.NoError(t, os.Rename(folder+"-away", folder))
 	appendTo(t, folder+"/users", linesToAdd(output))
 	valkey.restartWith()
-	s.setUpWithoutRabbitMQ("").finishes(0, "Valkey: unchanged", " 0 failed")
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0, "Valkey: unchanged", " 0 failed")
 }
 
-func TestSetupTakesNoUnreadableNoteForASavedValkey(t *testing.T) {
+func TestSetupDoesNotTreatAnUnreadableMarkerAsASavedValkey(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	valkey.restartWith("--user", "shop")
-	s.setUpWithoutRabbitMQ("").finishes(1, "Add these lines")
-	s.start("rm fencerider/valkey-unsaved; mkdir fencerider/valkey-unsaved").ends(0)
+	s.setUpWithoutRabbitMQ("").expectSlowExit(1, "Add these lines")
+	s.start("rm fencerider/valkey-unsaved; mkdir fencerider/valkey-unsaved").expectExit(0)
 
-	s.setUpWithoutRabbitMQ("").finishes(2, "cannot read", "valkey-unsaved")
+	s.setUpWithoutRabbitMQ("").expectSlowExit(2, "cannot read", "valkey-unsaved")
 }
 
 func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {
@@ -275,15 +275,15 @@ func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {
 			t.Parallel()
 			s, valkey := emptySite(t, "secret")
 			for _, command := range c.commands {
-				s.askValkey(valkey, command)
+				s.runValkeyCommand(valkey, command)
 			}
 			state := func() string {
-				settings := s.askValkey(valkey, "info | grep -E '^(maxmemory(_policy)?|aof_enabled):'")
-				return settings + s.askValkey(valkey, "acl list") + s.read(valkey.dir+"/valkey.conf")
+				settings := s.runValkeyCommand(valkey, "info | grep -E '^(maxmemory(_policy)?|aof_enabled):'")
+				return settings + s.runValkeyCommand(valkey, "acl list") + s.read(valkey.dir+"/valkey.conf")
 			}
 			before := state()
 
-			s.setUpWithoutRabbitMQ("").finishes(2, c.cause, "nothing was changed")
+			s.setUpWithoutRabbitMQ("").expectSlowExit(2, c.cause, "nothing was changed")
 
 			assert.Equal(t, before, state())
 			assert.NoDirExists(t, s.dir+"/fencerider")
@@ -292,46 +292,46 @@ func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {
 	}
 }
 
-func TestSetupTakesAValkeyThatWouldEvictButIsUnused(t *testing.T) {
+func TestSetupAcceptsAnUnusedValkeyThatWouldEvict(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	valkey.restartWith("--maxmemory", "1gb", "--maxmemory-policy", "volatile-lru")
 
-	s.setUpWithoutRabbitMQ("").finishes(0, "set maxmemory-policy to noeviction", " 0 failed")
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0, "set maxmemory-policy to noeviction", " 0 failed")
 
-	assert.Equal(t, "maxmemory\n1073741824\n", s.askValkey(valkey, "config get maxmemory"))
+	assert.Equal(t, "maxmemory\n1073741824\n", s.runValkeyCommand(valkey, "config get maxmemory"))
 }
 
-func TestSetupWaitsForTheAppendOnlyFileOrTakesItsSettingsBack(t *testing.T) {
+func TestSetupWaitsForTheAppendOnlyFileOrRevertsItsSettings(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
-	s.askValkey(valkey, "set theirs 1")
+	s.runValkeyCommand(valkey, "set theirs 1")
 	// Valkey pauses after each key, so that its first append-only file takes as long as the test needs.
-	s.askValkey(valkey, "config set rdb-key-save-delay 600000000")
+	s.runValkeyCommand(valkey, "config set rdb-key-save-delay 600000000")
 	before := s.read(valkey.dir + "/valkey.conf")
 
 	setup := s.setUpWithoutRabbitMQ("")
-	setup.says("waiting for the append-only file")
+	setup.waitForOutput("waiting for the append-only file")
 	require.Equal(t, before, s.read(valkey.dir+"/valkey.conf"), "a restart would find no data")
-	s.start(fmt.Sprintf("kill -9 $(cat /proc/%[1]d/task/%[1]d/children)", valkey.process.Process.Pid)).ends(0)
+	s.start(fmt.Sprintf("kill -9 $(cat /proc/%[1]d/task/%[1]d/children)", valkey.process.Process.Pid)).expectExit(0)
 
-	setup.finishes(1, "append-only file of Valkey cannot be written")
-	assert.Equal(t, "appendonly\nno\n", s.askValkey(valkey, "config get appendonly"))
-	assert.Equal(t, "appendfsync\neverysec\n", s.askValkey(valkey, "config get appendfsync"))
-	assert.NotContains(t, s.askValkey(valkey, "acl users"), s.user)
+	setup.expectSlowExit(1, "append-only file of Valkey cannot be written")
+	assert.Equal(t, "appendonly\nno\n", s.runValkeyCommand(valkey, "config get appendonly"))
+	assert.Equal(t, "appendfsync\neverysec\n", s.runValkeyCommand(valkey, "config get appendfsync"))
+	assert.NotContains(t, s.runValkeyCommand(valkey, "acl users"), s.user)
 
-	s.askValkey(valkey, "config set rdb-key-save-delay 0")
-	s.setUpWithoutRabbitMQ("").finishes(0, " 0 failed")
+	s.runValkeyCommand(valkey, "config set rdb-key-save-delay 0")
+	s.setUpWithoutRabbitMQ("").expectSlowExit(0, " 0 failed")
 }
 
 func TestCtrlCEndsTheWaitForAValkeyThatDoesNotStart(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
 	setup := s.setUpWithoutRabbitMQ("--start-valkey true --valkey " + harness.FreeAddr(t))
-	setup.says("waiting for Valkey")
+	setup.waitForOutput("waiting for Valkey")
 
 	require.NoError(t, syscall.Kill(-setup.cmd.Process.Pid, syscall.SIGINT))
 
-	setup.ends(1, "setup: interrupted")
+	setup.expectExit(1, "setup: interrupted")
 	s.Direct(http.MethodPut, "", "", http.StatusCreated) // no later step has created the database
 }

@@ -37,7 +37,7 @@ func newSite(x *terminal, files string) *site {
 		registry:    &harness.World{T: t, Couch: x.Couch, DB: x.DB + "-registry"},
 	}
 	t.Cleanup(func() {
-		_, _ = s.registry.Do(s.registry.Bare(), http.MethodDelete, "", "")
+		_, _ = s.registry.Do(s.registry.CouchURLWithoutAuth(), http.MethodDelete, "", "")
 		s.deleteRabbitMQUser(s.user)
 		_ = x.Channel.ExchangeDelete(x.Queue, false, false)
 		_ = x.Channel.ExchangeDelete(x.Queue+".dead-letters", false, false)
@@ -80,14 +80,14 @@ func (s *site) useServers(valkey *valkeyServer, further ...string) {
 
 // setupCommand returns the command of "Production", to which options can be added.
 func (s *site) setupCommand() string {
-	return strings.TrimSpace(s.typed(s.files+"/docs/production.md", "Set it up"))
+	return strings.TrimSpace(s.commandsUnder(s.files+"/docs/production.md", "Set it up"))
 }
 
-// finishes is ends for commands that call rabbitmqctl several times, which takes minutes on a busy machine.
-func (s *script) finishes(want int, texts ...string) (output string) {
+// expectSlowExit is ends for commands that call rabbitmqctl several times, which takes minutes on a busy machine.
+func (s *script) expectSlowExit(want int, texts ...string) (output string) {
 	s.t.Helper()
 	leasetest.EventuallyIn(s.t, 5*time.Minute, "the commands end", func() bool { return len(s.ended) > 0 })
-	s.ends(want)
+	s.expectExit(want)
 	for _, text := range texts {
 		require.Contains(s.t, s.out.String(), text)
 	}

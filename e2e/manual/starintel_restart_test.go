@@ -15,10 +15,10 @@ import (
 // acceptedTarget returns a terminal whose database has the target t1 and its acceptance. Its docker runs the file "on-stop".
 func acceptedTarget(t *testing.T) (x *terminal, restart string) {
 	t.Helper()
-	leasetest.Needs(t, "jq", "--version")
+	leasetest.RequireTool(t, "jq", "--version")
 	x = newTerminal(t)
 	x.write("bin/docker", "#!/bin/sh\necho \"docker $*\"\n[ $2 != stop ] || sh on-stop")
-	x.start("mkdir secrets fencerider; touch on-stop; chmod +x bin/docker").ends(0)
+	x.start("mkdir secrets fencerider; touch on-stop; chmod +x bin/docker").expectExit(0)
 	x.write("secrets/couchdb_password", harness.Passwords(x.World)["couchdb-password"]+"\n")
 	x.env = append(x.env, "COUCHDB_USER="+x.Couch.User.Username(), "db="+x.Couch.JoinPath(x.DB).String())
 	x.Direct(http.MethodPut, "/t1", `{"dtype": "target"}`, http.StatusCreated)
@@ -32,12 +32,12 @@ func TestRestartOfStarIntelSavesWhatItDeletes(t *testing.T) {
 	t.Parallel()
 	x, restart := acceptedTarget(t)
 
-	assert.Regexp(t, `(?s)stop star-server.*deleted 1 .*up -d star-server`, x.start(restart).finishes(0))
+	assert.Regexp(t, `(?s)stop star-server.*deleted 1 .*up -d star-server`, x.start(restart).expectSlowExit(0))
 	x.Direct(http.MethodGet, "/target-acceptance:1", "", http.StatusNotFound)
 	x.Direct(http.MethodGet, "/t1", "", http.StatusOK)
 
-	x.start(restart).finishes(0, "up -d star-server")
-	x.start("cat fencerider/acceptances-*.json | curl -f -H Content-Type:application/json -d @- $db/_bulk_docs").ends(0)
+	x.start(restart).expectSlowExit(0, "up -d star-server")
+	x.start("cat fencerider/acceptances-*.json | curl -f -H Content-Type:application/json -d @- $db/_bulk_docs").expectExit(0)
 	assert.Contains(t, x.Direct(http.MethodGet, "/target-acceptance:1", "", http.StatusOK).Body, "scheduled")
 }
 
@@ -60,13 +60,13 @@ func TestRestartOfStarIntelLosesNoTarget(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			x, restart := acceptedTarget(t)
-			x.start(put + c.before).ends(0)
+			x.start(put + c.before).expectExit(0)
 			x.write("on-stop", put+c.onStop)
 
 			if c.onStop == "" {
-				assert.NotContains(t, x.start(restart).finishes(2, c.cause), "docker", "the server must keep running")
+				assert.NotContains(t, x.start(restart).expectSlowExit(2, c.cause), "docker", "the server must keep running")
 			} else {
-				assert.NotContains(t, x.start(restart).finishes(1, c.cause), "up -d")
+				assert.NotContains(t, x.start(restart).expectSlowExit(1, c.cause), "up -d")
 			}
 
 			x.Direct(http.MethodGet, "/target-acceptance:1", "", http.StatusOK)

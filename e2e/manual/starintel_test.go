@@ -23,7 +23,7 @@ const starIntelUser = "user default on >theirs ~starintel:target-lease:v1:* +aut
 // prepareActor creates "./actor" with its policy and a target. The actor's results go to the world's queue.
 func (x *terminal) prepareActor() (exchange string) {
 	t := x.T
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	exchange, targets := x.Queue+"-documents", "bbp."+x.Queue
 	require.NoError(t, x.Channel.ExchangeDeclare(exchange, "topic", true, false, false, false, nil))
 	t.Cleanup(func() { _ = x.Channel.ExchangeDelete(exchange, false, false) })
@@ -35,7 +35,7 @@ func (x *terminal) prepareActor() (exchange string) {
 
 	x.write("policy.yaml", strings.ReplaceAll(x.read("deploy/policies/starintel.yaml"), "exchange: documents", "exchange: "+exchange))
 	x.write("actor.py", x.read(harness.AMQPFile(t, "starintel_actor.py")))
-	x.start(`printf '#!/bin/sh\nexec python3 actor.py' >actor; chmod +x actor`).ends(0)
+	x.start(`printf '#!/bin/sh\nexec python3 actor.py' >actor; chmod +x actor`).expectExit(0)
 	x.env = append(x.env, "FENCERIDER_POLICY_FILE=policy.yaml", "ACTOR_DOCUMENTS="+exchange, "ACTOR_EVENTS=events", "ACTOR_QUEUE="+targets)
 	return exchange
 }
@@ -91,22 +91,22 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	x.env = append(x.env, x.serversOfStarIntel(valkey.address)...)
 
 	// Whoever skips the first step gets advice that keeps StarIntel's login.
-	x.start(create).ends(3, "users-starintel.acl")
+	x.start(create).expectExit(3, "users-starintel.acl")
 	asStarIntel := "FENCERIDER_VALKEY_URL=valkey://" + valkey.address + " FENCERIDER_VALKEY_PASSWORD=theirs "
-	x.start(asStarIntel+create).ends(3, "users-starintel.acl")
+	x.start(asStarIntel+create).expectExit(3, "users-starintel.acl")
 
 	// StarIntel's entrypoint appends the container's command to its own arguments.
-	steps := x.shown(starIntelDetails, "Share StarIntel's Valkey")
-	x.start(strings.ReplaceAll(steps[0], "/usr/share/fencerider", files)).ends(0)
+	steps := x.codeBlocks(starIntelDetails, "Share StarIntel's Valkey")
+	x.start(strings.ReplaceAll(steps[0], "/usr/share/fencerider", files)).expectExit(0)
 	valkey.restartWith(x.serviceCommand(steps[1], "valkey", x.dir+"/starintel-server")...)
 
-	x.start(create).ends(0, "was created")
+	x.start(create).expectExit(0, "was created")
 	valkey.restartWith()
-	x.start("fencerider exec --env-file fencerider.env -- ./actor").says("done scan-1")
+	x.start("fencerider exec --env-file fencerider.env -- ./actor").waitForOutput("done scan-1")
 	x.awaitActorsResult()
 
 	theirs := x.start("valkey-cli -e --no-auth-warning -u redis://default:theirs@" + valkey.address + " incr starintel:target-lease:v1:counter")
-	theirs.ends(0)
+	theirs.expectExit(0)
 	assert.Equal(t, "1\n", theirs.out.String(), "StarIntel is locked out")
 }
 
@@ -116,7 +116,7 @@ func (x *terminal) serversOfStarIntel(valkey string) (env []string) {
 	var compose struct {
 		Servers map[string]string `yaml:"x-servers"`
 	}
-	require.NoError(x.T, yaml.Unmarshal([]byte(x.typed(starIntelDetails, "Join StarIntel's network")), &compose))
+	require.NoError(x.T, yaml.Unmarshal([]byte(x.commandsUnder(starIntelDetails, "Join StarIntel's network")), &compose))
 	passwords := harness.Passwords(x.World)
 	known := map[string]string{
 		"valkey://fencerider@valkey:6379": "valkey://fencerider@" + valkey,

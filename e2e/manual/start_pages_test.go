@@ -30,7 +30,7 @@ func TestPageOfInstallBuildsTheBinary(t *testing.T) {
 	install := exec.Command("bash", "-ec", commands)
 	install.Env = x.env
 
-	assert.Contains(t, harness.Must(t, install), "fencerider ")
+	assert.Contains(t, harness.MustRun(t, install), "fencerider ")
 }
 
 func TestPageOfAFixedKeyRunsAsPrinted(t *testing.T) {
@@ -38,9 +38,9 @@ func TestPageOfAFixedKeyRunsAsPrinted(t *testing.T) {
 	x := newTerminal(t)
 	x.send(`{"target_id":"order-1"}`)
 
-	x.start(pikaWorker + x.production() + x.firstExample("docs/without-a-queue.md")).says(`"target_id":"target-1"`)
+	x.start(pikaWorker + x.production() + x.firstExample("docs/without-a-queue.md")).waitForOutput(`"target_id":"target-1"`)
 
-	x.stamped("order-1", `"count":1`)
+	x.checkStamped("order-1", `"count":1`)
 }
 
 // storingWorker creates a "./worker" that stores each job as a document, and stalls while the file "hold" exists.
@@ -59,19 +59,19 @@ func (x *terminal) sendOrder(n int) {
 func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	steps := strings.Split(x.shown("docs/policy.md", "Let the sidecar suggest a policy")[0], "\n")
+	steps := strings.Split(x.codeBlocks("docs/policy.md", "Let the sidecar suggest a policy")[0], "\n")
 	for n := 1; n <= 3; n++ {
 		x.sendOrder(n)
 	}
 
 	observer := x.start(storingWorker + x.addresses() + steps[0])
-	observer.says(`"id":"invoice-3"`)
+	observer.waitForOutput(`"id":"invoice-3"`)
 	observer.stop()
-	x.start(steps[1]).ends(0)
+	x.start(steps[1]).expectExit(0)
 	x.sendOrder(7)
 
-	x.start(x.addresses() + steps[2]).says("released (target order-7")
-	x.stamped("invoice-7", "order-7")
+	x.start(x.addresses() + steps[2]).waitForOutput("released (target order-7")
+	x.checkStamped("invoice-7", "order-7")
 }
 
 func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
@@ -81,9 +81,9 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	run := x.start(storingWorker + x.addresses() + dev)
 
 	x.sendOrder(7)
-	run.says("released (target order-7, token 1)")
+	run.waitForOutput("released (target order-7, token 1)")
 	stored := x.Direct(http.MethodGet, "/invoice-7", "", http.StatusOK).Body
-	fields := regexp.MustCompile(`("\w+"): ("?[\w-]+|\{)`).FindAllStringSubmatch(x.shown(page, "One job")[0], -1)
+	fields := regexp.MustCompile(`("\w+"): ("?[\w-]+|\{)`).FindAllStringSubmatch(x.codeBlocks(page, "One job")[0], -1)
 	require.NotEmpty(t, fields)
 	for _, field := range fields {
 		assert.Contains(t, stored, field[1]+":"+field[2])
@@ -92,17 +92,17 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	x.write("hold", "")
 	x.send(`{"_id":"receipt-7","order_id":"order-7"}`)
 	leasetest.Eventually(t, "the next job runs", func() bool { return strings.Count(run.out.String(), "job begins") == 2 })
-	x.start("fencerider dev revoke; rm hold").ends(0)
-	run.says("LOST (target order-7, token 2)")
-	x.stamped("receipt-7", `"fencing_token":3`)
+	x.start("fencerider dev revoke; rm hold").expectExit(0)
+	run.waitForOutput("LOST (target order-7, token 2)")
+	x.checkStamped("receipt-7", `"fencing_token":3`)
 }
 
 func TestRuleForAPositionalArgumentWorksAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.write("policy.yaml", "version: 2\nrabbit:\n"+x.shown("docs/celery.md", "Keys")[0])
+	x.write("policy.yaml", "version: 2\nrabbit:\n"+x.codeBlocks("docs/celery.md", "Keys")[0])
 
 	for _, body := range []string{`[["order-7"], {}, {}]`, `[[], {"order_id": "order-7"}, {}]`} {
-		x.start("fencerider policy explain --policy policy.yaml --delivery celery --body '"+body+"'").ends(0, `"order-7"`, "yields")
+		x.start("fencerider policy explain --policy policy.yaml --delivery celery --body '"+body+"'").expectExit(0, `"order-7"`, "yields")
 	}
 }

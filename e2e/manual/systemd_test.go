@@ -82,8 +82,8 @@ func terminalForUnits(t *testing.T) *terminal {
 
 func (x *terminal) installUnits() {
 	x.T.Helper()
-	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").ends(0)
-	x.start(strings.Join(x.shown(pageOfUnits, "A worker of a fixed key"), "")).ends(0, "was created")
+	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").expectExit(0)
+	x.start(strings.Join(x.codeBlocks(pageOfUnits, "A worker of a fixed key"), "")).expectExit(0, "was created")
 }
 
 // TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
@@ -92,17 +92,17 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 	x := terminalForUnits(t)
 	x.installUnits()
 	unit := x.startUnit()
-	unit.says("the unit is active")
+	unit.waitForOutput("the unit is active")
 
 	command, withKey := harness.TroubleshootingCommands(t, "systemd")
-	x.start(command("status")).ends(0, "target-1")
-	x.start(command("doctor")).ends(0, "couchdb: login: as", " 0 failed")
+	x.start(command("status")).expectExit(0, "target-1")
+	x.start(command("doctor")).expectExit(0, "couchdb: login: as", " 0 failed")
 	why := x.start(command("why target-1"))
-	why.ends(0, "is held by")
+	why.expectExit(0, "is held by")
 	release := regexp.MustCompile(`lease force-release .*`).FindString(why.out.String())
-	x.start(command(release)).ends(7)
-	x.start(withKey(release)).ends(0)
-	unit.says("lease was lost")
+	x.start(command(release)).expectExit(7)
+	x.start(withKey(release)).expectExit(0)
+	unit.waitForOutput("lease was lost")
 }
 
 func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
@@ -110,23 +110,23 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 	const worker, stranger = "4002", "4003"
 	x := terminalForUnits(t)
 	x.installUnits()
-	x.start("chmod 711 .; install -m 755 bin/fencerider shared").ends(0)
+	x.start("chmod 711 .; install -m 755 bin/fencerider shared").expectExit(0)
 	as := func(user, command string) *script {
 		return x.start("set -a; . /etc/fencerider/a.worker.env; setpriv --clear-groups --reuid " + user + " --regid " + user + " ./shared " + command)
 	}
 
 	// The test creates no user on this machine.
 	users := strings.NewReplacer("useradd --system worker-a", "", "$(id -u worker-a)", worker)
-	x.start(users.Replace(x.typed(pageOfUnits, "A worker that uses the sockets"))).ends(0)
-	x.startUnit().says("the unit is active")
+	x.start(users.Replace(x.commandsUnder(pageOfUnits, "A worker that uses the sockets"))).expectExit(0)
+	x.startUnit().waitForOutput("the unit is active")
 
-	as(worker, "status").ends(0, "target-1")
-	as(worker, "follow -- echo it has the lease").ends(0, "it has the lease")
-	as(stranger, "status").ends(3, "this user may not use the socket", "FENCERIDER_WORKER_UID")
+	as(worker, "status").expectExit(0, "target-1")
+	as(worker, "follow -- echo it has the lease").expectExit(0, "it has the lease")
+	as(stranger, "status").expectExit(3, "this user may not use the socket", "FENCERIDER_WORKER_UID")
 
-	x.start("chmod 700 /run/fencerider/a").ends(0)
-	as(worker, "status").ends(3, "This user may not use the socket")
-	as(worker, "lease list").ends(3, "This user may not use the socket")
+	x.start("chmod 700 /run/fencerider/a").expectExit(0)
+	as(worker, "status").expectExit(3, "This user may not use the socket")
+	as(worker, "lease list").expectExit(3, "This user may not use the socket")
 }
 
 // startWorkerUnit does what systemd does for queue-worker@a.service.
@@ -142,60 +142,60 @@ func (x *terminal) startWorkerUnit(user string) *script {
 func (s *site) installAsRoot(commands string) {
 	s.T.Helper()
 	s.write("install.sh", "mount -t overlay overlay -o lowerdir=/etc,upperdir=$HOME/etc,workdir=$HOME/work /etc\n"+commands)
-	s.start("mkdir -p etc work; umask 077; unshare -m bash -e install.sh").finishes(0, "next: sudo systemctl enable")
+	s.start("mkdir -p etc work; umask 077; unshare -m bash -e install.sh").expectSlowExit(0, "next: sudo systemctl enable")
 	s.start(`chmod 755 etc; sed -i -E "s#([=: ])/(etc|run)/#\1$HOME/\2/#g; s#=/var/lib/fencerider/a#=$HOME#" \
-		etc/fencerider/*.env etc/systemd/system/*.d/* fencerider/operator.sh`).ends(0)
+		etc/fencerider/*.env etc/systemd/system/*.d/* fencerider/operator.sh`).expectExit(0)
 }
 
 // Valkey demands a client certificate, and the sidecar a worker's password.
-func TestUnitsOfAQueueWorkerStopItsLostTask(t *testing.T) {
+func TestQueueWorkerUnitsStopAStaleAttempt(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	const page = "docs/production.md"
 	s, valkey := emptySite(t, "secret")
 	ca := leasetest.NewAuthority(t)
 	server, sidecar := ca.Issue("server"), ca.Issue("sidecar")
 	secured := leasetest.NewTLSLink(t, valkey.address,
 		&tls.Config{Certificates: []tls.Certificate{server.Pair}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.Pool})
-	s.start("umask 077; printf guarded >worker-password; mkdir tls; cp " + ca.File + " tls/ca; cp " + sidecar.CertFile + " tls/cert; cp " + sidecar.KeyFile + " tls/key").ends(0)
+	s.start("umask 077; printf guarded >worker-password; mkdir tls; cp " + ca.File + " tls/ca; cp " + sidecar.CertFile + " tls/cert; cp " + sidecar.KeyFile + " tls/key").expectExit(0)
 	options := "--audit --valkey valkeys://" + secured.Addr() + " --set FENCERIDER_JOB_TIMEOUT=2s --set FENCERIDER_WORKER_PASSWORD_FILE=$HOME/worker-password"
 	for setting, file := range map[string]string{"CA": "ca", "CERT": "cert", "KEY": "key"} {
 		options += " --set FENCERIDER_VALKEY_" + setting + "_FILE=$HOME/tls/" + file
 	}
-	s.setUp(options).finishes(0)
+	s.setUp(options).expectSlowExit(0)
 	// The worker's user may be unable to read the checkout.
 	s.start(`chmod 755 .; install -m 755 bin/fencerider shared
-		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).ends(0)
+		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).expectExit(0)
 	s.write("bin/sudo", "#!/bin/sh\ncase $1 in systemctl) exit ;; --preserve-env=*) shift ;; esac\nexec \"$@\"")
-	s.start("chmod +x bin/sudo").ends(0)
+	s.start("chmod +x bin/sudo").expectExit(0)
 
-	s.installAsRoot(strings.ReplaceAll(s.typed(page, "systemd"), "$files", s.dir))
+	s.installAsRoot(strings.ReplaceAll(s.commandsUnder(page, "systemd"), "$files", s.dir))
 
-	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").ends(0)
+	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").expectExit(0)
 	ship := strings.Replace(s.names.Replace(s.step("Stop a lost run")[1]), "amqp://", "amqp://worker:guarded@", 1)
 	s.names = strings.NewReplacer(s.dir+"/etc/", s.dir+"/etc/", "/etc/", s.dir+"/etc/")
-	s.startUnit().says("the unit is active")
+	s.startUnit().waitForOutput("the unit is active")
 	user := regexp.MustCompile(`(?m)^worker-a:x:(\d+)`).FindStringSubmatch(s.read(s.dir + "/etc/passwd"))[1]
 	worker := s.startWorkerUnit(user)
-	s.start(strings.Replace(ship, ": 8", ": 3", 1)).ends(0)
+	s.start(strings.Replace(ship, ": 8", ": 3", 1)).expectExit(0)
 
-	worker.says("exitcode 75")
-	s.stamped("order-2", `"count":1`)
+	worker.waitForOutput("exitcode 75")
+	s.checkStamped("order-2", `"count":1`)
 	command, _ := harness.TroubleshootingCommands(t, "systemd")
-	s.start(command("doctor")).ends(0, " 0 failed")
-	s.start(asOperator+"fencerider dead-letters count "+s.Queue).finishes(0, "dead letters: 0")
+	s.start(command("doctor")).expectExit(0, " 0 failed")
+	s.start(asOperator+"fencerider dead-letters count "+s.Queue).expectSlowExit(0, "dead letters: 0")
 
 	// The lease has ended. Only a caller whose API key is accepted learns that.
 	lease := regexp.MustCompile(`lease_\w{20,}`).FindString(worker.out.String())
 	release := "lease force-release " + lease + " --token 1 --reason stuck"
-	s.start(command(release)).ends(7)
-	s.start(asOperator + "fencerider " + release).ends(5)
+	s.start(command(release)).expectExit(7)
+	s.start(asOperator + "fencerider " + release).expectExit(5)
 }
 
 // startQueueWorker does what systemd does before it starts worker@a.service, and consumes in the worker's place.
 func (x *terminal) startQueueWorker() (consume func() (*amqp091.Connection, <-chan amqp091.Delivery)) {
 	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "/usr/local/bin/", "").Replace(x.read("deploy/systemd/worker@.service"))
-	x.start(strings.TrimLeft(unitValues(unit, "ExecStartPre")[0], "-+")).ends(0)
+	x.start(strings.TrimLeft(unitValues(unit, "ExecStartPre")[0], "-+")).expectExit(0)
 	return func() (*amqp091.Connection, <-chan amqp091.Delivery) {
 		conn, err := amqp091.Dial(x.names.Replace(unitValues(unit, "Environment=AMQP_URL")[0]))
 		require.NoError(x.T, err)
@@ -206,28 +206,28 @@ func (x *terminal) startQueueWorker() (consume func() (*amqp091.Connection, <-ch
 	}
 }
 
-func TestUnitsWithoutCouchDBRestartAWorkerWhoseLostRunBlocksJobs(t *testing.T) {
+func TestUnitsWithoutCouchDBRestartAWorkerWhoseStaleAttemptBlocksJobs(t *testing.T) {
 	t.Parallel()
 	x := terminalForUnits(t)
-	x.start(`rm couchdb-password; sed -i -E '/COUCH/d; /LEASE_(TENANT|PROGRAM|TARGET|ACTOR|MAX)/d; s/^#FENCE/FENCE/' deploy/systemd/a.env.example`).ends(0)
+	x.start(`rm couchdb-password; sed -i -E '/COUCH/d; /LEASE_(TENANT|PROGRAM|TARGET|ACTOR|MAX)/d; s/^#FENCE/FENCE/' deploy/systemd/a.env.example`).expectExit(0)
 	require.NoError(t, os.MkdirAll(x.dir+"/etc/fencerider", 0o700))
 	x.write("etc/fencerider/policy.yaml", "version: 2\nrabbit: {acks: [{queue: "+x.Queue+`, identity: {target_id: "{body.id}"}, acquire: on_delivery}]}`)
 	x.installUnits()
 	unit := x.startUnit()
-	unit.says("the unit is active")
+	unit.waitForOutput("the unit is active")
 
 	// The worker connects again by itself, so its first run may go on.
 	consume := x.startQueueWorker()
 	conn, jobs := consume()
 	x.send(`{"id": "x", "n": 1}`)
-	harness.Next(t, "the first job", jobs)
+	harness.Receive(t, "the first job", jobs)
 	require.NoError(t, conn.Close())
 	_, jobs = consume()
-	require.NoError(t, harness.Next(t, "the first job again", jobs).Ack(false))
+	require.NoError(t, harness.Receive(t, "the first job again", jobs).Ack(false))
 	x.send(`{"id": "x", "n": 2}`)
-	unit.ends(5, "a lost job may still run")
+	unit.expectExit(5, "a lost job may still run")
 
-	x.startUnit().says("the unit is active")
+	x.startUnit().waitForOutput("the unit is active")
 	_, jobs = x.startQueueWorker()()
-	require.Contains(t, string(harness.Next(t, "the job that was blocked", jobs).Body), `"n": 2`)
+	require.Contains(t, string(harness.Receive(t, "the job that was blocked", jobs).Body), `"n": 2`)
 }

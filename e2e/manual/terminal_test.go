@@ -29,7 +29,7 @@ type terminal struct {
 
 func newTerminal(t *testing.T) *terminal {
 	t.Helper()
-	return newTerminalOf(t, harness.NewWorld(t), harness.Built(t, "guarded"), ".")
+	return newTerminalOf(t, harness.NewWorld(t), harness.Binary(t, "guarded"), ".")
 }
 
 // worldWithoutDatabase is for a page that creates its database. That gets a new name: for a moment after a
@@ -52,7 +52,7 @@ func newTerminalOf(t *testing.T, w *harness.World, binary, files string) *termin
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(x.dir) })
-	harness.Must(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy
+	harness.MustRun(t, exec.Command("sh", "-ec", `mkdir $1/bin $1/deploy; ln -s "$2" $1/bin/fencerider; cp -r "$3/deploy/examples" $1/deploy; chmod -R u+w $1/deploy
 		ln -s "$(realpath "$3/leaseclient")" $1/leaseclient`, "sh", x.dir, binary, files))
 	couch, amqp := strings.TrimSuffix(x.Couch.String(), "/"), strings.TrimSuffix(x.AMQP.String(), "/")
 	x.names = strings.NewReplacer(
@@ -85,8 +85,8 @@ func (x *terminal) write(name, text string) {
 	harness.MustWrite(x.T, filepath.Join(x.dir, name), x.names.Replace(text))
 }
 
-// shown returns the indented blocks below a heading of a page, up to the next heading.
-func (x *terminal) shown(page, heading string) []string {
+// codeBlocks returns the indented blocks below a heading of a page, up to the next heading.
+func (x *terminal) codeBlocks(page, heading string) []string {
 	x.T.Helper()
 	_, text, _ := strings.Cut(x.read(page), "## "+heading+"\n")
 	text, _, _ = strings.Cut(text, "\n##")
@@ -98,7 +98,7 @@ func (x *terminal) shown(page, heading string) []string {
 }
 
 // addresses returns the first lines of the quick start, which name the binary and the servers.
-func (x *terminal) addresses() string { return x.shown("README.md", "Quick start")[0] }
+func (x *terminal) addresses() string { return x.codeBlocks("README.md", "Quick start")[0] }
 
 // production writes an env file for this test's servers, and returns the command that creates the namespace.
 func (x *terminal) production() string {
@@ -122,11 +122,11 @@ func (x *terminal) send(body string) {
 	require.NoError(x.T, x.Channel.PublishWithContext(x.T.Context(), "", x.Queue, false, false, amqp091.Publishing{Body: []byte(body)}))
 }
 
-// stamped waits until a document has a stamp and a text.
-func (x *terminal) stamped(document, text string) {
+// checkStamped waits until a document has a stamp and a text.
+func (x *terminal) checkStamped(document, text string) {
 	x.T.Helper()
 	leasetest.Eventually(x.T, document+" is written as the manual says", func() bool {
-		a, err := x.Do(x.Bare(), http.MethodGet, "/"+document, "")
+		a, err := x.Do(x.CouchURLWithoutAuth(), http.MethodGet, "/"+document, "")
 		return err == nil && a.Code == http.StatusOK && harness.StampToken(a) > 0 && strings.Contains(a.Body, text)
 	})
 }
@@ -169,17 +169,17 @@ func (s *script) stop() {
 	}
 }
 
-func (s *script) says(texts ...string) {
+func (s *script) waitForOutput(texts ...string) {
 	s.t.Helper()
 	for _, text := range texts {
 		leasetest.Eventually(s.t, "the output has "+text, func() bool { return strings.Contains(s.out.String(), text) })
 	}
 }
 
-func (s *script) ends(want int, texts ...string) {
+func (s *script) expectExit(want int, texts ...string) {
 	s.t.Helper()
-	if got := harness.Next(s.t, "the commands end", s.ended); got != want {
+	if got := harness.Receive(s.t, "the commands end", s.ended); got != want {
 		s.t.Fatalf("the exit code is %d, want %d", got, want)
 	}
-	s.says(texts...)
+	s.waitForOutput(texts...)
 }

@@ -64,7 +64,7 @@ type accountDocument struct {
 
 func newBank(t *testing.T) *bank {
 	t.Helper()
-	leasetest.Needs(t, harness.Python, "-c", "import pika")
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
 	x := newTerminal(t)
 	x.write(transferPolicy, x.read(transferPolicy))
 	return &bank{
@@ -95,7 +95,7 @@ func (b *bank) newName(prefix string) string {
 func (b *bank) startWorker() {
 	b.T.Helper()
 	name := b.newName("worker")
-	lines := strings.Split(strings.TrimSpace(b.typed(pageOfTransfers, "Try it")), "\n")
+	lines := strings.Split(strings.TrimSpace(b.commandsUnder(pageOfTransfers, "Try it")), "\n")
 	settings := "export FENCERIDER_TTL_DEFAULT=10s WORKER_NAME=" + name + "\n"
 	b.sidecars[name] = b.start(b.addresses() + settings + "exec " + lines[len(lines)-1])
 }
@@ -132,7 +132,7 @@ func (b *bank) transfer(from, to string, amount int) {
 // stored reads an account from CouchDB. A missing one is empty.
 func (b *bank) stored(account string) accountDocument {
 	b.T.Helper()
-	answer, err := b.Do(b.Bare(), http.MethodGet, "/"+account, "")
+	answer, err := b.Do(b.CouchURLWithoutAuth(), http.MethodGet, "/"+account, "")
 	require.NoError(b.T, err)
 	var document accountDocument
 	require.NoError(b.T, json.Unmarshal([]byte(answer.Body), &document))
@@ -163,7 +163,7 @@ func (b *bank) awaitStalledWorker() (name string) {
 // revokeLeases takes all leases away, and lets a stalled worker go on.
 func (b *bank) revokeLeases(stalled string) {
 	b.T.Helper()
-	b.start("fencerider dev revoke").ends(0, "revoked the lease of")
+	b.start("fencerider dev revoke").expectExit(0, "revoked the lease of")
 	require.NoError(b.T, os.Remove(filepath.Join(b.dir, "stalled-"+stalled)))
 }
 
@@ -179,10 +179,10 @@ func TestTransferRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	b := newBank(t)
 
-	b.start(b.addresses() + b.typed(pageOfTransfers, "Try it"))
+	b.start(b.addresses() + b.commandsUnder(pageOfTransfers, "Try it"))
 
-	b.stamped("bob", `"balance":30`)
-	b.stamped("alice", `"balance":70`)
+	b.checkStamped("bob", `"balance":30`)
+	b.checkStamped("alice", `"balance":70`)
 }
 
 func TestTransfersKeepAllSumsUnderRevocationsAndKilledSidecars(t *testing.T) {

@@ -27,32 +27,32 @@ func printedApplication(page string) string {
 // saveApplication saves the page's application and its policy.
 func (x *terminal) saveApplication() {
 	x.write("named_tasks.py", printedApplication(x.read(pageOfYourWorker))+"app.conf.worker_concurrency = 2\n")
-	x.write("policy.yaml", x.typed(pageOfYourWorker, "A task without a key"))
+	x.write("policy.yaml", x.commandsUnder(pageOfYourWorker, "A task without a key"))
 	x.T.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
 }
 
 func TestTaskIsStoppedAsPrinted(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, harness.Python, "-c", "import kombu, celery")
+	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
 	x := newTerminal(t)
 	x.saveApplication()
 	x.env = append(x.env, "PYTHONUNBUFFERED=1")
-	commands := x.shown(pageOfYourWorker, "Try it")
+	commands := x.codeBlocks(pageOfYourWorker, "Try it")
 
 	run := x.start(x.addresses() + celeryCommand.Replace(commands[0]) + "wait")
-	run.says("ships order-9")
+	run.waitForOutput("ships order-9")
 	leasetest.Eventually(t, "the task without a key has written", func() bool {
 		return strings.Contains(x.Direct(http.MethodGet, "/_all_docs", "", http.StatusOK).Body, `"report:`)
 	})
 
-	x.start(commands[1]).ends(0)
-	run.says("exitcode 75")
+	x.start(commands[1]).expectExit(0)
+	run.waitForOutput("exitcode 75")
 	leasetest.Eventually(t, "the task runs again", func() bool { return strings.Count(run.out.String(), "ships order-9") == 2 })
 	x.Direct(http.MethodGet, "/order-9", "", http.StatusNotFound)
 
 	x.write("producer.py", "from named_tasks import ship; ship.delay('order-7'); ship.delay(order_id='order-7')")
-	x.start(x.addresses() + "PYTHONPATH=leaseclient/python python3 producer.py").ends(0)
-	x.stamped("order-7", `"_rev":"2-`)
+	x.start(x.addresses() + "PYTHONPATH=leaseclient/python python3 producer.py").expectExit(0)
+	x.checkStamped("order-7", `"_rev":"2-`)
 	assert.NotContains(t, run.out.String(), "REFUSED")
 }
 
@@ -77,7 +77,7 @@ func (x *terminal) runOneJob(policy, job, script string) {
 	x.write("job", "cat\n"+script+"\necho the job is done")
 	x.write("worker", `exec amqp-consume -u "$AMQP_URL" -q jobs -c 1 -- sh -e job`)
 	x.send(job)
-	x.start(x.addresses()+"fencerider dev --policy policy.yaml -- sh worker").ends(0, "the job is done")
+	x.start(x.addresses()+"fencerider dev --policy policy.yaml -- sh worker").expectExit(0, "the job is done")
 }
 
 func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
@@ -92,7 +92,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 
 			x.runOneJob(policy, job, "curl -sf -X PUT -d {} $COUCHDB_URL/results/"+id)
 
-			x.stamped(id, id)
+			x.checkStamped(id, id)
 		})
 	}
 
@@ -103,7 +103,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 
 		x.runOneJob(policy, job, storeOrder+"; curl -sf -X PUT -d {} $COUCHDB_URL/"+backend.DB+"/celery-task-meta-1")
 
-		x.stamped("a", "order_id")
+		x.checkStamped("a", "order_id")
 		backend.Direct(http.MethodGet, "/celery-task-meta-1", "", http.StatusOK)
 	})
 
@@ -114,18 +114,18 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 
 		x.runOneJob(policy, `{"pattern":"ship","data":`+job+`,"id":"1"}`, storeOrder)
 
-		x.stamped("a", "order_id")
+		x.checkStamped("a", "order_id")
 	})
 }
 
 func TestTasksWithDifferentKeysGetTheirLeasesAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.write("policy.yaml", x.typed("docs/celery.md", "Tasks with different keys"))
+	x.write("policy.yaml", x.commandsUnder("docs/celery.md", "Tasks with different keys"))
 	const explain, both = "fencerider policy explain --policy policy.yaml ", `{"order_id":"o7","user_id":"u9"}`
 
 	for thing, key := range map[string]string{"orders": "o7", "users": "u9"} {
-		x.start(explain+"--delivery celery --header task="+thing+".update --body '[[],"+both+",{}]'").ends(0, key)
-		x.start(explain+"--couch 'PUT /"+thing+"/a' --body '"+both+"'").ends(0, key)
+		x.start(explain+"--delivery celery --header task="+thing+".update --body '[[],"+both+",{}]'").expectExit(0, key)
+		x.start(explain+"--couch 'PUT /"+thing+"/a' --body '"+both+"'").expectExit(0, key)
 	}
 }

@@ -29,21 +29,21 @@ const (
 
 var worlds = []string{steadyJobs, steadyLeases, revokedJobs, revokedLeases, releasedLeases, trustedStore, crashes}
 
-// promise is the model's name for a promise of docs/guarantees.md.
-type promise string
+// invariant is the model's name for a promise of docs/guarantees.md.
+type invariant string
 
 const (
-	noStaleWrite promise = "no_stale_write"
-	noLostWrite  promise = "no_lost_write"
-	order        promise = "order"
-	tokensRise   promise = "tokens_rise"
-	trueRefusal  promise = "true_refusal"
+	noStaleWrite invariant = "no_stale_write"
+	noLostWrite  invariant = "no_lost_write"
+	order        invariant = "order"
+	tokensRise   invariant = "tokens_rise"
+	trueRefusal  invariant = "true_refusal"
 )
 
 // change turns one switch of the model on, in one of the worlds. That breaks a promise.
 type change struct {
 	name, world string
-	breaks      promise
+	breaks      invariant
 }
 
 // rules are the rules of the code. Each has its function or script, and the bug of e2e/mutate that removes it there.
@@ -96,7 +96,7 @@ var exceptions = []struct {
 	},
 	{
 		change{"STRICT_LOST_ENDING", releasedLeases, order},
-		"loses the record that a write was refused or withdrawn", "e2e.TestRefusedWriteArrivesLateIfTheStoreLosesItsEnding",
+		"loses the record that a write was refused or withdrawn", "e2e.TestRefusedWriteArrivesLateIfTheStoreLosesItsOutcome",
 	},
 	{
 		change{"STRICT_UNTOLD_RELEASE", releasedLeases, noStaleWrite},
@@ -119,7 +119,7 @@ func changes() (all []change) {
 	return all
 }
 
-func TestPromisesHoldInEveryState(t *testing.T) {
+func TestInvariantsHoldInEveryState(t *testing.T) {
 	t.Parallel()
 	for _, world := range worlds {
 		t.Run(world, func(t *testing.T) {
@@ -148,7 +148,7 @@ func TestTablesHaveEverySwitchOfTheModel(t *testing.T) {
 	}
 }
 
-func TestEachRuleHasItsCodeAndItsPlantedBug(t *testing.T) {
+func TestEachRuleHasCodeAndMutant(t *testing.T) {
 	type bug struct{ Rule, File string }
 	var bugs []bug
 	require.NoError(t, yaml.Unmarshal([]byte(read(t, "e2e/mutate/testdata/*.yaml")), &bugs))
@@ -162,7 +162,7 @@ func TestEachRuleHasItsCodeAndItsPlantedBug(t *testing.T) {
 	}
 }
 
-func TestEachExceptionHasItsSentenceAndItsTest(t *testing.T) {
+func TestEachExceptionIsDocumentedAndTested(t *testing.T) {
 	page := strings.Join(strings.Fields(read(t, "docs/known-limits.md")), " ")
 	for _, e := range exceptions {
 		assert.Equal(t, 1, strings.Count(page, e.sentence), "docs/known-limits.md must say %q", e.sentence)

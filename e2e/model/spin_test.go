@@ -50,10 +50,10 @@ func definitions(t *testing.T, changes string) (flags []string) {
 
 // search tries all states of a world. It returns the first promise that breaks, with the steps that lead there.
 // Both are empty if all promises hold.
-func search(t *testing.T, changes, optimization string) (broken promise, steps string) {
+func search(t *testing.T, changes, optimization string) (broken invariant, steps string) {
 	t.Helper()
-	leasetest.Needs(t, "spin", "-V")
-	leasetest.Needs(t, "gcc", "--version")
+	leasetest.RequireTool(t, "spin", "-V")
+	leasetest.RequireTool(t, "gcc", "--version")
 	dir, flags := t.TempDir(), definitions(t, changes)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "fence.pml"), []byte(source), 0o600))
 	var cpu time.Duration
@@ -74,7 +74,7 @@ func search(t *testing.T, changes, optimization string) (broken promise, steps s
 	t.Logf("%s in %.1f s of CPU time", storedStates.FindString(report), cpu.Seconds())
 
 	if found := brokenPromise.FindStringSubmatch(report); found != nil {
-		return promise(found[1]), run("spin", append(flags, "-T", "-B", "-t", "fence.pml")...)
+		return invariant(found[1]), run("spin", append(flags, "-T", "-B", "-t", "fence.pml")...)
 	}
 	require.Contains(t, report, "errors: 0")
 	require.NotRegexp(t, `(?i)not completed|too small|MEMLIM`, report, "the search is incomplete")

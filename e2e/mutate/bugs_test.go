@@ -74,7 +74,7 @@ func (b bug) source(t *testing.T) string {
 	return strings.Replace(text, b.From, b.To, 1)
 }
 
-func TestBugsFitTheSource(t *testing.T) {
+func TestBugsMatchTheSource(t *testing.T) {
 	eachBug(t, func(t *testing.T, b bug) {
 		b.source(t)
 		name, _, _ := strings.Cut(b.Test, "/")

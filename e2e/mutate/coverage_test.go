@@ -66,7 +66,7 @@ var passedAfter = regexp.MustCompile(`--- PASS: \S+ \((\S+)\)`)
 
 func profileOf(t *testing.T, binary, pkg, test string) profile {
 	path, limit := filepath.Join(filepath.Dir(binary), test), cost{cpu: 5 * time.Minute, wall: 10 * time.Minute}
-	try := func() run {
+	try := func() testResult {
 		return program{pkg: pkg, binary: binary}.run(t, []string{test}, limit, "-test.v", "-test.coverprofile="+path)
 	}
 	start, r := time.Now(), try()
@@ -92,8 +92,8 @@ func profileOf(t *testing.T, binary, pkg, test string) profile {
 	return p
 }
 
-// reaching returns the tests that evaluate a mutant's operator. If it is in no block, such as in a constant, any test may.
-func reaching(profiles []profile, m mutant) []profile {
+// profilesCovering returns the tests that evaluate a mutant's operator. If it is in no block, such as in a constant, any test may.
+func profilesCovering(profiles []profile, m mutant) []profile {
 	for b := range profiles[0].ran {
 		if b.contains(m.reachedAt) {
 			return slices.DeleteFunc(slices.Clone(profiles), func(p profile) bool { return !p.ran[b] })

@@ -19,8 +19,8 @@ import (
 // cost is the CPU time and the wall time of tests.
 type cost struct{ cpu, wall time.Duration }
 
-// run is the result of a test binary.
-type run struct {
+// testResult is the result of a test binary.
+type testResult struct {
 	output string
 	*os.ProcessState
 }
@@ -30,7 +30,7 @@ type program struct{ pkg, binary, mutant string }
 
 // run runs some tests, and then kills the servers that they have left. The limit of
 // wall time is the binary's own, so that it counts from the binary's start.
-func (p program) run(t *testing.T, tests []string, limit cost, flags ...string) run {
+func (p program) run(t *testing.T, tests []string, limit cost, flags ...string) testResult {
 	// The path of a socket is limited, so t.TempDir is too long.
 	dir, err := os.MkdirTemp("", "m") //nolint:usetesting // see above
 	require.NoError(t, err, "the temporary folder of a run")
@@ -46,7 +46,7 @@ func (p program) run(t *testing.T, tests []string, limit cost, flags ...string) 
 	output, err := cmd.CombinedOutput()
 	require.NotNil(t, cmd.ProcessState, "start the tests: %v", err)
 	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails if no process is left
-	return run{string(output), cmd.ProcessState}
+	return testResult{string(output), cmd.ProcessState}
 }
 
 var (
@@ -54,13 +54,13 @@ var (
 	failedTest = regexp.MustCompile(`(?m)^--- FAIL: (\w+)`)
 )
 
-// endless reports whether a limit has ended the run before any test failed.
-func (r run) endless() bool {
+// exceededLimit reports whether a limit has ended the run before any test failed.
+func (r testResult) exceededLimit() bool {
 	return r.failed() == nil && (!r.Exited() || exhausted.MatchString(r.output))
 }
 
 // failed returns the tests that have reported a failure.
-func (r run) failed() (tests []string) {
+func (r testResult) failed() (tests []string) {
 	for _, match := range failedTest.FindAllStringSubmatch(r.output, -1) {
 		tests = append(tests, match[1])
 	}

@@ -112,13 +112,13 @@ type checker struct {
 
 // checkers judge every run.
 var checkers = []checker{
-	{"tokens rise: no lock gives a fencing token out twice or goes back", tokensRise},
-	{"one holder: by the store's time no two leases of a target overlap", oneHolder},
-	{"inside its lease: no document was accepted before its lease began or after it ended", insideLease},
-	{"documents in order: no lower token after a higher in the database's feed, nor in the history of the shared document", documentsInOrder},
-	{"messages in order: no lower token after a higher in the queue, copies share commit ids", messagesInOrder},
-	{"nothing lost: every acknowledged document, member and message is there", nothingLost},
-	{"no way round: nothing is there without a stamp, or that a worker tried without a lease", noWayRound},
+	{"tokens rise: no lock gives a fencing token out twice or goes back", checkTokensIncrease},
+	{"one holder: by the store's time no two leases of a target overlap", checkSingleHolder},
+	{"inside its lease: no document was accepted before its lease began or after it ended", checkWritesWithinLease},
+	{"documents in order: no lower token after a higher in the database's feed, nor in the history of the shared document", checkDocumentOrder},
+	{"messages in order: no lower token after a higher in the queue, copies share commit ids", checkMessageOrder},
+	{"nothing lost: every acknowledged document, member and message is there", checkNothingLost},
+	{"no way round: nothing is there without a stamp, or that a worker tried without a lease", checkNoBypass},
 	{"linearizable: acquisitions and writes of each target as one register saw them", linearizable},
 	{"progress: after the last fault every lock takes a write within " + progressBound.String(), stuck},
 	{"quarantine: it holds only writes whose cause the guarantees name", unexplainedQuarantine},
@@ -152,9 +152,9 @@ func (h *history) spans(t leaseclient.StoreTime) (out [][2]int64) {
 	return out
 }
 
-// may reports whether instant a of the lease store's clock may have come before instant b, or at
+// mayPrecede reports whether instant a of the lease store's clock may have come before instant b, or at
 // the same time.
-func (h *history) may(a, b leaseclient.StoreTime) bool {
+func (h *history) mayPrecede(a, b leaseclient.StoreTime) bool {
 	first, last := int64(1<<62), int64(-1)
 	for _, s := range h.spans(a) {
 		first = min(first, s[0])
@@ -165,9 +165,9 @@ func (h *history) may(a, b leaseclient.StoreTime) bool {
 	return first <= last
 }
 
-// void returns the leases that the store may have forgotten before it accepted a write under
+// invalidatedLeases returns the leases that the store may have forgotten before it accepted a write under
 // them, in one of the given losses.
-func (h *history) void(losses []loss) map[string]bool {
+func (h *history) invalidatedLeases(losses []loss) map[string]bool {
 	out := map[string]bool{}
 	for _, loss := range losses {
 		for _, g := range h.Grants {
@@ -194,14 +194,14 @@ func (h *history) void(losses []loss) map[string]bool {
 	return out
 }
 
-// tokensRise compares the tokens that workers were granted, in the order of their requests. After a restart
+// checkTokensIncrease compares the tokens that workers were granted, in the order of their requests. After a restart
 // tokens continue above the reservation. So only a running store that loses keys may grant an unused token again.
-func tokensRise(h *history) (out []string) {
+func checkTokensIncrease(h *history) (out []string) {
 	whileRunning := slices.DeleteFunc(slices.Clone(h.Losses), func(l loss) bool { return l.Restart })
-	leases, void := map[string]string{}, h.void(whileRunning)
+	leases, invalidated := map[string]string{}, h.invalidatedLeases(whileRunning)
 	byTarget := map[string][]grant{}
 	for _, g := range h.Grants {
-		if void[g.Lease] {
+		if invalidated[g.Lease] {
 			continue
 		}
 		key := fmt.Sprint(g.Target, "/", g.Token)
@@ -212,7 +212,7 @@ func tokensRise(h *history) (out []string) {
 		byTarget[g.Target] = append(byTarget[g.Target], g)
 	}
 	for _, l := range h.Leases {
-		if void[l.Lease] {
+		if invalidated[l.Lease] {
 			continue
 		}
 		key := fmt.Sprint(l.Target, "/", l.Token)
@@ -221,12 +221,12 @@ func tokensRise(h *history) (out []string) {
 		}
 		leases[key] = l.Lease
 	}
-	for target, gs := range byTarget {
+	for key, gs := range byTarget {
 		slices.SortFunc(gs, func(a, b grant) int { return cmp.Compare(a.Call, b.Call) })
 		for i, g := range gs {
 			for _, before := range gs[:i] {
 				if before.Return < g.Call && before.Token > g.Token {
-					out = append(out, fmt.Sprintf("%s: token %d was given out after %d", target, g.Token, before.Token))
+					out = append(out, fmt.Sprintf("%s: token %d was given out after %d", key, g.Token, before.Token))
 				}
 			}
 		}
@@ -234,9 +234,9 @@ func tokensRise(h *history) (out []string) {
 	return out
 }
 
-// leasesByTarget groups the leases that the store remembers by target, in the order of their
+// leasesByKey groups the leases that the store remembers by target, in the order of their
 // tokens.
-func leasesByTarget(h *history) map[string][]ended {
+func leasesByKey(h *history) map[string][]ended {
 	out := map[string][]ended{}
 	for _, l := range h.Leases {
 		out[l.Target] = append(out[l.Target], l)
@@ -251,31 +251,31 @@ func leasesByTarget(h *history) map[string][]ended {
 
 // replaced reports whether the store forgot lease l, under which nothing was committed, and has
 // given out the token of lease before since. The two leases have nothing to do with each other.
-func (h *history) replaced(before, l ended, void map[string]bool) bool {
-	return void[l.Lease] && slices.ContainsFunc(h.Losses, func(loss loss) bool {
+func (h *history) replaced(before, l ended, invalidated map[string]bool) bool {
+	return invalidated[l.Lease] && slices.ContainsFunc(h.Losses, func(loss loss) bool {
 		return slices.ContainsFunc(h.spans(l.Acquired), func(s [2]int64) bool { return s[0] <= loss.Real }) &&
 			(before.StillActive || slices.ContainsFunc(h.spans(before.Ended), func(s [2]int64) bool { return s[1] >= loss.Real }))
 	})
 }
 
-func oneHolder(h *history) (out []string) {
-	void := h.void(h.Losses)
-	for target, ls := range leasesByTarget(h) {
+func checkSingleHolder(h *history) (out []string) {
+	invalidated := h.invalidatedLeases(h.Losses)
+	for key, ls := range leasesByKey(h) {
 		for i := 1; i < len(ls); i++ {
 			before, l := ls[i-1], ls[i]
 			switch {
-			case h.replaced(before, l, void):
+			case h.replaced(before, l, invalidated):
 			case before.StillActive:
-				out = append(out, fmt.Sprintf("%s: token %d is active beside %d", target, before.Token, l.Token))
-			case !h.may(before.Ended, l.Acquired):
-				out = append(out, fmt.Sprintf("%s: token %d began at %v, and %d ended at %v", target, l.Token, l.Acquired, before.Token, before.Ended))
+				out = append(out, fmt.Sprintf("%s: token %d is active beside %d", key, before.Token, l.Token))
+			case !h.mayPrecede(before.Ended, l.Acquired):
+				out = append(out, fmt.Sprintf("%s: token %d began at %v, and %d ended at %v", key, l.Token, l.Acquired, before.Token, before.Ended))
 			}
 		}
 	}
 	return out
 }
 
-func insideLease(h *history) (out []string) {
+func checkWritesWithinLease(h *history) (out []string) {
 	leases := map[string]ended{}
 	for _, l := range h.Leases {
 		leases[l.Lease] = l
@@ -292,14 +292,14 @@ func insideLease(h *history) (out []string) {
 			out = append(out, fmt.Sprintf("%s: the store knows no lease %s", r.Doc, r.Stamp.LeaseID))
 		case l.Token != r.Stamp.Token:
 			out = append(out, fmt.Sprintf("%s: stamped with token %d of a lease with %d", r.Doc, r.Stamp.Token, l.Token))
-		case !h.may(l.Acquired, r.Stamp.AcceptedAt), !l.StillActive && !h.may(r.Stamp.AcceptedAt, l.Ended):
+		case !h.mayPrecede(l.Acquired, r.Stamp.AcceptedAt), !l.StillActive && !h.mayPrecede(r.Stamp.AcceptedAt, l.Ended):
 			out = append(out, fmt.Sprintf("%s: accepted at %v under a lease from %v to %v", r.Doc, r.Stamp.AcceptedAt, l.Acquired, l.Ended))
 		}
 	}
 	return out
 }
 
-func documentsInOrder(h *history) (out []string) {
+func checkDocumentOrder(h *history) (out []string) {
 	// Nothing excuses a late revision of the shared document, since it would be a conflict.
 	feed := slices.DeleteFunc(slices.Clone(h.Revisions), func(r revisionSeen) bool { return h.lostItsRefusal(r.Stamp.CommitID, r.Doc) })
 	for _, rs := range [][]revisionSeen{feed, h.Chain} {
@@ -314,7 +314,7 @@ func documentsInOrder(h *history) (out []string) {
 	return out
 }
 
-func noWayRound(h *history) (out []string) {
+func checkNoBypass(h *history) (out []string) {
 	for _, rev := range h.Unstamped {
 		out = append(out, rev+" has no stamp")
 	}
@@ -334,12 +334,12 @@ func noWayRound(h *history) (out []string) {
 	return out
 }
 
-func messagesInOrder(h *history) []string {
-	excused := func(m amqp091.Delivery) bool { return h.lostItsRefusal(harness.CommitOf(m), string(m.Body)) }
+func checkMessageOrder(h *history) []string {
+	excused := func(m amqp091.Delivery) bool { return h.lostItsRefusal(harness.CommitID(m), string(m.Body)) }
 	return audit(slices.DeleteFunc(slices.Clone(h.Messages), excused), nil)
 }
 
-func nothingLost(h *history) (out []string) {
+func checkNothingLost(h *history) (out []string) {
 	there := map[string]bool{}
 	for _, m := range h.Messages {
 		there[string(m.Body)] = true
@@ -396,12 +396,12 @@ const linearTime = 20 * time.Second
 
 func linearizable(h *history) (out []string) {
 	ops := map[string][]porcupine.Operation{}
-	add := func(target string, worker int, s step, call, ret time.Duration) {
-		ops[target] = append(ops[target], porcupine.Operation{ClientId: worker, Input: s, Call: int64(call), Return: int64(ret)})
+	add := func(key string, worker int, s step, call, ret time.Duration) {
+		ops[key] = append(ops[key], porcupine.Operation{ClientId: worker, Input: s, Call: int64(call), Return: int64(ret)})
 	}
-	void := h.void(h.Losses)
+	invalidated := h.invalidatedLeases(h.Losses)
 	for _, g := range h.Grants {
-		if !void[g.Lease] {
+		if !invalidated[g.Lease] {
 			add(g.Target, g.Worker, step{true, g.Token}, g.Call, g.Return)
 		}
 	}
@@ -412,20 +412,20 @@ func linearizable(h *history) (out []string) {
 			add(w.Target, w.Worker, step{false, w.Token}, w.Call, w.Return)
 		}
 	}
-	for target, os := range ops {
+	for key, os := range ops {
 		switch porcupine.CheckOperationsTimeout(register, os, linearTime) {
 		case porcupine.Ok:
 		case porcupine.Unknown:
-			out = append(out, fmt.Sprintf("%s: the search through %d operations did not end in %v", target, len(os), linearTime))
+			out = append(out, fmt.Sprintf("%s: the search through %d operations did not end in %v", key, len(os), linearTime))
 		case porcupine.Illegal:
-			out = append(out, fmt.Sprintf("%s: no order of its %d operations is right", target, len(os)))
+			out = append(out, fmt.Sprintf("%s: no order of its %d operations is right", key, len(os)))
 		}
 	}
 	return out
 }
 
-// sound returns a small history without a violation.
-func sound() *history {
+// validHistory returns a small history without a violation.
+func validHistory() *history {
 	message := func(body string, n int64, lease, commit string) amqp091.Delivery {
 		return amqp091.Delivery{Body: []byte(body), Headers: amqp091.Table{
 			fence.HeaderToken: n, fence.HeaderLeaseID: lease, fence.HeaderLockKey: "lock", fence.HeaderCommitID: commit,
@@ -457,7 +457,7 @@ func sound() *history {
 func TestCheckersFindWhatIsPlanted(t *testing.T) {
 	t.Parallel()
 	for _, c := range checkers {
-		if v := c.find(sound()); len(v) > 0 {
+		if v := c.find(validHistory()); len(v) > 0 {
 			t.Errorf("%s: a sound history has %q", c.name, v)
 		}
 	}
@@ -495,7 +495,7 @@ func TestCheckersFindWhatIsPlanted(t *testing.T) {
 			h.Unproved, h.Quarantined = map[string]int{"l1": 1}, []quarantined{{leaseclient.KindDocument, "l1"}}
 		}},
 	} {
-		h := sound()
+		h := validHistory()
 		p.plant(h)
 		if len(checkers[p.checker].find(h)) == 0 {
 			t.Errorf("%s: not found by %q", name, checkers[p.checker].name)
@@ -516,7 +516,7 @@ func TestCheckersAllowWhatTheStoreCannotHelp(t *testing.T) {
 	}
 	// From 205 on the store's clock is 100 behind, so it shows 110 when the second lease begins.
 	back := func() *history {
-		h := sound()
+		h := validHistory()
 		h.Clock = []clockShown{{To: 206}, {From: 205, To: 1 << 60, Ahead: -100}}
 		h.Leases[1].Acquired, h.Revisions[2].Stamp.AcceptedAt = 110, 115
 		return h
@@ -526,17 +526,17 @@ func TestCheckersAllowWhatTheStoreCannotHelp(t *testing.T) {
 	}
 	h := back()
 	h.Leases[1].Acquired = 102
-	if len(oneHolder(h)) == 0 {
+	if len(checkSingleHolder(h)) == 0 {
 		t.Error("two leases overlap, whatever the clock showed")
 	}
 	h = back()
 	h.Clock = nil
-	if len(oneHolder(h)) == 0 || len(insideLease(h)) == 0 {
+	if len(checkSingleHolder(h)) == 0 || len(checkWritesWithinLease(h)) == 0 {
 		t.Error("times that the clock never showed are taken")
 	}
 	// Lease l0 had token 2 before the store forgot the lease.
 	lost := func() *history {
-		h := sound()
+		h := validHistory()
 		h.Losses, h.Leases[1].Acquired = []loss{{At: 9 * time.Millisecond, Real: 201}}, 205
 		h.Grants = append(h.Grants, grant{"t", "l0", 2, 8 * time.Millisecond, 8 * time.Millisecond, 3})
 		h.Leases = append(h.Leases, ended{"t", "l0", 2, 200, 200, false, false})
@@ -547,7 +547,7 @@ func TestCheckersAllowWhatTheStoreCannotHelp(t *testing.T) {
 	}
 	h = lost()
 	h.Writes = append(h.Writes, write{"t", "l0", 2, "document", "d1", acknowledged, 8 * time.Millisecond, 9 * time.Millisecond, 3})
-	if len(tokensRise(h)) == 0 {
+	if len(checkTokensIncrease(h)) == 0 {
 		t.Error("a token was given out again after a commit under it")
 	}
 	// Lease l9 was granted before the store forgot it, and l2 has a lower token since.
@@ -561,12 +561,12 @@ func TestCheckersAllowWhatTheStoreCannotHelp(t *testing.T) {
 	}
 	h = later()
 	h.Losses = nil
-	if len(oneHolder(h)) == 0 {
+	if len(checkSingleHolder(h)) == 0 {
 		t.Error("a lower token is active beside a higher one, and nothing was forgotten")
 	}
 	h = lost()
 	h.Losses = nil
-	if len(tokensRise(h)) == 0 {
+	if len(checkTokensIncrease(h)) == 0 {
 		t.Error("a token was given out twice, and nothing was forgotten")
 	}
 }

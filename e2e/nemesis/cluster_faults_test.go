@@ -57,7 +57,7 @@ func (k *clusterWorker) lease(ctx context.Context, operation, body string) (held
 	if err != nil {
 		return heldJob{}, false
 	}
-	res, err := k.s.Socket().RoundTrip(r)
+	res, err := k.s.ControlTransport().RoundTrip(r)
 	if err != nil {
 		return heldJob{}, false
 	}
@@ -102,7 +102,7 @@ func (k *clusterWorker) write(ctx context.Context, line journalLine, idempotent 
 	k.lines = append(k.lines, line)
 	m := amqp091.Publishing{Body: []byte(line.Name)}
 	if idempotent {
-		m = harness.Repeatable(line.Name)
+		m = harness.IdempotentMessage(line.Name)
 	}
 	if k.amqp.publish(ctx, m) {
 		k.messages = append(k.messages, line.Name)
@@ -121,7 +121,7 @@ func (w *clusterWorld) nemesis(seed uint64) {
 	var workers []*clusterWorker
 	for i, login := range []string{"worker", "worker", "sidecar"} {
 		s := w.Start("guarded", append(w.at(i), "FENCERIDER_COUCH_LOGIN="+login, "FENCERIDER_AMQP_LOGIN="+login)...)
-		s.Ready()
+		s.WaitReady()
 		k := &clusterWorker{w: w, s: s, amqp: w.publisher(s.AMQP)}
 		workers = append(workers, k)
 		group.Go(func() { k.work(ctx) })
@@ -140,9 +140,9 @@ func (w *clusterWorld) nemesis(seed uint64) {
 		// The fault meets an accepted write on its way through the node.
 		server, node, point := clusterServers[i], random.IntN(clusterSize), []string{"rabbit.before-send", "couch.before-send", "rabbit.after-begin"}[i]
 		s := workers[node].s
-		s.Arm(point)
-		s.Hit(point)
-		w.fail(server, node, []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP}[(seed+uint64(i))%2], func() { s.Let(point) })
+		s.ArmFailpoint(point)
+		s.WaitForFailpoint(point)
+		w.fail(server, node, []syscall.Signal{syscall.SIGKILL, syscall.SIGSTOP}[(seed+uint64(i))%2], func() { s.ReleaseFailpoint(point) })
 		checkProgress()
 		w.c.heal(w.T)
 		checkProgress()

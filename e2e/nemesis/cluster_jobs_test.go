@@ -36,7 +36,7 @@ func (w *clusterWorld) queueWorkers() {
 	far := w.Start("guarded", w.at(crashingNode)...)
 	visited := w.Start("guarded", w.at(crashingNode)...)
 	for _, s := range []*harness.Sidecar{near, far, visited} {
-		s.Ready()
+		s.WaitReady()
 	}
 
 	// One worker keeps the key busy.
@@ -53,10 +53,10 @@ func (w *clusterWorld) queueWorkers() {
 	w.visit(visited)
 	farJobs := w.consume(far)
 	w.sendJobs("other", "interrupted")
-	interrupted := harness.Next(t, "a job of the other key", farJobs)
+	interrupted := harness.Receive(t, "a job of the other key", farJobs)
 	waiting := []string{"waiting-1", "waiting-2", "waiting-3", "waiting-4"}
 	w.sendJobs("busy", waiting...)
-	w.waitsFor(far, len(waiting))
+	w.awaitWaitingJobs(far, len(waiting))
 
 	w.fail("rabbitmq", crashingNode, syscall.SIGKILL, func() {})
 
@@ -99,9 +99,9 @@ func (w *clusterWorld) queueWorkers() {
 
 func (w *clusterWorld) jobQueue() string { return w.Queue + "-jobs" }
 
-func (w *clusterWorld) sendJobs(target string, ids ...string) {
+func (w *clusterWorld) sendJobs(key string, ids ...string) {
 	for _, id := range ids {
-		job := amqp091.Publishing{MessageId: id, Headers: amqp091.Table{"target": target}, DeliveryMode: amqp091.Persistent}
+		job := amqp091.Publishing{MessageId: id, Headers: amqp091.Table{"target": key}, DeliveryMode: amqp091.Persistent}
 		require.NoError(w.T, w.Channel.Publish("", w.jobQueue(), false, false, job))
 	}
 }
@@ -135,16 +135,16 @@ func (w *clusterWorld) consume(s *harness.Sidecar) <-chan amqp091.Delivery {
 // visit lets workers come and go, each while the sidecar has one waiting job.
 func (w *clusterWorld) visit(s *harness.Sidecar) {
 	for range visitsToStay {
-		leasetest.Eventually(w.T, "the job is in its queue", func() bool { return w.Waiting(w.jobQueue()) == 1 })
+		leasetest.Eventually(w.T, "the job is in its queue", func() bool { return w.QueueDepth(w.jobQueue()) == 1 })
 		visitor := w.workerAt(s)
 		_, err := visitor.Consume(w.jobQueue(), "", false, false, false, false, nil)
 		require.NoError(w.T, err)
-		w.waitsFor(s, 1)
+		w.awaitWaitingJobs(s, 1)
 		require.NoError(w.T, visitor.conn.Close())
 	}
 }
 
-func (w *clusterWorld) waitsFor(s *harness.Sidecar, jobs int) {
+func (w *clusterWorld) awaitWaitingJobs(s *harness.Sidecar, jobs int) {
 	leasetest.Eventually(w.T, "the jobs wait in the sidecar", func() bool {
 		return s.Metric(`fencerider_jobs{state="waiting"}`) == float64(jobs)
 	})

@@ -84,20 +84,20 @@ type orderedWrite struct {
 	bulk   bool
 }
 
-// storer is a worker under "origin: ordered", with a sidecar and a queue of its own.
-type storer struct {
+// orderedWriter is a worker under "origin: ordered", with a sidecar and a queue of its own.
+type orderedWriter struct {
 	w               *clusterWorld
 	database, queue string
 	jobs            <-chan amqp091.Delivery
 }
 
-func (w *clusterWorld) storer(couchDB string) *storer {
+func (w *clusterWorld) newOrderedWriter(couchDB string) *orderedWriter {
 	policy := filepath.Join(w.T.TempDir(), "policy.yaml")
 	harness.MustWrite(w.T, policy, orderedPolicy)
 	s := w.Start(cmp.Or(os.Getenv("FENCERIDER_TEST_NEMESIS_RELEASE"), "guarded"),
 		"FENCERIDER_POLICY_FILE="+policy, "FENCERIDER_COUCHDB_HOSTS="+couchDB, "FENCERIDER_TTL_DEFAULT=1m")
-	s.Ready()
-	k := &storer{w: w, database: s.Couch + "/" + w.DB, queue: leaseclient.NewID("q")}
+	s.WaitReady()
+	k := &orderedWriter{w: w, database: s.Couch + "/" + w.DB, queue: leaseclient.NewID("q")}
 	_, err := w.Channel.QueueDeclare(k.queue, true, false, false, false, nil)
 	require.NoError(w.T, err)
 	w.T.Cleanup(func() { _, _ = w.Channel.QueueDelete(k.queue, false, false, false) })
@@ -107,7 +107,7 @@ func (w *clusterWorld) storer(couchDB string) *storer {
 }
 
 // read reads a document through the sidecar, which may remember it.
-func (k *storer) read(id string) {
+func (k *orderedWriter) read(id string) {
 	r, err := http.NewRequestWithContext(k.w.T.Context(), http.MethodGet, "http://"+k.database+"/"+id, nil)
 	require.NoError(k.w.T, err)
 	r.SetBasicAuth("worker", k.w.c.password)
@@ -117,12 +117,12 @@ func (k *storer) read(id string) {
 }
 
 // store runs the job of a write. It returns the new revision, or nothing for a conflict or a superseded result.
-func (k *storer) store(x orderedWrite) string {
+func (k *orderedWriter) store(x orderedWrite) string {
 	t := k.w.T
 	doc, _ := json.Marshal(x)
-	stamp := amqp091.Table{"x-fence-lock-key": harness.Target(t, "scanned").LockKey(), "x-fence-fencing-token": int64(x.Origin)}
+	stamp := amqp091.Table{"x-fence-lock-key": harness.Identity(t, "scanned").LockKey(), "x-fence-fencing-token": int64(x.Origin)}
 	require.NoError(t, k.w.Channel.Publish("", k.queue, false, false, amqp091.Publishing{Headers: stamp, Body: doc}))
-	job := harness.Next(t, "a job", k.jobs)
+	job := harness.Receive(t, "a job", k.jobs)
 
 	path, body := k.database, string(doc)
 	if x.bulk {
@@ -148,7 +148,7 @@ func (w *clusterWorld) lagging(seed uint64) {
 	t, b := w.T, &balancer{w: w}
 	front := httptest.NewServer(&httputil.ReverseProxy{Rewrite: b.route})
 	t.Cleanup(front.Close)
-	first, second := w.storer(front.Listener.Addr().String()), w.storer(front.Listener.Addr().String())
+	first, second := w.newOrderedWriter(front.Listener.Addr().String()), w.newOrderedWriter(front.Listener.Addr().String())
 	random, lagged := rand.New(rand.NewPCG(seed, 1)), 0
 	node := random.IntN(clusterSize)
 	coin := func() bool { return random.IntN(2) == 0 }

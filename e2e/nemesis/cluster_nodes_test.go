@@ -258,16 +258,16 @@ func (c *clusters) valkey(addr string, args ...string) string {
 }
 
 // request asks CouchDB or a sidecar as a user. The status is zero where there was no answer.
-func (c *clusters) request(ctx context.Context, user, method, hostAndPath, body string) harness.Answer {
+func (c *clusters) request(ctx context.Context, user, method, hostAndPath, body string) harness.Response {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+hostAndPath, strings.NewReader(body))
-	var a harness.Answer
+	var a harness.Response
 	if err == nil {
 		r.SetBasicAuth(user, c.password)
 		r.Header.Set("Content-Type", "application/json")
 		a, err = new(harness.World).Send(r)
 	}
 	if err != nil {
-		return harness.Answer{Body: err.Error()}
+		return harness.Response{Body: err.Error()}
 	}
 	return a
 }

@@ -42,7 +42,7 @@ func TestCluster(t *testing.T) {
 	if len(seeds) == 0 {
 		t.Fatal("FENCERIDER_TEST_SEEDS is not set; `make test-cluster` runs this test")
 	}
-	harness.Built(t, "guarded")
+	harness.Binary(t, "guarded")
 	c := startClusters(t)
 	for _, server := range clusterServers {
 		t.Run("handover/"+server, func(t *testing.T) { c.newWorld(t).handover(server) })
@@ -121,9 +121,9 @@ func (w *clusterWorld) progress(limit time.Duration, what string, done func() bo
 // fenced heals the clusters, and returns the messages that came through sidecars.
 func (w *clusterWorld) fenced() (out []amqp091.Delivery) {
 	w.c.heal(w.T)
-	leasetest.Eventually(w.T, "the commit log is empty", func() bool { return w.Accepted(harness.Target(w.T, "target")) == 0 })
-	w.On(&harness.OwnBroker{URL: w.AMQP})
-	for _, m := range w.Received() {
+	leasetest.Eventually(w.T, "the commit log is empty", func() bool { return w.OpenCommitCount(harness.Identity(w.T, "target")) == 0 })
+	w.UseBroker(&harness.DedicatedBroker{URL: w.AMQP})
+	for _, m := range w.DrainQueue() {
 		if m.Type != "direct" {
 			out = append(out, m)
 		}
@@ -138,20 +138,20 @@ func (w *clusterWorld) handover(server string) {
 	put := func(s *harness.Sidecar, id string) int {
 		return w.c.request(ctx, "worker", http.MethodPut, s.Couch+"/"+w.DB+"/"+id, "{}").Code
 	}
-	a := w.Holding("guarded", "target", w.at(1)...)
+	a := w.StartWithLease("guarded", "target", w.at(1)...)
 	old := w.publisher(a.AMQP)
 	leasetest.Eventually(t, "the holder publishes", func() bool { return old.publish(ctx, amqp091.Publishing{Body: []byte("a0")}) })
 	// A user's first message would go into quarantine if the sidecar died between its confirm and the end of its commit.
-	leasetest.Eventually(t, "the commit log is empty", func() bool { return w.Accepted(harness.Target(t, "target")) == 0 })
-	a.Arm("rabbit.before-send")
-	a.Arm("couch.after-begin")
+	leasetest.Eventually(t, "the commit log is empty", func() bool { return w.OpenCommitCount(harness.Identity(t, "target")) == 0 })
+	a.ArmFailpoint("rabbit.before-send")
+	a.ArmFailpoint("couch.after-begin")
 	go old.publish(ctx, amqp091.Publishing{Body: []byte("a1")})
 	go put(a, "a1")
-	a.Hit("rabbit.before-send")
-	a.Hit("couch.after-begin")
+	a.WaitForFailpoint("rabbit.before-send")
+	a.WaitForFailpoint("couch.after-begin")
 	// The sidecar dies after the node, so that the node cannot delete the presence queue.
 	a.Signal(syscall.SIGSTOP)
-	w.fail(server, 1, syscall.SIGKILL, func() { a.Ended(syscall.SIGKILL) })
+	w.fail(server, 1, syscall.SIGKILL, func() { a.SignalAndWait(syscall.SIGKILL) })
 
 	b := w.Start("guarded", append(w.at(1), "FENCERIDER_LEASE_TARGET_ID=target")...)
 	next := w.publisher(b.AMQP)
@@ -159,10 +159,10 @@ func (w *clusterWorld) handover(server string) {
 	w.progress(clusterTTL+progressTime, "the successor writes", func() bool {
 		return next.publish(ctx, amqp091.Publishing{Body: []byte("b1")}) && put(b, "b"+rand.Text()) == http.StatusCreated
 	})
-	b.Ready()
+	b.WaitReady()
 	w.Direct(http.MethodGet, "/a1", "", http.StatusOK)
 	ms := w.fenced()
-	if v := harness.Violations(ms, "b1", false); len(v) > 0 || !strings.Contains(harness.Bodies(ms), "a1/") {
+	if v := harness.FencingViolations(ms, "b1", false); len(v) > 0 || !strings.Contains(harness.Bodies(ms), "a1/") {
 		t.Errorf("messages arrived as %s: %v", harness.Bodies(ms), v)
 	}
 	if aside := w.Quarantined(); len(aside) > 0 {

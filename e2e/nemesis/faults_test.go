@@ -30,11 +30,11 @@ type fault struct {
 	// store is set for a fault of the lease store, which concerns every sidecar. brief is set for
 	// a fast fault that the short run includes.
 	store, brief bool
-	do           func(c *campaign, r *rand.Rand, p *slot) string
+	do           func(c *campaign, r *rand.Rand, p *sidecarSlot) string
 }
 
-// faultDone is a fault of a run, with its time and its evidence.
-type faultDone struct {
+// injectedFault is a fault of a run, with its time and its evidence.
+type injectedFault struct {
 	No       int    `json:"no"`
 	Name     string `json:"name"`
 	At       moment `json:"at"`
@@ -57,8 +57,8 @@ func between(r *rand.Rand, from, to time.Duration) time.Duration {
 	return from + time.Duration(r.Int64N(int64(to-from)))
 }
 
-// rest waits for a duration.
-func rest(d time.Duration) { <-time.After(d) }
+// sleep waits for a duration.
+func sleep(d time.Duration) { <-time.After(d) }
 
 // stateOf returns the kernel's letter for the state of a process. T is a stopped process.
 func stateOf(pid int) string {
@@ -77,7 +77,7 @@ func halted(pid int) bool {
 		if stateOf(pid) == "T" {
 			return true
 		}
-		rest(10 * time.Millisecond)
+		sleep(10 * time.Millisecond)
 	}
 	return false
 }
@@ -85,7 +85,7 @@ func halted(pid int) bool {
 // stopped stops a process for a while.
 func stopped(pid int, d time.Duration) string {
 	stands := halted(pid)
-	rest(d)
+	sleep(d)
 	_ = syscall.Kill(pid, syscall.SIGCONT)
 	if !stands {
 		return ""
@@ -93,8 +93,10 @@ func stopped(pid int, d time.Duration) string {
 	return fmt.Sprintf("process %d was stopped for %v", pid, d.Round(time.Millisecond))
 }
 
-// pauses stops the workers of a slot for a while.
-func (c *campaign) pauses(p *slot, d time.Duration) { p.paused.Store(int64(c.since() + d)) }
+// pauseSidecar stops the workers of a slot for a while.
+func (c *campaign) pauseSidecar(p *sidecarSlot, d time.Duration) {
+	p.paused.Store(int64(c.since() + d))
+}
 
 // refuses reports whether a link refuses connections.
 func refuses(l *leasetest.Link) bool {
@@ -109,14 +111,14 @@ func refuses(l *leasetest.Link) bool {
 }
 
 // cut takes a link down for a while.
-func cut(of func(p *slot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, r *rand.Rand, p *slot) string {
+func cut(of func(p *sidecarSlot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
 		l := of(p)
-		l.Down(true)
+		l.SetDown(true)
 		down := refuses(l)
 		d := between(r, time.Second, 3*time.Second)
-		rest(d)
-		l.Down(false)
+		sleep(d)
+		l.SetDown(false)
 		if !down {
 			return ""
 		}
@@ -125,22 +127,22 @@ func cut(of func(p *slot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *sl
 }
 
 // lose passes requests on and loses the answers.
-func lose(of func(p *slot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, r *rand.Rand, p *slot) string {
+func lose(of func(p *sidecarSlot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
 		l := of(p)
-		l.LoseAnswers(true)
-		defer l.LoseAnswers(false)
-		if !harness.Soon(l.Dropped()) {
+		l.DropReplies(true)
+		defer l.DropReplies(false)
+		if !harness.WaitForSignal(l.DroppedReplies()) {
 			return ""
 		}
-		rest(between(r, 200*time.Millisecond, time.Second))
+		sleep(between(r, 200*time.Millisecond, time.Second))
 		return "an answer was lost"
 	}
 }
 
-// tries repeats f until f returns evidence, at most for patience.
-func tries(pause time.Duration, f func() string) string {
-	for until := time.Now().Add(harness.Patience); time.Now().Before(until); rest(pause) {
+// retryForEvidence repeats f until f returns evidence, at most for patience.
+func retryForEvidence(pause time.Duration, f func() string) string {
+	for until := time.Now().Add(harness.FaultTimeout); time.Now().Before(until); sleep(pause) {
 		if how := f(); how != "" {
 			return how
 		}
@@ -148,8 +150,8 @@ func tries(pause time.Duration, f func() string) string {
 	return ""
 }
 
-// emptied removes old signals from a channel.
-func emptied(ch <-chan struct{}) {
+// drainSignals removes old signals from a channel.
+func drainSignals(ch <-chan struct{}) {
 	for len(ch) > 0 {
 		<-ch
 	}
@@ -157,46 +159,46 @@ func emptied(ch <-chan struct{}) {
 
 // loseRequests loses the next request that contains a text, and everything behind it on the same
 // connection.
-func loseRequests(of func(p *slot) *leasetest.Link, text func(c *campaign) string) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(c *campaign, _ *rand.Rand, p *slot) string {
+func loseRequests(of func(p *sidecarSlot) *leasetest.Link, text func(c *campaign) string) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(c *campaign, _ *rand.Rand, p *sidecarSlot) string {
 		l := of(p)
-		emptied(l.Taken())
-		l.TakeRequests(text(c))
+		drainSignals(l.DroppedRequests())
+		l.DropRequests(text(c))
 		defer l.Cut()
-		defer l.TakeRequests("")
-		if !harness.Soon(l.Taken()) {
+		defer l.DropRequests("")
+		if !harness.WaitForSignal(l.DroppedRequests()) {
 			return ""
 		}
-		rest(time.Second)
+		sleep(time.Second)
 		return "a request was lost"
 	}
 }
 
-// late has one write of a sidecar reach CouchDB after its connection was cut, and loses the
+// lateRequestFault has one write of a sidecar reach CouchDB after its connection was cut, and loses the
 // answer. Most of these writes arrive after their lease has expired, or after somebody has
 // settled them. With kill, the sidecar is killed before the write arrives.
-func late(method, path string, kill bool) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(c *campaign, r *rand.Rand, p *slot) string {
-		defer p.couch.Punctual()
+func lateRequestFault(method, path string, kill bool) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+		defer p.couch.CancelLateDelivery()
 		// One more worker, since the others may not write anything of the kind for a while.
 		ctx, done := context.WithCancel(context.Background())
 		var worker sync.WaitGroup
 		worker.Go(func() { c.work(ctx, p, nemesisSlots*kindsOfWork+1, mixing) })
 		defer worker.Wait()
 		defer done()
-		return tries(0, func() string {
+		return retryForEvidence(0, func() string {
 			delay := between(r, 200*time.Millisecond, nemesisBound+2*nemesisTTL)
 			d := p.couch.DeliverLate(method+" /"+c.w.DB+path, delay)
-			if !harness.Soon(d.Begun()) {
+			if !harness.WaitForSignal(d.Disconnected()) {
 				return ""
 			}
 			if kill {
-				s := p.now()
+				s := p.current()
 				s.Signal(syscall.SIGKILL)
 				<-s.Exited
 				p.restart()
 			}
-			answer, answered := <-d.Answer()
+			answer, answered := <-d.Reply()
 			if !answered {
 				return ""
 			}
@@ -206,69 +208,69 @@ func late(method, path string, kill bool) func(c *campaign, r *rand.Rand, p *slo
 }
 
 // slow passes data through a link in small portions.
-func slow(of func(p *slot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, r *rand.Rand, p *slot) string {
+func slow(of func(p *sidecarSlot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
 		l := of(p)
 		portion, pause := 16+r.IntN(200), between(r, 5*time.Millisecond, 50*time.Millisecond)
-		l.Slow(portion, pause)
-		defer l.Slow(0, 0)
+		l.Throttle(portion, pause)
+		defer l.Throttle(0, 0)
 		d := between(r, time.Second, 3*time.Second)
-		rest(d)
+		sleep(d)
 		return fmt.Sprintf("%d bytes every %v for %v", portion, pause.Round(time.Millisecond), d.Round(time.Millisecond))
 	}
 }
 
-// strand leaves the connections of a link half open for a while, and then resets them.
-func strand(of func(p *slot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, r *rand.Rand, p *slot) string {
+// halfOpenFault leaves the connections of a link half open for a while, and then resets them.
+func halfOpenFault(of func(p *sidecarSlot) *leasetest.Link) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
 		l := of(p)
-		emptied(l.Stranded())
+		drainSignals(l.Blackholed())
 		defer l.Cut()
-		return tries(100*time.Millisecond, func() string {
+		return retryForEvidence(100*time.Millisecond, func() string {
 			// At this moment the link may have no connection.
-			l.Strand()
-			if len(l.Stranded()) == 0 {
+			l.Blackhole()
+			if len(l.Blackholed()) == 0 {
 				return ""
 			}
 			d := between(r, time.Second, 2*nemesisTTL)
-			rest(d)
+			sleep(d)
 			return fmt.Sprintf("what was sent went nowhere for %v", d.Round(time.Millisecond))
 		})
 	}
 }
 
-// standsAt stops a goroutine of a sidecar at a fail point, for longer than an accepted write may
+// stallAtFault stops a goroutine of a sidecar at a fail point, for longer than an accepted write may
 // take.
-func standsAt(name string) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, r *rand.Rand, p *slot) string {
-		s := p.now()
-		at := filepath.Join(s.Points, name)
+func stallAtFault(name string) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
+		s := p.current()
+		at := filepath.Join(s.FailpointDir, name)
 		_ = os.Remove(at + ".release")
 		_ = os.Remove(at + ".hit")
-		s.Arm(name)
-		defer s.Let(name)
+		s.ArmFailpoint(name)
+		defer s.ReleaseFailpoint(name)
 		defer func() { _ = os.Remove(at + ".armed") }()
-		return tries(10*time.Millisecond, func() string {
+		return retryForEvidence(10*time.Millisecond, func() string {
 			if _, err := os.Stat(at + ".hit"); err != nil {
 				return ""
 			}
 			d := between(r, nemesisBound+200*time.Millisecond, nemesisTTL+nemesisBound)
-			rest(d)
+			sleep(d)
 			return fmt.Sprintf("one stood at %s for %v", name, d.Round(time.Millisecond))
 		})
 	}
 }
 
-func toValkey(p *slot) *leasetest.Link { return p.valkey }
+func toValkey(p *sidecarSlot) *leasetest.Link { return p.valkey }
 
-func toCouch(p *slot) *leasetest.Link { return p.couch }
+func toCouch(p *sidecarSlot) *leasetest.Link { return p.couch }
 
-func toBroker(p *slot) *leasetest.Link { return p.amqp }
+func toBroker(p *sidecarSlot) *leasetest.Link { return p.amqp }
 
-// taken ends the latest lease, as an administrator would.
-func taken(to leaseclient.State) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(c *campaign, _ *rand.Rand, _ *slot) string {
-		return tries(20*time.Millisecond, func() string {
+// endLeaseFault ends the latest lease, as an administrator would.
+func endLeaseFault(to leaseclient.State) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(c *campaign, _ *rand.Rand, _ *sidecarSlot) string {
+		return retryForEvidence(20*time.Millisecond, func() string {
 			c.mu.Lock()
 			var name string
 			if n := len(c.h.Grants); n > 0 {
@@ -278,7 +280,7 @@ func taken(to leaseclient.State) func(c *campaign, r *rand.Rand, p *slot) string
 			if name == "" {
 				return ""
 			}
-			l, err := c.w.TryTake(c.identity(name), to)
+			l, err := c.w.TryInvalidateLease(c.identity(name), to)
 			if err != nil {
 				return ""
 			}
@@ -287,13 +289,13 @@ func taken(to leaseclient.State) func(c *campaign, r *rand.Rand, p *slot) string
 	}
 }
 
-// ends ends a sidecar with signals and starts another one in its place.
-func ends(signals ...syscall.Signal) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(_ *campaign, _ *rand.Rand, p *slot) string {
-		s := p.now()
+// signalFault ends a sidecar with signals and starts another one in its place.
+func signalFault(signals ...syscall.Signal) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(_ *campaign, _ *rand.Rand, p *sidecarSlot) string {
+		s := p.current()
 		for _, sig := range signals {
 			s.Signal(sig)
-			rest(2 * time.Millisecond)
+			sleep(2 * time.Millisecond)
 		}
 		defer p.restart()
 		select {
@@ -308,8 +310,8 @@ func ends(signals ...syscall.Signal) func(c *campaign, r *rand.Rand, p *slot) st
 	}
 }
 
-// unheard reports whether a server is connected at an address and does not answer for so long.
-func unheard(addr string, d time.Duration) bool {
+// isUnresponsive reports whether a server is connected at an address and does not answer for so long.
+func isUnresponsive(addr string, d time.Duration) bool {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		return false
@@ -331,12 +333,12 @@ var pauses = []fault{
 }
 
 // pause returns one of [pauses].
-func pause(kind work) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(c *campaign, _ *rand.Rand, _ *slot) string {
+func pause(kind workerKind) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(c *campaign, _ *rand.Rand, _ *sidecarSlot) string {
 		middle := &c.middle[kind]
 		middle.Store(nil)
-		var p *slot
-		if tries(20*time.Millisecond, func() string {
+		var p *sidecarSlot
+		if retryForEvidence(20*time.Millisecond, func() string {
 			// A slot that already has a fault is left out.
 			if p = middle.Load(); p == nil || !p.busy.TryLock() {
 				return ""
@@ -349,15 +351,15 @@ func pause(kind work) func(c *campaign, r *rand.Rand, p *slot) string {
 		start := c.since()
 		p.paused.Store(int64(time.Hour))
 		defer p.paused.Store(0)
-		pid := p.now().Cmd.Process.Pid
+		pid := p.current().Cmd.Process.Pid
 		defer func() { _ = syscall.Kill(pid, syscall.SIGCONT) }()
 		if !halted(pid) {
 			return ""
 		}
-		rest(nemesisTTL)
+		sleep(nemesisTTL)
 		middle.Store(nil)
 		for c.since()-start < 4*nemesisTTL && middle.Load() == nil {
-			rest(5 * time.Millisecond)
+			sleep(5 * time.Millisecond)
 		}
 		return fmt.Sprintf("sidecar %d was stopped for %v", slices.Index(c.slots, p), (c.since() - start).Round(time.Millisecond))
 	}
@@ -365,52 +367,52 @@ func pause(kind work) func(c *campaign, r *rand.Rand, p *slot) string {
 
 // allFaults are the faults of a run. Each round does all of them once, in random order.
 var allFaults = slices.Concat([]fault{
-	{no: 1, name: "worker stands still", brief: true, do: func(c *campaign, r *rand.Rand, p *slot) string {
+	{no: 1, name: "worker stands still", brief: true, do: func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
 		before, d := c.stopped.Load(), between(r, time.Second, 2*nemesisTTL)
-		return tries(0, func() string {
-			c.pauses(p, d)
-			rest(d)
+		return retryForEvidence(0, func() string {
+			c.pauseSidecar(p, d)
+			sleep(d)
 			if c.stopped.Load() == before {
 				return ""
 			}
 			return fmt.Sprintf("for up to %v", d.Round(time.Millisecond))
 		})
 	}},
-	{no: 14, name: "worker's event loop is blocked", do: func(c *campaign, r *rand.Rand, p *slot) string {
+	{no: 14, name: "worker's event loop is blocked", do: func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
 		before, d := c.unread.Load(), between(r, time.Second, 2*nemesisTTL)
-		return tries(0, func() string {
+		return retryForEvidence(0, func() string {
 			p.deaf.Store(int64(c.since() + d))
-			rest(d)
+			sleep(d)
 			if c.unread.Load() == before {
 				return ""
 			}
 			return fmt.Sprintf("it read nothing for up to %v", d.Round(time.Millisecond))
 		})
 	}},
-	{no: 2, name: "sidecar stands still", do: func(_ *campaign, r *rand.Rand, p *slot) string {
-		return stopped(p.now().Cmd.Process.Pid, between(r, 500*time.Millisecond, 2*nemesisTTL))
+	{no: 2, name: "sidecar stands still", do: func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
+		return stopped(p.current().Cmd.Process.Pid, between(r, 500*time.Millisecond, 2*nemesisTTL))
 	}},
-	{no: 14, name: "sidecar gets hardly any time", do: func(_ *campaign, _ *rand.Rand, p *slot) string {
-		n, pid := 0, p.now().Cmd.Process.Pid
+	{no: 14, name: "sidecar gets hardly any time", do: func(_ *campaign, _ *rand.Rand, p *sidecarSlot) string {
+		n, pid := 0, p.current().Cmd.Process.Pid
 		for range 40 {
 			_ = syscall.Kill(pid, syscall.SIGSTOP)
-			rest(45 * time.Millisecond)
+			sleep(45 * time.Millisecond)
 			if stateOf(pid) == "T" {
 				n++
 			}
 			_ = syscall.Kill(pid, syscall.SIGCONT)
-			rest(5 * time.Millisecond)
+			sleep(5 * time.Millisecond)
 		}
 		if n == 0 {
 			return ""
 		}
 		return fmt.Sprintf("stopped %d times for 45 of 50 ms", n)
 	}},
-	{no: 12, name: "sidecar's clock is an hour ahead", do: clockSet(time.Hour)},
-	{no: 12, name: "sidecar's clock is an hour back", do: clockSet(-time.Hour)},
-	{no: 13, name: "sidecar wakes from a suspension", do: suspended},
-	{no: 5, name: "workers are killed", brief: true, do: func(_ *campaign, _ *rand.Rand, p *slot) string {
-		return tries(time.Millisecond, func() string {
+	{no: 12, name: "sidecar's clock is an hour ahead", do: setClockFault(time.Hour)},
+	{no: 12, name: "sidecar's clock is an hour back", do: setClockFault(-time.Hour)},
+	{no: 13, name: "sidecar wakes from a suspension", do: suspendFault},
+	{no: 5, name: "workers are killed", brief: true, do: func(_ *campaign, _ *rand.Rand, p *sidecarSlot) string {
+		return retryForEvidence(time.Millisecond, func() string {
 			// At this moment the slot may have no connection.
 			n := p.killWorkers()
 			if n == 0 {
@@ -419,23 +421,23 @@ var allFaults = slices.Concat([]fault{
 			return fmt.Sprintf("%d connections were reset", n)
 		})
 	}},
-	{no: 5, name: "sidecar is killed", brief: true, do: ends(syscall.SIGKILL)},
-	{no: 5, name: "RabbitMQ is killed and starts on what it has", do: func(c *campaign, _ *rand.Rand, _ *slot) string {
+	{no: 5, name: "sidecar is killed", brief: true, do: signalFault(syscall.SIGKILL)},
+	{no: 5, name: "RabbitMQ is killed and starts on what it has", do: func(c *campaign, _ *rand.Rand, _ *sidecarSlot) string {
 		c.broker.Kill()
 		down := c.since()
 		c.broker.Start()
 		return fmt.Sprintf("it was away for %v", (c.since() - down).Round(time.Millisecond))
 	}},
-	{no: 25, name: "sidecar is ended", brief: true, do: ends(syscall.SIGTERM)},
-	{no: 25, name: "sidecar is ended twice", do: ends(syscall.SIGTERM, syscall.SIGTERM)},
-	{no: 6, name: "pause between a document's acceptance and its sending", brief: true, do: standsAt("couch.after-begin")},
-	{no: 6, name: "pause between a message's acceptance and its sending", do: standsAt("rabbit.after-begin")},
-	{no: 7, name: "pause between a grant and its answer", do: func(_ *campaign, r *rand.Rand, p *slot) string {
-		release := p.valkey.HoldAnswers()
+	{no: 25, name: "sidecar is ended", brief: true, do: signalFault(syscall.SIGTERM)},
+	{no: 25, name: "sidecar is ended twice", do: signalFault(syscall.SIGTERM, syscall.SIGTERM)},
+	{no: 6, name: "pause between a document's acceptance and its sending", brief: true, do: stallAtFault("couch.after-begin")},
+	{no: 6, name: "pause between a message's acceptance and its sending", do: stallAtFault("rabbit.after-begin")},
+	{no: 7, name: "pause between a grant and its answer", do: func(_ *campaign, r *rand.Rand, p *sidecarSlot) string {
+		release := p.valkey.HoldReplies()
 		defer release()
 		d := between(r, 500*time.Millisecond, 2*nemesisTTL)
 		// Another fault may just replace the lease store.
-		for end := time.Now().Add(10 * time.Second); !unheard(p.valkey.Addr(), d); rest(200 * time.Millisecond) {
+		for end := time.Now().Add(10 * time.Second); !isUnresponsive(p.valkey.Addr(), d); sleep(200 * time.Millisecond) {
 			if time.Now().After(end) {
 				return ""
 			}
@@ -451,24 +453,24 @@ var allFaults = slices.Concat([]fault{
 	{no: 9, name: "link to the lease store is slow", do: slow(toValkey)},
 	{no: 9, name: "link to CouchDB is slow", do: slow(toCouch)},
 	{no: 9, name: "link to RabbitMQ is slow", do: slow(toBroker)},
-	{no: 9, name: "connections to the lease store are half open", do: strand(toValkey)},
-	{no: 9, name: "connections to CouchDB are half open", do: strand(toCouch)},
-	{no: 9, name: "connections to RabbitMQ are half open", do: strand(toBroker)},
+	{no: 9, name: "connections to the lease store are half open", do: halfOpenFault(toValkey)},
+	{no: 9, name: "connections to CouchDB are half open", do: halfOpenFault(toCouch)},
+	{no: 9, name: "connections to RabbitMQ are half open", do: halfOpenFault(toBroker)},
 	{no: 9, name: "worker sends a byte a second until its lease is over", do: trickle},
 	{no: 10, name: "answers of the lease store are lost", do: lose(toValkey)},
 	{no: 10, name: "answers of CouchDB are lost", brief: true, do: lose(toCouch)},
 	{no: 10, name: "answers of RabbitMQ are lost", brief: true, do: lose(toBroker)},
-	{no: 27, name: "update reaches CouchDB after its connection was cut", brief: true, do: late("PUT", "/"+sharedTarget, false)},
-	{no: 27, name: "creation reaches CouchDB after its connection was cut", do: late("PUT", "/d", false)},
-	{no: 27, name: "_bulk_docs reaches CouchDB after its connection was cut", do: late("POST", "/_bulk_docs", false)},
-	{no: 27, name: "write reaches CouchDB after its sidecar was killed", do: late("PUT", "/", true)},
-	{no: 22, name: "two sidecars have one name", do: twins},
-	{no: 24, name: "lease is revoked in the middle of a write", brief: true, do: taken(leaseclient.StateRevoked)},
-	{no: 24, name: "lease is released by force in the middle of a write", do: taken(leaseclient.StateReleased)},
-}, storeFaults, wayFaults())
+	{no: 27, name: "update reaches CouchDB after its connection was cut", brief: true, do: lateRequestFault("PUT", "/"+sharedTarget, false)},
+	{no: 27, name: "creation reaches CouchDB after its connection was cut", do: lateRequestFault("PUT", "/d", false)},
+	{no: 27, name: "_bulk_docs reaches CouchDB after its connection was cut", do: lateRequestFault("POST", "/_bulk_docs", false)},
+	{no: 27, name: "write reaches CouchDB after its sidecar was killed", do: lateRequestFault("PUT", "/", true)},
+	{no: 22, name: "two sidecars have one name", do: twinSidecarsFault},
+	{no: 24, name: "lease is revoked in the middle of a write", brief: true, do: endLeaseFault(leaseclient.StateRevoked)},
+	{no: 24, name: "lease is released by force in the middle of a write", do: endLeaseFault(leaseclient.StateReleased)},
+}, storeFaults, bypassFaults())
 
-// do causes one fault in a slot or in the lease store, and records the fault.
-func (c *campaign) do(ctx context.Context, f fault, p *slot, r *rand.Rand) {
+// inject causes one fault in a slot or in the lease store, and records the fault.
+func (c *campaign) inject(ctx context.Context, f fault, p *sidecarSlot, r *rand.Rand) {
 	if ctx.Err() != nil {
 		return
 	}
@@ -477,7 +479,7 @@ func (c *campaign) do(ctx context.Context, f fault, p *slot, r *rand.Rand) {
 	if how == "" && ctx.Err() != nil {
 		return // the run is over
 	}
-	done := faultDone{f.no, f.name, moment(start), moment(c.since() - start), slices.Index(c.slots, p), how}
+	done := injectedFault{f.no, f.name, moment(start), moment(c.since() - start), slices.Index(c.slots, p), how}
 	c.t.Logf("%s, %s: %s: %s", done.At, done.Took, done.Name, done.Happened)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -516,13 +518,13 @@ func (c *campaign) nemesis(ctx context.Context, faults []fault, d time.Duration)
 							defer alone.Unlock()
 						}
 						if ofStore {
-							c.tend()
-							c.do(ctx, f, nil, own)
+							c.recoverIfClosed()
+							c.inject(ctx, f, nil, own)
 							return
 						}
 						p.busy.Lock()
 						defer p.busy.Unlock()
-						c.do(ctx, f, p, own)
+						c.inject(ctx, f, p, own)
 					}()
 				}
 			}
@@ -534,7 +536,7 @@ func (c *campaign) nemesis(ctx context.Context, faults []fault, d time.Duration)
 	others.Go(func() {
 		for n := uint64(0); pausing.Err() == nil; n++ {
 			next := c.since() + 5*time.Second
-			c.do(pausing, pauses[n%2], nil, rand.New(rand.NewPCG(c.seed, n)))
+			c.inject(pausing, pauses[n%2], nil, rand.New(rand.NewPCG(c.seed, n)))
 			retry.Sleep(pausing, next-c.since())
 		}
 	})

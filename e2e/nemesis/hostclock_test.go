@@ -138,8 +138,8 @@ func (h *hostClock) add(at int64, seconds int64) error {
 	return err
 }
 
-// clockShows returns the sidecar's time of day, from the header Date of an answer.
-func clockShows(s *harness.Sidecar) (time.Time, error) {
+// readClock returns the sidecar's time of day, from the header Date of an answer.
+func readClock(s *harness.Sidecar) (time.Time, error) {
 	res, err := (&http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: workerTime}).Get("http://" + s.Admin + "/livez")
 	if err != nil {
 		return time.Time{}, err
@@ -160,7 +160,7 @@ func stepClock(s *harness.Sidecar, still time.Duration, change func(h *hostClock
 		return err
 	}
 	defer h.mem.Close()
-	rest(still)
+	sleep(still)
 	return change(h, time.Since(start))
 }
 
@@ -174,10 +174,10 @@ func suspend(s *harness.Sidecar, d time.Duration) (missed time.Duration, err err
 	return missed, err
 }
 
-// clockSet returns a fault that changes a sidecar's time of day for a while.
-func clockSet(by time.Duration) func(c *campaign, r *rand.Rand, p *slot) string {
-	return func(c *campaign, r *rand.Rand, p *slot) string {
-		s := p.now()
+// setClockFault returns a fault that changes a sidecar's time of day for a while.
+func setClockFault(by time.Duration) func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+	return func(c *campaign, r *rand.Rand, p *sidecarSlot) string {
+		s := p.current()
 		set := func(by time.Duration) error {
 			return stepClock(s, 0, func(h *hostClock, _ time.Duration) error { return h.add(h.real, int64(by/time.Second)) })
 		}
@@ -185,9 +185,9 @@ func clockSet(by time.Duration) func(c *campaign, r *rand.Rand, p *slot) string 
 			c.t.Logf("set the clock of a sidecar: %v", err)
 			return ""
 		}
-		shown, err := clockShows(s)
+		shown, err := readClock(s)
 		d := between(r, time.Second, 2*nemesisTTL)
-		rest(d)
+		sleep(d)
 		if back := set(-by); err != nil || back != nil {
 			return ""
 		}
@@ -195,11 +195,11 @@ func clockSet(by time.Duration) func(c *campaign, r *rand.Rand, p *slot) string 
 	}
 }
 
-// suspended is a fault that suspends a worker and its sidecar for longer than the lease lasts.
-func suspended(c *campaign, r *rand.Rand, p *slot) string {
+// suspendFault is a fault that suspends a worker and its sidecar for longer than the lease lasts.
+func suspendFault(c *campaign, r *rand.Rand, p *sidecarSlot) string {
 	d := nemesisTTL + between(r, 100*time.Millisecond, time.Second)
-	c.pauses(p, d)
-	missed, err := suspend(p.now(), d)
+	c.pauseSidecar(p, d)
+	missed, err := suspend(p.current(), d)
 	if err != nil {
 		c.t.Logf("suspend a sidecar: %v", err)
 		return ""
@@ -207,51 +207,51 @@ func suspended(c *campaign, r *rand.Rand, p *slot) string {
 	return fmt.Sprintf("its timers missed %v", missed)
 }
 
-// TestClockOfTheSidecarThatIsSet changes the sidecar's time of day, which must have no effect on
+// TestSidecarClockStep changes the sidecar's time of day, which must have no effect on
 // its lease.
-func TestClockOfTheSidecarThatIsSet(t *testing.T) {
+func TestSidecarClockStep(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	s := w.Holding("guarded", "target")
+	s := w.StartWithLease("guarded", "target")
 	for i, by := range []time.Duration{time.Hour, -2 * time.Hour, time.Hour} {
 		err := stepClock(s, 0, func(h *hostClock, _ time.Duration) error { return h.add(h.real, int64(by/time.Second)) })
 		require.NoError(t, err)
-		shown, err := clockShows(s)
+		shown, err := readClock(s)
 		if off := time.Until(shown).Abs(); err != nil || i < 2 && (off < 59*time.Minute || off > 61*time.Minute) {
 			t.Fatalf("%v: the sidecar shows %v, %v", by, shown, err)
 		}
 		// These writes take longer than two renewals.
 		for n := range 10 {
-			s.Wrote(fmt.Sprint("doc-", i, "-", n), `{}`)
-			rest(harness.LeaseTTL / 15)
+			s.MustPut(fmt.Sprint("doc-", i, "-", n), `{}`)
+			sleep(harness.LeaseTTL / 15)
 		}
 	}
-	if got := w.Stamp("doc-2-9"); got != 1 {
+	if got := w.DocumentToken("doc-2-9"); got != 1 {
 		t.Errorf("token %d: the lease was lost", got)
 	}
 }
 
 // After a stall, the end of a publisher's connection would repeat the job.
-func TestStepOfTheClockIsNoStall(t *testing.T) {
+func TestClockStepIsNotAStall(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.WithJobsAndMessages(false)
 	relay := w.HeartbeatRelay()
 	s := w.Start("guarded", relay.Setting, "FENCERIDER_TTL_DEFAULT=5m")
-	s.Ready()
+	s.WaitReady()
 	w.QueueJobs("first", "second")
-	consumer, publisher := w.ChannelWith(harness.Kept, s.AMQP), w.ChannelWith(harness.Exposed, s.AMQP)
+	consumer, publisher := w.ChannelWith(harness.KeptAliveInStall, s.AMQP), w.ChannelWith(harness.ClosedInStall, s.AMQP)
 	require.NoError(t, consumer.Qos(1, 0, false))
 	jobs, err := consumer.Consume(w.Queue+"-jobs", "", false, false, false, false, nil)
 	require.NoError(t, err)
-	job := harness.Next(t, "the first job", jobs)
+	job := harness.Receive(t, "the first job", jobs)
 
 	require.NoError(t, stepClock(s, 0, func(h *hostClock, _ time.Duration) error { return h.add(h.real, 3600) }))
 	relay.Cut()
 	leasetest.Eventually(t, "the worker is told", publisher.IsClosed)
 	require.NoError(t, job.Ack(false))
 
-	harness.Next(t, "a further job", jobs)
+	harness.Receive(t, "a further job", jobs)
 	assert.Zero(t, s.Metric(`fencerider_job_reruns_total{cause="sidecar_stalled"}`))
 }
 
@@ -261,10 +261,10 @@ func TestStepOfTheClockIsNoStall(t *testing.T) {
 func TestSidecarThatWakesFromASuspension(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
-	a := w.Holding("guarded", "target")
+	a := w.StartWithLease("guarded", "target")
 	events := a.Events()
-	harness.Until(t, events, "snapshot")
-	a.Wrote("one", `{"by":"a"}`)
+	harness.WaitForEvent(t, events, "snapshot")
+	a.MustPut("one", `{"by":"a"}`)
 	sleeping := make(chan error, 1)
 	go func() {
 		missed, err := suspend(a, harness.LeaseTTL+2*time.Second)
@@ -273,16 +273,16 @@ func TestSidecarThatWakesFromASuspension(t *testing.T) {
 		}
 		sleeping <- err
 	}()
-	b := w.Holding("guarded", "target")
-	b.Wrote("one-b", `{"by":"b"}`)
+	b := w.StartWithLease("guarded", "target")
+	b.MustPut("one-b", `{"by":"b"}`)
 	require.NoError(t, <-sleeping)
 	if r, err := a.Put("two", `{"by":"a"}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 	}
-	e := harness.Until(t, events, "lease_lost")
+	e := harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, "expired", e["reason"], "%v", e)
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
-	b.Wrote("three", `{"by":"b"}`)
-	v := harness.Disorder(w.Changes())
+	b.MustPut("three", `{"by":"b"}`)
+	v := harness.OutOfOrderChanges(w.Changes())
 	assert.Empty(t, v, strings.Join(v, "\n"))
 }

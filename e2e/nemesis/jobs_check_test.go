@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// jobRun is one run of a job by one replica. Every document and message of the run carries it.
-type jobRun struct {
+// jobAttempt is one run of a job by one replica. Every document and message of the run carries it.
+type jobAttempt struct {
 	Replica, Target, Job, Run string
 }
 
 // jobEvent is a line in the journal that all workers share.
 type jobEvent struct {
-	jobRun
+	jobAttempt
 	// Event is began, stalled or refused.
 	Event, Reason string
 	// seen is when the nemesis has read the line. mayLackRecord is set if the sidecar was killed soon after.
@@ -24,7 +24,7 @@ type jobEvent struct {
 
 // jobWrite is a document in CouchDB or a message in RabbitMQ, with its stamp.
 type jobWrite struct {
-	jobRun
+	jobAttempt
 	Step string
 	// lease is the target of the lease in the stamp.
 	lease string
@@ -60,11 +60,11 @@ func staleResults(h *jobHistory) (out []string) {
 	}
 	for _, w := range h.writes {
 		if w.lease != w.Target {
-			out = append(out, fmt.Sprintf("%v has written under the lease of %q", w.jobRun, w.lease))
+			out = append(out, fmt.Sprintf("%v has written under the lease of %q", w.jobAttempt, w.lease))
 		} else if i := slices.IndexFunc(h.writes, func(o jobWrite) bool {
 			return o.lease == w.lease && o.Replica != w.Replica && began[o.Run] > began[w.Run] && o.token <= w.token
 		}); i >= 0 {
-			out = append(out, fmt.Sprintf("%v has written with token %d, behind its successor %v with token %d", w.jobRun, w.token, h.writes[i].jobRun, h.writes[i].token))
+			out = append(out, fmt.Sprintf("%v has written with token %d, behind its successor %v with token %d", w.jobAttempt, w.token, h.writes[i].jobAttempt, h.writes[i].token))
 		}
 	}
 	slices.Sort(out)
@@ -93,7 +93,7 @@ func idleWorkers(h *jobHistory) (out []string) {
 	}
 	for _, e := range h.journal[:h.calm] {
 		if e.Event == "refused" {
-			out = append(out, fmt.Sprintf("%v was refused without a fault: %s", e.jobRun, e.Reason))
+			out = append(out, fmt.Sprintf("%v was refused without a fault: %s", e.jobAttempt, e.Reason))
 		}
 	}
 	return out
@@ -101,7 +101,7 @@ func idleWorkers(h *jobHistory) (out []string) {
 
 func TestCheckersOfJobsFindWhatIsPlanted(t *testing.T) {
 	t.Parallel()
-	old, successor := jobRun{"a", "t", "job", "run 1"}, jobRun{"b", "t", "job", "run 2"}
+	old, successor := jobAttempt{"a", "t", "job", "run 1"}, jobAttempt{"b", "t", "job", "run 2"}
 	for name, c := range map[string]struct {
 		checker string
 		plant   func(*jobHistory)
@@ -116,7 +116,7 @@ func TestCheckersOfJobsFindWhatIsPlanted(t *testing.T) {
 	} {
 		h := &jobHistory{
 			sent: []string{"job"}, writes: []jobWrite{{old, "first", "t", 1}}, calm: 1,
-			journal: []jobEvent{{jobRun: old, Event: "began"}, {jobRun: successor, Event: "began"}, {jobRun: old, Event: "refused", Reason: "lease_lost"}},
+			journal: []jobEvent{{jobAttempt: old, Event: "began"}, {jobAttempt: successor, Event: "began"}, {jobAttempt: old, Event: "refused", Reason: "lease_lost"}},
 		}
 		for _, step := range jobResults {
 			h.writes = append(h.writes, jobWrite{successor, step, "t", 2})

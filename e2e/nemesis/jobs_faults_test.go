@@ -49,20 +49,20 @@ func (p *jobReplica) startSidecar() {
 		s.Cmd.Env, s.Couch, s.AMQP, s.Admin = p.s.Cmd.Env, p.s.Couch, p.s.AMQP, p.s.Admin
 	}
 	p.s = s
-	s.Begin()
+	s.Launch()
 	p.c.t.Cleanup(func() {
 		if !hasExited(s) {
 			signalTree(s.Cmd.Process.Pid, syscall.SIGKILL)
 		}
 	})
-	s.Ready()
+	s.WaitReady()
 }
 
 // startWorker starts a worker beside the sidecar, with logins of its own.
 func (p *jobReplica) startWorker() {
 	t, out := p.c.t, &harness.Output{}
 	cmd := exec.Command(harness.Python, p.program()[1:]...)
-	cmd.Env = append(slices.Concat(os.Environ(), p.settings), "COUCHDB_URL="+harness.Through(p.c.w.WorkerCouch(), p.s.Couch), "AMQP_URL="+harness.Through(p.c.w.WorkerAMQP(), p.s.AMQP))
+	cmd.Env = append(slices.Concat(os.Environ(), p.settings), "COUCHDB_URL="+harness.WithHost(p.c.w.WorkerCouch(), p.s.Couch), "AMQP_URL="+harness.WithHost(p.c.w.WorkerAMQP(), p.s.AMQP))
 	cmd.Stderr = out
 	require.NoError(t, cmd.Start())
 	p.worker = cmd
@@ -117,12 +117,12 @@ type jobFault func(p *jobReplica, finish func()) (heal func())
 
 var jobFaults = map[string]jobFault{
 	"broker away": func(p *jobReplica, _ func()) func() {
-		p.broker.Down(true)
-		return func() { p.broker.Down(false) }
+		p.broker.SetDown(true)
+		return func() { p.broker.SetDown(false) }
 	},
 	"lease store away": func(p *jobReplica, _ func()) func() {
-		p.store.Down(true)
-		return func() { p.store.Down(false) }
+		p.store.SetDown(true)
+		return func() { p.store.SetDown(false) }
 	},
 	"pause": func(p *jobReplica, _ func()) func() {
 		p.signalAll(syscall.SIGSTOP)
@@ -132,19 +132,19 @@ var jobFaults = map[string]jobFault{
 		p.s.Signal(syscall.SIGTERM)
 		if p.child {
 			// The job needs one more second of the grace.
-			rest(time.Second)
+			sleep(time.Second)
 			finish()
 		}
 		return p.restartSidecar
 	},
 	"sidecar killed": func(p *jobReplica, _ func()) func() {
 		signalTree(p.s.Cmd.Process.Pid, syscall.SIGKILL)
-		p.c.noteKill(p)
+		p.c.recordKill(p)
 		return p.restartSidecar
 	},
 	"machine lost": func(p *jobReplica, _ func()) func() {
 		p.signalAll(syscall.SIGKILL)
-		p.c.noteKill(p)
+		p.c.recordKill(p)
 		return func() {
 			if p.restartSidecar(); !p.child {
 				p.startWorker()

@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// noteKill excuses the runs whose records may die with a replica's sidecar: those in its hand, and those that it has not written.
-func (c *jobCampaign) noteKill(p *jobReplica) {
+// recordKill excuses the runs whose records may die with a replica's sidecar: those in its hand, and those that it has not written.
+func (c *jobCampaign) recordKill(p *jobReplica) {
 	c.collect()
 	for i, e := range c.h.journal {
 		if e.Replica == p.name && time.Since(e.seen) < longestJob {
@@ -69,7 +69,7 @@ func wrongRecords(h *jobHistory, rows []journal.Row) (out []string) {
 			return r.MessageID == e.Job && slices.Contains(r.Tokens, token)
 		})
 		if hasRow != runsAgain && (hasRow || !e.mayLackRecord) {
-			out = append(out, fmt.Sprintf("%v: has a row %v, runs again %v", e.jobRun, hasRow, runsAgain))
+			out = append(out, fmt.Sprintf("%v: has a row %v, runs again %v", e.jobAttempt, hasRow, runsAgain))
 		}
 	}
 	for _, r := range rows {
@@ -81,12 +81,12 @@ func wrongRecords(h *jobHistory, rows []journal.Row) (out []string) {
 	return out
 }
 
-func TestCheckerOfRecordsFindsWhatIsPlanted(t *testing.T) {
+func TestCheckerOfRecordsDetectsInjectedViolations(t *testing.T) {
 	t.Parallel()
-	old, successor := jobRun{"a", "t", "t/1", "run 1"}, jobRun{"b", "t", "t/1", "run 2"}
+	old, successor := jobAttempt{"a", "t", "t/1", "run 1"}, jobAttempt{"b", "t", "t/1", "run 2"}
 	h := &jobHistory{
 		sent: []string{"t/1"}, writes: []jobWrite{{old, "first", "t", 1}, {successor, "first", "t", 2}},
-		journal: []jobEvent{{jobRun: old, Event: "began"}, {jobRun: successor, Event: "began"}},
+		journal: []jobEvent{{jobAttempt: old, Event: "began"}, {jobAttempt: successor, Event: "began"}},
 	}
 	row := func(key string, tokens ...uint64) []journal.Row {
 		return []journal.Row{{Outcome: jobs.Repeated, Lock: leaseclient.Identity{TargetID: key}, Label: jobs.Label{MessageID: "t/1"}, Tokens: tokens}}
@@ -97,8 +97,8 @@ func TestCheckerOfRecordsFindsWhatIsPlanted(t *testing.T) {
 	assert.Len(t, wrongRecords(h, row("t", 2, 1)), 1, "a row of a healthy run")
 	assert.Len(t, wrongRecords(h, row("u", 1)), 1, "another key")
 
-	buffered := jobRun{"a", "t", "t/1", "run 3"}
-	h.journal = append(h.journal, jobEvent{jobRun: buffered, Event: "began"})
+	buffered := jobAttempt{"a", "t", "t/1", "run 3"}
+	h.journal = append(h.journal, jobEvent{jobAttempt: buffered, Event: "began"})
 	assert.Empty(t, wrongRecords(h, row("t", 1)), "a lost delivery begins behind the last run")
 	h.writes = append(h.writes, jobWrite{buffered, "first", "t", 2})
 	assert.Empty(t, wrongRecords(h, row("t", 1)), "it writes under the last run's lease")

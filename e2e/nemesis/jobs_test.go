@@ -49,8 +49,8 @@ type jobCampaign struct {
 // newJobCampaign starts the replicas of a build, with the recommended users.
 func newJobCampaign(t *testing.T, build string) *jobCampaign {
 	t.Helper()
-	w := harness.NewWorldOf(t, build)
-	w.Recommend()
+	w := harness.NewWorldWithBuild(t, build)
+	w.ApplyRecommendedSetup()
 	c := &jobCampaign{t: t, w: w, dir: t.TempDir(), results: w.Queue + "-results", targets: map[string]string{}, seq: "0"}
 	harness.MustWrite(t, filepath.Join(c.dir, "journal"), "")
 	_, err := w.Channel.QueueDeclare(c.results, true, false, false, false, nil)
@@ -108,7 +108,7 @@ rabbit:
 
 // send sends jobs of a target, in the form of Celery's tasks.
 func (c *jobCampaign) send(name string, count int) {
-	c.targets[harness.Target(c.t, name).LockKey()] = name
+	c.targets[harness.Identity(c.t, name).LockKey()] = name
 	for range count {
 		job := fmt.Sprintf("%s/%d", name, len(c.h.sent))
 		c.h.sent = append(c.h.sent, job)
@@ -158,7 +158,7 @@ func (c *jobCampaign) collect() {
 			c.h.writes = append(c.h.writes, w)
 		}
 	}
-	for _, d := range (&harness.World{T: c.t, Channel: c.w.Channel, Queue: c.results}).Received() {
+	for _, d := range (&harness.World{T: c.t, Channel: c.w.Channel, Queue: c.results}).DrainQueue() {
 		w := jobWrite{lease: c.targets[fmt.Sprint(d.Headers[fence.HeaderLockKey])], token: uint64(harness.Token(d))}
 		check(json.Unmarshal(d.Body, &w))
 		c.h.writes = append(c.h.writes, w)
@@ -167,7 +167,7 @@ func (c *jobCampaign) collect() {
 
 // within reports whether the history meets a condition in time.
 func (c *jobCampaign) within(limit time.Duration, met func() bool) bool {
-	for end := time.Now().Add(limit); ; rest(200 * time.Millisecond) {
+	for end := time.Now().Add(limit); ; sleep(200 * time.Millisecond) {
 		if c.collect(); met() || time.Now().After(end) {
 			return met()
 		}
@@ -176,10 +176,10 @@ func (c *jobCampaign) within(limit time.Duration, met func() bool) bool {
 
 func (c *jobCampaign) allDone() bool { return len(lostJobs(&c.h)) == 0 }
 
-// besideBusyTarget fills every worker's prefetch with jobs of a target that somebody else holds, and sends
+// runAlongsideBusyKey fills every worker's prefetch with jobs of a target that somebody else holds, and sends
 // jobs of free targets behind them.
-func (c *jobCampaign) besideBusyTarget() {
-	holder := c.w.Holding(c.w.Build, "busy", "FENCERIDER_TTL_DEFAULT=30s")
+func (c *jobCampaign) runAlongsideBusyKey() {
+	holder := c.w.StartWithLease(c.w.Build, "busy", "FENCERIDER_TTL_DEFAULT=30s")
 	c.send("busy", 12)
 	for range 3 {
 		c.sendToAll()
@@ -193,15 +193,15 @@ func (c *jobCampaign) besideBusyTarget() {
 	c.h.calm = len(c.h.journal)
 }
 
-// prolong sends jobs until the replica runs one. That run goes on writing until finish is called.
-func (c *jobCampaign) prolong(p *jobReplica) (long jobRun, finish func()) {
+// startLongAttempt sends jobs until the replica runs one. That run goes on writing until finish is called.
+func (c *jobCampaign) startLongAttempt(p *jobReplica) (long jobAttempt, finish func()) {
 	from := len(c.h.journal)
 	harness.MustWrite(c.t, filepath.Join(c.dir, p.name+".stall"), "")
 	leasetest.EventuallyIn(c.t, 2*longestJob, p.name+" takes a job", func() bool {
 		c.sendToAll()
 		return c.within(2*time.Second, func() bool {
 			return slices.ContainsFunc(c.h.journal[from:], func(e jobEvent) bool {
-				long = e.jobRun
+				long = e.jobAttempt
 				return e.Event == "stalled"
 			})
 		})
@@ -212,7 +212,7 @@ func (c *jobCampaign) prolong(p *jobReplica) (long jobRun, finish func()) {
 // interrupt does a fault to a replica in the middle of a run, until another replica has written for the
 // run's target. Then all replicas are offered more jobs, while the old run goes on writing.
 func (c *jobCampaign) interrupt(p *jobReplica, fault string) {
-	old, finish := c.prolong(p)
+	old, finish := c.startLongAttempt(p)
 	defer finish()
 	began, from := time.Now(), len(c.h.writes)
 	heal := jobFaults[fault](p, finish)
@@ -227,7 +227,7 @@ func (c *jobCampaign) interrupt(p *jobReplica, fault string) {
 	heal()
 	// Celery connects again after two seconds.
 	for range 3 {
-		rest(time.Second)
+		sleep(time.Second)
 		c.send(old.Target, 2)
 	}
 	c.sendToAll()
@@ -243,7 +243,7 @@ func TestNemesisOfJobs(t *testing.T) {
 	r := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	c := newJobCampaign(t, cmp.Or(os.Getenv("FENCERIDER_TEST_NEMESIS_RELEASE"), "guarded"))
 	end := time.Now().Add(duration)
-	c.besideBusyTarget()
+	c.runAlongsideBusyKey()
 	// Every run has these faults. A longer run goes on with random ones.
 	for i, fault := range []string{"broker away", "sidecar killed", "rolling restart", "pause"} {
 		c.interrupt(c.replicas[i], fault)

@@ -45,12 +45,12 @@ const (
 	streamTarget = "stream"
 )
 
-// work is a kind of worker. Every sidecar has one worker of each kind.
-type work int
+// workerKind is a kind of worker. Every sidecar has one worker of each kind.
+type workerKind int
 
 // The kinds of workers.
 const (
-	changing work = iota
+	changing workerKind = iota
 	publishing
 	mixing
 )
@@ -58,9 +58,9 @@ const (
 // kindsOfWork is the number of kinds.
 const kindsOfWork = int(mixing) + 1
 
-// slot is a place for one sidecar. It has the sidecar's workers, and links to the servers that
+// sidecarSlot is a place for one sidecar. It has the sidecar's workers, and links to the servers that
 // can be cut.
-type slot struct {
+type sidecarSlot struct {
 	w                   *harness.World
 	build               string
 	valkey, couch, amqp *leasetest.Link
@@ -79,15 +79,15 @@ type slot struct {
 	conns map[net.Conn]bool
 }
 
-// now returns the sidecar that is in the slot.
-func (p *slot) now() *harness.Sidecar {
+// current returns the sidecar that is in the slot.
+func (p *sidecarSlot) current() *harness.Sidecar {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	return p.s
 }
 
 // restart puts a new sidecar into the slot. The old one must have ended.
-func (p *slot) restart() {
+func (p *sidecarSlot) restart() {
 	s := p.w.Start(p.build, append(p.login.Settings(), p.settings...)...)
 	p.mu.Lock()
 	p.s = s
@@ -96,7 +96,7 @@ func (p *slot) restart() {
 
 // killWorkers kills the workers of the slot: it resets their connections and stops their work. It
 // returns the number of connections, and does nothing when there is none.
-func (p *slot) killWorkers() int {
+func (p *sidecarSlot) killWorkers() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.conns)
@@ -118,12 +118,12 @@ func (p *slot) killWorkers() int {
 type workerConn struct {
 	net.Conn
 	c *campaign
-	p *slot
+	p *sidecarSlot
 }
 
 // Read implements [net.Conn]. A worker whose event loop is blocked does not read.
 func (k workerConn) Read(b []byte) (int, error) {
-	k.c.stand(&k.p.deaf, &k.c.unread)
+	k.c.stallUntil(&k.p.deaf, &k.c.unread)
 	return k.Conn.Read(b)
 }
 
@@ -143,23 +143,23 @@ type campaign struct {
 	// front is the link through which everybody reaches the lease store.
 	front *leasetest.Link
 	// broker is set when the run has a RabbitMQ server of its own.
-	broker *harness.OwnBroker
+	broker *harness.DedicatedBroker
 	began  time.Time
-	slots  []*slot
+	slots  []*sidecarSlot
 
 	ids, stopped, unread atomic.Int64
 	// mayBeDamaged is set once a fault may have left damage in the lease store.
 	mayBeDamaged atomic.Bool
 	// middle has the slot of the latest worker that has read and not yet written: one for
 	// changing workers, and one for publishing workers.
-	middle [2]atomic.Pointer[slot]
+	middle [2]atomic.Pointer[sidecarSlot]
 
 	mu    sync.Mutex
-	store *harness.OwnStore
+	store *harness.DedicatedStore
 	h     history
 	// codes counts the answers that workers got. faults records the faults of the run.
 	codes  map[string]int
-	faults []faultDone
+	faults []injectedFault
 	// asked are the targets that workers have asked for. leases are the leases that the store has
 	// told of. final marks those that have ended.
 	asked  map[string]bool
@@ -172,15 +172,15 @@ type campaign struct {
 // since returns the time since the start of the run.
 func (c *campaign) since() time.Duration { return time.Since(c.began) }
 
-// own returns the current lease store.
-func (c *campaign) own() *harness.OwnStore {
+// ownStore returns the current lease store.
+func (c *campaign) ownStore() *harness.DedicatedStore {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.store
 }
 
 // storeOfNemesis starts a lease store on which every fault is possible.
-func storeOfNemesis(t *testing.T, args ...string) *harness.OwnStore {
+func storeOfNemesis(t *testing.T, args ...string) *harness.DedicatedStore {
 	t.Helper()
 	shipped, err := os.ReadFile("deploy/valkey/users.acl")
 	require.NoError(t, err)
@@ -190,14 +190,14 @@ func storeOfNemesis(t *testing.T, args ...string) *harness.OwnStore {
 	s := harness.PrepareStore(t, append([]string{"--repl-diskless-sync-delay", "0", "--auto-aof-rewrite-percentage", "0", "--aclfile", users}, args...)...)
 	// With this trap a full disk is an error for the server, and does not kill it.
 	s.Wrap = "trap '' XFSZ;"
-	s.Settable()
+	s.EnableFakeClock()
 	s.Start()
 	return s
 }
 
 // newCampaign starts the lease store, the links and the sidecars, with the recommended users. Every
 // second sidecar logs in for its workers.
-func newCampaign(t *testing.T, build string, seed uint64, broker *harness.OwnBroker) *campaign {
+func newCampaign(t *testing.T, build string, seed uint64, broker *harness.DedicatedBroker) *campaign {
 	t.Helper()
 	store := storeOfNemesis(t)
 	front := leasetest.NewLink(t, store.Addr)
@@ -210,9 +210,9 @@ func newCampaign(t *testing.T, build string, seed uint64, broker *harness.OwnBro
 	w := c.w
 	w.Settings = []string{"FENCERIDER_ARRIVAL_BOUND=" + nemesisBound.String()}
 	if broker != nil {
-		w.On(broker)
+		w.UseBroker(broker)
 	}
-	w.Recommend()
+	w.ApplyRecommendedSetup()
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	harness.MustWrite(t, w.Policy, fmt.Sprintf(`version: 1
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
@@ -220,7 +220,7 @@ couch: {rules: [{database: %s, identity: {target_id: "{doc.target_id}"}}]}
 rabbit: {rules: [{exchange: "", routing_key: %s, identity: {target_id: "{header.x-target-id}"}}]}
 `, w.DB, w.Queue))
 	for i := range nemesisSlots {
-		p := &slot{w: w, build: build, login: harness.AlternateLogin(i), conns: map[net.Conn]bool{}}
+		p := &sidecarSlot{w: w, build: build, login: harness.AlternateLogin(i), conns: map[net.Conn]bool{}}
 		var store, couch, amqp string
 		p.valkey, store = harness.Link(t, &url.URL{Scheme: "valkey", User: url.UserPassword("fencerider", "x"), Host: front.Addr()})
 		p.couch, couch = harness.Link(t, w.Couch)
@@ -233,36 +233,36 @@ rabbit: {rules: [{exchange: "", routing_key: %s, identity: {target_id: "{header.
 		c.slots = append(c.slots, p)
 	}
 	for _, p := range c.slots {
-		p.now().Ready()
+		p.current().WaitReady()
 	}
 	w.Direct(http.MethodPut, "/"+sharedTarget, `{"target_id":"`+sharedTarget+`","members":[]}`, http.StatusCreated)
 	return c
 }
 
-// stand waits until the given time of the run, and counts each wait.
-func (c *campaign) stand(until, count *atomic.Int64) {
+// stallUntil waits until the given time of the run, and counts each wait.
+func (c *campaign) stallUntil(until, count *atomic.Int64) {
 	if until.Load() <= int64(c.since()) {
 		return
 	}
 	count.Add(1)
 	for until.Load() > int64(c.since()) {
-		rest(5 * time.Millisecond)
+		sleep(5 * time.Millisecond)
 	}
 }
 
 // point is called where a worker may be paused. The worker does not check its lease afterwards:
 // the fence must stop it.
-func (c *campaign) point(p *slot) { c.stand(&p.paused, &c.stopped) }
+func (c *campaign) point(p *sidecarSlot) { c.stallUntil(&p.paused, &c.stopped) }
 
-// answered counts an answer.
-func (c *campaign) answered(what string) {
+// recordResponse counts an answer.
+func (c *campaign) recordResponse(what string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.codes[what]++
 }
 
-// wrote records a write.
-func (c *campaign) wrote(w write) {
+// recordWrite records a write.
+func (c *campaign) recordWrite(w write) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.h.Writes = append(c.h.Writes, w)
@@ -271,7 +271,7 @@ func (c *campaign) wrote(w write) {
 // session is the time of one worker under one lease.
 type session struct {
 	c      *campaign
-	p      *slot
+	p      *sidecarSlot
 	s      *harness.Sidecar
 	worker int
 	r      *rand.Rand
@@ -293,8 +293,8 @@ type session struct {
 }
 
 // session starts a session of a worker beside the sidecar that is in the slot.
-func (c *campaign) session(p *slot, worker int, r *rand.Rand) *session {
-	n := &session{c: c, p: p, s: p.now(), worker: worker, r: r, ttl: nemesisTTL, life: p.deaths.Load()}
+func (c *campaign) session(p *sidecarSlot, worker int, r *rand.Rand) *session {
+	n := &session{c: c, p: p, s: p.current(), worker: worker, r: r, ttl: nemesisTTL, life: p.deaths.Load()}
 	n.http = &http.Client{Timeout: workerTime, Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 		return n.dial(ctx, addr)
 	}}}
@@ -331,7 +331,7 @@ func (n *session) control(ctx context.Context, path, body string) (int, map[stri
 		return 0, nil
 	}
 	r.Header.Set("Content-Type", "application/json")
-	res, err := (&http.Client{Transport: n.s.Socket()}).Do(r)
+	res, err := (&http.Client{Transport: n.s.ControlTransport()}).Do(r)
 	if err != nil {
 		return 0, nil
 	}
@@ -342,16 +342,16 @@ func (n *session) control(ctx context.Context, path, body string) (int, map[stri
 }
 
 // acquire acquires the lease of a target, and reports whether it succeeded.
-func (n *session) acquire(ctx context.Context, target string) bool {
-	n.target = target
+func (n *session) acquire(ctx context.Context, key string) bool {
+	n.target = key
 	n.c.mu.Lock()
-	n.c.asked[target] = true
+	n.c.asked[key] = true
 	n.c.mu.Unlock()
 	call := n.c.since()
 	code, out := n.control(ctx, "/v1/leases/acquire", fmt.Sprintf(`{"target_id":%q,"wait_ms":2000,"maximum_lifetime_ms":%d,"ttl_ms":%d}`,
-		target, leaseLifetime.Milliseconds(), n.ttl.Milliseconds()))
+		key, leaseLifetime.Milliseconds(), n.ttl.Milliseconds()))
 	ret := n.c.since()
-	n.c.answered(fmt.Sprint("acquire ", out["code"]))
+	n.c.recordResponse(fmt.Sprint("acquire ", out["code"]))
 	l, _ := out["lease"].(map[string]any)
 	if code != http.StatusOK || l == nil {
 		return false
@@ -363,7 +363,7 @@ func (n *session) acquire(ctx context.Context, target string) bool {
 	n.record = l
 	n.c.mu.Lock()
 	defer n.c.mu.Unlock()
-	n.c.h.Grants = append(n.c.h.Grants, grant{target, n.lease, n.token, call, ret, n.worker})
+	n.c.h.Grants = append(n.c.h.Grants, grant{key, n.lease, n.token, call, ret, n.worker})
 	return true
 }
 
@@ -374,7 +374,7 @@ func (n *session) couch(method, path, body string, out any) int {
 	if err != nil {
 		return 0
 	}
-	n.c.w.Credentials(r)
+	n.c.w.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	r.Header.Set("Fencerider-Lease", n.lease)
 	res, err := n.http.Do(r)
@@ -391,7 +391,7 @@ func (n *session) couch(method, path, body string, out any) int {
 		_ = json.Unmarshal(raw, out)
 	}
 	if code := res.Header.Get("Fencerider-Code"); code != "" {
-		n.c.answered(strings.ToLower(method) + " " + code)
+		n.c.recordResponse(strings.ToLower(method) + " " + code)
 	}
 	return res.StatusCode
 }
@@ -412,7 +412,7 @@ func (n *session) put(what, id, path, body string) {
 	n.c.point(n.p)
 	call := n.c.since()
 	code := n.couch(http.MethodPut, path, body, nil)
-	n.c.wrote(write{n.target, n.lease, n.token, what, id, outcomeOf(code), call, n.c.since(), n.worker})
+	n.c.recordWrite(write{n.target, n.lease, n.token, what, id, outcomeOf(code), call, n.c.since(), n.worker})
 }
 
 // change makes a read-modify-write with up to two seconds between reading and writing. It writes
@@ -438,9 +438,9 @@ func (n *session) change() {
 }
 
 // think waits up to two seconds between reading and writing.
-func (n *session) think(kind work) {
+func (n *session) think(kind workerKind) {
 	n.c.middle[kind].Store(n.p)
-	rest(between(n.r, 0, 2*time.Second))
+	sleep(between(n.r, 0, 2*time.Second))
 }
 
 // stream waits up to two seconds and publishes.
@@ -477,7 +477,7 @@ func (n *session) document() {
 		case outcome == acknowledged && rows[i]["ok"] != true:
 			outcome = unknown
 		}
-		n.c.wrote(write{n.target, n.lease, n.token, "document", d, outcome, call, n.c.since(), n.worker})
+		n.c.recordWrite(write{n.target, n.lease, n.token, "document", d, outcome, call, n.c.since(), n.worker})
 	}
 }
 
@@ -538,7 +538,7 @@ func (n *session) messages() {
 			n.c.h.Unproved[n.lease]++
 			n.c.mu.Unlock()
 		}
-		n.c.wrote(write{n.target, n.lease, n.token, "message", id, outcome, call, n.c.since(), n.worker})
+		n.c.recordWrite(write{n.target, n.lease, n.token, "message", id, outcome, call, n.c.since(), n.worker})
 		if ch.IsClosed() {
 			return
 		}
@@ -547,21 +547,21 @@ func (n *session) messages() {
 
 // work runs one worker: it starts a new session whenever one ends, whatever happens to the
 // sidecar.
-func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
+func (c *campaign) work(ctx context.Context, p *sidecarSlot, worker int, kind workerKind) {
 	r := rand.New(rand.NewPCG(c.seed, uint64(worker)))
 	for ctx.Err() == nil {
 		n := c.session(p, worker, r)
-		var target string
+		var key string
 		var do []func()
 		switch kind {
 		case changing:
-			target, do = sharedTarget, []func(){n.change}
+			key, do = sharedTarget, []func(){n.change}
 		case publishing:
-			target, do = streamTarget, []func(){n.stream}
+			key, do = streamTarget, []func(){n.stream}
 		case mixing:
-			target, do = fmt.Sprint("t-", r.IntN(nemesisTargets)), []func(){n.document, n.messages}
+			key, do = fmt.Sprint("t-", r.IntN(nemesisTargets)), []func(){n.document, n.messages}
 		}
-		if !n.acquire(ctx, target) {
+		if !n.acquire(ctx, key) {
 			retry.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
@@ -570,9 +570,9 @@ func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
 			// The administrator takes the lease away while the worker writes, or shortly after.
 			to, after := []leaseclient.State{leaseclient.StateRevoked, leaseclient.StateReleased}[r.IntN(2)], between(r, 0, 100*time.Millisecond)
 			admin.Go(func() {
-				rest(after)
-				if _, err := c.w.TryTake(c.identity(target), to); err == nil {
-					c.answered("taken away by an administrator")
+				sleep(after)
+				if _, err := c.w.TryInvalidateLease(c.identity(key), to); err == nil {
+					c.recordResponse("taken away by an administrator")
 				}
 			})
 		}
@@ -585,8 +585,8 @@ func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
 		// Some workers do not release their lease, so it lasts until its maximum lifetime.
 		for try := 0; try < 5 && !n.killed() && (kind != mixing || r.IntN(4) > 0); try++ {
 			code, out := n.control(context.Background(), "/v1/leases/release", fmt.Sprintf(`{"lease_id":%q}`, n.lease))
-			c.answered(fmt.Sprint("release ", out["code"]))
-			if code == http.StatusOK || code == http.StatusConflict || p.now() != n.s {
+			c.recordResponse(fmt.Sprint("release ", out["code"]))
+			if code == http.StatusOK || code == http.StatusConflict || p.current() != n.s {
 				break
 			}
 			retry.Sleep(ctx, 200*time.Millisecond)
@@ -595,7 +595,7 @@ func (c *campaign) work(ctx context.Context, p *slot, worker int, kind work) {
 }
 
 // identity returns the lease identity of a target.
-func (c *campaign) identity(name string) leaseclient.Identity { return harness.Target(c.t, name) }
+func (c *campaign) identity(name string) leaseclient.Identity { return harness.Identity(c.t, name) }
 
 // watch reads the database's feed all the time, so that it misses few revisions. After ctx has
 // ended, it reads the feed to its end and returns.
@@ -658,8 +658,8 @@ func seqOf(raw json.RawMessage) int {
 	return n
 }
 
-// chain reads every revision of the shared document, the oldest first.
-func (c *campaign) chain() {
+// readRevisions reads every revision of the shared document, the oldest first.
+func (c *campaign) readRevisions() {
 	var doc struct {
 		Revisions []struct{ Rev, Status string } `json:"_revs_info"`
 	}
@@ -682,9 +682,9 @@ func (c *campaign) chain() {
 	}
 }
 
-// look reads from the lease store what became of the leases of all targets in asked. An ended
+// scan reads from the lease store what became of the leases of all targets in asked. An ended
 // lease keeps its first record, because the store may forget it later.
-func (c *campaign) look(ctx context.Context) error {
+func (c *campaign) scan(ctx context.Context) error {
 	c.reading.Lock()
 	defer c.reading.Unlock()
 	store, err := c.reader()
@@ -696,7 +696,7 @@ func (c *campaign) look(ctx context.Context) error {
 	names := slices.Collect(maps.Keys(c.asked))
 	c.mu.Unlock()
 	for _, name := range names {
-		if err := c.lookAt(ctx, store, name); err != nil {
+		if err := c.scanLock(ctx, store, name); err != nil {
 			return fmt.Errorf("leases of %s: %w", name, err)
 		}
 	}
@@ -705,11 +705,11 @@ func (c *campaign) look(ctx context.Context) error {
 
 // reader returns a client that accepts the lease store whatever its settings are.
 func (c *campaign) reader() (*valkeystore.Store, error) {
-	return valkeystore.Open(valkeystore.Options{URL: c.own().URL().String(), Namespace: c.w.Namespace, Bound: nemesisBound, AllowVolatile: true, CallTimeout: 10 * time.Second})
+	return valkeystore.Open(valkeystore.Options{URL: c.ownStore().URL().String(), Namespace: c.w.Namespace, Bound: nemesisBound, AllowVolatile: true, CallTimeout: 10 * time.Second})
 }
 
-// lookAt reads the leases of one target.
-func (c *campaign) lookAt(ctx context.Context, store *valkeystore.Store, name string) error {
+// scanLock reads the leases of one target.
+func (c *campaign) scanLock(ctx context.Context, store *valkeystore.Store, name string) error {
 	id := c.identity(name)
 	// The active lease is read first. If it ends meanwhile, the history that is read next has it.
 	in, err := store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(10 * time.Second)})
@@ -752,7 +752,7 @@ func (c *campaign) forgotten() {
 
 // run starts the workers, waits for the nemesis, lets the sidecars recover, and reads what the
 // stores hold.
-func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
+func (c *campaign) run(kinds []workerKind, nemesis func(ctx context.Context)) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	defer cancel()
 	reading, read := context.WithCancel(c.t.Context())
@@ -763,7 +763,7 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 		// The store keeps only the last leases of each target, so it is read often. A look that
 		// fails is made up for by the next one.
 		for retry.Sleep(reading, 10*time.Second) {
-			_ = c.look(reading)
+			_ = c.scan(reading)
 		}
 	})
 	for i, p := range c.slots {
@@ -776,9 +776,9 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	workers.Wait()
 	if c.slots[0].build != "open" {
 		leasetest.Eventually(c.t, "everybody is ready and everything accepted is settled", func() bool {
-			c.tend()
+			c.recoverIfClosed()
 			for _, p := range c.slots {
-				if ok, _ := p.now().Readiness(); !ok {
+				if ok, _ := p.current().Readiness(); !ok {
 					return false
 				}
 			}
@@ -787,11 +787,11 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	}
 	read()
 	reader.Wait()
-	c.chain()
+	c.readRevisions()
 	c.forgotten()
-	if err := c.look(c.t.Context()); err != nil {
-		c.tend()
-		err = c.look(c.t.Context())
+	if err := c.scan(c.t.Context()); err != nil {
+		c.recoverIfClosed()
+		err = c.scan(c.t.Context())
 		require.NoError(c.t, err)
 	}
 	for _, row := range c.w.Quarantined() {
@@ -800,16 +800,16 @@ func (c *campaign) run(kinds []work, nemesis func(ctx context.Context)) {
 	c.h.Leases = slices.Collect(maps.Values(c.leases))
 	if c.broker != nil {
 		// The old connection may have ended together with the broker.
-		c.w.On(c.broker)
+		c.w.UseBroker(c.broker)
 		c.h.Messages = c.othersReceived()
 	}
-	c.h.Messages = append(c.h.Messages, c.w.Received()...)
+	c.h.Messages = append(c.h.Messages, c.w.DrainQueue()...)
 }
 
 // settled reports whether no accepted write is left.
 func (c *campaign) settled() bool {
 	for shard := range 2 {
-		if n, err := storeNumber(c.own(), "ZCARD", fmt.Sprintf("{%s:s%d}:unsettled", c.w.Namespace, shard)); err != nil || n > 0 {
+		if n, err := storeNumber(c.ownStore(), "ZCARD", fmt.Sprintf("{%s:s%d}:unsettled", c.w.Namespace, shard)); err != nil || n > 0 {
 			return false
 		}
 	}
@@ -823,14 +823,14 @@ type result struct {
 	Build      string              `json:"build"`
 	Operations map[string]int      `json:"operations"`
 	Verdicts   map[string]int      `json:"verdicts"`
-	Faults     []faultDone         `json:"faults"`
+	Faults     []injectedFault     `json:"faults"`
 	Violations map[string][]string `json:"violations"`
 	Lost       int                 `json:"lost_updates"`
 	Updates    int                 `json:"acknowledged_updates"`
 }
 
-// judge runs every checker.
-func (c *campaign) judge() *result {
+// check runs every checker.
+func (c *campaign) check() *result {
 	r := &result{
 		Seed: c.seed, Duration: c.since().Round(time.Second).String(), Build: c.slots[0].build, Verdicts: c.codes, Faults: c.faults, Violations: map[string][]string{},
 		Operations: map[string]int{
@@ -862,7 +862,7 @@ func (c *campaign) judge() *result {
 func TestNemesis(t *testing.T) {
 	t.Parallel()
 	var duration time.Duration
-	var broker *harness.OwnBroker
+	var broker *harness.DedicatedBroker
 	// Only a build without the race detector has the system calls that leaseclient/socket ships with.
 	// The brief run takes that build, and the long runs take the race detector.
 	build := "quick"
@@ -879,16 +879,16 @@ func TestNemesis(t *testing.T) {
 		faults = slices.DeleteFunc(slices.Clone(allFaults), func(f fault) bool { return !strings.Contains(f.name, only) })
 	}
 	if slices.ContainsFunc(faults, func(f fault) bool { return !f.brief }) {
-		broker = harness.NewOwnBroker(t, "", "")
-		broker.Services("ctl", "add_vhost", otherHost)
-		broker.Services("ctl", "set_permissions", "-p", otherHost, "guest", ".*", ".*", ".*")
+		broker = harness.NewDedicatedBroker(t, "", "")
+		broker.RunServicesScript("ctl", "add_vhost", otherHost)
+		broker.RunServicesScript("ctl", "set_permissions", "-p", otherHost, "guest", ".*", ".*", ".*")
 	}
 	c := newCampaign(t, build, leasetest.Seed(t), broker)
-	c.run([]work{changing, publishing, mixing}, func(ctx context.Context) {
+	c.run([]workerKind{changing, publishing, mixing}, func(ctx context.Context) {
 		c.nemesis(ctx, faults, duration)
 		c.probe(ctx)
 	})
-	r := c.judge()
+	r := c.check()
 	writeReport(t, r, duration)
 	for name, v := range r.Violations {
 		if len(v) > 0 {
@@ -920,14 +920,14 @@ func TestNemesis(t *testing.T) {
 func TestNemesisWithoutTheGateLosesUpdates(t *testing.T) {
 	t.Parallel()
 	c := newCampaign(t, "open", 1, nil)
-	c.run([]work{changing}, func(ctx context.Context) {
+	c.run([]workerKind{changing}, func(ctx context.Context) {
 		for until := c.since() + time.Minute; c.since() < until && !c.lost(); {
-			c.do(ctx, pauses[changing], nil, rand.New(rand.NewPCG(1, uint64(len(c.faults)))))
+			c.inject(ctx, pauses[changing], nil, rand.New(rand.NewPCG(1, uint64(len(c.faults)))))
 			// The feed shows a write a moment later.
 			retry.Sleep(ctx, time.Second)
 		}
 	})
-	if r := c.judge(); r.Lost == 0 {
+	if r := c.check(); r.Lost == 0 {
 		t.Errorf("nothing was lost: %v", r.Operations)
 	} else {
 		t.Logf("%d of %d acknowledged updates were lost, after %d pauses", r.Lost, r.Updates, len(r.Faults))

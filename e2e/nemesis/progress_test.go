@@ -35,7 +35,7 @@ func (c *campaign) probe(ctx context.Context) {
 	// Damage that a fault has left shows when its lock is used.
 	operator.Go(func() {
 		for retry.Sleep(ctx, time.Second) {
-			c.tend()
+			c.recoverIfClosed()
 		}
 	})
 	const count = 2 * nemesisSlots
@@ -44,7 +44,7 @@ func (c *campaign) probe(ctx context.Context) {
 			r := rand.New(rand.NewPCG(c.seed, uint64(i)))
 			for retry.Sleep(ctx, 10*time.Millisecond) {
 				c.mu.Lock()
-				left := slices.DeleteFunc(stuck(&c.h), func(target string) bool { return slices.Index(c.h.Targets, target)%count != i })
+				left := slices.DeleteFunc(stuck(&c.h), func(key string) bool { return slices.Index(c.h.Targets, key)%count != i })
 				c.mu.Unlock()
 				if len(left) == 0 {
 					return
@@ -73,7 +73,7 @@ func stuck(h *history) []string {
 			took[w.Target] = true
 		}
 	}
-	return slices.DeleteFunc(slices.Clone(h.Targets), func(target string) bool { return took[target] })
+	return slices.DeleteFunc(slices.Clone(h.Targets), func(key string) bool { return took[key] })
 }
 
 // unexplainedQuarantine lists writes in quarantine whose cause the guarantees do not name. Of their causes

@@ -34,7 +34,7 @@ func audit(ms []amqp091.Delivery, confirmed map[string]bool) []string {
 	bad := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	high, leases, commits, there := map[string]int64{}, map[string]string{}, map[string]string{}, map[string]bool{}
 	for i, m := range ms {
-		n, id, lock, body := harness.Token(m), harness.CommitOf(m), lockOf(m), string(m.Body)
+		n, id, lock, body := harness.Token(m), harness.CommitID(m), lockOf(m), string(m.Body)
 		if n == 0 || id == "" || lock == "" {
 			bad("message %d (%s) has no stamp", i, body)
 			continue
@@ -75,8 +75,8 @@ type load struct {
 	faults    map[string]int
 }
 
-// did counts a fault that has happened.
-func (l *load) did(fault string) { l.mu.Lock(); defer l.mu.Unlock(); l.faults[fault]++ }
+// recordFault counts a fault that has happened.
+func (l *load) recordFault(fault string) { l.mu.Lock(); defer l.mu.Unlock(); l.faults[fault]++ }
 
 // publishing publishes through a sidecar until stop is called. It opens a new connection when one
 // breaks.
@@ -148,9 +148,9 @@ var faults = []string{"killed", "stopped", "revoked", "cut off from the broker",
 
 // holder starts a sidecar and waits until it has had the lease of a target. Under this load it can lose that
 // short lease between two probes, and is then never ready again.
-func (l *load) holder(target, broker string) *harness.Sidecar {
+func (l *load) holder(key, broker string) *harness.Sidecar {
 	l.w.T.Helper()
-	s := l.w.Start(l.build, "FENCERIDER_LEASE_TARGET_ID="+target, "FENCERIDER_LEASE_TTL=1500ms",
+	s := l.w.Start(l.build, "FENCERIDER_LEASE_TARGET_ID="+key, "FENCERIDER_LEASE_TTL=1500ms",
 		"FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_AMQP_URL="+broker)
 	leasetest.Eventually(l.w.T, "the sidecar has had its lease", func() bool {
 		ready, state := s.Readiness()
@@ -191,7 +191,7 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 			s = next
 		case "revoked":
 			// The lease may have ended before.
-			_, _ = l.w.TryTake(harness.Target(t, name), leaseclient.StateRevoked)
+			_, _ = l.w.TryInvalidateLease(harness.Identity(t, name), leaseclient.StateRevoked)
 			retry.Sleep(ctx, 200*time.Millisecond)
 			stop()
 			s.Stop()
@@ -207,14 +207,14 @@ func (l *load) run(ctx context.Context, t *testing.T, name string, until int64) 
 			stop()
 			s = hold()
 		}
-		l.did(fault)
+		l.recordFault(fault)
 	}
 	s.Stop()
 }
 
 // restart restarts the broker while publishers run. It kills the broker and stops
 // it in order, in turn. After each restart it waits until messages are confirmed again.
-func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
+func (l *load) restart(ctx context.Context, b *harness.DedicatedBroker) {
 	for n := 0; ctx.Err() == nil && l.restarts.Load() > 0; n++ {
 		retry.Sleep(ctx, 5*l.calm)
 		fault := "broker killed"
@@ -227,14 +227,14 @@ func (l *load) restart(ctx context.Context, b *harness.OwnBroker) {
 		b.Start()
 		before := l.total.Load()
 		leasetest.Eventually(b.T, "messages are confirmed again", func() bool { return l.total.Load() > before || ctx.Err() != nil })
-		l.did(fault)
+		l.recordFault(fault)
 		l.restarts.Add(-1)
 	}
 }
 
-// suffer runs publishers under faults and returns the messages in the queue. With restarts, the
+// runLoadWithFaults runs publishers under faults and returns the messages in the queue. With restarts, the
 // publishers have a broker of their own, which restarts that often.
-func suffer(t *testing.T, build string, publishers int, messages, restarts int64) (*load, []amqp091.Delivery) {
+func runLoadWithFaults(t *testing.T, build string, publishers int, messages, restarts int64) (*load, []amqp091.Delivery) {
 	t.Helper()
 	w := harness.NewWorld(t)
 	l := &load{w: w, build: build, calm: 300 * time.Millisecond, confirmed: make(map[string]bool), faults: make(map[string]int)}
@@ -247,13 +247,13 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 	defer end()
 	var left atomic.Int64
 	left.Store(int64(publishers))
-	var b *harness.OwnBroker
+	var b *harness.DedicatedBroker
 	if restarts > 0 {
-		b = harness.NewOwnBroker(t, "", "")
-		w.On(b)
+		b = harness.NewDedicatedBroker(t, "", "")
+		w.UseBroker(b)
 	}
 	// With the sidecar's login, no fault of this test is a cause for quarantine.
-	w.Recommend()
+	w.ApplyRecommendedSetup()
 	w.Settings = append(harness.SidecarLogin.Settings(), "FENCERIDER_ARRIVAL_BOUND="+nemesisBound.String())
 	if b != nil {
 		l.restarts.Store(restarts)
@@ -269,8 +269,8 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 	}
 	g.Wait()
 	if build == "guarded" {
-		sweeper := w.Holding(build, "sweeper")
-		leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.Unsettled() })
+		sweeper := w.StartWithLease(build, "sweeper")
+		leasetest.Eventually(t, "everything accepted is settled", func() bool { return !w.HasUnsettledCommits() })
 		sweeper.Stop()
 		if rows := w.Quarantined(); len(rows) > 0 {
 			t.Errorf("%d commits are in quarantine", len(rows))
@@ -278,9 +278,9 @@ func suffer(t *testing.T, build string, publishers int, messages, restarts int64
 	}
 	if b != nil {
 		// The test's own connection broke with the broker.
-		w.On(b)
+		w.UseBroker(b)
 	}
-	return l, w.Received()
+	return l, w.DrainQueue()
 }
 
 // TestPublishersUnderLoadAndFaults publishes while sidecars suffer faults. Afterwards the queue
@@ -292,7 +292,7 @@ func TestPublishersUnderLoadAndFaults(t *testing.T) {
 	if os.Getenv("FENCERIDER_TEST_LONG") != "" {
 		messages, restarts = 200_000, 10
 	}
-	l, ms := suffer(t, "guarded", 5, messages, restarts)
+	l, ms := runLoadWithFaults(t, "guarded", 5, messages, restarts)
 	if v := audit(ms, l.confirmed); len(v) > 0 {
 		t.Errorf("%d violations:\n%s", len(v), strings.Join(v[:min(len(v), 20)], "\n"))
 	}
@@ -312,11 +312,11 @@ func TestPublishersUnderLoadAndFaults(t *testing.T) {
 
 // A stale message needs two sidecars that publish within one second of a fault. A busy machine can keep one of them from
 // that, so the load has several rounds.
-func TestWithoutTheGateTheSameLoadIsFoundOut(t *testing.T) {
+func TestAuditDetectsViolationsWithoutTheGate(t *testing.T) {
 	t.Parallel()
 	const rounds = 4
 	for range rounds {
-		l, ms := suffer(t, "open", 2, 500, 0)
+		l, ms := runLoadWithFaults(t, "open", 2, 500, 0)
 		if len(audit(ms, l.confirmed)) > 0 {
 			return
 		}
@@ -325,7 +325,7 @@ func TestWithoutTheGateTheSameLoadIsFoundOut(t *testing.T) {
 	t.Errorf("in %d rounds, the audit finds nothing wrong with sidecars that guard nothing", rounds)
 }
 
-func TestAuditFindsWhatIsPlanted(t *testing.T) {
+func TestAuditDetectsInjectedViolations(t *testing.T) {
 	t.Parallel()
 	m := func(body string, n int64, lease, commit string) amqp091.Delivery {
 		return amqp091.Delivery{Body: []byte(body), Headers: amqp091.Table{

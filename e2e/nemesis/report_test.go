@@ -17,9 +17,9 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// known is a kind of fault that is known from production. note says what a run cannot do of it,
+// knownFailureMode is a kind of fault that is known from production. note says what a run cannot do of it,
 // and tests are its own tests.
-type known struct {
+type knownFailureMode struct {
 	what  string
 	tests []string
 	note  string
@@ -27,26 +27,26 @@ type known struct {
 
 // field lists the faults that leases and fences meet in production, numbered from 1. allFaults
 // has at least one fault for each of them.
-var field = []known{
+var field = []knownFailureMode{
 	{what: "worker stopped"},
 	{what: "sidecar stopped"},
 	{what: "both stopped, in the middle of a change"},
 	{what: "lease store stopped"},
 	{what: "worker, sidecar, lease store and broker killed", tests: []string{"e2e/nemesis.TestPublishersUnderLoadAndFaults"}},
 	{what: "pause between the check and the forward", tests: []string{"e2e.TestStoppedPublisherNeverLandsAfterItsSuccessor", "e2e.TestStoppedWriterNeverLandsAfterItsSuccessor"}},
-	{what: "pause between a grant and its answer", tests: []string{"leaseclient/valkeystore.TestRace02AcquireWhoseAnswerIsLostIsFoundByItsRequestID"}},
+	{what: "pause between a grant and its answer", tests: []string{"leaseclient/valkeystore.TestRace02AcquireWhoseReplyIsLostIsFoundByItsRequestID"}},
 	{what: "partitions, both ways and one way"},
-	{what: "slow link, half-open TCP, a body of a byte a second", tests: []string{"proxy/api.TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds", "rabbit.TestPublishesPassWhileDeliveriesAreBackedUp", "rabbit.TestWorkerThatNeverReadsIsGivenUp", "rabbit.TestSilentBrokerIsGivenUp"}},
+	{what: "slow link, half-open TCP, a body of a byte a second", tests: []string{"proxy/api.TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds", "rabbit.TestPublishesPassWhileDeliveriesAreBackedUp", "rabbit.TestWorkerThatNeverReadsIsDisconnected", "rabbit.TestSilentBrokerIsDisconnected"}},
 	{what: "answer lost after its request was done"},
-	{what: "clock of the lease store set, jumping, frozen", tests: []string{"e2e.TestClockOfTheStoreThatIsSetOrStandsStill"}},
-	{what: "clock of the sidecar's host set", tests: []string{"e2e/nemesis.TestClockOfTheSidecarThatIsSet"}, note: "as its process sees it"},
+	{what: "clock of the lease store set, jumping, frozen", tests: []string{"e2e.TestStoreClockJumpsOrStops"}},
+	{what: "clock of the sidecar's host set", tests: []string{"e2e/nemesis.TestSidecarClockStep"}, note: "as its process sees it"},
 	{what: "suspension of the machine", tests: []string{"e2e/nemesis.TestSidecarThatWakesFromASuspension", "leaseclient.TestKeeperCountsSuspension"},
 		note: "as the process sees it: it stands still, and its monotonic clock does not count that. To suspend the machine itself, its kernel and its network with it, another kernel is needed than the one that the run is on"},
 	{what: "no processor time, blocked event loop"},
 	{what: "restart of the lease store: AOF synced each second, none, truncated"},
-	{what: "failover to a replica that lags, and to one that was never in step", tests: []string{"e2e.TestPromotedReplicaWithoutTheLastGrantsNeverCommitsBesideTheOldPrimary"}},
+	{what: "failover to a replica that lags, and to one that was never in step", tests: []string{"e2e.TestPromotedStaleReplicaNeverCommitsAlongsideOldPrimary"}},
 	{what: "FLUSHALL, SCRIPT FLUSH, keys deleted by hand, rights taken away", tests: []string{"e2e.TestFlushedStoreIsClosedExplainedAndRecovered", "e2e.TestCounterThatWasDeletedByHandClosesTheNamespace"}},
-	{what: "memory full: noeviction, volatile-*", tests: []string{"e2e.TestTroubleAtTheStore"}},
+	{what: "memory full: noeviction, volatile-*", tests: []string{"e2e.TestStoreFailures"}},
 	{what: "script of another client"},
 	{what: "disk of the lease store full"},
 	{what: "worker that goes on, with new connections, many channels, transactions", tests: []string{"rabbit.TestPipeliningDoesNotGetRoundTheFence", "rabbit.TestTransactionIsDecidedAtItsCommit"}, note: "every worker of a run goes on without its lease"},
@@ -54,7 +54,7 @@ var field = []known{
 	{what: "ways round the fence", tests: []string{"couch/request.TestEffectiveMethod", "couch/request.TestNothingThatCanWriteIsClassedAsARead", "couch/request.TestEveryEndpointWithEveryMethod", "rabbit.TestCCAndBCCNeedTheLeaseToo"}},
 	{what: "lease taken away in the middle of a write"},
 	{what: "sidecar ended in the middle of a write, once and twice"},
-	{what: "lease store restored from a backup", tests: []string{"e2e.TestSnapshotOfYesterdayOverANewerWorld"}},
+	{what: "lease store restored from a backup", tests: []string{"e2e.TestOldSnapshotRestoredOverNewerData"}},
 	{what: "slow CouchDB: a write arrives after its connection was cut, and its answer is lost", tests: []string{"couch/docwrite.TestModel"}},
 }
 
@@ -87,10 +87,10 @@ func TestFieldIsCovered(t *testing.T) {
 	}
 }
 
-// alone reports whether no other fault overlapped a fault. The pauses do not count, since they
+// isIsolated reports whether no other fault overlapped a fault. The pauses do not count, since they
 // never end.
-func (r *result) alone(f faultDone) bool {
-	return !slices.ContainsFunc(r.Faults, func(o faultDone) bool {
+func (r *result) isIsolated(f injectedFault) bool {
+	return !slices.ContainsFunc(r.Faults, func(o injectedFault) bool {
 		return o != f && o.No != pauses[0].no && o.At < f.At+f.Took && f.At < o.At+o.Took
 	})
 }
@@ -135,7 +135,7 @@ func writeReport(t *testing.T, r *result, duration time.Duration) {
 			if f.No == i+1 && f.Happened != "" {
 				times++
 				kinds[f.Name]++
-				if r.alone(f) {
+				if r.isIsolated(f) {
 					single++
 				}
 			}

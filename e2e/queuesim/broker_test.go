@@ -123,8 +123,8 @@ func (b *broker) serve(c *connection) {
 	}
 }
 
-// beat sends heartbeats, and drops a client that is silent for two to three intervals.
-func (b *broker) beat(c *connection, interval time.Duration) {
+// sendHeartbeats sends heartbeats, and drops a client that is silent for two to three intervals.
+func (b *broker) sendHeartbeats(c *connection, interval time.Duration) {
 	for half := 1; sleep(interval/2, c.closed); half++ {
 		b.locked(func() {
 			c.Write(wire.Heartbeat)
@@ -181,7 +181,7 @@ func (b *broker) onConnectionFrame(c *connection, f wire.Frame) {
 		c.Write(wire.Tune{ChannelMax: 100, FrameMax: 1 << 17, Heartbeat: 60}.Append(nil, wire.ConnectionTune))
 	case wire.ConnectionTuneOK:
 		if seconds := must(wire.ParseTune(f.Payload())).Heartbeat; seconds > 0 {
-			b.serving.Go(func() { b.beat(c, time.Duration(seconds)*time.Second) })
+			b.serving.Go(func() { b.sendHeartbeats(c, time.Duration(seconds)*time.Second) })
 		}
 	case wire.ConnectionOpen:
 		c.Write(wire.AppendMethod(nil, 0, wire.ConnectionOpenOK, []byte{0}))

@@ -29,11 +29,11 @@ type peer struct {
 	conn    *amqp091.Connection
 	queue   string
 	control *amqp091.Channel
-	takers  [2]taker
+	takers  [2]consumerChannel
 }
 
-// taker is a channel with one consumer at most.
-type taker struct {
+// consumerChannel is a channel with one consumer at most.
+type consumerChannel struct {
 	*amqp091.Channel
 	consumes   bool
 	deliveries <-chan amqp091.Delivery
@@ -51,7 +51,7 @@ func newPeer(t *testing.T, conn *amqp091.Connection, queue string) *peer {
 	return p
 }
 
-func (k *taker) note(d amqp091.Delivery) {
+func (k *consumerChannel) record(d amqp091.Delivery) {
 	count, _ := d.Headers["x-delivery-count"].(int64)
 	k.unacked = append(k.unacked, d.DeliveryTag)
 	k.got = append(k.got, fmt.Sprintf("%s as %d, redelivered %t, count %d", d.Body, d.DeliveryTag, d.Redelivered, count))
@@ -83,7 +83,7 @@ func (p *peer) play(s step) error {
 	case "get":
 		d, ok, err := k.Get(p.queue, false)
 		if ok {
-			k.note(d)
+			k.record(d)
 		}
 		return err
 	case "recover":
@@ -91,14 +91,14 @@ func (p *peer) play(s step) error {
 		return k.Recover(true) //nolint:staticcheck // workers use it
 	case "close":
 		require.NoError(p.t, k.Close())
-		*k = taker{Channel: must(p.conn.Channel()), got: k.got}
+		*k = consumerChannel{Channel: must(p.conn.Channel()), got: k.got}
 	default:
 		return k.settle(s)
 	}
 	return nil
 }
 
-func (k *taker) settle(s step) error {
+func (k *consumerChannel) settle(s step) error {
 	action, multiple := strings.CutSuffix(s.action, "-multiple")
 	tag := k.unacked[s.number%len(k.unacked)]
 	k.unacked = slices.DeleteFunc(k.unacked, func(o uint64) bool { return o == tag || multiple && o < tag })
@@ -123,7 +123,7 @@ func (p *peer) receive(counts [2]int) {
 		for range count {
 			select {
 			case d := <-k.deliveries:
-				k.note(d)
+				k.record(d)
 			case <-time.After(30 * time.Second):
 				require.FailNow(p.t, "a delivery is missing", "taker %d has got %q", i, k.got)
 			}

@@ -71,7 +71,7 @@ func recordTotals(t *testing.T, file string) {
 		plans = append(plans, parsePlan(knownHabits[name].plan))
 	}
 	for seed := range uint64(recordedSeeds) {
-		plans = append(plans, draw(1+seed))
+		plans = append(plans, randomPlan(1+seed))
 	}
 	var outcomes []outcome
 	for _, p := range plans {
@@ -87,7 +87,7 @@ func recordTotals(t *testing.T, file string) {
 
 // lastRelease returns the number, the commit and the record of the latest release.
 func lastRelease(t *testing.T) (number, commit string, outcomes []outcome) {
-	commits := must(harness.Commits())
+	commits := must(harness.ReleaseCommits())
 	number = slices.MaxFunc(slices.Collect(maps.Keys(commits)), func(a, b string) int { return version.Compare("go"+a[1:], "go"+b[1:]) })
 	commit = commits[number]
 	text, err := os.ReadFile(filepath.Join(harness.ReleasesDir, commit, "waiting.yaml"))

@@ -18,7 +18,7 @@ type supervisor struct {
 
 func newSupervisor(ctx context.Context, s *sidecar) *supervisor {
 	v := &supervisor{ctx: ctx, worker: s.worker}
-	h := handover.New(handover.Options{Disconnect: s.server.Disconnect, OnNewWorker: s.jobs.NewWorker, Logger: zap.NewNop()})
+	h := handover.New(handover.Options{Disconnect: s.server.Disconnect, OnNewWorker: s.jobs.RecordNewWorker, Logger: zap.NewNop()})
 	v.restarts = handover.NewQueueWorker(h, s.jobs, v.kill)
 	return v
 }
@@ -43,7 +43,7 @@ func (v *supervisor) kill() {
 	k := v.worker
 	k.w.locked(func() {
 		if c := k.client; c != nil && !isClosed(c.killed) {
-			k.w.note("%s is restarted", k.name)
+			k.w.logf("%s is restarted", k.name)
 			c.leaving = true
 			close(c.killed)
 			c.conn.Close()

@@ -54,14 +54,14 @@ func readYAML[Content []correction | []flake | lockTable | messageTable | sample
 	return content
 }
 
-// names reports whether the entry is about a test or subtest.
-func (c knownFailure) names(release, test string) bool {
+// appliesTo reports whether the entry is about a test or subtest.
+func (c knownFailure) appliesTo(release, test string) bool {
 	return (test == c.Test || strings.HasPrefix(test, c.Test+"/")) && slices.Contains(c.Releases, release)
 }
 
 // allows reports whether the entry covers the failure of a test with this output.
 func (c knownFailure) allows(release, test, output string) bool {
-	return c.names(release, test) && strings.Contains(output, c.Says)
+	return c.appliesTo(release, test) && strings.Contains(output, c.Says)
 }
 
 // failure is a test or subtest that has not passed, with its own output.
@@ -144,8 +144,8 @@ func TestOnlyATestThatPassesIsNoFailure(t *testing.T) {
 // checkReleases checks that each release of the entry has its test.
 func (c knownFailure) checkReleases(t *testing.T) {
 	t.Helper()
-	harness.NeedsMake(t, "the history of the repository")
-	commits, err := harness.Commits()
+	harness.SkipUnlessPrepared(t, "the history of the repository")
+	commits, err := harness.ReleaseCommits()
 	require.NoError(t, err)
 	function, _, _ := strings.Cut(c.Test, "/")
 	for _, release := range c.Releases {

@@ -27,7 +27,7 @@ import (
 func TestReleasedDataOpens(t *testing.T) {
 	t.Parallel()
 	if name := os.Getenv("FENCERIDER_TEST_RECORD"); name != "" {
-		leaveBehind(t, name)
+		recordReleaseData(t, name)
 		recordUnfinishedMessage(t, name)
 	}
 	for _, release := range harness.Releases(t) {
@@ -45,15 +45,15 @@ func restore(t *testing.T, recorded stored) (*harness.World, stored) {
 	d := stored(t.TempDir())
 	harness.CopyTree(t, string(recorded), string(d))
 	store := harness.PrepareStore(t)
-	store.Settable()
+	store.EnableFakeClock()
 	harness.CopyTree(t, d.file("valkey"), filepath.Join(store.Dir, "appendonlydir"))
 	at, err := strconv.ParseInt(d.text(t, "time"), 10, 64)
 	require.NoError(t, err)
 	// The recorded second is rounded down. A clock that is behind a lease's last renewal would make the store move that lease back.
-	store.Shows(strconv.FormatInt(at+1-time.Now().Unix(), 10))
+	store.SetClock(strconv.FormatInt(at+1-time.Now().Unix(), 10))
 	store.Start()
-	w := storedWorld(t, harness.Present().Build, store)
-	loads(w, t, d)
+	w := storedWorld(t, harness.Current().Build, store)
+	loadData(w, t, d)
 	return w, d
 }
 
@@ -66,13 +66,13 @@ func openData(t *testing.T, release string, upgraded bool) {
 		nextToken = 2
 	}
 	if upgraded {
-		require.Contains(t, harness.Must(t, w.Command(nil, "upgrade")), "has format 3")
+		require.Contains(t, harness.MustRun(t, w.Command(nil, "upgrade")), "has format 3")
 	}
 
 	// Every view prints the same as with the release.
 	api := harness.FreeAddr(t)
 	a := w.Start(w.Build, "FENCERIDER_API_LISTEN="+api, "FENCERIDER_AUDIT_FILE="+d.file("audit.jsonl"))
-	a.Ready()
+	a.WaitReady()
 	text := d.text(t, "views.txt") + "\n"
 	for _, v := range views {
 		_, was, there := strings.Cut(text, strings.Join(v, " ")+"\n")
@@ -84,7 +84,7 @@ func openData(t *testing.T, release string, upgraded bool) {
 	key := d.text(t, "key")
 	ask := func(args ...string) leaseclient.Lease {
 		t.Helper()
-		out, err := w.Command(firstAsks(api, key), args...).CombinedOutput()
+		out, err := w.Command(firstRequests(api, key), args...).CombinedOutput()
 		require.NoError(t, err, "%v: %s", args, out)
 		return grantIn(t, string(out))
 	}
@@ -95,9 +95,9 @@ func openData(t *testing.T, release string, upgraded bool) {
 	// A sidecar with the state file of the killed one takes up its lease. When it releases the
 	// lease, the accepted writes are finished.
 	b := w.Prepare(w.Build, nil, []string{"run"}, "FENCERIDER_LEASE_TARGET_ID=held", "FENCERIDER_LEASE_TTL=1h")
-	held := inherits(b, t, d)
-	b.Begin()
-	b.Ready()
+	held := installStateFile(b, t, d)
+	b.Launch()
+	b.WaitReady()
 	if l := grantIn(t, view(w, t, b, views[0])); l.LeaseID != held {
 		t.Errorf("the sidecar held %s before it was killed, and has %s", held, l.LeaseID)
 	}
@@ -111,18 +111,18 @@ func openData(t *testing.T, release string, upgraded bool) {
 	})
 	var arrived []amqp091.Delivery
 	leasetest.Eventually(t, "the message arrives", func() bool {
-		arrived = append(arrived, w.Received()...)
+		arrived = append(arrived, w.DrainQueue()...)
 		return len(arrived) > 0
 	})
-	if len(arrived) != 1 || string(arrived[0].Body) != "on its way" || harness.Token(arrived[0]) != 1 || w.Stamp("open") != 1 {
-		t.Errorf("the document has token %d, and there are %s", w.Stamp("open"), harness.Bodies(arrived))
+	if len(arrived) != 1 || string(arrived[0].Body) != "on its way" || harness.Token(arrived[0]) != 1 || w.DocumentToken("open") != 1 {
+		t.Errorf("the document has token %d, and there are %s", w.DocumentToken("open"), harness.Bodies(arrived))
 	}
 	leasetest.Eventually(t, "the log is empty", func() bool { return !strings.Contains(view(w, t, a, []string{"log", "list"}), "commit_id") })
 
 	// The next lease of every lock has a higher fencing token.
-	for _, target := range []string{"held", "expired", "revoked", "released", "aside"} {
-		if l := ask("lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", target, "--instance", "i2", "--json"); l.Token != nextToken {
-			t.Errorf("%s goes on with token %d", target, l.Token)
+	for _, key := range []string{"held", "expired", "revoked", "released", "aside"} {
+		if l := ask("lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", key, "--instance", "i2", "--json"); l.Token != nextToken {
+			t.Errorf("%s goes on with token %d", key, l.Token)
 		}
 	}
 
@@ -132,10 +132,10 @@ func openData(t *testing.T, release string, upgraded bool) {
 	if status, out := harness.ExitCode(w.Command(nil, "quarantine", "retry", "--all")); status != 0 {
 		t.Errorf("quarantine retry: %d %s", status, out)
 	}
-	if ms := w.Received(); len(ms) != 1 || string(ms[0].Body) != "set aside" {
+	if ms := w.DrainQueue(); len(ms) != 1 || string(ms[0].Body) != "set aside" {
 		t.Errorf("out of quarantine came %s", harness.Bodies(ms))
 	}
-	c := w.Holding(w.Build, "work", "FENCERIDER_WORKERS_FILE="+d.file("workers.yaml"), "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")
+	c := w.StartWithLease(w.Build, "work", "FENCERIDER_WORKERS_FILE="+d.file("workers.yaml"), "FENCERIDER_COUCH_LOGIN=sidecar", "FENCERIDER_AMQP_LOGIN=sidecar")
 	for password, want := range map[string]int{d.text(t, "worker-token"): http.StatusCreated, "another token": http.StatusUnauthorized} {
 		r, err := http.NewRequest(http.MethodPut, "http://"+c.Couch+"/"+w.DB+"/worker", strings.NewReader(`{"target":"work"}`))
 		require.NoError(t, err)
@@ -157,8 +157,8 @@ func openData(t *testing.T, release string, upgraded bool) {
 	}
 }
 
-// loads writes the stored documents to CouchDB, with their revisions.
-func loads(w *harness.World, t *testing.T, d stored) {
+// loadData writes the stored documents to CouchDB, with their revisions.
+func loadData(w *harness.World, t *testing.T, d stored) {
 	t.Helper()
 	var dbs map[string]struct {
 		Rows []struct{ Doc json.RawMessage }
@@ -186,9 +186,9 @@ func next(w *harness.World, t *testing.T, id string) string {
 	return string(b)
 }
 
-// inherits gives a sidecar the state file of the stored data, and returns the lease in it. A state
+// installStateFile gives a sidecar the state file of the stored data, and returns the lease in it. A state
 // file is valid for one boot of the machine, so the copy gets the id of this boot.
-func inherits(s *harness.Sidecar, t *testing.T, d stored) string {
+func installStateFile(s *harness.Sidecar, t *testing.T, d stored) string {
 	t.Helper()
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	require.NoError(t, err)

@@ -19,10 +19,10 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// runs runs a command of a version with these settings only, and returns its output and exit code.
-func runs(p harness.Program, t testing.TB, settings []string, args ...string) (string, int) {
+// runProgram runs a command of a version with these settings only, and returns its output and exit code.
+func runProgram(p harness.Program, t testing.TB, settings []string, args ...string) (string, int) {
 	t.Helper()
-	cmd := exec.Command(harness.Built(t, p.Build), args...)
+	cmd := exec.Command(harness.Binary(t, p.Build), args...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "GOCOVERDIR=" + os.Getenv("GOCOVERDIR")}, settings...)
 	out, err := cmd.CombinedOutput()
 	exit := (*exec.ExitError)(nil)
@@ -35,7 +35,7 @@ func runs(p harness.Program, t testing.TB, settings []string, args ...string) (s
 // settingsOf lists the settings of a version with the form and the range of their values.
 func settingsOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
-	table, _ := runs(p, t, nil, "config", "--table")
+	table, _ := runProgram(p, t, nil, "config", "--table")
 	rows := regexp.MustCompile("(?m)^\\| `([A-Z_]+)` \\| (?:none|`(.*?)`) \\| (.*) \\|$").FindAllStringSubmatch(table, -1)
 	if len(rows) < 100 {
 		t.Fatalf("only %d settings in:\n%s", len(rows), table)
@@ -46,7 +46,7 @@ func settingsOf(t *testing.T, p harness.Program) []string {
 	for _, row := range rows {
 		words = append(words, row[1]+"=x")
 	}
-	complaints, _ := runs(p, t, words, "config")
+	complaints, _ := runProgram(p, t, words, "config")
 	forms := map[string]string{"must be a number": "number", "must be a time such as": "time", "must be an address such as scheme": "address", "must be true or false": "truth value"}
 	form := make(map[string]string)
 	for line := range strings.Lines(complaints) {
@@ -92,7 +92,7 @@ func commandsOf(t *testing.T, p harness.Program) []string {
 	var out []string
 	var visit func(command ...string)
 	visit = func(command ...string) {
-		help, code := runs(p, t, nil, append(slices.Clone(command), "--help")...)
+		help, code := runProgram(p, t, nil, append(slices.Clone(command), "--help")...)
 		shown := usage.FindStringSubmatch(help)
 		if code != 0 || shown == nil {
 			t.Fatalf("help of %q ends with %d:\n%s", command, code, help)
@@ -125,7 +125,7 @@ func exitCodesOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
 	var out []string
 	note := func(what string, settings []string, args ...string) {
-		_, code := runs(p, t, settings, args...)
+		_, code := runProgram(p, t, settings, args...)
 		out = append(out, fmt.Sprintf("%3d  %s", code, what))
 	}
 	nowhere := "FENCERIDER_SOCKET_DIR=" + t.TempDir()
@@ -155,7 +155,7 @@ func exitCodesOf(t *testing.T, p harness.Program) []string {
 // policyOf lists the members of a policy file and their allowed values, from the schema.
 func policyOf(t *testing.T, p harness.Program) []string {
 	t.Helper()
-	text, _ := runs(p, t, nil, "policy", "schema")
+	text, _ := runProgram(p, t, nil, "policy", "schema")
 	var schema map[string]any
 	require.NoError(t, json.Unmarshal([]byte(text), &schema), "schema of policy files")
 	defs, _ := schema["$defs"].(map[string]any)

@@ -41,15 +41,15 @@ func (o observed) json(file, path string, v any) {
 			o.json(file, path+"[]", element)
 		}
 	case string:
-		o.note(file, "%s text", path)
+		o.record(file, "%s text", path)
 	case float64:
-		o.note(file, "%s number", path)
+		o.record(file, "%s number", path)
 	case bool:
-		o.note(file, "%s truth value", path)
+		o.record(file, "%s truth value", path)
 	}
 }
 
-func (o observed) note(file, format string, args ...any) {
+func (o observed) record(file, format string, args ...any) {
 	o[file] = append(o[file], fmt.Sprintf(format, args...))
 }
 
@@ -84,18 +84,18 @@ func (o observed) metrics(t *testing.T, s *harness.Sidecar) map[string]*dto.Metr
 		if !strings.HasPrefix(name, "fencerider_") {
 			continue
 		}
-		o.note("metrics.txt", "%s %s", name, strings.ToLower(f.GetType().String()))
+		o.record("metrics.txt", "%s %s", name, strings.ToLower(f.GetType().String()))
 		for _, m := range f.GetMetric() {
 			for _, l := range m.GetLabel() {
-				o.note("metrics.txt", "%s by %s", name, l.GetName())
+				o.record("metrics.txt", "%s by %s", name, l.GetName())
 			}
 		}
 	}
 	return families
 }
 
-// wire is a connection to the event socket. It adds the members of events to what was observed.
-type wire struct {
+// eventConn is a connection to the event socket. It adds the members of events to what was observed.
+type eventConn struct {
 	t    *testing.T
 	o    observed
 	conn net.Conn
@@ -103,16 +103,16 @@ type wire struct {
 }
 
 // dialEvents connects to the event socket.
-func dialEvents(s *harness.Sidecar, t *testing.T, o observed) *wire {
+func dialEvents(s *harness.Sidecar, t *testing.T, o observed) *eventConn {
 	t.Helper()
 	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
-	return &wire{t, o, c, json.NewDecoder(c)}
+	return &eventConn{t, o, c, json.NewDecoder(c)}
 }
 
-// hear reads events up to one with the given name.
-func (x *wire) hear(name string) {
+// receive reads events up to one with the given name.
+func (x *eventConn) receive(name string) {
 	x.t.Helper()
 	_ = x.conn.SetReadDeadline(time.Now().Add(30 * time.Second))
 	for {
@@ -125,19 +125,19 @@ func (x *wire) hear(name string) {
 	}
 }
 
-// say sends a line to the sidecar.
-func (x *wire) say(line string) {
+// send sends a line to the sidecar.
+func (x *eventConn) send(line string) {
 	x.t.Helper()
 	_, err := io.WriteString(x.conn, line+"\n")
 	require.NoError(x.t, err)
 }
 
-// runningOf makes sidecars of a version show all their events, answers, stamps, files and metrics,
+// observeRunning makes sidecars of a version show all their events, answers, stamps, files and metrics,
 // and returns the members of these.
-func runningOf(t *testing.T, p harness.Program) observed {
+func observeRunning(t *testing.T, p harness.Program) observed {
 	t.Helper()
 	o := make(observed)
-	w := harness.NewWorldOf(t, p.Build)
+	w := harness.NewWorldWithBuild(t, p.Build)
 	dir := t.TempDir()
 	pepper, keys, audit := filepath.Join(dir, "pepper"), filepath.Join(dir, "keys.json"), filepath.Join(dir, "audit")
 	require.NoError(t, os.WriteFile(pepper, []byte(strings.Repeat("pepper", 10)), 0o600))
@@ -157,81 +157,81 @@ func runningOf(t *testing.T, p harness.Program) observed {
 	o.file(t, "keys", keys)
 
 	s := w.Start(p.Build, "FENCERIDER_API_LISTEN="+api, "FENCERIDER_LEASE_TARGET_ID=one", "FENCERIDER_LEASE_EXPIRING=10s", "FENCERIDER_TTL_DEFAULT=10s")
-	s.Ready()
+	s.WaitReady()
 	x := dialEvents(s, t, o)
 	r, err := s.Put("one", `{"n":1}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
 	o.json("stored.txt", "stamp of a document", w.Direct(http.MethodGet, "/one", "", http.StatusOK).JSON()["fence"])
-	s.Worker().Confirmed("one")
-	for _, d := range w.Received() {
+	s.Worker().MustPublish("one")
+	for _, d := range w.DrainQueue() {
 		for name, v := range d.Headers {
-			o.note("stored.txt", "message header %s %T", name, v)
+			o.record("stored.txt", "message header %s %T", name, v)
 		}
 	}
 
 	// The first lease is bound to its worker. The second one soon reaches its maximum lifetime.
-	two := s.Acquired(`{"target_id":"two","heartbeat_ms":60000}`)
-	x.say(`{"bind":"` + two + `"}`)
-	x.hear("lease_bound")
-	x.say(`{"alive":"lease_nobodys"}`)
-	x.hear("refused")
-	x.say(`{"ack":"` + two + `"}`)
+	two := s.MustAcquire(`{"target_id":"two","heartbeat_ms":60000}`)
+	x.send(`{"bind":"` + two + `"}`)
+	x.receive("lease_bound")
+	x.send(`{"alive":"lease_nobodys"}`)
+	x.receive("refused")
+	x.send(`{"ack":"` + two + `"}`)
 	// The sidecar can send lease_expiring only in the second half of the lifetime.
-	s.Acquired(`{"target_id":"three","ttl_ms":8000,"maximum_lifetime_ms":8000}`)
-	x.hear("lease_expiring")
-	x.hear("lease_lost")
-	o.text(t, "answers.txt", "/v1/status", s.Shows(t))
+	s.MustAcquire(`{"target_id":"three","ttl_ms":8000,"maximum_lifetime_ms":8000}`)
+	x.receive("lease_expiring")
+	x.receive("lease_lost")
+	o.text(t, "answers.txt", "/v1/status", s.StatusJSON(t))
 	control := "FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.Dir, "s", "control.sock")
 	does([]string{control}, "passive")
-	x.hear("passive")
+	x.receive("passive")
 	does([]string{control}, "passive", "--off")
-	x.hear("active")
+	x.receive("active")
 	leasetest.Eventually(t, "the state file has both leases", func() bool {
 		b, _ := os.ReadFile(filepath.Join(s.Dir, "s", "state.json"))
 		return strings.Count(string(b), "lease_id") == 2
 	})
 	o.file(t, "state", filepath.Join(s.Dir, "s", "state.json"))
 	s.Control("/v1/leases/release", `{"lease_id":"`+two+`"}`)
-	x.hear("lease_released")
+	x.receive("lease_released")
 
 	o.workers(t, w)
 
 	// An administrator revokes the lease, and the worker's next write is refused.
-	held, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Target(t, "one"), Deadline: time.Now().Add(10 * time.Second)})
+	held, err := w.Store.Inspect(t.Context(), leaseclient.InspectRequest{Identity: harness.Identity(t, "one"), Deadline: time.Now().Add(10 * time.Second)})
 	require.NoError(t, err)
 	does([]string{"FENCERIDER_API_URL=http://" + api, "FENCERIDER_API_KEY=" + key}, "lease", "force-release", held.Lease.LeaseID, "--token", fmt.Sprint(held.Lease.Token), "--reason", "a reason", "--incident", "incident_1")
-	x.hear("lease_lost")
+	x.receive("lease_lost")
 	r, err = s.Put("two", `{"n":2}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
-	o.note("answers.txt", "refused document write %d", r.Code)
+	o.record("answers.txt", "refused document write %d", r.Code)
 	o.text(t, "answers.txt", "refused document write", r.Body)
 	for name := range r.Header {
 		if strings.HasPrefix(name, "Fencerider-") {
-			o.note("answers.txt", "refused document write header %s %s", name, r.Header.Get(name))
+			o.record("answers.txt", "refused document write header %s %s", name, r.Header.Get(name))
 		}
 	}
 	k := s.Worker()
 	returned := k.Channel.NotifyReturn(make(chan amqp091.Return, 1))
-	if !k.Refused("two") {
+	if !k.PublishFails("two") {
 		t.Fatal("a publish without a lease was accepted")
 	}
 	back := <-returned
 	class, _, _ := strings.Cut(back.ReplyText, ":")
-	o.note("answers.txt", "refused publish %d %s", back.ReplyCode, class)
-	o.text(t, "answers.txt", "/v1/status", s.Shows(t))
+	o.record("answers.txt", "refused publish %d %s", back.ReplyCode, class)
+	o.text(t, "answers.txt", "/v1/status", s.StatusJSON(t))
 	o.document(t, s)
 	_, ready := s.Readiness()
 	o.text(t, "answers.txt", "/readyz", ready)
-	x.hear("heartbeat")
+	x.receive("heartbeat")
 
 	// The state file has the request of an acquisition that was not answered.
 	store, url := harness.Link(t, w.Valkey)
-	store.TakeRequests("unanswered")
+	store.DropRequests("unanswered")
 	// With reacquire, the acquisition is the sidecar's first request about the target.
 	waiting := w.Start(p.Build, "FENCERIDER_VALKEY_URL="+url, "FENCERIDER_LEASE_TARGET_ID=unanswered", "FENCERIDER_LEASE_ON_LOSS=reacquire")
-	<-store.Taken()
+	<-store.DroppedRequests()
 	o.file(t, "state", filepath.Join(waiting.Dir, "s", "state.json"))
 	waiting.Signal(syscall.SIGKILL)
 
@@ -239,10 +239,10 @@ func runningOf(t *testing.T, p harness.Program) observed {
 	db, url := harness.Link(t, w.Couch)
 	w.WithPolicy("pool.yaml")
 	a := w.Start(p.Build, "FENCERIDER_COUCHDB_URL="+url)
-	a.Ready()
-	db.TakeRequests(`"held back"`)
+	a.WaitReady()
+	db.DropRequests(`"held back"`)
 	go func() { _, _ = a.Put("held", `{"target":"held","text":"held back"}`) }()
-	<-db.Taken()
+	<-db.DroppedRequests()
 	o.file(t, "state", filepath.Join(a.Dir, "s", "state.json"))
 	a.Signal(syscall.SIGKILL)
 	leasetest.Eventually(t, "the write is finished", func() bool {
@@ -252,9 +252,9 @@ func runningOf(t *testing.T, p harness.Program) observed {
 	// The metric changes after the write has arrived.
 	leasetest.Eventually(t, "the settlement is counted", func() bool { return o.metrics(t, s)["fencerider_commits_settled_total"] != nil })
 	s.Signal(syscall.SIGTERM)
-	x.hear("shutting_down")
+	x.receive("shutting_down")
 	// A second signal would end the sidecar at once.
-	if n := s.Status(); n != 0 {
+	if n := s.WaitExitCode(); n != 0 {
 		t.Errorf("the sidecar ended with %d", n)
 	}
 	b, err := os.ReadFile(audit)
@@ -268,37 +268,37 @@ func runningOf(t *testing.T, p harness.Program) observed {
 // document adds the OpenAPI document of the lease API.
 func (o observed) document(t *testing.T, s *harness.Sidecar) {
 	t.Helper()
-	res, err := (&http.Client{Transport: s.Socket(), Timeout: 20 * time.Second}).Get("http://control/openapi.json")
+	res, err := (&http.Client{Transport: s.ControlTransport(), Timeout: 20 * time.Second}).Get("http://control/openapi.json")
 	require.NoError(t, err)
 	defer res.Body.Close()
 	b, err := io.ReadAll(res.Body)
 	require.NoError(t, err)
-	o.note(openAPI, "%s", strings.TrimSpace(string(b)))
+	o.record(openAPI, "%s", strings.TrimSpace(string(b)))
 }
 
 // workers adds the environment and the exit codes of workers under `exec`. A sidecar must hold the
 // target "one".
 func (o observed) workers(t *testing.T, w *harness.World) {
 	t.Helper()
-	exec := func(target string, more []string, worker ...string) (string, int) {
+	exec := func(key string, more []string, worker ...string) (string, int) {
 		t.Helper()
 		dir, err := os.MkdirTemp("", "fr") //nolint:usetesting // a unix socket's path is short
 		require.NoError(t, err)
 		defer os.RemoveAll(dir)
 		cmd := w.Command(append(more, "FENCERIDER_COUCH_LISTEN="+harness.FreeAddr(t), "FENCERIDER_AMQP_LISTEN="+harness.FreeAddr(t), "FENCERIDER_ADMIN_LISTEN="+harness.FreeAddr(t), "FENCERIDER_SOCKET_DIR="+dir),
-			append([]string{"exec", "--target", target, "--"}, worker...)...)
+			append([]string{"exec", "--target", key, "--"}, worker...)...)
 		out, _ := cmd.Output()
 		return string(out), cmd.ProcessState.ExitCode()
 	}
-	code := func(what, target string, more []string, worker ...string) {
+	code := func(what, key string, more []string, worker ...string) {
 		t.Helper()
-		_, status := exec(target, more, worker...)
-		o.note("exit-codes.txt", "%3d  exec: %s", status, what)
+		_, status := exec(key, more, worker...)
+		o.record("exit-codes.txt", "%3d  exec: %s", status, what)
 	}
 	out, _ := exec("worker", nil, "env")
 	for line := range strings.Lines(out) {
 		if name, _, _ := strings.Cut(line, "="); strings.HasPrefix(name, "FENCERIDER_") && !strings.HasPrefix(name, "FENCERIDER_TEST_") || name == "COUCHDB_URL" || name == "AMQP_URL" {
-			o.note("answers.txt", "exec: the worker's environment has %s", name)
+			o.record("answers.txt", "exec: the worker's environment has %s", name)
 		}
 	}
 	code("the worker's own status, here 9", "worker", nil, "sh", "-c", "exit 9")

@@ -102,17 +102,17 @@ func TestLimitOfATestCountsFromItsLastPassedSubtest(t *testing.T) {
 	}
 }
 
-func TestStandInForGoMarksEachCompilation(t *testing.T) {
+func TestGoWrapperMarksEachCompilation(t *testing.T) {
 	t.Parallel()
 	compilers, lister := t.TempDir(), filepath.Join(t.TempDir(), "go")
 	// A child writes the script, since a file that this process has open for writing cannot be run.
-	harness.Must(t, exec.Command("sh", "-c", `printf '#!/bin/sh\nls "$%s"' "$1" >"$2"; chmod +x "$2"`, "sh", compilersVariable, lister))
+	harness.MustRun(t, exec.Command("sh", "-c", `printf '#!/bin/sh\nls "$%s"' "$1" >"$2"; chmod +x "$2"`, "sh", compilersVariable, lister))
 
 	for arguments, compiles := range map[string]bool{"build .": true, "install .": true, "test -c .": true, "test .": false, "run .": false} {
 		cmd := exec.Command("sh", "-c", "e2e/release/testdata/path/go "+arguments)
 		cmd.Env = append(cmd.Environ(), "FENCERIDER_TEST_RELEASED_GO="+lister, "FENCERIDER_TEST_RELEASED_SOURCE=/", compilersVariable+"="+compilers)
 
-		assert.Equal(t, compiles, harness.Must(t, cmd) != "", arguments)
+		assert.Equal(t, compiles, harness.MustRun(t, cmd) != "", arguments)
 
 		left, err := os.ReadDir(compilers)
 		require.NoError(t, err)

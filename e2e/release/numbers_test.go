@@ -10,10 +10,10 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 )
 
-// TestTableOfReleasesNumbersEachRecordedOne holds the table from which deploy/release.sh takes its numbers.
-func TestTableOfReleasesNumbersEachRecordedOne(t *testing.T) {
+// TestReleaseTableListsEachRecordedRelease holds the table from which deploy/release.sh takes its numbers.
+func TestReleaseTableListsEachRecordedRelease(t *testing.T) {
 	t.Parallel()
-	commits, err := harness.Commits()
+	commits, err := harness.ReleaseCommits()
 	require.NoError(t, err)
 	numbered := slices.Sorted(maps.Values(commits))
 	if recorded := harness.Releases(t); !slices.Equal(numbered, recorded) {

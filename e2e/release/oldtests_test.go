@@ -88,7 +88,7 @@ func runAll(ctx context.Context, t *testing.T, tests []*oldTest) {
 	require.NoError(t, cmp.Or(missing, err, os.RemoveAll(outputDir), os.MkdirAll(outputDir, 0o755)))
 	r := &runner{
 		realGo: realGo, shim: shim, began: time.Now(), total: len(tests),
-		test2json: strings.TrimSpace(harness.Must(t, exec.Command("go", "tool", "-n", "test2json"))),
+		test2json: strings.TrimSpace(harness.MustRun(t, exec.Command("go", "tool", "-n", "test2json"))),
 	}
 	if tests[0].ownRuns == 0 {
 		r.corrections, r.flaky = corrections(t), flakes(t)
@@ -133,7 +133,7 @@ func (r *runner) runSideBySide(ctx context.Context, tests []*oldTest, atOnce int
 		wg.Go(func() {
 			defer func() { <-places }()
 			began := time.Now()
-			test.details = r.judge(ctx, test)
+			test.details = r.evaluate(ctx, test)
 			fmt.Printf("%6s  %3d/%d  %s  %-9s  %s (%s)\n%s", time.Since(r.began).Round(time.Second), r.done.Add(1), r.total,
 				test.release, test.verdict, test.name, time.Since(began).Round(time.Second), test.details)
 		})
@@ -144,10 +144,10 @@ func (r *runner) runSideBySide(ctx context.Context, tests []*oldTest, atOnce int
 // outputDir has the output of each test of the last run that has not passed.
 const outputDir = ".cache/released"
 
-// judge runs a test and sets its verdict. It returns what is shown of a failure.
-func (r *runner) judge(ctx context.Context, test *oldTest) string {
+// evaluate runs a test and sets its verdict. It returns what is shown of a failure.
+func (r *runner) evaluate(ctx context.Context, test *oldTest) string {
 	test.verdict = corrected
-	if slices.ContainsFunc(r.corrections, func(c correction) bool { return c.Hangs && c.names(test.release, test.name) }) {
+	if slices.ContainsFunc(r.corrections, func(c correction) bool { return c.Hangs && c.appliesTo(test.release, test.name) }) {
 		return ""
 	}
 	for {

@@ -54,7 +54,7 @@ var views = [][]string{
 }
 
 // storedWorld creates a world with the names of the stored data, on a lease store of its own.
-func storedWorld(t testing.TB, build string, store *harness.OwnStore) *harness.World {
+func storedWorld(t testing.TB, build string, store *harness.DedicatedStore) *harness.World {
 	t.Helper()
 	admin, err := store.Client()
 	require.NoError(t, err)
@@ -100,19 +100,19 @@ func view(w *harness.World, t testing.TB, s *harness.Sidecar, args []string) str
 	return regexp.MustCompile(`"(correlation|request)_id":"[^"]*",?`).ReplaceAllString(string(out), "")
 }
 
-// tells publishes a message with the target in a header.
-func tells(k *harness.Worker, exchange, target, body string) *amqp091.DeferredConfirmation {
+// publishMessage publishes a message with the target in a header.
+func publishMessage(k *harness.Worker, exchange, key, body string) *amqp091.DeferredConfirmation {
 	k.T.Helper()
 	d, err := k.Channel.PublishWithDeferredConfirm(exchange, k.World.Queue, false, false, amqp091.Publishing{
-		Body: []byte(body), DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": target},
+		Body: []byte(body), DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"target": key},
 	})
 	require.NoError(k.T, err)
 	return d
 }
 
-// leaveBehind runs a release until it has stored all kinds of data, and copies the data into its
+// recordReleaseData runs a release until it has stored all kinds of data, and copies the data into its
 // folder of testdata.
-func leaveBehind(t *testing.T, release string) {
+func recordReleaseData(t *testing.T, release string) {
 	t.Helper()
 	build, d := harness.Released(t, release).Build, dataOf(release)
 	require.NoError(t, errors.Join(os.RemoveAll(string(d)), os.MkdirAll(string(d), 0o755)))
@@ -149,10 +149,10 @@ rabbit:
 
 	api := harness.FreeAddr(t)
 	a := w.Start(build, "FENCERIDER_API_LISTEN="+api, "FENCERIDER_AUDIT_FILE="+d.file("audit.jsonl"))
-	a.Ready()
-	harness.MustWrite(t, d.file("first.json"), run(firstAsks(api, key), firstRequest...))
-	ask := func(args ...string) string { t.Helper(); return run(firstAsks(api, key), args...) }
-	acquire := func(target, ttl string) (id, token string) {
+	a.WaitReady()
+	harness.MustWrite(t, d.file("first.json"), run(firstRequests(api, key), firstRequest...))
+	ask := func(args ...string) string { t.Helper(); return run(firstRequests(api, key), args...) }
+	acquire := func(key, ttl string) (id, token string) {
 		t.Helper()
 		var out struct {
 			Lease struct {
@@ -160,23 +160,23 @@ rabbit:
 				Token int64  `json:"fencing_token"`
 			}
 		}
-		text := ask("lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", target, "--instance", "i1", "--ttl", ttl, "--json")
+		text := ask("lease", "acquire", "--tenant", "tenant", "--program", "program", "--namespace", "ns", "--actor", "actor", "--target", key, "--instance", "i1", "--ttl", ttl, "--json")
 		require.NoError(t, json.Unmarshal([]byte(text), &out))
 		return out.Lease.ID, strconv.FormatInt(out.Lease.Token, 10)
 	}
 	acquire("expired", "1s")
 	id, n := acquire("revoked", "1h")
-	run(firstAsks(api, admin), "lease", "revoke", id, "--token", n, "--reason", "a reason", "--incident", "incident_1")
+	run(firstRequests(api, admin), "lease", "revoke", id, "--token", n, "--reason", "a reason", "--incident", "incident_1")
 	id, n = acquire("released", "1h")
 	ask("lease", "release", id, "--token", n, "--instance", "i1")
 
 	// An accepted message whose exchange is gone goes to quarantine.
 	require.NoError(t, w.Channel.ExchangeDeclare(storedExchange, "fanout", false, false, false, false, nil))
 	broker, url := harness.Link(t, w.AMQP)
-	broker.TakeRequests("aside")
-	q := w.Holding(build, "aside", "FENCERIDER_AMQP_URL="+url)
-	tells(q.Worker(), storedExchange, "aside", "set aside")
-	<-broker.Taken()
+	broker.DropRequests("aside")
+	q := w.StartWithLease(build, "aside", "FENCERIDER_AMQP_URL="+url)
+	publishMessage(q.Worker(), storedExchange, "aside", "set aside")
+	<-broker.DroppedRequests()
 	q.Signal(syscall.SIGKILL)
 	require.NoError(t, w.Channel.ExchangeDelete(storedExchange, false, false))
 	leasetest.Eventually(t, "the message is set aside", func() bool { return len(w.Quarantined()) == 1 })
@@ -184,16 +184,16 @@ rabbit:
 	// A sidecar is killed after it has accepted a document and a message, and before they arrive.
 	couch, couchURL := harness.Link(t, w.Couch)
 	broker, url = harness.Link(t, w.AMQP)
-	b := w.Holding(build, "held", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+url, "FENCERIDER_LEASE_TTL=1h")
+	b := w.StartWithLease(build, "held", "FENCERIDER_COUCHDB_URL="+couchURL, "FENCERIDER_AMQP_URL="+url, "FENCERIDER_LEASE_TTL=1h")
 	r, err := b.Put("finished", `{"target":"held","text":"finished"}`)
 	require.NoError(t, err)
 	require.Equal(t, http.StatusCreated, r.Code, "%+v", r)
-	couch.TakeRequests("on its way")
+	couch.DropRequests("on its way")
 	go func() { _, _ = b.Put("open", `{"target":"held","text":"on its way"}`) }()
-	<-couch.Taken()
-	broker.TakeRequests("on its way")
-	tells(b.Worker(), "", "held", "on its way")
-	<-broker.Taken()
+	<-couch.DroppedRequests()
+	broker.DropRequests("on its way")
+	publishMessage(b.Worker(), "", "held", "on its way")
+	<-broker.DroppedRequests()
 	b.Signal(syscall.SIGKILL)
 	<-b.Exited
 	saveStateFile(b, t, d)
@@ -219,7 +219,7 @@ func saveStateFile(s *harness.Sidecar, t *testing.T, d stored) {
 
 // saveServers copies the world's databases, Valkey's files and Valkey's time into the stored data.
 // It stops Valkey.
-func saveServers(w *harness.World, t *testing.T, store *harness.OwnStore, d stored) {
+func saveServers(w *harness.World, t *testing.T, store *harness.DedicatedStore, d stored) {
 	t.Helper()
 	docs := make(map[string]json.RawMessage)
 	for _, db := range []string{storedName, storedRegistry} {
@@ -233,7 +233,7 @@ func saveServers(w *harness.World, t *testing.T, store *harness.OwnStore, d stor
 	harness.MustWrite(t, d.file("time"), strconv.FormatInt(at.Unix(), 10))
 	store.Do("BGREWRITEAOF")
 	leasetest.Eventually(t, "the lease store has rewritten its file", func() bool {
-		info, err := store.Text("INFO", "persistence")
+		info, err := store.DoString("INFO", "persistence")
 		return err == nil && strings.Contains(info, "aof_rewrite_in_progress:0") && strings.Contains(info, "aof_rewrite_scheduled:0") && !strings.Contains(info, "aof_last_rewrite_time_sec:-1")
 	})
 	store.Kill()
@@ -246,8 +246,8 @@ var firstRequest = []string{
 	"--ttl", "1h", "--execution-id", "execution_1", "--job-id", "job_1", "--trace-id", "trace_1", "--request-id", "request_first", "--json",
 }
 
-// firstAsks returns the settings with which commands use the lease API and a key.
-func firstAsks(api, key string) []string {
+// firstRequests returns the settings with which commands use the lease API and a key.
+func firstRequests(api, key string) []string {
 	return []string{"FENCERIDER_API_URL=http://" + api, "FENCERIDER_API_KEY=" + key}
 }
 

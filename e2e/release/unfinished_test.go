@@ -28,17 +28,17 @@ func recordUnfinishedMessage(t *testing.T, release string) {
 	require.NoError(t, errors.Join(os.RemoveAll(string(d)), os.MkdirAll(string(d), 0o755)))
 	store := harness.NewStore(t)
 	w := storedWorld(t, build, store)
-	harness.Must(t, w.Command(nil, "init", "--shards", "2"))
+	harness.MustRun(t, w.Command(nil, "init", "--shards", "2"))
 
 	broker, url := harness.Link(t, w.AMQP)
-	s := w.Holding(build, "held", "FENCERIDER_AMQP_URL="+url, "FENCERIDER_LEASE_TTL=1h")
+	s := w.StartWithLease(build, "held", "FENCERIDER_AMQP_URL="+url, "FENCERIDER_LEASE_TTL=1h")
 	k := s.Worker()
-	k.Confirmed("delivered")
-	leasetest.Eventually(t, "the first message has left the commit log", func() bool { return !w.Unsettled() })
+	k.MustPublish("delivered")
+	leasetest.Eventually(t, "the first message has left the commit log", func() bool { return !w.HasUnsettledCommits() })
 
-	broker.TakeRequests("unfinished")
-	require.NoError(t, k.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, harness.Repeatable("unfinished")))
-	<-broker.Taken()
+	broker.DropRequests("unfinished")
+	require.NoError(t, k.Channel.PublishWithContext(t.Context(), "", w.Queue, false, false, harness.IdempotentMessage("unfinished")))
+	<-broker.DroppedRequests()
 	s.Signal(syscall.SIGKILL)
 	<-s.Exited
 
@@ -51,11 +51,11 @@ func recordUnfinishedMessage(t *testing.T, release string) {
 func finishRecordedMessage(t *testing.T, release string) {
 	w, d := restore(t, unfinishedOf(release))
 	s := w.Prepare(w.Build, nil, []string{"run"}, "FENCERIDER_LEASE_TARGET_ID=held", "FENCERIDER_LEASE_TTL=1h")
-	inherits(s, t, d)
-	s.Begin()
-	s.Ready()
+	installStateFile(s, t, d)
+	s.Launch()
+	s.WaitReady()
 
-	s.Worker().Confirmed("new")
+	s.Worker().MustPublish("new")
 
-	assert.Equal(t, "unfinished/1 new/1", harness.Bodies(w.Received()))
+	assert.Equal(t, "unfinished/1 new/1", harness.Bodies(w.DrainQueue()))
 }

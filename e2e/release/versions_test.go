@@ -29,9 +29,9 @@ func markers(w *harness.World) map[string]string {
 	return out
 }
 
-// refusesLaterFormat checks that a sidecar and commands of a version refuse the namespace, say why,
+// requireRefusesLaterFormat checks that a sidecar and commands of a version refuse the namespace, say why,
 // and change nothing.
-func refusesLaterFormat(w *harness.World, s *harness.Sidecar, why string) {
+func requireRefusesLaterFormat(w *harness.World, s *harness.Sidecar, why string) {
 	w.T.Helper()
 	sealed := markers(w)
 	if r, err := s.Put("late", `{}`); err != nil || r.Code != http.StatusServiceUnavailable {
@@ -41,7 +41,7 @@ func refusesLaterFormat(w *harness.World, s *harness.Sidecar, why string) {
 	for _, command := range [][]string{{"init", "--shards", "2"}, {"recover", "--reason", "test"}} {
 		out, err := w.Command(nil, command...).CombinedOutput()
 		// The first release's `recover` refuses with another text.
-		if err == nil || !strings.Contains(string(out), why) && (command[0] == "init" || w.Build == harness.Present().Build) {
+		if err == nil || !strings.Contains(string(out), why) && (command[0] == "init" || w.Build == harness.Current().Build) {
 			w.T.Errorf("%v ends with %v:\n%s", command, err, out)
 		}
 	}
@@ -57,14 +57,14 @@ func refusesLaterFormat(w *harness.World, s *harness.Sidecar, why string) {
 // command must refuse the namespace and say why.
 func TestLaterFormatIsRefused(t *testing.T) {
 	t.Parallel()
-	w := harness.NewWorldOf(t, harness.Present().Build)
-	s := w.Holding(w.Build, "one")
+	w := harness.NewWorldWithBuild(t, harness.Current().Build)
+	s := w.StartWithLease(w.Build, "one")
 	const why = "kept in format 4, which needs a later version of Fencerider"
 	for shard := range 2 {
 		require.NoError(t, w.Admin.Do(t.Context(), w.Admin.B().Hset().Key(fmt.Sprintf("{%s:s%d}:marker", w.Namespace, shard)).FieldValue().
 			FieldValue("format", "4").FieldValue("shards", "0").FieldValue("state", why).Build()).Error())
 	}
-	refusesLaterFormat(w, s, why)
+	requireRefusesLaterFormat(w, s, why)
 }
 
 // beforeFormat3 are the releases whose namespaces need an upgrade.
@@ -78,15 +78,15 @@ func TestUpgradeOfANamespace(t *testing.T) {
 	for _, release := range beforeFormat3 {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
-			upgradeBeside(t, release)
+			upgradeAlongside(t, release)
 		})
 	}
 }
 
-func upgradeBeside(t *testing.T, release string) {
-	w := harness.NewWorldOf(t, release)
+func upgradeAlongside(t *testing.T, release string) {
+	w := harness.NewWorldWithBuild(t, release)
 	later := *w
-	later.Build = harness.Present().Build
+	later.Build = harness.Current().Build
 	upgrade := func(args ...string) string {
 		t.Helper()
 		out, err := later.Command(nil, append([]string{"upgrade"}, args...)...).CombinedOutput()
@@ -94,14 +94,14 @@ func upgradeBeside(t *testing.T, release string) {
 		return string(out)
 	}
 	broker, brokerURL := harness.Link(t, w.AMQP)
-	s := w.Holding(release, "one", "FENCERIDER_AMQP_URL="+brokerURL)
-	s.Wrote("one", `{}`)
+	s := w.StartWithLease(release, "one", "FENCERIDER_AMQP_URL="+brokerURL)
+	s.MustPut("one", `{}`)
 	format := markers(w)["0 format"]
 	if out := upgrade("--dry-run"); !strings.Contains(out, "nothing was changed") || markers(w)["0 format"] != format {
 		t.Errorf("the dry run says %q, and the markers are %v", out, markers(w))
 	}
 	leasetest.Eventually(t, "the release's sidecar is counted, and its lease is shown", func() bool {
-		out := harness.Must(t, later.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "why", "one"))
+		out := harness.MustRun(t, later.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "why", "one"))
 		// From v0.3.0 on a sidecar reports itself.
 		counted := strings.Contains(out, "1 further process is connected") || release == "550a4fb"
 		return counted && strings.Contains(out, "one is held by ")
@@ -109,23 +109,23 @@ func upgradeBeside(t *testing.T, release string) {
 	if n, out := harness.ExitCode(later.Command(nil, "upgrade", "--strict")); n != 1 || markers(w)["1 format"] != format {
 		t.Errorf("a strict upgrade beside the release ends with %d: %s", n, out)
 	}
-	broker.TakeRequests("on its way")
+	broker.DropRequests("on its way")
 	_, err := s.Worker().Publish("on its way")
 	require.NoError(t, err)
-	<-broker.Taken()
+	<-broker.DroppedRequests()
 	out := upgrade()
 	assert.Contains(t, out, "has format 3")
 	assert.Contains(t, out, "warning")
-	refusesLaterFormat(w, s, "kept in format 3, which needs a later version of Fencerider")
+	requireRefusesLaterFormat(w, s, "kept in format 3, which needs a later version of Fencerider")
 	s.Signal(syscall.SIGKILL)
 
-	successor := later.Holding(later.Build, "one")
-	successor.Worker().Confirmed("mine")
-	if got := harness.Bodies(w.Received()); got != "on its way/1 mine/2" {
+	successor := later.StartWithLease(later.Build, "one")
+	successor.Worker().MustPublish("mine")
+	if got := harness.Bodies(w.DrainQueue()); got != "on its way/1 mine/2" {
 		t.Errorf("the queue has %s", got)
 	}
-	if r, err := successor.Put("two", `{}`); err != nil || r.Code != http.StatusCreated || w.Stamp("two") != 2 {
-		t.Errorf("%v %+v, and the document has token %d", err, r, w.Stamp("two"))
+	if r, err := successor.Put("two", `{}`); err != nil || r.Code != http.StatusCreated || w.DocumentToken("two") != 2 {
+		t.Errorf("%v %+v, and the document has token %d", err, r, w.DocumentToken("two"))
 	}
 	assert.Contains(t, upgrade(), "already")
 	idle(&later)

@@ -67,19 +67,19 @@ func newBorrowWorld(t *testing.T, seed uint64, seen map[string]int) *borrowWorld
 	for range 3 {
 		w.stores = append(w.stores, w.open(valkeystore.Options{
 			Registry: must(registry.Open(registry.Options{Couch: couch, Database: "db", Namespace: "fencerider"})),
-			OnAlert:  w.needsNoOperator, StarIntelPrefix: leasetest.StarIntelPrefix,
+			OnAlert:  w.failOnOperatorAlert, StarIntelPrefix: leasetest.StarIntelPrefix,
 		}))
 	}
 	w.lock, w.server, w.actors = w.locks[0], w.stores[0], w.stores[1:]
 	must(w.server.Init(t.Context(), valkeystore.InitOptions{Shards: 1}))
-	w.note("seed %d", seed)
-	w.keepState()
+	w.logf("seed %d", seed)
+	w.saveState()
 	return w
 }
 
-// keepState keeps the present state of the store, and returns its number.
-func (w *borrowWorld) keepState() int {
-	w.note("state %d", len(w.states))
+// saveState keeps the present state of the store, and returns its number.
+func (w *borrowWorld) saveState() int {
+	w.logf("state %d", len(w.states))
 	w.states = append(w.states, w.valkey.Backup())
 	return len(w.states) - 1
 }
@@ -125,7 +125,7 @@ func (w *borrowWorld) starIntelGrants(ttl time.Duration) *starLease {
 	w.atStarIntel(func(s leasetest.StarIntel) error {
 		granted, err := s.Acquire(w.t.Context(), w.lock, "prn_star", ttl)
 		if err == nil {
-			w.note("StarIntel grants token %d for %v", granted.Token, ttl)
+			w.logf("StarIntel grants token %d for %v", granted.Token, ttl)
 			w.leases = append(w.leases, &starLease{StarIntelLease: granted, doubtful: w.tokensInDoubt})
 		}
 		return err
@@ -134,15 +134,15 @@ func (w *borrowWorld) starIntelGrants(ttl time.Duration) *starLease {
 }
 
 func (w *borrowWorld) starIntelEnds(r *leasetest.StarIntelLease) {
-	w.note("StarIntel ends token %d", r.Token)
+	w.logf("StarIntel ends token %d", r.Token)
 	w.atStarIntel(func(s leasetest.StarIntel) error {
 		_, err := s.End(w.t.Context(), r)
 		return err
 	})
 }
 
-// pass lets time pass. StarIntel renews its lease before each tick, and so does an adopter that lives.
-func (w *borrowWorld) pass(l *starLease, ticks int, adopterLives bool) {
+// advanceTime lets time pass. StarIntel renews its lease before each tick, and so does an adopter that lives.
+func (w *borrowWorld) advanceTime(l *starLease, ticks int, adopterLives bool) {
 	for range ticks {
 		if w.current(l, 0) {
 			w.atStarIntel(func(s leasetest.StarIntel) error {
@@ -153,7 +153,7 @@ func (w *borrowWorld) pass(l *starLease, ticks int, adopterLives bool) {
 		if l.adopter != nil && adopterLives && w.renew(l.adopter, l.here) {
 			l.renewed = time.Now()
 		}
-		w.note("%v pass", tick)
+		w.logf("%v pass", tick)
 		<-time.After(tick) // virtual time
 	}
 	w.reconnect()
@@ -161,10 +161,10 @@ func (w *borrowWorld) pass(l *starLease, ticks int, adopterLives bool) {
 
 // ask borrows or adopts a lease.
 func (w *borrowWorld) ask(s *valkeystore.Store, l *starLease) (*leaseclient.Adopted, error) {
-	a, err := persist(w.tokenWorld, s.Adopt, leaseclient.AdoptRequest{
+	a, err := retryUntilAnswered(w.tokenWorld, s.Adopt, leaseclient.AdoptRequest{
 		Identity: w.lock, LeaseID: l.LeaseID, Token: uint64(l.Token), Borrow: s == w.server, Deadline: newCall().Deadline,
 	})
-	w.note("token %d is asked for, by the server: %v: %v", l.Token, s == w.server, err)
+	w.logf("token %d is asked for, by the server: %v: %v", l.Token, s == w.server, err)
 	if err == nil && l.here == nil {
 		l.here = &grant{Lease: a.Lease}
 	}
@@ -215,8 +215,8 @@ func (w *borrowWorld) count(situation string, reached bool) {
 	}
 }
 
-// actorComes adopts a lease as a job does, and replaces a lease that cannot be adopted.
-func (w *borrowWorld) actorComes(actor *valkeystore.Store, l *starLease) {
+// startActor adopts a lease as a job does, and replaces a lease that cannot be adopted.
+func (w *borrowWorld) startActor(actor *valkeystore.Store, l *starLease) {
 	current, borrowed := w.current(l, 0), l.here != nil
 	mayWait := l.doubtful || l.adopter != nil && !l.abandoned(0)
 	_, err := w.ask(actor, l)
@@ -231,12 +231,12 @@ func (w *borrowWorld) actorComes(actor *valkeystore.Store, l *starLease) {
 		return
 	}
 	w.check(!current || l.adopter != nil || l.restarted || l.doubtful, "the first actor cannot adopt token %d", l.Token)
-	a, err := persist(w.tokenWorld, actor.Acquire, leaseclient.AcquireRequest{
+	a, err := retryUntilAnswered(w.tokenWorld, actor.Acquire, leaseclient.AcquireRequest{
 		Call: newCall(), Identity: w.lock, Brief: true, ExecutionID: "e", JobID: "j", TraceID: "t",
 		Owner:    leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: "instance"},
 		Replaces: leaseclient.StarIntelLease{LeaseID: l.LeaseID, Token: uint64(l.Token)},
 	})
-	w.note("the actor asks for a lease of its own: %v", err)
+	w.logf("the actor asks for a lease of its own: %v", err)
 	w.check(err == nil || !current || mayWait, "the actor waits for token %d, which no living actor has", l.Token)
 	if err == nil {
 		own := &grant{Lease: a.Lease, holder: actor, job: true}
@@ -246,16 +246,16 @@ func (w *borrowWorld) actorComes(actor *valkeystore.Store, l *starLease) {
 	}
 }
 
-// actorFinishes releases an adopted lease as a job does.
-func (w *borrowWorld) actorFinishes(l *starLease) {
+// finishActor releases an adopted lease as a job does.
+func (w *borrowWorld) finishActor(l *starLease) {
 	if l.adopter != nil {
 		// The release is that of a copy: a store that loses the release revives StarIntel's record, too.
 		w.release(&grant{Lease: l.here.Lease, holder: l.adopter, job: true}, true)
 	}
 }
 
-// storeRestarts restarts the store in a state. Any state but the latest loses data, as a failover can.
-func (w *borrowWorld) storeRestarts(state int) {
+// restartStore restarts the store in a state. Any state but the latest loses data, as a failover can.
+func (w *borrowWorld) restartStore(state int) {
 	losesData := state < len(w.states)-1
 	w.restartInto(state)
 	w.tokensInDoubt = w.tokensInDoubt || losesData
@@ -278,19 +278,19 @@ func (w *borrowWorld) step() {
 	case n < 8:
 		w.serverWrites(l, n == 0)
 	case n < 13:
-		w.actorComes(w.actors[w.random.IntN(2)], l)
+		w.startActor(w.actors[w.random.IntN(2)], l)
 	case n < 17:
-		w.pass(l, 1+w.random.IntN(3), n < 15)
+		w.advanceTime(l, 1+w.random.IntN(3), n < 15)
 	case n < 18:
 		w.starIntelEnds(l.StarIntelLease)
 	case n < 19:
-		w.actorFinishes(l)
+		w.finishActor(l)
 	case n < 20 && l.here != nil:
 		w.revoke(l.here)
 	case n < 22 || !w.losesData:
-		w.storeRestarts(len(w.states) - 1)
+		w.restartStore(len(w.states) - 1)
 	default:
-		w.storeRestarts(max(0, len(w.states)-2-w.random.IntN(4)))
+		w.restartStore(max(0, len(w.states)-2-w.random.IntN(4)))
 	}
 }
 
@@ -316,7 +316,7 @@ func TestWritesUnderBorrowedLeases(t *testing.T) {
 			w.losesData = seed%2 == 0
 			for i := 0; i < borrowSteps && !t.Failed(); i++ {
 				w.step()
-				w.keepState()
+				w.saveState()
 			}
 			w.writesAgain()
 		})
@@ -330,29 +330,29 @@ func inBorrowWorld(t *testing.T, history func(*testing.T, *borrowWorld)) {
 	bubble.Test(t, func(t *testing.T) { history(t, newBorrowWorld(t, 0, map[string]int{})) })
 }
 
-func TestBorrowedLeaseInAStoreThatForgetsItsAdopter(t *testing.T) {
+func TestBorrowedLeaseWhenStoreLosesItsAdopter(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		l := w.starIntelGrants(longTTL)
 		w.serverWrites(l, false)
-		borrowed := w.keepState()
-		w.actorComes(w.actors[0], l)
-		w.keepState()
+		borrowed := w.saveState()
+		w.startActor(w.actors[0], l)
+		w.saveState()
 
-		w.storeRestarts(borrowed)
-		w.actorComes(w.actors[1], l)
+		w.restartStore(borrowed)
+		w.startActor(w.actors[1], l)
 
 		require.False(t, w.write(w.actors[0], l.here), "the forgotten adopter writes")
 		require.False(t, w.serverWrites(l, false), "the server writes under a replaced lease")
 	})
 }
 
-func TestBorrowedLeaseLastsFromARestartUntilAnActorComes(t *testing.T) {
+func TestBorrowedLeaseLastsFromRestartUntilActorAdoptsIt(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		l := w.starIntelGrants(longTTL)
-		w.storeRestarts(w.keepState())
+		w.restartStore(w.saveState())
 		require.True(t, w.serverWrites(l, false), "the write after the restart")
 
-		w.actorComes(w.actors[0], l)
+		w.startActor(w.actors[0], l)
 
 		require.False(t, w.serverWrites(l, false), "the write under the replaced lease")
 	})
@@ -362,7 +362,7 @@ func TestBorrowedLeaseEndsWithStarIntelsAfterRenewals(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		l := w.starIntelGrants(shortTTL)
 		w.serverWrites(l, false)
-		w.pass(l, 3, false)
+		w.advanceTime(l, 3, false)
 
 		require.True(t, w.serverWrites(l, false), "the write after the renewals")
 		require.False(t, w.serverWrites(l, true), "the write after the end")
@@ -373,16 +373,16 @@ func TestBorrowedLeaseEndsWithItsSilentAdopter(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		l := w.starIntelGrants(longTTL)
 		w.serverWrites(l, false)
-		w.actorComes(w.actors[0], l)
+		w.startActor(w.actors[0], l)
 		for range 2 {
-			w.pass(l, 1, false)
+			w.advanceTime(l, 1, false)
 			require.True(t, w.serverWrites(l, false), "a write within the adopter's TTL")
 		}
 
-		w.pass(l, 1, false)
+		w.advanceTime(l, 1, false)
 
 		require.False(t, w.serverWrites(l, false), "a write after the adopter's TTL")
-		w.actorComes(w.actors[1], l)
+		w.startActor(w.actors[1], l)
 	})
 }
 
@@ -390,8 +390,8 @@ func TestTokenThatStarIntelRepeatsIsNotBorrowed(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		lost := w.starIntelGrants(longTTL)
 		w.serverWrites(lost, false)
-		w.keepState()
-		w.storeRestarts(0)
+		w.saveState()
+		w.restartStore(0)
 
 		repeated := w.starIntelGrants(longTTL)
 		require.Equal(t, lost.Token, repeated.Token)
@@ -405,15 +405,15 @@ func TestTokenThatStarIntelRepeatsIsNotBorrowed(t *testing.T) {
 func TestBorrowedLeaseThatComesBackAfterItsSuccessorWritesNothing(t *testing.T) {
 	inBorrowWorld(t, func(t *testing.T, w *borrowWorld) {
 		first := w.starIntelGrants(longTTL)
-		granted := w.keepState()
+		granted := w.saveState()
 		w.serverWrites(first, false)
-		borrowed := w.keepState()
+		borrowed := w.saveState()
 		w.starIntelEnds(first.StarIntelLease)
 		w.serverWrites(w.starIntelGrants(longTTL), false)
-		w.keepState()
+		w.saveState()
 
 		for _, state := range []int{borrowed, granted} {
-			w.storeRestarts(state)
+			w.restartStore(state)
 			require.True(t, w.current(first, 0), "StarIntel has the first lease again")
 			require.False(t, w.serverWrites(first, false), "the write in state %d", state)
 		}

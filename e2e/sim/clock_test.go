@@ -37,34 +37,34 @@ type clockWorld struct {
 
 func newClockWorld(t *testing.T, seed uint64, trusts bool, epoch uint64) *clockWorld {
 	w := &clockWorld{tokenWorld: emptyTokenWorld(t, seed), trusts: trusts}
-	w.note("seed %d", seed)
+	w.logf("seed %d", seed)
 	w.startProcesses()
 	must(w.stores[0].Init(t.Context(), valkeystore.InitOptions{Shards: 1, Epoch: epoch}))
-	w.keepState()
+	w.saveState()
 	return w
 }
 
 // startProcesses replaces all processes by ones that remember nothing.
 func (w *clockWorld) startProcesses() {
-	w.note("the processes start")
+	w.logf("the processes start")
 	o := valkeystore.Options{TrustHistory: w.trusts, OnAlert: func(a valkeystore.Alert) {
 		if a.Kind == valkeystore.AlertClock {
 			w.clockAlerts.Add(1)
 		} else if w.trusts {
-			w.needsNoOperator(a)
+			w.failOnOperatorAlert(a)
 		}
 	}}
 	w.stores = []*valkeystore.Store{w.open(o), w.open(o)}
 }
 
-func (w *clockWorld) keepState() {
-	w.note("state %d", len(w.states))
+func (w *clockWorld) saveState() {
+	w.logf("state %d", len(w.states))
 	w.states = append(w.states, w.valkey.Backup())
 }
 
 // restore restarts the store into an earlier state, and waits until it takes work.
 func (w *clockWorld) restore(state int) {
-	w.note("the store restarts into state %d", state)
+	w.logf("the store restarts into state %d", state)
 	<-time.After(restartTime) // virtual time
 	w.states[state]()
 	synctest.Wait()
@@ -77,14 +77,14 @@ func (w *clockWorld) restore(state int) {
 // recover runs the operator's command, in a process of its own.
 func (w *clockWorld) recover() {
 	report, err := recovery.Run(w.t.Context(), recovery.Options{Store: w.open(valkeystore.Options{})})
-	w.note("a recovery opens epoch %d: %v", report.Epoch, err)
+	w.logf("a recovery opens epoch %d: %v", report.Epoch, err)
 	require.NoError(w.t, err)
 }
 
 // work takes one lease from its grant to its release. It returns the state in which the lease is active.
 func (w *clockWorld) work(id leaseclient.Identity, job bool) (g *grant, activeIn int) {
 	if w.active(id) != nil {
-		w.note("all leases expire")
+		w.logf("all leases expire")
 		<-time.After(longTTL) // virtual time
 		w.reconnect()
 	}
@@ -92,9 +92,9 @@ func (w *clockWorld) work(id leaseclient.Identity, job bool) (g *grant, activeIn
 	require.NotNil(w.t, g, w.history)
 	w.check(w.commit(g.holder, g), "%v cannot commit", g)
 	activeIn = len(w.states)
-	w.keepState()
+	w.saveState()
 	w.release(g, true)
-	w.keepState()
+	w.saveState()
 	return g, activeIn
 }
 
@@ -146,7 +146,7 @@ func TestJobWithoutARegistrySurvivesARestartAndTakesTheFastPath(t *testing.T) {
 		w := newClockWorld(t, 0, true, 0)
 		w.stores = w.stores[:1]
 		running := w.acquireAt(w.stores[0], w.locks[0], true, false)
-		w.keepState()
+		w.saveState()
 
 		w.restore(len(w.states) - 1)
 		assert.True(t, w.commit(running.holder, running), w.history)
@@ -159,7 +159,7 @@ func TestJobWithoutARegistrySurvivesARestartAndTakesTheFastPath(t *testing.T) {
 	})
 }
 
-func TestClockThatIsSeenBehindLowersNoToken(t *testing.T) {
+func TestLaggingClockDoesNotLowerTokens(t *testing.T) {
 	const (
 		uptime   = time.Minute
 		setBack  = 10 * time.Minute

@@ -30,13 +30,13 @@
 //
 // # Reserved tokens
 //
-// TestTokensOfAStoreThatGoesBack has only store clients, the scripts and the registry. The store restarts into any
+// TestTokensAfterStoreRollback has only store clients, the scripts and the registry. The store restarts into any
 // earlier state of any history, many times, between jobs, leases of the API, releases and revocations of the same
 // locks. Tokens must rise, a predecessor must hide no lease that has written,
 // no commit may follow one with a higher token, a revocation or a release, a restart that
 // loses nothing must end no lease, and nobody recovers anything.
 //
-// TestLeasesOfTheAPIInAStoreThatGoesBack does the same with mostly local leases, which any process tries to renew. After
+// TestAPILeasesAfterStoreRollback does the same with mostly local leases, which any process tries to renew. After
 // a restart that loses nothing, the holder's renewal must also make a lease usable for every process.
 // There a successor usually hides a lost release. So TestReleasedLocalLeaseCommitsInNoEarlierState takes one lease through
 // every pair of events, releases it, and tries it in each state that the store has had.
@@ -45,7 +45,7 @@
 //
 // TestTokensWithoutARegistry has no registry. The store restarts into any earlier state, with or without its processes, and
 // continues by itself or after a recovery. Tokens must rise, also in an epoch above the clock, and no lease that its
-// holder has released may commit. TestClockThatIsSeenBehindLowersNoToken sets the clock back at such a restart.
+// holder has released may commit. TestLaggingClockDoesNotLowerTokens sets the clock back at such a restart.
 //
 // # Borrowed leases
 //

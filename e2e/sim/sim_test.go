@@ -46,7 +46,7 @@ var targets = []string{"x", "y"}
 
 // world is one run.
 type world struct {
-	*judge
+	*checker
 	clock  leasetest.Clock
 	policy *policy.Policy
 	store  *leasetest.Valkey
@@ -94,33 +94,33 @@ func (w *world) fault(serial int) {
 	s, d := k.sidecar.Load(), w.upTo(2*ttl)
 	switch n := w.intN(12); {
 	case n < 3:
-		w.note("requests of %s are late for %v", s.name, d)
+		w.logf("requests of %s are late for %v", s.name, d)
 		s.requests.shut(d)
 	case n < 6:
-		w.note("answers to %s are late for %v", s.name, d)
+		w.logf("answers to %s are late for %v", s.name, d)
 		s.answers.shut(d)
 	case n < 8:
-		w.note("answers to %s are lost for %v", s.name, d)
+		w.logf("answers to %s are lost for %v", s.name, d)
 		s.answers.shut(d + time.Millisecond)
 		time.AfterFunc(d, s.cut)
 	case n < 11:
-		w.note("%s is killed", s.name)
+		w.logf("%s is killed", s.name)
 		k.sidecar.Store(w.startSidecar(fmt.Sprint(k.name, serial), s.kill()))
 	default:
-		w.note("the lease store restarts")
+		w.logf("the lease store restarts")
 		w.store.Restart()
 	}
 }
 
-// passingTarget returns a target that all workers use for a few seconds. A fault leaves records on a lock that keep its
+// transientKey returns a target that all workers use for a few seconds. A fault leaves records on a lock that keep its
 // calls off the fast path of the scripts, so only such targets take that path often.
-func (w *world) passingTarget() string {
+func (w *world) transientKey() string {
 	return fmt.Sprint("passing-", int(time.Since(w.start)/(2*ttl)))
 }
 
 // simulate runs one seed inside a bubble of virtual time.
-func simulate(t *testing.T, seed uint64) *judge {
-	w := &world{judge: newJudge(), store: leasetest.NewValkey(t), random: rand.New(rand.NewPCG(seed, 0)), policy: must(policy.Parse([]byte(policyText), policy.ParseOptions{}))}
+func simulate(t *testing.T, seed uint64) *checker {
+	w := &world{checker: newChecker(), store: leasetest.NewValkey(t), random: rand.New(rand.NewPCG(seed, 0)), policy: must(policy.Parse([]byte(policyText), policy.ParseOptions{}))}
 	w.registry = couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody}
 	ctx, stop := context.WithTimeout(t.Context(), faultTime+recoveryTime+calmTime)
 	defer stop()
@@ -135,18 +135,18 @@ func simulate(t *testing.T, seed uint64) *judge {
 		if w.workers = append(w.workers, k); len(w.workers) == 1 {
 			must(k.sidecar.Load().store.Init(ctx, valkeystore.InitOptions{Shards: 1, Format: format}))
 		}
-		for _, target := range targets {
-			consumers.Go(func() { k.consume(ctx, func() string { return target }) })
+		for _, key := range targets {
+			consumers.Go(func() { k.consume(ctx, func() string { return key }) })
 		}
 		if format == valkeystore.LatestFormat {
-			consumers.Go(func() { k.consume(ctx, w.passingTarget) })
+			consumers.Go(func() { k.consume(ctx, w.transientKey) })
 		}
 	}
 	if format == 2 {
 		consumers.Go(func() { w.operate(ctx) })
 	}
 	if seed%2 == 0 {
-		consumers.Go(w.forget)
+		consumers.Go(w.loseStoreData)
 	}
 	for serial := 1; w.faultHits(1); serial++ {
 		w.fault(serial)
@@ -158,19 +158,19 @@ func simulate(t *testing.T, seed uint64) *judge {
 	}
 	w.group.Wait()
 	for id, at := range w.open {
-		w.require(w.isForgotten(at, at), "%s was accepted and has not arrived", id)
+		w.require(w.overlapsDataLoss(at, at), "%s was accepted and has not arrived", id)
 	}
-	for _, target := range targets {
-		w.require(w.completed[target], "%s has had no complete job within %v after the last fault", target, recoveryTime)
+	for _, key := range targets {
+		w.require(w.completed[key], "%s has had no complete job within %v after the last fault", key, recoveryTime)
 	}
 	w.fastCalls = w.store.FastCalls()
-	return w.judge
+	return w.checker
 }
 
 func TestSimulation(t *testing.T) {
 	var runs, writes, settlements, recoveries, fastCalls int
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
-		var j *judge
+		var j *checker
 		bubble.Test(t, func(t *testing.T) { j = simulate(t, seed) })
 		if len(j.violations) > 0 {
 			t.Fatalf("history:\n%s\n\nseed %d:\n%s", strings.Join(j.history, "\n"), seed, strings.Join(j.violations, "\n"))

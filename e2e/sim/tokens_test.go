@@ -78,7 +78,7 @@ func newTokenWorld(t *testing.T, seed uint64) *tokenWorld {
 	for range 2 {
 		w.stores = append(w.stores, w.open(valkeystore.Options{
 			Registry: must(registry.Open(registry.Options{Couch: couch, Database: "db", Namespace: "fencerider"})),
-			OnAlert:  w.needsNoOperator,
+			OnAlert:  w.failOnOperatorAlert,
 		}))
 	}
 	must(w.stores[0].Init(t.Context(), valkeystore.InitOptions{Shards: 1}))
@@ -92,8 +92,8 @@ func emptyTokenWorld(t *testing.T, seed uint64) *tokenWorld {
 		couch:   couchtest.Server{Docs: map[string]*couchtest.Document{}, Rule: couchtest.Anybody},
 		granted: map[leaseclient.Identity]uint64{}, committed: map[leaseclient.Identity]uint64{},
 	}
-	for _, target := range targets {
-		id := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: target, ActorName: "actor"}
+	for _, key := range targets {
+		id := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: key, ActorName: "actor"}
 		w.locks = append(w.locks, must(id.Normalize()))
 	}
 	return w
@@ -108,7 +108,7 @@ func (w *tokenWorld) open(o valkeystore.Options) *valkeystore.Store {
 	return s
 }
 
-func (w *tokenWorld) needsNoOperator(a valkeystore.Alert) {
+func (w *tokenWorld) failOnOperatorAlert(a valkeystore.Alert) {
 	w.check(a.Kind == valkeystore.AlertHealed, "an operator is needed: %v", a.Err)
 }
 
@@ -130,7 +130,7 @@ func (w *tokenWorld) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, nil
 }
 
-func (w *tokenWorld) note(format string, args ...any) {
+func (w *tokenWorld) logf(format string, args ...any) {
 	w.history = append(w.history, fmt.Sprintf(format, args...))
 }
 
@@ -142,8 +142,8 @@ func (w *tokenWorld) check(holds bool, format string, args ...any) {
 
 func (w *tokenWorld) anyStore() *valkeystore.Store { return w.stores[w.random.IntN(len(w.stores))] }
 
-// persist repeats a request that has met a connection to the server of before a restart.
-func persist[Q, A any](w *tokenWorld, f func(context.Context, Q) (A, error), request Q) (answer A, err error) {
+// retryUntilAnswered repeats a request that has met a connection to the server of before a restart.
+func retryUntilAnswered[Q, A any](w *tokenWorld, f func(context.Context, Q) (A, error), request Q) (answer A, err error) {
 	for range 10 {
 		answer, err = f(w.t.Context(), request)
 		if !errors.Is(err, io.ErrClosedPipe) && !errors.Is(err, io.EOF) {
@@ -159,7 +159,7 @@ func newCall() leaseclient.Call {
 
 // active returns the lease that the store has for a lock; nil without one, or if nobody was told of it.
 func (w *tokenWorld) active(id leaseclient.Identity) *grant {
-	in, err := persist(w, w.stores[0].Inspect, leaseclient.InspectRequest{Identity: id, Deadline: newCall().Deadline})
+	in, err := retryUntilAnswered(w, w.stores[0].Inspect, leaseclient.InspectRequest{Identity: id, Deadline: newCall().Deadline})
 	if err != nil || in.Lease.State != leaseclient.StateActive {
 		return nil
 	}
@@ -173,16 +173,16 @@ func (w *tokenWorld) acquire(id leaseclient.Identity, job bool) *grant {
 }
 
 func (w *tokenWorld) acquireAt(s *valkeystore.Store, id leaseclient.Identity, job, local bool) *grant {
-	a, err := persist(w, s.Acquire, leaseclient.AcquireRequest{
+	a, err := retryUntilAnswered(w, s.Acquire, leaseclient.AcquireRequest{
 		Call: newCall(), Identity: id, Brief: job, Local: local, TTL: longTTL, MaxLifetime: longTTL, ExecutionID: "e", JobID: "j", TraceID: "t",
 		Owner: leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: "instance"},
 	})
 	if err != nil {
-		w.note("%s is not granted: %v", id.TargetID, err)
+		w.logf("%s is not granted: %v", id.TargetID, err)
 		return nil
 	}
 	g := &grant{Lease: a.Lease, holder: s, job: job}
-	w.note("%v is granted; for a job: %v; local: %v", g, job, local)
+	w.logf("%v is granted; for a job: %v; local: %v", g, job, local)
 	w.check(g.Token > w.granted[id], "%v is granted after token %d", g, w.granted[id])
 	if before := w.grants[a.Predecessor]; before != nil && !before.taken {
 		for _, other := range w.grants {
@@ -197,8 +197,8 @@ func (w *tokenWorld) acquireAt(s *valkeystore.Store, id leaseclient.Identity, jo
 // commit reports whether a process gets a write accepted under a lease.
 func (w *tokenWorld) commit(s *valkeystore.Store, g *grant) bool {
 	c := leaseclient.Commit{ID: leaseclient.NewID("commit"), Kind: leaseclient.KindPublish, Target: "results", Effect: []byte("x")}
-	begun, err := persist(w, s.Begin, leaseclient.BeginRequest{Ref: g.Ref(), Commits: []leaseclient.Commit{c}, Deadline: time.Now().Add(commitTime)})
-	w.note("a commit under %v: %v", g, err)
+	begun, err := retryUntilAnswered(w, s.Begin, leaseclient.BeginRequest{Ref: g.Ref(), Commits: []leaseclient.Commit{c}, Deadline: time.Now().Add(commitTime)})
+	w.logf("a commit under %v: %v", g, err)
 	if err != nil {
 		return false
 	}
@@ -210,17 +210,17 @@ func (w *tokenWorld) commit(s *valkeystore.Store, g *grant) bool {
 	end := func(ctx context.Context, e []leaseclient.Ending) (bool, error) {
 		return true, s.End(ctx, g.LockKey, "", e)
 	}
-	_, err = persist(w, end, []leaseclient.Ending{ending})
+	_, err = retryUntilAnswered(w, end, []leaseclient.Ending{ending})
 	w.check(err == nil, "the commit under %v does not end: %v", g, err)
 	return true
 }
 
 // renew reports whether a process gets a lease renewed.
 func (w *tokenWorld) renew(s *valkeystore.Store, g *grant) bool {
-	_, err := persist(w, s.Renew, leaseclient.RenewRequest{
+	_, err := retryUntilAnswered(w, s.Renew, leaseclient.RenewRequest{
 		Call: newCall(), Identity: g.Identity, LeaseID: g.LeaseID, PrincipalID: g.PrincipalID, InstanceID: g.InstanceID, Token: g.Token, Once: true,
 	})
-	w.note("%v is renewed, by its holder: %v: %v", g, s == g.holder, err)
+	w.logf("%v is renewed, by its holder: %v: %v", g, s == g.holder, err)
 	return err == nil
 }
 
@@ -245,18 +245,18 @@ func (w *tokenWorld) release(g *grant, byHolder bool) {
 	if byHolder && w.ofAPI {
 		s = g.holder
 	}
-	_, err := persist(w, s.Release, r)
-	w.note("%v is released, as a job's: %v: %v", g, r.Brief != nil, err)
+	_, err := retryUntilAnswered(w, s.Release, r)
+	w.logf("%v is released, as a job's: %v: %v", g, r.Brief != nil, err)
 	g.released = g.released || err == nil
 }
 
 func (w *tokenWorld) revoke(g *grant) {
-	_, err := persist(w, w.anyStore().Invalidate, leaseclient.InvalidateRequest{
+	_, err := retryUntilAnswered(w, w.anyStore().Invalidate, leaseclient.InvalidateRequest{
 		Call: newCall(), Identity: g.Identity, LeaseID: g.LeaseID, Token: g.Token, To: leaseclient.StateRevoked, Reason: "a test",
 		Admin:         leaseclient.Owner{PrincipalID: "operator", ClientID: "client", CredentialID: "key", InstanceID: "instance"},
 		CorrelationID: "correlation", DecisionID: "decision",
 	})
-	w.note("%v is revoked: %v", g, err)
+	w.logf("%v is revoked: %v", g, err)
 	g.revoked, g.taken = g.revoked || err == nil, true
 }
 
@@ -271,14 +271,14 @@ func (w *tokenWorld) reconnect() {
 }
 
 func (w *tokenWorld) restartInto(state int) {
-	w.note("the store restarts into state %d", state)
+	w.logf("the store restarts into state %d", state)
 	<-time.After(time.Millisecond) // virtual time: no server restarts at once
 	w.states[state]()
 	w.reconnect()
 }
 
-// goBack restarts the store into an earlier state, mostly a recent one. Whoever finds a lease there commits under it.
-func (w *tokenWorld) goBack() {
+// rollBack restarts the store into an earlier state, mostly a recent one. Whoever finds a lease there commits under it.
+func (w *tokenWorld) rollBack() {
 	state := len(w.states) - 1 - min(w.random.IntN(len(w.states)), w.random.IntN(8))
 	w.restartInto(state)
 	for _, id := range w.locks {
@@ -293,7 +293,7 @@ func (w *tokenWorld) goBack() {
 // may restart once more, with a reservation on its way.
 func (w *tokenWorld) restart(g *grant) {
 	worked := w.commit(g.holder, g)
-	w.note("the store restarts with its data")
+	w.logf("the store restarts with its data")
 	w.valkey.Restart()
 	w.reconnect()
 	if w.random.IntN(2) == 0 {
@@ -313,7 +313,7 @@ func (w *tokenWorld) step() {
 	id := w.locks[min(w.random.IntN(3), 1)]
 	switch g, n := w.active(id), w.random.IntN(20); {
 	case n < 5:
-		w.goBack()
+		w.rollBack()
 	case g == nil:
 		if g = w.acquire(id, n < 18); g != nil && w.random.IntN(5) > 0 {
 			w.commit(g.holder, g)
@@ -321,7 +321,7 @@ func (w *tokenWorld) step() {
 	case n < 7:
 		w.restart(g)
 	case n < 8:
-		w.note("all leases expire")
+		w.logf("all leases expire")
 		<-time.After(longTTL) // virtual time
 		w.reconnect()
 	default:
@@ -336,7 +336,7 @@ func (w *tokenWorld) step() {
 	if w.ofAPI {
 		w.maybeRenew(w.active(id))
 	}
-	w.note("state %d", len(w.states))
+	w.logf("state %d", len(w.states))
 	w.states = append(w.states, w.valkey.Backup())
 }
 
@@ -355,9 +355,9 @@ func (w *tokenWorld) end(g *grant, n int) {
 	}
 }
 
-func TestTokensOfAStoreThatGoesBack(t *testing.T) { runTokenWorlds(t, false) }
+func TestTokensAfterStoreRollback(t *testing.T) { runTokenWorlds(t, false) }
 
-func TestLeasesOfTheAPIInAStoreThatGoesBack(t *testing.T) { runTokenWorlds(t, true) }
+func TestAPILeasesAfterStoreRollback(t *testing.T) { runTokenWorlds(t, true) }
 
 func runTokenWorlds(t *testing.T, ofAPI bool) {
 	var all []string
@@ -365,7 +365,7 @@ func runTokenWorlds(t *testing.T, ofAPI bool) {
 		bubble.Test(t, func(t *testing.T) {
 			w := newTokenWorld(t, seed)
 			w.ofAPI = ofAPI
-			w.note("seed %d", seed/tokenSeeds)
+			w.logf("seed %d", seed/tokenSeeds)
 			w.states = append(w.states, w.valkey.Backup())
 			for i := 0; i < tokenSteps && !t.Failed(); i++ {
 				w.step()

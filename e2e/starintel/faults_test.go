@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// moment is a step that a member is about to take.
-type moment struct {
+// pendingStep is a step that a member is about to take.
+type pendingStep struct {
 	who  *member
 	step Step
 	// subject is the id of a document or of a target. write is the id of a write to an acceptance.
@@ -25,11 +25,11 @@ type fault struct {
 	name  string
 	steps []Step
 	// cause runs while the member waits before its step. It returns nil if the moment does not suit.
-	cause func(s *system, at moment) *effect
+	cause func(s *system, at pendingStep) *activeFault
 }
 
-// effect is what follows from a fault.
-type effect struct {
+// activeFault is what follows from a fault.
+type activeFault struct {
 	// fails makes the step fail.
 	fails bool
 	// heal, if set, ends the fault after a time in which the member goes on, or when until is closed.
@@ -42,7 +42,7 @@ type effect struct {
 type trap struct {
 	fault
 	step   Step
-	sprung chan *effect
+	sprung chan *activeFault
 }
 
 var (
@@ -73,7 +73,7 @@ var faults = []fault{
 	{"a server is killed in an ingestion", ingestion, kill},
 	{"a server is killed in an acceptance", accepting, kill},
 	{"an operator revokes the lease of a scan", scanning, revokeScanLease},
-	{"CouchDB fails a step", slices.Concat(ingestion, accepting), func(*system, moment) *effect { return &effect{fails: true} }},
+	{"CouchDB fails a step", slices.Concat(ingestion, accepting), func(*system, pendingStep) *activeFault { return &activeFault{fails: true} }},
 	{"an actor is killed", scanning, kill},
 	{"a server's sidecar stalls until its leases have expired", slices.Concat(ingestion, []Step{dispatch}), stall},
 	{"a server loses its connections to RabbitMQ", ingestion, cutBroker},
@@ -81,9 +81,9 @@ var faults = []fault{
 	{"Valkey restarts", slices.Concat(ingestion, accepting, scanning), restartValkey},
 }
 
-// suffer causes a fault at the next such step that suits it, and returns when the fault is over.
-func (s *system) suffer(f fault, step Step) {
-	t := &trap{fault: f, step: step, sprung: make(chan *effect, 1)}
+// injectFault causes a fault at the next such step that suits it, and returns when the fault is over.
+func (s *system) injectFault(f fault, step Step) {
+	t := &trap{fault: f, step: step, sprung: make(chan *activeFault, 1)}
 	s.arm(t)
 	for end := time.Now().Add(patience); time.Now().Before(end); {
 		// A target is accepted only once, so these steps need new targets.
@@ -92,7 +92,7 @@ func (s *system) suffer(f fault, step Step) {
 		}
 		select {
 		case e := <-t.sprung:
-			e.sitOut()
+			e.awaitHealed()
 			return
 		case <-time.After(2 * timerEvery):
 		}
@@ -100,8 +100,8 @@ func (s *system) suffer(f fault, step Step) {
 	s.t.Fatalf("the fault has not happened at the step %s: %s", step, f.name)
 }
 
-// sitOut returns when the fault is healed.
-func (e *effect) sitOut() {
+// awaitHealed returns when the fault is healed.
+func (e *activeFault) awaitHealed() {
 	if e.heal == nil {
 		return
 	}
@@ -118,8 +118,8 @@ func (s *system) arm(t *trap) {
 	s.traps = append(s.traps, t)
 }
 
-// spring causes a fault that waits for a step, if there is one. It reports whether the step goes on.
-func (s *system) spring(at moment) bool {
+// triggerTrap causes a fault that waits for a step, if there is one. It reports whether the step goes on.
+func (s *system) triggerTrap(at pendingStep) bool {
 	s.mu.Lock()
 	if reached := s.awaited[at]; reached != nil {
 		close(reached)
@@ -145,7 +145,7 @@ func (s *system) spring(at moment) bool {
 }
 
 // retryLate fails a write when a later result of the same document is in the queue.
-func retryLate(s *system, at moment) *effect {
+func retryLate(s *system, at pendingStep) *activeFault {
 	if !strings.HasPrefix(at.subject, hostPrefix) {
 		return nil
 	}
@@ -153,34 +153,34 @@ func retryLate(s *system, at moment) *effect {
 	later := func(m tapped) bool { return m.ID == at.subject }
 	for end := time.Now().Add(5 * timerEvery); time.Now().Before(end) && retry.Sleep(s.t.Context(), pollEvery); {
 		if slices.ContainsFunc(s.tapped(inputs)[before:], later) {
-			return &effect{fails: true}
+			return &activeFault{fails: true}
 		}
 	}
 	return nil
 }
 
 // revoke takes away the lease that a shipped policy gives to an id, if somebody holds it.
-func revoke(w *harness.World, namespace, actor, id string) *effect {
-	_, err := w.TryTake(leaseclient.Identity{
+func revoke(w *harness.World, namespace, actor, id string) *activeFault {
+	_, err := w.TryInvalidateLease(leaseclient.Identity{
 		TenantID: "tenant-main", ProgramID: "program-a", TargetNamespace: namespace, TargetID: hashOf(id), ActorName: actor,
 		WorkflowName: leaseclient.DefaultComponent, OperationClass: leaseclient.DefaultComponent,
 	}, leaseclient.StateRevoked)
 	if err != nil {
 		return nil
 	}
-	return &effect{}
+	return &activeFault{}
 }
 
-func revokeScanLease(s *system, at moment) *effect {
+func revokeScanLease(s *system, at pendingStep) *activeFault {
 	return revoke(s.ofActors, "starintel-target", "external", at.subject)
 }
 
-func revokeDocumentLease(s *system, at moment) *effect {
+func revokeDocumentLease(s *system, at pendingStep) *activeFault {
 	return revoke(s.ofServers, "sidecars-only", "server", at.subject)
 }
 
 // revokeAcceptanceLease revokes the lease of a target's document. The write that waits must not arrive.
-func revokeAcceptanceLease(s *system, at moment) *effect {
+func revokeAcceptanceLease(s *system, at pendingStep) *activeFault {
 	e := revokeDocumentLease(s, at)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -189,35 +189,35 @@ func revokeAcceptanceLease(s *system, at moment) *effect {
 }
 
 // cutOffUntil keeps a member from Valkey for a time, or until it comes to a step with the same subject.
-func cutOffUntil(step Step, lasts time.Duration) func(*system, moment) *effect {
-	return func(s *system, at moment) *effect {
+func cutOffUntil(step Step, lasts time.Duration) func(*system, pendingStep) *activeFault {
+	return func(s *system, at pendingStep) *activeFault {
 		at.who.cutOff(true)
 		reached := make(chan struct{})
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.awaited[moment{who: at.who, step: step, subject: at.subject}] = reached
-		return &effect{lasts: lasts, until: reached, heal: func() { at.who.cutOff(false) }}
+		s.awaited[pendingStep{who: at.who, step: step, subject: at.subject}] = reached
+		return &activeFault{lasts: lasts, until: reached, heal: func() { at.who.cutOff(false) }}
 	}
 }
 
-func kill(_ *system, at moment) *effect {
+func kill(_ *system, at pendingStep) *activeFault {
 	at.who.sidecar.Load().Signal(syscall.SIGKILL)
-	return &effect{}
+	return &activeFault{}
 }
 
-func stall(_ *system, at moment) *effect {
+func stall(_ *system, at pendingStep) *activeFault {
 	sidecar := at.who.sidecar.Load()
 	sidecar.Signal(syscall.SIGSTOP)
-	return &effect{lasts: sidecarTTL + harness.ArrivalBound, heal: func() { sidecar.Signal(syscall.SIGCONT) }}
+	return &activeFault{lasts: sidecarTTL + harness.ArrivalBound, heal: func() { sidecar.Signal(syscall.SIGCONT) }}
 }
 
-func cutBroker(_ *system, at moment) *effect {
+func cutBroker(_ *system, at pendingStep) *activeFault {
 	at.who.broker.Cut()
-	return &effect{}
+	return &activeFault{}
 }
 
-func restartValkey(s *system, _ moment) *effect {
+func restartValkey(s *system, _ pendingStep) *activeFault {
 	node := s.nodes[0]
 	node.Kill()
-	return &effect{lasts: time.Second, heal: node.Start}
+	return &activeFault{lasts: time.Second, heal: node.Start}
 }

@@ -20,13 +20,13 @@ func TestRuleForLaterServersLetsAnAcceptancePassWithoutValkey(t *testing.T) {
 	t.Parallel()
 	const id = "target-acceptance:1"
 	store := harness.NewStore(t)
-	w := store.WorldOf("plain")
+	w := store.WorldWithBuild("plain")
 	names := Names{Database: w.DB, Unique: w.Queue}
 	start := func(policy string) *harness.Sidecar {
 		w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 		harness.MustWrite(t, w.Policy, names.Policy(policy))
 		s := w.Start("plain", "FENCERIDER_LEND_WAIT=1s", "FENCERIDER_WRITE_TIMEOUT=2s")
-		s.Ready()
+		s.WaitReady()
 		return s
 	}
 	noteDispatch := func(s *harness.Sidecar) int {
@@ -37,7 +37,7 @@ func TestRuleForLaterServersLetsAnAcceptancePassWithoutValkey(t *testing.T) {
 	shipped := textOf(t, "deploy/policies/starintel-server.yaml")
 	printed := acceptanceRule.FindString(textOf(t, "deploy/starintel/README.md"))
 	fenced, later := start(shipped), start(acceptanceRule.ReplaceAllLiteralString(shipped, printed))
-	fenced.Wrote(id, `{"target_id": "target-7"}`)
+	fenced.MustPut(id, `{"target_id": "target-7"}`)
 
 	require.NoError(t, store.Cmd.Process.Signal(syscall.SIGSTOP))
 	defer func() { require.NoError(t, store.Cmd.Process.Signal(syscall.SIGCONT)) }()

@@ -11,7 +11,7 @@ import (
 // TestMain also is the program of the servers and the actors, which find their role in the environment.
 func TestMain(m *testing.M) {
 	if role := os.Getenv(roleVariable); role != "" {
-		if err := play(role); err != nil {
+		if err := runRole(role); err != nil {
 			log.Fatal(err)
 		}
 		return

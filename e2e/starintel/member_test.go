@@ -83,7 +83,7 @@ func (s *system) add(name string, w *harness.World, build string, r recipe) *mem
 	harness.MustWrite(s.t, policy, s.Policy(r.policy))
 	settings := []string{
 		roleVariable + "=" + string(encoded), "FENCERIDER_POLICY_FILE=" + policy,
-		"FENCERIDER_VALKEY_URL=" + harness.Through(w.Valkey, m.valkey[0].Addr()), "FENCERIDER_AMQP_URL=" + brokerURL,
+		"FENCERIDER_VALKEY_URL=" + harness.WithHost(w.Valkey, m.valkey[0].Addr()), "FENCERIDER_AMQP_URL=" + brokerURL,
 		"FENCERIDER_LOG_LEVEL=warn", "FENCERIDER_AUDIT_FILE=" + filepath.Join(s.t.TempDir(), "audit"),
 		"FENCERIDER_TTL_DEFAULT=" + sidecarTTL.String(), "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_SWEEP_INTERVAL=2s",
 	}
@@ -93,7 +93,7 @@ func (s *system) add(name string, w *harness.World, build string, r recipe) *mem
 	}
 	program, err := os.Executable()
 	require.NoError(s.t, err)
-	harness.Built(s.t, build)
+	harness.Binary(s.t, build)
 	m.launch = func() { m.sidecar.Store(w.StartWith(build, nil, []string{"exec", "--", program}, settings...)) }
 	return m
 }
@@ -120,7 +120,7 @@ func (m *member) supervise(ctx context.Context) {
 // cutOff makes Valkey unreachable for the member; false ends that.
 func (m *member) cutOff(on bool) {
 	for _, link := range m.valkey {
-		link.Down(on)
+		link.SetDown(on)
 	}
 }
 

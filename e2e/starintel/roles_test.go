@@ -55,8 +55,8 @@ type login struct {
 	Password string `json:"password"`
 }
 
-// play runs a server or an actor, and returns why it has ended.
-func play(text string) error {
+// runRole runs a server or an actor, and returns why it has ended.
+func runRole(text string) error {
 	var r role
 	if err := json.Unmarshal([]byte(text), &r); err != nil {
 		return err

@@ -57,7 +57,7 @@ type system struct {
 	Names
 	t     *testing.T
 	setup setup
-	nodes []*harness.OwnStore
+	nodes []*harness.DedicatedStore
 	// ofServers and ofActors have the two namespaces.
 	ofServers, ofActors *harness.World
 	director            string
@@ -72,7 +72,7 @@ type system struct {
 	// traps are the faults that wait for their step.
 	traps []*trap
 	// awaited has a channel for each moment that ends a fault.
-	awaited map[moment]chan struct{}
+	awaited map[pendingStep]chan struct{}
 	// messages are those of the tap, without retries.
 	messages []tapped
 	// forbidden has the writes of acceptances that begin after the end of their lease.
@@ -96,7 +96,7 @@ var (
 
 // start runs a system until the test ends. It returns when each server has started, or one has failed to.
 func start(t *testing.T, o setup) *system {
-	s := &system{t: t, setup: o, members: map[string]*member{}, awaited: map[moment]chan struct{}{}, forbidden: map[string]bool{}}
+	s := &system{t: t, setup: o, members: map[string]*member{}, awaited: map[pendingStep]chan struct{}{}, forbidden: map[string]bool{}}
 	s.createNamespaces(o.cluster)
 	s.Names = Names{Database: "starintel" + s.ofServers.DB, Unique: s.ofServers.Queue}
 	s.createDatabase()
@@ -144,7 +144,7 @@ func (s *system) createNamespaces(cluster bool) {
 		return
 	}
 	store := harness.NewStore(s.t)
-	s.nodes, s.ofServers, s.ofActors = []*harness.OwnStore{store}, store.World(), store.World()
+	s.nodes, s.ofServers, s.ofActors = []*harness.DedicatedStore{store}, store.World(), store.World()
 }
 
 // database returns a database past the sidecars.
@@ -197,7 +197,7 @@ func (s *system) sendTarget(id string) {
 // warmUp sends the recurring targets and a line of an actor's log, and waits for their results.
 func (s *system) warmUp() {
 	s.t.Helper()
-	require.Empty(s.t, s.judgeStarts())
+	require.Empty(s.t, s.checkStarts())
 	for _, id := range recurring[1:] {
 		s.sendTarget(id)
 	}
@@ -231,19 +231,19 @@ func (s *system) tapped(kinds []string) []tapped {
 
 // direct answers a member that is about to take a step. The step fails if the answer is not 200.
 func (s *system) direct(w http.ResponseWriter, r *http.Request) {
-	at := moment{who: s.members[r.FormValue("who")], step: Step(r.FormValue("step")), subject: r.FormValue("subject")}
+	at := pendingStep{who: s.members[r.FormValue("who")], step: Step(r.FormValue("step")), subject: r.FormValue("subject")}
 	if slices.Contains(accepting, at.step) {
 		at.subject, at.write, _ = strings.Cut(at.subject, " ")
 	}
 	// A timer skips its round behind a backlog, which would grow without end on a slow machine.
 	roundWanted := at.step == tick && !s.resting.Load() && !s.backlog()
-	if !s.note(at, roundWanted) || !s.spring(at) {
+	if !s.recordStep(at, roundWanted) || !s.triggerTrap(at) {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 }
 
-// note keeps what a step says about its process. It reports whether the step goes on.
-func (s *system) note(at moment, roundWanted bool) bool {
+// recordStep keeps what a step says about its process. It reports whether the step goes on.
+func (s *system) recordStep(at pendingStep, roundWanted bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch p := &at.who.process; at.step {
@@ -316,8 +316,8 @@ func (s *system) awaitProgress() {
 	}
 }
 
-// awaitRest waits until no message and no write is on its way.
-func (s *system) awaitRest() {
+// awaitIdle waits until no message and no write is on its way.
+func (s *system) awaitIdle() {
 	s.t.Helper()
 	quiet := 0
 	s.await("all queues are empty, and no sidecar has a job", func() bool {
@@ -340,12 +340,12 @@ func (s *system) busy() bool {
 			return true
 		}
 	}
-	return s.backlog() || s.ofServers.Unsettled() || s.ofActors.Unsettled()
+	return s.backlog() || s.ofServers.HasUnsettledCommits() || s.ofActors.HasUnsettledCommits()
 }
 
 // backlog reports whether a message waits in a queue.
 func (s *system) backlog() bool {
 	s.asking.Lock()
 	defer s.asking.Unlock()
-	return slices.ContainsFunc(queues, func(q Queue) bool { return s.ofServers.Waiting(s.Of(q.Name)) > 0 })
+	return slices.ContainsFunc(queues, func(q Queue) bool { return s.ofServers.QueueDepth(s.Of(q.Name)) > 0 })
 }

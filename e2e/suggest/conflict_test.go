@@ -14,19 +14,19 @@ var (
 	overtaking = job{Number: 93, Target: 9, Day: 1}
 )
 
-// meetsConflicts reports whether one worker can update a document in two jobs at once.
-func (a *application) meetsConflicts() bool {
+// hasConflicts reports whether one worker can update a document in two jobs at once.
+func (a *application) hasConflicts() bool {
 	return (a.consuming == threads || a.consuming == consumers) && a.naming != perJob && !a.silent
 }
 
 // runConflict lets a job read its document, and write it after the end of another job of its target. The first write of
 // the overtaken job meets a conflict.
 func (s *site) runConflict() {
-	if !s.meetsConflicts() {
+	if !s.hasConflicts() {
 		return
 	}
 	s.send([]job{overtaken})
-	require.True(s.t, harness.Soon(s.hasRead), "the first job reads its document")
+	require.True(s.t, harness.WaitForSignal(s.hasRead), "the first job reads its document")
 	s.run(overtaking)
 	close(s.mayWrite)
 	s.await(s.withFollowUps([]job{overtaken}))

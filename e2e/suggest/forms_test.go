@@ -25,8 +25,8 @@ func (a *application) uuid(kind string, n int) string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", h[:4], h[4:6], h[6:8], h[8:10], h[10:16])
 }
 
-// target returns the id of a job's target as text, and as JSON.
-func (a *application) target(j job) (string, json.RawMessage) {
+// key returns the id of a job's target as text, and as JSON.
+func (a *application) key(j job) (string, json.RawMessage) {
 	var text string
 	switch a.ids {
 	case smallIDs:
@@ -53,7 +53,7 @@ func customer(j job) string { return fmt.Sprint("c", j.Target%3) }
 // message returns a job as the application's producer sends it. The property AppId tells the test's worker which job it is.
 // The sidecar cannot read that property.
 func (a *application) message(j job) amqp091.Publishing {
-	text, target := a.target(j)
+	text, target := a.key(j)
 	id := a.uuid("job", j.Number)
 	m := amqp091.Publishing{AppId: string(encode(j)), DeliveryMode: amqp091.Persistent}
 	if a.seed%4 < 2 {
@@ -120,7 +120,7 @@ func (a *application) keys(service string) []string {
 
 // document returns the id and the fields of the document that a job writes.
 func (a *application) document(j job) (id string, fields object) {
-	text, target := a.target(j)
+	text, target := a.key(j)
 	fields = object{"tenant_id": encode("acme"), "version": encode(1)}
 	if a.storesJobID {
 		fields["last_job"] = encode(a.uuid("job", j.Number))
@@ -147,7 +147,7 @@ func (a *application) document(j job) (id string, fields object) {
 
 // commonDocument returns the id and the fields of the document that jobs of several targets write.
 func (a *application) commonDocument(j job) (id string, fields object) {
-	switch _, target := a.target(j); a.common {
+	switch _, target := a.key(j); a.common {
 	case lastTarget:
 		return "progress", object{"order": target}
 	case daily:

@@ -42,12 +42,12 @@ func (k *worker) work(batch ...amqp091.Delivery) {
 	}
 	if k.consuming == bulkBatches {
 		if err := k.storeInBulk(jobs, marks); err != nil {
-			k.note("the batch of job %d: %v", jobs[0].Number, err)
+			k.logf("the batch of job %d: %v", jobs[0].Number, err)
 		}
 	}
 	for i, j := range jobs {
 		err := k.store(j, marks[i])
-		k.note("job %d writes %s: %v", j.Number, marks[i], err)
+		k.logf("job %d writes %s: %v", j.Number, marks[i], err)
 		if k.consuming != earlyAck {
 			k.leave(j)
 		}
@@ -77,7 +77,7 @@ func (k *worker) begin(j job, d amqp091.Delivery) (mark string) {
 	}
 	if id, ok := d.Headers["x-fencerider-job-lease"].(string); ok {
 		identity := k.w.Inspect(id).Identity
-		_, err := k.w.TryTake(identity, leaseclient.StateRevoked)
+		_, err := k.w.TryInvalidateLease(identity, leaseclient.StateRevoked)
 		assert.NoError(k.t, err, "revoke")
 		k.mu.Lock()
 		k.revokedLease = identity.TargetID
@@ -122,7 +122,7 @@ func (k *worker) store(j job, mark string) (err error) {
 }
 
 func (k *worker) publishEvent(j job, mark string) error {
-	text, target := k.target(j)
+	text, target := k.key(j)
 	key, body := "order.done", object{"tenant_id": encode("acme")}
 	switch {
 	case k.event == namelessEvent:
@@ -207,7 +207,7 @@ func (k *worker) request(method, path string, body []byte) (status int, response
 	if err != nil {
 		return 0, nil, err
 	}
-	k.w.Credentials(r)
+	k.w.SetCredentials(r)
 	r.Header.Set("Content-Type", "application/json")
 	res, err := k.http.Do(r)
 	if err != nil {

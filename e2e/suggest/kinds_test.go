@@ -11,7 +11,7 @@ import (
 
 // kindOf returns the name of a job's kind, its arguments, and the target of its lease.
 func (a *application) kindOf(j job) (name string, arguments []json.RawMessage, target string) {
-	text, id := a.target(j)
+	text, id := a.key(j)
 	switch {
 	case j.Unseen == newKind:
 		return "shop.refund", nil, ""
@@ -65,9 +65,9 @@ func (a *application) keysOfKinds() []string {
 	return flags
 }
 
-// leaseTarget returns the target that the lease of a job must have.
-func (a *application) leaseTarget(j job) string {
-	text, _ := a.target(j)
+// leaseKey returns the target that the lease of a job must have.
+func (a *application) leaseKey(j job) string {
+	text, _ := a.key(j)
 	if a.kinds != noKinds {
 		_, _, text = a.kindOf(j)
 	}
@@ -77,6 +77,6 @@ func (a *application) leaseTarget(j job) string {
 // checkLeaseOfKind requires that a job that names its kind has the lease of its own key, if it has any.
 func (k *worker) checkLeaseOfKind(j job, d amqp091.Delivery) {
 	if id, ok := d.Headers["x-fencerider-job-lease"].(string); ok && k.kinds != noKinds {
-		assert.Equal(k.t, k.leaseTarget(j), k.w.Inspect(id).Identity.TargetID, "the lease of job %d", j.Number)
+		assert.Equal(k.t, k.leaseKey(j), k.w.Inspect(id).Identity.TargetID, "the lease of job %d", j.Number)
 	}
 }

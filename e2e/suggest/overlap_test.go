@@ -18,8 +18,8 @@ func (s *site) enter(j job, leased bool) {
 		return
 	}
 	s.mu.Lock()
-	s.running[s.leaseTarget(j)]++
-	beside := s.running[s.leaseTarget(j)] > 1
+	s.running[s.leaseKey(j)]++
+	beside := s.running[s.leaseKey(j)] > 1
 	if beside {
 		s.overlapped = append(s.overlapped, j)
 	}
@@ -52,7 +52,7 @@ func (s *site) linger(j job) {
 func (s *site) leave(j job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.running[s.leaseTarget(j)] = max(0, s.running[s.leaseTarget(j)]-1)
+	s.running[s.leaseKey(j)] = max(0, s.running[s.leaseKey(j)]-1)
 }
 
 var warnsOfQueue = regexp.MustCompile(`(?m)^# (Not fenced|Can overlap): queue "`)

@@ -61,7 +61,7 @@ func newSite(t *testing.T, a *application) *site {
 	t.Helper()
 	s := &site{
 		application: a, t: t, w: harness.NewWorld(t), changed: make(chan struct{}, 1), runs: map[int]int{}, ended: map[int]bool{},
-		http: &http.Client{Transport: &http.Transport{}, Timeout: harness.Patience},
+		http: &http.Client{Transport: &http.Transport{}, Timeout: harness.FaultTimeout},
 	}
 	s.running, s.overlap = map[string]int{}, make(chan struct{})
 	s.hasRead, s.mayWrite = make(chan struct{}, 1), make(chan struct{})
@@ -125,8 +125,8 @@ func (s *site) services() []string {
 	return []string{orders}
 }
 
-// note adds a line to the log that a failed test shows.
-func (s *site) note(format string, args ...any) {
+// logf adds a line to the log that a failed test shows.
+func (s *site) logf(format string, args ...any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.story = append(s.story, time.Now().Format("05.000 ")+fmt.Sprintf(format, args...))
@@ -176,7 +176,7 @@ func (s *site) await(jobs []job) {
 	s.t.Helper()
 	for _, j := range jobs {
 		for !s.hasEnded(j) {
-			if !harness.Soon(s.changed) {
+			if !harness.WaitForSignal(s.changed) {
 				s.t.Fatalf("job %d does not end\n%s", j.Number, s.log())
 			}
 		}
@@ -195,7 +195,7 @@ var patient = []string{"FENCERIDER_TTL_DEFAULT=60s", "FENCERIDER_ARRIVAL_BOUND=2
 func (s *site) startSidecar(settings ...string) *harness.Sidecar {
 	s.t.Helper()
 	sidecar := s.w.Start(*build, slices.Concat(settings, patient)...)
-	sidecar.Ready()
+	sidecar.WaitReady()
 	return sidecar
 }
 
@@ -210,10 +210,10 @@ func (s *site) suggestionOf(observer *harness.Sidecar, flags ...string) suggesti
 	s.t.Helper()
 	var stdout, stderr bytes.Buffer
 	cmd := s.w.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(observer.Dir, "s", "control.sock")}, "policy", "suggest")
-	cmd.Path, cmd.Stdout, cmd.Stderr = harness.Built(s.t, *build), &stdout, &stderr
+	cmd.Path, cmd.Stdout, cmd.Stderr = harness.Binary(s.t, *build), &stdout, &stderr
 	cmd.Args = append(cmd.Args, flags...)
 	err := cmd.Run()
-	s.note("policy suggest %v: %v\n%s%s", flags, err, &stdout, &stderr)
+	s.logf("policy suggest %v: %v\n%s%s", flags, err, &stdout, &stderr)
 	if err != nil {
 		require.Equal(s.t, 1, cmd.ProcessState.ExitCode(), "%s", &stderr)
 		return suggestion{stderr: stderr.String()}
@@ -243,7 +243,7 @@ func (s *site) results() (all []string) {
 			}
 		}
 	}
-	for _, m := range s.w.Received() {
+	for _, m := range s.w.DrainQueue() {
 		s.events = append(s.events, "events/: "+m.Type)
 	}
 	return slices.Sorted(slices.Values(append(all, s.events...)))

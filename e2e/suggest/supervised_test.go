@@ -43,17 +43,17 @@ func (s *site) startSupervised(settings ...string) *supervised {
 	return p
 }
 
-// hasSaid reports whether the present command has printed a word.
-func (p *supervised) hasSaid(word string) bool {
+// hasLogged reports whether the present command has printed a word.
+func (p *supervised) hasLogged(word string) bool {
 	return strings.Count(p.out.String(), word) > p.restarts
 }
 
 func (p *supervised) awaitStart() {
-	leasetest.EventuallyIn(p.t, harness.Patience, "exec starts the worker", func() bool { return p.hasSaid("start") })
+	leasetest.EventuallyIn(p.t, harness.FaultTimeout, "exec starts the worker", func() bool { return p.hasLogged("start") })
 }
 
-// byHand returns a worker whose steps the test takes.
-func (p *supervised) byHand() *worker {
+// manualWorker returns a worker whose steps the test takes.
+func (p *supervised) manualWorker() *worker {
 	k, stop := p.connect(p.sidecar)
 	p.stops = append(p.stops, stop)
 	return k
@@ -73,9 +73,9 @@ func (p *supervised) stopWorkers() {
 
 // awaitJobs waits for the end of jobs, and restarts the workers whenever `exec` restarts its command.
 func (p *supervised) awaitJobs(jobs []job) {
-	leasetest.EventuallyIn(p.t, harness.Patience, "the jobs beside "+string(p.neighbour)+" end", func() bool {
-		if p.hasSaid("asked") {
-			p.note("exec restarts the worker")
+	leasetest.EventuallyIn(p.t, harness.FaultTimeout, "the jobs beside "+string(p.neighbour)+" end", func() bool {
+		if p.hasLogged("asked") {
+			p.logf("exec restarts the worker")
 			p.stopWorkers()
 			p.letExit(1)
 			p.restarts++
@@ -95,5 +95,5 @@ func (p *supervised) letExit(commands int) {
 func (p *supervised) stop() {
 	p.stopWorkers()
 	p.letExit(4)
-	p.sidecar.Ended(syscall.SIGTERM)
+	p.sidecar.SignalAndWait(syscall.SIGTERM)
 }

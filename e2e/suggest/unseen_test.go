@@ -52,7 +52,7 @@ func (a *application) keywordsOf(j job) object {
 	if j.Unseen != newKind && j.Unseen != byKeyword {
 		return object{}
 	}
-	_, target := a.target(j)
+	_, target := a.key(j)
 	return object{"order": target}
 }
 
@@ -87,5 +87,5 @@ func (s *site) runLongJob(of suggestion) {
 
 	stop()
 	sidecar.Stop()
-	assert.Zero(s.t, s.w.Waiting(s.named(s.queue(s.long[0]))), "the long job is back in its queue")
+	assert.Zero(s.t, s.w.QueueDepth(s.named(s.queue(s.long[0]))), "the long job is back in its queue")
 }

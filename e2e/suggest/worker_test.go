@@ -48,7 +48,7 @@ func (s *site) connect(sidecar *harness.Sidecar) (k *worker, stop func()) {
 		k.couch, broker = sidecar.Couch, sidecar.AMQP
 	}
 	var err error
-	k.conn, err = amqp091.Dial(harness.Through(s.w.AMQP, broker))
+	k.conn, err = amqp091.Dial(harness.WithHost(s.w.AMQP, broker))
 	require.NoError(s.t, err)
 	stop = sync.OnceFunc(func() {
 		k.busy.Lock()
@@ -198,7 +198,7 @@ func (k *worker) receiveReplies(replica int) {
 
 // callPrices asks about the target of a job, and waits for the reply.
 func (k *worker) callPrices(j job, mark string) error {
-	_, target := k.target(j)
+	_, target := k.key(j)
 	id, replied := k.uuid(mark, 0), make(chan struct{})
 	k.replies.Store(id, replied)
 	request := amqp091.Publishing{AppId: string(encode(j)), ReplyTo: k.inbox, CorrelationId: id, Body: encode(object{"order_id": target})}
@@ -216,18 +216,18 @@ func (k *worker) callPrices(j job, mark string) error {
 // serveCall stores a price, and replies.
 func (k *worker) serveCall(d amqp091.Delivery) {
 	j := k.jobOf(d)
-	text, target := k.target(j)
+	text, target := k.key(j)
 	database, id, fields := prices, "price:"+text, object{}
 	if k.call == sameDoc {
 		database = k.database(j)
 		id, fields = k.document(j)
 	}
 	if err := k.update(database, id, fields, fmt.Sprint("price", j.Number)); err != nil {
-		k.note("the price of job %d: %v", j.Number, err)
+		k.logf("the price of job %d: %v", j.Number, err)
 	}
 	reply := amqp091.Publishing{CorrelationId: d.CorrelationId, Body: encode(object{"order": target, "cents": encode(990)})}
 	if err := k.publish("", d.ReplyTo, reply); err != nil {
-		k.note("the reply to job %d: %v", j.Number, err)
+		k.logf("the reply to job %d: %v", j.Number, err)
 	}
 	_ = d.Ack(false)
 }

@@ -44,14 +44,14 @@ type machine struct {
 // boot starts a machine that has the units, the binary and the worker.
 func boot(t *testing.T) *machine {
 	t.Helper()
-	harness.NeedsMake(t, "a virtual machine")
+	harness.SkipUnlessPrepared(t, "a virtual machine")
 	emulator := emulators[runtime.GOARCH]
-	leasetest.Needs(t, emulator.program, "--version")
-	harness.Must(t, exec.Command("bash", "-ec", ". deploy/programs.sh; unpack_guest"))
+	leasetest.RequireTool(t, emulator.program, "--version")
+	harness.MustRun(t, exec.Command("bash", "-ec", ". deploy/programs.sh; unpack_guest"))
 	kernels, _ := filepath.Glob(".cache/guest/boot/vmlinuz-*")
 	require.NotEmpty(t, kernels, "the kernels in .cache/guest")
 	initramfs, console := filepath.Join(t.TempDir(), "initramfs"), filepath.Join(t.TempDir(), "console")
-	harness.Must(t, exec.Command("e2e/systemd/testdata/root.sh", t.TempDir(), harness.Built(t, "plain"), initramfs))
+	harness.MustRun(t, exec.Command("e2e/systemd/testdata/root.sh", t.TempDir(), harness.Binary(t, "plain"), initramfs))
 
 	qemu := exec.Command(emulator.program, "-machine", emulator.board, "-cpu", emulator.processor, "-accel", "tcg", "-m", "1G",
 		"-nodefaults", "-no-reboot", "-display", "none", "-serial", "file:"+console,

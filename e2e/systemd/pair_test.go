@@ -189,11 +189,11 @@ func (p *pair) takeJob() {
 	require.Equal(p.t, job, p.ask("take"))
 }
 
-// successorStores gives the key to a sidecar outside the machine, which stores a value and releases the key.
-func (p *pair) successorStores(value string) {
+// requireSuccessorWrites gives the key to a sidecar outside the machine, which stores a value and releases the key.
+func (p *pair) requireSuccessorWrites(value string) {
 	p.t.Helper()
-	p.Take(harness.Target(p.t, key), leaseclient.StateRevoked)
-	successor := p.Holding("plain", key, "FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_ARRIVAL_BOUND=5s")
-	successor.Wrote(key, fmt.Sprintf(`{"value":%q}`, value))
-	successor.Ended(syscall.SIGTERM)
+	p.InvalidateLease(harness.Identity(p.t, key), leaseclient.StateRevoked)
+	successor := p.StartWithLease("plain", key, "FENCERIDER_TTL_DEFAULT=1m", "FENCERIDER_ARRIVAL_BOUND=5s")
+	successor.MustPut(key, fmt.Sprintf(`{"value":%q}`, value))
+	successor.SignalAndWait(syscall.SIGTERM)
 }

@@ -15,7 +15,7 @@ func TestUnitsUnderSystemd(t *testing.T) {
 		p.ask("linger")
 
 		p.signalSidecar("STOP")
-		p.successorStores("successor")
+		p.requireSuccessorWrites("successor")
 		p.signalSidecar("CONT")
 		p.awaitRestart()
 
@@ -30,13 +30,13 @@ func TestUnitsUnderSystemd(t *testing.T) {
 	t.Run("an ending queue worker stores only what needs no lease", func(t *testing.T) {
 		p := m.start(t, "queue-worker@a", "queue-worker.env.example")
 
-		endingQueueWorker(t, p, func() { p.signalSidecar("KILL") })
+		checkQueueWorkerShutdown(t, p, func() { p.signalSidecar("KILL") })
 	})
 
 	t.Run("so does one whose sidecar exits to restart it", func(t *testing.T) {
 		p := m.start(t, "worker@a", "a.env.example", "LEASE_TARGET_ID=", "POLICY_FILE=/etc/fencerider/policy.yaml")
 
-		endingQueueWorker(t, p, func() {
+		checkQueueWorkerShutdown(t, p, func() {
 			p.signalSidecar("CONT")
 			p.ask("connect") // the job comes again, and has to wait for its lost run
 		})
@@ -62,13 +62,13 @@ func TestUnitsUnderSystemd(t *testing.T) {
 	})
 }
 
-// endingQueueWorker restarts the sidecar of a worker that goes on with a lost job, and with other work.
-func endingQueueWorker(t *testing.T, p *pair, endSidecar func()) {
+// checkQueueWorkerShutdown restarts the sidecar of a worker that goes on with a lost job, and with other work.
+func checkQueueWorkerShutdown(t *testing.T, p *pair, endSidecar func()) {
 	p.ask("linger")
 	p.takeJob()
 
 	p.signalSidecar("STOP")
-	p.successorStores("successor")
+	p.requireSuccessorWrites("successor")
 	endSidecar()
 	p.awaitRestart()
 

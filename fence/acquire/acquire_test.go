@@ -77,7 +77,7 @@ func (f *fixture) end(l leaseclient.Lease, to leaseclient.State, by string) {
 	require.NoError(f.t, err, "end the lease")
 }
 
-func TestRequestWhoseAnswerIsLostIsRepeatedByItsID(t *testing.T) {
+func TestRequestWithLostReplyIsRetriedWithSameID(t *testing.T) {
 	virtual(t, func(f *fixture) {
 		first := f.gets(f.request()) // the server learns the script
 		f.end(first, leaseclient.StateReleased, "sidecar")
@@ -102,7 +102,7 @@ func TestRepeatedRequestWhoseLeaseHasEndedIsReplaced(t *testing.T) {
 	})
 }
 
-func TestRequestIsAwaitedWhenItsCallerHasGivenUp(t *testing.T) {
+func TestRequestIsAwaitedAfterCallerCancels(t *testing.T) {
 	virtual(t, func(f *fixture) {
 		ctx, cancel := context.WithCancel(f.t.Context())
 		r := f.request()
@@ -127,7 +127,7 @@ func TestAnotherHolderIsWaitedFor(t *testing.T) {
 	})
 }
 
-func TestLeaseThatWasTakenAwayIsNotAcquiredForAPause(t *testing.T) {
+func TestRevokedOrForceReleasedLeaseIsNotReacquiredDuringPause(t *testing.T) {
 	for name, c := range map[string]struct {
 		to     leaseclient.State
 		by     string
@@ -146,11 +146,11 @@ func TestLeaseThatWasTakenAwayIsNotAcquiredForAPause(t *testing.T) {
 			virtual(t, func(f *fixture) {
 				l := f.gets(f.request())
 				f.end(l, c.to, c.by)
-				f.Lost(l, c.heard, pause)
+				f.RecordLoss(l, c.heard, pause)
 				if c.pauses {
 					time.Sleep(pause - time.Second) // virtual time
 					_, err := f.Acquire(f.t.Context(), f.request())
-					require.ErrorIs(f.t, err, ErrTakenAway)
+					require.ErrorIs(f.t, err, ErrRevokedOrForceReleased)
 					time.Sleep(time.Second) // virtual time
 				}
 				f.gets(f.request())
@@ -167,7 +167,7 @@ func TestCancellationOfAJobCausesNoPause(t *testing.T) {
 				f.incident = CancelIncident
 				f.end(l, leaseclient.StateReleased, "operator")
 
-				f.Lost(l, heard, pause)
+				f.RecordLoss(l, heard, pause)
 
 				f.gets(f.request())
 			})
@@ -180,22 +180,22 @@ func TestForceReleasePausesUntilTheHistoryShowsACancellation(t *testing.T) {
 		l := f.gets(f.request())
 		f.incident = CancelIncident
 		f.end(l, leaseclient.StateReleased, "operator")
-		f.Lost(l, leaseclient.LossForceReleased, pause)
+		f.RecordLoss(l, leaseclient.LossForceReleased, pause)
 
-		f.link.Down(true)
-		require.ErrorIs(f.t, f.Allowed(f.t.Context(), l.Identity), ErrTakenAway)
+		f.link.SetDown(true)
+		require.ErrorIs(f.t, f.CheckAllowed(f.t.Context(), l.Identity), ErrRevokedOrForceReleased)
 
-		f.link.Down(false)
+		f.link.SetDown(false)
 		time.Sleep(5 * time.Second) // virtual time
-		assert.NoError(f.t, f.Allowed(f.t.Context(), l.Identity))
+		assert.NoError(f.t, f.CheckAllowed(f.t.Context(), l.Identity))
 	})
 }
 
-func TestGrantOfStarIntelOutweighsThePause(t *testing.T) {
+func TestStarIntelGrantOverridesPause(t *testing.T) {
 	virtual(t, func(f *fixture) {
 		r := f.request()
-		f.Lost(leaseclient.Lease{Identity: r.Identity}, leaseclient.LossRevoked, pause)
-		require.ErrorIs(f.t, f.Allowed(f.t.Context(), r.Identity), ErrTakenAway)
+		f.RecordLoss(leaseclient.Lease{Identity: r.Identity}, leaseclient.LossRevoked, pause)
+		require.ErrorIs(f.t, f.CheckAllowed(f.t.Context(), r.Identity), ErrRevokedOrForceReleased)
 		r.NoPause = true
 		f.gets(r)
 	})

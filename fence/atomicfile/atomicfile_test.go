@@ -10,7 +10,7 @@ import (
 
 func TestWriteLeavesOnePrivateFile(t *testing.T) {
 	twin := func(path string, contents []byte) error {
-		twin := Twin{Path: path}
+		twin := DoubleBuffer{Path: path}
 		defer twin.Close()
 		return twin.Write(contents)
 	}

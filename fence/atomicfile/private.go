@@ -7,8 +7,8 @@ import (
 	"syscall"
 )
 
-// Private returns an error unless only the owner can read a file, and the owner is this process's user or root.
-func Private(fi fs.FileInfo) error {
+// CheckPrivate returns an error unless only the owner can read a file, and the owner is this process's user or root.
+func CheckPrivate(fi fs.FileInfo) error {
 	if fi.Mode().Perm()&0o077 != 0 {
 		return fmt.Errorf("file mode is %04o, want 0600: others can read it", fi.Mode().Perm())
 	}

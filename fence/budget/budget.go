@@ -1,8 +1,8 @@
 // Package budget bounds the bytes that one sidecar holds for all its workers: the bodies of writes and the jobs that wait.
 //
 // A write reserves its bytes before it reads its body, and waits while the budget has no room. Jobs are pushed by the
-// broker, so they are counted on arrival. Their owner spills large jobs to files while [Budget.CrowdedByJobs] is true,
-// and fetches none beyond the workers' prefetch while [Budget.FullOfJobs] is true.
+// broker, so they are counted on arrival. Their owner spills large jobs to files while [Budget.ShouldSpillJobs] is true,
+// and fetches none beyond the workers' prefetch while [Budget.JobShareExhausted] is true.
 //
 // A write never waits for a job, because jobs need writes to finish. Jobs count for at most their share, and a large
 // write is admitted as if it needed at most half of the budget. So every write is admitted once the earlier writes have
@@ -37,9 +37,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Small is the size up to which a write does not wait behind larger ones. An eighth of the budget is reserved for such
+// SmallWriteBytes is the size up to which a write does not wait behind larger ones. An eighth of the budget is reserved for such
 // writes.
-const Small = 1 << 20
+const SmallWriteBytes = 1 << 20
 
 // Budget is the memory of one process. It is safe for concurrent use. A nil budget has no limit.
 type Budget struct {
@@ -83,16 +83,16 @@ func (b *Budget) Status() Status {
 // jobShare is the number of bytes that jobs may hold.
 func (b *Budget) jobShare() int64 { return b.limit / 4 }
 
-// CrowdedByJobs reports whether jobs have half of their share.
-func (b *Budget) CrowdedByJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare()/2 }
+// ShouldSpillJobs reports whether jobs have half of their share.
+func (b *Budget) ShouldSpillJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare()/2 }
 
-// FullOfJobs reports whether jobs have used up their share.
-func (b *Budget) FullOfJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare() }
+// JobShareExhausted reports whether jobs have used up their share.
+func (b *Budget) JobShareExhausted() bool { return b != nil && b.Status().Jobs >= b.jobShare() }
 
 // fits reports whether there is room for a write. The caller holds b.mu.
 func (b *Budget) fits(bytes int64) bool {
 	room := b.limit - b.writes - min(b.jobs, b.jobShare())
-	if bytes > Small {
+	if bytes > SmallWriteBytes {
 		room -= b.limit / 8
 	}
 	return min(bytes, b.limit/2) <= room
@@ -103,7 +103,7 @@ func (b *Budget) fits(bytes int64) bool {
 func (b *Budget) admit() {
 	blocked := false
 	b.waiters = slices.DeleteFunc(b.waiters, func(w *waiter) bool {
-		large := w.bytes > Small
+		large := w.bytes > SmallWriteBytes
 		if large && blocked || !b.fits(w.bytes) {
 			blocked = blocked || large
 			return false
@@ -176,14 +176,14 @@ func (a *Account) Take(ctx context.Context, bytes int64) error {
 	return err
 }
 
-// waiter returns the index of the account's first waiting write, or -1. The caller holds the budget's mutex.
-func (a *Account) waiter() int {
+// waiterIndex returns the index of the account's first waiting write, or -1. The caller holds the budget's mutex.
+func (a *Account) waiterIndex() int {
 	return slices.IndexFunc(a.budget.waiters, func(w *waiter) bool { return w.account == a })
 }
 
-// Waits reports whether a write of the account waits for its bytes.
-func (a *Account) Waits() (waits bool) {
-	a.change(func() { waits = a.waiter() >= 0 })
+// IsWaiting reports whether a write of the account waits for its bytes.
+func (a *Account) IsWaiting() (waits bool) {
+	a.change(func() { waits = a.waiterIndex() >= 0 })
 	return waits
 }
 
@@ -192,7 +192,7 @@ func (a *Account) Waits() (waits bool) {
 func (a *Account) Overdraw() {
 	a.change(func() {
 		b := a.budget
-		if i := a.waiter(); i >= 0 && b.writes <= b.limit {
+		if i := a.waiterIndex(); i >= 0 && b.writes <= b.limit {
 			a.add(b.waiters[i].bytes)
 			close(b.waiters[i].admitted)
 			b.waiters = slices.Delete(b.waiters, i, i+1)

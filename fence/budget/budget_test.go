@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-const limit = 64 * Small
+const limit = 64 * SmallWriteBytes
 
 // taking starts a write, and returns its account when it has its bytes or waits for them.
 func taking(t *testing.T, b *Budget, bytes int64) *Account {
@@ -27,8 +27,8 @@ func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		first, second := taking(t, b, limit/2), taking(t, b, limit/2)
-		third, small := taking(t, b, 2*Small), taking(t, b, Small)
-		if second.Writes() != 0 || third.Writes() != 0 || small.Writes() != Small || b.Status().Waiting != 2 {
+		third, small := taking(t, b, 2*SmallWriteBytes), taking(t, b, SmallWriteBytes)
+		if second.Writes() != 0 || third.Writes() != 0 || small.Writes() != SmallWriteBytes || b.Status().Waiting != 2 {
 			t.Fatalf("two large writes must wait, and the small one pass: %+v", b.Status())
 		}
 		first.Close()
@@ -46,17 +46,17 @@ func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
 	})
 }
 
-func TestJobsKeepNoWriteOut(t *testing.T) {
+func TestJobsNeverBlockWrites(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		jobs := b.Open()
-		if jobs.SetJobs(2 * limit); !b.FullOfJobs() || !b.CrowdedByJobs() {
+		if jobs.SetJobs(2 * limit); !b.JobShareExhausted() || !b.ShouldSpillJobs() {
 			t.Error("jobs of twice the budget leave room for more")
 		}
 		if taking(t, b, 2*limit).Writes() == 0 {
 			t.Error("the only write waits for jobs, which only writes can finish")
 		}
-		if jobs.SetJobs(0); b.FullOfJobs() {
+		if jobs.SetJobs(0); b.JobShareExhausted() {
 			t.Error("there is no room for jobs after all have left")
 		}
 	})
@@ -71,7 +71,7 @@ func TestWaitEndsWithARetryableRefusalAndFreesThoseBehind(t *testing.T) {
 		refused := make(chan error)
 		go func() { refused <- b.Open().Take(ctx, limit/2) }()
 		synctest.Wait()
-		behind := taking(t, b, 2*Small)
+		behind := taking(t, b, 2*SmallWriteBytes)
 		if err := <-refused; leaseclient.CodeOf(err) != leaseclient.CodeRateLimited {
 			t.Errorf("the wait ends with %v, want rate_limited", err)
 		}
@@ -104,17 +104,17 @@ func TestJobsAreSpilledAtAnEighthOfTheBudgetAndStopAtAQuarter(t *testing.T) {
 		crowded, full bool
 	}{{limit/8 - 1, false, false}, {limit / 8, true, false}, {limit/4 - 1, true, false}, {limit / 4, true, true}} {
 		jobs.SetJobs(c.bytes)
-		assert.Equal(t, c.crowded, b.CrowdedByJobs(), "crowded with %d bytes", c.bytes)
-		assert.Equal(t, c.full, b.FullOfJobs(), "full with %d bytes", c.bytes)
+		assert.Equal(t, c.crowded, b.ShouldSpillJobs(), "crowded with %d bytes", c.bytes)
+		assert.Equal(t, c.full, b.JobShareExhausted(), "full with %d bytes", c.bytes)
 	}
 }
 
 func TestSmallWritesMayUseEveryByteThatJobsLeave(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
-		b.Open().SetJobs(Small)
-		b.Open().Add(limit - 2*Small)
-		assert.EqualValues(t, Small, taking(t, b, Small).Writes(), "the write that fills the budget")
+		b.Open().SetJobs(SmallWriteBytes)
+		b.Open().Add(limit - 2*SmallWriteBytes)
+		assert.EqualValues(t, SmallWriteBytes, taking(t, b, SmallWriteBytes).Writes(), "the write that fills the budget")
 		assert.Zero(t, taking(t, b, 1).Writes(), "the next write")
 	})
 }
@@ -125,20 +125,20 @@ func TestNilBudgetHasNoLimit(t *testing.T) {
 	defer a.Close()
 	a.SetJobs(limit)
 	assert.NoError(t, a.Take(t.Context(), limit))
-	assert.False(t, b.CrowdedByJobs() || b.FullOfJobs(), "jobs are limited")
+	assert.False(t, b.ShouldSpillJobs() || b.JobShareExhausted(), "jobs are limited")
 }
 
 func TestBudgetIsOverdrawnByOneWrite(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b := New(limit)
 		b.Open().Add(limit)
-		first, second := taking(t, b, Small), taking(t, b, Small)
+		first, second := taking(t, b, SmallWriteBytes), taking(t, b, SmallWriteBytes)
 
 		second.Overdraw()
 		first.Overdraw()
 
-		assert.False(t, second.Waits())
-		assert.True(t, first.Waits())
-		assert.EqualValues(t, limit+Small, b.Status().Writes)
+		assert.False(t, second.IsWaiting())
+		assert.True(t, first.IsWaiting())
+		assert.EqualValues(t, limit+SmallWriteBytes, b.Status().Writes)
 	})
 }

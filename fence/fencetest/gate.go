@@ -154,5 +154,5 @@ func (g *Gate) Open() (missing, twice []string) {
 	return missing, append([]string(nil), g.twice...)
 }
 
-// Gather holds no ending back.
-func (g *Gate) Gather(string) *fence.Gathering { return nil }
+// BatchOutcomes holds no ending back.
+func (g *Gate) BatchOutcomes(string) *fence.OutcomeBatch { return nil }

@@ -16,9 +16,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// cancelling is a sidecar with a store of requests.
-type cancelling struct {
-	*scripted
+// cancellingSidecar is a sidecar with a store of requests.
+type cancellingSidecar struct {
+	*scriptedSidecar
 	store   cancellation.Store
 	link    *leasetest.Link
 	records *records
@@ -29,10 +29,10 @@ type cancelling struct {
 	audited []string
 }
 
-func runCancelling(t *testing.T, name string, f func(t *testing.T, s *cancelling)) {
+func runCancelling(t *testing.T, name string, f func(t *testing.T, s *cancellingSidecar)) {
 	t.Helper()
-	runScripted(t, name, byIdentity, func(t *testing.T, plain *scripted) {
-		s := &cancelling{scripted: plain, link: leasetest.NewValkey(t).Link(t)}
+	runScripted(t, name, byIdentity, func(t *testing.T, plain *scriptedSidecar) {
+		s := &cancellingSidecar{scriptedSidecar: plain, link: leasetest.NewValkey(t).Link(t)}
 		store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: s.link.Dial, Clock: &s.clock, TrustHistory: true})
 		require.NoError(t, err, "open the store")
 		t.Cleanup(store.Close)
@@ -40,59 +40,59 @@ func runCancelling(t *testing.T, name string, f func(t *testing.T, s *cancelling
 		require.NoError(t, err, "create the namespace")
 		s.store = store
 		s.opts.Cancellations = s
-		s.opts.OnRerun = func(jobs.RerunCause) { s.reruns++ }
+		s.opts.OnRetry = func(jobs.RetryCause) { s.reruns++ }
 		s.opts.OnCancel = func(r *cancellation.Request) { s.audited = append(s.audited, r.Operator) }
 		s.records = s.keepsRecords()
 		f(t, s)
 	})
 }
 
-func (s *cancelling) Memo(ctx context.Context, scope, name string) (string, error) {
+func (s *cancellingSidecar) Memo(ctx context.Context, scope, name string) (string, error) {
 	s.polls.Add(1)
 	return s.store.Memo(ctx, scope, name)
 }
 
-func (s *cancelling) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
+func (s *cancellingSidecar) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
 	return s.store.ReplaceMemo(ctx, scope, name, old, text, keep)
 }
 
 // operatorCancels places the request for the message "1", and for a lease if one is given.
-func (s *cancelling) operatorCancels(run leaseclient.Ref) *cancellation.Request {
+func (s *cancellingSidecar) operatorCancels(run leaseclient.Ref) *cancellation.Request {
 	s.t.Helper()
 	r := &cancellation.Request{
 		Store: s.store, Lock: identity("a"), Digest: "1", ID: "request", LeaseID: run.LeaseID, Token: run.Token, Operator: "ada", Reason: "stuck",
 	}
-	require.NoError(s.t, r.Place(s.t.Context()))
+	require.NoError(s.t, r.Put(s.t.Context()))
 	return r
 }
 
-func (s *cancelling) forceReleases(j jobs.Job) {
-	s.Expire(j.Ref().LeaseID)
-	s.table.PollCancellationOfLoss(j.Ref())
+func (s *cancellingSidecar) forceReleases(j jobs.Job) {
+	s.ReleaseOnTimeout(j.Ref().LeaseID)
+	s.table.PollCancellationOfLease(j.Ref())
 }
 
-// cancelsFirstRun returns a job in hand that has taken its request.
-func (s *cancelling) cancelsFirstRun() (jobs.Job, *cancellation.Request) {
+// cancelFirstAttempt returns a job in hand that has taken its request.
+func (s *cancellingSidecar) cancelFirstAttempt() (jobs.Job, *cancellation.Request) {
 	s.t.Helper()
 	j := s.delivers("1")
-	s.takes(j)
+	s.timeToLease(j)
 	r := s.operatorCancels(j.Ref())
 	s.forceReleases(j)
 	require.True(s.t, j.Cancelled())
 	return j, r
 }
 
-func (s *cancelling) stateOf(r *cancellation.Request) cancellation.State {
+func (s *cancellingSidecar) stateOf(r *cancellation.Request) cancellation.State {
 	s.t.Helper()
-	passes(tick)
+	advanceTime(tick)
 	state, err := r.State(s.t.Context())
 	require.NoError(s.t, err)
 	return state
 }
 
-func TestCancelledRunIsRejectedInPlaceOfItsRequeue(t *testing.T) {
-	runCancelling(t, "the request is complete only with the broker's proof", func(t *testing.T, s *cancelling) {
-		j, r := s.cancelsFirstRun()
+func TestCancelledAttemptIsRejectedInPlaceOfItsRequeue(t *testing.T) {
+	runCancelling(t, "the request is complete only with the broker's proof", func(t *testing.T, s *cancellingSidecar) {
+		j, r := s.cancelFirstAttempt()
 
 		received := j.Cancel()
 		assert.Equal(t, cancellation.Taken, s.stateOf(r))
@@ -100,23 +100,23 @@ func TestCancelledRunIsRejectedInPlaceOfItsRequeue(t *testing.T) {
 		received()
 		assert.Equal(t, cancellation.Rejected, s.stateOf(r))
 	})
-	runCancelling(t, "the proof outlasts a short outage", func(t *testing.T, s *cancelling) {
-		j, r := s.cancelsFirstRun()
-		s.link.Down(true)
+	runCancelling(t, "the proof outlasts a short outage", func(t *testing.T, s *cancellingSidecar) {
+		j, r := s.cancelFirstAttempt()
+		s.link.SetDown(true)
 
 		j.Cancel()()
-		passes(2 * time.Second)
-		s.link.Down(false)
-		passes(5 * time.Second)
+		advanceTime(2 * time.Second)
+		s.link.SetDown(false)
+		advanceTime(5 * time.Second)
 
 		assert.Equal(t, cancellation.Rejected, s.stateOf(r))
 	})
-	runCancelling(t, "it has one record, and no rerun", func(t *testing.T, s *cancelling) {
-		j, _ := s.cancelsFirstRun()
-		s.heard()
+	runCancelling(t, "it has one record, and no rerun", func(t *testing.T, s *cancellingSidecar) {
+		j, _ := s.cancelFirstAttempt()
+		s.reportLines()
 
 		j.Cancel()
-		j.Requeuing() // the channel closes
+		j.RecordRequeue() // the channel closes
 		j.Abandon()
 
 		assert.Equal(t, "rejected cancelled", s.records.String())
@@ -126,63 +126,63 @@ func TestCancelledRunIsRejectedInPlaceOfItsRequeue(t *testing.T) {
 		assert.Zero(t, s.reruns)
 		s.requireEvents("the job leaves no note")
 	})
-	runCancelling(t, "the worker's report that the run has stopped changes nothing", func(t *testing.T, s *cancelling) {
-		j, _ := s.cancelsFirstRun()
+	runCancelling(t, "the worker's report that the run has stopped changes nothing", func(t *testing.T, s *cancellingSidecar) {
+		j, _ := s.cancelFirstAttempt()
 
-		s.table.Stopped(j.Ref().LeaseID, nil)
+		s.table.RecordStopped(j.Ref().LeaseID, nil)
 
 		assert.True(t, j.Cancelled())
 	})
 }
 
-func TestEqualMessageIsNoSecondRunOfACancelledJob(t *testing.T) {
-	for name, meanwhile := range map[string]func(*cancelling){
-		"in the same process":  func(*cancelling) {},
-		"after the state file": func(s *cancelling) { passes(2 * tick); s.crash() },
+func TestEqualMessageIsNoRetryOfACancelledJob(t *testing.T) {
+	for name, meanwhile := range map[string]func(*cancellingSidecar){
+		"in the same process":  func(*cancellingSidecar) {},
+		"after the state file": func(s *cancellingSidecar) { advanceTime(2 * tick); s.crash() },
 	} {
-		runCancelling(t, name, func(t *testing.T, s *cancelling) {
-			j, _ := s.cancelsFirstRun()
+		runCancelling(t, name, func(t *testing.T, s *cancellingSidecar) {
+			j, _ := s.cancelFirstAttempt()
 			j.Cancel()
 			j.Abandon()
 			meanwhile(s)
 
-			require.ErrorIs(t, s.awaitFor(s.delivers("1"), time.Second), jobs.ErrElsewhere)
+			require.ErrorIs(t, s.awaitFor(s.delivers("1"), time.Second), jobs.ErrBlockedByStaleAttempt)
 			assert.False(t, s.accepts("a", "", false), "the cancelled run writes")
 		})
 	}
-	runCancelling(t, "that another sidecar has rejected", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "that another sidecar has rejected", func(t *testing.T, s *cancellingSidecar) {
 		j := s.delivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 		j.Abandon()
-		elsewhere := s.operatorCancels(leaseclient.Ref{}).NewAssignment()
+		elsewhere := s.operatorCancels(leaseclient.Ref{}).NewClaim()
 		require.NoError(t, elsewhere.Complete(t.Context()))
 
 		equal := s.redelivers("1")
 
-		assert.False(t, s.awaitFor(equal, time.Second) == nil && equal.HandOut(), "the equal message runs")
+		assert.False(t, s.awaitFor(equal, time.Second) == nil && equal.Deliver(), "the equal message runs")
 	})
 }
 
-func TestRequestMissesAFirstRunThatTheOperatorHasNotSeen(t *testing.T) {
-	runCancelling(t, "a new message", func(t *testing.T, s *cancelling) {
+func TestRequestMissesAFirstAttemptThatTheOperatorHasNotSeen(t *testing.T) {
+	runCancelling(t, "a new message", func(t *testing.T, s *cancellingSidecar) {
 		s.operatorCancels(leaseclient.Ref{})
 
-		s.takes(s.delivers("1"))
+		s.timeToLease(s.delivers("1"))
 
 		assert.Zero(t, s.polls.Load())
 	})
-	runCancelling(t, "a message that only a sidecar has had", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "a message that only a sidecar has had", func(t *testing.T, s *cancellingSidecar) {
 		s.operatorCancels(leaseclient.Ref{})
-		s.note("1", time.Minute, true, 0)
+		s.storeMarker("1", time.Minute, true, 0)
 
-		s.takes(s.redelivers("1"))
+		s.timeToLease(s.redelivers("1"))
 
 		assert.Zero(t, s.polls.Load())
 	})
-	runCancelling(t, "a run whose lease somebody else takes away", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "a run whose lease somebody else takes away", func(t *testing.T, s *cancellingSidecar) {
 		r := s.operatorCancels(leaseclient.Ref{LeaseID: "of an earlier job"})
 		j := s.delivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 
 		s.forceReleases(j)
 
@@ -191,29 +191,29 @@ func TestRequestMissesAFirstRunThatTheOperatorHasNotSeen(t *testing.T) {
 	})
 }
 
-func TestCancelledJobHasNoFurtherRun(t *testing.T) {
-	for name, nextRun := range map[string]func(*cancelling) jobs.Job{
-		"after a redelivery": func(s *cancelling) jobs.Job { return s.redelivers("1") },
-		"after a rerun in this sidecar": func(s *cancelling) jobs.Job {
+func TestCancelledJobHasNoRetry(t *testing.T) {
+	for name, nextRun := range map[string]func(*cancellingSidecar) jobs.Job{
+		"after a redelivery": func(s *cancellingSidecar) jobs.Job { return s.redelivers("1") },
+		"after a rerun in this sidecar": func(s *cancellingSidecar) jobs.Job {
 			j := s.delivers("1")
-			s.takes(j)
-			j.Again()
+			s.timeToLease(j)
+			j.ScheduleRetry()
 			return j
 		},
-		"behind its lost run": func(s *cancelling) jobs.Job {
+		"behind its lost run": func(s *cancellingSidecar) jobs.Job {
 			j := s.delivers("1")
-			s.takes(j)
-			s.Expire(j.Ref().LeaseID)
-			j.Requeuing()
+			s.timeToLease(j)
+			s.ReleaseOnTimeout(j.Ref().LeaseID)
+			j.RecordRequeue()
 			return s.redelivers("1")
 		},
 	} {
-		runCancelling(t, name, func(t *testing.T, s *cancelling) {
+		runCancelling(t, name, func(t *testing.T, s *cancellingSidecar) {
 			j := nextRun(s)
 			r := s.operatorCancels(leaseclient.Ref{})
 
 			require.ErrorIs(t, s.awaitFor(j, 2*time.Second), jobs.ErrCancelled)
-			assert.False(t, j.HandOut())
+			assert.False(t, j.Deliver())
 			j.Cancel()()
 
 			assert.Equal(t, cancellation.Rejected, s.stateOf(r))
@@ -221,50 +221,50 @@ func TestCancelledJobHasNoFurtherRun(t *testing.T) {
 			assert.False(t, s.accepts("a", "", false), "a lease is held")
 		})
 	}
-	runCancelling(t, "behind another job that is held back", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "behind another job that is held back", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 		s.operatorCancels(leaseclient.Ref{})
-		require.ErrorIs(t, s.awaitFor(s.redelivers("2"), tick), jobs.ErrElsewhere)
+		require.ErrorIs(t, s.awaitFor(s.redelivers("2"), tick), jobs.ErrBlockedByStaleAttempt)
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
-	runCancelling(t, "within a second, however long it has been held back", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "within a second, however long it has been held back", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 		result := s.awaits(s.redelivers("1"))
-		passes(20 * time.Second)
+		advanceTime(20 * time.Second)
 
 		s.operatorCancels(leaseclient.Ref{})
-		passes(time.Second + 2*tick)
+		advanceTime(time.Second + 2*tick)
 
 		require.NotEmpty(t, result, "the job still waits")
 		assert.ErrorIs(t, <-result, jobs.ErrCancelled)
 	})
-	runCancelling(t, "within a second while it waits for CouchDB", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "within a second while it waits for CouchDB", func(t *testing.T, s *cancellingSidecar) {
 		j := s.delivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 		s.table.WriteFailed(atServer(jobs.ServerDown, func(context.Context) bool { return false }))
-		require.True(t, acknowledges(j) && j.Again(), "the job stays")
+		require.True(t, acknowledges(j) && j.ScheduleRetry(), "the job stays")
 		result := s.awaits(j)
-		passes(5 * time.Second)
+		advanceTime(5 * time.Second)
 
 		s.operatorCancels(leaseclient.Ref{})
-		passes(time.Second + 2*tick)
+		advanceTime(time.Second + 2*tick)
 
 		require.NotEmpty(t, result, "the job still waits")
 		assert.ErrorIs(t, <-result, jobs.ErrCancelled)
 	})
-	runCancelling(t, "during the pause after a revocation", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "during the pause after a revocation", func(t *testing.T, s *cancellingSidecar) {
 		r := &cancellation.Request{Store: s.store, Lock: identity("revoked"), Digest: "1", ID: "request"}
-		require.NoError(t, r.Place(t.Context()))
+		require.NoError(t, r.Put(t.Context()))
 		j := s.addWith("revoked", func(r *jobs.Request) { r.Digest, r.Redelivered = "1", true })
 
 		assert.ErrorIs(t, s.awaitFor(j, time.Second), jobs.ErrCancelled)
 	})
-	runCancelling(t, "whichever of its further runs loses its lease", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "whichever of its further runs loses its lease", func(t *testing.T, s *cancellingSidecar) {
 		j := s.redelivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 		s.operatorCancels(leaseclient.Ref{})
 
 		s.forceReleases(j)
@@ -273,15 +273,15 @@ func TestCancelledJobHasNoFurtherRun(t *testing.T) {
 	})
 }
 
-func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
+func TestJobThatIsNotRejectedReleasesItsCancelRequest(t *testing.T) {
 	for name, leaves := range map[string]func(jobs.Job){
-		"it is requeued":           jobs.Job.Requeuing,
+		"it is requeued":           jobs.Job.RecordRequeue,
 		"its channel closes":       jobs.Job.Abandon,
-		"its own answer has won":   jobs.Job.Done,
-		"max_requeues gives it up": jobs.Job.GiveUp,
+		"its own answer has won":   jobs.Job.Complete,
+		"max_requeues gives it up": jobs.Job.RejectForMaxRequeues,
 	} {
-		runCancelling(t, name, func(t *testing.T, s *cancelling) {
-			j, r := s.cancelsFirstRun()
+		runCancelling(t, name, func(t *testing.T, s *cancellingSidecar) {
+			j, r := s.cancelFirstAttempt()
 
 			leaves(j)
 
@@ -289,35 +289,35 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 			assert.Equal(t, cancellation.Open, s.stateOf(r))
 		})
 	}
-	runCancelling(t, "a job that is held back takes it again at its redelivery", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "a job that is held back takes it again at its redelivery", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 		r := s.operatorCancels(leaseclient.Ref{})
 		j := s.redelivers("1")
 		require.ErrorIs(t, s.awaitFor(j, tick), jobs.ErrCancelled)
 
-		j.Requeuing()
+		j.RecordRequeue()
 		j.Abandon()
 		require.Equal(t, cancellation.Open, s.stateOf(r))
 
 		assert.ErrorIs(t, s.awaitFor(s.redelivers("1"), tick), jobs.ErrCancelled)
 	})
-	runCancelling(t, "a staying job that is held back does not poll", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "a staying job that is held back does not poll", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 		s.operatorCancels(leaseclient.Ref{})
 		j := s.redelivers("1")
-		j.Stay(jobs.Patience{Wanted: time.Minute, Unwanted: time.Minute})
+		j.DeferRequeue(jobs.DeferTimeouts{Contended: time.Minute, Idle: time.Minute})
 
-		require.ErrorIs(t, s.awaitFor(j, 5*time.Second), jobs.ErrElsewhere)
+		require.ErrorIs(t, s.awaitFor(j, 5*time.Second), jobs.ErrBlockedByStaleAttempt)
 
 		assert.Zero(t, s.polls.Load())
 	})
-	runCancelling(t, "it is requeued before the poll", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "it is requeued before the poll", func(t *testing.T, s *cancellingSidecar) {
 		j := s.delivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 		r := s.operatorCancels(j.Ref())
-		j.Requeuing()
+		j.RecordRequeue()
 
 		s.forceReleases(j)
 
@@ -328,19 +328,19 @@ func TestJobThatIsNotRejectedGivesItsRequestBack(t *testing.T) {
 
 func TestJobWaitsWhileAnotherDeliveryHasItsRequest(t *testing.T) {
 	for name, c := range map[string]struct {
-		other func(*cancellation.Assignment, context.Context) error
+		other func(*cancellation.Claim, context.Context) error
 		want  error
 	}{
-		"that one is requeued": {(*cancellation.Assignment).GiveBack, jobs.ErrCancelled},
-		"that one is rejected": {(*cancellation.Assignment).Complete, nil},
+		"that one is requeued": {(*cancellation.Claim).Release, jobs.ErrCancelled},
+		"that one is rejected": {(*cancellation.Claim).Complete, nil},
 	} {
-		runCancelling(t, name, func(t *testing.T, s *cancelling) {
-			other := s.operatorCancels(leaseclient.Ref{}).NewAssignment()
+		runCancelling(t, name, func(t *testing.T, s *cancellingSidecar) {
+			other := s.operatorCancels(leaseclient.Ref{}).NewClaim()
 			_, err := other.Take(t.Context())
 			require.NoError(t, err)
 
 			result := s.awaits(s.redelivers("1"))
-			passes(2 * time.Second)
+			advanceTime(2 * time.Second)
 			require.Empty(t, result)
 			assert.Equal(t, "an operator is cancelling this job, or an equal one", s.status("a").Detail)
 
@@ -351,67 +351,67 @@ func TestJobWaitsWhileAnotherDeliveryHasItsRequest(t *testing.T) {
 }
 
 func TestPollCostsLittleWhereNobodyCancels(t *testing.T) {
-	runCancelling(t, "one read for a redelivery", func(t *testing.T, s *cancelling) {
-		s.takes(s.redelivers("1"))
+	runCancelling(t, "one read for a redelivery", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.redelivers("1"))
 
 		assert.EqualValues(t, 1, s.polls.Load())
 	})
-	runCancelling(t, "one read for a rerun", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "one read for a rerun", func(t *testing.T, s *cancellingSidecar) {
 		j := s.delivers("1")
-		s.takes(j)
+		s.timeToLease(j)
 
-		j.Again()
-		s.takes(j)
+		j.ScheduleRetry()
+		s.timeToLease(j)
 
 		assert.EqualValues(t, 1, s.polls.Load())
 	})
-	runCancelling(t, "one read a second for a job that is held back", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "one read a second for a job that is held back", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 		j := s.redelivers("1")
 
 		for range 100 {
-			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrElsewhere)
+			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrBlockedByStaleAttempt)
 		}
 
 		assert.InDelta(t, 10, s.polls.Load(), 1)
 	})
-	runCancelling(t, "and no more if it goes back to its queue in between", func(t *testing.T, s *cancelling) {
-		s.takes(s.delivers("0"))
-		s.elsewhere("a")
+	runCancelling(t, "and no more if it goes back to its queue in between", func(t *testing.T, s *cancellingSidecar) {
+		s.timeToLease(s.delivers("0"))
+		s.grantElsewhere("a")
 
 		for range 100 {
 			j := s.redelivers("1")
-			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrElsewhere)
-			j.Requeuing()
+			require.ErrorIs(t, s.awaitFor(j, 100*time.Millisecond), jobs.ErrBlockedByStaleAttempt)
+			j.RecordRequeue()
 			j.Abandon()
 		}
 
 		assert.InDelta(t, 10, s.polls.Load(), 1)
 	})
-	runCancelling(t, "a read that fails stops no job", func(t *testing.T, s *cancelling) {
+	runCancelling(t, "a read that fails stops no job", func(t *testing.T, s *cancellingSidecar) {
 		s.operatorCancels(leaseclient.Ref{})
-		s.link.Strand()
+		s.link.Blackhole()
 
-		assert.LessOrEqual(t, s.takes(s.redelivers("1")), 2*time.Second+tick)
+		assert.LessOrEqual(t, s.timeToLease(s.redelivers("1")), 2*time.Second+tick)
 	})
 }
 
 func TestStatusNamesOnlyJobsThatCanBeCancelled(t *testing.T) {
-	shares := func(r *jobs.Request) { r.Digest, r.Decision.Alone = "1", false }
+	shares := func(r *jobs.Request) { r.Digest, r.Decision.OnePerKey = "1", false }
 	for name, c := range map[string]struct {
-		given   func(*scripted)
+		given   func(*scriptedSidecar)
 		digest  string
 		repeats bool
 	}{
-		"a first run":           {func(s *scripted) { s.takes(s.delivers("1")) }, "1", false},
-		"a second run":          {func(s *scripted) { s.takes(s.redelivers("1")) }, "1", true},
-		"between two runs":      {func(s *scripted) { s.redelivers("1") }, "1", true},
-		"before its first run":  {func(s *scripted) { s.delivers("1") }, "", false},
-		"under a shared lease":  {func(s *scripted) { s.takes(s.addWith("a", shares)) }, "", false},
-		"under another's lease": {func(s *scripted) { s.untimed = true; s.takes(s.delivers("1")) }, "", false},
+		"a first run":           {func(s *scriptedSidecar) { s.timeToLease(s.delivers("1")) }, "1", false},
+		"a second run":          {func(s *scriptedSidecar) { s.timeToLease(s.redelivers("1")) }, "1", true},
+		"between two runs":      {func(s *scriptedSidecar) { s.redelivers("1") }, "1", true},
+		"before its first run":  {func(s *scriptedSidecar) { s.delivers("1") }, "", false},
+		"under a shared lease":  {func(s *scriptedSidecar) { s.timeToLease(s.addWith("a", shares)) }, "", false},
+		"under another's lease": {func(s *scriptedSidecar) { s.untimed = true; s.timeToLease(s.delivers("1")) }, "", false},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			c.given(s)
 
 			assert.Equal(t, c.digest, s.status("a").Digest)

@@ -11,9 +11,9 @@ import "slices"
 // many of its lease requests, multiplied by [Request.Concurrency], have found the key busy.
 const busyRequestsPerThread = 16
 
-// givesWay reports whether later jobs of the key may overtake j at other replicas. It is always
+// mayBeOvertaken reports whether later jobs of the key may overtake j at other replicas. It is always
 // false if [Request.Concurrency] is zero.
-func (j *job) givesWay() bool {
+func (j *job) mayBeOvertaken() bool {
 	if j.busyRequests >= busyRequestsPerThread*j.Concurrency {
 		return false
 	}
@@ -33,18 +33,18 @@ func (j *job) givesWay() bool {
 
 // waitsForThread reports whether [Request.Concurrency] keeps j from requesting its lease. atWorker
 // is the number of unacknowledged jobs that the worker has on j's channel.
-func (j *job) waitsForThread(atWorker int) bool {
-	if j.Concurrency == 0 || atWorker < j.Concurrency || j.state != waiting {
+func (j *job) waitsForThread(unacked int) bool {
+	if j.Concurrency == 0 || unacked < j.Concurrency || j.state != waiting {
 		return false
 	}
-	requested := slices.ContainsFunc(j.target.begun, func(o *job) bool { return o.awaited })
-	return !requested && (j.why == whyQueued || j.why == whyHolder)
+	requested := slices.ContainsFunc(j.key.active, func(o *job) bool { return o.awaited })
+	return !requested && (j.waitReason == whyQueued || j.waitReason == whyKeyBusy)
 }
 
 // jobsAtWorker counts the worker's unacknowledged jobs for each channel. t.mu must be held.
 func (t *Table) jobsAtWorker() map[uint64]int {
 	counts := map[uint64]int{}
-	for _, j := range t.in[inHand] {
+	for _, j := range t.byState[atWorker] {
 		counts[j.Channel]++
 	}
 	return counts

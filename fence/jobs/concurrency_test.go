@@ -17,7 +17,7 @@ import (
 // awaited, the worker counts as busy with a job of another key.
 func (r *replica) getsWithOneThread(digest string, options ...func(*jobs.Request)) delivery {
 	time.Sleep(10 * time.Millisecond) // virtual time
-	decision := policy.Decision{Identity: fencetest.Ref("target", 0).Identity, Alone: true}
+	decision := policy.Decision{Identity: fencetest.Ref("target", 0).Identity, OnePerKey: true}
 	request := jobs.Request{Decision: decision, Digest: digest, Concurrency: 1}
 	for _, option := range options {
 		option(&request)
@@ -34,7 +34,7 @@ func (d delivery) findsKeyBusy(n int) {
 	}
 }
 
-func TestJobOfABusyWorkerGivesWayUntilItsKeyWasBusyTooOften(t *testing.T) {
+func TestJobOfABusyWorkerIsOvertakenUntilItsKeyWasBusyTooOften(t *testing.T) {
 	for busyRequests, want := range map[int][]string{0: {"0", "2"}, 15: {"0", "2"}, 16: {"0"}} {
 		withReplicas(t, func(all *replicas, a, b *replica) {
 			holder := b.gets("0", false).starts()
@@ -42,7 +42,7 @@ func TestJobOfABusyWorkerGivesWayUntilItsKeyWasBusyTooOften(t *testing.T) {
 			time.Sleep(time.Second)
 
 			b.gets("2", false).runs()
-			holder.Done()
+			holder.Complete()
 
 			all.wantOrder(want...)
 		})
@@ -62,7 +62,7 @@ func TestJobsOfWorkersWithFreeThreadsKeepTheirOrder(t *testing.T) {
 		places, err := a.Places(all.t.Context(), fencetest.Ref("target", 0).Identity)
 		require.NoError(all.t, err)
 		require.Len(all.t, places.Waiting, 1, "the position is reported as soon as the thread is free")
-		holder.Done()
+		holder.Complete()
 
 		all.wantOrder("0", "1", "2")
 	})
@@ -94,7 +94,7 @@ func TestRetryInABusyWorkerKeepsItsPosition(t *testing.T) {
 		first := a.getsWithOneThread("1").starts()
 		b.gets("2", false).runs()
 
-		first.Again()
+		first.ScheduleRetry()
 		all.wantOrder("1")
 
 		first.runs()
@@ -116,12 +116,12 @@ func TestStatusNamesTheConcurrencyOnlyOnAFullChannel(t *testing.T) {
 	})
 }
 
-func TestOnlyAJobThatGivesWayPromisesToReportItsPosition(t *testing.T) {
+func TestOnlyAnOvertakableJobPromisesToReportItsPosition(t *testing.T) {
 	for concurrency, want := range []bool{false, true} {
-		runScripted(t, "with its lease request", byIdentity, func(t *testing.T, s *scripted) {
-			s.takes(s.addWith("a", func(r *jobs.Request) { r.Digest, r.Concurrency = "1", concurrency }))
+		runScripted(t, "with its lease request", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			s.timeToLease(s.addWith("a", func(r *jobs.Request) { r.Digest, r.Concurrency = "1", concurrency }))
 
-			require.Equal(t, want, s.asked.Turn.WillReport)
+			require.Equal(t, want, s.asked.Position.WillReport)
 		})
 	}
 }

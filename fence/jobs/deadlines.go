@@ -53,7 +53,7 @@ type attemptChecks struct {
 // changing the progress of j.limit. t.mu must be held.
 func (j *job) applyRestarts() {
 	r := &j.t.restarts
-	if j.state != inHand || j.restartsApplied == r.count {
+	if j.state != atWorker || j.restartsApplied == r.count {
 		return
 	}
 	if i := r.firstFrom(j.entry) - 1; i >= 0 && r.pending[i].number > j.restartsApplied {
@@ -64,39 +64,39 @@ func (j *job) applyRestarts() {
 
 // restartLaterDeadlines restarts the time limit of the jobs that were handed out after j. They may
 // have waited for j in the client's buffer. Each gets the longest of these limits: the given one, its
-// own, those of the jobs ahead of it, and [timelimit.Limit.OwnHold] of any job at the worker.
-func (j *job) restartLaterDeadlines(hold time.Duration) {
-	t, hands := j.t, j.t.in[inHand]
-	if j.state < inHand || len(hands) == 0 {
+// own, those of the jobs ahead of it, and [timelimit.Limit.OwnTimeout] of any job at the worker.
+func (j *job) restartLaterDeadlines(timeout time.Duration) {
+	t, delivered := j.t, j.t.byState[atWorker]
+	if j.state < atWorker || len(delivered) == 0 {
 		return
 	}
 	// A stale attempt is not in the list, so all jobs at the worker count as later.
 	var after uint64
-	if j.state == inHand {
+	if j.state == atWorker {
 		after = j.entry
 	}
 	// The jobs that share the lease of a timed-out job end with it, so they keep their deadlines.
-	var spared []*job
+	var sameLease []*job
 	if j.limit.Exceeded() {
-		spared = t.byLease[j.ref.LeaseID]
+		sameLease = t.byLease[j.ref.LeaseID]
 	}
-	for _, o := range spared {
+	for _, o := range sameLease {
 		o.applyRestarts()
 	}
 	now := t.now()
-	hold = t.ownHolds.longest(hold)
-	t.restarts.add(after, now+hold)
+	timeout = t.ownTimeouts.longest(timeout)
+	t.restarts.add(after, now+timeout)
 	for _, o := range t.inheriting {
-		if o != j && o.limit.Hold() > hold {
-			hold = o.limit.Hold()
-			t.restarts.add(max(after, o.entry-1), now+hold)
+		if o != j && o.limit.Timeout() > timeout {
+			timeout = o.limit.Timeout()
+			t.restarts.add(max(after, o.entry-1), now+timeout)
 		}
 	}
-	for _, o := range spared {
+	for _, o := range sameLease {
 		o.restartsApplied = t.restarts.count
 	}
-	if len(t.restarts.pending) > 2*len(hands) {
-		for _, o := range hands {
+	if len(t.restarts.pending) > 2*len(delivered) {
+		for _, o := range delivered {
 			o.applyRestarts()
 		}
 		t.restarts.pending = t.restarts.pending[:0]
@@ -115,16 +115,16 @@ func (t *Table) checkAttempts(now, passed time.Duration) {
 			return now >= j.checkAt || draining
 		}
 	}
-	first := slices.IndexFunc(t.in[inHand], isDue)
+	first := slices.IndexFunc(t.byState[atWorker], isDue)
 	if first < 0 {
 		return
 	}
-	for _, j := range slices.Clone(t.in[inHand][first:]) {
+	for _, j := range slices.Clone(t.byState[atWorker][first:]) {
 		if isDue(j) {
 			j.applyRestarts()
-			j.countDemand(now, passed)
+			j.countWaiterTime(now, passed)
 			j.expireIfDue(now)
-			j.noticeLoss()
+			j.checkLeaseLoss()
 			j.checkAt = j.nextCheckAt(now, draining)
 		}
 	}
@@ -134,13 +134,13 @@ func (t *Table) checkAttempts(now, passed time.Duration) {
 // An event that starts the count for yield_after must reset j.checkAt.
 func (j *job) nextCheckAt(now time.Duration, draining bool) time.Duration {
 	deadline, isDue := j.limit.Due(now)
-	mayBeWanted := j.wantedElsewhere || len(j.target.jobs) > 1 || draining
+	mayHaveWaiter := j.hasRemoteWaiter || len(j.key.jobs) > 1 || draining
 	switch {
-	case isDue, mayBeWanted && j.limit.MayYield():
-		return nextCheck
+	case isDue, mayHaveWaiter && j.limit.MayYield():
+		return atNextCheck
 	case j.limit.Hard():
 		// A restart can move the deadline forward, but leaves the job at least its own limit.
-		return min(deadline, now+j.limit.Hold())
+		return min(deadline, now+j.limit.Timeout())
 	default:
 		return never
 	}

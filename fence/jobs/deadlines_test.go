@@ -40,17 +40,17 @@ func endModelJob(all []*modelJob, ended int) []*modelJob {
 }
 
 // getsModelJob hands out a first attempt, a retry with a longer limit, or a job that inherits one.
-func (s *scripted) getsModelJob(random *rand.Rand, key string, others []*modelJob) *modelJob {
+func (s *scriptedSidecar) getsModelJob(random *rand.Rand, key string, others []*modelJob) *modelJob {
 	j := &modelJob{limit: hold}
 	switch kind := random.IntN(12); {
 	case kind == 0:
 		j.limit = 3 * hold
 		j.Job = s.addWith(key, func(r *jobs.Request) { r.Digest, r.Redelivered = "retry", true })
-		s.takes(j)
+		s.timeToLease(j)
 	case kind < 4 && !slices.ContainsFunc(others, func(o *modelJob) bool { return o.inherited }):
-		j.Job, j.limit, j.inherited = s.gets("a"), 9*hold, true
+		j.Job, j.limit, j.inherited = s.deliver("a"), 9*hold, true
 	default:
-		j.Job = s.gets(key)
+		j.Job = s.deliver(key)
 	}
 	longest := j.limit
 	for _, o := range others {
@@ -62,26 +62,26 @@ func (s *scripted) getsModelJob(random *rand.Rand, key string, others []*modelJo
 
 func TestRecordedRestartsGiveTheDeadlinesOfImmediateOnes(t *testing.T) {
 	for seed := range uint64(10) {
-		runScripted(t, fmt.Sprint("seed ", seed), byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, fmt.Sprint("seed ", seed), byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			random := rand.New(rand.NewPCG(seed, 0))
-			s.runsAfterTimeouts(2, 4*hold).Done()
-			s.note("retry", time.Hour, false, 1)
+			s.runsAfterTimeouts(2, 4*hold).Complete()
+			s.storeMarker("retry", time.Hour, false, 1)
 			var all []*modelJob
 
 			for step := range 300 {
-				passes(time.Duration(1+random.IntN(100)) * time.Millisecond)
+				advanceTime(time.Duration(1+random.IntN(100)) * time.Millisecond)
 				if random.IntN(12) >= len(all) {
 					all = append(all, s.getsModelJob(random, fmt.Sprint(step), all))
 					continue
 				}
 				ended := random.IntN(len(all))
-				all[ended].Done()
+				all[ended].Complete()
 				all = endModelJob(all, ended)
 
 				// A read applies the recorded restarts, so most jobs are left unread.
 				if len(all) > 0 {
 					j := all[random.IntN(len(all))]
-					left, _ := s.table.Left(j.Ref())
+					left, _ := s.table.TimeLeft(j.Ref())
 					require.Equal(t, time.Until(j.deadline), left, "step %d", step)
 				}
 			}
@@ -90,11 +90,11 @@ func TestRecordedRestartsGiveTheDeadlinesOfImmediateOnes(t *testing.T) {
 }
 
 func TestJobTimesOutAtADeadlineThatARestartHasMovedForward(t *testing.T) {
-	runScripted(t, "after the job with the longer limit has ended", byIdentity, func(t *testing.T, s *scripted) {
-		long, short, last := s.runsAfterTimeouts(1, 0), s.gets("b"), s.gets("c")
-		passes(time.Second)
-		long.Done()
-		short.Done()
+	runScripted(t, "after the job with the longer limit has ended", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		long, short, last := s.runsAfterTimeouts(1, 0), s.deliver("b"), s.deliver("c")
+		advanceTime(time.Second)
+		long.Complete()
+		short.Complete()
 		start := time.Now()
 
 		<-last.Lost()
@@ -103,27 +103,27 @@ func TestJobTimesOutAtADeadlineThatARestartHasMovedForward(t *testing.T) {
 	})
 }
 
-// countsTimed is a pool that counts how often the table asks whether a lease has a time limit.
-type countsTimed struct {
-	*scripted
+// timedCountingPool is a pool that counts how often the table asks whether a lease has a time limit.
+type timedCountingPool struct {
+	*scriptedSidecar
 	calls atomic.Int64
 }
 
-func (p *countsTimed) Timed(leaseID string) bool {
+func (p *timedCountingPool) EndsOnJobTimeout(leaseID string) bool {
 	p.calls.Add(1)
-	return p.scripted.Timed(leaseID)
+	return p.scriptedSidecar.EndsOnJobTimeout(leaseID)
 }
 
 func TestChecksSkipAJobThatIsFarFromItsLimit(t *testing.T) {
-	runScripted(t, "between the queries for its waiters", byIdentity, func(t *testing.T, s *scripted) {
-		pool := &countsTimed{scripted: s}
+	runScripted(t, "between the queries for its waiters", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		pool := &timedCountingPool{scriptedSidecar: s}
 		s.opts.Pool = pool
-		s.withOthers()
+		s.withWaiters()
 		s.getsYielding("a", time.Hour)
-		passes(11 * time.Second)
+		advanceTime(11 * time.Second)
 		pool.calls.Store(0)
 
-		passes(8 * time.Second)
+		advanceTime(8 * time.Second)
 
 		assert.Zero(t, pool.calls.Load())
 	})

@@ -13,9 +13,9 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// story is a worker whose one write for the target a fails. Jobs whose names begin with "keyless" have no lease. The target
+// scenario is a worker whose one write for the target a fails. Jobs whose names begin with "keyless" have no lease. The target
 // of another job is the first letter of its name.
-type story struct {
+type scenario struct {
 	*sidecar
 	// write is the document or message, as its rule decides about it.
 	write   jobs.Write
@@ -27,7 +27,7 @@ type story struct {
 }
 
 // play carries out one step of a story.
-func (s *story) play(step string) {
+func (s *scenario) play(step string) {
 	verb, what, _ := strings.Cut(step, " ")
 	switch verb {
 	case "start":
@@ -35,23 +35,23 @@ func (s *story) play(step string) {
 	case "ack":
 		s.ack(what)
 	case "lose":
-		s.Expire(s.leased[what].Ref().LeaseID)
-		passes(tick)
+		s.ReleaseOnTimeout(s.leased[what].Ref().LeaseID)
+		advanceTime(tick)
 	case "name":
-		s.write.Named = s.leased[what].Ref().LeaseID
-		s.table.Named(s.write.Named)
+		s.write.SentLeaseID = s.leased[what].Ref().LeaseID
+		s.table.ByID(s.write.SentLeaseID)
 	case "omit":
-		s.write.Named = ""
+		s.write.SentLeaseID = ""
 	case "requeue":
-		s.leased[what].Requeuing()
-		s.leased[what].Done()
+		s.leased[what].RecordRequeue()
+		s.leased[what].Complete()
 		s.ends = append(s.ends, what+" runs again")
 	case "edit":
 		s.write.Key += s.write.Document // only a document is known again with other content
 	case "wait":
 		pause, err := time.ParseDuration(what)
 		require.NoError(s.t, err)
-		passes(pause)
+		advanceTime(pause)
 	case "fail":
 		s.fail(what)
 	case "retry":
@@ -64,46 +64,46 @@ func (s *story) play(step string) {
 	}
 }
 
-func (s *story) start(name string) {
+func (s *scenario) start(name string) {
 	if strings.HasPrefix(name, "keyless") {
 		s.keyless[name] = s.table.AddUnleased(jobs.UnleasedJob{Queue: "q"})
 		return
 	}
-	s.leased[name] = s.gets(name[:1])
+	s.leased[name] = s.deliver(name[:1])
 }
 
-func (s *story) ack(name string) {
+func (s *scenario) ack(name string) {
 	if end := s.keyless[name]; end != nil {
 		end(true)
 		return
 	}
 	j := s.leased[name]
-	j.Acknowledging()
-	if l, held := s.find(j.Ref().LeaseID); j.NeedsRerun() || !held || l.Err() != nil {
+	j.RecordAck()
+	if l, held := s.find(j.Ref().LeaseID); j.NeedsRetry() || !held || l.Err() != nil {
 		s.ends = append(s.ends, name+" runs again")
 	}
-	j.Done()
+	j.Complete()
 }
 
 // fail finds the write's lease as an adapter does, and reports a failure.
-func (s *story) fail(how string) {
+func (s *scenario) fail(how string) {
 	fault, known := map[string]jobs.Fault{
 		"briefly": jobs.Refused, "for good": jobs.Permanent, "as stale": jobs.LeaseRefused, "at the server": jobs.ServerFailed,
 	}[how]
 	require.True(s.t, known, how)
 	w := s.write
 	w.Leases = s.table
-	w.Decision, _ = fence.ForUnleased(s.table, s.policy, w.Decision, nil, w.Named)
-	w.Lease, _ = fence.Choose(s.table, w.Decision, w.Named)
+	w.Decision, _ = fence.ForUnleased(s.table, s.policy, w.Decision, nil, w.SentLeaseID)
+	w.Lease, _ = fence.Choose(s.table, w.Decision, w.SentLeaseID)
 	s.table.WriteFailed(w.Failed(fault, how))
 }
 
-func TestRefusedWriteEndsInASecondRunARetryOrOneAlert(t *testing.T) {
+func TestRefusedWriteEndsInARetryARetryOrOneAlert(t *testing.T) {
 	passing, err := policy.Parse([]byte("version: 2\nunleased_writes: pass\ncouch: {unmatched: pass}\n"), policy.ParseOptions{})
 	require.NoError(t, err)
 	byKey := policy.Decision{Verdict: policy.Fenced, Identity: identity("a")}
 	onWrite := policy.Decision{Verdict: policy.Fenced, Identity: identity("a"), OnWrite: true}
-	ofHand := policy.Decision{Verdict: policy.InHand}
+	ofHand := policy.Decision{Verdict: policy.AtWorker}
 
 	for _, c := range []struct {
 		rule        policy.Decision
@@ -161,13 +161,13 @@ func TestRefusedWriteEndsInASecondRunARetryOrOneAlert(t *testing.T) {
 	} {
 		for kind, document := range map[string]string{"document": "db/result/", "message": ""} {
 			run(t, kind+": "+c.steps, byIdentity, func(plain *sidecar) {
-				s := &story{sidecar: plain, policy: passing, leased: map[string]jobs.Job{}, keyless: map[string]func(bool){}}
+				s := &scenario{sidecar: plain, policy: passing, leased: map[string]jobs.Job{}, keyless: map[string]func(bool){}}
 				s.write = jobs.Write{Decision: c.rule, Key: kind, Document: document}
 
 				for step := range strings.SplitSeq(c.steps, ", ") {
 					s.play(step)
 				}
-				passes(time.Minute)
+				advanceTime(time.Minute)
 				s.table.Status() // takes the lock that guards the alerts
 
 				assert.Equal(s.t, c.ends, strings.Join(append(s.ends, s.alerts...), ", "))

@@ -38,7 +38,7 @@ func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
 		"a first delivery":                 {[]jobs.UnleasedJob{firstDelivery("a", ""), keyless("a", "")}, []string{"", "a"}},
 		"a message with an ID":             {[]jobs.UnleasedJob{withID}, []string{""}},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			all := s.keepsRecords()
 			var ends []func(bool)
 			for _, j := range c.atWorker {
@@ -60,9 +60,9 @@ func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
 
 // Under `exec`, a crash also ends the sidecar, so the next sidecar must check the journal.
 func TestRedeliveredKeylessJobIsReportedAsARetry(t *testing.T) {
-	runScripted(t, "unless a rule exempts it", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "unless a rule exempts it", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		var queues []string
-		s.opts.OnFurtherRun = func(queue, _ string) { queues = append(queues, queue) }
+		s.opts.OnRetryDelivered = func(queue, _ string) { queues = append(queues, queue) }
 		s.crash()
 
 		s.table.AddUnleased(firstDelivery("a", ""))

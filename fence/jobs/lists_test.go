@@ -13,62 +13,62 @@ import (
 )
 
 // watched records a job, and counts how often the table asks for its permission. Each rule about places does that.
-func (s *scripted) watched(target string) *atomic.Int64 {
+func (s *scriptedSidecar) watched(key string) *atomic.Int64 {
 	var looks atomic.Int64
-	s.addWith(target, func(r *jobs.Request) {
-		r.Digest, r.May = "watched", func(leaseclient.Identity) bool { return looks.Add(1) > 0 }
+	s.addWith(key, func(r *jobs.Request) {
+		r.Digest, r.MayUse = "watched", func(leaseclient.Identity) bool { return looks.Add(1) > 0 }
 	})
-	passes(2 * tick)
+	advanceTime(2 * tick)
 	looks.Store(0)
 	return &looks
 }
 
-func TestTableDoesNotLookAtJobsThatOnlyWait(t *testing.T) {
-	runScripted(t, "behind other jobs of their target", byIdentity, func(t *testing.T, s *scripted) {
+func TestTableDoesNotScanJobsThatOnlyWait(t *testing.T) {
+	runScripted(t, "behind other jobs of their target", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		first := s.delivers("1")
 		s.delivers("2")
 		looks := s.watched("a")
 
-		s.takes(first)
-		first.Done()
-		passes(time.Second)
+		s.timeToLease(first)
+		first.Complete()
+		advanceTime(time.Second)
 
 		assert.Zero(t, looks.Load())
 	})
-	runScripted(t, "behind the targets that have places", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "behind the targets that have places", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		var last jobs.Job
 		for n := range 256 {
 			last = s.addWith(fmt.Sprint(n), func(r *jobs.Request) { r.Digest = "1" })
 		}
 		looks := s.watched("a")
 
-		passes(time.Second)
+		advanceTime(time.Second)
 		assert.Zero(t, looks.Load())
 
 		last.Abandon()
-		passes(2 * tick)
+		advanceTime(2 * tick)
 		assert.NotZero(t, looks.Load(), "a place is free")
 	})
 }
 
-func TestCallerHearsOfEachJobThatMoves(t *testing.T) {
-	runScripted(t, "also of one without a note", byIdentity, func(t *testing.T, s *scripted) {
+func TestCallerIsNotifiedOfEachPositionChange(t *testing.T) {
+	runScripted(t, "also of one without a note", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		var moved []string
-		s.note("noted", time.Minute, true, 0)
+		s.storeMarker("noted", time.Minute, true, 0)
 
 		for _, digest := range []string{"ahead", "noted", "behind"} {
 			s.addWith("a", func(r *jobs.Request) {
-				r.Digest, r.Redelivered, r.Moved = digest, true, func() { moved = append(moved, digest) }
+				r.Digest, r.Redelivered, r.OnPositionChange = digest, true, func() { moved = append(moved, digest) }
 			})
 		}
-		passes(tick)
+		advanceTime(tick)
 
 		assert.ElementsMatch(t, []string{"ahead", "noted"}, moved)
 	})
 }
 
-func TestStoreHearsAtOnceOfAJobWhoseTargetIsBusy(t *testing.T) {
-	runScripted(t, "before the next check", byIdentity, func(t *testing.T, s *scripted) {
+func TestJobWithABusyKeyIsReportedImmediately(t *testing.T) {
+	runScripted(t, "before the next check", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.awaits(s.addWith("busy", func(r *jobs.Request) { r.Digest = "1" }))
 
 		s.requireEvents("the job has a place", "0s: waits since 0s")
@@ -76,29 +76,29 @@ func TestStoreHearsAtOnceOfAJobWhoseTargetIsBusy(t *testing.T) {
 }
 
 func TestPeriodicWorkForAWaitingJobEnds(t *testing.T) {
-	runScripted(t, "when it has not got its lease at once", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "when it has not got its lease at once", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.delivers("1")
-		assert.Equal(t, 1, s.table.Fresh())
+		assert.Equal(t, 1, s.table.FreshCount())
 
-		passes(tick)
+		advanceTime(tick)
 
-		assert.Zero(t, s.table.Fresh())
+		assert.Zero(t, s.table.FreshCount())
 	})
-	runScripted(t, "when it has its note", byIdentity, func(t *testing.T, s *scripted) {
-		s.note("1", -time.Minute, true, 0)
+	runScripted(t, "when it has its note", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		s.storeMarker("1", -time.Minute, true, 0)
 
 		s.redelivers("1")
-		passes(0)
+		advanceTime(0)
 
-		assert.Zero(t, s.table.Unnoted(identity("a")))
+		assert.Zero(t, s.table.MarkerPendingCount(identity("a")))
 	})
-	runScripted(t, "when no note can come any longer", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "when no note can come any longer", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.redelivers("1")
-		passes(leaseclient.TurnLifetime - tick)
-		assert.Equal(t, 1, s.table.Unnoted(identity("a")))
+		advanceTime(leaseclient.TurnLifetime - tick)
+		assert.Equal(t, 1, s.table.MarkerPendingCount(identity("a")))
 
-		passes(time.Second)
+		advanceTime(time.Second)
 
-		assert.Zero(t, s.table.Unnoted(identity("a")))
+		assert.Zero(t, s.table.MarkerPendingCount(identity("a")))
 	})
 }

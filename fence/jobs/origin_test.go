@@ -19,17 +19,17 @@ func (s *sidecar) getsResult(queue string, origin fence.JobOrigin) jobs.Job {
 	r.Queue, r.Origin = queue, &origin
 	j := s.table.Add(r)
 	require.NoError(s.t, j.Await(s.t.Context()))
-	require.True(s.t, j.HandOut())
+	require.True(s.t, j.Deliver())
 	return j
 }
 
-func TestOnlyRunsOfOneMessageCountAsSuperseded(t *testing.T) {
+func TestOnlyAttemptsOfOneMessageCountAsSuperseded(t *testing.T) {
 	run(t, "alerts", byIdentity, func(s *sidecar) {
 		supersede := func(message string) {
 			j := s.getsResult("results", fence.JobOrigin{Origin: fence.Origin{LockKey: "lock", Token: 5}, CommitID: message})
 			s.table.WriteSuperseded(j.Ref(), "")
 			s.table.WriteSuperseded(j.Ref(), "")
-			j.Done()
+			j.Complete()
 		}
 
 		for n := range 10 {
@@ -54,9 +54,9 @@ func TestOnlyRunsOfOneMessageCountAsSuperseded(t *testing.T) {
 func TestStatusKeepsTheLatestAlertsAboutOrigins(t *testing.T) {
 	run(t, "queues", byIdentity, func(s *sidecar) {
 		for n := range 25 {
-			j := s.getsResult(fmt.Sprint("results-", n), fence.JobOrigin{Gap: fence.GapOwnLock})
+			j := s.getsResult(fmt.Sprint("results-", n), fence.JobOrigin{Gap: fence.NoOriginOwnLock})
 			s.table.OriginOf(j.Ref(), "")
-			j.Done()
+			j.Complete()
 		}
 
 		shown := s.table.OriginAlerts()

@@ -24,9 +24,9 @@ import (
 
 const (
 	// maxReports limits the reports in flight. The usual number of positions never waits for a slot.
-	maxReports = maxPlaces
+	maxReports = maxPositions
 	// maxRefreshes limits the periodic reports and retries that are in flight or wait for a slot.
-	maxRefreshes = maxPlaces
+	maxRefreshes = maxPositions
 	// maxQueries limits the queries in flight: for a key's holder, its latest lease, or a cancellation.
 	maxQueries = 128
 )

@@ -14,7 +14,7 @@ import (
 )
 
 // redeliversKeys adds a redelivered job for each of n keys.
-func (s *scripted) redeliversKeys(n int) (all []jobs.Job) {
+func (s *scriptedSidecar) redeliversKeys(n int) (all []jobs.Job) {
 	for key := range n {
 		all = append(all, s.addWith(fmt.Sprint(key), func(r *jobs.Request) { r.Digest, r.Redelivered = "1", true }))
 	}
@@ -22,7 +22,7 @@ func (s *scripted) redeliversKeys(n int) (all []jobs.Job) {
 }
 
 // reportedKeys counts the keys that were reported since the last call.
-func (s *scripted) reportedKeys() int {
+func (s *scriptedSidecar) reportedKeys() int {
 	keys := map[leaseclient.Identity]bool{}
 	for _, r := range s.reported() {
 		keys[r.Identity] = true
@@ -32,28 +32,28 @@ func (s *scripted) reportedKeys() int {
 
 func TestReportsOfManyKeysArePaced(t *testing.T) {
 	const keys = 2000
-	runScripted(t, "in flight", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "in flight", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.slow = 100 * time.Millisecond
 
 		s.redeliversKeys(keys)
-		passes(0)
+		advanceTime(0)
 		assert.Equal(t, 256, s.reportedKeys())
 
-		passes(time.Second)
+		advanceTime(time.Second)
 		assert.GreaterOrEqual(t, s.reportedKeys(), keys-256, "the others follow")
 	})
 	for name, outage := range map[string]error{"for each second": nil, "in an outage": errOutage} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			s.slow, s.outage = time.Millisecond, outage
-			s.note("1", time.Minute, true, 0)
+			s.storeMarker("1", time.Minute, true, 0)
 			s.redeliversKeys(keys)
-			passes(tick / 2)
+			advanceTime(tick / 2)
 			s.reported()
 
-			passes(time.Second)
+			advanceTime(time.Second)
 			assert.LessOrEqual(t, len(s.reported()), 256*int(time.Second/tick))
 
-			passes(time.Second)
+			advanceTime(time.Second)
 			assert.Equal(t, keys, s.reportedKeys(), "no key is starved")
 		})
 	}
@@ -61,7 +61,7 @@ func TestReportsOfManyKeysArePaced(t *testing.T) {
 
 // stalledQueries is a pool and a store of cancellations whose reads get no reply. It counts them.
 type stalledQueries struct {
-	*scripted
+	*scriptedSidecar
 	inFlight atomic.Int64
 }
 
@@ -72,12 +72,12 @@ func (q *stalledQueries) stall(ctx context.Context) (string, error) {
 	return "", errOutage
 }
 
-func (q *stalledQueries) Taken(ctx context.Context, _ leaseclient.Identity) bool {
+func (q *stalledQueries) HasHolder(ctx context.Context, _ leaseclient.Identity) bool {
 	_, err := q.stall(ctx)
 	return err == nil
 }
 
-func (q *stalledQueries) LatestOfOthers(ctx context.Context, _ leaseclient.Identity) (string, error) {
+func (q *stalledQueries) LatestForeignLease(ctx context.Context, _ leaseclient.Identity) (string, error) {
 	return q.stall(ctx)
 }
 
@@ -89,33 +89,33 @@ func (q *stalledQueries) ReplaceMemo(ctx context.Context, _, _, _, _ string, _ t
 
 func TestQueriesOfManyKeysArePaced(t *testing.T) {
 	const keys = 200
-	awaitAll := func(s *scripted) {
+	awaitAll := func(s *scriptedSidecar) {
 		for _, j := range s.redeliversKeys(keys) {
 			s.awaits(j)
 		}
 	}
-	for name, cause := range map[string]func(*scripted){
-		"for their holders": func(s *scripted) {
+	for name, cause := range map[string]func(*scriptedSidecar){
+		"for their holders": func(s *scriptedSidecar) {
 			s.redeliversKeys(keys)
-			passes(3 * time.Second)
+			advanceTime(3 * time.Second)
 		},
 		"for cancellations": awaitAll,
-		"for their latest leases": func(s *scripted) {
+		"for their latest leases": func(s *scriptedSidecar) {
 			for key := range keys {
-				s.gets(fmt.Sprint(key)).Abandon()
+				s.deliver(fmt.Sprint(key)).Abandon()
 			}
 			awaitAll(s)
 		},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
-			queries := &stalledQueries{scripted: s}
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			queries := &stalledQueries{scriptedSidecar: s}
 			s.opts.Pool, s.opts.Cancellations = queries, queries
 			s.crash()
 
 			cause(s)
 
 			assert.EqualValues(t, 128, queries.inFlight.Load())
-			t.Cleanup(func() { passes(time.Minute) }) // a poll outlives its job's wait
+			t.Cleanup(func() { advanceTime(time.Minute) }) // a poll outlives its job's wait
 		})
 	}
 }

@@ -16,9 +16,9 @@ type QueueLoad struct {
 	Waiting, AtWorker int
 }
 
-// noteQueue records that a job has come from a queue. A full list loses its oldest queue. t.mu must
+// recordQueue records that a job has come from a queue. A full list loses its oldest queue. t.mu must
 // be held.
-func (t *Table) noteQueue(queue QueueID) {
+func (t *Table) recordQueue(queue QueueID) {
 	if !slices.Contains(t.queues, queue) {
 		t.queues = append(t.queues[max(0, len(t.queues)+1-maxQueues):], queue)
 	}
@@ -52,13 +52,13 @@ func (t *Table) QueueLoads() (loads []QueueLoad) {
 	for _, queue := range t.queues {
 		loadOf(queue)
 	}
-	for _, j := range slices.Concat(t.in[:inHand]...) {
+	for _, j := range slices.Concat(t.byState[:atWorker]...) {
 		loadOf(QueueID{j.VHost, j.Queue}).Waiting++
 	}
-	for _, j := range t.in[inHand] {
+	for _, j := range t.byState[atWorker] {
 		loadOf(QueueID{j.VHost, j.Queue}).AtWorker++
 	}
-	for _, u := range t.unleased.inHand {
+	for _, u := range t.unleased.atWorker {
 		if u.VHost != "" {
 			loadOf(QueueID{u.VHost, u.Queue}).AtWorker++
 		}

@@ -16,9 +16,9 @@ import (
 // records are those of a table. Its lock guards them.
 type records []jobs.Record
 
-func (s *scripted) keepsRecords() *records {
+func (s *scriptedSidecar) keepsRecords() *records {
 	all := &records{}
-	s.opts.OnRun = func(r jobs.Record) { *all = append(*all, r) }
+	s.opts.OnRecord = func(r jobs.Record) { *all = append(*all, r) }
 	s.crash()
 	return all
 }
@@ -32,55 +32,60 @@ func (all *records) String() string {
 	return strings.Join(lines, "; ")
 }
 
-func (s *scripted) getsWithID(target, id string) jobs.Job {
-	j := s.addWith(target, func(r *jobs.Request) { r.Queue, r.MessageID = "jobs", id })
-	s.takes(j)
+func (s *scriptedSidecar) getsWithID(key, id string) jobs.Job {
+	j := s.addWith(key, func(r *jobs.Request) { r.Queue, r.MessageID = "jobs", id })
+	s.timeToLease(j)
 	return j
 }
 
-func TestEachRunGetsOneRecord(t *testing.T) {
-	acknowledges := func(j jobs.Job) { j.Acknowledging(); j.Done() }
+func TestEachAttemptGetsOneRecord(t *testing.T) {
+	acknowledges := func(j jobs.Job) { j.RecordAck(); j.Complete() }
 	for name, c := range map[string]struct {
-		end  func(s *scripted, j jobs.Job)
+		end  func(s *scriptedSidecar, j jobs.Job)
 		want string
 	}{
-		"an acknowledgement": {func(_ *scripted, j jobs.Job) { acknowledges(j) }, "acknowledged j"},
-		"a rejection":        {func(_ *scripted, j jobs.Job) { j.Rejecting(); j.Done() }, "rejected j"},
-		"a requeue":          {func(_ *scripted, j jobs.Job) { j.Requeuing(); j.Done() }, "requeued j"},
-		"a closed channel":   {func(_ *scripted, j jobs.Job) { j.Requeuing(); j.Abandon() }, "requeued channel_closed j"},
+		"an acknowledgement": {func(_ *scriptedSidecar, j jobs.Job) { acknowledges(j) }, "acknowledged j"},
+		"a rejection":        {func(_ *scriptedSidecar, j jobs.Job) { j.RecordReject(); j.Complete() }, "rejected j"},
+		"a requeue":          {func(_ *scriptedSidecar, j jobs.Job) { j.RecordRequeue(); j.Complete() }, "requeued j"},
+		"a closed channel":   {func(_ *scriptedSidecar, j jobs.Job) { j.RecordRequeue(); j.Abandon() }, "requeued channel_closed j"},
 		"a dropped acknowledgement": {
-			func(_ *scripted, j jobs.Job) { j.Acknowledging(); j.Requeuing(); j.Done() }, "requeued channel_closed j",
+			func(_ *scriptedSidecar, j jobs.Job) { j.RecordAck(); j.RecordRequeue(); j.Complete() }, "requeued channel_closed j",
 		},
-		"a run that hangs": {func(*scripted, jobs.Job) { passes(hold + 2*time.Second) }, "repeated time_exceeded j"},
+		"a run that hangs": {func(*scriptedSidecar, jobs.Job) { advanceTime(hold + 2*time.Second) }, "repeated time_exceeded j"},
 		"a late acknowledgement": {
-			func(_ *scripted, j jobs.Job) { passes(hold + 2*time.Second); acknowledges(j) }, "repeated time_exceeded j",
+			func(_ *scriptedSidecar, j jobs.Job) { advanceTime(hold + 2*time.Second); acknowledges(j) }, "repeated time_exceeded j",
 		},
-		"a lost lease": {func(s *scripted, j jobs.Job) { s.elsewhere("a"); j.Requeuing(); passes(tick) }, "repeated lease_lost j"},
+		"a lost lease": {func(s *scriptedSidecar, j jobs.Job) { s.grantElsewhere("a"); j.RecordRequeue(); advanceTime(tick) }, "repeated lease_lost j"},
 		"a lease that ends behind the acknowledgement": {
-			func(s *scripted, j jobs.Job) { j.Acknowledging(); s.elsewhere("a"); passes(tick); j.Done() }, "acknowledged j",
+			func(s *scriptedSidecar, j jobs.Job) {
+				j.RecordAck()
+				s.grantElsewhere("a")
+				advanceTime(tick)
+				j.Complete()
+			}, "acknowledged j",
 		},
-		"a second run": {func(s *scripted, j jobs.Job) {
+		"a second run": {func(s *scriptedSidecar, j jobs.Job) {
 			s.fails("a", "write")
-			j.Acknowledging()
-			require.True(s.t, j.Again())
-			s.takes(j)
+			j.RecordAck()
+			require.True(s.t, j.ScheduleRetry())
+			s.timeToLease(j)
 			acknowledges(j)
 		}, "repeated write_refused j; acknowledged j"},
-		"a lost result": {func(s *scripted, j jobs.Job) { s.refusesBulk("b"); j.Rejecting(); j.Done() }, "result_lost rejected j b"},
+		"a lost result": {func(s *scriptedSidecar, j jobs.Job) { s.refusesBulk("b"); j.RecordReject(); j.Complete() }, "result_lost rejected j b"},
 		"two lost results": {
-			func(s *scripted, j jobs.Job) { s.refusesBulk("b"); s.refusesBulk("c"); acknowledges(j) },
+			func(s *scriptedSidecar, j jobs.Job) { s.refusesBulk("b"); s.refusesBulk("c"); acknowledges(j) },
 			"result_lost acknowledged j c; result_lost acknowledged j b",
 		},
-		"a result after the run": {func(s *scripted, j jobs.Job) { acknowledges(j); s.refusesBulk("a") }, "acknowledged j; result_lost j a"},
+		"a result after the run": {func(s *scriptedSidecar, j jobs.Job) { acknowledges(j); s.refusesBulk("a") }, "acknowledged j; result_lost j a"},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			all := s.keepsRecords()
 			j := s.getsWithID("a", "j")
 
 			c.end(s, j)
 
 			assert.Equal(t, c.want, all.String())
-			j.Done()
+			j.Complete()
 			j.Abandon()
 			assert.Equal(t, c.want, all.String(), "after further ends")
 		})
@@ -88,30 +93,30 @@ func TestEachRunGetsOneRecord(t *testing.T) {
 }
 
 func TestRecordHasBothTimesAndTheLease(t *testing.T) {
-	runScripted(t, "behind another job", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "behind another job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		all := s.keepsRecords()
-		first, second, unstarted := s.gets("a"), s.add("a"), s.add("a")
-		passes(3 * time.Second)
-		first.Done()
+		first, second, unstarted := s.deliver("a"), s.add("a"), s.add("a")
+		advanceTime(3 * time.Second)
+		first.Complete()
 
-		s.takes(second)
-		passes(7 * time.Second)
-		second.Done()
+		s.timeToLease(second)
+		advanceTime(7 * time.Second)
+		second.Complete()
 		unstarted.Abandon()
 
 		require.Len(t, *all, 2)
 		r := (*all)[1]
 		assert.InDelta(t, 3, r.Waited.Seconds(), 0.1)
-		assert.Equal(t, 7*time.Second, r.InHand)
+		assert.Equal(t, 7*time.Second, r.AtWorker)
 		assert.Equal(t, identity("a"), r.Lock)
 		assert.EqualValues(t, 2, r.Token)
 	})
 }
 
-func TestResultThatIsLostAfterItsRunHasTheLeaseOfThatRun(t *testing.T) {
-	runScripted(t, "an early acknowledgement", byIdentity, func(t *testing.T, s *scripted) {
+func TestResultDroppedAfterItsAttemptHasThatAttemptsLease(t *testing.T) {
+	runScripted(t, "an early acknowledgement", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		all := s.keepsRecords()
-		s.gets("a").Done()
+		s.deliver("a").Complete()
 
 		s.refusesBulk("a")
 
@@ -121,15 +126,15 @@ func TestResultThatIsLostAfterItsRunHasTheLeaseOfThatRun(t *testing.T) {
 	})
 }
 
-func TestLostResultOfAnotherJobLeavesARunHealthy(t *testing.T) {
-	runScripted(t, "a job without a lease", byIdentity, func(t *testing.T, s *scripted) {
+func TestDroppedResultOfAnotherJobLeavesAnAttemptHealthy(t *testing.T) {
+	runScripted(t, "a job without a lease", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		all := s.keepsRecords()
 		bystander := s.getsWithID("a", "healthy")
 		end := s.table.AddUnleased(jobs.UnleasedJob{MessageID: "keyless", Reason: policy.NoWhenMatches, Answer: func() jobs.Outcome { return jobs.Rejected }})
 		s.refusesBulk("b")
 
-		bystander.Acknowledging()
-		bystander.Done()
+		bystander.RecordAck()
+		bystander.Complete()
 		end(true)
 		end(false)
 

@@ -23,19 +23,19 @@ import (
 //	a server is down, or the sidecar stalls, stops or is passive
 //
 // The sidecar's own requeues, and those of a closed channel, are never pending.
-// giveup.go applies max_requeues.
+// maxrequeues.go applies max_requeues.
 
-// cancelFollows is how long a requeue is pending. pika requeues the jobs in its buffer before it
+// requeuePendingTime is how long a requeue is pending. pika requeues the jobs in its buffer before it
 // cancels their consumer.
-const cancelFollows = 200 * time.Millisecond
+const requeuePendingTime = 200 * time.Millisecond
 
 // Requeues lets the RabbitMQ adapter report what it knows of a worker's requeues, apart from
 // [Job.RecordWorkerRequeue].
 type Requeues interface {
-	// PlainRequeued records that the worker requeues a job whose consumer is not cancelled. PlainEnded records that the worker
+	// RecordUnfencedRequeue records that the worker requeues a job whose consumer is not cancelled. RecordUnfencedEnd records that the worker
 	// acknowledges or rejects a job.
-	PlainRequeued(PlainJob)
-	PlainEnded(PlainJob)
+	RecordUnfencedRequeue(UnfencedJob)
+	RecordUnfencedEnd(UnfencedJob)
 	// RecordConsumerCancel records that the worker cancels a consumer. channel is [Request.Channel].
 	RecordConsumerCancel(channel uint64)
 	// RecordChannelClose records that a channel ends for the worker, or may do so unseen.
@@ -45,9 +45,9 @@ type Requeues interface {
 	RecordOutage()
 }
 
-// PlainJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
+// UnfencedJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
 // healthy message costs nothing.
-type PlainJob struct {
+type UnfencedJob struct {
 	Label
 	// Key has the lock that the acknowledgement needs, if it needs one.
 	Key     alerts.JobKey
@@ -59,11 +59,11 @@ type PlainJob struct {
 // FailingJob is an entry of [Table.FailingJobs].
 type FailingJob = alerts.FailingJob
 
-// counting says what a requeue counts for. A higher value makes a failure of the job more certain.
-type counting uint8
+// requeueCounting says what a requeue counts for. A higher value makes a failure of the job more certain.
+type requeueCounting uint8
 
 const (
-	notCounted counting = iota
+	notCounted requeueCounting = iota
 	// countedForAlert counts for job_failing alone.
 	countedForAlert
 	// countedForLimit also counts for max_requeues.
@@ -84,11 +84,11 @@ type pendingRequeue struct {
 	began time.Time
 	due   time.Duration
 	// atMost is the highest counting that is still possible.
-	atMost counting
-	// thenEnds is set if the job has since been acknowledged or rejected.
-	thenEnds bool
+	atMost requeueCounting
+	// jobEnded is set if the job has since been acknowledged or rejected.
+	jobEnded bool
 	// delayed is set under max_requeues.
-	delayed *delayedNote
+	delayed *delayedMarker
 }
 
 // RecordWorkerRequeue implements [Job].
@@ -96,47 +96,47 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 	t := j.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if j.state != inHand || j.requeued || j.Digest == "" {
+	if j.state != atWorker || j.requeued || j.Digest == "" {
 		return
 	}
 	pending := &pendingRequeue{
-		job:     FailingJob{Label: j.label(), Key: j.key(), Requeues: 1, MaxRequeues: j.Decision.MaxRequeues},
+		job:     FailingJob{Label: j.label(), Key: j.messageKey(), Requeues: 1, MaxRequeues: j.Decision.MaxRequeues},
 		token:   j.ref.Token,
-		isFirst: !j.Redelivered || j.earlier.Fresh,
+		isFirst: !j.Redelivered || j.marker.Fresh,
 		channel: j.Channel,
-		began:   time.Now().Add(j.run.handedOut - t.now()),
+		began:   time.Now().Add(j.attempt.deliveredAt - t.now()),
 		due:     never,
 		atMost:  countedForAlert,
 	}
 	pending.job.Cancellable = j.isCancellable()
 	pending.job.VHost = j.VHost
-	pending.job.FirstDelivered = j.earlier.Since
-	if alone && j.Decision.Alone {
+	pending.job.FirstDelivered = j.marker.Since
+	if alone && j.Decision.OnePerKey {
 		pending.atMost = countedForLimit
-		pending.delayed = j.newDelayedNote()
+		pending.delayed = j.newDelayedMarker()
 	}
 	j.pendingRequeue = pending
 	t.pendingRequeues = append(t.pendingRequeues, pending)
 }
 
-func (j *job) key() alerts.JobKey { return alerts.JobKey{Lock: j.target.id, Digest: j.Digest} }
+func (j *job) messageKey() alerts.JobKey { return alerts.JobKey{Lock: j.key.id, Digest: j.Digest} }
 
-// runEnd says who has ended a run, as far as the counting of requeues depends on it.
-type runEnd uint8
+// attemptEnd says who has ended a run, as far as the counting of requeues depends on it.
+type attemptEnd uint8
 
 const (
 	// interrupted means that the sidecar repeats the run, or that the run's channel has closed.
-	interrupted runEnd = iota
+	interrupted attemptEnd = iota
 	requeuedByWorker
 	// endedByWorker means that the worker has acknowledged or rejected the job.
 	endedByWorker
 )
 
-func (r *openRun) end(rerun RerunCause) runEnd {
+func (r *openAttempt) end(retryCause RetryCause) attemptEnd {
 	switch {
-	case rerun != NoRerun:
+	case retryCause != NoRetry:
 		return interrupted
-	case r.isDeciding():
+	case r.ackedOrRejected():
 		return endedByWorker
 	case r.channelClosed:
 		return interrupted
@@ -144,9 +144,9 @@ func (r *openRun) end(rerun RerunCause) runEnd {
 	return requeuedByWorker
 }
 
-// runEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row.
+// attemptEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row.
 // r gives only the texts for operators. t.mu must be held.
-func (j *job) runEnded(end runEnd, r Record) {
+func (j *job) attemptEnded(end attemptEnd, r Record) {
 	t := j.t
 	pending := j.pendingRequeue
 	j.pendingRequeue = nil
@@ -154,14 +154,14 @@ func (j *job) runEnded(end runEnd, r Record) {
 	case pending != nil && end == requeuedByWorker:
 		pending.refusal = r.Refusal
 		pending.setError(r.Error)
-		pending.due = t.now() + cancelFollows
-		if t.waits.Signs.Since(pending.began) != outage.NoTrouble { // an open request may end before the decision
+		pending.due = t.now() + requeuePendingTime
+		if t.waits.Health.WorstSince(pending.began) != outage.Healthy { // an open request may end before the decision
 			pending.atMost = min(pending.atMost, countedForAlert)
 		}
 	case pending != nil:
 		t.decideRequeues(func(o *pendingRequeue) bool { return o == pending }, notCounted)
 	case j.Redelivered && end == endedByWorker:
-		t.jobEnded(j.key())
+		t.jobEnded(j.messageKey())
 	}
 }
 
@@ -191,15 +191,15 @@ func (t *Table) amendPendingRequeue(r Record) {
 func (t *Table) jobEnded(key alerts.JobKey) {
 	for _, pending := range slices.Backward(t.pendingRequeues) {
 		if pending.job.Key == key {
-			pending.thenEnds = true
+			pending.jobEnded = true
 			return
 		}
 	}
-	t.alerts.JobEnded(key)
+	t.alerts.RecordJobEnd(key)
 }
 
-// PlainRequeued implements [Requeues].
-func (t *Table) PlainRequeued(j PlainJob) {
+// RecordUnfencedRequeue implements [Requeues].
+func (t *Table) RecordUnfencedRequeue(j UnfencedJob) {
 	const withFirstDelivery = 2
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -207,14 +207,14 @@ func (t *Table) PlainRequeued(j PlainJob) {
 		job:     FailingJob{Label: j.Label, Key: j.Key, Requeues: withFirstDelivery},
 		channel: j.Channel,
 		began:   j.Began,
-		due:     t.now() + cancelFollows,
+		due:     t.now() + requeuePendingTime,
 		atMost:  countedForAlert,
 	})
 	t.startChecks()
 }
 
-// PlainEnded implements [Requeues].
-func (t *Table) PlainEnded(j PlainJob) {
+// RecordUnfencedEnd implements [Requeues].
+func (t *Table) RecordUnfencedEnd(j UnfencedJob) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.jobEnded(j.Key)
@@ -234,7 +234,7 @@ func (t *Table) RecordChannelClose(channel uint64) {
 	for _, pending := range t.pendingRequeues {
 		if pending.channel == channel {
 			pending.atMost = min(pending.atMost, countedForAlert)
-			t.sendNote(pending, countedForAlert)
+			t.sendMarker(pending, countedForAlert)
 		}
 	}
 }
@@ -248,51 +248,51 @@ func (t *Table) RecordShutdown() {
 }
 
 // RecordOutage implements [Requeues].
-func (t *Table) RecordOutage() { t.waits.Signs.Note(outage.Down) }
+func (t *Table) RecordOutage() { t.waits.Health.Record(outage.Down) }
 
 // decideRequeues ends the selected pending requeues, and counts them. t.mu must be held.
-func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost counting) {
+func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost requeueCounting) {
 	t.pendingRequeues = slices.DeleteFunc(t.pendingRequeues, func(pending *pendingRequeue) bool {
 		if !selects(pending) {
 			return false
 		}
 		counted := min(atMost, t.countingOf(pending))
-		t.sendNote(pending, counted)
+		t.sendMarker(pending, counted)
 		if counted != notCounted {
 			pending.job.Countable = counted == countedForLimit
-			t.alerts.Requeued(pending.job, pending.isFirst)
+			t.alerts.RecordRequeue(pending.job, pending.isFirst)
 		}
-		if pending.thenEnds {
-			t.alerts.JobEnded(pending.job.Key)
+		if pending.jobEnded {
+			t.alerts.RecordJobEnd(pending.job.Key)
 		}
 		return true
 	})
 }
 
 // countingOf returns the highest counting that the signs of trouble allow.
-func (t *Table) countingOf(pending *pendingRequeue) counting {
-	switch trouble := t.waits.Signs.Since(pending.began); {
+func (t *Table) countingOf(pending *pendingRequeue) requeueCounting {
+	switch trouble := t.waits.Health.WorstSince(pending.began); {
 	case t.shuttingDown, trouble == outage.Down, t.opts.Pool.Passive(), pending.delayed.leaseEnded():
 		return notCounted
-	case trouble == outage.Unclear:
+	case trouble == outage.Degraded:
 		return min(pending.atMost, countedForAlert)
 	}
 	return pending.atMost
 }
 
-// noteTrouble records a failed write as a sign of trouble. A bulk has such writes behind the status 201.
-func (t *Table) noteTrouble(f Fault) {
+// recordServerFault records a failed write as a sign of trouble. A bulk has such writes behind the status 201.
+func (t *Table) recordServerFault(f Fault) {
 	switch f {
 	case ServerDown:
-		t.waits.Signs.Note(outage.Down)
+		t.waits.Health.Record(outage.Down)
 	case ServerFailed:
-		t.waits.Signs.Note(outage.Unclear)
+		t.waits.Health.Record(outage.Degraded)
 	default:
 	}
 }
 
-// Signs implements [Results].
-func (t *Table) Signs() *outage.Signs { return &t.waits.Signs }
+// Health implements [Results].
+func (t *Table) Health() *outage.Health { return &t.waits.Health }
 
 // FailingJobs returns the jobs that the worker has requeued at least so many times in a row, the highest count first.
 func (t *Table) FailingJobs(least int) []FailingJob {
@@ -303,6 +303,6 @@ func (t *Table) FailingJobs(least int) []FailingJob {
 
 // hasMessage reports whether a message waits in the sidecar, or is in the worker's hand. t.mu must be held.
 func (t *Table) hasMessage(key alerts.JobKey) bool {
-	isIt := func(j *job) bool { return j.Digest == key.Digest && j.state < lost }
+	isIt := func(j *job) bool { return j.Digest == key.Digest && j.state < stale }
 	return key.Lock != leaseclient.Identity{} && slices.ContainsFunc(t.jobsOf(key.Lock), isIt)
 }

@@ -23,7 +23,7 @@ type message struct {
 	maxRequeues     int
 }
 
-func (s *scripted) receives(m message, redelivered bool) jobs.Job {
+func (s *scriptedSidecar) receives(m message, redelivered bool) jobs.Job {
 	return s.addWith("a", func(r *jobs.Request) {
 		r.Queue = "jobs"
 		r.MessageID = m.id
@@ -35,125 +35,125 @@ func (s *scripted) receives(m message, redelivered bool) jobs.Job {
 	})
 }
 
-func (s *scripted) runs(m message, redelivered bool) jobs.Job {
+func (s *scriptedSidecar) runs(m message, redelivered bool) jobs.Job {
 	j := s.receives(m, redelivered)
-	s.takes(j)
+	s.timeToLease(j)
 	return j
 }
 
 // requeues is the worker's requeue of one job.
 func requeues(j jobs.Job) {
 	j.RecordWorkerRequeue(true)
-	j.Requeuing()
-	j.Done()
+	j.RecordRequeue()
+	j.Complete()
 }
 
-// lastNote returns the latest note that the store has got since the last call.
-func (s *scripted) lastNote() (note leaseclient.ReturnedJob) {
+// lastMarker returns the latest note that the store has got since the last call.
+func (s *scriptedSidecar) lastMarker() (marker leaseclient.ReturnedJob) {
 	for _, r := range s.reported() {
 		for _, returned := range r.Returned {
-			note = returned
+			marker = returned
 		}
 	}
-	return note
+	return marker
 }
 
 func TestCountingOfARequeue(t *testing.T) {
 	const counted, loud, neither = "both", "the alert", "neither"
 	for name, c := range map[string]struct {
-		ends func(*scripted, jobs.Job)
+		ends func(*scriptedSidecar, jobs.Job)
 		want string
 	}{
-		"the job fails": {func(_ *scripted, j jobs.Job) { requeues(j) }, counted},
-		"the policy denies a write": {func(s *scripted, j jobs.Job) {
+		"the job fails": {func(_ *scriptedSidecar, j jobs.Job) { requeues(j) }, counted},
+		"the policy denies a write": {func(s *scriptedSidecar, j jobs.Job) {
 			s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, LeaseID: j.Ref().LeaseID})
 			requeues(j)
 		}, counted},
-		"a cancel comes late": {func(s *scripted, j jobs.Job) {
+		"a cancel comes late": {func(s *scriptedSidecar, j jobs.Job) {
 			requeues(j)
-			passes(pendingTime)
+			advanceTime(pendingTime)
 			s.table.RecordConsumerCancel(1)
 		}, counted},
-		"another channel cancels and closes": {func(s *scripted, j jobs.Job) {
+		"another channel cancels and closes": {func(s *scriptedSidecar, j jobs.Job) {
 			requeues(j)
 			s.table.RecordConsumerCancel(2)
 			s.table.RecordChannelClose(2)
 		}, counted},
-		"a request is answered": {func(s *scripted, j jobs.Job) {
-			s.table.Signs().Begin().End(outage.NoTrouble)
-			passes(2 * time.Second)
+		"a request is answered": {func(s *scriptedSidecar, j jobs.Job) {
+			s.table.Health().BeginRequest().End(outage.Healthy)
+			advanceTime(2 * time.Second)
 			requeues(j)
 		}, counted},
-		"the frame covers several jobs": {func(_ *scripted, j jobs.Job) {
+		"the frame covers several jobs": {func(_ *scriptedSidecar, j jobs.Job) {
 			j.RecordWorkerRequeue(false)
-			j.Requeuing()
-			j.Done()
+			j.RecordRequeue()
+			j.Complete()
 		}, loud},
-		"the channel closes": {func(s *scripted, j jobs.Job) { requeues(j); s.table.RecordChannelClose(1) }, loud},
-		"CouchDB fails on a write": {func(s *scripted, j jobs.Job) {
+		"the channel closes": {func(s *scriptedSidecar, j jobs.Job) { requeues(j); s.table.RecordChannelClose(1) }, loud},
+		"CouchDB fails on a write": {func(s *scriptedSidecar, j jobs.Job) {
 			s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.ServerFailed, LeaseID: j.Ref().LeaseID})
 			requeues(j)
 		}, loud},
-		"a request is still open": {func(s *scripted, j jobs.Job) {
-			s.table.Signs().Begin()
-			passes(time.Second)
+		"a request is still open": {func(s *scriptedSidecar, j jobs.Job) {
+			s.table.Health().BeginRequest()
+			advanceTime(time.Second)
 			requeues(j)
 		}, loud},
-		"an open request is answered before the decision": {func(s *scripted, j jobs.Job) {
-			abandoned := s.table.Signs().Begin()
-			passes(time.Second)
+		"an open request is answered before the decision": {func(s *scriptedSidecar, j jobs.Job) {
+			abandoned := s.table.Health().BeginRequest()
+			advanceTime(time.Second)
 			requeues(j)
-			abandoned.Answered()
-			abandoned.End(outage.NoTrouble)
+			abandoned.RecordResponse()
+			abandoned.End(outage.Healthy)
 		}, loud},
-		"a cancel follows": {func(s *scripted, j jobs.Job) {
+		"a cancel follows": {func(s *scriptedSidecar, j jobs.Job) {
 			requeues(j)
-			passes(150 * time.Millisecond)
+			advanceTime(150 * time.Millisecond)
 			s.table.RecordConsumerCancel(1)
 		}, neither},
-		"the sidecar requeues the job": {func(_ *scripted, j jobs.Job) { j.Requeuing(); j.Done() }, neither},
-		"the lease was lost":           {func(s *scripted, j jobs.Job) { s.elsewhere("a"); requeues(j) }, neither},
-		"the lease turns out lost":     {func(s *scripted, j jobs.Job) { requeues(j); s.elsewhere("a") }, neither},
-		"a write before the requeue is refused": {func(_ *scripted, j jobs.Job) {
+		"the sidecar requeues the job": {func(_ *scriptedSidecar, j jobs.Job) { j.RecordRequeue(); j.Complete() }, neither},
+		"the lease was lost":           {func(s *scriptedSidecar, j jobs.Job) { s.grantElsewhere("a"); requeues(j) }, neither},
+		"the lease turns out lost":     {func(s *scriptedSidecar, j jobs.Job) { requeues(j); s.grantElsewhere("a") }, neither},
+		"a write before the requeue is refused": {func(_ *scriptedSidecar, j jobs.Job) {
 			j.RecordWorkerRequeue(true)
-			j.Requeuing()
-			j.MarkForRerun(jobs.WriteRefused)
-			j.Done()
+			j.RecordRequeue()
+			j.MarkForRetry(jobs.WriteRefused)
+			j.Complete()
 		}, neither},
-		"CouchDB is down, and the job reports that": {func(s *scripted, j jobs.Job) {
+		"CouchDB is down, and the job reports that": {func(s *scriptedSidecar, j jobs.Job) {
 			s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.ServerDown, LeaseID: j.Ref().LeaseID})
 			s.table.WriteAccepted(func() jobs.AcceptedWrite {
-				return jobs.AcceptedWrite{Targets: []leaseclient.Identity{identity("a")}}
+				return jobs.AcceptedWrite{JobKeys: []leaseclient.Identity{identity("a")}}
 			})
 			requeues(j)
 		}, neither},
-		"the lease store is slow": {func(s *scripted, j jobs.Job) {
+		"the lease store is slow": {func(s *scriptedSidecar, j jobs.Job) {
 			require.NoError(s.t, s.table.AwaitStore(s.t.Context(), func(context.Context) error {
-				passes(outage.SlowCall)
+				advanceTime(outage.SlowCall)
 				return nil
 			}))
 			requeues(j)
 		}, neither},
-		"a write waits":      {func(s *scripted, j jobs.Job) { s.table.WaitsFor("RabbitMQ"); requeues(j) }, neither},
-		"a write has waited": {func(s *scripted, j jobs.Job) { s.table.WaitsFor("RabbitMQ")(); requeues(j) }, neither},
-		"the sidecar stalls": {func(s *scripted, j jobs.Job) { s.clock.Leap(2 * time.Second); requeues(j) }, neither},
-		"the sidecar stops":  {func(s *scripted, j jobs.Job) { requeues(j); s.table.RecordShutdown() }, neither},
-		"the sidecar is passive": {func(s *scripted, j jobs.Job) {
+		"a write waits":      {func(s *scriptedSidecar, j jobs.Job) { s.table.RecordServerWait("RabbitMQ"); requeues(j) }, neither},
+		"a write has waited": {func(s *scriptedSidecar, j jobs.Job) { s.table.RecordServerWait("RabbitMQ")(); requeues(j) }, neither},
+		"the sidecar stalls": {func(s *scriptedSidecar, j jobs.Job) { s.clock.Suspend(2 * time.Second); requeues(j) }, neither},
+		"the sidecar stops":  {func(s *scriptedSidecar, j jobs.Job) { requeues(j); s.table.RecordShutdown() }, neither},
+		"the sidecar is passive": {func(s *scriptedSidecar, j jobs.Job) {
 			s.set(func() { s.passive = true })
 			requeues(j)
 		}, neither},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
-			s.table.Signs().Note(outage.Down) // an earlier outage excuses nothing
-			passes(5 * time.Second)
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			s.table.Health().Record(outage.Down) // an earlier outage excuses nothing
+			advanceTime(5 * time.Second)
 			j := s.runs(message{id: "1", fingerprint: "f", maxRequeues: 1}, false)
 
 			c.ends(s, j)
-			passes(pendingTime)
+			advanceTime(pendingTime)
 
-			note, failing := s.lastNote(), s.table.FailingJobs(1)
-			require.Equal(t, "1", note.Digest, "the job keeps its place")
-			assert.Equal(t, c.want == counted, note.Requeues.Count == 1, "max_requeues counts")
+			marker, failing := s.lastMarker(), s.table.FailingJobs(1)
+			require.Equal(t, "1", marker.Digest, "the job keeps its place")
+			assert.Equal(t, c.want == counted, marker.Requeues.Count == 1, "max_requeues counts")
 			assert.Equal(t, c.want != neither, len(failing) == 1, "the alert counts")
 			for _, f := range failing {
 				assert.Equal(t, c.want == counted, f.Countable)
@@ -163,35 +163,35 @@ func TestCountingOfARequeue(t *testing.T) {
 }
 
 func TestPendingRequeueKeepsItsLeaseOnlyUnderALimit(t *testing.T) {
-	runScripted(t, "without a limit", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "without a limit", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		j := s.runs(message{id: "1"}, false)
 
 		requeues(j)
 
-		assert.Equal(t, "1", s.lastNote().Digest)
-		assert.Zero(t, s.takes(s.receives(message{id: "1"}, true)), "the wait of the next run")
+		assert.Equal(t, "1", s.lastMarker().Digest)
+		assert.Zero(t, s.timeToLease(s.receives(message{id: "1"}, true)), "the wait of the next run")
 	})
-	runScripted(t, "with a limit", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "with a limit", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		j := s.runs(message{id: "1", fingerprint: "f", maxRequeues: 1}, false)
 		lease := j.Lost()
 
 		requeues(j)
-		passes(150 * time.Millisecond)
+		advanceTime(150 * time.Millisecond)
 
-		assert.Empty(t, s.lastNote().Digest)
+		assert.Empty(t, s.lastMarker().Digest)
 		assert.False(t, isClosed(lease), "the lease is released")
-		passes(pendingTime)
-		assert.Equal(t, 1, s.lastNote().Requeues.Count)
+		advanceTime(pendingTime)
+		assert.Equal(t, 1, s.lastMarker().Requeues.Count)
 		assert.True(t, isClosed(lease), "the lease is released")
 	})
-	runScripted(t, "until the table closes", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "until the table closes", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		requeues(s.runs(message{id: "1", fingerprint: "f", maxRequeues: 1}, false))
 
 		s.crash()
 
-		note := s.lastNote()
-		assert.Equal(t, "1", note.Digest)
-		assert.Zero(t, note.Requeues.Count)
+		marker := s.lastMarker()
+		assert.Equal(t, "1", marker.Digest)
+		assert.Zero(t, marker.Requeues.Count)
 	})
 }
 
@@ -204,16 +204,16 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-func (s *scripted) failsTimes(m message, times int) {
+func (s *scriptedSidecar) failsTimes(m message, times int) {
 	for n := range times {
 		requeues(s.runs(m, n > 0))
 	}
-	passes(pendingTime + time.Second)
+	advanceTime(pendingTime + time.Second)
 }
 
 func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
-	failing := func(s *scripted) int { return len(s.table.FailingJobs(alerts.FailingRequeues)) }
-	runScripted(t, "until the job succeeds", byIdentity, func(t *testing.T, s *scripted) {
+	failing := func(s *scriptedSidecar) int { return len(s.table.FailingJobs(alerts.FailingRequeues)) }
+	runScripted(t, "until the job succeeds", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		m := message{id: "1"}
 		s.failsTimes(m, 9)
 		require.Zero(t, failing(s))
@@ -221,7 +221,7 @@ func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
 		j := s.runs(m, true)
 		s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, LeaseID: j.Ref().LeaseID, Cause: "policy_denied"})
 		requeues(j)
-		passes(pendingTime + time.Second)
+		advanceTime(pendingTime + time.Second)
 
 		lines := s.logs.FilterMessageSnippet("keeps failing").All()
 		require.Len(t, lines, 1)
@@ -229,47 +229,47 @@ func TestTenRequeuesInARowRaiseAnAlert(t *testing.T) {
 			"alert": "job_failing", "target_id": "a", "queue": "jobs", "message_id": "1", "why": "policy_denied",
 		})
 		j = s.runs(m, true)
-		passes(50 * time.Second)
+		advanceTime(50 * time.Second)
 		assert.Equal(t, 1, failing(s), "during a long run")
-		j.Acknowledging()
-		j.Done()
+		j.RecordAck()
+		j.Complete()
 		assert.Zero(t, failing(s))
 	})
-	runScripted(t, "also if the next run succeeds at once", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "also if the next run succeeds at once", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		m := message{id: "1"}
 		for n := range 10 {
 			requeues(s.runs(m, n > 0))
 		}
 		j := s.runs(m, true)
-		j.Acknowledging()
-		j.Done()
-		passes(pendingTime + time.Second)
+		j.RecordAck()
+		j.Complete()
+		advanceTime(pendingTime + time.Second)
 
 		assert.Equal(t, 1, s.logs.FilterMessageSnippet("keeps failing").Len())
 		assert.Zero(t, failing(s))
 	})
-	runScripted(t, "but not those of equal jobs that succeed elsewhere", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "but not those of equal jobs that succeed elsewhere", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		for range 6 {
 			s.failsTimes(message{id: "1"}, 2)
 		}
 
 		assert.Zero(t, s.logs.FilterMessageSnippet("keeps failing").Len())
 	})
-	runScripted(t, "also for a job without a lease", byIdentity, func(t *testing.T, s *scripted) {
-		j := jobs.PlainJob{Key: alerts.JobKey{Digest: "1"}, Began: time.Now()}
+	runScripted(t, "also for a job without a lease", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		j := jobs.UnfencedJob{Key: alerts.JobKey{Digest: "1"}, Began: time.Now()}
 		for range 9 {
-			s.table.PlainRequeued(j)
+			s.table.RecordUnfencedRequeue(j)
 		}
-		passes(pendingTime)
+		advanceTime(pendingTime)
 		require.Equal(t, 1, failing(s), "the first delivery has come back, too")
 
-		s.table.PlainEnded(j)
+		s.table.RecordUnfencedEnd(j)
 
 		assert.Zero(t, failing(s))
 	})
 }
 
-func TestJobAboveItsLimitIsGivenUp(t *testing.T) {
+func TestJobAboveMaxRequeuesIsRejected(t *testing.T) {
 	earlier := leaseclient.Requeues{Fingerprint: "f", Count: 3, Error: "policy_denied"}
 	for name, c := range map[string]struct {
 		message     message
@@ -282,7 +282,7 @@ func TestJobAboveItsLimitIsGivenUp(t *testing.T) {
 		"another correlation id":   {message{"1", "e", 2}, true, false},
 		"sent again":               {message{"1", "f", 2}, false, false},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			all := s.keepsRecords()
 			s.set(func() { s.notes["1"] = leaseclient.ReturnedJob{Digest: "1", Since: s.start, Requeues: earlier} })
 			j := s.receives(c.message, c.redelivered)
@@ -293,65 +293,65 @@ func TestJobAboveItsLimitIsGivenUp(t *testing.T) {
 				require.NoError(t, err)
 				return
 			}
-			require.ErrorIs(t, err, jobs.ErrGivenUp)
-			j.GiveUp()
+			require.ErrorIs(t, err, jobs.ErrMaxRequeues)
+			j.RejectForMaxRequeues()
 			assert.Zero(t, s.grants("a"))
-			assert.Empty(t, s.lastNote().Digest, "later jobs wait for no note")
+			assert.Empty(t, s.lastMarker().Digest, "later jobs wait for no note")
 			assert.Equal(t, []string{jobs.AlertJobGivenUp}, s.alerts)
 			require.Equal(t, "rejected given_up 1", all.String())
 			assert.Contains(t, (*all)[0].Refusal, "3 runs")
 			assert.Equal(t, earlier.Error, (*all)[0].Error)
-			s.takes(s.delivers("2"))
+			s.timeToLease(s.delivers("2"))
 		})
 	}
 }
 
-func TestErrorOfARunTravelsWithItsCount(t *testing.T) {
+func TestErrorOfAnAttemptTravelsWithItsCount(t *testing.T) {
 	for name, reportsFirst := range map[string]bool{"before the requeue": true, "after the requeue": false} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			j := s.runs(message{"1", "f", 5}, false)
 			report := jobs.ErrorReport{LeaseID: j.Ref().LeaseID, Error: jobs.WorkerError{Text: "KeyError"}}
 			s.table.WriteFailed(jobs.FailedWrite{Fault: jobs.Permanent, LeaseID: report.LeaseID, Cause: "policy_denied"})
 
 			if reportsFirst {
-				s.table.NoteError(report)
+				s.table.RecordError(report)
 			}
 			requeues(j)
 			if !reportsFirst {
-				s.table.NoteError(report)
+				s.table.RecordError(report)
 			}
-			passes(pendingTime)
+			advanceTime(pendingTime)
 
-			assert.Equal(t, "KeyError; policy_denied", s.lastNote().Requeues.Error)
+			assert.Equal(t, "KeyError; policy_denied", s.lastMarker().Requeues.Error)
 			assert.Equal(t, "KeyError; policy_denied", s.table.FailingJobs(1)[0].Error)
 		})
 	}
 }
 
 func TestCountSurvivesTheSidecarsOwnRequeue(t *testing.T) {
-	runScripted(t, "of a waiting job", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "of a waiting job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		earlier := leaseclient.Requeues{Fingerprint: "f", Count: 2, Error: "policy_denied"}
 		s.set(func() { s.notes["1"] = leaseclient.ReturnedJob{Digest: "1", Since: s.start, Requeues: earlier} })
 		j := s.receives(message{"1", "f", 5}, true)
-		passes(tick)
+		advanceTime(tick)
 
-		j.Requeuing()
+		j.RecordRequeue()
 		j.Abandon()
 
-		assert.Equal(t, earlier, s.lastNote().Requeues)
+		assert.Equal(t, earlier, s.lastMarker().Requeues)
 	})
 }
 
-func TestJobWhoseNoteComesLateIsNotHandedOut(t *testing.T) {
-	runScripted(t, "although it has its lease", byIdentity, func(t *testing.T, s *scripted) {
+func TestJobWhoseMarkerArrivesLateIsNotDelivered(t *testing.T) {
+	runScripted(t, "although it has its lease", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		j := s.receives(message{"1", "f", 1}, true)
-		passes(2 * tick)
+		advanceTime(2 * tick)
 		require.NoError(t, s.awaitFor(j, time.Second))
 		earlier := leaseclient.Requeues{Fingerprint: "f", Count: 2}
 		s.set(func() { s.notes["1"] = leaseclient.ReturnedJob{Digest: "1", Since: s.start, Requeues: earlier} })
-		passes(time.Second)
+		advanceTime(time.Second)
 
-		assert.False(t, j.HandOut())
-		assert.ErrorIs(t, s.awaitFor(j, time.Second), jobs.ErrGivenUp)
+		assert.False(t, j.Deliver())
+		assert.ErrorIs(t, s.awaitFor(j, time.Second), jobs.ErrMaxRequeues)
 	})
 }

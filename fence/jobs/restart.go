@@ -13,20 +13,20 @@ import (
 //   - The plan belongs to the run, which has lost its lease for good. It stays if the request is
 //     given back or withdrawn: under on_loss: close, only the new worker can fetch the job for its
 //     rejection.
-//   - The plan changes no lease. The run stays a lost job until [Table.NewWorker], so its writes
+//   - The plan changes no lease. The run stays a lost job until [Table.RecordNewWorker], so its writes
 //     are refused also if the worker outlives SIGTERM.
 //   - The state file has no plan.
 
 // planRestart is called when j meets a request that cancels it, also if another delivery has taken
 // that request. An equal message in hand still has its lease, and gets no plan. t.mu must be held.
-func (t *Table) planRestart(j *job, r *cancellation.Request, lostLease string) {
+func (t *Table) planRestart(j *job, r *cancellation.Request, lostLeaseID string) {
 	if !r.RestartWorker {
 		return
 	}
-	for _, l := range j.target.begun {
-		hasJustLost := l.state == inHand && l.ref.LeaseID == lostLease
-		isLostRun := l.state == lost && l.Digest == j.Digest
-		if (hasJustLost || isLostRun) && l.restartAt == 0 {
+	for _, l := range j.key.active {
+		hasJustLost := l.state == atWorker && l.ref.LeaseID == lostLeaseID
+		isStale := l.state == stale && l.Digest == j.Digest
+		if (hasJustLost || isStale) && l.restartAt == 0 {
 			l.restartAt = t.now() + ackGrace
 			l.relist()
 		}
@@ -41,7 +41,7 @@ func (j *job) awaitsRestart() bool { return j.restartAt > 0 && j.t.supervised }
 func (t *Table) RequestedRestartDue() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, l := range t.in[lost] {
+	for _, l := range t.byState[stale] {
 		if l.awaitsRestart() && t.now() >= l.restartAt && !l.isStopping() {
 			return true
 		}

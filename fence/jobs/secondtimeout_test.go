@@ -13,14 +13,14 @@ import (
 
 // interruptsAndRetries requeues a new job after some time, and delivers it again with the requeue
 // marker that the table has reported.
-func (s *scripted) interruptsAndRetries(after time.Duration) {
+func (s *scriptedSidecar) interruptsAndRetries(after time.Duration) {
 	const digest = "interrupted"
 	j := s.addWith("a", func(r *jobs.Request) { r.Digest = digest })
-	s.takes(j)
-	passes(after)
-	j.Requeuing()
-	j.Done()
-	passes(time.Second)
+	s.timeToLease(j)
+	advanceTime(after)
+	j.RecordRequeue()
+	j.Complete()
+	advanceTime(time.Second)
 	s.set(func() {
 		for _, report := range s.reports {
 			for _, marker := range report.Returned {
@@ -29,49 +29,49 @@ func (s *scripted) interruptsAndRetries(after time.Duration) {
 		}
 		require.Equal(s.t, 1, s.notes[digest].Overruns)
 	})
-	s.takes(s.redelivers(digest))
+	s.timeToLease(s.redelivers(digest))
 }
 
 func TestSecondTimeoutRaisesJobFailing(t *testing.T) {
 	const slack = 5 * time.Second
 	for name, c := range map[string]struct {
-		play   func(s *scripted)
+		play   func(s *scriptedSidecar)
 		alerts int
 	}{
-		"not the first timeout":     {func(s *scripted) { s.gets("a"); passes(hold) }, 0},
-		"not a retry that finishes": {func(s *scripted) { s.runsAfterTimeouts(1, 2*hold).Done() }, 0},
-		"not a retry that a deploy interrupts": {func(s *scripted) {
+		"not the first timeout":     {func(s *scriptedSidecar) { s.deliver("a"); advanceTime(hold) }, 0},
+		"not a retry that finishes": {func(s *scriptedSidecar) { s.runsAfterTimeouts(1, 2*hold).Complete() }, 0},
+		"not a retry that a deploy interrupts": {func(s *scriptedSidecar) {
 			j := s.runsAfterTimeouts(1, 2*hold)
-			j.Requeuing()
+			j.RecordRequeue()
 			j.Abandon()
 		}, 0},
-		"not the first timeout under an inherited limit": {func(s *scripted) {
-			s.runsAfterTimeouts(1, 2*hold).Done()
-			s.gets("a")
-			passes(3 * hold)
+		"not the first timeout under an inherited limit": {func(s *scriptedSidecar) {
+			s.runsAfterTimeouts(1, 2*hold).Complete()
+			s.deliver("a")
+			advanceTime(3 * hold)
 		}, 0},
-		"not the first timeout after a deploy, under an inherited limit": {func(s *scripted) {
-			s.runsAfterTimeouts(1, 2*hold).Done()
+		"not the first timeout after a deploy, under an inherited limit": {func(s *scriptedSidecar) {
+			s.runsAfterTimeouts(1, 2*hold).Complete()
 			s.interruptsAndRetries(0)
-			passes(3 * hold)
+			advanceTime(3 * hold)
 		}, 0},
-		"after a timeout and a deploy": {func(s *scripted) {
+		"after a timeout and a deploy": {func(s *scriptedSidecar) {
 			s.interruptsAndRetries(hold + slack)
-			passes(3 * hold)
+			advanceTime(3 * hold)
 		}, 1},
-		"after a timeout at another sidecar": {func(s *scripted) { s.runsAfterTimeouts(1, 3*hold) }, 1},
-		"after a timeout at this sidecar": {func(s *scripted) {
-			j := s.gets("a")
-			passes(hold + slack)
-			require.True(s.t, j.Again())
-			passes(slack)
-			s.takes(j)
-			passes(3 * hold)
+		"after a timeout at another sidecar": {func(s *scriptedSidecar) { s.runsAfterTimeouts(1, 3*hold) }, 1},
+		"after a timeout at this sidecar": {func(s *scriptedSidecar) {
+			j := s.deliver("a")
+			advanceTime(hold + slack)
+			require.True(s.t, j.ScheduleRetry())
+			advanceTime(slack)
+			s.timeToLease(j)
+			advanceTime(3 * hold)
 		}, 1},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			c.play(s)
-			passes(slack + 2*time.Minute)
+			advanceTime(slack + 2*time.Minute)
 
 			raised := s.logs.FilterField(zap.String("alert", jobs.AlertJobFailing))
 			assert.Equal(t, c.alerts, raised.Len())

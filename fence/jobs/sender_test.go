@@ -15,7 +15,7 @@ func TestWaitingWithSenderOmitsOtherJobs(t *testing.T) {
 	withReplicas(t, func(all *replicas, a, _ *replica) {
 		key := fencetest.Ref("target", 0).Identity
 		add := func(digest string, sender jobs.Sender) delivery {
-			request := jobs.Request{Decision: policy.Decision{Identity: key, Alone: true}, Queue: "q", Digest: digest, Sender: sender}
+			request := jobs.Request{Decision: policy.Decision{Identity: key, OnePerKey: true}, Queue: "q", Digest: digest, Sender: sender}
 			return delivery{a.table.Add(request), a, digest}
 		}
 		caller, publisher := jobs.Sender{WantsReply: true}, jobs.Sender{LeaseID: "lease"}

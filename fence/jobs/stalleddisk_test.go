@@ -30,17 +30,17 @@ func TestStalledStateFileStopsNoTimeLimit(t *testing.T) {
 		disk := &stallingDisk{sidecar: s, resumed: make(chan struct{})}
 		s.opts.Pool = disk
 		s.crash()
-		all := []jobs.Job{s.gets("a"), s.gets("b")}
+		all := []jobs.Job{s.deliver("a"), s.deliver("b")}
 		disk.stalls.Store(true)
-		all[0].Done()
+		all[0].Complete()
 
-		passes(hold + 2*time.Second)
+		advanceTime(hold + 2*time.Second)
 		assert.True(s.t, hasEnded(all[1]))
 
-		all[1].Done()
-		passes(time.Hour)
+		all[1].Complete()
+		advanceTime(time.Hour)
 		close(disk.resumed)
-		passes(time.Second)
+		advanceTime(time.Second)
 		s.crash()
 		assert.Empty(s.t, s.table.Status())
 	})

@@ -28,11 +28,11 @@ func (t *Table) wake(j *job, all bool) {
 		return
 	}
 	candidates := t.blocked
-	if len(t.soloBlocked) == 0 && len(j.target.begun) < len(candidates) {
-		candidates = j.target.begun
+	if len(t.exclusiveBlocked) == 0 && len(j.key.active) < len(candidates) {
+		candidates = j.key.active
 	}
 	for _, o := range candidates {
-		mayWait := o.listed.blocked && (o.solo || o.target == j.target)
+		mayWait := o.listed.blocked && (o.exclusive || o.key == j.key)
 		if o != j && mayWait {
 			o.signal()
 		}

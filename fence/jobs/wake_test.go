@@ -24,7 +24,7 @@ func (c *countingClock) Boot() time.Duration {
 	return c.Clock.Boot()
 }
 
-func (s *scripted) countsClockReadings() *atomic.Int64 {
+func (s *scriptedSidecar) countsClockReadings() *atomic.Int64 {
 	clock := &countingClock{Clock: &s.clock}
 	s.opts.Clock = clock
 	s.crash()
@@ -32,18 +32,18 @@ func (s *scripted) countsClockReadings() *atomic.Int64 {
 }
 
 // getsKeys hands out a job for each of n keys that begin with prefix.
-func (s *scripted) getsKeys(prefix string, n int) (all []jobs.Job) {
+func (s *scriptedSidecar) getsKeys(prefix string, n int) (all []jobs.Job) {
 	for key := range n {
-		all = append(all, s.gets(fmt.Sprint(prefix, key)))
+		all = append(all, s.deliver(fmt.Sprint(prefix, key)))
 	}
 	return all
 }
 
 // blocksKeys makes a job of each of n keys wait for a stale attempt, and returns the results of their waits.
-func (s *scripted) blocksKeys(n int) (results []<-chan error) {
+func (s *scriptedSidecar) blocksKeys(n int) (results []<-chan error) {
 	for key, j := range s.getsKeys("blocked-", n) {
 		j.Abandon()
-		s.elsewhere(fmt.Sprint("blocked-", key))
+		s.grantElsewhere(fmt.Sprint("blocked-", key))
 	}
 	for key := range n {
 		results = append(results, s.awaits(s.add(fmt.Sprint("blocked-", key))))
@@ -51,8 +51,8 @@ func (s *scripted) blocksKeys(n int) (results []<-chan error) {
 	return results
 }
 
-func TestClosingAChannelCostsLittleBesideManyBlockedJobs(t *testing.T) {
-	runScripted(t, "as at a shutdown", byIdentity, func(t *testing.T, s *scripted) {
+func TestClosingAChannelCostsLittleAlongsideManyBlockedJobs(t *testing.T) {
+	runScripted(t, "as at a shutdown", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		const blocked, closing = 300, 50
 		readings := s.countsClockReadings()
 		running := s.getsKeys("running-", closing)
@@ -61,7 +61,7 @@ func TestClosingAChannelCostsLittleBesideManyBlockedJobs(t *testing.T) {
 
 		for _, j := range running {
 			j.Abandon()
-			passes(0)
+			advanceTime(0)
 		}
 
 		assert.Less(t, readings.Load(), int64(20*(blocked+closing)))
@@ -69,9 +69,9 @@ func TestClosingAChannelCostsLittleBesideManyBlockedJobs(t *testing.T) {
 }
 
 func TestPostponedWakeUpReachesEveryBlockedJob(t *testing.T) {
-	runScripted(t, "after the restart of their worker", byIdentity, func(t *testing.T, s *scripted) {
-		s.gets("first").Abandon()
-		s.elsewhere("first")
+	runScripted(t, "after the restart of their worker", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		s.deliver("first").Abandon()
+		s.grantElsewhere("first")
 		s.table.SetSupervised(true)
 		var results []<-chan error
 		for key := range 300 {
@@ -83,11 +83,11 @@ func TestPostponedWakeUpReachesEveryBlockedJob(t *testing.T) {
 			results = append(results, s.awaits(s.add(name)))
 		}
 		s.add("any").Abandon()
-		passes(0)
+		advanceTime(0)
 		require.Empty(t, results[1])
 
-		s.table.NewWorker()
-		passes(2 * tick)
+		s.table.RecordNewWorker()
+		advanceTime(2 * tick)
 
 		for _, result := range results {
 			require.Len(t, result, 1)

@@ -12,7 +12,7 @@ import (
 // An error is left out in these cases:
 //
 //   - The sidecar repeats the run. The record has the sidecar's cause, and the error is usually its effect.
-//   - More than maxEndedRuns runs have ended since.
+//   - More than maxEndedAttempts runs have ended since.
 //   - The report has no message id, and several runs have had its lease, or the worker also uses that lease outside jobs. Such an
 //     error goes only to a run that is open, is not acknowledged afterwards, and has seen no other such error.
 
@@ -30,30 +30,30 @@ type ErrorReport struct {
 	LeaseID string
 	// MessageID identifies a job without a lease, or one of several that share their lease. It may be empty.
 	MessageID string
-	// May says which leases the worker may use; nil allows all. A worker with such a limit reports only jobs with leases.
-	May func(leaseclient.Identity) bool
+	// MayUse says which leases the worker may use; nil allows all. A worker with such a limit reports only jobs with leases.
+	MayUse func(leaseclient.Identity) bool
 }
 
-// runErrors has the errors that were reported while a run was open.
-type runErrors struct {
+// attemptErrors has the errors that were reported while a run was open.
+type attemptErrors struct {
 	own WorkerError
 	// shared is the latest error that is that of one of several runs of the lease. sharedCount counts such errors.
 	shared      WorkerError
 	sharedCount int
 }
 
-// processExit is the type of the error with which Celery reports the end of a task's process.
-const processExit = "WorkerLostError"
+// workerLostError is the type of the error with which Celery reports the end of a task's process.
+const workerLostError = "WorkerLostError"
 
 // setOwn records the latest error of a run. The end of a process does not replace the error that has caused it.
-func (e *runErrors) setOwn(latest WorkerError) {
-	if latest.Type != processExit || e.own == (WorkerError{}) {
+func (e *attemptErrors) setOwn(latest WorkerError) {
+	if latest.Type != workerLostError || e.own == (WorkerError{}) {
 		e.own = latest
 	}
 }
 
 // of returns the error of a run with an outcome; zero for none.
-func (e runErrors) of(outcome Outcome) WorkerError {
+func (e attemptErrors) of(outcome Outcome) WorkerError {
 	switch {
 	case outcome == Repeated:
 		return WorkerError{}
@@ -63,105 +63,105 @@ func (e runErrors) of(outcome Outcome) WorkerError {
 	return e.own
 }
 
-// reportedRun is a run that a report may mean. Either open or ended is set.
-type reportedRun struct {
+// reportedAttempt is a run that a report may mean. Either open or ended is set.
+type reportedAttempt struct {
 	messageID string
-	open      *runErrors
-	ended     *endedRun
+	open      *attemptErrors
+	ended     *endedAttempt
 }
 
-// NoteError gives a worker's error to the record of its run. It decides nothing about the job.
-func (t *Table) NoteError(report ErrorReport) {
+// RecordError gives a worker's error to the record of its run. It decides nothing about the job.
+func (t *Table) RecordError(report ErrorReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	runs := t.reportedRuns(report)
-	if len(runs) == 0 {
+	attempts := t.reportedAttempts(report)
+	if len(attempts) == 0 {
 		return
 	}
-	if report.MessageID == "" && (len(runs) > 1 || t.outlivesJobs(report.LeaseID)) {
-		shareError(runs, report.Error)
+	if report.MessageID == "" && (len(attempts) > 1 || t.outlivesJobs(report.LeaseID)) {
+		shareError(attempts, report.Error)
 		return
 	}
 	// Runs with one message id are those of one job, and the latest is meant.
-	if latest := runs[0]; latest.open != nil {
+	if latest := attempts[0]; latest.open != nil {
 		latest.open.setOwn(report.Error)
 	} else {
 		t.amend(latest.ended, report.Error)
 	}
 }
 
-// NoteRecovery withdraws the error of an open run, since the worker has repeated the work with success.
-func (t *Table) NoteRecovery(leaseID string, may func(leaseclient.Identity) bool) {
+// RecordRecovery withdraws the error of an open run, since the worker has repeated the work with success.
+func (t *Table) RecordRecovery(leaseID string, may func(leaseclient.Identity) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if runs := t.runsWithLease(leaseID, may); len(runs) == 1 && runs[0].open != nil {
-		runs[0].open.own = WorkerError{}
+	if attempts := t.attemptsWithLease(leaseID, may); len(attempts) == 1 && attempts[0].open != nil {
+		attempts[0].open.own = WorkerError{}
 	}
 }
 
-// reportedRuns returns the runs that a report may mean: the open ones, and then the ended ones, the newest first. t.mu must be held.
-func (t *Table) reportedRuns(report ErrorReport) []reportedRun {
-	hasOtherID := func(run reportedRun) bool { return run.messageID != report.MessageID }
+// reportedAttempts returns the runs that a report may mean: the open ones, and then the ended ones, the newest first. t.mu must be held.
+func (t *Table) reportedAttempts(report ErrorReport) []reportedAttempt {
+	hasOtherID := func(attempt reportedAttempt) bool { return attempt.messageID != report.MessageID }
 	if report.LeaseID == "" {
-		if report.MessageID == "" || report.May != nil {
+		if report.MessageID == "" || report.MayUse != nil {
 			return nil
 		}
-		return slices.DeleteFunc(t.runsWithoutLease(), hasOtherID)
+		return slices.DeleteFunc(t.attemptsWithoutLease(), hasOtherID)
 	}
-	runs := t.runsWithLease(report.LeaseID, report.May)
-	if len(runs) > 1 && report.MessageID != "" {
-		return slices.DeleteFunc(runs, hasOtherID)
+	attempts := t.attemptsWithLease(report.LeaseID, report.MayUse)
+	if len(attempts) > 1 && report.MessageID != "" {
+		return slices.DeleteFunc(attempts, hasOtherID)
 	}
-	return runs
+	return attempts
 }
 
-// runsWithLease returns the runs of a lease that a worker may use. t.mu must be held.
-func (t *Table) runsWithLease(leaseID string, may func(leaseclient.Identity) bool) []reportedRun {
-	var runs []reportedRun
-	for _, j := range t.holders(leaseID) {
-		if j.run.open && (may == nil || may(j.target.id)) {
-			runs = append(runs, reportedRun{messageID: j.MessageID, open: &j.run.errors})
+// attemptsWithLease returns the runs of a lease that a worker may use. t.mu must be held.
+func (t *Table) attemptsWithLease(leaseID string, may func(leaseclient.Identity) bool) []reportedAttempt {
+	var attempts []reportedAttempt
+	for _, j := range t.jobsWithLease(leaseID) {
+		if j.attempt.open && (may == nil || may(j.key.id)) {
+			attempts = append(attempts, reportedAttempt{messageID: j.MessageID, open: &j.attempt.errors})
 		}
 	}
-	for _, run := range t.ended.under(leaseID) {
-		if may == nil || may(run.Lock) {
-			runs = append(runs, reportedRun{messageID: run.MessageID, ended: run})
+	for _, attempt := range t.ended.withLease(leaseID) {
+		if may == nil || may(attempt.Lock) {
+			attempts = append(attempts, reportedAttempt{messageID: attempt.MessageID, ended: attempt})
 		}
 	}
-	return runs
+	return attempts
 }
 
-// runsWithoutLease returns the runs of the jobs without a lease. t.mu must be held.
-func (t *Table) runsWithoutLease() []reportedRun {
-	var runs []reportedRun
-	for _, u := range t.unleased.inHand {
-		runs = append(runs, reportedRun{messageID: u.MessageID, open: &u.errors})
+// attemptsWithoutLease returns the runs of the jobs without a lease. t.mu must be held.
+func (t *Table) attemptsWithoutLease() []reportedAttempt {
+	var attempts []reportedAttempt
+	for _, u := range t.unleased.atWorker {
+		attempts = append(attempts, reportedAttempt{messageID: u.MessageID, open: &u.errors})
 	}
-	for _, run := range t.ended.under("") {
-		runs = append(runs, reportedRun{messageID: run.MessageID, ended: run})
+	for _, attempt := range t.ended.withLease("") {
+		attempts = append(attempts, reportedAttempt{messageID: attempt.MessageID, ended: attempt})
 	}
-	return runs
+	return attempts
 }
 
 // shareError notes an error with each open run that may have had it.
-func shareError(runs []reportedRun, e WorkerError) {
-	for _, run := range runs {
-		if run.open != nil {
-			run.open.shared = e
-			run.open.sharedCount++
+func shareError(attempts []reportedAttempt, e WorkerError) {
+	for _, attempt := range attempts {
+		if attempt.open != nil {
+			attempt.open.shared = e
+			attempt.open.sharedCount++
 		}
 	}
 }
 
 // amend reports the record of an ended run again, with its error. t.mu must be held.
-func (t *Table) amend(run *endedRun, e WorkerError) {
-	if run.Outcome == Repeated || run.Error != "" {
+func (t *Table) amend(attempt *endedAttempt, e WorkerError) {
+	if attempt.Outcome == Repeated || attempt.Error != "" {
 		return
 	}
-	run.setError(e)
-	t.amendPendingRequeue(run.Record)
-	amendment := run.Record
-	amendment.IsRun = false
+	attempt.setError(e)
+	t.amendPendingRequeue(attempt.Record)
+	amendment := attempt.Record
+	amendment.IsAttempt = false
 	amendment.Amends = true
-	t.opts.OnRun(amendment)
+	t.opts.OnRecord(amendment)
 }

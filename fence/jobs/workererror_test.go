@@ -20,7 +20,7 @@ import (
 func (all *records) withErrors() string {
 	var lines []string
 	for _, r := range *all {
-		line := strings.TrimSpace(fmt.Sprint(r.Ending(), " ", r.MessageID, " ", r.Error))
+		line := strings.TrimSpace(fmt.Sprint(r.DisplayOutcome(), " ", r.MessageID, " ", r.Error))
 		if r.Amends {
 			line += " (amends)"
 		}
@@ -29,21 +29,21 @@ func (all *records) withErrors() string {
 	return strings.Join(lines, "; ")
 }
 
-func (s *scripted) hearsError(leaseID, messageID, text string) {
-	s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "E", Text: text}, LeaseID: leaseID, MessageID: messageID})
+func (s *scriptedSidecar) reportError(leaseID, messageID, text string) {
+	s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "E", Text: text}, LeaseID: leaseID, MessageID: messageID})
 }
 
 func acknowledge(j jobs.Job) {
-	j.Acknowledging()
-	j.Done()
+	j.RecordAck()
+	j.Complete()
 }
 
 func reject(j jobs.Job) {
-	j.Rejecting()
-	j.Done()
+	j.RecordReject()
+	j.Complete()
 }
 
-func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
+func TestErrorReachesItsAttemptBeforeAndAfterTheAck(t *testing.T) {
 	for story, want := range map[string]string{
 		"error, reject":                 "rejected j boom",
 		"error, acknowledge":            "raised j boom",
@@ -61,25 +61,25 @@ func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
 		"reject, next job, error":       "rejected j; acknowledged next; rejected j boom (amends)",
 		"error, foreign recover, close": "requeued j boom",
 	} {
-		runScripted(t, story, byIdentity, func(t *testing.T, s *scripted) {
+		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			all := s.keepsRecords()
 			j := s.getsWithID("a", "j")
 			lease := j.Ref().LeaseID
 			none := func(leaseclient.Identity) bool { return false }
 			steps := map[string]func(){
-				"error":   func() { s.hearsError(lease, "", "boom") },
-				"recover": func() { s.table.NoteRecovery(lease, nil) },
+				"error":   func() { s.reportError(lease, "", "boom") },
+				"recover": func() { s.table.RecordRecovery(lease, nil) },
 				"exit": func() {
-					s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "WorkerLostError", Text: "exit"}, LeaseID: lease})
+					s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "WorkerLostError", Text: "exit"}, LeaseID: lease})
 				},
 				"foreign error": func() {
-					s.table.NoteError(jobs.ErrorReport{Error: jobs.WorkerError{Text: "boom"}, LeaseID: lease, May: none})
+					s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Text: "boom"}, LeaseID: lease, MayUse: none})
 				},
-				"foreign recover": func() { s.table.NoteRecovery(lease, none) },
+				"foreign recover": func() { s.table.RecordRecovery(lease, none) },
 				"acknowledge":     func() { acknowledge(j) },
 				"reject":          func() { reject(j) },
 				"close":           j.Abandon,
-				"hang":            func() { passes(hold + 2*time.Second) },
+				"hang":            func() { advanceTime(hold + 2*time.Second) },
 				"next job":        func() { acknowledge(s.getsWithID("a", "next")) },
 			}
 
@@ -92,20 +92,20 @@ func TestErrorReachesItsRunBeforeAndAfterTheAnswer(t *testing.T) {
 	}
 }
 
-// oneLease is a pool that gives its first lease to all jobs, and keeps it.
-type oneLease struct {
+// singleLeasePool is a pool that gives its first lease to all jobs, and keeps it.
+type singleLeasePool struct {
 	jobs.Pool
 	fence.Handle
 }
 
-func (p *oneLease) Acquire(ctx context.Context, r fence.PoolRequest) (_ fence.Handle, err error) {
+func (p *singleLeasePool) Acquire(ctx context.Context, r fence.PoolRequest) (_ fence.Handle, err error) {
 	if p.Handle == nil {
 		p.Handle, err = p.Pool.Acquire(ctx, r)
 	}
 	return p, err
 }
 
-func (*oneLease) Release(fence.Linger) {}
+func (*singleLeasePool) Release(fence.Linger) {}
 
 func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -118,15 +118,15 @@ func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
 		"rejected without one":     {[]string{""}, reject, "acknowledged healthy; rejected failing boom"},
 		"two errors without one":   {[]string{"", ""}, reject, "acknowledged healthy; rejected failing"},
 	} {
-		runScripted(t, name, byIdentity, func(t *testing.T, s *scripted) {
-			s.opts.Pool = &oneLease{Pool: s.opts.Pool}
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			s.opts.Pool = &singleLeasePool{Pool: s.opts.Pool}
 			all := s.keepsRecords()
 			gets := func(id string) jobs.Job {
 				j := s.addWith("a", func(r *jobs.Request) {
-					r.Decision.Alone = false
+					r.Decision.OnePerKey = false
 					r.MessageID = id
 				})
-				s.takes(j)
+				s.timeToLease(j)
 				return j
 			}
 			healthy := gets("healthy")
@@ -134,7 +134,7 @@ func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
 			require.Equal(t, healthy.Ref(), failing.Ref())
 
 			for _, id := range c.ids {
-				s.hearsError(failing.Ref().LeaseID, id, "boom")
+				s.reportError(failing.Ref().LeaseID, id, "boom")
 			}
 			acknowledge(healthy)
 			c.end(failing)
@@ -147,24 +147,24 @@ func TestErrorUnderASharedLeaseBlamesNoHealthyJob(t *testing.T) {
 // ownLeases is a pool whose leases the worker has acquired itself.
 type ownLeases struct{ jobs.Pool }
 
-func (ownLeases) Timed(string) bool { return false }
+func (ownLeases) EndsOnJobTimeout(string) bool { return false }
 
 func TestErrorOfATimerUnderTheWorkersOwnLeaseBlamesNoHealthyJob(t *testing.T) {
-	runScripted(t, "during the job and after it", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "during the job and after it", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		s.opts.Pool = ownLeases{s.opts.Pool}
 		all := s.keepsRecords()
 		j := s.getsWithID("a", "healthy")
 
-		s.hearsError(j.Ref().LeaseID, "", "boom")
+		s.reportError(j.Ref().LeaseID, "", "boom")
 		acknowledge(j)
-		s.hearsError(j.Ref().LeaseID, "", "boom")
+		s.reportError(j.Ref().LeaseID, "", "boom")
 
 		assert.Equal(t, "acknowledged healthy", all.withErrors())
 	})
 }
 
 func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
-	runScripted(t, "before and after the end", byIdentity, func(t *testing.T, s *scripted) {
+	runScripted(t, "before and after the end", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		all := s.keepsRecords()
 		gets := func(id string) func(bool) {
 			answer := func() jobs.Outcome { return jobs.Acknowledged }
@@ -173,26 +173,26 @@ func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
 		endFirst := gets("first")
 		endSecond := gets("second")
 
-		s.hearsError("", "first", "early")
+		s.reportError("", "first", "early")
 		endFirst(true)
 		endSecond(true)
-		s.hearsError("", "second", "late")
+		s.reportError("", "second", "late")
 
 		assert.Equal(t, "raised first early; acknowledged second; raised second late (amends)", all.withErrors())
 	})
 }
 
-func TestOnlyTheLatestRunsAreRemembered(t *testing.T) {
-	runScripted(t, "one run too many", byIdentity, func(t *testing.T, s *scripted) {
+func TestOnlyTheLatestAttemptsAreRemembered(t *testing.T) {
+	runScripted(t, "one run too many", byIdentity, func(t *testing.T, s *scriptedSidecar) {
 		all := s.keepsRecords()
-		for n := range jobs.MaxEndedRuns + 1 {
+		for n := range jobs.MaxEndedAttempts + 1 {
 			answer := func() jobs.Outcome { return jobs.Acknowledged }
 			s.table.AddUnleased(jobs.UnleasedJob{MessageID: fmt.Sprint(n), Reason: policy.NoWhenMatches, Answer: answer})(true)
 		}
 		*all = nil
 
-		s.hearsError("", "0", "forgotten")
-		s.hearsError("", "1", "boom")
+		s.reportError("", "0", "forgotten")
+		s.reportError("", "1", "boom")
 
 		assert.Equal(t, "raised 1 boom (amends)", all.withErrors())
 	})

@@ -36,7 +36,7 @@ func TestLeaseHasEndedOnceTheStoreRefusesIt(t *testing.T) {
 		ref := s.job(policy.Decision{}).Ref()
 		assert.False(t, s.Ended(ref.LeaseID))
 
-		_, _ = s.Gate(failingGate{err: fence.LostLease(ref)}).Begin(t.Context(), ref, nil)
+		_, _ = s.Gate(failingGate{err: fence.LeaseLostError(ref)}).Begin(t.Context(), ref, nil)
 
 		assert.True(t, s.Ended(ref.LeaseID))
 		assert.NoError(t, s.Current(ref), "the keeper has not noticed")

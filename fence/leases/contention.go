@@ -15,8 +15,8 @@ const (
 	// contendedIdle replaces the idle time of a lease for writes while another sidecar waits. It is long enough for a
 	// worker to read a document again after a conflict, and to repeat its write.
 	contendedIdle = 25 * time.Millisecond
-	// minTurn is how long a lease for writes takes new writes before it is drained, and between two attempts to drain it.
-	minTurn = 100 * time.Millisecond
+	// minHoldTime is how long a lease for writes takes new writes before it is drained, and between two attempts to drain it.
+	minHoldTime = 100 * time.Millisecond
 	// firstDrain is how long new writes wait at the first attempt to drain a lease. Each further attempt takes twice as
 	// long, up to a quarter of [PoolOptions].Wait.
 	firstDrain = 250 * time.Millisecond
@@ -61,23 +61,23 @@ func (m *Manager) onContention(lockKey, waiter string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, l := range m.current {
-		if l.ref.LockKey == lockKey && l.use != nil && !l.use.forJob && l.held() {
-			m.contend(l)
+		if l.ref.LockKey == lockKey && l.usage != nil && !l.usage.forJob && l.held() {
+			m.markContended(l)
 		}
 	}
 }
 
-// contend shortens the idle time of a lease, and plans the next attempt to drain it. The lock is held.
-func (m *Manager) contend(l *lease) {
-	u, c, now := l.use, &l.use.contention, m.opts.Clock.Boot()
+// markContended shortens the idle time of a lease, and plans the next attempt to drain it. The lock is held.
+func (m *Manager) markContended(l *lease) {
+	u, c, now := l.usage, &l.usage.contention, m.opts.Clock.Boot()
 	length := firstDrain
 	if c.reported {
 		length = 2 * (c.drainUntil - c.drainFrom)
 	} else {
-		u.until -= m.opts.Pool.Idle - contendedIdle
+		u.idleUntil -= m.opts.Pool.Idle - contendedIdle
 	}
 	if !c.reported || now >= c.drainUntil {
-		c.reported, c.drainFrom = true, max(now, c.drainUntil+minTurn)
+		c.reported, c.drainFrom = true, max(now, c.drainUntil+minHoldTime)
 		c.drainUntil = c.drainFrom + min(length, m.opts.Pool.Wait/4)
 	}
 	m.releaseIfIdle(l)
@@ -92,13 +92,13 @@ func (m *Manager) releaseIfIdleAfter(l *lease, d time.Duration) {
 	})
 }
 
-// yieldLeft returns how long the pool still leaves a lock to the sidecars that have waited for it. The lock is held.
-func (m *Manager) yieldLeft(id leaseclient.Identity) time.Duration {
+// remainingYieldPause returns how long the pool still leaves a lock to the sidecars that have waited for it. The lock is held.
+func (m *Manager) remainingYieldPause(id leaseclient.Identity) time.Duration {
 	l := m.latest[id]
-	if l == nil || l.use == nil || !l.use.contention.reported {
+	if l == nil || l.usage == nil || !l.usage.contention.reported {
 		return 0
 	}
-	return max(0, l.use.contention.released+fence.YieldPause-m.opts.Clock.Boot())
+	return max(0, l.usage.contention.released+fence.YieldPause-m.opts.Clock.Boot())
 }
 
 // reportingStore is the store of the pool's acquirer. It reports contention after a conflict, unless the store has done so.
@@ -110,8 +110,8 @@ type reportingStore struct {
 // Acquire implements [leaseclient.Store].
 func (s reportingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	a, err := s.Store.Acquire(ctx, r)
-	untold := leaseclient.CodeOf(err) == leaseclient.CodeConflict && !errors.Is(err, leaseclient.ErrWaitKnown)
-	if untold && s.m.reportsContention(r.Identity) {
+	unreported := leaseclient.CodeOf(err) == leaseclient.CodeConflict && !errors.Is(err, leaseclient.ErrWaitKnown)
+	if unreported && s.m.reportsContention(r.Identity) {
 		ctx, cancel := context.WithTimeout(ctx, s.m.opts.Deadline)
 		defer cancel()
 		if err := s.m.opts.Watcher.ReportContention(ctx, r.Identity.LockKey(), s.m.opts.Owner.InstanceID); err != nil {

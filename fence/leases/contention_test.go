@@ -30,7 +30,7 @@ func timed(f func()) time.Duration {
 func (s *sidecar) keepWriting(d, each time.Duration) (writes int, longest time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end); writes++ {
 		start := time.Now()
-		h, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("a"), ForWrite: true})
+		h, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: identityOf("a"), ForWrite: true})
 		if !assert.NoError(s.t, err) {
 			break
 		}
@@ -46,14 +46,14 @@ func TestIdleLeaseForWritesGoesToASidecarThatWaits(t *testing.T) {
 		other := s.another(nil)
 		s.write("a").Release(fence.LingerIdle)
 		s.write("b").Release(fence.LingerIdle)
-		assert.Less(t, timed(func() { other.write("a").Release(fence.LingerIdle) }), minTurn/2, "the wait of a write")
+		assert.Less(t, timed(func() { other.write("a").Release(fence.LingerIdle) }), minHoldTime/2, "the wait of a write")
 		s.requireLeaseAfter(time.Second, "a", "2 active")
 		s.requireLeaseAfter(0, "b", "1 active")
 		assert.Less(t, timed(func() { s.job(policy.Decision{}) }), time.Second, "the wait of a job")
 	})
 }
 
-func TestSidecarsThatAreNeverIdleTakeTurns(t *testing.T) {
+func TestBusySidecarsAlternateOnLease(t *testing.T) {
 	for name, each := range map[string]time.Duration{"quick writes": 20 * time.Millisecond, "slow writes": 900 * time.Millisecond} {
 		t.Run(name, func(t *testing.T) {
 			virtual(t, func(s *sidecar) {
@@ -105,15 +105,15 @@ func TestLeaseOfAJobIgnoresContention(t *testing.T) {
 	})
 }
 
-// endingWatcher pushes no notice. It ends with its error, at once or with its context.
-type endingWatcher struct {
+// stoppingWatcher pushes no notice. It ends with its error, at once or with its context.
+type stoppingWatcher struct {
 	atOnce bool
 	err    error
 }
 
-func (endingWatcher) ReportContention(context.Context, string, string) error { return nil }
+func (stoppingWatcher) ReportContention(context.Context, string, string) error { return nil }
 
-func (w endingWatcher) WatchAs(ctx context.Context, _ string, _ func(leaseclient.Notice), _ func(string, string)) error {
+func (w stoppingWatcher) WatchAs(ctx context.Context, _ string, _ func(leaseclient.Notice), _ func(string, string)) error {
 	if !w.atOnce {
 		<-ctx.Done()
 	}
@@ -121,7 +121,7 @@ func (w endingWatcher) WatchAs(ctx context.Context, _ string, _ func(leaseclient
 }
 
 func TestLogSaysWhenNoticesEndBeforeTheManager(t *testing.T) {
-	for w, warnings := range map[endingWatcher]int{{true, io.EOF}: 1, {false, io.EOF}: 0} {
+	for w, warnings := range map[stoppingWatcher]int{{true, io.EOF}: 1, {false, io.EOF}: 0} {
 		bubble.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			m := NewManager(Options{Watcher: w, Audit: &watched{}, Clock: &leasetest.Clock{}, Logger: zap.New(core)})

@@ -35,6 +35,6 @@
 // to the waiters for a moment. Waiting writes have no order: a write that had to wait for earlier jobs of its target could wait
 // for the job that makes it. A report can get lost, and earlier releases ignore it; the lease then ends with its idle time.
 //
-// [Manager.Finish] is the only release during which the keeper still runs. The lease stays announced if the store does
+// [Manager.ReleaseFinished] is the only release during which the keeper still runs. The lease stays announced if the store does
 // not release it, since its job may have to run again.
 package leases

@@ -99,7 +99,9 @@ func passes(d time.Duration) {
 }
 
 // keeps acquires the lease of a target as a worker does.
-func (s *sidecar) keeps(name string) leaseclient.Lease { return s.Keep(s.grant(name), Terms{}).Lease() }
+func (s *sidecar) keeps(name string) leaseclient.Lease {
+	return s.Keep(s.grant(name), KeepOptions{}).Lease()
+}
 
 // uses returns a use of a lease of the pool. The target is "a".
 func (s *sidecar) uses(r fence.PoolRequest) fence.Handle {
@@ -110,12 +112,12 @@ func (s *sidecar) uses(r fence.PoolRequest) fence.Handle {
 }
 
 func (s *sidecar) asks(r fence.PoolRequest) (fence.Handle, error) {
-	r.Identity = target("a")
+	r.Identity = identityOf("a")
 	return s.Acquire(s.t.Context(), r)
 }
 
-// savedTargets returns the targets of the leases in a state file.
-func savedTargets(file *state.File) (all []string) {
+// savedKeys returns the targets of the leases in a state file.
+func savedKeys(file *state.File) (all []string) {
 	synctest.Wait()
 	for _, l := range file.Leases() {
 		all = append(all, l.Identity.TargetID)

@@ -26,13 +26,13 @@ func TestLeaseOfAJobIsNotCheckedUntilItsWarningCanBeDue(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		listener := &countsJobLeft{sidecar: s}
 		s.listener = listener
-		s.job(policy.Decision{Identity: target("a"), Alone: true})
+		s.job(policy.Decision{Identity: identityOf("a"), OnePerKey: true})
 
-		s.requireLeaseAfter(hold-s.opts.Expiring-time.Second, "a", "1 active")
+		s.requireLeaseAfter(hold-s.opts.ExpiryWarning-time.Second, "a", "1 active")
 		assert.LessOrEqual(s.t, listener.calls.Load(), int64(1))
 		s.requireEvents("acquired")
 
-		s.requireLeaseAfter(time.Second+lifetimesEvery, "a", "1 active")
+		s.requireLeaseAfter(time.Second+lifetimeCheckInterval, "a", "1 active")
 		s.requireEvents("acquired expiring")
 	})
 }

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// livenessEvery is the pause between two checks for workers that are silent.
-	livenessEvery = 200 * time.Millisecond
+	// livenessCheckInterval is the pause between two checks for workers that are silent.
+	livenessCheckInterval = 200 * time.Millisecond
 	// stallThreshold is how late a check must be to show that this process was paused. The heartbeats of its workers may
 	// then be unread.
 	stallThreshold = time.Second
@@ -21,8 +21,8 @@ type Conn interface {
 	Ended() bool
 }
 
-// tie has the conditions under which a lease ends with its worker.
-type tie struct {
+// workerBinding has the conditions under which a lease ends with its worker.
+type workerBinding struct {
 	// heartbeat is how long the worker may be silent; zero for no limit.
 	heartbeat time.Duration
 	// bound is set when the lease ends with its connections, which are in conns.
@@ -39,37 +39,37 @@ type tie struct {
 // heartbeat ends when the worker misses one. A lease without a tie is renewed as long as the sidecar runs.
 type liveness struct {
 	clock leaseclient.Clock
-	// first is the timeout for the first heartbeat, and for a new connection after a restart of the sidecar.
-	first time.Duration
+	// firstTimeout is the timeout for the first heartbeat, and for a new connection after a restart of the sidecar.
+	firstTimeout time.Duration
 
-	mu   sync.Mutex
-	ties map[string]*tie
-	// ends has the leases that must be released, by lease id. wake signals that there are some.
-	ends map[string]leaseclient.LossReason
-	wake chan struct{}
+	mu       sync.Mutex
+	bindings map[string]*workerBinding
+	// toRelease has the leases that must be released, by lease id. wake signals that there are some.
+	toRelease map[string]leaseclient.LossReason
+	wake      chan struct{}
 	// checked is the boot time of the last check.
 	checked time.Duration
 }
 
 func newLiveness(clock leaseclient.Clock, first time.Duration) *liveness {
 	return &liveness{
-		clock: clock, first: first, ties: map[string]*tie{}, ends: map[string]leaseclient.LossReason{},
+		clock: clock, firstTimeout: first, bindings: map[string]*workerBinding{}, toRelease: map[string]leaseclient.LossReason{},
 		wake: make(chan struct{}, 1), checked: clock.Boot(),
 	}
 }
 
-// tie creates the tie of a lease, before any worker knows of the lease. If the tie exists, the connection is added to
+// register creates the tie of a lease, before any worker knows of the lease. If the tie exists, the connection is added to
 // it, and a different heartbeat is an idempotency conflict. conn may be nil.
-func (b *liveness) tie(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
+func (b *liveness) register(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	x := b.ties[leaseID]
+	x := b.bindings[leaseID]
 	switch {
 	case x == nil && heartbeat == 0 && !bound:
 		return nil
 	case x == nil:
-		x = &tie{heartbeat: heartbeat, conns: map[Conn]bool{}}
-		b.ties[leaseID] = x
+		x = &workerBinding{heartbeat: heartbeat, conns: map[Conn]bool{}}
+		b.bindings[leaseID] = x
 	case x.heartbeat != heartbeat:
 		return &leaseclient.Error{
 			Code: leaseclient.CodeIdempotencyConflict, Op: "acquire",
@@ -88,16 +88,16 @@ func (b *liveness) tie(leaseID string, heartbeat time.Duration, bound bool, conn
 func (b *liveness) start(leaseID string, first bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	x := b.ties[leaseID]
+	x := b.bindings[leaseID]
 	if x == nil || x.announced {
 		return
 	}
 	x.announced = true
 	x.due = b.clock.Boot() + x.heartbeat
 	if first {
-		x.due = b.clock.Boot() + max(b.first, x.heartbeat)
+		x.due = b.clock.Boot() + max(b.firstTimeout, x.heartbeat)
 	} else if x.bound && len(x.conns) == 0 {
-		b.end(leaseID, leaseclient.LossWorkerGone) // the connection ended before the worker was told
+		b.scheduleRelease(leaseID, leaseclient.LossWorkerGone) // the connection ended before the worker was told
 	}
 }
 
@@ -109,58 +109,58 @@ func (b *liveness) bind(leaseID string, conn Conn, held func() bool) bool {
 	if !held() {
 		return false
 	}
-	delete(b.ends, leaseID) // the worker has reconnected in time
-	x := b.ties[leaseID]
+	delete(b.toRelease, leaseID) // the worker has reconnected in time
+	x := b.bindings[leaseID]
 	if x == nil {
-		x = &tie{conns: map[Conn]bool{}, announced: true}
-		b.ties[leaseID] = x
+		x = &workerBinding{conns: map[Conn]bool{}, announced: true}
+		b.bindings[leaseID] = x
 	}
 	x.bound, x.conns[conn] = true, true
 	x.due = b.clock.Boot() + x.heartbeat
 	return true
 }
 
-// alive records a worker's heartbeat.
-func (b *liveness) alive(leaseID string) {
+// recordHeartbeat records a worker's heartbeat.
+func (b *liveness) recordHeartbeat(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x := b.ties[leaseID]; x != nil && x.announced && x.heartbeat > 0 {
+	if x := b.bindings[leaseID]; x != nil && x.announced && x.heartbeat > 0 {
 		x.due = b.clock.Boot() + x.heartbeat
-		if b.ends[leaseID] == leaseclient.LossWorkerSilent {
-			delete(b.ends, leaseID)
+		if b.toRelease[leaseID] == leaseclient.LossWorkerSilent {
+			delete(b.toRelease, leaseID)
 		}
 	}
 }
 
-// gone notes that a connection has ended. Leases that were bound to this connection alone are released.
-func (b *liveness) gone(conn Conn) {
+// connClosed notes that a connection has ended. Leases that were bound to this connection alone are released.
+func (b *liveness) connClosed(conn Conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, x := range b.ties {
+	for id, x := range b.bindings {
 		if !x.conns[conn] {
 			continue
 		}
 		delete(x.conns, conn)
 		if len(x.conns) == 0 && x.announced {
-			b.end(id, leaseclient.LossWorkerGone)
+			b.scheduleRelease(id, leaseclient.LossWorkerGone)
 		}
 	}
 }
 
-// of returns the heartbeat of a lease, and whether the lease ends with its connections.
-func (b *liveness) of(leaseID string) (heartbeat time.Duration, bound bool) {
+// settingsOf returns the heartbeat of a lease, and whether the lease ends with its connections.
+func (b *liveness) settingsOf(leaseID string) (heartbeat time.Duration, bound bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if x := b.ties[leaseID]; x != nil {
+	if x := b.bindings[leaseID]; x != nil {
 		return x.heartbeat, x.bound
 	}
 	return 0, false
 }
 
-// end schedules a lease for release. The lock is held.
-func (b *liveness) end(leaseID string, why leaseclient.LossReason) {
-	if _, ok := b.ends[leaseID]; !ok {
-		b.ends[leaseID] = why
+// scheduleRelease schedules a lease for release. The lock is held.
+func (b *liveness) scheduleRelease(leaseID string, why leaseclient.LossReason) {
+	if _, ok := b.toRelease[leaseID]; !ok {
+		b.toRelease[leaseID] = why
 	}
 	select {
 	case b.wake <- struct{}{}:
@@ -173,9 +173,9 @@ func (b *liveness) check() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := b.clock.Boot()
-	late := now - b.checked - livenessEvery
+	late := now - b.checked - livenessCheckInterval
 	b.checked = now
-	for id, x := range b.ties {
+	for id, x := range b.bindings {
 		waits := x.heartbeat > 0 || x.bound && len(x.conns) == 0
 		if !x.announced || !waits {
 			continue
@@ -190,18 +190,18 @@ func (b *liveness) check() {
 		if x.bound && len(x.conns) == 0 {
 			why = leaseclient.LossWorkerGone
 		}
-		b.end(id, why)
+		b.scheduleRelease(id, why)
 	}
 }
 
-// take returns the leases that must be released, and clears the list.
-func (b *liveness) take() map[string]leaseclient.LossReason {
+// takeToRelease returns the leases that must be released, and clears the list.
+func (b *liveness) takeToRelease() map[string]leaseclient.LossReason {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	out := b.ends
-	b.ends = map[string]leaseclient.LossReason{}
+	out := b.toRelease
+	b.toRelease = map[string]leaseclient.LossReason{}
 	for id := range out {
-		delete(b.ties, id)
+		delete(b.bindings, id)
 	}
 	return out
 }
@@ -210,6 +210,6 @@ func (b *liveness) take() map[string]leaseclient.LossReason {
 func (b *liveness) forget(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.ties, leaseID)
-	delete(b.ends, leaseID)
+	delete(b.bindings, leaseID)
+	delete(b.toRelease, leaseID)
 }

@@ -9,34 +9,34 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// line is a connection of a test's.
-type line string
+// fakeConn is a connection of a test's.
+type fakeConn string
 
 // Ended implements [Conn].
-func (l line) Ended() bool { return l == over }
+func (l fakeConn) Ended() bool { return l == over }
 
 const (
-	x, y line = "x", "y"
+	x, y fakeConn = "x", "y"
 	// over is a connection that has ended.
-	over line = "over"
+	over fakeConn = "over"
 )
 
-// lively is ties on a clock of the test's.
-type lively struct {
+// livenessFixture is ties on a clock of the test's.
+type livenessFixture struct {
 	*liveness
 	c leasetest.Clock
 }
 
-func newLively() *lively {
-	l := &lively{}
+func newLivenessFixture() *livenessFixture {
+	l := &livenessFixture{}
 	l.liveness = newLiveness(&l.c, time.Minute)
 	return l
 }
 
 // pass lets time go by, with every check that belongs to it.
-func (l *lively) pass(d time.Duration) {
-	for ; d > 0; d -= livenessEvery {
-		l.c.Leap(livenessEvery)
+func (l *livenessFixture) pass(d time.Duration) {
+	for ; d > 0; d -= livenessCheckInterval {
+		l.c.Suspend(livenessCheckInterval)
 		l.check()
 	}
 }
@@ -49,159 +49,159 @@ func TestLiveness(t *testing.T) {
 	gone := map[string]leaseclient.LossReason{"a": leaseclient.LossWorkerGone}
 	silent := map[string]leaseclient.LossReason{"a": leaseclient.LossWorkerSilent}
 	for name, tc := range map[string]struct {
-		run  func(l *lively)
+		run  func(l *livenessFixture)
 		want map[string]leaseclient.LossReason
 	}{
-		"a heartbeat that is missed": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"a heartbeat that is missed": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			l.pass(9 * time.Second)
-			l.alive("a")
+			l.recordHeartbeat("a")
 			l.pass(11 * time.Second)
 		}, silent},
-		"heartbeats in time": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"heartbeats in time": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			for range 10 {
-				l.alive("a")
+				l.recordHeartbeat("a")
 				l.pass(9 * time.Second)
 			}
 		}, nil},
-		"a connection counts as a heartbeat": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"a connection counts as a heartbeat": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			l.pass(9 * time.Second)
 			l.bind("a", x, yes)
 			l.pass(9 * time.Second)
 		}, nil},
-		"the first heartbeat may take longer": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"the first heartbeat may take longer": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", true)
 			l.pass(59 * time.Second)
 		}, nil},
-		"but not for ever": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"but not for ever": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", true)
 			l.pass(61 * time.Second)
 		}, silent},
-		"nor shorter than any other": {func(l *lively) {
-			_ = l.tie("a", time.Hour, false, nil)
+		"nor shorter than any other": {func(l *livenessFixture) {
+			_ = l.register("a", time.Hour, false, nil)
 			l.start("a", true)
 			l.pass(59 * time.Minute)
 		}, nil},
-		"heard of just before it is given up": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"heard of just before it is given up": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			l.pass(beat)
-			l.alive("a")
+			l.recordHeartbeat("a")
 		}, nil},
-		"connected anew just before it is given up": {func(l *lively) {
+		"connected anew just before it is given up": {func(l *livenessFixture) {
 			l.bind("a", x, yes)
-			l.gone(x)
+			l.connClosed(x)
 			l.bind("a", y, yes)
 		}, nil},
-		"nobody is told yet": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"nobody is told yet": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.pass(time.Hour)
 		}, nil},
-		"another's heartbeat": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"another's heartbeat": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			l.pass(9 * time.Second)
-			l.alive("b")
+			l.recordHeartbeat("b")
 			l.pass(2 * time.Second)
 		}, silent},
-		"this process stood still": {func(l *lively) {
-			_ = l.tie("a", beat, false, nil)
+		"this process stood still": {func(l *livenessFixture) {
+			_ = l.register("a", beat, false, nil)
 			l.start("a", false)
 			l.pass(time.Second)
-			l.c.Leap(time.Hour)
+			l.c.Suspend(time.Hour)
 			l.check()
 			l.pass(8 * time.Second)
 		}, nil},
-		"a lease without a tie": {func(l *lively) {
-			_ = l.tie("a", 0, false, nil)
+		"a lease without a tie": {func(l *livenessFixture) {
+			_ = l.register("a", 0, false, nil)
 			l.start("a", false)
-			l.alive("a")
-			l.gone(x)
+			l.recordHeartbeat("a")
+			l.connClosed(x)
 			l.pass(time.Hour)
 		}, nil},
-		"its connection ends": {func(l *lively) {
+		"its connection ends": {func(l *livenessFixture) {
 			l.bind("a", x, yes)
 			l.pass(time.Hour)
-			l.gone(x)
+			l.connClosed(x)
 		}, gone},
-		"one of two connections ends": {func(l *lively) {
+		"one of two connections ends": {func(l *livenessFixture) {
 			l.bind("a", x, yes)
 			l.bind("a", y, yes)
 			l.bind("a", x, yes)
-			l.gone(x)
+			l.connClosed(x)
 			l.pass(time.Hour)
 		}, nil},
-		"both connections end": {func(l *lively) {
+		"both connections end": {func(l *livenessFixture) {
 			l.bind("a", x, yes)
 			l.bind("a", y, yes)
-			l.gone(x)
-			l.gone(y)
-			l.gone(y)
+			l.connClosed(x)
+			l.connClosed(y)
+			l.connClosed(y)
 		}, gone},
-		"its connection ends before it is told": {func(l *lively) {
-			_ = l.tie("a", 0, true, x)
-			l.gone(x)
+		"its connection ends before it is told": {func(l *livenessFixture) {
+			_ = l.register("a", 0, true, x)
+			l.connClosed(x)
 			l.start("a", false)
 		}, gone},
-		"its connection had ended before the answer of the store": {func(l *lively) {
-			_ = l.tie("a", 0, true, over)
+		"its connection had ended before the answer of the store": {func(l *livenessFixture) {
+			_ = l.register("a", 0, true, over)
 			l.start("a", false)
 		}, gone},
-		"bound again after a restart": {func(l *lively) {
-			_ = l.tie("a", 0, true, nil)
+		"bound again after a restart": {func(l *livenessFixture) {
+			_ = l.register("a", 0, true, nil)
 			l.start("a", true)
 			l.pass(50 * time.Second)
 			l.bind("a", x, yes)
 			l.pass(time.Hour)
 		}, nil},
-		"not bound again after a restart": {func(l *lively) {
-			_ = l.tie("a", 0, true, nil)
+		"not bound again after a restart": {func(l *livenessFixture) {
+			_ = l.register("a", 0, true, nil)
 			l.start("a", true)
 			l.pass(61 * time.Second)
 		}, gone},
-		"bound and silent": {func(l *lively) {
-			_ = l.tie("a", beat, true, x)
+		"bound and silent": {func(l *livenessFixture) {
+			_ = l.register("a", beat, true, x)
 			l.start("a", false)
 			l.pass(11 * time.Second)
 		}, silent},
-		"a lease that is over": {func(l *lively) {
+		"a lease that is over": {func(l *livenessFixture) {
 			if l.bind("a", x, func() bool { return false }) {
 				panic("bound")
 			}
-			_ = l.tie("b", beat, true, x)
+			_ = l.register("b", beat, true, x)
 			l.start("b", false)
 			l.forget("b")
-			l.gone(x)
+			l.connClosed(x)
 			l.pass(time.Hour)
 		}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			l := newLively()
+			l := newLivenessFixture()
 			tc.run(l)
-			if got := l.take(); !maps.Equal(got, tc.want) {
+			if got := l.takeToRelease(); !maps.Equal(got, tc.want) {
 				t.Errorf("given up %v, want %v", got, tc.want)
 			}
-			if len(tc.want) > 0 && len(l.ties) > 0 {
-				t.Errorf("still there: %v", l.ties)
+			if len(tc.want) > 0 && len(l.bindings) > 0 {
+				t.Errorf("still there: %v", l.bindings)
 			}
 		})
 	}
 }
 
 func TestLivenessRefusesAnotherHeartbeat(t *testing.T) {
-	l := newLively()
+	l := newLivenessFixture()
 	for _, tc := range []struct {
 		beat time.Duration
 		want leaseclient.Code
 	}{{time.Second, ""}, {time.Second, ""}, {2 * time.Second, leaseclient.CodeIdempotencyConflict}, {0, leaseclient.CodeIdempotencyConflict}} {
-		if got := leaseclient.CodeOf(l.tie("a", tc.beat, false, nil)); got != tc.want {
+		if got := leaseclient.CodeOf(l.register("a", tc.beat, false, nil)); got != tc.want {
 			t.Errorf("%v: %q, want %q", tc.beat, got, tc.want)
 		}
 	}

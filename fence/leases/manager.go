@@ -27,7 +27,7 @@ type Store interface {
 // a job.
 type Settler interface {
 	SettleBefore(ctx context.Context, ref leaseclient.Ref) error
-	Gather(lockKey string) *fence.Gathering
+	BatchOutcomes(lockKey string) *fence.OutcomeBatch
 }
 
 // Listener receives the events of leases. Its methods must not block.
@@ -38,7 +38,7 @@ type Listener interface {
 	Acquired(l leaseclient.Lease)
 	// Expiring is called once when a lease is near its maximum lifetime.
 	Expiring(l leaseclient.Lease, left time.Duration)
-	// JobLost is called once when a lease that the pool has acquired is given up under a running job. Lost follows.
+	// Stale is called once when a lease that the pool has acquired is given up under a running job. Lost follows.
 	JobLost(l leaseclient.Lease)
 	// Lost is called when an announced lease has ended. The lease's state says how.
 	Lost(l leaseclient.Lease, loss leaseclient.Loss)
@@ -77,12 +77,12 @@ type Options struct {
 	Deadline time.Duration
 	// MaxWait bounds the wait of an acquisition; zero: the store's own bound.
 	MaxWait time.Duration
-	// Settle bounds how long the announcement of a lease waits for the accepted writes of earlier leases.
-	Settle time.Duration
-	// Drain bounds how long the release of a lease waits for the lease's accepted writes.
-	Drain time.Duration
-	// Expiring is how long before the maximum lifetime workers are warned, at most half of that lifetime; zero: never.
-	Expiring time.Duration
+	// SettleTimeout bounds how long the announcement of a lease waits for the accepted writes of earlier leases.
+	SettleTimeout time.Duration
+	// DrainTimeout bounds how long the release of a lease waits for the lease's accepted writes.
+	DrainTimeout time.Duration
+	// ExpiryWarning is how long before the maximum lifetime workers are warned, at most half of that lifetime; zero: never.
+	ExpiryWarning time.Duration
 	// FirstHeartbeat is how long the first heartbeat of a worker may take.
 	FirstHeartbeat time.Duration
 	// MaxLeases bounds the leases that are held at a time.
@@ -103,10 +103,10 @@ type Manager struct {
 	releaseSlots *semaphore.Weighted
 
 	// ctx is the context of keepers and of all background work, and group waits for that work. pooling ends earlier, with
-	// [Manager.EndPool].
-	ctx, pooling    context.Context //nolint:containedctx // they live as long as the manager
-	cancel, endPool context.CancelFunc
-	group           sync.WaitGroup
+	// [Manager.StopPool].
+	ctx, poolCtx     context.Context //nolint:containedctx // they live as long as the manager
+	cancel, stopPool context.CancelFunc
+	group            sync.WaitGroup
 	// saveDue signals that the state file must be written, and saving keeps two writes in order.
 	saveDue chan struct{}
 	saving  sync.Mutex
@@ -121,7 +121,7 @@ type Manager struct {
 	latest   map[leaseclient.Identity]*lease
 	admitted uint64
 	// pending has the acquisitions of the pool that are under way.
-	pending map[leaseclient.Identity]*wait
+	pending map[leaseclient.Identity]*pendingOp
 	// unsaved has the leases that have changed since the state file was written, by id.
 	unsaved map[string]*lease
 }
@@ -132,10 +132,10 @@ func NewManager(o Options) *Manager {
 	m := &Manager{
 		liveness: newLiveness(o.Clock, o.FirstHeartbeat), opts: o, log: o.Logger, saveDue: make(chan struct{}, 1),
 		unsaved: map[string]*lease{}, releaseSlots: semaphore.NewWeighted(maxReleases),
-		byID: map[string]*lease{}, latest: map[leaseclient.Identity]*lease{}, pending: map[leaseclient.Identity]*wait{},
+		byID: map[string]*lease{}, latest: map[leaseclient.Identity]*lease{}, pending: map[leaseclient.Identity]*pendingOp{},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
-	m.pooling, m.endPool = context.WithCancel(m.ctx)
+	m.poolCtx, m.stopPool = context.WithCancel(m.ctx)
 	m.acquirer = m.acquirerOf(reportingStore{o.Store, m})
 	if o.State != nil {
 		for _, s := range o.State.Leases() {
@@ -185,7 +185,7 @@ func (m *Manager) Start(ctx context.Context, l Listener) {
 
 // watchLeases releases idle leases, and warns of time limits.
 func (m *Manager) watchLeases() {
-	idle, lifetimes := time.Tick(idleEvery), time.Tick(lifetimesEvery)
+	idle, lifetimes := time.Tick(idleCheckInterval), time.Tick(lifetimeCheckInterval)
 	for {
 		select {
 		case <-idle:
@@ -201,7 +201,7 @@ func (m *Manager) watchLeases() {
 
 // watchWorkers releases the leases of workers that are gone or silent, until ctx ends.
 func (m *Manager) watchWorkers(ctx context.Context) {
-	for workers := time.Tick(livenessEvery); ; {
+	for workers := time.Tick(livenessCheckInterval); ; {
 		select {
 		case <-workers:
 			m.liveness.check()

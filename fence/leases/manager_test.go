@@ -27,7 +27,7 @@ import (
 
 const ttl, hold = 30 * time.Second, 2 * time.Minute
 
-func target(name string) leaseclient.Identity { return fencetest.Ref(name, 0).Identity }
+func identityOf(name string) leaseclient.Identity { return fencetest.Ref(name, 0).Identity }
 
 // sidecar is a manager with its jobs. It is the manager's listener.
 type sidecar struct {
@@ -62,13 +62,13 @@ func (s *sidecar) another(file *state.File) *sidecar {
 		owner.InstanceID = file.Instance()
 	}
 	n.Manager = NewManager(Options{
-		Store: s.store, Watcher: s.store, Settler: gate, State: file, Audit: audit.Leases{Log: events, Owner: owner},
+		Store: s.store, Watcher: s.store, Settler: gate, State: file, Audit: audit.LeaseRecorder{Log: events, Owner: owner},
 		Clock: &s.store.clock, Logger: zap.NewNop(), Owner: owner,
-		Pool:     PoolOptions{Hold: hold, Adopt: true, Wait: 10 * time.Second, Idle: 5 * time.Second, Ceiling: 24 * time.Hour, Pause: time.Minute},
-		Deadline: time.Second, Settle: time.Second, Drain: 10 * time.Second, Expiring: 10 * time.Second, MaxLeases: 3,
+		Pool:     PoolOptions{MaxHold: hold, Adopt: true, Wait: 10 * time.Second, Idle: 5 * time.Second, MaxLifetime: 24 * time.Hour, ReacquirePause: time.Minute},
+		Deadline: time.Second, SettleTimeout: time.Second, DrainTimeout: 10 * time.Second, ExpiryWarning: 10 * time.Second, MaxLeases: 3,
 		FirstHeartbeat: time.Minute,
 	})
-	n.jobs = jobs.New(jobs.Options{Pool: n.Manager, Hold: hold, Clock: &s.store.clock})
+	n.jobs = jobs.New(jobs.Options{Pool: n.Manager, JobTimeout: hold, Clock: &s.store.clock})
 	ctx, cancel := context.WithCancel(s.t.Context())
 	n.Start(ctx, n)
 	n.group.Go(func() { _ = gate.Run(ctx) })
@@ -78,28 +78,30 @@ func (s *sidecar) another(file *state.File) *sidecar {
 	return n
 }
 
-func (s *sidecar) note(what string) {
+func (s *sidecar) record(what string) {
 	s.hearing.Lock()
 	defer s.hearing.Unlock()
 	s.heard = append(s.heard, what)
 }
 
-func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.Granted(l.Ref(), before) }
-func (s *sidecar) Acquired(leaseclient.Lease)                  { s.note("acquired") }
-func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   { s.note("expiring") }
-func (s *sidecar) JobLost(leaseclient.Lease)                   { s.note("job_lost") }
+func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.RecordGrant(l.Ref(), before) }
+func (s *sidecar) Acquired(leaseclient.Lease)                  { s.record("acquired") }
+func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   { s.record("expiring") }
+func (s *sidecar) JobLost(leaseclient.Lease)                   { s.record("job_lost") }
 func (*sidecar) Renewed(bool)                                  {}
 
 func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss) {
-	if errors.Is(l.Err, ErrJobLost) {
+	if errors.Is(l.Err, ErrStaleAttempt) {
 		l.Reason += "_under_job"
 	}
-	s.note(string(l.Reason))
+	s.record(string(l.Reason))
 }
 
-func (s *sidecar) Overrun(ref leaseclient.Ref) string { return s.jobs.Overrun(ref) }
+func (s *sidecar) Overrun(ref leaseclient.Ref) string { return s.jobs.ExceededTimeout(ref) }
 
-func (s *sidecar) JobLeft(ref leaseclient.Ref) (left, whole time.Duration) { return s.jobs.Left(ref) }
+func (s *sidecar) JobLeft(ref leaseclient.Ref) (left, whole time.Duration) {
+	return s.jobs.TimeLeft(ref)
+}
 
 func is[T comparable](s *sidecar, got, want T) {
 	s.t.Helper()
@@ -113,7 +115,7 @@ func (s *sidecar) requireLeaseAfter(d time.Duration, name, want string) {
 	s.t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
-	l := s.store.latest(target(name))
+	l := s.store.latest(identityOf(name))
 	is(s, fmt.Sprint(l.Token, " ", l.State), want)
 }
 
@@ -127,7 +129,7 @@ func (s *sidecar) requireEvents(want string) {
 func (s *sidecar) grant(name string) *leaseclient.Acquired {
 	s.t.Helper()
 	a, err := s.NewAcquirer().Acquire(s.t.Context(), acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
-		Identity: target(name), Owner: s.opts.Owner, ExecutionID: "execution", JobID: "job", TraceID: "trace",
+		Identity: identityOf(name), Owner: s.opts.Owner, ExecutionID: "execution", JobID: "job", TraceID: "trace",
 	}})
 	is(s, err, nil)
 	return a
@@ -148,18 +150,18 @@ func oneCommit() []leaseclient.Commit {
 func TestManagerPresentsALostLeaseUntilTheNextOne(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		a := s.grant("a")
-		is(s, s.Keep(a, Terms{}), s.Keep(a, Terms{}))
+		is(s, s.Keep(a, KeepOptions{}), s.Keep(a, KeepOptions{}))
 		s.requireLeaseAfter(3*ttl, "a", "1 active")
 		is(s, s.Current(a.Lease.Ref()), nil)
-		s.store.end(target("a"), leaseclient.StateRevoked, "operator", true)
+		s.store.end(identityOf("a"), leaseclient.StateRevoked, "operator", true)
 		s.requireEvents("acquired revoked")
 		ref, _ := s.Single(nil)
 		is(s, ref, a.Lease.Ref())
 		is(s, leaseclient.CodeOf(s.Current(ref)), leaseclient.CodeLost)
-		s.Keep(s.grant("a"), Terms{})
-		_, known := s.Named(ref.LeaseID)
+		s.Keep(s.grant("a"), KeepOptions{})
+		_, known := s.ByID(ref.LeaseID)
 		is(s, known, false)
-		s.Keep(s.grant("b"), Terms{})
+		s.Keep(s.grant("b"), KeepOptions{})
 		_, n := s.Single(nil)
 		is(s, n, 2)
 	})
@@ -171,26 +173,26 @@ func TestManagerBoundsEndedLeases(t *testing.T) {
 		granted := *s.grant("a")
 		for n := range maxEnded + 10 {
 			a := granted
-			a.Lease.Identity, a.Lease.LeaseID = target(fmt.Sprint(n)), fmt.Sprint("lease_", n)
-			s.Keep(&a, Terms{}).Stop(leaseclient.LossExpired)
+			a.Lease.Identity, a.Lease.LeaseID = identityOf(fmt.Sprint(n)), fmt.Sprint("lease_", n)
+			s.Keep(&a, KeepOptions{}).Stop(leaseclient.LossExpired)
 		}
 		synctest.Wait()
 		is(s, [...]int{len(s.byID), len(s.latest), len(s.current)}, [...]int{maxEnded, maxEnded, 0})
 	})
 }
 
-func TestSealedLeaseIsNobodysBeforeTheHandOver(t *testing.T) {
+func TestLeaseIsUnusableBeforeHandOver(t *testing.T) {
 	for newWorker, heard := range map[bool]string{true: "acquired released", false: ""} {
 		virtual(t, func(s *sidecar) {
-			k := s.Keep(s.grant("a"), Terms{HandOver: func(_ <-chan struct{}, admit func()) bool {
+			k := s.Keep(s.grant("a"), KeepOptions{HandOver: func(_ <-chan struct{}, admit func()) bool {
 				s.requireLeaseAfter(2*ttl, "a", "1 active")
-				_, held := s.Held(target("a"))
-				if is(s, s.Sealed() && !held, true); newWorker {
+				_, held := s.Held(identityOf("a"))
+				if is(s, s.AwaitingHandOver() && !held, true); newWorker {
 					admit()
 				}
 				return newWorker
 			}})
-			is(s, s.WasGiven(k.Lease().LeaseID), newWorker)
+			is(s, s.WasExposed(k.Lease().LeaseID), newWorker)
 			s.ReleaseAll(s.t.Context())
 			s.requireLeaseAfter(0, "a", "1 released")
 			s.requireEvents(heard)
@@ -198,18 +200,18 @@ func TestSealedLeaseIsNobodysBeforeTheHandOver(t *testing.T) {
 	}
 }
 
-func TestLeavingLeaseWaitsForItsWritesAndForTheStore(t *testing.T) {
+func TestReleasingLeaseWaitsForItsWritesAndForTheStore(t *testing.T) {
 	virtual(t, func(s *sidecar) {
-		l := s.Keep(s.grant("a"), Terms{}).Lease()
+		l := s.Keep(s.grant("a"), KeepOptions{}).Lease()
 		is(s, s.Bind(l.LeaseID, x), true)
 		open := s.begin(l.Ref())
-		s.Gone(x)
+		s.ConnClosed(x)
 		s.requireEvents("acquired worker_gone")
 		s.requireLeaseAfter(5*time.Second, "a", "1 active")
 		s.gate.End(open, leaseclient.OutcomeConfirmed)
-		s.store.link.Down(true)
+		s.store.link.SetDown(true)
 		s.requireLeaseAfter(5*time.Second, "a", "1 active")
-		s.store.link.Down(false)
+		s.store.link.SetDown(false)
 		s.requireLeaseAfter(time.Second, "a", "1 released")
 	})
 }
@@ -221,9 +223,9 @@ func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
 		defer func() { s.crash(); _ = file.Close() }()
 		s = s.another(file)
 		kept := s.grant("kept")
-		is(s, s.Tie(kept.Lease.LeaseID, time.Second, false, nil), nil)
-		s.Keep(kept, Terms{})
-		s.Keep(s.grant("revoked"), Terms{})
+		is(s, s.TrackWorker(kept.Lease.LeaseID, time.Second, false, nil), nil)
+		s.Keep(kept, KeepOptions{})
+		s.Keep(s.grant("revoked"), KeepOptions{})
 		s.write("pooled")
 		synctest.Wait()
 		saved := file.Leases()
@@ -231,19 +233,19 @@ func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
 		for _, l := range saved {
 			is(s, file.Change(map[string]*state.Lease{l.LeaseID: &l}, nil), nil)
 		}
-		s.store.end(target("revoked"), leaseclient.StateRevoked, "operator", false)
-		s.store.link.Down(true)
+		s.store.end(identityOf("revoked"), leaseclient.StateRevoked, "operator", false)
+		s.store.link.SetDown(true)
 
 		s = s.another(file)
 		go s.Resume(s.t.Context())
 		s.requireLeaseAfter(time.Second, "pooled", "1 active")
 		is(s, s.Recovering(kept.Lease.LeaseID) && s.Count() == 0, true)
-		s.store.link.Down(false)
+		s.store.link.SetDown(false)
 		s.requireLeaseAfter(time.Second, "pooled", "1 released")
-		v, _ := s.Of(target("kept"))
+		v, _ := s.ViewOf(identityOf("kept"))
 		is(s, v.Announced && len(s.All()) == 1 && len(file.Leases()) == 1, true)
 		s.requireLeaseAfter(ttl, "kept", "1 active")
-		s.Alive(kept.Lease.LeaseID)
+		s.RecordHeartbeat(kept.Lease.LeaseID)
 		s.requireLeaseAfter(2*time.Second, "kept", "1 released")
 		s.requireEvents("acquired worker_silent")
 	})
@@ -251,7 +253,7 @@ func TestResumeAsksTheStoreAboutEachLease(t *testing.T) {
 
 func TestManagerPresentsTheLatestOfSeveralLostLeases(t *testing.T) {
 	virtual(t, func(s *sidecar) {
-		earlier, later := s.Keep(s.grant("a"), Terms{}), s.Keep(s.grant("b"), Terms{})
+		earlier, later := s.Keep(s.grant("a"), KeepOptions{}), s.Keep(s.grant("b"), KeepOptions{})
 		later.Stop(leaseclient.LossExpired)
 		earlier.Stop(leaseclient.LossExpired)
 		synctest.Wait()
@@ -260,10 +262,10 @@ func TestManagerPresentsTheLatestOfSeveralLostLeases(t *testing.T) {
 	})
 }
 
-func TestStateHasTheEndOfALeasesLongestLife(t *testing.T) {
+func TestStateFileRecordsEndOfMaxLifetime(t *testing.T) {
 	virtual(t, func(s *sidecar) {
 		end := s.opts.Clock.Boot() + time.Hour
-		s.Keep(s.grant("a"), Terms{})
+		s.Keep(s.grant("a"), KeepOptions{})
 		s.requireLeaseAfter(10*time.Minute, "a", "1 active")
 		saved := s.stateOf(s.All()[0].Lease(), false).End
 		is(s, end <= saved && saved <= end+ttl, true)
@@ -276,11 +278,11 @@ func TestStateFileFollowsJobsAndTheirLeases(t *testing.T) {
 		require.NoError(s.t, err)
 		defer func() { s.crash(); _ = file.Close() }()
 		s = s.another(file)
-		s.job(policy.Decision{Alone: true}).Abandon()
-		again := s.job(policy.Decision{Alone: true})
+		s.job(policy.Decision{OnePerKey: true}).Abandon()
+		again := s.job(policy.Decision{OnePerKey: true})
 		require.Len(s.t, file.Jobs(), 2, "the lost job and its second run")
 		require.Len(s.t, file.Leases(), 1, "the lease of the second run")
-		again.Done()
+		again.Complete()
 		s.requireLeaseAfter(time.Second, "a", "2 released")
 		require.Len(s.t, file.Jobs(), 1, "the lost job")
 		require.True(s.t, file.Jobs()[0].Repeated, "the lost job was done again")

@@ -18,7 +18,7 @@ func TestReleasesOfManyLeasesArePaced(t *testing.T) {
 		s.opts.MaxLeases = leases
 		var handles []fence.Handle
 		for n := range leases {
-			h, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: target(fmt.Sprint(n))})
+			h, err := s.Acquire(s.t.Context(), fence.PoolRequest{Identity: identityOf(fmt.Sprint(n))})
 			require.NoError(s.t, err)
 			handles = append(handles, h)
 		}

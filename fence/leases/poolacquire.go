@@ -19,8 +19,8 @@ import (
 // busyAfter is how long the writes of earlier leases may take to finish before their target counts as busy.
 const busyAfter = 250 * time.Millisecond
 
-// wait is an acquisition or a release that is under way.
-type wait struct {
+// pendingOp is an acquisition or a release that is under way.
+type pendingOp struct {
 	// done is closed at the end. busy is closed as soon as another holder is found.
 	done, busy chan struct{}
 	// slow, when set, fires when a release has taken busyAfter.
@@ -30,18 +30,18 @@ type wait struct {
 	// reportFrom is the boot time from which the conflicts of an acquisition are reported to the holder.
 	reportFrom time.Duration
 	// result replaces done for the caller that has started the acquisition.
-	result chan result
+	result chan acquireResult
 }
 
-// result is the outcome of an acquisition. It is empty if the lease was lost at once.
-type result struct {
+// acquireResult is the outcome of an acquisition. It is empty if the lease was lost at once.
+type acquireResult struct {
 	handle *handle
 	err    error
 }
 
 // await waits for the acquisition or the release. If it returns neither a handle nor an error, the caller must try
 // again.
-func (w *wait) await(ctx context.Context, r fence.PoolRequest) (*handle, error) {
+func (w *pendingOp) await(ctx context.Context, r fence.PoolRequest) (*handle, error) {
 	if r.NoWait && w.result == nil {
 		return nil, errConflict(fence.ErrBusy)
 	}
@@ -71,15 +71,15 @@ func (w *wait) await(ctx context.Context, r fence.PoolRequest) (*handle, error) 
 }
 
 // startAcquire acquires a lease in the background, so that the lease is released when its caller has given up. The lock is held.
-func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *wait {
-	others := &wait{done: make(chan struct{}), busy: make(chan struct{})}
-	own := &wait{busy: others.busy, result: make(chan result)}
+func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *pendingOp {
+	others := &pendingOp{done: make(chan struct{}), busy: make(chan struct{})}
+	own := &pendingOp{busy: others.busy, result: make(chan acquireResult)}
 	if !r.ForWrite {
 		// Most jobs wait briefly, and for another job, which keeps its lease anyway.
 		others.reportFrom = m.opts.Clock.Boot() + busyAfter
 	}
 	m.pending[r.Identity] = others
-	yield := m.yieldLeft(r.Identity)
+	yield := m.remainingYieldPause(r.Identity)
 	r.OnBusy = sync.OnceFunc(func() { close(others.busy) })
 	m.group.Go(func() {
 		if yield > 0 {
@@ -91,7 +91,7 @@ func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *wait {
 		close(others.done)
 		m.mu.Unlock()
 		select {
-		case own.result <- result{h, err}:
+		case own.result <- acquireResult{h, err}:
 		case <-ctx.Done():
 			if h != nil {
 				h.Release(fence.LingerIdle)
@@ -123,16 +123,16 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	}
 	life := a.Lease.LastInstant().Sub(a.Lease.AcquiredAt)
 	if from == Own {
-		life = min(life, m.opts.Pool.Hold)
+		life = min(life, m.opts.Pool.MaxHold)
 	}
-	u := &use{retire: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4), forJob: !r.ForWrite}
-	u.count(r.ForWrite, 1)
+	u := &poolUsage{retireAt: a.Sent + a.Lease.AcquiredAt.Sub(a.Now) + life - min(retireTime, life/4), forJob: !r.ForWrite}
+	u.addUsers(r.ForWrite, 1)
 	u.jobsSafeUntil = m.jobSafeUntil(r)
 	u.contention.drainUntil = m.opts.Clock.Boot()
 	slow := time.AfterFunc(busyAfter, r.OnBusy)
-	l := m.keep(a, Terms{Origin: from}, u)
+	l := m.keep(a, KeepOptions{Origin: from}, u)
 	slow.Stop()
-	if l.use != u || l.lost() {
+	if l.usage != u || l.lost() {
 		return nil, nil
 	}
 	h := &handle{m: m, lease: l, write: r.ForWrite}
@@ -158,8 +158,8 @@ func cannotWrite(a *leaseclient.Acquired, l *lease) error {
 func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	o := m.opts.Pool
 	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
-		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, Turn: r.Turn,
-		TTL: min(o.TTL, o.Hold), MaxLifetime: min(max(o.Hold, r.Lifetime), o.Ceiling),
+		Identity: r.Identity, Owner: m.opts.Owner, Brief: true, Turn: r.Position,
+		TTL: min(o.TTL, o.MaxHold), MaxLifetime: min(max(o.MaxHold, r.Lifetime), o.MaxLifetime),
 		ExecutionID: cmp.Or(r.Dispatch.Execution, leaseclient.NewID("execution")), JobID: leaseclient.NewID("job"),
 		TraceID: cmp.Or(r.Dispatch.Trace, leaseclient.NewID("trace")),
 	}}
@@ -190,9 +190,9 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	}, nil
 }
 
-// LatestOfOthers returns the id of the latest lease of an identity, held or not. The id is empty without a lease,
+// LatestForeignLease returns the id of the latest lease of an identity, held or not. The id is empty without a lease,
 // and when that lease is this sidecar's.
-func (m *Manager) LatestOfOthers(ctx context.Context, id leaseclient.Identity) (string, error) {
+func (m *Manager) LatestForeignLease(ctx context.Context, id leaseclient.Identity) (string, error) {
 	deadline := time.Now().Add(m.opts.Deadline)
 	var last leaseclient.Lease
 	switch in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: deadline}); {
@@ -213,8 +213,8 @@ func (m *Manager) LatestOfOthers(ctx context.Context, id leaseclient.Identity) (
 	return last.LeaseID, nil
 }
 
-// Taken reports whether the store shows a holder of an identity's lease.
-func (m *Manager) Taken(ctx context.Context, id leaseclient.Identity) bool {
+// HasHolder reports whether the store shows a holder of an identity's lease.
+func (m *Manager) HasHolder(ctx context.Context, id leaseclient.Identity) bool {
 	in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(m.opts.Deadline)})
 	return err == nil && in.Lease.State == leaseclient.StateActive
 }

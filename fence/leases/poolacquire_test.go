@@ -26,16 +26,16 @@ func TestPoolAcquiresNothingForACallerThatIsGone(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		_, err := s.Acquire(ctx, fence.PoolRequest{Identity: target("a")})
+		_, err := s.Acquire(ctx, fence.PoolRequest{Identity: identityOf("a")})
 		assert.Equal(t, leaseclient.CodeConflict, leaseclient.CodeOf(err), "the caller has given up")
-		s.EndPool()
+		s.StopPool()
 		_, err = s.asks(fence.PoolRequest{})
 		assert.ErrorContains(t, err, ShuttingDown, "the pool has ended")
 		s.requireLeaseAfter(time.Second, "a", "0 ")
 	})
 }
 
-func TestCallerHearsWhenItsTargetIsBusy(t *testing.T) {
+func TestCallerIsNotifiedWhenKeyIsBusy(t *testing.T) {
 	const never = time.Duration(-1)
 	leaves := func(s *watched) { h := s.write("a"); s.begin(h.Ref()); h.Release(fence.LingerNone) }
 	for name, c := range map[string]struct {
@@ -47,7 +47,7 @@ func TestCallerHearsWhenItsTargetIsBusy(t *testing.T) {
 		"another sidecar":      {func(s *watched) { s.another(nil).write("a") }, roundTrip, 10 * time.Second},
 		"another job":          {func(s *watched) { s.uses(fence.PoolRequest{}) }, 0, 10 * time.Second},
 		"a write that goes on": {func(s *watched) { s.write("a") }, 250 * time.Millisecond, 10 * time.Second},
-		"a release that waits": {func(s *watched) { s.opts.Drain = time.Minute; leaves(s) }, 250 * time.Millisecond, 10 * time.Second},
+		"a release that waits": {func(s *watched) { s.opts.DrainTimeout = time.Minute; leaves(s) }, 250 * time.Millisecond, 10 * time.Second},
 		"a settlement": {func(s *watched) {
 			s.opts.Settler = slowSettler{s.gate, time.Second / 2}
 			s.changeStore(changedStore{acquired: func(a *leaseclient.Acquired) { a.Settled = false }})
@@ -78,7 +78,7 @@ func TestCallersShareOneAcquisition(t *testing.T) {
 		assert.ErrorIs(t, err, fence.ErrBusy, "a caller that must not wait")
 		ctx, cancel := context.WithTimeout(t.Context(), roundTrip/2)
 		defer cancel()
-		_, err = s.Acquire(ctx, fence.PoolRequest{Identity: target("a")})
+		_, err = s.Acquire(ctx, fence.PoolRequest{Identity: identityOf("a")})
 		assert.Equal(t, leaseclient.CodeConflict, leaseclient.CodeOf(err), "a caller that gives up")
 		assert.EqualValues(t, 1, s.write("a").Ref().Token, "the token of a caller that waits")
 	})
@@ -104,10 +104,10 @@ func TestLeaseThatIsLostDuringSettlementIsReplaced(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		s.opts.Settler = slowSettler{s.gate, time.Hour}
 		s.changeStore(changedStore{acquired: func(a *leaseclient.Acquired) { a.Settled = a.Lease.Token > 1 }})
-		time.AfterFunc(time.Second/10, func() { s.store.end(target("a"), leaseclient.StateReleased, "recovery", true) })
+		time.AfterFunc(time.Second/10, func() { s.store.end(identityOf("a"), leaseclient.StateReleased, "recovery", true) })
 		start := time.Now()
 		assert.EqualValues(t, 2, s.write("a").Ref().Token, "the token of the write")
-		assert.Less(t, time.Since(start), s.opts.Settle, "the settlement goes on without its lease")
+		assert.Less(t, time.Since(start), s.opts.SettleTimeout, "the settlement goes on without its lease")
 		assert.Zero(t, s.logged("not finished yet"), "warnings about the lost lease")
 	})
 }

@@ -18,7 +18,7 @@ const resumePause = 500 * time.Millisecond
 // instance and token; otherwise the lease is lost. The leases are resumed concurrently, so that a lease with a long
 // settlement does not let the others expire.
 func (m *Manager) Resume(ctx context.Context) {
-	each(m.all(func(l *lease) bool { return l.step == recovering }), func(l *lease) { m.resume(ctx, l) })
+	forEachParallel(m.filter(func(l *lease) bool { return l.phase == recovering }), func(l *lease) { m.resume(ctx, l) })
 }
 
 // Resuming returns the leases of the state file that may still be announced to workers.
@@ -28,7 +28,7 @@ func (m *Manager) Resuming() []leaseclient.Ref {
 	var refs []leaseclient.Ref
 	for _, l := range m.current {
 		resumable := l.saved.LeaseID != "" && !l.saved.Pooled
-		if resumable && l.step < announced && !l.lost() {
+		if resumable && l.phase < announced && !l.lost() {
 			refs = append(refs, l.ref)
 		}
 	}
@@ -103,8 +103,8 @@ func (m *Manager) renewResumed(ctx context.Context, l state.Lease, call leasecli
 		return err
 	}
 	log.Info("a lease of the previous sidecar is resumed")
-	_ = m.Tie(l.LeaseID, l.Heartbeat, l.Bound, nil)
+	_ = m.TrackWorker(l.LeaseID, l.Heartbeat, l.Bound, nil)
 	resumed := &leaseclient.Acquired{Lease: r.Lease, Replayed: true, Current: leaseclient.StateActive, Now: r.Now, Sent: r.Sent}
-	m.Keep(resumed, Terms{Starting: true})
+	m.Keep(resumed, KeepOptions{Starting: true})
 	return nil
 }

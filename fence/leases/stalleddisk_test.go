@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestShutdownOutlastsAStalledStateFile(t *testing.T) {
+func TestShutdownSurvivesAStalledStateFile(t *testing.T) {
 	file, err := state.Open(filepath.Join(t.TempDir(), "state"), "n")
 	require.NoError(t, err)
 	defer file.Close()

@@ -18,17 +18,17 @@ type View struct {
 	// Heartbeat is how long the worker may be silent. Bound is set when the lease ends with a connection of the worker.
 	Heartbeat time.Duration
 	Bound     bool
-	// Unconfirmed is set while the latest renewal has failed.
-	Unconfirmed bool
-	// JobLost is set when the lease's job is lost, and the lease only waits for its release.
-	JobLost bool
+	// RenewalFailing is set while the latest renewal has failed.
+	RenewalFailing bool
+	// Stale is set when the lease's job is lost, and the lease only waits for its release.
+	Stale bool
 }
 
 // view returns the view of a held lease. The lock is held.
 func (m *Manager) view(l *lease) View {
-	v := View{Keeper: l.keeper, Announced: l.step == announced, Pooled: l.use != nil, Unconfirmed: l.unconfirmed.Load()}
-	v.Heartbeat, v.Bound = m.liveness.of(l.ref.LeaseID)
-	v.JobLost = l.use != nil && l.use.jobLost
+	v := View{Keeper: l.keeper, Announced: l.phase == announced, Pooled: l.usage != nil, RenewalFailing: l.renewalFailing.Load()}
+	v.Heartbeat, v.Bound = m.liveness.settingsOf(l.ref.LeaseID)
+	v.Stale = l.usage != nil && l.usage.stale
 	return v
 }
 
@@ -46,16 +46,16 @@ func (m *Manager) All() []View {
 }
 
 // Count returns how many leases are held.
-func (m *Manager) Count() int { return len(m.all((*lease).held)) }
+func (m *Manager) Count() int { return len(m.filter((*lease).held)) }
 
 // Unreleased returns how many leases are held, or are being released by the manager. The store can accept a write
 // under a lease until its release has ended.
 func (m *Manager) Unreleased() int {
-	return len(m.all(func(l *lease) bool { return l.held() || l.step == leaving }))
+	return len(m.filter(func(l *lease) bool { return l.held() || l.phase == releasing }))
 }
 
-// Of returns the lease of an identity, if it is held.
-func (m *Manager) Of(id leaseclient.Identity) (View, bool) {
+// ViewOf returns the lease of an identity, if it is held.
+func (m *Manager) ViewOf(id leaseclient.Identity) (View, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l := m.latest[id]; l != nil && l.held() {
@@ -68,42 +68,42 @@ func (m *Manager) Of(id leaseclient.Identity) (View, bool) {
 func (m *Manager) Keeper(leaseID string) *leaseclient.Keeper {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if l := m.byID[leaseID]; l != nil && l.number > 0 {
+	if l := m.byID[leaseID]; l != nil && l.admitSeq > 0 {
 		return l.keeper
 	}
 	return nil
 }
 
-// Sealed reports whether a lease waits for a new worker.
-func (m *Manager) Sealed() bool {
-	return len(m.all(func(l *lease) bool { return l.step == sealed && !l.lost() })) > 0
+// AwaitingHandOver reports whether a lease waits for a new worker.
+func (m *Manager) AwaitingHandOver() bool {
+	return len(m.filter(func(l *lease) bool { return l.phase == awaitingHandOver && !l.lost() })) > 0
 }
 
 // Recovering reports whether a lease still waits for recovery.
 func (m *Manager) Recovering(leaseID string) bool {
-	return m.Coming(func(_ leaseclient.Identity, id string) bool { return id == leaseID })
+	return m.MayResume(func(_ leaseclient.Identity, id string) bool { return id == leaseID })
 }
 
-// Coming implements [fence.LeaseTable].
-func (m *Manager) Coming(fits func(id leaseclient.Identity, leaseID string) bool) bool {
-	return len(m.all(func(l *lease) bool { return l.step == recovering && fits(l.ref.Identity, l.ref.LeaseID) })) > 0
+// MayResume implements [fence.LeaseTable].
+func (m *Manager) MayResume(fits func(id leaseclient.Identity, leaseID string) bool) bool {
+	return len(m.filter(func(l *lease) bool { return l.phase == recovering && fits(l.ref.Identity, l.ref.LeaseID) })) > 0
 }
 
-// WasGiven reports whether a worker may have begun to work under a lease.
-func (m *Manager) WasGiven(leaseID string) bool {
+// WasExposed reports whether a worker may have begun to work under a lease.
+func (m *Manager) WasExposed(leaseID string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l := m.byID[leaseID]
-	return l != nil && l.given
+	return l != nil && l.exposed
 }
 
-// handOut returns the reference of a lease that writes may present, and records that a worker has it. l may be nil. The
+// expose returns the reference of a lease that writes may present, and records that a worker has it. l may be nil. The
 // lock is held.
-func (l *lease) handOut() (leaseclient.Ref, bool) {
-	if l == nil || l.number == 0 {
+func (l *lease) expose() (leaseclient.Ref, bool) {
+	if l == nil || l.admitSeq == 0 {
 		return leaseclient.Ref{}, false
 	}
-	l.given = l.given || !l.lost()
+	l.exposed = l.exposed || !l.lost()
 	return l.ref, true
 }
 
@@ -111,19 +111,19 @@ func (l *lease) handOut() (leaseclient.Ref, bool) {
 func (m *Manager) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.latest[id].handOut()
+	return m.latest[id].expose()
 }
 
-// Named implements [fence.LeaseTable]. It hides the lease of a lost job while the store would still accept it, as it does until
+// ByID implements [fence.LeaseTable]. It hides the lease of a lost job while the store would still accept it, as it does until
 // the last write under that lease has ended.
-func (m *Manager) Named(leaseID string) (leaseclient.Ref, bool) {
+func (m *Manager) ByID(leaseID string) (leaseclient.Ref, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l := m.byID[leaseID]
-	if l != nil && l.ownedByPool() && l.use.jobLost && !l.lost() {
+	if l != nil && l.ownedByPool() && l.usage.stale && !l.lost() {
 		return leaseclient.Ref{}, false
 	}
-	return l.handOut()
+	return l.expose()
 }
 
 // Current returns lease_lost, as a Begin would, if the keeper knows that the lease is lost.
@@ -152,11 +152,11 @@ func (m *Manager) Single(may func(leaseclient.Identity) bool) (leaseclient.Ref, 
 	}
 	if n == 0 {
 		for _, l := range slices.Concat(m.past, m.current) {
-			if counts(l) && (one == nil || l.number > one.number) {
+			if counts(l) && (one == nil || l.admitSeq > one.admitSeq) {
 				one, n = l, 1
 			}
 		}
 	}
-	ref, _ := one.handOut()
+	ref, _ := one.expose()
 	return ref, n
 }

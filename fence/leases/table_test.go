@@ -13,41 +13,41 @@ import (
 )
 
 func only(name string) func(leaseclient.Identity) bool {
-	return func(id leaseclient.Identity) bool { return id == target(name) }
+	return func(id leaseclient.Identity) bool { return id == identityOf(name) }
 }
 
 func TestViewsShowTheLeasesThatAreHeld(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		a := s.grant("a")
-		require.NoError(t, s.Tie(a.Lease.LeaseID, time.Hour, true, x), "tie the lease to its worker")
-		k, pooled := s.Keep(a, Terms{}), s.write("b")
+		require.NoError(t, s.TrackWorker(a.Lease.LeaseID, time.Hour, true, x), "tie the lease to its worker")
+		k, pooled := s.Keep(a, KeepOptions{}), s.write("b")
 		assert.Equal(t, []View{
 			{Keeper: k, Announced: true, Heartbeat: time.Hour, Bound: true},
 			{Keeper: s.Keeper(pooled.Ref().LeaseID), Announced: true, Pooled: true},
 		}, s.All(), "the views")
 
 		for _, down := range []bool{true, false} {
-			s.store.link.Down(down)
+			s.store.link.SetDown(down)
 			passes(ttl / 2)
-			v, _ := s.Of(target("a"))
-			assert.Equal(t, down, v.Unconfirmed, "the lease is unconfirmed")
+			v, _ := s.ViewOf(identityOf("a"))
+			assert.Equal(t, down, v.RenewalFailing, "the lease is unconfirmed")
 			assert.Contains(t, s.happened(), map[bool]string{true: "renewed false", false: "renewed true"}[down], "the listener hears")
 		}
 
 		k.Stop(leaseclient.LossExpired)
 		for _, name := range []string{"a", "unknown"} {
-			_, held := s.Of(target(name))
+			_, held := s.ViewOf(identityOf(name))
 			assert.False(t, held, "the lease of %s is held", name)
 		}
 		assert.Equal(t, 1, s.Count(), "the leases that are left")
 		assert.Error(t, s.Current(leaseclient.Ref{LeaseID: "unknown"}), "an unknown lease is current")
-		assert.False(t, s.WasGiven("unknown") || s.Bind("unknown", x), "an unknown lease")
+		assert.False(t, s.WasExposed("unknown") || s.Bind("unknown", x), "an unknown lease")
 		assert.False(t, s.Bind(a.Lease.LeaseID, x), "a lost lease is bound")
-		assert.False(t, s.Sealed() || s.Recovering(pooled.Ref().LeaseID), "a held lease waits for something")
+		assert.False(t, s.AwaitingHandOver() || s.Recovering(pooled.Ref().LeaseID), "a held lease waits for something")
 	})
 }
 
-func TestWriteWithoutATargetGetsTheOnlyLeaseOfItsWorker(t *testing.T) {
+func TestWriteWithoutAKeyGetsTheOnlyLeaseOfItsWorker(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		single := func(may func(leaseclient.Identity) bool, want leaseclient.Lease, n int, why string) {
 			t.Helper()
@@ -67,12 +67,12 @@ func TestWriteWithoutATargetGetsTheOnlyLeaseOfItsWorker(t *testing.T) {
 	})
 }
 
-func TestLatestLeaseOfOthers(t *testing.T) {
+func TestLatestForeignLease(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
 		latest := func(why, want string) {
 			t.Helper()
 			passes(0)
-			id, err := s.LatestOfOthers(t.Context(), target("a"))
+			id, err := s.LatestForeignLease(t.Context(), identityOf("a"))
 			require.NoError(t, err, why)
 			assert.Equal(t, want, id, why)
 		}
@@ -87,27 +87,27 @@ func TestLatestLeaseOfOthers(t *testing.T) {
 
 		broken := errors.New("no history")
 		s.changeStore(changedStore{history: broken})
-		_, err := s.LatestOfOthers(t.Context(), target("a"))
+		_, err := s.LatestForeignLease(t.Context(), identityOf("a"))
 		assert.ErrorIs(t, err, broken, "the history cannot be read")
-		s.store.link.Down(true)
-		_, err = s.LatestOfOthers(t.Context(), target("a"))
+		s.store.link.SetDown(true)
+		_, err = s.LatestForeignLease(t.Context(), identityOf("a"))
 		assert.True(t, err != nil && !errors.Is(err, broken), "the store is unreachable: %v", err)
 	})
 }
 
 func TestLeaseIsCountedUntilItsReleaseHasEnded(t *testing.T) {
 	virtual(t, func(s *sidecar) {
-		id := s.Keep(s.grant("a"), Terms{}).Lease().LeaseID
+		id := s.Keep(s.grant("a"), KeepOptions{}).Lease().LeaseID
 		require.True(s.t, s.Bind(id, x))
 		assert.Equal(s.t, 1, s.Unreleased(), "while the lease is held")
 
-		s.store.link.Down(true)
-		s.Gone(x)
+		s.store.link.SetDown(true)
+		s.ConnClosed(x)
 		s.requireLeaseAfter(time.Second, "a", "1 active")
 		assert.Zero(s.t, s.Count())
 		assert.Equal(s.t, 1, s.Unreleased(), "while the store is unreachable")
 
-		s.store.link.Down(false)
+		s.store.link.SetDown(false)
 		s.requireLeaseAfter(2*time.Second, "a", "1 released")
 		assert.Zero(s.t, s.Unreleased())
 	})

@@ -13,14 +13,14 @@ const contestedFor = time.Minute
 // demand is what the releases of a key's jobs have shown about other callers. Each lease passes
 // contestedUntil on to the next lease of its key.
 type demand struct {
-	// uncontested is [leaseclient.Released].Uncontested of this lease's release by [Manager.Finish].
+	// uncontested is [leaseclient.Released].Uncontested of this lease's release by [Manager.ReleaseFinished].
 	uncontested bool
 	// contestedUntil is the boot time until which an earlier release counts against that.
 	contestedUntil time.Duration
 }
 
-// noteDemand records the reply to the release of a finished job.
-func (m *Manager) noteDemand(l *lease, r *leaseclient.Released) {
+// recordDemand records the reply to the release of a finished job.
+func (m *Manager) recordDemand(l *lease, r *leaseclient.Released) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if l.demand.uncontested = r.Uncontested; !r.Uncontested {

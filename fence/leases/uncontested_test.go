@@ -17,24 +17,24 @@ import (
 
 // runsJobs runs n jobs of the key "a" without a gap, and counts those that the sidecar has delayed.
 // concurrency is the value of FENCERIDER_CONCURRENCY. meanwhile, if set, is called during the first job.
-func (s *sidecar) runsJobs(concurrency, n int, each time.Duration, meanwhile func()) (pauses int) {
+func (s *sidecar) runsJobs(concurrency, n int, each time.Duration, meanwhile func()) (backoff int) {
 	for i := range n {
 		start := time.Now()
-		j := s.jobs.Add(jobs.Request{Decision: policy.Decision{Identity: target("a"), Alone: true}, Concurrency: concurrency})
+		j := s.jobs.Add(jobs.Request{Decision: policy.Decision{Identity: identityOf("a"), OnePerKey: true}, Concurrency: concurrency})
 		require.NoError(s.t, j.Await(s.t.Context()))
-		require.True(s.t, j.HandOut())
+		require.True(s.t, j.Deliver())
 		if time.Since(start) >= fence.YieldPause {
-			pauses++
+			backoff++
 		}
 		if i == 0 && meanwhile != nil {
 			meanwhile()
 		}
 		time.Sleep(each) // virtual time
-		require.True(s.t, j.Finish(s.t.Context()))
-		j.Done()
+		require.True(s.t, j.ReleaseForAck(s.t.Context()))
+		j.Complete()
 		synctest.Wait()
 	}
-	return pauses
+	return backoff
 }
 
 func TestBusyKeyIsLeftFreeWithoutAConcurrencyAlthoughNobodyHasAsked(t *testing.T) {
@@ -48,7 +48,7 @@ func TestWithAConcurrencyABusyKeyIsLeftFreeOnlyAfterAnotherCallerWasRefused(t *t
 		const long = contestedFor / 4
 		isRefused := func() {
 			_, err := s.NewAcquirer().Acquire(s.t.Context(), acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
-				Identity: target("a"), Owner: s.opts.Owner, ExecutionID: "execution", JobID: "job", TraceID: "trace",
+				Identity: identityOf("a"), Owner: s.opts.Owner, ExecutionID: "execution", JobID: "job", TraceID: "trace",
 			}})
 			require.Equal(s.t, leaseclient.CodeConflict, leaseclient.CodeOf(err))
 		}
@@ -66,7 +66,7 @@ func TestCallerThatWaitsGetsAKeyThatJobsHaveHeldWithoutAPause(t *testing.T) {
 
 		s.runsJobs(1, 3, short, func() {
 			go func() {
-				h, err := other.Acquire(s.t.Context(), fence.PoolRequest{Identity: target("a"), ForWrite: true})
+				h, err := other.Acquire(s.t.Context(), fence.PoolRequest{Identity: identityOf("a"), ForWrite: true})
 				if err == nil {
 					h.Release(fence.LingerNone)
 				}

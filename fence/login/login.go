@@ -14,19 +14,19 @@ import (
 // Login lets the sidecar log in for its workers. It is immutable and safe for
 // concurrent use.
 type Login struct {
-	sum  [sha256.Size]byte
-	open bool
+	sum      [sha256.Size]byte
+	allowAll bool
 }
 
 // New returns a login that admits workers with this password. An empty password
 // admits everybody who reaches the listener.
 func New(password string) *Login {
-	return &Login{sum: sha256.Sum256([]byte(password)), open: password == ""}
+	return &Login{sum: sha256.Sum256([]byte(password)), allowAll: password == ""}
 }
 
-// Admits checks a worker's password in constant time. The password is empty if the
+// Accepts checks a worker's password in constant time. The password is empty if the
 // worker sent none.
-func (l *Login) Admits(given string) bool {
+func (l *Login) Accepts(given string) bool {
 	sum := sha256.Sum256([]byte(given))
-	return subtle.ConstantTimeCompare(sum[:], l.sum[:]) == 1 || l.open
+	return subtle.ConstantTimeCompare(sum[:], l.sum[:]) == 1 || l.allowAll
 }

@@ -2,7 +2,7 @@ package login
 
 import "testing"
 
-func TestAdmits(t *testing.T) {
+func TestAccepts(t *testing.T) {
 	for _, c := range []struct {
 		password, shown string
 		want            bool
@@ -10,7 +10,7 @@ func TestAdmits(t *testing.T) {
 		{"secret", "secret", true}, {"secret", "", false}, {"secret", "secret ", false}, {"secret", "Secret", false},
 		{"", "", true}, {"", "anything", true},
 	} {
-		if got := New(c.password).Admits(c.shown); got != c.want {
+		if got := New(c.password).Accepts(c.shown); got != c.want {
 			t.Errorf("a login with %q admits %q: %v", c.password, c.shown, got)
 		}
 	}

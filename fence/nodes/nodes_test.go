@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-func TestDialPassesASlowNodeAndComesBackToIt(t *testing.T) {
+func TestDialSkipsSlowNodeAndRetriesItLast(t *testing.T) {
 	for other, want := range map[string]string{"works": "works", "dead": "slow"} {
 		bubble.Test(t, func(t *testing.T) {
 			n, reached := New("slow", other), ""

@@ -16,8 +16,10 @@ import (
 // adviser keeps the latest advice. Its worker always has a job without a lease.
 type adviser struct{ latest string }
 
-func (*adviser) Hand(leaseclient.Identity) policy.Hand { return policy.Hand{Unleased: true} }
-func (a *adviser) Advise(w jobs.FailedWrite)           { a.latest = w.Hint.String() }
+func (*adviser) WorkerJobs(leaseclient.Identity) policy.WorkerJobs {
+	return policy.WorkerJobs{Unleased: true}
+}
+func (a *adviser) Advise(w jobs.FailedWrite) { a.latest = w.Hint.String() }
 
 // adviceFor makes a write that would be refused, and returns its advice.
 func (w *worker) adviceFor(t *testing.T, database, id string) string {
@@ -31,7 +33,7 @@ func (w *worker) adviceFor(t *testing.T, database, id string) string {
 	return a.latest
 }
 
-func TestLateWriteOfALostRunGetsNoAdvice(t *testing.T) {
+func TestLateWriteOfAStaleAttemptGetsNoAdvice(t *testing.T) {
 	for name, lose := range map[string]func(*Channel){"a closed channel": (*Channel).Close, "basic.recover": (*Channel).Requeue} {
 		w := newWorker(t, byID)
 		for n := range 1000 {
@@ -47,18 +49,18 @@ func TestLateWriteOfALostRunGetsNoAdvice(t *testing.T) {
 	}
 }
 
-func TestWriteOfTheJobInHandGetsNoAdviceWhileALostRunMayLast(t *testing.T) {
+func TestWriteOfJobAtWorkerGetsNoAdviceWhileStaleAttemptMayRun(t *testing.T) {
 	w := newWorker(t, byID)
 	w.job("[1]")
 
 	w.Close()
 	assert.Empty(t, w.adviceFor(t, "hand", "x"))
 
-	w.now = w.now.Add(w.o.opts.Hold)
+	w.now = w.now.Add(w.o.opts.JobTimeout)
 	assert.Contains(t, w.adviceFor(t, "hand", "x"), "unleased_writes: pass")
 }
 
-func TestAcknowledgedJobIsNoLostRun(t *testing.T) {
+func TestAcknowledgedJobIsNotStale(t *testing.T) {
 	w := newWorker(t, byID)
 	w.job("[1]")
 
@@ -69,12 +71,12 @@ func TestAcknowledgedJobIsNoLostRun(t *testing.T) {
 	assert.NotEmpty(t, w.adviceFor(t, "hand", "x"))
 }
 
-func TestNewWorkerHasNoLostRun(t *testing.T) {
+func TestNewWorkerHasNoStaleAttempt(t *testing.T) {
 	w := newWorker(t, byID)
 	w.job("[1]")
 	w.Close()
 
-	w.o.NewWorker()
+	w.o.ForgetStaleAttempts()
 
 	assert.NotEmpty(t, w.adviceFor(t, "named", "1"))
 	assert.NotEmpty(t, w.adviceFor(t, "hand", "x"))

@@ -13,10 +13,10 @@ import (
 func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.targets[id] != 1 || o.crowded > 0 {
+	if o.jobsByKey[id] != 1 || o.overflowing > 0 {
 		return fence.JobOrigin{}
 	}
-	for e := o.hand.Front(); e != nil; e = e.Next() {
+	for e := o.atWorker.Front(); e != nil; e = e.Next() {
 		if j := e.Value.(*job); j.id == id && j.origin != nil {
 			return *j.origin
 		}
@@ -26,12 +26,12 @@ func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
 
 // OriginOfCopy is [runs.Table.OriginOfCopy] for a worker's message.
 func (o *Observer) OriginOfCopy(m runs.Message) string {
-	return o.runs.OriginOfCopy(m, o.opts.Policy(), nil)
+	return o.attempts.OriginOfCopy(m, o.opts.Policy(), nil)
 }
 
-// Order records that a document would get an origin. It returns a refusal if an earlier write would have given the document a
+// CheckOrigin records that a document would get an origin. It returns a refusal if an earlier write would have given the document a
 // higher token of the origin's lock.
-func (o *Observer) Order(database, id string, used leaseclient.Ref, origin fence.Origin) error {
+func (o *Observer) CheckOrigin(database, id string, used leaseclient.Ref, origin fence.Origin) error {
 	if origin.Token == 0 {
 		return nil
 	}
@@ -40,7 +40,7 @@ func (o *Observer) Order(database, id string, used leaseclient.Ref, origin fence
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.origins[key].Supersedes(origin) {
-		return fence.Superseded(used)
+		return fence.SupersededError(used)
 	}
 	if o.originLocks >= maxStamps {
 		o.origins, o.originLocks = map[uint64]fence.Origins{}, 0

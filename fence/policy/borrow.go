@@ -26,14 +26,14 @@ func (w DocumentWrite) sent() DocumentWrite {
 
 // borrowedLease parses the key adopt of a rule for writes.
 func (p *parser) borrowedLease(n *yaml.Node, at string, identity *identityTemplate, where side) *messageLeaseTemplate {
-	if n != nil && (identity == nil || slices.ContainsFunc(identity[:], func(c component) bool { return c.inHand })) {
-		p.problem(n, at, "needs a key without %s", fromHand)
+	if n != nil && (identity == nil || slices.ContainsFunc(identity[:], func(c component) bool { return c.atWorker })) {
+		p.problem(n, at, "needs a key without %s", atWorkerSource)
 	}
 	return p.messageLease(n, at, where)
 }
 
-// Adopting returns the places of the rules that have the key adopt, such as "rabbit.acks[0]".
-func (p *Policy) Adopting() (places []string) {
+// RulesWithAdopt returns the places of the rules that have the key adopt, such as "rabbit.acks[0]".
+func (p *Policy) RulesWithAdopt() (places []string) {
 	if p == nil {
 		return nil
 	}

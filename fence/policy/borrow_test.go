@@ -67,8 +67,8 @@ func TestAllRoutingKeysOfAMessageBorrowOrNone(t *testing.T) {
 	assert.Equal(t, Deny, d.Verdict)
 }
 
-func TestAdoptingNamesTheRulesWithAdopt(t *testing.T) {
-	assert.Equal(t, []string{"couch.rules[0]", "rabbit.rules[1]"}, borrowingPolicy(t).Adopting())
+func TestRulesWithAdopt(t *testing.T) {
+	assert.Equal(t, []string{"couch.rules[0]", "rabbit.rules[1]"}, borrowingPolicy(t).RulesWithAdopt())
 }
 
 func TestJobGivesItsLeaseTheIDsOfItsDispatch(t *testing.T) {

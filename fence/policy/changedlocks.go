@@ -34,14 +34,14 @@ func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil
 	}
-	proven := p.proven.of(a.at).Load()
-	replaces := proven && b.kind.covers(a.kind)
-	wasAdvised := func(source string) bool { return p.advisedSources.of(source).Load() }
+	matched := p.matched.slot(a.at).Load()
+	replaces := matched && b.kind.covers(a.kind)
+	wasAdvised := func(source string) bool { return p.advisedSources.slot(source).Load() }
 	for i, name := range componentNames {
 		before, after := a.identity[i], b.identity[i]
-		advised := i == targetIndex && after.templates[0].uses(func(s source) bool { return wasAdvised(s.raw) })
-		corrected := i == targetIndex && !proven && slices.ContainsFunc(after.sources(), wasAdvised)
-		if (replaces || !advised) && !corrected && !reflect.DeepEqual(before, after) && !after.respells(before) {
+		advised := i == keyIndex && after.templates[0].uses(func(s source) bool { return wasAdvised(s.raw) })
+		corrected := i == keyIndex && !matched && slices.ContainsFunc(after.sources(), wasAdvised)
+		if (replaces || !advised) && !corrected && !reflect.DeepEqual(before, after) && !after.readsAllSourcesOf(before) {
 			names = append(names, name)
 		}
 	}

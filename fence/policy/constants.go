@@ -9,8 +9,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// targetIndex is the position of target_id among the components.
-const targetIndex = 3
+// keyIndex is the position of target_id among the components.
+const keyIndex = 3
 
 // fieldName matches a text that is spelled like the field of a key, such as order_id or orderId.
 var fieldName = regexp.MustCompile(`(?i:(^|[_.:-])(uu)?id|(^|[_.:])(key|url|number))$|[a-z](I[dD]|Uuid|UUID|Key|Url|URL|Number)$`)
@@ -33,10 +33,10 @@ type constantKey struct {
 	ofDelivery bool
 }
 
-// noteKey records the target of a rule if it is a constant, and else the fields that it reads.
-func (p *parser) noteKey(n *yaml.Node, at string, target component, where side) {
+// recordKey records the target of a rule if it is a constant, and else the fields that it reads.
+func (p *parser) recordKey(n *yaml.Node, at string, target component, where side) {
 	if text, ok := target.constant(); ok {
-		payload := wordOf(where == couchSide, "doc", "body")
+		payload := ifElse(where == couchSide, "doc", "body")
 		p.constantKeys = append(p.constantKeys, constantKey{n, at + ".target_id", strings.TrimSpace(text), payload, where == deliverySide})
 	}
 	for _, t := range target.templates {
@@ -69,7 +69,7 @@ func (p *Policy) ConstantKeys() (list []string) {
 		if !r.onDelivery || r.kind != nil {
 			continue
 		}
-		if text, ok := r.identity[targetIndex].constant(); ok {
+		if text, ok := r.identity[keyIndex].constant(); ok {
 			list = append(list, fmt.Sprintf("%s: all jobs of queue %q get the constant key %q", r.at, r.queue, text))
 		}
 	}

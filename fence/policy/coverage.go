@@ -9,8 +9,8 @@ func (p *Policy) NeedsNoLease() bool {
 		!slices.ContainsFunc(p.rabbit.rules, func(r rabbitRule) bool { return !r.off() })
 }
 
-// RefusesAll names the kinds of write for which the file has no rule, and which it does not let pass either.
-func (p *Policy) RefusesAll() (list []string) {
+// UncoveredWrites names the kinds of write for which the file has no rule, and which it does not let pass either.
+func (p *Policy) UncoveredWrites() (list []string) {
 	if len(p.couch.rules) == 0 && p.couch.unmatched != unmatchedPass {
 		list = append(list, "all documents; if the worker writes to CouchDB, add couch.rules")
 	}

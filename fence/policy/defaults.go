@@ -27,8 +27,8 @@ type omission struct {
 	at, name string
 }
 
-// noteNamed records that the file names a component.
-func (p *parser) noteNamed(name string) {
+// recordComponent records that the file names a component.
+func (p *parser) recordComponent(name string) {
 	if name != "target_id" {
 		p.named = cmp.Or(p.named, name)
 	}

@@ -11,7 +11,7 @@ import (
 
 const onlyTarget = `rabbit: {acks: [{queue: q, identity: {target_id: "{body.id}"}, acquire: on_delivery}]}` + "\n"
 
-func TestPolicyMayNameOnlyTheTarget(t *testing.T) {
+func TestPolicyMayNameOnlyTheKey(t *testing.T) {
 	for _, head := range []string{"version: 1\n", "version: 2\n", "version: 2\ndefaults: {}\n", "version: 2\ndefaults: {target_id: y}\n"} {
 		p, err := Parse([]byte(head+onlyTarget), ParseOptions{})
 		require.NoError(t, err, head)

@@ -18,7 +18,7 @@
 //     first, but an identity must not depend on the reader.
 //   - A number in a path indexes an array, or names a field of an object. Brackets are not used for indexes, since
 //     existing files may have them in names.
-//   - Only whole numbers can be components. 1, 1.0 and 1e0 are one identity, but the last two are minor keys ([IsMinor]).
+//   - Only whole numbers can be components. 1, 1.0 and 1e0 are one identity, but the last two are minor keys ([IsFallbackKey]).
 //   - YAML's anchors, aliases and merge keys are refused, so that a reviewer can read each rule by itself.
 //
 // # Corner cases

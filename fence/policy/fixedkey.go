@@ -45,7 +45,7 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 			continue
 		}
 		reason := r.at + ": " + strings.Join(differences, "; ")
-		target, _ := r.identity[targetIndex].constant()
+		target, _ := r.identity[keyIndex].constant()
 		if leaseclient.ComponentOf(target) == fixed.TargetID && !r.acquires && !r.adopts {
 			nearMisses = append(nearMisses, reason)
 		} else {
@@ -64,7 +64,7 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 // differences describes the components that can never be those of a fixed target.
 func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []string) {
 	for i, want := range componentsOf(&fixed) {
-		if t[i].inHand || slices.ContainsFunc(t[i].templates, func(t Template) bool { return t.mayGive(*want) }) {
+		if t[i].atWorker || slices.ContainsFunc(t[i].templates, func(t Template) bool { return t.mayProduce(*want) }) {
 			continue
 		}
 		if text, ok := t[i].constant(); ok {
@@ -79,8 +79,8 @@ func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []strin
 // hashedText matches the end of the component that [leaseclient.ComponentOf] makes of a text that is not valid.
 var hashedText = regexp.MustCompile(`[0-9a-f]{32}$`)
 
-// mayGive reports whether some values of the sources may make a template give a canonical component.
-func (t Template) mayGive(want string) bool {
+// mayProduce reports whether some values of the sources may make a template give a canonical component.
+func (t Template) mayProduce(want string) bool {
 	if text, ok := t.Literal(); ok {
 		return leaseclient.ComponentOf(text) == want
 	}

@@ -119,8 +119,8 @@ func (g Glob) Match(name string) bool {
 	return t == len(g.tokens)
 }
 
-// everything reports whether the pattern matches every name.
-func (g Glob) everything() bool {
+// matchesAll reports whether the pattern matches every name.
+func (g Glob) matchesAll() bool {
 	return len(g.tokens) == 1 && g.tokens[0].kind == globRun
 }
 
@@ -133,7 +133,7 @@ func (g Glob) reserved() bool {
 // covers reports whether this pattern surely matches every name that the other one does. It detects only equal patterns and
 // "*". The parser uses it to find unreachable rules, and missing one is harmless.
 func (g Glob) covers(other Glob) bool {
-	return g.everything() || g.raw == other.raw
+	return g.matchesAll() || g.raw == other.raw
 }
 
 // overlaps reports whether some name matches both patterns.

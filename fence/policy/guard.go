@@ -15,7 +15,7 @@ func (p *Policy) GuardNeeds(database string) (n GuardNeeds) {
 	allMatched := false
 	for _, r := range p.couch.rules {
 		if !allMatched && r.database.Match(database) && !r.documents.reserved() {
-			n.Exempt, n.Unstamped, n.Shared = n.Exempt || r.off(), n.Unstamped || r.orPass, n.Shared || r.shared
+			n.Exempt, n.Unstamped, n.Shared = n.Exempt || r.off(), n.Unstamped || r.passUnidentified, n.Shared || r.shared
 			allMatched = r.documents.String() == "*"
 		}
 	}

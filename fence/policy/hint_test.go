@@ -42,14 +42,14 @@ couch:
 
 		// A job of another queue may have a lease meanwhile.
 		for _, leased := range []bool{job.Verdict == Fenced, true} {
-			hint := p.Hint(write, refusal, Hand{Leased: leased, Unleased: job.Verdict != Fenced}, true).String()
+			hint := p.Hint(write, refusal, WorkerJobs{Leased: leased, Unleased: job.Verdict != Fenced}, true).String()
 			assert.Regexp(t, "^"+regexp.QuoteMeta(c.rule)+" has .*; check .*spelling", hint, c.typo)
 			assert.NotContains(t, hint, "`", "the hint for %q has a line of the policy", c.typo)
 		}
 	}
 }
 
-func keylessOf(p *Policy, d Delivery, texts Texts) *Keyless {
+func keylessOf(p *Policy, d Delivery, texts ValuesFunc) *KeylessJob {
 	_, err := p.ResolveAck(d)
 	return p.KeylessOf(d, err, texts)
 }
@@ -77,14 +77,14 @@ func TestAdvisedRuleKeepsTheConditionsOfItsOriginal(t *testing.T) {
 	assert.NotContains(t, advice, "secret")
 }
 
-func TestProducerIsBlamedOnlyForUnnamedArguments(t *testing.T) {
+func TestAdviceMentionsProducerOnlyForUnnamedArguments(t *testing.T) {
 	p := policyOfText(t, policyWithKeys)
 	reason := func(names, body string) string {
 		d, _ := p.ResolveAck(taskWith(names, body))
 		return d.Reason
 	}
 
-	assert.Contains(t, reason("", `[[{"id": 7}], {}, {}]`), problemUnnamed)
-	assert.NotContains(t, reason("user", `[[{"id": 7}], {}, {}]`), problemUnnamed)
-	assert.NotContains(t, reason("", `[[], {}, {}]`), problemUnnamed)
+	assert.Contains(t, reason("", `[[{"id": 7}], {}, {}]`), problemPositional)
+	assert.NotContains(t, reason("user", `[[{"id": 7}], {}, {}]`), problemPositional)
+	assert.NotContains(t, reason("", `[[], {}, {}]`), problemPositional)
 }

@@ -14,15 +14,15 @@ import (
 const (
 	// maxAlternatives bounds the templates of one component.
 	maxAlternatives = 8
-	// fromHand is the alternative that takes a component from the job that the worker has in hand.
-	fromHand = "{in_hand}"
+	// atWorkerSource is the alternative that takes a component from the job that the worker has in hand.
+	atWorkerSource = "{in_hand}"
 )
 
 // component builds one part of an identity from the first of its templates that finds a value.
 type component struct {
 	templates []Template
-	// inHand takes the component from the job in hand if no template finds a value.
-	inHand bool
+	// atWorker takes the component from the job in hand if no template finds a value.
+	atWorker bool
 	// key is the field that the templates read, if the rule spells them as a key.
 	key string
 	// byPosition lets the key of a job be a positional argument; see [lookup.orByPosition].
@@ -48,8 +48,8 @@ func (c component) render(get lookup) (string, *ResolveError) {
 	if c.byPosition {
 		get = get.orByPosition
 	}
-	if places := c.places(); len(places) > 1 {
-		text, err := component{templates: places, key: c.key}.first(get.withoutMinor)
+	if places := c.sourceTemplates(); len(places) > 1 {
+		text, err := component{templates: places, key: c.key}.first(get.withoutFallback)
 		if err == nil || !err.missing {
 			return text, err
 		}
@@ -57,8 +57,8 @@ func (c component) render(get lookup) (string, *ResolveError) {
 	return c.first(get)
 }
 
-// places returns the templates that have sources. Only the last template can be a constant.
-func (c component) places() []Template {
+// sourceTemplates returns the templates that have sources. Only the last template can be a constant.
+func (c component) sourceTemplates() []Template {
 	last := len(c.templates) - 1
 	if last >= 0 && !c.templates[last].uses(func(source) bool { return true }) {
 		return c.templates[:last]
@@ -66,9 +66,9 @@ func (c component) places() []Template {
 	return c.templates
 }
 
-// withoutMinor takes a minor key and an empty text for absent ones.
-func (get lookup) withoutMinor(s source) (string, error) {
-	s.skipsMinor = true
+// withoutFallback takes a minor key and an empty text for absent ones.
+func (get lookup) withoutFallback(s source) (string, error) {
+	s.skipsFallback = true
 	return get.notEmpty(s)
 }
 
@@ -78,7 +78,7 @@ func (c component) first(get lookup) (string, *ResolveError) {
 	var missing []ResolveError
 	for i, t := range c.templates {
 		read := get
-		if c.inHand || i < len(c.templates)-1 {
+		if c.atWorker || i < len(c.templates)-1 {
 			read = get.notEmpty
 		}
 		text, src, err := t.render(read)
@@ -96,7 +96,7 @@ func (c component) first(get lookup) (string, *ResolveError) {
 			return text, nil
 		}
 	}
-	if c.inHand {
+	if c.atWorker {
 		return "", nil
 	}
 	if c.key != "" {
@@ -127,7 +127,7 @@ func indexHint(source string) string {
 	return ""
 }
 
-// decide builds the identity of a write. The verdict is [InHand] if the job in hand supplies a component.
+// decide builds the identity of a write. The verdict is [AtWorker] if the job in hand supplies a component.
 func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision, error) {
 	deny := func(e *ResolveError) (Decision, error) {
 		e.Rule = rule
@@ -138,7 +138,7 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 	for i, field := range componentsOf(&id) {
 		text, e := t[i].render(get)
 		if e != nil {
-			e.Component = wordOf(t[i].key != "", keyField, componentNames[i])
+			e.Component = ifElse(t[i].key != "", keyField, componentNames[i])
 			return deny(e)
 		}
 		if text == "" {
@@ -160,7 +160,7 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 	for _, field := range open {
 		*field = ""
 	}
-	return Decision{Verdict: InHand, known: id, Rule: rule}, nil
+	return Decision{Verdict: AtWorker, known: id, Rule: rule}, nil
 }
 
 // resolveErrorOf says which component of a resolved identity is not canonical.
@@ -171,7 +171,7 @@ func resolveErrorOf(err error) *ResolveError {
 	return &ResolveError{Component: "identity", Problem: "is not valid"}
 }
 
-// Fits reports whether an identity has every component that a write names. With the verdict [InHand], a write names only
+// Fits reports whether an identity has every component that a write names. With the verdict [AtWorker], a write names only
 // some components, or none.
 func (d Decision) Fits(id leaseclient.Identity) bool {
 	if d.Verdict == Fenced {
@@ -204,8 +204,8 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 		case !ok:
 		case final:
 			p.problem(item, at, "%q is never reached, the alternative before it always has a value", s)
-		case s == fromHand && where&(couchSide|rabbitSide) != 0:
-			c.inHand, final = true, true
+		case s == atWorkerSource && where&(couchSide|rabbitSide) != 0:
+			c.atWorker, final = true, true
 		default:
 			t, err := parseTemplate(s, where)
 			if err != nil {
@@ -216,7 +216,7 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 				p.warnOfMissingBraces(item, at, s)
 			}
 			if err := t.satisfiable(); err != nil && !final {
-				p.futile(item, at, err)
+				p.reportIneffective(item, at, err)
 			}
 			p.checkHeaders(item, at, t)
 			c.templates = append(c.templates, t)
@@ -240,7 +240,7 @@ func (p *parser) completeIdentity(t identityTemplate, m map[string]*yaml.Node, n
 		switch {
 		case m[name] != nil:
 			t[i] = p.component(m[name], at+"."+name, where)
-			p.noteNamed(name)
+			p.recordComponent(name)
 		case len(t[i].templates) > 0:
 		case name == "workflow_name" || name == "operation_class":
 			t[i] = literalComponent(leaseclient.DefaultComponent)

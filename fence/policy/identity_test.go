@@ -52,11 +52,11 @@ func TestIdentityOfArraysAlternativesAndAnyText(t *testing.T) {
 	}
 }
 
-func TestIdentityFromTheHandHasWhatTheWriteNames(t *testing.T) {
+func TestIdentityFromJobAtWorkerMatchesWriteComponents(t *testing.T) {
 	job := decisionOf(t, "target_id: one, actor_name: nmap", "").Identity
 	for body, want := range map[string]bool{`{}`: true, `no JSON`: true, `{"t": "ONE"}`: true, `{"a": "nmap"}`: true, `{"t": "two"}`: false, `{"a": "dig"}`: false} {
 		d := decisionOf(t, `target_id: ["{body.t}", "{in_hand}"], actor_name: ["{body.a}", "{in_hand}"]`, body)
-		if d.Verdict != InHand || d.Fits(job) != want {
+		if d.Verdict != AtWorker || d.Fits(job) != want {
 			t.Errorf("%s: %+v, want fits = %v", body, d, want)
 		}
 	}
@@ -73,7 +73,7 @@ func TestIdentityWithBadAlternativesIsRefused(t *testing.T) {
 	}
 }
 
-func TestEveryIntegerIsATarget(t *testing.T) {
+func TestEveryIntegerIsAKey(t *testing.T) {
 	seen := map[string]bool{}
 	for _, n := range strings.Fields("0 7 -7 1412300000000000001 1412300000000000002 -9223372036854775808 18446744073709551615 " +
 		"340282366920938463463374607431768211455") {

@@ -30,7 +30,7 @@ func KeyFor(source string) string {
 	path, inBody := strings.CutPrefix(source, "body.")
 	key, probe := strings.TrimPrefix(path, "1."), parser{policy: &Policy{}}
 	probe.warnOfSpelling(&yaml.Node{}, "", key, "")
-	return wordOf(inBody && probe.policy.warnings == nil, key, "")
+	return ifElse(inBody && probe.policy.warnings == nil, key, "")
 }
 
 // KeyOf returns the fields that the key of a rule stands for; empty if the rule has no key.
@@ -41,8 +41,8 @@ func (p *Policy) KeyOf(rule string) string {
 	return strings.Join(slices.Sorted(slices.Values(p.keys[rule])), ", ")
 }
 
-// spell records one field of the long form of a rule's key.
-func (p *parser) spell(rule, name, value string) {
+// recordLongForm records one field of the long form of a rule's key.
+func (p *parser) recordLongForm(rule, name, value string) {
 	if p.policy.keys == nil {
 		p.policy.keys = map[string][]string{}
 	}
@@ -62,7 +62,7 @@ func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
 	for _, d := range jobDefaults {
 		if m[d.name] == nil {
 			m[d.name] = &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: d.value, Line: key.Line}
-			p.spell(rule, d.name, d.value)
+			p.recordLongForm(rule, d.name, d.value)
 		}
 	}
 }
@@ -71,10 +71,10 @@ func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
 func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTemplate {
 	at := join(rule, keyField)
 	t := p.defaults
-	t[targetIndex] = literalComponent("invalid") // keeps the rule's other fields from reporting a missing identity
+	t[keyIndex] = literalComponent("invalid") // keeps the rule's other fields from reporting a missing identity
 	if n.Kind == yaml.SequenceNode {
 		p.problem(n, at, `must be one field; for several, use identity, as in {target_id: "{any:%[1]s.tenant_id}:{any:%[1]s.order_id}"}`,
-			wordOf(where == couchSide, "doc", "body"))
+			ifElse(where == couchSide, "doc", "body"))
 		return &t
 	}
 	field, ok := p.text(n, at)
@@ -99,9 +99,9 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 		target.templates, sources = append(target.templates, template), append(sources, fmt.Sprintf("%q", source))
 	}
 	p.warnOfSpelling(n, at, field, roots[0])
-	p.noteKey(n, at, target, where)
-	p.spell(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
-	t[targetIndex] = target
+	p.recordKey(n, at, target, where)
+	p.recordLongForm(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
+	t[keyIndex] = target
 	return p.completeIdentity(t, nil, n, at, where)
 }
 
@@ -113,7 +113,7 @@ func (get lookup) orByPosition(s source) (string, error) {
 		return text, err
 	}
 	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
-	position, named := celery.Position(names, s.path[1])
+	position, named := celery.ParameterIndex(names, s.path[1])
 	if !named {
 		return text, err
 	}
@@ -121,8 +121,8 @@ func (get lookup) orByPosition(s source) (string, error) {
 	return get(s)
 }
 
-// problemUnnamed is why a key is not found in a task that [lookup.hasUnnamedArguments].
-const problemUnnamed = "is no keyword argument, and the producer has not named the positional ones"
+// problemPositional is why a key is not found in a task that [lookup.hasUnnamedArguments].
+const problemPositional = "is no keyword argument, and the producer has not named the positional ones"
 
 // hasUnnamedArguments reports whether a job is a Celery task with positional arguments, and lacks their names.
 func (get lookup) hasUnnamedArguments() bool {
@@ -171,7 +171,7 @@ func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *
 		}
 	}
 	if mayBePositional {
-		telling = cmp.Or(telling, problemUnnamed)
+		telling = cmp.Or(telling, problemPositional)
 	}
 	if ofJob && isIDProperty(key) {
 		telling = cmp.Or(telling, fmt.Sprintf("%s from the body; only an identity reads the property, as {%s}", problemAbsent, key))
@@ -179,8 +179,8 @@ func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *
 	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
 }
 
-// respells reports whether a component is a key that reads every source of another component. Jobs then keep their locks.
-func (c component) respells(other component) bool {
+// readsAllSourcesOf reports whether a component is a key that reads every source of another component. Jobs then keep their locks.
+func (c component) readsAllSourcesOf(other component) bool {
 	unread := func(t Template) bool {
 		return !slices.ContainsFunc(c.templates, func(own Template) bool { return reflect.DeepEqual(own, t) })
 	}

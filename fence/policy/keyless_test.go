@@ -43,7 +43,7 @@ func (c call) adviceUnder(p *policy.Policy, orders ...string) string {
 
 func (c call) hintUnder(p *policy.Policy, orders ...string) (advice policy.Hint) {
 	_, lack := p.ResolveAck(c.delivery())
-	hand := policy.Hand{Unleased: true, Keyless: p.KeylessOf(c.delivery(), lack, traffic.Message{Body: []byte(c.body)}.Texts())}
+	hand := policy.WorkerJobs{Unleased: true, Keyless: p.KeylessOf(c.delivery(), lack, traffic.Message{Body: []byte(c.body)}.ValuesFunc())}
 	for _, order := range orders {
 		write, _ := p.ResolveDocument(policy.DocumentWrite{Database: "results", ID: "a", Doc: []byte(`{"order_id":"` + order + `"}`)})
 		advice = p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, hand, true)
@@ -58,7 +58,7 @@ func withAdvisedRule(t *testing.T, advice string, later ...string) *policy.Polic
 	return shopPolicy(t, "{queue: jobs, "+fields[1]+"}, "+strings.Join(later, ""))
 }
 
-func TestAdvisedRuleFindsTheKeyAndDrawsNoWarning(t *testing.T) {
+func TestAdvisedRuleFindsKeyWithoutWarning(t *testing.T) {
 	for name, job := range map[string]call{
 		"a position":          {"ship", "", `[[1,"x"],{},{}]`},
 		"a parameter":         {"ship", "n,order", `[[1,{"id":"x"}],{},{}]`},
@@ -127,7 +127,7 @@ func TestUnreadableBodyIsNoTypo(t *testing.T) {
 	for _, advice := range []string{
 		call{"ship", "order_id", pickle}.adviceUnder(p, "x"),
 		call{body: laravel}.adviceUnder(p, "x"),
-		p.Hint(message, refusal, policy.Hand{Leased: true}, true).String(),
+		p.Hint(message, refusal, policy.WorkerJobs{Leased: true}, true).String(),
 	} {
 		assert.Contains(t, advice, "uncompressed JSON")
 		assert.NotContains(t, advice, "spelling")
@@ -157,6 +157,6 @@ func TestAdvisedKeyInPlaceOfOneThatJobsHaveChangesTheirLocks(t *testing.T) {
 }
 
 func TestUsersTaskMayBeNamedLikeOneOfCelery(t *testing.T) {
-	assert.True(t, call{task: "celery.chord_unlock"}.delivery().OfCelery())
-	assert.False(t, call{task: "celery.ship"}.delivery().OfCelery())
+	assert.True(t, call{task: "celery.chord_unlock"}.delivery().IsCeleryBuiltin())
+	assert.False(t, call{task: "celery.ship"}.delivery().IsCeleryBuiltin())
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestKindOfAJobIsNamedAndAMissingRuleIsTold(t *testing.T) {
+func TestJobKindAndMissingRuleAreReported(t *testing.T) {
 	p, err := Parse([]byte(`version: 2
 rabbit:
   acks:
@@ -44,7 +44,7 @@ rabbit:
 	}, p.Unprotected())
 }
 
-func TestNoKeyBecomesAKind(t *testing.T) {
+func TestKeyIsNeverUsedAsJobKind(t *testing.T) {
 	for rules, want := range map[string]string{
 		`{queue: q, when: {body.customer: "*", header.task: tasks.ship}, key: customer}`:                                "tasks.ship",
 		`{queue: q, when: {body.customer: "ada*"}, key: customer}`:                                                      "tasks.ship",

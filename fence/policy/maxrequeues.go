@@ -7,11 +7,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// mostRequeues is the largest max_requeues.
-const mostRequeues = 1000
+// maxRequeuesLimit is the largest max_requeues.
+const maxRequeuesLimit = 1000
 
-// namesForRetries are what other programs call a limit like max_requeues.
-var namesForRetries = []string{"max_retries", "max_attempts", "max_tries", "retries", "attempts", "delivery_limit"}
+// retryLimitAliases are what other programs call a limit like max_requeues.
+var retryLimitAliases = []string{"max_retries", "max_attempts", "max_tries", "retries", "attempts", "delivery_limit"}
 
 // maxRequeues reads max_requeues of a rule. n is nil if the rule has none. ownLease is set if each job gets a lease of its own.
 func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
@@ -20,21 +20,21 @@ func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
 	}
 	times, err := strconv.Atoi(n.Value)
 	switch {
-	case err != nil || times < 1 || times > mostRequeues:
-		p.problem(n, at, "must be a whole number from 1 to %d; without the field, a job can be requeued for ever", mostRequeues)
+	case err != nil || times < 1 || times > maxRequeuesLimit:
+		p.problem(n, at, "must be a whole number from 1 to %d; without the field, a job can be requeued for ever", maxRequeuesLimit)
 	case !ownLease:
 		p.problem(n, at, "goes with acquire: %s and per_target: one", acquireOnDelivery)
 	}
 	return times
 }
 
-// GivesUp reports whether any kind of job in a queue has max_requeues.
-func (p *Policy) GivesUp(queue string) bool {
+// HasMaxRequeues reports whether any kind of job in a queue has max_requeues.
+func (p *Policy) HasMaxRequeues(queue string) bool {
 	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.maxRequeues > 0 }) != nil
 }
 
-// GivingUp names the rules with max_requeues and their queues.
-func (p *Policy) GivingUp() (rules []string) {
+// RulesWithMaxRequeues names the rules with max_requeues and their queues.
+func (p *Policy) RulesWithMaxRequeues() (rules []string) {
 	if p == nil {
 		return nil
 	}
@@ -46,5 +46,5 @@ func (p *Policy) GivingUp() (rules []string) {
 	return rules
 }
 
-// NeedsDeadLetters is the condition of max_requeues.
-const NeedsDeadLetters = "RabbitMQ deletes a job that max_requeues gives up, unless its queue has a dead-letter exchange"
+// DeadLetterExchangeWarning is the condition of max_requeues.
+const DeadLetterExchangeWarning = "RabbitMQ deletes a job that max_requeues gives up, unless its queue has a dead-letter exchange"

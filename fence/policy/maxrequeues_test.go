@@ -22,8 +22,8 @@ func TestMaxRequeuesIsANumberOfARuleWithOwnLeases(t *testing.T) {
 		d, err := p.ResolveAck(Delivery{Queue: "jobs", Body: []byte(`{"id": 1}`)})
 		require.NoError(t, err, fields)
 		assert.Equal(t, want, d.MaxRequeues, fields)
-		assert.Equal(t, want > 0, p.GivesUp("jobs"), fields)
-		assert.Len(t, p.GivingUp(), min(want, 1), fields)
+		assert.Equal(t, want > 0, p.HasMaxRequeues("jobs"), fields)
+		assert.Len(t, p.RulesWithMaxRequeues(), min(want, 1), fields)
 	}
 
 	for _, value := range []string{"0", "-1", "1001", "2.5", "off", "[3]", ""} {

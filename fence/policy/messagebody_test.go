@@ -62,7 +62,7 @@ func TestKeyIsReadAsItsProducerHasWrittenIt(t *testing.T) {
 	}
 }
 
-func TestValueThatNamesNoOneThingIsNoKey(t *testing.T) {
+func TestAmbiguousValueIsNotAKey(t *testing.T) {
 	p := byOrder(t)
 	for _, value := range []string{
 		`NaN`, `7.5`, `1e400`, `{"__type__": "uuid", "__value__": {"hex": "0a"}}`, `{"__type__": "set", "__value__": [7]}`,

@@ -15,8 +15,8 @@ func Nearest(name string, candidates []string) string {
 	return best
 }
 
-// OneSlip reports whether two names differ by at most one character, or by one swap of neighbours. Callers bound the names.
-func OneSlip(a, b string) bool { return editDistance(a, b) <= 1 }
+// WithinOneEdit reports whether two names differ by at most one character, or by one swap of neighbours. Callers bound the names.
+func WithinOneEdit(a, b string) bool { return editDistance(a, b) <= 1 }
 
 // editDistance counts the insertions, deletions, replacements and swaps of
 // neighbours that turn one name into the other. Its cost is the product of both

@@ -221,7 +221,7 @@ rabbit: {unmatched: UNMATCHED, rules: [{exchange: fenced, routing_key: x, identi
 				t.Errorf("%s: message to %q with %q and %q: %+v %v", unmatched, tc.exchange, tc.key, tc.more, d, err)
 			}
 		}
-		if p.Free("free") != (free == Pass) || p.Free("fenced") || len(p.Unprotected()) != map[Verdict]int{Pass: 2}[free] {
+		if p.FullyUnfenced("free") != (free == Pass) || p.FullyUnfenced("fenced") || len(p.Unprotected()) != map[Verdict]int{Pass: 2}[free] {
 			t.Errorf("%s: what is free is told wrong; %q", unmatched, p.Unprotected())
 		}
 	}

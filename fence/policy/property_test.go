@@ -67,7 +67,7 @@ func TestAdviceForAKeyThatIsAPropertyNamesItsSource(t *testing.T) {
 	p := policyOfText(t, `{version: 2, rabbit: {acks: [{queue: jobs, key: app_id}]}, couch: {rules: [{database: db, key: app_id}]}}`)
 	job := Delivery{Queue: "jobs", AppID: "shop", Body: []byte(`{}`)}
 	_, lack := p.ResolveAck(job)
-	hand := Hand{Unleased: true, Keyless: p.KeylessOf(job, lack, func() (map[string]string, bool) { return nil, false })}
+	hand := WorkerJobs{Unleased: true, Keyless: p.KeylessOf(job, lack, func() (map[string]string, bool) { return nil, false })}
 	write, err := p.ResolveDocument(DocumentWrite{Database: "db", ID: "a", Doc: []byte(`{"app_id":"shop"}`)})
 	require.NoError(t, err)
 

@@ -21,18 +21,18 @@ var errVariable = errors.New("has ${...}, but no variables are replaced here; a 
 // ErrNeverMatches marks a pattern that is well-formed and matches nothing.
 var ErrNeverMatches = errors.New("can never match")
 
-// futile notes a text with which a rule can never apply, and reports whether the file is accepted with it.
-func (p *parser) futile(n *yaml.Node, at string, why error) bool {
+// reportIneffective notes a text with which a rule can never apply, and reports whether the file is accepted with it.
+func (p *parser) reportIneffective(n *yaml.Node, at string, why error) bool {
 	if !p.lenient {
 		p.problem(n, at, "%v", why)
-	} else if len(p.policy.futile) < maxProblems {
-		p.policy.futile = append(p.policy.futile, fmt.Sprintf("line %d: %s: %v", n.Line, at, why))
+	} else if len(p.policy.ineffective) < maxProblems {
+		p.policy.ineffective = append(p.policy.ineffective, fmt.Sprintf("line %d: %s: %v", n.Line, at, why))
 	}
 	return p.lenient
 }
 
-// Futile says where and why rules of the policy can never apply.
-func (p *Policy) Futile() []string { return p.futile }
+// IneffectiveRules says where and why rules of the policy can never apply.
+func (p *Policy) IneffectiveRules() []string { return p.ineffective }
 
 var databaseName = regexp.MustCompile(`^[a-z_][a-z0-9_$()+/-]*$`)
 
@@ -119,7 +119,7 @@ var pathInHeader = regexp.MustCompile(`\.(json\(\)|(before|after)\(.+\))(\.|$)`)
 // be given a meaning, since a job would get another lock where the source is one of several alternatives.
 func (p *parser) checkHeader(n *yaml.Node, at string, s *source) {
 	if s != nil && s.kind == sourceHeader && pathInHeader.MatchString(s.name) {
-		p.futile(n, at, fmt.Errorf("{%s} never finds a value: a header is read as a whole, so this is the header named %q; "+
+		p.reportIneffective(n, at, fmt.Errorf("{%s} never finds a value: a header is read as a whole, so this is the header named %q; "+
 			"send the value in a header of its own, or in the body", s.raw, s.name))
 	}
 }

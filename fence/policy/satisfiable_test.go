@@ -76,7 +76,7 @@ func TestCompletePrefersWhatIsGivenToDefaults(t *testing.T) {
 	}
 }
 
-func TestParseOpensAReleasedFileWithFutileRules(t *testing.T) {
+func TestParseAcceptsReleasedFileWithIneffectiveRules(t *testing.T) {
 	p, err := Parse([]byte(withDefaults+`couch:
   rules:
     - {database: Old, fence: off}
@@ -84,7 +84,7 @@ func TestParseOpensAReleasedFileWithFutileRules(t *testing.T) {
     - {database: results, identity: {target_id: "{doc.id}"}}
 rabbit: {acks: [{queue: "${QUEUE}", fence: off}]}`), ParseOptions{Lenient: true})
 	require.NoError(t, err)
-	if got := p.Futile(); len(p.couch.rules) != 3 || len(got) != 3 || !strings.HasPrefix(got[0], "line 5: couch.rules[0].database: can never match") {
+	if got := p.IneffectiveRules(); len(p.couch.rules) != 3 || len(got) != 3 || !strings.HasPrefix(got[0], "line 5: couch.rules[0].database: can never match") {
 		t.Errorf("%d rules, futile: %q", len(p.couch.rules), got)
 	}
 }
@@ -110,7 +110,7 @@ func TestPathIntoAHeaderIsRefusedAndKeepsItsMeaningInASavedFile(t *testing.T) {
 		d, err := saved.ResolveAck(Delivery{Queue: "q", Header: header, Body: []byte(`{"id":"outer"}`)})
 		require.NoError(t, err, rest)
 		assert.Equal(t, "outer", d.Identity.TargetID, rest)
-		assert.Len(t, saved.Futile(), 1, rest)
+		assert.Len(t, saved.IneffectiveRules(), 1, rest)
 	}
 
 	_, err := Parse(job(`identity: {target_id: ["{header.order.json}", "{body.m.json().k}"]}`), ParseOptions{})

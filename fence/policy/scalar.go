@@ -19,9 +19,9 @@ func KeyIn(value []byte) (string, bool) {
 	return key, err == nil
 }
 
-// IsMinor reports whether a valid JSON value is a key only if no other alternative has one. Floats, and kombu's objects
+// IsFallbackKey reports whether a valid JSON value is a key only if no other alternative has one. Floats, and kombu's objects
 // other than a UUID, are mostly amounts and dates: 20.0 must not get another lock than 19.99.
-func IsMinor(value []byte) bool {
+func IsFallbackKey(value []byte) bool {
 	value = bytes.TrimSpace(value)
 	if value[0] == '{' {
 		kind, _ := field(value, "__type__")

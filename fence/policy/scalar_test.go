@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// targetOfJob returns the target that some alternatives give a job; empty for none.
-func targetOfJob(t *testing.T, alternatives string, job Delivery) string {
+// keyOfJob returns the target that some alternatives give a job; empty for none.
+func keyOfJob(t *testing.T, alternatives string, job Delivery) string {
 	t.Helper()
 	rule := `{queue: "*", acquire: on_delivery, identity: {target_id: ` + alternatives + `}}`
 	p, err := Parse([]byte("version: 2\nrabbit: {acks: ["+rule+"]}"), ParseOptions{})
@@ -17,7 +17,7 @@ func targetOfJob(t *testing.T, alternatives string, job Delivery) string {
 	return d.Identity.TargetID
 }
 
-func TestAmountOrDateIsAKeyOnlyIfNoOtherPlaceHasOne(t *testing.T) {
+func TestAmountOrDateIsOnlyAFallbackKey(t *testing.T) {
 	const places = `["{body.0}", "{body.1}", constant]`
 	for body, want := range map[string]string{
 		`[19.99, 7]`:  "7",
@@ -34,14 +34,14 @@ func TestAmountOrDateIsAKeyOnlyIfNoOtherPlaceHasOne(t *testing.T) {
 		`[{"__type__": "date", "__value__": "2030-01-02"}]`:    "2030-01-02",
 		`[{"__type__": "uuid", "__value__": "0a1b"}, 7]`:       "0a1b",
 	} {
-		assert.Equal(t, want, targetOfJob(t, places, Delivery{Body: []byte(body)}), body)
+		assert.Equal(t, want, keyOfJob(t, places, Delivery{Body: []byte(body)}), body)
 	}
 }
 
-func TestFloatInAHeaderIsAKeyOnlyIfNoOtherPlaceHasOne(t *testing.T) {
+func TestFloatInHeaderIsOnlyAFallbackKey(t *testing.T) {
 	const places = `["{header.amount}", "{body.0}"]`
 	amount := func(string) Value { return FloatValue(20) }
 
-	assert.Equal(t, "7", targetOfJob(t, places, Delivery{Header: amount, Body: []byte(`[7]`)}))
-	assert.Equal(t, "20", targetOfJob(t, places, Delivery{Header: amount, Body: []byte(`[]`)}))
+	assert.Equal(t, "7", keyOfJob(t, places, Delivery{Header: amount, Body: []byte(`[7]`)}))
+	assert.Equal(t, "20", keyOfJob(t, places, Delivery{Header: amount, Body: []byte(`[]`)}))
 }

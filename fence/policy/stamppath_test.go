@@ -45,7 +45,7 @@ func TestStampPathOfAPolicy(t *testing.T) {
 	}
 }
 
-func TestDotInTheNameOfTheStampIsTold(t *testing.T) {
+func TestDotInStampNameIsReported(t *testing.T) {
 	for stamp, want := range map[string][]string{
 		"fence": nil, "[a, b]": nil,
 		"a.b":  {`couch.stamp: the path a.b instead of one field; write ["a.b"] to keep the field`},

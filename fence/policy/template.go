@@ -62,8 +62,8 @@ type source struct {
 	index int
 	// idPart is the part of the document's id.
 	idPart idPart
-	// skipsMinor makes a minor key count as none; see [IsMinor].
-	skipsMinor bool
+	// skipsFallback makes a minor key count as none; see [IsFallbackKey].
+	skipsFallback bool
 }
 
 // part is literal text or a source, never both.

@@ -26,7 +26,7 @@ func (t titleTemplates) read(get lookup) string {
 	for _, alternative := range t {
 		if text, _, err := alternative.render(get); err == nil && text != "" {
 			searched := text[:min(len(text), maxSearchedTitle)]
-			return shown(redact.URLs(searched, len(searched) < len(text)), maxJobID)
+			return printablePrefix(redact.URLs(searched, len(searched) < len(text)), maxJobID)
 		}
 	}
 	return ""

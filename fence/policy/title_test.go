@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestStarIntelsPolicyTitlesEachTargetAndRefusesNone(t *testing.T) {
+func TestStarIntelsPolicyTitlesEachKeyAndRefusesNone(t *testing.T) {
 	file, err := os.ReadFile("../../deploy/policies/starintel.yaml")
 	require.NoError(t, err)
 	titled, err := Parse(file, ParseOptions{})

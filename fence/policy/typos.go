@@ -7,40 +7,42 @@ import (
 	"sync/atomic"
 )
 
-// marks is a set of texts with a fixed size. Two texts rarely share a mark, so only advice and warnings depend on it.
-type marks [4096]atomic.Bool
+// hashSet is a set of texts with a fixed size. Two texts rarely share a mark, so only advice and warnings depend on it.
+type hashSet [4096]atomic.Bool
 
-func (m *marks) of(s string) *atomic.Bool { return &m[crc32.ChecksumIEEE([]byte(s))%uint32(len(m))] }
+func (m *hashSet) slot(s string) *atomic.Bool {
+	return &m[crc32.ChecksumIEEE([]byte(s))%uint32(len(m))]
+}
 
-// placedNeed is what a rule of any list requires, with the rule's place in the file.
-type placedNeed struct {
+// locatedRequirement is what a rule of any list requires, with the rule's place in the file.
+type locatedRequirement struct {
 	at string
-	need
+	leaseRequirement
 }
 
 // fencingRules returns the rules that require a lease, and whose place begins with a prefix.
-func (p *Policy) fencingRules(prefix string) []placedNeed {
-	var all []placedNeed
+func (p *Policy) fencingRules(prefix string) []locatedRequirement {
+	var all []locatedRequirement
 	for _, r := range p.rabbit.acks {
-		all = append(all, placedNeed{r.at, need{identity: r.identity}})
+		all = append(all, locatedRequirement{r.at, leaseRequirement{identity: r.identity}})
 	}
 	for _, r := range p.rabbit.rules {
-		all = append(all, placedNeed{r.at, r.need})
+		all = append(all, locatedRequirement{r.at, r.leaseRequirement})
 	}
 	for _, r := range p.couch.rules {
-		all = append(all, placedNeed{r.at, r.need})
+		all = append(all, locatedRequirement{r.at, r.leaseRequirement})
 	}
-	return slices.DeleteFunc(all, func(r placedNeed) bool { return r.off() || !strings.HasPrefix(r.at, prefix) })
+	return slices.DeleteFunc(all, func(r locatedRequirement) bool { return r.off() || !strings.HasPrefix(r.at, prefix) })
 }
 
 // maxSuspects bounds the rules that one hint names.
 const maxSuspects = 3
 
-// unproven names those of [Policy.fencingRules] that may be misspelt; empty for none.
-func (p *Policy) unproven(prefix string) string {
+// neverMatched names those of [Policy.fencingRules] that may be misspelt; empty for none.
+func (p *Policy) neverMatched(prefix string) string {
 	var places []string
 	for _, r := range p.fencingRules(prefix) {
-		if !p.proven.of(r.at).Load() {
+		if !p.matched.slot(r.at).Load() {
 			places = append(places, r.at)
 		}
 	}
@@ -72,7 +74,7 @@ func (c component) mayEqual(other component) bool {
 			}
 		}
 	}
-	return c.inHand
+	return c.atWorker
 }
 
 // constantText returns a template without its sources.

@@ -9,7 +9,7 @@ import (
 )
 
 // passesUnidentified reads the key "unidentified" of a rule about writes.
-func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n need) bool {
+func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n leaseRequirement) bool {
 	v := m["unidentified"]
 	if v == nil {
 		return false
@@ -20,8 +20,8 @@ func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n need) 
 	return p.unmatched(v, at+".unidentified") == unmatchedPass
 }
 
-// namesNothing reports whether an identity was not built because a write lacks a value. A malformed value is not a missing one.
-func namesNothing(err error) bool {
+// isMissingKey reports whether an identity was not built because a write lacks a value. A malformed value is not a missing one.
+func isMissingKey(err error) bool {
 	e, ok := errors.AsType[*ResolveError](err)
 	return ok && e.missing
 }

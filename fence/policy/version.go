@@ -38,15 +38,15 @@ func Changes(data []byte, o ParseOptions) ([]string, error) {
 				out = append(out, fmt.Sprintf("%s: %s: %s instead of %s", r.at, key, after, before))
 			}
 		}
-		tell("on_loss", wordOf(r.keepChannel, "requeue", "close"), wordOf(later.keepChannel, "requeue", "close"))
-		tell("per_target", wordOf(r.alone, "one", "many"), wordOf(later.alone, "one", "many"))
+		tell("on_loss", ifElse(r.keepChannel, "requeue", "close"), ifElse(later.keepChannel, "requeue", "close"))
+		tell("per_target", ifElse(r.onePerKey, "one", "many"), ifElse(later.onePerKey, "one", "many"))
 		tell("unidentified", r.unidentified.String(), later.unidentified.String())
 	}
 	return out, nil
 }
 
-// wordOf is the word of the policy file for a switch.
-func wordOf(set bool, yes, no string) string {
+// ifElse is the word of the policy file for a switch.
+func ifElse(set bool, yes, no string) string {
 	if set {
 		return yes
 	}

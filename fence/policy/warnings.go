@@ -31,7 +31,7 @@ func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 // and those of the properties, are ordinary names, too, so they do not count.
 func spelledLikeSource(text string) bool {
 	_, err := parseSource(text, couchSide|messageSides)
-	return "{"+text+"}" == fromHand || err == nil && strings.ContainsAny(text, ".:_") && !isIDProperty(text)
+	return "{"+text+"}" == atWorkerSource || err == nil && strings.ContainsAny(text, ".:_") && !isIDProperty(text)
 }
 
 // isIDProperty reports whether a name is that of a property which may have a job's key.

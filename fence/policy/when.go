@@ -53,8 +53,8 @@ func (k kindOfJob) readsContent() bool {
 	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceProperty })
 }
 
-// remembering reads a source once for all rules that ask for it.
-func (get lookup) remembering() lookup {
+// memoized reads a source once for all rules that ask for it.
+func (get lookup) memoized() lookup {
 	type result struct {
 		text string
 		err  error

@@ -14,7 +14,7 @@ var errLastEpoch = &leaseclient.InvalidError{
 
 // readClock finds the range that the store's clock gives to a recovery without a registry, and warns if that range
 // cannot be relied on.
-func (r *run) readClock() {
+func (r *recoveryRun) readClock() {
 	if r.Registry != nil {
 		return
 	}
@@ -34,7 +34,7 @@ func (r *run) readClock() {
 }
 
 // chooseEpoch returns the epoch with which the namespace opens, by the losses that are known so far.
-func (r *run) chooseEpoch() (uint64, error) {
+func (r *recoveryRun) chooseEpoch() (uint64, error) {
 	highest, clock := max(r.report.HighestToken, r.reserved), r.report.ClockToken
 	clockSuffices := clock > 0 && r.report.HighestToken <= clock
 	known := r.usedEpoch
@@ -44,7 +44,7 @@ func (r *run) chooseEpoch() (uint64, error) {
 	epoch := max(known, r.Epoch, r.report.EpochBefore)
 	// An epoch above the clock is safe only in backups that have it. So it is not chosen without need.
 	passesClock := clockSuffices && (known+1)*epochTokens > clock
-	if r.NextEpoch || len(r.lost) > 0 && !passesClock {
+	if r.NextEpoch || len(r.losses) > 0 && !passesClock {
 		epoch = max(known+1, epoch)
 	}
 	if epoch > leaseclient.MaxEpoch {

@@ -138,18 +138,18 @@ func TestInterruptedOpeningKeepsItsEpochOnlyIfTheStoreHasKeptEverything(t *testi
 	}
 }
 
-func TestRecoveryIsRefusedOnlyIfNothingTellsOfEarlierTokens(t *testing.T) {
+func TestRecoveryIsRefusedOnlyIfUsedTokensAreUnknown(t *testing.T) {
 	t.Parallel()
 	for name, tc := range map[string]struct {
 		change  func(d *deployment)
 		refusal error
 	}{
-		"nothing is left":                 {func(*deployment) {}, recovery.ErrNoProof},
-		"a recovery has created a marker": {func(d *deployment) { d.markers[1].State, d.markers[1].Lost = "recovering", leaseclient.LostMarker }, recovery.ErrNoProof},
+		"nothing is left":                 {func(*deployment) {}, recovery.ErrUsedTokensUnknown},
+		"a recovery has created a marker": {func(d *deployment) { d.markers[1].State, d.markers[1].Lost = "recovering", leaseclient.LostMarker }, recovery.ErrUsedTokensUnknown},
 		"a marker of epoch 0 is left":     {func(d *deployment) { d.markers[1].State = "ready" }, nil},
 		"a corrupt marker has its epoch":  {func(d *deployment) { d.markers[1].State, d.markers[1].Epoch = "damaged", 2 }, nil},
 		"a stamp is left":                 {func(d *deployment) { d.stamp("documents", 1) }, nil},
-		"the registry is there and empty": {func(d *deployment) { d.unreachable = nil }, recovery.ErrNoProof},
+		"the registry is there and empty": {func(d *deployment) { d.unreachable = nil }, recovery.ErrUsedTokensUnknown},
 		"a reservation is left":           {func(d *deployment) { d.unreachable, d.ceilings = nil, map[leaseclient.Shard]uint64{{Of: shards}: 9} }, nil},
 	} {
 		d := &deployment{markers: []leaseclient.ShardState{{State: "absent"}, {State: "absent", Shard: 1}}, unreachable: errStep}
@@ -162,7 +162,7 @@ func TestRecoveryIsRefusedOnlyIfNothingTellsOfEarlierTokens(t *testing.T) {
 	}
 }
 
-func TestOperatorHearsOfEachChangedLockAndOfALongScan(t *testing.T) {
+func TestProgressReportsEachChangedLockAndLongScan(t *testing.T) {
 	t.Parallel()
 	d := newDeployment()
 	for _, target := range []string{"forgotten", "edited"} {

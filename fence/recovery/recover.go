@@ -15,8 +15,8 @@ const epochTokens = 1 << 40
 // reservedFormat is the first format of a namespace that reserves tokens.
 const reservedFormat = 3
 
-// page is how many entries of the registry are read at once.
-const page = 500
+// registryPageSize is how many entries of the registry are read at once.
+const registryPageSize = 500
 
 // noRegistry is the error of a deployment without a registry, in the report.
 const noRegistry = "there is none"
@@ -113,22 +113,22 @@ type Report struct {
 	Took        time.Duration `json:"took_ns"`
 }
 
-// ErrNoProof is returned when nothing tells which tokens were used, and no epoch
+// ErrUsedTokensUnknown is returned when nothing tells which tokens were used, and no epoch
 // is named.
-var ErrNoProof = errors.New("nothing is left that tells which fencing tokens were used: name an epoch that is higher than ever before")
+var ErrUsedTokensUnknown = errors.New("nothing is left that tells which fencing tokens were used: name an epoch that is higher than ever before")
 
 // ErrClockBehind is returned while the namespace could not open, because its leases would be void at once.
 var ErrClockBehind = errors.New("the clock of the lease store is behind the creation or the last recovery of the namespace")
 
-// run is one recovery under way.
-type run struct {
+// recoveryRun is one recovery under way.
+type recoveryRun struct {
 	Options
 	report *Report
 	shards int
 	rec    leaseclient.Recovery
-	// lost says that the store has forgotten something, for a reason each.
-	lost []string
-	seen map[string]bool
+	// losses says that the store has forgotten something, for a reason each.
+	losses []string
+	seen   map[string]bool
 	// markers are the shards as they were found. reserved is the highest reserved token that the store or the registry knows.
 	markers  []leaseclient.ShardState
 	reserved uint64
@@ -140,18 +140,18 @@ type run struct {
 // nothing was begun; running it again goes on.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	start := time.Now()
-	r := &run{Options: o, report: &Report{DryRun: o.DryRun, Shards: make(map[string]int), StillDamaged: make(map[string]string)}, seen: make(map[string]bool)}
+	r := &recoveryRun{Options: o, report: &Report{DryRun: o.DryRun, Shards: make(map[string]int), StillDamaged: make(map[string]string)}, seen: make(map[string]bool)}
 	err := r.run(ctx)
 	r.report.Took = time.Since(start)
 	return r.report, err
 }
 
 // run takes the steps.
-func (r *run) run(ctx context.Context) error {
+func (r *recoveryRun) run(ctx context.Context) error {
 	if err := r.survey(ctx); err != nil {
 		return err
 	}
-	if err := r.refusal(ctx); err != nil {
+	if err := r.checkPreconditions(ctx); err != nil {
 		return err
 	}
 	damaged, err := r.Store.Damaged(ctx, r.shards)
@@ -162,10 +162,10 @@ func (r *run) run(ctx context.Context) error {
 	if err := r.close(ctx); err != nil {
 		return err
 	}
-	if err := r.registered(ctx); err != nil {
+	if err := r.raiseFromRegistry(ctx); err != nil {
 		return err
 	}
-	if err := r.documents(ctx); err != nil {
+	if err := r.raiseFromDocuments(ctx); err != nil {
 		return err
 	}
 	for key, what := range damaged {
@@ -180,8 +180,8 @@ func (r *run) run(ctx context.Context) error {
 	return r.open(ctx)
 }
 
-// step reports a step that was done, and adds it to the report.
-func (r *run) step(ctx context.Context, s Step) error {
+// reportStep reports a step that was done, and adds it to the report.
+func (r *recoveryRun) reportStep(ctx context.Context, s Step) error {
 	if r.rec != nil {
 		s.Epoch, s.Generation = r.report.Epoch, r.rec.Generation()
 	}
@@ -197,23 +197,23 @@ func (r *run) step(ctx context.Context, s Step) error {
 	return nil
 }
 
-// lose records a kind of loss in the store, once.
-func (r *run) lose(what string) {
-	for _, w := range r.lost {
+// recordLoss records a kind of loss in the store, once.
+func (r *recoveryRun) recordLoss(what string) {
+	for _, w := range r.losses {
 		if w == what {
 			return
 		}
 	}
-	r.lost = append(r.lost, what)
+	r.losses = append(r.losses, what)
 }
 
 // close starts the recovery and waits for the effects in flight.
-func (r *run) close(ctx context.Context) error {
+func (r *recoveryRun) close(ctx context.Context) error {
 	if r.DryRun {
 		return nil
 	}
 	var err error
-	if err := r.step(ctx, Step{Name: "closing"}); err != nil {
+	if err := r.reportStep(ctx, Step{Name: "closing"}); err != nil {
 		return err
 	}
 	start := r.Store.StartRecovery
@@ -224,7 +224,7 @@ func (r *run) close(ctx context.Context) error {
 		return fmt.Errorf("close the namespace: %w", err)
 	}
 	r.report.Generation = r.rec.Generation()
-	if err := r.step(ctx, Step{Name: "quiet"}); err != nil {
+	if err := r.reportStep(ctx, Step{Name: "quiet"}); err != nil {
 		return err
 	}
 	if err := r.rec.Quiet(ctx); err != nil {
@@ -233,19 +233,19 @@ func (r *run) close(ctx context.Context) error {
 	return nil
 }
 
-// registered raises every counter to the registry's token.
-func (r *run) registered(ctx context.Context) error {
+// raiseFromRegistry raises every counter to the registry's token.
+func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 	if r.Registry == nil {
 		return nil
 	}
 	for after := ""; ; {
-		entries, next, err := r.Registry.Page(ctx, after, page)
+		entries, next, err := r.Registry.Page(ctx, after, registryPageSize)
 		if err != nil {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
 			r.report.RegistryError = err.Error()
-			r.lose("the registry cannot be read")
+			r.recordLoss("the registry cannot be read")
 			return nil
 		}
 		for _, e := range entries {
@@ -254,27 +254,27 @@ func (r *run) registered(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := r.step(ctx, Step{Name: "raising", Done: r.report.Registered}); err != nil {
+		if err := r.reportStep(ctx, Step{Name: "raising", Done: r.report.Registered}); err != nil {
 			return err
 		}
 		if after = next; after == "" {
 			break
 		}
 	}
-	reservations, err := r.reservations(ctx)
+	reservations, err := r.compareReservations(ctx)
 	if err != nil {
 		return err
 	}
 	if r.report.Registered == 0 && reservations == 0 {
 		// Nobody has committed yet, or it is gone itself; that cannot be told apart.
-		r.lose("the registry knows nothing of this namespace")
+		r.recordLoss("the registry knows nothing of this namespace")
 	}
 	return nil
 }
 
-// reservations compares the reservations of the registry with those of the store, and counts them. A store
+// compareReservations compares the reservations of the registry with those of the store, and counts them. A store
 // that is behind needs no new epoch, since its next reservation lies above all others, unless its format reserves nothing.
-func (r *run) reservations(ctx context.Context) (int, error) {
+func (r *recoveryRun) compareReservations(ctx context.Context) (int, error) {
 	reserver, ok := r.Registry.(leaseclient.Reserver)
 	if !ok {
 		return 0, nil
@@ -282,17 +282,17 @@ func (r *run) reservations(ctx context.Context) (int, error) {
 	ceilings, err := reserver.Ceilings(ctx)
 	if err != nil {
 		r.report.RegistryError = err.Error()
-		r.lose("the registry cannot be read")
+		r.recordLoss("the registry cannot be read")
 		return 0, ctx.Err()
 	}
 	for _, st := range r.markers {
 		known := ceilings[leaseclient.Shard{Number: st.Shard, Of: r.shards}]
 		if known < st.Ceiling {
-			r.lose("the registry has lost a reservation of tokens")
+			r.recordLoss("the registry has lost a reservation of tokens")
 		}
 		reservesNothing := st.Format > 0 && st.Format < reservedFormat
 		if reservesNothing && known > st.Epoch*epochTokens {
-			r.lose("the lease store is from before its upgrade")
+			r.recordLoss("the lease store is from before its upgrade")
 		}
 	}
 	for _, ceiling := range ceilings {
@@ -301,8 +301,8 @@ func (r *run) reservations(ctx context.Context) (int, error) {
 	return len(ceilings), nil
 }
 
-// documents raises every counter to the highest token in the documents' stamps.
-func (r *run) documents(ctx context.Context) error {
+// raiseFromDocuments raises every counter to the highest token in the documents' stamps.
+func (r *recoveryRun) raiseFromDocuments(ctx context.Context) error {
 	if r.Documents == nil {
 		return nil
 	}
@@ -317,14 +317,14 @@ func (r *run) documents(ctx context.Context) error {
 		}
 		r.report.Documents++
 		if r.report.Documents%10_000 == 0 {
-			return r.step(ctx, Step{Name: "scanning", Done: r.report.Documents})
+			return r.reportStep(ctx, Step{Name: "scanning", Done: r.report.Documents})
 		}
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("read the stamps of documents: %w", err)
 	}
-	if err := r.step(ctx, Step{Name: "scanning", Done: r.report.Documents}); err != nil {
+	if err := r.reportStep(ctx, Step{Name: "scanning", Done: r.report.Documents}); err != nil {
 		return err
 	}
 	for key, token := range highest {
@@ -336,7 +336,7 @@ func (r *run) documents(ctx context.Context) error {
 }
 
 // raise raises one counter.
-func (r *run) raise(ctx context.Context, key string, id leaseclient.Identity, token uint64) error {
+func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Identity, token uint64) error {
 	var was leaseclient.Raised
 	var err error
 	if r.DryRun {
@@ -350,7 +350,7 @@ func (r *run) raise(ctx context.Context, key string, id leaseclient.Identity, to
 		if errors.Is(err, leaseclient.ErrDamaged) {
 			// A corrupt lock stays refused by itself, so the recovery goes on with the others.
 			r.report.StillDamaged[key] = err.Error()
-			r.lose("a lock is damaged")
+			r.recordLoss("a lock is damaged")
 			return nil
 		}
 		return fmt.Errorf("raise a counter: %w", err)
@@ -363,45 +363,45 @@ func (r *run) raise(ctx context.Context, key string, id leaseclient.Identity, to
 	case was.Unknown:
 		if token > 0 {
 			r.report.Unknown++
-			r.lose("documents carry stamps of locks that the store does not know")
+			r.recordLoss("documents carry stamps of locks that the store does not know")
 		}
 	case behind:
 		r.report.Raised++
 		if was.Was == 0 {
 			r.report.Forgotten++
 		}
-		r.lose(counterBehind)
+		r.recordLoss(counterBehind)
 	}
 	if !behind && was.Removed == "" {
 		return nil
 	}
-	return r.step(ctx, Step{Name: "raised", Identity: id, Raised: was})
+	return r.reportStep(ctx, Step{Name: "raised", Identity: id, Raised: was})
 }
 
 // open chooses the epoch and opens the namespace.
-func (r *run) open(ctx context.Context) error {
+func (r *recoveryRun) open(ctx context.Context) error {
 	// A part of the registry is no proof, because the rest may know a later epoch.
 	hasSource := r.report.RegistryError == "" || r.report.Documents > 0
 	tokensAreKnown := hasSource && max(r.report.HighestToken, r.reserved) > 0
 	if r.epochIsUnknown() && !tokensAreKnown {
-		return ErrNoProof
+		return ErrUsedTokensUnknown
 	}
 	if r.NextEpoch {
-		r.lose("it was asked for")
+		r.recordLoss("it was asked for")
 	}
 	epoch, err := r.chooseEpoch()
 	if err != nil {
 		return err
 	}
-	r.report.Epoch, r.report.Why = epoch, r.lost
+	r.report.Epoch, r.report.Why = epoch, r.losses
 	if r.DryRun {
 		return nil
 	}
-	if err := r.step(ctx, Step{Name: "epoch"}); err != nil {
+	if err := r.reportStep(ctx, Step{Name: "epoch"}); err != nil {
 		return err
 	}
 	if err := r.rec.Finish(ctx, r.report.Epoch); err != nil {
 		return fmt.Errorf("open the namespace: %w", err)
 	}
-	return r.step(ctx, Step{Name: "opened"})
+	return r.reportStep(ctx, Step{Name: "opened"})
 }

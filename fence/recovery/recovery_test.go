@@ -68,8 +68,8 @@ func newNamespaceOf(t testing.TB, format int) *namespace {
 	return n
 }
 
-// target is the identity of a target.
-func (n *namespace) target(name string) leaseclient.Identity {
+// identity is the identity of a target.
+func (n *namespace) identity(name string) leaseclient.Identity {
 	n.t.Helper()
 	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: name, ActorName: "a"}.Normalize()
 	require.NoError(n.t, err)
@@ -80,7 +80,7 @@ func (n *namespace) target(name string) leaseclient.Identity {
 func (n *namespace) request(name string) leaseclient.AcquireRequest {
 	n.t.Helper()
 	return leaseclient.AcquireRequest{
-		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}, Identity: n.target(name),
+		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}, Identity: n.identity(name),
 		Owner: leaseclient.Owner{PrincipalID: "o", ClientID: "c", CredentialID: "k", InstanceID: "i"}, TTL: time.Minute, MaxLifetime: time.Hour,
 		ExecutionID: "e", JobID: "j", TraceID: "t",
 	}
@@ -102,7 +102,7 @@ func (n *namespace) acquire(name string) leaseclient.Lease {
 // key is a record of a lock at the server.
 func (n *namespace) key(part, name string) string {
 	n.t.Helper()
-	id := n.target(name)
+	id := n.identity(name)
 	for shard := range shards {
 		key := fmt.Sprintf("{%s:s%d}:%s:%s", n.name, shard, part, strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix))
 		if there, err := n.admin.Do(n.t.Context(), n.admin.B().Exists().Key(key).Build()).AsInt64(); err == nil && there == 1 {
@@ -226,7 +226,7 @@ func TestHistoryOutOfOrderIsRecovered(t *testing.T) {
 	require.NoError(t, err)
 	n.do("LPUSH", key, first)
 	history := func() (*leaseclient.HistoryPage, error) {
-		return n.store.History(t.Context(), leaseclient.HistoryRequest{Identity: n.target("x"), Deadline: time.Now().Add(10 * time.Second)})
+		return n.store.History(t.Context(), leaseclient.HistoryRequest{Identity: n.identity("x"), Deadline: time.Now().Add(10 * time.Second)})
 	}
 	if _, err := history(); leaseclient.CodeOf(err) != leaseclient.CodeUnavailable {
 		t.Errorf("an entry that is there twice: %v", err)
@@ -242,7 +242,7 @@ func TestHistoryOutOfOrderIsRecovered(t *testing.T) {
 	}
 }
 
-func TestRecoveryWithoutAnyProof(t *testing.T) {
+func TestRecoveryWithoutAnyTokenSource(t *testing.T) {
 	n := newNamespace(t)
 	lease := n.acquire("x")
 	for shard := range shards {
@@ -255,7 +255,7 @@ func TestRecoveryWithoutAnyProof(t *testing.T) {
 	if _, err := run(recovery.Options{}); leaseclient.CodeOf(err) != leaseclient.CodeInvalid {
 		t.Errorf("without a marker and a number of shards: %v", err)
 	}
-	if _, err := run(recovery.Options{Shards: shards}); !errors.Is(err, recovery.ErrNoProof) {
+	if _, err := run(recovery.Options{Shards: shards}); !errors.Is(err, recovery.ErrUsedTokensUnknown) {
 		t.Errorf("without a registry, documents and an epoch: %v", err)
 	}
 	refusal := errors.New("the disk is full")

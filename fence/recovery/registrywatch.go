@@ -11,8 +11,8 @@ import (
 
 // Pauses between two comparisons of the lease store's reservations with the registry.
 const (
-	compareEvery = time.Minute
-	compareAgain = 5 * time.Second // after a failure
+	compareInterval      = time.Minute
+	compareRetryInterval = 5 * time.Second // after a failure
 )
 
 // RegistryWatch has the reservations written again that the registry has lost. The lease store can only
@@ -45,13 +45,13 @@ func (w *RegistryWatch) Err() error {
 // errors are left to the readiness checks of both servers.
 func (w *RegistryWatch) Run(ctx context.Context, restore func(context.Context) error, failed func(error)) {
 	for {
-		err, pause := restore(ctx), compareAgain
+		err, pause := restore(ctx), compareRetryInterval
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err == nil:
 			w.behind.Store(false)
-			pause = compareEvery
+			pause = compareInterval
 		case errors.Is(err, leaseclient.ErrRegistryBehind) && !w.behind.Swap(true):
 			failed(err)
 		}

@@ -44,9 +44,9 @@ func TestRepeatedRecoveryReachesTheSameVerdict(t *testing.T) {
 		"everything":           {lose: (*namespace).flush, epoch: 1},
 		"there is no registry": {lose: func(*namespace) {}, noRegistry: true, epoch: 1},
 		"an epoch is named":    {lose: (*namespace).flush, noRegistry: true, options: recovery.Options{Epoch: 9}, epoch: 9},
-		"there is no proof":    {lose: (*namespace).flush, noRegistry: true, refusal: recovery.ErrNoProof},
+		"there is no proof":    {lose: (*namespace).flush, noRegistry: true, refusal: recovery.ErrUsedTokensUnknown},
 		"documents are no proof": {
-			lose: (*namespace).flush, noRegistry: true, options: recovery.Options{Documents: noStamps}, refusal: recovery.ErrNoProof,
+			lose: (*namespace).flush, noRegistry: true, options: recovery.Options{Documents: noStamps}, refusal: recovery.ErrUsedTokensUnknown,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -82,21 +82,21 @@ func TestRepeatedRecoveryReachesTheSameVerdict(t *testing.T) {
 	}
 }
 
-func TestRecoveryWithoutProofChangesNothing(t *testing.T) {
+func TestRecoveryWithoutTokenSourceChangesNothing(t *testing.T) {
 	t.Parallel()
 	n := newNamespace(t)
 	n.acquire("a")
 	n.flush()
-	n.couch.Down(true)
+	n.couch.SetDown(true)
 	for _, registry := range []leaseclient.Registry{nil, n.registry, newNamespace(t).registry} {
 		_, err := recovery.Run(t.Context(), recovery.Options{Store: n.store, Registry: registry, Shards: shards})
-		require.ErrorIs(t, err, recovery.ErrNoProof)
+		require.ErrorIs(t, err, recovery.ErrUsedTokensUnknown)
 		assert.Empty(t, n.keys())
 	}
 }
 
-// TestMarkersThatAnEarlierReleaseHasCreatedAreNoProof has the markers that a refusal of v0.4.0 leaves.
-func TestMarkersThatAnEarlierReleaseHasCreatedAreNoProof(t *testing.T) {
+// TestMarkersFromEarlierReleaseAreNotATokenSource has the markers that a refusal of v0.4.0 leaves.
+func TestMarkersFromEarlierReleaseAreNotATokenSource(t *testing.T) {
 	t.Parallel()
 	n := newNamespace(t)
 	n.flush()
@@ -106,5 +106,5 @@ func TestMarkersThatAnEarlierReleaseHasCreatedAreNoProof(t *testing.T) {
 		n.do("HSET", n.marker(shard), "why", "")
 	}
 	_, err = recovery.Run(t.Context(), recovery.Options{Store: n.store})
-	require.ErrorIs(t, err, recovery.ErrNoProof)
+	require.ErrorIs(t, err, recovery.ErrUsedTokensUnknown)
 }

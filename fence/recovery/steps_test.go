@@ -196,17 +196,17 @@ func TestADryRunSaysWhatWouldBeDone(t *testing.T) {
 	}
 }
 
-// proof is a store whose proofs end as a test says.
-type proof func(ctx context.Context) error
+// verifyFunc is a store whose proofs end as a test says.
+type verifyFunc func(ctx context.Context) error
 
 // Prove implements [leaseclient.Prover].
-func (f proof) Prove(ctx context.Context, _ func(leaseclient.Proof)) (leaseclient.Proof, error) {
+func (f verifyFunc) Prove(ctx context.Context, _ func(leaseclient.Proof)) (leaseclient.Proof, error) {
 	return leaseclient.Proof{}, f(ctx)
 }
 
-// TestAStoreIsProvedUntilItIsKnown whether it has forgotten anything, however often that takes,
+// TestVerifierRetriesUntilConclusive whether it has forgotten anything, however often that takes,
 // and once more when it has started anew meanwhile.
-func TestAStoreIsProvedUntilItIsKnown(t *testing.T) {
+func TestVerifierRetriesUntilConclusive(t *testing.T) {
 	for name, tc := range map[string]struct {
 		answers []error
 		// anew: it starts anew during the first proof.
@@ -226,10 +226,10 @@ func TestAStoreIsProvedUntilItIsKnown(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				asked, done, failed := 0, 0, 0
-				p := recovery.NewProver(recovery.ProverEvents{HistoryChanged: func(int) {}, Done: func(leaseclient.Proof) { done++ }, Failed: func(error) { failed++ }})
+				p := recovery.NewVerifier(recovery.VerifierEvents{HistoryChanged: func(int) {}, Done: func(leaseclient.Proof) { done++ }, Failed: func(error) { failed++ }})
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 				defer cancel()
-				p.Use(proof(func(ctx context.Context) error {
+				p.SetStore(verifyFunc(func(ctx context.Context) error {
 					if asked++; asked == 1 && tc.anew {
 						p.HistoryChanged(0)
 					}

@@ -15,7 +15,7 @@ import (
 const counterBehind = "a counter was behind what had been accepted"
 
 // survey reads the markers, with the losses that an unfinished recovery has noted in them.
-func (r *run) survey(ctx context.Context) error {
+func (r *recoveryRun) survey(ctx context.Context) error {
 	if err := r.readMarkers(ctx); err != nil {
 		return err
 	}
@@ -30,18 +30,18 @@ func (r *run) survey(ctx context.Context) error {
 		case st.State == "closed":
 			r.report.Closed = st.Why
 		case st.State == "absent" || st.State == "damaged":
-			r.lose("a namespace marker is " + st.State)
+			r.recordLoss("a namespace marker is " + st.State)
 		case st.Lost == leaseclient.LostMarker:
-			r.lose("a namespace marker was absent or damaged")
+			r.recordLoss("a namespace marker was absent or damaged")
 		case st.Lost == leaseclient.LostCounter:
-			r.lose(counterBehind)
+			r.recordLoss(counterBehind)
 		case st.Lost == leaseclient.LostUnknown:
-			r.lose("an earlier release has begun this recovery, and may have found a loss")
+			r.recordLoss("an earlier release has begun this recovery, and may have found a loss")
 		}
 	}
 	if r.Registry == nil {
 		r.report.RegistryError = noRegistry
-		r.lose("there is no registry")
+		r.recordLoss("there is no registry")
 	}
 	r.readClock()
 	r.report.Epoch, r.usedEpoch = r.report.EpochBefore, r.report.EpochBefore
@@ -52,7 +52,7 @@ func (r *run) survey(ctx context.Context) error {
 }
 
 // readMarkers finds out how many shards the namespace has, and reads their markers.
-func (r *run) readMarkers(ctx context.Context) error {
+func (r *recoveryRun) readMarkers(ctx context.Context) error {
 	states, err := r.Store.Survey(ctx, max(r.Shards, 1))
 	if err != nil {
 		return fmt.Errorf("read the namespace markers: %w", err)
@@ -90,7 +90,7 @@ func halfOpen(markers []leaseclient.ShardState) bool {
 }
 
 // epochIsUnknown reports whether neither a marker nor the operator names an epoch.
-func (r *run) epochIsUnknown() bool {
+func (r *recoveryRun) epochIsUnknown() bool {
 	namesEpoch := func(st leaseclient.ShardState) bool {
 		created := st.Lost == leaseclient.LostMarker || st.Lost == leaseclient.LostUnknown
 		return st.Epoch > 0 || st.State != "absent" && st.State != "damaged" && !created
@@ -101,8 +101,8 @@ func (r *run) epochIsUnknown() bool {
 // clockSkew is how far the clock of a shard may be behind the last generation, which another server may have dated.
 const clockSkew = time.Second
 
-// refusal returns why the recovery could not finish. It runs before the first change, also in a dry run.
-func (r *run) refusal(ctx context.Context) error {
+// checkPreconditions returns why the recovery could not finish. It runs before the first change, also in a dry run.
+func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	if r.Epoch > leaseclient.MaxEpoch {
 		return &leaseclient.InvalidError{Field: "epoch", Reason: fmt.Sprintf("must be from 0 to %d", leaseclient.MaxEpoch)}
 	}
@@ -117,7 +117,7 @@ func (r *run) refusal(ctx context.Context) error {
 			return fmt.Errorf("%w, by %v", ErrClockBehind, behind.Round(time.Second))
 		}
 	}
-	if err := r.checkProof(ctx); err != nil {
+	if err := r.checkTokenSources(ctx); err != nil {
 		return err
 	}
 	epoch, err := r.chooseEpoch()
@@ -133,8 +133,8 @@ func (r *run) refusal(ctx context.Context) error {
 // errStampFound stops the search for a stamp.
 var errStampFound = errors.New("a stamp was found")
 
-// checkProof returns [ErrNoProof] if nothing can tell the recovery which tokens were used.
-func (r *run) checkProof(ctx context.Context) error {
+// checkTokenSources returns [ErrUsedTokensUnknown] if nothing can tell the recovery which tokens were used.
+func (r *recoveryRun) checkTokenSources(ctx context.Context) error {
 	if !r.epochIsUnknown() {
 		return nil
 	}
@@ -161,11 +161,11 @@ func (r *run) checkProof(ctx context.Context) error {
 		}
 	}
 	r.report.RegistryError = registryError
-	return ErrNoProof
+	return ErrUsedTokensUnknown
 }
 
 // checkRegistry returns an error if the registry cannot be read, or knows no token of the namespace.
-func (r *run) checkRegistry(ctx context.Context) error {
+func (r *recoveryRun) checkRegistry(ctx context.Context) error {
 	if reserver, ok := r.Registry.(leaseclient.Reserver); ok {
 		if ceilings, err := reserver.Ceilings(ctx); err != nil || len(ceilings) > 0 {
 			return err

@@ -24,8 +24,8 @@ var (
 	plainHosts = regexp.MustCompile(`^(?:https?:|(?:` + plainHost + `(?:[,;]` + plainHost + `)*)?)$`)
 	// certainHost matches a host that hardly is a user's name.
 	certainHost = regexp.MustCompile(`^(?:\[|localhost\b|[^:.]+\.[^:.])`)
-	// validLogin matches a login that every parser of URLs accepts.
-	validLogin = regexp.MustCompile(`^(?:[\w.~!$&'()*+,;=:-]|%[[:xdigit:]]{2})*$`)
+	// validUserinfo matches a login that every parser of URLs accepts.
+	validUserinfo = regexp.MustCompile(`^(?:[\w.~!$&'()*+,;=:-]|%[[:xdigit:]]{2})*$`)
 	// schemeOrUser matches the beginning of a URL, or a name that may be the user of a login without a scheme.
 	schemeOrUser = regexp.MustCompile(`[\w.+-]*:(?://)?`)
 	// parameter matches the name of a query's parameter. A second = would make it the end of a token in base64.
@@ -34,10 +34,10 @@ var (
 	word       = regexp.MustCompile(`[\pL\pN]+`)
 )
 
-func isOfWord(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+func isWordRune(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
 
 // addressEnd returns the end of the address that has a position: its closing quote, or else the next space.
-func (m *marks) addressEnd(position int) int {
+func (m *masker) addressEnd(position int) int {
 	wordStart := strings.LastIndexByte(m.text[:position], ' ') + 1
 	opening := strings.LastIndexAny(m.text[wordStart:position], quotes)
 	if opening < 0 {
@@ -50,7 +50,7 @@ func (m *marks) addressEnd(position int) int {
 			continue
 		}
 		// Many errors do not escape a quote inside their value.
-		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !isOfWord(next) {
+		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !isWordRune(next) {
 			return i
 		}
 	}
@@ -58,31 +58,31 @@ func (m *marks) addressEnd(position int) int {
 }
 
 // indexOrEnd returns the position of the first of some characters between two positions, or else the end.
-func (m *marks) indexOrEnd(start, end int, characters string) int {
+func (m *masker) indexOrEnd(start, end int, characters string) int {
 	if i := strings.IndexAny(m.text[start:end], characters); i >= 0 {
 		return start + i
 	}
 	return end
 }
 
-// markLogins marks the login of each address, with or without a scheme.
-func (m *marks) markLogins() {
+// markAllUserinfo marks the login of each address, with or without a scheme.
+func (m *masker) markAllUserinfo() {
 	hostEnd := 0
 	for _, match := range schemeOrUser.FindAllStringIndex(m.text, -1) {
 		switch start, end := match[0], match[1]; {
 		case m.text[end-1] == '/':
-			hostEnd = m.markLogin(end, m.addressEnd(end), true)
-		case start >= hostEnd && m.isLoginWithoutScheme(start, end):
-			hostEnd = m.markLogin(start, m.addressEnd(start), false)
+			hostEnd = m.markUserinfo(end, m.addressEnd(end), true)
+		case start >= hostEnd && m.isUserinfoWithoutScheme(start, end):
+			hostEnd = m.markUserinfo(start, m.addressEnd(start), false)
 		}
 	}
 }
 
-// isLoginWithoutScheme reports whether a name and its colon begin a text such as app:secret@db.
-func (m *marks) isLoginWithoutScheme(start, behindColon int) bool {
+// isUserinfoWithoutScheme reports whether a name and its colon begin a text such as app:secret@db.
+func (m *masker) isUserinfoWithoutScheme(start, behindColon int) bool {
 	// A login may have no user. In "mail":"ada@example.org", the colon follows a name.
 	before, _ := utf8.DecodeLastRuneInString(strings.TrimRight(m.text[:start], quotes+`\`))
-	if m.text[start] == ':' && isOfWord(before) {
+	if m.text[start] == ':' && isWordRune(before) {
 		return false
 	}
 	end := max(behindColon, m.addressEnd(start))
@@ -94,24 +94,24 @@ func (m *marks) isLoginWithoutScheme(start, behindColon int) bool {
 }
 
 // isCutAt reports whether the worker may have cut the text at a position.
-func (m *marks) isCutAt(position int) bool { return m.mayBeCut && position == len(m.text) }
+func (m *masker) isCutAt(position int) bool { return m.mayBeCut && position == len(m.text) }
 
-// markLogin marks the login of an address, which starts behind its scheme. It returns the end of the host.
+// markUserinfo marks the login of an address, which starts behind its scheme. It returns the end of the host.
 //
 // A password may have any character, also one that ends the host. So the login goes on from @ to @
 // until a host follows.
 //
 // Only a password behind a scheme is also masked elsewhere in the text. Other names have a colon, too, as s3:GetObject has.
-func (m *marks) markLogin(start, end int, hasScheme bool) (hostEnd int) {
+func (m *masker) markUserinfo(start, end int, hasScheme bool) (hostEnd int) {
 	hostStart := start
 	for {
 		hostEnd = m.indexOrEnd(hostStart, end, "/?# ")
 		hostStart += strings.LastIndexByte(m.text[hostStart:hostEnd], '@') + 1
 		hosts := m.text[hostStart:hostEnd]
-		hasLogin := hostStart > start
+		hasUserinfo := hostStart > start
 		isHost := validHosts.MatchString(hosts)
-		if !isHost || m.beginsLogin(hostStart, hostEnd, end) {
-			at, found := m.nextAt(hostEnd, end, !hasLogin)
+		if !isHost || m.beginsUserinfo(hostStart, hostEnd, end) {
+			at, found := m.nextAt(hostEnd, end, !hasUserinfo)
 			if !found {
 				password := m.markPasswordWithoutHost(hostStart, end)
 				if hasScheme {
@@ -120,7 +120,7 @@ func (m *marks) markLogin(start, end int, hasScheme bool) (hostEnd int) {
 				break
 			}
 			if isHost {
-				m.noteQueryBefore(hostEnd, at)
+				m.recordQueryBefore(hostEnd, at)
 			}
 			hostStart = at + 1
 			end = max(end, m.indexOrEnd(at, len(m.text), " "))
@@ -131,46 +131,46 @@ func (m *marks) markLogin(start, end int, hasScheme bool) (hostEnd int) {
 		isCertain := certainHost.MatchString(hosts)
 		hasPort := strings.Contains(hosts, ":")
 		switch {
-		case found && hasLogin && !isCertain && !hasPort:
+		case found && hasUserinfo && !isCertain && !hasPort:
 			hostStart = m.indexOrEnd(hostEnd, end, "@") + 1
 			continue
-		case found && (hasLogin || hosts != "" && !isCertain):
+		case found && (hasUserinfo || hosts != "" && !isCertain):
 			// db:5984/users/ada@example.org looks like app:12/secret@db, and db/ada@example.org like app/secret@db.
 			// The host stays, and the path goes.
 			m.mark(hostEnd+1, at)
-		case !hasLogin && m.isCutAt(hostEnd):
+		case !hasUserinfo && m.isCutAt(hostEnd):
 			m.mark(start, hostEnd) // the cut may have taken the @
 		}
 		break
 	}
 	if hostStart > start {
 		m.mark(start, hostStart-1)
-		if login := m.text[start : hostStart-1]; hasScheme && !validLogin.MatchString(login) {
-			_, password, _ := strings.Cut(login, ":")
+		if userinfo := m.text[start : hostStart-1]; hasScheme && !validUserinfo.MatchString(userinfo) {
+			_, password, _ := strings.Cut(userinfo, ":")
 			m.markRepetitions(password)
 		}
 	}
 	return hostEnd
 }
 
-// beginsLogin reports whether a text that could be a host is rather the beginning of a login: an @ follows
+// beginsUserinfo reports whether a text that could be a host is rather the beginning of a login: an @ follows
 // in the address, and the host is odd, or the address has a fragment and no path.
-func (m *marks) beginsLogin(hostStart, hostEnd, end int) bool {
+func (m *masker) beginsUserinfo(hostStart, hostEnd, end int) bool {
 	rest := m.text[hostEnd:end]
 	return strings.Contains(rest, "@") && (rest[0] == '#' || !plainHosts.MatchString(m.text[hostStart:hostEnd]))
 }
 
-// noteQueryBefore notes a query or a fragment that begins between a possible host and an @.
+// recordQueryBefore notes a query or a fragment that begins between a possible host and an @.
 // That @ may be part of a value, and not the end of a login.
-func (m *marks) noteQueryBefore(hostEnd, at int) {
+func (m *masker) recordQueryBefore(hostEnd, at int) {
 	if i := m.indexOrEnd(hostEnd, at, "?#"); i < at && parameter.MatchString(m.text[i+1:]) {
-		m.queriesInLogins = append(m.queriesInLogins, i)
+		m.queriesInUserinfo = append(m.queriesInUserinfo, i)
 	}
 }
 
 // nextAt returns the position of the next @ of an address. mayHaveSpace lets it look behind the
 // address's end, up to the next URL.
-func (m *marks) nextAt(position, end int, mayHaveSpace bool) (at int, found bool) {
+func (m *masker) nextAt(position, end int, mayHaveSpace bool) (at int, found bool) {
 	if at = m.indexOrEnd(position, end, "@"); at < end {
 		return at, true
 	}
@@ -179,7 +179,7 @@ func (m *marks) nextAt(position, end int, mayHaveSpace bool) (at int, found bool
 }
 
 // findAtSignInPath returns the position of the last @ between a host and the named values of its query.
-func (m *marks) findAtSignInPath(hostEnd, end int) (at int, found bool) {
+func (m *masker) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 	if query := namedQuery.FindStringIndex(m.text[hostEnd:end]); query != nil {
 		end = hostEnd + query[0]
 	}
@@ -188,7 +188,7 @@ func (m *marks) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 }
 
 // markPasswordWithoutHost marks and returns what follows the colon in app:secret. Go's errors end a URL at a # in its password.
-func (m *marks) markPasswordWithoutHost(start, end int) string {
+func (m *masker) markPasswordWithoutHost(start, end int) string {
 	if m.mayBeCut && !strings.ContainsAny(m.text[end:], quotes) {
 		end = len(m.text) // the password may have a space
 	}
@@ -199,7 +199,7 @@ func (m *marks) markPasswordWithoutHost(start, end int) string {
 
 // markRepetitions marks each word of a password in the whole text. A parser that fails at a login
 // quotes the part that it has taken for a port or a host.
-func (m *marks) markRepetitions(password string) {
+func (m *masker) markRepetitions(password string) {
 	for _, part := range word.FindAllString(password, -1) {
 		if len(part) >= minRepeatedBytes {
 			m.secretWords[strings.ToLower(part)] = true
@@ -208,7 +208,7 @@ func (m *marks) markRepetitions(password string) {
 }
 
 // markSecretWords marks each word of the text that is also a word of a password, since a parser may have quoted it.
-func (m *marks) markSecretWords() {
+func (m *masker) markSecretWords() {
 	if len(m.secretWords) == 0 {
 		return
 	}
@@ -221,7 +221,7 @@ func (m *marks) markSecretWords() {
 
 // markQueries marks each value of a query or a fragment, also where the text has only a path.
 // A ? in a password begins no query, so the logins must be marked first.
-func (m *marks) markQueries() {
+func (m *masker) markQueries() {
 	for i := 0; i < len(m.text); i++ {
 		if m.isSecret[i] || m.text[i] != '?' && m.text[i] != '#' {
 			continue
@@ -234,13 +234,13 @@ func (m *marks) markQueries() {
 		i = m.markValues(i)
 	}
 	// These come last, since their marks could hide another ? from the loop above.
-	for _, i := range m.queriesInLogins {
+	for _, i := range m.queriesInUserinfo {
 		m.markValues(i)
 	}
 }
 
 // markValues marks each value behind the ? or # at a position, and returns the end of the last one.
-func (m *marks) markValues(position int) int {
+func (m *masker) markValues(position int) int {
 	end := m.addressEnd(position)
 	for position < end {
 		value := position + 1

@@ -70,23 +70,23 @@ var secrets = []*regexp.Regexp{
 	regexp.MustCompile(`(?i)(--[\w-]*` + secretName + `(?:["'],)?\s+)` + secretValue + `()`),
 }
 
-// marks records which bytes of a text are secret.
-type marks struct {
+// masker records which bytes of a text are secret.
+type masker struct {
 	text string
 	// mayBeCut is set if the worker may have cut the end of the text.
 	mayBeCut bool
 	isSecret []bool
 	// secretWords has parts of passwords, in lower case.
 	secretWords map[string]bool
-	// queriesInLogins has the position of each ? or # of a login that may as well begin a query.
-	queriesInLogins []int
+	// queriesInUserinfo has the position of each ? or # of a login that may as well begin a query.
+	queriesInUserinfo []int
 }
 
 // Text replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
 // another's secret for a value. mayBeCut says that the end of the text may be missing.
 func Text(text string, mayBeCut bool) string {
-	m := newMarks(text, mayBeCut)
-	m.markLogins()
+	m := newMasker(text, mayBeCut)
+	m.markAllUserinfo()
 	m.markSecretWords()
 	m.markQueries()
 	searched := withoutURLUsers(text)
@@ -97,12 +97,12 @@ func Text(text string, mayBeCut bool) string {
 	return m.masked()
 }
 
-func newMarks(text string, mayBeCut bool) *marks {
-	return &marks{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
+func newMasker(text string, mayBeCut bool) *masker {
+	return &masker{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
 }
 
 // masked returns the text with three stars in place of each secret.
-func (m *marks) masked() string {
+func (m *masker) masked() string {
 	var masked strings.Builder
 	for i := range len(m.text) {
 		switch {
@@ -115,7 +115,7 @@ func (m *marks) masked() string {
 	return masked.String()
 }
 
-func (m *marks) mark(start, end int) {
+func (m *masker) mark(start, end int) {
 	for i := start; i < end; i++ {
 		m.isSecret[i] = true
 	}
@@ -123,7 +123,7 @@ func (m *marks) mark(start, end int) {
 
 // markMatches marks each secret that one rule finds. It searches on from the start of a secret, since what it takes
 // for a value may hold the name of the next one.
-func (m *marks) markMatches(text []byte, rule *regexp.Regexp) {
+func (m *masker) markMatches(text []byte, rule *regexp.Regexp) {
 	const endOfFirstGroup, startOfSecondGroup = 3, 4
 	for from := 0; from < len(text); {
 		match := rule.FindSubmatchIndex(text[from:])

@@ -6,7 +6,7 @@ import "strings"
 // have had no rules for webhooks. The other rules are not applied again, because a second pass of
 // [Text] could hide more than the first.
 func StoredError(text string) string {
-	m := newMarks(text, isShortened(text))
+	m := newMasker(text, isShortened(text))
 	m.markWebhooks()
 	return m.masked()
 }

@@ -20,9 +20,9 @@ func URLs(text string, mayBeCut bool) string {
 	if !strings.ContainsAny(text, "/@=") {
 		return text
 	}
-	m := newMarks(text, mayBeCut)
+	m := newMasker(text, mayBeCut)
 	if strings.Contains(text, "://") || addressWithoutScheme.MatchString(text) {
-		m.markLogins()
+		m.markAllUserinfo()
 	}
 	if strings.Contains(text, "=") {
 		m.markMatches([]byte(text), secretParameter)

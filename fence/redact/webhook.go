@@ -58,7 +58,7 @@ func pathRule(pattern string) *regexp.Regexp {
 }
 
 // markWebhooks marks the secrets in the paths of webhooks.
-func (m *marks) markWebhooks() {
+func (m *masker) markWebhooks() {
 	if !strings.Contains(m.text, "/") {
 		return
 	}
@@ -75,7 +75,7 @@ func (m *marks) markWebhooks() {
 
 // markTokens marks each segment of a webhook's path that may be a secret. A segment that was cut
 // off is always marked, because its length and form are unknown.
-func (m *marks) markTokens(start, end int) {
+func (m *masker) markTokens(start, end int) {
 	for _, match := range pathSegment.FindAllStringIndex(m.text[start:end], -1) {
 		from, to := start+match[0], start+match[1]
 		isCutOff := m.mayBeCut && strings.Trim(m.text[to:], ".") == ""

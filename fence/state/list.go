@@ -13,7 +13,7 @@ import (
 // image is the file's contents in memory.
 type image struct {
 	text []byte
-	twin atomicfile.Twin
+	file atomicfile.DoubleBuffer
 	// full is set when a list had no room for an entry. The text is then laid out again.
 	full bool
 }
@@ -21,7 +21,7 @@ type image struct {
 // set overwrites a part of the text.
 func (m *image) set(at int, text []byte) {
 	copy(m.text[at:], text)
-	m.twin.Changed(atomicfile.Span{From: at, To: at + len(text)})
+	m.file.MarkChanged(atomicfile.Span{From: at, To: at + len(text)})
 }
 
 func spaces(n int) []byte { return bytes.Repeat([]byte{' '}, n) }
@@ -112,7 +112,7 @@ func (l *list[K, V]) size() (n int) {
 }
 
 // layOut appends the list to the text as a field, with room for new entries.
-func (l *list[K, V]) layOut(m *image, name string, room int) {
+func (l *list[K, V]) layOut(m *image, name string, padding int) {
 	m.text = append(m.text, `,"`+name+`":[`...)
 	for i, e := range l.ordered() {
 		e.at = len(m.text)
@@ -121,6 +121,6 @@ func (l *list[K, V]) layOut(m *image, name string, room int) {
 			m.text[e.at] = ' '
 		}
 	}
-	l.tail, l.end = len(m.text), len(m.text)+room
-	m.text = append(append(m.text, spaces(room)...), ']')
+	l.tail, l.end = len(m.text), len(m.text)+padding
+	m.text = append(append(m.text, spaces(padding)...), ']')
 }

@@ -1,4 +1,4 @@
-// Package traffic samples the jobs and writes that a sidecar sees in observe mode. [Message.Texts] also serves the
+// Package traffic samples the jobs and writes that a sidecar sees in observe mode. [Message.ValuesFunc] also serves the
 // advice for a job without a key.
 //
 // This package may change with any version: other programs must not import it.
@@ -11,7 +11,7 @@
 // # Limits
 //
 //   - The names of fields are kept as text, also where they are data, as in a map by address.
-//   - A late write that the next job of its target hides is noticed only by the number of writes (turns.go), and only among
+//   - A late write that the next job of its target hides is noticed only by the number of writes (surplus.go), and only among
 //     jobs of one kind and queue.
 //   - Values must be equal to form a link. Only a document's id is also cut, at ":", "/", "_" and "-".
 //   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar. The recorder follows 256

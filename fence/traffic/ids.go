@@ -21,7 +21,7 @@ type IDPatterns struct {
 
 // patternsOfID returns the patterns of an id. An id that is a value of a job is content, and is not kept.
 func (r *Recorder) patternsOfID(id string) (p IDPatterns) {
-	if plain(fixedID, id, 40) && r.index[r.valueOf(id)] == nil && r.recurs(id) {
+	if matchesShort(fixedID, id, 40) && r.index[r.valueOf(id)] == nil && r.recurs(id) {
 		p.ID = id
 	}
 	if prefix := idPrefix.FindString(id); prefix != "" && len(prefix) <= 40 {

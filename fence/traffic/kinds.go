@@ -18,7 +18,7 @@ var (
 )
 
 // kind returns the name of a job's kind, and its source. The property type comes before a header, and a header before a field.
-func (t texts) kind(isTask bool) (name, source string) {
+func (t sourceValues) kind(isTask bool) (name, source string) {
 	for candidate, text := range t {
 		named := !isTask && kindSource.MatchString(candidate) && kindName.MatchString(text)
 		ofTask := isTask && candidate == TaskHeader && !unwritable.MatchString(text)

@@ -14,9 +14,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWhoCannotBeLookedUpIsNobody gives the kernel's table other contents. The reason is told,
+// TestPeerLookupFailureYieldsNoUser gives the kernel's table other contents. The reason is told,
 // since it is the operator who must mend it.
-func TestWhoCannotBeLookedUpIsNobody(t *testing.T) {
+func TestPeerLookupFailureYieldsNoUser(t *testing.T) {
 	ws, err := Parse([]byte("version: 1\nworkers: [{name: a, uid: 7, leases: [{}]}]\n"))
 	require.NoError(t, err)
 	defer func(old []string) { tables = old }(tables)

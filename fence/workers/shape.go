@@ -14,15 +14,15 @@ import (
 // maxProblems bounds how many problems are told at once.
 const maxProblems = 20
 
-// shape finds the places at which a YAML document differs from the type [file]. The decoder decides whether a file
+// shapeChecker finds the places at which a YAML document differs from the type [file]. The decoder decides whether a file
 // is valid. shape only words the errors, because the decoder's name Go types.
-type shape struct{ problems []string }
+type shapeChecker struct{ problems []string }
 
 // explain describes the faults of a file that the decoder has refused.
 func explain(data []byte, refusal error) error {
 	var doc yaml.Node
 	if yaml.Unmarshal(data, &doc) == nil && len(doc.Content) > 0 {
-		var s shape
+		var s shapeChecker
 		if s.file(doc.Content[0]); len(s.problems) > 0 {
 			return errors.New(strings.Join(s.problems, "\n"))
 		}
@@ -30,7 +30,7 @@ func explain(data []byte, refusal error) error {
 	return errors.New("not a YAML document: " + policy.NotYAML(string(data), refusal))
 }
 
-func (s *shape) problem(n *yaml.Node, at, text string) {
+func (s *shapeChecker) problem(n *yaml.Node, at, text string) {
 	if at != "" {
 		text = at + ": " + text
 	}
@@ -39,7 +39,7 @@ func (s *shape) problem(n *yaml.Node, at, text string) {
 	}
 }
 
-func (s *shape) file(n *yaml.Node) {
+func (s *shapeChecker) file(n *yaml.Node) {
 	fields := s.mapping(n, "", "version", "workers")
 	s.number(fields["version"], "version")
 	for i, worker := range s.list(fields["workers"], "workers") {
@@ -58,12 +58,12 @@ func (s *shape) file(n *yaml.Node) {
 	}
 }
 
-// written reports whether a node has a value at this place. The value of an alias is checked at its anchor.
-func written(n *yaml.Node) bool { return n != nil && n.Kind != yaml.AliasNode && n.Tag != "!!null" }
+// hasValue reports whether a node has a value at this place. The value of an alias is checked at its anchor.
+func hasValue(n *yaml.Node) bool { return n != nil && n.Kind != yaml.AliasNode && n.Tag != "!!null" }
 
 // mapping returns the values of a mapping with a closed set of keys.
-func (s *shape) mapping(n *yaml.Node, at string, known ...string) map[string]*yaml.Node {
-	if !written(n) {
+func (s *shapeChecker) mapping(n *yaml.Node, at string, known ...string) map[string]*yaml.Node {
+	if !hasValue(n) {
 		return nil
 	}
 	if n.Kind != yaml.MappingNode {
@@ -95,8 +95,8 @@ func unknownKey(key string, known []string) string {
 	return fmt.Sprintf("unknown key %q%s; known are %s", key, hint, strings.Join(known, ", "))
 }
 
-func (s *shape) list(n *yaml.Node, at string) []*yaml.Node {
-	if !written(n) {
+func (s *shapeChecker) list(n *yaml.Node, at string) []*yaml.Node {
+	if !hasValue(n) {
 		return nil
 	}
 	if n.Kind != yaml.SequenceNode {
@@ -106,20 +106,20 @@ func (s *shape) list(n *yaml.Node, at string) []*yaml.Node {
 	return n.Content
 }
 
-func (s *shape) text(n *yaml.Node, at string) {
-	if written(n) && n.Kind != yaml.ScalarNode {
+func (s *shapeChecker) text(n *yaml.Node, at string) {
+	if hasValue(n) && n.Kind != yaml.ScalarNode {
 		s.problem(n, at, "must be a text; a value that begins with { or [ needs quotes")
 	}
 }
 
-func (s *shape) number(n *yaml.Node, at string) {
-	if written(n) && n.Decode(new(int)) != nil {
+func (s *shapeChecker) number(n *yaml.Node, at string) {
+	if hasValue(n) && n.Decode(new(int)) != nil {
 		s.problem(n, at, "must be a number, without quotes")
 	}
 }
 
-// placeOf names a worker of a file that has the right form, with its line.
-func placeOf(data []byte, index int) string {
+// locationOf names a worker of a file that has the right form, with its line.
+func locationOf(data []byte, index int) string {
 	at := fmt.Sprintf("workers[%d]", index)
 	var lines struct{ Workers []yaml.Node }
 	if yaml.Unmarshal(data, &lines) != nil || index >= len(lines.Workers) {

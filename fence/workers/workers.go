@@ -40,16 +40,16 @@ type Worker struct {
 	// token is the hash of the worker's token, or nil if it needs none.
 	token  []byte
 	scopes []scope
-	// futile names the patterns that can never match. Their scopes are left out.
-	futile []string
+	// ineffective names the patterns that can never match. Their scopes are left out.
+	ineffective []string
 }
 
 // scope names identities: a pattern for each component, in the order of
 // leaseclient.Identity.
 type scope [7]policy.Glob
 
-// May reports whether the worker may use leases of an identity.
-func (w *Worker) May(id leaseclient.Identity) bool {
+// Allows reports whether the worker may use leases of an identity.
+func (w *Worker) Allows(id leaseclient.Identity) bool {
 	parts := [...]string{id.TenantID, id.ProgramID, id.TargetNamespace, id.TargetID, id.ActorName, id.WorkflowName, id.OperationClass}
 next:
 	for _, s := range w.scopes {
@@ -68,12 +68,12 @@ type Workers struct{ list []*Worker }
 
 // file is the form of the file.
 type file struct {
-	Version int    `yaml:"version"`
-	Workers []line `yaml:"workers"`
+	Version int           `yaml:"version"`
+	Workers []workerEntry `yaml:"workers"`
 }
 
-// line is one worker.
-type line struct {
+// workerEntry is one worker.
+type workerEntry struct {
 	Name   string              `yaml:"name"`
 	UID    *int                `yaml:"uid"`
 	Token  string              `yaml:"token_sha256"`
@@ -110,32 +110,32 @@ func Parse(data []byte) (*Workers, error) {
 	for i, l := range f.Workers {
 		w, err := l.worker()
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", placeOf(data, i), err)
+			return nil, fmt.Errorf("%s: %w", locationOf(data, i), err)
 		}
 		key := fmt.Sprintf("%d %x", w.uid, w.token)
 		if seen[w.Name] || seen[key] {
-			return nil, fmt.Errorf("%s: %s has the name, or the uid and token, of one before it", placeOf(data, i), w.Name)
+			return nil, fmt.Errorf("%s: %s has the name, or the uid and token, of one before it", locationOf(data, i), w.Name)
 		}
 		seen[w.Name], seen[key] = true, true
 		out.list = append(out.list, w)
 	}
 	if !slices.ContainsFunc(out.list, func(w *Worker) bool { return len(w.scopes) > 0 }) {
-		return nil, errors.New(out.Futile()[0])
+		return nil, errors.New(out.IneffectivePatterns()[0])
 	}
 	return out, nil
 }
 
-// Futile names the patterns that can never match. Released versions have run with such files, so
+// IneffectivePatterns names the patterns that can never match. Released versions have run with such files, so
 // [Parse] refuses only one with which no worker could write.
-func (ws *Workers) Futile() (out []string) {
+func (ws *Workers) IneffectivePatterns() (out []string) {
 	for _, w := range ws.list {
-		out = append(out, w.futile...)
+		out = append(out, w.ineffective...)
 	}
 	return out
 }
 
 // worker reads one line.
-func (l line) worker() (*Worker, error) {
+func (l workerEntry) worker() (*Worker, error) {
 	if err := leaseclient.ValidateIdentifier("name", l.Name); err != nil {
 		return nil, err
 	}
@@ -171,7 +171,7 @@ func (l line) worker() (*Worker, error) {
 			delete(m, name)
 			g, err := policy.ParseComponentGlob(text)
 			if errors.Is(err, policy.ErrNeverMatches) {
-				usable, w.futile = false, append(w.futile, fmt.Sprintf("worker %s: leases[%d].%s: %v", l.Name, i, name, err))
+				usable, w.ineffective = false, append(w.ineffective, fmt.Sprintf("worker %s: leases[%d].%s: %v", l.Name, i, name, err))
 			} else if err != nil {
 				return nil, fmt.Errorf("leases[%d].%s: %w", i, name, err)
 			}

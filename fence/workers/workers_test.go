@@ -70,7 +70,7 @@ workers:
 			continue
 		}
 		for _, target := range []string{"x1", "y", "z"} {
-			if got, want := w.May(ident(target)), target == tc.may || tc.may == "z"; got != want {
+			if got, want := w.Allows(ident(target)), target == tc.may || tc.may == "z"; got != want {
 				t.Errorf("%s may use %s: %v", w.Name, target, got)
 			}
 		}

@@ -43,41 +43,41 @@ var ErrLeaseLost = errors.New("the job has lost its lease")
 func Context(parent context.Context, headers map[string]any) (ctx context.Context, done func()) {
 	lease, _ := headers[jobHeader].(string)
 	digits, _ := headers[tokenHeader].(string)
-	ctx, r := newRun(parent, lease, delivered)
+	ctx, a := newAttempt(parent, lease, deliveryLease)
 	if token, err := strconv.ParseUint(digits, 10, 64); err == nil && lease != "" {
-		r.setToken(token)
+		a.setToken(token)
 	}
-	return ctx, begin(r)
+	return ctx, startAttempt(a)
 }
 
 // LeaseContext is [Context] for a lease that has not come with a message: FENCERIDER_LEASE_ID, or one from the control socket.
 // It also ends when that lease is released. An empty id means no lease.
 func LeaseContext(parent context.Context, leaseID string) (ctx context.Context, done func()) {
-	ctx, r := newRun(parent, leaseID, own)
-	return ctx, begin(r)
+	ctx, a := newAttempt(parent, leaseID, workerLease)
+	return ctx, startAttempt(a)
 }
 
-func begin(r *run) (done func()) {
-	if r.lease == "" {
-		return r.end
+func startAttempt(a *attempt) (done func()) {
+	if a.lease == "" {
+		return a.end
 	}
-	l := listenerOf(r.lease)
-	l.watch(r)
+	l := listenerOf(a.lease)
+	l.watch(a)
 	return sync.OnceFunc(func() {
-		r.end()
-		l.forget(r)
+		a.end()
+		l.forget(a)
 	})
 }
 
 // Headers returns a copy of a message's headers that names the lease of ctx, and no other. headers may be nil.
 func Headers(ctx context.Context, headers map[string]any) map[string]any {
-	named := make(map[string]any, len(headers)+1)
-	maps.Copy(named, headers)
-	delete(named, messageHeader)
+	withLease := make(map[string]any, len(headers)+1)
+	maps.Copy(withLease, headers)
+	delete(withLease, messageHeader)
 	if lease := Lease(ctx); lease != "" {
-		named[messageHeader] = lease
+		withLease[messageHeader] = lease
 	}
-	return named
+	return withLease
 }
 
 // Transport names the lease of each request's context, so all jobs can share one client. Use it only for CouchDB.

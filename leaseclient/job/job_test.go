@@ -16,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-func TestWritesNameOnlyTheLeaseOfTheirJob(t *testing.T) {
+func TestWritesCarryOnlyTheLeaseIDOfTheirJob(t *testing.T) {
 	t.Setenv("FENCERIDER_EVENTS_SOCKET", "")
 	leased, done := Context(t.Context(), map[string]any{jobHeader: "a"})
 	defer done()
@@ -40,19 +40,19 @@ func TestWritesNameOnlyTheLeaseOfTheirJob(t *testing.T) {
 	}
 }
 
-func watched(l *listener, lease string, k kind) (context.Context, *run) {
-	ctx, r := newRun(context.Background(), lease, k)
-	l.watch(r)
-	return ctx, r
+func watchAttempt(l *listener, lease string, k leaseKind) (context.Context, *attempt) {
+	ctx, a := newAttempt(context.Background(), lease, k)
+	l.watch(a)
+	return ctx, a
 }
 
-func TestSidecarThatStaysAwayEndsOnlyTheLeasesThatItHeld(t *testing.T) {
+func TestAbsentSidecarCancelsOnlyTheLeasesItHeld(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newListener()
 		l.handle(event{Event: "snapshot", Leases: []leaseView{{ID: "message"}, {ID: "own"}}})
-		message, _ := watched(l, "message", delivered)
-		fixed, _ := watched(l, "own", own)
-		unknown, _ := watched(l, "unknown", delivered)
+		message, _ := watchAttempt(l, "message", deliveryLease)
+		fixed, _ := watchAttempt(l, "own", workerLease)
+		unknown, _ := watchAttempt(l, "unknown", deliveryLease)
 		listenFor := func(d time.Duration) {
 			ctx, cancel := context.WithTimeout(t.Context(), d)
 			defer cancel()
@@ -70,10 +70,10 @@ func TestSidecarThatStaysAwayEndsOnlyTheLeasesThatItHeld(t *testing.T) {
 	})
 }
 
-func TestLastRunOfASharedLeaseSaysThatItHasStopped(t *testing.T) {
+func TestLastAttemptOfASharedLeaseAcknowledgesTheLoss(t *testing.T) {
 	l := newListener()
-	_, first := watched(l, "a", delivered)
-	_, last := watched(l, "a", delivered)
+	_, first := watchAttempt(l, "a", deliveryLease)
+	_, last := watchAttempt(l, "a", deliveryLease)
 	l.handle(event{Event: "lease_lost", Lease: leaseView{ID: "a"}})
 
 	l.forget(first)
@@ -81,7 +81,7 @@ func TestLastRunOfASharedLeaseSaysThatItHasStopped(t *testing.T) {
 
 	l.forget(last)
 	require.Len(t, l.unsent, 1)
-	assert.Equal(t, line{Ack: "a"}, <-l.unsent)
+	assert.Equal(t, request{Ack: "a"}, <-l.unsent)
 }
 
 func TestListenerDoesNotGrow(t *testing.T) {
@@ -89,12 +89,12 @@ func TestListenerDoesNotGrow(t *testing.T) {
 	for n := range 2 * maxRemembered {
 		lease := leaseView{ID: fmt.Sprint(n)}
 		l.handle(event{Event: "lease_acquired", Lease: lease})
-		_, r := watched(l, lease.ID, delivered)
+		_, r := watchAttempt(l, lease.ID, deliveryLease)
 		l.handle(event{Event: "lease_lost", Lease: lease})
 		l.forget(r)
 	}
 
-	assert.Empty(t, l.runs)
+	assert.Empty(t, l.attempts)
 	assert.Empty(t, l.held)
 	assert.Len(t, l.lost, maxRemembered)
 }

@@ -25,12 +25,12 @@ type listener struct {
 	setReady func()
 	warned   atomic.Bool
 	// unsent has the lines about leases. They go out before reports.
-	unsent  chan line
-	reports chan line
+	unsent  chan request
+	reports chan request
 
-	mu   sync.Mutex
-	runs map[string]map[*run]bool
-	held map[string]leaseView
+	mu       sync.Mutex
+	attempts map[string]map[*attempt]bool
+	held     map[string]leaseView
 	// lost has the reason of each lost lease.
 	lost map[string]string
 	// losses has the keys of lost, the oldest first.
@@ -46,43 +46,43 @@ func newListener() *listener {
 	return &listener{
 		ready:    ready,
 		setReady: sync.OnceFunc(func() { close(ready) }),
-		unsent:   make(chan line, maxRemembered),
-		reports:  make(chan line, maxWaitingReports),
-		runs:     map[string]map[*run]bool{},
+		unsent:   make(chan request, maxRemembered),
+		reports:  make(chan request, maxWaitingReports),
+		attempts: map[string]map[*attempt]bool{},
 		held:     map[string]leaseView{},
 		lost:     map[string]string{},
 	}
 }
 
-func (l *listener) watch(r *run) {
+func (l *listener) watch(a *attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.runs[r.lease] == nil {
-		l.runs[r.lease] = map[*run]bool{}
+	if l.attempts[a.lease] == nil {
+		l.attempts[a.lease] = map[*attempt]bool{}
 	}
-	l.runs[r.lease][r] = true
-	if r.kind == own && l.holds(r.lease) {
-		r.setToken(l.held[r.lease].Token)
+	l.attempts[a.lease][a] = true
+	if a.kind == workerLease && l.holds(a.lease) {
+		a.setToken(l.held[a.lease].Token)
 	}
-	if reason, lost := l.lost[r.lease]; lost {
-		r.lose(reason)
-	} else if l.outlasted(r.lease) {
-		r.lose(reasonSilent)
+	if reason, lost := l.lost[a.lease]; lost {
+		a.markStale(reason)
+	} else if l.silenceExceedsTTL(a.lease) {
+		a.markStale(reasonSilent)
 	}
-	l.askAbout(r)
+	l.queryLease(a)
 }
 
 // forget ends a run. The last run of a lost lease tells the sidecar that the work has stopped.
-func (l *listener) forget(r *run) {
+func (l *listener) forget(a *attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.runs[r.lease], r)
-	if len(l.runs[r.lease]) > 0 {
+	delete(l.attempts[a.lease], a)
+	if len(l.attempts[a.lease]) > 0 {
 		return
 	}
-	delete(l.runs, r.lease)
-	if r.whyLost() != "" {
-		l.send(line{Ack: r.lease})
+	delete(l.attempts, a.lease)
+	if a.lossReason() != "" {
+		l.send(request{Ack: a.lease})
 	}
 }
 
@@ -91,61 +91,61 @@ func (l *listener) handle(e event) {
 	defer l.mu.Unlock()
 	switch e.Event {
 	case "lease_acquired":
-		l.hold(e.Lease)
+		l.markHeld(e.Lease)
 	case "lease_released":
 		delete(l.held, e.Lease.ID)
-		for r := range l.runs[e.Lease.ID] {
-			r.released = true
+		for a := range l.attempts[e.Lease.ID] {
+			a.released = true
 		}
-		l.cancel(e.Lease.ID, own, reasonReleased)
+		l.cancel(e.Lease.ID, workerLease, reasonReleased)
 		if e.JobLost { // not remembered: the next run can adopt the same lease
-			l.cancel(e.Lease.ID, delivered, reasonReleased)
+			l.cancel(e.Lease.ID, deliveryLease, reasonReleased)
 		}
 	case "lease_lost":
-		l.lose(e.Lease.ID, cmp.Or(e.Reason, reasonUnknown))
+		l.markLost(e.Lease.ID, cmp.Or(e.Reason, reasonUnknown))
 	case "refused":
 		if e.Code == "lease_lost" && !l.holds(e.LeaseID) {
-			l.cancel(e.LeaseID, own, reasonUnknown)
+			l.cancel(e.LeaseID, workerLease, reasonUnknown)
 		}
 	case "snapshot":
-		l.takeSnapshot(e)
+		l.applySnapshot(e)
 	case "heartbeat":
-		l.askAboutAll()
+		l.queryAllLeases()
 	}
 }
 
-func (l *listener) takeSnapshot(e event) {
+func (l *listener) applySnapshot(e event) {
 	l.takesErrors = e.TakesErrors
 	before := l.held
 	l.held = map[string]leaseView{}
 	for _, held := range e.Leases {
-		l.hold(held)
+		l.markHeld(held)
 	}
 	// A sidecar that has restarted without its state file does not know what was lost.
 	for id := range before {
 		switch {
 		case slices.Contains(e.Resuming, id):
-			l.cancel(id, delivered, reasonGone)
+			l.cancel(id, deliveryLease, reasonGone)
 		case !l.holds(id):
-			l.lose(id, reasonUnknown)
+			l.markLost(id, reasonUnknown)
 		}
 	}
 	for _, id := range e.LostJobs {
-		l.lose(id, reasonUnknown)
+		l.markLost(id, reasonUnknown)
 	}
-	l.askAboutAll()
+	l.queryAllLeases()
 	l.warned.Store(false)
 	l.setReady()
 }
 
-// sidecarGone cancels the jobs of messages, which have gone back to their queues. The next sidecar may resume an own lease.
-func (l *listener) sidecarGone(since time.Duration) {
+// handleSidecarGone cancels the jobs of messages, which have gone back to their queues. The next sidecar may resume an own lease.
+func (l *listener) handleSidecarGone(since time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for id := range l.held {
-		l.cancel(id, delivered, reasonGone)
+		l.cancel(id, deliveryLease, reasonGone)
 		if since > restartWait {
-			l.cancel(id, own, reasonGone)
+			l.cancel(id, workerLease, reasonGone)
 		}
 	}
 }
@@ -155,17 +155,17 @@ func (l *listener) holds(id string) bool {
 	return held
 }
 
-func (l *listener) hold(lease leaseView) {
+func (l *listener) markHeld(lease leaseView) {
 	l.held[lease.ID] = lease
 	delete(l.lost, lease.ID)
-	for r := range l.runs[lease.ID] {
-		if r.kind == own {
-			r.setToken(lease.Token)
+	for a := range l.attempts[lease.ID] {
+		if a.kind == workerLease {
+			a.setToken(lease.Token)
 		}
 	}
 }
 
-func (l *listener) lose(id, reason string) {
+func (l *listener) markLost(id, reason string) {
 	delete(l.held, id)
 	if _, known := l.lost[id]; !known {
 		l.lost[id] = reason
@@ -175,42 +175,42 @@ func (l *listener) lose(id, reason string) {
 		delete(l.lost, l.losses[0])
 		l.losses = l.losses[1:]
 	}
-	for r := range l.runs[id] {
-		r.lose(reason)
+	for a := range l.attempts[id] {
+		a.markStale(reason)
 	}
 }
 
-func (l *listener) cancel(id string, k kind, reason string) {
-	for r := range l.runs[id] {
-		if r.kind == k {
-			r.lose(reason)
+func (l *listener) cancel(id string, k leaseKind, reason string) {
+	for a := range l.attempts[id] {
+		if a.kind == k {
+			a.markStale(reason)
 		}
 	}
 }
 
-func (l *listener) askAboutAll() {
-	for _, runs := range l.runs {
-		for r := range runs {
-			l.askAbout(r)
+func (l *listener) queryAllLeases() {
+	for _, attempts := range l.attempts {
+		for a := range attempts {
+			l.queryLease(a)
 		}
 	}
 }
 
-// askAbout asks about an own lease that is not held. The sidecar's refusal says whether it has ended, or is being resumed.
-func (l *listener) askAbout(r *run) {
-	if r.kind == own && r.whyLost() == "" && !l.holds(r.lease) {
-		l.send(line{Alive: r.lease})
+// queryLease asks about an own lease that is not held. The sidecar's refusal says whether it has ended, or is being resumed.
+func (l *listener) queryLease(a *attempt) {
+	if a.kind == workerLease && a.lossReason() == "" && !l.holds(a.lease) {
+		l.send(request{Alive: a.lease})
 	}
 }
 
 // send never waits.
-func (l *listener) send(said line) {
+func (l *listener) send(req request) {
 	waiting := l.unsent
-	if said.Failed != nil {
+	if req.Failed != nil {
 		waiting = l.reports
 	}
 	select {
-	case waiting <- said:
+	case waiting <- req:
 	default:
 	}
 }

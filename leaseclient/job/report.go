@@ -33,18 +33,18 @@ type failure struct {
 // ReportError never waits, so a process that exits at once may lose the report. It does nothing for a nil error, for a job that
 // is lost or has no lease, and beside a sidecar that takes no errors.
 func ReportError(ctx context.Context, err error) {
-	r := runOf(ctx)
-	if err == nil || r.lease == "" || r.whyLost() != "" {
+	a := attemptOf(ctx)
+	if err == nil || a.lease == "" || a.lossReason() != "" {
 		return
 	}
-	listenerOf(r.lease).report(failureOf(r.lease, err))
+	listenerOf(a.lease).report(failureOf(a.lease, err))
 }
 
 func (l *listener) report(f failure) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.takesErrors {
-		l.send(line{Failed: &f})
+		l.send(request{Failed: &f})
 	}
 }
 

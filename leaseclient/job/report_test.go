@@ -37,7 +37,7 @@ func reported(l *listener) (types []string) {
 	return types
 }
 
-func TestErrorIsReportedOnlyForAHealthyLeaseAndASidecarThatTakesIt(t *testing.T) {
+func TestErrorIsReportedOnlyWithHeldLeaseAndSidecarSupport(t *testing.T) {
 	l := testListener()
 	t.Cleanup(func() { l.handle(event{Event: "snapshot"}) })
 	fails := func(takesErrors, lost bool, err error) []string {
@@ -58,13 +58,13 @@ func TestErrorIsReportedOnlyForAHealthyLeaseAndASidecarThatTakesIt(t *testing.T)
 	assert.Empty(t, fails(false, false, errors.New("boom")))
 }
 
-func TestBurstOfReportsGoesOutBehindALineAboutALease(t *testing.T) {
+func TestLeaseRequestsAreSentBeforeErrorReports(t *testing.T) {
 	l := newListener()
 	l.handle(event{Event: "snapshot", TakesErrors: true})
 	for range maxRemembered {
 		l.report(failure{})
 	}
-	l.send(line{Ack: "lost"})
+	l.send(request{Ack: "lost"})
 	worker, sidecar := net.Pipe()
 	defer sidecar.Close()
 	require.NoError(t, sidecar.SetDeadline(time.Now().Add(time.Minute)))
@@ -81,7 +81,7 @@ func TestBurstOfReportsGoesOutBehindALineAboutALease(t *testing.T) {
 	assert.Empty(t, l.reports, "the further reports are dropped")
 }
 
-func TestLongestReportFitsIntoALineOfTheSidecar(t *testing.T) {
+func TestLongestReportFitsTheSidecarLineLimit(t *testing.T) {
 	l := newListener()
 	l.handle(event{Event: "snapshot", TakesErrors: true})
 	worker, sidecar := net.Pipe()

@@ -29,31 +29,31 @@ func (t timedReader) Read(p []byte) (int, error) {
 		_ = t.conn.SetReadDeadline(time.Now().Add(silenceStep)) // if that fails, so does the read
 		n, err := t.conn.Read(p)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.l.silentFor(0)
+			t.l.recordSilence(0)
 			return n, err
 		}
-		t.l.silentFor(silence)
+		t.l.recordSilence(silence)
 	}
 }
 
-// silentFor cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost.
-func (l *listener) silentFor(silence time.Duration) {
+// recordSilence cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost.
+func (l *listener) recordSilence(silence time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.silence = silence; silence == 0 {
 		return
 	}
-	for id, runs := range l.runs {
-		for r := range runs {
-			if !r.released && l.outlasted(id) {
-				r.lose(reasonSilent)
+	for id, attempts := range l.attempts {
+		for a := range attempts {
+			if !a.released && l.silenceExceedsTTL(id) {
+				a.markStale(reasonSilent)
 			}
 		}
 	}
 }
 
-// outlasted reports whether the silence is longer than a lease can have lived.
-func (l *listener) outlasted(id string) bool {
+// silenceExceedsTTL reports whether the silence is longer than a lease can have lived.
+func (l *listener) silenceExceedsTTL(id string) bool {
 	ttl := cmp.Or(time.Duration(l.held[id].TTLMillis)*time.Millisecond, unknownTTL)
 	return l.silence >= ttl+heartbeatTime+silenceStep
 }

@@ -17,10 +17,10 @@ import (
 const (
 	// snapshotWait is how long the first jobs of a process wait for the snapshot.
 	snapshotWait = time.Second
-	// shortestPause and longestPause bound the time between two attempts to connect.
-	shortestPause = 100 * time.Millisecond
-	longestPause  = 5 * time.Second
-	maxLine       = 64 << 20
+	// minBackoff and maxBackoff bound the time between two attempts to connect.
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = 5 * time.Second
+	maxLine    = 64 << 20
 )
 
 // event is a line from the sidecar.
@@ -43,8 +43,8 @@ type leaseView struct {
 	TTLMillis int64  `json:"ttl_ms"`
 }
 
-// line is a line to the sidecar.
-type line struct {
+// request is a line to the sidecar.
+type request struct {
 	Ack    string   `json:"ack,omitempty"`
 	Alive  string   `json:"alive,omitempty"`
 	Failed *failure `json:"failed,omitempty"`
@@ -70,7 +70,7 @@ var processListener = sync.OnceValue(func() *listener {
 
 // listen connects again whenever a connection fails or ends, unless ctx has ended.
 func (l *listener) listen(ctx context.Context, dial func() (net.Conn, error)) {
-	pause, lastHeard := shortestPause, time.Now()
+	backoff, lastContact := minBackoff, time.Now()
 	for ctx.Err() == nil {
 		conn, err := dial()
 		if err == nil {
@@ -78,16 +78,16 @@ func (l *listener) listen(ctx context.Context, dial func() (net.Conn, error)) {
 		}
 		switch {
 		case err == nil:
-			pause, lastHeard = shortestPause, time.Now()
+			backoff, lastContact = minBackoff, time.Now()
 		case errors.Is(err, syscall.ENOENT), errors.Is(err, syscall.ECONNREFUSED):
-			pause = shortestPause
-			l.sidecarGone(time.Since(lastHeard))
+			backoff = minBackoff
+			l.handleSidecarGone(time.Since(lastContact))
 			l.warn(err)
 		default:
-			pause = min(2*pause, longestPause)
+			backoff = min(2*backoff, maxBackoff)
 			l.warn(err)
 		}
-		time.Sleep(pause)
+		time.Sleep(backoff)
 	}
 }
 
@@ -103,14 +103,14 @@ func (l *listener) read(conn net.Conn) error {
 	lines.Buffer(nil, maxLine)
 	// The last line of a connection that breaks may be incomplete, so it is left out.
 	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
-	heard := false
+	gotEvent := false
 	for lines.Scan() {
 		var e event
 		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
 			return fmt.Errorf("read an event: %w", err)
 		}
-		if !heard {
-			heard = true
+		if !gotEvent {
+			gotEvent = true
 			writer.Go(func() { l.write(conn, ended) })
 		}
 		l.handle(e)
@@ -118,7 +118,7 @@ func (l *listener) read(conn net.Conn) error {
 	switch {
 	case errors.Is(lines.Err(), bufio.ErrTooLong):
 		return fmt.Errorf("an event has more than %d bytes", maxLine)
-	case !heard:
+	case !gotEvent:
 		return errors.New("the sidecar has refused this reader; its log says why")
 	}
 	return nil
@@ -133,15 +133,15 @@ func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
 		if len(l.unsent) > 0 {
 			reports = nil
 		}
-		var said line
+		var req request
 		select {
 		case <-ended:
 			return
-		case said = <-l.unsent:
-		case said = <-reports:
+		case req = <-l.unsent:
+		case req = <-reports:
 		}
-		if lines.Encode(said) != nil {
-			l.send(said)
+		if lines.Encode(req) != nil {
+			l.send(req)
 			return
 		}
 	}

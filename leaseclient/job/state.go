@@ -14,21 +14,21 @@ const (
 )
 
 // Lease returns the id of the lease of ctx, or "" if it has none.
-func Lease(ctx context.Context) string { return runOf(ctx).lease }
+func Lease(ctx context.Context) string { return attemptOf(ctx).lease }
 
 // Token returns the fencing token of the lease of ctx. A [LeaseContext] gets its token from the sidecar's event, for which
 // Token waits up to a second.
 func Token(ctx context.Context) (token uint64, ok bool) {
-	r := runOf(ctx)
-	if r.kind == own && r.lease != "" && !listenerOf(r.lease).warned.Load() {
+	a := attemptOf(ctx)
+	if a.kind == workerLease && a.lease != "" && !listenerOf(a.lease).warned.Load() {
 		select {
-		case <-r.told:
+		case <-a.tokenReady:
 		case <-time.After(snapshotWait):
 		}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.token, r.token != 0
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.token, a.token != 0
 }
 
 // Lost reports whether the job of ctx has lost its lease, even if ctx has ended for another cause, or cannot end.
@@ -36,26 +36,26 @@ func Lost(ctx context.Context) bool { return Reason(ctx) != "" }
 
 // Reason says why the job of ctx is lost, and is "" until then. It is the reason of the sidecar's event, such as "revoked" or
 // "max_lifetime", or else "sidecar_gone", "sidecar_silent" or "unknown".
-func Reason(ctx context.Context) string { return runOf(ctx).whyLost() }
+func Reason(ctx context.Context) string { return attemptOf(ctx).lossReason() }
 
 // OnLost calls f once, in its own goroutine, when the job of ctx is lost or if it already is. A panic of f is logged.
 // The job's done waits for f, so f must not call done. stop reports whether it has kept f from being called.
 func OnLost(ctx context.Context, f func()) (stop func() bool) {
-	r := runOf(ctx)
-	r.mu.Lock()
-	defer r.mu.Unlock()
+	a := attemptOf(ctx)
+	a.mu.Lock()
+	defer a.mu.Unlock()
 	switch {
-	case r.ended:
-	case r.reason != "":
-		r.call(f)
+	case a.ended:
+	case a.reason != "":
+		a.startCallback(f)
 	default:
-		r.callbacks[&f] = true
+		a.callbacks[&f] = true
 	}
 	return func() bool {
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		waiting := r.callbacks[&f]
-		delete(r.callbacks, &f)
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		waiting := a.callbacks[&f]
+		delete(a.callbacks, &f)
 		return waiting
 	}
 }

@@ -64,20 +64,20 @@ func TestContextWithoutALeaseHasNoState(t *testing.T) {
 	}
 }
 
-func TestTokenOfAnOwnLeaseWaitsForItsEvent(t *testing.T) {
+func TestTokenOfAWorkerLeaseWaitsForItsEvent(t *testing.T) {
 	l := testListener()
 	bubble.Test(t, func(t *testing.T) {
 		lease := leaseView{ID: testPrefix + "late", Token: 4}
-		ctx, r := newRun(t.Context(), lease.ID, own)
+		ctx, r := newAttempt(t.Context(), lease.ID, workerLease)
 		_, ok := Token(ctx)
 		assert.False(t, ok)
 
 		time.AfterFunc(snapshotWait/2, func() {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.runs[lease.ID] = map[*run]bool{r: true}
-			l.hold(lease)
-			delete(l.runs, lease.ID)
+			l.attempts[lease.ID] = map[*attempt]bool{r: true}
+			l.markHeld(lease)
+			delete(l.attempts, lease.ID)
 		})
 
 		token, _ := Token(ctx)
@@ -103,17 +103,17 @@ func TestCallbacksRunOnceAtTheLossAndDoneWaitsForThem(t *testing.T) {
 
 func TestNoCallbackRunsAfterTheJob(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		ctx, r := newRun(t.Context(), "a", delivered)
+		ctx, r := newAttempt(t.Context(), "a", deliveryLease)
 		OnLost(ctx, func() { t.Error("an early callback runs") })
 
 		r.end()
-		r.lose("revoked")
+		r.markStale("revoked")
 		OnLost(ctx, func() { t.Error("a late callback runs") })
 		synctest.Wait()
 	})
 }
 
-func TestLostRunLeavesItsHeadersAsDelivered(t *testing.T) {
+func TestStaleAttemptLeavesItsHeadersUnchanged(t *testing.T) {
 	lease := NewTestLease(1)
 	asDelivered := maps.Clone(lease.Headers)
 	_, done := Context(t.Context(), lease.Headers)
@@ -124,7 +124,7 @@ func TestLostRunLeavesItsHeadersAsDelivered(t *testing.T) {
 	assert.Equal(t, asDelivered, lease.Headers)
 }
 
-func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
+func TestSilenceCancelsAnAttemptOnceItsLeaseMustHaveExpired(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newListener()
 		sidecar, conn := net.Pipe()
@@ -133,10 +133,10 @@ func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
 		says := func(line string) { fmt.Fprintln(sidecar, line); synctest.Wait() }
 		passes := func(d time.Duration) { time.Sleep(d); synctest.Wait() }
 		says(`{"event":"snapshot","leases":[{"lease_id":"short","ttl_ms":10000},{"lease_id":"long","ttl_ms":60000}]}`)
-		short, _ := watched(l, "short", delivered)
-		long, _ := watched(l, "long", own)
-		unheard, _ := watched(l, "unheard", delivered)
-		acknowledged, _ := watched(l, "acknowledged", delivered)
+		short, _ := watchAttempt(l, "short", deliveryLease)
+		long, _ := watchAttempt(l, "long", workerLease)
+		unheard, _ := watchAttempt(l, "unheard", deliveryLease)
+		acknowledged, _ := watchAttempt(l, "acknowledged", deliveryLease)
 		says(`{"event":"lease_released","lease":{"lease_id":"acknowledged"}}`)
 
 		for range 10 {
@@ -146,7 +146,7 @@ func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
 		assert.NoError(t, short.Err())
 
 		passes(16 * time.Second)
-		buffered, _ := watched(l, "short", delivered)
+		buffered, _ := watchAttempt(l, "short", deliveryLease)
 		assert.Equal(t, "sidecar_silent", Reason(short))
 		assert.Equal(t, "sidecar_silent", Reason(buffered))
 		assert.NoError(t, long.Err())
@@ -160,7 +160,7 @@ func TestSilenceCancelsARunOnceItsLeaseMustHaveExpired(t *testing.T) {
 		assert.NoError(t, acknowledged.Err())
 
 		says(`{"event":"heartbeat"}`)
-		survivor, _ := watched(l, "short", delivered)
+		survivor, _ := watchAttempt(l, "short", deliveryLease)
 		assert.NoError(t, survivor.Err())
 	})
 }
@@ -176,11 +176,11 @@ func (c *pausedConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-func TestPauseOfTheWorkerIsNoSilence(t *testing.T) {
+func TestWorkerPauseDoesNotCountAsSilence(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newListener()
 		l.handle(event{Event: "lease_acquired", Lease: leaseView{ID: "a", TTLMillis: 1000}})
-		ctx, _ := watched(l, "a", delivered)
+		ctx, _ := watchAttempt(l, "a", deliveryLease)
 		sidecar, conn := net.Pipe()
 		go func() {
 			defer sidecar.Close()

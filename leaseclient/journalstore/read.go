@@ -86,10 +86,10 @@ func parseCount(field, value string) (Count, bool) {
 		return Count{}, false
 	}
 	return Count{
-		Hour:    Hour(parseNumber(parts[0])),
-		List:    parts[1],
-		Owner:   parts[2],
-		Endings: parseNumber(value),
+		Hour:     Hour(parseNumber(parts[0])),
+		List:     parts[1],
+		Owner:    parts[2],
+		Outcomes: parseNumber(value),
 	}, true
 }
 
@@ -101,12 +101,12 @@ func (s *Store) Sums(ctx context.Context, hour Hour) ([]Sum, error) {
 	}
 	var sums []Sum
 	for pair := range slices.Chunk(stored, 2) {
-		runs, totalMS, _ := strings.Cut(pair[1], " ")
+		attempts, totalMS, _ := strings.Cut(pair[1], " ")
 		sums = append(sums, Sum{
-			Hour:  hour,
-			Kind:  pair[0],
-			Runs:  parseNumber(runs),
-			Total: time.Duration(parseNumber(totalMS)) * time.Millisecond,
+			Hour:     hour,
+			Kind:     pair[0],
+			Attempts: parseNumber(attempts),
+			Total:    time.Duration(parseNumber(totalMS)) * time.Millisecond,
 		})
 	}
 	return sums, nil

@@ -10,7 +10,7 @@ import (
 
 const storedEntry = `3 1000 2000 9,8, ["a row", "with spaces"]`
 
-func TestStoredEntryOpens(t *testing.T) {
+func TestStoredEntryParses(t *testing.T) {
 	entry, ok := parseEntry(storedEntry)
 
 	require.True(t, ok)

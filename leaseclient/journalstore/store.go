@@ -20,16 +20,16 @@ type Client interface {
 	journalServer() Server
 }
 
-// Loan makes the type that embeds it a [Client]. It has no exported method, because each exported name of package valkeystore
+// Provider makes the type that embeds it a [Client]. It has no exported method, because each exported name of package valkeystore
 // is promised to other programs.
-type Loan struct {
+type Provider struct {
 	server Server
 }
 
-// Lend returns the loan of a server.
-func Lend(server Server) Loan { return Loan{server: server} }
+// NewProvider returns the loan of a server.
+func NewProvider(server Server) Provider { return Provider{server: server} }
 
-func (l Loan) journalServer() Server { return l.server }
+func (p Provider) journalServer() Server { return p.server }
 
 // Store has the journal of a namespace. It is safe for concurrent use.
 type Store struct {
@@ -65,7 +65,7 @@ type Entry struct {
 // Hour numbers the hours since 1970.
 type Hour int64
 
-const hoursOfDay = 24
+const hoursPerDay = 24
 
 // HourOf returns the hour of a time.
 func HourOf(t time.Time) Hour {
@@ -78,15 +78,15 @@ func (h Hour) Start() time.Time {
 }
 
 // day numbers the days since 1970.
-func (h Hour) day() int64 { return int64(h) / hoursOfDay }
+func (h Hour) day() int64 { return int64(h) / hoursPerDay }
 
 // Count counts the endings of one list in one hour.
 type Count struct {
 	Hour Hour
 	List string
 	// Owner is a row that has only an owner and a scope.
-	Owner   string
-	Endings int64
+	Owner    string
+	Outcomes int64
 }
 
 // MaxSums bounds the sums of one hour.
@@ -96,7 +96,7 @@ const MaxSums = 500
 type Sum struct {
 	Hour Hour
 	// Kind is a row that has only an owner, a scope and a kind.
-	Kind  string
-	Runs  int64
-	Total time.Duration
+	Kind     string
+	Attempts int64
+	Total    time.Duration
 }

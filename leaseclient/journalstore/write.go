@@ -17,7 +17,7 @@ type Batch struct {
 
 	// MaxEntries and Keep bound each list.
 	MaxEntries int
-	Keep       time.Duration
+	Retention  time.Duration
 
 	Entries []Entry
 	Counts  []Count
@@ -96,7 +96,7 @@ func scriptBatchOf(b Batch) scriptBatch {
 		MaxEntries: b.MaxEntries,
 		MaxTokens:  MaxTokens,
 		MaxSums:    MaxSums,
-		KeepMS:     b.Keep.Milliseconds(),
+		KeepMS:     b.Retention.Milliseconds(),
 		Dropped:    b.Dropped,
 		Owner:      b.Owner,
 		OwnerName:  b.OwnerName,
@@ -116,14 +116,14 @@ func scriptBatchOf(b Batch) scriptBatch {
 		out.Counts = append(out.Counts, scriptCount{
 			Key:     dayKey(c.Hour.day()),
 			Field:   fmt.Sprintf("%d %s %s", c.Hour, c.List, c.Owner),
-			Endings: c.Endings,
+			Endings: c.Outcomes,
 		})
 	}
 	for _, sum := range b.Sums {
 		out.Sums = append(out.Sums, scriptSum{
 			Key:     sumsKey(sum.Hour),
 			Field:   sum.Kind,
-			Runs:    sum.Runs,
+			Runs:    sum.Attempts,
 			TotalMS: sum.Total.Round(time.Millisecond).Milliseconds(),
 		})
 	}

@@ -72,8 +72,8 @@ func (a *Authority) Issue(name string, changes ...func(c *x509.Certificate)) Cer
 	}
 }
 
-// Named changes the common name of a certificate, but not the names of its files.
-func Named(name string) func(c *x509.Certificate) {
+// WithCommonName changes the common name of a certificate, but not the names of its files.
+func WithCommonName(name string) func(c *x509.Certificate) {
 	return func(c *x509.Certificate) { c.Subject.CommonName = name }
 }
 

@@ -8,9 +8,9 @@ import (
 // Clock is a boot clock that follows the time of a synctest bubble and can leap,
 // as a machine's does while it is suspended. The zero value is ready to use.
 type Clock struct {
-	mu    sync.Mutex
-	start time.Time
-	leapt time.Duration
+	mu        sync.Mutex
+	start     time.Time
+	suspended time.Duration
 }
 
 // Boot implements leaseclient.Clock.
@@ -20,13 +20,13 @@ func (c *Clock) Boot() time.Duration {
 	if c.start.IsZero() {
 		c.start = time.Now()
 	}
-	return time.Since(c.start) + c.leapt + time.Hour
+	return time.Since(c.start) + c.suspended + time.Hour
 }
 
-// Leap simulates a suspend of the machine: the boot clock advances by d, and
+// Suspend simulates a suspend of the machine: the boot clock advances by d, and
 // timers do not.
-func (c *Clock) Leap(d time.Duration) {
+func (c *Clock) Suspend(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.leapt += d
+	c.suspended += d
 }

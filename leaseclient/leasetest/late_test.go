@@ -37,14 +37,14 @@ func TestLateRequestReachesTheServerAfterItsClientGaveUp(t *testing.T) {
 	if send(http.MethodPut, "2") == nil {
 		t.Error("the client got an answer")
 	}
-	<-d.Begun()
+	<-d.Disconnected()
 	if len(got) > 0 {
 		t.Error("the server has the request already")
 	}
 	if body := <-got; body != "PUT2" {
 		t.Errorf("the server got %s", body)
 	}
-	if line := <-d.Answer(); line != "HTTP/1.1 201 Created" {
+	if line := <-d.Reply(); line != "HTTP/1.1 201 Created" {
 		t.Errorf("answered %q", line)
 	}
 	assert.NoError(t, send(http.MethodPut, "3"), "only one request is late")
@@ -59,9 +59,9 @@ func TestLateRequestOfALinkThatIsCutIsLost(t *testing.T) {
 		_ = res.Body.Close()
 		t.Error("the client got an answer")
 	}
-	<-d.Begun()
+	<-d.Disconnected()
 	l.Cut()
-	if line, answered := <-d.Answer(); answered {
+	if line, answered := <-d.Reply(); answered {
 		t.Errorf("answered %q", line)
 	}
 }

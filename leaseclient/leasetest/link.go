@@ -27,37 +27,37 @@ type Link struct {
 	wg   sync.WaitGroup
 	// requests and answers are read-locked during each write in their direction, so a
 	// write lock holds the traffic back.
-	requests, answers sync.RWMutex
+	requests, replies sync.RWMutex
 
 	mu     sync.Mutex
 	target string
 	// conns has the open connections. The value is true for a stranded one, whose
 	// traffic is dropped.
 	conns map[net.Conn]bool
-	// portion is the number of bytes that pass after each pause. Zero means no limit.
-	portion int
-	pause   time.Duration
-	deaf    bool
-	down    bool
-	closed  bool
-	// A request that contains deafTo loses its reply. A request that contains take is
+	// chunkSize is the number of bytes that pass after each pause. Zero means no limit.
+	chunkSize   int
+	pause       time.Duration
+	dropReplies bool
+	down        bool
+	closed      bool
+	// A request that contains dropReplyText loses its reply. A request that contains take is
 	// dropped.
-	deafTo, take []byte
+	dropReplyText, dropRequestText []byte
 	// failIn counts down to the request that fails. If lose is set, only its reply is
 	// lost.
 	failIn int
 	lose   bool
 	// late applies to the next request that contains its text.
-	late *Late
+	late *LateRequest
 	// seen is closed when a request contains awaited.
 	awaited []byte
 	seen    chan struct{}
 	// sent has the requests of each connection. It is nil until Record is called.
 	sent map[net.Conn][]byte
 
-	dropped  chan struct{}
-	taken    chan struct{}
-	stranded chan struct{}
+	droppedReplies  chan struct{}
+	droppedRequests chan struct{}
+	blackholed      chan struct{}
 }
 
 // NewLink relays to an address until the test ends.
@@ -93,7 +93,7 @@ func serveLink(t testing.TB, ln net.Listener, target string) *Link {
 
 // newLink returns a link that reaches its server through dial.
 func newLink(t testing.TB, target string, dial func(string) (net.Conn, error)) *Link {
-	l := &Link{target: target, dial: dial, conns: make(map[net.Conn]bool), dropped: make(chan struct{}, 1024), taken: make(chan struct{}, 1024), stranded: make(chan struct{}, 1024)}
+	l := &Link{target: target, dial: dial, conns: make(map[net.Conn]bool), droppedReplies: make(chan struct{}, 1024), droppedRequests: make(chan struct{}, 1024), blackholed: make(chan struct{}, 1024)}
 	t.Cleanup(l.close)
 	return l
 }
@@ -135,32 +135,32 @@ func (l *Link) Record() (sent func() [][]byte) {
 	}
 }
 
-// LoseAnswers passes requests on, but cuts the connection at the first byte of a
+// DropReplies passes requests on, but cuts the connection at the first byte of a
 // reply. False turns this off.
-func (l *Link) LoseAnswers(on bool) {
+func (l *Link) DropReplies(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.deaf, l.deafTo = on, nil
+	l.dropReplies, l.dropReplyText = on, nil
 }
 
-// Dropped receives one value for every reply that was lost.
-func (l *Link) Dropped() <-chan struct{} { return l.dropped }
+// DroppedReplies receives one value for every reply that was lost.
+func (l *Link) DroppedReplies() <-chan struct{} { return l.droppedReplies }
 
-// LoseAnswersTo is [Link.LoseAnswers] from the first request on that contains a
+// DropRepliesTo is [Link.DropReplies] from the first request on that contains a
 // text.
-func (l *Link) LoseAnswersTo(text string) {
+func (l *Link) DropRepliesTo(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.deafTo = []byte(text)
+	l.dropReplyText = []byte(text)
 }
 
-// TakeRequests drops the end of a request that contains text, and all later data on
+// DropRequests drops the end of a request that contains text, and all later data on
 // its connection, as a network with outbound packet loss does. The empty text turns
 // this off for new connections.
-func (l *Link) TakeRequests(text string) {
+func (l *Link) DropRequests(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.take = []byte(text)
+	l.dropRequestText = []byte(text)
 }
 
 // FailAt fails the n-th request from now. Its connection is cut before the request is
@@ -178,8 +178,8 @@ func (l *Link) Failed() bool {
 	return l.failIn == 0
 }
 
-// fails counts a request, and reports whether it is the one that fails, and how.
-func (l *Link) fails() (now, lose bool) {
+// countRequest counts a request, and reports whether it is the one that fails, and how.
+func (l *Link) countRequest() (now, lose bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.failIn == 0 {
@@ -189,8 +189,8 @@ func (l *Link) fails() (now, lose bool) {
 	return l.failIn == 0, l.lose
 }
 
-// Taken receives one value for every request that [Link.TakeRequests] has dropped.
-func (l *Link) Taken() <-chan struct{} { return l.taken }
+// DroppedRequests receives one value for every request that [Link.DropRequests] has dropped.
+func (l *Link) DroppedRequests() <-chan struct{} { return l.droppedRequests }
 
 // HoldRequests holds back all data from clients until release is called. The
 // connections stay open. Once it has returned, nothing more reaches the server. Held
@@ -201,24 +201,24 @@ func (l *Link) HoldRequests() (release func()) {
 	return sync.OnceFunc(l.requests.Unlock)
 }
 
-// HoldAnswers is [Link.HoldRequests] for replies: the server executes requests, but
+// HoldReplies is [Link.HoldRequests] for replies: the server executes requests, but
 // clients do not get the results.
-func (l *Link) HoldAnswers() (release func()) {
-	l.answers.Lock()
-	return sync.OnceFunc(l.answers.Unlock)
+func (l *Link) HoldReplies() (release func()) {
+	l.replies.Lock()
+	return sync.OnceFunc(l.replies.Unlock)
 }
 
-// Slow passes at most portion bytes at once, with a pause before each portion. A
+// Throttle passes at most portion bytes at once, with a pause before each portion. A
 // portion of zero turns this off.
-func (l *Link) Slow(portion int, pause time.Duration) {
+func (l *Link) Throttle(chunkSize int, pause time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.portion, l.pause = portion, pause
+	l.chunkSize, l.pause = chunkSize, pause
 }
 
-// Strand makes the existing connections half open: both sides see them as open, but no
+// Blackhole makes the existing connections half open: both sides see them as open, but no
 // data passes. New connections work. [Link.Cut] ends this state, as a TCP reset would.
-func (l *Link) Strand() {
+func (l *Link) Blackhole() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.conns {
@@ -226,8 +226,8 @@ func (l *Link) Strand() {
 	}
 }
 
-// Stranded receives one value for every write on a stranded connection.
-func (l *Link) Stranded() <-chan struct{} { return l.stranded }
+// Blackholed receives one value for every write on a stranded connection.
+func (l *Link) Blackholed() <-chan struct{} { return l.blackholed }
 
 // Redirect leads new connections to another server.
 func (l *Link) Redirect(target string) {
@@ -236,8 +236,8 @@ func (l *Link) Redirect(target string) {
 	l.target = target
 }
 
-// Down cuts all connections and refuses new ones; false ends it.
-func (l *Link) Down(on bool) {
+// SetDown cuts all connections and refuses new ones; false ends it.
+func (l *Link) SetDown(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.down = on
@@ -279,8 +279,8 @@ func (l *Link) accept(ln net.Listener) {
 	}
 }
 
-// hold remembers a connection so that it can be cut.
-func (l *Link) hold(c net.Conn) bool {
+// track remembers a connection so that it can be cut.
+func (l *Link) track(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.down || l.closed {
@@ -291,8 +291,8 @@ func (l *Link) hold(c net.Conn) bool {
 	return true
 }
 
-// drop forgets and closes a connection.
-func (l *Link) drop(c net.Conn) {
+// untrackAndClose forgets and closes a connection.
+func (l *Link) untrackAndClose(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.conns, c)
@@ -301,10 +301,10 @@ func (l *Link) drop(c net.Conn) {
 
 // relay carries one connection both ways.
 func (l *Link) relay(client net.Conn) {
-	if !l.hold(client) {
+	if !l.track(client) {
 		return
 	}
-	defer l.drop(client)
+	defer l.untrackAndClose(client)
 	l.mu.Lock()
 	target := l.target
 	l.mu.Unlock()
@@ -312,16 +312,16 @@ func (l *Link) relay(client net.Conn) {
 	if err != nil {
 		return
 	}
-	if !l.hold(server) {
+	if !l.track(server) {
 		return
 	}
-	defer l.drop(server)
+	defer l.untrackAndClose(server)
 	done, ended := make(chan struct{}), make(chan struct{})
-	var mute atomic.Bool
-	var late atomic.Pointer[Late]
+	var dropReply atomic.Bool
+	var late atomic.Pointer[LateRequest]
 	go func() {
 		defer close(done)
-		if d, request := l.carry(server, client, &mute); d != nil {
+		if d, request := l.forwardRequests(server, client, &dropReply); d != nil {
 			late.Store(d)
 			d.deliver(server, client, request, ended)
 		}
@@ -331,19 +331,19 @@ func (l *Link) relay(client net.Conn) {
 	for {
 		n, err := server.Read(buf)
 		if d := late.Load(); d != nil && n > 0 {
-			d.heard(buf[:n])
+			d.recordReply(buf[:n])
 			break
 		}
 		if n > 0 {
 			l.mu.Lock()
-			deaf := l.deaf || mute.Load()
+			drop := l.dropReplies || dropReply.Load()
 			l.mu.Unlock()
-			if deaf {
-				tell(l.dropped)
+			if drop {
+				signal(l.droppedReplies)
 				break
 			}
 			// When the client has gone, carry delivers the rest and closes the server's end.
-			_ = l.pass(&l.answers, client, buf[:n])
+			_ = l.forward(&l.replies, client, buf[:n])
 		}
 		if err != nil {
 			break
@@ -355,19 +355,19 @@ func (l *Link) relay(client net.Conn) {
 	<-done
 }
 
-// pass forwards data to one end of a connection, subject to the link's faults.
-func (l *Link) pass(direction *sync.RWMutex, to net.Conn, b []byte) error {
+// forward forwards data to one end of a connection, subject to the link's faults.
+func (l *Link) forward(direction *sync.RWMutex, to net.Conn, b []byte) error {
 	for len(b) > 0 {
 		l.mu.Lock()
-		n, pause, nowhere := len(b), l.pause, l.conns[to]
-		if l.portion > 0 {
-			n = min(n, l.portion)
+		n, pause, blackholed := len(b), l.pause, l.conns[to]
+		if l.chunkSize > 0 {
+			n = min(n, l.chunkSize)
 		} else {
 			pause = 0
 		}
 		l.mu.Unlock()
-		if nowhere {
-			tell(l.stranded)
+		if blackholed {
+			signal(l.blackholed)
 			return nil
 		}
 		if pause > 0 {
@@ -384,23 +384,23 @@ func (l *Link) pass(direction *sync.RWMutex, to net.Conn, b []byte) error {
 	return nil
 }
 
-// carry forwards a client's data until one side closes. It sets mute if the reply is
+// forwardRequests forwards a client's data until one side closes. It sets mute if the reply is
 // to be lost. If a request is to arrive late, it returns the start of that request.
-func (l *Link) carry(server, client net.Conn, mute *atomic.Bool) (*Late, []byte) {
+func (l *Link) forwardRequests(server, client net.Conn, dropReply *atomic.Bool) (*LateRequest, []byte) {
 	buf := make([]byte, 32<<10)
 	var recent []byte
-	taking := false
+	dropping := false
 	for {
 		n, err := client.Read(buf)
 		if n > 0 {
-			now, lose := l.fails()
+			now, lose := l.countRequest()
 			if now && !lose {
 				_ = client.Close()
 				return nil, nil
 			}
-			mute.Store(mute.Load() || now)
+			dropReply.Store(dropReply.Load() || now)
 		}
-		if n > 0 && !taking {
+		if n > 0 && !dropping {
 			if d := l.takeLate(buf[:n]); d != nil {
 				return d, bytes.Clone(buf[:n])
 			}
@@ -413,17 +413,17 @@ func (l *Link) carry(server, client net.Conn, mute *atomic.Bool) (*Late, []byte)
 				close(l.seen)
 				l.seen = nil
 			}
-			if len(l.deafTo) > 0 && bytes.Contains(recent, l.deafTo) {
-				l.deaf = true
+			if len(l.dropReplyText) > 0 && bytes.Contains(recent, l.dropReplyText) {
+				l.dropReplies = true
 			}
-			if taking = len(l.take) > 0 && bytes.Contains(recent, l.take); taking {
-				tell(l.taken)
+			if dropping = len(l.dropRequestText) > 0 && bytes.Contains(recent, l.dropRequestText); dropping {
+				signal(l.droppedRequests)
 			}
 			l.mu.Unlock()
 			// A text may lie across two reads.
 			recent = recent[max(0, len(recent)-1024):]
-			if !taking {
-				if l.pass(&l.requests, server, buf[:n]) != nil {
+			if !dropping {
+				if l.forward(&l.requests, server, buf[:n]) != nil {
 					return nil, nil
 				}
 			}
@@ -434,8 +434,8 @@ func (l *Link) carry(server, client net.Conn, mute *atomic.Bool) (*Late, []byte)
 	}
 }
 
-// tell signals without blocking.
-func tell(ch chan<- struct{}) {
+// signal signals without blocking.
+func signal(ch chan<- struct{}) {
 	select {
 	case ch <- struct{}{}:
 	default:

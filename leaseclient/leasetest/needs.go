@@ -11,16 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Prepared reports whether make runs the tests, or somebody has started servers for them. No test is skipped then.
-func Prepared() bool {
+// SkipsForbidden reports whether make runs the tests, or somebody has started servers for them. No test is skipped then.
+func SkipsForbidden() bool {
 	return os.Getenv("FENCERIDER_TEST_NO_SKIP") != "" || os.Getenv("FENCERIDER_TEST_VALKEY_URL") != ""
 }
 
-// Lacks ends a test that cannot run without something that make provides. The test fails in a [Prepared] run. A plain
+// SkipOrFail ends a test that cannot run without something that make provides. The test fails in a [SkipsForbidden] run. A plain
 // `go test` skips it.
-func Lacks(t testing.TB, what string) {
+func SkipOrFail(t testing.TB, what string) {
 	t.Helper()
-	if Prepared() {
+	if SkipsForbidden() {
 		t.Fatalf("this test needs %s. `make test` starts the servers, and `make test-all` installs the tools (see e2e/plan.txt)", what)
 	}
 	t.Skipf("this test needs %s: run `make test`, or `make test-all` for every test", what)
@@ -31,7 +31,7 @@ func Service(t testing.TB, name string) string {
 	t.Helper()
 	value := os.Getenv(name)
 	if value == "" {
-		Lacks(t, "a real server ("+name+" is not set)")
+		SkipOrFail(t, "a real server ("+name+" is not set)")
 	}
 	return value
 }
@@ -44,18 +44,18 @@ func ServiceURL(t testing.TB, name string) *url.URL {
 	return u
 }
 
-// Needs ends the test, as [Lacks] does, unless a command that probes for a tool or a client succeeds.
+// RequireTool ends the test, as [SkipOrFail] does, unless a command that probes for a tool or a client succeeds.
 //
 // `make test` names the tools that it installs in FENCERIDER_TEST_TOOLS. Any other tool then counts as missing, as it is on a
 // fresh machine.
-func Needs(t testing.TB, probe ...string) {
+func RequireTool(t testing.TB, probe ...string) {
 	t.Helper()
 	installed := strings.Fields(os.Getenv("FENCERIDER_TEST_TOOLS"))
 	if len(installed) > 0 && !slices.Contains(installed, probe[0]) {
-		Lacks(t, probe[0]+", which `make test` does not install")
+		SkipOrFail(t, probe[0]+", which `make test` does not install")
 	}
 	if out, err := exec.Command(probe[0], probe[1:]...).CombinedOutput(); err != nil {
 		t.Logf("%v: %v\n%s", probe, err, out)
-		Lacks(t, probe[0])
+		SkipOrFail(t, probe[0])
 	}
 }

@@ -25,8 +25,8 @@ type Valkey struct {
 	starts  int
 	backups int
 	started time.Time
-	// aged is the time up to which keys have expired.
-	aged time.Time
+	// expiredUpTo is the time up to which keys have expired.
+	expiredUpTo time.Time
 	// clockError is how far the server's clock is ahead. It is nil until a test sets the clock.
 	clockError *time.Duration
 	conns      []net.Conn
@@ -38,14 +38,14 @@ type Valkey struct {
 func newValkey() *Valkey {
 	return &Valkey{
 		redis: miniredis.NewMiniRedis(), adapter: minivalkey.Adapter{Edit: echoFastPath},
-		starts: 1, started: time.Now().Add(-time.Hour), aged: time.Now(),
+		starts: 1, started: time.Now().Add(-time.Hour), expiredUpTo: time.Now(),
 	}
 }
 
 // ExampleValkey returns the URL of a server for an example, which cannot skip itself as a test can. The server is the
-// real one in a [Prepared] run. Otherwise it runs in memory, until stop is called.
+// real one in a [SkipsForbidden] run. Otherwise it runs in memory, until stop is called.
 func ExampleValkey() (url string, stop func()) {
-	if Prepared() {
+	if SkipsForbidden() {
 		return os.Getenv("FENCERIDER_TEST_VALKEY_URL"), func() {}
 	}
 	s := newValkey()
@@ -82,7 +82,7 @@ func (s *Valkey) Dial() (net.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns = append(s.conns, c)
-	return agingConn{c, s}, nil
+	return expiringConn{c, s}, nil
 }
 
 // Link returns a link to the server. Clients connect with [Link.Dial]. Such a link must not hold or slow
@@ -160,17 +160,17 @@ func (s *Valkey) copyDatabase(from, to int) {
 	}
 }
 
-// agingConn is a connection to the store. miniredis expires keys only when it is told the time.
-type agingConn struct {
+// expiringConn is a connection to the store. miniredis expires keys only when it is told the time.
+type expiringConn struct {
 	net.Conn
 	s *Valkey
 }
 
 // Write implements [net.Conn].
-func (c agingConn) Write(b []byte) (int, error) {
+func (c expiringConn) Write(b []byte) (int, error) {
 	c.s.mu.Lock()
-	passed := time.Since(c.s.aged)
-	c.s.aged = time.Now()
+	passed := time.Since(c.s.expiredUpTo)
+	c.s.expiredUpTo = time.Now()
 	clockError := c.s.clockError
 	c.s.mu.Unlock()
 	if clockError != nil {

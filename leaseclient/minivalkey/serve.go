@@ -14,16 +14,16 @@ import (
 const (
 	// expireEvery is the shortest pause between two searches for expired keys. A search reads every key.
 	expireEvery = 100 * time.Millisecond
-	// writeTime is how long a client may leave the server's output unread. The server waits meanwhile, for all of its clients.
-	writeTime = time.Second
-	// writePiece is the output that a client must read within writeTime.
-	writePiece = 64 << 10
+	// writeTimeout is how long a client may leave the server's output unread. The server waits meanwhile, for all of its clients.
+	writeTimeout = time.Second
+	// writeChunk is the output that a client must read within writeTimeout.
+	writeChunk = 64 << 10
 )
 
 // Serve runs an empty server until ctx ends or the listener fails. The server has no disk, and says so: only a client that
 // allows a volatile store accepts it.
 func Serve(ctx context.Context, l net.Listener) error {
-	s := &store{redis: miniredis.NewMiniRedis(), aged: wallClock()}
+	s := &store{redis: miniredis.NewMiniRedis(), expiredUpTo: wallClock()}
 	// The first connection creates the server.
 	first, err := s.redis.Dial()
 	if err != nil {
@@ -55,8 +55,8 @@ type store struct {
 	redis *miniredis.Miniredis
 
 	mu sync.Mutex
-	// aged is the time up to which keys have expired.
-	aged time.Time
+	// expiredUpTo is the time up to which keys have expired.
+	expiredUpTo time.Time
 }
 
 // wallClock returns the time that scripts see. Unlike the monotonic clock, it runs on while the machine sleeps.
@@ -67,8 +67,8 @@ func (s *store) expire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := wallClock()
-	if passed := now.Sub(s.aged); passed.Abs() >= expireEvery {
-		s.aged = now
+	if passed := now.Sub(s.expiredUpTo); passed.Abs() >= expireEvery {
+		s.expiredUpTo = now
 		s.redis.FastForward(passed)
 	}
 }
@@ -89,8 +89,8 @@ func (c client) Read(b []byte) (int, error) {
 // Write implements [net.Conn]. It closes the connection of a client that does not read, such as one that Ctrl-Z has suspended.
 func (c client) Write(b []byte) (written int, err error) {
 	for written < len(b) {
-		_ = c.SetWriteDeadline(time.Now().Add(writeTime))
-		n, err := c.Conn.Write(b[written:min(len(b), written+writePiece)])
+		_ = c.SetWriteDeadline(time.Now().Add(writeTimeout))
+		n, err := c.Conn.Write(b[written:min(len(b), written+writeChunk)])
 		if written += n; err != nil {
 			_ = c.Close()
 			return written, err

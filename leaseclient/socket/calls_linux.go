@@ -7,7 +7,7 @@ import (
 	"unsafe"
 )
 
-const hasCalls = true
+const hasNonblockingCalls = true
 
 func read(fd uintptr, p []byte) (int, error) { return raw(syscall.SYS_READ, fd, p, 0) }
 

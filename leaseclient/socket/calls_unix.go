@@ -6,7 +6,7 @@ import "syscall"
 
 // These are the ordinary system calls. The race detector needs them, to see that a read follows a write.
 
-const hasCalls = true
+const hasNonblockingCalls = true
 
 func read(fd uintptr, p []byte) (int, error) { return syscall.Read(int(fd), p) }
 

@@ -23,7 +23,7 @@ const maxDirect = 64 << 10
 // The monitor also preempts goroutines. It still wakes for every timer and for every other system call.
 func Direct(c net.Conn) net.Conn {
 	tcp, ok := c.(*net.TCPConn)
-	if !ok || !hasCalls {
+	if !ok || !hasNonblockingCalls {
 		return c
 	}
 	raw, err := tcp.SyscallConn()

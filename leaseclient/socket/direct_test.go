@@ -150,7 +150,7 @@ func TestTCPFindsTheConnectionBelowADirectOne(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestPeekTellsTheStateAndReadsNothing(t *testing.T) {
+func TestPeekReportsTheStateAndReadsNothing(t *testing.T) {
 	near, far := pair(t)
 	assert.Equal(t, Quiet, Peek(Direct(near)))
 	_, err := far.Write([]byte("x"))

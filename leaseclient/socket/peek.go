@@ -29,7 +29,7 @@ func Peek(c net.Conn) State {
 		c = t.NetConn()
 	}
 	s, ok := c.(syscall.Conn)
-	if !ok || !hasCalls {
+	if !ok || !hasNonblockingCalls {
 		return Quiet
 	}
 	raw, err := s.SyscallConn()

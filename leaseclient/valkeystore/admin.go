@@ -38,20 +38,20 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 	}
 	switch a.code {
 	case "lease_invalidated":
-		v := a.values()
+		v := a.reader()
 		out := &leaseclient.Invalidated{Replayed: v.text() == "replayed", InFlight: v.count(), Now: a.now}
 		if out.Lease, err = v.lease(key, r.LeaseID); err != nil {
-			return nil, unknown(op, err)
+			return nil, outcomeUnknown(op, err)
 		}
-		s.noteEnd(r.LeaseID)
+		s.recordLeaseEnd(r.LeaseID)
 		if s.opts.Registry != nil {
 			// Revoke the token in the registry too, so that the lease stays refused if the
 			// store loses the invalidation.
 			if err := s.opts.Registry.Revoke(ctx, r.Identity, r.Token); err != nil {
-				return nil, unknown(op, fmt.Errorf("tell the registry: %w", err))
+				return nil, outcomeUnknown(op, fmt.Errorf("tell the registry: %w", err))
 			}
 			if err := s.invalidateAgain(ctx, c); err != nil {
-				return nil, unknown(op, err)
+				return nil, outcomeUnknown(op, err)
 			}
 		}
 		return out, nil
@@ -65,7 +65,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 			Detail: "The lease was acquired with this credential: release it, or use another credential to take it away",
 		}
 	}
-	return nil, unknown(op, fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
 // invalidateAgain repeats an invalidation that the registry has taken. The store may have lost the first one meanwhile,

@@ -211,14 +211,14 @@ func TestRevokeRacesRenewAndRelease(t *testing.T) {
 		if (released == nil) == (revoked == nil) {
 			t.Fatalf("round %d: released %v, revoked %v", i, released, revoked)
 		}
-		state := f.evidenceState(t, l)
+		state := f.recordState(t, l)
 		if want := map[bool]string{true: "revoked", false: "released"}[revoked == nil]; state != want || f.exists(t, f.key(t, "lease", id)) {
 			t.Fatalf("round %d: the store holds %s, want %s", i, state, want)
 		}
 	}
 }
 
-func TestAlertsTellWhatDoesNotMendItself(t *testing.T) {
+func TestAlertsReportProblemsThatNeedAnOperator(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	var alerts []Alert

@@ -51,8 +51,8 @@ type Alert struct {
 // errHealed is wrapped by the error of an [AlertHealed].
 var errHealed = errors.New("the lease store has lost data, and work goes on with higher fencing tokens")
 
-// healed raises an [AlertHealed] that describes the lost data.
-func (s *Store) healed(c call, format string, args ...any) {
+// alertHealed raises an [AlertHealed] that describes the lost data.
+func (s *Store) alertHealed(c call, format string, args ...any) {
 	s.alert(c, fmt.Errorf("%w: %s", errHealed, fmt.Sprintf(format, args...)))
 }
 

@@ -16,10 +16,10 @@ import (
 
 // batch is one log entry for all commits of a Begin. scripts/lib/batch.lua describes its format.
 type batch struct {
-	id     string
-	text   string
-	effect string
-	count  int
+	id      string
+	text    string
+	payload string
+	count   int
 }
 
 // batchable reports whether the commits of a request can be stored as one entry. That requires
@@ -42,16 +42,16 @@ func batchable(r leaseclient.BeginRequest) bool {
 // each time a script reads the whole entry.
 const maxDocumentBatch = 1 << 20
 
-// plural returns the entry kind for a batch of commits of kind k.
-func plural(k leaseclient.Kind) leaseclient.Kind {
+// batchKind returns the entry kind for a batch of commits of kind k.
+func batchKind(k leaseclient.Kind) leaseclient.Kind {
 	if k == leaseclient.KindDocument {
 		return "documents"
 	}
 	return "publishes"
 }
 
-// singular returns the kind of an entry's commits, and whether the entry is a batch.
-func singular(k leaseclient.Kind) (leaseclient.Kind, bool) {
+// commitKind returns the kind of an entry's commits, and whether the entry is a batch.
+func commitKind(k leaseclient.Kind) (leaseclient.Kind, bool) {
 	switch k {
 	case "documents":
 		return leaseclient.KindDocument, true
@@ -68,33 +68,33 @@ func newBatch(r leaseclient.BeginRequest) *batch {
 	for _, c := range r.Commits {
 		size += len(c.ID) + len(c.TraceID) + len(r.Ref.TraceID) + len(c.Target) + len(c.Effect) + 32
 	}
-	var effect strings.Builder
-	effect.Grow(size)
+	var payload strings.Builder
+	payload.Grow(size)
 	for _, c := range r.Commits {
-		effect.WriteString(c.ID)
-		effect.WriteByte(' ')
-		effect.WriteString(cmp.Or(c.TraceID, r.Ref.TraceID))
-		effect.WriteByte(' ')
-		effect.WriteString(strconv.Itoa(len(c.Effect)))
-		effect.WriteByte(' ')
-		effect.WriteString(strconv.Itoa(len(c.Target)))
-		effect.WriteByte(' ')
-		effect.WriteString(c.Target)
+		payload.WriteString(c.ID)
+		payload.WriteByte(' ')
+		payload.WriteString(cmp.Or(c.TraceID, r.Ref.TraceID))
+		payload.WriteByte(' ')
+		payload.WriteString(strconv.Itoa(len(c.Effect)))
+		payload.WriteByte(' ')
+		payload.WriteString(strconv.Itoa(len(c.Target)))
+		payload.WriteByte(' ')
+		payload.WriteString(c.Target)
 	}
 	for _, c := range r.Commits {
-		effect.Write(c.Effect)
+		payload.Write(c.Effect)
 	}
-	b := &batch{id: r.Attempt, effect: effect.String(), count: len(r.Commits)}
-	kind := plural(r.Commits[0].Kind)
+	b := &batch{id: r.Attempt, payload: payload.String(), count: len(r.Commits)}
+	kind := batchKind(r.Commits[0].Kind)
 	b.text = strings.Join([]string{
-		strconv.Itoa(len(b.effect)), r.Attempt, commitDigest(leaseclient.Commit{Kind: kind, Effect: []byte(b.effect)}), string(kind),
+		strconv.Itoa(len(b.payload)), r.Attempt, commitDigest(leaseclient.Commit{Kind: kind, Effect: []byte(b.payload)}), string(kind),
 		r.Ref.LeaseID, r.Ref.ExecutionID, r.Ref.TraceID, strconv.Itoa(b.count),
 	}, " ")
 	return b
 }
 
-// begun expands the store's reply for a batch entry into one result for each commit.
-func (b *batch) begun(a *reply, token uint64) (*leaseclient.Begun, error) {
+// decodeBegun expands the store's reply for a batch entry into one result for each commit.
+func (b *batch) decodeBegun(a *reply, token uint64) (*leaseclient.Begun, error) {
 	out, err := decodeBegun(a, token, []string{b.text})
 	if err != nil {
 		return nil, err
@@ -102,14 +102,14 @@ func (b *batch) begun(a *reply, token uint64) (*leaseclient.Begun, error) {
 	entry := out.Commits[0]
 	each, some := strings.CutPrefix(string(entry.Prior), "=")
 	if some && len(each) != b.count {
-		return nil, unknown("begin", errors.New("script answered for another number of commits"))
+		return nil, outcomeUnknown("begin", errors.New("script answered for another number of commits"))
 	}
 	out.Commits = make([]leaseclient.BegunCommit, b.count)
 	for i := range out.Commits {
 		c := entry
 		c.Seq += uint64(i)
 		if some {
-			c.Prior = outcomes[each[i]|0x20]
+			c.Prior = outcomeByMark[each[i]|0x20]
 		}
 		c.Receipt = ""
 		if c.Prior == "" {
@@ -123,13 +123,13 @@ func (b *batch) begun(a *reply, token uint64) (*leaseclient.Begun, error) {
 // batchReceipt is the [leaseclient.BegunCommit].Receipt of a commit in a batch.
 type batchReceipt struct {
 	batch        string
-	count, place int
+	count, index int
 }
 
 // String encodes the receipt. It begins with version 2, while the receipt of a single commit
 // begins with 1.
 func (r batchReceipt) String() string {
-	return "2 " + r.batch + " " + strconv.Itoa(r.count) + " " + strconv.Itoa(r.place)
+	return "2 " + r.batch + " " + strconv.Itoa(r.count) + " " + strconv.Itoa(r.index)
 }
 
 // parseBatchReceipt reads a receipt. It reports false for one of a single commit.
@@ -142,14 +142,14 @@ func parseBatchReceipt(s string) (r batchReceipt, ok bool) {
 		return r, false
 	}
 	count, err := strconv.Atoi(p[1])
-	place, err2 := strconv.Atoi(p[2])
-	ok = err == nil && err2 == nil && count <= MaxBatch && place >= 0 && place < count
-	return batchReceipt{p[0], count, place}, ok
+	index, err2 := strconv.Atoi(p[2])
+	ok = err == nil && err2 == nil && count <= MaxBatch && index >= 0 && index < count
+	return batchReceipt{p[0], count, index}, ok
 }
 
-// outcomes maps the marks of a batch, one letter for each commit, to outcomes. See
+// outcomeByMark maps the marks of a batch, one letter for each commit, to outcomes. See
 // scripts/lib/batch.lua.
-var outcomes = map[byte]leaseclient.Outcome{
+var outcomeByMark = map[byte]leaseclient.Outcome{
 	'c': leaseclient.OutcomeConfirmed, 'r': leaseclient.OutcomeRefused,
 	'x': leaseclient.OutcomeCancelled, 'q': leaseclient.OutcomeQuarantined,
 }
@@ -169,25 +169,25 @@ func markOf(o leaseclient.Outcome) byte {
 	}
 }
 
-// batchEndings are the endings of batched commits, encoded as script arguments: the marks of
+// batchOutcomes are the endings of batched commits, encoded as script arguments: the marks of
 // each batch, and the outcomes that must be recorded.
-type batchEndings struct {
+type batchOutcomes struct {
 	// batches has the id and the marks of each batch.
 	batches  []string
-	outcomes []string
+	recorded []string
 	// rest are the endings without a batch receipt, and those whose outcome has no mark.
 	rest []leaseclient.Ending
 }
 
 // groupByBatch groups endings by their batches.
-func groupByBatch(endings []leaseclient.Ending) (m batchEndings) {
+func groupByBatch(outcomes []leaseclient.Ending) (m batchOutcomes) {
 	type batch struct {
 		number int
 		marks  []byte
 	}
 	known := make(map[string]*batch)
 	var order []string
-	for _, e := range endings {
+	for _, e := range outcomes {
 		r, ok := parseBatchReceipt(e.Receipt)
 		mark := markOf(e.Outcome)
 		b := known[r.batch]
@@ -203,9 +203,9 @@ func groupByBatch(endings []leaseclient.Ending) (m batchEndings) {
 		}
 		if !e.Forget {
 			mark -= 'a' - 'A'
-			m.outcomes = append(m.outcomes, strconv.Itoa(b.number), strconv.Itoa(r.place+1), e.ID, string(e.Outcome))
+			m.recorded = append(m.recorded, strconv.Itoa(b.number), strconv.Itoa(r.index+1), e.ID, string(e.Outcome))
 		}
-		b.marks[r.place] = mark
+		b.marks[r.index] = mark
 	}
 	for _, id := range order {
 		m.batches = append(m.batches, id, string(known[id].marks))
@@ -215,16 +215,16 @@ func groupByBatch(endings []leaseclient.Ending) (m batchEndings) {
 
 // endBatched ends batched commits by their receipts, and returns the endings that the store must
 // validate one by one.
-func (s *Store) endBatched(ctx context.Context, lockKey string, endings []leaseclient.Ending) ([]leaseclient.Ending, error) {
-	m := groupByBatch(endings)
+func (s *Store) endBatched(ctx context.Context, lockKey string, outcomes []leaseclient.Ending) ([]leaseclient.Ending, error) {
+	m := groupByBatch(outcomes)
 	if len(m.batches) == 0 {
-		return endings, nil
+		return outcomes, nil
 	}
 	a, err := s.do(ctx, call{
 		op: "end", script: scripts.batches, lockKey: lockKey,
 		args: func(*layout, int) []string {
-			args := []string{millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(m.batches) / 2), strconv.Itoa(len(m.outcomes) / 4)}
-			return append(append(args, m.batches...), m.outcomes...)
+			args := []string{millis(outcomeRetention), strconv.Itoa(maxOutcomes), strconv.Itoa(len(m.batches) / 2), strconv.Itoa(len(m.recorded) / 4)}
+			return append(append(args, m.batches...), m.recorded...)
 		},
 	})
 	switch {
@@ -233,49 +233,49 @@ func (s *Store) endBatched(ctx context.Context, lockKey string, endings []leasec
 	case a.code == "ended":
 		return m.rest, nil
 	case a.code == "differs":
-		return endings, nil
+		return outcomes, nil
 	}
-	return nil, unknown("end", fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown("end", fmt.Errorf("script answered %q", a.code))
 }
 
-// errBatch means that a batch entry cannot be parsed.
-var errBatch = errors.New("log: a batch is damaged")
+// errCorruptBatch means that a batch entry cannot be parsed.
+var errCorruptBatch = errors.New("log: a batch is damaged")
 
 // parseEntries decodes a log entry into one commit, or into the open commits of a batch. The
 // effect of a batch may have only the commit headers. The commits are then returned with
-// errOtherEffect.
+// errPayloadMismatch.
 func parseEntries(r logRow) ([]leaseclient.Entry, error) {
 	e, err := parseEntry(r)
-	kind, many := singular(e.Kind)
+	kind, many := commitKind(e.Kind)
 	if !many {
 		return []leaseclient.Entry{e}, err
 	}
-	if err != nil && !errors.Is(err, errOtherEffect) {
+	if err != nil && !errors.Is(err, errPayloadMismatch) {
 		return nil, err
 	}
 	number, marks, _ := strings.Cut(e.Target, " ")
 	count, nerr := strconv.Atoi(number)
 	marksFit := marks == "" || len(marks) == count
 	if nerr != nil || count < 1 || count > MaxBatch || !marksFit {
-		return nil, errBatch
+		return nil, errCorruptBatch
 	}
 	out := make([]leaseclient.Entry, count)
 	sizes := make([]int, count)
-	rest := r.effect
+	rest := r.payload
 	for i := range out {
 		p := strings.SplitN(rest, " ", 5)
 		if len(p) != 5 {
-			return nil, errBatch
+			return nil, errCorruptBatch
 		}
 		size, err := strconv.Atoi(p[2])
-		target, err2 := strconv.Atoi(p[3])
-		if err != nil || err2 != nil || size < 0 || target < 0 || target > len(p[4]) {
-			return nil, errBatch
+		targetLen, err2 := strconv.Atoi(p[3])
+		if err != nil || err2 != nil || size < 0 || targetLen < 0 || targetLen > len(p[4]) {
+			return nil, errCorruptBatch
 		}
 		out[i], sizes[i] = e, size
-		out[i].ID, out[i].Kind, out[i].TraceID, out[i].Target, out[i].Effect = p[0], kind, p[1], p[4][:target], nil
+		out[i].ID, out[i].Kind, out[i].TraceID, out[i].Target, out[i].Effect = p[0], kind, p[1], p[4][:targetLen], nil
 		out[i].Seq += uint64(i)
-		rest = p[4][target:]
+		rest = p[4][targetLen:]
 	}
 	whole := rest != ""
 	for i := range out {
@@ -283,12 +283,12 @@ func parseEntries(r logRow) ([]leaseclient.Entry, error) {
 			continue
 		}
 		if sizes[i] > len(rest) {
-			return nil, errBatch
+			return nil, errCorruptBatch
 		}
 		out[i].Effect, rest = []byte(rest[:sizes[i]]), rest[sizes[i]:]
 	}
 	if rest != "" {
-		return nil, errBatch
+		return nil, errCorruptBatch
 	}
 	open := out[:0]
 	for i := range out {
@@ -303,12 +303,12 @@ func parseEntries(r logRow) ([]leaseclient.Entry, error) {
 // row's effect has only the commit headers.
 func parseLogged(r logRow) ([]leaseclient.Entry, error) {
 	es, err := parseEntries(r)
-	if errors.Is(err, errOtherEffect) {
+	if errors.Is(err, errPayloadMismatch) {
 		// The digest cannot match without the effect.
 		err = nil
 	}
-	if err == nil && len(es) == 1 && es[0].ID == r.id && r.effect != "" {
-		err = errBatch
+	if err == nil && len(es) == 1 && es[0].ID == r.id && r.payload != "" {
+		err = errCorruptBatch
 	}
 	return es, err
 }

@@ -12,13 +12,13 @@ import (
 // tokensPerMilli is how many fencing tokens the range of the clock gains in a millisecond; see scripts/lib/clock.lua.
 const tokensPerMilli = 1000
 
-// byClock begins the history of a reservation that the clock has made.
-const byClock = "clock:"
+// clockHistoryPrefix begins the history of a reservation that the clock has made.
+const clockHistoryPrefix = "clock:"
 
 // usesClock reports whether the server's clock takes the place of a registry. StarIntel cannot count to the clock's
 // range. A volatile server promises nothing, and its low tokens let a database move from development to production.
 func (s *Store) usesClock() bool {
-	return s.opts.Registry == nil && s.starIntel == nil && !s.joint.Load() && !s.opts.AllowVolatile
+	return s.opts.Registry == nil && s.starIntel == nil && !s.sharedWithStarIntel.Load() && !s.opts.AllowVolatile
 }
 
 // reservesByClock reports whether this client continues by itself after a restart, in the range of the clock.
@@ -35,7 +35,7 @@ func (s *Store) reserveByClock(ctx context.Context, l *layout, shard int) error 
 		defer s.raisingOthers.Store(false)
 		for other := range l.shards {
 			if other != shard {
-				_, _ = s.raiseFloor(s.life, other) // an unreachable shard is left to its next grant
+				_, _ = s.raiseFloor(s.ctx, other) // an unreachable shard is left to its next grant
 			}
 		}
 	})
@@ -70,7 +70,7 @@ func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err err
 		s.alert(c, fmt.Errorf("%w: it was set back by %v, and the fencing tokens of shard %d continue from the later time",
 			ErrClock, setBack.Round(time.Second), shard))
 	case outcome == "again":
-		s.healed(c, "shard %d was behind the fencing tokens that this process has had", shard)
+		s.alertHealed(c, "shard %d was behind the fencing tokens that this process has had", shard)
 	}
 	return true, nil
 }

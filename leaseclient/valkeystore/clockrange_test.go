@@ -13,23 +13,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// clocked is a namespace without a registry, on a server of the test's own.
-type clocked struct {
-	*reserving
+// clockFixture is a namespace without a registry, on a server of the test's own.
+type clockFixture struct {
+	*registryFixture
 	// restart begins a new history with the same data.
 	restart func()
 }
 
-func newClocked(t *testing.T, init InitOptions, mod ...func(*Options)) clocked {
+func newClockFixture(t *testing.T, init InitOptions, mod ...func(*Options)) clockFixture {
 	t.Helper()
 	n := startServer(t)
 	ownServers.Store(t.Name(), n.url())
 	t.Cleanup(func() { ownServers.Delete(t.Name()) })
-	r := &reserving{}
-	r.fixture = rawFixture(t, append(mod, r.listen, func(o *Options) { o.TrustHistory = true })...)
+	r := &registryFixture{}
+	r.fixture = rawFixture(t, append(mod, r.collectAlerts, func(o *Options) { o.TrustHistory = true })...)
 	_, err := r.Init(t.Context(), init)
 	require.NoError(t, err)
-	return clocked{r, func() { newHistory(t, n) }}
+	return clockFixture{r, func() { newHistory(t, n) }}
 }
 
 // newHistory makes a server a replica for a moment. Its clients stay connected.
@@ -43,12 +43,12 @@ func newHistory(t *testing.T, n *server) {
 	n.do(t, "REPLICAOF", "NO", "ONE")
 }
 
-// beside opens another client of the namespace.
-func (c clocked) beside(t *testing.T, mod ...func(*Options)) *reserving {
+// newClient opens another client of the namespace.
+func (c clockFixture) newClient(t *testing.T, mod ...func(*Options)) *registryFixture {
 	t.Helper()
-	r := &reserving{}
+	r := &registryFixture{}
 	same := func(o *Options) { o.Namespace, o.TrustHistory = c.ns, true }
-	r.fixture = rawFixture(t, append([]func(*Options){same, r.listen}, mod...)...)
+	r.fixture = rawFixture(t, append([]func(*Options){same, r.collectAlerts}, mod...)...)
 	return r
 }
 
@@ -57,75 +57,75 @@ func microseconds() uint64 { return uint64(time.Now().UnixMilli()) * tokensPerMi
 func TestAllShardsContinueAboveTheClockAfterARestart(t *testing.T) {
 	t.Parallel()
 	const shards = 4
-	c := newClocked(t, InitOptions{Shards: shards})
-	require.EqualValues(t, 1, c.job(t, "x").Token)
+	c := newClockFixture(t, InitOptions{Shards: shards})
+	require.EqualValues(t, 1, c.runOneJob(t, "x").Token)
 
 	clock := microseconds()
 	c.restart()
-	assert.Greater(t, c.job(t, "x").Token, clock)
+	assert.Greater(t, c.runOneJob(t, "x").Token, clock)
 
 	// Earlier releases take their next token from the floor.
 	leasetest.Eventually(t, "the idle shards have a floor, too", func() bool {
 		for shard := range shards {
-			v := values{left: strings.Fields(c.hash(t, c.keys.marker(shard))["tokens"])}
+			v := replyReader{left: strings.Fields(c.hash(t, c.keys.marker(shard))["tokens"])}
 			if ceiling, floor := v.unsigned(), v.unsigned(); floor < clock || ceiling < clock {
 				return false
 			}
 		}
 		return true
 	})
-	assert.Empty(t, c.told(AlertClock))
+	assert.Empty(t, c.alertTexts(AlertClock))
 }
 
 func TestTokensStayLowWhereTheClockGivesNoRange(t *testing.T) {
 	t.Parallel()
-	for name, open := range map[string]func(t *testing.T) clocked{
-		"format 2": func(t *testing.T) clocked { return newClocked(t, InitOptions{Shards: 1, Format: 2}) },
-		"a volatile server": func(t *testing.T) clocked {
-			return newClocked(t, InitOptions{Shards: 1}, func(o *Options) { o.AllowVolatile = true })
+	for name, open := range map[string]func(t *testing.T) clockFixture{
+		"format 2": func(t *testing.T) clockFixture { return newClockFixture(t, InitOptions{Shards: 1, Format: 2}) },
+		"a volatile server": func(t *testing.T) clockFixture {
+			return newClockFixture(t, InitOptions{Shards: 1}, func(o *Options) { o.AllowVolatile = true })
 		},
-		"beside a store with StarIntel's prefix": func(t *testing.T) clocked {
-			c := newClocked(t, InitOptions{Shards: 4})
-			c.beside(t, func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }).job(t, "shared")
+		"beside a store with StarIntel's prefix": func(t *testing.T) clockFixture {
+			c := newClockFixture(t, InitOptions{Shards: 4})
+			c.newClient(t, func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }).runOneJob(t, "shared")
 			return c
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := open(t)
-			before := c.job(t, "x").Token
+			before := c.runOneJob(t, "x").Token
 			c.restart()
-			assert.Equal(t, before+1, c.job(t, "x").Token)
+			assert.Equal(t, before+1, c.runOneJob(t, "x").Token)
 		})
 	}
 }
 
-func TestClockHealsAStoreThatGoesBackWithoutARestart(t *testing.T) {
+func TestClockHealsAStoreThatRollsBackWithoutARestart(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1})
-	c.job(t, "x")
+	c := newClockFixture(t, InitOptions{Shards: 1})
+	c.runOneJob(t, "x")
 	restore := c.backup(t)
-	lost := c.job(t, "x")
+	lost := c.runOneJob(t, "x")
 
 	restore()
-	healed := c.job(t, "x")
+	healed := c.runOneJob(t, "x")
 	assert.Greater(t, healed.Token, lost.Token)
-	assert.Contains(t, c.told(AlertHealed), "behind the fencing tokens")
-	assert.Equal(t, healed.Token+1, c.job(t, "x").Token, "the floor rises once")
+	assert.Contains(t, c.alertTexts(AlertHealed), "behind the fencing tokens")
+	assert.Equal(t, healed.Token+1, c.runOneJob(t, "x").Token, "the floor rises once")
 }
 
 func TestClockReplacesTheDeletedCounterOfAJob(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1})
-	before := c.job(t, "x")
+	c := newClockFixture(t, InitOptions{Shards: 1})
+	before := c.runOneJob(t, "x")
 
 	c.raw(t, "DEL", c.keyOf("fence", "x"), c.keyOf("brief", "x"))
-	assert.Greater(t, c.job(t, "x").Token, before.Token)
+	assert.Greater(t, c.runOneJob(t, "x").Token, before.Token)
 }
 
-func TestRevokedLeaseStaysOverForEveryProcessThatHasHeardOfIt(t *testing.T) {
+func TestRevokedLeaseStaysInvalidForEveryNotifiedProcess(t *testing.T) {
 	t.Parallel()
-	holder := newClocked(t, InitOptions{Shards: 1})
-	operator, notices := holder.beside(t), watch(t, holder.Store)
+	holder := newClockFixture(t, InitOptions{Shards: 1})
+	operator, notices := holder.newClient(t), watch(t, holder.Store)
 	lease := holder.acquireLong(t, testIdentity("x"), "a")
 	restore := holder.backup(t)
 	_, err := operator.Invalidate(t.Context(), invalidateRequest(lease, leaseclient.StateRevoked))
@@ -138,11 +138,11 @@ func TestRevokedLeaseStaysOverForEveryProcessThatHasHeardOfIt(t *testing.T) {
 	wantCode(t, operator.write(t, lease), leaseclient.CodeLost)
 }
 
-func TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt(t *testing.T) {
+func TestReleasedLeaseStaysInvalidForANotifiedAdopter(t *testing.T) {
 	t.Parallel()
-	holder := newClocked(t, InitOptions{Shards: 1})
-	notified, inspecting, refused := holder.beside(t), holder.beside(t), holder.beside(t)
-	adopters, notices := []*reserving{notified, inspecting, refused}, watch(t, notified.Store)
+	holder := newClockFixture(t, InitOptions{Shards: 1})
+	notified, inspecting, refused := holder.newClient(t), holder.newClient(t), holder.newClient(t)
+	adopters, notices := []*registryFixture{notified, inspecting, refused}, watch(t, notified.Store)
 	released, active := holder.acquireLong(t, testIdentity("x"), "a"), holder.acquireLong(t, testIdentity("y"), "a")
 	for _, adopter := range adopters {
 		for _, l := range []leaseclient.Lease{released, active} {
@@ -166,15 +166,15 @@ func TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt(t *testing.T) {
 	}
 }
 
-func TestRevokedLeaseStaysOverForAHolderWhoseRenewalWasRejected(t *testing.T) {
+func TestRevokedLeaseStaysInvalidAfterARefusedRenewal(t *testing.T) {
 	t.Parallel()
-	holder := newClocked(t, InitOptions{Shards: 1})
+	holder := newClockFixture(t, InitOptions{Shards: 1})
 	revoked, active := holder.acquireLong(t, testIdentity("x"), "a"), holder.acquireLong(t, testIdentity("y"), "a")
 	mistyped := active
 	mistyped.InstanceID = "another"
 	restore := holder.backup(t)
 
-	_, err := holder.beside(t).Invalidate(t.Context(), invalidateRequest(revoked, leaseclient.StateRevoked))
+	_, err := holder.newClient(t).Invalidate(t.Context(), invalidateRequest(revoked, leaseclient.StateRevoked))
 	require.NoError(t, err)
 	wantCode(t, holder.renewal(t, revoked), leaseclient.CodeLost)
 	wantCode(t, holder.renewal(t, mistyped), leaseclient.CodeLost)
@@ -188,10 +188,10 @@ func TestRevokedLeaseStaysOverForAHolderWhoseRenewalWasRejected(t *testing.T) {
 // This is an exception of docs/known-limits.md.
 func TestTrustedStoreRevivesALeaseForAHolderThatHasMissedItsEnd(t *testing.T) {
 	t.Parallel()
-	holder := newClocked(t, InitOptions{Shards: 1})
+	holder := newClockFixture(t, InitOptions{Shards: 1})
 	l := holder.acquireLong(t, testIdentity("x"), "a")
 	restore := holder.backup(t)
-	_, err := holder.beside(t).Invalidate(t.Context(), invalidateRequest(l, leaseclient.StateRevoked))
+	_, err := holder.newClient(t).Invalidate(t.Context(), invalidateRequest(l, leaseclient.StateRevoked))
 	require.NoError(t, err)
 
 	restore()
@@ -202,56 +202,56 @@ func TestTrustedStoreRevivesALeaseForAHolderThatHasMissedItsEnd(t *testing.T) {
 
 func TestRegistryTakesOverFromTheClock(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1})
+	c := newClockFixture(t, InitOptions{Shards: 1})
 	c.restart()
-	c.job(t, "x")
+	c.runOneJob(t, "x")
 	restore := c.backup(t)
-	before := c.job(t, "x")
+	before := c.runOneJob(t, "x")
 
 	restore()
 	c.restart()
-	registered := c.beside(t, withRegistry(t))
+	registered := c.newClient(t, withRegistry(t))
 	require.NoError(t, registered.CheckReservations(t.Context()))
-	after := registered.job(t, "x")
+	after := registered.runOneJob(t, "x")
 	assert.Greater(t, after.Token, before.Token)
-	assert.Empty(t, registered.told(AlertRegistryLost))
-	assert.Equal(t, after.Token+1, c.job(t, "x").Token, "a client that has no registry yet")
+	assert.Empty(t, registered.alertTexts(AlertRegistryLost))
+	assert.Equal(t, after.Token+1, c.runOneJob(t, "x").Token, "a client that has no registry yet")
 }
 
-func TestLastEpochGoesOnWithoutTheClock(t *testing.T) {
+func TestLastEpochContinuesWithoutTheClock(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1, Epoch: leaseclient.MaxEpoch})
-	before := c.job(t, "x")
+	c := newClockFixture(t, InitOptions{Shards: 1, Epoch: leaseclient.MaxEpoch})
+	before := c.runOneJob(t, "x")
 
 	c.restart()
-	assert.Greater(t, c.job(t, "x").Token, before.Token)
-	assert.Contains(t, c.told(AlertClock), "behind the fencing tokens")
+	assert.Greater(t, c.runOneJob(t, "x").Token, before.Token)
+	assert.Contains(t, c.alertTexts(AlertClock), "behind the fencing tokens")
 }
 
-func TestRestartOfAShardReachesASubscriptionThatGoesOn(t *testing.T) {
+func TestShardRestartNotifiesASurvivingSubscription(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1})
+	c := newClockFixture(t, InitOptions{Shards: 1})
 	notices := watch(t, c.Store)
 
 	c.restart()
-	require.NoError(t, c.beside(t).Ready(t.Context()))
-	assert.Equal(t, []leaseclient.Notice{{Gap: true}}, c.heard(t, notices))
+	require.NoError(t, c.newClient(t).Ready(t.Context()))
+	assert.Equal(t, []leaseclient.Notice{{Gap: true}}, c.receivedNotices(t, notices))
 }
 
 func TestRecoveryIntoTheNextEpochStaysAboveTokensFromTheClock(t *testing.T) {
 	t.Parallel()
-	c := newClocked(t, InitOptions{Shards: 1})
+	c := newClockFixture(t, InitOptions{Shards: 1})
 	c.restart()
-	c.job(t, "x")
+	c.runOneJob(t, "x")
 	restore := c.backup(t)
-	lost := c.job(t, "x")
+	lost := c.runOneJob(t, "x")
 
 	restore()
-	waits := c.beside(t, func(o *Options) { o.TrustHistory = false })
+	waits := c.newClient(t, func(o *Options) { o.TrustHistory = false })
 	r, err := waits.StartRecovery(t.Context(), 1, 0)
 	require.NoError(t, err)
 	require.NoError(t, r.Finish(t.Context(), 1))
-	assert.Greater(t, waits.job(t, "x").Token, lost.Token)
+	assert.Greater(t, waits.runOneJob(t, "x").Token, lost.Token)
 }
 
 func TestFastPathServesTokensFromTheClock(t *testing.T) {

@@ -37,12 +37,12 @@ func newCluster(t *testing.T) *cluster {
 		addrs = append(addrs, n.addr())
 	}
 	cli(t, append(append([]string{"--cluster", "create"}, addrs...), "--cluster-yes")...)
-	c.agrees(t)
+	c.awaitAgreement(t)
 	return c
 }
 
-// agrees waits until all nodes say that the cluster is whole.
-func (c *cluster) agrees(t *testing.T) {
+// awaitAgreement waits until all nodes say that the cluster is whole.
+func (c *cluster) awaitAgreement(t *testing.T) {
 	t.Helper()
 	for _, n := range c.nodes {
 		leasetest.Eventually(t, "the cluster agrees", func() bool {
@@ -233,7 +233,7 @@ func TestClusterNodeThatIsDownTakesOnlyItsShardsWithIt(t *testing.T) {
 		wantCode(t, err, leaseclient.CodeUnavailable)
 	}
 	c.nodes[down].start(t)
-	c.agrees(t)
+	c.awaitAgreement(t)
 	for shard, l := range held {
 		if where[shard] != down {
 			continue

@@ -33,19 +33,19 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 	if attempt == "" {
 		attempt = noAttempt
 	}
-	var whole *batch
+	var batched *batch
 	var texts []string
 	in := 0 // the shard
-	ended := along(r.Endings)
+	piggybacked := piggybackArgs(r.Endings)
 	a, err := s.begin(ctx, call{
-		op: op, script: scripts.begin, lockKey: r.Ref.LockKey, identity: r.Ref.Identity, guarded: true, deadline: r.Deadline,
+		op: op, script: scripts.begin, lockKey: r.Ref.LockKey, identity: r.Ref.Identity, needsSteadyClock: true, deadline: r.Deadline,
 		args: func(_ *layout, shard int) []string {
 			commits, width, size := r.Commits, 1, 0
-			whole, in = nil, shard
-			if s.batches(shard) && batchable(r) {
-				whole = newBatch(r)
-				commits = []leaseclient.Commit{{ID: whole.id, Effect: []byte(whole.effect)}}
-				width, size, texts = whole.count, len(whole.effect), []string{whole.text}
+			batched, in = nil, shard
+			if s.usesBatches(shard) && batchable(r) {
+				batched = newBatch(r)
+				commits = []leaseclient.Commit{{ID: batched.id, Effect: []byte(batched.payload)}}
+				width, size, texts = batched.count, len(batched.payload), []string{batched.text}
 			} else {
 				texts, size = entryTexts(r, attempt)
 			}
@@ -53,34 +53,34 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 				r.Ref.LeaseID, r.Ref.OwnerPrincipalID, strconv.FormatUint(r.Ref.Token, 10),
 				millis(s.opts.Bound), strconv.Itoa(s.opts.MaxEntries), strconv.FormatInt(s.opts.MaxBytes, 10), strconv.Itoa(s.opts.MaxQuarantined),
 				attempt, strconv.Itoa(len(commits)),
-				s.registryMode(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quiet()),
+				s.registryMode(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quietPeriod()),
 				r.Writer, strconv.FormatUint(r.Settled, 10), strconv.Itoa(size), r.After, strconv.Itoa(width),
-				millis(doneFor), strconv.Itoa(doneEntries), strconv.Itoa(len(ended)/2), s.receipts.of(r.Ref.LeaseID))
+				millis(outcomeRetention), strconv.Itoa(maxOutcomes), strconv.Itoa(len(piggybacked)/2), s.receipts.get(r.Ref.LeaseID))
 			args = slices.Grow(args, 3*len(commits))
 			for _, c := range commits {
 				args = append(args, c.ID, string(c.Effect))
 			}
-			return append(append(args, texts...), ended...)
+			return append(append(args, texts...), piggybacked...)
 		},
 	}, r.Ref)
 	if err != nil {
 		return nil, err
 	}
-	v := a.values()
+	v := a.reader()
 	switch a.code {
 	case "begun":
-		if whole != nil {
-			return whole.begun(a, r.Ref.Token)
+		if batched != nil {
+			return batched.decodeBegun(a, r.Ref.Token)
 		}
 		return decodeBegun(a, r.Ref.Token, texts)
 	case "one_by_one":
-		if whole == nil {
-			return nil, unknown(op, errors.New("script answered for a batch that was none"))
+		if batched == nil {
+			return nil, outcomeUnknown(op, errors.New("script answered for a batch that was none"))
 		}
-		s.oneByOne(in)
+		s.disableBatches(in)
 		return s.Begin(ctx, r)
 	case "lease_lost":
-		s.noteEnd(r.Ref.LeaseID)
+		s.recordLeaseEnd(r.Ref.LeaseID)
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case "idempotency_conflict":
 		return nil, &leaseclient.Error{
@@ -127,7 +127,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 			Err:    full,
 		}
 	}
-	return nil, unknown(op, fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
 // entryTexts encodes the log metadata of each commit, from its size on, and returns the
@@ -213,13 +213,13 @@ func validateBegin(r leaseclient.BeginRequest) error {
 // then those of each commit that the log already had. The receipt of a new commit is its
 // whole entry.
 func decodeBegun(a *reply, token uint64, texts []string) (*leaseclient.Begun, error) {
-	v := a.values()
+	v := a.reader()
 	seq, notAfter, expiresAt := v.unsigned(), v.time(), v.time()
 	out := &leaseclient.Begun{Now: a.now, Sent: a.sent, Commits: make([]leaseclient.BegunCommit, len(texts)), Ended: v.number() == 1}
 	for v.more() {
 		i := v.count() - 1
 		if i < 0 || i >= len(texts) || out.Commits[i].Repeated {
-			return nil, unknown("begin", errors.New("script answered for a commit that was not asked for"))
+			return nil, outcomeUnknown("begin", errors.New("script answered for a commit that was not asked for"))
 		}
 		out.Commits[i] = leaseclient.BegunCommit{
 			Seq: v.unsigned(), AcceptedAt: v.time(), NotAfter: v.time(), ExpiresAt: v.time(),
@@ -227,7 +227,7 @@ func decodeBegun(a *reply, token uint64, texts []string) (*leaseclient.Begun, er
 		}
 	}
 	if v.err != nil {
-		return nil, unknown("begin", v.err)
+		return nil, outcomeUnknown("begin", v.err)
 	}
 	times := fmt.Sprintf(" %d %d %d %d ", token, a.now, notAfter, expiresAt)
 	for i := range out.Commits {
@@ -275,7 +275,7 @@ func (s *Store) Claim(ctx context.Context, r leaseclient.ClaimRequest) (*leasecl
 		r.MaxBytes = 8 << 20
 	}
 	a, err := s.do(ctx, call{
-		op: op, script: scripts.claim, lockKey: r.LockKey, guarded: true, deadline: r.Deadline, success: "claimed",
+		op: op, script: scripts.claim, lockKey: r.LockKey, needsSteadyClock: true, deadline: r.Deadline, success: "claimed",
 		args: func(*layout, int) []string {
 			args := []string{
 				string(r.Mode), r.Claimer, millis(s.opts.ClaimTime), strconv.FormatUint(r.Token, 10),
@@ -296,7 +296,7 @@ func (s *Store) Claim(ctx context.Context, r leaseclient.ClaimRequest) (*leasecl
 
 // decodeClaimed decodes the reply of claim.lua.
 func (s *Store) decodeClaimed(ctx context.Context, a *reply, r leaseclient.ClaimRequest) (*leaseclient.Claimed, error) {
-	v := a.values()
+	v := a.reader()
 	out := &leaseclient.Claimed{
 		Wait: v.duration(), Settled: v.text() == "settled", UpTo: v.unsigned(),
 		Now: a.now, Until: a.sent + s.opts.ClaimTime, Ended: make(map[string]leaseclient.Outcome),
@@ -310,7 +310,7 @@ func (s *Store) decodeClaimed(ctx context.Context, a *reply, r leaseclient.Claim
 	}
 	if v.err != nil {
 		// The claim may have been granted.
-		return nil, unknown("claim", v.err)
+		return nil, outcomeUnknown("claim", v.err)
 	}
 	if count == 0 {
 		return out, nil
@@ -338,32 +338,32 @@ func (s *Store) decodeClaimed(ctx context.Context, a *reply, r leaseclient.Claim
 }
 
 // logRow is a log entry as scripts return it.
-type logRow struct{ id, text, effect string }
+type logRow struct{ id, text, payload string }
 
-func (v *values) logRows(count int) (rows []logRow) {
+func (v *replyReader) logRows(count int) (rows []logRow) {
 	for len(rows) < count && v.err == nil {
-		rows = append(rows, logRow{id: v.text(), text: v.text(), effect: v.text()})
+		rows = append(rows, logRow{id: v.text(), text: v.text(), payload: v.text()})
 	}
 	return rows
 }
 
 // lastLogRows reads all remaining values of a reply as log entries.
-func (v *values) lastLogRows() []logRow { return v.logRows((len(v.left) + 2) / 3) }
+func (v *replyReader) lastLogRows() []logRow { return v.logRows((len(v.left) + 2) / 3) }
 
-// errEntry says that the text of an entry cannot be read.
-var errEntry = errors.New("log: an entry is damaged")
+// errCorruptEntry says that the text of an entry cannot be read.
+var errCorruptEntry = errors.New("log: an entry is damaged")
 
-// errOtherEffect says that an effect does not have the digest of its entry.
-var errOtherEffect = errors.New("log: an effect is not the one that was accepted")
+// errPayloadMismatch says that an effect does not have the digest of its entry.
+var errPayloadMismatch = errors.New("log: an effect is not the one that was accepted")
 
 // parseEntry decodes the log metadata of a commit; see parse_entry in scripts/lib/log.lua.
 // It also checks the effect's SHA-256 digest, which scripts cannot compute. Its error text
 // goes into the list of corrupt locks.
 func parseEntry(r logRow) (leaseclient.Entry, error) {
 	const parts = 14
-	v := values{left: strings.SplitN(r.text, " ", parts)}
+	v := replyReader{left: strings.SplitN(r.text, " ", parts)}
 	if len(v.left) != parts {
-		return leaseclient.Entry{}, errEntry
+		return leaseclient.Entry{}, errCorruptEntry
 	}
 	version := v.text()
 	e := leaseclient.Entry{Seq: v.unsigned(), Token: v.unsigned(), AcceptedAt: v.time(), NotAfter: v.time(), ExpiresAt: v.time()}
@@ -373,27 +373,27 @@ func parseEntry(r logRow) (leaseclient.Entry, error) {
 	e.LeaseID, e.ExecutionID, e.TraceID, e.Target = v.text(), v.text(), v.text(), v.text()
 	switch {
 	case version != "1" && version != "2":
-		return leaseclient.Entry{}, errEntry
+		return leaseclient.Entry{}, errCorruptEntry
 	case v.err != nil:
 		return leaseclient.Entry{}, errors.New("log: a number is malformed")
 	}
 	if attempt != noAttempt {
 		e.Attempt = attempt
 	}
-	if r.effect != "" {
-		e.Effect = []byte(r.effect)
+	if r.payload != "" {
+		e.Effect = []byte(r.payload)
 	}
 	digest := commitDigest
 	if version == "2" {
 		digest = quarantineDigest
 	}
-	if _, many := singular(e.Kind); many {
+	if _, many := commitKind(e.Kind); many {
 		digest = func(c leaseclient.Commit) string {
 			return commitDigest(leaseclient.Commit{Kind: c.Kind, Effect: c.Effect})
 		}
 	}
 	if digest(e.Commit) != accepted {
-		return e, errOtherEffect
+		return e, errPayloadMismatch
 	}
 	return e, nil
 }
@@ -446,7 +446,7 @@ func (s *Store) Unsettled(ctx context.Context, shard int, after leaseclient.Unse
 	}
 	keys := []string{}
 	var last leaseclient.UnsettledCursor
-	for v := a.values(); v.more(); {
+	for v := a.reader(); v.more(); {
 		last = leaseclient.UnsettledCursor{LockKey: leaseclient.LockKeyPrefix + v.text(), Since: v.text()}
 		if v.err != nil {
 			return nil, end, unavailable(op, v.err)
@@ -468,7 +468,7 @@ func (s *Store) Unsettled(ctx context.Context, shard int, after leaseclient.Unse
 func (s *Store) Shards(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
 	defer cancel()
-	l, err := s.open(ctx, "read layout")
+	l, err := s.loadLayout(ctx, "read layout")
 	if err != nil {
 		return 0, err
 	}

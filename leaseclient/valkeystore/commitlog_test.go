@@ -85,7 +85,7 @@ func (f *fixture) age(t testing.TB, id leaseclient.Identity) {
 	f.raw(t, "ZADD", f.shardKey(t, "unsettled", id), "XX", "1", digestText(id.LockKey()))
 }
 
-func TestNothingIsAcceptedWhileForgottenEffectsMayBeUnderWay(t *testing.T) {
+func TestNothingIsAcceptedWhileLostCommitsMayBeInFlight(t *testing.T) {
 	t.Parallel()
 	const bound = 3 * time.Second
 	f := newFixture(t, func(o *Options) { o.Bound = bound })
@@ -112,7 +112,7 @@ func TestNothingIsAcceptedWhileForgottenEffectsMayBeUnderWay(t *testing.T) {
 	}
 }
 
-func TestBeginAcceptsAndLogsTheEffect(t *testing.T) {
+func TestBeginAcceptsAndLogsThePayload(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -226,7 +226,7 @@ func TestBeginIsIdempotentByCommitID(t *testing.T) {
 	}
 }
 
-func TestFormerHolderCannotRideOnItsSuccessorsEntry(t *testing.T) {
+func TestFormerHolderCannotReuseItsSuccessorsEntry(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -285,7 +285,7 @@ func TestSuccessorBeginsOnlyWhenThePredecessorIsSettled(t *testing.T) {
 	f.begin(t, b.Lease, "4")
 }
 
-func TestStaleHolderHearsThatItsLeaseIsLostBeforeAnythingElse(t *testing.T) {
+func TestStaleHolderGetsLeaseLostBeforeAnyOtherError(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -327,7 +327,7 @@ func TestStaleHolderHearsThatItsLeaseIsLostBeforeAnythingElse(t *testing.T) {
 	}
 }
 
-func TestSweepLeavesAStandingLeaseAlone(t *testing.T) {
+func TestSweepSkipsAnActiveLease(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -446,7 +446,7 @@ func TestClaimEndsBeforeAnEntryThatItsWriterMaySend(t *testing.T) {
 	}
 }
 
-func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
+func TestClaimsExpireAndCanBeReleased(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, func(o *Options) { o.ClaimTime = 50 * time.Millisecond })
 	id := testIdentity("a")
@@ -464,7 +464,7 @@ func TestClaimsRunOutAndAreGivenUp(t *testing.T) {
 	require.Len(t, c.Entries, 1, "%+v", c)
 }
 
-func TestWithdrawalSparesAnotherAttempt(t *testing.T) {
+func TestWithdrawalKeepsAnotherAttemptsEntry(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -486,7 +486,7 @@ func TestWithdrawalSparesAnotherAttempt(t *testing.T) {
 	}
 }
 
-func TestEndedIDIsNotTakenForAnotherEffect(t *testing.T) {
+func TestFinishedCommitIDIsRefusedForAnotherPayload(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -526,7 +526,7 @@ func TestEndedIDIsNotTakenForAnotherEffect(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeIdempotencyConflict)
 }
 
-func TestOpenIDIsNotTakenForAnotherEffect(t *testing.T) {
+func TestOpenCommitIDIsRefusedForAnotherPayload(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -660,7 +660,7 @@ func TestClaimIsBoundedInBytesButNeverStuck(t *testing.T) {
 	}
 }
 
-func TestEndingsAreForgottenInTime(t *testing.T) {
+func TestOutcomesExpire(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -676,7 +676,7 @@ func TestEndingsAreForgottenInTime(t *testing.T) {
 	}
 }
 
-func TestEndingsGoThroughWhenMemoryIsFull(t *testing.T) {
+func TestEndSucceedsWhenMemoryIsFull(t *testing.T) {
 	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
@@ -724,8 +724,8 @@ func BenchmarkBegin(b *testing.B) {
 	}
 }
 
-// by has a writer begin commits.
-func (f *fixture) by(t testing.TB, writer string, l leaseclient.Lease, settled uint64, ids ...string) error {
+// beginAs has a writer begin commits.
+func (f *fixture) beginAs(t testing.TB, writer string, l leaseclient.Lease, settled uint64, ids ...string) error {
 	t.Helper()
 	r := beginRequest(l)
 	for _, id := range ids {
@@ -736,8 +736,8 @@ func (f *fixture) by(t testing.TB, writer string, l leaseclient.Lease, settled u
 	return err
 }
 
-// unsettled expects that a Begin waits for others, and returns up to where.
-func unsettled(t testing.TB, err error) uint64 {
+// requireUnsettled expects that a Begin waits for others, and returns up to where.
+func requireUnsettled(t testing.TB, err error) uint64 {
 	t.Helper()
 	u, ok := errors.AsType[*leaseclient.UnsettledError](err)
 	if !ok {
@@ -746,9 +746,9 @@ func unsettled(t testing.TB, err error) uint64 {
 	return u.UpTo
 }
 
-// TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished is about a process that has died
+// TestWriterWaitsForOtherWritersOfItsLease is about a process that has died
 // and one that lives on under the same lease.
-func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
+func TestWriterWaitsForOtherWritersOfItsLease(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -757,14 +757,14 @@ func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
 		t.Helper()
 		require.NoError(t, err)
 	}
-	must(f.by(t, "old", l, 0, "1", "2"))
-	must(f.by(t, "old", l, 0, "3"))
-	must(f.by(t, "old", l, 0, "1", "2")) // repeated
-	if n := unsettled(t, f.by(t, "new", l, 0, "4")); n != 3 {
+	must(f.beginAs(t, "old", l, 0, "1", "2"))
+	must(f.beginAs(t, "old", l, 0, "3"))
+	must(f.beginAs(t, "old", l, 0, "1", "2")) // repeated
+	if n := requireUnsettled(t, f.beginAs(t, "new", l, 0, "4")); n != 3 {
 		t.Fatalf("settled up to %d", n)
 	}
 	// An id among those that are left is no exception.
-	unsettled(t, f.by(t, "new", l, 0, "2"))
+	requireUnsettled(t, f.beginAs(t, "new", l, 0, "2"))
 	claim := func(upTo uint64) *leaseclient.Claimed {
 		t.Helper()
 		c, err := f.Claim(t.Context(), leaseclient.ClaimRequest{LockKey: l.LockKey, Mode: leaseclient.ClaimBefore, Claimer: "new", Writer: "new", Token: l.Token, UpTo: upTo, Deadline: soon()})
@@ -776,7 +776,7 @@ func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
 	}
 	// The old one goes on meanwhile. Its later commits are not waited for.
 	f.end(t, l, "", leaseclient.OutcomeConfirmed, "1")
-	must(f.by(t, "old", l, 0, "5"))
+	must(f.beginAs(t, "old", l, 0, "5"))
 	f.age(t, id)
 	c := claim(3)
 	if len(c.Entries) != 2 || c.Entries[0].ID != "commit_2" || c.Entries[1].ID != "commit_3" {
@@ -787,15 +787,15 @@ func TestWriterBeginsWhenWhatOthersLeftUnderItsLeaseIsFinished(t *testing.T) {
 		t.Fatalf("not settled: %+v", c)
 	}
 	must(f.Unclaim(t.Context(), l.LockKey, "new"))
-	if n := unsettled(t, f.by(t, "new", l, 0, "4")); n != 4 {
+	if n := requireUnsettled(t, f.beginAs(t, "new", l, 0, "4")); n != 4 {
 		t.Fatalf("settled up to %d", n)
 	}
-	must(f.by(t, "new", l, 3, "4"))
+	must(f.beginAs(t, "new", l, 3, "4"))
 	// Each has something open at one end of the log.
-	unsettled(t, f.by(t, "new", l, 0, "6"))
-	unsettled(t, f.by(t, "old", l, 0, "6"))
+	requireUnsettled(t, f.beginAs(t, "new", l, 0, "6"))
+	requireUnsettled(t, f.beginAs(t, "old", l, 0, "6"))
 	f.end(t, l, "", leaseclient.OutcomeConfirmed, "5")
-	must(f.by(t, "new", l, 0, "6"))
+	must(f.beginAs(t, "new", l, 0, "6"))
 	// Who names no writer waits for earlier leases alone.
 	f.begin(t, l, "7")
 	if got := f.logged(t, id); !reflect.DeepEqual(got, []string{"commit_4", "commit_6", "commit_7"}) {
@@ -810,24 +810,24 @@ func TestWriterDoesNotTrustItsOwnEntriesFromBeforeARestart(t *testing.T) {
 	f := newFixture(t)
 	id := testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
-	require.NoError(t, f.by(t, "one", l, 0, "1"))
-	require.NoError(t, f.by(t, "one", l, 0, "2"))
+	require.NoError(t, f.beginAs(t, "one", l, 0, "1"))
+	require.NoError(t, f.beginAs(t, "one", l, 0, "2"))
 	f.age(t, id)
 	now, err := f.raw(t, "TIME").AsIntSlice()
 	require.NoError(t, err)
 	for shard := range 4 {
 		f.raw(t, "HSET", f.keys.marker(shard), "changed_at", strconv.FormatInt(now[0]*1000-6000, 10))
 	}
-	if n := unsettled(t, f.by(t, "one", l, 0, "3")); n != 2 {
+	if n := requireUnsettled(t, f.beginAs(t, "one", l, 0, "3")); n != 2 {
 		t.Errorf("settled up to %d", n)
 	}
 	f.end(t, l, "", leaseclient.OutcomeConfirmed, "1", "2")
-	assert.NoError(t, f.by(t, "one", l, 0, "3"))
+	assert.NoError(t, f.beginAs(t, "one", l, 0, "3"))
 }
 
-// TestSweeperTakesWhatNoSidecarFinishes: the lease is kept by its acquirer, and the sidecar
+// TestSweeperClaimsAbandonedCommits: the lease is kept by its acquirer, and the sidecar
 // that had adopted it is gone.
-func TestSweeperTakesWhatNoSidecarFinishes(t *testing.T) {
+func TestSweeperClaimsAbandonedCommits(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -847,9 +847,9 @@ func TestSweeperTakesWhatNoSidecarFinishes(t *testing.T) {
 	}
 }
 
-// TestEndLeavesWhatASettlerMayBeSending: the log is not empty before the settler is through,
+// TestEndKeepsEntriesThatASettlerMayBeSending: the log is not empty before the settler is through,
 // or its claim has run out.
-func TestEndLeavesWhatASettlerMayBeSending(t *testing.T) {
+func TestEndKeepsEntriesThatASettlerMayBeSending(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -860,8 +860,8 @@ func TestEndLeavesWhatASettlerMayBeSending(t *testing.T) {
 	if c := f.claim(t, a.Lease, leaseclient.ClaimSweep, "sweeper", 0); len(c.Entries) != 2 {
 		t.Fatalf("claimed %+v", c)
 	}
-	endings := []leaseclient.Ending{{ID: "commit_1", Outcome: leaseclient.OutcomeConfirmed}, {ID: "commit_gone", Outcome: leaseclient.OutcomeConfirmed}}
-	err := f.End(t.Context(), a.Lease.LockKey, "", endings)
+	outcomes := []leaseclient.Ending{{ID: "commit_1", Outcome: leaseclient.OutcomeConfirmed}, {ID: "commit_gone", Outcome: leaseclient.OutcomeConfirmed}}
+	err := f.End(t.Context(), a.Lease.LockKey, "", outcomes)
 	if e, ok := errors.AsType[*leaseclient.SettlingError](err); !ok || !reflect.DeepEqual(e.IDs, []string{"commit_1"}) {
 		t.Fatalf("end under a settler: %v", err)
 	}
@@ -882,12 +882,12 @@ func TestEndLeavesWhatASettlerMayBeSending(t *testing.T) {
 	f.end(t, b.Lease, "me", leaseclient.OutcomeConfirmed, "3")
 }
 
-// TestEndingsThatAreToldAreBounded: whoever ends many commits at once does not outrun the limit.
-func TestEndingsThatAreToldAreBounded(t *testing.T) {
+// TestRecordedOutcomesAreBounded: whoever ends many commits at once does not outrun the limit.
+func TestRecordedOutcomesAreBounded(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	l := f.acquire(t, testIdentity("a"), "one").Lease
-	for n := range doneEntries/MaxBatch + 20 {
+	for n := range maxOutcomes/MaxBatch + 20 {
 		ids := make([]string, MaxBatch)
 		for i := range ids {
 			ids[i] = fmt.Sprintf("%d.%d", n, i)
@@ -896,7 +896,7 @@ func TestEndingsThatAreToldAreBounded(t *testing.T) {
 		f.end(t, l, "", leaseclient.OutcomeConfirmed, ids...)
 	}
 	kept, err := f.raw(t, "HLEN", f.key(t, "done", l.Identity)).AsInt64()
-	if err != nil || kept > doneEntries {
-		t.Errorf("%d endings are kept, want at most %d: %v", kept, doneEntries, err)
+	if err != nil || kept > maxOutcomes {
+		t.Errorf("%d endings are kept, want at most %d: %v", kept, maxOutcomes, err)
 	}
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/socket"
 )
 
-// named starts a primary with a replica that is in step, and a name that leads to the
+// startNamedPrimary starts a primary with a replica that is in step, and a name that leads to the
 // primary.
-func named(t *testing.T) (old, next *server, name *leasetest.Link) {
+func startNamedPrimary(t *testing.T) (old, next *server, name *leasetest.Link) {
 	t.Helper()
 	old = startServer(t)
 	next = startServer(t, "--replicaof", "127.0.0.1 "+old.port)
@@ -24,25 +24,25 @@ func named(t *testing.T) (old, next *server, name *leasetest.Link) {
 	return old, next, name
 }
 
-// inStep waits until a replica has everything.
-func inStep(t *testing.T, old, next *server) {
+// awaitSync waits until a replica has everything.
+func awaitSync(t *testing.T, old, next *server) {
 	t.Helper()
 	leasetest.Eventually(t, "the replica is in step", func() bool {
 		return next.info(t.Context(), "master_link_status") == "up" && next.info(t.Context(), "slave_repl_offset") == old.info(t.Context(), "master_repl_offset")
 	})
 }
 
-// TestServerThatIsNotThePrimaryAnyMoreIsLeft: a name leads to the new primary, and the old
+// TestClientLeavesADemotedPrimary: a name leads to the new primary, and the old
 // one keeps its connections and refuses writes. No lease is lost for it.
-func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
+func TestClientLeavesADemotedPrimary(t *testing.T) {
 	t.Parallel()
-	old, next, name := named(t)
+	old, next, name := startNamedPrimary(t)
 	s := openStore(t, "valkey://"+name.Addr(), func(o *Options) { o.TrustHistory = true })
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	l := f.acquire(t, testIdentity("a"), "one").Lease
 	notices := watch(t, s)
-	inStep(t, old, next)
+	awaitSync(t, old, next)
 	next.do(t, "REPLICAOF", "NO", "ONE")
 	old.do(t, "REPLICAOF", "127.0.0.1", next.port)
 	name.Redirect(next.addr())
@@ -72,9 +72,9 @@ func TestServerThatIsNotThePrimaryAnyMoreIsLeft(t *testing.T) {
 	})
 }
 
-func TestCallThatFindsAReplicaTriesTheNameAgain(t *testing.T) {
+func TestCallThatReachesAReplicaRedials(t *testing.T) {
 	t.Parallel()
-	primary, replica, name := named(t)
+	primary, replica, name := startNamedPrimary(t)
 	name.Redirect(replica.addr())
 	var clock leasetest.Clock
 	s := openStore(t, "valkey://"+name.Addr(), func(o *Options) { o.Clock = &clock })
@@ -82,19 +82,19 @@ func TestCallThatFindsAReplicaTriesTheNameAgain(t *testing.T) {
 	_, err := s.Shards(t.Context())
 	require.ErrorIs(t, err, errNotPrimary)
 	name.Redirect(primary.addr())
-	clock.Leap(minLife)
+	clock.Suspend(minClientAge)
 	(&fixture{Store: s}).acquire(t, testIdentity("a"), "one")
 }
 
-// TestConnectionsHaveALongestLife: the old server still takes itself for the primary, and
+// TestConnectionsHaveAMaxLifetime: the old server still takes itself for the primary, and
 // only the name says otherwise.
-func TestConnectionsHaveALongestLife(t *testing.T) {
+func TestConnectionsHaveAMaxLifetime(t *testing.T) {
 	t.Parallel()
-	old, next, name := named(t)
+	old, next, name := startNamedPrimary(t)
 	s := openStore(t, "valkey://"+name.Addr(), func(o *Options) { o.TrustHistory, o.ConnectionLife = true, time.Second })
 	initStore(t, s, 4)
 	l := (&fixture{Store: s}).acquire(t, testIdentity("a"), "one").Lease
-	inStep(t, old, next)
+	awaitSync(t, old, next)
 	next.do(t, "REPLICAOF", "NO", "ONE")
 	name.Redirect(next.addr())
 	record := (&fixture{Store: s, ns: s.opts.Namespace}).key(t, "lease", l.Identity)
@@ -135,9 +135,9 @@ func TestCallAfterARestartIsNeverUnknown(t *testing.T) {
 	}
 }
 
-// TestOnlyACallThatWasNotSentIsCertain: the library gives the error that ends a connection to every call on it. One of them was
+// TestOnlyAnUnsentCallHasAKnownOutcome: the library gives the error that ends a connection to every call on it. One of them was
 // sent and may have run, the next one was not.
-func TestOnlyACallThatWasNotSentIsCertain(t *testing.T) {
+func TestOnlyAnUnsentCallHasAKnownOutcome(t *testing.T) {
 	t.Parallel()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -153,17 +153,17 @@ func TestOnlyACallThatWasNotSentIsCertain(t *testing.T) {
 	require.NoError(t, err)
 	_, err = c.Read(b)
 	require.NoError(t, err)
-	sent := steps.Add(1)
+	sent := sendSeq.Add(1)
 	_, err = c.Write([]byte("script"))
 	require.NoError(t, err)
 	_, err = far.Read(b)
 	require.NoError(t, err)
 	_ = far.Close()
 	leasetest.Eventually(t, "the end has arrived", func() bool { return socket.Peek(near) == socket.HungUp })
-	next := steps.Add(1)
+	next := sendSeq.Add(1)
 	for _, f := range []func([]byte) (int, error){c.Write, c.Read, c.Write} {
 		_, err := f(b)
-		e, ok := errors.AsType[*endedError](err)
+		e, ok := errors.AsType[*connClosedError](err)
 		if !ok {
 			t.Fatalf("%v is no end of the connection", err)
 		}

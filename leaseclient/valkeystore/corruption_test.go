@@ -22,9 +22,9 @@ import (
 // settler is who has claimed the log of the lock under test.
 const settler = "settler_1"
 
-// whole is a lock of which every kind of key is there, on a server of its own,
+// populatedLock is a lock of which every kind of key is there, on a server of its own,
 // so that everything the server holds can be compared.
-type whole struct {
+type populatedLock struct {
 	*fixture
 	id, other leaseclient.Identity
 	// released and forced have ended; active stands.
@@ -49,13 +49,13 @@ type whole struct {
 // stored is the value of a key and when it leaves the store.
 type stored struct{ dump, at string }
 
-// newWhole makes the lock.
-func newWhole(t *testing.T) *whole {
+// newPopulatedLock makes the lock.
+func newPopulatedLock(t *testing.T) *populatedLock {
 	t.Helper()
 	// Small hashes stay as they were written, so that equal values have equal dumps.
 	// What a damage does has nothing to do with the disk, so it is spared.
 	ownServer(t).raw(t, "CONFIG", "SET", "hash-max-listpack-value", "16384", "hash-max-listpack-entries", "512", "appendonly", "no")
-	w := &whole{}
+	w := &populatedLock{}
 	w.fixture = newFixture(t, func(o *Options) {
 		o.ClaimTime, o.AllowVolatile = 2*time.Hour, true
 		o.Policy = leaseclient.DefaultTimePolicy()
@@ -120,19 +120,19 @@ func newWhole(t *testing.T) *whole {
 }
 
 // stored returns everything that the server holds.
-func (w *whole) stored(t *testing.T) map[string]stored {
+func (w *populatedLock) stored(t *testing.T) map[string]stored {
 	t.Helper()
-	return w.look(t, "redis.call('DUMP', k)")
+	return w.scanKeys(t, "redis.call('DUMP', k)")
 }
 
-// sums returns the same with a digest in the place of each value.
-func (w *whole) sums(t *testing.T) map[string]stored {
+// digests returns the same with a digest in the place of each value.
+func (w *populatedLock) digests(t *testing.T) map[string]stored {
 	t.Helper()
-	return w.look(t, "redis.sha1hex(redis.call('DUMP', k))")
+	return w.scanKeys(t, "redis.sha1hex(redis.call('DUMP', k))")
 }
 
-// look goes through all keys.
-func (w *whole) look(t *testing.T, value string) map[string]stored {
+// scanKeys goes through all keys.
+func (w *populatedLock) scanKeys(t *testing.T, value string) map[string]stored {
 	t.Helper()
 	v, err := w.raw(t, "EVAL", `local out = {}
 for _, k in ipairs(redis.call('KEYS', '*')) do
@@ -150,7 +150,7 @@ return out`, "0").AsStrSlice()
 }
 
 // restore makes the server hold exactly this.
-func (w *whole) restore(t *testing.T, state map[string]stored) {
+func (w *populatedLock) restore(t *testing.T, state map[string]stored) {
 	t.Helper()
 	args := []string{"EVAL", `for _, k in ipairs(redis.call('KEYS', '*')) do redis.call('DEL', k) end
 for i = 1, #ARGV, 3 do
@@ -165,7 +165,7 @@ end`, "0"}
 // operation is something that a caller may ask of the lock.
 type operation struct {
 	name string
-	run  func(t *testing.T, w *whole) error
+	run  func(t *testing.T, w *populatedLock) error
 	// sound is what it answers while nothing is damaged: empty for success.
 	sound map[string]leaseclient.Code
 }
@@ -177,8 +177,8 @@ var ops = func() map[string]operation {
 	all := func(held, free, late leaseclient.Code) map[string]leaseclient.Code {
 		return map[string]leaseclient.Code{"held": held, "free": free, "late": late}
 	}
-	list := func(by leaseclient.ListBy) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	list := func(by leaseclient.ListBy) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			w.told = false
 			got, err := w.List(t.Context(), leaseclient.ListRequest{
 				By: by, TenantID: w.id.TenantID, ProgramID: w.id.ProgramID, PrincipalID: w.active.PrincipalID,
@@ -190,14 +190,14 @@ var ops = func() map[string]operation {
 			return err
 		}
 	}
-	inspect := func(id func(w *whole) string) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	inspect := func(id func(w *populatedLock) string) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			_, err := w.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: id(w), Deadline: soon()})
 			return err
 		}
 	}
-	claim := func(mode leaseclient.ClaimMode, ids ...string) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	claim := func(mode leaseclient.ClaimMode, ids ...string) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			r := leaseclient.ClaimRequest{LockKey: w.active.LockKey, Mode: mode, Claimer: settler, IDs: ids, Deadline: soon()}
 			if mode == leaseclient.ClaimBefore {
 				r.Token = w.active.Token + 1
@@ -206,79 +206,79 @@ var ops = func() map[string]operation {
 			return err
 		}
 	}
-	invalidate := func(to leaseclient.State) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	invalidate := func(to leaseclient.State) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			_, err := w.Invalidate(t.Context(), invalidateRequest(w.active, to))
 			return err
 		}
 	}
-	end := func(claimer, id string, o leaseclient.Outcome) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	end := func(claimer, id string, o leaseclient.Outcome) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			return w.End(t.Context(), w.active.LockKey, claimer, []leaseclient.Ending{{ID: "commit_" + id, Outcome: o}})
 		}
 	}
-	byReceipt := func(ids ...string) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
-			var endings []leaseclient.Ending
+	byReceipt := func(ids ...string) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
+			var outcomes []leaseclient.Ending
 			for _, id := range ids {
-				endings = append(endings, leaseclient.Ending{ID: id, Outcome: leaseclient.OutcomeConfirmed, Receipt: w.entries[id], Forget: id == "commit_1"})
+				outcomes = append(outcomes, leaseclient.Ending{ID: id, Outcome: leaseclient.OutcomeConfirmed, Receipt: w.entries[id], Forget: id == "commit_1"})
 			}
-			return w.End(t.Context(), w.active.LockKey, "", endings)
+			return w.End(t.Context(), w.active.LockKey, "", outcomes)
 		}
 	}
-	begin := func(id string, of func(w *whole) leaseclient.Lease) func(t *testing.T, w *whole) error {
-		return func(t *testing.T, w *whole) error {
+	begin := func(id string, of func(w *populatedLock) leaseclient.Lease) func(t *testing.T, w *populatedLock) error {
+		return func(t *testing.T, w *populatedLock) error {
 			_, err := w.Begin(t.Context(), beginRequest(of(w), commit(id)))
 			return err
 		}
 	}
-	active := func(w *whole) leaseclient.Lease { return w.active }
+	active := func(w *populatedLock) leaseclient.Lease { return w.active }
 	m := map[string]operation{
-		"acquire": {run: func(t *testing.T, w *whole) error {
+		"acquire": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Acquire(t.Context(), acquireRequest(w.id, "two"))
 			return err
 		}, sound: all(leaseclient.CodeConflict, ok, ok)},
-		"acquire again": {run: func(t *testing.T, w *whole) error {
+		"acquire again": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Acquire(t.Context(), w.acquired)
 			return err
 		}, sound: all(ok, ok, ok)},
-		"renew": {run: func(t *testing.T, w *whole) error {
+		"renew": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Renew(t.Context(), renewRequest(w.active))
 			return err
 		}, sound: all(ok, leaseclient.CodeLost, leaseclient.CodeLost)},
-		"renew again": {run: func(t *testing.T, w *whole) error {
+		"renew again": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Renew(t.Context(), w.renewed)
 			return err
 		}, sound: all(ok, ok, ok)},
-		"release": {run: func(t *testing.T, w *whole) error {
+		"release": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Release(t.Context(), releaseRequest(w.active))
 			return err
 		}, sound: all(ok, leaseclient.CodeLost, leaseclient.CodeLost)},
-		"release again": {run: func(t *testing.T, w *whole) error {
+		"release again": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Release(t.Context(), w.releasing)
 			return err
 		}, sound: all(ok, ok, ok)},
 		"force-release": {run: invalidate(leaseclient.StateReleased), sound: all(ok, leaseclient.CodeLost, leaseclient.CodeLost)},
 		"revoke":        {run: invalidate(leaseclient.StateRevoked), sound: all(ok, leaseclient.CodeLost, leaseclient.CodeLost)},
-		"force-release again": {run: func(t *testing.T, w *whole) error {
+		"force-release again": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Invalidate(t.Context(), w.forcing)
 			return err
 		}, sound: all(ok, ok, ok)},
-		"adopt": {run: func(t *testing.T, w *whole) error {
+		"adopt": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Adopt(t.Context(), adoptRequest(w.active))
 			return err
 		}, sound: all(ok, leaseclient.CodeLost, leaseclient.CodeLost)},
-		"inspect": {run: func(t *testing.T, w *whole) error {
+		"inspect": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Inspect(t.Context(), leaseclient.InspectRequest{Identity: w.id, Deadline: soon()})
 			return err
 		}, sound: all(ok, leaseclient.CodeNotFound, ok)},
-		"inspect by lease id":  {run: inspect(func(w *whole) string { return w.active.LeaseID }), sound: all(ok, ok, ok)},
-		"inspect ended by id":  {run: inspect(func(w *whole) string { return w.released.LeaseID }), sound: all(ok, ok, ok)},
-		"inspect forced by id": {run: inspect(func(w *whole) string { return w.forced.LeaseID }), sound: all(ok, ok, ok)},
+		"inspect by lease id":  {run: inspect(func(w *populatedLock) string { return w.active.LeaseID }), sound: all(ok, ok, ok)},
+		"inspect ended by id":  {run: inspect(func(w *populatedLock) string { return w.released.LeaseID }), sound: all(ok, ok, ok)},
+		"inspect forced by id": {run: inspect(func(w *populatedLock) string { return w.forced.LeaseID }), sound: all(ok, ok, ok)},
 		"list by owner":        {run: list(leaseclient.ListByOwner), sound: all(ok, ok, ok)},
 		"list by target":       {run: list(leaseclient.ListByTarget), sound: all(ok, ok, ok)},
 		"list by program":      {run: list(leaseclient.ListByProgram), sound: all(ok, ok, ok)},
-		"history": {run: func(t *testing.T, w *whole) error {
+		"history": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.History(t.Context(), leaseclient.HistoryRequest{Identity: w.id, Deadline: soon()})
 			return err
 		}, sound: all(ok, ok, ok)},
@@ -297,22 +297,28 @@ var ops = func() map[string]operation {
 		"claim own":           {run: claim(leaseclient.ClaimOwn, "commit_1"), sound: all(ok, ok, ok)},
 		"claim own second":    {run: claim(leaseclient.ClaimOwn, "commit_2"), sound: all(ok, ok, ok)},
 		"claim own ended":     {run: claim(leaseclient.ClaimOwn, "commit_done"), sound: all(ok, ok, ok)},
-		"list quarantined": {run: func(t *testing.T, w *whole) error {
+		"list quarantined": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Aside(t.Context(), 2, "", 10)
 			return err
 		}, sound: all(ok, ok, ok)},
-		"read quarantined": {run: func(t *testing.T, w *whole) error {
+		"read quarantined": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Quarantined(t.Context(), w.active.LockKey, "commit_aside")
 			return err
 		}, sound: all(ok, ok, ok)},
-		"take out of quarantine": {run: func(t *testing.T, w *whole) error {
+		"take out of quarantine": {run: func(t *testing.T, w *populatedLock) error {
 			_, err := w.Unquarantine(t.Context(), w.active.LockKey, "commit_aside")
 			return err
 		}, sound: all(ok, ok, ok)},
-		"unclaim":         {run: func(t *testing.T, w *whole) error { return w.Unclaim(t.Context(), w.active.LockKey, settler) }, sound: all(ok, ok, ok)},
-		"count in flight": {run: func(t *testing.T, w *whole) error { _, err := w.InFlight(t.Context(), w.id, soon()); return err }, sound: all(ok, ok, ok)},
-		"read the log":    {run: func(t *testing.T, w *whole) error { _, err := w.LoggedOf(t.Context(), w.active.LockKey); return err }, sound: all(ok, ok, ok)},
-		"list unsettled locks": {run: func(t *testing.T, w *whole) error {
+		"unclaim": {run: func(t *testing.T, w *populatedLock) error { return w.Unclaim(t.Context(), w.active.LockKey, settler) }, sound: all(ok, ok, ok)},
+		"count in flight": {run: func(t *testing.T, w *populatedLock) error {
+			_, err := w.InFlight(t.Context(), w.id, soon())
+			return err
+		}, sound: all(ok, ok, ok)},
+		"read the log": {run: func(t *testing.T, w *populatedLock) error {
+			_, err := w.LoggedOf(t.Context(), w.active.LockKey)
+			return err
+		}, sound: all(ok, ok, ok)},
+		"list unsettled locks": {run: func(t *testing.T, w *populatedLock) error {
 			_, _, err := w.Unsettled(t.Context(), 2, leaseclient.UnsettledCursor{}, 10)
 			return err
 		}, sound: all(ok, ok, ok)},
@@ -377,14 +383,14 @@ const (
 	refused
 )
 
-// damage is one way to break one thing.
-type damage struct {
+// corruption is one way to break one thing.
+type corruption struct {
 	name string
 	// do returns the commands that break it.
-	do      func(t *testing.T, w *whole) [][]string
+	do      func(t *testing.T, w *populatedLock) [][]string
 	verdict verdict
 	// subject is the field of the list of corrupt locks; empty means the lock.
-	subject func(w *whole) string
+	subject func(w *populatedLock) string
 	// ops are the operations that read what is broken.
 	ops []string
 	// claimed says that the damage only shows to the client, which gives its
@@ -392,11 +398,11 @@ type damage struct {
 	claimed bool
 }
 
-// site is one thing that can be damaged.
-type site struct {
+// corruptionSite is one thing that can be damaged.
+type corruptionSite struct {
 	name    string
 	state   string
-	damages []damage
+	damages []corruption
 }
 
 // variant is another text in the place of a sound one.
@@ -405,38 +411,40 @@ type variant struct {
 	of   func(v string) string
 }
 
-// is makes a variant that is always the same text.
-func is(name, text string) variant { return variant{name, func(string) string { return text }} }
+// constantVariant makes a variant that is always the same text.
+func constantVariant(name, text string) variant {
+	return variant{name, func(string) string { return text }}
+}
 
 // The texts that stand in the place of a sound one, by what it is.
 var (
 	numbers = []variant{
-		is("empty", ""), is("negative", "-1"), is("over the limit", "9007199254740992"), is("too many digits", "99999999999999999999"),
-		is("infinite", "inf"), is("hexadecimal", "0x10"),
+		constantVariant("empty", ""), constantVariant("negative", "-1"), constantVariant("over the limit", "9007199254740992"), constantVariant("too many digits", "99999999999999999999"),
+		constantVariant("infinite", "inf"), constantVariant("hexadecimal", "0x10"),
 		{"float", func(v string) string { return v + ".0" }}, {"exponent", func(v string) string { return v + "e0" }},
 		{"leading zero", func(v string) string { return "0" + v }}, {"trailing garbage", func(v string) string { return v + "\x00" }},
 	}
 	identifiers = []variant{
-		is("empty", ""), is("too long", strings.Repeat("a", 257)), is("path", "a..b"), is("not printable", "a\x00b"),
+		constantVariant("empty", ""), constantVariant("too long", strings.Repeat("a", 257)), constantVariant("path", "a..b"), constantVariant("not printable", "a\x00b"),
 		{"two lines", func(v string) string { return v + "\n" }},
 	}
 	components = []variant{
-		is("empty", ""), {"another", func(v string) string { return v + "x" }}, {"upper case", strings.ToUpper},
+		constantVariant("empty", ""), {"another", func(v string) string { return v + "x" }}, {"upper case", strings.ToUpper},
 		{"quoted", func(v string) string { return v + `","` }},
 	}
 	constants = []variant{
-		is("empty", ""), is("another", "3"), {"garbage", func(v string) string { return v + "\x00" }},
+		constantVariant("empty", ""), constantVariant("another", "3"), {"garbage", func(v string) string { return v + "\x00" }},
 	}
 	states = []variant{
-		is("empty", ""), is("unknown", "held"), is("not printable", "active\x00"),
+		constantVariant("empty", ""), constantVariant("unknown", "held"), constantVariant("not printable", "active\x00"),
 	}
 	digests = []variant{
-		is("empty", ""), {"short", func(v string) string { return v[1:] }}, {"long", func(v string) string { return v + "0" }},
+		constantVariant("empty", ""), {"short", func(v string) string { return v[1:] }}, {"long", func(v string) string { return v + "0" }},
 		{"garbage", func(v string) string { return "x" + v[1:] }},
 	}
 	objects = []variant{
-		is("empty", ""), is("another kind", `[]`), is("text", `"x"`), is("cut", `{"a":`), is("not a number", `{"a":nan}`),
-		is("hexadecimal", `{"a":0x10}`), is("trailing garbage", `{}x`),
+		constantVariant("empty", ""), constantVariant("another kind", `[]`), constantVariant("text", `"x"`), constantVariant("cut", `{"a":`), constantVariant("not a number", `{"a":nan}`),
+		constantVariant("hexadecimal", `{"a":0x10}`), constantVariant("trailing garbage", `{}x`),
 	}
 )
 
@@ -446,7 +454,7 @@ func variantsOf(field string) []variant {
 	case "record_version":
 		return constants
 	case "lock_key":
-		return append([]variant{is("another lock's", testIdentity("elsewhere").LockKey())}, constants...)
+		return append([]variant{constantVariant("another lock's", testIdentity("elsewhere").LockKey())}, constants...)
 	case "state":
 		return states
 	case "metadata":
@@ -460,13 +468,13 @@ func variantsOf(field string) []variant {
 }
 
 // fieldSite damages one field of a hash.
-func fieldSite(state, name string, key func(w *whole) string, field string, variants []variant, v verdict, readers []string) site {
-	s := site{name: name + "/" + field, state: state}
-	s.damages = append(s.damages, damage{name: "missing", verdict: v, ops: readers, do: func(_ *testing.T, w *whole) [][]string {
+func fieldSite(state, name string, key func(w *populatedLock) string, field string, variants []variant, v verdict, readers []string) corruptionSite {
+	s := corruptionSite{name: name + "/" + field, state: state}
+	s.damages = append(s.damages, corruption{name: "missing", verdict: v, ops: readers, do: func(_ *testing.T, w *populatedLock) [][]string {
 		return [][]string{{"HDEL", key(w), field}}
 	}})
 	for _, x := range variants {
-		s.damages = append(s.damages, damage{name: x.name, verdict: v, ops: readers, do: func(t *testing.T, w *whole) [][]string {
+		s.damages = append(s.damages, corruption{name: x.name, verdict: v, ops: readers, do: func(t *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", key(w), field, x.of(w.hash(t, key(w))[field])}}
 		}})
 	}
@@ -474,10 +482,10 @@ func fieldSite(state, name string, key func(w *whole) string, field string, vari
 }
 
 // keySite damages a key as such.
-func keySite(state, name string, key func(w *whole) string, v verdict, readers []string, more ...damage) site {
-	s := site{name: name, state: state}
+func keySite(state, name string, key func(w *populatedLock) string, v verdict, readers []string, more ...corruption) corruptionSite {
+	s := corruptionSite{name: name, state: state}
 	for kind, cmd := range map[string][]string{"a text": {"SET"}, "a list": {"RPUSH"}, "a stream": {"XADD"}, "a sorted set": {"ZADD"}, "a hash": {"HSET"}} {
-		s.damages = append(s.damages, damage{name: "is " + kind, verdict: v, ops: readers, do: func(t *testing.T, w *whole) [][]string {
+		s.damages = append(s.damages, corruption{name: "is " + kind, verdict: v, ops: readers, do: func(t *testing.T, w *populatedLock) [][]string {
 			k := key(w)
 			if was, err := w.raw(t, "TYPE", k).ToString(); err != nil || was == map[string]string{"SET": "string", "RPUSH": "list", "XADD": "stream", "ZADD": "zset", "HSET": "hash"}[cmd[0]] || was == "none" {
 				// A key of the right type is not damaged by it; a set, which the
@@ -500,25 +508,25 @@ func keySite(state, name string, key func(w *whole) string, v verdict, readers [
 	return s
 }
 
-// on makes a damage of one command on a key.
-func on(name string, key func(w *whole) string, cmd string, args ...string) damage {
-	return damage{name: name, do: func(_ *testing.T, w *whole) [][]string {
+// commandCorruption makes a damage of one command on a key.
+func commandCorruption(name string, key func(w *populatedLock) string, cmd string, args ...string) corruption {
+	return corruption{name: name, do: func(_ *testing.T, w *populatedLock) [][]string {
 		return [][]string{append([]string{cmd, key(w)}, args...)}
 	}}
 }
 
-// copied puts another lock's key in the place.
-func copied(key, from func(w *whole) string) damage {
-	return damage{name: "another's", do: func(_ *testing.T, w *whole) [][]string {
+// copyCorruption puts another lock's key in the place.
+func copyCorruption(key, from func(w *populatedLock) string) corruption {
+	return corruption{name: "another's", do: func(_ *testing.T, w *populatedLock) [][]string {
 		return [][]string{{"COPY", from(w), key(w), "REPLACE"}}
 	}}
 }
 
 // partSite damages one part of a text whose parts are separated by spaces.
-func partSite(state, name string, key func(w *whole) string, field func(w *whole) string, parts, i int, variants []variant, readers []string) site {
-	s := site{name: name, state: state}
+func partSite(state, name string, key func(w *populatedLock) string, field func(w *populatedLock) string, parts, i int, variants []variant, readers []string) corruptionSite {
+	s := corruptionSite{name: name, state: state}
 	for _, x := range append([]variant{{"missing", nil}}, variants...) {
-		s.damages = append(s.damages, damage{name: x.name, ops: readers, do: func(t *testing.T, w *whole) [][]string {
+		s.damages = append(s.damages, corruption{name: x.name, ops: readers, do: func(t *testing.T, w *populatedLock) [][]string {
 			p := strings.SplitN(w.hash(t, key(w))[field(w)], " ", parts)
 			if x.of == nil {
 				p = slices.Delete(p, i, i+1)
@@ -532,10 +540,10 @@ func partSite(state, name string, key func(w *whole) string, field func(w *whole
 }
 
 // entrySite damages one member of the latest entry of the history.
-func entrySite(state, field string, variants []variant, readers []string) site {
-	s := site{name: "hist/" + field, state: state}
-	edit := func(f func(m map[string]any)) func(t *testing.T, w *whole) [][]string {
-		return func(t *testing.T, w *whole) [][]string {
+func entrySite(state, field string, variants []variant, readers []string) corruptionSite {
+	s := corruptionSite{name: "hist/" + field, state: state}
+	edit := func(f func(m map[string]any)) func(t *testing.T, w *populatedLock) [][]string {
+		return func(t *testing.T, w *populatedLock) [][]string {
 			key := w.key(t, "hist", w.id)
 			text, err := w.raw(t, "LINDEX", key, "0").ToString()
 			require.NoError(t, err)
@@ -549,12 +557,12 @@ func entrySite(state, field string, variants []variant, readers []string) site {
 	}
 	optional := field == "ended_by" || field == "reason" || field == "incident_id"
 	if !optional {
-		s.damages = append(s.damages, damage{name: "missing", ops: readers, do: edit(func(m map[string]any) { delete(m, field) })})
+		s.damages = append(s.damages, corruption{name: "missing", ops: readers, do: edit(func(m map[string]any) { delete(m, field) })})
 	}
-	s.damages = append(s.damages, damage{name: "a number", ops: readers, do: edit(func(m map[string]any) { m[field] = 7 })})
-	s.damages = append(s.damages, damage{name: "an object", ops: readers, do: edit(func(m map[string]any) { m[field] = map[string]any{} })})
+	s.damages = append(s.damages, corruption{name: "a number", ops: readers, do: edit(func(m map[string]any) { m[field] = 7 })})
+	s.damages = append(s.damages, corruption{name: "an object", ops: readers, do: edit(func(m map[string]any) { m[field] = map[string]any{} })})
 	for _, x := range variants {
-		s.damages = append(s.damages, damage{name: x.name, ops: readers, do: edit(func(m map[string]any) {
+		s.damages = append(s.damages, corruption{name: x.name, ops: readers, do: edit(func(m map[string]any) {
 			v, _ := m[field].(string)
 			m[field] = x.of(v)
 		})})
@@ -562,25 +570,27 @@ func entrySite(state, field string, variants []variant, readers []string) site {
 	return s
 }
 
-// sites is everything that can be damaged.
-func sites(t *testing.T) []site {
+// corruptionSites is everything that can be damaged.
+func corruptionSites(t *testing.T) []corruptionSite {
 	t.Helper()
-	key := func(name string) func(w *whole) string { return func(w *whole) string { return w.key(t, name, w.id) } }
-	others := func(name string) func(w *whole) string {
-		return func(w *whole) string { return w.key(t, name, w.other) }
+	key := func(name string) func(w *populatedLock) string {
+		return func(w *populatedLock) string { return w.key(t, name, w.id) }
 	}
-	shard := func(name string) func(w *whole) string {
-		return func(w *whole) string { return w.shardKey(t, name, w.id) }
+	others := func(name string) func(w *populatedLock) string {
+		return func(w *populatedLock) string { return w.key(t, name, w.other) }
 	}
-	evidence := func(of func(w *whole) leaseclient.Lease) func(w *whole) string {
-		return func(w *whole) string { return w.shardKey(t, "lid:"+of(w).LeaseID, w.id) }
+	shard := func(name string) func(w *populatedLock) string {
+		return func(w *populatedLock) string { return w.shardKey(t, name, w.id) }
 	}
-	result := func(op string, principal, request func(w *whole) string) func(w *whole) string {
-		return func(w *whole) string {
+	evidence := func(of func(w *populatedLock) leaseclient.Lease) func(w *populatedLock) string {
+		return func(w *populatedLock) string { return w.shardKey(t, "lid:"+of(w).LeaseID, w.id) }
+	}
+	result := func(op string, principal, request func(w *populatedLock) string) func(w *populatedLock) string {
+		return func(w *populatedLock) string {
 			return w.shardKey(t, "idem:"+requestName(op, digestText(w.id.LockKey()), principal(w), request(w)), w.id)
 		}
 	}
-	var out []site
+	var out []corruptionSite
 
 	// The active record.
 	lease := key("lease")
@@ -588,21 +598,21 @@ func sites(t *testing.T) []site {
 		out = append(out, fieldSite("held", "lease", lease, field, variantsOf(field), quarantined, recordOps))
 	}
 	out = append(out, keySite("held", "lease", lease, quarantined, recordOps,
-		on("has no end at the store", lease, "PERSIST"), on("unknown field", lease, "HSET", "extra", "1"), copied(lease, others("lease")),
-		on("ended", lease, "HSET", "state", "released"),
-		damage{name: "leaves the store before it ends", do: func(t *testing.T, w *whole) [][]string {
+		commandCorruption("has no end at the store", lease, "PERSIST"), commandCorruption("unknown field", lease, "HSET", "extra", "1"), copyCorruption(lease, others("lease")),
+		commandCorruption("ended", lease, "HSET", "state", "released"),
+		corruption{name: "leaves the store before it ends", do: func(t *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"PEXPIREAT", lease(w), strconv.FormatInt(int64(w.active.ExpiresAt)-1, 10)}}
 		}},
-		damage{name: "token is not the counter", do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "token is not the counter", do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", lease(w), "fencing_token", strconv.FormatUint(w.active.Token-1, 10)}}
 		}},
-		damage{name: "lives longer than its lifetime", do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "lives longer than its lifetime", do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", lease(w), "maximum_lifetime_ms", "1"}}
 		}},
-		damage{name: "stands longer than its ttl", do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "stands longer than its ttl", do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", lease(w), "ttl_ms", "1"}}
 		}},
-		damage{name: "is another lease under one token", do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "is another lease under one token", do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", lease(w), "lease_id", w.released.LeaseID}}
 		}},
 	))
@@ -618,31 +628,31 @@ func sites(t *testing.T) []site {
 		case "lock_key":
 			variants = variantsOf("lock_key")
 		case "identity":
-			variants = []variant{is("empty", ""), is("garbage", "x"), is("six components", `["a","b","c","d","e","f"]`)}
+			variants = []variant{constantVariant("empty", ""), constantVariant("garbage", "x"), constantVariant("six components", `["a","b","c","d","e","f"]`)}
 		case "hwm_lease":
 			variants = identifiers
 		case "proved":
-			variants = []variant{is("garbage", "x"), is("short", strings.Repeat("a", 39))}
+			variants = []variant{constantVariant("garbage", "x"), constantVariant("short", strings.Repeat("a", 39))}
 		}
 		out = append(out, fieldSite("held", "fence", fence, field, variants, quarantined, readers))
 	}
 	out = append(out, keySite("held", "fence", fence, quarantined, fenceOps,
-		on("gone", fence, "DEL"), on("unknown field", fence, "HSET", "extra", "1"), on("has an end at the store", fence, "EXPIRE", "100000"),
-		copied(fence, others("fence")),
-		damage{name: "identity is another's", ops: blind, do: func(_ *testing.T, w *whole) [][]string {
+		commandCorruption("gone", fence, "DEL"), commandCorruption("unknown field", fence, "HSET", "extra", "1"), commandCorruption("has an end at the store", fence, "EXPIRE", "100000"),
+		copyCorruption(fence, others("fence")),
+		corruption{name: "identity is another's", ops: blind, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", fence(w), "identity", w.other.Canonical()}}
 		}},
-		damage{name: "ahead of the record", ops: recordOps, do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "ahead of the record", ops: recordOps, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", fence(w), "token", strconv.FormatUint(w.active.Token+1, 10)}}
 		}},
-		damage{name: "mark above the counter", do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "mark above the counter", do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", fence(w), "hwm", strconv.FormatUint(w.active.Token+1, 10)}}
 		}},
-		damage{name: "mark of another lease", ops: blind, do: func(_ *testing.T, w *whole) [][]string {
+		corruption{name: "mark of another lease", ops: blind, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", fence(w), "hwm_lease", w.released.LeaseID}}
 		}},
-		on("mark below the log", fence, "HSET", "hwm", "1"), on("positions behind the log", fence, "HSET", "seq", "3"),
-		on("counter is zero", fence, "HSET", "token", "0"), on("mark has no lease", fence, "HSET", "hwm_lease", ""),
+		commandCorruption("mark below the log", fence, "HSET", "hwm", "1"), commandCorruption("positions behind the log", fence, "HSET", "seq", "3"),
+		commandCorruption("counter is zero", fence, "HSET", "token", "0"), commandCorruption("mark has no lease", fence, "HSET", "hwm_lease", ""),
 	))
 	// Where mark or positions are behind, only the log tells.
 	for i := range out[len(out)-1].damages {
@@ -650,21 +660,21 @@ func sites(t *testing.T) []site {
 			d.ops = logOps
 		}
 	}
-	out = append(out, site{name: "fence", state: "free", damages: []damage{
-		{name: "gone", ops: group([]string{"acquire", "acquire again", "release again", "force-release again", "inspect", "inspect by lease id", "history"}, claims, begins, ends), do: func(_ *testing.T, w *whole) [][]string {
+	out = append(out, corruptionSite{name: "fence", state: "free", damages: []corruption{
+		{name: "gone", ops: group([]string{"acquire", "acquire again", "release again", "force-release again", "inspect", "inspect by lease id", "history"}, claims, begins, ends), do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"DEL", fence(w)}}
 		}},
-		{name: "behind the history", ops: []string{"acquire", "acquire again", "inspect", "inspect by lease id", "history"}, do: func(_ *testing.T, w *whole) [][]string {
+		{name: "behind the history", ops: []string{"acquire", "acquire again", "inspect", "inspect by lease id", "history"}, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", fence(w), "token", "1", "hwm", "1"}}
 		}},
-		{name: "gone with its history", ops: group([]string{"acquire"}, claims, begins, ends), do: func(_ *testing.T, w *whole) [][]string {
+		{name: "gone with its history", ops: group([]string{"acquire"}, claims, begins, ends), do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"DEL", fence(w), w.key(t, "hist", w.id)}}
 		}},
-		{name: "gone with all but the endings", ops: []string{"acquire"}, do: func(_ *testing.T, w *whole) [][]string {
+		{name: "gone with all but the endings", ops: []string{"acquire"}, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"DEL", fence(w), w.key(t, "hist", w.id), w.key(t, "logq", w.id), w.key(t, "logm", w.id), w.key(t, "loge", w.id)}}
 		}},
 		{name: "identity is another's, which only a hash shows", ops: []string{"claim before", "claim for the sweep", "claim own", "claim own second"}, claimed: true,
-			do: func(_ *testing.T, w *whole) [][]string {
+			do: func(_ *testing.T, w *populatedLock) [][]string {
 				return [][]string{{"HSET", fence(w), "identity", w.other.Canonical()}}
 			}},
 	}})
@@ -684,21 +694,25 @@ func sites(t *testing.T) []site {
 		out = append(out, fieldSite("held", "marker", marker, field, variants, v, everything))
 	}
 	out = append(out, keySite("held", "marker", marker, reported, everything,
-		on("has an end at the store", marker, "EXPIRE", "100000"),
-		damage{name: "gone", verdict: refused, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"DEL", marker(w)}} }},
-		damage{name: "not ready", verdict: refused, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"HSET", marker(w), "phase", "held"}} }},
-		damage{name: "another generation", verdict: refused, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"HSET", marker(w), "generation", "1"}} }},
-		damage{name: "another number of shards", verdict: refused, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"HSET", marker(w), "spread", "5"}} }},
+		commandCorruption("has an end at the store", marker, "EXPIRE", "100000"),
+		corruption{name: "gone", verdict: refused, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"DEL", marker(w)}} }},
+		corruption{name: "not ready", verdict: refused, do: func(_ *testing.T, w *populatedLock) [][]string {
+			return [][]string{{"HSET", marker(w), "phase", "held"}}
+		}},
+		corruption{name: "another generation", verdict: refused, do: func(_ *testing.T, w *populatedLock) [][]string {
+			return [][]string{{"HSET", marker(w), "generation", "1"}}
+		}},
+		corruption{name: "another number of shards", verdict: refused, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"HSET", marker(w), "spread", "5"}} }},
 	))
 
 	// First results.
-	owner := func(w *whole) string { return w.active.PrincipalID }
-	acquired := result("acquire", owner, func(w *whole) string { return w.acquired.RequestID })
-	releasing := result("release", owner, func(w *whole) string { return w.releasing.RequestID })
-	forcing := result("force_release", func(w *whole) string { return w.forcing.Admin.PrincipalID }, func(w *whole) string { return w.forcing.RequestID })
+	owner := func(w *populatedLock) string { return w.active.PrincipalID }
+	acquired := result("acquire", owner, func(w *populatedLock) string { return w.acquired.RequestID })
+	releasing := result("release", owner, func(w *populatedLock) string { return w.releasing.RequestID })
+	forcing := result("force_release", func(w *populatedLock) string { return w.forcing.Admin.PrincipalID }, func(w *populatedLock) string { return w.forcing.RequestID })
 	for _, r := range []struct {
 		name   string
-		key    func(w *whole) string
+		key    func(w *populatedLock) string
 		fields []string
 		reader string
 	}{
@@ -710,7 +724,7 @@ func sites(t *testing.T) []site {
 			variants := numbers
 			switch field {
 			case "op":
-				variants = []variant{is("empty", ""), is("another", "renew")}
+				variants = []variant{constantVariant("empty", ""), constantVariant("another", "renew")}
 			case "digest":
 				variants = digests
 			case "lease_id":
@@ -719,8 +733,8 @@ func sites(t *testing.T) []site {
 			out = append(out, fieldSite("held", r.name, r.key, field, variants, quarantined, []string{r.reader}))
 		}
 		out = append(out, keySite("held", r.name, r.key, quarantined, []string{r.reader},
-			on("has no end at the store", r.key, "PERSIST"), on("unknown field", r.key, "HSET", "extra", "1"),
-			damage{name: "result of another lease", do: func(_ *testing.T, w *whole) [][]string {
+			commandCorruption("has no end at the store", r.key, "PERSIST"), commandCorruption("unknown field", r.key, "HSET", "extra", "1"),
+			corruption{name: "result of another lease", do: func(_ *testing.T, w *populatedLock) [][]string {
 				of := w.released.LeaseID
 				if r.reader == "release again" {
 					of = w.forced.LeaseID
@@ -728,16 +742,16 @@ func sites(t *testing.T) []site {
 				return [][]string{{"HSET", r.key(w), "lease_id", of}}
 			}}))
 	}
-	out = append(out, site{name: "idem of an acquisition", state: "held", damages: []damage{
-		{name: "ends before it begins", ops: []string{"acquire again"}, do: func(_ *testing.T, w *whole) [][]string {
+	out = append(out, corruptionSite{name: "idem of an acquisition", state: "held", damages: []corruption{
+		{name: "ends before it begins", ops: []string{"acquire again"}, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", acquired(w), "expires_at", "1"}}
 		}},
-		{name: "stands longer than its ttl", ops: []string{"acquire again"}, do: func(_ *testing.T, w *whole) [][]string {
+		{name: "stands longer than its ttl", ops: []string{"acquire again"}, do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", acquired(w), "acquired_at", "1"}}
 		}},
 	}})
-	renewals := func(w *whole) string { return w.shardKey(t, "rnw:"+w.active.LeaseID, w.id) }
-	renewal := func(w *whole) string {
+	renewals := func(w *populatedLock) string { return w.shardKey(t, "rnw:"+w.active.LeaseID, w.id) }
+	renewal := func(w *populatedLock) string {
 		return requestName("renew", digestText(w.id.LockKey()), w.renewed.PrincipalID, w.renewed.RequestID)
 	}
 	for i, part := range []string{"digest", "renewed_at", "expires_at"} {
@@ -747,18 +761,18 @@ func sites(t *testing.T) []site {
 		}
 		out = append(out, partSite("held", "rnw/"+part, renewals, renewal, 3, i, variants, []string{"renew again"}))
 	}
-	out = append(out, keySite("held", "rnw", renewals, quarantined, []string{"renew", "renew again"}, on("has no end at the store", renewals, "PERSIST")))
+	out = append(out, keySite("held", "rnw", renewals, quarantined, []string{"renew", "renew again"}, commandCorruption("has no end at the store", renewals, "PERSIST")))
 
 	// Evidence of the lease that stands, and of two that have ended.
 	for _, e := range []struct {
 		name, state   string
-		of            func(w *whole) leaseclient.Lease
+		of            func(w *populatedLock) leaseclient.Lease
 		readers, gone []string
 	}{
-		{"evidence of a standing lease", "held", func(w *whole) leaseclient.Lease { return w.active }, group(takers, []string{"acquire again", "renew again"}), []string{"acquire again", "renew again"}},
-		{"evidence of a lease that has run out", "late", func(w *whole) leaseclient.Lease { return w.active }, retirements, nil},
-		{"evidence of a released lease", "held", func(w *whole) leaseclient.Lease { return w.released }, []string{"release again", "inspect ended by id"}, []string{"release again"}},
-		{"evidence of a forced lease", "held", func(w *whole) leaseclient.Lease { return w.forced }, []string{"force-release again", "inspect forced by id"}, []string{"force-release again"}},
+		{"evidence of a standing lease", "held", func(w *populatedLock) leaseclient.Lease { return w.active }, group(takers, []string{"acquire again", "renew again"}), []string{"acquire again", "renew again"}},
+		{"evidence of a lease that has run out", "late", func(w *populatedLock) leaseclient.Lease { return w.active }, retirements, nil},
+		{"evidence of a released lease", "held", func(w *populatedLock) leaseclient.Lease { return w.released }, []string{"release again", "inspect ended by id"}, []string{"release again"}},
+		{"evidence of a forced lease", "held", func(w *populatedLock) leaseclient.Lease { return w.forced }, []string{"force-release again", "inspect forced by id"}, []string{"force-release again"}},
 	} {
 		k := evidence(e.of)
 		fields := wireFields(t)
@@ -777,29 +791,29 @@ func sites(t *testing.T) []site {
 			out = append(out, s)
 		}
 		s := keySite(e.state, e.name, k, quarantined, without(e.readers, "inspect ended by id", "inspect forced by id"),
-			on("has no end at the store", k, "PERSIST"), on("unknown field", k, "HSET", "extra", "1"), copied(k, others("lease")))
+			commandCorruption("has no end at the store", k, "PERSIST"), commandCorruption("unknown field", k, "HSET", "extra", "1"), copyCorruption(k, others("lease")))
 		if e.gone != nil {
-			s.damages = append(s.damages, damage{name: "gone", ops: e.gone, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"DEL", k(w)}} }})
+			s.damages = append(s.damages, corruption{name: "gone", ops: e.gone, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"DEL", k(w)}} }})
 		}
 		out = append(out, s)
 	}
-	byID := []damage{}
-	of := evidence(func(w *whole) leaseclient.Lease { return w.released })
+	byID := []corruption{}
+	of := evidence(func(w *populatedLock) leaseclient.Lease { return w.released })
 	for name, cmd := range map[string][]string{
 		"lock key missing": {"HDEL", "lock_key"}, "lock key empty": {"HSET", "lock_key", ""}, "lock key garbage": {"HSET", "lock_key", leaseclient.LockKeyPrefix + "x"},
 	} {
-		byID = append(byID, damage{name: name, ops: []string{"inspect ended by id"}, subject: func(w *whole) string { return w.released.LeaseID },
-			do: func(_ *testing.T, w *whole) [][]string {
+		byID = append(byID, corruption{name: name, ops: []string{"inspect ended by id"}, subject: func(w *populatedLock) string { return w.released.LeaseID },
+			do: func(_ *testing.T, w *populatedLock) [][]string {
 				return [][]string{append([]string{cmd[0], of(w)}, cmd[1:]...)}
 			}})
 	}
-	byID = append(byID, damage{name: "a text", ops: []string{"inspect ended by id"}, subject: func(w *whole) string { return w.released.LeaseID },
-		do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"SET", of(w), "x"}} }})
-	byID = append(byID, damage{name: "lock key of another lock", ops: []string{"inspect ended by id"}, subject: func(w *whole) string { return digestText(w.other.LockKey()) },
-		do: func(_ *testing.T, w *whole) [][]string {
+	byID = append(byID, corruption{name: "a text", ops: []string{"inspect ended by id"}, subject: func(w *populatedLock) string { return w.released.LeaseID },
+		do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"SET", of(w), "x"}} }})
+	byID = append(byID, corruption{name: "lock key of another lock", ops: []string{"inspect ended by id"}, subject: func(w *populatedLock) string { return digestText(w.other.LockKey()) },
+		do: func(_ *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", of(w), "lock_key", w.other.LockKey()}}
 		}})
-	out = append(out, site{name: "evidence by lease id", state: "held", damages: byID})
+	out = append(out, corruptionSite{name: "evidence by lease id", state: "held", damages: byID})
 
 	// The history.
 	hist := key("hist")
@@ -814,12 +828,12 @@ func sites(t *testing.T) []site {
 			out = append(out, entrySite(state, field, variants, readers))
 		}
 		out = append(out, keySite(state, "hist", hist, quarantined, readers,
-			on("has no end at the store", hist, "PERSIST"), on("entry is no JSON", hist, "LPUSH", "x"), on("entry is a list", hist, "LPUSH", "[]"), on("entry is empty", hist, "LPUSH", ""),
+			commandCorruption("has no end at the store", hist, "PERSIST"), commandCorruption("entry is no JSON", hist, "LPUSH", "x"), commandCorruption("entry is a list", hist, "LPUSH", "[]"), commandCorruption("entry is empty", hist, "LPUSH", ""),
 		))
 	}
-	out = append(out, keySite("held", "hist", hist, quarantined, takers, on("has no end at the store", hist, "PERSIST")))
-	out = append(out, keySite("late", "hist", hist, quarantined, retirements, on("has no end at the store", hist, "PERSIST")))
-	out = append(out, site{name: "hist", state: "held", damages: []damage{{name: "out of order", ops: []string{"history"}, do: func(t *testing.T, w *whole) [][]string {
+	out = append(out, keySite("held", "hist", hist, quarantined, takers, commandCorruption("has no end at the store", hist, "PERSIST")))
+	out = append(out, keySite("late", "hist", hist, quarantined, retirements, commandCorruption("has no end at the store", hist, "PERSIST")))
+	out = append(out, corruptionSite{name: "hist", state: "held", damages: []corruption{{name: "out of order", ops: []string{"history"}, do: func(t *testing.T, w *populatedLock) [][]string {
 		v, err := w.raw(t, "LINDEX", hist(w), "-1").ToString()
 		require.NoError(t, err)
 		return [][]string{{"LPUSH", hist(w), v}}
@@ -828,7 +842,7 @@ func sites(t *testing.T) []site {
 	// The indexes.
 	for i, by := range []string{"owner", "target", "program"} {
 		parts := [][]string{{"tenant-main", "program-a", "prn_one"}, {"tenant-main", "program-a", "ns"}, {"tenant-main", "program-a"}}[i]
-		index := func(w *whole) string {
+		index := func(w *populatedLock) string {
 			p := parts
 			if by == "target" {
 				p = append(slices.Clone(parts), w.id.TargetID)
@@ -843,9 +857,9 @@ func sites(t *testing.T) []site {
 			out = append(out, keySite("free", "ix by "+by, index, quarantined, []string{"acquire"}))
 		}
 		row := "!not a digest"
-		out = append(out, site{name: "ix by " + by, state: "held", damages: []damage{{
-			name: "row names no lock", ops: []string{"list by " + by}, subject: func(*whole) string { return row },
-			do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"ZADD", index(w), "0", row}} },
+		out = append(out, corruptionSite{name: "ix by " + by, state: "held", damages: []corruption{{
+			name: "row names no lock", ops: []string{"list by " + by}, subject: func(*populatedLock) string { return row },
+			do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"ZADD", index(w), "0", row}} },
 		}}})
 	}
 
@@ -853,8 +867,8 @@ func sites(t *testing.T) []site {
 	logq, logm, loge, done, doneq, claim := key("logq"), key("logm"), key("loge"), key("done"), key("doneq"), key("claim")
 	free := group([]string{"acquire"}, claims, begins, ends)
 	for state, readers := range map[string][]string{"held": logOps, "free": free} {
-		loses := func(name string, k func(w *whole) string, cmd string, args ...string) damage {
-			return on(name, k, cmd, args...)
+		loses := func(name string, k func(w *populatedLock) string, cmd string, args ...string) corruption {
+			return commandCorruption(name, k, cmd, args...)
 		}
 		out = append(out,
 			keySite(state, "logq", logq, quarantined, readers, loses("gone", logq, "DEL"), loses("has an end at the store", logq, "EXPIRE", "100000"),
@@ -865,7 +879,7 @@ func sites(t *testing.T) []site {
 				loses("entries swapped", logq, "ZADD", "4", "commit_1", "3", "commit_2")),
 			keySite(state, "logm", logm, quarantined, readers, loses("gone", logm, "DEL"), loses("has an end at the store", logm, "EXPIRE", "100000"),
 				loses("first entry missing", logm, "HDEL", "commit_1"), loses("second entry missing", logm, "HDEL", "commit_2"), loses("entry of another", logm, "HSET", "commit_x", "x"),
-				copied(logm, others("logm"))),
+				copyCorruption(logm, others("logm"))),
 			keySite(state, "loge", loge, quarantined, readers, loses("has an end at the store", loge, "EXPIRE", "100000"), loses("effect of another", loge, "HSET", "commit_x", "x")),
 			keySite(state, "done", done, quarantined, readers, loses("gone", done, "DEL"), loses("has no end at the store", done, "PERSIST"),
 				loses("one missing", done, "HDEL", "commit_done"), loses("one too many", done, "HSET", "commit_x", "x")),
@@ -877,7 +891,7 @@ func sites(t *testing.T) []site {
 			keySite(state, "unsettled", shard("unsettled"), quarantined, readers),
 		)
 	}
-	first, second := func(*whole) string { return "commit_1" }, func(*whole) string { return "commit_2" }
+	first, second := func(*populatedLock) string { return "commit_1" }, func(*populatedLock) string { return "commit_2" }
 	secondOps := []string{"begin second again", "end second", "end by receipt", "end 2nd by receipt", "claim before", "claim own second"}
 	for i, part := range []string{"version", "seq", "token", "accepted_at", "not_after", "expires_at", "bytes", "attempt", "digest", "kind", "lease_id", "execution_id", "trace_id"} {
 		variants := numbers
@@ -887,7 +901,7 @@ func sites(t *testing.T) []site {
 		case "digest":
 			variants = digests
 		case "kind":
-			variants = []variant{is("empty", ""), is("unknown", "message")}
+			variants = []variant{constantVariant("empty", ""), constantVariant("unknown", "message")}
 		case "attempt", "lease_id", "execution_id", "trace_id":
 			variants = identifiers
 		}
@@ -904,9 +918,9 @@ func sites(t *testing.T) []site {
 		x := another
 		switch part {
 		case "digest":
-			x = []variant{is("another", strings.Repeat("0", 32))}
+			x = []variant{constantVariant("another", strings.Repeat("0", 32))}
 		case "kind":
-			x = []variant{is("another", "document")}
+			x = []variant{constantVariant("another", "document")}
 		}
 		s := partSite("held", "logm/"+part, logm, first, 14, i, x, []string{"claim before", "claim own"})
 		s.damages = s.damages[1:]
@@ -914,14 +928,14 @@ func sites(t *testing.T) []site {
 		out = append(out, s)
 	}
 	readsEffect := []string{"claim before", "claim own", "quarantine"}
-	effect := func(name string, claimed bool, readers []string, f func(v string) string) damage {
-		return damage{name: name, claimed: claimed, ops: readers, do: func(t *testing.T, w *whole) [][]string {
+	effect := func(name string, claimed bool, readers []string, f func(v string) string) corruption {
+		return corruption{name: name, claimed: claimed, ops: readers, do: func(t *testing.T, w *populatedLock) [][]string {
 			return [][]string{{"HSET", loge(w), "commit_1", f(w.hash(t, loge(w))["commit_1"])}}
 		}}
 	}
-	out = append(out, site{name: "loge", state: "held", damages: []damage{
-		{name: "gone", ops: readsEffect, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"DEL", loge(w)}} }},
-		{name: "effect missing", ops: readsEffect, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"HDEL", loge(w), "commit_1"}} }},
+	out = append(out, corruptionSite{name: "loge", state: "held", damages: []corruption{
+		{name: "gone", ops: readsEffect, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"DEL", loge(w)}} }},
+		{name: "effect missing", ops: readsEffect, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"HDEL", loge(w), "commit_1"}} }},
 		effect("effect cut", false, readsEffect, func(v string) string { return v[1:] }),
 		effect("effect longer", false, readsEffect, func(v string) string { return v + "x" }),
 		effect("another of its length", true, []string{"claim before", "claim own"}, func(v string) string { return strings.Repeat("z", len(v)) }),
@@ -930,22 +944,22 @@ func sites(t *testing.T) []site {
 		variants := numbers
 		switch part {
 		case "outcome":
-			variants = []variant{is("empty", ""), is("unknown", "unknown"), is("open", "open")}
+			variants = []variant{constantVariant("empty", ""), constantVariant("unknown", "unknown"), constantVariant("open", "open")}
 		case "digest":
 			variants = digests
 		}
-		out = append(out, partSite("held", "done/"+part, done, func(*whole) string { return "commit_done" }, 7, i, variants, []string{"begin ended again", "claim own ended"}))
+		out = append(out, partSite("held", "done/"+part, done, func(*populatedLock) string { return "commit_done" }, 7, i, variants, []string{"begin ended again", "claim own ended"}))
 	}
 	claimOps := group(claims, ends, []string{"unclaim"})
 	out = append(out, fieldSite("held", "claim", claim, "claimer", identifiers, quarantined, claimOps),
 		fieldSite("held", "claim", claim, "until", numbers, quarantined, claimOps),
-		keySite("held", "claim", claim, quarantined, []string{"unclaim"}, on("has no end at the store", claim, "PERSIST"), on("unknown field", claim, "HSET", "extra", "1")))
+		keySite("held", "claim", claim, quarantined, []string{"unclaim"}, commandCorruption("has no end at the store", claim, "PERSIST"), commandCorruption("unknown field", claim, "HSET", "extra", "1")))
 	out[len(out)-1].damages[len(out[len(out)-1].damages)-1].ops = claimOps
 	out[len(out)-1].damages[len(out[len(out)-1].damages)-2].ops = claimOps
 
 	// What is set aside.
 	qtn, qte := key("qtn"), key("qte")
-	aside := func(*whole) string { return "commit_aside" }
+	aside := func(*populatedLock) string { return "commit_aside" }
 	for i, part := range []string{"version", "seq", "token", "accepted_at", "not_after", "expires_at", "bytes", "attempt", "digest", "kind", "lease_id", "execution_id", "trace_id", "target"} {
 		variants := numbers
 		switch part {
@@ -954,7 +968,7 @@ func sites(t *testing.T) []site {
 		case "digest":
 			variants = digests
 		case "kind":
-			variants = []variant{is("empty", ""), is("unknown", "message"), is("another", "document")}
+			variants = []variant{constantVariant("empty", ""), constantVariant("unknown", "message"), constantVariant("another", "document")}
 		case "attempt", "lease_id", "execution_id", "trace_id":
 			variants = identifiers
 		case "target":
@@ -965,23 +979,25 @@ func sites(t *testing.T) []site {
 	out = append(out,
 		keySite("held", "qtn", qtn, quarantined, []string{"read quarantined", "take out of quarantine"}),
 		keySite("held", "qte", qte, quarantined, []string{"read quarantined", "take out of quarantine"}),
-		site{name: "qte", state: "held", damages: []damage{
-			{name: "effect missing", ops: []string{"read quarantined"}, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"DEL", qte(w)}} }},
-			{name: "another effect", ops: []string{"read quarantined"}, do: func(_ *testing.T, w *whole) [][]string { return [][]string{{"HSET", qte(w), "commit_aside", "x"}} }},
+		corruptionSite{name: "qte", state: "held", damages: []corruption{
+			{name: "effect missing", ops: []string{"read quarantined"}, do: func(_ *testing.T, w *populatedLock) [][]string { return [][]string{{"DEL", qte(w)}} }},
+			{name: "another effect", ops: []string{"read quarantined"}, do: func(_ *testing.T, w *populatedLock) [][]string {
+				return [][]string{{"HSET", qte(w), "commit_aside", "x"}}
+			}},
 		}},
 		keySite("held", "aside", shard("aside"), quarantined, []string{"quarantine", "take out of quarantine"}),
-		keySite("held", "aside", shard("aside"), reported, []string{"list quarantined"}, on("row names no lock", shard("aside"), "ZADD", "0", "x")),
+		keySite("held", "aside", shard("aside"), reported, []string{"list quarantined"}, commandCorruption("row names no lock", shard("aside"), "ZADD", "0", "x")),
 	)
 
 	// What is the shard's.
 	out = append(out, keySite("held", "unsettled", shard("unsettled"), reported, []string{"list unsettled locks"},
-		on("row names no lock", shard("unsettled"), "ZADD", "1", "x")))
+		commandCorruption("row names no lock", shard("unsettled"), "ZADD", "1", "x")))
 	out = append(out, keySite("held", "audit", shard("audit"), quarantined, []string{"force-release", "revoke"}))
 	return out
 }
 
 // indexKey names an index as index_of does in scripts/lib.
-func (w *whole) indexKey(t *testing.T, kind string, parts ...string) string {
+func (w *populatedLock) indexKey(t *testing.T, kind string, parts ...string) string {
 	t.Helper()
 	s := kind
 	for _, p := range parts {
@@ -993,13 +1009,13 @@ func (w *whole) indexKey(t *testing.T, kind string, parts ...string) string {
 }
 
 // state returns one of the three by name.
-func (w *whole) state(name string) map[string]stored {
+func (w *populatedLock) state(name string) map[string]stored {
 	return map[string]map[string]stored{"held": w.held, "free": w.free, "late": w.late}[name]
 }
 
 func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
+	w := newPopulatedLock(t)
 
 	// Without damage every operation does what it says; so what follows shows
 	// what the damage does.
@@ -1027,9 +1043,9 @@ func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 	}
 	corruptKey := w.shardKey(t, "corrupt", w.id)
 	want, ran := 0, 0
-	for _, s := range sites(t) {
+	for _, s := range corruptionSites(t) {
 		w.restore(t, w.state(s.state))
-		sound := w.sums(t)
+		sound := w.digests(t)
 		for _, d := range s.damages {
 			want += len(d.ops)
 			damaged := func() map[string]stored {
@@ -1037,7 +1053,7 @@ func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 				for _, cmd := range d.do(t, w) {
 					w.raw(t, cmd...)
 				}
-				now := w.sums(t)
+				now := w.digests(t)
 				if maps.Equal(now, sound) {
 					t.Errorf("%s, %s, %s: nothing was damaged", s.state, s.name, d.name)
 				}
@@ -1081,7 +1097,7 @@ func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 				if i < len(d.ops)-1 && !d.claimed {
 					continue
 				}
-				after := w.sums(t)
+				after := w.digests(t)
 				changed := maps.Clone(before)
 				maps.DeleteFunc(changed, func(k string, v stored) bool { return after[k] == v })
 				for k, v := range after {
@@ -1110,7 +1126,7 @@ func TestEveryCorruptionIsRefusedListedReportedAndLeftAlone(t *testing.T) {
 
 func TestCorruptionIsRefusedWhenItCannotBeListed(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
+	w := newPopulatedLock(t)
 	list := w.shardKey(t, "corrupt", w.id)
 	for name, cmd := range map[string][]string{
 		"the list is of the wrong type": {"SET", list, "x"},
@@ -1119,7 +1135,7 @@ func TestCorruptionIsRefusedWhenItCannotBeListed(t *testing.T) {
 		w.restore(t, w.held)
 		w.raw(t, "HDEL", w.key(t, "lease", w.id), "trace_id")
 		w.raw(t, cmd...)
-		before := w.sums(t)
+		before := w.digests(t)
 		w.alerts = nil
 		err := ops["acquire"].run(t, w)
 		assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err), name)
@@ -1127,7 +1143,7 @@ func TestCorruptionIsRefusedWhenItCannotBeListed(t *testing.T) {
 		if len(w.alerts) != 1 || w.alerts[0].Kind != AlertCorrupt {
 			t.Errorf("%s: alerts %v", name, w.alerts)
 		}
-		if !maps.Equal(w.sums(t), before) {
+		if !maps.Equal(w.digests(t), before) {
 			t.Errorf("%s: something was changed", name)
 		}
 	}
@@ -1135,12 +1151,12 @@ func TestCorruptionIsRefusedWhenItCannotBeListed(t *testing.T) {
 
 func TestCorruptMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
+	w := newPopulatedLock(t)
 	first := fmt.Sprintf("{%s:s0}:marker", w.ns)
 	for _, field := range markerFields {
 		w.restore(t, w.held)
 		w.raw(t, "HDEL", first, field)
-		before := w.sums(t)
+		before := w.digests(t)
 		w.alerts = nil
 		err := w.Ready(t.Context())
 		assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err), field)
@@ -1152,7 +1168,7 @@ func TestCorruptMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
 		if _, err := w.Init(t.Context(), InitOptions{Shards: 4}); err == nil {
 			t.Errorf("%s: the namespace was made over it", field)
 		}
-		if !maps.Equal(w.sums(t), before) {
+		if !maps.Equal(w.digests(t), before) {
 			t.Errorf("%s: something was changed", field)
 		}
 	}
@@ -1160,7 +1176,7 @@ func TestCorruptMarkerOfTheNamespaceIsNotReadyAndReported(t *testing.T) {
 
 func TestAtTheCeilingAcquisitionIsRefusedWithAnAlertAndNothingChanges(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
+	w := newPopulatedLock(t)
 	w.restore(t, w.free)
 	fence := w.key(t, "fence", w.id)
 	w.raw(t, "HSET", fence, "token", strconv.FormatUint(leaseclient.MaxToken-1, 10))
@@ -1175,7 +1191,7 @@ func TestAtTheCeilingAcquisitionIsRefusedWithAnAlertAndNothingChanges(t *testing
 	w.begin(t, last, "last")
 	w.end(t, last, "", leaseclient.OutcomeConfirmed, "last")
 	w.release(t, last)
-	before := w.sums(t)
+	before := w.digests(t)
 	for range 3 {
 		w.alerts = nil
 		_, err := w.Acquire(t.Context(), acquireRequest(w.id, "two"))
@@ -1189,7 +1205,7 @@ func TestAtTheCeilingAcquisitionIsRefusedWithAnAlertAndNothingChanges(t *testing
 	if got := w.counter(t, w.id); got != leaseclient.MaxToken {
 		t.Errorf("the counter is %d", got)
 	}
-	if !maps.Equal(w.sums(t), before) {
+	if !maps.Equal(w.digests(t), before) {
 		t.Error("a refused acquisition changed something")
 	}
 }
@@ -1211,7 +1227,7 @@ func TestCorruptionOfEachKindIsRefusedAndListed(t *testing.T) {
 		"an effect with another size":    {"HSET", "loge", "commit_1", "x"},
 		"an effect with another digest":  {"HSET", "loge", "commit_1", strings.ToUpper(string(commit("1").Effect))},
 	} {
-		id := testIdentity(ownTarget())
+		id := testIdentity(uniqueKey())
 		l := f.acquire(t, id, "one").Lease
 		f.begin(t, l, "1")
 		key := f.key(t, command[1], id)
@@ -1258,7 +1274,7 @@ func TestCorruptionOfAShardListsNoLock(t *testing.T) {
 	}
 }
 
-func TestEffectOfAnotherSizeIsNotQuarantined(t *testing.T) {
+func TestPayloadOfAnotherSizeIsNotQuarantined(t *testing.T) {
 	t.Parallel()
 	f, id := newFixture(t), testIdentity("a")
 	l := f.acquire(t, id, "one").Lease

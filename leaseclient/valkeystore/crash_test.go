@@ -53,7 +53,7 @@ func (f *fixture) retry(t *testing.T, requestID string) *leaseclient.Acquired {
 	t.Helper()
 	r := acquireRequest(testIdentity("a"), "one")
 	r.RequestID = requestID
-	a, err := f.second(t).Acquire(t.Context(), r)
+	a, err := f.newSecondStore(t).Acquire(t.Context(), r)
 	require.NoError(t, err)
 	return a
 }
@@ -66,8 +66,8 @@ func TestRace10ServiceThatCrashedAfterTheGrantFindsIt(t *testing.T) {
 		link, _ := throughLink(t)
 		// The script has run when its answer comes by.
 		requestID := leaseclient.NewID("request")
-		link.LoseAnswersTo(requestID)
-		crash(t, f, link, requestID, link.Dropped())
+		link.DropRepliesTo(requestID)
+		crash(t, f, link, requestID, link.DroppedReplies())
 		granted := f.hash(t, f.key(t, "lease", id))
 		if granted["request_id"] != requestID {
 			t.Fatalf("round %d: nothing was granted before the crash: %v", i, granted)
@@ -87,8 +87,8 @@ func TestRace11ServiceThatCrashedBeforeTheGrantMayStillMakeItOnce(t *testing.T) 
 	for i := range 5 {
 		link, _ := throughLink(t)
 		requestID := leaseclient.NewID("request")
-		link.TakeRequests(requestID)
-		crash(t, f, link, requestID, link.Taken())
+		link.DropRequests(requestID)
+		crash(t, f, link, requestID, link.DroppedRequests())
 		if h := f.holder(t, id); h != "" || f.counter(t, id) != uint64(i) {
 			t.Fatalf("round %d: %q was granted, counter %d", i, h, f.counter(t, id))
 		}

@@ -24,7 +24,7 @@ func TestDeadlineEndsACallWhoseConnectionOpens(t *testing.T) {
 		if connected {
 			require.NoError(t, s.Ready(t.Context()))
 		}
-		release := link.HoldAnswers()
+		release := link.HoldReplies()
 		watchdog := time.AfterFunc(30*time.Second, release)
 		r := acquireRequest(testIdentity("x"), "one")
 		r.Deadline = time.Now().Add(200 * time.Millisecond)

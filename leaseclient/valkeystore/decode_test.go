@@ -23,7 +23,7 @@ func batchRow(n int) (logRow, []leaseclient.Commit) {
 		r.Commits = append(r.Commits, c)
 	}
 	b := newBatch(r)
-	return logRow{id: b.id, text: "1 7 3 10 20 30 " + b.text, effect: b.effect}, r.Commits
+	return logRow{id: b.id, text: "1 7 3 10 20 30 " + b.text, payload: b.payload}, r.Commits
 }
 
 func TestBatchIsReadAsTheCommitsThatWereWritten(t *testing.T) {
@@ -44,14 +44,14 @@ func TestCorruptBatchYieldsNoCommit(t *testing.T) {
 	t.Parallel()
 	sound, _ := batchRow(2)
 	text := func(count string) logRow {
-		return logRow{id: sound.id, text: strings.TrimSuffix(sound.text, "2") + count, effect: sound.effect}
+		return logRow{id: sound.id, text: strings.TrimSuffix(sound.text, "2") + count, payload: sound.payload}
 	}
 	// The header of a commit has its id, its trace, the sizes of its effect and its target, and the target.
 	effect := func(second string) logRow {
-		return logRow{id: sound.id, text: sound.text, effect: "a t 1 1 x" + second}
+		return logRow{id: sound.id, text: sound.text, payload: "a t 1 1 x" + second}
 	}
 	_, err := parseEntries(effect("b t 1 1 yAB"))
-	require.ErrorIs(t, err, errOtherEffect, "a batch in which only the digest is wrong")
+	require.ErrorIs(t, err, errPayloadMismatch, "a batch in which only the digest is wrong")
 	for name, row := range map[string]logRow{
 		"no count":                    text("x"),
 		"no commits":                  {text: text("0").text},
@@ -67,13 +67,13 @@ func TestCorruptBatchYieldsNoCommit(t *testing.T) {
 		"bytes after the last effect": effect("b t 1 1 yABC"),
 	} {
 		entries, err := parseEntries(row)
-		assert.ErrorIs(t, err, errBatch, name)
+		assert.ErrorIs(t, err, errCorruptBatch, name)
 		assert.Empty(t, entries, name)
 	}
 }
 
 // A receipt comes back from the caller. One that does not fit must not end another commit of a batch.
-func TestOnlyAFittingReceiptEndsACommitOfABatch(t *testing.T) {
+func TestOnlyAMatchingReceiptEndsACommitOfABatch(t *testing.T) {
 	t.Parallel()
 	ending := func(attempt, receipt string) leaseclient.Ending {
 		return leaseclient.Ending{ID: "commit_1", Outcome: leaseclient.OutcomeConfirmed, Attempt: attempt, Receipt: receipt, Forget: true}
@@ -131,7 +131,7 @@ func TestReplyWithAnotherLeaseGrantsNothing(t *testing.T) {
 func TestNumberOfAReplyIsOneThatLuaCanHold(t *testing.T) {
 	t.Parallel()
 	for text, valid := range map[string]bool{"0": true, "9007199254740991": true, "9007199254740992": false, "-1": false, "1.5": false, "": false} {
-		v := values{left: []string{text}}
+		v := replyReader{left: []string{text}}
 		v.number()
 		assert.Equal(t, valid, v.end() == nil, "%q", text)
 	}

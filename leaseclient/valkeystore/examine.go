@@ -42,7 +42,7 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	x.Server = serverOf(info)
 	x.Rights = s.rightsOf(ctx, client)
 	x.Replicas = s.replicas(ctx, client)
-	x.Replay = s.replay(ctx, client)
+	x.Replay = s.worstReplay(ctx, client)
 	x.ConfigFile = configFile(ctx, client)
 	if s.starIntel != nil {
 		x.DefaultLogin = defaultLogin(ctx, client)
@@ -98,7 +98,7 @@ func (s *Store) rightsOf(ctx context.Context, client valkey.Client) leaseclient.
 	}
 	// ACL DRYRUN runs nothing. It replies OK, or with the reason for a refusal.
 	verdict, err := client.Do(ctx, b.AclDryrun().Username(name).Command("FLUSHALL").Build()).ToString()
-	if err == nil && verdict != "OK" || denied(err) && s.hasFirstACL(ctx, client) {
+	if err == nil && verdict != "OK" || denied(err) && s.hasLegacyACL(ctx, client) {
 		return leaseclient.RightsFew
 	}
 	return leaseclient.RightsUnknown
@@ -116,10 +116,10 @@ func refusesUser(err error) bool {
 	return false
 }
 
-// noMarker is the text by which scripts say that the namespace has no marker.
-const noMarker = "the namespace has no marker"
+// noMarkerText is the text by which scripts say that the namespace has no marker.
+const noMarkerText = "the namespace has no marker"
 
-// notMade is the error for a server that has no marker of the namespace.
-func notMade(a *reply) error {
+// errNotInitialized is the error for a server that has no marker of the namespace.
+func errNotInitialized(a *reply) error {
 	return fmt.Errorf(`%w: %s; after a loss run "fencerider recover --reason data-loss", else "fencerider init"`, leaseclient.ErrNotMade, a.first())
 }

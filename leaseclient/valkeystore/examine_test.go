@@ -44,7 +44,7 @@ func TestExamine(t *testing.T) {
 	}
 }
 
-func TestForgedAnswerMakesNoUserMighty(t *testing.T) {
+func TestForgedReplyNeverReportsFullRights(t *testing.T) {
 	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL")
 	link := newForger(t, addrOf(t, raw))
@@ -161,5 +161,5 @@ func TestServerThatRefusesInfoHasNoMemoryFigureAndMayStillWait(t *testing.T) {
 	n.do(t, "ACL", "SETUSER", "default", "-info")
 	_, err = s.Memory(t.Context())
 	wantCode(t, err, leaseclient.CodeUnavailable)
-	assert.NoError(t, confirmsReplication(t.Context(), "check", client), "the failure is left to the next call")
+	assert.NoError(t, checkReplicationSupport(t.Context(), "check", client), "the failure is left to the next call")
 }

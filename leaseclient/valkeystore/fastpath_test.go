@@ -26,7 +26,7 @@ import (
 var fastPathSeed = flag.Uint64("fast-path-seed", 1, "seed of the combined changes in TestFastPathDoesWhatTheGeneralScriptDoes")
 
 //go:embed testdata/bothways.lua
-var bothWaysScript string
+var bothPathsScript string
 
 // storedKey is a key with the arguments that create it, and the time at which it expires.
 type storedKey struct {
@@ -64,7 +64,7 @@ type bothOutcomes struct {
 
 // recorder is a namespace that notes the calls of its store.
 type recorder struct {
-	*reserving
+	*registryFixture
 	// user is a client with the permissions of the shipped ACL file.
 	user valkey.Client
 	ways map[string]*valkey.Lua
@@ -93,7 +93,7 @@ func newRecorder(t *testing.T) *recorder {
 	r := &recorder{ways: map[string]*valkey.Lua{}}
 	ownServers.Store(t.Name(), startServer(t, shippedUser(t)...).url())
 	t.Cleanup(func() { ownServers.Delete(t.Name()) })
-	r.reserving = newReserving(t, 0, asShipped, func(o *Options) {
+	r.registryFixture = newRegistryFixture(t, 0, asShipped, func(o *Options) {
 		o.MaxIdleLocks = 3
 		o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
@@ -108,7 +108,7 @@ func newRecorder(t *testing.T) *recorder {
 	t.Cleanup(r.user.Close)
 	for _, name := range []string{"acquire", "begin", "release", "receipts"} {
 		_, general := plainScripts().general(name)
-		r.ways[name] = valkey.NewLuaScript(strings.NewReplacer("@FAST@", plainScripts().fastPath(name), "@GENERAL@", general).Replace(bothWaysScript))
+		r.ways[name] = valkey.NewLuaScript(strings.NewReplacer("@FAST@", plainScripts().fastPath(name), "@GENERAL@", general).Replace(bothPathsScript))
 	}
 	return r
 }
@@ -155,13 +155,13 @@ func (r *recorder) record(t *testing.T, operation func()) scriptCase {
 }
 
 // usualJob runs a job in the way of a sidecar, and returns its calls. A slow job ends its last commit in a call of its own.
-func (r *recorder) usualJob(t *testing.T, target string, slow bool) map[string]scriptCase {
+func (r *recorder) usualJob(t *testing.T, key string, slow bool) map[string]scriptCase {
 	t.Helper()
 	calls := map[string]scriptCase{}
 	var lease leaseclient.Lease
-	var endings []leaseclient.Ending
+	var outcomes []leaseclient.Ending
 	calls["acquire"] = r.record(t, func() {
-		request := acquireRequest(testIdentity(target), "one")
+		request := acquireRequest(testIdentity(key), "one")
 		request.Brief, request.Metadata, request.Turn = true, nil, &leaseclient.Turn{Waiter: "writer", Since: soon()}
 		granted, err := r.Acquire(t.Context(), request)
 		require.NoError(t, err)
@@ -170,29 +170,29 @@ func (r *recorder) usualJob(t *testing.T, target string, slow bool) map[string]s
 	for _, name := range []string{"first", "second"} {
 		calls[name] = r.record(t, func() {
 			request := beginRequest(lease, commit(name))
-			request.Writer, request.Attempt, request.Endings = "writer", "writer:"+name, endings
+			request.Writer, request.Attempt, request.Endings = "writer", "writer:"+name, outcomes
 			begun, err := r.Begin(t.Context(), request)
 			require.NoError(t, err)
-			endings = []leaseclient.Ending{{
+			outcomes = []leaseclient.Ending{{
 				ID: request.Commits[0].ID, Outcome: leaseclient.OutcomeConfirmed, Attempt: request.Attempt, Receipt: begun.Commits[0].Receipt, Forget: true,
 			}}
 		})
 	}
 	if slow {
-		calls["end"] = r.record(t, func() { require.NoError(t, r.End(t.Context(), lease.LockKey, "", endings)) })
-		endings = nil
+		calls["end"] = r.record(t, func() { require.NoError(t, r.End(t.Context(), lease.LockKey, "", outcomes)) })
+		outcomes = nil
 	}
-	calls["release"] = r.record(t, func() { r.releaseBrief(t, lease, nil, endings...) })
+	calls["release"] = r.record(t, func() { r.releasePerJob(t, lease, nil, outcomes...) })
 	return calls
 }
 
 // localPair acquires and releases a local lease, and returns both calls.
-func (r *recorder) localPair(t *testing.T, target string) map[string]scriptCase {
+func (r *recorder) localPair(t *testing.T, key string) map[string]scriptCase {
 	t.Helper()
 	calls := map[string]scriptCase{}
 	var lease leaseclient.Lease
 	calls["acquire"] = r.record(t, func() {
-		request := acquireRequest(testIdentity(target), "one")
+		request := acquireRequest(testIdentity(key), "one")
 		request.Local = true
 		granted, err := r.Acquire(t.Context(), request)
 		require.NoError(t, err)
@@ -211,16 +211,16 @@ const askedUnderArgument = 34
 // usualCalls returns the calls that must take the fast path, and empties the namespace.
 func (r *recorder) usualCalls(t *testing.T) map[string]scriptCase {
 	t.Helper()
-	r.job(t, "oldest")
+	r.runOneJob(t, "oldest")
 	r.raw(t, "HSET", r.keys.marker(0), "inherited", "1")
 	for range 19 {
-		r.job(t, "known")
+		r.runOneJob(t, "known")
 	}
 	r.usualJob(t, "known", false)
 	known := r.usualJob(t, "known", true)
 	fresh := r.usualJob(t, "third", false)
 	crowded := r.usualJob(t, "fourth", false)
-	r.expire(t, r.acquireBrief(t, testIdentity("fourth")).Lease)
+	r.expire(t, r.acquirePerJob(t, testIdentity("fourth")).Lease)
 	r.usualJob(t, "fourth", false)
 	expired := r.usualJob(t, "fourth", false)
 	newLocal := r.localPair(t, "api")

@@ -15,7 +15,7 @@ func (s *Store) RaiseFloor(ctx context.Context, token uint64) error {
 	if token >= leaseclient.MaxToken {
 		return &leaseclient.InvalidError{Field: "token", Reason: fmt.Sprintf("must be below %d", uint64(leaseclient.MaxToken))}
 	}
-	l, err := s.open(ctx, op)
+	l, err := s.loadLayout(ctx, op)
 	for shard := 0; err == nil && shard < l.shards; shard++ {
 		_, err = s.do(ctx, call{
 			op: op, script: scripts.floor, shard: shard, success: "raised",

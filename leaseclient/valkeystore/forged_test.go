@@ -184,7 +184,7 @@ type forgery struct {
 var judged = regexp.MustCompile(`^(\d{1,16}|[\[{].*|1 \d.*|active|expired|released|revoked|[0-9A-Za-z_-]{43})$`)
 
 // forgeries returns what may stand in the place of an answer.
-func (w *whole) forgeries(v []string) []forgery {
+func (w *populatedLock) forgeries(v []string) []forgery {
 	out := []forgery{
 		{what: "a number", answer: []byte(":1\r\n")}, {what: "nothing", answer: []byte("_\r\n")}, {what: "a text", answer: []byte("$1\r\nx\r\n")},
 		{what: "an error", answer: []byte("-ERR x\r\n")}, {what: "a list of lists", answer: []byte("*2\r\n*0\r\n*0\r\n")},
@@ -256,17 +256,20 @@ var harmless = regexp.MustCompile(`^(end: (one value less|no values|value 2 .*)|
 	`|WAITAOF: .* over the limit|claim without entries: (value 5 .*|that of .*))$`)
 
 // upkeep is what is asked of a whole namespace, and succeeds while nothing is damaged.
-var upkeep = map[string]func(ctx context.Context, w *whole) error{
-	"init":             func(ctx context.Context, w *whole) error { _, err := w.Init(ctx, InitOptions{Shards: 4}); return err },
-	"prove":            func(ctx context.Context, w *whole) error { _, err := w.Prove(ctx, nil); return err },
-	"list commit logs": func(ctx context.Context, w *whole) error { _, _, err := w.Logged(ctx, 2); return err },
-	"survey":           func(ctx context.Context, w *whole) error { _, err := w.Survey(ctx, 4); return err },
-	"list damaged":     func(ctx context.Context, w *whole) error { _, err := w.Damaged(ctx, 4); return err },
-	"preview": func(ctx context.Context, w *whole) error {
+var upkeep = map[string]func(ctx context.Context, w *populatedLock) error{
+	"init": func(ctx context.Context, w *populatedLock) error {
+		_, err := w.Init(ctx, InitOptions{Shards: 4})
+		return err
+	},
+	"prove":            func(ctx context.Context, w *populatedLock) error { _, err := w.Prove(ctx, nil); return err },
+	"list commit logs": func(ctx context.Context, w *populatedLock) error { _, _, err := w.Logged(ctx, 2); return err },
+	"survey":           func(ctx context.Context, w *populatedLock) error { _, err := w.Survey(ctx, 4); return err },
+	"list damaged":     func(ctx context.Context, w *populatedLock) error { _, err := w.Damaged(ctx, 4); return err },
+	"preview": func(ctx context.Context, w *populatedLock) error {
 		_, err := w.Preview(ctx, 4, w.id.LockKey(), w.id, 1)
 		return err
 	},
-	"recover": func(ctx context.Context, w *whole) error {
+	"recover": func(ctx context.Context, w *populatedLock) error {
 		r, err := w.StartRecovery(ctx, 4, 1)
 		if err == nil {
 			_, err = r.Raise(ctx, w.id.LockKey(), w.id, 1)
@@ -278,12 +281,12 @@ var upkeep = map[string]func(ctx context.Context, w *whole) error{
 	},
 }
 
-// TestForgedAnswerIsNeverTakenForAResult: whatever a damaged or foreign server answers,
+// TestForgedReplyIsNeverAcceptedAsAResult: whatever a damaged or foreign server answers,
 // an operation ends with an error that says that nothing was done, or that nobody knows;
 // and where it says the former, that is true.
-func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
+func TestForgedReplyIsNeverAcceptedAsAResult(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
+	w := newPopulatedLock(t)
 	w.raw(t, "CONFIG", "SET", "appendonly", "yes", "appendfsync", "no")
 	link, through := throughForger(t)
 	sound, ran := w.Store, 0
@@ -296,15 +299,15 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 	}()
 	all := maps.Clone(ops)
 	for name, run := range upkeep {
-		all[name] = operation{run: func(t *testing.T, w *whole) error { return run(t.Context(), w) }}
+		all[name] = operation{run: func(t *testing.T, w *populatedLock) error { return run(t.Context(), w) }}
 	}
 	for state, asked := range map[string]map[string]operation{"held": all, "free": ops} {
 		w.restore(t, w.state(state))
-		before := w.sums(t)
+		before := w.digests(t)
 		for name, op := range asked {
 			run := func() error {
 				w.restore(t, w.state(state))
-				w.Store = w.second(t, through, func(o *Options) {
+				w.Store = w.newSecondStore(t, through, func(o *Options) {
 					o.ClaimTime, o.Registry = time.Hour, &fixedRegistry{known: leaseclient.Registered{Identity: w.id}}
 				})
 				w.client.Store(open)
@@ -344,7 +347,7 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 					switch leaseclient.CodeOf(err) {
 					case leaseclient.CodeOutcomeUnknown:
 					case leaseclient.CodeUnavailable:
-						now := w.sums(t)
+						now := w.digests(t)
 						if errors.Is(err, ErrCorrupt) {
 							// It is listed, and nobody settles it.
 							delete(now, w.shardKey(t, "corrupt", w.id))
@@ -365,9 +368,9 @@ func TestForgedAnswerIsNeverTakenForAResult(t *testing.T) {
 	}
 }
 
-// TestNoticeOfAnExpiryThatCannotBeReadCostsNoGrant: the leases that a call was the first to
+// TestMalformedExpiryListDoesNotFailAGrant: the leases that a call was the first to
 // see expired come behind the time of its answer.
-func TestNoticeOfAnExpiryThatCannotBeReadCostsNoGrant(t *testing.T) {
+func TestMalformedExpiryListDoesNotFailAGrant(t *testing.T) {
 	t.Parallel()
 	link, through := throughForger(t)
 	var expired []leaseclient.Lease

@@ -21,7 +21,7 @@ func (s *Store) Upgrade(ctx context.Context, dry bool) (moved int, err error) {
 // progress, a dry run reads the registry too, and so fails where the upgrade would fail.
 func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func(entries int)) (moved int, err error) {
 	const op = "upgrade"
-	l, err := s.open(ctx, op)
+	l, err := s.loadLayout(ctx, op)
 	if err != nil {
 		return 0, err
 	}
@@ -47,7 +47,7 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 	if dry {
 		return len(histories), nil
 	}
-	defer s.forgetLayout(nil)
+	defer s.invalidateLayout(nil)
 	for shard := l.shards - 1; shard >= 0; shard-- {
 		highest := ""
 		if scan.done {
@@ -74,6 +74,6 @@ func (s *Store) upgradeShard(ctx context.Context, shard int, history, highest st
 	if err != nil {
 		return false, "", fmt.Errorf("shard %d: %w", shard, err)
 	}
-	v := a.values()
+	v := a.reader()
 	return v.text() == "first", v.text(), nil
 }

@@ -14,7 +14,7 @@ import (
 
 func TestMarkerOfTheLatestFormatIsSealed(t *testing.T) {
 	t.Parallel()
-	w := newTwin(t, 1)
+	w := newFormatRun(t, 1)
 	// Earlier releases read only these fields. They take a marker with another version for damaged.
 	want := func(when, shards, state string) {
 		t.Helper()
@@ -51,7 +51,7 @@ func TestMarkerOfTheLatestFormatIsSealed(t *testing.T) {
 
 func TestMarkerOfFormat2HasTheSealOfItsReleases(t *testing.T) {
 	t.Parallel()
-	w := newTwin(t, 2)
+	w := newFormatRun(t, 2)
 	assert.Equal(t, "kept in format 2, which needs a later version of Fencerider", w.hash(t, w.keys.marker(0))["state"], "the seal")
 }
 
@@ -77,9 +77,9 @@ func TestMarkerOfALaterFormatIsRefusedAndLeftAlone(t *testing.T) {
 
 func TestUpgradeReportsHowManyEntriesOfTheRegistryItHasRead(t *testing.T) {
 	t.Parallel()
-	r := newReserving(t, 2)
-	r.job(t, "a")
-	r.job(t, "b")
+	r := newRegistryFixture(t, 2)
+	r.runOneJob(t, "a")
+	r.runOneJob(t, "b")
 	read := 0
 	_, err := r.UpgradeWithProgress(t.Context(), false, func(entries int) { read = entries })
 	require.NoError(t, err)
@@ -89,7 +89,7 @@ func TestUpgradeReportsHowManyEntriesOfTheRegistryItHasRead(t *testing.T) {
 // Sidecars and doctor learn the format from a dry run of Upgrade.
 func TestDryRunOfUpgradeNeedsNoRegistry(t *testing.T) {
 	t.Parallel()
-	r := newReserving(t, 2)
+	r := newRegistryFixture(t, 2)
 	s := openStore(t, r.opts.URL, func(o *Options) { o.Namespace, o.Registry = r.ns, unreadableRegistry{r.registry} })
 
 	moved, err := s.Upgrade(t.Context(), true)
@@ -107,7 +107,7 @@ func (unreadableRegistry) Page(context.Context, string, int) ([]leaseclient.Regi
 
 func TestInterruptedUpgradeClosesNothing(t *testing.T) {
 	t.Parallel()
-	r := &reserving{fixture: rawFixture(t, withRegistry(t))}
+	r := &registryFixture{fixture: rawFixture(t, withRegistry(t))}
 	_, err := r.Init(t.Context(), InitOptions{Shards: 2, Format: 2})
 	require.NoError(t, err)
 	_, history, err := r.upgradeShard(t.Context(), 1, "", "")
@@ -115,7 +115,7 @@ func TestInterruptedUpgradeClosesNothing(t *testing.T) {
 	_, _, err = r.upgradeShard(t.Context(), 1, history, "0")
 	require.NoError(t, err)
 	for _, shard := range []int{1, 0} {
-		r.job(t, inShard(t, shard, 2, "a").TargetID)
+		r.runOneJob(t, inShard(t, shard, 2, "a").TargetID)
 	}
 	moved, err := r.Upgrade(t.Context(), false)
 	require.NoError(t, err)

@@ -67,7 +67,7 @@ func newFixture(t testing.TB, mod ...func(*Options)) *fixture {
 	for shard := range 4 {
 		f.raw(t, "HSET", f.keys.marker(shard), "generation", "1000")
 	}
-	f.forgetLayout(nil)
+	f.invalidateLayout(nil)
 	return f
 }
 
@@ -226,8 +226,8 @@ func (f *fixture) acquireLong(t testing.TB, id leaseclient.Identity, who string)
 	return a.Lease
 }
 
-// patient keeps calls and claims from running out on a busy machine.
-func patient(o *Options) { o.CallTimeout, o.ClaimTime = time.Minute, 10*time.Minute }
+// withLongTimeouts keeps calls and claims from running out on a busy machine.
+func withLongTimeouts(o *Options) { o.CallTimeout, o.ClaimTime = time.Minute, 10*time.Minute }
 
 // releaseRequest gives a lease back as its owner.
 func releaseRequest(l leaseclient.Lease) leaseclient.ReleaseRequest {
@@ -277,8 +277,8 @@ func wantCode(t testing.TB, err error, code leaseclient.Code) {
 	}
 }
 
-// dead is a context that has ended.
-func dead() context.Context {
+// cancelledContext is a context that has ended.
+func cancelledContext() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	return ctx
@@ -286,4 +286,4 @@ func dead() context.Context {
 
 // ageClient makes the client of a store as old as that of a running sidecar. The store then replaces it at the first closed
 // connection. It keeps a younger client, and finds each of its closed connections with a call of its own.
-func ageClient(s *Store) { s.client.Load().since -= minLife }
+func ageClient(s *Store) { s.client.Load().since -= minClientAge }

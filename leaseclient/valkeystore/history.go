@@ -12,22 +12,22 @@ import (
 const (
 	// changeNone: the marker knows the server.
 	changeNone = "none"
-	// changeForgetful: the server may have lost data since the marker was written.
-	changeForgetful = "forgetful"
+	// changePossibleLoss: the server may have lost data since the marker was written.
+	changePossibleLoss = "forgetful"
 )
 
-// noteWorkers bounds the shards in which a change of server is recorded concurrently.
-const noteWorkers = 16
+// recordChangeWorkers bounds the shards in which a change of server is recorded concurrently.
+const recordChangeWorkers = 16
 
-// noteChange records in a shard's marker which server holds the shard. If that server may
+// recordServerChange records in a shard's marker which server holds the shard. If that server may
 // have lost data, it updates all other shards too, so that their pauses overlap instead of
 // following each other.
-func (s *Store) noteChange(ctx context.Context, c call, l *layout) error {
+func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error {
 	shard := l.shardOf(c)
-	first, err := s.noteServer(ctx, c.op, l, shard)
+	first, err := s.recordServer(ctx, c.op, l, shard)
 	if first {
-		s.noteOthers(ctx, c.op, l, shard)
-		s.rewriteLog(ctx)
+		s.recordServerInOtherShards(ctx, c.op, l, shard)
+		s.rewriteAOF(ctx)
 		if s.opts.OnHistoryChange != nil {
 			s.opts.OnHistoryChange(shard)
 		}
@@ -35,9 +35,9 @@ func (s *Store) noteChange(ctx context.Context, c call, l *layout) error {
 	return err
 }
 
-// noteServer records in a shard's marker which server holds the shard. It returns true if the
+// recordServer records in a shard's marker which server holds the shard. It returns true if the
 // server may have lost data and this call was the first to record that.
-func (s *Store) noteServer(ctx context.Context, op string, l *layout, shard int) (first bool, err error) {
+func (s *Store) recordServer(ctx context.Context, op string, l *layout, shard int) (first bool, err error) {
 	a, err := s.run(ctx, call{op: op, script: scripts.note, shard: shard}, l)
 	switch {
 	case err != nil:
@@ -46,28 +46,28 @@ func (s *Store) noteServer(ctx context.Context, op string, l *layout, shard int)
 	case a.code == "noted" && len(a.rest) == 2:
 		return a.first() == "first", nil
 	}
-	s.forgetLayout(l)
+	s.invalidateLayout(l)
 	if a.code == "moved" {
 		return false, nil
 	}
 	return false, unavailable(op, errors.New(a.first()))
 }
 
-// noteOthers calls noteServer for all shards but one. An unreachable shard is left to the
+// recordServerInOtherShards calls recordServer for all shards but one. An unreachable shard is left to the
 // next client that uses it.
-func (s *Store) noteOthers(ctx context.Context, op string, l *layout, but int) {
+func (s *Store) recordServerInOtherShards(ctx context.Context, op string, l *layout, except int) {
 	shards := make(chan int, l.shards)
 	for shard := range l.shards {
-		if shard != but {
+		if shard != except {
 			shards <- shard
 		}
 	}
 	close(shards)
 	var workers sync.WaitGroup
-	for range min(noteWorkers, l.shards) {
+	for range min(recordChangeWorkers, l.shards) {
 		workers.Go(func() {
 			for shard := range shards {
-				if _, err := s.noteServer(ctx, op, l, shard); err != nil {
+				if _, err := s.recordServer(ctx, op, l, shard); err != nil {
 					return
 				}
 			}
@@ -76,11 +76,11 @@ func (s *Store) noteOthers(ctx context.Context, op string, l *layout, but int) {
 	workers.Wait()
 }
 
-// rewriteLog sends BGREWRITEAOF to the servers after one has restarted. A server that died in
+// rewriteAOF sends BGREWRITEAOF to the servers after one has restarted. A server that died in
 // the middle of a script appends after an unfinished transaction, and its next start would
 // drop everything from there on, acknowledged or not. If the user lacks the permission, the
 // operator has to do this.
-func (s *Store) rewriteLog(ctx context.Context) {
+func (s *Store) rewriteAOF(ctx context.Context) {
 	client, err := s.connect(ctx)
 	if err != nil {
 		return
@@ -90,7 +90,7 @@ func (s *Store) rewriteLog(ctx context.Context) {
 		nodes = client.Nodes()
 	}
 	for _, node := range nodes {
-		if !s.withoutLog(ctx, node) {
+		if !s.runsWithoutAOF(ctx, node) {
 			_ = node.Do(ctx, node.B().Bgrewriteaof().Build()).Error()
 		}
 	}

@@ -128,7 +128,7 @@ func TestPauseAfterAFailoverIsOneForAllShards(t *testing.T) {
 	promoted := time.Now()
 	next.do(t, "REPLICAOF", "NO", "ONE")
 	var discoveries atomic.Int32
-	s := openStore(t, next.url(), patient, func(o *Options) {
+	s := openStore(t, next.url(), withLongTimeouts, func(o *Options) {
 		o.Namespace, o.Bound, o.TrustHistory = before.opts.Namespace, bound, true
 		o.OnHistoryChange = func(int) { discoveries.Add(1) }
 	})
@@ -155,7 +155,7 @@ func TestPauseIsLongerWhereReplicasCount(t *testing.T) {
 	t.Parallel()
 	for replicas, want := range []time.Duration{5 * time.Second, 8 * time.Second} {
 		s := &Store{opts: Options{Bound: 5 * time.Second, MinReplicas: replicas}}
-		if got := s.quiet(); got != want {
+		if got := s.quietPeriod(); got != want {
 			t.Errorf("with %d replicas the pause is %v, want %v", replicas, got, want)
 		}
 	}
@@ -184,10 +184,10 @@ const earlierID = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 func TestScriptsThatGrantNoticeAnotherHistory(t *testing.T) {
 	t.Parallel()
 	ownServer(t) // another history makes the server rewrite its files
-	s := newShared(t, func(o *Options) { o.Bound = time.Millisecond })
-	l := s.acquire(t, testIdentity(ownTarget()), "one").Lease
+	s := newStarIntelFixture(t, func(o *Options) { o.Bound = time.Millisecond })
+	l := s.acquire(t, testIdentity(uniqueKey()), "one").Lease
 	acquire := func() error {
-		_, err := s.Acquire(t.Context(), acquireRequest(testIdentity(ownTarget()), "one"))
+		_, err := s.Acquire(t.Context(), acquireRequest(testIdentity(uniqueKey()), "one"))
 		return err
 	}
 	begin := func() error {
@@ -195,7 +195,7 @@ func TestScriptsThatGrantNoticeAnotherHistory(t *testing.T) {
 		return err
 	}
 	adopt := func() error {
-		_, err := s.Adopt(t.Context(), envelope(s.granted(t, testIdentity(ownTarget()), time.Minute)))
+		_, err := s.Adopt(t.Context(), envelope(s.granted(t, testIdentity(uniqueKey()), time.Minute)))
 		return err
 	}
 	restarted := map[int]string{0: earlierID}

@@ -11,8 +11,8 @@ import (
 
 var writeJournal = mustScript("journal")
 
-// journalLoan makes a [Store] a [journalstore.Client]. The alias keeps the embedded field unexported.
-type journalLoan = journalstore.Loan
+// journalProvider makes a [Store] a [journalstore.Client]. The alias keeps the embedded field unexported.
+type journalProvider = journalstore.Provider
 
 // journal implements [journalstore.Server].
 type journal struct{ s *Store }
@@ -37,7 +37,7 @@ func (j journal) send(ctx context.Context, command func(context.Context, valkey.
 	var reply []string
 	done := make(chan error, 1)
 	run := func() {
-		ctx, cancel := context.WithTimeout(j.s.life, j.s.opts.CallTimeout)
+		ctx, cancel := context.WithTimeout(j.s.ctx, j.s.opts.CallTimeout)
 		defer cancel()
 		client, err := j.s.connect(ctx)
 		if err == nil {

@@ -46,7 +46,7 @@ func TestAcquireGrantsAndKeepsTheWholeRecord(t *testing.T) {
 		t.Errorf("record has %d fields, want %d", got, recordFields)
 	}
 	pttl, err := f.raw(t, "PTTL", f.key(t, "lease", id)).AsInt64()
-	if err != nil || pttl < 30_000 || pttl > 30_000+reclamation.Milliseconds() {
+	if err != nil || pttl < 30_000 || pttl > 30_000+leaseRecordRetention.Milliseconds() {
 		t.Errorf("physical TTL %d ms, %v", pttl, err)
 	}
 	if pttl, _ := f.raw(t, "PTTL", f.key(t, "fence", id)).AsInt64(); pttl != -1 {
@@ -77,7 +77,7 @@ func TestAcquireConflictChangesNothing(t *testing.T) {
 	}
 }
 
-func TestRequestThatMetAConflictMayBeRepeated(t *testing.T) {
+func TestRequestMayBeRetriedAfterAConflict(t *testing.T) {
 	t.Parallel()
 	f, id := newFixture(t), testIdentity("a")
 	held, r := f.acquire(t, id, "one").Lease, acquireRequest(id, "two")
@@ -193,14 +193,14 @@ func TestAcquireReplayProvesThatTheGrantIsOnDisk(t *testing.T) {
 		}
 	}
 	key := f.shardKey(t, "idem:"+requestName("acquire", digestText(id.LockKey()), r.Owner.PrincipalID, r.RequestID), id)
-	result, ends := f.hash(t, key), f.ends(t, key)
+	result, ends := f.hash(t, key), f.keyExpiry(t, key)
 	f.raw(t, "CONFIG", "SET", "appendfsync", "always")
 	a, err := stores[1].Acquire(t.Context(), r)
 	if err != nil || !a.Replayed || a.Lease.Token != 1 || a.Lease.LeaseID != result["lease_id"] {
 		t.Fatalf("once it does: %+v %v", a, err)
 	}
 	// The replay wrote, and nothing is different.
-	if got := f.hash(t, key); !reflect.DeepEqual(got, result) || f.ends(t, key) != ends {
+	if got := f.hash(t, key); !reflect.DeepEqual(got, result) || f.keyExpiry(t, key) != ends {
 		t.Errorf("the first result is %v, was %v", got, result)
 	}
 }
@@ -351,7 +351,7 @@ func TestNothingRevivesAnExpiredLease(t *testing.T) {
 	}
 }
 
-func TestReleaseKeepsEvidence(t *testing.T) {
+func TestReleaseKeepsTheLeaseRecord(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -380,8 +380,8 @@ func TestReleaseKeepsEvidence(t *testing.T) {
 	}
 }
 
-// ends returns when a key leaves the server by itself.
-func (f *fixture) ends(t testing.TB, key string) int64 {
+// keyExpiry returns when a key leaves the server by itself.
+func (f *fixture) keyExpiry(t testing.TB, key string) int64 {
 	t.Helper()
 	at, err := f.raw(t, "PEXPIRETIME", key).AsInt64()
 	if err != nil || at < 0 {
@@ -390,7 +390,7 @@ func (f *fixture) ends(t testing.TB, key string) int64 {
 	return at
 }
 
-func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
+func TestLeaseRecordOutlivesEveryResultThatRefersToIt(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -403,7 +403,7 @@ func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
 	evidence := f.shardKey(t, "lid:"+a.Lease.LeaseID, id)
 	check := func(what, result string) {
 		t.Helper()
-		if lid, res := f.ends(t, evidence), f.ends(t, result); lid < res {
+		if lid, res := f.keyExpiry(t, evidence), f.keyExpiry(t, result); lid < res {
 			t.Errorf("%s: the evidence ends %v before the result", what, time.Duration(res-lid)*time.Millisecond)
 		}
 	}
@@ -411,11 +411,11 @@ func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
 	_, err = f.Renew(t.Context(), renewRequest(a.Lease))
 	require.NoError(t, err)
 	check("renewed", f.shardKey(t, "rnw:"+a.Lease.LeaseID, id))
-	long := f.ends(t, evidence) + 1_000_000
+	long := f.keyExpiry(t, evidence) + 1_000_000
 	f.raw(t, "PEXPIREAT", evidence, strconv.FormatInt(long, 10))
 	_, err = f.Renew(t.Context(), renewRequest(a.Lease))
 	require.NoError(t, err)
-	if got := f.ends(t, evidence); got != long {
+	if got := f.keyExpiry(t, evidence); got != long {
 		t.Errorf("a renewal moved the end of the evidence from %d to %d", long, got)
 	}
 	// As if most of the lease's life had passed.
@@ -426,7 +426,7 @@ func TestEvidenceOutlivesEveryResultThatPointsAtIt(t *testing.T) {
 	check("released", idem("release", q.PrincipalID, q.RequestID))
 }
 
-func TestEvidenceThatIsCreatedAgainEnds(t *testing.T) {
+func TestRecreatedLeaseRecordExpires(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -438,10 +438,10 @@ func TestEvidenceThatIsCreatedAgainEnds(t *testing.T) {
 		evidence := f.shardKey(t, "lid:"+a.Lease.LeaseID, id)
 		f.raw(t, "DEL", evidence)
 		end(a.Lease)
-		if got := f.evidenceState(t, a.Lease); got != name {
+		if got := f.recordState(t, a.Lease); got != name {
 			t.Errorf("%s: evidence of state %q", name, got)
 		}
-		f.ends(t, evidence)
+		f.keyExpiry(t, evidence)
 	}
 }
 
@@ -457,7 +457,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 }
 
-func TestDeadlineIsJudgedByTheScript(t *testing.T) {
+func TestScriptEnforcesTheDeadline(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -468,7 +468,7 @@ func TestDeadlineIsJudgedByTheScript(t *testing.T) {
 	if f.counter(t, id) != 0 {
 		t.Error("the counter moved")
 	}
-	_, err = f.Acquire(dead(), acquireRequest(id, "one"))
+	_, err = f.Acquire(cancelledContext(), acquireRequest(id, "one"))
 	wantCode(t, err, leaseclient.CodeDeadlineExceeded)
 	a := f.acquire(t, id, "one")
 	q := renewRequest(a.Lease)
@@ -481,7 +481,7 @@ func TestDeadlineIsJudgedByTheScript(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeDeadlineExceeded)
 }
 
-func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
+func TestLostReplyIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
 	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
@@ -491,9 +491,9 @@ func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
 		r := acquireRequest(id, "one")
 		// The connections stand; only the answer of this call gets lost.
 		require.NoError(t, f.Ready(t.Context()))
-		link.LoseAnswers(true)
+		link.DropReplies(true)
 		_, err := f.Acquire(t.Context(), r)
-		link.LoseAnswers(false)
+		link.DropReplies(false)
 		if code := leaseclient.CodeOf(err); code != leaseclient.CodeOutcomeUnknown {
 			// A new dedicated connection is lost in its handshake, so nothing has run.
 			if code != leaseclient.CodeUnavailable || f.counter(t, id) != uint64(i) {
@@ -513,7 +513,7 @@ func TestLostAnswerIsUnknownAndTheRequestIDResolvesIt(t *testing.T) {
 	}
 }
 
-func TestStoreOutOfReach(t *testing.T) {
+func TestUnreachableStore(t *testing.T) {
 	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
@@ -523,7 +523,7 @@ func TestStoreOutOfReach(t *testing.T) {
 	})
 	id := testIdentity("a")
 	a := f.acquire(t, id, "one")
-	link.Down(true)
+	link.SetDown(true)
 	_, err := f.Acquire(t.Context(), acquireRequest(id, "two"))
 	if c := leaseclient.CodeOf(err); c != leaseclient.CodeUnavailable && c != leaseclient.CodeOutcomeUnknown {
 		t.Fatalf("acquire while down: %v", err)
@@ -536,7 +536,7 @@ func TestStoreOutOfReach(t *testing.T) {
 	if err := f.Ready(t.Context()); err == nil {
 		t.Error("ready while down")
 	}
-	link.Down(false)
+	link.SetDown(false)
 	r := renewRequest(a.Lease)
 	_, err = resolve(t.Context(), func() (leaseclient.Lease, error) { _, err := f.Renew(t.Context(), r); return a.Lease, err })
 	require.NoError(t, err, "renew after the link came back")
@@ -593,13 +593,13 @@ func TestNamespaceMustExistAndBeReady(t *testing.T) {
 	assert.NoError(t, err, "renew after the marker is whole again")
 }
 
-func TestHalfMadeNamespaceIsFinished(t *testing.T) {
+func TestInitCompletesAPartlyCreatedNamespace(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
 	gen := f.hash(t, fmt.Sprintf("{%s:s3}:marker", f.ns))["generation"]
 	f.raw(t, "DEL", fmt.Sprintf("{%s:s0}:marker", f.ns), fmt.Sprintf("{%s:s0}:marker", f.ns))
-	f.forgetLayout(nil)
+	f.invalidateLayout(nil)
 	_, err := f.Acquire(t.Context(), acquireRequest(id, "one"))
 	wantCode(t, err, leaseclient.CodeUnavailable)
 	if made, err := f.Init(t.Context(), InitOptions{Shards: 4}); err != nil || !made {
@@ -724,9 +724,9 @@ func TestCallsEndWithTheirContext(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeDeadlineExceeded)
 }
 
-// busy occupies every dedicated connection until the returned function is
+// blockServer occupies every dedicated connection until the returned function is
 // called: acquisitions whose answers do not come.
-func busy(t *testing.T, f *fixture) func() {
+func blockServer(t *testing.T, f *fixture) func() {
 	t.Helper()
 	f.raw(t, "CLIENT", "PAUSE", "60000", "WRITE")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -750,7 +750,7 @@ func TestAcquireWaitsForAConnectionOnlyAsLongAsItMay(t *testing.T) {
 	t.Parallel()
 	f := ownServer(t)
 	id := testIdentity("a")
-	free := busy(t, f)
+	free := blockServer(t, f)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	_, err := f.Acquire(ctx, acquireRequest(id, "one"))
@@ -781,25 +781,25 @@ func TestClassOutsideTheListOfAProgramIsRefused(t *testing.T) {
 	}
 }
 
-func TestRequestThatIsCancelledOnItsWayIsUnknown(t *testing.T) {
+func TestRequestCancelledInFlightIsUnknown(t *testing.T) {
 	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
 	f := newFixture(t, func(o *Options) { o.URL = strings.Replace(raw, addrOf(t, raw), link.Addr(), 1) })
 	l := f.acquire(t, testIdentity("a"), "one").Lease
-	link.TakeRequests(l.LeaseID)
+	link.DropRequests(l.LeaseID)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() {
 		select {
-		case <-link.Taken():
+		case <-link.DroppedRequests():
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
 	_, err := f.Renew(ctx, renewRequest(l))
 	// Close would wait for the connection that has lost the request.
-	link.Down(true)
+	link.SetDown(true)
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 	assert.ErrorIs(t, err, context.Canceled, "the renewal has waited for its deadline")
 }
@@ -810,6 +810,6 @@ func TestErrorInsideAScriptIsUnknown(t *testing.T) {
 	t.Parallel()
 	f := rawFixture(t)
 	res := f.admin.Do(t.Context(), f.admin.B().Eval().Script("error({err = 'TRYAGAIN later'})").Numkeys(0).Build())
-	_, err := f.decode(call{op: "test"}, res, f.send())
+	_, err := f.decode(call{op: "test"}, res, f.markSend())
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 }

@@ -18,26 +18,26 @@ type leaseReceipts struct {
 
 type leaseReceipt struct {
 	packed string
-	// end is the boot time at which the lease expires.
-	end time.Duration
+	// expiry is the boot time at which the lease expires.
+	expiry time.Duration
 }
 
-// keep replaces the receipt of a lease.
-func (r *leaseReceipts) keep(leaseID string, receipt leaseReceipt, now time.Duration) {
+// put replaces the receipt of a lease.
+func (r *leaseReceipts) put(leaseID string, receipt leaseReceipt, now time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.all == nil {
 		r.all = make(map[string]leaseReceipt)
 	}
 	if len(r.all) >= r.sweepAt {
-		maps.DeleteFunc(r.all, func(_ string, old leaseReceipt) bool { return old.end <= now })
+		maps.DeleteFunc(r.all, func(_ string, old leaseReceipt) bool { return old.expiry <= now })
 		r.sweepAt = 2 * len(r.all)
 	}
 	r.all[leaseID] = receipt
 }
 
-// of returns the receipt of a lease, or "".
-func (r *leaseReceipts) of(leaseID string) string {
+// get returns the receipt of a lease, or "".
+func (r *leaseReceipts) get(leaseID string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.all[leaseID].packed

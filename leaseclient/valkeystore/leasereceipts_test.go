@@ -17,13 +17,13 @@ func TestReceiptOfALeaseFollowsItsRecordUntilTheRelease(t *testing.T) {
 	f := newFixture(t)
 	lease := f.acquire(t, testIdentity("a"), "one").Lease
 	expiry := func(l leaseclient.Lease) string { return "\x00" + strconv.FormatInt(int64(l.ExpiresAt), 10) + "\x00" }
-	assert.Contains(t, f.receipts.of(lease.LeaseID), expiry(lease))
+	assert.Contains(t, f.receipts.get(lease.LeaseID), expiry(lease))
 
-	other := f.second(t)
+	other := f.newSecondStore(t)
 	renewed, err := other.Renew(t.Context(), renewRequest(lease))
 	require.NoError(t, err)
-	assert.Contains(t, other.receipts.of(lease.LeaseID), expiry(renewed.Lease), "a process that has resumed the lease")
-	assert.True(t, strings.HasSuffix(other.receipts.of(lease.LeaseID), "\x00active"))
+	assert.Contains(t, other.receipts.get(lease.LeaseID), expiry(renewed.Lease), "a process that has resumed the lease")
+	assert.True(t, strings.HasSuffix(other.receipts.get(lease.LeaseID), "\x00active"))
 
 	_, err = other.Release(t.Context(), releaseRequest(lease))
 	require.NoError(t, err)
@@ -33,10 +33,10 @@ func TestReceiptOfALeaseFollowsItsRecordUntilTheRelease(t *testing.T) {
 func TestReceiptsOfLeasesThatNobodyReleasesDoNotPileUp(t *testing.T) {
 	t.Parallel()
 	var r leaseReceipts
-	r.keep("long", leaseReceipt{"held", time.Hour}, 0)
+	r.put("long", leaseReceipt{"held", time.Hour}, 0)
 	for i := range time.Duration(1000) {
-		r.keep(i.String(), leaseReceipt{"short", i + 10}, i)
+		r.put(i.String(), leaseReceipt{"short", i + 10}, i)
 	}
 	assert.Less(t, len(r.all), 30)
-	assert.Equal(t, "held", r.of("long"))
+	assert.Equal(t, "held", r.get("long"))
 }

@@ -54,7 +54,7 @@ func TestOutcomesAreKeptForAnHour(t *testing.T) {
 			t.Errorf("the %s outcome is %q, want %q: %v", name, got, want, err)
 		}
 	}
-	if kept := leaseclient.StoreTime(f.ends(t, f.key(t, "done", id))).Sub(l.AcquiredAt); kept < time.Hour {
+	if kept := leaseclient.StoreTime(f.keyExpiry(t, f.key(t, "done", id))).Sub(l.AcquiredAt); kept < time.Hour {
 		t.Errorf("the outcomes of an idle lock expire after %v", kept)
 	}
 }
@@ -106,21 +106,21 @@ func TestScopeKeepsItsLatest20000Memos(t *testing.T) {
 
 func TestRecordIsReclaimedADayAfterItsLeaseEnds(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	want := func(what string, l leaseclient.Lease) {
 		t.Helper()
-		if after := leaseclient.StoreTime(s.ends(t, s.key(t, "lease", l.Identity))).Sub(l.ExpiresAt); after != 24*time.Hour {
+		if after := leaseclient.StoreTime(s.keyExpiry(t, s.key(t, "lease", l.Identity))).Sub(l.ExpiresAt); after != 24*time.Hour {
 			t.Errorf("%s: the record expires %v after the lease", what, after)
 		}
 	}
-	l := s.acquire(t, testIdentity(ownTarget()), "one").Lease
+	l := s.acquire(t, testIdentity(uniqueKey()), "one").Lease
 	want("acquired", l)
 	// A renewal in the same millisecond would not show whether it sets the expiry.
 	s.raw(t, "PEXPIRE", s.key(t, "lease", l.Identity), "3600000")
 	r, err := s.Renew(t.Context(), renewRequest(l))
 	require.NoError(t, err)
 	want("renewed", r.Lease)
-	want("adopted", s.adopt(t, s.granted(t, testIdentity(ownTarget()), time.Minute)))
+	want("adopted", s.adopt(t, s.granted(t, testIdentity(uniqueKey()), time.Minute)))
 }
 
 // offline opens a store that cannot connect. A valid request ends as unavailable.

@@ -208,7 +208,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	for i := range clients {
 		var via func(*Options)
 		links[i], via = throughLink(t)
-		clients[i] = f.second(t, via)
+		clients[i] = f.newSecondStore(t, via)
 	}
 	// Somebody cuts links, or loses answers, all the time.
 	ctx, stop := context.WithCancel(t.Context())
@@ -228,9 +228,9 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 			case 0:
 				l.Cut()
 			case 1:
-				l.LoseAnswers(true)
+				l.DropReplies(true)
 			default:
-				l.LoseAnswers(false)
+				l.DropReplies(false)
 			}
 		}
 	})
@@ -262,7 +262,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 }
 
 // A checker that finds nothing proves nothing unless it finds what is there.
-func TestModelFindsWhatIsPlanted(t *testing.T) {
+func TestModelDetectsInjectedBugs(t *testing.T) {
 	t.Parallel()
 	one, two := leaseclient.Lease{LeaseID: "lease_1", Token: 1}, leaseclient.Lease{LeaseID: "lease_2", Token: 2}
 	same := leaseclient.Lease{LeaseID: "lease_2", Token: 1}

@@ -7,11 +7,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// errUnvouched refuses a commit under a local lease of an earlier history. See "Local leases" in the package documentation.
-var errUnvouched = errors.New("the lease store has restarted, and the sidecar that holds the lease has not renewed it since")
+// errAwaitingHolderRenewal refuses a commit under a local lease of an earlier history. See "Local leases" in the package documentation.
+var errAwaitingHolderRenewal = errors.New("the lease store has restarted, and the sidecar that holds the lease has not renewed it since")
 
-// asksLocal reports whether an acquisition asks for a local lease. The script grants one only with reserved tokens.
-func (s *Store) asksLocal(r leaseclient.AcquireRequest) bool {
+// requestsLocal reports whether an acquisition asks for a local lease. The script grants one only with reserved tokens.
+func (s *Store) requestsLocal(r leaseclient.AcquireRequest) bool {
 	return r.Local && !r.Brief && !s.sharesLock(r.Identity)
 }
 
@@ -21,9 +21,9 @@ func (s *Store) asksLocal(r leaseclient.AcquireRequest) bool {
 // Release takes a lease from held first, and then from local. So a lease that is being released has no voucher.
 func (s *Store) roleOf(leaseID string) string {
 	switch now := s.opts.Clock.Boot(); {
-	case s.local.holds(leaseID, now):
+	case s.local.contains(leaseID, now):
 		return "holder"
-	case s.held.holds(leaseID, now):
+	case s.held.contains(leaseID, now):
 		return "voucher"
 	}
 	return "other"

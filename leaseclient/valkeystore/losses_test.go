@@ -59,7 +59,7 @@ func TestLostShardFailsReadinessAndRaisesOneAlert(t *testing.T) {
 }
 
 // loseReservation takes the reservation of the only shard out of the registry.
-func (r *reserving) loseReservation(t *testing.T) {
+func (r *registryFixture) loseReservation(t *testing.T) {
 	t.Helper()
 	none := func(leaseclient.Reservation) (leaseclient.Reservation, error) { return leaseclient.Reservation{}, nil }
 	require.NoError(t, r.registry.Reserve(t.Context(), leaseclient.Shard{Of: 1}, none))
@@ -68,7 +68,7 @@ func (r *reserving) loseReservation(t *testing.T) {
 func TestLostReservationIsWrittenAgainBeforeTheNextRestart(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
-	r.job(t, "a")
+	r.runOneJob(t, "a")
 	// The shard is idle from this restart until the loss.
 	restart()
 	require.NoError(t, r.RestoreReservations(t.Context()))
@@ -79,22 +79,22 @@ func TestLostReservationIsWrittenAgainBeforeTheNextRestart(t *testing.T) {
 		require.NoError(t, r.RestoreReservations(t.Context()))
 	}
 	require.NoError(t, r.CheckReservations(t.Context()))
-	assert.Equal(t, 1, strings.Count(r.told(AlertRegistryLost), "\n"), "alerts")
+	assert.Equal(t, 1, strings.Count(r.alertTexts(AlertRegistryLost), "\n"), "alerts")
 
 	restore := r.backup(t)
-	held, last := r.acquireBrief(t, testIdentity("held")).Lease, r.job(t, "a")
+	held, last := r.acquirePerJob(t, testIdentity("held")).Lease, r.runOneJob(t, "a")
 	restart()
 	require.NoError(t, r.write(t, held), "a write after a restart that has lost nothing")
 	restore()
 	restart()
-	assert.Greater(t, r.job(t, "a").Token, last.Token, "the token after a restart that has lost a job")
-	assert.Empty(t, r.told(AlertForgotten))
+	assert.Greater(t, r.runOneJob(t, "a").Token, last.Token, "the token after a restart that has lost a job")
+	assert.Empty(t, r.alertTexts(AlertForgotten))
 }
 
-func TestRestartedStoreDoesNotVouchForALostReservation(t *testing.T) {
+func TestRestartedStoreDoesNotRestoreALostReservation(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
-	r.job(t, "a")
+	r.runOneJob(t, "a")
 	r.loseReservation(t)
 	restart()
 	err := r.RestoreReservations(t.Context())

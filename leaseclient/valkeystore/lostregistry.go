@@ -54,7 +54,7 @@ func (s *Store) compareReservations(ctx context.Context) (faults reservationFaul
 	if s.reserver == nil {
 		return faults, nil
 	}
-	l, err := s.open(ctx, op)
+	l, err := s.loadLayout(ctx, op)
 	if err != nil || l.format < reservedFormat {
 		return faults, err
 	}
@@ -79,10 +79,10 @@ func (s *Store) compareReservations(ctx context.Context) (faults reservationFaul
 	faults.layout = l
 	for shard, m := range markers {
 		switch {
-		case strings.HasPrefix(m.reservedIn, byClock): // the registry has never had this ceiling
+		case strings.HasPrefix(m.reservedIn, clockHistoryPrefix): // the registry has never had this ceiling
 		case ceilings[l.shard(shard)] < m.ceiling:
 			faults.lost = append(faults.lost, shard)
-		case m.ceiling > 0 && (m.reservedIn != m.generation+"-"+m.history || m.change == changeForgetful):
+		case m.ceiling > 0 && (m.reservedIn != m.generation+"-"+m.history || m.change == changePossibleLoss):
 			faults.earlier = append(faults.earlier, shard)
 		}
 	}

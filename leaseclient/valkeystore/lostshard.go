@@ -7,21 +7,21 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// noProof is the text by which scripts refuse a client without a registry after a restart.
-const noProof = "the lease store may have forgotten, and there is no registry to prove it by"
+// noRegistryText is the text by which scripts refuse a client without a registry after a restart.
+const noRegistryText = "the lease store may have forgotten, and there is no registry to prove it by"
 
-// shardLost is the error for a shard that has no marker although its namespace was created.
-func shardLost(shard int) error {
-	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarker, shard)
+// errShardLost is the error for a shard that has no marker although its namespace was created.
+func errShardLost(shard int) error {
+	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarkerText, shard)
 }
 
 // refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard needs a recovery.
 func (s *Store) refusalOf(op string, shard int, a *reply) error {
 	var cause error
 	switch a.first() {
-	case noMarker:
-		cause = shardLost(shard)
-	case noProof:
+	case noMarkerText:
+		cause = errShardLost(shard)
+	case noRegistryText:
 		cause = leaseclient.ErrUnproved
 	default:
 		return errors.New(a.first())

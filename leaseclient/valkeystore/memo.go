@@ -13,7 +13,7 @@ import (
 
 const (
 	// maxMemos bounds the memos of one scope. The memo that expires first makes room for a new one.
-	maxMemos = 2 * doneEntries
+	maxMemos = 2 * maxOutcomes
 	// maxMemoBytes bounds the name and the text of a memo together.
 	maxMemoBytes = 8 << 10
 )

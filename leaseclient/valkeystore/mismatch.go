@@ -12,13 +12,13 @@ import (
 // mismatch is a difference between the registry and the store, which may mean that the store has lost
 // data.
 type mismatch struct {
-	// of is lease, counter, format or shard, as in scripts/close.lua.
-	of string
+	// kind is lease, counter, format or shard, as in scripts/close.lua.
+	kind string
 	// lease has the identity of the lock, and also the lease id and token if the mismatch is about a lease.
 	lease leaseclient.Ref
 	// highest is the highest token that the registry knows.
 	highest uint64
-	why     error
+	cause   error
 }
 
 // errCleared is wrapped by the error for a mismatch that was gone when the store checked again.
@@ -26,13 +26,13 @@ var errCleared = errors.New("the lease store has caught up with the registry mea
 
 // mismatchArgs returns the arguments of scripts/close.lua that follow the identity.
 func (s *Store) mismatchArgs(x mismatch) []string {
-	return []string{x.of, x.lease.LeaseID, strconv.FormatUint(x.lease.Token, 10), strconv.FormatUint(x.highest, 10), s.registryMode(), x.why.Error()}
+	return []string{x.kind, x.lease.LeaseID, strconv.FormatUint(x.lease.Token, 10), strconv.FormatUint(x.highest, 10), s.registryMode(), x.cause.Error()}
 }
 
 // recheckCounter is recheck for a counter that is behind the registry.
 func (s *Store) recheckCounter(ctx context.Context, op string, id leaseclient.Identity, highest uint64, counter string) error {
 	why := fmt.Errorf("%w: the registry knows fencing token %d of a lock whose counter is at %s", ErrForgotten, highest, counter)
-	return s.recheck(ctx, op, mismatch{of: "counter", lease: leaseclient.Ref{Identity: id}, highest: highest, why: why})
+	return s.recheck(ctx, op, mismatch{kind: "counter", lease: leaseclient.Ref{Identity: id}, highest: highest, cause: why})
 }
 
 // recheck has the store confirm a mismatch with the registry. If an earlier history has ended the lease,
@@ -47,16 +47,16 @@ func (s *Store) recheck(ctx context.Context, op string, x mismatch) error {
 	a, err := s.do(ctx, c)
 	switch {
 	case err != nil:
-		return unavailable(op, fmt.Errorf("%s, and it is not closed for it yet: %w", x.why.Error(), err))
+		return unavailable(op, fmt.Errorf("%s, and it is not closed for it yet: %w", x.cause.Error(), err))
 	case a.code == "voided":
-		s.healed(c, "a lease has come back and is void (%v)", x.why)
+		s.alertHealed(c, "a lease has come back and is void (%v)", x.cause)
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
-	case a.code == "cleared" && x.of == "lease":
+	case a.code == "cleared" && x.kind == "lease":
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case a.code == "cleared":
 		return unavailable(op, errCleared)
 	}
-	return s.closeNamespace(ctx, c, a.layout, x.why)
+	return s.closeNamespace(ctx, c, a.layout, x.cause)
 }
 
 // closeNamespace closes all shards, raises an alert, and returns the error for the call. An unreachable
@@ -68,7 +68,7 @@ func (s *Store) closeNamespace(ctx context.Context, c call, l *layout, why error
 			op: "close", script: scripts.shut, shard: shard,
 			args: func(*layout, int) []string {
 				// The arguments for a lock's digest, key and identity are empty.
-				return append(make([]string, 3), s.mismatchArgs(mismatch{of: "shard", why: why})...)
+				return append(make([]string, 3), s.mismatchArgs(mismatch{kind: "shard", cause: why})...)
 			},
 		}, l)
 		if err == nil && a.code != "closed" && a.code != "unavailable" {
@@ -79,7 +79,7 @@ func (s *Store) closeNamespace(ctx context.Context, c call, l *layout, why error
 		}
 	}
 	err := unavailable(c.op, errors.Join(failures...))
-	s.forgetLayout(nil)
+	s.invalidateLayout(nil)
 	s.alert(c, err)
 	return err
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestConnectionsFollowTheProcessorsAtTheOpening(t *testing.T) {
+func TestConnectionCountFollowsGOMAXPROCSAtOpen(t *testing.T) {
 	defer runtime.SetDefaultGOMAXPROCS()
 	for _, c := range []struct {
 		url        string

@@ -18,12 +18,12 @@ func TestGrantNamesItsPredecessor(t *testing.T) {
 		named bool
 		do    func(l leaseclient.Lease)
 	}{
-		{"brief", true, func(l leaseclient.Lease) { f.releaseBrief(t, l, nil) }},
+		{"brief", true, func(l leaseclient.Lease) { f.releasePerJob(t, l, nil) }},
 		{"released", true, func(l leaseclient.Lease) { f.release(t, l) }},
 		{"expired", true, func(l leaseclient.Lease) { f.expire(t, l) }},
 		{"reclaimed unseen", false, func(leaseclient.Lease) { f.raw(t, "DEL", f.key(t, "lease", id)) }},
 	} {
-		before, want := f.acquireBrief(t, id).Lease, ""
+		before, want := f.acquirePerJob(t, id).Lease, ""
 		if end.do(before); end.named {
 			want = before.LeaseID
 		}
@@ -48,7 +48,7 @@ func TestGrantNamesItsPredecessor(t *testing.T) {
 
 func TestLeaseOfStarIntelHasNoPredecessorBehindOneThatWasNotAdopted(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t), testIdentity(uniqueKey())
 	adopts := func(want string) string {
 		t.Helper()
 		theirs := s.granted(t, id, 20*time.Second)
@@ -70,14 +70,14 @@ func TestLeaseOfStarIntelHasNoPredecessorBehindOneThatWasNotAdopted(t *testing.T
 func TestPredecessorAcrossARestart(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
-	inHand, twice := r.acquireBrief(t, testIdentity("in-hand")).Lease, r.acquireBrief(t, testIdentity("twice")).Lease
-	r.job(t, "done")
+	inHand, twice := r.acquirePerJob(t, testIdentity("in-hand")).Lease, r.acquirePerJob(t, testIdentity("twice")).Lease
+	r.runOneJob(t, "done")
 	api := r.acquire(t, testIdentity("api"), "one").Lease
 	r.release(t, api)
 	restore := r.backup(t)
-	r.releaseBrief(t, twice, nil)
-	r.job(t, "twice")
-	r.job(t, "done")
+	r.releasePerJob(t, twice, nil)
+	r.runOneJob(t, "twice")
+	r.runOneJob(t, "done")
 	restore()
 	restart()
 	for _, l := range []leaseclient.Lease{inHand, twice} {
@@ -87,7 +87,7 @@ func TestPredecessorAcrossARestart(t *testing.T) {
 		require.NoError(t, err)
 	}
 	for target, want := range map[string]string{"in-hand": inHand.LeaseID, "twice": "", "done": ""} {
-		assert.Equal(t, want, r.acquireBrief(t, testIdentity(target)).Predecessor, "the predecessor of %s", target)
+		assert.Equal(t, want, r.acquirePerJob(t, testIdentity(target)).Predecessor, "the predecessor of %s", target)
 	}
 	assert.Equal(t, api.LeaseID, r.acquire(t, api.Identity, "one").Predecessor, "the predecessor that the registry confirms")
 }

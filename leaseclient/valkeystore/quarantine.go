@@ -58,7 +58,7 @@ func (s *Store) Quarantined(ctx context.Context, lockKey string, ids ...string) 
 	if err != nil {
 		return nil, err
 	}
-	v := a.values()
+	v := a.reader()
 	identity, rows := v.text(), v.lastLogRows()
 	if v.err != nil {
 		return nil, unavailable(op, v.err)
@@ -74,7 +74,7 @@ func (s *Store) Quarantined(ctx context.Context, lockKey string, ids ...string) 
 	for _, row := range rows {
 		// The digest cannot match if the effects were not requested.
 		e, err := parseEntry(row)
-		if err != nil && !(len(ids) == 0 && errors.Is(err, errOtherEffect)) {
+		if err != nil && !(len(ids) == 0 && errors.Is(err, errPayloadMismatch)) {
 			return nil, s.reportCorrupt(ctx, op, lockKey, "", err.Error())
 		}
 		e.Identity, e.LockKey = id, lockKey
@@ -96,7 +96,7 @@ func (s *Store) Logged(ctx context.Context, shard int) ([]leaseclient.Logged, in
 	if err != nil {
 		return nil, 0, err
 	}
-	v := a.values()
+	v := a.reader()
 	total := v.count()
 	var out []leaseclient.Logged
 	for v.more() {
@@ -138,7 +138,7 @@ func (s *Store) LoggedOf(ctx context.Context, lockKey string) (leaseclient.Logge
 	if err != nil {
 		return out, err
 	}
-	v := a.values()
+	v := a.reader()
 	identity, total, rows := v.text(), v.count(), v.lastLogRows()
 	if v.err != nil {
 		return out, unavailable(op, v.err)
@@ -176,10 +176,10 @@ func (s *Store) Unquarantine(ctx context.Context, lockKey string, ids ...string)
 	if err != nil {
 		return 0, err
 	}
-	v := a.values()
+	v := a.reader()
 	taken := v.count()
 	if v.err != nil {
-		return 0, unknown(op, v.err)
+		return 0, outcomeUnknown(op, v.err)
 	}
 	return taken, nil
 }

@@ -24,8 +24,8 @@ import (
 // rounds is how often a race of two is run.
 const rounds = 60
 
-// second opens another client of the namespace, as another machine would have.
-func (f *fixture) second(t testing.TB, mod ...func(*Options)) *Store {
+// newSecondStore opens another client of the namespace, as another machine would have.
+func (f *fixture) newSecondStore(t testing.TB, mod ...func(*Options)) *Store {
 	t.Helper()
 	o := Options{URL: serverURL(t, "FENCERIDER_TEST_VALKEY_URL"), Namespace: f.ns, Policy: f.opts.Policy, CallTimeout: f.opts.CallTimeout}
 	for _, m := range mod {
@@ -88,8 +88,8 @@ func (f *fixture) ended(t testing.TB, l leaseclient.Lease) leaseclient.State {
 // codes counts outcomes.
 type codes map[leaseclient.Code]int
 
-// both fails unless each of the codes was seen, and no other.
-func (c codes) both(t *testing.T, want ...leaseclient.Code) {
+// requireExactly fails unless each of the codes was seen, and no other.
+func (c codes) requireExactly(t *testing.T, want ...leaseclient.Code) {
 	t.Helper()
 	for _, w := range want {
 		if c[w] == 0 {
@@ -104,7 +104,7 @@ func (c codes) both(t *testing.T, want ...leaseclient.Code) {
 func TestRace01TwoConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	other := f.second(t)
+	other := f.newSecondStore(t)
 	id := testIdentity("a")
 	won := map[string]int{}
 	for i := range rounds {
@@ -134,11 +134,11 @@ func TestRace01TwoConcurrentAcquiresHaveOneWinner(t *testing.T) {
 	}
 }
 
-func TestRace02AcquireWhoseAnswerIsLostIsFoundByItsRequestID(t *testing.T) {
+func TestRace02AcquireWhoseReplyIsLostIsFoundByItsRequestID(t *testing.T) {
 	t.Parallel()
 	link, via := throughLink(t)
 	f := newFixture(t)
-	s := f.second(t, via)
+	s := f.newSecondStore(t, via)
 	id := testIdentity("a")
 	lost := 0
 	for i := range 20 {
@@ -147,9 +147,9 @@ func TestRace02AcquireWhoseAnswerIsLostIsFoundByItsRequestID(t *testing.T) {
 		require.NoError(t, err)
 		f.release(t, warm.Lease)
 		r := acquireRequest(id, "one")
-		link.LoseAnswers(true)
+		link.DropReplies(true)
 		_, err = s.Acquire(t.Context(), r)
-		link.LoseAnswers(false)
+		link.DropReplies(false)
 		wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 		if f.holder(t, id) != "" {
 			lost++
@@ -173,23 +173,23 @@ func shortPolicy(o *Options) {
 	o.Policy = p
 }
 
-// edge keeps a call close to the end of its lease, however slow the machine is: the TTL grows when the
+// expiryEdge keeps a call close to the end of its lease, however slow the machine is: the TTL grows when the
 // call was late, and shrinks when it was in time.
-type edge struct {
+type expiryEdge struct {
 	extra time.Duration
 	waits int
 }
 
-func (e *edge) ttl() time.Duration { return 5*time.Millisecond + e.extra }
+func (e *expiryEdge) ttl() time.Duration { return 5*time.Millisecond + e.extra }
 
 // wait pauses between the grant and the call. Ten pauses in a row cover one millisecond.
-func (e *edge) wait() {
+func (e *expiryEdge) wait() {
 	e.waits++
 	<-time.After(5*time.Millisecond + time.Duration(e.waits%10)*time.Millisecond/10)
 }
 
 // adjust takes the result of the call.
-func (e *edge) adjust(err error) {
+func (e *expiryEdge) adjust(err error) {
 	if err != nil {
 		e.extra += time.Millisecond
 	} else {
@@ -202,7 +202,7 @@ func TestRace03RenewRacesExpiryAndTheStoreDecides(t *testing.T) {
 	f := newFixture(t, shortPolicy)
 	id := testIdentity("a")
 	seen := codes{}
-	var near edge
+	var near expiryEdge
 	for i := 0; i < rounds || (len(seen) < 2 && i < 10*rounds); i++ {
 		r := acquireRequest(id, "one")
 		r.TTL = near.ttl()
@@ -233,7 +233,7 @@ func TestRace03RenewRacesExpiryAndTheStoreDecides(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	seen.both(t, "", leaseclient.CodeLost)
+	seen.requireExactly(t, "", leaseclient.CodeLost)
 }
 
 func TestRace04RenewRacesReleaseAndRevoke(t *testing.T) {
@@ -258,7 +258,7 @@ func TestRace04RenewRacesReleaseAndRevoke(t *testing.T) {
 	} {
 		t.Run(end.name, func(t *testing.T) {
 			f := newFixture(t)
-			other := f.second(t)
+			other := f.newSecondStore(t)
 			id := testIdentity("a")
 			seen := codes{}
 			for i := range rounds {
@@ -280,12 +280,12 @@ func TestRace04RenewRacesReleaseAndRevoke(t *testing.T) {
 					t.Fatalf("round %d: renewed after its end: %v", i, err)
 				}
 			}
-			seen.both(t, "", leaseclient.CodeLost)
+			seen.requireExactly(t, "", leaseclient.CodeLost)
 		})
 	}
 	t.Run("release and revoke", func(t *testing.T) {
 		f := newFixture(t)
-		other := f.second(t)
+		other := f.newSecondStore(t)
 		id := testIdentity("a")
 		seen := codes{}
 		for i := range rounds {
@@ -305,14 +305,14 @@ func TestRace04RenewRacesReleaseAndRevoke(t *testing.T) {
 			}
 			seen[leaseclient.CodeOf(released)]++
 		}
-		seen.both(t, "", leaseclient.CodeLost)
+		seen.requireExactly(t, "", leaseclient.CodeLost)
 	})
 }
 
 func TestRace05StaleReleaseLeavesTheSuccessorAlone(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	other := f.second(t)
+	other := f.newSecondStore(t)
 	id := testIdentity("a")
 	for i := range rounds {
 		old := f.acquire(t, id, "one").Lease
@@ -345,7 +345,7 @@ func TestRace05StaleReleaseLeavesTheSuccessorAlone(t *testing.T) {
 func TestRace06DelayedCleanUpLeavesTheSuccessorAlone(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	other := f.second(t)
+	other := f.newSecondStore(t)
 	id := testIdentity("a")
 	for i := range rounds {
 		old := f.acquire(t, id, "one").Lease
@@ -374,7 +374,7 @@ func TestRace06DelayedCleanUpLeavesTheSuccessorAlone(t *testing.T) {
 		}
 		// The server's own reclamation counts from the successor's end.
 		ms, err := f.raw(t, "PTTL", f.key(t, "lease", id)).AsInt64()
-		if err != nil || ms < reclamation.Milliseconds() {
+		if err != nil || ms < leaseRecordRetention.Milliseconds() {
 			t.Fatalf("round %d: the record goes in %d ms, %v", i, ms, err)
 		}
 		page, err := f.List(t.Context(), leaseclient.ListRequest{By: leaseclient.ListByTarget, TenantID: id.TenantID, ProgramID: id.ProgramID, TargetNamespace: id.TargetNamespace, TargetID: id.TargetID, Deadline: soon()})
@@ -390,7 +390,7 @@ func TestRace07FormerHolderDoesNotCommitAfterExpiry(t *testing.T) {
 	f := newFixture(t, shortPolicy)
 	id := testIdentity("a")
 	seen := codes{}
-	var near edge
+	var near expiryEdge
 	for i := 0; i < rounds || (len(seen) < 2 && i < 10*rounds); i++ {
 		r := acquireRequest(id, "one")
 		r.TTL = near.ttl()
@@ -419,13 +419,13 @@ func TestRace07FormerHolderDoesNotCommitAfterExpiry(t *testing.T) {
 			f.expire(t, a.Lease)
 		}
 	}
-	seen.both(t, "", leaseclient.CodeLost)
+	seen.requireExactly(t, "", leaseclient.CodeLost)
 }
 
 func TestRace08FormerHolderDoesNotCommitAfterANewAcquisition(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	other := f.second(t)
+	other := f.newSecondStore(t)
 	id := testIdentity("a")
 	seen := codes{}
 	for i := range rounds {
@@ -460,7 +460,7 @@ func TestRace08FormerHolderDoesNotCommitAfterANewAcquisition(t *testing.T) {
 		f.end(t, next.Lease, "", leaseclient.OutcomeConfirmed, theirs)
 		f.release(t, next.Lease)
 	}
-	seen.both(t, "", leaseclient.CodeLost)
+	seen.requireExactly(t, "", leaseclient.CodeLost)
 }
 
 func TestRace09RequestIDWithAnotherBodyChangesNothing(t *testing.T) {
@@ -566,7 +566,7 @@ func (f *fixture) unchanged(t testing.TB, before map[string]string) {
 	}
 }
 
-func TestRace12StoreOutOfReachBeforeTheRequestLeft(t *testing.T) {
+func TestRace12StoreUnreachableBeforeTheRequestIsSent(t *testing.T) {
 	t.Parallel()
 	link, via := throughLink(t)
 	f := newFixture(t)
@@ -579,8 +579,8 @@ func TestRace12StoreOutOfReachBeforeTheRequestLeft(t *testing.T) {
 		"another name of a host": func(o *Options) { o.URL = "valkey://nowhere.invalid:6379" },
 	} {
 		t.Run(name, func(t *testing.T) {
-			link.Down(true)
-			s := f.second(t, u)
+			link.SetDown(true)
+			s := f.newSecondStore(t, u)
 			_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("b"), "two"))
 			wantCode(t, err, leaseclient.CodeUnavailable)
 			_, err = s.Renew(t.Context(), renewRequest(a.Lease))
@@ -592,12 +592,12 @@ func TestRace12StoreOutOfReachBeforeTheRequestLeft(t *testing.T) {
 	}
 	// A client whose connections were good comes to the same result once it has
 	// seen that they are gone.
-	link.Down(false)
-	s := f.second(t, via)
+	link.SetDown(false)
+	s := f.newSecondStore(t, via)
 	if _, err := s.Renew(t.Context(), renewRequest(a.Lease)); err != nil {
 		t.Fatal(err)
 	}
-	link.Down(true)
+	link.SetDown(true)
 	before = f.dump(t)
 	var err error
 	for range 10 {
@@ -608,7 +608,7 @@ func TestRace12StoreOutOfReachBeforeTheRequestLeft(t *testing.T) {
 	}
 	wantCode(t, err, leaseclient.CodeUnavailable)
 	f.unchanged(t, before)
-	link.Down(false)
+	link.SetDown(false)
 	ready(t, s)
 	// A connection that nobody has used since may still be found dead.
 	r := renewRequest(a.Lease)
@@ -619,7 +619,7 @@ func TestRace12StoreOutOfReachBeforeTheRequestLeft(t *testing.T) {
 func TestRace13TimeoutAfterSubmissionIsUnknownUntilResolved(t *testing.T) {
 	t.Parallel()
 	f := ownServer(t)
-	s := f.second(t, func(o *Options) { o.CallTimeout = 1500 * time.Millisecond })
+	s := f.newSecondStore(t, func(o *Options) { o.CallTimeout = 1500 * time.Millisecond })
 	id := testIdentity("a")
 	warm, err := s.Acquire(t.Context(), acquireRequest(testIdentity("warm"), "one"))
 	require.NoError(t, err)
@@ -692,14 +692,14 @@ func TestRace15PartitionedHolderLosesItsLeaseAndIsRefused(t *testing.T) {
 	t.Parallel()
 	link, via := throughLink(t)
 	f := newFixture(t, shortPolicy)
-	s := f.second(t, via)
+	s := f.newSecondStore(t, via)
 	id := testIdentity("a")
 	r := acquireRequest(id, "one")
 	r.TTL = 600 * time.Millisecond
 	a, err := s.Acquire(t.Context(), r)
 	require.NoError(t, err)
 	k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{Store: s, Acquired: a})
-	link.Down(true)
+	link.SetDown(true)
 	select {
 	case <-k.Lost():
 	case <-time.After(20 * time.Second):
@@ -720,7 +720,7 @@ func TestRace15PartitionedHolderLosesItsLeaseAndIsRefused(t *testing.T) {
 	if next.Now < k.Lease().ExpiresAt || next.Lease.Token <= a.Lease.Token {
 		t.Errorf("granted at %v, the lease before ends at %v", next.Now, k.Lease().ExpiresAt)
 	}
-	link.Down(false)
+	link.SetDown(false)
 	ready(t, s)
 	for _, stale := range []func() error{
 		func() error { _, err := s.Begin(t.Context(), beginRequest(k.Lease(), commit("x"))); return err },

@@ -49,11 +49,11 @@ func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*lea
 	}
 	switch a.code {
 	case "lease_inspected":
-		lease, err := a.values().lease(c.lockKey, r.LeaseID)
+		lease, err := a.reader().lease(c.lockKey, r.LeaseID)
 		if err != nil {
 			return nil, unavailable(op, err)
 		}
-		s.noteInspected(lease, a.end(lease))
+		s.recordInspection(lease, a.localExpiry(lease))
 		return &leaseclient.Inspected{Lease: lease, Now: a.now, Sent: a.sent}, nil
 	case "lease_not_found":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: op}
@@ -68,13 +68,13 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 		return nil, err
 	}
 	if s.grantedByStarIntel(r.LeaseID) {
-		return s.adoptThere(ctx, r)
+		return s.adoptFromStarIntel(ctx, r)
 	}
 	if r.LockKey == "" {
 		r.LockKey = r.Identity.LockKey()
 	}
 	a, err := s.read(ctx, call{
-		op: op, script: scripts.adopt, lockKey: r.LockKey, deadline: r.Deadline, guarded: true,
+		op: op, script: scripts.adopt, lockKey: r.LockKey, deadline: r.Deadline, needsSteadyClock: true,
 		args: func(*layout, int) []string {
 			return []string{
 				r.LeaseID, strconv.FormatUint(r.Token, 10), strconv.FormatInt(int64(r.ExpiresAt), 10), r.ExecutionID, r.TraceID,
@@ -86,10 +86,10 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 	}
 	switch a.code {
 	case "lease_adopted":
-		v := a.values()
+		v := a.reader()
 		predecessor := v.text()
 		lease, err := v.lease(r.LockKey, r.LeaseID)
-		if errors.Is(err, errOtherIdentity) {
+		if errors.Is(err, errIdentityMismatch) {
 			// The script could not check the identity, because the envelope has
 			// none.
 			return nil, s.reportCorrupt(ctx, op, r.LockKey, "", err.Error())
@@ -97,7 +97,7 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 		if err != nil {
 			return nil, unavailable(op, err)
 		}
-		s.adopted.add(lease.LeaseID, a.end(lease), s.opts.Clock.Boot())
+		s.adopted.add(lease.LeaseID, a.localExpiry(lease), s.opts.Clock.Boot())
 		return &leaseclient.Adopted{Lease: lease, Now: a.now, Sent: a.sent, Predecessor: predecessor}, nil
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
@@ -109,34 +109,34 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 // many empty shards comes in several short calls.
 const maxListCalls = 64
 
-// listPlace is the position at which a listing continues: after a digest in a
+// listCursor is the position at which a listing continues: after a digest in a
 // shard.
-type listPlace struct {
+type listCursor struct {
 	shard  int
 	digest string
 }
 
-// parseListPlace parses the cursor of a listing.
-func parseListPlace(cursor string) (listPlace, error) {
+// parseListCursor parses the cursor of a listing.
+func parseListCursor(cursor string) (listCursor, error) {
 	if cursor == "" {
-		return listPlace{}, nil
+		return listCursor{}, nil
 	}
 	invalid := &leaseclient.InvalidError{Field: "cursor", Reason: "is not a place in this listing"}
 	shard, digest, ok := strings.Cut(cursor, ".")
 	n, err := strconv.Atoi(shard)
 	if !ok || err != nil || n < 0 || n >= MaxShards || strconv.Itoa(n) != shard {
-		return listPlace{}, invalid
+		return listCursor{}, invalid
 	}
 	if digest != "" {
 		if _, err := leaseclient.ParseLockKey(leaseclient.LockKeyPrefix + digest); err != nil {
-			return listPlace{}, invalid
+			return listCursor{}, invalid
 		}
 	}
-	return listPlace{n, digest}, nil
+	return listCursor{n, digest}, nil
 }
 
 // String encodes the position as a cursor.
-func (p listPlace) String() string { return strconv.Itoa(p.shard) + "." + p.digest }
+func (p listCursor) String() string { return strconv.Itoa(p.shard) + "." + p.digest }
 
 // List implements [leaseclient.Reader]. It walks the shards in their order, and
 // within a shard the order of the digests.
@@ -145,7 +145,7 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 	if err := r.Validate(); err != nil {
 		return nil, err
 	}
-	place, err := parseListPlace(r.Cursor)
+	cursor, err := parseListCursor(r.Cursor)
 	if err != nil {
 		return nil, err
 	}
@@ -167,22 +167,22 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 		return nil, err
 	}
 	out := &leaseclient.Listed{Leases: []leaseclient.Lease{}}
-	for calls := 0; place.shard < shards; calls++ {
+	for calls := 0; cursor.shard < shards; calls++ {
 		want := limit - len(out.Leases)
 		if want == 0 || calls == maxListCalls {
-			out.Next = place.String()
+			out.Next = cursor.String()
 			return out, nil
 		}
 		a, err := s.read(ctx, call{
-			op: op, script: scripts.list, shard: place.shard, deadline: r.Deadline, success: "listed",
+			op: op, script: scripts.list, shard: cursor.shard, deadline: r.Deadline, success: "listed",
 			args: func(*layout, int) []string {
-				return append([]string{strconv.Itoa(want), place.digest}, filter...)
+				return append([]string{strconv.Itoa(want), cursor.digest}, filter...)
 			},
 		})
 		if err != nil {
 			return nil, err
 		}
-		v := a.values()
+		v := a.reader()
 		last, rows, corruption := v.text(), v.count(), v.text()
 		for v.more() {
 			out.Leases = append(out.Leases, v.record())
@@ -197,9 +197,9 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 			s.alert(call{op: op}, fmt.Errorf("%w: %s", ErrCorrupt, corruption))
 		}
 		if rows == want {
-			place.digest = last
+			cursor.digest = last
 		} else {
-			place = listPlace{shard: place.shard + 1}
+			cursor = listCursor{shard: cursor.shard + 1}
 		}
 	}
 	return out, nil
@@ -234,8 +234,8 @@ func (s *Store) History(ctx context.Context, r leaseclient.HistoryRequest) (*lea
 	if err != nil {
 		return nil, err
 	}
-	v := a.values()
-	goesOn := v.number() == 1
+	v := a.reader()
+	hasMore := v.number() == 1
 	out := &leaseclient.HistoryPage{Entries: []leaseclient.Ended{}, Now: a.now}
 	for v.more() {
 		e := leaseclient.Ended{Lease: v.record(), EndedAt: v.time(), EndedBy: v.text(), Reason: v.text(), Incident: v.text()}
@@ -247,7 +247,7 @@ func (s *Store) History(ctx context.Context, r leaseclient.HistoryRequest) (*lea
 	if v.err != nil {
 		return nil, unavailable(op, v.err)
 	}
-	if goesOn && len(out.Entries) > 0 {
+	if hasMore && len(out.Entries) > 0 {
 		out.Next = strconv.FormatUint(out.Entries[len(out.Entries)-1].Lease.Token, 10)
 	}
 	return out, nil
@@ -263,7 +263,7 @@ func (s *Store) InFlight(ctx context.Context, id leaseclient.Identity, deadline 
 	if err != nil {
 		return 0, err
 	}
-	v := a.values()
+	v := a.reader()
 	open := v.count()
 	if v.err != nil {
 		return 0, unavailable(op, v.err)

@@ -238,7 +238,7 @@ func TestListedIsBoundedAndRefusesForeignCursors(t *testing.T) {
 	_ = l
 }
 
-func TestHistoryTellsEveryEndOnceNewestFirst(t *testing.T) {
+func TestHistoryListsEachEndedLeaseOnceNewestFirst(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -317,7 +317,7 @@ func TestHistoryTellsEveryEndOnceNewestFirst(t *testing.T) {
 	}
 }
 
-func TestExpiryIsSeenByExactlyOne(t *testing.T) {
+func TestExpiryIsReportedByExactlyOneClient(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	seen := map[string]int{}

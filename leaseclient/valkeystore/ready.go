@@ -23,16 +23,16 @@ func (s *Store) Ready(ctx context.Context) error {
 	const op = "probe"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
 	defer cancel()
-	s.forgetLayout(nil)
+	s.invalidateLayout(nil)
 	client, err := s.connect(ctx)
 	if err != nil {
 		return unavailable(op, err)
 	}
-	s.followName(followEvery)
-	if err := s.confirmsDurability(ctx, op, client); err != nil {
+	s.followPrimary(followEvery)
+	if err := s.checkWaitAOF(ctx, op, client); err != nil {
 		return err
 	}
-	l, err := s.open(ctx, op)
+	l, err := s.loadLayout(ctx, op)
 	if err != nil {
 		return err
 	}
@@ -60,7 +60,7 @@ func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster b
 	s.mu.Unlock()
 	shard := first % l.shards
 	for range count {
-		err = s.writable(ctx, op, l, shard)
+		err = s.checkWritable(ctx, op, l, shard)
 		refuses := errors.Is(err, leaseclient.ErrReplicas) || errors.Is(err, leaseclient.ErrNoRoom) || errors.Is(err, errShardNotOpen)
 		if refuses || err != nil && !cluster {
 			break
@@ -75,14 +75,14 @@ func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster b
 	return err
 }
 
-// writable returns why a shard would not accept a commit.
-func (s *Store) writable(ctx context.Context, op string, l *layout, shard int) error {
+// checkWritable returns why a shard would not accept a commit.
+func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard int) error {
 	c := call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
 		return []string{strconv.Itoa(s.opts.MinReplicas), s.registryMode()}
 	}}
 	a, err := s.run(ctx, c, l)
 	if err == nil && a.code == "history_changed" {
-		if err = s.noteChange(ctx, c, l); err == nil {
+		if err = s.recordServerChange(ctx, c, l); err == nil {
 			a, err = s.run(ctx, c, l)
 		}
 	}
@@ -109,14 +109,14 @@ func (s *Store) writable(ctx context.Context, op string, l *layout, shard int) e
 	}
 }
 
-// confirmsDurability refuses a server on which the user cannot run WAITAOF, because no acquisition
+// checkWaitAOF refuses a server on which the user cannot run WAITAOF, because no acquisition
 // would succeed. It ignores other failures, since a replica in a cluster also refuses the command.
-func (s *Store) confirmsDurability(ctx context.Context, op string, client valkey.Client) error {
+func (s *Store) checkWaitAOF(ctx context.Context, op string, client valkey.Client) error {
 	if s.opts.AllowVolatile {
 		return nil
 	}
 	if s.opts.ReplicasOnly {
-		return confirmsReplication(ctx, op, client)
+		return checkReplicationSupport(ctx, op, client)
 	}
 	// With these arguments WAITAOF returns at once, so it needs no dedicated connection.
 	err := client.Do(ctx, client.B().Arbitrary("WAITAOF").Args("0", "0", "1").Build()).Error()

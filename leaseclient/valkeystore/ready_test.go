@@ -59,7 +59,7 @@ func TestUserWithoutAdminCommandsRaisesNoAlert(t *testing.T) {
 	}
 }
 
-func TestWarningOfAUserListThatLosesDataIsRepeatedEveryHour(t *testing.T) {
+func TestAlertForACLThatLosesDataRepeatsHourly(t *testing.T) {
 	t.Parallel()
 	n := shippedServer(t, func(acl string) string { return strings.Replace(acl, "+@all", "+@all -hset", 1) })
 	var clock leasetest.Clock
@@ -76,6 +76,6 @@ func TestWarningOfAUserListThatLosesDataIsRepeatedEveryHour(t *testing.T) {
 	for _, want := range []int{1, 1, 2, 2} {
 		require.NoError(t, s.Ready(t.Context()))
 		assert.Equal(t, want, warnings)
-		clock.Leap(40 * time.Minute)
+		clock.Suspend(40 * time.Minute)
 	}
 }

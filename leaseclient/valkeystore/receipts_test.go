@@ -12,9 +12,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestReceiptsEndWhatTheyName: with receipts the log ends up as it does without, whatever has
+// TestReceiptsEndOnlyTheirOwnCommits: with receipts the log ends up as it does without, whatever has
 // happened to its entries since.
-func TestReceiptsEndWhatTheyName(t *testing.T) {
+func TestReceiptsEndOnlyTheirOwnCommits(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	id := testIdentity("a")
@@ -150,11 +150,11 @@ func TestARequestDoesNotOvertakeTheOneBeforeIt(t *testing.T) {
 	require.NoError(t, begin("4", "", "e"))
 }
 
-func TestEndingByReceiptNeedsNoHookOfStarIntel(t *testing.T) {
+func TestEndByReceiptNeedsNoStarIntelHook(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 
-	assert.Same(t, scripts.receipts, s.form(call{script: scripts.receipts}), "the variant with the fast path")
+	assert.Same(t, scripts.receipts, s.scriptVariant(call{script: scripts.receipts}), "the variant with the fast path")
 	assert.NotContains(t, s.starIntel["receipts"].linked().source, "hook_")
 	assert.Contains(t, s.starIntel["acquire"].linked().source, "hook_")
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// record reads the record of a lease, in the order of FIELDS in scripts/lib/values.lua.
-func (v *values) record() leaseclient.Lease {
+// record reads the record of a lease, in the order of FIELDS in scripts/lib/replyReader.lua.
+func (v *replyReader) record() leaseclient.Lease {
 	if v.text() != strconv.Itoa(leaseclient.RecordVersion) {
 		v.fail(errors.New("record has an unknown version"))
 	}
@@ -39,7 +39,7 @@ func (v *values) record() leaseclient.Lease {
 }
 
 // identity reads the seven parts of an identity.
-func (v *values) identity() leaseclient.Identity {
+func (v *replyReader) identity() leaseclient.Identity {
 	return leaseclient.Identity{
 		TenantID: v.text(), ProgramID: v.text(), TargetNamespace: v.text(), TargetID: v.text(),
 		ActorName: v.text(), WorkflowName: v.text(), OperationClass: v.text(),
@@ -47,7 +47,7 @@ func (v *values) identity() leaseclient.Identity {
 }
 
 // state reads the state of a lease.
-func (v *values) state() leaseclient.State {
+func (v *replyReader) state() leaseclient.State {
 	switch state := leaseclient.State(v.text()); state {
 	case leaseclient.StateActive, leaseclient.StateExpired, leaseclient.StateReleased, leaseclient.StateRevoked:
 		return state
@@ -56,14 +56,14 @@ func (v *values) state() leaseclient.State {
 	return ""
 }
 
-// errOtherIdentity means that a record's identity does not hash to its lock key. Scripts cannot
+// errIdentityMismatch means that a record's identity does not hash to its lock key. Scripts cannot
 // check that, because they have no SHA-256.
-var errOtherIdentity = errors.New("lease: another identity")
+var errIdentityMismatch = errors.New("lease: another identity")
 
 // lease decodes the record at the end of a reply, and returns any decoding error so far. The record
 // must match lockKey and leaseID, if they are given. Otherwise a reply that was meant for another
 // caller would hand out that caller's lease.
-func (v *values) lease(lockKey, leaseID string) (leaseclient.Lease, error) {
+func (v *replyReader) lease(lockKey, leaseID string) (leaseclient.Lease, error) {
 	l := v.record()
 	switch err := v.end(); {
 	case err != nil:
@@ -71,15 +71,15 @@ func (v *values) lease(lockKey, leaseID string) (leaseclient.Lease, error) {
 	case lockKey != "" && l.LockKey != lockKey, leaseID != "" && l.LeaseID != leaseID:
 		return l, errors.New("script answered with another lease")
 	case l.Identity.LockKey() != l.LockKey:
-		return l, errOtherIdentity
+		return l, errIdentityMismatch
 	}
 	return l, nil
 }
 
-// packedLease is [values.lease] for a record that is packed into one value; see packed in scripts/lib/record.lua.
-func (v *values) packedLease(lockKey, leaseID string) (l leaseclient.Lease, packed string, err error) {
+// packedLease is [replyReader.lease] for a record that is packed into one value; see packed in scripts/lib/record.lua.
+func (v *replyReader) packedLease(lockKey, leaseID string) (l leaseclient.Lease, packed string, err error) {
 	packed = v.text()
-	fields := values{left: strings.Split(packed, "\x00"), err: v.end()}
+	fields := replyReader{left: strings.Split(packed, "\x00"), err: v.end()}
 	l, err = fields.lease(lockKey, leaseID)
 	return l, packed, err
 }

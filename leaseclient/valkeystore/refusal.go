@@ -12,8 +12,8 @@ var errDiskFails = errors.New("failed to write its log the last time")
 
 var errLoading = errors.New("the server is loading its data")
 
-// besideStarIntel follows the advice of users.acl, which turns off the user that StarIntel logs in with.
-const besideStarIntel = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
+// starIntelACLHint follows the advice of users.acl, which turns off the user that StarIntel logs in with.
+const starIntelACLHint = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
 
 // explanation explains an error reply of the server.
 type explanation struct{ cause, remedy string }
@@ -22,7 +22,7 @@ var (
 	refusedLogin = explanation{
 		"the lease store refuses the user or its password",
 		"check the user and password of FENCERIDER_VALKEY_URL, or FENCERIDER_VALKEY_USERNAME and _PASSWORD; " +
-			"a user that was never saved is gone after a restart: deploy/valkey/users.acl" + besideStarIntel,
+			"a user that was never saved is gone after a restart: deploy/valkey/users.acl" + starIntelACLHint,
 	}
 	failingDisk = explanation{
 		"the lease store refuses writes, because it cannot write to its disk",
@@ -41,7 +41,7 @@ var explanations = map[string]explanation{
 	"READONLY": notThePrimary, "MASTERDOWN": notThePrimary, "MOVED": clusterNode, "CROSSSLOT": clusterNode,
 	"NOPERM": {
 		"the lease store's user lacks a permission",
-		"give it those of deploy/valkey/users.acl, which cover namespaces that begin with fencerider" + besideStarIntel,
+		"give it those of deploy/valkey/users.acl, which cover namespaces that begin with fencerider" + starIntelACLHint,
 	},
 	"OOM": {
 		"the lease store refuses writes, because its memory is full",

@@ -14,9 +14,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent asks a store that has no server: what
+// TestInvalidRequestIsRefusedBeforeAnythingIsSent asks a store that has no server: what
 // would be sent ends as unavailable.
-func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
+func TestInvalidRequestIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	t.Parallel()
 	s := offline(t)
 	ctx, id, long := t.Context(), testIdentity("a"), strings.Repeat("a", leaseclient.MaxTargetBytes+1)
@@ -41,7 +41,7 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 		_, err := s.Claim(ctx, r)
 		return err
 	}
-	end := func(endings ...leaseclient.Ending) error { return s.End(ctx, l.LockKey, "", endings) }
+	end := func(outcomes ...leaseclient.Ending) error { return s.End(ctx, l.LockKey, "", outcomes) }
 	started := &recovery{s: s, layout: &layout{generation: "1", shards: 4}}
 	raise := func(lockKey string) error { _, err := started.Raise(ctx, lockKey, id, 1); return err }
 
@@ -110,7 +110,7 @@ func TestRequestThatCannotBeIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	}
 }
 
-func TestOptionsThatCannotBeAreRefusedAndTellNoSecret(t *testing.T) {
+func TestInvalidOptionsAreRefusedWithoutLeakingSecrets(t *testing.T) {
 	t.Parallel()
 	const secret = "hunter2"
 	for _, o := range []Options{
@@ -130,9 +130,9 @@ func TestOptionsThatCannotBeAreRefusedAndTellNoSecret(t *testing.T) {
 
 func TestClosedStoreDoesNothing(t *testing.T) {
 	t.Parallel()
-	w := newWhole(t)
-	before := w.sums(t)
-	w.Store = w.second(t)
+	w := newPopulatedLock(t)
+	before := w.digests(t)
+	w.Store = w.newSecondStore(t)
 	w.Close()
 	for name, op := range ops {
 		err := op.run(t, w)
@@ -144,7 +144,7 @@ func TestClosedStoreDoesNothing(t *testing.T) {
 			assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err), "%s: %v", name, err)
 		}
 	}
-	if !maps.Equal(w.sums(t), before) {
+	if !maps.Equal(w.digests(t), before) {
 		t.Error("something was changed")
 	}
 }

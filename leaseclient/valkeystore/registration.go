@@ -16,10 +16,10 @@ type registration struct {
 	requestID string
 	// exempt is set for a brief lease that the registry does not keep, and that has survived a restart.
 	exempt bool
-	// survivor is set for any brief lease that has survived a restart.
-	survivor bool
-	// unvouched is set for a local lease that has survived a restart, until its holder renews it.
-	unvouched bool
+	// survivedRestart is set for any brief lease that has survived a restart.
+	survivedRestart bool
+	// awaitsHolder is set for a local lease that has survived a restart, until its holder renews it.
+	awaitsHolder bool
 	// format is the storage format of the shard.
 	format int
 	shard  leaseclient.Shard
@@ -31,30 +31,30 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 	if err := s.checkFormat(ctx, op, r); err != nil {
 		return err
 	}
-	err := s.askRegistry(ctx, r)
+	err := s.registerOrLookUp(ctx, r)
 	if refused, ok := errors.AsType[*leaseclient.RegistryError](err); ok {
 		why := fmt.Errorf("%w: %w", ErrForgotten, refused)
-		return s.recheck(ctx, op, mismatch{of: "lease", lease: r.ref, highest: refused.Known.Highest(), why: why})
+		return s.recheck(ctx, op, mismatch{kind: "lease", lease: r.ref, highest: refused.Known.Highest(), cause: why})
 	}
 	if err != nil {
 		return unavailable(op, fmt.Errorf("register the lease: %w", err))
 	}
-	if r.survivor && !s.held.holds(r.ref.LeaseID, s.opts.Clock.Boot()) {
+	if r.survivedRestart && !s.held.contains(r.ref.LeaseID, s.opts.Clock.Boot()) {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	}
-	if s.released.holds(r.ref.LeaseID, s.opts.Clock.Boot()) {
+	if s.released.contains(r.ref.LeaseID, s.opts.Clock.Boot()) {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	}
-	if r.unvouched && !s.held.holds(r.ref.LeaseID, s.opts.Clock.Boot()) {
-		return errUnvouched
+	if r.awaitsHolder && !s.held.contains(r.ref.LeaseID, s.opts.Clock.Boot()) {
+		return errAwaitingHolderRenewal
 	}
-	s.noteRegistered(r.ref.LeaseID, r.history)
+	s.recordRegistration(r.ref.LeaseID, r.history)
 	return nil
 }
 
-// askRegistry writes a lease into the registry. For an exempt lease it only looks for a revocation or a successor.
+// registerOrLookUp writes a lease into the registry. For an exempt lease it only looks for a revocation or a successor.
 // This is rule ASK of e2e/model.
-func (s *Store) askRegistry(ctx context.Context, r registration) error {
+func (s *Store) registerOrLookUp(ctx context.Context, r registration) error {
 	ref := r.ref
 	if s.opts.Registry == nil {
 		return nil
@@ -92,7 +92,7 @@ func (s *Store) checkFormat(ctx context.Context, op string, r registration) erro
 	}
 	if highest := ceilings[r.shard]; highest > 0 {
 		why := fmt.Errorf("%w: it has format %d, and the registry has reservations of format %d", ErrForgotten, r.format, reservedFormat)
-		if err := s.recheck(ctx, op, mismatch{of: "format", lease: r.ref, highest: highest, why: why}); !errors.Is(err, errCleared) {
+		if err := s.recheck(ctx, op, mismatch{kind: "format", lease: r.ref, highest: highest, cause: why}); !errors.Is(err, errCleared) {
 			return err
 		}
 	}
@@ -102,8 +102,8 @@ func (s *Store) checkFormat(ctx context.Context, op string, r registration) erro
 	return nil
 }
 
-// noteRegistered remembers the history under which a lease was registered.
-func (s *Store) noteRegistered(leaseID, history string) {
+// recordRegistration remembers the history under which a lease was registered.
+func (s *Store) recordRegistration(leaseID, history string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.registered) >= maxRegistered {

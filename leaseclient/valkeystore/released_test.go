@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// another returns a second process of the namespace.
-func (r *reserving) another(t *testing.T, mod ...func(*Options)) *reserving {
+// newClient returns a second process of the namespace.
+func (r *registryFixture) newClient(t *testing.T, mod ...func(*Options)) *registryFixture {
 	t.Helper()
 	o := r.opts
 	for _, m := range mod {
@@ -26,10 +26,10 @@ func (r *reserving) another(t *testing.T, mod ...func(*Options)) *reserving {
 	s, err := Open(o)
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
-	return &reserving{fixture: &fixture{Store: s, admin: r.admin, ns: r.ns}, registry: r.registry}
+	return &registryFixture{fixture: &fixture{Store: s, admin: r.admin, ns: r.ns}, registry: r.registry}
 }
 
-func TestReleasedLeaseThatComesBackStaysOver(t *testing.T) {
+func TestReleasedLeaseStaysInvalidAfterARollback(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
 	wrote, silent := r.acquire(t, testIdentity("wrote"), "one").Lease, r.acquire(t, testIdentity("silent"), "one").Lease
@@ -44,7 +44,7 @@ func TestReleasedLeaseThatComesBackStaysOver(t *testing.T) {
 	restore()
 	restart()
 
-	other := r.another(t)
+	other := r.newClient(t)
 	wantCode(t, other.write(t, wrote), leaseclient.CodeLost)
 	wantCode(t, other.write(t, silent), leaseclient.CodeLost)
 	_, err := other.Prove(t.Context(), nil)
@@ -66,11 +66,11 @@ func (r *refusingRegistry) Revoke(ctx context.Context, id leaseclient.Identity, 
 	return r.Registry.Revoke(ctx, id, token)
 }
 
-func TestReleaseSucceedsWithoutTheRegistryAndIsToldLater(t *testing.T) {
+func TestReleaseSucceedsWithoutTheRegistryAndIsRecordedLater(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
 	refusing := &refusingRegistry{Registry: r.registry}
-	holder := r.another(t, func(o *Options) { o.Registry = refusing })
+	holder := r.newClient(t, func(o *Options) { o.Registry = refusing })
 	l := holder.acquire(t, testIdentity("a"), "one").Lease
 	restore := r.backup(t)
 	refusing.down.Store(true)
@@ -88,13 +88,13 @@ func TestReleaseSucceedsWithoutTheRegistryAndIsToldLater(t *testing.T) {
 	leasetest.Eventually(t, "no release waits any longer", func() bool { return holder.UntoldReleases() == 0 })
 }
 
-// TestReleasedJobOfFormat2StaysOver has a brief lease that is registered, and whose release the registry does not see.
-func TestReleasedJobOfFormat2StaysOver(t *testing.T) {
+// TestReleasedJobLeaseStaysInvalidInFormat2 has a brief lease that is registered, and whose release the registry does not see.
+func TestReleasedJobLeaseStaysInvalidInFormat2(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 2)
-	l := r.acquireBrief(t, testIdentity("a")).Lease
+	l := r.acquirePerJob(t, testIdentity("a")).Lease
 	restore := r.backup(t)
-	r.releaseBrief(t, l, nil)
+	r.releasePerJob(t, l, nil)
 	restore()
 	restart()
 	wantCode(t, r.write(t, l), leaseclient.CodeLost)
@@ -131,9 +131,9 @@ func (r *stalledRegistry) RevokeAll(ctx context.Context, tokens map[leaseclient.
 func TestWaitingReleasesShareARequestAndAreFinished(t *testing.T) {
 	t.Parallel()
 	const releases = 40
-	r := newReserving(t, 0)
+	r := newRegistryFixture(t, 0)
 	stalled := &stalledRegistry{Registry: r.registry, resume: make(chan struct{})}
-	holder := r.another(t, func(o *Options) { o.Registry = stalled })
+	holder := r.newClient(t, func(o *Options) { o.Registry = stalled })
 	want := map[leaseclient.Identity]uint64{}
 	for i := range releases {
 		l := holder.acquire(t, testIdentity(strconv.Itoa(i)), "one").Lease
@@ -164,7 +164,7 @@ func TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt(t *testing.T) {
 	t.Parallel()
 	holder, restart := restartable(t, 0)
 	stalled := &stalledRegistry{Registry: holder.registry, resume: make(chan struct{})}
-	operator := holder.another(t, func(o *Options) { o.Registry = stalled })
+	operator := holder.newClient(t, func(o *Options) { o.Registry = stalled })
 	l := holder.acquireLong(t, testIdentity("a"), "one")
 	restore := holder.backup(t)
 
@@ -190,7 +190,7 @@ func TestReleaseThatNeitherServerHasLeavesItsLeaseToOtherProcesses(t *testing.T)
 	t.Parallel()
 	other, restart := restartable(t, 0)
 	refusing := &refusingRegistry{Registry: other.registry}
-	holder := other.another(t, func(o *Options) { o.Registry = refusing })
+	holder := other.newClient(t, func(o *Options) { o.Registry = refusing })
 	l := holder.acquireLong(t, testIdentity("a"), "one")
 	restore := other.backup(t)
 

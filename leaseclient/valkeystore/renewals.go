@@ -82,7 +82,7 @@ func (r *renewalClient) dial(s *Store, shared *connection) {
 	if keep {
 		r.client = client
 	} else {
-		r.retryAt = s.opts.Clock.Boot() + minLife
+		r.retryAt = s.opts.Clock.Boot() + minClientAge
 	}
 	close(r.dialing)
 	r.dialing = nil
@@ -100,7 +100,7 @@ func (s *Store) reachesServerOf(c *connection, client valkey.Client) bool {
 	if runID == nil || !s.clientOption.ForceSingleClient {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(s.life, s.opts.CallTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, s.opts.CallTimeout)
 	defer cancel()
 	other, err := serverInfo(ctx, client)
 	if err != nil || other["run_id"] == *runID {

@@ -25,10 +25,10 @@ func mustRenew(t *testing.T, s *Store, l leaseclient.Lease) {
 func TestRenewalDoesNotWaitForTheSharedConnection(t *testing.T) {
 	t.Parallel()
 	link := leasetest.NewLink(t, addrOf(t, serverURL(t, "FENCERIDER_TEST_VALKEY_URL")))
-	f := newFixture(t, patient, func(o *Options) { o.Dial = link.Dial })
+	f := newFixture(t, withLongTimeouts, func(o *Options) { o.Dial = link.Dial })
 	lease := f.acquireLong(t, testIdentity("a"), "one")
 
-	link.Strand()
+	link.Blackhole()
 	defer link.Cut()
 
 	mustRenew(t, f.Store, lease)
@@ -52,7 +52,7 @@ func TestRenewalsUseTheSharedConnectionUntilTheirOwnCanBeOpened(t *testing.T) {
 	t.Parallel()
 	link := leasetest.NewLink(t, addrOf(t, serverURL(t, "FENCERIDER_TEST_VALKEY_URL")))
 	var refuses atomic.Bool
-	f := newFixture(t, patient, func(o *Options) {
+	f := newFixture(t, withLongTimeouts, func(o *Options) {
 		o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			if refuses.Load() {
 				return nil, errors.New("no further connection")

@@ -20,9 +20,9 @@ var errReplay = errors.New("the lease store loses what scripts wrote when it sta
 // append-only file.
 const replayEvery = time.Hour
 
-// replayed are the commands that scripts leave in the append-only file, each with
+// aofCommands are the commands that scripts leave in the append-only file, each with
 // arguments that it takes.
-var replayed = [][]string{
+var aofCommands = [][]string{
 	{"HSET", "a", "b"}, {"HDEL", "a"}, {"DEL"}, {"PEXPIREAT", "1"},
 	{"LPUSH", "a"}, {"LTRIM", "0", "1"}, {"XADD", "*", "a", "b"}, {"ZADD", "0", "a"}, {"ZREM", "a"},
 }
@@ -31,10 +31,10 @@ var replayed = [][]string{
 // start. Valkey replays the file as the user "default", and drops every transaction that
 // this user may not run. The writes of a script are one transaction.
 func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.Replay {
-	if s.withoutLog(ctx, client) {
+	if s.runsWithoutAOF(ctx, client) {
 		return leaseclient.ReplayNone
 	}
-	written := replayed
+	written := aofCommands
 	if s.starIntel != nil {
 		written = append(written[:len(written):len(written)], []string{"SET", "a"})
 	}
@@ -44,7 +44,7 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 	}
 	for _, res := range client.DoMulti(ctx, cmds...) {
 		switch text, err := res.ToString(); {
-		case denied(err) && s.hasFirstACL(ctx, client):
+		case denied(err) && s.hasLegacyACL(ctx, client):
 			return leaseclient.ReplayHidden
 		case err != nil:
 			return leaseclient.ReplayUnknown
@@ -55,10 +55,10 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 	return leaseclient.ReplayWhole
 }
 
-// hasFirstACL reports whether a user that may not run ACL DRYRUN looks like the user of the first
+// hasLegacyACL reports whether a user that may not run ACL DRYRUN looks like the user of the first
 // release's ACL file. That user has a name, and may run only the commands that the store needs. A
 // provider forbids administration, but no harmless command. Its refusal says nothing about the ACL file.
-func (s *Store) hasFirstACL(ctx context.Context, client valkey.Client) bool {
+func (s *Store) hasLegacyACL(ctx context.Context, client valkey.Client) bool {
 	if name := s.clientOption.Username; name == "" || name == "default" {
 		return false
 	}
@@ -66,8 +66,8 @@ func (s *Store) hasFirstACL(ctx context.Context, client valkey.Client) bool {
 	return denied(client.Do(ctx, b.AclWhoami().Build()).Error()) && denied(client.Do(ctx, b.Echo().Message("").Build()).Error())
 }
 
-// replay calls replayOf for every server, and returns the worst result.
-func (s *Store) replay(ctx context.Context, client valkey.Client) leaseclient.Replay {
+// worstReplay calls replayOf for every server, and returns the worst result.
+func (s *Store) worstReplay(ctx context.Context, client valkey.Client) leaseclient.Replay {
 	if client.Mode() != valkey.ClientModeCluster {
 		return s.replayOf(ctx, client)
 	}
@@ -89,16 +89,16 @@ func (s *Store) replay(ctx context.Context, client valkey.Client) leaseclient.Re
 func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Client) {
 	now := s.opts.Clock.Boot()
 	s.mu.Lock()
-	due := s.replayAsked == 0 || now-s.replayAsked >= replayEvery
+	due := s.replayCheckedAt == 0 || now-s.replayCheckedAt >= replayEvery
 	if due {
-		s.replayAsked = max(1, now)
+		s.replayCheckedAt = max(1, now)
 	}
 	s.mu.Unlock()
 	if !due || s.opts.AllowVolatile || s.opts.OnAlert == nil {
 		return
 	}
 	var why string
-	switch s.replay(ctx, client) {
+	switch s.worstReplay(ctx, client) {
 	case leaseclient.ReplayPartial:
 		why = "its user \"default\" may not write everything"
 	case leaseclient.ReplayHidden:
@@ -106,7 +106,7 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	default:
 		return
 	}
-	remedy := leaseclient.ReplayRemedy + besideStarIntel
+	remedy := leaseclient.ReplayRemedy + starIntelACLHint
 	if s.starIntel != nil {
 		remedy = leaseclient.StarIntelReplayRemedy
 	}

@@ -50,9 +50,9 @@ func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, l
 	return nil
 }
 
-// confirmsReplication refuses a server that cannot confirm a write by its replicas, or that hides its restarts and
+// checkReplicationSupport refuses a server that cannot confirm a write by its replicas, or that hides its restarts and
 // failovers. Other failures are left to the next call.
-func confirmsReplication(ctx context.Context, op string, client valkey.Client) error {
+func checkReplicationSupport(ctx context.Context, op string, client valkey.Client) error {
 	// With these arguments WAIT returns at once, so it needs no dedicated connection.
 	err := client.Do(ctx, client.B().Arbitrary("WAIT").Args("0", "1").Build()).Error()
 	e, replied := errors.AsType[*valkey.ValkeyError](err)
@@ -66,8 +66,8 @@ func confirmsReplication(ctx context.Context, op string, client valkey.Client) e
 	return nil
 }
 
-// withoutLog reports whether a server has no append-only file by the operator's choice.
-func (s *Store) withoutLog(ctx context.Context, node valkey.Client) bool {
+// runsWithoutAOF reports whether a server has no append-only file by the operator's choice.
+func (s *Store) runsWithoutAOF(ctx context.Context, node valkey.Client) bool {
 	if !s.opts.ReplicasOnly {
 		return false
 	}

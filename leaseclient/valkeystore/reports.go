@@ -60,7 +60,7 @@ func (s *Store) reports(ctx context.Context, c call) ([]leaseclient.Report, erro
 		return nil, err
 	}
 	var out []leaseclient.Report
-	v := a.values()
+	v := a.reader()
 	for v.more() {
 		out = append(out, leaseclient.Report{At: v.time(), About: v.text(), Activity: v.text(), Now: a.now})
 	}

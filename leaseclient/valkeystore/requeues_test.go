@@ -13,9 +13,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-const plainNote = "1000 1 ab false 2"
+const plainRequeueMarker = "1000 1 ab false 2"
 
-func TestCountOfRequeuesFollowsANoteThatReleasesRead(t *testing.T) {
+func TestRequeueCountKeepsTheMarkerReadableByOlderReleases(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 1))
 	pieces := []string{" r ", " 1 ", `"`, `\`, "\n", "é", "\xff", "%d", "x"}
 	for range 500 {
@@ -24,7 +24,7 @@ func TestCountOfRequeuesFollowsANoteThatReleasesRead(t *testing.T) {
 			text.WriteString(pieces[random.IntN(len(pieces))])
 		}
 		sent := leaseclient.Requeues{Fingerprint: "f0", Count: 1 + random.IntN(1001), Error: text.String()}
-		value := plainNote + formatRequeues(sent)
+		value := plainRequeueMarker + formatRequeues(sent)
 
 		got := parseRequeues(value)
 
@@ -39,18 +39,18 @@ func TestCountOfRequeuesFollowsANoteThatReleasesRead(t *testing.T) {
 		require.NoError(t, err, "v0.15.0 reads %s", value)
 		require.Equal(t, 2, overruns)
 	}
-	assert.Zero(t, parseRequeues(plainNote))
+	assert.Zero(t, parseRequeues(plainRequeueMarker))
 }
 
 func FuzzParseRequeues(f *testing.F) {
-	f.Add(plainNote + ` r f0 3 "KeyError: 'id'"`)
-	f.Add(plainNote + ` r f0 -1 ""`)
+	f.Add(plainRequeueMarker + ` r f0 3 "KeyError: 'id'"`)
+	f.Add(plainRequeueMarker + ` r f0 -1 ""`)
 	f.Fuzz(func(t *testing.T, value string) {
 		r := parseRequeues(value)
 
 		require.True(t, r.Count > 0 || r == leaseclient.Requeues{})
 		if r.Count > 0 && len(r.Error) <= leaseclient.MaxRequeueError && utf8.ValidString(r.Error+r.Fingerprint) {
-			require.Equal(t, r, parseRequeues(plainNote+formatRequeues(r)))
+			require.Equal(t, r, parseRequeues(plainRequeueMarker+formatRequeues(r)))
 		}
 	})
 }

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// window is how many tokens of a shard are reserved at once. Each lease of a lock uses one, and a
+	// reservationWindow is how many tokens of a shard are reserved at once. Each lease of a lock uses one, and a
 	// restart skips the rest. The next window is reserved when half of the current one is used.
-	window = 1_000_000
-	// maxAsked bounds the histories that a marker lists as having asked for tokens. If more histories
+	reservationWindow = 1_000_000
+	// maxRequesters bounds the histories that a marker lists as having asked for tokens. If more histories
 	// than this ask without completing a reservation, the shard's leases become void.
-	maxAsked = 16
+	maxRequesters = 16
 	// originNew replaces the history of the last reservation in a shard that has never reserved
 	// tokens, and has not been compared with the registry.
 	originNew = "new"
@@ -26,31 +26,31 @@ const (
 // errReserved aborts a reservation because another client has already made it.
 var errReserved = errors.New("the tokens are reserved already")
 
-// shardView is the decoded reply of scripts/reserving.lua.
+// shardView is the decoded reply of scripts/registryFixture.lua.
 type shardView struct {
 	// history names the present history. asked lists the store's own past histories that may have
 	// made the last reservation.
-	history string
-	asked   []string
-	// has is the last reservation that the marker has recorded.
-	has leaseclient.Reservation
+	history    string
+	requesters []string
+	// recorded is the last reservation that the marker has recorded.
+	recorded leaseclient.Reservation
 }
 
 // covers reports whether the shard may grant a token.
 func (v shardView) covers(token uint64) bool {
-	return v.has.History == v.history && token <= v.has.Ceiling
+	return v.recorded.History == v.history && token <= v.recorded.Ceiling
 }
 
 // next returns the reservation that follows the one in the registry, and that covers a token.
 func (v shardView) next(known leaseclient.Reservation, token uint64) leaseclient.Reservation {
-	if known.Ceiling < v.has.Ceiling {
+	if known.Ceiling < v.recorded.Ceiling {
 		// The registry has lost a reservation, and the store has not restarted since.
-		known = v.has
+		known = v.recorded
 	}
 	next := known
 	if known.History != v.history {
 		next.History, next.Floor = v.history, max(known.Ceiling, known.Floor)
-		if known.Ceiling > 0 && !slices.Contains(v.asked, known.History) {
+		if known.Ceiling > 0 && !slices.Contains(v.requesters, known.History) {
 			// The last reservation belongs to a history that this store does not descend from. That
 			// history may have granted the same locks, so all earlier leases are void.
 			next.Voided = known.Ceiling
@@ -58,15 +58,15 @@ func (v shardView) next(known leaseclient.Reservation, token uint64) leaseclient
 	}
 	// Raise the ceiling only if needed: another sidecar may have reserved already without having told
 	// the store yet.
-	if needed := max(token, next.Floor+1, v.has.Floor+1); needed > next.Ceiling {
-		next.Ceiling = min(max(known.Ceiling, needed-1)+window, leaseclient.MaxToken)
+	if needed := max(token, next.Floor+1, v.recorded.Floor+1); needed > next.Ceiling {
+		next.Ceiling = min(max(known.Ceiling, needed-1)+reservationWindow, leaseclient.MaxToken)
 	}
 	return next
 }
 
-// unproved reports whether the store and the registry may both have lost tokens.
-func (v shardView) unproved(known leaseclient.Reservation) bool {
-	return known.Ceiling < v.has.Ceiling && v.has.History != v.history
+// isUnverifiable reports whether the store and the registry may both have lost tokens.
+func (v shardView) isUnverifiable(known leaseclient.Reservation) bool {
+	return known.Ceiling < v.recorded.Ceiling && v.recorded.History != v.history
 }
 
 // reserve reserves a shard's tokens in the registry, at least up to token, and records the
@@ -83,11 +83,11 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 		}
 		known = latest
 		switch {
-		case view.covers(token) && known.Ceiling >= view.has.Ceiling:
+		case view.covers(token) && known.Ceiling >= view.recorded.Ceiling:
 			return known, errReserved
-		case view.unproved(known):
+		case view.isUnverifiable(known):
 			return known, nil // writing it back proves that the read was not stale
-		case view.has.History == originNew && known.History != view.history:
+		case view.recorded.History == originNew && known.History != view.history:
 			earlier, err := s.earlierTokens(ctx, l, shard)
 			if err != nil {
 				return latest, err
@@ -102,45 +102,45 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 		return nil
 	case err != nil:
 		return err
-	case view.unproved(known):
+	case view.isUnverifiable(known):
 		return s.closeNamespace(ctx, c, l, fmt.Errorf(
 			"%w, or may have: it has restarted, and the registry has lost the reservation of shard %d up to fencing token %d",
-			ErrForgotten, shard, view.has.Ceiling))
-	case known.Ceiling < view.has.Ceiling:
+			ErrForgotten, shard, view.recorded.Ceiling))
+	case known.Ceiling < view.recorded.Ceiling:
 		s.alert(c, fmt.Errorf("%w: the reservation of shard %d is written again", errRegistryLost, shard))
 	}
-	return s.takeReservation(ctx, c, next)
+	return s.recordReservation(ctx, c, next)
 }
 
 // viewShard records in the marker that the present history asks for tokens, and returns the shard's
 // state.
 func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err error) {
 	c.script, c.success = scripts.reserving, "reserving"
-	c.args = func(*layout, int) []string { return []string{strconv.Itoa(maxAsked)} }
+	c.args = func(*layout, int) []string { return []string{strconv.Itoa(maxRequesters)} }
 	a, err := s.do(ctx, c)
 	if err != nil {
 		return view, err
 	}
-	v := a.values()
-	view.history, view.asked = v.text(), strings.Fields(v.text())
-	view.has = leaseclient.Reservation{History: v.text(), Ceiling: v.unsigned(), Floor: v.unsigned(), Voided: v.unsigned()}
-	if strings.HasPrefix(view.has.History, byClock) {
+	v := a.reader()
+	view.history, view.requesters = v.text(), strings.Fields(v.text())
+	view.recorded = leaseclient.Reservation{History: v.text(), Ceiling: v.unsigned(), Floor: v.unsigned(), Voided: v.unsigned()}
+	if strings.HasPrefix(view.recorded.History, clockHistoryPrefix) {
 		// The namespace has had no registry so far. Its floor stays.
-		view.has.History, view.has.Ceiling = originNew, 0
+		view.recorded.History, view.recorded.Ceiling = originNew, 0
 	}
 	return view, v.end()
 }
 
-// takeReservation records a reservation in the shard's marker. The store ignores a reservation of an
+// recordReservation records a reservation in the shard's marker. The store ignores a reservation of an
 // earlier history.
-func (s *Store) takeReservation(ctx context.Context, c call, r leaseclient.Reservation) error {
+func (s *Store) recordReservation(ctx context.Context, c call, r leaseclient.Reservation) error {
 	c.script = scripts.reserved
 	c.args = func(*layout, int) []string {
 		return []string{r.History, strconv.FormatUint(r.Ceiling, 10), strconv.FormatUint(r.Floor, 10), strconv.FormatUint(r.Voided, 10)}
 	}
 	a, err := s.do(ctx, c)
 	if err == nil && a.first() == "voided" {
-		s.healed(c, "shard %d has come back in a state from before its last reservation, and its leases up to fencing token %d are void",
+		s.alertHealed(c, "shard %d has come back in a state from before its last reservation, and its leases up to fencing token %d are void",
 			c.shard, r.Voided)
 	}
 	return err

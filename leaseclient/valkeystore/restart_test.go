@@ -81,7 +81,7 @@ func (n *server) contents(t *testing.T) map[string]string {
 func TestCleanRestartWithTheShippedFilesKeepsEverything(t *testing.T) {
 	t.Parallel()
 	n := shippedServer(t, nil)
-	s := openStore(t, n.url(), asShipped, patient, withRegistry(t))
+	s := openStore(t, n.url(), asShipped, withLongTimeouts, withRegistry(t))
 	initStore(t, s, 4)
 	f := &fixture{Store: s}
 	everyOperation(t, s, testIdentity("a"), 4)
@@ -143,7 +143,7 @@ func TestNobodyLogsInAsTheShippedDefaultUser(t *testing.T) {
 	}
 }
 
-func TestUserListThatLosesSomethingWithTheNextRestartIsFound(t *testing.T) {
+func TestACLThatLosesDataOnRestartIsDetected(t *testing.T) {
 	t.Parallel()
 	first := func(acl string) string {
 		return strings.Replace(strings.Replace(acl, "default off ~* &* +@all", "default off", 1), " +acl|dryrun", "", 1)
@@ -229,50 +229,50 @@ func TestServerThatDiedInTheMiddleOfAScriptLosesNothingLater(t *testing.T) {
 	}
 }
 
-func TestReleaseAdmitsNothingUnderALeaseThatHasComeBack(t *testing.T) {
+func TestReleaseAdmitsNothingUnderARevivedLease(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
-	l := r.acquireBrief(t, testIdentity("a")).Lease
+	l := r.acquirePerJob(t, testIdentity("a")).Lease
 	restore := r.backup(t)
 	restart()
 	r.raw(t, "HSET", r.keyOf("lease", "a"), "acquired_at", "1", "renewed_at", "1", "expires_at", "2")
-	r.job(t, "a")
+	r.runOneJob(t, "a")
 	restore()
 	restart()
-	r.releaseBrief(t, l, leaseclient.ErrNotIdle)
+	r.releasePerJob(t, l, leaseclient.ErrNotIdle)
 	wantCode(t, r.write(t, l), leaseclient.CodeLost)
 }
 
-// TestRegisteredJobThatComesBackStaysOver has the lease of a job that is registered, and a successor that need not be.
-func TestRegisteredJobThatComesBackStaysOver(t *testing.T) {
+// TestRegisteredJobLeaseStaysInvalidAfterARollback has the lease of a job that is registered, and a successor that need not be.
+func TestRegisteredJobLeaseStaysInvalidAfterARollback(t *testing.T) {
 	t.Parallel()
 	for name, format := range map[string]int{"across an upgrade": 2, "while its lock ceases to be shared": 3} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r, restart := restartable(t, format)
 			r.release(t, r.acquire(t, testIdentity("a"), "one").Lease)
-			l := r.acquireBrief(t, testIdentity("a")).Lease
+			l := r.acquirePerJob(t, testIdentity("a")).Lease
 			_, err := r.Upgrade(t.Context(), false)
 			require.NoError(t, err)
 			require.NoError(t, r.write(t, l))
 			r.raw(t, "DEL", r.keyOf("shared", "a"))
 			restore := r.backup(t)
-			r.releaseBrief(t, l, nil)
-			r.job(t, "a")
+			r.releasePerJob(t, l, nil)
+			r.runOneJob(t, "a")
 			restore()
 			restart()
 			// The process that has released the lease refuses it in any case.
-			wantCode(t, r.another(t).write(t, l), leaseclient.CodeLost)
+			wantCode(t, r.newClient(t).write(t, l), leaseclient.CodeLost)
 			wantCode(t, r.write(t, l), leaseclient.CodeLost)
 		})
 	}
 }
 
 // ageHeld moves the holder's own record of a lease into the past, as if time had passed.
-func (r *reserving) ageHeld(l leaseclient.Lease, by time.Duration) {
+func (r *registryFixture) ageHeld(l leaseclient.Lease, by time.Duration) {
 	r.held.mu.Lock()
 	defer r.held.mu.Unlock()
-	r.held.ends[l.LeaseID] -= by
+	r.held.expiries[l.LeaseID] -= by
 }
 
 // After a restart a job's lease commits only if its holder knows that the lease has never run out.
@@ -299,17 +299,17 @@ func TestJobThatOutlastsItsTTLKeepsItsLeaseAcrossARestart(t *testing.T) {
 
 // The holder does not know of the revocation, and the registry has missed it. Only the successor's entry in the
 // registry can refuse the lease when it comes back.
-func TestRevokedJobThatComesBackCannotWriteAfterItsSuccessor(t *testing.T) {
+func TestRevivedRevokedLeaseCannotWriteAfterItsSuccessor(t *testing.T) {
 	t.Parallel()
 	r, restart := restartable(t, 0)
 	refusing := &refusingRegistry{Registry: r.registry}
 	refusing.down.Store(true)
-	admin := r.another(t, func(o *Options) { o.Registry = refusing })
-	revoked := r.acquireBrief(t, testIdentity("a")).Lease
+	admin := r.newClient(t, func(o *Options) { o.Registry = refusing })
+	revoked := r.acquirePerJob(t, testIdentity("a")).Lease
 	restore := r.backup(t)
 	_, err := admin.Invalidate(t.Context(), invalidateRequest(revoked, leaseclient.StateRevoked))
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
-	r.another(t).job(t, "a")
+	r.newClient(t).runOneJob(t, "a")
 	restore()
 	restart()
 	wantCode(t, r.write(t, revoked), leaseclient.CodeLost)

@@ -10,7 +10,7 @@ import (
 
 func TestRecordsOfALeaseStayForItsOwnLifetimeAndTheRetryWindow(t *testing.T) {
 	t.Parallel()
-	r := newReserving(t, 0)
+	r := newRegistryFixture(t, 0)
 	request := acquireRequest(testIdentity("a"), "one")
 	request.MaxLifetime = time.Hour
 	a, err := r.Acquire(t.Context(), request)

@@ -41,7 +41,7 @@ var scripts = struct {
 	reserving, reserved, clock       *script
 	memo, memos, outcome             *script
 	turn, waiters                    *script
-	// adoptThere can be linked only for stores that share their locks with StarIntel.
+	// adoptFromStarIntel can be linked only for stores that share their locks with StarIntel.
 	adoptThere *script
 }{
 	marker: mustScript("marker"), init: mustScript("init"), floor: mustScript("floor"),

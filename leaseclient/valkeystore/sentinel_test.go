@@ -71,7 +71,7 @@ func newReplicated(t *testing.T) *replicated {
 	for range 3 {
 		r.sentinels = append(r.sentinels, startSentinel(t, r.servers[0], 2))
 	}
-	r.settled(t, 0)
+	r.awaitPrimary(t, 0)
 	return r
 }
 
@@ -80,26 +80,26 @@ func (r *replicated) url() string {
 	return fmt.Sprintf("valkey://%s?master_set=fence&addr=%s&addr=%s", r.sentinels[0].addr(), r.sentinels[1].addr(), r.sentinels[2].addr())
 }
 
-// settled waits until a server is the primary, the other its replica, and every sentinel
+// awaitPrimary waits until a server is the primary, the other its replica, and every sentinel
 // knows that and the other sentinels, and is through with its last failover.
-func (r *replicated) settled(t *testing.T, primary int) {
+func (r *replicated) awaitPrimary(t *testing.T, primary int) {
 	t.Helper()
-	r.agreed(t, func(m map[string]string) bool {
+	r.awaitAgreement(t, func(m map[string]string) bool {
 		return m["port"] == r.servers[primary].port && m["flags"] == "master" && m["num-other-sentinels"] == "2" && m["num-slaves"] == "1"
 	}, primary)
 }
 
-// paired waits until one of the servers is the primary and the other its replica, and every
+// awaitPair waits until one of the servers is the primary and the other its replica, and every
 // sentinel knows which. On a busy machine a primary may seem to be gone for a moment, and the
 // two change places once more.
-func (r *replicated) paired(t *testing.T) {
+func (r *replicated) awaitPair(t *testing.T) {
 	t.Helper()
-	r.agreed(t, func(map[string]string) bool { return true }, 0, 1)
+	r.awaitAgreement(t, func(map[string]string) bool { return true }, 0, 1)
 }
 
-// agreed waits until one of the named servers is the primary, the other its replica, and every
+// awaitAgreement waits until one of the named servers is the primary, the other its replica, and every
 // sentinel says so and what else is asked for.
-func (r *replicated) agreed(t *testing.T, ready func(m map[string]string) bool, primaries ...int) {
+func (r *replicated) awaitAgreement(t *testing.T, ready func(m map[string]string) bool, primaries ...int) {
 	t.Helper()
 	leasetest.Eventually(t, "servers and sentinels agree", func() bool {
 		return slices.ContainsFunc(primaries, func(primary int) bool {
@@ -113,8 +113,8 @@ func (r *replicated) agreed(t *testing.T, ready func(m map[string]string) bool, 
 	})
 }
 
-// moved waits for the sentinels to have moved the name to a server.
-func (r *replicated) moved(t *testing.T, primary int) {
+// awaitFailover waits for the sentinels to have moved the name to a server.
+func (r *replicated) awaitFailover(t *testing.T, primary int) {
 	t.Helper()
 	leasetest.Eventually(t, "the name has moved", func() bool {
 		v, err := r.sentinels[0].ask(t.Context(), "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "fence").AsStrSlice()
@@ -299,7 +299,7 @@ func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 	}
 
 	r.sentinels[0].do(t, "SENTINEL", "FAILOVER", "fence")
-	r.moved(t, 1)
+	r.awaitFailover(t, 1)
 	// Sentinel leaves the old primary as it is for some seconds. Who still asks it
 	// is granted nothing.
 	stale := openStore(t, r.servers[0].url(), func(o *Options) {
@@ -308,16 +308,16 @@ func TestSentinelFailoverGrantsNothingTwiceAndTokensOnlyGrow(t *testing.T) {
 	if _, err := stale.Acquire(t.Context(), acquireRequest(testIdentity("stale"), "one")); err == nil {
 		t.Error("the old primary has granted a lease")
 	}
-	r.settled(t, 1)
+	r.awaitPrimary(t, 1)
 	check("after an ordered failover")
 	c.more(t, 20)
 
 	// The new primary dies. What is left has no replica, and grants nothing until
 	// it has one again.
 	r.servers[1].kill()
-	r.moved(t, 0)
+	r.awaitFailover(t, 0)
 	startAgain(t, r.servers[1], r.servers[0])
-	r.paired(t)
+	r.awaitPair(t)
 	check("after the primary died")
 	c.more(t, 20)
 	c.stop()
@@ -358,9 +358,9 @@ func TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother(t *tes
 	_, err = s.Acquire(t.Context(), unconfirmed)
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
 	r.servers[0].kill()
-	r.moved(t, 1)
+	r.awaitFailover(t, 1)
 	startAgain(t, r.servers[0], r.servers[1])
-	r.paired(t)
+	r.awaitPair(t)
 	next := acquireRequest(id, "three")
 	next.TTL = 5 * time.Minute // a busy machine may take a while to confirm it
 	got := confirm(t, s, next)

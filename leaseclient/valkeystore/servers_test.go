@@ -102,12 +102,12 @@ func (n *server) start(t *testing.T) {
 	// still writes a file into its folder.
 	n.cmd.Stdout = io.Discard
 	require.NoError(t, n.cmd.Start())
-	leasetest.Eventually(t, "the server on port "+n.port+" answers", n.answers)
+	leasetest.Eventually(t, "the server on port "+n.port+" answers", n.ping)
 }
 
-// answers returns nil once the server replies to a command, even with an error. An open port is not
+// ping returns nil once the server replies to a command, even with an error. An open port is not
 // enough, since the server opens its ports for TLS and for the cluster after that one.
-func (n *server) answers() error {
+func (n *server) ping() error {
 	c, err := net.Dial("tcp", n.addr())
 	if err != nil {
 		return err
@@ -259,7 +259,7 @@ func everyOperation(t *testing.T, s *Store, id leaseclient.Identity, shards int)
 		}
 	}
 	// Commits that are accepted together are one entry of the log.
-	together := &twin{fixture: f, lease: l, receipts: map[string]string{}, attempts: map[string]string{}}
+	together := &formatRun{fixture: f, lease: l, receipts: map[string]string{}, attempts: map[string]string{}}
 	for _, st := range []step{
 		beginStep(1, 0, 4, true), beginStep(2, 0, 2, true, "commit_1.0", "commit_1.1"),
 		endStep([]string{"commit_1.2"}, leaseclient.OutcomeQuarantined, false, true, false),

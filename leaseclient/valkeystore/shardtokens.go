@@ -40,9 +40,9 @@ func (s *Store) tokensOf(shard int) *shardTokens {
 	return s.shards[shard]
 }
 
-// forgets reports whether the server may safely lose a grant, so that the acquisition need not wait for the disk.
-func (s *Store) forgets(brief bool, l *layout) bool {
-	return brief && (s.reserver != nil || s.reservesByClock()) && l.format >= reservedFormat
+// mayLoseGrant reports whether the server may safely lose a grant, so that the acquisition need not wait for the disk.
+func (s *Store) mayLoseGrant(perJob bool, l *layout) bool {
+	return perJob && (s.reserver != nil || s.reservesByClock()) && l.format >= reservedFormat
 }
 
 // tokenArgs returns the arguments of an acquisition that are about reserved tokens.
@@ -53,7 +53,7 @@ func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []
 	if unreserved := s.opts.Registry != nil && s.reserver == nil; r.Brief && !s.sharesLock(r.Identity) && !unreserved {
 		idleLocks = strconv.Itoa(max(1, s.opts.MaxIdleLocks/l.shards))
 	}
-	if s.forgets(r.Brief, l) && !s.opts.AllowVolatile {
+	if s.mayLoseGrant(r.Brief, l) && !s.opts.AllowVolatile {
 		replicas = s.opts.MinReplicas
 	}
 	s.mu.Lock()
@@ -71,9 +71,9 @@ type grantReport struct {
 	ceiling           uint64
 }
 
-// noteGrant records the shard's count of grants, and raises an alert if a restart has lost grants. It starts the
+// recordGrant records the shard's count of grants, and raises an alert if a restart has lost grants. It starts the
 // next reservation before the tokens run out.
-func (s *Store) noteGrant(c call, a *reply, r grantReport, token uint64) {
+func (s *Store) recordGrant(c call, a *reply, r grantReport, token uint64) {
 	if r.history == "" {
 		return
 	}
@@ -91,10 +91,10 @@ func (s *Store) noteGrant(c call, a *reply, r grantReport, token uint64) {
 	restarted := t.history != before.history && sameGeneration(t.history, before.history)
 	s.mu.Unlock()
 	if restarted && before.grants > r.inherited {
-		s.healed(call{op: c.op}, "shard %d has forgotten its last %d grants or more, and the writes under them that had not arrived",
+		s.alertHealed(call{op: c.op}, "shard %d has forgotten its last %d grants or more, and the writes under them that had not arrived",
 			shard, before.grants-r.inherited)
 	}
-	if s.reserver != nil && r.ceiling-token < window/2 && r.ceiling < leaseclient.MaxToken {
+	if s.reserver != nil && r.ceiling-token < reservationWindow/2 && r.ceiling < leaseclient.MaxToken {
 		s.startReservation(a.layout, shard, r.ceiling+1)
 	}
 }
@@ -132,7 +132,7 @@ func (s *Store) startReservation(l *layout, shard int, token uint64) *pendingRes
 	p := &pendingReservation{done: make(chan struct{})}
 	t.pending = p
 	s.running.Go(func() {
-		ctx, cancel := context.WithTimeout(s.life, s.opts.CallTimeout)
+		ctx, cancel := context.WithTimeout(s.ctx, s.opts.CallTimeout)
 		defer cancel()
 		if s.reserver != nil {
 			p.err = s.reserve(ctx, l, shard, token)

@@ -21,7 +21,7 @@ func envelope(l *leasetest.StarIntelLease) leaseclient.AdoptRequest {
 }
 
 // adopt expects success.
-func (s *shared) adopt(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Lease {
+func (s *starIntelFixture) adopt(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Lease {
 	t.Helper()
 	a, err := s.Adopt(t.Context(), envelope(l))
 	require.NoError(t, err, "adopt")
@@ -35,7 +35,7 @@ func (s *shared) adopt(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Le
 // accepted, and renewal and release are seen by both.
 func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	s.release(t, s.acquire(t, id, "before").Lease)
 	theirs := s.granted(t, id, 20*time.Second)
 	if in, err := s.Inspect(t.Context(), leaseclient.InspectRequest{Identity: id, Deadline: soon()}); err != nil || in.Lease.LeaseID != theirs.LeaseID || in.Lease.PrincipalID != "prn_star" {
@@ -59,11 +59,11 @@ func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 
 	r, err := s.Renew(t.Context(), renewRequest(l))
 	require.NoError(t, err)
-	if f := s.there(t, id); f == nil || f.LeaseID != l.LeaseID || f.Token != theirs.Token || f.ExpiresAt != int64(r.Lease.ExpiresAt) || f.JobID != theirs.JobID {
+	if f := s.starIntelRecord(t, id); f == nil || f.LeaseID != l.LeaseID || f.Token != theirs.Token || f.ExpiresAt != int64(r.Lease.ExpiresAt) || f.JobID != theirs.JobID {
 		t.Fatalf("StarIntel has %+v after the renewal %+v", f, r.Lease)
 	}
 	// StarIntel's renewal does not show that the adopter lives.
-	renewed, err := s.star.Renew(t.Context(), s.there(t, id), 20*time.Second)
+	renewed, err := s.star.Renew(t.Context(), s.starIntelRecord(t, id), 20*time.Second)
 	require.NoError(t, err)
 	in, err := s.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: l.LeaseID, Deadline: soon()})
 	if err != nil || in.Lease.State != leaseclient.StateActive || in.Lease.ExpiresAt != r.Lease.ExpiresAt {
@@ -71,7 +71,7 @@ func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 	}
 	everyReader(t, s, l)
 	s.release(t, l)
-	if f := s.there(t, id); f != nil {
+	if f := s.starIntelRecord(t, id); f != nil {
 		t.Fatalf("StarIntel has %+v after the release", f)
 	}
 	if got := s.ended(t, l); got != leaseclient.StateReleased {
@@ -83,7 +83,7 @@ func TestLeaseOfStarIntelIsAdopted(t *testing.T) {
 }
 
 // everyReader looks a lease up in the listings.
-func everyReader(t *testing.T, s *shared, l leaseclient.Lease) {
+func everyReader(t *testing.T, s *starIntelFixture, l leaseclient.Lease) {
 	t.Helper()
 	leases, _ := s.collect(t, leaseclient.ListRequest{By: leaseclient.ListByTarget, TenantID: l.TenantID, ProgramID: l.ProgramID, TargetNamespace: l.TargetNamespace, TargetID: l.TargetID})
 	if len(leases) != 1 || leases[0].LeaseID != l.LeaseID {
@@ -95,8 +95,8 @@ func everyReader(t *testing.T, s *shared, l leaseclient.Lease) {
 // out here without a trace there, and does not come back.
 func TestAdoptedLeaseEndsWithStarIntels(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	id := testIdentity(ownTarget())
+	s := newStarIntelFixture(t)
+	id := testIdentity(uniqueKey())
 	theirs := s.granted(t, id, time.Minute)
 	l := s.adopt(t, theirs)
 	s.end(t, theirs)
@@ -109,7 +109,7 @@ func TestAdoptedLeaseEndsWithStarIntels(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeLost)
 
 	// A recovery ends it here. StarIntel did not ask for that: its own lease stands.
-	id = testIdentity(ownTarget())
+	id = testIdentity(uniqueKey())
 	theirs = s.granted(t, id, time.Minute)
 	l = s.adopt(t, theirs)
 	r, err := s.StartRecovery(t.Context(), 4, 0)
@@ -117,7 +117,7 @@ func TestAdoptedLeaseEndsWithStarIntels(t *testing.T) {
 	require.NoError(t, r.Finish(t.Context(), 0))
 	_, err = s.Begin(t.Context(), beginRequest(l, commit("void")))
 	wantCode(t, err, leaseclient.CodeLost)
-	if f := s.there(t, id); f == nil || f.LeaseID != theirs.LeaseID {
+	if f := s.starIntelRecord(t, id); f == nil || f.LeaseID != theirs.LeaseID {
 		t.Errorf("the recovery has ended StarIntel's lease: %+v", f)
 	}
 	_, err = s.Adopt(t.Context(), envelope(theirs))
@@ -139,8 +139,8 @@ func wantDetail(t *testing.T, err error, detail string) {
 // used that is not above all others.
 func TestOnlyTheCurrentLeaseOfStarIntelIsAdopted(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	id := testIdentity(ownTarget())
+	s := newStarIntelFixture(t)
+	id := testIdentity(uniqueKey())
 	theirs := s.granted(t, id, time.Minute)
 	for name, change := range map[string]func(r *leaseclient.AdoptRequest){
 		"another lease":     func(r *leaseclient.AdoptRequest) { r.LeaseID = "01K" + strings.Repeat("A", 23) },
@@ -148,7 +148,7 @@ func TestOnlyTheCurrentLeaseOfStarIntelIsAdopted(t *testing.T) {
 		"another execution": func(r *leaseclient.AdoptRequest) { r.ExecutionID = "execution_2" },
 		"another trace":     func(r *leaseclient.AdoptRequest) { r.TraceID = "trace_2" },
 		"a later end":       func(r *leaseclient.AdoptRequest) { r.ExpiresAt = leaseclient.StoreTime(theirs.ExpiresAt) + 1 },
-		"another target":    func(r *leaseclient.AdoptRequest) { r.Identity = testIdentity(ownTarget()) },
+		"another target":    func(r *leaseclient.AdoptRequest) { r.Identity = testIdentity(uniqueKey()) },
 	} {
 		r := envelope(theirs)
 		change(&r)
@@ -160,7 +160,7 @@ func TestOnlyTheCurrentLeaseOfStarIntelIsAdopted(t *testing.T) {
 	}
 
 	// Sidecars without the setting have raised this store's counter alone.
-	id = testIdentity(ownTarget())
+	id = testIdentity(uniqueKey())
 	for range 5 {
 		s.alone.release(t, s.alone.acquire(t, id, "old").Lease)
 	}
@@ -174,7 +174,7 @@ func TestOnlyTheCurrentLeaseOfStarIntelIsAdopted(t *testing.T) {
 	}
 
 	// A store without the setting knows nothing of it.
-	_, err = s.alone.Adopt(t.Context(), envelope(s.granted(t, testIdentity(ownTarget()), time.Minute)))
+	_, err = s.alone.Adopt(t.Context(), envelope(s.granted(t, testIdentity(uniqueKey()), time.Minute)))
 	wantCode(t, err, leaseclient.CodeLost)
 }
 
@@ -187,7 +187,7 @@ func replacing(l *leasetest.StarIntelLease) leaseclient.AcquireRequest {
 
 func TestAdoptedLeaseHasOneAdopter(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	second, err := Open(s.opts)
 	require.NoError(t, err)
 	t.Cleanup(second.Close)
@@ -219,13 +219,13 @@ func TestAdoptedLeaseHasOneAdopter(t *testing.T) {
 	wantCode(t, err, leaseclient.CodeLost)
 	_, err = s.Release(t.Context(), releaseRequest(first))
 	wantCode(t, err, leaseclient.CodeLost)
-	if f := s.there(t, id); f == nil || f.LeaseID != next.Lease.LeaseID || f.Token != theirs.Token+1 {
+	if f := s.starIntelRecord(t, id); f == nil || f.LeaseID != next.Lease.LeaseID || f.Token != theirs.Token+1 {
 		t.Errorf("StarIntel has %+v, the successor %+v", f, next.Lease)
 	}
 }
 
 // rewrite stores a changed record of StarIntel.
-func (s *shared) rewrite(t *testing.T, l *leasetest.StarIntelLease) {
+func (s *starIntelFixture) rewrite(t *testing.T, l *leasetest.StarIntelLease) {
 	t.Helper()
 	b, err := json.Marshal(l)
 	require.NoError(t, err)
@@ -235,7 +235,7 @@ func (s *shared) rewrite(t *testing.T, l *leasetest.StarIntelLease) {
 
 func TestAdoptedLeaseKeepsTheTextsAndTimesOfStarIntel(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	theirs := s.granted(t, id, time.Hour)
 	theirs.JobID, theirs.PrincipalID, theirs.RequestID = `scan "a" ../b`, "Jürgen M.", "#1"
 	s.rewrite(t, theirs)
@@ -243,14 +243,14 @@ func TestAdoptedLeaseKeepsTheTextsAndTimesOfStarIntel(t *testing.T) {
 	s.begin(t, l, "one")
 	_, err := s.Renew(t.Context(), renewRequest(l))
 	require.NoError(t, err)
-	if f := s.there(t, id); f.JobID != theirs.JobID || f.PrincipalID != theirs.PrincipalID || f.TTLMillis != theirs.TTLMillis || f.ExpiresAt != theirs.ExpiresAt {
+	if f := s.starIntelRecord(t, id); f.JobID != theirs.JobID || f.PrincipalID != theirs.PrincipalID || f.TTLMillis != theirs.TTLMillis || f.ExpiresAt != theirs.ExpiresAt {
 		t.Errorf("the renewal has made %+v of %+v", f, theirs)
 	}
 }
 
-func TestAdoptedLeaseEndsWithTheLongestLifeThatStarIntelGaveIt(t *testing.T) {
+func TestAdoptedLeaseExpiresAtStarIntelsMaxLifetime(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t), testIdentity(uniqueKey())
 	theirs := s.granted(t, id, 20*time.Second)
 	// The lease is a minute old, and a renewal for its TTL would pass its longest life.
 	theirs.AcquiredAt -= 60_000
@@ -258,32 +258,32 @@ func TestAdoptedLeaseEndsWithTheLongestLifeThatStarIntelGaveIt(t *testing.T) {
 	s.rewrite(t, theirs)
 	r, err := s.Renew(t.Context(), renewRequest(s.adopt(t, theirs)))
 	require.NoError(t, err)
-	if f := s.there(t, id); int64(r.Lease.ExpiresAt) != theirs.ExpiresAt || f.ExpiresAt != theirs.ExpiresAt {
+	if f := s.starIntelRecord(t, id); int64(r.Lease.ExpiresAt) != theirs.ExpiresAt || f.ExpiresAt != theirs.ExpiresAt {
 		t.Errorf("the lease ends at %d here and at %d there, want %d", r.Lease.ExpiresAt, f.ExpiresAt, theirs.ExpiresAt)
 	}
 }
 
 func TestUnadoptableLeaseIsReplaced(t *testing.T) {
 	t.Parallel()
-	for name, change := range map[string]func(s *shared, l *leasetest.StarIntelLease){
-		"token given out here": func(s *shared, l *leasetest.StarIntelLease) {
+	for name, change := range map[string]func(s *starIntelFixture, l *leasetest.StarIntelLease){
+		"token given out here": func(s *starIntelFixture, l *leasetest.StarIntelLease) {
 			s.alone.release(t, s.alone.acquire(t, *l.Identity, "old").Lease)
 		},
-		"longer than its TTL": func(_ *shared, l *leasetest.StarIntelLease) { l.TTLMillis = 1 },
-		"no metadata":         func(_ *shared, l *leasetest.StarIntelLease) { l.Metadata = nil },
-		"older than a failover": func(s *shared, l *leasetest.StarIntelLease) {
+		"longer than its TTL": func(_ *starIntelFixture, l *leasetest.StarIntelLease) { l.TTLMillis = 1 },
+		"no metadata":         func(_ *starIntelFixture, l *leasetest.StarIntelLease) { l.Metadata = nil },
+		"older than a failover": func(s *starIntelFixture, l *leasetest.StarIntelLease) {
 			s.raw(t, "HSET", s.shardKey(t, "marker", *l.Identity), "changed_at", strconv.FormatInt(l.AcquiredAt+1, 10))
 			leasetest.Eventually(t, "the failover is past", func() bool { return time.Now().UnixMilli() > l.AcquiredAt+1 })
 		},
 	} {
-		s := newShared(t)
-		theirs := s.granted(t, testIdentity(ownTarget()), time.Minute)
+		s := newStarIntelFixture(t)
+		theirs := s.granted(t, testIdentity(uniqueKey()), time.Minute)
 		change(s, theirs)
 		s.rewrite(t, theirs)
 		if _, err := s.Adopt(t.Context(), envelope(theirs)); !errors.Is(err, leaseclient.ErrUnadoptable) {
 			t.Errorf("%s: adoption: %v", name, err)
 		}
-		if a, err := s.Acquire(t.Context(), replacing(theirs)); err != nil || a.Lease.Token != 2 || s.there(t, *theirs.Identity).LeaseID != a.Lease.LeaseID {
+		if a, err := s.Acquire(t.Context(), replacing(theirs)); err != nil || a.Lease.Token != 2 || s.starIntelRecord(t, *theirs.Identity).LeaseID != a.Lease.LeaseID {
 			t.Errorf("%s: replaced by %+v, %v", name, a, err)
 		}
 	}
@@ -291,7 +291,7 @@ func TestUnadoptableLeaseIsReplaced(t *testing.T) {
 
 func TestAdoptedLeaseOfAJobLeavesOnlyARow(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	theirs := s.granted(t, id, time.Minute)
 	l := s.adopt(t, theirs)
 	request := releaseRequest(l)
@@ -304,7 +304,7 @@ func TestAdoptedLeaseOfAJobLeavesOnlyARow(t *testing.T) {
 	for _, key := range []string{s.shardKey(t, "lid:"+l.LeaseID, id), s.shardKey(t, "idem:"+result, id)} {
 		left, err := s.raw(t, "PTTL", key).AsInt64()
 		require.NoError(t, err)
-		assert.True(t, left > 0 && left <= briefFor.Milliseconds(), "%s stays for %d ms", key, left)
+		assert.True(t, left > 0 && left <= perJobRetention.Milliseconds(), "%s stays for %d ms", key, left)
 		s.raw(t, "DEL", key)
 	}
 	assert.False(t, s.exists(t, s.key(t, "hist", id)), "a whole record in the history")

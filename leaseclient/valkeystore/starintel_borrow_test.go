@@ -20,7 +20,7 @@ func borrowing(l *leasetest.StarIntelLease) leaseclient.AdoptRequest {
 }
 
 // borrow expects success.
-func (s *shared) borrow(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Lease {
+func (s *starIntelFixture) borrow(t testing.TB, l *leasetest.StarIntelLease) leaseclient.Lease {
 	t.Helper()
 	a, err := s.Adopt(t.Context(), borrowing(l))
 	require.NoError(t, err, "borrow")
@@ -29,7 +29,7 @@ func (s *shared) borrow(t testing.TB, l *leasetest.StarIntelLease) leaseclient.L
 }
 
 // outliveTTL moves the times of this store's record back, as if one TTL had passed without a renewal here.
-func (s *shared) outliveTTL(t testing.TB, l leaseclient.Lease) {
+func (s *starIntelFixture) outliveTTL(t testing.TB, l leaseclient.Lease) {
 	t.Helper()
 	for _, field := range []string{"acquired_at", "renewed_at", "expires_at"} {
 		s.raw(t, "HINCRBY", s.key(t, "lease", l.Identity), field, strconv.FormatInt(-l.TTLMillis, 10))
@@ -38,14 +38,14 @@ func (s *shared) outliveTTL(t testing.TB, l leaseclient.Lease) {
 
 func TestBorrowedLeaseStaysOpenToOneAdopter(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	second, err := Open(s.opts)
 	require.NoError(t, err)
 	t.Cleanup(second.Close)
 	theirs := s.granted(t, id, time.Hour)
 
 	l := s.borrow(t, theirs)
-	assert.Equal(t, theirs, s.there(t, id), "StarIntel's record")
+	assert.Equal(t, theirs, s.starIntelRecord(t, id), "StarIntel's record")
 
 	_, err = second.Adopt(t.Context(), envelope(theirs))
 	require.NoError(t, err, "the first adopter")
@@ -63,7 +63,7 @@ func TestBorrowedLeaseStaysOpenToOneAdopter(t *testing.T) {
 
 func TestBorrowedLeaseFollowsStarIntelUntilItIsAdopted(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	theirs := s.granted(t, id, time.Hour)
 	l := s.borrow(t, theirs)
 
@@ -79,7 +79,7 @@ func TestBorrowedLeaseFollowsStarIntelUntilItIsAdopted(t *testing.T) {
 
 func TestBorrowedLeaseLastsNoLongerThanStarIntels(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t, withRegistry(t)), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t, withRegistry(t)), testIdentity(uniqueKey())
 	theirs := s.granted(t, id, 25*time.Second)
 	s.outliveTTL(t, s.borrow(t, theirs))
 	theirs.ExpiresAt -= 5000

@@ -15,8 +15,8 @@ import (
 // The names have letters of every length in UTF-8, and end at every place of a block of SHA-256.
 func TestStarIntelSharesLocksOfLettersOutsideASCII(t *testing.T) {
 	t.Parallel()
-	s, random, letters := newShared(t), rand.New(rand.NewPCG(1, 2)), []rune("üжभ中한")
-	name := ownTarget() + "𠮷"
+	s, random, letters := newStarIntelFixture(t), rand.New(rand.NewPCG(1, 2)), []rune("üжभ中한")
+	name := uniqueKey() + "𠮷"
 	for range 64 {
 		name += "a"
 		id := testIdentity(name + string(letters[random.IntN(len(letters))]))
@@ -31,13 +31,13 @@ func TestStarIntelSharesLocksOfLettersOutsideASCII(t *testing.T) {
 
 		ours := s.acquire(t, id, "one").Lease
 		everyReader(t, s, ours)
-		if f := s.there(t, id); f == nil || f.LeaseID != ours.LeaseID || f.Token != 2 || ours.LockKey != id.LockKey() {
+		if f := s.starIntelRecord(t, id); f == nil || f.LeaseID != ours.LeaseID || f.Token != 2 || ours.LockKey != id.LockKey() {
 			t.Fatalf("StarIntel has %+v of %+v", f, ours)
 		}
 		if _, err := s.star.Acquire(t.Context(), id, "prn_star", time.Minute); !errors.Is(err, leasetest.ErrHeld) {
 			t.Fatalf("StarIntel takes %s, too: %v", id.TargetID, err)
 		}
-		s.end(t, s.there(t, id))
+		s.end(t, s.starIntelRecord(t, id))
 		if got := s.ended(t, ours); got != leaseclient.StateRevoked {
 			t.Fatalf("after StarIntel's revocation the lease is %s", got)
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestStarIntelUserListServesBoth(t *testing.T) {
+func TestStarIntelACLServesBothServices(t *testing.T) {
 	t.Parallel()
 	list, err := os.ReadFile("../../deploy/valkey/users-starintel.acl")
 	require.NoError(t, err)

@@ -23,7 +23,7 @@ import (
 // and stays as it is.
 func TestCorruptionAtStarIntelIsRefused(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	for name, tc := range map[string]struct {
 		change func(record map[string]any)
 		raw    string
@@ -45,7 +45,7 @@ func TestCorruptionAtStarIntelIsRefused(t *testing.T) {
 		"a counter that would go":  {kind: "counter ttl", raw: "7", want: "StarIntel's counter: it would leave the store"},
 		"a counter that is a list": {kind: "counter list", want: "StarIntel's counter: it is no number"},
 	} {
-		id := testIdentity(ownTarget())
+		id := testIdentity(uniqueKey())
 		held := s.acquire(t, id, "one").Lease
 		lease, fence := s.star.Keys(id)
 		value, err := s.raw(t, "GET", lease).ToString()
@@ -129,24 +129,24 @@ func TestCorruptionAtStarIntelIsRefused(t *testing.T) {
 	}
 }
 
-// TestStoreWithoutStarIntelBesideOneWithIt: sidecars with and without the setting share a
+// TestStoresWithAndWithoutStarIntelShareANamespace: sidecars with and without the setting share a
 // namespace while it is switched on, one after the other.
-func TestStoreWithoutStarIntelBesideOneWithIt(t *testing.T) {
+func TestStoresWithAndWithoutStarIntelShareANamespace(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	short := func(who string) leaseclient.AcquireRequest {
-		r := acquireRequest(testIdentity(ownTarget()), who)
+		r := acquireRequest(testIdentity(uniqueKey()), who)
 		r.TTL = 1100 * time.Millisecond
 		return r
 	}
 
 	// A lease that was acquired without the setting goes on, and is known to StarIntel from its
 	// first renewal with the setting on.
-	l := s.alone.acquire(t, testIdentity(ownTarget()), "one").Lease
+	l := s.alone.acquire(t, testIdentity(uniqueKey()), "one").Lease
 	s.begin(t, l, "one")
 	r, err := s.Renew(t.Context(), renewRequest(l))
 	require.NoError(t, err)
-	if f := s.there(t, l.Identity); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt != int64(r.Lease.ExpiresAt) {
+	if f := s.starIntelRecord(t, l.Identity); f == nil || f.LeaseID != l.LeaseID || f.ExpiresAt != int64(r.Lease.ExpiresAt) {
 		t.Fatalf("StarIntel has %+v", f)
 	}
 	if n, err := s.star.Counter(t.Context(), l.Identity); err != nil || n != int64(l.Token) {
@@ -158,17 +158,17 @@ func TestStoreWithoutStarIntelBesideOneWithIt(t *testing.T) {
 	require.NoError(t, err)
 	s.alone.release(t, l)
 	// What is left at StarIntel does not keep this side from the lock, and goes by itself.
-	if next := s.acquire(t, l.Identity, "two").Lease; next.Token != l.Token+1 || s.there(t, l.Identity).LeaseID != next.LeaseID {
-		t.Errorf("the next lease is %+v, StarIntel has %+v", next, s.there(t, l.Identity))
+	if next := s.acquire(t, l.Identity, "two").Lease; next.Token != l.Token+1 || s.starIntelRecord(t, l.Identity).LeaseID != next.LeaseID {
+		t.Errorf("the next lease is %+v, StarIntel has %+v", next, s.starIntelRecord(t, l.Identity))
 	}
 
 	// Both sides have granted the lock: the renewal ends the lease here.
-	l = s.alone.acquire(t, testIdentity(ownTarget()), "one").Lease
+	l = s.alone.acquire(t, testIdentity(uniqueKey()), "one").Lease
 	theirs := s.granted(t, l.Identity, time.Minute)
 	s.alone.begin(t, l, "one")
 	_, err = s.Renew(t.Context(), renewRequest(l))
 	wantCode(t, err, leaseclient.CodeLost)
-	if got := s.ended(t, l); got != leaseclient.StateRevoked || s.there(t, l.Identity).LeaseID != theirs.LeaseID {
+	if got := s.ended(t, l); got != leaseclient.StateRevoked || s.starIntelRecord(t, l.Identity).LeaseID != theirs.LeaseID {
 		t.Errorf("the lease is %s", got)
 	}
 
@@ -181,7 +181,7 @@ func TestStoreWithoutStarIntelBesideOneWithIt(t *testing.T) {
 		leasetest.Eventually(t, "it runs out there", func() bool {
 			_, err := s.alone.Renew(t.Context(), renewRequest(a.Lease))
 			require.NoError(t, err)
-			return s.there(t, q.Identity) == nil
+			return s.starIntelRecord(t, q.Identity) == nil
 		})
 		if granted {
 			s.end(t, s.granted(t, q.Identity, time.Minute))
@@ -192,15 +192,15 @@ func TestStoreWithoutStarIntelBesideOneWithIt(t *testing.T) {
 			continue
 		}
 		require.NoError(t, err)
-		if _, err := s.Renew(t.Context(), renewRequest(a.Lease)); err != nil || s.there(t, q.Identity) == nil {
+		if _, err := s.Renew(t.Context(), renewRequest(a.Lease)); err != nil || s.starIntelRecord(t, q.Identity) == nil {
 			t.Errorf("renewed: %v", err)
 		}
 	}
 }
 
-// TestScriptsWithoutStarIntelHaveNothingOfIt, so that the setting costs nobody anything who
+// TestPlainScriptsContainNoStarIntelCode, so that the setting costs nobody anything who
 // does not use it.
-func TestScriptsWithoutStarIntelHaveNothingOfIt(t *testing.T) {
+func TestPlainScriptsContainNoStarIntelCode(t *testing.T) {
 	t.Parallel()
 	with, err := starIntelScripts(Options{StarIntelPrefix: leasetest.StarIntelPrefix}, false)
 	require.NoError(t, err)
@@ -225,12 +225,12 @@ func TestScriptsWithoutStarIntelHaveNothingOfIt(t *testing.T) {
 // TestNoTokenThatStarIntelWouldRound: its scripts write numbers with 14 digits.
 func TestNoTokenThatStarIntelWouldRound(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	id := testIdentity(ownTarget())
+	s := newStarIntelFixture(t)
+	id := testIdentity(uniqueKey())
 	_, fence := s.star.Keys(id)
 	s.raw(t, "SET", fence, "99999999999998")
 	l := s.acquire(t, id, "one").Lease
-	if f := s.there(t, id); l.Token != 99999999999999 || f.Token != 99999999999999 {
+	if f := s.starIntelRecord(t, id); l.Token != 99999999999999 || f.Token != 99999999999999 {
 		t.Fatalf("token %d, StarIntel has %+v", l.Token, f)
 	}
 	s.release(t, l)
@@ -240,9 +240,9 @@ func TestNoTokenThatStarIntelWouldRound(t *testing.T) {
 	}
 }
 
-// TestServerThatForgetsTakesBothSidesBack: what StarIntel grants once more under a token that was
+// TestDataLossRollsBackBothServices: what StarIntel grants once more under a token that was
 // used already is not adopted.
-func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
+func TestDataLossRollsBackBothServices(t *testing.T) {
 	t.Parallel()
 	n := startServer(t)
 	connect := func() valkey.Client {
@@ -254,8 +254,8 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 	admin := connect()
 	store := openStore(t, n.url(), func(o *Options) { o.StarIntelPrefix = leasetest.StarIntelPrefix }, withRegistry(t))
 	initStore(t, store, 4)
-	s := &shared{fixture: &fixture{Store: store, admin: admin, ns: store.opts.Namespace}, star: leasetest.StarIntel{Client: admin, Prefix: leasetest.StarIntelPrefix}}
-	id, other := testIdentity(ownTarget()), testIdentity(ownTarget())
+	s := &starIntelFixture{fixture: &fixture{Store: store, admin: admin, ns: store.opts.Namespace}, star: leasetest.StarIntel{Client: admin, Prefix: leasetest.StarIntelPrefix}}
+	id, other := testIdentity(uniqueKey()), testIdentity(uniqueKey())
 	s.release(t, s.acquire(t, id, "one").Lease)
 	held := s.acquire(t, other, "one").Lease
 	files, before := filepath.Join(n.dir, "appendonlydir"), filepath.Join(t.TempDir(), "before")
@@ -274,10 +274,10 @@ func TestServerThatForgetsTakesBothSidesBack(t *testing.T) {
 		_, err := s.Renew(t.Context(), renewRequest(held))
 		return err
 	})
-	if f := s.there(t, other); f == nil || f.LeaseID != held.LeaseID {
+	if f := s.starIntelRecord(t, other); f == nil || f.LeaseID != held.LeaseID {
 		t.Errorf("StarIntel has %+v", f)
 	}
-	if f := s.there(t, id); f != nil {
+	if f := s.starIntelRecord(t, id); f != nil {
 		t.Fatalf("StarIntel remembers %+v", f)
 	}
 	again := s.granted(t, id, time.Minute)
@@ -303,7 +303,7 @@ func TestStoreSaysThatItsUserMayNotUseStarIntelsKeys(t *testing.T) {
 	if err := s.Ready(t.Context()); !errors.Is(err, leaseclient.ErrStarIntelRights) {
 		t.Errorf("ready: %v", err)
 	}
-	_, err = s.Acquire(t.Context(), acquireRequest(testIdentity(ownTarget()), "one"))
+	_, err = s.Acquire(t.Context(), acquireRequest(testIdentity(uniqueKey()), "one"))
 	wantCode(t, err, leaseclient.CodeUnavailable)
 }
 

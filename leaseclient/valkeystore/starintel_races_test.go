@@ -17,9 +17,9 @@ import (
 // them ends in one of the states that one after the other leads to.
 func TestRacesWithStarIntel(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	t.Run("both acquire", func(t *testing.T) {
-		id, seen := testIdentity(ownTarget()), codes{}
+		id, seen := testIdentity(uniqueKey()), codes{}
 		for i := range rounds {
 			var a *leaseclient.Acquired
 			var f *leasetest.StarIntelLease
@@ -38,7 +38,7 @@ func TestRacesWithStarIntel(t *testing.T) {
 				t.Fatalf("here %v, there %v", mine, theirs)
 			}
 		}
-		seen.both(t, "", leaseclient.CodeConflict)
+		seen.requireExactly(t, "", leaseclient.CodeConflict)
 		if n, err := s.star.Counter(t.Context(), id); err != nil || n != rounds {
 			t.Errorf("%d tokens for %d leases: %v", n, rounds, err)
 		}
@@ -46,7 +46,7 @@ func TestRacesWithStarIntel(t *testing.T) {
 	t.Run("released here, acquired there", func(t *testing.T) {
 		seen := codes{}
 		for i := range rounds {
-			id := testIdentity(ownTarget())
+			id := testIdentity(uniqueKey())
 			l := s.acquire(t, id, "one").Lease
 			var f *leasetest.StarIntelLease
 			var theirs error
@@ -56,14 +56,14 @@ func TestRacesWithStarIntel(t *testing.T) {
 			)
 			if theirs == nil {
 				seen["granted"]++
-				if got := s.there(t, id); got == nil || got.LeaseID != f.LeaseID || f.Token != int64(l.Token)+1 {
+				if got := s.starIntelRecord(t, id); got == nil || got.LeaseID != f.LeaseID || f.Token != int64(l.Token)+1 {
 					t.Fatalf("StarIntel has %+v of %+v", got, f)
 				}
-			} else if seen["held"]++; s.there(t, id) != nil {
+			} else if seen["held"]++; s.starIntelRecord(t, id) != nil {
 				t.Fatalf("something is left there")
 			}
 		}
-		seen.both(t, "granted", "held")
+		seen.requireExactly(t, "granted", "held")
 	})
 	for name, then := range map[string]func(l leaseclient.Lease) error{
 		"revoked there, renewed here": func(l leaseclient.Lease) error {
@@ -78,23 +78,23 @@ func TestRacesWithStarIntel(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			seen := codes{}
 			for i := range rounds {
-				id := testIdentity(ownTarget())
+				id := testIdentity(uniqueKey())
 				l := s.acquire(t, id, "one").Lease
-				f := s.there(t, id)
+				f := s.starIntelRecord(t, id)
 				var err error
 				race(i, func() { err = then(l) }, func() { s.end(t, f) })
 				seen[leaseclient.CodeOf(err)]++
-				if _, err := s.Begin(t.Context(), beginRequest(l, commit("after"))); leaseclient.CodeOf(err) != leaseclient.CodeLost || s.there(t, id) != nil {
+				if _, err := s.Begin(t.Context(), beginRequest(l, commit("after"))); leaseclient.CodeOf(err) != leaseclient.CodeLost || s.starIntelRecord(t, id) != nil {
 					t.Fatalf("a write after both: %v", err)
 				}
 			}
-			seen.both(t, "", leaseclient.CodeLost)
+			seen.requireExactly(t, "", leaseclient.CodeLost)
 		})
 	}
 	t.Run("ended there, adopted here", func(t *testing.T) {
 		seen := codes{}
 		for i := range rounds {
-			f := s.granted(t, testIdentity(ownTarget()), time.Minute)
+			f := s.granted(t, testIdentity(uniqueKey()), time.Minute)
 			var err error
 			race(i, func() { _, err = s.Adopt(t.Context(), envelope(f)) }, func() { s.end(t, f) })
 			seen[leaseclient.CodeOf(err)]++
@@ -102,7 +102,7 @@ func TestRacesWithStarIntel(t *testing.T) {
 				t.Fatalf("the next lease: %+v %v", a, err)
 			}
 		}
-		seen.both(t, "", leaseclient.CodeLost)
+		seen.requireExactly(t, "", leaseclient.CodeLost)
 	})
 }
 
@@ -110,7 +110,7 @@ func TestRacesWithStarIntel(t *testing.T) {
 // holder at a time, and every token is above all before it.
 func TestNobodySharesALockWithStarIntel(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t), testIdentity(uniqueKey())
 	var holders, grants [2]atomic.Int64
 	var mu sync.Mutex
 	last := int64(0)

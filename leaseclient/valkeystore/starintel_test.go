@@ -13,8 +13,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// shared is a store that shares its locks with StarIntel.
-type shared struct {
+// starIntelFixture is a store that shares its locks with StarIntel.
+type starIntelFixture struct {
 	*fixture
 	// alone is a store of the same namespace that does not know StarIntel's keys: that of a
 	// sidecar without the setting.
@@ -22,8 +22,8 @@ type shared struct {
 	star  leasetest.StarIntel
 }
 
-// newShared makes a namespace of both.
-func newShared(t testing.TB, mod ...func(*Options)) *shared {
+// newStarIntelFixture makes a namespace of both.
+func newStarIntelFixture(t testing.TB, mod ...func(*Options)) *starIntelFixture {
 	t.Helper()
 	alone := newFixture(t, mod...)
 	o := alone.opts
@@ -32,21 +32,21 @@ func newShared(t testing.TB, mod ...func(*Options)) *shared {
 	s, err := Open(o)
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
-	return &shared{
+	return &starIntelFixture{
 		fixture: &fixture{Store: s, admin: alone.admin, ns: alone.ns}, alone: alone, star: star,
 	}
 }
 
 // granted has StarIntel grant a lease.
-func (s *shared) granted(t testing.TB, id leaseclient.Identity, ttl time.Duration) *leasetest.StarIntelLease {
+func (s *starIntelFixture) granted(t testing.TB, id leaseclient.Identity, ttl time.Duration) *leasetest.StarIntelLease {
 	t.Helper()
 	l, err := s.star.Acquire(t.Context(), id, "prn_star", ttl)
 	require.NoError(t, err, "StarIntel acquires")
 	return l
 }
 
-// there reads StarIntel's record.
-func (s *shared) there(t testing.TB, id leaseclient.Identity) *leasetest.StarIntelLease {
+// starIntelRecord reads StarIntel's record.
+func (s *starIntelFixture) starIntelRecord(t testing.TB, id leaseclient.Identity) *leasetest.StarIntelLease {
 	t.Helper()
 	l, err := s.star.Lease(t.Context(), id)
 	require.NoError(t, err)
@@ -54,21 +54,21 @@ func (s *shared) there(t testing.TB, id leaseclient.Identity) *leasetest.StarInt
 }
 
 // end has StarIntel end a lease.
-func (s *shared) end(t testing.TB, l *leasetest.StarIntelLease) {
+func (s *starIntelFixture) end(t testing.TB, l *leasetest.StarIntelLease) {
 	t.Helper()
 	if gone, err := s.star.End(t.Context(), l); err != nil || !gone {
 		t.Fatalf("StarIntel ends the lease: %v %v", gone, err)
 	}
 }
 
-// TestOneLockForStarIntelToo: whoever has the lock, the other side meets a conflict, and
+// TestLockIsMutuallyExclusiveWithStarIntel: whoever has the lock, the other side meets a conflict, and
 // tokens rise over both counters.
-func TestOneLockForStarIntelToo(t *testing.T) {
+func TestLockIsMutuallyExclusiveWithStarIntel(t *testing.T) {
 	t.Parallel()
-	s, id := newShared(t), testIdentity(ownTarget())
+	s, id := newStarIntelFixture(t), testIdentity(uniqueKey())
 
 	l := s.acquire(t, id, "one").Lease
-	f := s.there(t, id)
+	f := s.starIntelRecord(t, id)
 	if f == nil || f.LeaseID != l.LeaseID || f.Token != int64(l.Token) || *f.Identity != id || f.PrincipalID != l.PrincipalID || f.InstanceID != l.InstanceID ||
 		f.ExpiresAt != int64(l.ExpiresAt) || f.TTLMillis != l.TTLMillis || f.RequestID != l.RequestID || string(f.Metadata) != `{"n":1.5,"note":"é <x>"}` {
 		t.Fatalf("StarIntel reads %+v of %+v", f, l)
@@ -78,11 +78,11 @@ func TestOneLockForStarIntelToo(t *testing.T) {
 	}
 	r, err := s.Renew(t.Context(), renewRequest(l))
 	require.NoError(t, err)
-	if f = s.there(t, id); f.ExpiresAt != int64(r.Lease.ExpiresAt) || f.RenewedAt != int64(r.Lease.RenewedAt) {
+	if f = s.starIntelRecord(t, id); f.ExpiresAt != int64(r.Lease.ExpiresAt) || f.RenewedAt != int64(r.Lease.RenewedAt) {
 		t.Fatalf("StarIntel reads %+v after the renewal %+v", f, r.Lease)
 	}
 	s.release(t, l)
-	if f = s.there(t, id); f != nil {
+	if f = s.starIntelRecord(t, id); f != nil {
 		t.Fatalf("StarIntel reads %+v after the release", f)
 	}
 
@@ -92,7 +92,7 @@ func TestOneLockForStarIntelToo(t *testing.T) {
 	}
 	_, err = s.Acquire(t.Context(), acquireRequest(id, "two"))
 	wantCode(t, err, leaseclient.CodeConflict)
-	if got := s.there(t, id); got == nil || got.LeaseID != theirs.LeaseID || s.counter(t, id) != l.Token {
+	if got := s.starIntelRecord(t, id); got == nil || got.LeaseID != theirs.LeaseID || s.counter(t, id) != l.Token {
 		t.Fatalf("a conflict has changed something: %+v, counter %d", got, s.counter(t, id))
 	}
 	s.end(t, theirs)
@@ -101,15 +101,15 @@ func TestOneLockForStarIntelToo(t *testing.T) {
 	}
 }
 
-// ownTarget names a target of one test: StarIntel's keys are outside the namespaces.
-func ownTarget() string { return strings.ReplaceAll(leaseclient.NewID("target"), "_", "-") }
+// uniqueKey names a target of one test: StarIntel's keys are outside the namespaces.
+func uniqueKey() string { return strings.ReplaceAll(leaseclient.NewID("target"), "_", "-") }
 
 // TestLeaseEndedAtStarIntelIsLostHere: a lease of this store that StarIntel has revoked, or whose
 // record there was replaced, is refused at the next write and at the next renewal, and whoever
 // watches hears of it with the first of them.
 func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	notices := watch(t, s.Store)
 	for name, then := range map[string]func(l leaseclient.Lease) error{
 		"a write": func(l leaseclient.Lease) error {
@@ -126,10 +126,10 @@ func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 		},
 	} {
 		for _, replaced := range []bool{false, true} {
-			id := testIdentity(ownTarget())
+			id := testIdentity(uniqueKey())
 			l := s.acquire(t, id, "one").Lease
 			s.begin(t, l, "before")
-			s.end(t, s.there(t, id))
+			s.end(t, s.starIntelRecord(t, id))
 			var next *leasetest.StarIntelLease
 			if replaced {
 				next = s.granted(t, id, time.Minute)
@@ -138,13 +138,13 @@ func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 			if got := s.ended(t, l); got != leaseclient.StateRevoked {
 				t.Errorf("%s, replaced %v: the lease is %s", name, replaced, got)
 			}
-			if n := s.heard(t, notices); len(n) != 1 || n[0].LeaseID != l.LeaseID || n[0].State != leaseclient.StateRevoked || !n[0].Forced {
+			if n := s.receivedNotices(t, notices); len(n) != 1 || n[0].LeaseID != l.LeaseID || n[0].State != leaseclient.StateRevoked || !n[0].Forced {
 				t.Errorf("%s, replaced %v: notices %+v", name, replaced, n)
 			}
 			if got := s.logged(t, id); len(got) != 1 {
 				t.Errorf("%s: the log holds %v", name, got)
 			}
-			if got := s.there(t, id); replaced && (got == nil || got.LeaseID != next.LeaseID) || !replaced && got != nil {
+			if got := s.starIntelRecord(t, id); replaced && (got == nil || got.LeaseID != next.LeaseID) || !replaced && got != nil {
 				t.Errorf("%s, replaced %v: StarIntel has %+v", name, replaced, got)
 			}
 			h, err := s.History(t.Context(), leaseclient.HistoryRequest{Identity: id, Deadline: soon()})
@@ -155,11 +155,11 @@ func TestLeaseEndedAtStarIntelIsLostHere(t *testing.T) {
 	}
 }
 
-// TestEndHereIsOneThere: whatever ends a lease of this store, StarIntel can grant the lock at
+// TestEndingALeaseAlsoEndsItAtStarIntel: whatever ends a lease of this store, StarIntel can grant the lock at
 // once, and what StarIntel has granted meanwhile stays.
-func TestEndHereIsOneThere(t *testing.T) {
+func TestEndingALeaseAlsoEndsItAtStarIntel(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
+	s := newStarIntelFixture(t)
 	for name, end := range map[string]func(l leaseclient.Lease){
 		"released": func(l leaseclient.Lease) { s.release(t, l) },
 		"released by force": func(l leaseclient.Lease) {
@@ -186,10 +186,10 @@ func TestEndHereIsOneThere(t *testing.T) {
 			}
 		},
 	} {
-		id := testIdentity(ownTarget())
+		id := testIdentity(uniqueKey())
 		l := s.acquire(t, id, "one").Lease
 		end(l)
-		if f := s.there(t, id); f != nil {
+		if f := s.starIntelRecord(t, id); f != nil {
 			t.Errorf("%s: StarIntel has %+v", name, f)
 		}
 		if s.exists(t, s.key(t, "joint", id)) {
@@ -198,17 +198,17 @@ func TestEndHereIsOneThere(t *testing.T) {
 		next := s.granted(t, id, time.Minute)
 		_, err := s.Release(t.Context(), releaseRequest(l))
 		wantCode(t, err, leaseclient.CodeLost)
-		if f := s.there(t, id); f == nil || f.LeaseID != next.LeaseID {
+		if f := s.starIntelRecord(t, id); f == nil || f.LeaseID != next.LeaseID {
 			t.Errorf("%s: a late release has reached StarIntel's lease: %+v", name, f)
 		}
 	}
 }
 
-// TestLeaseRunsOutOnBothSides: a holder that is gone keeps nobody out for longer than its TTL.
-func TestLeaseRunsOutOnBothSides(t *testing.T) {
+// TestLeaseExpiresInBothServices: a holder that is gone keeps nobody out for longer than its TTL.
+func TestLeaseExpiresInBothServices(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	mine, theirs := testIdentity(ownTarget()), testIdentity(ownTarget())
+	s := newStarIntelFixture(t)
+	mine, theirs := testIdentity(uniqueKey()), testIdentity(uniqueKey())
 	r := acquireRequest(mine, "one")
 	r.TTL = 1100 * time.Millisecond
 	_, err := s.Acquire(t.Context(), r)
@@ -229,9 +229,9 @@ func TestLeaseRunsOutOnBothSides(t *testing.T) {
 // TestShippedUserForStarIntelMayDoEverythingNeeded, and with StarIntel's keys nothing else.
 func TestShippedUserForStarIntelMayDoEverythingNeeded(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	everyOperation(t, s.Store, testIdentity(ownTarget()), 4)
-	id := testIdentity(ownTarget())
+	s := newStarIntelFixture(t)
+	everyOperation(t, s.Store, testIdentity(uniqueKey()), 4)
+	id := testIdentity(uniqueKey())
 	s.granted(t, id, time.Minute)
 	client, err := s.connect(t.Context())
 	require.NoError(t, err)

@@ -116,7 +116,7 @@ func TestTLSServesEveryOperationToTheShippedUserAndNothingGoesInTheClear(t *test
 	onlyTLS(t, sent())
 }
 
-func TestTLSRefusesAServerThatCannotProveItself(t *testing.T) {
+func TestTLSRefusesAnUnverifiedServer(t *testing.T) {
 	t.Parallel()
 	ca, stranger := leasetest.NewAuthority(t), leasetest.NewAuthority(t)
 	hour := time.Now().Add(time.Hour)
@@ -286,7 +286,7 @@ func TestShippedUserMayDoNothingElse(t *testing.T) {
 	}
 }
 
-func TestRightThatIsTakenAwayNeverMakesAFalseGrant(t *testing.T) {
+func TestRemovedPermissionNeverCausesAFalseGrant(t *testing.T) {
 	t.Parallel()
 	s, n := restricted(t, func(o *Options) { o.CallTimeout = 2 * time.Second })
 	initStore(t, s, 4)

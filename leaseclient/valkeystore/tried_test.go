@@ -9,8 +9,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// tried accepts a document, which a settler has and gives up. It returns the writer's cancellation.
-func (f *fixture) tried(t *testing.T, l leaseclient.Lease) leaseclient.Ending {
+// cancelTriedDocument accepts a document, which a settler has and gives up. It returns the writer's cancellation.
+func (f *fixture) cancelTriedDocument(t *testing.T, l leaseclient.Lease) leaseclient.Ending {
 	t.Helper()
 	document := commit("a")
 	document.Kind = leaseclient.KindDocument
@@ -30,7 +30,7 @@ func TestTriedDocumentEndsOnlyAsConfirmed(t *testing.T) {
 	t.Parallel()
 	f, id := newFixture(t), testIdentity("a")
 	l := f.acquire(t, id, "one").Lease
-	cancellation, mark := f.tried(t, l), f.key(t, "tried", id)
+	cancellation, mark := f.cancelTriedDocument(t, l), f.key(t, "tried", id)
 	for _, damage := range [][]string{{"EXISTS", mark}, {"HSET", mark, "seq", "x"}, {"SET", mark, "x"}} {
 		f.raw(t, damage...)
 		err := f.End(t.Context(), l.LockKey, "", []leaseclient.Ending{cancellation})
@@ -44,9 +44,9 @@ func TestTriedDocumentEndsOnlyAsConfirmed(t *testing.T) {
 	}
 }
 
-func TestTriedDocumentDoesNotEndAlongWithARelease(t *testing.T) {
+func TestOutcomeOfATriedDocumentDoesNotPiggybackOnARelease(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	l := f.acquireBrief(t, testIdentity("a")).Lease
-	f.releaseBrief(t, l, leaseclient.ErrNotIdle, f.tried(t, l))
+	l := f.acquirePerJob(t, testIdentity("a")).Lease
+	f.releasePerJob(t, l, leaseclient.ErrNotIdle, f.cancelTriedDocument(t, l))
 }

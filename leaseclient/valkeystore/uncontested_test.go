@@ -12,18 +12,18 @@ import (
 func TestReleaseIsUncontestedOnlyIfNobodyButReportedJobsCanWait(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		given func(a *audience)
+		given func(a *subscribers)
 		want  bool
 	}{
-		"nobody waits":                {func(*audience) {}, true},
-		"a reported job waits":        {func(a *audience) { a.waits("a", 1); a.granted(a.turn("a", 1)) }, true},
-		"a caller was refused":        {func(a *audience) { a.granted(nil) }, false},
-		"a job waits without a place": {func(a *audience) { a.granted(a.turn("a", 1)) }, false},
-		"a program watches":           {func(a *audience) { watch(a.t, a.Store) }, false},
+		"nobody waits":                {func(*subscribers) {}, true},
+		"a reported job waits":        {func(a *subscribers) { a.addWaiter("a", 1); a.granted(a.position("a", 1)) }, true},
+		"a caller was refused":        {func(a *subscribers) { a.granted(nil) }, false},
+		"a job waits without a place": {func(a *subscribers) { a.granted(a.position("a", 1)) }, false},
+		"a program watches":           {func(a *subscribers) { watch(a.t, a.Store) }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			a := newAudience(t)
+			a := newSubscribers(t)
 			a.join("a")
 			c.given(a)
 			request := releaseRequest(a.held)
@@ -39,11 +39,11 @@ func TestReleaseIsUncontestedOnlyIfNobodyButReportedJobsCanWait(t *testing.T) {
 
 func TestJobThatWillReportKeepsToTheOrder(t *testing.T) {
 	t.Parallel()
-	a := newAudience(t)
-	a.releaseBrief(t, a.held, nil)
-	a.waits("a", 2)
+	a := newSubscribers(t)
+	a.releasePerJob(t, a.held, nil)
+	a.addWaiter("a", 2)
 	asks := func(minute int) bool {
-		turn := a.turn("b", minute)
+		turn := a.position("b", minute)
 		turn.WillReport = true
 		return a.granted(turn)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func unsharedIdentity(target string) leaseclient.Identity {
-	id := testIdentity(target)
+func unsharedIdentity(key string) leaseclient.Identity {
+	id := testIdentity(key)
 	id.TargetNamespace = unsharedNamespace
 	return id
 }
@@ -21,9 +21,9 @@ func unsharedIdentity(target string) leaseclient.Identity {
 func TestUnsharedLocksAreReclaimedAndLeaveNothingAtStarIntel(t *testing.T) {
 	t.Parallel()
 	const idleLocks, documents = 16, 200
-	s := newShared(t, withRegistry(t), func(o *Options) { o.MaxIdleLocks = idleLocks })
+	s := newStarIntelFixture(t, withRegistry(t), func(o *Options) { o.MaxIdleLocks = idleLocks })
 	job := func(id leaseclient.Identity) leaseclient.Lease {
-		l := s.acquireBrief(t, id).Lease
+		l := s.acquirePerJob(t, id).Lease
 		_, err := s.Renew(t.Context(), renewRequest(l))
 		require.NoError(t, err)
 		_, err = s.Inspect(t.Context(), leaseclient.InspectRequest{LeaseID: l.LeaseID, Deadline: soon()})
@@ -40,7 +40,7 @@ func TestUnsharedLocksAreReclaimedAndLeaveNothingAtStarIntel(t *testing.T) {
 		return n
 	}
 
-	target, first := job(testIdentity(ownTarget())), job(unsharedIdentity(ownTarget()))
+	target, first := job(testIdentity(uniqueKey())), job(unsharedIdentity(uniqueKey()))
 	for i := range documents {
 		require.Zero(t, counterThere(job(unsharedIdentity(fmt.Sprint(first.Identity.TargetID, i)))))
 	}
@@ -54,8 +54,8 @@ func TestUnsharedLocksAreReclaimedAndLeaveNothingAtStarIntel(t *testing.T) {
 
 func TestLeaseOfStarIntelForAnUnsharedLockIsNotAdopted(t *testing.T) {
 	t.Parallel()
-	s := newShared(t)
-	theirs := s.granted(t, unsharedIdentity(ownTarget()), time.Minute)
+	s := newStarIntelFixture(t)
+	theirs := s.granted(t, unsharedIdentity(uniqueKey()), time.Minute)
 
 	_, err := s.Adopt(t.Context(), envelope(theirs))
 
@@ -69,7 +69,7 @@ func keepingTwoIdleLocks(o *Options) { o.MaxIdleLocks = 2 * 4 }
 // newInFirstShard returns a new identity of a target namespace.
 func newInFirstShard(namespace string) leaseclient.Identity {
 	for {
-		id := testIdentity(ownTarget())
+		id := testIdentity(uniqueKey())
 		id.TargetNamespace = namespace
 		if digest, _ := leaseclient.ParseLockKey(id.LockKey()); shardOf(digest, 4) == 0 {
 			return id
@@ -80,12 +80,12 @@ func newInFirstShard(namespace string) leaseclient.Identity {
 // runJob acquires and releases a job's lease.
 func (f *fixture) runJob(t *testing.T, id leaseclient.Identity) {
 	t.Helper()
-	f.releaseBrief(t, f.acquireBrief(t, id).Lease, nil)
+	f.releasePerJob(t, f.acquirePerJob(t, id).Lease, nil)
 }
 
 func TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed(t *testing.T) {
 	t.Parallel()
-	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	s := newStarIntelFixture(t, withRegistry(t), keepingTwoIdleLocks)
 	for range 10 {
 		s.runJob(t, newInFirstShard(unsharedNamespace))
 	}
@@ -99,7 +99,7 @@ func TestFirstLeaseOfStarIntelIsAdoptedAfterUnsharedLocksWereReclaimed(t *testin
 
 func TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix(t *testing.T) {
 	t.Parallel()
-	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	s := newStarIntelFixture(t, withRegistry(t), keepingTwoIdleLocks)
 	s.alone.runJob(t, newInFirstShard("targets"))
 	s.runDocumentJobs(t, 30)
 
@@ -108,9 +108,9 @@ func TestFirstLeaseOfStarIntelIsAdoptedAfterJobsWithoutThePrefix(t *testing.T) {
 	assert.NoError(t, err)
 }
 
-func TestSparedLocksTakeAtMostAnotherShare(t *testing.T) {
+func TestUnreclaimedLocksAtMostDoubleTheIdleLimit(t *testing.T) {
 	t.Parallel()
-	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	s := newStarIntelFixture(t, withRegistry(t), keepingTwoIdleLocks)
 	s.alone.opts.MaxIdleLocks *= 10
 	for range 10 {
 		s.alone.runJob(t, newInFirstShard("targets"))
@@ -133,9 +133,9 @@ func (f *fixture) runDocumentJobs(t *testing.T, count int) {
 	}
 }
 
-func TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks(t *testing.T) {
+func TestTokenOfAReclaimedLockIsNotAdoptedAgainWithUnsharedLocks(t *testing.T) {
 	t.Parallel()
-	s := newShared(t, withRegistry(t), keepingTwoIdleLocks)
+	s := newStarIntelFixture(t, withRegistry(t), keepingTwoIdleLocks)
 	document, target := newInFirstShard(unsharedNamespace), newInFirstShard("targets")
 	for range 3 {
 		s.runJob(t, document) // the highest reclaimed token will be above the target's

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// maxChanges bounds the retries of a call that finds a restarted server, or no reserved
+	// maxRestartRetries bounds the retries of a call that finds a restarted server, or no reserved
 	// token.
-	maxChanges = 6
-	// maxProofs bounds how often one call asks the registry. A call asks again if the server
+	maxRestartRetries = 6
+	// maxRegistryChecks bounds how often one call asks the registry. A call asks again if the server
 	// has restarted meanwhile.
-	maxProofs = 3
+	maxRegistryChecks = 3
 	// maxRegistered bounds the leases whose registration is remembered; one that
 	// is forgotten is registered once more.
 	maxRegistered = 100_000
@@ -45,10 +45,10 @@ func (s *Store) registryMode() string {
 	return "none"
 }
 
-// quiet is how long commits pause after the server may have lost data: until the effects of
+// quietPeriod is how long commits pause after the server may have lost data: until the effects of
 // lost commits have arrived or were cut off. With replicas it is longer, because an old
 // primary keeps accepting commits while it still counts its replicas as in sync.
-func (s *Store) quiet() time.Duration {
+func (s *Store) quietPeriod() time.Duration {
 	if s.opts.MinReplicas > 0 {
 		return s.opts.Bound + replicaLag
 	}
@@ -66,7 +66,7 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 		}
 		return append(append(args(l, shard), s.registryMode(), history, strconv.FormatUint(highest, 10)), known.Requests...)
 	}
-	for range maxProofs {
+	for range maxRegistryChecks {
 		a, err := s.do(ctx, c)
 		if err != nil {
 			return nil, err
@@ -82,7 +82,7 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 			return nil, s.recheckCounter(ctx, c.op, id, known.Highest(), a.first())
 		case "went_back":
 			why := fmt.Errorf("%w: its memory has gone back by %s grants without a restart", ErrForgotten, a.first())
-			return nil, s.recheck(ctx, c.op, mismatch{of: "shard", lease: leaseclient.Ref{Identity: id}, why: why})
+			return nil, s.recheck(ctx, c.op, mismatch{kind: "shard", lease: leaseclient.Ref{Identity: id}, cause: why})
 		case "forgotten":
 			return nil, &leaseclient.Error{
 				Code: leaseclient.CodeOutcomeUnknown, Op: c.op,
@@ -101,32 +101,32 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply, error) {
 	// Those waits may leave too little time for a reply. Wait for it anyway, or the outcome
 	// would be unknown although the store is healthy.
-	c.patience = min(s.limit(c), lateGrace)
-	awaitsHolder, pauses := false, retry.Backoff{First: 50 * time.Millisecond, Max: time.Second}
+	c.minTimeout = min(s.timeoutOf(c), lateGrace)
+	awaitsHolder, backoff := false, retry.Backoff{First: 50 * time.Millisecond, Max: time.Second}
 	for asked := 0; ; {
 		a, err := s.do(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		switch v := a.values(); a.code {
+		switch v := a.reader(); a.code {
 		case "unregistered":
 			r := registration{ref: ref, history: v.text(), requestID: v.text(), shard: a.layout.shard(a.layout.shardOf(c))}
 			exempt, past := v.text(), v.text()
-			r.exempt, r.survivor, r.unvouched, r.format = exempt == "exempt", past == "survivor", past == "unvouched", v.count()
+			r.exempt, r.survivedRestart, r.awaitsHolder, r.format = exempt == "exempt", past == "survivor", past == "unvouched", v.count()
 			if err := v.end(); err != nil {
 				return nil, unavailable(c.op, err)
 			}
-			if awaitsHolder && r.unvouched {
-				if s.rest(ctx, pauses.Next(), c.deadline) != nil {
-					return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: c.op, Detail: errUnvouched.Error()}
+			if awaitsHolder && r.awaitsHolder {
+				if s.sleep(ctx, backoff.Next(), c.deadline) != nil {
+					return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: c.op, Detail: errAwaitingHolderRenewal.Error()}
 				}
 				continue
 			}
-			if asked++; asked > maxProofs {
+			if asked++; asked > maxRegistryChecks {
 				return nil, unavailable(c.op, errRestarts)
 			}
 			err := s.register(ctx, c.op, r)
-			awaitsHolder = errors.Is(err, errUnvouched)
+			awaitsHolder = errors.Is(err, errAwaitingHolderRenewal)
 			if err != nil && !awaitsHolder {
 				return nil, err
 			}
@@ -135,7 +135,7 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 			if v.err != nil {
 				return nil, unavailable(c.op, v.err)
 			}
-			if err := s.rest(ctx, pause, c.deadline); err != nil {
+			if err := s.sleep(ctx, pause, c.deadline); err != nil {
 				return nil, &leaseclient.Error{
 					Code: leaseclient.CodeDeadlineExceeded, Op: c.op, Err: err,
 					Detail: "the lease store has restarted; writes pause until those that it may have lost have arrived or timed out",
@@ -147,8 +147,8 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 	}
 }
 
-// rest sleeps for d. It fails at once if the deadline would pass first.
-func (s *Store) rest(ctx context.Context, d time.Duration, deadline time.Time) error {
+// sleep sleeps for d. It fails at once if the deadline would pass first.
+func (s *Store) sleep(ctx context.Context, d time.Duration, deadline time.Time) error {
 	if !deadline.IsZero() && time.Until(deadline) < d {
 		return context.DeadlineExceeded
 	}

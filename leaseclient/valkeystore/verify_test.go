@@ -40,9 +40,9 @@ func (w *fixedRegistry) Page(context.Context, string, int) ([]leaseclient.Regist
 	return []leaseclient.Registered{w.known}, "", w.err
 }
 
-// TestRegistryThatObjectsOrFails: without its word nothing is granted or accepted, and what
+// TestRegistryThatRefusesOrFails: without its word nothing is granted or accepted, and what
 // contradicts the store closes the whole namespace.
-func TestRegistryThatObjectsOrFails(t *testing.T) {
+func TestRegistryThatRefusesOrFails(t *testing.T) {
 	t.Parallel()
 	id, down := testIdentity("a"), errors.New("the registry is down")
 	higher := leaseclient.Registered{Identity: id, Token: 7}

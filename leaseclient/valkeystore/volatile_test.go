@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestServerThatMayForgetOrEvictIsRefusedWithTheReasonAndTheWayOut(t *testing.T) {
+func TestVolatileServerIsRefusedWithReasonAndRemedy(t *testing.T) {
 	t.Parallel()
 	n := startServer(t)
 	s := openStore(t, n.url())
@@ -104,9 +104,9 @@ func TestClusterIsRefusedForOneNodeAndWithoutAny(t *testing.T) {
 	}
 }
 
-// TestServerThatCouldNotWriteItsLogIsRefused changes what the server says, since its disk
+// TestServerWithFailedAOFWriteIsRefused changes what the server says, since its disk
 // cannot be filled.
-func TestServerThatCouldNotWriteItsLogIsRefused(t *testing.T) {
+func TestServerWithFailedAOFWriteIsRefused(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	link, through := throughForger(t)
@@ -117,7 +117,7 @@ func TestServerThatCouldNotWriteItsLogIsRefused(t *testing.T) {
 		text := strings.Replace(v[0], "aof_last_write_status:ok", "aof_last_write_status:err", 1)
 		return fmt.Appendf(nil, "=%d\r\n%s\r\n", len(text), text)
 	})
-	_, err := f.second(t, through).Acquire(t.Context(), acquireRequest(testIdentity("a"), "one"))
+	_, err := f.newSecondStore(t, through).Acquire(t.Context(), acquireRequest(testIdentity("a"), "one"))
 	if assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err)) && assert.ErrorIs(t, err, ErrVolatile) {
 		assert.Contains(t, privateText(err), "aof_last_write_status")
 	}

@@ -17,6 +17,6 @@ func (s *Store) Waiters(ctx context.Context, id leaseclient.Identity, holder str
 	if err != nil {
 		return leaseclient.Waiters{}, err
 	}
-	v := a.values()
+	v := a.reader()
 	return leaseclient.Waiters{Any: v.text() == "true", Complete: v.text() == "true"}, nil
 }

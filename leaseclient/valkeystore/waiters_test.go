@@ -14,15 +14,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// heldLine returns a lock that a job holds, in a store that runs in virtual time.
-func heldLine(t *testing.T, format int) *line {
+// heldBacklog returns a lock that a job holds, in a store that runs in virtual time.
+func heldBacklog(t *testing.T, format int) *backlogFixture {
 	t.Helper()
 	s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: leasetest.NewValkey(t).Link(t).Dial, Clock: &leasetest.Clock{}})
 	require.NoError(t, err)
 	t.Cleanup(s.Close)
 	_, err = s.Init(t.Context(), InitOptions{Shards: 1, Format: format})
 	require.NoError(t, err)
-	l := &line{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
+	l := &backlogFixture{fixture: &fixture{Store: s}, t: t, id: testIdentity("line"), start: time.Now().Add(-time.Hour)}
 	r := acquireRequest(l.id, "holder")
 	r.Brief, r.TTL, r.MaxLifetime = true, 5*time.Minute, time.Hour
 	_, err = s.Acquire(t.Context(), r)
@@ -30,7 +30,7 @@ func heldLine(t *testing.T, format int) *line {
 	return l
 }
 
-func (l *line) waiters() leaseclient.Waiters {
+func (l *backlogFixture) waiters() leaseclient.Waiters {
 	l.t.Helper()
 	found, err := l.Waiters(l.t.Context(), l.id, "holder")
 	require.NoError(l.t, err)
@@ -41,7 +41,7 @@ func TestCallerWaitsWhileItRepeatsItsRequest(t *testing.T) {
 	for format := 1; format <= LatestFormat; format++ {
 		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				l := heldLine(t, format)
+				l := heldBacklog(t, format)
 				require.False(t, l.waiters().Any, "before a request")
 
 				require.False(t, l.granted(nil))
@@ -63,26 +63,26 @@ func TestCallerWaitsWhileItRepeatsItsRequest(t *testing.T) {
 	}
 }
 
-func TestJobWaitsWhileItIsReportedOrAsks(t *testing.T) {
+func TestJobWaitsWhileItIsReportedOrRetries(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := heldLine(t, LatestFormat)
+		l := heldBacklog(t, LatestFormat)
 
-		l.report(leaseclient.TurnReport{Turn: *l.turn("a", 1)})
+		l.report(leaseclient.TurnReport{Turn: *l.position("a", 1)})
 		assert.True(t, l.waiters().Any, "a reported job")
 
 		time.Sleep(leaseclient.TurnLifetime)
 		assert.False(t, l.waiters().Any, "a job whose sidecar has fallen silent")
 
-		require.False(t, l.granted(l.turn("b", 2)))
+		require.False(t, l.granted(l.position("b", 2)))
 		time.Sleep(time.Second)
-		require.False(t, l.granted(l.turn("b", 2)))
+		require.False(t, l.granted(l.position("b", 2)))
 		assert.True(t, l.waiters().Any, "a job that asks without a place")
 	})
 }
 
 func TestWaitersAreCompleteWhileOnlySidecarsOfThisVersionListen(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		l := heldLine(t, LatestFormat)
+		l := heldBacklog(t, LatestFormat)
 
 		go func() { _ = l.WatchAs(t.Context(), "a", func(leaseclient.Notice) {}, func(string, string) {}) }()
 		synctest.Wait()

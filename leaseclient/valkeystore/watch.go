@@ -35,16 +35,16 @@ type watchHandlers struct {
 
 // watch keeps a subscription until ctx ends.
 func (s *Store) watch(ctx context.Context, f watchHandlers) error {
-	pauses := retry.Backoff{First: watchFirst, Max: watchMax}
+	backoff := retry.Backoff{First: watchFirst, Max: watchMax}
 	for {
 		subscribed := s.watchOnce(ctx, f)
 		if s.closed.Load() {
 			return errors.New("watch leases: store is closed")
 		}
 		if subscribed {
-			pauses.Reset()
+			backoff.Reset()
 		}
-		if !pauses.Wait(ctx) {
+		if !backoff.Wait(ctx) {
 			return ctx.Err()
 		}
 	}
@@ -80,11 +80,11 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	broken := dedicated.SetPubSubHooks(valkey.PubSubHooks{
 		OnMessage: func(m valkey.PubSubMessage) {
 			if n, ok := parseNotice(m.Message); ok {
-				s.noteNotice(n)
+				s.recordNotice(n)
 				pass(func() { f.notice(n) })
 			} else if lockKey, waiter, ok := parseContention(m.Message); ok {
 				pass(func() { f.contention(lockKey, waiter) })
-			} else if n, ok := parseCall(m.Message); ok {
+			} else if n, ok := parseWakeup(m.Message); ok {
 				pass(func() { f.notice(n) })
 			}
 		},
@@ -108,9 +108,9 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	pass(func() { f.notice(leaseclient.Notice{Gap: true}) })
 	select {
 	case <-broken: // whatever the reason is, the subscription is tried again
-	case <-c.parted:
+	case <-c.retired:
 	case <-ctx.Done():
-	case <-s.life.Done():
+	case <-s.ctx.Done():
 	}
 	return true
 }

@@ -45,9 +45,9 @@ func next(t *testing.T, notices <-chan leaseclient.Notice) leaseclient.Notice {
 	}
 }
 
-// heard returns the notices that were published until now. It publishes a last one by itself, so
+// receivedNotices returns the notices that were published until now. It publishes a last one by itself, so
 // that a missing notice needs no time-out.
-func (f *fixture) heard(t *testing.T, notices <-chan leaseclient.Notice) []leaseclient.Notice {
+func (f *fixture) receivedNotices(t *testing.T, notices <-chan leaseclient.Notice) []leaseclient.Notice {
 	t.Helper()
 	const last = "lease_000_last"
 	f.raw(t, "PUBLISH", f.keys.notices(), "1 released "+testIdentity("last").LockKey()+" "+last+" 1")
@@ -58,13 +58,13 @@ func (f *fixture) heard(t *testing.T, notices <-chan leaseclient.Notice) []lease
 	return all
 }
 
-func TestNoticesTellWhatEnded(t *testing.T) {
+func TestNoticesIdentifyTheEndedLease(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	notices := watch(t, f.Store)
 	want := func(l leaseclient.Lease, state leaseclient.State, forced bool) {
 		t.Helper()
-		all := f.heard(t, notices)
+		all := f.receivedNotices(t, notices)
 		if len(all) != 1 || all[0] != (leaseclient.Notice{LockKey: l.LockKey, LeaseID: l.LeaseID, Token: l.Token, State: state, Forced: forced}) {
 			t.Errorf("notices %+v", all)
 		}
@@ -87,15 +87,15 @@ func TestNoticesTellWhatEnded(t *testing.T) {
 	want(l, leaseclient.StateReleased, false)
 }
 
-func TestBrokenSubscriptionStandsAgainAndSaysSo(t *testing.T) {
+func TestBrokenSubscriptionReconnectsAndReportsAGap(t *testing.T) {
 	t.Parallel()
 	raw := serverURL(t, "FENCERIDER_TEST_VALKEY_URL")
 	link := leasetest.NewLink(t, addrOf(t, raw))
 	f := newFixture(t, func(o *Options) { o.URL = strings.Replace(raw, addrOf(t, raw), link.Addr(), 1) })
 	notices := watch(t, f.Store)
 	for range 3 {
-		link.Down(true)
-		link.Down(false)
+		link.SetDown(true)
+		link.SetDown(false)
 		if n := next(t, notices); !n.Gap {
 			t.Fatalf("after a cut: %+v", n)
 		}

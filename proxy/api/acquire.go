@@ -34,34 +34,34 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 	}, identityFields)...); err != nil {
 		return nil, err
 	}
-	ttl, err := positive("ttl_ms", in.TTL)
+	ttl, err := parsePositiveMillis("ttl_ms", in.TTL)
 	if err != nil {
 		return nil, err
 	}
-	life, err := positive("maximum_lifetime_ms", in.Lifetime)
+	life, err := parsePositiveMillis("maximum_lifetime_ms", in.Lifetime)
 	if err != nil {
 		return nil, err
 	}
-	wait, err := millis("wait_ms", in.Wait)
+	wait, err := parseMillis("wait_ms", in.Wait)
 	if err != nil {
 		return nil, err
 	}
-	liveness, err := livenessOf(e, in.Heartbeat, in.Bind)
+	liveness, err := parseLiveness(e, in.Heartbeat, in.Bind)
 	if err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, wait)
+	call, err := s.newCall(e, in.callFields, wait)
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.scoped(e, in.Identity)
+	id, err := s.authorizeIdentity(e, in.Identity)
 	if err != nil {
 		return nil, err
 	}
 	e.event.RequestedTTL = ttl.Milliseconds()
 	or := func(v, prefix string) string {
 		if v == "" {
-			return derived(prefix, call.RequestID)
+			return deriveID(prefix, call.RequestID)
 		}
 		return v
 	}
@@ -79,7 +79,7 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 		return nil, err
 	}
 	e.event.InstanceID, e.event.ExecutionID, e.event.JobID, e.event.TraceID = owner.InstanceID, r.ExecutionID, r.JobID, r.TraceID
-	a, err := s.admitted(ctx, e, r, in.RequestID != "", wait)
+	a, err := s.acquireIfAdmitted(ctx, e, r, in.RequestID != "", wait)
 	if err != nil {
 		return nil, err
 	}
@@ -91,38 +91,38 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 			}
 			defer cancel()
 			if err := s.opts.Held.Keep(keep, a, liveness); err != nil {
-				e.event.OfLease(a.Lease)
+				e.event.SetLease(a.Lease)
 				return nil, err
 			}
 		} else {
 			s.quota.set(a.Lease, a.Lease.ExpiresAt.Sub(a.Now))
 		}
 	}
-	e.event.OfLease(a.Lease)
+	e.event.SetLease(a.Lease)
 	e.event.At, e.event.ResultingState = a.Now, a.Current
 	v := envelopeOf(a.Lease)
 	v.State = a.Current
 	return &Success{Code: leaseclient.CodeAcquired, Replayed: a.Replayed, Lease: &v, CurrentState: a.Current}, nil
 }
 
-// admitted acquires a lease if the sidecar takes new leases and the principal is within its
+// acquireIfAdmitted acquires a lease if the sidecar takes new leases and the principal is within its
 // quota. Even otherwise, a repetition of a granted request gets its first result. named
 // means that the caller chose the request id. Only such a request can be a repetition.
-func (s *Server) admitted(ctx context.Context, e *exchange, r leaseclient.AcquireRequest, named bool, wait time.Duration) (*leaseclient.Acquired, error) {
-	over, ok := s.quota.admit(r.Owner.PrincipalID, r.RequestID)
-	defer over()
+func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclient.AcquireRequest, hasRequestID bool, wait time.Duration) (*leaseclient.Acquired, error) {
+	done, ok := s.quota.admit(r.Owner.PrincipalID, r.RequestID)
+	defer done()
 	var refusal error
-	if why := s.opts.Held.Closed(); why != "" {
+	if why := s.opts.Held.ClosedReason(); why != "" {
 		refusal = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "acquire", Detail: why}
 	} else if !ok || (e.principal.Class == audit.ClassLocal && s.opts.Held.Count() >= s.opts.MaxLeases) {
 		refusal = &leaseclient.Error{
-			Code: leaseclient.CodeRateLimited, Op: "acquire", RetryAfter: retryElse, Detail: "too many active leases were acquired here",
+			Code: leaseclient.CodeRateLimited, Op: "acquire", RetryAfter: defaultRetryAfter, Detail: "too many active leases were acquired here",
 		}
 	}
 	if refusal == nil {
 		return s.opts.Waiter.Acquire(ctx, r, wait)
 	}
-	if named {
+	if hasRequestID {
 		r.Repeated = true
 		a, err := s.opts.Store.Acquire(ctx, r)
 		if leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
@@ -139,9 +139,9 @@ const (
 	maxHeartbeat = time.Hour
 )
 
-// livenessOf parses the heartbeat and the binding that tie a lease to its worker.
-func livenessOf(e *exchange, heartbeat *int64, bind string) (Liveness, error) {
-	h, err := positive("heartbeat_ms", heartbeat)
+// parseLiveness parses the heartbeat and the binding that tie a lease to its worker.
+func parseLiveness(e *exchange, heartbeat *int64, bind string) (Liveness, error) {
+	h, err := parsePositiveMillis("heartbeat_ms", heartbeat)
 	if err != nil {
 		return Liveness{}, err
 	}
@@ -158,15 +158,15 @@ func livenessOf(e *exchange, heartbeat *int64, bind string) (Liveness, error) {
 		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: `must be "connection"`}
 	case bind != "" && !local:
 		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
-	case bind != "" && e.closes:
+	case bind != "" && e.closesConn:
 		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "needs a connection that stays open after the answer"}
 	}
 	return Liveness{Heartbeat: h, Connection: bind != ""}, nil
 }
 
-// derived returns a default for an identifier that the caller left out. It is computed from
+// deriveID returns a default for an identifier that the caller left out. It is computed from
 // the request id, so that a repeated request stays the same.
-func derived(prefix, requestID string) string {
+func deriveID(prefix, requestID string) string {
 	id := prefix + "_" + strings.TrimPrefix(requestID, "request_")
 	if len(id) > leaseclient.MaxIdentifierBytes {
 		sum := sha256.Sum256([]byte(requestID))

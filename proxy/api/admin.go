@@ -34,14 +34,14 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	if err := decode(e.body, &in, "request_id", "deadline_at", "lease_id", "fencing_token", "reason", "incident_id", "drain_ms"); err != nil {
 		return nil, err
 	}
-	drain, err := millis("drain_ms", in.Drain)
+	drain, err := parseMillis("drain_ms", in.Drain)
 	if err != nil {
 		return nil, err
 	}
 	if drain > maxDrain {
 		return nil, &leaseclient.InvalidError{Field: "drain_ms", Reason: fmt.Sprintf("must be from 0 to %d", maxDrain.Milliseconds())}
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	e.event.Identity = l.Identity
 	if !e.principal.Covers(l.Identity) {
 		// A lease out of scope gets the same response as one that does not exist.
-		return nil, lost(e.op.name)
+		return nil, errLeaseLost(e.op.name)
 	}
 	r.Identity = l.Identity
 	audited, cancel := context.WithTimeout(ctx, time.Until(call.Deadline))
@@ -76,26 +76,26 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 		again := r
 		again.Repeated = true
 		if done, err := s.opts.Store.Invalidate(ctx, again); err == nil {
-			return s.invalidated(ctx, e, r, done, code, drain), nil
+			return s.invalidateResponse(ctx, e, r, done, code, drain), nil
 		}
 	}
 	if err != nil {
 		// The store is healthy. Only the audit is unavailable.
 		e.event.BackendHealth = audit.BackendOK
 		return nil, &leaseclient.Error{
-			Code: leaseclient.CodeUnavailable, Op: e.op.name, RetryAfter: retryElse, Detail: "The audit is broken, nothing was done", Err: err,
+			Code: leaseclient.CodeUnavailable, Op: e.op.name, RetryAfter: defaultRetryAfter, Detail: "The audit is broken, nothing was done", Err: err,
 		}
 	}
 	done, err := s.opts.Store.Invalidate(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	return s.invalidated(ctx, e, r, done, code, drain), nil
+	return s.invalidateResponse(ctx, e, r, done, code, drain), nil
 }
 
-// nameTarget finds the target of a denied attempt to take a lease away, for the audit alone. The request names only the lease.
-func (s *Server) nameTarget(ctx context.Context, e *exchange) {
-	s.describe(e)
+// addKeyToAuditEvent finds the target of a denied attempt to take a lease away, for the audit alone. The request names only the lease.
+func (s *Server) addKeyToAuditEvent(ctx context.Context, e *exchange) {
+	s.fillAuditEvent(e)
 	if e.event.LeaseID == "" {
 		return
 	}
@@ -104,10 +104,10 @@ func (s *Server) nameTarget(ctx context.Context, e *exchange) {
 	}
 }
 
-// invalidated builds the response for a lease that was taken away.
-func (s *Server) invalidated(ctx context.Context, e *exchange, r leaseclient.InvalidateRequest, done *leaseclient.Invalidated,
+// invalidateResponse builds the response for a lease that was taken away.
+func (s *Server) invalidateResponse(ctx context.Context, e *exchange, r leaseclient.InvalidateRequest, done *leaseclient.Invalidated,
 	code leaseclient.Code, drain time.Duration) *Success {
-	e.ofLease(done.Lease)
+	e.auditLease(done.Lease)
 	e.event.At, e.event.PreviousState, e.event.InFlight = done.Now, leaseclient.StateActive, done.InFlight
 	s.quota.set(done.Lease, 0)
 	v := viewFor(e.principal, done.Lease, false)

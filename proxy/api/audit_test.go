@@ -44,14 +44,14 @@ var scope = []string{"tenant_id", "program_id", "target_namespace", "target_id",
 // caused are the members that name who asked with a key.
 var caused = []string{"request_id", "principal_id", "credential_id"}
 
-// ofLease are the members that name the caller's own lease.
+// auditLease are the members that name the caller's own lease.
 var ofLease = []string{"lease_id", "fencing_token", "effective_ttl_ms", "trace_id", "execution_id", "job_id"}
 
 func TestEventOfEveryOperationHasTheFieldsOfTheContract(t *testing.T) {
 	f := newFixture(t)
-	made, text := f.newKey(t, apikey.Key{PrincipalID: "prn_a", ClientID: "client_a", Grant: everything()})
+	made, text := f.newKey(t, apikey.Key{PrincipalID: "prn_a", ClientID: "client_a", Grant: fullGrant()})
 	c := caller{f: f, http: f.tcp, base: f.remote, key: text}
-	other := f.holder(t, "other", everything())
+	other := f.holder(t, "other", fullGrant())
 	x, y, z := c.acquire(t, "x"), other.acquire(t, "y"), other.acquire(t, "z")
 	for _, tc := range []struct {
 		op       string
@@ -60,22 +60,22 @@ func TestEventOfEveryOperationHasTheFieldsOfTheContract(t *testing.T) {
 		prev, to leaseclient.State
 		members  []string
 	}{
-		{"acquire", acquiring(identity("free")).and(fields{"ttl_ms": 20_000}), audit.TypeAcquire, "", "active",
+		{"acquire", acquireBody(identity("free")).and(fields{"ttl_ms": 20_000}), audit.TypeAcquire, "", "active",
 			slices.Concat(always, scope, caused, ofLease, []string{"service_instance_id", "requested_ttl_ms", "resulting_state"})},
-		{"inspect", naming(identity("x")).and(fields{"request_id": "r"}), audit.TypeInspect, "", "active",
+		{"inspect", identityBody(identity("x")).and(fields{"request_id": "r"}), audit.TypeInspect, "", "active",
 			slices.Concat(always, scope, caused, ofLease, []string{"resulting_state"})},
 		{"list", fields{"by": "target", "tenant_id": "tenant-main", "program_id": "program-a", "target_namespace": "ns", "target_id": "x", "request_id": "r"}, audit.TypeList, "", "",
 			slices.Concat(always, scope[:4], caused)},
-		{"history", naming(identity("x")).and(fields{"request_id": "r"}), audit.TypeHistory, "", "", slices.Concat(always, scope, caused)},
+		{"history", identityBody(identity("x")).and(fields{"request_id": "r"}), audit.TypeHistory, "", "", slices.Concat(always, scope, caused)},
 		{"adopt", envelope(x), audit.TypeAdopt, "", "active", slices.Concat(always, scope, caused, ofLease, []string{"resulting_state"})},
-		{"renew", holding(x), audit.TypeRenew, "active", "active",
+		{"renew", holderBody(x), audit.TypeRenew, "active", "active",
 			slices.Concat(always, scope, caused, ofLease, []string{"service_instance_id", "previous_state", "resulting_state"})},
-		{"release", holding(x), audit.TypeRelease, "active", "released",
+		{"release", holderBody(x), audit.TypeRelease, "active", "released",
 			slices.Concat(always, scope, caused, ofLease, []string{"service_instance_id", "previous_state", "resulting_state"})},
 		// Another owner's lease is named without what names that owner's work.
-		{"force-release", taking(y), audit.TypeForceRelease, "active", "released",
+		{"force-release", revokeBody(y), audit.TypeForceRelease, "active", "released",
 			slices.Concat(always, scope, caused, ofLease[:3], []string{"service_instance_id", "previous_state", "resulting_state", "reason", "incident_id"})},
-		{"revoke", taking(z), audit.TypeRevoke, "active", "revoked",
+		{"revoke", revokeBody(z), audit.TypeRevoke, "active", "revoked",
 			slices.Concat(always, scope, caused, ofLease[:3], []string{"service_instance_id", "previous_state", "resulting_state", "reason", "incident_id"})},
 	} {
 		t.Run(tc.op, func(t *testing.T) {
@@ -88,7 +88,7 @@ func TestEventOfEveryOperationHasTheFieldsOfTheContract(t *testing.T) {
 			if e.EventType != tc.typ || e.PreviousState != tc.prev || e.ResultingState != tc.to {
 				t.Errorf("%s from %q to %q", e.EventType, e.PreviousState, e.ResultingState)
 			}
-			if e.Class != leaseclient.AuditAccepted || e.BackendHealth != audit.BackendOK || e.TimeSource != audit.TimeOfStore || e.PrincipalClass != audit.ClassAPIKey {
+			if e.Class != leaseclient.AuditAccepted || e.BackendHealth != audit.BackendOK || e.TimeSource != audit.TimeSourceStore || e.PrincipalClass != audit.ClassAPIKey {
 				t.Errorf("event %+v", e)
 			}
 			if e.PrincipalID != "prn_a" || e.CredentialID != made.ID || e.RequestID != tc.body["request_id"] {
@@ -133,32 +133,32 @@ func TestEventOfEveryRefusalHasItsClass(t *testing.T) {
 	}
 }
 
-func TestEventSaysHowTheStoreTookPart(t *testing.T) {
+func TestEventRecordsBackendHealth(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	l := c.acquire(t, "x")
 	for name, tc := range map[string]struct {
-		ask  func() answer
+		ask  func() response
 		want audit.BackendHealth
 	}{
-		"held by nobody here": {func() answer {
+		"held by nobody here": {func() response {
 			return f.local().want(t, "renew", fields{"lease_id": "lease_000_a"}, leaseclient.CodeLost)
 		}, audit.BackendNotAsked},
-		"stale": {func() answer {
-			return c.want(t, "renew", holding(l).and(fields{"fencing_token": 9}), leaseclient.CodeLost)
+		"stale": {func() response {
+			return c.want(t, "renew", holderBody(l).and(fields{"fencing_token": 9}), leaseclient.CodeLost)
 		}, audit.BackendOK},
-		"malformed": {func() answer { return c.wrong(t, "renew", []byte("[]")) }, audit.BackendNotAsked},
-		"no credential": {func() answer {
+		"malformed": {func() response { return c.callInvalid(t, "renew", []byte("[]")) }, audit.BackendNotAsked},
+		"no credential": {func() response {
 			return c.with("").want(t, "list", fields{}, leaseclient.CodeInvalidCredential)
 		}, audit.BackendNotAsked},
-		"audit broken": {func() answer {
+		"audit broken": {func() response {
 			f.breakSink(t)
-			defer f.mend(t)
-			return c.want(t, "revoke", taking(l), leaseclient.CodeUnavailable)
+			defer f.repairSink(t)
+			return c.want(t, "revoke", revokeBody(l), leaseclient.CodeUnavailable)
 		}, audit.BackendOK},
-		"sidecar ends": {func() answer {
+		"sidecar ends": {func() response {
 			f.held.end()
-			return c.want(t, "acquire", acquiring(identity("y")), leaseclient.CodeUnavailable)
+			return c.want(t, "acquire", acquireBody(identity("y")), leaseclient.CodeUnavailable)
 		}, audit.BackendNotAsked},
 	} {
 		if e := tc.ask().event; e.BackendHealth != tc.want {
@@ -176,39 +176,39 @@ func (f *fixture) breakSink(t testing.TB) {
 	}
 }
 
-// mend mends the sink and lets the log see it.
-func (f *fixture) mend(t testing.TB) {
+// repairSink mends the sink and lets the log see it.
+func (f *fixture) repairSink(t testing.TB) {
 	t.Helper()
 	f.sink.set(false)
 	require.NoError(t, f.audit.Healthy(t.Context()))
 }
 
-func TestLeaseIsNotTakenAwayWhileASinkIsBroken(t *testing.T) {
+func TestLeaseIsNotInvalidatedWhileSinkIsBroken(t *testing.T) {
 	f := newFixture(t)
-	l := f.holder(t, "a", everything()).acquire(t, "x")
-	admin := f.holder(t, "admin", everything())
+	l := f.holder(t, "a", fullGrant()).acquire(t, "x")
+	admin := f.holder(t, "admin", fullGrant())
 	f.breakSink(t)
 	before := f.dump(t)
 	for _, op := range []string{"force-release", "revoke"} {
-		a := admin.want(t, op, taking(l), leaseclient.CodeUnavailable)
+		a := admin.want(t, op, revokeBody(l), leaseclient.CodeUnavailable)
 		assert.Equal(t, http.StatusServiceUnavailable, a.status, "%s", a.raw)
 		assert.NotContains(t, a.Msg, "/mnt", "%s", a.raw)
 	}
 	f.unchanged(t, before)
 	// Everything that is not privileged goes on.
-	admin.want(t, "acquire", acquiring(identity("y")), leaseclient.CodeAcquired)
-	f.mend(t)
-	admin.want(t, "revoke", taking(l), leaseclient.CodeRevoked)
+	admin.want(t, "acquire", acquireBody(identity("y")), leaseclient.CodeAcquired)
+	f.repairSink(t)
+	admin.want(t, "revoke", revokeBody(l), leaseclient.CodeRevoked)
 	if rec := f.record(t, identity("x")); len(rec) != 0 {
 		t.Errorf("the store holds %v", rec)
 	}
 }
 
-// kept are the events of one request that the sink holds.
-func (f *fixture) kept(t testing.TB, requestID any) []audit.Event {
+// storedEvents are the events of one request that the sink holds.
+func (f *fixture) storedEvents(t testing.TB, requestID any) []audit.Event {
 	t.Helper()
 	var out []audit.Event
-	for _, line := range f.sink.kept() {
+	for _, line := range f.sink.stored() {
 		var e audit.Event
 		require.NoError(t, json.Unmarshal([]byte(line), &e))
 		if e.RequestID == requestID {
@@ -218,16 +218,16 @@ func (f *fixture) kept(t testing.TB, requestID any) []audit.Event {
 	return out
 }
 
-func TestTakenAwayLeaseThatWasNotRecordedIsUnknownAndRecordedByItsRepetition(t *testing.T) {
+func TestUnauditedInvalidationIsUnknownAndAuditedOnRetry(t *testing.T) {
 	for op, code := range map[string]leaseclient.Code{"force-release": leaseclient.CodeReleased, "revoke": leaseclient.CodeRevoked} {
 		t.Run(op, func(t *testing.T) {
 			f := newFixture(t)
-			l := f.holder(t, "a", everything()).acquire(t, "x")
-			admin := f.holder(t, "admin", everything())
+			l := f.holder(t, "a", fullGrant()).acquire(t, "x")
+			admin := f.holder(t, "admin", fullGrant())
 			require.NoError(t, f.audit.RecordDurably(t.Context(), audit.Event{EventType: audit.TypeReload, Code: leaseclient.CodeListed}))
 			// The log has last seen the sink work; it breaks before the next event.
 			f.sink.set(true)
-			r := taking(l)
+			r := revokeBody(l)
 			a := admin.want(t, op, r, leaseclient.CodeOutcomeUnknown)
 			if !a.Retryable || strings.Contains(a.Msg, "/mnt") || a.event.Code != code {
 				t.Errorf("%s, event %+v", a.raw, a.event)
@@ -235,15 +235,15 @@ func TestTakenAwayLeaseThatWasNotRecordedIsUnknownAndRecordedByItsRepetition(t *
 			if rec := f.record(t, identity("x")); len(rec) != 0 {
 				t.Errorf("the lease is there: %v", rec)
 			}
-			if got := f.kept(t, r["request_id"]); len(got) != 0 {
+			if got := f.storedEvents(t, r["request_id"]); len(got) != 0 {
 				t.Errorf("recorded %+v", got)
 			}
 			admin.want(t, op, r, leaseclient.CodeOutcomeUnknown)
-			f.mend(t)
+			f.repairSink(t)
 			a = admin.want(t, op, r, code)
 			assert.True(t, a.Replayed, "a.Replayed is false: %s", a.raw)
 			// The repetition in between may have found the sink mended.
-			got := f.kept(t, r["request_id"])
+			got := f.storedEvents(t, r["request_id"])
 			if len(got) == 0 || len(got) > 2 || got[0].Code != code || got[0].LeaseID != l.LeaseID || got[0].Reason != "stuck" {
 				t.Errorf("recorded %+v", got)
 			}
@@ -251,13 +251,13 @@ func TestTakenAwayLeaseThatWasNotRecordedIsUnknownAndRecordedByItsRepetition(t *
 	}
 }
 
-func TestSuccessOfTakingALeaseAwayIsRecordedBeforeItIsReported(t *testing.T) {
+func TestInvalidationIsAuditedBeforeResponse(t *testing.T) {
 	f := newFixture(t)
-	admin := f.holder(t, "admin", everything())
+	admin := f.holder(t, "admin", fullGrant())
 	for op, code := range map[string]leaseclient.Code{"force-release": leaseclient.CodeReleased, "revoke": leaseclient.CodeRevoked} {
-		r := taking(f.holder(t, "a-"+op, everything()).acquire(t, op))
+		r := revokeBody(f.holder(t, "a-"+op, fullGrant()).acquire(t, op))
 		admin.want(t, op, r, code)
-		if got := f.kept(t, r["request_id"]); len(got) != 1 || got[0].Code != code {
+		if got := f.storedEvents(t, r["request_id"]); len(got) != 1 || got[0].Code != code {
 			t.Errorf("%s: recorded %+v", op, got)
 		}
 	}
@@ -267,7 +267,7 @@ func TestFloodsAreCountedInTheLogAndKeptInTheSink(t *testing.T) {
 	f := newFixture(t)
 	const n = 60
 	for range n {
-		f.local().wrong(t, "acquire", []byte("[]"))
+		f.local().callInvalid(t, "acquire", []byte("[]"))
 	}
 	require.NoError(t, f.audit.Close())
 	shown := f.observed.FilterMessage("audit").Len()
@@ -275,7 +275,7 @@ func TestFloodsAreCountedInTheLogAndKeptInTheSink(t *testing.T) {
 	if shown != 10 || len(summary) != 1 || summary[0].ContextMap()["count"] != int64(n-10) {
 		t.Errorf("%d shown, summary %+v", shown, summary)
 	}
-	if got := len(f.sink.kept()); got != n {
+	if got := len(f.sink.stored()); got != n {
 		t.Errorf("the sink holds %d of %d", got, n)
 	}
 	if all := f.observed.Len(); all != 11 {
@@ -283,7 +283,7 @@ func TestFloodsAreCountedInTheLogAndKeptInTheSink(t *testing.T) {
 	}
 }
 
-func TestFailingSinkIsToldAndHoldsUpNothingThatIsNotPrivileged(t *testing.T) {
+func TestFailingSinkIsReportedAndBlocksOnlyPrivilegedOperations(t *testing.T) {
 	f := newFixture(t)
 	f.breakSink(t)
 	l := f.local().acquireLocal(t, "x")
@@ -306,22 +306,22 @@ func (f *fixture) begin(t testing.TB, l *api.Lease) {
 	require.NoError(t, err)
 }
 
-func TestDrainTellsWhatIsStillInFlight(t *testing.T) {
+func TestDrainReportsWritesInFlight(t *testing.T) {
 	f := newFixture(t)
-	l := f.holder(t, "a", everything()).acquire(t, "x")
+	l := f.holder(t, "a", fullGrant()).acquire(t, "x")
 	f.begin(t, l)
-	a := f.holder(t, "admin", everything()).want(t, "revoke", taking(l).and(fields{"drain_ms": 50}), leaseclient.CodeRevoked)
+	a := f.holder(t, "admin", fullGrant()).want(t, "revoke", revokeBody(l).and(fields{"drain_ms": 50}), leaseclient.CodeRevoked)
 	if *a.Drained || *a.InFlight != 1 || a.event.InFlight != 1 {
 		t.Errorf("%s, event %+v", a.raw, a.event)
 	}
 }
 
-func TestTakenAwayLeaseIsRecordedOnceThoughTheClientHangsUp(t *testing.T) {
+func TestInvalidationIsAuditedOnceWhenClientDisconnects(t *testing.T) {
 	f := newFixture(t)
-	l := f.holder(t, "a", everything()).acquire(t, "x")
+	l := f.holder(t, "a", fullGrant()).acquire(t, "x")
 	f.begin(t, l)
-	admin := f.holder(t, "admin", everything())
-	body := taking(l).and(fields{"drain_ms": 30_000})
+	admin := f.holder(t, "admin", fullGrant())
+	body := revokeBody(l).and(fields{"drain_ms": 30_000})
 	ctx, hangUp := context.WithCancel(t.Context())
 	defer hangUp()
 	r := admin.request(t, "revoke", encode(t, body)).WithContext(ctx)
@@ -342,7 +342,7 @@ func TestTakenAwayLeaseIsRecordedOnceThoughTheClientHangsUp(t *testing.T) {
 	}
 	// It returns when the request is through.
 	f.servers[0].Close()
-	if got := f.kept(t, body["request_id"]); len(got) != 1 || got[0].Code != leaseclient.CodeRevoked {
+	if got := f.storedEvents(t, body["request_id"]); len(got) != 1 || got[0].Code != leaseclient.CodeRevoked {
 		t.Errorf("recorded %+v", got)
 	}
 	if got := f.eventsOf(r.Header.Get(api.HeaderCorrelation)); len(got) != 1 {
@@ -350,13 +350,13 @@ func TestTakenAwayLeaseIsRecordedOnceThoughTheClientHangsUp(t *testing.T) {
 	}
 }
 
-func TestDeniedRevocationNamesItsTargetToTheAuditAlone(t *testing.T) {
+func TestDeniedRevocationRevealsKeyOnlyInAuditLog(t *testing.T) {
 	f := newFixture(t)
-	l := f.holder(t, "a", everything()).acquire(t, "hidden")
-	elsewhere := everything()
+	l := f.holder(t, "a", fullGrant()).acquire(t, "hidden")
+	elsewhere := fullGrant()
 	elsewhere.Allow[0].Tenant = "other"
 	for code, c := range map[leaseclient.Code]caller{leaseclient.CodeAccessDenied: f.local(), leaseclient.CodeLost: f.holder(t, "b", elsewhere)} {
-		if a := c.want(t, "revoke", taking(l), code); a.event.TargetID != "hidden" || strings.Contains(a.Msg, "hidden") {
+		if a := c.want(t, "revoke", revokeBody(l), code); a.event.TargetID != "hidden" || strings.Contains(a.Msg, "hidden") {
 			t.Errorf("%s, event %+v", a.raw, a.event)
 		}
 	}

@@ -40,8 +40,8 @@ func long(n int) string { return strings.Repeat("a", n) }
 // controls are texts with a character that no member may hold.
 var controls = []any{"a\x00b", "a\nb", "a\x1bb", "a\u0085b", "a\tb\u007f"}
 
-// wrongOf lists wrong values of a kind.
-func wrongOf(k kind) []any {
+// invalidValues lists wrong values of a kind.
+func invalidValues(k kind) []any {
 	others := []any{nil, true, []any{}, []any{"a"}, fields{}, fields{"a": 1}}
 	texts := append([]any{1, -1.5}, others...)
 	numbers := append([]any{"", "1", "1e3", -1, -9223372036854775808.0, 1.5, 1e30, raw("9223372036854775808"), raw("1e400"), raw("123456789012345678901234567890")}, others...)
@@ -123,11 +123,11 @@ func badKinds() map[string]map[string]kind {
 	}
 }
 
-// goodOf returns a request that would be granted but for the member under test.
-func goodOf(op, member string, held, other fields) fields {
+// validRequest returns a request that would be granted but for the member under test.
+func validRequest(op, member string, held, other fields) fields {
 	switch op {
 	case "acquire":
-		return acquiring(identity("free"))
+		return acquireBody(identity("free"))
 	case "renew", "release":
 		return held
 	case "force-release", "revoke":
@@ -135,12 +135,12 @@ func goodOf(op, member string, held, other fields) fields {
 	case "adopt":
 		return other
 	case "adopt-starintel":
-		return other.without("lock_key").without("expires_at").and(naming(identity("other")))
+		return other.without("lock_key").without("expires_at").and(identityBody(identity("other")))
 	case "inspect":
 		if member == "lease_id" {
 			return fields{}
 		}
-		return naming(identity("held"))
+		return identityBody(identity("held"))
 	case "list":
 		body := fields{"tenant_id": "tenant-main", "program_id": "program-a"}
 		switch member {
@@ -151,20 +151,20 @@ func goodOf(op, member string, held, other fields) fields {
 		}
 		return body
 	}
-	return naming(identity("held"))
+	return identityBody(identity("held"))
 }
 
-func TestEveryWrongMemberIsRefusedByNameAndChangesNothing(t *testing.T) {
+func TestEveryInvalidFieldIsRefusedByNameAndChangesNothing(t *testing.T) {
 	f := newFixture(t, func(s *settings) { s.api.Classes = []string{"default"} })
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	l := c.acquire(t, "held")
 	before := f.dump(t)
 	for op, kinds := range badKinds() {
 		t.Run(op, func(t *testing.T) {
 			for member, k := range kinds {
-				for _, v := range wrongOf(k) {
-					body := encode(t, goodOf(op, member, holding(l), envelope(l)).and(fields{member: v}))
-					a := c.wrong(t, op, body)
+				for _, v := range invalidValues(k) {
+					body := encode(t, validRequest(op, member, holderBody(l), envelope(l)).and(fields{member: v}))
+					a := c.callInvalid(t, op, body)
 					assert.Equal(t, leaseclient.CodeInvalid, a.Code, "%s %.60q %s", member, v, a.raw)
 					assert.True(t, strings.HasPrefix(a.Msg, member+": "), "%q has the wrong beginning: %s %.60q %s", a.Msg, member, v, a.raw)
 					if s, ok := v.(string); ok && len(s) > 4 && strings.Contains(a.Msg, s) {
@@ -177,8 +177,8 @@ func TestEveryWrongMemberIsRefusedByNameAndChangesNothing(t *testing.T) {
 	}
 }
 
-func TestEveryMemberOfTheDocumentIsInTheTableOfWrongOnes(t *testing.T) {
-	for op, members := range requestMembers(t) {
+func TestInvalidFieldTableCoversOpenAPISpec(t *testing.T) {
+	for op, members := range requestFields(t) {
 		if want := slices.Sorted(maps.Keys(badKinds()[op])); !slices.Equal(members, want) {
 			t.Errorf("%s: the document has %v, the table %v", op, members, want)
 		}
@@ -187,10 +187,10 @@ func TestEveryMemberOfTheDocumentIsInTheTableOfWrongOnes(t *testing.T) {
 
 func TestValuesAtTheirLimitsAreAccepted(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	id := identity("x")
 	id.TargetID, id.ActorName, id.TenantID = strings.Repeat("é", 128), long(256), "a:b.c_d-e"
-	body := naming(id).and(fields{"request_id": long(256)})
+	body := identityBody(id).and(fields{"request_id": long(256)})
 	a := c.want(t, "acquire", body, leaseclient.CodeAcquired)
 	rec := f.record(t, id)
 	if rec["target_id"] != id.TargetID || rec["request_id"] != long(256) || len(rec["execution_id"]) > 256 || rec["execution_id"] == "" {
@@ -199,25 +199,25 @@ func TestValuesAtTheirLimitsAreAccepted(t *testing.T) {
 	if b := c.want(t, "acquire", body, leaseclient.CodeAcquired); !b.Replayed || b.Lease.LeaseID != a.Lease.LeaseID {
 		t.Errorf("derived identifiers differ from one time to the next: %s", b.raw)
 	}
-	admin := f.holder(t, "admin", everything())
-	r := taking(a.Lease).and(fields{"reason": strings.Repeat("é", 256), "incident_id": long(256)})
+	admin := f.holder(t, "admin", fullGrant())
+	r := revokeBody(a.Lease).and(fields{"reason": strings.Repeat("é", 256), "incident_id": long(256)})
 	admin.want(t, "force-release", r, leaseclient.CodeReleased)
 	admin.want(t, "list", fields{"tenant_id": "t", "program_id": "p", "limit": 500}, leaseclient.CodeListed)
 }
 
 func TestEquivalentIdentitiesAreOneLock(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	c.acquire(t, "café")
-	c.want(t, "acquire", acquiring(identity("x")).and(fields{"target_id": "  CAFE\u0301 ", "tenant_id": "Tenant-MAIN"}), leaseclient.CodeConflict)
+	c.want(t, "acquire", acquireBody(identity("x")).and(fields{"target_id": "  CAFE\u0301 ", "tenant_id": "Tenant-MAIN"}), leaseclient.CodeConflict)
 }
 
 func TestClassOutsideTheClosedListIsRefused(t *testing.T) {
 	f := newFixture(t, func(s *settings) { s.api.Classes = []string{"default", "bulk"} })
-	c := f.holder(t, "a", everything())
-	c.want(t, "acquire", acquiring(identity("x")).and(fields{"operation_class": "bulk"}), leaseclient.CodeAcquired)
+	c := f.holder(t, "a", fullGrant())
+	c.want(t, "acquire", acquireBody(identity("x")).and(fields{"operation_class": "bulk"}), leaseclient.CodeAcquired)
 	for _, op := range []string{"acquire", "inspect", "history"} {
-		body := naming(identity("x")).and(fields{"operation_class": "other"})
+		body := identityBody(identity("x")).and(fields{"operation_class": "other"})
 		a := c.want(t, op, body, leaseclient.CodeInvalid)
 		assert.True(t, strings.HasPrefix(a.Msg, "operation_class: "), "%q has the wrong beginning: %s %s", a.Msg, op, a.raw)
 	}
@@ -249,11 +249,11 @@ func TestBodiesThatAreNotOneStrictObjectAreRefused(t *testing.T) {
 		{"deep lists", metadata(`{"a":` + strings.Repeat("[", 9000) + strings.Repeat("]", 9000) + `}`), "metadata"}, {"deep at the top", nested(20_000 / 6), "body"},
 		{"metadata too deep", metadata(nested(5)), "metadata"}, {"metadata list too deep", metadata(`{"a":[[[[1]]]]}`), "metadata"},
 		{"metadata too long", metadata(`{"a":"` + long(4096) + `"}`), "metadata"}, {"metadata number", metadata(`{"a":1e400}`), "metadata"},
-		{"metadata of many members", metadata(`{` + manyMembers(65) + `}`), "metadata"}, {"metadata with an empty name", metadata(`{"":1}`), "metadata"},
+		{"metadata of many members", metadata(`{` + manyFields(65) + `}`), "metadata"}, {"metadata with an empty name", metadata(`{"":1}`), "metadata"},
 		{"metadata with a control character", metadata(`{"a\u0007":1}`), "metadata"}, {"metadata with a long name", metadata(`{"` + long(257) + `":1}`), "metadata"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			a := c.wrong(t, "acquire", []byte(tc.body))
+			a := c.callInvalid(t, "acquire", []byte(tc.body))
 			assert.Equal(t, leaseclient.CodeInvalid, a.Code, "%s", a.raw)
 			assert.True(t, strings.HasPrefix(a.Msg, tc.field+": "), "%q has the wrong beginning: %s", a.Msg, a.raw)
 		})
@@ -261,8 +261,8 @@ func TestBodiesThatAreNotOneStrictObjectAreRefused(t *testing.T) {
 	f.unchanged(t, before)
 }
 
-// manyMembers are n members of an object.
-func manyMembers(n int) string {
+// manyFields are n members of an object.
+func manyFields(n int) string {
 	var list []string
 	for i := range n {
 		list = append(list, `"m`+itoa(uint64(i))+`":1`)
@@ -283,13 +283,13 @@ func TestMetadataThatLooksLikeACredentialIsRefused(t *testing.T) {
 		{"a": "user:hunter2@tcp(host)/db"}, {"a": "user:hunter2@unix(/a.sock)/db"}, {"a": "user:hunter2@/db"}, {"a": "user:hunter2@host:5432/db"},
 		{"a": "Server=db;User Id=x;Password=hunter2"}, {"a": "host=db user=x password=hunter2"}, {"a": "AccountName=x;AccountKey=hunter2=="},
 	} {
-		a := c.call(t, "acquire", naming(identity("x")).and(fields{"metadata": m}))
+		a := c.call(t, "acquire", identityBody(identity("x")).and(fields{"metadata": m}))
 		assert.Equal(t, leaseclient.CodeInvalid, a.Code, "%v: %s", m, a.raw)
 		assert.True(t, strings.HasPrefix(a.Msg, "metadata: "), "%q has the wrong beginning: %v %s", a.Msg, m, a.raw)
 		assert.NotContains(t, a.Msg, "hunter2", "%v: %s", m, a.raw)
 	}
 	f.unchanged(t, before)
-	c.want(t, "acquire", naming(identity("x")).and(fields{"metadata": fields{"token_count": 3, "note": "the bearer of news, mailto:a@example.com, image:1@sha256:12", "a": fields{"b": fields{"c": []any{1}}}}}), leaseclient.CodeAcquired)
+	c.want(t, "acquire", identityBody(identity("x")).and(fields{"metadata": fields{"token_count": 3, "note": "the bearer of news, mailto:a@example.com, image:1@sha256:12", "a": fields{"b": fields{"c": []any{1}}}}}), leaseclient.CodeAcquired)
 }
 
 func TestMetadataWithAnAddressIsNoCredential(t *testing.T) {
@@ -298,7 +298,7 @@ func TestMetadataWithAnAddressIsNoCredential(t *testing.T) {
 		"sip:alice@pbx:5060/x", "sips:alice@pbx:5061/x", "xmpp:alice@example.org:5222/phone", "owner:alice@host:8080/inbox",
 		"meeting 12:30@(home)", "checkout:main@/srv/build",
 	} {
-		request := naming(identity("x" + strings.Repeat("y", i))).and(fields{"metadata": fields{"a": text}})
+		request := identityBody(identity("x" + strings.Repeat("y", i))).and(fields{"metadata": fields{"a": text}})
 		if a := f.local().call(t, "acquire", request); a.Code != leaseclient.CodeAcquired {
 			t.Errorf("the metadata %q is refused: %s", text, a.raw)
 		}
@@ -308,7 +308,7 @@ func TestMetadataWithAnAddressIsNoCredential(t *testing.T) {
 func TestBodyOfTenMegabytesIsTooLarge(t *testing.T) {
 	f := newFixture(t)
 	before := f.dump(t)
-	for _, c := range []caller{f.local(), f.holder(t, "a", everything())} {
+	for _, c := range []caller{f.local(), f.holder(t, "a", fullGrant())} {
 		for name, body := range map[string]io.Reader{
 			"with its length": bytes.NewReader(bytes.Repeat([]byte(" "), 10<<20)), "in chunks": io.LimitReader(spaces{}, 10<<20),
 		} {
@@ -334,9 +334,9 @@ func (spaces) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// begun opens a connection and sends the beginning of a request whose body is
+// startRequest opens a connection and sends the beginning of a request whose body is
 // longer than what comes.
-func begun(t *testing.T, f *fixture) net.Conn {
+func startRequest(t *testing.T, f *fixture) net.Conn {
 	t.Helper()
 	conn, err := net.Dial("unix", f.socket)
 	require.NoError(t, err)
@@ -347,8 +347,8 @@ func begun(t *testing.T, f *fixture) net.Conn {
 }
 
 func TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds(t *testing.T) {
-	f := newFixture(t, func(s *settings) { s.api.BodyTime = 20 * time.Millisecond })
-	conn := begun(t, f)
+	f := newFixture(t, func(s *settings) { s.api.BodyTimeout = 20 * time.Millisecond })
+	conn := startRequest(t, f)
 	b, err := io.ReadAll(conn)
 	require.NoError(t, err)
 	s := string(b)
@@ -363,7 +363,7 @@ func TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds(t *testing.T) {
 func TestBodyThatIsCutOffIsRefusedAndChangesNothing(t *testing.T) {
 	f := newFixture(t)
 	before := f.dump(t)
-	conn := begun(t, f)
+	conn := startRequest(t, f)
 	require.NoError(t, conn.(*net.UnixConn).CloseWrite())
 	b, err := io.ReadAll(conn)
 	require.NoError(t, err)
@@ -378,9 +378,9 @@ func TestBodyThatIsCutOffIsRefusedAndChangesNothing(t *testing.T) {
 
 func TestEmptyBodyAsksForTheDefaults(t *testing.T) {
 	f := newFixture(t)
-	a := f.local().wrong(t, "list", nil)
+	a := f.local().callInvalid(t, "list", nil)
 	assert.Equal(t, leaseclient.CodeListed, a.Code, "%s", a.raw)
-	a = f.local().wrong(t, "acquire", nil, func(r *http.Request) { r.Header.Del("Content-Type") })
+	a = f.local().callInvalid(t, "acquire", nil, func(r *http.Request) { r.Header.Del("Content-Type") })
 	assert.Equal(t, leaseclient.CodeInvalid, a.Code, "%s", a.raw)
 	assert.True(t, strings.HasPrefix(a.Msg, "target_namespace: "), "%q has the wrong beginning: %s", a.Msg, a.raw)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxCursor bounds the length of a cursor.
-const maxCursor = 1024
+// maxCursorBytes bounds the length of a cursor.
+const maxCursorBytes = 1024
 
 // cursorEncoding writes cursors. It is strict, so that no two texts are one
 // cursor.
@@ -31,24 +31,24 @@ func newCursorCipher(key []byte) (cipher.AEAD, error) {
 	return cipher.NewGCM(block)
 }
 
-// seal encrypts a position in a listing as a cursor, which is valid only for
+// sealCursor encrypts a position in a listing as a cursor, which is valid only for
 // this principal and this filter.
-func (s *Server) seal(principal, place string, filter ...string) string {
-	if place == "" {
+func (s *Server) sealCursor(principal, position string, filter ...string) string {
+	if position == "" {
 		return ""
 	}
 	nonce := make([]byte, s.cursors.NonceSize())
 	_, _ = rand.Read(nonce)
-	return cursorEncoding.EncodeToString(s.cursors.Seal(nonce, nonce, []byte(place), cursorContext(principal, filter)))
+	return cursorEncoding.EncodeToString(s.cursors.Seal(nonce, nonce, []byte(position), cursorContext(principal, filter)))
 }
 
-// unseal decrypts a cursor into a position in a listing.
-func (s *Server) unseal(principal, cursor string, filter ...string) (string, error) {
+// unsealCursor decrypts a cursor into a position in a listing.
+func (s *Server) unsealCursor(principal, cursor string, filter ...string) (string, error) {
 	if cursor == "" {
 		return "", nil
 	}
 	bad := &leaseclient.InvalidError{Field: "cursor", Reason: "is not one that this listing handed out to you"}
-	if len(cursor) > maxCursor {
+	if len(cursor) > maxCursorBytes {
 		return "", bad
 	}
 	b, err := cursorEncoding.DecodeString(cursor)
@@ -56,11 +56,11 @@ func (s *Server) unseal(principal, cursor string, filter ...string) (string, err
 	if err != nil || len(b) < n {
 		return "", bad
 	}
-	place, err := s.cursors.Open(nil, b[:n], b[n:], cursorContext(principal, filter))
+	position, err := s.cursors.Open(nil, b[:n], b[n:], cursorContext(principal, filter))
 	if err != nil {
 		return "", bad
 	}
-	return string(place), nil
+	return string(position), nil
 }
 
 // cursorContext names the principal and the filter that a cursor is bound to.

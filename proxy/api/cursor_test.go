@@ -13,8 +13,8 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// walk reads a listing to its end and returns what was on its pages.
-func (c caller) walk(t *testing.T, op string, body fields) (pages [][]api.Lease, cursors []string) {
+// listAllPages reads a listing to its end and returns what was on its pages.
+func (c caller) listAllPages(t *testing.T, op string, body fields) (pages [][]api.Lease, cursors []string) {
 	t.Helper()
 	for cursor := ""; ; {
 		a := c.want(t, op, body.and(fields{"cursor": cursor}), leaseclient.CodeListed)
@@ -35,8 +35,8 @@ func (c caller) walk(t *testing.T, op string, body fields) (pages [][]api.Lease,
 	}
 }
 
-// targets are the targets of leases on pages.
-func targets(pages [][]api.Lease) []string {
+// keysOf are the targets of leases on pages.
+func keysOf(pages [][]api.Lease) []string {
 	var out []string
 	for _, l := range slices.Concat(pages...) {
 		out = append(out, l.Identity.TargetID)
@@ -46,7 +46,7 @@ func targets(pages [][]api.Lease) []string {
 
 func TestListingIsCompleteAndStableOverPages(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	var want []string
 	for i := range 25 {
 		name := "t" + itoa(uint64(i))
@@ -55,8 +55,8 @@ func TestListingIsCompleteAndStableOverPages(t *testing.T) {
 	}
 	slices.Sort(want)
 	body := fields{"tenant_id": "tenant-main", "program_id": "program-a", "limit": 4}
-	pages, cursors := c.walk(t, "list", body)
-	if got := slices.Sorted(slices.Values(targets(pages))); !slices.Equal(got, want) {
+	pages, cursors := c.listAllPages(t, "list", body)
+	if got := slices.Sorted(slices.Values(keysOf(pages))); !slices.Equal(got, want) {
 		t.Errorf("listed %v", got)
 	}
 	for _, p := range pages {
@@ -64,8 +64,8 @@ func TestListingIsCompleteAndStableOverPages(t *testing.T) {
 			t.Errorf("a page of %d rows", len(p))
 		}
 	}
-	if again, _ := c.walk(t, "list", body); !slices.Equal(targets(again), targets(pages)) {
-		t.Errorf("another order: %v, %v", targets(again), targets(pages))
+	if again, _ := c.listAllPages(t, "list", body); !slices.Equal(keysOf(again), keysOf(pages)) {
+		t.Errorf("another order: %v, %v", keysOf(again), keysOf(pages))
 	}
 	if len(cursors) < 6 {
 		t.Errorf("%d cursors", len(cursors))
@@ -74,14 +74,14 @@ func TestListingIsCompleteAndStableOverPages(t *testing.T) {
 
 func TestHistoryIsCompleteAndNewestFirstOverPages(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	var want []uint64
 	for range 7 {
 		l := c.acquire(t, "x")
-		c.want(t, "release", holding(l), leaseclient.CodeReleased)
+		c.want(t, "release", holderBody(l), leaseclient.CodeReleased)
 		want = append([]uint64{l.Token}, want...)
 	}
-	pages, _ := c.walk(t, "history", naming(identity("x")).and(fields{"limit": 2}))
+	pages, _ := c.listAllPages(t, "history", identityBody(identity("x")).and(fields{"limit": 2}))
 	var got []uint64
 	for _, l := range slices.Concat(pages...) {
 		got = append(got, l.Token)
@@ -91,15 +91,15 @@ func TestHistoryIsCompleteAndNewestFirstOverPages(t *testing.T) {
 	}
 }
 
-func TestCursorCountsForItsPrincipalAndFilterOnly(t *testing.T) {
+func TestCursorIsValidOnlyForItsPrincipalAndFilter(t *testing.T) {
 	f := newFixture(t)
-	c, other := f.holder(t, "a", everything()), f.holder(t, "b", everything())
+	c, other := f.holder(t, "a", fullGrant()), f.holder(t, "b", fullGrant())
 	for i := range 5 {
 		c.acquire(t, "t"+itoa(uint64(i)))
-		c.want(t, "release", holding(c.acquire(t, "h")), leaseclient.CodeReleased)
+		c.want(t, "release", holderBody(c.acquire(t, "h")), leaseclient.CodeReleased)
 	}
 	list := fields{"tenant_id": "tenant-main", "program_id": "program-a", "limit": 2}
-	history := naming(identity("h")).and(fields{"limit": 2})
+	history := identityBody(identity("h")).and(fields{"limit": 2})
 	l := c.want(t, "list", list, leaseclient.CodeListed).NextCursor
 	h := c.want(t, "history", history, leaseclient.CodeListed).NextCursor
 	if l == "" || h == "" {
@@ -107,7 +107,7 @@ func TestCursorCountsForItsPrincipalAndFilterOnly(t *testing.T) {
 	}
 	refused := func(name string, c caller, op string, body fields, cursor string) {
 		t.Helper()
-		a := c.wrong(t, op, encode(t, body.and(fields{"cursor": cursor})))
+		a := c.callInvalid(t, op, encode(t, body.and(fields{"cursor": cursor})))
 		assert.Equal(t, leaseclient.CodeInvalid, a.Code, "%s: %s", name, a.raw)
 		assert.True(t, strings.HasPrefix(a.Msg, "cursor: "), "%q has the wrong beginning: %s %s", a.Msg, name, a.raw)
 	}
@@ -136,13 +136,13 @@ func TestCursorCountsForItsPrincipalAndFilterOnly(t *testing.T) {
 	c.want(t, "list", list.and(fields{"cursor": l, "limit": 500}), leaseclient.CodeListed)
 }
 
-func TestCursorTellsNothingOfALock(t *testing.T) {
+func TestCursorRevealsNoLock(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	for i := range 6 {
 		c.acquire(t, "t"+itoa(uint64(i)))
 	}
-	_, cursors := c.walk(t, "list", fields{"tenant_id": "tenant-main", "program_id": "program-a", "limit": 1})
+	_, cursors := c.listAllPages(t, "list", fields{"tenant_id": "tenant-main", "program_id": "program-a", "limit": 1})
 	for _, cursor := range cursors {
 		b, err := base64.RawURLEncoding.DecodeString(cursor)
 		require.NoError(t, err)
@@ -157,23 +157,23 @@ func TestCursorTellsNothingOfALock(t *testing.T) {
 
 func TestListingCannotCrossItsScope(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "owner", everything())
-	for _, target := range []string{"mine1", "mine2", "other1", "other2"} {
-		c.acquire(t, target)
+	c := f.holder(t, "owner", fullGrant())
+	for _, key := range []string{"mine1", "mine2", "other1", "other2"} {
+		c.acquire(t, key)
 	}
-	c.want(t, "acquire", acquiring(identity("mine3")).and(fields{"program_id": "program-b"}), leaseclient.CodeAcquired)
-	denied := within("tenant-main:program-a:*:*")
-	denied.Deny = within("*:*:*:ns/other*").Allow
+	c.want(t, "acquire", acquireBody(identity("mine3")).and(fields{"program_id": "program-b"}), leaseclient.CodeAcquired)
+	denied := grantForScopes("tenant-main:program-a:*:*")
+	denied.Deny = grantForScopes("*:*:*:ns/other*").Allow
 	for name, scoped := range map[string]caller{
-		"allowed": f.holder(t, "narrow", within("tenant-main:program-a:actor:ns/mine*")), "denied": f.holder(t, "denied", denied),
+		"allowed": f.holder(t, "narrow", grantForScopes("tenant-main:program-a:actor:ns/mine*")), "denied": f.holder(t, "denied", denied),
 	} {
 		for _, body := range []fields{{"by": "program"}, {"by": "owner", "owner_principal_id": "prn_owner"}, {"by": "program", "limit": 1}} {
-			pages, _ := scoped.walk(t, "list", body.and(fields{"tenant_id": "tenant-main", "program_id": "program-a"}))
-			assert.Equal(t, []string{"mine1", "mine2"}, slices.Sorted(slices.Values(targets(pages))), "%s %v", name, body)
+			pages, _ := scoped.listAllPages(t, "list", body.and(fields{"tenant_id": "tenant-main", "program_id": "program-a"}))
+			assert.Equal(t, []string{"mine1", "mine2"}, slices.Sorted(slices.Values(keysOf(pages))), "%s %v", name, body)
 		}
 		out := fields{"by": "target", "tenant_id": "tenant-main", "program_id": "program-a", "target_namespace": "ns", "target_id": "other1"}
-		pages, _ := scoped.walk(t, "list", out)
-		assert.Empty(t, targets(pages), name)
+		pages, _ := scoped.listAllPages(t, "list", out)
+		assert.Empty(t, keysOf(pages), name)
 		scoped.want(t, "list", fields{"tenant_id": "tenant-main", "program_id": "program-b"}, leaseclient.CodeAccessDenied)
 		scoped.want(t, "list", fields{"tenant_id": "other", "program_id": "program-a"}, leaseclient.CodeAccessDenied)
 	}
@@ -181,17 +181,17 @@ func TestListingCannotCrossItsScope(t *testing.T) {
 		body := fields{"tenant_id": "tenant-main", "program_id": "program-a"}.and(extra)
 		c.want(t, "list", body, leaseclient.CodeInvalid)
 	}
-	if pages, _ := c.walk(t, "list", fields{"by": "owner", "tenant_id": "tenant-main", "program_id": "program-a"}); len(targets(pages)) != 4 {
-		t.Errorf("the caller's own: %v", targets(pages))
+	if pages, _ := c.listAllPages(t, "list", fields{"by": "owner", "tenant_id": "tenant-main", "program_id": "program-a"}); len(keysOf(pages)) != 4 {
+		t.Errorf("the caller's own: %v", keysOf(pages))
 	}
 }
 
-func TestPagesTellNothingOfLeasesOutsideTheScope(t *testing.T) {
+func TestPagesRevealNoOutOfScopeLeases(t *testing.T) {
 	f := newFixture(t)
-	owner, narrow := f.holder(t, "owner", everything()), f.holder(t, "narrow", within("tenant-main:program-a:actor:ns/mine*"))
+	owner, narrow := f.holder(t, "owner", fullGrant()), f.holder(t, "narrow", grantForScopes("tenant-main:program-a:actor:ns/mine*"))
 	listings := func() (sizes [][]int) {
 		for _, body := range []fields{{"limit": 1}, {"limit": 2}, {"limit": 3}, {"by": "target", "target_namespace": "ns", "target_id": "other1", "limit": 1}} {
-			pages, _ := narrow.walk(t, "list", body.and(fields{"tenant_id": "tenant-main", "program_id": "program-a"}))
+			pages, _ := narrow.listAllPages(t, "list", body.and(fields{"tenant_id": "tenant-main", "program_id": "program-a"}))
 			var lengths []int
 			for _, page := range pages {
 				lengths = append(lengths, len(page))

@@ -18,8 +18,8 @@ import (
 
 // Bounds of a request's body.
 const (
-	maxRequest = 64 << 10
-	maxDepth   = 32
+	maxRequestBytes = 64 << 10
+	maxDepth        = 32
 )
 
 // decode parses a request strictly. It refuses unknown fields, duplicate fields at any
@@ -31,7 +31,7 @@ func decode(body []byte, into any, known ...string) error {
 	if !utf8.Valid(body) {
 		return &leaseclient.InvalidError{Field: "body", Reason: "is not valid UTF-8"}
 	}
-	if err := strict(body, known); err != nil {
+	if err := validateJSON(body, known); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(body, into); err != nil {
@@ -45,8 +45,8 @@ func decode(body []byte, into any, known ...string) error {
 	return nil
 }
 
-// strict walks the tokens of a body.
-func strict(body []byte, known []string) error {
+// validateJSON walks the tokens of a body.
+func validateJSON(body []byte, known []string) error {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
 	notObject := &leaseclient.InvalidError{Field: "body", Reason: "must be a JSON object"}
@@ -54,7 +54,7 @@ func strict(body []byte, known []string) error {
 	if err != nil || first != json.Delim('{') {
 		return notObject
 	}
-	if err := strictObject(d, "", 1, known); err != nil {
+	if err := validateObject(d, "", 1, known); err != nil {
 		if _, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
 			return err
 		}
@@ -66,10 +66,10 @@ func strict(body []byte, known []string) error {
 	return nil
 }
 
-// strictObject reads the rest of an object.
-func strictObject(d *json.Decoder, path string, depth int, known []string) error {
+// validateObject reads the rest of an object.
+func validateObject(d *json.Decoder, path string, depth int, known []string) error {
 	if depth > maxDepth {
-		return &leaseclient.InvalidError{Field: top(path), Reason: fmt.Sprintf("is nested deeper than %d levels", maxDepth)}
+		return &leaseclient.InvalidError{Field: topLevelField(path), Reason: fmt.Sprintf("is nested deeper than %d levels", maxDepth)}
 	}
 	seen := make(map[string]bool)
 	for d.More() {
@@ -85,10 +85,10 @@ func strictObject(d *json.Decoder, path string, depth int, known []string) error
 			return &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("has the unknown field %.64q; known are %s", name, strings.Join(known, ", "))}
 		}
 		if seen[name] {
-			return &leaseclient.InvalidError{Field: top(path + "." + name), Reason: "has a field that occurs twice"}
+			return &leaseclient.InvalidError{Field: topLevelField(path + "." + name), Reason: "has a field that occurs twice"}
 		}
 		seen[name] = true
-		value, err := strictValue(d, path+"."+name, depth)
+		value, err := validateValue(d, path+"."+name, depth)
 		if err != nil {
 			return err
 		}
@@ -104,21 +104,21 @@ func strictObject(d *json.Decoder, path string, depth int, known []string) error
 // mayBeEmpty are the fields for which an empty string means the same as omitting them.
 var mayBeEmpty = []string{"cursor", "reason"}
 
-// strictValue reads one value and returns its first token.
-func strictValue(d *json.Decoder, path string, depth int) (json.Token, error) {
+// validateValue reads one value and returns its first token.
+func validateValue(d *json.Decoder, path string, depth int) (json.Token, error) {
 	t, err := d.Token()
 	if err != nil {
 		return nil, err
 	}
 	switch t {
 	case json.Delim('{'):
-		return t, strictObject(d, path, depth+1, nil)
+		return t, validateObject(d, path, depth+1, nil)
 	case json.Delim('['):
 		if depth+1 > maxDepth {
-			return nil, &leaseclient.InvalidError{Field: top(path), Reason: fmt.Sprintf("is nested deeper than %d levels", maxDepth)}
+			return nil, &leaseclient.InvalidError{Field: topLevelField(path), Reason: fmt.Sprintf("is nested deeper than %d levels", maxDepth)}
 		}
 		for d.More() {
-			if _, err := strictValue(d, path, depth+1); err != nil {
+			if _, err := validateValue(d, path, depth+1); err != nil {
 				return nil, err
 			}
 		}
@@ -128,8 +128,8 @@ func strictValue(d *json.Decoder, path string, depth int) (json.Token, error) {
 	return t, nil
 }
 
-// top returns the top-level field of a path.
-func top(path string) string {
+// topLevelField returns the top-level field of a path.
+func topLevelField(path string) string {
 	name, _, _ := strings.Cut(strings.TrimPrefix(path, "."), ".")
 	if name == "" {
 		return "body"
@@ -149,9 +149,9 @@ type callFields struct {
 	Deadline  string `json:"deadline_at"`
 }
 
-// call builds the request id and the deadline, with defaults if the caller gave none.
+// newCall builds the request id and the deadline, with defaults if the caller gave none.
 // extra extends the default deadline for an operation that waits.
-func (s *Server) call(e *exchange, m callFields, extra time.Duration) (leaseclient.Call, error) {
+func (s *Server) newCall(e *exchange, m callFields, extra time.Duration) (leaseclient.Call, error) {
 	now := time.Now()
 	ceiling := now.Add(s.opts.DeadlineCeiling)
 	c := leaseclient.Call{RequestID: m.RequestID, Deadline: now.Add(s.opts.Deadline + extra)}
@@ -185,10 +185,10 @@ func (s *Server) call(e *exchange, m callFields, extra time.Duration) (leaseclie
 	return c, nil
 }
 
-// identity completes and canonicalizes the identity of a request.
-func (s *Server) identity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
+// normalizeIdentity completes and canonicalizes the identity of a request.
+func (s *Server) normalizeIdentity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
 	if e.principal.Class == audit.ClassLocal {
-		id = s.complete(id)
+		id = s.completeIdentity(id)
 	}
 	n, err := id.NormalizeTyped()
 	if err != nil {
@@ -200,12 +200,12 @@ func (s *Server) identity(e *exchange, id leaseclient.Identity) (leaseclient.Ide
 	return n, nil
 }
 
-// complete fills in the identity components that a request on the control socket leaves
+// completeIdentity fills in the identity components that a request on the control socket leaves
 // out. The policy is used only if the settings do not suffice, so that a request that is
 // valid without a policy names the same lock with one.
-func (s *Server) complete(named leaseclient.Identity) leaseclient.Identity {
+func (s *Server) completeIdentity(given leaseclient.Identity) leaseclient.Identity {
 	settings := policy.Pattern(s.opts.Identity)
-	id := policy.Pattern(named).Or(settings)
+	id := policy.Pattern(given).Or(settings)
 	if s.opts.Policy == nil || !slices.Contains([]string{id.TenantID, id.ProgramID, id.TargetNamespace, id.ActorName}, "") {
 		return leaseclient.Identity(id)
 	}
@@ -215,15 +215,15 @@ func (s *Server) complete(named leaseclient.Identity) leaseclient.Identity {
 		}
 	}
 	p := s.opts.Policy()
-	if id = policy.Pattern(named).Or(settings); p == nil && id == (policy.Pattern{TargetID: id.TargetID}) {
+	if id = policy.Pattern(given).Or(settings); p == nil && id == (policy.Pattern{TargetID: id.TargetID}) {
 		return p.Complete(leaseclient.Identity(id)) // a target alone means the same as in the settings
 	}
 	return leaseclient.Identity(id.Or(p.Common()))
 }
 
-// scoped canonicalizes an identity and refuses one that is out of scope.
-func (s *Server) scoped(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
-	n, err := s.identity(e, id)
+// authorizeIdentity canonicalizes an identity and refuses one that is out of scope.
+func (s *Server) authorizeIdentity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
+	n, err := s.normalizeIdentity(e, id)
 	if err != nil {
 		return n, err
 	}

@@ -15,12 +15,12 @@ import (
 const (
 	// maxStreams bounds streams over this API.
 	maxStreams = 64
-	// recheckEvery is how often the key of an open stream is verified again.
-	recheckEvery = 5 * time.Second
-	// streamWrite bounds the writing of one event.
-	streamWrite = 10 * time.Second
-	// recheckTime bounds one verification of the key.
-	recheckTime = 2 * time.Second
+	// keyRecheckInterval is how often the key of an open stream is verified again.
+	keyRecheckInterval = 5 * time.Second
+	// streamWriteTimeout bounds the writing of one event.
+	streamWriteTimeout = 10 * time.Second
+	// keyRecheckTimeout bounds one verification of the key.
+	keyRecheckTimeout = 2 * time.Second
 )
 
 // eventsPath is where events are streamed.
@@ -28,9 +28,9 @@ const eventsPath = "/v1/events"
 
 // events streams this sidecar's lease events as server-sent events, for a worker that
 // cannot reach its sockets. Each line of the event socket is the data of one event. The
-// stream ends within recheckEvery after its key has become invalid.
+// stream ends within keyRecheckInterval after its key has become invalid.
 func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) error {
-	e.op = operation{path: eventsPath, name: "events", event: audit.TypeEvents, may: apikey.Events}
+	e.op = operation{path: eventsPath, name: "events", event: audit.TypeEvents, capability: apikey.Events}
 	e.event.EventType, e.event.BackendHealth = audit.TypeEvents, audit.BackendNotAsked
 	if r.Method != http.MethodGet {
 		w.Header().Set("Allow", http.MethodGet)
@@ -41,22 +41,22 @@ func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) err
 		return err
 	}
 	e.principal = p
-	e.asPrincipal(p)
+	e.auditPrincipal(p)
 	switch {
-	case p.Class == audit.ClassAPIKey && !s.limits.take(p.Owner.PrincipalID):
-		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: retryElse}
-	case !p.May(apikey.Events):
+	case p.Class == audit.ClassAPIKey && !s.limits.allow(p.Owner.PrincipalID):
+		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: defaultRetryAfter}
+	case !p.HasCapability(apikey.Events):
 		return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "events"}
 	}
 	if s.streams.Add(1) > maxStreams {
 		s.streams.Add(-1)
-		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: retryElse, Detail: "too many streams of events are open"}
+		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: defaultRetryAfter, Detail: "too many streams of events are open"}
 	}
 	defer s.streams.Add(-1)
 	lines, leave := s.opts.Events(p.Covers)
 	defer leave()
 	if lines == nil {
-		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "events", RetryAfter: retryElse, Detail: "the sidecar is shutting down"}
+		return &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "events", RetryAfter: defaultRetryAfter, Detail: "the sidecar is shutting down"}
 	}
 	e.event.Code, e.recorded = leaseclient.CodeListed, true
 	s.opts.Audit.Record(e.event)
@@ -73,7 +73,7 @@ func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) err
 // key becomes invalid.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []byte, p *Principal) {
 	rc := http.NewResponseController(w)
-	recheck := time.NewTicker(recheckEvery)
+	recheck := time.NewTicker(keyRecheckInterval)
 	defer recheck.Stop()
 	unsure := false
 	for {
@@ -83,7 +83,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []b
 				return
 			}
 			// Only the writers of tests lack deadlines.
-			_ = rc.SetWriteDeadline(time.Now().Add(streamWrite))
+			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout))
 			if _, err := w.Write(append(append([]byte("data: "), line...), '\n')); err != nil || rc.Flush() != nil {
 				return
 			}
@@ -91,7 +91,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []b
 			if p.Class != audit.ClassAPIKey {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(r.Context(), recheckTime)
+			ctx, cancel := context.WithTimeout(r.Context(), keyRecheckTimeout)
 			now, err := s.authenticate(ctx, r, false)
 			cancel()
 			switch {

@@ -2,8 +2,8 @@ package api
 
 import "strings"
 
-// Document is the document that is served.
-func Document() []byte { return document }
+// OpenAPISpec is the document that is served.
+func OpenAPISpec() []byte { return openAPISpec }
 
 // Routes are the operations' names by their paths.
 func Routes() map[string]string {
@@ -17,6 +17,6 @@ func Routes() map[string]string {
 // Decode reads a request of the given members.
 func Decode(body []byte, into any, known ...string) error { return decode(body, into, known...) }
 
-// ForgiveSlowly keeps failed credentials from being forgiven while a test runs, however
+// SlowDownFailureLimiter keeps failed credentials from being forgiven while a test runs, however
 // long it takes.
-func (s *Server) ForgiveSlowly() { s.failures = newLimiter(1e-6, 20) }
+func (s *Server) SlowDownFailureLimiter() { s.authFailures = newLimiter(1e-6, 20) }

@@ -26,10 +26,10 @@ type decoded struct {
 // decodedMembers are their names.
 var decodedMembers = []string{"tenant_id", "target_id", "request_id", "fencing_token", "ttl_ms", "metadata"}
 
-// twice looks for an object with one member twice, or one that is not known at
+// checkDuplicateKeys looks for an object with one member twice, or one that is not known at
 // the top. It reads JSON by a parser that has nothing to do with the one under
 // test: JSON is YAML, whose nodes keep everything that is there.
-func twice(n *yaml.Node, top bool) error {
+func checkDuplicateKeys(n *yaml.Node, top bool) error {
 	if n.Kind == yaml.MappingNode {
 		seen := make(map[string]bool)
 		for i := 0; i+1 < len(n.Content); i += 2 {
@@ -52,7 +52,7 @@ func twice(n *yaml.Node, top bool) error {
 		}
 	}
 	for _, c := range n.Content {
-		if err := twice(c, false); err != nil {
+		if err := checkDuplicateKeys(c, false); err != nil {
 			return err
 		}
 	}
@@ -90,6 +90,6 @@ func FuzzDecode(f *testing.F) {
 		if n.Kind != yaml.DocumentNode || len(n.Content) != 1 || n.Content[0].Kind != yaml.MappingNode {
 			return
 		}
-		require.NoError(t, twice(n.Content[0], true), "%q was accepted", body)
+		require.NoError(t, checkDuplicateKeys(n.Content[0], true), "%q was accepted", body)
 	})
 }

@@ -66,15 +66,15 @@ func (s *sink) set(broken bool) {
 	s.broken = broken
 }
 
-// kept returns the lines that the sink holds.
-func (s *sink) kept() []string {
+// stored returns the lines that the sink holds.
+func (s *sink) stored() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]string(nil), s.lines...)
 }
 
-// held are the leases of a sidecar as far as the API needs one.
-type held struct {
+// fakeHeldLeases are the leases of a sidecar as far as the API needs one.
+type fakeHeldLeases struct {
 	ctx   context.Context
 	store leaseclient.Store
 
@@ -85,7 +85,7 @@ type held struct {
 	unsettled atomic.Bool
 }
 
-func (h *held) start(a *leaseclient.Acquired, adopted bool) {
+func (h *fakeHeldLeases) start(a *leaseclient.Acquired, adopted bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.keepers[a.Lease.LeaseID] == nil {
@@ -93,7 +93,7 @@ func (h *held) start(a *leaseclient.Acquired, adopted bool) {
 	}
 }
 
-func (h *held) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Liveness) error {
+func (h *fakeHeldLeases) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Liveness) error {
 	h.start(a, false)
 	if h.unsettled.Load() {
 		return &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "acquire", RetryAfter: time.Second}
@@ -101,17 +101,17 @@ func (h *held) Keep(_ context.Context, a *leaseclient.Acquired, _ api.Liveness) 
 	return nil
 }
 
-func (h *held) Adopt(a *leaseclient.Adopted) {
+func (h *fakeHeldLeases) Adopt(a *leaseclient.Adopted) {
 	h.start(&leaseclient.Acquired{Lease: a.Lease, Current: leaseclient.StateActive, Now: a.Now, Sent: a.Sent}, true)
 }
 
-func (h *held) Find(leaseID string) *leaseclient.Keeper {
+func (h *fakeHeldLeases) Find(leaseID string) *leaseclient.Keeper {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.keepers[leaseID]
 }
 
-func (h *held) Count() int {
+func (h *fakeHeldLeases) Count() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := 0
@@ -123,9 +123,9 @@ func (h *held) Count() int {
 	return n
 }
 
-func (h *held) Coming(string) bool { return false }
+func (h *fakeHeldLeases) IsResuming(string) bool { return false }
 
-func (h *held) Closed() string {
+func (h *fakeHeldLeases) ClosedReason() string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ending {
@@ -135,14 +135,14 @@ func (h *held) Closed() string {
 }
 
 // end makes the sidecar take no new work.
-func (h *held) end() {
+func (h *fakeHeldLeases) end() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.ending = true
 }
 
 // stop ends all keepers and waits for them.
-func (h *held) stop() {
+func (h *fakeHeldLeases) stop() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, k := range h.keepers {
@@ -151,16 +151,16 @@ func (h *held) stop() {
 	}
 }
 
-// hooked is the real store with one place to stand in its way: before every
+// hookedStore is the real store with one place to stand in its way: before every
 // reading of a lease.
-type hooked struct {
+type hookedStore struct {
 	*valkeystore.Store
 
 	mu      sync.Mutex
 	inspect func(ctx context.Context) error
 }
 
-func (h *hooked) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
+func (h *hookedStore) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*leaseclient.Inspected, error) {
 	h.mu.Lock()
 	f := h.inspect
 	h.mu.Unlock()
@@ -173,7 +173,7 @@ func (h *hooked) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*le
 }
 
 // before sets what stands before every reading.
-func (h *hooked) before(f func(ctx context.Context) error) {
+func (h *hookedStore) before(f func(ctx context.Context) error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.inspect = f
@@ -193,12 +193,12 @@ type settings struct {
 // everything that it does.
 type fixture struct {
 	server   *api.Server
-	store    *hooked
+	store    *hookedStore
 	admin    valkey.Client
 	ns       string
 	keys     apikey.File
 	keysPath string
-	held     *held
+	held     *fakeHeldLeases
 	sink     *sink
 	audit    *audit.Log
 	observed *observer.ObservedLogs
@@ -212,11 +212,11 @@ type fixture struct {
 
 	mu     sync.Mutex
 	events []audit.Event
-	told   []told
+	told   []output
 }
 
-// told is one answer, and to whom it was given.
-type told struct{ owner, body string }
+// output is one answer, and to whom it was given.
+type output struct{ owner, body string }
 
 // newFixture serves the API over TCP and on a socket until the test ends.
 func newFixture(t testing.TB, mod ...func(s *settings)) *fixture {
@@ -259,7 +259,7 @@ func newFixture(t testing.TB, mod ...func(s *settings)) *fixture {
 	opened, err := valkeystore.Open(s.store)
 	require.NoError(t, err, "open")
 	t.Cleanup(opened.Close)
-	f.store = &hooked{Store: opened}
+	f.store = &hookedStore{Store: opened}
 	co, err := valkey.ParseURL(leasetest.Service(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL"))
 	require.NoError(t, err, "admin url")
 	// The client gives a repeated command back to its pool while the writer of the
@@ -274,7 +274,7 @@ func newFixture(t testing.TB, mod ...func(s *settings)) *fixture {
 	}
 
 	ctx, cancel := context.WithCancel(context.Background())
-	f.held = &held{ctx: ctx, store: f.store, keepers: make(map[string]*leaseclient.Keeper)}
+	f.held = &fakeHeldLeases{ctx: ctx, store: f.store, keepers: make(map[string]*leaseclient.Keeper)}
 	t.Cleanup(func() { f.held.stop(); cancel() })
 	notices := &leaseclient.Notices{}
 	watched := make(chan struct{})

@@ -13,9 +13,9 @@ import (
 
 func TestRepeatedAcquisitionReturnsItsFirstLeaseAndToken(t *testing.T) {
 	f := newFixture(t)
-	for name, c := range map[string]caller{"over TCP": f.holder(t, "a", everything()), "on the control socket": f.local()} {
+	for name, c := range map[string]caller{"over TCP": f.holder(t, "a", fullGrant()), "on the control socket": f.local()} {
 		t.Run(name, func(t *testing.T) {
-			r := acquiring(identity("x" + c.owner))
+			r := acquireBody(identity("x" + c.owner))
 			if c.key == "" {
 				r = r.without("service_instance_id", "execution_id")
 			}
@@ -36,15 +36,15 @@ func TestRepeatedAcquisitionReturnsItsFirstLeaseAndToken(t *testing.T) {
 	}
 }
 
-func TestRepeatedAcquisitionTellsWhatBecameOfItsLease(t *testing.T) {
+func TestRepeatedAcquisitionReportsCurrentLeaseState(t *testing.T) {
 	f := newFixture(t)
-	c, admin := f.holder(t, "a", everything()), f.holder(t, "admin", everything())
+	c, admin := f.holder(t, "a", fullGrant()), f.holder(t, "admin", fullGrant())
 	for want, end := range map[leaseclient.State]func(l *api.Lease){
-		leaseclient.StateReleased: func(l *api.Lease) { c.want(t, "release", holding(l), leaseclient.CodeReleased) },
-		leaseclient.StateRevoked:  func(l *api.Lease) { admin.want(t, "revoke", taking(l), leaseclient.CodeRevoked) },
+		leaseclient.StateReleased: func(l *api.Lease) { c.want(t, "release", holderBody(l), leaseclient.CodeReleased) },
+		leaseclient.StateRevoked:  func(l *api.Lease) { admin.want(t, "revoke", revokeBody(l), leaseclient.CodeRevoked) },
 		leaseclient.StateExpired:  func(l *api.Lease) { f.expire(t, l) },
 	} {
-		r := acquiring(identity("t-" + string(want)))
+		r := acquireBody(identity("t-" + string(want)))
 		first := c.want(t, "acquire", r, leaseclient.CodeAcquired)
 		end(first.Lease)
 		again := c.want(t, "acquire", r, leaseclient.CodeAcquired)
@@ -67,9 +67,9 @@ func TestRepeatedAcquisitionTellsWhatBecameOfItsLease(t *testing.T) {
 	}
 }
 
-func TestEndedLeaseOfARepetitionIsNotKeptByTheSidecar(t *testing.T) {
+func TestSidecarDoesNotRenewEndedLeaseOfRepeatedAcquisition(t *testing.T) {
 	f := newFixture(t)
-	r := naming(identity("x")).and(fields{"request_id": "r1"})
+	r := identityBody(identity("x")).and(fields{"request_id": "r1"})
 	l := f.local().want(t, "acquire", r, leaseclient.CodeAcquired).Lease
 	f.local().want(t, "release", fields{"lease_id": l.LeaseID}, leaseclient.CodeReleased)
 	n := f.held.Count()
@@ -80,9 +80,9 @@ func TestEndedLeaseOfARepetitionIsNotKeptByTheSidecar(t *testing.T) {
 
 func TestRepeatedRenewalReturnsItsFirstResultAndExtendsNothing(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	l := c.acquire(t, "x")
-	r := holding(l)
+	r := holderBody(l)
 	first := c.want(t, "renew", r, leaseclient.CodeRenewed)
 	before := f.dump(t)
 	again := c.want(t, "renew", r, leaseclient.CodeRenewed)
@@ -96,9 +96,9 @@ func TestRepeatedRenewalReturnsItsFirstResultAndExtendsNothing(t *testing.T) {
 
 func TestRepeatedReleaseReturnsItsFirstResultAndSparesTheSuccessor(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	l := c.acquire(t, "x")
-	r := holding(l)
+	r := holderBody(l)
 	first := c.want(t, "release", r, leaseclient.CodeReleased)
 	next := c.acquire(t, "x")
 	before := f.dump(t)
@@ -107,15 +107,15 @@ func TestRepeatedReleaseReturnsItsFirstResultAndSparesTheSuccessor(t *testing.T)
 		t.Errorf("first %s, again %s", first.raw, again.raw)
 	}
 	c.want(t, "release", r.and(fields{"fencing_token": next.Token}), leaseclient.CodeIdempotencyConflict)
-	c.want(t, "release", holding(l), leaseclient.CodeLost)
+	c.want(t, "release", holderBody(l), leaseclient.CodeLost)
 	f.unchanged(t, before)
 }
 
-func TestReleaseWithAUsedIDLeavesTheSidecarItsLease(t *testing.T) {
+func TestReleaseWithReusedRequestIDKeepsLease(t *testing.T) {
 	f := newFixture(t)
 	c := f.local()
 	acquire := func() fields {
-		return fields{"lease_id": c.want(t, "acquire", naming(identity("x")), leaseclient.CodeAcquired).Lease.LeaseID}
+		return fields{"lease_id": c.want(t, "acquire", identityBody(identity("x")), leaseclient.CodeAcquired).Lease.LeaseID}
 	}
 	c.want(t, "release", acquire().and(fields{"request_id": "used"}), leaseclient.CodeReleased)
 	next := acquire()
@@ -128,11 +128,11 @@ func TestReleaseWithAUsedIDLeavesTheSidecarItsLease(t *testing.T) {
 
 func TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor(t *testing.T) {
 	f := newFixture(t)
-	c, admin := f.holder(t, "a", everything()), f.holder(t, "admin", may(apikey.ForceRelease))
+	c, admin := f.holder(t, "a", fullGrant()), f.holder(t, "admin", grantWith(apikey.ForceRelease))
 	for op, code := range map[string]leaseclient.Code{"force-release": leaseclient.CodeReleased, "revoke": leaseclient.CodeRevoked} {
 		t.Run(op, func(t *testing.T) {
 			l := c.acquire(t, op)
-			r := taking(l)
+			r := revokeBody(l)
 			first := admin.want(t, op, r, code)
 			next := c.acquire(t, op)
 			before := f.dump(t)
@@ -144,11 +144,11 @@ func TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor
 				admin.want(t, op, r.and(change), leaseclient.CodeIdempotencyConflict)
 			}
 			// Without a reason or an incident nothing is looked at.
-			admin.want(t, op, taking(next).without("reason", "incident_id"), leaseclient.CodeInvalid)
+			admin.want(t, op, revokeBody(next).without("reason", "incident_id"), leaseclient.CodeInvalid)
 			// Neither another token nor the id of a lease that is over takes a successor
 			// that nobody saw.
-			admin.want(t, op, taking(next).and(fields{"fencing_token": l.Token}), leaseclient.CodeLost)
-			admin.want(t, op, taking(l).and(fields{"fencing_token": next.Token}), leaseclient.CodeLost)
+			admin.want(t, op, revokeBody(next).and(fields{"fencing_token": l.Token}), leaseclient.CodeLost)
+			admin.want(t, op, revokeBody(l).and(fields{"fencing_token": next.Token}), leaseclient.CodeLost)
 			f.unchanged(t, before)
 		})
 	}
@@ -156,21 +156,21 @@ func TestRepeatedForceReleaseAndRevokeReturnTheirFirstResultAndSpareTheSuccessor
 
 func TestOneRequestIDOfTwoPrincipalsIsTwoRequests(t *testing.T) {
 	f := newFixture(t)
-	a, b := f.holder(t, "a", everything()), f.holder(t, "b", everything())
-	l := a.want(t, "acquire", acquiring(identity("x")).and(fields{"request_id": "one"}), leaseclient.CodeAcquired).Lease
-	b.want(t, "acquire", acquiring(identity("x")).and(fields{"request_id": "one"}), leaseclient.CodeConflict)
-	other := b.want(t, "acquire", acquiring(identity("y")).and(fields{"request_id": "one"}), leaseclient.CodeAcquired)
+	a, b := f.holder(t, "a", fullGrant()), f.holder(t, "b", fullGrant())
+	l := a.want(t, "acquire", acquireBody(identity("x")).and(fields{"request_id": "one"}), leaseclient.CodeAcquired).Lease
+	b.want(t, "acquire", acquireBody(identity("x")).and(fields{"request_id": "one"}), leaseclient.CodeConflict)
+	other := b.want(t, "acquire", acquireBody(identity("y")).and(fields{"request_id": "one"}), leaseclient.CodeAcquired)
 	assert.False(t, other.Replayed, "other.Replayed is true: %s", other.raw)
 	assert.NotEqual(t, l.LeaseID, other.Lease.LeaseID, "%s", other.raw)
 }
 
-func TestOfAcquisitionsAtOneTimeExactlyOneIsGranted(t *testing.T) {
+func TestExactlyOneConcurrentAcquisitionIsGranted(t *testing.T) {
 	f := newFixture(t)
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	var group sync.WaitGroup
-	answers := make([]answer, 20)
+	answers := make([]response, 20)
 	for i := range answers {
-		group.Go(func() { answers[i] = c.call(t, "acquire", acquiring(identity("x"))) })
+		group.Go(func() { answers[i] = c.call(t, "acquire", acquireBody(identity("x"))) })
 	}
 	group.Wait()
 	granted := 0
@@ -191,13 +191,13 @@ func TestOfAcquisitionsAtOneTimeExactlyOneIsGranted(t *testing.T) {
 	}
 }
 
-func TestAcquisitionsAtOneTimeDoNotPassTheQuota(t *testing.T) {
+func TestConcurrentAcquisitionsDoNotExceedQuota(t *testing.T) {
 	f := newFixture(t, func(s *settings) { s.api.MaxLeases = 3 })
-	c := f.holder(t, "a", everything())
+	c := f.holder(t, "a", fullGrant())
 	var group sync.WaitGroup
-	answers := make([]answer, 12)
+	answers := make([]response, 12)
 	for i := range answers {
-		group.Go(func() { answers[i] = c.call(t, "acquire", acquiring(identity("t"+itoa(uint64(i))))) })
+		group.Go(func() { answers[i] = c.call(t, "acquire", acquireBody(identity("t"+itoa(uint64(i))))) })
 	}
 	group.Wait()
 	var held []*api.Lease
@@ -214,7 +214,7 @@ func TestAcquisitionsAtOneTimeDoNotPassTheQuota(t *testing.T) {
 	for i := len(held); i < 3; i++ {
 		c.acquire(t, "more"+itoa(uint64(i)))
 	}
-	c.want(t, "acquire", acquiring(identity("one-more")), leaseclient.CodeRateLimited)
-	c.want(t, "release", holding(held[0]), leaseclient.CodeReleased)
+	c.want(t, "acquire", acquireBody(identity("one-more")), leaseclient.CodeRateLimited)
+	c.want(t, "release", holderBody(held[0]), leaseclient.CodeReleased)
 	c.acquire(t, "one-more")
 }

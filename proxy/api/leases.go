@@ -12,23 +12,23 @@ import (
 // maxMillis bounds durations in requests, so that none overflows.
 const maxMillis = int64(1<<62) / int64(time.Millisecond)
 
-// millis reads a duration of a request.
-func millis(field string, v int64) (time.Duration, error) {
+// parseMillis reads a duration of a request.
+func parseMillis(field string, v int64) (time.Duration, error) {
 	if v < 0 || v > maxMillis {
 		return 0, &leaseclient.InvalidError{Field: field, Reason: "out of range"}
 	}
 	return time.Duration(v) * time.Millisecond, nil
 }
 
-// positive parses an optional duration, which must be above zero if it is present.
-func positive(field string, v *int64) (time.Duration, error) {
+// parsePositiveMillis parses an optional duration, which must be above zero if it is present.
+func parsePositiveMillis(field string, v *int64) (time.Duration, error) {
 	if v == nil {
 		return 0, nil
 	}
 	if *v == 0 {
 		return 0, &leaseclient.InvalidError{Field: field, Reason: "out of range"}
 	}
-	return millis(field, *v)
+	return parseMillis(field, *v)
 }
 
 // leaseFields name a lease.
@@ -42,11 +42,11 @@ type leaseFields struct {
 	hasRequestID bool
 }
 
-// lost is the error for any mutation of a lease that is not the caller's.
-func lost(op string) error { return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op} }
+// errLeaseLost is the error for any mutation of a lease that is not the caller's.
+func errLeaseLost(op string) error { return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op} }
 
-// onLease reads a request that names a lease, and finds it.
-func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, leaseFields, *leaseclient.Lease, *leaseclient.Keeper, error) {
+// resolveLease reads a request that names a lease, and finds it.
+func (s *Server) resolveLease(ctx context.Context, e *exchange) (leaseclient.Call, leaseFields, *leaseclient.Lease, *leaseclient.Keeper, error) {
 	var in struct {
 		callFields
 		leaseFields
@@ -57,7 +57,7 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 	if err := decode(e.body, &in, "request_id", "deadline_at", "lease_id", "fencing_token", "service_instance_id"); err != nil {
 		return fail(err)
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return fail(err)
 	}
@@ -79,11 +79,11 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 	}
 	if e.principal.Class == audit.ClassLocal {
 		k := s.opts.Held.Find(in.LeaseID)
-		if k == nil && s.opts.Held.Coming(in.LeaseID) {
-			return fail(fence.NotYet())
+		if k == nil && s.opts.Held.IsResuming(in.LeaseID) {
+			return fail(fence.ResumingError())
 		}
 		if k == nil {
-			l, err := s.former(ctx, e, &call, &in.leaseFields, in.hasRequestID)
+			l, err := s.findFormerLease(ctx, e, &call, &in.leaseFields, in.hasRequestID)
 			if err != nil {
 				return fail(err)
 			}
@@ -92,11 +92,11 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 		l := k.Lease()
 		otherToken := in.Token != nil && *in.Token != l.Token
 		otherInstance := in.InstanceID != "" && in.InstanceID != l.InstanceID
-		if !e.principal.mine(l.Identity) || otherToken || otherInstance {
+		if !e.principal.canUse(l.Identity) || otherToken || otherInstance {
 			e.event.BackendHealth = audit.BackendNotAsked
-			return fail(lost(e.op.name))
+			return fail(errLeaseLost(e.op.name))
 		}
-		e.event.OfLease(l)
+		e.event.SetLease(l)
 		e.event.ResultingState = ""
 		return call, in.leaseFields, &l, k, nil
 	}
@@ -112,20 +112,20 @@ func (s *Server) onLease(ctx context.Context, e *exchange) (leaseclient.Call, le
 		return fail(err)
 	}
 	if l.PrincipalID != e.principal.Owner.PrincipalID || !e.principal.Covers(l.Identity) {
-		return fail(lost(e.op.name))
+		return fail(errLeaseLost(e.op.name))
 	}
-	e.event.OfLease(*l)
+	e.event.SetLease(*l)
 	e.event.Token, e.event.ResultingState = *in.Token, ""
 	return call, in.leaseFields, l, nil, nil
 }
 
-// former finds a lease that this sidecar no longer holds, for a request on the control
+// findFormerLease finds a lease that this sidecar no longer holds, for a request on the control
 // socket that may repeat an earlier one. It asks only for the first result, so a lease
 // that another process holds is never changed.
-func (s *Server) former(ctx context.Context, e *exchange, call *leaseclient.Call, in *leaseFields, named bool) (*leaseclient.Lease, error) {
-	if !named {
+func (s *Server) findFormerLease(ctx context.Context, e *exchange, call *leaseclient.Call, in *leaseFields, hasRequestID bool) (*leaseclient.Lease, error) {
+	if !hasRequestID {
 		e.event.BackendHealth = audit.BackendNotAsked
-		return nil, notHeld(e.op.name)
+		return nil, errNotHeld(e.op.name)
 	}
 	l, err := s.findLease(ctx, e, in.LeaseID, call.Deadline)
 	if err != nil {
@@ -133,25 +133,25 @@ func (s *Server) former(ctx context.Context, e *exchange, call *leaseclient.Call
 	}
 	if l.PrincipalID != e.principal.Owner.PrincipalID || !e.principal.Covers(l.Identity) ||
 		(in.Token != nil && *in.Token != l.Token) || (in.InstanceID != "" && in.InstanceID != l.InstanceID) {
-		return nil, notHeld(e.op.name)
+		return nil, errNotHeld(e.op.name)
 	}
 	call.Repeated = true
 	in.Token, in.InstanceID = &l.Token, l.InstanceID
-	e.event.OfLease(*l)
+	e.event.SetLease(*l)
 	e.event.ResultingState = ""
 	return l, nil
 }
 
-// notHeld is the error for a lease that this sidecar does not hold.
-func notHeld(op string) error {
+// errNotHeld is the error for a lease that this sidecar does not hold.
+func errNotHeld(op string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "this sidecar does not hold that lease"}
 }
 
-// first converts the error of a request that asked only for its first result: if there is
+// mapReplayError converts the error of a request that asked only for its first result: if there is
 // none, the lease is lost.
-func first(op string, call leaseclient.Call, err error) error {
+func mapReplayError(op string, call leaseclient.Call, err error) error {
 	if call.Repeated && leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
-		return notHeld(op)
+		return errNotHeld(op)
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func first(op string, call leaseclient.Call, err error) error {
 func (s *Server) findLease(ctx context.Context, e *exchange, leaseID string, deadline time.Time) (*leaseclient.Lease, error) {
 	in, err := s.opts.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: leaseID, Deadline: deadline})
 	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
-		return nil, lost(e.op.name)
+		return nil, errLeaseLost(e.op.name)
 	}
 	if err != nil {
 		return nil, err
@@ -168,9 +168,9 @@ func (s *Server) findLease(ctx context.Context, e *exchange, leaseID string, dea
 	return &in.Lease, nil
 }
 
-// done is the envelope of an operation on a lease.
-func done(e *exchange, code leaseclient.Code, l leaseclient.Lease, replayed bool, now leaseclient.StoreTime) *Success {
-	e.event.OfLease(l)
+// leaseResponse is the envelope of an operation on a lease.
+func leaseResponse(e *exchange, code leaseclient.Code, l leaseclient.Lease, replayed bool, now leaseclient.StoreTime) *Success {
+	e.event.SetLease(l)
 	e.event.At, e.event.PreviousState = now, leaseclient.StateActive
 	v := envelopeOf(l)
 	return &Success{Code: code, Replayed: replayed, Lease: &v}
@@ -178,7 +178,7 @@ func done(e *exchange, code leaseclient.Code, l leaseclient.Lease, replayed bool
 
 // renew extends a lease.
 func (s *Server) renew(ctx context.Context, e *exchange) (*Success, error) {
-	call, in, l, k, err := s.onLease(ctx, e)
+	call, in, l, k, err := s.resolveLease(ctx, e)
 	if err != nil {
 		return nil, err
 	}
@@ -191,16 +191,16 @@ func (s *Server) renew(ctx context.Context, e *exchange) (*Success, error) {
 		})
 	}
 	if err != nil {
-		return nil, first(e.op.name, call, err)
+		return nil, mapReplayError(e.op.name, call, err)
 	}
 	if k == nil && !r.Replayed {
 		s.quota.set(r.Lease, r.Lease.ExpiresAt.Sub(r.Now))
 	}
-	return done(e, leaseclient.CodeRenewed, r.Lease, r.Replayed, r.Now), nil
+	return leaseResponse(e, leaseclient.CodeRenewed, r.Lease, r.Replayed, r.Now), nil
 }
 
 func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
-	call, in, l, k, err := s.onLease(ctx, e)
+	call, in, l, k, err := s.resolveLease(ctx, e)
 	if err != nil {
 		return nil, err
 	}
@@ -216,23 +216,23 @@ func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
 		})
 	}
 	if err != nil {
-		return nil, first(e.op.name, call, err)
+		return nil, mapReplayError(e.op.name, call, err)
 	}
 	if k == nil {
 		s.quota.set(r.Lease, 0)
 	}
-	return done(e, leaseclient.CodeReleased, r.Lease, r.Replayed, r.Now), nil
+	return leaseResponse(e, leaseclient.CodeReleased, r.Lease, r.Replayed, r.Now), nil
 }
 
-// reuseCheckTime bounds the question whether the id of a release was used before. The workers hear
+// reuseCheckTimeout bounds the question whether the id of a release was used before. The workers hear
 // of the release only afterwards.
-const reuseCheckTime = 250 * time.Millisecond
+const reuseCheckTimeout = 250 * time.Millisecond
 
 // isReusedRelease reports whether the id of a release was used with other inputs. A keeper stops
 // before it sends its release, so the store's refusal would come too late to spare the lease. The
 // question changes nothing. Without a timely answer, the release goes on.
 func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l leaseclient.Lease) bool {
-	ctx, cancel := context.WithTimeout(ctx, min(reuseCheckTime, time.Until(call.Deadline)/2))
+	ctx, cancel := context.WithTimeout(ctx, min(reuseCheckTimeout, time.Until(call.Deadline)/2))
 	defer cancel()
 	call.Repeated = true
 	_, err := s.opts.Store.Release(ctx, leaseclient.ReleaseRequest{
@@ -256,7 +256,7 @@ func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	if err := decode(e.body, &in, "request_id", "deadline_at", "lock_key", "lease_id", "fencing_token", "expires_at", "execution_id", "trace_id"); err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -267,11 +267,11 @@ func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	r := leaseclient.AdoptRequest{
 		LockKey: in.LockKey, LeaseID: in.LeaseID, Token: in.Token, ExpiresAt: at, ExecutionID: in.ExecutionID, TraceID: in.TraceID, Deadline: call.Deadline,
 	}
-	return s.adoptedBy(ctx, e, r)
+	return s.adoptLease(ctx, e, r)
 }
 
-// adoptedBy adopts the lease of an envelope.
-func (s *Server) adoptedBy(ctx context.Context, e *exchange, r leaseclient.AdoptRequest) (*Success, error) {
+// adoptLease adopts the lease of an envelope.
+func (s *Server) adoptLease(ctx context.Context, e *exchange, r leaseclient.AdoptRequest) (*Success, error) {
 	if err := r.Validate(); err != nil {
 		return nil, err
 	}
@@ -284,18 +284,18 @@ func (s *Server) adoptedBy(ctx context.Context, e *exchange, r leaseclient.Adopt
 		return nil, &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "authorize"}
 	}
 	if e.principal.Class == audit.ClassLocal {
-		if why := s.opts.Held.Closed(); why != "" {
+		if why := s.opts.Held.ClosedReason(); why != "" {
 			e.event.BackendHealth = audit.BackendOK
 			return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "adopt", Detail: why}
 		}
 		if s.opts.Held.Find(a.Lease.LeaseID) == nil && s.opts.Held.Count() >= s.opts.MaxLeases {
 			return nil, &leaseclient.Error{
-				Code: leaseclient.CodeRateLimited, Op: "adopt", RetryAfter: retryElse, Detail: "too many active leases were acquired here",
+				Code: leaseclient.CodeRateLimited, Op: "adopt", RetryAfter: defaultRetryAfter, Detail: "too many active leases were acquired here",
 			}
 		}
 		s.opts.Held.Adopt(a)
 	}
-	e.event.OfLease(a.Lease)
+	e.event.SetLease(a.Lease)
 	e.event.At = a.Now
 	v := envelopeOf(a.Lease)
 	v.InstanceID = ""

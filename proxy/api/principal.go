@@ -18,10 +18,10 @@ import (
 
 // Short names for the capabilities that operations need.
 const (
-	mayLease        = apikey.Lease
-	mayRead         = apikey.Read
-	mayForceRelease = apikey.ForceRelease
-	mayAudit        = apikey.AuditRead
+	capLease        = apikey.Lease
+	capRead         = apikey.Read
+	capForceRelease = apikey.ForceRelease
+	capAudit        = apikey.AuditRead
 )
 
 // Principal is the caller of a request.
@@ -33,25 +33,27 @@ type Principal struct {
 	apikey.Grant
 	// Tenants, when set, narrows the grant to some tenants.
 	Tenants func(tenant string) bool
-	// within, if set, limits a worker on a shared control socket to its own
+	// leaseFilter, if set, limits a worker on a shared control socket to its own
 	// leases.
-	within func(id leaseclient.Identity) bool
+	leaseFilter func(id leaseclient.Identity) bool
 }
 
 // Covers reports whether an identity is in the principal's scope.
 func (p *Principal) Covers(id leaseclient.Identity) bool {
-	return p.Grant.Covers(id) && p.admits(id.TenantID) && p.mine(id)
+	return p.Grant.Covers(id) && p.allowsTenant(id.TenantID) && p.canUse(id)
 }
 
-// Reaches reports whether any target of a program can be in the principal's scope.
-func (p *Principal) Reaches(tenant, program string) bool {
-	return p.Grant.Reaches(tenant, program) && p.admits(tenant)
+// MayCoverProgram reports whether any target of a program can be in the principal's scope.
+func (p *Principal) MayCoverProgram(tenant, program string) bool {
+	return p.Grant.MayCoverProgram(tenant, program) && p.allowsTenant(tenant)
 }
 
-func (p *Principal) admits(tenant string) bool { return p.Tenants == nil || p.Tenants(tenant) }
+func (p *Principal) allowsTenant(tenant string) bool { return p.Tenants == nil || p.Tenants(tenant) }
 
-// mine reports whether an identity is one that this worker may use.
-func (p *Principal) mine(id leaseclient.Identity) bool { return p.within == nil || p.within(id) }
+// canUse reports whether an identity is one that this worker may use.
+func (p *Principal) canUse(id leaseclient.Identity) bool {
+	return p.leaseFilter == nil || p.leaseFilter(id)
+}
 
 // LocalGrant returns the grant of the control socket: everything except taking
 // leases away, within the tenant, program and actor of the identity. A component
@@ -64,7 +66,7 @@ func LocalGrant(id leaseclient.Identity) apikey.Grant {
 		return v
 	}
 	return apikey.Grant{
-		Capabilities: []apikey.Capability{mayLease, mayRead, mayAudit, apikey.Events},
+		Capabilities: []apikey.Capability{capLease, capRead, capAudit, apikey.Events},
 		Allow:        []apikey.Rule{{Tenant: or(id.TenantID), Program: or(id.ProgramID), Actor: or(id.ActorName), Target: "*"}},
 	}
 }
@@ -77,11 +79,11 @@ func errCredential() error {
 // authenticate identifies the caller. On the control socket that is the local
 // principal, unless the request has an API key.
 func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) (*Principal, error) {
-	shown := r.Header.Values("Authorization")
-	if len(shown) == 0 && local {
+	headers := r.Header.Values("Authorization")
+	if len(headers) == 0 && local {
 		p := s.opts.Local
-		if s.opts.Within != nil {
-			p.within = s.opts.Within(ctx)
+		if s.opts.LeaseFilter != nil {
+			p.leaseFilter = s.opts.LeaseFilter(ctx)
 		}
 		return &p, nil
 	}
@@ -93,26 +95,26 @@ func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) 
 		}
 	}
 	text := ""
-	if len(shown) == 1 {
-		if scheme, rest, ok := strings.Cut(shown[0], " "); ok && strings.EqualFold(scheme, "Bearer") {
+	if len(headers) == 1 {
+		if scheme, rest, ok := strings.Cut(headers[0], " "); ok && strings.EqualFold(scheme, "Bearer") {
 			text = strings.TrimSpace(rest)
 		}
 	}
 	if s.opts.Keys == nil {
-		if !s.failures.take(from) {
-			return nil, tooMany()
+		if !s.authFailures.allow(from) {
+			return nil, errTooManyFailures()
 		}
 		return nil, errCredential()
 	}
 	key, err := s.verify(ctx, text, from)
 	switch {
 	case errors.Is(err, apikey.ErrInvalid):
-		if !s.failures.take(from) {
-			return nil, tooMany()
+		if !s.authFailures.allow(from) {
+			return nil, errTooManyFailures()
 		}
 		return nil, errCredential()
-	case errors.Is(err, errTooMany):
-		return nil, tooMany()
+	case errors.Is(err, errVerifyTimeout):
+		return nil, errTooManyFailures()
 	case err != nil:
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: "authenticate", RetryAfter: time.Second, Detail: "Credentials cannot be verified now", Err: err,
@@ -125,12 +127,12 @@ func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) 
 	}, nil
 }
 
-// errTooMany says that a key was not verified in time.
-var errTooMany = errors.New("too many keys of this address wait to be verified")
+// errVerifyTimeout says that a key was not verified in time.
+var errVerifyTimeout = errors.New("too many keys of this address wait to be verified")
 
-// tooMany is the error for a wrong key from an address that has sent too many
+// errTooManyFailures is the error for a wrong key from an address that has sent too many
 // wrong keys.
-func tooMany() error {
+func errTooManyFailures() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeRateLimited, Op: "authenticate", RetryAfter: time.Second, Detail: "too many failed credentials from this address",
 	}
@@ -140,25 +142,25 @@ func tooMany() error {
 // from an address that has sent too many wrong ones are verified one at a time, so
 // that they cannot use up the CPU.
 func (s *Server) verify(ctx context.Context, text, from string) (*apikey.Key, error) {
-	if s.failures.peek(from) {
+	if s.authFailures.hasToken(from) {
 		return s.opts.Keys.Verify(ctx, text)
 	}
-	if key, ok := s.opts.Keys.Recent(text); ok {
+	if key, ok := s.opts.Keys.Cached(text); ok {
 		return key, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.Deadline)
 	defer cancel()
 	select {
-	case s.slow <- struct{}{}:
-		defer func() { <-s.slow }()
+	case s.throttledVerify <- struct{}{}:
+		defer func() { <-s.throttledVerify }()
 	case <-ctx.Done():
-		return nil, errTooMany
+		return nil, errVerifyTimeout
 	}
 	return s.opts.Keys.Verify(ctx, text)
 }
 
-// maxLimited bounds the names that a limiter remembers.
-const maxLimited = 10_000
+// maxLimiterEntries bounds the names that a limiter remembers.
+const maxLimiterEntries = 10_000
 
 // limiter is a rate limiter for each name. It is safe for concurrent use.
 type limiter struct {
@@ -166,48 +168,48 @@ type limiter struct {
 	burst int
 
 	mu    sync.Mutex
-	names map[string]*limited
+	names map[string]*limiterEntry
 }
 
-type limited struct {
+type limiterEntry struct {
 	*rate.Limiter
-	used time.Time
+	lastUsed time.Time
 }
 
 func newLimiter(perSecond float64, burst int) *limiter {
-	return &limiter{rate: rate.Limit(perSecond), burst: burst, names: make(map[string]*limited)}
+	return &limiter{rate: rate.Limit(perSecond), burst: burst, names: make(map[string]*limiterEntry)}
 }
 
-// of returns the limiter of a name. When there are too many names, those that
+// entry returns the limiter of a name. When there are too many names, those that
 // were not used for a minute go; if that is not enough, all do.
-func (l *limiter) of(name string) *limited {
+func (l *limiter) entry(name string) *limiterEntry {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := l.names[name]
 	if e == nil {
-		if len(l.names) >= maxLimited {
+		if len(l.names) >= maxLimiterEntries {
 			for n, old := range l.names {
-				if now.Sub(old.used) > time.Minute {
+				if now.Sub(old.lastUsed) > time.Minute {
 					delete(l.names, n)
 				}
 			}
-			if len(l.names) >= maxLimited {
+			if len(l.names) >= maxLimiterEntries {
 				clear(l.names)
 			}
 		}
-		e = &limited{Limiter: rate.NewLimiter(l.rate, l.burst)}
+		e = &limiterEntry{Limiter: rate.NewLimiter(l.rate, l.burst)}
 		l.names[name] = e
 	}
-	e.used = now
+	e.lastUsed = now
 	return e
 }
 
-// take consumes one token of a name's limiter, and reports whether there was one.
-func (l *limiter) take(name string) bool { return l.of(name).Allow() }
+// allow consumes one token of a name's limiter, and reports whether there was one.
+func (l *limiter) allow(name string) bool { return l.entry(name).Allow() }
 
-// peek reports whether a name's limiter has a token.
-func (l *limiter) peek(name string) bool { return l.of(name).Tokens() >= 1 }
+// hasToken reports whether a name's limiter has a token.
+func (l *limiter) hasToken(name string) bool { return l.entry(name).Tokens() >= 1 }
 
 // quota counts the active leases that a principal has acquired here, and the
 // acquisitions under way. The end of a lease is counted by this machine's clock
@@ -216,31 +218,31 @@ type quota struct {
 	limit int
 
 	mu sync.Mutex
-	// counted has each principal's leases by lease id. An acquisition in flight
+	// entries has each principal's leases by lease id. An acquisition in flight
 	// has a space and its request id as the key.
-	counted map[string]map[string]counted
+	entries map[string]map[string]quotaEntry
 }
 
-// counted is one lease or one acquisition.
-type counted struct {
+// quotaEntry is one lease or one acquisition.
+type quotaEntry struct {
 	requestID string
 	// until is zero for an acquisition under way.
 	until time.Time
 }
 
 func newQuota(limit int) *quota {
-	return &quota{limit: limit, counted: make(map[string]map[string]counted)}
+	return &quota{limit: limit, entries: make(map[string]map[string]quotaEntry)}
 }
 
 // admit reports whether a principal may acquire one more lease. It counts the
 // acquisition until the returned function is called, so that concurrent requests
 // cannot exceed the limit. A repetition of a granted request is always admitted,
 // because it must get its first result.
-func (q *quota) admit(principal, requestID string) (over func(), ok bool) {
+func (q *quota) admit(principal, requestID string) (done func(), ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	now := time.Now()
-	list := q.counted[principal]
+	list := q.entries[principal]
 	repeated := false
 	for id, c := range list {
 		if !c.until.IsZero() && !now.Before(c.until) {
@@ -251,12 +253,12 @@ func (q *quota) admit(principal, requestID string) (over func(), ok bool) {
 	}
 	if repeated || len(list) >= q.limit {
 		if len(list) == 0 {
-			delete(q.counted, principal)
+			delete(q.entries, principal)
 		}
 		return func() {}, repeated
 	}
 	name := " " + requestID
-	q.put(principal, name, counted{requestID: requestID})
+	q.put(principal, name, quotaEntry{requestID: requestID})
 	return func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -272,27 +274,27 @@ func (q *quota) set(l leaseclient.Lease, left time.Duration) {
 		q.drop(l.PrincipalID, l.LeaseID)
 		return
 	}
-	q.put(l.PrincipalID, l.LeaseID, counted{requestID: l.RequestID, until: time.Now().Add(left)})
+	q.put(l.PrincipalID, l.LeaseID, quotaEntry{requestID: l.RequestID, until: time.Now().Add(left)})
 }
 
 // put adds an entry. The caller holds q.mu.
-func (q *quota) put(principal, name string, c counted) {
-	if q.counted[principal] == nil {
-		q.counted[principal] = make(map[string]counted)
+func (q *quota) put(principal, name string, c quotaEntry) {
+	if q.entries[principal] == nil {
+		q.entries[principal] = make(map[string]quotaEntry)
 	}
-	q.counted[principal][name] = c
+	q.entries[principal][name] = c
 }
 
 // drop removes an entry. The caller holds q.mu.
 func (q *quota) drop(principal, name string) {
-	delete(q.counted[principal], name)
-	if len(q.counted[principal]) == 0 {
-		delete(q.counted, principal)
+	delete(q.entries[principal], name)
+	if len(q.entries[principal]) == 0 {
+		delete(q.entries, principal)
 	}
 }
 
-// asPrincipal names a principal in the audit event of the request.
-func (e *exchange) asPrincipal(p *Principal) {
+// auditPrincipal names a principal in the audit event of the request.
+func (e *exchange) auditPrincipal(p *Principal) {
 	e.event.PrincipalClass, e.event.PrincipalID = p.Class, p.Owner.PrincipalID
 	e.event.CredentialID, e.event.InstanceID = p.Owner.CredentialID, p.Owner.InstanceID
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// Ended is a terminal lease, as it is shown to callers who may read the audit.
-type Ended struct {
+// EndedLease is a terminal lease, as it is shown to callers who may read the audit.
+type EndedLease struct {
 	Lease    Lease                 `json:"lease"`
 	EndedAt  leaseclient.StoreTime `json:"ended_at"`
 	EndedBy  string                `json:"ended_by,omitempty"`
@@ -29,13 +29,13 @@ func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 	if err := decode(e.body, &in, fieldNames([]string{"request_id", "deadline_at", "lease_id"}, identityFields)...); err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
 	req := leaseclient.InspectRequest{LeaseID: in.LeaseID, Deadline: call.Deadline}
 	if in.LeaseID == "" {
-		if req.Identity, err = s.scoped(e, in.Identity); err != nil {
+		if req.Identity, err = s.authorizeIdentity(e, in.Identity); err != nil {
 			return nil, err
 		}
 	} else if err := leaseclient.ValidateIdentifier("lease_id", in.LeaseID); err != nil {
@@ -53,7 +53,7 @@ func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "inspect"}
 	}
 	v := viewFor(e.principal, r.Lease, s.holds(e, r.Lease.LeaseID))
-	e.ofLease(r.Lease)
+	e.auditLease(r.Lease)
 	e.event.At = r.Now
 	return &Success{Code: leaseclient.CodeInspected, Lease: &v}, nil
 }
@@ -80,11 +80,11 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		"target_id", "cursor", "limit"); err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
-	limit, err := limitOf(in.Limit)
+	limit, err := parseLimit(in.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		r.By = leaseclient.ListByProgram
 	}
 	if e.principal.Class == audit.ClassLocal {
-		d := s.complete(leaseclient.Identity{TenantID: r.TenantID, ProgramID: r.ProgramID, TargetNamespace: r.TargetNamespace})
+		d := s.completeIdentity(leaseclient.Identity{TenantID: r.TenantID, ProgramID: r.ProgramID, TargetNamespace: r.TargetNamespace})
 		r.TenantID, r.ProgramID = d.TenantID, d.ProgramID
 		if r.By == leaseclient.ListByTarget {
 			r.TargetNamespace = d.TargetNamespace
@@ -120,11 +120,11 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		return nil, err
 	}
 	e.event.TenantID, e.event.ProgramID, e.event.TargetNamespace, e.event.TargetID = r.TenantID, r.ProgramID, r.TargetNamespace, r.TargetID
-	if !e.principal.Reaches(r.TenantID, r.ProgramID) {
+	if !e.principal.MayCoverProgram(r.TenantID, r.ProgramID) {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "authorize"}
 	}
 	filter := []string{"list", string(r.By), r.TenantID, r.ProgramID, r.PrincipalID, r.TargetNamespace, r.TargetID}
-	if r.Cursor, err = s.unseal(e.principal.Owner.PrincipalID, in.Cursor, filter...); err != nil {
+	if r.Cursor, err = s.unsealCursor(e.principal.Owner.PrincipalID, in.Cursor, filter...); err != nil {
 		return nil, err
 	}
 	page, err := s.listCovered(ctx, e.principal, r)
@@ -136,7 +136,7 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		views = append(views, viewFor(e.principal, l, s.holds(e, l.LeaseID)))
 	}
 	e.event.At = page.Now
-	return &Success{Code: leaseclient.CodeListed, Leases: &views, NextCursor: s.seal(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
+	return &Success{Code: leaseclient.CodeListed, Leases: &views, NextCursor: s.sealCursor(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
 }
 
 // maxListReads bounds the pages of the store that one listing reads.
@@ -177,9 +177,9 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 	return out, nil
 }
 
-// limitOf parses the size of a page. It returns zero, the default, if the size is
+// parseLimit parses the size of a page. It returns zero, the default, if the size is
 // omitted.
-func limitOf(v *int) (int, error) {
+func parseLimit(v *int) (int, error) {
 	if v == nil {
 		return 0, nil
 	}
@@ -200,31 +200,31 @@ func (s *Server) history(ctx context.Context, e *exchange) (*Success, error) {
 	if err := decode(e.body, &in, fieldNames([]string{"request_id", "deadline_at", "cursor", "limit"}, identityFields)...); err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.scoped(e, in.Identity)
+	id, err := s.authorizeIdentity(e, in.Identity)
 	if err != nil {
 		return nil, err
 	}
-	limit, err := limitOf(in.Limit)
+	limit, err := parseLimit(in.Limit)
 	if err != nil {
 		return nil, err
 	}
 	r := leaseclient.HistoryRequest{Identity: id, Limit: limit, Deadline: call.Deadline}
 	filter := []string{"history", id.Canonical()}
-	if r.Cursor, err = s.unseal(e.principal.Owner.PrincipalID, in.Cursor, filter...); err != nil {
+	if r.Cursor, err = s.unsealCursor(e.principal.Owner.PrincipalID, in.Cursor, filter...); err != nil {
 		return nil, err
 	}
 	page, err := s.opts.Store.History(ctx, r)
 	if err != nil {
 		return nil, err
 	}
-	entries := make([]Ended, 0, len(page.Entries))
+	entries := make([]EndedLease, 0, len(page.Entries))
 	for _, x := range page.Entries {
-		entries = append(entries, Ended{Lease: ViewOf(x.Lease), EndedAt: x.EndedAt, EndedBy: x.EndedBy, Reason: x.Reason, Incident: x.Incident})
+		entries = append(entries, EndedLease{Lease: ViewOf(x.Lease), EndedAt: x.EndedAt, EndedBy: x.EndedBy, Reason: x.Reason, Incident: x.Incident})
 	}
 	e.event.At = page.Now
-	return &Success{Code: leaseclient.CodeListed, Entries: &entries, NextCursor: s.seal(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
+	return &Success{Code: leaseclient.CodeListed, Entries: &entries, NextCursor: s.sealCursor(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
 }

@@ -14,9 +14,9 @@ import (
 
 // Bounds of the retry hints in responses.
 const (
-	retryMin  = 100 * time.Millisecond
-	retryMax  = time.Minute
-	retryElse = time.Second
+	retryMin          = 100 * time.Millisecond
+	retryMax          = time.Minute
+	defaultRetryAfter = time.Second
 	// maxDrain bounds how long force-release and revoke may wait for commits in
 	// flight.
 	maxDrain = 30 * time.Second
@@ -33,7 +33,7 @@ type Success struct {
 	// CurrentState is the present state of the lease of a repeated acquisition.
 	CurrentState leaseclient.State `json:"current_state,omitempty"`
 	Leases       *[]Lease          `json:"leases,omitempty"`
-	Entries      *[]Ended          `json:"entries,omitempty"`
+	Entries      *[]EndedLease     `json:"entries,omitempty"`
 	NextCursor   string            `json:"next_cursor,omitempty"`
 	// InFlight is how many accepted commits an invalidated lease left. Drained
 	// says whether they had finished before this response.
@@ -56,7 +56,7 @@ type Failure struct {
 // only reported once every sink has it.
 func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) error {
 	e.event.Code = out.Code
-	e.event.OfReplay(out.Replayed)
+	e.event.SetReplayed(out.Replayed)
 	e.event.LatencyMS = time.Since(e.started).Milliseconds()
 	e.recorded = true
 	if !e.op.event.Privileged() {
@@ -68,7 +68,7 @@ func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) e
 	defer cancel()
 	if err := s.opts.Audit.RecordDurably(ctx, e.event); err != nil {
 		return &leaseclient.Error{
-			Code: leaseclient.CodeOutcomeUnknown, Op: e.op.name, RetryAfter: retryElse,
+			Code: leaseclient.CodeOutcomeUnknown, Op: e.op.name, RetryAfter: defaultRetryAfter,
 			Detail: "The operation was done and could not be recorded everywhere, repeat it by its request id", Err: err,
 		}
 	}
@@ -88,7 +88,7 @@ func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 	if !e.recorded {
 		e.event.Code = le.Code
 		e.event.LatencyMS = time.Since(e.started).Milliseconds()
-		s.describe(e)
+		s.fillAuditEvent(e)
 		s.opts.Audit.Record(e.event)
 	}
 	if le.Code == leaseclient.CodeInvalidCredential {
@@ -100,12 +100,12 @@ func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 		s.opts.Logger.Info("a request was not completed", zap.String("operation", name), zap.String("code", string(le.Code)),
 			zap.String("correlation_id", e.correlation), zap.NamedError("cause", err))
 	}
-	Fail(w, e.correlation, e.event.RequestID, err)
+	WriteError(w, e.correlation, e.event.RequestID, err)
 }
 
-// describe copies the valid identifiers from a refused request's body into the
+// fillAuditEvent copies the valid identifiers from a refused request's body into the
 // empty fields of its audit event.
-func (s *Server) describe(e *exchange) {
+func (s *Server) fillAuditEvent(e *exchange) {
 	if e.principal == nil || len(e.body) == 0 {
 		return
 	}
@@ -140,21 +140,21 @@ func (s *Server) describe(e *exchange) {
 		e.event.Reason = in.Reason
 	}
 	if e.event.Identity == (leaseclient.Identity{}) && in.TargetID != "" {
-		if id, err := s.identity(e, in.Identity); err == nil {
+		if id, err := s.normalizeIdentity(e, in.Identity); err == nil {
 			e.event.Identity = id
 		}
 	}
 }
 
-// Fail writes the envelope of a failure.
-func Fail(w http.ResponseWriter, correlation, requestID string, err error) {
+// WriteError writes the envelope of a failure.
+func WriteError(w http.ResponseWriter, correlation, requestID string, err error) {
 	le := leaseclient.AsError(err)
 	info := le.Code.Info()
 	f := Failure{Status: "error", Code: le.Code, Msg: le.Public(), Correlation: correlation, RequestID: requestID, Retryable: info.Retryable}
 	if info.Retryable {
 		after := le.RetryAfter
 		if after <= 0 {
-			after = retryElse
+			after = defaultRetryAfter
 		}
 		after = min(max(after, retryMin), retryMax)
 		f.RetryAfter = after.Milliseconds()

@@ -23,7 +23,7 @@ func (b documentedBody) location() string {
 
 // schemas has the schema of each body of the served document.
 var schemas = sync.OnceValue(func() map[documentedBody]*jsonschema.Schema {
-	served, err := jsonschema.UnmarshalJSON(bytes.NewReader(api.Document()))
+	served, err := jsonschema.UnmarshalJSON(bytes.NewReader(api.OpenAPISpec()))
 	if err != nil {
 		panic(err)
 	}
@@ -35,7 +35,7 @@ var schemas = sync.OnceValue(func() map[documentedBody]*jsonschema.Schema {
 
 	all := map[documentedBody]*jsonschema.Schema{}
 	add := func(body documentedBody) { all[body] = compiler.MustCompile(body.location()) }
-	for path, methods := range document().Paths {
+	for path, methods := range openAPISpec().Paths {
 		post, ok := methods["post"]
 		if !ok {
 			continue

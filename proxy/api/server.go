@@ -26,8 +26,8 @@ import (
 // HeaderCorrelation carries a request's correlation id, in and out.
 const HeaderCorrelation = "X-Correlation-Id"
 
-// Held is the sidecar's own leases.
-type Held interface {
+// HeldLeases is the sidecar's own leases.
+type HeldLeases interface {
 	// Keep renews a lease from now on, within the limits of its liveness. For a lease
 	// that is already kept, it only binds one more connection. A different heartbeat is
 	// [leaseclient.CodeIdempotencyConflict].
@@ -36,12 +36,12 @@ type Held interface {
 	Adopt(a *leaseclient.Adopted)
 	// Find returns the keeper of a lease, or nil.
 	Find(leaseID string) *leaseclient.Keeper
-	// Coming reports whether a lease from before a crash may still be resumed.
-	Coming(leaseID string) bool
+	// IsResuming reports whether a lease from before a crash may still be resumed.
+	IsResuming(leaseID string) bool
 	// Count is how many leases are held.
 	Count() int
-	// Closed says why the sidecar takes no new leases; empty when it does.
-	Closed() string
+	// ClosedReason says why the sidecar takes no new leases; empty when it does.
+	ClosedReason() string
 }
 
 // Liveness ties a lease to the worker that asked for it. Without it, the lease is kept
@@ -57,17 +57,17 @@ type Liveness struct {
 type Options struct {
 	Store  leases.Store
 	Waiter *leaseclient.Waiter
-	Held   Held
+	Held   HeldLeases
 	Audit  *audit.Log
 	Logger *zap.Logger
 
 	// Local is the principal of the control socket. Identity holds the
 	// components that it may leave out.
 	Local Principal
-	// Within, when set, says which leases the worker of a request on the control socket
+	// LeaseFilter, when set, says which leases the worker of a request on the control socket
 	// may use; nil for all.
-	Within   func(ctx context.Context) func(id leaseclient.Identity) bool
-	Identity leaseclient.Identity
+	LeaseFilter func(ctx context.Context) func(id leaseclient.Identity) bool
+	Identity    leaseclient.Identity
 	// Policy, if set, returns the policy in force. It supplies the components that
 	// Identity lacks.
 	Policy func() *policy.Policy
@@ -80,8 +80,8 @@ type Options struct {
 
 	// Deadline and DeadlineCeiling are the server's.
 	Deadline, DeadlineCeiling time.Duration
-	// BodyTime is how long a request's body may take to arrive; zero means 10 s.
-	BodyTime time.Duration
+	// BodyTimeout is how long a request's body may take to arrive; zero means 10 s.
+	BodyTimeout time.Duration
 	// Rate and Burst limit the requests of each holder of a key.
 	Rate  float64
 	Burst int
@@ -102,15 +102,15 @@ type Options struct {
 
 // Server serves the API. It is safe for concurrent use.
 type Server struct {
-	opts     Options
-	slots    chan struct{}
-	limits   *limiter
-	failures *limiter
-	// slow is taken by the verification of a key from an address with too many wrong ones.
-	slow    chan struct{}
-	quota   *quota
-	streams atomic.Int64
-	cursors cipher.AEAD
+	opts         Options
+	slots        chan struct{}
+	limits       *limiter
+	authFailures *limiter
+	// throttledVerify is taken by the verification of a key from an address with too many wrong ones.
+	throttledVerify chan struct{}
+	quota           *quota
+	streams         atomic.Int64
+	cursors         cipher.AEAD
 }
 
 // New completes the options.
@@ -118,8 +118,8 @@ func New(o Options) (*Server, error) {
 	if o.Store == nil || o.Waiter == nil || o.Held == nil || o.Audit == nil || o.Logger == nil {
 		return nil, errors.New("api: a collaborator is missing")
 	}
-	if o.BodyTime <= 0 {
-		o.BodyTime = 10 * time.Second
+	if o.BodyTimeout <= 0 {
+		o.BodyTimeout = 10 * time.Second
 	}
 	if o.InstanceID == "" {
 		o.InstanceID = leaseclient.NewID("instance")
@@ -137,7 +137,7 @@ func New(o Options) (*Server, error) {
 	}
 	return &Server{
 		opts: o, slots: make(chan struct{}, o.Concurrency), limits: newLimiter(o.Rate, o.Burst),
-		failures: newLimiter(1, 20), slow: make(chan struct{}, 1), quota: newQuota(o.MaxLeases), cursors: cursors,
+		authFailures: newLimiter(1, 20), throttledVerify: make(chan struct{}, 1), quota: newQuota(o.MaxLeases), cursors: cursors,
 	}, nil
 }
 
@@ -145,24 +145,24 @@ func New(o Options) (*Server, error) {
 type operation struct {
 	path string
 	// name labels metrics, and event is the audit event type.
-	name  string
-	event audit.Type
-	may   apikey.Capability
-	run   func(s *Server, ctx context.Context, e *exchange) (*Success, error)
+	name       string
+	event      audit.Type
+	capability apikey.Capability
+	run        func(s *Server, ctx context.Context, e *exchange) (*Success, error)
 }
 
 // operations is the whole API but its document.
 var operations = []operation{
-	{"/v1/leases/acquire", "acquire", audit.TypeAcquire, mayLease, (*Server).acquire},
-	{"/v1/leases/renew", "renew", audit.TypeRenew, mayLease, (*Server).renew},
-	{"/v1/leases/release", "release", audit.TypeRelease, mayLease, (*Server).release},
-	{"/v1/leases/adopt", "adopt", audit.TypeAdopt, mayLease, (*Server).adopt},
-	{"/v1/leases/adopt-starintel", "adopt_starintel", audit.TypeAdopt, mayLease, (*Server).adoptStarIntel},
-	{"/v1/leases/inspect", "inspect", audit.TypeInspect, mayRead, (*Server).inspect},
-	{"/v1/leases/list", "list", audit.TypeList, mayRead, (*Server).list},
-	{"/v1/leases/history", "history", audit.TypeHistory, mayAudit, (*Server).history},
-	{"/v1/leases/force-release", "force_release", audit.TypeForceRelease, mayForceRelease, (*Server).forceRelease},
-	{"/v1/leases/revoke", "revoke", audit.TypeRevoke, mayForceRelease, (*Server).revoke},
+	{"/v1/leases/acquire", "acquire", audit.TypeAcquire, capLease, (*Server).acquire},
+	{"/v1/leases/renew", "renew", audit.TypeRenew, capLease, (*Server).renew},
+	{"/v1/leases/release", "release", audit.TypeRelease, capLease, (*Server).release},
+	{"/v1/leases/adopt", "adopt", audit.TypeAdopt, capLease, (*Server).adopt},
+	{"/v1/leases/adopt-starintel", "adopt_starintel", audit.TypeAdopt, capLease, (*Server).adoptStarIntel},
+	{"/v1/leases/inspect", "inspect", audit.TypeInspect, capRead, (*Server).inspect},
+	{"/v1/leases/list", "list", audit.TypeList, capRead, (*Server).list},
+	{"/v1/leases/history", "history", audit.TypeHistory, capAudit, (*Server).history},
+	{"/v1/leases/force-release", "force_release", audit.TypeForceRelease, capForceRelease, (*Server).forceRelease},
+	{"/v1/leases/revoke", "revoke", audit.TypeRevoke, capForceRelease, (*Server).revoke},
 }
 
 // exchange is the state of one request.
@@ -170,19 +170,19 @@ type exchange struct {
 	op          operation
 	correlation string
 	local       bool
-	// closes is set if the connection closes after this response.
-	closes    bool
-	principal *Principal
-	body      []byte
-	started   time.Time
-	event     audit.Event
+	// closesConn is set if the connection closes after this response.
+	closesConn bool
+	principal  *Principal
+	body       []byte
+	started    time.Time
+	event      audit.Event
 	// recorded is set once the audit event is written, so that each request has exactly
 	// one.
 	recorded bool
 }
 
 //go:embed openapi.json
-var document []byte
+var openAPISpec []byte
 
 // Local is the API on the control socket.
 func (s *Server) Local() http.Handler { return s.handler(true) }
@@ -197,12 +197,12 @@ func (s *Server) handler(local bool) http.Handler {
 		byPath[op.path] = op
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		e := &exchange{correlation: correlation(r), local: local, closes: r.Close, started: time.Now()}
+		e := &exchange{correlation: correlationID(r), local: local, closesConn: r.Close, started: time.Now()}
 		e.event = audit.Event{EventType: audit.TypeRequest, CorrelationID: e.correlation, PrincipalClass: audit.ClassAnonymous}
 		w.Header().Set(HeaderCorrelation, e.correlation)
 		if r.URL.Path == "/openapi.json" && (r.Method == http.MethodGet || r.Method == http.MethodHead) {
 			w.Header().Set("Content-Type", "application/json")
-			_, _ = w.Write(document)
+			_, _ = w.Write(openAPISpec)
 			return
 		}
 		if r.URL.Path == eventsPath && s.opts.Events != nil {
@@ -231,8 +231,8 @@ func (s *Server) handler(local bool) http.Handler {
 	})
 }
 
-// correlation is the caller's id where it is usable, else a new one.
-func correlation(r *http.Request) string {
+// correlationID is the caller's id where it is usable, else a new one.
+func correlationID(r *http.Request) string {
 	if id := r.Header.Get(HeaderCorrelation); id != "" && leaseclient.ValidateIdentifier("correlation_id", id) == nil {
 		return id
 	}
@@ -245,7 +245,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	default:
-		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: retryElse, Detail: "too many requests are in progress"}
+		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: defaultRetryAfter, Detail: "too many requests are in progress"}
 	}
 	if r.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)
@@ -257,16 +257,16 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 		return nil, err
 	}
 	e.principal = p
-	e.asPrincipal(p)
+	e.auditPrincipal(p)
 	// The body is read before anything is refused, so that the audit event can name the target.
 	body, bodyErr := s.readBody(w, r)
 	e.body = body
-	if p.Class == audit.ClassAPIKey && !s.limits.take(p.Owner.PrincipalID) {
-		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: retryElse}
+	if p.Class == audit.ClassAPIKey && !s.limits.allow(p.Owner.PrincipalID) {
+		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: defaultRetryAfter}
 	}
-	if !p.May(e.op.may) {
+	if !p.HasCapability(e.op.capability) {
 		if e.op.event.Privileged() {
-			s.nameTarget(r.Context(), e)
+			s.addKeyToAuditEvent(r.Context(), e)
 		}
 		detail := ""
 		if p.Class == audit.ClassLocal {
@@ -298,8 +298,8 @@ func isJSON(h http.Header) bool {
 func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	rc := http.NewResponseController(w)
 	// Only the writers of tests lack deadlines.
-	_ = rc.SetReadDeadline(time.Now().Add(s.opts.BodyTime))
-	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequest))
+	_ = rc.SetReadDeadline(time.Now().Add(s.opts.BodyTimeout))
+	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequestBytes))
 	if err == nil {
 		_ = rc.SetReadDeadline(time.Time{})
 		return b, nil
@@ -307,11 +307,11 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error
 	// Keep the deadline: before it responds, the server reads the rest of the body, and
 	// would otherwise wait for it.
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "read body", Detail: fmt.Sprintf("request is longer than %d bytes", maxRequest)}
+		return nil, &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "read body", Detail: fmt.Sprintf("request is longer than %d bytes", maxRequestBytes)}
 	}
 	w.Header().Set("Connection", "close")
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("did not come within %v", s.opts.BodyTime)}
+		return nil, &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("did not come within %v", s.opts.BodyTimeout)}
 	}
 	return nil, &leaseclient.InvalidError{Field: "body", Reason: "was cut off"}
 }

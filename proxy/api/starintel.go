@@ -24,39 +24,39 @@ func (s *Server) adoptStarIntel(ctx context.Context, e *exchange) (*Success, err
 		fieldNames([]string{"request_id", "deadline_at", "lease_id", "fencing_token", "execution_id", "trace_id"}, identityFields)...); err != nil {
 		return nil, err
 	}
-	call, err := s.call(e, in.callFields, 0)
+	call, err := s.newCall(e, in.callFields, 0)
 	if err != nil {
 		return nil, err
 	}
-	id, err := s.scoped(e, in.Identity)
+	id, err := s.authorizeIdentity(e, in.Identity)
 	if err != nil {
 		return nil, err
 	}
-	out, err := s.adoptedBy(ctx, e, leaseclient.AdoptRequest{
+	out, err := s.adoptLease(ctx, e, leaseclient.AdoptRequest{
 		Identity: id, LeaseID: in.LeaseID, Token: in.Token, ExecutionID: in.ExecutionID, TraceID: in.TraceID, Deadline: call.Deadline,
 	})
 	if leaseclient.CodeOf(err) != leaseclient.CodeLost || e.principal.Class != audit.ClassLocal {
 		return out, err
 	}
-	return s.replace(ctx, e, err, leaseclient.AcquireRequest{
+	return s.replaceStarIntelLease(ctx, e, err, leaseclient.AcquireRequest{
 		Call: call, Identity: id, Owner: e.principal.Owner, Replaces: leaseclient.StarIntelLease{LeaseID: in.LeaseID, Token: in.Token},
-		ExecutionID: cmp.Or(in.ExecutionID, derived("execution", call.RequestID)), JobID: derived("job", call.RequestID),
-		TraceID: cmp.Or(in.TraceID, derived("trace", call.RequestID)),
+		ExecutionID: cmp.Or(in.ExecutionID, deriveID("execution", call.RequestID)), JobID: deriveID("job", call.RequestID),
+		TraceID: cmp.Or(in.TraceID, deriveID("trace", call.RequestID)),
 	})
 }
 
-// replace acquires a lease of the sidecar's own after a refused adoption, if StarIntel's lease is still active. If that
+// replaceStarIntelLease acquires a lease of the sidecar's own after a refused adoption, if StarIntel's lease is still active. If that
 // lease has ended, only a repetition of a request that has already replaced it gets a lease.
-func (s *Server) replace(ctx context.Context, e *exchange, refusal error, r leaseclient.AcquireRequest) (*Success, error) {
+func (s *Server) replaceStarIntelLease(ctx context.Context, e *exchange, refusal error, r leaseclient.AcquireRequest) (*Success, error) {
 	r.Repeated = !errors.Is(refusal, leaseclient.ErrUnadoptable)
-	a, err := s.admitted(ctx, e, r, true, 0)
+	a, err := s.acquireIfAdmitted(ctx, e, r, true, 0)
 	if err != nil && !r.Repeated {
 		return nil, err
 	}
 	if err != nil || a.Current != leaseclient.StateActive {
 		return nil, refusal
 	}
-	e.event.OfLease(a.Lease)
+	e.event.SetLease(a.Lease)
 	e.event.At = a.Now
 	if err := s.opts.Held.Keep(ctx, a, Liveness{}); err != nil {
 		return nil, err

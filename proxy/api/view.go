@@ -36,17 +36,17 @@ func envelopeOf(l leaseclient.Lease) Lease {
 	return v
 }
 
-// ofLease copies a lease into the audit event. For another owner's lease it omits
+// auditLease copies a lease into the audit event. For another owner's lease it omits
 // the ids of the owner's work, and keeps the lease id only for callers who may take
 // the lease away.
-func (e *exchange) ofLease(l leaseclient.Lease) {
+func (e *exchange) auditLease(l leaseclient.Lease) {
 	named := e.event.LeaseID
-	e.event.OfLease(l)
+	e.event.SetLease(l)
 	if e.principal.Owner.PrincipalID == l.PrincipalID {
 		return
 	}
 	e.event.TraceID, e.event.ExecutionID, e.event.JobID = "", "", ""
-	if !e.principal.May(mayForceRelease) {
+	if !e.principal.HasCapability(capForceRelease) {
 		e.event.LeaseID = named
 	}
 }
@@ -60,7 +60,7 @@ func viewFor(p *Principal, l leaseclient.Lease, held bool) Lease {
 		return v
 	}
 	v.InstanceID, v.ExecutionID, v.JobID, v.TraceID = "", "", "", ""
-	if !p.May(mayForceRelease) {
+	if !p.HasCapability(capForceRelease) {
 		v.LeaseID = ""
 	}
 	return v

@@ -14,8 +14,8 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// attempts counts what a waiting acquisition asks of the store.
-type attempts struct {
+// acquireCountingStore counts what a waiting acquisition asks of the store.
+type acquireCountingStore struct {
 	*valkeystore.Store
 	refused chan struct{}
 
@@ -23,7 +23,7 @@ type attempts struct {
 	n  int
 }
 
-func (a *attempts) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
+func (a *acquireCountingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	got, err := a.Store.Acquire(ctx, r)
 	a.mu.Lock()
 	a.n++
@@ -37,9 +37,9 @@ func (a *attempts) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*
 	return got, err
 }
 
-// waiting is a fixture whose waiting acquisitions can be watched.
-func waiting(t *testing.T, mod ...func(s *settings)) (*fixture, *attempts) {
-	a := &attempts{refused: make(chan struct{}, 1)}
+// newWaitFixture is a fixture whose waiting acquisitions can be watched.
+func newWaitFixture(t *testing.T, mod ...func(s *settings)) (*fixture, *acquireCountingStore) {
+	a := &acquireCountingStore{refused: make(chan struct{}, 1)}
 	f := newFixture(t, append(mod, func(s *settings) {
 		store, err := valkeystore.Open(s.store)
 		require.NoError(t, err)
@@ -59,18 +59,18 @@ func waiting(t *testing.T, mod ...func(s *settings)) (*fixture, *attempts) {
 }
 
 func TestWaitingAcquisitionTakesOverWhenAnotherServerReleases(t *testing.T) {
-	f, a := waiting(t)
+	f, a := newWaitFixture(t)
 	// The holder's lease is released through another server on the same namespace.
 	other := newFixture(t, func(s *settings) { s.store.Namespace, s.raw = f.ns, true })
-	holder := other.holder(t, "holder", everything())
+	holder := other.holder(t, "holder", fullGrant())
 	l := holder.acquire(t, "x")
-	c := f.holder(t, "next", everything())
-	got := make(chan answer)
+	c := f.holder(t, "next", fullGrant())
+	got := make(chan response)
 	go func() {
-		got <- c.call(t, "acquire", acquiring(identity("x")).and(fields{"wait_ms": 20_000}))
+		got <- c.call(t, "acquire", acquireBody(identity("x")).and(fields{"wait_ms": 20_000}))
 	}()
 	<-a.refused
-	holder.want(t, "release", holding(l), leaseclient.CodeReleased)
+	holder.want(t, "release", holderBody(l), leaseclient.CodeReleased)
 	next := <-got
 	require.Equal(t, leaseclient.CodeAcquired, next.Code, "%s", next.raw)
 	require.Equal(t, l.Token+1, next.Lease.Token, "%s", next.raw)
@@ -84,34 +84,34 @@ func TestWaitingAcquisitionTakesOverWhenAnotherServerReleases(t *testing.T) {
 	a.mu.Unlock()
 }
 
-func TestWaitingAcquisitionTakesOverWhenTheLeaseIsTakenAway(t *testing.T) {
-	f, a := waiting(t)
-	holder, c, admin := f.holder(t, "holder", everything()), f.holder(t, "next", everything()), f.holder(t, "admin", everything())
+func TestWaitingAcquisitionTakesOverWhenLeaseIsInvalidated(t *testing.T) {
+	f, a := newWaitFixture(t)
+	holder, c, admin := f.holder(t, "holder", fullGrant()), f.holder(t, "next", fullGrant()), f.holder(t, "admin", fullGrant())
 	for _, op := range []string{"force-release", "revoke"} {
 		l := holder.acquire(t, op)
-		got := make(chan answer)
+		got := make(chan response)
 		go func() {
-			got <- c.call(t, "acquire", acquiring(identity(op)).and(fields{"wait_ms": 20_000}))
+			got <- c.call(t, "acquire", acquireBody(identity(op)).and(fields{"wait_ms": 20_000}))
 		}()
 		<-a.refused
-		admin.call(t, op, taking(l))
+		admin.call(t, op, revokeBody(l))
 		next := <-got
 		assert.Equal(t, leaseclient.CodeAcquired, next.Code, "%s: %s", op, next.raw)
 		assert.Equal(t, l.Token+1, next.Lease.Token, "%s: %s", op, next.raw)
 	}
 }
 
-func TestWaitEndsWithAConflictWhenItIsOver(t *testing.T) {
-	f, _ := waiting(t)
-	f.holder(t, "holder", everything()).acquire(t, "x")
-	f.holder(t, "next", everything()).want(t, "acquire", acquiring(identity("x")).and(fields{"wait_ms": 50}), leaseclient.CodeConflict)
+func TestWaitTimesOutWithConflict(t *testing.T) {
+	f, _ := newWaitFixture(t)
+	f.holder(t, "holder", fullGrant()).acquire(t, "x")
+	f.holder(t, "next", fullGrant()).want(t, "acquire", acquireBody(identity("x")).and(fields{"wait_ms": 50}), leaseclient.CodeConflict)
 }
 
 func TestWaitEndsAtTheDeadline(t *testing.T) {
-	f, _ := waiting(t)
-	f.holder(t, "holder", everything()).acquire(t, "x")
-	next := f.holder(t, "next", everything())
-	r := acquiring(identity("x")).and(fields{"wait_ms": 30_000, "deadline_at": time.Now().Add(300 * time.Millisecond).Format(time.RFC3339Nano)})
+	f, _ := newWaitFixture(t)
+	f.holder(t, "holder", fullGrant()).acquire(t, "x")
+	next := f.holder(t, "next", fullGrant())
+	r := acquireBody(identity("x")).and(fields{"wait_ms": 30_000, "deadline_at": time.Now().Add(300 * time.Millisecond).Format(time.RFC3339Nano)})
 	// On a busy machine the deadline can meet an attempt that is on its way to the store.
 	a := next.call(t, "acquire", r)
 	if a.Code != leaseclient.CodeDeadlineExceeded {
@@ -120,30 +120,30 @@ func TestWaitEndsAtTheDeadline(t *testing.T) {
 }
 
 func TestWaitLongerThanTheServersBoundIsRefused(t *testing.T) {
-	f, _ := waiting(t)
-	f.local().want(t, "acquire", naming(identity("x")).and(fields{"wait_ms": 60_001}), leaseclient.CodeInvalid)
+	f, _ := newWaitFixture(t)
+	f.local().want(t, "acquire", identityBody(identity("x")).and(fields{"wait_ms": 60_001}), leaseclient.CodeInvalid)
 }
 
 func TestTooManyWaitingAcquisitionsAreRefused(t *testing.T) {
-	f, a := waiting(t)
-	l := f.holder(t, "holder", everything()).acquire(t, "x")
-	c := f.holder(t, "next", everything())
-	got := make(chan answer)
+	f, a := newWaitFixture(t)
+	l := f.holder(t, "holder", fullGrant()).acquire(t, "x")
+	c := f.holder(t, "next", fullGrant())
+	got := make(chan response)
 	go func() {
-		got <- c.call(t, "acquire", acquiring(identity("x")).and(fields{"wait_ms": 20_000}))
+		got <- c.call(t, "acquire", acquireBody(identity("x")).and(fields{"wait_ms": 20_000}))
 	}()
 	<-a.refused
-	c.want(t, "acquire", acquiring(identity("x")).and(fields{"wait_ms": 20_000}), leaseclient.CodeRateLimited)
-	f.holder(t, "admin", everything()).want(t, "revoke", taking(l), leaseclient.CodeRevoked)
+	c.want(t, "acquire", acquireBody(identity("x")).and(fields{"wait_ms": 20_000}), leaseclient.CodeRateLimited)
+	f.holder(t, "admin", fullGrant()).want(t, "revoke", revokeBody(l), leaseclient.CodeRevoked)
 	next := <-got
 	assert.Equal(t, leaseclient.CodeAcquired, next.Code, "%s", next.raw)
 }
 
 func TestWaitEndsWhenTheClientHangsUp(t *testing.T) {
-	f, a := waiting(t)
-	f.holder(t, "holder", everything()).acquire(t, "x")
-	c := f.holder(t, "next", everything())
-	r := c.request(t, "acquire", encode(t, acquiring(identity("x")).and(fields{"wait_ms": 50_000})))
+	f, a := newWaitFixture(t)
+	f.holder(t, "holder", fullGrant()).acquire(t, "x")
+	c := f.holder(t, "next", fullGrant())
+	r := c.request(t, "acquire", encode(t, acquireBody(identity("x")).and(fields{"wait_ms": 50_000})))
 	ctx, hangUp := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() {
@@ -160,7 +160,7 @@ func TestWaitEndsWhenTheClientHangsUp(t *testing.T) {
 	}
 	// The only place of a waiting acquisition is free again.
 	for {
-		b := c.call(t, "acquire", acquiring(identity("x")).and(fields{"wait_ms": 1}))
+		b := c.call(t, "acquire", acquireBody(identity("x")).and(fields{"wait_ms": 1}))
 		if b.Code == leaseclient.CodeConflict {
 			break
 		}
@@ -178,8 +178,8 @@ func TestWaitEndsWhenTheClientHangsUp(t *testing.T) {
 func TestOnlyTheControlSocketWaitsForSettlement(t *testing.T) {
 	f := newFixture(t)
 	f.held.unsettled.Store(true)
-	if l := f.holder(t, "a", everything()).acquire(t, "remote"); f.held.Find(l.LeaseID) != nil {
+	if l := f.holder(t, "a", fullGrant()).acquire(t, "remote"); f.held.Find(l.LeaseID) != nil {
 		t.Error("the sidecar keeps a lease that was acquired with an API key")
 	}
-	f.local().want(t, "acquire", acquiring(identity("local")).without("service_instance_id", "execution_id"), leaseclient.CodeOutcomeUnknown)
+	f.local().want(t, "acquire", acquireBody(identity("local")).without("service_instance_id", "execution_id"), leaseclient.CodeOutcomeUnknown)
 }

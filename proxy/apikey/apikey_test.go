@@ -17,7 +17,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-var pepper = []byte(strings.Repeat("p", MinPepper))
+var pepper = []byte(strings.Repeat("p", MinPepperBytes))
 
 // newFile makes a file with one key.
 func newFile(t *testing.T) (File, *Key, string) {
@@ -64,7 +64,7 @@ func TestKeyIsVerifiedAndItsSecretIsKeptNowhere(t *testing.T) {
 	}
 }
 
-func TestEveryBadCredentialGetsOneAnswer(t *testing.T) {
+func TestAllBadCredentialsGetSameError(t *testing.T) {
 	f, k, text := newFile(t)
 	old, oldText, err := f.Create(Key{PrincipalID: "p", ClientID: "c", ExpiresAt: time.Now().Add(-time.Second)}, pepper)
 	require.NoError(t, err)
@@ -87,7 +87,7 @@ func TestEveryBadCredentialGetsOneAnswer(t *testing.T) {
 	}
 }
 
-func TestRevocationCountsForTheNextRequest(t *testing.T) {
+func TestRevocationAppliesToNextRequest(t *testing.T) {
 	f, k, text := newFile(t)
 	v := verifier(t, f)
 	_, err := v.Verify(t.Context(), text)
@@ -107,7 +107,7 @@ func TestRevocationCountsForTheNextRequest(t *testing.T) {
 	}
 }
 
-func TestRememberedKeyRunsOut(t *testing.T) {
+func TestCachedKeyExpires(t *testing.T) {
 	f, _, text := newFile(t)
 	v := verifier(t, f)
 	now := time.Now()
@@ -166,7 +166,7 @@ func TestUnsafeFileRefusesEverybody(t *testing.T) {
 
 func TestAnotherPepperMatchesNothing(t *testing.T) {
 	f, _, text := newFile(t)
-	v, err := NewVerifier(f, []byte(strings.Repeat("q", MinPepper)))
+	v, err := NewVerifier(f, []byte(strings.Repeat("q", MinPepperBytes)))
 	require.NoError(t, err)
 	_, err = v.Verify(t.Context(), text)
 	assert.ErrorIs(t, err, ErrInvalid)
@@ -175,7 +175,7 @@ func TestAnotherPepperMatchesNothing(t *testing.T) {
 func TestVerificationIsBoundedAndEndsWithItsContext(t *testing.T) {
 	f, _, text := newFile(t)
 	v := verifier(t, f)
-	for range maxVerifying {
+	for range maxConcurrentHashes {
 		v.slots <- struct{}{}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -184,7 +184,7 @@ func TestVerificationIsBoundedAndEndsWithItsContext(t *testing.T) {
 	assert.ErrorIs(t, err, context.Canceled)
 }
 
-func TestEachHashIsAnnouncedAndARememberedKeyIsNot(t *testing.T) {
+func TestBeforeHashIsCalledExceptForCachedKeys(t *testing.T) {
 	f, _, text := newFile(t)
 	v := verifier(t, f)
 	announced := 0
@@ -264,7 +264,7 @@ func FuzzSplit(f *testing.F) {
 	})
 }
 
-func TestRotatedKeyCountsForAWhileBesideTheNewOne(t *testing.T) {
+func TestRotatedKeyStaysValidDuringOverlap(t *testing.T) {
 	f, k, text := newFile(t)
 	v := verifier(t, f)
 	now := time.Now().UTC()
@@ -360,8 +360,8 @@ func TestAKeyIsRotatedOnce(t *testing.T) {
 	}
 }
 
-// TestAKeyThatCannotBeShownIsNotMade: the old one would run out with nothing in its place.
-func TestAKeyThatCannotBeShownIsNotMade(t *testing.T) {
+// TestKeyIsNotCreatedIfShowFails: the old one would run out with nothing in its place.
+func TestKeyIsNotCreatedIfShowFails(t *testing.T) {
 	f, k, _ := newFile(t)
 	full := errors.New("the disk is full")
 	f.Show = func(string) error { return full }
@@ -379,9 +379,9 @@ func TestAKeyThatCannotBeShownIsNotMade(t *testing.T) {
 	}
 }
 
-// TestAFileBehindALinkIsChangedItself: whoever knows it by its own name must hear of a
+// TestUpdateFollowsSymlink: whoever knows it by its own name must hear of a
 // revocation.
-func TestAFileBehindALinkIsChangedItself(t *testing.T) {
+func TestUpdateFollowsSymlink(t *testing.T) {
 	f, k, text := newFile(t)
 	v := verifier(t, f)
 	link := filepath.Join(t.TempDir(), "link.json")

@@ -20,7 +20,7 @@ import (
 
 // Bounds of the file of keys.
 const (
-	maxFile = 4 << 20
+	maxFileBytes = 4 << 20
 	// MaxKeys bounds the keys of one file, revoked ones included.
 	MaxKeys = 10_000
 	// MaxRules bounds the rules of one key, allowing and denying.
@@ -61,8 +61,8 @@ type contents struct {
 // File is a file of keys. Its methods lock it against other processes.
 type File struct {
 	path string
-	// fixed is the content of a file that exists only in memory, and never changes.
-	fixed string
+	// inline is the content of a file that exists only in memory, and never changes.
+	inline string
 	// Show, if set, gets the text of a new key before the key is stored. If it fails, nothing is changed.
 	Show func(text string) error
 }
@@ -70,16 +70,16 @@ type File struct {
 // OpenFile names a file of keys; it need not exist yet.
 func OpenFile(path string) File { return File{path: path} }
 
-// Fixed returns keys that can only be verified and listed. content is that of a file, and place names it in errors.
-func Fixed(place, content string) File { return File{path: place, fixed: content} }
+// FromContent returns keys that can only be verified and listed. content is that of a file, and place names it in errors.
+func FromContent(source, content string) File { return File{path: source, inline: content} }
 
 // ErrNoKey says that the file has no key of that id.
 var ErrNoKey = errors.New("there is no key of that id")
 
 // load reads and checks the file. It fails if anybody but the owner can read the file.
 func (f File) load() (*contents, fs.FileInfo, error) {
-	if f.fixed != "" {
-		c, err := parse([]byte(f.fixed), f.path)
+	if f.inline != "" {
+		c, err := parse([]byte(f.inline), f.path)
 		return c, nil, err
 	}
 	file, err := os.Open(f.path)
@@ -91,33 +91,33 @@ func (f File) load() (*contents, fs.FileInfo, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("look at API keys: %w", err)
 	}
-	if err := atomicfile.Private(fi); err != nil {
+	if err := atomicfile.CheckPrivate(fi); err != nil {
 		return nil, nil, fmt.Errorf("API keys in %s: %w", f.path, err)
 	}
-	b, err := io.ReadAll(io.LimitReader(file, maxFile+1))
+	b, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
 	if err != nil {
 		return nil, nil, fmt.Errorf("read API keys: %w", err)
 	}
-	if len(b) > maxFile {
-		return nil, nil, fmt.Errorf("API keys in %s: longer than %d bytes", f.path, maxFile)
+	if len(b) > maxFileBytes {
+		return nil, nil, fmt.Errorf("API keys in %s: longer than %d bytes", f.path, maxFileBytes)
 	}
 	c, err := parse(b, f.path)
 	return c, fi, err
 }
 
 // parse decodes and validates the content of a file. place names it in errors.
-func parse(b []byte, place string) (*contents, error) {
+func parse(b []byte, source string) (*contents, error) {
 	var c contents
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&c); err != nil {
-		return nil, fmt.Errorf("API keys in %s cannot be read as JSON: %w", place, err)
+		return nil, fmt.Errorf("API keys in %s cannot be read as JSON: %w", source, err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("API keys in %s: something follows the keys", place)
+		return nil, fmt.Errorf("API keys in %s: something follows the keys", source)
 	}
 	if err := c.validate(); err != nil {
-		return nil, fmt.Errorf("API keys in %s: %w", place, err)
+		return nil, fmt.Errorf("API keys in %s: %w", source, err)
 	}
 	return &c, nil
 }
@@ -164,9 +164,9 @@ func (k *Key) validate() error {
 	return k.Grant.Validate()
 }
 
-// change changes the file in one step: a reader sees it before or after the change. It creates a file that does not exist. do makes the
+// update changes the file in one step: a reader sees it before or after the change. It creates a file that does not exist. do makes the
 // change and returns the text of a new key.
-func (f File) change(do func(c *contents) (text string, err error)) error {
+func (f File) update(do func(c *contents) (text string, err error)) error {
 	// If the path is a link, the file behind it is changed, since others may know the file by its own name.
 	if path, err := filepath.EvalSymlinks(f.path); err == nil {
 		f.path = path
@@ -215,8 +215,8 @@ func (f File) change(do func(c *contents) (text string, err error)) error {
 // Create adds a key and returns it with its whole text, which is shown once and stored nowhere. Create makes the id, the creation time
 // and the hash.
 func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
-	if len(pepper) < MinPepper {
-		return nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepper)
+	if len(pepper) < MinPepperBytes {
+		return nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepperBytes)
 	}
 	k.ID, k.CreatedAt, k.RevokedAt = leaseclient.NewID("key"), time.Now().UTC().Truncate(time.Second), time.Time{}
 	secret := newSecret()
@@ -225,7 +225,7 @@ func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 		return nil, "", err
 	}
 	text := format(k.ID, secret)
-	if err := f.change(func(c *contents) (string, error) {
+	if err := f.update(func(c *contents) (string, error) {
 		c.Keys = append(c.Keys, &k)
 		return text, nil
 	}); err != nil {
@@ -237,17 +237,17 @@ func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 // Rotate creates a key with the permissions, the principal and the expiry of an existing key. The old key stays valid for the time
 // overlap, so that clients can switch without a gap. Zero ends it at once. Both changes happen in one step. A key that was revoked,
 // has expired or was rotated before cannot be rotated.
-func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []byte) (old, made *Key, text string, err error) {
+func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []byte) (old, created *Key, text string, err error) {
 	switch {
-	case len(pepper) < MinPepper:
-		return nil, nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepper)
+	case len(pepper) < MinPepperBytes:
+		return nil, nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepperBytes)
 	case overlap < 0 || overlap > MaxOverlap:
 		return nil, nil, "", fmt.Errorf("the overlap must be from 0 to %v", MaxOverlap)
 	}
 	now = now.UTC().Truncate(time.Second)
 	secret := newSecret()
 	hash := newHash(pepper, secret)
-	err = f.change(func(c *contents) (string, error) {
+	err = f.update(func(c *contents) (string, error) {
 		i := slices.IndexFunc(c.Keys, func(k *Key) bool { return k.ID == id })
 		if i < 0 {
 			return "", ErrNoKey
@@ -263,19 +263,19 @@ func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []b
 		}
 		next := *old
 		next.ID, next.Hash, next.CreatedAt = leaseclient.NewID("key"), hash, now
-		made, old.ReplacedBy, text = &next, next.ID, format(next.ID, secret)
+		created, old.ReplacedBy, text = &next, next.ID, format(next.ID, secret)
 		if overlap == 0 {
 			old.RevokedAt = now
 		} else if end := now.Add(overlap); old.ExpiresAt.IsZero() || end.Before(old.ExpiresAt) {
 			old.ExpiresAt = end
 		}
-		c.Keys = append(c.Keys, made)
+		c.Keys = append(c.Keys, created)
 		return text, nil
 	})
 	if err != nil {
 		return nil, nil, "", err
 	}
-	return old, made, text, nil
+	return old, created, text, nil
 }
 
 // MaxOverlap bounds how long a rotated key stays valid beside its successor.
@@ -284,7 +284,7 @@ const MaxOverlap = 30 * 24 * time.Hour
 // Revoke ends a key at once. The key stays in the file, so that people who look up its id find it. Revoking a key twice is no error.
 func (f File) Revoke(id string) (*Key, error) {
 	var out *Key
-	err := f.change(func(c *contents) (string, error) {
+	err := f.update(func(c *contents) (string, error) {
 		i := slices.IndexFunc(c.Keys, func(k *Key) bool { return k.ID == id })
 		if i < 0 {
 			return "", ErrNoKey

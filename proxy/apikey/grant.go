@@ -78,26 +78,26 @@ func (g Grant) Validate() error {
 	return nil
 }
 
-// May reports whether the grant has a capability.
-func (g Grant) May(c Capability) bool { return slices.Contains(g.Capabilities, c) }
+// HasCapability reports whether the grant has a capability.
+func (g Grant) HasCapability(c Capability) bool { return slices.Contains(g.Capabilities, c) }
 
 // Covers reports whether an identity is in scope. A denial wins.
 func (g Grant) Covers(id leaseclient.Identity) bool {
 	match := func(r Rule) bool {
-		return part(r.Tenant, id.TenantID) && part(r.Program, id.ProgramID) && part(r.Actor, id.ActorName) &&
-			part(r.Target, id.TargetNamespace+"/"+id.TargetID)
+		return matchPart(r.Tenant, id.TenantID) && matchPart(r.Program, id.ProgramID) && matchPart(r.Actor, id.ActorName) &&
+			matchPart(r.Target, id.TargetNamespace+"/"+id.TargetID)
 	}
 	return slices.ContainsFunc(g.Allow, match) && !slices.ContainsFunc(g.Deny, match)
 }
 
-// Reaches reports whether any target of a program can be in scope. A listing of the program is then allowed, and each of its rows is
+// MayCoverProgram reports whether any target of a program can be in scope. A listing of the program is then allowed, and each of its rows is
 // checked.
-func (g Grant) Reaches(tenant, program string) bool {
-	return slices.ContainsFunc(g.Allow, func(r Rule) bool { return part(r.Tenant, tenant) && part(r.Program, program) })
+func (g Grant) MayCoverProgram(tenant, program string) bool {
+	return slices.ContainsFunc(g.Allow, func(r Rule) bool { return matchPart(r.Tenant, tenant) && matchPart(r.Program, program) })
 }
 
-// part matches one part of a rule.
-func part(pattern, value string) bool {
+// matchPart matches one part of a rule.
+func matchPart(pattern, value string) bool {
 	if prefix, ok := strings.CutSuffix(pattern, "*"); ok {
 		return strings.HasPrefix(value, prefix)
 	}

@@ -17,11 +17,11 @@ import (
 // Prefix starts every key; its number is the version of the form.
 const Prefix = "star_sk_v1_"
 
-// MinPepper is the least length of the pepper, in bytes.
-const MinPepper = 32
+// MinPepperBytes is the least length of the pepper, in bytes.
+const MinPepperBytes = 32
 
-// maxKeyText bounds the length of a key.
-const maxKeyText = 512
+// maxKeyBytes bounds the length of a key.
+const maxKeyBytes = 512
 
 // The cost of one verification: 19 MiB and two passes.
 const (
@@ -40,7 +40,7 @@ func format(id, secret string) string { return Prefix + id + "_" + secret }
 // split takes a key apart. The id may hold "_", the secret does not.
 func split(text string) (id, secret string, ok bool) {
 	rest, ok := strings.CutPrefix(text, Prefix)
-	if !ok || len(text) > maxKeyText {
+	if !ok || len(text) > maxKeyBytes {
 		return "", "", false
 	}
 	i := strings.LastIndexByte(rest, '_')
@@ -50,28 +50,28 @@ func split(text string) (id, secret string, ok bool) {
 	return rest[:i], rest[i+1:], true
 }
 
-// stored is a hash taken apart.
-type stored struct{ salt, sum []byte }
+// parsedHash is a hash taken apart.
+type parsedHash struct{ salt, sum []byte }
 
 // hashPattern is the only form of a hash that this version writes and reads.
 var hashPattern = regexp.MustCompile(fmt.Sprintf(`^\$argon2id\$v=19\$m=%d,t=%d,p=%d\$([A-Za-z0-9+/]{22})\$([A-Za-z0-9+/]{43})$`,
 	argonMemory, argonTime, argonLanes))
 
 // parseHash reads a hash of the file.
-func parseHash(text string) (stored, error) {
+func parseHash(text string) (parsedHash, error) {
 	m := hashPattern.FindStringSubmatch(text)
 	if m == nil {
-		return stored{}, errors.New("its hash has an unknown form or cost")
+		return parsedHash{}, errors.New("its hash has an unknown form or cost")
 	}
 	salt, err := base64.RawStdEncoding.DecodeString(m[1])
 	if err != nil {
-		return stored{}, errors.New("its hash is malformed")
+		return parsedHash{}, errors.New("its hash is malformed")
 	}
 	sum, err := base64.RawStdEncoding.DecodeString(m[2])
 	if err != nil {
-		return stored{}, errors.New("its hash is malformed")
+		return parsedHash{}, errors.New("its hash is malformed")
 	}
-	return stored{salt, sum}, nil
+	return parsedHash{salt, sum}, nil
 }
 
 // derive hashes a peppered secret.
@@ -90,6 +90,6 @@ func newHash(pepper []byte, secret string) string {
 }
 
 // matches verifies a secret in constant time.
-func (s stored) matches(pepper []byte, secret string) bool {
+func (s parsedHash) matches(pepper []byte, secret string) bool {
 	return subtle.ConstantTimeCompare(derive(pepper, secret, s.salt), s.sum) == 1
 }

@@ -80,7 +80,7 @@ func TestEventsAreCompletedFromTheTable(t *testing.T) {
 		assert.NotEmpty(t, e.BackendHealth, "%s: %+v", info.Code, e)
 		assert.Equal(t, DeadlineNone, e.DeadlineClass, "%s: %+v", info.Code, e)
 		assert.Equal(t, ClassSystem, e.PrincipalClass, "%s: %+v", info.Code, e)
-		assert.Equal(t, TimeOfServer, e.TimeSource, "%s: %+v", info.Code, e)
+		assert.Equal(t, TimeSourceServer, e.TimeSource, "%s: %+v", info.Code, e)
 		assert.NotZero(t, e.At, "%s: %+v", info.Code, e)
 	}
 	if err := l.RecordDurably(t.Context(), Event{EventType: "other", Code: leaseclient.CodeAcquired}); err == nil {
@@ -95,7 +95,7 @@ func TestEventsAreCompletedFromTheTable(t *testing.T) {
 	}
 }
 
-func TestFloodsAreCountedInTheLogAndWholeInTheFile(t *testing.T) {
+func TestFloodsAreSampledInLogAndCompleteInFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	s, err := OpenFile(FileOptions{Path: path, MaxBytes: 64 << 20, Keep: 10})
 	require.NoError(t, err)
@@ -157,9 +157,9 @@ func TestFileIsRotatedAndNothingIsLost(t *testing.T) {
 	}
 }
 
-// TestFileThatIsGoneIsCreatedAgain: what is written to one that was removed or put aside, by
+// TestDeletedFileIsRecreated: what is written to one that was removed or put aside, by
 // hand or by another process, nobody finds.
-func TestFileThatIsGoneIsCreatedAgain(t *testing.T) {
+func TestDeletedFileIsRecreated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	var logs []*Log
 	for range 2 {
@@ -186,7 +186,7 @@ func TestFileThatIsGoneIsCreatedAgain(t *testing.T) {
 	record(logs[0], "request_last")
 }
 
-func TestLineThatACrashCutOffIsClosed(t *testing.T) {
+func TestLineTruncatedByCrashIsTerminated(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	require.NoError(t, os.WriteFile(path, []byte(`{"event_type":"target_le`), 0o600))
 	s, err := OpenFile(FileOptions{Path: path, MaxBytes: 64 << 20, Keep: 10})
@@ -210,7 +210,7 @@ func TestUnsafeFileIsRefused(t *testing.T) {
 	}
 }
 
-func TestFullDiskIsAnAlertAndMends(t *testing.T) {
+func TestFullDiskAlertsAndRecovers(t *testing.T) {
 	// /dev/full takes no byte. It is no regular file, so the sink and its path are
 	// pointed at it only after it was opened.
 	path := filepath.Join(t.TempDir(), "audit.log")
@@ -247,15 +247,15 @@ func TestFullDiskIsAnAlertAndMends(t *testing.T) {
 	}
 }
 
-// stuck is a sink that waits.
-type stuck struct{ release chan struct{} }
+// blockingSink is a sink that waits.
+type blockingSink struct{ release chan struct{} }
 
-func (s stuck) Name() string         { return "stuck" }
-func (s stuck) Write([][]byte) error { <-s.release; return nil }
-func (s stuck) Close() error         { return nil }
+func (s blockingSink) Name() string         { return "stuck" }
+func (s blockingSink) Write([][]byte) error { <-s.release; return nil }
+func (s blockingSink) Close() error         { return nil }
 
-func TestSlowSinkHoldsNobodyUpAndIsBounded(t *testing.T) {
-	s := stuck{make(chan struct{})}
+func TestSlowSinkDoesNotBlockAndIsBounded(t *testing.T) {
+	s := blockingSink{make(chan struct{})}
 	var mu sync.Mutex
 	var first error
 	core, _ := observer.New(zap.ErrorLevel)
@@ -314,7 +314,7 @@ func TestDatabaseGetsEveryEvent(t *testing.T) {
 	}
 }
 
-func TestDatabaseOutOfReachIsAnError(t *testing.T) {
+func TestUnreachableDatabaseIsAnError(t *testing.T) {
 	u := &url.URL{Scheme: "http", Host: "127.0.0.1:1", User: url.UserPassword("u", "hunter2")}
 	l, logs := newLog(t, nil, OpenCouch(client.New(u, client.Options{}), "audit"))
 	err := l.RecordDurably(t.Context(), accepted())

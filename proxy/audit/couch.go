@@ -17,10 +17,10 @@ import (
 )
 
 // A write is sent up to writeTries times if CouchDB, or a proxy in front of it, gives no response or a temporary error.
-// The first pause is writePause, and each one is twice the last.
+// The first pause is writeBackoff, and each one is twice the last.
 const (
-	writeTries = 4
-	writePause = 100 * time.Millisecond
+	writeTries   = 4
+	writeBackoff = 100 * time.Millisecond
 )
 
 // maxResponse bounds a response of the database.
@@ -63,8 +63,8 @@ func (s *couchSink) Write(lines [][]byte) error {
 	}
 	rows, err := s.db.BulkDocs(ctx, docs)
 	tries := 1
-	pauses := retry.Backoff{First: writePause, Max: writePause << writeTries}
-	for ; tries < writeTries && mayPass(err) && pauses.Wait(ctx); tries++ {
+	pauses := retry.Backoff{First: writeBackoff, Max: writeBackoff << writeTries}
+	for ; tries < writeTries && isTemporary(err) && pauses.Wait(ctx); tries++ {
 		rows, err = s.db.BulkDocs(ctx, docs)
 	}
 	if kivik.HTTPStatus(err) == http.StatusNotFound {
@@ -89,15 +89,15 @@ func (s *couchSink) Write(lines [][]byte) error {
 	return nil
 }
 
-// mayPass reports whether an error may be temporary. kivik gives a missing response the status 502.
-func mayPass(err error) bool {
+// isTemporary reports whether an error may be temporary. kivik gives a missing response the status 502.
+func isTemporary(err error) bool {
 	status := kivik.HTTPStatus(err)
 	return status == http.StatusTooManyRequests || status >= http.StatusInternalServerError
 }
 
 // databaseError describes a failed request without the text of the server's response.
 func databaseError(doing string, err error) error {
-	if status, _ := client.Refusal(err); status != 0 {
+	if status, _ := client.StatusAndReason(err); status != 0 {
 		return fmt.Errorf("audit database answered %d", status)
 	}
 	return fmt.Errorf("%s the audit database: %w", doing, err)
@@ -105,7 +105,7 @@ func databaseError(doing string, err error) error {
 
 func (s *couchSink) create(ctx context.Context) error {
 	err := s.db.Client().CreateDB(ctx, s.db.Name())
-	switch status, _ := client.Refusal(err); {
+	switch status, _ := client.StatusAndReason(err); {
 	case err == nil, status == http.StatusPreconditionFailed:
 		return nil
 	case status != 0:

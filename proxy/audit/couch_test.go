@@ -18,9 +18,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// TestEventIsKeptOnceWhereItsAnswerIsLost has a proxy that loses the answers to the first two
+// TestEventIsStoredOnceWhenResponseIsLost has a proxy that loses the answers to the first two
 // writes of events: the one before it passes the write on, and the one after.
-func TestEventIsKeptOnceWhereItsAnswerIsLost(t *testing.T) {
+func TestEventIsStoredOnceWhenResponseIsLost(t *testing.T) {
 	server := leasetest.ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL")
 	to := *server
 	to.User = nil
@@ -58,7 +58,7 @@ func TestEventIsKeptOnceWhereItsAnswerIsLost(t *testing.T) {
 	}
 }
 
-func TestRefusalOfAnEventQuotesNoAnswer(t *testing.T) {
+func TestDatabaseErrorOmitsResponseBody(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusCreated)
 		_, _ = w.Write([]byte(`[{"id":"1","error":"forbidden","reason":"a text of the validation function"}]`))

@@ -12,9 +12,9 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// Database reads the events of a database, page by page. The ids begin with the time, so it asks only for the times that the filter
+// ReadDatabase reads the events of a database, page by page. The ids begin with the time, so it asks only for the times that the filter
 // wants.
-func (r *Reader) Database(ctx context.Context, server client.Couch, database string) error {
+func (r *Reader) ReadDatabase(ctx context.Context, server client.Couch, database string) error {
 	db := server.Kivik(maxResponse).DB(database)
 	start := ""
 	if !r.Filter.Since.IsZero() {
@@ -22,7 +22,7 @@ func (r *Reader) Database(ctx context.Context, server client.Couch, database str
 		start = fmt.Sprintf("%016x", r.Filter.Since.UnixNano())
 	}
 	for {
-		next, err := r.page(ctx, db, start)
+		next, err := r.readPage(ctx, db, start)
 		if err != nil || next == "" {
 			return err
 		}
@@ -30,9 +30,9 @@ func (r *Reader) Database(ctx context.Context, server client.Couch, database str
 	}
 }
 
-// page reads the events from the id start on. It returns the first id of the next page, which is empty behind the last event.
-func (r *Reader) page(ctx context.Context, db *kivik.DB, start string) (next string, err error) {
-	rows := db.AllDocs(ctx, kivik.Params(map[string]any{"include_docs": true, "limit": pageEvents + 1, "startkey": start}))
+// readPage reads the events from the id start on. It returns the first id of the next page, which is empty behind the last event.
+func (r *Reader) readPage(ctx context.Context, db *kivik.DB, start string) (next string, err error) {
+	rows := db.AllDocs(ctx, kivik.Params(map[string]any{"include_docs": true, "limit": pageSize + 1, "startkey": start}))
 	defer func() { _ = rows.Close() }()
 	for n := 0; rows.Next(); n++ {
 		var doc json.RawMessage
@@ -40,10 +40,10 @@ func (r *Reader) page(ctx context.Context, db *kivik.DB, start string) (next str
 		switch {
 		case err != nil, rows.ScanDoc(&doc) != nil:
 			return "", cmp.Or(ctx.Err(), errNoRows)
-		case n == pageEvents:
+		case n == pageSize:
 			next = id
 		case !strings.HasPrefix(id, "_"): // not a design document
-			if err := r.line(doc, id); err != nil {
+			if err := r.handleLine(doc, id); err != nil {
 				return "", err
 			}
 		}

@@ -70,7 +70,7 @@ func (s *fileSink) Write(lines [][]byte) (err error) {
 			s.f = nil
 		}
 	}()
-	if s.f != nil && replaced(s.f, s.opts.Path) {
+	if s.f != nil && isReplaced(s.f, s.opts.Path) {
 		// Another process or a person has moved or removed the file. Reopen the path, or nobody would find the new events.
 		_ = s.f.Close()
 		s.f = nil

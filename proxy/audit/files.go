@@ -15,15 +15,15 @@ import (
 	"strings"
 )
 
-// opened is the audit file or one of its rotated files.
-type opened struct {
+// auditFile is the audit file or one of its rotated files.
+type auditFile struct {
 	*os.File
 	// current is set if it was the file being written when it was opened.
 	current bool
 }
 
 // openFiles opens the audit file and its rotated files, and returns them from the oldest to the newest.
-func openFiles(path string) (files []opened, err error) {
+func openFiles(path string) (files []auditFile, err error) {
 	defer func() {
 		if err != nil {
 			closeFiles(files)
@@ -56,11 +56,11 @@ func openFiles(path string) (files []opened, err error) {
 		if err != nil {
 			return files, fmt.Errorf("open audit file: %w", err)
 		}
-		if slices.ContainsFunc(files, func(o opened) bool { return same(o.File, f) }) {
+		if slices.ContainsFunc(files, func(o auditFile) bool { return sameFile(o.File, f) }) {
 			_ = f.Close()
 			continue
 		}
-		files = append(files, opened{f, n == 0})
+		files = append(files, auditFile{f, n == 0})
 	}
 	if len(files) == 0 {
 		return nil, fmt.Errorf("open audit file %s: %w", path, os.ErrNotExist)
@@ -70,34 +70,34 @@ func openFiles(path string) (files []opened, err error) {
 }
 
 // closeFiles closes files that were read.
-func closeFiles(files []opened) {
+func closeFiles(files []auditFile) {
 	for _, f := range files {
 		_ = f.Close()
 	}
 }
 
-// same reports whether two open files are one.
-func same(a, b *os.File) bool {
+// sameFile reports whether two open files are one.
+func sameFile(a, b *os.File) bool {
 	x, errX := a.Stat()
 	y, errY := b.Stat()
 	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
-// Files reads the files of a path in order.
-func (r *Reader) Files(ctx context.Context, path string) error {
+// ReadFiles reads the files of a path in order.
+func (r *Reader) ReadFiles(ctx context.Context, path string) error {
 	files, err := openFiles(path)
 	if err != nil {
 		return err
 	}
 	defer closeFiles(files)
-	return r.files(ctx, files)
+	return r.readFiles(ctx, files)
 }
 
-// files reads open files in order. With Latest set it begins with the newest file, and stops when it has enough events.
-func (r *Reader) files(ctx context.Context, files []opened) error {
+// readFiles reads open files in order. With Latest set it begins with the newest file, and stops when it has enough events.
+func (r *Reader) readFiles(ctx context.Context, files []auditFile) error {
 	if r.Latest <= 0 {
 		for _, f := range files {
-			if err := r.file(ctx, f.File); err != nil {
+			if err := r.readFile(ctx, f.File); err != nil {
 				return err
 			}
 		}
@@ -110,13 +110,13 @@ func (r *Reader) files(ctx context.Context, files []opened) error {
 	var all []event
 	for _, f := range slices.Backward(files) {
 		var here []event
-		one := Reader{Filter: r.Filter, Broken: r.Broken, Found: func(raw []byte, e Event) error {
+		one := Reader{Filter: r.Filter, OnInvalid: r.OnInvalid, OnEvent: func(raw []byte, e Event) error {
 			if here = append(here, event{bytes.Clone(raw), e}); len(here) > r.Latest {
 				here = here[1:]
 			}
 			return nil
 		}}
-		if err := one.file(ctx, f.File); err != nil {
+		if err := one.readFile(ctx, f.File); err != nil {
 			return err
 		}
 		if all = append(here, all...); len(all) >= r.Latest {
@@ -124,30 +124,30 @@ func (r *Reader) files(ctx context.Context, files []opened) error {
 		}
 	}
 	for _, x := range all {
-		if err := r.Found(x.raw, x.e); err != nil {
+		if err := r.OnEvent(x.raw, x.e); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// file reads one file.
-func (r *Reader) file(ctx context.Context, f *os.File) error {
-	n, rest, err := r.lines(ctx, bufio.NewReaderSize(f, maxLine), f.Name(), 0)
+// readFile reads one file.
+func (r *Reader) readFile(ctx context.Context, f *os.File) error {
+	n, rest, err := r.readLines(ctx, bufio.NewReaderSize(f, maxLineBytes), f.Name(), 0)
 	if err == nil && rest > 0 {
-		r.Broken(f.Name()+":"+strconv.Itoa(n+1), errors.New("is cut off"))
+		r.OnInvalid(f.Name()+":"+strconv.Itoa(n+1), errors.New("is cut off"))
 	}
 	return err
 }
 
-// counter counts the bytes that are read.
-type counter struct {
+// countingReader counts the bytes that are read.
+type countingReader struct {
 	r io.Reader
 	n int64
 }
 
 // Read implements [io.Reader].
-func (c *counter) Read(p []byte) (int, error) {
+func (c *countingReader) Read(p []byte) (int, error) {
 	n, err := c.r.Read(p)
 	c.n += int64(n)
 	return n, err

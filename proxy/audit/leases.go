@@ -2,22 +2,22 @@ package audit
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// Leases audits the lease operations that a sidecar performs by itself.
-type Leases struct {
+// LeaseRecorder audits the lease operations that a sidecar performs by itself.
+type LeaseRecorder struct {
 	Log   *Log
 	Owner leaseclient.Owner
 }
 
 // event returns an audit event with the sidecar as its principal.
-func (s Leases) event(t Type, l leaseclient.Lease, code leaseclient.Code) Event {
+func (s LeaseRecorder) event(t Type, l leaseclient.Lease, code leaseclient.Code) Event {
 	e := Event{EventType: t, Code: code, PrincipalClass: ClassSystem}
-	e.OfLease(l)
+	e.SetLease(l)
 	e.PrincipalID, e.CredentialID, e.InstanceID = s.Owner.PrincipalID, s.Owner.CredentialID, s.Owner.InstanceID
 	return e
 }
 
 // Renewal records a renewal by a keeper.
-func (s Leases) Renewal(a leaseclient.Attempt) {
+func (s LeaseRecorder) Renewal(a leaseclient.Attempt) {
 	code := leaseclient.CodeRenewed
 	if a.Err != nil {
 		code = leaseclient.CodeOf(a.Err)
@@ -32,7 +32,7 @@ func (s Leases) Renewal(a leaseclient.Attempt) {
 }
 
 // Acquisition records an acquisition that the sidecar has tried by itself. a is nil when it failed.
-func (s Leases) Acquisition(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error) {
+func (s LeaseRecorder) Acquisition(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error) {
 	code := leaseclient.CodeOf(err)
 	l := leaseclient.Lease{Identity: r.Identity, ExecutionID: r.ExecutionID, JobID: r.JobID, TraceID: r.TraceID}
 	if a != nil {
@@ -41,13 +41,13 @@ func (s Leases) Acquisition(r leaseclient.AcquireRequest, a *leaseclient.Acquire
 	e := s.event(TypeAcquire, l, code)
 	e.RequestID, e.RequestedTTL, e.DeadlineClass = r.RequestID, r.TTL.Milliseconds(), DeadlineDefault
 	if a != nil {
-		e.OfReplay(a.Replayed)
+		e.SetReplayed(a.Replayed)
 	}
 	s.Log.Record(e)
 }
 
 // Stopped records a worker's message that it has stopped its work under a lease. k is nil for an unknown lease.
-func (s Leases) Stopped(leaseID string, k *leaseclient.Keeper) {
+func (s LeaseRecorder) Stopped(leaseID string, k *leaseclient.Keeper) {
 	l := leaseclient.Lease{LeaseID: leaseID}
 	if k != nil {
 		l = k.Lease()
@@ -59,7 +59,7 @@ func (s Leases) Stopped(leaseID string, k *leaseclient.Keeper) {
 }
 
 // Release records a release by the sidecar.
-func (s Leases) Release(l leaseclient.Lease, c leaseclient.Call, r *leaseclient.Released, err error) {
+func (s LeaseRecorder) Release(l leaseclient.Lease, c leaseclient.Call, r *leaseclient.Released, err error) {
 	code := leaseclient.CodeReleased
 	if err != nil {
 		code = leaseclient.CodeOf(err)
@@ -68,13 +68,13 @@ func (s Leases) Release(l leaseclient.Lease, c leaseclient.Call, r *leaseclient.
 	e.RequestID, e.DeadlineClass, e.PreviousState = c.RequestID, DeadlineDefault, leaseclient.StateActive
 	if err == nil {
 		e.ResultingState = leaseclient.StateReleased
-		e.OfReplay(r.Replayed)
+		e.SetReplayed(r.Replayed)
 	}
 	s.Log.Record(e)
 }
 
 // Adoption records an attempt to adopt the lease that came with a message.
-func (s Leases) Adoption(l leaseclient.Lease, err error) {
+func (s LeaseRecorder) Adoption(l leaseclient.Lease, err error) {
 	code := leaseclient.CodeAdopted
 	if err != nil {
 		code = leaseclient.CodeOf(err)

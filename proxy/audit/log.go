@@ -38,9 +38,9 @@ type Options struct {
 	LogQueue LogQueue
 	// Sinks get every event.
 	Sinks []Sink
-	// FloodAfter is how many events of one kind the process log shows a minute, of those
+	// MaxLoggedPerMinute is how many events of one kind the process log shows a minute, of those
 	// that it may count instead. Zero means 10.
-	FloodAfter int
+	MaxLoggedPerMinute int
 	// OnFailed, when set, is told of every event that a sink did not keep.
 	OnFailed func(sink string, err error)
 	// OnEvent, when set, is told of every event.
@@ -57,12 +57,12 @@ type Log struct {
 
 	mu      sync.Mutex
 	window  time.Time
-	shown   map[floodKey]int
+	counts  map[samplingKey]int
 	refused refusals
 }
 
-// floodKey tells kinds of events apart.
-type floodKey struct {
+// samplingKey tells kinds of events apart.
+type samplingKey struct {
 	t Type
 	c leaseclient.Code
 }
@@ -79,36 +79,36 @@ type writer struct {
 
 // entry is one event for one sink, with the channel of a caller that waits for it. Without a line it asks whether the sink works.
 type entry struct {
-	line []byte
-	kept chan error
+	line   []byte
+	result chan error
 }
 
 // New returns a log, and starts a goroutine for each sink.
 func New(o Options) *Log {
-	if o.FloodAfter <= 0 {
-		o.FloodAfter = 10
+	if o.MaxLoggedPerMinute <= 0 {
+		o.MaxLoggedPerMinute = 10
 	}
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	l := &Log{opts: o, shown: make(map[floodKey]int)}
+	l := &Log{opts: o, counts: make(map[samplingKey]int)}
 	for _, s := range o.Sinks {
 		w := &writer{sink: s, queue: make(chan entry, maxBacklog)}
 		l.writers = append(l.writers, w)
-		l.group.Go(func() { l.feed(w) })
+		l.group.Go(func() { l.writeLoop(w) })
 	}
 	return l
 }
 
 // Record stores an event. It does not wait. When a sink fails, or has too much to do, OnFailed and the log say so.
 func (l *Log) Record(e Event) {
-	line, err := l.make(e)
+	line, err := l.prepare(e)
 	if err != nil {
 		return
 	}
 	for _, w := range l.writers {
-		if err := w.put(entry{line: line}); err != nil {
-			l.failed(w, err)
+		if err := w.enqueue(entry{line: line}); err != nil {
+			l.reportFailure(w, err)
 		}
 	}
 }
@@ -119,7 +119,7 @@ func (l *Log) RecordDurably(ctx context.Context, e Event) error {
 	if l.onlyQueuedLog() {
 		return l.logDurably(ctx, e)
 	}
-	line, err := l.make(e)
+	line, err := l.prepare(e)
 	if err != nil {
 		return err
 	}
@@ -135,12 +135,12 @@ func (l *Log) await(ctx context.Context, line []byte) error {
 	var waits []entry
 	var asked []*writer
 	for _, w := range l.writers {
-		if line == nil && w.works() {
+		if line == nil && w.isHealthy() {
 			continue
 		}
-		e := entry{line: line, kept: make(chan error, 1)}
-		if err := w.put(e); err != nil {
-			l.failed(w, err)
+		e := entry{line: line, result: make(chan error, 1)}
+		if err := w.enqueue(e); err != nil {
+			l.reportFailure(w, err)
 			errs = append(errs, fmt.Errorf("audit sink %s: %w", w.sink.Name(), err))
 			continue
 		}
@@ -149,7 +149,7 @@ func (l *Log) await(ctx context.Context, line []byte) error {
 	for i, e := range waits {
 		var err error
 		select {
-		case err = <-e.kept:
+		case err = <-e.result:
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -160,15 +160,15 @@ func (l *Log) await(ctx context.Context, line []byte) error {
 	return errors.Join(errs...)
 }
 
-// works reports whether the last write went well.
-func (w *writer) works() bool {
+// isHealthy reports whether the last write went well.
+func (w *writer) isHealthy() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err == nil && !w.closed
 }
 
-// put queues an entry.
-func (w *writer) put(e entry) error {
+// enqueue queues an entry.
+func (w *writer) enqueue(e entry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {
@@ -182,8 +182,8 @@ func (w *writer) put(e entry) error {
 	}
 }
 
-// feed writes queued events to a sink until the log is closed.
-func (l *Log) feed(w *writer) {
+// writeLoop writes queued events to a sink until the log is closed.
+func (l *Log) writeLoop(w *writer) {
 	for e := range w.queue {
 		batch := []entry{e}
 	more:
@@ -211,28 +211,28 @@ func (l *Log) feed(w *writer) {
 		for _, e := range batch {
 			// The alert comes first. So when a caller hears that an event was lost, the operator has been told.
 			if err != nil && e.line != nil {
-				l.failed(w, err)
+				l.reportFailure(w, err)
 			}
-			if e.kept != nil {
-				e.kept <- err
+			if e.result != nil {
+				e.result <- err
 			}
 		}
 	}
 }
 
-// failed tells that a sink did not keep an event.
-func (l *Log) failed(w *writer, err error) {
+// reportFailure tells that a sink did not keep an event.
+func (l *Log) reportFailure(w *writer, err error) {
 	l.opts.Logger.Error("an audit event was not kept", zap.String("sink", w.sink.Name()), zap.Error(err))
 	if l.opts.OnFailed != nil {
 		l.opts.OnFailed(w.sink.Name(), err)
 	}
 }
 
-// make completes, checks and encodes an event. Every event passes through it.
-func (l *Log) make(e Event) ([]byte, error) {
+// prepare completes, checks and encodes an event. Every event passes through it.
+func (l *Log) prepare(e Event) ([]byte, error) {
 	e.complete(l.opts.Now())
 	e.Reason = joberror.MaskReason(e.Reason)
-	if err := e.check(); err != nil {
+	if err := e.validate(); err != nil {
 		l.opts.Logger.DPanic("audit", zap.Error(err))
 		return nil, err
 	}
@@ -244,7 +244,7 @@ func (l *Log) make(e Event) ([]byte, error) {
 			return nil, fmt.Errorf("encode audit event: %w", err)
 		}
 	}
-	if l.shows(&e) {
+	if l.shouldLog(&e) {
 		l.opts.Logger.Log(l.levelOf(&e), "audit", zap.Reflect("event", e))
 	}
 	if l.opts.OnEvent != nil {
@@ -253,34 +253,34 @@ func (l *Log) make(e Event) ([]byte, error) {
 	return line, nil
 }
 
-// shows reports whether an event goes to the process log. Otherwise it is counted.
-func (l *Log) shows(e *Event) bool {
-	k := floodKey{e.EventType, e.Code}
+// shouldLog reports whether an event goes to the process log. Otherwise it is counted.
+func (l *Log) shouldLog(e *Event) bool {
+	k := samplingKey{e.EventType, e.Code}
 	now := l.opts.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if now.Sub(l.window) >= time.Minute {
-		l.summarize()
+		l.logSuppressed()
 		l.window = now
 	}
-	if !l.neverCounted(e) {
-		l.shown[k]++
-		if l.shown[k] > l.opts.FloodAfter {
+	if !l.isAlwaysLogged(e) {
+		l.counts[k]++
+		if l.counts[k] > l.opts.MaxLoggedPerMinute {
 			return false
 		}
 	}
 	return l.opts.Logger.Core().Enabled(l.levelOf(e))
 }
 
-// summarize logs how many events were counted instead of shown. The caller holds l.mu.
-func (l *Log) summarize() {
-	for k, n := range l.shown {
-		if more := n - l.opts.FloodAfter; more > 0 {
+// logSuppressed logs how many events were counted instead of shown. The caller holds l.mu.
+func (l *Log) logSuppressed() {
+	for k, n := range l.counts {
+		if more := n - l.opts.MaxLoggedPerMinute; more > 0 {
 			l.opts.Logger.Info("repeated audit events were counted and left out of the log",
 				zap.String("event_type", string(k.t)), zap.String("code", string(k.c)), zap.Int("count", more))
 		}
 	}
-	clear(l.shown)
+	clear(l.counts)
 }
 
 // Close writes the queued events, logs the counts, and closes the sinks.
@@ -295,7 +295,7 @@ func (l *Log) Close() error {
 	}
 	l.group.Wait()
 	l.mu.Lock()
-	l.summarize()
+	l.logSuppressed()
 	l.mu.Unlock()
 	var errs []error
 	for _, w := range l.writers {

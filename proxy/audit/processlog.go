@@ -37,7 +37,7 @@ func (l *Log) logDurably(ctx context.Context, e Event) error {
 	var failure error
 	err := queue.Urgently(ctx, func() {
 		dropped := queue.Dropped()
-		if _, failure = l.make(e); failure == nil && queue.Dropped() != dropped {
+		if _, failure = l.prepare(e); failure == nil && queue.Dropped() != dropped {
 			failure = errors.New("the log is the only audit, and its queue is full")
 		}
 	})

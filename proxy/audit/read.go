@@ -17,12 +17,12 @@ import (
 
 // Bounds of reading.
 const (
-	// maxLine bounds an event as it is read.
-	maxLine = 1 << 20
-	// pageEvents is how many events of a database are asked for at once.
-	pageEvents = 500
-	// followEvery is the pause between two looks at a file that is followed.
-	followEvery = 200 * time.Millisecond
+	// maxLineBytes bounds an event as it is read.
+	maxLineBytes = 1 << 20
+	// pageSize is how many events of a database are asked for at once.
+	pageSize = 500
+	// followInterval is the pause between two looks at a file that is followed.
+	followInterval = 200 * time.Millisecond
 )
 
 // Filter says which events are wanted. Empty fields do not restrict anything.
@@ -43,8 +43,8 @@ type Filter struct {
 	Text string
 }
 
-// Wants reports whether an event is wanted; raw is its stored form.
-func (f Filter) Wants(e Event, raw []byte) bool {
+// Matches reports whether an event is wanted; raw is its stored form.
+func (f Filter) Matches(e Event, raw []byte) bool {
 	at := time.UnixMilli(int64(e.At))
 	same := func(want, have string) bool { return want == "" || want == have }
 	inTime := (f.Since.IsZero() || !at.Before(f.Since)) && (f.Until.IsZero() || at.Before(f.Until))
@@ -55,51 +55,51 @@ func (f Filter) Wants(e Event, raw []byte) bool {
 		(!f.Refused || e.Class != leaseclient.AuditAccepted) && (f.Text == "" || bytes.Contains(raw, []byte(f.Text)))
 }
 
-// Found is told of an event; an error ends the reading.
-type Found func(raw []byte, e Event) error
+// EventFunc is told of an event; an error ends the reading.
+type EventFunc func(raw []byte, e Event) error
 
-// Broken is called for a line that is no event, with its place, such as "audit.log:17".
-type Broken func(place string, err error)
+// InvalidLineFunc is called for a line that is no event, with its place, such as "audit.log:17".
+type InvalidLineFunc func(location string, err error)
 
 // Reader reads events back. Its functions are called from one goroutine.
 type Reader struct {
-	Filter Filter
-	Found  Found
-	Broken Broken
+	Filter    Filter
+	OnEvent   EventFunc
+	OnInvalid InvalidLineFunc
 	// Latest, when set, is how many of the latest events are wanted. Older rotated files are then not read.
 	Latest int
 }
 
-// line parses and filters one stored line.
-func (r *Reader) line(raw []byte, place string) error {
+// handleLine parses and filters one stored line.
+func (r *Reader) handleLine(raw []byte, location string) error {
 	raw = bytes.TrimSpace(raw)
 	if len(raw) == 0 {
 		return nil // a sink writes empty lines to test its disk
 	}
 	var e Event
 	if err := json.Unmarshal(raw, &e); err != nil || e.EventType == "" {
-		r.Broken(place, errors.New("is no event"))
+		r.OnInvalid(location, errors.New("is no event"))
 		return nil
 	}
-	if !r.Filter.Wants(e, raw) {
+	if !r.Filter.Matches(e, raw) {
 		return nil
 	}
-	return r.Found(raw, e)
+	return r.OnEvent(raw, e)
 }
 
-// lines reads a stream of lines, and returns how many whole lines it had. It leaves the text behind the last line end, and returns the
+// readLines reads a stream of lines, and returns how many whole lines it had. It leaves the text behind the last line end, and returns the
 // length of that text.
-func (r *Reader) lines(ctx context.Context, in *bufio.Reader, name string, from int) (n, rest int, err error) {
+func (r *Reader) readLines(ctx context.Context, in *bufio.Reader, name string, from int) (n, rest int, err error) {
 	n = from
 	for ctx.Err() == nil {
 		raw, err := in.ReadSlice('\n')
-		place := name + ":" + strconv.Itoa(n+1)
+		location := name + ":" + strconv.Itoa(n+1)
 		switch {
 		case errors.Is(err, bufio.ErrBufferFull):
 			for errors.Is(err, bufio.ErrBufferFull) {
 				_, err = in.ReadSlice('\n')
 			}
-			r.Broken(place, fmt.Errorf("is longer than %d bytes", maxLine))
+			r.OnInvalid(location, fmt.Errorf("is longer than %d bytes", maxLineBytes))
 			if err != nil {
 				return n, 0, nil
 			}
@@ -111,7 +111,7 @@ func (r *Reader) lines(ctx context.Context, in *bufio.Reader, name string, from 
 			return n, 0, fmt.Errorf("read %s: %w", name, err)
 		}
 		n++
-		if err := r.line(raw, place); err != nil {
+		if err := r.handleLine(raw, location); err != nil {
 			return n, 0, err
 		}
 	}

@@ -35,40 +35,40 @@ func stored(t *testing.T, id string, change func(e *Event)) []byte {
 	return b
 }
 
-// collecting is a reader that remembers.
-type collecting struct {
+// collector is a reader that remembers.
+type collector struct {
 	Reader
 	mu     sync.Mutex
 	ids    []string
 	broken []string
 }
 
-func newCollecting(f Filter) *collecting {
-	c := &collecting{}
+func newCollector(f Filter) *collector {
+	c := &collector{}
 	c.Reader = Reader{
 		Filter: f,
-		Found: func(_ []byte, e Event) error {
+		OnEvent: func(_ []byte, e Event) error {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.ids = append(c.ids, e.LeaseID)
 			return nil
 		},
-		Broken: func(place string, err error) {
+		OnInvalid: func(location string, err error) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.broken = append(c.broken, filepath.Base(place)+" "+err.Error())
+			c.broken = append(c.broken, filepath.Base(location)+" "+err.Error())
 		},
 	}
 	return c
 }
 
-func (c *collecting) found() []string {
+func (c *collector) found() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.ids)
 }
 
-func TestFilesAreReadInOrderAndBrokenLinesPassedOver(t *testing.T) {
+func TestFilesAreReadInOrderAndInvalidLinesSkipped(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "audit.log")
 	write := func(name string, lines ...string) {
@@ -77,35 +77,35 @@ func TestFilesAreReadInOrderAndBrokenLinesPassedOver(t *testing.T) {
 	}
 	event := func(id string) string { return string(stored(t, id, nil)) }
 	write("audit.log.2", event("1"), "{broken", "", event("2"), "")
-	write("audit.log.1", event("3"), strings.Repeat("x", maxLine+10), event("4"), "")
+	write("audit.log.1", event("3"), strings.Repeat("x", maxLineBytes+10), event("4"), "")
 	write("audit.log", event("5"), `{"no":"event"}`, event("cut off")[:20])
-	c := newCollecting(Filter{})
-	require.NoError(t, c.Files(t.Context(), path))
+	c := newCollector(Filter{})
+	require.NoError(t, c.ReadFiles(t.Context(), path))
 	if got := strings.Join(c.ids, ""); got != "12345" {
 		t.Errorf("found %s", got)
 	}
-	if got := strings.Join(c.broken, "\n"); got != fmt.Sprintf("audit.log.2:2 is no event\naudit.log.1:2 is longer than %d bytes\naudit.log:2 is no event\naudit.log:3 is cut off", maxLine) {
+	if got := strings.Join(c.broken, "\n"); got != fmt.Sprintf("audit.log.2:2 is no event\naudit.log.1:2 is longer than %d bytes\naudit.log:2 is no event\naudit.log:3 is cut off", maxLineBytes) {
 		t.Errorf("broken:\n%s", got)
 	}
 	// The latest are found without those that were put aside before them.
 	for n, want := range map[int]string{1: "5", 2: "345", 3: "345", 4: "12345", 9: "12345"} {
-		c := newCollecting(Filter{})
+		c := newCollector(Filter{})
 		c.Latest = n
-		if err := c.Files(t.Context(), path); err != nil || strings.Join(c.ids, "") != want || strings.Contains(strings.Join(c.broken, ""), "log.2") != (n > 3) {
+		if err := c.ReadFiles(t.Context(), path); err != nil || strings.Join(c.ids, "") != want || strings.Contains(strings.Join(c.broken, ""), "log.2") != (n > 3) {
 			t.Errorf("the latest %d: %v, broken %v, %v", n, c.ids, c.broken, err)
 		}
 	}
 	// One that somebody took away does not hide those behind it.
 	require.NoError(t, os.Remove(filepath.Join(dir, "audit.log.1")))
-	c = newCollecting(Filter{})
-	if err := c.Files(t.Context(), path); err != nil || strings.Join(c.ids, "") != "125" {
+	c = newCollector(Filter{})
+	if err := c.ReadFiles(t.Context(), path); err != nil || strings.Join(c.ids, "") != "125" {
 		t.Errorf("found %v, %v", c.ids, err)
 	}
 	stop := errors.New("enough")
-	c.Found = func([]byte, Event) error { return stop }
-	err := c.Files(t.Context(), path)
+	c.OnEvent = func([]byte, Event) error { return stop }
+	err := c.ReadFiles(t.Context(), path)
 	assert.ErrorIs(t, err, stop)
-	assert.ErrorIs(t, c.Files(t.Context(), filepath.Join(dir, "nothing")), os.ErrNotExist)
+	assert.ErrorIs(t, c.ReadFiles(t.Context(), filepath.Join(dir, "nothing")), os.ErrNotExist)
 }
 
 func TestFilter(t *testing.T) {
@@ -121,16 +121,16 @@ func TestFilter(t *testing.T) {
 		{Since: at}: true, {Since: at.Add(time.Millisecond)}: false, {Until: at}: false, {Until: at.Add(time.Millisecond)}: true,
 		{Refused: true}: true, {Text: `"prn"`}: true, {Text: "nowhere"}: false,
 	} {
-		assert.Equal(t, want, f.Wants(e, raw), "%+v", f)
+		assert.Equal(t, want, f.Matches(e, raw), "%+v", f)
 	}
-	if ok := stored(t, "x", nil); (Filter{Refused: true}).Wants(Event{Class: leaseclient.AuditAccepted}, ok) {
+	if ok := stored(t, "x", nil); (Filter{Refused: true}).Matches(Event{Class: leaseclient.AuditAccepted}, ok) {
 		t.Error("an accepted one counts as refused")
 	}
 }
 
-// TestFilesThatArePutAsideWhileTheyAreReadAreReadOnce: names say nothing then of what is
+// TestFilesRotatedDuringReadAreReadOnce: names say nothing then of what is
 // behind them.
-func TestFilesThatArePutAsideWhileTheyAreReadAreReadOnce(t *testing.T) {
+func TestFilesRotatedDuringReadAreReadOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit.log")
 	sink, err := OpenFile(FileOptions{Path: path, MaxBytes: 1, Keep: 100})
 	require.NoError(t, err)
@@ -144,13 +144,13 @@ func TestFilesThatArePutAsideWhileTheyAreReadAreReadOnce(t *testing.T) {
 		want = append(want, fmt.Sprint("e-", i))
 		write(want[i])
 	}
-	c := newCollecting(Filter{})
-	found := c.Found
-	c.Found = func(raw []byte, e Event) error {
+	c := newCollector(Filter{})
+	found := c.OnEvent
+	c.OnEvent = func(raw []byte, e Event) error {
 		write("later")
 		return found(raw, e)
 	}
-	if err := c.Files(t.Context(), path); err != nil || !slices.Equal(c.ids, want) {
+	if err := c.ReadFiles(t.Context(), path); err != nil || !slices.Equal(c.ids, want) {
 		t.Errorf("found %v, %v", c.ids, err)
 	}
 }
@@ -171,7 +171,7 @@ func TestFollowedFileLosesNothingOverRotations(t *testing.T) {
 		want = append(want, fmt.Sprint("before-", i))
 		write(want[i])
 	}
-	c := newCollecting(Filter{})
+	c := newCollector(Filter{})
 	ctx, cancel := context.WithCancel(t.Context())
 	ready, done := make(chan struct{}), make(chan error, 1)
 	go func() { done <- c.Follow(ctx, path, func() error { close(ready); return nil }) }()
@@ -213,9 +213,9 @@ func TestFollowerLosesNoFileThatIsRotatedWhileItCatchesUp(t *testing.T) {
 	const last = "e-24"
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	c := newCollecting(Filter{})
-	found := c.Found
-	c.Found = func(raw []byte, e Event) error {
+	c := newCollector(Filter{})
+	found := c.OnEvent
+	c.OnEvent = func(raw []byte, e Event) error {
 		err := found(raw, e)
 		switch ids := c.found(); ids[len(ids)-1] {
 		case "e-6": // its file was rotated before the follower came to it
@@ -239,7 +239,7 @@ func TestDatabaseIsReadPageByPage(t *testing.T) {
 	var want []string
 	for batch := range 3 {
 		var lines [][]byte
-		for i := range pageEvents / 2 {
+		for i := range pageSize / 2 {
 			want = append(want, fmt.Sprintf("e-%d-%d", batch, i))
 			lines = append(lines, stored(t, want[len(want)-1], nil))
 		}
@@ -249,15 +249,15 @@ func TestDatabaseIsReadPageByPage(t *testing.T) {
 		_ = sink.(*couchSink).db.Client().DestroyDB(context.Background(), name)
 		_ = sink.Close()
 	})
-	c := newCollecting(Filter{})
-	require.NoError(t, c.Database(t.Context(), sink.(*couchSink).server, name))
+	c := newCollector(Filter{})
+	require.NoError(t, c.ReadDatabase(t.Context(), sink.(*couchSink).server, name))
 	slices.Sort(want)
 	got := slices.Sorted(slices.Values(c.ids))
 	if !slices.Equal(got, want) || len(c.broken) > 0 {
 		t.Errorf("found %d of %d, broken %v", len(got), len(want), c.broken)
 	}
-	none := newCollecting(Filter{Since: time.Now().Add(time.Hour)})
-	if err := none.Database(t.Context(), sink.(*couchSink).server, name); err != nil || len(none.ids) > 0 {
+	none := newCollector(Filter{Since: time.Now().Add(time.Hour)})
+	if err := none.ReadDatabase(t.Context(), sink.(*couchSink).server, name); err != nil || len(none.ids) > 0 {
 		t.Errorf("%v, found %v", err, none.ids)
 	}
 }
@@ -271,16 +271,16 @@ func FuzzReader(f *testing.F) {
 		require.NoError(t, os.WriteFile(path, data, 0o600))
 		found, broken := 0, 0
 		r := Reader{
-			Found: func(raw []byte, e Event) error {
+			OnEvent: func(raw []byte, e Event) error {
 				found++
 				if !bytes.Contains(data, raw) || e.EventType == "" {
 					t.Fatalf("%q is not in the file", raw)
 				}
 				return nil
 			},
-			Broken: func(string, error) { broken++ },
+			OnInvalid: func(string, error) { broken++ },
 		}
-		require.NoError(t, r.Files(t.Context(), path))
+		require.NoError(t, r.ReadFiles(t.Context(), path))
 		lines := 0
 		for l := range bytes.Lines(data) {
 			if len(bytes.TrimSpace(l)) > 0 {

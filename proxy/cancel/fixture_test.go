@@ -36,16 +36,16 @@ type fixture struct {
 	options  Options
 
 	mu       sync.Mutex
-	reported []why.Begun
-	runs     []why.Run
-	waiting  []why.Party
+	reported []why.StartedJob
+	runs     []why.Attempt
+	waiting  []why.SidecarItem
 	said     []string
 	events   []audit.Event
 	// auditErr is the error of the audit's sink.
 	auditErr error
 }
 
-func virtual(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
+func runWithFakeTime(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
@@ -64,7 +64,7 @@ func virtual(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 				Authenticate: func(context.Context) (Operator, error) { return f.operator, nil },
 				Explain:      f.explain,
 				CheckQueue:   func(context.Context, string, string) error { return nil },
-				Say:          func(line string) { f.locked(func() { f.said = append(f.said, line) }) },
+				Print:        func(line string) { f.locked(func() { f.said = append(f.said, line) }) },
 			}
 			defer f.Audit.Close()
 			test(t, f)
@@ -79,7 +79,9 @@ func (f *fixture) locked(do func()) {
 }
 
 func (f *fixture) explain(context.Context, why.Question) (a why.Answer, _ error) {
-	f.locked(func() { a.Locks = []why.Lock{{Identity: lock, Begun: f.reported, Runs: f.runs, Waiting: f.waiting}} })
+	f.locked(func() {
+		a.Locks = []why.Lock{{Identity: lock, Begun: f.reported, Attempts: f.runs, Waiting: f.waiting}}
+	})
 	return a, nil
 }
 
@@ -110,8 +112,8 @@ func (f *fixture) output() (text string) {
 	return text
 }
 
-// jobRuns gives the job "d1" a lease, and reports its run.
-func (f *fixture) jobRuns(repeats bool) leaseclient.Lease {
+// startAttempt gives the job "d1" a lease, and reports its run.
+func (f *fixture) startAttempt(repeats bool) leaseclient.Lease {
 	f.t.Helper()
 	a, err := f.store.Acquire(f.t.Context(), leaseclient.AcquireRequest{
 		Call:     leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(time.Second)},
@@ -119,27 +121,27 @@ func (f *fixture) jobRuns(repeats bool) leaseclient.Lease {
 		Owner: leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "worker", InstanceID: "instance"},
 	})
 	require.NoError(f.t, err)
-	f.reports(why.Begun{LeaseID: a.Lease.LeaseID, Token: a.Lease.Token, Repeats: repeats})
+	f.reports(why.StartedJob{LeaseID: a.Lease.LeaseID, Token: a.Lease.Token, Repeats: repeats})
 	return a.Lease
 }
 
-// firstRunHangs is jobRuns for an operator who names that run.
-func (f *fixture) firstRunHangs() leaseclient.Lease {
-	l := f.jobRuns(false)
+// startHungFirstAttempt is startAttempt for an operator who names that run.
+func (f *fixture) startHungFirstAttempt() leaseclient.Lease {
+	l := f.startAttempt(false)
 	f.options.Token = l.Token
 	return l
 }
 
-func (f *fixture) jobIsBetweenRuns() { f.reports(why.Begun{Repeats: true}) }
+func (f *fixture) reportJobAwaitingRetry() { f.reports(why.StartedJob{Repeats: true}) }
 
-func (f *fixture) reports(b why.Begun) {
+func (f *fixture) reports(b why.StartedJob) {
 	b.Digest = "d1"
 	b.Queue = "jobs"
 	b.Job = roster.Job{MessageID: "job-1"}
-	f.locked(func() { f.reported = []why.Begun{b} })
+	f.locked(func() { f.reported = []why.StartedJob{b} })
 }
 
-func (f *fixture) runEnds(l leaseclient.Lease) {
+func (f *fixture) endAttempt(l leaseclient.Lease) {
 	f.t.Helper()
 	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(time.Second)}
 	_, err := f.store.Release(f.t.Context(), leaseclient.ReleaseRequest{
@@ -160,24 +162,24 @@ func (f *fixture) start(ctx context.Context) <-chan error {
 	require.NoError(f.t, err)
 	result := make(chan error, 1)
 	go func() { result <- cancellation.Run(ctx) }()
-	passes(time.Second)
+	advanceTime(time.Second)
 	return result
 }
 
 // request returns what a sidecar finds.
 func (f *fixture) request() *cancellation.Request {
 	f.t.Helper()
-	passes(10 * time.Millisecond)
+	advanceTime(10 * time.Millisecond)
 	r, err := cancellation.Find(f.t.Context(), f.store, lock, "d1")
 	require.NoError(f.t, err)
 	return r
 }
 
-func (f *fixture) sidecarTakesRequest() *cancellation.Assignment {
+func (f *fixture) sidecarTakesRequest() *cancellation.Claim {
 	f.t.Helper()
 	r := f.request()
 	require.NotNil(f.t, r, "the request")
-	assignment := r.NewAssignment()
+	assignment := r.NewClaim()
 	earlier, err := assignment.Take(f.t.Context())
 	require.NoError(f.t, err)
 	require.Equal(f.t, cancellation.Open, earlier)
@@ -189,7 +191,7 @@ func (f *fixture) sidecarRejects() {
 	require.NoError(f.t, f.sidecarTakesRequest().Complete(f.t.Context()))
 }
 
-func passes(d time.Duration) {
+func advanceTime(d time.Duration) {
 	time.Sleep(d) // virtual time
 	synctest.Wait()
 }

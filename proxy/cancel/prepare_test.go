@@ -15,12 +15,12 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-func TestOrderNamesOnlyTheJobThatTheOperatorHasSeen(t *testing.T) {
-	first := why.Begun{Digest: "d1", Job: roster.Job{MessageID: "job-1"}, LeaseID: "lease", Token: 5}
+func TestOptionsSelectOnlyJobThatOperatorSaw(t *testing.T) {
+	first := why.StartedJob{Digest: "d1", Job: roster.Job{MessageID: "job-1"}, LeaseID: "lease", Token: 5}
 	further := first
 	further.Repeats = true
 	for name, c := range map[string]struct {
-		job     why.Begun
+		job     why.StartedJob
 		options Options
 		want    bool
 	}{
@@ -31,9 +31,9 @@ func TestOrderNamesOnlyTheJobThatTheOperatorHasSeen(t *testing.T) {
 		"an id with another token":        {first, Options{Job: "job-1", Token: 4}, false},
 		"a further run with an old token": {further, Options{Job: "d1", Token: 4}, true},
 		"another message":                 {further, Options{Job: "d2", Token: 5}, false},
-		"no name for a job without an id": {why.Begun{Digest: "d1", Repeats: true}, Options{}, false},
+		"no name for a job without an id": {why.StartedJob{Digest: "d1", Repeats: true}, Options{}, false},
 	} {
-		_, found := c.options.pick(why.Lock{Begun: []why.Begun{c.job}})
+		_, found := c.options.selectJob(why.Lock{Begun: []why.StartedJob{c.job}})
 
 		assert.Equal(t, c.want, found, name)
 	}
@@ -51,8 +51,8 @@ func TestCancellationNeedsThePermissionOfAForceRelease(t *testing.T) {
 		"another capability": {func(f *fixture) { f.operator.Capabilities[0] = apikey.Read }, leaseclient.CodeAccessDenied, "ada"},
 		"another scope":      {func(f *fixture) { f.operator.Allow[0].Tenant = "other" }, leaseclient.CodeAccessDenied, "ada"},
 	} {
-		virtual(t, name, func(t *testing.T, f *fixture) {
-			f.firstRunHangs()
+		runWithFakeTime(t, name, func(t *testing.T, f *fixture) {
+			f.startHungFirstAttempt()
 			c.given(f)
 
 			_, err := f.Prepare(t.Context(), f.options)
@@ -68,20 +68,20 @@ func TestCancellationNeedsThePermissionOfAForceRelease(t *testing.T) {
 }
 
 func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
-	virtual(t, "it keeps no dead letters", func(t *testing.T, f *fixture) {
-		f.firstRunHangs()
+	runWithFakeTime(t, "it keeps no dead letters", func(t *testing.T, f *fixture) {
+		f.startHungFirstAttempt()
 		f.CheckQueue = func(_ context.Context, _, queue string) error { return errors.New(queue + " keeps none") }
 
 		_, err := f.Prepare(t.Context(), f.options)
 
 		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. With --may-delete")
 	})
-	virtual(t, "an equal job of another virtual host begins during the check", func(t *testing.T, f *fixture) {
-		f.reported = []why.Begun{{Digest: "d1", Queue: "jobs", VHost: "shop", Repeats: true}}
+	runWithFakeTime(t, "an equal job of another virtual host begins during the check", func(t *testing.T, f *fixture) {
+		f.reported = []why.StartedJob{{Digest: "d1", Queue: "jobs", VHost: "shop", Repeats: true}}
 		var checked string
 		f.CheckQueue = func(_ context.Context, vhost, _ string) error {
 			checked = vhost
-			f.reported = []why.Begun{{Digest: "d1", Queue: "jobs", VHost: "/", Repeats: true}}
+			f.reported = []why.StartedJob{{Digest: "d1", Queue: "jobs", VHost: "/", Repeats: true}}
 			return nil
 		}
 
@@ -90,11 +90,11 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 		assert.Equal(t, "shop", checked)
 		assert.ErrorContains(t, err, "a job from another queue")
 	})
-	virtual(t, "an equal job begins during the check", func(t *testing.T, f *fixture) {
-		seen := f.firstRunHangs()
+	runWithFakeTime(t, "an equal job begins during the check", func(t *testing.T, f *fixture) {
+		seen := f.startHungFirstAttempt()
 		f.CheckQueue = func(context.Context, string, string) error {
-			f.runEnds(seen)
-			f.jobRuns(false)
+			f.endAttempt(seen)
+			f.startAttempt(false)
 			return nil
 		}
 
@@ -105,7 +105,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 	})
 }
 
-func TestOfferSaysWhyThereIsNoJob(t *testing.T) {
+func TestSuggestCommandsExplainsMissingJob(t *testing.T) {
 	for want, c := range map[string]struct {
 		lock why.Lock
 		code leaseclient.Code
@@ -114,7 +114,7 @@ func TestOfferSaysWhyThereIsNoJob(t *testing.T) {
 		"no job of that key": {why.Lock{}, leaseclient.CodeNotFound},
 		"cannot be read":     {why.Lock{Problem: "no answer"}, leaseclient.CodeUnavailable},
 	} {
-		err := Offer(why.Answer{Locks: []why.Lock{c.lock}}, func(line string) { t.Error(line) })
+		err := SuggestCommands(why.Answer{Locks: []why.Lock{c.lock}}, func(line string) { t.Error(line) })
 
 		require.ErrorContains(t, err, want)
 		assert.Equal(t, c.code, leaseclient.CodeOf(err), want)
@@ -122,9 +122,9 @@ func TestOfferSaysWhyThereIsNoJob(t *testing.T) {
 }
 
 func TestReasonReachesTheStoreWithoutItsSecret(t *testing.T) {
-	virtual(t, "an API key", func(t *testing.T, f *fixture) {
+	runWithFakeTime(t, "an API key", func(t *testing.T, f *fixture) {
 		const masked = "leaked: star_sk_v1_***"
-		f.firstRunHangs()
+		f.startHungFirstAttempt()
 		f.options.Reason = "leaked: star_sk_v1_key_1_opensesame"
 
 		result := f.start(t.Context())

@@ -18,7 +18,7 @@ func Cause(err error) string {
 		return "its certificate names no host"
 	}
 	if e, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
-		return invalidity(e)
+		return invalidReason(e)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
 		return "its certificate is signed by an authority that is not trusted"
@@ -38,8 +38,8 @@ func Cause(err error) string {
 	return ""
 }
 
-// invalidity puts the reason of an invalid certificate into words.
-func invalidity(e x509.CertificateInvalidError) string {
+// invalidReason puts the reason of an invalid certificate into words.
+func invalidReason(e x509.CertificateInvalidError) string {
 	switch {
 	case e.Reason != x509.Expired:
 		return "its certificate may not be used for this"

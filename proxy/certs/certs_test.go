@@ -44,24 +44,24 @@ func serve(t *testing.T, c *tls.Config) string {
 	return ln.Addr().String()
 }
 
-// slow is a connection whose writes take a while.
-type slow struct{ net.Conn }
+// slowConn is a connection whose writes take a while.
+type slowConn struct{ net.Conn }
 
-func (s slow) Write(b []byte) (int, error) {
+func (s slowConn) Write(b []byte) (int, error) {
 	time.Sleep(time.Second) // virtual time
 	return s.Conn.Write(b)
 }
 
-// TestRefusalOfASlowServerIsHeard has a server that refuses a client without a certificate later than a
+// TestSlowServerRefusalIsDetected has a server that refuses a client without a certificate later than a
 // repeated check waits.
-func TestRefusalOfASlowServerIsHeard(t *testing.T) {
+func TestSlowServerRefusalIsDetected(t *testing.T) {
 	ca, now := leasetest.NewAuthority(t), time.Now()
 	pair := ca.Issue("server").Pair
 	clock := func() time.Time { return now }
 	bubble.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		go func() {
-			_ = tls.Server(slow{server}, &tls.Config{
+			_ = tls.Server(slowConn{server}, &tls.Config{
 				Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequireAnyClientCert, MinVersion: tls.VersionTLS13, Time: clock,
 			}).Handshake()
 			_ = server.Close()
@@ -104,25 +104,25 @@ func TestTheCauseOfARefusalIsNamed(t *testing.T) {
 	}
 }
 
-func TestCertificatesAreToldOfBeforeTheyEnd(t *testing.T) {
+func TestWarningIsLoggedBeforeCertificateExpires(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
-	w := NewWatch(Options{Warn: 10 * day, Logger: zap.New(core), Now: func() time.Time { return now }})
+	w := NewWatch(Options{WarnBefore: 10 * day, Logger: zap.New(core), Now: func() time.Time { return now }})
 	ends := func(in time.Duration) *x509.Certificate { return &x509.Certificate{NotAfter: now.Add(in)} }
-	w.Shown(CouchDB, ends(30*day))
-	w.Shown(API, ends(5*day))
-	w.Shown(API, ends(5*day)) // each handshake shows it
+	w.Record(CouchDB, ends(30*day))
+	w.Record(API, ends(5*day))
+	w.Record(API, ends(5*day)) // each handshake shows it
 	if n := logs.FilterMessageSnippet("expires soon").Len(); n != 1 || logs.Len() != 1 {
 		t.Errorf("%d lines: %v", logs.Len(), logs.All())
 	}
 	now = now.Add(6 * day)
-	w.tell(API)
+	w.warnIfExpiring(API)
 	if logs.FilterMessageSnippet("has expired").Len() != 1 {
 		t.Errorf("the log has the wrong warnings: %v", logs.All())
 	}
 	// A new certificate is another matter.
-	w.Shown(API, ends(90*day))
-	w.tell(API)
+	w.Record(API, ends(90*day))
+	w.warnIfExpiring(API)
 	if logs.Len() != 2 {
 		t.Errorf("the log has the wrong warnings: %v", logs.All())
 	}

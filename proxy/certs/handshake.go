@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// RefusalTime is how long a check that is repeated waits for a server to refuse a certificate.
-const RefusalTime = 300 * time.Millisecond
+// RefusalTimeout is how long a check that is repeated waits for a server to refuse a certificate.
+const RefusalTimeout = 300 * time.Millisecond
 
 // Handshake begins TLS on a connection to a server that says nothing before it is spoken to. The
 // server can refuse the client's certificate only after the client's half of the handshake is done,

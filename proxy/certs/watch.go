@@ -36,15 +36,15 @@ const (
 
 const (
 	day = 24 * time.Hour
-	// checkEvery is the pause between two checks of all certificates.
-	checkEvery = time.Hour
+	// checkInterval is the pause between two checks of all certificates.
+	checkInterval = time.Hour
 )
 
 // Options configure a [Watch]. Zero values mean the defaults.
 type Options struct {
-	// Warn is how long before the end of a certificate the log warns of it.
-	Warn   time.Duration
-	Logger *zap.Logger
+	// WarnBefore is how long before the end of a certificate the log warns of it.
+	WarnBefore time.Duration
+	Logger     *zap.Logger
 	// Now is the time of day, by which certificates are valid; [time.Now].
 	Now func() time.Time
 }
@@ -54,10 +54,10 @@ type Watch struct {
 	opts Options
 	desc *prometheus.Desc
 
-	mu   sync.Mutex
-	ends map[Holder]time.Time
-	// announced is when each holder's expiry was last logged.
-	announced map[Holder]time.Time
+	mu       sync.Mutex
+	expiries map[Holder]time.Time
+	// lastWarned is when each holder's expiry was last logged.
+	lastWarned map[Holder]time.Time
 }
 
 // NewWatch returns a watch that knows no certificate yet.
@@ -69,49 +69,49 @@ func NewWatch(o Options) *Watch {
 		o.Now = time.Now
 	}
 	return &Watch{
-		opts: o, ends: make(map[Holder]time.Time), announced: make(map[Holder]time.Time),
+		opts: o, expiries: make(map[Holder]time.Time), lastWarned: make(map[Holder]time.Time),
 		desc: prometheus.NewDesc("fencerider_certificate_days_left",
 			"Days until a certificate expires, by its holder; negative afterwards.", []string{"holder"}, nil),
 	}
 }
 
-// Shown notes the certificate that a holder shows: the first of its chain.
-func (w *Watch) Shown(h Holder, chain ...*x509.Certificate) {
+// Record notes the certificate that a holder shows: the first of its chain.
+func (w *Watch) Record(h Holder, chain ...*x509.Certificate) {
 	if w == nil || len(chain) == 0 {
 		return
 	}
 	end := chain[0].NotAfter
 	w.mu.Lock()
-	if w.ends[h] != end {
-		w.ends[h] = end
-		delete(w.announced, h)
+	if w.expiries[h] != end {
+		w.expiries[h] = end
+		delete(w.lastWarned, h)
 	}
 	w.mu.Unlock()
-	w.tell(h)
+	w.warnIfExpiring(h)
 }
 
-// Server makes a client's TLS configuration note the certificate of the server. For nil it returns a configuration that trusts the
+// ClientConfig makes a client's TLS configuration note the certificate of the server. For nil it returns a configuration that trusts the
 // authorities of the system.
-func (w *Watch) Server(h Holder, c *tls.Config) *tls.Config {
+func (w *Watch) ClientConfig(h Holder, c *tls.Config) *tls.Config {
 	if c == nil {
 		c = &tls.Config{MinVersion: tls.VersionTLS12}
 	}
 	c = c.Clone()
 	c.VerifyConnection = func(s tls.ConnectionState) error {
-		w.Shown(h, s.PeerCertificates...)
+		w.Record(h, s.PeerCertificates...)
 		return nil
 	}
 	return c
 }
 
-// tell logs, once a day, a certificate that expires soon or has expired.
-func (w *Watch) tell(h Holder) {
+// warnIfExpiring logs, once a day, a certificate that expires soon or has expired.
+func (w *Watch) warnIfExpiring(h Holder) {
 	now := w.opts.Now()
 	w.mu.Lock()
-	end, announced := w.ends[h], w.announced[h]
-	due := end.Sub(now) < w.opts.Warn && now.Sub(announced) >= day
+	end, announced := w.expiries[h], w.lastWarned[h]
+	due := end.Sub(now) < w.opts.WarnBefore && now.Sub(announced) >= day
 	if due {
-		w.announced[h] = now
+		w.lastWarned[h] = now
 	}
 	w.mu.Unlock()
 	fields := []zap.Field{zap.String("holder", string(h)), zap.Time("ends", end)}
@@ -126,7 +126,7 @@ func (w *Watch) tell(h Holder) {
 
 // Run looks at all certificates every hour, until ctx ends.
 func (w *Watch) Run(ctx context.Context) {
-	tick := time.NewTicker(checkEvery)
+	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -134,35 +134,35 @@ func (w *Watch) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for _, e := range w.Ends() {
-			w.tell(e.Holder)
+		for _, e := range w.Expiries() {
+			w.warnIfExpiring(e.Holder)
 		}
 	}
 }
 
-// Ending is the expiry of one certificate. Soon is set if it is near enough for a
+// Expiry is the expiry of one certificate. Soon is set if it is near enough for a
 // warning.
-type Ending struct {
+type Expiry struct {
 	Holder   Holder
 	NotAfter time.Time
 	Left     time.Duration
 	Soon     bool
 }
 
-// Ends lists the known expiries, by holder.
-func (w *Watch) Ends() []Ending {
+// Expiries lists the known expiries, by holder.
+func (w *Watch) Expiries() []Expiry {
 	if w == nil {
 		return nil
 	}
 	now := w.opts.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	out := make([]Ending, 0, len(w.ends))
-	for h, end := range w.ends {
+	out := make([]Expiry, 0, len(w.expiries))
+	for h, end := range w.expiries {
 		left := end.Sub(now)
-		out = append(out, Ending{h, end, left, left < w.opts.Warn})
+		out = append(out, Expiry{h, end, left, left < w.opts.WarnBefore})
 	}
-	slices.SortFunc(out, func(a, b Ending) int { return strings.Compare(string(a.Holder), string(b.Holder)) })
+	slices.SortFunc(out, func(a, b Expiry) int { return strings.Compare(string(a.Holder), string(b.Holder)) })
 	return out
 }
 
@@ -171,7 +171,7 @@ func (w *Watch) Describe(ch chan<- *prometheus.Desc) { ch <- w.desc }
 
 // Collect implements [prometheus.Collector].
 func (w *Watch) Collect(ch chan<- prometheus.Metric) {
-	for _, e := range w.Ends() {
+	for _, e := range w.Expiries() {
 		ch <- prometheus.MustNewConstMetric(w.desc, prometheus.GaugeValue, e.Left.Hours()/24, string(e.Holder))
 	}
 }

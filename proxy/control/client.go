@@ -78,11 +78,11 @@ func (c Client) Operation(ctx context.Context, path string, body map[string]any)
 	var f api.Failure
 	e := &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "read the answer", Err: err}
 	switch {
-	case status == 0 && unsent(err):
+	case status == 0 && wasNotSent(err):
 		e.Code, e.Op = leaseclient.CodeUnavailable, "ask the sidecar"
-		e.Detail = cmp.Or(c.NotAdmitted(err), "The sidecar cannot be reached, nothing was sent")
+		e.Detail = cmp.Or(c.AccessDeniedHint(err), "The sidecar cannot be reached, nothing was sent")
 	case status == 0:
-		e.Op, e.Detail = "ask the sidecar", cmp.Or(c.NotAdmitted(err), "The request was sent and no answer came")
+		e.Op, e.Detail = "ask the sidecar", cmp.Or(c.AccessDeniedHint(err), "The request was sent and no answer came")
 	case err != nil:
 	case json.Unmarshal(raw, &f) != nil || f.Code == "":
 		e.Detail = fmt.Sprintf("HTTP %d, and not from a sidecar", status)
@@ -98,8 +98,8 @@ func (c Client) Operation(ctx context.Context, path string, body map[string]any)
 	return nil, e
 }
 
-// unsent reports whether a request cannot have reached anybody.
-func unsent(err error) bool {
+// wasNotSent reports whether a request cannot have reached anybody.
+func wasNotSent(err error) bool {
 	op, failed := errors.AsType[*net.OpError](err)
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	return untrusted || failed && op.Op == "dial"

@@ -32,13 +32,13 @@ func TestEveryFieldOfAReleasedSidecarIsUnderstood(t *testing.T) {
 	require.NoError(t, err)
 	require.NotEmpty(t, releases, "recorded releases")
 	for _, dir := range releases {
-		understood[Event](t, dir+"/events.txt", "")
-		understood[Status](t, dir+"/answers.txt", "/v1/status.")
+		assertAllFieldsDecode[Event](t, dir+"/events.txt", "")
+		assertAllFieldsDecode[Status](t, dir+"/answers.txt", "/v1/status.")
 	}
 }
 
-// understood decodes each recorded field whose line has a prefix. A line is such as "/v1/status.ready truth value".
-func understood[T Event | Status](t *testing.T, file, prefix string) {
+// assertAllFieldsDecode decodes each recorded field whose line has a prefix. A line is such as "/v1/status.ready truth value".
+func assertAllFieldsDecode[T Event | Status](t *testing.T, file, prefix string) {
 	t.Helper()
 	text, err := os.ReadFile(file)
 	require.NoError(t, err)

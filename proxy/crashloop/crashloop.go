@@ -30,10 +30,10 @@ import (
 )
 
 const (
-	// shortestSilence is the least time without a further interrupted run after which a job counts as
-	// ended. longestSilence allows for the slowest restarts of Kubernetes.
-	shortestSilence = 30 * time.Second
-	longestSilence  = 15 * time.Minute
+	// minQuietPeriod is the least time without a further interrupted run after which a job counts as
+	// ended. maxQuietPeriod allows for the slowest restarts of Kubernetes.
+	minQuietPeriod = 30 * time.Second
+	maxQuietPeriod = 15 * time.Minute
 )
 
 // KeylessAdvice says how to end the crash loop of a job without a key.
@@ -47,13 +47,13 @@ func AnyKeyless(rows []journal.Row) bool {
 
 // Find returns the rows of the jobs that are often interrupted and may still come back, the newest
 // first. keys, if set, are the targets that are asked for.
-func Find(ctx context.Context, store *journalstore.Store, sees journal.Sees, keys []string) ([]journal.Row, error) {
+func Find(ctx context.Context, store *journalstore.Store, visible journal.Visibility, keys []string) ([]journal.Row, error) {
 	query := journal.Query{
 		Outcomes: []jobs.Outcome{jobs.Requeued},
 		Keys:     keys,
-		Since:    time.Now().Add(-longestSilence),
-		Sees:     sees,
-		Keeps:    func(r journal.Row) bool { return r.IsOftenInterrupted() && isCurrent(r) },
+		Since:    time.Now().Add(-maxQuietPeriod),
+		Visible:  visible,
+		Filter:   func(r journal.Row) bool { return r.IsOftenInterrupted() && isCurrent(r) },
 		Limit:    journal.MaxRows,
 	}
 	interrupted, err := journal.Read(ctx, store, query)
@@ -62,16 +62,16 @@ func Find(ctx context.Context, store *journalstore.Store, sees journal.Sees, key
 	}
 
 	query.Outcomes = []jobs.Outcome{jobs.Rejected}
-	query.Keeps = nil
+	query.Filter = nil
 	rejected, err := journal.Read(ctx, store, query)
 	if err != nil {
 		return nil, err
 	}
 	rejectedAt := map[jobID]time.Time{}
 	for _, r := range slices.Backward(rejected.Rows) {
-		rejectedAt[idOf(r)] = endOf(r)
+		rejectedAt[idOf(r)] = lastEndTime(r)
 	}
-	return slices.DeleteFunc(interrupted.Rows, func(r journal.Row) bool { return !rejectedAt[idOf(r)].Before(endOf(r)) }), nil
+	return slices.DeleteFunc(interrupted.Rows, func(r journal.Row) bool { return !rejectedAt[idOf(r)].Before(lastEndTime(r)) }), nil
 }
 
 // isCurrent reports whether a job's latest run is so recent that a further one may follow. The job
@@ -80,13 +80,13 @@ func Find(ctx context.Context, store *journalstore.Store, sees journal.Sees, key
 // Equal messages without an id share a row, so rare interruptions of them are those of deploys.
 func isCurrent(r journal.Row) bool {
 	meanGap := r.At.Sub(r.First) / time.Duration(r.Times-1)
-	if r.MessageID == "" && meanGap >= longestSilence {
+	if r.MessageID == "" && meanGap >= maxQuietPeriod {
 		return false
 	}
-	return time.Since(endOf(r)) < min(shortestSilence+2*meanGap, longestSilence)
+	return time.Since(lastEndTime(r)) < min(minQuietPeriod+2*meanGap, maxQuietPeriod)
 }
 
-func endOf(r journal.Row) time.Time { return time.UnixMilli(int64(r.At)) }
+func lastEndTime(r journal.Row) time.Time { return time.UnixMilli(int64(r.At)) }
 
 // jobID is what the rows of one job have in common, whatever their outcomes.
 type jobID struct {

@@ -30,7 +30,7 @@ type fleet struct {
 	logs    *observer.ObservedLogs
 }
 
-func virtual(t *testing.T, name string, test func(t *testing.T, f *fleet)) {
+func runWithFakeTime(t *testing.T, name string, test func(t *testing.T, f *fleet)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
@@ -53,11 +53,11 @@ type sidecar struct {
 	stop   func()
 }
 
-func everything(string, leaseclient.Identity) bool { return true }
+func allVisible(string, leaseclient.Identity) bool { return true }
 
 func (f *fleet) start() *sidecar {
 	s := &sidecar{
-		Watch: NewWatch(Options{Journal: f.journal, Sees: everything, OnAlert: func(string) {}, Logger: f.logger}),
+		Watch: NewWatch(Options{Journal: f.journal, Visible: allVisible, OnAlert: func(string) {}, Logger: f.logger}),
 		writer: journal.NewWriter(journal.Options{
 			Store:     f.journal,
 			Sidecar:   journal.Sidecar{Principal: "me"},
@@ -79,8 +79,8 @@ func background(run func(context.Context)) (stop func()) {
 	return func() { cancel(); running.Wait() }
 }
 
-// ends records a run of the job of order-7.
-func (s *sidecar) ends(outcome jobs.Outcome, cause string) {
+// endAttempt records a run of the job of order-7.
+func (s *sidecar) endAttempt(outcome jobs.Outcome, cause string) {
 	r := jobs.Record{
 		Label: jobs.Label{Queue: "jobs"}, Lock: fencetest.Ref("order-7", 0).Identity, Digest: "d1", Cancellable: true,
 		Outcome: outcome, Cause: cause, At: time.Now(),
@@ -91,67 +91,67 @@ func (s *sidecar) ends(outcome jobs.Outcome, cause string) {
 
 func (s *sidecar) crashes(times int) {
 	for range times {
-		s.ends(jobs.Requeued, jobs.ChannelClosed)
-		passes(time.Second)
+		s.endAttempt(jobs.Requeued, jobs.ChannelClosed)
+		advanceTime(time.Second)
 	}
 }
 
 func (f *fleet) alerts() int { return f.logs.FilterField(zap.String("alert", "job_failing")).Len() }
 
-func (f *fleet) finds() []journal.Row {
-	rows, err := Find(f.t.Context(), f.journal, everything, nil)
+func (f *fleet) find() []journal.Row {
+	rows, err := Find(f.t.Context(), f.journal, allVisible, nil)
 	require.NoError(f.t, err)
 	return rows
 }
 
-func passes(d time.Duration) {
+func advanceTime(d time.Duration) {
 	time.Sleep(d) // virtual time
 	synctest.Wait()
 }
 
-func TestEleventhInterruptedRunRaisesTheAlert(t *testing.T) {
-	virtual(t, "one sidecar", func(t *testing.T, f *fleet) {
+func TestEleventhInterruptedAttemptRaisesAlert(t *testing.T) {
+	runWithFakeTime(t, "one sidecar", func(t *testing.T, f *fleet) {
 		s, bystander := f.start(), f.start()
-		bystander.Suspect("other queue", "order-7")
+		bystander.AddSuspect("other queue", "order-7")
 		s.crashes(10)
-		passes(suspectFor)
+		advanceTime(suspectTTL)
 		assert.Zero(t, f.alerts(), "a rolling deploy of ten")
-		assert.Empty(t, f.finds())
+		assert.Empty(t, f.find())
 
 		s.crashes(1)
-		bystander.Suspect("other queue", "order-7")
-		passes(suspectFor)
+		bystander.AddSuspect("other queue", "order-7")
+		advanceTime(suspectTTL)
 
 		assert.Equal(t, 1, f.alerts())
 		require.Len(t, s.Jobs(), 1)
 		assert.Equal(t, 11, s.Jobs()[0].Requeues)
 		assert.Empty(t, bystander.Jobs())
-		assert.Len(t, f.finds(), 1)
+		assert.Len(t, f.find(), 1)
 	})
-	virtual(t, "each crash ends its sidecar", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "each crash ends its sidecar", func(t *testing.T, f *fleet) {
 		for range 11 {
 			s := f.start()
-			s.ends(jobs.Requeued, jobs.ChannelClosed)
+			s.endAttempt(jobs.Requeued, jobs.ChannelClosed)
 			s.stop()
-			passes(time.Second)
+			advanceTime(time.Second)
 		}
 		assert.Equal(t, 1, f.alerts(), "at the end of the last sidecar")
 
 		next := f.start()
-		next.Suspect("jobs", "order-7")
-		passes(time.Second)
+		next.AddSuspect("jobs", "order-7")
+		advanceTime(time.Second)
 
 		assert.Equal(t, 2, f.alerts(), "at the next run")
 	})
 }
 
 func TestAlertIsRepeatedEveryTenMinutes(t *testing.T) {
-	virtual(t, "the same job", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "the same job", func(t *testing.T, f *fleet) {
 		s := f.start()
 		s.crashes(10)
 		for range 30 {
 			s.crashes(1)
-			passes(20 * time.Second)
+			advanceTime(20 * time.Second)
 		}
 
 		assert.Equal(t, 2, f.alerts())
@@ -162,76 +162,76 @@ func TestCrashLoopEnds(t *testing.T) {
 	inCrashLoop := func(f *fleet) *sidecar {
 		s := f.start()
 		s.crashes(11)
-		passes(readEvery)
+		advanceTime(readInterval)
 		require.Len(f.t, s.Jobs(), 1)
 		return s
 	}
-	virtual(t, "the job succeeds", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "the job succeeds", func(t *testing.T, f *fleet) {
 		s := inCrashLoop(f)
 
-		s.ends(jobs.Acknowledged, "")
-		passes(readEvery)
+		s.endAttempt(jobs.Acknowledged, "")
+		advanceTime(readInterval)
 
 		assert.Empty(t, s.Jobs())
 	})
-	virtual(t, "the job succeeds before the watch has found it", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "the job succeeds before the watch has found it", func(t *testing.T, f *fleet) {
 		s := f.start()
 		s.crashes(10)
-		s.ends(jobs.Requeued, jobs.ChannelClosed)
-		passes(100 * time.Millisecond)
+		s.endAttempt(jobs.Requeued, jobs.ChannelClosed)
+		advanceTime(100 * time.Millisecond)
 
-		s.ends(jobs.Acknowledged, "")
-		passes(suspectFor)
+		s.endAttempt(jobs.Acknowledged, "")
+		advanceTime(suspectTTL)
 
 		assert.Empty(t, s.Jobs())
 		assert.Zero(t, f.alerts())
 	})
-	virtual(t, "another sidecar rejects the job", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "another sidecar rejects the job", func(t *testing.T, f *fleet) {
 		s := inCrashLoop(f)
 
-		f.start().ends(jobs.Rejected, jobs.Cancelled)
-		passes(suspectFor)
+		f.start().endAttempt(jobs.Rejected, jobs.Cancelled)
+		advanceTime(suspectTTL)
 
 		assert.Empty(t, s.Jobs())
-		assert.Empty(t, f.finds())
+		assert.Empty(t, f.find())
 	})
-	virtual(t, "no further run comes", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "no further run comes", func(t *testing.T, f *fleet) {
 		s := inCrashLoop(f)
 
-		passes(shortestSilence + 2*suspectFor)
+		advanceTime(minQuietPeriod + 2*suspectTTL)
 
 		assert.Empty(t, s.Jobs())
 		assert.Empty(t, s.suspectKeys(), "the watch reads no more")
 	})
 }
 
-func TestSlowCrashLoopCountsBetweenItsRuns(t *testing.T) {
-	virtual(t, "a run every five minutes", func(t *testing.T, f *fleet) {
+func TestSlowCrashLoopStaysActiveBetweenAttempts(t *testing.T) {
+	runWithFakeTime(t, "a run every five minutes", func(t *testing.T, f *fleet) {
 		s := f.start()
 		for range 11 {
 			s.crashes(1)
-			passes(5 * time.Minute)
+			advanceTime(5 * time.Minute)
 		}
 
-		assert.Len(t, f.finds(), 1)
+		assert.Len(t, f.find(), 1)
 	})
 }
 
 func TestDeploysThatInterruptEqualMessagesAreNoCrashLoop(t *testing.T) {
-	virtual(t, "a deploy every hour", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "a deploy every hour", func(t *testing.T, f *fleet) {
 		s := f.start()
 		for range 12 {
-			passes(time.Hour)
+			advanceTime(time.Hour)
 			s.crashes(1)
-			passes(suspectFor)
+			advanceTime(suspectTTL)
 		}
 
-		assert.Empty(t, f.finds())
+		assert.Empty(t, f.find())
 		assert.Zero(t, f.alerts())
 	})
 }
 
-func TestHealthyRunCausesNoRead(t *testing.T) {
+func TestHealthyAttemptCausesNoRead(t *testing.T) {
 	w := NewWatch(Options{})
 
 	w.Add(jobs.Record{Outcome: jobs.Acknowledged})
@@ -239,12 +239,12 @@ func TestHealthyRunCausesNoRead(t *testing.T) {
 	assert.Empty(t, w.suspectKeys())
 }
 
-// endsWith records an attempt of a job from the queue "jobs", and lets a second pass.
-func (s *sidecar) endsWith(r jobs.Record) {
+// addRecord records an attempt of a job from the queue "jobs", and lets a second pass.
+func (s *sidecar) addRecord(r jobs.Record) {
 	r.Queue, r.At = "jobs", time.Now()
 	s.writer.Add(r)
 	s.Add(r)
-	passes(time.Second)
+	advanceTime(time.Second)
 }
 
 func TestCrashLoopRaisesTheAlertWithAdviceThatFitsItsJob(t *testing.T) {
@@ -258,40 +258,40 @@ func TestCrashLoopRaisesTheAlertWithAdviceThatFitsItsJob(t *testing.T) {
 		"no key":                      {jobs.Record{Label: jobs.Label{MessageID: "m1"}, Error: "KeyError"}, KeylessAdvice},
 		"neither a key nor an ID":     {jobs.Record{Digest: "d1"}, KeylessAdvice},
 	} {
-		virtual(t, name, func(t *testing.T, f *fleet) {
+		runWithFakeTime(t, name, func(t *testing.T, f *fleet) {
 			s, crash := f.start(), c.job
 			crash.Outcome, crash.Cause = jobs.Requeued, jobs.ChannelClosed
 			for range 10 {
-				s.endsWith(crash)
+				s.addRecord(crash)
 			}
-			passes(suspectFor)
+			advanceTime(suspectTTL)
 			assert.Zero(t, f.alerts(), "a rolling deploy of ten workers")
 
-			s.endsWith(crash)
-			passes(suspectFor)
+			s.addRecord(crash)
+			advanceTime(suspectTTL)
 			assert.Equal(t, 1, f.logs.FilterField(zap.String("do", c.advice)).Len())
 			assert.Len(t, s.Jobs(), 1)
 
 			rejection := c.job
 			rejection.Outcome = jobs.Rejected
-			s.endsWith(rejection)
+			s.addRecord(rejection)
 			assert.Empty(t, s.Jobs())
 		})
 	}
 }
 
 func TestKeylessMessagesGetTheirOwnRowsOnlyForInterruptions(t *testing.T) {
-	virtual(t, "two messages", func(t *testing.T, f *fleet) {
+	runWithFakeTime(t, "two messages", func(t *testing.T, f *fleet) {
 		s := f.start()
 
 		for _, digest := range []string{"d1", "d2"} {
-			s.endsWith(jobs.Record{Digest: digest, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed})
-			s.endsWith(jobs.Record{Digest: digest, Outcome: jobs.Rejected})
+			s.addRecord(jobs.Record{Digest: digest, Outcome: jobs.Requeued, Cause: jobs.ChannelClosed})
+			s.addRecord(jobs.Record{Digest: digest, Outcome: jobs.Rejected})
 		}
-		passes(time.Second)
+		advanceTime(time.Second)
 
 		for outcome, rows := range map[jobs.Outcome]int{jobs.Requeued: 2, jobs.Rejected: 1} {
-			found, err := journal.Read(t.Context(), f.journal, journal.Query{Outcomes: []jobs.Outcome{outcome}, Sees: everything, Limit: 10})
+			found, err := journal.Read(t.Context(), f.journal, journal.Query{Outcomes: []jobs.Outcome{outcome}, Visible: allVisible, Limit: 10})
 			require.NoError(t, err)
 			assert.Len(t, found.Rows, rows, outcome)
 		}
@@ -307,13 +307,13 @@ func TestEqualKeylessMessagesThatRanInParallelRaiseNoAlert(t *testing.T) {
 		"a deploy stops twelve busy workers": {time.Minute, 0},
 		"one attempt follows the other":      {time.Second, 1},
 	} {
-		virtual(t, name, func(t *testing.T, f *fleet) {
+		runWithFakeTime(t, name, func(t *testing.T, f *fleet) {
 			s := f.start()
 
 			for range 12 {
-				s.endsWith(jobs.Record{Digest: "d1", Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, InHand: c.took})
+				s.addRecord(jobs.Record{Digest: "d1", Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, AtWorker: c.took})
 			}
-			passes(suspectFor)
+			advanceTime(suspectTTL)
 
 			assert.Equal(t, c.alerts, f.alerts())
 		})

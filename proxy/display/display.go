@@ -11,8 +11,8 @@ import (
 	"unicode"
 )
 
-// Span formats milliseconds as a readable duration.
-func Span(ms int64) string {
+// Duration formats milliseconds as a readable duration.
+func Duration(ms int64) string {
 	d := time.Duration(ms) * time.Millisecond
 	if d >= time.Second {
 		d = d.Round(time.Second)

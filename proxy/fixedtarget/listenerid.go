@@ -17,7 +17,7 @@ func listenerID(ln *net.TCPListener) string {
 	at, _ := ln.Addr().(*net.TCPAddr)
 	where, err := "", error(nil)
 	if at.IP.IsLoopback() {
-		where, err = network(ln)
+		where, err = networkNamespaceID(ln)
 	} else {
 		// Use the host name, because workers on other machines outlive a reboot of this one.
 		where, err = os.Hostname()

@@ -24,9 +24,9 @@ func control(c syscall.Conn, f func(fd int) error) error {
 	return errors.Join(err, inner)
 }
 
-// network returns a name for the network namespace of a listener that no other namespace ever has. Processes outside of the namespace
+// networkNamespaceID returns a name for the network namespace of a listener that no other namespace ever has. Processes outside of the namespace
 // cannot reach the listener on a loopback address, and no process in it outlives the machine's boot.
-func network(ln *net.TCPListener) (string, error) {
+func networkNamespaceID(ln *net.TCPListener) (string, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
 		return "", fmt.Errorf("read the boot id: %w", err)

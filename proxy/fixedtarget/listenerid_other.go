@@ -6,6 +6,6 @@ import (
 	"net"
 )
 
-// network returns one name for the whole machine, because this platform has no
+// networkNamespaceID returns one name for the whole machine, because this platform has no
 // network namespaces.
-func network(*net.TCPListener) (string, error) { return "machine", nil }
+func networkNamespaceID(*net.TCPListener) (string, error) { return "machine", nil }

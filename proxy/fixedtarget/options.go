@@ -20,8 +20,8 @@ import (
 	"github.com/starintel/fencerider/proxy/handover"
 )
 
-// ErrLease says that the configured lease could not be acquired in time.
-var ErrLease = errors.New("the configured lease could not be acquired")
+// ErrNotAcquired says that the configured lease could not be acquired in time.
+var ErrNotAcquired = errors.New("the configured lease could not be acquired")
 
 // ErrLost is the error of a sidecar that exits because the configured lease was lost.
 var ErrLost = errors.New("the configured lease was lost")
@@ -48,21 +48,21 @@ type Lease struct {
 	Request leaseclient.AcquireRequest
 	// OnLoss is the reaction to a loss. Empty means [OnLossStay].
 	OnLoss OnLoss
-	// Wait bounds how long the first acquisition is tried; zero: for ever. AtOnce ends
+	// AcquireTimeout bounds how long the first acquisition is tried; zero: for ever. FailOnConflict ends
 	// it when somebody else holds the lease.
-	Wait   time.Duration
-	AtOnce bool
-	// Pause is how long the lease is not acquired again after an operator has taken it away.
-	Pause time.Duration
+	AcquireTimeout time.Duration
+	FailOnConflict bool
+	// ReacquireDelay is how long the lease is not acquired again after an operator has taken it away.
+	ReacquireDelay time.Duration
 	// Heartbeat is how long the worker may be silent before the lease is released. Zero
 	// means no limit.
 	Heartbeat time.Duration
-	// WorkerEnds means that the worker never outlives the sidecar's process, so a starting
+	// WorkerExitsWithSidecar means that the worker never outlives the sidecar's process, so a starting
 	// sidecar always has a new worker.
-	WorkerEnds bool
+	WorkerExitsWithSidecar bool
 }
 
-// Options configure a [Target].
+// Options configure a [Key].
 type Options struct {
 	Lease    Lease
 	Leases   *leases.Manager

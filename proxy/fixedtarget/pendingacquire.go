@@ -8,7 +8,7 @@ import (
 )
 
 // savePending writes an acquisition into the state file before it is sent. With nil it notes that the outcome is known.
-func (t *Target) savePending(r *leaseclient.AcquireRequest) {
+func (t *Key) savePending(r *leaseclient.AcquireRequest) {
 	if t.opts.State == nil {
 		return
 	}
@@ -25,7 +25,7 @@ func (t *Target) savePending(r *leaseclient.AcquireRequest) {
 }
 
 // resumePending reuses the pending request of the previous process, if that was for the same identity.
-func (t *Target) resumePending() {
+func (t *Key) resumePending() {
 	if t.opts.State == nil {
 		return
 	}

@@ -26,20 +26,20 @@ type workerRecord struct {
 	mu sync.Mutex
 	// connected is set when a worker has connected, and leased when the configured lease was held.
 	connected, leased bool
-	// noted is set when the state file says that a worker may be left.
-	noted bool
+	// saved is set when the state file says that a worker may be left.
+	saved bool
 }
 
-// ListensAt records a listener of workers. It is called before [Target.Run].
-func (t *Target) ListensAt(ln net.Listener) {
+// AddListener records a listener of workers. It is called before [Key.Run].
+func (t *Key) AddListener(ln net.Listener) {
 	if tcp, ok := ln.(*net.TCPListener); ok && !slices.Contains(t.worker.listeners, listenerID(tcp)) {
 		t.worker.listeners = append(t.worker.listeners, listenerID(tcp))
 	}
 }
 
 // metadata returns the metadata of the configured lease: where its worker is.
-func (t *Target) metadata() map[string]any {
-	if t.opts.Lease.WorkerEnds {
+func (t *Key) metadata() map[string]any {
+	if t.opts.Lease.WorkerExitsWithSidecar {
 		return nil
 	}
 	return metadataOf(t.worker.listeners)
@@ -57,8 +57,8 @@ func metadataOf(listeners []string) map[string]any {
 	return map[string]any{listenersKey: all}
 }
 
-// wasHere reports whether the worker of a lease has used one of this sidecar's listeners.
-func (w *workerRecord) wasHere(l leaseclient.Lease) bool {
+// usedOwnListener reports whether the worker of a lease has used one of this sidecar's listeners.
+func (w *workerRecord) usedOwnListener(l leaseclient.Lease) bool {
 	all, _ := l.Metadata[listenersKey].([]any)
 	return slices.ContainsFunc(all, func(p any) bool {
 		name, ok := p.(string)
@@ -68,40 +68,40 @@ func (w *workerRecord) wasHere(l leaseclient.Lease) bool {
 
 // record notes that a worker has connected, or that the lease is held. When record returns true, the state file has the note. So the next
 // sidecar knows of every worker that has read something under the lease.
-func (t *Target) record(set func(w *workerRecord)) bool {
+func (t *Key) record(set func(w *workerRecord)) bool {
 	w := &t.worker
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	set(w)
-	if w.noted || !w.connected || !w.leased || t.opts.State == nil || t.opts.Lease.WorkerEnds {
+	if w.saved || !w.connected || !w.leased || t.opts.State == nil || t.opts.Lease.WorkerExitsWithSidecar {
 		return true
 	}
-	if err := t.opts.State.SetWorked(w.listeners); err != nil {
+	if err := t.opts.State.SetUsedListeners(w.listeners); err != nil {
 		t.log.Error("the state file can neither be written nor removed, so a worker is not let in: the next sidecar would not know of it", zap.Error(err))
 		return false
 	}
-	w.noted = true
+	w.saved = true
 	return true
 }
 
 // Connected is called before a connection of a worker is served. It reports whether the connection may be served.
-func (t *Target) Connected() bool {
+func (t *Key) Connected() bool {
 	failpoint.Hit("proxy.connected")
 	return t.record(func(w *workerRecord) { w.connected = true })
 }
 
 // Admitted is called before a worker may use the configured lease.
-func (t *Target) Admitted() { t.record(func(w *workerRecord) { w.leased = true }) }
+func (t *Key) Admitted() { t.record(func(w *workerRecord) { w.leased = true }) }
 
-// workerMayBeLeft reports whether a worker may still run that has used an earlier lease. Without a state file it asks the lease store,
+// previousWorkerMayRun reports whether a worker may still run that has used an earlier lease. Without a state file it asks the lease store,
 // again and again until ctx ends.
-func (t *Target) workerMayBeLeft(ctx context.Context) bool {
-	if t.opts.State != nil && t.opts.State.Known() {
-		return t.opts.State.WorkedAt(t.worker.listeners)
+func (t *Key) previousWorkerMayRun(ctx context.Context) bool {
+	if t.opts.State != nil && t.opts.State.Loaded() {
+		return t.opts.State.WorkerUsed(t.worker.listeners)
 	}
-	pauses := retry.Backoff{First: acquireFirst, Max: acquireMax}
+	pauses := retry.Backoff{First: acquireBackoffMin, Max: acquireBackoffMax}
 	for {
-		left, err := t.storeKnowsWorker(ctx)
+		left, err := t.storeHasPreviousWorker(ctx)
 		if err == nil {
 			return left
 		}
@@ -112,13 +112,13 @@ func (t *Target) workerMayBeLeft(ctx context.Context) bool {
 	}
 }
 
-// storeKnowsWorker looks for leases whose workers have used one of this sidecar's listeners. The store keeps the last hundred leases of an
+// storeHasPreviousWorker looks for leases whose workers have used one of this sidecar's listeners. The store keeps the last hundred leases of an
 // identity.
-func (t *Target) storeKnowsWorker(ctx context.Context) (bool, error) {
+func (t *Key) storeHasPreviousWorker(ctx context.Context) (bool, error) {
 	id := t.opts.Lease.Request.Identity
 	deadline := func() time.Time { return time.Now().Add(t.opts.Deadline) }
 	in, err := t.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: deadline()})
-	if err == nil && t.worker.wasHere(in.Lease) {
+	if err == nil && t.worker.usedOwnListener(in.Lease) {
 		return true, nil
 	}
 	if err != nil && leaseclient.CodeOf(err) != leaseclient.CodeNotFound {
@@ -130,7 +130,7 @@ func (t *Target) storeKnowsWorker(ctx context.Context) (bool, error) {
 			return false, err
 		}
 		for _, e := range page.Entries {
-			if t.worker.wasHere(e.Lease) {
+			if t.worker.usedOwnListener(e.Lease) {
 				return true, nil
 			}
 		}

@@ -27,27 +27,27 @@ type Options struct {
 
 // Handover stands between a sidecar's listeners and its worker. Once the listeners are added, it is safe for concurrent use.
 type Handover struct {
-	*restart
+	*restartState
 	opts      Options
-	listeners []*pausable
-	requests  requests
+	listeners []*pausableListener
+	httpConns httpConns
 }
 
 // New returns a handover for a worker that has had no lease.
 func New(o Options) *Handover {
-	return &Handover{restart: newRestart(), opts: o, requests: requests{conns: map[net.Conn]bool{}}}
+	return &Handover{restartState: newRestartState(), opts: o, httpConns: httpConns{conns: map[net.Conn]bool{}}}
 }
 
 // Listen adds a listener of workers. enter says whether a connection may be served. The caller must call run, which returns when
 // the listener is closed.
-func (h *Handover) Listen(ln net.Listener, enter func() bool) (_ net.Listener, run func()) {
-	p := newPausable(ln, enter)
+func (h *Handover) Listen(ln net.Listener, allow func() bool) (_ net.Listener, run func()) {
+	p := newPausableListener(ln, allow)
 	h.listeners = append(h.listeners, p)
 	return p, p.run
 }
 
 // ConnState is the [http.Server.ConnState] of the workers' HTTP server.
-func (h *Handover) ConnState(c net.Conn, s http.ConnState) { h.requests.state(c, s) }
+func (h *Handover) ConnState(c net.Conn, s http.ConnState) { h.httpConns.trackState(c, s) }
 
 // AwaitSupervisor waits until somebody can start a new worker. It returns false when ctx ends first.
 func (h *Handover) AwaitSupervisor(ctx context.Context) bool {
@@ -73,7 +73,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 			d.resume(keep)
 		}
 	}
-	h.offer()
+	h.markLeaseHeld()
 	begun, _, failing, restarted := h.signals()
 	wait := func(also <-chan struct{}) (announced bool, err error) {
 		select {
@@ -92,7 +92,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 		return resume, err
 	}
 	// The old worker has ended, or is about to be ended.
-	if err := h.shutOut(ctx); err != nil {
+	if err := h.disconnectWorkers(ctx); err != nil {
 		return resume, err
 	}
 	if !announced {
@@ -100,10 +100,10 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 			return resume, err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, handOverTime)
+	ctx, cancel := context.WithTimeout(ctx, disconnectTimeout)
 	defer cancel()
 	for _, d := range h.listeners {
-		if err := d.gather(ctx); err != nil {
+		if err := d.drainAcceptQueue(ctx); err != nil {
 			return resume, err
 		}
 	}
@@ -115,9 +115,9 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	return resume, nil
 }
 
-// Hand calls admit as soon as there is a new worker, before any of its connections is served. It returns false when cancelled is closed
+// AdmitNewWorker calls admit as soon as there is a new worker, before any of its connections is served. It returns false when cancelled is closed
 // or ctx ends first.
-func (h *Handover) Hand(ctx context.Context, cancelled <-chan struct{}, admit func()) bool {
+func (h *Handover) AdmitNewWorker(ctx context.Context, cancelled <-chan struct{}, admit func()) bool {
 	failpoint.Hit("proxy.sealed")
 	for {
 		resume, err := h.awaitWorker(ctx, cancelled)
@@ -142,9 +142,9 @@ func (h *Handover) Hand(ctx context.Context, cancelled <-chan struct{}, admit fu
 	}
 }
 
-// shutOut ends every connection of workers. New connections wait outside.
-func (h *Handover) shutOut(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, handOverTime)
+// disconnectWorkers ends every connection of workers. New connections wait outside.
+func (h *Handover) disconnectWorkers(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, disconnectTimeout)
 	defer cancel()
 	for _, d := range h.listeners {
 		if err := d.pause(ctx); err != nil {
@@ -154,5 +154,5 @@ func (h *Handover) shutOut(ctx context.Context) error {
 	if err := h.opts.Disconnect(ctx); err != nil {
 		return err
 	}
-	return h.requests.end(ctx)
+	return h.httpConns.closeAll(ctx)
 }

@@ -30,12 +30,12 @@ type fixture struct {
 	steps []string
 }
 
-func virtual(t *testing.T, test func(f *fixture)) {
+func runWithFakeTime(t *testing.T, test func(f *fixture)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		f := &fixture{t: t}
-		f.Handover = New(Options{Logger: zap.NewNop(), OnNewWorker: func() { f.note("new") }, Disconnect: func(context.Context) error {
-			f.note("disconnect")
+		f.Handover = New(Options{Logger: zap.NewNop(), OnNewWorker: func() { f.recordStep("new") }, Disconnect: func(context.Context) error {
+			f.recordStep("disconnect")
 			if f.failures.Add(-1) >= 0 {
 				return errors.New("a connection stays")
 			}
@@ -45,18 +45,18 @@ func virtual(t *testing.T, test func(f *fixture)) {
 	})
 }
 
-func (f *fixture) note(step string) {
+func (f *fixture) recordStep(step string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.steps = append(f.steps, step)
 }
 
-// hand begins a handover in the background.
-func (f *fixture) hand(cancelled <-chan struct{}) {
-	f.Need()
+// startHandover begins a handover in the background.
+func (f *fixture) startHandover(cancelled <-chan struct{}) {
+	f.RequireRestart()
 	go func() {
-		if !f.Hand(f.t.Context(), cancelled, func() { f.note("admit") }) {
-			f.note("cancelled")
+		if !f.AdmitNewWorker(f.t.Context(), cancelled, func() { f.recordStep("admit") }) {
+			f.recordStep("cancelled")
 		}
 	}()
 	synctest.Wait()
@@ -73,10 +73,10 @@ func (f *fixture) requireStepsAfter(d time.Duration, want string) {
 }
 
 func TestNewWorkerIsAdmittedAfterTheRequestsOfTheOldOne(t *testing.T) {
-	virtual(t, func(f *fixture) {
+	runWithFakeTime(t, func(f *fixture) {
 		conn, worker := net.Pipe()
 		f.ConnState(conn, http.StateNew)
-		f.hand(nil)
+		f.startHandover(nil)
 		f.requireStepsAfter(time.Hour, "")
 		assert.True(f.t, f.Begin(), "the new worker waits for the lease")
 		f.requireStepsAfter(time.Second, "disconnect")
@@ -88,25 +88,25 @@ func TestNewWorkerIsAdmittedAfterTheRequestsOfTheOldOne(t *testing.T) {
 }
 
 func TestKubeletRestartsTheWorkerOnlyWhileTheLeaseIsHeld(t *testing.T) {
-	virtual(t, func(f *fixture) {
+	runWithFakeTime(t, func(f *fixture) {
 		early := time.Now()
-		f.hand(nil)
+		f.startHandover(nil)
 		f.requireStepsAfter(time.Second, "")
-		assert.True(f.t, f.Alive(early), "a probe from before the lease")
-		f.Started(time.Now())
-		assert.False(f.t, f.Alive(time.Now()), "a probe under the lease")
-		f.Started(time.Now())
+		assert.True(f.t, f.HandleLivenessProbe(early), "a probe from before the lease")
+		f.HandleStartupProbe(time.Now())
+		assert.False(f.t, f.HandleLivenessProbe(time.Now()), "a probe under the lease")
+		f.HandleStartupProbe(time.Now())
 		f.requireStepsAfter(time.Second, "disconnect")
-		f.Started(time.Now())
+		f.HandleStartupProbe(time.Now())
 		f.requireStepsAfter(0, "disconnect new admit")
-		assert.True(f.t, f.Alive(time.Now()), "a probe of the new container")
+		assert.True(f.t, f.HandleLivenessProbe(time.Now()), "a probe of the new container")
 	})
 }
 
 func TestNobodyIsAdmittedWhileOldConnectionsStay(t *testing.T) {
-	virtual(t, func(f *fixture) {
+	runWithFakeTime(t, func(f *fixture) {
 		f.failures.Store(1)
-		f.hand(nil)
+		f.startHandover(nil)
 		f.Begin()
 		f.requireStepsAfter(0, "disconnect")
 		f.requireStepsAfter(time.Second, "disconnect disconnect new admit")
@@ -114,30 +114,30 @@ func TestNobodyIsAdmittedWhileOldConnectionsStay(t *testing.T) {
 }
 
 func TestHandoverEndsWithItsLease(t *testing.T) {
-	virtual(t, func(f *fixture) {
+	runWithFakeTime(t, func(f *fixture) {
 		lost := make(chan struct{})
-		f.hand(lost)
+		f.startHandover(lost)
 		close(lost)
 		f.requireStepsAfter(0, "cancelled")
-		assert.True(f.t, f.Needed(), "the worker must still be restarted")
+		assert.True(f.t, f.NeedsRestart(), "the worker must still be restarted")
 	})
 }
 
-// lostJob is a worker's one lost job, which is in the way while due is set.
-type lostJob struct{ due, supervised atomic.Bool }
+// staleAttempt is a worker's one lost job, which is in the way while due is set.
+type staleAttempt struct{ due, supervised atomic.Bool }
 
-func (j *lostJob) MayRun() bool            { return j.due.Load() }
-func (*lostJob) RequestedRestartDue() bool { return false }
-func (j *lostJob) RestartDue() bool        { return j.due.Load() }
-func (j *lostJob) SetSupervised(is bool)   { j.supervised.Store(is) }
-func (*lostJob) Ended() bool               { return false }
+func (j *staleAttempt) MayHaveRunningJob() bool { return j.due.Load() }
+func (*staleAttempt) RequestedRestartDue() bool { return false }
+func (j *staleAttempt) RestartDue() bool        { return j.due.Load() }
+func (j *staleAttempt) SetSupervised(is bool)   { j.supervised.Store(is) }
+func (*staleAttempt) Ended() bool               { return false }
 
-func TestQueueWorkerIsRestartedWhileItsLostJobIsInTheWay(t *testing.T) {
+func TestQueueWorkerIsRestartedWhileStaleAttemptBlocksJobs(t *testing.T) {
 	for _, endsByItself := range []bool{false, true} {
-		virtual(t, func(f *fixture) {
-			job := &lostJob{}
-			f.opts.OnNewWorker = func() { job.due.Store(false); f.note("new") }
-			q := NewQueueWorker(f.Handover, job, func() { f.note("restart") })
+		runWithFakeTime(t, func(f *fixture) {
+			job := &staleAttempt{}
+			f.opts.OnNewWorker = func() { job.due.Store(false); f.recordStep("new") }
+			q := NewQueueWorker(f.Handover, job, func() { f.recordStep("restart") })
 			q.Join(job)
 			go q.Run(f.t.Context())
 			f.requireStepsAfter(time.Second, "")
@@ -152,7 +152,7 @@ func TestQueueWorkerIsRestartedWhileItsLostJobIsInTheWay(t *testing.T) {
 				assert.True(f.t, q.Begin(f.t.Context()), "the next worker may start")
 				f.requireStepsAfter(0, "restart disconnect new")
 			}
-			assert.False(f.t, f.Needed(), "a restart is still needed")
+			assert.False(f.t, f.NeedsRestart(), "a restart is still needed")
 		})
 	}
 }

@@ -10,121 +10,121 @@ import (
 )
 
 const (
-	// maxOutside bounds the connections that wait, unread, while a listener is paused. The oldest are closed first.
-	maxOutside = 1000
-	// checkEvery is the pause between two looks whether a connection was accepted.
-	checkEvery = time.Millisecond
+	// maxPendingConns bounds the connections that wait, unread, while a listener is paused. The oldest are closed first.
+	maxPendingConns = 1000
+	// pollInterval is the pause between two looks whether a connection was accepted.
+	pollInterval = time.Millisecond
 )
 
-// pausable is a listener for workers. While it is paused, connections are accepted and wait outside, unread, until it is known
+// pausableListener is a listener for workers. While it is paused, connections are accepted and wait outside, unread, until it is known
 // which of them belong to the new worker.
-type pausable struct {
+type pausableListener struct {
 	net.Listener
-	// enter is called before a connection is handed to its server. A connection that it
+	// allow is called before a connection is handed to its server. A connection that it
 	// refuses is closed.
-	enter func() bool
+	allow func() bool
 
-	out  chan accepted
+	out  chan acceptResult
 	quit chan struct{}
 	once sync.Once
 
 	mu      sync.Mutex
 	paused  bool
-	outside []net.Conn
-	// given counts the connections that were handed to the server, and asked the server's calls of Accept. When the server
+	pending []net.Conn
+	// delivered counts the connections that were handed to the server, and asked the server's calls of Accept. When the server
 	// calls Accept again, it has registered all earlier connections.
-	given, asked int
+	delivered, acceptCalls int
 }
 
-// accepted is a result of Accept of the wrapped listener.
-type accepted struct {
+// acceptResult is a result of Accept of the wrapped listener.
+type acceptResult struct {
 	conn net.Conn
 	err  error
 }
 
-// newPausable returns a listener that is not paused. Its run must be started.
-func newPausable(ln net.Listener, enter func() bool) *pausable {
-	return &pausable{Listener: ln, enter: enter, out: make(chan accepted), quit: make(chan struct{})}
+// newPausableListener returns a listener that is not paused. Its run must be started.
+func newPausableListener(ln net.Listener, allow func() bool) *pausableListener {
+	return &pausableListener{Listener: ln, allow: allow, out: make(chan acceptResult), quit: make(chan struct{})}
 }
 
 // Accept implements [net.Listener].
-func (d *pausable) Accept() (net.Conn, error) {
-	d.mu.Lock()
-	d.asked++
-	d.mu.Unlock()
+func (l *pausableListener) Accept() (net.Conn, error) {
+	l.mu.Lock()
+	l.acceptCalls++
+	l.mu.Unlock()
 	select {
-	case a := <-d.out:
+	case a := <-l.out:
 		return a.conn, a.err
-	case <-d.quit:
+	case <-l.quit:
 		return nil, net.ErrClosed
 	}
 }
 
 // Close implements [net.Listener].
-func (d *pausable) Close() error {
-	d.once.Do(func() { close(d.quit) })
-	return d.Listener.Close()
+func (l *pausableListener) Close() error {
+	l.once.Do(func() { close(l.quit) })
+	return l.Listener.Close()
 }
 
 // run accepts connections until the listener is closed for good.
-func (d *pausable) run() {
+func (l *pausableListener) run() {
 	defer func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		for _, c := range d.outside {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		for _, c := range l.pending {
 			_ = c.Close()
 		}
-		d.outside = nil
+		l.pending = nil
 	}()
 	for {
-		c, err := d.Listener.Accept()
+		c, err := l.Listener.Accept()
 		select {
-		case <-d.quit:
+		case <-l.quit:
 			if c != nil {
 				_ = c.Close()
 			}
 			return
 		default:
 		}
-		if d.waits(c) {
+		if l.holdIfPaused(c) {
 			continue
 		}
-		if !d.hand(accepted{c, err}) {
+		if !l.deliver(acceptResult{c, err}) {
 			return
 		}
 	}
 }
 
-// waits keeps a connection outside while the listener is paused. It returns false when the caller must hand over the result of Accept. c is nil
+// holdIfPaused keeps a connection outside while the listener is paused. It returns false when the caller must hand over the result of Accept. c is nil
 // when that is an error.
-func (d *pausable) waits(c net.Conn) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if c == nil || !d.paused {
-		d.given++
+func (l *pausableListener) holdIfPaused(c net.Conn) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if c == nil || !l.paused {
+		l.delivered++
 		return false
 	}
-	d.outside = append(d.outside, c)
-	if len(d.outside) > maxOutside {
-		_ = d.outside[0].Close()
-		d.outside = d.outside[1:]
+	l.pending = append(l.pending, c)
+	if len(l.pending) > maxPendingConns {
+		_ = l.pending[0].Close()
+		l.pending = l.pending[1:]
 	}
 	return true
 }
 
-// hand gives one connection to the server. It reports false when the server has ended.
-func (d *pausable) hand(a accepted) bool {
-	if a.conn != nil && !d.enter() {
+// deliver gives one connection to the server. It reports false when the server has ended.
+func (l *pausableListener) deliver(a acceptResult) bool {
+	if a.conn != nil && !l.allow() {
 		_ = a.conn.Close()
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.given--
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.delivered--
 		return true
 	}
 	select {
-	case d.out <- a:
+	case l.out <- a:
 		return true
-	case <-d.quit:
+	case <-l.quit:
 		if a.conn != nil {
 			_ = a.conn.Close()
 		}
@@ -134,18 +134,18 @@ func (d *pausable) hand(a accepted) bool {
 
 // pause lets new connections wait outside. When it returns, the server knows every connection that was handed
 // to it.
-func (d *pausable) pause(ctx context.Context) error {
-	return d.await(ctx, func() bool {
-		d.paused = true
-		return d.asked > d.given
+func (l *pausableListener) pause(ctx context.Context) error {
+	return l.await(ctx, func() bool {
+		l.paused = true
+		return l.acceptCalls > l.delivered
 	})
 }
 
 // resume ends the pause. Of the connections outside, the server gets those for which keep returns true. The others are closed.
-func (d *pausable) resume(keep func(net.Conn) bool) {
-	d.mu.Lock()
-	all := d.outside
-	d.outside, d.paused = nil, false
+func (l *pausableListener) resume(keep func(net.Conn) bool) {
+	l.mu.Lock()
+	all := l.pending
+	l.pending, l.paused = nil, false
 	var kept []net.Conn
 	for _, c := range all {
 		if keep(c) {
@@ -154,19 +154,19 @@ func (d *pausable) resume(keep func(net.Conn) bool) {
 			_ = c.Close()
 		}
 	}
-	d.given += len(kept)
-	d.mu.Unlock()
+	l.delivered += len(kept)
+	l.mu.Unlock()
 	for _, c := range kept {
-		if !d.hand(accepted{c, nil}) {
+		if !l.deliver(acceptResult{c, nil}) {
 			return
 		}
 	}
 }
 
-// gather returns when all connections that were made until now wait outside. It makes a connection of its own: the kernel hands
+// drainAcceptQueue returns when all connections that were made until now wait outside. It makes a connection of its own: the kernel hands
 // connections over in their order, so the own one arrives after the others.
-func (d *pausable) gather(ctx context.Context) error {
-	at, err := ownAddress(d.Addr())
+func (l *pausableListener) drainAcceptQueue(ctx context.Context) error {
+	at, err := dialAddress(l.Addr())
 	if err != nil {
 		return err
 	}
@@ -175,11 +175,11 @@ func (d *pausable) gather(ctx context.Context) error {
 		return fmt.Errorf("connect to the own listener: %w", err)
 	}
 	defer func() { _ = c.Close() }()
-	return d.await(ctx, func() bool {
-		for i, o := range d.outside {
+	return l.await(ctx, func() bool {
+		for i, o := range l.pending {
 			if o.RemoteAddr().String() == c.LocalAddr().String() {
 				_ = o.Close()
-				d.outside = append(d.outside[:i], d.outside[i+1:]...)
+				l.pending = append(l.pending[:i], l.pending[i+1:]...)
 				return true
 			}
 		}
@@ -188,19 +188,19 @@ func (d *pausable) gather(ctx context.Context) error {
 }
 
 // await polls a condition under the mutex until it is true.
-func (d *pausable) await(ctx context.Context, met func() bool) error {
-	tick := time.NewTicker(checkEvery)
+func (l *pausableListener) await(ctx context.Context, met func() bool) error {
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
-		d.mu.Lock()
+		l.mu.Lock()
 		ok := met()
-		d.mu.Unlock()
+		l.mu.Unlock()
 		if ok {
 			return nil
 		}
 		select {
 		case <-tick.C:
-		case <-d.quit:
+		case <-l.quit:
 			return net.ErrClosed
 		case <-ctx.Done():
 			return ctx.Err()
@@ -208,15 +208,15 @@ func (d *pausable) await(ctx context.Context, met func() bool) error {
 	}
 }
 
-// requests tracks the connections of an HTTP server.
-type requests struct {
+// httpConns tracks the connections of an HTTP server.
+type httpConns struct {
 	mu    sync.Mutex
 	conns map[net.Conn]bool
 }
 
-// state is the server's [http.Server.ConnState]. A connection is closed to the server when
+// trackState is the server's [http.Server.ConnState]. A connection is closed to the server when
 // its last handler has returned.
-func (r *requests) state(c net.Conn, s http.ConnState) {
+func (r *httpConns) trackState(c net.Conn, s http.ConnState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch s {
@@ -228,15 +228,15 @@ func (r *requests) state(c net.Conn, s http.ConnState) {
 	}
 }
 
-// end closes all connections, and returns when none of their requests is still being processed. The listener must be paused
+// closeAll closes all connections, and returns when none of their requests is still being processed. The listener must be paused
 // meanwhile.
-func (r *requests) end(ctx context.Context) error {
+func (r *httpConns) closeAll(ctx context.Context) error {
 	r.mu.Lock()
 	for c := range r.conns {
 		_ = c.Close()
 	}
 	r.mu.Unlock()
-	tick := time.NewTicker(checkEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		r.mu.Lock()
@@ -253,8 +253,8 @@ func (r *requests) end(ctx context.Context) error {
 	}
 }
 
-// ownAddress is where this machine reaches a listener of its own.
-func ownAddress(a net.Addr) (string, error) {
+// dialAddress is where this machine reaches a listener of its own.
+func dialAddress(a net.Addr) (string, error) {
 	host, port, err := net.SplitHostPort(a.String())
 	if err != nil {
 		return "", err

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LastHeard returns when the last bytes of a connection arrived at this machine, even if nobody has read them yet. If that is
+// LastReceived returns when the last bytes of a connection arrived at this machine, even if nobody has read them yet. If that is
 // unknown, it returns the zero time.
-func LastHeard(c *net.TCPConn) (at time.Time) {
+func LastReceived(c *net.TCPConn) (at time.Time) {
 	now := time.Now()
 	if raw, err := c.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {

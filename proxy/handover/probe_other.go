@@ -7,5 +7,5 @@ import (
 	"time"
 )
 
-// LastHeard is not known here.
-func LastHeard(*net.TCPConn) time.Time { return time.Time{} }
+// LastReceived is not known here.
+func LastReceived(*net.TCPConn) time.Time { return time.Time{} }

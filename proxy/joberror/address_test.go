@@ -62,7 +62,7 @@ func TestErrorsOfLibrariesShowNoSecret(t *testing.T) {
 		{"Go", `Get "http://app:12/hunter2@db/": dial tcp app:12: refused`, `Get "http://app:12/***@db/": dial tcp app:12: refused`},
 		{"Go", `parse "http://app:a%hunter2@db/": invalid URL escape "%hu"`, `parse "http://***@db/": invalid URL escape ***`},
 	} {
-		assert.Equal(t, "E: "+c.want, Of("E", c.message).Text, c.library)
+		assert.Equal(t, "E: "+c.want, New("E", c.message).Text, c.library)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestAddressesWithoutASecretStay(t *testing.T) {
 		`net/http: invalid header field value for "X-Key"`,
 		`Invalid character in header content ["X-Key"]`,
 	} {
-		assert.Equal(t, "E: "+message, Of("E", message).Text)
+		assert.Equal(t, "E: "+message, New("E", message).Text)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestNameWithAColonHidesNoOtherWord(t *testing.T) {
 			if len(errorType) > maxTypeBytes {
 				continue
 			}
-			assert.Contains(t, Of(errorType, denied+rest[:kept]+ellipsis).Text, denied)
+			assert.Contains(t, New(errorType, denied+rest[:kept]+ellipsis).Text, denied)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func inMessage(random *rand.Rand, address string) string {
 	return pick(random, "failed for url: "+address, "url: "+address+" (retried)", "no adapter for '"+address+"'", "Get "+strconv.Quote(address)+": EOF")
 }
 
-func TestNoLoginShowsAndItsHostStays(t *testing.T) {
+func TestUserinfoIsMaskedAndHostIsKept(t *testing.T) {
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	for range 2000 {
 		password := "hunter2"
@@ -122,7 +122,7 @@ func TestNoLoginShowsAndItsHostStays(t *testing.T) {
 		host := pick(random, "db.internal", "db.internal:5984", "db:5984", "10.0.0.1", "[::1]:5984")
 		message := inMessage(random, pick(random, "amqp://", "https://", "")+"app:"+password+"@"+host+pick(random, "", "/shop", "/?k=hunter2"))
 
-		shown := Of("E", message).Text
+		shown := New("E", message).Text
 
 		require.NotContains(t, shown, "hunter2", message)
 		// A password can look like a host with a query, or like a scheme.
@@ -132,7 +132,7 @@ func TestNoLoginShowsAndItsHostStays(t *testing.T) {
 	}
 }
 
-func TestNoValueOfAQueryShowsAndTheHostStays(t *testing.T) {
+func TestQueryValuesAreMaskedAndHostIsKept(t *testing.T) {
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	for range 2000 {
 		origin := pick(random, "https://crm.internal", "http://crm", "http://couchdb:5984", "http://10.0.0.1:80", "")
@@ -142,18 +142,18 @@ func TestNoValueOfAQueryShowsAndTheHostStays(t *testing.T) {
 		}
 		message := inMessage(random, address)
 
-		shown := Of("E", message).Text
+		shown := New("E", message).Text
 
 		require.NotContains(t, shown, "hunter2", message)
 		require.Contains(t, shown, origin+"/", message)
 	}
 }
 
-func TestNoCutRevealsALoginThatDoesNotParse(t *testing.T) {
+func TestTruncationRevealsNoUnparsableUserinfo(t *testing.T) {
 	for _, message := range []string{"amqp://app:my hunter2@mq", "'app:my hunter2@mq'", "amqp://app:a/hunter2@mq", "/v1?k=hunter2"} {
 		for kept := range len(message) + 1 {
 			filler := strings.Repeat("x", MaxBytes-len("E: ")-len(ellipsis)-kept-1) + " "
-			assert.NotContains(t, Of("E", filler+message[:kept]+ellipsis).Text, "hun")
+			assert.NotContains(t, New("E", filler+message[:kept]+ellipsis).Text, "hun")
 		}
 	}
 }
@@ -165,7 +165,7 @@ func FuzzPasswordThatGoCannotParse(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, middle string) {
 		if _, err := url.Parse("amqp://app:hunter2" + middle + "hunter2@mq:5672/"); err != nil {
-			assert.NotContains(t, Of("*url.Error", err.Error()).Text, "hunter2", err)
+			assert.NotContains(t, New("*url.Error", err.Error()).Text, "hunter2", err)
 		}
 	})
 }

@@ -69,7 +69,7 @@ var withSecrets = map[string]string{
 
 func TestSecretsOfKnownFormsAreMasked(t *testing.T) {
 	for message, want := range withSecrets {
-		assert.Equal(t, "OSError: "+want, Of("OSError", message).Text)
+		assert.Equal(t, "OSError: "+want, New("OSError", message).Text)
 	}
 }
 
@@ -84,32 +84,32 @@ func TestOrdinaryMessagesStay(t *testing.T) {
 		"missing fields: ['password', 'email']",
 		"python -u job.py failed, second pass: 3 rows",
 	} {
-		assert.Equal(t, "ValueError: "+message, Of("ValueError", message).Text)
+		assert.Equal(t, "ValueError: "+message, New("ValueError", message).Text)
 	}
 }
 
 func TestErrorIsOneLineWithAType(t *testing.T) {
-	assert.Equal(t, "KeyError: first [31m line", Of("KeyError", "\n first\x1b[31m\tline\r\nsecond").Text)
-	assert.Equal(t, "KeyError", Of("KeyError", " ").Text)
-	assert.Equal(t, "Error: no type", Of("", "no type").Text)
+	assert.Equal(t, "KeyError: first [31m line", New("KeyError", "\n first\x1b[31m\tline\r\nsecond").Text)
+	assert.Equal(t, "KeyError", New("KeyError", " ").Text)
+	assert.Equal(t, "Error: no type", New("", "no type").Text)
 }
 
-func TestNoCutRevealsASecret(t *testing.T) {
+func TestTruncationRevealsNoSecret(t *testing.T) {
 	for message := range withSecrets {
 		if strings.Contains(message, "@tcp") || strings.Contains(message, "p@ss") {
 			continue // only the text behind such a login shows that it is one
 		}
 		for kept := range len(message) + 1 {
 			filler := strings.Repeat("x", MaxBytes-len("E: ")-len(ellipsis)-kept-1) + " "
-			assert.NotContains(t, Of("E", filler+message[:kept]+ellipsis).Text, "hun", "cut by the library")
-			assert.NotContains(t, Of("E", filler+message).Text, "hun", "cut by the sidecar")
+			assert.NotContains(t, New("E", filler+message[:kept]+ellipsis).Text, "hun", "cut by the library")
+			assert.NotContains(t, New("E", filler+message).Text, "hun", "cut by the sidecar")
 		}
 	}
 }
 
 func assertStorable(t *testing.T, errorType, message string) {
 	t.Helper()
-	e := Of(errorType, message)
+	e := New(errorType, message)
 	assert.LessOrEqual(t, len(e.Text), MaxBytes)
 	assert.True(t, e.Type != "" && strings.HasPrefix(e.Text, e.Type), e)
 	assert.True(t, utf8.ValidString(e.Text) && !strings.ContainsFunc(e.Text, unicode.IsControl), e)
@@ -129,7 +129,7 @@ func TestEveryErrorIsBoundedAndPrintable(t *testing.T) {
 	}
 }
 
-func FuzzOf(f *testing.F) {
+func FuzzNew(f *testing.F) {
 	f.Add("ValueError", "amqp://app:hunter2@mq password='a\n")
 	f.Fuzz(assertStorable)
 }

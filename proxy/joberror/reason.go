@@ -11,5 +11,5 @@ func MaskReason(reason string) string {
 	if reason == "" {
 		return ""
 	}
-	return cut(redact.Text(reason, false), leaseclient.MaxReasonBytes)
+	return truncate(redact.Text(reason, false), leaseclient.MaxReasonBytes)
 }

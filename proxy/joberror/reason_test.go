@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-func TestReasonKeepsItsWordsAndLosesItsSecrets(t *testing.T) {
+func TestMaskReasonMasksOnlySecrets(t *testing.T) {
 	for reason, want := range map[string]string{
 		"":                                     "",
 		"stuck with token 12, see INC-7":       "stuck with token 12, see INC-7",
@@ -27,6 +27,6 @@ func TestMaskMakesNoReasonInvalid(t *testing.T) {
 	assert.NoError(t, leaseclient.ValidateText("reason", MaskReason(reason)))
 }
 
-func TestErrorLosesAnAPIKey(t *testing.T) {
-	assert.Equal(t, "Error: bad key star_sk_v1_***", Of("Error", "bad key star_sk_v1_key_1a_b2c3").Text)
+func TestAPIKeyInErrorIsMasked(t *testing.T) {
+	assert.Equal(t, "Error: bad key star_sk_v1_***", New("Error", "bad key star_sk_v1_key_1a_b2c3").Text)
 }

@@ -66,7 +66,7 @@ func TestWebhookSecretsAreMaskedAsEachClientQuotesThem(t *testing.T) {
 		for _, w := range webhooks {
 			for _, secret := range []string{token("abcxyz"), token("ABCXYZ"), token("abXY019"), "f" + token("0123456789abcdef")} {
 				want := quote(quotation, w.host, w.path)
-				assert.Equal(t, "E: "+want, Of("E", strings.ReplaceAll(want, "***", secret)).Text, client)
+				assert.Equal(t, "E: "+want, New("E", strings.ReplaceAll(want, "***", secret)).Text, client)
 			}
 		}
 	}
@@ -83,17 +83,17 @@ func TestWebhookSecretsOfOtherShapesAreMasked(t *testing.T) {
 		`"https:\/\/chat.test\/services\/T01\/B01\/hunter2"`:           `"https:\/\/chat.test\/services\/T01\/B01\/***"`,
 		`"https:\/\/chat.test\/hooks\/` + uuid + `"`:                   `"https:\/\/chat.test\/hooks\/***"`,
 	} {
-		assert.Equal(t, "E: "+want, Of("E", message).Text)
+		assert.Equal(t, "E: "+want, New("E", message).Text)
 	}
 }
 
-func TestNoCutRevealsAWebhookSecret(t *testing.T) {
+func TestTruncationRevealsNoWebhookSecret(t *testing.T) {
 	for _, w := range webhooks {
 		message := strings.ReplaceAll("https://"+w.host+w.path, "***", "hunter2hunter2hunter2")
 		for kept := range len(message) + 1 {
 			filler := strings.Repeat("x", MaxBytes-len("E: ")-len(ellipsis)-kept-1) + " "
-			assert.NotContains(t, Of("E", filler+message[:kept]+ellipsis).Text, "hun", "cut by the library")
-			assert.NotContains(t, Of("E", filler+message).Text, "hun", "cut by the sidecar")
+			assert.NotContains(t, New("E", filler+message[:kept]+ellipsis).Text, "hun", "cut by the library")
+			assert.NotContains(t, New("E", filler+message).Text, "hun", "cut by the sidecar")
 		}
 	}
 }
@@ -118,6 +118,6 @@ func TestOrdinaryPathsStay(t *testing.T) {
 		"404 for url: https://crm.test/services/TEST/V2/customers",
 		"404 for url: https://fishhooks.test/items/0b7c3e1a52f44d0e9a116c2f8e7d4b90",
 	} {
-		assert.Equal(t, "E: "+message, Of("E", message).Text)
+		assert.Equal(t, "E: "+message, New("E", message).Text)
 	}
 }

@@ -7,31 +7,31 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// run identifies a run by its lease.
-type run struct {
+// attemptID identifies a run by its lease.
+type attemptID struct {
 	lock  leaseclient.Identity
 	token uint64
 }
 
-// withoutCancelledRuns leaves a run that an operator has cancelled to the row of its rejection.
+// withoutCancelledAttempts leaves a run that an operator has cancelled to the row of its rejection.
 // The run's own sidecar may have recorded it as repeated: that sidecar can notice the loss of the
 // lease before the request, and another sidecar can reject the job.
-func withoutCancelledRuns(rows []Row) []Row {
-	cancelled := map[run]bool{}
+func withoutCancelledAttempts(rows []Row) []Row {
+	cancelled := map[attemptID]bool{}
 	for _, r := range rows {
 		if r.Cause == jobs.Cancelled {
 			for _, token := range r.Tokens {
-				cancelled[run{r.Lock, token}] = true
+				cancelled[attemptID{r.Lock, token}] = true
 			}
 		}
 	}
 	kept := rows[:0]
 	for _, r := range rows {
-		runs := len(r.Tokens)
+		attempts := len(r.Tokens)
 		if r.Outcome == jobs.Repeated {
-			r.Tokens = slices.DeleteFunc(r.Tokens, func(token uint64) bool { return cancelled[run{r.Lock, token}] })
+			r.Tokens = slices.DeleteFunc(r.Tokens, func(token uint64) bool { return cancelled[attemptID{r.Lock, token}] })
 		}
-		removed := int64(runs - len(r.Tokens))
+		removed := int64(attempts - len(r.Tokens))
 		r.Times -= removed
 		if removed == 0 || r.Times > 0 {
 			kept = append(kept, r)

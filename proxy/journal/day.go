@@ -22,7 +22,7 @@ type Day struct {
 func firstHour() journalstore.Hour { return journalstore.HourOf(time.Now()) - Hours + 1 }
 
 // LastDay adds up the counters that an asker sees.
-func LastDay(ctx context.Context, s *journalstore.Store, sees Sees) (Day, error) {
+func LastDay(ctx context.Context, s *journalstore.Store, visible Visibility) (Day, error) {
 	first := firstHour()
 	counts, err := s.Counts(ctx, first, first+Hours-1)
 	if err != nil {
@@ -34,19 +34,19 @@ func LastDay(ctx context.Context, s *journalstore.Store, sees Sees) (Day, error)
 		Counts: map[jobs.Outcome][Hours]int64{},
 	}
 	for _, count := range counts {
-		if !sees.owner(count.Owner) {
+		if !visible.ownerVisible(count.Owner) {
 			continue
 		}
 		outcome := jobs.Outcome(count.List)
 		hours := day.Counts[outcome]
-		hours[count.Hour-first] += count.Endings
+		hours[count.Hour-first] += count.Outcomes
 		day.Counts[outcome] = hours
 	}
 	return day, nil
 }
 
-// owner reports whether the asker may see the counts of a stored owner.
-func (sees Sees) owner(encoded string) bool {
+// ownerVisible reports whether the asker may see the counts of a stored owner.
+func (visible Visibility) ownerVisible(encoded string) bool {
 	owner, ok := decode(encoded)
-	return ok && sees(owner.Principal, owner.Lock)
+	return ok && visible(owner.Principal, owner.Lock)
 }

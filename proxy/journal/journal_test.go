@@ -69,13 +69,13 @@ func writerOn(t *testing.T, store BatchWriter) *fixture {
 	return f
 }
 
-func ending(outcome jobs.Outcome, key string, token uint64) jobs.Record {
+func newRecord(outcome jobs.Outcome, key string, token uint64) jobs.Record {
 	return jobs.Record{At: time.Now(), Outcome: outcome, Lock: fencetest.Ref(key, 0).Identity, Token: token, Label: jobs.Label{Queue: "jobs", MessageID: "id-" + key}}
 }
 
-func everything(string, leaseclient.Identity) bool { return true }
+func allVisible(string, leaseclient.Identity) bool { return true }
 
-func (f *fixture) writes(all ...jobs.Record) {
+func (f *fixture) write(all ...jobs.Record) {
 	f.t.Helper()
 	for _, r := range all {
 		f.Add(r)
@@ -83,16 +83,16 @@ func (f *fixture) writes(all ...jobs.Record) {
 	require.NoError(f.t, f.flush(f.t.Context()))
 }
 
-func (f *fixture) reads(keys ...string) Found {
+func (f *fixture) read(keys ...string) Result {
 	f.t.Helper()
-	found, err := Read(f.t.Context(), f.store, Query{Outcomes: Outcomes, Keys: keys, Sees: everything, Limit: 2 * MaxRows})
+	found, err := Read(f.t.Context(), f.store, Query{Outcomes: Outcomes, Keys: keys, Visible: allVisible, Limit: 2 * MaxRows})
 	require.NoError(f.t, err)
 	return found
 }
 
 func (f *fixture) counted(outcome jobs.Outcome) (total int64) {
 	f.t.Helper()
-	day, err := LastDay(f.t.Context(), f.store, everything)
+	day, err := LastDay(f.t.Context(), f.store, allVisible)
 	require.NoError(f.t, err)
 	for _, n := range day.Counts[outcome] {
 		total += n
@@ -111,13 +111,13 @@ func embeddedStore(t *testing.T) string {
 	return "valkey://" + l.Addr().String()
 }
 
-func TestEqualEndingsShareARowWithTheirLatestTokens(t *testing.T) {
+func TestEqualOutcomesShareRowWithLatestTokens(t *testing.T) {
 	for _, f := range []*fixture{newFixture(t), fixtureAt(t, embeddedStore(t))} {
 		for token := range uint64(6) {
-			f.writes(ending(jobs.Repeated, "a", 2*token+1), ending(jobs.Repeated, "a", 2*token+2))
+			f.write(newRecord(jobs.Repeated, "a", 2*token+1), newRecord(jobs.Repeated, "a", 2*token+2))
 		}
 
-		rows := f.reads().Rows
+		rows := f.read().Rows
 		require.Len(t, rows, 1)
 		assert.EqualValues(t, 12, rows[0].Times)
 		assert.Equal(t, []uint64{12, 11, 10, 9, 8, 7, 6, 5, 4, 3}, rows[0].Tokens)
@@ -126,24 +126,24 @@ func TestEqualEndingsShareARowWithTheirLatestTokens(t *testing.T) {
 	}
 }
 
-func TestLateBatchKeepsTheLatestEnding(t *testing.T) {
+func TestLateBatchKeepsLatestOutcome(t *testing.T) {
 	punctual := newFixture(t)
 	late := writerOn(t, punctual.store)
 	late.opts.Sidecar.Host = "late"
-	late.Add(ending(jobs.Repeated, "a", 1))
-	late.backdates(time.Hour)
+	late.Add(newRecord(jobs.Repeated, "a", 1))
+	late.backdate(time.Hour)
 
-	punctual.writes(ending(jobs.Repeated, "a", 2))
-	late.writes()
+	punctual.write(newRecord(jobs.Repeated, "a", 2))
+	late.write()
 
-	row := punctual.reads().Rows[0]
+	row := punctual.read().Rows[0]
 	assert.Equal(t, "host", row.Host)
 	assert.Equal(t, []uint64{2, 1}, row.Tokens)
 	assert.InDelta(t, 60, row.At.Sub(row.First).Minutes(), 1)
 }
 
-// backdates makes the pending rows older.
-func (f *fixture) backdates(d time.Duration) {
+// backdate makes the pending rows older.
+func (f *fixture) backdate(d time.Duration) {
 	for id, r := range f.pending.rows {
 		r.First = r.First.Add(-d)
 		r.At = r.At.Add(-d)
@@ -153,32 +153,32 @@ func (f *fixture) backdates(d time.Duration) {
 
 func TestRowsAreDeletedAfterTwoWeeks(t *testing.T) {
 	f := newFixture(t)
-	f.Add(ending(jobs.Rejected, "old", 1))
-	f.backdates(Keep + time.Hour)
+	f.Add(newRecord(jobs.Rejected, "old", 1))
+	f.backdate(Retention + time.Hour)
 
-	f.writes(ending(jobs.Rejected, "new", 1))
+	f.write(newRecord(jobs.Rejected, "new", 1))
 
 	names, err := f.store.Names(t.Context(), "rejected")
 	require.NoError(t, err)
 	assert.Len(t, names, 1)
 }
 
-func TestFloodDisplacesOnlyItsLikeAndIsCountedWhole(t *testing.T) {
+func TestFloodEvictsOnlySameOutcomeAndIsFullyCounted(t *testing.T) {
 	f := newFixture(t)
-	f.writes(ending(jobs.ResultLost, "precious", 1), ending(jobs.Rejected, "first", 1))
+	f.write(newRecord(jobs.ResultLost, "precious", 1), newRecord(jobs.Rejected, "first", 1))
 	first, err := f.store.Names(t.Context(), "rejected")
 	require.NoError(t, err)
 
 	const rounds, perRound = 6, maxPending + 10
 	for n := range rounds * perRound {
-		if f.Add(ending(jobs.Rejected, fmt.Sprint("flood-", n), 1)); (n+1)%perRound == 0 {
-			f.writes()
+		if f.Add(newRecord(jobs.Rejected, fmt.Sprint("flood-", n), 1)); (n+1)%perRound == 0 {
+			f.write()
 		}
 	}
 
-	found := f.reads()
+	found := f.read()
 	assert.Len(t, found.Rows, MaxRows+1)
-	assert.Len(t, f.reads("precious").Rows, 1)
+	assert.Len(t, f.read("precious").Rows, 1)
 	displaced, err := f.store.Entries(t.Context(), "rejected", first)
 	require.NoError(t, err)
 	assert.Empty(t, displaced)
@@ -203,20 +203,20 @@ func (s *lostReply) Write(ctx context.Context, b journalstore.Batch) (int64, err
 	return n, err
 }
 
-func TestBatchThatIsSentAgainCountsOnce(t *testing.T) {
+func TestResentBatchCountsOnce(t *testing.T) {
 	f := newFixture(t)
 	f.opts.Store = &lostReply{Store: f.store}
-	f.Add(ending(jobs.Rejected, "a", 1))
+	f.Add(newRecord(jobs.Rejected, "a", 1))
 	require.Error(t, f.flush(t.Context()))
 
-	f.writes(ending(jobs.Rejected, "b", 1))
+	f.write(newRecord(jobs.Rejected, "b", 1))
 
-	assert.EqualValues(t, 1, f.reads("a").Rows[0].Times)
+	assert.EqualValues(t, 1, f.read("a").Rows[0].Times)
 	assert.EqualValues(t, 2, f.counted(jobs.Rejected))
 }
 
-// damages replaces a key of the journal by a key of another type.
-func (f *fixture) damages(key string) {
+// corrupt replaces a key of the journal by a key of another type.
+func (f *fixture) corrupt(key string) {
 	f.t.Helper()
 	options, err := valkey.ParseURL(strings.Replace(f.url, "valkey://", "redis://", 1))
 	require.NoError(f.t, err)
@@ -233,16 +233,16 @@ func TestRowsThatTheScriptFailsToWriteAreCounted(t *testing.T) {
 	today := fmt.Sprint("day:", time.Now().Unix()/(24*3600))
 	for damaged, lost := range map[string]int64{"rejected": 3, "rejected:order": 3, today: 0} {
 		f := newFixture(t)
-		f.damages(damaged)
+		f.corrupt(damaged)
 		for _, key := range []string{"a", "a", "b"} {
-			f.Add(ending(jobs.Rejected, key, 1))
+			f.Add(newRecord(jobs.Rejected, key, 1))
 		}
-		f.Add(ending(jobs.Repeated, "c", 1))
+		f.Add(newRecord(jobs.Repeated, "c", 1))
 
 		_ = f.flush(t.Context()) // the next call sends a failed batch again
-		f.writes()
+		f.write()
 
-		found, err := Read(t.Context(), f.store, Query{Outcomes: []jobs.Outcome{jobs.Repeated}, Sees: everything, Limit: 1})
+		found, err := Read(t.Context(), f.store, Query{Outcomes: []jobs.Outcome{jobs.Repeated}, Visible: allVisible, Limit: 1})
 		require.NoError(t, err)
 		assert.Equal(t, lost, f.drops, damaged)
 		assert.Equal(t, lost > 0, found.LastGap != 0, "readers are told of the gap, with a damaged %s", damaged)
@@ -259,16 +259,16 @@ func lateError(r jobs.Record, text string) jobs.Record {
 
 func TestLateErrorAmendsItsRowAndCountsOnce(t *testing.T) {
 	for _, f := range []*fixture{newFixture(t), fixtureAt(t, embeddedStore(t))} {
-		pending := ending(jobs.Rejected, "pending", 1)
-		written := ending(jobs.Rejected, "written", 2)
-		acknowledged := ending(jobs.Acknowledged, "acknowledged", 3)
-		withoutRow := ending(jobs.Rejected, "without-a-row", 4)
+		pending := newRecord(jobs.Rejected, "pending", 1)
+		written := newRecord(jobs.Rejected, "written", 2)
+		acknowledged := newRecord(jobs.Acknowledged, "acknowledged", 3)
+		withoutRow := newRecord(jobs.Rejected, "without-a-row", 4)
 
-		f.writes(pending, lateError(pending, "first"), written, acknowledged)
-		f.writes(lateError(written, "second"), lateError(acknowledged, "third"), lateError(withoutRow, "fourth"))
+		f.write(pending, lateError(pending, "first"), written, acknowledged)
+		f.write(lateError(written, "second"), lateError(acknowledged, "third"), lateError(withoutRow, "fourth"))
 
 		var got []string
-		for _, r := range f.reads().Rows {
+		for _, r := range f.read().Rows {
 			got = append(got, fmt.Sprint(r.Outcome, " ", r.Key(), " ", r.Error, " ", r.Times, r.Tokens))
 		}
 		assert.ElementsMatch(t, []string{"rejected pending first 1 [1]", "rejected written second 1 [2]", "raised acknowledged third 1 [3]"}, got)
@@ -277,17 +277,17 @@ func TestLateErrorAmendsItsRowAndCountsOnce(t *testing.T) {
 	}
 }
 
-func TestLateErrorLeavesALaterEndingAlone(t *testing.T) {
+func TestLateErrorDoesNotOverwriteLaterOutcome(t *testing.T) {
 	f := newFixture(t)
-	earlier := ending(jobs.Requeued, "a", 1)
+	earlier := newRecord(jobs.Requeued, "a", 1)
 	earlier.At = earlier.At.Add(-time.Second)
-	later := ending(jobs.Requeued, "a", 2)
+	later := newRecord(jobs.Requeued, "a", 2)
 	later.Error = "of the later run"
 
-	f.writes(earlier, later, lateError(earlier, "of the earlier run"))
-	f.writes(lateError(earlier, "of the earlier run"))
+	f.write(earlier, later, lateError(earlier, "of the earlier run"))
+	f.write(lateError(earlier, "of the earlier run"))
 
-	row := f.reads().Rows[0]
+	row := f.read().Rows[0]
 	assert.Equal(t, "of the later run", row.Error)
 	assert.Equal(t, []uint64{2, 1}, row.Tokens)
 }
@@ -298,23 +298,23 @@ func TestHealthyAndExemptJobsGetNoRow(t *testing.T) {
 		return jobs.Record{At: time.Now(), Outcome: outcome, Exempt: true}
 	}
 
-	f.writes(ending(jobs.Acknowledged, "a", 1), exempt(jobs.Rejected), exempt(jobs.Requeued), exempt(jobs.ResultLost))
+	f.write(newRecord(jobs.Acknowledged, "a", 1), exempt(jobs.Rejected), exempt(jobs.Requeued), exempt(jobs.ResultLost))
 
-	rows := f.reads().Rows
+	rows := f.read().Rows
 	require.Len(t, rows, 1)
 	assert.Equal(t, jobs.ResultLost, rows[0].Outcome)
 	assert.Equal(t, "home", rows[0].Lock.TenantID)
 }
 
-func TestWriteOutsideTheScopeLosesItsKey(t *testing.T) {
+func TestKeyOfOutOfScopeWriteIsHidden(t *testing.T) {
 	f := newFixture(t)
-	r := ending(jobs.ResultLost, "mine", 1)
+	r := newRecord(jobs.ResultLost, "mine", 1)
 	r.WriteLock = leaseclient.Identity{TenantID: "other", TargetID: "secret"}
 	r.Refusal = "no lease of secret: lease_lost"
 	r.RefusalCode = leaseclient.CodeLost
-	f.writes(r)
+	f.write(r)
 
-	found, err := Read(t.Context(), f.store, Query{Outcomes: Outcomes, Limit: 1, Sees: func(_ string, id leaseclient.Identity) bool { return id.TenantID != "other" }})
+	found, err := Read(t.Context(), f.store, Query{Outcomes: Outcomes, Limit: 1, Visible: func(_ string, id leaseclient.Identity) bool { return id.TenantID != "other" }})
 
 	require.NoError(t, err)
 	require.Len(t, found.Rows, 1)
@@ -335,21 +335,21 @@ func (s *downStore) Write(context.Context, journalstore.Batch) (int64, error) {
 func TestWriterCallsOnlyForFailuresAndBacksOff(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		store := &downStore{}
-		runs := func(outcome jobs.Outcome) {
+		attempts := func(outcome jobs.Outcome) {
 			f := writerOn(t, store)
-			f.Add(ending(outcome, "a", 1))
+			f.Add(newRecord(outcome, "a", 1))
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
 			f.Run(ctx)
 		}
 
-		runs(jobs.Acknowledged)
+		attempts(jobs.Acknowledged)
 		require.Empty(t, store.calls)
 
-		runs(jobs.Rejected)
+		attempts(jobs.Rejected)
 		n := len(store.calls)
 		assert.Equal(t, 14, n)
-		assert.Equal(t, maxPause, store.calls[n-2].Sub(store.calls[n-3]))
+		assert.Equal(t, maxBackoff, store.calls[n-2].Sub(store.calls[n-3]))
 		assert.Equal(t, time.Now(), store.calls[n-1], "the last write")
 	})
 }
@@ -373,7 +373,7 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 		assert.LessOrEqual(t, len(stored), 1000)
 		assert.Equal(t, []leaseclient.Identity{lock, lock}, []leaseclient.Identity{got.Lock, got.WriteLock})
 		assert.Equal(t, r.InHandMS, got.InHandMS)
-		assert.True(t, strings.HasPrefix(r.MessageID, strings.TrimSuffix(got.MessageID, Cut)))
+		assert.True(t, strings.HasPrefix(r.MessageID, strings.TrimSuffix(got.MessageID, Ellipsis)))
 	}
 }
 
@@ -381,7 +381,7 @@ func TestRowKeepsItsKeysWithinItsSize(t *testing.T) {
 const storedRow = `["me","t","p","n","order-7","a","w","c","t","p","n","=","a","w","c",` +
 	`"jobs","ship","id-1","rejected","lease_lost","","instance","host","7","20","30"]`
 
-func TestStoredRowOpens(t *testing.T) {
+func TestStoredRowDecodes(t *testing.T) {
 	lock := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: "order-7", ActorName: "a", WorkflowName: "w", OperationClass: "c"}
 
 	r, ok := decode(storedRow)
@@ -393,7 +393,7 @@ func TestStoredRowOpens(t *testing.T) {
 	}, r)
 }
 
-func TestRowOfALaterVersionOpens(t *testing.T) {
+func TestRowOfLaterVersionDecodes(t *testing.T) {
 	row := Row{Label: jobs.Label{MessageID: "id-1", Title: "shop"}, RefusalCode: leaseclient.CodeLost, Digest: "d1", VHost: "/"}
 	encoded, _ := encode(row)
 

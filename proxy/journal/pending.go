@@ -28,8 +28,8 @@ type counterID struct {
 	outcome jobs.Outcome
 }
 
-// endings are runs that have ended, and that the store does not have yet.
-type endings struct {
+// outcomeBatch are runs that have ended, and that the store does not have yet.
+type outcomeBatch struct {
 	rows map[rowID]Row
 	// counts has all endings, with or without a row.
 	counts map[counterID]int64
@@ -37,8 +37,8 @@ type endings struct {
 	dropped int64
 }
 
-func newEndings() endings {
-	return endings{
+func newOutcomeBatch() outcomeBatch {
+	return outcomeBatch{
 		rows:   map[rowID]Row{},
 		counts: map[counterID]int64{},
 	}
@@ -47,15 +47,15 @@ func newEndings() endings {
 // pending has the endings that wait for a batch. Jobs take its lock, so nothing slow happens under it.
 type pending struct {
 	mu sync.Mutex
-	endings
+	outcomeBatch
 	// rowsOf counts the rows of each outcome.
 	rowsOf map[jobs.Outcome]int
 }
 
 func newPending() *pending {
 	return &pending{
-		endings: newEndings(),
-		rowsOf:  map[jobs.Outcome]int{},
+		outcomeBatch: newOutcomeBatch(),
+		rowsOf:       map[jobs.Outcome]int{},
 	}
 }
 
@@ -69,7 +69,7 @@ func (p *pending) add(name string, row Row) bool {
 
 	id := rowID{outcome: row.Outcome, name: name}
 	if earlier, known := p.rows[id]; known {
-		p.rows[id] = merged(earlier, row)
+		p.rows[id] = mergeRows(earlier, row)
 		return true
 	}
 	if p.rowsOf[row.Outcome] >= maxPending {
@@ -87,10 +87,10 @@ func (p *pending) isEmpty() bool {
 	return len(p.rows) == 0
 }
 
-// merged returns one row for the endings of two. It has the texts of the latest ending.
-func merged(earlier, later Row) Row {
+// mergeRows returns one row for the endings of two. It has the texts of the latest ending.
+func mergeRows(earlier, later Row) Row {
 	if earlier.At > later.At {
-		return merged(later, earlier)
+		return mergeRows(later, earlier)
 	}
 	tokens := slices.Concat(later.Tokens, earlier.Tokens)
 	later.Tokens = tokens[:min(len(tokens), journalstore.MaxTokens)]
@@ -100,11 +100,11 @@ func merged(earlier, later Row) Row {
 }
 
 // take removes and returns what goes into the next batch.
-func (p *pending) take() endings {
+func (p *pending) take() outcomeBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	taken := endings{
+	taken := outcomeBatch{
 		rows:    map[rowID]Row{},
 		counts:  p.counts,
 		dropped: p.dropped,

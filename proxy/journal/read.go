@@ -15,8 +15,8 @@ import (
 // rowsPerCall bounds the rows that one command reads.
 const rowsPerCall = 250
 
-// Sees reports whether the asker may see the rows and counts of an owner and a lock.
-type Sees func(principal string, lock leaseclient.Identity) bool
+// Visibility reports whether the asker may see the rows and counts of an owner and a lock.
+type Visibility func(principal string, lock leaseclient.Identity) bool
 
 // Query selects rows.
 type Query struct {
@@ -24,20 +24,20 @@ type Query struct {
 	// Keys, if set, are targets of which a row must have one, as that of its job or of its write.
 	Keys []string
 	// Since, if set, is the time of the oldest ending.
-	Since time.Time
-	Sees  Sees
-	// Keeps, if set, selects among the rows that the asker sees.
-	Keeps func(Row) bool
+	Since   time.Time
+	Visible Visibility
+	// Filter, if set, selects among the rows that the asker sees.
+	Filter func(Row) bool
 	// Limit bounds the rows of each outcome.
 	Limit int
 }
 
-// Found is the result of a [Query].
-type Found struct {
+// Result is the result of a [Query].
+type Result struct {
 	// Rows has the newest first.
 	Rows []Row
-	// Unseen counts the rows that the asker may not see, as far as they were read.
-	Unseen int
+	// Hidden counts the rows that the asker may not see, as far as they were read.
+	Hidden int
 	// Full has the outcomes whose lists are full, so that older rows may be gone.
 	Full []jobs.Outcome
 	// LastGap is the latest time at which an ending has got no row; zero for none.
@@ -45,23 +45,23 @@ type Found struct {
 }
 
 // Read returns the rows that a query selects.
-func Read(ctx context.Context, s *journalstore.Store, q Query) (Found, error) {
-	var found Found
+func Read(ctx context.Context, s *journalstore.Store, q Query) (Result, error) {
+	var found Result
 	for _, outcome := range q.Outcomes {
 		list, err := q.readList(ctx, s, string(outcome))
 		if err != nil {
-			return Found{}, err
+			return Result{}, err
 		}
 		found.Rows = append(found.Rows, list.rows...)
-		found.Unseen += list.unseen
+		found.Hidden += list.hidden
 		if list.stored >= MaxRows {
 			found.Full = append(found.Full, outcome)
 		}
 	}
-	found.Rows = withoutCancelledRuns(found.Rows)
+	found.Rows = withoutCancelledAttempts(found.Rows)
 	slices.SortStableFunc(found.Rows, func(a, b Row) int { return cmp.Compare(b.At, a.At) })
 
-	ofGaps := Query{Since: q.Since, Sees: q.Sees, Limit: 1}
+	ofGaps := Query{Since: q.Since, Visible: q.Visible, Limit: 1}
 	gaps, err := ofGaps.readList(ctx, s, journalstore.Gaps)
 	if len(gaps.rows) > 0 {
 		found.LastGap = gaps.rows[0].At
@@ -73,7 +73,7 @@ func Read(ctx context.Context, s *journalstore.Store, q Query) (Found, error) {
 type listing struct {
 	// rows has the newest first.
 	rows   []Row
-	unseen int
+	hidden int
 	// stored is the length of the list.
 	stored int
 }
@@ -86,7 +86,7 @@ func (q Query) readList(ctx context.Context, s *journalstore.Store, list string)
 	}
 	found := listing{stored: len(names)}
 	oldest := q.oldest()
-	for page := range slices.Chunk(q.namesOfKeys(names), rowsPerCall) {
+	for page := range slices.Chunk(q.filterNamesByKey(names), rowsPerCall) {
 		entries, err := s.Entries(ctx, list, page)
 		if err != nil {
 			return listing{}, err
@@ -97,9 +97,9 @@ func (q Query) readList(ctx context.Context, s *journalstore.Store, list string)
 			case !ok || !q.hasKeyOf(row):
 			case row.At < oldest:
 				return found, nil // all further rows are older
-			case !q.Sees(row.Principal, row.Lock):
-				found.unseen++
-			case q.Keeps == nil || q.Keeps(row):
+			case !q.Visible(row.Principal, row.Lock):
+				found.hidden++
+			case q.Filter == nil || q.Filter(row):
 				found.rows = append(found.rows, q.hideWrite(row))
 			}
 			if len(found.rows) >= q.Limit {
@@ -112,12 +112,12 @@ func (q Query) readList(ctx context.Context, s *journalstore.Store, list string)
 
 // oldest returns the time of the oldest row that the query selects. Only a write trims a list, so older rows can be stored.
 func (q Query) oldest() leaseclient.StoreTime {
-	kept := time.Now().Add(-Keep)
+	kept := time.Now().Add(-Retention)
 	return leaseclient.StoreTime(max(q.Since.UnixMilli(), kept.UnixMilli()))
 }
 
-// namesOfKeys removes the names of the rows that cannot have one of the query's keys.
-func (q Query) namesOfKeys(names []string) []string {
+// filterNamesByKey removes the names of the rows that cannot have one of the query's keys.
+func (q Query) filterNamesByKey(names []string) []string {
 	if q.Keys == nil {
 		return names
 	}
@@ -137,7 +137,7 @@ func (q Query) hasKeyOf(r Row) bool {
 
 // hideWrite removes the key of a write that is outside the asker's scope. Of its refusal, only the code stays.
 func (q Query) hideWrite(r Row) Row {
-	if r.WriteLock.TargetID != "" && !q.Sees(r.Principal, r.WriteLock) {
+	if r.WriteLock.TargetID != "" && !q.Visible(r.Principal, r.WriteLock) {
 		r.WriteLock = leaseclient.Identity{}
 		r.Refusal = string(r.RefusalCode)
 	}

@@ -13,7 +13,7 @@ import (
 // A row has no room for a second copy. So this file converts the text, and readers work on labels.
 
 // Jobs returns the row's job, and the other jobs that may have made its write. A suspect with neither kind nor id is left out.
-// The last kind or id may end with [Cut].
+// The last kind or id may end with [Ellipsis].
 func (r Row) Jobs() []jobs.Label {
 	return append([]jobs.Label{r.Label}, parseSuspects(r.Suspects)...)
 }
@@ -26,15 +26,15 @@ func parseSuspects(stored string) []jobs.Label {
 		if !hasAbout {
 			continue
 		}
-		label := parseAbout(about)
-		label.Queue = lastOf(queues)
+		label := parseLabel(about)
+		label.Queue = lastQueue(queues)
 		labels = append(labels, label)
 	}
 	return labels
 }
 
-// parseAbout reads "KIND, id ID", "id ID" or "KIND".
-func parseAbout(about string) jobs.Label {
+// parseLabel reads "KIND, id ID", "id ID" or "KIND".
+func parseLabel(about string) jobs.Label {
 	if id, hasNoKind := strings.CutPrefix(about, "id "); hasNoKind {
 		return jobs.Label{MessageID: id}
 	}
@@ -42,8 +42,8 @@ func parseAbout(about string) jobs.Label {
 	return jobs.Label{Kind: kind, MessageID: id}
 }
 
-// lastOf returns the last queue of "QUEUE or QUEUE".
-func lastOf(queues string) string {
+// lastQueue returns the last queue of "QUEUE or QUEUE".
+func lastQueue(queues string) string {
 	all := strings.Split(queues, " or ")
 	return all[len(all)-1]
 }

@@ -15,7 +15,7 @@ func TestStoredSuspectsAreReadAsTheirLabels(t *testing.T) {
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	oneOf := func(texts ...string) string { return texts[random.IntN(len(texts))] }
 	for range 500 {
-		result := jobs.LostResult{MoreJobs: random.IntN(2)}
+		result := jobs.DroppedResult{MoreJobs: random.IntN(2)}
 		var want []jobs.Label
 		for range 2 + random.IntN(4) {
 			label := jobs.Label{

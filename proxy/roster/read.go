@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// readers bounds the shards that are read concurrently.
-	readers = 8
+	// maxConcurrentReads bounds the shards that are read concurrently.
+	maxConcurrentReads = 8
 	// readTimeout bounds the reading of all shards, since a frozen node of a cluster never replies.
 	readTimeout = 3 * time.Second
 )
@@ -34,8 +34,8 @@ type List struct {
 	Sidecars []Sidecar `json:"sidecars"`
 	// Others counts the sidecars of other owners that are left out.
 	Others int `json:"of_other_owners"`
-	// Silent counts the connected processes that write no report.
-	Silent int `json:"without_report"`
+	// WithoutReport counts the connected processes that write no report.
+	WithoutReport int `json:"without_report"`
 	// Incomplete is set when a part of the store has not replied. Silent is zero then.
 	Incomplete bool `json:"incomplete"`
 }
@@ -49,7 +49,7 @@ func Read(ctx context.Context, store Reader) (List, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	watchers, err := store.Watchers(ctx)
-	list.Silent, list.Incomplete = max(0, watchers-len(list.Sidecars)), err != nil
+	list.WithoutReport, list.Incomplete = max(0, watchers-len(list.Sidecars)), err != nil
 	return list, nil
 }
 
@@ -64,7 +64,7 @@ func readShards(ctx context.Context, store Reader) (List, error) {
 	list, anyReplied := List{Sidecars: []Sidecar{}}, false
 	var mu sync.Mutex
 	var group errgroup.Group
-	group.SetLimit(readers)
+	group.SetLimit(maxConcurrentReads)
 	for shard := range shards {
 		group.Go(func() error {
 			reports, err := store.Reports(ctx, shard)
@@ -93,8 +93,8 @@ func (a *Activity) maskSecrets() {
 	for i := range a.Items {
 		a.Items[i].Job.Title = redact.StoredTitle(a.Items[i].Job.Title)
 	}
-	for i := range a.Results {
-		a.Results[i].Detail = redact.StoredTitle(a.Results[i].Detail)
+	for i := range a.LatestLostResults {
+		a.LatestLostResults[i].Detail = redact.StoredTitle(a.LatestLostResults[i].Detail)
 	}
 	for i := range a.Failing {
 		a.Failing[i].Job.Title = redact.StoredTitle(a.Failing[i].Job.Title)
@@ -104,7 +104,7 @@ func (a *Activity) maskSecrets() {
 
 // Find returns the last report of the sidecar that has acquired a lease, and false if the store has none.
 func Find(ctx context.Context, store Reader, owner leaseclient.Owner) (Sidecar, bool, error) {
-	r, err := store.Report(ctx, name(owner.PrincipalID, owner.InstanceID))
+	r, err := store.Report(ctx, reportName(owner.PrincipalID, owner.InstanceID))
 	s, found := decode(r)
 	s.maskSecrets()
 	return s, found, err

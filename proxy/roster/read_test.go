@@ -14,14 +14,14 @@ func TestSecretsInTheReportOfAnEarlierReleaseAreMasked(t *testing.T) {
 	activityWith := func(login, token string) Activity {
 		job := Job{Title: "https://" + login + "@shop.test/a"}
 		return Activity{
-			Items:   []Item{{Job: job}},
-			Results: []Item{{Detail: "jobs for " + job.Title}},
-			Failing: []Failing{{Job: job, Error: "E: https://chat.test/services/T01/B01/" + token}},
+			Items:             []Item{{Job: job}},
+			LatestLostResults: []Item{{Detail: "jobs for " + job.Title}},
+			Failing:           []FailingJob{{Job: job, Error: "E: https://chat.test/services/T01/B01/" + token}},
 		}
 	}
 	stored, err := json.Marshal(activityWith("app:hunter2", "hunter2"))
 	require.NoError(t, err)
-	b := &board{last: leaseclient.Report{About: `{"service_instance_id":"a"}`, Activity: string(stored)}}
+	b := &fakeStore{last: leaseclient.Report{About: `{"service_instance_id":"a"}`, Activity: string(stored)}}
 
 	list, err := Read(t.Context(), b)
 
@@ -29,6 +29,6 @@ func TestSecretsInTheReportOfAnEarlierReleaseAreMasked(t *testing.T) {
 	require.Len(t, list.Sidecars, 1)
 	got, want := list.Sidecars[0], activityWith("***", "***")
 	assert.Equal(t, want.Items[0].Job, got.Items[0].Job)
-	assert.Equal(t, want.Results[0].Detail, got.Results[0].Detail)
+	assert.Equal(t, want.LatestLostResults[0].Detail, got.LatestLostResults[0].Detail)
 	assert.Equal(t, want.Failing, got.Failing)
 }

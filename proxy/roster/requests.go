@@ -26,8 +26,8 @@ const (
 	keyHashBytes     = 8
 	// RequestTimeout bounds the wait for the sidecars that have to include a key.
 	RequestTimeout = 5 * time.Second
-	// confirmationPause is the pause between two reads of the reports during that wait.
-	confirmationPause = 400 * time.Millisecond
+	// confirmationInterval is the pause between two reads of the reports during that wait.
+	confirmationInterval = 400 * time.Millisecond
 )
 
 // MemoReader reads the memos of the lease store.
@@ -55,7 +55,7 @@ func RequestKeys(ctx context.Context, store Requester, keys []string, isRelevant
 			return
 		}
 		addRequests(ctx, store, keys)
-		if !retry.Sleep(ctx, confirmationPause) {
+		if !retry.Sleep(ctx, confirmationInterval) {
 			return
 		}
 	}
@@ -79,7 +79,7 @@ func addRequests(ctx context.Context, store Requester, keys []string) {
 
 // readRequests returns the hashes of the requested keys.
 func readRequests(ctx context.Context, store MemoReader) ([]string, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkEvery)
+	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
 	stored, err := store.Memo(ctx, requestScope, requestName)
 	return latestRequests(strings.Fields(stored)), err

@@ -17,21 +17,21 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// memoBoard is a board with one memo.
-type memoBoard struct {
-	board
+// memoStore is a board with one memo.
+type memoStore struct {
+	fakeStore
 	memo      string
 	memoCalls int
 }
 
-func (b *memoBoard) Memo(context.Context, string, string) (string, error) {
+func (b *memoStore) Memo(context.Context, string, string) (string, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.memoCalls++
 	return b.memo, nil
 }
 
-func (b *memoBoard) ReplaceMemo(_ context.Context, _, _, old, text string, _ time.Duration) (string, error) {
+func (b *memoStore) ReplaceMemo(_ context.Context, _, _, old, text string, _ time.Duration) (string, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	earlier := b.memo
@@ -41,18 +41,18 @@ func (b *memoBoard) ReplaceMemo(_ context.Context, _, _, old, text string, _ tim
 	return earlier, nil
 }
 
-// announceJobs runs a sidecar with a job for each of the keys "0", "1", and so on, of which "0" is
+// publishJobs runs a sidecar with a job for each of the keys "0", "1", and so on, of which "0" is
 // the oldest. It returns after the first report.
-func announceJobs(t *testing.T, jobs int) *memoBoard {
+func publishJobs(t *testing.T, jobs int) *memoStore {
 	t.Helper()
-	b := &memoBoard{}
+	b := &memoStore{}
 	var a Activity
 	for i := range jobs {
-		a.Items = append(a.Items, Item{Kind: InHand, Identity: leaseclient.Identity{TargetID: strconv.Itoa(i)}, AgeMS: int64(jobs - i)})
+		a.Items = append(a.Items, Item{Kind: AtWorker, Identity: leaseclient.Identity{TargetID: strconv.Itoa(i)}, AgeMS: int64(jobs - i)})
 	}
 	var running sync.WaitGroup
 	running.Go(func() {
-		Announce(t.Context(), b, func() (About, Activity) { return About{Instance: "a"}, a }, nil, zap.NewNop())
+		Publish(t.Context(), b, func() (About, Activity) { return About{Instance: "a"}, a }, nil, zap.NewNop())
 	})
 	t.Cleanup(running.Wait)
 	synctest.Wait()
@@ -61,7 +61,7 @@ func announceJobs(t *testing.T, jobs int) *memoBoard {
 
 func everySidecar(Sidecar) bool { return true }
 
-func (b *memoBoard) report(t *testing.T) Sidecar {
+func (b *memoStore) report(t *testing.T) Sidecar {
 	t.Helper()
 	list, err := Read(t.Context(), b)
 	require.NoError(t, err)
@@ -71,7 +71,7 @@ func (b *memoBoard) report(t *testing.T) Sidecar {
 
 func TestFullReportIncludesTheKeysOfConcurrentRequests(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, keys := announceJobs(t, 2000), []string{"1999", "700", "1200"}
+		b, keys := publishJobs(t, 2000), []string{"1999", "700", "1200"}
 		require.False(t, b.report(t).Includes(keys))
 		start := time.Now()
 
@@ -81,7 +81,7 @@ func TestFullReportIncludesTheKeysOfConcurrentRequests(t *testing.T) {
 		}
 		commands.Wait()
 
-		assert.Less(t, time.Since(start), 2*checkEvery)
+		assert.Less(t, time.Since(start), 2*checkInterval)
 		report := b.report(t)
 		assert.True(t, report.Includes(keys))
 		assert.Len(t, report.Items, maxItems)
@@ -92,8 +92,8 @@ func TestFullReportIncludesTheKeysOfConcurrentRequests(t *testing.T) {
 	})
 }
 
-func TestRequestDisplacesTheOldestOne(t *testing.T) {
-	b := &memoBoard{}
+func TestNewRequestEvictsOldest(t *testing.T) {
+	b := &memoStore{}
 
 	for i := range maxRequestedKeys + 1 {
 		addRequests(t.Context(), b, []string{strconv.Itoa(i)})
@@ -105,9 +105,9 @@ func TestRequestDisplacesTheOldestOne(t *testing.T) {
 	assert.Equal(t, hashOfKey(strconv.Itoa(maxRequestedKeys)), hashes[maxRequestedKeys-1])
 }
 
-func TestReportWithRoomCostsNoRequest(t *testing.T) {
+func TestNoRequestUnlessReportIsFull(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b := announceJobs(t, maxItems)
+		b := publishJobs(t, maxItems)
 
 		RequestKeys(t.Context(), b, []string{"7"}, everySidecar)
 		time.Sleep(time.Minute) // virtual time
@@ -119,7 +119,7 @@ func TestReportWithRoomCostsNoRequest(t *testing.T) {
 
 func TestRequestToASidecarThatIgnoresItTimesOut(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, start := &memoBoard{}, time.Now()
+		b, start := &memoStore{}, time.Now()
 		b.last = leaseclient.Report{About: `{"service_instance_id":"a"}`, Activity: `{"omitted":1}`}
 
 		RequestKeys(t.Context(), b, []string{"7"}, func(Sidecar) bool { return false })

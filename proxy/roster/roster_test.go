@@ -19,8 +19,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-// board keeps one report in the first of two shards. The second shard has a report that is no sidecar's.
-type board struct {
+// fakeStore keeps one report in the first of two shards. The second shard has a report that is no sidecar's.
+type fakeStore struct {
 	Reader
 	MemoReader
 	mu       sync.Mutex
@@ -30,17 +30,17 @@ type board struct {
 	watchers int
 }
 
-func (b *board) PutReport(_ context.Context, _, about, activity string, _ time.Duration) error {
+func (b *fakeStore) PutReport(_ context.Context, _, about, activity string, _ time.Duration) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.last, b.puts = leaseclient.Report{About: about, Activity: activity, At: leaseclient.StoreTime(time.Now().UnixMilli())}, b.puts+1
 	return nil
 }
 
-func (b *board) Shards(context.Context) (int, error)   { return 2, nil }
-func (b *board) Watchers(context.Context) (int, error) { return b.watchers, nil }
+func (b *fakeStore) Shards(context.Context) (int, error)   { return 2, nil }
+func (b *fakeStore) Watchers(context.Context) (int, error) { return b.watchers, nil }
 
-func (b *board) Reports(_ context.Context, shard int) ([]leaseclient.Report, error) {
+func (b *fakeStore) Reports(_ context.Context, shard int) ([]leaseclient.Report, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.last.Now = leaseclient.StoreTime(time.Now().UnixMilli())
@@ -50,12 +50,12 @@ func (b *board) Reports(_ context.Context, shard int) ([]leaseclient.Report, err
 	return [][]leaseclient.Report{{b.last}, {{About: "not JSON", Activity: "{}"}}}[shard], nil
 }
 
-func TestAnnounceWritesChangesAndRepeatsRarely(t *testing.T) {
+func TestPublishWritesChangesAndRefreshesRarely(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, start := &board{}, time.Now()
+		b, start := &fakeStore{}, time.Now()
 		var jobs atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
-		go Announce(ctx, b, func() (About, Activity) {
+		go Publish(ctx, b, func() (About, Activity) {
 			var a Activity
 			for i := range int64(jobs.Load()) + 1 {
 				job := Job{MessageID: strconv.FormatInt(i, 10)}
@@ -89,7 +89,7 @@ func TestReportKeepsTheOldestItemsThatFit(t *testing.T) {
 	for i := range 2000 {
 		s.Items = append(s.Items, Item{Queue: strings.Repeat("<", 250) + strconv.Itoa(i), AgeMS: int64(i)})
 	}
-	s.Items = merged(s.Items)
+	s.Items = mergeItems(s.Items)
 	about, activity, _, err := s.encode()
 	got, _ := decode(leaseclient.Report{About: string(about), Activity: string(activity)})
 	if err != nil || len(about)+len(activity) > leaseclient.MaxReportBytes || len(got.Items)+got.Omitted != 2000 || got.Items[0].AgeMS != 1999 {
@@ -97,13 +97,13 @@ func TestReportKeepsTheOldestItemsThatFit(t *testing.T) {
 	}
 }
 
-func TestReadSaysWhatItCannotKnow(t *testing.T) {
-	b := &board{last: leaseclient.Report{About: `{"service_instance_id":"a","later":1}`, Activity: "{}"}, watchers: 3, down: map[int]bool{}}
-	if l, err := Read(t.Context(), b); err != nil || len(l.Sidecars) != 1 || l.Silent != 2 || l.Incomplete {
+func TestReadReportsIncompleteResults(t *testing.T) {
+	b := &fakeStore{last: leaseclient.Report{About: `{"service_instance_id":"a","later":1}`, Activity: "{}"}, watchers: 3, down: map[int]bool{}}
+	if l, err := Read(t.Context(), b); err != nil || len(l.Sidecars) != 1 || l.WithoutReport != 2 || l.Incomplete {
 		t.Errorf("with all shards: %+v, %v", l, err)
 	}
 	b.down[1] = true
-	if l, err := Read(t.Context(), b); err != nil || len(l.Sidecars) != 1 || l.Silent != 0 || !l.Incomplete {
+	if l, err := Read(t.Context(), b); err != nil || len(l.Sidecars) != 1 || l.WithoutReport != 0 || !l.Incomplete {
 		t.Errorf("with one shard: %+v, %v", l, err)
 	}
 	b.down[0] = true
@@ -130,7 +130,7 @@ func TestWaitsLastFromTheFirstConflictToTheGrantOrTheLastAttempt(t *testing.T) {
 			{"fixed", conflict, 7 * time.Second, "fixed 7000"},
 			{"fixed", conflict, fixedWaitTimeout, ""},
 		} {
-			w.Note(leaseclient.AcquireRequest{Identity: leaseclient.Identity{TargetID: step.target}}, step.answer)
+			w.Record(leaseclient.AcquireRequest{Identity: leaseclient.Identity{TargetID: step.target}}, step.answer)
 			time.Sleep(step.pause)
 			var got []string
 			for _, wait := range w.All() {
@@ -147,7 +147,7 @@ func TestMergedItemNamesTheJobThatHasRunBefore(t *testing.T) {
 	older := Item{Kind: Waiting, Jobs: 1, AgeMS: 9, Job: Job{MessageID: "new"}}
 	back := Item{Kind: Waiting, Jobs: 1, AgeMS: 2, Job: Job{MessageID: "back"}, Digest: "d1", Repeats: true}
 
-	all := merged([]Item{older, back})
+	all := mergeItems([]Item{older, back})
 
 	assert.Equal(t, []Item{{Kind: Waiting, Jobs: 2, AgeMS: 9, Job: back.Job, Digest: "d1", Repeats: true}}, all)
 }

@@ -35,10 +35,10 @@ type Wait struct {
 type Waits struct {
 	// Fixed is the identity of the configured lease.
 	Fixed leaseclient.Identity
-	// Own is the principal of the sidecar's jobs. JobWait, if set, returns how long the oldest job of a lock has waited. A job
+	// OwnPrincipal is the principal of the sidecar's jobs. JobWait, if set, returns how long the oldest job of a lock has waited. A job
 	// asks for its lease only while its worker has room, so the conflicts alone do not show its whole wait.
-	Own     string
-	JobWait func(leaseclient.Identity) time.Duration
+	OwnPrincipal string
+	JobWait      func(leaseclient.Identity) time.Duration
 
 	mu sync.Mutex
 	// refused has the conflicts of each wait. AgeMS is zero in the keys.
@@ -47,12 +47,12 @@ type Waits struct {
 
 // conflicts are the refusals of one wait.
 type conflicts struct {
-	first, ends time.Time
-	repeated    bool
+	first, expires time.Time
+	repeated       bool
 }
 
-// Note records the result of an acquisition.
-func (w *Waits) Note(r leaseclient.AcquireRequest, err error) {
+// Record records the result of an acquisition.
+func (w *Waits) Record(r leaseclient.AcquireRequest, err error) {
 	key, now := Wait{Identity: r.Identity, Principal: r.Owner.PrincipalID, Fixed: r.Identity == w.Fixed}, time.Now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -63,13 +63,13 @@ func (w *Waits) Note(r leaseclient.AcquireRequest, err error) {
 	if leaseclient.CodeOf(err) != leaseclient.CodeConflict || !known && len(w.refused) >= maxWaits {
 		return
 	}
-	c.repeated = now.Before(c.ends)
+	c.repeated = now.Before(c.expires)
 	if !c.repeated {
 		c.first = now
 	}
-	c.ends = now.Add(waitTimeout)
+	c.expires = now.Add(waitTimeout)
 	if key.Fixed {
-		c.ends = now.Add(fixedWaitTimeout)
+		c.expires = now.Add(fixedWaitTimeout)
 	}
 	if w.refused == nil {
 		w.refused = map[Wait]conflicts{}
@@ -77,17 +77,17 @@ func (w *Waits) Note(r leaseclient.AcquireRequest, err error) {
 	w.refused[key] = c
 }
 
-// NoteTaken records that somebody else holds the lock of a job that waits for a full worker.
-func (w *Waits) NoteTaken(id leaseclient.Identity) {
-	r := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: w.Own}}
-	w.Note(r, &leaseclient.Error{Code: leaseclient.CodeConflict})
+// RecordConflict records that somebody else holds the lock of a job that waits for a full worker.
+func (w *Waits) RecordConflict(id leaseclient.Identity) {
+	r := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: w.OwnPrincipal}}
+	w.Record(r, &leaseclient.Error{Code: leaseclient.CodeConflict})
 }
 
 // All returns the waits, the longest first, and forgets those that were given up.
 func (w *Waits) All() []Wait {
 	out := w.current()
 	for i, wait := range out {
-		if w.JobWait != nil && wait.Principal == w.Own {
+		if w.JobWait != nil && wait.Principal == w.OwnPrincipal {
 			out[i].AgeMS = max(wait.AgeMS, w.JobWait(wait.Identity).Milliseconds())
 		}
 	}
@@ -102,7 +102,7 @@ func (w *Waits) current() []Wait {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out, now := []Wait{}, time.Now()
-	maps.DeleteFunc(w.refused, func(_ Wait, c conflicts) bool { return !now.Before(c.ends) })
+	maps.DeleteFunc(w.refused, func(_ Wait, c conflicts) bool { return !now.Before(c.expires) })
 	for wait, c := range w.refused {
 		if c.repeated || wait.Fixed {
 			wait.AgeMS = now.Sub(c.first).Milliseconds()
@@ -112,18 +112,18 @@ func (w *Waits) current() []Wait {
 	return out
 }
 
-// Noting returns a store that calls [Waits.Note] after each acquisition.
-func (w *Waits) Noting(s leases.Store) leases.Store { return notingStore{s, w} }
+// WrapStore returns a store that calls [Waits.Record] after each acquisition.
+func (w *Waits) WrapStore(s leases.Store) leases.Store { return recordingStore{s, w} }
 
-// notingStore passes the result of every acquisition to [Waits.Note].
-type notingStore struct {
+// recordingStore passes the result of every acquisition to [Waits.Record].
+type recordingStore struct {
 	leases.Store
 	waits *Waits
 }
 
 // Acquire implements [leaseclient.Store].
-func (s notingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
+func (s recordingStore) Acquire(ctx context.Context, r leaseclient.AcquireRequest) (*leaseclient.Acquired, error) {
 	a, err := s.Store.Acquire(ctx, r)
-	s.waits.Note(r, err)
+	s.waits.Record(r, err)
 	return a, err
 }

@@ -13,12 +13,12 @@ import (
 func TestWaitOfAJobCountsFromItsArrivalWhileItsLockIsHeld(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		id := leaseclient.Identity{TargetID: "a"}
-		w := Waits{Own: "sidecar", JobWait: func(leaseclient.Identity) time.Duration { return time.Minute }}
+		w := Waits{OwnPrincipal: "sidecar", JobWait: func(leaseclient.Identity) time.Duration { return time.Minute }}
 		caller := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: "caller"}}
 
 		for range 2 {
-			w.NoteTaken(id)
-			w.Note(caller, &leaseclient.Error{Code: leaseclient.CodeConflict})
+			w.RecordConflict(id)
+			w.Record(caller, &leaseclient.Error{Code: leaseclient.CodeConflict})
 			time.Sleep(2 * time.Second)
 		}
 		want := []Wait{{Identity: id, Principal: "sidecar", AgeMS: 60_000}, {Identity: id, Principal: "caller", AgeMS: 4_000}}

@@ -45,10 +45,10 @@ type Options struct {
 	Logger *zap.Logger
 }
 
-// exportTime bounds one export, and endTime the last one at shutdown.
+// exportTimeout bounds one export, and shutdownTimeout the last one at shutdown.
 const (
-	exportTime = 5 * time.Second
-	endTime    = 500 * time.Millisecond
+	exportTimeout   = 5 * time.Second
+	shutdownTimeout = 500 * time.Millisecond
 )
 
 // tracerName names the source of all spans.
@@ -64,14 +64,14 @@ type Provider struct {
 func New(o Options) (*Provider, error) {
 	exporter, err := otlptracehttp.New(context.Background(),
 		otlptracehttp.WithEndpointURL(o.Endpoint.JoinPath("/v1/traces").String()),
-		otlptracehttp.WithTimeout(exportTime))
+		otlptracehttp.WithTimeout(exportTimeout))
 	if err != nil {
 		return nil, fmt.Errorf("create the exporter of spans: %w", err)
 	}
 	// The library keeps one handler for the process and would write to standard error.
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { o.Logger.Debug("spans were not exported", zap.Error(err)) }))
 	return &Provider{provider: trace.NewTracerProvider(
-		trace.WithBatcher(exporter, trace.WithExportTimeout(exportTime)),
+		trace.WithBatcher(exporter, trace.WithExportTimeout(exportTimeout)),
 		trace.WithSampler(trace.ParentBased(trace.TraceIDRatioBased(o.Ratio))),
 		trace.WithResource(resource.NewSchemaless(
 			attribute.String("service.name", "fencerider"), attribute.String("service.version", o.Version), attribute.String("service.instance.id", o.Instance),
@@ -81,7 +81,7 @@ func New(o Options) (*Provider, error) {
 
 // Close exports the queued spans, for a limited time, and stops the provider.
 func (p *Provider) Close() {
-	ctx, cancel := context.WithTimeout(context.Background(), endTime)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	// Nothing depends on the last spans.
 	_ = p.provider.Shutdown(ctx)
@@ -102,8 +102,8 @@ type gate struct {
 
 var _ fence.Gate = (*gate)(nil)
 
-// parent is the trace that a commit or a run belongs to.
-func parent(traceparent string) context.Context {
+// parentContext is the trace that a commit or a run belongs to.
+func parentContext(traceparent string) context.Context {
 	return propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{fence.HeaderTraceparent: traceparent})
 }
 
@@ -113,7 +113,7 @@ func (g *gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 	as, err := g.next.Begin(ctx, ref, commits)
 	now := time.Now()
 	for i, c := range commits {
-		in, span := g.tracer.Start(parent(c.Traceparent), "begin", api.WithTimestamp(start), api.WithSpanKind(api.SpanKindClient), api.WithAttributes(
+		in, span := g.tracer.Start(parentContext(c.Traceparent), "begin", api.WithTimestamp(start), api.WithSpanKind(api.SpanKindClient), api.WithAttributes(
 			attribute.String("fencerider.kind", string(c.Kind)), attribute.String("fencerider.commit_id", c.ID),
 			attribute.String("fencerider.lease_id", ref.LeaseID),
 			//nolint:gosec // no fencing token is above 2^63
@@ -131,25 +131,25 @@ func (g *gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 		if _, ended := as[i].Prior(); !ended {
 			_, upstream := g.tracer.Start(in, "upstream", api.WithTimestamp(now), api.WithSpanKind(api.SpanKindClient),
 				api.WithAttributes(attribute.String("fencerider.commit_id", c.ID)))
-			g.open.Store(as[i], opened{in, upstream})
+			g.open.Store(as[i], openSpans{in, upstream})
 		}
 	}
 	return as, err
 }
 
-// opened holds the spans of an accepted commit that has not ended.
-type opened struct {
+// openSpans holds the spans of an accepted commit that has not ended.
+type openSpans struct {
 	in       context.Context //nolint:containedctx // the parent of later spans
 	upstream api.Span
 }
 
-// done ends the spans of a commit.
-func (g *gate) done(a *fence.Accepted, outcome string) {
+// endSpans ends the spans of a commit.
+func (g *gate) endSpans(a *fence.Accepted, outcome string) {
 	v, ok := g.open.LoadAndDelete(a)
 	if !ok {
 		return
 	}
-	o, _ := v.(opened)
+	o, _ := v.(openSpans)
 	o.upstream.SetAttributes(attribute.String("fencerider.outcome", outcome))
 	if outcome != string(leaseclient.OutcomeConfirmed) {
 		o.upstream.SetStatus(codes.Error, outcome)
@@ -162,14 +162,14 @@ func (g *gate) done(a *fence.Accepted, outcome string) {
 
 // End implements [fence.Gate].
 func (g *gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
-	g.done(a, string(outcome))
+	g.endSpans(a, string(outcome))
 	g.next.End(a, outcome)
 }
 
 // Abandon implements [fence.Gate].
 func (g *gate) Abandon(as ...*fence.Accepted) *fence.Settlement {
 	for _, a := range as {
-		g.done(a, "abandoned")
+		g.endSpans(a, "abandoned")
 	}
 	return g.next.Abandon(as...)
 }

@@ -18,12 +18,12 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 	}{
 		"slow holder":      {Lock{Holder: &Holder{Lease: own}}, ";fencerider lease force-release lease_1 --token 7 --reason stuck;"},
 		"dead holder":      {Lock{Holder: &Holder{Lease: own, Unrenewed: true}}, ";"},
-		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []Party{{Who: other.Who}}}, ";"},
-		"lost jobs":        {Lock{Lost: []Party{{}, {}}, Waiting: []Party{{}}}, "fencerider begin;"},
-		"with a library":   {Lock{Lost: []Party{{Detail: jobs.LostWithNames}}}, ""},
-		"stopping":         {Lock{Lost: []Party{{Detail: jobs.LostAndStopping}}, Waiting: []Party{{}}}, ";"},
-		"restart planned":  {Lock{Lost: []Party{{Detail: jobs.LostUntilRestart}}, Waiting: []Party{{}}}, ";"},
-		"free and awaited": {Lock{Waiting: []Party{{}}}, "fencerider status;"},
+		"another owner":    {Lock{Holder: &Holder{Lease: other}, Lost: []SidecarItem{{Who: other.Who}}}, ";"},
+		"lost jobs":        {Lock{Lost: []SidecarItem{{}, {}}, Waiting: []SidecarItem{{}}}, "fencerider begin;"},
+		"with a library":   {Lock{Lost: []SidecarItem{{Detail: jobs.DetailStaleWithLeaseID}}}, ""},
+		"stopping":         {Lock{Lost: []SidecarItem{{Detail: jobs.DetailStaleStopping}}, Waiting: []SidecarItem{{}}}, ";"},
+		"restart planned":  {Lock{Lost: []SidecarItem{{Detail: jobs.DetailStaleUntilRestart}}, Waiting: []SidecarItem{{}}}, ";"},
+		"free and awaited": {Lock{Waiting: []SidecarItem{{}}}, "fencerider status;"},
 		"write on its way": {Lock{Unfinished: Writes{1, []Write{{}}}}, ""},
 		"overdue write":    {Lock{Unfinished: Writes{1, []Write{{Overdue: true}}}}, "fencerider doctor;"},
 		"quarantine":       {Lock{Quarantined: Writes{2, []Write{{CommitID: "a"}, {CommitID: "b"}}}}, "fencerider quarantine retry a b;"},
@@ -42,23 +42,23 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 
 func TestAdviceUnderDevNeedsNoKeyAndNoSupervisor(t *testing.T) {
 	var commands []string
-	for _, a := range (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{}, Lost: []Party{{}}}) {
+	for _, a := range (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{}, Lost: []SidecarItem{{}}}) {
 		commands = append(commands, a.Command)
 	}
 	assert.Equal(t, []string{"", "fencerider dev revoke"}, commands)
 }
 
-func TestAdviceUnderDevSaysWhenAKilledRunsTargetIsFree(t *testing.T) {
+func TestAdviceUnderDevSaysWhenKilledWorkersKeyIsFree(t *testing.T) {
 	const expiresMS = 12_000
 
 	advice := (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{ExpiresMS: expiresMS}})
 
-	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+display.Span(expiresMS))
+	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+display.Duration(expiresMS))
 }
 
 func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {
 	var out strings.Builder
-	err := Answer{Locks: []Lock{{Waiting: []Party{{Queue: "a\x1b[2J\nb", Jobs: 2}}}}}.Print(&out, "target")
+	err := Answer{Locks: []Lock{{Waiting: []SidecarItem{{Queue: "a\x1b[2J\nb", Jobs: 2}}}}}.Print(&out, "target")
 	if assert.NoError(t, err) {
 		assert.Contains(t, out.String(), "2 jobs from a [2J b")
 	}

@@ -29,14 +29,14 @@ func TestFullReportIsCompleteOnlyForARequestedKey(t *testing.T) {
 	require.NoError(t, err)
 	var activity roster.Activity
 	for i := range 510 {
-		activity.Items = append(activity.Items, roster.Item{Kind: roster.InHand, Identity: leaseclient.Identity{TargetID: strconv.Itoa(i)}})
+		activity.Items = append(activity.Items, roster.Item{Kind: roster.AtWorker, Identity: leaseclient.Identity{TargetID: strconv.Itoa(i)}})
 	}
 	report := func() (roster.About, roster.Activity) { return roster.About{Principal: "me", Instance: "a"}, activity }
 	var sidecar sync.WaitGroup
 	defer sidecar.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	sidecar.Go(func() { roster.Announce(ctx, store, report, nil, zap.NewNop()) })
+	sidecar.Go(func() { roster.Publish(ctx, store, report, nil, zap.NewNop()) })
 	e := Explainer{Store: store, Journal: journalstore.New(store), Policy: func() *policy.Policy { return nil }, Principal: "me", AllOwners: true}
 	var answer Answer
 

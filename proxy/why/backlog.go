@@ -95,7 +95,7 @@ func queuesOf(s roster.Sidecar) []roster.Queue {
 			switch item.Kind {
 			case roster.Waiting:
 				q.Waiting += item.Jobs
-			case roster.InHand:
+			case roster.AtWorker:
 				q.AtWorker += item.Jobs
 			default:
 			}

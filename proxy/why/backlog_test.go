@@ -29,7 +29,7 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 	}
 	waiting := roster.Item{Kind: roster.Waiting, Queue: "jobs", Jobs: 3}
 	atWorker := func(vhost string) roster.Item {
-		return roster.Item{Kind: roster.InHand, Queue: "jobs", VHost: vhost, Jobs: 1}
+		return roster.Item{Kind: roster.AtWorker, Queue: "jobs", VHost: vhost, Jobs: 1}
 	}
 	const (
 		noVHost    = " The ready count of jobs is unknown: " + problemNoVHost + "."

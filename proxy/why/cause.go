@@ -16,20 +16,20 @@ const (
 	causeTimeout = 2 * time.Second
 )
 
-func causeName(e leaseclient.Entry) string { return e.LeaseID + " " + e.ID }
+func causeMemoName(e leaseclient.Entry) string { return e.LeaseID + " " + e.ID }
 
-// KeepCause stores why a write goes to quarantine. Every owner may read the cause, so the cause must not contain data
+// SaveQuarantineCause stores why a write goes to quarantine. Every owner may read the cause, so the cause must not contain data
 // of the write.
-func KeepCause(ctx context.Context, memory docwrite.Memory, e leaseclient.Entry, cause string) error {
+func SaveQuarantineCause(ctx context.Context, memory docwrite.MemoStore, e leaseclient.Entry, cause string) error {
 	ctx, cancel := context.WithTimeout(ctx, causeTimeout)
 	defer cancel()
-	_, err := memory.KeepMemo(ctx, causeScope, causeName(e), cause, causeRetention)
+	_, err := memory.KeepMemo(ctx, causeScope, causeMemoName(e), cause, causeRetention)
 	return err
 }
 
-// cause returns why a write is in quarantine.
-func (in *inquiry) cause(ctx context.Context, e leaseclient.Entry) string {
-	if cause, err := in.Store.Memo(ctx, causeScope, causeName(e)); err == nil && cause != "" {
+// quarantineCause returns why a write is in quarantine.
+func (in *query) quarantineCause(ctx context.Context, e leaseclient.Entry) string {
+	if cause, err := in.Store.Memo(ctx, causeScope, causeMemoName(e)); err == nil && cause != "" {
 		return cause
 	}
 	return "the cause is not on record; the log of a sidecar has it"

@@ -5,11 +5,11 @@
 //	question                                     for                  files
 //	Why is this target stuck, and what helps?    why                  explainer.go, lock.go, advice.go
 //	Who has written this document?               why --document       document.go, origin.go
-//	Which job can be cancelled?                  why, cancel          begun.go, runs.go, olderjob.go
+//	Which job can be cancelled?                  why, cancel          startedjob.go, attempts.go, olderjob.go
 //	Which runs have failed?                      failures, the page   failures.go, summary.go, recent.go, rejections.go
 //	How is the fleet?                            sidecars, the page   fleet.go, overview.go
 //	How long is the backlog?                     sidecars             backlog.go, broker.go
-//	Which sidecars have the previous policy?     reload               laggards.go
+//	Which sidecars have the previous policy?     reload               stalepolicy.go
 //
 // # Rules
 //

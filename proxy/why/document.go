@@ -10,9 +10,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// document adds a document, its writer and its lock to the answer.
-func (in *inquiry) document(ctx context.Context, name string) error {
-	stored, err := in.read(ctx, name)
+// addDocument adds a document, its writer and its lock to the answer.
+func (in *query) addDocument(ctx context.Context, name string) error {
+	stored, err := in.readDocument(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -23,23 +23,23 @@ func (in *inquiry) document(ctx context.Context, name string) error {
 		case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeInvalid:
 			return err
 		case log.Identity == leaseclient.Identity{}:
-			in.note("The stamp names a lock that this namespace has never had.")
+			in.addNote("The stamp names a lock that this namespace has never had.")
 		case !in.inScope(log.Identity):
 			return errNoDocument(name)
 		default:
 			if d.Writer, err = in.findLease(ctx, log.Identity, stamp.LeaseID); err != nil {
 				return err
 			}
-			in.answer.Locks = append(in.answer.Locks, in.lock(ctx, log.Identity))
+			in.answer.Locks = append(in.answer.Locks, in.describeLock(ctx, log.Identity))
 		}
 	}
 	if stored.Stamp != nil {
-		if d.Origins, err = in.origins(ctx, stored.Stamp.Origins); err != nil {
+		if d.Origins, err = in.describeOrigins(ctx, stored.Stamp.Origins); err != nil {
 			return err
 		}
 	}
 	if forgotten := d.Token != 0 && d.Writer == nil; forgotten && !in.UnderDev {
-		in.note("`fencerider audit search` finds the writer by the stamp's lease id.")
+		in.addNote("`fencerider audit search` finds the writer by the stamp's lease id.")
 	}
 	in.answer.Document = d
 	return nil
@@ -50,15 +50,15 @@ func errNoDocument(name string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "why", Detail: "there is no document " + name + " in this sidecar's scope"}
 }
 
-// read returns the winning revision of DATABASE/ID. A slash in the name of the database is written %2F.
-func (in *inquiry) read(ctx context.Context, name string) (*docwrite.Document, error) {
+// readDocument returns the winning revision of DATABASE/ID. A slash in the name of the database is written %2F.
+func (in *query) readDocument(ctx context.Context, name string) (*docwrite.Document, error) {
 	database, id, _ := strings.Cut(strings.TrimPrefix(name, "/"), "/")
 	database = strings.NewReplacer("%2F", "/", "%2f", "/").Replace(database)
 	problem := ""
 	switch {
 	case !databaseName.MatchString(database) || strings.Trim(id, ".") == "" || id[0] == '_' && !strings.HasPrefix(id, "_design/"):
 		problem = "must be DATABASE/ID"
-	case in.Winner == nil:
+	case in.ReadDocument == nil:
 		problem = "cannot be read without FENCERIDER_COUCHDB_URL"
 	case !in.AllOwners && !in.Policy().Fenced(database):
 		problem = "is in the database " + database + ", which the policy does not fence"
@@ -66,7 +66,7 @@ func (in *inquiry) read(ctx context.Context, name string) (*docwrite.Document, e
 	if problem != "" {
 		return nil, &leaseclient.InvalidError{Field: "document", Reason: problem}
 	}
-	d, err := in.Winner(ctx, database, id)
+	d, err := in.ReadDocument(ctx, database, id)
 	switch {
 	case errors.Is(err, docwrite.ErrNoDatabase), err == nil && !d.Exists:
 		return nil, errNoDocument(name)

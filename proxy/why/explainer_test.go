@@ -18,7 +18,7 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-func TestExplainFindsTheLocksOfATargetWithinOwnerAndScope(t *testing.T) {
+func TestExplainFindsLocksOfKeyWithinOwnerAndScope(t *testing.T) {
 	store, err := valkeystore.Open(valkeystore.Options{URL: leasetest.Service(t, "FENCERIDER_TEST_VALKEY_URL"), Namespace: leaseclient.NewID("fencerider")})
 	require.NoError(t, err)
 	defer store.Close()

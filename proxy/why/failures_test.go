@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-func TestFilterFindsAnIDByItsBeginningAndAKindByItsPattern(t *testing.T) {
+func TestFilterMatchesIDPrefixAndKindPattern(t *testing.T) {
 	rows := []journal.Row{
 		{Label: jobs.Label{Kind: "tasks.ship", MessageID: "order-1234"}},
 		{Label: jobs.Label{Kind: "tasks.bill", MessageID: "order-12345"}},
@@ -95,17 +95,17 @@ func TestFailuresExplainsWhatIsEasyToMisread(t *testing.T) {
 	since := time.UnixMilli(1000)
 	bill := journal.Row{Label: jobs.Label{Kind: "night_tasks.bill"}, First: 1000}
 
-	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.noteOnSimilarKinds([]journal.Row{bill})), "Did you mean night_tasks.bill?")
-	assert.Empty(t, Filter{Kind: "*.bill"}.noteOnSimilarKinds([]journal.Row{bill}))
-	assert.Empty(t, remarksOn([]journal.Row{bill}, since))
-	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{First: 999}}, since)), "also those before")
-	assert.Contains(t, fmt.Sprint(remarksOn([]journal.Row{{Cause: "lease_lost"}}, time.Time{})), "lease history")
+	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.similarKindNotes([]journal.Row{bill})), "Did you mean night_tasks.bill?")
+	assert.Empty(t, Filter{Kind: "*.bill"}.similarKindNotes([]journal.Row{bill}))
+	assert.Empty(t, clarifyingNotes([]journal.Row{bill}, since))
+	assert.Contains(t, fmt.Sprint(clarifyingNotes([]journal.Row{{First: 999}}, since)), "also those before")
+	assert.Contains(t, fmt.Sprint(clarifyingNotes([]journal.Row{{Cause: "lease_lost"}}, time.Time{})), "lease history")
 }
 
 func TestJobsThatShareARowAreNotOftenInterrupted(t *testing.T) {
 	prefetched := journal.Row{Outcome: jobs.Requeued, Cause: jobs.ChannelClosed, Times: 250}
 
-	assert.True(t, prefetched.MayBeOfDeploy())
+	assert.True(t, prefetched.MayBeCausedByDeploy())
 }
 
 func TestAnswerForAnIDHasEachRowOnce(t *testing.T) {

@@ -15,8 +15,8 @@ func reportOf(host string, items ...roster.Item) roster.Sidecar {
 	return roster.Sidecar{About: roster.About{Host: host, PID: 1}, Activity: roster.Activity{Items: items}, Running: true}
 }
 
-func itemOf(kind roster.Kind, target string, jobs int, ageMS int64) roster.Item {
-	return roster.Item{Kind: kind, Identity: leaseclient.Identity{TargetID: target}, Jobs: jobs, AgeMS: ageMS}
+func itemOf(kind roster.Kind, key string, jobs int, ageMS int64) roster.Item {
+	return roster.Item{Kind: kind, Identity: leaseclient.Identity{TargetID: key}, Jobs: jobs, AgeMS: ageMS}
 }
 
 func TestFleetPutsTheLocksFirstForWhichJobsWait(t *testing.T) {
@@ -26,9 +26,9 @@ func TestFleetPutsTheLocksFirstForWhichJobsWait(t *testing.T) {
 	}
 
 	f := fleetOf(roster.List{Sidecars: []roster.Sidecar{
-		reportOf("a", itemOf(roster.InHand, "hung", 1, 40), itemOf(roster.Waiting, "hung", 2, 35)),
+		reportOf("a", itemOf(roster.AtWorker, "hung", 1, 40), itemOf(roster.Waiting, "hung", 2, 35)),
 		reportOf("b", itemOf(roster.Waiting, "hung", 3, 30), itemOf(roster.Held, "fixed", 0, 800)),
-		reportOf("c", itemOf(roster.Waiting, "fixed", 0, 700), itemOf(roster.Lost, "gone", 1, 999)),
+		reportOf("c", itemOf(roster.Waiting, "fixed", 0, 700), itemOf(roster.Stale, "gone", 1, 999)),
 		reportOf("d", old...),
 	}})
 
@@ -46,8 +46,8 @@ func TestFleetPutsTheLocksFirstForWhichJobsWait(t *testing.T) {
 	assert.Zero(t, f.Members[1].AwaitedMS, "a standby waits by design")
 }
 
-func TestFleetBelievesTheReportWithTheLaterLease(t *testing.T) {
-	outdated, later := itemOf(roster.InHand, "x", 1, 50), itemOf(roster.InHand, "x", 1, 5)
+func TestFleetPrefersReportWithLaterLease(t *testing.T) {
+	outdated, later := itemOf(roster.AtWorker, "x", 1, 50), itemOf(roster.AtWorker, "x", 1, 5)
 	outdated.Token, later.Token = 1, 2
 
 	f := fleetOf(roster.List{Sidecars: []roster.Sidecar{reportOf("a", outdated), reportOf("b", later), reportOf("c", outdated)}})

@@ -18,7 +18,7 @@ const (
 // Holders names the process that has acquired the lease of each of the first waits. A lock is left out if it is free, if it is
 // outside the asker's scope, or if the lease store does not reply in time.
 func (e *Explainer) Holders(ctx context.Context, waits []roster.Wait) map[leaseclient.Identity]string {
-	in := &inquiry{Explainer: e, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(holdersTimeout)}
+	in := &query{Explainer: e, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(holdersTimeout)}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)
 	defer cancel()
 	holders := map[leaseclient.Identity]string{}
@@ -28,7 +28,7 @@ func (e *Explainer) Holders(ctx context.Context, waits []roster.Wait) map[leasec
 		}
 		r, err := e.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: w.Identity, Deadline: in.deadline})
 		if err == nil && r.Lease.State == leaseclient.StateActive {
-			holders[w.Identity] = in.lease(ctx, r.Lease, r.Now).Who.String()
+			holders[w.Identity] = in.describeLease(ctx, r.Lease, r.Now).Who.String()
 		}
 	}
 	return holders

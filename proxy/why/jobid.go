@@ -30,9 +30,9 @@ func (j *Job) withoutOwn(rows []journal.Row) []journal.Row {
 	})
 }
 
-// job reads a question as the id of a job, or as its beginning. It adds the job and its locks to the answer, and reports whether
+// addJobByID reads a question as the id of a job, or as its beginning. It adds the job and its locks to the answer, and reports whether
 // there is such a job. A job that has ended without a failure leaves no id behind.
-func (in *inquiry) job(ctx context.Context, q Question) bool {
+func (in *query) addJobByID(ctx context.Context, q Question) bool {
 	within := q.Within.Canonical()
 	within.TargetID = ""
 	rows := in.readJournal(ctx, nil)
@@ -56,7 +56,7 @@ func (in *inquiry) job(ctx context.Context, q Question) bool {
 			add(item.Identity)
 		}
 	}
-	latest := latestOfEach(rows)
+	latest := latestPerOutcome(rows)
 	for _, r := range latest {
 		add(r.Lock)
 		add(r.WriteLock)
@@ -66,7 +66,7 @@ func (in *inquiry) job(ctx context.Context, q Question) bool {
 	}
 
 	if more := len(rows) - len(latest); more > 0 {
-		in.note(display.Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
+		in.addNote(display.Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
 	}
 	in.answer.Job = &Job{Failed: latest}
 	in.addLocks(ctx, locks)
@@ -74,11 +74,11 @@ func (in *inquiry) job(ctx context.Context, q Question) bool {
 }
 
 // visibleItems returns the items of the reports whose names the asker may learn.
-func (in *inquiry) visibleItems() []roster.Item {
+func (in *query) visibleItems() []roster.Item {
 	var items []roster.Item
 	for _, s := range in.sidecars {
 		for _, item := range s.Items {
-			if in.inScope(item.Identity) && in.owns(cmp.Or(item.Principal, s.Principal)) {
+			if in.inScope(item.Identity) && in.isOwn(cmp.Or(item.Principal, s.Principal)) {
 				items = append(items, item)
 			}
 		}

@@ -18,7 +18,7 @@ func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, fou
 	}
 	// A report lists the oldest items first, and those of equal age in the order of their delivery.
 	oldest = own
-	if i := slices.IndexFunc(s.Items, func(o roster.Item) bool { return o.Kind == roster.InHand }); i >= 0 {
+	if i := slices.IndexFunc(s.Items, func(o roster.Item) bool { return o.Kind == roster.AtWorker }); i >= 0 {
 		oldest = s.Items[i]
 	}
 	if s.Keyless.Jobs > 0 && s.Keyless.AgeMS >= oldest.AgeMS {
@@ -28,14 +28,14 @@ func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, fou
 }
 
 // adviseOnOldestJob names the job behind which the job of own may be waiting, or returns nil.
-func (in *inquiry) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
+func (in *query) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
 	oldest, found := oldestJobBefore(s, own)
 	if !found {
 		return nil
 	}
-	age := "was delivered " + display.Span(oldest.AgeMS) + " ago"
-	if oldest.Kind == roster.Lost {
-		age = "lost its lease " + display.Span(oldest.AgeMS) + " ago, and may still be running"
+	age := "was delivered " + display.Duration(oldest.AgeMS) + " ago"
+	if oldest.Kind == roster.Stale {
+		age = "lost its lease " + display.Duration(oldest.AgeMS) + " ago, and may still be running"
 	}
 	advice := func(job, next string) string {
 		return "The worker's oldest job " + job + ". It " + age + ". The job of " + own.Identity.TargetID +
@@ -57,9 +57,9 @@ func (in *inquiry) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice 
 
 // olderJobAdvice returns the advice about the oldest job at the holder's worker, or nil.
 func (l Lock) olderJobAdvice() *Advice {
-	for _, run := range l.Runs {
-		if l.Holder != nil && !run.Lost && run.LeaseID == l.Holder.LeaseID {
-			return run.older
+	for _, attempt := range l.Attempts {
+		if l.Holder != nil && !attempt.Stale && attempt.LeaseID == l.Holder.LeaseID {
+			return attempt.olderJobAdvice
 		}
 	}
 	return nil

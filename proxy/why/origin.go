@@ -16,8 +16,8 @@ type Origin struct {
 	Sender *Lease `json:"sender,omitempty"`
 }
 
-// origins describes the origins of a document.
-func (in *inquiry) origins(ctx context.Context, stored fence.Origins) (all []Origin, err error) {
+// describeOrigins describes the origins of a document.
+func (in *query) describeOrigins(ctx context.Context, stored fence.Origins) (all []Origin, err error) {
 	for _, o := range stored.All() {
 		log, err := in.Store.LoggedOf(ctx, o.LockKey)
 		if err != nil {

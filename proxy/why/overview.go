@@ -53,7 +53,7 @@ func (e *Explainer) Overview(ctx context.Context) (Overview, error) {
 func (e *Explainer) crashes(ctx context.Context) Crashes {
 	ctx, cancel := context.WithTimeout(ctx, journalTimeout)
 	defer cancel()
-	all, err := crashloop.Find(ctx, e.Journal, e.Sees, nil)
+	all, err := crashloop.Find(ctx, e.Journal, e.CanSee, nil)
 	first := all[:min(len(all), maxFleetFailing)]
 	return Crashes{Interrupted: first, MoreInterrupted: len(all) - len(first), JournalUnread: err != nil}
 }

@@ -40,16 +40,16 @@ func (r Recent) Runs() int {
 
 // Recent reads the failed runs of the last day. The result has no counts if the journal cannot be read.
 func (e *Explainer) Recent(ctx context.Context) Recent {
-	unreadable := Recent{Notes: []string{NoJournal}}
-	day, err := journal.LastDay(ctx, e.Journal, e.Sees)
+	unreadable := Recent{Notes: []string{JournalUnreadableNote}}
+	day, err := journal.LastDay(ctx, e.Journal, e.CanSee)
 	if err != nil {
 		return unreadable
 	}
 	found, err := journal.Read(ctx, e.Journal, journal.Query{
 		Outcomes: journal.Outcomes,
 		Since:    day.Start,
-		Sees:     e.Sees,
-		Keeps:    func(r journal.Row) bool { return !r.MayBeOfDeploy() },
+		Visible:  e.CanSee,
+		Filter:   func(r journal.Row) bool { return !r.MayBeCausedByDeploy() },
 		Limit:    maxSearched,
 	})
 	if err != nil {
@@ -59,15 +59,15 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 	found.Full = nil // only the latest rows are shown
 	return Recent{
 		Day:      day,
-		Latest:   latestOfEachCause(found.Rows),
-		Notes:    missingRows(found),
+		Latest:   latestPerCause(found.Rows),
+		Notes:    missingRowNotes(found),
 		searched: found.Rows,
 	}
 }
 
-// latestOfEachCause keeps each outcome's newest rows, and the newest row of each other cause. So the many
+// latestPerCause keeps each outcome's newest rows, and the newest row of each other cause. So the many
 // rows of a bad deploy hide no other failure.
-func latestOfEachCause(rows []journal.Row) (shown []journal.Row) {
+func latestPerCause(rows []journal.Row) (shown []journal.Row) {
 	taken := map[jobs.Outcome]int{}
 	seen := map[groupID]bool{}
 	for _, r := range rows {
@@ -91,7 +91,7 @@ func (r Recent) RequeuesOf(j jobs.FailingJob) int {
 	return j.Requeues
 }
 
-// KindTimes reads the times of the asker's kinds of job in the last day.
-func (e *Explainer) KindTimes(ctx context.Context) (journal.KindTimes, error) {
-	return journal.LastTimes(ctx, e.Journal, e.Sees)
+// KindDurations reads the times of the asker's kinds of job in the last day.
+func (e *Explainer) KindDurations(ctx context.Context) (journal.KindDurations, error) {
+	return journal.LastDayDurations(ctx, e.Journal, e.CanSee)
 }

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// latelyHours is the number of the day's last hours whose rejections count as recent.
-	latelyHours = 2
+	// recentHours is the number of the day's last hours whose rejections count as recent.
+	recentHours = 2
 	// maxRejectedQueues bounds the queues of [Rejections].
 	maxRejectedQueues = 10
 )
@@ -21,7 +21,7 @@ const (
 type Rejections struct {
 	// Total counts those of the day, and Lately those from Since on.
 	Total  int
-	Lately int
+	Recent int
 	Since  time.Time
 	// Queues has the queues of the latest rejections, the newest first.
 	Queues []RejectingQueue
@@ -35,12 +35,12 @@ type RejectingQueue struct {
 
 // Rejections counts the rejections, also of the jobs that have lost a result.
 func (r Recent) Rejections() Rejections {
-	const firstLateHour = journal.Hours - latelyHours
+	const firstLateHour = journal.Hours - recentHours
 	sum := Rejections{Since: r.Start.Add(firstLateHour * time.Hour)}
 	for hour, n := range r.Counts[jobs.Rejected] {
 		sum.Total += int(n)
 		if hour >= firstLateHour {
-			sum.Lately += int(n)
+			sum.Recent += int(n)
 		}
 	}
 	for _, row := range r.searched {
@@ -48,7 +48,7 @@ func (r Recent) Rejections() Rejections {
 		case row.Outcome == jobs.ResultLost && row.Cause == string(jobs.Rejected):
 			sum.Total++
 			if int64(row.At) >= sum.Since.UnixMilli() {
-				sum.Lately++
+				sum.Recent++
 			}
 		case row.Outcome != jobs.Rejected:
 			continue

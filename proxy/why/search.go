@@ -19,7 +19,7 @@ var defaultComponents = policy.Pattern{WorkflowName: leaseclient.DefaultComponen
 // search returns the identities that a target can have. The store has no index by target alone, so search combines the rules of
 // the policy, the settings, the reports, the journal and the listings. guessed is set when a rule leaves components open, or
 // there is no rule.
-func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
+func (in *query) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
 	patterns, configured := in.patternsOf(q.Text)
@@ -35,7 +35,7 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		}
 	}
 	for _, p := range patterns {
-		for _, r := range in.failed(ctx, p.TargetID) {
+		for _, r := range in.failedRows(ctx, p.TargetID) {
 			add(r.Lock)
 			add(r.WriteLock)
 		}
@@ -59,7 +59,7 @@ func (in *inquiry) search(ctx context.Context, q Question) (ids []leaseclient.Id
 		}
 	}
 	if !complete || guessed && !in.eachWithWrites(ctx, add) {
-		in.note("The search has not covered the whole lease store. The target may have further locks.")
+		in.addNote("The search has not covered the whole lease store. The target may have further locks.")
 	}
 	return ids, guessed
 }
@@ -76,30 +76,30 @@ func (e *Explainer) patternsOf(key string) (patterns []policy.Pattern, configure
 	return patterns, configured
 }
 
-// searchLastWords returns the busy targets of the asker whose names end with the words of the question. So "nightly" stands for
+// searchBySuffix returns the busy targets of the asker whose names end with the words of the question. So "nightly" stands for
 // "tasks.nightly", as in `policy suggest`. The targets of other owners are left out, since the asker may not learn their names.
-func (in *inquiry) searchLastWords(q Question) (ids []leaseclient.Identity) {
+func (in *query) searchBySuffix(q Question) (ids []leaseclient.Identity) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
-	ending := "." + leaseclient.ComponentOf(q.Text)
+	suffix := "." + leaseclient.ComponentOf(q.Text)
 	for _, item := range in.visibleItems() {
 		id := item.Identity
-		if strings.HasSuffix(id.TargetID, ending) && within.Fits(id) && !slices.Contains(ids, id) {
+		if strings.HasSuffix(id.TargetID, suffix) && within.Fits(id) && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// searchTime returns a context with half of the remaining time. The other half is for reading the locks that the search
+// searchContext returns a context with half of the remaining time. The other half is for reading the locks that the search
 // finds.
-func (in *inquiry) searchTime(ctx context.Context) (context.Context, context.CancelFunc) {
+func (in *query) searchContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, time.Until(in.deadline)/2)
 }
 
 // eachHeld calls add for the active leases of a listing, and reports whether it has seen all.
-func (in *inquiry) eachHeld(ctx context.Context, r leaseclient.ListRequest, add func(leaseclient.Identity)) bool {
-	ctx, cancel := in.searchTime(ctx)
+func (in *query) eachHeld(ctx context.Context, r leaseclient.ListRequest, add func(leaseclient.Identity)) bool {
+	ctx, cancel := in.searchContext(ctx)
 	defer cancel()
 	r.Limit, r.Deadline = leaseclient.MaxPage, in.deadline
 	for range maxPages {
@@ -119,8 +119,8 @@ func (in *inquiry) eachHeld(ctx context.Context, r leaseclient.ListRequest, add 
 }
 
 // eachWithWrites calls add for the locks with unfinished or quarantined writes, and reports whether it has seen all.
-func (in *inquiry) eachWithWrites(ctx context.Context, add func(leaseclient.Identity)) bool {
-	ctx, cancel := in.searchTime(ctx)
+func (in *query) eachWithWrites(ctx context.Context, add func(leaseclient.Identity)) bool {
+	ctx, cancel := in.searchContext(ctx)
 	defer cancel()
 	shards, err := in.Store.Shards(ctx)
 	all := err == nil

@@ -16,7 +16,7 @@ const maxSummaryLines = 20
 // groupID is what the rows of one line of a summary have in common. The reasons of one cause differ in a key or a number, but
 // they begin alike and have as many words.
 type groupID struct {
-	ending    string
+	outcome   string
 	kind      string
 	firstWord string
 	words     int
@@ -25,7 +25,7 @@ type groupID struct {
 // groupIDOf returns the group of a row, whose reason has the given words.
 func groupIDOf(r journal.Row, reason []string) groupID {
 	return groupID{
-		ending:    Ending(r),
+		outcome:   OutcomeText(r),
 		kind:      r.Kind,
 		firstWord: cmp.Or(reason...),
 		words:     len(reason),
@@ -35,15 +35,15 @@ func groupIDOf(r journal.Row, reason []string) groupID {
 // group is one line of a summary.
 type group struct {
 	groupID
-	rows int
-	runs int64
+	rows     int
+	attempts int64
 	// reason has a star for each word in which the rows differ.
 	reason []string
 }
 
 func (g *group) add(r journal.Row, reason []string) {
 	g.rows++
-	g.runs += r.Times
+	g.attempts += r.Times
 	for i, word := range reason {
 		if g.reason[i] != word {
 			g.reason[i] = "*"
@@ -64,7 +64,7 @@ func groupsOf(rows []journal.Row) []*group {
 		}
 		byID[id].add(r, reason)
 	}
-	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(b.runs, a.runs) })
+	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(b.attempts, a.attempts) })
 	return groups
 }
 
@@ -73,7 +73,7 @@ func (t table) summary(rows []journal.Row) {
 	groups := groupsOf(rows)
 	t.row("RUNS", "ROWS", "OUTCOME", "KIND", "REASON")
 	for _, g := range groups[:min(len(groups), maxSummaryLines)] {
-		t.row(fmt.Sprint(g.runs), fmt.Sprint(g.rows), g.ending, cmp.Or(g.kind, "-"), cmp.Or(strings.Join(g.reason, " "), "-"))
+		t.row(fmt.Sprint(g.attempts), fmt.Sprint(g.rows), g.outcome, cmp.Or(g.kind, "-"), cmp.Or(strings.Join(g.reason, " "), "-"))
 	}
 	if more := len(groups) - maxSummaryLines; more > 0 {
 		t.row("and " + display.Count(more, "rarer cause, which is", "rarer causes, which are") + " among the rows below")

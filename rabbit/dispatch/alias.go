@@ -14,7 +14,7 @@ const aliasPrefix = "~fencerider.alias."
 
 // aliasFor returns the broker's tag for a new consumer.
 func (ch *Channel) aliasFor(tag string) string {
-	if !slices.ContainsFunc(ch.held.staying, func(a *Arrival) bool { return tag != "" && a.consumer == tag }) {
+	if !slices.ContainsFunc(ch.held.deferred, func(a *Arrival) bool { return tag != "" && a.consumer == tag }) {
 		return tag
 	}
 	return fmt.Sprintf("%s%012d", aliasPrefix, ch.consumers.number)

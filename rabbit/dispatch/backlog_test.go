@@ -11,7 +11,7 @@ import (
 
 func TestListsAgreeWithTheHeldQueueAfterEachEvent(t *testing.T) {
 	for seed := range uint64(100) {
-		o := newRandomOwner(t, seed)
+		o := newRandomLoop(t, seed)
 		ch := Of(o.ch)
 		for step := range 200 {
 			o.step()
@@ -22,25 +22,25 @@ func TestListsAgreeWithTheHeldQueueAfterEachEvent(t *testing.T) {
 		ch.Drop()
 
 		h := &ch.held
-		left := len(h.tags) + len(h.lines) + len(h.groups) + len(h.sources) + len(h.active) + len(h.advised) + len(h.deadlines)
-		require.Zero(t, left+len(h.parkedOf), "seed %d: the entries of an empty backlog", seed)
+		left := len(h.tags) + len(h.byKey) + len(h.groups) + len(h.sources) + len(h.active) + len(h.withRequeueHint) + len(h.deadlines)
+		require.Zero(t, left+len(h.pendingByKey), "seed %d: the entries of an empty backlog", seed)
 	}
 }
 
 // checkLists looks for a delivery that the dispatcher would overlook.
 func checkLists(ch *Channel) error {
 	now := ch.s.rules.Now()
-	overdue := ch.s.overdueLines(ch, now)
+	overdue := ch.s.overdueKeys(ch, now)
 	for _, a := range ch.held.queue {
-		want := ch.filingOf(a)
-		if a.filed != want {
-			return fmt.Errorf("delivery %d is filed as %+v, want %+v", a.tag, a.filed, want)
+		want := ch.indexStateOf(a)
+		if a.index != want {
+			return fmt.Errorf("delivery %d is filed as %+v, want %+v", a.tag, a.index, want)
 		}
 		if slices.Contains(a.from.held.ready, a) != want.ready || slices.Contains(ch.held.active, a) != want.active {
 			return fmt.Errorf("delivery %d is in the wrong lists for %+v", a.tag, want)
 		}
-		returns, _ := ch.s.requeueLimit(ch, a, now)
-		if returns > 0 && a.mayRequeue(returns) && !slices.Contains(overdue, a.line) {
+		limit, _ := ch.s.requeueLimit(ch, a, now)
+		if limit > 0 && a.mayRequeue(limit) && !slices.Contains(overdue, a.keyQueue) {
 			return fmt.Errorf("delivery %d is due before its deadline", a.tag)
 		}
 	}
@@ -50,26 +50,26 @@ func checkLists(ch *Channel) error {
 // checkCounts compares the counts for the look-ahead with a pass over the held queue.
 func checkCounts(ch *Channel) error {
 	waiting, stopped := map[*source]int{}, map[*source]int{}
-	busyLines, stoppedLines, wornLines := map[line]bool{}, map[line]bool{}, map[line]bool{}
+	busyLines, stoppedLines, wornLines := map[keyQueueID]bool{}, map[keyQueueID]bool{}, map[keyQueueID]bool{}
 	for _, a := range ch.held.queue {
-		if a.state == busy || busyLines[a.line] {
-			busyLines[a.line] = a.line != line{}
+		if a.state == busy || busyLines[a.keyQueue] {
+			busyLines[a.keyQueue] = a.keyQueue != keyQueueID{}
 			waiting[a.from]++
 		}
-		if a.targetStopped() || stoppedLines[a.line] {
-			stoppedLines[a.line] = true
+		if a.keyBlocked() || stoppedLines[a.keyQueue] {
+			stoppedLines[a.keyQueue] = true
 			stopped[a.from]++
-		} else if a.filed.worn {
-			wornLines[a.line] = true
+		} else if a.index.overRequeueLimit {
+			wornLines[a.keyQueue] = true
 		}
 	}
 	for _, from := range ch.held.sources {
-		if q := from.held; q.waiting != waiting[from] || q.stopped != stopped[from] {
-			return fmt.Errorf("%d wait and %d are stopped, want %d and %d", q.waiting, q.stopped, waiting[from], stopped[from])
+		if q := from.held; q.waiting != waiting[from] || q.keyBlocked != stopped[from] {
+			return fmt.Errorf("%d wait and %d are stopped, want %d and %d", q.waiting, q.keyBlocked, waiting[from], stopped[from])
 		}
 	}
-	if ch.held.wornLines != len(wornLines) {
-		return fmt.Errorf("%d lines stop the look-ahead, want %d", ch.held.wornLines, len(wornLines))
+	if ch.held.keysOverRequeueLimit != len(wornLines) {
+		return fmt.Errorf("%d lines stop the look-ahead, want %d", ch.held.keysOverRequeueLimit, len(wornLines))
 	}
 	return nil
 }
@@ -77,7 +77,7 @@ func checkCounts(ch *Channel) error {
 func TestEachJobThatIsHandedOutLeadsItsGroup(t *testing.T) {
 	// In these seeds a job has its lease while an earlier one of its group is idle, behind a delivery that asks.
 	for _, seed := range []uint64{1293, 4264, 4716, 4759, 5400, 5747} {
-		o := newRandomOwner(t, seed)
+		o := newRandomLoop(t, seed)
 
 		for range 200 {
 			o.step()
@@ -90,9 +90,9 @@ func TestEachJobThatIsHandedOutLeadsItsGroup(t *testing.T) {
 }
 
 func TestRoundVisitsNoJobThatCanOnlyWait(t *testing.T) {
-	o := consuming(t, "jobs", each(1_000))
-	o.rule.Alone = true
-	o.hand("a")
+	o := consuming(t, "jobs", consumerPrefetch(1_000))
+	o.rule.OnePerKey = true
+	o.handOut("a")
 	o.deliver("b")
 	o.busy("b")
 
@@ -105,8 +105,8 @@ func TestRoundVisitsNoJobThatCanOnlyWait(t *testing.T) {
 }
 
 func TestAnyNumberOfUrgentJobsFitsBetweenTwoOthers(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
-	o.hand("x")
+	o := consuming(t, "jobs", consumerPrefetch(1))
+	o.handOut("x")
 	o.deliver("a")
 
 	var want []string

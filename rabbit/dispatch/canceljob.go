@@ -28,7 +28,7 @@ func (a *Arrival) cancelledByOperator() bool { return errors.Is(a.cause, jobs.Er
 
 // mayReject reports whether a cancelled job can be rejected here. Any other one is requeued.
 func (s *Dispatcher) mayReject(a *Arrival) bool {
-	return a.heldBy != nil && !s.session.Silent(a.heldBy.Channel) && !a.from.mayHaveTimedOut() && a.Job.Cancelled()
+	return a.heldBy != nil && !s.session.EndedAtBroker(a.heldBy.Channel) && !a.from.mayHaveTimedOut() && a.Job.Cancelled()
 }
 
 // mayHaveTimedOut reports whether the broker has cancelled a consumer. RabbitMQ 4.3 does that when it takes a job back at the
@@ -40,25 +40,25 @@ func (s *Dispatcher) rejectHeld(a *Arrival, cause error) {
 	ch := a.heldBy
 	ch.held.take(a)
 	a.cause = cause
-	ch.rejectWithProof(s.unhold(ch, a))
+	ch.rejectWithProbe(s.unhold(ch, a))
 }
 
-// rejectInHand rejects a job that an operator has cancelled, and that the worker still has. The
+// rejectAtWorker rejects a job that an operator has cancelled, and that the worker still has. The
 // worker's ack or reject of that job is not forwarded.
-func (s *Dispatcher) rejectInHand(ch *Channel, d span) {
-	ch.unacked.returned++
-	s.leavesHand(ch, d.Delivery)
-	d.returned = true
-	ch.rejectWithProof(d)
+func (s *Dispatcher) rejectAtWorker(ch *Channel, d span) {
+	ch.unacked.takenBack++
+	s.leftWorker(ch, d.Delivery)
+	d.takenBack = true
+	ch.rejectWithProbe(d)
 }
 
-func (ch *Channel) rejectWithProof(d span) {
-	ch.held.dead = append(ch.held.dead, d)
+func (ch *Channel) rejectWithProbe(d span) {
+	ch.held.toReject = append(ch.held.toReject, d)
 	ch.held.pendingRejects = append(ch.held.pendingRejects, pendingReject{received: d.Job.Cancel(), from: d.from})
 }
 
-// appendRejectProofs asks the broker for a reply behind the rejections that dst has.
-func (ch *Channel) appendRejectProofs(dst []byte) []byte {
+// appendRejectProbes asks the broker for a reply behind the rejections that dst has.
+func (ch *Channel) appendRejectProbes(dst []byte) []byte {
 	c := &ch.consumers
 	for i, r := range ch.held.pendingRejects {
 		if !r.isUnsent() {
@@ -73,11 +73,11 @@ func (ch *Channel) appendRejectProofs(dst []byte) []byte {
 // appendProbe appends a basic.qos that changes nothing.
 func (ch *Channel) appendProbe(dst []byte) []byte {
 	c := &ch.consumers
-	if c.sharedAtBroker > 0 {
+	if c.globalAtBroker > 0 {
 		// A basic.qos that is not global would remove the global prefetch.
-		return ch.appendQos(dst, wire.Qos{Messages: c.sharedAtBroker, Global: true})
+		return ch.appendQos(dst, wire.Qos{Messages: c.globalAtBroker, Global: true})
 	}
-	return ch.appendQos(dst, wire.Qos{Messages: c.each})
+	return ch.appendQos(dst, wire.Qos{Messages: c.consumerPrefetch})
 }
 
 // countQosOK reports the rejection that a qos-ok completes, if there is one. If the broker's basic.cancel has crossed the rejection,

@@ -14,18 +14,18 @@ import (
 var errCancelled = &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Err: jobs.ErrCancelled}
 
 // withCancelledJob returns an owner whose worker has the cancelled job a1, and b1.
-func withCancelledJob(t *testing.T, prefetch wire.Qos) *owner {
+func withCancelledJob(t *testing.T, prefetch wire.Qos) *testLoop {
 	o := consuming(t, "jobs", prefetch)
 	o.rule.KeepChannel = true
-	o.rule.Alone = true
+	o.rule.OnePerKey = true
 	o.broker(method(wire.BasicQosOK))
-	o.hand("a1", "b1")
+	o.handOut("a1", "b1")
 	o.jobs["a1"].cancelled = true
 	return o
 }
 
-func TestCancelledJobInHandIsRejectedWithAProof(t *testing.T) {
-	for unchanged, prefetch := range map[string]wire.Qos{"broker: qos 2": each(2), "broker: qos 2 shared": shared(2)} {
+func TestCancelledJobAtTheWorkerIsRejectedWithAProbe(t *testing.T) {
+	for unchanged, prefetch := range map[string]wire.Qos{"broker: qos 2": consumerPrefetch(2), "broker: qos 2 shared": globalPrefetch(2)} {
 		o := withCancelledJob(t, prefetch)
 
 		assert.Equal(t, []Loss{{ID: 1}}, o.lose("a", false))
@@ -36,14 +36,14 @@ func TestCancelledJobInHandIsRejectedWithAProof(t *testing.T) {
 		o.expect("the worker does not get the reply")
 		o.expectCalls("a1", "HandOut", "Cancel", "received")
 
-		o.settle(ackUpTo(2))
+		o.sendAnswer(ackUpTo(2))
 		o.expect("the worker's acknowledgement covers only the other job", "broker: ack up to 2")
 	}
 }
 
-func TestOnlyTheReplyBehindARejectionIsItsProof(t *testing.T) {
-	o := withCancelledJob(t, each(2))
-	o.request(each(3).Append(nil, 1))
+func TestOnlyTheReplyAfterARejectionConfirmsIt(t *testing.T) {
+	o := withCancelledJob(t, consumerPrefetch(2))
+	o.request(consumerPrefetch(3).Append(nil, 1))
 	o.lose("a", false)
 	o.forget()
 
@@ -56,7 +56,7 @@ func TestOnlyTheReplyBehindARejectionIsItsProof(t *testing.T) {
 }
 
 func TestLaterJobsStayHeldBehindACancelledOne(t *testing.T) {
-	o := withCancelledJob(t, each(3))
+	o := withCancelledJob(t, consumerPrefetch(3))
 	o.deliver("a2")
 	o.forget()
 
@@ -67,7 +67,7 @@ func TestLaterJobsStayHeldBehindACancelledOne(t *testing.T) {
 }
 
 func TestCancelledJobThatIsHeldIsRejected(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.broker(method(wire.BasicQosOK))
 	o.deliverMessage(message{name: "a1", redelivered: true, headers: deliveryCount(15)})
 	o.jobs["a1"].cancelled = true
@@ -75,7 +75,7 @@ func TestCancelledJobThatIsHeldIsRejected(t *testing.T) {
 
 	o.AwaitEnded(o.awaited["a1"], errCancelled)
 
-	assert.Empty(t, Of(o.ch).held.moves.AtRisk, "the alert for a job that its queue may drop")
+	assert.Empty(t, Of(o.ch).held.actions.AtRisk, "the alert for a job that its queue may drop")
 	o.advance()
 	o.expect("the rejection", "broker: reject 1", "broker: qos 1")
 	o.broker(method(wire.BasicQosOK))
@@ -84,7 +84,7 @@ func TestCancelledJobThatIsHeldIsRejected(t *testing.T) {
 }
 
 func TestCancelledJobIsLeftToItsNextReceiverIfItsChannelEnds(t *testing.T) {
-	o := withCancelledJob(t, each(2))
+	o := withCancelledJob(t, consumerPrefetch(2))
 	o.jobs["a1"].arrival.Decision.KeepChannel = false
 
 	assert.Equal(t, closesChannel, o.lose("a", false))
@@ -94,7 +94,7 @@ func TestCancelledJobIsLeftToItsNextReceiverIfItsChannelEnds(t *testing.T) {
 }
 
 func TestCancelledJobIsLeftToItsNextReceiverIfTheBrokerHasEndedItsConsumer(t *testing.T) {
-	o := withCancelledJob(t, each(2))
+	o := withCancelledJob(t, consumerPrefetch(2))
 	o.broker(cancel("c"))
 	o.forget()
 
@@ -103,9 +103,9 @@ func TestCancelledJobIsLeftToItsNextReceiverIfTheBrokerHasEndedItsConsumer(t *te
 	o.expectCalls("a1", "HandOut", "Requeuing")
 }
 
-func TestCancelledJobThatStaysGoesBackIfTheBrokerHasEndedItsConsumer(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
-	o.deliverMessage(returned("a1", maxCounted))
+func TestCancelledDeferredJobIsRequeuedIfTheBrokerCancelledItsConsumer(t *testing.T) {
+	o := consuming(t, "jobs", consumerPrefetch(1))
+	o.deliverMessage(withRequeues("a1", maxWaitRequeues))
 	o.busy("a1")
 	o.broker(cancel("c"))
 	o.pass(time.Second)
@@ -118,7 +118,7 @@ func TestCancelledJobThatStaysGoesBackIfTheBrokerHasEndedItsConsumer(t *testing.
 }
 
 func TestRejectionThatCrossesTheBrokersCancelIsNotReported(t *testing.T) {
-	o := withCancelledJob(t, each(2))
+	o := withCancelledJob(t, consumerPrefetch(2))
 	o.lose("a", false)
 
 	o.broker(cancel("c"))
@@ -128,8 +128,8 @@ func TestRejectionThatCrossesTheBrokersCancelIsNotReported(t *testing.T) {
 	assert.Empty(t, Of(o.ch).held.pendingRejects)
 }
 
-func TestRejectionThatIsNeverSentGetsNoProof(t *testing.T) {
-	o := withCancelledJob(t, each(2))
+func TestUnsentRejectionIsNotConfirmed(t *testing.T) {
+	o := withCancelledJob(t, consumerPrefetch(2))
 	o.LeaseLost(o.jobs["a1"].ref, false)
 
 	o.broker(method(wire.BasicRecoverOK))

@@ -12,30 +12,30 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// closeOver returns the broker's channel.close because of a method.
-func closeOver(m wire.Method) wire.Frame {
+// closeCausedBy returns the broker's channel.close because of a method.
+func closeCausedBy(m wire.Method) wire.Frame {
 	return wire.Close{Code: 404, Method: m}.Append(nil, 1, wire.ChannelClose)
 }
 
 func TestWorkerThatLeavesEndsItsChannelsAndJobs(t *testing.T) {
-	for name, leave := range map[string]func(*owner){
-		"the worker closes the connection": (*owner).Dismiss,
-		"the broker closes the connection": (*owner).BrokerLeaves,
-		"the worker closes the channel":    func(o *owner) { o.WorkerCloses(1) },
-		"the broker closes the channel":    func(o *owner) { o.broker(closeOver(0)) },
-		"the sidecar closes the channel":   func(o *owner) { o.Refuse(o.ch) },
-		"the connection ends":              func(o *owner) { o.Lose(); o.End() },
+	for name, leave := range map[string]func(*testLoop){
+		"the worker closes the connection": (*testLoop).EndAllChannels,
+		"the broker closes the connection": (*testLoop).HandleBrokerClose,
+		"the worker closes the channel":    func(o *testLoop) { o.HandleWorkerClose(1) },
+		"the broker closes the channel":    func(o *testLoop) { o.broker(closeCausedBy(0)) },
+		"the sidecar closes the channel":   func(o *testLoop) { o.Refuse(o.ch) },
+		"the connection ends":              func(o *testLoop) { o.MarkBrokerLost(); o.End() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := consuming(t, "jobs", each(2))
-			o.hand("a1")
+			o := consuming(t, "jobs", consumerPrefetch(2))
+			o.handOut("a1")
 			o.deliver("b1")
 			leave(o)
 			o.advance()
 			assert.Contains(t, o.lines, "stop b1", "the wait for the lease ends")
 			o.forget()
 			o.grant("b1")
-			if !o.Lost() {
+			if !o.BrokerLost() {
 				o.deliver("c1")
 			}
 			o.expect("the worker gets nothing more")
@@ -47,33 +47,33 @@ func TestWorkerThatLeavesEndsItsChannelsAndJobs(t *testing.T) {
 	}
 }
 
-func TestJobResignsOnlyWhenItsWorkerCancelsAndCloses(t *testing.T) {
+func TestCloseIsGracefulOnlyWhenTheWorkerCancelsAndCloses(t *testing.T) {
 	for name, c := range map[string]struct {
-		before  func(*owner)
+		before  func(*testLoop)
 		resigns bool
 	}{
-		"no cancel":                  {func(*owner) {}, false},
-		"the worker cancels":         {func(o *owner) { o.request(cancel("c")) }, true},
-		"the worker cancels twice":   {func(o *owner) { o.request(cancel("c")); o.request(cancel("c")) }, true},
-		"the broker cancels instead": {func(o *owner) { o.broker(cancel("c")); o.request(cancel("c")) }, false},
+		"no cancel":                  {func(*testLoop) {}, false},
+		"the worker cancels":         {func(o *testLoop) { o.request(cancel("c")) }, true},
+		"the worker cancels twice":   {func(o *testLoop) { o.request(cancel("c")); o.request(cancel("c")) }, true},
+		"the broker cancels instead": {func(o *testLoop) { o.broker(cancel("c")); o.request(cancel("c")) }, false},
 	} {
-		o := consuming(t, "jobs", each(3))
+		o := consuming(t, "jobs", consumerPrefetch(3))
 		o.consume("plain", "p")
-		o.hand("a1")
+		o.handOut("a1")
 		o.deliver("-1")
 		o.deliverMessage(message{name: "p1", consumer: "p"})
 		c.before(o)
-		Of(o.ch).Resign()
-		o.WorkerCloses(1)
+		Of(o.ch).RecordGracefulClose()
+		o.HandleWorkerClose(1)
 		assert.Equal(t, c.resigns, o.jobs["a1"].calls[1] == "Resign", "%s: the job resigns", name)
 	}
 }
 
 func TestChannelsWithHeldDeliveriesComeInOrder(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	for id := range uint16(20) {
 		if ch := o.Open(id + 1); id%2 == 0 {
-			Of(ch).Requests(wire.AppendGet(nil, id+1, "jobs"))
+			Of(ch).HandleRequest(wire.AppendGet(nil, id+1, "jobs"))
 		}
 	}
 	var ids []uint16
@@ -84,17 +84,17 @@ func TestChannelsWithHeldDeliveriesComeInOrder(t *testing.T) {
 }
 
 func TestRollbackLetsTheWorkerAcknowledgeAgain(t *testing.T) {
-	o := consuming(t, "fenced", each(0))
+	o := consuming(t, "fenced", consumerPrefetch(0))
 	o.SelectTransactions(o.ch)
 	o.deliver("a1", "b1", "c1")
 	for _, tag := range []uint64{2, 1} {
-		use := Of(o.ch).SplitAck(ack(tag))[0].Use
+		group := Of(o.ch).SplitAck(ack(tag))[0].Group
 		way, _ := o.Acknowledge(1, &session.Message{Ack: true}, session.Admitted)
-		o.Done(use)
-		require.Equal(t, session.Sends, way, "the broker holds an acknowledgement without a commit")
+		o.Done(group)
+		require.Equal(t, session.ActionSend, way, "the broker holds an acknowledgement without a commit")
 	}
 	o.Rollback(o.ch)
-	assert.Equal(t, []string{"a", "b", "c"}, targetsOf(Of(o.ch).SplitAck(ackUpTo(3))), "the leases after the rollback")
+	assert.Equal(t, []string{"a", "b", "c"}, keysOf(Of(o.ch).SplitAck(ackUpTo(3))), "the leases after the rollback")
 }
 
 // TestLossesComeInTheOrderOfTheirChannels: the order of a map must not reach the owner.

@@ -6,7 +6,7 @@ import "slices"
 // job does not count, because the sidecar has requeued its message.
 func (s *Dispatcher) Consuming() bool {
 	for ch := range s.channels {
-		if !ch.Ended() && (ch.consumers.anyActive() || ch.unacked.anyInHand()) {
+		if !ch.Ended() && (ch.consumers.anyActive() || ch.unacked.anyAtWorker()) {
 			return true
 		}
 	}
@@ -23,7 +23,7 @@ func (c *consumers) anyActive() bool {
 	return false
 }
 
-// anyInHand reports whether there is a delivery that the sidecar has not requeued.
-func (u *unacked) anyInHand() bool {
-	return slices.ContainsFunc(u.spans, func(d span) bool { return !d.returned })
+// anyAtWorker reports whether there is a delivery that the sidecar has not requeued.
+func (u *unacked) anyAtWorker() bool {
+	return slices.ContainsFunc(u.spans, func(d span) bool { return !d.takenBack })
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// randomOwner plays random events of the worker, the broker, the leases and the clock.
-type randomOwner struct {
-	*owner
+// randomLoop plays random events of the worker, the broker, the leases and the clock.
+type randomLoop struct {
+	*testLoop
 	*rand.Rand
 	// targets has the first letters of the messages' names, and names the messages so far.
 	targets string
@@ -32,12 +32,12 @@ type randomOwner struct {
 	events []func()
 }
 
-func pick[T any](o *randomOwner, all ...T) T { return all[o.IntN(len(all))] }
+func pick[T any](o *randomLoop, all ...T) T { return all[o.IntN(len(all))] }
 
-func (o *randomOwner) oneIn(n int) bool { return o.IntN(n) == 0 }
+func (o *randomLoop) oneIn(n int) bool { return o.IntN(n) == 0 }
 
-func newRandomOwner(t *testing.T, seed uint64) *randomOwner {
-	o := &randomOwner{owner: newOwner(t), Rand: rand.New(rand.NewPCG(seed, 1))}
+func newRandomLoop(t *testing.T, seed uint64) *randomLoop {
+	o := &randomLoop{testLoop: newTestLoop(t), Rand: rand.New(rand.NewPCG(seed, 1))}
 	o.targets = pick(o, "a", "abc", "abcd?-", "abcdefghijklmnopqrstuvwxyz")
 	o.unusual, o.stream = pick(o, 3, 10, 100), o.oneIn(8)
 	o.reload()
@@ -48,31 +48,31 @@ func newRandomOwner(t *testing.T, seed uint64) *randomOwner {
 	for _, frequent := range []func(){o.deliverAny, o.endWait, o.reportBusy, o.acknowledge, o.passTime} {
 		o.events = append(o.events, slices.Repeat([]func(){frequent}, 3+o.IntN(20))...)
 	}
-	for _, rare := range []func(){o.reload, o.replaceConsumer, o.poll, o.moveAny, o.moveAny, o.spoilJob} {
+	for _, rare := range []func(){o.reload, o.replaceConsumer, o.poll, o.moveAny, o.moveAny, o.disruptJob} {
 		o.events = append(o.events, slices.Repeat([]func(){rare}, o.IntN(3))...)
 	}
 	return o
 }
 
-func (o *randomOwner) step() { pick(o, o.events...)() }
+func (o *randomLoop) step() { pick(o, o.events...)() }
 
-func (o *randomOwner) reload() {
-	o.rule = policy.Decision{Alone: !o.oneIn(4), Requeue: o.oneIn(3), KeepChannel: true, LookAhead: pick(o, 0, 3, 100)}
+func (o *randomLoop) reload() {
+	o.rule = policy.Decision{OnePerKey: !o.oneIn(4), Requeue: o.oneIn(3), KeepChannel: true, LookAhead: pick(o, 0, 3, 100)}
 	o.rule.Unidentified = pick(o, o.rule.Unidentified, policy.Deliver, policy.DeadLetter)
 }
 
-func (o *randomOwner) startConsumer() {
+func (o *randomLoop) startConsumer() {
 	tag := fmt.Sprint("c", o.Uint32())
 	o.consume(pick(o, "jobs", "jobs", "more"), tag)
 	o.consumers = append(o.consumers, tag)
 }
 
-func (o *randomOwner) replaceConsumer() {
+func (o *randomLoop) replaceConsumer() {
 	switch {
 	case len(o.cancelled) > 0:
-		o.broker(named(wire.BasicCancelOK, next(&o.cancelled)))
+		o.broker(named(wire.BasicCancelOK, popFront(&o.cancelled)))
 	case len(o.consumers) > 1:
-		o.cancelled = append(o.cancelled, next(&o.consumers))
+		o.cancelled = append(o.cancelled, popFront(&o.consumers))
 		o.request(cancel(o.cancelled[0]))
 	case o.oneIn(4):
 		o.request(method(wire.BasicRecover, 1))
@@ -82,9 +82,9 @@ func (o *randomOwner) replaceConsumer() {
 	}
 }
 
-func (o *randomOwner) poll() { o.get("jobs") }
+func (o *randomLoop) poll() { o.get("jobs") }
 
-func (o *randomOwner) deliverAny() {
+func (o *randomLoop) deliverAny() {
 	m := message{name: fmt.Sprintf("%c%d", pick(o, []byte(o.targets)...), len(o.names))}
 	m.consumer = pick(o, slices.Concat(o.consumers, o.cancelled)...)
 	m.get = len(Of(o.ch).consumers.getting) > 0 && o.oneIn(2)
@@ -110,15 +110,15 @@ func (o *randomOwner) deliverAny() {
 	o.deliverMessage(m)
 }
 
-func (o *randomOwner) conflict() error {
-	stopped, served := errors.Join(jobs.ErrElsewhere, jobs.ErrTargetStopped), errors.Join(jobs.ErrElsewhere, jobs.ErrHandOver)
-	cause := pick(o, nil, nil, nil, fence.ErrBusy, jobs.ErrElsewhere, jobs.ErrHandOver, stopped, served, leaseclient.ErrJobMissing)
+func (o *randomLoop) conflict() error {
+	stopped, served := errors.Join(jobs.ErrBlockedByStaleAttempt, jobs.ErrKeyStalled), errors.Join(jobs.ErrBlockedByStaleAttempt, jobs.ErrNeedsOtherReplica)
+	cause := pick(o, nil, nil, nil, fence.ErrBusy, jobs.ErrBlockedByStaleAttempt, jobs.ErrNeedsOtherReplica, stopped, served, leaseclient.ErrJobMissing)
 	return &leaseclient.Error{Code: leaseclient.CodeConflict, Err: cause}
 }
 
-func (o *randomOwner) anyAwaited() string { return pick(o, slices.Sorted(maps.Keys(o.awaited))...) }
+func (o *randomLoop) anyAwaited() string { return pick(o, slices.Sorted(maps.Keys(o.awaited))...) }
 
-func (o *randomOwner) endWait() {
+func (o *randomLoop) endWait() {
 	switch {
 	case len(o.awaited) == 0:
 	case o.oneIn(4):
@@ -130,40 +130,40 @@ func (o *randomOwner) endWait() {
 	}
 }
 
-func (o *randomOwner) reportBusy() {
+func (o *randomLoop) reportBusy() {
 	if len(o.awaited) > 0 {
-		o.Waits(o.awaited[o.anyAwaited()], o.conflict())
+		o.RecordBusy(o.awaited[o.anyAwaited()], o.conflict())
 		o.advance()
 	}
 }
 
-func (o *randomOwner) acknowledge() {
+func (o *randomLoop) acknowledge() {
 	if spans := Of(o.ch).unacked.spans; len(spans) > 0 {
 		d := pick(o, spans...)
 		if d.Job != nil && o.oneIn(o.unusual) {
-			d.Job.MarkForRerun(jobs.AckRefused)
+			d.Job.MarkForRetry(jobs.AckRefused)
 		}
-		o.settle(pick(o, ack, ack, ack, ackUpTo, requeue, requeueUpTo)(d.tag))
+		o.sendAnswer(pick(o, ack, ack, ack, ackUpTo, requeue, requeueUpTo)(d.tag))
 	}
 }
 
-func (o *randomOwner) passTime() {
+func (o *randomLoop) passTime() {
 	if o.oneIn(10) {
 		o.pass(pick(o, ruleWait/2, ruleWait, maxWait/2))
 	} else {
-		o.pass(pick(o, time.Millisecond, retryPause/2, retryPause, shortestStay))
+		o.pass(pick(o, time.Millisecond, retryPause/2, retryPause, minHoldTime))
 	}
 }
 
 // recentJob returns one of the latest jobs, or nil.
-func (o *randomOwner) recentJob() *job {
+func (o *randomLoop) recentJob() *job {
 	if len(o.names) == 0 {
 		return nil
 	}
 	return o.jobs[pick(o, o.names[max(0, len(o.names)-8):]...)]
 }
 
-func (o *randomOwner) moveAny() {
+func (o *randomLoop) moveAny() {
 	for range 4 {
 		if j := o.recentJob(); j != nil && j.arrival.redelivered {
 			j.fresh = j.fresh || o.oneIn(2)
@@ -172,7 +172,7 @@ func (o *randomOwner) moveAny() {
 	}
 }
 
-func (o *randomOwner) spoilJob() {
+func (o *randomLoop) disruptJob() {
 	switch j := o.recentJob(); {
 	case j == nil:
 	case o.oneIn(2):

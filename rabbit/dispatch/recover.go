@@ -11,25 +11,25 @@ func requeuesAll(f wire.Frame) bool {
 	return (m == wire.BasicRecover || m == wire.BasicRecoverAsync) && len(p) > requeueAt && p[requeueAt]&1 != 0
 }
 
-// Recovered removes and returns the deliveries that the worker gives back if a frame is
+// TakeRecovered removes and returns the deliveries that the worker gives back if a frame is
 // basic.recover. They end as after a basic.nack of all deliveries with requeue, because the worker
 // can no longer acknowledge them. No nack is sent, since the broker requeues them for the frame itself.
 //
-// The caller passes each result to [Dispatcher.Done], and then the frame to [Channel.Requests]. It
+// The caller passes each result to [Dispatcher.Done], and then the frame to [Channel.HandleRequest]. It
 // must not call [Channel.Advance] in between, which could deliver a job that is about to be requeued.
-func (ch *Channel) Recovered(f wire.Frame) (uses []*Use) {
+func (ch *Channel) TakeRecovered(f wire.Frame) (groups []*AckGroup) {
 	if !requeuesAll(f) {
 		return nil
 	}
 	nackAll := wire.Ack{Multiple: true, Requeue: true}.Append(nil, ch.ID(), wire.BasicNack)
 	for _, p := range ch.SplitAck(nackAll) {
-		if use := p.Use; use != nil {
-			if use.Rerun {
-				keepPlaces(use.spans) // these jobs cannot wait for their rerun in the sidecar
+		if group := p.Group; group != nil {
+			if group.Retry {
+				keepPositions(group.spans) // these jobs cannot wait for their rerun in the sidecar
 			}
-			use.recovered = true
-			uses = append(uses, use)
+			group.recovered = true
+			groups = append(groups, group)
 		}
 	}
-	return uses
+	return groups
 }

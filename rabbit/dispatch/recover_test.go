@@ -10,9 +10,9 @@ import (
 
 func TestRecoverEndsAStaleAttemptLikeANack(t *testing.T) {
 	for _, m := range []wire.Method{wire.BasicRecover, wire.BasicRecoverAsync} {
-		o := consuming(t, "jobs", each(2))
+		o := consuming(t, "jobs", consumerPrefetch(2))
 		o.rule.KeepChannel = true
-		o.hand("a1")
+		o.handOut("a1")
 		assert.False(t, o.EndsJobs(method(m, 1)), "a requeue of healthy jobs waits for no publish")
 		o.LeaseLost(o.jobs["a1"].ref, false)
 		o.advance()
@@ -23,13 +23,13 @@ func TestRecoverEndsAStaleAttemptLikeANack(t *testing.T) {
 
 		o.expect("the broker gets no nack", "broker: recover")
 		o.expectCalls("a1", "HandOut", "Requeuing", "Done")
-		assert.False(t, Of(o.ch).HasLostJobs())
+		assert.False(t, Of(o.ch).HasStaleAttempts())
 	}
 }
 
-func TestRecoverKeepsThePlaceOfAJobThatNeedsARerun(t *testing.T) {
-	o := consuming(t, "jobs", each(2))
-	o.hand("a1")
+func TestRecoverKeepsThePositionOfAJobThatNeedsARetry(t *testing.T) {
+	o := consuming(t, "jobs", consumerPrefetch(2))
+	o.handOut("a1")
 	o.jobs["a1"].needsRerun = true
 
 	o.request(method(wire.BasicRecover, 1))
@@ -40,8 +40,8 @@ func TestRecoverKeepsThePlaceOfAJobThatNeedsARerun(t *testing.T) {
 
 // RabbitMQ closes the connection instead, which does not show that the worker has stopped.
 func TestRecoverWithoutRequeueAbandonsTheJobs(t *testing.T) {
-	o := consuming(t, "jobs", each(2))
-	o.hand("a1")
+	o := consuming(t, "jobs", consumerPrefetch(2))
+	o.handOut("a1")
 
 	o.request(method(wire.BasicRecover, 0))
 
@@ -49,7 +49,7 @@ func TestRecoverWithoutRequeueAbandonsTheJobs(t *testing.T) {
 }
 
 func TestRollbackDoesNotUndoARecover(t *testing.T) {
-	o := consuming(t, "fenced", each(2))
+	o := consuming(t, "fenced", consumerPrefetch(2))
 	o.SelectTransactions(o.ch)
 	o.deliver("a1")
 

@@ -42,7 +42,7 @@ func TestRequestsThatWouldBypassTheFenceAreRefused(t *testing.T) {
 		"basic.get of such a queue":     {getWithoutAck("plain"), false, ""},
 		"a request that cannot be read": {method(wire.BasicConsume), false, ""},
 	} {
-		o := newOwner(t)
+		o := newTestLoop(t)
 		if c.transactions {
 			o.SelectTransactions(o.ch)
 		}
@@ -54,8 +54,8 @@ func TestRequestsThatWouldBypassTheFenceAreRefused(t *testing.T) {
 }
 
 func TestConsumerWithoutTagOrReplyGetsLeasedJobs(t *testing.T) {
-	const tag = unnamedPrefix + "000000000001"
-	o := consuming(t, "plain", each(1))
+	const tag = generatedTagPrefix + "000000000001"
+	o := consuming(t, "plain", consumerPrefetch(1))
 
 	o.request(consumeWith("jobs", "", noWait))
 	o.deliverMessage(message{name: "a1", consumer: tag})
@@ -64,12 +64,12 @@ func TestConsumerWithoutTagOrReplyGetsLeasedJobs(t *testing.T) {
 	o.expect("the sidecar chooses the tag", "broker: consume jobs as "+tag, "await a1", "worker: a1 as 1 for "+tag)
 }
 
-func TestConsumersAndOpenQuestionsAreBounded(t *testing.T) {
+func TestConsumersAndPendingRequestsAreBounded(t *testing.T) {
 	for name, request := range map[string]func(n int) wire.Frame{
 		"consumers":         func(n int) wire.Frame { return consumeWith("plain", strconv.Itoa(n), noWait) },
 		"basic.get of jobs": func(int) wire.Frame { return wire.AppendGet(nil, 1, "jobs") },
 	} {
-		o := newOwner(t)
+		o := newTestLoop(t)
 		if name == "basic.get of jobs" {
 			// While a job is held, the broker is not asked.
 			o.get("jobs")
@@ -78,17 +78,17 @@ func TestConsumersAndOpenQuestionsAreBounded(t *testing.T) {
 			o.get("jobs")
 			o.deliverMessage(message{name: "b1", get: true})
 		} else {
-			Of(o.ch).Requests(request(0))
+			Of(o.ch).HandleRequest(request(0))
 		}
 		for n := 1; n < maxConsumers; n++ {
-			require.Empty(t, Of(o.ch).Requests(request(n)).Refusal, "%s: within the bound", name)
+			require.Empty(t, Of(o.ch).HandleRequest(request(n)).Refusal, "%s: within the bound", name)
 		}
-		assert.Contains(t, Of(o.ch).Requests(request(maxConsumers)).Refusal, "at most 4096", name)
+		assert.Contains(t, Of(o.ch).HandleRequest(request(maxConsumers)).Refusal, "at most 4096", name)
 	}
 }
 
 func TestConsumerOfJobsWithoutAPrefetchGetsThatOfTheSidecar(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	o.request(consumeWith("jobs", "c", 0))
 	o.expect("later consumers keep their unlimited prefetch", "broker: qos 8", "broker: consume jobs as c", "broker: qos 0")
 	o.broker(method(wire.BasicQosOK), named(wire.BasicConsumeOK, "c"), method(wire.BasicQosOK))
@@ -96,8 +96,8 @@ func TestConsumerOfJobsWithoutAPrefetchGetsThatOfTheSidecar(t *testing.T) {
 	o.deliver("a1")
 	assert.True(t, o.jobs["a1"].arrival.NoPrefetch(), "the job says that its worker has set no prefetch")
 
-	for _, prefetch := range []wire.Qos{each(1), shared(1), each(2), shared(2)} {
-		o = newOwner(t)
+	for _, prefetch := range []wire.Qos{consumerPrefetch(1), globalPrefetch(1), consumerPrefetch(2), globalPrefetch(2)} {
+		o = newTestLoop(t)
 		o.request(prefetch.Append(nil, 1))
 		o.forget()
 		o.consume("jobs", "c")
@@ -109,7 +109,7 @@ func TestConsumerOfJobsWithoutAPrefetchGetsThatOfTheSidecar(t *testing.T) {
 }
 
 func TestEmptyNameMeansTheQueueThatWasDeclaredLast(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	o.request(wire.AppendPassiveQueue(nil, 1, ""))
 	o.broker(named(wire.QueueDeclareOK, "jobs"))
 	o.consume("", "c")
@@ -119,7 +119,7 @@ func TestEmptyNameMeansTheQueueThatWasDeclaredLast(t *testing.T) {
 }
 
 func TestSidecarAsksForTheAnswerToACancel(t *testing.T) {
-	o := consuming(t, "plain", each(1))
+	o := consuming(t, "plain", consumerPrefetch(1))
 	o.request(wire.AppendCancel(nil, 1, "unknown"))
 	o.request(wire.AppendCancel(nil, 1, "c"))
 	o.broker(named(wire.BasicCancelOK, "c"))
@@ -134,23 +134,23 @@ func TestSidecarAsksForTheAnswerToACancel(t *testing.T) {
 }
 
 func TestSidecarConfirmsTheBrokersCancelOfAConsumerOfJobs(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.consume("plain", "p")
-	o.hand("a1")
-	o.broker(cancel("p"), cancel("unknown"), cancel(sparePrefix+"1.2"))
+	o.handOut("a1")
+	o.broker(cancel("p"), cancel("unknown"), cancel(lookAheadTagPrefix+"1.2"))
 	o.expect("other consumers are not confirmed", "worker: cancel p", "worker: cancel unknown")
 	o.broker(cancel("c"))
 	o.expect("the broker would deliver to the consumer again", "worker: cancel c", "broker: cancel c no-wait")
 
-	o = consuming(t, "jobs", each(1))
-	o.hand("a1")
+	o = consuming(t, "jobs", consumerPrefetch(1))
+	o.handOut("a1")
 	o.request(wire.AppendCancel(nil, 1, "c"))
 	o.broker(cancel("c"), named(wire.BasicCancelOK, "c"))
 	o.expect("the worker's cancel is on its way already", "broker: cancel c", "worker: cancel c")
 }
 
 func TestLateDeliveryBelongsToTheEndedConsumer(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.request(wire.AppendCancel(nil, 1, "c"))
 	o.consume("plain", "c")
 	o.forget()
@@ -160,7 +160,7 @@ func TestLateDeliveryBelongsToTheEndedConsumer(t *testing.T) {
 	o.deliver("b1")
 	o.expect("a message behind the answer is for the new consumer with that tag", "worker: b1 as 1")
 
-	o = consuming(t, "jobs", each(1))
+	o = consuming(t, "jobs", consumerPrefetch(1))
 	o.broker(cancel("c"))
 	for n := range maxEnded - 1 {
 		o.consume("plain", strconv.Itoa(n))
@@ -174,10 +174,10 @@ func TestLateDeliveryBelongsToTheEndedConsumer(t *testing.T) {
 	assert.Nil(t, Of(o.ch).consumers.Source("c"), "the channel remembers more than %d consumers", maxEnded)
 }
 
-func TestRecoverPutsEverythingBackUpToTheBrokersAnswer(t *testing.T) {
+func TestRecoverRequeuesEverythingUpToRecoverOK(t *testing.T) {
 	for m, answer := range map[wire.Method][]string{wire.BasicRecover: {"worker: recover-ok"}, wire.BasicRecoverAsync: nil} {
-		o := consuming(t, "jobs", each(2))
-		o.hand("a1")
+		o := consuming(t, "jobs", consumerPrefetch(2))
+		o.handOut("a1")
 		o.deliver("b1")
 		o.forget()
 		o.request(method(m, 1))
@@ -198,15 +198,15 @@ func TestObserveModeChangesNothingAndShowsEachDelivery(t *testing.T) {
 		request  wire.Frame
 		seen     traffic.Consumer
 	}{
-		"no prefetch":       {each(0), consumeWith("plain", "c", noWait|noAck), traffic.Consumer{AutoAck: true, NoPrefetch: true}},
-		"a prefetch":        {each(1), consumeWith("plain", "c", noWait), traffic.Consumer{}},
-		"a shared prefetch": {shared(1), consumeWith("plain", "c", noWait), traffic.Consumer{}},
-		"basic.get":         {each(0), wire.AppendGet(nil, 1, "plain"), traffic.Consumer{}},
+		"no prefetch":       {consumerPrefetch(0), consumeWith("plain", "c", noWait|noAck), traffic.Consumer{AutoAck: true, NoPrefetch: true}},
+		"a prefetch":        {consumerPrefetch(1), consumeWith("plain", "c", noWait), traffic.Consumer{}},
+		"a shared prefetch": {globalPrefetch(1), consumeWith("plain", "c", noWait), traffic.Consumer{}},
+		"basic.get":         {consumerPrefetch(0), wire.AppendGet(nil, 1, "plain"), traffic.Consumer{}},
 	} {
-		o := newOwner(t)
+		o := newTestLoop(t)
 		var seen []traffic.Consumer
 		o.rules.Observe = true
-		o.rules.Observed = func(_ *session.Channel, _ wire.Delivery, from traffic.Consumer) { seen = append(seen, from) }
+		o.rules.OnObservedDelivery = func(_ *session.Channel, _ wire.Delivery, from traffic.Consumer) { seen = append(seen, from) }
 		o.request(c.prefetch.Append(nil, 1))
 		o.request(c.request)
 		o.deliverMessage(message{name: "a1", get: c.request.Method() == wire.BasicGet})
@@ -222,12 +222,12 @@ func TestObserveModeChangesNothingAndShowsEachDelivery(t *testing.T) {
 }
 
 func TestGetIsAnsweredWithAJobOnceItHasItsLease(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	assert.Equal(t, "jobs", o.get("jobs").Queue, "the queue of the request")
 	o.deliverMessage(message{name: "a1", get: true})
 	o.grant("a1")
 	o.expect("a free target", "broker: get", "await a1", "worker: a1 as 1")
-	assert.False(t, Of(o.ch).Holds(), "the answered request still needs the time")
+	assert.False(t, Of(o.ch).NeedsTick(), "the answered request still needs the time")
 
 	o.get("jobs")
 	o.broker(method(wire.BasicGetEmpty, 0))
@@ -241,15 +241,15 @@ func TestGetIsAnsweredWithAJobOnceItHasItsLease(t *testing.T) {
 	o.expect("other answers pass", "broker: get", "broker: get", "worker: get-empty", "worker: p1 as 2", "worker: get-empty")
 }
 
-func TestGetOfABusyTargetEndsEmptyAndKeepsTheJobForTheNextOne(t *testing.T) {
-	o := newOwner(t)
+func TestGetOfABusyKeyEndsEmptyAndKeepsTheJobForTheNextGet(t *testing.T) {
+	o := newTestLoop(t)
 	o.rule.LookAhead = 1
 	o.get("jobs")
 	o.deliverMessage(message{name: "a1", get: true})
 	o.busy("a1")
 	o.expect("the sidecar looks for another job", "broker: get", "await a1", "broker: get")
 	o.broker(method(wire.BasicGetEmpty, 0))
-	o.pass(getPatience - 1)
+	o.pass(getBusyTimeout - 1)
 	o.expect("the target of a new job may be free in a moment")
 	o.pass(1)
 	o.expect("the wait is over", "worker: get-empty", "stop a1")
@@ -267,19 +267,19 @@ func TestGetOfABusyTargetEndsEmptyAndKeepsTheJobForTheNextOne(t *testing.T) {
 }
 
 func TestGetEndsEmptyAtTheEndOfTheLookAhead(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	o.rule.LookAhead = 1
 	o.get("jobs")
 	o.deliverMessage(message{name: "a1", get: true})
 	o.busy("a1")
 	o.deliverMessage(message{name: "a2", get: true})
 	o.forget()
-	o.pass(getPatience)
+	o.pass(getBusyTimeout)
 	o.expect("the queue has more jobs, but the sidecar fetches none", "worker: get-empty", "stop a1")
 }
 
 func TestGetsOfSeveralQueuesStayApart(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	o.get("jobs")
 	o.deliverMessage(message{name: "a1", get: true})
 	o.forget()
@@ -297,7 +297,7 @@ func TestGetsOfSeveralQueuesStayApart(t *testing.T) {
 }
 
 func TestHeldAnswerToGetOutlastsAReloadedPolicy(t *testing.T) {
-	o := newOwner(t)
+	o := newTestLoop(t)
 	o.get("jobs")
 	o.deliverMessage(message{name: "a1", get: true})
 	o.pass(ruleWait)

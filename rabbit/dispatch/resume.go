@@ -9,7 +9,7 @@ import (
 )
 
 // Some workers cancel their consumer during each job, and consume again afterward. The broker fills
-// the new consumer's prefetch with later jobs while the earlier ones are deferred (staying.go). If a
+// the new consumer's prefetch with later jobs while the earlier ones are deferred (deferred.go). If a
 // deferred job were then requeued, that consumer could not receive it, and its key would be idle
 // until the store stops waiting for the job after 2 s.
 //
@@ -39,7 +39,7 @@ func (s *Dispatcher) deferMessage(a *Arrival) {
 	m.message.Body = nil
 	// If the broker has cancelled the consumer, it may have taken the message back.
 	keeps := !a.from.get && !a.from.mayHaveTimedOut() && a.spilled == nil
-	keeps = keeps && s.resumableBytes+m.size <= maxResumableBytes && !s.crowded()
+	keeps = keeps && s.resumableBytes+m.size <= maxResumableBytes && !s.memoryLow()
 	s.freeMessage(a)
 	if keeps {
 		a.resumable = m
@@ -79,7 +79,7 @@ func (ch *Channel) expectsConsumer(a *Arrival, now time.Time) bool {
 	}
 	for _, previous := range slices.Backward(c.ended) {
 		if previous.Name == a.Queue {
-			return previous.received >= previous.limit()
+			return previous.received >= previous.brokerPrefetch()
 		}
 	}
 	return false
@@ -91,7 +91,7 @@ func (s *Dispatcher) resume(ch *Channel, a *Arrival, to *source) {
 	m := a.resumable
 	again := &Arrival{
 		// The broker does not count the message against the new consumer's prefetch, as for a spare one.
-		Delivery: &Delivery{Queue: a.Queue, from: to, spare: true},
+		Delivery: &Delivery{Queue: a.Queue, from: to, viaLookAhead: true},
 		message:  m.message, frames: m.frames, size: m.size,
 		tag: a.tag, consumer: to.workerTag(), origin: to, redelivered: true,
 		// The broker's consumer timeout still counts from the first delivery.
@@ -99,7 +99,7 @@ func (s *Dispatcher) resume(ch *Channel, a *Arrival, to *source) {
 	}
 	again.message.Body = bodyOf(m.frames)
 
-	ch.held.staying = slices.DeleteFunc(ch.held.staying, func(o *Arrival) bool { return o == a })
+	ch.held.deferred = slices.DeleteFunc(ch.held.deferred, func(o *Arrival) bool { return o == a })
 	s.forget(ch, a).abandon()
 	s.holdDelivery(ch, again)
 	if again.heldBy != nil { // move it ahead of the later jobs of its key

@@ -11,21 +11,21 @@ import (
 
 // paused returns an owner whose worker has cancelled its consumer, and has finished the job a1. The
 // deferred job a2 waits for its lease, and the worker has started the consumer "d".
-func paused(t *testing.T, prefetch uint16, a2 message) *owner {
-	o := consuming(t, "jobs", each(prefetch))
-	o.rule.Alone = true
-	o.hand("a1")
+func paused(t *testing.T, prefetch uint16, a2 message) *testLoop {
+	o := consuming(t, "jobs", consumerPrefetch(prefetch))
+	o.rule.OnePerKey = true
+	o.handOut("a1")
 	o.deliverMessage(a2)
 	o.request(cancel("c"))
 	o.broker(method(wire.BasicCancelOK, wire.AppendShort(nil, "c")...))
-	o.settle(ack(1))
+	o.sendAnswer(ack(1))
 	o.consume("jobs", "d")
 	o.forget()
 	return o
 }
 
 func TestDeferredJobMovesToTheNextConsumerAheadOfLaterJobs(t *testing.T) {
-	o := paused(t, 2, returned("a2", maxCounted))
+	o := paused(t, 2, withRequeues("a2", maxWaitRequeues))
 	o.deliverMessage(message{name: "a3", consumer: "d"})
 	o.forget()
 	deferred := o.jobs["a2"]
@@ -33,7 +33,7 @@ func TestDeferredJobMovesToTheNextConsumerAheadOfLaterJobs(t *testing.T) {
 	o.grant("a2")
 	o.grant("a2")
 	require.Equal(t, "a2", string(o.body))
-	o.settle(ack(2))
+	o.sendAnswer(ack(2))
 
 	o.expect("nothing is requeued", "await a2", "stop a3", "worker: a2 as 2 for d redelivered", "broker: ack 2")
 	assert.Equal(t, []string{"Stay", "Requeuing", "Abandon"}, deferred.calls)
@@ -41,7 +41,7 @@ func TestDeferredJobMovesToTheNextConsumerAheadOfLaterJobs(t *testing.T) {
 }
 
 func TestDeferredJobWaitsForTheFirstDeliveryOfTheNextConsumer(t *testing.T) {
-	o := paused(t, 2, returned("a2", maxCounted))
+	o := paused(t, 2, withRequeues("a2", maxWaitRequeues))
 
 	o.grant("a2")
 	o.expect("the consumer is about to be filled")
@@ -51,19 +51,19 @@ func TestDeferredJobWaitsForTheFirstDeliveryOfTheNextConsumer(t *testing.T) {
 }
 
 func TestDeferredJobIsRequeuedIfTheNextConsumerGetsNothing(t *testing.T) {
-	standby := paused(t, 2, returned("a2", maxCounted))
+	standby := paused(t, 2, withRequeues("a2", maxWaitRequeues))
 	standby.grant("a2")
 	standby.pass(firstDeliveryWait)
 	standby.expect("the consumer may be a standby", "broker: requeue 2")
 	assert.Zero(t, standby.JobBytes())
 
-	drained := paused(t, 3, returned("a2", maxCounted))
+	drained := paused(t, 3, withRequeues("a2", maxWaitRequeues))
 	drained.grant("a2")
 	drained.expect("the queue could not fill the previous consumer", "broker: requeue 2")
 }
 
 func TestDeferredJobIsRequeuedIfTheNextConsumerIsFull(t *testing.T) {
-	o := paused(t, 2, returned("a2", maxCounted))
+	o := paused(t, 2, withRequeues("a2", maxWaitRequeues))
 	for _, name := range []string{"b1", "c1"} {
 		o.deliverMessage(message{name: name, consumer: "d"})
 		o.grant(name)
@@ -76,7 +76,7 @@ func TestDeferredJobIsRequeuedIfTheNextConsumerIsFull(t *testing.T) {
 }
 
 func TestDeferredJobKeepsNoMessageBeyondTheLimit(t *testing.T) {
-	large := returned("a2", maxCounted)
+	large := withRequeues("a2", maxWaitRequeues)
 	large.size = maxResumableBytes + 1
 
 	o := paused(t, 2, large)
@@ -87,22 +87,22 @@ func TestDeferredJobKeepsNoMessageBeyondTheLimit(t *testing.T) {
 }
 
 func TestJobKeepsNoMessageIfTheBrokerCancelsItsConsumer(t *testing.T) {
-	o := consuming(t, "jobs", each(2))
-	o.deliverMessage(returned("a1", maxCounted))
+	o := consuming(t, "jobs", consumerPrefetch(2))
+	o.deliverMessage(withRequeues("a1", maxWaitRequeues))
 
 	o.broker(cancel("c"))
 
-	require.Len(t, Of(o.ch).held.staying, 1)
+	require.Len(t, Of(o.ch).held.deferred, 1)
 	assert.Zero(t, o.JobBytes())
 }
 
 type crowdedMemory struct{ Memory }
 
-func (crowdedMemory) CrowdedByJobs() bool { return true }
-func (crowdedMemory) FullOfJobs() bool    { return false }
+func (crowdedMemory) ShouldSpillJobs() bool   { return true }
+func (crowdedMemory) JobShareExhausted() bool { return false }
 
 func TestDeferredJobFreesItsMessageWhenMemoryIsShort(t *testing.T) {
-	o := paused(t, 2, returned("a2", maxCounted))
+	o := paused(t, 2, withRequeues("a2", maxWaitRequeues))
 	require.Positive(t, o.JobBytes())
 
 	o.Dispatcher.rules.Memory = crowdedMemory{}
@@ -113,12 +113,12 @@ func TestDeferredJobFreesItsMessageWhenMemoryIsShort(t *testing.T) {
 
 func TestCancelDoesNotWaitForAJobBehindTheWorkersOwn(t *testing.T) {
 	for name, waits := range map[string]bool{"a2": false, "b1": true} {
-		o := consuming(t, "jobs", each(2))
-		o.rule.Alone = true
-		o.hand("a1")
-		o.deliverMessage(returned(name, maxCounted+1))
+		o := consuming(t, "jobs", consumerPrefetch(2))
+		o.rule.OnePerKey = true
+		o.handOut("a1")
+		o.deliverMessage(withRequeues(name, maxWaitRequeues+1))
 
-		c, _ := Of(o.ch).Cancelling(cancel("c"))
+		c, _ := Of(o.ch).PrepareCancel(cancel("c"))
 
 		assert.Equal(t, waits, c.StartsSoon(), name)
 	}

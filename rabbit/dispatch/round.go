@@ -9,8 +9,8 @@ import (
 type round struct {
 	ch  *Channel
 	now time.Time
-	// asking counts the earlier deliveries that are undecided, or that have their leases behind an undecided one.
-	asking int
+	// acquiring counts the earlier deliveries that are undecided, or that have their leases behind an undecided one.
+	acquiring int
 }
 
 // handOut tries the first held delivery of each target, the oldest first, and removes those that the worker gets. It asks
@@ -22,18 +22,18 @@ func (s *Dispatcher) handOut(ch *Channel, now time.Time) {
 		r.visit(a)
 		a = r.next(rank + 1)
 	}
-	r.noteRoom(math.MaxInt64)
+	r.recordRoom(math.MaxInt64)
 }
 
 // next returns the first delivery to visit that has at least the given rank, or nil.
 func (r *round) next(rank int64) *Arrival {
 	first := r.ch.held.active.from(rank).first()
-	if r.asking == maxAsking {
+	if r.acquiring == maxAcquiring {
 		return first
 	}
 	for _, from := range r.ch.held.sources {
 		// A delivery without room matters only behind one that asks: it keeps later ones from asking.
-		if r.asking == 0 && !r.ch.hasRoom(from) {
+		if r.acquiring == 0 && !r.ch.hasRoom(from) {
 			continue
 		}
 		if a := from.held.ready.from(rank).first(); a != nil && (first == nil || a.rank < first.rank) {
@@ -46,42 +46,42 @@ func (r *round) next(rank int64) *Arrival {
 // visit takes the next step for a delivery.
 func (r *round) visit(a *Arrival) {
 	ch, s := r.ch, r.ch.s
-	if r.asking == maxAsking && a.idle() {
+	if r.acquiring == maxAcquiring && a.idle() {
 		return
 	}
-	inTurn := a.state.undecided() || a.state == acquired
+	eligible := a.state.undecided() || a.state == acquired
 	switch {
 	case ch.behindEarlier(a):
 		// An earlier job of the same target may have been redelivered, or may wait for a rerun.
-		ch.withdraw(a)
-	case r.asking > 0 && inTurn && ch.mayAskBeside(a, r.asking):
-		if a.state != acquired && a.mayAsk(r.now) {
-			s.attempt(ch, a, r.now)
+		ch.releaseOrCancelAcquire(a)
+	case r.acquiring > 0 && eligible && ch.mayAcquireConcurrently(a, r.acquiring):
+		if a.state != acquired && a.mayAcquire(r.now) {
+			s.startAcquire(ch, a, r.now)
 		}
-		r.asking++
-	case r.asking > 0 && a.state.undecided():
-		r.asking = maxAsking // no later delivery asks before this one
+		r.acquiring++
+	case r.acquiring > 0 && a.state.undecided():
+		r.acquiring = maxAcquiring // no later delivery asks before this one
 	case ch.hasRoom(a.from):
-		r.noteRoom(a.rank)
-		if s.try(ch, a, r.now) {
+		r.recordRoom(a.rank)
+		if s.tryHandOut(ch, a, r.now) {
 			ch.held.take(a)
 			return
 		}
 		if a.state.undecided() {
-			r.asking++
-			if !ch.mayAskBeside(a, r.asking) {
-				r.asking = maxAsking
+			r.acquiring++
+			if !ch.mayAcquireConcurrently(a, r.acquiring) {
+				r.acquiring = maxAcquiring
 			}
 		}
 	}
-	a.refile()
+	a.reindex()
 }
 
-// noteRoom records for which sources the worker has room, among those that have a delivery up to the given rank.
-func (r *round) noteRoom(rank int64) {
+// recordRoom records for which sources the worker has room, among those that have a delivery up to the given rank.
+func (r *round) recordRoom(rank int64) {
 	for _, from := range r.ch.held.sources {
 		if from.held.all.first().rank <= rank && r.ch.hasRoom(from) {
-			from.roomAt = r.now
+			from.lastRoomAt = r.now
 		}
 	}
 }

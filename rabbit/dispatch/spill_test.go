@@ -13,10 +13,10 @@ type memory struct {
 	body                           []byte
 }
 
-func (m *memory) CrowdedByJobs() bool  { return m.crowded }
-func (m *memory) FullOfJobs() bool     { return m.full }
-func (m *memory) Load() ([]byte, bool) { return m.body, !m.broken }
-func (m *memory) Drop()                { m.body = nil }
+func (m *memory) ShouldSpillJobs() bool   { return m.crowded }
+func (m *memory) JobShareExhausted() bool { return m.full }
+func (m *memory) Load() ([]byte, bool)    { return m.body, !m.broken }
+func (m *memory) Drop()                   { m.body = nil }
 
 func (m *memory) Spill(body []byte) SpilledBody {
 	if m.noShelf {
@@ -26,16 +26,16 @@ func (m *memory) Spill(body []byte) SpilledBody {
 	return m
 }
 
-// shelving returns an owner with a held job a1 of the given size.
-func shelving(t *testing.T, m *memory, size int) *owner {
-	o := consuming(t, "jobs", each(1))
+// spilling returns an owner with a held job a1 of the given size.
+func spilling(t *testing.T, m *memory, size int) *testLoop {
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.rules.Memory = m
 	o.deliverMessage(message{name: "a1", id: "id", size: size})
 	o.expect("the job is held", "await a1")
 	return o
 }
 
-func TestJobStaysInMemoryUnlessItIsLargeAndMemoryIsCrowded(t *testing.T) {
+func TestJobIsSpilledOnlyIfItIsLargeAndMemoryIsLow(t *testing.T) {
 	for name, c := range map[string]struct {
 		memory memory
 		size   int
@@ -44,13 +44,13 @@ func TestJobStaysInMemoryUnlessItIsLargeAndMemoryIsCrowded(t *testing.T) {
 		"a small job": {memory{crowded: true}, 16<<10 - 1},
 		"no shelf":    {memory{crowded: true, noShelf: true}, 16 << 10},
 	} {
-		assert.Equal(t, 2*c.size, shelving(t, &c.memory, c.size).JobBytes(), name)
+		assert.Equal(t, 2*c.size, spilling(t, &c.memory, c.size).JobBytes(), name)
 	}
 }
 
-func TestShelvedJobReachesPolicyAndWorkerWhole(t *testing.T) {
+func TestSpilledJobReachesPolicyAndWorkerWhole(t *testing.T) {
 	m := &memory{crowded: true}
-	o := shelving(t, m, smallJob)
+	o := spilling(t, m, minSpillSize)
 	body := m.body
 	require.NotEmpty(t, body, "the body is on the shelf")
 	withoutBody := o.frames(message{name: "a1", id: "id"})
@@ -70,20 +70,20 @@ func TestShelvedJobReachesPolicyAndWorkerWhole(t *testing.T) {
 	assert.Zero(t, o.JobBytes(), "memory is left")
 }
 
-func TestShelfIsClearedWhenItsJobGoesBack(t *testing.T) {
+func TestSpilledBodyIsDroppedWhenItsJobIsRequeued(t *testing.T) {
 	m := &memory{crowded: true}
-	o := shelving(t, m, smallJob)
+	o := spilling(t, m, minSpillSize)
 	one := o.JobBytes()
-	o.deliverMessage(message{name: "a2", id: "id", size: smallJob})
+	o.deliverMessage(message{name: "a2", id: "id", size: minSpillSize})
 	assert.Equal(t, 2*one, o.JobBytes(), "the memory of two shelved jobs")
-	o.WorkerCloses(1)
+	o.HandleWorkerClose(1)
 	assert.Nil(t, m.body, "the body stays on the shelf")
 	assert.Zero(t, o.JobBytes(), "memory is left")
 }
 
 func TestWorkerGetsNoJobWhoseBodyCannotBeLoaded(t *testing.T) {
 	m := &memory{crowded: true, broken: true}
-	o := shelving(t, m, smallJob)
+	o := spilling(t, m, minSpillSize)
 	_, properties := o.jobs["a1"].arrival.Content()
 	assert.Nil(t, properties, "the content can be read")
 	o.answer("a1", errBusy)

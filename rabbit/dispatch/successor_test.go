@@ -24,13 +24,13 @@ func TestCancelWaitsForDeliveriesOnlyIfTheConsumerMayBeSingleActive(t *testing.T
 		"another queue":            {"mails", durable, nil, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := consuming(t, "jobs", each(1))
+			o := consuming(t, "jobs", consumerPrefetch(1))
 			args := append(wire.AppendShort([]byte{0, 0}, c.queue), c.bits)
 			args = binary.BigEndian.AppendUint32(args, uint32(len(c.table)))
 			o.request(method(wire.QueueDeclare, append(args, c.table...)...))
 			o.deliver("a1")
 
-			got, cancels := Of(o.ch).Cancelling(cancel(Of(o.ch).consumers.leased[0].tag))
+			got, cancels := Of(o.ch).PrepareCancel(cancel(Of(o.ch).consumers.leased[0].tag))
 
 			require.True(t, cancels)
 			require.Equal(t, c.waits, got.QuietAt.After(o.rules.Now()))

@@ -35,7 +35,7 @@ func (ch *Channel) LimitAck(f wire.Frame, last uint64) wire.Frame {
 // EndTransaction forgets the acknowledgements of a transaction, or undoes them after a rollback.
 func (ch *Channel) EndTransaction(rolledBack bool) {
 	if rolledBack {
-		ch.restore(ch.uncommitted)
+		ch.restoreUnacked(ch.uncommitted)
 	}
 	ch.uncommitted = nil
 }
@@ -45,9 +45,9 @@ func (ch *Channel) EndTransaction(rolledBack bool) {
 // job. The requeue then waits for the end of the worker's transaction.
 func (ch *Channel) mayCommit() bool { return len(ch.uncommitted) == 0 }
 
-// committed returns frames with the sidecar's own rejects, followed by a tx.commit if the channel
+// withOwnCommit returns frames with the sidecar's own rejects, followed by a tx.commit if the channel
 // needs one.
-func (ch *Channel) committed(rejects []byte) []byte {
+func (ch *Channel) withOwnCommit(rejects []byte) []byte {
 	if len(rejects) == 0 || !ch.Transacted() {
 		return rejects
 	}
@@ -65,19 +65,19 @@ func (ch *Channel) Answered() bool { return len(ch.consumers.pendingQos) == 0 }
 // consumer, no pending request and no unacknowledged delivery.
 func (ch *Channel) Replaceable() bool {
 	h := &ch.held
-	deliveries := len(ch.unacked.spans) + len(h.leaving) + len(h.dead) + len(h.parked)
-	return ch.consumers.Open() == 0 && deliveries == 0 && !ch.Holds() && !h.stranded && !ch.unacked.overflow
+	deliveries := len(ch.unacked.spans) + len(h.toRequeue) + len(h.toReject) + len(h.pendingRequeues)
+	return ch.consumers.MaxListLen() == 0 && deliveries == 0 && !ch.NeedsTick() && !h.hasUnackedStreamMessage && !ch.unacked.overflow
 }
 
 // Inherit continues a channel that the sidecar has replaced at the broker. It returns the frames that
 // restore the prefetch. The worker's delivery tags go on from where they were.
 func (ch *Channel) Inherit(old *Channel) (frames []byte) {
 	c := &ch.consumers
-	c.each, c.shared, c.competing = old.consumers.each, old.consumers.shared, old.consumers.competing
+	c.consumerPrefetch, c.globalPrefetch, c.competing = old.consumers.consumerPrefetch, old.consumers.globalPrefetch, old.consumers.competing
 	ch.unacked.last = old.unacked.last
 	ch.renumbered = ch.unacked.last > 0
-	if c.each > 0 {
-		frames = ch.appendQos(frames, wire.Qos{Messages: c.each})
+	if c.consumerPrefetch > 0 {
+		frames = ch.appendQos(frames, wire.Qos{Messages: c.consumerPrefetch})
 	}
 	return append(frames, ch.withdrawCredit()...)
 }

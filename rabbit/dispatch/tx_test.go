@@ -10,7 +10,7 @@ import (
 )
 
 func TestOwnRequeueIsCommittedWithoutAReplyToTheWorker(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.SelectTransactions(o.ch)
 	o.deliver("a1")
 	o.forget()
@@ -22,12 +22,12 @@ func TestOwnRequeueIsCommittedWithoutAReplyToTheWorker(t *testing.T) {
 }
 
 func TestSidecarSendsNothingDuringTheWorkersCommit(t *testing.T) {
-	o := consuming(t, "jobs", each(1))
+	o := consuming(t, "jobs", consumerPrefetch(1))
 	o.rule.LookAhead = 1
 	o.SelectTransactions(o.ch)
 	o.deliver("a1")
 	tx, _ := o.Commit(o.ch)
-	_, err := o.Accepted(o.ch, tx, nil, nil)
+	_, err := o.SendTransaction(o.ch, tx, nil, nil)
 	require.NoError(t, err)
 	o.forget()
 
@@ -39,10 +39,10 @@ func TestSidecarSendsNothingDuringTheWorkersCommit(t *testing.T) {
 }
 
 func TestOwnRequeueWaitsForAcknowledgementsThatTheBrokerHasNotCommitted(t *testing.T) {
-	o := consuming(t, "fenced", each(1))
+	o := consuming(t, "fenced", consumerPrefetch(1))
 	o.SelectTransactions(o.ch)
 	o.deliver("a1")
-	o.settle(ack(1))
+	o.sendAnswer(ack(1))
 	o.consume("jobs", "d")
 	o.deliverMessage(message{name: "b1", consumer: "d"})
 

@@ -15,12 +15,12 @@ func TestAcknowledgementBeforeSelectIsNotPartOfTheTransaction(t *testing.T) {
 	s := New(Rules{Deliveries: func(*Channel) Deliveries { return nil }})
 	ch := s.Open(1)
 	ack := &Message{Ack: true, Accepted: &fence.Accepted{}}
-	way, err := s.Acknowledge(1, ack, Admitted)
+	action, err := s.Acknowledge(1, ack, Admitted)
 	require.NoError(t, err)
-	require.Equal(t, Sends, way)
+	require.Equal(t, ActionSend, action)
 	s.SelectTransactions(ch)
 
-	s.Place(Outbound{Channel: ch, Message: ack})
+	s.PrepareSend(Outbound{Channel: ch, Message: ack})
 
 	assert.True(t, ack.EndsWithWrite())
 	assert.Zero(t, s.Unconfirmed())

@@ -45,17 +45,17 @@ func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime, since tim
 	d.byLock[e.LockKey] = drain{since, max(now, e.AcceptedAt)}
 }
 
-// over reports whether an entry has waited for DrainTime.
-func (d *drains) over(e leaseclient.Entry) bool {
+// elapsed reports whether an entry has waited for DrainTime.
+func (d *drains) elapsed(e leaseclient.Entry) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	w, ok := d.byLock[e.LockKey]
 	return ok && e.AcceptedAt <= w.covers && time.Since(w.since) >= DrainTime
 }
 
-// interrupt resets the wait of a lock. A broker that accepts no messages does not read earlier
+// reset resets the wait of a lock. A broker that accepts no messages does not read earlier
 // connections either, so the elapsed time does not count.
-func (d *drains) interrupt(lockKey string) {
+func (d *drains) reset(lockKey string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.byLock, lockKey)

@@ -19,7 +19,7 @@ import (
 // The channels of a publisher.
 const (
 	publishChannel = 1
-	askChannel     = 2
+	declareChannel = 2
 	probeChannel   = 3
 )
 
@@ -27,9 +27,9 @@ const (
 type publisher struct {
 	upstream.Client
 	log *zap.Logger
-	// asks is set while askChannel is open. excludes is set once the publisher has declared its lock's
+	// declareChannelOpen is set while declareChannel is open. excludes is set once the publisher has declared its lock's
 	// settlement queue.
-	asks, excludes bool
+	declareChannelOpen, hasSettleQueue bool
 	// ended is set when the broker has closed the connection.
 	ended bool
 	// cause says why the last message that went to quarantine could not be delivered.
@@ -62,12 +62,12 @@ func vhostGone(err error) bool {
 
 // connect logs in to a virtual host, checks that the broker has no alarm, and opens a channel in confirm
 // mode.
-func (e *Effector) connect(ctx context.Context, vhost string) (*publisher, error) {
+func (e *Replayer) connect(ctx context.Context, vhost string) (*publisher, error) {
 	nc, r, err := e.up.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrame}, log: e.opts.Logger}
+	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrameMax}, log: e.opts.Logger}
 	uri := e.up.URI
 	uri.Vhost = vhost
 	if err = p.Login(uri); err == nil {
@@ -85,13 +85,13 @@ func (e *Effector) connect(ctx context.Context, vhost string) (*publisher, error
 
 // TryLogin reports whether the broker refuses the credentials of settlement. If it returns an error, the
 // result is unknown.
-func (e *Effector) TryLogin(ctx context.Context) (refused bool, err error) {
+func (e *Replayer) TryLogin(ctx context.Context) (refused bool, err error) {
 	nc, r, err := e.up.Dial(ctx)
 	if err != nil {
 		return false, err
 	}
 	defer context.AfterFunc(ctx, func() { upstream.Reset(nc) })()
-	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrame}}
+	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrameMax}}
 	err = p.Login(e.up.URI)
 	p.end(err == nil)
 	if closed, ok := errors.AsType[*upstream.RefusedError](err); ok {
@@ -111,7 +111,7 @@ func (p *publisher) end(orderly bool) {
 		upstream.Reset(p.Conn)
 		return
 	}
-	_ = p.SetDeadline(time.Now().Add(closeTime))
+	_ = p.SetDeadline(time.Now().Add(closeTimeout))
 	if _, err := p.Write(wire.Close{Code: 200, Text: "settled"}.Append(nil, 0, wire.ConnectionClose)); err == nil {
 		_, _ = p.Expect(wire.ConnectionCloseOK)
 	}
@@ -136,7 +136,7 @@ func (p *publisher) probeAlarm() error {
 
 // deadlineOf returns the deadline for one request to the broker and its reply.
 func deadlineOf(ctx context.Context) time.Time {
-	deadline := time.Now().Add(upstream.StepTime)
+	deadline := time.Now().Add(upstream.RequestTimeout)
 	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
 		deadline = d
 	}
@@ -144,17 +144,17 @@ func deadlineOf(ctx context.Context) time.Time {
 }
 
 const (
-	// closeTime bounds the wait for connection.close-ok.
-	closeTime = 2 * time.Second
-	// rejections is how often settlement publishes a message that the broker rejects. Other queues of
+	// closeTimeout bounds the wait for connection.close-ok.
+	closeTimeout = 2 * time.Second
+	// maxNacks is how often settlement publishes a message that the broker rejects. Other queues of
 	// the exchange may get a copy each time.
-	rejections = 3
-	// rejectionPause is the pause between two of these attempts.
-	rejectionPause = 500 * time.Millisecond
+	maxNacks = 3
+	// nackPause is the pause between two of these attempts.
+	nackPause = 500 * time.Millisecond
 )
 
-// errRejected is the broker's basic.nack.
-var errRejected = errors.New("a queue has rejected the message")
+// errNacked is the broker's basic.nack.
+var errNacked = errors.New("a queue has rejected the message")
 
 // deliver publishes a message, retries after a nack, and returns the outcome of its commit. No worker can
 // be told of a failure here, so an undeliverable message is quarantined.
@@ -163,19 +163,19 @@ func (p *publisher) deliver(ctx context.Context, claim fence.Claim, m *Message, 
 		if claim.Late() {
 			return "", fence.ErrClaimLate
 		}
-		if o, err := p.publish(ctx, m, props); !errors.Is(err, errRejected) {
+		if o, err := p.publish(ctx, m, props); !errors.Is(err, errNacked) {
 			return o, err
 		}
-		if n == rejections {
+		if n == maxNacks {
 			return p.quarantine("a queue rejects it, as a full one does"), nil
 		}
-		if !retry.Sleep(ctx, rejectionPause) {
+		if !retry.Sleep(ctx, nackPause) {
 			return "", ctx.Err()
 		}
 	}
 }
 
-// publish sends one message and waits for its confirm. After an error other than errRejected, it is
+// publish sends one message and waits for its confirm. After an error other than errNacked, it is
 // unknown whether the message arrived.
 func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leaseclient.Outcome, error) {
 	_ = p.SetDeadline(deadlineOf(ctx))
@@ -201,7 +201,7 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 		case wire.BasicAck:
 			return outcome, nil
 		case wire.BasicNack:
-			return "", errRejected
+			return "", errNacked
 		case wire.ChannelClose:
 			if _, err := p.Write(wire.AppendMethod(nil, publishChannel, wire.ChannelCloseOK, nil)); err != nil {
 				return "", err

@@ -13,8 +13,8 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// StepTime bounds the time for one request to the broker and its reply.
-const StepTime = 10 * time.Second
+// RequestTimeout bounds the time for one request to the broker and its reply.
+const RequestTimeout = 10 * time.Second
 
 // Client is a connection on which the sidecar itself asks the broker, one request at a time.
 type Client struct {
@@ -25,7 +25,7 @@ type Client struct {
 }
 
 // errBlocked says that the broker is short of memory or disk.
-var errBlocked = &fence.WaitError{For: fence.ForAlarm}
+var errBlocked = &fence.BlockedError{Reason: fence.BlockedByAlarm}
 
 // RefusedError says that the broker has closed a channel or the connection instead of replying.
 type RefusedError struct{ wire.Close }
@@ -34,7 +34,7 @@ func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused: 
 
 // Login is the client's side of the handshake after the protocol header.
 func (c *Client) Login(uri amqp091.URI) error {
-	_ = c.SetDeadline(time.Now().Add(StepTime))
+	_ = c.SetDeadline(time.Now().Add(RequestTimeout))
 	if _, err := c.Expect(wire.ConnectionStart); err != nil {
 		return err
 	}

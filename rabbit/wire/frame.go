@@ -43,7 +43,7 @@ var ErrSyntax = errors.New("malformed AMQP")
 // ErrFrameTooLarge means that a frame exceeds the negotiated frame_max.
 var ErrFrameTooLarge = errors.New("frame is larger than frame_max")
 
-func syntax(format string, args ...any) error {
+func syntaxError(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
 }
 
@@ -79,10 +79,10 @@ func ReadFrame(r *bufio.Reader, max int) (Frame, error) {
 	switch head[0] {
 	case FrameMethod, FrameHeader, FrameBody, FrameHeartbeat:
 	default:
-		return nil, syntax("unknown frame type %d", head[0])
+		return nil, syntaxError("unknown frame type %d", head[0])
 	}
 	if _, err := io.ReadFull(r, head[1:]); err != nil {
-		return nil, unexpected(err)
+		return nil, unexpectedEOF(err)
 	}
 	size := binary.BigEndian.Uint32(head[3:])
 	if int64(size)+Overhead > int64(max) {
@@ -91,19 +91,19 @@ func ReadFrame(r *bufio.Reader, max int) (Frame, error) {
 	f := make(Frame, int(size)+Overhead)
 	copy(f, head[:])
 	if _, err := io.ReadFull(r, f[7:]); err != nil {
-		return nil, unexpected(err)
+		return nil, unexpectedEOF(err)
 	}
 	if f[len(f)-1] != frameEnd {
-		return nil, syntax("frame does not end with its end octet")
+		return nil, syntaxError("frame does not end with its end octet")
 	}
 	if f[0] == FrameMethod && size < 4 {
-		return nil, syntax("method frame is too short")
+		return nil, syntaxError("method frame is too short")
 	}
 	return f, nil
 }
 
-// unexpected converts an EOF inside a frame to [io.ErrUnexpectedEOF].
-func unexpected(err error) error {
+// unexpectedEOF converts an EOF inside a frame to [io.ErrUnexpectedEOF].
+func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF
 	}

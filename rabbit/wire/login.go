@@ -40,7 +40,7 @@ func (s StartOK) Product() (name string) {
 		case "product":
 			name, _ = f.Text()
 		case "client":
-			binding = f.textInside("type")
+			binding = f.nestedText("type")
 		}
 		return nil
 	})
@@ -51,8 +51,8 @@ func (s StartOK) Product() (name string) {
 	return name
 }
 
-// textInside returns the string with this key in a nested table, or "".
-func (f Field) textInside(key string) (text string) {
+// nestedText returns the string with this key in a nested table, or "".
+func (f Field) nestedText(key string) (text string) {
 	if f.Type != 'F' {
 		return ""
 	}
@@ -103,8 +103,8 @@ func appendLong(dst, b []byte) []byte {
 // Plain is the response of the mechanism PLAIN.
 func Plain(user, password string) []byte { return []byte("\x00" + user + "\x00" + password) }
 
-// Is reports whether a client logs in as a user, with the mechanisms PLAIN and AMQPLAIN.
-func (s StartOK) Is(user, password string) bool {
+// HasCredentials reports whether a client logs in as a user, with the mechanisms PLAIN and AMQPLAIN.
+func (s StartOK) HasCredentials(user, password string) bool {
 	if s.Mechanism == "PLAIN" {
 		return subtle.ConstantTimeCompare(s.Response, Plain(user, password)) == 1
 	}

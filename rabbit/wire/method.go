@@ -112,7 +112,7 @@ func (r *reader) long() []byte {
 // done returns an error if any read has failed.
 func (r *reader) done(what string) error {
 	if r.bad {
-		return syntax("%s is too short", what)
+		return syntaxError("%s is too short", what)
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func ParsePublish(payload []byte) (Publish, error) {
 		return Publish{}, err
 	}
 	if len(r.b) != 0 {
-		return Publish{}, syntax("basic.publish is too long")
+		return Publish{}, syntaxError("basic.publish is too long")
 	}
 	return p, nil
 }

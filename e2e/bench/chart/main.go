@@ -13,20 +13,20 @@ import (
 	"strings"
 )
 
-// named is a name in the benchmark's output, with its text in the chart.
-type named struct{ name, label string }
+// labeledName is a name in the benchmark's output, with its text in the chart.
+type labeledName struct{ name, label string }
 
 // The chart has a row of panels for each load, a column for each shape, and a bar for each contender.
 var (
-	loads = []named{
+	loads = []labeledName{
 		{"bursts", "A burst for one key: latency of the other keys"},
 		{"zipf", "A steadily hot key: its own latency"},
 	}
-	shapes = []named{
+	shapes = []labeledName{
 		{"workers=8,threads=1,prefetch=1", "8 workers with 1 thread, prefetch 1"},
 		{"workers=4,threads=4,prefetch=4", "4 workers with 4 threads, prefetch 4"},
 	}
-	contenders = []named{
+	contenders = []labeledName{
 		{"sidecar", "Fencerider"},
 		{"lock", "blocking Redis lock"},
 		{"requeue", "lock with requeue"},
@@ -47,8 +47,8 @@ const (
 
 const caption = "Multiples of the latency under an ideal scheduler (dashed). Shorter is better."
 
-// figures has the figures of each benchmark by their units.
-type figures map[string]map[string]float64
+// metrics has the figures of each benchmark by their units.
+type metrics map[string]map[string]float64
 
 func main() {
 	image, err := draw(os.Stdin)
@@ -70,7 +70,7 @@ func draw(input io.Reader) (string, error) {
 	if err := json.NewDecoder(input).Decode(&rows); err != nil {
 		return "", fmt.Errorf("the input is not the bench.json of make bench: %w", err)
 	}
-	all := figures{}
+	all := metrics{}
 	for _, row := range rows {
 		all[row.Benchmark] = row.Figures
 	}
@@ -89,7 +89,7 @@ func draw(input io.Reader) (string, error) {
 }
 
 // of returns the figures of a load by shape and contender, and the largest of them.
-func (f figures) of(load named) (panels [][]float64, largest float64, err error) {
+func (f metrics) of(load labeledName) (panels [][]float64, largest float64, err error) {
 	for _, shape := range shapes {
 		benchmark := "ContentionKeys/" + shape.name + "/" + load.name
 		var bars []float64

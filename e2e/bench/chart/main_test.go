@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestBarsAreAsLongAsTheirFigures(t *testing.T) {
+func TestBarLengthsMatchValues(t *testing.T) {
 	const row = `{"benchmark": "ContentionKeys/%s/%s",
 		"figures": {"sidecar/ideal": 1.5, "lock/ideal": 24, "requeue/ideal": 1, "postgres/ideal": 12, "hash/ideal": 3}}`
 	var rows []string

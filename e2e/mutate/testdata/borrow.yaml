@@ -21,19 +21,19 @@
   from: "    if may_have_rival then\n"
   to: "    if false then\n"
   package: e2e/sim
-  test: TestBorrowedLeaseInAStoreThatForgetsItsAdopter
+  test: TestBorrowedLeaseWhenStoreLosesItsAdopter
 - rule: a borrowed lease that cannot be adopted makes room for its replacement
   file: leaseclient/valkeystore/scripts/adopt_there.lua
   from: "corruption = lapse(lease, fence, true)"
   to: ""
   package: e2e/sim
-  test: TestBorrowedLeaseLastsFromARestartUntilAnActorComes
+  test: TestBorrowedLeaseLastsFromRestartUntilActorAdoptsIt
 - rule: a restart costs no borrower its lease
   file: leaseclient/valkeystore/scripts/adopt_there.lua
   from: "not borrows and r.acquired_at"
   to: "r.acquired_at"
   package: e2e/sim
-  test: TestBorrowedLeaseLastsFromARestartUntilAnActorComes
+  test: TestBorrowedLeaseLastsFromRestartUntilActorAdoptsIt
 - rule: a borrowed lease follows the renewals of StarIntel
   file: leaseclient/valkeystore/scripts/lib/joint.lua
   from: "if r then follow_there(r) end"
@@ -81,10 +81,10 @@
   from: ", row.write.decision.MessageLease)"
   to: ")"
   package: e2e
-  test: TestWritePassesExactlyWhileTheLeaseThatItNamesIsCurrent
+  test: TestWriteWithLeaseIDPassesOnlyWhileLeaseIsCurrent
 - rule: a message without a confirm waits for the lease that it borrows
   file: rabbit/decide.go
-  from: "l.borrowsAgain(commands[i], adm)"
+  from: 'l.shouldRetryBorrow(commands[i], adm)'
   to: "false"
   package: e2e
   test: TestMessagesWithoutConfirmsWaitForTheLeaseThatTheyBorrow
@@ -93,11 +93,11 @@
   from: "\tif d.Borrows() {\n"
   to: "\tif false {\n"
   package: fence
-  test: TestHeaderGivesAWriteNoOtherLeaseThanItsBodyNames
+  test: TestHeaderCannotOverrideLeaseInBody
 - rule: a borrowed lease is never optional
   file: fence/pool.go
-  from: " || d.Borrows() || MayOf"
-  to: " || MayOf"
+  from: ' || d.Borrows() || RestrictionOf'
+  to: ' || RestrictionOf'
   package: fence
   test: TestBorrowedLeaseIsNeverOptional
 - rule: reclaimed unshared locks refuse no lease of StarIntel
@@ -111,7 +111,7 @@
   from: "if not unshared then"
   to: "if false then"
   package: leaseclient/valkeystore
-  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks
+  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainWithUnsharedLocks
 - rule: the grant of an unshared lock spares a lock that StarIntel could share
   file: leaseclient/valkeystore/scripts/lib/idle.lua
   from: "fence and spares_sharable and"
@@ -123,7 +123,7 @@
   from: " and excess <= tonumber(most)"
   to: ""
   package: leaseclient/valkeystore
-  test: TestSparedLocksTakeAtMostAnotherShare
+  test: TestUnreclaimedLocksAtMostDoubleTheIdleLimit
 - rule: the fast path spares such a lock, too
   file: leaseclient/valkeystore/scripts/fast/acquire.lua
   from: "assert(is_unshared(its_identity) or not is_unshared(IDENTITY))"
@@ -135,4 +135,4 @@
   from: "assert(not sharable)"
   to: ""
   package: leaseclient/valkeystore
-  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainBesideUnsharedLocks
+  test: TestTokenOfAReclaimedLockIsNotAdoptedAgainWithUnsharedLocks

@@ -1,33 +1,33 @@
 - rule: A first run is cancelled only by its token or its id.
-  file: proxy/cancel/choice.go
+  file: proxy/cancel/selectjob.go
   from: 'b.Repeats || b.Token == o.Token'
   to: 'true'
   package: e2e/queuesim
   test: TestOperatorWhoComesTooLateCancelsNothing
 - rule: A further run is cancelled whatever its token is.
-  file: proxy/cancel/choice.go
+  file: proxy/cancel/selectjob.go
   from: 'b.Repeats || b.Token == o.Token'
   to: 'b.Token == o.Token'
   package: proxy/cancel
-  test: TestOrderNamesOnlyTheJobThatTheOperatorHasSeen
+  test: TestOptionsSelectOnlyJobThatOperatorSaw
 - rule: A job does not poll for a request before its first run.
   file: fence/jobs/cancel.go
-  from: 'j.state < inHand && j.ranBefore())'
-  to: 'j.state < inHand)'
+  from: 'j.state < atWorker && j.ranBefore())'
+  to: 'j.state < atWorker)'
   package: fence/jobs
-  test: TestRequestMissesAFirstRunThatTheOperatorHasNotSeen
+  test: TestRequestMissesAFirstAttemptThatTheOperatorHasNotSeen
 - rule: A first run takes only the request that names its lease.
   file: fence/jobs/cancel.go
-  from: 'lostLease == r.LeaseID ||'
+  from: 'lostLeaseID == r.LeaseID ||'
   to: 'r != nil ||'
   package: fence/jobs
-  test: TestRequestMissesAFirstRunThatTheOperatorHasNotSeen
+  test: TestRequestMissesAFirstAttemptThatTheOperatorHasNotSeen
 - rule: The command stops no first run that it finds while it waits.
   file: proxy/cancel/run.go
   from: ' && b.Repeats && '
   to: ' && '
   package: proxy/cancel
-  test: TestRunThatNoReportHadShown
+  test: TestUnreportedAttempt
 - rule: A request ends with its command.
   file: proxy/cancel/run.go
   from: 'a.report(a.withdraw(ctx), err)'
@@ -36,22 +36,22 @@
   test: TestOperatorWhoComesTooLateCancelsNothing
 - rule: No sidecar can take a withdrawn request.
   file: fence/jobs/cancellation/cancellation.go
-  from: 'r.change(ctx, string(Open), string(Withdrawn))'
-  to: 'r.change(ctx, string(Open), string(Open))'
+  from: 'r.swapState(ctx, string(Open), string(Withdrawn))'
+  to: 'r.swapState(ctx, string(Open), string(Open))'
   package: proxy/cancel
   test: TestRequestEndsWithItsCommand
 - rule: A request outlasts a killed command by five seconds.
   file: fence/jobs/cancellation/cancellation.go
-  from: 'return r.keepFor(ctx, Lifetime)'
-  to: 'return r.keepFor(ctx, StateLifetime)'
+  from: 'return r.storeWithTTL(ctx, Lifetime)'
+  to: 'return r.storeWithTTL(ctx, StateLifetime)'
   package: fence/jobs/cancellation
   test: TestRequestOutlastsItsLastRenewalByFiveSeconds
 - rule: A requeued job gives its request back.
-  file: fence/jobs/turn.go
+  file: fence/jobs/waitreport.go
   from: 'j.reopenCancelRequest()'
   to: '_ = j.cancelRequest'
   package: fence/jobs
-  test: TestJobThatIsNotRejectedGivesItsRequestBack
+  test: TestJobThatIsNotRejectedReleasesItsCancelRequest
 - rule: One request rejects one message.
   file: fence/jobs/cancel.go
   from: 'case earlier != cancellation.Open:'
@@ -60,22 +60,22 @@
   test: TestJobWaitsWhileAnotherDeliveryHasItsRequest
 - rule: An equal message is no second run of a cancelled job.
   file: fence/jobs/cancel.go
-  from: 'if l.state == lost && (l.Digest == "" || l.Digest == j.Digest) {'
-  to: 'if l.state == lost && l.Digest == "" {'
+  from: 'if l.state == stale && (l.Digest == "" || l.Digest == j.Digest) {'
+  to: 'if l.state == stale && l.Digest == "" {'
   package: fence/jobs
-  test: TestEqualMessageIsNoSecondRunOfACancelledJob
+  test: TestEqualMessageIsNoRetryOfACancelledJob
 - rule: The state file knows that a cancelled run has no second run.
   file: fence/jobs/cancel.go
-  from: 'l.repeat = repeated //'
-  to: '_ = l.repeat //'
+  from: 'l.localRetry = retried //'
+  to: '_ = l.localRetry //'
   package: fence/jobs
-  test: TestEqualMessageIsNoSecondRunOfACancelledJob
+  test: TestEqualMessageIsNoRetryOfACancelledJob
 - rule: The answer of a cancelled run does not reach the broker.
   file: rabbit/dispatch/canceljob.go
-  from: 'd.returned = true'
-  to: 'd.returned = false'
+  from: 'd.takenBack = true'
+  to: 'd.takenBack = false'
   package: rabbit/dispatch
-  test: TestCancelledJobInHandIsRejectedWithAProof
+  test: TestCancelledJobAtTheWorkerIsRejectedWithAProbe
 - rule: A cancellation makes no pause for its key.
   file: fence/acquire/acquire.go
   from: '&& e.Incident == CancelIncident:'
@@ -87,22 +87,22 @@
   from: 'ch.held.pendingRejects[i].replies = len(c.pendingQos)'
   to: 'ch.held.pendingRejects[i].replies = min(1, len(c.pendingQos))'
   package: rabbit/dispatch
-  test: TestOnlyTheReplyBehindARejectionIsItsProof
+  test: TestOnlyTheReplyAfterARejectionConfirmsIt
 - rule: A request is complete only with its proof.
   file: fence/jobs/cancel.go
   from: 'j.recordCancellation(assignment.Request)'
-  to: 'j.recordCancellation(assignment.Request); t.tellStore(assignment.Complete)'
+  to: 'j.recordCancellation(assignment.Request); t.retryInBackground(assignment.Complete)'
   package: fence/jobs
-  test: TestCancelledRunIsRejectedInPlaceOfItsRequeue
+  test: TestCancelledAttemptIsRejectedInPlaceOfItsRequeue
 - rule: The command succeeds only with the proof.
   file: proxy/cancel/report.go
   from: 'case state == cancellation.Rejected:'
   to: 'case state == cancellation.Rejected || state == cancellation.Taken:'
   package: proxy/cancel
-  test: TestCommandSucceedsOnlyWithTheProof
+  test: TestCommandSucceedsOnlyAfterConfirmedRejection
 - rule: A cancellation needs the capability of a force-release.
   file: proxy/cancel/prepare.go
-  from: 'case !p.operator.May(apikey.ForceRelease):'
+  from: 'case !p.operator.HasCapability(apikey.ForceRelease):'
   to: 'case false:'
   package: proxy/cancel
   test: TestCancellationNeedsThePermissionOfAForceRelease
@@ -119,35 +119,35 @@
   package: proxy/cancel
   test: TestAuditNamesTheOperatorAndTheReason
 - rule: A redelivery does not make a job that is held back poll more often.
-  file: fence/jobs/turn.go
+  file: fence/jobs/waitreport.go
   from: 'j.reopenCancelRequest()'
-  to: 'j.reopenCancelRequest(); j.t.cancelPolls.forget(j.key())'
+  to: 'j.reopenCancelRequest(); j.t.cancelPolls.forget(j.messageKey())'
   package: fence/jobs
   test: TestPollCostsLittleWhereNobodyCancels
 - rule: A job that has given its request back polls at once.
   file: fence/jobs/cancel.go
-  from: 'j.t.cancelPolls.forget(j.key())'
-  to: '_ = j.key()'
+  from: 'j.t.cancelPolls.forget(j.messageKey())'
+  to: '_ = j.messageKey()'
   package: fence/jobs
-  test: TestJobThatIsNotRejectedGivesItsRequestBack
+  test: TestJobThatIsNotRejectedReleasesItsCancelRequest
 - rule: One job's poll does not delay that of another job of its target.
   file: fence/jobs/cancel.go
-  from: 't.cancelPolls.mayPoll(j.key(), now)'
+  from: 't.cancelPolls.mayPoll(j.messageKey(), now)'
   to: 'now >= t.cancelPolls.nextSweep'
   package: fence/jobs
-  test: TestCancelledJobHasNoFurtherRun
+  test: TestCancelledJobHasNoRetry
 - rule: A job that is held back polls each second, also if nothing else wakes it.
-  file: fence/jobs/agenda.go
+  file: fence/jobs/checkschedule.go
   from: 'if j.isCancelPollDue(now) {'
   to: 'if false {'
   package: fence/jobs
-  test: TestCancelledJobHasNoFurtherRun
+  test: TestCancelledJobHasNoRetry
 - rule: A staying job that is held back does not poll.
   file: fence/jobs/cancel.go
   from: ' && !j.hasMovedOn("") && '
   to: ' && '
   package: fence/jobs
-  test: TestJobThatIsNotRejectedGivesItsRequestBack
+  test: TestJobThatIsNotRejectedReleasesItsCancelRequest
 - rule: Only the operator asks for a restart.
   file: fence/jobs/restart.go
   from: 'if !r.RestartWorker {'
@@ -155,7 +155,7 @@
   package: fence/jobs
   test: TestWorkerIsRestartedOnlyIfTheOperatorAsks
 - rule: A worker gets no job while its restart is planned.
-  file: fence/jobs/lost.go
+  file: fence/jobs/stale.go
   from: ' || slices.ContainsFunc(t.restartCauses, (*job).awaitsRestart)'
   to: ''
   package: fence/jobs

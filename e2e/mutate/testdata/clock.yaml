@@ -33,19 +33,19 @@
   from: "math.min(highest + BLIND_STEP, MAX_NUMBER)"
   to: "highest"
   package: e2e/sim
-  test: TestClockThatIsSeenBehindLowersNoToken
+  test: TestLaggingClockDoesNotLowerTokens
 - rule: a clock that a client has seen later lowers no token
   file: leaseclient/valkeystore/scripts/lib/clock.lua
   from: "math.max(NOW, seen_time)"
   to: "NOW"
   package: e2e/sim
-  test: TestClockThatIsSeenBehindLowersNoToken
+  test: TestLaggingClockDoesNotLowerTokens
 - rule: the floor is above every client's tokens
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
   from: "if behind_client(m, seen_in, seen, seen_token) then"
   to: "if false then"
   package: e2e/sim
-  test: TestClockThatIsSeenBehindLowersNoToken
+  test: TestLaggingClockDoesNotLowerTokens
 - rule: the clock gives no tokens beside StarIntel
   file: leaseclient/valkeystore/scripts/lib/starintel.lua
   from: "if marker[1] and not marker[2] then"
@@ -57,4 +57,4 @@
   from: "if first then redis.pcall"
   to: "if false then redis.pcall"
   package: leaseclient/valkeystore
-  test: TestRestartOfAShardReachesASubscriptionThatGoesOn
+  test: TestShardRestartNotifiesASurvivingSubscription

@@ -1,9 +1,9 @@
 - rule: a write that had no answer is repeated with the login of its worker
   file: couch/docwrite/settle.go
-  from: 'x.login, x.own = p.login, true'
+  from: 'x.login, x.hasWorkerLogin = p.login, true'
   to: ''
   package: couch/docwrite
-  test: TestWriteWithoutAnAnswerIsRepeatedWithTheLoginOfItsWorker
+  test: TestWriteWithoutResponseIsReplayedWithWorkerCredentials
 - rule: a write that a function validates by user is not repeated by another
   file: couch/docwrite/settle.go
   from: 'len(v.ByUser) == 0 && '
@@ -11,53 +11,53 @@
   package: couch/docwrite
   test: TestModel
 - rule: a settler sends no document after its claim
-  file: couch/docwrite/latebody.go
+  file: couch/docwrite/deadlinebody.go
   from: 'case b.claim.Late():'
   to: 'case false:'
   package: couch/docwrite
-  test: TestLateBodySendsNothingAfterItsClaim
+  test: TestDeadlineBodySendsNothingAfterClaimExpires
 - rule: settlement waits as long as an outage lasts
-  file: couch/docwrite/patience.go
-  from: 'err != nil || unavailable(a.Status)'
+  file: couch/docwrite/failures.go
+  from: 'err != nil || isUnavailableStatus(a.Status)'
   to: 'err == nil && a == nil'
   package: couch/docwrite
-  test: TestSettlementWaitsWithoutEndOnlyForAnOutage
+  test: TestSettlementWaitsIndefinitelyOnlyInAnOutage
 - rule: an error of CouchDB is tried ten times
-  file: couch/docwrite/patience.go
+  file: couch/docwrite/failures.go
   from: 'f.errors >= maxFailures'
   to: 'f.errors > maxFailures'
   package: couch/docwrite
   test: TestSettlementTriesAnErrorTenTimes
 - rule: a missing document counts for two seconds
   file: couch/docwrite/cache.go
-  from: 'keep = missingFor'
+  from: 'keep = missingTTL'
   to: ''
   package: couch/docwrite
-  test: TestWinnerIsFreshForAWhileAndForItsReader
+  test: TestCachedWinnerExpiresAndIsPerUser
 - rule: a missing answer never means that a write did not happen
-  file: couch/docwrite/meaning.go
-  from: "case a == nil:\n\t\treturn Doubt"
-  to: "case a == nil:\n\t\treturn Gone"
+  file: couch/docwrite/classify.go
+  from: "case a == nil:\n\t\treturn InDoubt"
+  to: "case a == nil:\n\t\treturn DatabaseMissing"
   package: couch/docwrite
-  test: TestWriteWithoutAnAnswerIsRepeatedWithTheLoginOfItsWorker
+  test: TestWriteWithoutResponseIsReplayedWithWorkerCredentials
 - rule: a write that is found is confirmed
   file: couch/docwrite/finish.go
-  from: "case f.writeState == landed:\n\t\treturn as"
-  to: "case f.writeState == landed && m != Conflict:\n\t\treturn as"
+  from: "case f.writeState == stateStored:\n\t\treturn as"
+  to: "case f.writeState == stateStored && m != Conflict:\n\t\treturn as"
   package: couch/docwrite
   test: TestModel
 - rule: a late refusal is compared with the document
   file: couch/docwrite/finish.go
-  from: '(m == Refused || m == Gone) && !late'
-  to: 'm == Refused || m == Gone'
+  from: '(m == Refused || m == DatabaseMissing) && !late'
+  to: 'm == Refused || m == DatabaseMissing'
   package: couch/docwrite
   test: TestRefusalAfterTheTimeLimitIsComparedWithTheDocument
 - rule: settlement notes a creation in doubt
   file: couch/docwrite/settle.go
-  from: 'x.entry.ID, doubtFor)'
-  to: '"", doubtFor)'
+  from: 'x.entry.ID, deletionBlockTTL)'
+  to: '"", deletionBlockTTL)'
   package: couch
-  test: TestCreationInDoubtHoldsItsDeletionBack
+  test: TestCreationInDoubtBlocksDeletion
 - rule: a stored document of a later lease refuses a write
   file: couch/docwrite/check.go
   from: 's.Token > t.Token, '
@@ -69,16 +69,16 @@
   from: 'x.quarantine("the document was too long for the commit log")'
   to: 'leaseclient.OutcomeRefused'
   package: couch
-  test: TestLongCreationInDoubtIsNeverCalledFailed
+  test: TestLargeCreationInDoubtIsNeverReportedAsFailed
 - rule: a repetition is carried out where nothing was written
   file: couch/docwrite/idempotency.go
   from: 'case o == leaseclient.OutcomeRefused, o =='
   to: 'case o =='
   package: couch
-  test: TestKeyCarriesOutWhatWasNotWritten
+  test: TestIdempotencyKeyRetriesAnUnstoredWrite
 - rule: a refused creation of a group is sent again by itself
   file: couch/docwrite/coalesce.go
-  from: 'c.again = true'
+  from: 'c.sendAlone = true'
   to: ''
   package: couch
   test: TestCreationsThatWaitAreCoalesced
@@ -111,25 +111,25 @@
   from: 'x.Plan.User == basicUser(e.Login)'
   to: 'false'
   package: couch/docwrite
-  test: TestSettlementRepeatsEveryWriteOfItsOwnUser
+  test: TestSettlementReplaysEveryWriteOfItsOwnUser
 - rule: a read takes the place of the question only for a while
   file: couch/docwrite/cache.go
   from: ' && c.clock.Boot() <= s.until'
   to: ''
   package: couch/docwrite
-  test: TestWinnerIsFreshForAWhileAndForItsReader
+  test: TestCachedWinnerExpiresAndIsPerUser
 - rule: CouchDB is asked before a write is accepted
   file: couch/docwrite/write.go
-  from: 'case x.Fresh && w.Cache.Admitted(x.Database, x.Login):'
-  to: 'case x.Fresh:'
+  from: 'case x.GeneratedID && w.Cache.HasAccess(x.Database, x.Login):'
+  to: 'case x.GeneratedID:'
   package: couch
-  test: TestCreationWithAMadeUpIDNeedsNoRead
+  test: TestCreationWithAGeneratedIDNeedsNoRead
 - rule: a document without an id gets its id from the key
   file: couch/idempotency.go
   from: "if key == \"\" {\n\t\treturn newDocumentID"
   to: "if true {\n\t\treturn newDocumentID"
   package: couch
-  test: TestKeyGivesADocumentWithoutAnIDTheSameID
+  test: TestIdempotencyKeyGeneratesTheSameDocumentID
 - rule: no request follows an empty list on its connection
   file: couch/client/retire.go
   from: "res.Body == http.NoBody && callsDesignFunction(r.URL.EscapedPath())"
@@ -141,4 +141,4 @@
   from: 'if !s.UnderDev {'
   to: 'if false {'
   package: e2e
-  test: TestOnlyDevTakesOverTheDefaultTarget
+  test: TestOnlyDevTakesOverTheDefaultKey

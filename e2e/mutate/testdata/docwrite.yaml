@@ -1,13 +1,13 @@
 - rule: a creation in doubt holds its deletion back
-  file: couch/docwrite/memory.go
+  file: couch/docwrite/memostore.go
   from: 'case doubt != "":'
   to: 'case doubt == "never":'
   package: couch
-  test: TestCreationInDoubtHoldsItsDeletionBack
+  test: TestCreationInDoubtBlocksDeletion
 - rule: settlement does not end an update before its revision is replaced
   file: couch/docwrite/settle.go
-  from: 'return e.bar(ctx, x, f.winner)'
-  to: 'return x.ends, nil'
+  from: 'return e.writeBarrier(ctx, x, f.winner)'
+  to: 'return x.outcome, nil'
   package: couch
   test: TestQuarantinedUpdateIsDeliveredOverItsBarrierOnly
 - rule: a losing leaf gets no barrier
@@ -15,25 +15,25 @@
   from: 'winner.Rev != x.Revision() || winner.Deleted'
   to: 'winner.Deleted'
   package: couch
-  test: TestBarrierNeverCrownsALoser
+  test: TestBarrierNeverMakesALosingLeafWin
 - rule: a write that is neither found nor barred is quarantined
   file: couch/docwrite/barrier.go
-  from: 'e.unbarred(x, "CouchDB refuses its barrier")'
-  to: 'x.ends'
+  from: 'e.quarantineWithoutBarrier(x, "CouchDB refuses its barrier")'
+  to: 'x.outcome'
   package: couch
   test: TestBarrierThatFailsIsNoSuccess
 - rule: an error of a gateway never means that a write did not happen
-  file: couch/docwrite/meaning.go
+  file: couch/docwrite/classify.go
   from: 'a.Status < http.StatusInternalServerError'
   to: 'a.Status != http.StatusInternalServerError'
   package: couch
-  test: TestLongCreationInDoubtIsNeverCalledFailed
+  test: TestLargeCreationInDoubtIsNeverReportedAsFailed
 - rule: a login lockout is no verdict on the document
-  file: couch/docwrite/meaning.go
+  file: couch/docwrite/classify.go
   from: refusedFor(a, client.LockedOut)
   to: refusedFor(a, client.WrongPassword)
   package: couch
-  test: TestSettlementOutlivesTheLoginOfItsWorker
+  test: TestSettlementSurvivesExpiredWorkerCredentials
 - rule: a validation function that throws refuses the write
   file: couch/docwrite/finish.go
   from: 'm == Conflict, m == Failed, m == Refused'
@@ -51,23 +51,23 @@
   from: 'case digest != first:'
   to: 'case digest == "":'
   package: couch
-  test: TestKeyBelongsToOneRequestAlsoAfterADeletion
+  test: TestIdempotencyKeyStaysBoundAfterADeletion
 - rule: a repetition gets the first verdict
   file: couch/docwrite/finish.go
-  from: 'w.KeepResult(ctx, x, r)'
+  from: 'w.SaveResult(ctx, x, r)'
   to: ''
   package: couch
-  test: TestKeyRepeatsARefusal
+  test: TestIdempotencyKeyRepeatsARefusal
 - rule: a failure of settlement is tried for a minute
-  file: couch/docwrite/patience.go
-  from: ' || f.last.Sub(f.first) >= maxFailingFor'
+  file: couch/docwrite/failures.go
+  from: ' || f.last.Sub(f.first) >= maxFailureDuration'
   to: ''
   package: couch/docwrite
-  test: TestSettlementWaitsWithoutEndOnlyForAnOutage
+  test: TestSettlementWaitsIndefinitelyOnlyInAnOutage
 - rule: a question is shared only within a login
   file: couch/docwrite/coalesce.go
-  from: 'digestOf(x.Login)'
-  to: 'digestOf(nil)'
+  from: 'headerDigest(x.Login)'
+  to: 'headerDigest(nil)'
   package: couch/docwrite
   test: TestWinnerQueriesAreSharedWithinALogin
 - rule: a bulk in a cluster is read with the repair of replicas
@@ -96,7 +96,7 @@
   test: TestLaggingReplicaGetsNoWriteOfAnOldRevision
 - rule: relock does not trust the listing of a cluster
   file: couch/restamp.go
-  from: 'm.up.HasOneReplica(ctx, m.writer.Cache, database, m.header)'
+  from: 'm.upstream.HasOneReplica(ctx, m.writer.Cache, database, m.header)'
   to: 'true'
   package: couch
   test: TestLaggingReplicaGetsNoWriteOfAnOldRevision

@@ -3,7 +3,7 @@
   from: " and floor < counter"
   to: ""
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: the usual calls of a job are not handed over
   file: leaseclient/valkeystore/scripts/fast/steps/server.lua
   from: "42, 81"

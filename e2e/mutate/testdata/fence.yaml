@@ -9,7 +9,7 @@
   from: claimed.Until-settleMargin
   to: claimed.Until+settleMargin
   package: fence
-  test: TestEffectorStopsAMarginBeforeTheEndOfItsClaim
+  test: TestReplayerStopsAMarginBeforeTheEndOfItsClaim
 - rule: a settler sends nothing before not_after
   file: leaseclient/valkeystore/scripts/claim.lua
   from: "(mode ~= 'own' and e.not_after > NOW)"
@@ -17,7 +17,7 @@
   package: leaseclient/valkeystore
   test: TestClaimEndsBeforeAnEntryThatItsWriterMaySend
 - rule: a worker reads everything that earlier leases had accepted
-  file: fence/leases/keep.go
+  file: fence/leases/keeper.go
   from: m.settleBefore(l.keeper)
   to: "true"
   package: e2e/sim
@@ -27,7 +27,7 @@
   from: "claim.until-claim.clock.Boot()"
   to: "claim.until+claim.clock.Boot()"
   package: fence
-  test: TestEffectorStopsAMarginBeforeTheEndOfItsClaim
+  test: TestReplayerStopsAMarginBeforeTheEndOfItsClaim
 - rule: a short arrival bound gives up a tenth
   file: fence/begin.go
   from: "bound/10"
@@ -36,8 +36,8 @@
   test: TestBeginAndEnd
 - rule: a Begin without an answer is not repeated after its deadline
   file: fence/begin.go
-  from: "again = !lost &&"
-  to: "again = !lost ||"
+  from: 'again = !replyLost &&'
+  to: 'again = !replyLost ||'
   package: fence
   test: TestBeginSaysNothingWasAcceptedOnlyWhenItIsSure
 - rule: a cancellation is repeated at the end of the arrival bound
@@ -51,11 +51,11 @@
   from: "OutcomeCancelled &&"
   to: "OutcomeCancelled ||"
   package: fence
-  test: TestEndingNamesItsAttempt
+  test: TestOutcomeCarriesItsAttemptID
 - rule: a forgotten commit is given up only when its lease is over
   file: fence/abandon.go
-  from: "CodeLost && !permanent(err)"
-  to: "CodeLost && permanent(err)"
+  from: 'CodeLost && !isPermanent(err)'
+  to: 'CodeLost && isPermanent(err)'
   package: fence
   test: TestCommitThatTheLogHasForgotten
 - rule: a store that has forgotten lets no token write twice

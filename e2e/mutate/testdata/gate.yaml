@@ -6,10 +6,10 @@
   test: TestUnknownBeginIsWithdrawnBeforeAnythingElse
 - rule: a Begin without an answer is repeated
   file: fence/begin.go
-  from: 'again = lost && c.opts.Clock.Boot() < limit'
+  from: 'again = replyLost && c.opts.Clock.Boot() < limit'
   to: 'again = false'
   package: fence
-  test: TestLostAnswerOfBeginIsResolvedByItsIDs
+  test: TestLostBeginReplyIsResolvedByCommitIDs
 - rule: a withdrawal waits for the deadline of its Begin
   file: fence/begin.go
   from: 'left > 0 && !retry'
@@ -41,11 +41,11 @@
   package: fence
   test: TestCommitRepeatedAfterARestartGetsItsSettledOutcome
 - rule: an ending is repeated while a settler may send the effect
-  file: fence/endings.go
+  file: fence/outcomequeue.go
   from: 'settling.IDs'
   to: 'nil'
   package: fence
-  test: TestEndingThatMustWaitIsNotForgotten
+  test: TestOutcomeThatMustWaitIsNotForgotten
 - rule: a writer ends no commit while a settler may send it
   file: leaseclient/valkeystore/scripts/end.lua
   from: 'claim.stands > 0 and not claim.own'
@@ -57,7 +57,7 @@
   from: 'err == nil && begun.Ended'
   to: 'err != nil || begun.Ended'
   package: fence
-  test: TestEndingThatWentWithARefusedBeginIsSentAgain
+  test: TestOutcomePiggybackedOnRefusedBeginIsResent
 - rule: the Begins of a lock keep their order
   file: fence/groupcommit.go
   from: 'q.pending = append(q.pending, b)'
@@ -69,7 +69,7 @@
   from: 'known[rest[0].ID]; ended'
   to: 'known[rest[0].ID]; !ended && o != ""'
   package: fence
-  test: TestEndingThatTheLogHasForgotten
+  test: TestOutcomeThatTheLogHasForgotten
 - rule: a forgotten write whose lease is over is reported
   file: fence/abandon.go
   from: 'c.opts.Events.Forgotten(a.Commit, a.ref)'
@@ -77,9 +77,9 @@
   package: fence
   test: TestCommitThatTheLogHasForgotten
 - rule: an ending without an answer is repeated
-  file: fence/endings.go
-  from: 'e.later(l)'
-  to: 'e.done(l.key, len(batch), nil, false)'
+  file: fence/outcomequeue.go
+  from: 'q.retryLater(l)'
+  to: 'q.dequeue(l.key, len(batch), nil, false)'
   package: fence
   test: TestSettlementSurvivesTheFailureOfEveryCall
 - rule: the store keeps the outcome of a commit that can be asked for
@@ -117,7 +117,7 @@
   from: " or was_tried(e)"
   to: ""
   package: leaseclient/valkeystore
-  test: TestTriedDocumentDoesNotEndAlongWithARelease
+  test: TestOutcomeOfATriedDocumentDoesNotPiggybackOnARelease
 - rule: a tried document is settled by its own process, too
   file: fence/settle.go
   from: "e.Seq <= claimed.Tried"

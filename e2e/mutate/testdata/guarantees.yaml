@@ -1,6 +1,6 @@
 - rule: the sweeper finishes a lock that nobody acquires
   file: fence/sweeper.go
-  from: 's.lock(ctx, key)'
+  from: 's.sweepLock(ctx, key)'
   to: '_ = key'
   package: fence
   test: TestSweeperAloneFinishesALockThatNobodyAcquires
@@ -9,16 +9,16 @@
   from: "if writer == '' or"
   to: 'if true or'
   package: fence
-  test: TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst
+  test: TestResumedLeaseFinishesItsOwnCommitsFirst
 - rule: a worker is told of a resumed lease after its earlier commits
   file: fence/takeover.go
   from: 'Writer: c.name, '
   to: ''
   package: fence
-  test: TestLeaseThatIsTakenUpAgainFinishesItsOwnCommitsFirst
+  test: TestResumedLeaseFinishesItsOwnCommitsFirst
 - rule: a lock names what it waits for
   file: fence/settle.go
-  from: 's.waits(waitOf(claimed.Entries[0].Kind, failure))'
+  from: 's.recordBlocked(blockReasonOf(claimed.Entries[0].Kind, failure))'
   to: ''
   package: fence
   test: TestBlockedLockNamesWhatItWaitsFor
@@ -27,21 +27,21 @@
   from: 'CommitID: e.ID,'
   to: 'CommitID: e.ID + e.Attempt + "2",'
   package: rabbit/settle
-  test: TestEffectorSetsUndeliverableMessagesAside
+  test: TestReplayerQuarantinesUndeliverableMessages
 - rule: a worker is told of its lease although settlement takes too long
-  file: fence/leases/keep.go
-  from: 'm.ctx, m.opts.Settle)'
-  to: 'm.ctx, 2*m.opts.Settle)'
+  file: fence/leases/keeper.go
+  from: 'm.ctx, m.opts.SettleTimeout)'
+  to: 'm.ctx, 2*m.opts.SettleTimeout)'
   package: fence/leases
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: a worker is told of its lease after settlement
-  file: fence/leases/keep.go
+  file: fence/leases/keeper.go
   from: 'if !a.Settled {'
   to: 'if u != nil && !a.Settled {'
   package: fence/leases
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: a job gets its lease after settlement
-  file: fence/leases/keep.go
+  file: fence/leases/keeper.go
   from: 'if !a.Settled {'
   to: 'if u == nil && !a.Settled {'
   package: fence/leases
@@ -85,27 +85,27 @@
 - rule: two texts are two targets
   file: leaseclient/anytext.go
   from: 'Sum256([]byte(text))'
-  to: 'Sum256([]byte(readable(text)))'
+  to: 'Sum256([]byte(readablePrefix(text)))'
   package: leaseclient
   test: TestComponentOfIsValidAndWithoutCollisions
 - rule: a message goes to quarantine after three nacks
   file: rabbit/settle/publisher.go
-  from: 'n == rejections'
-  to: 'n > rejections'
+  from: 'n == maxNacks'
+  to: 'n > maxNacks'
   package: rabbit/settle
-  test: TestRejectedMessageIsSetAside
+  test: TestNackedMessageIsQuarantined
 - rule: a message that no queue takes goes to quarantine
   file: rabbit/settle/publisher.go
   from: 'msg.Immediate = true, false'
   to: 'msg.Immediate = false, false'
   package: rabbit/settle
-  test: TestEffectorSetsUndeliverableMessagesAside
+  test: TestReplayerQuarantinesUndeliverableMessages
 - rule: a message whose exchange is gone goes to quarantine
   file: rabbit/settle/publisher.go
   from: 'p.quarantine(causeOfClose(f))'
   to: 'leaseclient.OutcomeRefused'
   package: rabbit/settle
-  test: TestEffectorSetsUndeliverableMessagesAside
+  test: TestReplayerQuarantinesUndeliverableMessages
 - rule: a document whose database is gone goes to quarantine
   file: couch/docwrite/settle.go
   from: 'x.quarantine("its database does not exist")'
@@ -113,7 +113,7 @@
   package: couch
   test: TestSettle
 - rule: a writer sends no document after not_after
-  file: couch/docwrite/latebody.go
+  file: couch/docwrite/deadlinebody.go
   from: 'slices.ContainsFunc(b.Accepted,'
   to: 'slices.ContainsFunc(b.Accepted[:0],'
   package: couch
@@ -138,10 +138,10 @@
   test: TestConflictsAreResolvedByTokenAndAcceptance
 - rule: a worker gets 202 only when its write was kept
   file: couch/docwrite/finish.go
-  from: 'case best.Carries(x.Commit.ID):'
+  from: 'case best.WrittenBy(x.Commit.ID):'
   to: 'case best != nil:'
   package: couch
-  test: TestWriteWithoutQuorumStandsOrIsRefused
+  test: TestWriteWithoutQuorumWinsOrIsRefused
 - rule: a nack without confirms is logged
   file: rabbit/ledger.go
   from: '&& e.Tag == 0'
@@ -150,16 +150,16 @@
   test: TestRejectedMessageWithoutConfirmsIsLogged
 - rule: a repeated message gets the outcome of the first one
   file: rabbit/session/publish.go
-  from: 'return Known, nil'
+  from: 'return Duplicate, nil'
   to: 'return Admitted, nil'
   package: rabbit
   test: TestConversations
 - rule: a holder writes soon after its server is back
   file: fence/settle.go
-  from: 'start), settleMax)'
-  to: 'start), settleMax) + time.Minute'
+  from: 'start), settleRetryMax)'
+  to: 'start), settleRetryMax) + time.Minute'
   package: fence
-  test: TestSuccessorWaitsForAnEffectorThatFailsAtFirst
+  test: TestSuccessorWaitsForAReplayerThatFailsAtFirst
 - rule: an accepted write always finds room in quarantine
   file: leaseclient/valkeystore/scripts/end.lua
   from: "redis.call('HSET', lock('qtn'), e.id, e.meta)"
@@ -167,13 +167,13 @@
   package: fence
   test: TestFullQuarantineRefusesNewCommitsAndDropsNone
 - rule: the worker of an adopted lease is told after settlement
-  file: fence/leases/keep.go
+  file: fence/leases/keeper.go
   from: 'if !a.Settled {'
   to: 'if t.Origin == Own && !a.Settled {'
   package: fence/leases
   test: TestKeepAnnouncesALeaseAfterSettlementOrAtItsBound
 - rule: the log warns when a worker is told before settlement
-  file: fence/leases/keep.go
+  file: fence/leases/keeper.go
   from: 'err != nil && k.Loss().Reason == ""'
   to: 'err != nil && k.Loss().Reason != ""'
   package: fence/leases

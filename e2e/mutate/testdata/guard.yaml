@@ -3,31 +3,31 @@
   from: 'guard.adopt && old === undefined'
   to: 'old === undefined'
   package: couch
-  test: TestGuardRefusesWhatWentRoundTheSidecar
+  test: TestGuardRefusesWritesThatBypassTheSidecar
 - rule: the guard refuses the stamp of the previous write
   file: couch/guard.js
   from: 'old.commit_id === mine.commit_id'
   to: 'false'
   package: couch
-  test: TestGuardRefusesWhatWentRoundTheSidecar
+  test: TestGuardRefusesWritesThatBypassTheSidecar
 - rule: the guard refuses a lower token
   file: couch/guard.js
   from: 'mine.fencing_token < old.fencing_token'
   to: 'false'
   package: couch
-  test: TestGuardRefusesWhatWentRoundTheSidecar
+  test: TestGuardRefusesWritesThatBypassTheSidecar
 - rule: the guard refuses another lease of the same token
   file: couch/guard.js
   from: 'mine.lease_id !== old.lease_id'
   to: 'false'
   package: couch
-  test: TestGuardRefusesWhatWentRoundTheSidecar
+  test: TestGuardRefusesWritesThatBypassTheSidecar
 - rule: the guard refuses another lock
   file: couch/guard.js
   from: 'if (guard.shared)'
   to: 'if (true)'
   package: couch
-  test: TestGuardRefusesWhatWentRoundTheSidecar
+  test: TestGuardRefusesWritesThatBypassTheSidecar
 - rule: adoption ends with the first stamped write
   file: couch/guard.js
   from: 'guard.adopt && old === undefined'

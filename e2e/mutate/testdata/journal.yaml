@@ -3,13 +3,13 @@
   from: "batch.serial <= tonumber(previous[1] or 0)"
   to: "false"
   package: proxy/journal
-  test: TestBatchThatIsSentAgainCountsOnce
+  test: TestResentBatchCountsOnce
 - rule: the journal keeps a bounded number of rows
   file: leaseclient/valkeystore/scripts/journal.lua
   from: "if over > #old then"
   to: "if false then"
   package: proxy/journal
-  test: TestFloodDisplacesOnlyItsLikeAndIsCountedWhole
+  test: TestFloodEvictsOnlySameOutcomeAndIsFullyCounted
 - rule: the journal keeps no row for over two weeks
   file: leaseclient/valkeystore/scripts/journal.lua
   from: "text(NOW - batch.keep_ms)"
@@ -21,7 +21,7 @@
   from: "return room >= 0"
   to: "return true"
   package: e2e
-  test: TestFloodOfFailuresLeavesASmallValkeyToTheJobs
+  test: TestFloodOfFailuresDoesNotFillASmallValkey
 - rule: the journal writes no key into an emptied store
   file: leaseclient/valkeystore/scripts/journal.lua
   from: "if refusal then return refusal end"
@@ -30,14 +30,14 @@
   test: TestJournalWritesNoKeyIntoAnEmptiedValkey
 - rule: nobody reads the failed runs of another owner
   file: proxy/why/failures.go
-  from: "e.owns(principal) && e.inScope(id)"
+  from: 'e.isOwn(principal) && e.inScope(id)'
   to: "e.inScope(id)"
   package: e2e
   test: TestNobodyReadsTheRowsOfAnotherOwnerOrTenant
 - rule: nobody reads the failed runs of another tenant
   file: proxy/why/failures.go
-  from: "e.owns(principal) && e.inScope(id)"
-  to: "e.owns(principal)"
+  from: 'e.isOwn(principal) && e.inScope(id)'
+  to: 'e.isOwn(principal)'
   package: e2e
   test: TestNobodyReadsTheRowsOfAnotherOwnerOrTenant
 - rule: a row that the journal's script fails to write is counted
@@ -60,13 +60,13 @@
   test: TestLateErrorAmendsItsRowAndCountsOnce
 - rule: no secret of a known form gets from a worker's error into the journal
   file: proxy/joberror/joberror.go
-  from: "e.Type+\": \"+redact.Text(line, mayBeCut)"
-  to: "e.Type+\": \"+line+redact.Text(\"\", mayBeCut)"
+  from: 'e.Type+": "+redact.Text(line, mayBeTruncated)'
+  to: 'e.Type+": "+line+redact.Text("", mayBeTruncated)'
   package: proxy/joberror
   test: TestSecretsOfKnownFormsAreMasked
 - rule: a write that names an ended run's lease blames no other job
-  file: fence/jobs/charge.go
-  from: "w.ofEndedRun = true"
-  to: "w.ofEndedRun = false"
+  file: fence/jobs/attribution.go
+  from: 'w.fromEndedAttempt = true'
+  to: 'w.fromEndedAttempt = false'
   package: fence/jobs
-  test: TestWriteThatNamesAnEndedRunIsThatRuns
+  test: TestWriteWithAnEndedAttemptsLeaseIDIsAttributedToIt

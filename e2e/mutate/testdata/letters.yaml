@@ -1,67 +1,67 @@
 - rule: A filter takes no letter that has died in another queue.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'case !s.owns(l):'
+  from: 'case !s.owns(msg):'
   to: 'case false:'
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterTakesNoLetterOfAnotherQueue
+  test: TestFilterSkipsMessagesOfOtherQueues
 - rule: In the user's own queue, a filter takes no letter that does not say where it has died.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 's.dead() == rabbitmq.DeadQueue(s.Queue)'
+  from: 's.deadQueue() == rabbitmq.DeadQueue(s.Queue)'
   to: 'rabbitmq.DeadQueue(s.Queue) != ""'
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterTakesNoLetterOfAnotherQueue
+  test: TestFilterSkipsMessagesOfOtherQueues
 - rule: A letter belongs to the queue of its latest failure, and not to a queue for delays.
-  file: cmd/fencerider/internal/deadletters/letter.go
+  file: cmd/fencerider/internal/deadletters/message.go
   from: 'if i < 0 || all[0].queue == queue {'
   to: 'if true {'
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterTakesNoLetterOfAnotherQueue
+  test: TestFilterSkipsMessagesOfOtherQueues
 - rule: With --dead-queue, an id names no letter of another queue.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'case s.DeadQueue != "" && s.isForeign(l):'
+  from: 'case s.DeadQueue != "" && s.isForeign(msg):'
   to: 'case false:'
   package: cmd/fencerider/internal/deadletters
-  test: TestIDNamesALetterOfAnotherQueueOnlyWithoutTheDeadQueueFlag
+  test: TestIDSelectsForeignMessageOnlyWithoutDeadQueueFlag
 - rule: An id that fits different letters changes nothing.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'return l.Name != own[0].Name'
+  from: 'return msg.Name != own[0].Name'
   to: 'return false'
   package: cmd/fencerider/internal/deadletters
-  test: TestIDThatFitsNoLetterOrDifferentOnesChangesNothing
+  test: TestUnknownOrAmbiguousIDChangesNothing
 - rule: Two names of one letter send it once.
   file: cmd/fencerider/internal/deadletters/selection.go
   from: 'return slices.Compact(chosen), nil'
   to: 'return chosen, nil'
   package: cmd/fencerider/internal/deadletters
-  test: TestIDsTakeOneLetterEachInTheOrderOfTheQueue
+  test: TestIDsSelectOneMessageEachInQueueOrder
 - rule: A letter must fit all filters.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'max(f.judgeTime(l), f.judgeError(l))'
-  to: 'min(f.judgeTime(l), f.judgeError(l))'
+  from: 'max(f.matchTime(msg), f.matchError(msg))'
+  to: 'min(f.matchTime(msg), f.matchError(msg))'
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterTakesTheLettersThatFitAllOfItsFields
+  test: TestFilterSelectsMessagesMatchingAllFields
 - rule: The time of a letter that has died again is in doubt.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'case l.diedAgain && ('
+  from: 'case msg.diedAgain && ('
   to: 'case false && ('
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterLeavesOutAndCountsALetterInDoubt
+  test: TestFilterSkipsAndCountsUncertainMessage
 - rule: No error selects a letter that has only expired.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'l.LatestFailure == "" || l.wasRemoved'
-  to: 'l.LatestFailure == ""'
+  from: 'msg.LatestFailure == "" || msg.expiredOrOverflowed'
+  to: 'msg.LatestFailure == ""'
   package: cmd/fencerider/internal/deadletters
-  test: TestFilterLeavesOutAndCountsALetterInDoubt
+  test: TestFilterSkipsAndCountsUncertainMessage
 - rule: A Celery task that has expired stays a letter.
   file: cmd/fencerider/internal/deadletters/scan.go
-  from: 't.verb == Resend && l.IsExpired'
+  from: 't.verb == Resend && msg.IsExpired'
   to: 'false'
   package: cmd/fencerider/internal/deadletters
   test: TestExpiredTaskStaysUntilItIsDropped
 - rule: A dry run changes no letter.
   file: cmd/fencerider/internal/deadletters/scan.go
-  from: "t.noteChanged(chosen)\n\t\treturn nil"
-  to: "t.noteChanged(chosen)\n\t\treturn chosen"
+  from: "t.recordApplied(chosen)\n\t\treturn nil"
+  to: "t.recordApplied(chosen)\n\t\treturn chosen"
   package: cmd/fencerider/internal/deadletters
   test: TestDryRunChangesAndAuditsNothing
 - rule: A name that letters of different jobs share finds no failure.
@@ -69,31 +69,31 @@
   from: 'isOneKey && !isShared[name]'
   to: 'isOneKey'
   package: cmd/fencerider/internal/deadletters
-  test: TestLetterShowsNothingOfAnotherJob
+  test: TestMessageShowsNoFailureOfAnotherJob
 - rule: A letter shows no failure of another job with its id.
   file: cmd/fencerider/internal/deadletters/failures.go
-  from: 'return l.wasRemoved || l.diedOnce && l.Digest != "" && r.Digest != ""'
+  from: 'return msg.expiredOrOverflowed || msg.diedOnce && msg.Digest != "" && r.Digest != ""'
   to: 'return false'
   package: cmd/fencerider/internal/deadletters
-  test: TestLetterShowsNothingOfAnotherJob
+  test: TestMessageShowsNoFailureOfAnotherJob
 - rule: A scan passes another's lock only while letters wait untouched.
-  file: cmd/fencerider/internal/deadletters/turn.go
-  from: 'r.waiting == 0 || r.waiting < t.waiting'
-  to: 'r.waiting < t.waiting'
+  file: cmd/fencerider/internal/deadletters/lock.go
+  from: 'r.ready == 0 || r.ready < t.ready'
+  to: 'r.ready < t.ready'
   package: cmd/fencerider/internal/deadletters
-  test: TestScanSuspectsACrashOnlyWhileLettersWaitUntouched
+  test: TestScanSuspectsCrashOnlyWhileMessagesStayUnconsumed
 - rule: A scan with a login refuses the lowest delivery limit that may apply.
   file: cmd/fencerider/internal/setup/rabbitmq/queuestate.go
   from: 'slices.Concat(s.users.values(key), s.operators.values(key))'
   to: 's.users.values(key)'
   package: cmd/fencerider/internal/setup/rabbitmq
-  test: TestReturnsNeedAHighLimitWhicheverPolicyApplies
+  test: TestRequeuesNeedHighDeliveryLimitWhicheverPolicyApplies
 - rule: A policy that RabbitMQ skips hides no other.
-  file: cmd/fencerider/internal/setup/rabbitmq/applying.go
+  file: cmd/fencerider/internal/setup/rabbitmq/effectivepolicy.go
   from: 'return o.Keys[key] != nil })'
   to: 'return false })'
   package: cmd/fencerider/internal/setup/rabbitmq
-  test: TestCheckPassesOnlyIfARejectedJobIsKept
+  test: TestCheckPassesOnlyIfRejectedJobIsDeadLettered
 - rule: The command cancel accepts no binding that a rejected job may miss.
   file: cmd/fencerider/internal/setup/rabbitmq/route.go
   from: 'isKept = isKept || each'
@@ -101,8 +101,8 @@
   package: cmd/fencerider/internal/setup/rabbitmq
   test: TestRouteMustLeadEachJobToItsDeadQueueAlone
 - rule: An empty filter does not mean all letters.
-  file: cmd/fencerider/internal/cli/letterchoice.go
+  file: cmd/fencerider/internal/cli/deadletters_selection.go
   from: 'case cmd.Flags().Changed(filterFlags[i]) && '
   to: 'case false && '
   package: cmd/fencerider/internal/cli
-  test: TestEmptyOrUnclearChoiceOfLettersIsAUsageError
+  test: TestEmptyOrAmbiguousSelectionIsAUsageError

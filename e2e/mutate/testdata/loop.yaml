@@ -1,7 +1,7 @@
 - rule: a refused message is not sent
   file: rabbit/admission.go
   from: "return session.Denied, nil, adm.err"
-  to: "return session.Admitted, p.Clean(), nil"
+  to: 'return session.Admitted, p.Unstamped(), nil'
   package: rabbit
   test: TestModel
 - rule: the broker hears an answer to its close
@@ -18,8 +18,8 @@
   test: TestModel
 - rule: a channel is closed after its messages are confirmed
   file: rabbit/channels.go
-  from: "drains: ch != nil"
-  to: "drains: false"
+  from: 'awaitsConfirms: ch != nil'
+  to: 'awaitsConfirms: false'
   package: rabbit
   test: TestModel
 - rule: no message overtakes another one
@@ -42,8 +42,8 @@
   test: TestModel
 - rule: a number is opened again after the broker has closed its channel
   file: rabbit/channels.go
-  from: "== session.Opens"
-  to: "!= session.Violates"
+  from: '== session.OpenNew'
+  to: '!= session.OpenInvalid'
   package: rabbit
   test: TestModel
 - rule: a transaction is sent whole
@@ -72,8 +72,8 @@
   test: TestModel
 - rule: no message is accepted during an alarm
   file: rabbit/begin.go
-  from: "l.awaitUnblocked()\n\tb.forJobs"
-  to: "b.forJobs"
+  from: "l.awaitUnblocked()\n\tb.retriesBegin"
+  to: 'b.retriesBegin'
   package: rabbit
   test: TestModel
 - rule: the writer checks the clock once more

@@ -23,14 +23,14 @@
   package: rabbit
   test: TestMessageWaitsForMemory
 - rule: a request returns its memory
-  file: couch/memory.go
+  file: couch/budget.go
   from: 'account.Close'
   to: 'func() {}'
   package: couch
-  test: TestCouchDBOutOfReach
+  test: TestUnreachableCouchDB
 - rule: the late retry of a run without a channel is withheld
-  file: rabbit/jobruns.go
+  file: rabbit/attempts.go
   from: 'j.end(runs.Abandoned)'
-  to: 'j.end(runs.Void)'
+  to: 'j.end(runs.Invalidated)'
   package: rabbit
-  test: TestLateRetryOfARunWithoutAChannelIsWithheld
+  test: TestLateRetryMessageOfAnAttemptWithoutAChannelIsDiscarded

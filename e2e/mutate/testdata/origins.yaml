@@ -36,10 +36,10 @@
   test: TestLateResultDoesNotReplaceANewerOne
 - rule: a superseded write under the lease of a lost job stays a failure
   file: couch/origin.go
-  from: ' && req.leases.RunUnder(x.write.Ref.LeaseID) != fence.LostRun'
+  from: ' && req.leases.AttemptStateOf(x.write.Ref.LeaseID) != fence.StaleAttempt'
   to: ''
   package: e2e
-  test: TestUnnamedWriteBesideALostStaleJobRaisesAnAlert
+  test: TestWriteWithoutLeaseIDDuringOutdatedStaleAttemptRaisesAlert
 - rule: a copy keeps the origin of its job
   file: rabbit/settle/message.go
   from: 'p.appendOrigin(table, fence.HeaderOrigin)'
@@ -53,7 +53,7 @@
   package: e2e
   test: TestCopyInATransactionKeepsItsOrigin
 - rule: a settled copy keeps the origin of its job
-  file: rabbit/settle/effect.go
+  file: rabbit/settle/payload.go
   from: 'p.Origin, _ = f.Text()'
   to: ''
   package: e2e
@@ -69,7 +69,7 @@
   from: 's.Origins = stored.origins()'
   to: 's.Origins = x.Plan.Origins'
   package: e2e
-  test: TestBarredResultSupersedesNothing
+  test: TestResultStoppedByABarrierSupersedesNothing
 - rule: an ordered creation looks for a tombstone
   file: couch/docwrite/write.go
   from: ' && (s.winner.Exists || !x.Ordered)'
@@ -96,10 +96,10 @@
   test: TestBulkRefusesOnlyItsSupersededRows
 - rule: a named write has the origin of the job that it names
   file: fence/jobs/origin.go
-  from: 'cmp.Or(named, used.LeaseID)'
+  from: 'cmp.Or(sentLeaseID, used.LeaseID)'
   to: 'cmp.Or(used.LeaseID)'
   package: e2e
-  test: TestWriteHasTheOriginOfTheJobThatItNames
+  test: TestWriteWithLeaseIDHasTheOriginOfThatJob
 - rule: a recovery continues above the origins in documents
   file: couch/stamps/stamps.go
   from: 'Token: o.Token, Origin: true'
@@ -108,19 +108,19 @@
   test: TestRecoveryFromDocumentsContinuesAboveTheirOrigins
 - rule: a run counts once as superseded
   file: fence/jobs/alerts/origin.go
-  from: "if count.last == run {"
+  from: 'if count.last == attempt {'
   to: 'if false {'
   package: fence/jobs
-  test: TestOnlyRunsOfOneMessageCountAsSuperseded
+  test: TestOnlyAttemptsOfOneMessageCountAsSuperseded
 - rule: observe mode foretells a superseded result
   file: fence/observe/origin.go
   from: 'o.origins[key] = before.With(origin)'
   to: ''
   package: e2e
-  test: TestObserveModeForetellsSupersededResults
+  test: TestObserveModePredictsSupersededResults
 - rule: a retry with a new message id keeps its origin
   file: fence/jobs/runs/find.go
-  from: " || of.doubtful && !t.mayBeNewResult(m, of.Job)"
+  from: ' || of.mayBeNextStep && !t.mayBeNewResult(m, of.Job)'
   to: ''
   package: e2e
   test: TestCopyOfAResultKeepsItsOrigin
@@ -135,13 +135,13 @@
   from: 'origin.RetryLock = of.Ref.Identity.LockKey()'
   to: ''
   package: e2e
-  test: TestResultsThatArePassedOnKeepTheirOrder
+  test: TestForwardedResultsKeepTheirOrder
 - rule: the order of one sender comes before that of a worker that passes its results on
   file: fence/origin.go
   from: 'all[0].Token < o.Token'
   to: 'false'
   package: e2e
-  test: TestResultsThatArePassedOnKeepTheirOrder
+  test: TestForwardedResultsKeepTheirOrder
 - rule: a delayed retry has not been passed on
   file: fence/joborigin.go
   from: ' && o.RetryLock != own'

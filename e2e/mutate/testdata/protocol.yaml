@@ -6,7 +6,7 @@
   test: TestSuccessorBeginsOnlyWhenThePredecessorIsSettled
 - rule: a refusal waits until the store has its ending
   file: couch/docwrite/refusal.go
-  from: "!x.Accepted.AwaitEnding(ctx)"
+  from: '!x.Accepted.AwaitOutcomeStored(ctx)'
   to: "false"
   package: e2e
   test: TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt
@@ -18,8 +18,8 @@
   test: TestRefusedWriteThatASettlerHasStoredIsNotReportedAsRefused
 - rule: a refusal waits for the second cancellation
   file: fence/coordinator.go
-  from: "c.endings.add(a.lockKey, v, withdrawal{})"
-  to: "c.endings.add(a.lockKey, v, last); last = withdrawal{}"
+  from: 'c.outcomes.add(a.lockKey, v, outcomeWaiter{})'
+  to: 'c.outcomes.add(a.lockKey, v, last); last = outcomeWaiter{}'
   package: fence
   test: TestRefusalWaitsUntilNoCopyOfItsBeginCanBeAccepted
 - rule: new commits wait for a refusal that the store lacks
@@ -27,22 +27,22 @@
   from: "q.hold(a.Commit.Kind)"
   to: "func() {}"
   package: fence
-  test: TestRefusalWaitsUntilTheStoreHasItsEnding
+  test: TestRefusalWaitsUntilTheStoreHasItsOutcome
 - rule: a Begin outlasts a caller that leaves
   file: fence/begin.go
   from: "return c.opts.Log.Begin(ctx, req)"
   to: "_ = ctx; return c.opts.Log.Begin(caller, req)"
   package: fence
-  test: TestBeginWhoseCallerLeavesIsWithdrawnOnlyIfTheStoreIsSilent
+  test: TestCancelledBeginIsWithdrawnOnlyIfStoreDoesNotReply
 - rule: a settler sends within the arrival bound of its latest claim
   file: fence/claim.go
-  from: " && p.ask()"
+  from: ' && p.recheck()'
   to: ""
   package: fence
   test: TestSettlerSendsNoForgottenCommitAfterThePause
 - rule: a slow settler claims again
   file: fence/claim.go
-  from: "p.asked = now"
+  from: 'p.checkedAt = now'
   to: "_ = now"
   package: fence
   test: TestSettlementProgressesWithAServerThatNeedsTheWholeBound
@@ -54,40 +54,40 @@
   test: TestRevocationHoldsIfTheStoreLosesItBeforeTheRegistryHasIt
 - rule: an adopter remembers the notice of a release
   file: leaseclient/valkeystore/released.go
-  from: "s.uses(n.LeaseID)"
+  from: 's.usesLease(n.LeaseID)'
   to: "false"
   package: leaseclient/valkeystore
-  test: TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt
+  test: TestReleasedLeaseStaysInvalidForANotifiedAdopter
 - rule: an adopter remembers an end that it has inspected
   file: leaseclient/valkeystore/released.go
-  from: "s.uses(l.LeaseID)"
+  from: 's.usesLease(l.LeaseID)'
   to: "false"
   package: leaseclient/valkeystore
-  test: TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt
+  test: TestReleasedLeaseStaysInvalidForANotifiedAdopter
 - rule: a process remembers the lease of a refused commit
   file: leaseclient/valkeystore/commitlog.go
-  from: "s.noteEnd(r.Ref.LeaseID)"
+  from: 's.recordLeaseEnd(r.Ref.LeaseID)'
   to: ""
   package: leaseclient/valkeystore
-  test: TestReleasedLeaseStaysOverForAnAdopterThatHasHeardOfIt
+  test: TestReleasedLeaseStaysInvalidForANotifiedAdopter
 - rule: a holder remembers a rejected renewal
   file: leaseclient/valkeystore/lease.go
-  from: "s.noteRejected(r)"
+  from: 's.recordRefusedRenewal(r)'
   to: ""
   package: leaseclient/valkeystore
-  test: TestRevokedLeaseStaysOverForAHolderWhoseRenewalWasRejected
+  test: TestRevokedLeaseStaysInvalidAfterARefusedRenewal
 - rule: a row ends like a single write
   file: couch/bulkwrite.go
-  from: "h.conclude(row.write, res)"
+  from: 'h.interpretResult(row.write, res)'
   to: "res.Err"
   package: couch
-  test: TestEachWayOfWritingEndsAlike
+  test: TestAllWriteKindsHaveTheSameResults
 - rule: the deletion of a deleted document needs no target
   file: couch/write.go
   from: "gone != nil"
   to: "false"
   package: couch
-  test: TestDeletionOfADocumentThatIsGoneNeedsNoTarget
+  test: TestDeletionOfAMissingDocumentNeedsNoKey
 - rule: a refused merge deletes nothing
   file: couch/bulk.go
   from: "h.protectMerges(r, req, rows)"

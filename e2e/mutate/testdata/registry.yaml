@@ -33,19 +33,19 @@
   from: "if !replicated {\n\t\treturn r.lookup"
   to: "if _ = replicated; true {\n\t\treturn r.lookup"
   package: couch/registry
-  test: TestCopyThatHasMissedAWriteProvesNothing
+  test: TestLaggingReplicaIsNotTrusted
 - rule: a page that is read from a cluster is written again
   file: couch/registry/registry.go
   from: 'err = r.confirm(ctx, out, revs)'
   to: '_ = revs'
   package: couch/registry
-  test: TestCopyThatHasMissedAWriteProvesNothing
+  test: TestLaggingReplicaIsNotTrusted
 - rule: a missing entry of a cluster needs a probe
   file: couch/registry/record.go
   from: 'if reached {'
   to: 'if reached || replicated {'
   package: couch/registry
-  test: TestAbsenceIsWrittenInAClusterAndHidesNothing
+  test: TestMissingEntryInAClusterIsVerifiedByAProbeWrite
 - rule: an entry of a cluster is read again behind its write
   file: couch/registry/record.go
   from: "if !replicated {\n\t\t\t\treturn nil"
@@ -66,7 +66,7 @@
   test: TestConflictingRevisionsAreReadAsTheHighestOfEach
 - rule: a slow registration leaves time for the store's answer
   file: leaseclient/valkeystore/call.go
-  from: "max(left, c.patience)"
+  from: 'max(left, c.minTimeout)'
   to: "left"
   package: fence
   test: TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound

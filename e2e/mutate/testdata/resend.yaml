@@ -23,21 +23,21 @@
   package: cmd/fencerider/internal/deadletters
   test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt
 - rule: An unfiltered resend waits for a scan.
-  file: cmd/fencerider/internal/deadletters/turn.go
+  file: cmd/fencerider/internal/deadletters/lock.go
   from: 'if err != nil || !r.isLocked {'
   to: 'if true {'
   package: cmd/fencerider/internal/deadletters
   test: TestUnfilteredResendWaitsForAScan
 - rule: A message that arrives during a scan stays behind the others.
-  file: cmd/fencerider/internal/deadletters/holder.go
+  file: cmd/fencerider/internal/deadletters/amqpscan.go
   from: 'prefetch, priority := window, int64(lowPriority)'
   to: 'prefetch, priority := window, int64(1)'
   package: cmd/fencerider/internal/deadletters
-  test: TestScanOutlastsASecondOperatorANewMessageAndCtrlC
+  test: TestScanSurvivesSecondOperatorNewMessageAndCtrlC
 - rule: A scan does not keep all bodies in memory.
-  file: cmd/fencerider/internal/deadletters/holder.go
-  from: 'return k.keepsAny && fits || '
-  to: 'return k.keepsAny || '
+  file: cmd/fencerider/internal/deadletters/amqpscan.go
+  from: 'return b.acceptsAny && fits || '
+  to: 'return b.acceptsAny || '
   package: cmd/fencerider/internal/deadletters
   test: TestScanOfALargeQueueKeepsFewBodiesInMemory
 - rule: A job is not resent through an exchange that also delivers it to another queue.
@@ -45,4 +45,4 @@
   from: 'case b.DestinationType == "queue" && b.Destination != queue:'
   to: 'case false:'
   package: cmd/fencerider/internal/setup/rabbitmq
-  test: TestReachesOnlyNeedsProof
+  test: TestReachesOnlyIsFalseWhenUncertain

@@ -1,6 +1,6 @@
 - rule: a renewal extends the holder's own record of its lease
   file: leaseclient/valkeystore/lease.go
-  from: "s.held.extend(lease.LeaseID, a.end(lease), s.opts.Clock.Boot())"
+  from: 's.held.extend(lease.LeaseID, a.localExpiry(lease), s.opts.Clock.Boot())'
   to: ""
   package: leaseclient/valkeystore
   test: TestJobThatOutlastsItsTTLKeepsItsLeaseAcrossARestart
@@ -9,7 +9,7 @@
   from: "share_lock(m, lease.expires_at)"
   to: ""
   package: leaseclient/valkeystore
-  test: TestRevokedJobThatComesBackCannotWriteAfterItsSuccessor
+  test: TestRevivedRevokedLeaseCannotWriteAfterItsSuccessor
 - rule: a lock is reclaimed with its whole history
   file: leaseclient/valkeystore/scripts/lib/idle.lua
   from: "lock('fence'), lock('hist'),"
@@ -24,7 +24,7 @@
   test: TestRecoveryStaysAboveTheTokensOfJobs
 - rule: the pause after a failover starts in all shards at once
   file: leaseclient/valkeystore/history.go
-  from: "s.noteOthers(ctx, c.op, l, shard)"
+  from: 's.recordServerInOtherShards(ctx, c.op, l, shard)'
   to: ""
   package: leaseclient/valkeystore
   test: TestPauseAfterAFailoverIsOneForAllShards

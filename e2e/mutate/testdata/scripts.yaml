@@ -21,7 +21,7 @@
   from: "if conflict then"
   to: "if false then"
   package: leaseclient/valkeystore
-  test: TestEndedIDIsNotTakenForAnotherEffect
+  test: TestFinishedCommitIDIsRefusedForAnotherPayload
 - rule: only one attempt sends a commit
   file: leaseclient/valkeystore/scripts/begin.lua
   from: "if in_flight then return"
@@ -33,13 +33,13 @@
   from: "NOW < m.changed_number + tonumber(quiet)"
   to: "false"
   package: leaseclient/valkeystore
-  test: TestNothingIsAcceptedWhileForgottenEffectsMayBeUnderWay
+  test: TestNothingIsAcceptedWhileLostCommitsMayBeInFlight
 - rule: a lease is registered before it commits
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
   from: "if registered ~= m.history then"
   to: "if false then"
   package: leaseclient/valkeystore
-  test: TestRegistryThatObjectsOrFails
+  test: TestRegistryThatRefusesOrFails
 - rule: the log is bounded
   file: leaseclient/valkeystore/scripts/begin.lua
   from: "if open > most or "
@@ -57,4 +57,4 @@
   from: "if mode == 'sweep' and lease"
   to: "if false and lease"
   package: leaseclient/valkeystore
-  test: TestSweepLeavesAStandingLeaseAlone
+  test: TestSweepSkipsAnActiveLease

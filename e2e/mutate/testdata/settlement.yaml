@@ -11,14 +11,14 @@
   package: fence
   test: TestFullQuarantineRefusesNewCommitsAndDropsNone
 - rule: the wait for an earlier connection is bounded
-  file: rabbit/settle/effector.go
-  from: " || s.e.drains.over(entry)"
+  file: rabbit/settle/replayer.go
+  from: ' || s.replayer.drains.elapsed(entry)'
   to: ""
   package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
 - rule: the wait counts only while RabbitMQ takes messages
-  file: rabbit/settle/effector.go
-  from: "e.drains.interrupt(entry.LockKey)"
+  file: rabbit/settle/replayer.go
+  from: 'e.drains.reset(entry.LockKey)'
   to: ""
   package: rabbit/settle
   test: TestSettlementWaitsForAnEarlierConnectionWithinItsBound
@@ -41,9 +41,9 @@
   package: rabbit
   test: TestMessageWithUnverifiedPermissionIsQuarantined
 - rule: settlement respects the right of an idempotent message
-  file: rabbit/settle/effector.go
-  from: "Notes{Right: right}"
-  to: "Notes{Right: right[:0]}"
+  file: rabbit/settle/replayer.go
+  from: 'Metadata{Permission: permission}'
+  to: 'Metadata{Permission: permission[:0]}'
   package: rabbit
   test: TestMessageWithUnverifiedPermissionIsQuarantined
 - rule: a frozen node of CouchDB is left
@@ -51,7 +51,7 @@
   from: "len(t.opts.Hosts) > 1"
   to: "false"
   package: couch/client
-  test: TestTransportLeavesOnlyASilentNode
+  test: TestTransportFailsOverOnlyFromAnUnresponsiveNode
 - rule: one transaction is accepted on an unproved right
   file: rabbit/tx.go
   from: "l.awaitPermission()"

@@ -1,13 +1,13 @@
 - rule: jobs run again if a stall has ended a connection without confirms
   file: rabbit/loop.go
-  from: "l.rerunAffected(reason)"
+  from: 'l.retryAffectedJobs(reason)'
   to: ""
   package: rabbit
   test: TestJobsRunAgainIfAStallMayHaveLostTheirMessages
 - rule: acknowledgements wait after a stall
   file: rabbit/stall.go
-  from: "closeShows = time.Second"
-  to: "closeShows = 0"
+  from: 'ackDelayAfterStall = time.Second'
+  to: 'ackDelayAfterStall = 0'
   package: rabbit
   test: TestAcknowledgementsWaitOnceAfterAStall
 - rule: a job that starts before its worker hears of the close runs again
@@ -15,10 +15,10 @@
   from: "l.lostInStall = true"
   to: ""
   package: rabbit
-  test: TestJobsThatStartBeforeTheWorkerHearsOfAStallsCloseRunAgain
+  test: TestJobsStartedBeforeTheWorkerSeesTheCloseAfterAStallAreRetried
 - rule: jobs run again if the sidecar's own cut may have lost a message
   file: rabbit/stall.go
-  from: "l.rerunWorkersJobs(jobs.MessagesUndecided)"
+  from: 'l.retryWorkerJobs(jobs.MessagesUndecided)'
   to: ""
   package: rabbit
-  test: TestWithoutAStallOnlyACutThatMayLoseAMessageRepeatsJobs
+  test: TestWithoutAStallOnlyAResetThatMayLoseAMessageRetriesJobs

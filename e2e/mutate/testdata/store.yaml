@@ -39,7 +39,7 @@
   from: "highest > counter and not"
   to: "false and not"
   package: leaseclient/valkeystore
-  test: TestRegistryThatObjectsOrFails
+  test: TestRegistryThatRefusesOrFails
 - rule: a request id belongs to one request
   file: leaseclient/valkeystore/scripts/acquire.lua
   from: 'first.digest ~= request_digest'
@@ -51,15 +51,15 @@
   from: 'NOW >= tonumber(DEADLINE)'
   to: 'false'
   package: leaseclient/valkeystore
-  test: TestDeadlineIsJudgedByTheScript
+  test: TestScriptEnforcesTheDeadline
 - rule: a lost answer is an unknown outcome
   file: leaseclient/valkeystore/call.go
   from: 'if nothingRan(err) {'
   to: 'if true {'
   package: leaseclient/valkeystore
-  test: TestRace02AcquireWhoseAnswerIsLostIsFoundByItsRequestID
+  test: TestRace02AcquireWhoseReplyIsLostIsFoundByItsRequestID
 - rule: an unsteady clock stops grants
-  file: leaseclient/valkeystore/timekeeping.go
+  file: leaseclient/valkeystore/clockmonitor.go
   from: 'return s.time.unsteady'
   to: 'return false'
   package: leaseclient/valkeystore
@@ -69,7 +69,7 @@
   from: 'r.renewed_at <= NOW'
   to: 'true'
   package: leaseclient/valkeystore
-  test: TestWhatAClockAheadHasWrittenIsTakenBackToNow
+  test: TestFutureTimestampsAreResetToNow
 - rule: a backup is no restart
   file: leaseclient/valkeystore/scripts/lib/marker.lua
   from: 'run == now_run'
@@ -93,13 +93,13 @@
   from: 'excess > #old'
   to: 'false'
   package: leaseclient/valkeystore
-  test: TestEndingsThatAreToldAreBounded
+  test: TestRecordedOutcomesAreBounded
 - rule: an ending runs when the memory is full
   file: leaseclient/valkeystore/scripts/end.lua
   from: ' flags=allow-oom'
   to: ''
   package: leaseclient/valkeystore
-  test: TestEndingsGoThroughWhenMemoryIsFull
+  test: TestEndSucceedsWhenMemoryIsFull
 - rule: a damaged lock is not acquired
   file: leaseclient/valkeystore/scripts/lib/lease.lua
   from: "if corruption then return nil, nil, corruption end\n  lease, corruption = over"
@@ -117,13 +117,13 @@
   from: 'hook_acquire(replaces)'
   to: 'nil'
   package: leaseclient/valkeystore
-  test: TestOneLockForStarIntelToo
+  test: TestLockIsMutuallyExclusiveWithStarIntel
 - rule: a token is above the counter of StarIntel
   file: leaseclient/valkeystore/scripts/lib/starintel.lua
   from: 'return math.max(counter, c)'
   to: 'return counter'
   package: leaseclient/valkeystore
-  test: TestOneLockForStarIntelToo
+  test: TestLockIsMutuallyExclusiveWithStarIntel
 - rule: a lease that StarIntel has ended is lost
   file: leaseclient/valkeystore/scripts/lib/lease.lua
   from: 'hook_ended(r, fence)'
@@ -135,7 +135,7 @@
   from: 'hook_retire(r, r.state, by)'
   to: ''
   package: leaseclient/valkeystore
-  test: TestEndHereIsOneThere
+  test: TestEndingALeaseAlsoEndsItAtStarIntel
 - rule: a lease of StarIntel has one adopter
   file: leaseclient/valkeystore/scripts/adopt_there.lua
   from: "'adopter') ~= adopter"
@@ -159,7 +159,7 @@
   from: "retire(r, 'expired', r.expires_at)"
   to: ''
   package: leaseclient/valkeystore
-  test: TestExpiryIsSeenByExactlyOne
+  test: TestExpiryIsReportedByExactlyOneClient
 - rule: format 1 has no batches
   file: leaseclient/valkeystore/scripts/begin.lua
   from: 'm.format == 1'
@@ -177,7 +177,7 @@
   from: '#!lua'
   to: '#!lua flags=allow-oom'
   package: leaseclient/valkeystore
-  test: TestEndingsGoThroughWhenMemoryIsFull
+  test: TestEndSucceedsWhenMemoryIsFull
 - rule: a grant needs the word of its replicas
   file: leaseclient/valkeystore/exec.go
   from: 'replicas < int64(need)'

@@ -3,43 +3,43 @@
   from: "fence and 0 or t.top"
   to: "0"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: jump - tokens lie above all that an earlier history has reserved
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
   from: "t.floor, fence and"
   to: "fence and"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: compare - the leases of an abandoned history are void
   file: leaseclient/valkeystore/reserve.go
   from: "next.Voided = known.Ceiling"
   to: "_ = known"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: released - a job's lease survives a restart only with its holder
   file: leaseclient/valkeystore/registration.go
-  from: "if r.survivor && !s.held"
+  from: 'if r.survivedRestart && !s.held'
   to: "if false && !s.held"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: shared - the successor of a lease that others have ended is registered
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
   from: "if redis.call('EXISTS', lock('shared')) == 1 then"
   to: "if false then"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: ask - a job's lease that survives a restart is compared with the registry
   file: leaseclient/valkeystore/registration.go
   from: "err == nil && known.Highest() >= ref.Token"
   to: "err == nil && known.Highest() == 1<<60"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: a restart that loses nothing voids no lease
   file: leaseclient/valkeystore/scripts/reserving.lua
   from: "if word ~= name then asked"
   to: "if word == t.history then asked"
   package: e2e/sim
-  test: TestTokensOfAStoreThatGoesBack
+  test: TestTokensAfterStoreRollback
 - rule: no token is granted above the ceiling
   file: leaseclient/valkeystore/scripts/lib/tokens.lua
   from: " and token <= t.ceiling"
@@ -51,13 +51,13 @@
   from: "lock('logq'), "
   to: ""
   package: leaseclient/valkeystore
-  test: TestIdleLocksAreReclaimedAndTheirTokensGoOnRising
+  test: TestIdleLocksAreReclaimedAndTheirTokensKeepRising
 - rule: a lock of the API is not reclaimed
   file: leaseclient/valkeystore/scripts/lib/idle.lua
   from: "fence.proved ~= 'jobs'"
   to: "false"
   package: leaseclient/valkeystore
-  test: TestIdleLocksAreReclaimedAndTheirTokensGoOnRising
+  test: TestIdleLocksAreReclaimedAndTheirTokensKeepRising
 - rule: a deleted counter is not taken for a new lock
   file: leaseclient/valkeystore/scripts/acquire.lua
   from: "lost_counter(m, fence)\n"
@@ -69,19 +69,19 @@
   from: "tonumber(seen) > grants"
   to: "false"
   package: leaseclient/valkeystore
-  test: TestWhatTheRegistryCannotProveClosesTheNamespace
+  test: TestUnverifiableStateClosesTheNamespace
 - rule: a restart with a registry that is behind closes the namespace
   file: leaseclient/valkeystore/reserve.go
-  from: "return known.Ceiling < v.has.Ceiling && v.has.History != v.history"
+  from: 'return known.Ceiling < v.recorded.Ceiling && v.recorded.History != v.history'
   to: "return false"
   package: leaseclient/valkeystore
-  test: TestWhatTheRegistryCannotProveClosesTheNamespace
+  test: TestUnverifiableStateClosesTheNamespace
 - rule: a namespace from before its upgrade is closed
   file: leaseclient/valkeystore/registration.go
   from: "highest > 0 {"
   to: "highest > 1<<60 {"
   package: leaseclient/valkeystore
-  test: TestWhatTheRegistryCannotProveClosesTheNamespace
+  test: TestUnverifiableStateClosesTheNamespace
 - rule: format 3 starts above the registry
   file: leaseclient/valkeystore/scan.go
   from: "max(scan.highest[shard], e.Highest())"
@@ -111,13 +111,13 @@
   from: "if not admits then"
   to: "if false then"
   package: leaseclient/valkeystore
-  test: TestReleaseAdmitsNothingUnderALeaseThatHasComeBack
+  test: TestReleaseAdmitsNothingUnderARevivedLease
 - rule: the successor of a job from before an upgrade is registered
   file: leaseclient/valkeystore/scripts/release.lua
   from: " or not of_job(fence) then"
   to: " then"
   package: leaseclient/valkeystore
-  test: TestRegisteredJobThatComesBackStaysOver
+  test: TestRegisteredJobLeaseStaysInvalidAfterARollback
 - rule: reservations of another number of shards apply
   file: leaseclient/valkeystore/scan.go
   from: "other.Of != l.shards"
@@ -138,22 +138,22 @@
   test: TestRecoveryReportsALockOfJobsWhoseLogHasNoCounter
 - rule: told - the registry knows the release of a lease of the API
   file: leaseclient/valkeystore/released.go
-  from: "return s.tell(ctx, r.Identity, r.Token)"
+  from: 'return s.releaseInRegistry(ctx, r.Identity, r.Token)'
   to: "return nil"
   package: leaseclient/valkeystore
-  test: TestReleasedLeaseThatComesBackStaysOver
+  test: TestReleasedLeaseStaysInvalidAfterARollback
 - rule: a process refuses the lease that it has released
   file: leaseclient/valkeystore/registration.go
-  from: "if s.released.holds("
-  to: "if false && s.released.holds("
+  from: 'if s.released.contains('
+  to: 'if false && s.released.contains('
   package: leaseclient/valkeystore
-  test: TestReleaseSucceedsWithoutTheRegistryAndIsToldLater
+  test: TestReleaseSucceedsWithoutTheRegistryAndIsRecordedLater
 - rule: a released lease that comes back does not block its target
   file: leaseclient/valkeystore/scripts/prove.lua
   from: "tonumber(ended) == fence.token"
   to: "false"
   package: leaseclient/valkeystore
-  test: TestReleasedLeaseThatComesBackStaysOver
+  test: TestReleasedLeaseStaysInvalidAfterARollback
 - rule: a repeated recovery remembers that a counter was behind
   file: leaseclient/valkeystore/scripts/raise.lua
   from: "was < accepted and"
@@ -168,7 +168,7 @@
   test: TestRepeatedRecoveryReachesTheSameVerdict
 - rule: a reservation that the registry has lost is written again
   file: leaseclient/valkeystore/reserve.go
-  from: "view.covers(token) && known.Ceiling >= view.has.Ceiling"
+  from: 'view.covers(token) && known.Ceiling >= view.recorded.Ceiling'
   to: "view.covers(token)"
   package: leaseclient/valkeystore
   test: TestLostReservationIsWrittenAgainBeforeTheNextRestart
@@ -189,11 +189,11 @@
   from: " || o.ReplicasOnly) {"
   to: ") {"
   package: e2e
-  test: TestManagedStoreKeepsThePromisesUnderFailovers
+  test: TestManagedStoreKeepsTheGuaranteesUnderFailovers
 - rule: local - after a restart others commit only once the holder has renewed
   file: leaseclient/valkeystore/registration.go
-  from: "if r.unvouched && "
-  to: "if false && r.unvouched && "
+  from: 'if r.awaitsHolder && '
+  to: 'if false && r.awaitsHolder && '
   package: e2e/sim
   test: TestReleasedLocalLeaseCommitsInNoEarlierState
 - rule: local - only the holder vouches

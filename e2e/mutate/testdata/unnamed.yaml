@@ -1,84 +1,84 @@
 - rule: a rule that demands names refuses the work that outlives a stopped run
-  file: fence/unnamed.go
-  from: 'if !d.LacksName(named) {'
+  file: fence/leaseid.go
+  from: 'if !d.LacksRequiredLeaseID(leaseID) {'
   to: 'if true {'
   package: e2e
-  test: TestWorkThatOutlivesAStoppedRunWritesUnlessNamesAreDemanded
+  test: TestWorkThatOutlivesAStoppedAttemptWritesUnlessLeaseIDIsRequired
 - rule: a document of the job in hand needs its name
   file: fence/policy/resolve.go
-  from: 'NameDemandedBy: demandedBy,'
+  from: 'LeaseIDRequiredBy: demandedBy,'
   to: ''
   package: e2e
-  test: TestEachKindOfDocumentWriteNeedsItsName
+  test: TestEachKindOfDocumentWriteRequiresALeaseID
 - rule: each row of a bulk needs its name
   file: fence/policy/resolve.go
-  from: 'd.NameDemandedBy = demandedBy'
+  from: 'd.LeaseIDRequiredBy = demandedBy'
   to: ''
   package: e2e
-  test: TestEachRowOfABulkFollowsItsOwnRuleAboutNames
+  test: TestEachBulkRowFollowsItsOwnLeaseIDRule
 - rule: a routing key in CC can demand a name
-  file: fence/policy/unnamed.go
+  file: fence/policy/leaseid.go
   from: 'range m.MoreKeys {'
   to: 'range m.MoreKeys[:0] {'
   package: e2e
-  test: TestMessageNeedsItsNameWhateverItLooksLike
+  test: TestEveryKindOfMessageRequiresALeaseID
 - rule: a message without a name closes no channel under jobs
-  file: rabbit/unnamed.go
-  from: 'if !adm.lacksName() || !isPlain(ch) {'
+  file: rabbit/missingleaseid.go
+  from: 'if !adm.lacksLeaseID() || !isFireAndForgetChannel(ch) {'
   to: 'if true {'
   package: e2e
-  test: TestMessageWithoutANameClosesNoChannelUnderJobs
+  test: TestMessageWithoutLeaseIDClosesNoChannelWithJobs
 - rule: a worker without jobs hears of a message without a name
-  file: rabbit/unnamed.go
+  file: rabbit/missingleaseid.go
   from: '; !mayHaveJobs {'
   to: '; !mayHaveJobs && false {'
   package: e2e
-  test: TestMessageWithoutANameClosesTheChannelOfAWorkerWithoutJobs
+  test: TestMessageWithoutLeaseIDClosesTheChannelOfAWorkerWithoutJobs
 - rule: a message without a name fails its transaction
   file: rabbit/tx.go
   from: 'p != nil && p.refusal != nil {'
   to: 'p != nil && false {'
   package: e2e
-  test: TestMessageWithoutANameFailsItsTransactionAndRepeatsNoJob
+  test: TestMessageWithoutLeaseIDFailsItsTransactionAndRetriesNoJob
 - rule: a refused copy without a name repeats no job
   file: rabbit/jobmessages.go
-  from: ' && !behindAck || adm.lacksName() {'
+  from: ' && !behindAck || adm.lacksLeaseID() {'
   to: ' && !behindAck {'
   package: e2e
-  test: TestRefusedCopyWithoutANameRepeatsNoJob
+  test: TestRefusedCopyWithoutLeaseIDRetriesNoJob
 - rule: a retry in a transaction is fenced where names are demanded
   file: rabbit/jobmessages.go
-  from: 'transacted && !r.demandsName(p),'
+  from: 'transacted && !r.requiresLeaseID(p),'
   to: 'transacted,'
   package: e2e
-  test: TestRetryInATransactionNeedsACurrentLeaseWhereNamesAreDemanded
+  test: TestRetryInATransactionNeedsACurrentLeaseIfLeaseIDIsRequired
 - rule: a borrowed lease counts as a name
-  file: fence/policy/unnamed.go
-  from: 'named == "" && !d.Borrows()'
-  to: 'named == ""'
+  file: fence/policy/leaseid.go
+  from: 'leaseID == "" && !d.Borrows()'
+  to: 'leaseID == ""'
   package: e2e
-  test: TestBorrowedLeaseCountsAsAName
+  test: TestBorrowedLeaseCountsAsALeaseID
 - rule: observe mode refuses no message for lack of a name
   file: rabbit/resolver.go
-  from: 'd.NameDemandedBy = "" //'
+  from: 'd.LeaseIDRequiredBy = "" //'
   to: '//'
   package: e2e
-  test: TestStatusCountsTheFencedWritesThatNameNoLease
+  test: TestStatusCountsFencedWritesWithoutLeaseID
 - rule: a message that looks like a retry needs its name
   file: rabbit/jobmessages.go
-  from: 'if r.leavesToRules(p, fate) {'
+  from: 'if r.defersToRules(p, disposition) {'
   to: 'if false {'
   package: e2e
-  test: TestMessageNeedsItsNameWhateverItLooksLike
+  test: TestEveryKindOfMessageRequiresALeaseID
 - rule: a lost run's copy that borrows a lease does not double its job
-  file: rabbit/unnamed.go
-  from: '!d.Borrows() || fate != runs.Withheld'
+  file: rabbit/missingleaseid.go
+  from: '!d.Borrows() || disposition != runs.Discarded'
   to: '!d.Borrows() || true'
   package: e2e
-  test: TestLostRunsCopyThatBorrowsALeaseIsWithheld
+  test: TestStaleAttemptsCopyThatBorrowsALeaseIsDiscarded
 - rule: a named reply that is too large for the commit log passes
   file: rabbit/jobmessages.go
-  from: '> r.opts.MaxEffect:'
-  to: '> r.opts.MaxEffect && !r.demandsName(p):'
+  from: '> r.opts.MaxPayload:'
+  to: '> r.opts.MaxPayload && !r.requiresLeaseID(p):'
   package: e2e
-  test: TestNamedReplyAboveTheSizeOfAFencedMessageRepeatsNoJob
+  test: TestOversizedReplyWithLeaseIDRetriesNoJob

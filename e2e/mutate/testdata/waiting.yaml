@@ -1,11 +1,11 @@
 - rule: a transaction requeues the staying jobs
-  file: rabbit/dispatch/staying.go
-  from: "wire.BasicNack, true, ch.s.endStays"
-  to: "wire.BasicNack, false, ch.s.endStays"
+  file: rabbit/dispatch/deferred.go
+  from: 'wire.BasicNack, true, ch.s.takeDeferred'
+  to: 'wire.BasicNack, false, ch.s.takeDeferred'
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/transaction
+  test: TestKnownFaultsLoseNoJob/transaction
 - rule: a hung worker is restarted under yield_after
-  file: fence/jobs/overrun.go
+  file: fence/jobs/timeout.go
   from: " || j.t.draining()"
   to: ""
   package: e2e/queuesim
@@ -15,37 +15,37 @@
   from: "max(retryPause, e.RetryAfter)"
   to: "25*time.Second + max(retryPause, e.RetryAfter)"
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/outage
+  test: TestKnownFaultsLoseNoJob/outage
 - rule: the requeues for a busy target end
-  file: rabbit/dispatch/returns.go
-  from: "l.conflict, l.lookAhead, l.stay = n,"
-  to: "l.conflict, l.lookAhead, l.stay = 1<<30,"
+  file: rabbit/dispatch/requeuelimits.go
+  from: 'l.conflict, l.lookAhead, l.deferRequeue = n,'
+  to: 'l.conflict, l.lookAhead, l.deferRequeue = 1<<30,'
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/conflict
+  test: TestKnownFaultsLoseNoJob/conflict
 - rule: the look-ahead doubles until it finds a free target
   file: rabbit/dispatch/lookahead.go
-  from: "case now.Sub(r.short) >= reachPause:"
+  from: 'case now.Sub(r.tooShallowSince) >= lookAheadGrowInterval:'
   to: "case false:"
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/backlog
+  test: TestKnownFaultsLoseNoJob/backlog
 - rule: a requeued job gets its place back
   file: rabbit/dispatch/order.go
   from: "if since.Before(a.delivered) {"
   to: "if false {"
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/requeue
+  test: TestKnownFaultsLoseNoJob/requeue
 - rule: a poller waits for a job at risk
-  file: rabbit/dispatch/staying.go
+  file: rabbit/dispatch/deferred.go
   from: "if !slices.ContainsFunc(from.held.all, awaitable) {"
   to: "if true || !slices.ContainsFunc(from.held.all, awaitable) {"
   package: e2e/queuesim
-  test: TestKnownTroublesLoseNoJob/poller
+  test: TestKnownFaultsLoseNoJob/poller
 - rule: a requeue leaves a note
-  file: fence/jobs/turn.go
-  from: "if j.Digest != \"\" && !j.placeUnknown() {"
+  file: fence/jobs/waitreport.go
+  from: 'if j.Digest != "" && !j.positionUnknown() {'
   to: "if false {"
   package: e2e/queuesim
-  test: TestKnownHabitsNeedNoExcuse/batches_on_one_channel
+  test: TestKnownWorkerBehaviorsNeedNoExemption/batches_on_one_channel
 - rule: the waiting jobs of a deleted queue raise an alert
   file: rabbit/dispatch/consumercancel.go
   from: 'if a.from == from {'

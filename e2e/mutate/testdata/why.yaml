@@ -1,15 +1,15 @@
 - rule: a lease of another owner names no process
   file: proxy/why/lock.go
-  from: 'if in.owns(l.PrincipalID) {'
+  from: 'if in.isOwn(l.PrincipalID) {'
   to: 'if true {'
   package: proxy/why
-  test: TestExplainFindsTheLocksOfATargetWithinOwnerAndScope
+  test: TestExplainFindsLocksOfKeyWithinOwnerAndScope
 - rule: a lock outside the scope is not shown
   file: proxy/why/search.go
   from: ' && in.inScope(id)'
   to: ''
   package: proxy/why
-  test: TestExplainFindsTheLocksOfATargetWithinOwnerAndScope
+  test: TestExplainFindsLocksOfKeyWithinOwnerAndScope
 - rule: a wait ends with its grant
   file: proxy/roster/waits.go
   from: 'delete(w.refused, key)'
@@ -21,4 +21,4 @@
   from: ' && i.Queue != j.Queue'
   to: ''
   package: proxy/why
-  test: TestOnlyAJobWhoseCallerHoldsTheTargetIsABlockedCall
+  test: TestCallIsBlockedOnlyIfCallerHoldsKey

@@ -20,23 +20,23 @@ import (
 
 var ship, bill = Label{Queue: "q", Kind: "ship"}, Label{Queue: "q", Kind: "bill", MessageID: "7"}
 
-// watched is a board whose lock the test holds, except while time passes.
-type watched struct {
+// testBoard is a board whose lock the test holds, except while time passes.
+type testBoard struct {
 	*Board
 	mu     sync.Mutex
 	alerts []string
 	logs   *observer.ObservedLogs
 }
 
-func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
+func withBoard(t *testing.T, name string, test func(*testing.T, *testBoard)) {
 	t.Run(name, func(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
-			b := &watched{logs: logs}
+			b := &testBoard{logs: logs}
 			b.Board = New(Options{
-				OnLost: func(LostResult) {},
-				HasJob: func(JobKey) bool { return false },
-				Lock:   &b.mu, RetryTime: time.Minute, Logger: zap.New(core),
+				OnDropped: func(DroppedResult) {},
+				HasJob:    func(JobKey) bool { return false },
+				Lock:      &b.mu, RetryTime: time.Minute, Logger: zap.New(core),
 				OnPending: func() {}, OnAlert: func(kind string) { b.alerts = append(b.alerts, kind) },
 			})
 			b.mu.Lock()
@@ -47,14 +47,14 @@ func withBoard(t *testing.T, name string, test func(*testing.T, *watched)) {
 	})
 }
 
-func (b *watched) pass(d time.Duration) {
+func (b *testBoard) pass(d time.Duration) {
 	b.mu.Unlock()
 	defer b.mu.Lock()
 	time.Sleep(d)   // virtual time
 	synctest.Wait() // for a timer that is due at the same instant
 }
 
-func TestWhenARefusalBecomesALostResult(t *testing.T) {
+func TestWhenARefusalBecomesADroppedResult(t *testing.T) {
 	for story, lost := range map[string]int{
 		"refuse in hand":                                     0,
 		"refuse in hand, finish, finish":                     1,
@@ -76,27 +76,27 @@ func TestWhenARefusalBecomesALostResult(t *testing.T) {
 		"refuse for 1 and 2, requeue 1, close":               0,
 		"refuse for 1 and 2, finish 3, close":                0,
 	} {
-		withBoard(t, story, func(t *testing.T, b *watched) {
+		withBoard(t, story, func(t *testing.T, b *testBoard) {
 			w, final := Write{Key: "k", Document: "db//a", Temporary: true}, Write{Key: "k"}
 			noID := Write{Key: "k", Document: "db/", Temporary: true}
 			var inHand Refusals
 			steps := map[string]func(){
-				"refuse in hand":         func() { inHand.Add(OfLeased(final, ship)) },
-				"refuse late":            func() { b.ChargeFinished(w, Of(w)) },
-				"refuse late for good":   func() { b.ChargeFinished(final, Of(final)) },
-				"refuse for 1 and 2":     func() { b.ChargeUnleased(Of(w), 2) },
-				"finish":                 func() { b.Finished(inHand, "q", leaseclient.Identity{}) },
+				"refuse in hand":         func() { inHand.Add(NewLeasedRefusal(final, ship)) },
+				"refuse late":            func() { b.AttributeToFinished(w, NewRefusal(w)) },
+				"refuse late for good":   func() { b.AttributeToFinished(final, NewRefusal(final)) },
+				"refuse for 1 and 2":     func() { b.AttributeToUnleased(NewRefusal(w), 2) },
+				"finish":                 func() { b.ReportRefusals(inHand, "q", leaseclient.Identity{}) },
 				"requeue 1":              func() { b.EndUnleased(1, 2, false) },
 				"finish 1":               func() { b.EndUnleased(1, 2, true) },
 				"finish 2":               func() { b.EndUnleased(2, 3, true) },
 				"finish 3":               func() { b.EndUnleased(3, 1, true) },
-				"refuse late without id": func() { b.ChargeFinished(noID, Of(noID)) },
-				"accept another":         func() { b.Accepted("other", noID.Document) },
-				"fail again":             func() { b.Failed(w.Key) },
-				"accept":                 func() { inHand.Forget(w.Key); b.Accepted(w.Key, "") },
-				"accept other content":   func() { b.Accepted("other", w.Document) },
+				"refuse late without id": func() { b.AttributeToFinished(noID, NewRefusal(noID)) },
+				"accept another":         func() { b.RecordAcceptedWrite("other", noID.Document) },
+				"fail again":             func() { b.RecordFailedWrite(w.Key) },
+				"accept":                 func() { inHand.Forget(w.Key); b.RecordAcceptedWrite(w.Key, "") },
+				"accept other content":   func() { b.RecordAcceptedWrite("other", w.Document) },
 				"40 s":                   func() { b.pass(40 * time.Second) },
-				"next job":               b.NextJob,
+				"next job":               b.RecordDelivery,
 				"close":                  b.Close,
 			}
 
@@ -104,36 +104,36 @@ func TestWhenARefusalBecomesALostResult(t *testing.T) {
 				steps[step]()
 			}
 
-			assert.Len(t, b.LostResults(), lost)
+			assert.Len(t, b.DroppedResults(), lost)
 			assert.Len(t, b.alerts, lost)
 		})
 	}
 }
 
-func TestWhatALostResultSays(t *testing.T) {
+func TestWhatADroppedResultSays(t *testing.T) {
 	w := Write{Document: "db//a", TargetID: "a"}
 	for _, c := range []struct {
 		refusal               *Refusal
 		what, authors, target string
 	}{
-		{OfNoJob(w), "a write to db for a was refused outside any job", "", "a"},
-		{OfLeased(Write{}), "a write was refused", "", ""},
-		{OfLeased(Write{}, bill), "a write was refused", "q (bill, id 7)", "of the job"},
-		{OfUnleased(Write{}, "rule", 0, ship, bill), "bill or ship has no rule, so a write was refused", "one of 2 jobs: q (ship) or q (bill, id 7)", ""},
-		{Of(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...), "a write to db for a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
+		{NewRefusalOutsideJob(w), "a write to db for a was refused outside any job", "", "a"},
+		{NewLeasedRefusal(Write{}), "a write was refused", "", ""},
+		{NewLeasedRefusal(Write{}, bill), "a write was refused", "q (bill, id 7)", "of the job"},
+		{NewUnleasedRefusal(Write{}, "rule", 0, ship, bill), "bill or ship has no rule, so a write was refused", "one of 2 jobs: q (ship) or q (bill, id 7)", ""},
+		{NewRefusal(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...), "a write to db for a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
 	} {
-		withBoard(t, c.what, func(t *testing.T, b *watched) {
-			b.Finished(Refusals{{Refusal: c.refusal}}, "q", leaseclient.Identity{TargetID: "of the job"})
+		withBoard(t, c.what, func(t *testing.T, b *testBoard) {
+			b.ReportRefusals(Refusals{{Refusal: c.refusal}}, "q", leaseclient.Identity{TargetID: "of the job"})
 
-			require.Len(t, b.LostResults(), 1)
-			assert.Equal(t, c.authors, b.LostResults()[0].Authors())
-			assert.Equal(t, c.target, b.LostResults()[0].TargetID)
+			require.Len(t, b.DroppedResults(), 1)
+			assert.Equal(t, c.authors, b.DroppedResults()[0].Authors())
+			assert.Equal(t, c.target, b.DroppedResults()[0].TargetID)
 			assert.Equal(t, c.what, b.logs.All()[0].ContextMap()["what"])
 		})
 	}
 }
 
-func TestSupersededRunsRaiseOneAlertAMinute(t *testing.T) {
+func TestSupersededAttemptsRaiseOneAlertAMinute(t *testing.T) {
 	for name, c := range map[string]struct {
 		runs   []uint64
 		pause  time.Duration
@@ -143,9 +143,9 @@ func TestSupersededRunsRaiseOneAlertAMinute(t *testing.T) {
 		"five quick runs":           {[]uint64{1, 2, 3, 4, 5}, time.Second, 1},
 		"five slow runs":            {[]uint64{1, 2, 3, 4, 5}, time.Minute, 2},
 	} {
-		withBoard(t, name, func(t *testing.T, b *watched) {
+		withBoard(t, name, func(t *testing.T, b *testBoard) {
 			for _, run := range c.runs {
-				b.Superseded(ship, "a", "message", run)
+				b.RecordSuperseded(ship, "a", "message", run)
 				b.pass(c.pause)
 			}
 
@@ -165,9 +165,9 @@ func TestAdviceIsLoggedOnceForEachPolicy(t *testing.T) {
 		"before a reload":           {[]*policy.Policy{old}, 1, 0},
 		"before and after a reload": {[]*policy.Policy{old, current}, 2, 1},
 	} {
-		withBoard(t, name, func(t *testing.T, b *watched) {
+		withBoard(t, name, func(t *testing.T, b *testBoard) {
 			for _, p := range c.refusedBy {
-				b.Advise(p, policy.Hint{Line: "add a rule"}, Write{})
+				b.Advise(p, policy.Hint{Change: "add a rule"}, Write{})
 			}
 
 			assert.Equal(t, c.logged, b.logs.Len())
@@ -189,59 +189,59 @@ func TestWhichRefusalReplacesAnEarlierOne(t *testing.T) {
 	} {
 		var all Refusals
 
-		all.Add(OfUnleased(c.first, "rule", c.jobsOfTarget))
-		all.Add(OfUnleased(c.second, "rule", c.jobsOfTarget))
+		all.Add(NewUnleasedRefusal(c.first, "rule", c.jobsOfTarget))
+		all.Add(NewUnleasedRefusal(c.second, "rule", c.jobsOfTarget))
 
 		assert.Len(t, all, c.kept, name)
 	}
 }
 
-func TestTwoWritesForATargetCountOnceForEachOfItsJobs(t *testing.T) {
+func TestTwoWritesForAKeyCountOnceForEachOfItsJobs(t *testing.T) {
 	for name, jobsOfTarget := range map[string]int{"one job": 1, "two jobs": 2} {
-		withBoard(t, name, func(t *testing.T, b *watched) {
-			b.ChargeUnleased(OfUnleased(Write{Key: "first", TargetID: "a"}, "rule", jobsOfTarget), 2)
-			b.ChargeUnleased(OfUnleased(Write{Key: "second", TargetID: "a"}, "rule", jobsOfTarget), 2)
+		withBoard(t, name, func(t *testing.T, b *testBoard) {
+			b.AttributeToUnleased(NewUnleasedRefusal(Write{Key: "first", TargetID: "a"}, "rule", jobsOfTarget), 2)
+			b.AttributeToUnleased(NewUnleasedRefusal(Write{Key: "second", TargetID: "a"}, "rule", jobsOfTarget), 2)
 
 			b.EndUnleased(1, 2, true)
 			b.EndUnleased(2, 3, true)
 
-			assert.Len(t, b.LostResults(), jobsOfTarget)
+			assert.Len(t, b.DroppedResults(), jobsOfTarget)
 		})
 	}
 }
 
 func TestRefusalIsPendingUntilItsWriteSucceeds(t *testing.T) {
 	w := Write{Key: "k", Temporary: true}
-	for name, refuse := range map[string]func(*watched){
-		"of a finished job":        func(b *watched) { b.ChargeFinished(w, Of(w)) },
-		"of a job without a lease": func(b *watched) { b.ChargeUnleased(Of(w), 1) },
+	for name, refuse := range map[string]func(*testBoard){
+		"of a finished job":        func(b *testBoard) { b.AttributeToFinished(w, NewRefusal(w)) },
+		"of a job without a lease": func(b *testBoard) { b.AttributeToUnleased(NewRefusal(w), 1) },
 	} {
-		withBoard(t, name, func(t *testing.T, b *watched) {
+		withBoard(t, name, func(t *testing.T, b *testBoard) {
 			refuse(b)
 
-			assert.True(t, b.Accepted("other", ""), "pending after another write")
-			assert.False(t, b.Accepted(w.Key, ""), "pending after the retry")
+			assert.True(t, b.RecordAcceptedWrite("other", ""), "pending after another write")
+			assert.False(t, b.RecordAcceptedWrite(w.Key, ""), "pending after the retry")
 		})
 	}
 }
 
-func TestWhichKindsALostResultNames(t *testing.T) {
+func TestWhichKindsADroppedResultNames(t *testing.T) {
 	for want, kinds := range map[string][]string{
 		"":                                {""},
 		"a job without a kind or a":       {"a", "", "a"},
 		"a or b or c or d or e":           {"e", "d", "c", "b", "a"},
 		"a or b or c or d or e or others": {"a", "b", "c", "d", "e", "f"},
 	} {
-		withBoard(t, want, func(t *testing.T, b *watched) {
+		withBoard(t, want, func(t *testing.T, b *testBoard) {
 			var jobs []Label
 			for _, kind := range kinds {
 				jobs = append(jobs, Label{Queue: "q", Kind: kind})
 			}
 
-			b.ChargeFinished(Write{}, Of(Write{}, jobs...))
+			b.AttributeToFinished(Write{}, NewRefusal(Write{}, jobs...))
 
-			require.Len(t, b.LostResults(), 1)
-			assert.Equal(t, want, b.LostResults()[0].Kind)
+			require.Len(t, b.DroppedResults(), 1)
+			assert.Equal(t, want, b.DroppedResults()[0].Kind)
 			assert.Equal(t, want != "", b.logs.FilterFieldKey("kind").Len() == 1, "the log has a kind")
 		})
 	}
@@ -256,10 +256,10 @@ func TestEachQueueAndKindHasItsOwnOriginAlert(t *testing.T) {
 		"another queue":  {"other", KindSharedLock, 2},
 		"another kind":   {ship.Queue, KindSuperseded, 2},
 	} {
-		withBoard(t, name, func(t *testing.T, b *watched) {
-			b.AlertOfOrigin(ship, "a", KindSharedLock, "first")
+		withBoard(t, name, func(t *testing.T, b *testBoard) {
+			b.RaiseOriginAlert(ship, "a", KindSharedLock, "first")
 
-			b.AlertOfOrigin(Label{Queue: c.queue}, "b", c.kind, "second")
+			b.RaiseOriginAlert(Label{Queue: c.queue}, "b", c.kind, "second")
 
 			assert.Len(t, b.alerts, c.alerts)
 			assert.Len(t, b.OriginAlerts(), c.alerts)

@@ -10,25 +10,25 @@ import (
 // for all other documents. The board's lock guards it.
 type Bulk struct {
 	// refused counts the documents, and targets their different targets.
-	refused, targets int
-	// parts has the documents by their job's target. The other documents are under the empty text.
-	parts map[string]*part
+	refused, keys int
+	// groups has the documents by their job's target. The other documents are under the empty text.
+	groups map[string]*bulkGroup
 }
 
 // NewBulk returns the record of a request, given the target of each refused document. It is nil for fewer than two documents.
-func NewBulk(targets []string) *Bulk {
-	if len(targets) < 2 {
+func NewBulk(keys []string) *Bulk {
+	if len(keys) < 2 {
 		return nil
 	}
-	different := slices.Compact(slices.Sorted(slices.Values(targets)))
-	return &Bulk{refused: len(targets), targets: len(different), parts: map[string]*part{}}
+	different := slices.Compact(slices.Sorted(slices.Values(keys)))
+	return &Bulk{refused: len(keys), keys: len(different), groups: map[string]*bulkGroup{}}
 }
 
 // MayBeBatchOf reports whether each target of the bulk can be that of one of some jobs.
-func (b *Bulk) MayBeBatchOf(jobs int) bool { return b.targets <= jobs }
+func (b *Bulk) MayBeBatchOf(jobs int) bool { return b.keys <= jobs }
 
-// part has the refusals of a bulk that share one alert.
-type part struct {
+// bulkGroup has the refusals of a bulk that share one alert.
+type bulkGroup struct {
 	reported bool
 	// added counts the refusals. missing has those that wait for the end of a job with a lease, by their keys.
 	added   int
@@ -40,21 +40,21 @@ func (b *Bulk) add(p *Refusal, w Write) {
 	if b == nil {
 		return
 	}
-	target := w.TargetID
+	key := w.TargetID
 	if !w.ForJob {
-		target = ""
+		key = ""
 		p.result.Cause = fmt.Sprintf("one of %d refused documents of a request; %s", b.refused, p.result.Cause)
 	}
-	if b.parts[target] == nil {
-		b.parts[target] = &part{missing: map[string]*Refusal{}}
+	if b.groups[key] == nil {
+		b.groups[key] = &bulkGroup{missing: map[string]*Refusal{}}
 	}
-	p.part = b.parts[target]
-	p.part.added++
-	p.position = p.part.added
+	p.group = b.groups[key]
+	p.group.added++
+	p.position = p.group.added
 }
 
 // firstMissing returns the earliest refusal that no write has cleared; nil for none.
-func (p *part) firstMissing() *Refusal {
+func (p *bulkGroup) firstMissing() *Refusal {
 	if len(p.missing) == 0 {
 		return nil
 	}

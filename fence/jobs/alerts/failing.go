@@ -15,16 +15,16 @@ import (
 const FailingRequeues = 10
 
 const (
-	// failingLasts is how long after its last requeue a job counts as failing, unless this sidecar has the job. Another
+	// failingRetention is how long after its last requeue a job counts as failing, unless this sidecar has the job. Another
 	// sidecar may have finished it.
-	failingLasts = 30 * time.Second
-	// streakMemory is how long the count of a job is kept for its next requeue. maxStreaks bounds the jobs with a count.
-	streakMemory = 24 * time.Hour
-	maxStreaks   = 10_000
-	// gatherFailing delays the first alert, so that jobs that fail together share its line.
-	gatherFailing = time.Second
-	// FailingPause is the shortest time between two alerts.
-	FailingPause = time.Minute
+	failingRetention = 30 * time.Second
+	// streakRetention is how long the count of a job is kept for its next requeue. maxStreaks bounds the jobs with a count.
+	streakRetention = 24 * time.Hour
+	maxStreaks      = 10_000
+	// failingAlertDelay delays the first alert, so that jobs that fail together share its line.
+	failingAlertDelay = time.Second
+	// MinAlertInterval is the shortest time between two alerts.
+	MinAlertInterval = time.Minute
 	// RemindEvery repeats the alert while the same jobs fail, and is below the 15 minutes of the shipped Prometheus rule.
 	RemindEvery = 10 * time.Minute
 )
@@ -67,9 +67,9 @@ type failing struct {
 	alerted, swept time.Time
 }
 
-// Requeued counts a requeue by the worker. latest.Requeues is the least count that the job has with this requeue. isFirst is set
+// RecordRequeue counts a requeue by the worker. latest.Requeues is the least count that the job has with this requeue. isFirst is set
 // for a job that has not run before, although an equal one may have.
-func (b *Board) Requeued(latest FailingJob, isFirst bool) {
+func (b *Board) RecordRequeue(latest FailingJob, isFirst bool) {
 	f := &b.failing
 	latest.At = time.Now().UTC()
 	latest.TargetID = latest.Key.Lock.TargetID
@@ -79,7 +79,7 @@ func (b *Board) Requeued(latest FailingJob, isFirst bool) {
 		return
 	case earlier != nil && latest.FirstDelivered.After(earlier.At):
 		// The counted job has ended at another sidecar, and was sent again.
-	case earlier != nil && !isFirst && time.Since(earlier.At) < streakMemory:
+	case earlier != nil && !isFirst && time.Since(earlier.At) < streakRetention:
 		latest.Requeues = earlier.Requeues + 1
 		latest.Error = cmp.Or(latest.Error, earlier.Error)
 	}
@@ -88,7 +88,7 @@ func (b *Board) Requeued(latest FailingJob, isFirst bool) {
 		f.unreported = &latest
 	}
 	if latest.Requeues >= FailingRequeues && f.timer == nil {
-		f.timer = time.AfterFunc(gatherFailing, b.alertFailing)
+		f.timer = time.AfterFunc(failingAlertDelay, b.alertFailing)
 	}
 }
 
@@ -100,18 +100,18 @@ func (f *failing) makeRoom() bool {
 	}
 	if len(f.streaks) >= maxStreaks && time.Since(f.swept) >= time.Second {
 		f.swept = time.Now()
-		maps.DeleteFunc(f.streaks, func(_ JobKey, j *FailingJob) bool { return time.Since(j.At) >= failingLasts })
+		maps.DeleteFunc(f.streaks, func(_ JobKey, j *FailingJob) bool { return time.Since(j.At) >= failingRetention })
 	}
 	return len(f.streaks) < maxStreaks
 }
 
-// JobEnded forgets the requeues of a job that has left its queue.
-func (b *Board) JobEnded(key JobKey) { delete(b.failing.streaks, key) }
+// RecordJobEnd forgets the requeues of a job that has left its queue.
+func (b *Board) RecordJobEnd(key JobKey) { delete(b.failing.streaks, key) }
 
 // FailingJobs returns the jobs that still fail and have at least so many requeues in a row, the highest count first.
 func (b *Board) FailingJobs(least int) (all []FailingJob) {
 	for _, j := range b.failing.streaks {
-		if j.Requeues >= least && (time.Since(j.At) < failingLasts || b.opts.HasJob(j.Key)) {
+		if j.Requeues >= least && (time.Since(j.At) < failingRetention || b.opts.HasJob(j.Key)) {
 			all = append(all, *j)
 		}
 	}
@@ -139,7 +139,7 @@ func (b *Board) alertFailing() {
 	case time.Since(f.alerted) >= RemindEvery:
 		b.logFailing(all[0], len(all))
 	}
-	f.timer.Reset(FailingPause)
+	f.timer.Reset(MinAlertInterval)
 }
 
 // closeFailing stops the timer, and raises the alert that it would have raised next for a further job.

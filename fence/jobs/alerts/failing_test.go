@@ -10,16 +10,16 @@ import (
 )
 
 // requeuesAll has the worker requeue so many jobs so many times each.
-func (b *watched) requeuesAll(jobs, times int) {
+func (b *testBoard) requeuesAll(jobs, times int) {
 	for range times {
 		for n := range jobs {
-			b.Requeued(FailingJob{Label: ship, Key: JobKey{Digest: strconv.Itoa(n)}, Requeues: 1}, false)
+			b.RecordRequeue(FailingJob{Label: ship, Key: JobKey{Digest: strconv.Itoa(n)}, Requeues: 1}, false)
 		}
 	}
 }
 
 func TestAlertsOfFailingJobsAreBounded(t *testing.T) {
-	withBoard(t, "all jobs fail", func(t *testing.T, b *watched) {
+	withBoard(t, "all jobs fail", func(t *testing.T, b *testBoard) {
 		for range 25 * 6 {
 			b.requeuesAll(200, FailingRequeues)
 			b.pass(10 * time.Second)
@@ -28,7 +28,7 @@ func TestAlertsOfFailingJobsAreBounded(t *testing.T) {
 		require.Len(t, b.alerts, 3, "one alert, and a reminder every ten minutes")
 		assert.EqualValues(t, 200, b.logs.All()[0].ContextMap()["jobs"])
 	})
-	withBoard(t, "further jobs fail", func(t *testing.T, b *watched) {
+	withBoard(t, "further jobs fail", func(t *testing.T, b *testBoard) {
 		for jobs := 1; jobs <= 6; jobs++ {
 			b.requeuesAll(jobs, FailingRequeues)
 			b.pass(10 * time.Second)
@@ -40,7 +40,7 @@ func TestAlertsOfFailingJobsAreBounded(t *testing.T) {
 		require.Len(t, b.alerts, 2)
 		assert.EqualValues(t, 6, b.logs.All()[1].ContextMap()["jobs"])
 	})
-	withBoard(t, "the job is gone", func(t *testing.T, b *watched) {
+	withBoard(t, "the job is gone", func(t *testing.T, b *testBoard) {
 		b.requeuesAll(1, FailingRequeues)
 
 		b.pass(time.Hour)
@@ -48,7 +48,7 @@ func TestAlertsOfFailingJobsAreBounded(t *testing.T) {
 		assert.Len(t, b.alerts, 1)
 		assert.Empty(t, b.FailingJobs(1))
 	})
-	withBoard(t, "the sidecar stops", func(t *testing.T, b *watched) {
+	withBoard(t, "the sidecar stops", func(t *testing.T, b *testBoard) {
 		b.requeuesAll(1, FailingRequeues)
 
 		b.Close()
@@ -58,28 +58,28 @@ func TestAlertsOfFailingJobsAreBounded(t *testing.T) {
 }
 
 func TestCountsOfRequeuesAreBounded(t *testing.T) {
-	withBoard(t, "and make room", func(t *testing.T, b *watched) {
+	withBoard(t, "and make room", func(t *testing.T, b *testBoard) {
 		late := FailingJob{Key: JobKey{Digest: "late"}, Requeues: 1}
 		b.requeuesAll(maxStreaks+5, 1)
 		require.Len(t, b.FailingJobs(1), maxStreaks)
 
 		b.pass(time.Minute)
-		b.Requeued(late, false)
+		b.RecordRequeue(late, false)
 
 		assert.Len(t, b.failing.streaks, 1)
 	})
 }
 
-func TestCountStartsAgainForAJobThatWasSentAgain(t *testing.T) {
-	withBoard(t, "after its rejection at another sidecar", func(t *testing.T, b *watched) {
+func TestCountRestartsForAResentJob(t *testing.T) {
+	withBoard(t, "after its rejection at another sidecar", func(t *testing.T, b *testBoard) {
 		job := FailingJob{Key: JobKey{Digest: "0"}, Requeues: 1, FirstDelivered: time.Now()}
-		b.Requeued(job, false)
-		b.Requeued(job, false)
+		b.RecordRequeue(job, false)
+		b.RecordRequeue(job, false)
 		require.Len(t, b.FailingJobs(2), 1)
 
 		b.pass(time.Minute)
 		job.FirstDelivered = time.Now()
-		b.Requeued(job, false)
+		b.RecordRequeue(job, false)
 
 		assert.Empty(t, b.FailingJobs(2))
 	})

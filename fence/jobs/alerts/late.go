@@ -18,24 +18,24 @@ type lateRefusal struct {
 	timer *time.Timer
 }
 
-// ChargeFinished handles the refused write of a job that does not run again.
-func (b *Board) ChargeFinished(w Write, refusal *Refusal) {
+// AttributeToFinished handles the refused write of a job that does not run again.
+func (b *Board) AttributeToFinished(w Write, refusal *Refusal) {
 	if !w.Temporary {
-		b.loseResult(b.awaitRetry(w.Key, refusal))
+		b.reportDropped(b.awaitRetry(w.Key, refusal))
 		return
 	}
-	if hasID := strings.Count(w.Document, "/") > 1; hasID && len(b.attempts) < maxLateRefusals {
-		b.forgetLate(b.attempts[w.Document])
-		if b.attempts == nil {
-			b.attempts = map[string]string{}
+	if hasID := strings.Count(w.Document, "/") > 1; hasID && len(b.latestWrites) < maxLateRefusals {
+		b.forgetLate(b.latestWrites[w.Document])
+		if b.latestWrites == nil {
+			b.latestWrites = map[string]string{}
 		}
-		b.attempts[w.Document] = w.Key
+		b.latestWrites[w.Document] = w.Key
 	}
 	b.awaitRetry(w.Key, refusal)
 }
 
-// NextJob records that the worker gets a job. From then on, only a write with equal content counts as a retry.
-func (b *Board) NextJob() { b.attempts = nil }
+// RecordDelivery records that the worker gets a job. From then on, only a write with equal content counts as a retry.
+func (b *Board) RecordDelivery() { b.latestWrites = nil }
 
 // awaitRetry reports a refusal later, unless the worker repeats the write with success. It returns the refusal that stands for
 // all attempts.
@@ -44,7 +44,7 @@ func (b *Board) awaitRetry(key string, refusal *Refusal) *Refusal {
 		return earlier.Refusal
 	}
 	if key == "" || b.closed || len(b.lateRefusals) >= maxLateRefusals {
-		b.loseResult(refusal)
+		b.reportDropped(refusal)
 		return refusal
 	}
 	late := &lateRefusal{Refusal: refusal}
@@ -53,7 +53,7 @@ func (b *Board) awaitRetry(key string, refusal *Refusal) *Refusal {
 		defer b.opts.Lock.Unlock()
 		if b.lateRefusals[key] == late {
 			delete(b.lateRefusals, key)
-			b.loseResult(refusal)
+			b.reportDropped(refusal)
 		}
 	})
 	b.lateRefusals[key] = late
@@ -61,18 +61,18 @@ func (b *Board) awaitRetry(key string, refusal *Refusal) *Refusal {
 	return refusal
 }
 
-// Failed gives a worker more time while it repeats a write.
-func (b *Board) Failed(key string) {
+// RecordFailedWrite gives a worker more time while it repeats a write.
+func (b *Board) RecordFailedWrite(key string) {
 	if late := b.lateRefusals[key]; late != nil && !late.reported {
 		late.timer.Reset(b.opts.RetryTime)
 	}
 }
 
-// Accepted forgets the refusals that a successful write makes up for, and reports whether any are left.
-func (b *Board) Accepted(key, document string) (pending bool) {
+// RecordAcceptedWrite forgets the refusals that a successful write makes up for, and reports whether any are left.
+func (b *Board) RecordAcceptedWrite(key, document string) (pending bool) {
 	b.forgetLate(key)
-	b.forgetLate(b.attempts[document])
-	delete(b.attempts, document)
+	b.forgetLate(b.latestWrites[document])
+	delete(b.latestWrites, document)
 	b.unleased.Forget(key)
 	return len(b.unleased) > 0 || len(b.lateRefusals) > 0
 }
@@ -91,7 +91,7 @@ func (b *Board) Close() {
 	b.closeTimeouts()
 	for _, late := range b.lateRefusals {
 		late.timer.Stop()
-		b.loseResult(late.Refusal)
+		b.reportDropped(late.Refusal)
 	}
 	clear(b.lateRefusals)
 }

@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// supersededRuns is the number of runs of one message at which [KindSuperseded] begins.
-	supersededRuns = 4
+	// supersededThreshold is the number of runs of one message at which [KindSuperseded] begins.
+	supersededThreshold = 4
 	// maxSuperseded bounds the messages whose runs are counted. Beyond it, all counts begin again.
 	maxSuperseded = 10_000
 	// maxOriginAlerts bounds the alerts that the status shows. originAlertEvery is the interval of one kind for one queue.
@@ -26,29 +26,29 @@ type OriginAlert struct {
 	Detail   string    `json:"detail"`
 }
 
-// runCount counts runs. last is the number of the latest one.
-type runCount struct {
-	runs int
-	last uint64
+// attemptCount counts runs. last is the number of the latest one.
+type attemptCount struct {
+	attempts int
+	last     uint64
 }
 
-// Superseded counts a run of a message whose write has got superseded. Each run has its own number above zero.
-func (b *Board) Superseded(j Label, targetID, message string, run uint64) {
+// RecordSuperseded counts a run of a message whose write has got superseded. Each run has its own number above zero.
+func (b *Board) RecordSuperseded(j Label, targetID, message string, attempt uint64) {
 	count, known := b.superseded[message]
-	if count.last == run {
+	if count.last == attempt {
 		return
 	}
 	if full := len(b.superseded) >= maxSuperseded; b.superseded == nil || full && !known {
-		b.superseded = map[string]runCount{}
+		b.superseded = map[string]attemptCount{}
 	}
-	b.superseded[message] = runCount{count.runs + 1, run}
-	if count.runs+1 >= supersededRuns {
-		b.AlertOfOrigin(j, targetID, KindSuperseded, "a job comes back again and again after superseded: let the worker acknowledge it after that refusal")
+	b.superseded[message] = attemptCount{count.attempts + 1, attempt}
+	if count.attempts+1 >= supersededThreshold {
+		b.RaiseOriginAlert(j, targetID, KindSuperseded, "a job comes back again and again after superseded: let the worker acknowledge it after that refusal")
 	}
 }
 
-// AlertOfOrigin raises an alert, unless the job's queue has just had one of its kind.
-func (b *Board) AlertOfOrigin(j Label, targetID, kind, detail string) {
+// RaiseOriginAlert raises an alert, unless the job's queue has just had one of its kind.
+func (b *Board) RaiseOriginAlert(j Label, targetID, kind, detail string) {
 	same := func(a OriginAlert) bool { return a.Kind == kind && a.Queue == j.Queue }
 	if i := slices.IndexFunc(b.origins, same); i >= 0 && time.Since(b.origins[i].At) < originAlertEvery {
 		return

@@ -14,20 +14,20 @@ func (p *Refusal) SuspectsUnleased() bool { return p.suspectLacksLease }
 // MarkUnleased sets [Refusal.SuspectsUnleased].
 func (p *Refusal) MarkUnleased() { p.suspectLacksLease = true }
 
-// Clear removes a job from the suspects of each refusal that has a likelier author. The job stays a suspect of a write for its
+// RemoveSuspect removes a job from the suspects of each refusal that has a likelier author. The job stays a suspect of a write for its
 // own target.
-func (all Refusals) Clear(job Label, targetID string, hasLikelierAuthor func(*Refusal) bool) {
+func (all Refusals) RemoveSuspect(job Label, targetID string, hasLikelierWriter func(*Refusal) bool) {
 	clearIn := func(p *Refusal) {
-		if !p.isReported() && p.result.TargetID != targetID && hasLikelierAuthor(p) {
+		if !p.isReported() && p.result.TargetID != targetID && hasLikelierWriter(p) {
 			p.removeSuspect(job)
 		}
 	}
 	for _, e := range all {
-		if !e.wholePart {
+		if !e.wholeGroup {
 			clearIn(e.Refusal)
 			continue
 		}
-		for _, p := range e.part.missing {
+		for _, p := range e.group.missing {
 			clearIn(p)
 		}
 	}
@@ -41,7 +41,7 @@ func (p *Refusal) removeSuspect(job Label) {
 			continue
 		}
 		r.Jobs = slices.Delete(r.Jobs, i, i+1)
-		if p.ofLeased {
+		if p.fromLeasedJob {
 			r.Kind = kindsOf(r.Jobs)
 		}
 		return

@@ -20,19 +20,19 @@ type timeouts struct {
 	// first is the earliest of count unreported jobs. A hanging job times out before those behind it.
 	first TimedOutJob
 	count int
-	// timer is set until a whole [FailingPause] has passed without a further timeout.
+	// timer is set until a whole [MinAlertInterval] has passed without a further timeout.
 	timer *time.Timer
 }
 
-// TimedOutAgain raises [KindFailing] for a job's second or later timeout, at most once in
-// [FailingPause] for all jobs.
-func (b *Board) TimedOutAgain(j TimedOutJob) {
+// RecordRepeatedTimeout raises [KindFailing] for a job's second or later timeout, at most once in
+// [MinAlertInterval] for all jobs.
+func (b *Board) RecordRepeatedTimeout(j TimedOutJob) {
 	t := &b.timeouts
 	if t.count++; t.count == 1 {
 		t.first = j
 	}
 	if t.timer == nil {
-		t.timer = time.AfterFunc(gatherFailing, b.alertTimeouts)
+		t.timer = time.AfterFunc(failingAlertDelay, b.alertTimeouts)
 	}
 }
 
@@ -45,7 +45,7 @@ func (b *Board) alertTimeouts() {
 		return
 	}
 	b.logTimeouts()
-	b.timeouts.timer.Reset(FailingPause)
+	b.timeouts.timer.Reset(MinAlertInterval)
 }
 
 // closeTimeouts stops the timer, and raises the alert that was still pending.

@@ -9,13 +9,13 @@ import (
 )
 
 func TestRepeatedTimeoutsShareTheirAlerts(t *testing.T) {
-	withBoard(t, "a full prefetch buffer", func(t *testing.T, b *watched) {
-		b.TimedOutAgain(TimedOutJob{TargetID: "hanging"})
-		b.pass(gatherFailing)
+	withBoard(t, "a full prefetch buffer", func(t *testing.T, b *testBoard) {
+		b.RecordRepeatedTimeout(TimedOutJob{TargetID: "hanging"})
+		b.pass(failingAlertDelay)
 		for range 500 {
-			b.TimedOutAgain(TimedOutJob{TargetID: "buffered"})
+			b.RecordRepeatedTimeout(TimedOutJob{TargetID: "buffered"})
 		}
-		b.pass(FailingPause - time.Second)
+		b.pass(MinAlertInterval - time.Second)
 		require.Len(t, b.alerts, 1)
 
 		b.pass(time.Hour)
@@ -23,12 +23,12 @@ func TestRepeatedTimeoutsShareTheirAlerts(t *testing.T) {
 		assert.Equal(t, "hanging", b.logs.All()[0].ContextMap()["target_id"])
 		assert.EqualValues(t, 500, b.logs.All()[1].ContextMap()["jobs"])
 
-		b.TimedOutAgain(TimedOutJob{TargetID: "later"})
-		b.pass(gatherFailing)
+		b.RecordRepeatedTimeout(TimedOutJob{TargetID: "later"})
+		b.pass(failingAlertDelay)
 		assert.Len(t, b.alerts, 3)
 	})
-	withBoard(t, "the sidecar stops", func(t *testing.T, b *watched) {
-		b.TimedOutAgain(TimedOutJob{TargetID: "hanging"})
+	withBoard(t, "the sidecar stops", func(t *testing.T, b *testBoard) {
+		b.RecordRepeatedTimeout(TimedOutJob{TargetID: "hanging"})
 
 		b.Close()
 

@@ -27,7 +27,7 @@ func withRequest(t *testing.T, test func(t *testing.T, r *Request)) {
 			Store: store, Lock: fencetest.Ref("a", 0).Identity, Digest: "d1",
 			ID: "first", LeaseID: "lease", Token: 7, Operator: "ada", Credential: "key", Reason: "stuck",
 		}
-		require.NoError(t, r.Place(t.Context()))
+		require.NoError(t, r.Put(t.Context()))
 		test(t, r)
 	})
 }
@@ -70,10 +70,10 @@ func TestRequestOutlastsItsLastRenewalByFiveSeconds(t *testing.T) {
 		other := *r
 		other.ID = "second"
 		time.Sleep(3 * time.Second) // virtual time
-		require.NoError(t, r.Place(t.Context()))
+		require.NoError(t, r.Put(t.Context()))
 
 		time.Sleep(4 * time.Second) // virtual time
-		require.ErrorIs(t, other.Place(t.Context()), ErrOtherRequest)
+		require.ErrorIs(t, other.Put(t.Context()), ErrOtherRequest)
 		require.ErrorIs(t, other.Remove(t.Context()), ErrOtherRequest)
 		time.Sleep(900 * time.Millisecond) // virtual time
 		assert.Equal(t, r, found(t, r))
@@ -86,20 +86,20 @@ func TestRequestOutlastsItsLastRenewalByFiveSeconds(t *testing.T) {
 func TestOnlyOneAssignmentHasTheRequest(t *testing.T) {
 	withRequest(t, func(t *testing.T, r *Request) {
 		ctx, state := t.Context(), stateFrom(t)
-		first, second := r.NewAssignment(), r.NewAssignment()
+		first, second := r.NewClaim(), r.NewClaim()
 
 		assert.Equal(t, Open, state(first.Take(ctx)))
 		assert.Equal(t, Open, state(first.Take(ctx)), "a repeated call")
 		assert.Equal(t, Taken, state(second.Take(ctx)))
 		assert.Equal(t, Taken, state(r.Withdraw(ctx)))
 
-		require.NoError(t, first.GiveBack(ctx))
+		require.NoError(t, first.Release(ctx))
 		assert.Equal(t, Open, state(second.Take(ctx)))
-		require.NoError(t, first.GiveBack(ctx))
+		require.NoError(t, first.Release(ctx))
 		assert.Equal(t, Taken, state(r.State(ctx)), "after a late call of the first assignment")
 
 		require.NoError(t, second.Complete(ctx))
-		assert.Equal(t, Rejected, state(r.NewAssignment().Take(ctx)))
+		assert.Equal(t, Rejected, state(r.NewClaim().Take(ctx)))
 		assert.Equal(t, Rejected, state(r.Withdraw(ctx)))
 	})
 }
@@ -113,7 +113,7 @@ func TestWithdrawnRequestCannotBeTaken(t *testing.T) {
 		require.NoError(t, r.Remove(ctx))
 		time.Sleep(2 * time.Millisecond) // virtual time
 
-		assert.Equal(t, Withdrawn, state(seenBySidecar.NewAssignment().Take(ctx)))
+		assert.Equal(t, Withdrawn, state(seenBySidecar.NewClaim().Take(ctx)))
 		assert.Nil(t, found(t, r))
 	})
 }

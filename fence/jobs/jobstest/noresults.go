@@ -13,8 +13,8 @@ import (
 // NoResults is the [jobs.Results] of an adapter whose worker has no jobs.
 type NoResults struct{}
 
-// Working implements [jobs.Results].
-func (NoResults) Working() bool { return false }
+// HasJobAtWorker implements [jobs.Results].
+func (NoResults) HasJobAtWorker() bool { return false }
 
 // OriginOf implements [jobs.Results].
 func (NoResults) OriginOf(leaseclient.Ref, string) fence.JobOrigin { return fence.JobOrigin{} }
@@ -36,8 +36,8 @@ func (NoResults) AwaitStore(ctx context.Context, call func(context.Context) erro
 // RecentOutage implements [jobs.Results].
 func (NoResults) RecentOutage() bool { return false }
 
-// WaitsFor implements [jobs.Results].
-func (NoResults) WaitsFor(string) func() { return func() {} }
+// RecordServerWait implements [jobs.Results].
+func (NoResults) RecordServerWait(string) func() { return func() {} }
 
-// Signs implements [jobs.Results].
-func (NoResults) Signs() *outage.Signs { return &outage.Signs{} }
+// Health implements [jobs.Results].
+func (NoResults) Health() *outage.Health { return &outage.Health{} }

@@ -4,7 +4,7 @@
 // write timeout ends. If the store responds by then, they get a second write timeout, which covers the pause of commits
 // after a restart or a failover.
 //
-// A slow CouchDB or RabbitMQ is a wait, too. couch/jobwaits.go and rabbit/slowbroker.go have the exceptions.
+// A slow CouchDB or RabbitMQ is a wait, too. couch/writetimeout.go and rabbit/slowbroker.go have the exceptions.
 package outage
 
 import (
@@ -24,12 +24,12 @@ import (
 
 // Pauses between two attempts at a call while the lease store is unavailable.
 const (
-	storeFirst = 50 * time.Millisecond
-	storeMax   = 500 * time.Millisecond
+	firstBackoff = 50 * time.Millisecond
+	maxBackoff   = 500 * time.Millisecond
 )
 
-// storeProbe bounds the read that shows whether an outage of the lease store is over.
-const storeProbe = 2 * time.Second
+// probeTimeout bounds the read that shows whether an outage of the lease store is over.
+const probeTimeout = 2 * time.Second
 
 // leaseStore names the lease store in the status.
 const leaseStore = "the lease store"
@@ -38,8 +38,8 @@ const leaseStore = "the lease store"
 type Waits struct {
 	ctx     context.Context //nolint:containedctx // it lives as long as the sidecar
 	timeout time.Duration
-	// Signs has each wait as an outage, and the signs that the adapters add.
-	Signs Signs
+	// Health has each wait as an outage, and the signs that the adapters add.
+	Health Health
 
 	mu sync.Mutex
 	// awaited counts the waiting writes for each unavailable server.
@@ -60,14 +60,14 @@ func (w *Waits) Servers() string {
 	return strings.Join(slices.Sorted(maps.Keys(w.awaited)), " and ")
 }
 
-// For records that a write waits for a server, until end is called.
-func (w *Waits) For(server string) (end func()) {
-	endSign := w.Signs.Lasts()
+// BeginWait records that a write waits for a server, until end is called.
+func (w *Waits) BeginWait(server string) (end func()) {
+	endOutage := w.Health.BeginOutage()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.awaited[server]++
 	return func() {
-		endSign()
+		endOutage()
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.awaited[server]--
@@ -84,21 +84,21 @@ func storeUnavailable(err error) bool {
 }
 
 // Retry repeats a call while the lease store is unavailable and wanted returns true, at most for the write timeout.
-func (w *Waits) Retry(ctx context.Context, wanted func() bool, call func(context.Context) error) error {
-	defer w.Signs.Begin().endCall()
+func (w *Waits) Retry(ctx context.Context, shouldRetry func() bool, call func(context.Context) error) error {
+	defer w.Health.BeginRequest().endCall()
 	end := time.Now().Add(w.timeout)
 	err := call(ctx)
-	if !storeUnavailable(err) || !wanted() {
+	if !storeUnavailable(err) || !shouldRetry() {
 		return err
 	}
 	w.mu.Lock()
 	w.lastOutage = time.Now()
 	w.mu.Unlock()
-	defer w.For(leaseStore)()
+	defer w.BeginWait(leaseStore)()
 	ctx, cancel := context.WithDeadline(ctx, end)
 	defer cancel()
-	pauses := retry.Backoff{First: storeFirst, Max: storeMax}
-	for storeUnavailable(err) && pauses.Wait(ctx) && wanted() {
+	pauses := retry.Backoff{First: firstBackoff, Max: maxBackoff}
+	for storeUnavailable(err) && pauses.Wait(ctx) && shouldRetry() {
 		next := call(ctx)
 		if leaseclient.CodeOf(next) == leaseclient.CodeDeadlineExceeded && ctx.Err() != nil {
 			break // the earlier error names the cause
@@ -108,8 +108,8 @@ func (w *Waits) Retry(ctx context.Context, wanted func() bool, call func(context
 	return err
 }
 
-// Recent reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
-func (w *Waits) Recent() bool {
+// RecentOutage reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
+func (w *Waits) RecentOutage() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Since(w.lastOutage) < 2*w.timeout
@@ -119,29 +119,29 @@ func (w *Waits) Recent() bool {
 type Probe func(context.Context, leaseclient.Identity) (string, error)
 
 // Gate wraps a gate, so that a commit is retried while the lease store is unavailable and wanted returns true for its lease.
-func (w *Waits) Gate(g fence.Gate, wanted func(leaseclient.Ref) bool, probe Probe) fence.Gate {
-	return pausingGate{g, w, wanted, probe}
+func (w *Waits) Gate(g fence.Gate, shouldRetry func(leaseclient.Ref) bool, probe Probe) fence.Gate {
+	return retryingGate{g, w, shouldRetry, probe}
 }
 
-type pausingGate struct {
+type retryingGate struct {
 	fence.Gate
-	waits  *Waits
-	wanted func(leaseclient.Ref) bool
-	probe  Probe
+	waits       *Waits
+	shouldRetry func(leaseclient.Ref) bool
+	probe       Probe
 }
 
 // Begin implements [fence.Gate]. After a restart or a failover the store pauses all commits. That pause must not count as
 // a part of the outage, so a job's write gets a second write timeout if the store is back when the first one ends.
-func (g pausingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
+func (g retryingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	var accepted []*fence.Accepted
 	var unknown error
-	wanted := func() bool { return g.wanted(ref) }
+	shouldRetry := func() bool { return g.shouldRetry(ref) }
 	begin := func(ctx context.Context) (err error) {
 		accepted, err = g.Gate.Begin(ctx, ref, commits)
 		if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
 			// A settler may finish these commits before they are withdrawn. On the retry, the store recognizes them by their
 			// ids.
-			unknown, commits = err, fence.AskedAgain(commits)
+			unknown, commits = err, fence.ForRetry(commits)
 		}
 		return err
 	}
@@ -152,14 +152,14 @@ func (g pausingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []l
 		first, cancel = context.WithTimeout(ctx, g.waits.timeout)
 		defer cancel()
 	}
-	err := g.waits.Retry(first, wanted, begin)
+	err := g.waits.Retry(first, shouldRetry, begin)
 	timedOut := storeUnavailable(err) || leaseclient.CodeOf(err) == leaseclient.CodeDeadlineExceeded
-	if timedOut && g.waits.Recent() && wanted() {
-		defer g.waits.For(leaseStore)()
+	if timedOut && g.waits.RecentOutage() && shouldRetry() {
+		defer g.waits.BeginWait(leaseStore)()
 		second, cancel := g.waits.secondWait(ctx)
 		defer cancel()
 		if g.storeResponds(second, ref.Identity) {
-			err = g.waits.Retry(second, wanted, begin)
+			err = g.waits.Retry(second, shouldRetry, begin)
 		}
 	}
 	if leaseclient.CodeOf(err).Info().Retryable {
@@ -182,8 +182,8 @@ func (w *Waits) secondWait(caller context.Context) (context.Context, context.Can
 }
 
 // storeResponds reports whether the lease store replies to a read of a lock.
-func (g pausingGate) storeResponds(ctx context.Context, id leaseclient.Identity) bool {
-	ctx, cancel := context.WithTimeout(ctx, storeProbe)
+func (g retryingGate) storeResponds(ctx context.Context, id leaseclient.Identity) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	_, err := g.probe(ctx, id)
 	return err == nil && ctx.Err() == nil

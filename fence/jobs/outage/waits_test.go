@@ -61,7 +61,7 @@ func TestHowLongACommitWaits(t *testing.T) {
 
 				assert.Equal(t, c.fails, err != nil, "error: %v", err)
 				assert.WithinRange(t, time.Now(), start.Add(c.waits), start.Add(c.waits+s))
-				assert.Equal(t, c.waits > 0, w.Recent())
+				assert.Equal(t, c.waits > 0, w.RecentOutage())
 				assert.Empty(t, w.Servers())
 			})
 		})
@@ -70,7 +70,7 @@ func TestHowLongACommitWaits(t *testing.T) {
 
 func TestServerIsNamedUntilItsLastWaitEnds(t *testing.T) {
 	w := New(t.Context(), time.Second)
-	ends := []func(){w.For("RabbitMQ"), w.For("RabbitMQ"), w.For("CouchDB")}
+	ends := []func(){w.BeginWait("RabbitMQ"), w.BeginWait("RabbitMQ"), w.BeginWait("CouchDB")}
 
 	for i, want := range []string{"CouchDB and RabbitMQ", "CouchDB", ""} {
 		ends[i]()
@@ -145,8 +145,8 @@ func TestHowTheWaitOfACommitEnds(t *testing.T) {
 	}
 }
 
-// retryInVain repeats a call to a store that stays unavailable, and counts the attempts.
-func retryInVain(t *testing.T, w *Waits) (attempts int) {
+// retryUntilTimeout repeats a call to a store that stays unavailable, and counts the attempts.
+func retryUntilTimeout(t *testing.T, w *Waits) (attempts int) {
 	err := w.Retry(t.Context(), func() bool { return true }, func(context.Context) error {
 		attempts++
 		return &leaseclient.Error{Code: leaseclient.CodeUnavailable}
@@ -157,7 +157,7 @@ func retryInVain(t *testing.T, w *Waits) (attempts int) {
 
 func TestRetriesDoNotFloodTheStore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		attempts := retryInVain(t, New(t.Context(), 10*time.Second))
+		attempts := retryUntilTimeout(t, New(t.Context(), 10*time.Second))
 
 		assert.Greater(t, attempts, 10)
 		assert.Less(t, attempts, 100)
@@ -167,12 +167,12 @@ func TestRetriesDoNotFloodTheStore(t *testing.T) {
 func TestOutageIsRecentForTwoWriteTimeouts(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		w := New(t.Context(), 10*time.Second)
-		retryInVain(t, w)
+		retryUntilTimeout(t, w)
 
 		time.Sleep(9 * time.Second) // virtual time
-		assert.True(t, w.Recent())
+		assert.True(t, w.RecentOutage())
 
 		time.Sleep(time.Second) // virtual time
-		assert.False(t, w.Recent())
+		assert.False(t, w.RecentOutage())
 	})
 }

@@ -15,11 +15,11 @@ func (t *Table) FailedChain(m Message, may func(leaseclient.Identity) bool) *Mat
 	var failed *Match
 	for _, r := range t.index[linkFingerprint(m.CorrelationID)] {
 		switch {
-		case !t.running[r], !m.mayBeOf(r, may):
+		case !t.running[r], !m.mayBeSentBy(r, may):
 		case r.continued, !r.hadWriteRefused():
 			return nil // the failure may be a real one
 		case celery.IsFailure(m.json()):
-			failed = &Match{Run: r, Reply: true}
+			failed = &Match{Attempt: r, Reply: true}
 		}
 	}
 	return failed

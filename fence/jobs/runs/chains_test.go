@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestFailureOfALaterLinkBelongsToTheRunWithARefusedWrite(t *testing.T) {
-	s := newScene(t)
+func TestFailureOfALaterLinkBelongsToTheAttemptWithARefusedWrite(t *testing.T) {
+	s := newFixture(t)
 	first := s.start("1", task(`[[], {}, {"chain": [{"options": {"task_id": "last"}}, {"options": {"task_id": "next"}}]}]`, "id=p"))
 	result := func(id, status string) *Match {
 		return s.FailedChain(Message{CorrelationID: id, Body: []byte(`{"status": "` + status + `"}`)}, nil)
@@ -15,10 +15,10 @@ func TestFailureOfALaterLinkBelongsToTheRunWithARefusedWrite(t *testing.T) {
 	assert.Nil(t, result("last", "FAILURE"), "a run that fails by itself")
 
 	s.refused["1"] = true
-	assert.Equal(t, &Match{Run: first, Reply: true}, result("last", "FAILURE"))
+	assert.Equal(t, &Match{Attempt: first, Reply: true}, result("last", "FAILURE"))
 	assert.Nil(t, result("last", "SUCCESS"))
 	assert.Nil(t, result("other", "FAILURE"))
 
-	s.Arrived(Message{CorrelationID: "next"})
+	s.RecordDelivery(Message{CorrelationID: "next"})
 	assert.Nil(t, result("last", "FAILURE"), "the chain has gone on after a run at another replica")
 }

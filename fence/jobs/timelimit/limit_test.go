@@ -10,20 +10,20 @@ import (
 const minute = time.Minute
 
 var (
-	hard     = Rule{Hold: 10 * minute, Setting: "TIMEOUT"}
-	yielding = Rule{Hold: 10 * minute, YieldAfter: 2 * minute}
-	both     = Rule{Hold: 10 * minute, YieldAfter: 2 * minute, HardLimit: true}
+	hard     = Rule{Timeout: 10 * minute, Setting: "TIMEOUT"}
+	yielding = Rule{Timeout: 10 * minute, YieldAfter: 2 * minute}
+	both     = Rule{Timeout: 10 * minute, YieldAfter: 2 * minute, HardLimit: true}
 )
 
 // started returns the limit of a run that has begun at the time zero.
 func started(r Rule, overruns int) *Limit {
 	l := New(r)
 	l.Resume(overruns, false)
-	l.Start(l.Hold())
+	l.Start(l.Timeout())
 	return &l
 }
 
-func TestWhenARunEnds(t *testing.T) {
+func TestWhenAnAttemptEnds(t *testing.T) {
 	for name, c := range map[string]struct {
 		rule                           Rule
 		now, othersWaited, left, whole time.Duration
@@ -39,34 +39,34 @@ func TestWhenARunEnds(t *testing.T) {
 	} {
 		l := started(c.rule, 0)
 
-		l.Count(c.now, c.othersWaited, c.othersWaited > 0)
+		l.CountWait(c.now, c.othersWaited, c.othersWaited > 0)
 
 		_, due := l.Due(c.now)
-		left, whole := l.Left(c.now)
+		left, total := l.Left(c.now)
 		assert.Equal(t, c.due, due, name)
 		assert.Equal(t, c.runsLong, l.RunsLong(c.now), name)
 		assert.Equal(t, c.left, left, name)
-		assert.Equal(t, c.whole, whole, name)
+		assert.Equal(t, c.whole, total, name)
 	}
 }
 
 func TestLimitGrowsFiveTimes(t *testing.T) {
 	l := started(hard, 0)
 	for _, minutes := range []time.Duration{30, 90, 270, 810, 2430, 2430} {
-		assert.True(t, l.Exceed())
-		assert.False(t, l.Exceed(), "a run reaches its deadline once")
+		assert.True(t, l.MarkExceeded())
+		assert.False(t, l.MarkExceeded(), "a run reaches its deadline once")
 
-		l.Next()
+		l.NextAttempt()
 
-		assert.Equal(t, minutes*minute, l.Hold())
+		assert.Equal(t, minutes*minute, l.Timeout())
 	}
 }
 
-func TestRestartComesTooLateForARunThatHasExceededItsLimit(t *testing.T) {
+func TestRestartComesTooLateForAnAttemptThatHasExceededItsLimit(t *testing.T) {
 	for _, exceeded := range []bool{false, true} {
 		l := started(both, 0)
 		if exceeded {
-			l.Exceed()
+			l.MarkExceeded()
 		}
 
 		l.Restart(20 * minute)
@@ -88,65 +88,65 @@ func TestWhichLimitTheNextJobInherits(t *testing.T) {
 		"the kept limit has ended":      {hard, 11 * minute, 30 * minute, 10 * minute, 10 * minute},
 		"yield_after was too short":     {both, 3 * minute, 0, 30 * minute, 0},
 	} {
-		var kept Kept
-		kept.Finished(started(c.rule, 2), time.Hour, c.took)
+		var kept KeyLimits
+		kept.RecordFinished(started(c.rule, 2), time.Hour, c.took)
 		next := New(c.rule)
 
 		next.Inherit(&kept, time.Hour+c.later)
 
-		assert.Equal(t, c.hold, next.Hold(), name)
-		assert.Equal(t, c.own, next.OwnHold(), name)
+		assert.Equal(t, c.hold, next.Timeout(), name)
+		assert.Equal(t, c.own, next.OwnTimeout(), name)
 	}
 }
 
-func TestRemarkNamesTheLimit(t *testing.T) {
-	timedOut, wanted, yielded := started(hard, 0), started(yielding, 0), started(yielding, 0)
-	timedOut.Exceed()
-	wanted.Count(minute, minute, true)
-	yielded.Count(2*minute, 2*minute, true)
-	yielded.Exceed()
+func TestStatusDetailNamesTheLimit(t *testing.T) {
+	timedOut, hasWaiters, yielded := started(hard, 0), started(yielding, 0), started(yielding, 0)
+	timedOut.MarkExceeded()
+	hasWaiters.CountWait(minute, minute, true)
+	yielded.CountWait(2*minute, 2*minute, true)
+	yielded.MarkExceeded()
 
 	for want, l := range map[string]*Limit{
 		"^$":                                started(yielding, 0),
 		"TIMEOUT; this run has 30m":         started(hard, 1),
 		"may wait for this run for 6m":      started(yielding, 1),
 		"TIMEOUT; its next run gets 30m":    timedOut,
-		"when they have waited for 2m":      wanted,
+		"when they have waited for 2m":      hasWaiters,
 		"yield_after; its next run gets 6m": yielded,
 	} {
-		assert.Regexp(t, want, l.Remark())
+		assert.Regexp(t, want, l.StatusDetail())
 	}
 }
 
-func TestWaitsOfOthersAddUp(t *testing.T) {
+func TestWaiterTimesAddUp(t *testing.T) {
 	l := started(yielding, 0)
 
-	l.Count(minute, minute, true)
-	l.Count(2*minute, minute, false)
-	l.Count(3*minute, minute, true)
+	l.CountWait(minute, minute, true)
+	l.CountWait(2*minute, minute, false)
+	l.CountWait(3*minute, minute, true)
 
 	since, due := l.Due(4 * minute)
 	assert.True(t, due)
 	assert.Equal(t, 3*minute, since)
 }
 
-func TestOthersCannotEndARunWithoutYieldAfter(t *testing.T) {
+func TestWaitersCannotEndAnAttemptWithoutYieldAfter(t *testing.T) {
 	assert.False(t, started(hard, 0).MayYield())
 }
 
-func TestRaiseGivesTheNextRunMoreTime(t *testing.T) {
+func TestExtendGivesTheNextAttemptMoreTime(t *testing.T) {
 	l := started(hard, 0)
 
-	l.Raise()
-	l.Next()
+	l.Extend()
+	l.NextAttempt()
 
-	assert.Equal(t, 30*minute, l.OwnHold())
+	assert.Equal(t, 30*minute, l.OwnTimeout())
 }
 
-func TestTargetIsRememberedForTheOrdinaryLimit(t *testing.T) {
-	var kept Kept
+func TestKeyIsRememberedForTheOrdinaryLimit(t *testing.T) {
+	var kept KeyLimits
 
-	kept.Finished(started(hard, 1), time.Hour, 11*minute)
+	kept.RecordFinished(started(hard, 1), time.Hour, 11*minute)
 
-	assert.Equal(t, time.Hour+10*minute, kept.Until())
+	assert.Equal(t, time.Hour+10*minute, kept.RetainUntil())
 }

@@ -13,13 +13,13 @@ import (
 const (
 	// alertQuarantined is the kind of alert for writes that go to quarantine.
 	alertQuarantined = "quarantined"
-	// alertForgotten is the kind of alert for accepted writes that the lease store has lost. They may or may not have arrived.
-	alertForgotten = "forgotten_write"
+	// alertForgottenWrite is the kind of alert for accepted writes that the lease store has lost. They may or may not have arrived.
+	alertForgottenWrite = "forgotten_write"
 )
 
 // fenceEvents count and log the fence's background work.
 func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
-	var failures repeats
+	var failures failureDeduper
 	e := metrics.FenceEvents(func(what string, err error) {
 		log.Log(failures.level(what+": "+err.Error()), "background work failed and will be retried", zap.String("what", what), zap.Error(err))
 	})
@@ -34,9 +34,9 @@ func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
 		}
 	}
 	e.Forgotten = func(cm leaseclient.Commit, ref leaseclient.Ref) {
-		metrics.Alert(alertForgotten)
+		metrics.Alert(alertForgottenWrite)
 		log.Error("the lease store has forgotten an accepted write, and its lease is over: nobody can tell whether it has arrived",
-			zap.String("alert", alertForgotten), zap.String("commit_id", cm.ID), zap.String("kind", string(cm.Kind)),
+			zap.String("alert", alertForgottenWrite), zap.String("commit_id", cm.ID), zap.String("kind", string(cm.Kind)),
 			zap.String("target_id", ref.Identity.TargetID), zap.String("lease_id", ref.LeaseID))
 	}
 	return e
@@ -48,7 +48,7 @@ func (s *sidecar) storeAlert(a valkeystore.Alert) {
 	message := "the lease store needs an operator"
 	if a.Kind == valkeystore.AlertHealed {
 		message = "the lease store has healed by itself"
-		s.opts.Audit.Record(audit.Healed(a.Identity, a.Err.Error()))
+		s.opts.Audit.Record(audit.AutoRecovered(a.Identity, a.Err.Error()))
 	}
 	s.Log.Error(message, zap.String("alert", string(a.Kind)), zap.String("doing", a.Op),
 		zap.String("tenant_id", a.Identity.TenantID), zap.String("program_id", a.Identity.ProgramID),

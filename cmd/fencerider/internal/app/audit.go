@@ -30,9 +30,9 @@ func (p *Parts) newAudit() (*audit.Log, error) {
 	return events, nil
 }
 
-// LogUnkeptAudit gives a command's audit events to a log, unless the audit has a file or a database.
+// LogAuditIfNoSink gives a command's audit events to a log, unless the audit has a file or a database.
 // Call it before [Parts.Audit].
-func (p *Parts) LogUnkeptAudit(log *zap.Logger) {
+func (p *Parts) LogAuditIfNoSink(log *zap.Logger) {
 	if p.AuditFile == "" && p.AuditDatabase == "" {
 		p.auditLog = log
 	}

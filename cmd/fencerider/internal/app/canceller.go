@@ -23,11 +23,11 @@ func (p *Parts) Canceller() (*cancel.Canceller, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &cancel.Canceller{Store: store, Audit: events, Authenticate: p.operator, Explain: explainer.Explain}, nil
+	return &cancel.Canceller{Store: store, Audit: events, Authenticate: p.authenticateOperator, Explain: explainer.Explain}, nil
 }
 
-// operator verifies the API key of the settings against the sidecars' file of keys.
-func (p *Parts) operator(ctx context.Context) (cancel.Operator, error) {
+// authenticateOperator verifies the API key of the settings against the sidecars' file of keys.
+func (p *Parts) authenticateOperator(ctx context.Context) (cancel.Operator, error) {
 	switch {
 	case p.HasAPIKeys():
 	case p.UnderDev:

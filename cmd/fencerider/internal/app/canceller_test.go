@@ -14,11 +14,11 @@ import (
 func TestOnlyDevCancelsWithoutAPIKeys(t *testing.T) {
 	p := &Parts{Config: &config.Config{}}
 
-	_, err := p.operator(t.Context())
+	_, err := p.authenticateOperator(t.Context())
 	require.ErrorIs(t, err, apikey.ErrInvalid)
 
 	p.UnderDev = true
-	operator, err := p.operator(t.Context())
+	operator, err := p.authenticateOperator(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, cancel.Developer(), operator)
 }

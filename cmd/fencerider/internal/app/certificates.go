@@ -28,7 +28,7 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 	var now atomic.Pointer[tls.Certificate]
 	use := func(c *tls.Certificate) (changed bool) {
 		before := now.Swap(c)
-		p.certs.Shown(holder, c.Leaf)
+		p.certs.Record(holder, c.Leaf)
 		return before == nil || !slices.EqualFunc(before.Certificate, c.Certificate, bytes.Equal)
 	}
 	use(first)
@@ -88,24 +88,24 @@ func (p *Parts) clientTLS(server string, holder certs.Holder, certFile, keyFile,
 	if t == nil {
 		t = &tls.Config{MinVersion: tls.VersionTLS12}
 	}
-	t.RootCAs, err = Authorities(server, caFile)
+	t.RootCAs, err = LoadCAPool(server, caFile)
 	return t, err
 }
 
-// watched returns a TLS configuration that records when the server's certificate expires. For a URL without TLS it returns t.
-func (p *Parts) watched(h certs.Holder, u *url.URL, t *tls.Config) *tls.Config {
+// watchExpiry returns a TLS configuration that records when the server's certificate expires. For a URL without TLS it returns t.
+func (p *Parts) watchExpiry(h certs.Holder, u *url.URL, t *tls.Config) *tls.Config {
 	if u == nil {
 		return t
 	}
 	switch u.Scheme {
 	case "https", "amqps", "valkeys", "rediss":
-		return p.certs.Server(h, t)
+		return p.certs.ClientConfig(h, t)
 	}
 	return t
 }
 
-// Authorities reads a file of CA certificates.
-func Authorities(of, file string) (*x509.CertPool, error) {
+// LoadCAPool reads a file of CA certificates.
+func LoadCAPool(of, file string) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(file)
 	if err != nil {
 		return nil, usage.Errorf("read the certificates of %s: %w", of, err)

@@ -73,8 +73,8 @@ func (p *Parts) registryServer() (client.Couch, error) {
 // newCouch returns a client that is closed with the parts. name is the server's name in errors.
 func (p *Parts) newCouch(name string, holder certs.Holder, u *url.URL, caFile string, o client.Options) (client.Couch, error) {
 	t, err := p.clientTLS(name, "", "", "", caFile)
-	o.TLS, o.Lifetime = p.watched(holder, u, t), p.CouchDBLifetime
-	server := p.couchLogins.Paced(client.New(u, o))
+	o.TLS, o.Lifetime = p.watchExpiry(holder, u, t), p.CouchDBLifetime
+	server := p.couchLogins.Wrap(client.New(u, o))
 	p.onClose(server.Close)
 	return server, err
 }

@@ -22,7 +22,7 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 	o = doctor.Options{
 		Namespace: p.Namespace, StarIntelPrefix: p.StarIntelPrefix, TrustStore: p.Registry == "trust-store",
 		RegistryDatabase: p.RegistryDatabase, CouchLogin: p.CouchLogin == "sidecar", AMQPLogin: p.AMQPLogin == "sidecar",
-		AMQPHosts: p.AMQPHosts, LendReturns: p.LendReturns, HasPolicy: p.PolicyFile != "", Certificates: p.certs,
+		AMQPHosts: p.AMQPHosts, MaxConflictRequeues: p.LendReturns, HasPolicy: p.PolicyFile != "", Certificates: p.certs,
 		Servers: p.Servers(), UnderDev: p.UnderDev,
 	}
 	if p.UnderDev {
@@ -54,7 +54,7 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 	if b.url != nil && err != nil {
 		return o, err
 	}
-	o.AMQP, o.AMQPTLS = b.url, p.watched(certs.RabbitMQ, b.url, b.tls)
+	o.AMQP, o.AMQPTLS = b.url, p.watchExpiry(certs.RabbitMQ, b.url, b.tls)
 	if _, _, err = p.listenerCertificates(); err == nil {
 		_, err = p.apiCertificate()
 	}
@@ -89,7 +89,7 @@ func checkSettings(c *config.Config) []doctor.Finding {
 				"take it out of "+config.Prefix+"EXPOSE, or name the workers: "+config.Prefix+"WORKERS_FILE")
 		}
 	}
-	if probes := probesOf(c); probes.Token == "" && probes.Unproved {
+	if probes := probesOf(c); probes.Token == "" && probes.TrustUserAgent {
 		out = append(out, doctor.Finding{
 			Check: "probes", State: doctor.NotChecked, Found: "without a token, whoever reaches the admin listener can pose as the kubelet",
 			Do: "run `fencerider inject` on the workload; outside of Kubernetes, set " + config.Prefix +
@@ -104,7 +104,7 @@ func checkSettings(c *config.Config) []doctor.Finding {
 		// checkStart reports a file that cannot be read.
 		keys, _ := apiKeys(c).List()
 		for _, k := range keys {
-			if k.Active(time.Now()) && k.May(apikey.Lease) && k.May(apikey.ForceRelease) {
+			if k.Active(time.Now()) && k.HasCapability(apikey.Lease) && k.HasCapability(apikey.ForceRelease) {
 				warn("api key "+k.ID, "may acquire leases and take others' away",
 					"use two keys: a leaked key then does less harm, and no key can take away its own leases")
 			}

@@ -6,11 +6,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// exitTime is how long a sidecar's parts may take to write their last data, after its leases are released.
-const exitTime = 20 * time.Second
+// exitTimeout is how long a sidecar's parts may take to write their last data, after its leases are released.
+const exitTimeout = 20 * time.Second
 
-// closeInTime is [Parts.Close] for a sidecar, which must exit even if a disk or the audit database has stalled.
-func (p *Parts) closeInTime() {
+// closeWithTimeout is [Parts.Close] for a sidecar, which must exit even if a disk or the audit database has stalled.
+func (p *Parts) closeWithTimeout() {
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
@@ -18,8 +18,8 @@ func (p *Parts) closeInTime() {
 	}()
 	select {
 	case <-closed:
-	case <-time.After(exitTime):
+	case <-time.After(exitTimeout):
 		p.Log.Error("a file or the audit database was not written in time; the last audit events may be missing",
-			zap.Duration("timeout", exitTime))
+			zap.Duration("timeout", exitTimeout))
 	}
 }

@@ -16,9 +16,9 @@ func TestExitWaitsForASlowPartButNotForAStalledOne(t *testing.T) {
 			p, began := &Parts{Log: zap.NewNop()}, time.Now()
 			p.onClose(func() { time.Sleep(takes) }) // virtual time: the part is slow to close
 
-			p.closeInTime()
+			p.closeWithTimeout()
 
-			assert.Equal(t, min(takes, exitTime), time.Since(began))
+			assert.Equal(t, min(takes, exitTimeout), time.Since(began))
 			time.Sleep(takes) // virtual time: the stalled part ends before the bubble does
 		})
 	}

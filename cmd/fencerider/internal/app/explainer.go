@@ -15,7 +15,7 @@ import (
 // Explainer returns the explainer that a sidecar with these settings would have.
 func (p *Parts) Explainer() (*why.Explainer, error) {
 	unreadable := p.ReadPolicy()
-	h, err := holderOf(p.Config, p.Policy(), "")
+	h, err := leaseOwnerOf(p.Config, p.Policy(), "")
 	if err := errors.Join(unreadable, err); err != nil {
 		return nil, err
 	}
@@ -27,7 +27,7 @@ func (p *Parts) Explainer() (*why.Explainer, error) {
 }
 
 // explainer builds the source of answers about targets, documents and sidecars.
-func (p *Parts) explainer(up *Upstreams, h holder) *why.Explainer {
+func (p *Parts) explainer(up *Upstreams, h leaseOwner) *why.Explainer {
 	e := &why.Explainer{
 		Store: up.store, Policy: p.Policy, Identity: h.identity, Principal: h.owner.PrincipalID, Covers: p.localPrincipal(h).Covers,
 		UnderDev: p.UnderDev, Journal: journalstore.New(up.store),
@@ -42,7 +42,7 @@ func (p *Parts) explainer(up *Upstreams, h holder) *why.Explainer {
 		}
 	}
 	if d := up.Documents; d != nil {
-		e.Winner = func(ctx context.Context, database, id string) (*docwrite.Document, error) {
+		e.ReadDocument = func(ctx context.Context, database, id string) (*docwrite.Document, error) {
 			if database == p.RegistryDatabase || database == p.AuditDatabase {
 				return nil, docwrite.ErrNoDatabase
 			}

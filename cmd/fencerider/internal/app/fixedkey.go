@@ -2,9 +2,9 @@ package app
 
 import "go.uber.org/zap"
 
-// warnOfOtherLease logs a policy under which the fixed target's lease does not fence the worker. That is no error, since the
+// warnIfFixedLeaseMismatch logs a policy under which the fixed target's lease does not fence the worker. That is no error, since the
 // worker can acquire the policy's lease by itself.
-func (s *sidecar) warnOfOtherLease() {
+func (s *sidecar) warnIfFixedLeaseMismatch() {
 	if s.fixed == nil {
 		return
 	}

@@ -9,13 +9,13 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// libraryLines copies the output of libraries into the sidecar's log. The HTTP library sometimes quotes CouchDB's responses,
+// libraryLogWriter copies the output of libraries into the sidecar's log. The HTTP library sometimes quotes CouchDB's responses,
 // which contain documents, so each line is cut at its first quote.
-type libraryLines struct{ log *zap.Logger }
+type libraryLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
-func (l libraryLines) Write(line []byte) (int, error) {
-	l.log.Warn("a library reports a problem", zap.String("problem", client.Unquoted(string(line))))
+func (l libraryLogWriter) Write(line []byte) (int, error) {
+	l.log.Warn("a library reports a problem", zap.String("problem", client.CutAtQuote(string(line))))
 	return len(line), nil
 }
 

@@ -51,7 +51,7 @@ func socketMode(c *config.Config) os.FileMode {
 func (s *sidecar) openAPI() (err error) {
 	o := &s.opts
 	o.API = api.Options{
-		Local: *s.localPrincipal(s.holder), Identity: s.identity, Classes: s.OperationClasses,
+		Local: *s.localPrincipal(s.leaseOwner), Identity: s.identity, Classes: s.OperationClasses,
 		Deadline: s.Deadline, DeadlineCeiling: s.DeadlineCeiling,
 		Rate: s.APIRate, Burst: s.APIBurst, Concurrency: s.APIConcurrency, MaxLeases: s.LeasesMax,
 	}
@@ -76,7 +76,7 @@ func (s *sidecar) openAPI() (err error) {
 // apiKeys returns the API keys of the settings.
 func apiKeys(c *config.Config) apikey.File {
 	if content := c.APIKeys.Reveal(); content != "" {
-		return apikey.Fixed(config.Prefix+"API_KEYS", content)
+		return apikey.FromContent(config.Prefix+"API_KEYS", content)
 	}
 	return apikey.OpenFile(c.APIKeysFile)
 }
@@ -85,5 +85,5 @@ func apiKeys(c *config.Config) apikey.File {
 // that other machines reach.
 func probesOf(c *config.Config) proxy.Probes {
 	inPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
-	return proxy.Probes{Token: c.ProbeToken.Reveal(), Unproved: inPod || slices.Contains(c.Expose, "admin")}
+	return proxy.Probes{Token: c.ProbeToken.Reveal(), TrustUserAgent: inPod || slices.Contains(c.Expose, "admin")}
 }

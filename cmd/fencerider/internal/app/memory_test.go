@@ -26,26 +26,26 @@ func TestMemoryComesFromTheCgroup(t *testing.T) {
 		"GOMEMLIMIT":           {goLimit: 4096, want: 4096},
 		"GOMEMLIMIT too high":  {cgroup: 256, goLimit: 4096, want: 256},
 	} {
-		if got := memoryOf(tc.cgroup*mib, tc.goLimit*mib, tc.connections, tc.withWorker); got != tc.want*mib {
+		if got := memoryLimit(tc.cgroup*mib, tc.goLimit*mib, tc.connections, tc.withWorker); got != tc.want*mib {
 			t.Errorf("%s: the sidecar takes %d MiB, want %d", name, got/mib, tc.want)
 		}
 	}
 }
 
-func TestLimitsThatNobodyHasSetFollowTheBudget(t *testing.T) {
+func TestUnsetSizeLimitsFollowTheBudget(t *testing.T) {
 	for _, tc := range []struct {
 		setting string
 		budget  int64
-		want    sizes
+		want    sizeLimits
 	}{
-		{"", 256 * mib, sizes{64 * mib, 16 * mib, 16*mib + propertiesRoom}},
-		{"", 12 * mib, sizes{8 * mib, 16 * mib, 3*mib + propertiesRoom}},
-		{"FENCERIDER_COUCH_MAX_BODY_BYTES=64MiB FENCERIDER_EFFECT_MAX_BYTES=1MiB", 12 * mib, sizes{64 * mib, 16 * mib, mib}},
-		{"FENCERIDER_LOG_MAX_BYTES=4MiB FENCERIDER_MODE=observe", 256 * mib, sizes{64 * mib, 128 * mib, 2 * mib}},
+		{"", 256 * mib, sizeLimits{64 * mib, 16 * mib, 16*mib + propertiesAllowance}},
+		{"", 12 * mib, sizeLimits{8 * mib, 16 * mib, 3*mib + propertiesAllowance}},
+		{"FENCERIDER_COUCH_MAX_BODY_BYTES=64MiB FENCERIDER_EFFECT_MAX_BYTES=1MiB", 12 * mib, sizeLimits{64 * mib, 16 * mib, mib}},
+		{"FENCERIDER_LOG_MAX_BYTES=4MiB FENCERIDER_MODE=observe", 256 * mib, sizeLimits{64 * mib, 128 * mib, 2 * mib}},
 	} {
-		c, err := config.LoadPart(strings.Fields(tc.setting))
+		c, err := config.LoadPartial(strings.Fields(tc.setting))
 		require.NoError(t, err)
-		if got := sizesOf(c, tc.budget); got != tc.want {
+		if got := sizeLimitsOf(c, tc.budget); got != tc.want {
 			t.Errorf("with %q and a budget of %d MiB the limits are %+v, want %+v", tc.setting, tc.budget/mib, got, tc.want)
 		}
 	}

@@ -40,7 +40,7 @@ type Parts struct {
 	// certs watches the certificates in use.
 	certs *certs.Watch
 	// couchLogins is shared by all clients of CouchDB, which counts their wrong passwords together.
-	couchLogins client.Logins
+	couchLogins client.LoginThrottle
 	// watchStore adds a sidecar's callbacks to the options of the lease store.
 	watchStore func(o *valkeystore.Options)
 	closers    []func()
@@ -50,15 +50,15 @@ type Parts struct {
 	policy    atomic.Pointer[policy.Policy]
 	files     []reloadable
 	reloading sync.Mutex
-	// replaced has the digests of earlier policies. editChecks joins the readings of the policy file for the status.
-	replaced   atomic.Pointer[[]string]
-	editChecks singleflight.Group
+	// replacedDigests has the digests of earlier policies. editChecks joins the readings of the policy file for the status.
+	replacedDigests atomic.Pointer[[]string]
+	editChecks      singleflight.Group
 }
 
 // New returns parts of which none is open.
 func New(c *config.Config) *Parts {
 	p := &Parts{
-		Config: c, Log: zap.NewNop(), metrics: proxy.NewMetrics(Version()), certs: certs.NewWatch(certs.Options{Warn: c.CertificateWarn}),
+		Config: c, Log: zap.NewNop(), metrics: proxy.NewMetrics(Version()), certs: certs.NewWatch(certs.Options{WarnBefore: c.CertificateWarn}),
 		UnderDev: dev.IsRun(c.SocketDir), auditLog: zap.NewNop(), watchStore: func(*valkeystore.Options) {},
 	}
 	p.Audit = sync.OnceValues(p.newAudit)

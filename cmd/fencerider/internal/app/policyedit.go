@@ -12,12 +12,12 @@ import (
 const (
 	// maxReplaced bounds the digests of earlier policies that a sidecar remembers.
 	maxReplaced = 16
-	// editCheckTime bounds the wait for the policy file, whose disk may have stalled.
-	editCheckTime = 500 * time.Millisecond
+	// editCheckTimeout bounds the wait for the policy file, whose disk may have stalled.
+	editCheckTimeout = 500 * time.Millisecond
 )
 
-// noteReplaced records that one policy has replaced another. earlier is nil at the start.
-func (p *Parts) noteReplaced(earlier, next *policy.Policy) {
+// recordReplacedPolicy records that one policy has replaced another. earlier is nil at the start.
+func (p *Parts) recordReplacedPolicy(earlier, next *policy.Policy) {
 	if earlier == nil {
 		return
 	}
@@ -25,12 +25,12 @@ func (p *Parts) noteReplaced(earlier, next *policy.Policy) {
 	if earlier.Digest() != next.Digest() {
 		digests = append(digests, earlier.Digest())
 	}
-	p.replaced.Store(new(digests[max(0, len(digests)-maxReplaced):]))
+	p.replacedDigests.Store(new(digests[max(0, len(digests)-maxReplaced):]))
 }
 
 // replacedPolicies returns the digests of the policies that reloads have replaced.
 func (p *Parts) replacedPolicies() []string {
-	if digests := p.replaced.Load(); digests != nil {
+	if digests := p.replacedDigests.Load(); digests != nil {
 		return slices.Clone(*digests)
 	}
 	return nil
@@ -42,7 +42,7 @@ func (p *Parts) isPolicyEdited(ctx context.Context) bool {
 	if p.PolicyFile == "" {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, editCheckTime)
+	ctx, cancel := context.WithTimeout(ctx, editCheckTimeout)
 	defer cancel()
 	// Callers share one reading, so a stalled disk keeps only one goroutine.
 	select {

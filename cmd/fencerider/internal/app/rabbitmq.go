@@ -41,9 +41,9 @@ func brokerAddress(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), usual[u.Scheme]))
 }
 
-// reachRabbit returns a check of the broker's port. The check connects to the URL's host or to one of the hosts, and
+// brokerDialCheck returns a check of the broker's port. The check connects to the URL's host or to one of the hosts, and
 // completes the TLS handshake for amqps.
-func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) func(context.Context) error {
+func brokerDialCheck(u *url.URL, tc *tls.Config, hosts ...string) func(context.Context) error {
 	all := nodes.New(hosts...)
 	addr := brokerAddress(u)
 	if u.Scheme == "amqps" {
@@ -58,7 +58,7 @@ func reachRabbit(u *url.URL, tc *tls.Config, hosts ...string) func(context.Conte
 			if u.Scheme != "amqps" {
 				return c, nil
 			}
-			return certs.Handshake(ctx, c, tc, certs.RefusalTime)
+			return certs.Handshake(ctx, c, tc, certs.RefusalTimeout)
 		})
 		if err != nil {
 			return err

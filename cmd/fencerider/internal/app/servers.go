@@ -17,7 +17,7 @@ func (p *Parts) Servers() doctor.Servers {
 		prefix := config.Prefix + name + "_"
 		s := diagnose.Server{Protocol: protocol, URL: u.Get(), Hosts: hosts, Setting: prefix + "URL", Prefix: prefix}
 		if password.Reveal() != "" {
-			s.PasswordFlaw = diagnose.PasswordFlaw(password.Reveal())
+			s.PasswordHint = diagnose.PasswordHint(password.Reveal())
 		}
 		return s
 	}

@@ -35,7 +35,7 @@ func checkStart(c *config.Config) []doctor.Finding {
 	}
 	// own runs a check of a file, unless the file is that of a sidecar under another user.
 	own := func(check, path string, problem func() error) {
-		if info, err := os.Stat(path); err == nil && isForeign(info) {
+		if info, err := os.Stat(path); err == nil && ownedByOtherUser(info) {
 			out = append(out, doctor.Finding{
 				Check: check, State: doctor.NotChecked, Found: path + " belongs to another user", Do: "run doctor as the sidecar's user",
 			})
@@ -46,7 +46,7 @@ func checkStart(c *config.Config) []doctor.Finding {
 	ws, err := readWorkers(c, zap.NewNop())
 	fail("workers", err)
 	if ws != nil {
-		for _, where := range ws.Futile() {
+		for _, where := range ws.IneffectivePatterns() {
 			out = append(out, doctor.Finding{Check: "workers", State: doctor.Warning, Found: where, Do: "correct the pattern"})
 		}
 	}
@@ -57,18 +57,18 @@ func checkStart(c *config.Config) []doctor.Finding {
 		})
 	}
 	if c.AuditFile != "" {
-		own("audit file", c.AuditFile, func() error { return canKeep(c.AuditFile) })
+		own("audit file", c.AuditFile, func() error { return checkPrivateFile(c.AuditFile) })
 	}
 	if path := statePath(c); path != "" && exists(path) {
-		own("state file", path, func() error { return canKeep(path) })
+		own("state file", path, func() error { return checkPrivateFile(path) })
 	}
 	fail("sockets", proxy.CheckSocketPath(filepath.Join(c.SocketDir, "control.sock")))
-	for _, f := range foldersOf(c) {
-		if err := f.planted(); err != nil {
+	for _, f := range runtimeDirs(c) {
+		if err := f.checkOwner(); err != nil {
 			fail("folders", err)
 		} else if f.path != defaultSocketDir {
-			own("folders", f.path, f.writable)
-		} else if !exists(f.path) && f.writable() != nil {
+			own("folders", f.path, f.checkWritable)
+		} else if !exists(f.path) && f.checkWritable() != nil {
 			out = append(out, doctor.Finding{
 				Check: "folders", State: doctor.NotChecked, Found: "this user cannot create " + f.path,
 				Do: "for a sidecar of this user, set " + f.setting,
@@ -89,8 +89,8 @@ func exists(path string) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// writable returns an error if this user can neither write into the folder nor create it.
-func (f folder) writable() error {
+// checkWritable returns an error if this user can neither write into the folder nor create it.
+func (f runtimeDir) checkWritable() error {
 	path := f.path
 	for !exists(path) && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
@@ -101,8 +101,8 @@ func (f folder) writable() error {
 	return nil
 }
 
-// canKeep returns an error if the sidecar can neither create a private file at the path, nor use the existing one.
-func canKeep(path string) error {
+// checkPrivateFile returns an error if the sidecar can neither create a private file at the path, nor use the existing one.
+func checkPrivateFile(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist):
@@ -112,7 +112,7 @@ func canKeep(path string) error {
 	case !info.Mode().IsRegular():
 		err = errors.New("it is not a regular file")
 	default:
-		err = atomicfile.Private(info)
+		err = atomicfile.CheckPrivate(info)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", path, err)

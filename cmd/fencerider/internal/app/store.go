@@ -35,7 +35,7 @@ func (p *Parts) newStore() (*Store, error) {
 			zap.String("remedy", "remove the option; FENCERIDER_VALKEY_CA_FILE names a private CA"))
 	}
 	o := valkeystore.Options{
-		URL: p.ValkeyURL.Get().String(), TLS: p.watched(certs.LeaseStore, p.ValkeyURL.Get(), t),
+		URL: p.ValkeyURL.Get().String(), TLS: p.watchExpiry(certs.LeaseStore, p.ValkeyURL.Get(), t),
 		Username: p.ValkeyUsername, Password: p.ValkeyPassword.Reveal(),
 		SentinelUsername: p.SentinelUsername, SentinelPassword: p.SentinelPassword.Reveal(),
 		Namespace: p.Namespace, StarIntelPrefix: p.StarIntelPrefix, Classes: p.OperationClasses,
@@ -54,7 +54,7 @@ func (p *Parts) newStore() (*Store, error) {
 	s := &Store{registryWatch: recovery.NewRegistryWatch()}
 	if server.URL != nil {
 		s.Registry, err = registry.Open(registry.Options{
-			Couch: server.Through(p.metrics.Transport("registry")), Database: p.RegistryDatabase, Namespace: p.Namespace,
+			Couch: server.WithMiddleware(p.metrics.Transport("registry")), Database: p.RegistryDatabase, Namespace: p.Namespace,
 			OnShrunk: s.registryWatch.CompareSoon,
 		})
 		if err != nil {
@@ -64,12 +64,12 @@ func (p *Parts) newStore() (*Store, error) {
 	}
 	p.watchStore(&o)
 	if s.Registry == nil && o.OnHistoryChange != nil {
-		o.OnHistoryChange = p.changedWithoutRegistry
+		o.OnHistoryChange = p.warnUnverifiedRestart
 	}
 	if s.Store, err = valkeystore.Open(o); err != nil {
 		return nil, usage.Wrap(err)
 	}
-	p.onClose(func() { closeSoon(s.Close) })
+	p.onClose(func() { closeClient(s.Close) })
 	return s, nil
 }
 
@@ -86,11 +86,11 @@ func (s *Store) registryReady(ctx context.Context) error {
 	return cmp.Or(s.Registry.Ready(ctx), s.registryWatch.Err())
 }
 
-// closeTime limits the wait for a client to close. Its server may be unreachable.
-const closeTime = 250 * time.Millisecond
+// closeTimeout limits the wait for a client to close. Its server may be unreachable.
+const closeTimeout = 250 * time.Millisecond
 
-// closeSoon calls a client's close function, and waits for at most closeTime.
-func closeSoon(closing func()) {
+// closeClient calls a client's close function, and waits for at most closeTimeout.
+func closeClient(closing func()) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -98,13 +98,13 @@ func closeSoon(closing func()) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(closeTime):
+	case <-time.After(closeTimeout):
 	}
 }
 
-// countAside counts the locks with quarantined commits, up to the first thousand of
+// countQuarantined counts the locks with quarantined commits, up to the first thousand of
 // each shard.
-func (s *Store) countAside(ctx context.Context) (int, error) {
+func (s *Store) countQuarantined(ctx context.Context) (int, error) {
 	shards, err := s.Shards(ctx)
 	n := 0
 	for shard := 0; err == nil && shard < shards; shard++ {
@@ -115,9 +115,9 @@ func (s *Store) countAside(ctx context.Context) (int, error) {
 	return n, err
 }
 
-// changedWithoutRegistry logs and counts a restart or failover after which no proof can run.
-func (p *Parts) changedWithoutRegistry(shard int) {
-	p.metrics.HistoryChanged()
+// warnUnverifiedRestart logs and counts a restart or failover after which no proof can run.
+func (p *Parts) warnUnverifiedRestart(shard int) {
+	p.metrics.StoreRestarted()
 	message := leaseclient.ErrUnproved.Error()
 	if p.Registry == "trust-store" {
 		message = "the lease store has restarted or failed over: " +
@@ -130,22 +130,22 @@ func (p *Parts) changedWithoutRegistry(shard int) {
 	p.Log.Warn(message, zap.Int("shard", shard))
 }
 
-// proverEvents log and measure the check of fencing tokens against the registry.
-func proverEvents(log *zap.Logger, m *proxy.Metrics) recovery.ProverEvents {
-	return recovery.ProverEvents{
+// verifierEvents log and measure the check of fencing tokens against the registry.
+func verifierEvents(log *zap.Logger, m *proxy.Metrics) recovery.VerifierEvents {
+	return recovery.VerifierEvents{
 		HistoryChanged: func(shard int) {
-			m.HistoryChanged()
-			m.Proving(true)
+			m.StoreRestarted()
+			m.SetVerifying(true)
 			log.Warn("the lease store has restarted or failed over: "+
 				"writes pause for the arrival bound, and its data is checked against the registry", zap.Int("shard", shard))
 		},
 		Progress: func(p leaseclient.Proof) {
-			m.Proved(p.Proved)
+			m.SetVerifiedCounters(p.Proved)
 			log.Info("checking fencing tokens against the registry", zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
 		},
 		Done: func(p leaseclient.Proof) {
-			m.Proved(p.Proved)
-			m.Proving(false)
+			m.SetVerifiedCounters(p.Proved)
+			m.SetVerifying(false)
 			log.Info("every registered counter is proved", zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
 		},
 		Failed: func(err error) { log.Error("the proof of counters was not finished", zap.Error(err)) },

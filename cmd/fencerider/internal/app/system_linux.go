@@ -8,8 +8,8 @@ import (
 	"github.com/starintel/fencerider/proxy/peer"
 )
 
-// OnlyDev is set on a system that lacks what the guarantees need. A sidecar then runs only under `fencerider dev`.
-const OnlyDev = false
+// DevOnly is set on a system that lacks what the guarantees need. A sidecar then runs only under `fencerider dev`.
+const DevOnly = false
 
 // findProcess returns the process behind a worker's connection.
 var findProcess = new(peer.Finder).Find

@@ -20,10 +20,10 @@ import (
 
 // Upstreams are the servers that writes go to, with the effectors that finish accepted writes there.
 type Upstreams struct {
-	Effectors map[leaseclient.Kind]fence.Effector
+	Replayers map[leaseclient.Kind]fence.Replayer
 	// Documents is the effector for CouchDB, and messages is the one for RabbitMQ. Each is nil if its server is not set.
-	Documents *docwrite.Effector
-	messages  *settle.Effector
+	Documents *docwrite.Replayer
+	messages  *settle.Replayer
 
 	store  *Store
 	couch  client.Couch
@@ -37,9 +37,9 @@ func (p *Parts) newUpstreams() (*Upstreams, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := &Upstreams{Effectors: map[leaseclient.Kind]fence.Effector{}, store: store}
-	keepCause := func(ctx context.Context, e leaseclient.Entry, cause string) {
-		if err := why.KeepCause(ctx, store, e, cause); err != nil {
+	u := &Upstreams{Replayers: map[leaseclient.Kind]fence.Replayer{}, store: store}
+	saveCause := func(ctx context.Context, e leaseclient.Entry, cause string) {
+		if err := why.SaveQuarantineCause(ctx, store, e, cause); err != nil {
 			p.Log.Warn("the cause of a quarantine was not stored", zap.String("commit_id", e.ID), zap.String("cause", cause), zap.Error(err))
 		}
 	}
@@ -50,21 +50,21 @@ func (p *Parts) newUpstreams() (*Upstreams, error) {
 		if u.couch, err = p.CouchDB(); err != nil {
 			return nil, err
 		}
-		u.Documents = couch.NewEffector(couch.EffectorOptions{
-			Upstream: u.couch, Memory: store, Pending: docwrite.NewPending(), Logger: p.Log,
+		u.Documents = couch.NewReplayer(couch.ReplayerOptions{
+			Upstream: u.couch, Memos: store, Pending: docwrite.NewPending(), Logger: p.Log,
 			StampPath: func() policy.StampPath { return p.Policy().StampPath() },
 		})
-		u.Documents.OnQuarantine = keepCause
-		u.Effectors[leaseclient.KindDocument] = u.Documents
+		u.Documents.OnQuarantine = saveCause
+		u.Replayers[leaseclient.KindDocument] = u.Documents
 	}
 	if u.amqp.url != nil {
 		if u.rabbit, err = upstream.New(u.amqp.url, p.AMQPHosts, u.amqp.tls); err != nil {
 			return nil, err
 		}
 		u.messages, err = settle.New(settle.Options{
-			Upstream: u.amqp.url, Hosts: p.AMQPHosts, TLS: u.amqp.tls, Logger: p.Log, OnQuarantine: keepCause,
+			Upstream: u.amqp.url, Hosts: p.AMQPHosts, TLS: u.amqp.tls, Logger: p.Log, OnQuarantine: saveCause,
 		})
-		u.Effectors[leaseclient.KindPublish] = u.messages
+		u.Replayers[leaseclient.KindPublish] = u.messages
 	}
 	return u, err
 }
@@ -76,7 +76,7 @@ func (p *Parts) Gate(events fence.Events) (*fence.Coordinator, error) {
 		return nil, err
 	}
 	return fence.New(fence.Options{
-		Log: up.store, Effectors: up.Effectors, Bound: p.ArrivalBound, SweepInterval: p.SweepInterval, Events: events,
+		Log: up.store, Replayers: up.Replayers, Bound: p.ArrivalBound, SweepInterval: p.SweepInterval, Events: events,
 	})
 }
 
@@ -90,7 +90,7 @@ func (p *Parts) Restamper(gate fence.Gate) (*couch.Restamper, error) {
 		return nil, errNoCouchDB
 	}
 	return couch.NewRestamper(couch.RestamperOptions{
-		Upstream: up.couch, Gate: gate, StampPath: p.Policy().StampPath(), MaxEffect: p.EffectMax, Timeout: p.WriteTimeout, Logger: p.Log,
+		Upstream: up.couch, Gate: gate, StampPath: p.Policy().StampPath(), MaxPayload: p.EffectMax, Timeout: p.WriteTimeout, Logger: p.Log,
 	}), nil
 }
 
@@ -105,17 +105,17 @@ func (p *Parts) checks(u *Upstreams) []proxy.Check {
 	if u.couch.URL != nil {
 		check := proxy.Check{Name: "couchdb", Probe: u.couch.Ping, Explain: explainerOf(servers.CouchDB)}
 		if u.couch.URL.User != nil {
-			check.Login = &proxy.Login{Try: u.couch.TryLogin, Needed: p.CouchLogin == "sidecar" || p.Mode != "observe"}
+			check.Login = &proxy.Login{Try: u.couch.TryLogin, Required: p.CouchLogin == "sidecar" || p.Mode != "observe"}
 		}
 		out = append(out, check)
 	}
 	if b := u.amqp; b.url != nil {
 		rabbit := &brokerCheck{
-			reach: reachRabbit(b.url, p.watched(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.Greet, login: u.messages.TryLogin,
+			dial: brokerDialCheck(b.url, p.watchExpiry(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.CheckHandshake, login: u.messages.TryLogin,
 		}
 		check := proxy.Check{Name: "rabbitmq", Probe: rabbit.probe, Handshake: rabbit.handshake, Explain: explainerOf(servers.AMQP)}
 		if b.url.User != nil {
-			check.Login = &proxy.Login{Try: rabbit.tryLogin, Needed: p.AMQPLogin == "sidecar"}
+			check.Login = &proxy.Login{Try: rabbit.tryLogin, Required: p.AMQPLogin == "sidecar"}
 		}
 		out = append(out, check)
 	}

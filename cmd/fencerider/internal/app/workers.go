@@ -39,7 +39,7 @@ func readWorkers(c *config.Config, log *zap.Logger) (*workers.Workers, error) {
 	if err != nil {
 		return nil, usage.Errorf("%s: %w", at, err)
 	}
-	for _, where := range w.Futile() {
+	for _, where := range w.IneffectivePatterns() {
 		log.Error(at + ": " + where)
 	}
 	if name, need := w.NeedTokens(); need {

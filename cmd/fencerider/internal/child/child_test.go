@@ -31,7 +31,7 @@ func startPool(t *testing.T, signals <-chan os.Signal, held api.Lease) (*process
 	o := Options{Args: []string{"sh", "-c", pool, "sh", dir}, Grace: time.Minute, Signals: signals, Logger: zap.NewNop()}
 	p, err := start(o, held)
 	require.NoError(t, err)
-	t.Cleanup(p.restore)
+	t.Cleanup(p.reclaimTerminal)
 	_, err = os.ReadFile(filepath.Join(dir, "up"))
 	require.NoError(t, err)
 	return p, o
@@ -48,7 +48,7 @@ func TestSignalLetsTheWorkerFinish(t *testing.T) {
 	assert.Equal(t, jobFinished, status)
 }
 
-func TestRestartForALostJobLetsOtherJobsFinish(t *testing.T) {
+func TestRestartForStaleAttemptLetsOtherJobsFinish(t *testing.T) {
 	p, o := startPool(t, nil, api.Lease{})
 	events := make(chan control.Event, 1)
 
@@ -66,7 +66,7 @@ func TestWorkerSurvivesAPause(t *testing.T) {
 	p.signal(syscall.SIGSTOP)
 	select {
 	case <-p.stopped:
-	case status := <-p.ended:
+	case status := <-p.exited:
 		t.Fatalf("the pause counts as an exit with %d", status)
 	}
 	p.signal(syscall.SIGCONT)

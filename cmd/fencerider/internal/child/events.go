@@ -33,14 +33,14 @@ const (
 	warnEvery = time.Minute
 )
 
-// errTurnedAway means that the sidecar has not sent the snapshot, which every accepted reader gets.
-var errTurnedAway = errors.New("the sidecar closed the connection without an event")
+// errConnectionDropped means that the sidecar has not sent the snapshot, which every accepted reader gets.
+var errConnectionDropped = errors.New("the sidecar closed the connection without an event")
 
-// eventAway is a synthetic event: the connection to a separate sidecar has closed.
-const eventAway = "away"
+// eventDisconnected is a synthetic event: the connection to a separate sidecar has closed.
+const eventDisconnected = "away"
 
-// heldIn returns the active lease of a snapshot, or nil.
-func heldIn(e control.Event) *api.Lease {
+// activeLease returns the active lease of a snapshot, or nil.
+func activeLease(e control.Event) *api.Lease {
 	for _, l := range e.Leases {
 		if l.State == leaseclient.StateActive {
 			return &l
@@ -49,49 +49,49 @@ func heldIn(e control.Event) *api.Lease {
 	return nil
 }
 
-// meaning is the effect of an event on the worker's lease.
-type meaning int
+// eventImpact is the effect of an event on the worker's lease.
+type eventImpact int
 
 const (
-	saysNothing meaning = iota
-	isHeld
-	isLost
-	isAway
-	isEnding
+	impactNone eventImpact = iota
+	impactLeaseHeld
+	impactLeaseLost
+	impactDisconnected
+	impactShuttingDown
 )
 
-// meaningOf returns the meaning of an event for one lease.
-func meaningOf(e control.Event, id string) meaning {
+// impactOf returns the meaning of an event for one lease.
+func impactOf(e control.Event, id string) eventImpact {
 	switch mine := e.Lease != nil && e.Lease.LeaseID == id; e.Event {
-	case eventAway:
-		return isAway
+	case eventDisconnected:
+		return impactDisconnected
 	case control.EventShuttingDown:
-		return isEnding
+		return impactShuttingDown
 	case control.EventRestart:
-		return isLost
+		return impactLeaseLost
 	case control.EventAcquired:
 		if mine {
-			return isHeld
+			return impactLeaseHeld
 		}
 		if e.Configured {
-			return isLost // there is another one in its place
+			return impactLeaseLost // there is another one in its place
 		}
 	case control.EventLost:
 		// This includes a lease that the worker has released itself. Such a worker is about to exit.
 		if mine {
-			return isLost
+			return impactLeaseLost
 		}
 	case control.EventSnapshot:
 		if e.Restart {
-			return isLost
+			return impactLeaseLost
 		}
 		for _, l := range e.Leases {
 			if l.LeaseID == id {
-				return isHeld
+				return impactLeaseHeld
 			}
 		}
 	}
-	return saysNothing
+	return impactNone
 }
 
 // stream is the sidecar's stream of events. The channel is closed when the stream ends.
@@ -111,8 +111,8 @@ func follow(ctx context.Context, o Options) *stream {
 	s := &stream{events: events, stop: stop}
 	go func() {
 		defer close(events)
-		for s.connectAndRead(reading, o, events) && o.Apart {
-			s.deliver(reading, events, control.Event{Event: eventAway})
+		for s.connectAndRead(reading, o, events) && o.SeparateSidecar {
+			s.deliver(reading, events, control.Event{Event: eventDisconnected})
 		}
 	}()
 	return s
@@ -124,16 +124,16 @@ func (s *stream) connectAndRead(ctx context.Context, o Options, events chan<- co
 	warnAt := time.Now().Add(warnAfter)
 	for {
 		pause := dialEvery
-		conn, err := (&net.Dialer{}).DialContext(ctx, "unix", o.Events)
+		conn, err := (&net.Dialer{}).DialContext(ctx, "unix", o.EventsSocket)
 		if err == nil {
-			if heard := s.read(ctx, conn, events); heard || !o.Apart {
+			if received := s.read(ctx, conn, events); received || !o.SeparateSidecar {
 				return true
 			}
-			pause, err = redialEvery, errTurnedAway
+			pause, err = redialEvery, errConnectionDropped
 		}
-		if o.Apart && ctx.Err() == nil && !time.Now().Before(warnAt) {
+		if o.SeparateSidecar && ctx.Err() == nil && !time.Now().Before(warnAt) {
 			warnAt = time.Now().Add(warnEvery)
-			o.Logger.Warn("waiting for the sidecar: "+remedyFor(err), zap.String("socket", o.Events), zap.Error(err))
+			o.Logger.Warn("waiting for the sidecar: "+remedyFor(err), zap.String("socket", o.EventsSocket), zap.Error(err))
 		}
 		if !retry.Sleep(ctx, pause) {
 			return false
@@ -147,16 +147,16 @@ func remedyFor(err error) string {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
 		return "this user may not open its event socket; " + admit + ", in a directory that this user may enter"
-	case errors.Is(err, errTurnedAway):
+	case errors.Is(err, errConnectionDropped):
 		return "it turns this process away, and its log says why; if it does not know this user, " + admit
 	case errors.Is(err, fs.ErrNotExist):
-		return "its event socket does not exist; start the sidecar, or check " + eventsSocket + " and the volume with the sockets"
+		return "its event socket does not exist; start the sidecar, or check " + eventsSocketEnv + " and the volume with the sockets"
 	}
 	return "its event socket accepts no connection; check that the sidecar runs"
 }
 
 // read delivers events until the connection or the stream is closed. It reports whether the sidecar has sent anything.
-func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.Event) (heard bool) {
+func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.Event) (received bool) {
 	s.mu.Lock()
 	s.conn = conn
 	s.mu.Unlock()
@@ -165,13 +165,13 @@ func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.
 	lines := bufio.NewScanner(conn)
 	lines.Buffer(make([]byte, 0, 4096), maxLine)
 	for lines.Scan() {
-		heard = true
+		received = true
 		var e control.Event
 		if json.Unmarshal(lines.Bytes(), &e) == nil && !s.deliver(ctx, events, e) {
 			break
 		}
 	}
-	return heard
+	return received
 }
 
 // deliver passes one event to the channel. It returns false if the stream is closed.
@@ -204,7 +204,7 @@ func (s *stream) close() {
 // empty.
 func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) {
 	var shown *api.Lease
-	asks := o.Apart || o.Queue
+	asks := o.SeparateSidecar || o.QueueWorker
 	for {
 		select {
 		case e, ok := <-s.events:
@@ -215,10 +215,10 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) 
 			switch {
 			case e.Event == control.EventSnapshot && asks:
 				// The sidecar replies with the lease as soon as the new worker may use it.
-				shown = heldIn(e)
+				shown = activeLease(e)
 				s.send(control.WorkerMessage{Begin: control.BeginAnew})
-			case e.Event == control.EventSnapshot && heldIn(e) != nil:
-				return heldIn(e), nil
+			case e.Event == control.EventSnapshot && activeLease(e) != nil:
+				return activeLease(e), nil
 			case e.Event == control.EventAcquired && e.Lease != nil && (e.Configured || !asks):
 				return e.Lease, nil
 			case e.Event == control.EventRefused && shown != nil:
@@ -228,7 +228,7 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) 
 			case e.Event == control.EventStart:
 				s.send(control.WorkerMessage{Restarts: control.RestartsWorker})
 				return &api.Lease{}, nil
-			case e.Event == control.EventShuttingDown && !o.Apart:
+			case e.Event == control.EventShuttingDown && !o.SeparateSidecar:
 				return nil, context.Canceled
 			}
 		case sig := <-o.Signals:

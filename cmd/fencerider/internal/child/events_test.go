@@ -17,7 +17,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestWaitForASidecarSaysWhyAndEndsAtASignal(t *testing.T) {
+func TestWaitForSidecarLogsCauseAndStopsOnSignal(t *testing.T) {
 	t.Parallel()
 	listen := func(t *testing.T, path string) *net.UnixListener {
 		ln, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
@@ -52,7 +52,7 @@ func TestWaitForASidecarSaysWhyAndEndsAtASignal(t *testing.T) {
 			signals, ended := make(chan os.Signal, 1), make(chan error, 1)
 
 			go func() {
-				_, err := Run(t.Context(), Options{Args: []string{"true"}, Events: path, Apart: true, Signals: signals, Logger: zap.New(core)})
+				_, err := Run(t.Context(), Options{Args: []string{"true"}, EventsSocket: path, SeparateSidecar: true, Signals: signals, Logger: zap.New(core)})
 				ended <- err
 			}()
 			leasetest.Eventually(t, "the wait is logged", func() bool { return logs.Len() > 0 })

@@ -19,16 +19,16 @@ var group atomic.Int64
 
 func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
 
-func noteGroup(pid int) { group.Store(int64(pid)) }
+func recordGroup(pid int) { group.Store(int64(pid)) }
 
-func adopt() error { return nil }
+func becomeSubreaper() error { return nil }
 
 func tagDescendants(string) error { return nil }
 
-func self() (string, error) { return strconv.Itoa(os.Getpid()), nil }
+func runnerID() (string, error) { return strconv.Itoa(os.Getpid()), nil }
 
-// EndOrphans does nothing, because the workers of a killed sidecar cannot be found on this system.
-func EndOrphans(string, *zap.Logger) error { return nil }
+// KillOrphans does nothing, because the workers of a killed sidecar cannot be found on this system.
+func KillOrphans(string, *zap.Logger) error { return nil }
 
 // forward signals the worker's whole group, as a terminal does.
 func (p *process) forward(s syscall.Signal) { p.signal(s) }
@@ -39,8 +39,8 @@ func (p *process) forwardToLeftovers() bool { return syscall.Kill(-p.pid, 0) == 
 // KillAll kills the group of the running worker, and waits for its end for at most a second.
 func KillAll() { killGroup() }
 
-// sweep kills the processes that the worker has left in its group.
-func sweep(log *zap.Logger) {
+// killRemaining kills the processes that the worker has left in its group.
+func killRemaining(log *zap.Logger) {
 	if !killGroup() {
 		log.Warn("processes that the worker left behind do not exit")
 	}
@@ -54,7 +54,7 @@ func killGroup() (gone bool) {
 	}
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()
-	for limit := time.Now().Add(killFor); time.Now().Before(limit); <-tick.C {
+	for limit := time.Now().Add(killTimeout); time.Now().Before(limit); <-tick.C {
 		reapZombies()
 		if syscall.Kill(-pid, syscall.SIGKILL) != nil {
 			return true

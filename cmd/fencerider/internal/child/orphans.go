@@ -15,15 +15,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// self returns a name for this process that is unique until the machine reboots.
-func self() (string, error) {
-	started, err := startOf(os.Getpid())
+// runnerID returns a name for this process that is unique until the machine reboots.
+func runnerID() (string, error) {
+	started, err := startTimeOf(os.Getpid())
 	return fmt.Sprintf("%d/%s", os.Getpid(), started), err
 }
 
-// startOf returns the start time of a process, in the kernel's ticks. It returns an error for a process that has exited, also
+// startTimeOf returns the start time of a process, in the kernel's ticks. It returns an error for a process that has exited, also
 // for a zombie.
-func startOf(pid int) (string, error) {
+func startTimeOf(pid int) (string, error) {
 	f, err := statOf(pid)
 	if err != nil {
 		return "", err
@@ -34,20 +34,20 @@ func startOf(pid int) (string, error) {
 	return f[columnStart], nil
 }
 
-// isRunning reports whether the process with a name from [self] still runs.
+// isRunning reports whether the process with a name from [runnerID] still runs.
 func isRunning(name string) bool {
 	pid, started, _ := strings.Cut(name, "/")
 	n, err := strconv.Atoi(pid)
 	if err != nil {
 		return true // it is not known whose name that is
 	}
-	now, err := startOf(n)
+	now, err := startTimeOf(n)
 	return err == nil && now == started
 }
 
 // orphans returns the processes of a sidecar's earlier workers whose runner was killed before it could stop them.
 func orphans(events string) ([]int, error) {
-	entries, err := os.ReadDir(processes)
+	entries, err := os.ReadDir(procRoot)
 	if err != nil {
 		return nil, err
 	}
@@ -58,10 +58,10 @@ func orphans(events string) ([]int, error) {
 		if err != nil || pid == os.Getpid() {
 			continue
 		}
-		if !tagOf(pid).orphanOf(sidecar) && !orphanByEnvironment(pid, events) {
+		if !tagOf(pid).isOrphanOf(sidecar) && !orphanByEnvironment(pid, events) {
 			continue
 		}
-		if _, err := startOf(pid); err == nil {
+		if _, err := startTimeOf(pid); err == nil {
 			out = append(out, pid)
 		}
 	}
@@ -70,20 +70,20 @@ func orphans(events string) ([]int, error) {
 
 // orphanByEnvironment recognizes an orphan without a [tag]: one of an earlier release, or one whose limits were reset.
 func orphanByEnvironment(pid int, events string) bool {
-	environ, _ := os.ReadFile(filepath.Join(processes, strconv.Itoa(pid), "environ")) // that of another user cannot be read
+	environ, _ := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "environ")) // that of another user cannot be read
 	by, mine := "", false
 	for v := range strings.SplitSeq(string(environ), "\x00") {
-		if name, ok := strings.CutPrefix(v, runBy+"="); ok {
+		if name, ok := strings.CutPrefix(v, runByEnv+"="); ok {
 			by = name
 		}
-		mine = mine || v == eventsSocket+"="+events
+		mine = mine || v == eventsSocketEnv+"="+events
 	}
 	return mine && by != "" && !isRunning(by)
 }
 
-// EndOrphans kills the processes that earlier workers of the sidecar have left behind, and returns when all of them are gone. They would
+// KillOrphans kills the processes that earlier workers of the sidecar have left behind, and returns when all of them are gone. They would
 // otherwise write under the next lease. It spares the ancestors of this process.
-func EndOrphans(events string, log *zap.Logger) error {
+func KillOrphans(events string, log *zap.Logger) error {
 	spared := map[int]bool{}
 	for pid := os.Getppid(); pid > 1 && !spared[pid]; {
 		spared[pid] = true

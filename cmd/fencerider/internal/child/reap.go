@@ -20,26 +20,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// others are the children that this process had before its first worker, for example after "exec" in a shell with background
+// preexistingChildren are the children that this process had before its first worker, for example after "exec" in a shell with background
 // jobs. They belong to no worker. The variable is global, since a process has one set of children.
-var others struct {
+var preexistingChildren struct {
 	sync.Mutex
 	adopting bool
 	pids     []int
 }
 
-// adopt makes this process a subreaper: the new parent of every process that the worker leaves behind. Processes that have
+// becomeSubreaper makes this process a subreaper: the new parent of every process that the worker leaves behind. Processes that have
 // left the worker's group are therefore found and killed with the worker. If the kernel refuses, init becomes their parent.
 // adopt fails if /proc cannot be read, because it would be unknown when all of a worker's processes are gone.
-func adopt() error {
-	others.Lock()
-	defer others.Unlock()
-	if !others.adopting {
+func becomeSubreaper() error {
+	preexistingChildren.Lock()
+	defer preexistingChildren.Unlock()
+	if !preexistingChildren.adopting {
 		pids, err := childrenOf(os.Getpid())
 		if err != nil {
 			return fmt.Errorf("read the tree of processes: %w", err)
 		}
-		others.adopting, others.pids = true, pids
+		preexistingChildren.adopting, preexistingChildren.pids = true, pids
 	}
 	_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 	return nil
@@ -50,11 +50,11 @@ func ownGroup() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// noteGroup does nothing, since a subreaper finds the worker's processes by itself.
-func noteGroup(int) {}
+// recordGroup does nothing, since a subreaper finds the worker's processes by itself.
+func recordGroup(int) {}
 
-// processes is the mount point of procfs.
-var processes = "/proc"
+// procRoot is the mount point of procfs.
+var procRoot = "/proc"
 
 // Columns of /proc/PID/stat, counted from the first one after the process's name.
 const (
@@ -73,21 +73,21 @@ func isZombie(f []string) bool { return f[columnState] == "Z" && f[columnThreads
 
 // statOf returns the fields of /proc/PID/stat that follow the process name.
 func statOf(pid int) ([]string, error) {
-	stat, err := os.ReadFile(filepath.Join(processes, strconv.Itoa(pid), "stat"))
+	stat, err := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "stat"))
 	if err != nil {
 		return nil, err
 	}
 	// The name of the program is in parentheses and may hold any character.
 	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(f) <= columnStart {
-		return nil, fmt.Errorf("%s tells too little of process %d", processes, pid)
+		return nil, fmt.Errorf("%s tells too little of process %d", procRoot, pid)
 	}
 	return f, nil
 }
 
 // childrenOf returns the pids of a process's children.
 func childrenOf(parent int) ([]int, error) {
-	entries, err := os.ReadDir(processes)
+	entries, err := os.ReadDir(procRoot)
 	if err != nil {
 		return nil, err
 	}
@@ -111,7 +111,7 @@ func childrenOf(parent int) ([]int, error) {
 		}
 	}
 	if !seen {
-		return nil, fmt.Errorf("%s does not show process %d", processes, parent)
+		return nil, fmt.Errorf("%s does not show process %d", procRoot, parent)
 	}
 	return out, nil
 }
@@ -119,14 +119,14 @@ func childrenOf(parent int) ([]int, error) {
 // leftovers returns the children that a worker has left behind. When one of them exits, its children become children of this
 // process.
 func leftovers() ([]int, error) {
-	others.Lock()
-	defer others.Unlock()
+	preexistingChildren.Lock()
+	defer preexistingChildren.Unlock()
 	pids, err := childrenOf(os.Getpid())
-	return slices.DeleteFunc(pids, func(pid int) bool { return slices.Contains(others.pids, pid) }), err
+	return slices.DeleteFunc(pids, func(pid int) bool { return slices.Contains(preexistingChildren.pids, pid) }), err
 }
 
-// killLeft kills the children that a worker has left behind. It returns their pids, including those of zombies.
-func killLeft() ([]int, error) {
+// killLeftovers kills the children that a worker has left behind. It returns their pids, including those of zombies.
+func killLeftovers() ([]int, error) {
 	reapZombies()
 	pids, err := leftovers()
 	for _, pid := range pids {
@@ -138,37 +138,37 @@ func killLeft() ([]int, error) {
 // KillAll kills every process of this process's workers, and gives up after a second. It is for an immediate exit, and does
 // nothing if there was no worker.
 func KillAll() {
-	others.Lock()
-	adopting := others.adopting
-	others.Unlock()
+	preexistingChildren.Lock()
+	adopting := preexistingChildren.adopting
+	preexistingChildren.Unlock()
 	if !adopting {
 		return
 	}
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()
-	for limit := time.Now().Add(killFor); time.Now().Before(limit); <-tick.C {
+	for limit := time.Now().Add(killTimeout); time.Now().Before(limit); <-tick.C {
 		// The children of killed processes are reparented to this one, and are killed in the next round.
-		if pids, err := killLeft(); err == nil && len(pids) == 0 {
+		if pids, err := killLeftovers(); err == nil && len(pids) == 0 {
 			return
 		}
 	}
 }
 
-// sayEvery is the pause between two log lines about processes that do not exit.
-const sayEvery = 10 * time.Second
+// leftoverLogInterval is the pause between two log lines about processes that do not exit.
+const leftoverLogInterval = 10 * time.Second
 
-// sweep kills the processes that the worker has left behind, in whatever group or session, until none is alive. It has no time limit,
+// killRemaining kills the processes that the worker has left behind, in whatever group or session, until none is alive. It has no time limit,
 // since a process that is alive could still write.
-func sweep(log *zap.Logger) {
+func killRemaining(log *zap.Logger) {
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()
 	said := time.Now()
 	for {
-		pids, err := killLeft()
+		pids, err := killLeftovers()
 		if err == nil && len(pids) == 0 {
 			return
 		}
-		if time.Since(said) > sayEvery {
+		if time.Since(said) > leftoverLogInterval {
 			said = time.Now()
 			log.Warn("processes that the worker left behind do not exit", zap.Ints("pids", pids), zap.Error(err))
 		}

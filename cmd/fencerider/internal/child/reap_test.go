@@ -16,15 +16,15 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// at makes the tests' /proc another directory.
-func at(t *testing.T, dir string) {
+// setProcRoot makes the tests' /proc another directory.
+func setProcRoot(t *testing.T, dir string) {
 	t.Helper()
-	before := processes
-	processes = dir
-	others.Lock()
-	others.adopting, others.pids = false, nil
-	others.Unlock()
-	t.Cleanup(func() { processes = before })
+	before := procRoot
+	procRoot = dir
+	preexistingChildren.Lock()
+	preexistingChildren.adopting, preexistingChildren.pids = false, nil
+	preexistingChildren.Unlock()
+	t.Cleanup(func() { procRoot = before })
 }
 
 func TestChildrenAreFound(t *testing.T) {
@@ -43,7 +43,7 @@ func TestChildrenAreFound(t *testing.T) {
 	require.NoError(t, cmd.Wait())
 }
 
-func TestNoWorkerWhereProcessesCannotBeSeen(t *testing.T) {
+func TestWorkerDoesNotStartWithoutProcfs(t *testing.T) {
 	mine := t.TempDir()
 	require.NoError(t, os.MkdirAll(filepath.Join(mine, "1", "stat"), 0o700))
 	for name, dir := range map[string]string{
@@ -52,7 +52,7 @@ func TestNoWorkerWhereProcessesCannotBeSeen(t *testing.T) {
 		"a line that is broken": mine,
 	} {
 		t.Run(name, func(t *testing.T) {
-			at(t, dir)
+			setProcRoot(t, dir)
 			ran := filepath.Join(t.TempDir(), "ran")
 			_, err := start(Options{Args: []string{"touch", ran}, Logger: zap.NewNop()}, api.Lease{LeaseID: "l", Token: 1})
 			if err == nil || !strings.Contains(err.Error(), "tree of processes") {
@@ -61,7 +61,7 @@ func TestNoWorkerWhereProcessesCannotBeSeen(t *testing.T) {
 			if _, err := os.Stat(ran); err == nil {
 				t.Error("the worker was started")
 			}
-			if pids, err := killLeft(); err == nil {
+			if pids, err := killLeftovers(); err == nil {
 				t.Errorf("nothing is said of what cannot be seen: %v", pids)
 			}
 		})

@@ -35,7 +35,7 @@ func (m member) ignores(s syscall.Signal) bool { return m.ignored>>(s-1)&1 == 1 
 
 // members lists the worker's group. Processes that cannot be read are left out: they are killed with the rest.
 func (p *process) members() []member {
-	entries, _ := os.ReadDir(processes)
+	entries, _ := os.ReadDir(procRoot)
 	var out []member
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
@@ -50,7 +50,7 @@ func (p *process) members() []member {
 			n, _ := strconv.ParseUint(f[column], 10, 64)
 			return n
 		}
-		program, _ := os.Readlink(filepath.Join(processes, e.Name(), "exe"))
+		program, _ := os.Readlink(filepath.Join(procRoot, e.Name(), "exe"))
 		parent, _ := strconv.Atoi(f[columnParent])
 		out = append(out, member{
 			pid: pid, parent: parent, shell: slices.Contains(shells, strings.TrimSuffix(filepath.Base(program), " (deleted)")),

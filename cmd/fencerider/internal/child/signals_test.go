@@ -37,7 +37,7 @@ with open(folder + '/result', 'w') as f:
 `
 
 func TestSignalReachesTheWorkerBehindAWrapperAndSparesItsPool(t *testing.T) {
-	leasetest.Needs(t, "python3", "--version")
+	leasetest.RequireTool(t, "python3", "--version")
 	const worker = `python3 -c "$WORKER" "$FOLDER"`
 	const wrapper = `import os, subprocess; subprocess.run(["python3", "-c", os.environ["WORKER"], os.environ["FOLDER"]])`
 	for name, c := range map[string]struct {
@@ -65,7 +65,7 @@ func TestSignalReachesTheWorkerBehindAWrapperAndSparesItsPool(t *testing.T) {
 			held := api.Lease{LeaseID: "l", Token: 1}
 			p, err := start(o, held)
 			require.NoError(t, err)
-			defer p.restore()
+			defer p.reclaimTerminal()
 			_, err = os.ReadFile(filepath.Join(dir, "up"))
 			assert.NoError(t, err)
 			signals <- c.signal

@@ -31,22 +31,22 @@ func sidecarTag(events string) tag {
 	if abs, err := filepath.Abs(events); err == nil {
 		events = abs
 	}
-	namespace, _ := os.Readlink(filepath.Join(processes, "self/ns/pid")) // a kernel without namespaces has none
+	namespace, _ := os.Readlink(filepath.Join(procRoot, "self/ns/pid")) // a kernel without namespaces has none
 	return 1<<62 | tag(crc32.ChecksumIEEE([]byte(namespace+events))>>2)<<runnerBits
 }
 
-// by adds a runner to the tag of a sidecar. It returns zero where that process has ended.
-func (t tag) by(runner int) tag {
-	started, err := startOf(runner)
+// withRunner adds a runner to the tag of a sidecar. It returns zero where that process has ended.
+func (t tag) withRunner(runner int) tag {
+	started, err := startTimeOf(runner)
 	if err != nil {
 		return 0
 	}
 	return t | tag(crc32.ChecksumIEEE([]byte(started))<<pidBits) | tag(runner)
 }
 
-// orphanOf reports whether a process with this tag works for a sidecar, and its runner has ended.
-func (t tag) orphanOf(sidecar tag) bool {
-	return t>>runnerBits == sidecar>>runnerBits && t != sidecar.by(int(t&(1<<pidBits-1)))
+// isOrphanOf reports whether a process with this tag works for a sidecar, and its runner has ended.
+func (t tag) isOrphanOf(sidecar tag) bool {
+	return t>>runnerBits == sidecar>>runnerBits && t != sidecar.withRunner(int(t&(1<<pidBits-1)))
 }
 
 // tagDescendants tags this process and its future descendants.
@@ -55,7 +55,7 @@ func tagDescendants(events string) error {
 	if err := unix.Getrlimit(unix.RLIMIT_LOCKS, &limit); err != nil {
 		return fmt.Errorf("read the limit of file locks: %w", err)
 	}
-	limit.Cur = uint64(sidecarTag(events).by(os.Getpid()))
+	limit.Cur = uint64(sidecarTag(events).withRunner(os.Getpid()))
 	if err := unix.Setrlimit(unix.RLIMIT_LOCKS, &limit); err != nil {
 		return fmt.Errorf("the hard limit of file locks (ulimit -Hx) must be unlimited: %w", err)
 	}
@@ -64,7 +64,7 @@ func tagDescendants(events string) error {
 
 // tagOf reads the tag of a process; zero where it has none or has ended.
 func tagOf(pid int) tag {
-	limits, _ := os.ReadFile(filepath.Join(processes, strconv.Itoa(pid), "limits"))
+	limits, _ := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "limits"))
 	_, row, _ := bytes.Cut(limits, []byte("Max file locks"))
 	soft, _, _ := bytes.Cut(bytes.TrimSpace(row), []byte(" "))
 	n, _ := strconv.ParseUint(string(soft), 10, 64)

@@ -15,14 +15,18 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// shared is a buffer that a command writes to while the test reads it.
-type shared struct {
+// sharedBuffer is a buffer that a command writes to while the test reads it.
+type sharedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (s *shared) Write(p []byte) (int, error) { s.mu.Lock(); defer s.mu.Unlock(); return s.b.Write(p) }
-func (s *shared) String() string              { s.mu.Lock(); defer s.mu.Unlock(); return s.b.String() }
+func (s *sharedBuffer) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.b.Write(p)
+}
+func (s *sharedBuffer) String() string { s.mu.Lock(); defer s.mu.Unlock(); return s.b.String() }
 
 func TestKeyIsRotatedAndItsAuditFound(t *testing.T) {
 	env, _, events := keyEnviron(t)
@@ -95,7 +99,7 @@ func TestTailFollowsUntilItIsInterrupted(t *testing.T) {
 	keys, _, _ := keyEnviron(t)
 	both := append(keys[:2:2], env...)
 	ctx, cancel := context.WithCancel(t.Context())
-	out, errs, done := &shared{}, &shared{}, make(chan int, 1)
+	out, errs, done := &sharedBuffer{}, &sharedBuffer{}, make(chan int, 1)
 	// The file is not there yet.
 	go func() { done <- execute(ctx, []string{"audit", "tail", "-f"}, env, out, errs) }()
 	t.Cleanup(func() { t.Logf("output: %s%s", out, errs) })

@@ -24,29 +24,29 @@ import (
 
 // brokerFlags name the way to RabbitMQ, for cancel and the commands for dead letters.
 type brokerFlags struct {
-	environ                                 []string
-	control, management, user, passwordFile string
+	environ                                     []string
+	rabbitmqctl, management, user, passwordFile string
 }
 
 const deadQueueFlag = "dead-queue"
 
 func (f *brokerFlags) addTo(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.control, "rabbitmqctl", "", "`command` such as 'docker exec -i rabbitmq rabbitmqctl', instead of RABBITMQCTL")
+	cmd.Flags().StringVar(&f.rabbitmqctl, "rabbitmqctl", "", "`command` such as 'docker exec -i rabbitmq rabbitmqctl', instead of RABBITMQCTL")
 	cmd.Flags().StringVar(&f.management, managementFlag, "", managementHelp+"; instead of "+setup.ManagementVariable)
 	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
 }
 
-// offeredManagement returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
-func (f *brokerFlags) offeredManagement() string {
-	if f.user+f.management+f.control+config.Lookup(f.environ, "RABBITMQCTL") != "" {
+// managementFromEnv returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
+func (f *brokerFlags) managementFromEnv() string {
+	if f.user+f.management+f.rabbitmqctl+config.Lookup(f.environ, "RABBITMQCTL") != "" {
 		return ""
 	}
 	return config.Lookup(f.environ, setup.ManagementVariable)
 }
 
-// managementOfShell returns the offered management API, if the command can get its password.
-func (f *brokerFlags) managementOfShell() string {
-	api := f.offeredManagement()
+// usableManagementFromEnv returns the offered management API, if the command can get its password.
+func (f *brokerFlags) usableManagementFromEnv() string {
+	api := f.managementFromEnv()
 	if f.lacksPassword(api) {
 		return "" // a cron job that reads operator.sh goes on with its rabbitmqctl
 	}
@@ -56,7 +56,7 @@ func (f *brokerFlags) managementOfShell() string {
 // withPasswordAdvice says why the offered management API has not replaced rabbitmqctl, if that may have caused an error.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
 	const advice = setup.ManagementVariable + " has no password, so without a terminal it needs --rabbitmq-password-file"
-	if f.lacksPassword(f.offeredManagement()) && errors.Is(err, rabbitmq.ErrNoControl) {
+	if f.lacksPassword(f.managementFromEnv()) && errors.Is(err, rabbitmq.ErrCtlUnavailable) {
 		return fmt.Errorf("%w\n%s", err, advice)
 	}
 	return err
@@ -72,7 +72,7 @@ func (f *brokerFlags) lacksPassword(api string) bool {
 	return !hasPassword && f.passwordFile == "" && !term.IsTerminal(int(os.Stdin.Fd()))
 }
 
-func (f *brokerFlags) hasManagement() bool { return f.management+f.managementOfShell() != "" }
+func (f *brokerFlags) hasManagement() bool { return f.management+f.usableManagementFromEnv() != "" }
 
 func (f *brokerFlags) hasLogin() bool { return f.user != "" || f.hasManagement() }
 
@@ -81,7 +81,7 @@ func (f *brokerFlags) managementURL() (*url.URL, error) {
 	if f.management != "" {
 		return managementURL(f.management)
 	}
-	at, err := urlOf(setup.ManagementVariable, f.managementOfShell(), "http")
+	at, err := parseURLFlag(setup.ManagementVariable, f.usableManagementFromEnv(), "http")
 	if at != nil && at.User.Username() == "" {
 		return nil, usage.Errorf("%s needs a user, as in https://operator@rabbitmq:15671", setup.ManagementVariable)
 	}
@@ -101,7 +101,7 @@ func (f *brokerFlags) vhost() (string, error) {
 }
 
 func (f *brokerFlags) vhostOfSettings() (string, error) {
-	c, err := config.LoadPart(f.environ)
+	c, err := config.LoadPartial(f.environ)
 	if err != nil || c.AMQPURL.Get() == nil {
 		return "/", err
 	}
@@ -110,7 +110,7 @@ func (f *brokerFlags) vhostOfSettings() (string, error) {
 
 // settings returns the sidecar's settings with their certificates.
 func (f *brokerFlags) settings() (*app.Parts, app.ServerTLS, error) {
-	c, err := config.LoadPart(f.environ)
+	c, err := config.LoadPartial(f.environ)
 	if err != nil {
 		return nil, app.ServerTLS{}, err
 	}
@@ -126,7 +126,7 @@ func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost 
 	if err := cmp.Or(vhostErr, urlErr); err != nil {
 		return broker, "", nil, err
 	}
-	broker = rabbitmq.Broker{Admin: setup.ControlOf(f.control, f.environ), Log: change.Log{Out: cmd.OutOrStdout()}}
+	broker = rabbitmq.Broker{Admin: setup.NewCtl(f.rabbitmqctl, f.environ), Log: change.Log{Out: cmd.OutOrStdout()}}
 	if at == nil {
 		return broker, vhost, func() {}, nil
 	}
@@ -134,7 +134,7 @@ func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost 
 	if err != nil {
 		return broker, "", nil, err
 	}
-	management, err := setup.ManagementAt(cmd.Context(), *at, f.password(cmd), certificates.AMQP)
+	management, err := setup.OpenManagement(cmd.Context(), *at, f.password(cmd), certificates.AMQP)
 	if err != nil {
 		return broker, "", nil, usage.Wrap(err)
 	}

@@ -60,8 +60,8 @@ func nodesAt(hosts, port string) []redirect.Node {
 	return nodes
 }
 
-// namedIn reports whether a value has an address of the server. port is for a host without a scheme and a port.
-func (s realServer) namedIn(value, port string) bool {
+// appearsIn reports whether a value has an address of the server. port is for a host without a scheme and a port.
+func (s realServer) appearsIn(value, port string) bool {
 	isNode := func(n redirect.Node) bool { return slices.Contains(s.nodes, n) }
 	return slices.ContainsFunc(redirect.Split(value), func(piece string) bool {
 		a, isURL := redirect.Parse(piece)
@@ -75,7 +75,7 @@ func (s realServer) namedIn(value, port string) bool {
 
 // portFor returns the port that a worker uses with the host in a variable; empty if nothing shows it.
 func (s realServer) portFor(env []string, host string) string {
-	if !redirect.NamesHost(host) {
+	if !redirect.IsHostVariable(host) {
 		return ""
 	}
 	for _, v := range env {
@@ -89,39 +89,39 @@ func (s realServer) portFor(env []string, host string) string {
 	return ""
 }
 
-// placesIn returns the names of the variables that have an address of the server, and says if the command has one.
-func (s realServer) placesIn(env, args []string) (places []string) {
+// findReferences returns the names of the variables that have an address of the server, and says if the command has one.
+func (s realServer) findReferences(env, args []string) (places []string) {
 	for _, v := range env {
 		name, value, _ := strings.Cut(v, "=")
-		hasOwnWarning := name == redirect.CeleryBackend && redirect.CouchDBBackend(value)
-		if !hasOwnWarning && !strings.EqualFold(name, "NO_PROXY") && s.namedIn(value, s.portFor(env, name)) {
+		hasOwnWarning := name == redirect.CeleryBackend && redirect.IsCouchDBBackend(value)
+		if !hasOwnWarning && !strings.EqualFold(name, "NO_PROXY") && s.appearsIn(value, s.portFor(env, name)) {
 			places = append(places, name)
 		}
 	}
-	if slices.ContainsFunc(args, func(arg string) bool { return s.namedIn(optionName.ReplaceAllString(arg, ""), "") }) {
+	if slices.ContainsFunc(args, func(arg string) bool { return s.appearsIn(optionName.ReplaceAllString(arg, ""), "") }) {
 		places = append(places, "its command")
 	}
 	return places
 }
 
-// warnOfBypasses logs where a worker still finds the address of a real server. It logs no value, since that may have a password.
-func warnOfBypasses(log *zap.Logger, c *config.Config, env, args []string) {
+// warnAboutBypasses logs where a worker still finds the address of a real server. It logs no value, since that may have a password.
+func warnAboutBypasses(log *zap.Logger, c *config.Config, env, args []string) {
 	// Results name no target, so the fence would refuse them.
-	if redirect.CouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
+	if redirect.IsCouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
 		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
 			zap.String("variable", redirect.CeleryBackend))
 	}
-	if name := commandBroker(env, args); name != "" && c.AMQPURL.Get() != nil {
+	if name := celeryBrokerVar(env, args); name != "" && c.AMQPURL.Get() != nil {
 		value := config.Lookup(env, name)
 		own, _ := redirect.Parse(value)
 		sidecar, _ := redirect.Parse(config.Lookup(env, "AMQP_URL"))
-		if own.Host != sidecar.Host && !redirect.OtherBroker(value) {
+		if own.Host != sidecar.Host && !redirect.IsNonAMQPBroker(value) {
 			log.Warn("Celery takes its broker from a variable that names another host than the sidecar's RabbitMQ, so its tasks get no lease",
 				zap.String("variable", name), zap.String("use_instead", redirect.CeleryBroker))
 		}
 	}
 	for usual, s := range realServers(c) {
-		if places := s.placesIn(env, args); places != nil {
+		if places := s.findReferences(env, args); places != nil {
 			log.Warn("the worker still has an address of the real server, and what it writes there is not fenced",
 				zap.String("in", strings.Join(places, ", ")), zap.String("use_instead", usual))
 		}

@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-func TestAddressOfARealServerIsNamed(t *testing.T) {
+func TestRealServerAddressLogsBypassWarning(t *testing.T) {
 	t.Parallel()
 	const settings = "FENCERIDER_COUCHDB_URL=http://localhost/couch FENCERIDER_AMQP_URL=amqp://mq FENCERIDER_AMQP_HOSTS=mq:5672,mq2:5672 "
 	for _, c := range []struct{ given, argument, want string }{
@@ -29,11 +29,11 @@ func TestAddressOfARealServerIsNamed(t *testing.T) {
 		{given: "RABBITMQ_HOST=mq RABBITMQ_PORT=15672 COUCHDB_HOST=localhost"},
 	} {
 		environ := strings.Fields(settings + c.given)
-		loaded, err := config.LoadPart(environ)
+		loaded, err := config.LoadPartial(environ)
 		require.NoError(t, err)
 		core, logs := observer.New(zap.WarnLevel)
 
-		warnOfBypasses(zap.New(core), loaded, childEnv(environ, nil, loaded), []string{"worker", c.argument})
+		warnAboutBypasses(zap.New(core), loaded, childEnv(environ, nil, loaded), []string{"worker", c.argument})
 
 		named := ""
 		for _, line := range logs.All() {

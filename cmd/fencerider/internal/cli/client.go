@@ -36,12 +36,12 @@ func newAPIClient(c *config.Config, address, socket string) (*control.Client, er
 	if out.Key == "" {
 		return nil, usage.Errorf("an address is given and no API key: set %sAPI_KEY or %sAPI_KEY_FILE", config.Prefix, config.Prefix)
 	}
-	if u.Scheme == "http" && !config.Loopback(u.Hostname()) {
+	if u.Scheme == "http" && !config.IsLoopback(u.Hostname()) {
 		return nil, usage.Errorf("an API key is not sent over plain http to another machine; use https://")
 	}
 	out.Base = strings.TrimSuffix(u.Scheme+"://"+u.Host+u.Path, "/")
 	if c.APICAFile != "" {
-		pool, err := app.Authorities("the lease API", c.APICAFile)
+		pool, err := app.LoadCAPool("the lease API", c.APICAFile)
 		if err != nil {
 			return nil, err
 		}
@@ -55,8 +55,8 @@ func controlSocket(c *config.Config) string {
 	return cmp.Or(c.ControlSocket, filepath.Join(c.SocketDir, "control.sock"))
 }
 
-// namesSocket reports whether the environment chooses a sidecar by its socket.
-func namesSocket(environ []string) bool {
+// hasSocketSetting reports whether the environment chooses a sidecar by its socket.
+func hasSocketSetting(environ []string) bool {
 	return slices.ContainsFunc(environ, func(variable string) bool {
 		name, value, _ := strings.Cut(variable, "=")
 		return value != "" && (name == config.Prefix+"SOCKET_DIR" || name == config.Prefix+"CONTROL_SOCKET")

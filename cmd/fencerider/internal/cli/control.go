@@ -20,33 +20,33 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// controlTime bounds one request to the control socket.
-const controlTime = 10 * time.Second
+// controlTimeout bounds one request to the control socket.
+const controlTimeout = 10 * time.Second
 
-// askSidecar sends one request to the sidecar's control socket. It decodes the response into out, whatever the status is, and
+// callSidecar sends one request to the sidecar's control socket. It decodes the response into out, whatever the status is, and
 // returns the status.
-func askSidecar(ctx context.Context, environ []string, method, path string, body, out any) (int, error) {
-	c, err := config.LoadPart(environ)
+func callSidecar(ctx context.Context, environ []string, method, path string, body, out any) (int, error) {
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return 0, err
 	}
 	socket := controlSocket(c)
-	ctx, cancel := context.WithTimeout(ctx, controlTime)
+	ctx, cancel := context.WithTimeout(ctx, controlTimeout)
 	defer cancel()
 	client := control.Client{Socket: socket}
 	status, raw, err := client.Do(ctx, method, path, body)
 	if status == 0 {
 		nobody := "Nobody answers at " + socket + "; start the sidecar, or set FENCERIDER_SOCKET_DIR as the sidecar has it"
-		return 0, plain("reach the sidecar", &leaseclient.Error{
+		return 0, userError("reach the sidecar", &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: "ask the sidecar", Err: err,
-			Detail: cmp.Or(client.NotAdmitted(err), nobody),
+			Detail: cmp.Or(client.AccessDeniedHint(err), nobody),
 		})
 	}
 	if err == nil && out != nil {
 		err = json.Unmarshal(raw, out)
 	}
 	if err != nil {
-		return 0, plain("read the sidecar's answer", err)
+		return 0, userError("read the sidecar's answer", err)
 	}
 	return status, nil
 }
@@ -54,14 +54,14 @@ func askSidecar(ctx context.Context, environ []string, method, path string, body
 // reloadCommand reads policy and certificates again.
 func reloadCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: none,
+		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: noArgs,
 		Long: "Makes the sidecar read its policy file and its certificates again, as SIGHUP does, and prints\n" +
 			"whether each has changed. A file with a mistake is reported, and the sidecar keeps the previous\n" +
 			"one. Connections stay open. API keys need no reload. Each sidecar needs its own reload, so the\n" +
 			"command names the others that still run the previous policy.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
-			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
+			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
 				return err
 			}
 			if len(response.Reloaded) == 0 {
@@ -102,7 +102,7 @@ func showReloaded(out io.Writer, r control.Reloaded) {
 func passiveCommand(environ []string) *cobra.Command {
 	var off bool
 	cmd := &cobra.Command{
-		Use: "passive", Short: "Stop the local sidecar from taking new work", Args: none,
+		Use: "passive", Short: "Stop the local sidecar from taking new work", Args: noArgs,
 		Long: "Takes the sidecar out of service before a restart. It acquires no more leases, is not ready, and\n" +
 			"tells its workers to start nothing new. It keeps its leases and accepts their writes, so that\n" +
 			"workers can finish. --off puts it back into service.",
@@ -111,7 +111,7 @@ func passiveCommand(environ []string) *cobra.Command {
 			if off {
 				path, word = "/active", "active"
 			}
-			if _, err := askSidecar(cmd.Context(), environ, http.MethodPost, path, nil, nil); err != nil {
+			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, path, nil, nil); err != nil {
 				return err
 			}
 			printf(cmd.OutOrStdout(), "the sidecar is %s\n", word)
@@ -147,7 +147,7 @@ func logLevelCommand(environ []string) *cobra.Command {
 				Level string `json:"level"`
 				Error string `json:"error"`
 			}
-			code, err := askSidecar(cmd.Context(), environ, method, "/log-level", body, &response)
+			code, err := callSidecar(cmd.Context(), environ, method, "/log-level", body, &response)
 			if err != nil {
 				return err
 			}
@@ -163,10 +163,10 @@ func logLevelCommand(environ []string) *cobra.Command {
 // quitCommand shuts a sidecar down gracefully.
 func quitCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: none,
+		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: noArgs,
 		Long: "Stops the sidecar as SIGTERM does. The command returns as soon as the shutdown begins.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			_, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/quitquitquit", nil, nil)
+			_, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/quitquitquit", nil, nil)
 			return err
 		},
 	}

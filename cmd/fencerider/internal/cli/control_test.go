@@ -11,7 +11,7 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-func TestReloadOfAnOlderSidecarSaysNothingOfTheContent(t *testing.T) {
+func TestReloadOfOlderSidecarOmitsChangeStatus(t *testing.T) {
 	var answer control.Reloaded
 	require.NoError(t, json.Unmarshal([]byte(`{"name":"policy","ok":true}`), &answer))
 	var out strings.Builder

@@ -19,7 +19,7 @@ import (
 
 // devCommand is exec with defaults and a private lease store.
 func devCommand(environ []string) *cobra.Command {
-	var w supervised
+	var w supervisor
 	cmd := &cobra.Command{
 		Use: "dev [flags] -- COMMAND [ARGUMENT...]", Short: "Try a worker behind a sidecar, without any setting; not for production",
 		Long: "Runs a worker as `fencerider exec` does, and prints a line for each lease, write and refusal.\n" +
@@ -29,7 +29,7 @@ func devCommand(environ []string) *cobra.Command {
 			"Leases are in a private valkey-server, or in an embedded store if that is not installed.\n" +
 			"FENCERIDER_VALKEY_URL names another server.",
 		Example: "  fencerider dev --policy policy.yaml -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev -- ./worker",
-		Args:    commandBehindDash,
+		Args:    requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := w.check(cmd, args); err != nil {
 				return err
@@ -43,7 +43,7 @@ func devCommand(environ []string) *cobra.Command {
 }
 
 // runDev prepares the settings and the lease store, and runs the worker.
-func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) error {
+func runDev(cmd *cobra.Command, args []string, w *supervisor, environ []string) error {
 	ctx, home := cmd.Context(), devHome(environ)
 	w.console = dev.NewConsole(cmd.ErrOrStderr(), time.Now)
 	servers, err := chooseServers(ctx, w.console, environ, args)
@@ -64,21 +64,21 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return err
 	}
 	if servers.amqp == nil && parts.Policy().FencesAcks() {
-		w.console.Say("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job gets a lease")
+		w.console.Print("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job gets a lease")
 	}
-	replied := w.console.Await("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
+	replied := w.console.AnnounceWait("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
 	err = servers.reachBroker(ctx, c, "AMQP_URL")
 	replied()
 	if err != nil {
 		return err
 	}
 	w.console.OnlyTraffic = c.Mode == "observe" && c.PolicyFile == "" && c.LeaseTargetID == ""
-	finishing()
-	leave, err := useDevStore(ctx, home, dir, c, w.console)
+	markUninterruptible()
+	releaseStore, err := useDevStore(ctx, home, dir, c, w.console)
 	if err != nil {
 		return err
 	}
-	defer leave()
+	defer releaseStore()
 	if config.Lookup(environ, config.Prefix+"ADMIN_LISTEN") == "" {
 		c.AdminListen = dev.StatusAddress(dir)
 	}
@@ -86,7 +86,7 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 		return err
 	}
 	w.environ = func(bound *config.Config, command []string) []string {
-		greet(w.console, bound)
+		printDevBanner(w.console, bound)
 		return servers.workerEnv(environ, command, bound)
 	}
 	return w.run(cmd, c, args)
@@ -94,10 +94,10 @@ func runDev(cmd *cobra.Command, args []string, w *supervised, environ []string) 
 
 // chooseServers finds the worker's servers. If the broker of the command `celery` is unusable, the other servers are enough.
 func chooseServers(ctx context.Context, console *dev.Console, environ, args []string) (*devServers, error) {
-	replied := console.Await("a reply of Celery's broker; check that its address has the port for AMQP, usually 5672")
-	broker, unusable := reachCommandBroker(ctx, environ, args)
+	replied := console.AnnounceWait("a reply of Celery's broker; check that its address has the port for AMQP, usually 5672")
+	broker, unusable := reachCeleryBroker(ctx, environ, args)
 	replied()
-	replied = console.Await("a reply of CouchDB; check the host and the port in COUCHDB_URL")
+	replied = console.AnnounceWait("a reply of CouchDB; check the host and the port in COUCHDB_URL")
 	servers, err := findServers(ctx, environ, broker)
 	replied()
 	if errors.Is(err, errNoServers) {
@@ -105,7 +105,7 @@ func chooseServers(ctx context.Context, console *dev.Console, environ, args []st
 	}
 	if unusable != nil && err == nil {
 		cause, _, _ := strings.Cut(unusable.Error(), "\n")
-		console.Say("warn", "the sidecar cannot use Celery's broker, so its tasks may get no lease: "+cause)
+		console.Print("warn", "the sidecar cannot use Celery's broker, so its tasks may get no lease: "+cause)
 	}
 	return servers, err
 }
@@ -134,9 +134,9 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 	return out
 }
 
-// greet prints the addresses of the run, and the next command to try.
-func greet(console *dev.Console, c *config.Config) {
-	say := func(text string) { console.Say("dev", text) }
+// printDevBanner prints the addresses of the run, and the next command to try.
+func printDevBanner(console *dev.Console, c *config.Config) {
+	say := func(text string) { console.Print("dev", text) }
 	say("not for production: use `fencerider exec` there. Leases are in " + c.ValkeyURL.String())
 	if u := c.CouchDBURL.Get(); u != nil {
 		say("the worker's COUCHDB_URL leads through " + c.CouchListen + " to " + u.Host)
@@ -158,7 +158,7 @@ func greet(console *dev.Console, c *config.Config) {
 	}
 }
 
-// unreachable returns the error of a command whose server is unreachable.
-func unreachable(doing, why string) error {
-	return plain(doing, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: doing, Detail: why})
+// unavailableError returns the error of a command whose server is unreachable.
+func unavailableError(doing, why string) error {
+	return userError(doing, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: doing, Detail: why})
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-func TestDevTakesTheBrokerOfCelerysCommand(t *testing.T) {
+func TestDevUsesCeleryCommandBroker(t *testing.T) {
 	t.Parallel()
 	server := leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL")
 	broker := server.User.String() + "@" + server.Host
@@ -33,10 +33,10 @@ func TestDevTakesTheBrokerOfCelerysCommand(t *testing.T) {
 	}
 }
 
-func TestDevGoesOnWithoutAnUnusableBrokerOfCelerysCommand(t *testing.T) {
+func TestDevContinuesIfCeleryBrokerIsUnusable(t *testing.T) {
 	t.Parallel()
 	down := leasetest.NewLink(t, "")
-	down.Down(true)
+	down.SetDown(true)
 	command := []string{"celery", "worker"}
 	for address, exitAlone := range map[string]int{
 		"amqp://":                         exitUsage,

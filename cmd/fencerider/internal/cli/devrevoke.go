@@ -19,7 +19,7 @@ import (
 // devRevokeCommand takes the leases of dev away.
 func devRevokeCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: none,
+		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: noArgs,
 		Long: "Revokes the leases that your runs of `fencerider dev` hold. If they hold none, the next write\n" +
 			"loses its lease, directly before it is checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -27,7 +27,7 @@ func devRevokeCommand(environ []string) *cobra.Command {
 			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
 				dirs = []string{dir}
 			}
-			runs, revoked, err := askToRevoke(cmd.Context(), cmd.OutOrStdout(), dirs, dev.Revocation{HeldAt: time.Now()})
+			runs, revoked, err := requestRevoke(cmd.Context(), cmd.OutOrStdout(), dirs, dev.Revocation{HeldAt: time.Now()})
 			if err != nil || revoked {
 				return err
 			}
@@ -36,7 +36,7 @@ func devRevokeCommand(environ []string) *cobra.Command {
 				err = os.WriteFile(filepath.Join(ticketDir, dev.TicketFile), nil, 0o600)
 			}
 			if err == nil {
-				_, _, err = askToRevoke(cmd.Context(), cmd.OutOrStdout(), runs, dev.Revocation{TicketDir: ticketDir})
+				_, _, err = requestRevoke(cmd.Context(), cmd.OutOrStdout(), runs, dev.Revocation{TicketDir: ticketDir})
 			}
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), "no lease is held; the next write loses its lease")
@@ -46,17 +46,17 @@ func devRevokeCommand(environ []string) *cobra.Command {
 	}
 }
 
-// askToRevoke sends a request to the runs in some directories, and prints the revoked targets. It returns the directories of the
+// requestRevoke sends a request to the runs in some directories, and prints the revoked targets. It returns the directories of the
 // runs that have responded, and an error if there are none.
-func askToRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revocation) (runs []string, revoked bool, failed error) {
+func requestRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revocation) (runs []string, revoked bool, failed error) {
 	for _, dir := range dirs {
 		var response dev.Revoked
-		status, err := askSidecar(ctx, []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, r, &response)
+		status, err := callSidecar(ctx, []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, r, &response)
 		switch {
 		case err != nil, status == http.StatusNotFound:
 			continue // a run that was killed has left its socket, or the sidecar is not one of dev
 		case status != http.StatusOK:
-			failed = unreachable("revoke", "the lease store does not answer")
+			failed = unavailableError("revoke", "the lease store does not answer")
 		case len(response.Targets) > 0:
 			revoked = true
 			fmt.Fprintln(out, "revoked the lease of", strings.Join(response.Targets, ", "))
@@ -64,7 +64,7 @@ func askToRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revoca
 		runs = append(runs, dir)
 	}
 	if len(runs) == 0 {
-		return nil, false, unreachable("revoke", "no `fencerider dev` of this user runs")
+		return nil, false, unavailableError("revoke", "no `fencerider dev` of this user runs")
 	}
 	return runs, revoked, failed
 }

@@ -34,14 +34,14 @@ type devServers struct {
 // findServers reads the worker's addresses. A missing address is taken from the sidecar's settings. broker may be
 // nil, or else takes the place of the worker's AMQP_URL.
 func findServers(ctx context.Context, environ []string, broker *url.URL) (*devServers, error) {
-	c, err := config.LoadPart(environ)
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return nil, err
 	}
 	couch, couchErr := workerAddress(environ, "COUCHDB_URL", "http", "https")
 	amqp, amqpErr := workerAddress(environ, "AMQP_URL", amqpSchemes...)
 	amqp = cmp.Or(broker, amqp)
-	if amqp == nil && amqpErr == nil && !redirect.OtherBroker(config.Lookup(environ, redirect.CeleryBroker)) {
+	if amqp == nil && amqpErr == nil && !redirect.IsNonAMQPBroker(config.Lookup(environ, redirect.CeleryBroker)) {
 		amqp, amqpErr = workerAddress(environ, redirect.CeleryBroker, amqpSchemes...)
 	}
 	if err := errors.Join(couchErr, amqpErr); err != nil {
@@ -55,14 +55,14 @@ func findServers(ctx context.Context, environ []string, broker *url.URL) (*devSe
 		return s, nil
 	}
 	p := devParts(c)
-	way, err := p.CouchAt(s.couch)
+	server, err := p.CouchAt(s.couch)
 	if err != nil {
 		return nil, err
 	}
-	defer way.Close()
-	s.couchRoot, err = dev.CouchRoot(ctx, way)
+	defer server.Close()
+	s.couchRoot, err = dev.CouchRoot(ctx, server)
 	if other, responds := errors.AsType[*dev.NotCouchDBError](err); responds && !other.MayNeedTLS() {
-		return nil, unreachable("reach COUCHDB_URL", err.Error())
+		return nil, unavailableError("reach COUCHDB_URL", err.Error())
 	} else if err != nil {
 		server := p.Servers().CouchDB
 		server.URL = s.couch
@@ -71,10 +71,10 @@ func findServers(ctx context.Context, environ []string, broker *url.URL) (*devSe
 	return s, nil
 }
 
-// reachCommandBroker returns the broker of a worker's command `celery`, or nil if it has none or AMQP_URL is set. An error need not
+// reachCeleryBroker returns the broker of a worker's command `celery`, or nil if it has none or AMQP_URL is set. An error need not
 // stop the worker: Celery accepts more than a sidecar, such as an address without a host, or a list whose first node is down.
-func reachCommandBroker(ctx context.Context, environ, args []string) (*url.URL, error) {
-	name := commandBroker(environ, args)
+func reachCeleryBroker(ctx context.Context, environ, args []string) (*url.URL, error) {
+	name := celeryBrokerVar(environ, args)
 	if config.Lookup(environ, "AMQP_URL") != "" || !isAMQPURL(config.Lookup(environ, name)) {
 		return nil, nil
 	}
@@ -83,7 +83,7 @@ func reachCommandBroker(ctx context.Context, environ, args []string) (*url.URL, 
 		return nil, usage.Wrap(err)
 	}
 	s := &devServers{amqp: broker}
-	c, err := config.LoadPart(slices.Concat(environ, s.settings()))
+	c, err := config.LoadPartial(slices.Concat(environ, s.settings()))
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +153,7 @@ func cannotReach(ctx context.Context, variable string, u *url.URL, p diagnose.Pr
 	if ctx.Err() != nil {
 		return errInterrupted
 	}
-	return unreachable("reach "+variable, u.Host+": "+p.Cause+"\n-> "+p.Remedy)
+	return unavailableError("reach "+variable, u.Host+": "+p.Cause+"\n-> "+p.Remedy)
 }
 
 // workerEnv is [childEnv], except that the worker's addresses keep the end of their paths as they are. A worker that has no
@@ -167,5 +167,5 @@ func (s *devServers) workerEnv(environ, command []string, c *config.Config) []st
 	}
 	couch, amqp := listeners(c)
 	couch.Path, amqp.Path = "", ""
-	return redirected(env, command, c, couch, amqp)
+	return redirectEnv(env, command, c, couch, amqp)
 }

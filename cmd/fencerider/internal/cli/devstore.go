@@ -15,11 +15,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// devStoreTime bounds the wait for the lease store, which may be loading its data.
-const devStoreTime = 10 * time.Second
+// devStoreTimeout bounds the wait for the lease store, which may be loading its data.
+const devStoreTimeout = 10 * time.Second
 
 // useDevStore makes the lease store of the run in dir ready. It starts the private store, unless the settings name another one.
-func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Config, console *dev.Console) (leave func(), err error) {
+func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Config, console *dev.Console) (release func(), err error) {
 	if c.ValkeyURL.String() != home.StoreURL() {
 		return func() {}, openNamespace(ctx, c, 0)
 	}
@@ -27,20 +27,20 @@ func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Confi
 	if err != nil {
 		return nil, err
 	}
-	leave = func() {
+	release = func() {
 		if err := stop(); err != nil {
-			console.Say("warn", "the private lease store was not stopped: "+err.Error())
+			console.Print("warn", "the private lease store was not stopped: "+err.Error())
 		}
 	}
 	if home.Embedded() {
-		console.Say("dev", "valkey-server was not found, so leases are in an embedded store, which keeps them in memory")
+		console.Print("dev", "valkey-server was not found, so leases are in an embedded store, which keeps them in memory")
 	}
-	console.Tokens = dev.NewTokens(dir)
-	if err := openNamespace(ctx, c, home.Floor()); err != nil {
-		leave()
+	console.Tokens = dev.NewTokenRecorder(dir)
+	if err := openNamespace(ctx, c, home.TokenFloor()); err != nil {
+		release()
 		return nil, err
 	}
-	return leave, nil
+	return release, nil
 }
 
 // openNamespace makes the namespace ready to grant tokens above a floor.
@@ -58,14 +58,14 @@ func openNamespace(ctx context.Context, c *config.Config, floor uint64) error {
 	case ctx.Err() != nil:
 		return errInterrupted
 	case err != nil:
-		return plain("continue the fencing tokens of earlier runs", err)
+		return userError("continue the fencing tokens of earlier runs", err)
 	}
 	return nil
 }
 
 // ensureNamespace creates the namespace, unless the store is ready.
 func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error {
-	for limit := time.Now().Add(devStoreTime); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
+	for limit := time.Now().Add(devStoreTimeout); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
 		_, err := store.Init(ctx, valkeystore.InitOptions{})
 		switch {
 		case err == nil:
@@ -73,7 +73,7 @@ func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error 
 		case ctx.Err() != nil:
 			return errInterrupted
 		case !leaseclient.CodeOf(err).Info().Retryable || errors.Is(err, leaseclient.ErrUser) || time.Now().After(limit):
-			return withAdvice(ctx, p.Servers().Store, plain("create the namespace at "+p.ValkeyURL.String(), err))
+			return withAdvice(ctx, p.Servers().Store, userError("create the namespace at "+p.ValkeyURL.String(), err))
 		}
 	}
 	return nil

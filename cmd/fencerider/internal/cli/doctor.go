@@ -31,7 +31,7 @@ type doctorFlags struct {
 func doctorCommand(environ []string) *cobra.Command {
 	var f doctorFlags
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Check the whole setup and suggest fixes", Args: none,
+		Use: "doctor", Short: "Check the whole setup and suggest fixes", Args: noArgs,
 		Example: "  fencerider doctor --env-file fencerider.env --policy policy.yaml",
 		Long: "Checks the lease store, the registry, CouchDB with its databases and guards, RabbitMQ, the\n" +
 			"policy and the settings, with the settings of a sidecar. With a worker's credentials it also\n" +
@@ -50,7 +50,7 @@ func doctorCommand(environ []string) *cobra.Command {
 				return err
 			}
 			o.Status = func(ctx context.Context) (status control.Status, err error) {
-				_, err = askSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
+				_, err = callSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
 				return status, err
 			}
 			for _, text := range exposedEnvFiles(cmd) {
@@ -69,7 +69,7 @@ func doctorCommand(environ []string) *cobra.Command {
 				return err
 			}
 			if worst := doctor.Worst(found); worst == doctor.Failed || f.strict && worst == doctor.Warning {
-				return &statusError{exitFailure}
+				return &exitStatusError{exitFailure}
 			}
 			return nil
 		},
@@ -88,9 +88,9 @@ func doctorCommand(environ []string) *cobra.Command {
 
 // doctorOptions opens the clients that the settings and the flags name.
 func doctorOptions(p *app.Parts, f doctorFlags) (doctor.Options, error) {
-	couch, couchErr := urlOf("--worker-couchdb-url", f.workerCouchDB, "http")
-	amqp, amqpErr := urlOf("--worker-amqp-url", f.workerAMQP, "amqp")
-	management, managementErr := urlOf("--rabbitmq-management-url", f.management, "http")
+	couch, couchErr := parseURLFlag("--worker-couchdb-url", f.workerCouchDB, "http")
+	amqp, amqpErr := parseURLFlag("--worker-amqp-url", f.workerAMQP, "amqp")
+	management, managementErr := parseURLFlag("--rabbitmq-management-url", f.management, "http")
 	o, err := p.Doctor(couch)
 	o.WorkerAMQP, o.Management = amqp, management
 	for _, db := range f.databases {
@@ -102,17 +102,17 @@ func doctorOptions(p *app.Parts, f doctorFlags) (doctor.Options, error) {
 	return o, cmp.Or(couchErr, amqpErr, managementErr, err)
 }
 
-// urlOf reads the URL of a flag. The URL must have the scheme or its TLS form, and is nil if the flag is not given.
-func urlOf(flag, value, scheme string) (*url.URL, error) {
+// parseURLFlag reads the URL of a flag. The URL must have the scheme or its TLS form, and is nil if the flag is not given.
+func parseURLFlag(flag, value, scheme string) (*url.URL, error) {
 	if value == "" {
 		return nil, nil
 	}
 	// A URL in a file keeps its password out of the process list.
-	text, err := textOf(flag, value)
+	text, err := readTextOrFile(flag, value)
 	if err != nil {
 		return nil, err
 	}
-	u, err := url.Parse(strings.TrimSpace(config.Text(string(text))))
+	u, err := url.Parse(strings.TrimSpace(config.NormalizeText(string(text))))
 	if err != nil || u.Host == "" || strings.TrimSuffix(u.Scheme, "s") != scheme {
 		// The text may hold a password.
 		return nil, usage.Errorf("%s must be %s://[user:password@]host:port, or @FILE that holds it", flag, scheme)

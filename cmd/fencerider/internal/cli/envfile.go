@@ -37,22 +37,22 @@ func exposedEnvFiles(cmd *cobra.Command) []string {
 	paths, _ := cmd.Flags().GetStringArray(envFileFlag)
 	var warnings []string
 	for _, path := range paths {
-		if text := config.Exposure(path); text != "" {
+		if text := config.EnvFilePermissionWarning(path); text != "" {
 			warnings = append(warnings, text)
 		}
 	}
 	return warnings
 }
 
-// warnOfEnvFiles prints the warnings of [exposedEnvFiles]. doctor has them among its findings, and the commands with a log
+// warnAboutEnvFiles prints the warnings of [exposedEnvFiles]. doctor has them among its findings, and the commands with a log
 // write them there.
-func warnOfEnvFiles(cmd *cobra.Command, environ []string) {
+func warnAboutEnvFiles(cmd *cobra.Command, environ []string) {
 	warnings := exposedEnvFiles(cmd)
 	if len(warnings) == 0 || cmd.Name() == "doctor" {
 		return
 	}
 	warn := func(text string) { printf(cmd.ErrOrStderr(), "fencerider: warning: %s\n", text) }
-	if c, err := config.LoadPart(environ); err == nil && slices.Contains([]string{"run", "exec", "follow"}, cmd.Name()) {
+	if c, err := config.LoadPartial(environ); err == nil && slices.Contains([]string{"run", "exec", "follow"}, cmd.Name()) {
 		log, _ := newLogger(c, cmd.ErrOrStderr())
 		warn = func(text string) { log.Warn(text) }
 	}

@@ -29,20 +29,20 @@ import (
 	"github.com/starintel/fencerider/proxy"
 )
 
-// The pause before a worker's restart grows from againFirst to againMax. It is reset after the worker has run for againSound.
+// The pause before a worker's restart grows from restartBackoffFirst to restartBackoffMax. It is reset after the worker has run for restartBackoffResetAfter.
 const (
-	againFirst = time.Second
-	againMax   = 30 * time.Second
-	againSound = time.Minute
+	restartBackoffFirst      = time.Second
+	restartBackoffMax        = 30 * time.Second
+	restartBackoffResetAfter = time.Minute
 )
 
-// afterGrace is how long the sidecar's shutdown waits for a worker that was killed.
-const afterGrace = 5 * time.Second
+// killWait is how long the sidecar's shutdown waits for a worker that was killed.
+const killWait = 5 * time.Second
 
-// statusError makes the command exit with a status, without a message.
-type statusError struct{ status int }
+// exitStatusError makes the command exit with a status, without a message.
+type exitStatusError struct{ status int }
 
-func (e *statusError) Error() string {
+func (e *exitStatusError) Error() string {
 	return fmt.Sprintf("the worker exited with status %d", e.status)
 }
 
@@ -93,8 +93,8 @@ func (s *sidecarFlags) settings() []string {
 	return out
 }
 
-// supervised is a worker that runs as the child of its sidecar.
-type supervised struct {
+// supervisor is a worker that runs as the child of its sidecar.
+type supervisor struct {
 	sidecarFlags
 	grace   time.Duration
 	restart bool
@@ -104,14 +104,14 @@ type supervised struct {
 	environ func(bound *config.Config, command []string) []string
 }
 
-func (w *supervised) register(f *pflag.FlagSet) {
+func (w *supervisor) register(f *pflag.FlagSet) {
 	f.DurationVar(&w.grace, "grace", 10*time.Second, "how long the command may take to exit after SIGTERM")
 	f.BoolVar(&w.restart, "restart", false, "if the fixed key is lost, acquire it again and restart the command")
 	w.sidecarFlags.register(f)
 }
 
-// commandBehindDash requires a worker's command after "--".
-func commandBehindDash(cmd *cobra.Command, args []string) error {
+// requireCommandAfterDash requires a worker's command after "--".
+func requireCommandAfterDash(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
 		return usage.Errorf("%s needs a command behind --", cmd.Name())
 	}
@@ -119,27 +119,27 @@ func commandBehindDash(cmd *cobra.Command, args []string) error {
 }
 
 // check validates the flags and the command before any connection is opened or lease acquired.
-func (w *supervised) check(cmd *cobra.Command, args []string) error {
+func (w *supervisor) check(cmd *cobra.Command, args []string) error {
 	if w.grace <= 0 {
 		return usage.Errorf("--grace must be positive")
 	}
-	return canRun(cmd, args[0])
+	return checkExecutable(cmd, args[0])
 }
 
 // run runs the sidecar and its worker.
-func (w *supervised) run(cmd *cobra.Command, c *config.Config, args []string) error {
+func (w *supervisor) run(cmd *cobra.Command, c *config.Config, args []string) error {
 	// A dying worker must not write under the next lease, nor beside the next worker under the same lease. So --restart
 	// restarts the whole sidecar, and a sidecar that was killed does not resume its lease.
-	c.LeaseOnLoss, c.StateFile, c.WorkerEnds = "stay", "off", true
+	c.LeaseOnLoss, c.StateFile, c.WorkerEndsWithSidecar = "stay", "off", true
 	signals, stop := forwardedSignals()
 	defer stop()
-	o := child.Options{Args: args, Events: filepath.Join(c.SocketDir, "events.sock"), Queue: c.LeaseTargetID == "", Grace: w.grace, Signals: signals}
-	return runWithRestarts(cmd, w.restart, func() error { return w.live(cmd, c, o) })
+	o := child.Options{Args: args, EventsSocket: filepath.Join(c.SocketDir, "events.sock"), QueueWorker: c.LeaseTargetID == "", Grace: w.grace, Signals: signals}
+	return runWithRestarts(cmd, w.restart, func() error { return w.runOnce(cmd, c, o) })
 }
 
 // execCommand is a sidecar with its worker as a child.
 func execCommand(environ []string) *cobra.Command {
-	w := supervised{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
+	w := supervisor{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker and its sidecar as one service",
 		Long: "Runs the sidecar, and starts a queue worker when the sidecar is ready. The policy gives each job\n" +
@@ -153,7 +153,7 @@ func execCommand(environ []string) *cobra.Command {
 			"their database and virtual host. The exit status is the worker's, or 5 if the fixed key was lost.",
 		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
 			"  fencerider exec --env-file fencerider.env --target nightly-report -- ./report",
-		Args: commandBehindDash,
+		Args: requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := config.Load(slices.Concat(environ, w.settings()))
 			if err != nil {
@@ -168,7 +168,7 @@ func execCommand(environ []string) *cobra.Command {
 					"a worker that acquires its leases itself can run beside `fencerider run`", config.Prefix)
 			}
 			log, _ := w.logger(cmd, c)
-			for _, line := range config.Unprefixed(environ) {
+			for _, line := range config.MissingPrefixHints(environ) {
 				log.Warn("the worker gets no address of one of its servers", zap.String("why", line))
 			}
 			return w.run(cmd, c, args)
@@ -178,17 +178,17 @@ func execCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// canRun returns a shell's error for a command that cannot be run.
-func canRun(cmd *cobra.Command, name string) error {
+// checkExecutable returns a shell's error for a command that cannot be run.
+func checkExecutable(cmd *cobra.Command, name string) error {
 	_, err := osexec.LookPath(name)
 	if err == nil {
 		return nil
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "fencerider: %s: %v\n", name, errors.Unwrap(err))
 	if errors.Is(err, osexec.ErrNotFound) || errors.Is(err, os.ErrNotExist) {
-		return &statusError{exitNoCommand}
+		return &exitStatusError{exitNoCommand}
 	}
-	return &statusError{exitNotExecutable}
+	return &exitStatusError{exitNotExecutable}
 }
 
 // forwardedSignals subscribes to the signals that are forwarded to a worker.
@@ -199,15 +199,15 @@ func forwardedSignals() (signals chan os.Signal, stop func()) {
 }
 
 // runWithRestarts runs a worker. If restart is set, it runs the worker again after each lost lease.
-func runWithRestarts(cmd *cobra.Command, restart bool, live func() error) error {
-	pauses := retry.Backoff{First: againFirst, Max: againMax}
+func runWithRestarts(cmd *cobra.Command, restart bool, runOnce func() error) error {
+	pauses := retry.Backoff{First: restartBackoffFirst, Max: restartBackoffMax}
 	for {
 		began := time.Now()
-		err := live()
-		if !restart || !errors.Is(err, child.ErrLost) || cmd.Context().Err() != nil {
+		err := runOnce()
+		if !restart || !errors.Is(err, child.ErrLeaseLost) || cmd.Context().Err() != nil {
 			return err
 		}
-		if time.Since(began) > againSound {
+		if time.Since(began) > restartBackoffResetAfter {
 			pauses.Reset()
 		}
 		pause := pauses.Next().Round(100 * time.Millisecond)
@@ -219,7 +219,7 @@ func runWithRestarts(cmd *cobra.Command, restart bool, live func() error) error 
 }
 
 // logger returns a log and its level. Under dev the console takes the place of the log.
-func (w *supervised) logger(cmd *cobra.Command, c *config.Config) (*zap.Logger, *zap.AtomicLevel) {
+func (w *supervisor) logger(cmd *cobra.Command, c *config.Config) (*zap.Logger, *zap.AtomicLevel) {
 	log, level := newLogger(c, cmd.ErrOrStderr())
 	if w.console != nil {
 		log = w.console.Logger(level)
@@ -227,13 +227,13 @@ func (w *supervised) logger(cmd *cobra.Command, c *config.Config) (*zap.Logger, 
 	return log, level
 }
 
-// live runs one sidecar, and its worker until that exits.
-func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options) error {
+// runOnce runs one sidecar, and its worker until that exits.
+func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Options) error {
 	log, _ := w.logger(cmd, c)
 	defer func() { _ = log.Sync() }()
 	o.Logger = log.With(zap.Strings("command", o.Args[:1]))
 	// Orphans must be gone before the listeners accept writes.
-	if err := child.EndOrphans(o.Events, o.Logger); err != nil {
+	if err := child.KillOrphans(o.EventsSocket, o.Logger); err != nil {
 		return err
 	}
 	// The sidecar outlives the worker, however the worker exits.
@@ -244,20 +244,20 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 	worker, started := make(chan struct{}), make(chan struct{})
 	workerStarted := make(chan struct{})
 	o.OnStart = sync.OnceFunc(func() { close(workerStarted) })
-	around := app.Surroundings{Console: w.console, Child: proxy.Child{Started: workerStarted, Ended: worker, Time: o.Grace + afterGrace}}
-	around.Child.Stopping = cmd.Context().Done()
-	around.Logger, around.Level = w.logger(cmd, c)
-	around.LogQueue = queueOf(cmd.ErrOrStderr())
-	around.Child.Start = func(addr func(name string) string) {
+	opts := app.RunOptions{Console: w.console, Child: proxy.Child{Started: workerStarted, Exited: worker, GracePeriod: o.Grace + killWait}}
+	opts.Child.Stopping = cmd.Context().Done()
+	opts.Logger, opts.Level = w.logger(cmd, c)
+	opts.LogQueue = queueOf(cmd.ErrOrStderr())
+	opts.Child.Start = func(addr func(name string) string) {
 		bound := *c
 		bound.CouchListen, bound.AMQPListen = withPort(c.CouchListen, addr("couch")), withPort(c.AMQPListen, addr("amqp"))
 		bound.AdminListen = cmp.Or(addr("admin"), c.AdminListen)
 		o.Env = w.environ(&bound, o.Args)
-		warnOfBypasses(log, c, o.Env, o.Args)
+		warnAboutBypasses(log, c, o.Env, o.Args)
 		close(started)
 	}
 	go func() {
-		err := runSidecar(serving, c, around)
+		err := runSidecar(serving, c, opts)
 		gone(errors.Join(errors.New("the sidecar ended"), err))
 		ended <- err
 	}()
@@ -278,12 +278,12 @@ func (w *supervised) live(cmd *cobra.Command, c *config.Config, o child.Options)
 	case errors.Is(err, context.Canceled) && sidecar == nil:
 		// A signal has stopped the sidecar before the worker started.
 		return nil
-	case sidecar != nil && !errors.Is(err, child.ErrLost):
+	case sidecar != nil && !errors.Is(err, child.ErrLeaseLost):
 		return sidecar
 	case err != nil:
 		return err
 	case status != 0:
-		return &statusError{status}
+		return &exitStatusError{status}
 	}
 	return nil
 }
@@ -295,8 +295,8 @@ func withPort(setting, bound string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// anyPort reports whether the setting of a listener leaves its port to the kernel.
-func anyPort(setting string) bool {
+// isEphemeralPort reports whether the setting of a listener leaves its port to the kernel.
+func isEphemeralPort(setting string) bool {
 	_, port, _ := net.SplitHostPort(setting)
 	return strings.Trim(port, "0") == ""
 }

@@ -21,14 +21,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// explainBody is the largest body that policy explain reads, in bytes.
-const explainBody = 64 << 20
+// maxExplainBody is the largest body that policy explain reads, in bytes.
+const maxExplainBody = 64 << 20
 
-// explainTime bounds the request to the lease store.
-const explainTime = 3 * time.Second
+// explainTimeout bounds the request to the lease store.
+const explainTimeout = 3 * time.Second
 
-// explanation are the flags of policy explain.
-type explanation struct {
+// explainFlags are the flags of policy explain.
+type explainFlags struct {
 	file, couch, exchange, body string
 	// delivery has the queue and the origin of a job.
 	delivery         policy.Delivery
@@ -37,7 +37,7 @@ type explanation struct {
 
 // explainCommand shows the policy's decision about one write.
 func explainCommand(environ []string) *cobra.Command {
-	var x explanation
+	var x explainFlags
 	cmd := &cobra.Command{
 		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY) [flags]\n  fencerider policy explain --delivery QUEUE [flags]",
 		Short: "Say which rule decides about a write or a job, which lease it needs, and what would happen",
@@ -78,11 +78,11 @@ func explainCommand(environ []string) *cobra.Command {
 }
 
 // run explains the write or the job of the flags.
-func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
+func (x explainFlags) run(cmd *cobra.Command, environ, args []string) error {
 	c, configured := config.Load(environ)
 	if x.file == "" {
 		// The command needs only the policy, so other settings may be missing.
-		part, err := config.LoadPart(environ)
+		part, err := config.LoadPartial(environ)
 		if err != nil {
 			return err
 		}
@@ -98,11 +98,11 @@ func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
 			return err
 		}
 	}
-	body, err := bodyOf(x.body)
+	body, err := readBodyFlag(x.body)
 	if err != nil {
 		return err
 	}
-	header, err := headersOf(x.headers)
+	header, err := parseHeaderFlags(x.headers)
 	if err != nil {
 		return err
 	}
@@ -111,7 +111,7 @@ func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
 		if configured != nil {
 			return "not looked up: the sidecar's settings are missing"
 		}
-		return holderOf(cmd.Context(), c, id)
+		return describeHolder(cmd.Context(), c, id)
 	}
 	if p == nil {
 		fmt.Fprintln(out, "policy:   none; every fenced write needs the sidecar's single lease")
@@ -126,10 +126,10 @@ func (x explanation) run(cmd *cobra.Command, environ, args []string) error {
 	}
 	if len(args) == 1 {
 		d, _ := p.ResolvePublish(policy.Publish{Exchange: x.exchange, RoutingKey: args[0], Header: messageHeaders(header), Body: body})
-		explain(out, p, d, leaseState)
-		explainName(out, d, fence.HeaderLease)
+		explainDecision(out, p, d, leaseState)
+		explainLeaseIDRequired(out, d, fence.HeaderLease)
 		if d.Verdict == policy.Deny {
-			return errExplained
+			return errPolicyDenied
 		}
 		return nil
 	}
@@ -161,8 +161,8 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 		if len(e.Documents) > 1 {
 			printf(out, "\ndocument: %s\n", doc.ID)
 		}
-		explain(out, p, doc.Decision, leaseState)
-		explainName(out, doc.Decision, fence.HTTPHeaderLease)
+		explainDecision(out, p, doc.Decision, leaseState)
+		explainLeaseIDRequired(out, doc.Decision, fence.HTTPHeaderLease)
 		if v := doc.Decision.Verdict; v != policy.Deny && v != policy.Off && v != policy.Pass {
 			printf(out, "stamp:    %s\n", p.StampPath())
 		}
@@ -172,16 +172,16 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 		denied = denied || doc.Decision.Verdict == policy.Deny
 	}
 	if denied {
-		return errExplained
+		return errPolicyDenied
 	}
 	return nil
 }
 
-// errExplained ends the command if the write would be refused under any lease.
-var errExplained = &statusError{exitDenied}
+// errPolicyDenied ends the command if the write would be refused under any lease.
+var errPolicyDenied = &exitStatusError{exitDenied}
 
-// explain prints a policy decision.
-func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(leaseclient.Identity) string) {
+// explainDecision prints a policy decision.
+func explainDecision(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(leaseclient.Identity) string) {
 	explainRule(w, p, d.Rule)
 	switch d.Verdict {
 	case policy.Fenced:
@@ -195,7 +195,7 @@ func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(l
 		}
 	case policy.SingleLease:
 		fmt.Fprintln(w, "verdict:  needs the sidecar's lease; where it holds several, the write must name one")
-	case policy.InHand:
+	case policy.AtWorker:
 		fmt.Fprintln(w, "verdict:  needs the lease of the message that its worker has in hand")
 	case policy.Off, policy.Pass:
 		fmt.Fprintln(w, "verdict:  passes as it is, no lease is needed")
@@ -204,10 +204,10 @@ func explain(w io.Writer, p *policy.Policy, d policy.Decision, leaseState func(l
 	}
 }
 
-// explainName prints whether a write must name its lease, and in which header.
-func explainName(w io.Writer, d policy.Decision, header string) {
-	if d.LacksName("") {
-		printf(w, "unnamed:  deny in %s; refused unless the write names its lease in the header %s\n", d.NameDemandedBy, header)
+// explainLeaseIDRequired prints whether a write must name its lease, and in which header.
+func explainLeaseIDRequired(w io.Writer, d policy.Decision, header string) {
+	if d.LacksRequiredLeaseID("") {
+		printf(w, "unnamed:  deny in %s; refused unless the write names its lease in the header %s\n", d.LeaseIDRequiredBy, header)
 	}
 }
 
@@ -221,17 +221,17 @@ func explainRule(w io.Writer, p *policy.Policy, rule string) {
 	}
 }
 
-// holderOf looks up the holder of a lease.
-func holderOf(ctx context.Context, c *config.Config, id leaseclient.Identity) string {
+// describeHolder looks up the holder of a lease.
+func describeHolder(ctx context.Context, c *config.Config, id leaseclient.Identity) string {
 	p := app.New(c)
 	defer p.Close()
 	store, err := p.Store()
 	if err != nil {
 		return "not looked up: " + err.Error()
 	}
-	ctx, cancel := context.WithTimeout(ctx, explainTime)
+	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
 	defer cancel()
-	l, err := store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(explainTime)})
+	l, err := store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(explainTimeout)})
 	switch {
 	case leaseclient.CodeOf(err) == leaseclient.CodeNotFound:
 		return "nobody holds it"
@@ -243,11 +243,11 @@ func holderOf(ctx context.Context, c *config.Config, id leaseclient.Identity) st
 	return fmt.Sprintf("held by %s as %s, fencing token %d", l.Lease.PrincipalID, l.Lease.InstanceID, l.Lease.Token)
 }
 
-// bodyOf returns the value of --body: the text itself, or the content of @FILE.
-func bodyOf(flag string) ([]byte, error) { return textOf("body", flag) }
+// readBodyFlag returns the value of --body: the text itself, or the content of @FILE.
+func readBodyFlag(flag string) ([]byte, error) { return readTextOrFile("body", flag) }
 
-// textOf returns a flag's text, or the content of @FILE.
-func textOf(what, flag string) ([]byte, error) {
+// readTextOrFile returns a flag's text, or the content of @FILE.
+func readTextOrFile(what, flag string) ([]byte, error) {
 	name, isFile := strings.CutPrefix(flag, "@")
 	if !isFile {
 		return []byte(flag), nil
@@ -257,9 +257,9 @@ func textOf(what, flag string) ([]byte, error) {
 		return nil, usage.Errorf("read %s: %w", what, err)
 	}
 	defer func() { _ = f.Close() }()
-	b, err := io.ReadAll(io.LimitReader(f, explainBody+1))
-	if err == nil && len(b) > explainBody {
-		err = fmt.Errorf("more than %d bytes", explainBody)
+	b, err := io.ReadAll(io.LimitReader(f, maxExplainBody+1))
+	if err == nil && len(b) > maxExplainBody {
+		err = fmt.Errorf("more than %d bytes", maxExplainBody)
 	}
 	if err != nil {
 		return nil, usage.Errorf("read %s: %w", what, err)
@@ -267,8 +267,8 @@ func textOf(what, flag string) ([]byte, error) {
 	return b, nil
 }
 
-// headersOf reads headers from flags.
-func headersOf(flags []string) (http.Header, error) {
+// parseHeaderFlags reads headers from flags.
+func parseHeaderFlags(flags []string) (http.Header, error) {
 	out := make(http.Header)
 	for _, f := range flags {
 		name, value, ok := strings.Cut(f, "=")

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestPolicyExplainNamesBorrowedLeasesAndIDsOfADispatch(t *testing.T) {
+func TestPolicyExplainShowsBorrowedLeasesAndDispatchIDs(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	require.NoError(t, os.WriteFile(file, []byte(`version: 2
 couch: {rules: [{database: db, key: id, adopt: {lease_id: "{doc.lease}", fencing_token: "{doc.token}"}}]}
@@ -31,7 +31,7 @@ rabbit:
 	assert.Contains(t, explain("--delivery", "jobs"), "ids:      execution 01K, trace generated\n")
 }
 
-func TestPolicyExplainNamesTheHeaderThatARuleDemands(t *testing.T) {
+func TestPolicyExplainShowsRequiredLeaseIDHeader(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	require.NoError(t, os.WriteFile(file, []byte(`version: 2
 couch: {rules: [{database: db, key: id, unnamed: deny}, {database: other, key: id}]}

@@ -11,7 +11,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// explainDelivery prints how a message is handled on its way to the worker. The error is errExplained if the worker does not
+// explainDelivery prints how a message is handled on its way to the worker. The error is errPolicyDenied if the worker does not
 // get the message, or cannot acknowledge it.
 func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseState func(leaseclient.Identity) string) error {
 	line := func(name, text string) { printf(w, "%-9s %s\n", name+":", text) }
@@ -39,7 +39,7 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			return nil
 		}
 	case onDelivery:
-		explain(w, p, d, leaseState)
+		explainDecision(w, p, d, leaseState)
 		line("acquired", "by the sidecar before the worker gets the job, until the acknowledgement")
 		if !d.NotBefore.IsZero() {
 			line("due", d.NotBefore.Format(time.RFC3339)+"; the job waits without a lease until then")
@@ -66,12 +66,12 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 		}
 		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
 	default:
-		if explain(w, p, d, leaseState); d.Verdict != policy.Off {
+		if explainDecision(w, p, d, leaseState); d.Verdict != policy.Off {
 			line("acquired", "by the worker; it gets the message at once, and the verdict is that of its acknowledgement")
 		}
 	}
 	if err != nil {
-		return errExplained
+		return errPolicyDenied
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func TestPolicyExplainFindsAKeyByPosition(t *testing.T) {
 	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: order_id}]}"), policy.ParseOptions{})
 	require.NoError(t, err)
 	explained := func(body string, flags ...string) string {
-		header, err := headersOf(flags)
+		header, err := parseHeaderFlags(flags)
 		require.NoError(t, err)
 		job := policy.Delivery{Queue: "jobs", Body: []byte(body), Header: messageHeaders(header)}
 		var out strings.Builder

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// explained is a policy for every way a write can go.
-const explained = `
+// explainPolicyYAML is a policy for every way a write can go.
+const explainPolicyYAML = `
 version: 1
 defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}
 couch:
@@ -36,7 +36,7 @@ rabbit:
 func TestPolicyExplain(t *testing.T) {
 	dir := t.TempDir()
 	file, doc := filepath.Join(dir, "policy.yaml"), filepath.Join(dir, "doc.json")
-	for name, text := range map[string]string{file: explained, doc: `{"target_id":"one"}`} {
+	for name, text := range map[string]string{file: explainPolicyYAML, doc: `{"target_id":"one"}`} {
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
 	}
 	const bulk = `{"docs":[{"_id":"target:1","target_id":"one"},{"_id":"other","target_id":"two"}]}`
@@ -101,7 +101,7 @@ func TestPolicyExplain(t *testing.T) {
 // to be there.
 func TestPolicyExplainTakesThePolicyOfTheSettings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
-	require.NoError(t, os.WriteFile(file, []byte(explained), 0o600))
+	require.NoError(t, os.WriteFile(file, []byte(explainPolicyYAML), 0o600))
 	code, out, errs := exec(t, []string{"FENCERIDER_POLICY_FILE=" + file}, "policy", "explain", "--couch", "PUT /starintel/target:1", "--body", `{"target_id":"one"}`)
 	assert.Equal(t, exitOK, code, "%s %s", out, errs)
 	assert.Contains(t, out, "couch.rules[1]", errs)

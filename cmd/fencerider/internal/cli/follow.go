@@ -34,13 +34,13 @@ func followCommand(environ []string) *cobra.Command {
 			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR says where the sidecar is. The exit status is\n" +
 			"that of the command; 5 says that the lease was lost.",
 		Example: "  fencerider follow --restart -- celery -A shop worker",
-		Args:    commandBehindDash,
+		Args:    requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := config.LoadPart(environ)
+			c, err := config.LoadPartial(environ)
 			if err != nil {
 				return err
 			}
-			if err := canRun(cmd, args[0]); err != nil {
+			if err := checkExecutable(cmd, args[0]); err != nil {
 				return err
 			}
 			if grace <= 0 {
@@ -48,19 +48,19 @@ func followCommand(environ []string) *cobra.Command {
 			}
 			log, _ := newLogger(c, cmd.ErrOrStderr())
 			defer func() { _ = log.Sync() }()
-			finishing()
-			if c.CouchDBURL.Get() != nil && anyPort(c.CouchListen) || c.AMQPURL.Get() != nil && anyPort(c.AMQPListen) {
+			markUninterruptible()
+			if c.CouchDBURL.Get() != nil && isEphemeralPort(c.CouchListen) || c.AMQPURL.Get() != nil && isEphemeralPort(c.AMQPListen) {
 				return usage.Errorf("%[1]sCOUCH_LISTEN or %[1]sAMQP_LISTEN has the port 0, "+
 					"which is another port after each restart of the sidecar; name a port, or use `fencerider exec`", config.Prefix)
 			}
 			signals, stop := forwardedSignals()
 			defer stop()
 			o := child.Options{
-				Args: args, Env: followEnv(environ, args, c), Events: eventsPath(environ, c), Apart: true, Grace: grace, Signals: signals,
+				Args: args, Env: followEnv(environ, args, c), EventsSocket: eventsPath(environ, c), SeparateSidecar: true, Grace: grace, Signals: signals,
 				Logger: log.With(zap.Strings("command", args[:1])),
 			}
 			return runWithRestarts(cmd, restart, func() error {
-				if err := child.EndOrphans(o.Events, o.Logger); err != nil {
+				if err := child.KillOrphans(o.EventsSocket, o.Logger); err != nil {
 					return err
 				}
 				// Signals stop the worker, and this command exits after the worker.
@@ -73,7 +73,7 @@ func followCommand(environ []string) *cobra.Command {
 				case err != nil:
 					return err
 				case status != 0:
-					return &statusError{status}
+					return &exitStatusError{status}
 				}
 				return nil
 			})
@@ -105,9 +105,9 @@ func followEnv(environ, command []string, c *config.Config) []string {
 
 // beginCommand tells the sidecar that a new worker starts.
 func beginCommand(environ []string) *cobra.Command {
-	var most time.Duration
+	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use: "begin", Short: "Report that the previous worker has exited, and wait until the next one may start", Args: none,
+		Use: "begin", Short: "Report that the previous worker has exited, and wait until the next one may start", Args: noArgs,
 		Long: "For scripts that start workers themselves: `fencerider begin && worker`. After a lost lease, a\n" +
 			"sidecar accepts no writes until its worker was restarted. This command tells the sidecar that\n" +
 			"the previous worker has exited, and waits until the sidecar is ready for the next one. Exit code\n" +
@@ -116,16 +116,16 @@ func beginCommand(environ []string) *cobra.Command {
 			var response struct {
 				Message string `json:"msg"`
 			}
-			code, err := askSidecar(cmd.Context(), environ, http.MethodPost, "/begin", nil, &response)
+			code, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/begin", nil, &response)
 			switch {
 			case err != nil:
 				return err
 			case code != http.StatusAccepted:
 				return usage.Errorf("the sidecar refused the request: %s", response.Message)
 			}
-			return waitReady(cmd.Context(), environ, most)
+			return waitReady(cmd.Context(), environ, timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&most, "max", time.Minute, "how long to wait at most")
+	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "how long to wait at most")
 	return cmd
 }

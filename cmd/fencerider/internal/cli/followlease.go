@@ -49,17 +49,17 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 	case grace <= 0:
 		return usage.Errorf("--grace must be positive")
 	}
-	if err := canRun(cmd, args[0]); err != nil {
+	if err := checkExecutable(cmd, args[0]); err != nil {
 		return err
 	}
 	if lease == "" {
-		path, _ := osexec.LookPath(args[0]) // canRun has found it
+		path, _ := osexec.LookPath(args[0]) // checkExecutable has found it
 		return fmt.Errorf("run %s: %w", args[0], syscall.Exec(path, args, environ))
 	}
 	if err := leaseclient.ValidateIdentifier("--lease", lease); err != nil {
 		return err
 	}
-	c, err := config.LoadPart(environ)
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return err
 	}
@@ -69,29 +69,29 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 		return fmt.Errorf("set %s: %w", eventsSocket, err)
 	}
 	app.LogLibraries(cmd.ErrOrStderr())
-	finishing()
+	markUninterruptible()
 	signals, stop := forwardedSignals()
 	defer stop()
-	ctx := jobOf(cmd.Context(), lease, events, environ)
+	ctx := jobContext(cmd.Context(), lease, events, environ)
 	if cmd.Context().Err() != nil {
 		return errInterrupted
 	}
 	// Standard error belongs to the tool, so only warnings are logged.
 	log, level := newLogger(c, cmd.ErrOrStderr())
 	level.SetLevel(max(level.Level(), zap.WarnLevel))
-	status, err := child.RunTool(ctx, child.Options{Args: args, Env: environ, Events: events, Grace: grace, Signals: signals, Logger: log})
+	status, err := child.RunSubprocess(ctx, child.Options{Args: args, Env: environ, EventsSocket: events, Grace: grace, Signals: signals, Logger: log})
 	switch {
-	case errors.Is(err, child.ErrLost):
+	case errors.Is(err, child.ErrLeaseLost):
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "follow " + lease, Detail: "the job is lost: " + job.Reason(ctx)}
 	case err == nil && status != 0:
-		return &statusError{status}
+		return &exitStatusError{status}
 	}
 	return err
 }
 
-// jobOf returns a context that ends when the library cancels the job of a lease. The job never counts as done, since the
+// jobContext returns a context that ends when the library cancels the job of a lease. The job never counts as done, since the
 // library would report to the sidecar that all its work has stopped.
-func jobOf(ctx context.Context, lease, events string, environ []string) context.Context {
+func jobContext(ctx context.Context, lease, events string, environ []string) context.Context {
 	own, _ := job.LeaseContext(context.WithoutCancel(ctx), lease)
 	delivered, _ := job.Context(context.WithoutCancel(ctx), map[string]any{jobs.HeaderJobLease: lease})
 	isOwn := isOwnLease(ctx, lease, events, environ)
@@ -108,10 +108,10 @@ func isOwnLease(ctx context.Context, lease, events string, environ []string) boo
 	if slices.Contains(environ, config.Prefix+"LEASE_ID="+lease) {
 		return true
 	}
-	if !namesSocket(environ) {
+	if !hasSocketSetting(environ) {
 		environ = append(slices.Clone(environ), config.Prefix+"SOCKET_DIR="+filepath.Dir(events))
 	}
 	var status control.Status
-	code, err := askSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
+	code, err := callSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &status)
 	return err == nil && code == http.StatusOK && !slices.ContainsFunc(status.Jobs, func(j jobs.Status) bool { return j.LeaseID == lease })
 }

@@ -34,8 +34,8 @@ func guardCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// databases requires at least one database as an argument.
-func databases(_ *cobra.Command, args []string) error {
+// requireDatabases requires at least one database as an argument.
+func requireDatabases(_ *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return usage.Errorf("name at least one database")
 	}
@@ -45,22 +45,22 @@ func databases(_ *cobra.Command, args []string) error {
 // guardStep works on the guard of one database.
 type guardStep func(ctx context.Context, c *config.Config, g *couch.Guard, database string) error
 
-// changeGuards is [eachGuarded] for a change. It changes nothing unless the guard of every database can be changed.
+// changeGuards is [forEachGuard] for a change. It changes nothing unless the guard of every database can be changed.
 func changeGuards(cmd *cobra.Command, environ []string, names []string, doing string, change guardStep) error {
 	check := func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
 		return g.Check(ctx, name)
 	}
 	if len(names) > 1 {
-		if err := eachGuarded(cmd, environ, names, doing, check); err != nil {
+		if err := forEachGuard(cmd, environ, names, doing, check); err != nil {
 			return fmt.Errorf("%w\nnothing was changed", err)
 		}
 	}
-	return eachGuarded(cmd, environ, names, doing, change)
+	return forEachGuard(cmd, environ, names, doing, change)
 }
 
-// eachGuarded calls a function for every named database. It continues after a failure.
-func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing string, f guardStep) error {
-	c, err := config.LoadPart(environ)
+// forEachGuard calls a function for every named database. It continues after a failure.
+func forEachGuard(cmd *cobra.Command, environ []string, names []string, doing string, f guardStep) error {
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing str
 	for _, name := range names {
 		ctx, cancel := context.WithTimeout(cmd.Context(), guardTimeout)
 		if err := f(ctx, c, g, name); err != nil {
-			all = errors.Join(all, plain(doing+" "+name, err))
+			all = errors.Join(all, userError(doing+" "+name, err))
 		}
 		cancel()
 	}
@@ -83,7 +83,7 @@ func eachGuarded(cmd *cobra.Command, environ []string, names []string, doing str
 
 // refuseOwnDatabases refuses the databases of the registry and the audit. Their documents have no stamps.
 func refuseOwnDatabases(environ, names []string) error {
-	c, err := config.LoadPart(environ)
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func guardInstall(environ []string) *cobra.Command {
 	var field string
 	var skew time.Duration
 	cmd := &cobra.Command{
-		Use: "install DATABASE...", Short: "Install or update the guard in databases", Args: databases,
+		Use: "install DATABASE...", Short: "Install or update the guard in databases", Args: requireDatabases,
 		Long: "Installs the guard in databases, or updates it. It costs about a millisecond a write. With\n" +
 			"--late the guard also refuses writes that arrive after their time. Settlement repeats such\n" +
 			"writes, so they then go to quarantine instead of arriving late.",
@@ -148,10 +148,10 @@ func guardInstall(environ []string) *cobra.Command {
 func guardStatus(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "status DATABASE...", Short: "Say whether databases have the guard", Args: databases,
+		Use: "status DATABASE...", Short: "Say whether databases have the guard", Args: requireDatabases,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			missing := false
-			err := eachGuarded(cmd, environ, args, "read the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
+			err := forEachGuard(cmd, environ, args, "read the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
 				s, err := g.Status(ctx, name)
 				if err != nil {
 					return err
@@ -176,7 +176,7 @@ func guardStatus(environ []string) *cobra.Command {
 // guardRemove removes the guard.
 func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: databases,
+		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: requireDatabases,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeGuards(cmd, environ, args, "remove the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
 				removed, err := g.Remove(ctx, name)

@@ -32,7 +32,7 @@ func keyCommand(environ []string) *cobra.Command {
 
 // openKeys opens the file of keys.
 func openKeys(environ []string) (*config.Config, apikey.File, error) {
-	c, err := config.LoadPart(environ)
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return nil, apikey.File{}, err
 	}
@@ -67,7 +67,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 	var may, allow, deny []string
 	var valid time.Duration
 	cmd := &cobra.Command{
-		Use: "create", Short: "Create an API key and show it once", Args: none,
+		Use: "create", Short: "Create an API key and show it once", Args: noArgs,
 		Long: "Creates a key and shows it once: only its hash is stored. A key may do nothing that\n" +
 			"it is not given. A scope is tenant:program:actor:namespace/target; each part may end in *,\n" +
 			"and a part that is only * matches everything.",
@@ -84,10 +84,10 @@ func keyCreateCommand(environ []string) *cobra.Command {
 			for _, m := range may {
 				k.Capabilities = append(k.Capabilities, apikey.Capability(m))
 			}
-			if k.Allow, err = rules("--allow", allow); err != nil {
+			if k.Allow, err = parseScopes("--allow", allow); err != nil {
 				return err
 			}
-			if k.Deny, err = rules("--deny", deny); err != nil {
+			if k.Deny, err = parseScopes("--deny", deny); err != nil {
 				return err
 			}
 			if valid != 0 {
@@ -104,7 +104,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 				return usage.Wrap(err)
 			}
 			printf(cmd.ErrOrStderr(), "key %s of %s was created; it is not shown again\n", made.ID, made.PrincipalID)
-			if made.May(apikey.Lease) && made.May(apikey.ForceRelease) {
+			if made.HasCapability(apikey.Lease) && made.HasCapability(apikey.ForceRelease) {
 				fmt.Fprintln(cmd.ErrOrStderr(), "it may acquire leases and take them away, but not those that it acquired itself: two keys are better")
 			}
 			return recordKey(cmd.Context(), log, made, leaseclient.CodeKeyCreated, "")
@@ -113,7 +113,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&k.PrincipalID, "principal", "", "who owns what the key acquires")
 	f.StringVar(&k.ClientID, "client", "", "software that uses it")
-	f.StringArrayVar(&may, "may", nil, "capability, can be repeated: "+names(apikey.Capabilities()))
+	f.StringArrayVar(&may, "may", nil, "capability, can be repeated: "+joinCapabilities(apikey.Capabilities()))
 	f.StringArrayVar(&allow, "allow", nil, "scope that the key may use; can be repeated")
 	f.StringArrayVar(&deny, "deny", nil, "scope that the key may not use, even if --allow matches")
 	f.DurationVar(&valid, "valid", 0, "how long the key is valid; for ever by default")
@@ -130,8 +130,8 @@ func showKey(cmd *cobra.Command) func(text string) error {
 	}
 }
 
-// names joins capabilities.
-func names(cs []apikey.Capability) string {
+// joinCapabilities joins capabilities.
+func joinCapabilities(cs []apikey.Capability) string {
 	out := make([]string, 0, len(cs))
 	for _, c := range cs {
 		out = append(out, string(c))
@@ -139,8 +139,8 @@ func names(cs []apikey.Capability) string {
 	return strings.Join(out, ", ")
 }
 
-// rules reads scopes.
-func rules(flag string, texts []string) ([]apikey.Rule, error) {
+// parseScopes reads scopes.
+func parseScopes(flag string, texts []string) ([]apikey.Rule, error) {
 	var out []apikey.Rule
 	for _, t := range texts {
 		p := strings.SplitN(t, ":", 4)
@@ -161,7 +161,7 @@ func rules(flag string, texts []string) ([]apikey.Rule, error) {
 
 func keyListCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "List API keys, without their secrets", Args: none,
+		Use: "list", Short: "List API keys, without their secrets", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, file, err := openKeys(environ)
 			if err != nil {
@@ -184,7 +184,7 @@ func keyListCommand(environ []string) *cobra.Command {
 				if state == "active" && !k.ExpiresAt.IsZero() {
 					state = "until " + k.ExpiresAt.Format(time.RFC3339)
 				}
-				printf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", k.ID, k.PrincipalID, k.ClientID, state, orDash(names(k.Capabilities)), orDash(k.Note))
+				printf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", k.ID, k.PrincipalID, k.ClientID, state, orDash(joinCapabilities(k.Capabilities)), orDash(k.Note))
 			}
 			return t.Flush()
 		},
@@ -198,7 +198,7 @@ func keyRotateCommand(environ []string) *cobra.Command {
 		Use: "rotate KEY_ID", Short: "Replace an API key with a new one for the same principal",
 		Long: "Creates a key with the permissions of KEY_ID and shows it once. KEY_ID stays valid for --overlap\n" +
 			"longer, so that clients can switch without a gap. The principal keeps its leases.",
-		Args: oneKey,
+		Args: requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, file, err := openKeys(environ)
 			if err != nil {
@@ -231,8 +231,8 @@ func keyRotateCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// oneKey requires the id of one key as the argument.
-func oneKey(_ *cobra.Command, args []string) error {
+// requireKeyID requires the id of one key as the argument.
+func requireKeyID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return usage.Errorf("want one key id, as `fencerider key list` shows it")
 	}
@@ -243,7 +243,7 @@ func keyRevokeCommand(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use: "revoke KEY_ID", Short: "Revoke an API key at once; its leases stay until they end",
-		Args: oneKey,
+		Args: requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := leaseclient.ValidateText("reason", reason); err != nil {
 				return err

@@ -44,8 +44,8 @@ func readFile(t *testing.T, path string) string {
 	return string(b)
 }
 
-// recorded are the events of an audit file.
-func recorded(t *testing.T, path string) []audit.Event {
+// readAuditEvents are the events of an audit file.
+func readAuditEvents(t *testing.T, path string) []audit.Event {
 	t.Helper()
 	var out []audit.Event
 	for line := range strings.Lines(readFile(t, path)) {
@@ -76,7 +76,7 @@ func TestKeyIsShownOnceAndKeptAsAHash(t *testing.T) {
 		assert.Equal(t, "KEY PRINCIPAL CLIENT STATE MAY NOTE", strings.Join(strings.Fields(lines[0]), " "), out)
 		assert.Equal(t, id+" scheduler test active targets:lease, targets:read for tests", strings.Join(strings.Fields(lines[1]), " "), out)
 	}
-	e := recorded(t, events)
+	e := readAuditEvents(t, events)
 	if len(e) != 1 || e[0].EventType != audit.TypeKey || e[0].Code != leaseclient.CodeKeyCreated || e[0].CredentialID != id ||
 		e[0].PrincipalID != "scheduler" || e[0].PrincipalClass != audit.ClassOperator {
 		t.Errorf("recorded %+v", e)
@@ -99,7 +99,7 @@ func TestRevocationOfAKeyIsListedAndRecordedWithItsReason(t *testing.T) {
 			assert.Contains(t, line, " expired ")
 		}
 	}
-	e := recorded(t, events)
+	e := readAuditEvents(t, events)
 	if last := e[len(e)-1]; len(e) != 3 || last.Code != leaseclient.CodeKeyRevoked || last.CredentialID != id || last.Reason != "it was lost" {
 		t.Errorf("recorded %+v", e)
 	}
@@ -108,7 +108,7 @@ func TestRevocationOfAKeyIsListedAndRecordedWithItsReason(t *testing.T) {
 	}
 }
 
-func TestMistakesAboutKeysChangeNothing(t *testing.T) {
+func TestInvalidKeyCommandsChangeNothing(t *testing.T) {
 	env, keys, _ := keyEnviron(t)
 	makeKey(t, env, "scheduler")
 	before := readFile(t, keys)

@@ -18,8 +18,8 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// asker holds the flags that all lease commands share.
-type asker struct {
+// leaseFlags holds the flags that all lease commands share.
+type leaseFlags struct {
 	environ         []string
 	address, socket string
 	asJSON          bool
@@ -27,13 +27,13 @@ type asker struct {
 	requestID       string
 	// lookup is the identity of a command that only reads. It is resolved if the API refuses it as typed.
 	lookup *identityFlags
-	// sought has the target of such a command. If nothing is found, the targets that the policy makes of it are tried.
-	sought identityFlags
+	// searchKey has the target of such a command. If nothing is found, the targets that the policy makes of it are tried.
+	searchKey identityFlags
 }
 
 // leaseCommand works on leases through a sidecar.
 func leaseCommand(environ []string) *cobra.Command {
-	a := &asker{environ: environ}
+	a := &leaseFlags{environ: environ}
 	cmd := &cobra.Command{
 		Use: "lease", Short: "Manage leases through a running sidecar",
 		Long: "Manages leases through a running sidecar: over its control socket, or over TCP with an\n" +
@@ -49,10 +49,10 @@ func leaseCommand(environ []string) *cobra.Command {
 	f.DurationVar(&a.timeout, "timeout", 30*time.Second, "how long to wait for the answer")
 	f.StringVar(&a.requestID, "request-id", "", "id of the request; repeating an id returns its first result")
 	cmd.AddCommand(
-		a.acquireCommand(), a.onLeaseCommand("renew", "Extend a lease"), a.onLeaseCommand("release", "Release a lease"), a.adoptCommand(),
+		a.acquireCommand(), a.ownerCommand("renew", "Extend a lease"), a.ownerCommand("release", "Release a lease"), a.adoptCommand(),
 		a.inspectCommand(), a.listCommand(), a.historyCommand(),
-		a.takeCommand("force-release", "Take a lease away for operational reasons; needs an API key with targets:force-release"),
-		a.takeCommand("revoke", "Take a lease away for security reasons; needs an API key with targets:force-release"),
+		a.invalidateCommand("force-release", "Take a lease away for operational reasons; needs an API key with targets:force-release"),
+		a.invalidateCommand("revoke", "Take a lease away for security reasons; needs an API key with targets:force-release"),
 	)
 	return cmd
 }
@@ -70,14 +70,14 @@ func (i *identityFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&i.OperationClass, "class", "", "kind of operation, one of "+config.Prefix+"OPERATION_CLASSES")
 }
 
-// into adds the identity flags that were set to a request.
-func (i *identityFlags) into(body map[string]any) {
-	give(body, "tenant_id", i.TenantID, "program_id", i.ProgramID, "target_namespace", i.TargetNamespace, "target_id", i.TargetID,
+// addTo adds the identity flags that were set to a request.
+func (i *identityFlags) addTo(body map[string]any) {
+	setNonEmpty(body, "tenant_id", i.TenantID, "program_id", i.ProgramID, "target_namespace", i.TargetNamespace, "target_id", i.TargetID,
 		"actor_name", i.ActorName, "workflow_name", i.WorkflowName, "operation_class", i.OperationClass)
 }
 
-// give adds the pairs of name and value whose value is not empty.
-func give(body map[string]any, pairs ...string) {
+// setNonEmpty adds the pairs of name and value whose value is not empty.
+func setNonEmpty(body map[string]any, pairs ...string) {
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
 			body[pairs[i]] = pairs[i+1]
@@ -85,16 +85,16 @@ func give(body map[string]any, pairs ...string) {
 	}
 }
 
-// giveTime adds the duration of a flag in milliseconds. Zero is the flag's default, and leaves the choice to the sidecar.
-func giveTime(body map[string]any, name string, d time.Duration) {
+// setMillis adds the duration of a flag in milliseconds. Zero is the flag's default, and leaves the choice to the sidecar.
+func setMillis(body map[string]any, name string, d time.Duration) {
 	if d != 0 {
 		body[name] = d.Milliseconds()
 	}
 }
 
-// ask sends an operation to the lease API and prints the response.
-func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show func(w io.Writer, s api.Success)) error {
-	c, err := config.LoadPart(a.environ)
+// call sends an operation to the lease API and prints the response.
+func (a *leaseFlags) call(cmd *cobra.Command, path string, body map[string]any, show func(w io.Writer, s api.Success)) error {
+	c, err := config.LoadPartial(a.environ)
 	if err != nil {
 		return err
 	}
@@ -110,11 +110,11 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 	defer cancel()
 	ans, err := cl.Operation(ctx, path, body)
 	if err == nil && a.lookup != nil && refusesIdentity(ans.Failure) {
-		a.lookup.resolve(ctx, cl).into(body)
+		a.lookup.resolve(ctx, cl).addTo(body)
 		ans, err = cl.Operation(ctx, path, body)
 	}
-	if err == nil && a.sought.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
-		for _, target := range a.sought.otherTargets(ctx, c, cl, cmd.ErrOrStderr()) {
+	if err == nil && a.searchKey.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
+		for _, target := range a.searchKey.derivedKeys(ctx, c, cl, cmd.ErrOrStderr()) {
 			body["target_id"] = target
 			// The first response stays unless this one has a result. An API key may not cover the other target.
 			other, failed := cl.Operation(ctx, path, body)
@@ -126,13 +126,13 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 		}
 	}
 	if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
-		return fmt.Errorf("%w; repeat it with --request-id %s to learn its outcome", plain("ask the sidecar", err), a.requestID)
+		return fmt.Errorf("%w; repeat it with --request-id %s to learn its outcome", userError("ask the sidecar", err), a.requestID)
 	}
 	if err != nil {
-		return plain("ask the sidecar", err)
+		return userError("ask the sidecar", err)
 	}
 	if a.asJSON {
-		fmt.Fprintf(jsonText{cmd.OutOrStdout()}, "%s\n", ans.Raw)
+		fmt.Fprintf(jsonEscaper{cmd.OutOrStdout()}, "%s\n", ans.Raw)
 	}
 	if ans.Failure != nil {
 		return &responseError{*ans.Failure, a.requestID}
@@ -143,21 +143,21 @@ func (a *asker) ask(cmd *cobra.Command, path string, body map[string]any, show f
 	return nil
 }
 
-func (a *asker) acquireCommand() *cobra.Command {
+func (a *leaseFlags) acquireCommand() *cobra.Command {
 	var id identityFlags
 	var ttl, life, wait time.Duration
 	var instance, execution, job, trace, metadata string
 	cmd := &cobra.Command{
-		Use: "acquire", Short: "Acquire a lease if it is free", Args: none,
+		Use: "acquire", Short: "Acquire a lease if it is free", Args: noArgs,
 		Long: "Acquires a lease if it is free. Over the control socket the sidecar renews it from then\n" +
 			"on. Over TCP the caller must renew it, with the same --instance.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
-			id.into(body)
-			giveTime(body, "ttl_ms", ttl)
-			giveTime(body, "maximum_lifetime_ms", life)
-			giveTime(body, "wait_ms", wait)
-			give(body, "service_instance_id", instance, "execution_id", execution, "job_id", job, "trace_id", trace)
+			id.addTo(body)
+			setMillis(body, "ttl_ms", ttl)
+			setMillis(body, "maximum_lifetime_ms", life)
+			setMillis(body, "wait_ms", wait)
+			setNonEmpty(body, "service_instance_id", instance, "execution_id", execution, "job_id", job, "trace_id", trace)
 			if metadata != "" {
 				var m map[string]any
 				if err := json.Unmarshal([]byte(metadata), &m); err != nil {
@@ -165,7 +165,7 @@ func (a *asker) acquireCommand() *cobra.Command {
 				}
 				body["metadata"] = json.RawMessage(metadata)
 			}
-			return a.ask(cmd, "/v1/leases/acquire", body, showLease)
+			return a.call(cmd, "/v1/leases/acquire", body, showLease)
 		},
 	}
 	f := cmd.Flags()
@@ -181,27 +181,27 @@ func (a *asker) acquireCommand() *cobra.Command {
 	return cmd
 }
 
-// oneLease requires one lease id as the argument.
-func oneLease(_ *cobra.Command, args []string) error {
+// requireLeaseID requires one lease id as the argument.
+func requireLeaseID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return usage.Errorf("want one lease id")
 	}
 	return nil
 }
 
-// onLeaseCommand builds the commands renew and release.
-func (a *asker) onLeaseCommand(name, short string) *cobra.Command {
+// ownerCommand builds the commands renew and release.
+func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 	var token uint64
 	var instance string
 	cmd := &cobra.Command{
-		Use: name + " LEASE_ID", Short: short, Args: oneLease,
+		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0]}
 			if token != 0 {
 				body["fencing_token"] = token
 			}
-			give(body, "service_instance_id", instance)
-			return a.ask(cmd, "/v1/leases/"+name, body, showLease)
+			setNonEmpty(body, "service_instance_id", instance)
+			return a.call(cmd, "/v1/leases/"+name, body, showLease)
 		},
 	}
 	cmd.Flags().Uint64Var(&token, "token", 0, "its fencing token; over TCP it must be given")
@@ -209,20 +209,20 @@ func (a *asker) onLeaseCommand(name, short string) *cobra.Command {
 	return cmd
 }
 
-// takeCommand builds the commands force-release and revoke.
-func (a *asker) takeCommand(name, short string) *cobra.Command {
+// invalidateCommand builds the commands force-release and revoke.
+func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 	var token uint64
 	var reason, incident string
 	var drain time.Duration
 	cmd := &cobra.Command{
-		Use: name + " LEASE_ID", Short: short, Args: oneLease,
+		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
 		Long: short + ".\n\nIt ends exactly the lease that you saw: name its id and its fencing token, as\n" +
 			"`fencerider lease inspect` shows them, and say why.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
-			give(body, "reason", reason, "incident_id", incident)
-			giveTime(body, "drain_ms", drain)
-			return a.ask(cmd, "/v1/leases/"+name, body, func(w io.Writer, s api.Success) {
+			setNonEmpty(body, "reason", reason, "incident_id", incident)
+			setMillis(body, "drain_ms", drain)
+			return a.call(cmd, "/v1/leases/"+name, body, func(w io.Writer, s api.Success) {
 				showLease(w, s)
 				if s.InFlight != nil && *s.InFlight > 0 {
 					printf(w, "%d writes that were accepted before are still on their way\n", *s.InFlight)
@@ -238,7 +238,7 @@ func (a *asker) takeCommand(name, short string) *cobra.Command {
 }
 
 // inspectCommand reads one lease.
-func (a *asker) inspectCommand() *cobra.Command {
+func (a *leaseFlags) inspectCommand() *cobra.Command {
 	var id identityFlags
 	cmd := &cobra.Command{
 		Use: "inspect [LEASE_ID]", Short: "Show a lease, by its id or by its identity",
@@ -246,53 +246,53 @@ func (a *asker) inspectCommand() *cobra.Command {
 			if len(args) == 0 {
 				return nil
 			}
-			return oneLease(cmd, args)
+			return requireLeaseID(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{}
-			id.into(body)
+			id.addTo(body)
 			if len(args) == 1 {
 				body["lease_id"] = args[0]
 			}
-			a.lookup, a.sought = &id, id
-			return a.ask(cmd, "/v1/leases/inspect", body, showLease)
+			a.lookup, a.searchKey = &id, id
+			return a.call(cmd, "/v1/leases/inspect", body, showLease)
 		},
 	}
 	id.register(cmd.Flags())
 	return cmd
 }
 
-// pages are the flags of commands that list results page by page.
-type pages struct {
+// pageFlags are the flags of commands that list results page by page.
+type pageFlags struct {
 	limit  int
 	cursor string
 }
 
-func (p *pages) register(f *pflag.FlagSet) {
+func (p *pageFlags) register(f *pflag.FlagSet) {
 	f.IntVar(&p.limit, "limit", 0, "rows per page")
 	f.StringVar(&p.cursor, "cursor", "", "cursor from the previous page")
 }
 
-func (p *pages) into(body map[string]any) {
+func (p *pageFlags) addTo(body map[string]any) {
 	if p.limit != 0 {
 		body["limit"] = p.limit
 	}
-	give(body, "cursor", p.cursor)
+	setNonEmpty(body, "cursor", p.cursor)
 }
 
-// more prints the flag that continues a listing.
-func more(w io.Writer, cursor string) {
+// printNextCursor prints the flag that continues a listing.
+func printNextCursor(w io.Writer, cursor string) {
 	if cursor != "" {
 		printf(w, "more: --cursor %s\n", cursor)
 	}
 }
 
 // listCommand lists active leases.
-func (a *asker) listCommand() *cobra.Command {
+func (a *leaseFlags) listCommand() *cobra.Command {
 	var by, tenant, program, owner, namespace, target string
-	var p pages
+	var p pageFlags
 	cmd := &cobra.Command{
-		Use: "list", Short: "List active leases of a program, an owner or a target", Args: none,
+		Use: "list", Short: "List active leases of a program, an owner or a target", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			switch {
@@ -301,15 +301,15 @@ func (a *asker) listCommand() *cobra.Command {
 			case by == "" && owner != "":
 				by = string(leaseclient.ListByOwner)
 			}
-			give(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace,
-				"target_id", targetOf(target))
-			p.into(body)
-			a.sought = identityFlags{TenantID: tenant, ProgramID: program, TargetNamespace: namespace, TargetID: target}
-			return a.ask(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
+			setNonEmpty(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace,
+				"target_id", keyComponent(target))
+			p.addTo(body)
+			a.searchKey = identityFlags{TenantID: tenant, ProgramID: program, TargetNamespace: namespace, TargetID: target}
+			return a.call(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
 				if s.Leases != nil {
 					showLeases(w, *s.Leases)
 				}
-				more(w, s.NextCursor)
+				printNextCursor(w, s.NextCursor)
 			})
 		},
 	}
@@ -325,21 +325,21 @@ func (a *asker) listCommand() *cobra.Command {
 }
 
 // historyCommand lists ended leases.
-func (a *asker) historyCommand() *cobra.Command {
+func (a *leaseFlags) historyCommand() *cobra.Command {
 	var id identityFlags
-	var p pages
+	var p pageFlags
 	cmd := &cobra.Command{
-		Use: "history", Short: "List the ended leases of an identity, the newest first", Args: none,
+		Use: "history", Short: "List the ended leases of an identity, the newest first", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
-			id.into(body)
-			p.into(body)
-			a.lookup, a.sought = &id, id
-			return a.ask(cmd, "/v1/leases/history", body, func(w io.Writer, s api.Success) {
+			id.addTo(body)
+			p.addTo(body)
+			a.lookup, a.searchKey = &id, id
+			return a.call(cmd, "/v1/leases/history", body, func(w io.Writer, s api.Success) {
 				if s.Entries != nil {
 					showEnded(w, *s.Entries)
 				}
-				more(w, s.NextCursor)
+				printNextCursor(w, s.NextCursor)
 			})
 		},
 	}
@@ -393,7 +393,7 @@ func showLeases(w io.Writer, leases []api.Lease) {
 }
 
 // showEnded prints a table of ended leases.
-func showEnded(w io.Writer, entries []api.Ended) {
+func showEnded(w io.Writer, entries []api.EndedLease) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ENDED\tSTATE\tTOKEN\tLEASE\tBY\tREASON\tINCIDENT")
 	for _, e := range entries {

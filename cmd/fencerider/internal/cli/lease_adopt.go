@@ -5,12 +5,12 @@ import (
 )
 
 // adoptCommand adopts a lease that came with a job.
-func (a *asker) adoptCommand() *cobra.Command {
+func (a *leaseFlags) adoptCommand() *cobra.Command {
 	var id identityFlags
 	var token uint64
 	var lockKey, expires, execution, trace string
 	cmd := &cobra.Command{
-		Use: "adopt LEASE_ID", Short: "Work under a lease that came with a job", Args: oneLease,
+		Use: "adopt LEASE_ID", Short: "Work under a lease that came with a job", Args: requireLeaseID,
 		Long: "Verifies a lease that another process has acquired. Over the control socket, writes\n" +
 			"through this sidecar are accepted under it from then on. Name --lock-key, --token,\n" +
 			"--expires, --execution-id and --trace-id as the acquirer's answer has them. For a lease\n" +
@@ -18,13 +18,13 @@ func (a *asker) adoptCommand() *cobra.Command {
 			"extensions.target_fencing_token of the message. The sidecar renews it.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
-			give(body, "execution_id", execution, "trace_id", trace)
+			setNonEmpty(body, "execution_id", execution, "trace_id", trace)
 			if lockKey == "" {
-				id.into(body)
-				return a.ask(cmd, "/v1/leases/adopt-starintel", body, showLease)
+				id.addTo(body)
+				return a.call(cmd, "/v1/leases/adopt-starintel", body, showLease)
 			}
-			give(body, "lock_key", lockKey, "expires_at", expires)
-			return a.ask(cmd, "/v1/leases/adopt", body, showLease)
+			setNonEmpty(body, "lock_key", lockKey, "expires_at", expires)
+			return a.call(cmd, "/v1/leases/adopt", body, showLease)
 		},
 	}
 	f := cmd.Flags()

@@ -51,16 +51,16 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// running is a sidecar that runs, and the settings of commands that ask it.
-type running struct {
+// testSidecar is a sidecar that runs, and the settings of commands that ask it.
+type testSidecar struct {
 	// local asks on the control socket, remote over TCP but for the key.
 	local, remote []string
 	keys, events  string
 	logs          *lockedBuffer
 }
 
-// free is an address that nobody listens on.
-func free(t *testing.T) string {
+// freeAddress is an address that nobody listens on.
+func freeAddress(t *testing.T) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -69,7 +69,7 @@ func free(t *testing.T) string {
 }
 
 // startSidecar runs a sidecar, as `fencerider run` does, until the test ends.
-func startSidecar(t *testing.T) *running {
+func startSidecar(t *testing.T) *testSidecar {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "fr") //nolint:usetesting // the path of a socket is short
 	require.NoError(t, err)
@@ -78,8 +78,8 @@ func startSidecar(t *testing.T) *running {
 	if _, _, errs := exec(t, env, "key", "create", "--principal", "nobody", "--client", "nobody"); errs == "" {
 		t.Fatal("no key was made")
 	}
-	address := free(t)
-	r := &running{keys: keys, events: events, logs: &lockedBuffer{}}
+	address := freeAddress(t)
+	r := &testSidecar{keys: keys, events: events, logs: &lockedBuffer{}}
 	r.local = append(env, "FENCERIDER_SOCKET_DIR="+dir)
 	r.remote = append(env, "FENCERIDER_API_URL=http://"+address)
 	all := append(r.local[:len(r.local):len(r.local)],
@@ -123,8 +123,8 @@ func startSidecar(t *testing.T) *running {
 	}
 }
 
-// as are the settings of a new principal over TCP.
-func (r *running) as(t *testing.T, principal string, may ...string) []string {
+// envWithKey are the settings of a new principal over TCP.
+func (r *testSidecar) envWithKey(t *testing.T, principal string, may ...string) []string {
 	t.Helper()
 	args := []string{"--allow", "*:*:*:*"}
 	for _, m := range may {
@@ -134,8 +134,8 @@ func (r *running) as(t *testing.T, principal string, may ...string) []string {
 	return append(r.remote[:len(r.remote):len(r.remote)], "FENCERIDER_API_KEY="+text)
 }
 
-// ask runs a command of leases with --json and returns its answer.
-func ask(t *testing.T, env []string, want int, args ...string) api.Success {
+// runLeaseCommand runs a command of leases with --json and returns its answer.
+func runLeaseCommand(t *testing.T, env []string, want int, args ...string) api.Success {
 	t.Helper()
 	code, out, errs := exec(t, env, append([]string{"lease", "--json"}, args...)...)
 	var s api.Success
@@ -157,7 +157,7 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 	require.Contains(t, out, "ns/x", errs)
 	require.Contains(t, out, "active", errs)
 	require.Empty(t, errs, out)
-	l := ask(t, r.local, exitOK, "inspect", "--target", "x").Lease
+	l := runLeaseCommand(t, r.local, exitOK, "inspect", "--target", "x").Lease
 	if l.TTLMillis != 20_000 || l.JobID != "job_9" || !strings.Contains(out, l.LeaseID) || !strings.Contains(out, l.InstanceID) {
 		t.Errorf("%+v, shown %s", l, out)
 	}
@@ -166,7 +166,7 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 			t.Errorf("no row %q in %s", row, out)
 		}
 	}
-	s := ask(t, r.local, exitOK, "renew", l.LeaseID)
+	s := runLeaseCommand(t, r.local, exitOK, "renew", l.LeaseID)
 	assert.GreaterOrEqual(t, s.Lease.ExpiresAt, l.ExpiresAt, "%+v", s)
 	assert.Equal(t, leaseclient.CodeRenewed, s.Code, "%+v", s)
 	code, out, _ = exec(t, r.local, "lease", "list")
@@ -177,7 +177,7 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 		assert.True(t, strings.HasPrefix(lines[1], "ns/x "), "%q has the wrong beginning: %s", lines[1], out)
 		assert.True(t, strings.HasSuffix(lines[1], l.LeaseID), "%q has the wrong end: %s", lines[1], out)
 	}
-	s = ask(t, r.local, exitOK, "release", l.LeaseID)
+	s = runLeaseCommand(t, r.local, exitOK, "release", l.LeaseID)
 	assert.Equal(t, leaseclient.StateReleased, s.Lease.State, "%+v", s)
 	code, out, _ = exec(t, r.local, "lease", "history", "--target", "x")
 	assert.Equal(t, exitOK, code, out)
@@ -190,12 +190,12 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 	assert.Contains(t, errs, "lease_not_found", out)
 }
 
-func TestLeaseCommandsOverTCPGoPageByPageAndTakeAway(t *testing.T) {
+func TestLeaseCommandsOverTCPPaginateAndInvalidate(t *testing.T) {
 	r := startSidecar(t)
-	worker, admin := r.as(t, "worker", "targets:lease", "targets:read"), r.as(t, "admin", "targets:read", "targets:force-release", "audit:read")
+	worker, admin := r.envWithKey(t, "worker", "targets:lease", "targets:read"), r.envWithKey(t, "admin", "targets:read", "targets:force-release", "audit:read")
 	leases := map[string]*api.Lease{}
 	for _, target := range []string{"x", "y", "z"} {
-		leases[target] = ask(t, worker, exitOK, append(identityArgs(target), "acquire", "--instance", "instance_1", "--request-id", "r_"+target)...).Lease
+		leases[target] = runLeaseCommand(t, worker, exitOK, append(identityArgs(target), "acquire", "--instance", "instance_1", "--request-id", "r_"+target)...).Lease
 	}
 	scope := []string{"list", "--tenant", "tenant-main", "--program", "program-a", "--limit", "2"}
 	code, out, errs := exec(t, admin, append([]string{"lease"}, scope...)...)
@@ -207,12 +207,12 @@ func TestLeaseCommandsOverTCPGoPageByPageAndTakeAway(t *testing.T) {
 	assert.Equal(t, 3, strings.Count(out, "ns/")+strings.Count(rest, `"target_id"`), "%s %s %s", out, rest, errs)
 	token := func(l *api.Lease) string { return jsonNumber(t, l.Token) }
 	x, y := leases["x"], leases["y"]
-	s := ask(t, worker, exitOK, "renew", x.LeaseID, "--token", token(x), "--instance", "instance_1")
+	s := runLeaseCommand(t, worker, exitOK, "renew", x.LeaseID, "--token", token(x), "--instance", "instance_1")
 	assert.Equal(t, leaseclient.CodeRenewed, s.Code, "%+v", s)
-	s = ask(t, admin, exitOK, "force-release", x.LeaseID, "--token", token(x), "--reason", "stuck", "--drain", "1s")
+	s = runLeaseCommand(t, admin, exitOK, "force-release", x.LeaseID, "--token", token(x), "--reason", "stuck", "--drain", "1s")
 	assert.Equal(t, leaseclient.StateReleased, s.Lease.State, "%+v", s)
 	assert.True(t, *s.Drained, "*s.Drained is false: %+v", s)
-	s = ask(t, admin, exitOK, "revoke", y.LeaseID, "--token", token(y), "--incident", "inc-1")
+	s = runLeaseCommand(t, admin, exitOK, "revoke", y.LeaseID, "--token", token(y), "--incident", "inc-1")
 	assert.Equal(t, leaseclient.StateRevoked, s.Lease.State, "%+v", s)
 	code, out, errs = exec(t, admin, append([]string{"lease", "history"}, identityArgs("y")...)...)
 	assert.Equal(t, exitOK, code, "%s %s", out, errs)
@@ -224,7 +224,7 @@ func TestLeaseCommandsOverTCPGoPageByPageAndTakeAway(t *testing.T) {
 	assert.Equal(t, exitOK, code, "%s %s", out, errs)
 	assert.Contains(t, out, "revoked", errs)
 	var taken int
-	for _, e := range recorded(t, r.events) {
+	for _, e := range readAuditEvents(t, r.events) {
 		if e.EventType.Privileged() && e.PrincipalID == "admin" && e.Reason+e.IncidentID != "" {
 			taken++
 		}
@@ -244,9 +244,9 @@ func jsonNumber(t *testing.T, n uint64) string {
 
 func TestExitCodesOfLeaseCommandsTellWhatHappened(t *testing.T) {
 	r := startSidecar(t)
-	worker := r.as(t, "worker", "targets:lease")
+	worker := r.envWithKey(t, "worker", "targets:lease")
 	wrong := append(r.remote[:len(r.remote):len(r.remote)], "FENCERIDER_API_KEY=star_sk_v1_key_x_secretmarker")
-	l := ask(t, worker, exitOK, append(identityArgs("x"), "acquire", "--instance", "instance_1", "--request-id", "r1")...).Lease
+	l := runLeaseCommand(t, worker, exitOK, append(identityArgs("x"), "acquire", "--instance", "instance_1", "--request-id", "r1")...).Lease
 	token := jsonNumber(t, l.Token)
 	for _, tc := range []struct {
 		name string
@@ -266,9 +266,9 @@ func TestExitCodesOfLeaseCommandsTellWhatHappened(t *testing.T) {
 		{"no lease id", r.local, []string{"renew"}, exitUsage, "want one lease id"}, {"argument", r.local, []string{"list", "x"}, exitUsage, "unexpected"},
 		{"no key", r.remote, []string{"list"}, exitUsage, "no API key"}, {"address", worker, []string{"list", "--url", "ftp://x"}, exitUsage, "--url"},
 		{"plain http elsewhere", worker, []string{"list", "--url", "http://192.0.2.1"}, exitUsage, "plain http"},
-		{"no reason", r.as(t, "admin", "targets:force-release"), []string{"revoke", l.LeaseID, "--token", token}, exitUsage, "reason"},
+		{"no reason", r.envWithKey(t, "admin", "targets:force-release"), []string{"revoke", l.LeaseID, "--token", token}, exitUsage, "reason"},
 		{"no socket", r.local, []string{"list", "--socket", "/nowhere/control.sock"}, exitUnavailable, "cannot ask the sidecar"},
-		{"nobody there", worker, []string{"list", "--url", "http://" + free(t)}, exitUnavailable, "cannot ask the sidecar"},
+		{"nobody there", worker, []string{"list", "--url", "http://" + freeAddress(t)}, exitUnavailable, "cannot ask the sidecar"},
 		{"held by somebody", r.local, []string{"acquire", "--target", "x"}, exitNoLease, "lease_conflict"},
 		{"lost", worker, []string{"renew", l.LeaseID, "--token", "99", "--instance", "instance_1"}, exitLost, "lease_lost"},
 		{"denied", worker, []string{"list", "--tenant", "t", "--program", "p"}, exitDenied, "access_denied"},
@@ -289,14 +289,14 @@ func TestExitCodesOfLeaseCommandsTellWhatHappened(t *testing.T) {
 			}
 		}
 	}
-	s := ask(t, worker, exitOK, "renew", l.LeaseID, "--token", token, "--instance", "instance_1")
+	s := runLeaseCommand(t, worker, exitOK, "renew", l.LeaseID, "--token", token, "--instance", "instance_1")
 	assert.Equal(t, l.LeaseID, s.Lease.LeaseID, "%+v", s)
 	if logs := r.logs.String(); strings.Contains(logs, "secretmarker") || strings.Contains(logs, testPepper) {
 		t.Error("the log of the sidecar holds a secret")
 	}
 }
 
-func TestLostAndForeignAnswersAreOutcomeUnknownWithTheRequestID(t *testing.T) {
+func TestMissingOrUnexpectedResponseIsOutcomeUnknownWithRequestID(t *testing.T) {
 	hangUp := func(w http.ResponseWriter) {
 		c, _, err := w.(http.Hijacker).Hijack()
 		if err != nil {
@@ -310,13 +310,13 @@ func TestLostAndForeignAnswersAreOutcomeUnknownWithTheRequestID(t *testing.T) {
 	}{
 		"cut": {hangUp, exitOutcomeUnknown}, "not from a sidecar": {func(w http.ResponseWriter) { _, _ = w.Write([]byte("<html>")) }, exitOutcomeUnknown},
 		"unknown": {func(w http.ResponseWriter) {
-			api.Fail(w, "corr_1", "r1", &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown})
+			api.WriteError(w, "corr_1", "r1", &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown})
 		}, exitOutcomeUnknown},
 		"no such route": {func(w http.ResponseWriter) {
-			api.Fail(w, "corr_1", "", &leaseclient.Error{Code: leaseclient.CodeRouteNotFound})
+			api.WriteError(w, "corr_1", "", &leaseclient.Error{Code: leaseclient.CodeRouteNotFound})
 		}, exitFailure},
 		"limited": {func(w http.ResponseWriter) {
-			api.Fail(w, "corr_1", "", &leaseclient.Error{Code: leaseclient.CodeRateLimited, RetryAfter: time.Second})
+			api.WriteError(w, "corr_1", "", &leaseclient.Error{Code: leaseclient.CodeRateLimited, RetryAfter: time.Second})
 		}, exitUnavailable},
 	} {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { tc.answer(w) }))

@@ -18,17 +18,17 @@ func logCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// loggedLock is one commit log as printed. It never holds the content of writes.
-type loggedLock struct {
+// commitLogRow is one commit log as printed. It never holds the content of writes.
+type commitLogRow struct {
 	Identity leaseclient.Identity `json:"lock_identity"`
 	LockKey  string               `json:"lock_key"`
 	Total    int                  `json:"total"`
 	Damage   string               `json:"damage,omitempty"`
-	Commits  []loggedCommit       `json:"commits"`
+	Commits  []commitRow          `json:"commits"`
 }
 
-// loggedCommit is one accepted write.
-type loggedCommit struct {
+// commitRow is one accepted write.
+type commitRow struct {
 	CommitID   string                `json:"commit_id"`
 	Kind       leaseclient.Kind      `json:"kind"`
 	Target     string                `json:"target"`
@@ -42,7 +42,7 @@ type loggedCommit struct {
 func logList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List accepted, unfinished writes by lock, without their content", Args: none,
+		Use: "list", Short: "List accepted, unfinished writes by lock, without their content", Args: noArgs,
 		Long: "Lists accepted writes that are not finished: in flight, or left by a sidecar that has died\n" +
 			"and not settled yet. Any sidecar finishes an overdue write. If a write stays in the list,\n" +
 			"check its CouchDB or RabbitMQ.",
@@ -52,23 +52,23 @@ func logList(environ []string) *cobra.Command {
 				return err
 			}
 			defer p.Close()
-			rows, left, err := allLogged(cmd.Context(), s)
+			rows, left, err := readCommitLogs(cmd.Context(), s)
 			if err != nil {
-				return plain("list the commit logs", err)
+				return userError("list the commit logs", err)
 			}
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), rows)
 			}
-			return showLogged(cmd.OutOrStdout(), rows, left)
+			return showCommitLogs(cmd.OutOrStdout(), rows, left)
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
 	return cmd
 }
 
-// allLogged reads the logs of every shard, and how many locks were left out.
-func allLogged(ctx context.Context, s leaseclient.LogReader) (rows []loggedLock, left int, err error) {
-	rows = []loggedLock{}
+// readCommitLogs reads the logs of every shard, and how many locks were left out.
+func readCommitLogs(ctx context.Context, s leaseclient.LogReader) (rows []commitLogRow, left int, err error) {
+	rows = []commitLogRow{}
 	shards, err := s.Shards(ctx)
 	if err != nil {
 		return nil, 0, err
@@ -80,9 +80,9 @@ func allLogged(ctx context.Context, s leaseclient.LogReader) (rows []loggedLock,
 		}
 		left += total - len(logs)
 		for _, l := range logs {
-			row := loggedLock{Identity: l.Identity, LockKey: l.LockKey, Total: l.Total, Damage: l.Damage, Commits: []loggedCommit{}}
+			row := commitLogRow{Identity: l.Identity, LockKey: l.LockKey, Total: l.Total, Damage: l.Damage, Commits: []commitRow{}}
 			for _, e := range l.Entries {
-				row.Commits = append(row.Commits, loggedCommit{e.ID, e.Kind, e.Target, e.LeaseID, e.Token, e.AcceptedAt, e.NotAfter})
+				row.Commits = append(row.Commits, commitRow{e.ID, e.Kind, e.Target, e.LeaseID, e.Token, e.AcceptedAt, e.NotAfter})
 			}
 			rows = append(rows, row)
 		}
@@ -90,8 +90,8 @@ func allLogged(ctx context.Context, s leaseclient.LogReader) (rows []loggedLock,
 	return rows, left, nil
 }
 
-// showLogged writes logs for people.
-func showLogged(w io.Writer, rows []loggedLock, left int) error {
+// showCommitLogs writes logs for people.
+func showCommitLogs(w io.Writer, rows []commitLogRow, left int) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "LEASE OF\tCOMMIT\tKIND\tGOES TO\tTOKEN\tACCEPTED\tUNTIL")
 	for _, r := range rows {

@@ -37,10 +37,10 @@ func policyCommand(environ []string) *cobra.Command {
 			for _, k := range p.ConstantKeys() {
 				printf(cmd.OutOrStdout(), "one key: %s\n", k)
 			}
-			if rules := p.GivingUp(); rules != nil {
-				printf(cmd.OutOrStdout(), "gives up: %s: %s\n", strings.Join(rules, ", "), policy.NeedsDeadLetters)
+			if rules := p.RulesWithMaxRequeues(); rules != nil {
+				printf(cmd.OutOrStdout(), "gives up: %s: %s\n", strings.Join(rules, ", "), policy.DeadLetterExchangeWarning)
 			}
-			for _, r := range p.RefusesAll() {
+			for _, r := range p.UncoveredWrites() {
 				printf(cmd.OutOrStdout(), "refuses: %s\n", r)
 			}
 			for _, u := range p.Unprotected() {
@@ -62,7 +62,7 @@ func policyCommand(environ []string) *cobra.Command {
 	}
 	check.Flags().StringSliceVar(&classes, "operation-classes", []string{leaseclient.DefaultComponent}, "allowed operation classes")
 	schema := &cobra.Command{
-		Use: "schema", Short: "Print the JSON Schema of policy files, for editors", Args: none,
+		Use: "schema", Short: "Print the JSON Schema of policy files, for editors", Args: noArgs,
 		Example: "  fencerider policy schema >policy.schema.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(policy.Schema())

@@ -17,8 +17,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// retryTime bounds the delivery of one quarantined commit.
-const retryTime = 30 * time.Second
+// retryTimeout bounds the delivery of one quarantined commit.
+const retryTimeout = 30 * time.Second
 
 // quarantineCommand works on commits that could not be delivered.
 func quarantineCommand(environ []string) *cobra.Command {
@@ -33,8 +33,8 @@ func quarantineCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// eachAside calls f for the quarantined commits of each lock, without their effects, until f asks to stop.
-func eachAside(ctx context.Context, s leaseclient.Quarantine, f func(lockKey string, entries []leaseclient.Entry) (more bool, err error)) error {
+// forEachQuarantine calls f for the quarantined commits of each lock, without their effects, until f asks to stop.
+func forEachQuarantine(ctx context.Context, s leaseclient.Quarantine, f func(lockKey string, entries []leaseclient.Entry) (more bool, err error)) error {
 	shards, err := s.Shards(ctx)
 	if err != nil {
 		return err
@@ -63,8 +63,8 @@ func eachAside(ctx context.Context, s leaseclient.Quarantine, f func(lockKey str
 	return nil
 }
 
-// asideRow is a quarantined commit as printed. It never holds the content of the write.
-type asideRow struct {
+// quarantineRow is a quarantined commit as printed. It never holds the content of the write.
+type quarantineRow struct {
 	CommitID   string                `json:"commit_id"`
 	Kind       leaseclient.Kind      `json:"kind"`
 	Target     string                `json:"target"`
@@ -78,22 +78,22 @@ type asideRow struct {
 func quarantineList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List quarantined writes, without their content", Args: none,
+		Use: "list", Short: "List quarantined writes, without their content", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
 				return err
 			}
 			defer p.Close()
-			rows := []asideRow{}
-			err = eachAside(cmd.Context(), s, func(_ string, entries []leaseclient.Entry) (bool, error) {
+			rows := []quarantineRow{}
+			err = forEachQuarantine(cmd.Context(), s, func(_ string, entries []leaseclient.Entry) (bool, error) {
 				for _, e := range entries {
-					rows = append(rows, asideRow{e.ID, e.Kind, e.Target, e.Identity, e.LeaseID, e.Token, e.AcceptedAt})
+					rows = append(rows, quarantineRow{e.ID, e.Kind, e.Target, e.Identity, e.LeaseID, e.Token, e.AcceptedAt})
 				}
 				return true, nil
 			})
 			if err != nil {
-				return plain("list the quarantine", err)
+				return userError("list the quarantine", err)
 			}
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), rows)
@@ -110,8 +110,8 @@ func quarantineList(environ []string) *cobra.Command {
 	return cmd
 }
 
-// some requires commit ids as arguments, or --all.
-func some(all *bool) cobra.PositionalArgs {
+// requireIDsOrAll requires commit ids as arguments, or --all.
+func requireIDsOrAll(all *bool) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if *all == (len(args) > 0) {
 			return usage.Errorf("name commits as `fencerider quarantine list` shows them, or --all")
@@ -120,15 +120,15 @@ func some(all *bool) cobra.PositionalArgs {
 	}
 }
 
-// forSome calls f for each named commit, or for all of them, and continues after a
+// forEachSelectedCommit calls f for each named commit, or for all of them, and continues after a
 // failure. It calls f for none if a named commit does not exist.
-func forSome(ctx context.Context, s leaseclient.Quarantine, ids []string, f func(lockKey, id string) error) error {
-	finishing()
-	if err := findAside(ctx, s, ids); err != nil {
+func forEachSelectedCommit(ctx context.Context, s leaseclient.Quarantine, ids []string, f func(lockKey, id string) error) error {
+	markUninterruptible()
+	if err := checkQuarantined(ctx, s, ids); err != nil {
 		return err
 	}
 	var failures error
-	err := eachAside(ctx, s, func(key string, entries []leaseclient.Entry) (bool, error) {
+	err := forEachQuarantine(ctx, s, func(key string, entries []leaseclient.Entry) (bool, error) {
 		for _, e := range entries {
 			if len(ids) > 0 && !slices.Contains(ids, e.ID) {
 				continue
@@ -143,22 +143,22 @@ func forSome(ctx context.Context, s leaseclient.Quarantine, ids []string, f func
 		return true, nil
 	})
 	if err != nil {
-		return plain("read the quarantine", err)
+		return userError("read the quarantine", err)
 	}
 	return failures
 }
 
-// findAside returns an error for each named commit that is not in the quarantine.
-func findAside(ctx context.Context, s leaseclient.Quarantine, ids []string) (failures error) {
+// checkQuarantined returns an error for each named commit that is not in the quarantine.
+func checkQuarantined(ctx context.Context, s leaseclient.Quarantine, ids []string) (failures error) {
 	missing := slices.Clone(ids)
-	err := eachAside(ctx, s, func(_ string, entries []leaseclient.Entry) (bool, error) {
+	err := forEachQuarantine(ctx, s, func(_ string, entries []leaseclient.Entry) (bool, error) {
 		for _, e := range entries {
 			missing = slices.DeleteFunc(missing, func(id string) bool { return id == e.ID })
 		}
 		return len(missing) > 0, nil
 	})
 	if err != nil {
-		return plain("read the quarantine", err)
+		return userError("read the quarantine", err)
 	}
 	for _, id := range missing {
 		failures = errors.Join(failures, fmt.Errorf("%s: %w", id,
@@ -167,8 +167,8 @@ func findAside(ctx context.Context, s leaseclient.Quarantine, ids []string) (fai
 	return failures
 }
 
-// asideEvent audits an operator's action on a quarantined commit.
-func asideEvent(ctx context.Context, log *audit.Log, e leaseclient.Entry, code leaseclient.Code, reason string) error {
+// auditQuarantineAction audits an operator's action on a quarantined commit.
+func auditQuarantineAction(ctx context.Context, log *audit.Log, e leaseclient.Entry, code leaseclient.Code, reason string) error {
 	ev := audit.Event{
 		EventType: audit.TypeQuarantine, Code: code, PrincipalClass: audit.ClassOperator, Identity: e.Identity, LeaseID: e.LeaseID, Token: e.Token,
 		ExecutionID: e.ExecutionID, TraceID: e.TraceID, RequestID: e.ID, Reason: reason,
@@ -185,7 +185,7 @@ func asideEvent(ctx context.Context, log *audit.Log, e leaseclient.Entry, code l
 func quarantineRetry(environ []string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
-		Use: "retry [COMMIT...]", Short: "Deliver quarantined writes now", Args: some(&all),
+		Use: "retry [COMMIT...]", Short: "Deliver quarantined writes now", Args: requireIDsOrAll(&all),
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -206,8 +206,8 @@ func quarantineRetry(environ []string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return forSome(cmd.Context(), s, ids, func(key, id string) error {
-				return retryOne(cmd.Context(), s, up.Effectors, log, key, id, cmd.OutOrStdout())
+			return forEachSelectedCommit(cmd.Context(), s, ids, func(key, id string) error {
+				return retryOne(cmd.Context(), s, up.Replayers, log, key, id, cmd.OutOrStdout())
 			})
 		},
 	}
@@ -218,28 +218,28 @@ func quarantineRetry(environ []string) *cobra.Command {
 // retryOne delivers one commit and takes it out of the quarantine only once it has
 // arrived. A second delivery, after a crash between the two, has the same commit id.
 func retryOne(
-	ctx context.Context, s leaseclient.Quarantine, effectors map[leaseclient.Kind]fence.Effector, log *audit.Log, key, id string, w io.Writer,
+	ctx context.Context, s leaseclient.Quarantine, replayers map[leaseclient.Kind]fence.Replayer, log *audit.Log, key, id string, w io.Writer,
 ) error {
 	entries, err := s.Quarantined(ctx, key, id)
 	if err != nil {
-		return plain("read it", err)
+		return userError("read it", err)
 	}
 	if len(entries) == 0 {
 		printf(w, "%s is gone already\n", id)
 		return nil
 	}
-	effector := effectors[entries[0].Kind]
-	if effector == nil {
+	replayer := replayers[entries[0].Kind]
+	if replayer == nil {
 		return usage.Errorf("the server's URL for commits of kind %s is not set", entries[0].Kind)
 	}
-	ctx, cancel := context.WithTimeout(ctx, retryTime)
+	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
-	outcomes, err := effector.Settle(ctx, entries, fence.Claim{})
+	outcomes, err := replayer.Settle(ctx, entries, fence.Claim{})
 	if err == nil && len(outcomes) == 0 {
 		err = errors.New("nothing was sent")
 	}
 	if err != nil {
-		return plain("deliver it", &leaseclient.Error{Code: leaseclient.CodeUpstreamUnavailable, Op: "deliver", Err: err})
+		return userError("deliver it", &leaseclient.Error{Code: leaseclient.CodeUpstreamUnavailable, Op: "deliver", Err: err})
 	}
 	switch outcomes[0] {
 	case leaseclient.OutcomeConfirmed:
@@ -249,10 +249,10 @@ func retryOne(
 		return fmt.Errorf("it was %s; drop it if you no longer need it", outcomes[0])
 	}
 	if _, err := s.Unquarantine(ctx, key, id); err != nil {
-		return plain("take it out of the quarantine after its delivery", err)
+		return userError("take it out of the quarantine after its delivery", err)
 	}
 	printf(w, "%s is delivered\n", id)
-	return asideEvent(ctx, log, entries[0], leaseclient.CodeQuarantineRetried, "")
+	return auditQuarantineAction(ctx, log, entries[0], leaseclient.CodeQuarantineRetried, "")
 }
 
 // quarantineDrop deletes quarantined commits without delivering them.
@@ -260,7 +260,7 @@ func quarantineDrop(environ []string) *cobra.Command {
 	var all bool
 	var reason string
 	cmd := &cobra.Command{
-		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: some(&all),
+		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: requireIDsOrAll(&all),
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if reason == "" {
 				return usage.Errorf("say why with --reason; the audit keeps it")
@@ -278,19 +278,19 @@ func quarantineDrop(environ []string) *cobra.Command {
 				return err
 			}
 			ctx := cmd.Context()
-			return forSome(ctx, s, ids, func(key, id string) error {
+			return forEachSelectedCommit(ctx, s, ids, func(key, id string) error {
 				entries, err := s.Quarantined(ctx, key, id)
 				if err != nil {
-					return plain("read it", err)
+					return userError("read it", err)
 				}
 				if _, err := s.Unquarantine(ctx, key, id); err != nil {
-					return plain("drop it", err)
+					return userError("drop it", err)
 				}
 				printf(cmd.OutOrStdout(), "%s is dropped\n", id)
 				if len(entries) == 0 {
 					return nil
 				}
-				return asideEvent(ctx, log, entries[0], leaseclient.CodeQuarantineDropped, reason)
+				return auditQuarantineAction(ctx, log, entries[0], leaseclient.CodeQuarantineDropped, reason)
 			})
 		},
 	}

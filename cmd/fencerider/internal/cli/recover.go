@@ -23,8 +23,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// checkTime bounds the check of the databases of --from-documents.
-const checkTime = 30 * time.Second
+// databaseCheckTimeout bounds the check of the databases of --from-documents.
+const databaseCheckTimeout = 30 * time.Second
 
 // recoverFlags are the flags of recover.
 type recoverFlags struct {
@@ -39,7 +39,7 @@ type recoverFlags struct {
 func recoverCommand(environ []string) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
-		Use: "recover", Short: "Repair the lease store after it has lost data", Args: none,
+		Use: "recover", Short: "Repair the lease store after it has lost data", Args: noArgs,
 		Long: "Closes the namespace to every sidecar, raises every counter to what the registry knows, ends\n" +
 			"every lease, and opens the namespace again. Where the lease store has lost anything, fencing\n" +
 			"tokens continue in the next epoch, above all that were ever given out. Without a registry they\n" +
@@ -74,7 +74,7 @@ func recoverCommand(environ []string) *cobra.Command {
 
 // recoverStore runs a recovery and reports it.
 func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, progress io.Writer) error {
-	finishing()
+	markUninterruptible()
 	p, store, err := loadStore(environ)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 		o.Registry = store.Registry
 	}
 	if len(f.databases) > 0 {
-		if o.Documents, err = stampsOf(ctx, p, f.databases); err != nil {
+		if o.Documents, err = stampReader(ctx, p, f.databases); err != nil {
 			return err
 		}
 	}
@@ -114,21 +114,21 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 // explainRecovery adds the remedy to the error of a recovery.
 func explainRecovery(r *recovery.Report, err error) error {
 	switch {
-	case errors.Is(err, recovery.ErrNoProof) && r.ClockToken > 0:
+	case errors.Is(err, recovery.ErrUsedTokensUnknown) && r.ClockToken > 0:
 		return usage.Errorf("%w, with --epoch; tokens continue above the clock of the lease store, "+
 			"so --epoch 1 is enough unless you have ever chosen an epoch above %d", err, r.ClockToken>>leaseclient.EpochShift)
-	case errors.Is(err, recovery.ErrNoProof):
+	case errors.Is(err, recovery.ErrUsedTokensUnknown):
 		return usage.Errorf("%w, with --epoch; the epoch of a token is the token divided by 2^40, and the last epoch is %d",
 			err, leaseclient.MaxEpoch)
 	case errors.Is(err, recovery.ErrClockBehind):
 		return fmt.Errorf("nothing was changed: %w; correct that clock, or wait", err)
 	}
-	return plain("recover the namespace", err)
+	return userError("recover the namespace", err)
 }
 
-// stampsOf returns a function that reads the stamps of databases. It refuses a database that cannot be read, which the
+// stampReader returns a function that reads the stamps of databases. It refuses a database that cannot be read, which the
 // recovery would find only after it has closed the namespace.
-func stampsOf(ctx context.Context, p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
+func stampReader(ctx context.Context, p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
 	if p.CouchDBURL.Get() == nil {
 		return nil, usage.Errorf("--from-documents needs %sCOUCHDB_URL", config.Prefix)
 	}
@@ -136,10 +136,10 @@ func stampsOf(ctx context.Context, p *app.Parts, databases []string) (func(conte
 	if err := cmp.Or(err, p.ReadPolicy()); err != nil {
 		return nil, err
 	}
-	check, cancel := context.WithTimeout(ctx, checkTime)
+	check, cancel := context.WithTimeout(ctx, databaseCheckTimeout)
 	defer cancel()
 	if err := stamps.Check(check, server, databases); err != nil {
-		return nil, plain("read the stamps of --from-documents, so nothing was changed", err)
+		return nil, userError("read the stamps of --from-documents, so nothing was changed", err)
 	}
 	return func(ctx context.Context, f func(recovery.Stamp) error) error {
 		return stamps.Read(ctx, server, databases, p.Policy().StampPath(), f)
@@ -231,7 +231,7 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 		printf(w, "warning:       %s\n", r.Warning)
 	}
 	switch {
-	case errors.Is(failure, recovery.ErrNoProof):
+	case errors.Is(failure, recovery.ErrUsedTokensUnknown):
 	case failure != nil && r.Generation != "":
 		fmt.Fprintln(w, "the namespace stays closed; run this again")
 	case failure != nil:

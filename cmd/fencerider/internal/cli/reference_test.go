@@ -125,8 +125,8 @@ func (root *schemaNode) addFields(node *schemaNode, path string, fields map[stri
 	}
 }
 
-// placeOfField returns the heading of docs/policy.md that describes a field, and the field's name there.
-func placeOfField(path string) (heading, name string) {
+// referenceEntryOf returns the heading of docs/policy.md that describes a field, and the field's name there.
+func referenceEntryOf(path string) (heading, name string) {
 	for prefix, heading := range map[string]string{"rabbit.acks.": "Rules for jobs", "rabbit.rules.": "Rules for writes", "couch.rules.": "Rules for writes"} {
 		if name, found := strings.CutPrefix(path, prefix); found {
 			return heading, name
@@ -148,7 +148,7 @@ func TestReferenceHasEveryFieldOfAPolicy(t *testing.T) {
 
 	described := map[string]bool{}
 	for path, keywords := range fields {
-		heading, name := placeOfField(path)
+		heading, name := referenceEntryOf(path)
 		table := rows(t, "policy.md", heading)
 		if dot := strings.LastIndex(name, "."); table[name] == "" && dot > 0 {
 			// The row of a mapping describes its fields.

@@ -85,7 +85,7 @@ func TestDoctorTakesThePolicyOfItsFlag(t *testing.T) {
 	assert.Contains(t, out+errs, "missing.yaml", "%d %s %s", code, out, errs)
 }
 
-func TestAnAnswerThatDoesNotArriveIsAFailure(t *testing.T) {
+func TestFailedOutputWriteIsAFailure(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = full.Close() })
@@ -105,7 +105,7 @@ func TestConfigHidesSecrets(t *testing.T) {
 	}
 }
 
-func TestUnreachableStoreIsToldApart(t *testing.T) {
+func TestUnreachableStoreHasItsOwnExitCode(t *testing.T) {
 	env := []string{"FENCERIDER_VALKEY_URL=valkey://u:hunter2@127.0.0.1:1", "FENCERIDER_AMQP_URL=amqp://127.0.0.1:1/", "FENCERIDER_REGISTRY=off"}
 	code, out, errs := exec(t, env, "init")
 	assert.Equal(t, exitUnavailable, code, "%s %s", out, errs)
@@ -130,7 +130,7 @@ func TestPolicyCheck(t *testing.T) {
 		require.NoError(t, os.WriteFile(p, []byte(text), 0o600))
 		return p
 	}
-	code, out, _ := exec(t, nil, "policy", "check", write(strings.Replace(explained, "{doc.target_id}", "doc.target_id", 1)))
+	code, out, _ := exec(t, nil, "policy", "check", write(strings.Replace(explainPolicyYAML, "{doc.target_id}", "doc.target_id", 1)))
 	if code != exitOK || !strings.Contains(out, `warning: line 8: couch.rules[1].identity.target_id: "doc.target_id" is a constant`) {
 		t.Errorf("a source without braces: %d, %s", code, out)
 	}
@@ -166,7 +166,7 @@ func TestLogFormats(t *testing.T) {
 	}
 }
 
-func TestClassOfTheEnvironmentIsInTheClosedList(t *testing.T) {
+func TestConfiguredOperationClassMustBeAllowed(t *testing.T) {
 	environ := []string{
 		"FENCERIDER_VALKEY_URL=valkey://127.0.0.1:1", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_LEASE_TENANT_ID=t", "FENCERIDER_LEASE_PROGRAM_ID=p",
 		"FENCERIDER_LEASE_TARGET_NAMESPACE=n", "FENCERIDER_LEASE_TARGET_ID=x", "FENCERIDER_LEASE_ACTOR_NAME=a", "FENCERIDER_LEASE_OPERATION_CLASS=nightly",

@@ -37,7 +37,7 @@ func setupCommand(environ []string) *cobra.Command {
 			switch {
 			case len(args) == 0 && cmd.Flags().NFlag() == 0:
 				fmt.Fprint(cmd.ErrOrStderr(), cmd.UsageString())
-				return &statusError{exitUsage}
+				return &exitStatusError{exitUsage}
 			case len(args) > 1:
 				err = usage.Errorf("there are two directories; repeat an option for each of its values, and quote a value with spaces")
 			default:
@@ -95,7 +95,7 @@ func reportSetup(cmd *cobra.Command, err error) error {
 		status, next = exitUsage, "nothing was changed"
 	}
 	if failure != nil && !errors.Is(failure, setup.ErrDoctor) {
-		sayError(cmd, failure.Error()+"\n"+next)
+		printSetupError(cmd, failure.Error()+"\n"+next)
 	}
 	if isUnsaved {
 		// These lines are for pasting, so they have no prefix.
@@ -103,10 +103,10 @@ func reportSetup(cmd *cobra.Command, err error) error {
 			fmt.Fprintln(cmd.ErrOrStderr(), display.Printable(line))
 		}
 	}
-	return &statusError{status}
+	return &exitStatusError{status}
 }
 
-func sayError(cmd *cobra.Command, text string) {
+func printSetupError(cmd *cobra.Command, text string) {
 	for line := range strings.SplitSeq(text, "\n") {
 		printf(cmd.ErrOrStderr(), "setup: %s\n", line)
 	}
@@ -114,7 +114,7 @@ func sayError(cmd *cobra.Command, text string) {
 
 // managementURL reads the management API with its user. It is nil if the flag is not given.
 func managementURL(value string) (*url.URL, error) {
-	at, err := urlOf("--"+managementFlag, value, "http")
+	at, err := parseURLFlag("--"+managementFlag, value, "http")
 	if at == nil {
 		return nil, err
 	}

@@ -29,7 +29,7 @@ func TestStatusPrintsEachAdviceOnce(t *testing.T) {
 	const listed, ofEarlierPolicy = "correct the key", "correct the queue"
 	v := control.Status{Hints: []string{listed}}
 	for _, advice := range []string{listed, listed, ofEarlierPolicy, ofEarlierPolicy} {
-		v.LostResults = append(v.LostResults, jobs.LostResult{Cause: "lease_lost; advice: " + advice})
+		v.LostResults = append(v.LostResults, jobs.DroppedResult{Cause: "lease_lost; advice: " + advice})
 	}
 	var out strings.Builder
 

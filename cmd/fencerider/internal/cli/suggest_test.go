@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
 )
 
-func TestSuggestPrintsItsReportOnceIntoEachPlace(t *testing.T) {
+func TestSuggestPrintsReportOncePerOutput(t *testing.T) {
 	const report = "# Tried on 1 sampled jobs"
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, app.SuggestionFile), []byte(report+"\n\nversion: 2\n"), 0o600))
@@ -37,7 +37,7 @@ func TestSuggestPrintsItsReportOnceIntoEachPlace(t *testing.T) {
 	assert.Equal(t, 2, reports(), "with a redirection the report comes once more")
 }
 
-func TestSuggestNamesTheObserverThatItHasRead(t *testing.T) {
+func TestSuggestPrintsTrafficSource(t *testing.T) {
 	home := t.TempDir()
 	observeAndSuggest := func(run string) (stdout, stderr string) {
 		dir := filepath.Join(home, "fencerider", run)

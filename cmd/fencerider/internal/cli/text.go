@@ -18,24 +18,24 @@ func printf(w io.Writer, format string, values ...any) {
 	}
 	texts := make([]any, len(values))
 	for i, v := range values {
-		texts[i] = asText{v}
+		texts[i] = printableValue{v}
 	}
 	fmt.Fprintf(w, format, texts...)
 }
 
-// asText formats a value without control characters.
-type asText struct{ value any }
+// printableValue formats a value without control characters.
+type printableValue struct{ value any }
 
 // Format implements [fmt.Formatter].
-func (t asText) Format(f fmt.State, verb rune) {
+func (t printableValue) Format(f fmt.State, verb rune) {
 	_, _ = io.WriteString(f, display.Printable(fmt.Sprintf(fmt.FormatString(f, verb), t.value)))
 }
 
-// jsonText writes whole lines of JSON, and escapes the control characters that JSON allows in a string. The values stay the same.
-type jsonText struct{ io.Writer }
+// jsonEscaper writes whole lines of JSON, and escapes the control characters that JSON allows in a string. The values stay the same.
+type jsonEscaper struct{ io.Writer }
 
 // Write implements [io.Writer].
-func (w jsonText) Write(line []byte) (int, error) {
+func (w jsonEscaper) Write(line []byte) (int, error) {
 	unescaped := func(r rune) bool { return r >= unicode.MaxASCII && display.IsControl(r) }
 	// Nearly every line is ASCII, which is much cheaper to check by bytes.
 	ascii := !slices.ContainsFunc(line, func(b byte) bool { return b >= unicode.MaxASCII })

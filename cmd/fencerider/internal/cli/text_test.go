@@ -11,11 +11,11 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-func TestTextFromOutsideStaysText(t *testing.T) {
+func TestUntrustedTextIsEscaped(t *testing.T) {
 	const text, shown = "a\x1b[2J\nb\tc\u009bd\u202ee", "a [2J b c d e"
 	for name, show := range map[string]func(out *strings.Builder){
 		"status":  func(out *strings.Builder) { showStatus(out, control.Status{Jobs: []jobs.Status{{Queue: text}}}) },
-		"history": func(out *strings.Builder) { showEnded(out, []api.Ended{{Reason: text}}) },
+		"history": func(out *strings.Builder) { showEnded(out, []api.EndedLease{{Reason: text}}) },
 		"doctor":  func(out *strings.Builder) { _ = printFindings(out, []doctor.Finding{{Found: text}}) },
 	} {
 		var out strings.Builder

@@ -10,9 +10,9 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// timeOfFlag reads a past time: how long before now it was, or a day, a time of day, or both. A time without a zone has that of
+// parseTimeFlag reads a past time: how long before now it was, or a day, a time of day, or both. A time without a zone has that of
 // now. The result is zero for an empty text.
-func timeOfFlag(flag, text string, now time.Time) (time.Time, error) {
+func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(text), " ")
 	if text == "" {
 		return time.Time{}, nil
@@ -20,10 +20,10 @@ func timeOfFlag(flag, text string, now time.Time) (time.Time, error) {
 	if ago, ok := parseAgo(text); ok {
 		return now.Add(-ago), nil
 	}
-	if at, ok := parsePageTime(text, now); ok {
+	if at, ok := parseStatusPageTime(text, now); ok {
 		return at, nil
 	}
-	if at, ok := parseMoment(strings.ToUpper(text), now); ok {
+	if at, ok := parseDateTime(strings.ToUpper(text), now); ok {
 		return at, nil
 	}
 	return time.Time{}, usage.Errorf("%s must be a time such as 2026-12-09T12:00:00Z, '2026-12-09 18:00' or yesterday, or how long ago, such as 1h or 2d", flag)
@@ -32,8 +32,8 @@ func timeOfFlag(flag, text string, now time.Time) (time.Time, error) {
 // looksLikeMonths matches a time that [parseAgo] reads as minutes, although it may mean months.
 var looksLikeMonths = regexp.MustCompile(`^\s*\d+ ?M(?: ago)?\s*$`)
 
-// parsePageTime reads a time as the status page shows it: in UTC, and without its year.
-func parsePageTime(text string, now time.Time) (time.Time, bool) {
+// parseStatusPageTime reads a time as the status page shows it: in UTC, and without its year.
+func parseStatusPageTime(text string, now time.Time) (time.Time, bool) {
 	for _, year := range []int{now.UTC().Year(), now.UTC().Year() - 1} {
 		at, err := time.Parse(time.DateTime, strconv.Itoa(year)+"-"+text)
 		if err == nil && !at.After(now) {
@@ -61,8 +61,8 @@ var dayTimeZonePattern = regexp.MustCompile(`^(.*?)` +
 	`(?:(?:^|T|,? )(\d{1,2}:\d\d(?::\d\d(?:[.,]\d+)?)?(?: ?[AP]M)?|\d{1,2} ?[AP]M))?` +
 	` ?(Z|UTC|GMT|[+-]\d\d:?\d\d)?$`)
 
-// parseMoment reads a day, a time of day, or both. A time of day alone is its latest occurrence.
-func parseMoment(text string, now time.Time) (time.Time, bool) {
+// parseDateTime reads a day, a time of day, or both. A time of day alone is its latest occurrence.
+func parseDateTime(text string, now time.Time) (time.Time, bool) {
 	if day, ok := parseDay(text, now); ok {
 		return day, true
 	}
@@ -90,16 +90,16 @@ func parseMoment(text string, now time.Time) (time.Time, bool) {
 	}
 	if dayText != "" {
 		day, ok := parseDay(dayText, now)
-		return on(day, clock), ok
+		return atTimeOfDay(day, clock), ok
 	}
-	if today := on(now, clock); !today.After(now) {
+	if today := atTimeOfDay(now, clock); !today.After(now) {
 		return today, true
 	}
-	return on(now.AddDate(0, 0, -1), clock), true
+	return atTimeOfDay(now.AddDate(0, 0, -1), clock), true
 }
 
-// on returns a time of day on a day, in the day's zone.
-func on(day, clock time.Time) time.Time {
+// atTimeOfDay returns a time of day on a day, in the day's zone.
+func atTimeOfDay(day, clock time.Time) time.Time {
 	return time.Date(day.Year(), day.Month(), day.Day(), clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), day.Location())
 }
 
@@ -114,7 +114,7 @@ func parseZone(text string) (*time.Location, bool) {
 // parseDay returns the beginning of a day. A weekday, or a date without a year, is its latest occurrence. There is no layout for
 // 01/02/2027, which is January for some people and February for others.
 func parseDay(text string, now time.Time) (time.Time, bool) {
-	today := on(now, time.Time{})
+	today := atTimeOfDay(now, time.Time{})
 	switch text {
 	case "TODAY":
 		return today, true

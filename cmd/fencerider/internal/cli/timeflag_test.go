@@ -14,7 +14,7 @@ import (
 // sundayMorning is 08:00 in UTC.
 var sundayMorning = time.Date(2027, 1, 3, 9, 0, 0, 0, time.FixedZone("CET", 3600))
 
-func TestTimeOfAFlagIsReadAsPeopleTypeIt(t *testing.T) {
+func TestTimeFlagAcceptsCommonFormats(t *testing.T) {
 	for inUTC, spellings := range map[string][]string{
 		"2027-01-03 07:30": {"30m", "30min", " 30 minutes ago", "0.5h", "08:30", "8:30am", "today 8:30", "07:30 UTC", "01-03\u00a007:30:00"},
 		"2027-01-01 08:00": {"48h", "2d", "2 Days", "1d 24h"},
@@ -28,7 +28,7 @@ func TestTimeOfAFlagIsReadAsPeopleTypeIt(t *testing.T) {
 		},
 	} {
 		for _, text := range spellings {
-			at, err := timeOfFlag("--since", text, sundayMorning)
+			at, err := parseTimeFlag("--since", text, sundayMorning)
 			if assert.NoError(t, err, text) {
 				assert.Equal(t, inUTC, at.UTC().Format("2006-01-02 15:04"), text)
 			}
@@ -36,19 +36,19 @@ func TestTimeOfAFlagIsReadAsPeopleTypeIt(t *testing.T) {
 	}
 }
 
-func TestUnclearTimeOfAFlagIsRefused(t *testing.T) {
+func TestAmbiguousTimeFlagIsRefused(t *testing.T) {
 	for _, text := range []string{"01/02/2027", "-1h", "12", "2027-13-01", "2027-01-02 25:00", "soon", "UTC", "ago"} {
-		_, err := timeOfFlag("--since", text, sundayMorning)
+		_, err := parseTimeFlag("--since", text, sundayMorning)
 		assert.ErrorContains(t, err, "--since must be a time such as", text)
 	}
 }
 
-func TestEveryPrintedTimeIsReadAgain(t *testing.T) {
+func TestTimeFlagParsesEveryPrintedFormat(t *testing.T) {
 	random := rand.New(rand.NewPCG(leasetest.Seed(t), 0))
 	for range 500 {
 		want := time.UnixMilli(random.Int64N(4e12)).In(time.FixedZone("", 900*(random.IntN(97)-48)))
 
-		got, err := timeOfFlag("--since", want.Format(time.RFC3339Nano), sundayMorning)
+		got, err := parseTimeFlag("--since", want.Format(time.RFC3339Nano), sundayMorning)
 
 		require.NoError(t, err)
 		assert.True(t, want.Equal(got), "%v is read as %v", want, got)
@@ -59,7 +59,7 @@ func FuzzTimeOfFlag(f *testing.F) {
 	f.Add("2027-01-02T12:00:00-05:00")
 	f.Add("sat 6 pm")
 	f.Fuzz(func(t *testing.T, text string) {
-		got, err := timeOfFlag("--since", text, sundayMorning)
+		got, err := parseTimeFlag("--since", text, sundayMorning)
 		if want, strictErr := time.Parse(time.RFC3339, text); strictErr == nil {
 			assert.True(t, err == nil && want.Equal(got), "%q is read as %v: %v", text, got, err)
 		}

@@ -24,23 +24,23 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// waitPause is the polling interval for a sidecar that is not ready.
-const waitPause = 100 * time.Millisecond
+// waitPollInterval is the polling interval for a sidecar that is not ready.
+const waitPollInterval = 100 * time.Millisecond
 
 // waitCommand waits for a sidecar.
 func waitCommand(environ []string) *cobra.Command {
-	var most time.Duration
+	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use: "wait", Short: "Wait until the local sidecar is ready", Args: none,
+		Use: "wait", Short: "Wait until the local sidecar is ready", Args: noArgs,
 		Long: "Asks the sidecar until it is ready: the lease store open, CouchDB and\n" +
 			"RabbitMQ reachable, the configured lease held. Exit code 0 when it is, 3 when it was not in\n" +
 			"time. For entrypoints of workers and for health checks of images without a shell.\n" +
 			"FENCERIDER_SOCKET_DIR chooses the sidecar. Without access to its socket, the admin listener is asked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return waitReady(cmd.Context(), environ, most)
+			return waitReady(cmd.Context(), environ, timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&most, "max", time.Minute, "how long to wait at most")
+	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "how long to wait at most")
 	return cmd
 }
 
@@ -57,41 +57,41 @@ func readyURL(c *config.Config) string {
 }
 
 // waitReady asks until the sidecar is ready or the time is up.
-func waitReady(ctx context.Context, environ []string, most time.Duration) error {
-	c, err := config.LoadPart(environ)
+func waitReady(ctx context.Context, environ []string, timeout time.Duration) error {
+	c, err := config.LoadPartial(environ)
 	if err != nil {
 		return err
 	}
 	socket, admin := controlSocket(c), readyURL(c)
-	if _, err := os.Stat(socket); !namesSocket(environ) && (admin != "" || err != nil) {
+	if _, err := os.Stat(socket); !hasSocketSetting(environ) && (admin != "" || err != nil) {
 		socket = ""
 	}
 	if socket == "" && admin == "" {
 		return usage.Errorf("%[1]sADMIN_LISTEN is off and %[1]sSOCKET_DIR is not set, there is nobody to ask", config.Prefix)
 	}
-	ctx, cancel := context.WithTimeout(ctx, most)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	last := "nobody answers at " + cmp.Or(socket, admin)
 	for {
-		switch v := askReady(ctx, environ, socket, admin); {
+		switch v := fetchReadiness(ctx, environ, socket, admin); {
 		case v.Ready:
 			return nil
 		case len(v.Checks) > 0:
 			last = "it is not ready: " + failingChecks(v)
 		}
-		if !retry.Sleep(ctx, waitPause) {
-			return plain("wait for the sidecar", &leaseclient.Error{
-				Code: leaseclient.CodeUnavailable, Op: "wait", Detail: fmt.Sprintf("after %v %s", most, last),
+		if !retry.Sleep(ctx, waitPollInterval) {
+			return userError("wait for the sidecar", &leaseclient.Error{
+				Code: leaseclient.CodeUnavailable, Op: "wait", Detail: fmt.Sprintf("after %v %s", timeout, last),
 			})
 		}
 	}
 }
 
-// askReady asks the control socket, and then the admin listener, since a worker of another user or container may not reach the
+// fetchReadiness asks the control socket, and then the admin listener, since a worker of another user or container may not reach the
 // socket. The result has no checks if the sidecar has not responded.
-func askReady(ctx context.Context, environ []string, socket, admin string) (v control.Readiness) {
+func fetchReadiness(ctx context.Context, environ []string, socket, admin string) (v control.Readiness) {
 	if socket != "" {
-		status, err := askSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &v)
+		status, err := callSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &v)
 		if status == http.StatusOK || admin == "" {
 			return v
 		}

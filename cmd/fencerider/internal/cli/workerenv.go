@@ -16,7 +16,7 @@ import (
 // real passwords. The worker's addresses point at the sidecar.
 func childEnv(environ, command []string, c *config.Config) []string {
 	couch, amqp := listeners(c)
-	return redirected(environ, command, c, couch, amqp)
+	return redirectEnv(environ, command, c, couch, amqp)
 }
 
 // listeners returns the listeners of a sidecar for CouchDB and RabbitMQ. The host is empty for a server that is not set.
@@ -46,13 +46,13 @@ func listenerAt(c *config.Config, scheme, listen, cert, login string) redirect.L
 	}
 	l := redirect.Listener{Address: redirect.Address{Scheme: scheme, Host: net.JoinHostPort(host, port)}, LogsIn: login == "sidecar"}
 	if password := c.WorkerPassword.Reveal(); l.LogsIn && password != "" {
-		l.Login = url.UserPassword("worker", password).String() + "@"
+		l.Userinfo = url.UserPassword("worker", password).String() + "@"
 	}
 	return l
 }
 
-// redirected is [childEnv] with given listeners.
-func redirected(environ, command []string, c *config.Config, couch, amqp redirect.Listener) []string {
+// redirectEnv is [childEnv] with given listeners.
+func redirectEnv(environ, command []string, c *config.Config, couch, amqp redirect.Listener) []string {
 	env := slices.DeleteFunc(slices.Clone(environ), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		ofSystemd := name == "NOTIFY_SOCKET" || strings.HasPrefix(name, "WATCHDOG_")
@@ -61,24 +61,24 @@ func redirected(environ, command []string, c *config.Config, couch, amqp redirec
 	set := func(name string, to redirect.Listener, old string) {
 		own, _ := redirect.Parse(old)
 		env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, name+"=") })
-		env = append(env, name+"="+to.For(own))
+		env = append(env, name+"="+to.Rewrite(own))
 	}
 	if couch.Host != "" {
-		set("COUCHDB_URL", couch, onHost(c.CouchDBURL.Get(), config.Lookup(environ, "COUCHDB_URL")))
+		set("COUCHDB_URL", couch, addressIfSameHost(c.CouchDBURL.Get(), config.Lookup(environ, "COUCHDB_URL")))
 	}
 	if amqp.Host != "" {
-		usual := onHost(c.AMQPURL.Get(), config.Lookup(environ, "AMQP_URL"))
+		usual := addressIfSameHost(c.AMQPURL.Get(), config.Lookup(environ, "AMQP_URL"))
 		set("AMQP_URL", amqp, usual)
 		for _, name := range redirect.CeleryBrokers {
 			old := config.Lookup(environ, name)
-			if !redirect.OtherBroker(old) && (old != "" || name == redirect.CeleryBroker) {
+			if !redirect.IsNonAMQPBroker(old) && (old != "" || name == redirect.CeleryBroker) {
 				set(name, amqp, cmp.Or(old, usual))
 			}
 		}
 		for _, name := range redirect.CeleryCommandBrokers {
 			// Another program may mean to bypass the sidecar under these names, or may have a second broker there.
 			old := config.Lookup(environ, name)
-			ofOwnBroker := isAMQPURL(old) && realServers(c)["AMQP_URL"].namedIn(old, "")
+			ofOwnBroker := isAMQPURL(old) && realServers(c)["AMQP_URL"].appearsIn(old, "")
 			if ofOwnBroker && redirect.RunsCelery(strings.Join(command, " ")) {
 				set(name, amqp, old)
 			}
@@ -89,12 +89,12 @@ func redirected(environ, command []string, c *config.Config, couch, amqp redirec
 		config.Prefix+"CONTROL_SOCKET="+filepath.Join(c.SocketDir, "control.sock"))
 }
 
-// onHost returns a worker's address only if it names the host of the sidecar's server. The path and login for another host may
+// addressIfSameHost returns a worker's address only if it names the host of the sidecar's server. The path and login for another host may
 // not be valid on this one.
-func onHost(server *url.URL, address string) string {
+func addressIfSameHost(server *url.URL, address string) string {
 	own, _ := redirect.Parse(address)
 	host := (&url.URL{Host: own.Host}).Hostname()
-	if strings.EqualFold(host, server.Hostname()) || config.Loopback(host) && config.Loopback(server.Hostname()) {
+	if strings.EqualFold(host, server.Hostname()) || config.IsLoopback(host) && config.IsLoopback(server.Hostname()) {
 		return address
 	}
 	return ""
@@ -103,11 +103,11 @@ func onHost(server *url.URL, address string) string {
 // isAMQPURL reports whether a value is a URL of a broker that speaks AMQP.
 func isAMQPURL(value string) bool {
 	_, isURL := redirect.Parse(value)
-	return isURL && !redirect.OtherBroker(value)
+	return isURL && !redirect.IsNonAMQPBroker(value)
 }
 
-// commandBroker returns the variable from which a worker's command `celery` takes its broker; empty for none.
-func commandBroker(environ, args []string) string {
+// celeryBrokerVar returns the variable from which a worker's command `celery` takes its broker; empty for none.
+func celeryBrokerVar(environ, args []string) string {
 	for _, name := range redirect.CeleryCommandBrokers {
 		if config.Lookup(environ, name) != "" && redirect.RunsCelery(strings.Join(args, " ")) {
 			return name

@@ -28,7 +28,7 @@ func TestWorkersAddressesLeadToTheSidecar(t *testing.T) {
 		"Celery with Redis": {"CELERY_BROKER_URL=redis://r/1", "CELERY_BROKER_URL=redis://r/1 AMQP_URL=amqp://127.0.0.1:5672/set"},
 	} {
 		environ := strings.Fields("FENCERIDER_COUCHDB_URL=http://s:secret@db FENCERIDER_AMQP_URL=amqp://s:secret@mq/set " + c.given)
-		settings, err := config.LoadPart(environ)
+		settings, err := config.LoadPartial(environ)
 		require.NoError(t, err)
 		env := childEnv(environ, []string{"celery", "worker"}, settings)
 		if all := strings.Join(env, " "); strings.Contains(all, "secret") || strings.Contains(all, "mq/") {
@@ -56,7 +56,7 @@ func TestExecWarnsOfAnAddressThatTheWorkerLoses(t *testing.T) {
 	assert.NotContains(t, errs, "hunter2")
 }
 
-func TestBrokerOfCelerysCommandThatStaysDirectIsNamed(t *testing.T) {
+func TestUnredirectedCeleryBrokerLogsWarning(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		given, command string
@@ -70,11 +70,11 @@ func TestBrokerOfCelerysCommandThatStaysDirectIsNamed(t *testing.T) {
 		{"BROKER_URL=amqp://mq", "./worker", 1},
 	} {
 		environ := strings.Fields("FENCERIDER_AMQP_URL=amqp://mq " + c.given)
-		settings, err := config.LoadPart(environ)
+		settings, err := config.LoadPartial(environ)
 		require.NoError(t, err)
 		core, logs := observer.New(zap.WarnLevel)
 
-		warnOfBypasses(zap.New(core), settings, childEnv(environ, strings.Fields(c.command), settings), strings.Fields(c.command))
+		warnAboutBypasses(zap.New(core), settings, childEnv(environ, strings.Fields(c.command), settings), strings.Fields(c.command))
 
 		assert.Equal(t, c.warnings, logs.Len(), "%+v", c)
 	}

@@ -15,7 +15,7 @@ const tokenBytes = 32
 // workerTokenCommand creates a token for one of several workers.
 func workerTokenCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "worker-token", Short: "Create a token for one of several workers", Args: none,
+		Use: "worker-token", Short: "Create a token for one of several workers", Args: noArgs,
 		Long: "Prints a token and its hash. The worker uses the token as the password in its URLs, and the file\n" +
 			"FENCERIDER_WORKERS_FILE has the hash.",
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -10,8 +10,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// auditTime bounds the wait for the events of one window.
-const auditTime = 10 * time.Second
+// auditTimeout bounds the wait for the events of one window.
+const auditTimeout = 10 * time.Second
 
 // Audit writes an event for each letter that one command sends again or deletes.
 type Audit struct {
@@ -31,34 +31,34 @@ type Audit struct {
 }
 
 // Record is [Scan.Record]. A signal does not stop it, since the letters have changed.
-func (a *Audit) Record(verb Verb, letters []Letter) {
+func (a *Audit) Record(verb Verb, messages []Message) {
 	if a.decisionID == "" {
 		a.decisionID = leaseclient.NewID("decision")
 		a.log, a.done, a.err = a.Open()
 	}
 	if a.log != nil && a.err == nil {
-		a.err = a.write(verb, letters)
+		a.err = a.write(verb, messages)
 	}
 	if a.err != nil {
-		a.missing += len(letters)
+		a.missing += len(messages)
 	}
 }
 
 // write waits only for the last event. A sink writes the events in their order.
-func (a *Audit) write(verb Verb, letters []Letter) error {
-	last := len(letters) - 1
-	for _, l := range letters[:last] {
-		a.log.Record(a.event(verb, l))
+func (a *Audit) write(verb Verb, messages []Message) error {
+	last := len(messages) - 1
+	for _, msg := range messages[:last] {
+		a.log.Record(a.event(verb, msg))
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), auditTime)
+	ctx, cancel := context.WithTimeout(context.Background(), auditTimeout)
 	defer cancel()
-	return a.log.RecordDurably(ctx, a.event(verb, letters[last]))
+	return a.log.RecordDurably(ctx, a.event(verb, messages[last]))
 }
 
-func (a *Audit) event(verb Verb, l Letter) audit.Event {
-	code := audit.CodeLetterResent
+func (a *Audit) event(verb Verb, msg Message) audit.Event {
+	code := audit.CodeDeadLetterResent
 	if verb == Drop {
-		code = audit.CodeLetterDropped
+		code = audit.CodeDeadLetterDropped
 	}
 	return audit.Event{
 		EventType:      audit.TypeDeadLetter,
@@ -66,9 +66,9 @@ func (a *Audit) event(verb Verb, l Letter) audit.Event {
 		DecisionID:     a.decisionID,
 		PrincipalClass: audit.ClassOperator,
 		PrincipalID:    a.User,
-		JobID:          cmp.Or(l.MessageID, l.Digest),
+		JobID:          cmp.Or(msg.MessageID, msg.Digest),
 		BackendHealth:  audit.BackendNotAsked,
-		Reason:         fmt.Sprintf("%s of the queue %s in %s", l.label(), a.Queue, a.VHost),
+		Reason:         fmt.Sprintf("%s of the queue %s in %s", msg.label(), a.Queue, a.VHost),
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-func TestAuditHasAnEventForEachLetter(t *testing.T) {
+func TestAuditLogHasEventPerMessage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "audit")
 	file, err := audit.OpenFile(audit.FileOptions{Path: path, MaxBytes: 1 << 20, Keep: 1})
 	require.NoError(t, err)
@@ -22,8 +22,8 @@ func TestAuditHasAnEventForEachLetter(t *testing.T) {
 	a := &Audit{User: "ada", VHost: "/", Queue: "jobs"}
 	a.Open = func() (*audit.Log, func(), error) { return log, func() { assert.NoError(t, log.Close()) }, nil }
 
-	a.Record(Resend, []Letter{{Name: "00ff", MessageID: "job-1"}, {Name: "11ee", Digest: "d1"}})
-	a.Record(Drop, []Letter{{Name: "22dd"}})
+	a.Record(Resend, []Message{{Name: "00ff", MessageID: "job-1"}, {Name: "11ee", Digest: "d1"}})
+	a.Record(Drop, []Message{{Name: "22dd"}})
 
 	written, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -35,11 +35,11 @@ func TestAuditHasAnEventForEachLetter(t *testing.T) {
 	assert.NoError(t, a.Close())
 }
 
-func TestBrokenAuditCountsTheLettersThatItLacks(t *testing.T) {
+func TestFailedAuditLogCountsMissingEvents(t *testing.T) {
 	a := &Audit{Open: func() (*audit.Log, func(), error) { return nil, nil, errors.New("permission denied") }}
 
-	a.Record(Drop, make([]Letter, 2))
-	a.Record(Drop, make([]Letter, 1))
+	a.Record(Drop, make([]Message, 2))
+	a.Record(Drop, make([]Message, 1))
 
 	assert.ErrorContains(t, a.Close(), "may lack the last 3 of these changes, so keep this output: permission denied")
 }

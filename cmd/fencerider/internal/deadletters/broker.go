@@ -41,8 +41,8 @@ func (b Broker) withConnection(ctx context.Context, use func(*connection) error)
 	return err
 }
 
-// hasOwnLogin reports whether the operator has given credentials.
-func (b Broker) hasOwnLogin() bool { return b.Login.Broker != nil && !b.Login.IsTemporary }
+// hasOwnCredentials reports whether the operator has given credentials.
+func (b Broker) hasOwnCredentials() bool { return b.Login.Broker != nil && !b.Login.IsTemporary }
 
 // FindDeadQueues fills in the user's own dead-letter queue for each job queue that has no
 // QUEUE.dead, and says so.
@@ -52,12 +52,12 @@ func (b Broker) FindDeadQueues(ctx context.Context, all []Queues) error {
 			continue
 		}
 		// AMQP is asked first, so that a count or an unfiltered resend works without the management API.
-		if b.hasOwnLogin() {
+		if b.hasOwnCredentials() {
 			var lookup error
-			if err := b.withConnection(ctx, func(c *connection) error { _, lookup = c.state(q.dead()); return nil }); err != nil {
+			if err := b.withConnection(ctx, func(c *connection) error { _, lookup = c.state(q.deadQueue()); return nil }); err != nil {
 				return err
 			}
-			if code := refusal(lookup); code != amqp091.NotFound && code != amqp091.AccessRefused {
+			if code := closeCode(lookup); code != amqp091.NotFound && code != amqp091.AccessRefused {
 				continue
 			}
 		}
@@ -65,7 +65,7 @@ func (b Broker) FindDeadQueues(ctx context.Context, all []Queues) error {
 		if err != nil {
 			return err
 		}
-		if found.IsOwn {
+		if found.IsCustom {
 			all[i].DeadQueue = found.Name
 			fmt.Fprintln(b.Printer.Progress, found.Notice())
 		}
@@ -85,17 +85,17 @@ func (b Broker) Count(ctx context.Context, all []Queues) error {
 	}
 	for i, q := range all {
 		b.Printer.result(q, "dead letters: %d", lengths[i])
-		if q.dead() != rabbitmq.DeadQueue(q.Queue) && lengths[i] > 0 {
-			b.Printer.remark(q, "that is all of %s, including any messages of other queues; list shows where each was dead-lettered", q.dead())
+		if q.deadQueue() != rabbitmq.DeadQueue(q.Queue) && lengths[i] > 0 {
+			b.Printer.progress(q, "that is all of %s, including any messages of other queues; list shows where each was dead-lettered", q.deadQueue())
 		}
 	}
 	return nil
 }
 
 func (b Broker) count(ctx context.Context, q Queues) (n int, err error) {
-	if !b.hasOwnLogin() {
-		if n, err = b.Facts.Count(ctx, q.dead()); errors.Is(err, rabbitmq.ErrNoQueue) {
-			return 0, q.missing("check --dead-queue")
+	if !b.hasOwnCredentials() {
+		if n, err = b.Facts.Count(ctx, q.deadQueue()); errors.Is(err, rabbitmq.ErrNoQueue) {
+			return 0, q.missingError("check --dead-queue")
 		}
 		return n, err
 	}
@@ -103,8 +103,8 @@ func (b Broker) count(ctx context.Context, q Queues) (n int, err error) {
 		if err := checkQueues(c, q, false); err != nil {
 			return err
 		}
-		if n, err = c.length(q.dead()); err != nil {
-			return queueError{q.dead(), err}
+		if n, err = c.length(q.deadQueue()); err != nil {
+			return queueError{q.deadQueue(), err}
 		}
 		return nil
 	})
@@ -129,7 +129,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		_, err := b.Facts.Queue(steady, name)
 		return !errors.Is(err, rabbitmq.ErrNoQueue)
 	}
-	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckKeptIn(steady, q.Queue, q.dead()) != nil })
+	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckDeadLetterRoute(steady, q.Queue, q.deadQueue()) != nil })
 	copiesRefused, err := b.Facts.DeadLettersRefusedJobs(ctx, q.Queue)
 	if err != nil {
 		// A wrong address would answer "no such queue" to every question.
@@ -153,10 +153,10 @@ func (b Broker) mayBeAutoDelete(ctx context.Context, conn *connection, queue str
 	}
 	const durable = 2
 	arguments := append(wire.AppendShort([]byte{0, 0}, queue), durable, 0, 0, 0, 0)
-	_, err := conn.try(wire.AppendMethod(nil, channel, wire.QueueDeclare, arguments), wire.QueueDeclareOK)
-	return refusalMentions(err, "arg 'auto_delete'") || refusalMentions(err, "arg 'durable'")
+	_, err := conn.tryCall(wire.AppendMethod(nil, channel, wire.QueueDeclare, arguments), wire.QueueDeclareOK)
+	return closeReasonContains(err, "arg 'auto_delete'") || closeReasonContains(err, "arg 'durable'")
 }
 
-func (b Broker) receivers(ctx context.Context, queue string) ([]string, error) {
-	return b.Facts.Receivers(ctx, queue)
+func (b Broker) deadLetterDestinations(ctx context.Context, queue string) ([]string, error) {
+	return b.Facts.DeadLetterDestinations(ctx, queue)
 }

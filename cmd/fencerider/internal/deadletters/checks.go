@@ -15,15 +15,15 @@ import (
 
 // checkQueues fails unless the dead-letter queue exists, and with needsJobs also the job queue.
 func checkQueues(c *connection, q Queues, needsJobs bool) error {
-	if _, err := c.state(q.dead()); refusal(err) == amqp091.NotFound {
+	if _, err := c.state(q.deadQueue()); closeCode(err) == amqp091.NotFound {
 		return missingDeadQueue(c, q)
 	} else if err != nil {
-		return queueError{q.dead(), err}
+		return queueError{q.deadQueue(), err}
 	}
 	if !needsJobs {
 		return nil
 	}
-	if _, err := c.state(q.Queue); refusal(err) == amqp091.NotFound {
+	if _, err := c.state(q.Queue); closeCode(err) == amqp091.NotFound {
 		return fmt.Errorf("there is no queue %s in %s; declare it first", q.Queue, q.VHost)
 	} else if err != nil {
 		return queueError{q.Queue, err}
@@ -37,32 +37,32 @@ func missingDeadQueue(c *connection, q Queues) error {
 	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
 		"otherwise fencerider dead-letters keep creates it"
 	switch _, err := c.state(q.Queue); {
-	case q.dead() != rabbitmq.DeadQueue(q.Queue):
+	case q.deadQueue() != rabbitmq.DeadQueue(q.Queue):
 		remedy = "check --dead-queue"
 	case strings.HasSuffix(q.Queue, rabbitmq.DeadQueue("")):
 		remedy = "name the queue of jobs, and not that of its dead letters"
-	case refusal(err) == amqp091.NotFound:
+	case closeCode(err) == amqp091.NotFound:
 		remedy = "nor is there a queue " + q.Queue + ", so check that name; the id of a letter needs --id. " +
 			"For a new queue, fencerider dead-letters keep creates it"
 	}
-	return q.missing(remedy)
+	return q.missingError(remedy)
 }
 
-func (s Queues) missing(remedy string) error {
-	return fmt.Errorf("there is no queue %s in %s; %s", s.dead(), s.VHost, remedy)
+func (s Queues) missingError(remedy string) error {
+	return fmt.Errorf("there is no queue %s in %s; %s", s.deadQueue(), s.VHost, remedy)
 }
 
-// tooMany is the error for more messages than a scan can hold.
-func (s Queues) tooMany(total int) error {
+// tooManyError is the error for more messages than a scan can hold.
+func (s Queues) tooManyError(total int) error {
 	remedy := "a plain resend sends all of them again"
-	if s.dead() != rabbitmq.DeadQueue(s.Queue) { // an unfiltered resend reads only QUEUE.dead
+	if s.deadQueue() != rabbitmq.DeadQueue(s.Queue) { // an unfiltered resend reads only QUEUE.dead
 		remedy = "move some of them to another queue, for example with a shovel, and name each queue with --dead-queue"
 	}
-	return fmt.Errorf("queue %s: has %d dead letters, and a look holds at most %d; %s", s.dead(), total, maxLetters, remedy)
+	return fmt.Errorf("queue %s: has %d dead letters, and a look holds at most %d; %s", s.deadQueue(), total, maxScanMessages, remedy)
 }
 
-// scanTerms is what a scan must know about its queue.
-type scanTerms struct {
+// scanSettings is what a scan must know about its queue.
+type scanSettings struct {
 	// crashedConsumers counts the consumers of crashed nodes, which RabbitMQ still reports.
 	crashedConsumers int
 	// meanBytes is the mean size of a body, or zero if it is unknown. The statistics of the management
@@ -74,7 +74,7 @@ type scanTerms struct {
 }
 
 // prepareScan takes the lock, and fails if a scan could harm or miss messages.
-func (b Broker) prepareScan(ctx context.Context, conns pair, q Queues, verb Verb) (terms scanTerms, err error) {
+func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb Verb) (terms scanSettings, err error) {
 	if err := checkQueues(conns.target, q, verb == Resend); err != nil {
 		return terms, err
 	}
@@ -82,50 +82,50 @@ func (b Broker) prepareScan(ctx context.Context, conns pair, q Queues, verb Verb
 	if err != nil {
 		return terms, err
 	}
-	if err := b.checkRivals(ctx, q, suspects); err != nil {
+	if err := b.checkOtherClients(ctx, q, suspects); err != nil {
 		return terms, err
 	}
 	if err := b.checkSameBroker(ctx, q); err != nil {
 		return terms, err
 	}
-	if err := b.Facts.CheckReturns(ctx, q.dead()); err != nil {
+	if err := b.Facts.CheckRequeueSafe(ctx, q.deadQueue()); err != nil {
 		return terms, err
 	}
-	dead, err := b.Facts.Queue(ctx, q.dead())
+	dead, err := b.Facts.Queue(ctx, q.deadQueue())
 	if err != nil {
 		return terms, err
 	}
 	// The cached facts can be older than the lock, and so count the messages of the previous scan.
 	if held, _ := dead.Unacknowledged(); held > 0 {
-		if dead, err = b.Facts.Refresh(ctx, q.dead()); err != nil {
+		if dead, err = b.Facts.Refresh(ctx, q.deadQueue()); err != nil {
 			return terms, err
 		}
 		if held, _ = dead.Unacknowledged(); held > 0 {
-			return terms, queueError{q.dead(), errHeld}
+			return terms, queueError{q.deadQueue(), errHeld}
 		}
 	}
-	terms = scanTerms{crashedConsumers: suspects.consumers, allowsOneConsumer: dead.HasSingleActiveConsumer(), isAutoDelete: dead.AutoDelete}
+	terms = scanSettings{crashedConsumers: suspects.consumers, allowsOneConsumer: dead.HasSingleActiveConsumer(), isAutoDelete: dead.AutoDelete}
 	if bytes, messages, _ := dead.Size(); messages > 0 {
 		terms.meanBytes = bytes / messages
 	}
 	return terms, nil
 }
 
-// checkRivals fails if idle consumers may be alive, and merely have no room.
-func (b Broker) checkRivals(ctx context.Context, q Queues, suspects rivals) error {
-	if suspects == (rivals{}) {
+// checkOtherClients fails if idle consumers may be alive, and merely have no room.
+func (b Broker) checkOtherClients(ctx context.Context, q Queues, suspects otherClients) error {
+	if suspects == (otherClients{}) {
 		return nil
 	}
 	if suspects.consumers > 0 {
-		dead, err := b.Facts.Refresh(ctx, q.dead())
+		dead, err := b.Facts.Refresh(ctx, q.deadQueue())
 		if err != nil {
 			return err
 		}
 		if isAlive, isKnown := dead.HasLiveConsumer(); isAlive || !isKnown && !suspects.isLocked {
-			return queueError{q.dead(), suspects.cause()}
+			return queueError{q.deadQueue(), suspects.cause()}
 		}
 	}
-	b.Printer.remark(q, "that client takes no letter, so this command goes on")
+	b.Printer.progress(q, "that client takes no letter, so this command goes on")
 	return nil
 }
 
@@ -135,8 +135,8 @@ func (b Broker) checkSameBroker(ctx context.Context, q Queues) error {
 	if b.Login.IsTemporary {
 		return nil // only the broker behind rabbitmqctl knows that user
 	}
-	for end := time.Now().Add(settleTime); ; {
-		if _, err := b.Facts.Refresh(ctx, q.lock()); !errors.Is(err, rabbitmq.ErrNoQueue) {
+	for end := time.Now().Add(releaseTimeout); ; {
+		if _, err := b.Facts.Refresh(ctx, q.lockQueue()); !errors.Is(err, rabbitmq.ErrNoQueue) {
 			return err
 		}
 		if time.Now().After(end) || !retry.Sleep(ctx, pollInterval) {

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	replyTime     = 30 * time.Second
+	replyTimeout  = 30 * time.Second
 	frameMax      = 128 << 10
 	maxProperties = 16 << 20
 	// channel is the only one of a connection.
@@ -23,23 +23,23 @@ const (
 // connection has one channel in confirm mode. Its methods are for one goroutine.
 type connection struct {
 	client upstream.Client
-	// broken is why the connection can no longer be used, and refused is why the broker has closed
+	// connErr is why the connection can no longer be used, and refused is why the broker has closed
 	// the channel. With either, a request fails at once instead of waiting for a reply.
-	broken, refused error
+	connErr, channelErr error
 	// published is the sequence number of the channel's latest publish.
 	published uint64
 
 	// writing keeps a heartbeat out of another frame.
-	writing sync.Mutex
-	stop    context.CancelFunc
-	beating sync.WaitGroup
+	writing    sync.Mutex
+	stop       context.CancelFunc
+	heartbeats sync.WaitGroup
 }
 
 // newConnection starts the heartbeats, since one connection is idle while the other waits.
 func newConnection(ctx context.Context, client upstream.Client) *connection {
 	alive, stop := context.WithCancel(ctx)
 	c := &connection{client: client, stop: stop}
-	c.beating.Go(func() {
+	c.heartbeats.Go(func() {
 		for ticks := time.Tick(upstream.Heartbeat * time.Second / 2); ; {
 			select {
 			case <-ticks:
@@ -55,29 +55,29 @@ func newConnection(ctx context.Context, client upstream.Client) *connection {
 
 func (c *connection) close() {
 	// The broker's reply shows that it has read all acknowledgements.
-	c.refused = nil
-	_, _ = c.ask(wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose), wire.ConnectionCloseOK)
+	c.channelErr = nil
+	_, _ = c.call(wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose), wire.ConnectionCloseOK)
 	c.stop()
-	c.beating.Wait()
+	c.heartbeats.Wait()
 }
 
 func (c *connection) write(frames []byte) error {
 	c.writing.Lock()
 	defer c.writing.Unlock()
-	_ = c.client.SetWriteDeadline(time.Now().Add(replyTime))
+	_ = c.client.SetWriteDeadline(time.Now().Add(replyTimeout))
 	_, err := c.client.Write(frames)
 	return err
 }
 
 func (c *connection) send(frames []byte) error {
-	if c.broken != nil {
-		return c.broken
+	if c.connErr != nil {
+		return c.connErr
 	}
-	if c.refused != nil {
-		return c.refused
+	if c.channelErr != nil {
+		return c.channelErr
 	}
-	c.broken = c.write(frames)
-	return c.broken
+	c.connErr = c.write(frames)
+	return c.connErr
 }
 
 // errIdle means that no frame has begun in time. The connection can still be used.
@@ -85,7 +85,7 @@ var errIdle = errors.New("no frame has arrived")
 
 // poll returns the next frame but a heartbeat, or [errIdle] at the deadline.
 func (c *connection) poll(deadline time.Time) (wire.Frame, error) {
-	for c.broken == nil {
+	for c.connErr == nil {
 		_ = c.client.SetReadDeadline(deadline)
 		_, err := c.client.Reader.Peek(1)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -93,25 +93,25 @@ func (c *connection) poll(deadline time.Time) (wire.Frame, error) {
 		}
 		var f wire.Frame
 		if err == nil {
-			_ = c.client.SetReadDeadline(time.Now().Add(replyTime))
+			_ = c.client.SetReadDeadline(time.Now().Add(replyTimeout))
 			// RabbitMQ does not split the properties, so their frame can exceed the agreed size.
 			f, err = wire.ReadFrame(c.client.Reader, maxProperties)
 		}
 		switch {
 		case err != nil:
-			c.broken = err
+			c.connErr = err
 		case f.Method() == wire.ConnectionBlocked:
-			c.broken = errAlarm
+			c.connErr = errAlarm
 		case f.Method() == wire.ConnectionClose:
-			c.broken = reasonOf(f)
+			c.connErr = reasonOf(f)
 		case f.Method() == wire.ChannelClose:
-			c.refused = reasonOf(f)
-			return nil, c.refused
+			c.channelErr = reasonOf(f)
+			return nil, c.channelErr
 		case f.Type() != wire.FrameHeartbeat:
 			return f, nil
 		}
 	}
-	return nil, c.broken
+	return nil, c.connErr
 }
 
 func reasonOf(closing wire.Frame) error {
@@ -123,22 +123,22 @@ func reasonOf(closing wire.Frame) error {
 func (c *connection) next(deadline time.Time) (wire.Frame, error) {
 	f, err := c.poll(deadline)
 	if errors.Is(err, errIdle) {
-		c.broken = os.ErrDeadlineExceeded
-		return nil, c.broken
+		c.connErr = os.ErrDeadlineExceeded
+		return nil, c.connErr
 	}
 	return f, err
 }
 
 // await skips frames up to one of some methods.
 func (c *connection) await(methods ...wire.Method) (wire.Frame, error) {
-	for deadline := time.Now().Add(replyTime); ; {
+	for deadline := time.Now().Add(replyTimeout); ; {
 		if f, err := c.next(deadline); err != nil || slices.Contains(methods, f.Method()) {
 			return f, err
 		}
 	}
 }
 
-func (c *connection) ask(request []byte, replies ...wire.Method) (wire.Frame, error) {
+func (c *connection) call(request []byte, replies ...wire.Method) (wire.Frame, error) {
 	if err := c.send(request); err != nil {
 		return nil, err
 	}
@@ -147,10 +147,10 @@ func (c *connection) ask(request []byte, replies ...wire.Method) (wire.Frame, er
 
 // reopen opens the channel again if the broker has closed it.
 func (c *connection) reopen() error {
-	if c.refused == nil {
-		return c.broken
+	if c.channelErr == nil {
+		return c.connErr
 	}
-	c.refused = nil
+	c.channelErr = nil
 	if err := c.send(wire.AppendMethod(nil, channel, wire.ChannelCloseOK, nil)); err != nil {
 		return err
 	}
@@ -159,21 +159,21 @@ func (c *connection) reopen() error {
 
 func (c *connection) openChannel() error {
 	c.published = 0
-	_, err := c.ask(wire.AppendOpenConfirming(nil, channel), wire.ConfirmSelectOK)
+	_, err := c.call(wire.AppendOpenConfirming(nil, channel), wire.ConfirmSelectOK)
 	return err
 }
 
 // closeChannel closes the channel, which requeues its unacknowledged messages.
 func (c *connection) closeChannel() error {
-	_, err := c.ask(wire.Close{Code: 200}.Append(nil, channel, wire.ChannelClose), wire.ChannelCloseOK)
+	_, err := c.call(wire.Close{Code: 200}.Append(nil, channel, wire.ChannelClose), wire.ChannelCloseOK)
 	return err
 }
 
-// try sends a request that the broker may refuse, on a channel that holds no messages. After a
+// tryCall sends a request that the broker may refuse, on a channel that holds no messages. After a
 // refusal, the channel is open again.
-func (c *connection) try(request []byte, reply wire.Method) (wire.Frame, error) {
-	f, err := c.ask(request, reply)
-	if c.refused != nil {
+func (c *connection) tryCall(request []byte, reply wire.Method) (wire.Frame, error) {
+	f, err := c.call(request, reply)
+	if c.channelErr != nil {
 		if err := c.reopen(); err != nil {
 			return nil, err
 		}
@@ -183,14 +183,14 @@ func (c *connection) try(request []byte, reply wire.Method) (wire.Frame, error) 
 
 // queueState has the numbers of a queue's waiting messages, and of its consumers.
 type queueState struct {
-	waiting, consumers int
+	ready, consumers int
 }
 
 // state fails with the code 404 if there is no such queue.
 func (c *connection) state(queue string) (s queueState, err error) {
-	reply, err := c.try(wire.AppendPassiveQueue(nil, channel, queue), wire.QueueDeclareOK)
+	reply, err := c.tryCall(wire.AppendPassiveQueue(nil, channel, queue), wire.QueueDeclareOK)
 	if err == nil {
-		s.waiting, s.consumers, err = wire.ParseQueueCounts(reply.Payload())
+		s.ready, s.consumers, err = wire.ParseQueueCounts(reply.Payload())
 	}
 	return s, err
 }
@@ -198,10 +198,10 @@ func (c *connection) state(queue string) (s queueState, err error) {
 // length returns how many messages wait in a queue that the user may read. A quorum queue whose
 // leader is slow reports no messages, so it is then asked for one.
 func (c *connection) length(queue string) (int, error) {
-	if s, err := c.state(queue); err != nil || s.waiting > 0 {
-		return s.waiting, err
+	if s, err := c.state(queue); err != nil || s.ready > 0 {
+		return s.ready, err
 	}
-	reply, err := c.ask(wire.AppendGet(nil, channel, queue), wire.BasicGetOK, wire.BasicGetEmpty)
+	reply, err := c.call(wire.AppendGet(nil, channel, queue), wire.BasicGetOK, wire.BasicGetEmpty)
 	if err != nil || reply.Method() == wire.BasicGetEmpty {
 		return 0, err
 	}

@@ -24,11 +24,11 @@
 //   - RabbitMQ loads all messages of a consumer's prefetch at once. A queue of more than
 //     [maxWindowBytes] is therefore read by up to [maxConsumers] consumers, one window after the
 //     other.
-//   - The command keeps at most [maxKeptBytes] of messages, and none for list and drop. If the
+//   - The command keeps at most [maxBufferedBytes] of messages, and none for list and drop. If the
 //     selected messages exceed that, further scans find the remaining ones by their names.
 //   - A requeue counts toward a quorum queue's delivery limit, at which RabbitMQ deletes the
 //     message. A scan therefore checks that limit first.
-//   - The exclusive queue DEAD.lock keeps other scans and unfiltered resends out. [turn] handles
+//   - The exclusive queue DEAD.lock keeps other scans and unfiltered resends out. [lockWait] handles
 //     the lock of a crashed node.
 //
 // # Routing

@@ -23,13 +23,13 @@ type knownError string
 func (e knownError) Error() string { return string(e) }
 
 const (
-	errInterrupted knownError = "interrupted"
-	errAlarm       knownError = "RabbitMQ is short of memory or disk, and takes no message"
-	errFull        knownError = "is full, or cannot store a job"
-	errGone        knownError = "has been deleted"
-	errUnrouted    knownError = "has been deleted, or an exchange or binding that led to it has changed; repeat the command"
-	errWithheld    knownError = "its dead letters were not delivered within 30 s; stop other consumers of them"
-	errMayNotWrite knownError = "the user lacks a permission: it must write to amq.default"
+	errInterrupted       knownError = "interrupted"
+	errAlarm             knownError = "RabbitMQ is short of memory or disk, and takes no message"
+	errQueueFull         knownError = "is full, or cannot store a job"
+	errQueueDeleted      knownError = "has been deleted"
+	errUnrouted          knownError = "has been deleted, or an exchange or binding that led to it has changed; repeat the command"
+	errDeliveryTimeout   knownError = "its dead letters were not delivered within 30 s; stop other consumers of them"
+	errNoWritePermission knownError = "the user lacks a permission: it must write to amq.default"
 )
 
 // interruption returns an error if ctx has ended.
@@ -40,16 +40,16 @@ func interruption(ctx context.Context) error {
 	return nil
 }
 
-// refusal returns the code with which the broker has closed a channel or the connection, or zero.
-func refusal(err error) int {
+// closeCode returns the code with which the broker has closed a channel or the connection, or zero.
+func closeCode(err error) int {
 	if refused, is := errors.AsType[*upstream.RefusedError](err); is {
 		return int(refused.Code)
 	}
 	return 0
 }
 
-// refusalMentions reports whether the broker's reason for a refusal contains a text.
-func refusalMentions(err error, text string) bool {
+// closeReasonContains reports whether the broker's reason for a refusal contains a text.
+func closeReasonContains(err error, text string) bool {
 	refused, is := errors.AsType[*upstream.RefusedError](err)
 	return is && strings.Contains(refused.Text, text)
 }
@@ -69,17 +69,17 @@ func describeFailure(err error) string {
 		return string(known)
 	}
 	const broken = "the connection to RabbitMQ has broken"
-	switch code := refusal(err); {
+	switch code := closeCode(err); {
 	case code == amqp091.AccessRefused:
 		return "the user lacks a permission; docs/dead-letters.md#with-a-login lists them"
 	case code == amqp091.ConnectionForced:
 		return "RabbitMQ has closed the connection, as it does when it stops or an administrator closes it"
-	case refusalMentions(err, "queue limit"):
+	case closeReasonContains(err, "queue limit"):
 		return "the virtual host allows no further queue; raise its limit max-queues"
 	case code != 0:
 		return fmt.Sprintf("RabbitMQ has refused a step with the code %d; its log has the reason", code)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Sprintf("RabbitMQ has not answered within %.0f s", replyTime.Seconds())
+		return fmt.Sprintf("RabbitMQ has not answered within %.0f s", replyTimeout.Seconds())
 	case errors.Is(err, wire.ErrSyntax), errors.Is(err, wire.ErrFrameTooLarge):
 		return broken + ": it has carried a malformed, oversized or unexpected frame"
 	case isTLSFailure(err):

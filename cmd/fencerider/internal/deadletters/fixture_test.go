@@ -21,8 +21,8 @@ var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func hour(h int) time.Time { return noon.Add(time.Duration(h-12) * time.Hour) }
 
-// given describes a dead letter.
-type given struct {
+// testMessage describes a dead letter.
+type testMessage struct {
 	id, kind, body string
 	// deaths has the latest one first.
 	deaths []death
@@ -52,7 +52,7 @@ func (d death) encode() []byte {
 	return sized('F', entry)
 }
 
-func (g given) message(t testing.TB) *message {
+func (g testMessage) message(t testing.TB) *messageDigester {
 	t.Helper()
 	var entries []byte
 	headers := slices.Clone(g.fields)
@@ -69,7 +69,7 @@ func (g given) message(t testing.TB) *message {
 	require.NoError(t, err)
 	properties, err := wire.ParseProperties(none.Rewrite(nil, headers, g.id))
 	require.NoError(t, err)
-	m := newMessage(properties, "jobs")
+	m := newMessageDigester(properties, "jobs")
 	_, _ = m.Write([]byte(g.body))
 	return m
 }
@@ -77,7 +77,7 @@ func (g given) message(t testing.TB) *message {
 // fixture is a scan of the queue jobs, whose source has its letters in memory.
 type fixture struct {
 	Scan
-	letters []Letter
+	letters []Message
 	// leadsTo has the queues to which each queue dead-letters its messages.
 	leadsTo map[string][]string
 	// rows is the journal, which fails with journalErr.
@@ -88,46 +88,46 @@ type fixture struct {
 	out, remarks      strings.Builder
 }
 
-func newFixture(t *testing.T, letters ...given) *fixture {
+func newFixture(t *testing.T, messages ...testMessage) *fixture {
 	t.Helper()
 	f := &fixture{}
-	for place, g := range letters {
+	for place, g := range messages {
 		l := g.message(t).describe(noon)
-		l.place = place
+		l.position = place
 		f.letters = append(f.letters, l)
 	}
 	f.Scan = Scan{
 		Queues:   Queues{VHost: "/", Queue: "jobs"},
 		Source:   f,
 		Failures: func(context.Context) ([]journal.Row, error) { return f.rows, f.journalErr },
-		Record:   func(_ Verb, letters []Letter) { f.recorded = append(f.recorded, places(letters)...) },
+		Record:   func(_ Verb, messages []Message) { f.recorded = append(f.recorded, positions(messages)...) },
 		Printer:  Printer{Out: &f.out, Progress: &f.remarks},
 	}
 	return f
 }
 
-func (f *fixture) receivers(_ context.Context, queue string) ([]string, error) {
+func (f *fixture) deadLetterDestinations(_ context.Context, queue string) ([]string, error) {
 	return f.leadsTo[queue], nil
 }
 
-func (f *fixture) scan(_ context.Context, _ Queues, t task) error {
+func (f *fixture) scan(_ context.Context, _ Queues, t scanTask) error {
 	chosen, err := t.choose(slices.Clone(f.letters))
 	if len(chosen) > 0 {
-		f.changed = append(f.changed, places(chosen)...)
-		t.changed(chosen)
+		f.changed = append(f.changed, positions(chosen)...)
+		t.onApplied(chosen)
 	}
 	return err
 }
 
-func places(letters []Letter) (all []int) {
-	for _, l := range letters {
-		all = append(all, l.place)
+func positions(messages []Message) (all []int) {
+	for _, msg := range messages {
+		all = append(all, msg.position)
 	}
 	return all
 }
 
-// fails adds a row to the journal, behind the newer ones. It returns that row for further changes.
-func (f *fixture) fails(key, text, id, digest string) *journal.Row {
+// addFailure adds a row to the journal, behind the newer ones. It returns that row for further changes.
+func (f *fixture) addFailure(key, text, id, digest string) *journal.Row {
 	f.rows = append(f.rows, journal.Row{
 		Lock:   leaseclient.Identity{TargetID: key},
 		Error:  text,

@@ -15,8 +15,8 @@ import (
 
 // Listing has dead letters of a queue, in their order.
 type Listing struct {
-	Queue   string   `json:"queue"`
-	Letters []Letter `json:"dead_letters"`
+	Queue    string    `json:"queue"`
+	Messages []Message `json:"dead_letters"`
 	// JournalAnswered is set if the letters have their keys and failures.
 	JournalAnswered bool `json:"journal_answered"`
 
@@ -27,7 +27,7 @@ type Listing struct {
 // Print writes a table. It has a column for the queues only if a letter has died in another one, and columns for
 // failures and titles only if it knows one.
 func (l Listing) Print(w io.Writer) error {
-	if len(l.Letters) == 0 {
+	if len(l.Messages) == 0 {
 		none := "no dead letters"
 		if l.isFiltered {
 			none = "no dead letter fits"
@@ -36,9 +36,9 @@ func (l Listing) Print(w io.Writer) error {
 		return err
 	}
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	hasFailures := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return letter.LatestFailure != "" })
-	hasTitles := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return letter.Title != "" })
-	isShared := slices.ContainsFunc(l.Letters, func(letter Letter) bool { return cmp.Or(letter.DiedIn, l.Queue) != l.Queue })
+	hasFailures := slices.ContainsFunc(l.Messages, func(msg Message) bool { return msg.LatestFailure != "" })
+	hasTitles := slices.ContainsFunc(l.Messages, func(msg Message) bool { return msg.Title != "" })
+	isShared := slices.ContainsFunc(l.Messages, func(msg Message) bool { return cmp.Or(msg.DiedIn, l.Queue) != l.Queue })
 	row := func(diedIn, key, title, failure string, cells ...string) {
 		if isShared {
 			cells = append(cells, diedIn)
@@ -56,16 +56,16 @@ func (l Listing) Print(w io.Writer) error {
 		fmt.Fprintln(table, strings.Join(cells, "\t"))
 	}
 	row("DIED IN", "KEY", "TITLE", "LATEST FAILURE", "LETTER", "DIED (UTC)", "REASON", "BYTES", "KIND", "ID")
-	for _, letter := range l.Letters {
+	for _, msg := range l.Messages {
 		died := ""
-		if letter.DiedAt != 0 {
-			died = time.UnixMilli(int64(letter.DiedAt)).UTC().Format(time.DateTime)
+		if msg.DiedAt != 0 {
+			died = time.UnixMilli(int64(msg.DiedAt)).UTC().Format(time.DateTime)
 		}
-		reason := letter.Reason
-		if letter.IsExpired {
+		reason := msg.Reason
+		if msg.IsExpired {
 			reason += "+expired"
 		}
-		row(letter.DiedIn, letter.Key, letter.Title, letter.LatestFailure, letter.Name, died, reason, strconv.Itoa(letter.Bytes), letter.Kind, letter.MessageID)
+		row(msg.DiedIn, msg.Key, msg.Title, msg.LatestFailure, msg.Name, died, reason, strconv.Itoa(msg.Bytes), msg.Kind, msg.MessageID)
 	}
 	return table.Flush()
 }

@@ -25,14 +25,14 @@ import (
 // shuffled is a number of messages that RabbitMQ 3 shuffles, unless they are requeued with care.
 const shuffled = 100
 
-// live is a job queue and its dead-letter queue on the RabbitMQ of the tests. Commands run in this
+// liveFixture is a job queue and its dead-letter queue on the RabbitMQ of the tests. Commands run in this
 // process, and read their facts through rabbitmqctl.
-type live struct {
+type liveFixture struct {
 	Scan
 	t       *testing.T
 	channel *amqp091.Channel
 	url     *url.URL
-	control rabbitmq.Control
+	control rabbitmq.Ctl
 	broker  Broker
 	output  *output
 }
@@ -55,18 +55,18 @@ func (o *output) Write(line []byte) (int, error) {
 // keptQuorum has the arguments of a quorum queue that a scan accepts.
 var keptQuorum = amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1_000_000}
 
-// newLive declares both queues, each unless its arguments are nil.
-func newLive(t *testing.T, ofJobs, ofDead amqp091.Table) *live {
+// newLiveFixture declares both queues, each unless its arguments are nil.
+func newLiveFixture(t *testing.T, ofJobs, ofDead amqp091.Table) *liveFixture {
 	t.Helper()
-	l := &live{t: t, url: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL")}
-	l.control = rabbitmq.Control{Line: "../../../../deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"), Environ: os.Environ()}
+	l := &liveFixture{t: t, url: leasetest.ServiceURL(t, "FENCERIDER_TEST_AMQP_URL")}
+	l.control = rabbitmq.Ctl{Line: "../../../../deploy/services.sh ctl " + leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"), Environ: os.Environ()}
 	l.Queues = Queues{VHost: "/", Queue: rand.Text()}
 	conn, err := amqp091.Dial(l.url.String())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
 	l.channel, err = conn.Channel()
 	require.NoError(t, err)
-	for queue, arguments := range map[string]amqp091.Table{l.Queue: ofJobs, l.dead(): ofDead} {
+	for queue, arguments := range map[string]amqp091.Table{l.Queue: ofJobs, l.deadQueue(): ofDead} {
 		if arguments != nil {
 			l.declare(queue, arguments)
 		}
@@ -75,7 +75,7 @@ func newLive(t *testing.T, ofJobs, ofDead amqp091.Table) *live {
 }
 
 // operator returns another operator of the same queues, who has not read any facts yet.
-func (l *live) operator() *live {
+func (l *liveFixture) operator() *liveFixture {
 	other := *l
 	other.output = &output{}
 	address, err := upstream.New(l.url, nil, nil)
@@ -83,17 +83,17 @@ func (l *live) operator() *live {
 	other.Printer = Printer{Out: other.output, Progress: other.output}
 	other.broker = Broker{
 		Login:   Login{Broker: address, IsTemporary: true}, // which saves the call of rabbitmqctl that finds the lock
-		Facts:   l.control.Facts("/", rabbitmq.Route{Queue: l.Queue, Dead: l.DeadQueue}),
+		Facts:   l.control.Facts("/", rabbitmq.QueuePair{Queue: l.Queue, Dead: l.DeadQueue}),
 		Printer: other.Printer,
 		Now:     time.Now,
 	}
 	other.Source = &other.broker
 	other.Failures = func(context.Context) ([]journal.Row, error) { return nil, nil }
-	other.Record = func(Verb, []Letter) {}
+	other.Record = func(Verb, []Message) {}
 	return &other
 }
 
-func (l *live) rabbitmqctl(args ...string) {
+func (l *liveFixture) rabbitmqctl(args ...string) {
 	l.t.Helper()
 	words := append(strings.Fields(l.control.Line), args...)
 	out, err := exec.Command(words[0], words[1:]...).CombinedOutput()
@@ -101,7 +101,7 @@ func (l *live) rabbitmqctl(args ...string) {
 }
 
 // logInWith makes the commands use a new user, which has the given permissions.
-func (l *live) logInWith(configure, write, read string) {
+func (l *liveFixture) logInWith(configure, write, read string) {
 	l.t.Helper()
 	name := `<<"` + l.Queue + `">>`
 	l.rabbitmqctl("eval", `ok = rabbit_auth_backend_internal:add_user(`+name+`, <<"word">>, <<"test">>), `+
@@ -109,26 +109,26 @@ func (l *live) logInWith(configure, write, read string) {
 	l.broker.Login.Broker.URI.Username, l.broker.Login.Broker.URI.Password = l.Queue, "word"
 }
 
-func (l *live) declare(queue string, arguments amqp091.Table) {
+func (l *liveFixture) declare(queue string, arguments amqp091.Table) {
 	l.t.Helper()
 	_, err := l.channel.QueueDeclare(queue, true, false, false, false, arguments)
 	require.NoError(l.t, err)
 	l.t.Cleanup(func() { _, _ = l.channel.QueueDelete(queue, false, false, false) })
 }
 
-func (l *live) state(queue string) amqp091.Queue {
+func (l *liveFixture) state(queue string) amqp091.Queue {
 	l.t.Helper()
 	q, err := l.channel.QueueDeclarePassive(queue, true, false, false, false, nil)
 	require.NoError(l.t, err)
 	return q
 }
 
-func (l *live) awaitLength(queue string, messages int) {
+func (l *liveFixture) awaitLength(queue string, messages int) {
 	l.t.Helper()
 	leasetest.Eventually(l.t, queue+" has "+strconv.Itoa(messages)+" messages", func() bool { return l.state(queue).Messages == messages })
 }
 
-func (l *live) get(queue string) amqp091.Delivery {
+func (l *liveFixture) get(queue string) amqp091.Delivery {
 	l.t.Helper()
 	l.awaitLength(queue, 1)
 	job, found, err := l.channel.Get(queue, false)
@@ -138,16 +138,16 @@ func (l *live) get(queue string) amqp091.Delivery {
 }
 
 // add publishes messages to the empty dead-letter queue.
-func (l *live) add(all ...amqp091.Publishing) {
+func (l *liveFixture) add(all ...amqp091.Publishing) {
 	l.t.Helper()
 	for _, message := range all {
-		require.NoError(l.t, l.channel.Publish("", l.dead(), false, false, message))
+		require.NoError(l.t, l.channel.Publish("", l.deadQueue(), false, false, message))
 	}
-	l.awaitLength(l.dead(), len(all))
+	l.awaitLength(l.deadQueue(), len(all))
 }
 
 // fill adds messages whose IDs are their numbers, and whose kinds are even and odd.
-func (l *live) fill(count, bytes int) {
+func (l *liveFixture) fill(count, bytes int) {
 	l.t.Helper()
 	all, body := make([]amqp091.Publishing, count), make([]byte, bytes)
 	for n := range all {
@@ -168,7 +168,7 @@ func numbers(first, end, step int, without ...int) (ids []string) {
 
 // drain empties a queue, and returns the IDs of its messages. It first waits until the consumers of
 // a command are gone, and their messages are back.
-func (l *live) drain(queue string) (ids []string) {
+func (l *liveFixture) drain(queue string) (ids []string) {
 	l.t.Helper()
 	leasetest.Eventually(l.t, queue+" has no consumer", func() bool { return l.state(queue).Consumers == 0 })
 	count := l.state(queue).Messages
@@ -181,21 +181,21 @@ func (l *live) drain(queue string) (ids []string) {
 	return ids
 }
 
-// has empties a queue, whose messages must have some IDs in their order.
-func (l *live) has(queue string, ids ...string) {
+// assertIDs empties a queue, whose messages must have some IDs in their order.
+func (l *liveFixture) assertIDs(queue string, ids ...string) {
 	l.t.Helper()
 	assert.Equal(l.t, ids, l.drain(queue), queue)
 }
 
-func (l *live) resendAll(ctx context.Context) error {
+func (l *liveFixture) resendAll(ctx context.Context) error {
 	return l.broker.ResendAll(ctx, []Queues{l.Queues})
 }
 
-// eachResend has the kinds of resend that take all messages of [live.fill].
-var eachResend = map[string]func(*live) error{
-	"selection":  func(l *live) error { return l.ResendFitting(l.t.Context(), Filter{Kind: "*"}) },
-	"unfiltered": func(l *live) error { return l.resendAll(l.t.Context()) },
-	"unfiltered without facts": func(l *live) error {
+// eachResend has the kinds of resend that take all messages of [liveFixture.fill].
+var eachResend = map[string]func(*liveFixture) error{
+	"selection":  func(l *liveFixture) error { return l.ResendMatching(l.t.Context(), Filter{Kind: "*"}) },
+	"unfiltered": func(l *liveFixture) error { return l.resendAll(l.t.Context()) },
+	"unfiltered without facts": func(l *liveFixture) error {
 		l.broker.Facts = nil
 		return l.resendAll(l.t.Context())
 	},

@@ -17,14 +17,14 @@ type Queues struct {
 	DeadQueue string
 }
 
-// dead returns the name of the dead-letter queue.
-func (s Queues) dead() string { return cmp.Or(s.DeadQueue, rabbitmq.DeadQueue(s.Queue)) }
+// deadQueue returns the name of the dead-letter queue.
+func (s Queues) deadQueue() string { return cmp.Or(s.DeadQueue, rabbitmq.DeadQueue(s.Queue)) }
 
-// lock returns the name of the exclusive queue that keeps other commands out.
-func (s Queues) lock() string { return s.dead() + ".lock" }
+// lockQueue returns the name of the exclusive queue that keeps other commands out.
+func (s Queues) lockQueue() string { return s.deadQueue() + ".lock" }
 
-// sentence returns a printable line about the job queue.
-func (s Queues) sentence(format string, values ...any) string {
+// sprintf returns a printable line about the job queue.
+func (s Queues) sprintf(format string, values ...any) string {
 	return display.Printable("queue " + s.Queue + ": " + fmt.Sprintf(format, values...))
 }
 
@@ -35,9 +35,9 @@ type Printer struct {
 }
 
 func (p Printer) result(q Queues, format string, values ...any) {
-	fmt.Fprintln(p.Out, q.sentence(format, values...))
+	fmt.Fprintln(p.Out, q.sprintf(format, values...))
 }
 
-func (p Printer) remark(q Queues, format string, values ...any) {
-	fmt.Fprintln(p.Progress, q.sentence(format, values...))
+func (p Printer) progress(q Queues, format string, values ...any) {
+	fmt.Fprintln(p.Progress, q.sprintf(format, values...))
 }

@@ -13,8 +13,8 @@ import (
 const (
 	// maxBody is the largest message that RabbitMQ can be set to accept.
 	maxBody = 512 << 20
-	// idleTime without a delivery means that somebody else may have taken the other dead letters.
-	idleTime = 2 * time.Second
+	// idleTimeout without a delivery means that somebody else may have taken the other dead letters.
+	idleTimeout = 2 * time.Second
 	// lowPriority is that of a consumer that should get no message which another consumer can take.
 	lowPriority = -1
 )
@@ -41,28 +41,28 @@ type receiver struct {
 	// auto-delete, and it keeps the order of requeued messages.
 	usesGet bool
 	// consumers counts the consumers so far, and taken the deliveries.
-	consumers, taken int
+	consumers, received int
 }
 
 // newReceiver consumes on the source. settle waits for the confirms on the target, which a request
 // on that connection would discard.
-func newReceiver(conns pair, q Queues, isAutoDelete bool, settle func() error) *receiver {
-	return &receiver{conn: conns.source, queue: q.dead(), usesGet: isAutoDelete, isEmpty: func() (bool, error) {
-		if err := settle(); err != nil {
+func newReceiver(conns connPair, q Queues, isAutoDelete bool, awaitConfirms func() error) *receiver {
+	return &receiver{conn: conns.source, queue: q.deadQueue(), usesGet: isAutoDelete, isEmpty: func() (bool, error) {
+		if err := awaitConfirms(); err != nil {
 			return false, err
 		}
-		waiting, err := conns.target.length(q.dead())
+		waiting, err := conns.target.length(q.deadQueue())
 		return waiting == 0, err
 	}}
 }
 
-// consumer returns the tag of the latest consumer. When a channel closes, RabbitMQ 3 requeues the
+// consumerTag returns the tag of the latest consumer. When a channel closes, RabbitMQ 3 requeues the
 // messages of its consumers in the order of their tags.
-func (r *receiver) consumer() string { return fmt.Sprintf("fencerider-letters-%06d", r.consumers) }
+func (r *receiver) consumerTag() string { return fmt.Sprintf("fencerider-letters-%06d", r.consumers) }
 
 // setPrefetch sets the prefetch of the next consumer. It discards deliveries that are on their way.
 func (r *receiver) setPrefetch(n int) error {
-	_, err := r.conn.ask(wire.Qos{Messages: uint16(n)}.Append(nil, channel), wire.BasicQosOK)
+	_, err := r.conn.call(wire.Qos{Messages: uint16(n)}.Append(nil, channel), wire.BasicQosOK)
 	return err
 }
 
@@ -72,7 +72,7 @@ func (r *receiver) consume(priority int64) error {
 		return nil
 	}
 	r.consumers++
-	return r.conn.send(wire.AppendPriorityConsume(nil, channel, r.queue, r.consumer(), priority))
+	return r.conn.send(wire.AppendPriorityConsume(nil, channel, r.queue, r.consumerTag(), priority))
 }
 
 // replaceConsumer cancels the latest consumer, which keeps its messages, and starts another one.
@@ -80,7 +80,7 @@ func (r *receiver) replaceConsumer() error {
 	if r.usesGet {
 		return nil
 	}
-	if err := r.conn.send(wire.AppendCancel(nil, channel, r.consumer())); err != nil {
+	if err := r.conn.send(wire.AppendCancel(nil, channel, r.consumerTag())); err != nil {
 		return err
 	}
 	return r.consume(0)
@@ -92,7 +92,7 @@ func (r *receiver) cancel() error {
 	if r.usesGet {
 		return nil
 	}
-	_, err := r.conn.ask(wire.AppendConfirmedCancel(nil, channel, r.consumer()), wire.BasicCancelOK)
+	_, err := r.conn.call(wire.AppendConfirmedCancel(nil, channel, r.consumerTag()), wire.BasicCancelOK)
 	return err
 }
 
@@ -108,15 +108,15 @@ func (r *receiver) acknowledge(jobs []*job) error {
 // next returns the next delivery, or nil if no message is left. The caller must then read the body.
 func (r *receiver) next() (*job, error) {
 	if r.usesGet {
-		f, err := r.conn.ask(wire.AppendGet(nil, channel, r.queue), wire.BasicGetOK, wire.BasicGetEmpty)
+		f, err := r.conn.call(wire.AppendGet(nil, channel, r.queue), wire.BasicGetOK, wire.BasicGetEmpty)
 		if err != nil || f.Method() == wire.BasicGetEmpty {
 			return nil, err
 		}
 		return r.readHead(f)
 	}
 	wasEmpty := false
-	for end := time.Now().Add(replyTime); time.Now().Before(end); {
-		f, err := r.conn.poll(time.Now().Add(idleTime))
+	for end := time.Now().Add(replyTimeout); time.Now().Before(end); {
+		f, err := r.conn.poll(time.Now().Add(idleTimeout))
 		switch {
 		case err == nil:
 			return r.readHead(f)
@@ -131,19 +131,19 @@ func (r *receiver) next() (*job, error) {
 			return nil, err
 		}
 	}
-	return nil, errWithheld
+	return nil, errDeliveryTimeout
 }
 
 func (r *receiver) readHead(deliver wire.Frame) (*job, error) {
 	if deliver.Method() != wire.BasicDeliver && deliver.Method() != wire.BasicGetOK {
 		return nil, wire.ErrSyntax
 	}
-	r.taken++
+	r.received++
 	delivery, err := wire.ParseDelivery(deliver.Method(), deliver.Payload())
 	if err != nil {
 		return nil, err
 	}
-	f, err := r.conn.next(time.Now().Add(replyTime))
+	f, err := r.conn.next(time.Now().Add(replyTimeout))
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ func (r *receiver) readHead(deliver wire.Frame) (*job, error) {
 // streamBody passes the body of the latest delivery to a writer that cannot fail, frame by frame.
 func (r *receiver) streamBody(j *job, w io.Writer) error {
 	for left := j.size; left > 0; {
-		f, err := r.conn.next(time.Now().Add(replyTime))
+		f, err := r.conn.next(time.Now().Add(replyTimeout))
 		if err != nil {
 			return err
 		}
@@ -170,8 +170,8 @@ func (r *receiver) streamBody(j *job, w io.Writer) error {
 	return nil
 }
 
-// keepBody is [receiver.streamBody], and also stores the body in the job.
-func (r *receiver) keepBody(j *job, w io.Writer) error {
+// bufferBody is [receiver.streamBody], and also stores the body in the job.
+func (r *receiver) bufferBody(j *job, w io.Writer) error {
 	body := bytes.NewBuffer(make([]byte, 0, j.size))
 	err := r.streamBody(j, io.MultiWriter(body, w))
 	j.body = body.Bytes()

@@ -46,17 +46,17 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 		return nil, err
 	}
 	defer conns.close()
-	m := &mover{queues: q, printer: b.Printer, now: b.Now, hasSaid: map[string]bool{}}
+	m := &bulkResend{queues: q, printer: b.Printer, now: b.Now, warned: map[string]bool{}}
 	if err = (lock{conns, q, b.Printer}).awaitForResend(ctx); err == nil {
-		if m.total, err = conns.target.length(q.dead()); err != nil {
-			err = queueError{q.dead(), err}
+		if m.total, err = conns.target.length(q.deadQueue()); err != nil {
+			err = queueError{q.deadQueue(), err}
 		}
 	}
 	if err == nil && m.total > 0 {
 		m.out = b.newSender(ctx, conns.target, q, false)
-		m.in = newReceiver(conns, q, b.mayBeAutoDelete(ctx, conns.target, q.dead()), m.out.awaitConfirms)
+		m.in = newReceiver(conns, q, b.mayBeAutoDelete(ctx, conns.target, q.deadQueue()), m.out.awaitConfirms)
 	}
-	if !conns.outlastSignal() {
+	if !conns.detachFromSignal() {
 		return nil, queueError{q.Queue, errInterrupted}
 	}
 	if err != nil {
@@ -69,7 +69,7 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	}
 	if err != nil {
 		failure := fmt.Errorf("%w; %d of %d were sent again, and the others stay", queueError{q.Queue, err}, m.moved, m.total)
-		if !isCertain(err) && !errors.Is(err, errInterrupted) && !errors.Is(err, errWithheld) {
+		if !isOutcomeKnown(err) && !errors.Is(err, errInterrupted) && !errors.Is(err, errDeliveryTimeout) {
 			failure = fmt.Errorf("%w; up to %d jobs may be both in the queue and dead-lettered", failure, batchSize)
 		}
 		return refused, failure
@@ -78,11 +78,11 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	return refused, nil
 }
 
-// mover is the unfiltered resend of one queue. It holds one body in memory.
+// bulkResend is the unfiltered resend of one queue. It holds one body in memory.
 //
 // It works in rounds: it publishes a batch of messages, waits for their confirms, and acknowledges
 // them. A refused job stays unacknowledged until its connection closes, and so keeps its position.
-type mover struct {
+type bulkResend struct {
 	queues  Queues
 	in      *receiver
 	out     *sender
@@ -90,96 +90,96 @@ type mover struct {
 	now     func() time.Time
 
 	total, moved int
-	// prefetch is that of the current consumer, and leftBefore counts the refused jobs of earlier
+	// prefetch is that of the current consumer, and skippedBefore counts the refused jobs of earlier
 	// consumers.
-	prefetch, leftBefore int
-	// hasSaid has the remarks that were printed.
-	hasSaid map[string]bool
+	prefetch, skippedBefore int
+	// warned has the remarks that were printed.
+	warned map[string]bool
 }
 
 // run stops at the end of a round when ctx ends, so a signal duplicates no job.
-func (m *mover) run(ctx context.Context) error {
+func (r *bulkResend) run(ctx context.Context) error {
 	// A failure requeues each fetched job, which counts toward a delivery limit. So jobs are fetched
 	// one at a time until the queue has taken one.
-	m.prefetch = 1
-	err := m.in.setPrefetch(m.prefetch)
+	r.prefetch = 1
+	err := r.in.setPrefetch(r.prefetch)
 	if err == nil {
-		err = m.in.consume(0)
+		err = r.in.consume(0)
 	}
-	for shown := time.Now(); err == nil && m.in.taken < m.total; {
+	for shown := time.Now(); err == nil && r.in.received < r.total; {
 		if err = interruption(ctx); err == nil {
-			err = m.round()
+			err = r.moveBatch()
 		}
 		if time.Since(shown) > progressInterval {
 			shown = time.Now()
-			m.printer.remark(m.queues, "%d of %d", m.moved, m.total)
+			r.printer.progress(r.queues, "%d of %d", r.moved, r.total)
 		}
 	}
 	// After a failure, too, the queue must have the acknowledgements before the channel closes.
-	if cancelErr := m.in.cancel(); err == nil {
+	if cancelErr := r.in.cancel(); err == nil {
 		err = cancelErr
 	}
 	return err
 }
 
-// round moves as many jobs as the consumer can get. After an error, it still acknowledges the
+// moveBatch moves as many jobs as the consumer can get. After an error, it still acknowledges the
 // confirmed ones.
-func (m *mover) round() error {
-	confirmed, err := m.out.send(min(m.prefetch-m.stuck(), m.total-m.in.taken), m.take)
-	isTrial := m.moved == 0
-	if err == nil && m.in.taken < m.total && (isTrial || m.stuck() >= batchSize/2) {
-		err = m.renewConsumer(isTrial && len(confirmed) > 0)
+func (r *bulkResend) moveBatch() error {
+	confirmed, err := r.out.send(min(r.prefetch-r.skippedInPrefetch(), r.total-r.in.received), r.nextJob)
+	isTrial := r.moved == 0
+	if err == nil && r.in.received < r.total && (isTrial || r.skippedInPrefetch() >= batchSize/2) {
+		err = r.renewConsumer(isTrial && len(confirmed) > 0)
 	}
-	m.moved += len(confirmed)
-	if ackErr := m.in.acknowledge(confirmed); err == nil {
+	r.moved += len(confirmed)
+	if ackErr := r.in.acknowledge(confirmed); err == nil {
 		err = ackErr
 	}
 	for _, j := range confirmed {
-		m.warnIfForeignOrExpired(j)
+		r.warnIfForeignOrExpired(j)
 	}
 	return err
 }
 
-// stuck counts the refused jobs that take up the prefetch of the current consumer.
-func (m *mover) stuck() int { return m.out.left - m.leftBefore }
+// skippedInPrefetch counts the refused jobs that take up the prefetch of the current consumer.
+func (r *bulkResend) skippedInPrefetch() int { return r.out.skipped - r.skippedBefore }
 
 // renewConsumer starts a consumer with a whole prefetch. That of the old consumer is used up, so no
 // delivery is on its way.
-func (m *mover) renewConsumer(endsTrial bool) error {
+func (r *bulkResend) renewConsumer(endsTrial bool) error {
 	if endsTrial {
-		m.prefetch = min(batchSize, m.total-m.in.taken)
-		if err := m.in.setPrefetch(m.prefetch); err != nil {
+		r.prefetch = min(batchSize, r.total-r.in.received)
+		if err := r.in.setPrefetch(r.prefetch); err != nil {
 			return err
 		}
 	}
-	m.leftBefore = m.out.left
-	return m.in.replaceConsumer()
+	r.skippedBefore = r.out.skipped
+	return r.in.replaceConsumer()
 }
 
-// take returns the next job with its body, or nil if none is left.
-func (m *mover) take() (*job, error) {
-	j, err := m.in.next()
+// nextJob returns the next job with its body, or nil if none is left.
+func (r *bulkResend) nextJob() (*job, error) {
+	j, err := r.in.next()
 	if j != nil {
-		return j, m.in.keepBody(j, io.Discard)
+		return j, r.in.bufferBody(j, io.Discard)
 	}
 	if err == nil {
-		m.total = m.in.taken
+		r.total = r.in.received
 	}
 	return nil, err
 }
 
 // warnIfForeignOrExpired says once that a job was moved which a scan would have left.
-func (m *mover) warnIfForeignOrExpired(j *job) {
+func (r *bulkResend) warnIfForeignOrExpired(j *job) {
 	sayOnce := func(remark string) {
-		if !m.hasSaid[remark] {
-			m.hasSaid[remark] = true
-			m.printer.result(m.queues, "has got %s", remark)
+		if !r.warned[remark] {
+			r.warned[remark] = true
+			r.printer.result(r.queues, "has got %s", remark)
 		}
 	}
-	if diedIn := deathsOf(j.properties).own(m.queues.Queue).queue; diedIn != "" && diedIn != m.queues.Queue {
+	if diedIn := deathsOf(j.properties).owningDeath(r.queues.Queue).queue; diedIn != "" && diedIn != r.queues.Queue {
 		sayOnce("a job that died in another queue; see docs/dead-letters.md#your-own-dead-letter-exchange")
 	}
-	if celery.HasExpired(headersOf(j.properties), m.now()) {
+	if celery.HasExpired(headersOf(j.properties), r.now()) {
 		sayOnce("a Celery task whose expires has passed, which its worker discards")
 	}
 }

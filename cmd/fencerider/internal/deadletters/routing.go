@@ -42,7 +42,7 @@ type route struct {
 // key is the name of the queue.
 func routeOf(j *job, queue string) route {
 	all := deathsOf(j.properties)
-	own := all.own(queue)
+	own := all.owningDeath(queue)
 	keys := own.keys
 	j.properties.Headers(func(f wire.Field) {
 		if f.Key != keysHeader || len(keys) == 0 {
@@ -137,8 +137,8 @@ type router struct {
 	conn     *connection
 	queues   Queues
 	topology topology
-	// settle waits for all confirms, which a request on the connection would discard.
-	settle func() error
+	// awaitConfirms waits for all confirms, which a request on the connection would discard.
+	awaitConfirms func() error
 
 	isDeclared, isBound, isForbidden bool
 	// isQueue has the keys that were looked up.
@@ -150,7 +150,7 @@ type router struct {
 // exchange returns the name of the fanout exchange. It is the same for every resend between two
 // queues, so they share one exchange.
 func (r *router) exchange() string {
-	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.dead()))
+	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.deadQueue()))
 	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
 }
 
@@ -182,7 +182,7 @@ func (r *router) find(wanted route) (address, error) {
 	}
 	wanted = wanted.byQueueName(queue)
 	for _, key := range wanted.keys[1:] {
-		switch isTaken, err := r.leadsElsewhere(key); {
+		switch isTaken, err := r.mayReachOtherQueue(key); {
 		case err != nil:
 			return address{}, err
 		case isTaken && r.topology.mayDeadLetterByKey():
@@ -199,28 +199,28 @@ func (r *router) bindExchange() error {
 	if r.isBound || r.isForbidden {
 		return nil
 	}
-	if err := r.settle(); err != nil {
+	if err := r.awaitConfirms(); err != nil {
 		return err
 	}
 	// Binding comes first, so that close never deletes the exchange of an earlier resend.
 	bind := wire.AppendBind(nil, channel, r.queues.Queue, r.exchange())
-	_, err := r.conn.try(bind, wire.QueueBindOK)
-	if refusal(err) == amqp091.NotFound {
-		_, err = r.conn.try(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
+	_, err := r.conn.tryCall(bind, wire.QueueBindOK)
+	if closeCode(err) == amqp091.NotFound {
+		_, err = r.conn.tryCall(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
 		if r.isDeclared = err == nil; r.isDeclared {
-			_, err = r.conn.try(bind, wire.QueueBindOK)
+			_, err = r.conn.tryCall(bind, wire.QueueBindOK)
 		}
 	}
 	r.isBound = err == nil
 	// A limit on the number of exchanges is a failed precondition.
-	if r.isForbidden = refusal(err) == amqp091.AccessRefused || refusal(err) == amqp091.PreconditionFailed; r.isForbidden {
+	if r.isForbidden = closeCode(err) == amqp091.AccessRefused || closeCode(err) == amqp091.PreconditionFailed; r.isForbidden {
 		return nil
 	}
 	return err
 }
 
-// leadsElsewhere reports whether the default exchange may route a key to another destination.
-func (r *router) leadsElsewhere(key string) (bool, error) {
+// mayReachOtherQueue reports whether the default exchange may route a key to another destination.
+func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	switch isQueue, isKnown := r.isQueue[key]; {
 	case key == "":
 		return false, nil
@@ -229,18 +229,18 @@ func (r *router) leadsElsewhere(key string) (bool, error) {
 	case strings.HasPrefix(key, "amq.rabbitmq.reply-to"), strings.ContainsAny(key, "\r\n"):
 		return true, nil // RabbitMQ would look up another name
 	}
-	if err := r.settle(); err != nil {
+	if err := r.awaitConfirms(); err != nil {
 		return false, err
 	}
 	isQueue := true
 	switch _, err := r.conn.state(key); {
-	case refusal(err) == amqp091.NotFound && !refusalMentions(err, "no queue"):
+	case closeCode(err) == amqp091.NotFound && !closeReasonContains(err, "no queue"):
 		// The queue exists, but its node is down.
-	case refusal(err) == amqp091.NotFound:
+	case closeCode(err) == amqp091.NotFound:
 		isQueue = false
-	case refusal(err) == amqp091.AccessRefused:
+	case closeCode(err) == amqp091.AccessRefused:
 		isQueue = r.topology.mayHaveQueue(key) // RabbitMQ 4.2 demands a permission for that name
-	case err != nil && refusal(err) != amqp091.ResourceLocked:
+	case err != nil && closeCode(err) != amqp091.ResourceLocked:
 		return false, err
 	}
 	if len(r.isQueue) < maxKnownNames {
@@ -253,6 +253,6 @@ func (r *router) leadsElsewhere(key string) (bool, error) {
 // messages of workers, and RabbitMQ deletes it together with the queue.
 func (r *router) close() {
 	if r.isDeclared && !r.isBound && r.conn.reopen() == nil {
-		_, _ = r.conn.try(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)
+		_, _ = r.conn.tryCall(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)
 	}
 }

@@ -10,21 +10,21 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 )
 
-// routed is a job queue that shares a topic exchange with another queue. Its dead-letter exchange
+// routingFixture is a job queue that shares a topic exchange with another queue. Its dead-letter exchange
 // routes by key, so RabbitMQ deletes a rejected job that has lost its key.
-type routed struct {
-	*live
+type routingFixture struct {
+	*liveFixture
 	exchange, key, other string
 }
 
-func newRouted(t *testing.T, queueType string) routed {
+func newRoutingFixture(t *testing.T, queueType string) routingFixture {
 	t.Helper()
-	l := newLive(t, nil, amqp091.Table{})
-	r := routed{live: l, exchange: l.Queue + "-in", key: l.Queue + ".paid", other: l.Queue + "-other"}
+	l := newLiveFixture(t, nil, amqp091.Table{})
+	r := routingFixture{liveFixture: l, exchange: l.Queue + "-in", key: l.Queue + ".paid", other: l.Queue + "-other"}
 	deadExchange := l.Queue + "-out"
 	r.declare(r.Queue, amqp091.Table{"x-queue-type": queueType, "x-dead-letter-exchange": deadExchange})
 	r.declare(r.other, nil)
-	for exchange, queues := range map[string][]string{r.exchange: {r.Queue, r.other}, deadExchange: {r.dead()}} {
+	for exchange, queues := range map[string][]string{r.exchange: {r.Queue, r.other}, deadExchange: {r.deadQueue()}} {
 		require.NoError(t, r.channel.ExchangeDeclare(exchange, "topic", false, true, false, false, nil))
 		for _, queue := range queues {
 			require.NoError(t, r.channel.QueueBind(queue, "*.paid", exchange, false, nil))
@@ -34,26 +34,26 @@ func newRouted(t *testing.T, queueType string) routed {
 }
 
 // withDocumentedPermissions makes the commands use a user who may not declare an exchange.
-func (r routed) withDocumentedPermissions() {
-	r.logInWith("^"+r.Queue+"([.]dead([.]lock)?)?(?!.)", "amq.default", r.dead())
+func (r routingFixture) withDocumentedPermissions() {
+	r.logInWith("^"+r.Queue+"([.]dead([.]lock)?)?(?!.)", "amq.default", r.deadQueue())
 }
 
 // failsFirst publishes a job, and rejects it.
-func (r routed) failsFirst(key string, headers amqp091.Table) {
+func (r routingFixture) failsFirst(key string, headers amqp091.Table) {
 	r.t.Helper()
 	require.NoError(r.t, r.channel.Publish(r.exchange, key, false, false, amqp091.Publishing{MessageId: "job", Headers: headers}))
 	require.NoError(r.t, r.get(r.other).Ack(false))
 	require.NoError(r.t, r.get(r.Queue).Reject(false))
-	r.awaitLength(r.dead(), 1)
+	r.awaitLength(r.deadQueue(), 1)
 }
 
 // failsAgain resends the job, and rejects it. It must be dead-lettered again.
-func (r routed) failsAgain(kind string) amqp091.Delivery {
+func (r routingFixture) failsAgain(kind string) amqp091.Delivery {
 	r.t.Helper()
-	require.NoError(r.t, eachResend[kind](r.live))
+	require.NoError(r.t, eachResend[kind](r.liveFixture))
 	job := r.get(r.Queue)
 	require.NoError(r.t, job.Reject(false))
-	r.awaitLength(r.dead(), 1)
+	r.awaitLength(r.deadQueue(), 1)
 	return job
 }
 
@@ -61,7 +61,7 @@ func TestResentJobKeepsItsRoutingKeysAndReachesOnlyItsQueue(t *testing.T) {
 	t.Parallel()
 	for _, queueType := range []string{"classic", "quorum"} {
 		for _, mayDeclare := range []bool{true, false} {
-			r := newRouted(t, queueType)
+			r := newRoutingFixture(t, queueType)
 			if !mayDeclare {
 				r.withDocumentedPermissions()
 			}
@@ -89,8 +89,8 @@ func TestResentJobKeepsItsRoutingKeysAndReachesOnlyItsQueue(t *testing.T) {
 					assert.Equal(t, c.wantKey != r.Queue, job.Exchange != "", name)
 				}
 
-				r.has(r.other)
-				r.has(r.dead(), "job")
+				r.assertIDs(r.other)
+				r.assertIDs(r.deadQueue(), "job")
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func TestResentJobKeepsItsRoutingKeysAndReachesOnlyItsQueue(t *testing.T) {
 
 func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	t.Parallel()
-	r := newRouted(t, "classic")
+	r := newRoutingFixture(t, "classic")
 	r.declare(r.key, nil)
 	r.failsFirst(r.key, nil)
 
@@ -106,16 +106,16 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	job := r.get(r.Queue)
 	require.Equal(t, r.key, job.RoutingKey)
 	require.NoError(t, job.Reject(false))
-	r.awaitLength(r.dead(), 1)
+	r.awaitLength(r.deadQueue(), 1)
 
 	// Without the fanout exchange, the job stays: its next failure would delete it.
 	r.withDocumentedPermissions()
 	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
-		assert.ErrorContains(t, eachResend[kind](r.live), "RabbitMQ could delete each at its next failure", kind)
-		r.awaitLength(r.dead(), 1)
+		assert.ErrorContains(t, eachResend[kind](r.liveFixture), "RabbitMQ could delete each at its next failure", kind)
+		r.awaitLength(r.deadQueue(), 1)
 	}
-	r.has(r.key)
-	r.has(r.Queue)
+	r.assertIDs(r.key)
+	r.assertIDs(r.Queue)
 
 	// The fanout exchange is deleted together with the queue.
 	_, err := r.channel.QueueDelete(r.Queue, false, false, false)
@@ -130,8 +130,8 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 
 func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
 	t.Parallel()
-	r := newRouted(t, "classic")
-	require.NoError(t, r.channel.QueueBind(r.dead(), "#", r.Queue+"-out", false, nil))
+	r := newRoutingFixture(t, "classic")
+	require.NoError(t, r.channel.QueueBind(r.deadQueue(), "#", r.Queue+"-out", false, nil))
 	r.declare(r.key, nil)
 	r.withDocumentedPermissions()
 	r.failsFirst(r.key, nil)
@@ -140,7 +140,7 @@ func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
 
 	assert.Equal(t, r.Queue, job.RoutingKey)
 	assert.Contains(t, r.output.String(), "in place of their routing key: 1")
-	r.has(r.key)
+	r.assertIDs(r.key)
 }
 
 func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {
@@ -161,7 +161,7 @@ func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {
 		"a renamed queue":          {[]death{with("former", "rejected", "former")}, "dlx", "former", "jobs"},
 		"a forged key":             {[]death{with("jobs", "rejected", string(make([]byte, 256)))}, "", "jobs.dead", "jobs"},
 	} {
-		j := &job{properties: given{deaths: c.deaths}.message(t).properties}
+		j := &job{properties: testMessage{deaths: c.deaths}.message(t).properties}
 		j.Exchange, j.RoutingKey = c.exchange, c.key
 
 		assert.Equal(t, []string{c.want}, routeOf(j, "jobs").keys, name)
@@ -170,20 +170,20 @@ func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {
 
 // retries does what a common worker does with a failed job: it publishes the job to the exchange
 // and routing key of its delivery, and acknowledges it. The retry must reach only the job's queue.
-func (r routed) retries(job amqp091.Delivery) {
+func (r routingFixture) retries(job amqp091.Delivery) {
 	r.t.Helper()
 	retry := amqp091.Publishing{MessageId: "retry", Headers: job.Headers}
 	require.NoError(r.t, r.channel.Publish(job.Exchange, job.RoutingKey, false, false, retry))
 	require.NoError(r.t, job.Ack(false))
 	r.awaitLength(r.Queue, 1)
-	r.has(r.Queue, "retry")
-	r.has(r.other)
-	r.has(r.dead())
+	r.assertIDs(r.Queue, "retry")
+	r.assertIDs(r.other)
+	r.assertIDs(r.deadQueue())
 }
 
 // asTemporaryUser makes the commands log in as they do through rabbitmqctl.
-func (r routed) asTemporaryUser() {
-	user, facts, err := r.control.CreateUser(r.t.Context(), "/", rabbitmq.Route{Queue: r.Queue})
+func (r routingFixture) asTemporaryUser() {
+	user, facts, err := r.control.CreateUser(r.t.Context(), "/", rabbitmq.QueuePair{Queue: r.Queue})
 	require.NoError(r.t, err)
 	r.t.Cleanup(func() { assert.NoError(r.t, user.Delete(r.t.Context())) })
 	r.broker.Facts = facts
@@ -192,18 +192,18 @@ func (r routed) asTemporaryUser() {
 
 func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 	t.Parallel()
-	r := newRouted(t, "classic")
+	r := newRoutingFixture(t, "classic")
 	// Only the job queue receives *.sent, also through the exchange front.
 	front, sent := r.Queue+"-(é", r.Queue+".sent"
 	require.NoError(t, r.channel.ExchangeDeclare(front, "fanout", false, true, false, false, nil))
 	require.NoError(t, r.channel.ExchangeBind(r.exchange, "", front, false, nil))
 	require.NoError(t, r.channel.QueueBind(r.Queue, "*.sent", r.exchange, false, nil))
-	require.NoError(t, r.channel.QueueBind(r.dead(), "*.sent", r.Queue+"-out", false, nil))
+	require.NoError(t, r.channel.QueueBind(r.deadQueue(), "*.sent", r.Queue+"-out", false, nil))
 	resend := func(kind, exchange, key string, headers amqp091.Table) amqp091.Delivery {
 		require.NoError(t, r.channel.Publish(exchange, key, false, false, amqp091.Publishing{Headers: headers}))
 		require.NoError(t, r.get(r.Queue).Reject(false))
-		r.awaitLength(r.dead(), 1)
-		require.NoError(t, eachResend[kind](r.live))
+		r.awaitLength(r.deadQueue(), 1)
+		require.NoError(t, eachResend[kind](r.liveFixture))
 		job := r.get(r.Queue)
 		r.retries(job)
 		assert.Equal(t, key, job.RoutingKey)
@@ -218,7 +218,7 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 
 		// The original exchange would deliver a copy of this job to the other queue.
 		r.failsFirst(r.key, nil)
-		require.NoError(t, eachResend[kind](r.live))
+		require.NoError(t, eachResend[kind](r.liveFixture))
 		r.retries(r.get(r.Queue))
 	}
 
@@ -229,20 +229,20 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 	require.NoError(t, r.channel.ExchangeDeclare(fanout, "fanout", true, true, false, false, nil), "the exchange must be durable")
 
 	// A job whose binding was removed after the facts were read stays dead-lettered.
-	r.live = r.operator()
+	r.liveFixture = r.operator()
 	_, err := r.broker.Facts.Queue(t.Context(), r.Queue)
 	require.NoError(t, err)
 	require.NoError(t, r.channel.Publish(r.exchange, sent, false, false, amqp091.Publishing{}))
 	require.NoError(t, r.get(r.Queue).Reject(false))
-	r.awaitLength(r.dead(), 1)
+	r.awaitLength(r.deadQueue(), 1)
 	require.NoError(t, r.channel.QueueUnbind(r.Queue, "*.sent", r.exchange, nil))
 	require.ErrorIs(t, r.resendAll(t.Context()), errUnrouted)
-	r.awaitLength(r.dead(), 1)
+	r.awaitLength(r.deadQueue(), 1)
 }
 
 func TestWorkerCanRetryAJobThatWasResentThroughTheDefaultExchange(t *testing.T) {
 	t.Parallel()
-	r := newRouted(t, "classic")
+	r := newRoutingFixture(t, "classic")
 	r.withDocumentedPermissions()
 	r.failsFirst(r.key, nil)
 

@@ -39,9 +39,9 @@ type sender struct {
 	exchanges, userIDs map[string]bool
 	largest            int
 
-	// refusals counts the jobs that stay dead-lettered by their cause, and left is their total.
-	refusals map[string]int
-	left     int
+	// skipReasons counts the jobs that stay dead-lettered by their cause, and left is their total.
+	skipReasons map[string]int
+	skipped     int
 	// keysLost counts the jobs that were published without their routing key.
 	keysLost int
 	// usedOriginal is set once a job was published to its original exchange.
@@ -57,9 +57,9 @@ func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sen
 		unconfirmed:    map[uint64]*job{},
 		exchanges:      map[string]bool{},
 		userIDs:        map[string]bool{},
-		refusals:       map[string]int{},
+		skipReasons:    map[string]int{},
 	}
-	s.router = &router{conn: conn, queues: q, topology: t, settle: s.awaitConfirms, isQueue: map[string]bool{}, isRefused: map[string]bool{}}
+	s.router = &router{conn: conn, queues: q, topology: t, awaitConfirms: s.awaitConfirms, isQueue: map[string]bool{}, isRefused: map[string]bool{}}
 	return s
 }
 
@@ -82,11 +82,11 @@ func (s *sender) send(count int, next func() (*job, error)) (confirmed []*job, e
 	return confirmed, err
 }
 
-// history matches the headers by which workers and sidecars count a job's attempts, and those that
+// attemptHeaders matches the headers by which workers and sidecars count a job's attempts, and those that
 // carry further routing keys.
-var history = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` + keysHeader + `)$`)
+var attemptHeaders = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` + keysHeader + `)$`)
 
-func isHistory(header string) bool { return history.MatchString(header) }
+func isAttemptHeader(header string) bool { return attemptHeaders.MatchString(header) }
 
 const (
 	foreignUser = "each has the user-id of another user, which needs the tag impersonator"
@@ -98,24 +98,24 @@ const (
 // publish sends a job, or counts it as refused.
 func (s *sender) publish(j *job) error {
 	if j.properties == nil {
-		return s.leave("each has properties that this program cannot read")
+		return s.skip("each has properties that this program cannot read")
 	}
 	userID, hasUserID := j.properties.UserID()
 	isAccepted, isKnown := s.userIDs[userID]
 	if hasUserID && isKnown && !isAccepted {
-		return s.leave(foreignUser)
+		return s.skip(foreignUser)
 	}
 	to, err := s.router.find(routeOf(j, s.queues.Queue))
 	losesKey := errors.Is(err, errKeyLost)
 	if errors.Is(err, errKeyNeeded) {
-		return s.leave("without its routing key, RabbitMQ could delete each at its next failure, " +
+		return s.skip("without its routing key, RabbitMQ could delete each at its next failure, " +
 			"and another queue may be named like that key; " + keyAdvice)
 	} else if err != nil && !losesKey {
 		return err
 	}
-	header := wire.Header{BodySize: uint64(len(j.body)), Properties: j.properties.Rewrite(isHistory, to.headers, "")}.Append(nil, channel)
+	header := wire.Header{BodySize: uint64(len(j.body)), Properties: j.properties.Rewrite(isAttemptHeader, to.headers, "")}.Append(nil, channel)
 	if len(header) > s.conn.client.FrameMax {
-		return s.leave(fmt.Sprintf("each has properties of more than %d bytes", s.conn.client.FrameMax))
+		return s.skip(fmt.Sprintf("each has properties of more than %d bytes", s.conn.client.FrameMax))
 	}
 
 	permission := to.exchange
@@ -158,7 +158,7 @@ func (s *sender) rememberUserID(j *job, isAccepted bool) {
 // handleRefusal handles the failure of a job that was published alone. It returns nil if other jobs
 // can still be sent.
 func (s *sender) handleRefusal(j *job, to address, failure error) error {
-	code := refusal(failure)
+	code := closeCode(failure)
 	if code != amqp091.PreconditionFailed && code != amqp091.AccessRefused {
 		return failure
 	}
@@ -174,20 +174,20 @@ func (s *sender) handleRefusal(j *job, to address, failure error) error {
 		s.router.isForbidden = true
 		return s.publish(j)
 	case code == amqp091.AccessRefused:
-		return errMayNotWrite
-	case refusalMentions(failure, "user_id"):
+		return errNoWritePermission
+	case closeReasonContains(failure, "user_id"):
 		s.rememberUserID(j, false)
-		return s.leave(foreignUser)
-	case refusalMentions(failure, "message size"):
-		return s.leave("each is larger than RabbitMQ's max_message_size")
+		return s.skip(foreignUser)
+	case closeReasonContains(failure, "message size"):
+		return s.skip("each is larger than RabbitMQ's max_message_size")
 	}
-	return s.leave("RabbitMQ refuses each with the code 406, and its log has the reason")
+	return s.skip("RabbitMQ refuses each with the code 406, and its log has the reason")
 }
 
-// leave counts a job that stays dead-lettered. That is no error of the batch, so it returns nil.
-func (s *sender) leave(cause string) error {
-	s.left++
-	s.refusals[cause]++
+// skip counts a job that stays dead-lettered. That is no error of the batch, so it returns nil.
+func (s *sender) skip(cause string) error {
+	s.skipped++
+	s.skipReasons[cause]++
 	return nil
 }
 
@@ -197,11 +197,11 @@ func (s *sender) awaitConfirms() (failure error) {
 		f, err := s.conn.await(wire.BasicAck, wire.BasicNack, wire.BasicReturn)
 		// A returned job is confirmed, too, so no later confirm counts. The fanout exchange is
 		// deleted together with the queue.
-		if refusal(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
+		if closeCode(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
 			if s.usedOriginal {
 				return errUnrouted // later jobs may have reached the queue through other bindings
 			}
-			return errGone
+			return errQueueDeleted
 		}
 		if err != nil {
 			return err
@@ -218,16 +218,16 @@ func (s *sender) awaitConfirms() (failure error) {
 			if f.Method() == wire.BasicAck {
 				s.confirmed = append(s.confirmed, j)
 			} else {
-				s.wasFull, failure = true, errFull
+				s.wasFull, failure = true, errQueueFull
 			}
 		}
 	}
 	return failure
 }
 
-// isCertain reports whether a failure of [sender.send] leaves no doubt about any job.
-func isCertain(err error) bool {
-	return errors.Is(err, errFull) || errors.Is(err, errGone) || errors.Is(err, errMayNotWrite)
+// isOutcomeKnown reports whether a failure of [sender.send] leaves no doubt about any job.
+func isOutcomeKnown(err error) bool {
+	return errors.Is(err, errQueueFull) || errors.Is(err, errQueueDeleted) || errors.Is(err, errNoWritePermission)
 }
 
 // finish closes the router, and prints warnings about jobs whose route has changed. Its error
@@ -235,15 +235,15 @@ func isCertain(err error) bool {
 func (s *sender) finish(p Printer) error {
 	s.router.close()
 	if s.keysLost > 0 {
-		p.remark(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
+		p.progress(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
 	}
 	var lines []error
-	for _, cause := range slices.Sorted(maps.Keys(s.refusals)) {
-		lines = append(lines, fmt.Errorf("queue %s: jobs that stay dead letters: %d; %s", s.queues.Queue, s.refusals[cause], cause))
+	for _, cause := range slices.Sorted(maps.Keys(s.skipReasons)) {
+		lines = append(lines, fmt.Errorf("queue %s: jobs that stay dead letters: %d; %s", s.queues.Queue, s.skipReasons[cause], cause))
 	}
 	if s.wasFull && s.mayCopyRefused {
 		const twice = "queue %s: if its overflow is reject-publish-dlx, the one job that it has refused is now in %s twice"
-		lines = append(lines, fmt.Errorf(twice, s.queues.Queue, s.queues.dead()))
+		lines = append(lines, fmt.Errorf(twice, s.queues.Queue, s.queues.deadQueue()))
 	}
 	return errors.Join(lines...)
 }

@@ -17,13 +17,13 @@ func TestResendRemovesOnlyTheMessagesThatAFullQueueConfirms(t *testing.T) {
 	t.Parallel()
 	for name, resend := range eachResend {
 		t.Run(name, func(t *testing.T) {
-			l := newLive(t, amqp091.Table{"x-max-length": 130, "x-overflow": "reject-publish"}, keptQuorum)
+			l := newLiveFixture(t, amqp091.Table{"x-max-length": 130, "x-overflow": "reject-publish"}, keptQuorum)
 			l.fill(300, 10)
 
 			err := resend(l)
 
-			l.has(l.Queue, numbers(0, 130, 1)...)
-			assert.ElementsMatch(t, numbers(130, 300, 1), l.drain(l.dead()))
+			l.assertIDs(l.Queue, numbers(0, 130, 1)...)
+			assert.ElementsMatch(t, numbers(130, 300, 1), l.drain(l.deadQueue()))
 			assert.Regexp(t, "(?s)is full.*130 of 300 were sent again", err)
 		})
 	}
@@ -33,37 +33,37 @@ func TestResendDuplicatesOneJobAtMostIfAFullQueueDeadLettersRefusedJobs(t *testi
 	t.Parallel()
 	for name, resend := range eachResend {
 		t.Run(name, func(t *testing.T) {
-			l := newLive(t, nil, amqp091.Table{})
+			l := newLiveFixture(t, nil, amqp091.Table{})
 			l.declare(l.Queue, amqp091.Table{
-				"x-max-length": 20, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": l.dead(),
+				"x-max-length": 20, "x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "", "x-dead-letter-routing-key": l.deadQueue(),
 			})
 			l.fill(150, 10)
 
 			require.ErrorContains(t, resend(l), "twice")
 
-			l.has(l.Queue, numbers(0, 20, 1)...)
-			l.has(l.dead(), append(numbers(20, 150, 1), "20")...)
+			l.assertIDs(l.Queue, numbers(0, 20, 1)...)
+			l.assertIDs(l.deadQueue(), append(numbers(20, 150, 1), "20")...)
 		})
 	}
 }
 
 func TestResendWithoutWritePermissionNamesThatCauseAlone(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, keptQuorum)
+	l := newLiveFixture(t, amqp091.Table{}, keptQuorum)
 	l.logInWith(".*", "", ".*")
 	l.fill(3, 0)
 	for _, name := range []string{"selection", "unfiltered"} {
 		err := eachResend[name](l)
 
-		require.ErrorIs(t, err, errMayNotWrite, name)
+		require.ErrorIs(t, err, errNoWritePermission, name)
 		assert.NotContains(t, err.Error(), "may be in the queue", name)
 	}
-	assert.Len(t, l.drain(l.dead()), 3)
+	assert.Len(t, l.drain(l.deadQueue()), 3)
 }
 
 func TestUnfilteredResendNamesForeignAndExpiredJobsOnce(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	foreign := amqp091.Publishing{MessageId: "foreign", Headers: diedIn("mails")}
 	l.add(foreign, foreign, amqp091.Publishing{MessageId: "late", Headers: amqp091.Table{"task": "ship", "expires": "2001-01-01T00:00:00Z"}})
 
@@ -71,16 +71,16 @@ func TestUnfilteredResendNamesForeignAndExpiredJobsOnce(t *testing.T) {
 
 	assert.Equal(t, 1, strings.Count(l.output.String(), "died in another queue"))
 	assert.Equal(t, 1, strings.Count(l.output.String(), "expires has passed"))
-	l.has(l.Queue, "foreign", "foreign", "late")
+	l.assertIDs(l.Queue, "foreign", "foreign", "late")
 }
 
 func TestUnfilteredResendWaitsForAScan(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, keptQuorum)
+	l := newLiveFixture(t, amqp091.Table{}, keptQuorum)
 	l.fill(shuffled, 10)
 	second, waits, ended := l.operator(), make(chan struct{}), make(chan error, 1)
 	second.output.awaited, second.output.then = "waiting for a command", func() { close(waits) }
-	l.Record = func(Verb, []Letter) {
+	l.Record = func(Verb, []Message) {
 		go func() { ended <- second.resendAll(t.Context()) }()
 		select {
 		case <-waits:
@@ -89,15 +89,15 @@ func TestUnfilteredResendWaitsForAScan(t *testing.T) {
 		}
 	}
 
-	require.NoError(t, l.ChangeNamed(t.Context(), Resend, []string{"0"}))
+	require.NoError(t, l.ApplyToIDs(t.Context(), Resend, []string{"0"}))
 	require.NoError(t, <-ended)
 
-	l.has(l.Queue, numbers(0, shuffled, 1)...)
+	l.assertIDs(l.Queue, numbers(0, shuffled, 1)...)
 }
 
 func TestUnfilteredResendKeepsAScanOutAndDuplicatesNoJobAtCtrlC(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	l.add(amqp091.Publishing{MessageId: "foreign", Headers: diedIn("mails")}, amqp091.Publishing{MessageId: "stays"})
 	ctx, interrupt := context.WithCancel(t.Context())
 	l.output.awaited, l.output.then = "died in another queue", func() {
@@ -108,13 +108,13 @@ func TestUnfilteredResendKeepsAScanOutAndDuplicatesNoJobAtCtrlC(t *testing.T) {
 
 	require.Regexp(t, "interrupted; 1 of 2 were sent again, and the others stay$", l.resendAll(ctx))
 
-	l.has(l.Queue, "foreign")
-	l.awaitLength(l.dead(), 1)
+	l.assertIDs(l.Queue, "foreign")
+	l.awaitLength(l.deadQueue(), 1)
 }
 
 func TestUnfilteredResendWarnsOfDuplicatesWhenItsConnectionIsCut(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	l.add(amqp091.Publishing{Headers: diedIn("mails")}, amqp091.Publishing{})
 	link, relayed := leasetest.NewLink(t, l.url.Host), *l.url
 	relayed.Host = link.Addr()
@@ -128,21 +128,21 @@ func TestUnfilteredResendWarnsOfDuplicatesWhenItsConnectionIsCut(t *testing.T) {
 
 func TestUnfilteredResendNeedsNoPermissionForTheLock(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	l.logInWith("^"+l.Queue+"([.]dead)?(?!.)", "amq.default", ".*")
 	l.fill(3, 10)
 
 	require.NoError(t, eachResend["unfiltered without facts"](l))
 
-	l.has(l.Queue, "0", "1", "2")
+	l.assertIDs(l.Queue, "0", "1", "2")
 }
 
 func TestWrongNameOfAQueueGetsItsOwnAdvice(t *testing.T) {
 	t.Parallel()
-	l := newLive(t, amqp091.Table{}, amqp091.Table{})
+	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	for want, q := range map[string]Queues{
 		"nor is there a queue 4f1c, so check that name": {Queue: "4f1c"},
-		"name the queue of jobs":                        {Queue: l.dead()},
+		"name the queue of jobs":                        {Queue: l.deadQueue()},
 		"check --dead-queue":                            {Queue: l.Queue, DeadQueue: "absent"},
 	} {
 		assert.ErrorContains(t, l.broker.ResendAll(t.Context(), []Queues{l.Queues, q}), want)

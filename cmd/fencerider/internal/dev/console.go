@@ -21,7 +21,7 @@ type Console struct {
 	// OnlyTraffic hides the refusals of observe mode. Without a policy and a target, every write would get one.
 	OnlyTraffic bool
 	// Tokens, if set, gets the token of each lease that is shown.
-	Tokens *Tokens
+	Tokens *TokenRecorder
 
 	mu  sync.Mutex
 	out io.Writer
@@ -31,8 +31,8 @@ type Console struct {
 // NewConsole returns a console that writes to out.
 func NewConsole(out io.Writer, now func() time.Time) *Console { return &Console{out: out, now: now} }
 
-// Say prints one line. Names come from jobs, so their control characters do not reach the terminal.
-func (c *Console) Say(kind, text string) {
+// Print prints one line. Names come from jobs, so their control characters do not reach the terminal.
+func (c *Console) Print(kind, text string) {
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
 			return ' '
@@ -44,46 +44,46 @@ func (c *Console) Say(kind, text string) {
 	fmt.Fprintf(c.out, "%s fencerider %-8s %s\n", c.now().Format(time.TimeOnly), kind, text)
 }
 
-// quietWait is how long dev waits for a server without saying so.
-const quietWait = time.Second
+// announceWaitAfter is how long dev waits for a server without saying so.
+const announceWaitAfter = time.Second
 
-// Await says what dev waits for, unless the returned function is called within a second.
-func (c *Console) Await(what string) (done func()) {
-	timer := time.AfterFunc(quietWait, func() { c.Say("dev", "waiting for "+what) })
+// AnnounceWait says what dev waits for, unless the returned function is called within a second.
+func (c *Console) AnnounceWait(what string) (done func()) {
+	timer := time.AfterFunc(announceWaitAfter, func() { c.Print("dev", "waiting for "+what) })
 	return func() { timer.Stop() }
 }
 
 // Logger returns a logger that prints refusals, observed traffic, and every other entry from a level on.
 func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
-	return zap.New(logLines{console: c, level: level})
+	return zap.New(consoleCore{console: c, level: level})
 }
 
-// logLines turns entries of the log into lines of a console. It implements [zapcore.Core].
-type logLines struct {
+// consoleCore turns entries of the log into lines of a console. It implements [zapcore.Core].
+type consoleCore struct {
 	console *Console
 	level   zapcore.LevelEnabler
-	// target has the field that names the target of all entries, or nothing.
-	target []zap.Field
+	// keyField has the field that names the target of all entries, or nothing.
+	keyField []zap.Field
 }
 
 // Enabled is true for all levels, since Write chooses by the message.
-func (logLines) Enabled(zapcore.Level) bool { return true }
+func (consoleCore) Enabled(zapcore.Level) bool { return true }
 
 // With keeps only the target. Other fields would repeat in every line.
-func (l logLines) With(fields []zap.Field) zapcore.Core {
+func (l consoleCore) With(fields []zap.Field) zapcore.Core {
 	if i := slices.IndexFunc(fields, func(f zap.Field) bool { return f.Key == "target_id" }); i >= 0 {
-		l.target = []zap.Field{fields[i]}
+		l.keyField = []zap.Field{fields[i]}
 	}
 	return l
 }
 
-func (logLines) Sync() error { return nil }
+func (consoleCore) Sync() error { return nil }
 
-func (l logLines) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+func (l consoleCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	return checked.AddCore(e, l)
 }
 
-func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
+func (l consoleCore) Write(e zapcore.Entry, fields []zap.Field) error {
 	kind, text, _ := strings.Cut(e.Message, " ")
 	switch {
 	case kind == "refused":
@@ -97,7 +97,7 @@ func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
 	var subject []string
 	reason := ""
 	values := zapcore.NewMapObjectEncoder()
-	for _, f := range slices.Concat(l.target, fields) {
+	for _, f := range slices.Concat(l.keyField, fields) {
 		err, _ := f.Interface.(error)
 		if cause, ok := errors.AsType[*leaseclient.Error](err); ok && f.Key == "cause" {
 			reason = fmt.Sprintf(": %s: %s", cause.Code, cause.Public())
@@ -109,6 +109,6 @@ func (l logLines) Write(e zapcore.Entry, fields []zap.Field) error {
 	if len(subject) > 0 {
 		text += " (" + strings.Join(subject, " ") + ")"
 	}
-	l.console.Say(kind, text+reason)
+	l.console.Print(kind, text+reason)
 	return nil
 }

@@ -14,13 +14,13 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// couchTime bounds the search for CouchDB.
-const couchTime = 10 * time.Second
+// couchTimeout bounds the search for CouchDB.
+const couchTimeout = 10 * time.Second
 
 // CouchRoot returns the URL of the server in a worker's address of CouchDB. The address's path may lead to the server, to a
 // database, or to both. The server is at the shortest prefix that returns CouchDB's welcome message.
 func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
-	ctx, cancel := context.WithTimeout(ctx, couchTime)
+	ctx, cancel := context.WithTimeout(ctx, couchTimeout)
 	defer cancel()
 	worker := server.URL
 	at := &url.URL{Scheme: worker.Scheme, User: worker.User, Host: worker.Host, Path: "/"}
@@ -29,7 +29,7 @@ func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 		at = at.JoinPath(segment + "/")
 		server.URL = at
 		// The request bypasses kivik, which follows redirects and hides the field "error" of a response.
-		res, err := server.Transport.RoundTrip(server.Request(ctx, http.MethodGet, request.Target{}, server.Login(), nil, 0))
+		res, err := server.Transport.RoundTrip(server.Request(ctx, http.MethodGet, request.Target{}, server.AuthHeader(), nil, 0))
 		if err != nil {
 			return nil, fmt.Errorf("%s does not answer: %w", at.Host, err)
 		}

@@ -24,7 +24,7 @@ func TestConsolePrintsARefusalAsOneLine(t *testing.T) {
 	}
 }
 
-func TestConsoleKeepsTheTargetOfALogger(t *testing.T) {
+func TestConsoleKeepsTheKeyOfALogger(t *testing.T) {
 	var out strings.Builder
 	log := NewConsole(&out, func() time.Time { return time.Time{} }).Logger(zap.WarnLevel)
 	log.With(zap.String("command", "worker"), zap.String("target_id", "a")).Warn("the lease is late")

@@ -36,7 +36,7 @@ func (h Home) embeddedCommand() (*exec.Cmd, error) {
 	return cmd, errors.Join(os.WriteFile(h.path(embeddedUsed), nil, 0o600), os.WriteFile(h.path(embeddedFile), nil, 0o600))
 }
 
-func (h Home) forgetEmbedded() error { return h.remove(embeddedFile) }
+func (h Home) clearEmbeddedMarker() error { return h.remove(embeddedFile) }
 
 // ServeEmbedded runs the embedded store until ctx ends. Its data ends with it.
 func (h Home) ServeEmbedded(ctx context.Context) error {

@@ -39,8 +39,8 @@ func NewGate(inner fence.Gate, console *Console, store leaseclient.Invalidator) 
 	return &Gate{Gate: inner, console: console, store: store, held: map[string]heldLease{}}
 }
 
-// Lease shows a lease that was acquired, or that has ended for a reason.
-func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
+// OnLease shows a lease that was acquired, or that has ended for a reason.
+func (g *Gate) OnLease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if l, known := g.held[ref.LeaseID]; known {
@@ -50,40 +50,40 @@ func (g *Gate) Lease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	switch ended {
 	case "":
 		g.held[ref.LeaseID] = heldLease{ref, g.console.now(), make(chan struct{})}
-		g.noteToken(ref)
-		g.console.Say("lease", "acquired "+nameOf(ref))
+		g.recordToken(ref)
+		g.console.Print("lease", "acquired "+describeLease(ref))
 	case leaseclient.LossReleased, leaseclient.LossShuttingDown:
-		g.console.Say("lease", "released "+nameOf(ref))
+		g.console.Print("lease", "released "+describeLease(ref))
 	default:
-		g.console.Say("lease", fmt.Sprintf("LOST %s: %s", nameOf(ref), ended))
+		g.console.Print("lease", fmt.Sprintf("LOST %s: %s", describeLease(ref), ended))
 	}
 }
 
-// noteToken records the token of a lease before a document can get it.
-func (g *Gate) noteToken(ref leaseclient.Ref) {
-	if err := g.console.Tokens.note(ref.Token); err != nil {
-		g.console.Say("warn", "a later run may repeat the token of the lease "+nameOf(ref)+": "+err.Error())
+// recordToken records the token of a lease before a document can get it.
+func (g *Gate) recordToken(ref leaseclient.Ref) {
+	if err := g.console.Tokens.record(ref.Token); err != nil {
+		g.console.Print("warn", "a later run may repeat the token of the lease "+describeLease(ref)+": "+err.Error())
 	}
 }
 
-func nameOf(ref leaseclient.Ref) string {
+func describeLease(ref leaseclient.Ref) string {
 	return fmt.Sprintf("(target %s, token %d)", ref.Identity.TargetID, ref.Token)
 }
 
 // Begin implements [fence.Gate].
 func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
-	g.noteToken(ref)
+	g.recordToken(ref)
 	if g.takeTicket() {
 		if err := g.revoke(ctx, ref); err != nil {
-			g.console.Say("warn", "the lease "+nameOf(ref)+" was not revoked: "+leaseclient.AsError(err).Public())
+			g.console.Print("warn", "the lease "+describeLease(ref)+" was not revoked: "+leaseclient.AsError(err).Public())
 		} else {
 			g.awaitEnd(ctx, ref)
 		}
 	}
 	accepted, err := g.Gate.Begin(ctx, ref, commits)
 	for _, a := range accepted {
-		kind, subject := describe(a.Commit)
-		g.console.Say(kind, subject+" "+nameOf(ref))
+		kind, subject := describeCommit(a.Commit)
+		g.console.Print(kind, subject+" "+describeLease(ref))
 	}
 	return accepted, err
 }
@@ -91,8 +91,8 @@ func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 // End implements [fence.Gate].
 func (g *Gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
 	if outcome == leaseclient.OutcomeRefused {
-		_, subject := describe(a.Commit)
-		g.console.Say("failed", subject+" had its lease, but was not stored")
+		_, subject := describeCommit(a.Commit)
+		g.console.Print("failed", subject+" had its lease, but was not stored")
 	}
 	g.Gate.End(a, outcome)
 }
@@ -100,11 +100,11 @@ func (g *Gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
 // Pool has every acknowledgement go through the gate, so that the console shows it.
 type Pool struct{ jobs.Pool }
 
-// Finish implements [jobs.Pool].
-func (Pool) Finish(context.Context, string) bool { return false }
+// ReleaseFinished implements [jobs.Pool].
+func (Pool) ReleaseFinished(context.Context, string) bool { return false }
 
-// describe returns the kind of a commit and its destination, in words.
-func describe(c leaseclient.Commit) (kind, subject string) {
+// describeCommit returns the kind of a commit and its destination, in words.
+func describeCommit(c leaseclient.Commit) (kind, subject string) {
 	if c.Kind == leaseclient.KindDocument {
 		path, _ := url.PathUnescape(c.Target) // the adapter has escaped it
 		return "write", path

@@ -15,8 +15,8 @@ import (
 const (
 	// maxRuns bounds the sidecars that one user runs at a time.
 	maxRuns = 99
-	// maxHome leaves room for a socket's name in the bytes that its path may have: 107 on Linux, and 103 on macOS.
-	maxHome = len(syscall.RawSockaddrUnix{}.Path) - 1 - len("/99/control.sock")
+	// maxHomePathLen leaves room for a socket's name in the bytes that its path may have: 107 on Linux, and 103 on macOS.
+	maxHomePathLen = len(syscall.RawSockaddrUnix{}.Path) - 1 - len("/99/control.sock")
 	// SettingsFile is the env file in a run's directory with which other commands find that run.
 	SettingsFile = "env"
 	// runLock is locked while a run uses its directory.
@@ -40,8 +40,8 @@ func HomeOf(getenv func(name string) string) Home {
 
 func (h Home) path(name string) string { return filepath.Join(string(h), name) }
 
-// private reports whether the home is a directory in which no other user can have put anything.
-func (h Home) private() bool {
+// isPrivate reports whether the home is a directory in which no other user can have put anything.
+func (h Home) isPrivate() bool {
 	info, err := os.Lstat(string(h))
 	if err != nil {
 		return false
@@ -53,13 +53,13 @@ func (h Home) private() bool {
 // Claim returns the first directory that no other run uses.
 func (h Home) Claim() (dir string, release func(), err error) {
 	const remedy = "set XDG_STATE_HOME to another directory"
-	if len(h) > maxHome {
-		return "", nil, fmt.Errorf("%s is longer than %d bytes, too long for sockets; %s", h, maxHome, remedy)
+	if len(h) > maxHomePathLen {
+		return "", nil, fmt.Errorf("%s is longer than %d bytes, too long for sockets; %s", h, maxHomePathLen, remedy)
 	}
 	if err := os.MkdirAll(string(h), 0o700); err != nil {
 		return "", nil, fmt.Errorf("%w; %s", err, remedy)
 	}
-	if !h.private() {
+	if !h.isPrivate() {
 		return "", nil, fmt.Errorf("%s must be a directory of this user that others cannot write; %s", h, remedy)
 	}
 	for n := 1; n <= maxRuns; n++ {
@@ -83,7 +83,7 @@ func IsRun(dir string) bool {
 
 // Runs returns the directories of the runs that have a file, the one with the newest file first.
 func (h Home) Runs(file string) []string {
-	if !h.private() {
+	if !h.isPrivate() {
 		return nil
 	}
 	var dirs []string

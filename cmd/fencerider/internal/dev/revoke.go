@@ -21,10 +21,10 @@ const (
 	// TicketFile stands for one revocation that several runs have been asked for. The run that deletes the file carries it out.
 	TicketFile = "revoke-next-write"
 
-	// revokeTime bounds one revocation.
-	revokeTime = 5 * time.Second
-	// maxRevocation bounds a [Revocation], in bytes.
-	maxRevocation = 8 << 10
+	// revokeTimeout bounds one revocation.
+	revokeTimeout = 5 * time.Second
+	// maxRevocationBytes bounds a [Revocation], in bytes.
+	maxRevocationBytes = 8 << 10
 )
 
 // Revocation is the request of [Gate.Revoke]. It has one of its fields.
@@ -44,8 +44,8 @@ type Revoked struct {
 // of the next write, just before that write.
 func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
 	var request Revocation
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxRevocation)).Decode(&request); err != nil {
-		api.Fail(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "revoke", Detail: "the request is malformed"})
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxRevocationBytes)).Decode(&request); err != nil {
+		api.WriteError(w, leaseclient.NewID("corr"), "", &leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "revoke", Detail: "the request is malformed"})
 		return
 	}
 	if request.TicketDir != "" {
@@ -65,7 +65,7 @@ func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
 		case err == nil:
 			response.Targets = append(response.Targets, l.ref.Identity.TargetID)
 		case leaseclient.CodeOf(err) != leaseclient.CodeLost:
-			api.Fail(w, leaseclient.NewID("corr"), "", leaseclient.AsError(err))
+			api.WriteError(w, leaseclient.NewID("corr"), "", leaseclient.AsError(err))
 			return
 		}
 	}
@@ -80,7 +80,7 @@ func (g *Gate) takeTicket() bool {
 
 func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
 	_, err := g.store.Invalidate(ctx, leaseclient.InvalidateRequest{
-		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: g.console.now().Add(revokeTime)},
+		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: g.console.now().Add(revokeTimeout)},
 		To:   leaseclient.StateRevoked, Identity: ref.Identity, LeaseID: ref.LeaseID, Token: ref.Token,
 		// The store lets no credential revoke its own leases.
 		Admin:  leaseclient.Owner{PrincipalID: "developer", ClientID: "dev", CredentialID: "dev-revoke", InstanceID: "dev"},
@@ -89,8 +89,8 @@ func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
 	return err
 }
 
-// noticeTime bounds the wait for the store's notice of a revocation.
-const noticeTime = 2 * time.Second
+// revokeNoticeTimeout bounds the wait for the store's notice of a revocation.
+const revokeNoticeTimeout = 2 * time.Second
 
 // awaitEnd waits until the sidecar has heard that a lease has ended, so that the refusal of a write can name the cause.
 func (g *Gate) awaitEnd(ctx context.Context, ref leaseclient.Ref) {
@@ -100,7 +100,7 @@ func (g *Gate) awaitEnd(ctx context.Context, ref leaseclient.Ref) {
 	if !held {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, noticeTime)
+	ctx, cancel := context.WithTimeout(ctx, revokeNoticeTimeout)
 	defer cancel()
 	select {
 	case <-l.ended:

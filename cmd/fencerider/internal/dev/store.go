@@ -19,10 +19,10 @@ import (
 )
 
 const (
-	// storeTime limits how long the private lease store may take to start or stop.
-	storeTime   = 30 * time.Second
-	pollEvery   = 10 * time.Millisecond
-	storeSocket = "valkey.sock"
+	// storeTimeout limits how long the private lease store may take to start or stop.
+	storeTimeout = 30 * time.Second
+	pollEvery    = 10 * time.Millisecond
+	storeSocket  = "valkey.sock"
 )
 
 // StoreURL is the address of the private lease store.
@@ -31,9 +31,9 @@ func (h Home) StoreURL() string {
 }
 
 // UseStore starts the private lease store, unless another run has done so. The last run that calls leave stops the store.
-func (h Home) UseStore(ctx context.Context) (leave func() error, err error) {
+func (h Home) UseStore(ctx context.Context) (release func() error, err error) {
 	users := flock.New(h.path("users.lock"))
-	err = h.exclusively(ctx, func(ctx context.Context) error {
+	err = h.withStoreLock(ctx, func(ctx context.Context) error {
 		if !h.storeListens() {
 			if err := h.startStore(ctx); err != nil {
 				return err
@@ -45,7 +45,7 @@ func (h Home) UseStore(ctx context.Context) (leave func() error, err error) {
 		return nil, err
 	}
 	return func() error {
-		return h.exclusively(context.WithoutCancel(ctx), func(ctx context.Context) error {
+		return h.withStoreLock(context.WithoutCancel(ctx), func(ctx context.Context) error {
 			_ = users.Unlock()
 			defer func() { _ = users.Close() }()
 			if last, err := users.TryLock(); !last || !h.storeListens() {
@@ -56,9 +56,9 @@ func (h Home) UseStore(ctx context.Context) (leave func() error, err error) {
 	}, nil
 }
 
-// exclusively calls f while no other run starts or stops the store.
-func (h Home) exclusively(ctx context.Context, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, storeTime)
+// withStoreLock calls f while no other run starts or stops the store.
+func (h Home) withStoreLock(ctx context.Context, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	lock := flock.New(h.path("valkey.lock"))
 	if _, err := lock.TryLockContext(ctx, pollEvery); err != nil {
@@ -83,7 +83,7 @@ func (h Home) storeCommand() (*exec.Cmd, error) {
 	if errors.Is(cmd.Err, exec.ErrNotFound) {
 		return h.embeddedCommand()
 	}
-	return cmd, h.forgetEmbedded()
+	return cmd, h.clearEmbeddedMarker()
 }
 
 // startStore starts the server in its own session, so that Ctrl-C stops the worker first.

@@ -11,9 +11,9 @@ import (
 // tokenFile is in the directory of a run. It has the highest fencing token that the private store has granted to a run there.
 const tokenFile = "highest-token"
 
-// Floor returns the token above which the private store must continue, because documents keep their stamps. The embedded store
+// TokenFloor returns the token above which the private store must continue, because documents keep their stamps. The embedded store
 // forgets its tokens, and valkey-server does not know them. A home that has only had valkey-server needs no floor.
-func (h Home) Floor() (token uint64) {
+func (h Home) TokenFloor() (token uint64) {
 	if !h.has(embeddedUsed) {
 		return 0
 	}
@@ -30,19 +30,21 @@ func highestToken(dir string) uint64 {
 	return token
 }
 
-// Tokens records the highest token of a run for [Home.Floor]. It is safe for concurrent use, and nil records nothing.
-type Tokens struct {
+// TokenRecorder records the highest token of a run for [Home.TokenFloor]. It is safe for concurrent use, and nil records nothing.
+type TokenRecorder struct {
 	dir string
 
 	mu      sync.Mutex
 	highest uint64
 }
 
-// NewTokens returns the record of the run in a directory.
-func NewTokens(dir string) *Tokens { return &Tokens{dir: dir, highest: highestToken(dir)} }
+// NewTokenRecorder returns the record of the run in a directory.
+func NewTokenRecorder(dir string) *TokenRecorder {
+	return &TokenRecorder{dir: dir, highest: highestToken(dir)}
+}
 
-// note records a token. It overwrites digits in place, so that kill -9 cannot leave an empty file.
-func (t *Tokens) note(token uint64) error {
+// record records a token. It overwrites digits in place, so that kill -9 cannot leave an empty file.
+func (t *TokenRecorder) record(token uint64) error {
 	if t == nil {
 		return nil
 	}

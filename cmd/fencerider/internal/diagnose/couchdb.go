@@ -10,7 +10,7 @@ import (
 
 // explainStatus explains an HTTP response with an error status.
 func (s Server) explainStatus(err error) (Problem, bool) {
-	status, reason := client.Refusal(err)
+	status, reason := client.StatusAndReason(err)
 	responds := fmt.Sprintf("it answers %d", status)
 	switch {
 	case client.IsLockout(err):

@@ -2,9 +2,9 @@ package diagnose
 
 import "strings"
 
-// PasswordFlaw returns a clause for the message about a refused password, if a file or a slip may have spoilt that password.
+// PasswordHint returns a clause for the message about a refused password, if a file or a slip may have spoilt that password.
 // The clause begins with a semicolon. It is empty for an ordinary password.
-func PasswordFlaw(password string) string {
+func PasswordHint(password string) string {
 	switch {
 	case password == "":
 		return "; the password is empty: a file must have it in its first line"

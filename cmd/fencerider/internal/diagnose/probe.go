@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// probeTime bounds a probe.
-const probeTime = 3 * time.Second
+// probeTimeout bounds a probe.
+const probeTimeout = 3 * time.Second
 
 // probeRequest changes nothing, and all three servers reply to it: CouchDB with a status line, RabbitMQ with its protocol
 // header, and Valkey with an error.
@@ -21,7 +21,7 @@ const probeRequest = "OPTIONS / HTTP/1.0\r\n\r\n"
 
 // probe finds out what listens at the server's address.
 func (s Server) probe(ctx context.Context) Problem {
-	ctx, cancel := context.WithTimeout(ctx, probeTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var speaksTLS bool
 	var handshake sync.WaitGroup
@@ -44,7 +44,7 @@ func (s Server) probe(ctx context.Context) Problem {
 			"it accepts connections, but does not answer as " + own + " does",
 			"check the port in " + s.Setting + ", and whether " + own + " is starting, frozen, overloaded or behind a proxy that cannot reach it",
 		}
-	case found == nil || found.reply != s.Protocol.reply:
+	case found == nil || found.replyPrefix != s.Protocol.replyPrefix:
 		return Problem{describe(found) + " listens at its port", "correct the port in " + s.Setting}
 	case s.UsesTLS():
 		return s.noTLS()
@@ -55,7 +55,7 @@ func (s Server) probe(ctx context.Context) Problem {
 // protocolOf returns the protocol of a reply to [probeRequest], or nil.
 func protocolOf(reply string) *Protocol {
 	for _, p := range []*Protocol{Valkey, AMQP, HTTP} {
-		if strings.HasPrefix(reply, p.reply) {
+		if strings.HasPrefix(reply, p.replyPrefix) {
 			return p
 		}
 	}

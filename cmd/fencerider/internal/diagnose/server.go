@@ -18,26 +18,26 @@ type Problem struct{ Cause, Remedy string }
 
 // Protocol describes the URLs and the replies of one kind of server.
 type Protocol struct {
-	product               string
-	scheme, tlsScheme     string
-	usualPort, usualTLS   string
-	hasClientCertificates bool
-	// reply is the start of the server's reply to [probeRequest].
-	reply string
+	product                     string
+	scheme, tlsScheme           string
+	defaultPort, defaultTLSPort string
+	hasClientCertificates       bool
+	// replyPrefix is the start of the server's reply to [probeRequest].
+	replyPrefix string
 }
 
 // The protocols of the servers.
 var (
 	Valkey = &Protocol{
-		product: "Valkey", scheme: "valkey", tlsScheme: "valkeys", usualPort: "6379", usualTLS: "6379", hasClientCertificates: true, reply: "-",
+		product: "Valkey", scheme: "valkey", tlsScheme: "valkeys", defaultPort: "6379", defaultTLSPort: "6379", hasClientCertificates: true, replyPrefix: "-",
 	}
 	AMQP = &Protocol{
-		product: "RabbitMQ", scheme: "amqp", tlsScheme: "amqps", usualPort: "5672", usualTLS: "5671", hasClientCertificates: true, reply: "AMQP",
+		product: "RabbitMQ", scheme: "amqp", tlsScheme: "amqps", defaultPort: "5672", defaultTLSPort: "5671", hasClientCertificates: true, replyPrefix: "AMQP",
 	}
-	HTTP = &Protocol{product: "CouchDB", scheme: "http", tlsScheme: "https", usualPort: "80", usualTLS: "443", reply: "HTTP/"}
+	HTTP = &Protocol{product: "CouchDB", scheme: "http", tlsScheme: "https", defaultPort: "80", defaultTLSPort: "443", replyPrefix: "HTTP/"}
 
 	Management = &Protocol{
-		product: "RabbitMQ's management API", scheme: "http", tlsScheme: "https", usualPort: "80", usualTLS: "443", reply: "HTTP/",
+		product: "RabbitMQ's management API", scheme: "http", tlsScheme: "https", defaultPort: "80", defaultTLSPort: "443", replyPrefix: "HTTP/",
 	}
 )
 
@@ -49,11 +49,11 @@ type Server struct {
 	Hosts []string
 	// Setting is the variable with the URL. The names of the server's other settings begin with Prefix.
 	Setting, Prefix string
-	// PasswordFlaw is the result of [PasswordFlaw] for the setting with the password, if that is set.
-	PasswordFlaw string
+	// PasswordHint is the result of [PasswordHint] for the setting with the password, if that is set.
+	PasswordHint string
 }
 
-// Explain returns the problem behind an error of the server. It takes up to [probeTime].
+// Explain returns the problem behind an error of the server. It takes up to [probeTimeout].
 func (s Server) Explain(ctx context.Context, err error) Problem {
 	if p := s.Recognize(err); p.Cause != "" {
 		return p
@@ -102,7 +102,7 @@ func (s Server) Recognize(err error) Problem {
 func (s Server) WrongLogin() Problem {
 	return Problem{
 		s.Protocol.product + " does not know the user, or the password is wrong",
-		"check the user in " + s.Setting + ", and the password there or in " + s.Prefix + "PASSWORD" + s.PasswordFlaw,
+		"check the user in " + s.Setting + ", and the password there or in " + s.Prefix + "PASSWORD" + s.PasswordHint,
 	}
 }
 
@@ -116,9 +116,9 @@ func (s Server) address() (network, address string) {
 	if s.URL.Scheme == "unix" {
 		return "unix", strings.TrimSpace(s.URL.Path)
 	}
-	port := s.Protocol.usualPort
+	port := s.Protocol.defaultPort
 	if s.UsesTLS() {
-		port = s.Protocol.usualTLS
+		port = s.Protocol.defaultTLSPort
 	}
 	return "tcp", net.JoinHostPort(s.URL.Hostname(), cmp.Or(s.URL.Port(), port))
 }

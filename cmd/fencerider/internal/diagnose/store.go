@@ -55,7 +55,7 @@ var storeProblems = []struct {
 func (s Server) explainStore(err error) (Problem, bool) {
 	if cause, remedy := valkeystore.ExplainRefusal(err); cause != "" {
 		if strings.Contains(cause, "password") {
-			remedy += s.PasswordFlaw
+			remedy += s.PasswordHint
 		}
 		return Problem{cause, remedy}, true
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
+func TestLeasedQueueWithoutDeadLetterExchangeGetsAWarning(t *testing.T) {
 	for fields, warnings := range map[string]int{
 		`"name":"jobs.a","type":"classic"`: 1,
 		`"name":"jobs.a","type":"quorum"`:  1,
@@ -30,7 +30,7 @@ func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
 		management, err := url.Parse(api.URL)
 		require.NoError(t, err)
 
-		found := deadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")})
+		found := checkDeadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")})
 
 		assert.Len(t, found, warnings, fields)
 		for _, f := range found {
@@ -43,7 +43,7 @@ func TestQueueWithLeasesAndNoDeadLettersGetsAWarning(t *testing.T) {
 func TestDefaultExchangeKeepsAJobBeyondItsDeliveryLimit(t *testing.T) {
 	q := queue{Policy: queuePolicy{DeadLetter: new(""), DeadLetterKey: "jobs.dead"}}
 
-	found := jobQueue("jobs", q, 4, 2, unaskedReturns)
+	found := checkDeliveryLimit("jobs", q, 4, 2, baseRequeues)
 
 	assert.Equal(t, OK, found.State)
 	assert.Contains(t, found.Found, `goes to the queue "jobs.dead"`)
@@ -63,7 +63,7 @@ func TestQueueWithoutStatisticsIsJudgedByThePoliciesThatApply(t *testing.T) {
 	management, err := url.Parse(api.URL)
 	require.NoError(t, err)
 
-	found := fmt.Sprint(deadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}))
+	found := fmt.Sprint(checkDeadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}))
 
 	assert.NotContains(t, found, "no dead-letter exchange")
 	assert.Contains(t, found, "under the operator policy ttl, its message-ttl removes dead letters")

@@ -49,11 +49,11 @@ type Finding struct {
 	Optional bool `json:"optional,omitempty"`
 }
 
-// plainNames has the words that people read in place of some in the names of checks. Programs know checks by their names.
-var plainNames = strings.NewReplacer("going round:", "bypassing the sidecar:", ": settlement", ": unfinished writes")
+// titleReplacer has the words that people read in place of some in the names of checks. Programs know checks by their names.
+var titleReplacer = strings.NewReplacer("going round:", "bypassing the sidecar:", ": settlement", ": unfinished writes")
 
 // Title returns the name of the check for people.
-func (f Finding) Title() string { return plainNames.Replace(f.Check) }
+func (f Finding) Title() string { return titleReplacer.Replace(f.Check) }
 
 // Lines returns the finding for people, with its remedy.
 func (f Finding) Lines() string {
@@ -64,16 +64,16 @@ func (f Finding) Lines() string {
 	return text
 }
 
-func optional(check, found, do string) Finding {
+func optionalWarning(check, found, do string) Finding {
 	return Finding{Check: check, State: Warning, Found: found, Do: do, Optional: true}
 }
 
-// good and bad build findings.
-func good(check, format string, args ...any) Finding {
+// okFinding and bad build findings.
+func okFinding(check, format string, args ...any) Finding {
 	return Finding{Check: check, State: OK, Found: fmt.Sprintf(format, args...)}
 }
 
-func bad(check string, s State, found, do string) Finding {
+func newFinding(check string, s State, found, do string) Finding {
 	return Finding{Check: check, State: s, Found: found, Do: do}
 }
 
@@ -98,9 +98,9 @@ func explain(ctx context.Context, server diagnose.Server, err error) diagnose.Pr
 	return server.Explain(context.WithoutCancel(ctx), err)
 }
 
-// failed returns the finding about a problem. lead goes in front of the cause.
-func failed(check, lead string, p diagnose.Problem) Finding {
-	return bad(check, Failed, lead+p.Cause, p.Remedy)
+// failedFinding returns the finding about a problem. lead goes in front of the cause.
+func failedFinding(check, lead string, p diagnose.Problem) Finding {
+	return newFinding(check, Failed, lead+p.Cause, p.Remedy)
 }
 
 // Options name the servers and files to check. A nil or empty field is skipped.
@@ -131,8 +131,8 @@ type Options struct {
 	WorkerAMQP    *url.URL
 	// Management is RabbitMQ's management API.
 	Management *url.URL
-	// LendReturns is how often sidecars return a message because its target is busy.
-	LendReturns int
+	// MaxConflictRequeues is how often sidecars return a message because its target is busy.
+	MaxConflictRequeues int
 	// Databases are the databases that the policy fences by name. Patterns is set if it also fences some by pattern.
 	Databases []string
 	Patterns  bool
@@ -149,21 +149,21 @@ type Options struct {
 	Settings []Finding
 }
 
-// checkTime bounds each check, and listTime those that list all queues. A list of 10,000 takes RabbitMQ several seconds.
-const checkTime, listTime = 10 * time.Second, time.Minute
+// checkTimeout bounds each check, and listTimeout those that list all queues. A list of 10,000 takes RabbitMQ several seconds.
+const checkTimeout, listTimeout = 10 * time.Second, time.Minute
 
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
 func Examine(ctx context.Context, o Options) []Finding {
 	if o.Management != nil {
-		o.Management = new(broker.APIRoot(ctx, *o.Management, o.tlsOfOtherAddress()))
+		o.Management = new(broker.APIRoot(ctx, *o.Management, o.unwatchedTLS()))
 	}
 	groups := []struct {
 		check func(ctx context.Context, o Options) []Finding
 		time  time.Duration
 	}{
-		{store, checkTime}, {shards, checkTime}, {registry, checkTime}, {reservations, checkTime}, {couchdb, checkTime}, {rabbitmq, checkTime},
-		{jobQueues, listTime}, {deadLetters, listTime}, {lostJobs, checkTime}, {bypass, checkTime}, {rules, checkTime}, {localSidecar, checkTime},
-		{arrivalBounds, checkTime},
+		{checkStore, checkTimeout}, {checkShards, checkTimeout}, {checkRegistry, checkTimeout}, {checkReservations, checkTimeout}, {checkCouchDB, checkTimeout}, {checkRabbitMQ, checkTimeout},
+		{checkJobQueues, listTimeout}, {checkDeadLetters, listTimeout}, {checkStaleAttempts, checkTimeout}, {checkBypass, checkTimeout}, {checkPolicy, checkTimeout}, {checkLocalSidecar, checkTimeout},
+		{checkArrivalBounds, checkTimeout},
 	}
 	out := make([][]Finding, len(groups))
 	var wg sync.WaitGroup
@@ -175,7 +175,7 @@ func Examine(ctx context.Context, o Options) []Finding {
 		})
 	}
 	wg.Wait()
-	return slices.Concat(slices.Concat(out...), certificates(o.Certificates), o.Settings)
+	return slices.Concat(slices.Concat(out...), checkCertificates(o.Certificates), o.Settings)
 }
 
 // Worst is the worst state of some findings. Waiting dead letters are left out: they are no fault of the setup, and a strict check
@@ -183,98 +183,98 @@ func Examine(ctx context.Context, o Options) []Finding {
 func Worst(fs []Finding) State {
 	order, worst := []State{OK, NotChecked, Warning, Failed}, 0
 	for _, f := range fs {
-		if !strings.HasPrefix(f.Check, waitingIn) {
+		if !strings.HasPrefix(f.Check, deadLetterCheckPrefix) {
 			worst = max(worst, slices.Index(order, f.State))
 		}
 	}
 	return order[worst]
 }
 
-// clockOff is the clock difference from which the doctor warns. This machine's clock decides nothing, but people read its
+// maxClockSkew is the clock difference from which the doctor warns. This machine's clock decides nothing, but people read its
 // times in the log.
-const clockOff = time.Second
+const maxClockSkew = time.Second
 
-// starIntelLogin checks whether StarIntel can log in to the lease store.
-func starIntelLogin(login leaseclient.Login) Finding {
+// checkStarIntelLogin checks whether StarIntel can log in to the lease store.
+func checkStarIntelLogin(login leaseclient.Login) Finding {
 	const check = "lease store: login of StarIntel"
 	const remedy = "give the server the ACL file deploy/valkey/users-starintel.acl, with the hash of StarIntel's password"
 	switch login {
 	case leaseclient.LoginPassword:
-		return good(check, `the user "default" has a password`)
+		return okFinding(check, `the user "default" has a password`)
 	case leaseclient.LoginOpen:
-		return bad(check, Warning, `the user "default" needs no password, so everybody can change leases`, remedy)
+		return newFinding(check, Warning, `the user "default" needs no password, so everybody can change leases`, remedy)
 	case leaseclient.LoginOff:
-		return bad(check, Failed, `StarIntel is locked out: it can only log in as the user "default", and nobody can`, remedy)
+		return newFinding(check, Failed, `StarIntel is locked out: it can only log in as the user "default", and nobody can`, remedy)
 	default:
-		return bad(check, Warning, `StarIntel may be locked out: the store's user may not ask whether the user "default" can log in`, remedy)
+		return newFinding(check, Warning, `StarIntel may be locked out: the store's user may not ask whether the user "default" can log in`, remedy)
 	}
 }
 
-// store checks the lease store.
-func store(ctx context.Context, o Options) []Finding {
+// checkStore checks the lease store.
+func checkStore(ctx context.Context, o Options) []Finding {
 	if o.Store == nil {
 		return nil
 	}
 	x, err := o.Store.Examine(ctx)
 	if err != nil {
-		return []Finding{failed("lease store: reach", "", explain(ctx, o.Servers.Store, err))}
+		return []Finding{failedFinding("lease store: reach", "", explain(ctx, o.Servers.Store, err))}
 	}
-	out := []Finding{good("lease store: reach", "%s", x.Server)}
-	if off := x.Offset.Round(time.Millisecond); off.Abs() > clockOff {
+	out := []Finding{okFinding("lease store: reach", "%s", x.Server)}
+	if off := x.Offset.Round(time.Millisecond); off.Abs() > maxClockSkew {
 		out = append(out,
-			bad("lease store: clock", Warning, fmt.Sprintf("its clock is %v ahead of this machine's (behind where negative)", off),
+			newFinding("lease store: clock", Warning, fmt.Sprintf("its clock is %v ahead of this machine's (behind where negative)", off),
 				"run NTP on both machines; leases go by the store's clock, logs by this one's"))
 	} else {
-		out = append(out, good("lease store: clock", "%v from this machine's", off))
+		out = append(out, okFinding("lease store: clock", "%v from this machine's", off))
 	}
 	if !o.UnderDev {
-		out = append(out, storeSetup(ctx, o, x)...)
+		out = append(out, checkStoreSetup(ctx, o, x)...)
 	}
 	if _, err := o.Store.Watchers(ctx); errors.Is(err, leaseclient.ErrUser) {
-		out = append(out, bad("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
+		out = append(out, newFinding("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
 			"allow it PUBLISH, SUBSCRIBE and the channels of "+usersFile(o)))
 	}
 	if err := o.Store.Ready(ctx); err != nil {
-		return append(out, failed("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
+		return append(out, failedFinding("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
 	}
-	out = append(out, good("lease store: namespace "+o.Namespace, "open, accepts writes"))
+	out = append(out, okFinding("lease store: namespace "+o.Namespace, "open, accepts writes"))
 	if !o.UnderDev {
-		out = append(out, format(ctx, o.Store))
+		out = append(out, checkFormat(ctx, o.Store))
 	}
-	out = append(out, locks(ctx, o.Store)...)
+	out = append(out, checkLocks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
-		out = append(out, good("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
+		out = append(out, okFinding("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
 	}
 	return out
 }
 
-// besideStarIntel follows the advice of users.acl, which would lock StarIntel out.
-const besideStarIntel = " (on StarIntel's server, use users-starintel.acl instead)"
+// starIntelACLHint follows the advice of users.acl, which would lock StarIntel out.
+const starIntelACLHint = " (on StarIntel's server, use users-starintel.acl instead)"
 
 // usersFile returns the ACL file that suits the settings.
 func usersFile(o Options) string {
 	if o.StarIntelPrefix != "" {
 		return "deploy/valkey/users-starintel.acl"
 	}
-	return "deploy/valkey/users.acl" + besideStarIntel
+	return "deploy/valkey/users.acl" + starIntelACLHint
 }
 
-// storeSetup checks whether the lease store is set up for production.
-func storeSetup(ctx context.Context, o Options, x leaseclient.Examination) (out []Finding) {
+// checkStoreSetup checks whether the lease store is set up for production.
+func checkStoreSetup(ctx context.Context, o Options, x leaseclient.Examination) (out []Finding) {
 	users := usersFile(o)
 	if o.StarIntelPrefix != "" {
-		out = append(out, starIntelLogin(x.DefaultLogin))
+		out = append(out, checkStarIntelLogin(x.DefaultLogin))
 	}
 	switch x.Rights {
 	case leaseclient.RightsAll:
-		out = append(out, bad("lease store: rights", Warning, "its user may do everything, so a leaked password empties the store",
+		out = append(out, newFinding("lease store: rights", Warning, "its user may do everything, so a leaked password empties the store",
 			"use a user of its own: "+users))
 	case leaseclient.RightsFew:
-		out = append(out, good("lease store: rights", "a user of its own"))
+		out = append(out, okFinding("lease store: rights", "a user of its own"))
 	default:
-		out = append(out, bad("lease store: rights", NotChecked, "its user may be able to empty the store",
+		out = append(out, newFinding("lease store: rights", NotChecked, "its user may be able to empty the store",
 			"unless a provider manages the users, use a user of its own: "+users))
 	}
-	out = append(out, restart(x, o.StarIntelPrefix != ""), memory(ctx, o.Store))
-	return append(out, replicas(x.Replicas)...)
+	out = append(out, checkRestart(x, o.StarIntelPrefix != ""), checkMemory(ctx, o.Store))
+	return append(out, checkReplicas(x.Replicas)...)
 }

@@ -12,14 +12,14 @@ const (
 	OldFormatRemedy = "when every sidecar has this version, run `fencerider upgrade --strict`: docs/operations.md#upgrading"
 )
 
-// format checks whether the namespace has the latest format.
-func format(ctx context.Context, store Store) Finding {
+// checkFormat checks whether the namespace has the latest format.
+func checkFormat(ctx context.Context, store Store) Finding {
 	const check, dryRun = "lease store: format", true
 	switch oldShards, err := store.Upgrade(ctx, dryRun); {
 	case err != nil:
-		return bad(check, NotChecked, string(leaseclient.CodeOf(err)), "")
+		return newFinding(check, NotChecked, string(leaseclient.CodeOf(err)), "")
 	case oldShards > 0:
-		return bad(check, Warning, OldFormat, OldFormatRemedy)
+		return newFinding(check, Warning, OldFormat, OldFormatRemedy)
 	}
-	return good(check, "the latest")
+	return okFinding(check, "the latest")
 }

@@ -11,8 +11,8 @@ import (
 // maxLocks bounds the blocked locks that are named.
 const maxLocks = 20
 
-// locks names the locks of the namespace that accept no writes, each with the cause.
-func locks(ctx context.Context, s Store) []Finding {
+// checkLocks names the locks of the namespace that accept no writes, each with the cause.
+func checkLocks(ctx context.Context, s Store) []Finding {
 	var out []Finding
 	shards, err := s.Shards(ctx)
 	for _, find := range []func(context.Context, Store, int) ([]Finding, error){overdueLocks, fullQuarantines} {
@@ -23,14 +23,14 @@ func locks(ctx context.Context, s Store) []Finding {
 		}
 	}
 	if n := len(out); n > maxLocks {
-		out = append(out[:maxLocks], bad("locks", Worst(out), fmt.Sprintf("%d more are blocked", n-maxLocks),
+		out = append(out[:maxLocks], newFinding("locks", Worst(out), fmt.Sprintf("%d more are blocked", n-maxLocks),
 			"`fencerider log list` and `fencerider quarantine list` show them"))
 	}
 	switch {
 	case err != nil:
-		return append(out, bad("locks", NotChecked, "not all locks could be read: "+string(leaseclient.CodeOf(err)), ""))
+		return append(out, newFinding("locks", NotChecked, "not all locks could be read: "+string(leaseclient.CodeOf(err)), ""))
 	case len(out) == 0:
-		return []Finding{good("locks", "none is blocked by an unfinished write or a full quarantine")}
+		return []Finding{okFinding("locks", "none is blocked by an unfinished write or a full quarantine")}
 	}
 	return out
 }
@@ -48,12 +48,12 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	now := leaseclient.StoreTime(time.Now().Add(x.Offset).UnixMilli())
 	var out []Finding
 	if total > len(logs) {
-		out = append(out, bad("locks", NotChecked,
+		out = append(out, newFinding("locks", NotChecked,
 			fmt.Sprintf("only %d of %d locks with unfinished writes in shard %d were read", len(logs), total, shard), ""))
 	}
 	for _, l := range logs {
 		if l.Damage != "" {
-			out = append(out, bad("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage,
+			out = append(out, newFinding("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage,
 				"run `fencerider recover --reason damage`"))
 			continue
 		}
@@ -64,7 +64,7 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 		if first.Kind == leaseclient.KindDocument {
 			server = "CouchDB"
 		}
-		out = append(out, bad("lock of target "+l.Identity.TargetID, Warning,
+		out = append(out, newFinding("lock of target "+l.Identity.TargetID, Warning,
 			fmt.Sprintf("%s has %d unfinished writes; the first has waited %v for %s (%q)", l.LockKey, l.Total,
 				now.Sub(first.AcceptedAt).Round(time.Second), server, first.Target),
 			"a running sidecar finishes them when "+server+" takes writes and the sidecar reaches this lease store; "+
@@ -78,14 +78,14 @@ func fullQuarantines(ctx context.Context, s Store, shard int) ([]Finding, error)
 	keys, err := s.Aside(ctx, shard, "", leaseclient.MaxAside)
 	var out []Finding
 	if len(keys) == leaseclient.MaxAside {
-		out = append(out, bad("locks", NotChecked, fmt.Sprintf("only the first %d quarantines of shard %d were read", len(keys), shard),
+		out = append(out, newFinding("locks", NotChecked, fmt.Sprintf("only the first %d quarantines of shard %d were read", len(keys), shard),
 			"`fencerider quarantine list` shows all"))
 	}
 	for i := 0; err == nil && i < len(keys); i++ {
-		var aside []leaseclient.Entry
-		if aside, err = s.Quarantined(ctx, keys[i]); len(aside) >= leaseclient.DefaultMaxQuarantined {
-			out = append(out, bad("quarantine of target "+aside[0].Identity.TargetID, Failed,
-				fmt.Sprintf("%s refuses new writes, since %d are in its quarantine", keys[i], len(aside)),
+		var quarantined []leaseclient.Entry
+		if quarantined, err = s.Quarantined(ctx, keys[i]); len(quarantined) >= leaseclient.DefaultMaxQuarantined {
+			out = append(out, newFinding("quarantine of target "+quarantined[0].Identity.TargetID, Failed,
+				fmt.Sprintf("%s refuses new writes, since %d are in its quarantine", keys[i], len(quarantined)),
 				"make room with `fencerider quarantine retry` or `drop`"))
 		}
 	}

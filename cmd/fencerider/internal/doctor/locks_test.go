@@ -43,7 +43,7 @@ func (s oneLock) Quarantined(context.Context, string, ...string) ([]leaseclient.
 	return all, nil
 }
 
-func TestLocksNamesWhatABlockedLockWaitsFor(t *testing.T) {
+func TestCheckLocksReportsWhatBlocksALock(t *testing.T) {
 	due := func(kind leaseclient.Kind, in time.Duration) []leaseclient.Entry {
 		return []leaseclient.Entry{{Commit: leaseclient.Commit{Kind: kind}, NotAfter: leaseclient.StoreTime(time.Now().Add(in).UnixMilli())}}
 	}
@@ -59,7 +59,7 @@ func TestLocksNamesWhatABlockedLockWaitsFor(t *testing.T) {
 		"room in quarantine": {oneLock{aside: 999}, []string{"none is blocked"}},
 		"a full quarantine":  {oneLock{aside: 1000}, []string{"quarantine of target t", "key refuses new writes"}},
 	} {
-		found := fmt.Sprint(locks(t.Context(), c.store))
+		found := fmt.Sprint(checkLocks(t.Context(), c.store))
 		for _, want := range c.want {
 			if !strings.Contains(found, want) {
 				t.Errorf("%s: %s lacks %q", name, found, want)

@@ -8,12 +8,12 @@ import (
 // nearlyFull is the share of the lease store's memory from which the doctor warns, as the alert FenceriderStoreNearlyFull does.
 const nearlyFull = 0.8
 
-// memory checks how much room the lease store has left.
-func memory(ctx context.Context, store Store) Finding {
+// checkMemory checks how much room the lease store has left.
+func checkMemory(ctx context.Context, store Store) Finding {
 	const check, mib = "lease store: memory", 1 << 20
 	m, err := store.Memory(ctx)
 	if err != nil || m.Limit == 0 {
-		return bad(check, NotChecked, "the server does not say how much memory it may use", "set maxmemory")
+		return newFinding(check, NotChecked, "the server does not say how much memory it may use", "set maxmemory")
 	}
 	limit := "maxmemory"
 	if m.Unbounded {
@@ -21,7 +21,7 @@ func memory(ctx context.Context, store Store) Finding {
 	}
 	found := fmt.Sprintf("%.0f %% full: %.1f of %.1f MiB (%s)", 100*m.Share(), float64(m.Used)/mib, float64(m.Limit)/mib, limit)
 	if m.Share() >= nearlyFull {
-		return bad(check, Warning, found, "a full store grants no lease and accepts no write: give it more memory, see Sizing in docs/operations.md")
+		return newFinding(check, Warning, found, "a full store grants no lease and accepts no write: give it more memory, see Sizing in docs/operations.md")
 	}
-	return good(check, "%s", found)
+	return okFinding(check, "%s", found)
 }

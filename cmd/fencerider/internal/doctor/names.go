@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// brokerNames checks that the queues and exchanges of the policy exist. A passive declaration creates nothing.
-func brokerNames(conn *amqp091.Connection, o Options) []Finding {
+// checkQueuesAndExchanges checks that the queues and exchanges of the policy exist. A passive declaration creates nothing.
+func checkQueuesAndExchanges(conn *amqp091.Connection, o Options) []Finding {
 	var out []Finding
 	names := o.Policy.Names()
 	for _, queue := range names.Queues {
@@ -24,7 +24,7 @@ func brokerNames(conn *amqp091.Connection, o Options) []Finding {
 		out = append(out, found)
 	}
 	for _, exchange := range names.Exchanges {
-		out = append(out, declared(conn, "rabbitmq: exchange "+exchange, func(ch *amqp091.Channel) error {
+		out = append(out, checkDeclared(conn, "rabbitmq: exchange "+exchange, func(ch *amqp091.Channel) error {
 			return ch.ExchangeDeclarePassive(exchange, amqp091.ExchangeDirect, false, false, false, false, nil)
 		}))
 	}
@@ -60,8 +60,8 @@ func replyCode(err error) int {
 	return 0
 }
 
-// declared runs a passive declaration, and returns its finding.
-func declared(conn *amqp091.Connection, check string, declare func(*amqp091.Channel) error) Finding {
+// checkDeclared runs a passive declaration, and returns its finding.
+func checkDeclared(conn *amqp091.Connection, check string, declare func(*amqp091.Channel) error) Finding {
 	return findingOfDeclaration(check, declarePassively(conn, declare))
 }
 
@@ -70,25 +70,25 @@ func declared(conn *amqp091.Connection, check string, declare func(*amqp091.Chan
 func findingOfDeclaration(check string, err error) Finding {
 	switch code := replyCode(err); {
 	case err == nil, code == amqp091.ResourceLocked: // an exclusive queue of another connection
-		return good(check, "is there")
+		return okFinding(check, "is there")
 	case code == amqp091.NotFound:
-		return bad(check, Warning, "the policy names it, and it does not exist in the virtual host of FENCERIDER_AMQP_URL",
+		return newFinding(check, Warning, "the policy names it, and it does not exist in the virtual host of FENCERIDER_AMQP_URL",
 			"correct the name in the policy, unless a worker declares it later: a rule with a wrong name never applies")
 	case code == amqp091.AccessRefused:
-		return bad(check, NotChecked, "the sidecar's user may not ask whether it exists", "")
+		return newFinding(check, NotChecked, "the sidecar's user may not ask whether it exists", "")
 	}
-	return bad(check, NotChecked, "RabbitMQ has not answered", "")
+	return newFinding(check, NotChecked, "RabbitMQ has not answered", "")
 }
 
-// unfencedDatabases names the missing databases among those that only rules with "fence: off" name.
-func unfencedDatabases(ctx context.Context, o Options) []Finding {
+// checkUnfencedDatabases names the missing databases among those that only rules with "fence: off" name.
+func checkUnfencedDatabases(ctx context.Context, o Options) []Finding {
 	var out []Finding
 	for _, db := range o.Policy.Names().Databases {
 		if slices.Contains(o.Databases, db) {
 			continue
 		}
-		if status, _ := askDatabase(ctx, o.CouchDB, db); status == http.StatusNotFound {
-			out = append(out, bad("couchdb: database "+db, Warning, "the policy names it, and it does not exist",
+		if status, _ := databaseStatus(ctx, o.CouchDB, db); status == http.StatusNotFound {
+			out = append(out, newFinding("couchdb: database "+db, Warning, "the policy names it, and it does not exist",
 				"correct the name in the policy, or create the database"))
 		}
 	}

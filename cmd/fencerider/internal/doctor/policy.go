@@ -12,33 +12,33 @@ import (
 const NoStarIntelPrefix = "FENCERIDER_STARINTEL_PREFIX is not set: a job gets a second lease beside StarIntel's, " +
 	"and a write that names StarIntel's lease is refused"
 
-// rules lists the writes that the policy lets pass without a lease. A sidecar may get its policy by a flag, so
+// checkPolicy lists the writes that the policy lets pass without a lease. A sidecar may get its policy by a flag, so
 // the settings alone do not show that there is none.
-func rules(ctx context.Context, o Options) []Finding {
+func checkPolicy(ctx context.Context, o Options) []Finding {
 	const nameIt = "run doctor with the sidecar's --policy FILE, or set FENCERIDER_POLICY_FILE for both"
 	inForce, known := policiesInForce(ctx, o.Store)
 	switch {
 	case o.HasPolicy:
 	case len(inForce) > 0:
-		return []Finding{bad("policy", NotChecked, "a running sidecar has a policy, but doctor was not given its file", nameIt)}
+		return []Finding{newFinding("policy", NotChecked, "a running sidecar has a policy, but doctor was not given its file", nameIt)}
 	case !known:
-		return []Finding{bad("policy", NotChecked, "doctor was given no file, and cannot tell whether the sidecars have one", nameIt)}
+		return []Finding{newFinding("policy", NotChecked, "doctor was given no file, and cannot tell whether the sidecars have one", nameIt)}
 	default:
-		return []Finding{good("policy", "none: every write needs the sidecar's single lease")}
+		return []Finding{okFinding("policy", "none: every write needs the sidecar's single lease")}
 	}
 	var out []Finding
 	for _, u := range o.Policy.Unprotected() {
-		out = append(out, optional("policy: "+u, "passes without a lease", "if that is meant, leave it"))
+		out = append(out, optionalWarning("policy: "+u, "passes without a lease", "if that is meant, leave it"))
 	}
 	if len(out) == 0 {
-		out = append(out, good("policy", "everything that it names is fenced"))
+		out = append(out, okFinding("policy", "everything that it names is fenced"))
 	}
-	if adopting := o.Policy.Adopting(); adopting != nil && o.StarIntelPrefix == "" {
-		out = append(out, bad("policy: adopt in "+strings.Join(adopting, ", "), Warning, NoStarIntelPrefix,
+	if adopting := o.Policy.RulesWithAdopt(); adopting != nil && o.StarIntelPrefix == "" {
+		out = append(out, newFinding("policy: adopt in "+strings.Join(adopting, ", "), Warning, NoStarIntelPrefix,
 			"set it to StarIntel's key prefix for every sidecar and command, or remove adopt"))
 	}
 	if len(inForce) > 0 && !slices.Contains(inForce, o.Policy.Digest()) {
-		out = append(out, bad("policy in force", NotChecked, "the running sidecars have another policy than this file",
+		out = append(out, newFinding("policy in force", NotChecked, "the running sidecars have another policy than this file",
 			"after a change of the file, run `fencerider reload`"))
 	}
 	return out
@@ -55,5 +55,5 @@ func policiesInForce(ctx context.Context, store Store) (digests []string, known 
 			digests = append(digests, s.Policy)
 		}
 	}
-	return digests, err == nil && !list.Incomplete && list.Silent == 0
+	return digests, err == nil && !list.Incomplete && list.WithoutReport == 0
 }

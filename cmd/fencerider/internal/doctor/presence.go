@@ -9,9 +9,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// presence declares a queue and consumes from it, as a sidecar does on each connection that publishes.
+// checkPresenceQueue declares a queue and consumes from it, as a sidecar does on each connection that publishes.
 // The queue ends with the connection.
-func presence(check string, conn *amqp091.Connection) Finding {
+func checkPresenceQueue(check string, conn *amqp091.Connection) Finding {
 	queue := "fencerider.presence." + leaseclient.NewID("doctor")
 	ch, err := conn.Channel()
 	if err == nil {
@@ -23,14 +23,14 @@ func presence(check string, conn *amqp091.Connection) Finding {
 	}
 	switch e, ok := errors.AsType[*amqp091.Error](err); {
 	case err == nil:
-		return good(check, "the empty queue that shows the end of a connection can be declared and kept")
+		return okFinding(check, "the empty queue that shows the end of a connection can be declared and kept")
 	case !ok || !e.Server:
-		return bad(check, NotChecked, "RabbitMQ has not answered", "")
+		return newFinding(check, NotChecked, "RabbitMQ has not answered", "")
 	case declared:
-		return bad(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
+		return newFinding(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
 			"let the user read queues named ^fencerider\\., as `fencerider setup` does")
 	default:
-		return bad(check, Warning, "is refused, so a target waits after every broken connection: "+settle.QueueRefusal(uint16(e.Code)),
+		return newFinding(check, Warning, "is refused, so a target waits after every broken connection: "+settle.QueueRefusal(uint16(e.Code)),
 			"allow one queue for each connection that publishes; `fencerider setup` grants the permissions")
 	}
 }

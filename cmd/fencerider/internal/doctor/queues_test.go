@@ -16,8 +16,8 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// answers are what RabbitMQ 4.2.5 says, with a policy added.
-const answers = `[
+// queuesJSON are what RabbitMQ 4.2.5 says, with a policy added.
+const queuesJSON = `[
 {"arguments":{"x-delivery-limit":4,"x-queue-type":"quorum"},"effective_policy_definition":{},"name":"jobs.few","type":"quorum"},
 {"arguments":{"x-queue-type":"quorum"},"effective_policy_definition":{"delivery-limit":9,"dead-letter-exchange":"dlx"},"name":"jobs.dead","type":"quorum"},
 {"arguments":{"x-queue-type":"quorum"},"effective_policy_definition":[],"name":"jobs.default","type":"quorum"},
@@ -25,7 +25,7 @@ const answers = `[
 {"arguments":{"x-queue-type":"classic"},"effective_policy_definition":{},"name":"jobs.classic","type":"classic"},
 {"arguments":{"x-delivery-limit":1,"x-queue-type":"quorum"},"effective_policy_definition":{},"name":"other","type":"quorum"}]`
 
-func TestQueuesOfJobs(t *testing.T) {
+func TestCheckJobQueues(t *testing.T) {
 	version := ""
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		user, _, _ := r.BasicAuth()
@@ -35,7 +35,7 @@ func TestQueuesOfJobs(t *testing.T) {
 		case r.URL.EscapedPath() == "/api/overview":
 			_, _ = io.WriteString(w, `{"rabbitmq_version":"`+version+`"}`)
 		case r.URL.EscapedPath() == "/api/queues/%2F":
-			_, _ = io.WriteString(w, answers)
+			_, _ = io.WriteString(w, queuesJSON)
 		case r.URL.EscapedPath() == "/api/queues/empty":
 			_, _ = io.WriteString(w, "[]")
 		default:
@@ -45,10 +45,10 @@ func TestQueuesOfJobs(t *testing.T) {
 	defer api.Close()
 	management, err := url.Parse(api.URL)
 	require.NoError(t, err)
-	o := Options{AMQP: &url.URL{Scheme: "amqp", Host: "broker", Path: "/"}, Policy: jobsWith(t, ", on_conflict: requeue"), LendReturns: 5}
+	o := Options{AMQP: &url.URL{Scheme: "amqp", Host: "broker", Path: "/"}, Policy: jobsWith(t, ", on_conflict: requeue"), MaxConflictRequeues: 5}
 	states := func() string {
 		var out []string
-		for _, f := range jobQueues(t.Context(), o) {
+		for _, f := range checkJobQueues(t.Context(), o) {
 			out = append(out, strings.TrimPrefix(f.Check, "rabbitmq: queues of jobs")+"="+string(f.State))
 		}
 		return strings.Join(out, " ")
@@ -91,7 +91,7 @@ func TestLimitThatABacklogCanReachGetsAWarning(t *testing.T) {
 		var q queue
 		q.Policy.Limit, q.Policy.DeadLetter = &limit, new("dlx")
 
-		found := jobQueue("jobs", q, 4, 2, unaskedReturns)
+		found := checkDeliveryLimit("jobs", q, 4, 2, baseRequeues)
 
 		require.Equal(t, want, found.State, "a limit of %d", limit)
 		if want == Warning {
@@ -104,8 +104,8 @@ func TestDeliveryLimitIsAlsoGivenAsAWait(t *testing.T) {
 	for _, exchange := range []string{"", "dlx"} {
 		q := queue{Policy: queuePolicy{Limit: new(8), DeadLetter: &exchange}}
 
-		require.Contains(t, jobQueue("jobs", q, 4, 2, unaskedReturns).Found, "about 120 minutes")
-		require.NotContains(t, jobQueue("jobs", q, 4, 3, unaskedReturns).Found, "minutes", "4.3 does not count these returns")
+		require.Contains(t, checkDeliveryLimit("jobs", q, 4, 2, baseRequeues).Found, "about 120 minutes")
+		require.NotContains(t, checkDeliveryLimit("jobs", q, 4, 3, baseRequeues).Found, "minutes", "4.3 does not count these returns")
 	}
 }
 
@@ -126,7 +126,7 @@ func TestAdviceOnDeliveryLimitsKeepsTheOrder(t *testing.T) {
 		var q queue
 		require.NoError(t, json.Unmarshal([]byte(c.arguments), &q.Arguments))
 
-		found := jobQueue("jobs", q, c.major, c.minor, unaskedReturns)
+		found := checkDeliveryLimit("jobs", q, c.major, c.minor, baseRequeues)
 
 		require.Equal(t, c.want, found.State, name)
 		require.Equal(t, c.advisesNoLimit, strings.Contains(found.Do, "-1"), "%s: %s", name, found.Do)
@@ -146,23 +146,23 @@ rabbit:
 	return p
 }
 
-func TestLostJobsAreNamedWhereTheyMayRun(t *testing.T) {
+func TestStaleAttemptsAreReportedWhereTheyMayRun(t *testing.T) {
 	for keys, want := range map[string]int{"": 1, ", lost_job: ends_with_channel": 0, ", lost_job: names_lease": 0} {
-		if got := lostJobs(t.Context(), Options{Policy: jobsWith(t, keys)}); len(got) != want {
+		if got := checkStaleAttempts(t.Context(), Options{Policy: jobsWith(t, keys)}); len(got) != want {
 			t.Errorf("a rule with %q: %v", keys, got)
 		}
 	}
 }
 
-func TestSilentManagementAPIDoesNotGetTheTimeOfAList(t *testing.T) {
-	for name, check := range map[string]func(context.Context, Options) []Finding{"limits": jobQueues, "dead letters": deadLetters} {
+func TestUnresponsiveManagementAPIGetsTheShortTimeout(t *testing.T) {
+	for name, check := range map[string]func(context.Context, Options) []Finding{"limits": checkJobQueues, "dead letters": checkDeadLetters} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			silent, err := net.Listen("tcp", "127.0.0.1:0")
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = silent.Close() })
 			management := &url.URL{Scheme: "http", Host: silent.Addr().String()}
-			list, cancel := context.WithTimeout(t.Context(), listTime)
+			list, cancel := context.WithTimeout(t.Context(), listTimeout)
 			defer cancel()
 
 			check(list, Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")})

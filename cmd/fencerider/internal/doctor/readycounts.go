@@ -15,7 +15,7 @@ func CountReady(ctx context.Context, o Options, vhost string, queues []string) [
 	if conn == nil {
 		return slices.Repeat([]why.ReadyCount{{Problem: problem}}, len(queues))
 	}
-	defer hangUp(conn)
+	defer closeConn(conn)
 	counts := make([]why.ReadyCount, len(queues))
 	for i, queue := range queues {
 		switch ready, err := readyMessages(conn, queue); {
@@ -42,7 +42,7 @@ func openVirtualHost(ctx context.Context, o Options, vhost string) (conn *amqp09
 	u := *o.AMQP
 	u.Path, u.RawPath = "/"+vhost, ""
 	conn, err := dial(ctx, &u, o.AMQPTLS, o.AMQPHosts...)
-	switch badLogin, badVHost := refused(err); {
+	switch badLogin, badVHost := loginRefusal(err); {
 	case err == nil:
 		return conn, ""
 	case ctx.Err() != nil: // the library reports a connection that closes during the login as a refusal

@@ -9,9 +9,9 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// localSidecar reports the servers that the running sidecar cannot use. The other checks open new connections,
+// checkLocalSidecar reports the servers that the running sidecar cannot use. The other checks open new connections,
 // and may reach other servers than the sidecar's connections do.
-func localSidecar(ctx context.Context, o Options) []Finding {
+func checkLocalSidecar(ctx context.Context, o Options) []Finding {
 	if o.Status == nil {
 		return nil
 	}
@@ -25,14 +25,14 @@ func localSidecar(ctx context.Context, o Options) []Finding {
 		byRegistry, byStore := c.State == string(leaseclient.CodeInvalidCredential), strings.HasSuffix(c.State, leaseclient.ErrUser.Error())
 		switch refused := c.State == control.LoginRefused || byRegistry || byStore; {
 		case c.State == control.LockedOut && !c.OK:
-			out = append(out, bad("running sidecar: "+c.Name, Failed, "not ready: "+c.State,
+			out = append(out, newFinding("running sidecar: "+c.Name, Failed, "not ready: "+c.State,
 				"stop the process that sends a wrong password; the lockout ends by itself, by default after five minutes"))
 		case refused && c.OK:
-			out = append(out, bad("running sidecar: "+c.Name, Warning, c.State, restart))
+			out = append(out, newFinding("running sidecar: "+c.Name, Warning, c.State, restart))
 		case refused:
-			out = append(out, bad("running sidecar: "+c.Name, Failed, "not ready: "+c.State, restart))
+			out = append(out, newFinding("running sidecar: "+c.Name, Failed, "not ready: "+c.State, restart))
 		case !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name):
-			out = append(out, bad("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
+			out = append(out, newFinding("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
 				"if the server passes the checks above, it has just started, or the sidecar has other settings or a replaced server; see the sidecar's log"))
 		}
 	}

@@ -21,26 +21,26 @@ type virtualHost struct {
 	queues []queue
 	// bindings has the bindings by their sources. It is nil if they cannot be read.
 	bindings broker.Bindings
-	// receivers has the names of the queues that get the dead letters of a queue with a rule for jobs.
-	receivers map[string]bool
+	// deadLetterQueues has the names of the queues that get the dead letters of a queue with a rule for jobs.
+	deadLetterQueues map[string]bool
 }
 
-// isManagementSilent reports whether the management API leaves a small request unanswered. Only a list deserves a longer wait.
-func isManagementSilent(ctx context.Context, o Options) bool {
-	management := client.New(o.Management, client.Options{TLS: o.tlsOfOtherAddress()})
+// managementTimesOut reports whether the management API leaves a small request unanswered. Only a list deserves a longer wait.
+func managementTimesOut(ctx context.Context, o Options) bool {
+	management := client.New(o.Management, client.Options{TLS: o.unwatchedTLS()})
 	defer management.Close()
-	prompt, cancel := context.WithTimeout(ctx, checkTime)
+	prompt, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	return management.Ping(prompt) != nil && prompt.Err() != nil
 }
 
 // readVirtualHost reads the queues and the bindings. The problem says why the queues cannot be read.
 func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
-	management := client.New(o.Management, client.Options{TLS: o.tlsOfOtherAddress()})
+	management := client.New(o.Management, client.Options{TLS: o.unwatchedTLS()})
 	defer management.Close()
 	vhost := cmp.Or(strings.TrimPrefix(o.AMQP.Path, "/"), "/")
 	name := url.PathEscape(vhost)
-	h := virtualHost{policy: o.Policy, receivers: map[string]bool{}}
+	h := virtualHost{policy: o.Policy, deadLetterQueues: map[string]bool{}}
 	switch status, err := statusOf(management.DoJSON(ctx, http.MethodGet, "/api/queues/"+name+queueColumns, nil, &h.queues)); status {
 	case http.StatusOK:
 	case http.StatusUnauthorized, http.StatusForbidden:
@@ -54,7 +54,7 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 			Remedy: "check the path of that URL, and that --rabbitmq-management-url names the same broker",
 		}
 	default:
-		return h, &diagnose.Problem{Cause: orStatus(err, status), Remedy: "check --rabbitmq-management-url"}
+		return h, &diagnose.Problem{Cause: describeFailure(err, status), Remedy: "check --rabbitmq-management-url"}
 	}
 	h.completePolicies(ctx, broker.Management{API: management}, vhost)
 	var bindings []broker.Binding
@@ -64,7 +64,7 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 			h.bindings[b.Source] = append(h.bindings[b.Source], b)
 		}
 	}
-	h.noteReceivers(h.receivers, h.matched())
+	h.addDeadLetterQueues(h.deadLetterQueues, h.matchedQueues())
 	return h, nil
 }
 
@@ -84,25 +84,25 @@ func (h virtualHost) completePolicies(ctx context.Context, m broker.Management, 
 			continue
 		}
 		var keys map[string]json.RawMessage
-		keys, q.OperatorPolicy = policies.InForce(q.Name, q.Type)
+		keys, q.OperatorPolicy = policies.Effective(q.Name, q.Type)
 		definition, _ := json.Marshal(keys)       // the values are JSON
 		_ = json.Unmarshal(definition, &q.Policy) // RabbitMQ has checked their types
 	}
 }
 
-// matched returns the queues that a rule for jobs matches.
-func (h virtualHost) matched() []queue {
+// matchedQueues returns the queues that a rule for jobs matches.
+func (h virtualHost) matchedQueues() []queue {
 	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) })
 }
 
-// leased returns the queues whose jobs get leases. A rule with a wildcard can also match a queue of dead letters.
-func (h virtualHost) leased() []queue {
-	return slices.DeleteFunc(h.matched(), h.keepsDeadLetters)
+// leasedQueues returns the queues whose jobs get leases. A rule with a wildcard can also match a queue of dead letters.
+func (h virtualHost) leasedQueues() []queue {
+	return slices.DeleteFunc(h.matchedQueues(), h.isDeadLetterQueue)
 }
 
-// keepsDeadLetters reports whether a queue gets dead letters, passes none on, and is no queue of jobs as well.
-func (h virtualHost) keepsDeadLetters(q queue) bool {
-	return h.receivers[q.Name] && !q.hasDeadLetters() && q.Consumers.value == 0 && !h.namedByPolicy(q)
+// isDeadLetterQueue reports whether a queue gets dead letters, passes none on, and is no queue of jobs as well.
+func (h virtualHost) isDeadLetterQueue(q queue) bool {
+	return h.deadLetterQueues[q.Name] && !q.hasDeadLetterExchange() && q.Consumers.value == 0 && !h.namedByPolicy(q)
 }
 
 // namedByPolicy reports whether the jobs of a queue get leases, and the policy names the queue without a wildcard.
@@ -110,20 +110,20 @@ func (h virtualHost) namedByPolicy(q queue) bool {
 	return h.policy.OnDelivery(q.Name) && slices.Contains(h.policy.Names().Queues, q.Name)
 }
 
-// noteReceivers adds the names of the queues that get the dead letters of some queues.
-func (h virtualHost) noteReceivers(names map[string]bool, senders []queue) {
+// addDeadLetterQueues adds the names of the queues that get the dead letters of some queues.
+func (h virtualHost) addDeadLetterQueues(names map[string]bool, senders []queue) {
 	for _, q := range senders {
-		if !q.hasDeadLetters() || q.onlyDelays() {
+		if !q.hasDeadLetterExchange() || q.isDelayQueue() {
 			continue
 		}
 		exchange, key := q.deadLetterAddress()
-		h.noteBound(names, *exchange, key)
+		h.addBoundQueues(names, *exchange, key)
 	}
 }
 
-// noteBound adds the queues to which an exchange may route a key.
-func (h virtualHost) noteBound(names map[string]bool, exchange, key string) {
-	for _, name := range h.bindings.Receivers(exchange, key) {
+// addBoundQueues adds the queues to which an exchange may route a key.
+func (h virtualHost) addBoundQueues(names map[string]bool, exchange, key string) {
+	for _, name := range h.bindings.Destinations(exchange, key) {
 		names[name] = true
 	}
 }

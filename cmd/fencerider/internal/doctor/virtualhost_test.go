@@ -38,8 +38,8 @@ func managedBrokerOf(t *testing.T, version, queues, bindings string) Options {
 	return Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}
 }
 
-// briefly returns a line for each finding, with the end of its check's name, its state and its text.
-func briefly(found []Finding) string {
+// summarize returns a line for each finding, with the end of its check's name, its state and its text.
+func summarize(found []Finding) string {
 	var lines []string
 	for _, f := range found {
 		lines = append(lines, f.Check[strings.LastIndex(f.Check, " ")+1:]+"="+string(f.State)+": "+f.Found)
@@ -47,7 +47,7 @@ func briefly(found []Finding) string {
 	return strings.Join(lines, "\n")
 }
 
-func TestQueueOfDeadLettersIsCountedAndNeedsNoneItself(t *testing.T) {
+func TestDeadLetterQueueIsCountedAndNeedsNoDeadLetterExchange(t *testing.T) {
 	const (
 		toExchange = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}}`
 		byKey      = `{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx","x-dead-letter-routing-key":"a"}}`
@@ -77,17 +77,17 @@ func TestQueueOfDeadLettersIsCountedAndNeedsNoneItself(t *testing.T) {
 		"jobs behind a delay":    {delays + dlq, bound, needsThem},
 		"jobs behind a retry":    {strings.Replace(toExchange, "jobs.a", "retry", 1) + dlq, bound, needsThem},
 	} {
-		found := deadLetters(t.Context(), managedBroker(t, "["+c.queues+"]", "["+c.bindings+"]"))
+		found := checkDeadLetters(t.Context(), managedBroker(t, "["+c.queues+"]", "["+c.bindings+"]"))
 
-		assert.Regexp(t, "^"+c.want+"$", briefly(found), name)
+		assert.Regexp(t, "^"+c.want+"$", summarize(found), name)
 	}
 }
 
-func TestQueueOfDeadLettersNeedsNoDeliveryLimit(t *testing.T) {
+func TestDeadLetterQueueNeedsNoDeliveryLimit(t *testing.T) {
 	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.dlq"}},
 		{"name":"jobs.dlq","type":"quorum"}]`, "[]")
 
-	assert.Equal(t, OK, Worst(jobQueues(t.Context(), o)))
+	assert.Equal(t, OK, Worst(checkJobQueues(t.Context(), o)))
 }
 
 // A retry queue whose messages have their own expiration looks like a queue of jobs, and its receiver like one of dead letters.
@@ -95,14 +95,14 @@ func TestLowDeliveryLimitIsFoundBehindARetryQueue(t *testing.T) {
 	const queues = `[{"name":"jobs.retry","arguments":{"x-dead-letter-exchange":"","x-dead-letter-routing-key":"jobs.a"}},
 		{"name":"jobs.a","type":"quorum","arguments":{"x-delivery-limit":2}}]`
 
-	assert.Equal(t, Failed, Worst(jobQueues(t.Context(), managedBrokerOf(t, "4.2.0", queues, "[]"))))
-	assert.Equal(t, Warning, Worst(jobQueues(t.Context(), managedBrokerOf(t, "4.3.1", queues, "[]"))))
+	assert.Equal(t, Failed, Worst(checkJobQueues(t.Context(), managedBrokerOf(t, "4.2.0", queues, "[]"))))
+	assert.Equal(t, Warning, Worst(checkJobQueues(t.Context(), managedBrokerOf(t, "4.3.1", queues, "[]"))))
 }
 
-func TestWithoutBindingsOnlyAQueueWithWorkersIsToldToKeepDeadLetters(t *testing.T) {
+func TestWithoutBindingsOnlyConsumedQueuesGetDeadLetterWarning(t *testing.T) {
 	o := managedBroker(t, `[{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"jobs.dlq"},{"name":"jobs.b","consumers":1}]`, "")
 
-	assert.Regexp(t, "^jobs.b=warning: .*\nletters=not checked: .*$", briefly(deadLetters(t.Context(), o)))
+	assert.Regexp(t, "^jobs.b=warning: .*\nletters=not checked: .*$", summarize(checkDeadLetters(t.Context(), o)))
 }
 
 func TestDeadLettersComeWithTheCommandThatListsThem(t *testing.T) {
@@ -112,7 +112,7 @@ func TestDeadLettersComeWithTheCommandThatListsThem(t *testing.T) {
 	} {
 		o := managedBroker(t, `[{"name":"`+jobs+`","arguments":{"x-dead-letter-exchange":"d"}},{"name":"`+jobs+`.dead","messages":1}]`, "[]")
 
-		found := deadLetters(t.Context(), o)
+		found := checkDeadLetters(t.Context(), o)
 
 		require.Len(t, found, 1)
 		assert.Equal(t, "1 waits", found[0].Found)
@@ -126,7 +126,7 @@ func TestMissingPermissionsAreNotBlamedOnATag(t *testing.T) {
 		o := managedBroker(t, "", "")
 		o.AMQP.Path = path
 
-		found := jobQueues(t.Context(), o)
+		found := checkJobQueues(t.Context(), o)
 
 		require.Len(t, found, 1)
 		assert.Contains(t, found[0].Found, "virtual host")
@@ -135,16 +135,16 @@ func TestMissingPermissionsAreNotBlamedOnATag(t *testing.T) {
 	}
 }
 
-func TestDelayedRetriesOfReturnedJobsGetAWarning(t *testing.T) {
+func TestDelayedRetriesOfRequeuedJobsGetAWarning(t *testing.T) {
 	for fields, want := range map[string]string{
 		`"arguments":{"x-delivery-limit":-1,"x-delayed-retry-type":"all"}`:                    "warning: .*delayed retries",
 		`"effective_policy_definition":{"delivery-limit":-1,"delayed-retry-type":"returned"}`: "warning: .*delayed retries",
 		`"arguments":{"x-delayed-retry-type":"all"}`:                                          "warning: .*is dropped; .*delayed retries",
 		`"arguments":{"x-delivery-limit":-1,"x-delayed-retry-type":"failed"}`:                 "ok",
 	} {
-		found := jobQueues(t.Context(), managedBroker(t, `[{"name":"jobs.a","type":"quorum",`+fields+`}]`, "[]"))
+		found := checkJobQueues(t.Context(), managedBroker(t, `[{"name":"jobs.a","type":"quorum",`+fields+`}]`, "[]"))
 
-		assert.Regexp(t, "^jobs.a="+want, briefly(found), fields)
+		assert.Regexp(t, "^jobs.a="+want, summarize(found), fields)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestDeadLettersOfAnotherProgramAreNotCounted(t *testing.T) {
 		{"name":"billing","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"billing.dlq","messages":3}]`,
 		`[{"source":"dlx","destination":"billing.dlq","destination_type":"queue","routing_key":"billing"}]`)
 
-	assert.Empty(t, briefly(deadLetters(t.Context(), o)))
+	assert.Empty(t, summarize(checkDeadLetters(t.Context(), o)))
 }
 
 func TestOwnDeadLettersAreCountedAtASharedExchange(t *testing.T) {
@@ -162,7 +162,7 @@ func TestOwnDeadLettersAreCountedAtASharedExchange(t *testing.T) {
 		`[{"source":"dlx","destination":"billing.dlq","destination_type":"queue","routing_key":"billing"},
 		{"source":"dlx","destination":"own.dlq","destination_type":"queue","routing_key":"jobs.a"}]`)
 
-	assert.Equal(t, "own.dlq=warning: 2 wait", briefly(deadLetters(t.Context(), o)))
+	assert.Equal(t, "own.dlq=warning: 2 wait", summarize(checkDeadLetters(t.Context(), o)))
 }
 
 func TestTenThousandQueuesAreChecked(t *testing.T) {
@@ -171,5 +171,5 @@ func TestTenThousandQueuesAreChecked(t *testing.T) {
 	o := managedBroker(t, "["+others+`{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"jobs.dlq","messages":3}]`,
 		"["+bindings+`{"source":"dlx","destination":"jobs.dlq","destination_type":"queue"}]`)
 
-	assert.Equal(t, "jobs.dlq=warning: 3 wait", briefly(deadLetters(t.Context(), o)))
+	assert.Equal(t, "jobs.dlq=warning: 3 wait", summarize(checkDeadLetters(t.Context(), o)))
 }

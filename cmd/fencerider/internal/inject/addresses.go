@@ -30,7 +30,7 @@ var (
 		},
 		"AMQP_URL": {"RabbitMQ", "amqp-env", regexp.MustCompile(`(?i)\b(?:py)?amqps?://[^/\s]*`), redirect.RabbitMQStem, "5672"},
 	}
-	login = regexp.MustCompile(`://\S*@`)
+	userinfo = regexp.MustCompile(`://\S*@`)
 	// urlName matches names of variables with a URL.
 	urlName = regexp.MustCompile(`(?i)(ur[li]|dsn|connection_?string)$`)
 	// credentialName matches names of variables with a user or a password, also in camel case.
@@ -44,15 +44,15 @@ const (
 	sidecarHost = sidecarIP + ":"
 )
 
-// leadsToSidecar reports whether a value is an address of the sidecar.
-func leadsToSidecar(value string) bool {
+// pointsToSidecar reports whether a value is an address of the sidecar.
+func pointsToSidecar(value string) bool {
 	a, _ := redirect.Parse(value)
 	return strings.HasPrefix(a.Host, sidecarHost)
 }
 
-// namedIn reports whether a text has an address of the server that is not the sidecar's.
-func (s server) namedIn(value string) bool {
-	found := s.address.FindAllString(login.ReplaceAllString(value, "://"), -1)
+// appearsIn reports whether a text has an address of the server that is not the sidecar's.
+func (s server) appearsIn(value string) bool {
+	found := s.address.FindAllString(userinfo.ReplaceAllString(value, "://"), -1)
 	return slices.ContainsFunc(found, func(address string) bool { return !strings.Contains(address, "://"+sidecarHost) })
 }
 
@@ -61,7 +61,7 @@ func (s server) findVariables(env variables, usual string) ([]string, error) {
 	var names, hosts, expandedHosts []string
 	for _, v := range env.items() {
 		a, ok := redirect.Parse(v.str("value"))
-		if ok && (v.str("name") == usual || s.namedIn(a.Scheme+"://"+a.Host)) {
+		if ok && (v.str("name") == usual || s.appearsIn(a.Scheme+"://"+a.Host)) {
 			expanded, _ := redirect.Parse(env.values[v.str("name")])
 			names, hosts = append(names, v.str("name")), append(hosts, a.Host)
 			expandedHosts = append(expandedHosts, cmp.Or(strings.TrimSuffix(expanded.Host, ":"+s.port), a.Host))
@@ -82,13 +82,13 @@ func (w *workload) addressVariables(worker node, s server, usual string) ([]stri
 		return nil, nil
 	case chosen != "":
 		names := strings.Split(chosen, ",")
-		return names, s.refuseCredentials(env, names)
+		return names, s.checkNoCredentials(env, names)
 	}
 	names, err := s.findVariables(env, usual)
 	if err != nil {
 		return nil, err
 	}
-	names = append(names, w.furtherVariables(env, s, names)...)
+	names = append(names, w.additionalVariables(env, s, names)...)
 	if usual != "AMQP_URL" {
 		return names, nil
 	}
@@ -101,8 +101,8 @@ func (w *workload) addressVariables(worker node, s server, usual string) ([]stri
 	return names, err
 }
 
-// refuseCredentials fails if a variable that the user has chosen holds a user or a password instead of an address.
-func (s server) refuseCredentials(env variables, chosen []string) error {
+// checkNoCredentials fails if a variable that the user has chosen holds a user or a password instead of an address.
+func (s server) checkNoCredentials(env variables, chosen []string) error {
 	for _, name := range chosen {
 		name = strings.TrimSpace(name)
 		if _, isURL := env.urlIn(name); credentialName.MatchString(name) && !strings.Contains(name, "=") && !isURL {
@@ -132,9 +132,9 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 		own, shown := env.urlIn(name)
 		ofCelery := slices.Contains(redirect.CeleryBrokers, name)
 		mayBeHost := !hasPath && !ofCelery && name != usual.str("name")
-		foundAsHost := w.option(s.option) == "" && s.hostIn(env, name)
+		foundAsHost := w.option(s.option) == "" && s.isHostVariable(env, name)
 		switch {
-		case mayBeHost && (foundAsHost || env.showsHost(name)):
+		case mayBeHost && (foundAsHost || env.isKnownHost(name)):
 			w.redirectHost(worker, env, s, name)
 			continue
 		case hasPath:
@@ -152,7 +152,7 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 				w.warn("the manifest does not show the address in %s; if it has a database or a virtual host, say so with --%s %s=/NAME",
 					name, s.option, name)
 			}
-			if mayBeHost && env.hasHost(name) || env.hidden(name) && redirect.NamesHost(name) {
+			if mayBeHost && env.hasHost(name) || env.isOpaque(name) && redirect.IsHostVariable(name) {
 				w.warn("%s gets a URL; if the worker needs a host there, inject the original manifest with --%s %[1]s,%[3]s",
 					name, s.option, portNameFor(name))
 			}
@@ -160,9 +160,9 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 		if name == redirect.CeleryBackend && !shown && usual.str("name") == "COUCHDB_URL" {
 			own.Scheme = redirect.CeleryCouchDB
 		}
-		w.setVariable(worker, name, listener.For(own))
+		w.setVariable(worker, name, listener.Rewrite(own))
 	}
-	w.tell(worker, s, addresses)
+	w.reportRedirects(worker, s, addresses)
 	return nil
 }
 

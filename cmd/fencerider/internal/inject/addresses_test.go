@@ -30,7 +30,7 @@ func valuesIn(manifest string) map[string]string {
 	return variablesOf(mustParse(manifest).get("spec", "template", "spec", "containers").named("worker")).values
 }
 
-func TestAddressesKeepTheirShape(t *testing.T) {
+func TestRedirectedAddressesKeepTheirFormat(t *testing.T) {
 	// In want, ~ is the sidecar's host. Without want, the given variables stay.
 	for _, c := range []struct{ given, flag, want, warning string }{
 		{given: "RABBITMQ_HOST=mq RABBITMQ_VHOST=shop", want: "RABBITMQ_HOST=~ RABBITMQ_VHOST=shop"},

@@ -13,43 +13,43 @@ var (
 	// accessName matches names of variables that lead to a server.
 	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER|(^|_)R?MQ_).*(HOST|ADDR|UR[LI]|DSN)|^CELERY_BROKER$|` +
 		`(COUCH|AMQP|RABBIT).*(SERVERS?|ENDPOINTS?|CONNECTION_?STRING)$|CONNECTION_?STRINGS?_+(COUCH|AMQP|RABBIT)`)
-	// serverNode finds a host with the usual port of a server. It skips the name of a shell's variable.
-	serverNode = regexp.MustCompile(`(?:^|[\s=,;@"'])([\w.-]+):(?:5672|5984)\b`)
+	// serverHostPort finds a host with the usual port of a server. It skips the name of a shell's variable.
+	serverHostPort = regexp.MustCompile(`(?:^|[\s=,;@"'])([\w.-]+):(?:5672|5984)\b`)
 	// serverHost matches a host that is named after a server.
 	serverHost = regexp.MustCompile(`(?i)^[\w.-]*(rabbitmq|couchdb)`)
-	// ownPod matches a host or a URL that stays in the pod, and sidecarPort one with a port of the sidecar.
-	ownPod      = regexp.MustCompile(`(?i)(^|//|@)(127\.0\.0\.1|localhost)([:/]|$)`)
-	sidecarPort = regexp.MustCompile(`(?i)\b(127\.0\.0\.1|localhost):(5672|5984)\b`)
+	// loopbackHost matches a host or a URL that stays in the pod, and sidecarPort one with a port of the sidecar.
+	loopbackHost = regexp.MustCompile(`(?i)(^|//|@)(127\.0\.0\.1|localhost)([:/]|$)`)
+	sidecarPort  = regexp.MustCompile(`(?i)\b(127\.0\.0\.1|localhost):(5672|5984)\b`)
 )
 
-// direct reports whether a text has the URL of a server.
-func direct(value string) bool {
-	backend := redirect.CouchDBBackend(value) && !leadsToSidecar(value)
-	return backend || servers["COUCHDB_URL"].namedIn(value) || servers["AMQP_URL"].namedIn(value)
+// hasServerURL reports whether a text has the URL of a server.
+func hasServerURL(value string) bool {
+	backend := redirect.IsCouchDBBackend(value) && !pointsToSidecar(value)
+	return backend || servers["COUCHDB_URL"].appearsIn(value) || servers["AMQP_URL"].appearsIn(value)
 }
 
-// onlyAwaited reports whether a text is about waiting for a server, as WAIT_HOSTS is.
-func onlyAwaited(text string) bool { return strings.Contains(strings.ToUpper(text), "WAIT") }
+// mentionsWait reports whether a text is about waiting for a server, as WAIT_HOSTS is.
+func mentionsWait(text string) bool { return strings.Contains(strings.ToUpper(text), "WAIT") }
 
-// hasServerNode reports whether a text has the host and port of a server, such as mq:5672.
-func hasServerNode(text string) bool {
-	outsidePod := func(m []string) bool { return !ownPod.MatchString(m[1]) }
-	return !onlyAwaited(text) && slices.ContainsFunc(serverNode.FindAllStringSubmatch(text, -1), outsidePod)
+// hasServerHostPort reports whether a text has the host and port of a server, such as mq:5672.
+func hasServerHostPort(text string) bool {
+	outsidePod := func(m []string) bool { return !loopbackHost.MatchString(m[1]) }
+	return !mentionsWait(text) && slices.ContainsFunc(serverHostPort.FindAllStringSubmatch(text, -1), outsidePod)
 }
 
 // hasServerHost reports whether a variable has a host of either server.
 func (env variables) hasServerHost(name string) bool {
-	return servers["COUCHDB_URL"].hostIn(env, name) || servers["AMQP_URL"].hostIn(env, name)
+	return servers["COUCHDB_URL"].isHostVariable(env, name) || servers["AMQP_URL"].isHostVariable(env, name)
 }
 
-// bypasses reports whether a variable may give direct access to a server.
-func (env variables) bypasses(name string) bool {
+// mayBypassSidecar reports whether a variable may give direct access to a server.
+func (env variables) mayBypassSidecar(name string) bool {
 	value := env.values[name]
 	hiddenBackend := name == redirect.CeleryBackend && env.named(name).get("valueFrom").exists()
-	isNoAddress := redirect.NamesVirtualHost(name) || portName.MatchString(name) || credentialName.MatchString(name)
+	isNoAddress := redirect.IsVirtualHostVariable(name) || portName.MatchString(name) || credentialName.MatchString(name)
 	byName := accessName.MatchString(name) && !isNoAddress
-	byHost := env.hasServerHost(name) || redirect.NamesHost(name) && serverHost.MatchString(value)
-	return direct(value) || hasServerNode(name+"="+value) || hiddenBackend || (byName || byHost) && !ownPod.MatchString(value)
+	byHost := env.hasServerHost(name) || redirect.IsHostVariable(name) && serverHost.MatchString(value)
+	return hasServerURL(value) || hasServerHostPort(name+"="+value) || hiddenBackend || (byName || byHost) && !loopbackHost.MatchString(value)
 }
 
 // warnOfBypasses names the ways to the servers that do not lead through the sidecar.
@@ -58,11 +58,11 @@ func (w *workload) warnOfBypasses(worker node) {
 		var places []string
 		env := variablesOf(c)
 		for _, v := range env.items() {
-			if env.bypasses(v.str("name")) {
+			if env.mayBypassSidecar(v.str("name")) {
 				places = append(places, v.str("name"))
 			}
 		}
-		if direct(env.command) || hasServerNode(env.command) {
+		if hasServerURL(env.command) || hasServerHostPort(env.command) {
 			places = append(places, "its command")
 		}
 		if len(places) > 0 && c != w.sidecar() {
@@ -89,10 +89,10 @@ func (w *workload) reachesSidecar(worker node) bool {
 	return sidecarPort.MatchString(env.command) || slices.ContainsFunc(env.items(), func(v node) bool {
 		name := v.str("name")
 		recorded := w.replaced.get("env").index(name) >= 0
-		if s, usual := servers[name]; usual && w.added(name) && w.option(s.option) == "" {
+		if s, usual := servers[name]; usual && w.wasAdded(name) && w.option(s.option) == "" {
 			return strings.Contains(env.command, name)
 		}
 		value := env.values[name]
-		return sidecarPort.MatchString(value) || ownPod.MatchString(value) && (recorded || env.hasServerHost(name))
+		return sidecarPort.MatchString(value) || loopbackHost.MatchString(value) && (recorded || env.hasServerHost(name))
 	})
 }

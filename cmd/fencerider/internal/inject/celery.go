@@ -23,10 +23,10 @@ func (w *workload) celeryBrokers(worker node) ([]string, error) {
 		case option == nil && w.option("target") == "":
 			// The jobs come from a broker that Celery has in its code, or in a variable of envFrom.
 			names = append(names, redirect.CeleryBroker)
-		case option == nil, redirect.OtherBroker(option[1]):
+		case option == nil, redirect.IsNonAMQPBroker(option[1]):
 		case reference.MatchString(option[1]):
 			names = append(names, reference.FindStringSubmatch(option[1])[1])
-		case !leadsToSidecar(option[1]):
+		case !pointsToSidecar(option[1]):
 			return nil, fmt.Errorf("container %s names Celery's broker in its command, so its tasks would bypass the sidecar; "+
 				"move the address to the variable %s", worker.str("name"), redirect.CeleryBroker)
 		}
@@ -37,6 +37,6 @@ func (w *workload) celeryBrokers(worker node) ([]string, error) {
 		if m := reference.FindStringSubmatch(value); m != nil {
 			value = env.named(m[1]).str("value")
 		}
-		return redirect.OtherBroker(value)
+		return redirect.IsNonAMQPBroker(value)
 	}), nil
 }

@@ -14,14 +14,14 @@ var (
 	// endpointName matches names under which host:port is an address, and portName those of ports.
 	endpointName = regexp.MustCompile(`(?i)(ur[li]s?|endpoints?|brokers?)$`)
 	portName     = regexp.MustCompile(`(?i)(^|[_.-])port(_number|_?\d+)?$`)
-	// countOrSwitch matches values that are no hosts, as in RABBITMQ_NODES=3.
-	countOrSwitch = regexp.MustCompile(`(?i)^(\d+|true|false|yes|no|on|off|none)$`)
+	// numberOrBool matches values that are no hosts, as in RABBITMQ_NODES=3.
+	numberOrBool = regexp.MustCompile(`(?i)^(\d+|true|false|yes|no|on|off|none)$`)
 	// variableWithPort finds a variable in a command, and the port that follows it.
 	variableWithPort = regexp.MustCompile(`\$[({]?(\w+)[)}]?:(\d+)`)
 	// otherUseName matches the settings of TLS and of the management API, which the sidecar does not serve.
 	otherUseName = regexp.MustCompile(`(?i)ssl|tls|secure|scheme|protocol|management|mgmt|(api|http)_?port`)
-	// unusedValue matches the values that turn such a setting off.
-	unusedValue = regexp.MustCompile(`(?i)^(|0|false|no|off|none|disabled?|(http|amqp)(://)?)$`)
+	// disabledValue matches the values that turn such a setting off.
+	disabledValue = regexp.MustCompile(`(?i)^(|0|false|no|off|none|disabled?|(http|amqp)(://)?)$`)
 	// otherPorts are those of TLS, and of the servers' other protocols.
 	otherPorts = []string{"443", "5671", "6984", "15671", "15672", "15692", "1883", "8883", "5551", "5552", "61613", "61614"}
 )
@@ -38,14 +38,14 @@ func variablesOf(container node) variables {
 	return variables{container.get("env"), expandedValues(container.get("env")), commandLine(container)}
 }
 
-// hidden reports whether the manifest shows no part of a variable's value.
-func (env variables) hidden(name string) bool {
+// isOpaque reports whether the manifest shows no part of a variable's value.
+func (env variables) isOpaque(name string) bool {
 	_, rest := cutBase(env.values[name])
 	return rest == ""
 }
 
-// portOf returns the variable with the port of a host's variable; empty for none.
-func (env variables) portOf(host string) string {
+// portVariableFor returns the variable with the port of a host's variable; empty for none.
+func (env variables) portVariableFor(host string) string {
 	for _, v := range env.items() {
 		if redirect.IsPortOf(host, v.str("name")) {
 			return v.str("name")
@@ -56,11 +56,11 @@ func (env variables) portOf(host string) string {
 
 // hasHost reports whether a variable has hosts instead of a URL.
 func (env variables) hasHost(name string) bool {
-	if env.hidden(name) {
+	if env.isOpaque(name) {
 		// A secret may have a whole URL under the name of a host.
-		return redirect.NamesHost(name) && env.portOf(name) != ""
+		return redirect.IsHostVariable(name) && env.portVariableFor(name) != ""
 	}
-	if countOrSwitch.MatchString(env.values[name]) {
+	if numberOrBool.MatchString(env.values[name]) {
 		return false
 	}
 	nodes := redirect.ParseNodes(env.values[name])
@@ -68,17 +68,17 @@ func (env variables) hasHost(name string) bool {
 	return nodes != nil && (nodes[0].Port != "" || !urlName.MatchString(name))
 }
 
-// showsHost reports whether a variable is known to have hosts: by its name, by a port, or by a value such as mq.shop.svc. Any
+// isKnownHost reports whether a variable is known to have hosts: by its name, by a port, or by a value such as mq.shop.svc. Any
 // other word may be a placeholder for a URL.
-func (env variables) showsHost(name string) bool {
+func (env variables) isKnownHost(name string) bool {
 	value := env.values[name]
-	hostShape := strings.ContainsAny(value, ".:,") || config.Loopback(value)
-	return env.hasHost(name) && (redirect.NamesHost(name) || env.portOf(name) != "" || hostShape)
+	hostShape := strings.ContainsAny(value, ".:,") || config.IsLoopback(value)
+	return env.hasHost(name) && (redirect.IsHostVariable(name) || env.portVariableFor(name) != "" || hostShape)
 }
 
 // portNameFor returns the usual name of the variable with the port of a host's variable.
 func portNameFor(host string) string {
-	if redirect.NamesHost(host) {
+	if redirect.IsHostVariable(host) {
 		return redirect.Stem(host) + "PORT"
 	}
 	return host + "_PORT"
@@ -91,7 +91,7 @@ func (env variables) hostsIn(name string) (hosts []string) {
 			piece = a.Host
 		}
 		for _, n := range redirect.ParseNodes(piece) {
-			if !config.Loopback(n.Host) {
+			if !config.IsLoopback(n.Host) {
 				hosts = append(hosts, n.Host)
 			}
 		}
@@ -99,15 +99,15 @@ func (env variables) hostsIn(name string) (hosts []string) {
 	return hosts
 }
 
-// hostIn reports whether the name of a variable or its port shows that it has a host of the server.
-func (s server) hostIn(env variables, name string) bool {
-	isAddress := redirect.NamesHost(name) || endpointName.MatchString(name)
-	if !isAddress || onlyAwaited(name) || env.values[name] == "" || !env.hasHost(name) {
+// isHostVariable reports whether the name of a variable or its port shows that it has a host of the server.
+func (s server) isHostVariable(env variables, name string) bool {
+	isAddress := redirect.IsHostVariable(name) || endpointName.MatchString(name)
+	if !isAddress || mentionsWait(name) || env.values[name] == "" || !env.hasHost(name) {
 		return false
 	}
 	named := s.stem.MatchString(redirect.Stem(name))
 	return !slices.ContainsFunc(redirect.ParseNodes(env.values[name]), func(n redirect.Node) bool {
-		port := cmp.Or(n.Port, env.values[env.portOf(name)])
+		port := cmp.Or(n.Port, env.values[env.portVariableFor(name)])
 		return port != s.port && (!named || slices.Contains(otherPorts, port))
 	})
 }
@@ -122,29 +122,29 @@ func (s server) hasOtherUse(env variables, host string) bool {
 	return slices.ContainsFunc(env.items(), func(v node) bool {
 		name, value := v.str("name"), v.str("value")
 		setting, related := strings.CutPrefix(name, redirect.Stem(host))
-		otherPort := portName.MatchString(setting) && name != env.portOf(host) && env.values[name] != s.port
-		if related && (otherPort || otherUseName.MatchString(setting)) && !unusedValue.MatchString(env.values[name]) {
+		otherPort := portName.MatchString(setting) && name != env.portVariableFor(host) && env.values[name] != s.port
+		if related && (otherPort || otherUseName.MatchString(setting)) && !disabledValue.MatchString(env.values[name]) {
 			return true
 		}
-		withItsPort := strings.Contains(value, referenceTo(host)+":"+referenceTo(env.portOf(host))) && !strings.Contains(value, "s://")
-		isAddress := withItsPort || s.namedIn(env.values[name]) || s.hostIn(env, name)
+		withItsPort := strings.Contains(value, referenceTo(host)+":"+referenceTo(env.portVariableFor(host))) && !strings.Contains(value, "s://")
+		isAddress := withItsPort || s.appearsIn(env.values[name]) || s.isHostVariable(env, name)
 		return strings.Contains(value, referenceTo(host)) && !isAddress
 	})
 }
 
-// furtherVariables returns the variables with hosts of the server, and those whose URLs show only after their references are
+// additionalVariables returns the variables with hosts of the server, and those whose URLs show only after their references are
 // expanded. It returns none if they may name another server than each other, or than the known variables.
-func (w *workload) furtherVariables(env variables, s server, known []string) (names []string) {
+func (w *workload) additionalVariables(env variables, s server, known []string) (names []string) {
 	for _, v := range env.items() {
 		name := v.str("name")
 		a, isURL := redirect.Parse(env.values[name])
 		base, _ := cutBase(v.str("value"))
 		followsBase := slices.Contains(known, base) || slices.Contains(names, base)
 		// An upgrade of the sidecar must not put a fence before a connection that works without one.
-		leftBefore := w.injected() && w.replaced.get("env").index(name) < 0
+		leftBefore := w.isInjected() && w.replaced.get("env").index(name) < 0
 		switch {
 		case slices.Contains(known, name), leftBefore:
-		case isURL && !followsBase && s.namedIn(a.Scheme+"://"+a.Host), s.hostIn(env, name) && !s.hasOtherUse(env, name):
+		case isURL && !followsBase && s.appearsIn(a.Scheme+"://"+a.Host), s.isHostVariable(env, name) && !s.hasOtherUse(env, name):
 			names = append(names, name)
 		}
 	}
@@ -183,7 +183,7 @@ func (w *workload) redirectHost(worker node, env variables, s server, name strin
 		value = sidecarHost + s.port
 	}
 	w.setVariable(worker, name, value)
-	if port := env.portOf(name); port != "" {
+	if port := env.portVariableFor(name); port != "" {
 		w.setVariable(worker, port, s.port)
 	}
 	if s.hasOtherUse(env, name) {

@@ -20,7 +20,7 @@ type Injector struct {
 
 	documents, warnings, report []string
 	workloads                   int
-	scaling                     scaling
+	keda                        kedaChecker
 }
 
 // Read adds the manifests of one file: YAML or JSON, with any number of objects and Lists.
@@ -47,7 +47,7 @@ func (in *Injector) Result() (manifests string, warnings []string, err error) {
 	if in.workloads == 0 {
 		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob, ScaledJob or Pod")
 	}
-	return strings.Join(in.documents, "---\n"), append(in.warnings, in.scaling.warnings()...), nil
+	return strings.Join(in.documents, "---\n"), append(in.warnings, in.keda.warnings()...), nil
 }
 
 // editDocument returns a document without workloads as it is.
@@ -90,7 +90,7 @@ func (in *Injector) editObject(object node) error {
 	}
 	in.warnings = append(in.warnings, w.warnings...)
 	in.report = append(in.report, w.report...)
-	in.scaling.note(w)
+	in.keda.add(w)
 	return nil
 }
 

@@ -10,21 +10,21 @@ import (
 // kedaVersion is the apiVersion of KEDA's objects.
 const kedaVersion = "keda.sh/v1alpha1"
 
-// scaling collects the worker variables that KEDA reads. KEDA connects from a pod of its own, so it cannot use an
+// kedaChecker collects the worker variables that KEDA reads. KEDA connects from a pod of its own, so it cannot use an
 // address that leads to a sidecar.
-type scaling struct {
+type kedaChecker struct {
 	// redirected has the variables that lead to a sidecar, by the title of their workload.
 	redirected map[string][]string
 	// objects are KEDA's objects in the input.
 	objects []node
 }
 
-// note records an object if KEDA may read it or its variables.
-func (s *scaling) note(w *workload) {
+// add records an object if KEDA may read it or its variables.
+func (s *kedaChecker) add(w *workload) {
 	if w.object.str("apiVersion") == kedaVersion {
 		s.objects = append(s.objects, w.object)
 	}
-	if !w.injected() {
+	if !w.isInjected() {
 		return
 	}
 	if s.redirected == nil {
@@ -34,7 +34,7 @@ func (s *scaling) note(w *workload) {
 }
 
 // warnings names each trigger that reads a redirected variable.
-func (s *scaling) warnings() []string {
+func (s *kedaChecker) warnings() []string {
 	var out []string
 	for _, scaler := range s.objects {
 		title := scaler.str("kind") + " " + scaler.str("metadata", "name")
@@ -55,7 +55,7 @@ func (s *scaling) warnings() []string {
 }
 
 // variablesOf returns the variables that a trigger reads, by itself or through its authentication.
-func (s *scaling) variablesOf(trigger node) []string {
+func (s *kedaChecker) variablesOf(trigger node) []string {
 	var names []string
 	for _, key := range trigger.get("metadata").keys() {
 		if strings.HasSuffix(key, "FromEnv") {

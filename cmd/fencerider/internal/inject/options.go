@@ -21,8 +21,8 @@ type Option struct {
 	Name, Usage string
 	// Lines is set where the value is a list, with one item a line.
 	Lines bool
-	// form matches the values, and formText describes them.
-	form, formText string
+	// pattern matches the values, and patternHelp describes them.
+	pattern, patternHelp string
 }
 
 const (
@@ -33,30 +33,30 @@ const (
 // Options lists every option.
 var Options = []Option{
 	{
-		Name: "image", Usage: "`IMAGE` of the sidecar (default: the one that it has, or fencerider with this version)", form: `[\w./:@-]+`,
-		formText: "an image, such as registry.example.com/fencerider:v1.2.3",
+		Name: "image", Usage: "`IMAGE` of the sidecar (default: the one that it has, or fencerider with this version)", pattern: `[\w./:@-]+`,
+		patternHelp: "an image, such as registry.example.com/fencerider:v1.2.3",
 	},
 	{Name: "target", Usage: "one fixed `TARGET`; {pod} stands for the pod's name, {index} for its number (default: jobs name their targets)"},
 	{
 		Name: "policy", Usage: "`FILE` of the chart with the policy, or none (default: policy.yaml, and none with a target)",
-		form: `[\w.-]+`, formText: "the name of one of the chart's files, without a folder",
+		pattern: `[\w.-]+`, patternHelp: "the name of one of the chart's files, without a folder",
 	},
 	{Name: "set", Usage: "a setting of this sidecar as `NAME=VALUE`; can be repeated", Lines: true},
 	{Name: "container", Usage: "`NAME` of the worker's container, where the pod has several"},
 	{
-		Name:  "couchdb-env",
-		Usage: "`VARIABLES` with the worker's address of CouchDB, each NAME or NAME=/path, or none (default: found by their values and names)",
-		form:  variableNames, formText: "NAME or NAME=/path, with commas between",
+		Name:    "couchdb-env",
+		Usage:   "`VARIABLES` with the worker's address of CouchDB, each NAME or NAME=/path, or none (default: found by their values and names)",
+		pattern: variableNames, patternHelp: "NAME or NAME=/path, with commas between",
 	},
 	{
-		Name:  "amqp-env",
-		Usage: "`VARIABLES` with the worker's address of RabbitMQ, each NAME or NAME=/vhost, or none (default: found by their values and names)",
-		form:  variableNames, formText: "NAME or NAME=/vhost, with commas between",
+		Name:    "amqp-env",
+		Usage:   "`VARIABLES` with the worker's address of RabbitMQ, each NAME or NAME=/vhost, or none (default: found by their values and names)",
+		pattern: variableNames, patternHelp: "NAME or NAME=/vhost, with commas between",
 	},
-	{Name: "probes", Usage: "`replace|keep` the worker's own startup and liveness probes", form: "replace|keep", formText: "replace or keep"},
+	{Name: "probes", Usage: "`replace|keep` the worker's own startup and liveness probes", pattern: "replace|keep", patternHelp: "replace or keep"},
 	{Name: "override", Usage: "`YAML` with other resources, securityContext, startupProbe or imagePullPolicy for the sidecar"},
-	{Name: "name", Usage: "`NAME` of the chart's config maps (default: fencerider)", form: objectName, formText: "the name of a config map"},
-	{Name: "secret", Usage: "`NAME` of the secret with the passwords (default: fencerider)", form: objectName, formText: "the name of a secret"},
+	{Name: "name", Usage: "`NAME` of the chart's config maps (default: fencerider)", pattern: objectName, patternHelp: "the name of a config map"},
+	{Name: "secret", Usage: "`NAME` of the secret with the passwords (default: fencerider)", pattern: objectName, patternHelp: "the name of a secret"},
 }
 
 // annotations returns the mapping that holds an annotation: that of the workload, or else that of its pods.
@@ -71,8 +71,8 @@ func (w *workload) option(name string) string {
 	return strings.TrimSpace(w.annotations(prefix + name).str(prefix + name))
 }
 
-// takeOptions writes flags into annotations, and checks all annotations. An empty flag removes its annotation.
-func (w *workload) takeOptions(flags map[string]string) error {
+// applyOptions writes flags into annotations, and checks all annotations. An empty flag removes its annotation.
+func (w *workload) applyOptions(flags map[string]string) error {
 	ofPods := w.template.mapping("metadata").mapping("annotations")
 	known := []string{skipAnnotation, recordAnnotation}
 	for _, o := range Options {
@@ -93,8 +93,8 @@ func (w *workload) takeOptions(flags map[string]string) error {
 		default:
 			w.annotations(key).set(key, text(value))
 		}
-		if value := w.option(o.Name); value != "" && o.form != "" && !regexp.MustCompile("^(?:"+o.form+")$").MatchString(value) {
-			return fmt.Errorf("--%s, or the annotation %s, must be %s", o.Name, key, o.formText)
+		if value := w.option(o.Name); value != "" && o.pattern != "" && !regexp.MustCompile("^(?:"+o.pattern+")$").MatchString(value) {
+			return fmt.Errorf("--%s, or the annotation %s, must be %s", o.Name, key, o.patternHelp)
 		}
 	}
 	for _, key := range append(ofPods.keys(), w.object.get("metadata", "annotations").keys()...) {

@@ -17,9 +17,9 @@ const (
 	tokenBytes   = 16
 )
 
-// proveProbes gives the sidecar and the worker's probes one token. A workload keeps the token that it has. A new token is a
+// setProbeToken gives the sidecar and the worker's probes one token. A workload keeps the token that it has. A new token is a
 // hash of the workload and not random, so that injecting one file again replaces no pod.
-func (w *workload) proveProbes(token string) {
+func (w *workload) setProbeToken(token string) {
 	if token == "" {
 		// Hash only values, because comments, styles and the order of fields do not reach the cluster.
 		values := []string{w.uid, w.title(), w.object.str("metadata", "namespace")}

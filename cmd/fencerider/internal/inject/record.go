@@ -14,22 +14,24 @@ import (
 )
 
 // These texts stand for a password in the record: in a URL, and in a list of settings. Annotations end up in logs and metrics.
-const hidden, hiddenSetting = ":PASSWORD@", "=PASSWORD"
+const maskedURLPassword, maskedSettingPassword = ":PASSWORD@", "=PASSWORD"
 
 var (
 	// passwordSetting finds the password in a text such as "host=mq;password=secret", unless the password is a reference.
 	passwordSetting = regexp.MustCompile(`(?i)(password|pwd)=(?:[^$;]|\$[^(])[^;]*`)
-	// barePassword is like [password] for an address without a scheme.
+	// barePassword is like [urlPassword] for an address without a scheme.
 	barePassword = regexp.MustCompile(`^([^/:@\s]*):(?:[^$/]|\$[^(]).*@`)
 	// nextLogin finds the end of a node that is followed by one with its own login.
 	nextLogin = regexp.MustCompile(`(@[\w.:-]+,)[\w.-]+:[^/$@][^@]*@`)
 )
 
-// withoutURLPassword hides the password of a URL in any text.
-func withoutURLPassword(text string) string { return password.ReplaceAllString(text, "${1}"+hidden) }
+// maskURLPassword hides the password of a URL in any text.
+func maskURLPassword(text string) string {
+	return urlPassword.ReplaceAllString(text, "${1}"+maskedURLPassword)
+}
 
-// withoutPasswords hides the passwords in the value of a variable, and keeps each node of a list.
-func withoutPasswords(value string) string {
+// maskPasswords hides the passwords in the value of a variable, and keeps each node of a list.
+func maskPasswords(value string) string {
 	var out strings.Builder
 	for _, rest := range redirect.Split(value) {
 		for rest != "" {
@@ -37,20 +39,20 @@ func withoutPasswords(value string) string {
 			if at := nextLogin.FindStringSubmatchIndex(rest); at != nil {
 				end = at[3]
 			}
-			out.WriteString(barePassword.ReplaceAllString(withoutURLPassword(rest[:end]), "${1}"+hidden))
+			out.WriteString(barePassword.ReplaceAllString(maskURLPassword(rest[:end]), "${1}"+maskedURLPassword))
 			rest = rest[end:]
 		}
 	}
-	return passwordSetting.ReplaceAllString(out.String(), "${1}"+hiddenSetting)
+	return passwordSetting.ReplaceAllString(out.String(), "${1}"+maskedSettingPassword)
 }
 
-func (w *workload) injected() bool {
+func (w *workload) isInjected() bool {
 	return w.template.get("metadata", "annotations", recordAnnotation).exists()
 }
 
 func (w *workload) readRecord() (err error) {
 	w.replaced = mustParse("{}")
-	if !w.injected() {
+	if !w.isInjected() {
 		return nil
 	}
 	if w.replaced, err = parse(w.template.str("metadata", "annotations", recordAnnotation)); err != nil || w.replaced.str("container") == "" {
@@ -71,8 +73,8 @@ func (w *workload) writeRecord() error {
 	return err
 }
 
-// remember records the first value of a key. hide takes the passwords out of its texts.
-func remember(record node, key string, old node, hide func(string) string) {
+// recordOriginal records the first value of a key. hide takes the passwords out of its texts.
+func recordOriginal(record node, key string, old node, hide func(string) string) {
 	if !old.exists() {
 		old = plain("null")
 	}
@@ -85,27 +87,27 @@ func remember(record node, key string, old node, hide func(string) string) {
 
 // replace sets a field, and records its old value.
 func (w *workload) replace(parent node, key string, value node) {
-	remember(w.replaced, key, parent.get(key), withoutURLPassword)
+	recordOriginal(w.replaced, key, parent.get(key), maskURLPassword)
 	if w.live {
-		nullMissing(parent.get(key), value)
+		nullRemovedFields(parent.get(key), value)
 	}
 	parent.set(key, value)
 }
 
-// nullMissing sets the fields that only the old value has to null in the new one.
-func nullMissing(old, value node) {
+// nullRemovedFields sets the fields that only the old value has to null in the new one.
+func nullRemovedFields(old, value node) {
 	for _, key := range old.keys() {
 		if value.is(yaml.MappingNode) && value.index(key) < 0 {
 			value.set(key, plain("null"))
 		}
-		nullMissing(old.get(key), value.get(key))
+		nullRemovedFields(old.get(key), value.get(key))
 	}
 }
 
 // setVariable sets a variable of the worker, and records its old value.
 func (w *workload) setVariable(worker node, name, value string) {
 	old := worker.get("env").named(name)
-	remember(w.replaced.mapping("env"), name, old, withoutPasswords)
+	recordOriginal(w.replaced.mapping("env"), name, old, maskPasswords)
 	switch env := worker.get("env"); {
 	case !old.exists() && firstUse(env, name) >= 0:
 		// A reference sees only earlier variables. It would otherwise take the server's address from envFrom.
@@ -125,15 +127,15 @@ func (w *workload) setVariable(worker node, name, value string) {
 // restore puts back a field that was replaced.
 func (w *workload) restore(parent node, key string) {
 	if parent.exists() && w.replaced.index(key) >= 0 {
-		parent.set(key, w.recalled(key, w.replaced.get(key)))
+		parent.set(key, w.originalValue(key, w.replaced.get(key)))
 		w.replaced.remove(key)
 	}
 }
 
-// recalled returns a value of the record, with a warning if it lacks its password.
-func (w *workload) recalled(name string, value node) node {
+// originalValue returns a value of the record, with a warning if it lacks its password.
+func (w *workload) originalValue(name string, value node) node {
 	value.walk(func(n node) {
-		if strings.Contains(n.Value, hidden) || strings.Contains(n.Value, hiddenSetting) {
+		if strings.Contains(n.Value, maskedURLPassword) || strings.Contains(n.Value, maskedSettingPassword) {
 			w.warn("the password in %s was not kept: write it in place of PASSWORD", name)
 		}
 	})
@@ -142,7 +144,7 @@ func (w *workload) recalled(name string, value node) node {
 
 // undo takes the sidecar out. The annotations with options stay.
 func (w *workload) undo() error {
-	if !w.injected() {
+	if !w.isInjected() {
 		w.warn("has no sidecar that inject has added")
 		return nil
 	}
@@ -152,7 +154,7 @@ func (w *workload) undo() error {
 	}
 	for _, name := range w.replaced.get("env").keys() {
 		if old := w.replaced.get("env", name); old.exists() {
-			worker.list("env").put(w.recalled(name, old))
+			worker.list("env").put(w.originalValue(name, old))
 		} else {
 			worker.drop("env", name)
 		}

@@ -9,13 +9,13 @@ import (
 // Report says, for each server of each workload, which variables of the worker lead to the sidecar.
 func (in *Injector) Report() []string { return in.report }
 
-// added reports whether inject has set a variable that the original manifest lacks.
-func (w *workload) added(name string) bool {
+// wasAdded reports whether inject has set a variable that the original manifest lacks.
+func (w *workload) wasAdded(name string) bool {
 	return w.replaced.get("env").index(name) >= 0 && !w.replaced.get("env", name).exists()
 }
 
-// tell adds a server's line to the report. addresses are the variables that have got the sidecar's URL or host.
-func (w *workload) tell(worker node, s server, addresses []string) {
+// reportRedirects adds a server's line to the report. addresses are the variables that have got the sidecar's URL or host.
+func (w *workload) reportRedirects(worker node, s server, addresses []string) {
 	env := variablesOf(worker)
 	var redirected, added []string
 	for _, name := range addresses {
@@ -26,7 +26,7 @@ func (w *workload) tell(worker node, s server, addresses []string) {
 		}
 		switch entry := name + form; {
 		case slices.Contains(added, entry), slices.Contains(redirected, entry):
-		case w.added(name):
+		case w.wasAdded(name):
 			added = append(added, entry)
 		default:
 			redirected = append(redirected, entry)

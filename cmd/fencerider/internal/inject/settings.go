@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	targetSetting = config.Prefix + "LEASE_TARGET_ID"
-	policySetting = config.Prefix + "POLICY_FILE"
+	fixedKeySetting = config.Prefix + "LEASE_TARGET_ID"
+	policySetting   = config.Prefix + "POLICY_FILE"
 )
 
-// password finds the password in an address, unless the password is a reference to a variable.
-var password = regexp.MustCompile(`(://[^/:@]*):(?:[^$]|\$[^(]).*@`)
+// urlPassword finds the password in an address, unless the password is a reference to a variable.
+var urlPassword = regexp.MustCompile(`(://[^/:@]*):(?:[^$]|\$[^(]).*@`)
 
 // mergeSettings returns lines NAME=VALUE in sorted order, with the last value of each name. NAME= removes a setting.
 func mergeSettings(lines string) string {
@@ -47,9 +47,9 @@ func (w *workload) addSettings(env node) error {
 		switch {
 		case !ok || !strings.HasPrefix(name, config.Prefix):
 			return fmt.Errorf("--set needs %sNAME=VALUE", config.Prefix)
-		case slices.Contains(config.Names(), name+"_FILE") || password.MatchString(value):
+		case slices.Contains(config.Names(), name+"_FILE") || urlPassword.MatchString(value):
 			return fmt.Errorf("--set %s would put a password into the manifest: put it into the secret", name)
-		case name == targetSetting || name == policySetting:
+		case name == fixedKeySetting || name == policySetting:
 			return fmt.Errorf("--set cannot change %s: use --target and --policy", name)
 		case env.named(name).exists():
 			return fmt.Errorf("--set cannot change %s, on which probes, volumes or the worker's addresses depend", name)
@@ -57,7 +57,7 @@ func (w *workload) addSettings(env node) error {
 		if err := checkSetting(name, value); err != nil {
 			return err
 		}
-		env.put(variable(name, literal(value)))
+		env.put(variable(name, escapeReferences(value)))
 	}
 	return nil
 }
@@ -69,7 +69,7 @@ func checkSetting(name, value string) error {
 	if known && strings.HasSuffix(name, "_FILE") {
 		return nil
 	}
-	_, err := config.LoadPart([]string{name + "=" + value})
+	_, err := config.LoadPartial([]string{name + "=" + value})
 	if bad, ok := errors.AsType[*config.Error](err); ok {
 		for _, problem := range bad.Problems {
 			if reason, own := strings.CutPrefix(problem, name+":"); own && (!known || !strings.Contains(reason, config.Prefix)) {
@@ -80,8 +80,8 @@ func checkSetting(name, value string) error {
 	return nil
 }
 
-// literal keeps Kubernetes from reading $(NAME) in a value as a reference.
-func literal(value string) string { return strings.ReplaceAll(value, "$", "$$") }
+// escapeReferences keeps Kubernetes from reading $(NAME) in a value as a reference.
+func escapeReferences(value string) string { return strings.ReplaceAll(value, "$", "$$") }
 
 func variable(name, value string) node {
 	v := mustParse("{}")

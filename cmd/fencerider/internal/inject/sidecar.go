@@ -27,7 +27,7 @@ func (w *workload) sidecar() node { return w.pod.get("initContainers").named(sid
 // inject adds the sidecar, or brings it up to date.
 func (w *workload) inject(in *Injector) error {
 	imageAnnotated := w.option("image") != ""
-	if err := w.takeOptions(in.Flags); err != nil {
+	if err := w.applyOptions(in.Flags); err != nil {
 		return err
 	}
 	image := cmp.Or(w.option("image"), w.sidecar().str("image"))
@@ -43,7 +43,7 @@ func (w *workload) inject(in *Injector) error {
 	parts := mustParse(names.Replace(helm.Sidecar))
 	sidecar := parts.get("sidecar")
 	sidecar.set("image", text(image))
-	if err := w.checkRoom(parts); err != nil {
+	if err := w.checkPodCompatible(parts); err != nil {
 		return err
 	}
 	worker, err := w.chooseWorker()
@@ -51,8 +51,8 @@ func (w *workload) inject(in *Injector) error {
 		return err
 	}
 	env := sidecar.get("env")
-	if err := cmp.Or(w.override(sidecar), w.shareUser(worker, sidecar), w.addSettings(env), w.addTarget(env), w.extendGrace(),
-		w.connect(worker, parts.get("worker"))); err != nil {
+	if err := cmp.Or(w.override(sidecar), w.matchWorkerUser(worker, sidecar), w.addSettings(env), w.addFixedKey(env), w.extendGrace(),
+		w.configureWorker(worker, parts.get("worker"))); err != nil {
 		return err
 	}
 	token := w.sidecar().get("env").named(tokenSetting).str("value")
@@ -69,12 +69,12 @@ func (w *workload) inject(in *Injector) error {
 			owner.mapping("metadata").mapping("labels").set(label, parts.get("labels", label).clone())
 		}
 	}
-	w.proveProbes(token)
+	w.setProbeToken(token)
 	return w.writeRecord()
 }
 
-// checkRoom refuses a pod in which the sidecar cannot run, or cannot keep its passwords and leases to itself.
-func (w *workload) checkRoom(parts node) error {
+// checkPodCompatible refuses a pod in which the sidecar cannot run, or cannot keep its passwords and leases to itself.
+func (w *workload) checkPodCompatible(parts node) error {
 	switch {
 	case w.pod.isTrue("hostNetwork"):
 		return errors.New("has hostNetwork, with which every process of the node could write under this sidecar's leases")
@@ -85,7 +85,7 @@ func (w *workload) checkRoom(parts node) error {
 		return errors.New("runs on Windows, and the sidecar needs Linux")
 	}
 	for _, c := range w.containers() {
-		if c == w.sidecar() && w.injected() {
+		if c == w.sidecar() && w.isInjected() {
 			continue
 		}
 		if c.str("name") == sidecarName {
@@ -105,7 +105,7 @@ func (w *workload) checkRoom(parts node) error {
 		}
 	}
 	for _, volume := range parts.get("volumes").items() {
-		if name := volume.str("name"); w.pod.get("volumes").named(name).exists() && !w.injected() {
+		if name := volume.str("name"); w.pod.get("volumes").named(name).exists() && !w.isInjected() {
 			return fmt.Errorf("has a volume %s, whose name the sidecar needs", name)
 		}
 	}
@@ -138,8 +138,8 @@ func (w *workload) extendGrace() error {
 	return nil
 }
 
-// shareUser runs the sidecar as the worker's user, since only the sidecar's user and root can use its sockets.
-func (w *workload) shareUser(worker, sidecar node) error {
+// matchWorkerUser runs the sidecar as the worker's user, since only the sidecar's user and root can use its sockets.
+func (w *workload) matchWorkerUser(worker, sidecar node) error {
 	const field, unknown = "runAsUser", -1
 	ofPod, podOK := w.pod.get("securityContext").integer(field, unknown)
 	ofWorker, workerOK := worker.get("securityContext").integer(field, ofPod)
@@ -151,7 +151,7 @@ func (w *workload) shareUser(worker, sidecar node) error {
 		sidecar.mapping("securityContext").set(field, number(ofWorker))
 	case ofPod == 0:
 		sidecar.mapping("securityContext").set(field, number(imageUser))
-	case ofWorker == unknown && (follows(worker) || w.option("policy") == "none"):
+	case ofWorker == unknown && (runsFollow(worker) || w.option("policy") == "none"):
 		w.warn("container %s can open the sidecar's sockets only as root or as user %d; for another user set its runAsUser", worker.str("name"), imageUser)
 	}
 	return nil

@@ -33,8 +33,8 @@ func (w *workload) chooseWorker() (node, error) {
 	return containers.named(name), nil
 }
 
-// connect gives the worker its part of the definition: addresses, sockets and probes.
-func (w *workload) connect(worker, part node) error {
+// configureWorker gives the worker its part of the definition: addresses, sockets and probes.
+func (w *workload) configureWorker(worker, part node) error {
 	for _, v := range part.get("env").items() {
 		if s, isAddress := servers[v.str("name")]; !isAddress {
 			w.setVariable(worker, v.str("name"), v.str("value"))
@@ -57,12 +57,12 @@ func (w *workload) connect(worker, part node) error {
 
 func (w *workload) addProbes(worker, part node) error {
 	choice := w.option("probes")
-	if choice == "keep" && !follows(worker) {
+	if choice == "keep" && !runsFollow(worker) {
 		w.warn("nothing restarts container %s after a lost lease, unless its image starts the worker with `fencerider follow --restart --`", worker.str("name"))
 	}
 	for _, field := range probeFields {
 		switch own := worker.get(field); {
-		case choice == "keep" || choice == "" && follows(worker):
+		case choice == "keep" || choice == "" && runsFollow(worker):
 			w.restore(worker, field)
 		case own.str("httpGet", "path") == part.str(field, "httpGet", "path"):
 			// The probe is the sidecar's. Its times may be the user's.
@@ -84,5 +84,5 @@ func commandLine(container node) string {
 	return strings.Join(words, " ")
 }
 
-// follows reports whether `fencerider follow` restarts the worker.
-func follows(worker node) bool { return strings.Contains(commandLine(worker), "fencerider follow ") }
+// runsFollow reports whether `fencerider follow` restarts the worker.
+func runsFollow(worker node) bool { return strings.Contains(commandLine(worker), "fencerider follow ") }

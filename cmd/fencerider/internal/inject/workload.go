@@ -63,7 +63,7 @@ func (w *workload) edit(in *Injector) error {
 	case wanted != "" && wanted != "true":
 		return fmt.Errorf(`the annotation %s must be "true" or "false"`, skipAnnotation)
 	}
-	if err := cmp.Or(w.checkShape(), w.checkChangeable(), w.readRecord()); err != nil {
+	if err := cmp.Or(w.checkShape(), w.checkMutable(), w.readRecord()); err != nil {
 		return err
 	}
 	if w.live {
@@ -105,7 +105,7 @@ func (w *workload) checkShape() error {
 	return nil
 }
 
-func (w *workload) checkChangeable() error {
+func (w *workload) checkMutable() error {
 	for _, owner := range w.object.get("metadata", "ownerReferences").items() {
 		if owner.isTrue("controller") {
 			return fmt.Errorf("is controlled by %s %s; change that one", owner.str("kind"), owner.str("name"))

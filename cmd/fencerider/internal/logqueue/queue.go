@@ -20,8 +20,8 @@ import (
 const (
 	// maxBytes bounds the lines that wait.
 	maxBytes = 8 << 20
-	// syncTime bounds the wait of [Queue.Sync].
-	syncTime = 250 * time.Millisecond
+	// syncTimeout bounds the wait of [Queue.Sync].
+	syncTimeout = 250 * time.Millisecond
 	// [Queue.Close] gives up after closeRounds times closeStall, or when the reader takes no line in one of these rounds.
 	closeStall  = 5 * time.Second
 	closeRounds = 6
@@ -77,14 +77,14 @@ func (q *Queue) Write(line []byte) (int, error) {
 		q.dropped++
 		return len(line), nil
 	}
-	q.lines = slices.Insert(q.lines, q.takePlace(), slices.Clone(line))
+	q.lines = slices.Insert(q.lines, q.reserveIndex(), slices.Clone(line))
 	q.size += len(line)
 	q.changed.Broadcast()
 	return len(line), nil
 }
 
-// takePlace returns the index of the next line. q.mu must be held.
-func (q *Queue) takePlace() int {
+// reserveIndex returns the index of the next line. q.mu must be held.
+func (q *Queue) reserveIndex() int {
 	at := len(q.lines)
 	if q.urgent == 0 {
 		return at
@@ -113,15 +113,15 @@ func (q *Queue) Urgently(ctx context.Context, log func()) error {
 // run writes lines until the queue is closed. Each line gets its own write, so that the output of a worker that shares the
 // pipe does not split a line.
 func (q *Queue) run() {
-	for line, ok := q.first(); ok; line, ok = q.first() {
+	for line, ok := q.waitFirst(); ok; line, ok = q.waitFirst() {
 		_, _ = q.to.Write(line) // there is no other place for this error
 		q.reportDropped()
 		q.removeFirst()
 	}
 }
 
-// first waits for a line. It reports false once the queue is closed.
-func (q *Queue) first() ([]byte, bool) {
+// waitFirst waits for a line. It reports false once the queue is closed.
+func (q *Queue) waitFirst() ([]byte, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for !q.closed {
@@ -187,7 +187,7 @@ func (q *Queue) flushWithin(limit time.Duration) error {
 }
 
 // Sync waits briefly until the lines in the queue have been written.
-func (q *Queue) Sync() error { return q.flushWithin(syncTime) }
+func (q *Queue) Sync() error { return q.flushWithin(syncTimeout) }
 
 // progress counts the lines that were written, and those that wait.
 func (q *Queue) progress() (written uint64, waiting int) {
@@ -211,12 +211,12 @@ func (q *Queue) Close() {
 	q.changed.Broadcast()
 }
 
-// InStep is a writer that waits briefly for each line, unless the reader is behind. So a person sees the sidecar's line before
+// SyncWriter is a writer that waits briefly for each line, unless the reader is behind. So a person sees the sidecar's line before
 // the worker's reaction to it.
-type InStep struct{ *Queue }
+type SyncWriter struct{ *Queue }
 
 // Write implements [io.Writer].
-func (w InStep) Write(line []byte) (int, error) {
+func (w SyncWriter) Write(line []byte) (int, error) {
 	_, waiting := w.progress()
 	n, err := w.Queue.Write(line)
 	if waiting == 0 {

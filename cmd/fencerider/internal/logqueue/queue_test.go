@@ -68,7 +68,7 @@ func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 	}
 }
 
-func TestInStepWaitsOnceForAStalledReader(t *testing.T) {
+func TestSyncWriterWaitsOnceForAStalledReader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		defer r.Close()
@@ -76,10 +76,10 @@ func TestInStepWaitsOnceForAStalledReader(t *testing.T) {
 		defer q.Close()
 
 		for range 100 {
-			fmt.Fprintln(InStep{q}, "line")
+			fmt.Fprintln(SyncWriter{q}, "line")
 		}
 
-		assert.Equal(t, syncTime, time.Since(began))
+		assert.Equal(t, syncTimeout, time.Since(began))
 	})
 }
 

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	maxLength  = 64 << 10
-	typingTime = 5 * time.Minute
+	maxLength     = 64 << 10
+	promptTimeout = 5 * time.Minute
 )
 
 // Source is where a password comes from.
@@ -31,7 +31,7 @@ type Source struct {
 // Read returns the first line of the file, or what is typed.
 func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	if s.File == "" {
-		return s.ask(ctx, fmt.Sprintf("Password of %s at %s: ", user, server))
+		return s.prompt(ctx, fmt.Sprintf("Password of %s at %s: ", user, server))
 	}
 	// In a container, standard input may be a pipe of another user, which this process cannot open again.
 	file, err := os.Stdin, error(nil)
@@ -51,7 +51,7 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	if strings.HasPrefix(string(line), "\xff\xfe") && len(line)%2 == 1 {
 		line = append(line, 0) // in this form of UTF-16, the reading has stopped in the middle of the line end
 	}
-	password, _, _ := strings.Cut(config.Text(string(line)), "\n")
+	password, _, _ := strings.Cut(config.NormalizeText(string(line)), "\n")
 	if strings.ContainsRune(password, 0) {
 		return "", fmt.Errorf("the file of %s is not text; save it as UTF-8", s.Flag)
 	}
@@ -66,7 +66,7 @@ type byteReader struct{ io.Reader }
 
 func (r byteReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 1)]) }
 
-func (s Source) ask(ctx context.Context, prompt string) (string, error) {
+func (s Source) prompt(ctx context.Context, prompt string) (string, error) {
 	terminal := int(os.Stdin.Fd())
 	before, err := term.GetState(terminal)
 	if err != nil {
@@ -87,7 +87,7 @@ func (s Source) ask(ctx context.Context, prompt string) (string, error) {
 		return string(line), nil
 	case <-ctx.Done():
 		err = errors.New("interrupted")
-	case <-time.After(typingTime):
+	case <-time.After(promptTimeout):
 		err = errors.New("no password was typed within 5 minutes")
 	}
 	_ = term.Restore(terminal, before)

@@ -19,42 +19,42 @@ const (
 	leaseCallTimeout = 5 * time.Second
 	// maxRemembered bounds the locks that a run remembers as busy or stuck.
 	maxRemembered = 10_000
-	// takenPause is longer than any run: a run never acquires a lease again that was taken away.
-	takenPause = 365 * 24 * time.Hour
+	// reacquireBlockTime is longer than any run: a run never acquires a lease again that was taken away.
+	reacquireBlockTime = 365 * 24 * time.Hour
 )
 
-// leases are the leases of a run. It is safe for concurrent use, but only one caller at a time may use a given lock.
-type leases struct {
+// leaseCache are the leases of a run. It is safe for concurrent use, but only one caller at a time may use a given lock.
+type leaseCache struct {
 	o        *Options
 	acquirer *acquire.Acquirer
 
 	mu sync.Mutex
 	// held has the leases by lock key. order has their keys; the lease that was used longest ago is
 	// the first.
-	held  map[string]*held
-	order []string
-	// waited has the locks whose holder did not release them in time.
-	waited map[string]bool
+	held map[string]*heldLease
+	lru  []string
+	// timedOut has the locks whose holder did not release them in time.
+	timedOut map[string]bool
 }
 
-// held is one lease.
-type held struct {
+// heldLease is one lease.
+type heldLease struct {
 	keeper *leaseclient.Keeper
-	used   bool
+	inUse  bool
 }
 
-// newLeases returns the leases of a run.
-func newLeases(o *Options) *leases {
-	acquirer := acquire.New(acquire.Options{Store: o.Store, Deadline: leaseCallTimeout, OnResult: o.Leased})
-	return &leases{o: o, acquirer: acquirer, held: map[string]*held{}, waited: map[string]bool{}}
+// newLeaseCache returns the leases of a run.
+func newLeaseCache(o *Options) *leaseCache {
+	acquirer := acquire.New(acquire.Options{Store: o.Store, Deadline: leaseCallTimeout, OnResult: o.OnAcquire})
+	return &leaseCache{o: o, acquirer: acquirer, held: map[string]*heldLease{}, timedOut: map[string]bool{}}
 }
 
-// use returns the lease of an identity, and acquires it if needed.
-func (l *leases) use(ctx context.Context, id leaseclient.Identity, key string) (leaseclient.Ref, error) {
+// checkOut returns the lease of an identity, and acquires it if needed.
+func (l *leaseCache) checkOut(ctx context.Context, id leaseclient.Identity, key string) (leaseclient.Ref, error) {
 	l.mu.Lock()
-	h, waited := l.held[key], l.waited[key]
+	h, waited := l.held[key], l.timedOut[key]
 	if h != nil {
-		h.used = true
+		h.inUse = true
 	}
 	l.mu.Unlock()
 	switch {
@@ -69,33 +69,33 @@ func (l *leases) use(ctx context.Context, id leaseclient.Identity, key string) (
 	k, err := l.acquire(ctx, id, waited)
 	switch code := leaseclient.CodeOf(err); {
 	case code == leaseclient.CodeConflict, code == leaseclient.CodeDeadlineExceeded:
-		l.remember(key)
+		l.recordTimeout(key)
 		return leaseclient.Ref{}, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: "acquire", Err: err}
 	case err != nil:
 		return leaseclient.Ref{}, err
 	}
 	l.mu.Lock()
-	l.held[key] = &held{keeper: k, used: true}
-	l.order = append(l.order, key)
+	l.held[key] = &heldLease{keeper: k, inUse: true}
+	l.lru = append(l.lru, key)
 	l.mu.Unlock()
 	lease := k.Lease()
 	return lease.Ref(), nil
 }
 
-// done ends the use of a lease. Unused leases above [MaxLeases] are released.
-func (l *leases) done(ctx context.Context, key string) {
+// checkIn ends the use of a lease. Unused leases above [MaxLeases] are released.
+func (l *leaseCache) checkIn(ctx context.Context, key string) {
 	l.mu.Lock()
 	if h := l.held[key]; h != nil {
-		h.used = false
-		i := slices.Index(l.order, key)
-		l.order = append(slices.Delete(l.order, i, i+1), key)
+		h.inUse = false
+		i := slices.Index(l.lru, key)
+		l.lru = append(slices.Delete(l.lru, i, i+1), key)
 	}
-	var over []*held
-	for i := 0; i < len(l.order) && len(l.held) > MaxLeases; {
-		if h := l.held[l.order[i]]; !h.used {
+	var over []*heldLease
+	for i := 0; i < len(l.lru) && len(l.held) > MaxLeases; {
+		if h := l.held[l.lru[i]]; !h.inUse {
 			over = append(over, h)
-			delete(l.held, l.order[i])
-			l.order = slices.Delete(l.order, i, i+1)
+			delete(l.held, l.lru[i])
+			l.lru = slices.Delete(l.lru, i, i+1)
 			continue
 		}
 		i++
@@ -106,19 +106,19 @@ func (l *leases) done(ctx context.Context, key string) {
 	}
 }
 
-// remember records that the wait for a lock's holder has timed out.
-func (l *leases) remember(key string) {
+// recordTimeout records that the wait for a lock's holder has timed out.
+func (l *leaseCache) recordTimeout(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.waited) >= maxRemembered {
-		clear(l.waited)
+	if len(l.timedOut) >= maxRemembered {
+		clear(l.timedOut)
 	}
-	l.waited[key] = true
+	l.timedOut[key] = true
 }
 
 // dropLostLease removes a lost lease, and finds out whether it may be acquired again. It returns an error if an operator has
 // taken the lease away.
-func (l *leases) dropLostLease(ctx context.Context, key, leaseID string) error {
+func (l *leaseCache) dropLostLease(ctx context.Context, key, leaseID string) error {
 	ctx = context.WithoutCancel(ctx)
 	l.mu.Lock()
 	h := l.held[key]
@@ -128,18 +128,18 @@ func (l *leases) dropLostLease(ctx context.Context, key, leaseID string) error {
 		return nil
 	}
 	delete(l.held, key)
-	i := slices.Index(l.order, key)
-	l.order = slices.Delete(l.order, i, i+1)
+	i := slices.Index(l.lru, key)
+	l.lru = slices.Delete(l.lru, i, i+1)
 	l.mu.Unlock()
 	h.keeper.Stop(leaseclient.LossReleased)
 	h.keeper.Wait()
 	lease := h.keeper.Lease()
-	l.acquirer.Lost(lease, leaseclient.LossRenewalRejected, takenPause)
-	return l.acquirer.Allowed(ctx, lease.Identity)
+	l.acquirer.RecordLoss(lease, leaseclient.LossRenewalRejected, reacquireBlockTime)
+	return l.acquirer.CheckAllowed(ctx, lease.Identity)
 }
 
 // acquire acquires a lease and starts its keeper. A holder is waited for once.
-func (l *leases) acquire(ctx context.Context, id leaseclient.Identity, waited bool) (*leaseclient.Keeper, error) {
+func (l *leaseCache) acquire(ctx context.Context, id leaseclient.Identity, waited bool) (*leaseclient.Keeper, error) {
 	r := acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
 		Identity: id, Owner: l.o.Owner, ExecutionID: l.o.Execution, JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
 	}}
@@ -154,7 +154,7 @@ func (l *leases) acquire(ctx context.Context, id leaseclient.Identity, waited bo
 }
 
 // release releases a lease. If that fails, the lease expires.
-func (l *leases) release(ctx context.Context, h *held) {
+func (l *leaseCache) release(ctx context.Context, h *heldLease) {
 	ctx, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 	defer cancel()
 	c := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(leaseCallTimeout)}
@@ -165,19 +165,19 @@ func (l *leases) release(ctx context.Context, h *held) {
 		return
 	}
 	_, err := h.keeper.Release(ctx, c)
-	if l.o.Released != nil {
-		l.o.Released(h.keeper.Lease(), c, err)
+	if l.o.OnRelease != nil {
+		l.o.OnRelease(h.keeper.Lease(), c, err)
 	}
 }
 
 // close releases all leases.
-func (l *leases) close(ctx context.Context) {
+func (l *leaseCache) close(ctx context.Context) {
 	l.mu.Lock()
 	all := l.held
-	l.held, l.order = map[string]*held{}, nil
+	l.held, l.lru = map[string]*heldLease{}, nil
 	l.mu.Unlock()
 	var group sync.WaitGroup
-	slots := make(chan struct{}, parallel)
+	slots := make(chan struct{}, concurrency)
 	for _, h := range all {
 		slots <- struct{}{}
 		group.Go(func() {

@@ -32,9 +32,9 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // identity is that of a target.
-func identity(t testing.TB, target string) leaseclient.Identity {
+func identity(t testing.TB, key string) leaseclient.Identity {
 	t.Helper()
-	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: target, ActorName: "a"}.Normalize()
+	id, err := leaseclient.Identity{TenantID: "t", ProgramID: "p", TargetNamespace: "n", TargetID: key, ActorName: "a"}.Normalize()
 	require.NoError(t, err)
 	return id
 }
@@ -44,9 +44,9 @@ type database struct {
 	t  testing.TB
 	mu sync.Mutex
 	// docs are in order.
-	docs []couch.Stored
+	docs []couch.StoredDocument
 	// before, when set, is called before every move. An error refuses the move.
-	before func(d *couch.Stored, ref leaseclient.Ref) error
+	before func(d *couch.StoredDocument, ref leaseclient.Ref) error
 	// paged, when set, is called before every page. An error refuses the page.
 	paged func(ctx context.Context) error
 	moves map[string]leaseclient.Ref
@@ -54,14 +54,14 @@ type database struct {
 
 // put adds or changes a document, which has the stamp of the given target; none where the target is
 // empty.
-func (d *database) put(id, body, target string) {
+func (d *database) put(id, body, key string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	s := couch.Stored{ID: id, Body: []byte(body)}
-	if target != "" {
-		s.Stamp = &fence.Stamp{LockKey: identity(d.t, target).LockKey(), LeaseID: "lease_old", Token: 7, CommitID: "commit_old"}
+	s := couch.StoredDocument{ID: id, Body: []byte(body)}
+	if key != "" {
+		s.Stamp = &fence.Stamp{LockKey: identity(d.t, key).LockKey(), LeaseID: "lease_old", Token: 7, CommitID: "commit_old"}
 	}
-	i, found := slices.BinarySearchFunc(d.docs, id, func(s couch.Stored, id string) int { return cmp.Compare(s.ID, id) })
+	i, found := slices.BinarySearchFunc(d.docs, id, func(s couch.StoredDocument, id string) int { return cmp.Compare(s.ID, id) })
 	if found {
 		d.docs[i] = s
 	} else {
@@ -70,7 +70,7 @@ func (d *database) put(id, body, target string) {
 }
 
 // Page implements [Documents].
-func (d *database) Page(ctx context.Context, _, after string, limit int) ([]couch.Stored, bool, error) {
+func (d *database) Page(ctx context.Context, _, after string, limit int) ([]couch.StoredDocument, bool, error) {
 	if d.paged != nil {
 		if err := d.paged(ctx); err != nil {
 			return nil, false, err
@@ -78,7 +78,7 @@ func (d *database) Page(ctx context.Context, _, after string, limit int) ([]couc
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var out []couch.Stored
+	var out []couch.StoredDocument
 	for _, s := range d.docs {
 		if s.ID <= after {
 			continue
@@ -92,7 +92,7 @@ func (d *database) Page(ctx context.Context, _, after string, limit int) ([]couc
 }
 
 // Read implements [Documents].
-func (d *database) Read(_ context.Context, _, id string) (*couch.Stored, error) {
+func (d *database) Read(_ context.Context, _, id string) (*couch.StoredDocument, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, s := range d.docs {
@@ -104,7 +104,7 @@ func (d *database) Read(_ context.Context, _, id string) (*couch.Stored, error) 
 }
 
 // Restamp implements [Documents].
-func (d *database) Restamp(_ context.Context, _ string, s *couch.Stored, ref leaseclient.Ref) error {
+func (d *database) Restamp(_ context.Context, _ string, s *couch.StoredDocument, ref leaseclient.Ref) error {
 	if d.before != nil {
 		if err := d.before(s, ref); err != nil {
 			return err
@@ -148,7 +148,7 @@ func newStore(t *testing.T) *store {
 	s.link = s.valkey.Link(t)
 	// The keepers of a run read the system's clock, so the store's clock starts there.
 	clock, times := &leasetest.Clock{}, leaseclient.DefaultTimePolicy()
-	clock.Leap(leaseclient.SystemClock().Boot())
+	clock.Suspend(leaseclient.SystemClock().Boot())
 	times.DefaultTTL = times.MaxTTL
 	var err error
 	s.Store, err = valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: s.link.Dial, Clock: clock, Policy: times, TrustHistory: true})
@@ -227,14 +227,14 @@ type setup struct {
 	t     *testing.T
 	docs  *database
 	store *store
-	left  map[string]Left
+	left  map[string]Unmoved
 	pages []string
 }
 
 // newSetup returns an empty setup.
 func newSetup(t *testing.T) *setup {
 	return &setup{
-		t: t, docs: &database{t: t, moves: map[string]leaseclient.Ref{}}, left: map[string]Left{},
+		t: t, docs: &database{t: t, moves: map[string]leaseclient.Ref{}}, left: map[string]Unmoved{},
 		store: newStore(t),
 	}
 }
@@ -258,10 +258,10 @@ func (s *setup) options(mod ...func(*Options)) Options {
 	require.NoError(s.t, err)
 	o := Options{
 		Documents: s.docs, Log: s.store, Store: s.store, Policy: p, Database: "db", Wait: time.Millisecond, PageSize: 3, Execution: "execution_test",
-		Owner:  leaseclient.Owner{PrincipalID: "prn", ClientID: "c", CredentialID: "cr", InstanceID: "i"},
-		Leased: s.store.leased, Released: s.store.released,
-		Skipped:  func(l Left) { s.left[l.Document] = l },
-		Finished: func(last string, _ int) error { s.pages = append(s.pages, last); return nil },
+		Owner:     leaseclient.Owner{PrincipalID: "prn", ClientID: "c", CredentialID: "cr", InstanceID: "i"},
+		OnAcquire: s.store.leased, OnRelease: s.store.released,
+		OnSkipped:  func(l Unmoved) { s.left[l.Document] = l },
+		OnPageDone: func(last string, _ int) error { s.pages = append(s.pages, last); return nil },
 	}
 	for _, m := range mod {
 		m(&o)
@@ -293,7 +293,7 @@ func TestEveryReason(t *testing.T) {
 		s.docs.put("shared:1", `{"target":"x"}`, "old")
 		s.docs.put("_design/plain", `{}`, "")
 		s.docs.put("_design/fenced", `{}`, "old")
-		s.docs.docs = append(s.docs.docs, couch.Stored{ID: "z-long", Err: couch.ErrTooLong}, couch.Stored{ID: "z-odd", Err: couch.ErrUnreadable})
+		s.docs.docs = append(s.docs.docs, couch.StoredDocument{ID: "z-long", Err: couch.ErrTooLong}, couch.StoredDocument{ID: "z-odd", Err: couch.ErrUnreadable})
 		for _, dry := range []bool{true, false} {
 			clear(s.left)
 			r := s.run(func(o *Options) { o.DryRun = dry })
@@ -325,7 +325,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 		}
 		n := map[string]int{}
 		var mu sync.Mutex
-		s.docs.before = func(d *couch.Stored, _ leaseclient.Ref) error {
+		s.docs.before = func(d *couch.StoredDocument, _ leaseclient.Ref) error {
 			time.Sleep(time.Millisecond) // virtual time: a write takes a moment, or the run would try for ever
 			mu.Lock()
 			defer mu.Unlock()
@@ -335,7 +335,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 				s.docs.put(d.ID, fmt.Sprintf(`{"target":"x","n":%d}`, n[d.ID]), "old")
 			case d.ID == "c-gone":
 				s.docs.mu.Lock()
-				s.docs.docs = slices.DeleteFunc(s.docs.docs, func(o couch.Stored) bool { return o.ID == d.ID })
+				s.docs.docs = slices.DeleteFunc(s.docs.docs, func(o couch.StoredDocument) bool { return o.ID == d.ID })
 				s.docs.mu.Unlock()
 			case d.ID == "d-other":
 				s.docs.put(d.ID, `{"target":"y"}`, "old")
@@ -347,7 +347,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 		r := s.run(func(o *Options) { o.PageSize = 10 })
 		assert.Equal(t, 1, r.Moved, "%+v %v", r, n)
 		assert.Equal(t, 2, n["a-once"], "%+v %v", r, n)
-		assert.GreaterOrEqual(t, n["b-always"], attempts, "%+v %v", r, n)
+		assert.GreaterOrEqual(t, n["b-always"], minMoveAttempts, "%+v %v", r, n)
 		assert.Equal(t, ReasonChanged, s.left["b-always"].Reason, "%+v %v %v", r, n, s.left)
 		assert.Equal(t, ReasonChanged, s.left["d-other"].Reason, "%+v %v %v", r, n, s.left)
 		assert.Equal(t, 1, r.Left[ReasonGone], "%+v %v %v", r, n, s.left)
@@ -357,7 +357,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 	})
 }
 
-func TestALockThatIsHeldIsWaitedForOnce(t *testing.T) {
+func TestHeldLockIsAwaitedOnlyOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 9 {
@@ -385,7 +385,7 @@ func TestALockThatIsHeldIsWaitedForOnce(t *testing.T) {
 	})
 }
 
-func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
+func TestManyLocksAreAcquiredOnceWithinLeaseLimit(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		const n = 2 * MaxLeases
@@ -393,7 +393,7 @@ func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
 			s.docs.put(fmt.Sprintf("a-%04d", i), fmt.Sprintf(`{"target":"x%d"}`, i), "old")
 		}
 		r := s.run(func(o *Options) { o.PageSize = 50 })
-		if r.Moved != n || len(s.store.acquired) != n || s.store.granted != n || s.store.most > MaxLeases+2*parallel {
+		if r.Moved != n || len(s.store.acquired) != n || s.store.granted != n || s.store.most > MaxLeases+2*concurrency {
 			t.Errorf("%d moved, %d locks in %d leases, %d at once", r.Moved, len(s.store.acquired), s.store.granted, s.store.most)
 		}
 		// With few locks, each lease is acquired only once, however many documents it has.
@@ -407,7 +407,7 @@ func TestManyLocksAreAcquiredOnceAndNotAllAtATime(t *testing.T) {
 	})
 }
 
-func TestALeaseThatIsLost(t *testing.T) {
+func TestLeaseLossDuringRelock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for state, want := range map[leaseclient.State]Reason{leaseclient.StateExpired: "", leaseclient.StateRevoked: ReasonTaken, leaseclient.StateReleased: ReasonTaken} {
 			s := newSetup(t)
@@ -417,7 +417,7 @@ func TestALeaseThatIsLost(t *testing.T) {
 			// Virtual time would stand still while writes wait in a sync.Once.
 			var begun atomic.Bool
 			ended := make(chan struct{})
-			s.docs.before = func(_ *couch.Stored, ref leaseclient.Ref) error {
+			s.docs.before = func(_ *couch.StoredDocument, ref leaseclient.Ref) error {
 				if !begun.Swap(true) {
 					s.store.end(ref, state)
 					close(ended)
@@ -446,7 +446,7 @@ func TestAnOpenCommitOfTheOldLockIsWaitedFor(t *testing.T) {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
 		}
 		key := identity(t, "old").LockKey()
-		s.store.logs[key] = []leaseclient.Entry{{Commit: leaseclient.Commit{Kind: leaseclient.KindDocument, Target: couch.Target("db", "a-1")}}}
+		s.store.logs[key] = []leaseclient.Entry{{Commit: leaseclient.Commit{Kind: leaseclient.KindDocument, Target: couch.CommitTarget("db", "a-1")}}}
 		r := s.run()
 		assert.Equal(t, 2, r.Moved, "%+v", r)
 		assert.Equal(t, ReasonUnfinished, s.left["a-1"].Reason, "%+v %v", r, s.left)
@@ -486,11 +486,11 @@ func (l *busyLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, e
 	}}}, nil
 }
 
-func TestABusyWorkerOfTheOldLockIsNotWaitedForWithoutEnd(t *testing.T) {
+func TestWaitForBusyWorkerOfOldLockIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
-		log := &busyLog{target: couch.Target("db", "a-1")}
+		log := &busyLog{target: couch.CommitTarget("db", "a-1")}
 		if r := s.run(func(o *Options) { o.Log, o.Wait = log, time.Minute }); r.Moved != 1 || log.looks.Load() != 3 {
 			t.Errorf("%+v after %d looks", r, log.looks.Load())
 		}
@@ -505,7 +505,7 @@ func (longLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, erro
 	return leaseclient.Logged{LockKey: key, Total: 1}, nil
 }
 
-func TestARunGoesOnWhereItWasStopped(t *testing.T) {
+func TestRelockResumesAfterInterruption(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 10 {
@@ -513,7 +513,7 @@ func TestARunGoesOnWhereItWasStopped(t *testing.T) {
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		o := s.options()
-		o.Finished = func(last string, _ int) error {
+		o.OnPageDone = func(last string, _ int) error {
 			s.pages = append(s.pages, last)
 			if last == "a-5" {
 				stop()
@@ -532,13 +532,13 @@ func TestARunGoesOnWhereItWasStopped(t *testing.T) {
 		assert.Equal(t, "[a-2 a-5 a-8 a-9]", fmt.Sprint(s.pages), "%+v", r)
 		// The run ends where its checkpoint cannot be written.
 		broken := errors.New("the disk is full")
-		o.Finished = func(string, int) error { return broken }
+		o.OnPageDone = func(string, int) error { return broken }
 		_, err = Run(t.Context(), o)
 		assert.ErrorIs(t, err, broken)
 	})
 }
 
-func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
+func TestUnavailableServerIsRetriedThenFailsRelock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
@@ -553,7 +553,7 @@ func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
 		assert.Equal(t, 1, r.Moved, "%+v", r)
 		assert.Equal(t, 3, n, "%+v", r)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
-		s.store.link.Down(true)
+		s.store.link.SetDown(true)
 		synctest.Wait()
 		r, err := Run(t.Context(), s.options())
 		if assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err), "%v %+v", err, r) {
@@ -561,7 +561,7 @@ func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
 			assert.False(t, r.Finished, "r.Finished is true: %v %+v", err, r)
 		}
 		// A damaged lock is skipped. Other locks are not affected.
-		s.store.link.Down(false)
+		s.store.link.SetDown(false)
 		time.Sleep(time.Minute) // virtual time: the store connects again
 		s.store.damage()
 		r = s.run()
@@ -574,8 +574,8 @@ func TestWhatIsAwayIsAskedAgainAndThenEndsTheRun(t *testing.T) {
 	})
 }
 
-// TestAServerThatHangsHoldsNobodyUp: the end of a run does not wait for the answer of a server.
-func TestAServerThatHangsHoldsNobodyUp(t *testing.T) {
+// TestHungServerDoesNotBlockInterruption: the end of a run does not wait for the answer of a server.
+func TestHungServerDoesNotBlockInterruption(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		ctx, stop := context.WithCancel(t.Context())
@@ -593,7 +593,7 @@ func TestAServerThatHangsHoldsNobodyUp(t *testing.T) {
 	})
 }
 
-func TestWhatCouchDBSaysOfAMove(t *testing.T) {
+func TestCouchDBErrorsDuringMove(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for want, err := range map[Reason]error{
 			ReasonRefused:    fmt.Errorf("%w: it answered 413", couch.ErrRefused),
@@ -605,7 +605,7 @@ func TestWhatCouchDBSaysOfAMove(t *testing.T) {
 			s := newSetup(t)
 			s.docs.put("a-1", `{"target":"x"}`, "old")
 			s.docs.put("b-1", `{"target":"y"}`, "old")
-			s.docs.before = func(d *couch.Stored, _ leaseclient.Ref) error {
+			s.docs.before = func(d *couch.StoredDocument, _ leaseclient.Ref) error {
 				if d.ID == "a-1" {
 					return err
 				}
@@ -618,14 +618,14 @@ func TestWhatCouchDBSaysOfAMove(t *testing.T) {
 	})
 }
 
-func TestPlaceBelongsToOneWork(t *testing.T) {
+func TestCheckpointRequiresSameParams(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "place")
-	w := Work{Database: "db", Documents: "*", Policy: "digest"}
+	w := Params{Database: "db", Documents: "*", Policy: "digest"}
 	p, after, err := OpenCheckpoint(path, w)
 	require.NoError(t, err, "%q", after)
 	require.Empty(t, after)
 	for _, last := range []string{"a", "b \u00e9\n\"c"} {
-		require.NoError(t, p.Keep(last, 2))
+		require.NoError(t, p.Save(last, 2))
 		if q, after, err := OpenCheckpoint(path, w); assert.NoError(t, err, "%q", after) {
 			assert.Equal(t, last, after)
 			assert.Equal(t, 2, q.Skipped(), "%q", after)
@@ -634,19 +634,19 @@ func TestPlaceBelongsToOneWork(t *testing.T) {
 	// The next run keeps the number of documents that earlier runs have skipped.
 	p, _, err = OpenCheckpoint(path, w)
 	require.NoError(t, err)
-	require.NoError(t, p.Keep("c", 3))
+	require.NoError(t, p.Save("c", 3))
 	p, _, err = OpenCheckpoint(path, w)
 	if assert.NoError(t, err, "%+v", p) {
 		assert.Equal(t, 5, p.Skipped(), "%+v", p)
 	}
-	for _, other := range []Work{{Database: "other", Documents: "*", Policy: "digest"}, {Database: "db", Documents: "a*", Policy: "digest"}, {Database: "db", Documents: "*", Policy: "new"}, {Database: "db", Documents: "*", Policy: "digest", Unstamped: true}, {Server: "elsewhere", Database: "db", Documents: "*", Policy: "digest"}} {
+	for _, other := range []Params{{Database: "other", Documents: "*", Policy: "digest"}, {Database: "db", Documents: "a*", Policy: "digest"}, {Database: "db", Documents: "*", Policy: "new"}, {Database: "db", Documents: "*", Policy: "digest", Unstamped: true}, {Server: "elsewhere", Database: "db", Documents: "*", Policy: "digest"}} {
 		_, _, err := OpenCheckpoint(path, other)
-		assert.ErrorIs(t, err, ErrOtherWork, "%+v", other)
+		assert.ErrorIs(t, err, ErrCheckpointMismatch, "%+v", other)
 	}
 	if entries, err := os.ReadDir(filepath.Dir(path)); assert.NoError(t, err) {
 		assert.Len(t, entries, 1)
 	}
-	for _, text := range []string{"", "{}", `{"version":2}`, `{"version":1,"more":1}`, strings.Repeat("x", maxCheckpoint+1)} {
+	for _, text := range []string{"", "{}", `{"version":2}`, `{"version":1,"more":1}`, strings.Repeat("x", maxCheckpointBytes+1)} {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		if _, _, err := OpenCheckpoint(path, w); err == nil {
 			t.Errorf("%.20q was read", text)

@@ -52,8 +52,8 @@ const (
 	ReasonUnknown Reason = "outcome_unknown"
 )
 
-// Skipped reports whether the document should have been moved.
-func (r Reason) Skipped() bool {
+// IsSkipped reports whether the document should have been moved.
+func (r Reason) IsSkipped() bool {
 	switch r {
 	case ReasonCurrent, ReasonUnstamped, ReasonUnfenced, ReasonShared, ReasonDesign, ReasonGone:
 		return false
@@ -62,8 +62,8 @@ func (r Reason) Skipped() bool {
 	}
 }
 
-// Left is a document that was skipped, or that has further revisions which were not moved.
-type Left struct {
+// Unmoved is a document that was skipped, or that has further revisions which were not moved.
+type Unmoved struct {
 	Document string `json:"document"`
 	// Reason is empty if the document was moved and only Others were not.
 	Reason Reason `json:"reason,omitempty"`
@@ -79,8 +79,8 @@ const (
 	maxExamples = 3
 )
 
-// Pair is an old lock together with the new lock of its documents.
-type Pair struct {
+// LockPair is an old lock together with the new lock of its documents.
+type LockPair struct {
 	// From is the key of the old lock; empty for documents without a stamp. FromIdentity is its identity, if the lease
 	// store knows it.
 	From         string `json:"from_lock,omitempty"`
@@ -109,24 +109,24 @@ type Report struct {
 	Conflicted int `json:"with_other_revisions"`
 	// Pairs lists the locks; those with the most documents come first. Unlisted counts the
 	// documents of locks that are not listed.
-	Pairs    []Pair `json:"locks"`
-	Unlisted int    `json:"documents_of_further_locks,omitempty"`
+	Pairs    []LockPair `json:"locks"`
+	Unlisted int        `json:"documents_of_further_locks,omitempty"`
 	// Last is the last document of the last finished page. Finished is set when no documents follow it.
 	Last     string `json:"last_document,omitempty"`
 	Finished bool   `json:"finished"`
 
-	pairs map[[2]string]*Pair
+	pairs map[[2]string]*LockPair
 }
 
 // newReport returns an empty report.
 func newReport(o *Options) *Report {
 	return &Report{
-		Database: o.Database, DryRun: o.DryRun, Left: map[Reason]int{}, Skipped: map[Reason]int{}, Pairs: []Pair{}, pairs: map[[2]string]*Pair{},
+		Database: o.Database, DryRun: o.DryRun, Left: map[Reason]int{}, Skipped: map[Reason]int{}, Pairs: []LockPair{}, pairs: map[[2]string]*LockPair{},
 	}
 }
 
-// SkippedAll counts all skipped documents.
-func (r *Report) SkippedAll() int {
+// TotalSkipped counts all skipped documents.
+func (r *Report) TotalSkipped() int {
 	n := 0
 	for _, k := range r.Skipped {
 		n += k
@@ -134,20 +134,20 @@ func (r *Report) SkippedAll() int {
 	return n
 }
 
-// moved counts a moved document under its locks.
-func (r *Report) moved(m *move) {
+// recordMoved counts a moved document under its locks.
+func (r *Report) recordMoved(m *move) {
 	r.Moved++
 	if m.doc.Stamp == nil {
 		r.Stamped++
 	}
-	key := [2]string{m.from(), m.key}
+	key := [2]string{m.oldLockKey(), m.key}
 	p := r.pairs[key]
 	if p == nil {
 		if len(r.pairs) == maxPairs {
 			r.Unlisted++
 			return
 		}
-		p = &Pair{From: key[0], To: key[1], ToIdentity: m.identity.Canonical()}
+		p = &LockPair{From: key[0], To: key[1], ToIdentity: m.identity.Canonical()}
 		r.pairs[key] = p
 	}
 	p.Documents++
@@ -156,14 +156,14 @@ func (r *Report) moved(m *move) {
 	}
 }
 
-// list sorts the pairs of locks.
-func (r *Report) list(named map[string]string) {
+// finalizePairs sorts the pairs of locks.
+func (r *Report) finalizePairs(identities map[string]string) {
 	for _, p := range r.pairs {
-		p.FromIdentity = named[p.From]
+		p.FromIdentity = identities[p.From]
 		slices.Sort(p.Examples)
 		r.Pairs = append(r.Pairs, *p)
 	}
-	slices.SortFunc(r.Pairs, func(a, b Pair) int {
+	slices.SortFunc(r.Pairs, func(a, b LockPair) int {
 		return cmp.Or(b.Documents-a.Documents, cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To))
 	})
 }

@@ -16,9 +16,9 @@ import (
 
 // Documents reads and writes the documents of a database. In production it is a [couch.Restamper].
 type Documents interface {
-	Page(ctx context.Context, database, after string, limit int) ([]couch.Stored, bool, error)
-	Read(ctx context.Context, database, id string) (*couch.Stored, error)
-	Restamp(ctx context.Context, database string, d *couch.Stored, ref leaseclient.Ref) error
+	Page(ctx context.Context, database, after string, limit int) ([]couch.StoredDocument, bool, error)
+	Read(ctx context.Context, database, id string) (*couch.StoredDocument, error)
+	Restamp(ctx context.Context, database string, d *couch.StoredDocument, ref leaseclient.Ref) error
 }
 
 // Log reads the commit log of one lock; see [leaseclient.LogReader].
@@ -31,15 +31,15 @@ const DefaultWait = 10 * time.Second
 
 // Bounds of a run.
 const (
-	// defaultPage is how many documents are read at once.
-	defaultPage = 200
-	// parallel is how many documents are written at a time, and how many locks are acquired at a
+	// defaultPageSize is how many documents are read at once.
+	defaultPageSize = 200
+	// concurrency is how many documents are written at a time, and how many locks are acquired at a
 	// time.
-	parallel = 8
-	// attempts is the minimum number of attempts to move a document that keeps changing. Further attempts follow until
+	concurrency = 8
+	// minMoveAttempts is the minimum number of attempts to move a document that keeps changing. Further attempts follow until
 	// [Options].Wait has passed. maxRetries bounds the attempts of a request while a server is unavailable.
-	attempts   = 5
-	maxRetries = 5
+	minMoveAttempts = 5
+	maxRetries      = 5
 	// pollInterval is the pause before a commit log with open commits is read again, and the first
 	// pause while a server is not available.
 	pollInterval = 250 * time.Millisecond
@@ -74,28 +74,28 @@ type Options struct {
 	// released.
 	Drain func(ctx context.Context) error
 
-	// Finished, when set, is called after every page, with its last document and the number of
+	// OnPageDone, when set, is called after every page, with its last document and the number of
 	// documents that the run has skipped so far. An error ends the run.
-	Finished func(last string, skipped int) error
-	// Progress, when set, is called with the report after every page.
-	Progress func(r *Report)
-	// Skipped, when set, is called for every document that was skipped or has further revisions.
+	OnPageDone func(last string, skipped int) error
+	// OnProgress, when set, is called with the report after every page.
+	OnProgress func(r *Report)
+	// OnSkipped, when set, is called for every document that was skipped or has further revisions.
 	// The calls do not overlap.
-	Skipped func(l Left)
-	// Leased and Released, when set, are called for every request to acquire or release a lease.
+	OnSkipped func(l Unmoved)
+	// OnAcquire and Released, when set, are called for every request to acquire or release a lease.
 	// Calls from several goroutines can overlap.
-	Leased   func(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error)
-	Released func(l leaseclient.Lease, c leaseclient.Call, err error)
+	OnAcquire func(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error)
+	OnRelease func(l leaseclient.Lease, c leaseclient.Call, err error)
 }
 
 // ErrInterrupted says that the context of the run has ended. Every write that had begun was
 // finished.
 var ErrInterrupted = errors.New("interrupted")
 
-// run is the state of one run.
-type run struct {
+// relocker is the state of one run.
+type relocker struct {
 	o      *Options
-	leases *leases
+	leases *leaseCache
 	slots  chan struct{}
 
 	mu     sync.Mutex
@@ -103,29 +103,29 @@ type run struct {
 	// fatal is the error that ends the run. pageIncomplete is set if the current page was not finished.
 	fatal          error
 	pageIncomplete bool
-	// named has the identities of old locks by lock key. stuck has the old locks whose commits did
+	// identities has the identities of old locks by lock key. stuck has the old locks whose commits did
 	// not end in time. Both are bounded.
-	named map[string]string
-	stuck map[string]bool
+	identities map[string]string
+	stuck      map[string]bool
 }
 
 // move is one document that is to be moved.
 type move struct {
-	doc      *couch.Stored
+	doc      *couch.StoredDocument
 	identity leaseclient.Identity
 	key      string
 }
 
-// lock is a new lock, with the documents of a page that belong to it.
-type lock struct {
+// lockGroup is a new lock, with the documents of a page that belong to it.
+type lockGroup struct {
 	key   string
 	moves []*move
 	// mu is held while the lease is acquired.
 	mu sync.Mutex
 }
 
-// from returns the key of the old lock; empty if the document has no stamp.
-func (m *move) from() string {
+// oldLockKey returns the key of the old lock; empty if the document has no stamp.
+func (m *move) oldLockKey() string {
 	if m.doc.Stamp == nil {
 		return ""
 	}
@@ -140,13 +140,13 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		return nil, errors.New("relock: options name no documents, no log, no store, no policy or no database")
 	}
 	o.Wait = cmp.Or(o.Wait, DefaultWait)
-	o.PageSize = cmp.Or(o.PageSize, defaultPage)
+	o.PageSize = cmp.Or(o.PageSize, defaultPageSize)
 	if o.Match == nil {
 		o.Match = func(string) bool { return true }
 	}
-	r := &run{o: &o, slots: make(chan struct{}, parallel), report: newReport(&o), named: map[string]string{}, stuck: map[string]bool{}}
-	r.leases = newLeases(&o)
-	err := r.pages(ctx)
+	r := &relocker{o: &o, slots: make(chan struct{}, concurrency), report: newReport(&o), identities: map[string]string{}, stuck: map[string]bool{}}
+	r.leases = newLeaseCache(&o)
+	err := r.processPages(ctx)
 	after := context.WithoutCancel(ctx)
 	if o.Drain != nil {
 		// When a lease is released with open commits, its next holder must wait for the arrival
@@ -156,18 +156,18 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 		cancel()
 	}
 	r.leases.close(after)
-	r.report.list(r.named)
+	r.report.finalizePairs(r.identities)
 	return r.report, err
 }
 
-// pages handles one page after the other.
-func (r *run) pages(ctx context.Context) error {
+// processPages handles one page after the other.
+func (r *relocker) processPages(ctx context.Context) error {
 	r.report.Last = r.o.After
 	for more := true; more; {
 		if ctx.Err() != nil {
 			return ErrInterrupted
 		}
-		docs, rest, err := r.page(ctx)
+		docs, rest, err := r.readPage(ctx)
 		if err != nil {
 			return err
 		}
@@ -176,14 +176,14 @@ func (r *run) pages(ctx context.Context) error {
 		}
 		if len(docs) > 0 {
 			r.report.Last = docs[len(docs)-1].ID
-			if r.o.Finished != nil && !r.o.DryRun {
-				if err := r.o.Finished(r.report.Last, r.report.SkippedAll()); err != nil {
+			if r.o.OnPageDone != nil && !r.o.DryRun {
+				if err := r.o.OnPageDone(r.report.Last, r.report.TotalSkipped()); err != nil {
 					return err
 				}
 			}
 		}
-		if r.o.Progress != nil {
-			r.o.Progress(r.report)
+		if r.o.OnProgress != nil {
+			r.o.OnProgress(r.report)
 		}
 		more = rest
 	}
@@ -191,8 +191,8 @@ func (r *run) pages(ctx context.Context) error {
 	return nil
 }
 
-// page reads the next page.
-func (r *run) page(ctx context.Context) (docs []couch.Stored, more bool, err error) {
+// readPage reads the next page.
+func (r *relocker) readPage(ctx context.Context) (docs []couch.StoredDocument, more bool, err error) {
 	err = r.withRetries(ctx, func(context.Context) error {
 		// Reading ends together with the run: the run does not wait for a server that hangs.
 		docs, more, err = r.o.Documents.Page(ctx, r.o.Database, r.report.Last, r.o.PageSize)
@@ -219,7 +219,7 @@ func retryable(err error) bool {
 
 // withRetries calls f up to maxRetries times while a server is unavailable. Cancelling ctx does not interrupt a running
 // call of f.
-func (r *run) withRetries(ctx context.Context, f func(ctx context.Context) error) error {
+func (r *relocker) withRetries(ctx context.Context, f func(ctx context.Context) error) error {
 	pauses := retry.Backoff{First: pollInterval, Max: pollInterval << maxRetries}
 	for n := 1; ; n++ {
 		err := f(context.WithoutCancel(ctx))
@@ -233,9 +233,9 @@ func (r *run) withRetries(ctx context.Context, f func(ctx context.Context) error
 }
 
 // processPage classifies the documents of a page, and moves those that need it, lock by lock.
-func (r *run) processPage(ctx context.Context, docs []couch.Stored) error {
-	var order []*lock
-	byKey := map[string]*lock{}
+func (r *relocker) processPage(ctx context.Context, docs []couch.StoredDocument) error {
+	var order []*lockGroup
+	byKey := map[string]*lockGroup{}
 	for i := range docs {
 		d := &docs[i]
 		if !r.o.Match(d.ID) {
@@ -244,12 +244,12 @@ func (r *run) processPage(ctx context.Context, docs []couch.Stored) error {
 		r.report.Read++
 		m, reason, detail := r.classify(d)
 		if m == nil {
-			r.left(d.ID, reason, detail)
+			r.recordUnmoved(d.ID, reason, detail)
 			continue
 		}
 		l := byKey[m.key]
 		if l == nil {
-			l = &lock{key: m.key}
+			l = &lockGroup{key: m.key}
 			byKey[m.key], order = l, append(order, l)
 		}
 		l.moves = append(l.moves, m)
@@ -257,28 +257,28 @@ func (r *run) processPage(ctx context.Context, docs []couch.Stored) error {
 	if r.o.DryRun {
 		for _, l := range order {
 			for _, m := range l.moves {
-				if _, err := r.readLog(ctx, m.from()); err != nil {
+				if _, err := r.readLog(ctx, m.oldLockKey()); err != nil {
 					return err
 				}
-				r.moved(m)
+				r.recordMoved(m)
 			}
 		}
 		return nil
 	}
-	open, err := r.logs(ctx, order)
+	open, err := r.readLogs(ctx, order)
 	if err != nil {
 		return err
 	}
 	var group sync.WaitGroup
-	locks := make(chan struct{}, parallel)
+	locks := make(chan struct{}, concurrency)
 	for _, l := range order {
 		locks <- struct{}{}
-		if r.stopping(ctx) {
+		if r.shouldStop(ctx) {
 			break
 		}
 		group.Go(func() {
 			defer func() { <-locks }()
-			r.lock(ctx, l, open)
+			r.moveGroup(ctx, l, open)
 		})
 	}
 	group.Wait()
@@ -291,8 +291,8 @@ func (r *run) processPage(ctx context.Context, docs []couch.Stored) error {
 	return nil
 }
 
-// stopping reports whether the run must not start further work. If so, it marks the current page as incomplete.
-func (r *run) stopping(ctx context.Context) bool {
+// shouldStop reports whether the run must not start further work. If so, it marks the current page as incomplete.
+func (r *relocker) shouldStop(ctx context.Context) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.pageIncomplete = r.pageIncomplete || r.fatal != nil || ctx.Err() != nil
@@ -300,7 +300,7 @@ func (r *run) stopping(ctx context.Context) bool {
 }
 
 // fail ends the run with an error.
-func (r *run) fail(err error) {
+func (r *relocker) fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.fatal == nil {
@@ -309,7 +309,7 @@ func (r *run) fail(err error) {
 }
 
 // classify returns the move that a document needs, or the reason why the document stays as it is.
-func (r *run) classify(d *couch.Stored) (*move, Reason, string) {
+func (r *relocker) classify(d *couch.StoredDocument) (*move, Reason, string) {
 	switch {
 	case errors.Is(d.Err, couch.ErrTooLong):
 		return nil, ReasonTooLong, ""
@@ -334,7 +334,7 @@ func (r *run) classify(d *couch.Stored) (*move, Reason, string) {
 	switch {
 	case d.Stamp == nil && !r.o.Unstamped:
 		return nil, ReasonUnstamped, ""
-	case m.from() == m.key:
+	case m.oldLockKey() == m.key:
 		return nil, ReasonCurrent, ""
 	case design:
 		return nil, ReasonDesignFenced, "write it directly at CouchDB, without its stamp; its next write through a sidecar is stamped again"
@@ -342,57 +342,57 @@ func (r *run) classify(d *couch.Stored) (*move, Reason, string) {
 	return m, "", ""
 }
 
-// left counts a document that is not moved, and reports it if it should have been moved.
-func (r *run) left(id string, reason Reason, detail string) {
+// recordUnmoved counts a document that is not moved, and reports it if it should have been moved.
+func (r *relocker) recordUnmoved(id string, reason Reason, detail string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !reason.Skipped() {
+	if !reason.IsSkipped() {
 		r.report.Left[reason]++
 		return
 	}
 	r.report.Skipped[reason]++
-	if r.o.Skipped != nil {
-		r.o.Skipped(Left{Document: id, Reason: reason, Detail: detail})
+	if r.o.OnSkipped != nil {
+		r.o.OnSkipped(Unmoved{Document: id, Reason: reason, Detail: detail})
 	}
 }
 
-// moved counts a moved document, and reports its other revisions.
-func (r *run) moved(m *move) {
+// recordMoved counts a moved document, and reports its other revisions.
+func (r *relocker) recordMoved(m *move) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.report.moved(m)
-	if len(m.doc.Others) == 0 {
+	r.report.recordMoved(m)
+	if len(m.doc.Conflicts) == 0 {
 		return
 	}
 	r.report.Conflicted++
-	if r.o.Skipped != nil {
-		r.o.Skipped(Left{Document: m.doc.ID, Others: m.doc.Others, Detail: "only the winner is moved"})
+	if r.o.OnSkipped != nil {
+		r.o.OnSkipped(Unmoved{Document: m.doc.ID, Others: m.doc.Conflicts, Detail: "only the winner is moved"})
 	}
 }
 
-// unfinished has the documents with open commits in the log of a lock.
-type unfinished struct {
+// openCommits has the documents with open commits in the log of a lock.
+type openCommits struct {
 	// oldest has the position of each document's oldest open commit. newest is the last position in
 	// the log.
 	oldest map[string]uint64
 	newest uint64
-	// all is set when the log has more entries than were read. Then every document may have an open
+	// truncated is set when the log has more entries than were read. Then every document may have an open
 	// commit.
-	all bool
+	truncated bool
 }
 
-// has reports whether a document may have an open commit at a position up to last.
-func (u unfinished) has(target string, last uint64) bool {
+// mayInclude reports whether a document may have an open commit at a position up to last.
+func (u openCommits) mayInclude(target string, last uint64) bool {
 	seq, ok := u.oldest[target]
-	return u.all || ok && seq <= last
+	return u.truncated || ok && seq <= last
 }
 
-// logs reads the logs of the old locks of a page.
-func (r *run) logs(ctx context.Context, locks []*lock) (map[string]unfinished, error) {
-	out := map[string]unfinished{}
+// readLogs reads the logs of the old locks of a page.
+func (r *relocker) readLogs(ctx context.Context, locks []*lockGroup) (map[string]openCommits, error) {
+	out := map[string]openCommits{}
 	for _, l := range locks {
 		for _, m := range l.moves {
-			from := m.from()
+			from := m.oldLockKey()
 			if _, ok := out[from]; ok || from == "" {
 				continue
 			}
@@ -407,18 +407,18 @@ func (r *run) logs(ctx context.Context, locks []*lock) (map[string]unfinished, e
 }
 
 // readLog reads the commit log of an old lock, and remembers the identity of that lock.
-func (r *run) readLog(ctx context.Context, lockKey string) (unfinished, error) {
+func (r *relocker) readLog(ctx context.Context, lockKey string) (openCommits, error) {
 	if _, err := leaseclient.ParseLockKey(lockKey); err != nil {
 		// The stamp names a lock that cannot be in any lease store, so there is no log.
-		return unfinished{}, nil
+		return openCommits{}, nil
 	}
 	if r.o.DryRun {
 		r.mu.Lock()
-		_, known := r.named[lockKey]
-		full := len(r.named) >= maxPairs
+		_, known := r.identities[lockKey]
+		full := len(r.identities) >= maxPairs
 		r.mu.Unlock()
 		if known || full {
-			return unfinished{}, nil
+			return openCommits{}, nil
 		}
 	}
 	var logged leaseclient.Logged
@@ -427,21 +427,21 @@ func (r *run) readLog(ctx context.Context, lockKey string) (unfinished, error) {
 		return err
 	})
 	if errors.Is(err, leaseclient.ErrDamaged) {
-		return unfinished{all: true}, nil
+		return openCommits{truncated: true}, nil
 	}
 	if err != nil {
-		return unfinished{}, err
+		return openCommits{}, err
 	}
 	r.mu.Lock()
-	if len(r.named) < maxPairs {
+	if len(r.identities) < maxPairs {
 		name := ""
 		if logged.Identity != (leaseclient.Identity{}) {
 			name = logged.Identity.Canonical()
 		}
-		r.named[lockKey] = name
+		r.identities[lockKey] = name
 	}
 	r.mu.Unlock()
-	u := unfinished{oldest: map[string]uint64{}, all: logged.Total > len(logged.Entries)}
+	u := openCommits{oldest: map[string]uint64{}, truncated: logged.Total > len(logged.Entries)}
 	for _, e := range logged.Entries {
 		u.newest = max(u.newest, e.Seq)
 		if seq, ok := u.oldest[e.Target]; e.Kind == leaseclient.KindDocument && (!ok || e.Seq < seq) {
@@ -451,13 +451,13 @@ func (r *run) readLog(ctx context.Context, lockKey string) (unfinished, error) {
 	return u, nil
 }
 
-// lock moves the documents of one new lock.
-func (r *run) lock(ctx context.Context, l *lock, open map[string]unfinished) {
-	if _, err := r.lease(ctx, l, l.moves[0]); err != nil {
-		r.failed(l.moves, err)
+// moveGroup moves the documents of one new lock.
+func (r *relocker) moveGroup(ctx context.Context, l *lockGroup, open map[string]openCommits) {
+	if _, err := r.acquireLease(ctx, l, l.moves[0]); err != nil {
+		r.handleLeaseError(l.moves, err)
 		return
 	}
-	defer r.leases.done(context.WithoutCancel(ctx), l.key)
+	defer r.leases.checkIn(context.WithoutCancel(ctx), l.key)
 	var later []*move
 	var group sync.WaitGroup
 	start := func(m *move, reread bool) {
@@ -468,10 +468,10 @@ func (r *run) lock(ctx context.Context, l *lock, open map[string]unfinished) {
 		})
 	}
 	for _, m := range l.moves {
-		if r.stopping(ctx) {
+		if r.shouldStop(ctx) {
 			break
 		}
-		if u := open[m.from()]; u.has(couch.Target(r.o.Database, m.doc.ID), u.newest) {
+		if u := open[m.oldLockKey()]; u.mayInclude(couch.CommitTarget(r.o.Database, m.doc.ID), u.newest) {
 			later = append(later, m)
 			continue
 		}
@@ -479,44 +479,44 @@ func (r *run) lock(ctx context.Context, l *lock, open map[string]unfinished) {
 	}
 	group.Wait()
 	for _, m := range later {
-		if r.stopping(ctx) {
+		if r.shouldStop(ctx) {
 			return
 		}
-		switch done, err := r.await(ctx, m); {
+		switch done, err := r.awaitOpenCommits(ctx, m); {
 		case err != nil:
 			r.fail(err)
 		case done:
 			start(m, true)
 		default:
-			r.left(m.doc.ID, ReasonUnfinished, "the old lock has an accepted write of this document that is not finished; `fencerider log list` shows it")
+			r.recordUnmoved(m.doc.ID, ReasonUnfinished, "the old lock has an accepted write of this document that is not finished; `fencerider log list` shows it")
 		}
 	}
 	group.Wait()
 }
 
-// lease returns the lease that a document is moved under.
-func (r *run) lease(ctx context.Context, l *lock, m *move) (ref leaseclient.Ref, err error) {
+// acquireLease returns the lease that a document is moved under.
+func (r *relocker) acquireLease(ctx context.Context, l *lockGroup, m *move) (ref leaseclient.Ref, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err = r.withRetries(ctx, func(context.Context) error {
 		// use ends its waits together with the run, so it gets the context of the run.
-		ref, err = r.leases.use(ctx, m.identity, m.key)
+		ref, err = r.leases.checkOut(ctx, m.identity, m.key)
 		return err
 	})
 	return ref, err
 }
 
-// await waits for the end of the document's commits that are in the old lock's log when await starts. It ignores later
+// awaitOpenCommits waits for the end of the document's commits that are in the old lock's log when await starts. It ignores later
 // commits: their sidecar is alive, and beside a busy worker the wait would never end. If an earlier wait for the same
 // lock has timed out, await reads the log only once.
-func (r *run) await(ctx context.Context, m *move) (done bool, err error) {
-	from, target := m.from(), couch.Target(r.o.Database, m.doc.ID)
+func (r *relocker) awaitOpenCommits(ctx context.Context, m *move) (done bool, err error) {
+	from, target := m.oldLockKey(), couch.CommitTarget(r.o.Database, m.doc.ID)
 	r.mu.Lock()
 	stuck := r.stuck[from]
 	r.mu.Unlock()
 	u, err := r.readLog(ctx, from)
 	for end, last := time.Now().Add(r.o.Wait), u.newest; ; u, err = r.readLog(ctx, from) {
-		if err != nil || !u.has(target, last) {
+		if err != nil || !u.mayInclude(target, last) {
 			return err == nil, err
 		}
 		if stuck || time.Now().After(end) {
@@ -535,22 +535,22 @@ func (r *run) await(ctx context.Context, m *move) (done bool, err error) {
 	return false, nil
 }
 
-// failed reports documents whose lease could not be acquired, or ends the run.
-func (r *run) failed(ms []*move, err error) {
+// handleLeaseError reports documents whose lease could not be acquired, or ends the run.
+func (r *relocker) handleLeaseError(ms []*move, err error) {
 	reason, detail := Reason(""), ""
 	switch {
 	case errors.Is(err, leaseclient.ErrDamaged):
 		reason, detail = ReasonDamaged, "the lease store's record of the lock of "+ms[0].identity.Canonical()+" is damaged"
 	case leaseclient.CodeOf(err) == leaseclient.CodeConflict:
 		reason, detail = ReasonHeld, "somebody else holds the lease of "+ms[0].identity.Canonical()
-	case errors.Is(err, acquire.ErrTakenAway):
+	case errors.Is(err, acquire.ErrRevokedOrForceReleased):
 		reason, detail = ReasonTaken, "the lease of "+ms[0].identity.Canonical()+" was taken away"
 	default:
 		r.fail(err)
 		return
 	}
 	for _, m := range ms {
-		r.left(m.doc.ID, reason, detail)
+		r.recordUnmoved(m.doc.ID, reason, detail)
 	}
 }
 
@@ -558,16 +558,16 @@ func (r *run) failed(ms []*move, err error) {
 var errUnsettled = errors.New("earlier writes of the new lock are not finished; `fencerider log list` shows it")
 
 // dropLostLease removes a lease that the store reports as lost.
-func (r *run) dropLostLease(ctx context.Context, l *lock, ref leaseclient.Ref) error {
+func (r *relocker) dropLostLease(ctx context.Context, l *lockGroup, ref leaseclient.Ref) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return r.leases.dropLostLease(ctx, l.key, ref.LeaseID)
 }
 
 // moveOne moves one document. A document that has changed is read and classified again.
-func (r *run) moveOne(ctx context.Context, l *lock, m *move, reread bool) {
+func (r *relocker) moveOne(ctx context.Context, l *lockGroup, m *move, reread bool) {
 	end := time.Now().Add(r.o.Wait)
-	for n := 0; n < attempts || time.Now().Before(end) && ctx.Err() == nil; n++ {
+	for n := 0; n < minMoveAttempts || time.Now().Before(end) && ctx.Err() == nil; n++ {
 		if reread {
 			again, ok := r.reread(ctx, m)
 			if !ok {
@@ -575,9 +575,9 @@ func (r *run) moveOne(ctx context.Context, l *lock, m *move, reread bool) {
 			}
 			m = again
 		}
-		ref, err := r.lease(ctx, l, m)
+		ref, err := r.acquireLease(ctx, l, m)
 		if err != nil {
-			r.failed([]*move{m}, err)
+			r.handleLeaseError([]*move{m}, err)
 			return
 		}
 		err = r.withRetries(ctx, func(ctx context.Context) error {
@@ -589,28 +589,28 @@ func (r *run) moveOne(ctx context.Context, l *lock, m *move, reread bool) {
 		})
 		switch code := leaseclient.CodeOf(err); {
 		case err == nil:
-			r.moved(m)
+			r.recordMoved(m)
 			return
 		case errors.Is(err, couch.ErrChanged):
 		case errors.Is(err, couch.ErrRefused):
-			r.left(m.doc.ID, ReasonRefused, err.Error())
+			r.recordUnmoved(m.doc.ID, ReasonRefused, err.Error())
 			return
 		case code == leaseclient.CodeLost:
 			if err := r.dropLostLease(ctx, l, ref); err != nil {
-				r.failed([]*move{m}, err)
+				r.handleLeaseError([]*move{m}, err)
 				return
 			}
 		case errors.Is(err, errUnsettled):
-			r.left(m.doc.ID, ReasonUnfinished, err.Error())
+			r.recordUnmoved(m.doc.ID, ReasonUnfinished, err.Error())
 			return
 		case errors.Is(err, leaseclient.ErrDamaged):
-			r.failed([]*move{m}, err)
+			r.handleLeaseError([]*move{m}, err)
 			return
 		case code == leaseclient.CodeTooLarge:
-			r.left(m.doc.ID, ReasonTooLong, leaseclient.AsError(err).Public())
+			r.recordUnmoved(m.doc.ID, ReasonTooLong, leaseclient.AsError(err).Public())
 			return
 		case code == leaseclient.CodeOutcomeUnknown:
-			r.left(m.doc.ID, ReasonUnknown, leaseclient.AsError(err).Public())
+			r.recordUnmoved(m.doc.ID, ReasonUnknown, leaseclient.AsError(err).Public())
 			return
 		default:
 			r.fail(err)
@@ -618,13 +618,13 @@ func (r *run) moveOne(ctx context.Context, l *lock, m *move, reread bool) {
 		}
 		reread = true
 	}
-	r.left(m.doc.ID, ReasonChanged, "")
+	r.recordUnmoved(m.doc.ID, ReasonChanged, "")
 }
 
 // reread reads and classifies a document again. It returns false if the document need not be moved under this lock: it
 // was deleted, was already moved, or belongs to another lock.
-func (r *run) reread(ctx context.Context, m *move) (*move, bool) {
-	var d *couch.Stored
+func (r *relocker) reread(ctx context.Context, m *move) (*move, bool) {
+	var d *couch.StoredDocument
 	err := r.withRetries(ctx, func(ctx context.Context) (err error) {
 		d, err = r.o.Documents.Read(ctx, r.o.Database, m.doc.ID)
 		return err
@@ -634,16 +634,16 @@ func (r *run) reread(ctx context.Context, m *move) (*move, bool) {
 		r.fail(err)
 		return nil, false
 	case d == nil:
-		r.left(m.doc.ID, ReasonGone, "")
+		r.recordUnmoved(m.doc.ID, ReasonGone, "")
 		return nil, false
 	}
 	next, reason, detail := r.classify(d)
 	switch {
 	case next == nil:
-		r.left(m.doc.ID, reason, detail)
+		r.recordUnmoved(m.doc.ID, reason, detail)
 		return nil, false
 	case next.key != m.key:
-		r.left(m.doc.ID, ReasonChanged, "the document belongs to another target")
+		r.recordUnmoved(m.doc.ID, ReasonChanged, "the document belongs to another target")
 		return nil, false
 	}
 	return next, true

@@ -16,9 +16,9 @@ import (
 
 // namespacesFile has a line for each namespace of the directory. One that the setup has not created has a second line,
 // which begins with joined.
-const namespacesFile, joined = "namespaces", "joined "
+const namespacesFile, joinedPrefix = "namespaces", "joined "
 
-func (r *run) createNamespaces(ctx context.Context) error {
+func (r *runner) createNamespaces(ctx context.Context) error {
 	if err := r.createNamespace(ctx, r.settings.Namespace); err != nil || r.secondNamespace == "" {
 		return err
 	}
@@ -27,25 +27,25 @@ func (r *run) createNamespaces(ctx context.Context) error {
 
 // createNamespace creates a namespace only once: in a Valkey that has lost its data, init would give out the same tokens
 // again. The file "namespaces" remembers it for a deployment without a registry.
-func (r *run) createNamespace(ctx context.Context, name string) error {
+func (r *runner) createNamespace(ctx context.Context, name string) error {
 	variable := []string{config.Prefix + "NAMESPACE=" + name}
 	text, _ := readFile(r.path(namespacesFile)) // a new directory has none
-	listed := strings.Split(config.Text(text), "\n")
+	listed := strings.Split(config.NormalizeText(text), "\n")
 	isListed := slices.Contains(listed, name)
 	lines := []string{name}
 	exists, err := r.hasNamespace(ctx, name)
 	isRegistered := false
 	if err == nil && !exists && !isListed && r.couchdb.isGiven() {
-		isRegistered, err = r.couch.RegistryKnows(ctx, r.settings.RegistryDatabase, name)
+		isRegistered, err = r.couch.RegistryHasNamespace(ctx, r.settings.RegistryDatabase, name)
 	}
 	switch {
 	case err != nil:
 		return err
 	case exists:
-		r.log.Say("namespace %s: unchanged", name)
-		lines = append(lines, joined+name)
-		if name == r.settings.Namespace && (!isListed || slices.Contains(listed, joined+name)) {
-			r.warnOfOtherTeams(ctx, name)
+		r.log.Printf("namespace %s: unchanged", name)
+		lines = append(lines, joinedPrefix+name)
+		if name == r.settings.Namespace && (!isListed || slices.Contains(listed, joinedPrefix+name)) {
+			r.warnIfNamespaceShared(ctx, name)
 		}
 	case isListed:
 		return fmt.Errorf("the namespace %s has existed, and Valkey lacks it, so the setup does not create it. If Valkey has lost it, run: "+
@@ -55,10 +55,10 @@ func (r *run) createNamespace(ctx context.Context, name string) error {
 			"another with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost it, see docs/recovery.md", name)
 	default:
 		create := func() error {
-			_, err := r.command(ctx, variable, "init", "--epoch", cmp.Or(r.epoch, "1"))
+			_, err := r.runSubcommand(ctx, variable, "init", "--epoch", cmp.Or(r.epoch, "1"))
 			return err
 		}
-		if err := r.log.Make(create, "namespace %s was created", name); err != nil {
+		if err := r.log.Apply(create, "namespace %s was created", name); err != nil {
 			return fmt.Errorf("%w\nthe namespace %s was not created", err, name)
 		}
 	}
@@ -66,35 +66,35 @@ func (r *run) createNamespace(ctx context.Context, name string) error {
 		return nil
 	}
 	file := r.path(namespacesFile)
-	return r.log.Make(func() error { return appendLines(file, lines...) }, "%s: added %s", file, name)
+	return r.log.Apply(func() error { return appendLines(file, lines...) }, "%s: added %s", file, name)
 }
 
-// warnOfOtherTeams names what the sidecars' user cannot write. Any sidecar of a namespace finishes the writes of a dead one,
+// warnIfNamespaceShared names what the sidecars' user cannot write. Any sidecar of a namespace finishes the writes of a dead one,
 // and puts a refused write into quarantine. No server says which users share a namespace.
-func (r *run) warnOfOtherTeams(ctx context.Context, name string) {
+func (r *runner) warnIfNamespaceShared(ctx context.Context, name string) {
 	var lacks []string
 	if r.couchdb.isGiven() {
-		closed, err := r.couch.ClosedDatabases(ctx, r.couch.wanted, r.couch.access)
+		closed, err := r.couch.UnwritableDatabases(ctx, r.couch.wanted, r.couch.access)
 		if err != nil {
-			r.log.Say("warning: cannot check whether other teams use the namespace %s: %s", name, err)
+			r.log.Printf("warning: cannot check whether other teams use the namespace %s: %s", name, err)
 		} else if closed != nil {
-			lacks = append(lacks, "write to the databases "+firstOf(closed))
+			lacks = append(lacks, "write to the databases "+abbreviateList(closed))
 		}
 	}
 	if wider := r.broker.found.WiderUsers; wider != nil {
-		lacks = append(lacks, "publish wherever the users "+firstOf(wider)+" can")
+		lacks = append(lacks, "publish wherever the users "+abbreviateList(wider)+" can")
 	}
 	if lacks == nil {
 		return
 	}
-	r.log.Say("warning: another setup has made the namespace %s, and the user %s cannot %s. If a sidecar with such writes dies in "+
+	r.log.Printf("warning: another setup has made the namespace %s, and the user %s cannot %s. If a sidecar with such writes dies in "+
 		"this namespace, yours cannot finish them, and puts them into quarantine", name, r.store.user.Name, strings.Join(lacks, ", or "))
-	r.log.Say("either take a namespace of your own, with --set FENCERIDER_NAMESPACE=fencerider-NAME, or give the users of all teams " +
+	r.log.Printf("either take a namespace of your own, with --set FENCERIDER_NAMESPACE=fencerider-NAME, or give the users of all teams " +
 		"in this one the permission for each other's databases and exchanges; see docs/setup.md#a-second-team")
 }
 
-// firstOf lists up to five names.
-func firstOf(names []string) string {
+// abbreviateList lists up to five names.
+func abbreviateList(names []string) string {
 	const shown = 5
 	if len(names) <= shown {
 		return strings.Join(names, ", ")
@@ -103,7 +103,7 @@ func firstOf(names []string) string {
 }
 
 // hasNamespace asks Valkey. A dry run has not created the sidecars' user, so it asks as the administrator.
-func (r *run) hasNamespace(ctx context.Context, name string) (bool, error) {
+func (r *runner) hasNamespace(ctx context.Context, name string) (bool, error) {
 	login := r.store.user
 	if r.DryRun && r.store.plan != nil && r.store.plan.IsUsed() {
 		login = r.store.admin

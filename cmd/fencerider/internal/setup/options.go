@@ -35,31 +35,33 @@ type address struct {
 
 func (a address) isGiven() bool { return a.host != "" }
 
-// place is the part of the sidecars' URL after the user.
-func (a address) place() string { return strings.TrimSuffix(a.host+"/"+url.PathEscape(a.vhost), "/") }
+// hostAndPath is the part of the sidecars' URL after the user.
+func (a address) hostAndPath() string {
+	return strings.TrimSuffix(a.host+"/"+url.PathEscape(a.vhost), "/")
+}
 
 const plainName = `[A-Za-z0-9_][A-Za-z0-9_.-]*`
 
 // vhostName may have slashes, as in /prod, which a URL also writes as %2F.
 const vhostName = `(?:\w|/|%2[Ff])(?:[\w./-]|%2[Ff])*`
 
-// kind has the schemes and the usual ports of a server, without and with TLS.
-type kind struct {
+// serverKind has the schemes and the usual ports of a server, without and with TLS.
+type serverKind struct {
 	schemes, scheme, port, tlsPort, admin string
 }
 
-var addressKinds = map[string]kind{
+var addressKinds = map[string]serverKind{
 	"valkey":   {"valkey|redis", "valkey", "6379", "6379", "default"},
 	"couchdb":  {"http", "http", "5984", "6984", "admin"},
 	"rabbitmq": {"amqp", "amqp", "5672", "5671", ""},
 }
 
-// usualPath matches the default database or virtual host, which many URLs name.
-var usualPath = map[string]*regexp.Regexp{"valkey": regexp.MustCompile(`()/0$`), "rabbitmq": regexp.MustCompile(`([^:])/(%2[Ff]|/)$`)}
+// defaultPath matches the default database or virtual host, which many URLs name.
+var defaultPath = map[string]*regexp.Regexp{"valkey": regexp.MustCompile(`()/0$`), "rabbitmq": regexp.MustCompile(`([^:])/(%2[Ff]|/)$`)}
 
 func parseAddress(option, text string) (address, error) {
 	k := addressKinds[option]
-	if usual := usualPath[option]; usual != nil {
+	if usual := defaultPath[option]; usual != nil {
 		text = usual.ReplaceAllString(text, "$1")
 	}
 	form := `^(?:(?:` + k.schemes + `)(s?)://)?(?:([^:/]+)@)?(` + plainName + `|\[[0-9A-Fa-f:]+\])(?::([1-9]\d{0,4}))?(?:/(` + vhostName + `)?)?$`
@@ -105,7 +107,7 @@ func (f Flag) Set(value string) error {
 
 const databaseName = `[a-z][a-z0-9_-]*`
 
-func isWhole(pattern, text string) bool {
+func matchesFully(pattern, text string) bool {
 	return regexp.MustCompile(`^(?:` + pattern + `)$`).MatchString(text)
 }
 
@@ -116,7 +118,7 @@ func (o *Options) Flags() []Flag {
 	list := func(into *[]string) reader { return func(v string) error { *into = append(*into, v); return nil } }
 	form := func(pattern, words string, store reader) reader {
 		return func(v string) error {
-			if !isWhole(pattern, v) {
+			if !matchesFully(pattern, v) {
 				return errors.New("takes " + words)
 			}
 			return store(v)
@@ -168,7 +170,7 @@ func (o *Options) addQueue(name string) error {
 }
 
 func (o *Options) addSetting(pair string) error {
-	if name, _, _ := strings.Cut(pair, "="); isWhole(`.*(PASSWORD|PEPPER|API_KEY)`, name) {
+	if name, _, _ := strings.Cut(pair, "="); matchesFully(`.*(PASSWORD|PEPPER|API_KEY)`, name) {
 		return fmt.Errorf("is shown in a list of processes, so use %s_FILE", name)
 	}
 	// The last option comes first, and wins.

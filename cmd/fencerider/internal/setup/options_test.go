@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAddressesHaveTheirUsualForms(t *testing.T) {
+func TestParseAddressAcceptsCommonForms(t *testing.T) {
 	for given, want := range map[string]address{
 		"valkey leases":                    {scheme: "valkey", admin: "default", host: "leases:6379"},
 		"valkey rediss://root@[::1]:7/0":   {scheme: "valkeys", admin: "root", host: "[::1]:7", hasTLS: true},
@@ -44,14 +44,14 @@ func checkAddress(t *testing.T, text string) (isAccepted bool) {
 	}
 	first.admin = "user"
 
-	second, err := parseAddress("rabbitmq", fmt.Sprintf("%s://user@%s", first.scheme, first.place()))
+	second, err := parseAddress("rabbitmq", fmt.Sprintf("%s://user@%s", first.scheme, first.hostAndPath()))
 
 	require.NoError(t, err, text)
 	require.Equal(t, first, second, text)
 	return true
 }
 
-func TestAddressesSurviveTheirURL(t *testing.T) {
+func TestAddressRoundTripsThroughURL(t *testing.T) {
 	random, parts := rand.New(rand.NewPCG(1, 1)), []string{"amqp://", "amqps://", "a", "@", ":", "5", "/", "%2F", "[::1]", "."}
 	accepted := 0
 	for range 2000 {

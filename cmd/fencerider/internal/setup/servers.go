@@ -30,14 +30,14 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// locate returns a server, and the sidecars' user there. It refuses to prepare another server than the sidecars use.
-func (r *run) locate(protocol *diagnose.Protocol, option, name string, given address) (diagnose.Server, string, error) {
+// resolveServer returns a server, and the sidecars' user there. It refuses to prepare another server than the sidecars use.
+func (r *runner) resolveServer(protocol *diagnose.Protocol, option, name string, given address) (diagnose.Server, string, error) {
 	prefix := config.Prefix + name + "_"
 	form := `^([a-z]+)://(` + plainName + `)@(.*?)/?$`
 	m := regexp.MustCompile(form).FindStringSubmatch(config.Lookup(r.draft.environ, prefix+"URL"))
-	if m == nil || m[3] != given.place() || m[2] != cmp.Or(r.user, m[2]) {
+	if m == nil || m[3] != given.hostAndPath() || m[2] != cmp.Or(r.user, m[2]) {
 		return diagnose.Server{}, "", fmt.Errorf("%sURL in %s or the environment does not name %s@%s; change one of the two",
-			prefix, r.envFile, cmp.Or(r.user, "USER"), given.place())
+			prefix, r.envFile, cmp.Or(r.user, "USER"), given.hostAndPath())
 	}
 	s := diagnose.Server{Protocol: protocol, URL: &url.URL{Scheme: m[1], Host: given.host}, Setting: option, Prefix: "--set " + prefix}
 	if given.hasTLS && !s.UsesTLS() {
@@ -46,15 +46,15 @@ func (r *run) locate(protocol *diagnose.Protocol, option, name string, given add
 	return s, m[2], nil
 }
 
-func (r *run) locateServers() (err error) {
+func (r *runner) resolveServers() (err error) {
 	r.store.TLS, r.store.user.Password = r.tls.Valkey, r.secrets[valkeyPassword]
-	r.store.Server, r.store.user.Name, err = r.locate(diagnose.Valkey, "--valkey", "VALKEY", r.valkey)
+	r.store.Server, r.store.user.Name, err = r.resolveServer(diagnose.Valkey, "--valkey", "VALKEY", r.valkey)
 	if err == nil && r.couchdb.isGiven() {
-		r.couch.wanted = couchdb.Wanted{
+		r.couch.wanted = couchdb.Spec{
 			Sidecar:  couchdb.User{Password: r.secrets[couchdbPassword]},
 			Registry: r.settings.RegistryDatabase, Databases: r.databases,
 		}
-		r.couch.Address, r.couch.wanted.Sidecar.Name, err = r.locate(diagnose.HTTP, "--couchdb", r.draft.couch, r.couchdb)
+		r.couch.Address, r.couch.wanted.Sidecar.Name, err = r.resolveServer(diagnose.HTTP, "--couchdb", r.draft.couchPrefix, r.couchdb)
 	}
 	if err == nil && r.rabbitmq.isGiven() {
 		const nothing = "(?!)"
@@ -63,14 +63,14 @@ func (r *run) locateServers() (err error) {
 			Celery: r.Celery,
 		}
 		user := rabbitmq.User{Password: r.secrets[amqpPassword]}
-		r.broker.address, user.Name, err = r.locate(diagnose.AMQP, "--rabbitmq", "AMQP", r.rabbitmq)
-		r.broker.wanted = rabbitmq.Wanted{VHost: cmp.Or(r.rabbitmq.vhost, "/"), Users: []rabbitmq.User{access.Worker(user)}, JobQueues: r.jobQueues}
+		r.broker.address, user.Name, err = r.resolveServer(diagnose.AMQP, "--rabbitmq", "AMQP", r.rabbitmq)
+		r.broker.wanted = rabbitmq.Spec{VHost: cmp.Or(r.rabbitmq.vhost, "/"), Users: []rabbitmq.User{access.Worker(user)}, JobQueues: r.jobQueues}
 	}
 	return err
 }
 
-// otherPassword refuses an existing user, since a new password would lock running sidecars out.
-func (r *run) otherPassword(server, user, file string) error {
+// passwordMismatchError refuses an existing user, since a new password would lock running sidecars out.
+func (r *runner) passwordMismatchError(server, user, file string) error {
 	return fmt.Errorf("%s has the user %s, and %s does not have its password. Copy that file from the first setup, or choose another --user",
 		server, user, r.path(file))
 }
@@ -79,7 +79,7 @@ func (r *run) otherPassword(server, user, file string) error {
 const unsavedFile = "valkey-unsaved"
 
 // checkValkey leaves a Valkey alone that already accepts the sidecars' user, unless it may forget that user.
-func (r *run) checkValkey(ctx context.Context) error {
+func (r *runner) checkValkey(ctx context.Context) error {
 	s := &r.store
 	var earlier valkey.Pending
 	text, err := readFile(r.path(unsavedFile))
@@ -87,7 +87,7 @@ func (r *run) checkValkey(ctx context.Context) error {
 		return err
 	}
 	_ = json.Unmarshal([]byte(text), &earlier) // most directories have no such file
-	earlier.HasUser = hasContent(r.path(valkeyPassword)) && s.Accepts(ctx, s.user)
+	earlier.HasUser = hasContent(r.path(valkeyPassword)) && s.CanLogIn(ctx, s.user)
 	if s.isPrepared = earlier.HasUser && text == ""; s.isPrepared {
 		return nil
 	}
@@ -107,46 +107,46 @@ func (r *run) checkValkey(ctx context.Context) error {
 	s.admin = valkey.User{Name: r.valkey.admin, Password: secret}
 	s.plan, err = valkey.Inspect(ctx, s.Address, s.admin, s.user, earlier)
 	if errors.Is(err, valkey.ErrUserExists) {
-		return r.otherPassword("Valkey", s.user.Name, valkeyPassword)
+		return r.passwordMismatchError("Valkey", s.user.Name, valkeyPassword)
 	} else if err == nil {
 		r.closers = append(r.closers, s.plan.Close)
 	}
 	return err
 }
 
-func (r *run) prepareValkey(ctx context.Context) (err error) {
-	s, log := &r.store, r.log.At("Valkey")
+func (r *runner) prepareValkey(ctx context.Context) (err error) {
+	s, log := &r.store, r.log.ForServer("Valkey")
 	switch {
 	case s.isPrepared:
-		log.Say("unchanged")
+		log.Printf("unchanged")
 	case s.plan != nil:
 		err = r.changeValkey(ctx, log)
 	default:
-		err = cmp.Or(r.create(r.path("valkey.conf"), shipped.Conf, 0o644), r.create(r.path("users.acl"), s.user.ACLFile(), 0o644))
+		err = cmp.Or(r.createFile(r.path("valkey.conf"), shipped.Conf, 0o644), r.createFile(r.path("users.acl"), s.user.ACLFile(), 0o644))
 		if err == nil {
-			err = log.Make(func() error { return r.startNewValkey(ctx) }, "started")
+			err = log.Apply(func() error { return r.startNewValkey(ctx) }, "started")
 		}
 	}
 	return err
 }
 
-func (r *run) changeValkey(ctx context.Context, log change.Log) error {
-	note := r.path(unsavedFile)
-	hadNote := hasContent(note)
+func (r *runner) changeValkey(ctx context.Context, log change.Log) error {
+	marker := r.path(unsavedFile)
+	hadMarker := hasContent(marker)
 	// The note comes first, so that an interrupted setup is not taken for a saved one.
 	pending, _ := json.Marshal(r.store.plan.Pending) // the type has an encoding
-	if err := log.Do(func() error { return atomicfile.Write(note, pending) }); err != nil {
+	if err := log.Do(func() error { return atomicfile.Write(marker, pending) }); err != nil {
 		return err
 	}
 	unsaved, err := r.store.plan.Apply(ctx, log)
-	removeNote := func() error { return os.Remove(note) }
+	removeMarker := func() error { return os.Remove(marker) }
 	switch {
-	case err == nil && unsaved == nil && hadNote:
-		return r.log.Make(removeNote, "%s: removed", note)
+	case err == nil && unsaved == nil && hadMarker:
+		return r.log.Apply(removeMarker, "%s: removed", marker)
 	case err == nil && unsaved == nil:
-		return r.log.Do(removeNote)
-	case !hadNote:
-		r.log.Say("%s: created", note)
+		return r.log.Do(removeMarker)
+	case !hadMarker:
+		r.log.Printf("%s: created", marker)
 	}
 	if !r.DryRun {
 		r.store.unsaved = unsaved
@@ -154,12 +154,12 @@ func (r *run) changeValkey(ctx context.Context, log change.Log) error {
 	}
 	// The lines have the hash of a password that a dry run does not keep.
 	for _, u := range unsaved {
-		log.Say("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
+		log.Printf("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
 	}
 	return err
 }
 
-func (r *run) startNewValkey(ctx context.Context) error {
+func (r *runner) startNewValkey(ctx context.Context) error {
 	const startTime = 2 * time.Minute
 	// The command may pull an image, so only the user ends it. A server in its background must not inherit a pipe of this process.
 	cmd := exec.CommandContext(ctx, "bash", "-ec", "umask 077\n"+r.startValkey)
@@ -167,8 +167,8 @@ func (r *run) startNewValkey(ctx context.Context) error {
 	if cmd.Run() != nil {
 		return errors.New("the command that starts Valkey has failed")
 	}
-	defer r.log.Waiting("Valkey")()
-	for end := time.Now().Add(startTime); !r.store.Accepts(ctx, r.store.user); {
+	defer r.log.ReportWait("Valkey")()
+	for end := time.Now().Add(startTime); !r.store.CanLogIn(ctx, r.store.user); {
 		if !retry.Sleep(ctx, 250*time.Millisecond) {
 			return errors.New("interrupted")
 		}
@@ -179,12 +179,12 @@ func (r *run) startNewValkey(ctx context.Context) error {
 	return nil
 }
 
-func (r *run) checkCouchDB(ctx context.Context) error {
+func (r *runner) checkCouchDB(ctx context.Context) error {
 	if !r.couchdb.isGiven() {
 		return nil
 	}
 	c, user := &r.couch, r.couch.wanted.Sidecar
-	if !isWhole(databaseName, c.wanted.Registry) {
+	if !matchesFully(databaseName, c.wanted.Registry) {
 		return errors.New("FENCERIDER_REGISTRY_DATABASE must have only a-z, 0-9, _ and -")
 	}
 	if user.Name == r.couchdb.admin {
@@ -196,8 +196,8 @@ func (r *run) checkCouchDB(ctx context.Context) error {
 	}
 	login := *c.Address.URL
 	login.User = url.UserPassword(r.couchdb.admin, secret)
-	authorities := map[string]*tls.Config{"COUCHDB": r.tls.CouchDB, "REGISTRY": r.tls.Registry}[r.draft.couch]
-	c.Admin, c.Log = client.New(&login, client.Options{TLS: authorities}), r.log.At("CouchDB")
+	authorities := map[string]*tls.Config{"COUCHDB": r.tls.CouchDB, "REGISTRY": r.tls.Registry}[r.draft.couchPrefix]
+	c.Admin, c.Log = client.New(&login, client.Options{TLS: authorities}), r.log.ForServer("CouchDB")
 	r.closers = append(r.closers, c.Admin.Close)
 	if err := c.CheckAdmin(ctx); err != nil {
 		return err
@@ -207,14 +207,14 @@ func (r *run) checkCouchDB(ctx context.Context) error {
 	}
 	// CouchDB counts wrong passwords, so a new one is not tried.
 	if hasContent(r.path(couchdbPassword)) {
-		if accepted, err := c.Accepts(ctx, user); err != nil || accepted {
+		if accepted, err := c.CanLogIn(ctx, user); err != nil || accepted {
 			return err
 		}
 	}
-	return r.otherPassword("CouchDB", user.Name, couchdbPassword)
+	return r.passwordMismatchError("CouchDB", user.Name, couchdbPassword)
 }
 
-func (r *run) prepareCouchDB(ctx context.Context) error {
+func (r *runner) prepareCouchDB(ctx context.Context) error {
 	if !r.couchdb.isGiven() {
 		return nil
 	}
@@ -222,7 +222,7 @@ func (r *run) prepareCouchDB(ctx context.Context) error {
 	r.couch.access = access
 	if err == nil && !r.DryRun {
 		// CouchDB remembers a login's costly hash. init and doctor would not wait for the first one.
-		_, err = r.couch.Accepts(ctx, r.couch.wanted.Sidecar)
+		_, err = r.couch.CanLogIn(ctx, r.couch.wanted.Sidecar)
 	}
 	if err != nil {
 		return fmt.Errorf("%w\nCouchDB is not prepared", err)
@@ -230,22 +230,22 @@ func (r *run) prepareCouchDB(ctx context.Context) error {
 	return nil
 }
 
-// control returns the command of rabbitmqctl, or nothing if the setup uses the management API.
-func (r *run) control() string {
+// rabbitmqctlCommand returns the command of rabbitmqctl, or nothing if the setup uses the management API.
+func (r *runner) rabbitmqctlCommand() string {
 	if r.Management != nil {
 		return ""
 	}
-	return ControlOf(r.rabbitmqctl, r.Environ).Line
+	return NewCtl(r.rabbitmqctl, r.Environ).Line
 }
 
-// ControlOf returns the rabbitmqctl of an option, of the variable RABBITMQCTL, or of PATH.
-func ControlOf(option string, environ []string) rabbitmq.Control {
+// NewCtl returns the rabbitmqctl of an option, of the variable RABBITMQCTL, or of PATH.
+func NewCtl(option string, environ []string) rabbitmq.Ctl {
 	line := cmp.Or(strings.TrimSpace(option), strings.TrimSpace(config.Lookup(environ, "RABBITMQCTL")), "rabbitmqctl")
-	return rabbitmq.Control{Line: line, Environ: environ}
+	return rabbitmq.Ctl{Line: line, Environ: environ}
 }
 
-// ManagementAt returns the management API. It asks the source for a password that the URL lacks. Close its API when done.
-func ManagementAt(ctx context.Context, at url.URL, source password.Source, amqp *tls.Config) (rabbitmq.Management, error) {
+// OpenManagement returns the management API. It asks the source for a password that the URL lacks. Close its API when done.
+func OpenManagement(ctx context.Context, at url.URL, source password.Source, amqp *tls.Config) (rabbitmq.Management, error) {
 	if _, hasPassword := at.User.Password(); !hasPassword {
 		secret, err := source.Read(ctx, "RabbitMQ", at.User.Username())
 		if err != nil {
@@ -260,7 +260,7 @@ func ManagementAt(ctx context.Context, at url.URL, source password.Source, amqp 
 	}, nil
 }
 
-func (r *run) checkRabbitMQ(ctx context.Context) error {
+func (r *runner) checkRabbitMQ(ctx context.Context) error {
 	if !r.rabbitmq.isGiven() {
 		return nil
 	}
@@ -271,13 +271,13 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	if err := port.Greet(limited); err != nil {
+	if err := port.CheckHandshake(limited); err != nil {
 		return b.address.Unreachable(ctx, err)
 	}
-	b.Admin, b.Log = ControlOf(r.rabbitmqctl, r.Environ), r.log.At("RabbitMQ")
+	b.Admin, b.Log = NewCtl(r.rabbitmqctl, r.Environ), r.log.ForServer("RabbitMQ")
 	if r.Management != nil {
 		source := password.Source{Flag: "--rabbitmq-password-file", File: r.rabbitmqPassword, Prompts: r.Stderr}
-		management, err := ManagementAt(ctx, *r.Management, source, r.tls.AMQP)
+		management, err := OpenManagement(ctx, *r.Management, source, r.tls.AMQP)
 		if err != nil {
 			return err
 		}
@@ -292,13 +292,13 @@ func (r *run) checkRabbitMQ(ctx context.Context) error {
 	}
 	user := b.wanted.Users[0]
 	if !hasContent(r.path(amqpPassword)) || refusesPassword(ctx, port, b.wanted.VHost, user) {
-		return r.otherPassword("RabbitMQ", user.Name, amqpPassword)
+		return r.passwordMismatchError("RabbitMQ", user.Name, amqpPassword)
 	}
 	return nil
 }
 
 // adviceWithoutAdministrator says how to set a deployment up with an existing user of RabbitMQ.
-func (r *run) adviceWithoutAdministrator() string {
+func (r *runner) adviceWithoutAdministrator() string {
 	const manual = "docs/setup.md#without-an-administrator"
 	if r.databases == nil { // without --rabbitmq, the command needs a database
 		return "Without an administrator of RabbitMQ, give the sidecars an existing user and write their settings by hand: " + manual
@@ -307,7 +307,7 @@ func (r *run) adviceWithoutAdministrator() string {
 		"and the options that begin with --rabbitmq, --queue or --exchanges, and add:\n"+
 		"  --set %[1]sURL=%[2]s://USER@%[3]s --set %[1]sPASSWORD_FILE=/PATH/TO/PASSWORD --set %[1]sLOGIN=sidecar --set %[1]sLISTEN=%[4]s\n"+
 		"That user's permissions and the dead-letter queues are then up to you: %[5]s",
-		config.Prefix+"AMQP_", r.broker.address.URL.Scheme, r.rabbitmq.place(), amqpListen, manual)
+		config.Prefix+"AMQP_", r.broker.address.URL.Scheme, r.rabbitmq.hostAndPath(), amqpListen, manual)
 }
 
 // refusesPassword tries a login. doctor reports its other failures.
@@ -324,7 +324,7 @@ func refusesPassword(ctx context.Context, broker *upstream.Broker, vhost string,
 	return isRefused && refused.Code == amqp091.AccessRefused
 }
 
-func (r *run) prepareRabbitMQ(ctx context.Context) error {
+func (r *runner) prepareRabbitMQ(ctx context.Context) error {
 	if !r.rabbitmq.isGiven() {
 		return nil
 	}

@@ -14,51 +14,51 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// draft is the env file with the settings that it lacks. The setup changes none of its lines.
-type draft struct {
+// envDraft is the env file with the settings that it lacks. The setup changes none of its lines.
+type envDraft struct {
 	old                string
 	newNames, newLines []string
 	// environ has the variables that will be in force.
 	environ []string
-	// couch begins the names of CouchDB's settings. It is REGISTRY if that server holds nothing else.
-	couch string
+	// couchPrefix begins the names of CouchDB's settings. It is REGISTRY if that server holds nothing else.
+	couchPrefix string
 }
 
 func envLine(name, value string) string { return variableLine(config.Prefix+name, value) }
 
 func variableLine(name, value string) string {
-	if isWhole(`[\w./:@,-]+`, value) {
+	if matchesFully(`[\w./:@,-]+`, value) {
 		return name + "=" + value
 	}
 	return strings.TrimSuffix(config.EnvLine(name, value), "\n")
 }
 
 // has reports whether the draft has a setting, with or without _FILE.
-func (d *draft) has(name string) bool {
+func (d *envDraft) has(name string) bool {
 	line := regexp.MustCompile(`(?m)^\s*(export\s+)?` + config.Prefix + strings.TrimSuffix(name, "_FILE") + `(_FILE)?\s*=`)
-	return line.MatchString(config.Text(d.old)) || slices.ContainsFunc(d.newLines, line.MatchString)
+	return line.MatchString(config.NormalizeText(d.old)) || slices.ContainsFunc(d.newLines, line.MatchString)
 }
 
-func (d *draft) isInForce(name string) bool {
+func (d *envDraft) isSet(name string) bool {
 	return config.Lookup(d.environ, config.Prefix+name) != ""
 }
 
-func (d *draft) add(name, value string) {
+func (d *envDraft) add(name, value string) {
 	if d.has(name) {
 		return
 	}
 	d.newNames, d.newLines = append(d.newNames, config.Prefix+name), append(d.newLines, envLine(name, value))
-	if !d.isInForce(name) { // the environment overrides the file
+	if !d.isSet(name) { // the environment overrides the file
 		d.environ = append(d.environ, config.Prefix+name+"="+value)
 	}
 }
 
 // addSecret names the file of a secret. While that file is missing, the check of the settings gets the secret itself.
-func (r *run) addSecret(name, file string) {
+func (r *runner) addSecret(name, file string) {
 	d := &r.draft
-	needsStandIn := !d.has(name) && !d.isInForce(name) && !d.isInForce(name+"_FILE") && !hasContent(r.path(file))
+	needsInlineSecret := !d.has(name) && !d.isSet(name) && !d.isSet(name+"_FILE") && !hasContent(r.path(file))
 	d.add(name+"_FILE", r.path(file))
-	if needsStandIn {
+	if needsInlineSecret {
 		d.environ[len(d.environ)-1] = config.Prefix + name + "=" + r.secrets[file]
 	}
 }
@@ -66,26 +66,26 @@ func (r *run) addSecret(name, file string) {
 // amqpListen differs from the port of RabbitMQ, which may run on the same machine.
 const amqpListen = "127.0.0.1:5673"
 
-func (r *run) draftSettings() {
+func (r *runner) draftSettings() {
 	d := &r.draft
-	urlOf := func(a address) string { return a.scheme + "://" + cmp.Or(r.user, "fencerider") + "@" + a.place() }
+	urlOf := func(a address) string { return a.scheme + "://" + cmp.Or(r.user, "fencerider") + "@" + a.hostAndPath() }
 	for _, pair := range r.givenSettings {
 		name, value, _ := strings.Cut(pair, "=")
 		d.add(name, value)
 	}
 	d.add("VALKEY_URL", urlOf(r.valkey))
 	r.addSecret("VALKEY_PASSWORD", valkeyPassword)
-	if d.couch = "REGISTRY"; r.databases != nil || d.has("COUCHDB_URL") {
-		d.couch = "COUCHDB"
+	if d.couchPrefix = "REGISTRY"; r.databases != nil || d.has("COUCHDB_URL") {
+		d.couchPrefix = "COUCHDB"
 	}
 	switch {
-	case d.has(d.couch + "_URL"): // a server that the file already names keeps the defaults of its other settings, too
+	case d.has(d.couchPrefix + "_URL"): // a server that the file already names keeps the defaults of its other settings, too
 	case !r.couchdb.isGiven():
 		d.add("REGISTRY", "trust-store")
 	default:
-		d.add(d.couch+"_URL", urlOf(r.couchdb))
-		r.addSecret(d.couch+"_PASSWORD", couchdbPassword)
-		if d.couch == "COUCHDB" {
+		d.add(d.couchPrefix+"_URL", urlOf(r.couchdb))
+		r.addSecret(d.couchPrefix+"_PASSWORD", couchdbPassword)
+		if d.couchPrefix == "COUCHDB" {
 			d.add("COUCH_LOGIN", "sidecar")
 			d.add("COUCH_LISTEN", "127.0.0.1:5985")
 		}
@@ -110,7 +110,7 @@ func (r *run) draftSettings() {
 	}
 }
 
-func (r *run) planSettings(context.Context) (err error) {
+func (r *runner) planSettings(context.Context) (err error) {
 	d := &r.draft
 	if d.old, err = readFile(r.envFile); err != nil {
 		return err
@@ -133,10 +133,10 @@ func (r *run) planSettings(context.Context) (err error) {
 	if len(r.settings.SocketDir) > 87 {
 		return errors.New("the directory of the sockets has more than 87 bytes; add --set FENCERIDER_SOCKET_DIR=SHORTER")
 	}
-	return r.locateServers()
+	return r.resolveServers()
 }
 
-func (r *run) checkPolicy(context.Context) error {
+func (r *runner) checkPolicy(context.Context) error {
 	inForce := r.settings.PolicyFile
 	if inForce == "" && r.jobQueues != nil {
 		return errors.New("--queue needs --policy, which gives each job its key")
@@ -159,7 +159,7 @@ func (r *run) checkPolicy(context.Context) error {
 	return nil
 }
 
-func (r *run) writePolicy(context.Context) error {
+func (r *runner) writePolicy(context.Context) error {
 	if r.policy == "" {
 		return nil
 	}
@@ -169,22 +169,22 @@ func (r *run) writePolicy(context.Context) error {
 		return err
 	}
 	if kept != "" && strings.TrimRight(kept, "\n") != strings.TrimRight(given, "\n") {
-		r.log.Say("%s: kept, although %s differs", r.settings.PolicyFile, r.policy)
+		r.log.Printf("%s: kept, although %s differs", r.settings.PolicyFile, r.policy)
 	}
-	return r.create(r.settings.PolicyFile, given, 0o644)
+	return r.createFile(r.settings.PolicyFile, given, 0o644)
 }
 
-func (r *run) writeSettings(context.Context) error {
+func (r *runner) writeSettings(context.Context) error {
 	d := &r.draft
 	for _, pair := range r.givenSettings {
 		name, value, _ := strings.Cut(pair, "=")
-		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(config.Text(d.old), "\n"), envLine(name, value)) {
-			r.log.Say("%s: kept its own %s", r.envFile, config.Prefix+name)
+		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(config.NormalizeText(d.old), "\n"), envLine(name, value)) {
+			r.log.Printf("%s: kept its own %s", r.envFile, config.Prefix+name)
 		}
 	}
 	if d.old == "" || d.newLines == nil {
-		return r.create(r.envFile, strings.Join(d.newLines, "\n")+"\n", 0o600)
+		return r.createFile(r.envFile, strings.Join(d.newLines, "\n")+"\n", 0o600)
 	}
-	return r.log.Make(func() error { return appendLines(r.envFile, d.newLines...) },
+	return r.log.Apply(func() error { return appendLines(r.envFile, d.newLines...) },
 		"%s: added %s; restart running sidecars", r.envFile, strings.Join(d.newNames, " "))
 }

@@ -47,8 +47,8 @@ var ErrDoctor = errors.New("a check of doctor has failed")
 // UnsavedError says that Valkey would forget the setup. Its text has the lines to add.
 type UnsavedError struct {
 	files []valkey.Unsaved
-	// reminder is the file that makes a repetition fail.
-	reminder string
+	// markerFile is the file that makes a repetition fail.
+	markerFile string
 	// Other is the failure of a later step, or nil.
 	Other error
 }
@@ -57,11 +57,11 @@ func (e *UnsavedError) Error() string {
 	var text strings.Builder
 	isHidden := false
 	for _, file := range e.files {
-		isHidden = isHidden || file.IsHidden
-		if file.IsHidden && file.WasPrinted {
+		isHidden = isHidden || file.IsUnreadable
+		if file.IsUnreadable && file.WasPrinted {
 			fmt.Fprintf(&text, "This user cannot read all of %s, so the setup cannot see whether you have added its lines.\n"+
 				"If you have, one step is left: restart Valkey, or remove %s. Then run the same command again. "+
-				"Do not add the lines twice, or Valkey does not start.\nIf you have not: ", file.File, e.reminder)
+				"Do not add the lines twice, or Valkey does not start.\nIf you have not: ", file.File, e.markerFile)
 		}
 		fmt.Fprintf(&text, "Valkey has the changes only until its restart. %s is unchanged, since %s. Add these lines to it:\n\n%s\n\n",
 			file.File, file.Reason, strings.Join(file.Lines, "\n"))
@@ -72,21 +72,21 @@ func (e *UnsavedError) Error() string {
 		}
 	}
 	if isHidden {
-		fmt.Fprintf(&text, "This user cannot check that file. So with the lines in it, restart Valkey, or remove %s. ", e.reminder)
+		fmt.Fprintf(&text, "This user cannot check that file. So with the lines in it, restart Valkey, or remove %s. ", e.markerFile)
 	}
 	text.WriteString("Then run the same command again.")
 	return text.String()
 }
 
-// run is one setup.
-type run struct {
+// runner is one setup.
+type runner struct {
 	Options
 	Process
 	log     change.Log
 	envFile string
 	// secrets has the content of each file with a secret. That of a missing file is new.
 	secrets map[string]string
-	draft   draft
+	draft   envDraft
 	// settings will be in force.
 	settings *config.Config
 	tls      app.ServerTLS
@@ -100,14 +100,14 @@ type run struct {
 	}
 	couch struct {
 		couchdb.Server
-		wanted couchdb.Wanted
+		wanted couchdb.Spec
 		access couchdb.Access
 	}
 	broker struct {
 		rabbitmq.Broker
 		address diagnose.Server
-		wanted  rabbitmq.Wanted
-		found   rabbitmq.Found
+		wanted  rabbitmq.Spec
+		found   rabbitmq.CheckResult
 	}
 	units          []unitFile
 	newDirectories []string
@@ -116,7 +116,7 @@ type run struct {
 
 // Run sets a deployment up. An error before the first change is a [usage.Error].
 func Run(ctx context.Context, o Options, p Process) error {
-	r := &run{Options: o, Process: p, log: change.Log{Out: p.Stdout, DryRun: o.DryRun}}
+	r := &runner{Options: o, Process: p, log: change.Log{Out: p.Stdout, DryRun: o.DryRun}}
 	defer func() {
 		for _, closeClient := range r.closers {
 			closeClient()
@@ -138,8 +138,8 @@ func Run(ctx context.Context, o Options, p Process) error {
 	return err
 }
 
-// steps runs steps up to the first error.
-func steps(ctx context.Context, all ...func(context.Context) error) error {
+// runSteps runs steps up to the first error.
+func runSteps(ctx context.Context, all ...func(context.Context) error) error {
 	for _, step := range all {
 		if ctx.Err() != nil {
 			return errors.New("interrupted")
@@ -151,7 +151,7 @@ func steps(ctx context.Context, all ...func(context.Context) error) error {
 	return nil
 }
 
-func (r *run) inspect(ctx context.Context) (err error) {
+func (r *runner) inspect(ctx context.Context) (err error) {
 	if err := r.check(); err != nil {
 		return err
 	}
@@ -162,25 +162,25 @@ func (r *run) inspect(ctx context.Context) (err error) {
 	if r.systemd != "" {
 		return r.planUnits(ctx)
 	}
-	return steps(ctx, r.checkDirectory, r.readSecrets, r.planSettings, r.checkPolicy, r.checkValkey, r.checkCouchDB, r.checkRabbitMQ)
+	return runSteps(ctx, r.checkDirectory, r.readSecrets, r.planSettings, r.checkPolicy, r.checkValkey, r.checkCouchDB, r.checkRabbitMQ)
 }
 
 // prepare writes the passwords first, so that a repetition after a failure finds those that the servers have got.
-func (r *run) prepare(ctx context.Context) error {
-	return steps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.createOperatorShell,
+func (r *runner) prepare(ctx context.Context) error {
+	return runSteps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.createOperatorShell,
 		r.prepareValkey, r.prepareCouchDB, r.prepareRabbitMQ, r.createNamespaces)
 }
 
-func (r *run) finish(ctx context.Context) error {
+func (r *runner) finish(ctx context.Context) error {
 	if r.DryRun {
-		r.log.Say("nothing was changed")
+		r.log.Printf("nothing was changed")
 		return nil
 	}
 	args := []string{"doctor", "--json"}
 	for _, name := range r.databases {
 		args = append(args, "--database", name)
 	}
-	output, failure := r.command(ctx, nil, args...)
+	output, failure := r.runSubcommand(ctx, nil, args...)
 	var found []doctor.Finding
 	if json.Unmarshal([]byte(output), &found) != nil {
 		return fmt.Errorf("doctor has not run: %w", failure)
@@ -198,7 +198,7 @@ func (r *run) finish(ctx context.Context) error {
 	}
 	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings that need an action; `fencerider doctor` lists all findings, with %d optional warnings\n",
 		counts[doctor.Failed], counts[doctor.Warning], optional)
-	r.log.Say("for commands such as status and why, first run: . %s", display.ShellWord(r.path("operator.sh")))
+	r.log.Printf("for commands such as status and why, first run: . %s", display.ShellWord(r.path("operator.sh")))
 	if failure != nil {
 		return ErrDoctor
 	}
@@ -209,7 +209,7 @@ func (r *run) finish(ctx context.Context) error {
 }
 
 // needsAction leaves out optional protection, and the missing queues and exchanges that the sidecars' user may declare.
-func (r *run) needsAction(f doctor.Finding) bool {
+func (r *runner) needsAction(f doctor.Finding) bool {
 	for kind, patterns := range map[string][]string{"rabbitmq: queue ": r.queues, "rabbitmq: exchange ": r.exchanges} {
 		if name, isName := strings.CutPrefix(f.Check, kind); isName && patterns != nil {
 			f.Optional, _ = rabbitmq.Matches("^("+strings.Join(patterns, "|")+")$", name)
@@ -218,8 +218,8 @@ func (r *run) needsAction(f doctor.Finding) bool {
 	return f.State == doctor.Failed || f.State == doctor.Warning && !f.Optional
 }
 
-// command runs another command with the env file and further variables. Its error has what that command has printed about it.
-func (r *run) command(ctx context.Context, variables []string, args ...string) (output string, err error) {
+// runSubcommand runs another command with the env file and further variables. Its error has what that command has printed about it.
+func (r *runner) runSubcommand(ctx context.Context, variables []string, args ...string) (output string, err error) {
 	var stdout, stderr strings.Builder
 	if r.Execute(ctx, append(args, "--env-file", r.envFile), slices.Concat(r.Environ, variables), &stdout, &stderr) != 0 {
 		err = errors.New(strings.TrimSpace(strings.ReplaceAll(stderr.String(), "fencerider: ", "")))

@@ -38,17 +38,17 @@ func installedName(setting string) string {
 }
 
 // variablesOf returns what an env file sets. Under sudo, ${HOME} is that of the operator, unless root's has the directory.
-func (r *run) variablesOf(path string) ([]string, error) {
+func (r *runner) variablesOf(path string) ([]string, error) {
 	home := config.Lookup(r.Environ, "HOME")
 	isAtHome := home != "" && strings.HasPrefix(r.Dir, home+"/")
 	if operator, err := user.Lookup(config.Lookup(r.Environ, "SUDO_USER")); err == nil && !isAtHome {
 		home = operator.HomeDir
 	}
-	return config.OfEnvFile(path, map[string]string{"HOME": home, "PWD": r.Dir})
+	return config.ParseEnvFile(path, map[string]string{"HOME": home, "PWD": r.Dir})
 }
 
 // planUnits turns the directory into the files of a pair of units.
-func (r *run) planUnits(context.Context) error {
+func (r *runner) planUnits(context.Context) error {
 	worker, err := user.Lookup("worker-" + r.systemd)
 	if err != nil {
 		return fmt.Errorf("there is no user worker-%[1]s; run: sudo useradd --system worker-%[1]s", r.systemd)
@@ -79,10 +79,10 @@ func (r *run) planUnits(context.Context) error {
 	return checkWritable(r.unitPath(""))
 }
 
-func (r *run) unitPath(suffix string) string { return "/etc/fencerider/" + r.systemd + suffix }
+func (r *runner) unitPath(suffix string) string { return "/etc/fencerider/" + r.systemd + suffix }
 
 // planSidecarUnit copies each file that a setting names, and points the setting at the copy.
-func (r *run) planSidecarUnit(variables []string) error {
+func (r *runner) planSidecarUnit(variables []string) error {
 	var installed []string
 	credentials := "[Service]\n"
 	for _, v := range variables {
@@ -129,32 +129,32 @@ func envText(variables []string) string {
 }
 
 // installUnits keeps each installed file, which an operator may have corrected.
-func (r *run) installUnits(context.Context) error {
+func (r *runner) installUnits(context.Context) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // the sidecar's user must pass new directories
 	for _, f := range r.units {
 		if kept, _ := readFile(f.path); kept != "" && kept != f.text {
-			r.log.Say("%s: kept, although the directory differs; to replace it, remove it and repeat this command", f.path)
+			r.log.Printf("%s: kept, although the directory differs; to replace it, remove it and repeat this command", f.path)
 		}
 		if err := r.createDirectory(filepath.Dir(f.path), 0o755); err != nil {
 			return err
 		}
-		if err := r.create(f.path, f.text, f.mode); err != nil {
+		if err := r.createFile(f.path, f.text, f.mode); err != nil {
 			return err
 		}
 	}
 	old, _ := readFile(r.path("operator.sh")) // a directory that was written by hand has none
-	if next := operatorCommand.ReplaceAllLiteralString(old, fmt.Sprintf(commandOfUnits, r.unitPath(".env"))); next != old {
+	if next := operatorCommand.ReplaceAllLiteralString(old, fmt.Sprintf(systemdOperatorCommand, r.unitPath(".env"))); next != old {
 		// The file keeps its owner.
 		write := func() error { return os.WriteFile(r.path("operator.sh"), []byte(next), 0o600) }
-		if err := r.log.Make(write, "%s: its commands use %s; read it again", r.path("operator.sh"), r.unitPath(".env")); err != nil {
+		if err := r.log.Apply(write, "%s: its commands use %s; read it again", r.path("operator.sh"), r.unitPath(".env")); err != nil {
 			return err
 		}
 	}
-	r.log.Say("next: sudo systemctl enable --now fencerider@%[1]s queue-worker@%[1]s", r.systemd)
+	r.log.Printf("next: sudo systemctl enable --now fencerider@%[1]s queue-worker@%[1]s", r.systemd)
 	return nil
 }
 
 var operatorCommand = regexp.MustCompile(`local run=\(command .*\)`)
 
-// commandOfUnits passes on the variables of dead letters, and those with which doctor's advice names CouchDB's administrator.
-const commandOfUnits = "local run=(sudo --preserve-env=RABBITMQCTL,VHOST,FENCERIDER_COUCHDB_URL,FENCERIDER_COUCHDB_PASSWORD_FILE fencerider --env-file %s)"
+// systemdOperatorCommand passes on the variables of dead letters, and those with which doctor's advice names CouchDB's administrator.
+const systemdOperatorCommand = "local run=(sudo --preserve-env=RABBITMQCTL,VHOST,FENCERIDER_COUCHDB_URL,FENCERIDER_COUCHDB_PASSWORD_FILE fencerider --env-file %s)"

@@ -15,7 +15,7 @@ func TestOnlyRootCanReadAKeyThatSharesItsCertificatesFile(t *testing.T) {
 	const key = "-----BEGIN EC PRIVATE KEY-----\nsecret\n-----END EC PRIVATE KEY-----\n"
 	both := filepath.Join(t.TempDir(), "both.pem")
 	require.NoError(t, os.WriteFile(both, []byte(key+certificate), 0o600))
-	r := &run{}
+	r := &runner{}
 	r.systemd = "a"
 
 	require.NoError(t, r.planSidecarUnit([]string{"FENCERIDER_VALKEY_CERT_FILE=" + both, "FENCERIDER_VALKEY_KEY_FILE=" + both}))
@@ -29,7 +29,7 @@ func TestHomeIsThatOfTheFileOrOfTheUserOfSudo(t *testing.T) {
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "worker.env")
 	require.NoError(t, os.WriteFile(path, []byte("DATA=${HOME}/data\nHOME=/var/lib/worker\nCACHE=${HOME}/cache\n"), 0o600))
-	r := &run{}
+	r := &runner{}
 	r.Environ = []string{"HOME=/home-of-root", "SUDO_USER=" + operator.Username}
 
 	variables, err := r.variablesOf(path)

@@ -15,7 +15,7 @@ func (s *suggestion) whyNameMayChange(q *queueRule) string {
 	var ofHost, temporary bool
 	for name, rule := range s.ruleOf {
 		if rule == q {
-			ofHost = ofHost || host != "" && strings.Contains(spaced(name), spaced(host))
+			ofHost = ofHost || host != "" && strings.Contains(spacedWords(name), spacedWords(host))
 			temporary = temporary || s.Usages[name].Temporary
 		}
 	}
@@ -33,7 +33,7 @@ func (s *suggestion) whyNameMayChange(q *queueRule) string {
 // betweenWords matches the text between the words of a name.
 var betweenWords = regexp.MustCompile(`[^\pL\d]+`)
 
-// spaced returns the words of a name in lower case, with a space on both sides of each.
-func spaced(name string) string {
+// spacedWords returns the words of a name in lower case, with a space on both sides of each.
+func spacedWords(name string) string {
 	return betweenWords.ReplaceAllString(" "+strings.ToLower(name)+" ", " ")
 }

@@ -22,7 +22,7 @@ func TestQueueWhoseNameMayChangeIsSerializedWithACondition(t *testing.T) {
 	} {
 		w := newWorker(t, "")
 		w.next.Consumer = queue
-		w.Consumes(queue, 1)
+		w.RecordConsumer(queue, 1)
 		w.play(lines(`job {"order":"%"};write db % {};ack`), "order1")
 		seen := w.seen.Samples()
 		seen.Host = "anns-laptop.local"

@@ -9,7 +9,7 @@ import (
 
 // keepsFixedKey reports whether the traffic was observed under a fixed key, and the user has not asked for the keys of jobs.
 func (s *suggestion) keepsFixedKey() bool {
-	return s.FixedKey != "" && (s.keys == nil || len(s.Queues) == 0)
+	return s.FixedKey != "" && (s.keyFlags == nil || len(s.Queues) == 0)
 }
 
 // fixedKeyPolicy returns the policy under which every document and message needs the lease of the fixed key, as without a
@@ -17,20 +17,20 @@ func (s *suggestion) keepsFixedKey() bool {
 func (s *suggestion) fixedKeyPolicy() string {
 	s.databases, _ = s.grouped(true)
 	identity := "identity: {target_id: " + strconv.Quote(s.FixedKey) + "}"
-	var p page
-	p.head(s.Identity)
+	var p policyWriter
+	p.header(s.Identity)
 	p.lines("", "", "couch:")
 	p.stamps(true, s.Stamp)
 	p.lines("  ", "rules:")
 	for _, documents := range []string{traffic.DesignDocuments, "*"} {
-		p.lines(firstLine, `database: "*"`)
-		p.lines(ruleLine, "documents: "+strconv.Quote(documents), identity, sharedLocks)
+		p.lines(itemIndent, `database: "*"`)
+		p.lines(fieldIndent, "documents: "+strconv.Quote(documents), identity, sharedLocks)
 	}
 	p.endpoints(s.openEndpoints())
 	p.lines("", "", "rabbit:")
 	p.lines("  ", textStamps, "rules:")
-	p.lines(firstLine, `exchange: "*"`)
-	p.lines(ruleLine, identity)
+	p.lines(itemIndent, `exchange: "*"`)
+	p.lines(fieldIndent, identity)
 	return p.String()
 }
 
@@ -41,7 +41,7 @@ func (s *suggestion) forFixedKey() string {
 	if err != nil {
 		return invalid(err)
 	}
-	t := s.try(p)
+	t := s.runTrial(p)
 	f := &findings{subjects: map[finding][]string{}}
 	f.add("Fixed key", fmt.Sprintf("every document and message needs the lease of %q", s.FixedKey),
 		"Run the worker with the same --target and the same flags of its identity. A worker of another key needs its own policy. "+
@@ -49,7 +49,7 @@ func (s *suggestion) forFixedKey() string {
 	if len(s.Queues) > 0 {
 		f.add("No lease", "jobs get no lease of their own", "One worker runs at a time. For one job per key, name the key with --key.")
 	}
-	if s.keys != nil {
+	if s.keyFlags != nil {
 		f.add("Check", "--key is not used", "No job was seen.")
 	}
 	s.reportStamps(f)

@@ -16,8 +16,8 @@ import (
 // lines turns the steps of a script that semicolons separate into lines.
 func lines(script string) string { return strings.ReplaceAll(script, ";", "\n") }
 
-// targetOfTask returns the target of a Celery task under a policy; empty for no lease.
-func targetOfTask(t *testing.T, text, task, arguments string, parameters ...string) string {
+// keyOfTask returns the target of a Celery task under a policy; empty for no lease.
+func keyOfTask(t *testing.T, text, task, arguments string, parameters ...string) string {
 	t.Helper()
 	header := func(name string) policy.Value {
 		return map[string]policy.Value{
@@ -34,11 +34,11 @@ const fourTasks = `task shop.ship;job [["%"],{}];ack;task shop.invoice;job [["c%
 func TestEachKindOfJobHasItsKey(t *testing.T) {
 	text := suggested(t, lines(fourTasks), 4, "ship=order:body.0.0", "invoice=order:{body.0.1}", "shop.welcome=user:body.0.0", "nightly")
 
-	assert.Equal(t, "order:7", targetOfTask(t, text, "shop.ship", "[7]"))
-	assert.Equal(t, "order:7", targetOfTask(t, text, "shop.invoice", "[3,7]"))
-	assert.Equal(t, "user:7", targetOfTask(t, text, "shop.welcome", "[7]"))
-	assert.Equal(t, "shop.nightly", targetOfTask(t, text, "shop.nightly", "[]"))
-	assert.Empty(t, targetOfTask(t, text, "shop.unseen", "[7]"))
+	assert.Equal(t, "order:7", keyOfTask(t, text, "shop.ship", "[7]"))
+	assert.Equal(t, "order:7", keyOfTask(t, text, "shop.invoice", "[3,7]"))
+	assert.Equal(t, "user:7", keyOfTask(t, text, "shop.welcome", "[7]"))
+	assert.Equal(t, "shop.nightly", keyOfTask(t, text, "shop.nightly", "[]"))
+	assert.Empty(t, keyOfTask(t, text, "shop.unseen", "[7]"))
 	assert.Contains(t, Report(text), `# Kind: "shop.invoice" in queue "jobs": key order:body.0.1, 4 distinct values.
 # Kind: "shop.nightly" in queue "jobs": key header.task, 1 distinct value.
 # Kind: "shop.ship" in queue "jobs": key order:body.0.0, 4 distinct values.
@@ -49,10 +49,10 @@ func TestEachKindOfJobHasItsKey(t *testing.T) {
 func TestKeyOfAKindComesBeforeThatOfAllJobs(t *testing.T) {
 	text := suggested(t, lines(fourTasks), 4, "body.0.0", "header.task", "*.inv*=body.0.1")
 
-	assert.Equal(t, "7", targetOfTask(t, text, "shop.invoice", "[3,7]"))
-	assert.Equal(t, "7", targetOfTask(t, text, "unseen.invitation", "[3,7]"), "the pattern is kept")
-	assert.Equal(t, "3", targetOfTask(t, text, "shop.unseen", "[3,7]"))
-	assert.Equal(t, "shop.hourly", targetOfTask(t, text, "shop.hourly", "[]"))
+	assert.Equal(t, "7", keyOfTask(t, text, "shop.invoice", "[3,7]"))
+	assert.Equal(t, "7", keyOfTask(t, text, "unseen.invitation", "[3,7]"), "the pattern is kept")
+	assert.Equal(t, "3", keyOfTask(t, text, "shop.unseen", "[3,7]"))
+	assert.Equal(t, "shop.hourly", keyOfTask(t, text, "shop.hourly", "[]"))
 	assert.Contains(t, text, "Equal values share a lease")
 }
 
@@ -60,12 +60,12 @@ func TestKindsGetTheirOwnRulesWhereOneRuleWouldMisreadThem(t *testing.T) {
 	text := suggested(t, lines(`task ship;job [["%","c%"],{}];write db r% {"order":"%"};ack;`+
 		`task invoice;job [["c%","%"],{}];write db r% {"order":"%"};ack`), 4, "order")
 
-	assert.Equal(t, "7", targetOfTask(t, text, "ship", "[7,3]"))
-	assert.Equal(t, "7", targetOfTask(t, text, "invoice", "[3,7]"))
+	assert.Equal(t, "7", keyOfTask(t, text, "ship", "[7,3]"))
+	assert.Equal(t, "7", keyOfTask(t, text, "invoice", "[3,7]"))
 	assert.NotContains(t, text, "Can overlap")
 }
 
-func TestKeysByKindAndThing(t *testing.T) {
+func TestKeysByKindAndPrefix(t *testing.T) {
 	const (
 		order = `type order.placed;job {"id":"%"};`
 		user  = `type user.joined;job {"id":"%"};`
@@ -118,13 +118,13 @@ func TestRareKindIsNotDisplacedByOthersOfItsForm(t *testing.T) {
 	assert.Contains(t, Policy(w.seen.Samples(), "body.0.0"), "INCOMPLETE")
 }
 
-func TestIdIsNotKeptAsTheNameOfAKind(t *testing.T) {
+func TestIDIsNotRecordedAsKindName(t *testing.T) {
 	text := suggested(t, lines(`job {"job":"17%","order":"%"};ack`), 4, "order")
 
 	assert.Contains(t, text, "Kind: jobs with body.order")
 }
 
-func TestLeaseOfAnotherThingDoesNotAdmitAWrite(t *testing.T) {
+func TestLeaseWithOtherPrefixDoesNotAllowWrite(t *testing.T) {
 	const script = `consumes jobs 4;type placed;job {"id":"%"};write orders % {};ack;type joined;job {"id":"%"};ack`
 	w := newWorker(t, suggested(t, lines(script), 4, "placed=order:id", "joined=user:id"))
 
@@ -138,9 +138,9 @@ func TestNamedKeyAlsoCountsAsAKeywordArgument(t *testing.T) {
 	for _, keys := range []string{"order_id", "ship=order_id", "body.0.0 order_id", "ship=body.0.0 ship=body.1.order_id"} {
 		text := suggested(t, lines(byPosition), 4, strings.Fields(keys)...)
 
-		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7]`), keys)
-		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[],{"order_id":7}`), keys)
-		assert.Equal(t, "7", targetOfTask(t, text, "ship", `["result"],{"order_id":7}`), keys)
+		assert.Equal(t, "7", keyOfTask(t, text, "ship", `[7]`), keys)
+		assert.Equal(t, "7", keyOfTask(t, text, "ship", `[],{"order_id":7}`), keys)
+		assert.Equal(t, "7", keyOfTask(t, text, "ship", `["result"],{"order_id":7}`), keys)
 	}
 	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No job has the key "ordr_id"`)
 }
@@ -152,10 +152,10 @@ func TestKeyIsFoundByTheNameOfItsParameter(t *testing.T) {
 	for key, target := range map[string]string{"order_id": "7", "order:order_id": "order:7"} {
 		text := suggested(t, lines(namedTasks), 4, key)
 
-		assert.Equal(t, target, targetOfTask(t, text, "ship", `[7],{}`, "order_id"), text)
-		assert.Equal(t, target, targetOfTask(t, text, "ship", `[],{"order_id":7}`), text)
-		assert.Equal(t, target, targetOfTask(t, text, "invoice", `[3,7],{}`, "user", "order_id"), text)
-		assert.Empty(t, targetOfTask(t, text, "mail", `[7],{}`, "to"), text)
+		assert.Equal(t, target, keyOfTask(t, text, "ship", `[7],{}`, "order_id"), text)
+		assert.Equal(t, target, keyOfTask(t, text, "ship", `[],{"order_id":7}`), text)
+		assert.Equal(t, target, keyOfTask(t, text, "invoice", `[3,7],{}`, "user", "order_id"), text)
+		assert.Empty(t, keyOfTask(t, text, "mail", `[7],{}`, "to"), text)
 		assert.Contains(t, text, `"mail" in queue "jobs": no lease`)
 	}
 }
@@ -170,25 +170,25 @@ func TestKnownPositionServesCallsThatWereNotObserved(t *testing.T) {
 	} {
 		text := suggested(t, lines(script), 4, keys...)
 
-		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{}`), text)
-		assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[7],{}`, "number"), text)
-		assert.Equal(t, "7", targetOfTask(t, text, "unseen", `[],{"order_id":7}`), text)
+		assert.Equal(t, "7", keyOfTask(t, text, "ship", `[7],{}`), text)
+		assert.Equal(t, "7", keyOfTask(t, text, "unseen", `[7],{}`, "number"), text)
+		assert.Equal(t, "7", keyOfTask(t, text, "unseen", `[],{"order_id":7}`), text)
 	}
 }
 
 func TestWritesShowAKeyInATuple(t *testing.T) {
 	text := suggested(t, lines(`task ship;job [[["%",3]],{}];write db r% {"order_id":"%"};ack`), 4, "order_id")
 
-	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[[7,3]],{}`), text)
+	assert.Equal(t, "7", keyOfTask(t, text, "ship", `[[7,3]],{}`), text)
 	assert.Contains(t, text, "4 writes are fenced")
 }
 
-func TestProducerWithoutNamesKeepsItsLeaseBesideOneWithNames(t *testing.T) {
+func TestProducersWithAndWithoutParameterNamesGetLeases(t *testing.T) {
 	const unnamed = `;task ship;job [["b%"],{}];write db b% {"order_id":"b%"};ack`
 
 	text := suggested(t, lines(namedTasks+unnamed), 4, "order_id")
 
-	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{}`), text)
+	assert.Equal(t, "7", keyOfTask(t, text, "ship", `[7],{}`), text)
 }
 
 func TestNoItemOfAChunkAndNoAddressIsOfferedAsAKey(t *testing.T) {
@@ -207,7 +207,7 @@ func TestKeywordOfALaterKeyIsReadAfterThePositionOfTheFirst(t *testing.T) {
 		`task bill;job [[],{"customer_id":"c%"}];write customers c% {"customer_id":"c%"};ack`
 	text := suggested(t, lines(sampled), 4, "order_id", "customer_id")
 
-	target := targetOfTask(t, text, "ship", `[7],{"customer_id":"c1"}`, "order_id")
+	target := keyOfTask(t, text, "ship", `[7],{"customer_id":"c1"}`, "order_id")
 
 	assert.Equal(t, "7", target, text)
 }
@@ -221,7 +221,7 @@ func TestKeywordIsReadBeforeAnyPosition(t *testing.T) {
 	} {
 		text := suggested(t, lines(c.sampled+writes+"ack"), 4, "order_id")
 
-		link := targetOfTask(t, text, "link", `[`+c.previousResult+`],{"order_id":7}`, "result")
+		link := keyOfTask(t, text, "link", `[`+c.previousResult+`],{"order_id":7}`, "result")
 
 		assert.Equal(t, "7", link, "%s:\n%s", name, text)
 	}
@@ -232,19 +232,19 @@ func TestUsersKeyIsReadBeforeAnotherTasksKeyword(t *testing.T) {
 	const ship, refund = `task ship;job [["%"],{}]` + writes, `task refund;job [[],{"ref":"%"}]` + writes
 	shipFirst, refundFirst := suggested(t, lines(ship+refund[:len(refund)-1]), 4, "order_id"), suggested(t, lines(refund+ship[:len(ship)-1]), 4, "order_id")
 
-	assert.Equal(t, "7", targetOfTask(t, shipFirst, "ship", `[7],{"ref":"po-1"}`, ""), shipFirst)
+	assert.Equal(t, "7", keyOfTask(t, shipFirst, "ship", `[7],{"ref":"po-1"}`, ""), shipFirst)
 	for _, text := range []string{shipFirst, refundFirst} {
-		assert.Equal(t, "7", targetOfTask(t, text, "ship", `[],{"order_id":7,"ref":"po-1"}`, ""), text)
+		assert.Equal(t, "7", keyOfTask(t, text, "ship", `[],{"order_id":7,"ref":"po-1"}`, ""), text)
 	}
 }
 
-func TestEachTaskReadsItsOwnPlaceFirst(t *testing.T) {
+func TestEachTaskReadsItsOwnKeySourceFirst(t *testing.T) {
 	const writes = `;write db r% {"order_id":"%"};ack`
 	const ship, refund = `task ship;job [["%"],{}]` + writes, `task refund;job [[],{"ref":"%"}]` + writes
 
 	text := suggested(t, lines(ship+";"+refund), 4, "order_id")
 
-	assert.Equal(t, "7", targetOfTask(t, text, "refund", `["done"],{"ref":7}`, ""), "a link of a chain:\n%s", text)
-	assert.Equal(t, "7", targetOfTask(t, text, "refund", `[7],{}`, ""), text)
-	assert.Equal(t, "7", targetOfTask(t, text, "ship", `[7],{"ref":"po-1"}`, ""), text)
+	assert.Equal(t, "7", keyOfTask(t, text, "refund", `["done"],{"ref":7}`, ""), "a link of a chain:\n%s", text)
+	assert.Equal(t, "7", keyOfTask(t, text, "refund", `[7],{}`, ""), text)
+	assert.Equal(t, "7", keyOfTask(t, text, "ship", `[7],{"ref":"po-1"}`, ""), text)
 }

@@ -13,12 +13,12 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// beside returns the suggestion for a worker of one job at a time, whose second channel gets some messages from another queue.
-func beside(t *testing.T, other traffic.Consumer, messages uint64) string {
+// suggestWithOtherConsumer returns the suggestion for a worker of one job at a time, whose second channel gets some messages from another queue.
+func suggestWithOtherConsumer(t *testing.T, other traffic.Consumer, messages uint64) string {
 	t.Helper()
 	w := newWorker(t, "")
 	ch := w.o.Channel()
-	ch.Consumes(other, 0)
+	ch.RecordConsumer(other, 0)
 	for n := range 4 {
 		w.play(lines(`consumes jobs 1;job {"order":"%"};write db % {};publish e done {};ack`), fmt.Sprint("order", n))
 	}
@@ -29,9 +29,9 @@ func beside(t *testing.T, other traffic.Consumer, messages uint64) string {
 	return Policy(w.seen.Samples(), "order")
 }
 
-func TestIdleQueueOfRepliesUnfencesNothing(t *testing.T) {
+func TestIdleReplyQueueDoesNotWeakenFencing(t *testing.T) {
 	for _, other := range []traffic.Consumer{{Queue: "amq.gen-x"}, {Queue: "c0ffee", Temporary: true}, {Queue: "replies", Temporary: true}} {
-		text := beside(t, other, 0)
+		text := suggestWithOtherConsumer(t, other, 0)
 
 		assert.Contains(t, text, "lease: in_hand", other.Queue)
 		assert.NotContains(t, text, "on_write", other.Queue)
@@ -40,13 +40,13 @@ func TestIdleQueueOfRepliesUnfencesNothing(t *testing.T) {
 }
 
 func TestIdleDurableQueueMayHaveJobsWhateverItsName(t *testing.T) {
-	text := beside(t, traffic.Consumer{Queue: "callbacks"}, 0)
+	text := suggestWithOtherConsumer(t, traffic.Consumer{Queue: "callbacks"}, 0)
 
 	assert.NotContains(t, text, "lease: in_hand", "the writes of its jobs would be refused")
 }
 
-func TestTemporaryQueueWithJobsIsOneLikeOthers(t *testing.T) {
-	text := beside(t, traffic.Consumer{Queue: "urgent", Temporary: true}, 2)
+func TestTemporaryQueueWithJobsGetsNormalRule(t *testing.T) {
+	text := suggestWithOtherConsumer(t, traffic.Consumer{Queue: "urgent", Temporary: true}, 2)
 
 	assert.Contains(t, text, `Serialized: queue "urgent"`)
 	assert.NotContains(t, text, "lease: in_hand", "two channels take jobs")
@@ -61,18 +61,18 @@ func TestReportSaysWhenAPrivateQueueWeakensTheFence(t *testing.T) {
 		{Queue: "replies"}:                                false,
 	} {
 		for messages := range uint64(2) {
-			said := strings.Contains(Report(beside(t, other, messages)), "Weakly fenced: all fenced writes")
+			said := strings.Contains(Report(suggestWithOtherConsumer(t, other, messages)), "Weakly fenced: all fenced writes")
 			assert.Equal(t, weakens, said, "%+v with %d messages", other, messages)
 		}
 	}
 }
 
 func TestRuleThatTheReportOffersCoversAPrivateQueue(t *testing.T) {
-	text := beside(t, traffic.Consumer{Queue: "amq.gen-x"}, 1)
-	require.True(t, newWorker(t, text).policy.Unruled("amq.gen-y"))
+	text := suggestWithOtherConsumer(t, traffic.Consumer{Queue: "amq.gen-x"}, 1)
+	require.True(t, newWorker(t, text).policy.PassesQueueWithoutRule("amq.gen-y"))
 
 	offered := regexp.MustCompile(`\{queue: .*\}`).FindString(strings.ReplaceAll(Report(text), "\n#  ", ""))
 	amended := strings.Replace(text, "  acks:\n", "  acks:\n    - "+offered+"\n", 1)
 
-	assert.False(t, newWorker(t, amended).policy.Unruled("amq.gen-y"))
+	assert.False(t, newWorker(t, amended).policy.PassesQueueWithoutRule("amq.gen-y"))
 }

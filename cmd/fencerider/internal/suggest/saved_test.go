@@ -16,7 +16,7 @@ import (
 var laterKeys = regexp.MustCompile(`(?m)^ *(stamp_on_reads|unleased_writes|yield_after):.*\n`)
 
 // Version 0.6.0 has written both files for one worker, which calls itself and writes a common document.
-func TestSamplesOfAReleaseGiveItsRules(t *testing.T) {
+func TestSamplesFromReleaseProduceSameRules(t *testing.T) {
 	saved, err := os.ReadFile("testdata/v0.6.0-traffic.json")
 	require.NoError(t, err)
 	released, err := os.ReadFile("testdata/v0.6.0-policy.yaml")

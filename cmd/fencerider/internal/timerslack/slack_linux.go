@@ -22,7 +22,7 @@ func Loosen() {
 	if err != nil || before == 0 || before >= int(Slack) { // a real-time process has no slack
 		return
 	}
-	if !hasRoomForSignals() {
+	if !canQueueSignals() {
 		return
 	}
 	if _, _, errno := syscall.AllThreadsSyscall(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, uintptr(Slack), 0); errno == 0 {
@@ -30,9 +30,9 @@ func Loosen() {
 	}
 }
 
-// hasRoomForSignals reports whether this user can queue a signal for each thread. Go reaches all threads by a signal, and waits
+// canQueueSignals reports whether this user can queue a signal for each thread. Go reaches all threads by a signal, and waits
 // for ever if the kernel refuses one.
-func hasRoomForSignals() bool {
+func canQueueSignals() bool {
 	const mostThreads = 256
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {

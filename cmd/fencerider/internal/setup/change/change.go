@@ -18,14 +18,14 @@ type Log struct {
 	Server string
 }
 
-// At returns the log for a server's changes.
-func (l Log) At(server string) Log {
+// ForServer returns the log for a server's changes.
+func (l Log) ForServer(server string) Log {
 	l.Server = server + ": "
 	return l
 }
 
-// Say prints a line. Servers choose some of its names, so it has no control characters.
-func (l Log) Say(format string, values ...any) {
+// Printf prints a line. Servers choose some of its names, so it has no control characters.
+func (l Log) Printf(format string, values ...any) {
 	prefix := "setup: "
 	if l.DryRun {
 		prefix = "setup (dry run): "
@@ -41,26 +41,26 @@ func (l Log) Do(change func() error) error {
 	return change()
 }
 
-// Make is [Log.Do], and prints a line unless the change has failed.
-func (l Log) Make(change func() error, format string, values ...any) error {
+// Apply is [Log.Do], and prints a line unless the change has failed.
+func (l Log) Apply(change func() error, format string, values ...any) error {
 	err := l.Do(change)
 	if err == nil {
-		l.Say(format, values...)
+		l.Printf(format, values...)
 	}
 	return err
 }
 
 const progressInterval = 10 * time.Second
 
-// Waiting reports a long wait, until the caller calls done.
-func (l Log) Waiting(subject string) (done func()) {
+// ReportWait reports a long wait, until the caller calls done.
+func (l Log) ReportWait(subject string) (done func()) {
 	ended, start := make(chan struct{}), time.Now()
 	var reporter sync.WaitGroup
 	reporter.Go(func() {
 		for ticks := time.Tick(progressInterval); ; {
 			select {
 			case <-ticks:
-				l.Say("waiting for %s (%.0f s)", subject, time.Since(start).Seconds())
+				l.Printf("waiting for %s (%.0f s)", subject, time.Since(start).Seconds())
 			case <-ended:
 				return
 			}

@@ -33,8 +33,8 @@ const (
 	readerRole  = "fencerider-reader"
 	adminRole   = "_admin"
 
-	// replyTime is long, since CouchDB 3.4 and later compute a costly hash for a new password, and for its first login.
-	replyTime = 5 * time.Minute
+	// replyTimeout is long, since CouchDB 3.4 and later compute a costly hash for a new password, and for its first login.
+	replyTimeout = 5 * time.Minute
 )
 
 // User is a login.
@@ -61,8 +61,8 @@ func set[T string | []string | object](o object, name string, value T) {
 	o[name], _ = json.Marshal(value) // these types have an encoding
 }
 
-// add adds the roles or names that a user or the members of a database lack, and returns them.
-func add(o object, list string, wanted ...string) []string {
+// addMissing adds the roles or names that a user or the members of a database lack, and returns them.
+func addMissing(o object, list string, wanted ...string) []string {
 	present := field[[]string](o, list)
 	lacking := slices.DeleteFunc(wanted, func(item string) bool { return slices.Contains(present, item) })
 	set(o, list, append(present, lacking...))
@@ -71,8 +71,8 @@ func add(o object, list string, wanted ...string) []string {
 
 // send returns the status of a request. Each status but success and the expected ones is an error.
 func (s Server) send(ctx context.Context, as client.Couch, method, path string, body object, expected ...int) (object, int, error) {
-	defer s.Log.Waiting("CouchDB's answer")()
-	limited, cancel := context.WithTimeout(ctx, replyTime)
+	defer s.Log.ReportWait("CouchDB's answer")()
+	limited, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	answer, err := object{}, error(nil)
 	if body == nil {
@@ -80,7 +80,7 @@ func (s Server) send(ctx context.Context, as client.Couch, method, path string, 
 	} else {
 		err = as.DoJSON(limited, method, "/"+path, body, &answer)
 	}
-	switch status, _ := client.Refusal(err); {
+	switch status, _ := client.StatusAndReason(err); {
 	case err == nil:
 		return answer, http.StatusOK, nil
 	case status == 0:
@@ -112,7 +112,7 @@ func (s Server) CheckAdmin(ctx context.Context) error {
 	switch {
 	case err != nil && status != 0:
 		password, _ := s.Admin.URL.User.Password()
-		return fmt.Errorf("cannot log in to CouchDB at %s as %s: it has answered %d%s", s.Admin.URL.Host, name, status, diagnose.PasswordFlaw(password))
+		return fmt.Errorf("cannot log in to CouchDB at %s as %s: it has answered %d%s", s.Admin.URL.Host, name, status, diagnose.PasswordHint(password))
 	case err != nil:
 		return err
 	case !slices.Contains(field[[]string](field[object](session, "userCtx"), "roles"), adminRole):
@@ -129,31 +129,31 @@ func (s Server) HasUser(ctx context.Context, name string) (bool, error) {
 	return len(account) > 0, err
 }
 
-// Accepts tries a login once.
-func (s Server) Accepts(ctx context.Context, u User) (bool, error) {
+// CanLogIn tries a login once.
+func (s Server) CanLogIn(ctx context.Context, u User) (bool, error) {
 	as, address := s.Admin, *s.Admin.URL
 	address.User, as.URL = url.UserPassword(u.Name, u.Password), &address
 	_, status, err := s.send(ctx, as, http.MethodGet, "_session", nil, http.StatusUnauthorized, http.StatusForbidden)
 	return status == http.StatusOK, err
 }
 
-// RegistryKnows reports whether the registry has an entry of a namespace.
-func (s Server) RegistryKnows(ctx context.Context, registry, namespace string) (bool, error) {
+// RegistryHasNamespace reports whether the registry has an entry of a namespace.
+func (s Server) RegistryHasNamespace(ctx context.Context, registry, namespace string) (bool, error) {
 	prefix := namespace + "~"
 	answer, err := s.get(ctx, registry+"/_all_docs?limit=1&startkey="+url.QueryEscape(`"`+prefix+`"`))
 	rows := field[[]object](answer, "rows")
 	return len(rows) > 0 && strings.HasPrefix(field[string](rows[0], "id"), prefix), err
 }
 
-// Wanted is what a deployment needs.
-type Wanted struct {
+// Spec is what a deployment needs.
+type Spec struct {
 	Sidecar   User
 	Registry  string
 	Databases []string
 }
 
 // Prepare creates what is missing.
-func (s Server) Prepare(ctx context.Context, w Wanted) (Access, error) {
+func (s Server) Prepare(ctx context.Context, w Spec) (Access, error) {
 	// A new server may lack the database of its users.
 	if _, err := s.create(ctx, "_users"); err != nil {
 		return Access{}, err
@@ -174,8 +174,8 @@ func (s Server) Prepare(ctx context.Context, w Wanted) (Access, error) {
 // Access says how the sidecars' user is admitted.
 type Access struct {
 	byRole bool
-	// sharers are the other users with the role.
-	sharers []string
+	// otherRoleUsers are the other users with the role.
+	otherRoleUsers []string
 }
 
 // roleHolders returns up to 25 users with the sidecars' role. CouchDB reads every user for that, so the search can stay unfinished.
@@ -186,7 +186,7 @@ func (s Server) roleHolders(ctx context.Context) (names []string, isFinished boo
 	query := object{"selector": []byte(`{"roles":{"$elemMatch":{"$eq":"` + sidecarRole + `"}}}`), "fields": []byte(`["name"]`), "limit": []byte("25")}
 	answer, _, err := s.send(limited, s.Admin, http.MethodPost, "_users/_find", query, http.StatusNotFound)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		s.Log.Say("warning: the search for users with the role %s was given up after %.0f s; such users can write to each other's databases",
+		s.Log.Printf("warning: the search for users with the role %s was given up after %.0f s; such users can write to each other's databases",
 			sidecarRole, searchTime.Seconds())
 		return nil, false, nil
 	}
@@ -205,13 +205,13 @@ func (s Server) expectsRole(ctx context.Context, name string) (bool, error) {
 }
 
 // prepareUser creates the sidecars' user, or gives an existing one the role.
-func (s Server) prepareUser(ctx context.Context, w Wanted) (a Access, err error) {
+func (s Server) prepareUser(ctx context.Context, w Spec) (a Access, err error) {
 	u := w.Sidecar
 	account, accountErr := s.get(ctx, userPath(u.Name))
 	holders, knowsHolders, err := s.roleHolders(ctx)
-	a.sharers = slices.DeleteFunc(holders, func(name string) bool { return name == u.Name })
+	a.otherRoleUsers = slices.DeleteFunc(holders, func(name string) bool { return name == u.Name })
 	hasRole := slices.Contains(field[[]string](account, "roles"), sidecarRole)
-	isFirst := len(a.sharers) == 0 && (knowsHolders || len(account) == 0)
+	isFirst := len(a.otherRoleUsers) == 0 && (knowsHolders || len(account) == 0)
 	a.byRole = hasRole || isFirst
 	for _, name := range w.Databases {
 		expects, databaseErr := s.expectsRole(ctx, name)
@@ -222,7 +222,7 @@ func (s Server) prepareUser(ctx context.Context, w Wanted) (a Access, err error)
 	}
 	isNew, change := len(account) == 0, "added the role "+sidecarRole
 	if !isNew && hasRole == a.byRole {
-		s.Log.Say("user %s: unchanged", u.Name)
+		s.Log.Printf("user %s: unchanged", u.Name)
 		return a, nil
 	}
 	if isNew {
@@ -234,8 +234,8 @@ func (s Server) prepareUser(ctx context.Context, w Wanted) (a Access, err error)
 	}
 	if !a.byRole {
 		change = "created without the role " + sidecarRole + ", which would open the databases of another deployment"
-	} else if add(account, "roles", sidecarRole); len(a.sharers) > 0 {
-		change += fmt.Sprintf(", which one of its databases expects; that role also opens the databases of %s", quoted(a.sharers))
+	} else if addMissing(account, "roles", sidecarRole); len(a.otherRoleUsers) > 0 {
+		change += fmt.Sprintf(", which one of its databases expects; that role also opens the databases of %s", quoted(a.otherRoleUsers))
 	}
-	return a, s.Log.Make(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, change)
+	return a, s.Log.Apply(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, change)
 }

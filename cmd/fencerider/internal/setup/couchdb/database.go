@@ -23,13 +23,13 @@ func (s Server) create(ctx context.Context, name string) (isNew bool, err error)
 		return err
 	})
 	if isNew {
-		s.Log.Say("database %s: created", name)
+		s.Log.Printf("database %s: created", name)
 	}
 	return isNew, err
 }
 
-// security returns who may use a database. It creates a missing database for administrators alone.
-func (s Server) security(ctx context.Context, name string) (object, error) {
+// ensureSecurity returns who may use a database. It creates a missing database for administrators alone.
+func (s Server) ensureSecurity(ctx context.Context, name string) (object, error) {
 	isNew, err := s.create(ctx, name)
 	if err != nil {
 		return nil, err
@@ -42,23 +42,23 @@ func (s Server) security(ctx context.Context, name string) (object, error) {
 	return security, s.Log.Do(func() error { return s.put(ctx, name+"/_security", security) })
 }
 
-func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a Access) error {
-	security, err := s.security(ctx, name)
+func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Access) error {
+	security, err := s.ensureSecurity(ctx, name)
 	if err != nil {
 		return err
 	}
 	members := field[object](security, "members")
-	if len(named(members)) == 0 {
+	if len(principals(members)) == 0 {
 		// The first member would lock everybody else out.
-		s.Log.Say("database %s: members unchanged", name)
-		s.Log.Say("database %s: stays open to everybody, whose writes no sidecar checks", name)
+		s.Log.Printf("database %s: members unchanged", name)
+		s.Log.Printf("database %s: stays open to everybody, whose writes no sidecar checks", name)
 		return nil
 	}
 	design, err := s.get(ctx, name+writersPath)
 	if err != nil {
 		return err
 	}
-	others := outsiders(security, w.Sidecar.Name, len(design) > 0)
+	others := otherPrincipals(security, w.Sidecar.Name, len(design) > 0)
 	list, wanted := "roles", []string{sidecarRole, workerRole}
 	switch {
 	case !a.byRole:
@@ -68,34 +68,34 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Wanted, a Ac
 	case len(others) == 0:
 		// The validation function would refuse the writes of other users.
 		wanted = append(wanted, readerRole)
-		if err := s.keepReadersOut(ctx, name, design); err != nil {
+		if err := s.installWritersValidation(ctx, name, design); err != nil {
 			return err
 		}
 	}
-	if added := add(members, list, wanted...); len(added) == 0 {
-		s.Log.Say("database %s: members unchanged", name)
+	if added := addMissing(members, list, wanted...); len(added) == 0 {
+		s.Log.Printf("database %s: members unchanged", name)
 	} else {
 		set(security, "members", members)
 		write := func() error { return s.put(ctx, name+"/_security", security) }
-		err = s.Log.Make(write, "database %s: added the %s %s to its members", name, list, quoted(added))
+		err = s.Log.Apply(write, "database %s: added the %s %s to its members", name, list, quoted(added))
 	}
-	if err == nil && name != w.Registry && len(a.sharers) > 0 && slices.Contains(field[[]string](members, "roles"), sidecarRole) {
-		s.Log.Say("database %s: stays open to %s, by the role %s", name, quoted(a.sharers), sidecarRole)
+	if err == nil && name != w.Registry && len(a.otherRoleUsers) > 0 && slices.Contains(field[[]string](members, "roles"), sidecarRole) {
+		s.Log.Printf("database %s: stays open to %s, by the role %s", name, quoted(a.otherRoleUsers), sidecarRole)
 	}
 	switch {
 	case err != nil, len(others) == 0:
 	case len(design) > 0:
-		s.Log.Say("database %s: admits %s, but _design/fencerider-writers refuses their writes unless they have the role %s",
+		s.Log.Printf("database %s: admits %s, but _design/fencerider-writers refuses their writes unless they have the role %s",
 			name, quoted(others), workerRole)
 	default:
-		s.Log.Say("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(others))
+		s.Log.Printf("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(others))
 	}
 	return err
 }
 
-// outsiders returns the names and roles that a database admits, and that the validation function would keep from writing.
+// otherPrincipals returns the names and roles that a database admits, and that the validation function would keep from writing.
 // Without that function, the role of readers may write, too.
-func outsiders(security object, sidecar string, hasFunction bool) (found []string) {
+func otherPrincipals(security object, sidecar string, hasFunction bool) (found []string) {
 	for _, group := range []object{field[object](security, "members"), field[object](security, "admins")} {
 		found = append(found, slices.DeleteFunc(field[[]string](group, "names"), func(name string) bool { return name == sidecar })...)
 		found = append(found, slices.DeleteFunc(field[[]string](group, "roles"), func(role string) bool {
@@ -105,8 +105,8 @@ func outsiders(security object, sidecar string, hasFunction bool) (found []strin
 	return slices.Compact(slices.Sorted(slices.Values(found)))
 }
 
-// named returns the names and roles of a database's members or admins.
-func named(group object) []string {
+// principals returns the names and roles of a database's members or admins.
+func principals(group object) []string {
 	return append(field[[]string](group, "names"), field[[]string](group, "roles")...)
 }
 
@@ -114,16 +114,16 @@ func quoted(names []string) string { return strings.Trim(fmt.Sprintf("%q", names
 
 const writersPath = "/_design/fencerider-writers"
 
-// writersOnly has single spaces, since sidecars recognize the function in that form.
-var writersOnly = regexp.MustCompile(`\s+`).ReplaceAllString(shipped.Writers, " ")
+// writersValidation has single spaces, since sidecars recognize the function in that form.
+var writersValidation = regexp.MustCompile(`\s+`).ReplaceAllString(shipped.Writers, " ")
 
-// keepReadersOut installs the validation function that lets only sidecars and workers write.
-func (s Server) keepReadersOut(ctx context.Context, name string, design object) error {
-	if field[string](design, "validate_doc_update") == writersOnly {
+// installWritersValidation installs the validation function that lets only sidecars and workers write.
+func (s Server) installWritersValidation(ctx context.Context, name string, design object) error {
+	if field[string](design, "validate_doc_update") == writersValidation {
 		return nil
 	}
 	set(design, "language", "javascript")
-	set(design, "validate_doc_update", writersOnly)
-	return s.Log.Make(func() error { return s.put(ctx, name+writersPath, design) },
+	set(design, "validate_doc_update", writersValidation)
+	return s.Log.Apply(func() error { return s.put(ctx, name+writersPath, design) },
 		"database %s: wrote _design/fencerider-writers, so that only the roles fencerider and fencerider-worker can write", name)
 }

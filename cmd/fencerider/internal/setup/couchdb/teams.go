@@ -10,12 +10,12 @@ import (
 	"strings"
 )
 
-// maxSearched bounds the search of ClosedDatabases, which costs a request for each database.
+// maxSearched bounds the search of UnwritableDatabases, which costs a request for each database.
 const maxSearched = 1000
 
-// ClosedDatabases returns the databases that admit the user of other sidecars, and to which this deployment's user cannot
+// UnwritableDatabases returns the databases that admit the user of other sidecars, and to which this deployment's user cannot
 // write. Such another user has the sidecars' role, or is a member of the registry.
-func (s Server) ClosedDatabases(ctx context.Context, w Wanted, a Access) (closed []string, err error) {
+func (s Server) UnwritableDatabases(ctx context.Context, w Spec, a Access) (closed []string, err error) {
 	account, accountErr := s.get(ctx, userPath(w.Sidecar.Name))
 	registry, registryErr := s.get(ctx, w.Registry+"/_security")
 	if err := cmp.Or(accountErr, registryErr); err != nil {
@@ -27,7 +27,7 @@ func (s Server) ClosedDatabases(ctx context.Context, w Wanted, a Access) (closed
 	}
 	others := field[[]string](field[object](registry, "members"), "names")
 	others = slices.DeleteFunc(others, func(name string) bool { return name == w.Sidecar.Name })
-	if len(others)+len(a.sharers) == 0 {
+	if len(others)+len(a.otherRoleUsers) == 0 {
 		return nil, nil
 	}
 
@@ -45,7 +45,7 @@ func (s Server) ClosedDatabases(ctx context.Context, w Wanted, a Access) (closed
 			return nil, err
 		}
 		members := field[object](security, "members")
-		admitsOthers := lists(members, "names", others...) || len(a.sharers) > 0 && lists(members, "roles", sidecarRole)
+		admitsOthers := containsAny(members, "names", others...) || len(a.otherRoleUsers) > 0 && containsAny(members, "roles", sidecarRole)
 		if !admitsOthers {
 			continue
 		}
@@ -53,7 +53,7 @@ func (s Server) ClosedDatabases(ctx context.Context, w Wanted, a Access) (closed
 		if err != nil {
 			return nil, err
 		}
-		isMember := lists(members, "names", w.Sidecar.Name) || lists(members, "roles", roles...)
+		isMember := containsAny(members, "names", w.Sidecar.Name) || containsAny(members, "roles", roles...)
 		passesValidation := len(design) == 0 || slices.Contains(roles, sidecarRole) || slices.Contains(roles, workerRole)
 		if !isMember || !passesValidation {
 			closed = append(closed, name)
@@ -62,13 +62,13 @@ func (s Server) ClosedDatabases(ctx context.Context, w Wanted, a Access) (closed
 	return closed, nil
 }
 
-// lists reports whether the names or the roles of a database's members have one of the items.
-func lists(members object, list string, items ...string) bool {
+// containsAny reports whether the names or the roles of a database's members have one of the items.
+func containsAny(members object, list string, items ...string) bool {
 	return slices.ContainsFunc(field[[]string](members, list), func(item string) bool { return slices.Contains(items, item) })
 }
 
 func (s Server) databases(ctx context.Context) (names []string, err error) {
-	limited, cancel := context.WithTimeout(ctx, replyTime)
+	limited, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	if err := s.Admin.DoJSON(limited, http.MethodGet, fmt.Sprint("/_all_dbs?limit=", maxSearched), nil, &names); err != nil {
 		return nil, s.Address.Unreachable(ctx, err)

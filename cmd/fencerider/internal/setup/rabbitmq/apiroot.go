@@ -24,7 +24,7 @@ func APIRoot(ctx context.Context, at url.URL, certificates *tls.Config) url.URL 
 	limited, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	err := asGiven.DoJSON(limited, http.MethodGet, "/api/whoami", nil, &struct{}{})
-	if status, _ := client.Refusal(err); err == nil || status == http.StatusUnauthorized {
+	if status, _ := client.StatusAndReason(err); err == nil || status == http.StatusUnauthorized {
 		return at
 	}
 	stripped := at

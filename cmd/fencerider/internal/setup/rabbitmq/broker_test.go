@@ -20,7 +20,7 @@ import (
 type realBroker struct {
 	*amqp091.Channel
 	t           *testing.T
-	control     Control
+	control     Ctl
 	url         *url.URL
 	queue, dead string
 	version     string
@@ -38,7 +38,7 @@ func newRealBroker(t *testing.T) *realBroker {
 	// The script gives rabbitmqctl no standard input, like `docker exec` without -i.
 	script := fmt.Sprintf(`echo >>%q; exec %q ctl %q "$@" </dev/null`, b.calls, services, leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR"))
 	require.NoError(t, os.WriteFile(dir+"/ctl", []byte(script), 0o600))
-	b.control = Control{Line: "sh " + dir + "/ctl", Environ: os.Environ()}
+	b.control = Ctl{Line: "sh " + dir + "/ctl", Environ: os.Environ()}
 
 	conn, err := amqp091.Dial(b.url.String())
 	require.NoError(t, err)
@@ -92,7 +92,7 @@ func (b *realBroker) workerRejects(body string) {
 	require.NoError(b.t, b.take(b.queue).Reject(false))
 }
 
-func (b *realBroker) holds(queue string, messages int) {
+func (b *realBroker) assertLength(queue string, messages int) {
 	b.t.Helper()
 	leasetest.Eventually(b.t, queue+" has its messages", func() bool {
 		q, err := b.QueueDeclarePassive(queue, true, false, false, false, nil)

@@ -39,13 +39,13 @@ type permission struct {
 }
 
 type policy struct {
-	VHost    string `json:"vhost"`
-	Name     string `json:"name"`
-	Pattern  string `json:"pattern"`
-	ApplyTo  string `json:"apply-to"`
-	Priority int    `json:"priority"`
-	Keys     table  `json:"definition"`
-	verdicts verdicts
+	VHost         string `json:"vhost"`
+	Name          string `json:"name"`
+	Pattern       string `json:"pattern"`
+	ApplyTo       string `json:"apply-to"`
+	Priority      int    `json:"priority"`
+	Keys          table  `json:"definition"`
+	brokerMatches brokerMatches
 }
 
 // parameter is an operator policy, or a setting of a plugin. Value has the form of its component.

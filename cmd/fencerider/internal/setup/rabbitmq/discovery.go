@@ -15,8 +15,8 @@ import (
 // user's own.
 var ErrNoDeadQueue = errors.New("there is no queue")
 
-// errOwnExchange marks an [ErrNoDeadQueue] that `dead-letters keep` cannot fix.
-var errOwnExchange = errors.New("the queue has its own dead-letter exchange")
+// errCustomExchange marks an [ErrNoDeadQueue] that `dead-letters keep` cannot fix.
+var errCustomExchange = errors.New("the queue has its own dead-letter exchange")
 
 // The search stops at these numbers, because it reads each exchange and each queue separately.
 const (
@@ -27,9 +27,9 @@ const (
 // DeadQueueChoice is the dead-letter queue Name of the job queue Queue.
 type DeadQueueChoice struct {
 	Queue, Name string
-	// IsOwn is set if Name was found behind the user's own dead-letter exchange. It may then also
+	// IsCustom is set if Name was found behind the user's own dead-letter exchange. It may then also
 	// hold the messages of other queues.
-	IsOwn bool
+	IsCustom bool
 }
 
 // Notice returns the line with which a command says that it uses the user's own queue.
@@ -70,54 +70,54 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 	}
 
 	const manual = "see docs/dead-letters.md#your-own-dead-letter-exchange"
-	found, err := f.ownDeadQueues(ctx, queue, jobs)
+	found, err := f.customDeadQueues(ctx, queue, jobs)
 	switch {
 	case err != nil:
-		return choice, fmt.Errorf("%w; %w, so name the queue behind it with --dead-queue: %w", missing, errOwnExchange, err)
+		return choice, fmt.Errorf("%w; %w, so name the queue behind it with --dead-queue: %w", missing, errCustomExchange, err)
 	case len(found) == 0:
 		return choice, fmt.Errorf("%w; %w, but no queue that stores its rejected jobs was found behind it. "+
-			"If there is one, name it with --dead-queue; %s", missing, errOwnExchange, manual)
+			"If there is one, name it with --dead-queue; %s", missing, errCustomExchange, manual)
 	case len(found) > 1:
 		return choice, fmt.Errorf("%w; %w, which leads to several queues (%s). Name one with --dead-queue; %s",
-			missing, errOwnExchange, strings.Join(found, ", "), manual)
+			missing, errCustomExchange, strings.Join(found, ", "), manual)
 	}
-	return DeadQueueChoice{Queue: queue, Name: found[0], IsOwn: true}, nil
+	return DeadQueueChoice{Queue: queue, Name: found[0], IsCustom: true}, nil
 }
 
-// Receivers returns the queues to which a queue may dead-letter its messages, including delay
+// DeadLetterDestinations returns the queues to which a queue may dead-letter its messages, including delay
 // queues and the queue itself. It fails with [ErrNoQueue] if the queue does not exist.
-func (f *Facts) Receivers(ctx context.Context, queue string) ([]string, error) {
+func (f *Facts) DeadLetterDestinations(ctx context.Context, queue string) ([]string, error) {
 	s, err := f.settingsOf(ctx, queue)
 	if err != nil {
 		return nil, err
 	}
-	names, _, err := f.receiversOf(ctx, s)
+	names, _, err := f.destinationsOf(ctx, s)
 	return names, err
 }
 
-// receiversOf also returns the bindings on the way, if each message keeps its own routing key.
-func (f *Facts) receiversOf(ctx context.Context, s settings) (names []string, byOwnKey Bindings, err error) {
+// destinationsOf also returns the bindings on the way, if each message keeps its own routing key.
+func (f *Facts) destinationsOf(ctx context.Context, s queueSettings) (names []string, byOwnKey Bindings, err error) {
 	exchange, key, err := s.deadLetterAddress()
 	if err != nil || exchange == nil {
 		return nil, nil, err
 	}
 	bindings, err := f.bindingsFrom(ctx, *exchange, key)
 	if key != nil {
-		return bindings.Receivers(*exchange, *key), nil, err
+		return bindings.Destinations(*exchange, *key), nil, err
 	}
-	return bindings.Receivers(*exchange, ""), bindings, err
+	return bindings.Destinations(*exchange, ""), bindings, err
 }
 
-// ownDeadQueues returns the queues in which the rejected jobs of a queue may stay.
-func (f *Facts) ownDeadQueues(ctx context.Context, queue string, jobs settings) (found []string, err error) {
-	receivers, byOwnKey, err := f.receiversOf(ctx, jobs)
+// customDeadQueues returns the queues in which the rejected jobs of a queue may stay.
+func (f *Facts) customDeadQueues(ctx context.Context, queue string, jobs queueSettings) (found []string, err error) {
+	receivers, byOwnKey, err := f.destinationsOf(ctx, jobs)
 	if err != nil {
 		return nil, err
 	}
 	if len(receivers) > maxCandidates {
 		return nil, fmt.Errorf("it leads to more than %d queues", maxCandidates)
 	}
-	foreign, err := f.receiversOfOthers(ctx, queue, byOwnKey)
+	foreign, err := f.destinationsOfOthers(ctx, queue, byOwnKey)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +130,7 @@ func (f *Facts) ownDeadQueues(ctx context.Context, queue string, jobs settings) 
 			return nil, err
 		}
 		// A queue that passes its messages on when they expire only delays a retry.
-		if isDelay := s.set(exchangeKey) && s.set("message-ttl"); err == nil && !isDelay {
+		if isDelay := s.isSet(exchangeKey) && s.isSet("message-ttl"); err == nil && !isDelay {
 			found = append(found, name)
 		}
 	}
@@ -150,14 +150,14 @@ func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bi
 			return nil, fmt.Errorf("it leads through more than %d exchanges", maxExchanges)
 		}
 		x, err := f.source.exchange(ctx, name)
-		if errors.Is(err, errAbsent) {
+		if errors.Is(err, errNotFound) {
 			return nil, fmt.Errorf("the exchange %s does not exist", name)
 		} else if err != nil {
 			return nil, err
 		}
 		all[name] = nil
 		for _, b := range x.bindings {
-			if _, mayTake := (route{exchangeType: x.Type, key: key}).takes(b); !mayTake {
+			if _, mayTake := (deadLetterRoute{exchangeType: x.Type, key: key}).matches(b); !mayTake {
 				continue
 			}
 			if x.Type != "direct" && x.Type != "topic" {
@@ -172,8 +172,8 @@ func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bi
 	return all, nil
 }
 
-// receiversOfOthers returns the queues that are bound only with the names of other job queues.
-func (f *Facts) receiversOfOthers(ctx context.Context, queue string, all Bindings) (map[string]bool, error) {
+// destinationsOfOthers returns the queues that are bound only with the names of other job queues.
+func (f *Facts) destinationsOfOthers(ctx context.Context, queue string, all Bindings) (map[string]bool, error) {
 	others := map[string]bool{"": false, queue: false}
 	for _, bindings := range all {
 		for _, b := range bindings {
@@ -189,7 +189,7 @@ func (f *Facts) receiversOfOthers(ctx context.Context, queue string, all Binding
 			}
 			// A dead-letter queue is often bound with its own name, and a policy for all queues
 			// can give it a dead-letter exchange.
-			others[b.RoutingKey] = s.set(exchangeKey) && b.RoutingKey != b.Destination
+			others[b.RoutingKey] = s.isSet(exchangeKey) && b.RoutingKey != b.Destination
 		}
 	}
 	return all.BoundOnlyWith(others), nil

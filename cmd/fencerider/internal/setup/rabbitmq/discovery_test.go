@@ -30,7 +30,7 @@ func (s topology) exchange(_ context.Context, name string) (exchange, error) {
 	if x, exists := s.exchanges[name]; exists {
 		return x, nil
 	}
-	return exchange{}, errAbsent
+	return exchange{}, errNotFound
 }
 
 func (s topology) upstreamExchange(ctx context.Context, name string) (exchange, error) {
@@ -84,7 +84,7 @@ func TestFindDeadQueueTakesOnlyASingleQueueThatStoresRejectedJobs(t *testing.T) 
 
 		if c.err == "" {
 			require.NoError(t, err, name)
-			assert.Equal(t, DeadQueueChoice{Queue: "jobs", Name: c.want, IsOwn: true}, found, name)
+			assert.Equal(t, DeadQueueChoice{Queue: "jobs", Name: c.want, IsCustom: true}, found, name)
 		} else {
 			assert.ErrorIs(t, err, ErrNoDeadQueue, name)
 			assert.ErrorContains(t, err, c.err, name)

@@ -14,10 +14,10 @@ import (
 // facts and makes single changes. Debian's rabbitmqctl passes it through a second shell, so it must
 // contain no backslash, backquote or dollar sign, and all names travel as numbers or in base64.
 
-// frame wraps the steps of one call. It gives them VHost, Actor, Get, Resource, and Say, which
+// programTemplate wraps the steps of one call. It gives them VHost, Actor, Get, Resource, and Say, which
 // prints rows: a kind and its fields in base64, separated by commas. The group leader is changed
 // because the broker's log lines would otherwise be printed, too.
-const frame = `Terminal = group_leader(),
+const programTemplate = `Terminal = group_leader(),
 group_leader(whereis(init), self()),
 VHost = %s,
 Actor = <<"fencerider">>,
@@ -72,7 +72,7 @@ type refusedError string
 func (e refusedError) Error() string { return string(e) }
 
 // call runs steps of Erlang in one `rabbitmqctl eval`, and returns their rows, also with an error.
-func (c Control) call(ctx context.Context, vhost string, steps ...string) (rows []row, err error) {
+func (c Ctl) call(ctx context.Context, vhost string, steps ...string) (rows []row, err error) {
 	scoped := make([]string, len(steps))
 	for i, step := range steps {
 		scoped[i] = "(fun() -> " + step + " end)()" // each step has its own variables
@@ -91,11 +91,11 @@ func (c Control) call(ctx context.Context, vhost string, steps ...string) (rows 
 		case r.kind == "refused":
 			result = refusedError(oneLine(r.field(0)))
 		case r.kind == "crash":
-			result = fmt.Errorf("rabbitmqctl eval has failed in RabbitMQ: %s. %s", oneLine(r.field(0)), alternative)
+			result = fmt.Errorf("rabbitmqctl eval has failed in RabbitMQ: %s. %s", oneLine(r.field(0)), managementHint)
 		default:
 			rows = append(rows, r)
 		}
-	}, fmt.Sprintf(frame, erlangBinaries(vhost), strings.Join(scoped, ", ")))
+	}, fmt.Sprintf(programTemplate, erlangBinaries(vhost), strings.Join(scoped, ", ")))
 	return rows, cmp.Or(err, result)
 }
 

@@ -8,10 +8,10 @@ import (
 	"strconv"
 )
 
-// Route names a job queue and its dead-letter queue. An empty Dead means QUEUE.dead.
-type Route struct{ Queue, Dead string }
+// QueuePair names a job queue and its dead-letter queue. An empty Dead means QUEUE.dead.
+type QueuePair struct{ Queue, Dead string }
 
-func (r Route) dead() string { return cmp.Or(r.Dead, DeadQueue(r.Queue)) }
+func (r QueuePair) dead() string { return cmp.Or(r.Dead, DeadQueue(r.Queue)) }
 
 // Facts is a read-only view of one virtual host, through the management API or rabbitmqctl. It
 // loads what it is asked for and caches it. It is not safe for concurrent use.
@@ -25,9 +25,9 @@ type Facts struct {
 type source interface {
 	// queue fails with [ErrNoQueue] if the queue does not exist.
 	queue(ctx context.Context, name string, need detail) (Queue, error)
-	// exchange fails with errAbsent if the exchange does not exist.
+	// exchange fails with errNotFound if the exchange does not exist.
 	exchange(ctx context.Context, name string) (exchange, error)
-	// upstreamExchange is exchange, but may also fail with errAbsent if no bindings lead from the
+	// upstreamExchange is exchange, but may also fail with errNotFound if no bindings lead from the
 	// exchange to a job queue.
 	upstreamExchange(ctx context.Context, name string) (exchange, error)
 	policies(ctx context.Context) (Policies, error)
@@ -67,7 +67,7 @@ func (f *Facts) Refresh(ctx context.Context, name string) (Queue, error) {
 	return f.source.queue(ctx, name, currentState)
 }
 
-// Count returns the number of ready messages in a queue. It needs the Facts of a [Control], because
+// Count returns the number of ready messages in a queue. It needs the Facts of a [Ctl], because
 // the statistics of the management API are several seconds old.
 func (f *Facts) Count(ctx context.Context, name string) (int, error) {
 	q, err := f.Queue(ctx, name)
@@ -91,10 +91,10 @@ func (f *Facts) exists(ctx context.Context, name string) (bool, error) {
 }
 
 // settingsOf returns the type and the arguments of a queue, with the policies that may apply to it.
-func (f *Facts) settingsOf(ctx context.Context, name string) (settings, error) {
+func (f *Facts) settingsOf(ctx context.Context, name string) (queueSettings, error) {
 	q, err := f.source.queue(ctx, name, declaration)
 	if err != nil {
-		return settings{}, err
+		return queueSettings{}, err
 	}
 	policies, err := f.source.policies(ctx)
 	return policies.settingsOf(q), err

@@ -15,10 +15,10 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// kept returns the definitions of a broker on which `dead-letters keep jobs` has run.
-func kept(t *testing.T) *Definitions {
+// configuredDefinitions returns the definitions of a broker on which `dead-letters keep jobs` has run.
+func configuredDefinitions(t *testing.T) *Definitions {
 	t.Helper()
-	p, err := (&plan{have: &Definitions{}, vhost: "/"}).complete(Wanted{VHost: "/", JobQueues: []string{"jobs"}})
+	p, err := (&plan{existing: &Definitions{}, vhost: "/"}).complete(Spec{VHost: "/", JobQueues: []string{"jobs"}})
 	require.NoError(t, err)
 	p.added.VHosts = []resource{{Name: "/"}}
 	p.added.Queues = append(p.added.Queues, resource{VHost: "/", Name: "jobs", Arguments: table{}})
@@ -40,7 +40,7 @@ func exporting(t *testing.T, d *Definitions) Broker {
 	return Broker{Admin: Management{API: api}, Log: change.Log{Out: io.Discard}}
 }
 
-func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
+func TestCheckPassesOnlyIfRejectedJobIsDeadLettered(t *testing.T) {
 	const ofJobs = 1 // the index of the queue and its policy
 	for name, c := range map[string]struct {
 		change func(*Definitions)
@@ -68,7 +68,7 @@ func TestCheckPassesOnlyIfARejectedJobIsKept(t *testing.T) {
 			d.Parameters = []parameter{{VHost: "/", Component: "operator_policy", Name: "ttl", Value: []byte(value)}}
 		}, "an operator policy removes dead letters"},
 	} {
-		definitions := kept(t)
+		definitions := configuredDefinitions(t)
 		c.change(definitions)
 
 		_, err := exporting(t, definitions).CheckDeadLetters(t.Context(), "/", "jobs")

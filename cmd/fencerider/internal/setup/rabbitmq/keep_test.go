@@ -18,7 +18,7 @@ import (
 // keepIn is `dead-letters keep` through rabbitmqctl. It returns the output.
 func (b *realBroker) keepIn(vhost string, queues ...string) (string, error) {
 	var out strings.Builder
-	err := Broker{Admin: b.control, Log: change.Log{Out: &out}}.Prepare(b.t.Context(), Wanted{VHost: vhost, JobQueues: queues})
+	err := Broker{Admin: b.control, Log: change.Log{Out: &out}}.Prepare(b.t.Context(), Spec{VHost: vhost, JobQueues: queues})
 	return out.String(), err
 }
 
@@ -60,7 +60,7 @@ func TestKeepCopiesTheUsersPolicyAndIsIdempotent(t *testing.T) {
 	b.eval(b.userPolicy("short", "7", `{"max-length": 1, "overflow": "reject-publish"}`))
 	b.declare(b.queue, nil)
 	_, err := b.checkForCancel()
-	require.ErrorIs(t, err, ErrUnprepared)
+	require.ErrorIs(t, err, ErrDeadLettersNotConfigured)
 	before := b.callCount()
 
 	assert.Contains(t, b.keep(), `"max-length":1,`)
@@ -70,7 +70,7 @@ func TestKeepCopiesTheUsersPolicyAndIsIdempotent(t *testing.T) {
 	for range 3 {
 		b.workerRejects("job")
 	}
-	b.holds(b.dead, 3)
+	b.assertLength(b.dead, 3)
 	_, err = b.checkForCancel()
 	assert.NoError(t, err)
 }
@@ -108,7 +108,7 @@ func TestKeepReportsTheChangesBeforeOneThatRabbitMQRefuses(t *testing.T) {
 
 func TestKeepWorksThroughDebiansRabbitmqctl(t *testing.T) {
 	t.Parallel()
-	leasetest.Needs(t, "test", "-x", "/usr/sbin/rabbitmqctl")
+	leasetest.RequireTool(t, "test", "-x", "/usr/sbin/rabbitmqctl")
 	b := newRealBroker(t)
 	b.control.Environ = append(b.control.Environ, "FENCERIDER_TEST_WRAPPER=1", "LC_ALL=C")
 	b.declare(b.queue, nil)
@@ -207,17 +207,17 @@ func TestKeepLeavesTheUsersExchangeAloneAndCancelChecksTheQueueBehindIt(t *testi
 			setExchange(b, own)
 			b.workerRejects("job")
 
-			b.holds(own, 1)
+			b.assertLength(own, 1)
 			_, err := b.QueueDelete(b.dead, false, false, false)
 			require.NoError(t, err)
 			checked, err := b.checkForCancel()
 			require.NoError(t, err)
-			assert.Equal(t, DeadQueueChoice{Queue: b.queue, Name: own, IsOwn: true}, checked)
+			assert.Equal(t, DeadQueueChoice{Queue: b.queue, Name: own, IsCustom: true}, checked)
 		})
 	}
 }
 
-func TestKeepNamesWhatIsWrong(t *testing.T) {
+func TestKeepExplainsErrors(t *testing.T) {
 	t.Parallel()
 	b := newRealBroker(t)
 	fails := func(vhost, queue, cause string) {
@@ -236,7 +236,7 @@ func TestKeepNamesWhatIsWrong(t *testing.T) {
 }
 
 func TestChangesForManyQueuesAreSplitIntoCallsThatLinuxAccepts(t *testing.T) {
-	w := Wanted{VHost: "/"}
+	w := Spec{VHost: "/"}
 	for i := range 100 {
 		w.JobQueues = append(w.JobQueues, fmt.Sprintf("%0240d", i))
 	}

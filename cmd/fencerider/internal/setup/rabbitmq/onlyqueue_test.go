@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestReachesOnlyNeedsProof(t *testing.T) {
+func TestReachesOnlyIsFalseWhenUncertain(t *testing.T) {
 	// Each binding is its key, the type of its destination, and that destination.
 	with := func(kind string, isInternal bool, bindings ...string) *exchange {
 		x := &exchange{resource: resource{Type: kind}, Internal: isInternal}
@@ -17,7 +17,7 @@ func TestReachesOnlyNeedsProof(t *testing.T) {
 		}
 		return x
 	}
-	facts := &Facts{source: &controlSource{current: &snapshot{exchanges: map[string]*exchange{
+	facts := &Facts{source: &ctlSource{current: &snapshot{exchanges: map[string]*exchange{
 		"topic":    with("topic", false, "a.* queue jobs", "*.b queue other"),
 		"direct":   with("direct", false, "a queue jobs", "b exchange topic", "b queue jobs", "c exchange internal"),
 		"internal": with("fanout", true, "x queue jobs"),

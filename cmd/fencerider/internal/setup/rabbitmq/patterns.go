@@ -37,7 +37,7 @@ func expandQuotations(pattern string) (expanded string, hasUnknownEscape bool) {
 	return expanded, hasUnknownEscape
 }
 
-const matchTime = 10 * time.Second
+const matchTimeout = 10 * time.Second
 
 // Matches evaluates a pattern of RabbitMQ, whose syntax is PCRE's. Go's own package lacks the lookahead of `^(?!amq\.)`.
 func Matches(pattern, name string) (bool, error) {
@@ -53,7 +53,7 @@ func Matches(pattern, name string) (bool, error) {
 	if hasUnknownEscape {
 		return false, ErrUnknownEscape
 	}
-	extended.MatchTimeout = matchTime
+	extended.MatchTimeout = matchTimeout
 	return extended.MatchString(name)
 }
 
@@ -71,7 +71,7 @@ func IsPattern(pattern string) bool {
 var specialGroup = regexp.MustCompile(`\((\?|\*[A-Z])`)
 
 func grepAccepts(pattern string) bool {
-	ctx, cancel := context.WithTimeout(context.Background(), matchTime)
+	ctx, cancel := context.WithTimeout(context.Background(), matchTimeout)
 	defer cancel()
 	grep := exec.CommandContext(ctx, "grep", "-qP", "-e", pattern+"|.")
 	grep.Stdin = strings.NewReader("x\n")

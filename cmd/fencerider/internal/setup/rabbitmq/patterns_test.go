@@ -28,7 +28,7 @@ func TestPatternsMatchAsInRabbitMQ(t *testing.T) {
 	}
 }
 
-func TestUnknownEscapeIsNotTakenForALetter(t *testing.T) {
+func TestUnknownEscapeIsNotTreatedAsLiteral(t *testing.T) {
 	for _, pattern := range []string{`my\hjobs`, `my\K.jobs`, `my\Njobs`} {
 		_, err := Matches(pattern, "my jobs")
 
@@ -36,13 +36,13 @@ func TestUnknownEscapeIsNotTakenForALetter(t *testing.T) {
 	}
 }
 
-func TestUnknownEscapeHidesNoMistake(t *testing.T) {
+func TestUnknownEscapeDoesNotHideSyntaxError(t *testing.T) {
 	_, err := Matches(`my\h(`, "")
 
 	assert.ErrorContains(t, err, "missing closing )")
 }
 
-func TestRareSyntaxIsAPatternAndAMistakeIsNone(t *testing.T) {
+func TestIsPatternAcceptsRareSyntaxAndRefusesErrors(t *testing.T) {
 	for name, path := range map[string]string{"with grep": os.Getenv("PATH"), "without grep": t.TempDir()} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("PATH", path)

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestReturnsNeedAHighLimitWhicheverPolicyApplies(t *testing.T) {
+func TestRequeuesNeedHighDeliveryLimitWhicheverPolicyApplies(t *testing.T) {
 	const high, low, unlimited = `{"delivery-limit": 1000000}`, `{"delivery-limit": 999999}`, `{"delivery-limit": -1}`
 	of := func(keys ...string) (all []policy) {
 		for _, each := range keys {
@@ -42,7 +42,7 @@ func TestReturnsNeedAHighLimitWhicheverPolicyApplies(t *testing.T) {
 			q.Arguments["x-delivery-limit"] = []byte(c.argument)
 		}
 
-		err := c.policies.settingsOf(q).checkReturns(q.Name)
+		err := c.policies.settingsOf(q).checkRequeueSafe(q.Name)
 
 		if c.want == "" {
 			assert.NoError(t, err, name)
@@ -52,7 +52,7 @@ func TestReturnsNeedAHighLimitWhicheverPolicyApplies(t *testing.T) {
 	}
 }
 
-func TestOnlyStatisticsShowThatNoConsumerLives(t *testing.T) {
+func TestConsumerLivenessIsUnknownWithoutStatistics(t *testing.T) {
 	for answer, want := range map[string][2]bool{
 		`{"consumer_details": []}`:                {false, false},
 		`{"messages": 5}`:                         {false, false},

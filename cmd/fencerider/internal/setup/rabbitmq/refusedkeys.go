@@ -17,12 +17,12 @@ const locatorKey = "queue-master-locator"
 
 // copyKeys returns the keys of a user's policy that the broker still takes, and names the others.
 func (p *plan) copyKeys(queue string, users policy) table {
-	major, _ := p.policies().release()
+	major, _ := p.policies().majorMinor()
 	copied := table{}
 	for _, key := range slices.Sorted(maps.Keys(users.Keys)) {
 		isForMirroring := strings.HasPrefix(key, "ha-")
-		if isForMirroring && major != 3 || slices.Contains(p.refusedKeys, key) || slices.Contains(users.verdicts.refusedKeys, key) {
-			p.say("queue %s: the copy of your policy %s leaves out %s, which this RabbitMQ refuses in a new policy", queue, users.Name, key)
+		if isForMirroring && major != 3 || slices.Contains(p.refusedKeys, key) || slices.Contains(users.brokerMatches.refusedKeys, key) {
+			p.logf("queue %s: the copy of your policy %s leaves out %s, which this RabbitMQ refuses in a new policy", queue, users.Name, key)
 			continue
 		}
 		copied[key] = users.Keys[key]
@@ -41,7 +41,7 @@ type deprecatedFeature struct {
 // deniesLocator is false for a broker that does not list its deprecated features.
 func (m Management) deniesLocator(ctx context.Context, b Broker) bool {
 	var features []deprecatedFeature
-	_ = b.within(ctx, func(ctx context.Context) error { // the import finds the key, too
+	_ = b.withTimeout(ctx, func(ctx context.Context) error { // the import finds the key, too
 		return m.API.DoJSON(ctx, http.MethodGet, "/api/deprecated-features", nil, &features)
 	})
 	feature, isListed := find(features, func(f deprecatedFeature) bool { return f.Name == "queue_master_locator" })
@@ -52,14 +52,14 @@ func (m Management) deniesLocator(ctx context.Context, b Broker) bool {
 }
 
 var (
-	// complaint matches RabbitMQ's reason for the refusal of a policy, without the policy's name behind it.
-	complaint = regexp.MustCompile(`(?s)Validation failed(.*?)(\(vhost: |$)`)
-	keyName   = regexp.MustCompile(`[\w-]+`)
+	// validationFailure matches RabbitMQ's reason for the refusal of a policy, without the policy's name behind it.
+	validationFailure = regexp.MustCompile(`(?s)Validation failed(.*?)(\(vhost: |$)`)
+	keyName           = regexp.MustCompile(`[\w-]+`)
 )
 
 // keysNamedIn returns the copied keys about which a refusal of the import complains.
 func (p *plan) keysNamedIn(refusal error) []string {
-	found := complaint.FindStringSubmatch(refusal.Error())
+	found := validationFailure.FindStringSubmatch(refusal.Error())
 	if found == nil {
 		return nil
 	}

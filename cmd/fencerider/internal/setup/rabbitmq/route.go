@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// CheckKeptIn fails unless a rejected job of a queue reaches only the queue dead, whatever its routing key is, and stays there.
+// CheckDeadLetterRoute fails unless a rejected job of a queue reaches only the queue dead, whatever its routing key is, and stays there.
 // It needs no administrator.
-func (f *Facts) CheckKeptIn(ctx context.Context, queue, dead string) error {
+func (f *Facts) CheckDeadLetterRoute(ctx context.Context, queue, dead string) error {
 	jobs, err := f.settingsOf(ctx, queue)
 	if err != nil {
 		return err
 	}
-	letters, err := f.settingsOf(ctx, dead)
+	deadSettings, err := f.settingsOf(ctx, dead)
 	switch {
 	case errors.Is(err, ErrNoQueue) && dead == DeadQueue(queue):
-		return fmt.Errorf("queue %s: %w", queue, ErrUnprepared)
+		return fmt.Errorf("queue %s: %w", queue, ErrDeadLettersNotConfigured)
 	case errors.Is(err, ErrNoQueue):
 		return fmt.Errorf("queue %s: is not in %s; check --dead-queue", dead, f.vhost)
 	case err != nil:
@@ -27,8 +27,8 @@ func (f *Facts) CheckKeptIn(ctx context.Context, queue, dead string) error {
 	case jobs.queueType == "stream":
 		return fmt.Errorf("queue %s: only classic and quorum queues have dead letters", queue)
 	}
-	for _, key := range limits {
-		if len(letters.values(key)) > 0 {
+	for _, key := range removalKeys {
+		if len(deadSettings.values(key)) > 0 {
 			return fmt.Errorf("queue %s: its %s removes dead letters", dead, key)
 		}
 	}
@@ -40,8 +40,8 @@ func (f *Facts) CheckKeptIn(ctx context.Context, queue, dead string) error {
 	return r.checkLeadsOnlyTo(queue, dead)
 }
 
-// route is the way of a queue's rejected jobs.
-type route struct {
+// deadLetterRoute is the way of a queue's rejected jobs.
+type deadLetterRoute struct {
 	exchangeType string
 	bindings     []Binding
 	// key is nil if each job keeps its own routing key.
@@ -49,7 +49,7 @@ type route struct {
 }
 
 // deadLetterAddress returns the dead-letter exchange and routing key. Each is nil if it is not set.
-func (s settings) deadLetterAddress() (exchange, routingKey *string, err error) {
+func (s queueSettings) deadLetterAddress() (exchange, routingKey *string, err error) {
 	applying, isCertain := s.users.only()
 	// text returns nil for a key that is not set. An argument overrides the policy.
 	text := func(key string) (value *string) {
@@ -67,9 +67,9 @@ func (s settings) deadLetterAddress() (exchange, routingKey *string, err error) 
 	return exchange, routingKey, err
 }
 
-func (f *Facts) routeOf(ctx context.Context, jobs settings) (route, error) {
+func (f *Facts) routeOf(ctx context.Context, jobs queueSettings) (deadLetterRoute, error) {
 	exchange, key, err := jobs.deadLetterAddress()
-	r := route{key: key}
+	r := deadLetterRoute{key: key}
 	switch {
 	case err != nil:
 		return r, err
@@ -84,15 +84,15 @@ func (f *Facts) routeOf(ctx context.Context, jobs settings) (route, error) {
 	}
 
 	x, err := f.source.exchange(ctx, *exchange)
-	if errors.Is(err, errAbsent) {
+	if errors.Is(err, errNotFound) {
 		return r, fmt.Errorf("its dead-letter exchange %s does not exist", *exchange)
 	}
 	r.exchangeType, r.bindings = x.Type, x.bindings
 	return r, err
 }
 
-// takes reports whether a binding takes each rejected job, and whether it may take one.
-func (r route) takes(b Binding) (each, some bool) {
+// matches reports whether a binding takes each rejected job, and whether it may take one.
+func (r deadLetterRoute) matches(b Binding) (each, some bool) {
 	switch {
 	case r.exchangeType == "fanout", r.exchangeType == "topic" && b.RoutingKey == "#":
 		return true, true
@@ -106,10 +106,10 @@ func (r route) takes(b Binding) (each, some bool) {
 	return false, true
 }
 
-func (r route) checkLeadsOnlyTo(queue, dead string) error {
+func (r deadLetterRoute) checkLeadsOnlyTo(queue, dead string) error {
 	isKept := false
 	for _, b := range r.bindings {
-		each, some := r.takes(b)
+		each, some := r.matches(b)
 		if b.DestinationType == "queue" && b.Destination == dead {
 			isKept = isKept || each
 		} else if some {

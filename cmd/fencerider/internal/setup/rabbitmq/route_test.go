@@ -20,20 +20,20 @@ func TestRouteMustLeadEachJobToItsDeadQueueAlone(t *testing.T) {
 	}
 	const unsure, further = "no binding takes each", "may reach"
 	for name, c := range map[string]struct {
-		route route
+		route deadLetterRoute
 		want  string
 	}{
-		"fanout":                    {route{"fanout", []Binding{to("dlq", "")}, nil}, ""},
-		"fanout to a second queue":  {route{"fanout", []Binding{to("dlq", ""), to("wait", "")}, nil}, further},
-		"fanout to an exchange":     {route{"fanout", []Binding{{Destination: "dlq", DestinationType: "exchange"}}, nil}, further},
-		"no binding":                {route{"fanout", nil, nil}, unsure},
-		"direct with a key":         {route{"direct", []Binding{to("dlq", "a"), to("other", "b")}, new("a")}, ""},
-		"direct with another key":   {route{"direct", []Binding{to("dlq", "#")}, new("a")}, unsure},
-		"direct with the job's key": {route{"direct", []Binding{to("dlq", "jobs")}, nil}, unsure},
-		"topic for all":             {route{"topic", []Binding{to("dlq", "#")}, nil}, ""},
-		"topic with a key":          {route{"topic", []Binding{to("dlq", "*.dead"), to("other", "mails.#")}, new("jobs.dead")}, ""},
-		"topic that may fit twice":  {route{"topic", []Binding{to("dlq", "#"), to("other", "mails.#")}, nil}, further},
-		"headers":                   {route{"headers", []Binding{to("dlq", "a")}, new("a")}, unsure},
+		"fanout":                    {deadLetterRoute{"fanout", []Binding{to("dlq", "")}, nil}, ""},
+		"fanout to a second queue":  {deadLetterRoute{"fanout", []Binding{to("dlq", ""), to("wait", "")}, nil}, further},
+		"fanout to an exchange":     {deadLetterRoute{"fanout", []Binding{{Destination: "dlq", DestinationType: "exchange"}}, nil}, further},
+		"no binding":                {deadLetterRoute{"fanout", nil, nil}, unsure},
+		"direct with a key":         {deadLetterRoute{"direct", []Binding{to("dlq", "a"), to("other", "b")}, new("a")}, ""},
+		"direct with another key":   {deadLetterRoute{"direct", []Binding{to("dlq", "#")}, new("a")}, unsure},
+		"direct with the job's key": {deadLetterRoute{"direct", []Binding{to("dlq", "jobs")}, nil}, unsure},
+		"topic for all":             {deadLetterRoute{"topic", []Binding{to("dlq", "#")}, nil}, ""},
+		"topic with a key":          {deadLetterRoute{"topic", []Binding{to("dlq", "*.dead"), to("other", "mails.#")}, new("jobs.dead")}, ""},
+		"topic that may fit twice":  {deadLetterRoute{"topic", []Binding{to("dlq", "#"), to("other", "mails.#")}, nil}, further},
+		"headers":                   {deadLetterRoute{"headers", []Binding{to("dlq", "a")}, new("a")}, unsure},
 	} {
 		err := c.route.checkLeadsOnlyTo("jobs", "dlq")
 

@@ -46,9 +46,9 @@ func (p *plan) setJobsPolicy(queue string, keys table) error {
 // permitsAtLeastOnce reports whether a queue is a quorum queue that already rejects publishes when
 // it is full. For other quorum queues, it adds a line that says how to opt in.
 func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
-	queue, exists := p.lookUp(p.have.Queues, name)
+	queue, exists := p.lookUp(p.existing.Queues, name)
 	policies := p.policies()
-	major, minor := policies.release()
+	major, minor := policies.majorMinor()
 	hasPoliciesByType := major != 3 || minor >= 12
 	hasOwnStrategy := keys[strategyKey] != nil || queue.Arguments["x-"+strategyKey] != nil
 	if !exists || typeOf(queue) != "quorum" || !hasPoliciesByType || hasOwnStrategy {
@@ -57,14 +57,14 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 
 	// For the overflow of a quorum queue, a policy overrides the argument.
 	overflow := queue.Arguments["x-overflow"]
-	operators, _ := policies.applying(policies.operators, name, "quorum").only()
+	operators, _ := policies.candidatesFor(policies.operators, name, "quorum").only()
 	for _, from := range []table{keys, operators.Keys} {
 		if from["overflow"] != nil {
 			overflow = from["overflow"]
 		}
 	}
 	if string(overflow) != `"reject-publish"` {
-		p.say("queue %s: a job that is rejected while a node of a cluster stops can be lost; see docs/dead-letters.md#on-a-cluster", name)
+		p.logf("queue %s: a job that is rejected while a node of a cluster stops can be lost; see docs/dead-letters.md#on-a-cluster", name)
 		return false
 	}
 	return true
@@ -73,7 +73,7 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 // isForOtherType reports whether a queue has both policies, and does not depend on the named one. A
 // classic queue falls back to the policy for classic queues, and a quorum queue never uses that.
 func (p *plan) isForOtherType(queue, policyName string) bool {
-	declared, _ := p.lookUp(p.have.Queues, queue)
+	declared, _ := p.lookUp(p.existing.Queues, queue)
 	_, hasClassic := p.policyNamed(classicPolicyName(queue))
 	return hasClassic && (typeOf(declared) == "classic") != (policyName == classicPolicyName(queue))
 }

@@ -30,7 +30,7 @@ func TestAtLeastOnceIsSetOnlyWhereTheQueueAlreadyRejectsPublishes(t *testing.T) 
 		"no policies by type in 3.11": {"3.11.28", strict, "", "", false, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			have, w := kept(t), Wanted{VHost: "/", JobQueues: []string{"jobs"}}
+			have, w := configuredDefinitions(t), Spec{VHost: "/", JobQueues: []string{"jobs"}}
 			have.Version = c.version
 			require.NoError(t, json.Unmarshal([]byte(c.arguments), &have.Queues[ofJobs].Arguments))
 			if c.users != "" {
@@ -88,14 +88,14 @@ func TestKeepSetsAtLeastOnceAndStillServesAQueueThatBecomesClassic(t *testing.T)
 	assert.NotContains(t, output, "overflow")
 	assert.NotContains(t, b.keep(), "set the policy")
 	b.workerRejects("of a quorum queue")
-	b.holds(b.dead, 1)
+	b.assertLength(b.dead, 1)
 
 	_, err := b.QueueDelete(b.queue, false, false, false)
 	require.NoError(t, err)
 	b.declare(b.queue, amqp091.Table{"x-queue-type": "classic"})
 	b.workerRejects("of a classic queue")
 
-	b.holds(b.dead, 2)
+	b.assertLength(b.dead, 2)
 	_, err = b.checkForCancel()
 	assert.NoError(t, err)
 }

@@ -15,15 +15,15 @@ import (
 
 const (
 	temporaryPrefix = "fencerider-letters-"
-	// temporaryTime is the layout of the time in a user's name. Such names sort by age.
-	temporaryTime = "20060102T150405Z"
-	// temporaryName matches the names that [Control.CreateUser] chooses, and no name of a person.
+	// temporaryTimeLayout is the layout of the time in a user's name. Such names sort by age.
+	temporaryTimeLayout = "20060102T150405Z"
+	// temporaryName matches the names that [Ctl.CreateUser] chooses, and no name of a person.
 	temporaryName = `^` + temporaryPrefix + `[0-9]{8}T[0-9]{6}Z-[A-Z2-7]{8}$`
 	// abandonedAfter is the age at which a user is assumed to belong to a killed command. Deleting
 	// a user closes its connections, so the age must exceed the duration of any resend.
 	abandonedAfter = 24 * time.Hour
-	// graceTime is how long the creation or deletion of a user may continue after an interruption.
-	graceTime = 30 * time.Second
+	// gracePeriod is how long the creation or deletion of a user may continue after an interruption.
+	gracePeriod = 30 * time.Second
 )
 
 // The steps for a temporary user. createStep announces itself before its first change, so that a
@@ -53,19 +53,19 @@ ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, iolist
 // hash. A user that a killed command leaves behind therefore gives nobody access.
 type TemporaryUser struct {
 	Name, Password string
-	source         *controlSource
-	routes         []Route
+	source         *ctlSource
+	routes         []QueuePair
 }
 
 // CreateUser creates a user that may scan and resend the messages of some routes, and reads the
 // facts about these routes in the same call. It also deletes abandoned temporary users. After a
 // success, the caller must call [TemporaryUser.Delete].
-func (c Control) CreateUser(ctx context.Context, vhost string, routes ...Route) (*TemporaryUser, *Facts, error) {
+func (c Ctl) CreateUser(ctx context.Context, vhost string, routes ...QueuePair) (*TemporaryUser, *Facts, error) {
 	return c.createUser(ctx, time.Now(), vhost, routes)
 }
 
-func (c Control) createUser(ctx context.Context, now time.Time, vhost string, routes []Route) (*TemporaryUser, *Facts, error) {
-	nameAt := func(t time.Time) string { return temporaryPrefix + t.UTC().Format(temporaryTime) }
+func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes []QueuePair) (*TemporaryUser, *Facts, error) {
+	nameAt := func(t time.Time) string { return temporaryPrefix + t.UTC().Format(temporaryTimeLayout) }
 	u := &TemporaryUser{
 		Name: nameAt(now) + "-" + rand.Text()[:8], Password: rand.Text() + rand.Text(),
 		source: c.newSource(vhost, routes), routes: slices.Clone(routes),
@@ -102,7 +102,7 @@ func saltedHash(password string) string {
 const ResendExchangePrefix = "fencerider.resend."
 
 // permitStep grants what a scan or a resend of the routes needs, and nothing else.
-func (u *TemporaryUser) permitStep(routes []Route) string {
+func (u *TemporaryUser) permitStep(routes []QueuePair) string {
 	var configure, read, jobs []string
 	write := []string{"amq.default"}
 	for _, r := range routes {
@@ -124,12 +124,12 @@ func permissionFor(names []string) string {
 	return "^(" + strings.Join(alternatives, "|") + ")$"
 }
 
-// Permit extends the user's permissions, and the facts that [Control.CreateUser] has returned, to
+// Permit extends the user's permissions, and the facts that [Ctl.CreateUser] has returned, to
 // further routes. It makes no call if the user already has them.
-func (u *TemporaryUser) Permit(ctx context.Context, routes ...Route) error {
+func (u *TemporaryUser) Permit(ctx context.Context, routes ...QueuePair) error {
 	all := slices.Clone(u.routes)
 	for _, r := range routes {
-		if !slices.ContainsFunc(all, func(old Route) bool { return old.Queue == r.Queue && old.dead() == r.dead() }) {
+		if !slices.ContainsFunc(all, func(old QueuePair) bool { return old.Queue == r.Queue && old.dead() == r.dead() }) {
 			all = append(all, r)
 		}
 	}
@@ -149,8 +149,8 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 	steady, cancel := withGrace(ctx)
 	defer cancel()
 	remove := func() error {
-		return withinReplyTime(steady, func(ctx context.Context) error {
-			_, err := u.source.control.call(ctx, u.source.vhost, fmt.Sprintf(deleteStep, erlangBinaries(u.Name)))
+		return withReplyTimeout(steady, func(ctx context.Context) error {
+			_, err := u.source.ctl.call(ctx, u.source.vhost, fmt.Sprintf(deleteStep, erlangBinaries(u.Name)))
 			return err
 		})
 	}
@@ -166,12 +166,12 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 	return nil
 }
 
-// withGrace returns a context that ends [graceTime] after ctx.
+// withGrace returns a context that ends [gracePeriod] after ctx.
 func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	steady, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
 		select {
-		case <-time.After(graceTime):
+		case <-time.After(gracePeriod):
 			cancel()
 		case <-steady.Done():
 		}

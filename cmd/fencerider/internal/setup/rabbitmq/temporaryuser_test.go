@@ -53,17 +53,17 @@ func TestTemporaryUserMayUseOnlyItsQueuesUntilItIsDeleted(t *testing.T) {
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 
-	u, facts, err := b.control.CreateUser(ctx, "/", Route{Queue: b.queue})
+	u, facts, err := b.control.CreateUser(ctx, "/", QueuePair{Queue: b.queue})
 	require.NoError(t, err)
 	found, err := facts.FindDeadQueue(ctx, b.queue)
 	require.NoError(t, err)
-	require.NoError(t, u.Permit(ctx, Route{Queue: b.queue, Dead: b.dead}))
+	require.NoError(t, u.Permit(ctx, QueuePair{Queue: b.queue, Dead: b.dead}))
 
-	assert.Equal(t, DeadQueueChoice{Queue: b.queue, Name: own, IsOwn: true}, found)
+	assert.Equal(t, DeadQueueChoice{Queue: b.queue, Name: own, IsCustom: true}, found)
 	assert.Equal(t, 1, b.callCount())
 	assert.ErrorContains(t, b.as(u, reads(own)), "ACCESS_REFUSED")
 
-	require.NoError(t, u.Permit(ctx, Route{Queue: b.queue, Dead: own}))
+	require.NoError(t, u.Permit(ctx, QueuePair{Queue: b.queue, Dead: own}))
 
 	assert.NoError(t, b.as(u, reads(own)))
 	assert.ErrorContains(t, b.as(u, reads(b.queue)), "ACCESS_REFUSED")
@@ -87,7 +87,7 @@ func TestCreateUserDeletesOnlyAbandonedTemporaryUsers(t *testing.T) {
 	// All three users are younger than a day by the real clock, so no other test deletes them.
 	now := time.Now().Add(2 * time.Hour)
 	create := func(at time.Time) *TemporaryUser {
-		u, _, err := b.control.createUser(t.Context(), at, "/", []Route{{Queue: b.queue}})
+		u, _, err := b.control.createUser(t.Context(), at, "/", []QueuePair{{Queue: b.queue}})
 		require.NoError(t, err)
 		return u
 	}
@@ -115,9 +115,9 @@ func TestCreateUserLeavesNoUserIfItsCallFails(t *testing.T) {
 	script := fmt.Sprintf(`[ ! -e %[1]s/said ] || exec %[2]s "$@"; %[2]s "$@" | sed -n 1p | tee %[1]s/said; exit 255`, dir, b.control.Line)
 	require.NoError(t, os.WriteFile(dir+"/ctl", []byte(script), 0o600))
 
-	_, _, err := Control{Line: "sh " + dir + "/ctl", Environ: os.Environ()}.CreateUser(t.Context(), "/", Route{Queue: b.queue})
+	_, _, err := Ctl{Line: "sh " + dir + "/ctl", Environ: os.Environ()}.CreateUser(t.Context(), "/", QueuePair{Queue: b.queue})
 
-	require.ErrorIs(t, err, ErrNoControl)
+	require.ErrorIs(t, err, ErrCtlUnavailable)
 	said, err := os.ReadFile(dir + "/said")
 	require.NoError(t, err)
 	creating, _ := parseRow(string(said))
@@ -126,7 +126,7 @@ func TestCreateUserLeavesNoUserIfItsCallFails(t *testing.T) {
 }
 
 func TestTemporaryUserThatCannotBeDeletedIsNamed(t *testing.T) {
-	u := &TemporaryUser{Name: "fencerider-letters-x", Password: "hidden", source: Control{Line: "false"}.newSource("/", nil)}
+	u := &TemporaryUser{Name: "fencerider-letters-x", Password: "hidden", source: Ctl{Line: "false"}.newSource("/", nil)}
 
 	err := u.Delete(t.Context())
 

@@ -19,8 +19,8 @@ type Access struct {
 	Celery bool
 }
 
-// presence matches the queues that show when RabbitMQ has finished with a connection.
-const presence = `fencerider\..*`
+// presenceQueuePattern matches the queues that show when RabbitMQ has finished with a connection.
+const presenceQueuePattern = `fencerider\..*`
 
 // Worker returns a user with all permissions of workers. Its patterns have the text that deploy/rabbitmq/setup.sh
 // writes, so that neither adds them a second time.
@@ -32,25 +32,25 @@ func (a Access) Worker(u User) User {
 		declared += `|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)`
 	}
 	// A binding writes to its queue and reads its exchange, so a declaration needs all three permissions.
-	u.configure, u.write, u.read = presence+declared, published+declared, presence+"|"+a.Queues+declared
+	u.configure, u.write, u.read = presenceQueuePattern+declared, published+declared, presenceQueuePattern+"|"+a.Queues+declared
 	return u
 }
 
-// admit adds users and permissions. An existing user keeps its password.
-func (p *plan) admit(users []User) {
+// addUsers adds users and permissions. An existing user keeps its password.
+func (p *plan) addUsers(users []User) {
 	for _, u := range users {
-		if !slices.ContainsFunc(p.have.Users, func(a account) bool { return a.Name == u.Name }) {
-			p.sayCreated(u.Name)
+		if !slices.ContainsFunc(p.existing.Users, func(a account) bool { return a.Name == u.Name }) {
+			p.logUserCreated(u.Name)
 			p.added.Users = append(p.added.Users, account{Name: u.Name, Password: u.Password, Tags: json.RawMessage("[]")})
 		}
-		p.permit(u)
+		p.grantPermissions(u)
 	}
 }
 
-func (p *plan) sayCreated(user string) { p.say("user %s: created", user) }
+func (p *plan) logUserCreated(user string) { p.logf("user %s: created", user) }
 
-func (p *plan) permit(u User) {
-	old, _ := find(p.have.Permissions, func(m permission) bool { return m.User == u.Name && m.VHost == p.vhost })
+func (p *plan) grantPermissions(u User) {
+	old, _ := find(p.existing.Permissions, func(m permission) bool { return m.User == u.Name && m.VHost == p.vhost })
 	isChanged := false
 	widen := func(verb, present, names string) string {
 		wanted := "^(" + names + ")$"
@@ -59,26 +59,26 @@ func (p *plan) permit(u User) {
 		}
 		isChanged = true
 		if present == "" {
-			p.say("user %s: may %s %s in %s", u.Name, verb, wanted, p.vhost)
+			p.logf("user %s: may %s %s in %s", u.Name, verb, wanted, p.vhost)
 			return wanted
 		}
-		p.say("user %s: may %s %s in %s, besides %s", u.Name, verb, wanted, p.vhost, present)
+		p.logf("user %s: may %s %s in %s, besides %s", u.Name, verb, wanted, p.vhost, present)
 		return present + "|" + wanted
 	}
 	next := permission{u.Name, p.vhost, widen("configure", old.Configure, u.configure), widen("write", old.Write, u.write), widen("read", old.Read, u.read)}
 	if isChanged {
 		p.added.Permissions = append(p.added.Permissions, next)
 	} else {
-		p.say("user %s: permissions unchanged", u.Name)
+		p.logf("user %s: permissions unchanged", u.Name)
 	}
 }
 
-// widerThan returns the other sidecars' users that may write to an exchange to which user may not.
+// usersWithWiderAccess returns the other sidecars' users that may write to an exchange to which user may not.
 // It compares the texts of their permissions.
-func (p *plan) widerThan(user string) (wider []string) {
-	planned := slices.Concat(p.added.Permissions, p.have.Permissions)
-	for _, other := range p.have.Permissions {
-		if other.User == user || !strings.Contains(other.Configure, presence) {
+func (p *plan) usersWithWiderAccess(user string) (wider []string) {
+	planned := slices.Concat(p.added.Permissions, p.existing.Permissions)
+	for _, other := range p.existing.Permissions {
+		if other.User == user || !strings.Contains(other.Configure, presenceQueuePattern) {
 			continue
 		}
 		own, _ := find(planned, func(m permission) bool { return m.User == user && m.VHost == other.VHost })

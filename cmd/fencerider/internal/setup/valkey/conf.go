@@ -18,8 +18,8 @@ type directive struct {
 // conf is what this machine can read of a file of Valkey and of the files that it includes.
 type conf struct {
 	directives []directive
-	// unread has the files that are elsewhere, or closed to this user.
-	unread []string
+	// unreadable has the files that are elsewhere, or closed to this user.
+	unreadable []string
 }
 
 var directiveLine = regexp.MustCompile(`(?m)^[ \t]*([^#\s]\S*)[ \t]+(.*\S)`)
@@ -37,7 +37,7 @@ func (c *conf) read(path string, depth int) {
 	}
 	// A relative path depends on the server's working directory.
 	if err != nil || !filepath.IsAbs(path) {
-		c.unread = append(c.unread, path)
+		c.unreadable = append(c.unreadable, path)
 		return
 	}
 	for _, m := range directiveLine.FindAllStringSubmatch(strings.NewReplacer(`"`, "", "'", "").Replace(string(raw)), -1) {

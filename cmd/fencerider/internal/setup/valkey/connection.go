@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
 )
 
-const replyTime = 30 * time.Second
+const replyTimeout = 30 * time.Second
 
 // Address is a Valkey. TLS applies if the scheme of the URL asks for it, and may be nil.
 type Address struct {
@@ -22,16 +22,16 @@ type Address struct {
 	TLS *tls.Config
 }
 
-// refusal is the code of an error reply. The rest of the reply can repeat the command, with its password.
-type refusal string
+// replyError is the code of an error reply. The rest of the reply can repeat the command, with its password.
+type replyError string
 
-func (r refusal) Error() string { return string(r) }
+func (r replyError) Error() string { return string(r) }
 
 var errorCode = regexp.MustCompile(`^[A-Z]{4,}\b`)
 
 func (a Address) explain(ctx context.Context, err error) error {
 	if reply, isReply := valkey.IsValkeyErr(err); isReply {
-		return refusal(cmp.Or(errorCode.FindString(reply.Error()), "ERR"))
+		return replyError(cmp.Or(errorCode.FindString(reply.Error()), "ERR"))
 	}
 	if err == nil || valkey.IsValkeyNil(err) {
 		return nil
@@ -39,8 +39,8 @@ func (a Address) explain(ctx context.Context, err error) error {
 	return a.Unreachable(ctx, err)
 }
 
-func isRefusal(err error) bool {
-	_, is := errors.AsType[refusal](err)
+func isReplyError(err error) bool {
+	_, is := errors.AsType[replyError](err)
 	return is
 }
 
@@ -53,7 +53,7 @@ type connection struct {
 func (a Address) connect(ctx context.Context, user, password string) (*connection, error) {
 	options := valkey.ClientOption{
 		InitAddress: []string{a.URL.Host}, Username: user, Password: password,
-		Dialer: net.Dialer{Timeout: replyTime}, ConnWriteTimeout: replyTime,
+		Dialer: net.Dialer{Timeout: replyTimeout}, ConnWriteTimeout: replyTimeout,
 		ForceSingleClient: true, DisableCache: true, DisableRetry: true, ClientSetInfo: valkey.DisableClientSetInfo,
 	}
 	if a.UsesTLS() {
@@ -69,8 +69,8 @@ func (a Address) connect(ctx context.Context, user, password string) (*connectio
 	return &connection{a, client}, nil
 }
 
-// Accepts reports whether the server answers a user.
-func (a Address) Accepts(ctx context.Context, u User) bool {
+// CanLogIn reports whether the server answers a user.
+func (a Address) CanLogIn(ctx context.Context, u User) bool {
 	c, err := a.connect(ctx, u.Name, u.Password)
 	if err != nil {
 		return false
@@ -79,15 +79,15 @@ func (a Address) Accepts(ctx context.Context, u User) bool {
 	return c.run(ctx, "PING") == nil
 }
 
-func (c *connection) ask(ctx context.Context, command ...string) (valkey.ValkeyMessage, error) {
-	limited, cancel := context.WithTimeout(ctx, replyTime)
+func (c *connection) call(ctx context.Context, command ...string) (valkey.ValkeyMessage, error) {
+	limited, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	reply, err := c.client.Do(limited, c.client.B().Arbitrary(command...).Build()).ToMessage()
 	return reply, c.explain(ctx, err)
 }
 
 func (c *connection) run(ctx context.Context, command ...string) error {
-	_, err := c.ask(ctx, command...)
+	_, err := c.call(ctx, command...)
 	return err
 }
 
@@ -97,7 +97,7 @@ type info map[string]string
 var infoLine = regexp.MustCompile(`(?m)^(\w+):(.*)\r$`)
 
 func (c *connection) info(ctx context.Context) (info, error) {
-	reply, err := c.ask(ctx, "INFO")
+	reply, err := c.call(ctx, "INFO")
 	text, _ := reply.ToString()
 	fields := info{}
 	for _, line := range infoLine.FindAllStringSubmatch(text, -1) {

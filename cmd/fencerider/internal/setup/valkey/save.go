@@ -15,8 +15,8 @@ type Unsaved struct {
 	Lines        []string
 	// EnablesAppendOnly is set if a restart without the lines leaves an outdated append-only file.
 	EnablesAppendOnly bool
-	// IsHidden is set if this user cannot read the file, or one that it includes. It may then have the lines.
-	IsHidden bool
+	// IsUnreadable is set if this user cannot read the file, or one that it includes. It may then have the lines.
+	IsUnreadable bool
 	// WasPrinted is set if an earlier setup has printed the lines, and Valkey has not restarted since.
 	WasPrinted bool
 }
@@ -24,29 +24,29 @@ type Unsaved struct {
 // save lets Valkey write its files where that is safe. It returns the lines that the files still lack.
 func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	write := func(file string, command ...string) (problem string) {
-		if log.Make(func() error { return p.run(ctx, command...) }, "saved the changes in %s", file) != nil {
+		if log.Apply(func() error { return p.run(ctx, command...) }, "saved the changes in %s", file) != nil {
 			return "Valkey cannot write it"
 		}
 		return ""
 	}
 	wasPrinted := p.HasUser && !p.hasRestarted
-	if aclFile := p.present["aclfile"]; aclFile != "" {
+	if aclFile := p.currentConfig["aclfile"]; aclFile != "" {
 		problem, users := write(aclFile, "ACL", "SAVE"), readConf(aclFile)
 		if problem != "" && p.lacksUser(users) {
 			unsaved = append(unsaved, Unsaved{
-				File: aclFile, Reason: problem, Lines: []string{p.user.line()}, IsHidden: users.unread != nil, WasPrinted: wasPrinted,
+				File: aclFile, Reason: problem, Lines: []string{p.user.line()}, IsUnreadable: users.unreadable != nil, WasPrinted: wasPrinted,
 			})
 		}
 	}
 
 	files := readConf(p.state["config_file"])
-	main := Unsaved{File: p.state["config_file"], IsHidden: files.unread != nil, WasPrinted: wasPrinted}
+	main := Unsaved{File: p.state["config_file"], IsUnreadable: files.unreadable != nil, WasPrinted: wasPrinted}
 	if main.Reason = p.rewriteRisk(ctx, files); main.Reason == "" {
 		main.Reason = write(main.File, "CONFIG", "REWRITE")
 	}
 	if main.Reason == "" {
 		unsaved = append(unsaved, p.overridden(files, log)...)
-	} else if main.Lines = p.lackingLines(files); main.Lines != nil {
+	} else if main.Lines = p.missingLines(files); main.Lines != nil {
 		main.EnablesAppendOnly = slices.Contains(p.Changed, "appendonly") && slices.Contains(main.Lines, "appendonly yes")
 		unsaved = append(unsaved, main)
 	}
@@ -55,23 +55,23 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 
 // lacksUser is false for a user that has outlasted a restart. Valkey does not start with a second line for a user.
 func (p *Plan) lacksUser(files conf) bool {
-	isInHiddenFile := p.KeepsUser && files.unread != nil
+	isInHiddenFile := p.KeepsUser && files.unreadable != nil
 	return !isInHiddenFile && !files.hasUser(p.user)
 }
 
-// lackingLines returns the lines for a main file that Valkey has not written, or nil if that file needs none.
-func (p *Plan) lackingLines(files conf) (lines []string) {
+// missingLines returns the lines for a main file that Valkey has not written, or nil if that file needs none.
+func (p *Plan) missingLines(files conf) (lines []string) {
 	isLacking := false
 	for _, s := range p.wanted {
 		d := files.atNextStart(s, "")
 		isDeclared := d.file != "" && d.isSafe() && d.value != "0"
 		hasValue := d.value == s.value || s.name == "maxmemory" // a size has several spellings
-		if !isDeclared || !hasValue || files.unread != nil {
+		if !isDeclared || !hasValue || files.unreadable != nil {
 			lines = append(lines, s.name+" "+s.value)
 		}
 		isLacking = isLacking || slices.Contains(p.Changed, s.name) && !isDeclared
 	}
-	if p.present["aclfile"] == "" && p.lacksUser(files) {
+	if p.currentConfig["aclfile"] == "" && p.lacksUser(files) {
 		return append(lines, p.user.line())
 	}
 	if !isLacking {
@@ -82,12 +82,12 @@ func (p *Plan) lackingLines(files conf) (lines []string) {
 
 // overridden returns the lines that included files need after CONFIG REWRITE. It warns of the files that it cannot check.
 func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
-	if p.present["aclfile"] == "" {
-		log.Say("the line \"user default\" in that file overrides requirepass, so change that user's password there")
+	if p.currentConfig["aclfile"] == "" {
+		log.Printf("the line \"user default\" in that file overrides requirepass, so change that user's password there")
 	}
-	if files.unread != nil {
-		log.Say("warning: cannot read %s. An include, the command line, or a chart that writes Valkey's files at each start can undo "+
-			"these changes; see docs/setup.md#valkeys-files", strings.Join(files.unread, ", "))
+	if files.unreadable != nil {
+		log.Printf("warning: cannot read %s. An include, the command line, or a chart that writes Valkey's files at each start can undo "+
+			"these changes; see docs/setup.md#valkeys-files", strings.Join(files.unreadable, ", "))
 	}
 	for _, s := range p.wanted {
 		if d := files.atNextStart(s, p.state["config_file"]); !d.isSafe() {
@@ -109,7 +109,7 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 	if p.hasModules(ctx) {
 		return "its modules" + risk
 	}
-	if p.present["aclfile"] != "" {
+	if p.currentConfig["aclfile"] != "" {
 		return ""
 	}
 	main := p.state["config_file"]
@@ -120,8 +120,8 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 		declares := func(d directive) bool { return d.name == "user" && strings.Fields(d.value)[0] == name }
 		i := slices.IndexFunc(files.directives, declares)
 		isInFile := i >= 0 && files.directives[i].file == main
-		isUnsaved := i < 0 && name == p.user.Name && files.unread == nil // an earlier run of this setup has created it
-		mayHideDefault := hasInclude || p.present["requirepass"] == "" && files.unread != nil
+		isUnsaved := i < 0 && name == p.user.Name && files.unreadable == nil // an earlier run of this setup has created it
+		mayHideDefault := hasInclude || p.currentConfig["requirepass"] == "" && files.unreadable != nil
 		isImplied := p.comesFromRequirepass(rules) && !mayHideDefault
 		if !isInFile && !isUnsaved && !isImplied {
 			return "its users" + risk
@@ -132,8 +132,8 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 
 // comesFromRequirepass reports whether a line of ACL LIST is the user that the setting requirepass gives, or its absence.
 func (p *Plan) comesFromRequirepass(rules string) bool {
-	password := `(sanitize-payload )?#` + hashOf(p.present["requirepass"])
-	if p.present["requirepass"] == "" {
+	password := `(sanitize-payload )?#` + hashOf(p.currentConfig["requirepass"])
+	if p.currentConfig["requirepass"] == "" {
 		password = `nopass( sanitize-payload)?`
 	}
 	given := regexp.MustCompile(`^user default on ` + password + ` ~\* &\* (alldbs )?\+@all$`)
@@ -142,7 +142,7 @@ func (p *Plan) comesFromRequirepass(rules string) bool {
 
 // hasModules is also true if the server does not say. From 9.1 on, Valkey lists its own Lua as a module.
 func (p *Plan) hasModules(ctx context.Context) bool {
-	reply, err := p.ask(ctx, "MODULE", "LIST")
+	reply, err := p.call(ctx, "MODULE", "LIST")
 	modules, _ := reply.ToArray()
 	for _, module := range modules {
 		fields, _ := module.AsMap()

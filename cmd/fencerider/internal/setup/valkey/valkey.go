@@ -37,7 +37,7 @@ import (
 	shipped "github.com/starintel/fencerider/deploy/valkey"
 )
 
-const byHand = "see docs/setup.md#by-hand"
+const manualSetupHint = "see docs/setup.md#by-hand"
 
 // User is a login.
 type User struct{ Name, Password string }
@@ -79,10 +79,10 @@ type Plan struct {
 	// hasRestarted is false if an earlier setup has met the same run of Valkey.
 	hasRestarted bool
 	// isSaved is set if the changes of an earlier setup have outlasted a restart.
-	isSaved bool
-	user    User
-	state   info
-	present map[string]string
+	isSaved       bool
+	user          User
+	state         info
+	currentConfig map[string]string
 	// users has the lines of ACL LIST.
 	users  []string
 	wanted []setting
@@ -97,14 +97,14 @@ func (p *Plan) Close() { p.client.Close() }
 // Inspect plans the changes, and refuses a server that they would harm. earlier is zero for a first setup.
 func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending) (*Plan, error) {
 	c, err := at.connect(ctx, admin.Name, admin.Password)
-	if isRefusal(err) {
-		return nil, fmt.Errorf("cannot log in to Valkey at %s as %s: %w%s", at.URL.Host, admin.Name, err, diagnose.PasswordFlaw(admin.Password))
+	if isReplyError(err) {
+		return nil, fmt.Errorf("cannot log in to Valkey at %s as %s: %w%s", at.URL.Host, admin.Name, err, diagnose.PasswordHint(admin.Password))
 	} else if err != nil {
 		return nil, err
 	}
 	p := &Plan{connection: c, user: user, Pending: earlier}
-	if err = p.read(ctx); isRefusal(err) {
-		err = fmt.Errorf("%s may not use ACL and CONFIG at Valkey, as at most providers; %s", admin.Name, byHand)
+	if err = p.read(ctx); isReplyError(err) {
+		err = fmt.Errorf("%s may not use ACL and CONFIG at Valkey, as at most providers; %s", admin.Name, manualSetupHint)
 	} else if err == nil {
 		err = p.check()
 	}
@@ -115,7 +115,7 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 	p.hasRestarted = p.RunID != p.state["run_id"]
 	if p.hasRestarted {
 		p.RunID = p.state["run_id"]
-		p.Changed = slices.DeleteFunc(p.Changed, p.outlastsRestart)
+		p.Changed = slices.DeleteFunc(p.Changed, p.survivesRestart)
 		p.KeepsUser = p.HasUser
 	}
 	p.chooseSettings()
@@ -123,8 +123,8 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 	return p, nil
 }
 
-// outlastsRestart reports whether no readable file undoes a setting. After a restart, somebody may have set it again by hand.
-func (p *Plan) outlastsRestart(name string) bool {
+// survivesRestart reports whether no readable file undoes a setting. After a restart, somebody may have set it again by hand.
+func (p *Plan) survivesRestart(name string) bool {
 	d := readConf(p.state["config_file"]).atNextStart(setting{name: name}, "")
 	return d.file == "" || d.isSafe()
 }
@@ -140,15 +140,15 @@ func (p *Plan) read(ctx context.Context) (err error) {
 	}
 	isAlone := p.state["role"] == "master" && p.state["cluster_enabled"] == "0" && p.state["connected_slaves"] == "0"
 	if !isAlone {
-		return fmt.Errorf("the Valkey at %s is one of several nodes, and each needs the user and the settings; %s", p.URL.Host, byHand)
+		return fmt.Errorf("the Valkey at %s is one of several nodes, and each needs the user and the settings; %s", p.URL.Host, manualSetupHint)
 	}
-	users, err := p.ask(ctx, "ACL", "LIST")
+	users, err := p.call(ctx, "ACL", "LIST")
 	if err != nil {
 		return err
 	}
 	p.users, _ = users.AsStrSlice()
-	settings, err := p.ask(ctx, "CONFIG", "GET", "append*", "maxmemory*", "aclfile", "requirepass")
-	p.present, _ = settings.AsStrMap()
+	settings, err := p.call(ctx, "CONFIG", "GET", "append*", "maxmemory*", "aclfile", "requirepass")
+	p.currentConfig, _ = settings.AsStrMap()
 	return err
 }
 
@@ -165,14 +165,14 @@ func (p *Plan) rulesOf(name string) string {
 var unrestricted = regexp.MustCompile(` ~\* .*\+@all$`)
 
 func (p *Plan) check() error {
-	evicts := p.present["maxmemory"] != "0" && p.present["maxmemory-policy"] != "noeviction"
-	replayWouldDrop := p.present["appendonly"] == "no" && !unrestricted.MatchString(p.rulesOf("default"))
+	evicts := p.currentConfig["maxmemory"] != "0" && p.currentConfig["maxmemory-policy"] != "noeviction"
+	replayWouldDrop := p.currentConfig["appendonly"] == "no" && !unrestricted.MatchString(p.rulesOf("default"))
 	switch {
 	case p.rulesOf(p.user.Name) != "" && !p.HasUser:
 		return ErrUserExists
 	case evicts && p.state.isUsed():
 		return fmt.Errorf("another program uses Valkey at %s as a cache, with maxmemory-policy %s. Leases need noeviction, under which a full "+
-			"cache refuses writes. Give the sidecars a Valkey of their own, or set noeviction yourself", p.URL.Host, p.present["maxmemory-policy"])
+			"cache refuses writes. Give the sidecars a Valkey of their own, or set noeviction yourself", p.URL.Host, p.currentConfig["maxmemory-policy"])
 	case replayWouldDrop && p.state.isUsed():
 		return fmt.Errorf("another program uses Valkey at %s, whose user default lacks permissions. Leases need an append-only file, which "+
 			"Valkey replays as that user, so a restart would drop data; see docs/production.md#valkey", p.URL.Host)
@@ -185,17 +185,17 @@ func (p *Plan) check() error {
 func (p *Plan) chooseSettings() {
 	sync := "always"
 	// Whoever has turned the append-only file on has chosen everysec, which sidecars accept.
-	if p.present["appendonly"] == "yes" && p.present["appendfsync"] == "everysec" {
+	if p.currentConfig["appendonly"] == "yes" && p.currentConfig["appendfsync"] == "everysec" {
 		sync = "everysec"
 	}
 	p.wanted = []setting{{"appendfsync", sync}, {"appendonly", "yes"}, {"maxmemory-policy", "noeviction"}}
-	if p.present["maxmemory"] == "0" && !p.state.isUsed() {
+	if p.currentConfig["maxmemory"] == "0" && !p.state.isUsed() {
 		p.wanted = append(p.wanted, setting{"maxmemory", "400mb"})
 	} else if slices.Contains(p.Changed, "maxmemory") {
-		p.wanted = append(p.wanted, setting{"maxmemory", p.present["maxmemory"]})
+		p.wanted = append(p.wanted, setting{"maxmemory", p.currentConfig["maxmemory"]})
 	}
 	for _, s := range p.wanted {
-		if p.present[s.name] != s.value && !slices.Contains(p.Changed, s.name) {
+		if p.currentConfig[s.name] != s.value && !slices.Contains(p.Changed, s.name) {
 			p.Changed = append(p.Changed, s.name)
 		}
 	}
@@ -204,14 +204,14 @@ func (p *Plan) chooseSettings() {
 // Apply makes the changes, and takes them back after a failure. It returns the changes that it could not save.
 func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
 	if p.isSaved {
-		log.Say("unchanged")
+		log.Printf("unchanged")
 		return nil, nil
 	}
 	if err := p.change(ctx, log); err != nil {
 		for _, s := range p.wanted {
-			if old := p.present[s.name]; old != s.value {
+			if old := p.currentConfig[s.name]; old != s.value {
 				restore := func() error { return p.run(context.WithoutCancel(ctx), "CONFIG", "SET", s.name, old) }
-				_ = log.Make(restore, "%s is %s again", s.name, old) // the first error is the cause
+				_ = log.Apply(restore, "%s is %s again", s.name, old) // the first error is the cause
 			}
 		}
 		return nil, err
@@ -221,16 +221,16 @@ func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
 
 func (p *Plan) change(ctx context.Context, log change.Log) error {
 	for _, s := range p.wanted {
-		if p.present[s.name] == s.value {
+		if p.currentConfig[s.name] == s.value {
 			continue
 		}
 		set := func() error { return p.run(ctx, "CONFIG", "SET", s.name, s.value) }
-		if err := log.Make(set, "set %s to %s; it was %s", s.name, s.value, p.present[s.name]); err != nil {
+		if err := log.Apply(set, "set %s to %s; it was %s", s.name, s.value, p.currentConfig[s.name]); err != nil {
 			return fmt.Errorf("cannot set %s to %s at Valkey: %w; its log has the reason", s.name, s.value, err)
 		}
 	}
 	if slices.Contains(p.Changed, "appendonly") {
-		if err := log.Do(func() error { return p.awaitFile(ctx, log) }); err != nil {
+		if err := log.Do(func() error { return p.awaitAOF(ctx, log) }); err != nil {
 			return err
 		}
 	}
@@ -240,19 +240,19 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 	create := func() error {
 		return p.run(ctx, append([]string{"ACL", "SETUSER"}, strings.Fields(p.user.line())[1:]...)...)
 	}
-	if err := log.Make(create, "created the user %s", p.user.Name); err != nil {
+	if err := log.Apply(create, "created the user %s", p.user.Name); err != nil {
 		return fmt.Errorf("cannot create the user %s at Valkey: %w", p.user.Name, err)
 	}
 	return nil
 }
 
-const fileTime = 30 * time.Minute
+const aofTimeout = 30 * time.Minute
 
-// awaitFile waits until the first append-only file has all data. Valkey reports that only in INFO, so it polls. An
+// awaitAOF waits until the first append-only file has all data. Valkey reports that only in INFO, so it polls. An
 // interruption fails its next request.
-func (p *Plan) awaitFile(ctx context.Context, log change.Log) error {
-	defer log.Waiting("the append-only file")()
-	for end := time.Now().Add(fileTime); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+func (p *Plan) awaitAOF(ctx context.Context, log change.Log) error {
+	defer log.ReportWait("the append-only file")()
+	for end := time.Now().Add(aofTimeout); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		state, err := p.info(ctx)
 		switch {
 		case err != nil:

@@ -1,0 +1,63 @@
+package app
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/journalstore"
+	"github.com/starintel/fencerider/proxy/crashloop"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+// openAttemptRecorders returns the functions that take the record of each run, and the start of a further run; nil in observe mode. Call it
+// before the table of jobs exists, so that the journal closes after the table has reported its last lost results.
+func (s *sidecar) openAttemptRecorders() (onAttempt func(jobs.Record), onRetry func(queue, targetID string)) {
+	if s.opts.Observe {
+		return nil, nil
+	}
+	crashes := crashloop.NewWatch(crashloop.Options{
+		Journal: s.opts.Why.Journal,
+		Visible: s.opts.Why.CanSee,
+		OnAlert: s.metrics.Alert,
+		Logger:  s.Log,
+	})
+	s.opts.Crashes = crashes
+	s.background(context.Background(), crashes.Run) // it ends after the journal's last write
+	about := s.opts.About()
+	failed := journal.NewWriter(journal.Options{
+		Store: journalstore.New(s.up.store),
+		Sidecar: journal.Sidecar{
+			Principal: about.Principal,
+			Instance:  about.Instance,
+			Host:      about.Host,
+			PID:       about.PID,
+		},
+		Scope:     s.ownScope,
+		OnDropped: s.metrics.Attempts.Dropped,
+		Logger:    s.Log,
+	})
+	s.background(context.Background(), failed.Run)
+	return func(r jobs.Record) {
+		kind := s.metrics.Attempts.Observe(r)
+		if r.CountsForKindDuration() {
+			failed.AddDuration(kind, r)
+		}
+		failed.Add(r)
+		crashes.Add(r)
+		if s.spans != nil {
+			s.spans.ExportAttempt(r)
+		}
+	}, crashes.AddSuspect
+}
+
+// ownScope returns an identity without a target that [Parts.localPrincipal] covers.
+func (s *sidecar) ownScope() leaseclient.Identity {
+	p := s.Policy()
+	id := s.identity
+	id.TenantID = cmp.Or(id.TenantID, p.FirstTenant())
+	id = p.Complete(id)
+	id.TargetID = ""
+	return id
+}

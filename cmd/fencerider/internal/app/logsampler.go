@@ -1,0 +1,66 @@
+package app
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// Adapters log this many lines of each kind in a minute. Further lines are only counted.
+const (
+	sampleWindow = time.Minute
+	sampleFirst  = 20
+)
+
+// logSampler passes the first lines of each kind in every minute and counts the others:
+// a worker that writes on without its lease can be refused thousands of times a second.
+type logSampler struct {
+	log *zap.Logger
+	// sampled is the logger that adapters write to.
+	sampled *zap.Logger
+
+	mu         sync.Mutex
+	suppressed map[string]int
+}
+
+func newLogSampler(log *zap.Logger) *logSampler {
+	f := &logSampler{log: log, suppressed: make(map[string]int)}
+	f.sampled = log.WithOptions(zap.WrapCore(func(core zapcore.Core) zapcore.Core {
+		return zapcore.NewSamplerWithOptions(core, sampleWindow, sampleFirst, 0, zapcore.SamplerHook(func(e zapcore.Entry, d zapcore.SamplingDecision) {
+			if d&zapcore.LogDropped != 0 {
+				f.mu.Lock()
+				f.suppressed[e.Message]++
+				f.mu.Unlock()
+			}
+		}))
+	}))
+	return f
+}
+
+// run logs the counts once a minute, until ctx ends.
+func (f *logSampler) run(ctx context.Context) {
+	tick := time.NewTicker(sampleWindow)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			f.logCounts()
+		case <-ctx.Done():
+			f.logCounts()
+			return
+		}
+	}
+}
+
+// logCounts logs how many lines were suppressed in the last minute.
+func (f *logSampler) logCounts() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for msg, n := range f.suppressed {
+		f.log.Warn("repeated log lines were counted and suppressed", zap.String("line", msg), zap.Int("count", n))
+	}
+	clear(f.suppressed)
+}

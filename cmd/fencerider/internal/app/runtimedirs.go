@@ -1,0 +1,128 @@
+package app
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/fence/state"
+)
+
+// runtimeDir is the directory of a sidecar's sockets or of its state file. Its owner can replace these files.
+type runtimeDir struct {
+	setting, path string
+}
+
+func runtimeDirs(c *config.Config) []runtimeDir {
+	folders := []runtimeDir{{config.Prefix + "SOCKET_DIR", c.SocketDir}}
+	if c.StateFile != "" && c.StateFile != "off" {
+		folders = append(folders, runtimeDir{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile)})
+	}
+	return folders
+}
+
+// createRuntimeDirs creates the folders. It refuses a folder that another user may have created in advance.
+func createRuntimeDirs(c *config.Config, log *zap.Logger) error {
+	created := missingDirs(c.SocketDir)
+	for _, f := range runtimeDirs(c) {
+		// The folder is created first, or another user could create it after the check.
+		failure := os.MkdirAll(f.path, 0o700)
+		if err := f.checkOwner(); err != nil {
+			return usage.Wrap(err)
+		}
+		if failure != nil {
+			return usage.Errorf("%s: %w; name a directory that this user can write", f.setting, failure)
+		}
+		if info, err := os.Stat(f.path); err == nil && ownedByOtherUser(info) {
+			log.Warn("a directory belongs to another user, who can replace the sidecar's sockets and state",
+				zap.String("setting", f.setting), zap.String("folder", f.path), zap.Uint32("uid", statOf(info).Uid))
+		}
+	}
+	grantWorkerAccess(c, created, log)
+	return nil
+}
+
+// checkOwner returns an error if another user owns the folder, or one of its parents, in a world-writable place. Any other folder
+// of another user is an administrator's choice, such as a container's volume or a service's folder in /run.
+func (f runtimeDir) checkOwner() error {
+	given, err := filepath.Abs(f.path)
+	if err != nil {
+		return fmt.Errorf("%s: %w", f.setting, err)
+	}
+	resolved, _ := filepath.EvalSymlinks(given)
+	for _, path := range []string{given, resolved} {
+		shared := false
+		var parent os.FileInfo
+		for _, step := range pathPrefixes(path) {
+			info, err := os.Lstat(step)
+			if err != nil {
+				break
+			}
+			open := info.IsDir() && info.Mode().Perm()&0o002 != 0
+			mounted := parent != nil && statOf(parent).Dev != statOf(info).Dev
+			reachable := shared || open && step == path
+			if ownedByOtherUser(info) && !mounted && reachable {
+				return fmt.Errorf("%s: %s belongs to another user (uid %d), who could replace the sidecar's sockets and state; "+
+					"name a directory of this user, outside of /tmp", f.setting, step, statOf(info).Uid)
+			}
+			shared, parent = shared || open, info
+		}
+	}
+	return nil
+}
+
+// pathPrefixes returns the folders from the root to an absolute path, with that path.
+func pathPrefixes(path string) []string {
+	var steps []string
+	for ; len(path) > 1; path = filepath.Dir(path) {
+		steps = append(steps, path)
+	}
+	steps = append(steps, "/")
+	slices.Reverse(steps)
+	return steps
+}
+
+func statOf(info os.FileInfo) *syscall.Stat_t {
+	stat, _ := info.Sys().(*syscall.Stat_t)
+	return stat
+}
+
+// ownedByOtherUser reports whether a file belongs neither to this user nor to root.
+func ownedByOtherUser(info os.FileInfo) bool {
+	uid := int(statOf(info).Uid)
+	return uid != 0 && uid != os.Getuid()
+}
+
+// statePath returns the path of the state file. The path is empty if the file is off.
+func statePath(c *config.Config) string {
+	if c.StateFile == "off" {
+		return ""
+	}
+	return cmp.Or(c.StateFile, filepath.Join(c.SocketDir, "state.json"))
+}
+
+// openState claims the sidecar's folders and opens the state file, or returns nil when it is off.
+func openState(c *config.Config, log *zap.Logger) (*state.File, error) {
+	if err := createRuntimeDirs(c, log); err != nil {
+		return nil, err
+	}
+	path := statePath(c)
+	if path == "" {
+		return nil, nil
+	}
+	f, err := state.Open(path, c.Namespace)
+	if err != nil {
+		return nil, usage.Wrap(err)
+	}
+	if why := f.IgnoreReason(); why != "" {
+		log.Warn("what the state file held is left aside: no earlier lease is resumed", zap.String("file", path), zap.String("why", why))
+	}
+	return f, nil
+}

@@ -1,0 +1,135 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+)
+
+// brokerAccess is what a command for dead letters does with the broker.
+type brokerAccess uint8
+
+const (
+	// accessCount needs either AMQP credentials or rabbitmqctl.
+	accessCount brokerAccess = iota
+	// accessResendAll needs AMQP.
+	accessResendAll
+	// accessScan needs AMQP, and facts from either the management API or rabbitmqctl.
+	accessScan
+)
+
+// deadLetterFunc is the work of a command, once the dead-letter queue of each job queue is known.
+type deadLetterFunc func(deadletters.Broker, []deadletters.Queues) error
+
+// withBroker connects a command to the broker that its flags name.
+func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need brokerAccess, work deadLetterFunc) error {
+	admin, vhost, done, err := f.broker(cmd)
+	if err != nil {
+		return err
+	}
+	defer done()
+	all := make([]deadletters.Queues, len(names))
+	for i, name := range names {
+		all[i] = deadletters.Queues{VHost: vhost, Queue: name, DeadQueue: f.selection.deadQueue}
+	}
+	b := deadletters.Broker{
+		Facts:          admin.Admin.Facts(vhost, routesOf(all)...),
+		ErrOtherBroker: fmt.Errorf("rabbitmqctl and %sAMQP_URL lead to different brokers", config.Prefix),
+		Printer:        deadletters.Printer{Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()},
+		Now:            time.Now,
+	}
+
+	switch backend := admin.Admin.(type) {
+	case rabbitmq.Management:
+		api := backend.Address
+		b.ErrOtherBroker = fmt.Errorf("%s does not lead to the root of the management API of the broker in %sURL", api.Setting, api.Prefix)
+		b.Login, err = f.loginAs(cmd, backend.API.URL.User)
+	case rabbitmq.Ctl:
+		if f.user == "" && need != accessCount {
+			return f.withTemporaryUser(cmd, backend, b, all, work)
+		}
+		if f.user == "" {
+			break
+		}
+		// A script with --rabbitmq-user alone may run where RABBITMQCTL is set, but doesn't work.
+		if need != accessScan && f.rabbitmqctl == "" {
+			b.Facts = nil
+		}
+		b.Login, err = f.loginAs(cmd, url.User(f.user))
+	}
+	if err == nil {
+		err = b.FindDeadQueues(cmd.Context(), all)
+	}
+	if err != nil {
+		return err
+	}
+	if need != accessCount {
+		markUninterruptible() // after a signal, the command settles its batch and requeues the other messages
+	}
+	return work(b, all)
+}
+
+// withTemporaryUser runs a command as a user that rabbitmqctl creates, and deletes afterward.
+func (f *deadLetterFlags) withTemporaryUser(
+	cmd *cobra.Command, control rabbitmq.Ctl, b deadletters.Broker, all []deadletters.Queues, work deadLetterFunc,
+) (err error) {
+	ctx := cmd.Context()
+	// Without settings, the broker is that of a running `fencerider dev`, as for cancel. The default
+	// address is no fallback, because a sidecar listens there and may log in for its caller.
+	settings := brokerFlags{}
+	if settings.environ, err = withDevRun(ctx, "cancel", f.environ); err != nil {
+		return err
+	}
+	b.Login, err = settings.address("dead-letters " + cmd.Name() + " moves messages over AMQP, also with rabbitmqctl. Set " + config.Prefix +
+		"AMQP_URL to an address of RabbitMQ itself that this machine reaches, such as amqp://HOST:5672 (no password is needed), " +
+		"or name the sidecar's settings with --env-file")
+	if err != nil {
+		return err
+	}
+	markUninterruptible() // after a signal, the command still deletes the user
+	user, facts, err := control.CreateUser(ctx, all[0].VHost, routesOf(all)...)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if failure := user.Delete(ctx); failure != nil {
+			printf(cmd.ErrOrStderr(), "fencerider: warning: %v\n", failure)
+		}
+	}()
+	b.Facts = facts
+	b.Login.IsTemporary = true
+	b.Login.Broker.URI.Vhost = all[0].VHost
+	b.Login.Broker.URI.Username, b.Login.Broker.URI.Password = user.Name, user.Password
+	if err := b.FindDeadQueues(ctx, all); err != nil {
+		return err
+	}
+	if err := user.Permit(ctx, routesOf(all)...); err != nil {
+		return err
+	}
+	return work(b, all)
+}
+
+func routesOf(all []deadletters.Queues) (routes []rabbitmq.QueuePair) {
+	for _, q := range all {
+		routes = append(routes, rabbitmq.QueuePair{Queue: q.Queue, Dead: q.DeadQueue})
+	}
+	return routes
+}
+
+// checkUserCanScan refuses a scan with --rabbitmq-user alone.
+func (f *deadLetterFlags) checkUserCanScan() error {
+	if f.user == "" || strings.TrimSpace(cmp.Or(f.rabbitmqctl, config.Lookup(f.environ, "RABBITMQCTL"))) != "" {
+		return nil
+	}
+	return usage.Errorf("--rabbitmq-user alone cannot read the delivery limit, at which a scan would delete messages; "+
+		"add --rabbitmqctl rabbitmqctl, or use --%s in its place", managementFlag)
+}

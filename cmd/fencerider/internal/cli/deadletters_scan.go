@@ -1,0 +1,143 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/deadletters"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
+	"github.com/starintel/fencerider/config"
+	"github.com/starintel/fencerider/proxy/audit"
+	"github.com/starintel/fencerider/proxy/journal"
+	"github.com/starintel/fencerider/proxy/why"
+)
+
+// exampleMessageID is a LETTER in the help.
+const exampleMessageID = "c93e60f47a12d5b8"
+
+func (f *deadLetterFlags) listCommand() *cobra.Command {
+	cmd := f.scanCommand("list", "List the dead letters of QUEUE, without their bodies", f.list)
+	cmd.Long = "Shows each letter's time, kind and id. Beside a sidecar, or with its settings, it adds the job's key,\n" +
+		"title and latest failure. It holds all letters for a moment, so do not poll it; count is for that."
+	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
+	cmd.Flags().BoolVar(&f.asJSON, "json", false, "as JSON")
+	f.selection.addFilters(cmd)
+	return cmd
+}
+
+func (f *deadLetterFlags) dropCommand() *cobra.Command {
+	cmd := f.scanCommand("drop", "Delete single dead letters of QUEUE", f.drop)
+	cmd.Long = "Deletes one letter for each --id, for good. If an id fits no letter, or different ones, nothing changes."
+	cmd.Example += " --id " + exampleMessageID
+	f.selection.addIDs(cmd)
+	return cmd
+}
+
+// scanCommand returns a command that takes one queue.
+func (f *deadLetterFlags) scanCommand(name, short string, run func(*cobra.Command, []string) error) *cobra.Command {
+	cmd := f.command(name, short, run)
+	cmd.Use = name + " QUEUE"
+	f.selection.addDeadQueue(cmd)
+	return cmd
+}
+
+// checkSelection checks the queues and the flags that select messages.
+func (f *deadLetterFlags) checkSelection(cmd *cobra.Command, queues []string) error {
+	switch {
+	case len(queues) > 1 && cmd.Name() == "list":
+		return usage.Errorf("list takes one queue")
+	case len(queues) > 1 && cmd.Name() == "count":
+		return usage.Errorf("count takes one queue with --%s", deadQueueFlag)
+	case len(queues) > 1:
+		return usage.Errorf("name one queue, and each letter with its own --id; a filter with spaces needs quotes")
+	case f.selection.deadQueue == queues[0]:
+		return usage.Errorf("name the queue of jobs as QUEUE, and that of its dead letters with --%s", deadQueueFlag)
+	}
+	if cmd.Name() == "drop" || cmd.Flags().Changed("id") {
+		if err := deadletters.CheckIDs(f.selection.ids); err != nil {
+			return err
+		}
+	}
+	return f.selection.parse(cmd, time.Now())
+}
+
+// withScan runs a command that holds all dead letters of a queue.
+func (f *deadLetterFlags) withScan(cmd *cobra.Command, queues []string, run func(deadletters.Scan) error) error {
+	if err := f.checkUserCanScan(); err != nil {
+		return err
+	}
+	if err := f.checkSelection(cmd, queues); err != nil {
+		return err
+	}
+	return f.withBroker(cmd, queues, accessScan, func(b deadletters.Broker, all []deadletters.Queues) error { return f.scan(cmd, b, all[0], run) })
+}
+
+// scan runs a scan of one queue, and audits its changes.
+func (f *deadLetterFlags) scan(cmd *cobra.Command, b deadletters.Broker, q deadletters.Queues, run func(deadletters.Scan) error) error {
+	events := &deadletters.Audit{Open: f.openAudit, VHost: q.VHost, Queue: q.Queue}
+	if !b.Login.IsTemporary {
+		events.User = b.Login.Broker.URI.Username
+	}
+	err := run(deadletters.Scan{Queues: q, Source: b, Printer: b.Printer, Failures: f.failures, Record: events.Record, DryRun: f.dryRun})
+	// The letters have changed, so a broken audit does not fail the command.
+	if failure := events.Close(); failure != nil {
+		printf(cmd.ErrOrStderr(), "fencerider: %v\n", failure)
+	}
+	return err
+}
+
+// openAudit is [deadletters.Audit.Open]. A mistake in the settings concerns these commands only if the settings name an audit.
+func (f *deadLetterFlags) openAudit() (log *audit.Log, done func(), err error) {
+	if config.Lookup(f.environ, config.Prefix+"AUDIT_FILE")+config.Lookup(f.environ, config.Prefix+"AUDIT_DATABASE") == "" {
+		return nil, nil, nil
+	}
+	c, err := config.LoadPartial(f.environ)
+	if err != nil {
+		return nil, nil, err
+	}
+	p := app.New(c)
+	log, err = p.Audit()
+	return log, p.Close, err
+}
+
+func (f *deadLetterFlags) list(cmd *cobra.Command, queues []string) error {
+	return f.withScan(cmd, queues, func(scan deadletters.Scan) error {
+		listing, err := scan.List(cmd.Context(), f.selection.filter)
+		switch {
+		case err != nil:
+			return err
+		case f.asJSON:
+			return printJSON(cmd.OutOrStdout(), listing)
+		}
+		return listing.Print(cmd.OutOrStdout())
+	})
+}
+
+func (f *deadLetterFlags) resendSelected(cmd *cobra.Command, queues []string) error {
+	return f.withScan(cmd, queues, func(scan deadletters.Scan) error {
+		if cmd.Flags().Changed("id") {
+			return scan.ApplyToIDs(cmd.Context(), deadletters.Resend, f.selection.ids)
+		}
+		return scan.ResendMatching(cmd.Context(), f.selection.filter)
+	})
+}
+
+func (f *deadLetterFlags) drop(cmd *cobra.Command, queues []string) error {
+	return f.withScan(cmd, queues, func(scan deadletters.Scan) error {
+		return scan.ApplyToIDs(cmd.Context(), deadletters.Drop, f.selection.ids)
+	})
+}
+
+// failures returns what `fencerider failures` lists, also under dev.
+func (f *deadLetterFlags) failures(ctx context.Context) ([]journal.Row, error) {
+	environ, err := withDevRun(ctx, "failures", f.environ)
+	if err != nil {
+		return nil, err
+	}
+	found, err := query(ctx, queryFlags{environ: environ}, "/failures", why.Filter{},
+		func(e *why.Explainer) (why.Failures, error) { return e.Failures(ctx, why.Filter{}) })
+	return found.Rows, err
+}

@@ -1,0 +1,79 @@
+package inject
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+var placeholder = regexp.MustCompile(`\{\w*\}`)
+
+// addFixedKey adds a fixed target to the variables of the sidecar.
+func (w *workload) addFixedKey(env node) error {
+	key := escapeReferences(w.option("target"))
+	if key == "" {
+		if strings.HasSuffix(w.kind, "Job") {
+			w.warn("its sidecar stops with each run, so if it takes jobs from a quorum queue, the delivery limit can drop them; use a classic queue, " +
+				"or a delivery-limit of -1 (before RabbitMQ 4.3, not with a single active consumer)")
+		}
+		w.restore(w.controller, "strategy")
+		return nil
+	}
+	const other = leaseclient.DefaultComponent
+	sample := leaseclient.Identity{
+		TenantID: other, ProgramID: other, TargetNamespace: other, ActorName: other, WorkflowName: other, OperationClass: other,
+		TargetID: placeholder.ReplaceAllString(w.option("target"), "0"),
+	}
+	if _, err := sample.NormalizeTyped(); err != nil {
+		return err
+	}
+	perPod := placeholder.FindAllString(key, -1)
+	for _, p := range perPod {
+		name, field, err := w.podField(p)
+		if err != nil {
+			return err
+		}
+		env.put(mustParse(fmt.Sprintf("name: %s\nvalueFrom: {fieldRef: {fieldPath: %q}}", name, field)))
+		key = strings.ReplaceAll(key, p, "$("+name+")")
+	}
+	env.put(variable(fixedKeySetting, key))
+	if len(perPod) > 0 {
+		return nil
+	}
+	replicas, _ := w.controller.integer("replicas", 1)
+	parallelism, _ := w.controller.integer("parallelism", 1)
+	if w.kind == "ScaledJob" {
+		const kedaDefault = 100
+		replicas, _ = w.object.get("spec").integer("maxReplicaCount", kedaDefault)
+	}
+	if replicas > 1 || parallelism > 1 || w.kind == "DaemonSet" {
+		return errors.New("has several pods, and all but one would wait for the one target; " +
+			"run one pod, or use {pod} or {index} in the target of a StatefulSet or an indexed Job")
+	}
+	if w.kind == "Deployment" {
+		// A new pod is not ready before the old one has released the target. With the strategy Recreate, no new pod
+		// would start while the old one is on a dead node.
+		w.replace(w.controller, "strategy", mustParse("type: RollingUpdate\nrollingUpdate: {maxSurge: 0, maxUnavailable: 1}"))
+	}
+	return nil
+}
+
+// podField returns a variable for a placeholder, and the field of the pod from which Kubernetes fills it.
+func (w *workload) podField(p string) (name, field string, err error) {
+	switch {
+	case p == "{pod}" && (w.kind == "StatefulSet" || w.kind == "Pod"):
+		return "POD_NAME", "metadata.name", nil
+	case p == "{pod}":
+		return "", "", errors.New("{pod} needs a StatefulSet or a Pod: here the next pod has another name, so its lease would not fence the old pod")
+	case p == "{index}" && w.kind == "StatefulSet":
+		return "POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']", nil
+	case p == "{index}" && w.controller.str("completionMode") == "Indexed":
+		return "POD_INDEX", "metadata.annotations['batch.kubernetes.io/job-completion-index']", nil
+	case p == "{index}":
+		return "", "", errors.New("{index} needs a StatefulSet, or a Job with completionMode: Indexed")
+	}
+	return "", "", fmt.Errorf("the target has %s; known are {pod} and {index}", p)
+}

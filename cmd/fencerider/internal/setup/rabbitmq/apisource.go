@@ -1,0 +1,112 @@
+package rabbitmq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strings"
+
+	"github.com/starintel/fencerider/cmd/fencerider/internal/diagnose"
+	"github.com/starintel/fencerider/couch/client"
+)
+
+// The requests of this file need only the tag management, and any permission in the virtual host.
+
+var errNotFound = errors.New("the management API does not show it; check that its URL leads to the root of that API")
+
+// read gets what the API has at a path. into may be nil.
+func (m Management) read(ctx context.Context, into any, path ...string) error {
+	escaped := make([]string, len(path))
+	for i, part := range path {
+		escaped[i] = url.PathEscape(part)
+	}
+	limited, cancel := context.WithTimeout(ctx, replyTimeout)
+	defer cancel()
+	err := m.API.DoJSON(limited, http.MethodGet, "/api/"+strings.Join(escaped, "/"), nil, into)
+	switch status, _ := client.StatusAndReason(err); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		return errInterrupted
+	case status == 0:
+		return m.Address.Unreachable(ctx, err)
+	case status == http.StatusNotFound:
+		return errNotFound
+	case status == http.StatusUnauthorized:
+		password, _ := m.API.URL.User.Password()
+		return fmt.Errorf("the management API refuses %s: the password is wrong, or the user lacks the tag management or this virtual host%s",
+			m.API.URL.User.Username(), diagnose.PasswordHint(password))
+	default:
+		return fmt.Errorf("the management API has answered %d", status)
+	}
+}
+
+// ReadPolicies returns the present policies of a virtual host. A queue's effective_policy_definition is a statistic:
+// it is missing for a new queue, and shows a policy for seconds after its change.
+func (m Management) ReadPolicies(ctx context.Context, vhost string) (s Policies, err error) {
+	var overview struct {
+		Version string `json:"rabbitmq_version"`
+	}
+	if err = m.read(ctx, &overview, "overview"); err == nil {
+		err = m.read(ctx, &s.users, "policies", vhost)
+	}
+	if err == nil {
+		err = m.read(ctx, &s.operators, "operator-policies", vhost)
+	}
+	if err != nil {
+		return Policies{}, fmt.Errorf("the policies of %s: %w", vhost, err)
+	}
+	s.version = overview.Version
+	return s, nil
+}
+
+// apiSource is the [source] behind the management API.
+type apiSource struct {
+	management Management
+	vhost      string
+	queues     map[string]Queue
+	inVHost    *Policies
+}
+
+// Facts returns a view that reads each queue and exchange when it is first needed.
+func (m Management) Facts(vhost string, _ ...QueuePair) *Facts {
+	return &Facts{vhost: vhost, source: &apiSource{management: m, vhost: vhost, queues: map[string]Queue{}}}
+}
+
+func (s *apiSource) queue(ctx context.Context, name string, need detail) (q Queue, err error) {
+	if cached, isRead := s.queues[name]; isRead && need != currentState {
+		return cached, nil
+	}
+	delete(s.queues, name)
+	switch err = s.management.read(ctx, &q, "queues", s.vhost, name); {
+	case errors.Is(err, errNotFound):
+		return q, missingQueue(s.vhost, name)
+	case err == nil:
+		s.queues[name] = q
+	}
+	return q, err
+}
+
+func (s *apiSource) exchange(ctx context.Context, name string) (x exchange, err error) {
+	if err = s.management.read(ctx, &x, "exchanges", s.vhost, name); err == nil {
+		err = s.management.read(ctx, &x.bindings, "exchanges", s.vhost, name, "bindings", "source")
+	}
+	return x, err
+}
+
+func (s *apiSource) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	return s.exchange(ctx, name)
+}
+
+func (s *apiSource) policies(ctx context.Context) (Policies, error) {
+	if s.inVHost == nil {
+		read, err := s.management.ReadPolicies(ctx, s.vhost)
+		if err != nil {
+			return Policies{}, err
+		}
+		s.inVHost = &read
+	}
+	return *s.inVHost, nil
+}

@@ -1,0 +1,340 @@
+package rabbitmq
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+// upstreamFun defines Upstream, which returns the names of the exchanges from which bindings lead
+// to some queues, directly or through other exchanges. It leaves out the default exchange.
+const upstreamFun = `Walk = fun Visit([], Seen) -> Seen;
+  Visit([Target | Rest], Seen) ->
+    New = lists:usort([element(2, B) || B <- rabbit_binding:list_for_destination(Target)]) -- Seen,
+    Visit(New ++ Rest, New ++ Seen) end,
+Upstream = fun(Ends) -> [element(4, X) || X <- Walk([Resource(queue, N) || N <- Ends], [])] -- [<<>>] end,
+`
+
+// factsStep prints the version, the policies, and the queues and exchanges of a [query]. The
+// ordinary commands of rabbitmqctl cannot replace it: each takes about a second to start, and
+// RabbitMQ 3.10 lists a stale length for a quorum queue.
+//
+// For a queue in Followed, the step also prints the dead-letter exchanges that its arguments and
+// policies name, and up to 100 queues that their bindings name. That only saves further calls.
+// With ReadsUpstream, it also prints the exchanges that lead to the queues in Named.
+const factsStep = upstreamFun + `{Named, Counted, Followed, NamedExchanges, Validates, ReadsUpstream} = {%s, %s, %s, %s, %t, %t},
+Lookup = fun(Name) -> [Q || {ok, Q} <- [rabbit_amqqueue:lookup(Resource(queue, Name))]] end,
+Policies = [{user, P} || P <- rabbit_policy:list(VHost)] ++ [{operator, P} || P <- rabbit_policy:list_op(VHost)],
+Matches = fun(Name, P) -> re:run(Name, Get(pattern, P)) =/= nomatch end,
+Given = fun(Key) -> [V || Name <- Followed, Q <- Lookup(Name), {K, V} <-
+  [{A, B} || {<<"x-", A/binary>>, _, B} <- amqqueue:get_arguments(Q)] ++
+  [Pair || {_, P} <- Policies, Matches(Name, P), Pair <- Get(definition, P)], K =:= Key, is_binary(V)] end,
+Wanted = lists:usort(NamedExchanges ++ Given(<<"dead-letter-exchange">>)) -- [<<>>],
+Exchanges = lists:usort(Wanted ++ Upstream([Name || ReadsUpstream, Name <- Named])),
+Bindings = [[binding, X, To, Type, Key] || X <- Exchanges,
+  {binding, _, Key, {resource, _, Type, To}, _} <- rabbit_binding:list_for_source(Resource(exchange, X))],
+Nearby = Given(<<"dead-letter-routing-key">>) ++
+  [Name || Followed =/= [], [_, X, To, queue, Key] <- Bindings, lists:member(X, Wanted), Name <- [To, Key]],
+Queues = lists:usort(Named ++ Counted ++ lists:sublist(Nearby, 100)),
+%% A key such as ha-params is valid only together with the other keys of its validator.
+Validators = [{atom_to_binary(N, utf8), M} || {N, M} <- rabbit_registry:lookup_all(policy_validator)],
+Accepts = fun(Keys) -> lists:usort(lists:flatten([rabbit_policy:validate(VHost, <<"policy">>, <<"trial">>,
+  [{<<"pattern">>, <<"a">>}, {<<"priority">>, 0}, {<<"apply-to">>, <<"queues">>}, {<<"definition">>, Keys}],
+  Actor)])) =:= [ok] end,
+Refused = fun(Keys) -> [K || {K, V} <- Keys, not Accepts([{K, V}]),
+  not Accepts([Pair || {Other, _} = Pair <- Keys, Get(Other, Validators) =:= Get(K, Validators)])] end,
+PolicyRows = fun({Class, P}) ->
+  {Keys, Matched} = {Get(definition, P), [Name || Name <- Queues, Matches(Name, P)]},
+  [[policy, Class, Get(name, P), Get(pattern, P), Get('apply-to', P), Get(priority, P),
+    iolist_to_binary(rabbit_json:encode(maps:from_list(Keys)))]] ++
+  [[matches, Name] || Name <- Matched] ++
+  [[suits, Name, rabbit_queue_type:is_policy_applicable(Q, Keys)] || Name <- Matched, Q <- Lookup(Name)] ++
+  [[refuses, K] || Validates, Class =:= user, Matched =/= [], K <- Refused(Keys)]
+end,
+%% A queue whose node is down answers none of these, and each type of queue answers only some.
+StateRows = fun(Name, Q) -> [R || Read <- [
+  fun() -> {ok, Ready, _} = rabbit_amqqueue:stat(Q), [ready, Name, Ready] end,
+  fun() -> rabbit_classic_queue = amqqueue:get_type(Q), [state, Name | [V || {_, V} <-
+    rabbit_amqqueue:info(Q, [messages_ready, messages_unacknowledged, message_bytes_ready])]] end,
+  fun() -> rabbit_quorum_queue = amqqueue:get_type(Q),
+    {ok, {_, State}, _} = ra:leader_query(amqqueue:get_pid(Q), {rabbit_fifo, overview, []}),
+    [state, Name | [maps:get(K, State) || K <- [num_ready_messages, num_checked_out, enqueue_message_bytes]]] end,
+  fun() -> [consumers, Name | [element(6, C) || C <- rabbit_amqqueue:consumers(Q)]] end],
+  R <- [catch Read()], is_list(R)] end,
+Say([[version, list_to_binary(rabbit_misc:version())]] ++
+  [[askedqueue, Name] || Name <- Queues] ++
+  [[queue, Name, amqqueue:get_type(Q), amqqueue:is_auto_delete(Q)] || Name <- Queues, Q <- Lookup(Name)] ++
+  [[argument, Name, K, is_binary(V), V] || Name <- Queues, Q <- Lookup(Name), {K, _, V} <- amqqueue:get_arguments(Q)] ++
+  [R || Name <- Counted, Q <- Lookup(Name), R <- StateRows(Name, Q)] ++
+  [[askedexchange, Name] || Name <- Exchanges] ++
+  %% The fields 3 to 6 of an exchange are its type, durable, auto_delete and internal.
+  [[exchange, Name, atom_to_binary(element(3, X), utf8), element(4, X), element(5, X), element(6, X)] ||
+    Name <- Exchanges, {ok, X} <- [rabbit_exchange:lookup(Resource(exchange, Name))]] ++
+  Bindings ++ lists:flatmap(PolicyRows, Policies))`
+
+// query says what [factsStep] reads.
+type query struct {
+	// queues are read with their declarations, and counted also with their messages and consumers.
+	queues, counted []string
+	// followed are those of queues whose dead-letter exchanges will be needed.
+	followed  []string
+	exchanges []string
+	// validates asks which keys of the matching policies the broker would refuse in a new policy.
+	validates bool
+	// readsUpstream asks for the exchanges that lead to the queues.
+	readsUpstream bool
+}
+
+func (q query) step() string {
+	program := lineBreakAndComments.ReplaceAllString(factsStep, " ") // a comment's percent signs are no verbs
+	return fmt.Sprintf(program, erlangList(q.queues), erlangList(q.counted), erlangList(q.followed), erlangList(q.exchanges),
+		q.validates, q.readsUpstream)
+}
+
+// snapshot is the result of [factsStep]. A queue or exchange is nil if it does not exist, and is
+// missing from its map if it was not read.
+type snapshot struct {
+	queues    map[string]*Queue
+	exchanges map[string]*exchange
+	policies  Policies
+}
+
+// queueTypes translates the modules that implement the types of queues.
+var queueTypes = map[string]string{
+	"rabbit_classic_queue": "classic", "rabbit_quorum_queue": "quorum", "rabbit_stream_queue": "stream",
+}
+
+// parseSnapshot skips the rows of other steps.
+func parseSnapshot(vhost string, rows []row) (snapshot, error) {
+	s := snapshot{queues: map[string]*Queue{}, exchanges: map[string]*exchange{}}
+	last := &policy{} // the rows about a policy follow that policy's own row
+	for _, r := range rows {
+		name := r.field(0)
+		switch r.kind {
+		case "version":
+			s.policies.version = name
+		case "askedqueue":
+			s.queues[name] = nil
+		case "askedexchange":
+			s.exchanges[name] = nil
+		case "queue":
+			queueType, isKnown := queueTypes[r.field(1)]
+			if !isKnown {
+				queueType = r.field(1)
+			}
+			s.queues[name] = &Queue{resource: resource{
+				VHost: vhost, Name: name, Type: queueType, AutoDelete: r.field(2) == "true", Arguments: table{},
+			}}
+		case "exchange":
+			s.exchanges[name] = &exchange{Internal: r.field(4) == "true", resource: resource{
+				VHost: vhost, Name: name, Type: r.field(1), Durable: r.field(2) == "true", AutoDelete: r.field(3) == "true",
+			}}
+		case "binding":
+			if x := s.exchanges[name]; x != nil {
+				x.bindings = append(x.bindings, Binding{
+					VHost: vhost, Source: name, Destination: r.field(1), DestinationType: r.field(2), RoutingKey: r.field(3),
+				})
+			}
+		case "policy":
+			var err error
+			if last, err = s.addPolicy(vhost, r); err != nil {
+				return s, err
+			}
+		case "matches", "suits", "refuses":
+			last.brokerMatches.add(r)
+		default:
+			if q := s.queues[name]; q != nil {
+				q.add(r)
+			}
+		}
+	}
+	return s, nil
+}
+
+// addPolicy returns the added policy, which is valid until the next call.
+func (s *snapshot) addPolicy(vhost string, r row) (*policy, error) {
+	o := policy{VHost: vhost, Name: r.field(1), Pattern: r.field(2), ApplyTo: r.field(3), brokerMatches: brokerMatches{evaluated: s.queues}}
+	priority, err := strconv.ParseFloat(r.field(4), 64)
+	if err != nil || json.Unmarshal([]byte(r.field(5)), &o.Keys) != nil {
+		return nil, fmt.Errorf("rabbitmqctl eval has printed the policy %s in an unknown form. %s", o.Name, managementHint)
+	}
+	o.Priority = int(priority)
+	list := &s.policies.users
+	if r.field(0) == "operator" {
+		list = &s.policies.operators
+	}
+	*list = append(*list, o)
+	return &(*list)[len(*list)-1], nil
+}
+
+// brokerMatches are the broker's own answers about a policy. The management API provides none.
+type brokerMatches struct {
+	// evaluated has the queues against which the broker has run the pattern, and matched are those
+	// that the pattern matches.
+	evaluated map[string]*Queue
+	matched   []string
+	// applicable says for each existing, matched queue whether its type supports all keys of the policy.
+	applicable map[string]bool
+	// refusedKeys would be refused in a new policy.
+	refusedKeys []string
+}
+
+func (v *brokerMatches) add(r row) {
+	switch r.kind {
+	case "matches":
+		v.matched = append(v.matched, r.field(0))
+	case "refuses":
+		v.refusedKeys = append(v.refusedKeys, r.field(0))
+	case "suits":
+		if v.applicable == nil {
+			v.applicable = map[string]bool{}
+		}
+		v.applicable[r.field(0)] = r.field(1) == "true"
+	}
+}
+
+// add reads a row about the queue's arguments, messages or consumers.
+func (q *Queue) add(r row) {
+	switch r.kind {
+	case "argument":
+		value := json.RawMessage(r.field(3))
+		if isText := r.field(2) == "true"; isText || !json.Valid(value) {
+			value, _ = json.Marshal(r.field(3)) // a text has an encoding
+		}
+		q.Arguments[r.field(1)] = value
+	case "ready":
+		q.ready = r.field(1)
+	case "state":
+		// This count replaces that of "ready", which is zero if a quorum queue's leader is slow.
+		q.ready, q.unacknowledged = r.field(1), r.field(2)
+		q.Messages, q.Bytes = json.RawMessage(r.field(1)), json.RawMessage(r.field(3))
+	case "consumers":
+		q.Consumers = []consumer{}
+		for _, status := range r.fields[1:] {
+			q.Consumers = append(q.Consumers, consumer{Status: status})
+		}
+	}
+}
+
+// ctlSource is the [source] behind rabbitmqctl. If its snapshot lacks an answer, it extends its
+// query and reads everything again.
+type ctlSource struct {
+	ctl   Ctl
+	vhost string
+	query query
+	// jobQueues are never counted, because a busy queue can take long to answer.
+	jobQueues []string
+	current   *snapshot
+}
+
+// Facts returns a view whose first use reads all that concerns the routes, in one call.
+func (c Ctl) Facts(vhost string, routes ...QueuePair) *Facts {
+	s := c.newSource(vhost, routes)
+	s.query.readsUpstream = true
+	return &Facts{vhost: vhost, source: s}
+}
+
+func (c Ctl) newSource(vhost string, routes []QueuePair) *ctlSource {
+	s := &ctlSource{ctl: c, vhost: vhost}
+	s.include(routes)
+	return s
+}
+
+func appendMissing(names []string, name string) []string {
+	if slices.Contains(names, name) {
+		return names
+	}
+	return append(names, name)
+}
+
+// include adds routes to the query of the next load.
+func (s *ctlSource) include(routes []QueuePair) {
+	for _, r := range routes {
+		s.jobQueues = appendMissing(s.jobQueues, r.Queue)
+		s.query.queues = appendMissing(s.query.queues, r.Queue)
+		s.query.counted = appendMissing(s.query.counted, r.dead())
+		if r.Dead == "" {
+			s.query.followed = appendMissing(s.query.followed, r.Queue)
+		}
+	}
+}
+
+// load runs some steps and then reads the facts, in one call. It returns all rows.
+func (s *ctlSource) load(ctx context.Context, steps ...string) (rows []row, err error) {
+	s.current = nil
+	err = withReplyTimeout(ctx, func(ctx context.Context) (err error) {
+		rows, err = s.ctl.call(ctx, s.vhost, append(steps, s.query.step())...)
+		return err
+	})
+	if err != nil {
+		return rows, err
+	}
+	loaded, err := parseSnapshot(s.vhost, rows)
+	if err == nil {
+		s.current = &loaded
+	}
+	return rows, err
+}
+
+// loadUnless reads the facts, unless there is a snapshot that has the answer.
+func (s *ctlSource) loadUnless(ctx context.Context, hasAnswer func(*snapshot) bool) error {
+	if s.current != nil && hasAnswer(s.current) {
+		return nil
+	}
+	_, err := s.load(ctx)
+	return err
+}
+
+func (s *ctlSource) queue(ctx context.Context, name string, need detail) (Queue, error) {
+	isStale := need == currentState
+	if need == declaration || slices.Contains(s.jobQueues, name) {
+		s.query.queues = appendMissing(s.query.queues, name)
+	} else if !slices.Contains(s.query.counted, name) {
+		s.query.counted, isStale = append(s.query.counted, name), true
+	}
+	err := s.loadUnless(ctx, func(known *snapshot) bool {
+		_, isRead := known.queues[name]
+		return isRead && !isStale
+	})
+	switch {
+	case err != nil:
+		return Queue{}, err
+	case s.current.queues[name] == nil:
+		return Queue{}, missingQueue(s.vhost, name)
+	}
+	return *s.current.queues[name], nil
+}
+
+func (s *ctlSource) exchange(ctx context.Context, name string) (exchange, error) {
+	s.query.exchanges = appendMissing(s.query.exchanges, name)
+	err := s.loadUnless(ctx, func(known *snapshot) bool {
+		_, isRead := known.exchanges[name]
+		return isRead
+	})
+	switch {
+	case err != nil:
+		return exchange{}, err
+	case s.current.exchanges[name] == nil:
+		return exchange{}, errNotFound
+	}
+	return *s.current.exchanges[name], nil
+}
+
+func (s *ctlSource) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	if err := s.loadUnless(ctx, func(*snapshot) bool { return true }); err != nil {
+		return exchange{}, err
+	}
+	if x := s.current.exchanges[name]; x != nil {
+		return *x, nil
+	}
+	return exchange{}, errNotFound
+}
+
+func (s *ctlSource) policies(ctx context.Context) (Policies, error) {
+	if err := s.loadUnless(ctx, func(*snapshot) bool { return true }); err != nil {
+		return Policies{}, err
+	}
+	return s.current.policies, nil
+}

@@ -1,0 +1,161 @@
+package rabbitmq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+)
+
+// The single changes that [Ctl] makes. Only a policy has a command in rabbitmqctl, and through
+// Debian's wrapper that command silently alters a pattern. The results of these functions differ
+// between versions of RabbitMQ, so the facts are read again afterward.
+const (
+	setPolicyStep = `[Name, Pattern, Keys, Priority, ApplyTo] = %s,
+case rabbit_policy:parse_set(VHost, Name, Pattern, Keys, Priority, ApplyTo, Actor) of
+  ok -> ok; {error_string, Why} -> throw({refused, Why}) end`
+
+	deletePolicyStep = `[Name] = %s, ok = rabbit_policy:delete(VHost, Name, Actor)`
+
+	// On RabbitMQ 3, only a channel checks the limit max-queues.
+	declareQueueStep = `[Name, Type] = %s,
+rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false orelse throw({refused, "the virtual host has reached its limit max-queues"}),
+case rabbit_amqqueue:declare(Resource(queue, Name), true, false, [{<<"x-queue-type">>, longstr, Type}], none, Actor) of
+  {protocol_error, _, Format, Values} -> throw({refused, io_lib:format(Format, Values)}); _ -> ok end`
+
+	declareExchangeStep = `[Name, Type] = %s,
+rabbit_exchange:declare(Resource(exchange, Name), binary_to_atom(Type, utf8), true, false, false, [], Actor)`
+
+	bindStep = `[From, Key, To] = %s,
+ok = rabbit_binding:add({binding, Resource(exchange, From), Key, Resource(queue, To), []}, Actor)`
+)
+
+// maxStepBytes bounds the changes of one call, whose program is one argument of at most 128 KiB.
+const maxStepBytes = 48 << 10
+
+// changeStep is one change in Erlang. subject names it in an error.
+type changeStep struct{ subject, erlang string }
+
+// steps returns the changes to queues, exchanges and policies. The policy of a job queue comes
+// last, so that a failure never leaves a job queue pointing to an exchange that leads nowhere.
+func (p *plan) steps() (steps []changeStep) {
+	add := func(subject, step string, values ...string) {
+		steps = append(steps, changeStep{subject, fmt.Sprintf(step, erlangList(values)) + ", Say([[changed, VHost]])"})
+	}
+	setPolicies := func(ofJobQueues bool) {
+		for _, o := range p.added.Policies {
+			if isOfJobQueue := o.Keys[exchangeKey] != nil; isOfJobQueue == ofJobQueues {
+				add("the policy "+o.Name, setPolicyStep, o.Name, o.Pattern, o.Keys.String(), strconv.Itoa(o.Priority), o.ApplyTo)
+			}
+		}
+	}
+	for _, name := range p.removedPolicies {
+		add("the removal of the policy "+name, deletePolicyStep, name)
+	}
+	setPolicies(false)
+	for _, q := range p.added.Queues {
+		add("the queue "+q.Name, declareQueueStep, q.Name, typeOf(q))
+	}
+	for _, x := range p.added.Exchanges {
+		add("the exchange "+x.Name, declareExchangeStep, x.Name, x.Type)
+	}
+	for _, b := range p.added.Bindings {
+		add("the binding of the queue "+b.Destination, bindStep, b.Source, b.RoutingKey, b.Destination)
+	}
+	setPolicies(true)
+	return steps
+}
+
+func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *plan, err error) {
+	users := &Definitions{}
+	if len(w.Users) > 0 {
+		if users, err = c.readUsers(ctx, b, w.VHost); err != nil {
+			return nil, err
+		}
+	}
+	s := c.newSource(w.VHost, nil)
+	s.query.validates = true
+	for _, queue := range w.JobQueues {
+		s.query.queues = append(s.query.queues, queue, DeadQueue(queue))
+		s.query.exchanges = append(s.query.exchanges, deadLetterExchange(queue))
+	}
+	// planAfter runs some steps, and plans from the facts that it reads in the same call.
+	planAfter := func(steps ...string) (*plan, []row, error) {
+		if len(w.JobQueues) == 0 {
+			p, err := newPlan(users, w).complete(w)
+			return p, nil, err
+		}
+		defer b.Log.ReportWait("RabbitMQ's answer")()
+		rows, err := s.load(ctx, steps...)
+		if err != nil {
+			return nil, rows, err
+		}
+		p, err := newPlan(s.current.definitions(*users), w).complete(w)
+		return p, rows, err
+	}
+
+	if p, _, err = planAfter(); err != nil || dryRun {
+		return p, err
+	}
+	if made, err := c.addUsers(ctx, b, p.added); err != nil {
+		return made, err
+	}
+	users.Users = append(users.Users, p.added.Users...)
+	users.Permissions = slices.Concat(p.added.Permissions, users.Permissions)
+
+	rest, err := makeChanges(p.steps(), planAfter)
+	if err == nil {
+		return p, nil
+	}
+	if rest == nil && ctx.Err() == nil {
+		rest, _, _ = planAfter() // without it, only the changes to users are known
+	}
+	if rest == nil {
+		made := newPlan(p.existing, w)
+		made.addUsers(w.Users)
+		return made, err
+	}
+	return p.appliedPart(rest), err
+}
+
+// makeChanges runs steps in as few calls as possible, and fails unless the broker then has all
+// changes. With an error, rest is what the broker still lacks, or nil if that is not known.
+func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, error)) (rest *plan, err error) {
+	for len(steps) > 0 {
+		var batch []string
+		for size := 0; len(batch) < len(steps) && size < maxStepBytes; size += len(batch[len(batch)-1]) {
+			batch = append(batch, steps[len(batch)].erlang)
+		}
+		var rows []row
+		if rest, rows, err = planAfter(batch...); err != nil {
+			made := len(slices.DeleteFunc(rows, func(r row) bool { return r.kind != "changed" }))
+			if refused, isRefused := errors.AsType[refusedError](err); isRefused && made < len(batch) {
+				err = fmt.Errorf("RabbitMQ refuses %s: %w", steps[made].subject, refused)
+			}
+			return nil, err
+		}
+		steps = steps[len(batch):]
+	}
+	if rest != nil && len(rest.steps()) > 0 {
+		return rest, fmt.Errorf("RabbitMQ has not accepted %s; its log has the reason", rest.steps()[0].subject)
+	}
+	return rest, nil
+}
+
+// definitions adds the snapshot to definitions that have only users.
+func (s *snapshot) definitions(d Definitions) *Definitions {
+	d.Version, d.Policies, d.operatorPolicies = s.policies.version, s.policies.users, s.policies.operators
+	for _, q := range s.queues {
+		if q != nil {
+			d.Queues = append(d.Queues, q.resource)
+		}
+	}
+	for _, x := range s.exchanges {
+		if x != nil {
+			d.Exchanges = append(d.Exchanges, x.resource)
+			d.Bindings = append(d.Bindings, x.bindings...)
+		}
+	}
+	return &d
+}

@@ -1,0 +1,82 @@
+package e2e
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// requireOnlyResult waits for the first message in the queue of results, and checks its body.
+func requireOnlyResult(w *harness.World, want string) {
+	w.T.Helper()
+	var bodies []string
+	leasetest.Eventually(w.T, "a result arrives", func() bool {
+		for _, m := range w.DrainQueue() {
+			bodies = append(bodies, string(m.Body))
+		}
+		return len(bodies) > 0
+	})
+	require.Equal(w.T, []string{want}, bodies)
+}
+
+func TestRefusalKeepsAPooledChannelOpenForTheNextAttempt(t *testing.T) {
+	t.Parallel()
+	for cause, fault := range map[string]func(*faultFixture){
+		"lease_lost": func(l *faultFixture) {
+			l.World.InvalidateLease(harness.Identity(l.World.T, "x"), leaseclient.StateRevoked)
+			waitForJobStatus(l.Sidecar, "may still run")
+		},
+		"lease_expired": func(l *faultFixture) { l.store.SetDown(true) },
+	} {
+		t.Run(cause, func(t *testing.T) {
+			t.Parallel()
+			l := newFaultFixture(t, 1, "FENCERIDER_LEND_PAUSE=1s", "FENCERIDER_WRITE_TIMEOUT=3s", "FENCERIDER_TTL_DEFAULT=15s")
+			pooled, err := l.Worker().Conn.Channel()
+			require.NoError(t, err)
+			send := func(body string) {
+				m := amqp091.Publishing{Headers: amqp091.Table{"target": "x"}, Body: []byte(body)}
+				require.NoError(t, pooled.Publish("", l.World.Queue, false, false, m))
+				require.NoError(t, pooled.Qos(1, 0, false), "the channel is open behind the message")
+			}
+
+			fault(l)
+			send("refused")
+			l.store.SetDown(false)
+			require.NoError(t, l.first.Ack(false))
+
+			expectNextJob(l.World, l.jobs, 0)
+			send("valid")
+
+			requireOnlyResult(l.World, "valid")
+			assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="`+cause+`"}`), 0)
+		})
+	}
+}
+
+func TestRejectedJobIsADroppedResult(t *testing.T) {
+	t.Parallel()
+	l := newFaultFixture(t, 1)
+	const alerts = `fencerider_alerts_total{kind="lost_result"}`
+	fail := func(d amqp091.Delivery, requeue bool) {
+		answer, err := l.Put("x", `{"names":"no target"}`)
+		require.NoError(t, err)
+		require.Equal(t, http.StatusForbidden, answer.Code)
+		require.NoError(t, d.Reject(requeue))
+	}
+
+	fail(l.first, true)
+	require.NoError(t, expectNextJob(l.World, l.jobs, 0).Ack(false))
+	next := expectNextJob(l.World, l.jobs, 1)
+	assert.Zero(t, l.Metric(alerts), "after a requeue and a good run")
+
+	fail(next, false)
+	waitForJobStatus(l.Sidecar, "lost results")
+	assert.InDelta(t, 1, l.Metric(alerts), 0)
+}

@@ -1,0 +1,90 @@
+package jobs_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+func TestWriteWithLeaseIDForAnotherKeyNeedsAHealthyJob(t *testing.T) {
+	const onWrite = true
+
+	runScripted(t, "a healthy job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		lease := s.deliver("a").Ref().LeaseID
+
+		assert.True(t, s.accepts("b", lease, onWrite))
+		assert.False(t, s.accepts("b", lease, !onWrite))
+	})
+	runScripted(t, "beside a lost job of that target", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		lease := s.deliver("a").Ref().LeaseID
+		s.deliver("b").Abandon()
+
+		assert.True(t, s.accepts("b", lease, onWrite))
+		assert.False(t, s.accepts("b", "", onWrite), "a write that the lost job may have made")
+	})
+	runScripted(t, "a lost job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		lease := s.deliver("a").Ref().LeaseID
+		s.ReleaseOnTimeout(lease)
+
+		assert.False(t, s.accepts("b", lease, onWrite))
+		assert.Zero(t, s.grants("b"))
+	})
+	runScripted(t, "a job that is lost during the wait", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		lease := s.deliver("a").Ref().LeaseID
+		s.acquiring = func() { s.ReleaseOnTimeout(lease) }
+
+		assert.False(t, s.accepts("b", lease, onWrite))
+	})
+}
+
+// makeStaleJobWithLeaseID has a job of the target a name its lease in a write, and then lose that lease.
+func (s *scriptedSidecar) makeStaleJobWithLeaseID() jobs.Job {
+	j := s.deliver("a")
+	require.True(s.t, s.accepts("a", j.Ref().LeaseID, false))
+	s.ReleaseOnTimeout(j.Ref().LeaseID)
+	advanceTime(tick)
+	return j
+}
+
+func TestWriteWithLeaseIDDoesNotUnblockCeleryTasks(t *testing.T) {
+	runScripted(t, "but any other job", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		s.makeStaleJobWithLeaseID()
+		task := s.addWith("a", func(r *jobs.Request) { r.Celery = true })
+
+		require.ErrorIs(t, s.awaitFor(task, time.Second), jobs.ErrBlockedByStaleAttempt)
+
+		task.Abandon()
+		s.deliver("a")
+	})
+}
+
+func TestAlertNamesAHungWorkerThatSendsItsLeaseIDs(t *testing.T) {
+	for name, c := range map[string]struct {
+		then   func(s *scriptedSidecar, lost jobs.Job)
+		alerts int
+	}{
+		"a later job shows no sign of work": {func(s *scriptedSidecar, _ jobs.Job) { s.deliver("b") }, 1},
+		"no later job comes":                {func(*scriptedSidecar, jobs.Job) {}, 0},
+		"the later job writes":              {func(s *scriptedSidecar, _ jobs.Job) { s.accepts("b", s.deliver("b").Ref().LeaseID, false) }, 0},
+		"the lost job is acknowledged":      {func(s *scriptedSidecar, lost jobs.Job) { s.deliver("b"); lost.Complete() }, 0},
+		"the later job has another channel": {
+			func(s *scriptedSidecar, _ jobs.Job) {
+				s.timeToLease(s.addWith("b", func(r *jobs.Request) { r.Channel = 2 }))
+			}, 0,
+		},
+	} {
+		runScripted(t, name, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			s.table.SetSupervised(true)
+
+			c.then(s, s.makeStaleJobWithLeaseID())
+			advanceTime(hold / 2)
+
+			assert.Equal(t, c.alerts, s.logs.FilterField(zap.String("alert", jobs.AlertJobHung)).Len())
+		})
+	}
+}

@@ -1,0 +1,38 @@
+package outage
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+
+	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
+)
+
+func TestEarlierAttemptsRequestCountsAsDegradedWhileItsServerIsSilent(t *testing.T) {
+	for name, c := range map[string]struct {
+		then func(*Health, *Request)
+		want Severity
+	}{
+		"nothing is answered":         {func(*Health, *Request) {}, Degraded},
+		"only the lease store works":  {func(s *Health, _ *Request) { s.BeginRequest().endCall() }, Degraded},
+		"its response begins":         {func(_ *Health, r *Request) { r.RecordResponse() }, Healthy},
+		"another request is answered": {func(s *Health, _ *Request) { s.BeginRequest().RecordResponse() }, Healthy},
+		"it turns out to be a feed":   {func(_ *Health, r *Request) { r.End(Healthy) }, Healthy},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				var signs Health
+				signs.BeginRequest().RecordResponse()
+				time.Sleep(time.Millisecond)
+				abandoned := signs.BeginRequest()
+				time.Sleep(SlowCall)
+				nextRun := time.Now()
+
+				c.then(&signs, abandoned)
+
+				assert.Equal(t, c.want, signs.WorstSince(nextRun))
+			})
+		})
+	}
+}

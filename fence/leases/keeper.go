@@ -1,0 +1,235 @@
+package leases
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Origin says who has acquired a lease, and who renews it.
+type Origin uint8
+
+const (
+	// Own means that this sidecar has acquired the lease and renews it.
+	Own Origin = iota
+	// Adopted means that another process has acquired the lease and renews it.
+	Adopted
+	// StarIntel means that StarIntel has granted the lease, and this sidecar renews it.
+	StarIntel
+)
+
+// KeepOptions configure how a lease is kept.
+type KeepOptions struct {
+	Origin Origin
+	// Starting is set if the worker may not have started yet, so its first heartbeat may take longer.
+	Starting bool
+	// HandOver, when set, seals the lease: nobody can use the lease until HandOver calls admit. HandOver returns false if
+	// no new worker has started.
+	HandOver func(lost <-chan struct{}, admit func()) bool
+}
+
+// Keep starts the keeper of an acquired lease. It announces the lease when the accepted writes of earlier leases are
+// finished, so a worker that reads after that sees all of them. If the lease already has a keeper, because the request
+// was repeated, Keep only waits for the announcement.
+func (m *Manager) Keep(a *leaseclient.Acquired, t KeepOptions) *leaseclient.Keeper {
+	l := m.keep(a, t, nil)
+	m.liveness.start(a.Lease.LeaseID, t.Starting)
+	return l.keeper
+}
+
+// keep implements Keep. u is nil unless the pool has acquired the lease.
+func (m *Manager) keep(a *leaseclient.Acquired, t KeepOptions, u *poolUsage) *lease {
+	l, isNew := m.startKeeper(a, t.Origin, u)
+	if !isNew {
+		<-l.keepDone
+		return l
+	}
+	defer close(l.keepDone)
+	m.log.Info("lease acquired",
+		zap.String("target_id", l.ref.Identity.TargetID), zap.String("lease_id", l.ref.LeaseID), zap.Uint64("fencing_token", l.ref.Token),
+		zap.Int64("ttl_ms", a.Lease.TTLMillis))
+	if t.HandOver == nil {
+		m.admit(l)
+	} else {
+		m.advance(l, awaitingHandOver)
+	}
+	if !a.Settled {
+		l.unsettled = !m.settleBefore(l.keeper)
+	}
+	if t.HandOver != nil && !t.HandOver(l.keeper.Lost(), func() { m.admit(l) }) {
+		return l
+	}
+	l.listenerNotified = true
+	m.advance(l, announced)
+	m.listener.Acquired(l.keeper.Lease())
+	return l
+}
+
+// advance moves a lease to a step, unless the lease is already past that step.
+func (m *Manager) advance(l *lease, to phase) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l.phase = max(l.phase, to)
+	l.expose()
+	m.leaseChanged(l)
+}
+
+// settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle. It reports whether they are.
+// This is rule SETTLE_BEFORE of e2e/model.
+func (m *Manager) settleBefore(k *leaseclient.Keeper) bool {
+	ctx, cancel := context.WithTimeout(m.ctx, m.opts.SettleTimeout)
+	defer cancel()
+	m.group.Go(func() {
+		select {
+		case <-k.Lost():
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	l := k.Lease()
+	err := m.opts.Settler.SettleBefore(ctx, l.Ref())
+	if err != nil && k.Loss().Reason == "" {
+		m.log.Warn("writes of earlier leases are not finished yet: reads may be stale, and new writes wait",
+			zap.String("target_id", l.Identity.TargetID), zap.String("lease_id", l.LeaseID), zap.Error(err))
+	}
+	return err == nil
+}
+
+// startKeeper starts the keeper of a lease, unless the lease has one.
+func (m *Manager) startKeeper(a *leaseclient.Acquired, from Origin, u *poolUsage) (l *lease, isNew bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	l = m.byID[a.Lease.LeaseID]
+	switch {
+	case l != nil && l.phase == ended && (l.keeper == nil || u != nil):
+		// The store decides: an ended lease of StarIntel can be adopted again with another message.
+		m.forget(l)
+		fallthrough
+	case l == nil:
+		l = m.newLease(a.Lease.Ref())
+		l.phase = awaitingHandOver
+	case l.keeper != nil:
+		return l, false
+	}
+	// The lease is counted before its keeper starts, since it may be lost at once.
+	m.group.Add(1)
+	l.ref, l.predecessor, l.usage = a.Lease.Ref(), a.Predecessor, u
+	if u != nil && u.forJob && from == Own {
+		u.outcomes = m.opts.Settler.BatchOutcomes(l.ref.LockKey)
+	}
+	l.keeper = leaseclient.StartKeeper(m.ctx, leaseclient.KeeperOptions{
+		OnLost: func(*leaseclient.Keeper) {
+			defer m.group.Done()
+			m.reportLoss(l)
+		},
+		Store: m.opts.Store, Clock: m.opts.Clock, Acquired: a, Adopted: from != Own, Renewable: from == StarIntel, Notices: &m.notices,
+		OnRenewed: func(leaseclient.Lease) {
+			l.renewalFailing.Store(false)
+			m.listener.Renewed(true)
+		},
+		OnFailed: func(lease leaseclient.Lease, err error) {
+			l.renewalFailing.Store(true)
+			m.listener.Renewed(false)
+			m.log.Warn("a renewal failed",
+				zap.String("target_id", lease.Identity.TargetID), zap.String("lease_id", lease.LeaseID), zap.Error(err))
+		},
+		OnAttempt: m.opts.Audit.Renewal,
+	})
+	return l, true
+}
+
+// admit lets writes present a lease, in place of the previous one of its identity.
+func (m *Manager) admit(l *lease) {
+	m.listener.Admitted(l.keeper.Lease(), l.predecessor)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if old := m.latest[l.ref.Identity]; old != nil {
+		l.demand.contestedUntil = old.demand.contestedUntil
+		if old.phase == ended && (old.usage == nil || old.usage.writes == 0) {
+			m.forget(old)
+		}
+	}
+	m.admitted++
+	l.phase, l.admitSeq, m.latest[l.ref.Identity] = max(l.phase, settling), m.admitted, l
+}
+
+// reportLoss tells the listener and the log that the keeper of a lease has stopped, and ends the record.
+func (m *Manager) reportLoss(l *lease) {
+	<-l.keepDone // workers must get the event of the acquisition before that of the loss
+	defer l.keeper.Wait()
+	m.liveness.forget(l.ref.LeaseID)
+	loss := m.lossOf(l)
+	if l.listenerNotified {
+		if m.releasedUnderJob(l, loss) {
+			m.notifyStale(l)
+			loss.Err = ErrStaleAttempt
+		}
+		last := l.keeper.Lease()
+		last.State = stateAfter(loss.Reason)
+		m.listener.Lost(last, loss)
+		if errors.Is(loss.Err, ErrJobFinished) {
+			loss.Err = nil // the log names only failures as causes
+		}
+		m.log.Info("lease ended",
+			zap.String("target_id", last.Identity.TargetID), zap.String("lease_id", last.LeaseID), zap.Uint64("fencing_token", last.Token),
+			zap.String("reason", string(loss.Reason)), zap.NamedError("cause", loss.Err))
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if l.phase != releasing {
+		m.end(l)
+	}
+}
+
+// stateAfter returns the state of a lost lease for its worker's event. Without a reason from the store, the lease has
+// expired, or expires before anybody can use it.
+func stateAfter(why leaseclient.LossReason) leaseclient.State {
+	switch why {
+	case leaseclient.LossRevoked:
+		return leaseclient.StateRevoked
+	case leaseclient.LossReleased, leaseclient.LossForceReleased,
+		leaseclient.LossWorkerGone, leaseclient.LossWorkerSilent, leaseclient.LossShuttingDown:
+		return leaseclient.StateReleased
+	default:
+		return leaseclient.StateExpired
+	}
+}
+
+// lifetimeCheckInterval is the pause between two checks for leases near their maximum lifetime.
+const lifetimeCheckInterval = 500 * time.Millisecond
+
+// jobSafeUntil returns the boot time until which the job of a request needs no warning of its time limit.
+func (m *Manager) jobSafeUntil(r fence.PoolRequest) time.Duration {
+	return m.opts.Clock.Boot() + r.ShortestTimeout - min(m.opts.ExpiryWarning, r.ShortestTimeout/2)
+}
+
+// checkLifetimes warns workers of leases whose maximum lifetime, or whose job's time limit, is nearly reached.
+func (m *Manager) checkLifetimes() {
+	if m.opts.ExpiryWarning <= 0 {
+		return
+	}
+	boot := m.opts.Clock.Boot()
+	isDue := func(l *lease) bool {
+		mayBeNear := boot >= l.safeUntil || l.usage != nil && boot >= l.usage.jobsSafeUntil
+		return mayBeNear && l.phase == announced && !l.warned && l.held()
+	}
+	for _, l := range m.filter(isDue) {
+		now := l.keeper.Lease()
+		left, life := l.keeper.Remaining()+now.LastInstant().Sub(now.ExpiresAt), now.LastInstant().Sub(now.AcquiredAt)
+		l.safeUntil = boot + left - m.opts.ExpiryWarning
+		if jobLeft, whole := m.listener.JobLeft(l.ref); l.ownedByPool() && whole > 0 {
+			left, life = min(left, jobLeft), whole
+		}
+		if left <= min(m.opts.ExpiryWarning, life/2) {
+			l.warned = true
+			m.listener.Expiring(now, left)
+			m.log.Info("a lease comes to the end of its maximum lifetime",
+				zap.String("target_id", now.Identity.TargetID), zap.String("lease_id", now.LeaseID), zap.Duration("left", left))
+		}
+	}
+}

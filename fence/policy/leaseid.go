@@ -1,0 +1,89 @@
+package policy
+
+import (
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// unnamedKey is the key with which a rule for writes demands that each write names its lease.
+const unnamedKey = "unnamed"
+
+// locatedNode is a value of the file with its place.
+type locatedNode struct {
+	node *yaml.Node
+	at   string
+}
+
+// requiresLeaseID reads the key "unnamed" of a rule for writes. n is the rule's need.
+func (p *parser) requiresLeaseID(m map[string]*yaml.Node, at string, n leaseRequirement, where side) bool {
+	v := m[unnamedKey]
+	if v == nil {
+		return false
+	}
+	at = join(at, unnamedKey)
+	s, ok := p.word(v, at)
+	switch {
+	case !ok:
+	case s != "allow" && s != "deny":
+		p.problem(v, at, "must be allow or deny")
+	case m["fence"] != nil:
+		p.problem(v, at, "needs a lease: with fence: off every write passes, whether it names a lease or not")
+	case s == "allow":
+	case where == rabbitSide && n.passUnidentified && n.usesJobAtWorker():
+		p.problem(v, at, "cannot be deny beside in_hand with unidentified: pass, "+
+			"which lets a message without a name pass unfenced while its worker has no job")
+	default:
+		p.leaseIDRequiredAt, p.policy.requiresLeaseIDs = append(p.leaseIDRequiredAt, locatedNode{v, at}), true
+		return true
+	}
+	return false
+}
+
+// checkLeaseIDRules refuses "unnamed: deny" in a file under which a write without a name can pass unfenced.
+func (p *parser) checkLeaseIDRules() {
+	if !p.policy.PassesUnleased() {
+		return
+	}
+	for _, line := range p.leaseIDRequiredAt {
+		p.problem(line.node, line.at, "cannot be deny under %s: pass, which lets a write without a name pass unfenced; "+
+			"remove that line, and give the writes of jobs without a lease their own rules with fence: off", unleasedKey)
+	}
+}
+
+// RequiresLeaseIDs reports whether any rule has "unnamed: deny".
+func (p *Policy) RequiresLeaseIDs() bool { return p != nil && p.requiresLeaseIDs }
+
+// leaseIDRequiredBy returns the first rule with "unnamed: deny" that decides about a routing key of a message; empty for none.
+func (p *Policy) leaseIDRequiredBy(m Publish) string {
+	if r := p.rabbitRuleOf(m.Exchange, m.RoutingKey); r != nil && r.requiresLeaseID {
+		return r.at
+	}
+	for _, key := range m.MoreKeys {
+		if r := p.rabbitRuleOf(m.Exchange, key); r != nil && r.requiresLeaseID {
+			return r.at
+		}
+	}
+	return ""
+}
+
+// rabbitRuleOf returns the rule that decides about a routing key; nil for none.
+func (p *Policy) rabbitRuleOf(exchange, key string) *rabbitRule {
+	i := slices.IndexFunc(p.rabbit.rules, func(r rabbitRule) bool { return r.exchange.Match(exchange) && r.routingKey.Match(key) })
+	if i < 0 {
+		return nil
+	}
+	return &p.rabbit.rules[i]
+}
+
+// Unfenced reports whether a write passes without a lease.
+func (d Decision) Unfenced() bool { return d.Verdict == Off || d.Verdict == Pass }
+
+// LacksLeaseID reports whether a write names no lease. named is the lease in its header. A write that borrows a lease names that
+// lease in its content.
+func (d Decision) LacksLeaseID(leaseID string) bool { return leaseID == "" && !d.Borrows() }
+
+// LacksRequiredLeaseID reports whether a write is refused because its rule has "unnamed: deny".
+func (d Decision) LacksRequiredLeaseID(leaseID string) bool {
+	return d.LeaseIDRequiredBy != "" && d.LacksLeaseID(leaseID)
+}

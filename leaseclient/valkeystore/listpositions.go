@@ -1,0 +1,43 @@
+package valkeystore
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// Places returns the jobs that have a place in the order of a lock; see [leaseclient.Turns]. It leaves corrupt ones out.
+func (s *Store) Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error) {
+	var all leaseclient.Places
+	a, err := s.read(ctx, call{op: "read places", script: scripts.places, lockKey: id.LockKey(), identity: id, success: "read"})
+	if err != nil {
+		return all, err
+	}
+	for rest := a.rest; len(rest) >= 2; rest = rest[2:] {
+		field, value := rest[0], rest[1]
+		var since, waitedFor int64
+		if _, err := fmt.Sscan(value, &since, &waitedFor); err != nil {
+			continue
+		}
+		waiter, isWaiter := strings.CutPrefix(field, "w:")
+		switch job := s.parseRequeueMarker(value); {
+		case isWaiter:
+			all.Waiting = append(all.Waiting, leaseclient.Turn{Waiter: waiter, Since: s.deliveryTime(since)})
+		case job.Digest == "":
+		case waitedFor == 0:
+			all.Overtaken = append(all.Overtaken, job)
+		default:
+			all.Returned = append(all.Returned, job)
+		}
+	}
+	return all, nil
+}
+
+// deliveryTime converts a time of the hash "turns" to this process's clock.
+func (s *Store) deliveryTime(micros int64) time.Time {
+	anchor := s.pinAnchor()
+	return anchor.local.Add(time.Duration(micros)*time.Microsecond - anchor.store)
+}

@@ -1,0 +1,130 @@
+package valkeystore
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+var _ leaseclient.Turns = (*Store)(nil)
+
+// maxDigest bounds the digest of a returned job.
+const maxDigest = 64
+
+// requeueMarkerFormat is the value of a returned job in scripts/lib/turns.lua.
+const requeueMarkerFormat = "%d %d %s %t %d"
+
+// requeuesFormat follows requeueMarkerFormat for a job with counted requeues. No script reads it, and releases up to v0.15.0
+// ignore it.
+const requeuesFormat = " r %s %d %q"
+
+// neverTimedOutSuffix ends the value of a job with [leaseclient.ReturnedJob.NeverTimedOut]. No script
+// reads it, and v0.18.0 ignores it.
+const neverTimedOutSuffix = " n"
+
+// ReportTurn implements [leaseclient.Turns].
+func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]leaseclient.ReturnedJob, error) {
+	if err := validateReport(r); err != nil {
+		return nil, err
+	}
+	a, err := s.do(ctx, call{
+		op: "report turn", script: scripts.turn, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
+		args: func(*layout, int) []string { return s.reportArguments(r) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	claimed := make([]leaseclient.ReturnedJob, len(r.Claims))
+	for i, value := range a.rest[:min(len(a.rest), len(claimed))] {
+		claimed[i] = s.parseRequeueMarker(value)
+	}
+	return claimed, nil
+}
+
+// validateReport checks the parts of a report that turn.lua does not validate.
+func validateReport(r leaseclient.TurnReport) error {
+	if max(len(r.Returned), len(r.Claims)) > leaseclient.MaxTurns {
+		return &leaseclient.InvalidError{Field: "turn", Reason: fmt.Sprintf("must have at most %d returned jobs and claims", leaseclient.MaxTurns)}
+	}
+	digests := append([]string(nil), r.Claims...)
+	for _, job := range r.Returned {
+		digests = append(digests, job.Digest)
+		if job.Requeues.Count > 0 {
+			digests = append(digests, job.Requeues.Fingerprint)
+		}
+	}
+	for _, digest := range digests {
+		if digest == "" || len(digest) > maxDigest || strings.Trim(digest, "0123456789abcdef") != "" {
+			return &leaseclient.InvalidError{Field: "digest", Reason: fmt.Sprintf("must have 1 to %d hexadecimal digits", maxDigest)}
+		}
+	}
+	return nil
+}
+
+// reportArguments returns the arguments of turn.lua.
+func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
+	since := ""
+	if !r.Turn.Since.IsZero() {
+		since = strconv.FormatInt(s.storeMicros(r.Turn.Since), 10)
+	}
+	args := []string{r.Turn.Waiter, since, millis(leaseclient.TurnLifetime), strconv.Itoa(leaseclient.MaxTurns), strconv.Itoa(len(r.Returned))}
+	for _, job := range r.Returned {
+		const waitedFor = 1
+		value := fmt.Sprintf(requeueMarkerFormat, s.pinAnchor().micros(job.Since), waitedFor, job.Digest, job.Fresh, job.Overruns)
+		value += formatRequeues(job.Requeues)
+		if job.NeverTimedOut {
+			value += neverTimedOutSuffix
+		}
+		args = append(args, leaseclient.NewID("job"), value)
+	}
+	return append(args, r.Claims...)
+}
+
+// parseRequeueMarker returns the zero value for a text that is empty or corrupt.
+func (s *Store) parseRequeueMarker(value string) leaseclient.ReturnedJob {
+	var job leaseclient.ReturnedJob
+	var since, waitedFor int64
+	if _, err := fmt.Sscanf(value, requeueMarkerFormat, &since, &waitedFor, &job.Digest, &job.Fresh, &job.Overruns); err != nil {
+		return leaseclient.ReturnedJob{}
+	}
+	job.Since = s.deliveryTime(since)
+	job.Requeues = parseRequeues(value)
+	job.NeverTimedOut = strings.HasSuffix(value, neverTimedOutSuffix)
+	return job
+}
+
+// formatRequeues returns the end of a returned job's value.
+func formatRequeues(r leaseclient.Requeues) string {
+	if r.Count <= 0 {
+		return ""
+	}
+	text := strings.ToValidUTF8(r.Error[:min(len(r.Error), leaseclient.MaxRequeueError)], "")
+	return fmt.Sprintf(requeuesFormat, r.Fingerprint, r.Count, text)
+}
+
+// parseRequeues returns the zero value for a returned job whose value has no count, or a corrupt one.
+func parseRequeues(value string) (r leaseclient.Requeues) {
+	at := strings.Index(value, " r ")
+	if at < 0 {
+		return leaseclient.Requeues{}
+	}
+	if _, err := fmt.Sscanf(value[at:], requeuesFormat, &r.Fingerprint, &r.Count, &r.Error); err != nil || r.Count <= 0 {
+		return leaseclient.Requeues{}
+	}
+	return r
+}
+
+// positionArgument returns the argument of acquire.lua for a turn, which may be nil.
+func (s *Store) positionArgument(t *leaseclient.Turn) string {
+	if t == nil {
+		return ""
+	}
+	since := strconv.FormatInt(s.storeMicros(t.Since), 10)
+	if t.WillReport {
+		since += "+"
+	}
+	return since + " " + t.Waiter
+}

@@ -1,0 +1,71 @@
+package valkeystore
+
+import (
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/starintel/fencerider/leaseclient"
+)
+
+// replyReader reads the values of a script's reply in order. A missing or malformed value reads as
+// zero and sets err, so the caller checks for an error once, at the end.
+type replyReader struct {
+	left []string
+	// err is the first failure.
+	err error
+}
+
+// reader returns a reader for the values that follow the reply's code and time.
+func (a *reply) reader() *replyReader { return &replyReader{left: a.rest} }
+
+// fail notes a failure, unless there is an earlier one.
+func (v *replyReader) fail(err error) {
+	if v.err == nil {
+		v.err = err
+	}
+}
+
+// more reports whether there is something left to read.
+func (v *replyReader) more() bool { return v.err == nil && len(v.left) > 0 }
+
+// end returns the first failure, or an error if values are left over.
+func (v *replyReader) end() error {
+	if v.more() {
+		return errors.New("script answered with too much")
+	}
+	return v.err
+}
+
+// text reads a value as it is.
+func (v *replyReader) text() string {
+	if len(v.left) == 0 {
+		v.fail(errors.New("script answered with too little"))
+		return ""
+	}
+	s := v.left[0]
+	v.left = v.left[1:]
+	return s
+}
+
+// number reads an integer between zero and the largest that Lua represents exactly.
+func (v *replyReader) number() int64 {
+	n, err := strconv.ParseInt(v.text(), 10, 64)
+	if err != nil || n < 0 || n > leaseclient.MaxToken {
+		v.fail(errors.New("script answered with a malformed number"))
+		return 0
+	}
+	return n
+}
+
+// count reads a number as an int.
+func (v *replyReader) count() int { return int(v.number()) }
+
+// unsigned reads a token, an epoch or a position in a log.
+func (v *replyReader) unsigned() uint64 { return uint64(v.number()) }
+
+// time reads a time of the store.
+func (v *replyReader) time() leaseclient.StoreTime { return leaseclient.StoreTime(v.number()) }
+
+// duration reads a number of milliseconds.
+func (v *replyReader) duration() time.Duration { return time.Duration(v.number()) * time.Millisecond }

@@ -1,0 +1,114 @@
+package proxy
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/journal"
+)
+
+// maxTimedKinds bounds the kinds of job with a histogram of their own. The rest share otherKinds.
+const maxTimedKinds = 20
+
+// jobDurationBuckets are the buckets of the times of jobs.
+var jobDurationBuckets = []float64{.01, .05, .25, 1, 5, 15, 60, 300, 900, 3600}
+
+// AttemptMetrics counts and times the runs that have ended. It is safe for concurrent use.
+type AttemptMetrics struct {
+	outcomes *prometheus.CounterVec
+	dropped  prometheus.Counter
+	waits    prometheus.Observer
+	atWorker *prometheus.HistogramVec
+
+	mu    sync.Mutex
+	kinds map[string]kindDurations
+}
+
+func newAttemptMetrics(registered promauto.Factory) *AttemptMetrics {
+	return &AttemptMetrics{
+		outcomes: registered.NewCounterVec(prometheus.CounterOpts{
+			Name: "fencerider_job_runs_total",
+			Help: "Runs of jobs that have ended, by outcome.",
+		}, []string{"outcome"}),
+		dropped: registered.NewCounter(prometheus.CounterOpts{
+			Name: "fencerider_journal_dropped_total",
+			Help: "Failed runs that have got no row in the journal.",
+		}),
+		waits: registered.NewHistogram(prometheus.HistogramOpts{
+			Name:    "fencerider_job_wait_seconds",
+			Help:    "Time of a job with a lease in the sidecar before its run, without the time in its queue.",
+			Buckets: jobDurationBuckets,
+		}),
+		atWorker: registered.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "fencerider_job_in_hand_seconds",
+			Help:    "Time from a job's delivery to the worker until the end of its run, by kind of job. Kinds after the first 20 count as (other).",
+			Buckets: jobDurationBuckets,
+		}, []string{"kind"}),
+		kinds: map[string]kindDurations{},
+	}
+}
+
+// kindDurations has the times in hand of the acknowledged runs of one kind of job.
+type kindDurations struct {
+	journal.Times
+	Kind    string
+	Longest time.Duration
+}
+
+// Observe counts a run, and returns the label of its kind. It ignores a record that is no run.
+func (m *AttemptMetrics) Observe(r jobs.Record) (kind string) {
+	if !r.IsAttempt {
+		return ""
+	}
+	m.outcomes.WithLabelValues(string(r.Outcome)).Inc()
+	if r.Token != 0 {
+		m.waits.Observe(r.Waited.Seconds())
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	kind = m.labelOf(r.Kind)
+	m.atWorker.WithLabelValues(kind).Observe(r.AtWorker.Seconds())
+
+	times := m.kinds[kind]
+	times.Kind = kind
+	if r.CountsForKindDuration() {
+		times.Times = times.Plus(journal.Times{Runs: 1, Total: r.AtWorker})
+		times.Longest = max(times.Longest, r.AtWorker)
+	}
+	m.kinds[kind] = times
+	return kind
+}
+
+// labelOf returns the label under which a kind is timed. m.mu must be held.
+func (m *AttemptMetrics) labelOf(kind string) string {
+	if _, known := m.kinds[kind]; known || len(m.kinds) < maxTimedKinds {
+		return kind
+	}
+	return otherKinds
+}
+
+// Dropped counts failed runs without a row in the journal.
+func (m *AttemptMetrics) Dropped(n int64) { m.dropped.Add(float64(n)) }
+
+// slowestKinds returns the times of each kind with an acknowledged run since the start, the slowest kind first.
+func (m *AttemptMetrics) slowestKinds() []kindDurations {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var ranked []kindDurations
+	for _, times := range m.kinds {
+		if times.Runs > 0 {
+			ranked = append(ranked, times)
+		}
+	}
+	slices.SortFunc(ranked, func(a, b kindDurations) int {
+		return cmp.Or(cmp.Compare(b.Mean(), a.Mean()), cmp.Compare(a.Kind, b.Kind))
+	})
+	return ranked
+}

@@ -1,0 +1,215 @@
+package fixedtarget
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/fence/acquire"
+	"github.com/starintel/fencerider/fence/leases"
+	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/retry"
+)
+
+const (
+	// acquireBackoffMin and acquireBackoffMax bound the pause between two attempts at the lease.
+	acquireBackoffMin = 250 * time.Millisecond
+	acquireBackoffMax = 5 * time.Second
+	// checkInterval is the pause between two checks whether the lease may be acquired.
+	checkInterval = 100 * time.Millisecond
+	// standbyTakeoverDelay is how long the lease stays free when an operator has taken it away. Other sidecars ask for it every few seconds.
+	standbyTakeoverDelay = 2 * acquireBackoffMax
+)
+
+// Key keeps the configured lease. It is safe for concurrent use.
+type Key struct {
+	opts     Options
+	log      *zap.Logger
+	acquirer *acquire.Acquirer
+	activity *activitySignal
+	worker   workerRecord
+}
+
+// New returns a target that does nothing until [Key.Run].
+func New(o Options) *Key {
+	if o.Observe {
+		// Nothing needs the lease, so its loss must not end the sidecar.
+		o.Lease.AcquireTimeout, o.Lease.FailOnConflict = 0, false
+		if o.Lease.OnLoss == OnLossExit {
+			o.Lease.OnLoss = OnLossStay
+		}
+	}
+	log := o.Logger.With(zap.String("target_id", o.Lease.Request.Identity.TargetID))
+	return &Key{opts: o, log: log, acquirer: o.Leases.NewAcquirer(), activity: newActivitySignal()}
+}
+
+// Identity is that of the configured lease.
+func (t *Key) Identity() leaseclient.Identity { return t.opts.Lease.Request.Identity }
+
+// WorkerSeen records a sign of life from a worker that may be using the lease.
+func (t *Key) WorkerSeen() { t.activity.notify() }
+
+// State says in words whether the worker has the lease.
+func (t *Key) State() (state string, ok bool) {
+	switch v, held := t.opts.Leases.ViewOf(t.Identity()); {
+	case v.Announced:
+		return "held", true
+	case held:
+		return "finishing what was accepted before", false
+	case !t.opts.Handover.NeedsRestart():
+		return "not held", false
+	case t.opts.Leases.AwaitingHandOver():
+		return "held for the next worker; this one must be restarted", false
+	}
+	return "lost; the worker must be restarted", false
+}
+
+// Unconfirmed reports whether the lease counts as held although its last renewal has failed.
+func (t *Key) Unconfirmed() bool {
+	v, _ := t.opts.Leases.ViewOf(t.Identity())
+	return v.RenewalFailing
+}
+
+// Run keeps the lease until ctx ends. The error wraps [ErrNotAcquired], [ErrLost] or [ErrReleased].
+func (t *Key) Run(ctx context.Context) error {
+	l, acquireCtx := t.opts.Lease, ctx
+	if l.AcquireTimeout > 0 {
+		var cancel context.CancelFunc
+		acquireCtx, cancel = context.WithTimeout(ctx, l.AcquireTimeout)
+		defer cancel()
+	}
+	resumed, held := t.opts.Leases.ViewOf(t.Identity())
+	if !held {
+		t.resumePending()
+		if !t.opts.Observe && !l.WorkerExitsWithSidecar && l.OnLoss != OnLossReacquire && t.previousWorkerMayRun(ctx) {
+			t.requireRestart("a previous worker may still run")
+		}
+	}
+	for k := resumed.Keeper; ; k, acquireCtx = nil, ctx {
+		var err error
+		if k == nil {
+			k, err = t.nextLease(ctx, acquireCtx)
+		}
+		if err == nil {
+			select {
+			case <-k.Lost():
+			case <-ctx.Done():
+			}
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("%w: %w", ErrNotAcquired, err)
+		}
+		if again, err := t.afterLoss(ctx, k); !again {
+			return err
+		}
+	}
+}
+
+// afterLoss applies the configured reaction to a lost lease, and reports whether to acquire the lease again.
+func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool, err error) {
+	l, why := t.opts.Lease, k.Loss().Reason
+	switch {
+	case why == leaseclient.LossShuttingDown, t.opts.Observe && l.OnLoss != OnLossReacquire:
+		return false, nil
+	case l.OnLoss == OnLossExit && why == leaseclient.LossReleased:
+		return false, ErrReleased
+	case l.OnLoss == OnLossExit:
+		return false, fmt.Errorf("%w: %s", ErrLost, why)
+	case l.OnLoss != OnLossReacquire:
+		l.ReacquireDelay = min(l.ReacquireDelay, standbyTakeoverDelay)
+		t.requireRestart(string(why))
+	case why == leaseclient.LossWorkerGone, why == leaseclient.LossWorkerSilent:
+		t.log.Info("the lease is acquired again when a worker connects")
+		select {
+		case <-t.activity.next():
+		case <-ctx.Done():
+		}
+	}
+	t.acquirer.RecordLoss(k.Lease(), why, l.ReacquireDelay)
+	if errors.Is(t.acquirer.CheckAllowed(ctx, t.Identity()), acquire.ErrRevokedOrForceReleased) {
+		t.log.Info("an operator has taken the lease away, it is not acquired again for a while", zap.Duration("pause", l.ReacquireDelay))
+	}
+	return true, nil
+}
+
+// nextLease acquires a lease and hands it to the worker. If the worker must be restarted first, it acquires nothing until a
+// supervisor can do that, so that the target stays free for others. It gives up when patience ends.
+func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, error) {
+	m, h := t.opts.Leases, t.opts.Handover
+	for {
+		terms := leases.KeepOptions{Starting: true}
+		if h.NeedsRestart() {
+			if !h.AwaitSupervisor(acquireCtx) {
+				return nil, &leaseclient.Error{Code: leaseclient.CodeConflict, Op: "acquire", Detail: "the previous worker was not restarted"}
+			}
+			terms.HandOver = func(lost <-chan struct{}, admit func()) bool { return h.AdmitNewWorker(ctx, lost, admit) }
+		}
+		a, err := t.acquire(ctx, acquireCtx)
+		if err != nil {
+			return nil, err
+		}
+		// The terms are the same on every repetition, so Tie cannot fail with a conflict.
+		_ = m.TrackWorker(a.Lease.LeaseID, t.opts.Lease.Heartbeat, false, nil)
+		k := m.Keep(a, terms)
+		m.Save()
+		t.savePending(nil)
+		switch why := k.Loss().Reason; {
+		case !m.WasExposed(a.Lease.LeaseID) && (why == leaseclient.LossExpired || why == leaseclient.LossBackendUnavailable):
+			// No worker has started under this lease, so acquiring the next one is safe.
+			t.log.Warn("the configured lease expired before it could be used, and is acquired again", zap.String("lease_id", a.Lease.LeaseID))
+		case !h.NeedsRestart():
+			return k, nil
+		}
+	}
+}
+
+// acquire tries until it has the lease.
+func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, error) {
+	r := acquire.Request{AcquireRequest: t.opts.Lease.Request, OnNew: func(r leaseclient.AcquireRequest) { t.savePending(&r) }}
+	r.Metadata = t.metadata()
+	logged := ""
+	pauses := retry.Backoff{First: acquireBackoffMin, Max: acquireBackoffMax}
+	for wait := time.Duration(0); retry.Sleep(ctx, wait); {
+		if wait = checkInterval; t.opts.Passive() {
+			continue
+		}
+		a, err := t.acquirer.Acquire(ctx, r)
+		if err == nil {
+			return a, nil
+		}
+		if errors.Is(err, acquire.ErrRevokedOrForceReleased) {
+			continue
+		}
+		e := leaseclient.AsError(err)
+		if !e.Code.Info().Retryable || t.opts.Lease.FailOnConflict && e.Code == leaseclient.CodeConflict || acquireCtx.Err() != nil {
+			return nil, err
+		}
+		// A conflict is normal, but an unreachable store deserves a warning.
+		logAt := t.log.Warn
+		switch {
+		case err.Error() == logged:
+			logAt = t.log.Debug
+		case e.Code == leaseclient.CodeConflict:
+			logAt = t.log.Info
+		}
+		logged = err.Error()
+		logAt("the configured lease cannot be acquired yet", zap.String("code", string(e.Code)), zap.NamedError("cause", err))
+		wait = max(pauses.Next(), min(e.RetryAfter, acquireBackoffMax))
+	}
+	return nil, ctx.Err()
+}
+
+// requireRestart makes the next lease wait for a new worker.
+func (t *Key) requireRestart(why string) {
+	t.opts.Handover.RequireRestart()
+	t.opts.OnRestart()
+	t.log.Warn("the worker must be restarted: until then the sidecar accepts none of its writes. exec, dev and follow do that with --restart, "+
+		"and the kubelet with probes at /worker/livez and /worker/startupz; elsewhere run `fencerider begin` when the worker has exited",
+		zap.String("why", why), zap.String("target_id", t.Identity().TargetID))
+}

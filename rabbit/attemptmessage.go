@@ -1,0 +1,26 @@
+package rabbit
+
+import (
+	"github.com/starintel/fencerider/fence/jobs/runs"
+	"github.com/starintel/fencerider/rabbit/dispatch"
+	"github.com/starintel/fencerider/rabbit/settle"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// attemptMessage returns the parts of a message by which package runs finds its job.
+func attemptMessage(exchange, routingKey string, props *wire.Properties, body []byte) runs.Message {
+	m := runs.Message{Exchange: exchange, RoutingKey: routingKey, Header: dispatch.Headers(props), Body: body}
+	m.ReplyTo, _ = props.ReplyTo()
+	m.CorrelationID, _ = props.CorrelationID()
+	m.MessageID, _ = props.MessageID()
+	m.Type, _ = props.Type()
+	m.AppID, _ = props.AppID()
+	return m
+}
+
+// attemptMessageOf is attemptMessage for a worker's publish.
+func attemptMessageOf(p *settle.Message) runs.Message {
+	m := attemptMessage(p.Exchange, p.RoutingKey, p.Props, p.Body)
+	m.LeaseID = directivesOf(p).lease
+	return m
+}

@@ -1,0 +1,106 @@
+package rabbit
+
+import (
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/starintel/fencerider/rabbit/dispatch"
+	"github.com/starintel/fencerider/rabbit/session"
+	"github.com/starintel/fencerider/rabbit/wire"
+)
+
+// AlertJobAtRisk is the kind of alert for a job that goes back to its quorum queue again and again without a run.
+const AlertJobAtRisk = "job_at_risk"
+
+// orphanedConnDivisor bounds the connections that outlive their workers, to one in so many of [Options.MaxConnections].
+const orphanedConnDivisor = 4
+
+// alertJobAtRisk raises the alert for a job that its queue may soon drop.
+func (l *loop) alertJobAtRisk(r dispatch.AtRiskJob) {
+	if l.opts.OnAlert != nil {
+		l.opts.OnAlert(AlertJobAtRisk)
+	}
+	l.log.Error("a waiting job goes back to its quorum queue again, and the queue drops it at its delivery limit; "+
+		"keep the worker's sidecar running, or use a classic queue or a delivery-limit of -1; before RabbitMQ 4.3, a queue with a single active consumer "+
+		"needs its limit for the order",
+		zap.String("alert", AlertJobAtRisk), zap.String("target_id", r.Key), zap.String("queue", r.Queue),
+		zap.String("message_id", r.MessageID), zap.Int("returns", r.Requeues+1))
+}
+
+// orphanChannel ends a channel for the worker, and keeps it open at the broker for the jobs that must stay.
+func (l *loop) orphanChannel(ch *session.Channel) {
+	frames, cancelled := dispatch.Of(ch).Orphan()
+	l.advance(ch)
+	for _, consumer := range cancelled {
+		l.savePositions(ch, consumer)
+	}
+	l.outbox.add(framesFor(ch, frames))
+}
+
+// awaitChannelsDrained waits until the broker has done all that the worker has sent on channels that it has left. A vacant channel
+// that takes too long is closed.
+func (l *loop) awaitChannelsDrained(channels ...*session.Channel) {
+	pending := func(ch *session.Channel) bool { return !dispatch.Of(ch).Drained() }
+	l.awaitWithin(closeWait, func() bool { return !slices.ContainsFunc(channels, pending) })
+	for _, ch := range channels {
+		if pending(ch) && l.session.CloseOrphaned(ch) {
+			l.sendOwnClose(ch)
+		}
+	}
+}
+
+// orphanConnection ends all channels for a worker that leaves, if jobs must stay on its connection. It reports whether the
+// connection to the broker stays open. [loop.serveDeferredRequeues] must follow then.
+func (l *loop) orphanConnection() bool {
+	if l.orphaned || !l.dispatch.MustOutliveWorker() || !l.server.admitOrphanedConn() {
+		return l.orphaned
+	}
+	l.orphaned = true
+	l.intake.takesJobs.Store(false)
+	for _, ch := range l.session.Channels() {
+		if dispatch.Of(ch).CanOrphan() {
+			l.orphanChannel(ch)
+		} else if l.session.Refuse(ch) {
+			l.sendOwnClose(ch)
+		}
+	}
+	return true
+}
+
+// serveDeferredRequeues disconnects the worker, and serves the connection to the broker until the last staying job is back in its
+// queue, or until the server shuts down.
+func (l *loop) serveDeferredRequeues() {
+	defer l.server.orphanedConns.Add(-1)
+	channels := l.session.Channels()
+	l.awaitChannelsDrained(channels...)
+	l.await(func() bool { return l.drained(nil) })
+	brokerStays := func() bool { return !l.session.BrokerLost() && !l.closing.Load() }
+	if !brokerStays() {
+		return
+	}
+	if l.awaitsCloseOK {
+		_ = l.toWorker.inject(0, wire.AppendMethod(nil, 0, wire.ConnectionCloseOK, nil))
+	}
+	l.hangUp()
+	for brokerStays() && !l.server.shuttingDown() {
+		l.betweenBatches()
+		if channels = slices.DeleteFunc(channels, (*session.Channel).Released); len(channels) == 0 {
+			break
+		}
+		l.step(wakeup{closed: l.server.shutdown})
+	}
+	if brokerStays() {
+		l.endAllChannels()
+		l.outbox.add(outbound{bytes: wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose), last: true})
+	}
+}
+
+// admitOrphanedConn counts a further connection that outlives its worker, and reports whether there is room for it.
+func (s *Server) admitOrphanedConn() bool {
+	if s.orphanedConns.Add(1) > int64(s.opts.MaxConnections/orphanedConnDivisor) || s.shuttingDown() {
+		s.orphanedConns.Add(-1)
+		return false
+	}
+	return true
+}
