@@ -13,20 +13,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// The pause after a failed accept grows from acceptBackoffMin to acceptBackoffMax, as in net/http.
+// The delay after a failed accept backs off from acceptBackoffMin to acceptBackoffMax, as in
+// net/http.
 const (
 	acceptBackoffMin = 5 * time.Millisecond
 	acceptBackoffMax = time.Second
 )
 
-// resourceErrnos are the errors of accept that end when descriptors or memory are free again.
+// resourceErrnos are the accept errors that mean the system is temporarily out of file descriptors
+// or memory.
 var resourceErrnos = []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM}
 
-// retryListener outlasts a shortage. Meanwhile new connections wait in the kernel.
+// retryListener retries Accept with backoff while the system is out of file descriptors or memory.
+// New connections queue in the kernel in the meantime.
 type retryListener struct {
 	net.Listener
 	log    *zap.Logger
-	open   context.Context //nolint:containedctx // it lives as long as the listener
+	open   context.Context //nolint:containedctx // The context has the same lifetime as the listener.
 	cancel context.CancelFunc
 }
 

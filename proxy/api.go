@@ -51,8 +51,8 @@ func (s *Sidecar) controlHandler() http.Handler {
 	local := s.api.Local()
 	mux.Handle("/", local)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// A worker that shares the sidecar with others may use its leases, but may not control
-		// the sidecar.
+		// A worker that shares the sidecar with other workers may use the lease API for its own
+		// leases, but not the endpoints that control the sidecar.
 		if s.leaseFilter(r.Context()) == nil {
 			mux.ServeHTTP(w, r)
 			return
@@ -66,9 +66,9 @@ func (s *Sidecar) controlHandler() http.Handler {
 	})
 }
 
-// setPassive takes the sidecar out of service, or back in. A passive sidecar acquires no lease
-// and is not ready. It keeps the leases that it has, and their writes are accepted. Workers
-// are told, and finish their current work.
+// setPassive takes the sidecar out of service, or puts it back into service. A passive sidecar
+// acquires no new leases and reports that it isn't ready. It continues to hold its existing leases
+// and to accept writes under them. Workers are notified so that they can finish their current work.
 func (s *Sidecar) setPassive(passive bool) {
 	if s.leases.SetPassive(passive) == passive {
 		return
@@ -81,7 +81,7 @@ func (s *Sidecar) setPassive(passive bool) {
 	s.hub.publish(newEvent(name))
 }
 
-// apiBegin handles the request of a supervisor that starts a new worker.
+// apiBegin handles POST /begin, which a supervisor sends when it starts a new worker process.
 func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 	if s.hasQueueWorker() {
 		if !s.queueWorker.Begin(r.Context()) {

@@ -13,13 +13,15 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// maxTimedKinds bounds the kinds of job with a histogram of their own. The rest share otherKinds.
+// maxTimedKinds is the maximum number of job kinds that get their own duration histogram. Any
+// further kinds are recorded together under the label otherKinds.
 const maxTimedKinds = 20
 
-// jobDurationBuckets are the buckets of the times of jobs.
+// jobDurationBuckets are the histogram buckets, in seconds, for job wait and processing times.
 var jobDurationBuckets = []float64{.01, .05, .25, 1, 5, 15, 60, 300, 900, 3600}
 
-// AttemptMetrics counts and times the runs that have ended. It is safe for concurrent use.
+// AttemptMetrics records the outcomes and durations of finished job attempts. It is safe for
+// concurrent use.
 type AttemptMetrics struct {
 	outcomes *prometheus.CounterVec
 	dropped  prometheus.Counter
@@ -54,14 +56,16 @@ func newAttemptMetrics(registered promauto.Factory) *AttemptMetrics {
 	}
 }
 
-// kindDurations has the times in hand of the acknowledged runs of one kind of job.
+// kindDurations summarizes how long the worker took to process one kind of job. Only acknowledged
+// attempts are included.
 type kindDurations struct {
 	journal.Times
 	Kind    string
 	Longest time.Duration
 }
 
-// Observe counts a run, and returns the label of its kind. It ignores a record that is no run.
+// Observe records a finished attempt and returns the metric label used for the job's kind. It
+// ignores records that don't describe an attempt.
 func (m *AttemptMetrics) Observe(r jobs.Record) (kind string) {
 	if !r.IsAttempt {
 		return ""
@@ -86,7 +90,8 @@ func (m *AttemptMetrics) Observe(r jobs.Record) (kind string) {
 	return kind
 }
 
-// labelOf returns the label under which a kind is timed. m.mu must be held.
+// labelOf returns the histogram label for a job kind: the kind itself, or otherKinds if the kind is
+// new and maxTimedKinds has been reached. m.mu must be held.
 func (m *AttemptMetrics) labelOf(kind string) string {
 	if _, known := m.kinds[kind]; known || len(m.kinds) < maxTimedKinds {
 		return kind
@@ -94,10 +99,11 @@ func (m *AttemptMetrics) labelOf(kind string) string {
 	return otherKinds
 }
 
-// Dropped counts failed runs without a row in the journal.
+// Dropped counts n failed attempts that couldn't be recorded in the failure journal.
 func (m *AttemptMetrics) Dropped(n int64) { m.dropped.Add(float64(n)) }
 
-// slowestKinds returns the times of each kind with an acknowledged run since the start, the slowest kind first.
+// slowestKinds returns the durations of each job kind, sorted by mean with the slowest first. It
+// omits kinds that have had no acknowledged attempt since the sidecar started.
 func (m *AttemptMetrics) slowestKinds() []kindDurations {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,14 +6,15 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// The status and the metrics show at most this many blocked locks, those with the
-// longest waits.
+// Limits on how many blocked locks appear in the status and in the metrics. The locks that have
+// been blocked the longest are shown.
 const (
 	maxBlockedShown  = 100
 	maxBlockedSeries = 10
 )
 
-// blockedLocks returns the blocked locks of a gate, the longest wait first.
+// blockedLocks returns up to limit locks whose new writes are blocked, sorted with the longest wait
+// first.
 func blockedLocks(gate Gate, limit int) []control.BlockedLock {
 	out := []control.BlockedLock{}
 	all := gate.Blocked()
@@ -26,13 +27,14 @@ func blockedLocks(gate Gate, limit int) []control.BlockedLock {
 	return out
 }
 
-// blockedSeries reads the blocked locks at every scrape, so a series ends with its wait.
+// blockedSeries is a Prometheus collector that reads the blocked locks at every scrape, so that a
+// lock's time series disappears as soon as the lock is unblocked.
 type blockedSeries struct {
 	gate Gate
 	desc *prometheus.Desc
 }
 
-// watchBlocked adds the blocked locks of a gate.
+// watchBlocked registers the metric that reports how long the gate's locks have been blocked.
 func (m *Metrics) watchBlocked(gate Gate) {
 	m.Registry.MustRegister(blockedSeries{gate, prometheus.NewDesc("fencerider_lock_blocked_seconds",
 		"How long new writes of a lock have waited, by lock and cause; the ten longest waits of this sidecar.", []string{"lock_key", "waits_for"}, nil)})

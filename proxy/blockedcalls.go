@@ -13,13 +13,16 @@ import (
 )
 
 const (
-	// blockedCallInterval is the pause between two searches for jobs that wait for the lease of their caller.
+	// blockedCallInterval is how often the sidecar checks for jobs that are waiting for a lease
+	// held by the job that called them.
 	blockedCallInterval = time.Second
-	// blockedCallWarningInterval is the shortest time between two log lines about such jobs.
+	// blockedCallWarningInterval is the minimum time between warnings about jobs that are blocked
+	// by their caller's lease.
 	blockedCallWarningInterval = time.Minute
 )
 
-// watchBlockedCalls finds and logs the jobs that wait for the lease of the job that called them, until ctx ends.
+// watchBlockedCalls periodically finds and logs jobs that are waiting for a lease held by the job
+// that called them. It runs until ctx is done.
 func (s *Sidecar) watchBlockedCalls(ctx context.Context) {
 	warning := rate.Sometimes{Interval: blockedCallWarningInterval}
 	for s.opts.Why != nil && retry.Sleep(ctx, blockedCallInterval) {
@@ -37,7 +40,8 @@ func (s *Sidecar) watchBlockedCalls(ctx context.Context) {
 	}
 }
 
-// jobStatus returns all jobs, with the details that watchBlockedCalls has found.
+// jobStatus returns the status of every job. If watchBlockedCalls found that a job is waiting for
+// its caller's lease, the job's Detail says so.
 func (s *Sidecar) jobStatus() []jobs.Status {
 	all, blocked := s.jobs.Status(), s.blockedCalls.Load()
 	if blocked == nil {

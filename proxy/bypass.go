@@ -12,10 +12,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// bypassWarningDelay is how long a child may take to connect for AMQP without a warning.
+// bypassWarningDelay is how long the sidecar waits for its child worker to connect to the AMQP
+// listener before it logs a warning.
 const bypassWarningDelay = time.Minute
 
-// usageListener sets used at its first connection.
+// usageListener wraps a listener and sets the used flag once it has accepted a connection.
 type usageListener struct {
 	net.Listener
 	used *atomic.Bool
@@ -30,7 +31,9 @@ func (l usageListener) Accept() (net.Conn, error) {
 	return c, err
 }
 
-// warnIfBypassed logs one line if the sidecar's child should take jobs, and does not connect. Nothing else reveals an address in its code.
+// warnIfBypassed logs a warning if the policy expects the child worker to consume jobs, but the
+// worker hasn't connected to the sidecar's AMQP listener. This is the only way to notice a worker
+// that bypasses the sidecar with a hard-coded broker address.
 func (s *Sidecar) warnIfBypassed(ctx context.Context) {
 	select {
 	case <-s.opts.Child.Started:

@@ -7,18 +7,19 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// The times of calls are kept for a minute, in slots that expire one by one.
+// Call durations are kept for one minute, in a sliding window of six 10-second slots.
 const callSlots, callSlotDuration = 6, 10 * time.Second
 
-// CallTimes measures the latest calls to each server, including those of the sidecar's own checks.
-// The zero value is ready, and safe for concurrent use.
+// CallTimes tracks the latency of recent calls to each server, including the sidecar's own
+// readiness checks. The zero value is ready to use, and it is safe for concurrent use.
 type CallTimes struct {
 	mu     sync.Mutex
-	starts [callSlots]time.Time // the newest first
+	starts [callSlots]time.Time // Start time of each slot, newest first.
 	slots  [callSlots]map[string]control.CallStats
 }
 
-// Add records a call that has ended. server is the name of its readiness check.
+// Add records the duration of a completed call. server is the name of the server's readiness check,
+// such as "couchdb".
 func (c *CallTimes) Add(server string, took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -11,20 +11,24 @@ import (
 	"github.com/starintel/fencerider/fence/workers"
 )
 
-// controlConn is a connection of the control socket. Leases can be bound to it. It implements [leases.Conn].
+// controlConn is a client connection to the control socket. It implements [leases.Conn], so a
+// client can bind a lease to the lifetime of the connection.
 type controlConn struct {
 	net.Conn
 	onClose func(leases.Conn)
-	// hasBoundLease is set if a lease is bound to the connection, which then has no idle timeout.
+	// hasBoundLease is set once a lease has been bound to the connection. The idle timeout no
+	// longer applies from then on.
 	hasBoundLease atomic.Bool
-	// idle is set if the next read deadline is the idle timeout. All other deadlines must apply, or the
-	// server could neither time out a stalled request nor shut down.
+	// idle is set when the next call to SetReadDeadline will be for the HTTP server's idle timeout.
+	// Only that deadline may be ignored: without the others, the server could neither time out a
+	// stalled request nor shut down.
 	idle atomic.Bool
-	// closed is set when the connection was closed.
+	// closed is set once Close has been called.
 	closed atomic.Bool
 }
 
-// controlListener is the listener of the control socket.
+// controlListener wraps the control socket's listener so that it returns each connection as a
+// [controlConn].
 type controlListener struct {
 	net.Listener
 	onClose func(leases.Conn)
@@ -39,7 +43,8 @@ func (l controlListener) Accept() (net.Conn, error) {
 	return &controlConn{Conn: c, onClose: l.onClose}, nil
 }
 
-// SetReadDeadline ignores the idle timeout if a lease is bound to the connection.
+// SetReadDeadline implements [net.Conn]. It ignores the HTTP server's idle timeout if a lease is
+// bound to the connection.
 func (c *controlConn) SetReadDeadline(t time.Time) error {
 	if c.idle.Swap(false) && c.hasBoundLease.Load() {
 		t = time.Time{}
@@ -50,7 +55,8 @@ func (c *controlConn) SetReadDeadline(t time.Time) error {
 // Ended implements [leases.Conn].
 func (c *controlConn) Ended() bool { return c.closed.Load() }
 
-// Close ends the leases that are bound to this connection alone.
+// Close closes the connection, and releases the leases that are bound to it and to no other
+// connection.
 func (c *controlConn) Close() error {
 	if !c.closed.Swap(true) {
 		c.onClose(c)
@@ -58,7 +64,8 @@ func (c *controlConn) Close() error {
 	return c.Conn.Close()
 }
 
-// trackIdle notes that a connection is idle. The server sets its deadline next.
+// trackIdle is an HTTP ConnState hook that marks a control connection as idle. The HTTP server
+// calls it just before it sets the idle timeout as the read deadline.
 func trackIdle(c net.Conn, s http.ConnState) {
 	if t, ok := c.(*controlConn); ok && s == http.StateIdle {
 		t.idle.Store(true)
@@ -67,7 +74,8 @@ func trackIdle(c net.Conn, s http.ConnState) {
 
 type connKey struct{}
 
-// withConn is the context of a connection's requests.
+// withConn is an HTTP ConnContext hook that adds the connection and the identity of its peer to the
+// context of each request.
 func withConn(ctx context.Context, c net.Conn) context.Context {
 	peer := workers.PeerOf(c)
 	if t, ok := c.(*controlConn); ok {

@@ -7,28 +7,32 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// eventQueue has the lines that wait for one reader of events. All readers share the bytes of a line. Leases can be bound to a
-// reader, so it implements [leases.Conn].
+// eventQueue buffers the encoded events that haven't been sent to one reader yet. The bytes of an
+// event are shared among all readers' queues. It implements [leases.Conn], so that leases can be
+// bound to the reader's connection.
 type eventQueue struct {
-	// allowed says which leases the reader may hear of; nil means all.
+	// allowed reports whether the reader may receive events about leases on an identity. If it is
+	// nil, the reader receives all events.
 	allowed func(leaseclient.Identity) bool
 
 	mu      sync.Mutex
 	changed sync.Cond
 	lines   []queuedLine
 	closed  bool
-	// heartbeats counts the heartbeats. losses has, for each waiting line that reports a loss, that count at its arrival.
+	// heartbeats counts the heartbeat events published so far. For each queued line that reports a
+	// lost lease, losses holds the value of heartbeats at the time the line was queued.
 	heartbeats int
 	losses     []int
 }
 
-// queuedLine is an encoded event. loss is set if the event tells a worker to stop.
+// queuedLine is an encoded event. isLoss is set if the event tells a worker to stop its work,
+// because a lease was lost or the worker must restart.
 type queuedLine struct {
 	text   []byte
 	isLoss bool
 }
 
-// newQueuedLine encodes an event for the queues.
+// newQueuedLine encodes an event so that it can be added to the readers' queues.
 func newQueuedLine(e control.Event) queuedLine {
 	return queuedLine{encodeEvent(e), e.Event == control.EventLost || e.Event == control.EventRestart || e.JobLost}
 }
@@ -39,10 +43,12 @@ func newEventQueue(allowed func(leaseclient.Identity) bool) *eventQueue {
 	return q
 }
 
-// Ended implements [leases.Conn]. The hub reports the end of a reader with onDisconnect.
+// Ended implements [leases.Conn]. It always returns false, because the hub reports a reader's
+// disconnection through its onDisconnect callback instead.
 func (*eventQueue) Ended() bool { return false }
 
-// push queues a line, unless limit lines wait already or the queue is closed.
+// push appends a line to the queue. It returns false, without appending, if the queue is closed or
+// already holds limit lines.
 func (q *eventQueue) push(line queuedLine, limit int) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -57,7 +63,8 @@ func (q *eventQueue) push(line queuedLine, limit int) bool {
 	return true
 }
 
-// countHeartbeat counts a heartbeat, and reports whether a loss has waited for [maxLossDelayHeartbeats] of them.
+// countHeartbeat records a heartbeat event. It reports whether a line about a lost lease has now
+// been in the queue for [maxLossDelayHeartbeats] heartbeats or more.
 func (q *eventQueue) countHeartbeat() (overdue bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -65,7 +72,8 @@ func (q *eventQueue) countHeartbeat() (overdue bool) {
 	return len(q.losses) > 0 && q.heartbeats-q.losses[0] >= maxLossDelayHeartbeats
 }
 
-// next waits for a line. It reports false when the queue is closed and empty.
+// next removes and returns the oldest line, blocking until there is one. It returns false once the
+// queue is closed and empty.
 func (q *eventQueue) next() ([]byte, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -83,7 +91,7 @@ func (q *eventQueue) next() ([]byte, bool) {
 	return line.text, true
 }
 
-// close ends the queue after the lines that wait.
+// close stops the queue from accepting lines. Lines that are already queued can still be read.
 func (q *eventQueue) close() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -91,7 +99,7 @@ func (q *eventQueue) close() {
 	q.changed.Signal()
 }
 
-// discard frees the lines that wait.
+// discard drops all queued lines.
 func (q *eventQueue) discard() {
 	q.mu.Lock()
 	defer q.mu.Unlock()

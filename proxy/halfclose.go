@@ -10,12 +10,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// halfClosePollInterval is the pause between two checks whether a client that has closed its sending side still waits.
+// halfClosePollInterval is how often the sidecar checks whether a client that has closed its
+// sending side is still connected and waiting for the response.
 const halfClosePollInterval = 250 * time.Millisecond
 
-// serveHalfClosed lets a request go on while its client has closed only its sending side, as `nc -N` does. The HTTP server
-// cancels a request at the end of the input. That stays so for a client that has left: its write could wait in the sidecar,
-// and then get the lease of a later job.
+// serveHalfClosed keeps a request running when the client has closed only its sending side, as `nc
+// -N` does. By default, the HTTP server cancels a request as soon as it reads EOF.
+//
+// The request is still cancelled if the client has disconnected completely. Otherwise its write
+// could wait in the sidecar and later be accepted under the lease of a different job.
 func serveHalfClosed(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connKey{}).(net.Conn)
@@ -24,7 +27,7 @@ func serveHalfClosed(next http.Handler) http.Handler {
 		stop := context.AfterFunc(r.Context(), func() {
 			defer cancel()
 			for workers.HalfClosed(conn) && retry.Sleep(ctx, halfClosePollInterval) {
-				// The handler's return ends this loop, too.
+				// The loop also stops when the handler returns, because that cancels ctx.
 			}
 		})
 		defer stop()

@@ -18,18 +18,19 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// observeModeWarning is the warning of a sidecar in observe mode.
+// observeModeWarning is logged and shown in the status while the sidecar runs in observe mode.
 const observeModeWarning = "observe mode: every write passes, nothing is protected"
 
-// probeTimeout bounds one check of readiness.
+// probeTimeout is the timeout for a readiness check.
 const probeTimeout = 3 * time.Second
 
-// checkReadiness runs all readiness checks.
+// checkReadiness runs all readiness checks. It returns their results and whether all of them
+// passed.
 func (s *Sidecar) checkReadiness(ctx context.Context) ([]control.Check, bool) {
 	return s.addOwnChecks(s.checkServers(ctx))
 }
 
-// checkServers runs the checks of the servers concurrently.
+// checkServers runs the readiness checks of all upstream servers concurrently.
 func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -40,7 +41,7 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 			out[i] = control.Check{Name: c.Name, OK: true, State: "ok"}
 			start := time.Now()
 			err := c.Probe(ctx)
-			if err == nil && (c.Name == "couchdb" || c.Name == "rabbitmq") { // the other clients measure each call of a probe
+			if err == nil && (c.Name == "couchdb" || c.Name == "rabbitmq") { // The other clients record their own call times.
 				s.opts.Metrics.Calls.Add(c.Name, time.Since(start))
 			}
 			if err != nil {
@@ -86,14 +87,16 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 	return out
 }
 
-// addOwnChecks returns the checks of the servers with those of the sidecar itself, and whether all of them pass.
+// addOwnChecks returns the given server checks followed by the checks of the sidecar's own state.
+// It also reports whether all of them passed.
 func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) {
 	out := slices.Clone(servers)
 	fails := func(c control.Check) bool { return !c.OK }
 	if s.fixed != nil {
 		state, ok := s.fixed.State()
-		// A store that is reachable again may have ended the lease, as a recovery does. Only the next renewal
-		// shows that.
+		// The store is reachable again, but it may have invalidated the lease during the outage,
+		// for example in a recovery. The sidecar isn't ready until a renewal has confirmed the
+		// lease.
 		if ok && !slices.ContainsFunc(servers, fails) && s.fixed.Unconfirmed() {
 			state, ok = "waits for the lease store to confirm it", false
 		}
@@ -108,7 +111,8 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 	}
 	out = append(out, service)
 	if s.opts.Observe {
-		// Observe mode needs no lease and no lease store, so their checks must not keep workers from starting.
+		// Observe mode doesn't need a lease, the lease store or the registry, so a failure of those
+		// checks must not prevent workers from starting.
 		for i := range out {
 			if slices.Contains([]string{"lease", "lease_store", "registry"}, out[i].Name) && !out[i].OK {
 				out[i].OK, out[i].Err, out[i].State = true, nil, out[i].State+", not needed in observe mode"
@@ -123,7 +127,8 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 	return out, ready
 }
 
-// adminHandler serves health, metrics and the status page.
+// adminHandler returns the handler of the admin listener, which serves health probes, metrics and
+// the status page.
 func (s *Sidecar) adminHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) {
@@ -142,7 +147,8 @@ func (s *Sidecar) adminHandler() http.Handler {
 		api.Respond(w, code, control.Readiness{Ready: ready, Checks: checks})
 	}
 	mux.HandleFunc("GET /startupz", func(w http.ResponseWriter, r *http.Request) {
-		// Report the sidecar as started while it waits for its worker's restart, too.
+		// A sidecar that is waiting for its worker to be restarted also counts as started, even if
+		// it has never been ready.
 		if s.wasReady.Load() || s.handover.NeedsRestart() {
 			api.Respond(w, http.StatusOK, map[string]string{"status": "started"})
 			return

@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// heldLeases is the sidecar's leases as the API sees them.
+// heldLeases gives the lease API access to the sidecar's leases. It implements [api.HeldLeases].
 type heldLeases struct{ s *Sidecar }
 
 func (h heldLeases) Find(leaseID string) *leaseclient.Keeper { return h.s.leases.Keeper(leaseID) }
@@ -30,7 +30,7 @@ func (h heldLeases) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liv
 		return err
 	}
 	if h.s.refusesLeases() {
-		return nil // the lease runs out by itself, since nobody would renew it
+		return nil // The sidecar is shutting down, so leave the lease to expire.
 	}
 	kept := make(chan *leaseclient.Keeper, 1)
 	h.s.group.Go(func() {

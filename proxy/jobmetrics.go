@@ -6,13 +6,14 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
-// jobMetrics reads the jobs at every scrape. It implements [prometheus.Collector].
+// jobMetrics is a [prometheus.Collector] that computes the number and age of jobs in each state at
+// every scrape.
 type jobMetrics struct {
 	all           func() []jobs.Status
 	count, oldest *prometheus.Desc
 }
 
-// watchJobs adds the metrics of jobs.
+// watchJobs registers the gauges for the number and age of jobs in each state.
 func (m *Metrics) watchJobs(all func() []jobs.Status) {
 	m.Registry.MustRegister(jobMetrics{
 		all:    all,

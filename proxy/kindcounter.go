@@ -6,7 +6,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Producers choose the kinds of jobs, so only maxKindLabels of them become labels. The rest share otherKinds.
+// Job kinds are chosen by producers, so their number is unbounded. To limit label cardinality, only
+// the first maxKindLabels kinds get their own label, and the rest are counted under otherKinds.
 const (
 	maxKindLabels = 100
 	otherKinds    = "(other)"
@@ -20,7 +21,8 @@ type kindCounter struct {
 	seen map[string]bool
 }
 
-// count counts a job, and reports whether it is the first under its label.
+// count increments the counter for a job kind. It reports whether this is the first job counted
+// under that label.
 func (c *kindCounter) count(kind string) (first bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

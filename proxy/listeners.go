@@ -18,30 +18,33 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of the sidecar's HTTP servers.
+// Timeouts and size limits of the sidecar's HTTP servers.
 const (
 	readHeaderTimeout = 10 * time.Second
 	idleTimeout       = 2 * time.Minute
 	maxHeaderBytes    = 64 << 10
-	// maxCouchHeaderBytes is above the limit of the CouchDB adapter, whose refusal names that limit.
+	// maxCouchHeaderBytes is higher than the CouchDB adapter's own header limit, so that an
+	// oversized request reaches the adapter and gets an error that states the limit.
 	maxCouchHeaderBytes = 1 << 20
-	// couchIdleTimeout is how long CouchDB itself waits for a connection's first or next request.
+	// couchIdleTimeout matches how long CouchDB itself waits for the first or next request on a
+	// connection.
 	couchIdleTimeout = 5 * time.Minute
 )
 
-// server is one listener with the functions that run and stop it.
+// server is a listener together with the functions that run and stop it.
 type server struct {
 	name string
 	ln   net.Listener
-	// serve returns nil when stop ended it.
+	// serve blocks while the server runs. It returns nil if the server was shut down by stop.
 	serve func() error
-	// stop refuses new work and waits for the running work.
+	// stop stops accepting new requests and waits for those in progress.
 	stop func(ctx context.Context) error
-	// finish, if set, waits for the work that stop has left running because that work needs no lease.
+	// finish, if set, waits for the requests that stop left running because they don't need a
+	// lease, such as reads.
 	finish func(ctx context.Context) error
 }
 
-// listen opens every listener, or none.
+// listen opens all configured listeners. If any of them fails, it closes those already opened.
 func (s *Sidecar) listen() (servers []server, err error) {
 	if s.opts.Couch == nil && s.opts.Rabbit == nil {
 		return nil, &leaseclient.InvalidError{Field: "couchdb_url, amqp_url", Reason: "neither is set, there is no server to proxy"}
@@ -57,7 +60,8 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	pausable := func(wrap func(net.Listener) net.Listener) func(net.Listener) net.Listener {
 		return func(ln net.Listener) net.Listener { return wrap(s.pausable(ln)) }
 	}
-	// Wrap connections below TLS, because the HTTP server must see the *tls.Conn itself.
+	// Apply wrap before adding TLS, because the HTTP server needs the outermost connection to be a
+	// *tls.Conn.
 	tcp := func(name, addr string, cert *tls.Config, wrap func(net.Listener) net.Listener, serve func(net.Listener) server) error {
 		ln, err := net.Listen("tcp", addr)
 		if err != nil {
@@ -130,7 +134,8 @@ func (s *Sidecar) listen() (servers []server, err error) {
 	return servers, nil
 }
 
-// withIPv6 adds a listener on ::1 to one on 127.0.0.1, where the machine has IPv6. Some clients try only ::1 for "localhost".
+// withIPv6 returns ln plus a listener on the same port of ::1, if ln listens on 127.0.0.1 and the
+// machine supports IPv6. Some clients resolve "localhost" only to ::1.
 func (s *Sidecar) withIPv6(name string, ln net.Listener) []net.Listener {
 	if host, port, _ := net.SplitHostPort(ln.Addr().String()); host == "127.0.0.1" {
 		addr := net.JoinHostPort("::1", port)
@@ -146,7 +151,8 @@ func (s *Sidecar) withIPv6(name string, ln net.Listener) []net.Listener {
 	return []net.Listener{ln}
 }
 
-// pausable lets the handover pause a listener of workers, since the next lease may be for a new worker alone.
+// pausable wraps a listener that workers connect to, so that it can be paused while the worker is
+// being replaced. This keeps the old worker from using a lease that is meant for the new worker.
 func (s *Sidecar) pausable(ln net.Listener) net.Listener {
 	if s.opts.Observe {
 		return ln
@@ -161,7 +167,8 @@ func (s *Sidecar) pausable(ln net.Listener) net.Listener {
 	return ln
 }
 
-// httpServer serves HTTP on a listener. states are called when a connection changes its state.
+// httpServer returns a server that serves h on ln. The functions in states are called whenever a
+// connection changes state.
 func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, states ...func(net.Conn, http.ConnState)) server {
 	srv := &http.Server{
 		Handler: h, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ConnContext: withConn,
@@ -199,18 +206,19 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 	return v
 }
 
-// stopWrites makes a server for CouchDB refuse new requests, and waits for its writes.
+// stopWrites stops the CouchDB proxy from accepting new requests, and waits for the writes in
+// progress. Reads are left running.
 func (s *Sidecar) stopWrites(ctx context.Context, srv *http.Server) error {
 	noWait, cancel := context.WithCancel(ctx)
 	cancel()
-	_ = srv.Shutdown(noWait) // fails while a request is open
+	_ = srv.Shutdown(noWait) // An error only means that requests are still in progress.
 	if err := s.opts.Couch.Shutdown(ctx); err != nil {
 		return errors.Join(err, srv.Close())
 	}
 	return nil
 }
 
-// rabbitServer serves AMQP.
+// rabbitServer returns the server that proxies AMQP connections on ln.
 func (s *Sidecar) rabbitServer(ln net.Listener) server {
 	ln = usageListener{Listener: ln, used: &s.amqpUsed}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -224,7 +232,7 @@ func (s *Sidecar) rabbitServer(ln net.Listener) server {
 	}
 }
 
-// eventServer serves readers of events. It is stopped by closing the hub.
+// eventServer returns the server for the event socket. Stopping the server closes the hub.
 func (s *Sidecar) eventServer(ln net.Listener) server {
 	var readers sync.WaitGroup
 	ln = s.withAcceptRetry("events", ln)

@@ -9,36 +9,44 @@ import (
 )
 
 const (
-	// loginCheckInterval is the pause after a login that was accepted.
+	// loginCheckInterval is how long the sidecar waits before it rechecks credentials that the
+	// server has accepted.
 	loginCheckInterval = time.Minute
-	// The pause after a refused login grows from loginBackoffMin to loginCheckInterval. The user may be created a moment after the sidecar has
-	// started, and servers lock out a user who fails often.
+	// loginBackoffMin is the first retry delay after a refused login. It is short because the user
+	// may be created just after the sidecar starts. The delay then backs off to loginCheckInterval,
+	// because servers lock out users who fail to log in too often.
 	loginBackoffMin = 2 * time.Second
 )
 
-// ErrLoginRefused is the error of a check whose server refuses the sidecar's credentials.
+// ErrLoginRefused is returned by a readiness check when the server refuses the sidecar's
+// credentials.
 var ErrLoginRefused = errors.New("the server refuses the sidecar's login")
 
-// Login checks the sidecar's own credentials at a server, far less often than readiness is asked for. It is safe for concurrent use.
+// Login checks whether a server accepts the sidecar's own credentials. It caches the result, so
+// that it logs in far less often than readiness is probed. It is safe for concurrent use.
 type Login struct {
-	// Try logs in once. A refusal may come with its cause. After any other error the previous result still applies.
+	// Try attempts to log in once. If the server refuses the credentials, refused is true and err
+	// may give the reason. After any other error, the result of the previous attempt still applies.
 	Try func(ctx context.Context) (refused bool, err error)
-	// Required says that workers cannot work while the login is refused.
+	// Required is set if workers depend on the sidecar's credentials, so that a refused login makes
+	// the sidecar not ready.
 	Required bool
 
 	mu   sync.Mutex
 	next time.Time
-	// backoff is zero unless the last result was a refusal.
+	// backoff is the current retry delay if the last login was refused, and zero otherwise.
 	backoff time.Duration
-	// reached is set once the server has accepted or refused a login. failure is the error of the last try.
+	// reached is set once the server has accepted or refused a login. lastErr is the error of the
+	// latest attempt, not counting a refusal.
 	reached bool
 	lastErr error
-	// refusalErr is the error that came with the last refusal.
+	// refusalErr is the error that Try returned when the login was last refused.
 	refusalErr error
 }
 
-// unreachedError returns the error of the last try, as long as the server has never accepted or refused a login. Its port
-// may then belong to another kind of server.
+// unreachedError returns the error of the latest login attempt if the server has never accepted or
+// refused a login, and nil otherwise. Such an error suggests that the configured port may belong to
+// a different kind of server.
 func (l *Login) unreachedError() error {
 	if l == nil {
 		return nil
@@ -51,7 +59,8 @@ func (l *Login) unreachedError() error {
 	return l.lastErr
 }
 
-// refresh makes the next check repeat a login that the server has accepted more than loginBackoffMin ago.
+// refresh discards a cached successful login that is older than loginBackoffMin, so that the next
+// check logs in again.
 func (l *Login) refresh() {
 	if l == nil {
 		return
@@ -63,7 +72,8 @@ func (l *Login) refresh() {
 	}
 }
 
-// check returns an error if the server has refused the last login. A nil Login is never refused.
+// check logs in if the cached result has expired, and returns an error if the server refused the
+// most recent login. It returns nil if l is nil.
 func (l *Login) check(ctx context.Context) error {
 	if l == nil {
 		return nil

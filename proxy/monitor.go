@@ -11,16 +11,19 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// monitorInterval is the pause between two checks of the servers.
+// monitorInterval is how often the sidecar runs the readiness checks in the background.
 const monitorInterval = 15 * time.Second
 
-// observeWarningInterval is the pause between two warnings about not being protected.
+// observeWarningInterval is how often a sidecar in observe mode repeats its warning that writes
+// aren't protected.
 const observeWarningInterval = 5 * time.Minute
 
-// startupRecheckDelay is the pause after a first check at which a server has failed. Somebody may be watching the start.
+// startupRecheckDelay is how soon the readiness checks are repeated if a server fails the first
+// check. It is short because an operator may be watching the sidecar start.
 const startupRecheckDelay = time.Second
 
-// monitor checks the servers until ctx ends. It logs their failures, and updates the metrics of the checks and the quarantine.
+// monitor runs the readiness checks periodically until ctx is done. It logs failures, and updates
+// the metrics for the checks, the store's memory and the quarantine.
 func (s *Sidecar) monitor(ctx context.Context) {
 	reminded, log, checkFormat := time.Now(), newReadinessLogger(s.log, s.opts.Checks), s.opts.CheckFormat
 	failsAtStart := slices.ContainsFunc(s.runChecks(ctx, log), func(c control.Check) bool { return c.Err != nil })
@@ -42,7 +45,8 @@ func (s *Sidecar) monitor(ctx context.Context) {
 	}
 }
 
-// runChecks runs the checks once, and returns their results.
+// runChecks runs the readiness checks once, logs any changes, updates the check metrics, and
+// returns the results.
 func (s *Sidecar) runChecks(ctx context.Context, log *readinessLogger) []control.Check {
 	checks, _ := s.checkReadiness(ctx)
 	if ctx.Err() != nil {
@@ -59,10 +63,11 @@ func (s *Sidecar) runChecks(ctx context.Context, log *readinessLogger) []control
 	return checks
 }
 
-// measureStore updates the metrics of the lease store's memory and of the quarantine.
+// measureStore updates the gauges for the lease store's memory usage and for the number of locks
+// with quarantined writes.
 func (s *Sidecar) measureStore(ctx context.Context) {
 	if s.opts.StoreMemory != nil {
-		// Ignore an error: the checks already report an unreachable store.
+		// Ignore errors here, because the readiness checks already report an unreachable store.
 		if m, err := s.opts.StoreMemory(ctx); err == nil {
 			s.opts.Metrics.storeMemoryRatio.Set(m.Share())
 		}

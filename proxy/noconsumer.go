@@ -13,33 +13,40 @@ import (
 )
 
 const (
-	// consumerCheckInterval is the pause between two checks whether the worker has a consumer.
+	// consumerCheckInterval is how often the sidecar checks whether the worker has a consumer.
 	consumerCheckInterval = 500 * time.Millisecond
-	// brokerProbeDivisor bounds the time between two probes of the broker, to one part in so many of the time that is counted.
-	// An outage that falls between two probes is counted, too.
+	// brokerProbeDivisor sets how often the broker is probed while the worker has no consumer: the
+	// interval is the time counted so far, divided by this number. A broker outage that falls
+	// entirely between two probes goes unnoticed and counts against the worker.
 	brokerProbeDivisor = 10
-	// minReportedNoConsumer is the shortest time without a consumer that is shown. A worker needs a moment to start or to reconnect.
+	// minReportedNoConsumer is how long the worker must be without a consumer before the status and
+	// the metric show it. It gives a worker time to start or reconnect.
 	minReportedNoConsumer = 2 * time.Second
-	// noConsumerStateAfter is the time without a consumer from which the sidecar's state is "no consumer"
-	// instead of "ready". It is long enough that an ordinary restart of the worker doesn't show.
+	// noConsumerStateAfter is how long the worker must be without a consumer before the sidecar's
+	// state changes from "ready" to "no consumer". It is long enough that a normal worker restart
+	// doesn't change the state.
 	noConsumerStateAfter = 20 * time.Second
 )
 
-// noConsumerTimer measures how long the worker has had neither a consumer nor a job, and has not polled. Only the time between two
-// successful probes of the broker counts. Its methods are safe for concurrent use, but there must be only one call of run.
+// noConsumerTimer measures how long the worker has had no consumer and no job, and hasn't polled
+// for messages. It counts only time between two successful broker probes, so that a broker outage
+// isn't blamed on the worker. Its methods are safe for concurrent use, but run must be called only
+// once.
 type noConsumerTimer struct {
-	// consuming is [Rabbit.Consuming]. reachable probes the broker.
+	// consuming is [Rabbit.Consuming]. reachable probes the broker and reports whether it
+	// responded.
 	consuming func() bool
 	reachable func(context.Context) bool
-	// expected reports whether the worker should consume by now. seen says whether any worker has ever consumed.
+	// expected reports whether the worker should have a consumer at this point. The seen argument
+	// is true if any worker has consumed since the sidecar started.
 	expected func(seen bool) bool
 
 	counted atomic.Int64
-	// resetPending is set by reset, until run has noticed that.
+	// resetPending is set by reset, and cleared by run once it has zeroed the counted time.
 	resetPending atomic.Bool
 }
 
-// elapsed returns the time that has been counted.
+// elapsed returns how long the worker has been without a consumer.
 func (n *noConsumerTimer) elapsed() time.Duration {
 	if n.resetPending.Load() {
 		return 0
@@ -47,7 +54,8 @@ func (n *noConsumerTimer) elapsed() time.Duration {
 	return time.Duration(n.counted.Load())
 }
 
-// reported returns the time for the status and the metric.
+// reported returns the elapsed time to show in the status and the metric, which is zero until it
+// reaches minReportedNoConsumer.
 func (n *noConsumerTimer) reported() time.Duration {
 	if d := n.elapsed(); d >= minReportedNoConsumer {
 		return d
@@ -55,11 +63,12 @@ func (n *noConsumerTimer) reported() time.Duration {
 	return 0
 }
 
-// reset gives a new worker the whole time.
+// reset restarts the timer from zero, so that a new worker has the full timeout to start consuming.
 func (n *noConsumerTimer) reset() { n.resetPending.Store(true) }
 
-// run counts until ctx ends, and calls onCount after each step. It counts steps and not the clock's time, so a pause of the
-// whole machine costs the worker nothing.
+// run updates the timer until ctx is done, and calls onCount each time it adds to the elapsed time.
+// It adds up check intervals instead of reading a clock, so that a pause of the whole machine
+// doesn't count against the worker.
 func (n *noConsumerTimer) run(ctx context.Context, onCount func()) {
 	var seen, reached bool
 	var unprobed time.Duration
@@ -84,7 +93,8 @@ func (n *noConsumerTimer) run(ctx context.Context, onCount func()) {
 	}
 }
 
-// watchConsumers measures the time without a consumer until ctx ends.
+// watchConsumers measures how long the worker has been without a consumer. It runs until ctx is
+// done.
 func (s *Sidecar) watchConsumers(ctx context.Context) {
 	if s.opts.Rabbit == nil {
 		return
@@ -94,8 +104,8 @@ func (s *Sidecar) watchConsumers(ctx context.Context) {
 	n.run(ctx, s.releaseIfNoConsumer)
 }
 
-// expectsConsumer reports whether the worker should have a consumer. A sidecar that has just started knows that only from
-// its policy and its settings.
+// expectsConsumer reports whether the worker should have a consumer. Until the sidecar has seen a
+// first consumer, it can infer this only from its policy and settings.
 func (s *Sidecar) expectsConsumer(seen bool) bool {
 	if s.fixed != nil {
 		if _, held := s.fixed.State(); !held {
@@ -105,8 +115,9 @@ func (s *Sidecar) expectsConsumer(seen bool) bool {
 	return !s.leases.Passive() && (seen || s.opts.NoConsumerTimeout > 0 || s.opts.Policy().FencesAcks())
 }
 
-// brokerReachable reports whether a worker could connect to RabbitMQ. RabbitMQ logs each handshake, so the sidecar asks for a
-// fresh one only if a restart depends on the result.
+// brokerReachable reports whether a worker could connect to RabbitMQ. Because RabbitMQ logs every
+// handshake, it forces a new handshake only if the result could lead to a worker restart, and
+// otherwise accepts a cached result.
 func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 	i := slices.IndexFunc(s.opts.Checks, func(c Check) bool { return c.Handshake != nil })
 	if i < 0 {
@@ -122,20 +133,24 @@ func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 	return probe(ctx) == nil && (check.Login.check(ctx) == nil || !check.Login.Required)
 }
 
-// noConsumerTimedOut reports whether the worker must be restarted for want of a consumer. Observe mode disturbs no worker.
+// noConsumerTimedOut reports whether the worker must be restarted because it has had no consumer
+// for NoConsumerTimeout. It always returns false in observe mode, which never interferes with
+// workers.
 func (s *Sidecar) noConsumerTimedOut() bool {
 	limit := s.opts.NoConsumerTimeout
 	return limit > 0 && !s.opts.Observe && s.noConsumer.elapsed() >= limit
 }
 
-// hasStoppedConsuming reports whether the worker has received jobs with leases, and has since been
-// without a consumer for [noConsumerStateAfter]. A worker that only publishes has never received such a job.
+// hasStoppedConsuming reports whether the worker has received jobs with leases in the past, but has
+// now had no consumer for [noConsumerStateAfter]. The first condition excludes workers that only
+// publish.
 func (s *Sidecar) hasStoppedConsuming() bool {
 	return s.noConsumer.elapsed() >= noConsumerStateAfter && len(s.jobs.Queues()) > 0
 }
 
-// releaseIfNoConsumer releases the fixed lease of a worker that lacks a consumer, so that a standby can take over.
-// As after any loss of that lease, the worker must then be restarted.
+// releaseIfNoConsumer releases the lease on the fixed key if the worker has had no consumer for
+// NoConsumerTimeout, so that a standby can take over. The worker must then be restarted, as it must
+// whenever that lease is lost.
 func (s *Sidecar) releaseIfNoConsumer() {
 	if s.fixed == nil || !s.noConsumerTimedOut() {
 		return
@@ -143,18 +158,19 @@ func (s *Sidecar) releaseIfNoConsumer() {
 	if ref, held := s.leases.Held(s.fixed.Identity()); held {
 		s.log.Warn("the lease is released, since "+handover.CauseNoConsumer, zap.String("target_id", ref.Identity.TargetID))
 		s.leases.ReleaseForSilentWorker(ref.LeaseID)
-		s.noConsumer.reset() // the next lease can come before the next check
+		s.noConsumer.reset() // A new lease may be acquired before the timer's next check.
 	}
 }
 
-// onNewWorker is called when nothing of the previous worker is left.
+// onNewWorker resets the sidecar's per-worker state. It is called once the previous worker is gone
+// and all its connections are closed.
 func (s *Sidecar) onNewWorker() {
 	s.jobs.RecordNewWorker()
 	s.opts.OnNewWorker()
 	s.noConsumer.reset()
 }
 
-// watchNoConsumer adds the metric of the time without a consumer.
+// watchNoConsumer registers the gauge that reports how long the worker has been without a consumer.
 func (m *Metrics) watchNoConsumer(shown func() time.Duration) {
 	m.gauge("no_consumer_seconds", "How long the worker has had neither a consumer nor a job while RabbitMQ was reachable, else 0.",
 		func() float64 { return shown().Seconds() })

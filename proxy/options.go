@@ -27,92 +27,111 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// Gate is the fence as the sidecar runs it: [fence.Coordinator], or a stand-in in
-// tests of this package.
+// Gate is a [fence.Gate] plus the methods that the sidecar needs to run, monitor and drain it. It
+// is implemented by [fence.Coordinator], and by a fake in this package's tests.
 type Gate interface {
 	fence.Gate
-	// Run does the fence's background work until ctx ends.
+	// Run performs the gate's background work until ctx is done.
 	Run(ctx context.Context) error
 	leases.Settler
-	// Drain waits until accepted commits are finished.
+	// Drain blocks until all accepted commits have finished.
 	Drain(ctx context.Context) error
-	// Open counts the accepted commits that are not finished.
+	// Open returns the number of commits that have been accepted but haven't finished.
 	Open() int
-	// Blocked returns the locks whose new writes wait, the longest wait first.
+	// Blocked returns the locks whose new writes are blocked, sorted with the longest wait first.
 	Blocked() []fence.Blocked
 }
 
-// Rabbit is the server for AMQP.
+// Rabbit is the AMQP proxy that workers connect to instead of RabbitMQ.
 type Rabbit interface {
 	Serve(ctx context.Context, ln net.Listener) error
 	Shutdown(ctx context.Context) error
-	// Connections is how many workers are connected.
+	// Connections returns the number of open worker connections.
 	Connections() int
-	// Consuming reports whether a worker has a consumer or a job, or has asked for one since the last call.
+	// Consuming reports whether a worker has a consumer or an unacknowledged job, or has sent
+	// basic.consume or basic.get since the previous call.
 	Consuming() bool
-	// LeaseLost closes the channels with messages that this lease was acquired for. With consumers set it also closes the channels that
-	// consume messages for the lease.
+	// LeaseLost handles the deliveries for which a lost lease was acquired: depending on the
+	// policy, it requeues them or closes their channels. If consumers is true, it also closes the
+	// channels that could receive further messages for the lease.
 	LeaseLost(ref leaseclient.Ref, consumers bool)
-	// JobFinished replaces LeaseLost for a lease that the acknowledgement of its only job has released.
+	// JobFinished is called instead of LeaseLost when a lease was released because its only job was
+	// acknowledged.
 	JobFinished(ref leaseclient.Ref)
-	// StoreLost is called when the lease store is unreachable, so that successors need not wait for endings that
-	// this sidecar cannot deliver.
+	// StoreLost is called when the lease store is unreachable. This sidecar can't record the
+	// outcomes of its commits then, and the call spares the next lease holders from waiting for
+	// those outcomes.
 	StoreLost()
-	// Flush returns when the messages that workers have written so far are decided.
+	// Flush blocks until every message that workers have published so far has been accepted or
+	// refused.
 	Flush(ctx context.Context) error
-	// Disconnect closes all connections, and returns when none of their commands is still being processed.
+	// Disconnect closes all worker connections, and blocks until none of their commands is still
+	// being processed.
 	Disconnect(ctx context.Context) error
 }
 
-// Check is one part of readiness.
+// Check is a readiness check of one upstream server.
 type Check struct {
 	Name  string
 	Probe func(ctx context.Context) error
-	// Handshake is set for RabbitMQ alone. It waits for a reply, where Probe may rely on one that is some seconds old.
+	// Handshake is set only for RabbitMQ. It always performs a new handshake with the broker,
+	// whereas Probe may reuse a result that is a few seconds old.
 	Handshake func(ctx context.Context) error
-	// Login, when set, is checked after a probe that has passed.
+	// Login, if set, checks the sidecar's credentials after Probe has succeeded.
 	Login *Login
-	// Explain, if set, returns the cause of a failure and its remedy for the log. It may contact the server.
+	// Explain, if set, returns the cause of a failed check and how to fix it, for use in the log.
+	// It may contact the server.
 	Explain func(ctx context.Context, err error) (cause, remedy string)
-	// Remedy, if set, returns the remedy for the status, without a call to the server.
+	// Remedy, if set, returns advice on how to fix a failed check, for use in the status. It must
+	// not contact the server.
 	Remedy func(err error) string
 }
 
-// Options are the finished parts of a sidecar. The caller closes them after [Sidecar.Run].
+// Options holds a sidecar's settings and its already constructed dependencies. The caller closes
+// the dependencies after [Sidecar.Run] returns.
 type Options struct {
 	Store leases.Store
 	Gate  Gate
-	// Leases must not be started yet. Its store reports the results of acquisitions to Waits.
+	// Leases is the lease manager, which must not have been started yet. Its store reports the
+	// result of each acquisition to Waits.
 	Leases *leases.Manager
 	Waits  *roster.Waits
 	Jobs   *jobs.Table
-	// Crashes has the jobs that keep crashing the worker; nil in observe mode.
+	// Crashes tracks the jobs that repeatedly crash the worker. It is nil in observe mode.
 	Crashes *crashloop.Watch
-	// Couch and Rabbit are the adapters that workers connect to. A nil adapter is off.
+	// Couch and Rabbit are the CouchDB and RabbitMQ adapters that workers connect to. A nil adapter
+	// is disabled.
 	Couch  CouchAdapter
 	Rabbit Rabbit
-	// API says who may use the lease API, and how much. The sidecar adds the parts.
+	// API configures the authorization and limits of the lease API. [New] fills in its
+	// dependencies, such as the store and the logger.
 	API api.Options
 
 	Owner leaseclient.Owner
-	// Fixed is the lease that the configuration names; nil without one.
+	// Fixed describes the lease on the configured fixed key. It is nil if no fixed key is
+	// configured.
 	Fixed *fixedtarget.Lease
-	// ExitRestartsWorker lets the sidecar exit when a queue worker must be restarted, because one supervisor restarts both.
+	// ExitRestartsWorker makes the sidecar exit when a queue worker must be restarted. It is for
+	// deployments in which one supervisor restarts the sidecar and the worker together.
 	ExitRestartsWorker bool
-	// NoConsumerTimeout is how long the worker may have neither a consumer nor a job before it is restarted. Zero means for ever.
+	// NoConsumerTimeout is how long the worker may have neither a consumer nor a job before it is
+	// restarted. Zero disables the timeout.
 	NoConsumerTimeout time.Duration
-	// State is the state file, or nil.
+	// State is the file in which leases are saved across restarts of the sidecar. It may be nil.
 	State *state.File
-	// Policy returns the policy in force; nil without one.
+	// Policy returns the current policy, or nil if no policy is configured.
 	Policy func() *policy.Policy
-	// Observe means that the adapters let every write pass. The status and the log say so, and checks that only
-	// fencing needs do not affect readiness.
+	// Observe enables observe mode, in which the adapters allow every write. The status and the log
+	// warn about this, and the checks that only fencing needs don't affect readiness.
 	Observe bool
-	// ErrorTypesOnly leaves out the messages of the errors that workers report.
+	// ErrorTypesOnly makes the sidecar record only the type of an error that a worker reports, and
+	// discard the error message.
 	ErrorTypesOnly bool
-	// StopConsumers stops the consumers that take messages for a lost lease.
+	// StopConsumers makes the sidecar stop the worker's consumers that receive messages for a lease
+	// when that lease is lost.
 	StopConsumers bool
-	// DrainTimeout bounds the wait for accepted commits at shutdown, and Shutdown bounds the whole shutdown.
+	// DrainTimeout limits how long a shutdown waits for accepted commits to finish. ShutdownTimeout
+	// limits the shutdown as a whole.
 	DrainTimeout, ShutdownTimeout time.Duration
 
 	Listeners
@@ -121,96 +140,115 @@ type Options struct {
 	Hooks
 	Child Child
 
-	// Audit records every request.
+	// Audit is the audit log, in which every request is recorded.
 	Audit   *audit.Log
 	Metrics *Metrics
-	// LeaseIDs counts the writes that name no lease. It may be nil.
+	// LeaseIDs counts the writes that were sent without a lease ID. It may be nil.
 	LeaseIDs *fence.LeaseIDMonitor
-	// Recent has the latest refusals and losses, and Budget is the memory of the adapters. The status shows both.
+	// Recent records the latest refused writes and lost leases, and Budget tracks the adapters'
+	// memory usage. Both are shown in the status.
 	Recent *Recent
 	Budget *budget.Budget
 	Logger *zap.Logger
-	// LogLevel is the logger's level. If it is nil, the level cannot be changed.
+	// LogLevel lets the control socket change the logger's level at runtime. If it is nil, the
+	// level can't be changed.
 	LogLevel *zap.AtomicLevel
 	Version  string
 }
 
-// Listeners say where a sidecar listens, and who may connect.
+// Listeners configures the addresses that a sidecar listens on, and who may connect to them.
 type Listeners struct {
-	// APIListen is where holders of API keys reach the API. An empty AdminListen or APIListen turns that listener
-	// off.
+	// These are the TCP listen addresses. APIListen serves the lease API to remote clients, which
+	// authenticate with API keys. An empty AdminListen or APIListen disables that listener.
 	CouchListen, AMQPListen, AdminListen, APIListen string
-	// A listener without a certificate serves in the clear.
+	// These are the TLS configurations of the listeners. If a configuration is nil, its listener
+	// doesn't use TLS.
 	CouchTLS, AMQPTLS, APITLS *tls.Config
 
 	SocketDir  string
 	SocketMode os.FileMode
-	// WorkerUID is a further user who may do everything on the sockets. Root always may.
+	// WorkerUID is an additional Unix user with full access to the sockets. Root always has full
+	// access.
 	WorkerUID int
-	// Workers, if set, may also use the sockets. Each is identified by its user, and limited to its own leases.
+	// Workers, if set, lists further workers that may use the sockets. Each worker is identified by
+	// its Unix user and can access only its own leases.
 	Workers *workers.Workers
 }
 
-// Health holds the sidecar's checks and measurements.
+// Health holds the sidecar's readiness checks and its sources of health metrics.
 type Health struct {
 	Checks []Check
-	// Probes says which probes of the worker's container the sidecar believes.
+	// Probes configures which requests the sidecar trusts as kubelet probes of the worker's
+	// container.
 	Probes Probes
-	// StoreMemory returns how full the lease store is. It may be nil.
+	// StoreMemory returns the lease store's memory usage. It may be nil.
 	StoreMemory func(ctx context.Context) (leaseclient.Memory, error)
 	// CountQuarantined counts the locks of the namespace that have quarantined commits. It may be nil.
 	CountQuarantined func(ctx context.Context) (int, error)
-	// Releases are the releases that wait for the registry. It may be nil.
+	// Releases tracks the lease releases that haven't been written to the registry yet. It may be
+	// nil.
 	Releases Releases
-	// CheckFormat, if set, warns of a namespace that needs an upgrade. It is called until it has succeeded once.
+	// CheckFormat, if set, logs a warning if the namespace's data format needs an upgrade. It is
+	// called periodically until it succeeds once.
 	CheckFormat func(ctx context.Context) error
 }
 
-// Reports let a sidecar inform other sidecars and operators. Without them it writes no report and answers no
-// question.
+// Reports configures how a sidecar shares its state with other sidecars and with operators. If it
+// is the zero value, the sidecar publishes no status report and doesn't serve queries such as
+// `fencerider why`.
 type Reports struct {
-	// Roster keeps the sidecar's report, and About describes the sidecar there.
+	// Roster stores the sidecar's status report. About returns the description of the sidecar that
+	// goes into the report.
 	Roster roster.Writer
 	About  func() roster.About
-	// Scope, when set, returns the identity without a target by which readers see this sidecar's jobs without a key.
+	// Scope, if set, returns the identity under which this sidecar reports jobs that have no key.
+	// The identity's own key is empty, and its other components determine who can see those jobs.
 	Scope func() leaseclient.Identity
-	// Why answers questions about targets and sidecars.
+	// Why answers diagnostic queries about keys and sidecars, such as `fencerider why`.
 	Why *why.Explainer
 }
 
-// Hooks are the calls from a sidecar to whoever has built it.
+// Hooks are callbacks from a sidecar to the code that created it.
 type Hooks struct {
-	// Reload reads policy and certificates again. It is safe for concurrent use.
+	// Reload reloads the policy and the certificates. It must be safe for concurrent use.
 	Reload func() control.Reload
-	// ReplacedPolicies, when set, returns the digests of the policies that reloads have replaced.
+	// ReplacedPolicies, if set, returns the digests of earlier policies that a reload has replaced.
 	ReplacedPolicies func() []string
-	// IsPolicyEdited, when set, reports whether the policy file differs from the policy in force.
+	// IsPolicyEdited, if set, reports whether the policy file differs from the loaded policy.
 	IsPolicyEdited func(context.Context) bool
-	// OnLease, when set, is called when writes may present a lease, and with the reason when that lease has ended.
+	// OnLease, if set, is called with an empty reason when a lease becomes usable for writes. It is
+	// called again with the reason when the lease is released or lost.
 	OnLease func(ref leaseclient.Ref, ended leaseclient.LossReason)
-	// OnNewWorker, when set, is called when nothing of the previous worker is left.
+	// OnNewWorker, if set, is called once the previous worker is gone and all its connections are
+	// closed.
 	OnNewWorker func()
-	// Control has further endpoints of the control socket, by their patterns.
+	// Control holds additional handlers for the control socket, keyed by [http.ServeMux] pattern.
 	Control map[string]http.HandlerFunc
 }
 
-// Child is a worker that is the sidecar's child. The zero value stands for none.
+// Child describes a worker that runs as the sidecar's child process. The zero value means that
+// there is no child process.
 type Child struct {
-	// Start is called once, when every listener accepts. addr is [Sidecar.Addr].
+	// Start is called once, when all listeners are accepting connections. Its argument is
+	// [Sidecar.Addr].
 	Start func(addr func(name string) string)
-	// Started is closed at the worker's first start, which waits for the servers and for a fixed lease.
+	// Started is closed when the worker process first starts. That happens only after the servers
+	// are reachable and the lease on the fixed key, if any, has been acquired.
 	Started <-chan struct{}
-	// Stopping is closed when a signal asks the worker to end. The sidecar's own shutdown follows the worker's exit.
+	// Stopping is closed when a signal asks the worker to stop. The sidecar's own shutdown begins
+	// after the worker has exited.
 	Stopping <-chan struct{}
-	// Exited is closed when the worker has exited. Its lease is not released before that. If the worker runs for
-	// longer than Time, its lease is left to expire.
+	// Exited is closed when the worker process has exited. A shutdown doesn't release the worker's
+	// leases before then. If the worker is still running after GracePeriod, its leases are left to
+	// expire.
 	Exited      <-chan struct{}
 	GracePeriod time.Duration
 }
 
-// CouchAdapter serves the workers' requests for CouchDB.
+// CouchAdapter proxies the workers' requests to CouchDB.
 type CouchAdapter interface {
 	http.Handler
-	// Shutdown ends the feeds, and waits for the requests that may write.
+	// Shutdown closes open changes feeds, and waits for the requests that may write to the
+	// database.
 	Shutdown(ctx context.Context) error
 }

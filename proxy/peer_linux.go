@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// peerUID returns the user at the other end of a unix socket.
+// peerUID returns the user ID of the process at the other end of a Unix socket.
 func peerUID(c net.Conn) (int, error) {
 	u, ok := c.(*net.UnixConn)
 	if !ok {

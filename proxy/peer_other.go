@@ -7,6 +7,6 @@ import (
 	"os"
 )
 
-// peerUID returns this process's user, because this platform has no peer
-// credentials. Only the socket's mode protects it.
+// peerUID returns this process's own user ID, because peer credentials aren't available on this
+// platform. The socket is then protected only by its file mode.
 func peerUID(net.Conn) (int, error) { return os.Getuid(), nil }

@@ -13,20 +13,24 @@ import (
 	"github.com/starintel/fencerider/proxy/handover"
 )
 
-// probeHeader carries the token with which the kubelet proves a probe of the worker's container.
+// probeHeader is the HTTP header that carries the secret token, which authenticates the kubelet's
+// probes of the worker's container.
 const probeHeader = "Fencerider-Probe"
 
-// Probes says which requests to the admin listener are the kubelet's probes of the worker's container. Such probes tell the
-// sidecar that there is a new worker, so a forged one lets the writes of the old worker pass. The zero value trusts none.
+// Probes configures how the sidecar authenticates the kubelet's probes of the worker's container,
+// which arrive on the admin listener. The sidecar uses these probes to detect that the worker has
+// been replaced, so a forged probe would let the old worker's writes through. The zero value trusts
+// no probes.
 type Probes struct {
 	// Token is the secret that the pod's manifest gives to both the sidecar and the probes.
 	Token string
-	// TrustUserAgent trusts the kubelet's User-Agent if there is no token. The manifests of released versions need that.
+	// TrustUserAgent makes the sidecar trust any request with the kubelet's User-Agent when Token
+	// is empty. Manifests from earlier releases need this, because they set no token.
 	TrustUserAgent bool
 }
 
-// kubeletProbe reports whether a request is a probe of the kubelet, and when it was sent. Other requests say nothing about the
-// worker's container.
+// kubeletProbe reports whether r is a trusted kubelet probe, and when it was sent. Only such probes
+// may be used to infer the state of the worker's container.
 func (s *Sidecar) kubeletProbe(r *http.Request) (sent time.Time, ok bool) {
 	c, _ := r.Context().Value(connKey{}).(*net.TCPConn)
 	if c == nil || !strings.HasPrefix(r.UserAgent(), "kube-probe/") {
@@ -47,8 +51,8 @@ func (s *Sidecar) kubeletProbe(r *http.Request) (sent time.Time, ok bool) {
 	return handover.LastReceived(c), trusted
 }
 
-// serveWorkerLiveness is the liveness probe of the worker's container: it fails while the worker must
-// be restarted and the lease for the next one is held.
+// serveWorkerLiveness serves the liveness probe of the worker's container. The probe fails when the
+// worker must be restarted and the sidecar already holds the lease for its replacement.
 func (s *Sidecar) serveWorkerLiveness(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubeletProbe(r); ok && !s.handover.HandleLivenessProbe(sent) {
 		api.Respond(w, http.StatusServiceUnavailable, map[string]string{"status": "the worker must be restarted: it has lost its lease or its consumer"})
@@ -57,11 +61,12 @@ func (s *Sidecar) serveWorkerLiveness(w http.ResponseWriter, r *http.Request) {
 	api.Respond(w, http.StatusOK, map[string]string{"status": "alive"})
 }
 
-// serveWorkerStartup is the startup probe of the worker's container. It never fails.
+// serveWorkerStartup serves the startup probe of the worker's container, from which the sidecar
+// learns that a new worker has started. The probe always succeeds.
 func (s *Sidecar) serveWorkerStartup(w http.ResponseWriter, r *http.Request) {
 	if sent, ok := s.kubeletProbe(r); ok {
 		if !s.handover.NeedsRestart() {
-			s.noConsumer.reset() // otherwise the handover does that
+			s.noConsumer.reset() // If a restart is pending, the handover resets the timer instead.
 		}
 		s.handover.HandleStartupProbe(sent)
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// maxQueryBytes bounds the body of a question.
+// maxQueryBytes is the maximum size of the request body of a `why` or `failures` query.
 const maxQueryBytes = 256 << 10
 
-// inspectEvent is the audit event of a question about a target.
+// inspectEvent is the template of the audit event for a `why` query about a key.
 var inspectEvent = audit.Event{EventType: audit.TypeInspect, Code: leaseclient.CodeInspected}
 
 // apiWhy serves `fencerider why`.
@@ -51,7 +51,8 @@ func (s *Sidecar) apiSidecars(w http.ResponseWriter, r *http.Request) {
 	})
 }
 
-// runAudited returns the result of ask, and records the request as the lease API records its reads.
+// runAudited runs query and records the request in the audit log, in the same way as a read through
+// the lease API.
 func runAudited[T why.Answer | why.Failures | why.Overview](s *Sidecar, e *audit.Event, query func(*audit.Event) (T, error)) (T, error) {
 	start := time.Now()
 	result, err := query(e)
@@ -61,7 +62,8 @@ func runAudited[T why.Answer | why.Failures | why.Overview](s *Sidecar, e *audit
 	return result, err
 }
 
-// respondAudited responds with the result of [runAudited].
+// respondAudited runs query through [runAudited], and writes the result or the error as the HTTP
+// response.
 func respondAudited[T why.Answer | why.Failures | why.Overview](s *Sidecar, w http.ResponseWriter, e audit.Event, query func(*audit.Event) (T, error)) {
 	result, err := runAudited(s, &e, query)
 	if err != nil {

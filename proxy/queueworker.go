@@ -11,11 +11,13 @@ import (
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
-// readyPollInterval is the pause between two checks whether a queue worker can be served.
+// readyPollInterval is how often the sidecar rechecks its readiness while a supervisor is waiting
+// to start a queue worker.
 const readyPollInterval = 100 * time.Millisecond
 
-// restartError ends a sidecar so that its supervisor restarts the worker with it. Its value is the cause. The exit code is
-// that of a lost lease.
+// restartError makes the sidecar exit, so that its supervisor restarts both the sidecar and the
+// worker. The string is the reason for the restart. The process exits with the same code as for a
+// lost lease.
 type restartError string
 
 func (cause restartError) Error() string {
@@ -24,7 +26,8 @@ func (cause restartError) Error() string {
 
 func (restartError) Unwrap() error { return fixedtarget.ErrLost }
 
-// hasQueueWorker reports whether the worker needs no lease to begin, since its leases come with its messages and writes.
+// hasQueueWorker reports whether the worker can start without a lease, because the sidecar acquires
+// leases for it per job or per write.
 func (s *Sidecar) hasQueueWorker() bool {
 	p := s.opts.Policy()
 	if s.fixed != nil || p == nil && !s.opts.Observe {
@@ -33,7 +36,10 @@ func (s *Sidecar) hasQueueWorker() bool {
 	return p.FencesAcks() || !slices.ContainsFunc(s.leases.All(), func(v leases.View) bool { return !v.Pooled })
 }
 
-// beginQueueWorker replies to a supervisor when its worker may start. With a workers file, no supervisor speaks for all workers.
+// beginQueueWorker handles a supervisor's request to start a queue worker. It waits until the
+// sidecar is ready, and returns the event that allows the start. With a workers file, the request
+// doesn't count as a replacement of the old worker, because no single supervisor controls all
+// workers.
 func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *control.Event {
 	s.queueWorker.Leave(conn)
 	if s.opts.Workers == nil && !s.queueWorker.Begin(ctx) {
@@ -53,8 +59,9 @@ func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *contr
 	return nil
 }
 
-// registerSupervisor handles a supervisor's message that it runs a queue worker. A worker that is older than this process is restarted, unless
-// a state file says which jobs it had.
+// registerSupervisor handles a supervisor's announcement that it runs a queue worker and can
+// restart it. If that worker started before this sidecar process, the reply asks for a restart,
+// unless a state file recorded which jobs the worker had.
 func (s *Sidecar) registerSupervisor(conn leases.Conn) *control.Event {
 	if s.fixed != nil || s.opts.Observe {
 		return nil
@@ -69,7 +76,7 @@ func (s *Sidecar) registerSupervisor(conn leases.Conn) *control.Event {
 	return &e
 }
 
-// onReaderDisconnect is called when a reader of events has closed its sending side.
+// onReaderDisconnect is called when a client of the event socket has closed its sending side.
 func (s *Sidecar) onReaderDisconnect(conn leases.Conn) {
 	s.leases.ConnClosed(conn)
 	s.queueWorker.Leave(conn)

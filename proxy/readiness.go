@@ -10,18 +10,20 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// readinessLogger logs each failure of a check once, and again if its cause changes or it ends.
+// readinessLogger logs changes in the readiness checks: when a check starts failing, when the cause
+// of its failure changes, and when it passes again.
 type readinessLogger struct {
 	log *zap.Logger
-	// servers are the checks that can explain their errors.
+	// servers holds the server checks, whose Explain functions describe a failure for the log.
 	servers []Check
-	// started is set by the first call of tell. A sidecar that has just started need not be ready.
+	// started is set by the first call to logChanges. That call logs nothing, because a sidecar
+	// that has just started isn't expected to be ready.
 	started  bool
 	failures map[string]checkFailure
 	now      func() time.Time
 }
 
-// checkFailure is a logged failure of a check.
+// checkFailure records when a readiness check started failing, and the cause that was last logged.
 type checkFailure struct {
 	since time.Time
 	cause string
@@ -47,7 +49,7 @@ func (r *readinessLogger) logChanges(ctx context.Context, checks []control.Check
 	}
 }
 
-// logFailure logs a failure, unless the last line about the check had the same cause.
+// logFailure logs a failed check, unless the check was already failing with the same cause.
 func (r *readinessLogger) logFailure(ctx context.Context, c control.Check) {
 	cause, remedy := r.explain(ctx, c)
 	last, failing := r.failures[c.Name]
@@ -71,7 +73,7 @@ func (r *readinessLogger) logFailure(ctx context.Context, c control.Check) {
 	r.log.Warn(message, fields...)
 }
 
-// explain returns the cause of a failure and its remedy. Either may be empty.
+// explain returns the cause of a failed check and advice on how to fix it. Either may be empty.
 func (r *readinessLogger) explain(ctx context.Context, c control.Check) (cause, remedy string) {
 	i := slices.IndexFunc(r.servers, func(s Check) bool { return s.Name == c.Name && s.Explain != nil })
 	switch {

@@ -5,16 +5,19 @@ import (
 	"time"
 )
 
-// releaseFlushTimeout is how long a shutdown waits for the registry. It is half of the time that Docker gives a container to stop.
+// releaseFlushTimeout is how long a shutdown waits for pending lease releases to be written to the
+// registry. It is half of Docker's default stop timeout.
 const releaseFlushTimeout = 5 * time.Second
 
-// Releases are the releases that the lease store has accepted and the registry has not taken yet. A release waits up to one
-// second for the registry, and then continues in the background. Releases of up to 100,000 locks can wait. A shutdown logs a
-// warning if any are left.
+// Releases tracks lease releases that the lease store has accepted but that haven't been written to
+// the registry yet. A release waits up to one second for the registry, and then continues in the
+// background. Releases can be pending for up to 100,000 locks. A shutdown logs a warning if any are
+// still pending.
 type Releases interface {
-	// UntoldReleases counts their locks.
+	// UntoldReleases returns the number of locks with a release that hasn't been written to the
+	// registry yet.
 	UntoldReleases() int
-	// FinishReleases waits until none is left.
+	// FinishReleases blocks until all pending releases have been written to the registry.
 	FinishReleases(ctx context.Context) error
 }
 

@@ -11,16 +11,18 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// stalePolicyTimeout bounds the search for the sidecars that a reload has left behind.
+// stalePolicyTimeout limits how long a reload spends checking whether other sidecars still use the
+// previous policy.
 const stalePolicyTimeout = 2 * time.Second
 
-// apiReload reads the policy and the certificates again.
+// apiReload handles POST /reload, which reloads the policy and the certificates.
 func (s *Sidecar) apiReload(w http.ResponseWriter, r *http.Request) {
 	code, out := http.StatusOK, s.opts.Reload()
 	if out.Failed() {
 		code = http.StatusUnprocessableEntity
 	}
-	// The next sidecar's reload must find the new policy in this one's report.
+	// Publish this sidecar's status report right away. If another sidecar is reloaded next, it must
+	// see that this sidecar already uses the new policy.
 	select {
 	case s.reportSoon <- struct{}{}:
 	default:
@@ -32,7 +34,8 @@ func (s *Sidecar) apiReload(w http.ResponseWriter, r *http.Request) {
 	api.Respond(w, code, out)
 }
 
-// stalePolicyWarnings names the other sidecars that still run a policy which this one has replaced.
+// stalePolicyWarnings returns warnings about other sidecars that still use a policy that this
+// sidecar has replaced in a reload.
 func (s *Sidecar) stalePolicyWarnings(ctx context.Context) []string {
 	if s.opts.Why == nil || s.opts.ReplacedPolicies == nil {
 		return nil
@@ -54,7 +57,7 @@ func (s *Sidecar) stalePolicyWarnings(ctx context.Context) []string {
 	})
 }
 
-// isPolicyEdited reports whether the policy file differs from the policy in force.
+// isPolicyEdited reports whether the policy file differs from the loaded policy.
 func (s *Sidecar) isPolicyEdited(ctx context.Context) bool {
 	return s.opts.IsPolicyEdited != nil && s.opts.IsPolicyEdited(ctx)
 }

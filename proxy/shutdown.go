@@ -11,8 +11,9 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// shutdown ends the sidecar in named phases. Each phase has a time limit. A phase that exceeds it is logged, and the next phase begins.
-// Nothing is lost by that: accepted writes are in the commit log, and other sidecars finish them.
+// shutdown stops the sidecar in a sequence of named phases, each with its own timeout. If a phase
+// times out, that is logged and the next phase begins. A timeout loses no data, because accepted
+// writes are in the commit log and other sidecars will finish them.
 func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 	all, cancel := context.WithTimeout(context.Background(), s.opts.ShutdownTimeout+s.opts.Child.GracePeriod)
 	defer cancel()
@@ -56,7 +57,8 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		}},
 		{"forward what the worker has sent", min(s.opts.Child.GracePeriod, s.opts.DrainTimeout), s.flush},
 		{"stop accepting", s.opts.DrainTimeout, func(ctx context.Context) error {
-			// A write that waits for another holder would use up the time of all.
+			// Cancel pending lease acquisitions first. A write that is waiting for another holder's
+			// lease could otherwise use up the whole timeout of this phase.
 			s.leases.StopPool()
 			return s.stopAll(ctx, by("couch", "amqp"))
 		}},
@@ -82,7 +84,7 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 		}},
 	} {
 		if p.limit <= 0 {
-			continue // the sidecar has no worker as its child
+			continue // Skip the phases for a child worker if there is no child.
 		}
 		ctx, done := context.WithTimeout(all, p.limit)
 		start := time.Now()
@@ -96,7 +98,8 @@ func (s *Sidecar) shutdown(servers []server, stopGate func()) {
 	}
 }
 
-// flush forwards the messages that a worker has written to its sockets before its exit.
+// flush forwards the messages that the worker published before it exited, and that are still in the
+// socket buffers.
 func (s *Sidecar) flush(ctx context.Context) error {
 	if s.opts.Rabbit == nil {
 		return nil
@@ -104,14 +107,16 @@ func (s *Sidecar) flush(ctx context.Context) error {
 	return s.opts.Rabbit.Flush(ctx)
 }
 
-// errWorkerStillRunning is the reason why leases are not released at shutdown: the worker has not exited in time.
+// errWorkerStillRunning reports that a shutdown didn't release the leases because the worker didn't
+// exit in time.
 var errWorkerStillRunning = errors.New("the worker still runs, its leases are left to expire")
 
-// abortTimeout is how long a server may take to close its connections after its phase has timed out.
+// abortTimeout is the extra time that a server gets to close its connections after its shutdown
+// phase has timed out.
 const abortTimeout = 500 * time.Millisecond
 
-// stopAll stops several servers at the same time. A server that is still cleaning up abortTimeout after
-// the end of ctx is left to finish in the background, so that the leases are still released in time.
+// stopAll stops the given servers concurrently. If a server still hasn't stopped abortTimeout after
+// ctx is done, it is left to finish in the background, so that the leases can be released in time.
 func (s *Sidecar) stopAll(ctx context.Context, servers []server) (err error) {
 	results := make(chan error, len(servers))
 	for _, v := range servers {
@@ -132,7 +137,8 @@ func (s *Sidecar) stopAll(ctx context.Context, servers []server) (err error) {
 	return err
 }
 
-// watchChildStop tells the jobs of a deploy, in which the worker may requeue healthy ones.
+// watchChildStop notifies the job table when the child worker is asked to stop, as in a deploy.
+// From then on, the worker may requeue healthy jobs, so a requeue doesn't indicate a failure.
 func (s *Sidecar) watchChildStop(ctx context.Context) {
 	select {
 	case <-s.opts.Child.Stopping:

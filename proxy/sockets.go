@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// CheckSocketPath refuses a path that is too long for a socket.
+// CheckSocketPath returns an error if path is too long for a Unix socket.
 func CheckSocketPath(path string) error {
 	if len(path) > 100 {
 		return fmt.Errorf("socket path %s is longer than 100 bytes, which the system does not allow", path)
@@ -21,8 +21,8 @@ func CheckSocketPath(path string) error {
 	return nil
 }
 
-// listenUnix creates a socket with the given mode. It replaces the socket of a dead process, and fails if a process still listens
-// there.
+// listenUnix creates a Unix socket with the given file mode. It replaces a socket file left behind
+// by a dead process, but fails if another process is still listening on path.
 func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 	if err := CheckSocketPath(path); err != nil {
 		return nil, err
@@ -46,7 +46,8 @@ func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 			return nil, fmt.Errorf("remove stale socket: %w", err)
 		}
 	}
-	// The socket is created without any permission and gets its mode afterwards.
+	// Create the socket accessible only to its owner, so that nobody else can connect before the
+	// requested mode is set.
 	old := syscall.Umask(0o177)
 	ln, err := net.Listen("unix", path)
 	syscall.Umask(old)
@@ -60,11 +61,12 @@ func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 	return ln, nil
 }
 
-// isOwnerOrRoot reports whether a user is the sidecar's own or root, who may do everything on its sockets.
+// isOwnerOrRoot reports whether uid is the sidecar's own user or root. Both have full access to the
+// sidecar's sockets.
 func isOwnerOrRoot(uid int) bool { return uid == 0 || uid == os.Getuid() }
 
-// uidListener accepts only processes of this user, of root, and of the workers' users. The file mode of the socket alone
-// could admit others by mistake.
+// uidListener accepts connections only from the sidecar's own user, root, and the workers' users.
+// This check protects against a socket file mode that is accidentally too permissive.
 type uidListener struct {
 	net.Listener
 	log     *zap.Logger

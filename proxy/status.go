@@ -27,13 +27,14 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// maxPageLeases bounds the leases, the jobs and the waits on the status page.
+// maxPageLeases is the maximum number of rows in each of the status page's tables of leases, jobs
+// and awaited keys.
 const maxPageLeases = 200
 
-// maxPageReleases bounds the healthy ends of leases on the status page.
+// maxPageReleases is the maximum number of normally released leases listed on the status page.
 const maxPageReleases = 10
 
-// maxFailingShown bounds the failing jobs that the status names.
+// maxFailingShown is the maximum number of failing jobs listed in the status.
 const maxFailingShown = 10
 
 // mode returns "observe" or "enforce".
@@ -44,7 +45,7 @@ func (s *Sidecar) mode() string {
 	return "enforce"
 }
 
-// unprotected lists the writes that pass without a lease.
+// unprotected returns descriptions of the kinds of writes that are allowed without a lease.
 func (s *Sidecar) unprotected() []string {
 	out := []string{}
 	if s.opts.Observe {
@@ -53,8 +54,9 @@ func (s *Sidecar) unprotected() []string {
 	return append(out, s.opts.Policy().Unprotected()...)
 }
 
-// warnIfUnprotected logs one line if any write passes without a lease. It is a warning only if nothing needs a lease. Most
-// policies let some writes pass on purpose, and the adapters warn of a write that passes for want of a rule when it comes.
+// warnIfUnprotected logs a message if any writes are allowed without a lease. It logs a warning
+// only if nothing at all is fenced, because most policies exempt some writes on purpose. The
+// adapters log their own warning when a write arrives that matches no rule.
 func (s *Sidecar) warnIfUnprotected() {
 	switch {
 	case s.opts.Observe:
@@ -67,14 +69,15 @@ func (s *Sidecar) warnIfUnprotected() {
 	}
 }
 
-// currentStatus collects the status.
+// currentStatus checks the servers and returns the sidecar's full status.
 func (s *Sidecar) currentStatus(ctx context.Context) control.Status {
 	status := s.buildStatus(s.checkServers(ctx))
 	status.PolicyEdited = s.isPolicyEdited(ctx)
 	return status
 }
 
-// buildStatus collects the status without a call to any server.
+// buildStatus assembles the sidecar's status from the given check results and its local state,
+// without contacting any server.
 func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 	checks, ready := s.addOwnChecks(servers)
 	out := control.Status{
@@ -113,7 +116,8 @@ func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 	return out
 }
 
-// longestWait names the target that has been waited for the longest, from one second on. Jobs count while the worker has none in hand.
+// longestWait describes the longest current wait for a key, or returns "" if no wait has lasted at
+// least a second. Waiting jobs are considered only while the worker isn't processing any job.
 func longestWait(v control.Status) string {
 	var longest roster.Wait
 	if len(v.Waits) > 0 {
@@ -139,7 +143,7 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	for _, c := range s.opts.Checks {
-		c.Login.refresh() // an operator may just have changed a password
+		c.Login.refresh() // An operator may have just changed a password.
 	}
 	api.Respond(w, http.StatusOK, s.currentStatus(r.Context()))
 }
@@ -147,8 +151,9 @@ func (s *Sidecar) apiStatus(w http.ResponseWriter, r *http.Request) {
 //go:embed status.html statusfleet.html statusruns.html
 var pageFiles embed.FS
 
-// page is the status page. It has no script, loads nothing, and reloads itself. A reload empties a field, so the
-// question has a page of its own.
+// page is the template of the status page. The page uses no scripts or external resources, and
+// reloads itself periodically. The `why` form is on a separate page, because a reload would clear
+// its input field.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": display.Duration, "join": strings.Join, "count": display.Count, "ending": why.OutcomeText, "reason": why.Reason, "chart": chartOf,
 	"exactly": preciseDuration, "word": display.ShellWord,
@@ -158,36 +163,41 @@ var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"share":         func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
-// pageView is the data of the status page.
+// pageView is the data passed to the status page's templates.
 type pageView struct {
 	control.Status
 	Word, Tone, Now string
 	More, MoreJobs  int
 	Host            string
-	// FleetWord names the trouble of other sidecars; empty for none.
+	// FleetWord summarizes the problems across all sidecars for the headline. It is empty if the
+	// other sidecars add no problems.
 	FleetWord string
 	// NoConsumerAdvice is set if this sidecar's worker has stopped consuming.
 	NoConsumerAdvice string
-	// Holders names who holds the targets of the longest waits.
+	// Holders describes the current lease holder of each key that this sidecar has been waiting for
+	// the longest.
 	Holders map[leaseclient.Identity]string
-	// Refresh is the time in seconds after which the page reloads itself; zero for never.
+	// Refresh is the number of seconds after which the page reloads itself. Zero disables
+	// reloading.
 	Refresh        int
 	Lost, Released []control.Loss
-	// Fleet is nil for a caller who may not see it. Failed and FleetKinds are then empty.
+	// Fleet describes all sidecars. If the caller isn't allowed to see other sidecars, Fleet is
+	// nil, and Failed and FleetKinds are empty.
 	Fleet      *why.Fleet
 	Failed     why.Recent
 	FleetKinds kindChart
-	// Kinds has the times of this sidecar alone.
+	// Kinds holds the processing times of each job kind, for this sidecar only.
 	Kinds []kindDurations
-	// Key and Answer are a question to `why`, and its answer.
+	// Key is the key entered in the `why` form, and Answer is the result for that key.
 	Key    string
 	Answer pageAnswer
-	// Forbidden is set if the caller may not ask.
+	// Forbidden is set if the caller isn't allowed to run `why` queries.
 	Forbidden bool
 }
 
-// servePage serves the status page. Everybody who reaches the admin listener may read the page. It has targets and leases of this
-// sidecar, hosts of the same owner, and no secret. [Sidecar.maySeeFleet] says who gets more.
+// servePage serves the status page, which anyone who can reach the admin listener may read. The
+// page shows this sidecar's keys and leases, and the hosts of sidecars with the same owner, but no
+// secrets. Callers that pass [Sidecar.maySeeFleet] also see the state of the other sidecars.
 func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	if key := strings.TrimSpace(query.Get("key")); key != "" || query.Has("why") {
@@ -214,7 +224,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		}
 	} else {
 		for i := range v.Failing {
-			v.Failing[i].Error = "" // a worker's error can hold a secret
+			v.Failing[i].Error = "" // A worker's error message may contain secrets.
 		}
 		for i := range v.GivenUp {
 			v.GivenUp[i].Error = ""
@@ -226,7 +236,8 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	s.render(w, http.StatusOK, page.Name(), v)
 }
 
-// serveAnswer serves the page that shows `fencerider why` for a key. Without a key, it only asks for one.
+// serveAnswer serves the page that shows the output of `fencerider why` for a key. If key is empty,
+// the page shows only the input form.
 func (s *Sidecar) serveAnswer(w http.ResponseWriter, r *http.Request, key string) {
 	if !s.maySeeFleet(r) {
 		s.render(w, http.StatusForbidden, "why", pageView{Word: "why", Forbidden: true})
@@ -244,7 +255,7 @@ func (s *Sidecar) serveAnswer(w http.ResponseWriter, r *http.Request, key string
 	s.render(w, code, "why", pageView{Word: "why", Key: key, Answer: answer, Refresh: int(math.Ceil(wait.Seconds()))})
 }
 
-// render responds with one of the page's templates.
+// render executes the named status page template and writes it as the HTTP response.
 func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageView) {
 	v.Now = timestampNow()
 	if s.opts.About != nil {
@@ -268,8 +279,10 @@ func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageVie
 	}
 }
 
-// escapeControls spells out the control characters of a page, apart from its line ends. Workers choose the names of queues. The
-// template leaves such characters as they are, and they could turn the rest of a line around, or steer the terminal of curl.
+// escapeControls replaces the control characters in html, other than newlines, with \uXXXX escapes.
+// The page includes text that workers choose, such as queue names, and html/template doesn't escape
+// control characters. They could reverse the text direction of a line, or send escape sequences to
+// the terminal of someone using curl.
 func escapeControls(html string) string {
 	var escaped strings.Builder
 	for _, r := range html {

@@ -16,17 +16,19 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// pageCacheTTL is the time between two readings of the status page, and between two of its questions. The page needs no login,
-// so its callers must not be able to load the lease store.
+// pageCacheTTL is the minimum time between two refreshes of the status page's data, and between two
+// of its `why` queries. The page requires no authentication, so its callers must not be able to
+// overload the lease store.
 const pageCacheTTL = 5 * time.Second
 
-// pageCache has what the status page has read last.
+// pageCache holds the data that the status page most recently read from the servers.
 type pageCache struct {
 	overview throttledCache[overview]
 	answer   throttledCache[pageAnswer]
 }
 
-// throttledCache shares one reading among all callers for [pageCacheTTL]. The zero value is ready, and safe for concurrent use.
+// throttledCache caches a single value for [pageCacheTTL] and shares it among all callers. The zero
+// value is ready to use, and it is safe for concurrent use.
 type throttledCache[T overview | pageAnswer] struct {
 	mu      sync.Mutex
 	key     string
@@ -34,7 +36,8 @@ type throttledCache[T overview | pageAnswer] struct {
 	expires time.Time
 }
 
-// get returns the reading of a subject. If the last reading has another subject and the next is not due, it returns the wait instead.
+// get returns the cached value for key, calling read first if the cache has expired. If the cache
+// holds an unexpired value for a different key, get returns how long the caller must wait instead.
 func (p *throttledCache[T]) get(key string, read func() T) (value T, wait time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -48,19 +51,21 @@ func (p *throttledCache[T]) get(key string, read func() T) (value T, wait time.D
 	return p.value, 0
 }
 
-// overview is what the status page needs from the servers.
+// overview is the data that the status page reads from the servers.
 type overview struct {
 	servers []control.Check
-	// holders names who holds the targets of this sidecar's longest waits.
+	// holders describes the current lease holder of each key that this sidecar has been waiting for
+	// the longest.
 	holders map[leaseclient.Identity]string
 	fleet   why.Fleet
 	failed  why.Recent
 	kinds   kindChart
-	// policyEdited is [control.Status].PolicyEdited.
+	// policyEdited is set if the policy file differs from the loaded policy.
 	policyEdited bool
 }
 
-// readOverview returns the latest overview. Callers share it, so the end of one request does not cancel the reading.
+// readOverview returns the cached overview, refreshing it if it has expired. The refresh ignores
+// the cancellation of ctx, because other requests share its result.
 func (s *Sidecar) readOverview(ctx context.Context) overview {
 	latest, _ := s.pageCache.overview.get("", func() (o overview) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), probeTimeout)
@@ -88,17 +93,20 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 	return latest
 }
 
-// maxDrawnLeases bounds the leases of a time line. The store keeps no more of a key's jobs.
+// maxDrawnLeases is the maximum number of leases drawn in a key's timeline. The store doesn't keep
+// more than this many job leases per key.
 const maxDrawnLeases = 20
 
-// pageAnswer is the text of `fencerider why`, or of its error, and a picture of each lock.
+// pageAnswer is the result of a `why` query on the status page: the command's output or error
+// message, and a timeline of each matching lock.
 type pageAnswer struct {
 	Text      string
 	TimeLines []timeline
 }
 
-// readAnswer explains a target, or returns how long the question must wait. It reads no document, since that would lend the
-// sidecar's login at CouchDB to the caller.
+// readAnswer runs a `why` query for a key. If the query is rate limited, it returns how long the
+// caller must wait instead. The query never reads CouchDB documents, because that would let an
+// unauthenticated caller use the sidecar's CouchDB credentials.
 func (s *Sidecar) readAnswer(ctx context.Context, key string) (pageAnswer, time.Duration) {
 	return s.pageCache.answer.get(key, func() pageAnswer {
 		explainer := *s.opts.Why
@@ -121,19 +129,21 @@ func (s *Sidecar) readAnswer(ctx context.Context, key string) (pageAnswer, time.
 			answer.Locks[i].Last = l.Last[:min(len(l.Last), why.DefaultLastLeases)]
 		}
 		var text strings.Builder
-		_ = answer.Print(&text, key) // a builder never fails
+		_ = answer.Print(&text, key) // Writing to a strings.Builder never fails.
 		return pageAnswer{Text: text.String(), TimeLines: timelines}
 	})
 }
 
-// maySeeFleet reports whether a request may see other sidecars, and ask about any target. The workers that share a sidecar may
-// not do so on its control socket, and the page cannot tell them from an operator.
+// maySeeFleet reports whether a request may see other sidecars and run `why` for any key. It always
+// returns false if several workers share the sidecar: the control socket denies those workers this
+// access, and the status page can't distinguish them from an operator.
 func (s *Sidecar) maySeeFleet(r *http.Request) bool {
 	return s.opts.Why != nil && s.opts.Workers == nil && isLocal(r)
 }
 
-// isLocal reports whether a request comes from this machine, and is meant for it. Another Host shows a browser that a foreign
-// name has led here, and the headers of a proxy show a remote caller.
+// isLocal reports whether a request comes from this machine and is addressed to it. A Host header
+// that isn't loopback suggests DNS rebinding through a browser, and a forwarding header indicates a
+// remote caller behind a proxy.
 func isLocal(r *http.Request) bool {
 	peer, _, _ := net.SplitHostPort(r.RemoteAddr)
 	host := (&url.URL{Host: r.Host}).Hostname()

@@ -8,35 +8,40 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// The pictures of the status page have widths in per cent and heights in pixels, so their text keeps its size on any screen.
+// The status page's charts use percentages for widths and pixels for heights, so that their text
+// stays the same size on any screen.
 
 const (
-	// maxBarHeight is the height of the highest count of a lane.
+	// maxBarHeight is the height, in pixels, of the tallest bar in a chart row.
 	maxBarHeight = 26
-	// minBarHeight is the height of a count that would be too small to see.
+	// minBarHeight is the minimum height of a bar, in pixels, so that small counts stay visible.
 	minBarHeight = 3
-	// barWidthRatio is the part of an hour's width that its bar fills.
+	// barWidthRatio is the fraction of each hour's width that its bar fills.
 	barWidthRatio = 0.9
 )
 
-// bar is a box of a picture: an hour, or a lease.
+// bar is a rectangle in a chart. It represents one hour in an hourly chart, or one lease in a
+// timeline.
 type bar struct {
 	Left  float64
 	Width float64
 	Title string
 
-	// Count and Height are those of an hour. Mean is the time of its runs, in a chart of kinds.
+	// Count and Height are set for the bars of an hourly chart. In the chart of job kinds, Mean is
+	// the mean duration of that hour's attempts.
 	Count  int64
 	Height int64
 	Mean   time.Duration
 
-	// WaitedFrom is the beginning of the line that shows the wait before a lease.
+	// WaitedFrom is the position at which the dashed line starts that shows how long a job waited
+	// for the lease.
 	WaitedFrom float64
-	// Failure selects the colour of a lease; empty if no failure is known.
+	// Failure is the CSS class that sets the color of a lease's bar. It is empty if the lease has
+	// no known failure.
 	Failure string
 }
 
-// Middle returns the position of the bar's centre.
+// Middle returns the horizontal position of the bar's center.
 func (b bar) Middle() float64 { return b.Left + b.Width/2 }
 
 // ShortCount formats the count with at most four characters.
@@ -50,14 +55,14 @@ func (b bar) ShortCount() string {
 	return fmt.Sprint(b.Count)
 }
 
-// lane is a row of a picture.
+// lane is one row of bars in a chart.
 type lane struct {
 	Name  string
 	Total int64
 	Bars  []bar
 }
 
-// chartOf draws a day, with a lane for each outcome.
+// chartOf builds the chart of a day's failed attempts, with one row for each outcome.
 func chartOf(d journal.Day) []lane {
 	var lanes []lane
 	for _, outcome := range journal.Outcomes {
@@ -66,7 +71,8 @@ func chartOf(d journal.Day) []lane {
 	return lanes
 }
 
-// hourlyLane draws a bar for each hour. Each lane has its own scale, so that a deploy's requeues do not hide one lost result.
+// hourlyLane builds a chart row with one bar per hour. Each row is scaled independently, so that
+// the many requeues of a deploy don't hide a single dropped result in another row.
 func hourlyLane(name string, start time.Time, counts [journal.Hours]int64) lane {
 	const step = 100.0 / journal.Hours
 	highest := max(1, slices.Max(counts[:]))

@@ -5,7 +5,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// columns says which optional columns of the status page have a value in any row, other than "default". The page leaves out the others.
+// columns records which optional table columns the status page shows. A column is hidden if it is
+// empty or "default" in every row.
 type columns struct {
 	LostTarget, LostQueue, LostKind, LostID   bool
 	Namespace, Program, Tenant, Actor         bool

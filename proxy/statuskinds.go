@@ -12,24 +12,28 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// maxDrawnKinds bounds the lanes of a [kindChart]. It has room for the kinds of one sidecar, and for otherKinds.
+// maxDrawnKinds is the maximum number of rows in a [kindChart]. It is enough for all the job kinds
+// that one sidecar tracks, plus otherKinds.
 const maxDrawnKinds = maxTimedKinds + 1
 
-// kindChart is the picture of the fleet's kinds of job, the slowest first.
+// kindChart is the chart of processing times by job kind across all sidecars, with the slowest kind
+// first.
 type kindChart struct {
 	Lanes []kindLane
-	// Faster has the kinds beyond maxDrawnKinds, which only the table shows.
+	// Faster holds the job kinds that don't fit in the chart's maxDrawnKinds rows. They appear only
+	// in the table below the chart.
 	Faster []kindLane
 	Note   string
 }
 
-// kindLane has a bar for each hour of a kind. The height of a bar is the mean time.
+// kindLane is the chart row of one job kind. It has one bar per hour, whose height shows the mean
+// processing time.
 type kindLane struct {
 	lane
 	Day journal.Times
 }
 
-// All returns the lanes and the faster kinds.
+// All returns the rows of all job kinds, including those that don't fit in the chart.
 func (c kindChart) All() []kindLane { return slices.Concat(c.Lanes, c.Faster) }
 
 func readKindChart(ctx context.Context, e *why.Explainer) kindChart {
@@ -72,7 +76,7 @@ func kindLaneOf(kind string, start time.Time, hours [journal.Hours]journal.Times
 	return l
 }
 
-// ShortMean formats the mean time with about four characters.
+// ShortMean formats the bar's mean duration in about four characters.
 func (b bar) ShortMean() string {
 	switch {
 	case b.Mean < 100*time.Millisecond:
@@ -85,7 +89,8 @@ func (b bar) ShortMean() string {
 	return fmt.Sprintf("%.0fm", b.Mean.Minutes())
 }
 
-// preciseDuration formats a time with about three digits, so that a kind that gets slower shows it.
+// preciseDuration formats a duration with about three significant digits, which is enough to notice
+// when a job kind becomes slower.
 func preciseDuration(d time.Duration) string {
 	unit := time.Second
 	switch {

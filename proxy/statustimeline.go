@@ -9,20 +9,22 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// minLeaseWidth is the width of a lease that would be too short to see.
+// minLeaseWidth is the minimum width of a lease's bar, in percent, so that short leases stay
+// visible.
 const minLeaseWidth = 0.6
 
-// timeline is the picture of a lock's latest leases, with one lane for each sidecar.
+// timeline is the chart of a lock's most recent leases, with one row for each sidecar that held a
+// lease.
 type timeline struct {
 	Key   string
 	From  leaseclient.StoreTime
 	To    leaseclient.StoreTime
 	Lanes []lane
-	// Leases has the same leases for the table, the newest first.
+	// Leases lists the leases in the chart, newest first, for the table below it.
 	Leases []why.EndedLease
 }
 
-// timelineOf draws a lock. The result has no lane if the lock has had no lease.
+// timelineOf builds the timeline of a lock. The result has no rows if the lock has had no leases.
 func timelineOf(l why.Lock) timeline {
 	t := timeline{
 		Key:    l.Identity.TargetID,
@@ -43,7 +45,7 @@ func timelineOf(l why.Lock) timeline {
 	return t
 }
 
-// leasesOf returns the present lease of a lock and its ended ones, the newest first.
+// leasesOf returns a lock's current lease, if any, followed by its past leases, newest first.
 func leasesOf(l why.Lock) []why.EndedLease {
 	if l.Holder == nil {
 		return l.Last
@@ -56,7 +58,8 @@ func leasesOf(l why.Lock) []why.EndedLease {
 	return append([]why.EndedLease{held}, l.Last...)
 }
 
-// waitStart returns when the job of a lease has begun to wait, as far as that is known. A row has the wait of its latest run only.
+// waitStart returns when the lease's job started waiting for the lease, or the acquisition time if
+// that is unknown. The failure journal records the wait only for a job's most recent attempt.
 func waitStart(lease why.EndedLease) leaseclient.StoreTime {
 	if lease.Run == nil || lease.Run.Tokens[0] != lease.Token {
 		return lease.AcquiredAt
@@ -64,7 +67,7 @@ func waitStart(lease why.EndedLease) leaseclient.StoreTime {
 	return lease.AcquiredAt - leaseclient.StoreTime(lease.Run.WaitedMS)
 }
 
-// position returns the position of a time.
+// position converts a time to a horizontal position in the timeline, in percent.
 func (t *timeline) position(at leaseclient.StoreTime) float64 {
 	share := float64(at-t.From) / float64(max(1, t.To-t.From))
 	return share * (100 - minLeaseWidth)
@@ -83,14 +86,15 @@ func (t *timeline) barOf(lease why.EndedLease) bar {
 		b.Failure = string(lease.Run.Outcome)
 		b.Title += ", " + why.OutcomeText(*lease.Run)
 	case lease.State == leaseclient.StateExpired, lease.State == leaseclient.StateRevoked:
-		// A sidecar that is killed leaves no row.
+		// A sidecar that is killed writes nothing to the failure journal, so the lease's state is
+		// the only sign of the failure.
 		b.Failure = string(lease.State)
 		b.Title += ", " + b.Failure
 	}
 	return b
 }
 
-// add puts a bar into the lane of a sidecar.
+// add appends a bar to the given sidecar's row, creating the row if necessary.
 func (t *timeline) add(sidecar string, b bar) {
 	i := slices.IndexFunc(t.Lanes, func(l lane) bool { return l.Name == sidecar })
 	if i < 0 {
@@ -100,7 +104,8 @@ func (t *timeline) add(sidecar string, b bar) {
 	t.Lanes[i].Bars = append(t.Lanes[i].Bars, b)
 }
 
-// failuresLast orders the bars so that no healthy lease covers a failure.
+// failuresLast is a comparison function that sorts the bars of failed leases last, so that they are
+// drawn on top of healthy leases.
 func failuresLast(a, b bar) int {
 	switch {
 	case a.Failure == "" && b.Failure != "":
