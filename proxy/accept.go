@@ -47,7 +47,7 @@ func (l *retryListener) Accept() (net.Conn, error) {
 		if errno, _ := errors.AsType[syscall.Errno](err); !slices.Contains(resourceErrnos, errno) {
 			return c, err
 		}
-		l.log.Warn("new connections wait until the sidecar can accept them", zap.Error(err))
+		l.log.Warn("can't accept new connections because file descriptors or memory have run out; retrying", zap.Error(err))
 		if !pauses.Wait(l.open) {
 			return nil, net.ErrClosed
 		}

@@ -62,7 +62,8 @@ func (s *Sidecar) controlHandler() http.Handler {
 			return
 		}
 		api.WriteError(w, leaseclient.NewID("corr"), "",
-			&leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "control", Detail: "Only the sidecar's user may do this"})
+			&leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "control",
+				Detail: "This endpoint is restricted to root and the Unix user that runs the sidecar"})
 	})
 }
 
@@ -77,7 +78,7 @@ func (s *Sidecar) setPassive(passive bool) {
 	if passive {
 		name = control.EventPassive
 	}
-	s.log.Info("service changed", zap.String("to", name))
+	s.log.Info("the sidecar switched between active and passive mode", zap.String("to", name))
 	s.hub.publish(newEvent(name))
 }
 
@@ -93,7 +94,8 @@ func (s *Sidecar) apiBegin(w http.ResponseWriter, r *http.Request) {
 	}
 	if s.fixed == nil {
 		api.WriteError(w, leaseclient.NewID("corr"), "",
-			&leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin", Detail: "this sidecar has no lease of its own"})
+			&leaseclient.Error{Code: leaseclient.CodeInvalid, Op: "begin",
+				Detail: "this sidecar has no fixed key and acquires no leases for jobs, so `begin` doesn't apply"})
 		return
 	}
 	api.Respond(w, http.StatusAccepted, map[string]bool{"waits_for_lease": s.handover.Begin()})

@@ -36,20 +36,21 @@ func newAttemptMetrics(registered promauto.Factory) *AttemptMetrics {
 	return &AttemptMetrics{
 		outcomes: registered.NewCounterVec(prometheus.CounterOpts{
 			Name: "fencerider_job_runs_total",
-			Help: "Runs of jobs that have ended, by outcome.",
+			Help: "Finished job attempts, by outcome.",
 		}, []string{"outcome"}),
 		dropped: registered.NewCounter(prometheus.CounterOpts{
 			Name: "fencerider_journal_dropped_total",
-			Help: "Failed runs that have got no row in the journal.",
+			Help: "Failed job attempts that could not be recorded in the failure journal.",
 		}),
 		waits: registered.NewHistogram(prometheus.HistogramOpts{
 			Name:    "fencerider_job_wait_seconds",
-			Help:    "Time of a job with a lease in the sidecar before its run, without the time in its queue.",
+			Help:    "Time that a leased job waited in the sidecar before delivery to the worker, excluding its time in the queue.",
 			Buckets: jobDurationBuckets,
 		}),
 		atWorker: registered.NewHistogramVec(prometheus.HistogramOpts{
-			Name:    "fencerider_job_in_hand_seconds",
-			Help:    "Time from a job's delivery to the worker until the end of its run, by kind of job. Kinds after the first 20 count as (other).",
+			Name: "fencerider_job_in_hand_seconds",
+			Help: "Time from a job's delivery to the worker until the attempt finished, by job kind. " +
+				"Kinds beyond the first 20 are grouped under (other).",
 			Buckets: jobDurationBuckets,
 		}, []string{"kind"}),
 		kinds: map[string]kindDurations{},

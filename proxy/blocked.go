@@ -37,7 +37,8 @@ type blockedSeries struct {
 // watchBlocked registers the metric that reports how long the gate's locks have been blocked.
 func (m *Metrics) watchBlocked(gate Gate) {
 	m.Registry.MustRegister(blockedSeries{gate, prometheus.NewDesc("fencerider_lock_blocked_seconds",
-		"How long new writes of a lock have waited, by lock and cause; the ten longest waits of this sidecar.", []string{"lock_key", "waits_for"}, nil)})
+		"How long new writes to a key have been blocked, by lock key and cause. Only this sidecar's ten longest waits are reported.",
+		[]string{"lock_key", "waits_for"}, nil)})
 }
 
 // Describe implements [prometheus.Collector].

@@ -29,7 +29,8 @@ func TestBlockedLockIsInTheStatusAndTheMetric(t *testing.T) {
 		t.Errorf("the status is %s, error %v", shown, err)
 	}
 	const name = "fencerider_lock_blocked_seconds"
-	series := "# HELP " + name + " How long new writes of a lock have waited, by lock and cause; the ten longest waits of this sidecar.\n" +
+	series := "# HELP " + name + " How long new writes to a key have been blocked, by lock key and cause. " +
+		"Only this sidecar's ten longest waits are reported.\n" +
 		"# TYPE " + name + " gauge\n" + name + `{lock_key="key",waits_for="couchdb"} 40` + "\n"
 	assert.NoError(t, testutil.GatherAndCompare(r.opts.Metrics.Registry, strings.NewReader(series), name))
 }

@@ -32,7 +32,8 @@ func (s *Sidecar) watchBlockedCalls(ctx context.Context) {
 		for _, j := range all {
 			if detail := blocked[why.CallIDOf(j)]; detail != "" {
 				warning.Do(func() {
-					s.log.Warn("a job waits for the lease of the job that called it", zap.String("target_id", j.Identity.TargetID),
+					s.log.Warn("a job is blocked because the job that called it holds the lease on the same key",
+						zap.String("target_id", j.Identity.TargetID),
 						zap.String("queue", j.Queue), zap.String("reason", detail), zap.String("advice", why.CallerAdvice))
 				})
 			}

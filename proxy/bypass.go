@@ -43,7 +43,7 @@ func (s *Sidecar) warnIfBypassed(ctx context.Context) {
 	if !retry.Sleep(ctx, bypassWarningDelay) || s.amqpUsed.Load() || !s.opts.Policy().FencesAcks() {
 		return
 	}
-	s.log.Warn("the worker has not connected to the sidecar's AMQP port a minute after its start; "+
-		"if it uses another address than AMQP_URL, its jobs are not fenced",
+	s.log.Warn("the worker has not connected to the sidecar's AMQP port within a minute of starting; "+
+		"make sure that it uses the address in AMQP_URL, because jobs consumed directly from RabbitMQ are not fenced",
 		zap.String("sidecar_address", cmp.Or(s.Addr("amqp"), "none, since FENCERIDER_AMQP_URL is not set")))
 }

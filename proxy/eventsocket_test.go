@@ -144,7 +144,7 @@ func TestWorkerThatDoesNotReadStaysConnected(t *testing.T) {
 			h.expect("dropped")
 			_, err := io.ReadAll(h.worker)
 			require.NoError(t, err, "the stream of events ends")
-			assert.Equal(t, 1, h.logs.FilterMessageSnippet("slow reader").Len())
+			assert.Equal(t, 1, h.logs.FilterMessageSnippet("reading too slowly").Len())
 
 			h.workerSends(`{"alive":"after"}` + "\n")
 			h.expect("after")

@@ -42,11 +42,13 @@ func (h heldLeases) Keep(ctx context.Context, a *leaseclient.Acquired, b api.Liv
 	case <-ctx.Done():
 		return &leaseclient.Error{
 			Code: leaseclient.CodeOutcomeUnknown, Op: "acquire", RetryAfter: time.Second, Err: ctx.Err(),
-			Detail: "The lease is acquired, and what earlier leases had accepted is not finished yet: repeat the request by its id",
+			Detail: "The lease was acquired, but writes accepted under earlier leases are still in flight. " +
+				"Retry with the same request ID",
 		}
 	}
 	if k.Loss().Reason != "" {
-		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "acquire", Detail: "the lease was acquired and has ended since"}
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "acquire",
+			Detail: "the lease was acquired, but was lost or released before the request completed"}
 	}
 	return nil
 }

@@ -16,9 +16,12 @@ type jobMetrics struct {
 // watchJobs registers the gauges for the number and age of jobs in each state.
 func (m *Metrics) watchJobs(all func() []jobs.Status) {
 	m.Registry.MustRegister(jobMetrics{
-		all:    all,
-		count:  prometheus.NewDesc("fencerider_jobs", "Jobs by state: waiting, in_hand, or lost while they may still run.", []string{"state"}, nil),
-		oldest: prometheus.NewDesc("fencerider_job_oldest_seconds", "Longest time that a job has been in its state, 0 without one.", []string{"state"}, nil),
+		all: all,
+		count: prometheus.NewDesc("fencerider_jobs",
+			"Current jobs, by state: waiting (not yet delivered), in_hand (delivered to the worker and unacknowledged), "+
+				"or lost (a stale attempt that may still be running).", []string{"state"}, nil),
+		oldest: prometheus.NewDesc("fencerider_job_oldest_seconds",
+			"Longest time that any current job has spent in each state, or 0 if no job is in that state.", []string{"state"}, nil),
 	})
 }
 

@@ -47,7 +47,8 @@ type server struct {
 // listen opens all configured listeners. If any of them fails, it closes those already opened.
 func (s *Sidecar) listen() (servers []server, err error) {
 	if s.opts.Couch == nil && s.opts.Rabbit == nil {
-		return nil, &leaseclient.InvalidError{Field: "couchdb_url, amqp_url", Reason: "neither is set, there is no server to proxy"}
+		return nil, &leaseclient.InvalidError{Field: "couchdb_url, amqp_url",
+			Reason: "neither is set, so there is no server to proxy; set at least one"}
 	}
 	defer func() {
 		if err != nil {
@@ -67,7 +68,8 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		if err != nil {
 			setting := "FENCERIDER_" + strings.ToUpper(name) + "_LISTEN"
 			if errors.Is(err, syscall.EADDRINUSE) {
-				return fmt.Errorf("%s: %s is in use by another process; each sidecar on a machine needs an address of its own: %w", setting, addr, err)
+				return fmt.Errorf("%s: %s is in use by another process; give each sidecar on this machine a different address: %w",
+					setting, addr, err)
 			}
 			return fmt.Errorf("%s: %w", setting, err)
 		}
@@ -86,7 +88,7 @@ func (s *Sidecar) listen() (servers []server, err error) {
 		path := filepath.Join(s.opts.SocketDir, name+".sock")
 		ln, err := listenUnix(path, s.opts.SocketMode)
 		if err != nil {
-			return nil, fmt.Errorf("listen for %s: %w", name, err)
+			return nil, fmt.Errorf("listen on the %s socket: %w", name, err)
 		}
 		s.mu.Lock()
 		s.addrs[name] = path
@@ -144,7 +146,7 @@ func (s *Sidecar) withIPv6(name string, ln net.Listener) []net.Listener {
 			return []net.Listener{ln, second}
 		}
 		if errors.Is(err, syscall.EADDRINUSE) {
-			s.log.Warn("another process has this port on IPv6: a client of localhost may reach that process instead of the sidecar",
+			s.log.Warn("another process is listening on this port over IPv6, so clients that connect to localhost may miss the sidecar",
 				zap.String("listener", name), zap.String("address", addr))
 		}
 	}

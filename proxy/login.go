@@ -20,7 +20,7 @@ const (
 
 // ErrLoginRefused is returned by a readiness check when the server refuses the sidecar's
 // credentials.
-var ErrLoginRefused = errors.New("the server refuses the sidecar's login")
+var ErrLoginRefused = errors.New("the server refused the sidecar's credentials")
 
 // Login checks whether a server accepts the sidecar's own credentials. It caches the result, so
 // that it logs in far less often than readiness is probed. It is safe for concurrent use.

@@ -77,7 +77,7 @@ func (s *Sidecar) measureStore(ctx context.Context) {
 		if err == nil {
 			s.opts.Metrics.quarantined.Set(float64(n))
 		} else if ctx.Err() == nil {
-			s.log.Debug("quarantined writes could not be counted", zap.Error(err))
+			s.log.Debug("failed to count the keys with quarantined writes", zap.Error(err))
 		}
 	}
 }

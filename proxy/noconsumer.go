@@ -156,7 +156,8 @@ func (s *Sidecar) releaseIfNoConsumer() {
 		return
 	}
 	if ref, held := s.leases.Held(s.fixed.Identity()); held {
-		s.log.Warn("the lease is released, since "+handover.CauseNoConsumer, zap.String("target_id", ref.Identity.TargetID))
+		s.log.Warn("releasing the lease on the fixed key because "+handover.CauseNoConsumer,
+			zap.String("target_id", ref.Identity.TargetID))
 		s.leases.ReleaseForSilentWorker(ref.LeaseID)
 		s.noConsumer.reset() // A new lease may be acquired before the timer's next check.
 	}
@@ -172,6 +173,7 @@ func (s *Sidecar) onNewWorker() {
 
 // watchNoConsumer registers the gauge that reports how long the worker has been without a consumer.
 func (m *Metrics) watchNoConsumer(shown func() time.Duration) {
-	m.gauge("no_consumer_seconds", "How long the worker has had neither a consumer nor a job while RabbitMQ was reachable, else 0.",
+	m.gauge("no_consumer_seconds",
+		"How long the worker has had no consumer and no job while RabbitMQ was reachable, or 0 if it is consuming.",
 		func() float64 { return shown().Seconds() })
 }

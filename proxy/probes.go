@@ -42,11 +42,13 @@ func (s *Sidecar) kubeletProbe(r *http.Request) (sent time.Time, ok bool) {
 	}
 	trusted := probes.Token == "" && probes.TrustUserAgent
 	s.probeWarning.Do(func() {
-		text := "a probe of the worker lacks the sidecar's token and is ignored: it restarts no worker"
+		text := "ignoring a Kubernetes probe of the worker that lacks the sidecar's probe token; such probes can't restart the worker"
 		if trusted {
-			text = "probes of the worker have no token: whoever reaches the admin listener can pose as the kubelet and end a lost job"
+			text = "the worker's Kubernetes probes have no token, so anyone who can reach the admin listener can impersonate " +
+				"the kubelet and make the sidecar believe that a stale attempt has stopped"
 		}
-		s.log.Warn(text, zap.String("from", r.RemoteAddr), zap.String("remedy", "run `fencerider inject` on the workload, or upgrade its chart"))
+		s.log.Warn(text, zap.String("from", r.RemoteAddr),
+			zap.String("remedy", "run `fencerider inject` on the workload, or upgrade its Helm chart"))
 	})
 	return handover.LastReceived(c), trusted
 }

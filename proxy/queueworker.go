@@ -21,7 +21,7 @@ const readyPollInterval = 100 * time.Millisecond
 type restartError string
 
 func (cause restartError) Error() string {
-	return string(cause) + ", so the sidecar exits to be restarted with its worker"
+	return string(cause) + "; the sidecar is exiting so that its supervisor restarts both the sidecar and the worker"
 }
 
 func (restartError) Unwrap() error { return fixedtarget.ErrLost }

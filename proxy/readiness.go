@@ -44,7 +44,8 @@ func (r *readinessLogger) logChanges(ctx context.Context, checks []control.Check
 			r.logFailure(ctx, c)
 		} else if f, failing := r.failures[c.Name]; failing {
 			delete(r.failures, c.Name)
-			r.log.Info("ready again", zap.String("check", c.Name), zap.Duration("after", r.now().Sub(f.since).Round(time.Millisecond)))
+			r.log.Info("readiness check is passing again", zap.String("check", c.Name),
+				zap.Duration("after", r.now().Sub(f.since).Round(time.Millisecond)))
 		}
 	}
 }
@@ -80,9 +81,9 @@ func (r *readinessLogger) explain(ctx context.Context, c control.Check) (cause, 
 	case i >= 0:
 		return r.servers[i].Explain(ctx, c.Err)
 	case c.Name == "lease":
-		return "", "`fencerider why TARGET` says who holds it"
+		return "", "run `fencerider why KEY` to see who holds the lease"
 	case c.Err != nil:
-		return "", "`fencerider doctor` says more"
+		return "", "run `fencerider doctor` to diagnose the problem"
 	}
 	return "", ""
 }

@@ -32,6 +32,6 @@ func TestReadinessIsLoggedOncePerCause(t *testing.T) {
 	assert.Equal(t, []string{
 		"not ready map[check:couchdb do:mend it state:unreachable why:down]",
 		"not ready map[check:couchdb do:mend it state:unreachable why:password]",
-		"ready again map[after:45s check:couchdb]",
+		"readiness check is passing again map[after:45s check:couchdb]",
 	}, got)
 }

@@ -48,7 +48,7 @@ func (s *Sidecar) stalePolicyWarnings(ctx context.Context) []string {
 	defer cancel()
 	list, err := s.opts.Why.Sidecars(ctx)
 	if err != nil {
-		return []string{"the lease store does not say whether other sidecars still run the previous policy"}
+		return []string{"couldn't read the lease store to check whether other sidecars still use the previous policy"}
 	}
 	return why.StalePolicyWarnings(list, why.Reload{
 		Instance: s.opts.Owner.InstanceID,

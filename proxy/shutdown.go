@@ -109,7 +109,7 @@ func (s *Sidecar) flush(ctx context.Context) error {
 
 // errWorkerStillRunning reports that a shutdown didn't release the leases because the worker didn't
 // exit in time.
-var errWorkerStillRunning = errors.New("the worker still runs, its leases are left to expire")
+var errWorkerStillRunning = errors.New("the worker did not exit in time, so its leases were not released and will expire instead")
 
 // abortTimeout is the extra time that a server gets to close its connections after its shutdown
 // phase has timed out.

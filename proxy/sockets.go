@@ -16,7 +16,7 @@ import (
 // CheckSocketPath returns an error if path is too long for a Unix socket.
 func CheckSocketPath(path string) error {
 	if len(path) > 100 {
-		return fmt.Errorf("socket path %s is longer than 100 bytes, which the system does not allow", path)
+		return fmt.Errorf("socket path %s exceeds the 100-byte limit for Unix sockets; use a shorter FENCERIDER_SOCKET_DIR", path)
 	}
 	return nil
 }
@@ -37,10 +37,11 @@ func listenUnix(path string, mode os.FileMode) (net.Listener, error) {
 		c, err := net.DialTimeout("unix", path, time.Second)
 		if err == nil {
 			_ = c.Close()
-			return nil, fmt.Errorf("%s is in use by another process; each sidecar on a machine needs a FENCERIDER_SOCKET_DIR of its own", path)
+			return nil, fmt.Errorf("%s is in use by another process; "+
+				"give each sidecar on this machine a different FENCERIDER_SOCKET_DIR", path)
 		}
 		if !errors.Is(err, syscall.ECONNREFUSED) {
-			return nil, fmt.Errorf("look whether %s is in use: %w", path, err)
+			return nil, fmt.Errorf("check whether %s is in use: %w", path, err)
 		}
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("remove stale socket: %w", err)
@@ -84,7 +85,7 @@ func (g uidListener) Accept() (net.Conn, error) {
 		if err == nil && (isOwnerOrRoot(uid) || slices.Contains(g.workers, uid)) {
 			return c, nil
 		}
-		g.log.Warn("refused another user's process on a socket", zap.Int("uid", uid), zap.Error(err))
+		g.log.Warn("refused a socket connection from a Unix user that is not authorized", zap.Int("uid", uid), zap.Error(err))
 		_ = c.Close()
 	}
 }

@@ -63,9 +63,9 @@ func (s *Sidecar) warnIfUnprotected() {
 		s.log.Warn(observeModeWarning)
 	case len(s.unprotected()) == 0:
 	case s.opts.Policy().NeedsNoLease():
-		s.log.Warn("no rule of the policy asks for a lease, so nothing is fenced")
+		s.log.Warn("no policy rule requires a lease, so nothing is fenced")
 	default:
-		s.log.Info("the policy lets some writes pass without a lease; `fencerider status` lists them")
+		s.log.Info("the policy allows some writes without a lease; run `fencerider status` to list them")
 	}
 }
 
@@ -132,7 +132,7 @@ func longestWait(v control.Status) string {
 	if longest.AgeMS < time.Second.Milliseconds() {
 		return ""
 	}
-	return "has waited " + display.Duration(longest.AgeMS) + " for " + longest.Identity.TargetID
+	return "the sidecar has been waiting " + display.Duration(longest.AgeMS) + " for key " + longest.Identity.TargetID
 }
 
 // apiStatus responds with the status as JSON.
@@ -275,7 +275,7 @@ func (s *Sidecar) render(w http.ResponseWriter, code int, name string, v pageVie
 		_, err = io.WriteString(w, escapeControls(text.String()))
 	}
 	if err != nil {
-		s.log.Debug("the status page was not read to its end", zap.Error(err))
+		s.log.Debug("failed to render or send the status page", zap.Error(err))
 	}
 }
 

@@ -76,7 +76,7 @@ func (s *Sidecar) readOverview(ctx context.Context) overview {
 			readers.Go(func() {
 				var err error
 				if o.fleet, err = e.Fleet(ctx); err != nil {
-					o.fleet.Notes = []string{"The lease store does not answer or is closed, so the other sidecars are unknown."}
+					o.fleet.Notes = []string{"Can't list other sidecars: the lease store is unreachable or closed for recovery."}
 					o.failed.Notes = []string{why.JournalUnreadableNote}
 					return
 				}
@@ -121,7 +121,7 @@ func (s *Sidecar) readAnswer(ctx context.Context, key string) (pageAnswer, time.
 			return a, err
 		})
 		if err != nil {
-			return pageAnswer{Text: "There is no answer: " + leaseclient.AsError(err).Public()}
+			return pageAnswer{Text: "The lookup failed: " + leaseclient.AsError(err).Public()}
 		}
 		var timelines []timeline
 		for i, l := range answer.Locks {

@@ -102,7 +102,7 @@ func TestStatusPageIsCachedForFiveSeconds(t *testing.T) {
 		assert.NotContains(t, question, "refresh")
 
 		time.Sleep(3 * time.Second)
-		assert.Contains(t, look("?key=other").Body.String(), "There is no answer")
+		assert.Contains(t, look("?key=other").Body.String(), "The lookup failed")
 	})
 }
 

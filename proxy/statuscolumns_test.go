@@ -14,29 +14,29 @@ import (
 
 func TestStatusPageHidesEmptyColumns(t *testing.T) {
 	for want, status := range map[string]control.Status{
-		"key queue state for":            {Jobs: []jobs.Status{{}}},
-		"key queue state for why":        {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
-		"key queue kind state for left":  {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
-		"when refusal":                   {LostResults: []jobs.DroppedResult{{}}},
-		"when key queue kind refusal":    {LostResults: []jobs.DroppedResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
-		"latest queue cause jobs":        {Unleased: []control.UnleasedJobs{{}}},
-		"latest queue kind cause jobs":   {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
-		"when by code times":             {Refusals: []control.Refusal{{}}},
-		"when by code key times":         {Refusals: []control.Refusal{{TargetID: "x"}, {}}},
-		"when by code lease token times": {Refusals: []control.Refusal{{LeaseID: "lease_1", Token: 1}, {}}},
+		"key queue state duration":                {Jobs: []jobs.Status{{}}},
+		"key queue state duration details":        {Jobs: []jobs.Status{{Detail: "waits"}, {}}},
+		"key queue kind state duration time left": {Jobs: []jobs.Status{{Kind: "ship"}, {RemainingMS: 1}}},
+		"time cause":                             {LostResults: []jobs.DroppedResult{{}}},
+		"time key queue kind cause":              {LostResults: []jobs.DroppedResult{{TargetID: "x", Queue: "q", Kind: "ship"}, {}}},
+		"last seen queue cause jobs":             {Unleased: []control.UnleasedJobs{{}}},
+		"last seen queue kind cause jobs":        {Unleased: []control.UnleasedJobs{{Kind: "ship"}, {}}},
+		"time adapter code count":                {Refusals: []control.Refusal{{}}},
+		"time adapter code key count":            {Refusals: []control.Refusal{{TargetID: "x"}, {}}},
+		"time adapter code lease id token count": {Refusals: []control.Refusal{{LeaseID: "lease_1", Token: 1}, {}}},
 	} {
 		var html strings.Builder
 		require.NoError(t, page.Execute(&html, pageView{Status: status}))
 		names := func(pattern string) (list string) {
 			for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(html.String(), -1) {
-				list += m[1] + " "
+				list += strings.ToLower(m[1]) + " "
 			}
 			return list
 		}
 
 		rows := len(status.Jobs) + len(status.LostResults) + len(status.Unleased) + len(status.Refusals)
-		assert.Equal(t, want+" ", names(`<th[^>]*>(\w+)</th>`))
-		assert.Equal(t, strings.Repeat(want+" ", rows), names(`<td data-name="(\w+)"`), "each row has the cells of the heading")
+		assert.Equal(t, want+" ", names(`<th[^>]*>([\w ]+)</th>`))
+		assert.Equal(t, strings.Repeat(want+" ", rows), names(`<td data-name="([\w ]+)"`), "each row has the cells of the heading")
 	}
 }
 

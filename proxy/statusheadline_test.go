@@ -33,16 +33,22 @@ func TestHeadlineShowsFleetProblems(t *testing.T) {
 		"nothing":           {want: `good">ready<`},
 		"its own report":    {fleet: beside("me", roster.Activity{State: "not ready: couchdb"}), want: `good">ready<`},
 		"an old rejection":  {failed: rejectedAt(21), want: `good">ready<`},
-		"recent rejections": {failed: rejectedAt(22), want: `warn">ready; in the fleet: 3 jobs rejected since 22:00 UTC<`},
-		"a requeued job":    {fleet: why.Fleet{Failing: []why.FailingJob{{}}}, want: `bad">ready; in the fleet: 1 job keeps failing<`},
-		"a crashing job":    {fleet: why.Fleet{Crashes: why.Crashes{Interrupted: []journal.Row{{}}}}, want: `bad">ready; in the fleet: 1 job keeps failing<`},
+		"recent rejections": {failed: rejectedAt(22), want: `warn">ready; across all sidecars: 3 jobs rejected since 22:00 UTC<`},
+		"a requeued job": {
+			fleet: why.Fleet{Failing: []why.FailingJob{{}}},
+			want:  `bad">ready; across all sidecars: 1 job keeps failing<`,
+		},
+		"a crashing job": {
+			fleet: why.Fleet{Crashes: why.Crashes{Interrupted: []journal.Row{{}}}},
+			want:  `bad">ready; across all sidecars: 1 job keeps failing<`,
+		},
 		"a hung worker": {
 			fleet: beside("other", roster.Activity{State: roster.StateNoConsumer}),
-			want:  `warn">ready; in the fleet: 1 other worker without a consumer<`,
+			want:  `warn">ready; across all sidecars: 1 other worker without a consumer<`,
 		},
 		"another sidecar": {
 			fleet: beside("other", roster.Activity{State: "not ready: couchdb", GivenUp: 2, LostResults: 1}),
-			want:  `bad">ready; in the fleet: 2 jobs given up, 1 result lost, 1 other sidecar not ready<`,
+			want:  `bad">ready; across all sidecars: 2 jobs reached max_requeues, 1 result dropped, 1 other sidecar not ready<`,
 		},
 	} {
 		v := pageView{Status: control.Status{Instance: "me"}, Word: "ready", Tone: toneGood, Fleet: &c.fleet, Failed: c.failed}

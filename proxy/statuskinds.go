@@ -39,7 +39,7 @@ func (c kindChart) All() []kindLane { return slices.Concat(c.Lanes, c.Faster) }
 func readKindChart(ctx context.Context, e *why.Explainer) kindChart {
 	times, err := e.KindDurations(ctx)
 	if err != nil {
-		return kindChart{Note: "The times of the kinds of job could not be read."}
+		return kindChart{Note: "Processing times by job kind could not be read from the lease store."}
 	}
 	return kindChartOf(times)
 }
@@ -56,7 +56,8 @@ func kindChartOf(times journal.KindDurations) kindChart {
 	drawn := min(len(lanes), maxDrawnKinds)
 	chart := kindChart{Lanes: lanes[:drawn], Faster: lanes[drawn:]}
 	if times.Full {
-		chart.Note = fmt.Sprintf("An hour keeps %d kinds of all owners together, so further ones may be missing.", journalstore.MaxSums)
+		chart.Note = fmt.Sprintf("Some job kinds may be missing, because at most %d kinds are recorded per hour across all owners.",
+			journalstore.MaxSums)
 	}
 	return chart
 }
@@ -66,7 +67,7 @@ func kindLaneOf(kind string, start time.Time, hours [journal.Hours]journal.Times
 	for i, hour := range hours {
 		means[i] = hour.Mean().Microseconds()
 	}
-	l := kindLane{lane: hourlyLane(cmp.Or(kind, "without a kind"), start, means)}
+	l := kindLane{lane: hourlyLane(cmp.Or(kind, "(no kind)"), start, means)}
 	for i, hour := range hours {
 		l.Bars[i].Count = hour.Runs
 		l.Bars[i].Mean = hour.Mean()
