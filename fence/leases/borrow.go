@@ -9,8 +9,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// borrow returns the lease of StarIntel that a write names, whoever has adopted it. The sidecar neither keeps, renews nor
-// releases that lease. The store checks the lease again when it accepts the write.
+// borrow returns a handle for the StarIntel lease whose ID and fencing token a write contains, even
+// if another process has adopted that lease. The sidecar doesn't track, renew or release a borrowed
+// lease. The store checks the lease again when it accepts the write.
 func (m *Manager) borrow(ctx context.Context, r fence.PoolRequest) (fence.Handle, error) {
 	const op = "borrow"
 	if !m.opts.Pool.Adopt {
@@ -25,7 +26,8 @@ func (m *Manager) borrow(ctx context.Context, r fence.PoolRequest) (fence.Handle
 	})
 	switch code := leaseclient.CodeOf(err); {
 	case code == leaseclient.CodeOutcomeUnknown:
-		// The worker must not conclude that its write may have been made.
+		// Only the lookup's outcome is unknown. Report the store as unavailable, so that the worker
+		// doesn't think its write may have been applied.
 		return nil, errUnavailable("", err)
 	case code == leaseclient.CodeLost:
 		const notCurrent = "the lease id and fencing token in the write are not those of StarIntel's current lease of its target"
@@ -36,7 +38,7 @@ func (m *Manager) borrow(ctx context.Context, r fence.PoolRequest) (fence.Handle
 	return borrowed(a.Lease.Ref()), nil
 }
 
-// borrowed is a lease without a keeper. It implements [fence.Handle].
+// borrowed is a [fence.Handle] for a lease that this sidecar uses but doesn't renew or release.
 type borrowed leaseclient.Ref
 
 func (h borrowed) Ref() leaseclient.Ref { return leaseclient.Ref(h) }

@@ -12,40 +12,46 @@ import (
 )
 
 const (
-	// contendedIdle replaces the idle time of a lease for writes while another sidecar waits. It is long enough for a
-	// worker to read a document again after a conflict, and to repeat its write.
+	// contendedIdle is the shorter idle timeout that applies to a lease acquired for writes while
+	// another sidecar is waiting for it. It is long enough for a worker to reread a document after
+	// a conflict and retry its write.
 	contendedIdle = 25 * time.Millisecond
-	// minHoldTime is how long a lease for writes takes new writes before it is drained, and between two attempts to drain it.
+	// minHoldTime is how long a contended lease continues to accept new writes after it is
+	// acquired, and again after each unsuccessful attempt to drain it.
 	minHoldTime = 100 * time.Millisecond
-	// firstDrain is how long new writes wait at the first attempt to drain a lease. Each further attempt takes twice as
-	// long, up to a quarter of [PoolOptions].Wait.
+	// firstDrain is how long new writes are delayed during the first attempt to drain a contended
+	// lease. The time doubles with each further attempt, up to a quarter of [PoolOptions].Wait.
 	firstDrain = 250 * time.Millisecond
 )
 
-// Watcher pushes the store's notices, and carries the reports of sidecars that wait for a lock.
+// Watcher subscribes to the lease store's notifications. It also lets a sidecar that is waiting for
+// a lock notify the lock's holder.
 type Watcher interface {
 	WatchAs(ctx context.Context, instance string, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string)) error
 	ReportContention(ctx context.Context, lockKey, waiter string) error
 }
 
-// contention is the state of a lease for writes for which another sidecar waits. All times are boot times.
+// contention tracks the draining of a lease that was acquired for writes, once another sidecar is
+// waiting for its lock. All times are durations since boot.
 type contention struct {
-	// reported is set once another sidecar has reported that it waits.
+	// reported is set once another sidecar has reported that it is waiting for the lock.
 	reported bool
-	// From drainFrom until drainUntil, new writes wait, so that the running ones can end. The attempt is bounded,
-	// because a running write can be a long upload, or a transaction that needs the lease for its next message.
-	// Before the first attempt, drainUntil is the time of the acquisition.
+	// New writes are delayed between drainFrom and drainUntil, so that the writes in flight can
+	// finish and the lease can be released. This window is limited, because a write in flight can
+	// be a long upload, or a transaction that needs the lease for its next message. Before the
+	// first window, drainUntil is the time at which the lease was acquired.
 	drainFrom, drainUntil time.Duration
-	// released is when the lease has ended.
+	// released is the time at which the lease ended.
 	released time.Duration
 }
 
-// draining reports whether the lease takes no new write.
+// draining reports whether new writes must currently wait so that the lease can be released.
 func (c contention) draining(now time.Duration) bool {
 	return c.reported && c.drainFrom <= now && now < c.drainUntil
 }
 
-// noticeWatcher is the [leaseclient.Watcher] of a manager. It also passes the reports of contention to the manager.
+// noticeWatcher adapts the manager's [Watcher] to [leaseclient.Watcher]. It also tells the manager
+// when another sidecar is waiting for a lock.
 type noticeWatcher struct{ m *Manager }
 
 // Watch implements [leaseclient.Watcher].
@@ -53,7 +59,8 @@ func (w noticeWatcher) Watch(ctx context.Context, f func(leaseclient.Notice)) er
 	return w.m.opts.Watcher.WatchAs(ctx, w.m.opts.Owner.InstanceID, f, w.m.onContention)
 }
 
-// onContention starts to give up the lease of a lock, if the pool has acquired that lease for writes.
+// onContention handles a notification that another sidecar is waiting for a lock. If this sidecar
+// holds that lock only for writes, it starts draining the lease in order to release it.
 func (m *Manager) onContention(lockKey, waiter string) {
 	if waiter == m.opts.Owner.InstanceID {
 		return
@@ -67,7 +74,8 @@ func (m *Manager) onContention(lockKey, waiter string) {
 	}
 }
 
-// markContended shortens the idle time of a lease, and plans the next attempt to drain it. The lock is held.
+// markContended shortens a lease's idle timeout, and schedules the next attempt to drain it. m.mu
+// must be held.
 func (m *Manager) markContended(l *lease) {
 	u, c, now := l.usage, &l.usage.contention, m.opts.Clock.Boot()
 	length := firstDrain
@@ -83,7 +91,8 @@ func (m *Manager) markContended(l *lease) {
 	m.releaseIfIdle(l)
 }
 
-// releaseIfIdleAfter checks a contended lease again after some time, since the regular checks are too far apart for it.
+// releaseIfIdleAfter calls releaseIfIdle after a delay of d. The periodic idle check is too
+// infrequent for a lease that another sidecar is waiting for.
 func (m *Manager) releaseIfIdleAfter(l *lease, d time.Duration) {
 	time.AfterFunc(d, func() {
 		m.mu.Lock()
@@ -92,7 +101,9 @@ func (m *Manager) releaseIfIdleAfter(l *lease, d time.Duration) {
 	})
 }
 
-// remainingYieldPause returns how long the pool still leaves a lock to the sidecars that have waited for it. The lock is held.
+// remainingYieldPause returns how much longer this sidecar must wait before reacquiring a lock that
+// it released for another sidecar, so that the other sidecar can acquire it first. m.mu must be
+// held.
 func (m *Manager) remainingYieldPause(id leaseclient.Identity) time.Duration {
 	l := m.latest[id]
 	if l == nil || l.usage == nil || !l.usage.contention.reported {
@@ -101,7 +112,9 @@ func (m *Manager) remainingYieldPause(id leaseclient.Identity) time.Duration {
 	return max(0, l.usage.contention.released+fence.YieldPause-m.opts.Clock.Boot())
 }
 
-// reportingStore is the store of the pool's acquirer. It reports contention after a conflict, unless the store has done so.
+// reportingStore wraps the store that is used to acquire sidecar-managed leases. When an
+// acquisition finds the lock held, it notifies the holder that this sidecar is waiting, unless the
+// store has already done so.
 type reportingStore struct {
 	Store
 	m *Manager
@@ -121,7 +134,8 @@ func (s reportingStore) Acquire(ctx context.Context, r leaseclient.AcquireReques
 	return a, err
 }
 
-// reportsContention reports whether the holder of a lock is to be told of the pool's acquisition.
+// reportsContention reports whether this sidecar's pending acquisition of a lock has waited long
+// enough that the lock's holder should be notified.
 func (m *Manager) reportsContention(id leaseclient.Identity) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

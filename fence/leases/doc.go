@@ -1,40 +1,60 @@
-// Package leases keeps the leases of one sidecar: it renews them, ties them to their workers, resumes them after a crash,
-// and releases them.
+// Package leases manages the leases that one sidecar holds. It renews them, releases them when
+// their worker is gone or no longer needs them, and resumes them after a crash.
 //
 // # Scope
 //
-// [Manager] has one record for each lease. It looks leases up for the adapters, acquires leases for jobs and writes (the
-// pool), writes the leases into the state file, and reports each request to its [Auditor]. Package jobs is its caller,
-// and follows one job through both packages.
+// [Manager] has one record per lease. It looks up leases for the CouchDB and RabbitMQ adapters,
+// acquires leases for jobs and writes, saves leases in the state file, and reports every store
+// request to its [Auditor]. Package jobs calls the manager, and its documentation traces a job
+// through both packages.
+//
+// Two terms recur:
+//
+//   - A lease's keeper ([leaseclient.Keeper]) renews the lease and detects its loss.
+//   - The pool is the set of sidecar-managed leases, which the sidecar acquires automatically for a
+//     job or a write without a worker asking for them.
 //
 // # Rules
 //
-// The package has no socket, and does not know the sidecar's fixed target. The manager never calls its [Listener] while it holds
-// its lock. A lease in the state file counts as held only after the store has renewed it.
+// The package opens no sockets, and knows nothing about the sidecar's fixed key. The manager never
+// calls its [Listener] while holding its mutex. A lease that is loaded from the state file counts
+// as held only after the store has renewed it.
 //
-// # The steps of a lease
+// # The phases of a lease
 //
-//	step         meaning                                          who may use the lease
-//	recovering   in the state file; the store is being asked      nobody; a write is told to try again
-//	sealed       renewed, and kept for a new worker               nobody
-//	settling     renewed; writes of earlier leases are finished   writes, which wait; no worker is told yet
-//	announced    renewed                                          workers
-//	leaving      its writes are finished, then it is released     the store decides
-//	ended        lost or released                                 nobody; a write presents it, and the store names the reason
+//	phase              meaning                                     who may use the lease
+//	recovering         loaded from the state file, and not yet     nobody; writes are told to retry
+//	                   confirmed by the store
+//	awaitingHandOver   renewed, and reserved for a new worker      nobody
+//	settling           renewed; the accepted writes of earlier     writes, which wait; workers
+//	                   leases are being completed                  haven't been notified yet
+//	announced          renewed                                     workers
+//	releasing          its accepted writes are being completed,    the store decides
+//	                   after which it is released
+//	ended              lost or released                            nobody; the store refuses writes,
+//	                                                               and gives the reason
 //
-// A lease only moves down this list. A failed release is retried until the TTL has passed.
+// A lease only ever moves down this list. A failed release is retried until the lease's TTL has
+// elapsed.
 //
 // # The pool
 //
-// A lease for writes is kept while it is used, and for the idle time after that. Each job gets a new lease: an earlier lease of
-// the pool is released first, and the lease is released when the job ends. Writes may join the lease of a job.
+// A lease that was acquired for writes is held while it is in use, and for the idle timeout
+// afterward. Each job is given a new lease: any earlier sidecar-managed lease on the key is
+// released first, and the job's lease is released when the job ends. Writes may share a job's
+// lease.
 //
-// After each conflict the store tells the holder that a sidecar waits. If it cannot, the waiter reports that to all sidecars
-// (contention.go). The holder of a lease for
-// writes then releases it as soon as it is idle, and holds new writes back until the running ones have ended. It leaves the lock
-// to the waiters for a moment. Waiting writes have no order: a write that had to wait for earlier jobs of its target could wait
-// for the job that makes it. A report can get lost, and earlier releases ignore it; the lease then ends with its idle time.
+// When an acquisition finds a lock held, the store notifies the holder that another sidecar is
+// waiting. If the store can't, the waiting sidecar broadcasts that itself (contention.go). If the
+// lease was acquired for writes, its holder then releases it as soon as it is idle, and delays new
+// writes until those in flight have finished. The holder also waits briefly before reacquiring the
+// lock, to give the other sidecar a chance. The notification can be lost, and older Fencerider
+// versions ignore it; the lease is then released after the normal idle timeout.
 //
-// [Manager.ReleaseFinished] is the only release during which the keeper still runs. The lease stays announced if the store does
-// not release it, since its job may have to run again.
+// Unlike jobs, waiting writes aren't served in order. A write that had to wait for earlier jobs on
+// its key could end up waiting for the very job that is making the write.
+//
+// [Manager.ReleaseFinished] is the only release that is sent while the lease is still being
+// renewed. If the store doesn't release the lease, it remains in the announced phase, because its
+// job may have to be retried.
 package leases

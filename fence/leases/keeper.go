@@ -11,38 +11,40 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Origin says who has acquired a lease, and who renews it.
+// Origin identifies who acquired a lease, and who is responsible for renewing it.
 type Origin uint8
 
 const (
-	// Own means that this sidecar has acquired the lease and renews it.
+	// Own means that this sidecar acquired the lease and renews it.
 	Own Origin = iota
-	// Adopted means that another process has acquired the lease and renews it.
+	// Adopted means that another process acquired the lease and renews it.
 	Adopted
-	// StarIntel means that StarIntel has granted the lease, and this sidecar renews it.
+	// StarIntel means that StarIntel granted the lease, and this sidecar renews it.
 	StarIntel
 )
 
-// KeepOptions configure how a lease is kept.
+// KeepOptions configure [Manager.Keep].
 type KeepOptions struct {
 	Origin Origin
-	// Starting is set if the worker may not have started yet, so its first heartbeat may take longer.
+	// Starting is set if the worker may still be starting up, in which case it is given more time
+	// for its first heartbeat.
 	Starting bool
-	// HandOver, when set, seals the lease: nobody can use the lease until HandOver calls admit. HandOver returns false if
-	// no new worker has started.
+	// HandOver, if set, reserves the lease for a new worker: nobody can use the lease until
+	// HandOver calls admit. HandOver returns false if no new worker started.
 	HandOver func(lost <-chan struct{}, admit func()) bool
 }
 
-// Keep starts the keeper of an acquired lease. It announces the lease when the accepted writes of earlier leases are
-// finished, so a worker that reads after that sees all of them. If the lease already has a keeper, because the request
-// was repeated, Keep only waits for the announcement.
+// Keep starts renewing and monitoring an acquired lease. It announces the lease to workers once the
+// accepted writes of earlier leases have been applied, so that a worker's reads see all of those
+// writes. If the lease is already being renewed because the acquire request was retried, Keep only
+// waits for the announcement.
 func (m *Manager) Keep(a *leaseclient.Acquired, t KeepOptions) *leaseclient.Keeper {
 	l := m.keep(a, t, nil)
 	m.liveness.start(a.Lease.LeaseID, t.Starting)
 	return l.keeper
 }
 
-// keep implements Keep. u is nil unless the pool has acquired the lease.
+// keep implements [Manager.Keep]. u is nil unless the lease is sidecar-managed.
 func (m *Manager) keep(a *leaseclient.Acquired, t KeepOptions, u *poolUsage) *lease {
 	l, isNew := m.startKeeper(a, t.Origin, u)
 	if !isNew {
@@ -70,7 +72,7 @@ func (m *Manager) keep(a *leaseclient.Acquired, t KeepOptions, u *poolUsage) *le
 	return l
 }
 
-// advance moves a lease to a step, unless the lease is already past that step.
+// advance moves a lease to the given phase, unless it is already in a later phase.
 func (m *Manager) advance(l *lease, to phase) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -79,8 +81,9 @@ func (m *Manager) advance(l *lease, to phase) {
 	m.leaseChanged(l)
 }
 
-// settleBefore waits until the writes of earlier leases are finished, for at most [Options].Settle. It reports whether they are.
-// This is rule SETTLE_BEFORE of e2e/model.
+// settleBefore waits up to [Options].SettleTimeout for the accepted writes of the lock's earlier
+// leases to be applied, and reports whether they were. This implements the rule SETTLE_BEFORE in
+// e2e/model.
 func (m *Manager) settleBefore(k *leaseclient.Keeper) bool {
 	ctx, cancel := context.WithTimeout(m.ctx, m.opts.SettleTimeout)
 	defer cancel()
@@ -100,14 +103,16 @@ func (m *Manager) settleBefore(k *leaseclient.Keeper) bool {
 	return err == nil
 }
 
-// startKeeper starts the keeper of a lease, unless the lease has one.
+// startKeeper starts the [leaseclient.Keeper] that renews a lease, and returns the lease's record.
+// If the lease already has a keeper, isNew is false and nothing is started.
 func (m *Manager) startKeeper(a *leaseclient.Acquired, from Origin, u *poolUsage) (l *lease, isNew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l = m.byID[a.Lease.LeaseID]
 	switch {
 	case l != nil && l.phase == ended && (l.keeper == nil || u != nil):
-		// The store decides: an ended lease of StarIntel can be adopted again with another message.
+		// The store says that the lease is active, so replace the ended record. A StarIntel lease
+		// that ended here can be adopted again when another message carries it.
 		m.forget(l)
 		fallthrough
 	case l == nil:
@@ -116,7 +121,7 @@ func (m *Manager) startKeeper(a *leaseclient.Acquired, from Origin, u *poolUsage
 	case l.keeper != nil:
 		return l, false
 	}
-	// The lease is counted before its keeper starts, since it may be lost at once.
+	// Add to the wait group before starting the keeper, which may call OnLost immediately.
 	m.group.Add(1)
 	l.ref, l.predecessor, l.usage = a.Lease.Ref(), a.Predecessor, u
 	if u != nil && u.forJob && from == Own {
@@ -143,7 +148,7 @@ func (m *Manager) startKeeper(a *leaseclient.Acquired, from Origin, u *poolUsage
 	return l, true
 }
 
-// admit lets writes present a lease, in place of the previous one of its identity.
+// admit makes a lease available to writes, replacing the previous lease with the same identity.
 func (m *Manager) admit(l *lease) {
 	m.listener.Admitted(l.keeper.Lease(), l.predecessor)
 	m.mu.Lock()
@@ -158,9 +163,10 @@ func (m *Manager) admit(l *lease) {
 	l.phase, l.admitSeq, m.latest[l.ref.Identity] = max(l.phase, settling), m.admitted, l
 }
 
-// reportLoss tells the listener and the log that the keeper of a lease has stopped, and ends the record.
+// reportLoss handles a lease that is no longer being renewed. It notifies the listener, logs the
+// reason, and marks the lease as ended unless a release is still in progress.
 func (m *Manager) reportLoss(l *lease) {
-	<-l.keepDone // workers must get the event of the acquisition before that of the loss
+	<-l.keepDone // workers must be notified of the acquisition before the loss
 	defer l.keeper.Wait()
 	m.liveness.forget(l.ref.LeaseID)
 	loss := m.lossOf(l)
@@ -173,7 +179,7 @@ func (m *Manager) reportLoss(l *lease) {
 		last.State = stateAfter(loss.Reason)
 		m.listener.Lost(last, loss)
 		if errors.Is(loss.Err, ErrJobFinished) {
-			loss.Err = nil // the log names only failures as causes
+			loss.Err = nil // a finished job isn't a failure, so don't log it as a cause
 		}
 		m.log.Info("lease ended",
 			zap.String("target_id", last.Identity.TargetID), zap.String("lease_id", last.LeaseID), zap.Uint64("fencing_token", last.Token),
@@ -186,8 +192,9 @@ func (m *Manager) reportLoss(l *lease) {
 	}
 }
 
-// stateAfter returns the state of a lost lease for its worker's event. Without a reason from the store, the lease has
-// expired, or expires before anybody can use it.
+// stateAfter returns the lease state to report to the worker for a given loss reason. A lease that
+// wasn't revoked or released is reported as expired, because it either has expired or will expire
+// before anyone can use it.
 func stateAfter(why leaseclient.LossReason) leaseclient.State {
 	switch why {
 	case leaseclient.LossRevoked:
@@ -200,15 +207,18 @@ func stateAfter(why leaseclient.LossReason) leaseclient.State {
 	}
 }
 
-// lifetimeCheckInterval is the pause between two checks for leases near their maximum lifetime.
+// lifetimeCheckInterval is how often the manager checks for leases that are approaching their
+// maximum lifetime.
 const lifetimeCheckInterval = 500 * time.Millisecond
 
-// jobSafeUntil returns the boot time until which the job of a request needs no warning of its time limit.
+// jobSafeUntil returns the earliest time, as a duration since boot, at which the job in r could
+// need a warning that it is about to time out.
 func (m *Manager) jobSafeUntil(r fence.PoolRequest) time.Duration {
 	return m.opts.Clock.Boot() + r.ShortestTimeout - min(m.opts.ExpiryWarning, r.ShortestTimeout/2)
 }
 
-// checkLifetimes warns workers of leases whose maximum lifetime, or whose job's time limit, is nearly reached.
+// checkLifetimes warns workers about leases that are about to reach their maximum lifetime or their
+// job's timeout.
 func (m *Manager) checkLifetimes() {
 	if m.opts.ExpiryWarning <= 0 {
 		return

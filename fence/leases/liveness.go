@@ -8,46 +8,52 @@ import (
 )
 
 const (
-	// livenessCheckInterval is the pause between two checks for workers that are silent.
+	// livenessCheckInterval is how often the manager checks for workers that have missed a
+	// heartbeat.
 	livenessCheckInterval = 200 * time.Millisecond
-	// stallThreshold is how late a check must be to show that this process was paused. The heartbeats of its workers may
-	// then be unread.
+	// stallThreshold is how late a liveness check must run for the sidecar to conclude that its own
+	// process was paused. Workers' heartbeats may have gone unread during the pause.
 	stallThreshold = time.Second
 )
 
-// Conn is a connection of a worker that a lease can be bound to.
+// Conn is a worker's connection to the sidecar. A lease can be bound to a Conn, so that it is
+// released when the connection closes.
 type Conn interface {
-	// Ended reports whether the connection has ended.
+	// Ended reports whether the connection has closed.
 	Ended() bool
 }
 
-// workerBinding has the conditions under which a lease ends with its worker.
+// workerBinding holds the heartbeat and connection state that decides whether a lease's worker is
+// still alive.
 type workerBinding struct {
-	// heartbeat is how long the worker may be silent; zero for no limit.
+	// heartbeat is the maximum time between the worker's heartbeats, or zero if none are required.
 	heartbeat time.Duration
-	// bound is set when the lease ends with its connections, which are in conns.
+	// bound is set if the lease must be released once all the connections in conns have closed.
 	bound bool
 	conns map[Conn]bool
-	// announced is set when the worker knows of the lease.
+	// announced is set once the worker has been told about the lease.
 	announced bool
-	// due is the boot time at which the worker's heartbeat times out. For a bound lease without a connection, due is the
-	// deadline for binding the lease again.
+	// due is the deadline for the worker's next heartbeat, as a duration since boot. For a bound
+	// lease that has no connection, it is the deadline for the worker to reconnect.
 	due time.Duration
 }
 
-// liveness ends the leases of dead or hanging workers. A bound lease ends with its last connection, and a lease with a
-// heartbeat ends when the worker misses one. A lease without a tie is renewed as long as the sidecar runs.
+// liveness detects workers that have died or hung, and schedules their leases for release. A bound
+// lease is released when its last connection closes, and a lease with a heartbeat is released when
+// the worker misses a heartbeat. A lease with neither is renewed for as long as the sidecar runs.
 type liveness struct {
 	clock leaseclient.Clock
-	// firstTimeout is the timeout for the first heartbeat, and for a new connection after a restart of the sidecar.
+	// firstTimeout is how long a worker has to send its first heartbeat, or to reconnect after the
+	// sidecar restarts.
 	firstTimeout time.Duration
 
 	mu       sync.Mutex
 	bindings map[string]*workerBinding
-	// toRelease has the leases that must be released, by lease id. wake signals that there are some.
+	// toRelease maps the ID of each lease that must be released to the reason. wake is signalled
+	// when a lease is added.
 	toRelease map[string]leaseclient.LossReason
 	wake      chan struct{}
-	// checked is the boot time of the last check.
+	// checked is the time of the last liveness check, as a duration since boot.
 	checked time.Duration
 }
 
@@ -58,8 +64,9 @@ func newLiveness(clock leaseclient.Clock, first time.Duration) *liveness {
 	}
 }
 
-// register creates the tie of a lease, before any worker knows of the lease. If the tie exists, the connection is added to
-// it, and a different heartbeat is an idempotency conflict. conn may be nil.
+// register creates a lease's workerBinding, and must be called before any worker is told about the
+// lease. If the binding already exists, conn is added to it, and a different heartbeat returns an
+// idempotency conflict. conn may be nil.
 func (b *liveness) register(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -83,8 +90,8 @@ func (b *liveness) register(leaseID string, heartbeat time.Duration, bound bool,
 	return nil
 }
 
-// start starts the timeout of a tie, once the worker knows of the lease. first is set if the worker may not have
-// started yet.
+// start starts a lease's heartbeat timer, once the worker has been told about the lease. If first
+// is set, the worker may still be starting up, and is given at least firstTimeout.
 func (b *liveness) start(leaseID string, first bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -97,19 +104,21 @@ func (b *liveness) start(leaseID string, first bool) {
 	if first {
 		x.due = b.clock.Boot() + max(b.firstTimeout, x.heartbeat)
 	} else if x.bound && len(x.conns) == 0 {
-		b.scheduleRelease(leaseID, leaseclient.LossWorkerGone) // the connection ended before the worker was told
+		// the worker disconnected before it was told about the lease
+		b.scheduleRelease(leaseID, leaseclient.LossWorkerGone)
 	}
 }
 
-// bind ties a lease to one more connection, if it is held.
+// bind binds a lease to an additional connection. It returns false if the lease is no longer held.
 func (b *liveness) bind(leaseID string, conn Conn, held func() bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	// The check is made under the lock, so that a later loss of the lease finds the tie and removes it.
+	// Call held with b.mu locked, so that if the lease is lost right afterward, forget finds the
+	// new binding and removes it.
 	if !held() {
 		return false
 	}
-	delete(b.toRelease, leaseID) // the worker has reconnected in time
+	delete(b.toRelease, leaseID) // the worker reconnected in time
 	x := b.bindings[leaseID]
 	if x == nil {
 		x = &workerBinding{conns: map[Conn]bool{}, announced: true}
@@ -120,7 +129,8 @@ func (b *liveness) bind(leaseID string, conn Conn, held func() bool) bool {
 	return true
 }
 
-// recordHeartbeat records a worker's heartbeat.
+// recordHeartbeat records a worker's heartbeat for a lease, and cancels any pending release for a
+// missed heartbeat.
 func (b *liveness) recordHeartbeat(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,7 +142,8 @@ func (b *liveness) recordHeartbeat(leaseID string) {
 	}
 }
 
-// connClosed notes that a connection has ended. Leases that were bound to this connection alone are released.
+// connClosed records that a connection has closed, and schedules the release of the leases for
+// which it was the last connection.
 func (b *liveness) connClosed(conn Conn) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -147,7 +158,8 @@ func (b *liveness) connClosed(conn Conn) {
 	}
 }
 
-// settingsOf returns the heartbeat of a lease, and whether the lease ends with its connections.
+// settingsOf returns a lease's heartbeat timeout, and whether the lease is bound to the worker's
+// connections.
 func (b *liveness) settingsOf(leaseID string) (heartbeat time.Duration, bound bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -157,7 +169,7 @@ func (b *liveness) settingsOf(leaseID string) (heartbeat time.Duration, bound bo
 	return 0, false
 }
 
-// scheduleRelease schedules a lease for release. The lock is held.
+// scheduleRelease schedules a lease for release. b.mu must be held.
 func (b *liveness) scheduleRelease(leaseID string, why leaseclient.LossReason) {
 	if _, ok := b.toRelease[leaseID]; !ok {
 		b.toRelease[leaseID] = why
@@ -168,7 +180,8 @@ func (b *liveness) scheduleRelease(leaseID string, why leaseclient.LossReason) {
 	}
 }
 
-// check finds workers that were silent for too long.
+// check schedules the release of leases whose worker has missed its heartbeat or hasn't reconnected
+// in time.
 func (b *liveness) check() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -181,7 +194,7 @@ func (b *liveness) check() {
 			continue
 		}
 		if late > stallThreshold {
-			x.due += late // this process was paused, and may not have read heartbeats
+			x.due += late // this process was paused, so heartbeats may still be unread
 		}
 		if now < x.due {
 			continue
@@ -194,7 +207,7 @@ func (b *liveness) check() {
 	}
 }
 
-// takeToRelease returns the leases that must be released, and clears the list.
+// takeToRelease returns the leases that are scheduled for release, and stops tracking them.
 func (b *liveness) takeToRelease() map[string]leaseclient.LossReason {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -206,7 +219,7 @@ func (b *liveness) takeToRelease() map[string]leaseclient.LossReason {
 	return out
 }
 
-// forget drops the tie of a lease that has ended.
+// forget stops tracking the worker of a lease that has ended.
 func (b *liveness) forget(leaseID string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -2,7 +2,8 @@ package leases
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// lossCauses explain to a worker why its lease is not held.
+// lossCauses maps each reason for losing a lease to the explanation that the worker receives when a
+// write is refused.
 var lossCauses = map[leaseclient.LossReason]string{
 	leaseclient.LossExpired:            "the lease has expired before it was renewed, as after a pause of the sidecar",
 	leaseclient.LossRenewalRejected:    "the lease store has refused to renew the lease, since it had ended there",
@@ -17,13 +18,16 @@ var lossCauses = map[leaseclient.LossReason]string{
 }
 
 const (
-	// causeJobOver is the cause of a job's lease that was released.
+	// causeJobOver explains a write that was refused because its job had already ended, which
+	// released the job's lease.
 	causeJobOver = "the job of this target is over: the worker has acknowledged or rejected it before this write, or its channel has closed"
-	// causeEndedAtStore is the cause if the store has ended the lease and the keeper has not noticed yet.
+	// causeEndedAtStore explains a write that was refused because the lease ended in the store
+	// before this sidecar noticed.
 	causeEndedAtStore = "the lease has just ended at the lease store: it has expired, a failover has lost it, or an operator has taken it away"
 )
 
-// explainLost adds to the store's refusal why a lease is not held.
+// explainLost adds the reason why the lease ended to a lease_lost error from the store, unless the
+// error already has an explanation.
 func (m *Manager) explainLost(ref leaseclient.Ref, refusal error) error {
 	if leaseclient.AsError(refusal).Detail != "" {
 		return refusal

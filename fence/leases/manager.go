@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Store has the operations of the lease store that the manager uses.
+// Store is the set of lease store operations that the manager uses.
 type Store interface {
 	leaseclient.Store
 	leaseclient.Adopter
@@ -23,34 +23,41 @@ type Store interface {
 	leaseclient.Invalidator
 }
 
-// Settler is the part of the gate that finishes the accepted writes of earlier leases, and collects the last endings of
-// a job.
+// Settler is the part of the gate that the manager needs. It completes the accepted writes of a
+// lock's earlier leases, and batches the outcomes of a job's last commits so that they can be sent
+// with the release.
 type Settler interface {
 	SettleBefore(ctx context.Context, ref leaseclient.Ref) error
 	BatchOutcomes(lockKey string) *fence.OutcomeBatch
 }
 
-// Listener receives the events of leases. Its methods must not block.
+// Listener is notified of lease events. Its methods must not block.
 type Listener interface {
-	// Admitted is called directly before workers can use a lease. predecessor is that of [leaseclient.Acquired].
+	// Admitted is called just before workers can use a lease. predecessor is the ID of the previous
+	// lease on the same lock; see [leaseclient.Acquired].
 	Admitted(l leaseclient.Lease, predecessor string)
 	// Acquired is called when a lease is announced to workers.
 	Acquired(l leaseclient.Lease)
-	// Expiring is called once when a lease is near its maximum lifetime.
+	// Expiring is called once when a lease is approaching its maximum lifetime.
 	Expiring(l leaseclient.Lease, left time.Duration)
-	// Stale is called once when a lease that the pool has acquired is given up under a running job. Lost follows.
+	// JobLost is called once when a sidecar-managed lease is given up while its job may still be
+	// running, which makes the attempt stale. A call to Lost follows.
 	JobLost(l leaseclient.Lease)
-	// Lost is called when an announced lease has ended. The lease's state says how.
+	// Lost is called when a lease that was announced to workers has ended. l.State says whether it
+	// expired, was released or was revoked.
 	Lost(l leaseclient.Lease, loss leaseclient.Loss)
-	// Renewed is called after each attempt at a renewal.
+	// Renewed is called after each renewal request, with whether the renewal succeeded.
 	Renewed(ok bool)
-	// JobLeft returns the remaining time and the time limit of the job that has a lease; zero without a job.
+	// JobLeft returns the remaining time and the full timeout of the job that is running under a
+	// lease. Both are zero if there is no such job.
 	JobLeft(ref leaseclient.Ref) (left, whole time.Duration)
-	// Overrun says which limit the job of a lease has exceeded; empty for none.
+	// Overrun describes the timeout that the lease's job has exceeded, or returns "" if the job
+	// hasn't timed out.
 	Overrun(ref leaseclient.Ref) string
 }
 
-// Auditor records each request that the manager sends to the store, with its result. Its methods must not block.
+// Auditor records every request that the manager sends to the store, along with its result. Its
+// methods must not block.
 type Auditor interface {
 	Acquisition(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error)
 	Adoption(l leaseclient.Lease, err error)
@@ -61,73 +68,85 @@ type Auditor interface {
 // Options configure a [Manager].
 type Options struct {
 	Store Store
-	// Watcher may be nil. Then only renewals detect a lost lease, and a lease for writes is kept for its whole idle time.
+	// Watcher may be nil. In that case a lost lease is only detected at its next renewal, and a
+	// lease acquired for writes is held for its full idle timeout even if another sidecar is
+	// waiting.
 	Watcher Watcher
 	Settler Settler
 	Pool    PoolOptions
-	// State is the state file, which outlives a crash; nil for none.
+	// State is the file in which leases are saved so that they can be resumed after a crash. It may
+	// be nil.
 	State  *state.File
 	Audit  Auditor
 	Clock  leaseclient.Clock
 	Logger *zap.Logger
-	// Owner is the owner of leases that the sidecar acquires by itself.
+	// Owner is recorded as the owner of the leases that the sidecar acquires on its own.
 	Owner leaseclient.Owner
 
-	// Deadline bounds an operation of the store.
+	// Deadline is the timeout for a single store operation.
 	Deadline time.Duration
-	// MaxWait bounds the wait of an acquisition; zero: the store's own bound.
+	// MaxWait limits how long an acquisition waits for a busy lock. Zero means the default of
+	// [leaseclient.NewWaiter].
 	MaxWait time.Duration
-	// SettleTimeout bounds how long the announcement of a lease waits for the accepted writes of earlier leases.
+	// SettleTimeout limits how long a new lease waits for the accepted writes of earlier leases to
+	// be applied before it is announced to workers.
 	SettleTimeout time.Duration
-	// DrainTimeout bounds how long the release of a lease waits for the lease's accepted writes.
+	// DrainTimeout limits how long a release waits for the lease's accepted writes to be applied.
 	DrainTimeout time.Duration
-	// ExpiryWarning is how long before the maximum lifetime workers are warned, at most half of that lifetime; zero: never.
+	// ExpiryWarning is how long before a lease's maximum lifetime workers are warned. It is capped
+	// at half of that lifetime. Zero disables the warning.
 	ExpiryWarning time.Duration
-	// FirstHeartbeat is how long the first heartbeat of a worker may take.
+	// FirstHeartbeat is how long a worker that is starting up has to send its first heartbeat.
 	FirstHeartbeat time.Duration
-	// MaxLeases bounds the leases that are held at a time.
+	// MaxLeases limits how many leases can be held at once.
 	MaxLeases int
 }
 
-// Manager keeps the leases of one sidecar. It is safe for concurrent use.
+// Manager tracks, renews and releases the leases of one sidecar. It is safe for concurrent use.
 type Manager struct {
 	opts     Options
 	log      *zap.Logger
 	notices  leaseclient.Notices
 	liveness *liveness
-	// acquirer acquires the leases of the pool.
+	// acquirer acquires the sidecar-managed leases for jobs and writes.
 	acquirer *acquire.Acquirer
 	listener Listener
 	passive  atomic.Bool
-	// releaseSlots limits the releases in flight to maxReleases.
+	// releaseSlots limits the number of concurrent release requests to maxReleases.
 	releaseSlots *semaphore.Weighted
 
-	// ctx is the context of keepers and of all background work, and group waits for that work. pooling ends earlier, with
-	// [Manager.StopPool].
+	// ctx is the context for renewals and all other background work, and group waits for that work.
+	// poolCtx is the context for acquiring sidecar-managed leases, which [Manager.StopPool] cancels
+	// earlier.
 	ctx, poolCtx     context.Context //nolint:containedctx // they live as long as the manager
 	cancel, stopPool context.CancelFunc
 	group            sync.WaitGroup
-	// saveDue signals that the state file must be written, and saving keeps two writes in order.
+	// saveDue signals that the state file needs to be written. saving serializes writes to the
+	// file.
 	saveDue chan struct{}
 	saving  sync.Mutex
 
 	mu sync.Mutex
-	// current has the leases that have not ended, and past the others, both oldest first. byID has all of them.
+	// current lists the leases that haven't ended and past lists those that have, both oldest
+	// first. byID indexes both lists by lease ID.
 	current, past []*lease
 	byID          map[string]*lease
-	// entries counts the records that were ever created.
+	// entries is the number of lease records ever created, and the source of lease.createSeq.
 	entries uint64
-	// latest has the lease that the writes of an identity present, and admitted counts these leases.
+	// latest maps each identity to the lease that its writes use. admitted counts the leases ever
+	// added to latest, and is the source of lease.admitSeq.
 	latest   map[leaseclient.Identity]*lease
 	admitted uint64
-	// pending has the acquisitions of the pool that are under way.
+	// pending holds the acquisitions of sidecar-managed leases that are in progress.
 	pending map[leaseclient.Identity]*pendingOp
-	// unsaved has the leases that have changed since the state file was written, by id.
+	// unsaved holds the leases that have changed since the state file was last written, by lease
+	// ID.
 	unsaved map[string]*lease
 }
 
-// NewManager returns a manager that does nothing until [Manager.Start]. The manager loads the leases of the state file at once,
-// so that no worker is told of the loss of a lease that is about to be resumed.
+// NewManager returns a manager that is idle until [Manager.Start] is called. It loads the leases in
+// the state file immediately, so that no worker is told that it has lost a lease that is about to
+// be resumed.
 func NewManager(o Options) *Manager {
 	m := &Manager{
 		liveness: newLiveness(o.Clock, o.FirstHeartbeat), opts: o, log: o.Logger, saveDue: make(chan struct{}, 1),
@@ -145,7 +164,7 @@ func NewManager(o Options) *Manager {
 	return m
 }
 
-// NewAcquirer returns an acquirer whose attempts are recorded in the audit.
+// NewAcquirer returns an acquirer whose requests are recorded in the audit log.
 func (m *Manager) NewAcquirer() *acquire.Acquirer { return m.acquirerOf(m.opts.Store) }
 
 func (m *Manager) acquirerOf(store Store) *acquire.Acquirer {
@@ -155,19 +174,20 @@ func (m *Manager) acquirerOf(store Store) *acquire.Acquirer {
 	})
 }
 
-// Waiter returns a waiter for leases that others hold, for at most n callers at a time.
+// Waiter returns a [leaseclient.Waiter] that lets up to n callers at a time wait for busy locks.
 func (m *Manager) Waiter(n int) *leaseclient.Waiter {
 	return leaseclient.NewWaiter(m.opts.Store, &m.notices, m.opts.MaxWait, n)
 }
 
-// Passive reports whether no new lease may be acquired.
+// Passive reports whether the sidecar is in passive mode, in which it acquires no new leases.
 func (m *Manager) Passive() bool { return m.passive.Load() }
 
-// SetPassive sets whether the sidecar is passive, and returns the previous value.
+// SetPassive turns passive mode on or off, and returns the previous setting.
 func (m *Manager) SetPassive(passive bool) bool { return m.passive.Swap(passive) }
 
-// Start begins the background work, and is called before any lease is acquired or kept. When ctx ends, a silent worker
-// keeps its leases, since it may be shutting down. All other work goes on until [Manager.Close].
+// Start starts the manager's background work, and must be called before any lease is acquired or
+// passed to [Manager.Keep]. Cancelling ctx only stops the worker liveness checks, so that a worker
+// doesn't lose its leases while it shuts down. All other work continues until [Manager.Close].
 func (m *Manager) Start(ctx context.Context, l Listener) {
 	m.listener = l
 	m.group.Go(m.writeState)
@@ -183,7 +203,8 @@ func (m *Manager) Start(ctx context.Context, l Listener) {
 	}
 }
 
-// watchLeases releases idle leases, and warns of time limits.
+// watchLeases periodically releases idle leases, saves pending changes to the state file, and warns
+// workers about leases that are about to end.
 func (m *Manager) watchLeases() {
 	idle, lifetimes := time.Tick(idleCheckInterval), time.Tick(lifetimeCheckInterval)
 	for {
@@ -199,7 +220,8 @@ func (m *Manager) watchLeases() {
 	}
 }
 
-// watchWorkers releases the leases of workers that are gone or silent, until ctx ends.
+// watchWorkers releases the leases of workers that have disconnected or missed a heartbeat. It runs
+// until ctx is cancelled.
 func (m *Manager) watchWorkers(ctx context.Context) {
 	for workers := time.Tick(livenessCheckInterval); ; {
 		select {
@@ -213,12 +235,12 @@ func (m *Manager) watchWorkers(ctx context.Context) {
 	}
 }
 
-// Close ends the renewals and all background work.
+// Close stops lease renewals and all other background work. It doesn't release any leases.
 func (m *Manager) Close() {
-	m.mu.Lock() // nothing is started once the context has ended
+	m.mu.Lock() // ensures that no goroutine is started after the context is cancelled
 	defer m.mu.Unlock()
 	m.cancel()
 }
 
-// Wait waits for everything that the manager has started.
+// Wait blocks until all of the manager's goroutines have exited.
 func (m *Manager) Wait() { m.group.Wait() }

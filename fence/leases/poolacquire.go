@@ -16,31 +16,36 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// busyAfter is how long the writes of earlier leases may take to finish before their target counts as busy.
+// busyAfter is how long a caller can wait for the writes of earlier leases to complete before the
+// key is reported as busy.
 const busyAfter = 250 * time.Millisecond
 
-// pendingOp is an acquisition or a release that is under way.
+// pendingOp is a lease acquisition or release in progress, which callers can wait for.
 type pendingOp struct {
-	// done is closed at the end. busy is closed as soon as another holder is found.
+	// done is closed when the operation completes. busy is closed as soon as the lock is known to
+	// be in use by someone else.
 	done, busy chan struct{}
-	// slow, when set, fires when a release has taken busyAfter.
+	// slow, if set, fires once the caller has waited busyAfter for a release.
 	slow <-chan time.Time
-	// retry, when set, ends the wait before done does.
+	// retry, if set, tells the caller to try again without waiting for done.
 	retry <-chan time.Time
-	// reportFrom is the boot time from which the conflicts of an acquisition are reported to the holder.
+	// reportFrom is the time, as a duration since boot, after which the lock's holder is notified
+	// that this acquisition is waiting.
 	reportFrom time.Duration
-	// result replaces done for the caller that has started the acquisition.
+	// result delivers the outcome to the caller that started the acquisition. All other callers
+	// wait on done.
 	result chan acquireResult
 }
 
-// acquireResult is the outcome of an acquisition. It is empty if the lease was lost at once.
+// acquireResult is the outcome of an acquisition. Both fields are nil if the lease was granted but
+// lost immediately.
 type acquireResult struct {
 	handle *handle
 	err    error
 }
 
-// await waits for the acquisition or the release. If it returns neither a handle nor an error, the caller must try
-// again.
+// await waits for the acquisition or release to complete. If it returns neither a handle nor an
+// error, the caller must try again.
 func (w *pendingOp) await(ctx context.Context, r fence.PoolRequest) (*handle, error) {
 	if r.NoWait && w.result == nil {
 		return nil, errConflict(fence.ErrBusy)
@@ -70,12 +75,14 @@ func (w *pendingOp) await(ctx context.Context, r fence.PoolRequest) (*handle, er
 	}
 }
 
-// startAcquire acquires a lease in the background, so that the lease is released when its caller has given up. The lock is held.
+// startAcquire starts acquiring a lease in a goroutine, which also releases the lease if the caller
+// has given up by the time it is granted. m.mu must be held.
 func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *pendingOp {
 	others := &pendingOp{done: make(chan struct{}), busy: make(chan struct{})}
 	own := &pendingOp{busy: others.busy, result: make(chan acquireResult)}
 	if !r.ForWrite {
-		// Most jobs wait briefly, and for another job, which keeps its lease anyway.
+		// Don't notify the holder right away. Most jobs wait only briefly, and usually for another
+		// job, which wouldn't give up its lease early anyway.
 		others.reportFrom = m.opts.Clock.Boot() + busyAfter
 	}
 	m.pending[r.Identity] = others
@@ -101,8 +108,9 @@ func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *pendin
 	return own
 }
 
-// acquire adopts the lease that came with a message. If that is not possible, it acquires a new lease, which replaces
-// the message's lease once nobody has adopted that one.
+// acquire obtains a lease for a job or write. It first tries to adopt the StarIntel lease attached
+// to the message. If there is none or it can't be adopted, acquire requests a new lease, which
+// replaces the message's lease once nobody else is using that lease.
 func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, error) {
 	a, err := m.adopt(ctx, r)
 	from := StarIntel
@@ -116,7 +124,8 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	case code == leaseclient.CodeConflict && r.NoWait:
 		return nil, errConflict(fence.ErrBusy)
 	case code == leaseclient.CodeOutcomeUnknown:
-		// Only the outcome of the acquisition is unknown. The worker must not conclude that its write may have been made.
+		// Only the acquisition's outcome is unknown. Report the store as unavailable, so that the
+		// worker doesn't think its write may have been applied.
 		return nil, errUnavailable("", err)
 	case err != nil:
 		return nil, err
@@ -143,7 +152,8 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 	return h, nil
 }
 
-// cannotWrite returns why the writes of a new lease would be refused, or nil.
+// cannotWrite returns an error if writes under a newly acquired lease would currently be refused,
+// and nil otherwise.
 func cannotWrite(a *leaseclient.Acquired, l *lease) error {
 	switch {
 	case a.Unregistered:
@@ -154,7 +164,7 @@ func cannotWrite(a *leaseclient.Acquired, l *lease) error {
 	return nil
 }
 
-// newRequest returns the request for a lease that no worker asks for.
+// newRequest builds the acquire request for a sidecar-managed lease.
 func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	o := m.opts.Pool
 	req := acquire.Request{OnBusy: r.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
@@ -169,7 +179,8 @@ func (m *Manager) newRequest(r fence.PoolRequest) acquire.Request {
 	return req
 }
 
-// adopt adopts the lease that came with a message. It returns nil if the message has none.
+// adopt takes over the StarIntel lease attached to a message. It returns nil if the message has no
+// lease or adoption is disabled.
 func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.Acquired, error) {
 	if !m.opts.Pool.Adopt || r.MessageLease == (policy.MessageLease{}) {
 		return nil, nil
@@ -190,8 +201,8 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	}, nil
 }
 
-// LatestForeignLease returns the id of the latest lease of an identity, held or not. The id is empty without a lease,
-// and when that lease is this sidecar's.
+// LatestForeignLease returns the ID of an identity's most recent lease, whether or not it is still
+// active. It returns "" if there is no such lease, or if the lease belongs to this sidecar.
 func (m *Manager) LatestForeignLease(ctx context.Context, id leaseclient.Identity) (string, error) {
 	deadline := time.Now().Add(m.opts.Deadline)
 	var last leaseclient.Lease
@@ -213,7 +224,8 @@ func (m *Manager) LatestForeignLease(ctx context.Context, id leaseclient.Identit
 	return last.LeaseID, nil
 }
 
-// HasHolder reports whether the store shows a holder of an identity's lease.
+// HasHolder reports whether the store has an active lease for the identity. It returns false if the
+// lookup fails.
 func (m *Manager) HasHolder(ctx context.Context, id leaseclient.Identity) bool {
 	in, err := m.opts.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(m.opts.Deadline)})
 	return err == nil && in.Lease.State == leaseclient.StateActive

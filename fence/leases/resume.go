@@ -11,17 +11,18 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// resumePause is the pause between two attempts to resume a lease while the store is unreachable.
+// resumePause is the delay between attempts to resume a lease while the store is unreachable.
 const resumePause = 500 * time.Millisecond
 
-// Resume resumes the leases that the previous process held. The store renews each lease only for the same owner,
-// instance and token; otherwise the lease is lost. The leases are resumed concurrently, so that a lease with a long
-// settlement does not let the others expire.
+// Resume resumes the leases that the previous sidecar process saved in the state file. The store
+// renews a lease only if its owner, instance and fencing token still match; otherwise the lease is
+// lost. Leases are resumed concurrently, so that a slow lease doesn't cause the others to expire.
 func (m *Manager) Resume(ctx context.Context) {
 	forEachParallel(m.filter(func(l *lease) bool { return l.phase == recovering }), func(l *lease) { m.resume(ctx, l) })
 }
 
-// Resuming returns the leases of the state file that may still be announced to workers.
+// Resuming returns the leases from the state file that haven't been announced to workers yet, but
+// still may be.
 func (m *Manager) Resuming() []leaseclient.Ref {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -35,7 +36,8 @@ func (m *Manager) Resuming() []leaseclient.Ref {
 	return refs
 }
 
-// resume is Resume for one lease. The lease stays in the state file until the store has decided, since this process may be killed, too.
+// resume resumes a single lease, or releases it if it was sidecar-managed. The lease remains in the
+// state file until the store has answered, in case this process is killed too.
 func (m *Manager) resume(ctx context.Context, record *lease) {
 	l := record.saved
 	log := m.log.With(zap.String("target_id", l.Identity.TargetID), zap.String("lease_id", l.LeaseID), zap.Uint64("fencing_token", l.Token))
@@ -74,7 +76,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 	}
 }
 
-// releasePooled releases a lease that no worker asked for.
+// releasePooled releases a sidecar-managed lease that the previous process left in the state file.
 func (m *Manager) releasePooled(ctx context.Context, l state.Lease, call leaseclient.Call) error {
 	r, err := m.opts.Store.Release(ctx, leaseclient.ReleaseRequest{
 		Call: call, Identity: l.Identity, LeaseID: l.LeaseID, PrincipalID: l.PrincipalID,
@@ -84,7 +86,8 @@ func (m *Manager) releasePooled(ctx context.Context, l state.Lease, call leasecl
 	return err
 }
 
-// renewResumed renews a lease of the state file, and keeps it.
+// renewResumed renews a lease from the state file. If the store accepts the renewal, the manager
+// continues to renew the lease as usual.
 func (m *Manager) renewResumed(ctx context.Context, l state.Lease, call leaseclient.Call, log *zap.Logger) error {
 	start := m.opts.Clock.Boot()
 	r, err := m.opts.Store.Renew(ctx, leaseclient.RenewRequest{

@@ -6,13 +6,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// ErrStaleAttempt is the cause of the release of a lease whose job is lost.
+// ErrStaleAttempt is the cause that is reported when a lease is released while its job may still be
+// running in the worker.
 var ErrStaleAttempt = errors.New("the lease's job is lost")
 
-// MarkStale records that the jobs of a lease are lost, and tells the listener. That does not wait for the release, which a
-// running write or an outage of the store can delay. No further job joins the lease, since its worker would cancel that job.
+// MarkStale records that the attempts under a lease are stale, meaning that they have lost the
+// right to write but may still be running. It notifies the listener without waiting for the
+// release, which a write in flight or a store outage can delay. No new job may share the lease
+// afterward, because the worker would stop that job too.
 //
-// A lease that a worker or the settings have asked for outlives its jobs, so MarkStale ignores it.
+// MarkStale ignores a lease that was requested by a worker or configured in the settings, because
+// such a lease outlives its jobs.
 func (m *Manager) MarkStale(leaseID string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -26,8 +30,9 @@ func (m *Manager) MarkStale(leaseID string) {
 	}
 }
 
-// notifyStale calls [Listener.JobLost] once, and returns when that call has ended. An adopted lease is left out: the job's
-// next run has the same lease id, so a worker that remembers lost ids would cancel every run.
+// notifyStale calls [Listener.JobLost] at most once per lease, and waits for that call to return.
+// It skips adopted leases: the job's retry has the same lease ID, so a worker that remembers lost
+// lease IDs would stop every retry.
 func (m *Manager) notifyStale(l *lease) {
 	if !l.ownedByPool() {
 		return
@@ -39,7 +44,8 @@ func (m *Manager) notifyStale(l *lease) {
 	})
 }
 
-// releasedUnderJob reports whether a lease was released although the worker has not finished the lease's job.
+// releasedUnderJob reports whether a lease was released before the worker finished the job that was
+// using it.
 func (m *Manager) releasedUnderJob(l *lease, loss leaseclient.Loss) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -10,21 +10,24 @@ import (
 
 var _ fence.LeaseTable = (*Manager)(nil)
 
-// View is a lease that is held.
+// View is a snapshot of a lease that the sidecar holds.
 type View struct {
 	*leaseclient.Keeper
-	// Announced is set when workers know of the lease, and Pooled when no worker has asked for it.
+	// Announced is set if workers have been told about the lease. Pooled is set if the sidecar
+	// acquired it automatically for a job or write.
 	Announced, Pooled bool
-	// Heartbeat is how long the worker may be silent. Bound is set when the lease ends with a connection of the worker.
+	// Heartbeat is the maximum time between the worker's heartbeats. Bound is set if the lease is
+	// released when the worker's last connection closes.
 	Heartbeat time.Duration
 	Bound     bool
-	// RenewalFailing is set while the latest renewal has failed.
+	// RenewalFailing is set if the most recent renewal failed.
 	RenewalFailing bool
-	// Stale is set when the lease's job is lost, and the lease only waits for its release.
+	// Stale is set if the lease is about to be released even though its job may still be running;
+	// see [Manager.MarkStale].
 	Stale bool
 }
 
-// view returns the view of a held lease. The lock is held.
+// view returns a snapshot of a held lease. m.mu must be held.
 func (m *Manager) view(l *lease) View {
 	v := View{Keeper: l.keeper, Announced: l.phase == announced, Pooled: l.usage != nil, RenewalFailing: l.renewalFailing.Load()}
 	v.Heartbeat, v.Bound = m.liveness.settingsOf(l.ref.LeaseID)
@@ -32,7 +35,7 @@ func (m *Manager) view(l *lease) View {
 	return v
 }
 
-// All returns the leases that are held, in order of arrival.
+// All returns the leases that the sidecar holds, oldest first.
 func (m *Manager) All() []View {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -45,16 +48,16 @@ func (m *Manager) All() []View {
 	return out
 }
 
-// Count returns how many leases are held.
+// Count returns the number of leases that the sidecar holds.
 func (m *Manager) Count() int { return len(m.filter((*lease).held)) }
 
-// Unreleased returns how many leases are held, or are being released by the manager. The store can accept a write
-// under a lease until its release has ended.
+// Unreleased returns the number of leases that are held or are still being released. The store can
+// accept writes under a lease until its release completes.
 func (m *Manager) Unreleased() int {
 	return len(m.filter(func(l *lease) bool { return l.held() || l.phase == releasing }))
 }
 
-// ViewOf returns the lease of an identity, if it is held.
+// ViewOf returns the lease that the sidecar holds for an identity, or false if it holds none.
 func (m *Manager) ViewOf(id leaseclient.Identity) (View, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -64,7 +67,8 @@ func (m *Manager) ViewOf(id leaseclient.Identity) (View, bool) {
 	return View{}, false
 }
 
-// Keeper returns the keeper of a lease that writes may present, lost or not; nil without one.
+// Keeper returns the [leaseclient.Keeper] that renews a lease, even if the lease has since been
+// lost. It returns nil if the lease is unknown or isn't available to writes yet.
 func (m *Manager) Keeper(leaseID string) *leaseclient.Keeper {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -74,12 +78,13 @@ func (m *Manager) Keeper(leaseID string) *leaseclient.Keeper {
 	return nil
 }
 
-// AwaitingHandOver reports whether a lease waits for a new worker.
+// AwaitingHandOver reports whether any lease is reserved for a new worker that hasn't started yet.
 func (m *Manager) AwaitingHandOver() bool {
 	return len(m.filter(func(l *lease) bool { return l.phase == awaitingHandOver && !l.lost() })) > 0
 }
 
-// Recovering reports whether a lease still waits for recovery.
+// Recovering reports whether a lease was loaded from the state file and hasn't been confirmed by
+// the store yet.
 func (m *Manager) Recovering(leaseID string) bool {
 	return m.MayResume(func(_ leaseclient.Identity, id string) bool { return id == leaseID })
 }
@@ -89,7 +94,7 @@ func (m *Manager) MayResume(fits func(id leaseclient.Identity, leaseID string) b
 	return len(m.filter(func(l *lease) bool { return l.phase == recovering && fits(l.ref.Identity, l.ref.LeaseID) })) > 0
 }
 
-// WasExposed reports whether a worker may have begun to work under a lease.
+// WasExposed reports whether a worker may have started working under the given lease.
 func (m *Manager) WasExposed(leaseID string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -97,8 +102,9 @@ func (m *Manager) WasExposed(leaseID string) bool {
 	return l != nil && l.exposed
 }
 
-// expose returns the reference of a lease that writes may present, and records that a worker has it. l may be nil. The
-// lock is held.
+// expose returns the lease's reference for use in a write, and records that a worker has used the
+// lease. It returns false if l is nil or isn't available to writes yet. The manager's mutex must be
+// held.
 func (l *lease) expose() (leaseclient.Ref, bool) {
 	if l == nil || l.admitSeq == 0 {
 		return leaseclient.Ref{}, false
@@ -114,8 +120,9 @@ func (m *Manager) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	return m.latest[id].expose()
 }
 
-// ByID implements [fence.LeaseTable]. It hides the lease of a lost job while the store would still accept it, as it does until
-// the last write under that lease has ended.
+// ByID implements [fence.LeaseTable]. It treats a stale attempt's lease as unknown until its
+// release begins, because the store would still accept writes under it. The release is delayed
+// until the last write in flight has completed.
 func (m *Manager) ByID(leaseID string) (leaseclient.Ref, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -126,7 +133,8 @@ func (m *Manager) ByID(leaseID string) (leaseclient.Ref, bool) {
 	return l.expose()
 }
 
-// Current returns lease_lost, as a Begin would, if the keeper knows that the lease is lost.
+// Current returns a lease_lost error, as [fence.Gate.Begin] would, if this sidecar doesn't have the
+// lease or knows that it is lost. It doesn't contact the store.
 func (m *Manager) Current(ref leaseclient.Ref) error {
 	if k := m.Keeper(ref.LeaseID); k == nil || k.Loss().Reason != "" {
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: "the lease is not held any more"}
@@ -134,8 +142,9 @@ func (m *Manager) Current(ref leaseclient.Ref) error {
 	return nil
 }
 
-// Single implements [fence.LeaseTable]. It counts the leases that are held. Without any, it returns the latest lost lease, so that
-// the store refuses the write with the reason.
+// Single implements [fence.LeaseTable]. It returns the number of matching held leases, and the
+// lease itself if there is exactly one. If none is held, it returns the most recently lost lease,
+// so that the store refuses the write and gives the reason.
 func (m *Manager) Single(may func(leaseclient.Identity) bool) (leaseclient.Ref, int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,20 +6,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// contestedFor is how long a key counts as contested after the store has refused a caller that is
-// not a queued job. It covers the pauses of a caller that retries without waiting.
+// contestedFor is how long a key counts as contested after the store has refused its lease to a
+// caller other than a queued job. It is long enough to span the backoff of a caller that retries
+// periodically instead of waiting.
 const contestedFor = time.Minute
 
-// demand is what the releases of a key's jobs have shown about other callers. Each lease passes
-// contestedUntil on to the next lease of its key.
+// demand records whether callers other than queued jobs have been trying to acquire a key, as
+// reported by the store when a job's lease is released. Each lease passes contestedUntil on to the
+// key's next lease.
 type demand struct {
-	// uncontested is [leaseclient.Released].Uncontested of this lease's release by [Manager.ReleaseFinished].
+	// uncontested is the value of [leaseclient.Released].Uncontested from when
+	// [Manager.ReleaseFinished] released this lease.
 	uncontested bool
-	// contestedUntil is the boot time until which an earlier release counts against that.
+	// contestedUntil is the time, as a duration since boot, until which the key counts as contested
+	// because of an earlier release, even if uncontested is set.
 	contestedUntil time.Duration
 }
 
-// recordDemand records the reply to the release of a finished job.
+// recordDemand records whether the key was contested, from the store's reply to the release of a
+// finished job's lease.
 func (m *Manager) recordDemand(l *lease, r *leaseclient.Released) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -28,8 +33,8 @@ func (m *Manager) recordDemand(l *lease, r *leaseclient.Released) {
 	}
 }
 
-// Uncontested reports whether this sidecar has just released a key, and the store has shown that only
-// queued jobs have asked for it lately. It is false whenever that is unknown.
+// Uncontested reports whether this sidecar has just released a key and, according to the store,
+// only queued jobs have tried to acquire the key recently. It returns false if that is unknown.
 func (m *Manager) Uncontested(id leaseclient.Identity) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

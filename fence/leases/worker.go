@@ -8,16 +8,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// TrackWorker makes a lease end when its worker misses a heartbeat and, if bound is set, when the worker's last connection
-// closes. Call Tie before [Manager.Keep]. conn may be nil. If the lease already has a different heartbeat, the error is
-// an idempotency conflict.
+// TrackWorker arranges for a lease to be released when its worker misses a heartbeat or, if bound
+// is set, when the worker's last connection closes. Call it before [Manager.Keep]. conn may be nil.
+// It returns an idempotency conflict if the lease is already tracked with a different heartbeat.
 func (m *Manager) TrackWorker(leaseID string, heartbeat time.Duration, bound bool, conn Conn) error {
 	defer m.bindingChanged(leaseID)
 	return m.liveness.register(leaseID, heartbeat, bound, conn)
 }
 
-// CheckRepeatedAcquire returns an idempotency conflict if this sidecar has a lease, and a repeated acquisition would give it
-// another heartbeat, or bind it. The store does not know these inputs.
+// CheckRepeatedAcquire returns an idempotency conflict if a retried acquire request would change
+// the heartbeat of a lease that this sidecar holds, or bind a lease that wasn't bound to a
+// connection. The store can't detect this, because it never sees those parameters.
 func (m *Manager) CheckRepeatedAcquire(leaseID string, heartbeat time.Duration, bound bool) error {
 	m.mu.Lock()
 	l := m.byID[leaseID]
@@ -31,14 +32,15 @@ func (m *Manager) CheckRepeatedAcquire(leaseID string, heartbeat time.Duration, 
 	return nil
 }
 
-// Bind ties a lease to one more connection, if this sidecar has acquired the lease and holds it.
+// Bind binds a lease to an additional worker connection. It returns false unless this sidecar
+// acquired the lease and still holds it.
 func (m *Manager) Bind(leaseID string, conn Conn) bool {
 	defer m.bindingChanged(leaseID)
 	k := m.Keeper(leaseID)
 	return k != nil && !k.Adopted() && m.liveness.bind(leaseID, conn, func() bool { return k.Loss().Reason == "" })
 }
 
-// RecordHeartbeat records a worker's heartbeat.
+// RecordHeartbeat records a worker's heartbeat for the given lease.
 func (m *Manager) RecordHeartbeat(leaseID string) { m.liveness.recordHeartbeat(leaseID) }
 
 // ReleaseForSilentWorker releases a lease as if its worker had missed a heartbeat.
@@ -50,10 +52,11 @@ func (m *Manager) ReleaseForSilentWorker(leaseID string) {
 	}
 }
 
-// ConnClosed notes that a connection has ended. Leases that were bound to this connection alone are released.
+// ConnClosed records that a worker's connection has closed. Leases for which it was the last bound
+// connection are released.
 func (m *Manager) ConnClosed(conn Conn) { m.liveness.connClosed(conn) }
 
-// releaseOrphans releases the leases of workers that are gone or silent.
+// releaseOrphans releases the leases of workers that have disconnected or missed a heartbeat.
 func (m *Manager) releaseOrphans() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,16 +6,20 @@ import (
 	"slices"
 )
 
-// Bulk is a request with several refused documents. It raises one alert for each job's target that the documents have, and one
-// for all other documents. The board's lock guards it.
+// Bulk groups the refused documents of one bulk request, so that they don't each raise an alert.
+// Documents that have the key of one of the worker's jobs share one alert per key, and all the
+// remaining documents share one more. The board's lock guards a Bulk.
 type Bulk struct {
-	// refused counts the documents, and targets their different targets.
+	// refused is the number of refused documents, and keys is the number of distinct keys among
+	// them.
 	refused, keys int
-	// groups has the documents by their job's target. The other documents are under the empty text.
+	// groups maps a job's key to the refused documents with that key. Documents that match no job
+	// are grouped under "".
 	groups map[string]*bulkGroup
 }
 
-// NewBulk returns the record of a request, given the target of each refused document. It is nil for fewer than two documents.
+// NewBulk returns a Bulk for a request, given the key of each refused document. It returns nil if
+// fewer than two documents were refused.
 func NewBulk(keys []string) *Bulk {
 	if len(keys) < 2 {
 		return nil
@@ -24,18 +28,20 @@ func NewBulk(keys []string) *Bulk {
 	return &Bulk{refused: len(keys), keys: len(different), groups: map[string]*bulkGroup{}}
 }
 
-// MayBeBatchOf reports whether each target of the bulk can be that of one of some jobs.
+// MayBeBatchOf reports whether the request could be the combined output of the given number of
+// jobs. A job has one key, so the request must not have more distinct keys than there are jobs.
 func (b *Bulk) MayBeBatchOf(jobs int) bool { return b.keys <= jobs }
 
-// bulkGroup has the refusals of a bulk that share one alert.
+// bulkGroup is a set of refused documents from one bulk request that share a single alert.
 type bulkGroup struct {
 	reported bool
-	// added counts the refusals. missing has those that wait for the end of a job with a lease, by their keys.
+	// added counts the refusals added to the group. missing holds those that haven't been retried
+	// successfully, indexed by [Write].Key, until a job with a lease finishes and reports them.
 	added   int
 	missing map[string]*Refusal
 }
 
-// add makes the refusal of a write a member of the bulk. b may be nil.
+// add puts p, the refusal of write w, into the group for its key. It does nothing if b is nil.
 func (b *Bulk) add(p *Refusal, w Write) {
 	if b == nil {
 		return
@@ -53,7 +59,8 @@ func (b *Bulk) add(p *Refusal, w Write) {
 	p.position = p.group.added
 }
 
-// firstMissing returns the earliest refusal that no write has cleared; nil for none.
+// firstMissing returns the group's earliest refused write that hasn't been retried successfully, or
+// nil if there is none.
 func (p *bulkGroup) firstMissing() *Refusal {
 	if len(p.missing) == 0 {
 		return nil

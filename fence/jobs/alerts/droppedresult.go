@@ -12,22 +12,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaxDroppedResults bounds the lost results that the status shows.
+// MaxDroppedResults limits how many dropped results the sidecar's status lists.
 const MaxDroppedResults = 20
 
-// AdviceSeparator separates the cause of a lost result from its advice.
+// AdviceSeparator separates the cause from the advice that follows it in [DroppedResult].Cause.
 const AdviceSeparator = "; advice: "
 
-// Label has the texts by which an operator finds a job, and can send it again.
+// Label identifies a job to an operator, with enough detail to find its message and resend it.
 type Label struct {
 	Queue     string `json:"queue"`
 	Kind      string `json:"kind,omitempty"`
 	MessageID string `json:"message_id,omitempty"`
-	// Title is that of the policy's decision.
+	// Title is a human-readable description of the job, if its policy rule defines one.
 	Title string `json:"title,omitempty"`
 }
 
-// String returns a text such as "jobs (tasks.ship, id 4f1c)", or "scans for shop.test" with a title.
+// String formats the label as "jobs (tasks.ship, id 4f1c)", or as "scans for shop.test" if the job
+// has a title.
 func (l Label) String() string {
 	source := l.Queue
 	if l.Title != "" {
@@ -43,29 +44,35 @@ func (l Label) String() string {
 	return source + " (" + about + ")"
 }
 
-// DroppedResult is a write of an acknowledged or rejected job that did not arrive.
+// DroppedResult describes a write that was never applied and won't be retried, because the worker
+// acknowledged or rejected its job anyway.
 type DroppedResult struct {
 	At time.Time `json:"at"`
-	// Number counts the lost results since the sidecar's start, including this one.
+	// Number is this dropped result's sequence number, counted from 1 since the sidecar started.
 	Number int `json:"-"`
-	// TargetID is the target of the write. If the write names none, it is that of a job that may have made the write.
+	// TargetID is the write's key. If the write has no key, TargetID is the key of a job that may
+	// have made the write.
 	TargetID string               `json:"target_id"`
 	Lock     leaseclient.Identity `json:"-"`
-	// JobLease is set if the job had ended under a lease before the write.
+	// JobLease is the lease that the job ran under. It is set only if the job had already finished
+	// when the write was made.
 	JobLease leaseclient.Ref `json:"-"`
-	// Queue is empty for a write outside any job.
+	// Queue is the job's queue, or empty if the write was made outside any job.
 	Queue string `json:"queue"`
-	// Kind has the kinds of the jobs that may have made the write, as in "tasks.bill or tasks.ship".
+	// Kind lists the types of the jobs that may have made the write, as in "tasks.bill or
+	// tasks.ship".
 	Kind  string `json:"kind,omitempty"`
 	Cause string `json:"cause"`
-	// Code is that of the refusal; empty for a write that was dropped.
+	// Code is the error code that the worker received, or empty if the sidecar discarded the write
+	// without returning an error.
 	Code leaseclient.Code `json:"-"`
-	// Jobs has the first few jobs that may have made the write, and MoreJobs counts the others.
+	// Jobs lists the first few jobs that may have made the write, and MoreJobs counts the rest.
 	Jobs     []Label `json:"jobs,omitempty"`
 	MoreJobs int     `json:"more_jobs,omitempty"`
 }
 
-// Authors names the jobs that may have made the write. The text is empty for a write outside any job.
+// Authors describes the jobs that may have made the write, or returns "" if the write was made
+// outside any job. Don't change the format: the failure journal stores and parses this text.
 func (r DroppedResult) Authors() string {
 	var names []string
 	for _, j := range r.Jobs {
@@ -80,7 +87,8 @@ func (r DroppedResult) Authors() string {
 	return cmp.Or(cmp.Or(names...), Label{Queue: r.Queue, Kind: r.Kind}.String())
 }
 
-// reportDropped reports a lost result once, to the log, the metrics and the status.
+// reportDropped reports a refused write as a dropped result in the log, the metrics and the status.
+// It does nothing if the refusal has already been reported.
 func (b *Board) reportDropped(p *Refusal) {
 	if p.isReported() {
 		return
@@ -101,7 +109,8 @@ func (b *Board) reportDropped(p *Refusal) {
 	b.droppedResults = b.droppedResults[max(0, len(b.droppedResults)-MaxDroppedResults):]
 }
 
-// DroppedResults returns the latest lost results, the newest first. Their advice is that of [Board.Hints].
+// DroppedResults returns the most recent dropped results, newest first. The advice in each Cause is
+// brought up to date, so that it agrees with [Board.Hints].
 func (b *Board) DroppedResults() []DroppedResult {
 	all := append([]DroppedResult{}, b.droppedResults...)
 	for i, r := range all {

@@ -11,25 +11,30 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// FailingRequeues is the number of requeues in a row at which a job raises [KindFailing].
+// FailingRequeues is the number of consecutive requeues of one job that raises the [KindFailing]
+// alert.
 const FailingRequeues = 10
 
 const (
-	// failingRetention is how long after its last requeue a job counts as failing, unless this sidecar has the job. Another
-	// sidecar may have finished it.
+	// failingRetention is how long a job still counts as failing after its last requeue, if it
+	// hasn't been redelivered to this sidecar. After that, another sidecar may well have finished
+	// the job.
 	failingRetention = 30 * time.Second
-	// streakRetention is how long the count of a job is kept for its next requeue. maxStreaks bounds the jobs with a count.
+	// streakRetention is how long a job's count of consecutive requeues remains valid after its
+	// last requeue. maxStreaks limits how many jobs are counted.
 	streakRetention = 24 * time.Hour
 	maxStreaks      = 10_000
-	// failingAlertDelay delays the first alert, so that jobs that fail together share its line.
+	// failingAlertDelay delays the first alert, so that jobs that start failing together share one
+	// log line.
 	failingAlertDelay = time.Second
-	// MinAlertInterval is the shortest time between two alerts.
+	// MinAlertInterval is the minimum time between two alerts about failing jobs.
 	MinAlertInterval = time.Minute
-	// RemindEvery repeats the alert while the same jobs fail, and is below the 15 minutes of the shipped Prometheus rule.
+	// RemindEvery is how often the alert is repeated while the same jobs keep failing. It must be
+	// shorter than the 15-minute window of the bundled Prometheus alerting rule.
 	RemindEvery = 10 * time.Minute
 )
 
-// JobKey identifies a message across its deliveries.
+// JobKey identifies a job's message across redeliveries.
 type JobKey struct {
 	Lock   leaseclient.Identity
 	Digest string
@@ -38,37 +43,42 @@ type JobKey struct {
 // FailingJob is a job that its worker has requeued several times in a row.
 type FailingJob struct {
 	Label
-	// Key is the job's message. Its lock is zero for a job without a lease.
+	// Key identifies the job's message. Key.Lock is zero for a job that runs without a lease.
 	Key      JobKey `json:"-"`
 	TargetID string `json:"target_id,omitempty"`
-	// Requeues counts the requeues in a row that this sidecar has seen. At is the time of the latest one.
+	// Requeues is the number of consecutive requeues that this sidecar has seen, and At is the time
+	// of the most recent requeue.
 	Requeues int       `json:"requeues"`
 	At       time.Time `json:"at"`
-	// FirstDelivered is when the job was first delivered, if the note of its last requeue says so.
+	// FirstDelivered is when the job was first delivered, according to the marker that its last
+	// requeue left in the lease store. It is zero if unknown.
 	FirstDelivered time.Time `json:"-"`
-	// Error is the latest error or refusal of the job; empty if none is known.
+	// Error is the job's most recent error or refused write, or empty if none is known.
 	Error string `json:"error,omitempty"`
-	// MaxRequeues is that of the job's rule. Countable is set if that field would count the latest requeue.
+	// MaxRequeues is the max_requeues limit in the job's policy rule. Countable is set if the most
+	// recent requeue is of a kind that counts toward such a limit.
 	MaxRequeues int  `json:"max_requeues,omitempty"`
 	Countable   bool `json:"countable,omitempty"`
-	// Cancellable is set if an operator can cancel the job by the digest of its key.
+	// Cancellable is set if an operator can cancel the job by its message digest, Key.Digest.
 	Cancellable bool `json:"-"`
 	// VHost is the virtual host of the job's queue. It is empty for a job without a lease.
 	VHost string `json:"-"`
 }
 
-// failing has the jobs whose latest runs were requeued.
+// failing tracks the jobs whose most recent attempts ended in a requeue.
 type failing struct {
 	streaks map[JobKey]*FailingJob
-	// unreported is the first job that has reached [FailingRequeues] since the last alert.
+	// unreported is the first job to reach [FailingRequeues] since the last alert, or nil.
 	unreported *FailingJob
-	// timer runs until a pause has passed without an alert or a failing job.
+	// timer schedules the next alert. It is reset to nil once it fires and finds no failing jobs.
 	timer          *time.Timer
 	alerted, swept time.Time
 }
 
-// RecordRequeue counts a requeue by the worker. latest.Requeues is the least count that the job has with this requeue. isFirst is set
-// for a job that has not run before, although an equal one may have.
+// RecordRequeue records that the worker requeued a job, and schedules an alert if the job keeps
+// failing. latest.Requeues is the count to start from if the board has no valid count for the job.
+// isFirst marks the job's first attempt, in which case any existing count belongs to an earlier,
+// identical message.
 func (b *Board) RecordRequeue(latest FailingJob, isFirst bool) {
 	f := &b.failing
 	latest.At = time.Now().UTC()
@@ -78,7 +88,8 @@ func (b *Board) RecordRequeue(latest FailingJob, isFirst bool) {
 	case earlier == nil && !f.makeRoom():
 		return
 	case earlier != nil && latest.FirstDelivered.After(earlier.At):
-		// The counted job has ended at another sidecar, and was sent again.
+		// The existing count belongs to a job that finished at another sidecar. This is a new
+		// message with the same content, so start counting again.
 	case earlier != nil && !isFirst && time.Since(earlier.At) < streakRetention:
 		latest.Requeues = earlier.Requeues + 1
 		latest.Error = cmp.Or(latest.Error, earlier.Error)
@@ -92,8 +103,8 @@ func (b *Board) RecordRequeue(latest FailingJob, isFirst bool) {
 	}
 }
 
-// makeRoom reports whether a further job can get a count. A full table forgets the jobs that have not failed lately, at most
-// once a second.
+// makeRoom reports whether there is space to count the requeues of another job. If the map is full,
+// it first evicts the jobs that haven't failed recently, at most once a second.
 func (f *failing) makeRoom() bool {
 	if f.streaks == nil {
 		f.streaks = map[JobKey]*FailingJob{}
@@ -105,10 +116,11 @@ func (f *failing) makeRoom() bool {
 	return len(f.streaks) < maxStreaks
 }
 
-// RecordJobEnd forgets the requeues of a job that has left its queue.
+// RecordJobEnd discards the requeue count of a job that has left its queue.
 func (b *Board) RecordJobEnd(key JobKey) { delete(b.failing.streaks, key) }
 
-// FailingJobs returns the jobs that still fail and have at least so many requeues in a row, the highest count first.
+// FailingJobs returns the jobs that are still failing and whose count of consecutive requeues has
+// reached the given minimum, highest count first.
 func (b *Board) FailingJobs(least int) (all []FailingJob) {
 	for _, j := range b.failing.streaks {
 		if j.Requeues >= least && (time.Since(j.At) < failingRetention || b.opts.HasJob(j.Key)) {
@@ -121,7 +133,8 @@ func (b *Board) FailingJobs(least int) (all []FailingJob) {
 	return all
 }
 
-// alertFailing raises one alert for all failing jobs, if a further job fails or a reminder is due.
+// alertFailing raises a single alert covering all failing jobs, if a new job has started failing or
+// a reminder is due. It runs on the timer.
 func (b *Board) alertFailing() {
 	b.opts.Lock.Lock()
 	defer b.opts.Lock.Unlock()
@@ -142,7 +155,8 @@ func (b *Board) alertFailing() {
 	f.timer.Reset(MinAlertInterval)
 }
 
-// closeFailing stops the timer, and raises the alert that it would have raised next for a further job.
+// closeFailing stops the alert timer. If a failing job hasn't been reported yet, it raises that
+// alert immediately.
 func (b *Board) closeFailing() {
 	f := &b.failing
 	if f.timer != nil {
@@ -153,7 +167,8 @@ func (b *Board) closeFailing() {
 	}
 }
 
-// logFailing raises the alert. It names one job, and counts all.
+// logFailing raises the [KindFailing] alert, logging the details of j and the total number of
+// failing jobs.
 func (b *Board) logFailing(j FailingJob, jobs int) {
 	b.failing.unreported = nil
 	b.failing.alerted = time.Now()

@@ -5,20 +5,29 @@ import (
 	"time"
 )
 
-// A job that is acknowledged before its work does not run again, and the sidecar does not see its end. So a permanent refusal
-// of its write is reported at once, and a temporary one when the worker has ceased to retry. A retry has equal
-// content. Until the worker gets another job, any write of the same document counts, too, since it may have a new timestamp.
+// This file handles refused writes from jobs that were acknowledged before doing their work. Such a
+// job is never retried, and the sidecar can't see when it finishes. A permanent refusal is
+// therefore reported immediately, and a temporary refusal is reported once the worker stops
+// retrying the write.
+//
+// A write counts as a retry if it has the same content as the refused write. Until the worker
+// receives another job, any write to the same document also counts, because a retry may carry a new
+// timestamp.
 
-// maxLateRefusals bounds the refusals that wait for a retry. Further ones are reported at once.
+// maxLateRefusals limits how many refused writes can be waiting for a retry. Beyond the limit,
+// refusals are reported immediately.
 const maxLateRefusals = 10_000
 
-// lateRefusal is the refused write of a job that may be acknowledged. Its timer reports the lost result.
+// lateRefusal is a refused write whose job may already have been acknowledged. Unless the worker
+// retries the write successfully, the timer reports it as a dropped result.
 type lateRefusal struct {
 	*Refusal
 	timer *time.Timer
 }
 
-// AttributeToFinished handles the refused write of a job that does not run again.
+// AttributeToFinished handles a refused write from a job that won't be retried. A permanent refusal
+// is reported immediately; a temporary one is reported unless the worker retries the write
+// successfully.
 func (b *Board) AttributeToFinished(w Write, refusal *Refusal) {
 	if !w.Temporary {
 		b.reportDropped(b.awaitRetry(w.Key, refusal))
@@ -34,11 +43,13 @@ func (b *Board) AttributeToFinished(w Write, refusal *Refusal) {
 	b.awaitRetry(w.Key, refusal)
 }
 
-// RecordDelivery records that the worker gets a job. From then on, only a write with equal content counts as a retry.
+// RecordDelivery records that the worker has received a new job. From then on, a write counts as a
+// retry of an earlier refused write only if its content is identical.
 func (b *Board) RecordDelivery() { b.latestWrites = nil }
 
-// awaitRetry reports a refusal later, unless the worker repeats the write with success. It returns the refusal that stands for
-// all attempts.
+// awaitRetry reports a refusal as a dropped result after [Options].RetryTime, unless the worker
+// retries the write successfully first. If the same write was already refused, it returns that
+// earlier refusal, so that all tries are reported once. Otherwise it returns its argument.
 func (b *Board) awaitRetry(key string, refusal *Refusal) *Refusal {
 	if earlier := b.lateRefusals[key]; earlier != nil {
 		return earlier.Refusal
@@ -61,14 +72,16 @@ func (b *Board) awaitRetry(key string, refusal *Refusal) *Refusal {
 	return refusal
 }
 
-// RecordFailedWrite gives a worker more time while it repeats a write.
+// RecordFailedWrite records another failed try of a refused write. It restarts the write's timer,
+// so that no dropped result is reported while the worker is still retrying.
 func (b *Board) RecordFailedWrite(key string) {
 	if late := b.lateRefusals[key]; late != nil && !late.reported {
 		late.timer.Reset(b.opts.RetryTime)
 	}
 }
 
-// RecordAcceptedWrite forgets the refusals that a successful write makes up for, and reports whether any are left.
+// RecordAcceptedWrite clears the refusals that a successful write has made up for. It reports
+// whether any refusals are still pending.
 func (b *Board) RecordAcceptedWrite(key, document string) (pending bool) {
 	b.forgetLate(key)
 	b.forgetLate(b.latestWrites[document])
@@ -84,7 +97,8 @@ func (b *Board) forgetLate(key string) {
 	}
 }
 
-// Close ends the wait for all retries, and reports their refusals.
+// Close stops the board's timers and raises all pending alerts. Refused writes that were still
+// waiting for a retry are reported as dropped results.
 func (b *Board) Close() {
 	b.closed = true
 	b.closeFailing()

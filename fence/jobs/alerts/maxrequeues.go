@@ -7,35 +7,40 @@ import (
 )
 
 const (
-	// MaxRequeuesRetention is how long the status shows a job that was given up.
+	// MaxRequeuesRetention is how long the sidecar's status lists a job that was rejected for
+	// exceeding max_requeues.
 	MaxRequeuesRetention = 24 * time.Hour
-	// maxListedRejections bounds the jobs that the status names.
+	// maxListedRejections limits how many rejected jobs the sidecar's status lists individually.
 	maxListedRejections = 10
-	// rejectionBucket is the precision of [MaxRequeuesRetention] in the count.
+	// rejectionBucket is the width of the time buckets in which rejections are counted. Counts
+	// expire one whole bucket at a time.
 	rejectionBucket = 10 * time.Minute
 )
 
-// MaxRequeuesJob is a job that the sidecar has rejected under max_requeues.
+// MaxRequeuesJob is a job that the sidecar rejected because it exceeded its rule's max_requeues.
 type MaxRequeuesJob struct {
 	At time.Time `json:"at"`
 	Label
 	TargetID string `json:"target_id"`
-	// Runs counts the requeued runs at all sidecars. Error is the latest error; empty if none is known.
+	// Runs is the number of attempts that ended in a requeue, across all sidecars. Error is the
+	// job's most recent error, or empty if none is known.
 	Runs  int    `json:"runs"`
 	Error string `json:"error,omitempty"`
 }
 
-// rejectionLog has the jobs that were given up within [MaxRequeuesRetention].
+// rejectionLog tracks the jobs that were rejected for exceeding max_requeues within the last
+// [MaxRequeuesRetention].
 type rejectionLog struct {
-	// latest has the newest job first.
+	// latest lists the most recently rejected jobs, newest first.
 	latest []MaxRequeuesJob
-	// counts maps the start of each [rejectionBucket] to the number of jobs that were given up in it.
+	// counts maps the start time of each [rejectionBucket] to the number of jobs rejected during
+	// that bucket.
 	counts map[time.Time]int
 }
 
 func bucketOf(at time.Time) time.Time { return at.UTC().Truncate(rejectionBucket) }
 
-// RecordMaxRequeues adds a job that the sidecar rejects at this moment.
+// RecordMaxRequeues records that the sidecar has just rejected a job for exceeding max_requeues.
 func (b *Board) RecordMaxRequeues(j MaxRequeuesJob) {
 	g := &b.rejections
 	g.forgetOld()
@@ -47,7 +52,8 @@ func (b *Board) RecordMaxRequeues(j MaxRequeuesJob) {
 	g.counts[bucketOf(j.At)]++
 }
 
-// MaxRequeuesJobs returns the latest jobs that were given up within [MaxRequeuesRetention], and the number of all.
+// MaxRequeuesJobs returns the most recent jobs that were rejected for exceeding max_requeues, and
+// the total number of such jobs within the last [MaxRequeuesRetention].
 func (b *Board) MaxRequeuesJobs() (latest []MaxRequeuesJob, total int) {
 	b.rejections.forgetOld()
 	for _, n := range b.rejections.counts {

@@ -8,16 +8,20 @@ import (
 )
 
 const (
-	// supersededThreshold is the number of runs of one message at which [KindSuperseded] begins.
+	// supersededThreshold is how many attempts of one message must have a write refused as
+	// superseded before the [KindSuperseded] alert is raised.
 	supersededThreshold = 4
-	// maxSuperseded bounds the messages whose runs are counted. Beyond it, all counts begin again.
+	// maxSuperseded limits how many messages have their superseded attempts counted. When the limit
+	// is exceeded, all counts are reset.
 	maxSuperseded = 10_000
-	// maxOriginAlerts bounds the alerts that the status shows. originAlertEvery is the interval of one kind for one queue.
+	// maxOriginAlerts limits how many [OriginAlert] values the sidecar's status lists.
+	// originAlertEvery is the minimum time between two alerts of the same kind for the same queue.
 	maxOriginAlerts  = 20
 	originAlertEvery = time.Minute
 )
 
-// OriginAlert is the latest alert of one kind for one queue.
+// OriginAlert is an alert about writes under "origin: ordered". The board retains only the most
+// recent alert of each kind per queue.
 type OriginAlert struct {
 	At       time.Time `json:"at"`
 	Kind     string    `json:"alert"`
@@ -26,13 +30,16 @@ type OriginAlert struct {
 	Detail   string    `json:"detail"`
 }
 
-// attemptCount counts runs. last is the number of the latest one.
+// attemptCount counts a message's attempts. last identifies the attempt that was counted most
+// recently, so that no attempt is counted twice.
 type attemptCount struct {
 	attempts int
 	last     uint64
 }
 
-// RecordSuperseded counts a run of a message whose write has got superseded. Each run has its own number above zero.
+// RecordSuperseded records that a job's write was refused as superseded, and raises
+// [KindSuperseded] if that has happened in too many attempts of the same message. attempt must be a
+// nonzero number that is unique to the attempt.
 func (b *Board) RecordSuperseded(j Label, targetID, message string, attempt uint64) {
 	count, known := b.superseded[message]
 	if count.last == attempt {
@@ -47,7 +54,8 @@ func (b *Board) RecordSuperseded(j Label, targetID, message string, attempt uint
 	}
 }
 
-// RaiseOriginAlert raises an alert, unless the job's queue has just had one of its kind.
+// RaiseOriginAlert logs and records an [OriginAlert], unless the same kind of alert was raised for
+// the job's queue within the last minute.
 func (b *Board) RaiseOriginAlert(j Label, targetID, kind, detail string) {
 	same := func(a OriginAlert) bool { return a.Kind == kind && a.Queue == j.Queue }
 	if i := slices.IndexFunc(b.origins, same); i >= 0 && time.Since(b.origins[i].At) < originAlertEvery {
@@ -60,5 +68,5 @@ func (b *Board) RaiseOriginAlert(j Label, targetID, kind, detail string) {
 	b.opts.Logger.Error(detail, zap.String("alert", kind), zap.String("target_id", a.TargetID), zap.String("queue", a.Queue), FieldIfSet("kind", j.Kind))
 }
 
-// OriginAlerts returns the latest alerts about origins, the newest first.
+// OriginAlerts returns the most recent alerts about writes under "origin: ordered", newest first.
 func (b *Board) OriginAlerts() []OriginAlert { return slices.Clone(b.origins) }

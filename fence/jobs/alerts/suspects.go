@@ -5,17 +5,19 @@ import (
 	"strings"
 )
 
-// Suspects reports whether the refusal names a job.
+// Suspects reports whether job is listed among the jobs that may have made the refused write.
 func (p *Refusal) Suspects(job Label) bool { return slices.Contains(p.result.Jobs, job) }
 
-// SuspectsUnleased reports whether the refusal names a job that lacks its lease by mistake.
+// SuspectsUnleased reports whether the refused write may have come from a job that should have a
+// lease but is running without one.
 func (p *Refusal) SuspectsUnleased() bool { return p.suspectLacksLease }
 
-// MarkUnleased sets [Refusal.SuspectsUnleased].
+// MarkUnleased records that the refused write may have come from a job that should have a lease but
+// is running without one.
 func (p *Refusal) MarkUnleased() { p.suspectLacksLease = true }
 
-// RemoveSuspect removes a job from the suspects of each refusal that has a likelier author. The job stays a suspect of a write for its
-// own target.
+// RemoveSuspect stops listing job as a possible source of each refused write for which
+// hasLikelierWriter returns true. The job remains listed for writes to its own key, targetID.
 func (all Refusals) RemoveSuspect(job Label, targetID string, hasLikelierWriter func(*Refusal) bool) {
 	clearIn := func(p *Refusal) {
 		if !p.isReported() && p.result.TargetID != targetID && hasLikelierWriter(p) {
@@ -33,7 +35,8 @@ func (all Refusals) RemoveSuspect(job Label, targetID string, hasLikelierWriter 
 	}
 }
 
-// removeSuspect removes the last suspect with a label, unless it is the only one. Jobs without an id can have equal labels.
+// removeSuspect removes job from the possible sources of the write, unless it is the only job
+// listed. Jobs without IDs can have identical labels, so only the last match is removed.
 func (p *Refusal) removeSuspect(job Label) {
 	r := &p.result
 	for i, suspect := range slices.Backward(r.Jobs) {
@@ -48,7 +51,7 @@ func (p *Refusal) removeSuspect(job Label) {
 	}
 }
 
-// kindsOf names the kinds of some jobs, as in "tasks.bill or tasks.ship".
+// kindsOf lists the distinct types of the given jobs, as in "tasks.bill or tasks.ship".
 func kindsOf(suspects []Label) string {
 	var kinds []string
 	for _, s := range suspects {

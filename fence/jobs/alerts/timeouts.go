@@ -6,26 +6,29 @@ import (
 	"go.uber.org/zap"
 )
 
-// TimedOutJob is a job that has timed out although an earlier attempt had also taken too long.
+// TimedOutJob is a job that has timed out again after an earlier attempt also timed out.
 type TimedOutJob struct {
 	Label
 	TargetID string
-	// Limit describes the timeout that the attempt has exceeded.
+	// Limit describes the timeout that the attempt exceeded.
 	Limit string
 }
 
 // timeouts collects repeated timeouts until the next alert. All jobs that a worker has prefetched
 // behind a hanging job time out together, so they share one log line.
 type timeouts struct {
-	// first is the earliest of count unreported jobs. A hanging job times out before those behind it.
+	// count is the number of timeouts since the last alert, and first is the earliest of those
+	// jobs. The first job is the likely culprit, because a hanging job times out before the jobs
+	// prefetched behind it.
 	first TimedOutJob
 	count int
-	// timer is set until a whole [MinAlertInterval] has passed without a further timeout.
+	// timer schedules the next alert. It is reset to nil after a whole [MinAlertInterval] without a
+	// timeout.
 	timer *time.Timer
 }
 
-// RecordRepeatedTimeout raises [KindFailing] for a job's second or later timeout, at most once in
-// [MinAlertInterval] for all jobs.
+// RecordRepeatedTimeout records a job's second or later timeout, and schedules a [KindFailing]
+// alert. The alert is raised at most once per [MinAlertInterval], and covers all jobs.
 func (b *Board) RecordRepeatedTimeout(j TimedOutJob) {
 	t := &b.timeouts
 	if t.count++; t.count == 1 {
@@ -36,7 +39,8 @@ func (b *Board) RecordRepeatedTimeout(j TimedOutJob) {
 	}
 }
 
-// alertTimeouts is called by the timer.
+// alertTimeouts raises an alert if any jobs have timed out since the last alert. It runs on the
+// timer.
 func (b *Board) alertTimeouts() {
 	b.opts.Lock.Lock()
 	defer b.opts.Lock.Unlock()
@@ -48,7 +52,8 @@ func (b *Board) alertTimeouts() {
 	b.timeouts.timer.Reset(MinAlertInterval)
 }
 
-// closeTimeouts stops the timer, and raises the alert that was still pending.
+// closeTimeouts stops the alert timer, and immediately reports any timeouts that haven't been
+// reported yet.
 func (b *Board) closeTimeouts() {
 	if b.timeouts.timer != nil {
 		b.timeouts.timer.Stop()
@@ -58,7 +63,8 @@ func (b *Board) closeTimeouts() {
 	}
 }
 
-// logTimeouts raises the alert. It names the first unreported job, and counts all of them.
+// logTimeouts raises the [KindFailing] alert for repeated timeouts, logging the details of the
+// first unreported job and the total number of unreported timeouts.
 func (b *Board) logTimeouts() {
 	j := b.timeouts.first
 	b.opts.OnAlert(KindFailing)

@@ -1,4 +1,5 @@
-// Package jobstest has stand-ins for package jobs, for the tests of the adapters.
+// Package jobstest provides stub implementations of the interfaces in package jobs, for testing the
+// CouchDB and RabbitMQ adapters.
 package jobstest
 
 import (
@@ -10,7 +11,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// NoResults is the [jobs.Results] of an adapter whose worker has no jobs.
+// NoResults is a no-op [jobs.Results], for testing an adapter whose worker has no jobs.
 type NoResults struct{}
 
 // HasJobAtWorker implements [jobs.Results].

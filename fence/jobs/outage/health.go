@@ -5,46 +5,51 @@ import (
 	"time"
 )
 
-// Severity says how far the servers can explain that a run has failed. A higher value explains more.
+// Severity rates how unhealthy the sidecar's upstream servers were during a job's attempt. The
+// higher the value, the more likely it is that the servers, and not the job, caused the attempt to
+// fail.
 type Severity uint8
 
 const (
-	// Healthy means that the servers have responded.
+	// Healthy means that the servers responded normally.
 	Healthy Severity = iota
-	// Degraded means that a server has failed on a request, or is slow with one. The request itself may be the cause.
+	// Degraded means that a server failed a request or was slow to answer it. The request itself
+	// may be to blame.
 	Degraded
-	// Down means that a server was unreachable, or has not taken a request.
+	// Down means that a server was unreachable or didn't accept a request.
 	Down
 )
 
 const (
-	// slowRequest is how long a request must be open to count as trouble.
+	// slowRequest is how long a request can be in flight before its server counts as [Degraded].
 	slowRequest = time.Second
-	// SlowCall is how long the lease store or RabbitMQ may take for a write before they count as down. Unlike a query of CouchDB,
-	// no write is slow by itself.
+	// SlowCall is how long the lease store or RabbitMQ can take to handle a write before it counts
+	// as [Down]. Unlike CouchDB queries, these writes are never inherently slow.
 	SlowCall = 500 * time.Millisecond
 )
 
-// Health has the signs of trouble that one sidecar has seen. It is safe for concurrent use, and its zero value has no signs.
+// Health tracks the server failures and slow requests that one sidecar has observed. It is safe for
+// concurrent use, and its zero value is ready to use.
 type Health struct {
 	mu sync.Mutex
-	// latest has the time of the latest sign of each kind.
+	// latest records when a problem of each severity was last observed.
 	latest [Down + 1]time.Time
-	// openOutages counts the outages that have not ended.
+	// openOutages is the number of outages in progress.
 	openOutages int
 	open        map[*Request]struct{}
-	// lastResponse is when the latest response has begun.
+	// lastResponse is when a server most recently started responding to any request.
 	lastResponse time.Time
 }
 
-// Record records a sign of trouble.
+// Record records that a server problem of the given severity has just been observed.
 func (h *Health) Record(t Severity) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.latest[t] = time.Now()
 }
 
-// BeginOutage records that a server is down, until end is called.
+// BeginOutage records that a server is down. The outage lasts until the returned function is
+// called.
 func (h *Health) BeginOutage() (end func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -57,13 +62,13 @@ func (h *Health) BeginOutage() (end func()) {
 	}
 }
 
-// Request is a request of the worker that its server has not completed.
+// Request tracks an in-flight request from the worker to a server.
 type Request struct {
 	health *Health
 	began  time.Time
 }
 
-// BeginRequest records a request. The caller must call [Request.End].
+// BeginRequest starts tracking an in-flight request. The caller must call [Request.End].
 func (h *Health) BeginRequest() *Request {
 	r := &Request{health: h, began: time.Now()}
 	h.mu.Lock()
@@ -75,14 +80,15 @@ func (h *Health) BeginRequest() *Request {
 	return r
 }
 
-// RecordResponse records that the response to a request begins.
+// RecordResponse records that the server has started responding to the request.
 func (r *Request) RecordResponse() {
 	r.health.mu.Lock()
 	defer r.health.mu.Unlock()
 	r.health.lastResponse = time.Now()
 }
 
-// End records that a request does not wait any longer, and the trouble that it has met. It may be called again.
+// End stops tracking the request, and records the severity of any server problem that it ran into.
+// It is safe to call End more than once.
 func (r *Request) End(t Severity) {
 	s := r.health
 	s.mu.Lock()
@@ -93,7 +99,8 @@ func (r *Request) End(t Severity) {
 	}
 }
 
-// endCall is [Request.End] for a call to the lease store. Its client hides a short outage by connecting again.
+// endCall is [Request.End] for a call to the lease store. A slow call counts as an outage, because
+// the store's client hides short outages by reconnecting.
 func (r *Request) endCall() {
 	if time.Since(r.began) >= SlowCall {
 		r.End(Down)
@@ -102,7 +109,9 @@ func (r *Request) endCall() {
 	r.End(Healthy)
 }
 
-// WorstSince returns the worst trouble since a run has begun. No request tells its run, so the trouble of one applies to all runs.
+// WorstSince returns the most severe server problem observed since began, the start of a job's
+// attempt. Requests can't be traced to a specific attempt, so a problem with any request counts for
+// all attempts.
 func (h *Health) WorstSince(began time.Time) Severity {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -112,8 +121,9 @@ func (h *Health) WorstSince(began time.Time) Severity {
 	if !h.latest[Degraded].Before(began) {
 		return Degraded
 	}
-	// A worker can give up on a request without closing its connection. Its later runs may then wait for that connection, and
-	// send no request of their own.
+	// Requests from before the attempt count too, if the server has been silent since. A worker can
+	// abandon a request without closing the connection, and its later attempts may then block on
+	// that connection without sending any request of their own.
 	for r := range h.open {
 		waited := time.Since(r.began)
 		isSlowInRun := !r.began.Before(began) && waited >= slowRequest

@@ -2,23 +2,27 @@ package outage
 
 import "time"
 
-// slowReport is how much longer than usual a report takes in an outage.
+// slowReport is how much extra latency a call to the lease store must have to indicate an outage.
 const slowReport = 500 * time.Millisecond
 
-// slowRetention is how long the store counts as slow after a slow reply.
+// slowRetention is how long the lease store still counts as slow after its last slow reply.
 const slowRetention = 30 * time.Second
 
-// Latency tracks the latency of turn reports, to tell a lease store that is always slow from one that stalled once.
-// It has no lock, and all times are boot times from the caller.
+// Latency distinguishes a lease store that is consistently slow from one that stalled once. It
+// measures the calls in which a sidecar reports its waiting jobs to the store.
+//
+// Latency isn't safe for concurrent use. The caller supplies all times, as durations since boot.
 type Latency struct {
-	// firstSlow and lastSlow are the times of the first and the latest of a series of slow replies.
+	// firstSlow and lastSlow are the times of the first and last reply in the current series of
+	// slow replies.
 	firstSlow, lastSlow time.Duration
-	// usual is the highest latency of a slow report that was sent after firstSlow. It stays zero after a single stall,
-	// because later reports are fast again.
+	// usual is the highest latency among the slow calls that were sent after firstSlow. It remains
+	// zero after a single stall, because the calls that follow a stall are fast again.
 	usual time.Duration
 }
 
-// Record records the latency of one report.
+// Record records the latency of a call to the lease store that started at sent and completed at
+// now.
 func (l *Latency) Record(sent, now time.Duration) {
 	took := now - sent
 	if took < slowReport {
@@ -36,7 +40,8 @@ func (l *Latency) Record(sent, now time.Duration) {
 	l.lastSlow = now
 }
 
-// OutageThreshold returns the latency from which a report counts as an outage of the store.
+// OutageThreshold returns the latency at which a call indicates an outage of the lease store. The
+// threshold is higher while the store is consistently slow.
 func (l *Latency) OutageThreshold(now time.Duration) time.Duration {
 	if now > l.lastSlow+slowRetention {
 		return slowReport

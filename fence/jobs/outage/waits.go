@@ -1,10 +1,13 @@
-// Package outage lets the calls of a job wait for the lease store, and tells an outage from a store that is always slow.
+// Package outage lets a job's calls wait out a lease store outage, and distinguishes an outage from
+// a store that is consistently slow.
 //
-// A short outage of the lease store only delays a job: its writes and its acknowledgement are retried until the
-// write timeout ends. If the store responds by then, they get a second write timeout, which covers the pause of commits
-// after a restart or a failover.
+// A short outage only delays a job, because the job's writes and its acknowledgement are retried
+// until the write timeout expires. If the store is responding again by then, they are given a
+// second write timeout. That covers the period after a restart or failover during which the store
+// pauses all commits.
 //
-// A slow CouchDB or RabbitMQ is a wait, too. couch/writetimeout.go and rabbit/slowbroker.go have the exceptions.
+// Writes also wait for a slow CouchDB or RabbitMQ. See couch/writetimeout.go and
+// rabbit/slowbroker.go for the exceptions.
 package outage
 
 import (
@@ -22,45 +25,50 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Pauses between two attempts at a call while the lease store is unavailable.
+// Backoff between retries of a call while the lease store is unavailable.
 const (
 	firstBackoff = 50 * time.Millisecond
 	maxBackoff   = 500 * time.Millisecond
 )
 
-// probeTimeout bounds the read that shows whether an outage of the lease store is over.
+// probeTimeout is the timeout for the read that checks whether the lease store has recovered.
 const probeTimeout = 2 * time.Second
 
-// leaseStore names the lease store in the status.
+// leaseStore is how the sidecar's status refers to the lease store.
 const leaseStore = "the lease store"
 
-// Waits has the calls of one sidecar that wait for a server. It is safe for concurrent use.
+// Waits tracks the calls in one sidecar that are waiting for an unavailable server, and retries
+// calls to the lease store. It is safe for concurrent use.
 type Waits struct {
 	ctx     context.Context //nolint:containedctx // it lives as long as the sidecar
 	timeout time.Duration
-	// Health has each wait as an outage, and the signs that the adapters add.
+	// Health records each wait as an outage. The CouchDB and RabbitMQ adapters also record the
+	// server problems that they observe here.
 	Health Health
 
 	mu sync.Mutex
-	// awaited counts the waiting writes for each unavailable server.
+	// awaited maps each unavailable server to the number of writes waiting for it.
 	awaited map[string]int
-	// lastOutage is when a call last began to wait for the lease store.
+	// lastOutage is when a call most recently started waiting for the lease store.
 	lastOutage time.Time
 }
 
-// New returns the waits for a write timeout. ctx ends those that have outlasted their callers' deadlines.
+// New returns a Waits that retries calls for up to timeout, the write timeout. Cancelling ctx stops
+// the calls that were extended beyond their caller's deadline.
 func New(ctx context.Context, timeout time.Duration) *Waits {
 	return &Waits{ctx: ctx, timeout: timeout, awaited: map[string]int{}}
 }
 
-// Servers names the servers for which writes wait, or returns "".
+// Servers returns the names of the servers that writes are waiting for, joined by "and", or "" if
+// no write is waiting.
 func (w *Waits) Servers() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return strings.Join(slices.Sorted(maps.Keys(w.awaited)), " and ")
 }
 
-// BeginWait records that a write waits for a server, until end is called.
+// BeginWait records that a write is waiting for the named server. The wait lasts until the returned
+// function is called.
 func (w *Waits) BeginWait(server string) (end func()) {
 	endOutage := w.Health.BeginOutage()
 	w.mu.Lock()
@@ -77,13 +85,14 @@ func (w *Waits) BeginWait(server string) (end func()) {
 	}
 }
 
-// storeUnavailable reports whether a call has failed because the lease store is unavailable, or has not replied.
+// storeUnavailable reports whether err means that the lease store was unavailable or didn't reply.
 func storeUnavailable(err error) bool {
 	code := leaseclient.CodeOf(err)
 	return code == leaseclient.CodeUnavailable || code == leaseclient.CodeOutcomeUnknown
 }
 
-// Retry repeats a call while the lease store is unavailable and wanted returns true, at most for the write timeout.
+// Retry runs call, and retries it with backoff while the lease store is unavailable and shouldRetry
+// returns true. It gives up when the write timeout expires.
 func (w *Waits) Retry(ctx context.Context, shouldRetry func() bool, call func(context.Context) error) error {
 	defer w.Health.BeginRequest().endCall()
 	end := time.Now().Add(w.timeout)
@@ -101,24 +110,27 @@ func (w *Waits) Retry(ctx context.Context, shouldRetry func() bool, call func(co
 	for storeUnavailable(err) && pauses.Wait(ctx) && shouldRetry() {
 		next := call(ctx)
 		if leaseclient.CodeOf(next) == leaseclient.CodeDeadlineExceeded && ctx.Err() != nil {
-			break // the earlier error names the cause
+			break // return the previous error, which says more than a timeout does
 		}
 		err = next
 	}
 	return err
 }
 
-// RecentOutage reports whether writes may still wait because of an outage of the lease store, or of the pause after it.
+// RecentOutage reports whether a lease store outage began recently enough that writes may still be
+// waiting, either for the store or for the commit pause that follows its recovery.
 func (w *Waits) RecentOutage() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Since(w.lastOutage) < 2*w.timeout
 }
 
-// Probe reads a lock from the lease store. Only its error matters.
+// Probe checks that the lease store is responding by reading a lock. Only the returned error is
+// used.
 type Probe func(context.Context, leaseclient.Identity) (string, error)
 
-// Gate wraps a gate, so that a commit is retried while the lease store is unavailable and wanted returns true for its lease.
+// Gate wraps g so that a commit is retried while the lease store is unavailable and shouldRetry
+// returns true for the commit's lease.
 func (w *Waits) Gate(g fence.Gate, shouldRetry func(leaseclient.Ref) bool, probe Probe) fence.Gate {
 	return retryingGate{g, w, shouldRetry, probe}
 }
@@ -130,8 +142,9 @@ type retryingGate struct {
 	probe       Probe
 }
 
-// Begin implements [fence.Gate]. After a restart or a failover the store pauses all commits. That pause must not count as
-// a part of the outage, so a job's write gets a second write timeout if the store is back when the first one ends.
+// Begin implements [fence.Gate]. If the write timeout expires during an outage but the store is
+// responding again, the write is given a second write timeout. The store pauses all commits after a
+// restart or failover, and that pause shouldn't count as part of the outage.
 func (g retryingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	var accepted []*fence.Accepted
 	var unknown error
@@ -139,15 +152,16 @@ func (g retryingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []
 	begin := func(ctx context.Context) (err error) {
 		accepted, err = g.Gate.Begin(ctx, ref, commits)
 		if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
-			// A settler may finish these commits before they are withdrawn. On the retry, the store recognizes them by their
-			// ids.
+			// The store may have accepted these commits, and another process may apply them before
+			// they are withdrawn. The store recognizes them by their IDs on the retry.
 			unknown, commits = err, fence.ForRetry(commits)
 		}
 		return err
 	}
 	first := ctx
 	if _, limited := ctx.Deadline(); !limited && g.waits.timeout > 0 {
-		// A job's write has no deadline while it may wait for a slow CouchDB. The call to the store still needs one.
+		// A job's write may have no deadline, so that it can wait for a slow CouchDB. The call to
+		// the lease store still needs a deadline.
 		var cancel context.CancelFunc
 		first, cancel = context.WithTimeout(ctx, g.waits.timeout)
 		defer cancel()
@@ -168,7 +182,7 @@ func (g retryingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []
 	return accepted, err
 }
 
-// secondWait returns a context with a new write timeout in place of the caller's deadline.
+// secondWait returns a context in which a fresh write timeout replaces the caller's deadline.
 func (w *Waits) secondWait(caller context.Context) (context.Context, context.CancelFunc) {
 	if _, limited := caller.Deadline(); limited && !errors.Is(caller.Err(), context.Canceled) {
 		caller = context.WithoutCancel(caller)
@@ -181,7 +195,8 @@ func (w *Waits) secondWait(caller context.Context) (context.Context, context.Can
 	}
 }
 
-// storeResponds reports whether the lease store replies to a read of a lock.
+// storeResponds reports whether the lease store answers a read of the given lock within
+// probeTimeout.
 func (g retryingGate) storeResponds(ctx context.Context, id leaseclient.Identity) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -7,8 +7,10 @@ import (
 
 func linkFingerprint(taskID string) fingerprint { return fingerprintOf("link", taskID, "") }
 
-// FailedChain returns the run whose failure a message reports under the id of a later link, or nil. Only a run in hand that
-// has had a write refused is returned. may says which leases the worker may use; nil allows all.
+// FailedChain recognizes the failure results that Celery publishes for the remaining tasks of a
+// chain when one task fails. If m is such a result, it returns the attempt that failed, provided
+// that the attempt is still at the worker and had a write refused. Otherwise it returns nil. may
+// reports which leases the worker may use; nil allows all.
 func (t *Table) FailedChain(m Message, may func(leaseclient.Identity) bool) *Match {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -17,7 +19,7 @@ func (t *Table) FailedChain(m Message, may func(leaseclient.Identity) bool) *Mat
 		switch {
 		case !t.running[r], !m.mayBeSentBy(r, may):
 		case r.continued, !r.hadWriteRefused():
-			return nil // the failure may be a real one
+			return nil // the failure may be genuine, and not caused by the sidecar
 		case celery.IsFailure(m.json()):
 			failed = &Match{Attempt: r, Reply: true}
 		}

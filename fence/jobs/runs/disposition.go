@@ -7,32 +7,38 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
-// Disposition says how the sidecar handles the copy or the reply of a job.
+// Disposition is how the sidecar handles a message that a worker publishes as a copy of a job or as
+// a reply to it.
 type Disposition uint8
 
 const (
-	// Fenced means that the worker still has the job, so the message needs the run's lease.
+	// Fenced means that the job is still at the worker, so the message is published under the
+	// attempt's lease.
 	Fenced Disposition = iota
-	// Passes means that the message needs no lease: the worker's ack or reject was forwarded, or the message may be another
+	// Passes means that the message is published without a lease, either because the worker's ack
+	// or reject has already been forwarded to the broker, or because the message may be a different
 	// job.
 	Passes
-	// Discarded means that the job runs again, so the message is dropped if it is [Table.IsRedundant].
+	// Discarded means that the job will be retried, so the message is discarded if
+	// [Table.IsRedundant] reports that the retry will replace it.
 	Discarded
 )
 
-// Disposition decides how a matched message that names no lease is handled.
+// Disposition decides how to handle a message that matches an attempt but carries no lease ID.
 func (t *Table) Disposition(m *Match) Disposition {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	disposition := m.disposition()
 	if disposition == Discarded && m.isCopy() && (m.copyRerouted || m.copyDiscarded && !m.ended.IsZero()) {
-		// The run's copy was seen before, so this message may be a new job. Dropping it could lose that job.
+		// A copy from this attempt has already been seen, so this message may be a new job that
+		// merely looks the same. Discarding it could lose that job.
 		return Passes
 	}
 	return disposition
 }
 
-// DispositionWithLeaseID is [Table.Disposition] for a message that names the run's lease. Nobody else has sent it, so only the run's state counts.
+// DispositionWithLeaseID is like [Table.Disposition], for a message that carries the attempt's
+// lease ID. The sender is then certain, so only the attempt's state matters.
 func (t *Table) DispositionWithLeaseID(m *Match) Disposition {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -51,9 +57,13 @@ func (m *Match) disposition() Disposition {
 
 func (a *Attempt) needsRetry() bool { return a.ended.IsZero() && a.NeedsRetry != nil && a.NeedsRetry() }
 
-// IsRedundant reports whether the job's next run is known to replace a message. A next run may find its work done outside the
-// fence, and send nothing. So a further job is superfluous only if its sender has failed because of the fence. A reply or
-// a changed copy is a result, which the next run must send again.
+// IsRedundant reports whether the job's retry is known to publish a replacement for the matched
+// message, which makes the message safe to discard.
+//
+// A reply or a changed copy is a result, which the retry must publish again. A follow-up job is
+// different: the retry may find its work already done in an unfenced system, and publish nothing. A
+// follow-up job is therefore redundant only if the attempt that published it failed because the
+// sidecar refused a write.
 func (t *Table) IsRedundant(m *Match) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -63,8 +73,9 @@ func (t *Table) IsRedundant(m *Match) bool {
 	return !m.Other && !m.mayBeOtherReply && !(m.matchesOnlyByID && t.hasOtherSender(m.Attempt))
 }
 
-// hasOtherSender reports whether a run has stopped long ago, or a valid run of a later job with its target and id may be sending.
-// t.mu must be held.
+// hasOtherSender reports whether a message with the IDs of attempt r may have come from somewhere
+// else. That is the case if r stopped a while ago, or if a later job with the same key and ID has
+// an attempt that isn't stale. t.mu must be held.
 func (t *Table) hasOtherSender(r *Attempt) bool {
 	stopped := t.endedBefore(r, EndedRetention) && r.Stopped != nil && r.Stopped()
 	laterJob := func(o *Attempt) bool {
@@ -74,14 +85,16 @@ func (t *Table) hasOtherSender(r *Attempt) bool {
 	return stopped || slices.ContainsFunc(t.forwarded, laterJob) || slices.ContainsFunc(slices.Collect(maps.Keys(t.running)), laterJob)
 }
 
-// hadWriteRefused reports whether the sidecar has refused a write of the run. An abandoned run may still be writing.
+// hadWriteRefused reports whether the sidecar has refused any of the attempt's writes. The answer
+// can still change after the attempt is [Abandoned], because the worker may still be running it.
 func (a *Attempt) hadWriteRefused() bool {
 	mayWrite := a.ended.IsZero() || a.outcome == Abandoned
 	return a.refused || mayWrite && a.WriteRefused != nil && a.WriteRefused()
 }
 
-// Discard records that a message is dropped, and marks each job that may have sent it for a rerun. It reports false if the
-// job's ack or reject was forwarded meanwhile, so that the message must pass.
+// Discard records that the matched message is being discarded, and marks every job that may have
+// sent it for a retry. It returns false if the job's ack or reject has been forwarded in the
+// meantime, in which case the caller must publish the message after all.
 func (t *Table) Discard(m *Match) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -2,34 +2,45 @@ package timelimit
 
 import "time"
 
-// A busy target keeps the longer time limit that one of its jobs has needed. Otherwise each long task of a chain of that
-// target would run twice, and each run would send the rest. A job that hangs inherits that limit, too, so the rule has bounds:
+// When a job needs an extended timeout to finish, later jobs with the same key inherit that
+// timeout. Otherwise every long task in a chain on that key would time out and run twice, and both
+// attempts would publish the rest of the chain. A hanging job inherits the longer timeout too, so
+// inheritance is limited:
 //
-//   - Only a job that has finished passes a limit on, and only the shortest limit that was enough for it.
-//   - The target keeps a limit for as long as that limit lasts, counted from the end of the last job that has needed it.
-//   - Once the ordinary limit has passed since then, the table forgets a target without jobs, and so its longer limit.
-//   - Jobs of other targets get an inherited limit only while they may wait behind its job in the client's buffer.
+//   - Only a job that finished passes on a timeout, and only the shortest timeout that would have
+//     been enough for it.
+//   - An extended timeout is remembered for its own duration, counted from the end of the last job
+//     that needed it.
+//   - Once the normal timeout has elapsed since that job ended, the job table forgets the key as
+//     soon as it has no jobs, and the extended timeout with it.
+//   - An inherited timeout applies to jobs with other keys only while they may be waiting behind
+//     the inheriting job in the client's prefetch buffer.
 //
-// A job's time counts from its handout. The sidecar sees the same acknowledgements from one thread with short jobs in its
-// buffer, and from many threads with long jobs. So short jobs that lie in the buffer for longer than the ordinary limit keep
-// their target's longer limit, too.
+// A job's running time is measured from its delivery to the worker. The sidecar can't distinguish
+// one thread working through a buffer of short jobs from many threads running long jobs. Short jobs
+// that sit in the buffer for longer than the normal timeout therefore also preserve their key's
+// extended timeout.
 //
-// A chain over several targets, or with countdowns that outlast the record, gets no help from this rule. It can multiply
-// unless the worker cancels its lost runs.
+// Inheritance doesn't help a chain that spans several keys, or whose countdowns are longer than the
+// timeout is remembered. Such a chain can multiply unless the worker stops its stale attempts.
 //
-// The record stays in one sidecar, so a chain can still time out once at each replica.
+// Extended timeouts aren't shared between sidecars, so a chain can still time out once per replica.
 
-// KeyLimits has the longer limits that the jobs of one target have needed.
+// KeyLimits remembers the extended timeouts that recent jobs with one key have needed, so that
+// later jobs with that key can inherit them.
 type KeyLimits struct {
-	// until[n] is the time until which a job starts as if it had timed out n+1 times.
+	// until[n] is the time until which new jobs start with the timeout of a job that has already
+	// timed out n+1 times.
 	until       [maxOverruns]time.Duration
 	retainUntil time.Duration
 }
 
-// RetainUntil returns how long the caller must keep the record, since the target's next job may still be in the queue.
+// RetainUntil returns the time until which the caller must retain k even if the key has no jobs,
+// because the key's next job may still be in the queue.
 func (k *KeyLimits) RetainUntil() time.Duration { return k.retainUntil }
 
-// RecordFinished records the limit that a job has needed, whose run took some time.
+// RecordFinished records which extended timeout, if any, a finished job needed. l is the job's
+// limit, and took is the duration of its final attempt.
 func (k *KeyLimits) RecordFinished(l *Limit, now, took time.Duration) {
 	ordinary := l.rule.shortestLimit()
 	for n := range min(l.overruns, maxOverruns) {
@@ -39,7 +50,7 @@ func (k *KeyLimits) RecordFinished(l *Limit, now, took time.Duration) {
 	}
 }
 
-// Inherit gives a job the longest limit that its target has kept.
+// Inherit raises the job's timeout to the longest one that is still remembered for its key.
 func (l *Limit) Inherit(k *KeyLimits, now time.Duration) {
 	for n, until := range k.until {
 		if until != 0 && now < until {
@@ -49,7 +60,7 @@ func (l *Limit) Inherit(k *KeyLimits, now time.Duration) {
 	}
 }
 
-// shortestLimit returns the limit that can end a first run soonest.
+// shortestLimit returns the shortest time after which a job's first attempt can time out.
 func (r Rule) shortestLimit() time.Duration {
 	switch {
 	case r.YieldAfter == 0:

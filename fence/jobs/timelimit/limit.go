@@ -1,7 +1,11 @@
-// Package timelimit decides when the run of a job has taken too long, and how long its next run may take.
+// Package timelimit decides when a job's attempt has timed out, and how much time the next attempt
+// is given.
 //
-// A run ends at its deadline if the limit is hard, or when others have waited for its target for as long as yield_after says.
-// The next run then gets three times as long. The package has no lock and no clock: all times are boot times from the caller.
+// An attempt times out in one of two ways: it reaches a hard deadline, or others have been waiting
+// for its key for the time set by yield_after. The next attempt is then given three times as long.
+//
+// The package does no locking and reads no clock. The caller supplies all times, as durations since
+// boot.
 package timelimit
 
 import (
@@ -10,48 +14,57 @@ import (
 )
 
 const (
-	// growthFactor is the factor by which a limit grows after a run that has exceeded it. With the default limit, the second run gets
-	// 30 minutes, which is RabbitMQ's default consumer timeout.
+	// growthFactor multiplies a job's timeout after each attempt that times out. With the default
+	// timeout, the second attempt is given 30 minutes, which matches RabbitMQ's default consumer
+	// timeout.
 	growthFactor = 3
-	// maxOverruns is how many times a limit grows.
+	// maxOverruns is the maximum number of times that a job's timeout is multiplied by
+	// growthFactor.
 	maxOverruns = 5
 )
 
-// Rule has the limits of a job's first run.
+// Rule configures the timeouts of a job's first attempt.
 type Rule struct {
-	// Timeout is the time until the deadline, and Setting is the variable that sets it.
+	// Timeout is how long the attempt may run. Setting is the name of the environment variable that
+	// configures Timeout, for use in messages.
 	Timeout time.Duration
 	Setting string
-	// YieldAfter is how long others may wait, or zero. With it, the deadline ends a run only if HardLimit is set.
+	// YieldAfter is how long others may wait for the job's key before the attempt times out, or
+	// zero for no such limit. If YieldAfter is set, Timeout is enforced only if HardLimit is also
+	// set.
 	YieldAfter time.Duration
 	HardLimit  bool
 }
 
-// Limit is the time limit of one job, through all of its runs.
+// Limit tracks the timeout of one job across all its attempts.
 type Limit struct {
 	rule Rule
-	// overruns counts the earlier runs that took too long. inherited is set if the count comes from [KeyLimits].
+	// overruns is the number of earlier attempts that timed out, which determines the current
+	// timeout. inherited is set if that number came from other jobs with the same key; see
+	// [KeyLimits].
 	overruns  int
 	inherited bool
-	// isRetry is set if an earlier attempt of this same job took too long.
+	// isRetry is set if an earlier attempt of this same job timed out.
 	isRetry bool
 
 	deadline time.Duration
-	// hasWaiters is set while others wait, and waitedFor is the sum of those times. yielded is set once it has reached the limit.
+	// hasWaiters is set while others are waiting for the job's key, and waitedFor is the total time
+	// they have waited. yielded is set once that total reaches the yield_after limit.
 	hasWaiters bool
 	waitedFor  time.Duration
 	yielded    bool
 	exceeded   bool
 }
 
-// New returns the limit of a job that has not run.
+// New returns the Limit for a job that hasn't run yet.
 func New(r Rule) Limit { return Limit{rule: r} }
 
-// Hard reports whether the deadline ends a run even if nobody waits.
+// Hard reports whether an attempt times out at its deadline even if nobody is waiting for its key.
 func (l *Limit) Hard() bool { return l.rule.YieldAfter == 0 || l.rule.HardLimit }
 
-// Timeout returns the time that the current run gets. Unless the limit is hard, it only bounds the silence of the worker and the
-// wait for a lost run.
+// Timeout returns the timeout of the current attempt. If the limit isn't [Limit.Hard], the attempt
+// may run longer, and the value only limits how long the worker may be silent and how long the
+// sidecar waits for a stale attempt.
 func (l *Limit) Timeout() time.Duration {
 	timeout := scaledLimit(l.rule.Timeout, l.overruns)
 	if l.Hard() {
@@ -60,7 +73,8 @@ func (l *Limit) Timeout() time.Duration {
 	return max(timeout, l.YieldAfter())
 }
 
-// OwnTimeout is [Limit.Timeout], or zero if the job has only inherited that time.
+// OwnTimeout returns [Limit.Timeout], or zero if the job inherited its timeout from other jobs with
+// the same key.
 func (l *Limit) OwnTimeout() time.Duration {
 	if l.inherited {
 		return 0
@@ -68,26 +82,30 @@ func (l *Limit) OwnTimeout() time.Duration {
 	return l.Timeout()
 }
 
-// YieldAfter returns how long others may wait for the current run.
+// YieldAfter returns how long others may wait for the job's key before the current attempt times
+// out.
 func (l *Limit) YieldAfter() time.Duration { return scaledLimit(l.rule.YieldAfter, l.overruns) }
 
-// Start begins a run.
+// Start starts timing a new attempt with the given deadline.
 func (l *Limit) Start(deadline time.Duration) {
 	l.deadline, l.hasWaiters, l.waitedFor, l.yielded = deadline, false, 0, false
 }
 
-// Restart gives a run its time again, since it may have waited in the client's buffer. It is too late once the run has
-// exceeded its limit.
+// Restart restarts the current attempt's timer, because the job may have been waiting in the
+// client's prefetch buffer until now. It has no effect if the attempt has already timed out.
 func (l *Limit) Restart(deadline time.Duration) {
 	if !l.exceeded {
 		l.deadline, l.waitedFor = deadline, 0
 	}
 }
 
-// MayYield reports whether others can end the run by waiting.
+// MayYield reports whether the attempt can still time out under yield_after, that is, because
+// others are waiting for its key.
 func (l *Limit) MayYield() bool { return l.rule.YieldAfter > 0 && !l.exceeded }
 
-// CountWait records whether others have waited during the time that has just passed.
+// CountWait records whether others were waiting for the job's key during the interval of length
+// passed that ended at now. The attempt is due to time out once the total wait reaches
+// [Limit.YieldAfter].
 func (l *Limit) CountWait(now, passed time.Duration, hasWaiters bool) {
 	if l.hasWaiters = hasWaiters; !hasWaiters {
 		return
@@ -98,15 +116,18 @@ func (l *Limit) CountWait(now, passed time.Duration, hasWaiters bool) {
 	}
 }
 
-// Due reports whether the run must end, and since when.
+// Due reports whether the attempt is due to time out, and the time at which it became due.
 func (l *Limit) Due(now time.Duration) (since time.Duration, due bool) {
 	return l.deadline, l.yielded || l.Hard() && now >= l.deadline
 }
 
-// RunsLong reports whether the run goes on beyond its deadline, since the limit is not hard.
+// RunsLong reports whether the attempt is past its deadline but may keep running, because the limit
+// isn't [Limit.Hard].
 func (l *Limit) RunsLong(now time.Duration) bool { return !l.Hard() && !l.yielded && now >= l.deadline }
 
-// Left returns the remaining time and the limit that ends the run first. Both are zero while no time counts.
+// Left returns the time remaining until the attempt times out, and the full length of whichever
+// timeout expires first. Both are zero if there is no hard deadline and nobody is waiting for the
+// key.
 func (l *Limit) Left(now time.Duration) (left, total time.Duration) {
 	if l.Hard() {
 		left, total = l.deadline-now, l.Timeout()
@@ -117,20 +138,21 @@ func (l *Limit) Left(now time.Duration) (left, total time.Duration) {
 	return left, total
 }
 
-// MarkExceeded records that the run has taken too long. It reports whether the run has just reached its deadline.
+// MarkExceeded marks the attempt as timed out. It returns true only on the first call, and only if
+// the cause is the deadline and not yield_after.
 func (l *Limit) MarkExceeded() (atDeadline bool) {
 	atDeadline, l.exceeded = !l.exceeded && !l.yielded, true
 	return atDeadline
 }
 
-// Exceeded reports whether the current run has taken too long.
+// Exceeded reports whether the current attempt has timed out.
 func (l *Limit) Exceeded() bool { return l.exceeded }
 
-// IsRetry reports whether an earlier attempt of the same job took too long. A longer limit that the
-// job has only inherited from its key doesn't count.
+// IsRetry reports whether an earlier attempt of the same job timed out. Inheriting an extended
+// timeout from other jobs with the same key doesn't count.
 func (l *Limit) IsRetry() bool { return l.isRetry }
 
-// Overruns counts the runs that have taken too long, including the current one.
+// Overruns returns the number of attempts that have timed out, including the current attempt.
 func (l *Limit) Overruns() int {
 	if l.exceeded {
 		return l.overruns + 1
@@ -138,25 +160,30 @@ func (l *Limit) Overruns() int {
 	return l.overruns
 }
 
-// GrewWithoutTimeout reports whether the job has a longer limit although it has never timed out.
+// GrewWithoutTimeout reports whether the job's timeout has been extended even though the job itself
+// has never timed out.
 func (l *Limit) GrewWithoutTimeout() bool { return l.overruns > 0 && !l.isRetry && !l.exceeded }
 
-// Resume takes over [Limit.Overruns] and [Limit.GrewWithoutTimeout] of an earlier delivery.
+// Resume restores the state of a redelivered job from the values that [Limit.Overruns] and
+// [Limit.GrewWithoutTimeout] returned for its previous delivery.
 func (l *Limit) Resume(overruns int, withoutTimeout bool) {
 	l.overruns, l.isRetry = overruns, overruns > 0 && !withoutTimeout
 }
 
-// Extend gives the next run more time, although the current one has not exceeded its limit.
+// Extend gives the job's next attempt a longer timeout, even though the current attempt hasn't
+// timed out.
 func (l *Limit) Extend() { l.overruns++ }
 
-// NextAttempt prepares the job's next run.
+// NextAttempt prepares the limit for a retry of the job, extending the timeout if the current
+// attempt timed out.
 func (l *Limit) NextAttempt() {
 	l.inherited = l.inherited && !l.exceeded
 	l.isRetry = l.isRetry || l.exceeded
 	l.overruns, l.exceeded = l.Overruns(), false
 }
 
-// DescribeOverrun describes the limit that the run has exceeded, or returns "" if it has not.
+// DescribeOverrun returns a message explaining which timeout the attempt exceeded, or "" if it
+// hasn't timed out.
 func (l *Limit) DescribeOverrun() string {
 	switch {
 	case !l.exceeded:
@@ -169,7 +196,8 @@ func (l *Limit) DescribeOverrun() string {
 	return fmt.Sprintf(text, l.Timeout(), l.rule.Setting, scaledLimit(l.rule.Timeout, l.Overruns()))
 }
 
-// StatusDetail describes the limit of a run for the status, or returns "" for an ordinary one.
+// StatusDetail describes the attempt's timeout for the sidecar's status, or returns "" if there is
+// nothing unusual about it.
 func (l *Limit) StatusDetail() string {
 	switch {
 	case l.exceeded:
@@ -185,7 +213,8 @@ func (l *Limit) StatusDetail() string {
 	return ""
 }
 
-// scaledLimit returns a limit after a number of runs that took too long.
+// scaledLimit returns the extended timeout that applies after the given number of attempts have
+// timed out.
 func scaledLimit(limit time.Duration, overruns int) time.Duration {
 	for range min(overruns, maxOverruns) {
 		limit *= growthFactor
