@@ -17,7 +17,7 @@ func (m *Manager) borrow(ctx context.Context, r fence.PoolRequest) (fence.Handle
 	if !m.opts.Pool.Adopt {
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodePolicyDenied, Op: op,
-			Detail: "the write names a lease of StarIntel, and FENCERIDER_STARINTEL_PREFIX is not set",
+			Detail: "the write carries a StarIntel lease, which the sidecar cannot check because FENCERIDER_STARINTEL_PREFIX is not set",
 		}
 	}
 	a, err := m.opts.Store.Adopt(ctx, leaseclient.AdoptRequest{
@@ -30,7 +30,7 @@ func (m *Manager) borrow(ctx context.Context, r fence.PoolRequest) (fence.Handle
 		// doesn't think its write may have been applied.
 		return nil, errUnavailable("", err)
 	case code == leaseclient.CodeLost:
-		const notCurrent = "the lease id and fencing token in the write are not those of StarIntel's current lease of its target"
+		const notCurrent = "the lease ID and fencing token in the write do not match StarIntel's current lease on this key"
 		return nil, &leaseclient.Error{Code: code, Op: op, Detail: cmp.Or(leaseclient.AsError(err).Detail, notCurrent), Err: err}
 	case err != nil:
 		return nil, err

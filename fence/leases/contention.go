@@ -128,7 +128,7 @@ func (s reportingStore) Acquire(ctx context.Context, r leaseclient.AcquireReques
 		ctx, cancel := context.WithTimeout(ctx, s.m.opts.Deadline)
 		defer cancel()
 		if err := s.m.opts.Watcher.ReportContention(ctx, r.Identity.LockKey(), s.m.opts.Owner.InstanceID); err != nil {
-			s.m.log.Debug("the wait for a lease was not reported to its holder", zap.Error(err))
+			s.m.log.Debug("failed to notify the lease holder that this sidecar is waiting for the key", zap.Error(err))
 		}
 	}
 	return a, err

@@ -97,7 +97,8 @@ func (m *Manager) settleBefore(k *leaseclient.Keeper) bool {
 	l := k.Lease()
 	err := m.opts.Settler.SettleBefore(ctx, l.Ref())
 	if err != nil && k.Loss().Reason == "" {
-		m.log.Warn("writes of earlier leases are not finished yet: reads may be stale, and new writes wait",
+		m.log.Warn("writes accepted under this key's earlier leases are still pending; until they are applied, reads may be stale "+
+			"and new writes will wait",
 			zap.String("target_id", l.Identity.TargetID), zap.String("lease_id", l.LeaseID), zap.Error(err))
 	}
 	return err == nil
@@ -140,7 +141,7 @@ func (m *Manager) startKeeper(a *leaseclient.Acquired, from Origin, u *poolUsage
 		OnFailed: func(lease leaseclient.Lease, err error) {
 			l.renewalFailing.Store(true)
 			m.listener.Renewed(false)
-			m.log.Warn("a renewal failed",
+			m.log.Warn("lease renewal failed",
 				zap.String("target_id", lease.Identity.TargetID), zap.String("lease_id", lease.LeaseID), zap.Error(err))
 		},
 		OnAttempt: m.opts.Audit.Renewal,
@@ -238,7 +239,7 @@ func (m *Manager) checkLifetimes() {
 		if left <= min(m.opts.ExpiryWarning, life/2) {
 			l.warned = true
 			m.listener.Expiring(now, left)
-			m.log.Info("a lease comes to the end of its maximum lifetime",
+			m.log.Info("lease is about to reach its maximum lifetime or its job's timeout",
 				zap.String("target_id", now.Identity.TargetID), zap.String("lease_id", now.LeaseID), zap.Duration("left", left))
 		}
 	}

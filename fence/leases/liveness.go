@@ -80,7 +80,7 @@ func (b *liveness) register(leaseID string, heartbeat time.Duration, bound bool,
 	case x.heartbeat != heartbeat:
 		return &leaseclient.Error{
 			Code: leaseclient.CodeIdempotencyConflict, Op: "acquire",
-			Detail: "the lease was acquired with another heartbeat_ms",
+			Detail: "this request repeats an earlier acquire request, but with a different heartbeat_ms",
 		}
 	}
 	x.bound = x.bound || bound

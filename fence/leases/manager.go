@@ -197,7 +197,8 @@ func (m *Manager) Start(ctx context.Context, l Listener) {
 	if m.opts.Watcher != nil {
 		m.group.Go(func() {
 			if err := m.notices.Run(m.ctx, noticeWatcher{m}); err != nil && m.ctx.Err() == nil {
-				m.log.Warn("the lease store's notifications have stopped; renewals still detect lost leases", zap.Error(err))
+				m.log.Warn("stopped receiving notifications from Valkey; a lost lease will now be detected only at its next renewal",
+					zap.Error(err))
 			}
 		})
 	}

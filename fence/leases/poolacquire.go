@@ -68,7 +68,7 @@ func (w *pendingOp) await(ctx context.Context, r fence.PoolRequest) (*handle, er
 			}
 		case <-ctx.Done():
 			if w.result != nil && busy != nil {
-				return nil, errUnavailable("the lease was not ready in time", ctx.Err())
+				return nil, errUnavailable("timed out while acquiring the lease for this key; try again", ctx.Err())
 			}
 			return nil, errConflict(ctx.Err())
 		}
@@ -157,7 +157,7 @@ func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, er
 func cannotWrite(a *leaseclient.Acquired, l *lease) error {
 	switch {
 	case a.Unregistered:
-		return errUnavailable("the registry is unreachable", nil)
+		return errUnavailable("the registry is unreachable, so writes under a new lease would be refused; check CouchDB", nil)
 	case l.unsettled:
 		return errConflict(nil)
 	}
@@ -190,7 +190,7 @@ func (m *Manager) adopt(ctx context.Context, r fence.PoolRequest) (*leaseclient.
 	})
 	m.opts.Audit.Adoption(leaseclient.Lease{Identity: r.Identity, LeaseID: r.MessageLease.LeaseID, Token: r.MessageLease.Token}, err)
 	if leaseclient.CodeOf(err) == leaseclient.CodeLost {
-		m.log.Info("the lease that came with a message is not adopted",
+		m.log.Info("cannot adopt the StarIntel lease attached to a message; acquiring a new lease instead",
 			zap.String("target_id", r.Identity.TargetID), zap.String("lease_id", r.MessageLease.LeaseID), zap.Error(err))
 	}
 	if err != nil {

@@ -108,6 +108,6 @@ func TestLeaseThatIsLostDuringSettlementIsReplaced(t *testing.T) {
 		start := time.Now()
 		assert.EqualValues(t, 2, s.write("a").Ref().Token, "the token of the write")
 		assert.Less(t, time.Since(start), s.opts.SettleTimeout, "the settlement goes on without its lease")
-		assert.Zero(t, s.logged("not finished yet"), "warnings about the lost lease")
+		assert.Zero(t, s.logged("earlier leases are still pending"), "warnings about the lost lease")
 	})
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
-const earlyRelease = "released before its accepted writes are finished"
+const earlyRelease = "its accepted writes are still pending"
 
 func TestReleaseOfAJobsLeaseWaitsForTheCommitLog(t *testing.T) {
 	watching(t, func(t *testing.T, s *watched) {
@@ -53,7 +53,7 @@ func TestReleaseIsRepeatedTwiceASecondWhileThatCanHelp(t *testing.T) {
 			s.write("a").Release(fence.LingerNone)
 			passes(time.Second)
 			assert.Len(t, s.happened(), want, "the attempts after %s", code)
-			assert.Equal(t, want, s.logged("was not released"), "the warnings after %s", code)
+			assert.Equal(t, want, s.logged("failed to release"), "the warnings after %s", code)
 		})
 	}
 }
@@ -203,13 +203,13 @@ func TestSavedLeaseHandlingAfterRestart(t *testing.T) {
 		log, atLast string
 	}{
 		"it is held": {func(*watched, *state.Lease) {},
-			[]string{"renewal of a with a TTL of 30s in 1ms"}, "is resumed", "1 active"},
+			[]string{"renewal of a with a TTL of 30s in 1ms"}, "resumed a lease", "1 active"},
 		"no worker has asked for it": {func(_ *watched, l *state.Lease) { l.Pooled = true },
-			[]string{"release of a"}, "is released", "1 released"},
+			[]string{"release of a"}, "released a lease", "1 released"},
 		"the store does not know it": {func(_ *watched, l *state.Lease) { l.Token++ },
-			[]string{"renewal of a with a TTL of 0s in 1ms fails"}, "is lost", "1 active"},
+			[]string{"renewal of a with a TTL of 0s in 1ms fails"}, "cannot resume", "1 active"},
 		"it cannot be released": {func(_ *watched, l *state.Lease) { l.Pooled, l.Token = true, 2 },
-			[]string{"release of a fails"}, "is lost", "1 active"},
+			[]string{"release of a fails"}, "cannot resume", "1 active"},
 		"it has run out": {func(s *watched, l *state.Lease) { l.End = s.opts.Clock.Boot() }, nil, "has expired", "1 active"},
 		"it is another principal's": {func(_ *watched, l *state.Lease) { l.PrincipalID = "other" },
 			nil, "another principal", "1 active"},

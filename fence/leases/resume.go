@@ -44,7 +44,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 	for {
 		left := l.End - m.opts.Clock.Boot()
 		if left <= 0 || l.PrincipalID != m.opts.Owner.PrincipalID {
-			log.Info("a lease of the previous sidecar was not resumed: it has expired, or belongs to another principal")
+			log.Info("not resuming a lease held by the previous sidecar process: it has expired or belongs to another principal")
 			break
 		}
 		call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(min(left, m.opts.Deadline))}
@@ -56,7 +56,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 		}
 		switch code := leaseclient.CodeOf(err); {
 		case err == nil && l.Pooled:
-			log.Info("a lease that the previous sidecar held for jobs or writes is released")
+			log.Info("released a lease that the previous sidecar process had acquired for a job or write")
 		case err == nil:
 		case code.Info().Retryable:
 			if !retry.Sleep(ctx, resumePause) {
@@ -64,7 +64,7 @@ func (m *Manager) resume(ctx context.Context, record *lease) {
 			}
 			continue
 		default:
-			log.Info("a lease of before is lost: the previous sidecar held it, and the lease store refuses it",
+			log.Info("cannot resume a lease held by the previous sidecar process: the lease store (Valkey) no longer accepts it",
 				zap.String("code", string(code)), zap.NamedError("cause", err))
 		}
 		break
@@ -105,7 +105,7 @@ func (m *Manager) renewResumed(ctx context.Context, l state.Lease, call leasecli
 	if err != nil {
 		return err
 	}
-	log.Info("a lease of the previous sidecar is resumed")
+	log.Info("resumed a lease held by the previous sidecar process")
 	_ = m.TrackWorker(l.LeaseID, l.Heartbeat, l.Bound, nil)
 	resumed := &leaseclient.Acquired{Lease: r.Lease, Replayed: true, Current: leaseclient.StateActive, Now: r.Now, Sent: r.Sent}
 	m.Keep(resumed, KeepOptions{Starting: true})

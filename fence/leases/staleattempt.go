@@ -8,7 +8,7 @@ import (
 
 // ErrStaleAttempt is the cause that is reported when a lease is released while its job may still be
 // running in the worker.
-var ErrStaleAttempt = errors.New("the lease's job is lost")
+var ErrStaleAttempt = errors.New("the lease was released while its job may still be running")
 
 // MarkStale records that the attempts under a lease are stale, meaning that they have lost the
 // right to write but may still be running. It notifies the listener without waiting for the

@@ -137,7 +137,7 @@ func (m *Manager) ByID(leaseID string) (leaseclient.Ref, bool) {
 // lease or knows that it is lost. It doesn't contact the store.
 func (m *Manager) Current(ref leaseclient.Ref) error {
 	if k := m.Keeper(ref.LeaseID); k == nil || k.Loss().Reason != "" {
-		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: "the lease is not held any more"}
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "observe", Detail: "this sidecar no longer holds the lease"}
 	}
 	return nil
 }

@@ -26,7 +26,8 @@ func (m *Manager) CheckRepeatedAcquire(leaseID string, heartbeat time.Duration, 
 	m.mu.Unlock()
 	if first, isBound := m.liveness.settingsOf(leaseID); isKept && (first != heartbeat || bound && !isBound) {
 		return &leaseclient.Error{
-			Code: leaseclient.CodeIdempotencyConflict, Op: "acquire", Detail: "the lease was acquired with another heartbeat_ms or bind",
+			Code: leaseclient.CodeIdempotencyConflict, Op: "acquire",
+			Detail: "this request repeats an earlier acquire request, but with a different heartbeat_ms or bind",
 		}
 	}
 	return nil
@@ -62,7 +63,7 @@ func (m *Manager) releaseOrphans() {
 	defer m.mu.Unlock()
 	for id, why := range m.liveness.takeToRelease() {
 		if l := m.byID[id]; l != nil && l.held() {
-			m.log.Warn("the worker of a lease is gone, so the lease is released",
+			m.log.Warn("releasing a lease because its worker disconnected or missed its heartbeat",
 				zap.String("target_id", l.ref.Identity.TargetID), zap.String("lease_id", id), zap.String("reason", string(why)))
 			m.startRelease(l, why)
 		}

@@ -116,11 +116,12 @@ func TestWhatADroppedResultSays(t *testing.T) {
 		refusal               *Refusal
 		what, authors, target string
 	}{
-		{NewRefusalOutsideJob(w), "a write to db for a was refused outside any job", "", "a"},
+		{NewRefusalOutsideJob(w), "a write to database db for key a was refused outside any job", "", "a"},
 		{NewLeasedRefusal(Write{}), "a write was refused", "", ""},
 		{NewLeasedRefusal(Write{}, bill), "a write was refused", "q (bill, id 7)", "of the job"},
 		{NewUnleasedRefusal(Write{}, "rule", 0, ship, bill), "bill or ship has no rule, so a write was refused", "one of 2 jobs: q (ship) or q (bill, id 7)", ""},
-		{NewRefusal(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...), "a write to db for a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
+		{NewRefusal(w, slices.Repeat([]Label{{Queue: "q"}}, 7)...),
+			"a write to database db for key a was refused", "one of 7 jobs: q or q or q or q or q or others", "a"},
 	} {
 		withBoard(t, c.what, func(t *testing.T, b *testBoard) {
 			b.ReportRefusals(Refusals{{Refusal: c.refusal}}, "q", leaseclient.Identity{TargetID: "of the job"})
@@ -228,7 +229,7 @@ func TestRefusalIsPendingUntilItsWriteSucceeds(t *testing.T) {
 func TestWhichKindsADroppedResultNames(t *testing.T) {
 	for want, kinds := range map[string][]string{
 		"":                                {""},
-		"a job without a kind or a":       {"a", "", "a"},
+		"a job of unknown kind or a":      {"a", "", "a"},
 		"a or b or c or d or e":           {"e", "d", "c", "b", "a"},
 		"a or b or c or d or e or others": {"a", "b", "c", "d", "e", "f"},
 	} {

@@ -49,7 +49,7 @@ func (b *Bulk) add(p *Refusal, w Write) {
 	key := w.TargetID
 	if !w.ForJob {
 		key = ""
-		p.result.Cause = fmt.Sprintf("one of %d refused documents of a request; %s", b.refused, p.result.Cause)
+		p.result.Cause = fmt.Sprintf("one of %d documents refused in the same bulk request; %s", b.refused, p.result.Cause)
 	}
 	if b.groups[key] == nil {
 		b.groups[key] = &bulkGroup{missing: map[string]*Refusal{}}

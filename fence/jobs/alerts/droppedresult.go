@@ -100,8 +100,8 @@ func (b *Board) reportDropped(p *Refusal) {
 	b.droppedCount++
 	p.reported, r.Number, r.At = true, b.droppedCount, time.Now().UTC().Truncate(time.Second)
 	b.opts.OnAlert(KindLostResult)
-	b.opts.Logger.Error("a result is lost: a write was refused, and the job does not run again",
-		zap.String("do", "remove the cause, and send the job again: docs/dead-letters.md"),
+	b.opts.Logger.Error("a result is lost: the sidecar refused a job's write, and the job will not be retried",
+		zap.String("do", "fix the cause of the refusal, then resend the job; see docs/dead-letters.md"),
 		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", r.Authors()),
 		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
 	b.opts.OnDropped(r)

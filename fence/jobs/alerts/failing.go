@@ -173,8 +173,8 @@ func (b *Board) logFailing(j FailingJob, jobs int) {
 	b.failing.unreported = nil
 	b.failing.alerted = time.Now()
 	b.opts.OnAlert(KindFailing)
-	b.opts.Logger.Error("a job keeps failing: its worker requeues it in every run",
-		zap.String("do", "remove the cause, or reject the job: docs/when-a-job-fails.md"),
+	b.opts.Logger.Error("a job keeps failing: the worker requeues it on every attempt",
+		zap.String("do", "fix the error, or reject the job instead of requeuing it; see docs/when-a-job-fails.md"),
 		zap.String("alert", KindFailing),
 		FieldIfSet("target_id", j.TargetID),
 		zap.String("queue", j.Queue),

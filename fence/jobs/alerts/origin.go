@@ -50,7 +50,8 @@ func (b *Board) RecordSuperseded(j Label, targetID, message string, attempt uint
 	}
 	b.superseded[message] = attemptCount{count.attempts + 1, attempt}
 	if count.attempts+1 >= supersededThreshold {
-		b.RaiseOriginAlert(j, targetID, KindSuperseded, "a job comes back again and again after superseded: let the worker acknowledge it after that refusal")
+		b.RaiseOriginAlert(j, targetID, KindSuperseded, "a job keeps being retried although a newer result is already stored; "+
+			"make the worker acknowledge the job when its write is refused with 403 superseded")
 	}
 }
 

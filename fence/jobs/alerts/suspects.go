@@ -63,7 +63,7 @@ func kindsOf(suspects []Label) string {
 		kinds = append(kinds[:maxSuspects], "others")
 	}
 	if len(kinds) > 1 && kinds[0] == "" {
-		kinds[0] = "a job without a kind"
+		kinds[0] = "a job of unknown kind"
 	}
 	return strings.Join(kinds, " or ")
 }

@@ -189,10 +189,10 @@ func (l *Limit) DescribeOverrun() string {
 	case !l.exceeded:
 		return ""
 	case l.yielded:
-		const text = "others have waited for the job's target for %s, the limit from yield_after; its next run gets %s"
+		const text = "the job timed out after keeping others waiting for its key for %s (yield_after); its next attempt is allowed %s"
 		return fmt.Sprintf(text, l.YieldAfter(), scaledLimit(l.rule.YieldAfter, l.Overruns()))
 	}
-	const text = "the job has taken longer than %s, the limit from %s; its next run gets %s"
+	const text = "the job exceeded its timeout of %s (%s); its next attempt is allowed %s"
 	return fmt.Sprintf(text, l.Timeout(), l.rule.Setting, scaledLimit(l.rule.Timeout, l.Overruns()))
 }
 
@@ -203,12 +203,13 @@ func (l *Limit) StatusDetail() string {
 	case l.exceeded:
 		return l.DescribeOverrun()
 	case l.hasWaiters:
-		const text = "others wait for the target, or for a restart; the job loses its lease when they have waited for %s (yield_after)"
+		const text = "others are waiting for this key or for a worker restart; " +
+			"the job will lose its lease once they have waited %s (yield_after)"
 		return fmt.Sprintf(text, l.YieldAfter())
 	case l.overruns > 0 && l.rule.YieldAfter > 0:
-		return "an earlier run has taken too long; others may wait for this run for " + l.YieldAfter().String()
+		return "an earlier attempt took too long, so yield_after is extended to " + l.YieldAfter().String()
 	case l.overruns > 0:
-		return "an earlier run has exceeded " + l.rule.Setting + "; this run has " + l.Timeout().String()
+		return "an earlier attempt exceeded " + l.rule.Setting + ", so the timeout is extended to " + l.Timeout().String()
 	}
 	return ""
 }

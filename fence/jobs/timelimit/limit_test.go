@@ -107,12 +107,12 @@ func TestStatusDetailNamesTheLimit(t *testing.T) {
 	yielded.MarkExceeded()
 
 	for want, l := range map[string]*Limit{
-		"^$":                                started(yielding, 0),
-		"TIMEOUT; this run has 30m":         started(hard, 1),
-		"may wait for this run for 6m":      started(yielding, 1),
-		"TIMEOUT; its next run gets 30m":    timedOut,
-		"when they have waited for 2m":      hasWaiters,
-		"yield_after; its next run gets 6m": yielded,
+		"^$": started(yielding, 0),
+		"TIMEOUT, so the timeout is extended to 30m":    started(hard, 1),
+		"yield_after is extended to 6m":                 started(yielding, 1),
+		`TIMEOUT\); its next attempt is allowed 30m`:    timedOut,
+		"once they have waited 2m":                      hasWaiters,
+		`yield_after\); its next attempt is allowed 6m`: yielded,
 	} {
 		assert.Regexp(t, want, l.StatusDetail())
 	}
