@@ -9,26 +9,31 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// Attempt is a job of a lock that a worker has, or may still run, as its sidecar has last reported it.
+// Attempt describes a job that is at a worker, as last reported by the worker's sidecar. It can be
+// a stale attempt: one that has lost its lease but may still be running.
 type Attempt struct {
 	Who
 	LeaseID string
 	Stale   bool
-	// EndsSoon is set for a lost run that its library stops, or whose worker is about to be restarted.
+	// EndsSoon is set for a stale attempt if a client library is stopping it, or if its worker is
+	// about to be restarted.
 	EndsSoon bool
 
-	// restartable is that of a [roster.Item].
+	// restartable is set if `fencerider cancel --restart-worker` can stop this attempt. It is
+	// copied from [roster.Item].
 	restartable bool
-	// otherJobs counts the worker's other jobs with leases in hand.
+	// otherJobs is the number of other jobs that are at the same worker and hold a lease.
 	otherJobs int
-	// blockedByKey names the key of a lost run that occupies the same worker. If that worker has one
-	// thread, this job has not begun.
+	// blockedByKey is the key of a stale attempt that may still be running in the same worker. If
+	// the worker is single-threaded, that attempt is keeping this job from starting.
 	blockedByKey string
-	// olderJobAdvice is the advice about the worker's oldest job, if that is not this job.
+	// olderJobAdvice points the operator to the worker's oldest job. It is nil if this job is the
+	// oldest.
 	olderJobAdvice *Advice
 }
 
-// addAttempt adds the run of a report's item, if it has one.
+// addAttempt appends an item from the report of sidecar s to l.Attempts, if the item is a job at
+// the worker or a stale attempt.
 func (in *query) addAttempt(l *Lock, s roster.Sidecar, item roster.Item) {
 	if item.Kind != roster.AtWorker && item.Kind != roster.Stale {
 		return
@@ -56,18 +61,20 @@ func (in *query) addAttempt(l *Lock, s roster.Sidecar, item roster.Item) {
 	l.Attempts = append(l.Attempts, attempt)
 }
 
-// EndsSoon reports whether the detail of a lost job says that its end is near.
+// EndsSoon reports whether the detail text of a stale attempt says that the attempt is being
+// stopped, or that its worker is about to be restarted.
 func EndsSoon(detail string) bool {
 	return strings.HasPrefix(detail, jobs.DetailStaleStopping) || strings.HasPrefix(detail, jobs.DetailStaleUntilRestart)
 }
 
-// occupiesWorker reports whether an item is a lost run on an open channel that no library is
-// stopping. Only a lost job whose channel has closed has a remaining time.
+// occupiesWorker reports whether item is a stale attempt that may block a worker thread
+// indefinitely: its channel is still open, and no client library is stopping it. LeftMS identifies
+// open channels, because a stale attempt has a remaining time only after its channel has closed.
 func occupiesWorker(item roster.Item) bool {
 	return item.Kind == roster.Stale && item.LeftMS == 0 && !strings.HasPrefix(item.Detail, jobs.DetailStaleStopping)
 }
 
-// AttemptOf returns the run of a job that has its lease, or the zero value.
+// AttemptOf returns the current attempt of job b, or the zero value if b doesn't hold a lease.
 func (l Lock) AttemptOf(b StartedJob) Attempt {
 	if i := slices.IndexFunc(l.Attempts, func(r Attempt) bool { return r.LeaseID == b.LeaseID }); i >= 0 {
 		return l.Attempts[i]
@@ -75,7 +82,8 @@ func (l Lock) AttemptOf(b StartedJob) Attempt {
 	return Attempt{}
 }
 
-// adviseBeforeCancel returns what an operator should know before cancelling the job that keeps a key, or nil.
+// adviseBeforeCancel returns a warning or an alternative command that an operator should see before
+// cancelling the job that blocks a key. It returns nil if neither applies.
 func adviseBeforeCancel(l Lock) *Advice {
 	b, found := l.Blocker()
 	switch attempt := l.AttemptOf(b); {

@@ -12,11 +12,13 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// OutcomeText says in a few words how a run has ended.
+// OutcomeText returns the outcome of a failed attempt as a short label, such as "rejected
+// (cancelled)".
 func OutcomeText(r journal.Row) string {
 	switch {
 	case r.Suspects != "" && r.Lock.TargetID != "":
-		// Several jobs may have made the refused write, and the row's run is only one of them.
+		// The refused write could have come from any of several jobs, so the job in this row may
+		// not be at fault.
 		return string(r.Outcome) + " (perhaps by another job)"
 	case r.Cause != "":
 		return string(r.Outcome) + " (" + r.Cause + ")"
@@ -24,7 +26,8 @@ func OutcomeText(r journal.Row) string {
 	return string(r.Outcome)
 }
 
-// Reason says why a run has failed, as far as the sidecar and the worker know.
+// Reason explains why an attempt failed, combining what the worker, the sidecar and RabbitMQ
+// reported.
 func Reason(r journal.Row) string {
 	reason := joinNonEmpty("; ", r.Error, sidecarReason(r), brokerReason(r))
 	switch {
@@ -39,7 +42,8 @@ func Reason(r journal.Row) string {
 	return reason
 }
 
-// sidecarReason says what the sidecar has seen of a failure. It is empty if only the worker knows the cause.
+// sidecarReason describes a failure from the sidecar's point of view. It returns "" if only the
+// worker knows the cause.
 func sidecarReason(r journal.Row) string {
 	what := jobs.RetryCause(r.Cause).Text()
 	switch {
@@ -55,7 +59,8 @@ func sidecarReason(r journal.Row) string {
 	return joinNonEmpty(": ", what, r.Refusal)
 }
 
-// brokerReason says why RabbitMQ has closed the channel of a run. It is empty if RabbitMQ has not done so.
+// brokerReason explains why RabbitMQ closed an attempt's channel. It returns "" if RabbitMQ didn't
+// close the channel.
 func brokerReason(r journal.Row) string {
 	if r.CloseReason == "" {
 		return ""
@@ -63,13 +68,14 @@ func brokerReason(r journal.Row) string {
 	return "RabbitMQ has closed the channel: " + r.CloseReason
 }
 
-// joinNonEmpty joins the texts that are not empty.
+// joinNonEmpty joins texts with separator, skipping empty strings.
 func joinNonEmpty(separator string, texts ...string) string {
 	texts = slices.DeleteFunc(texts, func(text string) bool { return text == "" })
 	return strings.Join(texts, separator)
 }
 
-// attempt writes a row of the journal, and its reason in a line of its own. about are further cells.
+// attempt prints a failure journal row, followed by the reason for the failure on a second line.
+// The values in about are printed as extra columns.
 func (t table) attempt(indent string, r journal.Row, about ...string) {
 	cells := []string{r.At.String(), OutcomeText(r), cmp.Or(r.Lock.TargetID, "no key")}
 	cells = append(cells, about...)
@@ -85,7 +91,7 @@ func (t table) attempt(indent string, r journal.Row, about ...string) {
 	}
 }
 
-// attempts writes rows of the journal with their jobs and sidecars.
+// attempts prints failure journal rows, each with its job and the sidecar that recorded it.
 func (t table) attempts(indent string, rows []journal.Row) {
 	for _, r := range rows {
 		sidecar := Who{Host: r.Host, PID: r.PID}
@@ -93,7 +99,7 @@ func (t table) attempts(indent string, rows []journal.Row) {
 	}
 }
 
-// Print writes a summary of the rows, and then the rows.
+// Print writes a summary of the failures grouped by cause, followed by the individual rows.
 func (f Failures) Print(w io.Writer) error {
 	t := newTable(w)
 	if len(f.Rows) == 0 {

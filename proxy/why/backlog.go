@@ -16,30 +16,33 @@ import (
 )
 
 const (
-	// readyTimeout bounds the time that RabbitMQ gets for all ready counts.
+	// readyTimeout is the total time allowed for fetching all ready message counts from RabbitMQ.
 	readyTimeout = 4 * time.Second
-	// maxBrokerConnections bounds the virtual hosts that are asked at the same time.
+	// maxBrokerConnections limits how many virtual hosts are queried concurrently. Each needs its
+	// own RabbitMQ connection.
 	maxBrokerConnections = 4
 )
 
-// The reasons for an unknown ready count that are known without asking RabbitMQ.
+// These values of [ReadyCount.Problem] explain why RabbitMQ could not be asked for a count at all.
 const (
 	problemNoBroker = "FENCERIDER_AMQP_URL is not set"
 	problemNoVHost  = "a sidecar of an older version doesn't report the virtual host"
 )
 
-// Backlog counts the unfinished jobs of one queue. Each job is in only one of the three counts,
-// except that the sidecars' reports can be a few seconds older than the ready count.
+// Backlog counts the unfinished jobs of one queue: those ready in RabbitMQ, waiting in sidecars and
+// at workers. The three counts don't overlap, except that the sidecars' reports can be a few
+// seconds older than RabbitMQ's count.
 type Backlog struct {
 	Queue string `json:"queue"`
-	// VHost is empty if the queue's sidecar doesn't report it.
+	// VHost is the queue's virtual host. It is empty if the sidecar doesn't report one.
 	VHost string `json:"vhost,omitempty"`
 	ReadyCount
 	Waiting   int `json:"waiting_in_sidecars"`
 	AtWorkers int `json:"at_workers"`
 }
 
-// backlogs returns the job queues that the sidecars report or the policy names, ordered by name.
+// backlogs returns the backlog of every job queue that a sidecar reports or the policy lists,
+// sorted by queue name.
 func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []Backlog {
 	byQueue := map[jobs.QueueID]Backlog{}
 	add := func(q roster.Queue) {
@@ -47,7 +50,7 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 		sum := byQueue[id]
 		byQueue[id] = Backlog{Queue: q.Name, VHost: q.VHost, Waiting: sum.Waiting + q.Waiting, AtWorkers: sum.AtWorkers + q.AtWorker}
 	}
-	// located has the names of the queues whose virtual host is known.
+	// located is the set of queue names whose virtual host is known.
 	located := map[string]bool{}
 	for _, s := range sidecars {
 		for _, q := range queuesOf(s) {
@@ -55,7 +58,8 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 			located[q.Name] = located[q.Name] || q.VHost != ""
 		}
 	}
-	// No sidecar reports a queue whose workers are all down, and that is when its backlog matters most.
+	// Add the queues listed in the policy too. If all workers of a queue are down, no sidecar
+	// reports the queue, yet that is when its backlog matters most.
 	if p := e.Policy(); e.Broker != nil {
 		for _, name := range p.Names().Queues {
 			if p.OnDelivery(name) && !located[name] {
@@ -72,11 +76,13 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 	return all
 }
 
-// reportsCounts reports whether a sidecar counts the jobs of its queues itself. v0.18.0 doesn't.
+// reportsCounts reports whether a sidecar's report includes job counts per queue. Reports from
+// v0.18.0 don't.
 func reportsCounts(s roster.Sidecar) bool { return len(s.Queues) == 0 || s.Queues[0].VHost != "" }
 
-// queuesOf returns a sidecar's queues with their counts. For a sidecar that reports no counts, they
-// are taken from its items, of which only those that have begun name their virtual host.
+// queuesOf returns a sidecar's queues with their job counts. For an older sidecar that reports no
+// counts, it derives them from the items in the report. In such a report, only jobs that have
+// started include their virtual host.
 func queuesOf(s roster.Sidecar) []roster.Queue {
 	if reportsCounts(s) {
 		return s.Queues
@@ -107,7 +113,8 @@ func queuesOf(s roster.Sidecar) []roster.Queue {
 	return queues
 }
 
-// countReady sets the ready count of each backlog, with one connection for each virtual host.
+// countReady fetches the ready message count of each backlog from RabbitMQ, using one connection
+// per virtual host.
 func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 	byVHost := map[string][]*Backlog{}
 	for i := range all {
@@ -136,10 +143,10 @@ func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 			return nil
 		})
 	}
-	_ = group.Wait() // each count has its own problem
+	_ = group.Wait() // Errors are reported per queue, in ReadyCount.Problem.
 }
 
-// backlogNotes says which jobs the backlogs may lack.
+// backlogNotes returns a note for each reason why the backlog counts may be too low.
 func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
 	var omitted, partial, observing int
 	for _, s := range sidecars {
@@ -166,7 +173,7 @@ func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
 	return notes
 }
 
-// backlogs writes the job queues as a table.
+// backlogs prints the backlog of each job queue as a table.
 func (t table) backlogs(all []Backlog) {
 	if len(all) == 0 {
 		return

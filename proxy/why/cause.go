@@ -8,18 +8,20 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// The causes of quarantined writes are stored as memos in one scope, whose size the store bounds.
+// The reason why a write was quarantined is saved as a memo (a small expiring value) in the lease
+// store. All these memos share one scope, whose size the store limits.
 const (
 	causeScope     = "causes of quarantine"
 	causeRetention = 30 * 24 * time.Hour
-	// causeTimeout bounds the writing of a cause, for which settlement waits.
+	// causeTimeout limits how long saving a quarantine cause may take, because settlement is
+	// blocked in the meantime.
 	causeTimeout = 2 * time.Second
 )
 
 func causeMemoName(e leaseclient.Entry) string { return e.LeaseID + " " + e.ID }
 
-// SaveQuarantineCause stores why a write goes to quarantine. Every owner may read the cause, so the cause must not contain data
-// of the write.
+// SaveQuarantineCause records why a write is being quarantined. Every owner can read the cause, so
+// it must not contain any data from the write.
 func SaveQuarantineCause(ctx context.Context, memory docwrite.MemoStore, e leaseclient.Entry, cause string) error {
 	ctx, cancel := context.WithTimeout(ctx, causeTimeout)
 	defer cancel()
@@ -27,7 +29,8 @@ func SaveQuarantineCause(ctx context.Context, memory docwrite.MemoStore, e lease
 	return err
 }
 
-// quarantineCause returns why a write is in quarantine.
+// quarantineCause returns the recorded reason why a write was quarantined, or a pointer to the logs
+// if no reason can be read.
 func (in *query) quarantineCause(ctx context.Context, e leaseclient.Entry) string {
 	if cause, err := in.Store.Memo(ctx, causeScope, causeMemoName(e)); err == nil && cause != "" {
 		return cause

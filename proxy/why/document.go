@@ -10,7 +10,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// addDocument adds a document, its writer and its lock to the answer.
+// addDocument reads a document from CouchDB and adds it to the answer, along with the lease that
+// wrote it and the state of its lock.
 func (in *query) addDocument(ctx context.Context, name string) error {
 	stored, err := in.readDocument(ctx, name)
 	if err != nil {
@@ -45,12 +46,14 @@ func (in *query) addDocument(ctx context.Context, name string) error {
 	return nil
 }
 
-// errNoDocument is the error for a document that does not exist, or whose lock is out of scope.
+// errNoDocument returns the error for a document that doesn't exist. A document whose lock is
+// outside the requester's scope produces the same error.
 func errNoDocument(name string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "why", Detail: "there is no document " + name + " in this sidecar's scope"}
 }
 
-// readDocument returns the winning revision of DATABASE/ID. A slash in the name of the database is written %2F.
+// readDocument returns the winning revision of the document name, which has the form DATABASE/ID. A
+// slash in the database name must be written as %2F.
 func (in *query) readDocument(ctx context.Context, name string) (*docwrite.Document, error) {
 	database, id, _ := strings.Cut(strings.TrimPrefix(name, "/"), "/")
 	database = strings.NewReplacer("%2F", "/", "%2f", "/").Replace(database)
@@ -79,5 +82,5 @@ func (in *query) readDocument(ctx context.Context, name string) (*docwrite.Docum
 	return d, nil
 }
 
-// databaseName matches the names that CouchDB allows for databases of users.
+// databaseName matches the names that CouchDB allows for non-system databases.
 var databaseName = regexp.MustCompile(`^[a-z][a-z0-9_$()+/-]*$`)

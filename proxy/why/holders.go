@@ -9,14 +9,16 @@ import (
 )
 
 const (
-	// holdersTimeout bounds the search for holders, so that a slow lease store does not hold up the status page.
+	// holdersTimeout limits how long looking up lease holders may take, so that a slow lease store
+	// doesn't delay the status page.
 	holdersTimeout = time.Second
-	// maxHolders bounds the locks that one search reads.
+	// maxHolders is the maximum number of locks whose holders are looked up in one call.
 	maxHolders = 10
 )
 
-// Holders names the process that has acquired the lease of each of the first waits. A lock is left out if it is free, if it is
-// outside the asker's scope, or if the lease store does not reply in time.
+// Holders looks up the locks of the first maxHolders waits, and returns the name of the process
+// that acquired each lock's lease. It omits a lock if the lock is free or outside the requester's
+// scope, or if the lease store doesn't reply in time.
 func (e *Explainer) Holders(ctx context.Context, waits []roster.Wait) map[leaseclient.Identity]string {
 	in := &query{Explainer: e, ended: map[leaseclient.Owner]Who{}, deadline: time.Now().Add(holdersTimeout)}
 	ctx, cancel := context.WithDeadline(ctx, in.deadline)

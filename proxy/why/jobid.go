@@ -13,16 +13,18 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// Job is what is known of a job that a question names by its id.
+// Job describes a job that was looked up by its ID.
 type Job struct {
-	// Failed has the job's rows, the newest first. It is empty for a job that has not failed, and waits or runs.
+	// Failed lists the job's failure journal rows, newest first. It is empty if the job is waiting
+	// or running and has never failed.
 	Failed []journal.Row `json:"failed_runs,omitempty"`
 }
 
-// withoutOwn returns the rows that are not among the job's.
+// withoutOwn returns a copy of rows without the rows that are already in j.Failed.
 func (j *Job) withoutOwn(rows []journal.Row) []journal.Row {
 	return slices.DeleteFunc(slices.Clone(rows), func(r journal.Row) bool {
-		// The job's rows and the lock's rows come from two reads, so their counts can differ.
+		// Don't compare attempt counts. The job's rows and the lock's rows are read separately, so
+		// the count of the same row can change in between.
 		isSame := func(o journal.Row) bool {
 			return o.Lock == r.Lock && o.Label == r.Label && o.Outcome == r.Outcome && o.Cause == r.Cause && o.First == r.First
 		}
@@ -30,8 +32,9 @@ func (j *Job) withoutOwn(rows []journal.Row) []journal.Row {
 	})
 }
 
-// addJobByID reads a question as the id of a job, or as its beginning. It adds the job and its locks to the answer, and reports whether
-// there is such a job. A job that has ended without a failure leaves no id behind.
+// addJobByID looks up q.Text as a job ID or ID prefix, adds the job and its locks to the answer,
+// and reports whether a job was found. A job that finished without ever failing can't be found,
+// because its ID isn't recorded anywhere.
 func (in *query) addJobByID(ctx context.Context, q Question) bool {
 	within := q.Within.Canonical()
 	within.TargetID = ""
@@ -73,7 +76,8 @@ func (in *query) addJobByID(ctx context.Context, q Question) bool {
 	return true
 }
 
-// visibleItems returns the items of the reports whose names the asker may learn.
+// visibleItems returns the items in the sidecars' reports that belong to the requester and are
+// within its scope.
 func (in *query) visibleItems() []roster.Item {
 	var items []roster.Item
 	for _, s := range in.sidecars {

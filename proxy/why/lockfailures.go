@@ -15,15 +15,18 @@ import (
 )
 
 const (
-	// maxFailed bounds the rows of each outcome that are shown for a key.
+	// maxFailed is the maximum number of failure journal rows shown per outcome for one key.
 	maxFailed = 20
-	// journalTimeout bounds a reading of the journal that is part of another answer.
+	// journalTimeout limits how long reading the failure journal may take when the journal is only
+	// one of several sources for an answer.
 	journalTimeout = 3 * time.Second
-	// maxClockSkew is how far the times of one lost result in a report and in the journal may be apart, by two clocks.
+	// maxClockSkew is the tolerance for matching a dropped result in a sidecar's report to its
+	// failure journal row by time. The two timestamps come from different clocks.
 	maxClockSkew = time.Minute
 )
 
-// failedRows returns the latest rows of a target. It reads them once.
+// failedRows returns the most recent failure journal rows for key. The result is cached for the
+// rest of the query.
 func (in *query) failedRows(ctx context.Context, key string) []journal.Row {
 	rows, known := in.journal[key]
 	if known || key == "" {
@@ -38,7 +41,8 @@ func (in *query) failedRows(ctx context.Context, key string) []journal.Row {
 	return rows
 }
 
-// readJournal returns the rows of some keys, or all rows for nil. It gives up on the journal after its first error.
+// readJournal returns the failure journal rows for keys, or all rows if keys is nil. Once a read
+// has failed, later calls in the same query return nil without trying again.
 func (in *query) readJournal(ctx context.Context, keys []string) []journal.Row {
 	if slices.Contains(in.answer.Notes, JournalUnreadableNote) {
 		return nil
@@ -54,7 +58,8 @@ func (in *query) readJournal(ctx context.Context, keys []string) []journal.Row {
 	if err != nil {
 		in.addNote(JournalUnreadableNote)
 	}
-	// Ordinary deploys fill the list of requeues.
+	// Don't warn that the list of requeued attempts is full, because ordinary deploys are enough to
+	// fill it.
 	found.Full = slices.DeleteFunc(found.Full, func(o jobs.Outcome) bool { return o == jobs.Requeued })
 	for _, text := range missingRowNotes(found) {
 		in.addNote(text)
@@ -62,7 +67,8 @@ func (in *query) readJournal(ctx context.Context, keys []string) []journal.Row {
 	return found.Rows
 }
 
-// latestPerOutcome returns the first [maxFailed] rows of each outcome.
+// latestPerOutcome returns the newest [maxFailed] rows of each outcome. The input must be sorted
+// newest first.
 func latestPerOutcome(rows []journal.Row) []journal.Row {
 	var latest []journal.Row
 	taken := map[jobs.Outcome]int{}
@@ -75,7 +81,8 @@ func latestPerOutcome(rows []journal.Row) []journal.Row {
 	return latest
 }
 
-// addFailed adds the journal's rows to a lock, and their outcomes to its leases.
+// addFailed adds the lock's failure journal rows to l, and links each row to the past leases under
+// which its attempts ran.
 func (in *query) addFailed(ctx context.Context, l *Lock) {
 	for _, r := range in.failedRows(ctx, l.Identity.TargetID) {
 		if r.Lock != l.Identity && r.WriteLock != l.Identity {
@@ -93,7 +100,8 @@ func (in *query) addFailed(ctx context.Context, l *Lock) {
 	slices.SortStableFunc(l.LostResults, func(a, b SidecarItem) int { return cmp.Compare(a.AgeMS, b.AgeMS) })
 }
 
-// addToLeases gives a row to the ended leases of its runs. Jobs can share a lease, which then shows the worst of their outcomes.
+// addToLeases links failure journal row r to the past leases under which its attempts ran. If
+// several jobs shared a lease, the lease is linked to the row with the worst outcome.
 func (l *Lock) addToLeases(r journal.Row) {
 	for i, lease := range l.Last {
 		if !slices.Contains(r.Tokens, lease.Token) {
@@ -109,7 +117,8 @@ func isWorse(a, b jobs.Outcome) bool {
 	return slices.Index(journal.Outcomes, a) < slices.Index(journal.Outcomes, b)
 }
 
-// addLostResult gives a row to the lost results of the reports that it covers, or else adds it as a further one.
+// addLostResult links failure journal row r to the matching dropped results that sidecars have
+// reported. If none matches, it adds r to l.LostResults as a new entry.
 func (in *query) addLostResult(l *Lock, r journal.Row) {
 	now := leaseclient.StoreTime(time.Now().UnixMilli())
 	var covered int64
@@ -130,7 +139,9 @@ func (in *query) addLostResult(l *Lock, r journal.Row) {
 	})
 }
 
-// mayCover reports whether a row has the job and the time of a lost result in a report. A report names the job only as a text.
+// mayCover reports whether failure journal row r may describe the same dropped result as an item in
+// a sidecar's report. It compares the time and the job's description, because a report identifies
+// the job only in free text.
 func mayCover(r journal.Row, reported SidecarItem, now leaseclient.StoreTime) bool {
 	if reported.Run != nil || reported.Other {
 		return false
@@ -143,7 +154,7 @@ func mayCover(r journal.Row, reported SidecarItem, now leaseclient.StoreTime) bo
 	return isCut || strings.HasPrefix(reported.Detail, r.Job())
 }
 
-// writerOf names the sidecar that has written a row.
+// writerOf identifies the sidecar that recorded failure journal row r.
 func (in *query) writerOf(r journal.Row) Who {
 	isWriter := func(s roster.Sidecar) bool { return s.Instance == r.Instance && s.PID == r.PID }
 	return Who{

@@ -6,12 +6,13 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// NoConsumerAdvice says what to do about a worker that has stopped consuming.
+// NoConsumerAdvice tells an operator what to do about a worker that has stopped consuming.
 const NoConsumerAdvice = "A worker with no consumer receives no jobs. It may have exited, or it may hang in a job and have lost its connection. " +
 	"Restart it, unless it is still working on a job that it has already acknowledged. " +
 	"Under `exec` or `follow`, FENCERIDER_NO_CONSUMER_TIMEOUT restarts it automatically: docs/operations.md#a-worker-without-a-consumer"
 
-// noConsumerNotes returns [NoConsumerAdvice] if it applies to one of the sidecars.
+// noConsumerNotes returns [NoConsumerAdvice] if the worker of any sidecar in l has stopped
+// consuming.
 func noConsumerNotes(l roster.List) []string {
 	if slices.ContainsFunc(l.Sidecars, func(s roster.Sidecar) bool { return s.State == roster.StateNoConsumer }) {
 		return []string{NoConsumerAdvice}

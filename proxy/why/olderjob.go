@@ -8,15 +8,19 @@ import (
 )
 
 // A sidecar can't see which of the delivered jobs its worker has started. A job that seems to hang
-// may be healthy, and only wait in the worker's prefetch buffer behind an older job.
+// may be healthy, and merely waiting behind an older job in the worker's prefetch buffer. This file
+// finds that older job.
 
-// oldestJobBefore returns the oldest job of a sidecar's worker, unless that is the job of own.
+// oldestJobBefore returns the oldest job at the worker of sidecar s. found is false if own is
+// itself the oldest job.
 func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, found bool) {
-	// The age of a stale attempt counts from the loss of its lease, so it can't be compared.
+	// Treat a stale attempt as the oldest job. Its age is measured from when it lost its lease, so
+	// it can't be compared with the ages of other jobs.
 	if i := slices.IndexFunc(s.Items, func(o roster.Item) bool { return o.Identity != own.Identity && occupiesWorker(o) }); i >= 0 {
 		return s.Items[i], true
 	}
-	// A report lists the oldest items first, and those of equal age in the order of their delivery.
+	// Take the first job that is at the worker. Reports list items oldest first, and break ties by
+	// delivery order.
 	oldest = own
 	if i := slices.IndexFunc(s.Items, func(o roster.Item) bool { return o.Kind == roster.AtWorker }); i >= 0 {
 		oldest = s.Items[i]
@@ -27,7 +31,8 @@ func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, fou
 	return oldest, oldest.Identity != own.Identity
 }
 
-// adviseOnOldestJob names the job behind which the job of own may be waiting, or returns nil.
+// adviseOnOldestJob returns advice that points to the worker's oldest job, which may be keeping the
+// job own from starting. It returns nil if own is the oldest job.
 func (in *query) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
 	oldest, found := oldestJobBefore(s, own)
 	if !found {
@@ -55,7 +60,8 @@ func (in *query) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
 	}
 }
 
-// olderJobAdvice returns the advice about the oldest job at the holder's worker, or nil.
+// olderJobAdvice returns the advice to check an older job at the lock holder's worker, or nil if
+// there is no older job.
 func (l Lock) olderJobAdvice() *Advice {
 	for _, attempt := range l.Attempts {
 		if l.Holder != nil && !attempt.Stale && attempt.LeaseID == l.Holder.LeaseID {

@@ -7,16 +7,19 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Origin is the latest result of one lock that a document has stored.
+// Origin identifies the most recent lease of one lock whose result was stored in a document. The
+// sidecar uses origins to refuse results that arrive out of order.
 type Origin struct {
 	Token uint64 `json:"fencing_token"`
-	// Identity is zero for a lock that the namespace does not know, or that is out of the asker's scope.
+	// Identity is the origin's lock. It is zero if the lock is unknown in this namespace or outside
+	// the requester's scope.
 	Identity leaseclient.Identity `json:"lock_identity,omitzero"`
-	// Sender is nil if the store has no record of the lease. Only the first origin names its lease.
+	// Sender is the lease under which the result was sent, or nil if the lease store has no record
+	// of it. A stamp includes the lease ID only for its most recent origin.
 	Sender *Lease `json:"sender,omitempty"`
 }
 
-// describeOrigins describes the origins of a document.
+// describeOrigins looks up the lock and the sending lease of each origin in a document's stamp.
 func (in *query) describeOrigins(ctx context.Context, stored fence.Origins) (all []Origin, err error) {
 	for _, o := range stored.All() {
 		log, err := in.Store.LoggedOf(ctx, o.LockKey)
@@ -35,7 +38,7 @@ func (in *query) describeOrigins(ctx context.Context, stored fence.Origins) (all
 	return all, nil
 }
 
-// String names the lock and the sender of an origin, as far as they are known.
+// String formats the origin's lock, lease and sender for display, omitting whatever is unknown.
 func (o Origin) String() string {
 	lock := "a lock that is unknown or out of scope"
 	if id := o.Identity; id.TargetID != "" {

@@ -12,31 +12,35 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// InterruptedHeading introduces the jobs of package crashloop.
+// InterruptedHeading is the heading for a list of jobs that seem to crash their workers, as found
+// by package crashloop.
 const InterruptedHeading = "jobs whose channels close in run after run, as when one of them crashes its worker (`fencerider why KEY` says what helps)"
 
-// Overview is the answer of `fencerider sidecars`.
+// Overview is the result of `fencerider sidecars`.
 type Overview struct {
 	roster.List
 	Crashes
 	Backlogs []Backlog `json:"job_queues,omitempty"`
 }
 
-// Crashes has the jobs whose runs keep ending with their channels. They come from the journal, since
-// such a job may leave no sidecar running.
+// Crashes lists the jobs whose attempts are repeatedly interrupted by a closed channel, which
+// suggests that they crash their workers. The list comes from the failure journal, because such a
+// job may leave no sidecar running to report it.
 type Crashes struct {
-	// Interrupted has the latest of those jobs, and MoreInterrupted counts the others.
+	// Interrupted lists the most recently interrupted jobs. MoreInterrupted is the number of jobs
+	// omitted from the list.
 	Interrupted     []journal.Row `json:"interrupted_jobs,omitempty"`
 	MoreInterrupted int           `json:"more_interrupted_jobs,omitempty"`
-	// JournalUnread is set if the journal could not be read.
+	// JournalUnread is set if the failure journal could not be read.
 	JournalUnread bool `json:"journal_unread,omitempty"`
 }
 
-// HasKeylessCrash reports whether one of the listed jobs has no key.
+// HasKeylessCrash reports whether any job in c.Interrupted has no key.
 func (c Crashes) HasKeylessCrash() bool { return crashloop.AnyKeyless(c.Interrupted) }
 
-// Overview lists the asker's running sidecars, the backlog of each job queue, and the jobs that keep
-// crashing their workers. It must not be polled; see [Broker.CountReady].
+// Overview lists the requester's running sidecars, the backlog of each job queue, and the jobs that
+// keep crashing their workers. Don't call it periodically, because counting messages has side
+// effects in RabbitMQ; see [Broker.CountReady].
 func (e *Explainer) Overview(ctx context.Context) (Overview, error) {
 	list, err := e.Sidecars(ctx)
 	if err != nil {
@@ -58,7 +62,7 @@ func (e *Explainer) crashes(ctx context.Context) Crashes {
 	return Crashes{Interrupted: first, MoreInterrupted: len(all) - len(first), JournalUnread: err != nil}
 }
 
-// interruptedJobs writes the jobs that keep crashing their workers.
+// interruptedJobs prints the jobs that seem to keep crashing their workers.
 func (t table) interruptedJobs(c Crashes) {
 	t.heading(InterruptedHeading, len(c.Interrupted))
 	for _, r := range c.Interrupted {

@@ -9,25 +9,27 @@ import (
 )
 
 const (
-	// maxLatest is the number of each outcome's newest rows in [Recent]. maxShown bounds those together with
-	// the rows of further causes.
+	// maxLatest is how many of the newest rows of each outcome [Recent] always lists. An older row
+	// is added if it has a different cause, up to a total of maxShown rows per outcome.
 	maxLatest = 3
 	maxShown  = 10
-	// maxSearched bounds the rows of each outcome in which further causes are sought.
+	// maxSearched is how many failure journal rows of each outcome are searched for distinct
+	// causes.
 	maxSearched = 500
 )
 
-// Recent has the failed runs of the last day.
+// Recent summarizes the failed attempts of the last 24 hours.
 type Recent struct {
 	journal.Day
-	// Latest has the newest rows of each outcome, and the newest row of each further cause. It lacks those of deploys.
+	// Latest lists the newest rows of each outcome, plus the newest row of each cause that those
+	// rows don't cover. It omits attempts that may just have been interrupted by a deploy.
 	Latest []journal.Row
 	Notes  []string
-	// searched has the rows from which Latest is selected.
+	// searched holds all rows that were read from the failure journal. Latest is a subset of them.
 	searched []journal.Row
 }
 
-// Runs counts the failed runs of the day.
+// Runs returns the total number of failed attempts in the last 24 hours.
 func (r Recent) Runs() int {
 	total := 0
 	for _, hours := range r.Counts {
@@ -38,7 +40,8 @@ func (r Recent) Runs() int {
 	return total
 }
 
-// Recent reads the failed runs of the last day. The result has no counts if the journal cannot be read.
+// Recent reads the failed attempts of the last 24 hours from the failure journal. If the journal
+// can't be read, the result contains only a note that says so.
 func (e *Explainer) Recent(ctx context.Context) Recent {
 	unreadable := Recent{Notes: []string{JournalUnreadableNote}}
 	day, err := journal.LastDay(ctx, e.Journal, e.CanSee)
@@ -56,7 +59,7 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 		return unreadable
 	}
 
-	found.Full = nil // only the latest rows are shown
+	found.Full = nil // Only the newest rows are shown, so don't warn that older rows were evicted.
 	return Recent{
 		Day:      day,
 		Latest:   latestPerCause(found.Rows),
@@ -65,8 +68,9 @@ func (e *Explainer) Recent(ctx context.Context) Recent {
 	}
 }
 
-// latestPerCause keeps each outcome's newest rows, and the newest row of each other cause. So the many
-// rows of a bad deploy hide no other failure.
+// latestPerCause selects the newest rows of each outcome, plus the newest row of each additional
+// cause. This keeps a flood of identical failures, such as after a bad deploy, from hiding other
+// failures.
 func latestPerCause(rows []journal.Row) (shown []journal.Row) {
 	taken := map[jobs.Outcome]int{}
 	seen := map[groupID]bool{}
@@ -81,7 +85,8 @@ func latestPerCause(rows []journal.Row) (shown []journal.Row) {
 	return shown
 }
 
-// RequeuesOf returns the journal's count of all sidecars for a failing job, or else the job's own.
+// RequeuesOf returns how often job j has been requeued across all sidecars, according to the
+// failure journal. If the journal has no row for j, it returns the local sidecar's count.
 func (r Recent) RequeuesOf(j jobs.FailingJob) int {
 	for _, row := range r.searched {
 		if row.Outcome == jobs.Requeued && row.Cause == "" && row.Lock.TargetID == j.TargetID && row.Label == j.Label {
@@ -91,7 +96,7 @@ func (r Recent) RequeuesOf(j jobs.FailingJob) int {
 	return j.Requeues
 }
 
-// KindDurations reads the times of the asker's kinds of job in the last day.
+// KindDurations returns how long the requester's jobs took in the last 24 hours, by job kind.
 func (e *Explainer) KindDurations(ctx context.Context) (journal.KindDurations, error) {
 	return journal.LastDayDurations(ctx, e.Journal, e.CanSee)
 }

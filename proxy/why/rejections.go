@@ -10,30 +10,34 @@ import (
 )
 
 const (
-	// recentHours is the number of the day's last hours whose rejections count as recent.
+	// recentHours is the number of hourly buckets, including the current one, whose rejections
+	// count as recent.
 	recentHours = 2
-	// maxRejectedQueues bounds the queues of [Rejections].
+	// maxRejectedQueues is the maximum number of queues listed in [Rejections].
 	maxRejectedQueues = 10
 )
 
-// Rejections sums up the rejected jobs of the last day. The journal does not know what has become of
-// their dead letters.
+// Rejections summarizes the jobs that were rejected in the last 24 hours. It is based on the
+// failure journal, which doesn't record whether their dead-lettered messages have been resent or
+// removed since.
 type Rejections struct {
-	// Total counts those of the day, and Lately those from Since on.
+	// Total is the number of rejections in the last 24 hours. Recent counts only the rejections at
+	// or after Since.
 	Total  int
 	Recent int
 	Since  time.Time
-	// Queues has the queues of the latest rejections, the newest first.
+	// Queues lists the queues whose jobs were rejected, starting with the most recent rejection.
 	Queues []RejectingQueue
 }
 
-// RejectingQueue is a queue with the time of its latest rejection.
+// RejectingQueue is a queue whose jobs were rejected, with the time of the most recent rejection.
 type RejectingQueue struct {
 	Name   string
 	Latest leaseclient.StoreTime
 }
 
-// Rejections counts the rejections, also of the jobs that have lost a result.
+// Rejections summarizes the rejected jobs, including those that the failure journal lists as
+// dropped results.
 func (r Recent) Rejections() Rejections {
 	const firstLateHour = journal.Hours - recentHours
 	sum := Rejections{Since: r.Start.Add(firstLateHour * time.Hour)}

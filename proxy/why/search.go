@@ -10,15 +10,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxPages bounds the pages of one listing of leases.
+// maxPages is the maximum number of pages read when listing leases.
 const maxPages = 50
 
-// defaultComponents has the values of the components that an identity may leave out.
+// defaultComponents holds the default values of the optional components of a lock identity.
 var defaultComponents = policy.Pattern{WorkflowName: leaseclient.DefaultComponent, OperationClass: leaseclient.DefaultComponent}
 
-// search returns the identities that a target can have. The store has no index by target alone, so search combines the rules of
-// the policy, the settings, the reports, the journal and the listings. guessed is set when a rule leaves components open, or
-// there is no rule.
+// search returns the lock identities that the key in q may belong to. The lease store has no index
+// by key alone, so search gathers candidates from the policy's rules, the settings, the sidecars'
+// reports, the failure journal and lease listings. guessed is set if no rule applies, or if a rule
+// leaves some identity components undetermined.
 func (in *query) search(ctx context.Context, q Question) (ids []leaseclient.Identity, guessed bool) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
@@ -40,7 +41,8 @@ func (in *query) search(ctx context.Context, q Question) (ids []leaseclient.Iden
 			add(r.WriteLock)
 		}
 	}
-	// A fixed target has defaults for the components that its settings leave out.
+	// Try the identity that the key would have as a fixed key. Components that the settings omit
+	// take their defaults.
 	add(in.Policy().Complete(leaseclient.Identity(within.Or(configured))))
 	listed, complete := map[leaseclient.ListRequest]bool{}, true
 	for _, p := range patterns {
@@ -64,8 +66,8 @@ func (in *query) search(ctx context.Context, q Question) (ids []leaseclient.Iden
 	return ids, guessed
 }
 
-// patternsOf returns the patterns of all identities that a key can have, and the pattern that the
-// settings give it.
+// patternsOf returns patterns for all lock identities that key can belong to. It also returns
+// configured, the pattern that results from combining key with the identity settings.
 func (e *Explainer) patternsOf(key string) (patterns []policy.Pattern, configured policy.Pattern) {
 	patterns = e.Policy().Locks(key)
 	configured = policy.Pattern(e.Identity).Canonical().Or(defaultComponents)
@@ -76,8 +78,9 @@ func (e *Explainer) patternsOf(key string) (patterns []policy.Pattern, configure
 	return patterns, configured
 }
 
-// searchBySuffix returns the busy targets of the asker whose names end with the words of the question. So "nightly" stands for
-// "tasks.nightly", as in `policy suggest`. The targets of other owners are left out, since the asker may not learn their names.
+// searchBySuffix returns the requester's busy locks whose key ends with a dot followed by q.Text.
+// For example, "nightly" finds "tasks.nightly", as it does in `fencerider policy suggest`. Keys of
+// other owners are skipped, because the requester must not learn their names.
 func (in *query) searchBySuffix(q Question) (ids []leaseclient.Identity) {
 	within := q.Within.Canonical()
 	within.TargetID = ""
@@ -91,13 +94,14 @@ func (in *query) searchBySuffix(q Question) (ids []leaseclient.Identity) {
 	return ids
 }
 
-// searchContext returns a context with half of the remaining time. The other half is for reading the locks that the search
-// finds.
+// searchContext returns a context that expires after half of the query's remaining time. The other
+// half is reserved for reading the locks that the search finds.
 func (in *query) searchContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, time.Until(in.deadline)/2)
 }
 
-// eachHeld calls add for the active leases of a listing, and reports whether it has seen all.
+// eachHeld calls add for each active lease that list request r returns. It reports whether it read
+// the complete list.
 func (in *query) eachHeld(ctx context.Context, r leaseclient.ListRequest, add func(leaseclient.Identity)) bool {
 	ctx, cancel := in.searchContext(ctx)
 	defer cancel()
@@ -118,7 +122,8 @@ func (in *query) eachHeld(ctx context.Context, r leaseclient.ListRequest, add fu
 	return false
 }
 
-// eachWithWrites calls add for the locks with unfinished or quarantined writes, and reports whether it has seen all.
+// eachWithWrites calls add for each lock that has unfinished or quarantined writes. It reports
+// whether it was able to list all such locks.
 func (in *query) eachWithWrites(ctx context.Context, add func(leaseclient.Identity)) bool {
 	ctx, cancel := in.searchContext(ctx)
 	defer cancel()

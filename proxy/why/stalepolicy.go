@@ -9,20 +9,21 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// maxNamedSidecars bounds the sidecars that one sentence names.
+// maxNamedSidecars is the maximum number of sidecars that a message lists by name.
 const maxNamedSidecars = 10
 
 // Reload describes a sidecar that has reloaded its policy.
 type Reload struct {
 	Instance string
-	// Replaced has the digests of the policies that the sidecar has had before the present one.
+	// Replaced lists the digests of the policies that the sidecar used before its current policy.
 	Replaced []string
-	// Queues has those from which the sidecar has had jobs.
+	// Queues lists the queues from which the sidecar has received jobs.
 	Queues []string
 }
 
-// StalePolicyWarnings returns a warning if other sidecars still run a policy that a reload has replaced.
-// Any other policy is theirs on purpose.
+// StalePolicyWarnings returns a warning if other sidecars still use a policy that the reload r has
+// replaced. Sidecars with an unrelated policy cause no warning, because that difference is assumed
+// to be intentional.
 func StalePolicyWarnings(list roster.List, r Reload) []string {
 	var stale []Who
 	for _, s := range list.Sidecars {
@@ -37,13 +38,16 @@ func StalePolicyWarnings(list roster.List, r Reload) []string {
 		display.Count(len(stale), "other sidecar still runs", "other sidecars still run"), FormatSidecars(stale))}
 }
 
-// mayShareAQueue is true for a sidecar that has had no job yet, or that reports no queues.
+// mayShareAQueue reports whether sidecar s may consume from one of queues. It returns true if
+// either list of queues is empty, which happens when a sidecar hasn't received a job yet or doesn't
+// report its queues.
 func mayShareAQueue(s roster.Sidecar, queues []string) bool {
 	isShared := func(q roster.Queue) bool { return slices.Contains(queues, q.Name) }
 	return len(queues) == 0 || len(s.Queues) == 0 || slices.ContainsFunc(s.Queues, isShared)
 }
 
-// FormatSidecars names the first few sidecars of a list, and counts the others.
+// FormatSidecars formats sidecars as a comma-separated list. After maxNamedSidecars names, the list
+// ends with "and N more".
 func FormatSidecars(all []Who) string {
 	var names []string
 	for _, w := range all[:min(len(all), maxNamedSidecars)] {

@@ -10,27 +10,31 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// StartedJob is a job of a lock that runs, or that has run and may run again. An operator can cancel it.
+// StartedJob is a job that is running, or that has run before and may be retried. An operator can
+// cancel only such jobs.
 type StartedJob struct {
-	// Digest identifies the job's message. Equal messages have the same digest.
+	// Digest is a checksum that identifies the job's message. Identical messages have the same
+	// digest.
 	Digest string     `json:"digest"`
 	Queue  string     `json:"queue"`
 	Job    roster.Job `json:"job,omitzero"`
 	// VHost is the virtual host of the queue. It is empty if the job's sidecar does not report it.
 	VHost string `json:"vhost,omitempty"`
-	// LeaseID and Token are set while the job runs.
+	// LeaseID and Token identify the job's lease. They are set only while the job is running.
 	LeaseID string `json:"lease_id,omitempty"`
 	Token   uint64 `json:"fencing_token,omitempty"`
-	// Repeats is set unless the job is in its first run.
+	// Repeats is set if the job has had an earlier attempt.
 	Repeats bool `json:"repeats,omitempty"`
-	// MayHaveEnded is set if only the journal knows the job, and the lock has had a later lease.
+	// MayHaveEnded is set if the job is known only from the failure journal, and the lock has been
+	// leased again since the job failed. The job may have finished under that later lease.
 	MayHaveEnded bool `json:"may_have_ended,omitempty"`
 }
 
-// String names the job for people.
+// String describes the job for use in a message.
 func (b StartedJob) String() string { return "the job from " + label(b.Queue, b.Job) }
 
-// CancelCommand returns the command that cancels the job. A target has no character that needs quotes.
+// CancelCommand returns the shell command that cancels the job. The key isn't quoted, because keys
+// can't contain characters that are special to the shell.
 func (b StartedJob) CancelCommand(lock leaseclient.Identity) string {
 	command := fmt.Sprintf("fencerider cancel %s --job %s", lock.TargetID, b.Digest)
 	if b.Token != 0 {
@@ -39,7 +43,7 @@ func (b StartedJob) CancelCommand(lock leaseclient.Identity) string {
 	return command + " --reason stuck"
 }
 
-// addStartedJob adds the job of a report's item, if that job has begun.
+// addStartedJob adds the job in a report item to l.Begun, if the job has started at least once.
 func (l *Lock) addStartedJob(item roster.Item) {
 	b := StartedJob{Digest: item.Digest, Queue: item.Queue, VHost: item.VHost, Job: item.Job, Repeats: item.Repeats}
 	switch h := l.Holder; {
@@ -53,8 +57,9 @@ func (l *Lock) addStartedJob(item roster.Item) {
 	}
 }
 
-// addUnreportedJobs adds the jobs that no item may show: a job whose runs are too short for a
-// report, and the jobs that have gone back to their queues.
+// addUnreportedJobs adds to l.Begun the started jobs that may be missing from the sidecars' lists
+// of current jobs: a failing job whose attempts are too short to be reported, and jobs that have
+// been requeued to RabbitMQ.
 func (l *Lock) addUnreportedJobs() {
 	if f := l.Failing; f != nil && !l.wasRejected(f.Digest) && (l.Holder == nil || l.isHeldByFailingJob()) {
 		l.addOnce(StartedJob{Digest: f.Digest, Queue: f.Queue, VHost: f.VHost, Job: f.Job, Repeats: true})
@@ -78,27 +83,30 @@ func (l *Lock) addUnreportedJobs() {
 	}
 }
 
-// addOnce adds a job unless the lock has one with its digest. So the failure of an earlier job
-// cannot stand for an equal job in its first run.
+// addOnce adds b to l.Begun unless a job with the same digest is already listed. This keeps an
+// earlier job's failure from being attributed to an identical job that is on its first attempt.
 func (l *Lock) addOnce(b StartedJob) {
 	if b.Digest != "" && !slices.ContainsFunc(l.Begun, func(o StartedJob) bool { return o.Digest == b.Digest }) {
 		l.Begun = append(l.Begun, b)
 	}
 }
 
-// wasRejected reports whether the latest row of a message is its rejection. Another sidecar can
-// still report the message as failing.
+// wasRejected reports whether the newest failure journal row for the message with this digest is a
+// rejection. The check is needed because a sidecar may still report a message as failing after
+// another sidecar has rejected it.
 func (l *Lock) wasRejected(digest string) bool {
 	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == digest })
 	return i >= 0 && l.Failed[i].Outcome == jobs.Rejected
 }
 
-// isLatestAttempt reports whether a row has the lock's latest run that has ended.
+// isLatestAttempt reports whether failure journal row r includes the attempt that ran under the
+// lock's most recent past lease.
 func (l *Lock) isLatestAttempt(r journal.Row) bool {
 	return len(l.Last) > 0 && slices.Contains(r.Tokens, l.Last[0].Token)
 }
 
-// Blocker returns the job that holds the key, or that is expected back, if an operator can cancel it.
+// Blocker returns the job that is blocking the key: either it holds the lease, or it is about to be
+// retried. It returns false if there is no such job that an operator can cancel.
 func (l Lock) Blocker() (StartedJob, bool) {
 	if len(l.Begun) == 0 || l.Begun[0].MayHaveEnded {
 		return StartedJob{}, false
@@ -107,29 +115,34 @@ func (l Lock) Blocker() (StartedJob, bool) {
 	if b.Token != 0 || l.Holder == nil || l.isHeldByFailingJob() {
 		return b, true
 	}
-	// The runs of a job that crashes its worker can be too short for a report.
+	// The holder may still be this job, because a job that crashes its worker can fail too quickly
+	// to appear in the sidecar's report.
 	return b, l.Holder.awaitsReport() && l.isOftenInterrupted(b)
 }
 
-// awaitsReport reports whether the asker's holder has no reported job, and may still get one.
+// awaitsReport reports whether the lease belongs to the requester and is so new that its job may
+// not have appeared in the sidecar's report yet.
 func (h Holder) awaitsReport() bool {
 	return !h.Other && h.Queue == "" && h.HeldMS < roster.MaxReportDelay.Milliseconds()
 }
 
-// isBetweenFailures reports whether the key is free only until its failing job comes back.
+// isBetweenFailures reports whether the key is free only until the next attempt of a job that keeps
+// failing.
 func (l Lock) isBetweenFailures() bool {
 	b, found := l.Blocker()
 	return found && l.Holder == nil && (l.Failing != nil || l.isOftenInterrupted(b))
 }
 
-// isOftenInterrupted reports whether the runs of a job keep ending with their channels.
+// isOftenInterrupted reports whether the attempts of job b are repeatedly interrupted by its
+// channel closing.
 func (l Lock) isOftenInterrupted(b StartedJob) bool {
 	return b.Repeats && slices.ContainsFunc(l.Failed, func(r journal.Row) bool {
 		return r.Digest == b.Digest && r.Outcome == jobs.Requeued && r.IsOftenInterrupted()
 	})
 }
 
-// adviseCancel names the command that cancels the job which keeps a key.
+// adviseCancel returns advice with the command that cancels the job blocking the key, or nil if no
+// such job can be cancelled.
 func adviseCancel(l Lock) []Advice {
 	b, found := l.Blocker()
 	if !found {

@@ -10,11 +10,12 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// maxSummaryLines bounds the lines of a summary.
+// maxSummaryLines is the maximum number of causes listed in the summary of `fencerider failures`.
 const maxSummaryLines = 20
 
-// groupID is what the rows of one line of a summary have in common. The reasons of one cause differ in a key or a number, but
-// they begin alike and have as many words.
+// groupID identifies the failure journal rows that are merged into one line of the summary. Error
+// messages with the same cause usually differ only in a key or a number, so they are grouped by
+// their first word and their word count.
 type groupID struct {
 	outcome   string
 	kind      string
@@ -22,7 +23,8 @@ type groupID struct {
 	words     int
 }
 
-// groupIDOf returns the group of a row, whose reason has the given words.
+// groupIDOf returns the summary group of row r. reason is the row's failure reason, split into
+// words.
 func groupIDOf(r journal.Row, reason []string) groupID {
 	return groupID{
 		outcome:   OutcomeText(r),
@@ -32,12 +34,13 @@ func groupIDOf(r journal.Row, reason []string) groupID {
 	}
 }
 
-// group is one line of a summary.
+// group accumulates the failure journal rows that share one line of the summary.
 type group struct {
 	groupID
 	rows     int
 	attempts int64
-	// reason has a star for each word in which the rows differ.
+	// reason holds the words of the failure reason. Words that differ between the rows are replaced
+	// by "*".
 	reason []string
 }
 
@@ -51,7 +54,8 @@ func (g *group) add(r journal.Row, reason []string) {
 	}
 }
 
-// groupsOf groups rows by outcome, kind and reason. The group with the most runs is first.
+// groupsOf groups failure journal rows by outcome, job kind and reason. The groups are sorted by
+// number of attempts, highest first.
 func groupsOf(rows []journal.Row) []*group {
 	var groups []*group
 	byID := map[groupID]*group{}
@@ -68,7 +72,7 @@ func groupsOf(rows []journal.Row) []*group {
 	return groups
 }
 
-// summary writes one line for each group of rows.
+// summary prints one line for each group of similar failures.
 func (t table) summary(rows []journal.Row) {
 	groups := groupsOf(rows)
 	t.row("RUNS", "ROWS", "OUTCOME", "KIND", "REASON")
