@@ -7,15 +7,16 @@ import (
 	"strings"
 )
 
-// Reasons why an address is refused. No message repeats the address, since it may hold a password.
+// These errors explain why a URL is invalid. They never include the URL, because it may contain a
+// password.
 var (
 	errURL      = errors.New("must be an address such as scheme://host:port")
 	errPassword = errors.New("has a character such as #, /, ? or @ in its user name or password, where an address gives it another meaning: percent-encode it")
 )
 
-// parseAddress parses a URL. It refuses a password with an unescaped "#", "/" or "?": that
-// character would end the host part early, so the sidecar would contact the wrong host and show
-// part of the password.
+// parseAddress parses a URL. It refuses a password that contains an unescaped "#", "/" or "?". Such
+// a character would end the host part early, so the sidecar would connect to the wrong host and
+// print part of the password.
 func parseAddress(text string) (*url.URL, error) {
 	scheme, rest, found := strings.Cut(text, "://")
 	if !found || scheme == "" {
@@ -35,15 +36,16 @@ func parseAddress(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// hostMisplaced reports whether the real host seems to follow the part that url.Parse took for the
-// host. An "@" in the path alone is no sign of that: a virtual host may be named "team@prod".
+// hostMisplaced reports whether url.Parse seems to have mistaken part of the credentials for the
+// host, so that the real host comes later in the URL. An "@" in the path isn't enough evidence,
+// because a virtual host may be named "team@prod".
 func hostMisplaced(u *url.URL) bool {
 	_, behind, found := strings.Cut(u.EscapedPath(), "@")
 	return u.Fragment != "" || strings.Contains(u.RawQuery, "@") || found && strings.ContainsAny(behind, "/:")
 }
 
-// urlOptions lists the query options that each URL setting allows. Other options are refused, because
-// they have no effect and somebody may rely on them.
+// urlOptions lists the query parameters that each URL setting allows. Any other parameter is an
+// error, because it would have no effect and a user might rely on it.
 var urlOptions = map[string][]string{
 	"VALKEY_URL":   {"master_set", "cluster", "addr", "protocol", "dial_timeout"},
 	"COUCHDB_URL":  nil,
@@ -52,16 +54,18 @@ var urlOptions = map[string][]string{
 	"API_URL":      nil,
 }
 
-// skipVerify is an option of the lease store's URL that has no effect, since every certificate is verified. Earlier releases accept it,
-// so refusing it would stop a sidecar that works.
+// skipVerify is a VALKEY_URL query parameter that has no effect, because certificates are always
+// verified. It is still accepted because earlier releases accepted it, and refusing it would break
+// working deployments.
 const skipVerify = "skip_verify"
 
-// HasSkipVerify reports whether the lease store's URL has the option skip_verify.
+// HasSkipVerify reports whether VALKEY_URL contains the skip_verify query parameter.
 func (c *Config) HasSkipVerify() bool {
 	return c.ValkeyURL.u != nil && c.ValkeyURL.u.Query().Has(skipVerify)
 }
 
-// checkOptions refuses options of addresses that have no effect.
+// checkOptions reports unsupported query parameters in a URL setting, and a database number other
+// than 0 in VALKEY_URL.
 func checkOptions(name string, u *url.URL, report func(name, format string, args ...any)) {
 	known, isURL := urlOptions[name]
 	if u == nil || !isURL {

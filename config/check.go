@@ -12,13 +12,14 @@ import (
 	"time"
 )
 
-// schemes has the schemes of each setting that is an address.
+// schemes lists the allowed schemes for each URL setting.
 var schemes = map[string][]string{
 	"VALKEY_URL": {"valkey", "valkeys", "redis", "rediss", "unix"}, "COUCHDB_URL": {"http", "https"}, "AMQP_URL": {"amqp", "amqps"},
 	"API_URL": {"http", "https"}, "REGISTRY_URL": {"http", "https"}, "OTLP_ENDPOINT": {"http", "https"},
 }
 
-// check validates ranges, and combinations of settings.
+// check validates the range of each setting, and checks that the settings are consistent with each
+// other.
 func check(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	v := reflect.ValueOf(*c)
 	for _, f := range fields() {
@@ -108,8 +109,8 @@ func check(c *Config, requireAll bool, report func(name, format string, args ...
 	}
 }
 
-// checkListeners validates the listen addresses, and refuses a public one that
-// EXPOSE does not name.
+// checkListeners validates the listen addresses. A non-loopback address is allowed only if the
+// listener is included in FENCERIDER_EXPOSE.
 func checkListeners(c *Config, report func(name, format string, args ...any)) {
 	p := Prefix
 	listeners := [...]struct{ name, setting, addr string }{
@@ -127,8 +128,8 @@ func checkListeners(c *Config, report func(name, format string, args ...any)) {
 	}
 }
 
-// checkLogin validates the settings for logging in to CouchDB and RabbitMQ on
-// the workers' behalf.
+// checkLogin validates the settings that let the sidecar authenticate to CouchDB and RabbitMQ on
+// behalf of its workers.
 func checkLogin(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
 	sidecarLogsIn := false
@@ -159,8 +160,8 @@ func checkLogin(c *Config, requireAll bool, report func(name, format string, arg
 	}
 }
 
-// hasCredentials reports whether a URL has a user, and a password either in the URL or
-// in its own setting.
+// hasCredentials reports whether u contains a username, and a password is available either in u or
+// in the separate password setting.
 func hasCredentials(u *url.URL, password Secret) bool {
 	if u.User == nil || u.User.Username() == "" {
 		return false
@@ -186,8 +187,8 @@ func checkRegistry(c *Config, requireAll bool, report func(name, format string, 
 // databaseName matches the database names that CouchDB allows.
 var databaseName = regexp.MustCompile(`^[a-z][a-z0-9_$()+/-]{0,237}$`)
 
-// checkAPI validates the settings of the lease API, of certificates and of
-// cluster nodes.
+// checkAPI validates the settings for the lease API, TLS certificates, cluster nodes and the audit
+// database.
 func checkAPI(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
 	if c.APIKeysFile != "" && c.APIKeys.Reveal() != "" {
@@ -247,7 +248,7 @@ func checkAPI(c *Config, requireAll bool, report func(name, format string, args 
 	}
 }
 
-// IsLoopback reports whether a host can be reached from this machine only.
+// IsLoopback reports whether host is "localhost" or a loopback IP address.
 func IsLoopback(host string) bool {
 	a, err := netip.ParseAddr(host)
 	return strings.EqualFold(host, "localhost") || err == nil && a.IsLoopback()

@@ -7,11 +7,12 @@ import (
 	"syscall"
 )
 
-// systemdCredentialPath returns the path of systemd's copy of a secret file, if this process cannot open the file itself. Otherwise
-// the result is empty.
+// systemdCredentialPath returns the path of systemd's copy of the secret file at path. It returns
+// "" if this process can read the original file, or if there is no copy.
 //
-// A unit's env file can therefore name the files of root. An operator's commands read those files, and the unit reads the
-// copies that LoadCredential= has made under the same base names.
+// This lets a unit's env file refer to files that only root can read. Commands that an operator
+// runs read the originals, while the service reads the copies that LoadCredential= creates under
+// the same base names.
 func systemdCredentialPath(environ []string, path string) string {
 	dir := Lookup(environ, "CREDENTIALS_DIRECTORY")
 	if dir == "" || path == "" || canRead(path) {
@@ -23,8 +24,10 @@ func systemdCredentialPath(environ []string, path string) string {
 	return ""
 }
 
-// isUnusedCredential reports whether a setting of a systemd unit is the password of a server that the sidecar does not use.
-// The unit names a credential for each server, which is empty if its file is missing.
+// isUnusedCredential reports whether the process runs as a systemd service and setting is the
+// password of a server that isn't configured. An empty password file is expected in that case: the
+// unit declares a credential for every server, and the credential is empty if its source file is
+// missing.
 func isUnusedCredential(environ []string, vars map[string]string, setting string) bool {
 	unused := func(server string) bool {
 		return setting == Prefix+server+"_PASSWORD" && vars[Prefix+server+"_URL"] == ""
@@ -37,8 +40,9 @@ func canRead(path string) bool {
 	return syscall.Access(path, read) == nil
 }
 
-// loadKeysCredential replaces the file of API keys by the content of its credential, if there is one. A credential never
-// changes, and its mode may let a group read it.
+// loadKeysCredential replaces API_KEYS_FILE with API_KEYS if the file has to be read from a systemd
+// credential. Reading the content once is enough, because a credential never changes. It also
+// allows for the credential's file mode, which may be group-readable.
 func loadKeysCredential(environ []string, vars map[string]string) error {
 	credential := systemdCredentialPath(environ, vars[Prefix+"API_KEYS_FILE"])
 	if credential == "" || vars[Prefix+"API_KEYS"] != "" {
@@ -52,7 +56,8 @@ func loadKeysCredential(environ []string, vars map[string]string) error {
 	return err
 }
 
-// useCredentials points the settings of private keys and of the workers file at systemd's copies, if there are any.
+// useCredentials points the private key settings and WORKERS_FILE at systemd's copies of those
+// files, if this process can't read the originals.
 func useCredentials(environ []string, vars map[string]string) {
 	for name, path := range vars {
 		if strings.HasSuffix(name, "_KEY_FILE") || name == Prefix+"WORKERS_FILE" {

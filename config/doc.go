@@ -1,16 +1,18 @@
-// Package config reads the configuration: environment variables with the prefix
-// FENCERIDER_, secrets also from files.
+// Package config loads the configuration from environment variables with the prefix FENCERIDER_.
+// Secrets can also be read from files.
 //
 // This package may change with any version: other programs must not import it.
 //
-// It owns the names, defaults, units and ranges of all settings; the table in
-// docs/settings.md is generated from the same struct. It must never show a secret: the
-// type [Secret] hides itself in every form, and URLs are shown without their password.
+// The struct tags of [Config] define the name, default, unit and range of every setting. The tables
+// in docs/settings.md are generated from those tags.
 //
-// An unknown name is an error that suggests the nearest known one, because somebody
-// may rely on a setting that is silently ignored.
-// The exceptions are FENCERIDER_TEST_*, the variables that exec gives its worker, and those that Kubernetes adds for a Service.
-// All problems are reported at once.
+// The package must never print a secret. The type [Secret] is redacted in every output format, and
+// URLs are printed without their password.
+//
+// An unknown FENCERIDER_ variable is an error, because a user might otherwise rely on a setting
+// that is silently ignored. The error suggests the closest known name. Three groups of variables
+// are exempt: FENCERIDER_TEST_*, those that `fencerider exec` sets for its worker, and those that
+// Kubernetes adds for a Service. All problems are reported together in one error.
 //
 // # Env files
 //
@@ -18,6 +20,6 @@
 //	A=b c                       b c
 //	export A = b c  # comment   b c
 //	A='b # ${C}'                exactly what is between the quotes
-//	A="${HOME}/b", A=${C:-b}    expanded; a missing variable without a default is an error
+//	A="${HOME}/b", A=${C:-b}    expanded; an unset variable without a default is an error
 //	A=pa$word                   pa$word; an error if a variable "word" is set
 package config

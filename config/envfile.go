@@ -17,11 +17,12 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// maxEnvFile bounds the size of an env file, and also the bytes that ${NAME} expansions add.
+// maxEnvFile is the maximum size of an env file in bytes. It also limits the total number of bytes
+// that ${NAME} expansions can add.
 const maxEnvFile = 1 << 20
 
-// Lookup returns the value of a variable in an environment of the form of [os.Environ]. The last entry that is not empty
-// applies.
+// Lookup returns the value of a variable in environ, which has the format of [os.Environ]. If the
+// variable appears more than once, the last non-empty value is returned.
 func Lookup(environ []string, name string) string {
 	for _, v := range slices.Backward(environ) {
 		if value, ok := strings.CutPrefix(v, name+"="); ok && value != "" {
@@ -31,13 +32,15 @@ func Lookup(environ []string, name string) string {
 	return ""
 }
 
-// WithEnvFiles adds the variables of env files to an environment. The environment wins over the files, and a later line
-// over an earlier one. The error is an [*Error]. It names file and line, and never a value.
+// WithEnvFiles returns environ with the variables from the given env files added. Variables in
+// environ take precedence over the files, and later lines take precedence over earlier ones. Any
+// error is an [*Error] that includes the file and line, but never a variable's value.
 func WithEnvFiles(environ []string, paths ...string) ([]string, error) {
 	return (&envFiles{environ: environ}).read(paths...)
 }
 
-// ParseEnvFile returns the variables of one env file. ${NAME} takes a default while no line has set that variable.
+// ParseEnvFile returns the variables that one env file sets. A ${NAME} reference expands to
+// defaults[NAME] unless an earlier line has set NAME.
 func ParseEnvFile(path string, defaults map[string]string) ([]string, error) {
 	return (&envFiles{defaults: defaults}).read(path)
 }
@@ -64,9 +67,10 @@ func (f *envFiles) read(paths ...string) ([]string, error) {
 	return out, nil
 }
 
-// readEnvFile reads a file, which may be a pipe.
+// readEnvFile reads an env file of at most maxEnvFile bytes. The file may be a pipe.
 func readEnvFile(path string) ([]byte, error) {
-	// In a container, standard input may be a pipe of another user, which this process cannot open again.
+	// Read os.Stdin directly instead of opening /dev/stdin. In a container, standard input may be a
+	// pipe owned by another user, which this process can't reopen.
 	file := os.Stdin
 	if path != "/dev/stdin" {
 		var err error
@@ -85,38 +89,44 @@ func readEnvFile(path string) ([]byte, error) {
 	return raw, nil
 }
 
-// envFiles collects the variables of env files. It parses the syntax that shells, systemd and dotenv libraries share.
-// Those libraries are not used, because they drop a "$word" from a password and quote the file in their errors.
+// envFiles parses env files and collects their variables. It supports the syntax that shells,
+// systemd and dotenv libraries have in common. We don't use an existing dotenv library, because
+// those drop "$word" from passwords and include file content in their error messages.
 type envFiles struct {
 	environ []string
-	// defaults are only for ${NAME}.
+	// defaults provides fallback values for ${NAME} references. They aren't included in the result.
 	defaults map[string]string
-	// names are in the order of the files.
+	// names lists the variables in the order in which they first appear in the files.
 	names  []string
 	values map[string]string
-	// expanded counts the bytes that ${NAME} have added.
+	// expanded is the total number of bytes that ${NAME} expansions have added so far.
 	expanded int
 }
 
 var (
-	// assignment matches a line up to its value.
+	// assignment matches the start of an assignment, up to and including the "=".
 	assignment = regexp.MustCompile(`^(?:export[\t\pZ]+)?([A-Za-z_][\w.-]*)[\t\pZ]*=`)
-	// quotedValue matches a value in quotes, which may have several lines, and the rest of its last line.
+	// quotedValue matches a quoted value, which may span several lines, and any comment after the
+	// closing quote.
 	quotedValue = regexp.MustCompile(`^[\t\pZ]*('[^']*'|"(?s:[^"\\]|\\.)*")[\t\pZ]*(?:#.*)?(?:\n|$)`)
 	comment     = regexp.MustCompile(`[\t\pZ]#.*`)
-	// secondSetting matches a setting that a shell would read from the same line.
+	// secondSetting matches a second FENCERIDER_ assignment on the same line, which a shell would
+	// accept but this parser doesn't.
 	secondSetting = regexp.MustCompile(`\s` + Prefix + `\w+=`)
-	// expansionPattern matches the escapes and expansions that apply outside single quotes.
+	// expansionPattern matches the backslash escapes and $ expansions that are processed outside
+	// single quotes.
 	expansionPattern = regexp.MustCompile(`\\["\\$]|\$\{[^}]*\}?|\$\(|\$\w+`)
 )
 
-// NormalizeText returns a file as editors save it, in UTF-8 or with a byte order mark in UTF-16, as UTF-8 with the line ends of Unix.
+// NormalizeText converts the content of a text file to UTF-8 with Unix line endings. The input can
+// be UTF-8, or UTF-16 with a byte order mark.
 func NormalizeText(raw string) string {
-	text, _, _ := transform.String(utf.BOMOverride(encoding.Nop.NewDecoder()), raw) // the decoders replace what they cannot read
+	// The decoders replace invalid input instead of returning an error.
+	text, _, _ := transform.String(utf.BOMOverride(encoding.Nop.NewDecoder()), raw)
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 
-// parse reads the text of one file.
+// parse parses the content of one env file and adds its variables to f.
 func (f *envFiles) parse(raw []byte) error {
 	text := NormalizeText(string(raw))
 	if strings.ContainsRune(text, 0) {
@@ -134,13 +144,13 @@ func (f *envFiles) parse(raw []byte) error {
 	}
 }
 
-// isInvisible reports whether a character is white space, or an invisible character that editors and browsers leave in a
-// text.
+// isInvisible reports whether r is white space, or one of the invisible characters that editors and
+// browsers sometimes insert into text.
 func isInvisible(r rune) bool {
 	return unicode.IsSpace(r) || r == '\uFEFF' || r == '\u200B' || r == '\x1A'
 }
 
-// line parses the comment or assignment at the start of text, and returns the rest.
+// line parses the comment or assignment at the start of text, and returns the remaining text.
 func (f *envFiles) line(text string) (rest string, err error) {
 	if text[0] == '#' || text[0] == ';' {
 		_, rest, _ = strings.Cut(text, "\n")
@@ -170,7 +180,8 @@ func (f *envFiles) line(text string) (rest string, err error) {
 	return rest, nil
 }
 
-// value parses the value at the start of text, and returns the rest.
+// value parses the quoted or unquoted value at the start of text, and also returns the remaining
+// text.
 func (f *envFiles) value(text string) (value, rest string, err error) {
 	if m := quotedValue.FindStringSubmatch(text); m != nil {
 		if value = m[1][1 : len(m[1])-1]; m[1][0] == '"' {
@@ -194,8 +205,9 @@ func (f *envFiles) value(text string) (value, rest string, err error) {
 	return value, rest, err
 }
 
-// expand replaces ${NAME}, ${NAME:-default} and escapes. "$word" stays, because it may be part of a password. It is an
-// error if a variable of that name is set.
+// expand processes ${NAME}, ${NAME:-default} and backslash escapes in value. A bare "$word" is left
+// unchanged, because it may be part of a password. If a variable named "word" is set, however, the
+// intent is ambiguous and expand returns an error.
 func (f *envFiles) expand(value string) (string, error) {
 	var problem string
 	value = expansionPattern.ReplaceAllStringFunc(value, func(s string) string {
@@ -229,7 +241,7 @@ func (f *envFiles) expand(value string) (string, error) {
 	return value, nil
 }
 
-// EnvLine returns the line of an env file that sets a variable.
+// EnvLine formats a variable as a line of an env file, quoting and escaping the value.
 func EnvLine(name, value string) string {
 	return name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, `$`, `\$`).Replace(value) + "\"\n"
 }

@@ -1,6 +1,8 @@
 package config
 
-// JobTimeoutName returns the variable that sets [Config.JobTimeout], which has two names. A message must name the one in use.
+// JobTimeoutName returns the name of the variable that sets [Config.JobTimeout]:
+// FENCERIDER_JOB_TIMEOUT or its alias FENCERIDER_LEND_HOLD. Messages must use this name, so that
+// they refer to the variable that the user actually set.
 func (c *Config) JobTimeoutName() string {
 	if c.IsSet("LEND_HOLD") && !c.IsSet("JOB_TIMEOUT") {
 		return Prefix + "LEND_HOLD"
@@ -8,10 +10,12 @@ func (c *Config) JobTimeoutName() string {
 	return Prefix + "JOB_TIMEOUT"
 }
 
-// IsJobTimeoutSet reports whether [Config.JobTimeout] is set under one of its names.
+// IsJobTimeoutSet reports whether the job timeout was set explicitly, through either JOB_TIMEOUT or
+// its alias LEND_HOLD.
 func (c *Config) IsJobTimeoutSet() bool { return c.IsSet("JOB_TIMEOUT") || c.IsSet("LEND_HOLD") }
 
-// resolveJobTimeout gives both names of the setting the value in force.
+// resolveJobTimeout sets both c.JobTimeout and its alias c.LendHold to the effective job timeout.
+// It reports an error if the user set them to different values.
 func resolveJobTimeout(c *Config, report func(name, format string, args ...any)) {
 	switch {
 	case !c.IsSet("LEND_HOLD"):

@@ -16,21 +16,22 @@ import (
 	"github.com/caarlos0/env/v11"
 )
 
-// maxSecretFile bounds a file with a secret.
+// maxSecretFile is the maximum size in bytes of a file that contains a secret.
 const maxSecretFile = 64 << 10
 
-// field is one setting.
+// field describes one setting, as defined by its struct tags in [Config].
 type field struct {
 	name, def, doc, min, max string
-	// choices are the values that a setting may have; nil means any.
+	// choices lists the allowed values of the setting. If it is nil, any value is allowed.
 	choices        []string
 	required, file bool
-	// component is set if the value is compared with identities, which are in lower case.
+	// component is set if the value is part of a lock identity. Such values are converted to lower
+	// case, because identities are lower case.
 	component bool
 	index     int
 }
 
-// fields reads the struct's tags.
+// fields returns a description of every setting, parsed from the struct tags of [Config].
 func fields() []field {
 	t := reflect.TypeFor[Config]()
 	out := make([]field, 0, t.NumField())
@@ -51,7 +52,7 @@ func fields() []field {
 	return out
 }
 
-// Names returns every variable that is read, those with _FILE included.
+// Names returns the names of all configuration variables, including the _FILE variants of secrets.
 func Names() []string {
 	var out []string
 	for _, f := range fields() {
@@ -63,33 +64,35 @@ func Names() []string {
 	return out
 }
 
-// isIgnored reports whether a variable has the prefix but is no setting: a variable of the
-// tests, one that fencerider exec sets for its worker, or one that Kubernetes sets for a
-// Service named fencerider.
+// isIgnored reports whether a FENCERIDER_ variable is allowed even though it isn't a setting. That
+// applies to test variables, to the variables that `fencerider exec` sets for its worker, and to
+// those that Kubernetes sets for a Service named fencerider.
 func isIgnored(name string) bool {
 	rest := strings.TrimPrefix(name, Prefix)
 	return slices.Contains([]string{"LEASE_ID", "FENCING_TOKEN", "EVENTS_SOCKET", "RUN_BY", "PORT"}, rest) ||
 		strings.HasPrefix(rest, "TEST_") || strings.HasPrefix(rest, "SERVICE_") || strings.HasPrefix(rest, "PORT_")
 }
 
-// Error holds everything that is wrong with a configuration.
+// Error lists all problems that were found in a configuration.
 type Error struct {
-	// Problems are lines that begin with the name of the variable.
+	// Problems has one message per problem. Each message starts with the name of the variable or
+	// env file.
 	Problems []string
 }
 
-// Error joins the problems.
+// Error returns the problems, one per line.
 func (e *Error) Error() string { return strings.Join(e.Problems, "\n") }
 
-// Load reads a configuration from an environment in the form of [os.Environ].
-// The error is an [*Error].
+// Load parses and validates the configuration in environ, which has the format of [os.Environ]. Any
+// error is an [*Error].
 func Load(environ []string) (*Config, error) { return load(environ, true) }
 
-// LoadPartial is Load for commands that need only some settings. It validates the settings that
-// are present, and requires none.
+// LoadPartial is like [Load], but treats all settings as optional. It is meant for commands that
+// need only some of the settings.
 func LoadPartial(environ []string) (*Config, error) { return load(environ, false) }
 
-// load reads the settings. With whole, it requires all those that a sidecar needs.
+// load parses and validates the settings in environ. If requireAll is set, every setting that a
+// sidecar needs must be present.
 func load(environ []string, requireAll bool) (*Config, error) {
 	vars := make(map[string]string)
 	var problems []string
@@ -113,8 +116,9 @@ func load(environ []string, requireAll bool) (*Config, error) {
 			}
 			continue
 		}
-		// An empty variable counts as not set, since templates leave out a setting that way.
-		// An empty WORKER_PASSWORD is refused, since without a password everybody gets in.
+		// An empty variable is treated as unset, because templates commonly omit a setting that
+		// way. The exception is an empty WORKER_PASSWORD, which is an error because it would
+		// silently turn off authentication.
 		if value == "" && name == Prefix+"WORKER_PASSWORD" {
 			report(name, "is set to nothing, which would let everybody in; unset it if that is meant")
 		}
@@ -185,7 +189,8 @@ func load(environ []string, requireAll bool) (*Config, error) {
 	return c, nil
 }
 
-// databaseOf returns the name of a database that may be written as in a URL: between slashes, or with %2F for a slash.
+// databaseOf returns the plain name of a database that may be written as a URL path. It trims
+// surrounding slashes and decodes escapes such as %2F.
 func databaseOf(path string) string {
 	path = strings.Trim(path, "/")
 	if name, err := url.PathUnescape(path); err == nil {
@@ -194,7 +199,8 @@ func databaseOf(path string) string {
 	return path
 }
 
-// nameOf finds the variable that an error of the library is about.
+// nameOf returns the name of the variable that caused a parse error in package env, or
+// "environment" if the variable is unknown.
 func nameOf(err error) string {
 	if pe, ok := errors.AsType[env.ParseError](err); ok {
 		if f, found := reflect.TypeFor[Config]().FieldByName(pe.Name); found {
@@ -204,7 +210,8 @@ func nameOf(err error) string {
 	return "environment"
 }
 
-// reasonOf describes the expected kind of value, without quoting the given one.
+// reasonOf turns a parse error into a message that describes the expected format. The message never
+// includes the invalid value, which could be a secret.
 func reasonOf(err error) string {
 	pe, ok := errors.AsType[env.ParseError](err)
 	if !ok {
@@ -227,7 +234,8 @@ func reasonOf(err error) string {
 	return "must be a number"
 }
 
-// readSecret reads a file that other users cannot access, and removes one trailing line end.
+// readSecret reads a secret from a file and strips one trailing newline. It refuses a file that is
+// accessible to other users, except for read access by the file's group.
 func readSecret(path string) (string, error) {
 	fi, err := os.Stat(path)
 	if err != nil {
@@ -252,7 +260,8 @@ func readSecret(path string) (string, error) {
 	return s, nil
 }
 
-// reason is the cause without the path, which the variable names already.
+// reason returns the cause of a file error without the path, because the caller's message already
+// identifies the file.
 func reason(err error) string {
 	if pe, ok := errors.AsType[*os.PathError](err); ok {
 		return pe.Err.Error()
@@ -260,8 +269,8 @@ func reason(err error) string {
 	return "unknown"
 }
 
-// duration, decimal and number parse the ranges in the struct tags. They panic, because a
-// bad tag is a bug.
+// duration, decimal and number parse the min and max struct tags. They panic on invalid input,
+// because an invalid tag is a programming error.
 func duration(s string) time.Duration {
 	d, err := time.ParseDuration(s)
 	if err != nil {

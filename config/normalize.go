@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// normalize normalizes a value as people type it. It trims spaces and the quotes that a container's env file
-// leaves in place, converts units, and puts choices, booleans and "off" in lower case. A secret stays
-// exactly as it is.
+// normalize converts a value, as a user might type it, to the form that the parser expects. It
+// trims spaces and surrounding quotes (which container env files don't strip), converts units, and
+// lowercases choices, booleans and "off". Secrets are returned unchanged.
 func (f field) normalize(value string) string {
 	t := reflect.TypeFor[Config]().Field(f.index).Type
 	if t == reflect.TypeFor[Secret]() {
@@ -33,7 +33,7 @@ func (f field) normalize(value string) string {
 		for i, p := range parts {
 			parts[i] = f.normalizeChoice(unquote(p))
 		}
-		// Ignore empty elements, as after a trailing comma.
+		// Drop empty elements, such as the one after a trailing comma.
 		return strings.Join(slices.DeleteFunc(parts, func(p string) bool { return p == "" }), ",")
 	case strings.EqualFold(value, "off"):
 		return "off"
@@ -41,7 +41,7 @@ func (f field) normalize(value string) string {
 	return f.normalizeChoice(value)
 }
 
-// unquote cuts white space and one pair of quotes around a value.
+// unquote trims white space and one pair of surrounding quotes from value.
 func unquote(value string) string {
 	value = strings.TrimSpace(value)
 	if n := len(value); n >= 2 && (value[0] == '"' || value[0] == '\'') && value[n-1] == value[0] {
@@ -50,7 +50,7 @@ func unquote(value string) string {
 	return value
 }
 
-// normalizeBool converts yes, no, on and off to the booleans that the parser knows.
+// normalizeBool converts yes, no, on and off to "true" or "false".
 func normalizeBool(value string) string {
 	switch strings.ToLower(value) {
 	case "yes", "y", "on":
@@ -61,8 +61,8 @@ func normalizeBool(value string) string {
 	return strings.ToLower(value)
 }
 
-// normalizeChoice returns the choice that a value means, whatever its letter case; a value that is
-// none of them stays as it is.
+// normalizeChoice returns the allowed value that matches value, ignoring case. If none matches, it
+// returns value unchanged.
 func (f field) normalizeChoice(value string) string {
 	for _, c := range f.choices {
 		if strings.EqualFold(c, value) {
@@ -75,7 +75,8 @@ func (f field) normalizeChoice(value string) string {
 	return value
 }
 
-// choiceProblem lists the allowed values if v is not among them. Otherwise it returns "".
+// choiceProblem returns an error message that lists the allowed values if v is not one of them.
+// Otherwise it returns "".
 func (f field) choiceProblem(v reflect.Value) string {
 	if len(f.choices) == 0 {
 		return ""

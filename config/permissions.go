@@ -6,12 +6,13 @@ import (
 	"regexp"
 )
 
-// inlineSecret matches a line that has a password in an address, or the value of a secret. ${NAME} in their place is no secret.
+// inlineSecret matches a password inside a URL, or an assignment to a secret setting. It doesn't
+// match if the value is only a ${NAME} reference.
 var inlineSecret = regexp.MustCompile(`://[^/@\s]*:(?:[^$@\s]|\$[^{])[^@\s]*@|` +
 	`(?:PASSWORD|PEPPER|API_KEY)[ \t]*=[ \t]*["']?(?:[^$#"'\s]|\$[^{])`)
 
-// EnvFilePermissionWarning returns a warning if every user of the machine can read a secret in an env file, or can change the file. It returns
-// no text for a file that is safe, or that cannot be read.
+// EnvFilePermissionWarning returns a warning if the env file at path is world-writable, or is
+// world-readable and contains a secret. It returns "" if the file is safe or can't be read.
 func EnvFilePermissionWarning(path string) string {
 	info, err := os.Stat(path)
 	if err != nil || !info.Mode().IsRegular() {

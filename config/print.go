@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// displayValue is a field's value as it may be shown.
+// displayValue formats the value of a setting for output, with secrets redacted.
 func displayValue(v reflect.Value) string {
 	switch x := v.Interface().(type) {
 	case []string:
@@ -17,7 +17,7 @@ func displayValue(v reflect.Value) string {
 	}
 }
 
-// Table is the reference of all settings in Markdown.
+// Table returns a Markdown table that documents all settings.
 func Table() string {
 	var b strings.Builder
 	b.WriteString("| variable | default | meaning |\n|---|---|---|\n")
@@ -41,8 +41,10 @@ func Table() string {
 	return b.String()
 }
 
-// Effective shows the configuration that is in force, one variable a line. A copy of a line changes nothing. So a setting
-// whose default means something else when it is set has a comment and no value.
+// Effective returns the effective configuration, one variable per line. Copying a line into an env
+// file must not change the sidecar's behavior. Some settings behave differently when they are
+// explicitly set to their default, so while they are unset, they are printed with an explanatory
+// comment and an empty value.
 func (c *Config) Effective() string {
 	var b strings.Builder
 	v := reflect.ValueOf(*c)
@@ -57,7 +59,8 @@ func (c *Config) Effective() string {
 	return b.String()
 }
 
-// describeUnset describes the limit in force if a setting is not set, and its default alone would mislead. Otherwise it is empty.
+// describeUnset describes the effective limit of an unset setting whose default value alone would
+// be misleading. For all other settings, it returns "".
 func (c *Config) describeUnset(variable string) string {
 	switch name := strings.TrimPrefix(variable, Prefix); {
 	case c.IsSet(name):
@@ -74,7 +77,7 @@ func (c *Config) describeUnset(variable string) string {
 	return ""
 }
 
-// JSON shows the configuration that is in force.
+// JSON returns the effective configuration as a JSON object, with secrets redacted.
 func (c *Config) JSON() ([]byte, error) {
 	out := make(map[string]string)
 	v := reflect.ValueOf(*c)
@@ -84,7 +87,8 @@ func (c *Config) JSON() ([]byte, error) {
 	return json.MarshalIndent(out, "", "  ")
 }
 
-// Example is a file of all settings with their meaning, every one commented out.
+// Example returns a sample env file that lists every setting, commented out, with its help text and
+// default.
 func Example() string {
 	var b strings.Builder
 	b.WriteString("# Settings of fencerider. A line without its # overrides the default.\n")

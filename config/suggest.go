@@ -7,12 +7,14 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// serverSynonyms gives one spelling to the names of each server.
+// serverSynonyms maps alternative names of a server, such as RABBITMQ and AMQP, to a single
+// spelling.
 var serverSynonyms = strings.NewReplacer("_RABBITMQ_", "_AMQP_", "_RABBIT_", "_AMQP_", "_REDIS_", "_VALKEY_", "_COUCHDB_", "_COUCH_")
 
-// suggestSetting returns the only setting that an unknown name can stand for, or an empty text. The name may have one slip, may
-// lack the ending _FILE, and may call a server by another name. A looser match would lead to unrelated settings, since these
-// share most of their letters.
+// suggestSetting returns the setting that an unknown variable name was probably meant to be, or ""
+// unless exactly one setting matches. The name may contain one typo, lack the _FILE suffix, or use
+// a synonym for a server. Looser matching would suggest unrelated settings, because many setting
+// names are very similar.
 func suggestSetting(name string, known []string) string {
 	plain := serverSynonyms.Replace(strings.ToUpper(name))
 	meant := slices.DeleteFunc(slices.Clone(known), func(setting string) bool {

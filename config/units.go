@@ -10,12 +10,14 @@ import (
 var (
 	sizePattern     = regexp.MustCompile(`^(\d{1,19}(?:\.\d{1,9})?)[\s\pZ]*(?:([kmgt])(i?))?(?:b|bytes?)?$`)
 	durationPattern = regexp.MustCompile(`([\d.]+)[\s\pZ]*(\pL+)[\s\pZ]*`)
-	// groupedDigits matches an integer with thousands separators. A dot is no separator, because 1.000 may mean one.
+	// groupedDigits matches an integer with thousands separators. A dot isn't accepted as a
+	// separator, because "1.000" could also be the decimal number 1.
 	groupedDigits = regexp.MustCompile(`^[1-9]\d{0,2}(?:[_,\pZ]\d{3})+$`)
 	noDigit       = regexp.MustCompile(`\D`)
 )
 
-// stripDigitSeparators turns 10_000 and 10,000 into 10000. Any other text stays as it is.
+// stripDigitSeparators converts "10_000" and "10,000" to "10000". Any other input is returned
+// unchanged.
 func stripDigitSeparators(value string) string {
 	if groupedDigits.MatchString(value) {
 		return noDigit.ReplaceAllString(value, "")
@@ -23,8 +25,9 @@ func stripDigitSeparators(value string) string {
 	return value
 }
 
-// normalizeBytes turns a size into a number of bytes. As in Kubernetes, M and MB count in thousands, Mi and MiB in 1024. Any other
-// text stays as it is.
+// normalizeBytes converts a size such as "8MiB" to a number of bytes. As in Kubernetes, units like
+// M and MB are powers of 1000, and units like Mi and MiB are powers of 1024. Input that isn't a
+// size is returned unchanged.
 func normalizeBytes(value string) string {
 	m := sizePattern.FindStringSubmatch(strings.ToLower(value))
 	if m == nil || m[2] == "" && strings.Contains(m[1], ".") {
@@ -41,12 +44,14 @@ func normalizeBytes(value string) string {
 	return n.FloatString(0)
 }
 
-// ParseDuration reads a time as a setting does, such as "90s", "5 min" or "2d".
+// ParseDuration parses a duration in any format that the settings accept, such as "90s", "5 min" or
+// "2d".
 func ParseDuration(value string) (time.Duration, error) {
 	return time.ParseDuration(normalizeDuration(value))
 }
 
-// normalizeDuration turns a time as people write it, such as "5 min" or "2d", into the form of [time.ParseDuration].
+// normalizeDuration converts a duration such as "5 min" or "2d" to the format that
+// [time.ParseDuration] accepts.
 func normalizeDuration(value string) string {
 	return durationPattern.ReplaceAllStringFunc(strings.ToLower(value), func(part string) string {
 		m := durationPattern.FindStringSubmatch(part)

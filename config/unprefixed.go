@@ -1,6 +1,8 @@
 package config
 
-// MissingPrefixHints has a line for each server whose address is in the worker's variable, but not in the sidecar's setting.
+// MissingPrefixHints returns a hint for each of COUCHDB_URL and AMQP_URL that is set without the
+// FENCERIDER_ prefix, but not with it. The unprefixed variables configure the worker, not the
+// sidecar.
 func MissingPrefixHints(environ []string) (lines []string) {
 	for _, name := range []string{"COUCHDB_URL", "AMQP_URL"} {
 		if Lookup(environ, name) != "" && Lookup(environ, Prefix+name) == "" {

@@ -1,9 +1,11 @@
-// Package redirect rewrites the addresses of a worker so that they lead to its sidecar. The commands dev, exec, follow and
-// inject share it, so a worker finds its database and its virtual host under each of them.
+// Package redirect rewrites a worker's CouchDB and RabbitMQ URLs to point to its sidecar. The dev,
+// exec, follow and inject commands all use it, so a worker reaches the same database and virtual
+// host whichever command starts it.
 //
 // This package may change with any version: other programs must not import it.
 //
-// Addresses are read with a pattern, since net/url refuses references of Kubernetes such as $(HOST).
+// URLs are parsed with a regular expression, because net/url refuses Kubernetes variable references
+// such as $(HOST).
 package redirect
 
 import (
@@ -11,17 +13,18 @@ import (
 	"strings"
 )
 
-// addressPattern finds scheme, login, host, path and options of the first address of a list.
+// addressPattern captures the scheme, credentials, host, path and query of the first URL in a list.
 var addressPattern = regexp.MustCompile(`^(\w+)://([^/\s]*@|[^/:\s]*:\d*[^/\d\s][^@\s]*@)?([^/?;\s]*)([^?;\s]*)([^;\s]*)\S*$`)
 
-// Address is a URL in its parts, each as it was written.
+// Address is a URL split into its parts. The parts are kept exactly as written, without decoding.
 type Address struct {
 	Scheme string
-	// Userinfo ends with its @, and Options begin with their question mark.
+	// Userinfo includes the trailing "@", and Options (the query string) includes the leading "?".
 	Userinfo, Host, Path, Options string
 }
 
-// Parse reads an address. From a list of addresses, as Celery allows, it takes the first.
+// Parse splits a URL into its parts. If text is a list of URLs, which Celery allows, Parse uses the
+// first one.
 func Parse(text string) (Address, bool) {
 	first := Split(strings.TrimSpace(text))[0]
 	m := addressPattern.FindStringSubmatch(strings.TrimRight(first, ",; \t\r\n"))
@@ -34,19 +37,22 @@ func Parse(text string) (Address, bool) {
 // String returns the address as a URL.
 func (a Address) String() string { return a.Scheme + "://" + a.Userinfo + a.Host + a.Path + a.Options }
 
-// Listener is the sidecar's address that replaces the address of a server.
+// Listener describes the sidecar endpoint that a worker should use instead of connecting to a
+// server directly.
 type Listener struct {
-	// Address is given to a worker without an address of its own. Its path is the default for a worker's address without a
-	// path.
+	// Address is the listener's URL, which is used as is if the worker has no URL configured. Its
+	// path is also the default if the worker's URL has no path.
 	Address
-	// LogsIn is set if the sidecar logs in for its worker.
+	// LogsIn is set if the sidecar authenticates to the server on behalf of the worker.
 	LogsIn bool
-	// Prefix is the path under which the server is reached. The sidecar adds it to every request.
+	// Prefix is the base path of the server's URL. The sidecar prepends it to every request, so it
+	// must be removed from the worker's URL.
 	Prefix string
 }
 
-// Rewrite returns the address that replaces a worker's own. It keeps the database, the virtual host and the options, and also
-// the credentials unless the sidecar logs in.
+// Rewrite returns the worker's URL own, changed to point to the listener. It preserves the database
+// or virtual host and the query string. It also preserves the credentials, unless the sidecar
+// authenticates on behalf of the worker.
 func (l Listener) Rewrite(own Address) string {
 	to := l.Address
 	if strings.EqualFold(own.Scheme, CeleryCouchDB) {
