@@ -53,7 +53,7 @@ func TestAdviceUnderDevSaysWhenKilledWorkersKeyIsFree(t *testing.T) {
 
 	advice := (&Explainer{UnderDev: true}).advise(Lock{Holder: &Holder{ExpiresMS: expiresMS}})
 
-	assert.Contains(t, advice[0].Text, "If its run was killed, the target is free in "+display.Duration(expiresMS))
+	assert.Contains(t, advice[0].Text, "process was killed, the key will be free in "+display.Duration(expiresMS))
 }
 
 func TestAnswerPrintsNoControlCharacterOfAWorker(t *testing.T) {

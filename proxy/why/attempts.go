@@ -89,14 +89,14 @@ func adviseBeforeCancel(l Lock) *Advice {
 	switch attempt := l.AttemptOf(b); {
 	case !found:
 	case attempt.blockedByKey != "":
-		return &Advice{Text: "But this job may not have begun: its worker still has a lost run of " + attempt.blockedByKey +
-			". If the worker has one thread, restart it, and cancel nothing."}
+		return &Advice{Text: "This job may not have started yet, because its worker may still be running a stale attempt for " +
+			attempt.blockedByKey + ". If the worker is single-threaded, restart the worker instead of cancelling this job."}
 	case attempt.restartable:
 		return &Advice{
-			Text: "If its run hangs, paste this instead; the flag cannot be added later. " +
-				"It restarts the worker unless the run ends within 10 s. " +
-				fmt.Sprintf("That cuts off the worker's other jobs (%d with a key, and any without). ", attempt.otherJobs) +
-				"They run again, but one that is already acknowledged is lost:",
+			Text: "If the job hangs, use the following command instead, because --restart-worker can't be added after cancelling. " +
+				"It restarts the worker unless the attempt stops within 10 s. " +
+				fmt.Sprintf("The restart interrupts the worker's other jobs (%d with a key, plus any without a key). ", attempt.otherJobs) +
+				"Those jobs are retried, but a job that the worker has already acknowledged is lost:",
 			Command: b.CancelCommand(l.Identity) + " --restart-worker",
 		}
 	}

@@ -44,8 +44,8 @@ func TestJobBehindStaleAttemptMayNotHaveStarted(t *testing.T) {
 		lost roster.Item
 		want string
 	}{
-		"on an open channel":  {roster.Item{Identity: order8}, "may not have begun: its worker still has a lost run of order-8"},
-		"out of scope":        {roster.Item{Identity: leaseclient.Identity{TenantID: "other", TargetID: "order-8"}}, "a lost run of another key"},
+		"on an open channel":  {roster.Item{Identity: order8}, "may not have started yet, because its worker may still be running a stale attempt for order-8"},
+		"out of scope":        {roster.Item{Identity: leaseclient.Identity{TenantID: "other", TargetID: "order-8"}}, "a stale attempt for another key"},
 		"on a closed channel": {roster.Item{Identity: order8, LeftMS: 1000}, offer},
 		"a library stops it":  {roster.Item{Identity: order8, Detail: jobs.DetailStaleStopping}, offer},
 	} {
@@ -61,8 +61,8 @@ func TestJobBehindStaleAttemptMayNotHaveStarted(t *testing.T) {
 func TestAdviceOnAHungJobSaysWhichStepsRunItAgain(t *testing.T) {
 	l := lockWithOtherJobs(false)
 
-	assert.Contains(t, l.Advice[0].Text, "use `cancel` below")
-	assert.Contains(t, l.Advice[1].Text, "the job then runs again")
+	assert.Contains(t, l.Advice[0].Text, "the `cancel` command below")
+	assert.Contains(t, l.Advice[1].Text, "The job is then retried")
 }
 
 func TestKeyOfACrashingJobIsNotSimplyFree(t *testing.T) {
@@ -73,5 +73,5 @@ func TestKeyOfACrashingJobIsNotSimplyFree(t *testing.T) {
 	}
 
 	assert.Regexp(t, "^order-7 is free\n", after(10))
-	assert.Regexp(t, "^order-7 is free only between the runs", after(11))
+	assert.Regexp(t, "^order-7 is free only between attempts", after(11))
 }

@@ -19,7 +19,7 @@ func OutcomeText(r journal.Row) string {
 	case r.Suspects != "" && r.Lock.TargetID != "":
 		// The refused write could have come from any of several jobs, so the job in this row may
 		// not be at fault.
-		return string(r.Outcome) + " (perhaps by another job)"
+		return string(r.Outcome) + " (possibly another job's write)"
 	case r.Cause != "":
 		return string(r.Outcome) + " (" + r.Cause + ")"
 	}
@@ -33,11 +33,11 @@ func Reason(r journal.Row) string {
 	switch {
 	case reason != "":
 	case r.IsOftenInterrupted():
-		return "its channel closes in run after run, as when this job or one beside it crashes the worker"
+		return "the channel closed during every attempt; this job or another job on the same worker may be crashing the worker"
 	case r.Outcome == jobs.Rejected:
-		return "the worker has rejected the job; its log may say why"
+		return "the worker rejected the job; check the worker's log for the reason"
 	case r.Outcome == jobs.Requeued && r.Cause == "":
-		return "the worker has requeued the job; its log may say why"
+		return "the worker requeued the job; check the worker's log for the reason"
 	}
 	return reason
 }
@@ -48,9 +48,9 @@ func sidecarReason(r journal.Row) string {
 	what := jobs.RetryCause(r.Cause).Text()
 	switch {
 	case r.Cause == jobs.GivenUp:
-		what = "the sidecar has rejected the job"
+		what = "the sidecar rejected the job"
 	case r.Cause == jobs.Cancelled:
-		what = "an operator has cancelled the job"
+		what = "an operator cancelled the job"
 	case r.WriteLock.TargetID != "":
 		what = "a write for " + r.WriteLock.TargetID + " was refused"
 	case r.Outcome == jobs.ResultLost:
@@ -65,7 +65,7 @@ func brokerReason(r journal.Row) string {
 	if r.CloseReason == "" {
 		return ""
 	}
-	return "RabbitMQ has closed the channel: " + r.CloseReason
+	return "RabbitMQ closed the channel: " + r.CloseReason
 }
 
 // joinNonEmpty joins texts with separator, skipping empty strings.
@@ -103,7 +103,7 @@ func (t table) attempts(indent string, rows []journal.Row) {
 func (f Failures) Print(w io.Writer) error {
 	t := newTable(w)
 	if len(f.Rows) == 0 {
-		t.row("no failed run was found")
+		t.row("no failed attempts were found")
 		return t.end(f.Notes)
 	}
 	t.summary(f.Rows)

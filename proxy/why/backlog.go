@@ -26,7 +26,7 @@ const (
 // These values of [ReadyCount.Problem] explain why RabbitMQ could not be asked for a count at all.
 const (
 	problemNoBroker = "FENCERIDER_AMQP_URL is not set"
-	problemNoVHost  = "a sidecar of an older version doesn't report the virtual host"
+	problemNoVHost  = "its sidecar runs an older version that doesn't report the virtual host"
 )
 
 // Backlog counts the unfinished jobs of one queue: those ready in RabbitMQ, waiting in sidecars and
@@ -162,8 +162,8 @@ func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
 		n         int
 		one, many string
 	}{
-		{omitted, "queue that doesn't fit into its sidecar's report", "queues that don't fit into their sidecars' reports"},
-		{partial, "sidecar of an older version with a full report", "sidecars of an older version with full reports"},
+		{omitted, "queue omitted from a truncated sidecar report", "queues omitted from truncated sidecar reports"},
+		{partial, "older sidecar whose report is truncated", "older sidecars whose reports are truncated"},
 		{observing, "sidecar in observe mode", "sidecars in observe mode"},
 	} {
 		if gap.n > 0 {
@@ -186,7 +186,7 @@ func (t table) backlogs(all []Backlog) {
 		if b.Ready != nil {
 			ready = strconv.Itoa(*b.Ready)
 		} else {
-			problems = append(problems, "The ready count of "+b.Queue+" is unknown: "+b.Problem+".")
+			problems = append(problems, "The number of ready messages in queue "+b.Queue+" is unknown: "+b.Problem+".")
 		}
 		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers))
 	}

@@ -32,7 +32,7 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 		return roster.Item{Kind: roster.AtWorker, Queue: "jobs", VHost: vhost, Jobs: 1}
 	}
 	const (
-		noVHost    = " The ready count of jobs is unknown: " + problemNoVHost + "."
+		noVHost    = " The number of ready messages in queue jobs is unknown: " + problemNoVHost + "."
 		incomplete = " The counts of waiting jobs and jobs at workers are incomplete for "
 	)
 	for name, c := range map[string]struct {
@@ -53,11 +53,11 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 jobs / 310 0 0" + noVHost,
 		},
 		"a full report of an older sidecar": {
-			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1" + incomplete + "1 sidecar of an older version with a full report.",
+			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1" + incomplete + "1 older sidecar whose report is truncated.",
 		},
 		"observe mode": {reports: []roster.Activity{{State: roster.StateObserving}}, want: "jobs / 310 0 0" + incomplete + "1 sidecar in observe mode."},
 		"no address of RabbitMQ": {
-			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 The ready count of jobs is unknown: " + problemNoBroker + ".",
+			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
 		},
 	} {
 		e := &Explainer{Policy: func() *policy.Policy { return p }, Broker: broker}

@@ -35,5 +35,5 @@ func (in *query) quarantineCause(ctx context.Context, e leaseclient.Entry) strin
 	if cause, err := in.Store.Memo(ctx, causeScope, causeMemoName(e)); err == nil && cause != "" {
 		return cause
 	}
-	return "the cause is not on record; the log of a sidecar has it"
+	return "the cause was not recorded; check the sidecars' logs"
 }

@@ -24,7 +24,7 @@ func (in *query) addDocument(ctx context.Context, name string) error {
 		case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeInvalid:
 			return err
 		case log.Identity == leaseclient.Identity{}:
-			in.addNote("The stamp names a lock that this namespace has never had.")
+			in.addNote("The document's stamp refers to a lock that has never existed in this namespace.")
 		case !in.inScope(log.Identity):
 			return errNoDocument(name)
 		default:
@@ -40,7 +40,7 @@ func (in *query) addDocument(ctx context.Context, name string) error {
 		}
 	}
 	if forgotten := d.Token != 0 && d.Writer == nil; forgotten && !in.UnderDev {
-		in.addNote("`fencerider audit search` finds the writer by the stamp's lease id.")
+		in.addNote("To find out who wrote the document, search for the lease ID in its stamp with `fencerider audit search`.")
 	}
 	in.answer.Document = d
 	return nil
@@ -60,9 +60,9 @@ func (in *query) readDocument(ctx context.Context, name string) (*docwrite.Docum
 	problem := ""
 	switch {
 	case !databaseName.MatchString(database) || strings.Trim(id, ".") == "" || id[0] == '_' && !strings.HasPrefix(id, "_design/"):
-		problem = "must be DATABASE/ID"
+		problem = "must have the form DATABASE/ID"
 	case in.ReadDocument == nil:
-		problem = "cannot be read without FENCERIDER_COUCHDB_URL"
+		problem = "cannot be read because FENCERIDER_COUCHDB_URL is not set"
 	case !in.AllOwners && !in.Policy().Fenced(database):
 		problem = "is in the database " + database + ", which the policy does not fence"
 	}
@@ -76,7 +76,7 @@ func (in *query) readDocument(ctx context.Context, name string) (*docwrite.Docum
 	case err != nil:
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUpstreamUnavailable, Op: "why",
-			Detail: "CouchDB does not give " + name + " to the sidecar's user; `fencerider doctor` says more",
+			Detail: "cannot read " + name + " from CouchDB with the sidecar's credentials; run `fencerider doctor` for details",
 		}
 	}
 	return d, nil

@@ -13,7 +13,7 @@ import (
 func TestAdviceForAFailingJobHasOnlyRemediesThatCanHelp(t *testing.T) {
 	bad, other := roster.Job{MessageID: "bad"}, roster.Job{MessageID: "other"}
 	countable := &roster.FailingJob{Queue: "jobs", Job: bad, Requeues: 7, Countable: true}
-	const addField, hasField, release = "add max_requeues", "after 21 runs", "force-release"
+	const addField, hasField, release = "add max_requeues", "after 21 attempts", "force-release"
 	for name, c := range map[string]struct {
 		lock Lock
 		want string

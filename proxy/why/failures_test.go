@@ -71,10 +71,10 @@ func TestRowsOfOneCauseAreOneLineOfTheSummary(t *testing.T) {
 	}
 
 	assert.Equal(t, []string{
-		"RUNS ROWS OUTCOME KIND REASON",
+		"ATTEMPTS ROWS OUTCOME KIND REASON",
 		"5000 2500 raised ship ValueError: order * is empty",
 		"2500 2500 result_lost (rejected) ship a write for * was refused: policy_denied",
-		"30 1 requeued - the worker has requeued the job; its log may say why",
+		"30 1 requeued - the worker requeued the job; check the worker's log for the reason",
 		"1 1 raised ship KeyError: 'address'",
 	}, summaryOf(t, rows))
 }
@@ -88,7 +88,7 @@ func TestSummaryCountsTheCausesThatItLeavesOut(t *testing.T) {
 	lines := summaryOf(t, rows)
 
 	require.Len(t, lines, maxSummaryLines+2)
-	assert.Contains(t, lines[maxSummaryLines+1], "and 3 rarer causes")
+	assert.Contains(t, lines[maxSummaryLines+1], "and 3 less frequent causes")
 }
 
 func TestFailuresExplainsWhatIsEasyToMisread(t *testing.T) {
@@ -98,7 +98,7 @@ func TestFailuresExplainsWhatIsEasyToMisread(t *testing.T) {
 	assert.Contains(t, fmt.Sprint(Filter{Kind: "Bill"}.similarKindNotes([]journal.Row{bill})), "Did you mean night_tasks.bill?")
 	assert.Empty(t, Filter{Kind: "*.bill"}.similarKindNotes([]journal.Row{bill}))
 	assert.Empty(t, clarifyingNotes([]journal.Row{bill}, since))
-	assert.Contains(t, fmt.Sprint(clarifyingNotes([]journal.Row{{First: 999}}, since)), "also those before")
+	assert.Contains(t, fmt.Sprint(clarifyingNotes([]journal.Row{{First: 999}}, since)), "including those before")
 	assert.Contains(t, fmt.Sprint(clarifyingNotes([]journal.Row{{Cause: "lease_lost"}}, time.Time{})), "lease history")
 }
 

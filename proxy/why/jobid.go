@@ -69,7 +69,8 @@ func (in *query) addJobByID(ctx context.Context, q Question) bool {
 	}
 
 	if more := len(rows) - len(latest); more > 0 {
-		in.addNote(display.Count(more, "older row with this id is", "older rows with this id are") + " left out. `fencerider failures --all --id ID` lists all.")
+		in.addNote(display.Count(more, "older row for this job ID is", "older rows for this job ID are") +
+			" not shown. Run `fencerider failures --all --id ID` to list all failures.")
 	}
 	in.answer.Job = &Job{Failed: latest}
 	in.addLocks(ctx, locks)

@@ -35,7 +35,8 @@ func (in *query) failedRows(ctx context.Context, key string) []journal.Row {
 	all := in.readJournal(ctx, []string{key})
 	rows = latestPerOutcome(all)
 	if more := len(all) - len(rows); more > 0 {
-		in.addNote(display.Count(more, "older row of the key is", "older rows of the key are") + " left out. `fencerider failures --all --target KEY` lists all.")
+		in.addNote(display.Count(more, "older row for this key is", "older rows for this key are") +
+			" not shown. Run `fencerider failures --all --target KEY` to list all failures.")
 	}
 	in.journal[key] = rows
 	return rows

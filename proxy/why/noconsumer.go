@@ -7,9 +7,11 @@ import (
 )
 
 // NoConsumerAdvice tells an operator what to do about a worker that has stopped consuming.
-const NoConsumerAdvice = "A worker with no consumer receives no jobs. It may have exited, or it may hang in a job and have lost its connection. " +
-	"Restart it, unless it is still working on a job that it has already acknowledged. " +
-	"Under `exec` or `follow`, FENCERIDER_NO_CONSUMER_TIMEOUT restarts it automatically: docs/operations.md#a-worker-without-a-consumer"
+const NoConsumerAdvice = "A worker has no RabbitMQ consumer, so it receives no jobs. " +
+	"It may have exited, or it may be stuck in a job and have lost its connection. " +
+	"Restart the worker, unless it is still working on a job that it has already acknowledged. " +
+	"To restart it automatically under `exec` or `follow`, set FENCERIDER_NO_CONSUMER_TIMEOUT: " +
+	"docs/operations.md#a-worker-without-a-consumer"
 
 // noConsumerNotes returns [NoConsumerAdvice] if the worker of any sidecar in l has stopped
 // consuming.

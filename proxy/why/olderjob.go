@@ -43,7 +43,7 @@ func (in *query) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
 		age = "lost its lease " + display.Duration(oldest.AgeMS) + " ago, and may still be running"
 	}
 	advice := func(job, next string) string {
-		return "The worker's oldest job " + job + ". It " + age + ". The job of " + own.Identity.TargetID +
+		return "The worker's oldest job " + job + ". It " + age + ". The job for key " + own.Identity.TargetID +
 			" may be waiting behind it in the worker's prefetch buffer. " + next
 	}
 	switch key := oldest.Identity.TargetID; {

@@ -22,7 +22,7 @@ func TestAdviceBeginsWithTheWorkersOldestJob(t *testing.T) {
 	}{
 		"several older jobs": {
 			roster.Activity{Items: []roster.Item{other(roster.AtWorker, "hanging", 50_000), other(roster.AtWorker, "buffered", 30_000), own}},
-			`has the key hanging, and is from jobs. It was delivered 50s ago. The job of order-7 may be waiting behind it.*\n +fencerider why hanging\n`,
+			`has the key hanging, and is from jobs. It was delivered 50s ago. The job for key order-7 may be waiting behind it.*\n +fencerider why hanging\n`,
 		},
 		"delivered in the same millisecond": {
 			roster.Activity{Items: []roster.Item{other(roster.AtWorker, "hanging", own.AgeMS), own}}, "has the key hanging",
@@ -47,7 +47,7 @@ func TestAdviceBeginsWithTheWorkersOldestJob(t *testing.T) {
 		if c.want == "" {
 			assert.NotContains(t, text, "oldest job", name)
 		} else {
-			assert.Regexp(t, "what helps\n  The worker's oldest job "+c.want, text, name)
+			assert.Regexp(t, "what to do\n  The worker's oldest job "+c.want, text, name)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func (in *query) describeOrigins(ctx context.Context, stored fence.Origins) (all
 
 // String formats the origin's lock, lease and sender for display, omitting whatever is unknown.
 func (o Origin) String() string {
-	lock := "a lock that is unknown or out of scope"
+	lock := "a lock that is unknown or outside your scope"
 	if id := o.Identity; id.TargetID != "" {
 		lock = id.TargetID + " (actor " + id.ActorName + ")"
 	}

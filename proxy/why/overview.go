@@ -14,7 +14,8 @@ import (
 
 // InterruptedHeading is the heading for a list of jobs that seem to crash their workers, as found
 // by package crashloop.
-const InterruptedHeading = "jobs whose channels close in run after run, as when one of them crashes its worker (`fencerider why KEY` says what helps)"
+const InterruptedHeading = "jobs that may be crashing their workers, because the channel closes during every attempt " +
+	"(run `fencerider why KEY` for advice)"
 
 // Overview is the result of `fencerider sidecars`.
 type Overview struct {
@@ -66,7 +67,7 @@ func (e *Explainer) crashes(ctx context.Context) Crashes {
 func (t table) interruptedJobs(c Crashes) {
 	t.heading(InterruptedHeading, len(c.Interrupted))
 	for _, r := range c.Interrupted {
-		latest := fmt.Sprintf("%d runs, the latest until %s at %s", r.Times, r.At, Who{Host: r.Host, PID: r.PID})
+		latest := fmt.Sprintf("%d attempts, last interrupted at %s on %s", r.Times, r.At, Who{Host: r.Host, PID: r.PID})
 		t.row("  "+cmp.Or(r.Lock.TargetID, "no key"), r.Job(), latest)
 	}
 	if c.MoreInterrupted > 0 {

@@ -61,7 +61,7 @@ func (in *query) search(ctx context.Context, q Question) (ids []leaseclient.Iden
 		}
 	}
 	if !complete || guessed && !in.eachWithWrites(ctx, add) {
-		in.addNote("The search has not covered the whole lease store. The target may have further locks.")
+		in.addNote("Only part of the lease store could be searched, so the key may have more locks than are shown.")
 	}
 	return ids, guessed
 }

@@ -34,7 +34,7 @@ func StalePolicyWarnings(list roster.List, r Reload) []string {
 	if len(stale) == 0 {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s the previous policy: %s; run `fencerider reload` at each",
+	return []string{fmt.Sprintf("%s the previous policy: %s; run `fencerider reload` on each of them",
 		display.Count(len(stale), "other sidecar still runs", "other sidecars still run"), FormatSidecars(stale))}
 }
 

@@ -28,6 +28,6 @@ func TestStalePolicyWarningNeedsReplacedPolicyAndSharedQueue(t *testing.T) {
 	warnings := StalePolicyWarnings(list, Reload{Instance: "itself", Replaced: []string{"oldest", "old"}, Queues: []string{"jobs"}})
 
 	assert.Equal(t, []string{
-		"2 other sidecars still run the previous policy: behind (pid 0), idle (pid 0); run `fencerider reload` at each",
+		"2 other sidecars still run the previous policy: behind (pid 0), idle (pid 0); run `fencerider reload` on each of them",
 	}, warnings)
 }

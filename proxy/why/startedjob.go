@@ -148,5 +148,5 @@ func adviseCancel(l Lock) []Advice {
 	if !found {
 		return nil
 	}
-	return []Advice{{"If " + b.String() + " must not go on, make it a dead letter:", b.CancelCommand(l.Identity)}}
+	return []Advice{{"To cancel " + b.String() + " and dead-letter it, run:", b.CancelCommand(l.Identity)}}
 }

@@ -124,7 +124,7 @@ func TestCancelledJobShowsItsReason(t *testing.T) {
 	row := journal.Row{Outcome: jobs.Rejected, Cause: jobs.Cancelled, Refusal: "stuck"}
 
 	assert.Equal(t, "rejected (cancelled)", OutcomeText(row))
-	assert.Equal(t, "an operator has cancelled the job: stuck", Reason(row))
+	assert.Equal(t, "an operator cancelled the job: stuck", Reason(row))
 }
 
 func TestStartedJobGetsVHostFromEachSource(t *testing.T) {

@@ -75,11 +75,11 @@ func groupsOf(rows []journal.Row) []*group {
 // summary prints one line for each group of similar failures.
 func (t table) summary(rows []journal.Row) {
 	groups := groupsOf(rows)
-	t.row("RUNS", "ROWS", "OUTCOME", "KIND", "REASON")
+	t.row("ATTEMPTS", "ROWS", "OUTCOME", "KIND", "REASON")
 	for _, g := range groups[:min(len(groups), maxSummaryLines)] {
 		t.row(fmt.Sprint(g.attempts), fmt.Sprint(g.rows), g.outcome, cmp.Or(g.kind, "-"), cmp.Or(strings.Join(g.reason, " "), "-"))
 	}
 	if more := len(groups) - maxSummaryLines; more > 0 {
-		t.row("and " + display.Count(more, "rarer cause, which is", "rarer causes, which are") + " among the rows below")
+		t.row("and " + display.Count(more, "less frequent cause", "less frequent causes") + ", listed in the rows below")
 	}
 }
