@@ -10,8 +10,8 @@ import (
 // These errors explain why a URL is invalid. They never include the URL, because it may contain a
 // password.
 var (
-	errURL      = errors.New("must be an address such as scheme://host:port")
-	errPassword = errors.New("has a character such as #, /, ? or @ in its user name or password, where an address gives it another meaning: percent-encode it")
+	errURL      = errors.New("must be a URL such as scheme://host:port")
+	errPassword = errors.New("has a reserved character such as #, /, ? or @ in its username or password; percent-encode it")
 )
 
 // parseAddress parses a URL. It refuses a password that contains an unescaped "#", "/" or "?". Such
@@ -75,12 +75,14 @@ func checkOptions(name string, u *url.URL, report func(name, format string, args
 		switch {
 		case slices.Contains(known, option), name == "VALKEY_URL" && option == skipVerify:
 		case len(known) == 0:
-			report(Prefix+name, "has the option %q, which has no effect here; remove everything after the question mark", option)
+			report(Prefix+name, "has the unsupported query parameter %q; remove the question mark and everything after it", option)
 		default:
-			report(Prefix+name, "has the option %q, which has no effect here; known are %s", option, strings.Join(known, ", "))
+			report(Prefix+name, "has the unsupported query parameter %q; the supported parameters are %s",
+				option, strings.Join(known, ", "))
 		}
 	}
 	if number := strings.Trim(u.Path, "/"); name == "VALKEY_URL" && u.Scheme != "unix" && number != "" && number != "0" {
-		report(Prefix+name, "names a database number; leases are in database 0, and %sNAMESPACE separates deployments", Prefix)
+		report(Prefix+name, "selects a database other than 0, which is not supported; "+
+			"remove the number, and use %sNAMESPACE to separate deployments", Prefix)
 	}
 }

@@ -26,9 +26,9 @@ func chartRule(f field) string {
 	case t.Kind() == reflect.Bool:
 		return rule("^(true|false|yes|no|on|off|[tfyn01])$", "true or false")
 	case t == reflect.TypeFor[time.Duration]():
-		return rule(`^[-+]?0$|[0-9].*\pL`, "a time such as 500ms, 30s or 1h")
+		return rule(`^[-+]?0$|[0-9].*\pL`, "a duration such as 500ms, 30s or 1h")
 	case t == reflect.TypeFor[URL]():
-		return rule("^("+strings.Join(schemes[strings.TrimPrefix(f.name, Prefix)], "|")+"):", "an address with its scheme")
+		return rule("^("+strings.Join(schemes[strings.TrimPrefix(f.name, Prefix)], "|")+"):", "a URL with a supported scheme")
 	case f.min != "":
 		return fmt.Sprintf("{pattern: '[0-9]', want: 'a number', min: '%s', max: '%s'}", f.min, f.max)
 	}

@@ -25,7 +25,7 @@ func check(c *Config, requireAll bool, report func(name, format string, args ...
 	for _, f := range fields() {
 		value := v.Field(f.index)
 		if requireAll && f.required && value.IsZero() {
-			report(f.name, "is not set, and nothing runs without it")
+			report(f.name, "is not set, but is required")
 		}
 		if problem := f.choiceProblem(value); problem != "" {
 			report(f.name, "%s", problem)
@@ -35,7 +35,7 @@ func check(c *Config, requireAll bool, report func(name, format string, args ...
 		}
 		if value.CanFloat() {
 			if x := value.Float(); !(x >= decimal(f.min) && x <= decimal(f.max)) {
-				report(f.name, "must be from %s to %s", f.min, f.max)
+				report(f.name, "must be between %s and %s", f.min, f.max)
 			}
 			continue
 		}
@@ -46,27 +46,28 @@ func check(c *Config, requireAll bool, report func(name, format string, args ...
 			n, low, high = value.Int(), number(f.min), number(f.max)
 		}
 		if n < low || n > high {
-			report(f.name, "must be from %s to %s", f.min, f.max)
+			report(f.name, "must be between %s and %s", f.min, f.max)
 		}
 	}
 	p := Prefix
 	if requireAll && c.CouchDBURL.u == nil && c.AMQPURL.u == nil {
-		report(p+"COUCHDB_URL", "is not set, and %sAMQP_URL is not either: there is no server to proxy", p)
+		report(p+"COUCHDB_URL", "is not set, and neither is %sAMQP_URL, so there is no server to proxy; set at least one of them", p)
 	}
 	for name, u := range map[string]URL{
 		"VALKEY_URL": c.ValkeyURL, "COUCHDB_URL": c.CouchDBURL, "AMQP_URL": c.AMQPURL,
 		"API_URL": c.APIURL, "REGISTRY_URL": c.RegistryURL, "OTLP_ENDPOINT": c.OTLPEndpoint,
 	} {
 		if u.u != nil && !slices.Contains(schemes[name], u.u.Scheme) {
-			report(p+name, "has the scheme %q; known are %s", u.u.Scheme, strings.Join(schemes[name], ", "))
+			report(p+name, "has the unsupported scheme %q; the supported schemes are %s", u.u.Scheme, strings.Join(schemes[name], ", "))
 		}
 		checkOptions(name, u.u, report)
 	}
 	if c.WorkersFile != "" && c.WorkerPassword.Reveal() != "" {
-		report(p+"WORKERS_FILE", "is set, and %sWORKER_PASSWORD is, too: each worker has a token of its own", p)
+		report(p+"WORKERS_FILE", "can't be combined with %sWORKER_PASSWORD, "+
+			"because the file gives each worker its own token; unset one of them", p)
 	}
 	if c.WorkersFile != "" && c.WorkerUID != 0 {
-		report(p+"WORKERS_FILE", "is set, and %sWORKER_UID is, too: name each worker's uid in the file", p)
+		report(p+"WORKERS_FILE", "can't be combined with %sWORKER_UID; set each worker's uid in the file instead", p)
 	}
 	checkRegistry(c, requireAll, report)
 	checkAPI(c, requireAll, report)
@@ -105,7 +106,8 @@ func check(c *Config, requireAll bool, report func(name, format string, args ...
 	}
 	hasCertificates := c.ValkeyCAFile != "" || c.ValkeyCertFile != ""
 	if u := c.ValkeyURL.u; hasCertificates && u != nil && u.Scheme != "valkeys" && u.Scheme != "rediss" {
-		report(p+"VALKEY_CA_FILE", "or a certificate is set, and %sVALKEY_URL is not valkeys://", p)
+		report(p+"VALKEY_CA_FILE", "a CA file or client certificate is set, but %sVALKEY_URL doesn't use TLS; "+
+			"change its scheme to valkeys://", p)
 	}
 }
 
@@ -123,7 +125,8 @@ func checkListeners(c *Config, report func(name, format string, args ...any)) {
 		case err != nil:
 			report(p+l.setting, "must be an address such as 127.0.0.1:5984")
 		case !IsLoopback(host) && !slices.Contains(c.Expose, l.name):
-			report(p+l.setting, "is reachable from elsewhere; if that is meant, put %s into %sEXPOSE", l.name, p)
+			report(p+l.setting, "is not a loopback address, so other hosts can connect to it; "+
+				"if that is intended, add %s to %sEXPOSE", l.name, p)
 		}
 	}
 }
@@ -147,16 +150,17 @@ func checkLogin(c *Config, requireAll bool, report func(name, format string, arg
 		sidecarLogsIn = true
 		switch u := l.url.u; {
 		case u == nil && requireAll:
-			report(p+l.setting, "is sidecar, and %s%s is not set", p, l.urlName)
+			report(p+l.setting, "is set to sidecar, but %s%s is not set", p, l.urlName)
 		case u != nil && !hasCredentials(u, l.password):
-			report(p+l.setting, "is sidecar, and %s%s has no user name or no password", p, l.urlName)
+			report(p+l.setting, "is set to sidecar, but %s%s is missing the username or password", p, l.urlName)
 		}
 		if slices.Contains(c.Expose, l.listener) && c.WorkerPassword.Reveal() == "" && c.WorkersFile == "" {
-			report(p+l.setting, "is sidecar and others reach the listener; set %sWORKER_PASSWORD, or %sWORKERS_FILE", p, p)
+			report(p+l.setting, "is set to sidecar and the listener is exposed, so anyone could use the sidecar's credentials; "+
+				"set %sWORKER_PASSWORD or %sWORKERS_FILE", p, p)
 		}
 	}
 	if c.WorkerPassword.Reveal() != "" && !sidecarLogsIn {
-		report(p+"WORKER_PASSWORD", "is set, and neither %sCOUCH_LOGIN nor %sAMQP_LOGIN is sidecar: nobody would ask for it", p, p)
+		report(p+"WORKER_PASSWORD", "has no effect unless %sCOUCH_LOGIN or %sAMQP_LOGIN is set to sidecar", p, p)
 	}
 }
 
@@ -175,12 +179,13 @@ func checkRegistry(c *Config, requireAll bool, report func(name, format string, 
 	p := Prefix
 	switch {
 	case requireAll && c.Registry == "couchdb" && c.RegistryURL.u == nil && c.CouchDBURL.u == nil:
-		report(p+"REGISTRY", "is couchdb, and neither %sREGISTRY_URL nor %sCOUCHDB_URL is set. Without a registry it must be off, or trust-store", p, p)
+		report(p+"REGISTRY", "is couchdb, but neither %sREGISTRY_URL nor %sCOUCHDB_URL is set; "+
+			"set one of them, or choose off or trust-store to run without a registry", p, p)
 	case c.Registry != "couchdb" && (c.RegistryURL.u != nil || c.RegistryCAFile != ""):
-		report(p+"REGISTRY_URL", "or %sREGISTRY_CA_FILE is set, and %sREGISTRY is %s", p, p, c.Registry)
+		report(p+"REGISTRY_URL", "this setting and %sREGISTRY_CA_FILE must be unset when %sREGISTRY is %s", p, p, c.Registry)
 	}
 	if !databaseName.MatchString(c.RegistryDatabase) {
-		report(p+"REGISTRY_DATABASE", "must be the name of a CouchDB database")
+		report(p+"REGISTRY_DATABASE", "must be a valid CouchDB database name")
 	}
 }
 
@@ -192,10 +197,10 @@ var databaseName = regexp.MustCompile(`^[a-z][a-z0-9_$()+/-]{0,237}$`)
 func checkAPI(c *Config, requireAll bool, report func(name, format string, args ...any)) {
 	p := Prefix
 	if c.APIKeysFile != "" && c.APIKeys.Reveal() != "" {
-		report(p+"API_KEYS", "is set, and %sAPI_KEYS_FILE is, too; set one", p)
+		report(p+"API_KEYS", "can't be combined with %sAPI_KEYS_FILE; set only one of them", p)
 	}
 	if c.HasAPIKeys() != (c.APIPepper.Reveal() != "") {
-		report(p+"API_KEYS_FILE", "and %sAPI_PEPPER go together; only one of them is set", p)
+		report(p+"API_KEYS_FILE", "must be set together with %sAPI_PEPPER, but only one of them is set", p)
 	}
 	for _, pair := range [...]struct{ cert, key, certName, keyName string }{
 		{c.APICertFile, c.APIKeyFile, "API_TLS_CERT_FILE", "API_TLS_KEY_FILE"}, {c.AMQPCertFile, c.AMQPKeyFile, "AMQP_CERT_FILE", "AMQP_KEY_FILE"},
@@ -204,7 +209,7 @@ func checkAPI(c *Config, requireAll bool, report func(name, format string, args 
 		{c.CouchListenCert, c.CouchListenKey, "COUCH_LISTEN_CERT_FILE", "COUCH_LISTEN_KEY_FILE"},
 	} {
 		if (pair.cert == "") != (pair.key == "") {
-			report(p+pair.certName, "and %s%s go together; only one of them is set", p, pair.keyName)
+			report(p+pair.certName, "must be set together with %s%s, but only one of them is set", p, pair.keyName)
 		}
 	}
 	for _, list := range [...]struct {
@@ -216,35 +221,36 @@ func checkAPI(c *Config, requireAll bool, report func(name, format string, args 
 		{"AMQP_HOSTS", "AMQP_URL", "rabbit-1:5672", c.AMQPURL, c.AMQPHosts},
 	} {
 		if len(list.hosts) > 0 && requireAll && list.of.u == nil {
-			report(p+list.name, "is set, and %s%s is not: it gives the scheme and the path", p, list.url)
+			report(p+list.name, "requires %s%s, which provides the scheme and the path", p, list.url)
 		}
 		for _, host := range list.hosts {
 			if _, _, err := net.SplitHostPort(host); err != nil {
-				report(p+list.name, "must be addresses such as %s, with commas between", list.example)
+				report(p+list.name, "must be a comma-separated list of addresses such as %s", list.example)
 				break
 			}
 		}
 	}
 	if u := c.CouchDBURL.u; u != nil && u.Scheme != "https" && c.CouchDBCAFile != "" {
-		report(p+"COUCHDB_CA_FILE", "is set, and %sCOUCHDB_URL is not https://", p)
+		report(p+"COUCHDB_CA_FILE", "is set, but %sCOUCHDB_URL doesn't use TLS; change its scheme to https://", p)
 	}
 	if u := c.AMQPURL.u; u != nil && u.Scheme != "amqps" && (c.AMQPCAFile != "" || c.AMQPCertFile != "") {
-		report(p+"AMQP_CA_FILE", "or a certificate is set, and %sAMQP_URL is not amqps://", p)
+		report(p+"AMQP_CA_FILE", "a CA file or client certificate is set, but %sAMQP_URL doesn't use TLS; change its scheme to amqps://", p)
 	}
 	if c.APIListen != "off" {
 		if !c.HasAPIKeys() {
-			report(p+"API_LISTEN", "is set, and %sAPI_KEYS_FILE is not: nobody could use it", p)
+			report(p+"API_LISTEN", "requires %sAPI_KEYS_FILE, because clients can't authenticate without API keys", p)
 		}
 		host, _, err := net.SplitHostPort(c.APIListen)
 		switch {
 		case err != nil:
 			report(p+"API_LISTEN", "must be an address such as 127.0.0.1:9443, or off")
 		case c.APICertFile == "" && !IsLoopback(host):
-			report(p+"API_LISTEN", "is reachable from elsewhere, and %sAPI_TLS_CERT_FILE is not set: keys would cross the network in the clear", p)
+			report(p+"API_LISTEN", "is not a loopback address, so it requires %sAPI_TLS_CERT_FILE; "+
+				"otherwise API keys would be sent over the network unencrypted", p)
 		}
 	}
 	if requireAll && c.AuditDatabase != "" && c.CouchDBURL.u == nil {
-		report(p+"AUDIT_DATABASE", "is set, and %sCOUCHDB_URL is not", p)
+		report(p+"AUDIT_DATABASE", "requires %sCOUCHDB_URL, which is not set", p)
 	}
 }
 

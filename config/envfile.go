@@ -84,7 +84,7 @@ func readEnvFile(path string) ([]byte, error) {
 	case err != nil:
 		return nil, fmt.Errorf("cannot be read: %s", reason(err))
 	case len(raw) > maxEnvFile:
-		return nil, fmt.Errorf("is longer than %d bytes", maxEnvFile)
+		return nil, fmt.Errorf("is larger than the limit of %d bytes", maxEnvFile)
 	}
 	return raw, nil
 }
@@ -130,7 +130,7 @@ func NormalizeText(raw string) string {
 func (f *envFiles) parse(raw []byte) error {
 	text := NormalizeText(string(raw))
 	if strings.ContainsRune(text, 0) {
-		return errors.New("is not text; save it as UTF-8")
+		return errors.New("is not a text file; save it as UTF-8")
 	}
 	for rest := text; ; {
 		if rest = strings.TrimLeftFunc(rest, isInvisible); rest == "" {
@@ -162,14 +162,14 @@ func (f *envFiles) line(text string) (rest string, err error) {
 	}
 	name := m[1]
 	if upper := strings.ToUpper(name); upper != name && strings.HasPrefix(upper, Prefix) {
-		return "", fmt.Errorf("%s must be in capitals", name)
+		return "", fmt.Errorf("%s must be written in upper case", name)
 	}
 	value, rest, err := f.value(text[len(m[0]):])
 	switch {
 	case err != nil:
 		return "", fmt.Errorf("%s %w", name, err)
 	case !utf8.ValidString(value):
-		return "", fmt.Errorf("%s is not UTF-8; save the file as UTF-8", name)
+		return "", fmt.Errorf("%s is not valid UTF-8; save the file as UTF-8", name)
 	case Lookup(f.environ, name) != "":
 		return rest, nil
 	}
@@ -193,11 +193,12 @@ func (f *envFiles) value(text string) (value, rest string, err error) {
 	value = strings.TrimFunc(comment.ReplaceAllString(value, ""), isInvisible)
 	switch first, _ := utf8.DecodeRuneInString(value); {
 	case first == '"' || first == '\'':
-		return "", "", errors.New("has a quote that is not closed, or text after its closing quote")
+		return "", "", errors.New("has an unclosed quote, or text after its closing quote")
 	case unicode.Is(unicode.Quotation_Mark, first):
-		return "", "", errors.New(`has typographic quotes; use " or '`)
+		return "", "", errors.New(`has typographic (curly) quotes; use " or ' instead`)
 	case strings.HasSuffix(value, `\`):
-		return "", "", errors.New("ends with a backslash; write the value in one line, or in single quotes")
+		return "", "", errors.New("ends with a backslash, but line continuation is not supported; " +
+			"write the value on one line, or in single quotes")
 	case secondSetting.MatchString(value):
 		return "", "", errors.New("is followed by another setting; write one setting per line")
 	}
@@ -217,18 +218,18 @@ func (f *envFiles) expand(value string) (string, error) {
 		case s[0] == '\\':
 			return s[1:]
 		case s == "$(":
-			problem = "has $(...), but no command is run here"
+			problem = "contains $(...), but command substitution is not supported"
 		case s[1] != '{' && found != "":
-			problem = "has $NAME of a variable that is set; write ${NAME} for its value"
+			problem = "refers to a variable as $NAME without braces; write ${NAME} to insert its value"
 		case s[1] != '{':
 		case !strings.HasSuffix(s, "}") || strings.Contains(fallback, "${"):
-			problem = "has ${ that is not closed, or is inside another one"
+			problem = "contains an unclosed or nested ${"
 		case found == "" && optional:
 			return fallback
 		case found == "":
-			problem = "has ${NAME} of a variable that is not set"
+			problem = "contains a ${NAME} reference to a variable that is not set"
 		case f.expanded+len(found) > maxEnvFile:
-			problem = fmt.Sprintf("has ${NAME} that add more than %d bytes", maxEnvFile)
+			problem = fmt.Sprintf("contains ${NAME} references that expand to more than %d bytes", maxEnvFile)
 		default:
 			f.expanded += len(found)
 			return found
@@ -236,7 +237,7 @@ func (f *envFiles) expand(value string) (string, error) {
 		return s
 	})
 	if problem != "" {
-		return "", errors.New(problem + "; in single quotes the text stays as it is")
+		return "", errors.New(problem + "; to use the text literally, put the value in single quotes")
 	}
 	return value, nil
 }

@@ -43,18 +43,18 @@ func TestEnvFileAcceptsCommonFormats(t *testing.T) {
 func TestEnvFileErrorsOmitValues(t *testing.T) {
 	for text, want := range map[string]string{
 		"A=b\r\n\r\nsecret":              "line 3: must be NAME=value",
-		"A='\n'\nB=\"secret":             "line 3: B has a quote",
+		"A='\n'\nB=\"secret":             "line 3: B has an unclosed quote",
 		`A="secret"x`:                    "closing quote",
 		"A=“secret”":                     "typographic",
 		"A=secret\\\nb":                  "backslash",
 		"export A=secret FENCERIDER_B=c": "one setting per line",
-		"fencerider_mode=secret":         "capitals",
+		"fencerider_mode=secret":         "upper case",
 		"A=${secret}":                    "not set",
-		"A=${HOME":                       "not closed",
+		"A=${HOME":                       "unclosed or nested",
 		"A=$HOME/secret":                 "write ${NAME}",
-		"A=$(cat secret)":                "no command",
-		"A=secret\xe9":                   "not UTF-8",
-		"A\x00=\x00":                     "not text",
+		"A=$(cat secret)":                "command substitution",
+		"A=secret\xe9":                   "not valid UTF-8",
+		"A\x00=\x00":                     "not a text file",
 
 		"A=secret\n" + strings.Repeat("A=${A}${A}\n", 40): "more than 1048576 bytes",
 	} {
@@ -74,7 +74,7 @@ func TestLaterEnvFilesAndEnvironmentTakePrecedence(t *testing.T) {
 		assert.Equal(t, []string{"A=3", "B=2", "C=1", "D=1"}, got)
 	}
 	_, err := WithEnvFiles(nil, "/dev/zero")
-	assert.ErrorContains(t, err, "/dev/zero: is longer")
+	assert.ErrorContains(t, err, "/dev/zero: is larger")
 }
 
 func TestEnvFileKeepsEveryValueThatWasQuoted(t *testing.T) {

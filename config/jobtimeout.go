@@ -23,6 +23,6 @@ func resolveJobTimeout(c *Config, report func(name, format string, args ...any))
 	case !c.IsSet("JOB_TIMEOUT"):
 		c.JobTimeout = c.LendHold
 	case c.JobTimeout != c.LendHold:
-		report(Prefix+"JOB_TIMEOUT", "differs from %sLEND_HOLD, which is another name of it; set one", Prefix)
+		report(Prefix+"JOB_TIMEOUT", "differs from its alias %sLEND_HOLD; set only one of them", Prefix)
 	}
 }

@@ -28,5 +28,5 @@ func TestJobTimeoutHasTwoNames(t *testing.T) {
 	}
 
 	_, err := Load(minimalEnv(hold+"=1h", timeout+"=2h"))
-	assert.EqualError(t, err, timeout+": differs from "+hold+", which is another name of it; set one")
+	assert.EqualError(t, err, timeout+": differs from its alias "+hold+"; set only one of them")
 }

@@ -120,7 +120,7 @@ func load(environ []string, requireAll bool) (*Config, error) {
 		// way. The exception is an empty WORKER_PASSWORD, which is an error because it would
 		// silently turn off authentication.
 		if value == "" && name == Prefix+"WORKER_PASSWORD" {
-			report(name, "is set to nothing, which would let everybody in; unset it if that is meant")
+			report(name, "is empty, which would let anyone connect without a password; if that is intended, unset the variable")
 		}
 		if value != "" {
 			vars[name] = value
@@ -136,7 +136,7 @@ func load(environ []string, requireAll bool) (*Config, error) {
 		}
 		delete(vars, f.name+"_FILE")
 		if _, both := vars[f.name]; both {
-			report(f.name, "is set, and %s_FILE is, too; set one", f.name)
+			report(f.name, "can't be combined with %s_FILE; set only one of them", f.name)
 			continue
 		}
 		secret, err := readSecret(cmp.Or(systemdCredentialPath(environ, path), path))
@@ -156,7 +156,7 @@ func load(environ []string, requireAll bool) (*Config, error) {
 	for _, f := range fields() {
 		if value, set := vars[f.name]; set {
 			if !f.file && strings.Contains(value, "${") && !strings.Contains(value, "{any:") {
-				report(f.name, "has a ${...} that was not replaced")
+				report(f.name, "contains a ${...} placeholder that was not expanded")
 				delete(vars, f.name)
 				continue
 			}
@@ -219,12 +219,12 @@ func reasonOf(err error) string {
 	}
 	switch pe.Type {
 	case reflect.TypeFor[time.Duration]():
-		return "must be a time such as 500ms, 30s or 1h"
+		return "must be a duration such as 500ms, 30s or 1h"
 	case reflect.TypeFor[bool]():
 		return "must be true or false"
 	case reflect.TypeFor[URL]():
 		if errors.Is(pe.Err, errPassword) {
-			return errPassword.Error() + ", or set the password by itself (the variable that ends in _PASSWORD or _PASSWORD_FILE)"
+			return errPassword.Error() + ", or move the password to the matching _PASSWORD or _PASSWORD_FILE variable"
 		}
 		return errURL.Error()
 	}
@@ -245,9 +245,9 @@ func readSecret(path string) (string, error) {
 	case !fi.Mode().IsRegular():
 		return "", errors.New("is not a regular file")
 	case fi.Mode().Perm()&0o037 != 0:
-		return "", fmt.Errorf("has mode %04o; other users must not have access (0600, 0400 or 0640)", fi.Mode().Perm())
+		return "", fmt.Errorf("has mode %04o, which gives other users access; change the mode to 0600, 0400 or 0640", fi.Mode().Perm())
 	case fi.Size() > maxSecretFile:
-		return "", fmt.Errorf("is longer than %d bytes", maxSecretFile)
+		return "", fmt.Errorf("is larger than the limit of %d bytes", maxSecretFile)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {

@@ -54,11 +54,11 @@ func TestPasswordsWithURLDelimiters(t *testing.T) {
 
 func TestOptionsWithoutAnEffectAreRefused(t *testing.T) {
 	for setting, want := range map[string]string{
-		"AMQP_URL=amqp://h/?heartbeat=30":             `option "heartbeat", which has no effect`,
-		"COUCHDB_URL=http://h:5984/?timeout=3":        `option "timeout"`,
-		"VALKEY_URL=valkey://h:6379?client_name=x":    "known are master_set, cluster, addr",
-		"VALKEY_URL=valkey://h:6379/2":                "names a database number",
-		"VALKEY_URL=valkey://h:6379?master_set=a&x=1": `option "x"`,
+		"AMQP_URL=amqp://h/?heartbeat=30":             `unsupported query parameter "heartbeat"`,
+		"COUCHDB_URL=http://h:5984/?timeout=3":        `parameter "timeout"`,
+		"VALKEY_URL=valkey://h:6379?client_name=x":    "parameters are master_set, cluster, addr",
+		"VALKEY_URL=valkey://h:6379/2":                "selects a database other than 0",
+		"VALKEY_URL=valkey://h:6379?master_set=a&x=1": `parameter "x"`,
 	} {
 		_, err := Load(minimalEnv(Prefix + setting))
 		assert.ErrorContains(t, err, want, setting)

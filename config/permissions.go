@@ -19,7 +19,7 @@ func EnvFilePermissionWarning(path string) string {
 		return ""
 	}
 	const othersRead, othersWrite = 0o004, 0o002
-	mode, harm := info.Mode().Perm(), "change it"
+	mode, harm := info.Mode().Perm(), "modify it"
 	if mode&othersWrite == 0 {
 		raw, _ := readEnvFile(path)
 		if mode&othersRead == 0 || !inlineSecret.Match(raw) {
@@ -27,5 +27,5 @@ func EnvFilePermissionWarning(path string) string {
 		}
 		harm = "read its passwords"
 	}
-	return fmt.Sprintf("env file %s has mode %04o, so every user can %s; run chmod 600 on it", path, mode, harm)
+	return fmt.Sprintf("env file %s has mode %04o, so any user on this machine can %s; run chmod 600 on it", path, mode, harm)
 }

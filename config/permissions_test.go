@@ -18,7 +18,7 @@ func TestWorldAccessibleEnvFileCausesAWarning(t *testing.T) {
 		{"FENCERIDER_AMQP_URL=amqp://u:hunter2@h", 0o644, "read its passwords"},
 		{"FENCERIDER_VALKEY_URL=valkey://:hunter2@h", 0o604, "read its passwords"},
 		{"FENCERIDER_API_PEPPER='hunter2'", 0o644, "read its passwords"},
-		{"FENCERIDER_MODE=enforce", 0o666, "change it"},
+		{"FENCERIDER_MODE=enforce", 0o666, "modify it"},
 		{"FENCERIDER_AMQP_URL=amqp://u:hunter2@h", 0o640, ""},
 		{"A=amqp://u:${P}@h:1\nB=http://u@h:1\nA_PASSWORD=${P}\nB_PASSWORD=\nA_PASSWORD_FILE=/p", 0o644, ""},
 	} {

@@ -65,14 +65,15 @@ func (c *Config) describeUnset(variable string) string {
 	switch name := strings.TrimPrefix(variable, Prefix); {
 	case c.IsSet(name):
 	case name == "JOB_TIMEOUT" && !c.IsJobTimeoutSet():
-		return fmt.Sprintf("%v for a job whose rule has yield_after, which key implies; else %v",
+		return fmt.Sprintf("the timeout is %v for jobs whose policy rule has yield_after (which the key field implies), "+
+			"and %v for other jobs",
 			c.MaxLifetimeCeiling, min(c.JobTimeout, c.MaxLifetimeCeiling))
 	case name == "LEND_HOLD" && !c.IsJobTimeoutSet():
-		return "another name of " + Prefix + "JOB_TIMEOUT"
+		return "it is an alias of " + Prefix + "JOB_TIMEOUT"
 	case name == "EFFECT_MAX_BYTES":
-		return fmt.Sprintf("%d for a document, and up to 16 MiB for a message", c.EffectMax)
+		return fmt.Sprintf("the limit is %d bytes for documents, and up to 16 MiB for messages", c.EffectMax)
 	case name == "COUCH_MAX_BODY_BYTES":
-		return fmt.Sprintf("%d, but at most a third of the memory budget", c.CouchMaxBody)
+		return fmt.Sprintf("the limit is %d bytes or a third of the memory budget, whichever is smaller", c.CouchMaxBody)
 	}
 	return ""
 }
@@ -91,7 +92,7 @@ func (c *Config) JSON() ([]byte, error) {
 // default.
 func Example() string {
 	var b strings.Builder
-	b.WriteString("# Settings of fencerider. A line without its # overrides the default.\n")
+	b.WriteString("# Fencerider settings. To override a default, uncomment the line and change the value.\n")
 	for _, f := range fields() {
 		fmt.Fprintf(&b, "\n# %s", f.doc)
 		if f.min != "" {

@@ -20,8 +20,8 @@ func TestUnitsAreNormalized(t *testing.T) {
 	}
 	for typed, want := range map[string]string{
 		"LOG_MAX_BYTES=1,5MB": "such as", "LOG_MAX_BYTES=2048.000": "such as", "LOG_MAX_BYTES=8Mbit": "such as", "LOG_MAX_BYTES=99999999999TiB": "such as",
-		"LOG_MAX_BYTES=2GiB": "must be from", "LOG_MAX_ENTRIES=1,5": "a number", "LEND_WAIT=30": "such as", "RETRY_WINDOW=1 month": "such as",
-		"LEASE_TENANT_ID=${TENANT}": "was not replaced",
+		"LOG_MAX_BYTES=2GiB": "must be between", "LOG_MAX_ENTRIES=1,5": "a number", "LEND_WAIT=30": "such as", "RETRY_WINDOW=1 month": "such as",
+		"LEASE_TENANT_ID=${TENANT}": "was not expanded",
 	} {
 		if _, err := Load(minimalEnv(Prefix + typed)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v; want %q", typed, err, want)

@@ -6,7 +6,8 @@ package config
 func MissingPrefixHints(environ []string) (lines []string) {
 	for _, name := range []string{"COUCHDB_URL", "AMQP_URL"} {
 		if Lookup(environ, name) != "" && Lookup(environ, Prefix+name) == "" {
-			lines = append(lines, Prefix+name+": is not set; give it the address in "+name+", which only `fencerider dev` reads")
+			lines = append(lines, Prefix+name+": is not set; set it to the URL in "+name+
+				", because only `fencerider dev` reads the variable without the prefix")
 		}
 	}
 	return lines
