@@ -8,8 +8,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxAuditEvents is the approximate number of administrative events that the server keeps for
-// each shard.
+// maxAuditEvents is roughly how many force-releases and revocations each shard's audit stream
+// retains.
 const maxAuditEvents = 10_000
 
 // Invalidate implements [leaseclient.Invalidator].
@@ -45,8 +45,8 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 		}
 		s.recordLeaseEnd(r.LeaseID)
 		if s.opts.Registry != nil {
-			// Revoke the token in the registry too, so that the lease stays refused if the
-			// store loses the invalidation.
+			// Record the revocation in the registry too, so that the lease is still refused if
+			// Valkey loses the revocation in a restart or failover.
 			if err := s.opts.Registry.Revoke(ctx, r.Identity, r.Token); err != nil {
 				return nil, outcomeUnknown(op, fmt.Errorf("tell the registry: %w", err))
 			}
@@ -68,10 +68,11 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
-// invalidateAgain repeats an invalidation that the registry has taken. The store may have lost the first one meanwhile,
-// and the holder may have asked the registry too early. In every later history the holder asks again, so this call does
-// not wait for the disk.
-// This is rule SECOND_REVOKE of e2e/model.
+// invalidateAgain repeats a revocation or force-release in Valkey after the registry has recorded
+// it. That closes a race: Valkey may have lost the first attempt, and the lease holder may have
+// checked the registry just before the revocation was recorded there. The repeat doesn't wait for
+// the disk, because the holder checks the registry again after any later restart or failover. This
+// is rule SECOND_REVOKE of e2e/model.
 func (s *Store) invalidateAgain(ctx context.Context, c call) error {
 	c.durable = false
 	a, err := s.do(ctx, c)

@@ -10,29 +10,32 @@ import (
 // AlertKind is the kind of problem that an [Alert] reports.
 type AlertKind string
 
-// The closed set of alerts.
+// These are all the alert kinds that a [Store] raises.
 const (
-	// AlertCorrupt: a record is corrupt. It is left unchanged, its lock is listed
-	// as corrupt, and no lease is granted on that lock.
+	// AlertCorrupt reports a corrupt record in Valkey. The record is left unchanged, its lock is
+	// listed as corrupt, and no lease is granted on that lock.
 	AlertCorrupt AlertKind = "corrupt"
-	// AlertExhausted: the fencing tokens of a lock are used up.
+	// AlertExhausted reports that a lock has run out of fencing tokens.
 	AlertExhausted AlertKind = "exhausted"
-	// AlertClock: the server's clock has jumped or stood still, or is behind the fencing tokens that come from it.
+	// AlertClock reports that the Valkey server's clock has jumped or stalled, or is behind fencing
+	// tokens that were derived from it earlier.
 	AlertClock AlertKind = "clock"
-	// AlertForgotten: the server has lost acknowledged writes. The namespace, or the lost
-	// shard, is closed until it is recovered. Without a registry, every restart counts as such a loss.
+	// AlertForgotten reports that Valkey has lost acknowledged writes. The namespace, or the lost
+	// shard, is closed until an operator recovers it. Without a registry, every Valkey restart is
+	// treated as such a loss.
 	AlertForgotten AlertKind = "forgotten"
-	// AlertHealed: the server has lost acknowledged writes, but work continues
-	// safely. The error describes the loss.
+	// AlertHealed reports that Valkey has lost acknowledged writes, but that work can continue
+	// safely without a recovery. The alert's error describes what was lost.
 	AlertHealed AlertKind = "healed"
-	// AlertReplay: at its next start the server will lose the writes of scripts,
-	// because its ACL is wrong. Nothing is lost yet.
+	// AlertReplay reports that Valkey will lose the store's writes when it next starts, because its
+	// ACL prevents it from replaying the append-only file. No data has been lost yet.
 	AlertReplay AlertKind = "replay"
-	// AlertRegistryLost: the registry has lost reservations, and they were written again from the store.
+	// AlertRegistryLost reports that the registry lost fencing token reservations, and that they
+	// were restored from Valkey.
 	AlertRegistryLost AlertKind = "registry_lost"
 )
 
-// AlertKinds returns the closed set.
+// AlertKinds returns every [AlertKind].
 func AlertKinds() []AlertKind {
 	return []AlertKind{AlertCorrupt, AlertExhausted, AlertClock, AlertForgotten, AlertReplay, AlertHealed, AlertRegistryLost}
 }
@@ -51,12 +54,13 @@ type Alert struct {
 // errHealed is wrapped by the error of an [AlertHealed].
 var errHealed = errors.New("the lease store has lost data, and work goes on with higher fencing tokens")
 
-// alertHealed raises an [AlertHealed] that describes the lost data.
+// alertHealed raises an [AlertHealed]. The formatted message describes the data that Valkey lost.
 func (s *Store) alertHealed(c call, format string, args ...any) {
 	s.alert(c, fmt.Errorf("%w: %s", errHealed, fmt.Sprintf(format, args...)))
 }
 
-// alert calls [Options].OnAlert if err is of one of the alert kinds.
+// alert passes err to [Options].OnAlert if err corresponds to an [AlertKind]. Other errors are
+// ignored.
 func (s *Store) alert(c call, err error) {
 	if s.opts.OnAlert == nil {
 		return

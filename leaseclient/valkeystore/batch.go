@@ -14,7 +14,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// batch is one log entry for all commits of a Begin. scripts/lib/batch.lua describes its format.
+// batch holds all commits of one Begin request, encoded as a single commit log entry.
+// scripts/lib/batch.lua describes the format.
 type batch struct {
 	id      string
 	text    string
@@ -22,8 +23,9 @@ type batch struct {
 	count   int
 }
 
-// batchable reports whether the commits of a request can be stored as one entry. That requires
-// commits of one kind that nobody looks up by id, because only the attempt names a batch.
+// batchable reports whether the commits of r can be stored as a single log entry. They must all be
+// of the same kind, and none may need to be looked up by commit ID, because a batch is identified
+// only by the request's attempt ID.
 func batchable(r leaseclient.BeginRequest) bool {
 	if len(r.Commits) < 2 || r.Attempt == "" {
 		return false
@@ -38,8 +40,8 @@ func batchable(r leaseclient.BeginRequest) bool {
 	return r.Commits[0].Kind != leaseclient.KindDocument || size <= maxDocumentBatch
 }
 
-// maxDocumentBatch bounds the bytes of documents in one entry. Documents are settled one by one, and
-// each time a script reads the whole entry.
+// maxDocumentBatch limits the total size in bytes of the documents in one batch. Documents are
+// settled one at a time, and a script has to read the whole batch for each of them.
 const maxDocumentBatch = 1 << 20
 
 // batchKind returns the entry kind for a batch of commits of kind k.
@@ -50,7 +52,8 @@ func batchKind(k leaseclient.Kind) leaseclient.Kind {
 	return "publishes"
 }
 
-// commitKind returns the kind of an entry's commits, and whether the entry is a batch.
+// commitKind takes the kind of a log entry, and returns the kind of the commits in that entry and
+// whether the entry is a batch.
 func commitKind(k leaseclient.Kind) (leaseclient.Kind, bool) {
 	switch k {
 	case "documents":
@@ -62,7 +65,7 @@ func commitKind(k leaseclient.Kind) (leaseclient.Kind, bool) {
 	}
 }
 
-// newBatch encodes the commits of a request as one entry.
+// newBatch encodes the commits of r as a single log entry.
 func newBatch(r leaseclient.BeginRequest) *batch {
 	size := 0
 	for _, c := range r.Commits {
@@ -126,13 +129,14 @@ type batchReceipt struct {
 	count, index int
 }
 
-// String encodes the receipt. It begins with version 2, while the receipt of a single commit
-// begins with 1.
+// String encodes the receipt. The leading "2" distinguishes it from the receipt of an unbatched
+// commit, which starts with "1".
 func (r batchReceipt) String() string {
 	return "2 " + r.batch + " " + strconv.Itoa(r.count) + " " + strconv.Itoa(r.index)
 }
 
-// parseBatchReceipt reads a receipt. It reports false for one of a single commit.
+// parseBatchReceipt parses the receipt of a batched commit. It returns false if s is malformed or
+// is the receipt of an unbatched commit.
 func parseBatchReceipt(s string) (r batchReceipt, ok bool) {
 	if s, ok = strings.CutPrefix(s, "2 "); !ok {
 		return r, false
@@ -147,15 +151,15 @@ func parseBatchReceipt(s string) (r batchReceipt, ok bool) {
 	return batchReceipt{p[0], count, index}, ok
 }
 
-// outcomeByMark maps the marks of a batch, one letter for each commit, to outcomes. See
-// scripts/lib/batch.lua.
+// outcomeByMark maps a mark to a commit outcome. A batch stores the outcome of each of its commits
+// as one character, called a mark; see scripts/lib/batch.lua.
 var outcomeByMark = map[byte]leaseclient.Outcome{
 	'c': leaseclient.OutcomeConfirmed, 'r': leaseclient.OutcomeRefused,
 	'x': leaseclient.OutcomeCancelled, 'q': leaseclient.OutcomeQuarantined,
 }
 
-// markOf returns the letter that marks an outcome in a batch. It returns zero for an outcome that
-// needs end.lua, such as quarantine.
+// markOf returns the character that represents outcome o in a batch. It returns zero for an outcome
+// that only end.lua can apply, such as quarantine.
 func markOf(o leaseclient.Outcome) byte {
 	switch o {
 	case leaseclient.OutcomeConfirmed:
@@ -169,17 +173,20 @@ func markOf(o leaseclient.Outcome) byte {
 	}
 }
 
-// batchOutcomes are the endings of batched commits, encoded as script arguments: the marks of
-// each batch, and the outcomes that must be recorded.
+// batchOutcomes holds the outcomes of batched commits, encoded as script arguments. It contains one
+// outcome character per commit for each batch, and the outcomes that must also be recorded for
+// later lookups.
 type batchOutcomes struct {
-	// batches has the id and the marks of each batch.
+	// batches holds two values per batch: its ID, and a string with one outcome character per
+	// commit.
 	batches  []string
 	recorded []string
-	// rest are the endings without a batch receipt, and those whose outcome has no mark.
+	// rest holds the outcomes that can't be applied through a batch, because the commit has no
+	// valid batch receipt or [markOf] has no character for the outcome.
 	rest []leaseclient.Ending
 }
 
-// groupByBatch groups endings by their batches.
+// groupByBatch groups commit outcomes by the batch that each commit belongs to.
 func groupByBatch(outcomes []leaseclient.Ending) (m batchOutcomes) {
 	type batch struct {
 		number int
@@ -213,8 +220,8 @@ func groupByBatch(outcomes []leaseclient.Ending) (m batchOutcomes) {
 	return m
 }
 
-// endBatched ends batched commits by their receipts, and returns the endings that the store must
-// validate one by one.
+// endBatched applies the outcomes of batched commits, using their receipts to skip validation. It
+// returns the outcomes that it couldn't apply, which the store must handle individually.
 func (s *Store) endBatched(ctx context.Context, lockKey string, outcomes []leaseclient.Ending) ([]leaseclient.Ending, error) {
 	m := groupByBatch(outcomes)
 	if len(m.batches) == 0 {
@@ -241,9 +248,9 @@ func (s *Store) endBatched(ctx context.Context, lockKey string, outcomes []lease
 // errCorruptBatch means that a batch entry cannot be parsed.
 var errCorruptBatch = errors.New("log: a batch is damaged")
 
-// parseEntries decodes a log entry into one commit, or into the open commits of a batch. The
-// effect of a batch may have only the commit headers. The commits are then returned with
-// errPayloadMismatch.
+// parseEntries decodes a log entry into its single commit or, for a batch, into the commits that
+// have no outcome yet. If a batch was read with its commit headers but without the payloads,
+// parseEntries returns the commits together with errPayloadMismatch.
 func parseEntries(r logRow) ([]leaseclient.Entry, error) {
 	e, err := parseEntry(r)
 	kind, many := commitKind(e.Kind)
@@ -299,12 +306,12 @@ func parseEntries(r logRow) ([]leaseclient.Entry, error) {
 	return open, err
 }
 
-// parseLogged decodes an entry that a script has listed without its effect. For a batch, the
-// row's effect has only the commit headers.
+// parseLogged decodes a log entry that a script listed without its payload. For a batch, r.payload
+// contains only the commit headers.
 func parseLogged(r logRow) ([]leaseclient.Entry, error) {
 	es, err := parseEntries(r)
 	if errors.Is(err, errPayloadMismatch) {
-		// The digest cannot match without the effect.
+		// The payload wasn't fetched, so the digest mismatch is expected.
 		err = nil
 	}
 	if err == nil && len(es) == 1 && es[0].ID == r.id && r.payload != "" {
@@ -313,8 +320,8 @@ func parseLogged(r logRow) ([]leaseclient.Entry, error) {
 	return es, err
 }
 
-// quarantineDigest is the digest of a commit that was moved from a batch to the quarantine. It uses
-// SHA-1, the only hash that scripts have.
+// quarantineDigest returns the digest of a commit that a script moved from a batch into quarantine.
+// It uses SHA-1 because that is the only hash available to Lua scripts.
 func quarantineDigest(c leaseclient.Commit) string {
 	h := sha1.New()
 	_, _ = fmt.Fprintf(h, "%s %d %s ", c.Kind, len(c.Target), c.Target)

@@ -9,50 +9,53 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// ErrClock is wrapped by the error of an operation that was refused because the
-// server's clock has jumped or stood still. Leases are granted by that clock, so
-// nothing is granted until it has run steadily again for a while.
+// ErrClock is wrapped by the error of an operation that was refused because the Valkey server's
+// clock jumped or stalled. Lease expiry depends on that clock, so nothing is granted until it has
+// run steadily again for five seconds.
 var ErrClock = errors.New("clock of the lease store is not steady")
 
 // Tolerances for the server's clock.
 const (
-	// clockSlack is the largest tolerated jump of the clock.
+	// clockSlack is the largest jump in the server's clock that is tolerated.
 	clockSlack = time.Second
-	// clockDrift is the tolerated long-term difference in speed between the
-	// server's clock and ours. A clock that is being corrected drifts more for
-	// a while, which clockSlack covers.
+	// clockDrift is the tolerated long-term difference in speed between the server's clock and the
+	// local clock. A clock that is being corrected can briefly drift faster, which clockSlack
+	// allows for.
 	clockDrift = 1e-3
 	// clockSteady is how long the clock must run steadily after a jump before
 	// it is trusted again.
 	clockSteady = 5 * time.Second
 )
 
-// clockMonitor compares the server's clock with the boot clock. The time in a
-// reply was read between sending and receiving, so each reply bounds the offset
-// of the two clocks. The bounds of successive replies must overlap. Store.mu
-// guards it.
+// clockMonitor detects jumps and stalls in the Valkey server's clock by comparing it with the local
+// boot clock. The server reads its clock after a call is sent and before the reply is received, so
+// each reply gives a range for the offset between the two clocks. If the server's clock is steady,
+// the ranges of successive replies overlap. Store.mu guards a clockMonitor.
 type clockMonitor struct {
-	// known is set after the first reply. lo and hi bound the offset of the
-	// clocks as of the boot time at.
+	// known is set once the first reply has been observed. lo and hi are the lower and upper bounds
+	// on the offset between the server's clock and the boot clock, as of boot clock time at.
 	known  bool
 	lo, hi time.Duration
 	at     time.Duration
-	// slack is the unused part of clockSlack. It is refilled at the rate
-	// clockDrift.
+	// slack is how much of the clockSlack allowance for clock jumps is left. Small jumps use it up,
+	// and it refills at the rate clockDrift.
 	slack time.Duration
-	// unsteady is set while the server's clock is not trusted. since is the
-	// boot time of its last jump.
+	// unsteady is set while the server's clock isn't trusted. since is the boot clock time at which
+	// the last jump was detected.
 	unsteady bool
 	since    time.Duration
-	// latest is the latest time in any reply, and firstOffset the offset of the clocks at the first one.
+	// latest is the highest server time seen in any reply. firstOffset is the offset between the
+	// server's clock and the boot clock at the first reply.
 	latest      leaseclient.StoreTime
 	firstOffset time.Duration
-	// anchor converts the times of deliveries.
+	// anchor is the reference point for converting job delivery times between the local clock and
+	// the server's clock.
 	anchor clockAnchor
 }
 
-// observe takes one reading. It returns an error if the server's clock has
-// jumped or stood still since the previous one.
+// observe records one reading of the server's clock, taken between the boot clock times sent and
+// received. It returns an error if the server's clock has jumped or stalled since the previous
+// reading.
 func (k *clockMonitor) observe(now leaseclient.StoreTime, sent, received time.Duration) error {
 	t := time.Duration(now) * time.Millisecond
 	lo, hi := t-received, t+time.Millisecond-sent
@@ -90,8 +93,8 @@ func (k *clockMonitor) observe(now leaseclient.StoreTime, sent, received time.Du
 	return fmt.Errorf("%w: it is %v %s of where it should be", ErrClock, gap.Round(time.Millisecond), what)
 }
 
-// observe records the server's time from a reply, and returns an error if the
-// server's clock has jumped or stood still.
+// observe records the server time from a reply, and returns an error if the server's clock has
+// jumped or stalled.
 func (s *Store) observe(now leaseclient.StoreTime, sent, received time.Duration) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,8 +102,9 @@ func (s *Store) observe(now leaseclient.StoreTime, sent, received time.Duration)
 	return s.time.observe(now, sent, received)
 }
 
-// latestTime returns the latest time that the server's clock has shown, without its jumps ahead: a clock
-// that was ahead for a while must not leave its mark on the fencing tokens.
+// latestTime returns the latest time seen on the server's clock, discounting any forward jumps.
+// Fencing tokens can be derived from this time, and a clock that was temporarily ahead must not
+// inflate them permanently.
 func (s *Store) latestTime() leaseclient.StoreTime {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,15 +112,16 @@ func (s *Store) latestTime() leaseclient.StoreTime {
 	return max(0, min(s.time.latest, steady))
 }
 
-// clockUnsteady reports whether the server's clock is not to be trusted.
+// clockUnsteady reports whether the server's clock has recently jumped or stalled, and is therefore
+// not trusted.
 func (s *Store) clockUnsteady() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.time.unsteady
 }
 
-// storeDeadline converts a caller's deadline to the store's clock. The result
-// may be early by the transit time of a reply, but is never late.
+// storeDeadline converts a caller's deadline to the Valkey server's clock. The result may be early
+// by the network delay of one reply, but is never late.
 func (s *Store) storeDeadline(deadline time.Time) string {
 	if deadline.IsZero() {
 		return strconv.FormatInt(leaseclient.MaxToken, 10)

@@ -9,23 +9,30 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// tokensPerMilli is how many fencing tokens the range of the clock gains in a millisecond; see scripts/lib/clock.lua.
+// tokensPerMilli is how far clock-based fencing tokens advance per millisecond of server time; see
+// scripts/lib/clock.lua.
 const tokensPerMilli = 1000
 
-// clockHistoryPrefix begins the history of a reservation that the clock has made.
+// clockHistoryPrefix is the prefix of a token reservation's History field when the reservation is
+// based on the server's clock instead of the registry.
 const clockHistoryPrefix = "clock:"
 
-// usesClock reports whether the server's clock takes the place of a registry. StarIntel cannot count to the clock's
-// range. A volatile server promises nothing, and its low tokens let a database move from development to production.
+// usesClock reports whether the server's clock, rather than a registry, keeps fencing tokens
+// increasing after data loss. The clock isn't used for namespaces shared with StarIntel, which
+// can't handle such large tokens. It isn't used with AllowVolatile either: a volatile server offers
+// no guarantees anyway, and small tokens let a database move from development to production.
 func (s *Store) usesClock() bool {
 	return s.opts.Registry == nil && s.starIntel == nil && !s.sharedWithStarIntel.Load() && !s.opts.AllowVolatile
 }
 
-// reservesByClock reports whether this client continues by itself after a restart, in the range of the clock.
+// reservesByClock reports whether this client automatically resumes after a Valkey restart, using
+// fencing tokens derived from the server's clock.
 func (s *Store) reservesByClock() bool { return s.opts.TrustHistory && s.usesClock() }
 
-// reserveByClock is [Store.reserve] without a registry. After a restart it has the other shards follow at once,
-// because sidecars of earlier releases respect a floor, but raise none.
+// reserveByClock is the counterpart of [Store.reserve] for a store without a registry. It raises
+// the shard's token floor above the server's clock. If the floor had to be raised, it immediately
+// does the same for the other shards in the background, because older sidecars respect a floor but
+// never raise it.
 func (s *Store) reserveByClock(ctx context.Context, l *layout, shard int) error {
 	raised, err := s.raiseFloor(ctx, shard)
 	if !raised || !s.raisingOthers.CompareAndSwap(false, true) {
@@ -35,14 +42,15 @@ func (s *Store) reserveByClock(ctx context.Context, l *layout, shard int) error 
 		defer s.raisingOthers.Store(false)
 		for other := range l.shards {
 			if other != shard {
-				_, _ = s.raiseFloor(s.ctx, other) // an unreachable shard is left to its next grant
+				_, _ = s.raiseFloor(s.ctx, other) // If a shard is unreachable, its next grant raises its floor.
 			}
 		}
 	})
 	return nil
 }
 
-// raiseFloor runs scripts/clock.lua, and reports whether the shard's floor has risen.
+// raiseFloor runs scripts/clock.lua, which moves a shard's future fencing tokens above the server's
+// clock if Valkey may have lost data. It reports whether the shard's token floor was raised.
 func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err error) {
 	c := call{op: "reserve", script: scripts.clock, shard: shard, success: "reserved"}
 	var seenTime leaseclient.StoreTime
@@ -75,7 +83,8 @@ func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err err
 	return true, nil
 }
 
-// errBehindTokens is the alert for a shard whose floor has risen without the clock.
+// errBehindTokens returns the alert error for a shard whose token floor had to be estimated,
+// because the server's clock was behind the shard's existing fencing tokens.
 func errBehindTokens(shard int) error {
 	return fmt.Errorf("%w: it is behind the fencing tokens of shard %d, which continue above the highest known one; "+
 		"a token can repeat if the store has lost an earlier restart", ErrClock, shard)

@@ -16,11 +16,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaxBatch bounds the commits of one Begin and the endings of one End, so that
-// no script holds the server for long.
+// MaxBatch is the maximum number of commits in one Begin call, and of outcomes in one End call. The
+// limit keeps a single script from blocking the server for long.
 const MaxBatch = 256
 
-// noAttempt is stored as the attempt of a request that names none.
+// noAttempt is the placeholder that is stored when a request has no attempt ID.
 const noAttempt = "-"
 
 // Begin implements [leaseclient.CommitLog].
@@ -35,7 +35,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 	}
 	var batched *batch
 	var texts []string
-	in := 0 // the shard
+	in := 0 // The shard that the request was sent to.
 	piggybacked := piggybackArgs(r.Endings)
 	a, err := s.begin(ctx, call{
 		op: op, script: scripts.begin, lockKey: r.Ref.LockKey, identity: r.Ref.Identity, needsSteadyClock: true, deadline: r.Deadline,
@@ -130,9 +130,9 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
-// entryTexts encodes the log metadata of each commit, from its size on, and returns the
-// total size of targets and effects. The script puts the position and the times in front.
-// See parse_entry in scripts/lib/log.lua.
+// entryTexts encodes the log metadata of each commit in r, and returns the total size of the
+// commits' destinations and payloads. Each text starts at the size field, because the script
+// prepends the log position and the timestamps. See parse_entry in scripts/lib/log.lua.
 func entryTexts(r leaseclient.BeginRequest, attempt string) (texts []string, size int) {
 	texts = make([]string, len(r.Commits))
 	for i, c := range r.Commits {
@@ -145,8 +145,8 @@ func entryTexts(r leaseclient.BeginRequest, attempt string) (texts []string, siz
 	return texts, size
 }
 
-// commitDigest hashes the kind, target and effect of a commit. The log keeps the digest
-// after the effect is deleted, to check that a repeated commit id names the same commit.
+// commitDigest hashes a commit's kind, destination and payload. The store retains the digest after
+// deleting the payload, so that it can check that a reused commit ID refers to the same commit.
 func commitDigest(c leaseclient.Commit) string {
 	h := sha256.New()
 	for _, part := range [...][]byte{[]byte(c.Kind), []byte(c.Target), c.Effect} {
@@ -209,9 +209,9 @@ func validateBegin(r leaseclient.BeginRequest) error {
 	return nil
 }
 
-// decodeBegun decodes the reply of begin.lua: first the values that all new commits share,
-// then those of each commit that the log already had. The receipt of a new commit is its
-// whole entry.
+// decodeBegun decodes the reply of begin.lua. The reply starts with the values shared by all newly
+// accepted commits, followed by the values of each commit that had already been accepted earlier.
+// The receipt of a new commit is the full text of its log entry.
 func decodeBegun(a *reply, token uint64, texts []string) (*leaseclient.Begun, error) {
 	v := a.reader()
 	seq, notAfter, expiresAt := v.unsigned(), v.time(), v.time()
@@ -325,7 +325,8 @@ func (s *Store) decodeClaimed(ctx context.Context, a *reply, r leaseclient.Claim
 			return nil, s.reportCorrupt(ctx, "claim", r.LockKey, r.Claimer, err.Error())
 		}
 		for _, e := range es {
-			// Skip the batch's other commits, which the writer may still be sending.
+			// Return only the requested commits from a batch. The writer may still be sending the
+			// others.
 			if r.Mode == leaseclient.ClaimOwn && !slices.Contains(r.IDs, e.ID) {
 				continue
 			}
@@ -350,15 +351,15 @@ func (v *replyReader) logRows(count int) (rows []logRow) {
 // lastLogRows reads all remaining values of a reply as log entries.
 func (v *replyReader) lastLogRows() []logRow { return v.logRows((len(v.left) + 2) / 3) }
 
-// errCorruptEntry says that the text of an entry cannot be read.
+// errCorruptEntry means that a commit log entry can't be parsed.
 var errCorruptEntry = errors.New("log: an entry is damaged")
 
-// errPayloadMismatch says that an effect does not have the digest of its entry.
+// errPayloadMismatch means that a commit's payload doesn't match the digest in its log entry.
 var errPayloadMismatch = errors.New("log: an effect is not the one that was accepted")
 
-// parseEntry decodes the log metadata of a commit; see parse_entry in scripts/lib/log.lua.
-// It also checks the effect's SHA-256 digest, which scripts cannot compute. Its error text
-// goes into the list of corrupt locks.
+// parseEntry decodes the log metadata of a commit; see parse_entry in scripts/lib/log.lua. It also
+// verifies the payload's SHA-256 digest, which Lua scripts can't compute. Callers store the text of
+// a returned error in Valkey's list of corrupt locks.
 func parseEntry(r logRow) (leaseclient.Entry, error) {
 	const parts = 14
 	v := replyReader{left: strings.SplitN(r.text, " ", parts)}
@@ -407,8 +408,9 @@ func (s *Store) Unclaim(ctx context.Context, lockKey, claimer string) error {
 	return err
 }
 
-// reportCorrupt lists a lock as corrupt for a fault that only the client can see, and
-// releases the caller's claim. It returns the error for the operation.
+// reportCorrupt adds a lock to the list of corrupt locks and releases the caller's claim on its
+// commit log. It is used for corruption that the client detects but scripts can't, such as a
+// SHA-256 mismatch. It returns the error that the operation should fail with.
 func (s *Store) reportCorrupt(ctx context.Context, op, lockKey, claimer, what string) error {
 	_, err := s.do(ctx, call{
 		op: op, script: scripts.unclaim, lockKey: lockKey,

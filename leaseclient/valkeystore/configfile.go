@@ -10,15 +10,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// configFile asks whether the settings and users of the servers outlive a restart. In a cluster it returns the risks of
-// all nodes, or the result of the first node that has unsaved changes.
+// configFile checks whether the Valkey server's settings and users would survive a restart. In a
+// cluster, it returns the result for the first node found with unsaved changes, or otherwise the
+// combined risks of all nodes.
 func configFile(ctx context.Context, client valkey.Client) (found leaseclient.ConfigFile) {
 	nodes := map[string]valkey.Client{"": client}
 	if client.Mode() == valkey.ClientModeCluster {
 		nodes = client.Nodes()
 	}
 	for _, node := range nodes {
-		// The store's user may not run CONFIG, but INFO counts the calls of each command.
+		// The store's user isn't allowed to run CONFIG, so infer configuration changes from the
+		// per-command call counts in INFO.
 		info, err := node.Do(ctx, node.B().Info().Section("server", "commandstats").Build()).ToString()
 		if err != nil {
 			found.Unverified = true
@@ -36,7 +38,8 @@ func configFile(ctx context.Context, client valkey.Client) (found leaseclient.Co
 	return found
 }
 
-// configFileOf reads the sections server and commandstats of INFO.
+// configFileOf infers whether a server has unsaved configuration changes from the "server" and
+// "commandstats" sections of its INFO reply.
 func configFileOf(info string) leaseclient.ConfigFile {
 	var named, missing bool
 	succeeded, failed := map[string]bool{}, map[string]bool{}
@@ -60,7 +63,8 @@ func configFileOf(info string) leaseclient.ConfigFile {
 	}
 }
 
-// statistic returns a number of a list such as "calls=2,usec=10", or zero.
+// statistic returns the named number from an INFO value such as "calls=2,usec=10", or zero if the
+// name is missing.
 func statistic(list, name string) int64 {
 	for field := range strings.SplitSeq(list, ",") {
 		if text, ok := strings.CutPrefix(field, name+"="); ok {

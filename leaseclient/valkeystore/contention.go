@@ -7,11 +7,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// contentionPrefix begins a message on the channel of notices that reports contention. Earlier releases ignore such a message.
+// contentionPrefix starts a pub/sub message which announces that a process is waiting for a lock.
+// Older versions ignore these messages.
 const contentionPrefix = "contended "
 
-// ReportContention tells all callers of [Store.WatchContention] that a process waits for a lock. Nothing is stored, and
-// the message can get lost, so the waiter repeats it.
+// ReportContention notifies all callers of [Store.WatchContention] that waiter is waiting for a
+// lock. The message isn't stored and can be lost, so the waiter should repeat it periodically.
 func (s *Store) ReportContention(ctx context.Context, lockKey, waiter string) error {
 	const op = "report contention"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
@@ -27,12 +28,13 @@ func (s *Store) ReportContention(ctx context.Context, lockKey, waiter string) er
 	return nil
 }
 
-// WatchContention is [Store.Watch], and also calls onContention for each call of [Store.ReportContention] in any process.
+// WatchContention is like [Store.Watch], but also calls onContention whenever any process calls
+// [Store.ReportContention].
 func (s *Store) WatchContention(ctx context.Context, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string)) error {
 	return s.watch(ctx, watchHandlers{notice: onNotice, contention: onContention})
 }
 
-// parseContention reads a message of [Store.ReportContention].
+// parseContention parses a message published by [Store.ReportContention].
 func parseContention(message string) (lockKey, waiter string, ok bool) {
 	rest, ok := strings.CutPrefix(message, contentionPrefix)
 	if !ok {

@@ -14,8 +14,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Examine reads the server's version, clock and permissions for a diagnosis. It changes nothing,
-// and returns typed errors like any operation.
+// Examine collects diagnostic information about the Valkey server, such as its version, clock
+// offset and permissions. It changes nothing, and returns the same typed errors as other
+// operations.
 func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	const op = "examine"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
@@ -50,7 +51,8 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	return x, nil
 }
 
-// defaultLogin asks who can log in as the user "default".
+// defaultLogin reports whether Valkey's "default" user is enabled, and whether it requires a
+// password.
 func defaultLogin(ctx context.Context, client valkey.Client) leaseclient.Login {
 	about, err := client.Do(ctx, client.B().AclGetuser().Username("default").Build()).AsMap()
 	list := func(name string) []string {
@@ -84,7 +86,8 @@ func serverOf(info string) string {
 	return fmt.Sprintf("a server of Redis %s's protocol", about["redis_version"])
 }
 
-// rightsOf reports whether the store's user may run every command, or cannot empty the store.
+// rightsOf classifies the permissions of the store's Valkey user: allowed to run every command, not
+// allowed to run FLUSHALL, or unknown.
 func (s *Store) rightsOf(ctx context.Context, client valkey.Client) leaseclient.Rights {
 	b := client.B()
 	name, err := client.Do(ctx, b.AclWhoami().Build()).ToString()
@@ -96,7 +99,8 @@ func (s *Store) rightsOf(ctx context.Context, client valkey.Client) leaseclient.
 	if rules, _ := commands.ToString(); strings.HasPrefix(rules, "+@all") && !strings.Contains(rules, "-") {
 		return leaseclient.RightsAll
 	}
-	// ACL DRYRUN runs nothing. It replies OK, or with the reason for a refusal.
+	// ACL DRYRUN doesn't execute the command. It replies with OK, or with the reason why the
+	// command would be refused.
 	verdict, err := client.Do(ctx, b.AclDryrun().Username(name).Command("FLUSHALL").Build()).ToString()
 	if err == nil && verdict != "OK" || denied(err) && s.hasLegacyACL(ctx, client) {
 		return leaseclient.RightsFew
@@ -116,10 +120,11 @@ func refusesUser(err error) bool {
 	return false
 }
 
-// noMarkerText is the text by which scripts say that the namespace has no marker.
+// noMarkerText is the message that scripts return when a shard's marker doesn't exist in Valkey.
 const noMarkerText = "the namespace has no marker"
 
-// errNotInitialized is the error for a server that has no marker of the namespace.
+// errNotInitialized returns the error for a namespace that doesn't exist on the server, either
+// because it was never initialized or because Valkey lost it.
 func errNotInitialized(a *reply) error {
 	return fmt.Errorf(`%w: %s; after a loss run "fencerider recover --reason data-loss", else "fencerider init"`, leaseclient.ErrNotMade, a.first())
 }

@@ -6,8 +6,8 @@ import (
 	"regexp"
 )
 
-// fastFrame wraps a script's fast path. The general script runs after it if the fast path has
-// failed before its first write.
+// fastFrame is the Lua template that wraps a script's fast path. If the fast path raises an error
+// before its first write, execution falls through to the general script.
 const fastFrame = `do
 local writing = false
 local done, reply = pcall(function()
@@ -17,11 +17,13 @@ if writing then error(reply, 0) end
 end
 `
 
-// include matches the lines of a fast path that the linker replaces with a file of scripts/fast/steps.
+// include matches an include directive in a fast-path script. The linker replaces the directive
+// with the named file from scripts/fast/steps.
 var include = regexp.MustCompile(`(?m)^include '(\w+)'\n`)
 
-// fastPath returns the text that runs before a general script; see scripts/fast/steps/start.lua. The text is
-// empty for a script without a fast path, and for a store with StarIntel's hooks.
+// fastPath returns the Lua code that handles the common case before the named general script runs;
+// see scripts/fast/steps/start.lua. It returns "" if the script has no fast path, or if the linker
+// includes the StarIntel hooks.
 func (l *linker) fastPath(name string) string {
 	file := "fast/" + name + ".lua"
 	if _, err := fs.Stat(scriptFiles, "scripts/"+file); err != nil || l.starIntel != "" {

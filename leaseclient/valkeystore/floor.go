@@ -8,8 +8,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// RaiseFloor makes all later fencing tokens higher than token, and ends no lease. It is for development, where an empty
-// store takes the place of another one. It does not wait for the disk, and changes nothing in the formats 1 and 2.
+// RaiseFloor ensures that all future fencing tokens are higher than token, without affecting active
+// leases. It is meant for development, where an empty store replaces an earlier store. It doesn't
+// wait for the disk, and has no effect on a namespace in format 1 or 2.
 func (s *Store) RaiseFloor(ctx context.Context, token uint64) error {
 	const op = "raise floor"
 	if token >= leaseclient.MaxToken {

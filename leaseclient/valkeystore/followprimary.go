@@ -9,16 +9,19 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-// followEvery is the least time between two readiness checks that look for a new primary.
+// followEvery is the minimum interval at which readiness checks look for a new primary.
 const followEvery = 10 * time.Second
 
-// tooFewReplicasText is the text by which scripts refuse a grant or a commit on a primary that lacks replicas.
+// tooFewReplicasText is the message that scripts return when they refuse a lease or commit because
+// too few replicas are in sync with the primary.
 const tooFewReplicasText = "too few replicas are near the primary"
 
-// errUnconfirmed ends the error for a write that too few replicas have confirmed.
+// errUnconfirmed is wrapped by the error for a write that too few replicas acknowledged. Its text
+// forms the end of that error's message.
 var errUnconfirmed = errors.New("have confirmed in time")
 
-// lacksReplicas reports whether a call has failed for too few replicas. One of them may be the new primary.
+// lacksReplicas reports whether a call failed because the primary has too few replicas. That can be
+// a sign that one of the replicas has been promoted.
 func lacksReplicas(a *reply, err error) bool {
 	if err != nil {
 		e, replied := errors.AsType[*valkey.ValkeyError](err)
@@ -27,17 +30,19 @@ func lacksReplicas(a *reply, err error) bool {
 	return a.code == "lacks_replicas" || a.code == "unavailable" && a.first() == tooFewReplicasText
 }
 
-// recordFirstServer records which server a client has reached. A later server does not replace the
-// first one, because some connections of the client may stay with the first.
+// recordFirstServer remembers the run_id of the first server that client reached. The value is
+// never overwritten, because some of the client's connections may stay connected to that first
+// server.
 func (s *Store) recordFirstServer(client valkey.Client, runID string) {
 	if c := s.client.Load(); c != nil && c.client == client {
 		c.server.CompareAndSwap(nil, &runID)
 	}
 }
 
-// identifyServer asks which server a client has reached, unless that is known. [Store.followPrimary] replaces a
-// client whose server is unknown, and a notice can be missed during the replacement. If INFO fails, the next
-// preflight asks again.
+// identifyServer looks up and records the run_id of the server that client is connected to, if it
+// isn't known yet. Without the run_id, [Store.followPrimary] would replace the client
+// unnecessarily, and notices can be missed during a replacement. If INFO fails, the next preflight
+// check tries again.
 func (s *Store) identifyServer(ctx context.Context, client valkey.Client) {
 	c := s.client.Load()
 	unknown := c != nil && c.server.Load() == nil
@@ -49,10 +54,11 @@ func (s *Store) identifyServer(ctx context.Context, client valkey.Client) {
 	}
 }
 
-// followPrimary moves to the server behind the configured name, if that is another primary. A replaced
-// primary can keep serving its connections, and only a new connection shows its successor. The
-// comparison runs in the background, at most once in each pause. The clients of sentinels and clusters
-// find a new primary by themselves.
+// followPrimary checks in the background whether the configured host name now resolves to a
+// different primary, and switches to that primary if so. After a failover, the old primary can keep
+// serving existing connections, so only a new connection reveals the change. The check runs at most
+// once per pause. It is skipped for Sentinel and cluster clients, which discover a new primary on
+// their own.
 func (s *Store) followPrimary(pause time.Duration) {
 	c := s.client.Load()
 	if c == nil || !s.clientOption.ForceSingleClient {
@@ -68,7 +74,8 @@ func (s *Store) followPrimary(pause time.Duration) {
 	}
 }
 
-// replaceIfMoved dials the name again, and keeps the new client only if it has reached another primary.
+// replaceIfMoved opens a new client to the configured address, and replaces old with it only if it
+// reached a different primary.
 func (s *Store) replaceIfMoved(old *connection) {
 	defer s.replacing.Store(false)
 	next, err := s.dial()

@@ -6,19 +6,24 @@ import (
 	"strconv"
 )
 
-// Upgrade moves the namespace to [LatestFormat], and returns the number of shards that had an earlier format.
-// Versions that do not know the format refuse the namespace afterwards. With dry it changes nothing. Shard 0,
-// which clients read first, is upgraded last, and a repeated call finishes an interrupted upgrade. Open stores
-// keep working, and write batches only after their next start.
+// Upgrade converts the namespace to [LatestFormat], and returns the number of shards that were in
+// an older format. Afterwards, versions that don't support the new format refuse to use the
+// namespace. If dry is set, nothing is changed.
 //
-// The upgrade reads the whole registry, because later tokens must be above all tokens in it. If this store has
-// no registry, the first store that has one reads it before its first grant.
+// Shard 0, which clients read first, is upgraded last, and calling Upgrade again completes an
+// interrupted upgrade. Stores that are already open keep working, but don't start writing batches
+// until they are reopened.
+//
+// Upgrade scans the whole registry, because future fencing tokens must be higher than every token
+// recorded there. If this store has no registry, the first store that has a registry does the scan
+// before it grants its first lease.
 func (s *Store) Upgrade(ctx context.Context, dry bool) (moved int, err error) {
 	return s.UpgradeWithProgress(ctx, dry, nil)
 }
 
-// UpgradeWithProgress is [Store.Upgrade], and tells progress how many entries of the registry it has read. With
-// progress, a dry run reads the registry too, and so fails where the upgrade would fail.
+// UpgradeWithProgress is like [Store.Upgrade], but calls progress with the number of registry
+// entries read so far. If progress isn't nil, a dry run also scans the registry, and so reports any
+// registry error that would make the real upgrade fail.
 func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func(entries int)) (moved int, err error) {
 	const op = "upgrade"
 	l, err := s.loadLayout(ctx, op)
@@ -64,8 +69,10 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 	return moved, nil
 }
 
-// upgradeShard upgrades one shard, provided that the shard's history is still the given one. With an empty
-// history it changes nothing. It returns whether the shard had an earlier format, and the shard's history.
+// upgradeShard upgrades one shard, provided that its Valkey history ID still equals history, which
+// means that Valkey hasn't restarted or failed over since that ID was read. If history is empty,
+// the call is a dry run. It returns whether the shard was in an older format, and the shard's
+// current history ID.
 func (s *Store) upgradeShard(ctx context.Context, shard int, history, highest string) (earlier bool, has string, err error) {
 	a, err := s.do(ctx, call{
 		op: "upgrade", script: scripts.upgrade, shard: shard, success: "upgraded",

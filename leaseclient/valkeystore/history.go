@@ -8,20 +8,24 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-// Values in the reply of marker.lua that tell whether the server has changed.
+// These values in the reply of marker.lua indicate whether the Valkey server has changed since the
+// shard's marker was written.
 const (
-	// changeNone: the marker knows the server.
+	// changeNone means that the shard's marker already records the current Valkey server.
 	changeNone = "none"
-	// changePossibleLoss: the server may have lost data since the marker was written.
+	// changePossibleLoss means that Valkey has restarted or failed over since the shard's marker
+	// was written, and may have lost data.
 	changePossibleLoss = "forgetful"
 )
 
-// recordChangeWorkers bounds the shards in which a change of server is recorded concurrently.
+// recordChangeWorkers limits how many shard markers are updated concurrently after a Valkey restart
+// or failover.
 const recordChangeWorkers = 16
 
-// recordServerChange records in a shard's marker which server holds the shard. If that server may
-// have lost data, it updates all other shards too, so that their pauses overlap instead of
-// following each other.
+// recordServerChange updates a shard's marker to record the Valkey server that now hosts the shard.
+// If that server may have lost data, commits on the shard pause briefly. In that case, all other
+// shards are updated right away too, so that their pauses overlap instead of happening one after
+// another.
 func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error {
 	shard := l.shardOf(c)
 	first, err := s.recordServer(ctx, c.op, l, shard)
@@ -35,13 +39,14 @@ func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error
 	return err
 }
 
-// recordServer records in a shard's marker which server holds the shard. It returns true if the
-// server may have lost data and this call was the first to record that.
+// recordServer updates a shard's marker to record the Valkey server that now hosts the shard. It
+// returns true if the server may have lost data and this call was the first to record that.
 func (s *Store) recordServer(ctx context.Context, op string, l *layout, shard int) (first bool, err error) {
 	a, err := s.run(ctx, call{op: op, script: scripts.note, shard: shard}, l)
 	switch {
 	case err != nil:
-		// The caller's own operation has not run, so its outcome is known.
+		// The caller's operation hasn't run yet, so report the store as unavailable rather than the
+		// outcome as unknown.
 		return false, unavailable(op, err)
 	case a.code == "noted" && len(a.rest) == 2:
 		return a.first() == "first", nil
@@ -53,8 +58,8 @@ func (s *Store) recordServer(ctx context.Context, op string, l *layout, shard in
 	return false, unavailable(op, errors.New(a.first()))
 }
 
-// recordServerInOtherShards calls recordServer for all shards but one. An unreachable shard is left to the
-// next client that uses it.
+// recordServerInOtherShards calls recordServer for every shard other than except. An unreachable
+// shard is updated later, by the next client that uses it.
 func (s *Store) recordServerInOtherShards(ctx context.Context, op string, l *layout, except int) {
 	shards := make(chan int, l.shards)
 	for shard := range l.shards {
@@ -76,10 +81,11 @@ func (s *Store) recordServerInOtherShards(ctx context.Context, op string, l *lay
 	workers.Wait()
 }
 
-// rewriteAOF sends BGREWRITEAOF to the servers after one has restarted. A server that died in
-// the middle of a script appends after an unfinished transaction, and its next start would
-// drop everything from there on, acknowledged or not. If the user lacks the permission, the
-// operator has to do this.
+// rewriteAOF sends BGREWRITEAOF to the Valkey servers after a restart. If a server crashed in the
+// middle of a script, its append-only file contains an unfinished transaction, and new writes are
+// appended after it. On its next start, the server would discard everything from that transaction
+// onward, including acknowledged writes. If the store's user may not run BGREWRITEAOF, an operator
+// has to run it.
 func (s *Store) rewriteAOF(ctx context.Context) {
 	client, err := s.connect(ctx)
 	if err != nil {

@@ -31,8 +31,9 @@ func (j journal) Read(ctx context.Context, command, key string, args ...string) 
 	})
 }
 
-// send returns the reply to a command, or an error when ctx ends. The command itself keeps the usual timeout, because the
-// client library closes the shared connection at a deadline, and with it the calls of jobs.
+// send runs command and returns its reply, or returns an error as soon as ctx is done. The command
+// itself runs with the store's normal call timeout instead of ctx. When a deadline passes,
+// valkey-go closes the shared connection, which would also fail the calls of running jobs.
 func (j journal) send(ctx context.Context, command func(context.Context, valkey.Client) valkey.ValkeyResult) ([]string, error) {
 	var reply []string
 	done := make(chan error, 1)
@@ -46,7 +47,7 @@ func (j journal) send(ctx context.Context, command func(context.Context, valkey.
 		done <- err
 	}
 	if !j.s.background(run) {
-		run() // the store is closed, so this fails at once
+		run() // The store is closed, so run fails immediately.
 	}
 	var err error
 	select {
@@ -60,7 +61,7 @@ func (j journal) send(ctx context.Context, command func(context.Context, valkey.
 	return reply, nil
 }
 
-// textsOf decodes a list, or a hash.
+// textsOf decodes a list reply, or flattens a hash reply into alternating fields and values.
 func textsOf(result valkey.ValkeyResult) (texts []string, err error) {
 	if m, _ := result.ToMessage(); !m.IsMap() {
 		return result.AsStrSlice()

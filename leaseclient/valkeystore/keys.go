@@ -13,20 +13,20 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaxShards bounds the shards of a namespace, because a lease id has three
-// hexadecimal digits for its shard.
+// MaxShards is the maximum number of shards in a namespace. A lease ID encodes its shard in three
+// hexadecimal digits.
 const MaxShards = 4096
 
-// namespacePattern matches valid namespaces, which must be safe inside a hash
-// tag.
+// namespacePattern matches valid namespace names. It allows only characters that are safe inside a
+// Valkey Cluster hash tag.
 var namespacePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,63}$`)
 
-// keyspace names the keys of one namespace.
+// keyspace builds the names of the Valkey keys and channels of one namespace.
 type keyspace struct {
 	namespace string
 }
 
-// newKeyspace validates a namespace.
+// newKeyspace returns the keyspace for namespace, or an error if the name is invalid.
 func newKeyspace(namespace string) (keyspace, error) {
 	if !namespacePattern.MatchString(namespace) {
 		return keyspace{}, &leaseclient.InvalidError{
@@ -37,14 +37,15 @@ func newKeyspace(namespace string) (keyspace, error) {
 	return keyspace{namespace: namespace}, nil
 }
 
-// marker returns the key of a shard's marker. It is the only key that a script
-// declares, and all others are derived from it.
+// marker returns the Valkey key of a shard's marker, the hash that holds the shard's metadata. This
+// is the only Valkey key that is passed to scripts in KEYS. Scripts derive all other names from it.
 func (k keyspace) marker(shard int) string {
 	return "{" + k.namespace + ":s" + strconv.Itoa(shard) + "}:marker"
 }
 
-// indexes returns the keys that list a lease by its owner, its target and its program. The fast path takes them from the
-// client, because hashing is slow in a script. They equal those of indexes in scripts/lib/history.lua.
+// indexes returns the names of the three sorted sets that index a lease by owner, by key and by
+// program. The client computes them for the scripts' fast path, because hashing is slow in Lua. The
+// names must match those from the indexes function in scripts/lib/history.lua.
 func (k keyspace) indexes(shard int, id leaseclient.Identity, principal string) []string {
 	prefix := strings.TrimSuffix(k.marker(shard), "marker") + "ix:"
 	index := func(kind string, parts ...string) string {
@@ -67,10 +68,11 @@ func (k keyspace) indexes(shard int, id leaseclient.Identity, principal string) 
 // revocations.
 func (k keyspace) notices() string { return "{" + k.namespace + "}:notices" }
 
-// sidecar returns the channel of one caller of [Store.WatchAs].
+// sidecar returns the pub/sub channel for notices addressed to one sidecar; see [Store.WatchAs].
 func (k keyspace) sidecar(instance string) string { return "{" + k.namespace + "}:sidecar:" + instance }
 
-// sidecars returns a channel without messages, by which scripts count the callers of [Store.WatchAs].
+// sidecars returns a channel that every caller of [Store.WatchAs] subscribes to. Nothing is
+// published on it: scripts only use it to count those subscribers.
 func (k keyspace) sidecars() string { return "{" + k.namespace + "}:sidecars" }
 
 // shardOf returns the shard of a lock.
@@ -78,11 +80,12 @@ func shardOf(digest [sha256.Size]byte, shards int) int {
 	return int(binary.BigEndian.Uint64(digest[:8]) % uint64(shards))
 }
 
-// digestText is the form of a digest inside key names.
+// digestText returns the digest part of a lock key, which is used in the names of the lock's Valkey
+// keys.
 func digestText(lockKey string) string { return strings.TrimPrefix(lockKey, leaseclient.LockKeyPrefix) }
 
-// requestName returns the name under which a request's first result is stored:
-// a hash of the operation, the lock, the owner and the request id.
+// requestName returns the idempotency key under which a request's result is stored. It is a hash of
+// the operation, the lock, the owner and the request ID.
 func requestName(op, digest, principal, requestID string) string {
 	sum := sha256.Sum256([]byte(op + "\x00" + digest + "\x00" + principal + "\x00" + requestID))
 	return base64.RawURLEncoding.EncodeToString(sum[:])

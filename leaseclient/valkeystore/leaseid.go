@@ -13,24 +13,28 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// leaseIDPattern is the form in which every release recognizes a lease id of this store.
+// leaseIDPattern matches the lease IDs that this store issues. Every released version uses this
+// same pattern to recognize them.
 var leaseIDPattern = regexp.MustCompile(`^lease_([0-9a-f]{3})_([a-z0-9]{1,64})$`)
 
-// idEncoding writes the digest of a lock with the characters of a lease id.
+// idEncoding encodes a lock's digest using only characters that are allowed in a lease ID.
 var idEncoding = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// idRandom is the number of random characters that the pattern leaves beside the digest. Their 60 bits
-// tell the leases of one lock apart.
+// idRandom is the number of random characters in a lease ID, which is all the room that
+// leaseIDPattern leaves next to the lock's digest. These 60 random bits distinguish different
+// leases on the same lock.
 const idRandom = 12
 
-// newLeaseID proposes a lease id: the shard, random characters, and the digest of the lock. The store
-// refuses an id that exists.
+// newLeaseID generates a lease ID from the shard number, random characters and the lock's digest.
+// The acquire script refuses the ID if it is already in use.
 func newLeaseID(shard int, lockKey string) string {
-	digest, _ := base64.RawURLEncoding.DecodeString(digestText(lockKey)) // the key is that of a valid identity
+	// The lock key comes from a validated identity, so decoding can't fail.
+	digest, _ := base64.RawURLEncoding.DecodeString(digestText(lockKey))
 	return fmt.Sprintf("lease_%03x_%s%s", shard, strings.ToLower(rand.Text()[:idRandom]), idEncoding.EncodeToString(digest))
 }
 
-// shardOfLease reads the shard out of a lease id.
+// shardOfLease extracts the shard number from a lease ID. It returns false if the ID isn't in this
+// store's format.
 func shardOfLease(id string) (int, bool) {
 	m := leaseIDPattern.FindStringSubmatch(id)
 	if m == nil {
@@ -40,7 +44,8 @@ func shardOfLease(id string) (int, bool) {
 	return int(n), err == nil
 }
 
-// lockOfLease reads the lock key out of a lease id. The key is empty for an id of StarIntel, or of v0.3.0 and earlier.
+// lockOfLease extracts the lock key from a lease ID. It returns "" for IDs issued by StarIntel or
+// by versions up to v0.3.0, which don't contain the lock key.
 func lockOfLease(id string) string {
 	m := leaseIDPattern.FindStringSubmatch(id)
 	if m == nil || len(m[2]) != idRandom+idEncoding.EncodedLen(sha256.Size) {

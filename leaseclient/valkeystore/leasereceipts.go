@@ -6,23 +6,25 @@ import (
 	"time"
 )
 
-// leaseReceipts has the record of each lease from its latest grant or renewal, as the script has packed it. The client
-// sends that receipt back with a Begin or a release. The fast path compares it with the stored record, which costs less
-// than validating the record. Without a receipt, or with an outdated one, the general script runs.
+// leaseReceipts caches a receipt for each lease: the packed lease record that the script returned
+// for the latest grant or renewal. The client sends the receipt back with each Begin or release.
+// The script's fast path then only has to compare it with the stored record, which is cheaper than
+// validating that record. If the receipt is missing or outdated, the slower general script runs
+// instead.
 type leaseReceipts struct {
 	mu  sync.Mutex
 	all map[string]leaseReceipt
-	// sweepAt is the size at which the receipts of expired leases are removed next.
+	// sweepAt is the map size that triggers the next cleanup of receipts for expired leases.
 	sweepAt int
 }
 
 type leaseReceipt struct {
 	packed string
-	// expiry is the boot time at which the lease expires.
+	// expiry is when the lease expires, on the local boot clock.
 	expiry time.Duration
 }
 
-// put replaces the receipt of a lease.
+// put stores the receipt for a lease, replacing any earlier receipt.
 func (r *leaseReceipts) put(leaseID string, receipt leaseReceipt, now time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -36,7 +38,7 @@ func (r *leaseReceipts) put(leaseID string, receipt leaseReceipt, now time.Durat
 	r.all[leaseID] = receipt
 }
 
-// get returns the receipt of a lease, or "".
+// get returns the cached receipt for a lease, or "" if there is none.
 func (r *leaseReceipts) get(leaseID string) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -6,17 +6,18 @@ import (
 	"time"
 )
 
-// leaseSet has leases of this process, each with the boot time before which it does not expire.
-// A restarted server may have forgotten that a brief lease has ended. The registry has not
-// seen that end, so the holder is the only one who knows.
+// leaseSet is an in-memory set of lease IDs, each with an expiry time on the local boot clock. The
+// store uses these sets to remember which leases this process holds or has released. That matters
+// after a restart, when Valkey may have lost the release of a per-job lease. Such releases aren't
+// recorded in the registry, so only the holder knows about them.
 type leaseSet struct {
 	mu       sync.Mutex
 	expiries map[string]time.Duration
-	// sweepAt is the size at which expired leases are removed next.
+	// sweepAt is the map size that triggers the next cleanup of expired leases.
 	sweepAt int
 }
 
-// add notes a lease that was granted.
+// add inserts a lease that expires at boot clock time end.
 func (h *leaseSet) add(leaseID string, end, now time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -30,7 +31,8 @@ func (h *leaseSet) add(leaseID string, end, now time.Duration) {
 	h.expiries[leaseID] = end
 }
 
-// extend records a renewal. A lease that may have expired before the reply arrived stays expired.
+// extend moves a lease's expiry forward to end after a renewal. If the lease's previous expiry has
+// already passed, the lease stays expired.
 func (h *leaseSet) extend(leaseID string, end, now time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -39,8 +41,9 @@ func (h *leaseSet) extend(leaseID string, end, now time.Duration) {
 	}
 }
 
-// take removes a lease before its release is sent. first is false if the lease may have ended
-// earlier. The caller calls giveBack to restore the lease if the release changed nothing.
+// take removes a lease from the set before its release is sent. first is true if the lease was in
+// the set and hadn't expired, so it can't have been released or have expired before. If the release
+// turns out to have had no effect, the caller calls restore to put the lease back.
 func (h *leaseSet) take(leaseID string, now time.Duration) (first bool, restore func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -55,7 +58,7 @@ func (h *leaseSet) take(leaseID string, now time.Duration) (first bool, restore 
 	}
 }
 
-// contains reports whether this process holds a lease at a boot time.
+// contains reports whether the lease is in the set and hasn't expired at boot clock time now.
 func (h *leaseSet) contains(leaseID string, now time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-// epilogue runs a script's body, and appends the leases that the run found expired to the time in its
-// reply.
+// epilogue is the Lua code that ends every general script. It runs the script's body, and appends
+// any expired leases that the body discovered to the timestamp in the reply.
 const epilogue = `
 end
 local out = main()
@@ -22,7 +22,7 @@ if #SEEN > 0 then out[2] = out[2] .. ' ' .. cjson.encode(SEEN) end
 return out
 `
 
-// library names the files of scripts/lib in dependency order.
+// library returns the names of the Lua files in scripts/lib, in dependency order.
 func library(starIntel bool) []string {
 	if starIntel {
 		return []string{
@@ -40,38 +40,40 @@ func library(starIntel bool) []string {
 type definition struct {
 	text  string
 	names []string
-	// uses are the names of other definitions in the text.
+	// uses lists the names of the other library definitions that this definition refers to.
 	uses []string
-	// rare is a function that few calls need. Its first line ends with [rareMark].
+	// rare is set for a Lua function that few calls need. The script marks such a function by
+	// ending its first line with [rareMark].
 	rare bool
-	// shared is set for variables that must exist only once in a call, because they hold state.
-	// Functions and tables with constant contents may be defined again.
+	// shared is set for Lua variables that hold state, and must therefore be defined only once per
+	// script. Functions and constant tables can safely be defined more than once.
 	shared bool
 }
 
-// rareMark is the only Lua comment that the linker interprets.
+// rareMark is the Lua comment that marks a function as rarely needed. It is the only comment that
+// the linker interprets.
 const rareMark = " -- rare"
 
 // linker builds complete scripts from the embedded files.
 type linker struct {
-	// starIntel is the prefix of StarIntel's keys. If it is empty, the scripts contain no StarIntel
-	// code.
+	// starIntel is the prefix of StarIntel's Valkey keys. If it is empty, the linked scripts
+	// contain no StarIntel code.
 	starIntel string
-	// definitions are those of the whole library, in order.
+	// definitions lists every definition in scripts/lib, in dependency order.
 	definitions []definition
 }
 
 // plainScripts is the linker for stores that do not share locks with StarIntel.
 var plainScripts = sync.OnceValue(func() *linker { return newLinker("") })
 
-// newLinker reads the library.
+// newLinker returns a linker with the Lua files in scripts/lib parsed into definitions.
 func newLinker(starIntel string) *linker {
 	l := &linker{starIntel: starIntel}
 	known := make(map[string]bool)
 	for _, name := range library(starIntel != "") {
 		for i, text := range strings.Split("\n"+l.read("lib/"+name+".lua"), "\nlocal ") {
 			if i == 0 {
-				continue // comments
+				continue // Skip the text before the first definition.
 			}
 			d := definition{text: "local " + text + "\n"}
 			head, _, _ := strings.Cut(text, "\n")
@@ -92,12 +94,12 @@ func newLinker(starIntel string) *linker {
 	return l
 }
 
-// words splits Lua source into names. A string keeps its quotation marks and a field its dot, so
-// neither matches the name of a definition.
+// words matches the identifiers in Lua source. String literals are matched with their quotes and
+// field accesses with their leading dot, so that neither is mistaken for the name of a definition.
 var words = regexp.MustCompile(`'(?:[^'\\\n]|\\.)*'|\.\.|\.?\w+`)
 
-// withoutComments strips comments and blank lines, but keeps [rareMark]. No string in a script may
-// contain " -- ".
+// withoutComments strips comments and blank lines from Lua source, but keeps [rareMark]. It doesn't
+// parse string literals, so they must not contain " -- ".
 func withoutComments(text string) string {
 	var b strings.Builder
 	b.Grow(len(text))
@@ -113,8 +115,9 @@ func withoutComments(text string) string {
 	return b.String()
 }
 
-// addDependencies adds to a set of names those that their definitions use, directly or through others. It
-// follows rare functions only if asked.
+// addDependencies adds the direct and transitive dependencies of the definitions in names to that
+// set, and returns the set. The dependencies of functions marked as rare are included only if
+// throughRare is set.
 func (l *linker) addDependencies(names map[string]bool, throughRare bool) map[string]bool {
 	for _, d := range slices.Backward(l.definitions) {
 		if d.in(names) && (throughRare || !d.rare) {
@@ -136,8 +139,9 @@ func setOf(names []string) map[string]bool {
 	return set
 }
 
-// link prepends the definitions that a script uses. The server runs all of them at every call, so
-// definitions that only rare functions use are placed inside those functions.
+// link returns the Lua code in body, preceded by the library definitions that it uses. Valkey
+// executes every top-level definition on every call. To reduce that cost, definitions needed only
+// by functions marked as rare are nested inside those functions.
 func (l *linker) link(body string) string {
 	front := setOf(words.FindAllString(body, -1))
 	all := l.addDependencies(maps.Clone(front), true)
@@ -159,14 +163,15 @@ func (l *linker) link(body string) string {
 			}
 		}
 	}
-	// Declare the most used names last, because Lua searches a closure's variables from the last one
-	// when it creates the closure.
+	// Declare the most frequently used names last. When Lua creates a closure, it searches for the
+	// captured variables starting from the last declaration.
 	slices.SortStableFunc(names, func(a, b string) int { return users[a] - users[b] })
 	return "local " + strings.Join(names, ", ") + "\n" + b.String() + body
 }
 
-// assignment returns a definition without "local", because link has already declared its names. A rare
-// function is wrapped together with the definitions that it needs and that front lacks.
+// assignment returns the Lua source of definition f without the "local" keyword, because link has
+// already declared its names. If f is marked as rare, it is wrapped in a function that first
+// defines those of its dependencies that aren't in front, the set of top-level names.
 func (l *linker) assignment(f definition, front map[string]bool) string {
 	text := strings.TrimPrefix(f.text, "local ")
 	if !f.rare {
@@ -184,14 +189,15 @@ func (l *linker) assignment(f definition, front map[string]bool) string {
 	return fmt.Sprintf("function %[1]s(...)\n%[2]s%[3]sreturn %[1]s(...)\nend\n", f.names[0], inner, f.text)
 }
 
-// read reads an embedded file without its comments. The files are part of the
-// binary, so a missing one is a broken build.
+// read returns an embedded Lua file with its comments stripped and its placeholders expanded. It
+// panics if the file is missing, which can only happen in a broken build.
 func (l *linker) read(name string) string {
 	b, err := scriptFiles.ReadFile("scripts/" + name)
 	if err != nil {
 		panic(fmt.Sprintf("read embedded script: %v", err))
 	}
-	// Expand the patterns here, so that scripts need not concatenate them at every call.
+	// Expand the placeholders at link time, so that scripts don't have to concatenate these strings
+	// on every call.
 	return strings.NewReplacer(
 		"@STARINTEL@", l.starIntel,
 		"@ID@", "[a-z0-9A-Z][a-z0-9_A-Z.:@/+=-]*",
@@ -199,7 +205,8 @@ func (l *linker) read(name string) string {
 	).Replace(withoutComments(string(b)))
 }
 
-// general returns the first line of a script, which has its flags, and the rest with the definitions that it uses.
+// general links the named script without its fast path. It returns the "#!lua" line, which holds
+// the script's flags, separately from the linked code.
 func (l *linker) general(name string) (engine, text string) {
 	engine, body, ok := strings.Cut(l.read(name+".lua"), "\n")
 	if !ok || !strings.HasPrefix(engine, "#!lua") {
@@ -208,11 +215,12 @@ func (l *linker) general(name string) (engine, text string) {
 	return engine, l.link("local function main()\n" + body + epilogue)
 }
 
-// script links a script, behind its fast path if it has one.
+// script links the named script. If the script has a fast path, that code is placed first.
 func (l *linker) script(name string) linkedScript {
 	engine, text := l.general(name)
 	source := engine + "\n" + l.fastPath(name) + text
-	// Do not use the library's retryable scripts: a script whose reply was lost may have run.
+	// Don't use valkey-go's retryable scripts, because a script whose reply was lost may already
+	// have run.
 	sum := sha1.Sum([]byte(source))
 	return linkedScript{source: source, sha: hex.EncodeToString(sum[:]), lua: valkey.NewLuaScript(source)}
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Places returns the jobs that have a place in the order of a lock; see [leaseclient.Turns]. It leaves corrupt ones out.
+// Places returns the waiting and requeued jobs that have a position in the order for a lock; see
+// [leaseclient.Turns]. Corrupt entries are skipped.
 func (s *Store) Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error) {
 	var all leaseclient.Places
 	a, err := s.read(ctx, call{op: "read places", script: scripts.places, lockKey: id.LockKey(), identity: id, success: "read"})
@@ -36,7 +37,8 @@ func (s *Store) Places(ctx context.Context, id leaseclient.Identity) (leaseclien
 	return all, nil
 }
 
-// deliveryTime converts a time of the hash "turns" to this process's clock.
+// deliveryTime converts a job's stored delivery time, in microseconds on the Valkey server's clock,
+// to this process's clock.
 func (s *Store) deliveryTime(micros int64) time.Time {
 	anchor := s.pinAnchor()
 	return anchor.local.Add(time.Duration(micros)*time.Microsecond - anchor.store)

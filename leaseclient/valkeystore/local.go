@@ -7,18 +7,29 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// errAwaitingHolderRenewal refuses a commit under a local lease of an earlier history. See "Local leases" in the package documentation.
+// errAwaitingHolderRenewal means that a commit has to wait for the lease holder to renew its local
+// lease. The lease was granted before Valkey restarted or failed over, and only the holder knows
+// whether it has been released. See "Local leases" in the package documentation.
 var errAwaitingHolderRenewal = errors.New("the lease store has restarted, and the sidecar that holds the lease has not renewed it since")
 
-// requestsLocal reports whether an acquisition asks for a local lease. The script grants one only with reserved tokens.
+// requestsLocal reports whether r asks for a local lease, whose release doesn't have to be recorded
+// in the registry. The script grants a local lease only if the shard reserves its fencing tokens in
+// advance.
 func (s *Store) requestsLocal(r leaseclient.AcquireRequest) bool {
 	return r.Local && !r.Brief && !s.sharesLock(r.Identity)
 }
 
-// roleOf tells renew.lua what this process knows of a lease. A holder may still release the lease without the registry.
-// A voucher has not released the lease, and will tell the registry when it does.
+// roleOf returns this process's role for a lease, which renew.lua uses to decide whether a local
+// lease can be renewed:
 //
-// Release takes a lease from held first, and then from local. So a lease that is being released has no voucher.
+//   - "holder": the process holds the lease, and may still release it without updating the
+//     registry.
+//   - "voucher": the process vouches that it hasn't released the lease, and will record the release
+//     in the registry.
+//   - "other": the process doesn't hold the lease.
+//
+// Release removes a lease from s.held before s.local, so the role is never "voucher" for a lease
+// that is being released.
 func (s *Store) roleOf(leaseID string) string {
 	switch now := s.opts.Clock.Boot(); {
 	case s.local.contains(leaseID, now):
@@ -29,7 +40,9 @@ func (s *Store) roleOf(leaseID string) string {
 	return "other"
 }
 
-// renew runs renew.lua, and vouches for a local lease if the script demands that.
+// renew runs renew.lua. For a local lease that predates a Valkey restart, the script asks the
+// holder to confirm that it hasn't released the lease. renew then stops treating the lease as
+// local, and runs the script again.
 func (s *Store) renew(ctx context.Context, leaseID string, c call) (*reply, error) {
 	a, err := s.do(ctx, c)
 	if err != nil || a.code != "unvouched" {

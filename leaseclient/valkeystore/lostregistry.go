@@ -13,16 +13,19 @@ import (
 // errRegistryLost is wrapped by the error of an [AlertRegistryLost].
 var errRegistryLost = errors.New("the registry has lost data")
 
-// reservationFaults has the numbers of the shards whose reservations need a write.
+// reservationFaults lists the shards whose fencing token reservations need to be written to the
+// registry.
 type reservationFaults struct {
 	layout *layout
-	// lost has the shards whose reservation the registry lacks. earlier has the other shards that have not reserved
-	// since the last restart: such a shard cannot vouch for its reservation if the registry loses that.
+	// lost lists the shards whose reservation is missing from the registry. earlier lists the other
+	// shards that haven't reserved tokens since Valkey last restarted. If the registry lost the
+	// reservation of such a shard, it couldn't safely be restored from Valkey.
 	lost, earlier []int
 }
 
-// CheckReservations returns an error that wraps [leaseclient.ErrRegistryBehind] if the registry lacks a
-// reservation that the store has. The next restart of the server would close the namespace. It writes no reservation.
+// CheckReservations returns an error wrapping [leaseclient.ErrRegistryBehind] if the registry is
+// missing a token reservation that Valkey has recorded. In that state, the next Valkey restart
+// would close the namespace. CheckReservations doesn't write any reservations.
 func (s *Store) CheckReservations(ctx context.Context) error {
 	faults, err := s.compareReservations(ctx)
 	if len(faults.lost) > 0 {
@@ -31,8 +34,9 @@ func (s *Store) CheckReservations(ctx context.Context) error {
 	return err
 }
 
-// RestoreReservations writes the reservations again that the registry has lost, and reserves for the shards that
-// have not done so since the last restart. If the registry stays behind, the error wraps [leaseclient.ErrRegistryBehind].
+// RestoreReservations rewrites the token reservations that the registry has lost. It also reserves
+// tokens for shards that haven't reserved any since Valkey last restarted. If a lost reservation
+// can't be restored, the error wraps [leaseclient.ErrRegistryBehind].
 func (s *Store) RestoreReservations(ctx context.Context) error {
 	faults, err := s.compareReservations(ctx)
 	for _, shard := range faults.lost {
@@ -48,7 +52,8 @@ func (s *Store) RestoreReservations(ctx context.Context) error {
 	return err
 }
 
-// compareReservations compares the markers with the registry. With an error the result has the shards that could be read.
+// compareReservations compares the token reservation in each shard's marker with the registry. If
+// some shards can't be read, it returns an error along with the results for the other shards.
 func (s *Store) compareReservations(ctx context.Context) (faults reservationFaults, unread error) {
 	const op = "compare reservations"
 	if s.reserver == nil {
@@ -58,7 +63,8 @@ func (s *Store) compareReservations(ctx context.Context) (faults reservationFaul
 	if err != nil || l.format < reservedFormat {
 		return faults, err
 	}
-	// The markers are read first, since a new reservation reaches the registry before its marker.
+	// Read the shard markers before the registry. A new reservation is written to the registry
+	// first, so the opposite order could make it look lost.
 	markers := make([]marker, l.shards)
 	for shard := range markers {
 		a, err := s.do(ctx, call{op: op, script: scripts.marker, shard: shard, success: "ready"})
@@ -79,7 +85,8 @@ func (s *Store) compareReservations(ctx context.Context) (faults reservationFaul
 	faults.layout = l
 	for shard, m := range markers {
 		switch {
-		case strings.HasPrefix(m.reservedIn, clockHistoryPrefix): // the registry has never had this ceiling
+		// Clock-based reservations are never written to the registry.
+		case strings.HasPrefix(m.reservedIn, clockHistoryPrefix):
 		case ceilings[l.shard(shard)] < m.ceiling:
 			faults.lost = append(faults.lost, shard)
 		case m.ceiling > 0 && (m.reservedIn != m.generation+"-"+m.history || m.change == changePossibleLoss):

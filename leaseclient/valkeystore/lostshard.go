@@ -7,15 +7,18 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// noRegistryText is the text by which scripts refuse a client without a registry after a restart.
+// noRegistryText is the message that scripts return when Valkey has restarted and the client has no
+// registry with which to check for data loss.
 const noRegistryText = "the lease store may have forgotten, and there is no registry to prove it by"
 
-// errShardLost is the error for a shard that has no marker although its namespace was created.
+// errShardLost returns the error for a shard whose marker is missing from an initialized namespace,
+// which means that Valkey has lost the shard's data.
 func errShardLost(shard int) error {
 	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarkerText, shard)
 }
 
-// refusalOf returns the reason why a script has replied "unavailable". It raises an alert if the shard needs a recovery.
+// refusalOf converts a script's "unavailable" reply into an error. It also raises an alert if the
+// shard needs to be recovered.
 func (s *Store) refusalOf(op string, shard int, a *reply) error {
 	var cause error
 	switch a.first() {
@@ -30,8 +33,9 @@ func (s *Store) refusalOf(op string, shard int, a *reply) error {
 	return cause
 }
 
-// alertLostShard raises one alert for each generation that this store has seen open, and has the next
-// readiness check begin with the shard.
+// alertLostShard raises an alert for a shard that needs to be recovered, and makes the next
+// readiness check start with that shard. It alerts at most once per namespace generation, and only
+// if this store has previously seen the namespace open.
 func (s *Store) alertLostShard(op string, shard int, cause error) {
 	s.mu.Lock()
 	first := s.generationLost != s.generationSeen

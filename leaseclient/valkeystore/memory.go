@@ -36,7 +36,8 @@ func (s *Store) Memory(ctx context.Context) (leaseclient.Memory, error) {
 	return fullest, nil
 }
 
-// memoryOf reads an INFO. A figure that the server hides is zero.
+// memoryOf extracts the memory usage and limit from the fields of an INFO reply. Values that the
+// server doesn't report are zero.
 func memoryOf(info map[string]string) leaseclient.Memory {
 	figure := func(name string) int64 {
 		n, _ := strconv.ParseInt(info[name], 10, 64)

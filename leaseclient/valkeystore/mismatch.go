@@ -9,19 +9,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// mismatch is a difference between the registry and the store, which may mean that the store has lost
-// data.
+// mismatch describes a disagreement between the registry and Valkey, which may mean that Valkey has
+// lost data.
 type mismatch struct {
-	// kind is lease, counter, format or shard, as in scripts/close.lua.
+	// kind says what the mismatch is about: "lease", "counter", "format" or "shard". See
+	// scripts/close.lua.
 	kind string
-	// lease has the identity of the lock, and also the lease id and token if the mismatch is about a lease.
+	// lease identifies the affected lock. If the mismatch is about a lease, it also contains the
+	// lease ID and fencing token.
 	lease leaseclient.Ref
-	// highest is the highest token that the registry knows.
+	// highest is the highest fencing token recorded in the registry.
 	highest uint64
 	cause   error
 }
 
-// errCleared is wrapped by the error for a mismatch that was gone when the store checked again.
+// errCleared means that a mismatch between Valkey and the registry had disappeared by the time it
+// was rechecked.
 var errCleared = errors.New("the lease store has caught up with the registry meanwhile")
 
 // mismatchArgs returns the arguments of scripts/close.lua that follow the identity.
@@ -29,15 +32,17 @@ func (s *Store) mismatchArgs(x mismatch) []string {
 	return []string{x.kind, x.lease.LeaseID, strconv.FormatUint(x.lease.Token, 10), strconv.FormatUint(x.highest, 10), s.registryMode(), x.cause.Error()}
 }
 
-// recheckCounter is recheck for a counter that is behind the registry.
+// recheckCounter calls recheck for a lock whose token counter in Valkey is lower than the highest
+// token in the registry.
 func (s *Store) recheckCounter(ctx context.Context, op string, id leaseclient.Identity, highest uint64, counter string) error {
 	why := fmt.Errorf("%w: the registry knows fencing token %d of a lock whose counter is at %s", ErrForgotten, highest, counter)
 	return s.recheck(ctx, op, mismatch{kind: "counter", lease: leaseclient.Ref{Identity: id}, highest: highest, cause: why})
 }
 
-// recheck has the store confirm a mismatch with the registry. If an earlier history has ended the lease,
-// the lease is voided. Any other confirmed mismatch closes the namespace, and only then does the error
-// wrap [ErrForgotten]. If the store is unreachable, the caller may retry.
+// recheck runs a script that confirms a mismatch between Valkey and the registry, and returns the
+// error for the operation. If the mismatch is only that a lease reappeared after a Valkey restart
+// or failover, that lease is invalidated. Any other confirmed mismatch closes the namespace, and
+// only then does the error wrap [ErrForgotten]. If Valkey is unreachable, the caller may retry.
 func (s *Store) recheck(ctx context.Context, op string, x mismatch) error {
 	id := x.lease.Identity
 	c := call{
@@ -59,15 +64,17 @@ func (s *Store) recheck(ctx context.Context, op string, x mismatch) error {
 	return s.closeNamespace(ctx, c, a.layout, x.cause)
 }
 
-// closeNamespace closes all shards, raises an alert, and returns the error for the call. An unreachable
-// shard stays open, and the alert says so. Its locks are still verified one by one.
+// closeNamespace closes every shard until an operator recovers the namespace, raises an alert, and
+// returns the error for the call. An unreachable shard stays open, which the alert mentions. Its
+// locks are still verified individually against the registry.
 func (s *Store) closeNamespace(ctx context.Context, c call, l *layout, why error) error {
 	failures := []error{why}
 	for shard := range l.shards {
 		a, err := s.run(ctx, call{
 			op: "close", script: scripts.shut, shard: shard,
 			args: func(*layout, int) []string {
-				// The arguments for a lock's digest, key and identity are empty.
+				// Closing a shard involves no particular lock, so pass empty arguments for the
+				// digest, lock key and identity.
 				return append(make([]string, 3), s.mismatchArgs(mismatch{kind: "shard", cause: why})...)
 			},
 		}, l)

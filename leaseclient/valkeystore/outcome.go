@@ -72,17 +72,18 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, outcomes []lea
 	return outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
 }
 
-// receipt is the parsed [leaseclient.BegunCommit].Receipt of a single commit, which is
-// its log entry.
+// receipt is the parsed [leaseclient.BegunCommit].Receipt of an unbatched commit. The receipt's
+// text is a copy of the commit's log entry.
 type receipt struct {
 	leaseclient.Ending
 	seq, size uint64
-	// position, times and digest are copied from the entry into the record of the
-	// outcome.
+	// position, times and digest are fields of the log entry that are copied into the commit's
+	// outcome record.
 	position, times, digest string
 }
 
-// parseReceipt reads a receipt. It reports false for one that this store has not written.
+// parseReceipt parses the receipt in e. It returns false if the receipt is missing, is malformed,
+// or belongs to a different attempt.
 func parseReceipt(e leaseclient.Ending) (r receipt, ok bool) {
 	p := strings.SplitN(e.Receipt, " ", 10)
 	if len(p) < 10 || p[7] != cmp.Or(e.Attempt, noAttempt) {
@@ -93,8 +94,9 @@ func parseReceipt(e leaseclient.Ending) (r receipt, ok bool) {
 	return receipt{Ending: e, seq: seq, size: size, position: p[1], times: strings.Join(p[3:6], " "), digest: p[8]}, seqErr == nil && sizeErr == nil
 }
 
-// receiptArgs builds the arguments of scripts/receipts.lua. It returns nil if the endings
-// need end.lua: if they come from a settler, or if one has no receipt or is quarantined.
+// receiptArgs builds the arguments for scripts/receipts.lua, which applies commit outcomes cheaply
+// by comparing receipts. It returns nil if the outcomes need the slower end.lua: when they come
+// from a settlement (claimer is set), or when any commit has no receipt or is being quarantined.
 func receiptArgs(claimer string, outcomes []leaseclient.Ending) []string {
 	if claimer != "" {
 		return nil
@@ -120,12 +122,13 @@ func receiptArgs(claimer string, outcomes []leaseclient.Ending) []string {
 	return append(args, recorded...)
 }
 
-// piggybackArgs builds the arguments for endings that ride on a Begin or a release; see
-// end_batches in scripts/lib/batch.lua. It returns nil if they need a call of their own.
+// piggybackArgs builds the script arguments that attach commit outcomes to a Begin or a release,
+// which saves a call; see end_batches in scripts/lib/batch.lua. It returns nil if the outcomes have
+// to be sent in a separate call.
 func piggybackArgs(outcomes []leaseclient.Ending) []string {
 	m := groupByBatch(outcomes)
-	// Outcomes that must be recorded need their own call, and receipts.lua is faster for
-	// many single commits.
+	// Outcomes that must be recorded for later lookups can't be piggybacked. Large numbers of
+	// unbatched commits aren't piggybacked either, because receipts.lua handles them faster.
 	if len(m.recorded) > 0 || len(m.rest) > maxPiggybacked {
 		return nil
 	}
@@ -138,5 +141,6 @@ func piggybackArgs(outcomes []leaseclient.Ending) []string {
 	return m.batches
 }
 
-// maxPiggybacked bounds the endings of single commits that another call takes along.
+// maxPiggybacked limits how many outcomes of unbatched commits can be attached to a Begin or a
+// release.
 const maxPiggybacked = 16

@@ -11,18 +11,20 @@ import (
 
 var _ leaseclient.Turns = (*Store)(nil)
 
-// maxDigest bounds the digest of a returned job.
+// maxDigest is the maximum length of a requeued job's message digest, in hexadecimal digits.
 const maxDigest = 64
 
-// requeueMarkerFormat is the value of a returned job in scripts/lib/turns.lua.
+// requeueMarkerFormat is the format of a requeue marker, the value that preserves a requeued job's
+// position in Valkey; see scripts/lib/turns.lua.
 const requeueMarkerFormat = "%d %d %s %t %d"
 
-// requeuesFormat follows requeueMarkerFormat for a job with counted requeues. No script reads it, and releases up to v0.15.0
-// ignore it.
+// requeuesFormat is the format of the optional part of a requeue marker that holds the job's
+// requeue count. Scripts don't read this part, and versions up to v0.15.0 ignore it.
 const requeuesFormat = " r %s %d %q"
 
-// neverTimedOutSuffix ends the value of a job with [leaseclient.ReturnedJob.NeverTimedOut]. No script
-// reads it, and v0.18.0 ignores it.
+// neverTimedOutSuffix is appended to the requeue marker of a job that has
+// [leaseclient.ReturnedJob.NeverTimedOut] set. Scripts don't read this suffix, and v0.18.0 ignores
+// it.
 const neverTimedOutSuffix = " n"
 
 // ReportTurn implements [leaseclient.Turns].
@@ -83,7 +85,8 @@ func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	return append(args, r.Claims...)
 }
 
-// parseRequeueMarker returns the zero value for a text that is empty or corrupt.
+// parseRequeueMarker decodes a requeue marker. It returns the zero value if the marker is empty or
+// corrupt.
 func (s *Store) parseRequeueMarker(value string) leaseclient.ReturnedJob {
 	var job leaseclient.ReturnedJob
 	var since, waitedFor int64
@@ -96,7 +99,8 @@ func (s *Store) parseRequeueMarker(value string) leaseclient.ReturnedJob {
 	return job
 }
 
-// formatRequeues returns the end of a returned job's value.
+// formatRequeues encodes a job's requeue count and last error for its requeue marker. It returns ""
+// if the count is zero.
 func formatRequeues(r leaseclient.Requeues) string {
 	if r.Count <= 0 {
 		return ""
@@ -105,7 +109,8 @@ func formatRequeues(r leaseclient.Requeues) string {
 	return fmt.Sprintf(requeuesFormat, r.Fingerprint, r.Count, text)
 }
 
-// parseRequeues returns the zero value for a returned job whose value has no count, or a corrupt one.
+// parseRequeues extracts the requeue count from a requeue marker. It returns the zero value if the
+// count is missing or corrupt.
 func parseRequeues(value string) (r leaseclient.Requeues) {
 	at := strings.Index(value, " r ")
 	if at < 0 {
@@ -117,7 +122,8 @@ func parseRequeues(value string) (r leaseclient.Requeues) {
 	return r
 }
 
-// positionArgument returns the argument of acquire.lua for a turn, which may be nil.
+// positionArgument encodes a job's position among the waiting jobs as an argument for acquire.lua.
+// It returns "" if t is nil.
 func (s *Store) positionArgument(t *leaseclient.Turn) string {
 	if t == nil {
 		return ""

@@ -2,25 +2,28 @@ package valkeystore
 
 import "time"
 
-// storeMicros converts a local time to microseconds on the store's clock, which all waiters
-// share.
+// storeMicros converts a local time to microseconds on the Valkey server's clock, so that delivery
+// times from different sidecars can be compared.
 func (s *Store) storeMicros(t time.Time) int64 {
 	return s.positionAnchor().micros(t)
 }
 
 const (
-	// anchorSlack is the error above which a clockAnchor is replaced. pinnedSlack applies to a pinned one.
+	// anchorSlack is how inaccurate a clockAnchor may become before it is replaced. pinnedSlack is
+	// the larger tolerance that applies while the anchor is pinned by [Store.pinAnchor].
 	anchorSlack = 2 * time.Millisecond
 	pinnedSlack = 250 * time.Millisecond
-	// pinTime is the longest time that a job waits in one sidecar.
+	// pinTime is how long a clockAnchor stays pinned. It equals the longest time that a job can
+	// wait in one sidecar.
 	pinTime = 15 * time.Minute
 )
 
-// clockAnchor is one moment on the local clock and on the store's.
+// clockAnchor pairs a local time with the corresponding time on the Valkey server's clock. It is
+// used to convert between the two clocks.
 type clockAnchor struct {
 	local time.Time
 	store time.Duration
-	// pinnedUntil is a local time; see [Store.pinAnchor].
+	// pinnedUntil is the local time until which the anchor is pinned; see [Store.pinAnchor].
 	pinnedUntil time.Time
 }
 
@@ -28,8 +31,10 @@ func (a clockAnchor) at(t time.Time) time.Duration { return a.store + t.Sub(a.lo
 
 func (a clockAnchor) micros(t time.Time) int64 { return max(0, a.at(t).Microseconds()) }
 
-// positionAnchor returns the same anchor until replies prove it wrong. The estimated offset of the clocks changes with each
-// reply, and would swap jobs that were delivered microseconds apart.
+// positionAnchor returns the anchor for converting job delivery times to the server's clock. It
+// reuses the same anchor until replies show that it has become inaccurate. The estimated clock
+// offset changes with every reply, so using the latest estimate could reorder jobs that were
+// delivered microseconds apart.
 func (s *Store) positionAnchor() clockAnchor {
 	before, now, after := s.opts.Clock.Boot(), time.Now(), s.opts.Clock.Boot()
 	s.mu.Lock()
@@ -45,9 +50,11 @@ func (s *Store) positionAnchor() clockAnchor {
 	return k.anchor
 }
 
-// pinAnchor returns the anchor for the note of a requeued job, and keeps it for pinTime. The notes of a target are written
-// and claimed in several calls, so even a better anchor could swap their jobs. In return, this process's places can be
-// off by pinnedSlack against those of other processes.
+// pinAnchor returns the clock anchor for converting the delivery time in a requeue marker, and pins
+// that anchor for pinTime. A key's requeue markers are written and claimed over several calls, so
+// switching anchors in between could reorder their jobs, even if the new anchor is more accurate.
+// The trade-off is that this process's job positions can be off by up to pinnedSlack relative to
+// other processes.
 func (s *Store) pinAnchor() clockAnchor {
 	s.positionAnchor()
 	s.mu.Lock()

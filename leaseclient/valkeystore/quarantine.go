@@ -42,7 +42,7 @@ func (s *Store) Aside(ctx context.Context, shard int, after string, limit int) (
 	return keys, nil
 }
 
-// idArgs returns the number of ids, followed by the ids.
+// idArgs encodes ids as script arguments: the count, followed by the IDs.
 func idArgs(ids []string) []string { return append([]string{strconv.Itoa(len(ids))}, ids...) }
 
 // Quarantined implements [leaseclient.Quarantine].
@@ -72,7 +72,7 @@ func (s *Store) Quarantined(ctx context.Context, lockKey string, ids ...string) 
 	}
 	var out []leaseclient.Entry
 	for _, row := range rows {
-		// The digest cannot match if the effects were not requested.
+		// When no IDs are given, the script omits the payloads, so a digest mismatch is expected.
 		e, err := parseEntry(row)
 		if err != nil && !(len(ids) == 0 && errors.Is(err, errPayloadMismatch)) {
 			return nil, s.reportCorrupt(ctx, op, lockKey, "", err.Error())

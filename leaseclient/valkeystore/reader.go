@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// read runs a script that changes no lease. A lost reply is therefore reported
-// as unavailable, not as an unknown outcome.
+// read is like do, for scripts that don't modify leases. Such scripts are safe to retry, so a lost
+// reply is reported as unavailable instead of as an unknown outcome.
 func (s *Store) read(ctx context.Context, c call) (*reply, error) {
 	a, err := s.do(ctx, c)
 	if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
@@ -37,7 +37,7 @@ func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*lea
 	} else {
 		shard, ok := shardOfLease(r.LeaseID)
 		if !ok && s.starIntel == nil {
-			// This store never issues an id of that form.
+			// The lease ID isn't in this store's format, so the lease can't exist.
 			return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: op}
 		}
 		c.shard = shard
@@ -90,8 +90,8 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 		predecessor := v.text()
 		lease, err := v.lease(r.LockKey, r.LeaseID)
 		if errors.Is(err, errIdentityMismatch) {
-			// The script could not check the identity, because the envelope has
-			// none.
+			// The record's identity doesn't match its lock key. The script couldn't detect that,
+			// because the adoption request gave it only the lock key.
 			return nil, s.reportCorrupt(ctx, op, r.LockKey, "", err.Error())
 		}
 		if err != nil {
@@ -105,12 +105,12 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 	return nil, unavailable(op, fmt.Errorf("script answered %q", a.code))
 }
 
-// maxListCalls bounds how many shards one page looks at, so that a listing over
-// many empty shards comes in several short calls.
+// maxListCalls limits how many script calls List makes for one page, so that a page returns quickly
+// even if the namespace has many empty shards.
 const maxListCalls = 64
 
-// listCursor is the position at which a listing continues: after a digest in a
-// shard.
+// listCursor is the position at which a listing resumes: the shard, and the digest of the last lock
+// that was read from that shard.
 type listCursor struct {
 	shard  int
 	digest string
@@ -138,8 +138,8 @@ func parseListCursor(cursor string) (listCursor, error) {
 // String encodes the position as a cursor.
 func (p listCursor) String() string { return strconv.Itoa(p.shard) + "." + p.digest }
 
-// List implements [leaseclient.Reader]. It walks the shards in their order, and
-// within a shard the order of the digests.
+// List implements [leaseclient.Reader]. Leases are ordered by shard, and by lock digest within each
+// shard.
 func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
 	const op = "list"
 	if err := r.Validate(); err != nil {
@@ -205,8 +205,8 @@ func (s *Store) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclie
 	return out, nil
 }
 
-// History implements [leaseclient.Reader]. Its cursor is the token of the last
-// entry of the page before: tokens only grow.
+// History implements [leaseclient.Reader]. The cursor is the fencing token of the last entry on the
+// previous page, which is a stable position because tokens only increase.
 func (s *Store) History(ctx context.Context, r leaseclient.HistoryRequest) (*leaseclient.HistoryPage, error) {
 	const op = "history"
 	if err := r.Validate(); err != nil {

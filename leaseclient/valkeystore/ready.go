@@ -12,13 +12,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// readyShards is how many shards of a cluster are asked whether they take writes.
+// readyShards is the maximum number of shards that one readiness check probes in a cluster.
 const readyShards = 64
 
-// Ready returns nil if the store can take work: it is reachable and durable, its namespace is open,
-// and it has enough replicas and room for writes. In a cluster, a node that is down is ignored,
-// because the other shards work. A node that has lost its shards is not ignored.
-// The error is typed like that of any operation.
+// Ready returns nil if the store can accept work: Valkey is reachable and durable, the namespace is
+// open, and there are enough replicas and enough space for writes. In a cluster, a node that is
+// down doesn't fail the check, because the other shards still work, but a node that has lost its
+// shards does. Ready returns the same typed errors as other operations.
 func (s *Store) Ready(ctx context.Context) error {
 	const op = "probe"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
@@ -48,8 +48,9 @@ func (s *Store) Ready(ctx context.Context) error {
 // errShardNotOpen is wrapped by the error for a shard whose marker is gone, corrupt or not ready.
 var errShardNotOpen = errors.New("a shard is not open")
 
-// probeShards asks the next shards whether they take writes: one on a single server, and [readyShards] in a cluster.
-// A shard that fails is asked again by the next check, so readiness does not flap.
+// probeShards checks that shards accept writes, continuing in round-robin order from the previous
+// check. It probes one shard on a single server, and up to [readyShards] in a cluster. After a
+// failure, the next check starts with the same shard, so that readiness doesn't flap.
 func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster bool) (err error) {
 	count := 1
 	if cluster {
@@ -75,7 +76,8 @@ func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster b
 	return err
 }
 
-// checkWritable returns why a shard would not accept a commit.
+// checkWritable returns nil if the shard would accept a commit, and otherwise an error that
+// explains why not.
 func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard int) error {
 	c := call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
 		return []string{strconv.Itoa(s.opts.MinReplicas), s.registryMode()}
@@ -109,8 +111,9 @@ func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard i
 	}
 }
 
-// checkWaitAOF refuses a server on which the user cannot run WAITAOF, because no acquisition
-// would succeed. It ignores other failures, since a replica in a cluster also refuses the command.
+// checkWaitAOF returns an error if the store's user can't run WAITAOF on the server, because
+// acquisitions depend on that command. Other WAITAOF errors are ignored, because a cluster replica
+// also refuses the command.
 func (s *Store) checkWaitAOF(ctx context.Context, op string, client valkey.Client) error {
 	if s.opts.AllowVolatile {
 		return nil

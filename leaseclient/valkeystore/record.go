@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// record reads the record of a lease, in the order of FIELDS in scripts/lib/replyReader.lua.
+// record reads a lease record. The fields are in the order of FIELDS in scripts/lib/values.lua.
 func (v *replyReader) record() leaseclient.Lease {
 	if v.text() != strconv.Itoa(leaseclient.RecordVersion) {
 		v.fail(errors.New("record has an unknown version"))
@@ -60,9 +60,9 @@ func (v *replyReader) state() leaseclient.State {
 // check that, because they have no SHA-256.
 var errIdentityMismatch = errors.New("lease: another identity")
 
-// lease decodes the record at the end of a reply, and returns any decoding error so far. The record
-// must match lockKey and leaseID, if they are given. Otherwise a reply that was meant for another
-// caller would hand out that caller's lease.
+// lease decodes the lease record at the end of a reply, and returns the first decoding error for
+// the whole reply. If lockKey or leaseID isn't empty, the record must match it. This check keeps a
+// reply that was meant for another caller from handing out that caller's lease.
 func (v *replyReader) lease(lockKey, leaseID string) (leaseclient.Lease, error) {
 	l := v.record()
 	switch err := v.end(); {
@@ -76,7 +76,8 @@ func (v *replyReader) lease(lockKey, leaseID string) (leaseclient.Lease, error) 
 	return l, nil
 }
 
-// packedLease is [replyReader.lease] for a record that is packed into one value; see packed in scripts/lib/record.lua.
+// packedLease is like [replyReader.lease], for a record whose fields are packed into a single
+// value; see packed in scripts/lib/record.lua.
 func (v *replyReader) packedLease(lockKey, leaseID string) (l leaseclient.Lease, packed string, err error) {
 	packed = v.text()
 	fields := replyReader{left: strings.Split(packed, "\x00"), err: v.end()}

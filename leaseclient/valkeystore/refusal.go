@@ -12,10 +12,11 @@ var errDiskFails = errors.New("failed to write its log the last time")
 
 var errLoading = errors.New("the server is loading its data")
 
-// starIntelACLHint follows the advice of users.acl, which turns off the user that StarIntel logs in with.
+// starIntelACLHint is appended to messages that recommend users.acl, because that file disables the
+// Valkey user that StarIntel logs in as.
 const starIntelACLHint = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
 
-// explanation explains an error reply of the server.
+// explanation describes a Valkey error for an operator: what caused it and how to fix it.
 type explanation struct{ cause, remedy string }
 
 var (
@@ -35,7 +36,7 @@ var (
 	clusterNode = explanation{"the server is a node of a cluster", "add ?cluster=true to FENCERIDER_VALKEY_URL"}
 )
 
-// explanations are indexed by the start of the reply.
+// explanations maps the prefix of a Valkey error reply to its explanation.
 var explanations = map[string]explanation{
 	"WRONGPASS": refusedLogin, "NOAUTH": refusedLogin, "MISCONF": failingDisk,
 	"READONLY": notThePrimary, "MASTERDOWN": notThePrimary, "MOVED": clusterNode, "CROSSSLOT": clusterNode,
@@ -56,8 +57,9 @@ var explanations = map[string]explanation{
 	"unknown command 'SENTINEL'": {"the server is no sentinel", "name the sentinels in FENCERIDER_VALKEY_URL, or remove master_set"},
 }
 
-// ExplainRefusal returns for an operator why the server has refused a call of a [Store], and what helps. Both texts are
-// empty for other errors. They never quote the server.
+// ExplainRefusal takes an error from a [Store], and explains to an operator why Valkey refused the
+// call and how to fix the problem. Both strings are empty if err isn't a recognized refusal. They
+// never include text from the server's reply.
 func ExplainRefusal(err error) (cause, remedy string) {
 	var found explanation
 	switch reply, replied := errors.AsType[*valkey.ValkeyError](err); {

@@ -8,25 +8,32 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// registration is a lease that is about to commit for the first time in a history of the store.
+// registration describes a lease that must be checked against the registry before it can commit.
+// The check is needed before the lease's first commit, and again after Valkey restarts or fails
+// over.
 type registration struct {
 	ref     leaseclient.Ref
 	history string
-	// requestID is the request id of the acquisition. It is empty if the acquisition is never repeated.
+	// requestID is the ID of the request that acquired the lease. It is empty if that request will
+	// never be retried.
 	requestID string
-	// exempt is set for a brief lease that the registry does not keep, and that has survived a restart.
+	// exempt is set for a per-job lease that survived a Valkey restart and doesn't need to be
+	// recorded in the registry. The registry is only checked for a revocation or a newer lease.
 	exempt bool
-	// survivedRestart is set for any brief lease that has survived a restart.
+	// survivedRestart is set for any per-job lease that was granted before Valkey last restarted or
+	// failed over.
 	survivedRestart bool
-	// awaitsHolder is set for a local lease that has survived a restart, until its holder renews it.
+	// awaitsHolder is set for a local lease that survived a Valkey restart and that its holder
+	// hasn't renewed since.
 	awaitsHolder bool
 	// format is the storage format of the shard.
 	format int
 	shard  leaseclient.Shard
 }
 
-// register validates a lease against the registry and this process's memory, and remembers a success.
-// It refuses a lease that this process has released: rule RELEASED of e2e/model.
+// register checks that a lease may commit, using both the registry and this process's own records,
+// and caches a successful result. It refuses a lease that this process has released, even if Valkey
+// has lost that release. This is rule RELEASED of e2e/model.
 func (s *Store) register(ctx context.Context, op string, r registration) error {
 	if err := s.checkFormat(ctx, op, r); err != nil {
 		return err
@@ -52,8 +59,9 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 	return nil
 }
 
-// registerOrLookUp writes a lease into the registry. For an exempt lease it only looks for a revocation or a successor.
-// This is rule ASK of e2e/model.
+// registerOrLookUp records a lease in the registry. If the lease is exempt from registration, it
+// only checks that the registry has no revocation and no newer lease for the lock. This is rule ASK
+// of e2e/model.
 func (s *Store) registerOrLookUp(ctx context.Context, r registration) error {
 	ref := r.ref
 	if s.opts.Registry == nil {
@@ -73,9 +81,10 @@ func (s *Store) registerOrLookUp(ctx context.Context, r registration) error {
 	return s.opts.Registry.Register(ctx, ref.Identity, ref.Token, ref.LeaseID, request)
 }
 
-// checkFormat closes a namespace that was restored to a state from before its upgrade to format 3. The registry
-// has no entries for the jobs that have run since, so their tokens could be granted again. The check runs once for
-// each shard and history.
+// checkFormat closes the namespace if Valkey was restored to a state from before the upgrade to
+// format 3. The registry has no entries for the jobs that ran after the upgrade, so their fencing
+// tokens could otherwise be granted again. The check runs once per shard, and again after each
+// Valkey restart or failover.
 func (s *Store) checkFormat(ctx context.Context, op string, r registration) error {
 	if s.reserver == nil || r.format >= reservedFormat {
 		return nil
@@ -102,7 +111,8 @@ func (s *Store) checkFormat(ctx context.Context, op string, r registration) erro
 	return nil
 }
 
-// recordRegistration remembers the history under which a lease was registered.
+// recordRegistration remembers that a lease passed the registry check in the given Valkey history,
+// so that the check isn't repeated until Valkey restarts or fails over.
 func (s *Store) recordRegistration(leaseID, history string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -112,14 +122,16 @@ func (s *Store) recordRegistration(leaseID, history string) {
 	s.registered[leaseID] = history
 }
 
-// registeredUnder is the history under which a lease was registered.
+// registeredUnder returns the ID of the Valkey history (the period between two restarts or
+// failovers) in which the lease last passed the registry check, or "" if none is cached.
 func (s *Store) registeredUnder(leaseID string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.registered[leaseID]
 }
 
-// forgetRegistration forgets a lease that has ended, and reports whether the lease was registered.
+// forgetRegistration removes the cached registration of a released lease, and reports whether there
+// was one.
 func (s *Store) forgetRegistration(leaseID string) (registered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -15,35 +15,44 @@ import (
 )
 
 const (
-	// registryTimeout is how long a release waits for the registry. The target is free already.
+	// registryTimeout is how long Release waits for the registry to record a release. The lease has
+	// already been released in Valkey by then, so the wait doesn't block the key.
 	registryTimeout = time.Second
-	// maxPendingReleases bounds the locks whose releases wait for the registry.
+	// maxPendingReleases limits how many locks can have a release waiting to be recorded in the
+	// registry.
 	maxPendingReleases = 100_000
-	// maxBulkRevokes bounds the releases of one request, and maxSingleRevokes those of one round that get their own requests.
+	// maxBulkRevokes limits the number of releases in one bulk request to the registry.
+	// maxSingleRevokes limits how many releases are sent as individual requests in each round.
 	maxBulkRevokes   = 500
 	maxSingleRevokes = 16
 )
 
-// errReleaseBacklogFull ends a release that the registry has not taken, and that cannot wait for it.
+// errReleaseBacklogFull is returned when a release can't be queued for the registry because the
+// backlog is full.
 var errReleaseBacklogFull = fmt.Errorf("the registry is unreachable, and the releases of %d locks wait for it", maxPendingReleases)
 
-// releaseBacklog are the releases that the registry has not taken yet. One goroutine tells them in rounds, so the
-// releases that arrive during a round share the next one. [Store].mu guards the fields.
+// releaseBacklog holds the lease releases that haven't been recorded in the registry yet. A single
+// goroutine writes them in rounds, so releases that arrive during one round are batched into the
+// next. [Store].mu guards the fields.
 type releaseBacklog struct {
 	locks map[leaseclient.Identity]*pendingRelease
-	// late is set from a release that has waited in vain until the registry takes one. No release waits meanwhile.
+	// late is set when a release times out waiting for the registry, and is cleared by the next
+	// successful registry write. While it is set, releases are queued without waiting.
 	late bool
-	// added ends the pause after a failed round. done is closed when no release is left.
+	// added signals a new release, which cuts short the backoff after a failed round. done is
+	// closed when the backlog is empty.
 	added, done chan struct{}
 }
 
-// pendingRelease has the highest released token of a lock. told is closed when the registry has that token.
+// pendingRelease holds the highest released fencing token of a lock. recorded is closed once that
+// token has been written to the registry.
 type pendingRelease struct {
 	token    uint64
 	recorded chan struct{}
 }
 
-// UntoldReleases returns the number of locks whose releases wait for the registry.
+// UntoldReleases returns the number of locks that have a release which hasn't been recorded in the
+// registry yet.
 func (s *Store) UntoldReleases() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +62,8 @@ func (s *Store) UntoldReleases() int {
 	return len(s.pendingReleases.locks)
 }
 
-// FinishReleases waits until the registry has every release, or until ctx ends. Call it before [Store.Close].
+// FinishReleases waits until all pending releases have been recorded in the registry, or until ctx
+// is done. Call it before [Store.Close].
 func (s *Store) FinishReleases(ctx context.Context) error {
 	s.mu.Lock()
 	u := s.pendingReleases
@@ -71,7 +81,8 @@ func (s *Store) FinishReleases(ctx context.Context) error {
 		"if the lease store loses data before those leases would have expired, they can write again", s.UntoldReleases())
 }
 
-// releaseInRegistry writes a release to the registry. After registryTimeout it returns, and the write continues in the background.
+// releaseInRegistry records a release in the registry. It waits for at most registryTimeout, after
+// which the write continues in the background.
 func (s *Store) releaseInRegistry(ctx context.Context, id leaseclient.Identity, token uint64) error {
 	recorded, err := s.enqueueRelease(id, token)
 	if recorded == nil {
@@ -90,7 +101,8 @@ func (s *Store) releaseInRegistry(ctx context.Context, id leaseclient.Identity, 
 	return nil
 }
 
-// enqueueRelease adds a release to those that wait for the registry. told is nil if the caller should not wait.
+// enqueueRelease queues a release to be written to the registry. The returned channel is closed
+// once the release is recorded. It is nil if the caller shouldn't wait.
 func (s *Store) enqueueRelease(id leaseclient.Identity, token uint64) (recorded <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,7 +134,8 @@ func (s *Store) enqueueRelease(id leaseclient.Identity, token uint64) (recorded 
 	return r.recorded, nil
 }
 
-// flushReleases tells the registry of the waiting releases, until none is left or the store is closed.
+// flushReleases writes pending releases to the registry until the backlog is empty or the store is
+// closed.
 func (s *Store) flushReleases(u *releaseBacklog) {
 	backoff := retry.Backoff{First: 100 * time.Millisecond, Max: time.Second}
 	for round := s.nextRound(u); len(round) > 0; round = s.nextRound(u) {
@@ -139,7 +152,8 @@ func (s *Store) flushReleases(u *releaseBacklog) {
 	}
 }
 
-// nextRound returns some of the waiting releases. If none is left, the next release starts another goroutine.
+// nextRound returns up to maxBulkRevokes pending releases. If there are none, it removes the
+// backlog from the store, so that the next release creates a new backlog and goroutine.
 func (s *Store) nextRound(u *releaseBacklog) map[leaseclient.Identity]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -157,11 +171,12 @@ func (s *Store) nextRound(u *releaseBacklog) map[leaseclient.Identity]uint64 {
 	return round
 }
 
-// flushRound reports whether the registry has taken any of the releases.
+// flushRound writes one round of releases to the registry, and reports whether at least one write
+// succeeded.
 func (s *Store) flushRound(u *releaseBacklog, round map[leaseclient.Identity]uint64) bool {
 	var taken atomic.Bool
 	if bulk, ok := s.opts.Registry.(leaseclient.BulkRevoker); ok && len(round) > 1 {
-		revoked, _ := bulk.RevokeAll(s.ctx, round) // the others are tried singly
+		revoked, _ := bulk.RevokeAll(s.ctx, round) // Releases that fail are retried individually below.
 		for _, id := range revoked {
 			s.completeRelease(u, id, round[id])
 			delete(round, id)
@@ -182,7 +197,8 @@ func (s *Store) flushRound(u *releaseBacklog, round map[leaseclient.Identity]uin
 	return taken.Load()
 }
 
-// completeRelease removes a release that the registry has taken, unless its lock has had another one since.
+// completeRelease removes a release from the backlog after the registry has recorded it. If a
+// higher token on the same lock has been released in the meantime, the entry stays in the backlog.
 func (s *Store) completeRelease(u *releaseBacklog, id leaseclient.Identity, token uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -8,12 +8,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// recordRelease keeps a released lease from committing if the server forgets the release. end is the boot time
-// at which the lease would have expired.
+// recordRelease records a release outside Valkey, so that the lease still can't commit if Valkey
+// loses the release. end is the boot clock time at which the lease would have expired.
 //
-// Only its holder commits under a brief lease, so the holder's memory is enough. The same holds after a restart for
-// a lease that has always been local. Every process may commit under any other lease, so the registry is told.
-// If that fails, it is repeated in the background.
+// Only the holder commits under a per-job lease, so it is enough for the holder to remember the
+// release in memory. After a restart, the same is true of a lease that has always been local. Any
+// process may commit under other leases, so their release is written to the registry. If that write
+// fails, it is retried in the background.
 func (s *Store) recordRelease(ctx context.Context, r leaseclient.ReleaseRequest, end time.Duration, local bool) error {
 	registered := s.forgetRegistration(r.LeaseID)
 	if r.Brief == nil || registered || s.sharesLock(r.Identity) {
@@ -25,27 +26,34 @@ func (s *Store) recordRelease(ctx context.Context, r leaseclient.ReleaseRequest,
 	return s.releaseInRegistry(ctx, r.Identity, r.Token)
 }
 
-// recordLeaseEnd keeps a lease that somebody else has ended from committing through this process, if the server forgets
-// that end and no registry knows it. A holder that has missed the end can renew the lease for its whole lifetime.
+// recordLeaseEnd remembers that a lease is no longer active. If there is no registry and Valkey
+// later loses that fact, this process still refuses commits under the lease. The entry is kept for
+// the longest possible lease lifetime, because a holder that is unaware of the lease's end could
+// keep renewing it for that long.
 func (s *Store) recordLeaseEnd(leaseID string) {
 	s.refuseFor(leaseID, s.opts.Policy.MaxLifetimeCeiling)
 }
 
-// refuseFor remembers the end of a lease for a time, where no registry does.
+// refuseFor makes this process refuse commits under a lease for duration d, in case the lease
+// reappears after Valkey loses data. It has an effect only if the store uses clock-based tokens
+// instead of a registry.
 func (s *Store) refuseFor(leaseID string, d time.Duration) {
 	if now := s.opts.Clock.Boot(); s.reservesByClock() {
 		s.released.add(leaseID, now+d, now)
 	}
 }
 
-// usesLease reports whether this process holds or has adopted a lease that may still be active. The ends of other
-// leases are too many to remember.
+// usesLease reports whether this process holds or has adopted the lease, and the lease may still be
+// active. Callers use it to limit which ended leases they remember, because remembering all of them
+// would take too much memory.
 func (s *Store) usesLease(leaseID string) bool {
 	now := s.opts.Clock.Boot()
 	return s.held.contains(leaseID, now) || s.adopted.contains(leaseID, now)
 }
 
-// recordNotice remembers the end that a notice tells of. A lease that its owner has released is not renewed.
+// recordNotice remembers that the lease in a release or revocation notice has ended. A lease that
+// its owner released is remembered for only one maximum TTL, because the owner won't renew it
+// again.
 func (s *Store) recordNotice(n leaseclient.Notice) {
 	switch {
 	case n.Forced:
@@ -55,7 +63,9 @@ func (s *Store) recordNotice(n leaseclient.Notice) {
 	}
 }
 
-// recordInspection remembers the end of a lease in use, or its new expiry at the boot time end.
+// recordInspection updates this process's records after it has inspected lease l. If an adopted
+// lease is still active, its expiry is extended to boot clock time end. If a lease that this
+// process uses is no longer active, it is remembered as ended.
 func (s *Store) recordInspection(l leaseclient.Lease, end time.Duration) {
 	switch {
 	case l.State == leaseclient.StateActive:
@@ -65,8 +75,9 @@ func (s *Store) recordInspection(l leaseclient.Lease, end time.Duration) {
 	}
 }
 
-// recordRefusedRenewal remembers the end of a lease whose renewal has got lease_lost. A request with a wrong owner or token
-// gets that code too, and proves nothing.
+// recordRefusedRenewal remembers that a lease has ended after its renewal failed with lease_lost.
+// It first checks that the request had the right owner and token, because a request with wrong
+// values fails with the same code even if the lease is still active.
 func (s *Store) recordRefusedRenewal(r leaseclient.RenewRequest) {
 	receipt := replyReader{left: strings.Split(s.receipts.get(r.LeaseID), "\x00")}
 	l, err := receipt.lease(r.Identity.LockKey(), r.LeaseID)

@@ -8,30 +8,34 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-// Valkey answers the commands of one connection in order, but alternates between connections. On
-// the shared connection, a renewal would wait for every call that was sent before it, and a lease
-// could expire behind thousands of them. So renewals never share a queue with other calls:
+// Valkey answers the commands on one connection in order, but alternates between connections. On a
+// shared connection, a renewal would wait for every call sent before it, and the lease could expire
+// behind thousands of them. Renewals therefore use separate connections:
 //
-//   - With a single server or Sentinel, they use a second client with one pipelined connection.
-//     The first renewal opens it, so a process whose leases are all short never has one.
-//   - In a cluster, every call takes a dedicated connection, and renewals have their own quota.
+//   - With a single server or Sentinel, renewals use a second client with one pipelined connection.
+//     The first renewal opens that client, so a process that never renews a lease doesn't need it.
+//   - In a cluster, every call uses a dedicated connection, and renewals have their own connection
+//     quota.
 //
-// If the second client cannot connect to the server of the shared client, renewals use the shared
-// client until a later attempt succeeds.
+// If the second client can't connect to the same server as the shared client, renewals fall back to
+// the shared client until a later connection attempt succeeds.
 
-// renewalClient is the second client of a [connection]. It is closed and replaced with the first.
+// renewalClient is the separate Valkey client that a [connection] uses for lease renewals. It is
+// closed and replaced together with the main client.
 type renewalClient struct {
 	mu     sync.Mutex
 	client valkey.Client
-	// dialing is not nil during an attempt to connect, and is closed at the end of that attempt.
+	// dialing is non-nil while a connection attempt is in progress, and is closed when that attempt
+	// finishes.
 	dialing chan struct{}
-	// retryAt is the boot time of the next attempt after a failure, or zero before any failure.
+	// retryAt is the earliest boot clock time for reconnecting after a failed attempt, or zero if
+	// no attempt has failed.
 	retryAt time.Duration
 	closed  bool
 }
 
-// clientForRenewal returns the client through which a renewal is sent. shared is the client of all
-// other calls.
+// clientForRenewal returns the client to send a lease renewal on. It falls back to shared, the
+// client for all other calls, if the separate renewal client isn't available.
 func (s *Store) clientForRenewal(ctx context.Context, shared valkey.Client) valkey.Client {
 	c := s.client.Load()
 	if c == nil || shared.Mode() == valkey.ClientModeCluster {
@@ -39,7 +43,8 @@ func (s *Store) clientForRenewal(ctx context.Context, shared valkey.Client) valk
 	}
 	client, dialing := c.renewals.get(s, c)
 	if dialing != nil {
-		// Leave half of the renewal's time for sending it through the shared client.
+		// Wait for the renewal client for at most half of the remaining time, so that there is
+		// still time to fall back to the shared client.
 		deadline, _ := ctx.Deadline()
 		select {
 		case <-dialing:
@@ -54,8 +59,9 @@ func (s *Store) clientForRenewal(ctx context.Context, shared valkey.Client) valk
 	return client
 }
 
-// get returns the client if it is connected, and otherwise starts to connect if an attempt is due.
-// dialing is set only during the first attempt, because later attempts are not worth waiting for.
+// get returns the renewal client if it is connected. Otherwise, it starts a connection attempt in
+// the background if one is due. The dialing channel lets the caller wait for the first attempt. It
+// is nil once an attempt has failed, because retries aren't worth waiting for.
 func (r *renewalClient) get(s *Store, shared *connection) (client valkey.Client, dialing <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -69,11 +75,12 @@ func (r *renewalClient) get(s *Store, shared *connection) (client valkey.Client,
 	return r.client, r.dialing
 }
 
-// dial makes one attempt to connect.
+// dial makes one attempt to connect the renewal client to the same server as shared.
 func (r *renewalClient) dial(s *Store, shared *connection) {
 	option := s.clientOption
 	option.PipelineMultiplex = multiplexFor(1)
-	option.AlwaysPipelining = true // otherwise a lone call ignores the cancellation of its context
+	// Without pipelining, valkey-go ignores context cancellation when only one call is in flight.
+	option.AlwaysPipelining = true
 	client, err := valkey.NewClient(option)
 	usable := err == nil && s.reachesServerOf(shared, client)
 
@@ -92,9 +99,10 @@ func (r *renewalClient) dial(s *Store, shared *connection) {
 	}
 }
 
-// reachesServerOf reports whether a new client has reached the same server as c, as far as that is
-// known. After a failover, the configured name leads to another server. All calls must then move
-// there together, which they do when c is replaced. With Sentinel, each client follows by itself.
+// reachesServerOf reports whether client is connected to the same server as c. After a failover,
+// the configured host name can resolve to another server, and renewals must not switch to that
+// server before the other calls do. They all switch together when c is replaced. The result is true
+// if c's server is unknown, and with Sentinel, where each client follows the primary on its own.
 func (s *Store) reachesServerOf(c *connection, client valkey.Client) bool {
 	runID := c.server.Load()
 	if runID == nil || !s.clientOption.ForceSingleClient {
@@ -106,7 +114,8 @@ func (s *Store) reachesServerOf(c *connection, client valkey.Client) bool {
 	if err != nil || other["run_id"] == *runID {
 		return err == nil
 	}
-	// The server may also have restarted, and c may have reconnected to it.
+	// The run_id also changes when the server restarts, so check whether c has reconnected to the
+	// same restarted server.
 	own, err := serverInfo(ctx, c.client)
 	return err == nil && own["run_id"] == other["run_id"]
 }

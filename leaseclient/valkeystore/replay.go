@@ -20,16 +20,16 @@ var errReplay = errors.New("the lease store loses what scripts wrote when it sta
 // append-only file.
 const replayEvery = time.Hour
 
-// aofCommands are the commands that scripts leave in the append-only file, each with
-// arguments that it takes.
+// aofCommands lists the write commands that the store's scripts add to the append-only file, each
+// with sample arguments for ACL DRYRUN.
 var aofCommands = [][]string{
 	{"HSET", "a", "b"}, {"HDEL", "a"}, {"DEL"}, {"PEXPIREAT", "1"},
 	{"LPUSH", "a"}, {"LTRIM", "0", "1"}, {"XADD", "*", "a", "b"}, {"ZADD", "0", "a"}, {"ZREM", "a"},
 }
 
-// replayOf asks one server whether it will load its whole append-only file at its next
-// start. Valkey replays the file as the user "default", and drops every transaction that
-// this user may not run. The writes of a script are one transaction.
+// replayOf checks whether a server will be able to replay its whole append-only file when it next
+// starts. Valkey replays the file as the user "default", and drops every transaction that this user
+// isn't allowed to run. Each script's writes are logged as one transaction.
 func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.Replay {
 	if s.runsWithoutAOF(ctx, client) {
 		return leaseclient.ReplayNone
@@ -55,9 +55,10 @@ func (s *Store) replayOf(ctx context.Context, client valkey.Client) leaseclient.
 	return leaseclient.ReplayWhole
 }
 
-// hasLegacyACL reports whether a user that may not run ACL DRYRUN looks like the user of the first
-// release's ACL file. That user has a name, and may run only the commands that the store needs. A
-// provider forbids administration, but no harmless command. Its refusal says nothing about the ACL file.
+// hasLegacyACL guesses whether the store's user comes from the ACL file that shipped with v0.1.0.
+// It is called when the user may not run ACL DRYRUN. The v0.1.0 user is a named user that may run
+// only the commands that the store needs, so even ACL WHOAMI and ECHO are denied. A hosting
+// provider, by contrast, denies administrative commands but allows harmless ones.
 func (s *Store) hasLegacyACL(ctx context.Context, client valkey.Client) bool {
 	if name := s.clientOption.Username; name == "" || name == "default" {
 		return false
@@ -83,9 +84,9 @@ func (s *Store) worstReplay(ctx context.Context, client valkey.Client) leaseclie
 	return worst
 }
 
-// warnOfReplay raises an alert if the next start of the server would lose data. No
-// operation is refused, because nothing is lost yet and the operator can correct the ACL
-// while the server runs.
+// warnOfReplay raises an alert if the server's ACL would make it lose data on its next start. No
+// operation is refused, because nothing has been lost yet and the operator can fix the ACL while
+// the server is running.
 func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Client) {
 	now := s.opts.Clock.Boot()
 	s.mu.Lock()
@@ -113,7 +114,8 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	s.alert(call{op: op}, fmt.Errorf("%w: %s; before that, %s", errReplay, why, remedy))
 }
 
-// denied reports whether the server has refused a command to this user.
+// denied reports whether err is a NOPERM error, which means that the Valkey user isn't allowed to
+// run the command.
 func denied(err error) bool {
 	e, ok := valkey.IsValkeyErr(err)
 	return ok && strings.HasPrefix(e.Error(), "NOPERM")

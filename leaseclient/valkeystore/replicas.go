@@ -11,7 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// replicas counts the replicas of the reachable primary that has the fewest to spare.
+// replicas returns how many replicas are in sync and how many are required. In a cluster, it
+// reports on the reachable primary with the fewest spare replicas.
 func (s *Store) replicas(ctx context.Context, client valkey.Client) (fewest leaseclient.Replicas) {
 	nodes := map[string]valkey.Client{"": client}
 	if client.Mode() == valkey.ClientModeCluster {
@@ -34,10 +35,12 @@ func (s *Store) replicas(ctx context.Context, client valkey.Client) (fewest leas
 	return fewest
 }
 
-// replicasOf reads the INFO of a primary, as lacks_replicas does in scripts.
+// replicasOf counts a primary's in-sync and required replicas from its INFO fields. It uses the
+// same definition of "in sync" as the Lua function lacks_replicas.
 func (s *Store) replicasOf(ctx context.Context, primary valkey.Client, info map[string]string) leaseclient.Replicas {
 	r := leaseclient.Replicas{Needed: s.opts.MinReplicas}
-	// INFO shows that min-replicas-to-write is set, but not its value. The shipped user may not run CONFIG.
+	// INFO shows whether min-replicas-to-write is set, but not its value. Try CONFIG GET, which can
+	// fail because the user in the shipped ACL file isn't allowed to run it.
 	if _, demanded := info["min_slaves_good_slaves"]; demanded {
 		const setting = "min-replicas-to-write"
 		values, _ := primary.Do(ctx, primary.B().ConfigGet().Parameter(setting).Build()).AsStrMap()

@@ -12,10 +12,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// replicasOnlyName names [Options].ReplicasOnly in messages.
+// replicasOnlyName is how error messages refer to [Options].ReplicasOnly.
 const replicasOnlyName = "ReplicasOnly (FENCERIDER_VALKEY_DURABILITY=replicas)"
 
-// checkReplicasOnly refuses options with which a server without a disk could repeat a token, or have two primaries.
+// checkReplicasOnly validates the options that ReplicasOnly depends on. Without a registry that
+// reserves tokens, a server with no disk could issue a fencing token twice. Without a required
+// replica, two primaries could accept writes at once.
 func (o Options) checkReplicasOnly() error {
 	_, reserves := o.Registry.(leaseclient.Reserver)
 	switch {
@@ -29,7 +31,8 @@ func (o Options) checkReplicasOnly() error {
 	return nil
 }
 
-// checkFormatOfReplicasOnly refuses a format that cannot continue after a loss.
+// checkFormatOfReplicasOnly returns an error if ReplicasOnly is set and the namespace is older than
+// format 3. Older formats can't resume automatically after data loss.
 func (s *Store) checkFormatOfReplicasOnly(op string, format int) error {
 	if !s.opts.ReplicasOnly || format >= reservedFormat {
 		return nil
@@ -37,7 +40,8 @@ func (s *Store) checkFormatOfReplicasOnly(op string, format int) error {
 	return unavailable(op, leaseclient.ErrNeedsUpgrade)
 }
 
-// waitForReplicas waits until enough replicas have all writes of a connection in their memory.
+// waitForReplicas waits until MinReplicas replicas have acknowledged all writes made on connection
+// c. The replicas don't need to have written them to disk.
 func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, limit time.Duration) error {
 	need := int64(s.opts.MinReplicas)
 	replicas, err := c.Do(ctx, c.B().Wait().Numreplicas(need).Timeout(limit.Milliseconds()).Build()).AsInt64()
@@ -50,8 +54,9 @@ func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, l
 	return nil
 }
 
-// checkReplicationSupport refuses a server that cannot confirm a write by its replicas, or that hides its restarts and
-// failovers. Other failures are left to the next call.
+// checkReplicationSupport returns an error if the server doesn't allow WAIT, or if its INFO omits
+// the fields needed to detect restarts and failovers. Other errors are ignored here, and surface on
+// the next call.
 func checkReplicationSupport(ctx context.Context, op string, client valkey.Client) error {
 	// With these arguments WAIT returns at once, so it needs no dedicated connection.
 	err := client.Do(ctx, client.B().Arbitrary("WAIT").Args("0", "1").Build()).Error()
@@ -66,7 +71,8 @@ func checkReplicationSupport(ctx context.Context, op string, client valkey.Clien
 	return nil
 }
 
-// runsWithoutAOF reports whether a server has no append-only file by the operator's choice.
+// runsWithoutAOF reports whether the server has its append-only file turned off and the operator
+// has allowed that with ReplicasOnly.
 func (s *Store) runsWithoutAOF(ctx context.Context, node valkey.Client) bool {
 	if !s.opts.ReplicasOnly {
 		return false

@@ -19,17 +19,17 @@ type replyReader struct {
 // reader returns a reader for the values that follow the reply's code and time.
 func (a *reply) reader() *replyReader { return &replyReader{left: a.rest} }
 
-// fail notes a failure, unless there is an earlier one.
+// fail records err, unless an earlier error has already been recorded.
 func (v *replyReader) fail(err error) {
 	if v.err == nil {
 		v.err = err
 	}
 }
 
-// more reports whether there is something left to read.
+// more reports whether the reply has unread values and no error has occurred.
 func (v *replyReader) more() bool { return v.err == nil && len(v.left) > 0 }
 
-// end returns the first failure, or an error if values are left over.
+// end returns the first decoding error, or an error if the reply still has unread values.
 func (v *replyReader) end() error {
 	if v.more() {
 		return errors.New("script answered with too much")
@@ -37,7 +37,7 @@ func (v *replyReader) end() error {
 	return v.err
 }
 
-// text reads a value as it is.
+// text reads the next value as a string.
 func (v *replyReader) text() string {
 	if len(v.left) == 0 {
 		v.fail(errors.New("script answered with too little"))
@@ -48,7 +48,8 @@ func (v *replyReader) text() string {
 	return s
 }
 
-// number reads an integer between zero and the largest that Lua represents exactly.
+// number reads the next value as a non-negative integer, up to the largest integer that Lua can
+// represent exactly.
 func (v *replyReader) number() int64 {
 	n, err := strconv.ParseInt(v.text(), 10, 64)
 	if err != nil || n < 0 || n > leaseclient.MaxToken {
@@ -58,14 +59,14 @@ func (v *replyReader) number() int64 {
 	return n
 }
 
-// count reads a number as an int.
+// count reads the next value as a non-negative int.
 func (v *replyReader) count() int { return int(v.number()) }
 
-// unsigned reads a token, an epoch or a position in a log.
+// unsigned reads the next value as a uint64, such as a fencing token, an epoch or a log position.
 func (v *replyReader) unsigned() uint64 { return uint64(v.number()) }
 
-// time reads a time of the store.
+// time reads the next value as a timestamp on the Valkey server's clock.
 func (v *replyReader) time() leaseclient.StoreTime { return leaseclient.StoreTime(v.number()) }
 
-// duration reads a number of milliseconds.
+// duration reads the next value as a duration in milliseconds.
 func (v *replyReader) duration() time.Duration { return time.Duration(v.number()) * time.Millisecond }

@@ -13,18 +13,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxReports is the number of reports in a shard above which those of ended processes are deleted.
+// maxReports is a soft limit on the process reports in one shard. Above it, the reports of
+// processes that are no longer running are deleted.
 const maxReports = 1000
 
 var putReport, readReports = mustScript("report"), mustScript("reports")
 
-// keyOf hashes a name into a lock key, which selects the shard and names the keys.
+// keyOf hashes a process name into the form of a lock key. The result determines the shard and the
+// names of the Valkey keys that hold the process's report.
 func keyOf(name string) string {
 	digest := sha256.Sum256([]byte(name))
 	return leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(digest[:])
 }
 
-// PutReport replaces the report of a process. The activity expires after the given time; an empty one says that the process has ended.
+// PutReport replaces the status report of a process. about describes the process, and activity
+// describes its current work and expires after keep. An empty activity means that the process has
+// exited.
 func (s *Store) PutReport(ctx context.Context, process, about, activity string, keep time.Duration) error {
 	if len(about)+len(activity) > leaseclient.MaxReportBytes || keep < time.Millisecond {
 		return &leaseclient.InvalidError{
@@ -39,7 +43,8 @@ func (s *Store) PutReport(ctx context.Context, process, about, activity string, 
 	return err
 }
 
-// Report returns the last report of a process, running or not. The report is zero if the store has none.
+// Report returns the latest status report of a process, even if the process is no longer running.
+// It returns the zero value if the store has no report for the process.
 func (s *Store) Report(ctx context.Context, process string) (leaseclient.Report, error) {
 	found, err := s.reports(ctx, call{lockKey: keyOf(process)})
 	if len(found) == 0 {
@@ -48,7 +53,8 @@ func (s *Store) Report(ctx context.Context, process string) (leaseclient.Report,
 	return found[0], nil
 }
 
-// Reports returns the reports of one shard whose activity has not expired.
+// Reports returns the status reports of the running processes in one shard. A process counts as
+// running until the activity in its report expires.
 func (s *Store) Reports(ctx context.Context, shard int) ([]leaseclient.Report, error) {
 	return s.reports(ctx, call{shard: shard})
 }
@@ -70,8 +76,9 @@ func (s *Store) reports(ctx context.Context, c call) ([]leaseclient.Report, erro
 	return out, nil
 }
 
-// Watchers counts the calls of [Store.Watch] that are connected to the namespace, in all processes and versions. It publishes a dummy
-// message and counts the receivers, because the store's user may not list subscribers.
+// Watchers returns how many [Store.Watch] subscriptions are connected to the namespace, across all
+// processes and versions. It publishes a dummy message and counts the receivers, because the
+// store's user may not be allowed to list subscribers.
 func (s *Store) Watchers(ctx context.Context) (int, error) {
 	const op = "count watchers"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)

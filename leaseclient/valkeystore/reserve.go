@@ -12,72 +12,82 @@ import (
 )
 
 const (
-	// reservationWindow is how many tokens of a shard are reserved at once. Each lease of a lock uses one, and a
-	// restart skips the rest. The next window is reserved when half of the current one is used.
+	// reservationWindow is how many fencing tokens a shard reserves at a time. Each lease on a lock
+	// advances that lock's token by one, and a Valkey restart skips to the end of the window. The
+	// next window is reserved once half of the current window has been used.
 	reservationWindow = 1_000_000
-	// maxRequesters bounds the histories that a marker lists as having asked for tokens. If more histories
-	// than this ask without completing a reservation, the shard's leases become void.
+	// maxRequesters limits how many Valkey histories (periods between restarts or failovers) a
+	// shard's marker remembers as having requested tokens. If more histories than this request
+	// tokens without completing a reservation, the shard's leases are invalidated.
 	maxRequesters = 16
-	// originNew replaces the history of the last reservation in a shard that has never reserved
-	// tokens, and has not been compared with the registry.
+	// originNew is the placeholder for a reservation's History field in a shard that has never
+	// reserved tokens and hasn't been compared with the registry yet.
 	originNew = "new"
 )
 
-// errReserved aborts a reservation because another client has already made it.
+// errReserved aborts a token reservation because another client has already reserved the needed
+// tokens.
 var errReserved = errors.New("the tokens are reserved already")
 
-// shardView is the decoded reply of scripts/registryFixture.lua.
+// shardView is a shard's token reservation state, decoded from the reply of scripts/reserving.lua.
 type shardView struct {
-	// history names the present history. asked lists the store's own past histories that may have
-	// made the last reservation.
+	// history identifies the current Valkey history (the data since the last restart, failover or
+	// recovery). requesters lists the histories in this shard's own past that requested tokens, any
+	// of which may have made the last reservation.
 	history    string
 	requesters []string
-	// recorded is the last reservation that the marker has recorded.
+	// recorded is the latest token reservation stored in the shard's marker.
 	recorded leaseclient.Reservation
 }
 
-// covers reports whether the shard may grant a token.
+// covers reports whether the shard's reservation includes token and was made since Valkey last
+// restarted or failed over. Only then may the shard grant the token.
 func (v shardView) covers(token uint64) bool {
 	return v.recorded.History == v.history && token <= v.recorded.Ceiling
 }
 
-// next returns the reservation that follows the one in the registry, and that covers a token.
+// next computes the reservation that should replace known, the registry's current reservation, so
+// that the shard can grant token.
 func (v shardView) next(known leaseclient.Reservation, token uint64) leaseclient.Reservation {
 	if known.Ceiling < v.recorded.Ceiling {
-		// The registry has lost a reservation, and the store has not restarted since.
+		// The registry has lost a reservation. Valkey hasn't restarted since making it, so continue
+		// from Valkey's copy.
 		known = v.recorded
 	}
 	next := known
 	if known.History != v.history {
 		next.History, next.Floor = v.history, max(known.Ceiling, known.Floor)
 		if known.Ceiling > 0 && !slices.Contains(v.requesters, known.History) {
-			// The last reservation belongs to a history that this store does not descend from. That
-			// history may have granted the same locks, so all earlier leases are void.
+			// The last reservation was made by a Valkey instance whose data this server didn't
+			// inherit. That instance may have granted leases on the same locks, so invalidate all
+			// earlier leases.
 			next.Voided = known.Ceiling
 		}
 	}
-	// Raise the ceiling only if needed: another sidecar may have reserved already without having told
-	// the store yet.
+	// Raise the ceiling only if necessary. Another sidecar may already have reserved enough tokens
+	// in the registry without having recorded that in Valkey yet.
 	if needed := max(token, next.Floor+1, v.recorded.Floor+1); needed > next.Ceiling {
 		next.Ceiling = min(max(known.Ceiling, needed-1)+reservationWindow, leaseclient.MaxToken)
 	}
 	return next
 }
 
-// isUnverifiable reports whether the store and the registry may both have lost tokens.
+// isUnverifiable reports whether the registry has lost a reservation and Valkey has also restarted
+// since that reservation was made. Neither can then be trusted to know the highest token that was
+// granted.
 func (v shardView) isUnverifiable(known leaseclient.Reservation) bool {
 	return known.Ceiling < v.recorded.Ceiling && v.recorded.History != v.history
 }
 
-// reserve reserves a shard's tokens in the registry, at least up to token, and records the
-// reservation in the store.
+// reserve reserves a shard's fencing tokens in the registry, at least up to token, and then records
+// the reservation in Valkey.
 func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64) error {
 	c := call{op: "reserve", shard: shard}
 	var view shardView
 	var known, next leaseclient.Reservation
 	err := s.reserver.Reserve(ctx, l.shard(shard), func(latest leaseclient.Reservation) (_ leaseclient.Reservation, err error) {
-		// Read the store after the registry, so that a delayed request of an old history cannot
-		// replace the reservation of a later one.
+		// Read Valkey after the registry, so that a delayed request from before a Valkey restart
+		// can't overwrite a reservation that was made after the restart.
 		if view, err = s.viewShard(ctx, c); err != nil {
 			return latest, err
 		}
@@ -86,7 +96,7 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 		case view.covers(token) && known.Ceiling >= view.recorded.Ceiling:
 			return known, errReserved
 		case view.isUnverifiable(known):
-			return known, nil // writing it back proves that the read was not stale
+			return known, nil // Write the reservation back unchanged to confirm that the registry read wasn't stale.
 		case view.recorded.History == originNew && known.History != view.history:
 			earlier, err := s.earlierTokens(ctx, l, shard)
 			if err != nil {
@@ -112,8 +122,9 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 	return s.recordReservation(ctx, c, next)
 }
 
-// viewShard records in the marker that the present history asks for tokens, and returns the shard's
-// state.
+// viewShard returns a shard's token reservation state. It also records in the shard's marker that
+// tokens were requested in the current Valkey history (since the last restart, failover or
+// recovery).
 func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err error) {
 	c.script, c.success = scripts.reserving, "reserving"
 	c.args = func(*layout, int) []string { return []string{strconv.Itoa(maxRequesters)} }
@@ -125,14 +136,15 @@ func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err erro
 	view.history, view.requesters = v.text(), strings.Fields(v.text())
 	view.recorded = leaseclient.Reservation{History: v.text(), Ceiling: v.unsigned(), Floor: v.unsigned(), Voided: v.unsigned()}
 	if strings.HasPrefix(view.recorded.History, clockHistoryPrefix) {
-		// The namespace has had no registry so far. Its floor stays.
+		// Until now, the namespace took its tokens from the clock and had no registry. Treat the
+		// shard as new, but keep its token floor.
 		view.recorded.History, view.recorded.Ceiling = originNew, 0
 	}
 	return view, v.end()
 }
 
-// recordReservation records a reservation in the shard's marker. The store ignores a reservation of an
-// earlier history.
+// recordReservation stores a token reservation in the shard's marker. The script ignores the
+// reservation if Valkey has restarted or failed over since it was requested.
 func (s *Store) recordReservation(ctx context.Context, c call, r leaseclient.Reservation) error {
 	c.script = scripts.reserved
 	c.args = func(*layout, int) []string {

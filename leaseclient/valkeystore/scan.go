@@ -6,7 +6,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// registryScan finds the registry's highest token for each shard. A failed scan resumes where it stopped.
+// registryScan is the state of a scan that finds each shard's highest fencing token in the
+// registry. It lets a failed scan resume where it stopped.
 type registryScan struct {
 	generation string
 	after      string
@@ -15,7 +16,8 @@ type registryScan struct {
 	highest    map[int]uint64
 }
 
-// scanRegistry reads the rest of the registry. progress, when set, is told how many entries were read.
+// scanRegistry continues scan until it has read the whole registry. If progress isn't nil, it is
+// called after each page with the total number of entries read.
 func (s *Store) scanRegistry(ctx context.Context, l *layout, scan *registryScan, progress func(entries int)) error {
 	if scan.generation != l.generation {
 		*scan = registryScan{generation: l.generation, highest: make(map[int]uint64)}
@@ -36,8 +38,8 @@ func (s *Store) scanRegistry(ctx context.Context, l *layout, scan *registryScan,
 	})
 }
 
-// earlierTokens returns the highest token that a shard may have had before its first reservation: in an earlier
-// format, or in an earlier namespace of the same name.
+// earlierTokens returns the highest fencing token that a shard may have granted before its first
+// reservation, either in an older storage format or in a previous namespace with the same name.
 func (s *Store) earlierTokens(ctx context.Context, l *layout, shard int) (uint64, error) {
 	ceilings, err := s.reserver.Ceilings(ctx)
 	if err != nil {
@@ -52,8 +54,9 @@ func (s *Store) earlierTokens(ctx context.Context, l *layout, shard int) (uint64
 	return highest, err
 }
 
-// highestRegistered returns the highest token of a shard in the entries of the registry. One scan serves all
-// shards, and a large registry takes several calls.
+// highestRegistered returns the highest fencing token in the registry's entries for a shard's
+// locks. All shards share one scan of the registry. If the registry is too large to scan before ctx
+// is done, the next call resumes the scan.
 func (s *Store) highestRegistered(ctx context.Context, l *layout, shard int) (uint64, error) {
 	select {
 	case scan := <-s.scan:

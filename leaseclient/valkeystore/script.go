@@ -10,22 +10,24 @@ import (
 //go:embed scripts/*.lua scripts/lib/*.lua scripts/fast
 var scriptFiles embed.FS
 
-// script is one operation of the store.
+// script is a Lua script that implements one store operation.
 type script struct {
-	// name is the file's name without its suffix. Logs and metrics use it too.
+	// name is the script's file name without ".lua".
 	name string
-	// linked links the script at its first use, since most commands need few scripts or none.
+	// linked returns the script combined with the library code that it uses. Linking happens on
+	// first use, because most CLI commands need few scripts or none.
 	linked func() linkedScript
 }
 
-// linkedScript is a script with the definitions that it uses.
+// linkedScript is a script that has been combined with the library definitions that it uses, and is
+// ready to run.
 type linkedScript struct {
 	// source is the text that the server runs, and sha its SHA-1 for EVALSHA.
 	source, sha string
 	lua         *valkey.Lua
 }
 
-// scripts is the closed set of operations.
+// scripts holds the Lua scripts for the store's operations.
 var scripts = struct {
 	marker, init, floor              *script
 	acquire, renew, release, inspect *script
@@ -41,7 +43,8 @@ var scripts = struct {
 	reserving, reserved, clock       *script
 	memo, memos, outcome             *script
 	turn, waiters                    *script
-	// adoptFromStarIntel can be linked only for stores that share their locks with StarIntel.
+	// adoptThere adopts a lease that StarIntel granted. It can only be linked for stores that share
+	// their locks with StarIntel.
 	adoptThere *script
 }{
 	marker: mustScript("marker"), init: mustScript("init"), floor: mustScript("floor"),

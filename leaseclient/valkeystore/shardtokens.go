@@ -10,29 +10,34 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// shardTokens is this client's state for the tokens of one shard. Store.mu guards it.
+// shardTokens is what this client knows about the fencing tokens of one shard. Store.mu guards it.
 type shardTokens struct {
-	// history names the history of the latest grant that this client has received, and grants is the shard's count
-	// of grants at that time.
+	// history identifies the Valkey history (the period between two restarts or failovers) in which
+	// this client received its latest grant. grants is how many leases the shard had granted at
+	// that point.
 	history string
 	grants  uint64
-	// highest is the highest token of those grants, in any history.
+	// highest is the highest fencing token that this client has ever received from the shard,
+	// including before Valkey restarts.
 	highest uint64
-	// sent is the boot time at which the latest grant was requested.
+	// sent is the boot clock time at which this client requested its latest grant.
 	sent time.Duration
-	// formatChecked is the history in which checkFormat last passed for the shard.
+	// formatChecked identifies the Valkey history in which checkFormat last passed for the shard.
+	// The check is repeated when a restart or failover starts a new history.
 	formatChecked string
-	// pending is the reservation in flight, or nil.
+	// pending is the token reservation that is in progress, or nil if there is none.
 	pending *pendingReservation
 }
 
-// pendingReservation is a reservation that callers wait for. err is set before done is closed.
+// pendingReservation is a token reservation in progress, which several callers can wait for. err is
+// set before done is closed.
 type pendingReservation struct {
 	done chan struct{}
 	err  error
 }
 
-// tokensOf returns the state of a shard. The caller holds s.mu.
+// tokensOf returns this client's token state for a shard, creating it if necessary. s.mu must be
+// held.
 func (s *Store) tokensOf(shard int) *shardTokens {
 	if s.shards[shard] == nil {
 		s.shards[shard] = &shardTokens{}
@@ -40,16 +45,19 @@ func (s *Store) tokensOf(shard int) *shardTokens {
 	return s.shards[shard]
 }
 
-// mayLoseGrant reports whether the server may safely lose a grant, so that the acquisition need not wait for the disk.
+// mayLoseGrant reports whether it is safe for Valkey to lose a grant, so that the acquisition
+// doesn't have to wait for the disk. That is the case for per-job leases when fencing tokens are
+// reserved in advance.
 func (s *Store) mayLoseGrant(perJob bool, l *layout) bool {
 	return perJob && (s.reserver != nil || s.reservesByClock()) && l.format >= reservedFormat
 }
 
-// tokenArgs returns the arguments of an acquisition that are about reserved tokens.
+// tokenArgs returns the arguments of the acquire script that relate to token reservations.
 func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []string {
 	idleLocks, replicas := "", 0
-	// A brief lease is exempt from registration only with reserved tokens. That excludes a registry without
-	// reservations, and locks that are shared with StarIntel, whose tokens ignore the floor.
+	// A per-job lease can skip registration only if its token is reserved. That isn't the case if
+	// the registry doesn't support reservations, or if the lock is shared with StarIntel, whose
+	// tokens ignore reservations.
 	if unreserved := s.opts.Registry != nil && s.reserver == nil; r.Brief && !s.sharesLock(r.Identity) && !unreserved {
 		idleLocks = strconv.Itoa(max(1, s.opts.MaxIdleLocks/l.shards))
 	}
@@ -62,17 +70,19 @@ func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []
 	return []string{idleLocks, strconv.Itoa(replicas), t.history, strconv.FormatUint(t.grants, 10)}
 }
 
-// grantReport is the state of a shard's tokens in the reply to a grant. history is empty if tokens are not
-// reserved.
+// grantReport is the shard's token state, as reported in the reply to a successful acquisition.
+// history is empty if the shard doesn't reserve tokens.
 type grantReport struct {
 	history string
-	// grants counts the grants of the shard. inherited is that count at the start of the history.
+	// grants is the total number of leases that the shard has granted. inherited is the value that
+	// this count had right after Valkey last restarted or failed over.
 	grants, inherited uint64
 	ceiling           uint64
 }
 
-// recordGrant records the shard's count of grants, and raises an alert if a restart has lost grants. It starts the
-// next reservation before the tokens run out.
+// recordGrant updates this client's copy of the shard's grant count, and raises an alert if the
+// count shows that Valkey lost grants in a restart. It also starts the next token reservation
+// before the current reservation runs out.
 func (s *Store) recordGrant(c call, a *reply, r grantReport, token uint64) {
 	if r.history == "" {
 		return
@@ -99,14 +109,15 @@ func (s *Store) recordGrant(c call, a *reply, r grantReport, token uint64) {
 	}
 }
 
-// sameGeneration reports whether no recovery lies between two histories.
+// sameGeneration reports whether two Valkey history IDs belong to the same namespace generation,
+// which means that there was no recovery between them.
 func sameGeneration(a, b string) bool {
 	first, _, _ := strings.Cut(a, "-")
 	return strings.HasPrefix(b, first+"-")
 }
 
-// awaitTokens starts a reservation that covers token, or joins the one in flight, and waits for it. The caller
-// then retries its script.
+// awaitTokens starts a reservation that covers token, or joins the reservation already in progress,
+// and waits for it to finish. The caller should then retry its script.
 func (s *Store) awaitTokens(ctx context.Context, l *layout, shard int, token uint64) error {
 	p := s.startReservation(l, shard, token)
 	if p == nil {
@@ -120,8 +131,10 @@ func (s *Store) awaitTokens(ctx context.Context, l *layout, shard int, token uin
 	}
 }
 
-// startReservation starts a reservation unless one is under way, and returns it. The reservation does not end with
-// the call that needs it, since others may wait for it, too. The result is nil when the store is closed.
+// startReservation returns the shard's token reservation in progress, starting one in the
+// background if necessary. The reservation isn't tied to the caller's context, because other calls
+// may be waiting for it too. The result is nil if the store is closed and no reservation is in
+// progress.
 func (s *Store) startReservation(l *layout, shard int, token uint64) *pendingReservation {
 	s.mu.Lock()
 	defer s.mu.Unlock()

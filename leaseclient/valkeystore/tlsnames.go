@@ -11,24 +11,27 @@ import (
 	"sync"
 )
 
-// maxKnownNodes bounds the addresses whose names a [nodeDialer] remembers.
+// maxKnownNodes limits how many addresses a [nodeDialer] caches a certificate name for.
 const maxKnownNodes = 1024
 
-// nodeDialer opens connections with TLS.
+// nodeDialer opens TLS connections to Valkey nodes.
 //
-// Sentinels and the nodes of a cluster announce IP addresses, which many certificates lack. So the certificate at such an address may
-// have a host name of the URL instead. That trusts no further server: the owner of such a name can announce any primary.
+// Sentinels and cluster nodes announce IP addresses, which many certificates don't include. For an
+// announced IP address, nodeDialer therefore also accepts a certificate that is valid for one of
+// the host names in the store's URL. This doesn't extend trust to any additional server, because
+// the owner of such a host name could already announce any server as the primary.
 type nodeDialer struct {
-	// named has the addresses of the URL.
+	// named lists the addresses that are configured in the store's URL.
 	named []string
 
 	mu sync.Mutex
-	// names has the name with which each announced address was last verified. That saves a handshake which fails.
+	// names maps each announced IP address to the name that its certificate was last verified
+	// against. Trying that name first avoids a failed handshake.
 	names map[string]string
 }
 
 func newNodeDialer(named []string) *nodeDialer {
-	// The client library reorders its own list.
+	// Copy the addresses, because valkey-go reorders the original slice.
 	return &nodeDialer{named: slices.Clone(named), names: map[string]string{}}
 }
 
@@ -47,7 +50,8 @@ func (n *nodeDialer) dial(ctx context.Context, d *net.Dialer, config *tls.Config
 	if !hasOtherNames {
 		return conn, err
 	}
-	// This certificate is not verified. It only selects the name that the second handshake verifies.
+	// The certificate from the failed handshake isn't trusted. It is only used to choose the name
+	// that the second handshake verifies.
 	name, found := n.nameIn(mismatch.Certificate, addr)
 	if !found {
 		return nil, err
@@ -60,7 +64,9 @@ func (n *nodeDialer) isAnnouncedIP(addr string) bool {
 	return isIP(hostOf(addr)) && !slices.Contains(n.named, addr)
 }
 
-// nameIn returns a name that a certificate has, and that is enough for an announced address.
+// nameIn returns the name to verify certificate against for the announced address addr. That is the
+// address's own IP if the certificate covers it, or otherwise a host name from the store's URL that
+// the certificate covers.
 func (n *nodeDialer) nameIn(certificate *x509.Certificate, addr string) (name string, found bool) {
 	if certificate.VerifyHostname(hostOf(addr)) == nil {
 		return hostOf(addr), true
@@ -73,7 +79,8 @@ func (n *nodeDialer) nameIn(certificate *x509.Certificate, addr string) (name st
 	return "", false
 }
 
-// knownName returns the name to try first. An empty one stands for the address itself.
+// knownName returns the cached certificate name to try first for addr. If it returns "", the
+// certificate is verified against the address itself.
 func (n *nodeDialer) knownName(addr string) string {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -2,13 +2,15 @@ package valkeystore
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// unsharedNamespace is the target namespace whose locks are never shared with StarIntel. A shared lock stays in the store
-// and in the registry for ever, which does not suit a lease for each of millions of documents.
-// is_unshared in scripts/lib/idle.lua has this name, too.
+// unsharedNamespace is the value of Identity.TargetNamespace for locks that are never shared with
+// StarIntel. Shared locks are stored permanently in Valkey and in the registry, which is too costly
+// for workloads such as leasing each of millions of documents. The same value is hard-coded in
+// is_unshared in scripts/lib/idle.lua.
 const unsharedNamespace = "sidecars-only"
 
-// sharesLock reports whether StarIntel must know of a lock. A call without an identity counts as shared: the hooks of its
-// script leave alone a lease that StarIntel has no copy of.
+// sharesLock reports whether the lock for id is shared with StarIntel. If sharing is enabled, a
+// call with an empty identity counts as shared. That is safe, because the StarIntel hooks ignore
+// leases that StarIntel has no copy of.
 func (s *Store) sharesLock(id leaseclient.Identity) bool {
 	return s.starIntel != nil && id.TargetNamespace != unsharedNamespace
 }

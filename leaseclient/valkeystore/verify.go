@@ -12,25 +12,26 @@ import (
 )
 
 const (
-	// maxRestartRetries bounds the retries of a call that finds a restarted server, or no reserved
-	// token.
+	// maxRestartRetries limits how often a call is retried because Valkey has restarted or because
+	// more fencing tokens had to be reserved.
 	maxRestartRetries = 6
-	// maxRegistryChecks bounds how often one call asks the registry. A call asks again if the server
-	// has restarted meanwhile.
+	// maxRegistryChecks limits how often one call consults the registry. A call has to consult it
+	// again if Valkey restarts between the registry check and the script.
 	maxRegistryChecks = 3
-	// maxRegistered bounds the leases whose registration is remembered; one that
-	// is forgotten is registered once more.
+	// maxRegistered limits the size of the cache of registered leases. A lease that is dropped from
+	// the cache is simply registered again.
 	maxRegistered = 100_000
-	// replicaLag is the most that a replica can lag and still count as in sync: the two
-	// seconds that scripts allow, plus one because the server rounds down.
+	// replicaLag is the maximum lag at which a replica still counts as in sync. Scripts allow two
+	// seconds, and the extra second accounts for Valkey rounding the lag down.
 	replicaLag = 3 * time.Second
 )
 
-// errRestarts is the error of a call that has found too many changes of the server.
+// errRestarts is returned when a call runs out of retries because Valkey keeps restarting or
+// failing over.
 var errRestarts = errors.New("the lease store restarts all the time")
 
-// registryMode returns the registry mode for scripts, which says how this client verifies a
-// counter after the server may have lost data.
+// registryMode returns the script argument that says how this client verifies a lock's token
+// counter after Valkey may have lost data.
 func (s *Store) registryMode() string {
 	switch {
 	case s.reserver != nil:
@@ -45,9 +46,10 @@ func (s *Store) registryMode() string {
 	return "none"
 }
 
-// quietPeriod is how long commits pause after the server may have lost data: until the effects of
-// lost commits have arrived or were cut off. With replicas it is longer, because an old
-// primary keeps accepting commits while it still counts its replicas as in sync.
+// quietPeriod returns how long new commits are paused after Valkey may have lost data. The pause
+// lets the writes of any lost commits either arrive or time out. It is longer when replicas are
+// required, because the old primary keeps accepting commits for as long as it considers its
+// replicas in sync.
 func (s *Store) quietPeriod() time.Duration {
 	if s.opts.MinReplicas > 0 {
 		return s.opts.Bound + replicaLag
@@ -62,7 +64,9 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 	c.args = func(l *layout, shard int) []string {
 		highest := known.Highest()
 		if s.reservesByClock() {
-			highest = s.highestGranted(shard) // before args, which names a history that is no older than this token
+			// Read the token before calling args, so that the Valkey history ID that args reports
+			// is at least as recent as this token.
+			highest = s.highestGranted(shard)
 		}
 		return append(append(args(l, shard), s.registryMode(), history, strconv.FormatUint(highest, 10)), known.Requests...)
 	}
@@ -96,11 +100,13 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 	return nil, unavailable(c.op, errRestarts)
 }
 
-// begin runs begin.lua. It registers the lease and retries if the script demands that. It
-// also waits out the pause after a possible loss of data.
+// begin runs begin.lua. If the script requires the lease to be registered, begin registers it and
+// retries. begin also waits out the pause that applies to new commits after Valkey may have lost
+// data.
 func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply, error) {
-	// Those waits may leave too little time for a reply. Wait for it anyway, or the outcome
-	// would be unknown although the store is healthy.
+	// Waiting for the registry or for the pause after a restart can use up most of the deadline.
+	// Allow a minimum time for the reply anyway, or the outcome would be unknown even though Valkey
+	// is healthy.
 	c.minTimeout = min(s.timeoutOf(c), lateGrace)
 	awaitsHolder, backoff := false, retry.Backoff{First: 50 * time.Millisecond, Max: time.Second}
 	for asked := 0; ; {
@@ -147,7 +153,8 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 	}
 }
 
-// sleep sleeps for d. It fails at once if the deadline would pass first.
+// sleep waits for d, or until ctx is done. It returns an error immediately if the wait would run
+// past deadline.
 func (s *Store) sleep(ctx context.Context, d time.Duration, deadline time.Time) error {
 	if !deadline.IsZero() && time.Until(deadline) < d {
 		return context.DeadlineExceeded

@@ -40,7 +40,8 @@ func (s *Store) Prove(ctx context.Context, progress func(p leaseclient.Proof)) (
 	return p, err
 }
 
-// eachRegistered calls f for each page of the registry after a cursor. f also gets the cursor of the next page.
+// eachRegistered calls f for each page of registry entries, starting at the cursor after. It also
+// passes f the cursor of the next page, which is empty on the last page.
 func (s *Store) eachRegistered(ctx context.Context, op, after string, f func(page []leaseclient.Registered, next string) error) error {
 	for {
 		page, next, err := s.opts.Registry.Page(ctx, after, registryPageSize)
@@ -56,9 +57,10 @@ func (s *Store) eachRegistered(ctx context.Context, op, after string, f func(pag
 
 // verifyState is the state that [Store.Prove] carries from one lock to the next.
 type verifyState struct {
-	// history is the store's history from before the registry was read.
+	// history is the Valkey history ID that was seen before the registry was read. The script uses
+	// it to detect a restart or failover since that read.
 	history string
-	// raised counts the locks whose counters were behind.
+	// raised counts the locks whose token counter was behind the registry and had to be raised.
 	raised int
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// The pause before a broken subscription is tried again.
+// These are the initial and maximum backoff delays for resubscribing after a subscription fails.
 const (
 	watchFirst = 50 * time.Millisecond
 	watchMax   = 2 * time.Second
@@ -29,11 +29,12 @@ func (s *Store) Watch(ctx context.Context, f func(leaseclient.Notice)) error {
 type watchHandlers struct {
 	notice     func(leaseclient.Notice)
 	contention func(lockKey, waiter string)
-	// instance is set for [Store.WatchAs].
+	// instance is the subscribing process's name. It is set only for [Store.WatchAs].
 	instance string
 }
 
-// watch keeps a subscription until ctx ends.
+// watch subscribes to lease notices, and resubscribes with backoff after failures, until ctx is
+// done or the store is closed.
 func (s *Store) watch(ctx context.Context, f watchHandlers) error {
 	backoff := retry.Backoff{First: watchFirst, Max: watchMax}
 	for {
@@ -50,8 +51,8 @@ func (s *Store) watch(ctx context.Context, f watchHandlers) error {
 	}
 }
 
-// watchOnce subscribes and passes notices on until the subscription breaks or
-// ctx ends. It reports whether the subscription succeeded.
+// watchOnce subscribes to lease notices and passes them to f until the subscription fails or ctx is
+// done. It reports whether the subscription was established.
 func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool) {
 	client, err := s.connect(ctx)
 	c := s.client.Load()
@@ -66,8 +67,8 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	}
 	dedicated, release := client.Dedicate()
 	defer release()
-	// The library calls the hook from its reader goroutine. The mutex and the
-	// flag keep f from being called after watchOnce has returned.
+	// valkey-go calls the message hook from its reader goroutine. mu and over ensure that f's
+	// handlers are never called after watchOnce has returned.
 	var mu sync.Mutex
 	over := false
 	pass := func(handle func()) {
@@ -96,7 +97,8 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	}()
 	subscribe, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
 	err = dedicated.Do(subscribe, dedicated.B().Subscribe().Channel(s.keys.notices()).Build()).Error()
-	// A node of a cluster counts only its own subscribers, so it cannot know who needs a notice.
+	// Skip the per-sidecar channels in a cluster. Each node counts only its own subscribers, so a
+	// script can't tell whether it is safe to notify just one sidecar.
 	if err == nil && f.instance != "" && client.Mode() != valkey.ClientModeCluster {
 		err = s.subscribeAs(subscribe, dedicated, f.instance)
 	}
@@ -104,10 +106,10 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	if err != nil {
 		return false
 	}
-	// Notices that were published before the subscription were missed.
+	// Report a gap, because any notices published before the subscription started were missed.
 	pass(func() { f.notice(leaseclient.Notice{Gap: true}) })
 	select {
-	case <-broken: // whatever the reason is, the subscription is tried again
+	case <-broken: // The caller resubscribes regardless of the error.
 	case <-c.retired:
 	case <-ctx.Done():
 	case <-s.ctx.Done():
@@ -115,10 +117,12 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	return true
 }
 
-// restartNotice is the message of scripts/note.lua. Earlier releases ignore it.
+// restartNotice is the message that scripts/note.lua publishes when it detects that a shard's
+// server has restarted or failed over. Older versions ignore it.
 const restartNotice = "restarted"
 
-// parseNotice parses a message from notify() in scripts/lib/history.lua. A restart of one shard counts as a gap.
+// parseNotice parses a message published by notify in scripts/lib/history.lua. A shard restart
+// message is returned as a Gap notice, because other notices may have been missed.
 func parseNotice(text string) (leaseclient.Notice, bool) {
 	if text == restartNotice {
 		return leaseclient.Notice{Gap: true}, true
