@@ -48,7 +48,7 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 			// Record the revocation in the registry too, so that the lease is still refused if
 			// Valkey loses the revocation in a restart or failover.
 			if err := s.opts.Registry.Revoke(ctx, r.Identity, r.Token); err != nil {
-				return nil, outcomeUnknown(op, fmt.Errorf("tell the registry: %w", err))
+				return nil, outcomeUnknown(op, fmt.Errorf("record the revocation in the registry: %w", err))
 			}
 			if err := s.invalidateAgain(ctx, c); err != nil {
 				return nil, outcomeUnknown(op, err)
@@ -62,10 +62,11 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 	case "access_denied":
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeAccessDenied, Op: op,
-			Detail: "The lease was acquired with this credential: release it, or use another credential to take it away",
+			Detail: "The lease was acquired with this credential. Release it normally, " +
+				"or use another credential to revoke or force-release it",
 		}
 	}
-	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // invalidateAgain repeats a revocation or force-release in Valkey after the registry has recorded
@@ -77,7 +78,7 @@ func (s *Store) invalidateAgain(ctx context.Context, c call) error {
 	c.durable = false
 	a, err := s.do(ctx, c)
 	if err == nil && a.code != "lease_invalidated" && a.code != "lease_lost" {
-		return fmt.Errorf("script answered %q", a.code)
+		return fmt.Errorf("unexpected reply %q from a Valkey script", a.code)
 	}
 	return err
 }

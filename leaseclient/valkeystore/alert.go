@@ -52,7 +52,7 @@ type Alert struct {
 }
 
 // errHealed is wrapped by the error of an [AlertHealed].
-var errHealed = errors.New("the lease store has lost data, and work goes on with higher fencing tokens")
+var errHealed = errors.New("the lease store lost data, but work continues safely with higher fencing tokens")
 
 // alertHealed raises an [AlertHealed]. The formatted message describes the data that Valkey lost.
 func (s *Store) alertHealed(c call, format string, args ...any) {

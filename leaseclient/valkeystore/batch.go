@@ -105,7 +105,7 @@ func (b *batch) decodeBegun(a *reply, token uint64) (*leaseclient.Begun, error) 
 	entry := out.Commits[0]
 	each, some := strings.CutPrefix(string(entry.Prior), "=")
 	if some && len(each) != b.count {
-		return nil, outcomeUnknown("begin", errors.New("script answered for another number of commits"))
+		return nil, outcomeUnknown("begin", errors.New("a Valkey script returned the wrong number of results for a batch of commits"))
 	}
 	out.Commits = make([]leaseclient.BegunCommit, b.count)
 	for i := range out.Commits {
@@ -242,7 +242,7 @@ func (s *Store) endBatched(ctx context.Context, lockKey string, outcomes []lease
 	case a.code == "differs":
 		return outcomes, nil
 	}
-	return nil, outcomeUnknown("end", fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown("end", fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // errCorruptBatch means that a batch entry cannot be parsed.

@@ -12,7 +12,7 @@ import (
 // ErrClock is wrapped by the error of an operation that was refused because the Valkey server's
 // clock jumped or stalled. Lease expiry depends on that clock, so nothing is granted until it has
 // run steadily again for five seconds.
-var ErrClock = errors.New("clock of the lease store is not steady")
+var ErrClock = errors.New("the lease store's clock is unreliable")
 
 // Tolerances for the server's clock.
 const (
@@ -72,7 +72,7 @@ func (k *clockMonitor) observe(now leaseclient.StoreTime, sent, received time.Du
 	var what string
 	switch {
 	case lo > wideHi:
-		gap, what = lo-wideHi, "ahead"
+		gap, what = lo-wideHi, "ahead of"
 	case hi < wideLo:
 		gap, what = wideLo-hi, "behind"
 	}
@@ -90,7 +90,8 @@ func (k *clockMonitor) observe(now leaseclient.StoreTime, sent, received time.Du
 		return nil
 	}
 	k.unsteady, k.since, k.slack = true, received, clockSlack
-	return fmt.Errorf("%w: it is %v %s of where it should be", ErrClock, gap.Round(time.Millisecond), what)
+	return fmt.Errorf("%w: it is %v %s the expected time; check time synchronization on the Valkey host",
+		ErrClock, gap.Round(time.Millisecond), what)
 }
 
 // observe records the server time from a reply, and returns an error if the server's clock has

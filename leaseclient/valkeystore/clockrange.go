@@ -69,16 +69,17 @@ func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err err
 	case outcome == "before" || outcome == "first":
 		return false, nil
 	case outcome == "refused":
-		err := fmt.Errorf("%w: it is behind the creation or the last recovery of the namespace", ErrClock)
+		err := fmt.Errorf("%w: it shows a time before the namespace was created or last recovered; "+
+			"correct the clock on the Valkey host", ErrClock)
 		s.alert(c, err)
 		return false, err
 	case outcome == "behind":
 		s.alert(c, errBehindTokens(shard))
 	case setBack > clockSlack:
-		s.alert(c, fmt.Errorf("%w: it was set back by %v, and the fencing tokens of shard %d continue from the later time",
+		s.alert(c, fmt.Errorf("%w: it was set back by %v; shard %d derives its new fencing tokens from the time before that change",
 			ErrClock, setBack.Round(time.Second), shard))
 	case outcome == "again":
-		s.alertHealed(c, "shard %d was behind the fencing tokens that this process has had", shard)
+		s.alertHealed(c, "shard %d lost track of fencing tokens that it had already granted to this process", shard)
 	}
 	return true, nil
 }
@@ -86,8 +87,9 @@ func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err err
 // errBehindTokens returns the alert error for a shard whose token floor had to be estimated,
 // because the server's clock was behind the shard's existing fencing tokens.
 func errBehindTokens(shard int) error {
-	return fmt.Errorf("%w: it is behind the fencing tokens of shard %d, which continue above the highest known one; "+
-		"a token can repeat if the store has lost an earlier restart", ErrClock, shard)
+	return fmt.Errorf("%w: it is behind the clock-based fencing tokens of shard %d, "+
+		"so new tokens start above the highest known token; "+
+		"a token could be issued twice if Valkey also lost the record of an earlier restart", ErrClock, shard)
 }
 
 // highestGranted returns the highest token that this client has received from a shard.

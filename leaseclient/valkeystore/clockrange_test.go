@@ -109,7 +109,7 @@ func TestClockHealsAStoreThatRollsBackWithoutARestart(t *testing.T) {
 	restore()
 	healed := c.runOneJob(t, "x")
 	assert.Greater(t, healed.Token, lost.Token)
-	assert.Contains(t, c.alertTexts(AlertHealed), "behind the fencing tokens")
+	assert.Contains(t, c.alertTexts(AlertHealed), "lost track of fencing tokens")
 	assert.Equal(t, healed.Token+1, c.runOneJob(t, "x").Token, "the floor rises once")
 }
 
@@ -225,7 +225,7 @@ func TestLastEpochContinuesWithoutTheClock(t *testing.T) {
 
 	c.restart()
 	assert.Greater(t, c.runOneJob(t, "x").Token, before.Token)
-	assert.Contains(t, c.alertTexts(AlertClock), "behind the fencing tokens")
+	assert.Contains(t, c.alertTexts(AlertClock), "behind the clock-based fencing tokens")
 }
 
 func TestShardRestartNotifiesASurvivingSubscription(t *testing.T) {

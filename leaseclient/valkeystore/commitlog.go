@@ -75,7 +75,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		return decodeBegun(a, r.Ref.Token, texts)
 	case "one_by_one":
 		if batched == nil {
-			return nil, outcomeUnknown(op, errors.New("script answered for a batch that was none"))
+			return nil, outcomeUnknown(op, errors.New("a Valkey script refused a batch of commits, but the request was not a batch"))
 		}
 		s.disableBatches(in)
 		return s.Begin(ctx, r)
@@ -84,7 +84,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case "idempotency_conflict":
 		return nil, &leaseclient.Error{
-			Code: leaseclient.CodeIdempotencyConflict, Op: op, Detail: "commit id was used for another effect",
+			Code: leaseclient.CodeIdempotencyConflict, Op: op, Detail: "this commit ID was already used for a different write",
 		}
 	case "in_flight":
 		wait := v.duration()
@@ -93,7 +93,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		}
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeOutcomeUnknown, Op: op, RetryAfter: min(max(wait, 100*time.Millisecond), time.Second),
-			Detail: "an earlier request with this id is still on its way; nothing new was accepted",
+			Detail: "an earlier request with this ID is still in flight, so this request was not accepted",
 			Err:    &leaseclient.InFlightError{Wait: wait},
 		}
 	case "unsettled":
@@ -103,18 +103,19 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		}
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: op, RetryAfter: max(open.Wait, 100*time.Millisecond),
-			Detail: "earlier commits of this lock are not settled yet",
+			Detail: "earlier writes for this key are still pending in the commit log; retry shortly",
 			Err:    open,
 		}
 	case "early":
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: op, RetryAfter: 100 * time.Millisecond,
-			Detail: "the request before this one has not been accepted yet",
+			Detail: "this write must follow an earlier write that the lease store has not accepted yet; retry shortly",
 		}
 	case "quarantine_full":
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeRateLimited, Op: op, RetryAfter: time.Minute, Err: leaseclient.ErrQuarantineFull,
-			Detail: fmt.Sprintf("the quarantine of this lock is full (%d writes); `fencerider quarantine retry` or `drop` makes room", s.opts.MaxQuarantined),
+			Detail: fmt.Sprintf("the quarantine for this key is full (%d writes); "+
+				"make room with `fencerider quarantine retry` or `fencerider quarantine drop`", s.opts.MaxQuarantined),
 		}
 	case "log_full":
 		full := &leaseclient.LogFullError{Entries: v.count(), Bytes: v.number()}
@@ -123,11 +124,11 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 		}
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeRateLimited, Op: op, RetryAfter: time.Second,
-			Detail: "too many commits of this lease are in flight",
+			Detail: "too many writes are in flight under this lease; retry after some have finished",
 			Err:    full,
 		}
 	}
-	return nil, outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
+	return nil, outcomeUnknown(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // entryTexts encodes the log metadata of each commit in r, and returns the total size of the
@@ -162,7 +163,7 @@ func validateBegin(r leaseclient.BeginRequest) error {
 		return &leaseclient.InvalidError{Field: "commits", Reason: fmt.Sprintf("must be from 1 to %d", MaxBatch)}
 	}
 	if r.Ref.LockKey != r.Ref.Identity.LockKey() {
-		return &leaseclient.InvalidError{Field: "lock_key", Reason: "is not the key of the identity"}
+		return &leaseclient.InvalidError{Field: "lock_key", Reason: "does not match the identity"}
 	}
 	if r.Deadline.IsZero() {
 		return &leaseclient.InvalidError{Field: "deadline_at", Reason: "missing"}
@@ -183,7 +184,7 @@ func validateBegin(r leaseclient.BeginRequest) error {
 		}
 	}
 	if r.Writer != "" && !strings.HasPrefix(r.Attempt, r.Writer+":") {
-		return &leaseclient.InvalidError{Field: "attempt", Reason: "does not begin with the writer and a colon"}
+		return &leaseclient.InvalidError{Field: "attempt", Reason: "must start with the writer's ID followed by a colon"}
 	}
 	seen := make(map[string]bool, len(r.Commits))
 	for _, c := range r.Commits {
@@ -196,7 +197,7 @@ func validateBegin(r leaseclient.BeginRequest) error {
 			return err
 		}
 		if seen[c.ID] {
-			return &leaseclient.InvalidError{Field: "commit_id", Reason: "occurs twice"}
+			return &leaseclient.InvalidError{Field: "commit_id", Reason: "appears more than once in the request"}
 		}
 		seen[c.ID] = true
 		if c.Kind != leaseclient.KindDocument && c.Kind != leaseclient.KindPublish {
@@ -219,7 +220,7 @@ func decodeBegun(a *reply, token uint64, texts []string) (*leaseclient.Begun, er
 	for v.more() {
 		i := v.count() - 1
 		if i < 0 || i >= len(texts) || out.Commits[i].Repeated {
-			return nil, outcomeUnknown("begin", errors.New("script answered for a commit that was not asked for"))
+			return nil, outcomeUnknown("begin", errors.New("a Valkey script returned a result for a commit that was not in the request"))
 		}
 		out.Commits[i] = leaseclient.BegunCommit{
 			Seq: v.unsigned(), AcceptedAt: v.time(), NotAfter: v.time(), ExpiresAt: v.time(),
@@ -249,16 +250,18 @@ func (s *Store) Claim(ctx context.Context, r leaseclient.ClaimRequest) (*leasecl
 	switch r.Mode {
 	case leaseclient.ClaimBefore, leaseclient.ClaimSweep, leaseclient.ClaimOwn:
 	default:
-		return nil, &leaseclient.InvalidError{Field: "mode", Reason: "not one of the claim modes"}
+		return nil, &leaseclient.InvalidError{Field: "mode", Reason: "is not a valid claim mode"}
 	}
 	if err := leaseclient.ValidateIdentifier("claimer", r.Claimer); err != nil {
 		return nil, err
 	}
 	if len(r.IDs) > MaxBatch || (r.Mode == leaseclient.ClaimOwn) == (len(r.IDs) == 0) {
-		return nil, &leaseclient.InvalidError{Field: "ids", Reason: fmt.Sprintf("want 1 to %d with the mode own, and none otherwise", MaxBatch)}
+		return nil, &leaseclient.InvalidError{
+			Field: "ids", Reason: fmt.Sprintf("must have 1 to %d IDs in claim mode own, and none in other modes", MaxBatch),
+		}
 	}
 	if len(r.Attempts) != 0 && len(r.Attempts) != len(r.IDs) {
-		return nil, &leaseclient.InvalidError{Field: "attempts", Reason: "want one for each id, or none"}
+		return nil, &leaseclient.InvalidError{Field: "attempts", Reason: "must be empty or have one attempt for each commit ID"}
 	}
 	if r.Deadline.IsZero() {
 		return nil, &leaseclient.InvalidError{Field: "deadline_at", Reason: "missing"}
@@ -433,7 +436,7 @@ func (s *Store) Unsettled(ctx context.Context, shard int, after leaseclient.Unse
 	since, digest := "-inf", ""
 	if after != end {
 		if _, err := strconv.ParseFloat(after.Since, 64); err != nil {
-			return nil, end, &leaseclient.InvalidError{Field: "after", Reason: "is not a place in the list"}
+			return nil, end, &leaseclient.InvalidError{Field: "after", Reason: "is not a valid cursor for this listing"}
 		}
 		since, digest = after.Since, digestText(after.LockKey)
 	}
@@ -454,7 +457,7 @@ func (s *Store) Unsettled(ctx context.Context, shard int, after leaseclient.Unse
 			return nil, end, unavailable(op, v.err)
 		}
 		if _, err := leaseclient.ParseLockKey(last.LockKey); err != nil {
-			err := unavailable(op, fmt.Errorf("%w: unsettled: not a digest", ErrCorrupt))
+			err := unavailable(op, fmt.Errorf("%w: the list of unsettled locks contains an invalid lock digest", ErrCorrupt))
 			s.alert(call{op: op}, err)
 			return nil, end, err
 		}

@@ -29,7 +29,7 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	sent := time.Now()
 	now, err := client.Do(ctx, client.B().Time().Build()).AsIntSlice()
 	if err == nil && len(now) != 2 {
-		err = errors.New("the server answered TIME with something else")
+		err = errors.New("unexpected reply to the Valkey command TIME")
 	}
 	if err != nil {
 		return x, unavailable(op, err)
@@ -83,7 +83,7 @@ func serverOf(info string) string {
 	if v := about["valkey_version"]; v != "" {
 		return "Valkey " + v
 	}
-	return fmt.Sprintf("a server of Redis %s's protocol", about["redis_version"])
+	return fmt.Sprintf("a server compatible with Redis %s", about["redis_version"])
 }
 
 // rightsOf classifies the permissions of the store's Valkey user: allowed to run every command, not
@@ -126,5 +126,6 @@ const noMarkerText = "the namespace has no marker"
 // errNotInitialized returns the error for a namespace that doesn't exist on the server, either
 // because it was never initialized or because Valkey lost it.
 func errNotInitialized(a *reply) error {
-	return fmt.Errorf(`%w: %s; after a loss run "fencerider recover --reason data-loss", else "fencerider init"`, leaseclient.ErrNotMade, a.first())
+	return fmt.Errorf(`%w: %s; if Valkey lost its data, run "fencerider recover --reason data-loss"; `+
+		`for a new deployment, run "fencerider init"`, leaseclient.ErrNotMade, a.first())
 }

@@ -18,7 +18,7 @@ const tooFewReplicasText = "too few replicas are near the primary"
 
 // errUnconfirmed is wrapped by the error for a write that too few replicas acknowledged. Its text
 // forms the end of that error's message.
-var errUnconfirmed = errors.New("have confirmed in time")
+var errUnconfirmed = errors.New("acknowledged the write in time")
 
 // lacksReplicas reports whether a call failed because the primary has too few replicas. That can be
 // a sign that one of the replicas has been promoted.

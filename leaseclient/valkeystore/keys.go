@@ -31,7 +31,7 @@ func newKeyspace(namespace string) (keyspace, error) {
 	if !namespacePattern.MatchString(namespace) {
 		return keyspace{}, &leaseclient.InvalidError{
 			Field:  "namespace",
-			Reason: "must start with a lower-case letter or a digit and hold at most 64 of a-z, 0-9, '.', '_' and '-'",
+			Reason: "must be 1 to 64 characters from a-z, 0-9, '.', '_' and '-', and start with a letter or digit",
 		}
 	}
 	return keyspace{namespace: namespace}, nil

@@ -210,7 +210,7 @@ func (l *linker) read(name string) string {
 func (l *linker) general(name string) (engine, text string) {
 	engine, body, ok := strings.Cut(l.read(name+".lua"), "\n")
 	if !ok || !strings.HasPrefix(engine, "#!lua") {
-		panic(fmt.Sprintf("script %s does not name its engine", name))
+		panic(fmt.Sprintf("script %s does not start with a #!lua line", name))
 	}
 	return engine, l.link("local function main()\n" + body + epilogue)
 }

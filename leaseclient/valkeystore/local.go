@@ -10,7 +10,8 @@ import (
 // errAwaitingHolderRenewal means that a commit has to wait for the lease holder to renew its local
 // lease. The lease was granted before Valkey restarted or failed over, and only the holder knows
 // whether it has been released. See "Local leases" in the package documentation.
-var errAwaitingHolderRenewal = errors.New("the lease store has restarted, and the sidecar that holds the lease has not renewed it since")
+var errAwaitingHolderRenewal = errors.New("the lease store has restarted, " +
+	"so this lease cannot be used until the sidecar that holds it has renewed it")
 
 // requestsLocal reports whether r asks for a local lease, whose release doesn't have to be recorded
 // in the registry. The script grants a local lease only if the shard reserves its fencing tokens in

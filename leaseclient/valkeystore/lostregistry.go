@@ -29,7 +29,7 @@ type reservationFaults struct {
 func (s *Store) CheckReservations(ctx context.Context) error {
 	faults, err := s.compareReservations(ctx)
 	if len(faults.lost) > 0 {
-		return fmt.Errorf("%w: those of %d shards", leaseclient.ErrRegistryBehind, len(faults.lost))
+		return fmt.Errorf("%w: %d shards are affected", leaseclient.ErrRegistryBehind, len(faults.lost))
 	}
 	return err
 }
@@ -46,7 +46,7 @@ func (s *Store) RestoreReservations(ctx context.Context) error {
 	}
 	for _, shard := range faults.earlier {
 		if err := s.awaitTokens(ctx, faults.layout, shard, 0); err != nil {
-			return fmt.Errorf("reserve fencing tokens of shard %d: %w", shard, err)
+			return fmt.Errorf("reserve fencing tokens for shard %d: %w", shard, err)
 		}
 	}
 	return err

@@ -14,7 +14,7 @@ const noRegistryText = "the lease store may have forgotten, and there is no regi
 // errShardLost returns the error for a shard whose marker is missing from an initialized namespace,
 // which means that Valkey has lost the shard's data.
 func errShardLost(shard int) error {
-	return fmt.Errorf("%w: %s of shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarkerText, shard)
+	return fmt.Errorf("%w: %s for shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarkerText, shard)
 }
 
 // refusalOf converts a script's "unavailable" reply into an error. It also raises an alert if the

@@ -36,7 +36,9 @@ func (s *Store) KeepMemo(ctx context.Context, scope, name, text string, keep tim
 // old.
 func (s *Store) ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error) {
 	if len(name)+len(text) > maxMemoBytes || keep < time.Millisecond {
-		return "", &leaseclient.InvalidError{Field: "memo", Reason: fmt.Sprintf("must have at most %d bytes, and be kept for 1 ms or more", maxMemoBytes)}
+		return "", &leaseclient.InvalidError{
+			Field: "memo", Reason: fmt.Sprintf("must be at most %d bytes and have a TTL of at least 1 ms", maxMemoBytes),
+		}
 	}
 	a, err := s.read(ctx, call{
 		op: "use memo", script: scripts.memo, lockKey: scopeKey(scope), success: "memo",

@@ -25,7 +25,7 @@ type mismatch struct {
 
 // errCleared means that a mismatch between Valkey and the registry had disappeared by the time it
 // was rechecked.
-var errCleared = errors.New("the lease store has caught up with the registry meanwhile")
+var errCleared = errors.New("the lease store was briefly behind the registry, but has caught up; retry the request")
 
 // mismatchArgs returns the arguments of scripts/close.lua that follow the identity.
 func (s *Store) mismatchArgs(x mismatch) []string {
@@ -52,9 +52,9 @@ func (s *Store) recheck(ctx context.Context, op string, x mismatch) error {
 	a, err := s.do(ctx, c)
 	switch {
 	case err != nil:
-		return unavailable(op, fmt.Errorf("%s, and it is not closed for it yet: %w", x.cause.Error(), err))
+		return unavailable(op, fmt.Errorf("%s; the namespace could not be closed in response: %w", x.cause.Error(), err))
 	case a.code == "voided":
-		s.alertHealed(c, "a lease has come back and is void (%v)", x.cause)
+		s.alertHealed(c, "a lease that had already ended reappeared in Valkey, and was invalidated (%v)", x.cause)
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	case a.code == "cleared" && x.kind == "lease":
 		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
@@ -82,7 +82,7 @@ func (s *Store) closeNamespace(ctx context.Context, c call, l *layout, why error
 			err = errors.New(a.first())
 		}
 		if err != nil {
-			failures = append(failures, fmt.Errorf("shard %d is still open: %w", shard, err))
+			failures = append(failures, fmt.Errorf("shard %d could not be closed: %w", shard, err))
 		}
 	}
 	err := unavailable(c.op, errors.Join(failures...))

@@ -25,9 +25,9 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, outcomes []lea
 		switch e.Outcome {
 		case leaseclient.OutcomeConfirmed, leaseclient.OutcomeRefused, leaseclient.OutcomeCancelled, leaseclient.OutcomeQuarantined:
 		case leaseclient.OutcomeUnknown:
-			return &leaseclient.InvalidError{Field: "outcome", Reason: "an unknown outcome ends nothing"}
+			return &leaseclient.InvalidError{Field: "outcome", Reason: "a commit cannot be finished with an unknown outcome"}
 		default:
-			return &leaseclient.InvalidError{Field: "outcome", Reason: "not one of the outcomes"}
+			return &leaseclient.InvalidError{Field: "outcome", Reason: "is not a valid commit outcome"}
 		}
 	}
 	if claimer == "" {
@@ -42,7 +42,7 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, outcomes []lea
 			return err
 		}
 		if a.code != "differs" {
-			return outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
+			return outcomeUnknown(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 		}
 	}
 	a, err := s.do(ctx, call{
@@ -67,9 +67,9 @@ func (s *Store) End(ctx context.Context, lockKey, claimer string, outcomes []lea
 		}
 		return nil
 	case "lease_lost":
-		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "the claim on this commit log has expired"}
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "this process's claim to settle the commit log has expired"}
 	}
-	return outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
+	return outcomeUnknown(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // receipt is the parsed [leaseclient.BegunCommit].Receipt of an unbatched commit. The receipt's

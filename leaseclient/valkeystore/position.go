@@ -33,7 +33,7 @@ func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]lea
 		return nil, err
 	}
 	a, err := s.do(ctx, call{
-		op: "report turn", script: scripts.turn, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
+		op: "report job position", script: scripts.turn, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
 		args: func(*layout, int) []string { return s.reportArguments(r) },
 	})
 	if err != nil {
@@ -49,7 +49,9 @@ func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]lea
 // validateReport checks the parts of a report that turn.lua does not validate.
 func validateReport(r leaseclient.TurnReport) error {
 	if max(len(r.Returned), len(r.Claims)) > leaseclient.MaxTurns {
-		return &leaseclient.InvalidError{Field: "turn", Reason: fmt.Sprintf("must have at most %d returned jobs and claims", leaseclient.MaxTurns)}
+		return &leaseclient.InvalidError{
+			Field: "turn", Reason: fmt.Sprintf("must have at most %[1]d requeued jobs and %[1]d claims", leaseclient.MaxTurns),
+		}
 	}
 	digests := append([]string(nil), r.Claims...)
 	for _, job := range r.Returned {

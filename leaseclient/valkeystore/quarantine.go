@@ -33,7 +33,7 @@ func (s *Store) Aside(ctx context.Context, shard int, after string, limit int) (
 	for _, d := range a.rest {
 		key := leaseclient.LockKeyPrefix + d
 		if _, err := leaseclient.ParseLockKey(key); err != nil {
-			err := unavailable(op, fmt.Errorf("%w: aside: not a digest", ErrCorrupt))
+			err := unavailable(op, fmt.Errorf("%w: the list of locks with quarantined writes contains an invalid lock digest", ErrCorrupt))
 			s.alert(call{op: op}, err)
 			return nil, err
 		}

@@ -58,7 +58,7 @@ func (s *Store) Inspect(ctx context.Context, r leaseclient.InspectRequest) (*lea
 	case "lease_not_found":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: op}
 	}
-	return nil, unavailable(op, fmt.Errorf("script answered %q", a.code))
+	return nil, unavailable(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // Adopt implements [leaseclient.Adopter].
@@ -102,7 +102,7 @@ func (s *Store) Adopt(ctx context.Context, r leaseclient.AdoptRequest) (*leasecl
 	case "lease_lost":
 		return nil, &leaseclient.Error{Code: leaseclient.CodeLost, Op: op}
 	}
-	return nil, unavailable(op, fmt.Errorf("script answered %q", a.code))
+	return nil, unavailable(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 }
 
 // maxListCalls limits how many script calls List makes for one page, so that a page returns quickly
@@ -121,7 +121,7 @@ func parseListCursor(cursor string) (listCursor, error) {
 	if cursor == "" {
 		return listCursor{}, nil
 	}
-	invalid := &leaseclient.InvalidError{Field: "cursor", Reason: "is not a place in this listing"}
+	invalid := &leaseclient.InvalidError{Field: "cursor", Reason: "is not a valid cursor for this listing"}
 	shard, digest, ok := strings.Cut(cursor, ".")
 	n, err := strconv.Atoi(shard)
 	if !ok || err != nil || n < 0 || n >= MaxShards || strconv.Itoa(n) != shard {
@@ -216,7 +216,7 @@ func (s *Store) History(ctx context.Context, r leaseclient.HistoryRequest) (*lea
 	if r.Cursor != "" {
 		n, err := strconv.ParseUint(r.Cursor, 10, 64)
 		if err != nil || n == 0 || n > leaseclient.MaxToken || strconv.FormatUint(n, 10) != r.Cursor {
-			return nil, &leaseclient.InvalidError{Field: "cursor", Reason: "is not a place in this history"}
+			return nil, &leaseclient.InvalidError{Field: "cursor", Reason: "is not a valid cursor for this lease history"}
 		}
 		below = n
 	}
@@ -240,7 +240,7 @@ func (s *Store) History(ctx context.Context, r leaseclient.HistoryRequest) (*lea
 	for v.more() {
 		e := leaseclient.Ended{Lease: v.record(), EndedAt: v.time(), EndedBy: v.text(), Reason: v.text(), Incident: v.text()}
 		if e.Lease.LockKey != key || e.Lease.Identity != r.Identity {
-			v.fail(errors.New("script answered with the history of another lock"))
+			v.fail(errors.New("a Valkey script returned the lease history of a different key"))
 		}
 		out.Entries = append(out.Entries, e)
 	}

@@ -46,7 +46,7 @@ func (s *Store) Ready(ctx context.Context) error {
 }
 
 // errShardNotOpen is wrapped by the error for a shard whose marker is gone, corrupt or not ready.
-var errShardNotOpen = errors.New("a shard is not open")
+var errShardNotOpen = errors.New("a shard of the lease store is not accepting requests")
 
 // probeShards checks that shards accept writes, continuing in round-robin order from the previous
 // check. It probes one shard on a single server, and up to [readyShards] in a cluster. After a
@@ -96,7 +96,7 @@ func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard i
 	if e, ok := errors.AsType[*valkey.ValkeyError](err); ok {
 		switch class, _, _ := cutWord(e.Error()); class {
 		case "NOREPLICAS":
-			return fmt.Errorf("%w for its min-replicas-to-write", leaseclient.ErrReplicas)
+			return fmt.Errorf("%w to satisfy Valkey's min-replicas-to-write setting", leaseclient.ErrReplicas)
 		case "OOM", "MISCONF":
 			return fmt.Errorf("%w: %w", leaseclient.ErrNoRoom, e)
 		}
@@ -105,7 +105,7 @@ func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard i
 	case err != nil || a.code == "writable":
 		return err
 	case a.code == "lacks_replicas":
-		return fmt.Errorf("%w: MinReplicas (FENCERIDER_VALKEY_MIN_REPLICAS) demands %d", leaseclient.ErrReplicas, s.opts.MinReplicas)
+		return fmt.Errorf("%w: MinReplicas (FENCERIDER_VALKEY_MIN_REPLICAS) requires %d", leaseclient.ErrReplicas, s.opts.MinReplicas)
 	default:
 		return fmt.Errorf("%w: %w", errShardNotOpen, s.refusalOf(op, shard, a))
 	}

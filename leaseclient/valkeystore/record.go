@@ -12,7 +12,7 @@ import (
 // record reads a lease record. The fields are in the order of FIELDS in scripts/lib/values.lua.
 func (v *replyReader) record() leaseclient.Lease {
 	if v.text() != strconv.Itoa(leaseclient.RecordVersion) {
-		v.fail(errors.New("record has an unknown version"))
+		v.fail(errors.New("the lease record has an unknown version"))
 	}
 	l := leaseclient.Lease{
 		RecordVersion:     leaseclient.RecordVersion,
@@ -32,7 +32,7 @@ func (v *replyReader) record() leaseclient.Lease {
 		RequestID:         v.text(),
 	}
 	if err := json.Unmarshal([]byte(v.text()), &l.Metadata); err != nil {
-		v.fail(errors.New("record holds malformed metadata"))
+		v.fail(errors.New("the lease record has malformed metadata"))
 	}
 	l.State = v.state()
 	return l
@@ -52,7 +52,7 @@ func (v *replyReader) state() leaseclient.State {
 	case leaseclient.StateActive, leaseclient.StateExpired, leaseclient.StateReleased, leaseclient.StateRevoked:
 		return state
 	}
-	v.fail(errors.New("record has an unknown state"))
+	v.fail(errors.New("the lease record has an unknown state"))
 	return ""
 }
 
@@ -69,7 +69,7 @@ func (v *replyReader) lease(lockKey, leaseID string) (leaseclient.Lease, error) 
 	case err != nil:
 		return l, err
 	case lockKey != "" && l.LockKey != lockKey, leaseID != "" && l.LeaseID != leaseID:
-		return l, errors.New("script answered with another lease")
+		return l, errors.New("a Valkey script returned a different lease than the one requested")
 	case l.Identity.LockKey() != l.LockKey:
 		return l, errIdentityMismatch
 	}

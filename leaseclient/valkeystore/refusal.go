@@ -8,32 +8,33 @@ import (
 )
 
 // errDiskFails is wrapped by the error for a server whose last write to its append-only file has failed.
-var errDiskFails = errors.New("failed to write its log the last time")
+var errDiskFails = errors.New("failed its last write to the append-only file")
 
 var errLoading = errors.New("the server is loading its data")
 
 // starIntelACLHint is appended to messages that recommend users.acl, because that file disables the
 // Valkey user that StarIntel logs in as.
-const starIntelACLHint = "; if StarIntel uses this server, take deploy/valkey/users-starintel.acl instead"
+const starIntelACLHint = "; if StarIntel shares this server, use deploy/valkey/users-starintel.acl instead"
 
 // explanation describes a Valkey error for an operator: what caused it and how to fix it.
 type explanation struct{ cause, remedy string }
 
 var (
 	refusedLogin = explanation{
-		"the lease store refuses the user or its password",
-		"check the user and password of FENCERIDER_VALKEY_URL, or FENCERIDER_VALKEY_USERNAME and _PASSWORD; " +
-			"a user that was never saved is gone after a restart: deploy/valkey/users.acl" + starIntelACLHint,
+		"the lease store refused the username or password",
+		"check the credentials in FENCERIDER_VALKEY_URL, or in FENCERIDER_VALKEY_USERNAME and FENCERIDER_VALKEY_PASSWORD; " +
+			"Valkey loses unsaved users when it restarts, so define the user in an ACL file such as deploy/valkey/users.acl" +
+			starIntelACLHint,
 	}
 	failingDisk = explanation{
 		"the lease store refuses writes, because it cannot write to its disk",
-		"free disk space on the server, and check the permissions of its directory; its log has the error",
+		"free up disk space on the Valkey server and check the permissions of its data directory; see Valkey's log for the exact error",
 	}
 	notThePrimary = explanation{
 		"the server is a replica",
-		"name the primary in FENCERIDER_VALKEY_URL, or name the sentinels and add ?master_set=NAME",
+		"point FENCERIDER_VALKEY_URL at the primary, or point it at the sentinels and add ?master_set=NAME",
 	}
-	clusterNode = explanation{"the server is a node of a cluster", "add ?cluster=true to FENCERIDER_VALKEY_URL"}
+	clusterNode = explanation{"the server is a Valkey Cluster node", "add ?cluster=true to FENCERIDER_VALKEY_URL"}
 )
 
 // explanations maps the prefix of a Valkey error reply to its explanation.
@@ -42,19 +43,32 @@ var explanations = map[string]explanation{
 	"READONLY": notThePrimary, "MASTERDOWN": notThePrimary, "MOVED": clusterNode, "CROSSSLOT": clusterNode,
 	"NOPERM": {
 		"the lease store's user lacks a permission",
-		"give it those of deploy/valkey/users.acl, which cover namespaces that begin with fencerider" + starIntelACLHint,
+		"grant the Valkey user the permissions in deploy/valkey/users.acl, " +
+			"which cover namespaces that start with fencerider" + starIntelACLHint,
 	},
 	"OOM": {
 		"the lease store refuses writes, because its memory is full",
-		"raise its maxmemory, and do not let it evict; see Sizing in docs/operations.md",
+		"raise Valkey's maxmemory, but do not enable eviction; see Sizing in docs/operations.md",
 	},
-	"LOADING":     {"the lease store is loading its data", "wait; the sidecars continue by themselves"},
-	"BUSY ":       {"the lease store is blocked by a script", "find the client that runs it; an administrator can end it with SCRIPT KILL"},
-	"CLUSTERDOWN": {"the cluster is down, or not every slot has a primary", "bring its nodes back; `valkey-cli --cluster check` names them"},
-	"DENIED":      {"the lease store is in protected mode, and accepts only local clients", "give its user \"default\" a password, or turn that user off"},
+	"LOADING": {"the lease store is loading its data", "wait for Valkey to finish loading; the sidecars resume automatically"},
+	"BUSY ": {
+		"the lease store is blocked by a script",
+		"find the client that is running the script; an administrator can stop the script with SCRIPT KILL",
+	},
+	"CLUSTERDOWN": {
+		"the cluster is down, or not every slot has a primary",
+		"restore the failed cluster nodes; `valkey-cli --cluster check` lists them",
+	},
+	"DENIED": {
+		"the lease store is in protected mode, and accepts only local clients",
+		"set a password for the Valkey user \"default\", or disable that user",
+	},
 
-	"max number of clients":      {"the lease store has too many clients", "raise its maxclients"},
-	"unknown command 'SENTINEL'": {"the server is no sentinel", "name the sentinels in FENCERIDER_VALKEY_URL, or remove master_set"},
+	"max number of clients": {"the lease store has too many clients", "raise Valkey's maxclients setting"},
+	"unknown command 'SENTINEL'": {
+		"the server is not a sentinel",
+		"point FENCERIDER_VALKEY_URL at the sentinels, or remove master_set from the URL",
+	},
 }
 
 // ExplainRefusal takes an error from a [Store], and explains to an operator why Valkey refused the

@@ -29,7 +29,8 @@ const (
 
 // errReleaseBacklogFull is returned when a release can't be queued for the registry because the
 // backlog is full.
-var errReleaseBacklogFull = fmt.Errorf("the registry is unreachable, and the releases of %d locks wait for it", maxPendingReleases)
+var errReleaseBacklogFull = fmt.Errorf("the registry is unreachable, "+
+	"and the backlog of lease releases to record there is full (%d keys)", maxPendingReleases)
 
 // releaseBacklog holds the lease releases that haven't been recorded in the registry yet. A single
 // goroutine writes them in rounds, so releases that arrive during one round are batched into the
@@ -77,8 +78,9 @@ func (s *Store) FinishReleases(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-s.ctx.Done():
 	}
-	return fmt.Errorf("the registry has not taken the releases of %d targets: "+
-		"if the lease store loses data before those leases would have expired, they can write again", s.UntoldReleases())
+	return fmt.Errorf("the lease releases of %d keys were not recorded in the registry: "+
+		"if the lease store loses data before those leases would have expired, "+
+		"writes under them could be accepted again", s.UntoldReleases())
 }
 
 // releaseInRegistry records a release in the registry. It waits for at most registryTimeout, after
@@ -107,7 +109,7 @@ func (s *Store) enqueueRelease(id leaseclient.Identity, token uint64) (recorded 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed.Load() {
-		return nil, errors.New("the store is closed")
+		return nil, errors.New("the lease store client is closed")
 	}
 	u := s.pendingReleases
 	if u == nil {

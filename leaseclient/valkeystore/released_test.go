@@ -144,7 +144,7 @@ func TestWaitingReleasesShareARequestAndAreFinished(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	assert.Equal(t, releases, holder.UntoldReleases())
-	assert.ErrorContains(t, holder.FinishReleases(ended), "the releases of 40 targets")
+	assert.ErrorContains(t, holder.FinishReleases(ended), "the lease releases of 40 keys")
 
 	close(stalled.resume)
 	require.NoError(t, holder.FinishReleases(t.Context()))

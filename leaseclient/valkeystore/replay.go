@@ -14,7 +14,7 @@ import (
 )
 
 // errReplay is wrapped by the error of an [AlertReplay].
-var errReplay = errors.New("the lease store loses what scripts wrote when it starts the next time")
+var errReplay = errors.New("the lease store will lose data the next time it restarts")
 
 // replayEvery is the interval between two checks that the server can replay its
 // append-only file.
@@ -101,9 +101,10 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	var why string
 	switch s.worstReplay(ctx, client) {
 	case leaseclient.ReplayPartial:
-		why = "its user \"default\" may not write everything"
+		why = "Valkey replays its append-only file as the user \"default\", which lacks the required write permissions"
 	case leaseclient.ReplayHidden:
-		why = "this user may not ask whether its user \"default\" may write everything, and in the ACL file of v0.1.0 it may not"
+		why = "Valkey appears to use the ACL file from v0.1.0, in which the user \"default\" cannot replay the append-only file " +
+			"(the lease store's user is not allowed to verify this)"
 	default:
 		return
 	}
@@ -111,7 +112,7 @@ func (s *Store) warnOfReplay(ctx context.Context, op string, client valkey.Clien
 	if s.starIntel != nil {
 		remedy = leaseclient.StarIntelReplayRemedy
 	}
-	s.alert(call{op: op}, fmt.Errorf("%w: %s; before that, %s", errReplay, why, remedy))
+	s.alert(call{op: op}, fmt.Errorf("%w: %s; before restarting Valkey, %s", errReplay, why, remedy))
 }
 
 // denied reports whether err is a NOPERM error, which means that the Valkey user isn't allowed to

@@ -26,7 +26,7 @@ func (o Options) checkReplicasOnly() error {
 	case !reserves:
 		return &leaseclient.InvalidError{Field: replicasOnlyName, Reason: "needs the registry (FENCERIDER_REGISTRY=couchdb)"}
 	case o.MinReplicas < 0:
-		return &leaseclient.InvalidError{Field: replicasOnlyName, Reason: "needs one replica or more (FENCERIDER_VALKEY_MIN_REPLICAS)"}
+		return &leaseclient.InvalidError{Field: replicasOnlyName, Reason: "needs at least one replica (FENCERIDER_VALKEY_MIN_REPLICAS)"}
 	}
 	return nil
 }
@@ -49,7 +49,7 @@ func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, l
 	case err != nil:
 		return fmt.Errorf("wait for replicas: %w", err)
 	case replicas < need:
-		return fmt.Errorf("wait for replicas: %d of the %d that are needed %w", replicas, need, errUnconfirmed)
+		return fmt.Errorf("wait for replicas: only %d of %d required replicas %w", replicas, need, errUnconfirmed)
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func TestReplicasOnlyRefusesWhatWouldNotBeSafe(t *testing.T) {
 	noReplica := Options{URL: n.url(), Namespace: "fencerider", ReplicasOnly: true, MinReplicas: -1}
 	withRegistry(t)(&noReplica)
 	_, err = Open(noReplica)
-	require.ErrorContains(t, err, "needs one replica")
+	require.ErrorContains(t, err, "needs at least one replica")
 
 	_, err = openStore(t, n.url(), withRegistry(t)).Init(t.Context(), InitOptions{})
 	require.ErrorIs(t, err, ErrVolatile, "without the choice")
@@ -60,7 +60,7 @@ func TestReplicasOnlyRefusesWhatWouldNotBeSafe(t *testing.T) {
 		request.Deadline = time.Now().Add(10 * time.Second)
 		_, err := hasty.Acquire(t.Context(), request)
 		require.Error(t, err, "a grant that no replica has")
-		return strings.Contains(privateText(err), "wait for replicas: 0 of the 1")
+		return strings.Contains(privateText(err), "wait for replicas: only 0 of 1")
 	})
 	startReplica(t, n, managed...)
 	leasetest.Eventually(t, "the store is ready", func() error { return s.Ready(t.Context()) })

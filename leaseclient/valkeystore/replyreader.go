@@ -32,7 +32,7 @@ func (v *replyReader) more() bool { return v.err == nil && len(v.left) > 0 }
 // end returns the first decoding error, or an error if the reply still has unread values.
 func (v *replyReader) end() error {
 	if v.more() {
-		return errors.New("script answered with too much")
+		return errors.New("the reply from a Valkey script has too many values")
 	}
 	return v.err
 }
@@ -40,7 +40,7 @@ func (v *replyReader) end() error {
 // text reads the next value as a string.
 func (v *replyReader) text() string {
 	if len(v.left) == 0 {
-		v.fail(errors.New("script answered with too little"))
+		v.fail(errors.New("the reply from a Valkey script has too few values"))
 		return ""
 	}
 	s := v.left[0]
@@ -53,7 +53,7 @@ func (v *replyReader) text() string {
 func (v *replyReader) number() int64 {
 	n, err := strconv.ParseInt(v.text(), 10, 64)
 	if err != nil || n < 0 || n > leaseclient.MaxToken {
-		v.fail(errors.New("script answered with a malformed number"))
+		v.fail(errors.New("the reply from a Valkey script contains a malformed number"))
 		return 0
 	}
 	return n

@@ -33,7 +33,7 @@ func (s *Store) PutReport(ctx context.Context, process, about, activity string, 
 	if len(about)+len(activity) > leaseclient.MaxReportBytes || keep < time.Millisecond {
 		return &leaseclient.InvalidError{
 			Field:  "report",
-			Reason: fmt.Sprintf("must have at most %d bytes, and be kept for 1 ms or more", leaseclient.MaxReportBytes),
+			Reason: fmt.Sprintf("must be at most %d bytes and have a TTL of at least 1 ms", leaseclient.MaxReportBytes),
 		}
 	}
 	_, err := s.read(ctx, call{

@@ -27,7 +27,7 @@ const (
 
 // errReserved aborts a token reservation because another client has already reserved the needed
 // tokens.
-var errReserved = errors.New("the tokens are reserved already")
+var errReserved = errors.New("the fencing tokens are already reserved")
 
 // shardView is a shard's token reservation state, decoded from the reply of scripts/reserving.lua.
 type shardView struct {
@@ -117,7 +117,7 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 			"%w, or may have: it has restarted, and the registry has lost the reservation of shard %d up to fencing token %d",
 			ErrForgotten, shard, view.recorded.Ceiling))
 	case known.Ceiling < view.recorded.Ceiling:
-		s.alert(c, fmt.Errorf("%w: the reservation of shard %d is written again", errRegistryLost, shard))
+		s.alert(c, fmt.Errorf("%w: restored the fencing token reservation of shard %d from Valkey", errRegistryLost, shard))
 	}
 	return s.recordReservation(ctx, c, next)
 }
@@ -152,7 +152,8 @@ func (s *Store) recordReservation(ctx context.Context, c call, r leaseclient.Res
 	}
 	a, err := s.do(ctx, c)
 	if err == nil && a.first() == "voided" {
-		s.alertHealed(c, "shard %d has come back in a state from before its last reservation, and its leases up to fencing token %d are void",
+		s.alertHealed(c, "shard %d was rolled back to a state from before its last token reservation, "+
+			"so its leases up to fencing token %d were invalidated",
 			c.shard, r.Voided)
 	}
 	return err

@@ -351,7 +351,7 @@ func TestGrantThatNoReplicaHasIsUnknownAndItsTokenIsNeverGrantedToAnother(t *tes
 	unconfirmed := acquireRequest(id, "two")
 	_, err := s.Acquire(t.Context(), unconfirmed)
 	wantCode(t, err, leaseclient.CodeOutcomeUnknown)
-	if err == nil || !strings.Contains(errors.Unwrap(err).Error(), "0 of the 1 replicas") {
+	if err == nil || !strings.Contains(errors.Unwrap(err).Error(), "only 0 of 1 required replicas") {
 		t.Errorf("the private error is %v", errors.Unwrap(err))
 	}
 	// Nor does asking again confirm it.

@@ -101,7 +101,8 @@ func (s *Store) recordGrant(c call, a *reply, r grantReport, token uint64) {
 	restarted := t.history != before.history && sameGeneration(t.history, before.history)
 	s.mu.Unlock()
 	if restarted && before.grants > r.inherited {
-		s.alertHealed(call{op: c.op}, "shard %d has forgotten its last %d grants or more, and the writes under them that had not arrived",
+		s.alertHealed(call{op: c.op}, "shard %d lost at least its last %d lease grants, "+
+			"along with any undelivered writes under those leases",
 			shard, before.grants-r.inherited)
 	}
 	if s.reserver != nil && r.ceiling-token < reservationWindow/2 && r.ceiling < leaseclient.MaxToken {
@@ -121,7 +122,7 @@ func sameGeneration(a, b string) bool {
 func (s *Store) awaitTokens(ctx context.Context, l *layout, shard int, token uint64) error {
 	p := s.startReservation(l, shard, token)
 	if p == nil {
-		return errors.New("the store is closed")
+		return errors.New("the lease store client is closed")
 	}
 	select {
 	case <-p.done:

@@ -28,7 +28,7 @@ const (
 
 // errRestarts is returned when a call runs out of retries because Valkey keeps restarting or
 // failing over.
-var errRestarts = errors.New("the lease store restarts all the time")
+var errRestarts = errors.New("gave up after several retries because the lease store keeps restarting or failing over")
 
 // registryMode returns the script argument that says how this client verifies a lock's token
 // counter after Valkey may have lost data.
@@ -79,7 +79,7 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 		case "unproved":
 			entry, err := s.opts.Registry.Lookup(ctx, id)
 			if err != nil {
-				return nil, unavailable(c.op, fmt.Errorf("ask the registry: %w", err))
+				return nil, unavailable(c.op, fmt.Errorf("look up the key in the registry: %w", err))
 			}
 			history, known = a.first(), entry
 		case "regressed":
@@ -90,7 +90,7 @@ func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*
 		case "forgotten":
 			return nil, &leaseclient.Error{
 				Code: leaseclient.CodeOutcomeUnknown, Op: c.op,
-				Detail: "a lease was granted under this request id, and the lease store has forgotten it: acquire with a new one",
+				Detail: "a lease was granted for this request ID, but the lease store has lost it; retry with a new request ID",
 			}
 		default:
 			a.registered = known.Highest()
@@ -144,7 +144,8 @@ func (s *Store) begin(ctx context.Context, c call, ref leaseclient.Ref) (*reply,
 			if err := s.sleep(ctx, pause, c.deadline); err != nil {
 				return nil, &leaseclient.Error{
 					Code: leaseclient.CodeDeadlineExceeded, Op: c.op, Err: err,
-					Detail: "the lease store has restarted; writes pause until those that it may have lost have arrived or timed out",
+					Detail: "the lease store has restarted; new writes are paused until the writes from before the restart " +
+						"have arrived or timed out",
 				}
 			}
 		default:

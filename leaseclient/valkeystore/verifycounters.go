@@ -21,7 +21,8 @@ func (s *Store) Prove(ctx context.Context, progress func(p leaseclient.Proof)) (
 	var state verifyState
 	defer func() {
 		if state.raised > 0 {
-			s.alertHealed(call{op: "prove"}, "the counters of %d locks were behind the registry, and were raised", state.raised)
+			s.alertHealed(call{op: "prove"},
+				"the fencing token counters of %d keys were behind the registry, and have been raised", state.raised)
 		}
 	}()
 	err := s.eachRegistered(ctx, "prove", "", func(page []leaseclient.Registered, _ string) error {
@@ -88,18 +89,19 @@ func (s *Store) verifyCounter(ctx context.Context, e leaseclient.Registered, sta
 			}
 			if v.text() == "voided" {
 				refusal := &leaseclient.RegistryError{Known: e, Token: e.RevokedThrough}
-				s.alertHealed(call{op: op, identity: e.Identity}, "a lease has come back and is void (%v)", refusal)
+				s.alertHealed(call{op: op, identity: e.Identity},
+					"a lease that had already ended reappeared in Valkey, and was invalidated (%v)", refusal)
 			}
 			return nil
 		case "unproved":
 			state.history = a.first()
 			if e, err = s.opts.Registry.Lookup(ctx, e.Identity); err != nil {
-				return unavailable(op, fmt.Errorf("ask the registry: %w", err))
+				return unavailable(op, fmt.Errorf("look up the key in the registry: %w", err))
 			}
 		case "regressed":
 			return s.recheckCounter(ctx, op, e.Identity, e.Highest(), a.first())
 		default:
-			return outcomeUnknown(op, fmt.Errorf("script answered %q", a.code))
+			return outcomeUnknown(op, fmt.Errorf("unexpected reply %q from a Valkey script", a.code))
 		}
 	}
 	return unavailable(op, errRestarts)

@@ -61,7 +61,7 @@ func TestReplicaIsRefused(t *testing.T) {
 	other := openStore(t, replica.url(), func(o *Options) { o.Namespace = s.opts.Namespace })
 	_, err := other.Acquire(t.Context(), acquireRequest(testIdentity("a"), "one"))
 	if assert.Equal(t, leaseclient.CodeUnavailable, leaseclient.CodeOf(err), "%v", err) {
-		assert.Contains(t, privateText(err), "want the primary", "%v", err)
+		assert.Contains(t, privateText(err), "must connect to the primary", "%v", err)
 	}
 	// One that becomes a replica while it is used.
 	primary.do(t, "REPLICAOF", "127.0.0.1", replica.port)
@@ -77,7 +77,7 @@ func TestServerThatNeverSyncsConfirmsNoAcquisition(t *testing.T) {
 	n.do(t, "CONFIG", "SET", "appendfsync", "no")
 	_, err := s.Acquire(t.Context(), acquireRequest(testIdentity("a"), "one"))
 	if assert.Equal(t, leaseclient.CodeOutcomeUnknown, leaseclient.CodeOf(err), "%v", err) {
-		assert.Contains(t, privateText(err), "appendfsync no", "%v", err)
+		assert.Contains(t, privateText(err), "appendfsync is not set to no", "%v", err)
 	}
 	// The log is turned off behind the back of a store that has looked.
 	n.do(t, "CONFIG", "SET", "appendfsync", "always", "appendonly", "no")

@@ -40,7 +40,7 @@ func (s *Store) watch(ctx context.Context, f watchHandlers) error {
 	for {
 		subscribed := s.watchOnce(ctx, f)
 		if s.closed.Load() {
-			return errors.New("watch leases: store is closed")
+			return errors.New("watch leases: the lease store client is closed")
 		}
 		if subscribed {
 			backoff.Reset()
