@@ -8,37 +8,45 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// amqplib 0.10.9 keeps a buffer for each channel, and writes one piece of each buffer in turn (lib/mux.js). So an
-// acknowledgement overtakes the messages that the program has published before on another channel.
+// amqplib 0.10.9 buffers each channel separately, and writes one chunk from each buffer in turn
+// (lib/mux.js). An acknowledgement can therefore reach the sidecar ahead of messages that the
+// program published earlier on another channel.
 const (
 	interleavingClient = "amqplib"
-	// initialQuietPeriod is how long such an acknowledgement waits for a sign of further messages.
+	// initialQuietPeriod is how long an acknowledgement from amqplib is delayed, in case messages
+	// that were published before it are still to come.
 	initialQuietPeriod = 5 * time.Millisecond
-	// fullQuietPeriod is how long the connection must be idle after such a sign. The idle times add up, so that a steady publisher
-	// cannot hold an acknowledgement back.
+	// fullQuietPeriod replaces initialQuietPeriod once more messages have arrived: the
+	// acknowledgement then waits until the connection has been idle for this long. Idle time is
+	// cumulative, so a steady publisher can't delay the acknowledgement forever.
 	fullQuietPeriod = 100 * time.Millisecond
 )
 
-// ackReordering finds out whether a worker waits for its confirms before it acknowledges. Such a worker has no message left to
-// send, so the messages around its acknowledgement are those of other jobs.
+// ackReordering detects whether a worker waits for its publisher confirms before it acknowledges a
+// job. If it does, the acknowledgement can't overtake the job's own messages, and needs no delay.
 //
-// Without confirms on the second channel, a job keeps its lease until the connection has been quiet for initialQuietPeriod. If messages
-// follow, the job keeps its lease for up to fullQuietPeriod of idle time and sendBuffer bytes. On a channel with confirms, these waits
-// begin once proven is set.
+// If the worker publishes on a second channel without confirms, the acknowledgement is delayed, and
+// the job keeps its lease, until the connection has been idle for initialQuietPeriod. If more
+// messages arrive, the delay grows to at most fullQuietPeriod of idle time or sendBuffer bytes. For
+// a channel with confirms, these delays apply only once acksBeforeConfirm is set.
 type ackReordering struct {
-	// endingLeases has the leases that end with the acknowledgements that are being decided.
+	// endingLeases lists the leases that will be released by the acknowledgements currently being
+	// processed.
 	endingLeases []string
-	// acksBeforeConfirm is set once the worker has acknowledged a job before the confirm of a message under that job's lease.
+	// acksBeforeConfirm is set once the worker has acknowledged a job while a message published
+	// under that job's lease was still unconfirmed.
 	acksBeforeConfirm bool
 }
 
-// recordUnconfirmed records a message that the worker has no confirm for.
+// recordUnconfirmed is called for a message that hasn't been confirmed to the worker yet. It sets
+// acksBeforeConfirm if the worker has already acknowledged the message's job.
 func (o *ackReordering) recordUnconfirmed(m *session.Message) {
 	o.acksBeforeConfirm = o.acksBeforeConfirm || m.Fenced() && !m.Ack && slices.Contains(o.endingLeases, m.Accepted.Stamp.LeaseID)
 }
 
-// ackMayHaveOvertaken reports whether the first acknowledgement of a job, commands[ack], may have overtaken messages on its own
-// connection. quiet is how long to wait for messages that have not begun.
+// ackMayHaveOvertaken reports whether commands[ack], the first job acknowledgement in commands, may
+// have arrived ahead of messages that the worker published earlier on the same connection. quiet is
+// how long to wait for messages whose first frame hasn't arrived yet.
 func (l *loop) ackMayHaveOvertaken(commands []command, ack int) (quiet time.Duration, may bool) {
 	if ack < 0 || l.opts.Observe != nil {
 		return 0, false
@@ -66,11 +74,12 @@ func (l *loop) ackMayHaveOvertaken(commands []command, ack int) (quiet time.Dura
 	return 0, true
 }
 
-// quietPeriodFor returns the wait that the messages around an acknowledgement, commands[0], call for. Only the messages of
-// channels that match a predicate count.
+// quietPeriodFor returns how long to delay the acknowledgement commands[0], based on the publishes
+// on other channels that arrived just before or after it. It considers only the channels for which
+// counts returns true.
 func (l *loop) quietPeriodFor(commands []command, counts func(*session.Channel) bool) time.Duration {
 	onOtherChannel := func(id, own uint16) bool {
-		ch := l.session.Channel(id) // nil if channel.open is among the commands
+		ch := l.session.Channel(id) // nil if the batch's channel.open hasn't run yet
 		return id != 0 && id != own && (ch == nil || counts(ch))
 	}
 	continues := func(cmd command) bool {
@@ -93,8 +102,9 @@ func (l *loop) quietPeriodFor(commands []command, counts func(*session.Channel) 
 	return 0
 }
 
-// awaitOvertaken decides the messages that an acknowledgement may have overtaken; see [loop.awaitOwnPublishes]. If one of them
-// proves that the worker does not wait for its confirms, further ones may follow.
+// awaitOvertaken reads and processes the messages that an acknowledgement may have overtaken; see
+// [loop.awaitOwnPublishes]. If those messages reveal that the worker doesn't wait for its confirms,
+// it waits a second time, because more messages may follow.
 func (l *loop) awaitOvertaken(quiet time.Duration, yield func() bool) {
 	l.awaitOwnPublishes(quiet, yield)
 	o := &l.reordering
@@ -104,7 +114,8 @@ func (l *loop) awaitOvertaken(quiet time.Duration, yield func() bool) {
 	}
 }
 
-// recordPositions records where commands were read among the messages of the connection.
+// recordPositions sets partialChannel and prevPublishChannel on each command. The loop uses these
+// fields to detect an acknowledgement that may have overtaken a message.
 func (a *assembler) recordPositions(commands []command) {
 	var incomplete uint16
 	for incomplete = range a.open {

@@ -2,20 +2,22 @@ package rabbit
 
 import "time"
 
-// unblockGrace is how long arrival bounds are not enforced after the broker has unblocked a
-// connection. The broker first reads the frames that waited.
+// unblockGrace is how long message deadlines stay suspended after the broker unblocks a connection.
+// The broker needs this time to read the frames that queued up during the alarm.
 const unblockGrace = 10 * time.Second
 
-// alarm tracks a memory or disk alarm of the broker on one connection.
+// alarm tracks whether a RabbitMQ memory or disk alarm is blocking a connection.
 type alarm struct {
-	// blocked is set between connection.blocked and connection.unblocked. freed is the time of the last unblock.
+	// blocked is set between connection.blocked and connection.unblocked. unblockedAt is the time
+	// of the most recent connection.unblocked.
 	blocked     bool
 	unblockedAt time.Time
-	// leaseLost is set if a lease was lost during the current awaitBroker.
+	// leaseLost is set if a lease was lost during the current call to [loop.awaitBroker].
 	leaseLost bool
 }
 
-// suspendsDeadlines reports whether the broker may take longer than the arrival bound.
+// suspendsDeadlines reports whether message deadlines are suspended because the broker is blocking
+// the connection, or unblocked it less than unblockGrace ago.
 func (a *alarm) suspendsDeadlines(now time.Time) bool {
 	return a.blocked || now.Sub(a.unblockedAt) < unblockGrace
 }
@@ -32,12 +34,14 @@ func (l *loop) onBlocked(blocked bool) {
 	l.log.Info("RabbitMQ has unblocked a connection")
 }
 
-// awaitBroker handles events until a condition that depends on the broker holds, or the broker connection is lost. On a
-// blocked connection a lost lease also ends the wait: the store then refuses the messages, and the worker is told at once.
+// awaitBroker handles events until met returns true or the broker connection is lost. While the
+// broker is blocking the connection, it also returns when a lease is lost, so that the store can
+// refuse that lease's messages and the worker finds out immediately.
 func (l *loop) awaitBroker(met func() bool) {
 	l.alarm.leaseLost = false
 	l.await(func() bool { return met() || l.session.BrokerLost() || l.alarm.blocked && l.alarm.leaseLost })
 }
 
-// awaitUnblocked waits until the broker unblocks the connection, as the worker would without the sidecar.
+// awaitUnblocked waits until the broker unblocks the connection. A worker connected directly to the
+// broker would have to wait in the same way.
 func (l *loop) awaitUnblocked() { l.awaitBroker(func() bool { return !l.alarm.blocked }) }

@@ -7,7 +7,8 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// attemptMessage returns the parts of a message by which package runs finds its job.
+// attemptMessage extracts the message fields that package runs uses to match a message to a job
+// attempt.
 func attemptMessage(exchange, routingKey string, props *wire.Properties, body []byte) runs.Message {
 	m := runs.Message{Exchange: exchange, RoutingKey: routingKey, Header: dispatch.Headers(props), Body: body}
 	m.ReplyTo, _ = props.ReplyTo()
@@ -18,7 +19,8 @@ func attemptMessage(exchange, routingKey string, props *wire.Properties, body []
 	return m
 }
 
-// attemptMessageOf is attemptMessage for a worker's publish.
+// attemptMessageOf calls attemptMessage for a message that the worker has published, and adds the
+// lease ID from the message's header.
 func attemptMessageOf(p *settle.Message) runs.Message {
 	m := attemptMessage(p.Exchange, p.RoutingKey, p.Props, p.Body)
 	m.LeaseID = directivesOf(p).lease

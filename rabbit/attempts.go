@@ -13,18 +13,20 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// trackedJob wraps a job and records its runs, so that the job's copy and reply can be recognized. Only the loop calls the
-// methods that it overrides.
+// trackedJob wraps a job and records each of its attempts, so that retry messages and replies from
+// the worker can be matched to the attempt that published them. Only the loop goroutine calls the
+// overridden methods.
 type trackedJob struct {
 	jobs.Job
 	table        *runs.Table
 	info         runs.Job
 	fingerprints *runs.Fingerprints
-	// attempt is nil while the worker does not have the job.
+	// attempt is the current attempt, or nil while the job isn't at the worker.
 	attempt *runs.Attempt
 }
 
-// addTrackedJob adds a job whose runs are recorded, unless its message cannot be read.
+// addTrackedJob adds a job to the scheduler and wraps it in a trackedJob. If the message's
+// properties can't be parsed, it returns the job unwrapped.
 func (l *loop) addTrackedJob(r jobs.Request, a *dispatch.Arrival) jobs.Job {
 	m, props := a.Content()
 	r.Kind, r.MessageID, r.Traceparent = l.opts.Policy().KindOf(m), m.ID(), traceparentOf(m)
@@ -42,7 +44,8 @@ func (l *loop) addTrackedJob(r jobs.Request, a *dispatch.Arrival) jobs.Job {
 	}
 }
 
-// traceparentOf returns the trace of a job. A later version of the header may be longer, but only its beginning is read.
+// traceparentOf returns a job's traceparent header, truncated to the 55 characters of the current
+// W3C format. Future versions of the format may be longer, but the sidecar reads only this prefix.
 func traceparentOf(m policy.Delivery) string {
 	const length = 55
 	if m.Header == nil {
@@ -71,7 +74,7 @@ func (j *trackedJob) Deliver() bool {
 	return true
 }
 
-// end ends the current run, if there is one.
+// end records the outcome of the job's current attempt, if there is one.
 func (j *trackedJob) end(how runs.Outcome) {
 	if j.attempt != nil {
 		j.table.End(j.attempt, how)
@@ -79,10 +82,12 @@ func (j *trackedJob) end(how runs.Outcome) {
 	}
 }
 
-// Complete implements [jobs.Job]. If the worker's ack or reject was forwarded, [completeAttempts] has already ended the run.
+// Complete implements [jobs.Job]. If the worker's ack or reject was forwarded to the broker,
+// [completeAttempts] has already ended the attempt. Otherwise Complete invalidates the attempt.
 func (j *trackedJob) Complete() {
 	if j.attempt != nil && j.info.WithJob {
-		// The pause before a rerun lets a message that follows the acknowledgement arrive before the next run starts.
+		// Marking the job adds a delay before its retry. Any message that the worker publishes just
+		// after its acknowledgement can then arrive before the next attempt starts.
 		j.MarkForRetry(jobs.AckRefused)
 	}
 	j.end(runs.Invalidated)
@@ -101,7 +106,8 @@ func (j *trackedJob) Abandon() {
 	j.Job.Abandon()
 }
 
-// allSentRetryMessage reports whether every job of an acknowledgement has sent its own copy.
+// allSentRetryMessage reports whether every job that ackGroup acknowledges has published a retry
+// message (a copy of itself).
 func allSentRetryMessage(ackGroup *dispatch.AckGroup) bool {
 	all := ackGroup.Jobs()
 	return len(all) > 0 && !slices.ContainsFunc(all, func(job jobs.Job) bool {
@@ -110,33 +116,36 @@ func allSentRetryMessage(ackGroup *dispatch.AckGroup) bool {
 	})
 }
 
-// completeAttempts ends the runs of jobs whose ack or reject is forwarded to the broker unchanged.
+// completeAttempts ends the current attempts of the jobs in ackGroup, whose ack or reject is being
+// forwarded to the broker unchanged. It does nothing if the jobs must be retried.
 func completeAttempts(ackGroup *dispatch.AckGroup) {
 	if ackGroup.NeedsRetry() {
 		return
 	}
 	for _, job := range ackGroup.Jobs() {
-		// A requeue does not pass the gate, so the run's lease may have been lost.
+		// A requeue isn't checked by the gate, so check here whether the attempt has lost its
+		// lease.
 		if j, ok := job.(*trackedJob); ok && j.attempt != nil && !(ackGroup.Requeue && j.attempt.NeedsRetry()) {
 			j.end(runs.Forwarded)
 		}
 	}
 }
 
-// maxComparedBody bounds the body of a delivery that is compared with the runs of jobs.
+// maxComparedBody is the size of the largest delivery body that is compared with recorded job
+// attempts.
 const maxComparedBody = 1 << 20
 
 // partialDelivery is a delivery whose frames are still arriving.
 type partialDelivery struct {
 	runs.Message
-	// left is the number of bytes of the body that are still to come.
+	// left is the number of body bytes that haven't arrived yet.
 	left uint64
-	// plain is set if the queue's deliveries get no leases.
+	// plain is set if the sidecar doesn't acquire leases for deliveries from this queue.
 	plain bool
 }
 
-// collectDelivery collects the deliveries of all queues and reports them to the table of runs, because a job can return through
-// a delay queue.
+// collectDelivery assembles deliveries from their frames and reports them to the attempt table. It
+// covers all queues, including unfenced ones, because a job can come back through a delay queue.
 func (l *loop) collectDelivery(f wire.Frame) {
 	id := f.Channel()
 	a := l.partialDeliveries[id]

@@ -9,32 +9,37 @@ import (
 )
 
 const (
-	// sendBuffer bounds the bytes that a worker can have written and that have not reached the sidecar's socket. It is twice
-	// the largest send buffer under Linux's defaults.
+	// sendBuffer is an upper bound on the bytes that a worker has written but that haven't reached
+	// the sidecar's socket yet. It is twice the largest TCP send buffer under Linux's defaults.
 	sendBuffer = 8 << 20
-	// partialMessageWait is how long a barrier waits for the remaining frames of a message. After that the message counts as sent
-	// after the barrier.
+	// partialMessageWait is how long a barrier waits for the remaining frames of a partly received
+	// message. If they take longer, the message is treated as sent after the barrier.
 	partialMessageWait = 500 * time.Millisecond
 )
 
-// barrier is a position in a worker's connection, behind all bytes that the worker had sent at one moment. An
-// acknowledgement waits until the publishes before the barrier are decided.
+// barrier marks the point in a connection's byte stream that follows everything the worker had sent
+// when the barrier was added. A job's acknowledgement is delayed until all publishes before the
+// barrier have been accepted or refused, because they may need the job's lease.
 type barrier struct {
 	in *intake
-	// bytes is an upper bound of the barrier's byte offset in the connection. results is the number of publishes and
-	// tx.commits before the barrier.
+	// bytes is an upper bound on the barrier's byte offset in the connection. publishes is the
+	// number of publishes and tx.commits before the barrier.
 	bytes, publishes int64
-	// quiet is how long the socket must be empty before the barrier gets its position. idle is how long it has been empty, and
-	// belongs to the client reader. decidedBefore is the intake's count when the barrier was set.
+	// quiet is how long the socket must be idle before the barrier's position is fixed. idle is the
+	// idle time so far, and only the client reader accesses it. decidedBefore is the value of
+	// intake.decided when the barrier was added.
 	quiet, idle   time.Duration
 	decidedBefore int64
-	// forDocument is set for the barrier of a document, which is passed as soon as it has its position; see documentwait.go.
+	// forDocument is set if a CouchDB write is waiting for the barrier. Such a barrier is passed as
+	// soon as all bytes before it have been read; see documentwait.go.
 	forDocument bool
-	// passed is closed when all publishes and tx.commits before the barrier are decided.
+	// passed is closed once all publishes and tx.commits before the barrier have been accepted or
+	// refused.
 	passed chan struct{}
 }
 
-// isPassed reports whether all publishes and tx.commits before the barrier are decided.
+// isPassed reports whether all publishes and tx.commits before the barrier have been accepted or
+// refused.
 func (m *barrier) isPassed() bool {
 	select {
 	case <-m.passed:
@@ -44,7 +49,8 @@ func (m *barrier) isPassed() bool {
 	}
 }
 
-// quietLeft returns how much longer the connection must be idle before a barrier gets its position. in.mu must be held.
+// quietLeft returns how much longer the connection must be idle before the barrier's position can
+// be fixed. m.in.mu must be held.
 func (m *barrier) quietLeft() time.Duration {
 	if m.quiet > 0 && m.in.read > m.decidedBefore {
 		return fullQuietPeriod - m.idle
@@ -52,11 +58,12 @@ func (m *barrier) quietLeft() time.Duration {
 	return m.quiet - m.idle
 }
 
-// addBarrier sets a barrier behind the bytes that the worker has sent so far. It returns nil if the connection belongs to
-// another worker.
+// addBarrier adds a barrier after the bytes that the given worker has sent so far. It returns nil
+// if the connection belongs to a different worker.
 func (in *intake) addBarrier(of *workers.Worker) *barrier { return in.addQuietBarrier(of, 0) }
 
-// addQuietBarrier is addBarrier for a client that may still have earlier messages in its own buffers.
+// addQuietBarrier is like addBarrier, but also waits for the connection to be idle for quiet. It is
+// for client libraries that may still hold earlier messages in their own buffers.
 func (in *intake) addQuietBarrier(of *workers.Worker, quiet time.Duration) *barrier {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -66,16 +73,18 @@ func (in *intake) addQuietBarrier(of *workers.Worker, quiet time.Duration) *barr
 	return in.requestBarrier(&barrier{quiet: quiet})
 }
 
-// addDocumentBarrier sets a barrier that is passed when the bytes before it are read. It returns nil if the connection can have no
-// publish without a confirm.
+// addDocumentBarrier adds a barrier that is passed once the bytes the worker has sent so far have
+// been read. It returns nil if the connection has neither fire-and-forget channels nor pending
+// fire-and-forget messages.
 func (in *intake) addDocumentBarrier() *barrier {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(in.plainChannels) == 0 && len(in.fireAndForget) == 0 {
 		return nil
 	}
-	// A reader that stands still would collect a barrier for each request. The latest barrier can move, unless the reader
-	// is placing it.
+	// Move the last document barrier forward instead of adding another, so that a blocked reader
+	// doesn't accumulate one barrier per request. A barrier can't be moved while the reader is
+	// positioning it.
 	if n := len(in.pending); n > in.positioning && in.pending[n-1].forDocument {
 		in.pending[n-1].bytes = in.sentUpperBound()
 		return in.pending[n-1]
@@ -83,14 +92,16 @@ func (in *intake) addDocumentBarrier() *barrier {
 	return in.requestBarrier(&barrier{forDocument: true})
 }
 
-// blocksDocument reports whether a document may wait for the connection's unread bytes.
+// blocksDocument reports whether a CouchDB write may be waiting for this connection's unread bytes
+// to be read.
 func (in *intake) blocksDocument() bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return slices.ContainsFunc(in.pending, func(m *barrier) bool { return m.forDocument })
 }
 
-// requestBarrier adds a barrier, and has the client reader find its position. in.mu must be held.
+// requestBarrier adds m. If its position in the stream isn't known yet, requestBarrier wakes the
+// client reader to determine it. in.mu must be held.
 func (in *intake) requestBarrier(m *barrier) *barrier {
 	m.in, m.passed, m.decidedBefore = in, make(chan struct{}), in.decided
 	positionKnown := !in.reading || m.quiet == 0 && len(in.pending) == 0 && in.stillDrained()
@@ -100,21 +111,24 @@ func (in *intake) requestBarrier(m *barrier) *barrier {
 		return m
 	}
 	m.bytes = in.sentUpperBound()
-	// Interrupt the read. Only the reader knows whether it has just taken bytes out of the socket.
+	// Interrupt the client reader's current read. The reader must position the barrier itself,
+	// because only it knows whether it has just taken bytes from the socket.
 	_ = in.conn.SetReadDeadline(time.Unix(1, 0))
 	return m
 }
 
-// sentUpperBound returns an upper bound of the bytes that the worker has written. in.mu must be held.
+// sentUpperBound returns an upper bound on the total bytes that the worker has written to the
+// connection. in.mu must be held.
 func (in *intake) sentUpperBound() int64 { return in.bytes + int64(unread(in.conn)) + sendBuffer }
 
-// stillDrained reports whether the reader is known to have passed on every byte that has arrived. in.mu must be held.
+// stillDrained reports whether no bytes have arrived since the client reader last found the socket
+// empty between two messages. in.mu must be held.
 func (in *intake) stillDrained() bool {
 	return in.drainedAt != 0 && in.drainedAt == in.received(in.conn)
 }
 
-// drain reads bytes that the worker had sent before the oldest barriers. If there are none, it fixes the position of these
-// barriers, and returns neither bytes nor an error.
+// drain reads bytes that the worker may have sent before the oldest pending barriers were added. If
+// no such bytes remain, it fixes the position of those barriers and returns (0, nil).
 func (in *intake) drain(p []byte, barriers int) (int, error) {
 	in.mu.Lock()
 	in.positioning = barriers
@@ -125,7 +139,8 @@ func (in *intake) drain(p []byte, barriers int) (int, error) {
 	if beyond {
 		barriers = 1
 	}
-	// The count is read before the socket. In the other order it could include bytes that are still unread.
+	// Get the received-byte count before reading from the socket. In the opposite order, the count
+	// could include bytes that are still unread.
 	var drainedAt uint64
 	if in.betweenMessages && !beyond {
 		drainedAt = in.received(in.conn)
@@ -158,15 +173,16 @@ func (in *intake) drain(p []byte, barriers int) (int, error) {
 	return 0, in.setReadDeadline(0)
 }
 
-// pendingBarriers counts the barriers whose position is not known yet.
+// pendingBarriers returns the number of barriers whose position in the stream isn't known yet.
 func (in *intake) pendingBarriers() int {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	return len(in.pending)
 }
 
-// positionBarriers positions the oldest n new barriers behind the publishes that were read so far. It then signals every barrier whose
-// publishes are all decided. in.mu must be held.
+// positionBarriers places the n oldest pending barriers after the publishes read so far. It then
+// signals every barrier whose preceding publishes have all been accepted or refused. in.mu must be
+// held.
 func (in *intake) positionBarriers(n int) {
 	for _, m := range in.pending[:n] {
 		if in.positioned = append(in.positioned, m); !m.forDocument {

@@ -10,47 +10,54 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// batch is a sequence of the worker's commands that are decided together.
+// batch is a sequence of worker commands that are checked against the policy and the gate together.
 type batch struct {
-	// admissions[i] belongs to commands[i]. Commands beyond the last admission go into the next batch.
+	// admissions[i] is the result for commands[i]. If admissions is shorter than commands, the
+	// remaining commands move to the next batch.
 	commands   []command
 	admissions []admission
-	// resolved counts the commands whose leases are known. decision is the policy's decision for the next command.
+	// resolved is the number of commands whose leases have been looked up. decision is the policy's
+	// decision for the next command, commands[resolved].
 	resolved int
 	decision policy.Decision
-	// leaseDeadline is the deadline until which the commands wait for leases that somebody else holds.
+	// leaseDeadline is when the commands stop waiting for leases that another owner holds.
 	leaseDeadline time.Time
-	// presence is the name of the presence queue.
+	// presence is the name of the connection's presence queue, as recorded in the batch's commits.
 	presence string
 	groups   []*group
-	// completed counts the groups whose Begin has returned.
+	// completed counts the batch's Begin calls that have returned.
 	completed int
-	// retriesBegin is set when a refusal or the end of the connection could make a job run again, or lose a message without a
-	// confirm.
+	// retriesBegin is set if a Begin that is slow or times out should be retried. That is the case
+	// when refusing the message or closing the connection could force a job to be retried, or lose
+	// a fire-and-forget message.
 	retriesBegin bool
-	// deadline is when the batch stops retrying Begins that the store accepts too late.
+	// deadline is when the batch stops retrying commits that the store accepts too late to be sent.
 	deadline time.Time
 }
 
-// group has the commands of a batch that need the same lease. They share one Begin.
+// group is the set of commands in a batch that need the same lease. They share one Begin call.
 type group struct {
-	// indexes has the indexes of the commands in the batch. left counts those that were not executed yet.
+	// indexes lists the group's commands by their index in the batch. left is how many of them
+	// haven't been executed yet.
 	indexes []int
 	left    int
-	// canReleaseForAck is the result of [batch.canReleaseForAck], from before the batch's Begins have changed any admission.
+	// canReleaseForAck caches the result of [batch.canReleaseForAck], which must be computed before
+	// the batch's Begin calls start modifying the admissions.
 	canReleaseForAck bool
-	// cancel ends the Begin early; done is set when it has ended.
+	// cancel aborts the group's Begin call. done is set once the call has returned.
 	cancel context.CancelFunc
 	done   bool
-	// withdrawn is set if the commits were cancelled before their deadline. They get another Begin when their turn comes.
+	// withdrawn is set if the group's commits were cancelled before their deadline. Begin is called
+	// again when the loop reaches the group's next command.
 	withdrawn bool
 }
 
-// mustNotWait reports whether the next publish must not wait for a lease that somebody else holds. That is so after the
-// batch's deadline, and if earlier commands of the batch hold leases.
+// mustNotWait reports whether the next publish must fail immediately if another owner holds its
+// lease. It returns true once leaseDeadline has passed, or if earlier commands in the batch already
+// hold leases.
 func (b *batch) mustNotWait() bool { return len(b.groups) > 0 || time.Now().After(b.leaseDeadline) }
 
-// join adds a command to the group of its lease.
+// join adds command i to the group for its lease, creating the group if necessary.
 func (b *batch) join(i int) {
 	adm := &b.admissions[i]
 	n := slices.IndexFunc(b.groups, func(g *group) bool { return b.admissions[g.indexes[0]].ref == adm.ref })
@@ -61,8 +68,8 @@ func (b *batch) join(i int) {
 	adm.group, g.indexes, g.left = g, append(g.indexes, i), g.left+1
 }
 
-// tightestDeadline returns the shortest time left to send among the accepted messages that were not executed yet. found is
-// false if there is no such message.
+// tightestDeadline returns the time until the earliest send deadline among the batch's accepted
+// messages that haven't been executed yet. found is false if there are no such messages.
 func (b *batch) tightestDeadline() (least time.Duration, found bool) {
 	for _, g := range b.groups {
 		if !g.done || g.left == 0 || g.withdrawn {
@@ -80,7 +87,8 @@ func (b *batch) tightestDeadline() (least time.Duration, found bool) {
 	return least, found
 }
 
-// accept calls the gate for the commands at the given indexes, which share one lease. It changes only their admissions.
+// accept submits the commands at the given indexes to the gate. They must all use the same lease.
+// It stores the results in their admissions, and modifies nothing else in the batch.
 func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
 	out := b.admissions
 	first := make(map[string]bool)
@@ -89,7 +97,7 @@ func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
 	for _, i := range at {
 		id := out[i].commit.ID
 		if first[id] {
-			// The batch has an earlier message with the same id.
+			// An earlier message in this batch has the same commit ID, so refuse this duplicate.
 			out[i].err = &leaseclient.Error{
 				Code: leaseclient.CodeOutcomeUnknown, Op: "begin", RetryAfter: time.Second,
 				Detail: "an earlier message with this id is still on its way",
@@ -97,14 +105,15 @@ func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
 			continue
 		}
 		if out[i].repeatable {
-			first[id] = true // the ids of all other messages are random
+			first[id] = true // other commit IDs are random, so can't collide
 		}
 		fresh = append(fresh, i)
 		commits = append(commits, out[i].commit)
 	}
 	as, err := g.accept(ctx, out[at[0]].ref, b.presence, commits)
 	if err != nil && len(fresh) > 1 && isReusedID(err) {
-		// One reused message id must not fail the other messages, so each one gets its own Begin.
+		// Retry each message with its own Begin call, so that one reused message ID doesn't make
+		// the other messages fail.
 		for _, i := range fresh {
 			b.accept(ctx, g, []int{i})
 		}
@@ -119,7 +128,7 @@ func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
 	}
 }
 
-// isReusedID reports whether a Begin was refused because a commit id was used before.
+// isReusedID reports whether Begin failed because one of the commit IDs had been used before.
 func isReusedID(err error) bool {
 	_, inFlight := errors.AsType[*leaseclient.InFlightError](err)
 	return inFlight || leaseclient.CodeOf(err) == leaseclient.CodeIdempotencyConflict

@@ -2,23 +2,28 @@ package rabbit
 
 import "sync/atomic"
 
-// Limits of the batches that wait while the loop is at work on an earlier one.
+// These limits bound how far the client reader can read ahead while the loop is busy with an
+// earlier batch.
 const (
-	// readAhead batches may always wait.
+	// readAhead is the number of batches that can always be queued, regardless of their size.
 	readAhead = 3
-	// More batches may wait below these two limits. So messages that are sent one by one get about the room of a burst, and
-	// a document need not wait for them unless they are of its lease (documentwait.go).
+	// More than readAhead batches can be queued while their total stays below readAheadCommands and
+	// readAheadBytes. A worker that publishes one message at a time thus gets about as much
+	// read-ahead as one that publishes in bursts. This matters because a CouchDB write may have to
+	// wait for unread messages of any lease, but waits only for its own lease's messages once they
+	// have been read (see documentwait.go).
 	readAheadCommands = readAhead * batchCommands
 	readAheadBytes    = 256 << 10
 )
 
 // batchQueue passes batches from the client reader to the loop. Any goroutine may call isFull.
 type batchQueue struct {
-	// waiting is closed when the client reader has exited. The loop passes each batch that it receives to take.
+	// waiting holds the queued batches, and is closed when the client reader exits. The loop must
+	// call take with each batch that it receives from this channel.
 	waiting chan []command
-	// commands and bytes count the content of the waiting batches.
+	// commands and bytes are the total command count and size of the queued batches.
 	commands, bytes atomic.Int64
-	// taken has a value after each take.
+	// taken is signaled by each call to take, to wake up a blocked put.
 	taken chan struct{}
 }
 
@@ -26,13 +31,13 @@ func newBatchQueue() *batchQueue {
 	return &batchQueue{waiting: make(chan []command, readAheadCommands), taken: make(chan struct{}, 1)}
 }
 
-// isFull reports whether the next batch must wait for the loop.
+// isFull reports whether the queue has reached its read-ahead limits, so that put would block.
 func (q *batchQueue) isFull() bool {
 	beyondLimits := q.commands.Load() >= readAheadCommands || q.bytes.Load() >= readAheadBytes
 	return len(q.waiting) >= readAhead && beyondLimits
 }
 
-// put waits for room, and adds a batch. The batch must not be empty.
+// put adds a batch to the queue, blocking while the queue is full. The batch must not be empty.
 func (q *batchQueue) put(batch []command) {
 	for q.isFull() {
 		<-q.taken
@@ -42,7 +47,8 @@ func (q *batchQueue) put(batch []command) {
 	q.waiting <- batch
 }
 
-// take returns a batch that was received from waiting, joined with later ones, and frees their room.
+// take merges a batch received from q.waiting with the batches queued after it, frees their space
+// in the queue, and returns the merged batch.
 func (q *batchQueue) take(batch []command) []command {
 	batch = appendQueued(batch, q.waiting)
 	q.commands.Add(-int64(len(batch)))
@@ -54,8 +60,9 @@ func (q *batchQueue) take(batch []command) []command {
 	return batch
 }
 
-// appendQueued adds the commands that were read while the last batch was decided. One Begin for many messages costs the
-// store little more than one for a few.
+// appendQueued appends already queued batches to commands, up to the batch size limits. Larger
+// batches are more efficient, because a Begin call for many messages costs the store little more
+// than a call for a few.
 func appendQueued(commands []command, batches <-chan []command) []command {
 	for size := sizeOf(commands); len(commands) <= batchCommands && size < batchBytes; {
 		select {
@@ -72,7 +79,7 @@ func appendQueued(commands []command, batches <-chan []command) []command {
 	return commands
 }
 
-// sizeOf is about how many bytes commands take.
+// sizeOf returns the approximate total size of commands in bytes.
 func sizeOf(commands []command) (size int) {
 	for _, cmd := range commands {
 		size += cmd.size()

@@ -7,8 +7,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// recordBrokerClose gives the broker's reason to the jobs of each channel that a frame closes, and logs it if the worker has such jobs.
-// Any other close is the worker's own affair: clients probe for queues with declarations that fail.
+// recordBrokerClose checks whether f is a channel.close or connection.close from the broker. If so,
+// it records the broker's reason on the jobs of the affected channels, and logs a warning if any of
+// those jobs are at the worker. Other closes aren't logged, because clients routinely test whether
+// a queue exists with a declaration that fails.
 func (l *loop) recordBrokerClose(f wire.Frame) {
 	closesAll := f.Method() == wire.ConnectionClose
 	if !closesAll && f.Method() != wire.ChannelClose {

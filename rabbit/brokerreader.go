@@ -8,15 +8,16 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// readBroker reads frames from the broker and posts them to the loop. It keeps reading after the worker has disconnected,
-// because confirms may be pending.
+// readBroker reads frames from the broker and posts them to the loop. It keeps reading after the
+// worker has disconnected, because confirms may still be pending.
 func (c *conn) readBroker() {
 	var set time.Time
 	var err error
 	for ending := false; err == nil; {
-		// A broker that is silent for longer than the heartbeat allows is gone. While the connection is
-		// being closed, closeBroker bounds the time instead. The deadline is set once more when the closing
-		// begins, since it may have passed while the reader waited for room in the worker's queue.
+		// Treat the broker as lost if it is silent for longer than the heartbeat allows. When the
+		// connection starts closing, set the deadline one last time, because it may have expired
+		// while this goroutine was waiting for a slow worker. After that, closeBroker controls the
+		// deadline.
 		if now := time.Now(); now.Sub(set) > c.upHeartbeat/4 && !ending {
 			set, ending = now, c.loop.closing.Load() && !c.flushing.Load()
 			_ = c.up.SetReadDeadline(now.Add(c.silenceLimit(ending)))
@@ -33,8 +34,10 @@ func (c *conn) readBroker() {
 	c.post(func(l *loop) { l.onBrokerEnd(err) })
 }
 
-// readFrames blocks for one frame, and adds the complete frames in the buffer. fills is false if all of them are frames that
-// the sidecar itself waits for, such as confirms. A slow worker must not delay further such frames.
+// readFrames blocks until one frame arrives, and returns it with any other complete frames in the
+// buffer. fills reports whether the frames add to the worker's queue enough to need backpressure.
+// It is false if they are all frames that the sidecar itself waits for, such as confirms, which a
+// slow worker must not delay.
 func (c *conn) readFrames() (frames []wire.Frame, fills bool, err error) {
 	for more := true; more; more = hasFrame(c.ur) {
 		f, err := wire.ReadFrame(c.ur, c.upFrameMax+wire.Overhead)
@@ -52,7 +55,8 @@ func (c *conn) readFrames() (frames []wire.Frame, fills bool, err error) {
 			failpoint.Hit("rabbit.after-effect")
 		case wire.ChannelClose, wire.ChannelCloseOK:
 		case wire.ConnectionCloseOK:
-			// The broker sends nothing more, and waits until the sidecar closes the socket.
+			// After connection.close-ok, the broker sends nothing more and waits for the sidecar to
+			// close the socket.
 			return frames, fills, io.EOF
 		default:
 			fills = fills || f.Channel() != 0 && f.Channel() != c.ownChannel

@@ -19,12 +19,13 @@ import (
 const (
 	batchCommands = 128
 	batchBytes    = 1 << 20
-	// maxPartialBytes bounds the bytes of incomplete messages on all channels together. If the maximum message size is larger, that
-	// size is the limit.
+	// maxPartialBytes limits the total size of partly received messages across a connection's
+	// channels. If the maximum message size is larger, that size is used as the limit instead.
 	maxPartialBytes = 64 << 20
 )
 
-// protocolError is a protocol violation that ends the connection. It has the reply code that a broker would use.
+// protocolError is an AMQP protocol violation that closes the connection. code is the reply code
+// that a broker would send for it.
 type protocolError struct {
 	code uint16
 	text string
@@ -32,7 +33,8 @@ type protocolError struct {
 
 func (e *protocolError) Error() string { return fmt.Sprintf("%d %s", e.code, e.text) }
 
-// asProtocolError returns the protocol violation that has caused a read error, or nil for any other error.
+// asProtocolError converts a read error to a protocolError. It returns nil if the error wasn't
+// caused by a protocol violation.
 func asProtocolError(err error) *protocolError {
 	if pe, ok := errors.AsType[*protocolError](err); ok {
 		return pe
@@ -82,8 +84,8 @@ func (c *conn) readClient() {
 	}
 }
 
-// partialPublish is a publish that is being read. header is set once its content header has arrived. raw then has the properties,
-// and want the size of the body.
+// partialPublish is a publish whose frames are still being read. header is set once the content
+// header has arrived. From then on, raw holds the encoded properties and want is the body size.
 type partialPublish struct {
 	publish wire.Publish
 	began   time.Time
@@ -91,21 +93,24 @@ type partialPublish struct {
 	raw     []byte
 	want    uint64
 	body    []byte
-	// got counts the body bytes that have arrived. reserved and dropped are copied to the [command].
+	// got is the number of body bytes received so far. reserved and dropped become the reserved and
+	// dropErr fields of the finished [command].
 	got      uint64
 	reserved int64
 	dropped  error
 }
 
-// assembler puts frames together into commands. It belongs to the client reader.
+// assembler assembles a worker's frames into commands. Only the client reader uses it.
 type assembler struct {
 	maxMessage int
-	// reserve is [conn.reserve].
+	// reserve reserves memory for an incoming message; see [conn.reserve].
 	reserve func(size int, mayWait bool) (int64, error)
-	// open has the incomplete messages, by channel. held counts their body bytes that have arrived.
+	// open holds the partly received messages, by channel. partialBytes is the total of their body
+	// bytes received so far.
 	open         map[uint16]*partialPublish
 	partialBytes int
-	// lastPublishChannel is the channel of the latest command, if that was a publish.
+	// lastPublishChannel is the channel of the most recent command if it was a publish, and zero
+	// otherwise.
 	lastPublishChannel uint16
 }
 
@@ -113,8 +118,9 @@ func newAssembler(maxMessage int, reserve func(size int, mayWait bool) (int64, e
 	return &assembler{maxMessage: maxMessage, reserve: reserve, open: make(map[uint16]*partialPublish)}
 }
 
-// add consumes a frame, and returns the command that it completes. ok is false for a heartbeat, and if the message has
-// further frames. mayWait lets a content header wait for memory.
+// add consumes a frame and returns the command that the frame completes. ok is false for a
+// heartbeat, or if the message needs more frames. If mayWait is set, add may block on a content
+// header until there is memory for the message.
 func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err error) {
 	ch := f.Channel()
 	c := a.open[ch]
@@ -175,7 +181,7 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 		case c.body == nil && c.got == c.want:
 			c.body = p
 		case c.body == nil && len(a.open) == 1:
-			c.body = append(make([]byte, 0, c.want), p...) // the budget has reserved this much
+			c.body = append(make([]byte, 0, c.want), p...) // already reserved in the memory budget
 		default:
 			c.body = append(c.body, p...)
 		}
@@ -183,7 +189,8 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 	}
 }
 
-// finish returns a message when its body is complete.
+// finish returns the command for publish c if its whole body has arrived. Otherwise it returns
+// false.
 func (a *assembler) finish(ch uint16, c *partialPublish) (command, bool, error) {
 	if c.got < c.want {
 		return command{}, false, nil
@@ -198,8 +205,9 @@ func (a *assembler) finish(ch uint16, c *partialPublish) (command, bool, error) 
 	return command{channel: ch, method: wire.BasicPublish, publish: m, began: c.began, reserved: c.reserved, dropErr: c.dropped}, true, nil
 }
 
-// readBatch blocks for the first command, and then adds those that are already in the
-// buffer. It may return commands together with an error. before is called when a read may block.
+// readBatch blocks until one command arrives, and returns it with any further commands that are
+// already buffered. It may return both commands and an error. It calls before ahead of each read
+// that may block.
 func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error) ([]command, error) {
 	var commands []command
 	size := 0
@@ -212,7 +220,8 @@ func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error)
 				return nil, err
 			}
 		}
-		// Return the commands before a large message waits for memory. They may hold the memory that it waits for.
+		// Return the commands read so far before starting on a large message. The message may have
+		// to wait for memory that these commands are holding.
 		if len(commands) > 0 && nextIsLargeHeader(r) {
 			return commands, nil
 		}
@@ -234,7 +243,7 @@ func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error)
 	}
 }
 
-// hasFrame reports whether the buffer has a complete frame, so that reading it does not block.
+// hasFrame reports whether r has buffered a complete frame, which can be read without blocking.
 func hasFrame(r *bufio.Reader) bool {
 	if r.Buffered() < 7 {
 		return false
@@ -246,7 +255,8 @@ func hasFrame(r *bufio.Reader) bool {
 	return uint64(r.Buffered()) >= uint64(binary.BigEndian.Uint32(head[3:]))+wire.Overhead
 }
 
-// nextIsLargeHeader reports whether the next frame is the header of a message that is larger than the buffer.
+// nextIsLargeHeader reports whether the next frame is the content header of a message whose body is
+// larger than r's buffer.
 func nextIsLargeHeader(r *bufio.Reader) bool {
 	const sizeAt = 7 + 4
 	head, err := r.Peek(min(r.Buffered(), sizeAt+8))

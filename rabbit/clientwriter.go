@@ -13,27 +13,32 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// Bounds of the queue to the worker, in bytes.
+// Size limits, in bytes, for the queue of frames waiting to be written to the worker.
 const (
-	// clientQueueSoft is the size above which the broker reader waits for a slow worker.
+	// clientQueueSoft is the queue size above which the sidecar stops reading from the broker until
+	// the worker catches up.
 	clientQueueSoft = 8 << 20
-	// clientQueueLowMemory replaces clientQueueSoft while the memory budget for jobs is short.
+	// clientQueueLowMemory replaces clientQueueSoft while the memory budget for jobs is running
+	// low.
 	clientQueueLowMemory = 64 << 10
-	// clientQueueHard is the size at which a worker that does not read loses its connection. The sidecar adds its own frames
-	// beyond clientQueueSoft: waiting for room could deadlock with a worker that waits for the sidecar.
+	// clientQueueHard is the queue size at which a worker that isn't reading is disconnected. The
+	// queue can grow past clientQueueSoft because the sidecar adds its own frames without blocking.
+	// Blocking could deadlock with a worker that is waiting for the sidecar.
 	clientQueueHard = 64 << 20
 )
 
-// errSlowWorker ends a connection whose worker does not read.
+// errSlowWorker is the reason for closing a connection whose worker has stopped reading.
 var errSlowWorker = errors.New("worker does not read from its connection")
 
-// clientWriter queues frames for the worker, and writes them. Frames of the broker keep their order. The sidecar's own
-// frames wait while a message of the broker is partly queued on their channel.
+// clientWriter queues frames and writes them to the worker. Frames from the broker stay in order.
+// Frames from the sidecar are held back while a broker message is only partly queued on the same
+// channel, because AMQP allows no other frames in the middle of a message.
 type clientWriter struct {
 	conn net.Conn
 	// onBytes is called with the number of bytes that were written.
 	onBytes func(in, out int)
-	// budget is the memory budget of the process. unwritten counts the bytes in the queue and in the current write.
+	// budget is the process-wide memory budget. unwritten counts the bytes that are queued or
+	// currently being written.
 	budget    *budget.Budget
 	unwritten atomic.Int64
 
@@ -41,24 +46,26 @@ type clientWriter struct {
 	cond  *sync.Cond
 	queue net.Buffers
 	size  int
-	// left has, by channel, the number of body bytes that a partly queued message still lacks. It is -1 until the content
-	// header arrives.
+	// left maps each channel with a partly queued message to the number of body bytes still
+	// missing. The value is -1 until the content header arrives.
 	left map[uint16]int64
-	// pending has, by channel, the sidecar's frames that wait for the end of a partly queued message. held is their total
-	// size.
+	// pending holds, by channel, the sidecar's own frames that are waiting for a partly queued
+	// message to be completed. pendingBytes is their total size.
 	pending      map[uint16][]byte
 	pendingBytes int
-	// confirmPending is set while the broker reader must keep reading beyond the soft limit. A confirm may be behind the deliveries
-	// that a slow worker does not read.
+	// confirmPending is set while the sidecar is waiting for a confirm. The broker reader then
+	// ignores the soft limit, because the confirm may be stuck behind deliveries for a slow worker.
 	confirmPending atomic.Bool
-	// nonBlocking is set once the broker connection is gone. Nobody waits for room from then on.
+	// nonBlocking is set once the broker connection is gone. From then on, no caller blocks waiting
+	// for space in the queue.
 	nonBlocking bool
 	closed      bool
 	err         error
 	lastWrite   time.Time
 }
 
-// newClientWriter returns an empty queue. The caller must run write in a goroutine, and stop it with close.
+// newClientWriter returns a clientWriter with an empty queue. The caller must run its write method
+// in a goroutine, and stop it with close.
 func newClientWriter(c net.Conn, onBytes func(in, out int)) *clientWriter {
 	w := &clientWriter{
 		conn: c, onBytes: onBytes, left: make(map[uint16]int64), pending: make(map[uint16][]byte), lastWrite: time.Now(),
@@ -67,7 +74,8 @@ func newClientWriter(c net.Conn, onBytes func(in, out int)) *clientWriter {
 	return w
 }
 
-// push queues a frame of the broker. If the frame cannot be delivered, push interrupts the reader of the worker's socket.
+// push queues a frame from the broker. If the frame can no longer be delivered, push interrupts the
+// goroutine that reads from the worker's socket.
 func (w *clientWriter) push(f wire.Frame) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -99,19 +107,23 @@ func (w *clientWriter) push(f wire.Frame) {
 	}
 }
 
-// isFull reports whether the broker reader must wait for the worker. w.mu must be held.
+// isFull reports whether the broker reader must pause until the worker catches up. w.mu must be
+// held.
 func (w *clientWriter) isFull() bool {
-	// The dispatcher's held deliveries do not count, and the prefetch bounds them. They wait for leases, and the worker that
-	// has such a lease may need a reply of the broker before it can release it.
+	// Deliveries that the dispatcher holds while they wait for leases don't count toward the limit;
+	// the prefetch bounds them instead. Counting them could deadlock, because the worker that holds
+	// such a lease may need a reply from the broker before it can release the lease.
 	return w.size+w.pendingBytes > clientQueueHard || w.overSoftLimit() && !w.confirmPending.Load()
 }
 
-// overSoftLimit reports whether the queue is longer than clientQueueSoft or clientQueueLowMemory allows. w.mu must be held.
+// overSoftLimit reports whether the queue exceeds clientQueueSoft, or clientQueueLowMemory when
+// memory is low. w.mu must be held.
 func (w *clientWriter) overSoftLimit() bool {
 	return w.size > clientQueueSoft || w.size > clientQueueLowMemory && w.budget.ShouldSpillJobs()
 }
 
-// awaitRoom blocks the broker reader while a slow worker's queue is too long.
+// awaitRoom blocks while the queue to the worker is full. The broker reader calls it to apply
+// backpressure.
 func (w *clientWriter) awaitRoom() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -129,8 +141,9 @@ func (w *clientWriter) awaitSoftLimit() {
 	}
 }
 
-// inContent reports whether a message of the broker is partly queued on a channel. Its remaining frames must follow even if
-// the channel has closed, or the worker could not parse any further frame of the channel.
+// inContent reports whether a message from the broker is only partly queued on channel. Its
+// remaining frames must be forwarded even if the channel has closed, or the worker would be unable
+// to parse any later frame on that channel.
 func (w *clientWriter) inContent(channel uint16) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -138,7 +151,8 @@ func (w *clientWriter) inContent(channel uint16) bool {
 	return open
 }
 
-// setConfirmPending records whether a confirm is pending, so that the broker reader must not wait for a slow worker.
+// setConfirmPending records whether the sidecar is waiting for a confirm. While it is, the broker
+// reader ignores the queue's soft limit.
 func (w *clientWriter) setConfirmPending(eager bool) {
 	if was := w.confirmPending.Swap(eager); eager && !was {
 		w.mu.Lock()
@@ -149,7 +163,8 @@ func (w *clientWriter) setConfirmPending(eager bool) {
 	}
 }
 
-// stopBlocking makes all current and future waits for room return. The queue is still written.
+// stopBlocking makes all current and future waits for queue space return immediately. Frames that
+// are already queued are still written.
 func (w *clientWriter) stopBlocking() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -157,7 +172,8 @@ func (w *clientWriter) stopBlocking() {
 	w.cond.Broadcast()
 }
 
-// inject adds frames of the sidecar without waiting. They go to the worker in one write.
+// inject queues frames that the sidecar has generated, without blocking. The worker receives them
+// in a single write.
 func (w *clientWriter) inject(channel uint16, frames []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -171,8 +187,8 @@ func (w *clientWriter) inject(channel uint16, frames []byte) error {
 	return nil
 }
 
-// queueDeliveries queues complete deliveries without blocking. It returns no error, because the writing goroutine notices a broken
-// connection.
+// queueDeliveries queues complete deliveries without blocking. It returns no error, because the
+// writing goroutine detects a broken connection.
 func (w *clientWriter) queueDeliveries(channel uint16, deliveries [][]byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -194,7 +210,7 @@ func (w *clientWriter) addOrDefer(channel uint16, frames []byte) {
 	w.add(frames)
 }
 
-// add appends to the queue. w.mu must be held.
+// add appends b to the queue and wakes the writing goroutine. w.mu must be held.
 func (w *clientWriter) add(b []byte) {
 	w.queue = append(w.queue, b)
 	w.size += len(b)
@@ -231,14 +247,15 @@ func (w *clientWriter) write() {
 	}
 }
 
-// idle returns the time since the last write.
+// idle returns the time since the last write to the worker.
 func (w *clientWriter) idle() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return time.Since(w.lastWrite)
 }
 
-// close stops the writing goroutine once the queue is written, at the latest after linger.
+// close makes the writing goroutine exit once it has flushed the queue, or after linger at the
+// latest.
 func (w *clientWriter) close(linger time.Duration) {
 	_ = w.conn.SetWriteDeadline(time.Now().Add(linger))
 	w.mu.Lock()

@@ -12,8 +12,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// refusedBy returns a predicate for the messages that have caused the broker's channel.close, or nil if the close identifies
-// none. A close has no sequence number, so refusedBy parses its text. The texts are those of RabbitMQ 3.10 to 4.3.
+// refusedBy returns a predicate that matches the messages which could have caused the broker's
+// channel.close, or nil if the close doesn't point to any message. A channel.close carries no
+// sequence number, so refusedBy parses the reply text. It recognizes the texts of RabbitMQ 3.10 to
+// 4.3.
 func refusedBy(cl wire.Close) func(m *settle.Message) bool {
 	_, text, ok := strings.Cut(cl.Text, " - ")
 	if !ok {
@@ -23,7 +25,7 @@ func refusedBy(cl wire.Close) func(m *settle.Message) bool {
 		return func(m *settle.Message) bool { return strings.HasPrefix(text, before+exchangeText(m)) }
 	}
 	if _, after, ok := strings.Cut(text, "access to "); ok && cl.Code == amqp091.AccessRefused {
-		// Later versions of RabbitMQ name the kind of access: "write access to ...".
+		// Newer RabbitMQ versions prefix the kind of access ("write access to ..."), so skip it.
 		text = after
 		if strings.HasPrefix(text, "topic '") {
 			return func(m *settle.Message) bool {
@@ -65,7 +67,8 @@ func exchangeText(m *settle.Message) string {
 	return "exchange '" + m.Exchange + "'"
 }
 
-// refusedMessages is refusedBy for fenced messages. It decodes their exchange and properties from the commit's effect.
+// refusedMessages adapts refusedBy to fenced messages, whose exchange and properties it decodes
+// from the commit's payload.
 func refusedMessages(cl wire.Close) func(*session.Message) bool {
 	is := refusedBy(cl)
 	if is == nil {

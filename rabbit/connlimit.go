@@ -13,7 +13,8 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// maxConnRefusals bounds the surplus connections that are being sent an error. Further ones are closed at once.
+// maxConnRefusals limits how many connections over the connection limit can be sent an error at the
+// same time. Any others are closed immediately.
 const maxConnRefusals = 256
 
 // refuseConnection tells a worker that the sidecar has too many connections. It sends connection.close instead of connection.start,

@@ -11,13 +11,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
-// AlertConsumerCancelled is the kind of alert for jobs that waited in the sidecar when the broker cancelled their consumer.
+// AlertConsumerCancelled is the alert raised when the broker cancels a consumer while some of that
+// consumer's jobs are waiting in the sidecar.
 const AlertConsumerCancelled = "consumer_cancelled"
 
-// maxAlertJobs bounds the jobs that one such alert names.
+// maxAlertJobs limits how many jobs one AlertConsumerCancelled alert lists.
 const maxAlertJobs = 500
 
-// alertConsumerCancel raises the alert for the held jobs of a consumer whose queue may be deleted.
+// alertConsumerCancel raises AlertConsumerCancelled and logs the waiting jobs, which are gone if
+// the consumer was cancelled because its queue was deleted.
 func (l *loop) alertConsumerCancel(c dispatch.ConsumerCancelAlert) {
 	if l.opts.OnAlert != nil {
 		l.opts.OnAlert(AlertConsumerCancelled)
@@ -32,22 +34,28 @@ func (l *loop) alertConsumerCancel(c dispatch.ConsumerCancelAlert) {
 		zap.Int("listed", len(ids)), zap.Strings("target_ids", keys), zap.Strings("message_ids", ids))
 }
 
-// cancelWait bounds each wait of a worker's basic.cancel for the lease store.
+// cancelWait is the timeout for each step in which a worker's basic.cancel waits for the lease
+// store.
 const cancelWait = time.Second
 
-// awaitRequeuedJob delays a basic.cancel while the consumer may get a job that was returned often. The broker would have delivered
-// that job before the cancel. Without the delay, a consumer that lives shorter than an acquisition would never get it.
-// A job that arrives after this wait and before the broker's cancel-ok costs a return.
+// awaitRequeuedJob delays a basic.cancel while the consumer is about to receive a job that has been
+// requeued many times. Without the sidecar, the job would have been delivered before the cancel.
+// Without this delay, a consumer that is cancelled faster than a lease can be acquired would never
+// receive the job.
+//
+// A job that arrives between this wait and the broker's cancel-ok is requeued once more.
 func (l *loop) awaitRequeuedJob(c dispatch.ConsumerCancel) {
 	l.awaitWithin(cancelWait, func() bool { return !c.StartsSoon() })
 }
 
-// savePositions delays a basic.cancel until the store has the places of the consumer's jobs. After the cancel, the broker
-// sends later jobs of the same targets to the next single active consumer.
+// savePositions delays a basic.cancel until the store has recorded the positions of the consumer's
+// jobs. This preserves their order, because after the cancel the broker sends later jobs with the
+// same keys to the next single active consumer.
 //
-// The cancel first waits up to 0.1 s for jobs in flight, unless the channel has declared its queue without a single active
-// consumer. It then waits up to cancelWait for the lease store. A job that crosses the cancel inside RabbitMQ is redelivered
-// without a note in the store, and can overtake earlier jobs.
+// It first waits up to 0.1 s for deliveries in transit, unless the channel declared its queue
+// without a single active consumer. It then waits up to cancelWait for the lease store. A job that
+// RabbitMQ dispatches just as it receives the cancel is redelivered without a requeue marker, and
+// can overtake earlier jobs.
 func (l *loop) savePositions(ch *session.Channel, c dispatch.ConsumerCancel) {
 	l.awaitWithin(c.QuietAt.Sub(l.host.now()), c.Complete)
 	ctx, cancel := context.WithTimeout(l.ctx, cancelWait)

@@ -1,7 +1,8 @@
 package rabbit
 
-// Consuming reports whether a worker has a consumer or a job, or has sent basic.consume or basic.get since the last call.
-// Each call uses up those requests, so there must be only one caller.
+// Consuming reports whether any worker has a consumer or a job, or has sent basic.consume or
+// basic.get since the last call. Each call clears the record of those requests, so there must be
+// only one caller.
 func (s *Server) Consuming() bool {
 	if s.consumeRequested.Swap(false) {
 		return true

@@ -10,13 +10,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// AlertJobAtRisk is the kind of alert for a job that goes back to its quorum queue again and again without a run.
+// AlertJobAtRisk is the alert raised when a job is repeatedly requeued to a quorum queue without
+// ever running, and so risks reaching the queue's delivery limit.
 const AlertJobAtRisk = "job_at_risk"
 
-// orphanedConnDivisor bounds the connections that outlive their workers, to one in so many of [Options.MaxConnections].
+// orphanedConnDivisor limits the broker connections that stay open after their worker has
+// disconnected to [Options.MaxConnections] divided by this number.
 const orphanedConnDivisor = 4
 
-// alertJobAtRisk raises the alert for a job that its queue may soon drop.
+// alertJobAtRisk raises AlertJobAtRisk for a job that is close to its queue's delivery limit.
 func (l *loop) alertJobAtRisk(r dispatch.AtRiskJob) {
 	if l.opts.OnAlert != nil {
 		l.opts.OnAlert(AlertJobAtRisk)
@@ -28,7 +30,8 @@ func (l *loop) alertJobAtRisk(r dispatch.AtRiskJob) {
 		zap.String("message_id", r.MessageID), zap.Int("returns", r.Requeues+1))
 }
 
-// orphanChannel ends a channel for the worker, and keeps it open at the broker for the jobs that must stay.
+// orphanChannel closes a channel from the worker's point of view, but keeps it open at the broker
+// to hold the jobs whose requeue is deferred.
 func (l *loop) orphanChannel(ch *session.Channel) {
 	frames, cancelled := dispatch.Of(ch).Orphan()
 	l.advance(ch)
@@ -38,8 +41,9 @@ func (l *loop) orphanChannel(ch *session.Channel) {
 	l.outbox.add(framesFor(ch, frames))
 }
 
-// awaitChannelsDrained waits until the broker has done all that the worker has sent on channels that it has left. A vacant channel
-// that takes too long is closed.
+// awaitChannelsDrained waits until the broker has processed everything that the worker sent on the
+// given channels before leaving them. An orphaned channel that hasn't drained within closeWait is
+// closed.
 func (l *loop) awaitChannelsDrained(channels ...*session.Channel) {
 	pending := func(ch *session.Channel) bool { return !dispatch.Of(ch).Drained() }
 	l.awaitWithin(closeWait, func() bool { return !slices.ContainsFunc(channels, pending) })
@@ -50,8 +54,9 @@ func (l *loop) awaitChannelsDrained(channels ...*session.Channel) {
 	}
 }
 
-// orphanConnection ends all channels for a worker that leaves, if jobs must stay on its connection. It reports whether the
-// connection to the broker stays open. [loop.serveDeferredRequeues] must follow then.
+// orphanConnection is called when the worker leaves, and reports whether the broker connection
+// stays open to hold jobs whose requeue is deferred. If so, it orphans or closes every channel, and
+// the caller must then call [loop.serveDeferredRequeues].
 func (l *loop) orphanConnection() bool {
 	if l.orphaned || !l.dispatch.MustOutliveWorker() || !l.server.admitOrphanedConn() {
 		return l.orphaned
@@ -68,8 +73,8 @@ func (l *loop) orphanConnection() bool {
 	return true
 }
 
-// serveDeferredRequeues disconnects the worker, and serves the connection to the broker until the last staying job is back in its
-// queue, or until the server shuts down.
+// serveDeferredRequeues disconnects the worker, and keeps the broker connection running until the
+// last deferred job has been requeued or the server shuts down.
 func (l *loop) serveDeferredRequeues() {
 	defer l.server.orphanedConns.Add(-1)
 	channels := l.session.Channels()
@@ -96,7 +101,8 @@ func (l *loop) serveDeferredRequeues() {
 	}
 }
 
-// admitOrphanedConn counts a further connection that outlives its worker, and reports whether there is room for it.
+// admitOrphanedConn reserves a slot for a broker connection that will outlive its worker. It
+// returns false if the limit has been reached or the server is shutting down.
 func (s *Server) admitOrphanedConn() bool {
 	if s.orphanedConns.Add(1) > int64(s.opts.MaxConnections/orphanedConnDivisor) || s.shuttingDown() {
 		s.orphanedConns.Add(-1)

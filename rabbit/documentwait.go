@@ -14,28 +14,32 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// documentPollInterval is the interval at which a waiting document checks whether it must still wait.
+// documentPollInterval is how often a CouchDB write that is waiting for earlier messages checks
+// whether it still needs to wait.
 const documentPollInterval = 50 * time.Millisecond
 
-// errMessageFailed refuses a document that could mark a failed message as sent.
+// errMessageFailed refuses a CouchDB write because an earlier fire-and-forget message failed. The
+// document might otherwise record that message as sent.
 var errMessageFailed = errors.New("the awaited message was not sent")
 
-// fireAndForget is a publish without a confirm that the client reader has read.
+// fireAndForget tracks a message that was published without confirms or transactions, from when it
+// is read until it is accepted or refused.
 type fireAndForget struct {
 	publish *settle.Message
 	// decided is closed when the message is accepted or refused.
 	decided chan struct{}
-	// needs is the result of [connParams.leaseNeededBy]. [connParams.leasesOf] sets it.
+	// needs caches the result of [connParams.leaseNeededBy]. [connParams.leasesOf] sets it on first
+	// use.
 	once  sync.Once
 	needs func(leaseclient.Ref) bool
 }
 
-// leaseNeededBy returns a function that reports whether a message may need a lease. The loop may not have reached the
-// message yet, so the function has no effect on the jobs.
+// leaseNeededBy returns a predicate that reports whether message p may need a given lease. It has
+// no side effects on jobs, because the loop may not have reached the message yet.
 func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool {
 	d, err := (&resolver{connParams: t}).askPolicy(p)
 	if d.LacksRequiredLeaseID(directivesOf(p).lease) {
-		return func(leaseclient.Ref) bool { return false } // its refusal must not fail a healthy job's document
+		return func(leaseclient.Ref) bool { return false } // refusing p must not fail a healthy job's write
 	}
 	fenced := err == nil && (d.Verdict == policy.Fenced || d.Verdict == policy.AtWorker || d.Verdict == policy.SingleLease)
 	var ofJob leaseclient.Identity
@@ -57,7 +61,8 @@ func (t *connParams) leaseNeededBy(p *settle.Message) func(leaseclient.Ref) bool
 	}
 }
 
-// leasesOf returns a function that reports whether a message of the connection may need a lease.
+// leasesOf returns a predicate that reports whether message m may need a given lease, among the
+// leases that the connection's worker is allowed to use.
 func (t *connParams) leasesOf(m *fireAndForget) func(leaseclient.Ref) bool {
 	m.once.Do(func() { m.needs = t.leaseNeededBy(m.publish) })
 	return func(ref leaseclient.Ref) bool {
@@ -65,8 +70,11 @@ func (t *connParams) leasesOf(m *fireAndForget) func(leaseclient.Ref) bool {
 	}
 }
 
-// failWaitingDocuments tells the waiting documents that a message is refused or dropped. m may be nil. A document that has its lease
-// is not told of a lost one: the gate refuses that lease, and a later lease belongs to another run.
+// failWaitingDocuments fails the CouchDB writes that are waiting for message m, which has been
+// refused or dropped. m may be nil.
+//
+// If m was refused with lease_lost, writes that already have a lease aren't failed here. The gate
+// will refuse them if they use the lost lease, and a newer lease belongs to a different attempt.
 func (t *connParams) failWaitingDocuments(m *fireAndForget, refusal error) {
 	if m == nil {
 		return
@@ -85,23 +93,29 @@ func (t *connParams) failWaitingDocuments(m *fireAndForget, refusal error) {
 	}
 }
 
-// documentWait is the wait of one request to CouchDB.
+// documentWait is the state of one CouchDB request that is waiting for earlier fire-and-forget
+// messages to be accepted or refused.
 type documentWait struct {
 	opts *Options
-	// requested has the leases of the request's documents, and leases those of them that were not lost during the wait.
+	// requested lists the leases of the request's documents. leases is the subset that hasn't been
+	// lost during the wait.
 	requested, leases []leaseclient.Ref
-	// failed is set for each asked lease of which a message has failed during the wait.
+	// failed[i] is set if a message that may need the lease requested[i] failed during the wait.
 	failed []atomic.Bool
-	// ticks is nil until the first wait. waited is set by the first tick, from which on the status shows the wait.
+	// ticks is nil until the request first has to wait. waited is set at the first tick, and from
+	// then on the wait appears in the job status.
 	ticks  *time.Ticker
 	waited bool
 	status waitStatus
 }
 
-// AwaitFireAndForget returns when the messages that were sent without confirms, and that may need one of the leases, are
-// decided. A lease without an id is one that the caller acquires afterwards. The wait for a lease ends when that lease is
-// lost, since the gate then refuses it. waited reports whether the wait took noticeable time. The error is that of ctx,
-// or says that a message has failed during such a wait.
+// AwaitFireAndForget blocks until every message that was published without confirms, and that may
+// need one of the given leases, has been accepted or refused. A lease without an ID stands for a
+// lease that the caller will acquire afterward. If a lease is lost, its messages are no longer
+// awaited, because the gate will refuse that lease anyway.
+//
+// waited reports whether the call blocked for at least documentPollInterval. The error is either
+// ctx.Err(), or errMessageFailed if an awaited message failed and waited is true.
 func (s *Server) AwaitFireAndForget(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
 	w := &documentWait{opts: &s.opts, requested: leases, leases: slices.Clone(leases), failed: make([]atomic.Bool, len(leases))}
 	defer s.endWait(w)
@@ -127,12 +141,13 @@ func (s *Server) AwaitFireAndForget(ctx context.Context, leases []leaseclient.Re
 	return w.waited, nil
 }
 
-// awaitConnection waits until a connection is read up to a barrier, and then for its messages of the leases.
+// awaitConnection waits until connection c has been read up to barrier m. It then waits until c's
+// fire-and-forget messages that may need one of w's leases have been accepted or refused.
 func (w *documentWait) awaitConnection(ctx context.Context, c *conn, m *barrier) error {
 	hides := func(ref leaseclient.Ref) bool {
 		waits := c.mayHaveUnreadFor(ref)
 		if waits && w.waited {
-			c.account.Overdraw() // the document may hold the memory that the reader waits for
+			c.account.Overdraw() // the reader may be waiting for memory that this write holds
 		}
 		return waits
 	}
@@ -149,7 +164,8 @@ func (w *documentWait) awaitConnection(ctx context.Context, c *conn, m *barrier)
 	return nil
 }
 
-// await waits for an event of a connection, as long as the event concerns one of the leases.
+// await blocks until event is closed, connection c closes, or concerns no longer matches any of w's
+// leases.
 func (w *documentWait) await(ctx context.Context, c *conn, event <-chan struct{}, concerns func(leaseclient.Ref) bool) error {
 	for slices.ContainsFunc(w.leases, concerns) {
 		if w.ticks == nil {
@@ -172,7 +188,7 @@ func (w *documentWait) await(ctx context.Context, c *conn, event <-chan struct{}
 	return nil
 }
 
-// endWait releases the ticker, and takes the wait out of the status.
+// endWait unregisters w, stops its ticker, and removes the wait from the job status.
 func (s *Server) endWait(w *documentWait) {
 	s.mu.Lock()
 	delete(s.documentWaits, w)
@@ -189,9 +205,10 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 	return worker == nil || worker.Allows(ref.Identity)
 }
 
-// mayHaveUnreadFor reports whether a document waits for the unread bytes of the connection. If the reader waits for the loop
-// or for memory, that is so only after a fenced publish without a confirm. So a worker is held up neither by the channel of its
-// consumer nor by a backlog of its logs.
+// mayHaveUnreadFor reports whether a CouchDB write under ref must wait for the connection's unread
+// bytes. While the reader is blocked on the loop or on memory, the write waits only if the
+// connection has carried a fenced fire-and-forget message before. This keeps a worker's consumer
+// channel, or a backlog of its log messages, from delaying its writes.
 func (c *conn) mayHaveUnreadFor(ref leaseclient.Ref) bool {
 	readsOn := !c.batches.isFull() && !c.account.IsWaiting()
 	return c.mayUse(ref) && (readsOn || c.intake.omitsConfirms.Load())

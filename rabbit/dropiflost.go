@@ -10,13 +10,18 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// headerDropIfLost asks the sidecar to withhold a message that needs no lease, if the lease that it names is a lost run's.
-// A fenced message needs no such header, since the gate refuses it. The header has no effect under fence: off, and for the
-// leases that fence/jobs/discard.go lists. The lease store is not asked, so the sidecar must know of the loss.
+// headerDropIfLost asks the sidecar to discard an unfenced message if its lease ID belongs to a
+// stale attempt. Fenced messages don't need the header, because the gate refuses them.
+//
+// The header has no effect under fence: off, or for the kinds of lease listed in
+// fence/jobs/discard.go. The lease store isn't consulted, so the header works only if this sidecar
+// already knows that the lease is lost.
 const headerDropIfLost = "x-fencerider-drop-if-lost"
 
-// discardUnfenced reports whether a message that needs no lease is withheld at its own request. If so, it records that in
-// the metrics, the audit trail and the log. The message is charged to no job, since its run is lost already.
+// discardUnfenced reports whether an unfenced message must be discarded because it has
+// headerDropIfLost and comes from a stale attempt. If so, it records the discard in the metrics,
+// the audit log and the log. The discard doesn't count as a job's failed write, because the attempt
+// has already lost its lease.
 func (l *loop) discardUnfenced(p *settle.Message) bool {
 	headers := directivesOf(p)
 	if !headers.dropIfLost || headers.lease == "" || l.opts.Observe != nil {
@@ -39,7 +44,8 @@ func (l *loop) discardUnfenced(p *settle.Message) bool {
 	return true
 }
 
-// dropIfLost withholds a publish of a lost run that asks for it, and reports whether it has done so.
+// dropIfLost discards an unfenced publish that has headerDropIfLost and comes from a stale attempt.
+// It reports whether the publish was discarded.
 func (l *loop) dropIfLost(cmd command, ch *session.Channel, adm *admission) bool {
 	if !adm.needsNoLease || ch == nil || ch.Ended() {
 		return false
@@ -54,7 +60,8 @@ func (l *loop) dropIfLost(cmd command, ch *session.Channel, adm *admission) bool
 	return false
 }
 
-// dropIfLostAtCommit takes the messages out of a transaction that ask for it, and whose runs were lost after the publish.
+// dropIfLostAtCommit removes unfenced messages with headerDropIfLost from a transaction if their
+// attempts lost their leases between the publish and the tx.commit.
 func (l *loop) dropIfLostAtCommit(tx *session.Transaction) {
 	tx.Drop(func(m *session.Message) bool {
 		discarded := m.Planned == nil && l.discardUnfenced(l.uncommitted[m].publish)
@@ -65,7 +72,8 @@ func (l *loop) dropIfLostAtCommit(tx *session.Transaction) {
 	})
 }
 
-// countUnfenced reports a message that passes without a lease under a rule. An empty rule reports nothing.
+// countUnfenced calls [Options.OnUnfenced] for a message that rule lets through without a lease. It
+// does nothing if rule is empty or the message is a built-in Celery task.
 func (t *connParams) countUnfenced(rule string, p *settle.Message) {
 	if rule != "" && t.opts.OnUnfenced != nil && !(policy.Delivery{Header: dispatch.Headers(p.Props)}).IsCeleryBuiltin() {
 		t.opts.OnUnfenced(rule, p.Exchange, p.RoutingKey)

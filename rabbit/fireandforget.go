@@ -8,26 +8,30 @@ import (
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
-// A worker takes a message without a confirm as sent, and may record that in a document, the mark. A later run that finds
-// the mark sends nothing. So such a message is given up only together with its lease, and the mark waits for the message
-// (documentwait.go).
+// A worker that publishes without confirms assumes that the message was sent, and may record that
+// in a CouchDB document. A later attempt that finds this record won't send the message again. The
+// sidecar therefore keeps retrying a fire-and-forget message until its lease is lost, and makes the
+// document write wait for the message (see documentwait.go).
 
-// retryPause is the pause before the next Begin of a message without a confirm.
+// retryPause is the delay before a fire-and-forget message is retried after a temporary refusal.
 const retryPause = 250 * time.Millisecond
 
-// awaitedStore names the lease store in the status.
+// awaitedStore is the text that the job status shows for a wait on the lease store.
 const awaitedStore = "the lease store"
 
-// isFireAndForgetChannel reports whether a channel is open, and has neither confirms nor transactions.
+// isFireAndForgetChannel reports whether a channel is open and uses neither confirms nor
+// transactions.
 func isFireAndForgetChannel(ch *session.Channel) bool {
 	return ch != nil && !ch.Ended() && !ch.Transacted() && !ch.Confirms()
 }
 
-// lacksConfirm reports whether a command is a publish that must not be refused for a temporary reason.
+// lacksConfirm reports whether a command is a fire-and-forget publish. The worker won't resend such
+// a message, so the sidecar must retry temporary refusals itself.
 func (cmd command) lacksConfirm() bool { return cmd.fireAndForget != nil }
 
-// isTemporaryRefusal reports whether the refusal of a Begin is temporary. A full quarantine needs an operator, and so do commits that
-// are too many for an empty log. lease_conflict means that the lease has ended.
+// isTemporaryRefusal reports whether a failed Begin call may succeed if it is retried. Three errors
+// with retryable codes don't qualify. A full quarantine needs an operator, and so do commits that
+// wouldn't fit even in an empty commit log. lease_conflict means that the lease is no longer held.
 func isTemporaryRefusal(err error) bool {
 	code := leaseclient.CodeOf(err)
 	full, isFull := errors.AsType[*leaseclient.LogFullError](err)
@@ -35,7 +39,9 @@ func isTemporaryRefusal(err error) bool {
 	return code.Info().Retryable && code != leaseclient.CodeConflict && !needsOperator
 }
 
-// shouldRetryBegin reports whether the next command of a group gets another Begin in place of its refusal.
+// shouldRetryBegin reports whether to call Begin again for the next command of g instead of
+// refusing it. That applies to a fire-and-forget message that was refused temporarily, while its
+// channel is open and its lease isn't lost.
 func (l *loop) shouldRetryBegin(b *batch, g *group) bool {
 	i := g.pending()[0]
 	cmd, adm := b.commands[i], &b.admissions[i]
@@ -46,14 +52,18 @@ func (l *loop) shouldRetryBegin(b *batch, g *group) bool {
 	return canBeSent && !l.opts.Jobs.BlockIfLost(adm.ref)
 }
 
-// mayBorrowLater reports whether a message has failed to borrow its lease for a temporary reason.
+// mayBorrowLater reports whether a temporary error kept a message from borrowing the StarIntel
+// lease that its content refers to.
 func (a *admission) mayBorrowLater() bool {
 	return a.err != nil && a.decision.Borrows() && leaseclient.CodeOf(a.err).Info().Retryable
 }
 
-// shouldRetryBorrow reports, after a pause, whether a message without a confirm asks for its lease of StarIntel again. That
-// lease outlasts an outage of the store, so the mark would pass. The message is the last one of its batch.
-// The attempts have no time limit: they end when the store answers, or with the channel.
+// shouldRetryBorrow reports whether a fire-and-forget message should try again to borrow its
+// StarIntel lease, and pauses before returning true. The message is always the last in its batch.
+//
+// Giving up would be unsafe: a borrowed lease survives a store outage, so the worker could still
+// write a document that records the message as sent. The retries have no time limit, and stop only
+// when the store responds or the channel closes.
 func (l *loop) shouldRetryBorrow(cmd command, adm *admission) bool {
 	if !cmd.lacksConfirm() || !adm.mayBorrowLater() {
 		return false

@@ -5,14 +5,16 @@ import (
 	"maps"
 )
 
-// Flush returns when every frame that the workers have written so far is read, and its messages are decided. A worker can
-// exit long before that, since sockets hold megabytes.
+// Flush blocks until every frame that the workers have written so far has been read, and every
+// message among them has been accepted or refused. This can be long after a worker has exited,
+// because socket buffers hold megabytes.
 func (s *Server) Flush(ctx context.Context) error {
 	s.mu.Lock()
 	all := maps.Clone(s.conns)
 	s.mu.Unlock()
 	for c := range all {
-		// The barrier is nil if the worker is just logging in, so it has not published yet.
+		// addBarrier returns nil if the worker is still logging in, in which case it can't have
+		// published anything yet.
 		b := c.intake.addBarrier(c.intake.loggedIn())
 		if b == nil {
 			continue

@@ -5,17 +5,20 @@ import (
 	"time"
 )
 
-// noticeableDelay is the time after which a request that the sidecar holds can explain a worker's silence.
+// noticeableDelay is how long the sidecar must have held a request before the request excuses a
+// worker's missed heartbeats.
 const noticeableDelay = time.Second
 
-// heldRequests has the start of each request that the sidecar holds. A worker with one thread sends no heartbeat on any of its
-// connections while it waits for such a request. The zero value is empty, and safe for concurrent use.
+// heldRequests records the start time of each worker request that the sidecar is holding. A
+// single-threaded worker sends no heartbeats on any connection while it waits for such a request.
+// The zero value is ready to use, and is safe for concurrent use.
 type heldRequests struct {
 	mu     sync.Mutex
 	starts map[*time.Time]struct{}
 }
 
-// TrackHeldRequest records that the sidecar holds a request of a worker, until end is called.
+// TrackHeldRequest records that the sidecar is holding a worker's request, until end is called.
+// Meanwhile, workers may miss heartbeats without being disconnected.
 func (s *Server) TrackHeldRequest() (end func()) {
 	d, start := &s.heldRequests, time.Now()
 	d.mu.Lock()
@@ -31,8 +34,9 @@ func (s *Server) TrackHeldRequest() (end func()) {
 	}
 }
 
-// excusesSilence reports whether a held request may keep a worker from meeting its heartbeat deadline. A request that began after
-// the deadline explains nothing, so busy neighbours cannot keep a frozen worker connected.
+// excusesSilence reports whether a held request could be the reason why a worker misses its
+// heartbeat deadline. Requests that started after the deadline don't count, so that other busy
+// workers can't keep a frozen worker connected.
 func (d *heldRequests) excusesSilence(deadline time.Time) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -13,15 +13,18 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// resolveWithLeaseID is resolveWithJob for a message that names a lease. That lease alone decides about a fenced message:
+// resolveWithLeaseID is the part of resolveWithJob that handles messages with a lease ID. The state
+// of that lease's attempt alone determines what happens to a retry message or reply:
 //
-//	the run of that lease   its copy or reply
-//	is in hand              is committed under the lease
-//	runs again              is withheld, or left to the rules, which ask for the named lease
-//	is acknowledged         passes, since that run is not lost, and no other run would send the message
+//   - If the attempt is still at the worker, the message is committed under the lease.
+//   - If the job will be retried, the message is discarded, or else checked against the policy's
+//     rules, which require the lease that it carries.
+//   - If the attempt has been acknowledged, the message passes, because the attempt isn't stale and
+//     no other attempt would send the message.
 //
-// A fenced event of an acknowledged run is no copy. The store refuses its released lease, and only [batch.retryUnderNewLease] then saves a
-// message that its own acknowledgement has overtaken.
+// Any other fenced message from an acknowledged attempt, such as an event, is submitted under the
+// released lease, which the store refuses. If the message was merely overtaken by its job's
+// acknowledgement, [batch.retryUnderNewLease] then resubmits it.
 func (r *resolver) resolveWithLeaseID(p *settle.Message, transacted bool) (adm admission, ok bool) {
 	sender := r.senderOf(p)
 	if sender == nil || !sender.WithJob {
@@ -34,9 +37,10 @@ func (r *resolver) resolveWithLeaseID(p *settle.Message, transacted bool) (adm a
 	return r.admitByDisposition(p, sender, disposition, transacted)
 }
 
-// resolveLeaseMismatch fences a message that names one lease, and looks like the copy or the reply of a job under another. An earlier
-// run that the sidecar has forgotten may have sent it, or a job that has acquired a lease of its own. ok is false if the policy's
-// rules decide.
+// resolveLeaseMismatch fences a message that carries one lease ID, but looks like the retry message
+// or reply of a job with a different lease. The sender may be an earlier attempt that the sidecar
+// has forgotten, or a job that acquired its own lease. ok is false if the policy's rules apply
+// instead.
 func (r *resolver) resolveLeaseMismatch(p *settle.Message, transacted bool) (adm admission, ok bool) {
 	w := directivesOf(p)
 	if r.server.attempts.Knows(w.lease) && (r.rulesFence(p) || r.rulesPass(p)) {
@@ -60,21 +64,23 @@ func (r *resolver) resolveLeaseMismatch(p *settle.Message, transacted bool) (adm
 	return r.commitOf(p, ref, w), true
 }
 
-// rulesFence reports whether the policy's rules ask for a lease for a message.
+// rulesFence reports whether the policy's rules require a lease for a message.
 func (r *resolver) rulesFence(p *settle.Message) bool {
 	d, err := r.askPolicy(p)
 	return err == nil && d.Verdict != policy.Pass && d.Verdict != policy.Off && d.Verdict != policy.Deny
 }
 
-// hasStaleLeaseID reports whether a message names the lease of a run that is lost or was repeated.
+// hasStaleLeaseID reports whether a message carries the lease ID of a stale attempt: one that has
+// lost its lease or been replaced by a retry.
 func (t *connParams) hasStaleLeaseID(p *settle.Message) bool {
 	leaseID := directivesOf(p).lease
 	return leaseID != "" && t.leases().AttemptStateOf(leaseID) == fence.StaleAttempt
 }
 
-// warnOfWrongHeader logs a message whose lease is in another header than [fence.HeaderLease]. A message that also has the job's
-// token is no mistake, since workers copy all headers of a job. A message with the right header is reported to
-// [Options.LeaseIDWatch].
+// warnOfWrongHeader logs a warning if a message carries its lease ID in a header other than
+// [fence.HeaderLease]. It doesn't warn if the job's token header is present too, because the worker
+// has then simply copied all of the job's headers. Messages that use the correct header are
+// reported to [Options.LeaseIDWatch].
 func (t *connParams) warnOfWrongHeader(p *settle.Message) {
 	var wrong string
 	var hasLeaseID, copied bool

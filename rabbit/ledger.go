@@ -14,31 +14,35 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// ledger tracks the commits of a connection: it begins each one at the gate, and ends or abandons it. It is safe for
-// concurrent use, because Begins run outside the loop's goroutine.
+// ledger tracks a connection's commits, from the gate's Begin until each is ended or handed over to
+// settlement. It is safe for concurrent use, because Begin calls run outside the loop's goroutine.
 type ledger struct {
 	*connParams
 	mu sync.Mutex
-	// presenceEntries has, for each repeatable message, the commit log entry that names its presence queue.
+	// presenceEntries maps each idempotent message to the commit log entry that records its
+	// presence queue.
 	presenceEntries map[*fence.Accepted]*presenceEntry
-	// payloadSizes has the sizes of the effects that the connection holds, and payloadBytes their sum.
+	// payloadSizes records the size of each commit payload that the connection holds in memory, and
+	// payloadBytes is their sum.
 	payloadSizes map[*fence.Accepted]int
 	payloadBytes atomic.Int64
 }
 
-// presenceEntry is an entry of the commit log that names a connection's presence queue for repeatable messages. The effect
-// of such a message must be the same each time that its worker sends it, so the effect cannot contain the name itself. The
-// entry precedes the messages that were accepted with it, and stays in the log until the last of them has ended.
+// presenceEntry is a separate commit log entry that records the connection's presence queue for
+// idempotent messages. Such a message must have the same payload each time the worker sends it, so
+// the payload can't contain the queue name. The entry precedes the messages that were accepted with
+// it, and stays in the log until all of them have completed.
 type presenceEntry struct {
 	a *fence.Accepted
-	// open counts the messages whose commits were neither ended nor abandoned yet. abandoned is set
-	// when one of them was handed over to settlement.
+	// open counts the entry's messages whose commits haven't been ended or abandoned yet. abandoned
+	// is set if any of the messages was handed over to settlement.
 	open      int
 	abandoned bool
 }
 
-// encodePresenceEntry returns the effect of a presence entry: an acknowledgement of zero messages. The commit id and the
-// permission of each repeatable message follow, if its user is not known to have that permission.
+// encodePresenceEntry returns the payload of a presence entry, which is encoded as an
+// acknowledgement of zero messages. The payload also lists the commit ID and required permission of
+// each idempotent message whose user isn't yet known to have that permission.
 func (g *ledger) encodePresenceEntry(queue string, commits []leaseclient.Commit) []byte {
 	unverified := make(map[string]string)
 	for _, cm := range commits {
@@ -54,7 +58,8 @@ func (g *ledger) encodePresenceEntry(queue string, commits []leaseclient.Commit)
 	return settle.EncodePresenceEntry(g.vhost, queue, unverified)
 }
 
-// begin calls the gate for the commits of one lease. If one of them is repeatable, it may put a presence entry before them.
+// begin submits commits that share one lease to the gate. If any of them is idempotent, it may
+// prepend a [presenceEntry].
 func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, commits []leaseclient.Commit) ([]*fence.Accepted, error) {
 	gate := g.opts.Gate
 	if queue == "" && g.user == "" || !slices.ContainsFunc(commits, func(cm leaseclient.Commit) bool { return !cm.Once }) {
@@ -100,8 +105,8 @@ func (g *ledger) begin(ctx context.Context, ref leaseclient.Ref, queue string, c
 	return as, nil
 }
 
-// end ends a commit with its outcome, which removes it from the log. If it was the last commit of a presence entry, that
-// entry ends, too.
+// end records a commit's outcome, which removes the commit from the log. If it was the last open
+// commit of a presence entry, the entry is ended or handed over to settlement too.
 func (g *ledger) end(a *fence.Accepted, outcome leaseclient.Outcome) {
 	g.opts.Gate.End(a, outcome)
 	switch n := g.untrack(a, false); {
@@ -113,7 +118,7 @@ func (g *ledger) end(a *fence.Accepted, outcome leaseclient.Outcome) {
 	}
 }
 
-// cancel ends the commit of a command that is not sent. a may be nil.
+// cancel ends the commit of a command that won't be sent. It does nothing if a is nil.
 func (g *ledger) cancel(a *fence.Accepted) {
 	if a != nil {
 		g.end(a, leaseclient.OutcomeCancelled)
@@ -127,7 +132,8 @@ func (g *ledger) finish(e session.MessageResult) {
 			"its worker has not asked for confirms and is not told",
 			zap.String("commit_id", e.Accepted.Commit.ID), zap.String("exchange_and_routing_key", e.Accepted.Commit.Target))
 	}
-	// Even a nack shows that the user has the permission, because only a queue sends one.
+	// Even a nack proves that the user may publish to the exchange, because a nack comes from a
+	// queue, after the permission check.
 	if e.Permission != "" {
 		g.opts.Replayer.Permissions.Record(e.Permission, e.Result != session.Refused)
 	}
@@ -136,8 +142,9 @@ func (g *ledger) finish(e session.MessageResult) {
 	}
 }
 
-// abandon hands messages over to settlement, in their order, and then the presence entries that have no open message left.
-// lives is set if only the messages' channels have closed, and the connection stays open.
+// abandon hands unconfirmed messages over to settlement in order, followed by any presence entries
+// that have no open messages left. connOpen is true if only the messages' channels have closed and
+// the connection is still open.
 func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool) {
 	var messages, presenceEntries []*fence.Accepted
 	for _, m := range all {
@@ -160,16 +167,17 @@ func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool)
 	}
 }
 
-// handOver prepares a presence entry for settlement, and returns its commit. Settlement gets the entry after its messages.
-// So if this process dies in between, other sidecars still find the entry before the messages. This process does not need
-// the entry: its effector knows the presence queue of each message.
+// handOver prepares a presence entry for settlement and returns its commit. The entry is settled
+// after its messages, so that other sidecars still find it in the log if this process crashes
+// partway through. This process doesn't need the entry itself, because its replayer already knows
+// each message's presence queue.
 func (g *ledger) handOver(n *presenceEntry) *fence.Accepted {
 	g.opts.Replayer.SetMetadata(n.a.Commit.ID, settle.Metadata{})
 	return n.a
 }
 
-// untrack stops counting a commit's effect, and detaches the commit from its presence entry. It returns the entry if this
-// was its last commit, and nil otherwise.
+// untrack stops counting a commit's payload toward memory use, and detaches the commit from its
+// presence entry. It returns the entry if this was the entry's last open commit, and nil otherwise.
 func (g *ledger) untrack(a *fence.Accepted, abandoned bool) *presenceEntry {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -12,28 +12,32 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// Under "unnamed: deny", a message without a name may come from a thread or a tool that has outlived a lost run. Its refusal must
-// not harm the healthy jobs beside it, and would recur in each run of a job that has forgotten the header. So it repeats no job:
+// Under "unnamed: deny", a message without a lease ID is refused, because it may come from a thread
+// or subprocess that has outlived a stale attempt. The refusal never causes a job to be retried.
+// That would harm the worker's healthy jobs, and a job that forgets the header would fail the same
+// way on every attempt. What the worker sees depends on the channel:
 //
-//	the channel                             the worker gets
-//	has confirms                            basic.nack
-//	has none, and the worker takes jobs     no error, except at a channel.close directly behind the message
-//	has none, and the worker takes no jobs  channel.close
-//	has transactions, and so no jobs        channel.close at tx.commit, which refuses the whole transaction
+//   - With confirms, it receives basic.nack.
+//   - Without confirms, a worker that consumes jobs sees no error, unless it closes the channel
+//     immediately after the message.
+//   - Without confirms, a worker that consumes no jobs receives channel.close.
+//   - In a transaction, it receives channel.close at tx.commit, and the whole transaction is
+//     refused.
 
-// lacksLeaseID reports whether the message is refused because it names no lease.
+// lacksLeaseID reports whether the message was refused because it carries no lease ID.
 func (a *admission) lacksLeaseID() bool { return errors.Is(a.err, fence.ErrMissingLeaseID) }
 
-// requiresLeaseID reports whether a rule with "unnamed: deny" decides about a message.
+// requiresLeaseID reports whether a message matches a rule with "unnamed: deny".
 func (r *resolver) requiresLeaseID(p *settle.Message) bool {
 	if !r.opts.Policy().RequiresLeaseIDs() {
 		return false
 	}
-	d, _ := r.probePolicy(p) // the rule also decides if it finds no key
+	d, _ := r.probePolicy(p) // the rule applies even if it can't extract a key
 	return d.LeaseIDRequiredBy != ""
 }
 
-// isRetryWithoutLeaseID reports whether "unnamed: deny" in its rule would refuse a job's copy or reply.
+// isRetryWithoutLeaseID reports whether a job's retry message or reply carries no lease ID, and
+// would be refused if its rule had "unnamed: deny".
 func (r *resolver) isRetryWithoutLeaseID(p *settle.Message) bool {
 	if directivesOf(p).lease != "" {
 		return false
@@ -42,7 +46,8 @@ func (r *resolver) isRetryWithoutLeaseID(p *settle.Message) bool {
 	return fence.LacksLeaseID(d, err, "")
 }
 
-// checkLeaseID records whether a message names no lease, and refuses it if its rule demands a name. d and a.err are the policy's.
+// checkLeaseID records whether a message lacks a lease ID, and refuses the message if its rule
+// requires one. d and a.err must hold the policy's decision and error for the message.
 func (a *admission) checkLeaseID(leases fence.Leases, p *settle.Message, d policy.Decision) {
 	leaseID := directivesOf(p).lease
 	a.withoutLeaseID = fence.LacksLeaseID(d, a.err, leaseID)
@@ -51,8 +56,10 @@ func (a *admission) checkLeaseID(leases fence.Leases, p *settle.Message, d polic
 	}
 }
 
-// defersToRules reports whether a rule with "unnamed: deny" decides about a run's message without the header. If the message
-// borrows a lease, it has its name. Its fate then only keeps it from doubling a job that runs again.
+// defersToRules reports whether an attempt's message without the lease ID header is left to a rule
+// with "unnamed: deny", instead of being handled according to disposition. The exception is a
+// Discarded message that borrows a StarIntel lease. It would satisfy the rule, so it must be
+// discarded to avoid duplicating a job that will be retried.
 func (r *resolver) defersToRules(p *settle.Message, disposition runs.Disposition) bool {
 	if !r.requiresLeaseID(p) {
 		return false
@@ -61,8 +68,9 @@ func (r *resolver) defersToRules(p *settle.Message, disposition runs.Disposition
 	return !d.Borrows() || disposition != runs.Discarded
 }
 
-// dropWithoutLeaseID drops a message without a name and without a confirm, and reports whether it has done so. A close would requeue the
-// channel's jobs, and drop the later messages of other jobs.
+// dropWithoutLeaseID silently drops a fire-and-forget message that was refused for lacking a lease
+// ID, if the worker may have jobs. It reports whether the message was dropped. Closing the channel
+// instead would requeue the channel's jobs, and drop later messages from other jobs.
 func (l *loop) dropWithoutLeaseID(p *settle.Message, ch *session.Channel, adm *admission) bool {
 	if !adm.lacksLeaseID() || !isFireAndForgetChannel(ch) {
 		return false
@@ -76,8 +84,9 @@ func (l *loop) dropWithoutLeaseID(p *settle.Message, ch *session.Channel, adm *a
 	return true
 }
 
-// refuseAtCommit lets a transaction hold a message without a name, and fail at its commit. After an earlier close, the rest of the
-// transaction would count as dropped, and its job would run again.
+// refuseAtCommit postpones the refusal of a transactional message without a lease ID until
+// tx.commit. If the channel were closed earlier, the transaction's remaining messages would count
+// as dropped, and their job would be retried.
 func (a *admission) refuseAtCommit(ch *session.Channel) {
 	if a.lacksLeaseID() && ch != nil && ch.Transacted() {
 		a.commitErr, a.err, a.needsNoLease = a.err, nil, true

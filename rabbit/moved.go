@@ -6,8 +6,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/dispatch"
 )
 
-// movedJobs collects the deliveries whose jobs have got an earlier place, until the dispatcher's next decision. An event would
-// not do: it could arrive behind the grant of a later job. movedJobs is safe for concurrent use.
+// movedJobs collects the deliveries whose jobs have moved forward in their key's order, until the
+// dispatcher next looks at them. A loop event wouldn't work, because it could arrive after a later
+// job has been granted the lease. movedJobs is safe for concurrent use.
 type movedJobs struct {
 	mu  sync.Mutex
 	all map[*dispatch.Arrival]bool

@@ -16,27 +16,30 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// maxObservedBody bounds the body of a job that is read. The observer sees only the headers of a larger job.
+// maxObservedBody is the size of the largest job body that observe mode reads. For a larger job,
+// the observer sees only the headers.
 const maxObservedBody = 16 << 20
 
-// tap reports the deliveries, acknowledgements and publishes of a connection to the observer. It changes none of them.
-// Outside observe mode it has no channels.
+// tap reports a connection's deliveries, acknowledgements and publishes to the observer without
+// changing them. It tracks no channels unless the sidecar is in observe mode.
 type tap struct {
 	*connParams
 	channels map[uint16]*tappedChannel
-	// settings has the prefetch and transaction mode of each channel.
+	// settings holds the prefetch and transaction mode of each channel.
 	settings map[uint16]channelSettings
-	// temporary has the latest temporary queues that the connection has declared.
+	// temporary lists the temporary queues most recently declared on the connection.
 	temporary []string
 }
 
-// channelSettings has a channel's prefetch for each new consumer, its global prefetch, and whether it uses transactions.
+// channelSettings holds a channel's prefetch for new consumers, its global prefetch, and whether it
+// uses transactions.
 type channelSettings struct {
 	consumerPrefetch, globalPrefetch int
 	transacted                       bool
 }
 
-// recordSettings records a command that changes the settings of its channel, declares a queue, or starts a consumer.
+// recordSettings updates the tap's state for a command that changes channel settings, declares a
+// queue, or consumes from a queue.
 func (t *tap) recordSettings(cmd command) {
 	s := t.settings[cmd.channel]
 	switch cmd.method {
@@ -45,7 +48,7 @@ func (t *tap) recordSettings(cmd command) {
 	case wire.TxSelect:
 		s.transacted = true
 	case wire.BasicQos:
-		if q, _ := wire.ParseQos(cmd.frame.Payload()); q.Global { // the broker closes the connection for a malformed frame
+		if q, _ := wire.ParseQos(cmd.frame.Payload()); q.Global { // the broker rejects malformed frames
 			s.globalPrefetch = int(q.Messages)
 		} else {
 			s.consumerPrefetch, s.globalPrefetch = int(q.Messages), 0
@@ -72,15 +75,16 @@ func (t *tap) recordSettings(cmd command) {
 	t.settings[cmd.channel] = s
 }
 
-// tappedChannel is a channel that has consumed a queue.
+// tappedChannel is the tap's state for a channel that has consumed from a queue.
 type tappedChannel struct {
 	*observe.Channel
-	// arriving is the delivery whose frames are still arriving. left is the number of body bytes that it lacks.
+	// arriving is the delivery whose frames are still arriving, and left is the number of its body
+	// bytes still to come.
 	arriving *observe.Delivery
 	left     uint64
 }
 
-// channel returns a channel, which it creates at its first use.
+// channel returns the tap's state for channel id, creating it on first use.
 func (t *tap) channel(id uint16) *tappedChannel {
 	if t.channels == nil {
 		t.channels = make(map[uint16]*tappedChannel)
@@ -101,7 +105,7 @@ func (t *tap) beginDelivery(ch *session.Channel, v wire.Delivery, from traffic.C
 	t.channel(ch.ID()).arriving = d
 }
 
-// fromBroker observes a frame of the broker, before the worker gets it.
+// fromBroker observes a frame from the broker before it is forwarded to the worker.
 func (t *tap) fromBroker(f wire.Frame) {
 	ch := t.channels[f.Channel()]
 	if ch == nil {
@@ -116,7 +120,7 @@ func (t *tap) fromBroker(f wire.Frame) {
 	case d == nil, f.Type() == wire.FrameMethod:
 		return
 	case f.Type() == wire.FrameHeader:
-		h, _ := wire.ParseHeader(f.Payload()) // a malformed header gives no properties and no body size
+		h, _ := wire.ParseHeader(f.Payload()) // a malformed header yields no properties or size
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Full, d.Headers = attemptMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
 			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
@@ -141,7 +145,8 @@ func (t *tap) fromBroker(f wire.Frame) {
 	}
 }
 
-// fromWorker observes a command of the worker. All earlier commands must be decided.
+// fromWorker observes a command from the worker. All earlier commands must already have been
+// processed.
 func (t *tap) fromWorker(cmd command) {
 	t.recordSettings(cmd)
 	switch ch, p := t.channels[cmd.channel], cmd.publish; {
@@ -153,7 +158,7 @@ func (t *tap) fromWorker(cmd command) {
 	case cmd.isRecover():
 		ch.Requeue()
 	case cmd.isAckOrReject():
-		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // the broker closes the connection for a malformed frame
+		a, _ := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload()) // the broker rejects malformed frames
 		if a.Requeue {
 			ch.End(a.Tag, a.Multiple)
 			return
@@ -168,7 +173,7 @@ func (t *tap) fromWorker(cmd command) {
 	}
 }
 
-// hasJobs reports whether the worker has a job of a channel in hand.
+// hasJobs reports whether the worker has any unacknowledged job on the channel.
 func (t *tap) hasJobs(channel uint16) bool {
 	return t.channels[channel] != nil && t.channels[channel].HasJobs()
 }
@@ -180,7 +185,8 @@ func (t *tap) end() {
 	}
 }
 
-// headerTexts returns the headers that a policy can read.
+// headerTexts returns the message headers that a policy can use, which are those with string or
+// numeric values, formatted as strings.
 func headerTexts(props *wire.Properties) map[string]string {
 	texts := map[string]string{}
 	props.Headers(func(f wire.Field) {

@@ -10,29 +10,32 @@ import (
 )
 
 const (
-	// writeBytes is the size at which a write takes no further frames from the outbox.
+	// writeBytes is the size at which the loop stops adding outbox entries to a single write.
 	writeBytes = 256 << 10
 	// keptWriteBytes is the largest write buffer that is reused for the next write.
 	keptWriteBytes = 4 * writeBytes
-	// The next command waits while the outbox has more than outboxBytes or outboxLength.
+	// The loop pauses before the next command while the outbox holds more than outboxBytes bytes or
+	// more than outboxLength entries.
 	outboxBytes  = 8 << 20
 	outboxLength = 2 * batchCommands
 )
 
-// outbound is a message or a command in the outbox.
+// outbound is a message or command that is queued for the broker.
 type outbound struct {
 	session.Outbound
-	// bytes has the frames of a command. If publish is set, it has the properties to send with that message.
+	// bytes holds the command's encoded frames or, if publish is set, the properties to send with
+	// that message.
 	bytes   []byte
 	publish *settle.Message
-	// awaitsConfirms is set if this entry must wait until the broker has confirmed every earlier fenced message of its channel.
-	// Without a channel it waits for all channels.
+	// awaitsConfirms is set if this entry must not be sent until the broker has confirmed all
+	// earlier fenced messages on its channel. An entry without a channel waits for all channels.
 	awaitsConfirms bool
 	// last is set for connection.close and connection.close-ok.
 	last bool
 }
 
-// framesFor returns an outbox entry for frames that change nothing in the session. ch may be nil.
+// framesFor returns an outbox entry for frames that don't affect the session's state. ch may be
+// nil.
 func framesFor(ch *session.Channel, frames []byte) outbound {
 	return outbound{Outbound: session.Outbound{Channel: ch}, bytes: frames}
 }
@@ -44,16 +47,17 @@ func (out *outbound) size() int {
 	return len(out.bytes)
 }
 
-// outbox is the queue to the broker.
+// outbox is the queue of frames waiting to be written to the broker.
 type outbox struct {
 	queue []outbound
 	size  int
-	// urgent has small frames that are written before the queue. Queued frames may depend on them.
+	// urgent holds small frames that are written ahead of queue, whose frames may depend on them.
 	urgent []byte
-	// current is the latest write, whose buffer the next one reuses. The broker writer owns it while writing is set.
+	// current is the most recent write, whose buffer is reused for the next write. The broker
+	// writer owns it while writing is set.
 	current brokerWrite
 	writing bool
-	// closed is set once the loop has finished, and writes no further frame to the broker.
+	// closed is set once the loop has finished and will write no more frames to the broker.
 	closed bool
 }
 
@@ -71,14 +75,14 @@ func (o *outbox) largeWrite() int {
 	return 0
 }
 
-// needsWriter reports whether anything waits for the end of the current write. If not, that end need not wake the loop,
-// which saves a single publish one goroutine switch.
+// needsWriter reports whether anything is waiting for the current write to complete. If not, the
+// completion doesn't need to wake the loop, which saves a goroutine switch for a lone publish.
 func (o *outbox) needsWriter() bool {
 	return len(o.queue)+len(o.urgent)+o.largeWrite() > 0 || slices.ContainsFunc(o.current.messages, (*session.Message).EndsWithWrite)
 }
 
-// sendUrgent queues small frames ahead of the outbox. If many such frames pile up, the broker has not read for a long time,
-// and the connection is cut.
+// sendUrgent queues small frames ahead of the rest of the outbox. If they pile up beyond
+// writeBytes, the broker has evidently stopped reading, and the connection is reset.
 func (l *loop) sendUrgent(frames []byte) {
 	l.outbox.urgent = append(l.outbox.urgent, frames...)
 	if len(l.outbox.urgent) > writeBytes {
@@ -86,14 +90,15 @@ func (l *loop) sendUrgent(frames []byte) {
 	}
 }
 
-// drained reports whether no confirm is pending on a channel, or on any channel if ch is nil. It is also true once the
-// broker is lost, so the timeout for confirms bounds a wait for it.
+// drained reports whether no confirms are pending on ch, or on any channel if ch is nil. It also
+// returns true once the broker connection is lost, so a wait for drained can't outlast the confirm
+// timeout.
 func (l *loop) drained(ch *session.Channel) bool {
 	return l.session.BrokerLost() || l.session.Drained(ch)
 }
 
-// forward moves the head of the outbox into one write, unless a write is in progress. It reports whether it has taken
-// anything from the outbox.
+// forward starts a write with the entries at the head of the outbox, unless a write is already in
+// progress. It reports whether it removed anything from the outbox.
 func (l *loop) forward() bool {
 	o, w := &l.outbox, &l.outbox.current
 	if o.writing || o.closed || o.empty() {
@@ -148,8 +153,9 @@ func (l *loop) appendToWrite(out *outbound, w *brokerWrite) {
 	}
 }
 
-// onWritten handles the result of a write to the broker. It ends the commits of acknowledgements, because the broker does
-// not confirm them.
+// onWritten handles the result of a write to the broker. After a successful write it ends the
+// commits of the acknowledgements that were written, because the broker never confirms
+// acknowledgements.
 func (l *loop) onWritten(err error) {
 	o, w := &l.outbox, l.outbox.current
 	if err != nil {

@@ -16,8 +16,9 @@ import (
 // maxReplyText is the maximum length of an AMQP short string.
 const maxReplyText = 255
 
-// refusalText returns the reply text of a refusal. It begins with the error class that the broker would use, and with the
-// stable code, so that a program can parse it. It ends with the correlation id, which finds the refusal in the log.
+// refusalText returns the AMQP reply text for a refusal. The text starts with the error class that
+// the broker would use and a stable error code, so that programs can parse it. It ends with the
+// correlation ID, for finding the refusal in the log.
 func refusalText(class string, e *leaseclient.Error, correlation string) string {
 	text, id := class+" - "+string(e.Code)+": "+e.Public(), " ("+correlation+")"
 	if len(text)+len(id) > maxReplyText {
@@ -26,20 +27,21 @@ func refusalText(class string, e *leaseclient.Error, correlation string) string 
 	return text + id
 }
 
-// refusalFields are the fields of a log line about a refusal.
+// refusalFields returns the log fields that describe a refusal.
 func refusalFields(e *leaseclient.Error, correlation string) []zap.Field {
 	return []zap.Field{zap.String("code", string(e.Code)), zap.String("correlation_id", correlation), zap.NamedError("cause", e)}
 }
 
-// refusalOf returns the result of a refused command. kind describes the command.
+// refusalOf returns the [fence.WriteResult] for a refused command. The result counts as an
+// acknowledgement if kind contains the word "acknowledgement".
 func refusalOf(kind string, err error) fence.WriteResult {
 	v := fence.ResultOf(err)
 	v.Acknowledgement = strings.Contains(kind, "acknowledgement")
 	return v
 }
 
-// recordRefusal records a refusal in the metrics, the audit trail and the log, and returns the text for the worker. kind and
-// subject describe the refused command in the log line.
+// recordRefusal records a refusal in the metrics, the audit log and the log, and returns the reply
+// text for the worker. kind and subject describe the refused command in the log line.
 func (t *connParams) recordRefusal(kind, class string, err error, subject ...zap.Field) string {
 	err = fence.Correlate(err)
 	t.opts.OnResult(refusalOf(kind, err))
@@ -48,23 +50,26 @@ func (t *connParams) recordRefusal(kind, class string, err error, subject ...zap
 	return refusalText(class, e, id)
 }
 
-// logRefusedCommand logs that the sidecar closes a channel because of a command that RabbitMQ would
-// accept, and returns the text for the worker. The log line matters because many workers swallow the
-// error. The logger limits the rate of each message, so kind must be a constant.
+// logRefusedCommand logs that the sidecar is closing a channel because of a command that RabbitMQ
+// itself would accept, and returns the reply text for the worker. The log line matters because many
+// workers swallow the error. kind must be a constant, because the logger rate-limits by message
+// text.
 func (t *connParams) logRefusedCommand(kind, class, cause string, subject ...zap.Field) string {
 	t.log.Warn("refused "+kind+" and closed its channel", append(subject,
 		zap.String("cause", cause), zap.String("do", "see docs/errors.md#commands-that-the-sidecar-refuses"))...)
 	return class + " - " + string(leaseclient.CodeUnsupported) + ": " + cause
 }
 
-// recordRefusedPublish records the refusal of one message, and returns the text for the worker.
+// recordRefusedPublish records the refusal of one message, and returns the reply text for the
+// worker.
 func (t *connParams) recordRefusedPublish(p *settle.Message, err error) string {
 	return t.recordRefusal("a publish", "ACCESS_REFUSED", err, zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))
 }
 
-// misreadsReturns reports whether a client library mishandles basic.return followed by basic.nack. aiormq, which aio-pika
-// uses, reports success. The other libraries also fail the next publish. PHP's extension does so unless the program has a
-// callback for returns, which it needs only for mandatory messages.
+// misreadsReturns reports whether a client library mishandles a basic.return followed by a
+// basic.nack. aiormq, which aio-pika uses, reports success. AMQPStorm and rabbitpy also fail the
+// next publish. So does PHP's amqp extension, unless the program has a callback for returns, which
+// it normally has only for mandatory messages.
 func misreadsReturns(product string, mandatory bool) bool {
 	if product == "php-amqp extension" {
 		return !mandatory
@@ -72,8 +77,8 @@ func misreadsReturns(product string, mandatory bool) bool {
 	return product == "aiormq" || product == "AMQPStorm" || product == "rabbitpy"
 }
 
-// refuseConfirm reports the refusal of a publish in confirm mode, and returns the frames for the
-// worker in the form that its client understands.
+// refuseConfirm records the refusal of a publish in confirm mode, and returns the frames that
+// report it to the worker, in a form that the worker's client library understands.
 func (t *connParams) refuseConfirm(channel uint16, p *settle.Message, tag uint64, err error) []byte {
 	text := t.recordRefusedPublish(p, err)
 	form := t.opts.Policy().Refusal()
@@ -83,12 +88,14 @@ func (t *connParams) refuseConfirm(channel uint16, p *settle.Message, tag uint64
 	return returnAndNack(channel, p, tag, text, t.frameMax)
 }
 
-// returnAndNack returns the frames that refuse one publish in confirm mode: a basic.return with the reason, and a
-// basic.nack. Both go to the worker in one write, because clients attribute a later nack to another message.
+// returnAndNack returns the frames that refuse one publish in confirm mode: a basic.return with the
+// reason, followed by a basic.nack. They must reach the worker in one write, because clients
+// attribute a delayed nack to a different message.
 func returnAndNack(channel uint16, p *settle.Message, tag uint64, text string, frameMax int) []byte {
 	props := p.Raw
 	if len(props)+wire.HeaderSize+wire.Overhead > frameMax {
-		// The worker has sent a larger frame than it agreed on, and may not accept one of that size.
+		// The worker sent a larger frame than it negotiated, and may reject a frame of that size,
+		// so return the message without its headers.
 		props = p.Props.Rewrite(func(string) bool { return true }, nil, "")
 	}
 	out := wire.Return{Code: amqp091.AccessRefused, Text: text, Exchange: p.Exchange, RoutingKey: p.RoutingKey}.Append(nil, channel)
@@ -97,14 +104,15 @@ func returnAndNack(channel uint16, p *settle.Message, tag uint64, text string, f
 	return wire.AppendNack(out, channel, tag)
 }
 
-// recordRefusedTx reports the refusal of a transaction, and returns the text for the worker. The channel
-// is closed with it, so that the broker rolls its part of the transaction back.
+// recordRefusedTx records the refusal of a transaction, and returns the reply text for the worker.
+// The caller closes the channel with this text, which makes the broker roll back its part of the
+// transaction.
 func (t *connParams) recordRefusedTx(err error) string {
 	return t.recordRefusal("a transaction", "PRECONDITION_FAILED", err)
 }
 
-// recordWouldRefuse records in the metrics, the audit trail and the log that observe mode forwards a command that the fence would
-// refuse.
+// recordWouldRefuse is called in observe mode for a command that is forwarded, but that the sidecar
+// would otherwise refuse. It records that in the metrics, the audit log and the log.
 func (t *connParams) recordWouldRefuse(kind string, err error, subject ...zap.Field) {
 	err = fence.Correlate(err)
 	v := refusalOf(kind, err)

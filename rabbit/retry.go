@@ -17,22 +17,24 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// mayPassOnRetry reports whether a refused message may be accepted in the job's next run. A rerun for any other refusal would fail
-// for ever. presented is the lease of the refused message, if it had one.
+// mayPassOnRetry reports whether a refused message could be accepted if its job were retried. For
+// any other refusal, every retry would fail in the same way. presented is the lease that the
+// message was submitted under, if any.
 func mayPassOnRetry(err error, presented leaseclient.Ref) bool {
 	code := leaseclient.CodeOf(err)
 	return code.Info().Retryable || code == leaseclient.CodeLost && presented.LeaseID != ""
 }
 
-// messageFingerprint returns a key that is equal for a message and its repetition. It ignores the order of the headers, which differs
-// between a client's attempts.
+// messageFingerprint returns a string that is the same for a message and any resend of it. It
+// ignores header order, which can differ each time a client sends the message.
 func (l *loop) messageFingerprint(p *settle.Message) string {
 	var headers uint32
 	p.Props.Headers(func(f wire.Field) { headers += crc32.ChecksumIEEE(f.Raw) })
 	return fmt.Sprintf("message %q %q %v %x %x", p.Exchange, p.RoutingKey, l.identityOf(p), headers, sha256.Sum256(p.Body))
 }
 
-// identityOf returns the target of a message, or the zero value if the message has none or needs no lease.
+// identityOf returns the identity (the key and its qualifiers) that a message is fenced under, or
+// the zero value if the message has no key or needs no lease.
 func (l *loop) identityOf(p *settle.Message) leaseclient.Identity {
 	d, err := l.resolver.askPolicy(p)
 	if err != nil {
@@ -40,7 +42,7 @@ func (l *loop) identityOf(p *settle.Message) leaseclient.Identity {
 	}
 	leaseID := directivesOf(p).lease
 	if d.LacksRequiredLeaseID(leaseID) {
-		return d.Identity // Choose would count the message as a job's, and could repeat that job
+		return d.Identity // Choose would attribute the message to a job, and might retry that job
 	}
 	if ref, err := fence.Choose(l.leases(), d, leaseID); err == nil {
 		return ref.Identity
@@ -48,7 +50,8 @@ func (l *loop) identityOf(p *settle.Message) leaseclient.Identity {
 	return d.Identity
 }
 
-// recordAccepted tells the jobs that a message goes to the broker. The message may repeat a refused one, or be a job's retry
+// recordAccepted tells the job scheduler that a message is being sent to the broker. The scheduler
+// needs to know because the message may be a resend of a refused message, or a job's retry message
 // or error report.
 func (l *loop) recordAccepted(p *settle.Message) {
 	l.opts.Jobs.WriteAccepted(func() jobs.AcceptedWrite {
@@ -57,7 +60,8 @@ func (l *loop) recordAccepted(p *settle.Message) {
 	})
 }
 
-// describeWrite describes a message for the worker's jobs.
+// describeWrite describes a message as a [jobs.Write], so that the scheduler can work out which job
+// sent it.
 func (l *loop) describeWrite(p *settle.Message, adm *admission) jobs.Write {
 	w := jobs.Write{
 		Decision: adm.decision, Lease: adm.ref, Leases: l.leases(),
@@ -70,14 +74,14 @@ func (l *loop) describeWrite(p *settle.Message, adm *admission) jobs.Write {
 	return w
 }
 
-// chargeRefused charges a refused message to the jobs that may have sent it.
+// chargeRefused records a refused message as a failed write of the jobs that may have sent it.
 func (l *loop) chargeRefused(p *settle.Message, adm *admission, err error) {
 	fault := jobs.FaultOf(leaseclient.AsError(err).Code)
 	l.opts.Jobs.WriteFailed(l.describeWrite(p, adm).Refused(l.opts.Policy(), fault, err))
 }
 
-// chargeClosed is chargeRefused for a refusal that closes the channel. After a permanent refusal it also records the message's
-// target as the channel's culprit.
+// chargeClosed is like chargeRefused, for a refusal that closes the channel. If the refusal is
+// permanent, it also saves the message's key in ch.RefusedKey, for [loop.chargeDropped].
 func (l *loop) chargeClosed(ch *session.Channel, p *settle.Message, adm *admission, err error) {
 	l.chargeRefused(p, adm, err)
 	if !mayPassOnRetry(err, adm.ref) {
@@ -86,11 +90,12 @@ func (l *loop) chargeClosed(ch *session.Channel, p *settle.Message, adm *admissi
 	}
 }
 
-// chargeDropped reports a message that is dropped because the sidecar has closed its channel, so that its job runs again. The
-// job that has caused a permanent refusal is excepted, because its next run would be refused, too.
-// If that job is not known, each job runs again at most twice; see [jobs.DroppedAfterRefusal].
+// chargeDropped records a failed write for a message that is dropped because an earlier refusal
+// closed its channel, so that the message's job is retried. The sidecar closes a channel when it
+// refuses a fire-and-forget message and retries no job for it.
 //
-// The sidecar closes a channel when a message without a confirm is refused, and no job runs again for that message.
+// The job that caused a permanent refusal isn't retried, because it would only be refused again. If
+// that job can't be identified, each job is retried at most twice; see [jobs.DroppedAfterRefusal].
 func (l *loop) chargeDropped(ch *session.Channel, p *settle.Message, d policy.Decision) {
 	if ch == nil || !ch.Refused() {
 		return
@@ -107,17 +112,20 @@ func (l *loop) chargeDropped(ch *session.Channel, p *settle.Message, d policy.De
 	l.opts.Jobs.WriteFailed(w.Failed(fault, "the message was dropped, since an earlier refusal had closed its channel"))
 }
 
-// retryInsteadOfAck discards the worker's ack or reject of jobs that need a rerun, or whose acknowledgement was refused, and holds
-// the jobs for their next run. Closing the channel would redeliver them, too. But that also ends the worker's other jobs,
-// and makes some workers exit.
-// With on_loss: close, and in a transaction with publishes, a refused acknowledgement closes the channel instead.
+// retryInsteadOfAck discards the worker's ack or reject if its jobs must be retried or the gate
+// refused it, and holds the jobs in the sidecar for their next attempt. Closing the channel would
+// also redeliver them, but it would interrupt the worker's other jobs, and makes some workers exit.
+//
+// Under on_loss: close, and in a transaction with publishes, a refused acknowledgement does close
+// the channel.
 func (l *loop) retryInsteadOfAck(cmd *command, ch *session.Channel, adm *admission) {
 	ackGroup, queue := cmd.ack, zap.String("queue", cmd.ack.Queue)
 	switch {
 	case ackGroup.NeedsRetry():
-		// The job logs the cause when its run ends.
+		// Nothing to log here: the job logs the cause of the retry when the attempt ends.
 	case leaseclient.CodeOf(adm.err).Info().Retryable && allSentRetryMessage(ackGroup):
-		// The job lives on in its copy. Another run would send a second copy, and each of the two would be retried.
+		// The job has already published a retry message, so let the acknowledgement through.
+		// Retrying the job would publish a second retry message, and both would run.
 		adm.needsNoLease, adm.err = true, nil
 		return
 	case adm.err != nil && mayPassOnRetry(adm.err, adm.ref) && ackGroup.KeepsChannel() && ackGroup.CanRetry(ch):
@@ -131,6 +139,7 @@ func (l *loop) retryInsteadOfAck(cmd *command, ch *session.Channel, adm *admissi
 		cmd.frame = l.dispatch.HoldForRetry(ackGroup)
 		return
 	}
-	// Only the end of the channel tells the reader of a stream that a job is not done.
+	// The job can't be held for a retry, so close the channel. That is the only way to tell a
+	// stream consumer that the job didn't complete.
 	adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "a write of this job was refused"}
 }

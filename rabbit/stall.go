@@ -15,19 +15,24 @@ import (
 	"github.com/starintel/fencerider/rabbit/session"
 )
 
-// ackDelayAfterStall is how long acknowledgements wait after a stall, so that a connection that the broker has closed is noticed.
+// ackDelayAfterStall is how long acknowledgements are delayed after the sidecar process has
+// stalled. The delay gives the sidecar time to notice connections that the broker closed during the
+// stall.
 const ackDelayAfterStall = time.Second
 
-// stallWindow is how long the end of a connection is attributed to a stall.
+// stallWindow is how long after a sidecar stall a closed connection is blamed on that stall.
 const stallWindow = 10 * time.Second
 
-// stallDetector detects from the gaps between a loop's ticks that the sidecar has stood still. It is safe for concurrent use.
+// stallDetector detects that the sidecar process was frozen, from the gaps between a loop's ticks.
+// It is safe for concurrent use.
 type stallDetector struct {
 	mu sync.Mutex
-	// clock is nil unless the loop runs. limit is the longest gap that RabbitMQ is sure to tolerate.
+	// clock is nil while the loop isn't running. limit is the longest stall that RabbitMQ is sure
+	// to tolerate without closing the connection.
 	clock leaseclient.Clock
 	limit time.Duration
-	// gapBegan and checked are boot times. left is the remainder of stallWindow.
+	// gapBegan is when the current gap between ticks began, and checked is when the clock was last
+	// read, both as time since boot. left is how much of stallWindow remains after the last stall.
 	gapBegan, checked, left time.Duration
 }
 
@@ -40,14 +45,16 @@ func (s *stallDetector) recordTick(clock leaseclient.Clock, heartbeat time.Durat
 	s.gapBegan, s.limit = s.checked, heartbeat*3/2
 }
 
-// end records that the connection marks no further job.
+// end turns the detector off once the connection will mark no more jobs for retry, so that
+// acknowledgements stop waiting for it.
 func (s *stallDetector) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.clock, s.left = nil, 0
 }
 
-// within reports whether the sidecar has run for less than d since a stall. The caller may run before the next tick.
+// within reports whether the sidecar has been running for less than d since its last stall. It
+// reads the clock itself, because after a stall the caller may run before the loop's next tick.
 func (s *stallDetector) within(d time.Duration) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,7 +64,9 @@ func (s *stallDetector) within(d time.Duration) bool {
 	return stallWindow-s.left < d
 }
 
-// check reads the clock. A further short pause counts as two ticks, since nothing is noticed during it. s.mu must be held.
+// check reads the clock, counts down the stall window, and restarts the window if it detects a new
+// stall. A shorter pause counts as at most two ticks, because the sidecar can't notice closed
+// connections while it is paused. s.mu must be held.
 func (s *stallDetector) check() {
 	now := s.clock.Boot()
 	s.left, s.checked = s.left-min(now-s.checked, 2*tickInterval), now
@@ -66,7 +75,9 @@ func (s *stallDetector) check() {
 	}
 }
 
-// awaitCloses delays acknowledgements after a stall. An unfenced message is decided even if its connection is closed.
+// awaitCloses delays acknowledgements for ackDelayAfterStall after a sidecar stall, so that
+// connections closed by the broker are noticed first. Barriers alone aren't enough, because an
+// unfenced message passes even if its connection is already closed.
 func (l *loop) awaitCloses(barriers []*barrier) {
 	for _, m := range barriers {
 		l.await(func() bool { return l.session.BrokerLost() || !m.in.stall.within(ackDelayAfterStall) })
@@ -74,8 +85,12 @@ func (l *loop) awaitCloses(barriers []*barrier) {
 	l.await(func() bool { return l.session.BrokerLost() || !l.intake.stall.within(ackDelayAfterStall) })
 }
 
-// retryAffectedJobs marks the jobs that must run again because the sidecar has caused the end of the connection. A message
-// without a confirm may be that of any job of the worker. The call must precede [intake.stop], which passes the barriers.
+// retryAffectedJobs marks jobs for retry if the sidecar itself caused the connection to close, by
+// stalling or hitting one of its limits. If a fire-and-forget message may have been lost, it marks
+// all of the worker's jobs, because any of them could have sent the message.
+//
+// It must be called before [intake.stop], which releases the acknowledgements that are waiting on
+// barriers.
 func (l *loop) retryAffectedJobs(reason error) {
 	if l.session.BrokerLost() || l.session.BrokerClosed() {
 		return
@@ -86,7 +101,7 @@ func (l *loop) retryAffectedJobs(reason error) {
 	case stalled && (mayHaveLost || mayPublish):
 		l.lostInStall = true
 		l.retryWorkerJobs(jobs.SidecarStalled)
-	case stalled: // RabbitMQ requeues the connection's own jobs, so the mark only names the cause
+	case stalled: // RabbitMQ requeues this connection's jobs anyway, so just record the cause
 		l.opts.Jobs.MarkAllForRetry(jobs.SidecarStalled, func(_ leaseclient.Identity, channel uint64) bool {
 			return slices.ContainsFunc(l.session.Channels(), func(ch *session.Channel) bool { return ch.Number == channel })
 		})
@@ -95,13 +110,15 @@ func (l *loop) retryAffectedJobs(reason error) {
 	}
 }
 
-// retryWorkerJobs marks the jobs that the worker has in hand on any connection.
+// retryWorkerJobs marks all jobs that are at this worker for retry, whichever connection delivered
+// them.
 func (l *loop) retryWorkerJobs(cause jobs.RetryCause) {
 	may := fence.RestrictionOf(l.leases())
 	l.opts.Jobs.MarkAllForRetry(cause, func(id leaseclient.Identity, _ uint64) bool { return may == nil || may(id) })
 }
 
-// isSidecarLimit reports whether a connection ends at a limit of the sidecar, and not because a peer has gone.
+// isSidecarLimit reports whether reason means that the sidecar closed the connection because of one
+// of its own timeouts or limits, rather than because a peer went away.
 func isSidecarLimit(reason error) bool {
 	limits := []error{errUnconfirmed, errLate, errChannelOpen, errSlowWorker, os.ErrDeadlineExceeded}
 	return !errors.Is(reason, errBrokerLost) && slices.ContainsFunc(limits, func(e error) bool { return errors.Is(reason, e) })

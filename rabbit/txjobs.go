@@ -10,26 +10,28 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// A channel can have both jobs and transactions. The sidecar must be able to requeue a job at any
-// time, and on such a channel a requeue takes effect only with a tx.commit. That commit must not
-// include anything of the worker's open transaction. So the worker's acknowledgements wait in the
-// sidecar until its tx.commit, as its publishes do, and tx.rollback simply drops them. Until the
-// commit, the jobs are at the worker and hold their leases.
+// This file handles channels that both consume jobs and use transactions. The sidecar must be able
+// to requeue a job at any time, but on such a channel a requeue takes effect only with a tx.commit.
+// The sidecar's tx.commit must not include any part of the worker's open transaction. The sidecar
+// therefore holds the worker's acknowledgements, like its publishes, until the worker commits, and
+// simply drops them on tx.rollback. Until the commit, the jobs count as being at the worker and
+// keep their leases.
 //
-// At the commit, the acknowledgements are decided in one of two ways:
+// At tx.commit, the acknowledgements are handled in one of two ways:
 //
-//   - Without publishes, they are decided as on any other channel. They may belong to different keys,
-//     and a job that needs a rerun stays in the sidecar.
-//   - With publishes, the store accepts all of them together with the publishes, under one lease. If
-//     that is impossible, the channel is closed, and the broker rolls the transaction back.
+//   - If the transaction has no publishes, they are checked as on any other channel. They may
+//     belong to different keys, and a job that must be retried stays in the sidecar.
+//   - If the transaction has publishes, the store must accept the acknowledgements and the
+//     publishes together, under one lease. If it can't, the channel is closed, and the broker rolls
+//     the transaction back.
 
-// openTransactions has the acknowledgements that wait for tx.commit. It has an entry, which may be
-// empty, for each channel number on which the worker has sent tx.select. It follows the commands as
-// they are read, and so is ahead of the session.
+// openTransactions holds, by channel, the acknowledgements that are waiting for tx.commit. Every
+// channel on which the worker has sent tx.select has an entry, which may be empty. The map is
+// updated as commands are read, so it runs ahead of the session's state.
 type openTransactions map[uint16][]command
 
-// deferAcks removes the acknowledgements of transactions from newly read commands, and puts them
-// directly before their tx.commit. It leaves channels alone that have never had a job.
+// deferAcks removes transactional acknowledgements from newly read commands, and reinserts them
+// immediately before their tx.commit. Channels that have never delivered a job aren't affected.
 func (l *loop) deferAcks(read []command) []command {
 	selects := func(cmd command) bool { return cmd.method == wire.TxSelect }
 	if len(l.transactions) == 0 && !slices.ContainsFunc(read, selects) {
@@ -69,9 +71,10 @@ func (l *loop) deferAcks(read []command) []command {
 	return out
 }
 
-// splitDeferred is [dispatch.Channel.SplitAck] for an acknowledgement that has waited for its
-// tx.commit. It covers only the deliveries that the worker had when it sent the acknowledgement. The
-// tag is unknown if it was not yet assigned at that time, or if basic.recover has followed.
+// splitDeferred is like [dispatch.Channel.SplitAck], for an acknowledgement that was held until its
+// tx.commit. It covers only the deliveries that the worker had received when it sent the
+// acknowledgement. The delivery tag is treated as unknown if it hadn't been assigned by then, or if
+// a basic.recover followed.
 func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.AckPart {
 	a, err := wire.ParseAcknowledgement(cmd.method, cmd.frame.Payload())
 	if err == nil && (cmd.recovered || a.Tag > cmd.lastTag) {
@@ -83,27 +86,29 @@ func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.AckPart {
 	return nil
 }
 
-// inTransaction reports whether a command is sent on a channel with transactions.
+// inTransaction reports whether a command was sent on a channel in transaction mode.
 func (l *loop) inTransaction(cmd command) bool {
 	ch := l.session.Channel(cmd.channel)
 	return ch != nil && ch.Transacted()
 }
 
-// commitPlaceholder returns a command that does nothing, and that barriers count in place of a
-// deferred tx.commit. The real commit waits behind its acknowledgements, which wait for the barriers on
-// other connections. Two connections that commit at the same time would otherwise wait for each other.
+// commitPlaceholder returns a no-op command that barriers count in place of a deferred tx.commit.
+// The real tx.commit is queued behind its acknowledgements, which wait for barriers on other
+// connections. Without the placeholder, two connections that commit at the same time would
+// deadlock.
 func commitPlaceholder(channel uint16) command {
 	return command{channel: channel, method: wire.TxCommit, placeholder: true}
 }
 
-// refusedCommit returns a command that refuses the open transaction of a channel.
+// refusedCommit returns a synthetic tx.commit that makes the channel's open transaction fail with
+// cause.
 func refusedCommit(channel uint16, cause error) command {
 	return command{channel: channel, method: wire.TxCommit, deferred: true, dropErr: cause}
 }
 
-// errStaleTransaction returns the refusal of a transaction that publishes messages and acknowledges a
-// job which has lost its lease. The sidecar has requeued that job, so only the publishes would be
-// committed.
+// errStaleTransaction returns the error for a transaction that publishes messages and also
+// acknowledges a job that has lost its lease. The sidecar has already requeued that job, so
+// committing would apply the publishes without the acknowledgement.
 func errStaleTransaction() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeLost, Op: "transaction",
@@ -111,8 +116,9 @@ func errStaleTransaction() error {
 	}
 }
 
-// endCommittedJobs ends the jobs whose acknowledgements were part of a transaction with publishes.
-// They keep their leases until the store has accepted or refused that transaction.
+// endCommittedJobs finishes the jobs that were acknowledged in a transaction with publishes. Those
+// jobs keep their leases until this call, which comes after the store has accepted or refused the
+// transaction.
 func (l *loop) endCommittedJobs(ch *session.Channel, accepted bool) {
 	for _, ackGroup := range l.committingAcks {
 		if accepted {

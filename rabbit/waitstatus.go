@@ -2,7 +2,8 @@ package rabbit
 
 import "github.com/starintel/fencerider/fence/jobs"
 
-// waitStatus is a wait that the status of the worker's jobs shows. The zero value is hidden.
+// waitStatus is an entry in the job status that tells operators what the worker's jobs are waiting
+// for. The zero value is hidden.
 type waitStatus struct{ end func() }
 
 // show adds the wait to the status, unless it is there already.
