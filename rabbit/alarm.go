@@ -27,11 +27,11 @@ func (l *loop) onBlocked(blocked bool) {
 	l.alarm.blocked = blocked
 	if blocked {
 		l.server.alarmSeen.Store(l.host.now().UnixNano())
-		l.log.Warn("RabbitMQ is short of memory or disk and has blocked a connection; its publishes wait")
+		l.log.Warn("RabbitMQ blocked a connection because of a memory or disk alarm; publishes will wait until the alarm clears")
 		return
 	}
 	l.alarm.unblockedAt = l.host.now()
-	l.log.Info("RabbitMQ has unblocked a connection")
+	l.log.Info("RabbitMQ unblocked a connection; publishing has resumed")
 }
 
 // awaitBroker handles events until met returns true or the broker connection is lost. While the

@@ -100,7 +100,7 @@ func (b *batch) accept(ctx context.Context, g *ledger, at []int) {
 			// An earlier message in this batch has the same commit ID, so refuse this duplicate.
 			out[i].err = &leaseclient.Error{
 				Code: leaseclient.CodeOutcomeUnknown, Op: "begin", RetryAfter: time.Second,
-				Detail: "an earlier message with this id is still on its way",
+				Detail: "an earlier message with the same message ID is still being published; retry later",
 			}
 			continue
 		}

@@ -27,7 +27,7 @@ func (l *loop) recordBrokerClose(f wire.Frame) {
 		}
 	}
 	if atWorker > 0 {
-		l.log.Warn("RabbitMQ has closed a channel, so the worker's jobs go back to their queues",
+		l.log.Warn("RabbitMQ closed a channel; the worker's unacknowledged jobs on that channel will be requeued",
 			zap.Int("jobs", atWorker), zap.Uint16("reply_code", closing.Code), zap.String("why", closing.Text))
 	}
 }

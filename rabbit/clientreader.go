@@ -78,7 +78,8 @@ func (c *conn) readClient() {
 			c.post(func(l *loop) { l.onViolation(pe) })
 		}
 		if errors.Is(err, os.ErrDeadlineExceeded) && !c.intake.stopped.Load() {
-			c.log.Warn("closed the connection of a worker that has missed its heartbeats", zap.Duration("heartbeat", c.heartbeat))
+			c.log.Warn("closed a worker's AMQP connection "+
+				"because the worker missed its heartbeats", zap.Duration("heartbeat", c.heartbeat))
 		}
 		return
 	}
@@ -132,10 +133,10 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 		return command{}, false, nil
 	case wire.FrameMethod:
 		if c != nil {
-			return command{}, false, &protocolError{505, "UNEXPECTED_FRAME - method inside a content"}
+			return command{}, false, &protocolError{505, "UNEXPECTED_FRAME - received a method frame in the middle of a message"}
 		}
 		if (ch == 0) != f.Method().OfConnection() {
-			return command{}, false, &protocolError{503, "COMMAND_INVALID - method on a channel where it has no place"}
+			return command{}, false, &protocolError{503, "COMMAND_INVALID - method is not allowed on this channel number"}
 		}
 		if f.Method() != wire.BasicPublish {
 			return command{channel: ch, method: f.Method(), frame: f}, true, nil

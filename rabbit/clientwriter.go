@@ -28,7 +28,7 @@ const (
 )
 
 // errSlowWorker is the reason for closing a connection whose worker has stopped reading.
-var errSlowWorker = errors.New("worker does not read from its connection")
+var errSlowWorker = errors.New("the worker has stopped reading from its AMQP connection")
 
 // clientWriter queues frames and writes them to the worker. Frames from the broker stay in order.
 // Frames from the sidecar are held back while a broker message is only partly queued on the same

@@ -29,7 +29,7 @@ func (s *Server) refuseConnection(client net.Conn) {
 		upstream.Reset(client)
 		return
 	}
-	text := fmt.Sprintf("CONNECTION_FORCED - %s: the sidecar has its limit of %d connections (FENCERIDER_AMQP_MAX_CONNECTIONS)",
+	text := fmt.Sprintf("CONNECTION_FORCED - %s: the sidecar has reached its limit of %d connections (FENCERIDER_AMQP_MAX_CONNECTIONS)",
 		leaseclient.CodeRateLimited, s.opts.MaxConnections)
 	_, _ = client.Write(wire.Close{Code: amqp091.ConnectionForced, Text: text}.Append(nil, 0, wire.ConnectionClose))
 	drainClient(client, clientQueueHard, linger)

@@ -28,8 +28,10 @@ func (l *loop) alertConsumerCancel(c dispatch.ConsumerCancelAlert) {
 	for _, j := range c.Jobs[:min(len(c.Jobs), maxAlertJobs)] {
 		keys, ids = append(keys, j.Key), append(ids, j.MessageID)
 	}
-	cmp.Or(l.opts.AlertLogger, l.log).Error("RabbitMQ has cancelled a consumer while jobs waited in the sidecar; if their queue was deleted, they are gone",
-		zap.String("do", "if so, send them again; to change a queue safely, see docs/operations.md#changing-a-queue"),
+	cmp.Or(l.opts.AlertLogger, l.log).Error("RabbitMQ cancelled a consumer while its jobs were waiting in the sidecar; "+
+		"if the queue was deleted, those jobs were deleted with it",
+		zap.String("do", "if the queue was deleted, republish the listed jobs; "+
+			"to change a queue safely, see docs/operations.md#changing-a-queue"),
 		zap.String("alert", AlertConsumerCancelled), zap.String("queue", c.Queue), zap.Int("jobs", len(c.Jobs)),
 		zap.Int("listed", len(ids)), zap.Strings("target_ids", keys), zap.Strings("message_ids", ids))
 }

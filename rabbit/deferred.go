@@ -23,9 +23,9 @@ func (l *loop) alertJobAtRisk(r dispatch.AtRiskJob) {
 	if l.opts.OnAlert != nil {
 		l.opts.OnAlert(AlertJobAtRisk)
 	}
-	l.log.Error("a waiting job goes back to its quorum queue again, and the queue drops it at its delivery limit; "+
-		"keep the worker's sidecar running, or use a classic queue or a delivery-limit of -1; before RabbitMQ 4.3, a queue with a single active consumer "+
-		"needs its limit for the order",
+	l.log.Error("a waiting job is being requeued again, and its quorum queue will drop it at the delivery limit; "+
+		"keep the worker's sidecar running, use a classic queue, or set delivery-limit to -1 "+
+		"(but before RabbitMQ 4.3, a queue with a single active consumer needs a delivery limit to keep jobs in order)",
 		zap.String("alert", AlertJobAtRisk), zap.String("target_id", r.Key), zap.String("queue", r.Queue),
 		zap.String("message_id", r.MessageID), zap.Int("returns", r.Requeues+1))
 }

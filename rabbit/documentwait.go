@@ -20,7 +20,7 @@ const documentPollInterval = 50 * time.Millisecond
 
 // errMessageFailed refuses a CouchDB write because an earlier fire-and-forget message failed. The
 // document might otherwise record that message as sent.
-var errMessageFailed = errors.New("the awaited message was not sent")
+var errMessageFailed = errors.New("an earlier message published without confirms was refused or dropped")
 
 // fireAndForget tracks a message that was published without confirms or transactions, from when it
 // is read until it is accepted or refused.

@@ -37,7 +37,7 @@ func (l *loop) discardUnfenced(p *settle.Message) bool {
 	result := fence.ResultOf(fence.LeaseLostError(ref))
 	l.opts.OnResult(result)
 	l.opts.OnDiscarded()
-	l.log.Info("withheld a message of a lost run, as its header "+headerDropIfLost+" asks",
+	l.log.Info("discarded a message because its job lost its lease and the message has the header "+headerDropIfLost,
 		zap.String("code", string(result.Code)), zap.String("correlation_id", result.Correlation),
 		zap.String("target_id", ref.Identity.TargetID), zap.String("lease_id", ref.LeaseID),
 		zap.String("exchange", p.Exchange), zap.String("routing_key", p.RoutingKey))

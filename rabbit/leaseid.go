@@ -103,6 +103,7 @@ func (t *connParams) warnOfWrongHeader(p *settle.Message) {
 		return
 	}
 	t.server.wrongHeader.Do(func() {
-		t.log.Warn("a message has its lease in the wrong header, and so names none; use x-fencerider-lease", zap.String("header", wrong))
+		t.log.Warn("ignored a message's lease ID because it is in the wrong header; "+
+			"send it in x-fencerider-lease", zap.String("header", wrong))
 	})
 }

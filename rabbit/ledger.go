@@ -128,8 +128,8 @@ func (g *ledger) cancel(a *fence.Accepted) {
 // finish ends the commit of a message according to the broker's result.
 func (g *ledger) finish(e session.MessageResult) {
 	if e.Result == session.Nacked && e.Fenced() && e.Tag == 0 {
-		g.log.Warn("RabbitMQ has rejected an accepted message, since a queue is full or has failed; "+
-			"its worker has not asked for confirms and is not told",
+		g.log.Warn("RabbitMQ nacked a fenced message because a queue is full or has failed; "+
+			"the worker was not notified because it does not use publisher confirms",
 			zap.String("commit_id", e.Accepted.Commit.ID), zap.String("exchange_and_routing_key", e.Accepted.Commit.Target))
 	}
 	// Even a nack proves that the user may publish to the exchange, because a nack comes from a
@@ -162,7 +162,8 @@ func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool)
 		}
 	}
 	if len(messages) > 0 {
-		g.log.Warn("accepted messages were not confirmed, they are being settled", zap.Int("messages", len(messages)))
+		g.log.Warn("RabbitMQ did not confirm some accepted messages; "+
+			"settlement will replay them from the commit log", zap.Int("messages", len(messages)))
 		g.opts.Gate.Abandon(append(messages, presenceEntries...)...)
 	}
 }

@@ -67,7 +67,7 @@ func TestRejectedMessageWithoutConfirmsIsLogged(t *testing.T) {
 	require.NoError(t, ch.PublishWithContext(t.Context(), "", full.Name, false, false, amqp091.Publishing{}))
 	// The close of a channel waits for the broker's answers.
 	must(t, ch.Close())
-	if lines.FilterMessageSnippet("has rejected").Len() != 1 {
+	if lines.FilterMessageSnippet("nacked a fenced message").Len() != 1 {
 		t.Fatalf("the log does not tell of the message: %v", lines.All())
 	}
 	if lines.FilterField(zap.String("commit_id", s.gate.Begun()[0][0].ID)).Len() != 1 {

@@ -30,7 +30,7 @@ func TestRequeueIsLoggedWithItsReasonOnce(t *testing.T) {
 	require.Len(t, lines, 2)
 	assert.Equal(t, zap.InfoLevel, lines[0].Level, "a revocation is no warning")
 	assert.Equal(t, zap.WarnLevel, lines[1].Level)
-	for i, reason := range []string{"an operator has taken", held.Detail} {
+	for i, reason := range []string{"an operator", held.Detail} {
 		text := fmt.Sprint(lines[i].Message, lines[i].ContextMap())
 		assert.Equal(t, 1, strings.Count(text, reason), text)
 	}

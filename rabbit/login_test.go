@@ -113,7 +113,7 @@ func TestConnectionBeyondTheLimitIsToldWhyIfItsLibraryCanReadThat(t *testing.T) 
 		select {
 		case f, ok := <-w.frames:
 			if assert.Equal(t, told, ok, product); ok {
-				refusal(t, f, 320, "CONNECTION_FORCED - lease_rate_limited: the sidecar has its limit of 1 connections")
+				refusal(t, f, 320, "CONNECTION_FORCED - lease_rate_limited: the sidecar has reached its limit of 1 connections")
 			}
 		case <-time.After(patience):
 			t.Fatal("the connection stays open")

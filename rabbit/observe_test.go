@@ -69,7 +69,8 @@ func newObserved(t *testing.T, section string, mod ...func(*Options)) *observed 
 func (o *observed) wouldRefuse() string {
 	var all []string
 	for _, line := range o.logs.TakeAll() {
-		kind := strings.TrimSuffix(strings.TrimPrefix(line.Message, "observe mode: this "), " would be refused and passes")
+		kind := strings.TrimPrefix(line.Message, "observe mode: allowed this ")
+		kind = strings.TrimSuffix(kind, ", which would be refused with fencing enabled")
 		if target, ok := line.ContextMap()["target_id"]; ok {
 			kind += fmt.Sprint(" for ", target)
 		}

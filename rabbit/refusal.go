@@ -121,6 +121,6 @@ func (t *connParams) recordWouldRefuse(kind string, err error, subject ...zap.Fi
 	if target := v.Ref.Identity.TargetID; target != "" {
 		subject = append(subject, zap.String("target_id", target))
 	}
-	t.log.Warn("observe mode: this "+kind+" would be refused and passes",
+	t.log.Warn("observe mode: allowed this "+kind+", which would be refused with fencing enabled",
 		append(refusalFields(leaseclient.AsError(err), v.Correlation), subject...)...)
 }

@@ -109,7 +109,7 @@ func (l *loop) chargeDropped(ch *session.Channel, p *settle.Message, d policy.De
 	case *refusedKey == w.Lease.Identity:
 		fault = jobs.Permanent
 	}
-	l.opts.Jobs.WriteFailed(w.Failed(fault, "the message was dropped, since an earlier refusal had closed its channel"))
+	l.opts.Jobs.WriteFailed(w.Failed(fault, "the message was dropped because an earlier refusal had closed its channel"))
 }
 
 // retryInsteadOfAck discards the worker's ack or reject if its jobs must be retried or the gate
@@ -129,7 +129,7 @@ func (l *loop) retryInsteadOfAck(cmd *command, ch *session.Channel, adm *admissi
 		adm.needsNoLease, adm.err = true, nil
 		return
 	case adm.err != nil && mayPassOnRetry(adm.err, adm.ref) && ackGroup.KeepsChannel() && ackGroup.CanRetry(ch):
-		l.recordRefusal("an acknowledgement; its job runs again", "", adm.err, queue)
+		l.recordRefusal("an acknowledgement; the job will be retried", "", adm.err, queue)
 	default:
 		return
 	}
@@ -141,5 +141,6 @@ func (l *loop) retryInsteadOfAck(cmd *command, ch *session.Channel, adm *admissi
 	}
 	// The job can't be held for a retry, so close the channel. That is the only way to tell a
 	// stream consumer that the job didn't complete.
-	adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "a write of this job was refused"}
+	adm.err = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "ack", Detail: "the job cannot be acknowledged " +
+		"because one of its writes was refused"}
 }

@@ -112,7 +112,7 @@ func refusedCommit(channel uint16, cause error) command {
 func errStaleTransaction() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeLost, Op: "transaction",
-		Detail: "a job of this transaction has lost its lease",
+		Detail: "a job acknowledged in this transaction has lost its lease",
 	}
 }
 
