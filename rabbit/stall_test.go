@@ -151,7 +151,7 @@ func TestJobsStartedBeforeTheWorkerSeesTheCloseAfterAStallAreRetried(t *testing.
 	assert.Equal(t, 2, others.markedFor(jobs.SidecarStalled), "the jobs are marked at the close, and when the worker has heard of it")
 }
 
-func (j *otherJobs) MarkAllForRerun(cause jobs.RetryCause, affected func(leaseclient.Identity, uint64) bool) {
+func (j *otherJobs) MarkAllForRetry(cause jobs.RetryCause, affected func(leaseclient.Identity, uint64) bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	const channelElsewhere = 1 << 40
