@@ -133,7 +133,7 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 		return command{}, false, nil
 	case wire.FrameMethod:
 		if c != nil {
-			return command{}, false, &protocolError{505, "UNEXPECTED_FRAME - received a method frame in the middle of a message"}
+			return command{}, false, &protocolError{505, "UNEXPECTED_FRAME - method frame received in the middle of a message"}
 		}
 		if (ch == 0) != f.Method().OfConnection() {
 			return command{}, false, &protocolError{503, "COMMAND_INVALID - method is not allowed on this channel number"}
