@@ -1,5 +1,5 @@
-// Command fencerider is the sidecar, `fencerider run`, together with the commands that set it up and inspect it. The commands
-// are in internal/cli.
+// Command fencerider runs the sidecar (`fencerider run`), and provides the commands that set it up
+// and inspect it. All commands are implemented in internal/cli.
 package main
 
 import "github.com/starintel/fencerider/cmd/fencerider/internal/cli"

@@ -22,7 +22,8 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// brokerFlags name the way to RabbitMQ, for cancel and the commands for dead letters.
+// brokerFlags holds the flags that select how `cancel` and the `dead-letters` commands access
+// RabbitMQ: through rabbitmqctl, the management API or an AMQP user.
 type brokerFlags struct {
 	environ                                     []string
 	rabbitmqctl, management, user, passwordFile string
@@ -36,7 +37,8 @@ func (f *brokerFlags) addTo(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
 }
 
-// managementFromEnv returns the management API of the environment, unless a flag or RABBITMQCTL names a way.
+// managementFromEnv returns the management API URL from the environment. It returns "" if a flag or
+// RABBITMQCTL already selects how to access RabbitMQ.
 func (f *brokerFlags) managementFromEnv() string {
 	if f.user+f.management+f.rabbitmqctl+config.Lookup(f.environ, "RABBITMQCTL") != "" {
 		return ""
@@ -44,16 +46,18 @@ func (f *brokerFlags) managementFromEnv() string {
 	return config.Lookup(f.environ, setup.ManagementVariable)
 }
 
-// usableManagementFromEnv returns the offered management API, if the command can get its password.
+// usableManagementFromEnv returns the management API URL from the environment, or "" if the command
+// has no way to obtain the password for that URL.
 func (f *brokerFlags) usableManagementFromEnv() string {
 	api := f.managementFromEnv()
 	if f.lacksPassword(api) {
-		return "" // a cron job that reads operator.sh goes on with its rabbitmqctl
+		return "" // Fall back to rabbitmqctl, for example in a cron job that sources operator.sh.
 	}
 	return api
 }
 
-// withPasswordAdvice says why the offered management API has not replaced rabbitmqctl, if that may have caused an error.
+// withPasswordAdvice adds a hint to err if rabbitmqctl is unavailable and the command fell back to
+// it only because the management API URL in the environment lacks a password.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
 	const advice = setup.ManagementVariable + " has no password, so without a terminal it needs --rabbitmq-password-file"
 	if f.lacksPassword(f.managementFromEnv()) && errors.Is(err, rabbitmq.ErrCtlUnavailable) {
@@ -62,7 +66,8 @@ func (f *brokerFlags) withPasswordAdvice(err error) error {
 	return err
 }
 
-// lacksPassword reports whether a URL has a user whose password neither it, nor a file, nor a terminal can give.
+// lacksPassword reports whether the URL api has a user but no obtainable password: the URL contains
+// none, no password file was given, and there is no terminal to prompt on.
 func (f *brokerFlags) lacksPassword(api string) bool {
 	at, err := url.Parse(api)
 	if err != nil || at.User == nil {
@@ -76,7 +81,9 @@ func (f *brokerFlags) hasManagement() bool { return f.management+f.usableManagem
 
 func (f *brokerFlags) hasLogin() bool { return f.user != "" || f.hasManagement() }
 
-// managementURL is nil without the management API. The variable may have a password, which no list of processes shows.
+// managementURL returns the management API URL from the flag or the environment, or nil if neither
+// provides one. Unlike the flag, the environment variable may contain a password, because it
+// doesn't appear in the process list.
 func (f *brokerFlags) managementURL() (*url.URL, error) {
 	if f.management != "" {
 		return managementURL(f.management)
@@ -92,7 +99,9 @@ func (f *brokerFlags) password(cmd *cobra.Command) password.Source {
 	return password.Source{Flag: "--rabbitmq-password-file", File: f.passwordFile, Prompts: cmd.ErrOrStderr()}
 }
 
-// vhost reads the settings only without VHOST, so that a mistake in them does not stop rabbitmqctl.
+// vhost returns the virtual host from the VHOST variable, or else from the sidecar's settings. The
+// settings are loaded only if VHOST is unset, so that an invalid setting can't break a command that
+// needs only rabbitmqctl.
 func (f *brokerFlags) vhost() (string, error) {
 	if named := config.Lookup(f.environ, "VHOST"); named != "" {
 		return named, nil
@@ -108,18 +117,19 @@ func (f *brokerFlags) vhostOfSettings() (string, error) {
 	return cmp.Or(strings.TrimPrefix(c.AMQPURL.Get().Path, "/"), "/"), nil
 }
 
-// settings returns the sidecar's settings with their certificates.
+// settings loads the sidecar's settings and the TLS configuration for its servers.
 func (f *brokerFlags) settings() (*app.Parts, app.ServerTLS, error) {
 	c, err := config.LoadPartial(f.environ)
 	if err != nil {
 		return nil, app.ServerTLS{}, err
 	}
-	p := app.New(c) // it opens nothing
+	p := app.New(c) // New opens no connections, so p needn't be closed.
 	certificates, err := p.ServerTLS()
 	return p, certificates, err
 }
 
-// broker returns RabbitMQ behind rabbitmqctl or its management API. The caller calls done.
+// broker returns an administrative client for RabbitMQ, backed by either rabbitmqctl or the
+// management API, and the virtual host to use. The caller must call done when it has finished.
 func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost string, done func(), err error) {
 	vhost, vhostErr := f.vhost()
 	at, urlErr := f.managementURL()
@@ -145,8 +155,8 @@ func (f *brokerFlags) broker(cmd *cobra.Command) (broker rabbitmq.Broker, vhost 
 	return broker, vhost, management.API.Close, nil
 }
 
-// address returns the AMQP address of the settings, without credentials. ifMissing is the error's
-// text if the settings have none.
+// address returns a login for the AMQP address in the sidecar's settings. The caller must fill in
+// the credentials. If no address is set, it returns a usage error with the text ifMissing.
 func (f *brokerFlags) address(ifMissing string) (login deadletters.Login, err error) {
 	vhost, err := f.vhost()
 	if err != nil {
@@ -167,7 +177,8 @@ func (f *brokerFlags) address(ifMissing string) (login deadletters.Login, err er
 	return deadletters.Login{Broker: broker, Address: p.Servers().AMQP}, nil
 }
 
-// loginAs asks for a password that the user lacks.
+// loginAs returns an AMQP login for user. If user includes no password, the password is read from
+// the password file or prompted for.
 func (f *brokerFlags) loginAs(cmd *cobra.Command, user *url.Userinfo) (deadletters.Login, error) {
 	login, err := f.address("a login such as --rabbitmq-user needs the address in " + config.Prefix + "AMQP_URL; name the sidecar's settings with --env-file")
 	if err != nil {

@@ -13,26 +13,30 @@ import (
 	"github.com/starintel/fencerider/config/redirect"
 )
 
-// defaultPorts has the port of each scheme by which a worker can reach a server.
+// defaultPorts maps each URL scheme that a worker may use for CouchDB or RabbitMQ to its default
+// port.
 var defaultPorts = map[string]string{
 	"http": "80", "https": "443", redirect.CeleryCouchDB: "5984",
 	"amqp": "5672", "pyamqp": "5672", "librabbitmq": "5672", "amqps": "5671",
 }
 
-// optionName matches the beginning of an argument such as --broker=URL.
+// optionName matches the "--broker=" part of a command-line argument such as --broker=URL.
 var optionName = regexp.MustCompile(`^[\w.-]+=`)
 
-// realServer is CouchDB or RabbitMQ behind the sidecar.
+// realServer describes an upstream CouchDB or RabbitMQ server, which workers should reach only
+// through the sidecar.
 type realServer struct {
 	nodes []redirect.Node
-	// prefix is the path of a server that shares its host with other services.
+	// prefix is the server's URL path prefix, if it shares its host with other services.
 	prefix string
-	// stem matches the names of its variables, and port is the one that its clients assume.
+	// stem matches the names of environment variables that typically configure this server. port is
+	// the port that clients use if none is configured.
 	stem *regexp.Regexp
 	port string
 }
 
-// realServers returns the servers by the variables that lead to them through the sidecar.
+// realServers returns the configured upstream servers, keyed by the environment variable that gives
+// the worker the sidecar's address for each: COUCHDB_URL or AMQP_URL.
 func realServers(c *config.Config) map[string]realServer {
 	nodes := func(u *url.URL, cluster []string) []redirect.Node {
 		return nodesAt(strings.Join(append([]string{u.Host}, cluster...), ","), defaultPorts[u.Scheme])
@@ -48,7 +52,8 @@ func realServers(c *config.Config) map[string]realServer {
 	return all
 }
 
-// nodesAt reads a list of hosts so that its nodes can be compared. port is for hosts without one.
+// nodesAt parses a list of hosts and normalizes them for comparison. Hosts without a port get the
+// given port, and loopback names become 127.0.0.1.
 func nodesAt(hosts, port string) []redirect.Node {
 	nodes := redirect.ParseNodes(hosts)
 	for i, n := range nodes {
@@ -60,7 +65,8 @@ func nodesAt(hosts, port string) []redirect.Node {
 	return nodes
 }
 
-// appearsIn reports whether a value has an address of the server. port is for a host without a scheme and a port.
+// appearsIn reports whether value contains an address of the server. port is assumed for a bare
+// host name, which has neither a scheme nor a port.
 func (s realServer) appearsIn(value, port string) bool {
 	isNode := func(n redirect.Node) bool { return slices.Contains(s.nodes, n) }
 	return slices.ContainsFunc(redirect.Split(value), func(piece string) bool {
@@ -73,7 +79,8 @@ func (s realServer) appearsIn(value, port string) bool {
 	})
 }
 
-// portFor returns the port that a worker uses with the host in a variable; empty if nothing shows it.
+// portFor returns the port that a worker would combine with the host name in the environment
+// variable named host. It returns "" if the port can't be inferred.
 func (s realServer) portFor(env []string, host string) string {
 	if !redirect.IsHostVariable(host) {
 		return ""
@@ -89,7 +96,8 @@ func (s realServer) portFor(env []string, host string) string {
 	return ""
 }
 
-// findReferences returns the names of the variables that have an address of the server, and says if the command has one.
+// findReferences returns the names of the environment variables that contain an address of the
+// server. It adds an entry for the worker's command line if an argument contains such an address.
 func (s realServer) findReferences(env, args []string) (places []string) {
 	for _, v := range env {
 		name, value, _ := strings.Cut(v, "=")
@@ -104,9 +112,12 @@ func (s realServer) findReferences(env, args []string) (places []string) {
 	return places
 }
 
-// warnAboutBypasses logs where a worker still finds the address of a real server. It logs no value, since that may have a password.
+// warnAboutBypasses logs a warning if the worker's environment or arguments let it connect to
+// CouchDB or RabbitMQ directly, bypassing the sidecar. It never logs the values, because they may
+// contain passwords.
 func warnAboutBypasses(log *zap.Logger, c *config.Config, env, args []string) {
-	// Results name no target, so the fence would refuse them.
+	// Celery's CouchDB result backend isn't redirected to the sidecar. Its result documents contain
+	// no key, so the sidecar would refuse them.
 	if redirect.IsCouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
 		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
 			zap.String("variable", redirect.CeleryBackend))

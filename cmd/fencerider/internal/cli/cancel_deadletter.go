@@ -13,15 +13,18 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// cancelDeadLetter is what cancel knows of the dead letter that its job becomes.
+// cancelDeadLetter implements the parts of `fencerider cancel` that concern the dead-letter queue:
+// checking that it exists, and suggesting `dead-letters` commands.
 type cancelDeadLetter struct {
 	cmd   *cobra.Command
 	flags *brokerFlags
-	// deadQueue is the user's own queue of dead letters, or empty.
+	// deadQueue is the custom dead-letter queue given with --dead-queue, or empty.
 	deadQueue string
 }
 
-// checkDeadLetterQueue fails unless a rejected job of a queue is kept. reported is the job's virtual host, or empty.
+// checkDeadLetterQueue returns an error unless RabbitMQ would move a job rejected from queue to a
+// dead-letter queue. reported is the virtual host that the job's sidecar reported, or empty if it
+// reported none.
 func (l cancelDeadLetter) checkDeadLetterQueue(ctx context.Context, reported, queue string) error {
 	broker, assumed, done, err := l.flags.broker(l.cmd)
 	if err != nil {
@@ -47,15 +50,17 @@ func (l cancelDeadLetter) checkDeadLetterQueue(ctx context.Context, reported, qu
 	return l.flags.withPasswordAdvice(err)
 }
 
-// withBrokerFlags gives a command for dead letters the flags with which cancel has reached RabbitMQ. It also sets the job's virtual host,
-// unless both the settings and the shell name it: the variable VHOST may have been set for cancel alone.
+// withBrokerFlags appends cancel's own RabbitMQ access flags to a suggested `dead-letters` command
+// line. It also prefixes VHOST=..., unless both the settings and the environment already select the
+// job's virtual host. The environment alone isn't enough, because VHOST may have been set for this
+// one invocation.
 func (l cancelDeadLetter) withBrokerFlags(reported, command string) string {
 	for _, name := range []string{deadQueueFlag, "rabbitmqctl", managementFlag, "rabbitmq-password-file"} {
 		if value := l.cmd.Flag(name).Value.String(); value != "" {
 			command += " --" + name + " " + display.ShellWord(value)
 		}
 	}
-	ofSettings, _ := l.flags.vhostOfSettings() // cancel has read these settings
+	ofSettings, _ := l.flags.vhostOfSettings() // These settings were already loaded without error.
 	ofShell := cmp.Or(config.Lookup(l.flags.environ, "VHOST"), ofSettings)
 	if vhost := cmp.Or(reported, ofShell); vhost != ofSettings || vhost != ofShell {
 		return "VHOST=" + display.ShellWord(vhost) + " " + command

@@ -18,8 +18,9 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// newAPIClient connects to the API over TCP if an address is given, and else over the control socket. It sends the API key in
-// both cases, because taking a lease away needs one.
+// newAPIClient returns a client for the lease API. It uses TCP if an API URL is configured and no
+// socket is given, and the control socket otherwise. The API key is sent in both cases, because
+// revoking or force-releasing a lease requires it even on the socket.
 func newAPIClient(c *config.Config, address, socket string) (*control.Client, error) {
 	u := c.APIURL.Get()
 	if address != "" {
@@ -50,12 +51,13 @@ func newAPIClient(c *config.Config, address, socket string) (*control.Client, er
 	return out, nil
 }
 
-// controlSocket is the path of the control socket of the sidecar on this machine.
+// controlSocket returns the path of the local sidecar's control socket.
 func controlSocket(c *config.Config) string {
 	return cmp.Or(c.ControlSocket, filepath.Join(c.SocketDir, "control.sock"))
 }
 
-// hasSocketSetting reports whether the environment chooses a sidecar by its socket.
+// hasSocketSetting reports whether the environment selects a specific sidecar, by setting
+// FENCERIDER_SOCKET_DIR or FENCERIDER_CONTROL_SOCKET.
 func hasSocketSetting(environ []string) bool {
 	return slices.ContainsFunc(environ, func(variable string) bool {
 		name, value, _ := strings.Cut(variable, "=")
@@ -63,19 +65,19 @@ func hasSocketSetting(environ []string) bool {
 	})
 }
 
-// responseError is an error response of the API.
+// responseError is an error response from the lease API.
 type responseError struct {
 	f         api.Failure
 	requestID string
 }
 
-// flagOf maps fields of a request to the flags that set them, where the names differ.
+// flagOf maps lease API request fields to the flags that set them, where the names differ.
 var flagOf = map[string]string{
 	"tenant_id": "--tenant", "program_id": "--program", "target_namespace": "--namespace", "target_id": "--target", "actor_name": "--actor",
 	"service_instance_id": "--instance", "fencing_token": "--token",
 }
 
-// Error returns the message with a remedy, if there is one.
+// Error returns the API's error code and message, followed by advice if any applies.
 func (e *responseError) Error() string {
 	text := fmt.Sprintf("%s: %s", e.f.Code, e.f.Msg)
 	switch {
@@ -95,5 +97,6 @@ func (e *responseError) Error() string {
 	return text
 }
 
-// Unwrap returns the typed error, by whose code callers decide.
+// Unwrap returns a [leaseclient.Error] with the response's code, so that callers can branch on the
+// code.
 func (e *responseError) Unwrap() error { return &leaseclient.Error{Code: e.f.Code, Op: "ask"} }

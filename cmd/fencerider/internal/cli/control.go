@@ -20,11 +20,11 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// controlTimeout bounds one request to the control socket.
+// controlTimeout is the timeout for one request to the sidecar's control socket.
 const controlTimeout = 10 * time.Second
 
-// callSidecar sends one request to the sidecar's control socket. It decodes the response into out, whatever the status is, and
-// returns the status.
+// callSidecar sends one request to the sidecar's control socket and returns the HTTP status. It
+// decodes the JSON response into out regardless of the status.
 func callSidecar(ctx context.Context, environ []string, method, path string, body, out any) (int, error) {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -51,7 +51,8 @@ func callSidecar(ctx context.Context, environ []string, method, path string, bod
 	return status, nil
 }
 
-// reloadCommand reads policy and certificates again.
+// reloadCommand builds `fencerider reload`, which makes the sidecar reread its policy and
+// certificates.
 func reloadCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: noArgs,
@@ -86,7 +87,7 @@ func reloadCommand(environ []string) *cobra.Command {
 	}
 }
 
-// showReloaded prints the result for a file that the sidecar has read.
+// showReloaded reports that a file was reloaded, and whether its content changed.
 func showReloaded(out io.Writer, r control.Reloaded) {
 	printf(out, "%s: read anew\n", r.Name)
 	switch {
@@ -98,7 +99,8 @@ func showReloaded(out io.Writer, r control.Reloaded) {
 	}
 }
 
-// passiveCommand takes a sidecar out of service, or back in.
+// passiveCommand builds `fencerider passive`, which takes a sidecar out of service or returns it to
+// service.
 func passiveCommand(environ []string) *cobra.Command {
 	var off bool
 	cmd := &cobra.Command{
@@ -122,7 +124,8 @@ func passiveCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// logLevelCommand shows or changes the log level of a running sidecar.
+// logLevelCommand builds `fencerider log-level`, which shows or changes the log level of a running
+// sidecar.
 func logLevelCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "log-level [debug|info|warn|error]", Short: "Show or change the local sidecar's log level",
@@ -160,7 +163,7 @@ func logLevelCommand(environ []string) *cobra.Command {
 	}
 }
 
-// quitCommand shuts a sidecar down gracefully.
+// quitCommand builds `fencerider quit`, which shuts a sidecar down gracefully.
 func quitCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: noArgs,

@@ -15,22 +15,25 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// brokerAccess is what a command for dead letters does with the broker.
+// brokerAccess is the level of access to RabbitMQ that a `dead-letters` subcommand needs.
 type brokerAccess uint8
 
 const (
-	// accessCount needs either AMQP credentials or rabbitmqctl.
+	// accessCount is for counting messages, which needs either AMQP credentials or rabbitmqctl.
 	accessCount brokerAccess = iota
-	// accessResendAll needs AMQP.
+	// accessResendAll is for resending all messages, which needs an AMQP connection.
 	accessResendAll
-	// accessScan needs AMQP, and facts from either the management API or rabbitmqctl.
+	// accessScan is for reading individual messages. It needs an AMQP connection, and the queue's
+	// configuration from either the management API or rabbitmqctl.
 	accessScan
 )
 
-// deadLetterFunc is the work of a command, once the dead-letter queue of each job queue is known.
+// deadLetterFunc does the work of a `dead-letters` subcommand. It is called once the dead-letter
+// queue of each job queue has been determined.
 type deadLetterFunc func(deadletters.Broker, []deadletters.Queues) error
 
-// withBroker connects a command to the broker that its flags name.
+// withBroker sets up access to RabbitMQ as the flags specify, finds the dead-letter queue of each
+// named job queue, and calls work.
 func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need brokerAccess, work deadLetterFunc) error {
 	admin, vhost, done, err := f.broker(cmd)
 	if err != nil {
@@ -60,7 +63,8 @@ func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need br
 		if f.user == "" {
 			break
 		}
-		// A script with --rabbitmq-user alone may run where RABBITMQCTL is set, but doesn't work.
+		// With --rabbitmq-user but no --rabbitmqctl flag, avoid rabbitmqctl unless a scan needs it.
+		// A script may run in an environment where RABBITMQCTL is set but doesn't work.
 		if need != accessScan && f.rabbitmqctl == "" {
 			b.Facts = nil
 		}
@@ -73,18 +77,20 @@ func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need br
 		return err
 	}
 	if need != accessCount {
-		markUninterruptible() // after a signal, the command settles its batch and requeues the other messages
+		markUninterruptible() // After a signal, finish the current batch and requeue the remaining messages.
 	}
 	return work(b, all)
 }
 
-// withTemporaryUser runs a command as a user that rabbitmqctl creates, and deletes afterward.
+// withTemporaryUser creates a temporary RabbitMQ user with rabbitmqctl, calls work as that user,
+// and then deletes the user.
 func (f *deadLetterFlags) withTemporaryUser(
 	cmd *cobra.Command, control rabbitmq.Ctl, b deadletters.Broker, all []deadletters.Queues, work deadLetterFunc,
 ) (err error) {
 	ctx := cmd.Context()
-	// Without settings, the broker is that of a running `fencerider dev`, as for cancel. The default
-	// address is no fallback, because a sidecar listens there and may log in for its caller.
+	// If no broker is configured, use the broker of a running `fencerider dev`, as cancel does.
+	// Never fall back to localhost:5672, because a sidecar listens there and may replace the
+	// caller's credentials with its own.
 	settings := brokerFlags{}
 	if settings.environ, err = withDevRun(ctx, "cancel", f.environ); err != nil {
 		return err
@@ -95,7 +101,7 @@ func (f *deadLetterFlags) withTemporaryUser(
 	if err != nil {
 		return err
 	}
-	markUninterruptible() // after a signal, the command still deletes the user
+	markUninterruptible() // The temporary user must be deleted even after a signal.
 	user, facts, err := control.CreateUser(ctx, all[0].VHost, routesOf(all)...)
 	if err != nil {
 		return err
@@ -125,7 +131,8 @@ func routesOf(all []deadletters.Queues) (routes []rabbitmq.QueuePair) {
 	return routes
 }
 
-// checkUserCanScan refuses a scan with --rabbitmq-user alone.
+// checkUserCanScan returns an error if --rabbitmq-user is given without rabbitmqctl. A scan must
+// first read the queue's delivery limit, which isn't available over AMQP.
 func (f *deadLetterFlags) checkUserCanScan() error {
 	if f.user == "" || strings.TrimSpace(cmp.Or(f.rabbitmqctl, config.Lookup(f.environ, "RABBITMQCTL"))) != "" {
 		return nil

@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// exampleMessageID is a LETTER in the help.
+// exampleMessageID is a sample ID of a dead-lettered message, for the examples in --help.
 const exampleMessageID = "c93e60f47a12d5b8"
 
 func (f *deadLetterFlags) listCommand() *cobra.Command {
@@ -36,7 +36,8 @@ func (f *deadLetterFlags) dropCommand() *cobra.Command {
 	return cmd
 }
 
-// scanCommand returns a command that takes one queue.
+// scanCommand builds a `dead-letters` subcommand that scans the dead-letter queue of a single job
+// queue.
 func (f *deadLetterFlags) scanCommand(name, short string, run func(*cobra.Command, []string) error) *cobra.Command {
 	cmd := f.command(name, short, run)
 	cmd.Use = name + " QUEUE"
@@ -44,7 +45,7 @@ func (f *deadLetterFlags) scanCommand(name, short string, run func(*cobra.Comman
 	return cmd
 }
 
-// checkSelection checks the queues and the flags that select messages.
+// checkSelection validates the queue arguments and the flags that select messages.
 func (f *deadLetterFlags) checkSelection(cmd *cobra.Command, queues []string) error {
 	switch {
 	case len(queues) > 1 && cmd.Name() == "list":
@@ -64,7 +65,8 @@ func (f *deadLetterFlags) checkSelection(cmd *cobra.Command, queues []string) er
 	return f.selection.parse(cmd, time.Now())
 }
 
-// withScan runs a command that holds all dead letters of a queue.
+// withScan validates the arguments, connects to RabbitMQ and calls run with a scan. A scan holds
+// all messages of the dead-letter queue unacknowledged while it reads them.
 func (f *deadLetterFlags) withScan(cmd *cobra.Command, queues []string, run func(deadletters.Scan) error) error {
 	if err := f.checkUserCanScan(); err != nil {
 		return err
@@ -75,21 +77,24 @@ func (f *deadLetterFlags) withScan(cmd *cobra.Command, queues []string, run func
 	return f.withBroker(cmd, queues, accessScan, func(b deadletters.Broker, all []deadletters.Queues) error { return f.scan(cmd, b, all[0], run) })
 }
 
-// scan runs a scan of one queue, and audits its changes.
+// scan calls run with a scan of one dead-letter queue, and records the resulting changes in the
+// audit log.
 func (f *deadLetterFlags) scan(cmd *cobra.Command, b deadletters.Broker, q deadletters.Queues, run func(deadletters.Scan) error) error {
 	events := &deadletters.Audit{Open: f.openAudit, VHost: q.VHost, Queue: q.Queue}
 	if !b.Login.IsTemporary {
 		events.User = b.Login.Broker.URI.Username
 	}
 	err := run(deadletters.Scan{Queues: q, Source: b, Printer: b.Printer, Failures: f.failures, Record: events.Record, DryRun: f.dryRun})
-	// The letters have changed, so a broken audit does not fail the command.
+	// The messages have already been resent or deleted, so a failure to write the audit log is
+	// reported but doesn't fail the command.
 	if failure := events.Close(); failure != nil {
 		printf(cmd.ErrOrStderr(), "fencerider: %v\n", failure)
 	}
 	return err
 }
 
-// openAudit is [deadletters.Audit.Open]. A mistake in the settings concerns these commands only if the settings name an audit.
+// openAudit implements [deadletters.Audit.Open]. It loads the settings only if they configure an
+// audit file or database, so that an invalid setting doesn't otherwise cause an error.
 func (f *deadLetterFlags) openAudit() (log *audit.Log, done func(), err error) {
 	if config.Lookup(f.environ, config.Prefix+"AUDIT_FILE")+config.Lookup(f.environ, config.Prefix+"AUDIT_DATABASE") == "" {
 		return nil, nil, nil
@@ -131,7 +136,8 @@ func (f *deadLetterFlags) drop(cmd *cobra.Command, queues []string) error {
 	})
 }
 
-// failures returns what `fencerider failures` lists, also under dev.
+// failures returns the failure journal rows that `fencerider failures` would list. Like that
+// command, it falls back to a running `fencerider dev`.
 func (f *deadLetterFlags) failures(ctx context.Context) ([]journal.Row, error) {
 	environ, err := withDevRun(ctx, "failures", f.environ)
 	if err != nil {

@@ -12,11 +12,13 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 )
 
-// selectionFlags are the flags that choose dead letters.
+// selectionFlags holds the flags that select dead-lettered messages.
 type selectionFlags struct {
 	ids       []string
 	deadQueue string
-	// Each filter takes one value. The lists let [selectionFlags.parse] refuse a second one, which would replace the first.
+	// Each filter flag accepts one value. The values are collected in slices so that
+	// [selectionFlags.parse] can refuse a repeated flag, which would otherwise silently override
+	// the first.
 	since, until, kind, failure []string
 	// filter is set by [selectionFlags.parse].
 	filter deadletters.Filter
@@ -40,12 +42,13 @@ func (c *selectionFlags) addFilters(cmd *cobra.Command) {
 	flags.StringArrayVar(&c.failure, "error", nil, "only letters whose latest failure has this `text`, in any case")
 }
 
-// isGiven also counts a flag with an empty value.
+// isGiven reports whether any selection flag was passed, even with an empty value.
 func (c *selectionFlags) isGiven(cmd *cobra.Command) bool {
 	return slices.ContainsFunc(slices.Concat(filterFlags, []string{"id", deadQueueFlag}), cmd.Flags().Changed)
 }
 
-// parse checks the flags. An empty value, such as that of a shell's unset variable, must not mean all letters.
+// parse validates the selection flags and builds the filter. Empty values are refused, so that an
+// unset shell variable can't accidentally select all messages.
 func (c *selectionFlags) parse(cmd *cobra.Command, now time.Time) (err error) {
 	if cmd.Flags().Changed("id") && slices.ContainsFunc(filterFlags, cmd.Flags().Changed) {
 		return usage.Errorf("name either --id or filters")
@@ -78,8 +81,9 @@ func (c *selectionFlags) parse(cmd *cobra.Command, now time.Time) (err error) {
 	return nil
 }
 
-// parseDeadLetterTime reads a time like [parseTimeFlag], and shows it. It refuses a local time: the list shows UTC, and the same flags
-// of other commands take local times.
+// parseDeadLetterTime parses a time like [parseTimeFlag], and prints it in UTC to standard error.
+// It refuses a time without a zone unless the local zone is UTC. Such a time would be ambiguous,
+// because `dead-letters list` prints UTC while other commands accept local times.
 func parseDeadLetterTime(cmd *cobra.Command, flag, text string, now time.Time) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
@@ -89,7 +93,7 @@ func parseDeadLetterTime(cmd *cobra.Command, flag, text string, now time.Time) (
 		return at, err
 	}
 	if at.Unix() < 0 {
-		return at, usage.Errorf("%s is before 1970", flag) // the zero time would mean no filter
+		return at, usage.Errorf("%s is before 1970", flag) // The zero time would disable the filter.
 	}
 	if inUTC, _ := parseTimeFlag(flag, text, now.UTC()); !inUTC.Equal(at) {
 		return at, usage.Errorf("the list shows UTC, and this machine has another time; end %s with Z, or with an offset such as +02:00", flag)

@@ -17,7 +17,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// devCommand is exec with defaults and a private lease store.
+// devCommand builds `fencerider dev`, which works like `fencerider exec` but supplies default
+// settings and a private lease store.
 func devCommand(environ []string) *cobra.Command {
 	var w supervisor
 	cmd := &cobra.Command{
@@ -92,7 +93,9 @@ func runDev(cmd *cobra.Command, args []string, w *supervisor, environ []string) 
 	return w.run(cmd, c, args)
 }
 
-// chooseServers finds the worker's servers. If the broker of the command `celery` is unusable, the other servers are enough.
+// chooseServers determines the worker's CouchDB and RabbitMQ servers. If the worker runs `celery`
+// with a broker that the sidecar can't use, that is only a warning, provided that another server is
+// configured.
 func chooseServers(ctx context.Context, console *dev.Console, environ, args []string) (*devServers, error) {
 	replied := console.AnnounceWait("a reply of Celery's broker; check that its address has the port for AMQP, usually 5672")
 	broker, unusable := reachCeleryBroker(ctx, environ, args)
@@ -118,11 +121,12 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 		"LOG_LEVEL=warn", "LEND_PAUSE=3s", "ALLOW_VOLATILE_STORE=true", "SOCKET_DIR=" + dir,
 	}
 	if set("VALKEY_URL") == "" {
-		// After each start of a lease store, no write is accepted for the arrival bound.
+		// A lease store accepts no writes for one arrival bound after it starts, so use a short
+		// bound.
 		out = append(out, "VALKEY_URL="+home.StoreURL(), "ARRIVAL_BOUND=2s")
 	}
 	if set("REGISTRY_URL") == "" {
-		// A registry needs a CouchDB in which the worker's user may create a database.
+		// Run without a registry, which would require a CouchDB user that may create databases.
 		out = append(out, "REGISTRY=trust-store")
 	}
 	if set("POLICY_FILE") == "" && !strings.EqualFold(set("MODE"), "observe") {
@@ -134,7 +138,8 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 	return out
 }
 
-// printDevBanner prints the addresses of the run, and the next command to try.
+// printDevBanner prints the addresses that `fencerider dev` uses, and suggests the next command to
+// try.
 func printDevBanner(console *dev.Console, c *config.Config) {
 	say := func(text string) { console.Print("dev", text) }
 	say("not for production: use `fencerider exec` there. Leases are in " + c.ValkeyURL.String())
@@ -158,7 +163,7 @@ func printDevBanner(console *dev.Console, c *config.Config) {
 	}
 }
 
-// unavailableError returns the error of a command whose server is unreachable.
+// unavailableError returns a "cannot <doing>" error with the exit code for an unreachable server.
 func unavailableError(doing, why string) error {
 	return userError(doing, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: doing, Detail: why})
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// devRevokeCommand takes the leases of dev away.
+// devRevokeCommand builds `fencerider dev revoke`, which revokes the leases held by running
+// `fencerider dev` processes.
 func devRevokeCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: noArgs,
@@ -46,15 +47,16 @@ func devRevokeCommand(environ []string) *cobra.Command {
 	}
 }
 
-// requestRevoke sends a request to the runs in some directories, and prints the revoked targets. It returns the directories of the
-// runs that have responded, and an error if there are none.
+// requestRevoke sends a revocation request to the `fencerider dev` process in each socket
+// directory, and prints the keys whose leases were revoked. It returns the directories of the
+// processes that responded, or an error if none did.
 func requestRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revocation) (runs []string, revoked bool, failed error) {
 	for _, dir := range dirs {
 		var response dev.Revoked
 		status, err := callSidecar(ctx, []string{config.Prefix + "SOCKET_DIR=" + dir}, http.MethodPost, dev.RevokePath, r, &response)
 		switch {
 		case err != nil, status == http.StatusNotFound:
-			continue // a run that was killed has left its socket, or the sidecar is not one of dev
+			continue // The socket is stale, or belongs to a sidecar that dev didn't start.
 		case status != http.StatusOK:
 			failed = unavailableError("revoke", "the lease store does not answer")
 		case len(response.Targets) > 0:

@@ -17,22 +17,25 @@ import (
 	"github.com/starintel/fencerider/config/redirect"
 )
 
-// amqpSchemes are the schemes of a worker's address of RabbitMQ. The last two choose a client library in Celery.
+// amqpSchemes are the URL schemes accepted in a worker's RabbitMQ address. Celery uses pyamqp and
+// librabbitmq to select a client library.
 var amqpSchemes = []string{"amqp", "amqps", "pyamqp", "librabbitmq"}
 
 var errNoServers = errors.New("dev needs the worker's servers: " +
 	"set COUCHDB_URL=http://user:password@host:5984 or AMQP_URL=amqp://user:password@host:5672, or both")
 
-// devServers are the servers of a worker under dev. An address is nil if the worker has none.
+// devServers holds the CouchDB and RabbitMQ addresses of a worker under `fencerider dev`. An
+// address is nil if the worker doesn't use that server.
 type devServers struct {
-	// couch and amqp are as the worker has them, with their database and options.
+	// couch and amqp are the worker's original URLs, including any database name and options.
 	couch, amqp *url.URL
-	// couchRoot is the server of couch.
+	// couchRoot is the root URL of the CouchDB server, without a database name.
 	couchRoot *url.URL
 }
 
-// findServers reads the worker's addresses. A missing address is taken from the sidecar's settings. broker may be
-// nil, or else takes the place of the worker's AMQP_URL.
+// findServers reads the worker's CouchDB and RabbitMQ addresses from the environment, and falls
+// back to the sidecar's settings for a missing address. If broker is not nil, it overrides the
+// worker's AMQP_URL.
 func findServers(ctx context.Context, environ []string, broker *url.URL) (*devServers, error) {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -71,8 +74,11 @@ func findServers(ctx context.Context, environ []string, broker *url.URL) (*devSe
 	return s, nil
 }
 
-// reachCeleryBroker returns the broker of a worker's command `celery`, or nil if it has none or AMQP_URL is set. An error need not
-// stop the worker: Celery accepts more than a sidecar, such as an address without a host, or a list whose first node is down.
+// reachCeleryBroker finds and checks the broker that a `celery` worker command would use. It
+// returns nil if there is no such broker or if AMQP_URL is set.
+//
+// An error doesn't mean that the worker can't run. Celery accepts addresses that the sidecar
+// doesn't, such as a URL without a host, or a failover list whose first node is down.
 func reachCeleryBroker(ctx context.Context, environ, args []string) (*url.URL, error) {
 	name := celeryBrokerVar(environ, args)
 	if config.Lookup(environ, "AMQP_URL") != "" || !isAMQPURL(config.Lookup(environ, name)) {
@@ -93,7 +99,8 @@ func reachCeleryBroker(ctx context.Context, environ, args []string) (*url.URL, e
 	return broker, nil
 }
 
-// workerAddress reads the address in a variable of the worker.
+// workerAddress parses the URL in the named environment variable, which must use one of the given
+// schemes. It returns nil if the variable is unset.
 func workerAddress(environ []string, name string, schemes ...string) (*url.URL, error) {
 	text := strings.TrimSpace(config.Lookup(environ, name))
 	if text == "" {
@@ -112,7 +119,7 @@ func workerAddress(environ []string, name string, schemes ...string) (*url.URL, 
 	return u.Get(), nil
 }
 
-// settings returns the sidecar's settings for the servers.
+// settings returns the sidecar settings, as NAME=value pairs, that point at the worker's servers.
 func (s *devServers) settings() (out []string) {
 	if s.couch != nil {
 		out = append(out, config.Prefix+"COUCHDB_URL="+s.couchRoot.String())
@@ -128,7 +135,8 @@ func (s *devServers) settings() (out []string) {
 	return out
 }
 
-// reachBroker fails if no login can be tried at RabbitMQ. A sidecar would wait for the broker.
+// reachBroker returns an error if RabbitMQ can't be reached far enough to attempt a login. Without
+// this check, the sidecar would keep waiting for the broker.
 func (s *devServers) reachBroker(ctx context.Context, c *config.Config, variable string) error {
 	if s.amqp == nil {
 		return nil
@@ -148,7 +156,8 @@ func devParts(c *config.Config) *app.Parts {
 	return p
 }
 
-// cannotReach is the error about the server in a variable of the worker.
+// cannotReach returns the error for an unreachable server whose address came from the given worker
+// environment variable.
 func cannotReach(ctx context.Context, variable string, u *url.URL, p diagnose.Problem) error {
 	if ctx.Err() != nil {
 		return errInterrupted
@@ -156,8 +165,9 @@ func cannotReach(ctx context.Context, variable string, u *url.URL, p diagnose.Pr
 	return unavailableError("reach "+variable, u.Host+": "+p.Cause+"\n-> "+p.Remedy)
 }
 
-// workerEnv is [childEnv], except that the worker's addresses keep the end of their paths as they are. A worker that has no
-// address of a server gets the login of the sidecar's setting.
+// workerEnv returns the worker's environment like [childEnv], but leaves the end of each URL path
+// exactly as the worker had it. If the worker has no address for a server, it receives the
+// credentials from the sidecar's setting for that server.
 func (s *devServers) workerEnv(environ, command []string, c *config.Config) []string {
 	env := slices.Clone(environ)
 	for name, own := range map[string]*url.URL{"COUCHDB_URL": s.couch, "AMQP_URL": s.amqp} {

@@ -15,10 +15,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// devStoreTimeout bounds the wait for the lease store, which may be loading its data.
+// devStoreTimeout is how long `fencerider dev` waits for the lease store, which may still be
+// loading its data.
 const devStoreTimeout = 10 * time.Second
 
-// useDevStore makes the lease store of the run in dir ready. It starts the private store, unless the settings name another one.
+// useDevStore prepares the lease store for the `fencerider dev` process whose directory is dir. It
+// starts the private store, unless the settings point to a different one.
 func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Config, console *dev.Console) (release func(), err error) {
 	if c.ValkeyURL.String() != home.StoreURL() {
 		return func() {}, openNamespace(ctx, c, 0)
@@ -43,7 +45,8 @@ func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Confi
 	return release, nil
 }
 
-// openNamespace makes the namespace ready to grant tokens above a floor.
+// openNamespace creates the namespace if necessary, and makes sure that new fencing tokens are
+// greater than floor.
 func openNamespace(ctx context.Context, c *config.Config, floor uint64) error {
 	p := app.New(c)
 	defer p.Close()
@@ -63,7 +66,8 @@ func openNamespace(ctx context.Context, c *config.Config, floor uint64) error {
 	return nil
 }
 
-// ensureNamespace creates the namespace, unless the store is ready.
+// ensureNamespace creates the namespace if the lease store isn't ready yet. It retries temporary
+// errors for up to devStoreTimeout.
 func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error {
 	for limit := time.Now().Add(devStoreTimeout); store.Ready(ctx) != nil; retry.Sleep(ctx, 100*time.Millisecond) {
 		_, err := store.Init(ctx, valkeystore.InitOptions{})
@@ -79,7 +83,8 @@ func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error 
 	return nil
 }
 
-// devEmbeddedCommand is the process of the embedded store, which only dev starts.
+// devEmbeddedCommand builds the hidden command that runs the embedded lease store. Only `fencerider
+// dev` starts it, as a separate process.
 func devEmbeddedCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: dev.EmbeddedCommand + " FOLDER", Short: "Run the embedded lease store of dev", Hidden: true, Args: cobra.ExactArgs(1),

@@ -1,3 +1,3 @@
-// Package cli has the commands of fencerider: their flags, their help and their output.
-// [Main] runs one command, and root.go has the table of all commands.
+// Package cli implements the fencerider commands, including their flags, help texts and output.
+// [Main] runs the command given on the command line. The command tree is built in root.go.
 package cli

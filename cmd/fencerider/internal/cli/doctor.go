@@ -19,7 +19,7 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// doctorFlags are the flags of the command doctor.
+// doctorFlags holds the flags of `fencerider doctor`.
 type doctorFlags struct {
 	workerCouchDB, workerAMQP, management string
 	policy                                string
@@ -27,7 +27,8 @@ type doctorFlags struct {
 	json, strict                          bool
 }
 
-// doctorCommand checks the whole setup.
+// doctorCommand builds `fencerider doctor`, which checks a deployment's servers, policy and
+// settings.
 func doctorCommand(environ []string) *cobra.Command {
 	var f doctorFlags
 	cmd := &cobra.Command{
@@ -58,7 +59,7 @@ func doctorCommand(environ []string) *cobra.Command {
 			}
 			found := doctor.Examine(cmd.Context(), o)
 			if cmd.Context().Err() != nil {
-				return errInterrupted // the checks that did not run would look like failures
+				return errInterrupted // Print no findings: interrupted checks would look like failures.
 			}
 			if f.json {
 				err = printJSON(cmd.OutOrStdout(), found)
@@ -86,7 +87,8 @@ func doctorCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// doctorOptions opens the clients that the settings and the flags name.
+// doctorOptions builds the options for doctor's checks, and opens clients for the servers given in
+// the settings and flags.
 func doctorOptions(p *app.Parts, f doctorFlags) (doctor.Options, error) {
 	couch, couchErr := parseURLFlag("--worker-couchdb-url", f.workerCouchDB, "http")
 	amqp, amqpErr := parseURLFlag("--worker-amqp-url", f.workerAMQP, "amqp")
@@ -102,25 +104,26 @@ func doctorOptions(p *app.Parts, f doctorFlags) (doctor.Options, error) {
 	return o, cmp.Or(couchErr, amqpErr, managementErr, err)
 }
 
-// parseURLFlag reads the URL of a flag. The URL must have the scheme or its TLS form, and is nil if the flag is not given.
+// parseURLFlag parses a flag value that is a URL or @FILE. The URL must use the given scheme or its
+// TLS variant. It returns nil if value is empty.
 func parseURLFlag(flag, value, scheme string) (*url.URL, error) {
 	if value == "" {
 		return nil, nil
 	}
-	// A URL in a file keeps its password out of the process list.
+	// Accept @FILE, which keeps the URL's password out of the process list.
 	text, err := readTextOrFile(flag, value)
 	if err != nil {
 		return nil, err
 	}
 	u, err := url.Parse(strings.TrimSpace(config.NormalizeText(string(text))))
 	if err != nil || u.Host == "" || strings.TrimSuffix(u.Scheme, "s") != scheme {
-		// The text may hold a password.
+		// Don't quote the URL in the error, because it may contain a password.
 		return nil, usage.Errorf("%s must be %s://[user:password@]host:port, or @FILE that holds it", flag, scheme)
 	}
 	return u, nil
 }
 
-// printFindings prints the findings for people, with the advice last.
+// printFindings prints doctor's findings with their advice as text, followed by a summary line.
 func printFindings(w io.Writer, found []doctor.Finding) error {
 	counts := map[doctor.State]int{}
 	var b strings.Builder

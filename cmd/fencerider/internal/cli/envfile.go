@@ -9,15 +9,18 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// envFileFlag is the flag of every command that names env files.
+// envFileFlag is the name of the global flag that loads variables from an env file.
 const envFileFlag = "env-file"
 
-// withEnvFiles adds the env files of a command line to the environment. Commands get their environment when they are built, so
-// the line is parsed once before that. Its mistakes are left to the second parse.
+// withEnvFiles adds the variables from each --env-file in args to the environment. Commands receive
+// their environment when they are built, so args must be parsed once in advance. Parse errors are
+// ignored here, because the real parse reports them.
 func withEnvFiles(ctx context.Context, args, environ []string) ([]string, error) {
 	cmd, rest, _ := newRoot(nil).Find(args)
 	if cmd.Name() == "setup" {
-		// operator.sh names an env file for every command. Its settings would override those of another directory.
+		// setup ignores --env-file. The generated operator.sh passes that flag to every command,
+		// and the file's settings would override those of a different directory that is being set
+		// up.
 		return environ, nil
 	}
 	_ = cmd.ParseFlags(rest)
@@ -32,7 +35,7 @@ func withEnvFiles(ctx context.Context, args, environ []string) ([]string, error)
 	return withDevRun(ctx, cmd.Name(), environ)
 }
 
-// exposedEnvFiles returns a warning for each env file of a command that others can use.
+// exposedEnvFiles returns a warning for each --env-file whose permissions give other users access.
 func exposedEnvFiles(cmd *cobra.Command) []string {
 	paths, _ := cmd.Flags().GetStringArray(envFileFlag)
 	var warnings []string
@@ -44,8 +47,8 @@ func exposedEnvFiles(cmd *cobra.Command) []string {
 	return warnings
 }
 
-// warnAboutEnvFiles prints the warnings of [exposedEnvFiles]. doctor has them among its findings, and the commands with a log
-// write them there.
+// warnAboutEnvFiles prints the warnings from [exposedEnvFiles]. Commands that have a logger log
+// them instead. doctor is skipped, because it reports them among its findings.
 func warnAboutEnvFiles(cmd *cobra.Command, environ []string) {
 	warnings := exposedEnvFiles(cmd)
 	if len(warnings) == 0 || cmd.Name() == "doctor" {

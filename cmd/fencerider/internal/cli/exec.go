@@ -29,30 +29,32 @@ import (
 	"github.com/starintel/fencerider/proxy"
 )
 
-// The pause before a worker's restart grows from restartBackoffFirst to restartBackoffMax. It is reset after the worker has run for restartBackoffResetAfter.
+// The backoff before a worker is restarted grows from restartBackoffFirst to restartBackoffMax. It
+// is reset once the worker has run for restartBackoffResetAfter.
 const (
 	restartBackoffFirst      = time.Second
 	restartBackoffMax        = 30 * time.Second
 	restartBackoffResetAfter = time.Minute
 )
 
-// killWait is how long the sidecar's shutdown waits for a worker that was killed.
+// killWait is how long a sidecar that is shutting down waits for its worker to exit after SIGKILL.
 const killWait = 5 * time.Second
 
-// exitStatusError makes the command exit with a status, without a message.
+// exitStatusError makes the command exit with the given status, without printing an error message.
 type exitStatusError struct{ status int }
 
 func (e *exitStatusError) Error() string {
 	return fmt.Sprintf("the worker exited with status %d", e.status)
 }
 
-// The exit codes of a shell for a command that cannot be run.
+// These are the exit codes that shells use for a command that isn't executable or isn't found.
 const (
 	exitNotExecutable = 126
 	exitNoCommand     = 127
 )
 
-// settings returns the given flags as the settings that they override.
+// settings converts the identity flags that were set into FENCERIDER_LEASE_* settings, as
+// NAME=value pairs.
 func (i *identityFlags) settings() []string {
 	var out []string
 	for _, v := range [...]struct{ setting, value string }{
@@ -74,14 +76,15 @@ type sidecarFlags struct {
 }
 
 func (s *sidecarFlags) register(f *pflag.FlagSet) {
-	f.SortFlags = false // a queue worker needs none of the identity flags, so they come last
+	f.SortFlags = false // List the identity flags last in --help, because queue workers don't need them.
 	f.StringVar(&s.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
 	f.BoolVar(&s.observe, "observe", false, "let every write pass, and say what would be refused")
 	s.id.register(f)
 	f.Lookup("target").Usage = "one fixed key for the whole worker, {any:TEXT} for any text; the next six flags complete its identity"
 }
 
-// settings returns the given flags as the settings that they override.
+// settings converts the flags that were set into the settings that they override, as NAME=value
+// pairs.
 func (s *sidecarFlags) settings() []string {
 	out := s.id.settings()
 	if s.policy != "" {
@@ -93,14 +96,16 @@ func (s *sidecarFlags) settings() []string {
 	return out
 }
 
-// supervisor is a worker that runs as the child of its sidecar.
+// supervisor runs a sidecar together with its worker, which is a child process. It implements
+// `fencerider exec` and `fencerider dev`.
 type supervisor struct {
 	sidecarFlags
 	grace   time.Duration
 	restart bool
-	// console is set under dev.
+	// console replaces the log under `fencerider dev`, and is nil otherwise.
 	console *dev.Console
-	// environ returns the worker's environment, from settings with the addresses that the listeners have got.
+	// environ returns the worker's environment. bound is a copy of the settings that contains the
+	// ports that the sidecar's listeners actually bound.
 	environ func(bound *config.Config, command []string) []string
 }
 
@@ -128,8 +133,9 @@ func (w *supervisor) check(cmd *cobra.Command, args []string) error {
 
 // run runs the sidecar and its worker.
 func (w *supervisor) run(cmd *cobra.Command, c *config.Config, args []string) error {
-	// A dying worker must not write under the next lease, nor beside the next worker under the same lease. So --restart
-	// restarts the whole sidecar, and a sidecar that was killed does not resume its lease.
+	// A worker that is being stopped must not write under the next lease, or share a lease with its
+	// replacement. --restart therefore restarts the whole sidecar, and the state file is disabled
+	// so that a killed sidecar doesn't resume its lease.
 	c.LeaseOnLoss, c.StateFile, c.WorkerEndsWithSidecar = "stay", "off", true
 	signals, stop := forwardedSignals()
 	defer stop()
@@ -137,7 +143,7 @@ func (w *supervisor) run(cmd *cobra.Command, c *config.Config, args []string) er
 	return runWithRestarts(cmd, w.restart, func() error { return w.runOnce(cmd, c, o) })
 }
 
-// execCommand is a sidecar with its worker as a child.
+// execCommand builds `fencerider exec`, which runs a sidecar with its worker as a child process.
 func execCommand(environ []string) *cobra.Command {
 	w := supervisor{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
 	cmd := &cobra.Command{
@@ -178,7 +184,8 @@ func execCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// checkExecutable returns a shell's error for a command that cannot be run.
+// checkExecutable checks that the named program can be run. If not, it prints the reason and
+// returns the exit status that a shell would use.
 func checkExecutable(cmd *cobra.Command, name string) error {
 	_, err := osexec.LookPath(name)
 	if err == nil {
@@ -198,7 +205,8 @@ func forwardedSignals() (signals chan os.Signal, stop func()) {
 	return signals, func() { signal.Stop(signals) }
 }
 
-// runWithRestarts runs a worker. If restart is set, it runs the worker again after each lost lease.
+// runWithRestarts calls runOnce to run a worker. If restart is set, it calls runOnce again, with
+// exponential backoff, whenever the worker was stopped because its lease was lost.
 func runWithRestarts(cmd *cobra.Command, restart bool, runOnce func() error) error {
 	pauses := retry.Backoff{First: restartBackoffFirst, Max: restartBackoffMax}
 	for {
@@ -218,7 +226,8 @@ func runWithRestarts(cmd *cobra.Command, restart bool, runOnce func() error) err
 	}
 }
 
-// logger returns a log and its level. Under dev the console takes the place of the log.
+// logger returns the logger and its adjustable level. Under `fencerider dev`, the logger writes to
+// the console.
 func (w *supervisor) logger(cmd *cobra.Command, c *config.Config) (*zap.Logger, *zap.AtomicLevel) {
 	log, level := newLogger(c, cmd.ErrOrStderr())
 	if w.console != nil {
@@ -227,16 +236,17 @@ func (w *supervisor) logger(cmd *cobra.Command, c *config.Config) (*zap.Logger, 
 	return log, level
 }
 
-// runOnce runs one sidecar, and its worker until that exits.
+// runOnce starts a sidecar and its worker, and shuts the sidecar down when the worker exits.
 func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Options) error {
 	log, _ := w.logger(cmd, c)
 	defer func() { _ = log.Sync() }()
 	o.Logger = log.With(zap.Strings("command", o.Args[:1]))
-	// Orphans must be gone before the listeners accept writes.
+	// Kill leftover processes of a previous worker before the sidecar starts accepting writes.
 	if err := child.KillOrphans(o.EventsSocket, o.Logger); err != nil {
 		return err
 	}
-	// The sidecar outlives the worker, however the worker exits.
+	// Detach the sidecar from the command's context, so that it keeps serving until the worker has
+	// exited, even after a signal.
 	serving, stop := context.WithCancel(context.WithoutCancel(cmd.Context()))
 	defer stop()
 	watching, gone := context.WithCancelCause(serving)
@@ -263,8 +273,8 @@ func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Optio
 	}()
 	var status int
 	var err error
-	// Until this sidecar has its sockets, another sidecar may listen there. The worker would then start under that sidecar's
-	// lease.
+	// Start the worker only after this sidecar has bound its sockets. Until then, another sidecar
+	// may be listening on them, and the worker would run under that sidecar's lease.
 	select {
 	case <-started:
 		status, err = child.Run(watching, o)
@@ -276,7 +286,7 @@ func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Optio
 	sidecar := <-ended
 	switch {
 	case errors.Is(err, context.Canceled) && sidecar == nil:
-		// A signal has stopped the sidecar before the worker started.
+		// A signal stopped the sidecar before the worker was started, which isn't an error.
 		return nil
 	case sidecar != nil && !errors.Is(err, child.ErrLeaseLost):
 		return sidecar
@@ -288,14 +298,17 @@ func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Optio
 	return nil
 }
 
-// withPort puts the port that a listener has got into its setting. The host stays, since a certificate may name it.
+// withPort returns the configured listen address with its port replaced by the port that was
+// actually bound. The configured host is preserved, because a TLS certificate may be issued for
+// that name.
 func withPort(setting, bound string) string {
 	host, _, _ := net.SplitHostPort(setting)
 	_, port, _ := net.SplitHostPort(bound)
 	return net.JoinHostPort(host, port)
 }
 
-// isEphemeralPort reports whether the setting of a listener leaves its port to the kernel.
+// isEphemeralPort reports whether a listen address uses port 0, which lets the kernel choose the
+// port.
 func isEphemeralPort(setting string) bool {
 	_, port, _ := net.SplitHostPort(setting)
 	return strings.Trim(port, "0") == ""

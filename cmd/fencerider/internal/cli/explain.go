@@ -21,21 +21,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxExplainBody is the largest body that policy explain reads, in bytes.
+// maxExplainBody is the largest body that `fencerider policy explain` reads, in bytes.
 const maxExplainBody = 64 << 20
 
-// explainTimeout bounds the request to the lease store.
+// explainTimeout is the timeout for looking up a lease's holder in the lease store.
 const explainTimeout = 3 * time.Second
 
-// explainFlags are the flags of policy explain.
+// explainFlags holds the flags of `fencerider policy explain`.
 type explainFlags struct {
 	file, couch, exchange, body string
-	// delivery has the queue and the origin of a job.
+	// delivery holds the queue, exchange, routing key and properties of the job to explain.
 	delivery         policy.Delivery
 	headers, classes []string
 }
 
-// explainCommand shows the policy's decision about one write.
+// explainCommand builds `fencerider policy explain`, which shows how the policy would handle one
+// write or job.
 func explainCommand(environ []string) *cobra.Command {
 	var x explainFlags
 	cmd := &cobra.Command{
@@ -77,11 +78,12 @@ func explainCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// run explains the write or the job of the flags.
+// run prints the policy's decision for the write or job that the flags describe.
 func (x explainFlags) run(cmd *cobra.Command, environ, args []string) error {
 	c, configured := config.Load(environ)
 	if x.file == "" {
-		// The command needs only the policy, so other settings may be missing.
+		// Load the settings without requiring all of them, because this command needs only the
+		// policy.
 		part, err := config.LoadPartial(environ)
 		if err != nil {
 			return err
@@ -177,7 +179,8 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 	return nil
 }
 
-// errPolicyDenied ends the command if the write would be refused under any lease.
+// errPolicyDenied makes `policy explain` exit with code 7. It is returned if the policy would
+// refuse the write or job regardless of which leases are held.
 var errPolicyDenied = &exitStatusError{exitDenied}
 
 // explainDecision prints a policy decision.
@@ -204,14 +207,16 @@ func explainDecision(w io.Writer, p *policy.Policy, d policy.Decision, leaseStat
 	}
 }
 
-// explainLeaseIDRequired prints whether a write must name its lease, and in which header.
+// explainLeaseIDRequired prints a line if the policy requires the write to carry its lease ID, and
+// says which header to use.
 func explainLeaseIDRequired(w io.Writer, d policy.Decision, header string) {
 	if d.LacksRequiredLeaseID("") {
 		printf(w, "unnamed:  deny in %s; refused unless the write names its lease in the header %s\n", d.LeaseIDRequiredBy, header)
 	}
 }
 
-// explainRule prints the place of the rule that has decided, and what its key stands for.
+// explainRule prints the location of the matching policy rule. If the rule uses the `key`
+// shorthand, it also prints the fields that the shorthand expands to.
 func explainRule(w io.Writer, p *policy.Policy, rule string) {
 	if rule != "" {
 		printf(w, "rule:     %s\n", rule)
@@ -221,7 +226,7 @@ func explainRule(w io.Writer, p *policy.Policy, rule string) {
 	}
 }
 
-// describeHolder looks up the holder of a lease.
+// describeHolder looks up the lease of an identity in the lease store, and describes who holds it.
 func describeHolder(ctx context.Context, c *config.Config, id leaseclient.Identity) string {
 	p := app.New(c)
 	defer p.Close()
@@ -267,7 +272,7 @@ func readTextOrFile(what, flag string) ([]byte, error) {
 	return b, nil
 }
 
-// parseHeaderFlags reads headers from flags.
+// parseHeaderFlags parses the name=value pairs of the --header flags.
 func parseHeaderFlags(flags []string) (http.Header, error) {
 	out := make(http.Header)
 	for _, f := range flags {
@@ -283,7 +288,8 @@ func parseHeaderFlags(flags []string) (http.Header, error) {
 	return out, nil
 }
 
-// messageHeaders gives a policy the headers of a message. Their names are case-sensitive.
+// messageHeaders returns the function with which a policy looks up the headers of an AMQP message.
+// Unlike in HTTP, header names are case-sensitive.
 func messageHeaders(h http.Header) func(string) policy.Value {
 	return func(name string) policy.Value {
 		switch v := h[name]; len(v) {

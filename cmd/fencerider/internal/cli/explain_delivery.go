@@ -11,8 +11,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// explainDelivery prints how a message is handled on its way to the worker. The error is errPolicyDenied if the worker does not
-// get the message, or cannot acknowledge it.
+// explainDelivery prints how the sidecar would handle a message delivered from a queue. It returns
+// errPolicyDenied if the worker wouldn't receive the message, or wouldn't be allowed to acknowledge
+// it.
 func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseState func(leaseclient.Identity) string) error {
 	line := func(name, text string) { printf(w, "%-9s %s\n", name+":", text) }
 	either := func(name string, condition bool, yes, no string) {
@@ -76,7 +77,8 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 	return nil
 }
 
-// describeOrigin names the origin of a job, or says why it has none.
+// describeOrigin describes a job's origin (the lock and fencing token stamped on its message), or
+// explains why the job has none.
 func describeOrigin(o *fence.JobOrigin) string {
 	switch {
 	case o.Gap != "":

@@ -17,10 +17,12 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// eventsSocket names the event socket to workers.
+// eventsSocket is the environment variable that gives workers the path of the sidecar's event
+// socket.
 const eventsSocket = config.Prefix + "EVENTS_SOCKET"
 
-// followCommand runs a worker beside a sidecar that is a separate process.
+// followCommand builds `fencerider follow`, which supervises a worker whose sidecar runs as a
+// separate process.
 func followCommand(environ []string) *cobra.Command {
 	var grace time.Duration
 	var restart bool
@@ -63,11 +65,12 @@ func followCommand(environ []string) *cobra.Command {
 				if err := child.KillOrphans(o.EventsSocket, o.Logger); err != nil {
 					return err
 				}
-				// Signals stop the worker, and this command exits after the worker.
+				// Don't cancel the worker through the context. Signals are forwarded to it, and
+				// this command exits only after the worker has exited.
 				status, err := child.Run(context.WithoutCancel(cmd.Context()), o)
 				switch {
 				case errors.Is(err, context.Canceled):
-					return nil // asked to end before there was a worker
+					return nil // A signal arrived before the worker was started.
 				case errors.Is(err, child.ErrNoLease):
 					return usage.Wrap(err)
 				case err != nil:
@@ -94,8 +97,9 @@ func eventsPath(environ []string, c *config.Config) string {
 	return filepath.Join(c.SocketDir, "events.sock")
 }
 
-// followEnv returns the worker's environment. If it has the sidecar's settings, they are replaced by the addresses of the
-// sidecar's listeners.
+// followEnv returns the worker's environment under `fencerider follow`. If the environment contains
+// the sidecar's server settings, they are replaced with the addresses of the sidecar's listeners.
+// Otherwise it is returned unchanged.
 func followEnv(environ, command []string, c *config.Config) []string {
 	if c.CouchDBURL.Get() != nil || c.AMQPURL.Get() != nil {
 		return childEnv(environ, command, c)
@@ -103,7 +107,8 @@ func followEnv(environ, command []string, c *config.Config) []string {
 	return environ
 }
 
-// beginCommand tells the sidecar that a new worker starts.
+// beginCommand builds `fencerider begin`, which notifies the sidecar that the previous worker has
+// exited and a new one is about to start.
 func beginCommand(environ []string) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{

@@ -24,7 +24,8 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// withLeaseFlag lets follow run one tool of a job, in place of a worker.
+// withLeaseFlag adds --lease to `fencerider follow`. With that flag, the command supervises one
+// subprocess of a job instead of a whole worker.
 func withLeaseFlag(follow *cobra.Command, environ []string) *cobra.Command {
 	lease := follow.Flags().String("lease", "", "run one command of the job with this lease `id`; an empty id only runs the command")
 	follow.Long += "\n\nWith --lease, the command is one tool of a job. It is stopped when that job is lost, and does not\n" +
@@ -39,7 +40,7 @@ func withLeaseFlag(follow *cobra.Command, environ []string) *cobra.Command {
 	return follow
 }
 
-// followLease runs a tool until it exits or its job is lost.
+// followLease runs a job's subprocess, and stops it if the job loses its lease.
 func followLease(cmd *cobra.Command, lease string, args, environ []string) error {
 	grace, _ := cmd.Flags().GetDuration("grace")
 	restart, _ := cmd.Flags().GetBool("restart")
@@ -53,7 +54,7 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 		return err
 	}
 	if lease == "" {
-		path, _ := osexec.LookPath(args[0]) // checkExecutable has found it
+		path, _ := osexec.LookPath(args[0]) // checkExecutable already verified that the program exists.
 		return fmt.Errorf("run %s: %w", args[0], syscall.Exec(path, args, environ))
 	}
 	if err := leaseclient.ValidateIdentifier("--lease", lease); err != nil {
@@ -64,7 +65,8 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 		return err
 	}
 	events := eventsPath(environ, c)
-	// The library reads this variable, and warns through the standard log.
+	// The client library (package job) finds the event socket through this environment variable. It
+	// writes its warnings to the standard logger, which is redirected below.
 	if err := os.Setenv(eventsSocket, events); err != nil {
 		return fmt.Errorf("set %s: %w", eventsSocket, err)
 	}
@@ -76,7 +78,7 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 	if cmd.Context().Err() != nil {
 		return errInterrupted
 	}
-	// Standard error belongs to the tool, so only warnings are logged.
+	// Standard error is shared with the subprocess, so log only warnings and errors.
 	log, level := newLogger(c, cmd.ErrOrStderr())
 	level.SetLevel(max(level.Level(), zap.WarnLevel))
 	status, err := child.RunSubprocess(ctx, child.Options{Args: args, Env: environ, EventsSocket: events, Grace: grace, Signals: signals, Logger: log})
@@ -89,21 +91,24 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 	return err
 }
 
-// jobContext returns a context that ends when the library cancels the job of a lease. The job never counts as done, since the
-// library would report to the sidecar that all its work has stopped.
+// jobContext returns a context that the client library cancels when the job loses the given lease.
+// The job is deliberately never marked as done, because the library would then report to the
+// sidecar that all of the job's work has stopped, not just this subprocess.
 func jobContext(ctx context.Context, lease, events string, environ []string) context.Context {
 	own, _ := job.LeaseContext(context.WithoutCancel(ctx), lease)
 	delivered, _ := job.Context(context.WithoutCancel(ctx), map[string]any{jobs.HeaderJobLease: lease})
 	isOwn := isOwnLease(ctx, lease, events, environ)
-	// This process may start after the loss. Only for an own lease does the library ask whether it has ended, and Token waits for that.
+	// The lease may have been lost before this process started. The library checks for that only in
+	// a context from LeaseContext, and Token waits for the result of the check.
 	if _, held := job.Token(own); held && !isOwn && !job.Lost(own) {
 		return delivered
 	}
 	return own
 }
 
-// isOwnLease reports whether a lease is known to have come without a message. Such a lease survives a restart of the sidecar,
-// and its release ends its job.
+// isOwnLease reports whether a lease is known to have been acquired directly, and not for a
+// delivered message. Such a lease survives a sidecar restart, and its job is over when the lease is
+// released.
 func isOwnLease(ctx context.Context, lease, events string, environ []string) bool {
 	if slices.Contains(environ, config.Prefix+"LEASE_ID="+lease) {
 		return true

@@ -16,10 +16,11 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// guardTimeout bounds the work on one database.
+// guardTimeout is the timeout for reading or changing the guard of one database.
 const guardTimeout = 30 * time.Second
 
-// guardCommand works on the guard of databases.
+// guardCommand builds the `fencerider guard` command group. The guard is a validation function that
+// makes CouchDB itself refuse unfenced writes.
 func guardCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "guard", Short: "Make CouchDB itself refuse writes that bypass the sidecar",
@@ -42,10 +43,11 @@ func requireDatabases(_ *cobra.Command, args []string) error {
 	return nil
 }
 
-// guardStep works on the guard of one database.
+// guardStep reads or changes the guard of one database.
 type guardStep func(ctx context.Context, c *config.Config, g *couch.Guard, database string) error
 
-// changeGuards is [forEachGuard] for a change. It changes nothing unless the guard of every database can be changed.
+// changeGuards applies change to the guard of each named database. It first checks all of the
+// databases, and changes none of them if any check fails.
 func changeGuards(cmd *cobra.Command, environ []string, names []string, doing string, change guardStep) error {
 	check := func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
 		return g.Check(ctx, name)
@@ -58,7 +60,8 @@ func changeGuards(cmd *cobra.Command, environ []string, names []string, doing st
 	return forEachGuard(cmd, environ, names, doing, change)
 }
 
-// forEachGuard calls a function for every named database. It continues after a failure.
+// forEachGuard calls f for each named database. It continues after a failure, and returns all
+// errors joined.
 func forEachGuard(cmd *cobra.Command, environ []string, names []string, doing string, f guardStep) error {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -81,7 +84,8 @@ func forEachGuard(cmd *cobra.Command, environ []string, names []string, doing st
 	return all
 }
 
-// refuseOwnDatabases refuses the databases of the registry and the audit. Their documents have no stamps.
+// refuseOwnDatabases returns an error if names includes the registry or audit database. The sidecar
+// writes those documents without stamps, so a guard would refuse them.
 func refuseOwnDatabases(environ, names []string) error {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -95,7 +99,7 @@ func refuseOwnDatabases(environ, names []string) error {
 	return nil
 }
 
-// guardInstall installs or updates the guard.
+// guardInstall builds `fencerider guard install`, which installs or updates the guard.
 func guardInstall(environ []string) *cobra.Command {
 	var o couch.GuardOptions
 	var field string
@@ -144,7 +148,8 @@ func guardInstall(environ []string) *cobra.Command {
 	return cmd
 }
 
-// guardStatus prints the state of the guard in each database.
+// guardStatus builds `fencerider guard status`, which prints the state of the guard in each
+// database.
 func guardStatus(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -173,7 +178,7 @@ func guardStatus(environ []string) *cobra.Command {
 	return cmd
 }
 
-// guardRemove removes the guard.
+// guardRemove builds `fencerider guard remove`, which removes the guard from databases.
 func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: requireDatabases,

@@ -19,7 +19,7 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// keyCommand works on the file of API keys.
+// keyCommand builds the `fencerider key` command group, which manages the API key file.
 func keyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Create, list, rotate and revoke API keys",
@@ -30,7 +30,7 @@ func keyCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// openKeys opens the file of keys.
+// openKeys loads the settings and opens the API key file.
 func openKeys(environ []string) (*config.Config, apikey.File, error) {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -42,13 +42,14 @@ func openKeys(environ []string) (*config.Config, apikey.File, error) {
 	return c, apikey.OpenFile(c.APIKeysFile), nil
 }
 
-// openKeyAudit opens the audit for changes of keys. It is called before a change, so that an unusable audit prevents the
-// change.
+// openKeyAudit opens the audit log for recording API key changes. Call it before making a change,
+// so that nothing is changed if the audit log can't be opened.
 func openKeyAudit(c *config.Config) (*audit.Log, error) {
-	return app.New(c).Audit() // closing the log closes all that was opened
+	return app.New(c).Audit() // Closing the audit log also closes everything opened for it.
 }
 
-// recordKey writes the audit event of a change of keys. It returns an error if that fails, although the change stays.
+// recordKey writes the audit event for a change to an API key. If that fails, it returns an error,
+// but the change isn't rolled back.
 func recordKey(ctx context.Context, log *audit.Log, k *apikey.Key, code leaseclient.Code, reason string) error {
 	e := audit.Event{
 		EventType: audit.TypeKey, Code: code, PrincipalClass: audit.ClassOperator, PrincipalID: k.PrincipalID, CredentialID: k.ID, Reason: reason,
@@ -121,8 +122,8 @@ func keyCreateCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// showKey returns the function that prints a new key. It runs before the key is stored, because a key that was never shown is
-// useless.
+// showKey returns a function that prints a new API key. The function is called before the API key
+// is stored, because an API key that couldn't be shown would be useless.
 func showKey(cmd *cobra.Command) func(text string) error {
 	return func(text string) error {
 		_, err := fmt.Fprintln(cmd.OutOrStdout(), text)
@@ -130,7 +131,7 @@ func showKey(cmd *cobra.Command) func(text string) error {
 	}
 }
 
-// joinCapabilities joins capabilities.
+// joinCapabilities formats API key capabilities as a comma-separated list.
 func joinCapabilities(cs []apikey.Capability) string {
 	out := make([]string, 0, len(cs))
 	for _, c := range cs {
@@ -139,7 +140,8 @@ func joinCapabilities(cs []apikey.Capability) string {
 	return strings.Join(out, ", ")
 }
 
-// parseScopes reads scopes.
+// parseScopes parses the values of --allow or --deny, each of the form
+// tenant:program:actor:namespace/target.
 func parseScopes(flag string, texts []string) ([]apikey.Rule, error) {
 	var out []apikey.Rule
 	for _, t := range texts {
@@ -148,7 +150,8 @@ func parseScopes(flag string, texts []string) ([]apikey.Rule, error) {
 			return nil, usage.Errorf("%s must be tenant:program:actor:namespace/target", flag)
 		}
 		for _, part := range append(strings.SplitN(p[3], "/", 2), p[:3]...) {
-			// A scope knows no other wildcard than *, and is compared as it is written.
+			// Scopes support only the * wildcard and aren't normalized before matching, so refuse a
+			// part that could never match.
 			g, err := policy.ParseComponentGlob(part)
 			if err != nil || strings.Contains(part, "?") || g.String() != strings.ToLower(part) {
 				return nil, usage.Errorf("%s: %q can never match; write it as `fencerider lease list` shows it, or end it with *", flag, part)
@@ -191,7 +194,7 @@ func keyListCommand(environ []string) *cobra.Command {
 	}
 }
 
-// keyRotateCommand replaces a key with a new one.
+// keyRotateCommand builds `fencerider key rotate`, which replaces an API key with a new one.
 func keyRotateCommand(environ []string) *cobra.Command {
 	var overlap time.Duration
 	cmd := &cobra.Command{
@@ -231,7 +234,7 @@ func keyRotateCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// requireKeyID requires the id of one key as the argument.
+// requireKeyID requires exactly one argument, the ID of an API key.
 func requireKeyID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return usage.Errorf("want one key id, as `fencerider key list` shows it")

@@ -25,13 +25,16 @@ type leaseFlags struct {
 	asJSON          bool
 	timeout         time.Duration
 	requestID       string
-	// lookup is the identity of a command that only reads. It is resolved if the API refuses it as typed.
+	// lookup is the identity given to a read-only lease command. If the API refuses it as
+	// incomplete or invalid, the command resolves it with [identityFlags.resolve] and retries.
 	lookup *identityFlags
-	// searchKey has the target of such a command. If nothing is found, the targets that the policy makes of it are tried.
+	// searchKey holds the key given to a read-only lease command. If the lookup finds nothing, the
+	// command retries with the keys that the policy derives from it, such as its hash.
 	searchKey identityFlags
 }
 
-// leaseCommand works on leases through a sidecar.
+// leaseCommand builds the `fencerider lease` command group, which manages leases through a running
+// sidecar.
 func leaseCommand(environ []string) *cobra.Command {
 	a := &leaseFlags{environ: environ}
 	cmd := &cobra.Command{
@@ -57,7 +60,8 @@ func leaseCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// identityFlags name an identity.
+// identityFlags holds the flags for the components of a lease identity: key, tenant, program and so
+// on.
 type identityFlags leaseclient.Identity
 
 func (i *identityFlags) register(f *pflag.FlagSet) {
@@ -76,7 +80,7 @@ func (i *identityFlags) addTo(body map[string]any) {
 		"actor_name", i.ActorName, "workflow_name", i.WorkflowName, "operation_class", i.OperationClass)
 }
 
-// setNonEmpty adds the pairs of name and value whose value is not empty.
+// setNonEmpty adds alternating names and values to a request body, skipping empty values.
 func setNonEmpty(body map[string]any, pairs ...string) {
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
@@ -85,7 +89,8 @@ func setNonEmpty(body map[string]any, pairs ...string) {
 	}
 }
 
-// setMillis adds the duration of a flag in milliseconds. Zero is the flag's default, and leaves the choice to the sidecar.
+// setMillis adds a duration to a request body, in milliseconds. A zero duration means that the flag
+// wasn't set, and is omitted so that the sidecar applies its default.
 func setMillis(body map[string]any, name string, d time.Duration) {
 	if d != 0 {
 		body[name] = d.Milliseconds()
@@ -116,7 +121,8 @@ func (a *leaseFlags) call(cmd *cobra.Command, path string, body map[string]any, 
 	if err == nil && a.searchKey.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
 		for _, target := range a.searchKey.derivedKeys(ctx, c, cl, cmd.ErrOrStderr()) {
 			body["target_id"] = target
-			// The first response stays unless this one has a result. An API key may not cover the other target.
+			// Keep the original response unless the derived key produces a result. "Access denied"
+			// isn't a result, because the API key's scopes may not cover the derived key.
 			other, failed := cl.Operation(ctx, path, body)
 			denied := failed == nil && other.Failure != nil && other.Failure.Code == leaseclient.CodeAccessDenied
 			if failed != nil || !denied && !foundNothing(other.Success, other.Failure) {
@@ -181,7 +187,7 @@ func (a *leaseFlags) acquireCommand() *cobra.Command {
 	return cmd
 }
 
-// requireLeaseID requires one lease id as the argument.
+// requireLeaseID requires exactly one argument, a lease ID.
 func requireLeaseID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
 		return usage.Errorf("want one lease id")
@@ -189,7 +195,7 @@ func requireLeaseID(_ *cobra.Command, args []string) error {
 	return nil
 }
 
-// ownerCommand builds the commands renew and release.
+// ownerCommand builds `lease renew` or `lease release`, the commands that a lease's owner uses.
 func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 	var token uint64
 	var instance string
@@ -209,7 +215,8 @@ func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 	return cmd
 }
 
-// invalidateCommand builds the commands force-release and revoke.
+// invalidateCommand builds `lease force-release` or `lease revoke`, which invalidate another
+// owner's lease.
 func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 	var token uint64
 	var reason, incident string
@@ -237,7 +244,7 @@ func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 	return cmd
 }
 
-// inspectCommand reads one lease.
+// inspectCommand builds `lease inspect`, which shows one lease.
 func (a *leaseFlags) inspectCommand() *cobra.Command {
 	var id identityFlags
 	cmd := &cobra.Command{
@@ -262,7 +269,7 @@ func (a *leaseFlags) inspectCommand() *cobra.Command {
 	return cmd
 }
 
-// pageFlags are the flags of commands that list results page by page.
+// pageFlags holds the pagination flags of the commands that list leases.
 type pageFlags struct {
 	limit  int
 	cursor string
@@ -280,14 +287,14 @@ func (p *pageFlags) addTo(body map[string]any) {
 	setNonEmpty(body, "cursor", p.cursor)
 }
 
-// printNextCursor prints the flag that continues a listing.
+// printNextCursor prints the --cursor flag for fetching the next page, if there is one.
 func printNextCursor(w io.Writer, cursor string) {
 	if cursor != "" {
 		printf(w, "more: --cursor %s\n", cursor)
 	}
 }
 
-// listCommand lists active leases.
+// listCommand builds `lease list`, which lists active leases.
 func (a *leaseFlags) listCommand() *cobra.Command {
 	var by, tenant, program, owner, namespace, target string
 	var p pageFlags
@@ -324,7 +331,7 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 	return cmd
 }
 
-// historyCommand lists ended leases.
+// historyCommand builds `lease history`, which lists the past leases of an identity.
 func (a *leaseFlags) historyCommand() *cobra.Command {
 	var id identityFlags
 	var p pageFlags
@@ -348,7 +355,7 @@ func (a *leaseFlags) historyCommand() *cobra.Command {
 	return cmd
 }
 
-// showLease prints one lease, one field a line.
+// showLease prints a lease with one field per line.
 func showLease(w io.Writer, s api.Success) {
 	l := s.Lease
 	if l == nil {
@@ -392,7 +399,7 @@ func showLeases(w io.Writer, leases []api.Lease) {
 	_ = t.Flush()
 }
 
-// showEnded prints a table of ended leases.
+// showEnded prints a table of past leases, with who ended each lease and why.
 func showEnded(w io.Writer, entries []api.EndedLease) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "ENDED\tSTATE\tTOKEN\tLEASE\tBY\tREASON\tINCIDENT")

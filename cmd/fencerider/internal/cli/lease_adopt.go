@@ -4,7 +4,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// adoptCommand adopts a lease that came with a job.
+// adoptCommand builds `lease adopt`, which lets the sidecar write under a lease that another
+// process acquired.
 func (a *leaseFlags) adoptCommand() *cobra.Command {
 	var id identityFlags
 	var token uint64

@@ -22,10 +22,12 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// keyComponent returns the component for a target that is spelled as in a job, or as {any:TEXT}.
+// keyComponent converts a key, written as it appears in a job or as {any:TEXT}, to the form that is
+// stored in a lease identity.
 func keyComponent(text string) string { return leaseclient.ComponentOf(leaseclient.ExpandTarget(text)) }
 
-// refusesIdentity reports whether the API has found a component of an identity missing or invalid.
+// refusesIdentity reports whether the lease API refused a request because an identity component was
+// missing or invalid.
 func refusesIdentity(f *api.Failure) bool {
 	if f == nil || f.Code != leaseclient.CodeInvalid {
 		return false
@@ -34,8 +36,9 @@ func refusesIdentity(f *api.Failure) bool {
 	return slices.Contains([]string{"tenant_id", "program_id", "target_namespace", "target_id", "actor_name"}, field)
 }
 
-// resolve returns the identity that `fencerider why` finds for the flags, if it finds exactly one. Otherwise it
-// only maps the target. The lease API over TCP has no such search.
+// resolve completes a partial identity with the same search that `fencerider why` uses. Unless the
+// search finds exactly one lock, it returns the given identity with only its key normalized. The
+// search is available only on the control socket, not over TCP.
 func (i *identityFlags) resolve(ctx context.Context, cl *control.Client) *identityFlags {
 	found := *i
 	found.TargetID = keyComponent(i.TargetID)
@@ -45,10 +48,12 @@ func (i *identityFlags) resolve(ctx context.Context, cl *control.Client) *identi
 	return &found
 }
 
-// whyTimeout bounds the wait for a sidecar's search, which ends after 8 s.
+// whyTimeout is how long to wait for the sidecar to answer a `why` query. The sidecar itself stops
+// searching after 8 seconds.
 const whyTimeout = 10 * time.Second
 
-// queryWhy returns what the local sidecar knows of the target, and whether it has answered.
+// queryWhy asks the local sidecar what it knows about the key. ok reports whether the sidecar
+// answered.
 func (i *identityFlags) queryWhy(ctx context.Context, cl *control.Client) (answer why.Answer, ok bool) {
 	if cl.Socket == "" || i.TargetID == "" {
 		return answer, false
@@ -60,7 +65,9 @@ func (i *identityFlags) queryWhy(ctx context.Context, cl *control.Client) (answe
 	return answer, ok
 }
 
-// foundNothing reports whether a lookup may succeed with another spelling of its target. A cursor is valid for one spelling.
+// foundNothing reports whether a lookup returned no result, and so might succeed with a derived
+// form of its key. An invalid cursor counts too, because a cursor is valid only for the form of the
+// key that produced it.
 func foundNothing(s api.Success, f *api.Failure) bool {
 	if f != nil {
 		return f.Code == leaseclient.CodeNotFound || f.Code == leaseclient.CodeInvalid && strings.HasPrefix(f.Msg, "cursor:")
@@ -69,8 +76,9 @@ func foundNothing(s api.Success, f *api.Failure) bool {
 	return empty && s.NextCursor == ""
 }
 
-// derivedKeys returns the targets that rules make of a job's key, such as its hash. The local sidecar knows those that have
-// had a lease. Without a sidecar, the policy file of the settings is read.
+// derivedKeys returns the keys that policy rules derive from the given key, such as its hash. It
+// asks the local sidecar, which knows the derived keys that have had a lease. If no sidecar
+// answers, it computes them from the configured policy file.
 func (i *identityFlags) derivedKeys(ctx context.Context, c *config.Config, cl *control.Client, errs io.Writer) (keys []string) {
 	answer, ok := i.queryWhy(ctx, cl)
 	if !ok {
@@ -78,7 +86,8 @@ func (i *identityFlags) derivedKeys(ctx context.Context, c *config.Config, cl *c
 	}
 	typed := keyComponent(i.TargetID)
 	for _, l := range answer.Locks {
-		// why also offers the lock of a document, and targets that end with the text. Those are other keys.
+		// The `why` search also returns the lock of a document with this ID, and keys that merely
+		// end with the given text. Skip both, because they aren't derived from this key.
 		if answer.Document == nil && !strings.HasSuffix(l.Identity.TargetID, "."+typed) {
 			keys = append(keys, l.Identity.TargetID)
 		}
@@ -87,7 +96,7 @@ func (i *identityFlags) derivedKeys(ctx context.Context, c *config.Config, cl *c
 	return slices.DeleteFunc(slices.Compact(keys), func(target string) bool { return target == typed })
 }
 
-// keysFromPolicy returns the targets that the policy file of the settings makes of a key.
+// keysFromPolicy returns the keys that the rules of the configured policy file derive from key.
 func keysFromPolicy(c *config.Config, key string, errs io.Writer) (keys []string) {
 	if c.PolicyFile == "" {
 		return nil
@@ -102,8 +111,9 @@ func keysFromPolicy(c *config.Config, key string, errs io.Writer) (keys []string
 	return keys
 }
 
-// auditKeys returns the targets under which audit events can have a key. Events outlive sidecars and policies, so the
-// key's hash is always among them.
+// auditKeys returns all forms in which a key may appear in audit events. The key's SHA-256 hash is
+// always included, because the events may have been written under an earlier policy that hashed
+// keys.
 func auditKeys(cmd *cobra.Command, c *config.Config, key string) []string {
 	if key == "" {
 		return nil

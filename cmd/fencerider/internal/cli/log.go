@@ -11,14 +11,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// logCommand shows commit logs.
+// logCommand builds the `fencerider log` command group, which shows the commit logs: writes that
+// were accepted but haven't finished.
 func logCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{Use: "log", Short: "Inspect accepted writes that are not finished"}
 	cmd.AddCommand(logList(environ))
 	return cmd
 }
 
-// commitLogRow is one commit log as printed. It never holds the content of writes.
+// commitLogRow is the printed form of one lock's commit log. It never includes the content of the
+// writes.
 type commitLogRow struct {
 	Identity leaseclient.Identity `json:"lock_identity"`
 	LockKey  string               `json:"lock_key"`
@@ -27,7 +29,7 @@ type commitLogRow struct {
 	Commits  []commitRow          `json:"commits"`
 }
 
-// commitRow is one accepted write.
+// commitRow is the printed form of one accepted write.
 type commitRow struct {
 	CommitID   string                `json:"commit_id"`
 	Kind       leaseclient.Kind      `json:"kind"`
@@ -38,7 +40,7 @@ type commitRow struct {
 	NotAfter   leaseclient.StoreTime `json:"not_after"`
 }
 
-// logList lists the commits that are accepted and not finished.
+// logList builds `fencerider log list`, which lists accepted writes that haven't finished.
 func logList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -66,7 +68,8 @@ func logList(environ []string) *cobra.Command {
 	return cmd
 }
 
-// readCommitLogs reads the logs of every shard, and how many locks were left out.
+// readCommitLogs reads the commit logs of every shard. left is the number of locks that the store
+// omitted from its results.
 func readCommitLogs(ctx context.Context, s leaseclient.LogReader) (rows []commitLogRow, left int, err error) {
 	rows = []commitLogRow{}
 	shards, err := s.Shards(ctx)
@@ -90,7 +93,7 @@ func readCommitLogs(ctx context.Context, s leaseclient.LogReader) (rows []commit
 	return rows, left, nil
 }
 
-// showCommitLogs writes logs for people.
+// showCommitLogs prints commit logs as a table.
 func showCommitLogs(w io.Writer, rows []commitLogRow, left int) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "LEASE OF\tCOMMIT\tKIND\tGOES TO\tTOKEN\tACCEPTED\tUNTIL")

@@ -12,7 +12,8 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 )
 
-// manCommand writes the manual pages for archives and packages. SOURCE_DATE_EPOCH sets their date.
+// manCommand builds the hidden `fencerider man`, which generates the man pages for release archives
+// and packages. SOURCE_DATE_EPOCH sets the date on the pages.
 func manCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "man FOLDER", Short: "Write a manual page for each command", Hidden: true,
@@ -31,7 +32,8 @@ func manCommand() *cobra.Command {
 	}
 }
 
-// escapeDescriptions keeps characters in the help texts that the generator would take for Markdown.
+// escapeDescriptions escapes the characters in long help texts that the man page generator would
+// interpret as Markdown. Text in backquotes is left unchanged.
 func escapeDescriptions(cmd *cobra.Command) {
 	cmd.Long = regexp.MustCompile("`[^`]*`|[_*<]").ReplaceAllStringFunc(cmd.Long, func(s string) string {
 		if strings.HasPrefix(s, "`") {

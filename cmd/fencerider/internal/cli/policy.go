@@ -12,7 +12,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// policyCommand looks at policy files.
+// policyCommand builds the `fencerider policy` command group, which suggests, checks and explains
+// policy files.
 func policyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "Suggest, check and explain policy files"}
 	var classes []string

@@ -17,10 +17,11 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// retryTimeout bounds the delivery of one quarantined commit.
+// retryTimeout is the timeout for redelivering one quarantined commit.
 const retryTimeout = 30 * time.Second
 
-// quarantineCommand works on commits that could not be delivered.
+// quarantineCommand builds the `fencerider quarantine` command group, which manages accepted writes
+// that couldn't be delivered.
 func quarantineCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "quarantine", Short: "List, deliver or drop accepted writes that could not be delivered",
@@ -33,7 +34,8 @@ func quarantineCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// forEachQuarantine calls f for the quarantined commits of each lock, without their effects, until f asks to stop.
+// forEachQuarantine calls f once for each lock that has quarantined commits, until f returns false
+// or an error. The entries passed to f don't include the commits' payloads.
 func forEachQuarantine(ctx context.Context, s leaseclient.Quarantine, f func(lockKey string, entries []leaseclient.Entry) (more bool, err error)) error {
 	shards, err := s.Shards(ctx)
 	if err != nil {
@@ -63,7 +65,8 @@ func forEachQuarantine(ctx context.Context, s leaseclient.Quarantine, f func(loc
 	return nil
 }
 
-// quarantineRow is a quarantined commit as printed. It never holds the content of the write.
+// quarantineRow is the printed form of a quarantined commit. It never includes the content of the
+// write.
 type quarantineRow struct {
 	CommitID   string                `json:"commit_id"`
 	Kind       leaseclient.Kind      `json:"kind"`
@@ -74,7 +77,7 @@ type quarantineRow struct {
 	AcceptedAt leaseclient.StoreTime `json:"accepted_at"`
 }
 
-// quarantineList prints all quarantined commits.
+// quarantineList builds `fencerider quarantine list`, which prints all quarantined commits.
 func quarantineList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
@@ -110,7 +113,7 @@ func quarantineList(environ []string) *cobra.Command {
 	return cmd
 }
 
-// requireIDsOrAll requires commit ids as arguments, or --all.
+// requireIDsOrAll requires either commit IDs as arguments or the --all flag, but not both.
 func requireIDsOrAll(all *bool) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if *all == (len(args) > 0) {
@@ -120,8 +123,9 @@ func requireIDsOrAll(all *bool) cobra.PositionalArgs {
 	}
 }
 
-// forEachSelectedCommit calls f for each named commit, or for all of them, and continues after a
-// failure. It calls f for none if a named commit does not exist.
+// forEachSelectedCommit calls f for each quarantined commit in ids, or for all quarantined commits
+// if ids is empty. It continues when f fails. If any of the IDs isn't in quarantine, it returns an
+// error without calling f.
 func forEachSelectedCommit(ctx context.Context, s leaseclient.Quarantine, ids []string, f func(lockKey, id string) error) error {
 	markUninterruptible()
 	if err := checkQuarantined(ctx, s, ids); err != nil {
@@ -148,7 +152,7 @@ func forEachSelectedCommit(ctx context.Context, s leaseclient.Quarantine, ids []
 	return failures
 }
 
-// checkQuarantined returns an error for each named commit that is not in the quarantine.
+// checkQuarantined returns an error that lists every commit in ids that isn't in quarantine.
 func checkQuarantined(ctx context.Context, s leaseclient.Quarantine, ids []string) (failures error) {
 	missing := slices.Clone(ids)
 	err := forEachQuarantine(ctx, s, func(_ string, entries []leaseclient.Entry) (bool, error) {
@@ -167,7 +171,8 @@ func checkQuarantined(ctx context.Context, s leaseclient.Quarantine, ids []strin
 	return failures
 }
 
-// auditQuarantineAction audits an operator's action on a quarantined commit.
+// auditQuarantineAction records in the audit log that an operator retried or dropped a quarantined
+// commit.
 func auditQuarantineAction(ctx context.Context, log *audit.Log, e leaseclient.Entry, code leaseclient.Code, reason string) error {
 	ev := audit.Event{
 		EventType: audit.TypeQuarantine, Code: code, PrincipalClass: audit.ClassOperator, Identity: e.Identity, LeaseID: e.LeaseID, Token: e.Token,
@@ -181,7 +186,7 @@ func auditQuarantineAction(ctx context.Context, log *audit.Log, e leaseclient.En
 	return nil
 }
 
-// quarantineRetry delivers quarantined commits.
+// quarantineRetry builds `fencerider quarantine retry`, which redelivers quarantined commits.
 func quarantineRetry(environ []string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
@@ -215,8 +220,9 @@ func quarantineRetry(environ []string) *cobra.Command {
 	return cmd
 }
 
-// retryOne delivers one commit and takes it out of the quarantine only once it has
-// arrived. A second delivery, after a crash between the two, has the same commit id.
+// retryOne redelivers a quarantined commit, and removes it from quarantine only after the server
+// has confirmed it. A crash between those steps can cause a duplicate delivery, which carries the
+// same commit ID.
 func retryOne(
 	ctx context.Context, s leaseclient.Quarantine, replayers map[leaseclient.Kind]fence.Replayer, log *audit.Log, key, id string, w io.Writer,
 ) error {
@@ -255,7 +261,8 @@ func retryOne(
 	return auditQuarantineAction(ctx, log, entries[0], leaseclient.CodeQuarantineRetried, "")
 }
 
-// quarantineDrop deletes quarantined commits without delivering them.
+// quarantineDrop builds `fencerider quarantine drop`, which deletes quarantined commits without
+// delivering them.
 func quarantineDrop(environ []string) *cobra.Command {
 	var all bool
 	var reason string

@@ -23,10 +23,11 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// databaseCheckTimeout bounds the check of the databases of --from-documents.
+// databaseCheckTimeout is the timeout for checking that the databases given with --from-documents
+// are readable.
 const databaseCheckTimeout = 30 * time.Second
 
-// recoverFlags are the flags of recover.
+// recoverFlags holds the flags of `fencerider recover`.
 type recoverFlags struct {
 	dryRun, nextEpoch, asJSON bool
 	databases                 []string
@@ -35,7 +36,8 @@ type recoverFlags struct {
 	reason, incident          string
 }
 
-// recoverCommand reopens a lease store that has forgotten something.
+// recoverCommand builds `fencerider recover`, which repairs and reopens a namespace after the lease
+// store has lost data.
 func recoverCommand(environ []string) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
@@ -72,7 +74,7 @@ func recoverCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// recoverStore runs a recovery and reports it.
+// recoverStore recovers the namespace, and prints the progress and a final report.
 func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, progress io.Writer) error {
 	markUninterruptible()
 	p, store, err := loadStore(environ)
@@ -111,7 +113,7 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 	return nil
 }
 
-// explainRecovery adds the remedy to the error of a recovery.
+// explainRecovery wraps the error of a failed recovery, and adds advice where the fix is known.
 func explainRecovery(r *recovery.Report, err error) error {
 	switch {
 	case errors.Is(err, recovery.ErrUsedTokensUnknown) && r.ClockToken > 0:
@@ -126,8 +128,9 @@ func explainRecovery(r *recovery.Report, err error) error {
 	return userError("recover the namespace", err)
 }
 
-// stampReader returns a function that reads the stamps of databases. It refuses a database that cannot be read, which the
-// recovery would find only after it has closed the namespace.
+// stampReader returns a function that reads the stamps of all documents in the given databases. It
+// checks in advance that each database is readable, because recovery would otherwise fail only
+// after it has closed the namespace.
 func stampReader(ctx context.Context, p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
 	if p.CouchDBURL.Get() == nil {
 		return nil, usage.Errorf("--from-documents needs %sCOUCHDB_URL", config.Prefix)
@@ -175,7 +178,8 @@ func showStep(w io.Writer, c *config.Config, s recovery.Step) {
 	}
 }
 
-// auditStep writes the audit event of a recovery step. Recovery fails if the first or the last event cannot be stored.
+// auditStep writes the audit event for a recovery step. The start and finish events are written
+// durably, and the recovery fails if either can't be stored.
 func auditStep(ctx context.Context, log *audit.Log, f recoverFlags, s recovery.Step) error {
 	e := audit.Event{
 		EventType: audit.TypeRecover, PrincipalClass: audit.ClassOperator, Reason: f.reason, IncidentID: f.incident,

@@ -19,7 +19,7 @@ const (
 	managementHelp = "`URL` of the management API, as https://USER@HOST:PORT or @FILE, in place of rabbitmqctl"
 )
 
-// setupCommand sets a deployment up.
+// setupCommand builds `fencerider setup`, which prepares the servers and settings of a deployment.
 func setupCommand(environ []string) *cobra.Command {
 	var o setup.Options
 	var management string
@@ -64,7 +64,8 @@ func setupCommand(environ []string) *cobra.Command {
 	return cmd
 }
 
-// withoutValue words an error of a flag without the value, which may have a password.
+// withoutValue rewrites a flag parsing error so that it doesn't quote the flag's value, which may
+// contain a password.
 func withoutValue(err error) error {
 	if invalid, is := errors.AsType[*pflag.InvalidValueError](err); is {
 		if invalid.GetFlag().Value.Type() == "bool" {
@@ -81,7 +82,8 @@ func withoutValue(err error) error {
 	return errors.New("an option must begin with two dashes; --help lists the options")
 }
 
-// reportSetup prints the error of a setup with what to do next, and returns its exit code.
+// reportSetup prints an error from `fencerider setup` along with what to do next. It returns an
+// error that carries only the exit code.
 func reportSetup(cmd *cobra.Command, err error) error {
 	if err == nil {
 		return nil
@@ -98,7 +100,8 @@ func reportSetup(cmd *cobra.Command, err error) error {
 		printSetupError(cmd, failure.Error()+"\n"+next)
 	}
 	if isUnsaved {
-		// These lines are for pasting, so they have no prefix.
+		// Print the continuation lines without the "setup:" prefix, because the user needs to copy
+		// and paste them.
 		for line := range strings.SplitSeq("setup: "+unsaved.Error(), "\n") {
 			fmt.Fprintln(cmd.ErrOrStderr(), display.Printable(line))
 		}
@@ -112,7 +115,8 @@ func printSetupError(cmd *cobra.Command, text string) {
 	}
 }
 
-// managementURL reads the management API with its user. It is nil if the flag is not given.
+// managementURL parses the value of --rabbitmq-management-url, which must include a user name. It
+// returns nil if the value is empty.
 func managementURL(value string) (*url.URL, error) {
 	at, err := parseURLFlag("--"+managementFlag, value, "http")
 	if at == nil {

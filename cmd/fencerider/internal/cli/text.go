@@ -10,11 +10,12 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// printf is [fmt.Fprintf] for lines that people read. Workers and servers choose names, reasons and errors, so only the format
-// can have control characters: a value neither moves the terminal's cursor nor forges a line or a column.
+// printf is like [fmt.Fprintf], but removes raw control characters from the values. Use it for all
+// human-readable output. Names, reasons and errors come from workers and servers, and could
+// otherwise move the terminal's cursor or forge a line or column.
 func printf(w io.Writer, format string, values ...any) {
 	if false {
-		_ = fmt.Sprintf(format, values...) // lets go vet check the callers' formats
+		_ = fmt.Sprintf(format, values...) // This lets go vet check the callers' format strings.
 	}
 	texts := make([]any, len(values))
 	for i, v := range values {
@@ -31,13 +32,15 @@ func (t printableValue) Format(f fmt.State, verb rune) {
 	_, _ = io.WriteString(f, display.Printable(fmt.Sprintf(fmt.FormatString(f, verb), t.value)))
 }
 
-// jsonEscaper writes whole lines of JSON, and escapes the control characters that JSON allows in a string. The values stay the same.
+// jsonEscaper is a writer that escapes the control characters that JSON allows unescaped in
+// strings, so that JSON is safe to print to a terminal. The decoded values don't change. Each Write
+// must contain whole lines.
 type jsonEscaper struct{ io.Writer }
 
 // Write implements [io.Writer].
 func (w jsonEscaper) Write(line []byte) (int, error) {
 	unescaped := func(r rune) bool { return r >= unicode.MaxASCII && display.IsControl(r) }
-	// Nearly every line is ASCII, which is much cheaper to check by bytes.
+	// Nearly every line is pure ASCII, and scanning bytes is much cheaper than decoding runes.
 	ascii := !slices.ContainsFunc(line, func(b byte) bool { return b >= unicode.MaxASCII })
 	if ascii || !bytes.ContainsFunc(line, unescaped) {
 		return w.Writer.Write(line)

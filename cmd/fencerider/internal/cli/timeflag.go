@@ -10,8 +10,9 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// parseTimeFlag reads a past time: how long before now it was, or a day, a time of day, or both. A time without a zone has that of
-// now. The result is zero for an empty text.
+// parseTimeFlag parses a flag value that specifies a time in the past. The value is either a
+// duration before now, or a date, a time of day, or both. A time without a zone is interpreted in
+// now's zone. Empty text yields the zero time.
 func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 	text = strings.Join(strings.Fields(text), " ")
 	if text == "" {
@@ -29,10 +30,12 @@ func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 	return time.Time{}, usage.Errorf("%s must be a time such as 2026-12-09T12:00:00Z, '2026-12-09 18:00' or yesterday, or how long ago, such as 1h or 2d", flag)
 }
 
-// looksLikeMonths matches a time that [parseAgo] reads as minutes, although it may mean months.
+// looksLikeMonths matches a duration such as "3M", which [parseAgo] treats as minutes although the
+// user may mean months.
 var looksLikeMonths = regexp.MustCompile(`^\s*\d+ ?M(?: ago)?\s*$`)
 
-// parseStatusPageTime reads a time as the status page shows it: in UTC, and without its year.
+// parseStatusPageTime parses a time in the status page's format, which is in UTC and omits the
+// year.
 func parseStatusPageTime(text string, now time.Time) (time.Time, bool) {
 	for _, year := range []int{now.UTC().Year(), now.UTC().Year() - 1} {
 		at, err := time.Parse(time.DateTime, strconv.Itoa(year)+"-"+text)
@@ -45,23 +48,26 @@ func parseStatusPageTime(text string, now time.Time) (time.Time, bool) {
 
 var inWeeks = regexp.MustCompile(`^(\d{1,3}) ?(?:w|weeks?)$`)
 
-// parseAgo reads what a setting takes, or a number of weeks. The word "ago" may follow.
+// parseAgo parses a duration in the syntax of the settings, or a number of weeks, optionally
+// followed by "ago".
 func parseAgo(text string) (time.Duration, bool) {
 	text = strings.TrimSuffix(strings.ToLower(text), " ago")
 	if match := inWeeks.FindStringSubmatch(text); match != nil {
-		weeks, _ := strconv.Atoi(match[1]) // the pattern admits only digits
+		weeks, _ := strconv.Atoi(match[1]) // The pattern matches only digits, so this can't fail.
 		return time.Duration(weeks) * 7 * 24 * time.Hour, true
 	}
 	ago, err := config.ParseDuration(text)
 	return ago, err == nil && ago >= 0
 }
 
-// dayTimeZonePattern splits a text in upper case into a day, a time of day, and a zone.
+// dayTimeZonePattern splits uppercase text into a date, a time of day and a time zone, each of
+// which may be empty.
 var dayTimeZonePattern = regexp.MustCompile(`^(.*?)` +
 	`(?:(?:^|T|,? )(\d{1,2}:\d\d(?::\d\d(?:[.,]\d+)?)?(?: ?[AP]M)?|\d{1,2} ?[AP]M))?` +
 	` ?(Z|UTC|GMT|[+-]\d\d:?\d\d)?$`)
 
-// parseDateTime reads a day, a time of day, or both. A time of day alone is its latest occurrence.
+// parseDateTime parses a date, a time of day, or both. A time of day without a date means its most
+// recent occurrence.
 func parseDateTime(text string, now time.Time) (time.Time, bool) {
 	if day, ok := parseDay(text, now); ok {
 		return day, true
@@ -98,7 +104,7 @@ func parseDateTime(text string, now time.Time) (time.Time, bool) {
 	return atTimeOfDay(now.AddDate(0, 0, -1), clock), true
 }
 
-// atTimeOfDay returns a time of day on a day, in the day's zone.
+// atTimeOfDay combines the date and time zone of day with the time of day of clock.
 func atTimeOfDay(day, clock time.Time) time.Time {
 	return time.Date(day.Year(), day.Month(), day.Day(), clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), day.Location())
 }
@@ -111,8 +117,9 @@ func parseZone(text string) (*time.Location, bool) {
 	return at.Location(), ok
 }
 
-// parseDay returns the beginning of a day. A weekday, or a date without a year, is its latest occurrence. There is no layout for
-// 01/02/2027, which is January for some people and February for others.
+// parseDay parses a date and returns midnight at its start. A weekday, or a date without a year,
+// means its most recent occurrence. Dates such as 01/02/2027 aren't accepted, because the order of
+// day and month is ambiguous.
 func parseDay(text string, now time.Time) (time.Time, bool) {
 	today := atTimeOfDay(now, time.Time{})
 	switch text {
@@ -141,7 +148,7 @@ func parseDay(text string, now time.Time) (time.Time, bool) {
 	return day, ok
 }
 
-// parseAny reads a time by the first layout that fits.
+// parseAny parses text with the first of the layouts that matches.
 func parseAny(text string, zone *time.Location, layouts ...string) (time.Time, bool) {
 	for _, layout := range layouts {
 		if at, err := time.ParseInLocation(layout, text, zone); err == nil {

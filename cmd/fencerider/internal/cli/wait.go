@@ -24,10 +24,10 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// waitPollInterval is the polling interval for a sidecar that is not ready.
+// waitPollInterval is how often a sidecar is polled while waiting for it to become ready.
 const waitPollInterval = 100 * time.Millisecond
 
-// waitCommand waits for a sidecar.
+// waitCommand builds `fencerider wait`, which blocks until the local sidecar is ready.
 func waitCommand(environ []string) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
@@ -56,7 +56,7 @@ func readyURL(c *config.Config) string {
 	return "http://" + net.JoinHostPort(host, port) + "/readyz"
 }
 
-// waitReady asks until the sidecar is ready or the time is up.
+// waitReady polls the local sidecar until it is ready or the timeout expires.
 func waitReady(ctx context.Context, environ []string, timeout time.Duration) error {
 	c, err := config.LoadPartial(environ)
 	if err != nil {
@@ -87,8 +87,9 @@ func waitReady(ctx context.Context, environ []string, timeout time.Duration) err
 	}
 }
 
-// fetchReadiness asks the control socket, and then the admin listener, since a worker of another user or container may not reach the
-// socket. The result has no checks if the sidecar has not responded.
+// fetchReadiness gets the sidecar's readiness from the control socket. It falls back to the admin
+// listener, because a worker that runs as another user or in another container may not have access
+// to the socket. If the sidecar doesn't respond, the result contains no checks.
 func fetchReadiness(ctx context.Context, environ []string, socket, admin string) (v control.Readiness) {
 	if socket != "" {
 		status, err := callSidecar(ctx, environ, http.MethodGet, "/v1/status", nil, &v)
@@ -96,12 +97,13 @@ func fetchReadiness(ctx context.Context, environ []string, socket, admin string)
 			return v
 		}
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
-			// The sidecar may not have started yet, and the listener may be another sidecar's.
+			// The sidecar may not have started yet, and a different sidecar may own the admin port.
+			// Send the socket directory, so that only the intended sidecar reports ready.
 			admin += "?socket_dir=" + url.QueryEscape(filepath.Dir(socket))
 		}
 	}
 	_, raw, _ := control.Client{Base: admin}.Do(ctx, http.MethodGet, "", nil)
-	_ = json.Unmarshal(raw, &v) // without a response, or with that of another server, there are no checks
+	_ = json.Unmarshal(raw, &v) // A missing or unrecognized response leaves v without checks.
 	return v
 }
 

@@ -12,14 +12,16 @@ import (
 	"github.com/starintel/fencerider/config/redirect"
 )
 
-// childEnv returns the worker's environment. It is the sidecar's environment without the sidecar's settings, which hold the
-// real passwords. The worker's addresses point at the sidecar.
+// childEnv returns the environment for a worker process. It copies the sidecar's environment,
+// removes the sidecar's settings (which contain the servers' passwords), and points the worker's
+// CouchDB and RabbitMQ addresses at the sidecar.
 func childEnv(environ, command []string, c *config.Config) []string {
 	couch, amqp := listeners(c)
 	return redirectEnv(environ, command, c, couch, amqp)
 }
 
-// listeners returns the listeners of a sidecar for CouchDB and RabbitMQ. The host is empty for a server that is not set.
+// listeners returns the addresses of the sidecar's CouchDB and RabbitMQ listeners. A listener's
+// host is empty if its server isn't configured.
 func listeners(c *config.Config) (couch, amqp redirect.Listener) {
 	if u := c.CouchDBURL.Get(); u != nil {
 		couch = listenerAt(c, "http", c.CouchListen, c.CouchListenCert, c.CouchLogin)
@@ -32,7 +34,8 @@ func listeners(c *config.Config) (couch, amqp redirect.Listener) {
 	return couch, amqp
 }
 
-// listenerAt describes a listener by its settings.
+// listenerAt returns the address and credentials that a worker needs to connect to one of the
+// sidecar's listeners.
 func listenerAt(c *config.Config, scheme, listen, cert, login string) redirect.Listener {
 	host, port, err := net.SplitHostPort(listen)
 	if err != nil {
@@ -51,7 +54,7 @@ func listenerAt(c *config.Config, scheme, listen, cert, login string) redirect.L
 	return l
 }
 
-// redirectEnv is [childEnv] with given listeners.
+// redirectEnv implements [childEnv] for the given listener addresses.
 func redirectEnv(environ, command []string, c *config.Config, couch, amqp redirect.Listener) []string {
 	env := slices.DeleteFunc(slices.Clone(environ), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
@@ -76,7 +79,9 @@ func redirectEnv(environ, command []string, c *config.Config, couch, amqp redire
 			}
 		}
 		for _, name := range redirect.CeleryCommandBrokers {
-			// Another program may mean to bypass the sidecar under these names, or may have a second broker there.
+			// Redirect these variables only if the worker runs Celery and they point at the
+			// sidecar's broker. Another program may use the same names for a second broker, or to
+			// bypass the sidecar on purpose.
 			old := config.Lookup(environ, name)
 			ofOwnBroker := isAMQPURL(old) && realServers(c)["AMQP_URL"].appearsIn(old, "")
 			if ofOwnBroker && redirect.RunsCelery(strings.Join(command, " ")) {
@@ -89,8 +94,9 @@ func redirectEnv(environ, command []string, c *config.Config, couch, amqp redire
 		config.Prefix+"CONTROL_SOCKET="+filepath.Join(c.SocketDir, "control.sock"))
 }
 
-// addressIfSameHost returns a worker's address only if it names the host of the sidecar's server. The path and login for another host may
-// not be valid on this one.
+// addressIfSameHost returns the worker's address if it points to the same host as the sidecar's
+// upstream server, and "" otherwise. A path and credentials meant for another host may not be valid
+// on the upstream server.
 func addressIfSameHost(server *url.URL, address string) string {
 	own, _ := redirect.Parse(address)
 	host := (&url.URL{Host: own.Host}).Hostname()
@@ -100,13 +106,14 @@ func addressIfSameHost(server *url.URL, address string) string {
 	return ""
 }
 
-// isAMQPURL reports whether a value is a URL of a broker that speaks AMQP.
+// isAMQPURL reports whether value is the URL of an AMQP broker.
 func isAMQPURL(value string) bool {
 	_, isURL := redirect.Parse(value)
 	return isURL && !redirect.IsNonAMQPBroker(value)
 }
 
-// celeryBrokerVar returns the variable from which a worker's command `celery` takes its broker; empty for none.
+// celeryBrokerVar returns the name of the environment variable from which a `celery` worker command
+// takes its broker. It returns "" if the worker doesn't run Celery or no such variable is set.
 func celeryBrokerVar(environ, args []string) string {
 	for _, name := range redirect.CeleryCommandBrokers {
 		if config.Lookup(environ, name) != "" && redirect.RunsCelery(strings.Join(args, " ")) {

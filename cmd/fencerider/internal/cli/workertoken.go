@@ -12,7 +12,8 @@ import (
 // tokenBytes is the number of random bytes in a worker's token.
 const tokenBytes = 32
 
-// workerTokenCommand creates a token for one of several workers.
+// workerTokenCommand builds `fencerider worker-token`, which generates a token that authenticates
+// one of several workers sharing a sidecar.
 func workerTokenCommand() *cobra.Command {
 	return &cobra.Command{
 		Use: "worker-token", Short: "Create a token for one of several workers", Args: noArgs,
@@ -20,7 +21,7 @@ func workerTokenCommand() *cobra.Command {
 			"FENCERIDER_WORKERS_FILE has the hash.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			raw := make([]byte, tokenBytes)
-			_, _ = rand.Read(raw) // it never fails
+			_, _ = rand.Read(raw) // crypto/rand.Read never returns an error.
 			token := hex.EncodeToString(raw)
 			sum := sha256.Sum256([]byte(token))
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "token:        %s\ntoken_sha256: %s\n", token, hex.EncodeToString(sum[:]))
