@@ -45,7 +45,7 @@ func TestKeyIsRotatedAndItsAuditFound(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(out, " until "), out)
 	assert.Equal(t, 1, strings.Count(out, " revoked "), out)
 	assert.Equal(t, 1, strings.Count(out, " active "), out)
-	for args, want := range map[string]string{"": "want one key id", "key_none": "no key of that id", second: "is revoked", id + " --overlap -1s": "overlap"} {
+	for args, want := range map[string]string{"": "expected exactly one argument, an API key ID", "key_none": "no key of that id", second: "is revoked", id + " --overlap -1s": "overlap"} {
 		code, out, errs := exec(t, env, append([]string{"key", "rotate"}, strings.Fields(args)...)...)
 		assert.Equal(t, exitUsage, code, "%s: %s %s", args, out, errs)
 		assert.Contains(t, errs, want, "%s: %s", args, out)
@@ -70,10 +70,10 @@ func TestKeyIsRotatedAndItsAuditFound(t *testing.T) {
 	code, _, errs = exec(t, env, "audit", "search")
 	assert.Equal(t, exitOK, code, errs)
 	assert.Contains(t, errs, "audit.log:6 is no event")
-	assert.Contains(t, errs, "1 lines are not events")
+	assert.Contains(t, errs, "skipped 1 lines that are not valid audit events")
 	for args, want := range map[string]string{
 		"search --since tomorrow": "--since must be", "search --since 1h --until 2h": "--since is after --until", "tail -n -1": "--lines must be", "tail extra": "extra",
-		"search --since -1h": "--since must be", "search --type revok": "want one of acquire, ", "tail --type lease": "want one of",
+		"search --since -1h": "--since must be", "search --type revok": "must be one of acquire, ", "tail --type lease": "must be one of",
 	} {
 		code, _, errs := exec(t, env, append([]string{"audit"}, strings.Fields(args)...)...)
 		assert.Equal(t, exitUsage, code, "%s: %s", args, errs)

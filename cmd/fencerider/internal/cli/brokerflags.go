@@ -32,9 +32,11 @@ type brokerFlags struct {
 const deadQueueFlag = "dead-queue"
 
 func (f *brokerFlags) addTo(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.rabbitmqctl, "rabbitmqctl", "", "`command` such as 'docker exec -i rabbitmq rabbitmqctl', instead of RABBITMQCTL")
-	cmd.Flags().StringVar(&f.management, managementFlag, "", managementHelp+"; instead of "+setup.ManagementVariable)
-	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "", "`file` with the password of the login; without it, the command asks")
+	cmd.Flags().StringVar(&f.rabbitmqctl, "rabbitmqctl", "",
+		"`command` that runs rabbitmqctl, such as 'docker exec -i rabbitmq rabbitmqctl'; overrides RABBITMQCTL")
+	cmd.Flags().StringVar(&f.management, managementFlag, "", managementHelp+"; overrides "+setup.ManagementVariable)
+	cmd.Flags().StringVar(&f.passwordFile, "rabbitmq-password-file", "",
+		"`file` that contains the RabbitMQ user's password; without it, the command prompts")
 }
 
 // managementFromEnv returns the management API URL from the environment. It returns "" if a flag or
@@ -59,7 +61,8 @@ func (f *brokerFlags) usableManagementFromEnv() string {
 // withPasswordAdvice adds a hint to err if rabbitmqctl is unavailable and the command fell back to
 // it only because the management API URL in the environment lacks a password.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
-	const advice = setup.ManagementVariable + " has no password, so without a terminal it needs --rabbitmq-password-file"
+	const advice = setup.ManagementVariable + " contains no password and there is no terminal to prompt on; " +
+		"pass --rabbitmq-password-file to use it"
 	if f.lacksPassword(f.managementFromEnv()) && errors.Is(err, rabbitmq.ErrCtlUnavailable) {
 		return fmt.Errorf("%w\n%s", err, advice)
 	}
@@ -90,7 +93,7 @@ func (f *brokerFlags) managementURL() (*url.URL, error) {
 	}
 	at, err := parseURLFlag(setup.ManagementVariable, f.usableManagementFromEnv(), "http")
 	if at != nil && at.User.Username() == "" {
-		return nil, usage.Errorf("%s needs a user, as in https://operator@rabbitmq:15671", setup.ManagementVariable)
+		return nil, usage.Errorf("%s must include a user name, as in https://operator@rabbitmq:15671", setup.ManagementVariable)
 	}
 	return at, err
 }
@@ -180,7 +183,8 @@ func (f *brokerFlags) address(ifMissing string) (login deadletters.Login, err er
 // loginAs returns an AMQP login for user. If user includes no password, the password is read from
 // the password file or prompted for.
 func (f *brokerFlags) loginAs(cmd *cobra.Command, user *url.Userinfo) (deadletters.Login, error) {
-	login, err := f.address("a login such as --rabbitmq-user needs the address in " + config.Prefix + "AMQP_URL; name the sidecar's settings with --env-file")
+	login, err := f.address("logging in to RabbitMQ, as with --rabbitmq-user, requires its address in " + config.Prefix + "AMQP_URL; " +
+		"load the sidecar's settings with --env-file")
 	if err != nil {
 		return login, err
 	}

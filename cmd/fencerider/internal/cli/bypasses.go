@@ -107,7 +107,7 @@ func (s realServer) findReferences(env, args []string) (places []string) {
 		}
 	}
 	if slices.ContainsFunc(args, func(arg string) bool { return s.appearsIn(optionName.ReplaceAllString(arg, ""), "") }) {
-		places = append(places, "its command")
+		places = append(places, "command line")
 	}
 	return places
 }
@@ -119,7 +119,8 @@ func warnAboutBypasses(log *zap.Logger, c *config.Config, env, args []string) {
 	// Celery's CouchDB result backend isn't redirected to the sidecar. Its result documents contain
 	// no key, so the sidecar would refuse them.
 	if redirect.IsCouchDBBackend(config.Lookup(env, redirect.CeleryBackend)) {
-		log.Warn("Celery stores results in CouchDB directly, so a lost task can overwrite the result of its next run",
+		log.Warn("Celery's result backend writes to CouchDB without fencing, "+
+			"so a task that lost its lease can overwrite the result of its retry",
 			zap.String("variable", redirect.CeleryBackend))
 	}
 	if name := celeryBrokerVar(env, args); name != "" && c.AMQPURL.Get() != nil {
@@ -127,13 +128,14 @@ func warnAboutBypasses(log *zap.Logger, c *config.Config, env, args []string) {
 		own, _ := redirect.Parse(value)
 		sidecar, _ := redirect.Parse(config.Lookup(env, "AMQP_URL"))
 		if own.Host != sidecar.Host && !redirect.IsNonAMQPBroker(value) {
-			log.Warn("Celery takes its broker from a variable that names another host than the sidecar's RabbitMQ, so its tasks get no lease",
+			log.Warn("Celery's broker variable does not point at the sidecar, so its tasks will run without leases",
 				zap.String("variable", name), zap.String("use_instead", redirect.CeleryBroker))
 		}
 	}
 	for usual, s := range realServers(c) {
 		if places := s.findReferences(env, args); places != nil {
-			log.Warn("the worker still has an address of the real server, and what it writes there is not fenced",
+			log.Warn("the worker has a direct address of CouchDB or RabbitMQ; "+
+				"writes to that address bypass the sidecar and are not fenced",
 				zap.String("in", strings.Join(places, ", ")), zap.String("use_instead", usual))
 		}
 	}

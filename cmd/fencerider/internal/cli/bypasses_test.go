@@ -22,7 +22,7 @@ func TestRealServerAddressLogsBypassWarning(t *testing.T) {
 		{given: "NODES=other:5672,mq2:5672", want: "NODES"},
 		{given: "RABBITMQ_HOST=mq", want: "RABBITMQ_HOST"},
 		{given: "BUS_HOST=mq BUS_PORT=5672", want: "BUS_HOST"},
-		{argument: "--broker=amqp://u:hunter2@mq", want: "its command"},
+		{argument: "--broker=amqp://u:hunter2@mq", want: "command line"},
 		{given: "COUCHDB_URL=http://localhost/couch/a AMQP_URL=amqp://mq CELERY_BROKER_URL=amqp://mq", argument: "mq"},
 		{given: "API=http://localhost/api ADMIN=http://mq:15672 OTHER=amqp://other"},
 		{given: "HOSTNAME=mq PGHOST=localhost no_proxy=mq:5672 RABBITMQ_VHOST=mq"},

@@ -43,7 +43,7 @@ func (l cancelDeadLetter) checkDeadLetterQueue(ctx context.Context, reported, qu
 	}
 	switch {
 	case errors.Is(err, rabbitmq.ErrNoQueue) && reported == "":
-		return fmt.Errorf("%w. The job's sidecar does not report its virtual host, so name that with the variable VHOST", err)
+		return fmt.Errorf("%w. The job's sidecar does not report its virtual host; set the VHOST environment variable to specify it", err)
 	case errors.Is(err, rabbitmq.ErrDeadLettersNotConfigured) && l.deadQueue == "":
 		return fmt.Errorf("%w; run `%s`", err, l.withBrokerFlags(vhost, "fencerider dead-letters keep "+display.ShellWord(queue)))
 	}

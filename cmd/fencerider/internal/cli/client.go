@@ -26,7 +26,7 @@ func newAPIClient(c *config.Config, address, socket string) (*control.Client, er
 	if address != "" {
 		var err error
 		if u, err = url.Parse(address); err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
-			return nil, usage.Errorf("--url must be an address such as https://host:port")
+			return nil, usage.Errorf("--url must be a URL such as https://host:port")
 		}
 	}
 	out := &control.Client{Key: c.APIKey.Reveal()}
@@ -35,10 +35,11 @@ func newAPIClient(c *config.Config, address, socket string) (*control.Client, er
 		return out, nil
 	}
 	if out.Key == "" {
-		return nil, usage.Errorf("an address is given and no API key: set %sAPI_KEY or %sAPI_KEY_FILE", config.Prefix, config.Prefix)
+		return nil, usage.Errorf("the lease API requires an API key over TCP; "+
+			"set %sAPI_KEY or %sAPI_KEY_FILE", config.Prefix, config.Prefix)
 	}
 	if u.Scheme == "http" && !config.IsLoopback(u.Hostname()) {
-		return nil, usage.Errorf("an API key is not sent over plain http to another machine; use https://")
+		return nil, usage.Errorf("refusing to send the API key to a remote host over plain HTTP; use an https:// URL")
 	}
 	out.Base = strings.TrimSuffix(u.Scheme+"://"+u.Host+u.Path, "/")
 	if c.APICAFile != "" {
@@ -82,11 +83,11 @@ func (e *responseError) Error() string {
 	text := fmt.Sprintf("%s: %s", e.f.Code, e.f.Msg)
 	switch {
 	case e.f.Code == leaseclient.CodeOutcomeUnknown && e.requestID != "":
-		text += fmt.Sprintf("; repeat it with --request-id %s to learn its outcome", e.requestID)
+		text += fmt.Sprintf("; repeat the command with --request-id %s to find out whether it succeeded", e.requestID)
 	case e.f.Code == leaseclient.CodeInvalid:
 		field, _, _ := strings.Cut(e.f.Msg, ":")
 		if flag := flagOf[field]; flag != "" {
-			text += "; that is " + flag
+			text += "; set this field with " + flag
 		}
 	case e.f.RetryAfter > 0:
 		text += fmt.Sprintf("; try again in %v", time.Duration(e.f.RetryAfter)*time.Millisecond)

@@ -36,7 +36,7 @@ func callSidecar(ctx context.Context, environ []string, method, path string, bod
 	client := control.Client{Socket: socket}
 	status, raw, err := client.Do(ctx, method, path, body)
 	if status == 0 {
-		nobody := "Nobody answers at " + socket + "; start the sidecar, or set FENCERIDER_SOCKET_DIR as the sidecar has it"
+		nobody := "No sidecar is listening at " + socket + "; start the sidecar, or set FENCERIDER_SOCKET_DIR to its socket directory"
 		return 0, userError("reach the sidecar", &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: "ask the sidecar", Err: err,
 			Detail: cmp.Or(client.AccessDeniedHint(err), nobody),
@@ -46,7 +46,7 @@ func callSidecar(ctx context.Context, environ []string, method, path string, bod
 		err = json.Unmarshal(raw, out)
 	}
 	if err != nil {
-		return 0, userError("read the sidecar's answer", err)
+		return 0, userError("read the sidecar's response", err)
 	}
 	return status, nil
 }
@@ -56,24 +56,27 @@ func callSidecar(ctx context.Context, environ []string, method, path string, bod
 func reloadCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: noArgs,
-		Long: "Makes the sidecar read its policy file and its certificates again, as SIGHUP does, and prints\n" +
-			"whether each has changed. A file with a mistake is reported, and the sidecar keeps the previous\n" +
-			"one. Connections stay open. API keys need no reload. Each sidecar needs its own reload, so the\n" +
-			"command names the others that still run the previous policy.",
+		Long: "Makes the local sidecar reread its policy file and TLS certificates, as SIGHUP does, and reports\n" +
+			"whether each file changed. If a file is invalid, the command reports the error and the sidecar\n" +
+			"continues to use the previous version. Connections stay open. Changes to API keys take effect\n" +
+			"without a reload.\n\n" +
+			"The command reloads only one sidecar. It lists the other sidecars on the same queues that are still\n" +
+			"using the previous policy, so that you can reload them too.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
 			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
 				return err
 			}
 			if len(response.Reloaded) == 0 {
-				fmt.Fprintln(cmd.OutOrStdout(), "there is nothing to reload: no policy file and no certificate is set")
+				fmt.Fprintln(cmd.OutOrStdout(), "nothing to reload: the sidecar has no policy file or certificate configured")
 			}
 			var failed error
 			for _, r := range response.Reloaded {
 				if r.OK {
 					showReloaded(cmd.OutOrStdout(), r)
 				} else {
-					failed = errors.Join(failed, fmt.Errorf("%s stays as it was: %s", r.Name, r.Reason))
+					failed = errors.Join(failed, fmt.Errorf("%s was not reloaded, "+
+						"so the previous version is still in use: %s", r.Name, r.Reason))
 				}
 				for _, warning := range r.Warnings {
 					printf(cmd.ErrOrStderr(), "warning: %s\n", warning)
@@ -89,13 +92,13 @@ func reloadCommand(environ []string) *cobra.Command {
 
 // showReloaded reports that a file was reloaded, and whether its content changed.
 func showReloaded(out io.Writer, r control.Reloaded) {
-	printf(out, "%s: read anew\n", r.Name)
+	printf(out, "%s: reloaded\n", r.Name)
 	switch {
 	case r.Changed == nil:
 	case *r.Changed:
-		fmt.Fprintln(out, "  its content has changed")
+		fmt.Fprintln(out, "  the content has changed")
 	default:
-		fmt.Fprintln(out, "  its content has not changed; if you have edited it, see docs/troubleshooting.md#a-reload-changes-nothing")
+		fmt.Fprintln(out, "  the content has not changed; if you edited the file, see docs/troubleshooting.md#a-reload-changes-nothing")
 	}
 }
 
@@ -105,9 +108,10 @@ func passiveCommand(environ []string) *cobra.Command {
 	var off bool
 	cmd := &cobra.Command{
 		Use: "passive", Short: "Stop the local sidecar from taking new work", Args: noArgs,
-		Long: "Takes the sidecar out of service before a restart. It acquires no more leases, is not ready, and\n" +
-			"tells its workers to start nothing new. It keeps its leases and accepts their writes, so that\n" +
-			"workers can finish. --off puts it back into service.",
+		Long: "Drains the local sidecar, for example before a restart. A passive sidecar acquires no new leases,\n" +
+			"reports that it isn't ready, and notifies its workers not to start new work. It continues to renew\n" +
+			"the leases that it holds and to accept their writes, so that running jobs can finish.\n\n" +
+			"Use --off to return the sidecar to service.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			path, word := "/passive", "passive"
 			if off {
@@ -120,7 +124,7 @@ func passiveCommand(environ []string) *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&off, "off", false, "take new work again")
+	cmd.Flags().BoolVar(&off, "off", false, "return the sidecar to service, so that it takes new work again")
 	return cmd
 }
 
@@ -167,7 +171,9 @@ func logLevelCommand(environ []string) *cobra.Command {
 func quitCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: noArgs,
-		Long: "Stops the sidecar as SIGTERM does. The command returns as soon as the shutdown begins.",
+		Long: "Starts a graceful shutdown of the local sidecar, as SIGTERM does, and returns without waiting for it\n" +
+			"to finish. Under `fencerider exec` and `fencerider dev`, the worker's leases stay valid during its\n" +
+			"grace period.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/quitquitquit", nil, nil)
 			return err

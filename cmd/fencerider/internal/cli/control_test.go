@@ -18,5 +18,5 @@ func TestReloadOfOlderSidecarOmitsChangeStatus(t *testing.T) {
 
 	showReloaded(&out, answer)
 
-	assert.Equal(t, "policy: read anew\n", out.String())
+	assert.Equal(t, "policy: reloaded\n", out.String())
 }

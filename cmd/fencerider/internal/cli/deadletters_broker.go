@@ -46,7 +46,7 @@ func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need br
 	}
 	b := deadletters.Broker{
 		Facts:          admin.Admin.Facts(vhost, routesOf(all)...),
-		ErrOtherBroker: fmt.Errorf("rabbitmqctl and %sAMQP_URL lead to different brokers", config.Prefix),
+		ErrOtherBroker: fmt.Errorf("rabbitmqctl and %sAMQP_URL point to different RabbitMQ brokers", config.Prefix),
 		Printer:        deadletters.Printer{Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()},
 		Now:            time.Now,
 	}
@@ -54,7 +54,8 @@ func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need br
 	switch backend := admin.Admin.(type) {
 	case rabbitmq.Management:
 		api := backend.Address
-		b.ErrOtherBroker = fmt.Errorf("%s does not lead to the root of the management API of the broker in %sURL", api.Setting, api.Prefix)
+		b.ErrOtherBroker = fmt.Errorf("%s must be the root URL of the management API of the same "+
+			"broker as %sURL", api.Setting, api.Prefix)
 		b.Login, err = f.loginAs(cmd, backend.API.URL.User)
 	case rabbitmq.Ctl:
 		if f.user == "" && need != accessCount {
@@ -95,9 +96,9 @@ func (f *deadLetterFlags) withTemporaryUser(
 	if settings.environ, err = withDevRun(ctx, "cancel", f.environ); err != nil {
 		return err
 	}
-	b.Login, err = settings.address("dead-letters " + cmd.Name() + " moves messages over AMQP, also with rabbitmqctl. Set " + config.Prefix +
-		"AMQP_URL to an address of RabbitMQ itself that this machine reaches, such as amqp://HOST:5672 (no password is needed), " +
-		"or name the sidecar's settings with --env-file")
+	b.Login, err = settings.address("dead-letters " + cmd.Name() + " needs an AMQP connection, even when it uses rabbitmqctl. " +
+		"Set " + config.Prefix + "AMQP_URL to the address of RabbitMQ itself (not a sidecar), such as amqp://HOST:5672; " +
+		"no password is needed. Alternatively, load the sidecar's settings with --env-file")
 	if err != nil {
 		return err
 	}
@@ -137,6 +138,6 @@ func (f *deadLetterFlags) checkUserCanScan() error {
 	if f.user == "" || strings.TrimSpace(cmp.Or(f.rabbitmqctl, config.Lookup(f.environ, "RABBITMQCTL"))) != "" {
 		return nil
 	}
-	return usage.Errorf("--rabbitmq-user alone cannot read the delivery limit, at which a scan would delete messages; "+
-		"add --rabbitmqctl rabbitmqctl, or use --%s in its place", managementFlag)
+	return usage.Errorf("scanning can delete messages that reach the queue's delivery limit, "+
+		"and --rabbitmq-user alone cannot check that limit; add --rabbitmqctl rabbitmqctl, or use --%s instead", managementFlag)
 }

@@ -19,18 +19,26 @@ import (
 const exampleMessageID = "c93e60f47a12d5b8"
 
 func (f *deadLetterFlags) listCommand() *cobra.Command {
-	cmd := f.scanCommand("list", "List the dead letters of QUEUE, without their bodies", f.list)
-	cmd.Long = "Shows each letter's time, kind and id. Beside a sidecar, or with its settings, it adds the job's key,\n" +
-		"title and latest failure. It holds all letters for a moment, so do not poll it; count is for that."
+	cmd := f.scanCommand("list", "List the dead-lettered messages of QUEUE, without their bodies", f.list)
+	cmd.Long = "Lists the messages in the dead-letter queue of the job queue QUEUE, with the time each was\n" +
+		"dead-lettered, its kind of job and its ID. If a local sidecar or the sidecar's settings are\n" +
+		"available, it also shows each job's key, title and latest failure.\n\n" +
+		"The command scans the queue: it briefly holds all messages unacknowledged, and then requeues them.\n" +
+		"Each scan counts as a delivery, so don't poll this command. Use `fencerider dead-letters count` for\n" +
+		"monitoring. A scan can read at most 10,000 messages.\n\n" +
+		"The command connects to FENCERIDER_AMQP_URL, and also requires rabbitmqctl or the management API."
 	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
-	cmd.Flags().BoolVar(&f.asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the output as JSON")
 	f.selection.addFilters(cmd)
 	return cmd
 }
 
 func (f *deadLetterFlags) dropCommand() *cobra.Command {
-	cmd := f.scanCommand("drop", "Delete single dead letters of QUEUE", f.drop)
-	cmd.Long = "Deletes one letter for each --id, for good. If an id fits no letter, or different ones, nothing changes."
+	cmd := f.scanCommand("drop", "Permanently delete selected dead-lettered messages of QUEUE", f.drop)
+	cmd.Long = "Permanently deletes one message for each --id from the dead-letter queue of the job queue QUEUE. Use\n" +
+		"`fencerider dead-letters list` to find the IDs. If any ID matches no message, or matches several\n" +
+		"different messages, nothing is deleted.\n\n" +
+		"The command connects to FENCERIDER_AMQP_URL, and also requires rabbitmqctl or the management API."
 	cmd.Example += " --id " + exampleMessageID
 	f.selection.addIDs(cmd)
 	return cmd
@@ -49,13 +57,13 @@ func (f *deadLetterFlags) scanCommand(name, short string, run func(*cobra.Comman
 func (f *deadLetterFlags) checkSelection(cmd *cobra.Command, queues []string) error {
 	switch {
 	case len(queues) > 1 && cmd.Name() == "list":
-		return usage.Errorf("list takes one queue")
+		return usage.Errorf("list takes only one queue")
 	case len(queues) > 1 && cmd.Name() == "count":
-		return usage.Errorf("count takes one queue with --%s", deadQueueFlag)
+		return usage.Errorf("count takes only one queue when --%s is given", deadQueueFlag)
 	case len(queues) > 1:
-		return usage.Errorf("name one queue, and each letter with its own --id; a filter with spaces needs quotes")
+		return usage.Errorf("expected only one queue; repeat --id for each message, and quote filter values that contain spaces")
 	case f.selection.deadQueue == queues[0]:
-		return usage.Errorf("name the queue of jobs as QUEUE, and that of its dead letters with --%s", deadQueueFlag)
+		return usage.Errorf("QUEUE must be the job queue and --%s its dead-letter queue, but both have the same name", deadQueueFlag)
 	}
 	if cmd.Name() == "drop" || cmd.Flags().Changed("id") {
 		if err := deadletters.CheckIDs(f.selection.ids); err != nil {

@@ -27,19 +27,22 @@ type selectionFlags struct {
 var filterFlags = []string{"since", "until", "kind", "error"}
 
 func (c *selectionFlags) addIDs(cmd *cobra.Command) {
-	cmd.Flags().StringArrayVar(&c.ids, "id", nil, "only the letter with this `ID` or LETTER in the list, or with this job's digest; may be repeated")
+	cmd.Flags().StringArrayVar(&c.ids, "id", nil,
+		"select a message by its `ID` or first column in 'dead-letters list', or by its job's digest; can be repeated")
 }
 
 func (c *selectionFlags) addDeadQueue(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&c.deadQueue, deadQueueFlag, "", "`queue` that has the dead letters, perhaps also those of other queues, in place of QUEUE.dead")
+	cmd.Flags().StringVar(&c.deadQueue, deadQueueFlag, "",
+		"custom dead-letter `queue` to use instead of QUEUE.dead; it may be shared with other job queues")
 }
 
 func (c *selectionFlags) addFilters(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringArrayVar(&c.since, "since", nil, "only letters that have died since this `time`, such as 2h or '2026-12-09 18:00Z'")
-	flags.StringArrayVar(&c.until, "until", nil, "only letters that have died until this `time`")
-	flags.StringArrayVar(&c.kind, "kind", nil, "only letters of this `kind`; * stands for any characters")
-	flags.StringArrayVar(&c.failure, "error", nil, "only letters whose latest failure has this `text`, in any case")
+	flags.StringArrayVar(&c.since, "since", nil, "only messages dead-lettered since this `time`, such as 2h (ago) or '2026-12-09 18:00Z'")
+	flags.StringArrayVar(&c.until, "until", nil, "only messages dead-lettered until this `time`, in the same formats as --since")
+	flags.StringArrayVar(&c.kind, "kind", nil, "only jobs of this `kind` (message type or task name); * matches any characters")
+	flags.StringArrayVar(&c.failure, "error", nil,
+		"only jobs whose latest error contains this `text`, ignoring case; searches the latest 2,500 rejections")
 }
 
 // isGiven reports whether any selection flag was passed, even with an empty value.
@@ -51,7 +54,7 @@ func (c *selectionFlags) isGiven(cmd *cobra.Command) bool {
 // unset shell variable can't accidentally select all messages.
 func (c *selectionFlags) parse(cmd *cobra.Command, now time.Time) (err error) {
 	if cmd.Flags().Changed("id") && slices.ContainsFunc(filterFlags, cmd.Flags().Changed) {
-		return usage.Errorf("name either --id or filters")
+		return usage.Errorf("--id cannot be combined with --since, --until, --kind or --error")
 	}
 	if cmd.Flags().Changed(deadQueueFlag) {
 		if err := rabbitmq.CheckQueueName(strings.TrimSpace(c.deadQueue)); err != nil {
@@ -61,9 +64,9 @@ func (c *selectionFlags) parse(cmd *cobra.Command, now time.Time) (err error) {
 	for i, values := range [][]string{c.since, c.until, c.kind, c.failure} {
 		switch {
 		case len(values) > 1:
-			return usage.Errorf("--%s is given %d times, and takes one value", filterFlags[i], len(values))
+			return usage.Errorf("--%s was given %d times, but takes only one value", filterFlags[i], len(values))
 		case cmd.Flags().Changed(filterFlags[i]) && strings.TrimSpace(strings.Join(values, "")) == "":
-			return usage.Errorf("--%s is empty", filterFlags[i])
+			return usage.Errorf("--%s must not be empty", filterFlags[i])
 		}
 	}
 
@@ -96,7 +99,8 @@ func parseDeadLetterTime(cmd *cobra.Command, flag, text string, now time.Time) (
 		return at, usage.Errorf("%s is before 1970", flag) // The zero time would disable the filter.
 	}
 	if inUTC, _ := parseTimeFlag(flag, text, now.UTC()); !inUTC.Equal(at) {
-		return at, usage.Errorf("the list shows UTC, and this machine has another time; end %s with Z, or with an offset such as +02:00", flag)
+		return at, usage.Errorf("%s is ambiguous, because messages are listed in UTC and this machine uses another time zone; "+
+			"end the time with Z or an offset such as +02:00", flag)
 	}
 	printf(cmd.ErrOrStderr(), "%s is %s UTC\n", flag, at.UTC().Format(time.DateTime))
 	return at, nil

@@ -16,14 +16,14 @@ import (
 func TestEmptyOrAmbiguousSelectionIsAUsageError(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--id=":                        "--id is empty",
-		"--since=":                     "--since is empty",
-		"--until=":                     "--until is empty",
-		"--kind=":                      "--kind is empty",
-		"--error=":                     "--error is empty",
+		"--since=":                     "--since must not be empty",
+		"--until=":                     "--until must not be empty",
+		"--kind=":                      "--kind must not be empty",
+		"--error=":                     "--error must not be empty",
 		"--dead-queue=":                "--dead-queue: ",
-		"--dead-queue=jobs":            "name the queue of jobs as QUEUE",
-		"--id=a --kind=b":              "either --id or filters",
-		"--kind=a --kind=b":            "takes one value",
+		"--dead-queue=jobs":            "QUEUE must be the job queue",
+		"--id=a --kind=b":              "--id cannot be combined with",
+		"--kind=a --kind=b":            "takes only one value",
 		"--since=1h --until=2h":        "--since is after --until",
 		"--until=0001-01-01T00:00:00Z": "before 1970",
 	} {
@@ -43,7 +43,7 @@ func TestDeadLetterTimeNeedsZoneUnlessLocalIsUTC(t *testing.T) {
 	elsewhere := now.In(time.FixedZone("", 3600))
 
 	_, err := parseDeadLetterTime(cmd, "--since", "2026-01-01 10:00", elsewhere)
-	require.ErrorContains(t, err, "end --since with Z")
+	require.ErrorContains(t, err, "end the time with Z")
 
 	for text, now := range map[string]time.Time{"2026-01-01 10:00": now, "2026-01-01 10:00Z": elsewhere, "2h": elsewhere} {
 		at, err := parseDeadLetterTime(cmd, "--since", text, now)
@@ -68,7 +68,7 @@ func TestCronJobWithoutAPasswordKeepsItsRabbitmqctl(t *testing.T) {
 	cron := brokerFlags{environ: []string{"DEAD_LETTERS_API=http://ada@broker:15672", "RABBITMQCTL="}}
 
 	assert.False(t, cron.hasManagement())
-	assert.ErrorContains(t, cron.withPasswordAdvice(rabbitmq.ErrCtlUnavailable), "needs --rabbitmq-password-file")
+	assert.ErrorContains(t, cron.withPasswordAdvice(rabbitmq.ErrCtlUnavailable), "pass --rabbitmq-password-file")
 
 	cron.passwordFile = "password"
 	assert.True(t, cron.hasManagement(), "with a password")

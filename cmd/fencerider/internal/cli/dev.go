@@ -22,13 +22,17 @@ import (
 func devCommand(environ []string) *cobra.Command {
 	var w supervisor
 	cmd := &cobra.Command{
-		Use: "dev [flags] -- COMMAND [ARGUMENT...]", Short: "Try a worker behind a sidecar, without any setting; not for production",
-		Long: "Runs a worker as `fencerider exec` does, and prints a line for each lease, write and refusal.\n" +
-			"It takes the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), either or both, and gives\n" +
-			"the worker addresses of the sidecar in their place. Without --policy and --target, the worker\n" +
-			"holds the one key \"default\".\n\n" +
-			"Leases are in a private valkey-server, or in an embedded store if that is not installed.\n" +
-			"FENCERIDER_VALKEY_URL names another server.",
+		Use: "dev [flags] -- COMMAND [ARGUMENT...]", Short: "Try a worker behind a sidecar with no setup; not for production",
+		Long: "Runs a worker behind a sidecar, like `fencerider exec`, and prints a line for each lease, write and\n" +
+			"refusal. Use it for development only.\n\n" +
+			"The command reads the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), at least one of\n" +
+			"which must be set, and replaces them with the sidecar's addresses. With --policy, each job runs\n" +
+			"under the lease of its own key. Without --policy or --observe, the whole worker holds the lease of\n" +
+			"one fixed key, which is \"default\" unless you set --target.\n\n" +
+			"Leases are stored in a private valkey-server, or in an embedded store if valkey-server isn't\n" +
+			"installed. Set FENCERIDER_VALKEY_URL to use another server.\n\n" +
+			"While it is running, commands such as `fencerider status` and `fencerider why` find this sidecar\n" +
+			"automatically.",
 		Example: "  fencerider dev --policy policy.yaml -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev -- ./worker",
 		Args:    requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -65,9 +69,9 @@ func runDev(cmd *cobra.Command, args []string, w *supervisor, environ []string) 
 		return err
 	}
 	if servers.amqp == nil && parts.Policy().FencesAcks() {
-		w.console.Print("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job gets a lease")
+		w.console.Print("warn", "the policy has rules for queues, but AMQP_URL is not set, so no job will run under a lease")
 	}
-	replied := w.console.AnnounceWait("a reply of RabbitMQ; check that AMQP_URL has its port for AMQP, usually 5672")
+	replied := w.console.AnnounceWait("a reply from RabbitMQ; check that AMQP_URL uses the AMQP port, usually 5672")
 	err = servers.reachBroker(ctx, c, "AMQP_URL")
 	replied()
 	if err != nil {
@@ -97,10 +101,10 @@ func runDev(cmd *cobra.Command, args []string, w *supervisor, environ []string) 
 // with a broker that the sidecar can't use, that is only a warning, provided that another server is
 // configured.
 func chooseServers(ctx context.Context, console *dev.Console, environ, args []string) (*devServers, error) {
-	replied := console.AnnounceWait("a reply of Celery's broker; check that its address has the port for AMQP, usually 5672")
+	replied := console.AnnounceWait("a reply from Celery's broker; check that the broker URL uses the AMQP port, usually 5672")
 	broker, unusable := reachCeleryBroker(ctx, environ, args)
 	replied()
-	replied = console.AnnounceWait("a reply of CouchDB; check the host and the port in COUCHDB_URL")
+	replied = console.AnnounceWait("a reply from CouchDB; check the host and port in COUCHDB_URL")
 	servers, err := findServers(ctx, environ, broker)
 	replied()
 	if errors.Is(err, errNoServers) {
@@ -108,7 +112,7 @@ func chooseServers(ctx context.Context, console *dev.Console, environ, args []st
 	}
 	if unusable != nil && err == nil {
 		cause, _, _ := strings.Cut(unusable.Error(), "\n")
-		console.Print("warn", "the sidecar cannot use Celery's broker, so its tasks may get no lease: "+cause)
+		console.Print("warn", "the sidecar cannot use Celery's broker, so tasks may run without leases: "+cause)
 	}
 	return servers, err
 }
@@ -142,24 +146,24 @@ func devDefaults(home dev.Home, dir string, environ []string) []string {
 // try.
 func printDevBanner(console *dev.Console, c *config.Config) {
 	say := func(text string) { console.Print("dev", text) }
-	say("not for production: use `fencerider exec` there. Leases are in " + c.ValkeyURL.String())
+	say("not for production; use `fencerider exec` for that. Leases are stored in " + c.ValkeyURL.String())
 	if u := c.CouchDBURL.Get(); u != nil {
-		say("the worker's COUCHDB_URL leads through " + c.CouchListen + " to " + u.Host)
+		say("the worker's COUCHDB_URL is proxied through " + c.CouchListen + " to " + u.Host)
 	}
 	if u := c.AMQPURL.Get(); u != nil {
-		say("the worker's AMQP_URL leads through " + c.AMQPListen + " to " + u.Host)
+		say("the worker's AMQP_URL is proxied through " + c.AMQPListen + " to " + u.Host)
 	}
 	if c.AdminListen != "off" {
 		say("status page: http://" + c.AdminListen + "/")
 	}
 	switch {
 	case c.Mode == "observe" && c.PolicyFile != "":
-		say("let the worker do some jobs; if no line reports a refusal, run it again without --observe")
+		say("let the worker process some jobs; if no refusals are reported, run it again without --observe")
 	case c.Mode == "observe":
-		say("let the worker do some jobs, stop it with Ctrl-C, and run: fencerider policy suggest --key NAME > policy.yaml")
+		say("let the worker process some jobs, stop it with Ctrl-C, and run: fencerider policy suggest --key NAME > policy.yaml")
 		say("NAME is a field of your jobs, such as order_id; jobs with the same value will run one at a time")
 	default:
-		say("to take the lease away, run in another terminal: fencerider dev revoke")
+		say("to see how the worker handles losing its lease, run this in another terminal: fencerider dev revoke")
 	}
 }
 

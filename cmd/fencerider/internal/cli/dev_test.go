@@ -54,7 +54,7 @@ func TestDevContinuesIfCeleryBrokerIsUnusable(t *testing.T) {
 
 		_, err = chooseServers(t.Context(), console, append(environ, "CELERY_BROKER_URL=amqp://other"), command)
 		require.NoError(t, err, address)
-		assert.Regexp(t, "may get no lease: .*BROKER_URL", output.String())
+		assert.Regexp(t, "may run without leases: .*BROKER_URL", output.String())
 		assert.NotContains(t, output.String(), "hunter2")
 	}
 }

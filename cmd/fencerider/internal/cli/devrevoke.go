@@ -20,9 +20,10 @@ import (
 // `fencerider dev` processes.
 func devRevokeCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke", Short: "Take the leases of `fencerider dev` away, to see what the worker does then", Args: noArgs,
-		Long: "Revokes the leases that your runs of `fencerider dev` hold. If they hold none, the next write\n" +
-			"loses its lease, directly before it is checked.",
+		Use: "revoke", Short: "Revoke the leases held under `fencerider dev`, to test how the worker reacts", Args: noArgs,
+		Long: "Revokes the leases held by all of your running `fencerider dev` processes, so that you can see how\n" +
+			"the worker handles losing a lease. If no lease is held, the lease of the next write is revoked just\n" +
+			"before that write is checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dirs := devHome(environ).Runs("control.sock")
 			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {
@@ -40,7 +41,7 @@ func devRevokeCommand(environ []string) *cobra.Command {
 				_, _, err = requestRevoke(cmd.Context(), cmd.OutOrStdout(), runs, dev.Revocation{TicketDir: ticketDir})
 			}
 			if err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "no lease is held; the next write loses its lease")
+				fmt.Fprintln(cmd.OutOrStdout(), "no lease is currently held; the lease of the next write will be revoked")
 			}
 			return err
 		},
@@ -58,7 +59,7 @@ func requestRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revo
 		case err != nil, status == http.StatusNotFound:
 			continue // The socket is stale, or belongs to a sidecar that dev didn't start.
 		case status != http.StatusOK:
-			failed = unavailableError("revoke", "the lease store does not answer")
+			failed = unavailableError("revoke the leases", "the lease store is not responding")
 		case len(response.Targets) > 0:
 			revoked = true
 			fmt.Fprintln(out, "revoked the lease of", strings.Join(response.Targets, ", "))
@@ -66,7 +67,7 @@ func requestRevoke(ctx context.Context, out io.Writer, dirs []string, r dev.Revo
 		runs = append(runs, dir)
 	}
 	if len(runs) == 0 {
-		return nil, false, unavailableError("revoke", "no `fencerider dev` of this user runs")
+		return nil, false, unavailableError("revoke the leases", "no `fencerider dev` process is running for this user")
 	}
 	return runs, revoked, failed
 }

@@ -21,7 +21,7 @@ import (
 // librabbitmq to select a client library.
 var amqpSchemes = []string{"amqp", "amqps", "pyamqp", "librabbitmq"}
 
-var errNoServers = errors.New("dev needs the worker's servers: " +
+var errNoServers = errors.New("dev needs the address of the worker's CouchDB or RabbitMQ: " +
 	"set COUCHDB_URL=http://user:password@host:5984 or AMQP_URL=amqp://user:password@host:5672, or both")
 
 // devServers holds the CouchDB and RabbitMQ addresses of a worker under `fencerider dev`. An
@@ -114,7 +114,7 @@ func workerAddress(environ []string, name string, schemes ...string) (*url.URL, 
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	if !slices.Contains(schemes, u.Get().Scheme) || u.Get().Host == "" {
-		return nil, fmt.Errorf("%s: must be an address such as %s://host:port", name, schemes[0])
+		return nil, fmt.Errorf("%s: must be a URL such as %s://host:port", name, schemes[0])
 	}
 	return u.Get(), nil
 }

@@ -31,11 +31,11 @@ func useDevStore(ctx context.Context, home dev.Home, dir string, c *config.Confi
 	}
 	release = func() {
 		if err := stop(); err != nil {
-			console.Print("warn", "the private lease store was not stopped: "+err.Error())
+			console.Print("warn", "cannot stop the private lease store: "+err.Error())
 		}
 	}
 	if home.Embedded() {
-		console.Print("dev", "valkey-server was not found, so leases are in an embedded store, which keeps them in memory")
+		console.Print("dev", "valkey-server was not found, so leases are stored in an embedded in-memory store")
 	}
 	console.Tokens = dev.NewTokenRecorder(dir)
 	if err := openNamespace(ctx, c, home.TokenFloor()); err != nil {
@@ -61,7 +61,7 @@ func openNamespace(ctx context.Context, c *config.Config, floor uint64) error {
 	case ctx.Err() != nil:
 		return errInterrupted
 	case err != nil:
-		return userError("continue the fencing tokens of earlier runs", err)
+		return userError("raise the fencing tokens above those that `fencerider dev` used earlier", err)
 	}
 	return nil
 }
@@ -87,7 +87,8 @@ func ensureNamespace(ctx context.Context, p *app.Parts, store *app.Store) error 
 // dev` starts it, as a separate process.
 func devEmbeddedCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: dev.EmbeddedCommand + " FOLDER", Short: "Run the embedded lease store of dev", Hidden: true, Args: cobra.ExactArgs(1),
+		Use: dev.EmbeddedCommand + " FOLDER", Short: "Run the embedded lease store for `fencerider dev`",
+		Hidden: true, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return dev.Home(args[0]).ServeEmbedded(cmd.Context()) },
 	}
 }

@@ -32,13 +32,15 @@ type doctorFlags struct {
 func doctorCommand(environ []string) *cobra.Command {
 	var f doctorFlags
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Check the whole setup and suggest fixes", Args: noArgs,
+		Use: "doctor", Short: "Check the servers, policy and settings, and suggest fixes", Args: noArgs,
 		Example: "  fencerider doctor --env-file fencerider.env --policy policy.yaml",
-		Long: "Checks the lease store, the registry, CouchDB with its databases and guards, RabbitMQ, the\n" +
-			"policy and the settings, with the settings of a sidecar. With a worker's credentials it also\n" +
-			"checks whether the worker can write without the sidecar. It leaves nothing behind. Exit code 0\n" +
-			"when no check has failed, else 1; with --strict, warnings count as failures,\n" +
-			"except that of waiting dead letters.",
+		Long: "Uses a sidecar's settings to check the lease store, the registry, CouchDB (including its databases\n" +
+			"and guards), RabbitMQ, the policy and the settings themselves. It suggests a fix for each problem,\n" +
+			"and leaves no data behind.\n\n" +
+			"With --worker-couchdb-url or --worker-amqp-url, it also checks whether a worker's credentials would\n" +
+			"let it bypass the sidecar.\n\n" +
+			"Exits with 0 if no check failed, and with 1 otherwise. With --strict, warnings count as failures,\n" +
+			"except for the warning that a dead-letter queue contains messages.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := app.LoadRunnable(slices.Concat(environ, (&sidecarFlags{policy: f.policy}).settings()))
 			if err != nil {
@@ -76,12 +78,15 @@ func doctorCommand(environ []string) *cobra.Command {
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
-	flags.StringVar(&f.workerCouchDB, "worker-couchdb-url", "", "CouchDB itself, with the credentials that a worker has; @FILE reads it from a file")
+	flags.StringVar(&f.policy, "policy", "", "policy file; overrides "+config.Prefix+"POLICY_FILE")
+	flags.StringVar(&f.workerCouchDB, "worker-couchdb-url", "",
+		"direct CouchDB URL with a worker's credentials, or @FILE to read the URL from a file")
 	flags.StringVar(&f.management, "rabbitmq-management-url", "",
-		"RabbitMQ's management API, with a user that has the tag monitoring; @FILE reads it from a file")
-	flags.StringVar(&f.workerAMQP, "worker-amqp-url", "", "RabbitMQ itself, with the credentials that a worker has; @FILE reads it from a file")
-	flags.StringSliceVar(&f.databases, "database", nil, "a fenced database that the policy does not name; can be repeated")
+		"RabbitMQ management API URL with a user tagged 'monitoring', or @FILE to read the URL from a file")
+	flags.StringVar(&f.workerAMQP, "worker-amqp-url", "",
+		"direct RabbitMQ URL with a worker's credentials, or @FILE to read the URL from a file")
+	flags.StringSliceVar(&f.databases, "database", nil,
+		"also check this fenced database, which the policy doesn't list by name; can be repeated")
 	flags.BoolVar(&f.json, "json", false, "print the findings as JSON")
 	flags.BoolVar(&f.strict, "strict", false, "treat warnings as failures")
 	return cmd
@@ -118,7 +123,8 @@ func parseURLFlag(flag, value, scheme string) (*url.URL, error) {
 	u, err := url.Parse(strings.TrimSpace(config.NormalizeText(string(text))))
 	if err != nil || u.Host == "" || strings.TrimSuffix(u.Scheme, "s") != scheme {
 		// Don't quote the URL in the error, because it may contain a password.
-		return nil, usage.Errorf("%s must be %s://[user:password@]host:port, or @FILE that holds it", flag, scheme)
+		return nil, usage.Errorf("%s must be a URL of the form %s://[user:password@]host:port, "+
+			"or @FILE to read the URL from a file", flag, scheme)
 	}
 	return u, nil
 }

@@ -77,10 +77,10 @@ type sidecarFlags struct {
 
 func (s *sidecarFlags) register(f *pflag.FlagSet) {
 	f.SortFlags = false // List the identity flags last in --help, because queue workers don't need them.
-	f.StringVar(&s.policy, "policy", "", "policy file, instead of "+config.Prefix+"POLICY_FILE")
-	f.BoolVar(&s.observe, "observe", false, "let every write pass, and say what would be refused")
+	f.StringVar(&s.policy, "policy", "", "policy file; overrides "+config.Prefix+"POLICY_FILE")
+	f.BoolVar(&s.observe, "observe", false, "refuse no writes, and only report what would be refused")
 	s.id.register(f)
-	f.Lookup("target").Usage = "one fixed key for the whole worker, {any:TEXT} for any text; the next six flags complete its identity"
+	f.Lookup("target").Usage = "hold the lease of this fixed key for the whole worker; write {any:TEXT} for a URL or other free text"
 }
 
 // settings converts the flags that were set into the settings that they override, as NAME=value
@@ -110,15 +110,15 @@ type supervisor struct {
 }
 
 func (w *supervisor) register(f *pflag.FlagSet) {
-	f.DurationVar(&w.grace, "grace", 10*time.Second, "how long the command may take to exit after SIGTERM")
-	f.BoolVar(&w.restart, "restart", false, "if the fixed key is lost, acquire it again and restart the command")
+	f.DurationVar(&w.grace, "grace", 10*time.Second, "how long the worker may take to exit after SIGTERM, before it is killed")
+	f.BoolVar(&w.restart, "restart", false, "if the lease of the fixed key is lost, reacquire it and restart the worker")
 	w.sidecarFlags.register(f)
 }
 
 // requireCommandAfterDash requires a worker's command after "--".
 func requireCommandAfterDash(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 || cmd.ArgsLenAtDash() != 0 {
-		return usage.Errorf("%s needs a command behind --", cmd.Name())
+		return usage.Errorf("%s requires the worker's command after --", cmd.Name())
 	}
 	return nil
 }
@@ -148,15 +148,18 @@ func execCommand(environ []string) *cobra.Command {
 	w := supervisor{environ: func(bound *config.Config, command []string) []string { return childEnv(environ, command, bound) }}
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker and its sidecar as one service",
-		Long: "Runs the sidecar, and starts a queue worker when the sidecar is ready. The policy gives each job\n" +
-			"the lease of its key. The worker is restarted if other jobs wait for a lost job that may still run.\n\n" +
-			"With --target, the whole worker holds one fixed key instead, until it exits. It starts when that\n" +
-			"lease is held, and gets FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN. When the lease is lost,\n" +
-			"its process group gets SIGTERM, and SIGKILL after --grace. The flags of an identity replace the\n" +
-			"settings FENCERIDER_LEASE_... of the same names.\n\n" +
-			"The worker finds COUCHDB_URL, AMQP_URL, CELERY_BROKER_URL, FENCERIDER_EVENTS_SOCKET and\n" +
-			"FENCERIDER_CONTROL_SOCKET in its environment, and none of the sidecar's settings. Its addresses keep\n" +
-			"their database and virtual host. The exit status is the worker's, or 5 if the fixed key was lost.",
+		Long: "Runs the sidecar, and starts COMMAND as the worker once the sidecar is ready. Requires Linux.\n\n" +
+			"With --policy, each job from RabbitMQ runs under the lease of its own key. The worker is restarted\n" +
+			"if a job that lost its lease may still be running and is blocking other jobs.\n\n" +
+			"With --target, the whole worker holds the lease of one fixed key instead, as in leader election. The\n" +
+			"worker starts once that lease is acquired, with FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN in\n" +
+			"its environment. If the lease is lost, the worker's process group receives SIGTERM, and then SIGKILL\n" +
+			"after --grace. --tenant, --program and the other identity flags qualify the key, and override the\n" +
+			"corresponding FENCERIDER_LEASE_* settings.\n\n" +
+			"In the worker's environment, COUCHDB_URL, AMQP_URL and CELERY_BROKER_URL point at the sidecar, with\n" +
+			"their database and virtual host unchanged. FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET\n" +
+			"are added, and the sidecar's own settings are removed.\n\n" +
+			"The command exits with the worker's exit code, or with 5 if the lease of the fixed key was lost.",
 		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
 			"  fencerider exec --env-file fencerider.env --target nightly-report -- ./report",
 		Args: requireCommandAfterDash,
@@ -169,13 +172,14 @@ func execCommand(environ []string) *cobra.Command {
 				return err
 			}
 			if c.LeaseTargetID == "" && c.PolicyFile == "" && c.Mode != "observe" {
-				return usage.Errorf("exec needs a lease: give --target (%[1]sLEASE_TARGET_ID), "+
-					"or --policy (%[1]sPOLICY_FILE) where leases come with messages and writes; "+
-					"a worker that acquires its leases itself can run beside `fencerider run`", config.Prefix)
+				return usage.Errorf("exec requires either --policy (%[1]sPOLICY_FILE) to acquire a lease for each job or write, "+
+					"or --target (%[1]sLEASE_TARGET_ID) to hold one fixed key; for a worker that acquires its own leases, "+
+					"use `fencerider run`", config.Prefix)
 			}
 			log, _ := w.logger(cmd, c)
 			for _, line := range config.MissingPrefixHints(environ) {
-				log.Warn("the worker gets no address of one of its servers", zap.String("why", line))
+				log.Warn("the worker will not receive an address for CouchDB or RabbitMQ, "+
+					"because a setting is missing", zap.String("why", line))
 			}
 			return w.run(cmd, c, args)
 		},
@@ -268,7 +272,7 @@ func (w *supervisor) runOnce(cmd *cobra.Command, c *config.Config, o child.Optio
 	}
 	go func() {
 		err := runSidecar(serving, c, opts)
-		gone(errors.Join(errors.New("the sidecar ended"), err))
+		gone(errors.Join(errors.New("the sidecar stopped"), err))
 		ended <- err
 	}()
 	var status int

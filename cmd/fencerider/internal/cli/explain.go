@@ -41,40 +41,43 @@ func explainCommand(environ []string) *cobra.Command {
 	var x explainFlags
 	cmd := &cobra.Command{
 		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY) [flags]\n  fencerider policy explain --delivery QUEUE [flags]",
-		Short: "Say which rule decides about a write or a job, which lease it needs, and what would happen",
+		Short: "Show how the policy would handle a given write or job",
 		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
 			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
 			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'` + "\n" +
 			"  fencerider policy explain --delivery celery --header fencerider-parameters=order_id --body '[[7], {}, {}]'",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if left := slices.DeleteFunc([]string{"couch", "publish", "delivery"}, cmd.Flags().Changed); len(left) != 2 {
-				return usage.Errorf("policy explain needs one of --couch and --publish, or --delivery")
+				return usage.Errorf("policy explain requires exactly one of --couch, --publish and --delivery")
 			}
 			ofJob := []string{"delivery", "exchange", "routing-key", "type", "app-id", "correlation-id", "message-id"}
 			if x.delivery.Queue == "" && slices.ContainsFunc(ofJob, cmd.Flags().Changed) {
-				return usage.Errorf("--delivery needs the name of a queue; --exchange and --routing-key go with it, as does --type or another property")
+				return usage.Errorf("--delivery with a queue name is required to explain a job, or to use --exchange, --routing-key, " +
+					"--type or another property")
 			}
 			if want := map[bool]int{true: 1, false: 0}[cmd.Flags().Changed("publish")]; len(args) != want {
-				return usage.Errorf("--publish EXCHANGE needs one routing key after it; --couch and --delivery need nothing")
+				return usage.Errorf("--publish EXCHANGE must be followed by one routing key; " +
+					"--couch and --delivery take no further arguments")
 			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return x.run(cmd, environ, args) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&x.file, "policy", "", "policy file; FENCERIDER_POLICY_FILE where it is not given")
-	f.StringVar(&x.couch, "couch", "", "a request to CouchDB: method and target")
-	f.StringVar(&x.exchange, "publish", "", "a message to RabbitMQ: its exchange; the routing key follows")
-	f.StringVar(&x.delivery.Queue, "delivery", "", "a job from RabbitMQ: its queue")
-	f.StringVar(&x.delivery.Exchange, "exchange", "", "with --delivery: the exchange that the job was sent to")
+	f.StringVar(&x.file, "policy", "", "policy file; overrides FENCERIDER_POLICY_FILE")
+	f.StringVar(&x.couch, "couch", "", "explain this CouchDB request, given as 'METHOD PATH'")
+	f.StringVar(&x.exchange, "publish", "", "explain a message published to this exchange; pass the routing key as the next argument")
+	f.StringVar(&x.delivery.Queue, "delivery", "", "explain a job delivered from this queue")
+	f.StringVar(&x.delivery.Exchange, "exchange", "", "with --delivery: the exchange that the job was published to")
 	f.StringVar(&x.delivery.RoutingKey, "routing-key", "", "with --delivery: the job's routing key")
-	f.StringVar(&x.delivery.Type, "type", "", "with --delivery: the job's property type")
-	f.StringVar(&x.delivery.AppID, "app-id", "", "with --delivery: the job's property app_id")
-	f.StringVar(&x.delivery.CorrelationID, "correlation-id", "", "with --delivery: the job's property correlation_id")
-	f.StringVar(&x.delivery.MessageID, "message-id", "", "with --delivery: the job's property message_id")
-	f.StringVar(&x.body, "body", "", "body or @file; for a deletion, a copy or an attachment the stored document")
-	f.StringArrayVar(&x.headers, "header", nil, "name=value, may be repeated")
-	f.StringSliceVar(&x.classes, "operation-classes", []string{leaseclient.DefaultComponent}, "allowed operation classes")
+	f.StringVar(&x.delivery.Type, "type", "", "with --delivery: the message's type property")
+	f.StringVar(&x.delivery.AppID, "app-id", "", "with --delivery: the message's app_id property")
+	f.StringVar(&x.delivery.CorrelationID, "correlation-id", "", "with --delivery: the message's correlation_id property")
+	f.StringVar(&x.delivery.MessageID, "message-id", "", "with --delivery: the message's message_id property")
+	f.StringVar(&x.body, "body", "", "request or message body, or @FILE; for a deletion, copy or attachment, pass the stored document")
+	f.StringArrayVar(&x.headers, "header", nil, "request or message header, as name=value; can be repeated")
+	f.StringSliceVar(&x.classes, "operation-classes", []string{leaseclient.DefaultComponent},
+		"operation classes that the policy may use, as in FENCERIDER_OPERATION_CLASSES")
 	return cmd
 }
 
@@ -116,8 +119,8 @@ func (x explainFlags) run(cmd *cobra.Command, environ, args []string) error {
 		return describeHolder(cmd.Context(), c, id)
 	}
 	if p == nil {
-		fmt.Fprintln(out, "policy:   none; every fenced write needs the sidecar's single lease")
-		fmt.Fprintln(out, "          where your sidecar runs with --policy, give that flag here, too")
+		fmt.Fprintln(out, "policy:   none; every fenced write requires the lease of the sidecar's fixed key")
+		fmt.Fprintln(out, "          if your sidecar runs with --policy, pass the same flag to this command")
 	}
 	if m := x.delivery; m.Queue != "" {
 		m.Header, m.Body = messageHeaders(header), body
@@ -137,7 +140,7 @@ func (x explainFlags) run(cmd *cobra.Command, environ, args []string) error {
 	}
 	method, target, ok := strings.Cut(x.couch, " ")
 	if !ok || !strings.HasPrefix(target, "/") {
-		return usage.Errorf("--couch needs a method and a target, such as 'PUT /database/document'")
+		return usage.Errorf("--couch requires an HTTP method and a path, such as 'PUT /database/document'")
 	}
 	var own []string
 	if configured == nil {
@@ -157,7 +160,7 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 	case e.Refused != "":
 		printf(out, "verdict:  refused\nreason:   %s\n", e.Refused)
 	case !e.Fenced:
-		fmt.Fprintln(out, "verdict:  passes as it is, no lease is needed")
+		fmt.Fprintln(out, "verdict:  forwarded unchanged; no lease is required")
 	}
 	for _, doc := range e.Documents {
 		if len(e.Documents) > 1 {
@@ -169,7 +172,8 @@ func explainRequest(out io.Writer, p *policy.Policy, e couch.Explanation, leaseS
 			printf(out, "stamp:    %s\n", p.StampPath())
 		}
 		if doc.Decision.Ordered {
-			printf(out, "origin:   ordered; gets superseded if the document has a higher token of the lock in the stamp of the job's message\n")
+			printf(out, "origin:   ordered; refused as superseded if the document records a higher token than the job's message, "+
+				"for the same lock\n")
 		}
 		denied = denied || doc.Decision.Verdict == policy.Deny
 	}
@@ -188,20 +192,20 @@ func explainDecision(w io.Writer, p *policy.Policy, d policy.Decision, leaseStat
 	explainRule(w, p, d.Rule)
 	switch d.Verdict {
 	case policy.Fenced:
-		printf(w, "verdict:  needs the lease of its identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(),
+		printf(w, "verdict:  requires the lease of this identity\nidentity: %s\nlock key: %s\nlease:    %s\n", d.Identity.Canonical(),
 			d.Identity.LockKey(), leaseState(d.Identity))
 		if d.Borrows() {
-			printf(w, "borrows:  %s with fencing token %d, and is refused unless that is StarIntel's current lease of the target\n",
+			printf(w, "borrows:  %s with fencing token %d; the write is refused unless that is StarIntel's current lease on the key\n",
 				d.MessageLease.LeaseID, d.MessageLease.Token)
 		} else if d.OnWrite {
-			fmt.Fprintln(w, "acquired: by the sidecar for this write, where it does not hold it")
+			fmt.Fprintln(w, "acquired: by the sidecar for this write, unless it already holds the lease")
 		}
 	case policy.SingleLease:
-		fmt.Fprintln(w, "verdict:  needs the sidecar's lease; where it holds several, the write must name one")
+		fmt.Fprintln(w, "verdict:  requires the sidecar's lease; if the sidecar holds several, the write must include a lease ID")
 	case policy.AtWorker:
-		fmt.Fprintln(w, "verdict:  needs the lease of the message that its worker has in hand")
+		fmt.Fprintln(w, "verdict:  requires the lease of the job that the worker is processing")
 	case policy.Off, policy.Pass:
-		fmt.Fprintln(w, "verdict:  passes as it is, no lease is needed")
+		fmt.Fprintln(w, "verdict:  forwarded unchanged; no lease is required")
 	case policy.Deny:
 		printf(w, "verdict:  refused\nreason:   %s\n", d.Reason)
 	}
@@ -211,7 +215,8 @@ func explainDecision(w io.Writer, p *policy.Policy, d policy.Decision, leaseStat
 // says which header to use.
 func explainLeaseIDRequired(w io.Writer, d policy.Decision, header string) {
 	if d.LacksRequiredLeaseID("") {
-		printf(w, "unnamed:  deny in %s; refused unless the write names its lease in the header %s\n", d.LeaseIDRequiredBy, header)
+		printf(w,
+			"unnamed:  deny in %s; the write is refused unless it sends its lease ID in the %s header\n", d.LeaseIDRequiredBy, header)
 	}
 }
 
@@ -222,7 +227,7 @@ func explainRule(w io.Writer, p *policy.Policy, rule string) {
 		printf(w, "rule:     %s\n", rule)
 	}
 	if longForm := p.KeyOf(rule); longForm != "" {
-		printf(w, "key:      stands for %s\n", longForm)
+		printf(w, "key:      shorthand for %s\n", longForm)
 	}
 }
 
@@ -239,13 +244,13 @@ func describeHolder(ctx context.Context, c *config.Config, id leaseclient.Identi
 	l, err := store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: time.Now().Add(explainTimeout)})
 	switch {
 	case leaseclient.CodeOf(err) == leaseclient.CodeNotFound:
-		return "nobody holds it"
+		return "not held"
 	case err != nil:
 		return "not looked up: " + leaseclient.AsError(err).Public()
 	case l.Lease.State != leaseclient.StateActive:
-		return "nobody holds it; the last one is " + string(l.Lease.State)
+		return "not held; the last lease is " + string(l.Lease.State)
 	}
-	return fmt.Sprintf("held by %s as %s, fencing token %d", l.Lease.PrincipalID, l.Lease.InstanceID, l.Lease.Token)
+	return fmt.Sprintf("held by %s on instance %s, fencing token %d", l.Lease.PrincipalID, l.Lease.InstanceID, l.Lease.Token)
 }
 
 // readBodyFlag returns the value of --body: the text itself, or the content of @FILE.
@@ -259,15 +264,15 @@ func readTextOrFile(what, flag string) ([]byte, error) {
 	}
 	f, err := os.Open(name)
 	if err != nil {
-		return nil, usage.Errorf("read %s: %w", what, err)
+		return nil, usage.Errorf("cannot read %s: %w", what, err)
 	}
 	defer func() { _ = f.Close() }()
 	b, err := io.ReadAll(io.LimitReader(f, maxExplainBody+1))
 	if err == nil && len(b) > maxExplainBody {
-		err = fmt.Errorf("more than %d bytes", maxExplainBody)
+		err = fmt.Errorf("the file is larger than %d bytes", maxExplainBody)
 	}
 	if err != nil {
-		return nil, usage.Errorf("read %s: %w", what, err)
+		return nil, usage.Errorf("cannot read %s: %w", what, err)
 	}
 	return b, nil
 }
@@ -278,7 +283,7 @@ func parseHeaderFlags(flags []string) (http.Header, error) {
 	for _, f := range flags {
 		name, value, ok := strings.Cut(f, "=")
 		if !ok || name == "" {
-			return nil, usage.Errorf("--header %q is not name=value", f)
+			return nil, usage.Errorf("--header %q must have the form name=value", f)
 		}
 		out[name] = append(out[name], value)
 		if canonical := http.CanonicalHeaderKey(name); canonical != name {

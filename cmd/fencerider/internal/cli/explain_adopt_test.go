@@ -43,7 +43,7 @@ rabbit: {rules: [{exchange: x, key: id, unnamed: deny}]}
 		return out
 	}
 
-	assert.Regexp(t, `unnamed:  deny in couch.rules\[0\]; .* Fencerider-Lease\n`, explain("--couch", "PUT /db/doc"))
-	assert.Regexp(t, `unnamed:  deny in rabbit.rules\[0\]; .* x-fencerider-lease\n`, explain("--publish", "x", "key"))
+	assert.Regexp(t, `unnamed:  deny in couch.rules\[0\]; .* Fencerider-Lease header\n`, explain("--couch", "PUT /db/doc"))
+	assert.Regexp(t, `unnamed:  deny in rabbit.rules\[0\]; .* x-fencerider-lease header\n`, explain("--publish", "x", "key"))
 	assert.NotContains(t, explain("--couch", "PUT /other/doc"), "unnamed")
 }

@@ -24,51 +24,53 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 	}
 	d, err := p.ResolveAck(m)
 	if d.Rule == "" && p.AcksFenced(m.Queue) {
-		line("rule", fmt.Sprintf("none in rabbit.acks matches this kind of job in the queue %q", m.Queue))
+		line("rule", fmt.Sprintf("no rule in rabbit.acks matches this kind of job in queue %q", m.Queue))
 	} else if d.Rule == "" {
-		line("rule", fmt.Sprintf("none in rabbit.acks matches the queue %q", m.Queue))
+		line("rule", fmt.Sprintf("no rule in rabbit.acks matches queue %q", m.Queue))
 	}
 	switch onDelivery := p.OnDelivery(m.Queue) && d.Verdict != policy.Off; {
 	case err != nil && onDelivery:
 		explainRule(w, p, d.Rule)
-		line("verdict", "names no target; "+[...]string{
-			policy.Return:     "it goes back to its queue each time",
-			policy.Deliver:    "the worker gets it without a lease",
-			policy.DeadLetter: "it is rejected, for the queue's dead-letter exchange",
+		line("verdict", "no key was found in the job; "+[...]string{
+			policy.Return:     "it is requeued on every delivery",
+			policy.Deliver:    "it is delivered to the worker without a lease",
+			policy.DeadLetter: "it is rejected, and dead-lettered if the queue has a dead-letter exchange",
 		}[d.Unidentified])
 		if line("reason", d.Reason); d.Unidentified == policy.Deliver {
 			return nil
 		}
 	case onDelivery:
 		explainDecision(w, p, d, leaseState)
-		line("acquired", "by the sidecar before the worker gets the job, until the acknowledgement")
+		line("acquired", "by the sidecar before it delivers the job, and held until the job is acknowledged")
 		if !d.NotBefore.IsZero() {
 			line("due", d.NotBefore.Format(time.RFC3339)+"; the job waits without a lease until then")
 		}
 		if d.MessageLease.LeaseID != "" {
-			line("adopts", d.MessageLease.LeaseID+", if that is the current lease of the target")
+			line("adopts", d.MessageLease.LeaseID+", if that is the key's current lease")
 		}
 		if d.Dispatch != (policy.DispatchIDs{}) {
 			line("ids", "execution "+cmp.Or(d.Dispatch.Execution, "generated")+", trace "+cmp.Or(d.Dispatch.Trace, "generated"))
 		}
-		either("if busy", d.Requeue, "the job goes back to its queue after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
+		either("if busy", d.Requeue, "the job is requeued after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
 		if d.YieldAfter > 0 {
-			line("yields", "when others have waited for the target for "+d.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
+			line("yields", "the job loses its lease once other jobs have waited for "+
+				"its key for "+d.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
 		}
 		if d.MaxRequeues > 0 {
 			line("if it fails", fmt.Sprintf("the sidecar rejects the job when its worker has requeued it %d times (max_requeues: %d)",
 				d.MaxRequeues+1, d.MaxRequeues))
 		}
 		if d.WithJob {
-			line("retry", "the job's copy and its reply pass, unless the run is lost or must be repeated; then they are withheld")
+			line("retry",
+				"the job's retry message and reply are published, but discarded if the attempt lost its lease or must be retried")
 		}
 		if origin := fence.OriginOfJob(p, d, m.Header); origin != nil {
 			line("origin", describeOrigin(origin))
 		}
-		either("if lost", d.KeepChannel, "the job goes back to its queue", "the job's channel is closed")
+		either("if lost", d.KeepChannel, "the job is requeued", "the job's AMQP channel is closed")
 	default:
 		if explainDecision(w, p, d, leaseState); d.Verdict != policy.Off {
-			line("acquired", "by the worker; it gets the message at once, and the verdict is that of its acknowledgement")
+			line("acquired", "by the worker; the message is delivered immediately, and the verdict applies to its acknowledgement")
 		}
 	}
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 func TestPolicyExplainShowsWhatAKeyStandsFor(t *testing.T) {
 	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: order_id, yield_after: 1h}]}"), policy.ParseOptions{})
 	require.NoError(t, err)
-	const want = `key:      stands for acquire: on_delivery, identity: {target_id: ["{any:body.order_id}", "{any:body.1.order_id}"]}, retry_and_reply: with_job` + "\n"
+	const want = `key:      shorthand for acquire: on_delivery, identity: {target_id: ["{any:body.order_id}", "{any:body.1.order_id}"]}, retry_and_reply: with_job` + "\n"
 
 	for _, body := range []string{`{"order_id": 7}`, `{}`} {
 		var out strings.Builder

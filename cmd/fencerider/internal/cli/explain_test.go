@@ -52,28 +52,28 @@ func TestPolicyExplain(t *testing.T) {
 		{"no rule", []string{"--couch", "PUT /starintel/else", "--body", "{}"}, exitDenied, []string{"couch.unmatched", "verdict:  refused", "no rule of the policy"}},
 		{"no place for the stamp", []string{"--couch", "PUT /starintel/target:1", "--body", `{"target_id":"one","extensions":5}`}, exitDenied, []string{"couch.rules[1]", "verdict:  refused", `"extensions"`, "couch.stamp"}},
 		{"deleted, so there is one", []string{"--couch", "DELETE /starintel/target:1?rev=1-a", "--body", `{"target_id":"one","extensions":5}`}, exitOK, []string{"couch.rules[1]", "stamp:    extensions.fence\n"}},
-		{"a read", []string{"--couch", "GET /starintel/_all_docs"}, exitOK, []string{"passes as it is"}},
-		{"a database without a fence", []string{"--couch", "PUT /free/x", "--body", "{}"}, exitOK, []string{"passes as it is"}},
+		{"a read", []string{"--couch", "GET /starintel/_all_docs"}, exitOK, []string{"forwarded unchanged"}},
+		{"a database without a fence", []string{"--couch", "PUT /free/x", "--body", "{}"}, exitOK, []string{"forwarded unchanged"}},
 		{"an endpoint that is closed", []string{"--couch", "POST /starintel/_purge", "--body", "{}"}, exitDenied, []string{"verdict:  refused", "not opened by the policy"}},
 		{"an endpoint that nobody knows", []string{"--couch", "POST /starintel/_unheard", "--body", "{}"}, exitDenied, []string{"verdict:  refused"}},
 		{"a replicated write", []string{"--couch", "PUT /starintel/target:1?new_edits=false", "--body", "@" + doc}, exitDenied, []string{"verdict:  refused"}},
 		{"several at once", []string{"--couch", "POST /starintel/_bulk_docs", "--body", bulk}, exitDenied, []string{"document: target:1\nrule:     couch.rules[1]", "document: other\nrule:     couch.unmatched"}},
 		{"a fenced message", []string{"--publish", "documents", "documents.new.page", "--header", "x-target-id=one"}, exitOK, []string{"rabbit.rules[0]", `"one"`, "lock key"}},
 		{"a message without its header", []string{"--publish", "documents", "documents.new.page"}, exitDenied, []string{"verdict:  refused", "header.x-target-id"}},
-		{"a message that is free", []string{"--publish", "", "amq.rabbitmq.reply-to.abc"}, exitOK, []string{"rabbit.rules[1]", "passes as it is"}},
-		{"a job", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"rabbit.acks[0]", `"one"`, "by the sidecar", "if busy:  the job goes back", "channel is closed"}},
-		{"a job that yields", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"have waited for the target for 1m30s"}},
-		{"a job without its target", []string{"--delivery", "jobs", "--body", "{}"}, exitDenied, []string{"goes back to its queue each time", "{body.url} is absent"}},
+		{"a message that is free", []string{"--publish", "", "amq.rabbitmq.reply-to.abc"}, exitOK, []string{"rabbit.rules[1]", "forwarded unchanged"}},
+		{"a job", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"rabbit.acks[0]", `"one"`, "by the sidecar", "if busy:  the job is requeued", "channel is closed"}},
+		{"a job that yields", []string{"--delivery", "jobs", "--body", `{"url":"one"}`}, exitOK, []string{"have waited for its key for 1m30s"}},
+		{"a job without its target", []string{"--delivery", "jobs", "--body", "{}"}, exitDenied, []string{"requeued on every delivery", "{body.url} is absent"}},
 		{"a task without arguments", []string{"--delivery", "celery", "--body", "[[]]"}, exitOK, []string{"without a lease"}},
 		{"a countdown", []string{"--delivery", "celery", "--body", "[[7]]", "--header", "task=t", "--header", "eta=2030-01-01T00:00:00Z"}, exitOK, []string{`"7"`, "due:      2030"}},
 		{"a job under an own lease", []string{"--delivery", "own", "--routing-key", "a.one"}, exitOK, []string{`"one"`, "by the worker"}},
-		{"a queue without a rule", []string{"--delivery", "job"}, exitOK, []string{`matches the queue "job"`, "passes as it is"}},
+		{"a queue without a rule", []string{"--delivery", "job"}, exitOK, []string{`matches queue "job"`, "forwarded unchanged"}},
 		{"a kind of job", []string{"--delivery", "kinds", "--type", "ship", "--body", `{"id":7}`}, exitOK, []string{`"order:7"`}},
-		{"a kind without a rule", []string{"--delivery", "kinds", "--type", "ping"}, exitOK, []string{"this kind of job", "passes as it is"}},
-		{"no queue", []string{"--delivery", ""}, exitUsage, []string{"name of a queue"}},
-		{"nothing asked", nil, exitUsage, []string{"one of --couch and --publish"}},
+		{"a kind without a rule", []string{"--delivery", "kinds", "--type", "ping"}, exitOK, []string{"this kind of job", "forwarded unchanged"}},
+		{"no queue", []string{"--delivery", ""}, exitUsage, []string{"with a queue name"}},
+		{"nothing asked", nil, exitUsage, []string{"one of --couch, --publish and --delivery"}},
 		{"no routing key", []string{"--publish", "documents"}, exitUsage, []string{"one routing key"}},
-		{"no target", []string{"--couch", "PUT"}, exitUsage, []string{"a method and a target"}},
+		{"no target", []string{"--couch", "PUT"}, exitUsage, []string{"an HTTP method and a path"}},
 		{"no slash", []string{"--couch", "PUT starintel/target:1"}, exitUsage, []string{"'PUT /database/document'"}},
 		{"no JSON", []string{"--couch", "POST /starintel/_bulk_docs", "--body", "x"}, exitUsage, []string{"JSON object"}},
 		{"no such body", []string{"--couch", "PUT /starintel/target:1", "--body", "@/nowhere"}, exitUsage, []string{"read body"}},
@@ -92,7 +92,7 @@ func TestPolicyExplain(t *testing.T) {
 		})
 	}
 	code, out, errs := exec(t, nil, "policy", "explain", "--couch", "PUT /db/doc", "--body", "{}")
-	if code != exitOK || !strings.Contains(out, "single lease") {
+	if code != exitOK || !strings.Contains(out, "the sidecar's fixed key") {
 		t.Errorf("without a policy: %d %s%s", code, out, errs)
 	}
 }

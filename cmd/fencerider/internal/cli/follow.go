@@ -28,13 +28,15 @@ func followCommand(environ []string) *cobra.Command {
 	var restart bool
 	cmd := &cobra.Command{
 		Use: "follow [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker whose sidecar is a separate container or service",
-		Long: "Starts a queue worker when the sidecar of `fencerider run` is ready. The worker is restarted if\n" +
-			"other jobs wait for a lost job that may still run.\n\n" +
-			"If the sidecar has one fixed key, the worker starts when that lease is held. When the lease is\n" +
-			"lost, the command's whole process group gets SIGTERM, and SIGKILL after --grace. When the\n" +
-			"sidecar restarts in time for the same lease, the command keeps running.\n\n" +
-			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR says where the sidecar is. The exit status is\n" +
-			"that of the command; 5 says that the lease was lost.",
+		Long: "Starts COMMAND as the worker once the sidecar, which you start separately with `fencerider run`, is\n" +
+			"ready. The sidecar is located through FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR. Requires\n" +
+			"Linux, except with --lease.\n\n" +
+			"A queue worker is restarted if a job that lost its lease may still be running and is blocking other\n" +
+			"jobs.\n\n" +
+			"If the sidecar holds one fixed key, the worker starts once that lease is acquired. If the lease is\n" +
+			"lost, the worker's process group receives SIGTERM, and then SIGKILL after --grace. The worker keeps\n" +
+			"running if the sidecar restarts quickly enough to resume the same lease.\n\n" +
+			"The command exits with the worker's exit code, or with 5 if the lease was lost.",
 		Example: "  fencerider follow --restart -- celery -A shop worker",
 		Args:    requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -52,8 +54,8 @@ func followCommand(environ []string) *cobra.Command {
 			defer func() { _ = log.Sync() }()
 			markUninterruptible()
 			if c.CouchDBURL.Get() != nil && isEphemeralPort(c.CouchListen) || c.AMQPURL.Get() != nil && isEphemeralPort(c.AMQPListen) {
-				return usage.Errorf("%[1]sCOUCH_LISTEN or %[1]sAMQP_LISTEN has the port 0, "+
-					"which is another port after each restart of the sidecar; name a port, or use `fencerider exec`", config.Prefix)
+				return usage.Errorf("%[1]sCOUCH_LISTEN or %[1]sAMQP_LISTEN uses port 0, "+
+					"so the port would change whenever the sidecar restarts; set a fixed port, or use `fencerider exec`", config.Prefix)
 			}
 			signals, stop := forwardedSignals()
 			defer stop()
@@ -82,8 +84,8 @@ func followCommand(environ []string) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&grace, "grace", 10*time.Second, "how long the command may take to exit after SIGTERM")
-	cmd.Flags().BoolVar(&restart, "restart", false, "restart the command when a lost lease is held again")
+	cmd.Flags().DurationVar(&grace, "grace", 10*time.Second, "how long the command may take to exit after SIGTERM, before it is killed")
+	cmd.Flags().BoolVar(&restart, "restart", false, "after the lease is lost, restart the worker once the lease has been reacquired")
 	return cmd
 }
 
@@ -112,11 +114,14 @@ func followEnv(environ, command []string, c *config.Config) []string {
 func beginCommand(environ []string) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
-		Use: "begin", Short: "Report that the previous worker has exited, and wait until the next one may start", Args: noArgs,
-		Long: "For scripts that start workers themselves: `fencerider begin && worker`. After a lost lease, a\n" +
-			"sidecar accepts no writes until its worker was restarted. This command tells the sidecar that\n" +
-			"the previous worker has exited, and waits until the sidecar is ready for the next one. Exit code\n" +
-			"0 when it is ready, 3 when it was not in time. For a queue worker it says that no lost job runs.",
+		Use: "begin", Short: "Tell the sidecar that the previous worker has exited, and wait until a new one may start", Args: noArgs,
+		Long: "Use this command in scripts that start the worker without `fencerider follow`. Run it only after the\n" +
+			"previous worker has exited:\n\n" +
+			"    fencerider begin && ./worker\n\n" +
+			"After a lease is lost, the sidecar refuses writes until it knows that the old worker is gone. This\n" +
+			"command tells the sidecar that the previous worker has exited and none of its jobs is still running.\n" +
+			"It then waits until the sidecar is ready for a new worker.\n\n" +
+			"Exits with 0 when the sidecar is ready, or with 3 if it isn't ready within --max.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response struct {
 				Message string `json:"msg"`
@@ -131,6 +136,6 @@ func beginCommand(environ []string) *cobra.Command {
 			return waitReady(cmd.Context(), environ, timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "how long to wait at most")
+	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "maximum time to wait for the sidecar to become ready")
 	return cmd
 }

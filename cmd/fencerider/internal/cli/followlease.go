@@ -27,9 +27,12 @@ import (
 // withLeaseFlag adds --lease to `fencerider follow`. With that flag, the command supervises one
 // subprocess of a job instead of a whole worker.
 func withLeaseFlag(follow *cobra.Command, environ []string) *cobra.Command {
-	lease := follow.Flags().String("lease", "", "run one command of the job with this lease `id`; an empty id only runs the command")
-	follow.Long += "\n\nWith --lease, the command is one tool of a job. It is stopped when that job is lost, and does not\n" +
-		"start if the lease has ended. The caller still has to acknowledge or reject the job."
+	lease := follow.Flags().String("lease", "",
+		"run COMMAND as a subprocess of the job with this lease `id`; if empty, run it unsupervised")
+	follow.Long += "\n\n" +
+		"With --lease, COMMAND is a subprocess of one job instead of a worker. It is stopped if that job\n" +
+		"loses its lease, and isn't started if the lease is no longer held. The caller must still acknowledge\n" +
+		"or reject the job."
 	runWorker := follow.RunE
 	follow.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("lease") {
@@ -46,7 +49,7 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 	restart, _ := cmd.Flags().GetBool("restart")
 	switch {
 	case restart:
-		return usage.Errorf("--lease runs its command once, so it takes no --restart")
+		return usage.Errorf("--restart cannot be combined with --lease, which runs its command only once")
 	case grace <= 0:
 		return usage.Errorf("--grace must be positive")
 	}
@@ -84,7 +87,7 @@ func followLease(cmd *cobra.Command, lease string, args, environ []string) error
 	status, err := child.RunSubprocess(ctx, child.Options{Args: args, Env: environ, EventsSocket: events, Grace: grace, Signals: signals, Logger: log})
 	switch {
 	case errors.Is(err, child.ErrLeaseLost):
-		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "follow " + lease, Detail: "the job is lost: " + job.Reason(ctx)}
+		return &leaseclient.Error{Code: leaseclient.CodeLost, Op: "follow " + lease, Detail: "the job lost its lease: " + job.Reason(ctx)}
 	case err == nil && status != 0:
 		return &exitStatusError{status}
 	}

@@ -24,12 +24,16 @@ const guardTimeout = 30 * time.Second
 func guardCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "guard", Short: "Make CouchDB itself refuse writes that bypass the sidecar",
-		Long: "The guard is a design document with a validate_doc_update function. With it, CouchDB refuses\n" +
-			"documents without a stamp, with a lower fencing token than the stored one, under another lease\n" +
-			"with the same token, or under another lock, whoever sends them. The credentials of\n" +
-			"FENCERIDER_COUCHDB_URL must be those of an administrator.\n\n" +
-			"CouchDB does not call the guard for design documents, local documents and purges. When a deleted\n" +
-			"document is created again, the guard does not see the deleted one.",
+		Long: "The guard is an optional design document with a validate_doc_update function. It makes CouchDB check\n" +
+			"each document's stamp, which is the lease and fencing token that the sidecar adds to a write. With\n" +
+			"the guard, CouchDB refuses a write from any client if:\n\n" +
+			"    - the document has no stamp,\n" +
+			"    - its fencing token is lower than the stored document's,\n" +
+			"    - it has the same token as the stored document but a different lease, or\n" +
+			"    - its stamp belongs to a different lock than the stored document's.\n\n" +
+			"FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB administrator.\n\n" +
+			"CouchDB doesn't run the guard for design documents, local documents or purges. When a deleted\n" +
+			"document is recreated, the guard can't compare it with the deleted revision.",
 	}
 	cmd.AddCommand(guardInstall(environ), guardStatus(environ), guardRemove(environ))
 	return cmd
@@ -38,7 +42,7 @@ func guardCommand(environ []string) *cobra.Command {
 // requireDatabases requires at least one database as an argument.
 func requireDatabases(_ *cobra.Command, args []string) error {
 	if len(args) == 0 {
-		return usage.Errorf("name at least one database")
+		return usage.Errorf("at least one database name is required")
 	}
 	return nil
 }
@@ -93,7 +97,8 @@ func refuseOwnDatabases(environ, names []string) error {
 	}
 	for _, name := range names {
 		if name != "" && (name == c.RegistryDatabase || name == c.AuditDatabase) {
-			return usage.Errorf("database %s is the sidecar's own, and a guard would refuse the sidecar's writes; nothing was changed", name)
+			return usage.Errorf("database %s is the sidecar's registry or audit database, "+
+				"and a guard would refuse the sidecar's writes to it; nothing was changed", name)
 		}
 	}
 	return nil
@@ -106,45 +111,50 @@ func guardInstall(environ []string) *cobra.Command {
 	var skew time.Duration
 	cmd := &cobra.Command{
 		Use: "install DATABASE...", Short: "Install or update the guard in databases", Args: requireDatabases,
-		Long: "Installs the guard in databases, or updates it. It costs about a millisecond a write. With\n" +
-			"--late the guard also refuses writes that arrive after their time. Settlement repeats such\n" +
-			"writes, so they then go to quarantine instead of arriving late.",
+		Long: "Installs or updates the guard, a validation function that makes CouchDB refuse writes that lack a\n" +
+			"valid stamp (the lease and fencing token that the sidecar adds). The guard adds about a millisecond\n" +
+			"to each write. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB administrator.\n\n" +
+			"With --late, the guard also refuses writes that reach CouchDB after their deadline. That includes\n" +
+			"writes that a sidecar replays after another sidecar has failed, so those writes are quarantined\n" +
+			"instead of arriving late.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseOwnDatabases(environ, args); err != nil && !o.Adopt {
 				return err
 			}
 			o.SkewMS = skew.Milliseconds()
-			return changeGuards(cmd, environ, args, "install the guard of", func(ctx context.Context, c *config.Config, g *couch.Guard, name string) error {
-				o := o
-				o.StampPath = policy.NewStampPath(field)
-				if field == "" {
-					var p *policy.Policy
-					if c.PolicyFile != "" {
-						var err error
-						if p, err = app.ReadPolicy(c.PolicyFile, c.OperationClasses); err != nil {
-							return err
+			return changeGuards(cmd, environ, args,
+				"install the guard in database", func(ctx context.Context, c *config.Config, g *couch.Guard, name string) error {
+					o := o
+					o.StampPath = policy.NewStampPath(field)
+					if field == "" {
+						var p *policy.Policy
+						if c.PolicyFile != "" {
+							var err error
+							if p, err = app.ReadPolicy(c.PolicyFile, c.OperationClasses); err != nil {
+								return err
+							}
 						}
+						o.StampPath = p.StampPath()
 					}
-					o.StampPath = p.StampPath()
-				}
-				changed, err := g.Install(ctx, name, o)
-				if err != nil {
-					return err
-				}
-				word := "is there already"
-				if changed {
-					word = "is installed"
-				}
-				printf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
-				return nil
-			})
+					changed, err := g.Install(ctx, name, o)
+					if err != nil {
+						return err
+					}
+					word := "is already up to date"
+					if changed {
+						word = "was installed"
+					}
+					printf(cmd.OutOrStdout(), "the guard in database %s %s\n", name, word)
+					return nil
+				})
 		},
 	}
-	cmd.Flags().StringVar(&field, "member", "", "field that carries the stamp; default is the policy's")
-	cmd.Flags().BoolVar(&o.Adopt, "adopt", false, "let documents that have no stamp be written without one")
-	cmd.Flags().BoolVar(&o.Shared, "shared", false, "let documents go from one lock to another")
-	cmd.Flags().BoolVar(&o.Late, "late", false, "refuse writes that come after the time in which they were accepted")
-	cmd.Flags().DurationVar(&skew, "skew", 2*time.Second, "how far CouchDB's clock may be ahead of the lease store's, for --late")
+	cmd.Flags().StringVar(&field, "member", "", "document field that holds the stamp; defaults to the field set in the policy")
+	cmd.Flags().BoolVar(&o.Adopt, "adopt", false, "allow writes without a stamp to documents that have never been stamped")
+	cmd.Flags().BoolVar(&o.Shared, "shared", false,
+		"allow a document to move from one lock to another, as rules with 'locks: shared' require")
+	cmd.Flags().BoolVar(&o.Late, "late", false, "refuse writes that reach CouchDB after their deadline")
+	cmd.Flags().DurationVar(&skew, "skew", 2*time.Second, "with --late: how far CouchDB's clock may be ahead of the lease store's clock")
 	return cmd
 }
 
@@ -153,28 +163,29 @@ func guardInstall(environ []string) *cobra.Command {
 func guardStatus(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "status DATABASE...", Short: "Say whether databases have the guard", Args: requireDatabases,
+		Use: "status DATABASE...", Short: "Show whether the guard is installed in databases", Args: requireDatabases,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			missing := false
-			err := forEachGuard(cmd, environ, args, "read the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
-				s, err := g.Status(ctx, name)
-				if err != nil {
-					return err
-				}
-				missing = missing || s.State != couch.GuardCurrent
-				if asJSON {
-					return json.NewEncoder(cmd.OutOrStdout()).Encode(s)
-				}
-				printf(cmd.OutOrStdout(), "%s: %s\n", name, s.State)
-				return nil
-			})
+			err := forEachGuard(cmd, environ, args,
+				"read the guard in database", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
+					s, err := g.Status(ctx, name)
+					if err != nil {
+						return err
+					}
+					missing = missing || s.State != couch.GuardCurrent
+					if asJSON {
+						return json.NewEncoder(cmd.OutOrStdout()).Encode(s)
+					}
+					printf(cmd.OutOrStdout(), "%s: %s\n", name, s.State)
+					return nil
+				})
 			if err == nil && missing {
-				err = errors.New("not every database has the guard of this version")
+				err = errors.New("the guard is missing or not current in at least one database; run `fencerider guard install`")
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON, one line per database")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one line of JSON per database")
 	return cmd
 }
 
@@ -183,18 +194,19 @@ func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: requireDatabases,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return changeGuards(cmd, environ, args, "remove the guard of", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
-				removed, err := g.Remove(ctx, name)
-				if err != nil {
-					return err
-				}
-				word := "was not there"
-				if removed {
-					word = "is removed"
-				}
-				printf(cmd.OutOrStdout(), "the guard of %s %s\n", name, word)
-				return nil
-			})
+			return changeGuards(cmd, environ, args,
+				"remove the guard from database", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {
+					removed, err := g.Remove(ctx, name)
+					if err != nil {
+						return err
+					}
+					word := "was not installed"
+					if removed {
+						word = "was removed"
+					}
+					printf(cmd.OutOrStdout(), "the guard in database %s %s\n", name, word)
+					return nil
+				})
 		},
 	}
 }

@@ -40,18 +40,18 @@ func TestGuardCommand(t *testing.T) {
 		want string
 	}{
 		{[]string{"guard", "status", db}, exitFailure, db + ": absent"},
-		{[]string{"guard", "install", db}, exitOK, "is installed"},
-		{[]string{"guard", "install", db}, exitOK, "is there already"},
+		{[]string{"guard", "install", db}, exitOK, "was installed"},
+		{[]string{"guard", "install", db}, exitOK, "is already up to date"},
 		{[]string{"guard", "status", "--json", db}, exitOK, `"state":"current"`},
-		{[]string{"guard", "install", "--adopt", "--late", "--skew", "3s", db}, exitOK, "is installed"},
+		{[]string{"guard", "install", "--adopt", "--late", "--skew", "3s", db}, exitOK, "was installed"},
 		{[]string{"guard", "status", "--json", db}, exitOK, `"adopt":true,"shared":false,"late":true,"skew_ms":3000`},
-		{[]string{"guard", "install", "--shared", "--member", "stamp", db}, exitOK, "is installed"},
+		{[]string{"guard", "install", "--shared", "--member", "stamp", db}, exitOK, "was installed"},
 		{[]string{"guard", "status", "--json", db}, exitOK, `"member":"stamp","adopt":false,"shared":true,"late":false`},
 		{[]string{"guard", "install", "--skew", "48h", db}, exitUsage, "skew"},
 		{[]string{"guard", "install", "--adopt=false", db, "no-such-database"}, exitNotFound, "the database does not exist"},
 		{[]string{"guard", "remove", db, "no-such-database"}, exitNotFound, "nothing was changed"},
 		{[]string{"guard", "status", "--json", db}, exitOK, `"member":"stamp","adopt":false,"shared":true,"late":false`},
-		{[]string{"guard", "install", db}, exitOK, "is installed"},
+		{[]string{"guard", "install", db}, exitOK, "was installed"},
 		{[]string{"guard", "install"}, exitUsage, "at least one database"},
 	} {
 		code, out, errs := exec(t, env, step.args...)
@@ -63,7 +63,7 @@ func TestGuardCommand(t *testing.T) {
 		}
 	}
 	leasetest.AwaitValidation(t, db, func() bool { return do("POST", "", `{}`) == 403 })
-	if code, out, errs := exec(t, env, "guard", "remove", db); code != exitOK || !strings.Contains(out, "is removed") {
+	if code, out, errs := exec(t, env, "guard", "remove", db); code != exitOK || !strings.Contains(out, "was removed") {
 		t.Errorf("remove: %d %s%s", code, out, errs)
 	}
 	leasetest.AwaitValidation(t, db, func() bool { return do("POST", "", `{}`) == 201 })
@@ -78,6 +78,6 @@ func TestGuardIsNotInstalledInTheSidecarsOwnDatabases(t *testing.T) {
 	for _, setting := range []string{"FENCERIDER_REGISTRY_DATABASE=", "FENCERIDER_AUDIT_DATABASE="} {
 		code, _, errs := exec(t, []string{"FENCERIDER_COUCHDB_URL=" + u.String(), setting + db}, "guard", "install", db+"-results", db)
 		assert.Equal(t, exitUsage, code, errs)
-		assert.Contains(t, errs, "database "+db+" is the sidecar's own", setting)
+		assert.Contains(t, errs, "database "+db+" is the sidecar's registry or audit database", setting)
 	}
 }

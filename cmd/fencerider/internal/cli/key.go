@@ -23,8 +23,11 @@ import (
 func keyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Create, list, rotate and revoke API keys",
-		Long: "Works on the file of API keys (" + config.Prefix + "API_KEYS_FILE). Running sidecars that read\n" +
-			"the same file apply a change from their next request.",
+		Long: "Manages the API keys in " + config.Prefix + "API_KEYS_FILE. You need an API key to cancel a job, to revoke or\n" +
+			"force-release a lease, and to use the lease API over TCP.\n\n" +
+			"Sidecars that read the same file apply a change on their next request. If each sidecar has its own\n" +
+			"copy of the file, as with the systemd units and the Helm chart, update the copies and restart the\n" +
+			"sidecars.",
 	}
 	cmd.AddCommand(keyCreateCommand(environ), keyListCommand(environ), keyRotateCommand(environ), keyRevokeCommand(environ))
 	return cmd
@@ -58,7 +61,7 @@ func recordKey(ctx context.Context, log *audit.Log, k *apikey.Key, code leasecli
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if err := log.RecordDurably(ctx, e); err != nil {
-		return fmt.Errorf("the change was made, and its audit event was not written: %w", err)
+		return fmt.Errorf("the API key was changed, but the audit event could not be written: %w", err)
 	}
 	return nil
 }
@@ -68,10 +71,13 @@ func keyCreateCommand(environ []string) *cobra.Command {
 	var may, allow, deny []string
 	var valid time.Duration
 	cmd := &cobra.Command{
-		Use: "create", Short: "Create an API key and show it once", Args: noArgs,
-		Long: "Creates a key and shows it once: only its hash is stored. A key may do nothing that\n" +
-			"it is not given. A scope is tenant:program:actor:namespace/target; each part may end in *,\n" +
-			"and a part that is only * matches everything.",
+		Use: "create", Short: "Create an API key and print it once", Args: noArgs,
+		Long: "Creates an API key and prints it. Only its hash is stored, so it can't be shown again. Requires\n" +
+			"FENCERIDER_API_KEYS_FILE and FENCERIDER_API_PEPPER.\n\n" +
+			"An API key has no permissions by default. Use --may to grant capabilities, and --allow to choose the\n" +
+			"leases that they apply to.\n\n" +
+			"A scope has the form tenant:program:actor:namespace/target, where the last part is the lease's key.\n" +
+			"Each part may end in * to match a prefix, and * alone matches anything.",
 		Example: "  fencerider key create --principal scheduler --client dispatcher \\\n" +
 			"      --may targets:lease --may targets:read --allow 'tenant-main:program-a:*:*'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -104,21 +110,23 @@ func keyCreateCommand(environ []string) *cobra.Command {
 			if err != nil {
 				return usage.Wrap(err)
 			}
-			printf(cmd.ErrOrStderr(), "key %s of %s was created; it is not shown again\n", made.ID, made.PrincipalID)
+			printf(cmd.ErrOrStderr(),
+				"created API key %s for principal %s; save it now, because it cannot be shown again\n", made.ID, made.PrincipalID)
 			if made.HasCapability(apikey.Lease) && made.HasCapability(apikey.ForceRelease) {
-				fmt.Fprintln(cmd.ErrOrStderr(), "it may acquire leases and take them away, but not those that it acquired itself: two keys are better")
+				fmt.Fprintln(cmd.ErrOrStderr(), "this API key can both acquire and force-release leases, "+
+					"but it cannot force-release its own leases; consider using two separate API keys")
 			}
 			return recordKey(cmd.Context(), log, made, leaseclient.CodeKeyCreated, "")
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&k.PrincipalID, "principal", "", "who owns what the key acquires")
-	f.StringVar(&k.ClientID, "client", "", "software that uses it")
-	f.StringArrayVar(&may, "may", nil, "capability, can be repeated: "+joinCapabilities(apikey.Capabilities()))
-	f.StringArrayVar(&allow, "allow", nil, "scope that the key may use; can be repeated")
-	f.StringArrayVar(&deny, "deny", nil, "scope that the key may not use, even if --allow matches")
-	f.DurationVar(&valid, "valid", 0, "how long the key is valid; for ever by default")
-	f.StringVar(&k.Note, "note", "", "free-text description")
+	f.StringVar(&k.PrincipalID, "principal", "", "principal (user or service) that owns the leases acquired with this API key")
+	f.StringVar(&k.ClientID, "client", "", "name of the software that will use this API key")
+	f.StringArrayVar(&may, "may", nil, "capability to grant; can be repeated: "+joinCapabilities(apikey.Capabilities()))
+	f.StringArrayVar(&allow, "allow", nil, "scope that the API key may access; can be repeated")
+	f.StringArrayVar(&deny, "deny", nil, "scope that the API key may not access, even if --allow matches; can be repeated")
+	f.DurationVar(&valid, "valid", 0, "how long the API key is valid; if omitted, it never expires")
+	f.StringVar(&k.Note, "note", "", "free-text description of the API key")
 	return cmd
 }
 
@@ -147,14 +155,15 @@ func parseScopes(flag string, texts []string) ([]apikey.Rule, error) {
 	for _, t := range texts {
 		p := strings.SplitN(t, ":", 4)
 		if len(p) != 4 {
-			return nil, usage.Errorf("%s must be tenant:program:actor:namespace/target", flag)
+			return nil, usage.Errorf("%s must have the form tenant:program:actor:namespace/target", flag)
 		}
 		for _, part := range append(strings.SplitN(p[3], "/", 2), p[:3]...) {
 			// Scopes support only the * wildcard and aren't normalized before matching, so refuse a
 			// part that could never match.
 			g, err := policy.ParseComponentGlob(part)
 			if err != nil || strings.Contains(part, "?") || g.String() != strings.ToLower(part) {
-				return nil, usage.Errorf("%s: %q can never match; write it as `fencerider lease list` shows it, or end it with *", flag, part)
+				return nil, usage.Errorf("%s: %q can never match a lease; write it as `fencerider lease list` shows it, "+
+					"or use a prefix followed by *", flag, part)
 			}
 		}
 		out = append(out, apikey.Rule{Tenant: p[0], Program: p[1], Actor: p[2], Target: p[3]})
@@ -175,7 +184,7 @@ func keyListCommand(environ []string) *cobra.Command {
 				return usage.Wrap(err)
 			}
 			t := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 0, 2, ' ', 0)
-			fmt.Fprintln(t, "KEY\tPRINCIPAL\tCLIENT\tSTATE\tMAY\tNOTE")
+			fmt.Fprintln(t, "ID\tPRINCIPAL\tCLIENT\tSTATE\tCAPABILITIES\tNOTE")
 			for _, k := range keys {
 				state := "active"
 				switch {
@@ -199,8 +208,9 @@ func keyRotateCommand(environ []string) *cobra.Command {
 	var overlap time.Duration
 	cmd := &cobra.Command{
 		Use: "rotate KEY_ID", Short: "Replace an API key with a new one for the same principal",
-		Long: "Creates a key with the permissions of KEY_ID and shows it once. KEY_ID stays valid for --overlap\n" +
-			"longer, so that clients can switch without a gap. The principal keeps its leases.",
+		Long: "Creates an API key with the same principal and permissions as KEY_ID, and prints it once. The old\n" +
+			"API key remains valid for the --overlap period, so that clients can switch without downtime. The\n" +
+			"principal's leases aren't affected.",
 		Args: requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, file, err := openKeys(environ)
@@ -224,20 +234,21 @@ func keyRotateCommand(environ []string) *cobra.Command {
 			if old.RevokedAt.IsZero() {
 				end = "counts until " + old.ExpiresAt.Format(time.RFC3339)
 			}
-			printf(cmd.ErrOrStderr(), "key %s of %s was created; it is not shown again. %s %s\n", made.ID, made.PrincipalID, old.ID, end)
+			printf(cmd.ErrOrStderr(), "created API key %s for principal %s; save it now, because it cannot be shown again. "+
+				"The old API key %s %s\n", made.ID, made.PrincipalID, old.ID, end)
 			why := "in the place of " + old.ID
 			return errors.Join(recordKey(cmd.Context(), log, made, leaseclient.CodeKeyCreated, why),
 				recordKey(cmd.Context(), log, old, leaseclient.CodeKeyRevoked, "rotated, "+end))
 		},
 	}
-	cmd.Flags().DurationVar(&overlap, "overlap", 10*time.Minute, "how long the old key stays valid; 0 ends it at once")
+	cmd.Flags().DurationVar(&overlap, "overlap", 10*time.Minute, "how long the old API key remains valid; 0 revokes it immediately")
 	return cmd
 }
 
 // requireKeyID requires exactly one argument, the ID of an API key.
 func requireKeyID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usage.Errorf("want one key id, as `fencerider key list` shows it")
+		return usage.Errorf("expected exactly one argument, an API key ID from `fencerider key list`")
 	}
 	return nil
 }
@@ -245,7 +256,7 @@ func requireKeyID(_ *cobra.Command, args []string) error {
 func keyRevokeCommand(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
-		Use: "revoke KEY_ID", Short: "Revoke an API key at once; its leases stay until they end",
+		Use: "revoke KEY_ID", Short: "Revoke an API key immediately, without revoking the leases that it acquired",
 		Args: requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := leaseclient.ValidateText("reason", reason); err != nil {
@@ -264,10 +275,10 @@ func keyRevokeCommand(environ []string) *cobra.Command {
 			if err != nil {
 				return usage.Wrap(err)
 			}
-			printf(cmd.OutOrStdout(), "key %s is revoked\n", k.ID)
+			printf(cmd.OutOrStdout(), "revoked API key %s\n", k.ID)
 			return recordKey(cmd.Context(), log, k, leaseclient.CodeKeyRevoked, reason)
 		},
 	}
-	cmd.Flags().StringVar(&reason, "reason", "", "reason, for the audit")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log")
 	return cmd
 }

@@ -73,7 +73,7 @@ func TestKeyIsShownOnceAndKeptAsAHash(t *testing.T) {
 	require.NotContains(t, out+errs, secret, "%s %s", out, errs)
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	if assert.Len(t, lines, 2, out) {
-		assert.Equal(t, "KEY PRINCIPAL CLIENT STATE MAY NOTE", strings.Join(strings.Fields(lines[0]), " "), out)
+		assert.Equal(t, "ID PRINCIPAL CLIENT STATE CAPABILITIES NOTE", strings.Join(strings.Fields(lines[0]), " "), out)
 		assert.Equal(t, id+" scheduler test active targets:lease, targets:read for tests", strings.Join(strings.Fields(lines[1]), " "), out)
 	}
 	e := readAuditEvents(t, events)
@@ -89,7 +89,7 @@ func TestRevocationOfAKeyIsListedAndRecordedWithItsReason(t *testing.T) {
 	other, _ := makeKey(t, env, "worker", "--valid", "-1s")
 	code, out, errs := exec(t, env, "key", "revoke", id, "--reason", "it was lost")
 	require.Equal(t, exitOK, code, "%s %s", out, errs)
-	require.Contains(t, out, id+" is revoked", errs)
+	require.Contains(t, out, "revoked API key "+id, errs)
 	_, out, _ = exec(t, env, "key", "list")
 	for line := range strings.Lines(out) {
 		if strings.HasPrefix(line, id) {
@@ -130,10 +130,10 @@ func TestInvalidKeyCommandsChangeNothing(t *testing.T) {
 		want string
 	}{
 		{env, []string{"key", "create", "--client", "c"}, "principal_id"}, {env, []string{"key", "create", "--principal", "p"}, "client_id"},
-		{env, create("--may", "everything"), "capabilities"}, {env, create("--allow", "a:b:c"), "--allow must be"}, {env, create("--deny", "x"), "--deny must be"},
+		{env, create("--may", "everything"), "capabilities"}, {env, create("--allow", "a:b:c"), "--allow must have the form"}, {env, create("--deny", "x"), "--deny must have the form"},
 		{env, create("--deny", "*:*:*:ns/https://a"), "never match"}, {env, create("--allow", "${T}:*:*:*"), "never match"},
 		{env, create("--allow", "A:*:*:*"), "lower case"}, {env, create("--allow", "*:*:*:x"), "target"}, {env, create("--allow", "*a:*:*:*"), "at its end"},
-		{env, create("--note", "a\nb"), "note"}, {env, create("extra"), "extra"}, {env, []string{"key", "revoke"}, "want one key id"},
+		{env, create("--note", "a\nb"), "note"}, {env, create("extra"), "extra"}, {env, []string{"key", "revoke"}, "an API key ID"},
 		{env, []string{"key", "revoke", "key_unknown"}, "no key of that id"}, {env, []string{"key", "revoke", "x", "--reason", "a\nb"}, "reason"},
 		{without("FENCERIDER_API_KEYS_FILE"), create(), "only one of them is set"}, {without("FENCERIDER_API_PEPPER"), create(), "only one of them is set"},
 		{append(without("FENCERIDER_API_PEPPER"), "FENCERIDER_API_PEPPER=short"), create(), "32 bytes"},

@@ -39,23 +39,35 @@ func leaseCommand(environ []string) *cobra.Command {
 	a := &leaseFlags{environ: environ}
 	cmd := &cobra.Command{
 		Use: "lease", Short: "Manage leases through a running sidecar",
-		Long: "Manages leases through a running sidecar: over its control socket, or over TCP with an\n" +
-			"API key (" + config.Prefix + "API_URL, " + config.Prefix + "API_KEY_FILE). Exit codes: 0 done, 2 a mistake\n" +
-			"in the request, 3 a server is unreachable and nothing was done, 4 somebody else holds the\n" +
-			"lease, 5 the lease is lost, 6 the outcome is unknown, 7 not allowed, 8 no such lease,\n" +
-			"1 anything else.",
+		Long: "Manages leases through the lease API of a running sidecar. By default, the commands use the local\n" +
+			"sidecar's control socket. To connect over TCP, set --url or " + config.Prefix + "API_URL, and provide an API\n" +
+			"key in " + config.Prefix + "API_KEY_FILE.\n\n" +
+			"A lease is for an identity, which consists of the key (--target) and six qualifiers, such as\n" +
+			"--tenant. Two leases exclude each other only if all seven parts are equal.\n\n" +
+			"Exit codes:\n\n" +
+			"    0  success\n" +
+			"    1  any error not listed below\n" +
+			"    2  the request is invalid\n" +
+			"    3  a server is unreachable, and nothing was changed\n" +
+			"    4  someone else holds the lease\n" +
+			"    5  the lease was lost\n" +
+			"    6  the outcome is unknown\n" +
+			"    7  access was denied\n" +
+			"    8  the lease was not found",
 	}
 	f := cmd.PersistentFlags()
-	f.StringVar(&a.address, "url", "", "address of the lease API, instead of the control socket")
-	f.StringVar(&a.socket, "socket", "", "path of the control socket")
-	f.BoolVar(&a.asJSON, "json", false, "print the answer as JSON, failures too")
-	f.DurationVar(&a.timeout, "timeout", 30*time.Second, "how long to wait for the answer")
-	f.StringVar(&a.requestID, "request-id", "", "id of the request; repeating an id returns its first result")
+	f.StringVar(&a.address, "url", "", "URL of the lease API, to connect over TCP instead of the control socket")
+	f.StringVar(&a.socket, "socket", "", "path of the sidecar's control socket")
+	f.BoolVar(&a.asJSON, "json", false, "print the API's response as JSON, including error responses")
+	f.DurationVar(&a.timeout, "timeout", 30*time.Second, "how long to wait for the response")
+	f.StringVar(&a.requestID, "request-id", "",
+		"idempotency key for the request; repeating a request with the same ID returns the original result")
 	cmd.AddCommand(
-		a.acquireCommand(), a.ownerCommand("renew", "Extend a lease"), a.ownerCommand("release", "Release a lease"), a.adoptCommand(),
+		a.acquireCommand(), a.ownerCommand("renew", "Extend a lease by its TTL"), a.ownerCommand("release",
+			"Release a lease that you hold"), a.adoptCommand(),
 		a.inspectCommand(), a.listCommand(), a.historyCommand(),
-		a.invalidateCommand("force-release", "Take a lease away for operational reasons; needs an API key with targets:force-release"),
-		a.invalidateCommand("revoke", "Take a lease away for security reasons; needs an API key with targets:force-release"),
+		a.invalidateCommand("force-release", "Invalidate someone else's lease for operational reasons, such as a hung job"),
+		a.invalidateCommand("revoke", "Invalidate someone else's lease for security reasons, such as stolen credentials"),
 	)
 	return cmd
 }
@@ -65,13 +77,14 @@ func leaseCommand(environ []string) *cobra.Command {
 type identityFlags leaseclient.Identity
 
 func (i *identityFlags) register(f *pflag.FlagSet) {
-	f.StringVar(&i.TargetID, "target", "", "key that the lease is for, such as order-7; {any:TEXT} for a URL or any other text")
-	f.StringVar(&i.TenantID, "tenant", "", "customer that the key belongs to")
-	f.StringVar(&i.ProgramID, "program", "", "project that the key belongs to")
-	f.StringVar(&i.TargetNamespace, "namespace", "", "kind of key, such as orders; not the same as "+config.Prefix+"NAMESPACE")
-	f.StringVar(&i.ActorName, "actor", "", "kind of worker; different kinds can hold one key at the same time")
-	f.StringVar(&i.WorkflowName, "workflow", "", "part of an actor's work; different parts can hold one key at the same time")
-	f.StringVar(&i.OperationClass, "class", "", "kind of operation, one of "+config.Prefix+"OPERATION_CLASSES")
+	f.StringVar(&i.TargetID, "target", "", "key that the lease protects, such as order-7; write {any:TEXT} for a URL or other free text")
+	f.StringVar(&i.TenantID, "tenant", "", "tenant (customer) that the key belongs to")
+	f.StringVar(&i.ProgramID, "program", "", "program (project) that the key belongs to")
+	f.StringVar(&i.TargetNamespace, "namespace", "", "type of key, such as orders; unrelated to "+config.Prefix+"NAMESPACE")
+	f.StringVar(&i.ActorName, "actor", "", "type of worker; different actors can hold leases on the same key at the same time")
+	f.StringVar(&i.WorkflowName, "workflow", "",
+		"workflow within an actor; different workflows can hold leases on the same key at the same time")
+	f.StringVar(&i.OperationClass, "class", "", "operation class, which must be listed in "+config.Prefix+"OPERATION_CLASSES")
 }
 
 // addTo adds the identity flags that were set to a request.
@@ -132,10 +145,11 @@ func (a *leaseFlags) call(cmd *cobra.Command, path string, body map[string]any, 
 		}
 	}
 	if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
-		return fmt.Errorf("%w; repeat it with --request-id %s to learn its outcome", userError("ask the sidecar", err), a.requestID)
+		return fmt.Errorf("%w; repeat the command with --request-id %s to find out whether "+
+			"it succeeded", userError("call the lease API", err), a.requestID)
 	}
 	if err != nil {
-		return userError("ask the sidecar", err)
+		return userError("call the lease API", err)
 	}
 	if a.asJSON {
 		fmt.Fprintf(jsonEscaper{cmd.OutOrStdout()}, "%s\n", ans.Raw)
@@ -155,8 +169,10 @@ func (a *leaseFlags) acquireCommand() *cobra.Command {
 	var instance, execution, job, trace, metadata string
 	cmd := &cobra.Command{
 		Use: "acquire", Short: "Acquire a lease if it is free", Args: noArgs,
-		Long: "Acquires a lease if it is free. Over the control socket the sidecar renews it from then\n" +
-			"on. Over TCP the caller must renew it, with the same --instance.",
+		Long: "Acquires a lease on the key given with --target. If someone else holds the lease and it doesn't\n" +
+			"become free within --wait, the command exits with 4.\n\n" +
+			"Over the control socket, the sidecar renews the lease automatically. Over TCP, you must renew it\n" +
+			"yourself with `fencerider lease renew`, using the same --instance.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			id.addTo(body)
@@ -176,21 +192,21 @@ func (a *leaseFlags) acquireCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	id.register(f)
-	f.DurationVar(&ttl, "ttl", 0, "how long the lease lasts without renewal; the server's default when left out")
-	f.DurationVar(&life, "max-lifetime", 0, "how long it may last with renewals")
-	f.DurationVar(&wait, "wait", 0, "how long to wait for it")
-	f.StringVar(&instance, "instance", "", "service instance that holds it, over TCP")
-	f.StringVar(&execution, "execution-id", "", "execution")
-	f.StringVar(&job, "job-id", "", "job")
-	f.StringVar(&trace, "trace-id", "", "trace")
-	f.StringVar(&metadata, "metadata", "", "a JSON object that is kept with the lease")
+	f.DurationVar(&ttl, "ttl", 0, "how long the lease lasts without being renewed; if omitted, the sidecar's default applies")
+	f.DurationVar(&life, "max-lifetime", 0, "maximum total lifetime of the lease, including renewals")
+	f.DurationVar(&wait, "wait", 0, "how long to wait for the lease if someone else holds it")
+	f.StringVar(&instance, "instance", "", "over TCP: ID of the service instance (process) that will hold the lease")
+	f.StringVar(&execution, "execution-id", "", "execution ID to store with the lease")
+	f.StringVar(&job, "job-id", "", "job ID to store with the lease")
+	f.StringVar(&trace, "trace-id", "", "trace ID to store with the lease")
+	f.StringVar(&metadata, "metadata", "", "JSON object to store with the lease")
 	return cmd
 }
 
 // requireLeaseID requires exactly one argument, a lease ID.
 func requireLeaseID(_ *cobra.Command, args []string) error {
 	if len(args) != 1 {
-		return usage.Errorf("want one lease id")
+		return usage.Errorf("expected exactly one argument, a lease ID")
 	}
 	return nil
 }
@@ -210,8 +226,8 @@ func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 			return a.call(cmd, "/v1/leases/"+name, body, showLease)
 		},
 	}
-	cmd.Flags().Uint64Var(&token, "token", 0, "its fencing token; over TCP it must be given")
-	cmd.Flags().StringVar(&instance, "instance", "", "service instance that holds it; over TCP it must be given")
+	cmd.Flags().Uint64Var(&token, "token", 0, "fencing token of the lease; required over TCP")
+	cmd.Flags().StringVar(&instance, "instance", "", "ID of the service instance that holds the lease; required over TCP")
 	return cmd
 }
 
@@ -223,8 +239,14 @@ func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 	var drain time.Duration
 	cmd := &cobra.Command{
 		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
-		Long: short + ".\n\nIt ends exactly the lease that you saw: name its id and its fencing token, as\n" +
-			"`fencerider lease inspect` shows them, and say why.",
+		Long: short + ".\n\n" +
+			"Later writes under the lease are refused. If the lease belongs to a job, the job is retried; to\n" +
+			"dead-letter the job instead, use `fencerider cancel`. force-release and revoke differ in how they\n" +
+			"are recorded in the lease history and the audit log.\n\n" +
+			"Pass the lease ID and --token as `fencerider lease inspect` shows them, so that a newer lease on the\n" +
+			"same key can't be affected, and explain the action with --reason.\n\n" +
+			"The command requires an API key with the targets:force-release capability, even on the control\n" +
+			"socket. An API key can't invalidate a lease that it acquired itself.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
 			setNonEmpty(body, "reason", reason, "incident_id", incident)
@@ -232,15 +254,15 @@ func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 			return a.call(cmd, "/v1/leases/"+name, body, func(w io.Writer, s api.Success) {
 				showLease(w, s)
 				if s.InFlight != nil && *s.InFlight > 0 {
-					printf(w, "%d writes that were accepted before are still on their way\n", *s.InFlight)
+					printf(w, "%d previously accepted writes are still in flight\n", *s.InFlight)
 				}
 			})
 		},
 	}
-	cmd.Flags().Uint64Var(&token, "token", 0, "the fencing token that you saw")
-	cmd.Flags().StringVar(&reason, "reason", "", "reason, for the audit")
-	cmd.Flags().StringVar(&incident, "incident", "", "id of the incident, for the audit")
-	cmd.Flags().DurationVar(&drain, "drain", 0, "how long to wait until earlier accepted writes have arrived")
+	cmd.Flags().Uint64Var(&token, "token", 0, "fencing token of the lease to invalidate; required")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log; required")
+	cmd.Flags().StringVar(&incident, "incident", "", "incident ID to record in the audit log")
+	cmd.Flags().DurationVar(&drain, "drain", 0, "how long to wait for writes that were already accepted under the lease to finish")
 	return cmd
 }
 
@@ -248,7 +270,7 @@ func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 func (a *leaseFlags) inspectCommand() *cobra.Command {
 	var id identityFlags
 	cmd := &cobra.Command{
-		Use: "inspect [LEASE_ID]", Short: "Show a lease, by its id or by its identity",
+		Use: "inspect [LEASE_ID]", Short: "Show a lease, selected by its ID or by its key and other identity flags",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return nil
@@ -276,8 +298,8 @@ type pageFlags struct {
 }
 
 func (p *pageFlags) register(f *pflag.FlagSet) {
-	f.IntVar(&p.limit, "limit", 0, "rows per page")
-	f.StringVar(&p.cursor, "cursor", "", "cursor from the previous page")
+	f.IntVar(&p.limit, "limit", 0, "maximum number of rows per page")
+	f.StringVar(&p.cursor, "cursor", "", "cursor printed by the previous page, to fetch the next page")
 }
 
 func (p *pageFlags) addTo(body map[string]any) {
@@ -290,7 +312,7 @@ func (p *pageFlags) addTo(body map[string]any) {
 // printNextCursor prints the --cursor flag for fetching the next page, if there is one.
 func printNextCursor(w io.Writer, cursor string) {
 	if cursor != "" {
-		printf(w, "more: --cursor %s\n", cursor)
+		printf(w, "next page: --cursor %s\n", cursor)
 	}
 }
 
@@ -299,7 +321,7 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 	var by, tenant, program, owner, namespace, target string
 	var p pageFlags
 	cmd := &cobra.Command{
-		Use: "list", Short: "List active leases of a program, an owner or a target", Args: noArgs,
+		Use: "list", Short: "List the active leases of a program, an owner or a key", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			switch {
@@ -321,12 +343,12 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&by, "by", "", "program, owner or target; without it, the other flags decide")
-	f.StringVar(&tenant, "tenant", "", "tenant")
-	f.StringVar(&program, "program", "", "program")
-	f.StringVar(&owner, "owner", "", "principal that owns the leases")
-	f.StringVar(&namespace, "namespace", "", "namespace of the target")
-	f.StringVar(&target, "target", "", "target, also a URL or any other text")
+	f.StringVar(&by, "by", "", "list by 'program', 'owner' or 'target' (key); if omitted, it is inferred from the other flags")
+	f.StringVar(&tenant, "tenant", "", "tenant (customer) whose leases to list")
+	f.StringVar(&program, "program", "", "program (project) whose leases to list")
+	f.StringVar(&owner, "owner", "", "principal (owner identity) whose leases to list")
+	f.StringVar(&namespace, "namespace", "", "type of key, such as orders; unrelated to FENCERIDER_NAMESPACE")
+	f.StringVar(&target, "target", "", "key whose leases to list, written as it appears in the job")
 	p.register(f)
 	return cmd
 }
@@ -336,7 +358,7 @@ func (a *leaseFlags) historyCommand() *cobra.Command {
 	var id identityFlags
 	var p pageFlags
 	cmd := &cobra.Command{
-		Use: "history", Short: "List the ended leases of an identity, the newest first", Args: noArgs,
+		Use: "history", Short: "List a key's past leases, newest first, with who ended each lease and why", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			id.addTo(body)
@@ -368,7 +390,8 @@ func showLease(w io.Writer, s api.Success) {
 	}
 	for _, row := range [...][2]string{
 		{"lease", l.LeaseID}, {"state", string(state)}, {"fencing token", fmt.Sprint(l.Token)},
-		{"target", l.Identity.TargetNamespace + "/" + l.Identity.TargetID}, {"tenant, program", l.Identity.TenantID + ", " + l.Identity.ProgramID},
+		{"key", l.Identity.TargetNamespace + "/" + l.Identity.TargetID},
+		{"tenant, program", l.Identity.TenantID + ", " + l.Identity.ProgramID},
 		{"actor, workflow, class", strings.Join([]string{l.Identity.ActorName, l.Identity.WorkflowName, l.Identity.OperationClass}, ", ")},
 		{"acquired", l.AcquiredAt.String()}, {"expires", l.ExpiresAt.String()}, {"instance", l.InstanceID}, {"execution", l.ExecutionID},
 	} {
@@ -390,7 +413,7 @@ func orDash(s string) string {
 // showLeases prints a table of active leases.
 func showLeases(w io.Writer, leases []api.Lease) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "TARGET\tACTOR\tWORKFLOW\tCLASS\tTOKEN\tEXPIRES\tLEASE")
+	fmt.Fprintln(t, "KEY\tACTOR\tWORKFLOW\tCLASS\tTOKEN\tEXPIRES\tLEASE")
 	for _, l := range leases {
 		id := l.Identity
 		printf(t, "%s/%s\t%s\t%s\t%s\t%d\t%s\t%s\n", id.TargetNamespace, id.TargetID, id.ActorName, id.WorkflowName, id.OperationClass,

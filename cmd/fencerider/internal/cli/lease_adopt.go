@@ -11,12 +11,14 @@ func (a *leaseFlags) adoptCommand() *cobra.Command {
 	var token uint64
 	var lockKey, expires, execution, trace string
 	cmd := &cobra.Command{
-		Use: "adopt LEASE_ID", Short: "Work under a lease that came with a job", Args: requireLeaseID,
-		Long: "Verifies a lease that another process has acquired. Over the control socket, writes\n" +
-			"through this sidecar are accepted under it from then on. Name --lock-key, --token,\n" +
-			"--expires, --execution-id and --trace-id as the acquirer's answer has them. For a lease\n" +
-			"of StarIntel, name its target and --token: extensions.target_lease_id and\n" +
-			"extensions.target_fencing_token of the message. The sidecar renews it.",
+		Use: "adopt LEASE_ID", Short: "Let this sidecar write under a lease that another process acquired", Args: requireLeaseID,
+		Long: "Verifies a lease that another process acquired, such as a lease that was passed along with a job.\n" +
+			"Over the control socket, the sidecar then accepts writes under that lease.\n\n" +
+			"Pass --lock-key, --token, --expires, --execution-id and --trace-id exactly as they appear in the\n" +
+			"response that the other process received when it acquired the lease.\n\n" +
+			"For a lease acquired by StarIntel, omit --lock-key and pass --target and --token. The message\n" +
+			"contains the lease ID in extensions.target_lease_id and the token in\n" +
+			"extensions.target_fencing_token. The sidecar renews an adopted StarIntel lease.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
 			setNonEmpty(body, "execution_id", execution, "trace_id", trace)
@@ -30,10 +32,10 @@ func (a *leaseFlags) adoptCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	id.register(f)
-	f.Uint64Var(&token, "token", 0, "its fencing token")
-	f.StringVar(&lockKey, "lock-key", "", "the lease's lock key, instead of the target")
-	f.StringVar(&expires, "expires", "", "the lease's expiry, as in the answer to acquire")
-	f.StringVar(&execution, "execution-id", "", "its execution")
-	f.StringVar(&trace, "trace-id", "", "its trace")
+	f.Uint64Var(&token, "token", 0, "fencing token of the lease")
+	f.StringVar(&lockKey, "lock-key", "", "lock key from the acquire response; replaces --target and the other identity flags")
+	f.StringVar(&expires, "expires", "", "expiry time from the acquire response")
+	f.StringVar(&execution, "execution-id", "", "execution ID of the lease")
+	f.StringVar(&trace, "trace-id", "", "trace ID of the lease")
 	return cmd
 }

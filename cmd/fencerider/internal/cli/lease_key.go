@@ -103,7 +103,7 @@ func keysFromPolicy(c *config.Config, key string, errs io.Writer) (keys []string
 	}
 	p, err := app.ReadPolicy(c.PolicyFile, c.OperationClasses)
 	if err != nil {
-		printf(errs, "fencerider: warning: the target is sought without the policy: %v\n", err)
+		printf(errs, "fencerider: warning: cannot read the policy, so keys that it derives (such as hashes) are not searched: %v\n", err)
 	}
 	for _, lock := range p.Locks(key) {
 		keys = append(keys, lock.TargetID)

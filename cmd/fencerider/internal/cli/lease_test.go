@@ -161,7 +161,7 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 	if l.TTLMillis != 20_000 || l.JobID != "job_9" || !strings.Contains(out, l.LeaseID) || !strings.Contains(out, l.InstanceID) {
 		t.Errorf("%+v, shown %s", l, out)
 	}
-	for _, row := range []string{"lease", "state", "fencing token", "target", "tenant, program", "actor, workflow, class", "acquired", "expires", "instance", "execution"} {
+	for _, row := range []string{"lease", "state", "fencing token", "key", "tenant, program", "actor, workflow, class", "acquired", "expires", "instance", "execution"} {
 		if !strings.Contains("\n"+out, "\n"+row+" ") {
 			t.Errorf("no row %q in %s", row, out)
 		}
@@ -173,7 +173,7 @@ func TestLeaseCommandsOnTheControlSocket(t *testing.T) {
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	assert.Equal(t, exitOK, code, out)
 	if assert.Len(t, lines, 2, out) {
-		assert.Equal(t, "TARGET ACTOR WORKFLOW CLASS TOKEN EXPIRES LEASE", strings.Join(strings.Fields(lines[0]), " "), out)
+		assert.Equal(t, "KEY ACTOR WORKFLOW CLASS TOKEN EXPIRES LEASE", strings.Join(strings.Fields(lines[0]), " "), out)
 		assert.True(t, strings.HasPrefix(lines[1], "ns/x "), "%q has the wrong beginning: %s", lines[1], out)
 		assert.True(t, strings.HasSuffix(lines[1], l.LeaseID), "%q has the wrong end: %s", lines[1], out)
 	}
@@ -199,7 +199,7 @@ func TestLeaseCommandsOverTCPPaginateAndInvalidate(t *testing.T) {
 	}
 	scope := []string{"list", "--tenant", "tenant-main", "--program", "program-a", "--limit", "2"}
 	code, out, errs := exec(t, admin, append([]string{"lease"}, scope...)...)
-	_, cursor, ok := strings.Cut(out, "more: --cursor ")
+	_, cursor, ok := strings.Cut(out, "next page: --cursor ")
 	require.Equal(t, exitOK, code, "%s %s", out, errs)
 	require.True(t, ok, "the list names no cursor: %s %s", out, errs)
 	code, rest, errs := exec(t, admin, append([]string{"lease", "--json", "--url", strings.TrimPrefix(r.remote[len(r.remote)-1], "FENCERIDER_API_URL=")}, append(scope, "--cursor", strings.TrimSpace(cursor))...)...)
@@ -257,18 +257,18 @@ func TestExitCodesOfLeaseCommandsTellWhatHappened(t *testing.T) {
 	}{
 		{"done", r.local, []string{"list"}, exitOK, ""},
 		{"malformed", r.local, []string{"acquire", "--target", "../x"}, exitUsage, "target_id: "},
-		{"a member's flag", r.local, []string{"acquire", "--target", "../x"}, exitUsage, "that is --target"},
+		{"a member's flag", r.local, []string{"acquire", "--target", "../x"}, exitUsage, "set this field with --target"},
 		{"idempotency conflict", worker, append(identityArgs("x"), "acquire", "--instance", "instance_1", "--request-id", "r1", "--ttl", "9s"), exitUsage, "idempotency_conflict"},
 		{"default times", r.local, []string{"acquire", "--target", "z", "--ttl", "0s", "--max-lifetime", "0s", "--wait", "0s"}, exitOK, ""},
 		{"no time to live", r.local, []string{"acquire", "--target", "y", "--ttl", "1us"}, exitUsage, "ttl_ms: out of range"},
 		{"a URL", r.local, []string{"acquire", "--target", "https://a/"}, exitUsage, "{any:TEXT}"},
 		{"metadata", r.local, []string{"acquire", "--target", "y", "--metadata", "[1]"}, exitUsage, "--metadata"},
-		{"no lease id", r.local, []string{"renew"}, exitUsage, "want one lease id"}, {"argument", r.local, []string{"list", "x"}, exitUsage, "unexpected"},
-		{"no key", r.remote, []string{"list"}, exitUsage, "no API key"}, {"address", worker, []string{"list", "--url", "ftp://x"}, exitUsage, "--url"},
-		{"plain http elsewhere", worker, []string{"list", "--url", "http://192.0.2.1"}, exitUsage, "plain http"},
+		{"no lease id", r.local, []string{"renew"}, exitUsage, "a lease ID"}, {"argument", r.local, []string{"list", "x"}, exitUsage, "unexpected"},
+		{"no key", r.remote, []string{"list"}, exitUsage, "requires an API key"}, {"address", worker, []string{"list", "--url", "ftp://x"}, exitUsage, "--url"},
+		{"plain http elsewhere", worker, []string{"list", "--url", "http://192.0.2.1"}, exitUsage, "plain HTTP"},
 		{"no reason", r.envWithKey(t, "admin", "targets:force-release"), []string{"revoke", l.LeaseID, "--token", token}, exitUsage, "reason"},
-		{"no socket", r.local, []string{"list", "--socket", "/nowhere/control.sock"}, exitUnavailable, "cannot ask the sidecar"},
-		{"nobody there", worker, []string{"list", "--url", "http://" + freeAddress(t)}, exitUnavailable, "cannot ask the sidecar"},
+		{"no socket", r.local, []string{"list", "--socket", "/nowhere/control.sock"}, exitUnavailable, "cannot call the lease API"},
+		{"nobody there", worker, []string{"list", "--url", "http://" + freeAddress(t)}, exitUnavailable, "cannot call the lease API"},
 		{"held by somebody", r.local, []string{"acquire", "--target", "x"}, exitNoLease, "lease_conflict"},
 		{"lost", worker, []string{"renew", l.LeaseID, "--token", "99", "--instance", "instance_1"}, exitLost, "lease_lost"},
 		{"denied", worker, []string{"list", "--tenant", "t", "--program", "p"}, exitDenied, "access_denied"},

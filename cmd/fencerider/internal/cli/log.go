@@ -14,7 +14,7 @@ import (
 // logCommand builds the `fencerider log` command group, which shows the commit logs: writes that
 // were accepted but haven't finished.
 func logCommand(environ []string) *cobra.Command {
-	cmd := &cobra.Command{Use: "log", Short: "Inspect accepted writes that are not finished"}
+	cmd := &cobra.Command{Use: "log", Short: "Inspect the commit log of accepted writes that haven't finished"}
 	cmd.AddCommand(logList(environ))
 	return cmd
 }
@@ -44,10 +44,12 @@ type commitRow struct {
 func logList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List accepted, unfinished writes by lock, without their content", Args: noArgs,
-		Long: "Lists accepted writes that are not finished: in flight, or left by a sidecar that has died\n" +
-			"and not settled yet. Any sidecar finishes an overdue write. If a write stays in the list,\n" +
-			"check its CouchDB or RabbitMQ.",
+		Use: "list", Short: "List accepted writes that haven't finished, without their content", Args: noArgs,
+		Long: "Lists the writes in the commit log, grouped by key. These writes passed the lease check, but CouchDB\n" +
+			"or RabbitMQ hasn't confirmed them yet. Either they are still in flight, or the sidecar that accepted\n" +
+			"them has died.\n\n" +
+			"Any sidecar finishes an overdue write automatically. If a write stays in the list, check the CouchDB\n" +
+			"or RabbitMQ server that it is addressed to.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -64,7 +66,7 @@ func logList(environ []string) *cobra.Command {
 			return showCommitLogs(cmd.OutOrStdout(), rows, left)
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the output as JSON")
 	return cmd
 }
 
@@ -96,7 +98,7 @@ func readCommitLogs(ctx context.Context, s leaseclient.LogReader) (rows []commit
 // showCommitLogs prints commit logs as a table.
 func showCommitLogs(w io.Writer, rows []commitLogRow, left int) error {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "LEASE OF\tCOMMIT\tKIND\tGOES TO\tTOKEN\tACCEPTED\tUNTIL")
+	fmt.Fprintln(t, "KEY\tCOMMIT\tKIND\tDESTINATION\tTOKEN\tACCEPTED\tDEADLINE")
 	for _, r := range rows {
 		name := r.Identity.TargetNamespace + "/" + r.Identity.TargetID
 		if r.Damage != "" {

@@ -16,10 +16,10 @@ import (
 // and packages. SOURCE_DATE_EPOCH sets the date on the pages.
 func manCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "man FOLDER", Short: "Write a manual page for each command", Hidden: true,
+		Use: "man FOLDER", Short: "Generate a man page for each command", Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return usage.Errorf("man needs one directory")
+				return usage.Errorf("man requires exactly one argument, the output directory")
 			}
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return err

@@ -18,11 +18,11 @@ func policyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{Use: "policy", Short: "Suggest, check and explain policy files"}
 	var classes []string
 	check := &cobra.Command{
-		Use: "check FILE", Short: "Say whether a policy file is valid, and what it refuses or leaves unprotected",
+		Use: "check FILE", Short: "Validate a policy file, and list what it refuses or leaves unprotected",
 		Example: "  fencerider policy check policy.yaml",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return usage.Errorf("policy check needs one file")
+				return usage.Errorf("policy check requires exactly one policy file")
 			}
 			return nil
 		},
@@ -36,10 +36,10 @@ func policyCommand(environ []string) *cobra.Command {
 				printf(cmd.OutOrStdout(), "warning: %s\n", w)
 			}
 			for _, k := range p.ConstantKeys() {
-				printf(cmd.OutOrStdout(), "one key: %s\n", k)
+				printf(cmd.OutOrStdout(), "constant key: %s\n", k)
 			}
 			if rules := p.RulesWithMaxRequeues(); rules != nil {
-				printf(cmd.OutOrStdout(), "gives up: %s: %s\n", strings.Join(rules, ", "), policy.DeadLetterExchangeWarning)
+				printf(cmd.OutOrStdout(), "requeue limit: %s: %s\n", strings.Join(rules, ", "), policy.DeadLetterExchangeWarning)
 			}
 			for _, r := range p.UncoveredWrites() {
 				printf(cmd.OutOrStdout(), "refuses: %s\n", r)
@@ -49,7 +49,7 @@ func policyCommand(environ []string) *cobra.Command {
 			}
 			b, err := os.ReadFile(args[0])
 			if err != nil {
-				return usage.Errorf("read policy: %w", err)
+				return usage.Errorf("cannot read the policy file: %w", err)
 			}
 			changes, err := policy.Changes(b, policy.ParseOptions{Classes: classes})
 			if err != nil {
@@ -61,9 +61,10 @@ func policyCommand(environ []string) *cobra.Command {
 			return nil
 		},
 	}
-	check.Flags().StringSliceVar(&classes, "operation-classes", []string{leaseclient.DefaultComponent}, "allowed operation classes")
+	check.Flags().StringSliceVar(&classes, "operation-classes", []string{leaseclient.DefaultComponent},
+		"operation classes that the policy may use, as in FENCERIDER_OPERATION_CLASSES")
 	schema := &cobra.Command{
-		Use: "schema", Short: "Print the JSON Schema of policy files, for editors", Args: noArgs,
+		Use: "schema", Short: "Print the JSON Schema for policy files, for use in editors", Args: noArgs,
 		Example: "  fencerider policy schema >policy.schema.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(policy.Schema())

@@ -24,11 +24,12 @@ const retryTimeout = 30 * time.Second
 // that couldn't be delivered.
 func quarantineCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "quarantine", Short: "List, deliver or drop accepted writes that could not be delivered",
-		Long: "An accepted write whose exchange, queue or database is gone goes to quarantine, so that it does\n" +
-			"not block its lock. Create what is missing and deliver the write, or drop it. A delivered\n" +
-			"message keeps its fencing token, and arrives after newer messages. A document is not written if\n" +
-			"the stored one has changed since.",
+		Use: "quarantine", Short: "List, retry or drop accepted writes that could not be delivered",
+		Long: "If an accepted write can't be delivered, for example because its exchange, queue or database no\n" +
+			"longer exists, it is quarantined so that it doesn't block later writes for its key. Fix the cause\n" +
+			"and retry the write, or drop it.\n\n" +
+			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
+			"document is written only if the stored document hasn't changed in the meantime.",
 	}
 	cmd.AddCommand(quarantineList(environ), quarantineRetry(environ), quarantineDrop(environ))
 	return cmd
@@ -96,20 +97,20 @@ func quarantineList(environ []string) *cobra.Command {
 				return true, nil
 			})
 			if err != nil {
-				return userError("list the quarantine", err)
+				return userError("list the quarantined writes", err)
 			}
 			if asJSON {
 				return printJSON(cmd.OutOrStdout(), rows)
 			}
 			t := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 0, 2, ' ', 0)
-			fmt.Fprintln(t, "COMMIT\tKIND\tGOES TO\tLEASE OF\tTOKEN\tACCEPTED")
+			fmt.Fprintln(t, "COMMIT\tKIND\tDESTINATION\tKEY\tTOKEN\tACCEPTED")
 			for _, r := range rows {
 				printf(t, "%s\t%s\t%q\t%s/%s\t%d\t%s\n", r.CommitID, r.Kind, r.Target, r.Identity.TargetNamespace, r.Identity.TargetID, r.Token, r.AcceptedAt)
 			}
 			return t.Flush()
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "as JSON")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print the output as JSON")
 	return cmd
 }
 
@@ -117,7 +118,7 @@ func quarantineList(environ []string) *cobra.Command {
 func requireIDsOrAll(all *bool) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if *all == (len(args) > 0) {
-			return usage.Errorf("name commits as `fencerider quarantine list` shows them, or --all")
+			return usage.Errorf("specify either commit IDs from `fencerider quarantine list` or --all")
 		}
 		return nil
 	}
@@ -147,7 +148,7 @@ func forEachSelectedCommit(ctx context.Context, s leaseclient.Quarantine, ids []
 		return true, nil
 	})
 	if err != nil {
-		return userError("read the quarantine", err)
+		return userError("read the quarantined writes", err)
 	}
 	return failures
 }
@@ -162,7 +163,7 @@ func checkQuarantined(ctx context.Context, s leaseclient.Quarantine, ids []strin
 		return len(missing) > 0, nil
 	})
 	if err != nil {
-		return userError("read the quarantine", err)
+		return userError("read the quarantined writes", err)
 	}
 	for _, id := range missing {
 		failures = errors.Join(failures, fmt.Errorf("%s: %w", id,
@@ -181,7 +182,7 @@ func auditQuarantineAction(ctx context.Context, log *audit.Log, e leaseclient.En
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if err := log.RecordDurably(ctx, ev); err != nil {
-		return fmt.Errorf("it was done, and its audit event was not written: %w", err)
+		return fmt.Errorf("the action succeeded, but the audit event could not be written: %w", err)
 	}
 	return nil
 }
@@ -190,7 +191,7 @@ func auditQuarantineAction(ctx context.Context, log *audit.Log, e leaseclient.En
 func quarantineRetry(environ []string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
-		Use: "retry [COMMIT...]", Short: "Deliver quarantined writes now", Args: requireIDsOrAll(&all),
+		Use: "retry [COMMIT...]", Short: "Retry the delivery of quarantined writes", Args: requireIDsOrAll(&all),
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -216,7 +217,7 @@ func quarantineRetry(environ []string) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "all of them, each lock's in the order in which they were accepted")
+	cmd.Flags().BoolVar(&all, "all", false, "retry all quarantined writes, in the order in which they were accepted for each key")
 	return cmd
 }
 
@@ -228,15 +229,16 @@ func retryOne(
 ) error {
 	entries, err := s.Quarantined(ctx, key, id)
 	if err != nil {
-		return userError("read it", err)
+		return userError("read the quarantined write", err)
 	}
 	if len(entries) == 0 {
-		printf(w, "%s is gone already\n", id)
+		printf(w, "%s is no longer in quarantine\n", id)
 		return nil
 	}
 	replayer := replayers[entries[0].Kind]
 	if replayer == nil {
-		return usage.Errorf("the server's URL for commits of kind %s is not set", entries[0].Kind)
+		return usage.Errorf("cannot deliver a write of kind %s, "+
+			"because the URL of its server (CouchDB or RabbitMQ) is not set", entries[0].Kind)
 	}
 	ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 	defer cancel()
@@ -245,19 +247,21 @@ func retryOne(
 		err = errors.New("nothing was sent")
 	}
 	if err != nil {
-		return userError("deliver it", &leaseclient.Error{Code: leaseclient.CodeUpstreamUnavailable, Op: "deliver", Err: err})
+		return userError("deliver the "+
+			"quarantined write", &leaseclient.Error{Code: leaseclient.CodeUpstreamUnavailable, Op: "deliver", Err: err})
 	}
 	switch outcomes[0] {
 	case leaseclient.OutcomeConfirmed:
 	case leaseclient.OutcomeQuarantined:
-		return errors.New("it cannot be delivered still: its destination is missing or refuses it")
+		return errors.New("the write still cannot be delivered, because its destination is missing or refuses it")
 	default:
-		return fmt.Errorf("it was %s; drop it if you no longer need it", outcomes[0])
+		return fmt.Errorf("the write was not confirmed (outcome: %s); if you no longer need it, "+
+			"run `fencerider quarantine drop`", outcomes[0])
 	}
 	if _, err := s.Unquarantine(ctx, key, id); err != nil {
-		return userError("take it out of the quarantine after its delivery", err)
+		return userError("remove the write from quarantine after delivering it", err)
 	}
-	printf(w, "%s is delivered\n", id)
+	printf(w, "%s was delivered\n", id)
 	return auditQuarantineAction(ctx, log, entries[0], leaseclient.CodeQuarantineRetried, "")
 }
 
@@ -270,7 +274,7 @@ func quarantineDrop(environ []string) *cobra.Command {
 		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: requireIDsOrAll(&all),
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if reason == "" {
-				return usage.Errorf("say why with --reason; the audit keeps it")
+				return usage.Errorf("--reason is required; it is recorded in the audit log")
 			}
 			if err := leaseclient.ValidateText("reason", reason); err != nil {
 				return err
@@ -288,12 +292,12 @@ func quarantineDrop(environ []string) *cobra.Command {
 			return forEachSelectedCommit(ctx, s, ids, func(key, id string) error {
 				entries, err := s.Quarantined(ctx, key, id)
 				if err != nil {
-					return userError("read it", err)
+					return userError("read the quarantined write", err)
 				}
 				if _, err := s.Unquarantine(ctx, key, id); err != nil {
-					return userError("drop it", err)
+					return userError("drop the quarantined write", err)
 				}
-				printf(cmd.OutOrStdout(), "%s is dropped\n", id)
+				printf(cmd.OutOrStdout(), "%s was dropped\n", id)
 				if len(entries) == 0 {
 					return nil
 				}
@@ -301,7 +305,7 @@ func quarantineDrop(environ []string) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "all of them")
-	cmd.Flags().StringVar(&reason, "reason", "", "reason, for the audit")
+	cmd.Flags().BoolVar(&all, "all", false, "drop all quarantined writes")
+	cmd.Flags().StringVar(&reason, "reason", "", "reason to record in the audit log; required")
 	return cmd
 }

@@ -42,14 +42,17 @@ func recoverCommand(environ []string) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Repair the lease store after it has lost data", Args: noArgs,
-		Long: "Closes the namespace to every sidecar, raises every counter to what the registry knows, ends\n" +
-			"every lease, and opens the namespace again. Where the lease store has lost anything, fencing\n" +
-			"tokens continue in the next epoch, above all that were ever given out. Without a registry they\n" +
-			"also continue above the clock of the lease store. You can stop and repeat the command at any\n" +
-			"time; the namespace stays closed until it has finished.",
+		Long: "Repairs the namespace after the lease store (Valkey) has lost data, so that no fencing token is\n" +
+			"issued twice. The command closes the namespace to all sidecars, raises each fencing token counter to\n" +
+			"the value recorded in the registry, invalidates all leases, and reopens the namespace.\n\n" +
+			"If any data was lost, new tokens start in the next epoch (a range of 2^40 tokens), above every token\n" +
+			"issued before. Without a registry, they also start above a value derived from the lease store's\n" +
+			"clock.\n\n" +
+			"It is safe to interrupt the command and run it again, but the namespace stays closed until a\n" +
+			"recovery finishes. --reason or --incident is required, except with --dry-run.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !f.dryRun && f.reason == "" && f.incident == "" {
-				return usage.Errorf("give a --reason or an --incident for the audit, or --dry-run")
+				return usage.Errorf("--reason or --incident is required for the audit log, unless you use --dry-run")
 			}
 			if len(f.reason) > leaseclient.MaxReasonBytes {
 				return usage.Errorf("--reason is longer than %d bytes", leaseclient.MaxReasonBytes)
@@ -63,14 +66,16 @@ func recoverCommand(environ []string) *cobra.Command {
 		},
 	}
 	fl := cmd.Flags()
-	fl.BoolVar(&f.dryRun, "dry-run", false, "say what would be done and change nothing")
-	fl.StringSliceVar(&f.databases, "from-documents", nil, "read the stamps of these databases, too: the proof where the registry is gone")
-	fl.BoolVar(&f.nextEpoch, "next-epoch", false, "continue in the next epoch, even if no loss is found")
-	fl.Uint64Var(&f.epoch, "epoch", 0, "lowest epoch to continue in")
-	fl.IntVar(&f.shards, "shards", valkeystore.DefaultShards, "how many shards the namespace has, where none of its markers is left to tell")
-	fl.StringVar(&f.reason, "reason", "", "reason, for the audit")
-	fl.StringVar(&f.incident, "incident", "", "id of the incident, for the audit")
-	fl.BoolVar(&f.asJSON, "json", false, "report as JSON")
+	fl.BoolVar(&f.dryRun, "dry-run", false, "show what would be done, without changing anything")
+	fl.StringSliceVar(&f.databases, "from-documents", nil,
+		"also read the fencing tokens in these databases' documents; use this if the registry was lost")
+	fl.BoolVar(&f.nextEpoch, "next-epoch", false, "start new tokens in the next epoch, even if no data loss is detected")
+	fl.Uint64Var(&f.epoch, "epoch", 0, "lowest epoch in which new tokens may start")
+	fl.IntVar(&f.shards, "shards", valkeystore.DefaultShards,
+		"number of shards in the namespace; used only if the lease store has lost that information")
+	fl.StringVar(&f.reason, "reason", "", "reason to record in the audit log")
+	fl.StringVar(&f.incident, "incident", "", "incident ID to record in the audit log")
+	fl.BoolVar(&f.asJSON, "json", false, "print the report as JSON")
 	return cmd
 }
 
@@ -117,13 +122,13 @@ func recoverStore(ctx context.Context, environ []string, f recoverFlags, out, pr
 func explainRecovery(r *recovery.Report, err error) error {
 	switch {
 	case errors.Is(err, recovery.ErrUsedTokensUnknown) && r.ClockToken > 0:
-		return usage.Errorf("%w, with --epoch; tokens continue above the clock of the lease store, "+
+		return usage.Errorf("%w; set it with --epoch. New tokens also start above the lease store's clock, "+
 			"so --epoch 1 is enough unless you have ever chosen an epoch above %d", err, r.ClockToken>>leaseclient.EpochShift)
 	case errors.Is(err, recovery.ErrUsedTokensUnknown):
-		return usage.Errorf("%w, with --epoch; the epoch of a token is the token divided by 2^40, and the last epoch is %d",
+		return usage.Errorf("%w; set it with --epoch. A token's epoch is the token divided by 2^40, and the highest possible epoch is %d",
 			err, leaseclient.MaxEpoch)
 	case errors.Is(err, recovery.ErrClockBehind):
-		return fmt.Errorf("nothing was changed: %w; correct that clock, or wait", err)
+		return fmt.Errorf("nothing was changed: %w; correct the clock, or wait until it has caught up", err)
 	}
 	return userError("recover the namespace", err)
 }
@@ -133,7 +138,7 @@ func explainRecovery(r *recovery.Report, err error) error {
 // after it has closed the namespace.
 func stampReader(ctx context.Context, p *app.Parts, databases []string) (func(context.Context, func(recovery.Stamp) error) error, error) {
 	if p.CouchDBURL.Get() == nil {
-		return nil, usage.Errorf("--from-documents needs %sCOUCHDB_URL", config.Prefix)
+		return nil, usage.Errorf("--from-documents requires %sCOUCHDB_URL", config.Prefix)
 	}
 	server, err := p.CouchDB()
 	if err := cmp.Or(err, p.ReadPolicy()); err != nil {
@@ -142,7 +147,7 @@ func stampReader(ctx context.Context, p *app.Parts, databases []string) (func(co
 	check, cancel := context.WithTimeout(ctx, databaseCheckTimeout)
 	defer cancel()
 	if err := stamps.Check(check, server, databases); err != nil {
-		return nil, userError("read the stamps of --from-documents, so nothing was changed", err)
+		return nil, userError("read the databases in --from-documents, so nothing was changed", err)
 	}
 	return func(ctx context.Context, f func(recovery.Stamp) error) error {
 		return stamps.Read(ctx, server, databases, p.Policy().StampPath(), f)
@@ -153,25 +158,25 @@ func stampReader(ctx context.Context, p *app.Parts, databases []string) (func(co
 func showStep(w io.Writer, c *config.Config, s recovery.Step) {
 	switch s.Name {
 	case "closing":
-		printf(w, "closing namespace %s to every sidecar\n", c.Namespace)
+		printf(w, "closing namespace %s to all sidecars\n", c.Namespace)
 	case "quiet":
-		printf(w, "closed under generation %s; waiting until what was accepted before has arrived or was cut off (%s and a little)\n",
+		printf(w, "namespace closed (generation %s); waiting a little over %s for in-flight writes to finish or time out\n",
 			s.Generation, c.ArrivalBound)
 	case "raising":
-		printf(w, "%d identities of the registry are proved\n", s.Done)
+		printf(w, "verified %d identities against the registry\n", s.Done)
 	case "scanning":
-		printf(w, "%d stamps of documents are read\n", s.Done)
+		printf(w, "read the stamps of %d documents\n", s.Done)
 	case "raised":
 		switch {
 		case s.Raised.Removed != "" && s.Identity.TargetID == "":
-			printf(w, "damaged records of a lock are taken away (%s)\n", s.Raised.Removed)
+			printf(w, "removed the damaged records of a lock (%s)\n", s.Raised.Removed)
 		case s.Raised.Removed != "":
-			printf(w, "%s/%s: a damaged record of a lease is taken away (%s)\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Removed)
+			printf(w, "%s/%s: removed a damaged lease record (%s)\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Removed)
 		case s.Raised.Unknown:
 		case s.Identity.TargetID == "":
-			printf(w, "a lock that documents name: counter from %d to %d\n", s.Raised.Was, s.Raised.Token)
+			printf(w, "a lock found in document stamps: token counter %d -> %d\n", s.Raised.Was, s.Raised.Token)
 		default:
-			printf(w, "%s/%s: counter from %d to %d\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Was, s.Raised.Token)
+			printf(w, "%s/%s: token counter %d -> %d\n", s.Identity.TargetNamespace, s.Identity.TargetID, s.Raised.Was, s.Raised.Token)
 		}
 	case "epoch":
 		printf(w, "opening the namespace with epoch %d\n", s.Epoch)
@@ -210,26 +215,27 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 	}
 	printf(w, "shards:        %s\n", strings.Join(states, ", "))
 	if r.Closed != "" {
-		printf(w, "closed for:    %s\n", r.Closed)
+		printf(w, "close reason:  %s\n", r.Closed)
 	}
-	printf(w, "registry:      %d identities; %d counters were behind, of which the store had forgotten %d\n", r.Registered, r.Raised, r.Forgotten)
+	printf(w, "registry:      %d identities; %d token counters were behind, "+
+		"of which %d were missing from the lease store\n", r.Registered, r.Raised, r.Forgotten)
 	if r.RegistryError != "" {
-		printf(w, "               no proof: %s\n", r.RegistryError)
+		printf(w, "               cannot verify against the registry: %s\n", r.RegistryError)
 	}
 	if r.Documents > 0 {
-		printf(w, "documents:     %d stamps; %d locks are known to them only\n", r.Documents, r.Unknown)
+		printf(w, "documents:     %d stamps read; %d locks were found only in documents\n", r.Documents, r.Unknown)
 	}
-	printf(w, "damaged:       %d locks; %d records taken away, %d to be looked at\n", r.Damaged, r.Removed, len(r.StillDamaged))
+	printf(w, "damaged:       %d locks; %d records removed, %d locks need manual repair\n", r.Damaged, r.Removed, len(r.StillDamaged))
 	for _, key := range slices.Sorted(maps.Keys(r.StillDamaged)) {
 		printf(w, "               %s: %s\n", key, r.StillDamaged[key])
 	}
 	printf(w, "highest token: %d\n", r.HighestToken)
-	printf(w, "epoch:         %d, now %d\n", r.EpochBefore, r.Epoch)
+	printf(w, "epoch:         was %d, now %d\n", r.EpochBefore, r.Epoch)
 	for _, why := range r.Why {
 		printf(w, "               %s\n", why)
 	}
 	if r.ClockToken > 0 {
-		printf(w, "clock:         tokens continue above %d\n", r.ClockToken)
+		printf(w, "clock:         new tokens start above %d\n", r.ClockToken)
 	}
 	if r.Warning != "" {
 		printf(w, "warning:       %s\n", r.Warning)
@@ -237,11 +243,11 @@ func showReport(w io.Writer, r *recovery.Report, failure error) {
 	switch {
 	case errors.Is(failure, recovery.ErrUsedTokensUnknown):
 	case failure != nil && r.Generation != "":
-		fmt.Fprintln(w, "the namespace stays closed; run this again")
+		fmt.Fprintln(w, "the namespace is still closed; run `fencerider recover` again")
 	case failure != nil:
 	case r.DryRun:
 		fmt.Fprintln(w, "nothing was changed")
 	default:
-		printf(w, "the namespace is open, generation %s; every lease must be acquired again\n", r.Generation)
+		printf(w, "the namespace is open (generation %s); all previous leases are invalid and must be acquired again\n", r.Generation)
 	}
 }

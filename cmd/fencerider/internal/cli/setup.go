@@ -16,7 +16,7 @@ import (
 
 const (
 	managementFlag = "rabbitmq-management-url"
-	managementHelp = "`URL` of the management API, as https://USER@HOST:PORT or @FILE, in place of rabbitmqctl"
+	managementHelp = "use the RabbitMQ management API at this `URL` (https://USER@HOST:PORT or @FILE) instead of rabbitmqctl"
 )
 
 // setupCommand builds `fencerider setup`, which prepares the servers and settings of a deployment.
@@ -25,12 +25,14 @@ func setupCommand(environ []string) *cobra.Command {
 	var management string
 	cmd := &cobra.Command{
 		Use:   "setup DIRECTORY --valkey ADDRESS [--couchdb ADDRESS] [--rabbitmq ADDRESS]",
-		Short: "Prepare the servers, and write a deployment's passwords and settings", Args: cobra.ArbitraryArgs,
-		Long: "Sets a deployment up: passwords, settings and the operator's API key in DIRECTORY, a user at each\n" +
-			"server, dead letters and the namespace. It checks its input before the first change, prints each\n" +
-			"change, and ends with the checks of `doctor`. It is safe to repeat, and keeps existing passwords, keys\n" +
-			"and settings. It reads the env file in DIRECTORY, and none of --env-file.\n\n" +
-			"Flags with * can be repeated. The exit code is 2 if it has refused its input, and 1 after a later failure.",
+		Short: "Prepare the servers, and generate a deployment's passwords and settings", Args: cobra.ArbitraryArgs,
+		Long: "Sets up a deployment. The command writes passwords, settings and the operator's API key to\n" +
+			"DIRECTORY, creates a user on each server, configures dead-letter queues, and creates the namespace\n" +
+			"in Valkey. It validates its input before changing anything, prints each change, and finishes by\n" +
+			"running the checks of `fencerider doctor`.\n\n" +
+			"The command is idempotent, and preserves existing passwords, API keys and settings. It reads the env\n" +
+			"file in DIRECTORY, and ignores --env-file. Flags marked with * can be repeated.\n\n" +
+			"Exits with 2 if the input is invalid and nothing was changed, or with 1 if a later step failed.",
 		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
 			"      --policy policy.yaml --database results --queue jobs --exchanges 'amq\\.topic'",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -39,7 +41,8 @@ func setupCommand(environ []string) *cobra.Command {
 				fmt.Fprint(cmd.ErrOrStderr(), cmd.UsageString())
 				return &exitStatusError{exitUsage}
 			case len(args) > 1:
-				err = usage.Errorf("there are two directories; repeat an option for each of its values, and quote a value with spaces")
+				err = usage.Errorf("expected only one directory; repeat a flag for each of its values, " +
+					"and quote values that contain spaces")
 			default:
 				o.Dir = strings.Join(args, "")
 				o.Management, err = managementURL(management)
@@ -57,9 +60,9 @@ func setupCommand(environ []string) *cobra.Command {
 		flags.Func(f.Name, f.Help, f.Set)
 	}
 	flags.StringVar(&management, managementFlag, "", managementHelp)
-	flags.BoolVar(&o.Celery, "celery", false, "also permit Celery's own exchanges and queues")
-	flags.BoolVar(&o.Audit, "audit", false, "record every audit event in a file")
-	flags.BoolVar(&o.DryRun, "dry-run", false, "print the changes, and make none")
+	flags.BoolVar(&o.Celery, "celery", false, "also grant access to the exchanges and queues that Celery uses internally")
+	flags.BoolVar(&o.Audit, "audit", false, "write every audit event to an audit log file")
+	flags.BoolVar(&o.DryRun, "dry-run", false, "print the changes without making them")
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return reportSetup(cmd, usage.Wrap(withoutValue(err))) })
 	return cmd
 }
@@ -74,12 +77,12 @@ func withoutValue(err error) error {
 		return invalid.Unwrap()
 	}
 	if missing, is := errors.AsType[*pflag.ValueRequiredError](err); is {
-		return fmt.Errorf("--%s needs a value", missing.GetSpecifiedName())
+		return fmt.Errorf("--%s requires a value", missing.GetSpecifiedName())
 	}
 	if unknown, is := errors.AsType[*pflag.NotExistError](err); is && unknown.GetSpecifiedShortnames() == "" {
-		return fmt.Errorf("--%s is no option; --help lists the options", unknown.GetSpecifiedName())
+		return fmt.Errorf("unknown flag --%s; --help lists the flags", unknown.GetSpecifiedName())
 	}
-	return errors.New("an option must begin with two dashes; --help lists the options")
+	return errors.New("flags must begin with two dashes; --help lists the flags")
 }
 
 // reportSetup prints an error from `fencerider setup` along with what to do next. It returns an
@@ -88,7 +91,7 @@ func reportSetup(cmd *cobra.Command, err error) error {
 	if err == nil {
 		return nil
 	}
-	failure, status, next := err, exitFailure, "remove the cause, and run the same command again"
+	failure, status, next := err, exitFailure, "fix the problem, and run the same command again"
 	unsaved, isUnsaved := errors.AsType[*setup.UnsavedError](err)
 	if isUnsaved {
 		failure = unsaved.Other
@@ -123,10 +126,11 @@ func managementURL(value string) (*url.URL, error) {
 		return nil, err
 	}
 	if _, hasPassword := at.User.Password(); hasPassword && !strings.HasPrefix(value, "@") {
-		return nil, usage.Errorf("a list of processes shows --%s, so name it without a password, or use @FILE", managementFlag)
+		return nil, usage.Errorf("--%s must not contain a password, because it is visible in the process list; omit the password, "+
+			"or use @FILE", managementFlag)
 	}
 	if at.User.Username() == "" {
-		return nil, usage.Errorf("--%s needs a user, as in https://admin@rabbitmq:15671", managementFlag)
+		return nil, usage.Errorf("--%s must include a user name, as in https://admin@rabbitmq:15671", managementFlag)
 	}
 	return at, nil
 }

@@ -56,5 +56,5 @@ func TestSuggestPrintsTrafficSource(t *testing.T) {
 	assert.Empty(t, said, "with one observer")
 
 	read, said := observeAndSuggest("2")
-	assert.Contains(t, said, "the observer in "+read)
+	assert.Contains(t, said, "the sidecar in "+read)
 }

@@ -27,7 +27,8 @@ func parseTimeFlag(flag, text string, now time.Time) (time.Time, error) {
 	if at, ok := parseDateTime(strings.ToUpper(text), now); ok {
 		return at, nil
 	}
-	return time.Time{}, usage.Errorf("%s must be a time such as 2026-12-09T12:00:00Z, '2026-12-09 18:00' or yesterday, or how long ago, such as 1h or 2d", flag)
+	return time.Time{}, usage.Errorf("%s must be a time such as 2026-12-09T12:00:00Z, '2026-12-09 18:00' or yesterday, "+
+		"or an age such as 1h or 2d", flag)
 }
 
 // looksLikeMonths matches a duration such as "3M", which [parseAgo] treats as minutes although the

@@ -32,15 +32,17 @@ func waitCommand(environ []string) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use: "wait", Short: "Wait until the local sidecar is ready", Args: noArgs,
-		Long: "Asks the sidecar until it is ready: the lease store open, CouchDB and\n" +
-			"RabbitMQ reachable, the configured lease held. Exit code 0 when it is, 3 when it was not in\n" +
-			"time. For entrypoints of workers and for health checks of images without a shell.\n" +
-			"FENCERIDER_SOCKET_DIR chooses the sidecar. Without access to its socket, the admin listener is asked.",
+		Long: "Polls the local sidecar until it is ready, which means that the lease store is available, CouchDB\n" +
+			"and RabbitMQ are reachable, and the lease of the fixed key (if one is configured) is held. Use it in\n" +
+			"a worker's entrypoint, or as a health check in an image without a shell.\n\n" +
+			"FENCERIDER_SOCKET_DIR selects the sidecar. If its control socket isn't accessible, the command\n" +
+			"queries the admin listener (FENCERIDER_ADMIN_LISTEN) instead.\n\n" +
+			"Exits with 0 when the sidecar is ready, or with 3 if it isn't ready within --max.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return waitReady(cmd.Context(), environ, timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "how long to wait at most")
+	cmd.Flags().DurationVar(&timeout, "max", time.Minute, "maximum time to wait for the sidecar to become ready")
 	return cmd
 }
 
@@ -67,21 +69,22 @@ func waitReady(ctx context.Context, environ []string, timeout time.Duration) err
 		socket = ""
 	}
 	if socket == "" && admin == "" {
-		return usage.Errorf("%[1]sADMIN_LISTEN is off and %[1]sSOCKET_DIR is not set, there is nobody to ask", config.Prefix)
+		return usage.Errorf("cannot locate the sidecar, because %[1]sADMIN_LISTEN is off and %[1]sSOCKET_DIR is not set; "+
+			"set one of them", config.Prefix)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	last := "nobody answers at " + cmp.Or(socket, admin)
+	last := "no sidecar is responding at " + cmp.Or(socket, admin)
 	for {
 		switch v := fetchReadiness(ctx, environ, socket, admin); {
 		case v.Ready:
 			return nil
 		case len(v.Checks) > 0:
-			last = "it is not ready: " + failingChecks(v)
+			last = "the sidecar is not ready: " + failingChecks(v)
 		}
 		if !retry.Sleep(ctx, waitPollInterval) {
 			return userError("wait for the sidecar", &leaseclient.Error{
-				Code: leaseclient.CodeUnavailable, Op: "wait", Detail: fmt.Sprintf("after %v %s", timeout, last),
+				Code: leaseclient.CodeUnavailable, Op: "wait", Detail: fmt.Sprintf("after %v, %s", timeout, last),
 			})
 		}
 	}

@@ -16,9 +16,10 @@ const tokenBytes = 32
 // one of several workers sharing a sidecar.
 func workerTokenCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "worker-token", Short: "Create a token for one of several workers", Args: noArgs,
-		Long: "Prints a token and its hash. The worker uses the token as the password in its URLs, and the file\n" +
-			"FENCERIDER_WORKERS_FILE has the hash.",
+		Use: "worker-token", Short: "Generate a token that authenticates one of several workers sharing a sidecar", Args: noArgs,
+		Long: "Prints a random token and its SHA-256 hash. Use it when several workers share one sidecar. Set the\n" +
+			"token as the password in the worker's CouchDB and RabbitMQ URLs, and add the hash to the worker's\n" +
+			"entry in FENCERIDER_WORKERS_FILE.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			raw := make([]byte, tokenBytes)
 			_, _ = rand.Read(raw) // crypto/rand.Read never returns an error.
