@@ -42,6 +42,11 @@ func explainCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "explain (--couch 'METHOD TARGET' | --publish EXCHANGE ROUTING-KEY) [flags]\n  fencerider policy explain --delivery QUEUE [flags]",
 		Short: "Show how the policy would handle a given write or job",
+		Long: "Shows which policy rule matches a write or a job, which lease it requires, and what the sidecar\n" +
+			"would do with it. If the sidecar's settings are available, it also shows who holds that lease.\n" +
+			"Nothing is written or published.\n\n" +
+			"Describe the write or job with exactly one of --couch, --publish and --delivery, and add --body and\n" +
+			"--header as needed. Exits with 7 if the policy would refuse it.",
 		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
 			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
 			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'` + "\n" +

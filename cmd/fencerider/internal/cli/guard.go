@@ -164,6 +164,9 @@ func guardStatus(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "status DATABASE...", Short: "Show whether the guard is installed in databases", Args: requireDatabases,
+		Long: "Shows the state of the guard in each database. The guard is a validation function that makes CouchDB\n" +
+			"refuse writes that bypass the sidecar. Exits with 1 unless every database has the guard of this\n" +
+			"Fencerider version.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			missing := false
 			err := forEachGuard(cmd, environ, args,
@@ -193,6 +196,9 @@ func guardStatus(environ []string) *cobra.Command {
 func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: requireDatabases,
+		Long: "Removes the guard, so that CouchDB no longer refuses writes that bypass the sidecar. Writes through\n" +
+			"the sidecar are still fenced. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB\n" +
+			"administrator.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeGuards(cmd, environ, args,
 				"remove the guard from database", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {

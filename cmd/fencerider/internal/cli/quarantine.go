@@ -83,6 +83,9 @@ func quarantineList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List quarantined writes, without their content", Args: noArgs,
+		Long: "Lists the writes that were accepted but couldn't be delivered to CouchDB or RabbitMQ. Pass their\n" +
+			"commit IDs to `fencerider quarantine retry` or `fencerider quarantine drop`. To see why a write was\n" +
+			"quarantined, run `fencerider why KEY`.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -192,6 +195,10 @@ func quarantineRetry(environ []string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: "retry [COMMIT...]", Short: "Retry the delivery of quarantined writes", Args: requireIDsOrAll(&all),
+		Long: "Delivers quarantined writes to CouchDB or RabbitMQ, and removes each write from quarantine once it\n" +
+			"is confirmed. Pass commit IDs from `fencerider quarantine list`, or --all.\n\n" +
+			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
+			"document is written only if the stored document hasn't changed in the meantime.",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -272,6 +279,8 @@ func quarantineDrop(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: requireIDsOrAll(&all),
+		Long: "Permanently deletes quarantined writes without delivering them. Pass commit IDs from `fencerider\n" +
+			"quarantine list`, or --all.",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if reason == "" {
 				return usage.Errorf("--reason is required; it is recorded in the audit log")
