@@ -9,21 +9,30 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/alerts"
 )
 
-// A refused write ends in a second run, in a successful retry, or in one alert. For a write that names no lease, the table can
-// only guess the job, which has these limits:
+// Every refused write leads to one of three outcomes: the job is retried, the worker retries the
+// write successfully, or one alert is raised. If the write carries no lease ID, the table has to
+// guess which job made it, with these limitations:
 //
-//   - A write that names the target of a lost job counts as that job's, whoever has made it. It raises no alert.
-//   - A temporary refusal beside jobs in hand counts as theirs, even if an acknowledged job has made the write.
-//   - If both a job with a lease and one without may have made the write, the first runs again, and the second raises the alert.
-//   - Under unleased_writes: pass, a failure at CouchDB repeats only the job whose key the write names.
-//   - If a worker names its leases, a write that forgets the header beside a lost job of its key is refused, and raises the alert.
+//   - A write for the key of a stale attempt is attributed to that attempt, whoever made it, and
+//     raises no alert.
+//   - A temporary refusal is attributed to the jobs at the worker, even if an already acknowledged
+//     job made the write.
+//   - If the write could have come from a job with a lease or from a job without one, the former is
+//     retried and the latter raises the alert.
+//   - Under "unleased_writes: pass", a CouchDB failure only causes a retry of the job that has the
+//     write's key.
+//   - If a worker normally sends lease IDs but omits the header while a stale attempt exists for
+//     the same key, the write is refused and raises the alert.
 
 // WriteFailed implements [Results].
 //
-// A write that names the lease of a job is charged to that job alone. suspects.go says which jobs a lost result names.
-// Another write is charged to the job of its target, even if another job has made it. If several jobs share the write's lease
-// (per_target: many), all of them run again. Without such a job, and under acquire: on_write, the write is charged to all jobs
-// in hand. A job also runs again if its write is refused because the stored document has a higher fencing token.
+// A write that carries the ID of a job's lease is attributed to that job alone. Any other write is
+// attributed to the job with the same key, even if a different job made it. If no job has that key,
+// or the rule has "acquire: on_write", the write is attributed to all jobs at the worker.
+// suspects.go decides which jobs are listed in a dropped result.
+//
+// If several jobs share the write's lease ("per_target: many"), all of them are retried. A job is
+// also retried if its write was refused because the stored document has a higher fencing token.
 func (t *Table) WriteFailed(w FailedWrite) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -38,10 +47,11 @@ func (t *Table) WriteFailed(w FailedWrite) {
 	if w.Fault == LeaseRefused {
 		t.attributeToSuccessors(writers, w)
 		if len(writers) == 0 && t.staleLeases.has(w.LeaseID) {
-			return // the write is that of a lost job, which runs again
+			return // The write came from a stale attempt, whose job is already being retried.
 		}
-		// A write under the lease of a job that the worker still has was refused by the store or because of a stamp. The job
-		// is not to blame, so it gets another run.
+		// If the worker still has a job under this lease, the write was refused by the store or
+		// because of a document's stamp. That isn't the job's fault, so the job is retried. Without
+		// such a job, the refusal is permanent.
 		w.Fault = Permanent
 		if len(writers) > 0 {
 			w.Fault = Refused
@@ -68,7 +78,8 @@ func (t *Table) WriteFailed(w FailedWrite) {
 	}
 }
 
-// attributeByLeaseID charges a failed write to the jobs of the lease that it names. A lost job runs again in any case. t.mu must be held.
+// attributeByLeaseID attributes a failed write to the jobs that hold the lease whose ID it carries.
+// Stale attempts are unaffected, because their jobs are retried anyway. t.mu must be held.
 func (t *Table) attributeByLeaseID(w FailedWrite) {
 	if w.Fault == LeaseRefused {
 		w.Fault = Refused
@@ -76,7 +87,8 @@ func (t *Table) attributeByLeaseID(w FailedWrite) {
 	t.attributeToWriters(t.jobsWithLease(w.SentLeaseID), t.withHint(w))
 }
 
-// attributeToWriters charges a failed write to the jobs of its lease or its target. t.mu must be held.
+// attributeToWriters attributes a failed write to writers, the jobs that have the write's lease or
+// key. t.mu must be held.
 func (t *Table) attributeToWriters(writers []*job, w FailedWrite) {
 	if len(writers) == 1 && !w.Fault.AtServer() && !w.lacksLeaseID {
 		writers[0].writes.refusedOwn = true
@@ -88,7 +100,8 @@ func (t *Table) attributeToWriters(writers []*job, w FailedWrite) {
 	attributeToJobs(writers, w, refusal)
 }
 
-// attributeToJobs records a failed write with each job that may have made it. refusal is that of the jobs without a lease, or nil.
+// attributeToJobs records a failed write on each job in writers that may have made it. refusal is
+// non-nil if the write has already been attributed to jobs without a lease.
 func attributeToJobs(writers []*job, w FailedWrite, refusal *alerts.Refusal) {
 	if refusal == nil && !w.fromEndedAttempt {
 		refusal = alerts.NewLeasedRefusal(w.alert(), suspectsAmong(w, writers)...)
@@ -104,7 +117,8 @@ func attributeToJobs(writers []*job, w FailedWrite, refusal *alerts.Refusal) {
 		case w.Fault == Permanent, w.Fault == DroppedAfterRefusal && j.retryState().dropped >= maxDroppedWriteRetries:
 			blame(j)
 		case j.finishing && !w.Fault.AtServer():
-			// If the release succeeds, the job does not run again.
+			// The job's lease is being released. If the release succeeds, the job won't be retried,
+			// so also record the refusal as permanent.
 			blame(j)
 			j.recordFailedWrite(w)
 		default:
@@ -113,23 +127,26 @@ func attributeToJobs(writers []*job, w FailedWrite, refusal *alerts.Refusal) {
 	}
 }
 
-// mayHaveWritten reports whether the worker that has made a write may have the job in hand.
+// mayHaveWritten reports whether j could have made the write w: j is at the worker, and the worker
+// that sent w is allowed to use j's lease.
 func (j *job) mayHaveWritten(w FailedWrite) bool {
 	return j.state == atWorker && (w.MayUse == nil || w.MayUse(j.key.id))
 }
 
-// retryGrace is how long a worker may pause between two attempts of a write. An attempt also has the write timeout.
+// retryGrace is how long a worker may pause before retrying a refused write. If the write hasn't
+// succeeded after this time plus the write timeout, it counts as a dropped result.
 const retryGrace = 10 * time.Second
 
-// attributeToLastFinished handles a failed write while the worker has no job in hand, if an acknowledged job may still run. t.mu
-// must be held.
+// attributeToLastFinished handles a write that fails while the worker has no unacknowledged jobs.
+// It reports the write only if an already acknowledged job may still be running. t.mu must be held.
 func (t *Table) attributeToLastFinished(w FailedWrite) {
 	since := time.Since(t.unleased.lastFinish)
 	behindUnleased := since <= finishedRetention
 	if n := len(t.finished.all); n > 0 {
 		since = min(since, time.Since(t.finished.all[n-1].at))
 	}
-	// A lost run may have made the write, although the write has not got its lease.
+	// A stale attempt may have made the write, even though the write wasn't assigned to that
+	// attempt's lease.
 	mayBeStale := func() bool {
 		return w.SentLeaseID == "" && (len(t.byState[stale]) > 0 || t.staleLeases.mayWrite(w.TargetID, t.now()))
 	}
@@ -138,8 +155,9 @@ func (t *Table) attributeToLastFinished(w FailedWrite) {
 	}
 }
 
-// refusalOutsideJob describes a refused write while no job is in hand. The write may be a timer's, so a finished job is named only
-// if it has the write's key or lease. t.mu must be held.
+// refusalOutsideJob describes a write that was refused while the worker had no unacknowledged jobs.
+// The write may have come from a timer, so the description mentions a finished job only if that job
+// had the write's key or lease. t.mu must be held.
 func (t *Table) refusalOutsideJob(w FailedWrite) *alerts.Refusal {
 	last := t.unleased.last
 	if last != nil && last.Keyless.Has(w.TargetID) {
@@ -156,7 +174,8 @@ func (t *Table) refusalOutsideJob(w FailedWrite) *alerts.Refusal {
 	return alerts.NewRefusalOutsideJob(w.alert())
 }
 
-// attributeToFinished handles the failed write of a job that does not run again. t.mu must be held.
+// attributeToFinished reports a refused write whose job has finished and won't be retried. It
+// ignores writes that failed at the server. t.mu must be held.
 func (t *Table) attributeToFinished(w FailedWrite, refusal *alerts.Refusal) {
 	if !w.Fault.AtServer() {
 		t.alerts.AttributeToFinished(w.alert(), refusal)

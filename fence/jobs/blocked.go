@@ -8,32 +8,41 @@ import (
 	"go.uber.org/zap"
 )
 
-// AlertJobHung is the kind of alert for a lost job that blocks other jobs in a worker that nobody restarts.
+// AlertJobHung is the alert that is raised when a stale attempt blocks other jobs and no supervisor
+// will restart the worker.
 const AlertJobHung = "job_hung"
 
 const (
-	// hungAlertEvery is how often the alert is repeated while a lost job blocks other jobs.
+	// hungAlertEvery is how often the job_hung alert is repeated while a stale attempt is blocking
+	// other jobs.
 	hungAlertEvery = 5 * time.Minute
-	// blockedPositionTimeout is how long after its first delivery a job keeps its place in a sidecar that may not run its target.
-	// Other replicas then overtake the job.
+	// blockedPositionTimeout is how long a job keeps its position, counted from its first delivery,
+	// in a sidecar that is locked out of the job's key. After that, later jobs on other replicas
+	// can overtake it.
 	blockedPositionTimeout = 15 * time.Second
 )
 
-// These errors come with the cause of a job's wait, if this sidecar may not run the job's target.
+// These errors are added to the reason for a job's wait when this sidecar is locked out of the
+// job's key, for example by a stale attempt.
 var (
-	// ErrNeedsOtherReplica says that the job should be requeued at once, for another replica.
+	// ErrNeedsOtherReplica means that the job should be requeued immediately, so that another
+	// replica can run it.
 	ErrNeedsOtherReplica = errors.New("another replica should run this job")
-	// ErrKeyStalled says that no replica is known to run the target, and that the worker may run other targets.
+	// ErrKeyStalled means that this worker can't run jobs for the key and no other replica is known
+	// to be running them. The worker can still run jobs for other keys.
 	ErrKeyStalled = errors.New("no replica runs this target")
 )
 
-// lockedOutTooLong reports whether other replicas should stop waiting for a job that this sidecar may not run.
+// lockedOutTooLong reports whether this sidecar has been unable to run j for so long, because of a
+// stale attempt or a revoked lease, that other replicas should stop waiting for j.
 func (j *job) lockedOutTooLong() bool {
 	blocked := j.waitReason == whyStaleAttempt || j.t.now() < j.pausedUntil
 	return blocked && j.state < ready && time.Since(j.Since) >= blockedPositionTimeout
 }
 
-// errWaits is the package's errWaits, with advice about a job that waits for a lost job of its own target.
+// errWaits returns the lease_conflict error that explains why j is waiting. If a stale attempt
+// blocks j and the worker has no supervisor, the error may also wrap [ErrNeedsOtherReplica] or
+// [ErrKeyStalled], which tell the caller whether a requeue would help.
 func (j *job) errWaits(why waitReason, err error) error {
 	t := j.t
 	t.mu.Lock()
@@ -49,7 +58,8 @@ func (j *job) errWaits(why waitReason, err error) error {
 	return errWaits(why, err)
 }
 
-// alertHung raises the alert for a lost job that blocks another job, if the alert is due. t.mu must be held.
+// alertHung raises the job_hung alert for the stale attempt j, which is blocking another job. It
+// does nothing if the worker has a supervisor or the alert isn't due yet. t.mu must be held.
 func (j *job) alertHung() {
 	t, now := j.t, j.t.now()
 	if t.supervised || now < max(j.since+ackGrace, j.nextAlert) {

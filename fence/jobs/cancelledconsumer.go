@@ -8,10 +8,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// positionPollInterval is the interval at which [Table.RetainPositions] checks whether its reports have ended.
+// positionPollInterval is how often [Table.RetainPositions] checks whether its reports to the store
+// have completed.
 const positionPollInterval = 2 * time.Millisecond
 
-// stalePositionTimeout is how long a lost job keeps its place without a requeue. A poll for a cancellation can precede that requeue.
+// stalePositionTimeout is how long a cancelled consumer's job keeps its position after becoming
+// stale, if it isn't requeued. It allows time for the poll for a cancel request that can precede
+// the requeue.
 const stalePositionTimeout = cancelPollTimeout + time.Second
 
 // RetainPositions implements [Scheduler].
@@ -34,8 +37,9 @@ func (t *Table) RetainPositions(ctx context.Context, channel uint64, queue strin
 	}
 }
 
-// oldestOfCancelledConsumers returns the delivery time of the oldest job that a cancelled consumer still has, or zero. A job in hand
-// counts, because the worker may close its channel without finishing that job.
+// oldestOfCancelledConsumers returns the delivery time of the key's oldest job that still belongs
+// to a cancelled consumer, or zero if there is none. Jobs at the worker are included, because the
+// worker may close its channel without finishing them.
 func (w *waitReporter) oldestOfCancelledConsumers() (since time.Time) {
 	w.ofCancelledConsumers = slices.DeleteFunc(w.ofCancelledConsumers, (*job).positionReleased)
 	for _, j := range w.ofCancelledConsumers {
@@ -46,8 +50,9 @@ func (w *waitReporter) oldestOfCancelledConsumers() (since time.Time) {
 	return since
 }
 
-// positionReleased reports whether the job of a cancelled consumer needs its place no longer. A lost job keeps it until the note of its
-// requeue takes over, since the target is free meanwhile.
+// positionReleased reports whether j, a job of a cancelled consumer, no longer needs its position
+// reported to the store. A stale attempt keeps its position until a requeue marker replaces it,
+// because a later job could otherwise acquire the free key in between.
 func (j *job) positionReleased() bool {
 	isOverdue := j.state == stale && j.t.now() >= j.since+stalePositionTimeout
 	return j.requeued || j.state == over || isOverdue || j.countsAsRequeued()

@@ -7,16 +7,17 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/alerts"
 )
 
-// cancelPollEvery is the shortest time between two polls of a job that is held back.
+// cancelPollEvery is the minimum interval at which a blocked job polls the store for a cancel
+// request.
 const cancelPollEvery = time.Second
 
-// cancelPolls limits how often a job polls for a request to cancel it. The limit belongs to the
-// message, since a job that is held back can be requeued and redelivered all the time. The table's
-// lock guards it.
+// cancelPolls rate-limits the polls for cancel requests. The limit is per message rather than per
+// delivery, because a blocked job can be requeued and redelivered continually. It is guarded by the
+// table's mutex.
 type cancelPolls struct {
-	// next has the boot time at which each message may poll again.
+	// next maps each message to the earliest time at which it may poll again, on the boot clock.
 	next map[alerts.JobKey]time.Duration
-	// nextSweep is the boot time at which past times are next deleted from next.
+	// nextSweep is when expired entries are next deleted from the map, on the boot clock.
 	nextSweep time.Duration
 }
 

@@ -9,7 +9,8 @@ import (
 	"github.com/starintel/fencerider/fence/sorted"
 )
 
-// Deadlines of a target that are no boot times.
+// Special deadline values, which mean "at the next periodic check" and "never" instead of a time on
+// the boot clock.
 const (
 	atNextCheck time.Duration = math.MinInt64
 	never       time.Duration = math.MaxInt64
@@ -19,13 +20,15 @@ func byDeadline(a, b *keyState) int {
 	return cmp.Or(cmp.Compare(a.deadline, b.deadline), cmp.Compare(a.number, b.number))
 }
 
-// checkSchedule has the targets that a periodic check must look at.
+// checkSchedule tracks when the periodic check must visit each key.
 type checkSchedule struct {
-	// next has the targets for the next check. later has the others that have a deadline, the earliest first.
+	// next lists the keys that the next check must visit. later lists the other keys that have a
+	// deadline, earliest first.
 	next, later []*keyState
 }
 
-// schedule sets the deadline of a target, unless the next check looks at that target anyway.
+// schedule sets the time at which the periodic check must visit k. It does nothing if k is already
+// scheduled for the next check.
 func (a *checkSchedule) schedule(k *keyState, deadline time.Duration) {
 	if k.deadline == atNextCheck {
 		return
@@ -41,7 +44,7 @@ func (a *checkSchedule) schedule(k *keyState, deadline time.Duration) {
 	}
 }
 
-// takeDue removes and returns the targets whose deadlines have come.
+// takeDue removes the keys that are due for a check from the schedule, and returns them.
 func (a *checkSchedule) takeDue(now time.Duration) []*keyState {
 	for len(a.later) > 0 && a.later[0].deadline <= now {
 		a.schedule(a.later[0], atNextCheck)
@@ -54,8 +57,11 @@ func (a *checkSchedule) takeDue(now time.Duration) []*keyState {
 	return due
 }
 
-// nextDeadline returns when a target must be checked if none of its jobs changes. A place in the store can end without an
-// event, as when the sidecar becomes passive. So each check looks at such targets, of which there are about maxPositions.
+// nextDeadline returns when the key must next be checked, assuming that none of its jobs changes.
+//
+// A key that has a position in the store is visited by every check, because the position can become
+// invalid without any event, for example when the sidecar turns passive. There are at most about
+// maxPositions such keys.
 func (k *keyState) nextDeadline() time.Duration {
 	if w := &k.reporter; !w.idle() || w.caughtUp != 0 || len(w.ofCancelledConsumers)+len(k.markerUnrequested) > 0 {
 		return atNextCheck
@@ -70,8 +76,9 @@ func (k *keyState) nextDeadline() time.Duration {
 	return deadline
 }
 
-// checkKeys reports waiting jobs to the store, wakes jobs whose pause has ended or whose poll for a cancellation is
-// due, and removes idle targets. t.mu must be held.
+// checkKeys is the per-key part of the periodic check. It reports waiting jobs to the store, wakes
+// jobs whose backoff has elapsed or that should poll for a cancel request, and deletes idle keys.
+// t.mu must be held.
 func (t *Table) checkKeys(now time.Duration) {
 	due := t.schedule.takeDue(now)
 	t.positions = 0
@@ -81,7 +88,8 @@ func (t *Table) checkKeys(now time.Duration) {
 		}
 	}
 	if len(due) > maxRefreshes {
-		// Not all of these may be refreshed in this check, so the most overdue ones go first.
+		// There may be too many keys to refresh all their positions in this check, so start with
+		// the most overdue.
 		slices.SortFunc(due, func(a, b *keyState) int { return cmp.Compare(a.reporter.next, b.reporter.next) })
 	}
 	t.markWaitingJobs(now)
@@ -102,7 +110,8 @@ func (t *Table) checkKeys(now time.Duration) {
 	}
 }
 
-// markWaitingJobs marks the jobs that have not got their leases at once.
+// markWaitingJobs sets the waited flag on new jobs that didn't get their leases promptly, which
+// makes them eligible to be reported to the store.
 func (t *Table) markWaitingJobs(now time.Duration) {
 	for _, j := range slices.Clone(t.fresh) {
 		timeout := checkEvery
@@ -114,7 +123,8 @@ func (t *Table) markWaitingJobs(now time.Duration) {
 	}
 }
 
-// reportNewPositions reports further targets while there is room for their places, the targets with the oldest waiting jobs first.
+// reportNewPositions starts reporting more keys to the store until maxPositions is reached,
+// beginning with the keys whose jobs have waited longest.
 func (t *Table) reportNewPositions() {
 	if t.opts.Pool.Passive() {
 		return
@@ -124,7 +134,8 @@ func (t *Table) reportNewPositions() {
 			if t.positions >= maxPositions {
 				return
 			}
-			// A failed report is retried by checkKey, in the order of the retries' times.
+			// Skip keys whose last report failed. checkKey retries those reports in the order in
+			// which they become due.
 			if (j.state < atWorker || j.expiredInOutage) && j.key.reporter.err == nil {
 				t.startReport(j.key)
 			}
@@ -132,7 +143,8 @@ func (t *Table) reportNewPositions() {
 	}
 }
 
-// checkKey does what is due for a target, and sets its next deadline.
+// checkKey does the periodic work for one key, and then either schedules the key's next check or
+// deletes the key if it is idle.
 func (t *Table) checkKey(k *keyState, now time.Duration) {
 	if k.reporter.caughtUp != 0 && now >= k.reporter.caughtUp {
 		k.reporter.caughtUp = 0
@@ -146,7 +158,8 @@ func (t *Table) checkKey(k *keyState, now time.Duration) {
 		return
 	}
 	k.reporter.release(len(k.reporter.retainedLeases))
-	// The late call of an ended job can put a deleted target on the agenda. Its identity may have a new record by then.
+	// A late call on a finished job can reschedule a key that was already deleted. The identity may
+	// have a new keyState by then, which must not be deleted.
 	if t.keys[k.id] == k {
 		delete(t.keys, k.id)
 	}

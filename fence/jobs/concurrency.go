@@ -3,16 +3,17 @@ package jobs
 import "slices"
 
 // With FENCERIDER_CONCURRENCY, a job waits in the sidecar without a lease until its worker has a
-// free thread. If such a job kept its position in the order across sidecars, its key would be idle
-// until then. So the job gives way: its position is not reported to the store, and a free key goes
-// to the oldest job whose worker can start it.
+// free thread. If such a job kept its position in the order across sidecars, its key would sit idle
+// until then. The job therefore lets others overtake it: its position isn't reported to the store,
+// and a free key goes to the oldest job whose worker can start it.
 
-// busyRequestsPerThread limits how long a job can be overtaken. A job stops giving way once this
-// many of its lease requests, multiplied by [Request.Concurrency], have found the key busy.
+// busyRequestsPerThread limits how long a job can be overtaken by jobs on other replicas. Once the
+// job's lease requests have found the key busy busyRequestsPerThread × [Request.Concurrency] times,
+// the job starts reporting its position.
 const busyRequestsPerThread = 16
 
-// mayBeOvertaken reports whether later jobs of the key may overtake j at other replicas. It is always
-// false if [Request.Concurrency] is zero.
+// mayBeOvertaken reports whether later jobs with the same key may overtake j on other replicas. It
+// is always false if [Request.Concurrency] is zero.
 func (j *job) mayBeOvertaken() bool {
 	if j.busyRequests >= busyRequestsPerThread*j.Concurrency {
 		return false
@@ -21,18 +22,21 @@ func (j *job) mayBeOvertaken() bool {
 	if j.Redelivered || j.ran {
 		return false
 	}
-	// The holder of the key cannot see a job that gives way. Under yield_after, a hung attempt would
-	// then keep its lease for as long as this worker is busy.
+	// The key's holder can't see a job whose position isn't reported. Under yield_after, a hung
+	// attempt would then keep its lease for as long as this worker is busy, so report the job once
+	// it has waited that long.
 	if limit := j.Decision.YieldAfter; limit > 0 && j.t.now() >= j.since+limit {
 		return false
 	}
-	// A job is awaited only while its worker has a free thread. It needs a position only after it
-	// has found its key busy, because its lease request carries the position until then.
+	// Await is called for a job only while its worker has a free thread. Even then, the job's
+	// position needs reporting only after it has found its key busy, because until then the lease
+	// request itself carries the position.
 	return !j.awaited || j.busyRequests == 0
 }
 
-// waitsForThread reports whether [Request.Concurrency] keeps j from requesting its lease. atWorker
-// is the number of unacknowledged jobs that the worker has on j's channel.
+// waitsForThread reports whether j can't request its lease yet because the worker has reached
+// [Request.Concurrency]. unacked is the number of unacknowledged jobs that the worker has on j's
+// channel.
 func (j *job) waitsForThread(unacked int) bool {
 	if j.Concurrency == 0 || unacked < j.Concurrency || j.state != waiting {
 		return false

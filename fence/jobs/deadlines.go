@@ -6,31 +6,33 @@ import (
 	"time"
 )
 
-// The end of a job restarts the time limits of all jobs that the worker received after it, and every
-// periodic check enforces the limits. A worker can have thousands of jobs, so neither does its work
-// for each of them:
+// When a job finishes, the timeouts of all jobs that the worker received after it start over, and
+// every periodic check enforces the timeouts. A worker can have thousands of jobs, so both
+// operations avoid per-job work:
 //
-//   - A restart is recorded once. A job applies it when its limit is next read.
-//   - A check skips a job until the earliest time at which its limit can be exceeded.
+//   - A timeout restart is recorded once, and each job applies it lazily when its timeout is next
+//     read.
+//   - The periodic check skips a job until the earliest time at which it could time out.
 
-// deadlineRestart gives a new deadline to the jobs that were at the worker when it was recorded, and
-// whose entry is greater than after.
+// deadlineRestart is a recorded restart of job timeouts. It sets a new deadline for every job that
+// was at the worker at the time, and whose job.entry is greater than the after field.
 type deadlineRestart struct {
 	after    uint64
 	deadline time.Duration
-	// number counts the restarts of a table.
+	// number is the restart's sequence number within the table.
 	number uint64
 }
 
-// deadlineRestarts has the restarts that some job may not have applied yet.
+// deadlineRestarts holds the timeout restarts that some jobs may not have applied yet.
 type deadlineRestarts struct {
-	// pending is sorted by both after and number, because a restart replaces the earlier ones that
-	// cover no other jobs.
+	// pending is sorted by after and by number at the same time. The two orders agree, because a
+	// new restart replaces every earlier restart whose jobs it fully covers.
 	pending []deadlineRestart
 	count   uint64
 }
 
-// firstFrom returns the index of the first restart that spares the job with the given entry.
+// firstFrom returns the index of the first pending restart that doesn't apply to the job with the
+// given entry number.
 func (r *deadlineRestarts) firstFrom(entry uint64) int {
 	return sort.Search(len(r.pending), func(i int) bool { return r.pending[i].after >= entry })
 }
@@ -40,17 +42,21 @@ func (r *deadlineRestarts) add(after uint64, deadline time.Duration) {
 	r.pending = append(r.pending[:r.firstFrom(after)], deadlineRestart{after, deadline, r.count})
 }
 
-// attemptChecks is what the table needs to check the time limit and the lease of a job at the worker.
+// attemptChecks is the state that the periodic check needs to monitor the timeout and the lease of
+// a job at the worker.
 type attemptChecks struct {
-	// checkAt is the boot time until which the periodic check skips the job, unless leaseLost is closed.
+	// checkAt is the time, on the boot clock, until which the periodic check skips the job. The job
+	// is checked earlier if leaseLost is closed.
 	checkAt   time.Duration
 	leaseLost <-chan struct{}
-	// restartsApplied is the number of the latest restart that the job's limit reflects.
+	// restartsApplied is the sequence number of the latest timeout restart that has been applied to
+	// the job.
 	restartsApplied uint64
 }
 
-// applyRestarts brings the deadline of a job at the worker up to date. Call it before reading or
-// changing the progress of j.limit. t.mu must be held.
+// applyRestarts updates the deadline of a job at the worker with any timeout restarts recorded
+// since the last call. Call it before reading or changing the elapsed time in j.limit. t.mu must be
+// held.
 func (j *job) applyRestarts() {
 	r := &j.t.restarts
 	if j.state != atWorker || j.restartsApplied == r.count {
@@ -62,20 +68,23 @@ func (j *job) applyRestarts() {
 	j.restartsApplied = r.count
 }
 
-// restartLaterDeadlines restarts the time limit of the jobs that were handed out after j. They may
-// have waited for j in the client's buffer. Each gets the longest of these limits: the given one, its
-// own, those of the jobs ahead of it, and [timelimit.Limit.OwnTimeout] of any job at the worker.
+// restartLaterDeadlines restarts the timeouts of the jobs that were delivered after j, because they
+// may have been waiting behind j in the client's prefetch buffer. Each job's new timeout is the
+// longest of the timeout argument, its own timeout, the timeouts of the jobs ahead of it, and the
+// [timelimit.Limit.OwnTimeout] of any job at the worker.
 func (j *job) restartLaterDeadlines(timeout time.Duration) {
 	t, delivered := j.t, j.t.byState[atWorker]
 	if j.state < atWorker || len(delivered) == 0 {
 		return
 	}
-	// A stale attempt is not in the list, so all jobs at the worker count as later.
+	// If j is stale, it is no longer in the list of delivered jobs, so treat every job at the
+	// worker as later than j.
 	var after uint64
 	if j.state == atWorker {
 		after = j.entry
 	}
-	// The jobs that share the lease of a timed-out job end with it, so they keep their deadlines.
+	// Jobs that share a lease with a timed-out job lose that lease too, so their timeouts aren't
+	// restarted.
 	var sameLease []*job
 	if j.limit.Exceeded() {
 		sameLease = t.byLease[j.ref.LeaseID]
@@ -103,8 +112,8 @@ func (j *job) restartLaterDeadlines(timeout time.Duration) {
 	}
 }
 
-// checkAttempts enforces the time limits of the jobs at the worker, and notices the loss of their
-// leases. passed is the time since the last check. t.mu must be held.
+// checkAttempts enforces the timeouts of the jobs at the worker, and marks jobs that have lost
+// their leases as stale. passed is the time since the previous check. t.mu must be held.
 func (t *Table) checkAttempts(now, passed time.Duration) {
 	draining := t.draining()
 	isDue := func(j *job) bool {
@@ -130,8 +139,8 @@ func (t *Table) checkAttempts(now, passed time.Duration) {
 	}
 }
 
-// nextCheckAt returns the earliest time at which a job that was just checked can exceed its limit.
-// An event that starts the count for yield_after must reset j.checkAt.
+// nextCheckAt returns the earliest time at which j, which has just been checked, could time out.
+// Any event that starts the yield_after countdown must reset j.checkAt.
 func (j *job) nextCheckAt(now time.Duration, draining bool) time.Duration {
 	deadline, isDue := j.limit.Due(now)
 	mayHaveWaiter := j.hasRemoteWaiter || len(j.key.jobs) > 1 || draining
@@ -139,7 +148,8 @@ func (j *job) nextCheckAt(now time.Duration, draining bool) time.Duration {
 	case isDue, mayHaveWaiter && j.limit.MayYield():
 		return atNextCheck
 	case j.limit.Hard():
-		// A restart can move the deadline forward, but leaves the job at least its own limit.
+		// A timeout restart can make the deadline earlier, but it always leaves the job at least
+		// its own full timeout.
 		return min(deadline, now+j.limit.Timeout())
 	default:
 		return never

@@ -9,57 +9,74 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Package dispatch delays the requeue of a job that a quorum queue has counted too often. For other jobs, a staying
-// job is a requeued one: the oldest of its target leaves its note, and none reports a place. So it never stops another job for
-// more than 2 s. The oldest one reads the places in the store:
+// When a consumer goes away, package dispatch defers the requeue of any job whose delivery count in
+// a quorum queue is already high. Other jobs treat a deferred job as if it had been requeued: the
+// oldest deferred job of each key leaves a requeue marker, and no deferred job reports a position.
+// A deferred job therefore never blocks another job for more than 2 seconds.
 //
-//	it finds                                           the job
-//	no earlier job that is requeued                    awaits the lease, and goes back alone when it gets that lease
-//	an earlier one, while the target is in use         waits
-//	an earlier one that nobody takes                   waits for [DeferTimeouts], and goes back with its whole line
-//	that the sidecar has become passive                goes back with its line at once
-//	that this sidecar may not run the target anyway    goes back with its line after the longer patience
+// The oldest deferred job polls the key's positions in the store, and acts on what it finds:
 //
-// A job that is purged, or that a consumer without a sidecar takes, looks like one that nobody takes. So the staying job
-// overtakes it in the store before the line goes back.
+//   - If no earlier job has been requeued, it waits for the lease, and is requeued on its own once
+//     it acquires the lease.
+//   - If an earlier job has been requeued and the key is in use, it keeps waiting.
+//   - If no consumer takes the earlier job, it waits for [DeferTimeouts], and is then requeued
+//     along with the key's whole backlog.
+//   - If the sidecar has become passive, it is requeued with the backlog immediately.
+//   - If this sidecar is locked out of the key anyway, it is requeued with the backlog after the
+//     longer of the two timeouts.
+//
+// An earlier job that was purged, or taken by a consumer without a sidecar, looks the same as a job
+// that no consumer takes. The deferred job therefore overtakes it in the store before the backlog
+// is requeued.
 
-// The pause between two reads of a target's places is a tenth of the wait so far, within these bounds. Later jobs wait for
-// a requeued one for 2 s, so the longest pause keeps the order.
+// A deferred job polls its key's positions at an interval of one tenth of the time it has waited,
+// clamped to these bounds. Later jobs wait 2 seconds for a requeued job, so even the longest
+// interval preserves the order.
 const (
 	minPositionPollPause = 10 * time.Millisecond
 	maxPositionPollPause = time.Second
 )
 
-// ErrRequeueBacklog ends the wait of a staying job. The caller requeues it together with the later staying jobs of its target.
+// ErrRequeueBacklog is returned by [Job.Await] for a job whose requeue was deferred. The caller
+// must now requeue that job, along with all later deferred jobs for the same key.
 var ErrRequeueBacklog = errors.New("the staying jobs of this target go back together")
 
-// DeferTimeouts is how long a staying job waits while its target is free, and no consumer takes an earlier job from the queue.
+// DeferTimeouts limit how long a job's requeue is deferred while its key is free, but no consumer
+// fetches the key's earlier job from the queue.
 type DeferTimeouts struct {
-	// Contended applies while any consumer has a later job of the target, which may keep it from fetching the earlier one.
+	// Contended applies while some consumer holds a later job for the key, which may prevent that
+	// consumer from fetching the earlier job. Idle applies otherwise.
 	Contended, Idle time.Duration
 }
 
-// deferredRequeue is the state of a job whose consumer has ended; see [Job.Stay].
+// deferredRequeue is the state of a job whose consumer is gone and whose requeue has been
+// postponed; see [Job.DeferRequeue].
 type deferredRequeue struct {
 	DeferTimeouts
-	// began is the boot time of the call of Stay.
+	// began is when DeferRequeue was called, on the boot clock.
 	began time.Duration
-	// cancelAcquire cancels the wait for the lease. It is nil while the job waits for earlier jobs instead.
+	// cancelAcquire cancels the job's wait for the lease. It is nil while the job is waiting for
+	// earlier jobs instead.
 	cancelAcquire context.CancelFunc
-	// overtakes is set once nobody has taken an earlier job for the whole patience. That job may be gone, and only a grant makes
-	// the store stop waiting for it.
+	// overtakes is set once the Idle timeout has passed without any consumer taking the earlier
+	// job. That job may no longer exist, and the store stops waiting for it only after granting the
+	// lease to a later job.
 	overtakes bool
 }
 
-// deferredJobs is what the staying jobs of a target have in common.
+// deferredJobs is the state shared by all jobs of one key whose requeues are deferred.
 type deferredJobs struct {
-	// first is the oldest one. Its note in the store keeps the place of all.
+	// first is the key's oldest deferred job. Its requeue marker holds the position for all of the
+	// key's deferred jobs.
 	first *job
-	// lastRequeued is the digest of the one that has gone back last.
+	// lastRequeued is the digest of the deferred job that was requeued most recently.
 	lastRequeued string
-	// missing is the delivery time of the requeued job that they wait for.
+	// missing is the delivery time of the earlier, requeued job that the deferred jobs are waiting
+	// for.
 	missing time.Time
-	// These are the boot times at which that job was found, the target was last in use, and no later job was waiting.
+	// foundAt is when the missing job was first seen in the store, and lastInUse is when the key
+	// was last in use. lastUncontended is the last time at which the key was in use or had no later
+	// job waiting for it. All are on the boot clock.
 	foundAt, lastInUse, lastUncontended time.Duration
 }
 
@@ -70,13 +87,15 @@ func (j *job) DeferRequeue(p DeferTimeouts) {
 	j.deferred, j.waitReason = &deferredRequeue{DeferTimeouts: p, began: j.t.now()}, whyRequeueDeferred
 }
 
-// countsAsRequeued reports whether j is a staying job for which other jobs wait only as long as for a requeued one.
+// countsAsRequeued reports whether j is a deferred job that other jobs should treat as already
+// requeued, which limits how long they wait for it.
 func (j *job) countsAsRequeued() bool {
 	first := j.key.deferred.first
 	return j.deferred != nil && j.deferred.cancelAcquire == nil && first != nil && first.state != over
 }
 
-// awaitDeferredRequeue is Await for a staying job.
+// awaitDeferredRequeue implements Await for a job whose requeue is deferred. It returns nil once
+// the job is next in line for its key.
 func (j *job) awaitDeferredRequeue(ctx context.Context, s *deferredRequeue) error {
 	t := j.t
 	for {
@@ -98,7 +117,9 @@ func (j *job) awaitDeferredRequeue(ctx context.Context, s *deferredRequeue) erro
 	}
 }
 
-// awaitLeaseOrMissingJob waits for the lease, which shows that the job's turn has come. It gives up when an earlier job is missing.
+// awaitLeaseOrMissingJob waits for j's lease, whose grant shows that j is next in line. It gives
+// up, and sets missing, if the store is reserving the key for an earlier job that no sidecar has
+// received.
 func (j *job) awaitLeaseOrMissingJob(ctx context.Context, s *deferredRequeue) (missing bool, err error) {
 	acquireCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -119,7 +140,8 @@ func (j *job) awaitLeaseOrMissingJob(ctx context.Context, s *deferredRequeue) (m
 	return err != nil && acquireCtx.Err() != nil && ctx.Err() == nil, err
 }
 
-// onEarlierJobMissing is called while the target is free, and kept for an earlier job that no sidecar has.
+// onEarlierJobMissing is called when j's key is free, but the store is reserving it for an earlier,
+// requeued job that no sidecar has received yet.
 func (j *job) onEarlierJobMissing(cause error) {
 	j.t.mu.Lock()
 	if j.deferred != nil && j.deferred.cancelAcquire != nil && !j.deferred.overtakes {
@@ -129,7 +151,8 @@ func (j *job) onEarlierJobMissing(cause error) {
 	j.OnWait(cause)
 }
 
-// awaitEarlier waits until consumers have taken all earlier jobs that stay or were requeued.
+// awaitEarlier blocks until consumers have received all of the key's earlier jobs that were
+// deferred or requeued.
 func (j *job) awaitEarlier(ctx context.Context, s *deferredRequeue) error {
 	if err := j.awaitPosition(ctx); err != nil {
 		return j.recordAcquireError(err)
@@ -151,7 +174,8 @@ func (j *job) awaitEarlier(ctx context.Context, s *deferredRequeue) error {
 	}
 }
 
-// leadDeferredJobs reports whether j is the oldest staying job of its target. That job leaves its note in the store.
+// leadDeferredJobs reports whether j is the oldest deferred job of its key. If so, it also leaves a
+// requeue marker for j in the store.
 func (j *job) leadDeferredJobs() bool {
 	j.t.mu.Lock()
 	defer j.t.mu.Unlock()
@@ -164,8 +188,8 @@ func (j *job) leadDeferredJobs() bool {
 	return true
 }
 
-// checkEarlier looks for an earlier job that no consumer has taken. It returns the pause before the next check, or zero if the
-// wait is over.
+// checkEarlier queries the store for an earlier, requeued job that no consumer has received. It
+// returns the delay before the next check, or zero if j should stop waiting.
 func (j *job) checkEarlier(ctx context.Context, s *deferredRequeue) (time.Duration, error) {
 	t := j.t
 	if t.opts.Order == nil {
@@ -192,7 +216,8 @@ func (j *job) checkEarlier(ctx context.Context, s *deferredRequeue) (time.Durati
 	}
 	pause := min(max((now-all.foundAt)/10, minPositionPollPause), maxPositionPollPause)
 	if inUse || len(places.Waiting) == 0 {
-		all.lastUncontended = now + pause // a job that begins to wait during the pause counts from its end
+		// If a later job starts waiting before the next poll, count its wait from that poll.
+		all.lastUncontended = now + pause
 	}
 	switch {
 	case now >= all.lastUncontended+s.Contended:
@@ -204,11 +229,13 @@ func (j *job) checkEarlier(ctx context.Context, s *deferredRequeue) (time.Durati
 	return pause, nil
 }
 
-// updateMissing returns the delivery time of the oldest requeued job before since, or zero. An overtaken job may be gone for good,
-// so it counts only if it has just left this stay.
+// updateMissing finds the oldest requeued job that was delivered before since, and returns its
+// delivery time, or zero if there is none. A job that has already been overtaken may no longer
+// exist, so it counts only if it is the deferred job that this sidecar requeued last.
 func (all *deferredJobs) updateMissing(places leaseclient.Places, since time.Time, now time.Duration) (missing time.Time) {
 	foreign := func(r leaseclient.ReturnedJob) bool { return r.Digest != all.lastRequeued }
-	// The store rounds times to microseconds, and has the staying job's own note, too.
+	// The store also lists the deferred job's own requeue marker, with its time rounded to
+	// microseconds. Subtract a microsecond to exclude that marker.
 	earliest := since.Add(-time.Microsecond)
 	for _, r := range slices.Concat(places.Returned, slices.DeleteFunc(places.Overtaken, foreign)) {
 		if r.Since.Before(earliest) {

@@ -9,12 +9,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A lost run forfeits the name of its lease: a message with that name can ask to be withheld, although it needs no lease. That
-// is safe only if the name means this run alone, and the job runs again. So these names are never forfeited:
+// A message that needs no lease can still carry a lease ID and ask to be discarded if its attempt
+// is stale. Discarding it is safe only if the lease ID identifies exactly one attempt, and the job
+// will be retried. Messages are therefore never discarded for these leases:
 //
-//   - a lease that can serve several runs: a fixed or adopted one, a worker's own, or one under per_target: many;
-//   - the lease of a run whose ack, reject or requeue has counted;
-//   - a lease from the state file, which can list a job that was acknowledged.
+//   - A lease that can serve several attempts: a lease on a fixed key, an adopted lease, a lease
+//     that the worker acquired itself, or a lease under "per_target: many".
+//   - The lease of an attempt whose ack, reject or requeue took effect.
+//   - A lease restored from the state file, because that file can list jobs that were already
+//     acknowledged.
 
 // ShouldDiscard implements [Scheduler].
 func (t *Table) ShouldDiscard(leaseID string) (leaseclient.Ref, bool) {
@@ -42,30 +45,34 @@ func (t *Table) ShouldDiscard(leaseID string) (leaseclient.Ref, bool) {
 	return *l.discardable, true
 }
 
-// retryAfterDiscard makes a job run again whose message is withheld. The store may still accept the run's acknowledgement
-// for a moment. t.mu must be held.
+// retryAfterDiscard forces a retry of a job, because one of its messages is being discarded.
+// Without this, the store could briefly still accept the attempt's acknowledgment, and the message
+// would be lost. t.mu must be held.
 func (j *job) retryAfterDiscard() {
 	if !j.requeued && j.ack != ackAbandoned {
 		j.forcedRetry = cmp.Or(j.failureCause(), MessageWithheld)
 	}
 }
 
-// maxStaleLeases bounds the leases of lost runs that a table remembers.
+// maxStaleLeases limits how many leases of stale or retried attempts the table remembers.
 const maxStaleLeases = 4096
 
-// staleLease is the lease of a run that has ended without an acknowledgement that counts, at the boot time at.
+// staleLease is the lease of an attempt that ended without an effective acknowledgment. The at
+// field is when the attempt ended, on the boot clock.
 type staleLease struct {
 	id, targetID string
 	at           time.Duration
-	// discardable is the lease, if a message that names it can be withheld.
+	// discardable refers to the lease if messages that carry its ID may be discarded. Otherwise it
+	// is nil.
 	discardable *leaseclient.Ref
 }
 
-// staleLeases has the leases of the latest runs that were lost or repeated, the oldest first. The refusal of such a run's write
-// can come after its job is over.
+// staleLeases remembers the leases of recent attempts that became stale or were retried, oldest
+// first. A write from such an attempt can be refused after the job's own record has been removed.
 type staleLeases struct{ leases []staleLease }
 
-// add records the lease of a run, and whether the run forfeits its name.
+// add records the lease of a stale or retried attempt. discardable says whether messages that carry
+// the lease's ID may be discarded.
 func (p *staleLeases) add(ref leaseclient.Ref, now time.Duration, discardable bool) {
 	if ref.LeaseID == "" {
 		return
@@ -78,19 +85,21 @@ func (p *staleLeases) add(ref leaseclient.Ref, now time.Duration, discardable bo
 	p.leases = p.leases[max(0, len(p.leases)-maxStaleLeases):]
 }
 
-// has reports whether a run under a lease was lost or repeated.
+// has reports whether an attempt under the given lease became stale or was retried.
 func (p *staleLeases) has(leaseID string) bool {
 	return slices.ContainsFunc(p.leases, func(l staleLease) bool { return l.id == leaseID })
 }
 
-// mayWrite reports whether one of the runs may still write for a target, or for any if targetID is empty.
+// mayWrite reports whether one of the remembered attempts is recent enough that it may still write
+// to the given key. An empty targetID matches any key.
 func (p *staleLeases) mayWrite(targetID string, now time.Duration) bool {
 	return slices.ContainsFunc(p.leases, func(l staleLease) bool {
 		return (targetID == "" || l.targetID == targetID) && now <= l.at+UnobservedJobTimeout
 	})
 }
 
-// discardableLease returns the record of a forfeited lease, or nil.
+// discardableLease returns the entry for the given lease if messages that carry its ID may be
+// discarded, and nil otherwise.
 func (p *staleLeases) discardableLease(leaseID string) *staleLease {
 	i := slices.IndexFunc(p.leases, func(l staleLease) bool { return l.discardable != nil && l.id == leaseID })
 	if i < 0 {
@@ -99,7 +108,8 @@ func (p *staleLeases) discardableLease(leaseID string) *staleLease {
 	return &p.leases[i]
 }
 
-// keepMessages takes back the forfeit of a run whose lease has ended just behind its acknowledgement.
+// keepMessages stops discarding messages that carry the given lease ID. It is for an attempt that
+// lost its lease just after being acknowledged, and therefore won't be retried.
 func (p *staleLeases) keepMessages(leaseID string) {
 	if l := p.discardableLease(leaseID); l != nil {
 		l.discardable = nil

@@ -13,21 +13,21 @@ const (
 	AlertJobFailing = alerts.KindFailing
 	AlertSuperseded = alerts.KindSuperseded
 	AlertSharedLock = alerts.KindSharedLock
-	// AlertJobRefused is for a job that has had a write refused in several runs.
+	// AlertJobRefused is raised for a job whose writes were refused in several attempts.
 	AlertJobRefused = "job_refused"
 )
 
-// Label names a job for an operator.
+// Label identifies a job in output for operators.
 type Label = alerts.Label
 
-// DroppedResult is an entry of [Table.DroppedResults].
+// DroppedResult describes a refused write whose job won't be retried; see [Table.DroppedResults].
 type DroppedResult = alerts.DroppedResult
 
 func (j *job) label() Label {
 	return Label{Queue: j.Queue, Kind: j.Kind, MessageID: j.MessageID, Title: j.Decision.Title}
 }
 
-// alert returns what an alert says of the write.
+// alert converts the failed write to the form that package alerts uses.
 func (w FailedWrite) alert() alerts.Write {
 	return alerts.Write{
 		Key: w.Key, Document: w.Document, TargetID: w.TargetID, Cause: w.Cause, Lock: w.Lock, Temporary: w.Fault == Refused,
@@ -35,21 +35,24 @@ func (w FailedWrite) alert() alerts.Write {
 	}
 }
 
-// hasJobFor reports whether a write has the target of a job in hand, or of one that has just finished. t.mu must be held.
+// hasJobFor reports whether w has the same key as a job that is at the worker or has just finished.
+// t.mu must be held.
 func (t *Table) hasJobFor(w FailedWrite) bool {
 	hasKey := func(j *job) bool { return j.key.id.TargetID == w.TargetID }
 	return slices.ContainsFunc(t.byState[atWorker], hasKey) || t.finished.recent(w.Lock) != nil
 }
 
-// mayBeOfBatch reports whether each target of a write's bulk may be that of a job with an unknown key. A job with a lease is
-// the likelier author. t.mu must be held.
+// mayBeOfBatch reports whether each key in w's bulk request could belong to a separate job whose
+// key is unknown. It returns false if a job with a lease could have made the write, because that is
+// more likely. t.mu must be held.
 func (t *Table) mayBeOfBatch(w FailedWrite) bool {
 	hasLeasedWriter := w.SentLeaseID != "" || len(t.byState[atWorker]) > 0
 	return w.TargetID != "" && !hasLeasedWriter && w.Bulk.MayBeBatchOf(t.jobsOfUnknownKeys())
 }
 
-// jobsOfUnknownKeys counts the jobs without a lease that may have made a write, and whose messages cannot be searched for its
-// target. Jobs that a rule exempts do not count, since they are meant to make no fenced write. t.mu must be held.
+// jobsOfUnknownKeys counts the jobs without a lease that may have made a write, and whose messages
+// can't be searched for the write's key. Jobs that a rule exempts from leases aren't counted,
+// because they aren't supposed to make fenced writes. t.mu must be held.
 func (t *Table) jobsOfUnknownKeys() (n int) {
 	all := &t.unleased
 	for _, u := range all.atWorker {
@@ -63,21 +66,25 @@ func (t *Table) jobsOfUnknownKeys() (n int) {
 	return n
 }
 
-// DroppedResults returns the latest lost results, the newest first.
+// DroppedResults returns the most recent dropped results (refused writes whose jobs weren't
+// retried), newest first.
 func (t *Table) DroppedResults() []DroppedResult {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.alerts.DroppedResults()
 }
 
-// Advise logs and lists the hint of a write that observe mode lets pass. It charges no job.
+// Advise logs and stores the policy advice for a write that was allowed only because the sidecar is
+// in observe mode. It doesn't attribute the write to any job.
 func (t *Table) Advise(w FailedWrite) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.withHint(w)
 }
 
-// withHint adds the hint of a permanent refusal to its cause, and tells the operator. t.mu must be held.
+// withHint returns w with its policy advice appended to the cause, and reports that advice to the
+// operator. It returns w unchanged unless the refusal is permanent and has advice. t.mu must be
+// held.
 func (t *Table) withHint(w FailedWrite) FailedWrite {
 	if advice := w.Hint.String(); w.Fault == Permanent && advice != "" {
 		t.alerts.Advise(t.opts.Policy(), w.Hint, w.alert())
@@ -86,7 +93,7 @@ func (t *Table) withHint(w FailedWrite) FailedWrite {
 	return w
 }
 
-// Hints returns the advice for the writes that the current policy has refused.
+// Hints returns advice on how to fix the writes that the current policy has refused.
 func (t *Table) Hints() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -1,15 +1,16 @@
 package jobs
 
-// equalJobs groups by digest the redelivered jobs at the worker that have neither a key nor an ID.
-// Equal messages share a row in the failure journal, so without the groups a deploy would count as
-// many interruptions of one job. The table's lock guards it.
+// equalJobs groups, by digest, the redelivered jobs at the worker that have neither a key nor an
+// ID. Identical messages share one row in the failure journal, so without this grouping a single
+// deploy would look like many interruptions of the same job. It is guarded by the table's mutex.
 type equalJobs map[string]*equalGroup
 
 // equalGroup is a set of redelivered jobs with the same digest.
 type equalGroup struct {
 	jobs int
-	// isDecided is set once an interruption of the group has been counted, or once the worker has
-	// acknowledged an equal message, which shows that the message doesn't crash it.
+	// isDecided is set once further interruptions of this group shouldn't count as crashes: either
+	// one has already been counted, or the worker has acknowledged an identical message, which
+	// shows that the message doesn't crash the worker.
 	isDecided bool
 }
 
@@ -36,8 +37,9 @@ func (e *equalJobs) remove(u *unleasedJob) {
 	}
 }
 
-// recordEnd notes how a job has ended, and returns the digest for its record. That is empty for a
-// first delivery, and for an interruption that must not count as a crash.
+// recordEnd updates u's group with the outcome in r, and returns the digest to store in u's record.
+// The digest is empty if u isn't in a group, such as on a first delivery, or if u was interrupted
+// and that must not count as a crash.
 func (e *equalJobs) recordEnd(u *unleasedJob, r Record) (digest string) {
 	if group := (*e)[u.Digest]; group != nil && r.Outcome == Acknowledged {
 		group.isDecided = true

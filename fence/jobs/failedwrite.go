@@ -9,21 +9,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Write is what an adapter knows of a worker's document or message. The adapter states these facts, and this package decides
-// which jobs may have made the write.
+// Write describes a worker's document write or publish, as seen by the CouchDB or RabbitMQ adapter.
+// The adapter supplies these facts, and this package uses them to decide which jobs may have made
+// the write.
 type Write struct {
-	// Decision is the one under which the write was tried. The jobs in hand may have changed since.
+	// Decision is the policy decision under which the write was attempted. The jobs at the worker
+	// may have changed since then.
 	Decision policy.Decision
-	// Lease is the lease that the write has used, and Leases are those that its worker may use.
+	// Lease is the lease that the write used. Leases are the leases that its worker is allowed to
+	// use.
 	Lease  leaseclient.Ref
 	Leases fence.Leases
-	// SentLeaseID, Key and Document are those of [FailedWrite].
+	// SentLeaseID, Key and Document have the same meaning as in [FailedWrite].
 	SentLeaseID, Key, Document string
-	// Creates is set for a message, and for a new document.
+	// Creates is set if the write publishes a message or creates a new document.
 	Creates bool
 }
 
-// JobKey returns the target of the job that has made the write, or the zero value if that may be any job.
+// JobKey returns the key of the job that made the write, or the zero value if any job could have
+// made it.
 func (w Write) JobKey() leaseclient.Identity {
 	if w.Decision.MayBeFromAnyJob() {
 		return leaseclient.Identity{}
@@ -31,11 +35,12 @@ func (w Write) JobKey() leaseclient.Identity {
 	return cmp.Or(w.Lease.Identity, w.Decision.Identity)
 }
 
-// Failed describes the failure of the write.
+// Failed returns a [FailedWrite] that describes the failure of w.
 //
-// Beside a job without a lease, any job may write for the target of another. The sidecar's own refusal of such a write must not
-// miss its job, so it is charged to all. A server's failure is charged to the job of the target alone, since the worker would
-// have that failure without a sidecar, too.
+// While the worker has a job without a lease, any job may write to another job's key. If the
+// sidecar itself refuses such a write, the failure is attributed to all jobs, so that the right one
+// can't be missed. If a server fails, the failure is attributed only to the job with that key,
+// because the worker would have seen the same failure without a sidecar.
 func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	key := cmp.Or(w.Lease.Identity, w.Decision.Identity)
 	f := FailedWrite{
@@ -49,7 +54,8 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	if !ofAnyJob {
 		f.Identity = key
 	}
-	// A lease that comes with the write may be another job's, unless it is a lost one.
+	// If any job could have made the write, the lease that it used may belong to a different job.
+	// Attribute the write by its lease in that case only if the lease was lost.
 	if !ofAnyJob || fault == LeaseRefused {
 		f.LeaseID = w.Lease.LeaseID
 	}
@@ -57,7 +63,8 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	return f
 }
 
-// Refused is [Write.Failed] for an error that the worker gets.
+// Refused is like [Write.Failed], for a write that the sidecar refused by returning err to the
+// worker. It also fills in the error code and the policy advice.
 func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	e := leaseclient.AsError(err)
 	f := w.Failed(fault, string(e.Code)+": "+e.Public())
@@ -74,10 +81,11 @@ func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	return f
 }
 
-// carriesLeaseID reports whether a write names a lease. An alert then blames only a job that the write [FailedWrite.isFor].
+// carriesLeaseID reports whether the write identifies its lease, either in a header or in its
+// content. An alert about such a write lists only jobs for which [FailedWrite.isFor] is true.
 func (w FailedWrite) carriesLeaseID() bool { return w.Borrows || w.SentLeaseID != "" }
 
-// isFor reports whether a write has the target or the lease of a job.
+// isFor reports whether the write has the same key or the same lease ID as the given job's lease.
 func (w FailedWrite) isFor(job leaseclient.Ref) bool {
 	return w.TargetID == job.Identity.TargetID || w.SentLeaseID == job.LeaseID
 }

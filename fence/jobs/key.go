@@ -10,36 +10,43 @@ import (
 )
 
 const (
-	// maxStreak is how long jobs may hold a target without a gap, before it is left free for [fence.YieldPause]. Callers that
-	// take no turns can acquire the lease then: clients of the lease API, writes, and sidecars of earlier releases.
+	// maxStreak is how long consecutive jobs may hold a key before the sidecar leaves it free for
+	// [fence.YieldPause]. That pause gives clients that don't take part in job ordering a chance to
+	// acquire the lease: lease API clients, standalone writes, and sidecars of earlier releases.
 	maxStreak = time.Second
-	// keyRetention is how long a target without jobs is remembered.
+	// keyRetention is how long the table keeps the state of a key that has no jobs left.
 	keyRetention = time.Second
 )
 
-// keyState has the jobs of one identity. The table's lock guards it.
+// keyState holds the jobs and scheduling state of one key. It is guarded by the table's mutex.
 type keyState struct {
 	id leaseclient.Identity
-	// deadline is the boot time at which the agenda has the target. number orders the targets of one deadline.
+	// deadline is when the periodic check must next visit this key, on the boot clock. number
+	// breaks ties between keys with the same deadline.
 	deadline time.Duration
 	number   uint64
 	keyLists
 	reporter waitReporter
 	deferred deferredJobs
 	limits   timelimit.KeyLimits
-	// streakEnds is the boot time at which the target is next left free. freed is when a job last released the lease.
+	// streakEnds is when the key must next be left free for other clients; see maxStreak.
+	// releasedAt is when a job last released the key's lease. Both are on the boot clock.
 	streakEnds, releasedAt time.Duration
-	// holderChecked is the boot time of the latest query of [Table.checkHolder].
+	// holderChecked is when [Table.checkHolder] last queried the store for this key, on the boot
+	// clock.
 	holderChecked time.Duration
-	// notBefore is the earliest boot time at which a job may request the target's lease.
+	// notBefore is the earliest time at which a job may request the key's lease, on the boot clock.
 	notBefore time.Duration
-	// retries has the records of jobs that run again, by message digest. So a record survives a requeue and redelivery.
+	// retries holds the retry state of the key's jobs. It is indexed by message digest, so that the
+	// state survives a requeue and redelivery.
 	retries map[string]retryState
 }
 
-// inUse reports whether another job of the target blocks j: one that has or is acquiring a lease that j cannot share, or an
-// earlier one that is still to start.
-// Only jobs of one channel share a lease. So two channels never have jobs of one target at once, even with per_target: many.
+// inUse reports whether another job with the same key blocks j. A job blocks j if it holds or is
+// acquiring a lease that j can't share, or if it is earlier than j and hasn't started yet.
+//
+// Only jobs on the same channel can share a lease. Two channels therefore never run jobs for the
+// same key at once, even under "per_target: many".
 func (k *keyState) inUse(j *job) bool {
 	joins := false
 	for _, o := range k.active {
@@ -53,7 +60,7 @@ func (k *keyState) inUse(j *job) bool {
 	return !joins && k.hasEarlier(j)
 }
 
-// hasEarlier reports whether a job that was delivered before j is still to start.
+// hasEarlier reports whether a job for this key that was delivered before j has yet to start.
 func (k *keyState) hasEarlier(j *job) bool {
 	for _, o := range k.byPosition {
 		if !o.before(j) {
@@ -66,28 +73,31 @@ func (k *keyState) hasEarlier(j *job) bool {
 	return slices.ContainsFunc(k.active, j.waitsFor) || slices.ContainsFunc(k.markerUnrequested, j.waitsFor)
 }
 
-// waitsFor reports whether another job of the target is still to start, and may have been delivered before j.
+// waitsFor reports whether j must wait for o, another job with the same key, because o has yet to
+// start and may have been delivered before j.
 func (j *job) waitsFor(o *job) bool {
 	if o == j || o.waitReason == whyStaleAttempt || o.waitReason == whyRevoked || o.countsAsRequeued() {
 		return false
 	}
-	// The jobs of a stream have no digest, and so no place in the order.
+	// Jobs from a RabbitMQ stream have no digest, so they have no position in the key's order.
 	placed := j.Digest != "" && o.blocksLaterJobs()
 	waits := o.state == waiting && (o.awaited || placed)
 	toStart := waits || o.state == stale && placed
 	return toStart && (o.before(j) || o.positionUnknown())
 }
 
-// fairnessPause returns how long j must leave its key free before it requests the lease; see maxStreak. It
-// may start a new streak.
+// fairnessPause returns how long j must leave its key free before requesting the lease, so that
+// other clients don't starve; see maxStreak. If the current streak of consecutive jobs is over,
+// fairnessPause starts a new one.
 func (j *job) fairnessPause(now time.Duration) time.Duration {
 	k := j.key
 	if slices.ContainsFunc(k.active, func(o *job) bool { return o.state == ready || o.state == atWorker }) {
 		return 0
 	}
 	left := k.releasedAt + fence.YieldPause - now
-	// Under FENCERIDER_CONCURRENCY, the streak continues until the store refuses another caller. This
-	// is not the default, because a caller that tries only once would almost never find the key free.
+	// Under FENCERIDER_CONCURRENCY, skip the pause until the store has refused another client's
+	// request for the key. This isn't the default, because a client that tries only once would
+	// almost never find the key free.
 	if left > 0 && (now < k.streakEnds || j.Concurrency > 0 && j.t.opts.Pool.Uncontested(k.id)) {
 		return 0
 	}
@@ -95,12 +105,13 @@ func (j *job) fairnessPause(now time.Duration) time.Duration {
 	return left
 }
 
-// retainedUntil returns the boot time until which the table keeps a target without jobs.
+// retainedUntil returns the time, on the boot clock, until which the table keeps this key's state
+// even if it has no jobs.
 func (k *keyState) retainedUntil() time.Duration {
 	return max(k.releasedAt+keyRetention, k.notBefore, k.limits.RetainUntil())
 }
 
-// canDelete reports whether the table can delete the record of a target.
+// canDelete reports whether the key is idle and the table can delete its state.
 func (k *keyState) canDelete(now time.Duration) bool {
 	if len(k.jobs)+len(k.retries) > 0 || k.reporter.running || now <= k.retainedUntil() {
 		return false
@@ -108,7 +119,7 @@ func (k *keyState) canDelete(now time.Duration) bool {
 	return k.reporter.idle() || now > max(k.releasedAt, k.reporter.replied)+reportRetryTimeout
 }
 
-// wake wakes the awaited jobs of a target. t.mu must be held.
+// wake wakes all of the key's jobs that are blocked in Await. t.mu must be held.
 func (k *keyState) wake() {
 	for _, j := range k.active {
 		j.signal()

@@ -7,19 +7,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// leaseHistory follows who has held a target since the lease of a job.
+// leaseHistory tracks who has held a key since a given job's lease, to detect whether another
+// replica has taken the key over.
 type leaseHistory struct {
-	// lastLease is the latest of the consecutive leases that this sidecar has held since the job's lease. overtaken is set
-	// if somebody else may have had the target since.
+	// lastLease is the last in the unbroken series of leases that this sidecar has held on the key,
+	// starting with the job's own. takenOver is set if someone else may have held the key since the
+	// job's lease.
 	lastLease string
 	takenOver bool
-	// othersLease is the latest known lease of another replica. That replica is assumed to run the target until the boot time
-	// servedUntil. nextQuery is the earliest boot time of the next query to the store.
+	// othersLease is the latest known lease that another replica held on the key. That replica is
+	// assumed to keep running the key's jobs until servedUntil. nextQuery is the earliest time for
+	// the next query to the store. Both times are on the boot clock.
 	othersLease            string
 	servedUntil, nextQuery time.Duration
 }
 
-// recordGrant records a lease of this sidecar, and reports whether lastLease has changed.
+// recordGrant records a lease that was granted to this sidecar, and reports whether lastLease
+// changed. If the new lease doesn't directly follow lastLease, the key is marked as taken over.
 func (s *leaseHistory) recordGrant(leaseID, predecessor string) bool {
 	switch {
 	case leaseID == s.lastLease:
@@ -32,7 +36,8 @@ func (s *leaseHistory) recordGrant(leaseID, predecessor string) bool {
 	return false
 }
 
-// recordQueryResult records the result of a query for the latest lease of others. before is lastLease at its start.
+// recordQueryResult records the result of asking the store for the key's latest lease from another
+// sidecar. before is the value that lastLease had when the query started.
 func (s *leaseHistory) recordQueryResult(before, latest string, err error, servedUntil time.Duration) {
 	if err != nil {
 		s.nextQuery = 0
@@ -43,8 +48,9 @@ func (s *leaseHistory) recordQueryResult(before, latest string, err error, serve
 	}
 }
 
-// checkTakeovers asks the store whether another sidecar has held the target of a lost job that may block j. Acquiring the
-// lease would show that, too. But a lease that is acquired in vain would mark the lost jobs of other replicas as overtaken.
+// checkTakeovers asks the store, for each stale attempt that may block j, whether another sidecar
+// has held that attempt's key since. Acquiring the lease would also reveal this, but a lease that
+// goes unused would make other replicas mark their own stale attempts as taken over.
 func (t *Table) checkTakeovers(ctx context.Context, j *job) error {
 	// lastLease can change during the query, so the reply is compared with both its old and its new value.
 	lastLeases := map[*job]string{}
@@ -75,12 +81,16 @@ func (t *Table) checkTakeovers(ctx context.Context, j *job) error {
 	return nil
 }
 
-// RecordGrant records a new lease of this sidecar, with the id of the target's previous lease. It must be called before any
-// write can use the lease. Consecutive fencing tokens would not prove that nobody held the target in between: a store that
-// has lost this sidecar's lease grants its token again.
+// RecordGrant records a lease that was granted to this sidecar. predecessor is the ID of the
+// previous lease on the same key. RecordGrant must be called before any write can use the new
+// lease.
 //
-// If the store has forgotten a lost job's lease, the table assumes that another replica has had the target. So a worker cannot
-// run its own lost job again at once if Valkey has lost the lease, or was down when the lease expired.
+// The table compares lease IDs because consecutive fencing tokens don't show that nobody held the
+// key in between: a store that has lost this sidecar's lease issues the same token again.
+//
+// If the store no longer knows a stale attempt's lease, the table assumes that another replica has
+// held the key. A worker therefore can't immediately retry its own stale attempt if Valkey lost the
+// lease, or was down when the lease expired.
 func (t *Table) RecordGrant(ref leaseclient.Ref, predecessor string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

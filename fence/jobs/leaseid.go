@@ -12,10 +12,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A worker that names its leases gets further jobs beside a lost one, and is not restarted. Two things can then go wrong, and each
-// has an alert: a write forgets the name, or the lost run keeps the worker's only thread.
+// A worker that sends the lease ID with its writes keeps receiving jobs while it has a stale
+// attempt, and isn't restarted. Two things can then go wrong, and each raises an alert: a write
+// omits the lease ID, or the stale attempt blocks the worker's only thread.
 
-// leaseIDUsage says whether the writes of a worker's jobs have named their leases. It only rises, until the worker is a new one.
+// leaseIDUsage records whether the worker's jobs have been sending lease IDs with their writes. The
+// value only increases, until it is reset for a new worker process.
 type leaseIDUsage uint8
 
 const (
@@ -24,19 +26,22 @@ const (
 	omitsLeaseID
 )
 
-// leaseIDState is what the table knows of a run that may name its lease.
+// leaseIDState tracks whether a job's current attempt sends its lease ID with its writes.
 type leaseIDState struct {
-	// deliveredAt is the boot time at which the worker has got the job. expectsLeaseID is [job.sendsLeaseID] at that time.
+	// deliveredAt is when the job was delivered to the worker, on the boot clock. expectsLeaseID is
+	// the result of [job.sendsLeaseID] at that time.
 	deliveredAt    time.Duration
 	expectsLeaseID bool
-	// sentLeaseID is set once a write has named the run's lease.
+	// sentLeaseID is set once a write has carried this attempt's lease ID.
 	sentLeaseID bool
-	// exclusiveLease is set if no other run can have the run's lease.
+	// exclusiveLease is set if the lease belongs to this attempt alone, and can't be shared with
+	// any other attempt.
 	exclusiveLease bool
 }
 
-// sendsLeaseID reports whether the worker sends the lease id with its writes, according to the policy or to its writes so far.
-// The writes of a Celery task prove nothing, since Celery's own messages may name no lease.
+// sendsLeaseID reports whether the worker sends the lease ID with its writes, either because the
+// policy says so or because all of its writes so far did. Past writes are ignored for Celery tasks,
+// because Celery's own messages may carry no lease ID.
 func (j *job) sendsLeaseID() bool {
 	seenToSendID := j.t.leaseIDUsage == alwaysSendsLeaseID && !j.Celery
 	return j.Decision.StaleAttempt == policy.SendsLeaseID || seenToSendID
@@ -62,15 +67,17 @@ func (t *Table) attemptStateOf(leaseID string) fence.AttemptState {
 	return fence.NoAttempt
 }
 
-// outlivesJobs reports whether a lease stays when its jobs end, as one does that the worker has acquired itself.
+// outlivesJobs reports whether a lease remains held after its jobs finish, as is the case for a
+// lease that the worker acquired itself.
 func (t *Table) outlivesJobs(leaseID string) bool {
 	_, held := t.LeaseTable.ByID(leaseID)
 	return held && !t.opts.Pool.EndsOnJobTimeout(leaseID)
 }
 
-// attributeToSuccessors charges a write under the lease of a lost job to the later jobs of its target, if these were handed out
-// because the worker names its leases. A write without a name gets the lost job's lease, whichever job has made it. t.mu must
-// be held.
+// attributeToSuccessors handles a write that was refused under a stale attempt's lease. It records
+// a permanent refusal on the key's later jobs that were delivered only because the worker was
+// expected to send lease IDs. One of those jobs may have made the write, because any write without
+// a lease ID is assigned to the stale attempt's lease. t.mu must be held.
 func (t *Table) attributeToSuccessors(holders []*job, w FailedWrite) {
 	if len(holders) == 0 {
 		return
@@ -83,15 +90,16 @@ func (t *Table) attributeToSuccessors(holders []*job, w FailedWrite) {
 	}
 }
 
-// alertIfBlockingBuffer raises the alert for a lost job that the worker does not acknowledge, if a later job of its channel shows no sign
-// of having started. That job may lie in the client's buffer, with its lease. t.mu must be held.
+// alertIfBlockingBuffer raises the job_hung alert if the worker hasn't acknowledged the stale
+// attempt j, and a later job on the same channel shows no sign of having started. The later job may
+// be stuck in the client's prefetch buffer while holding its lease. t.mu must be held.
 func (j *job) alertIfBlockingBuffer(now time.Duration) {
 	t := j.t
 	if j.ack == ackAbandoned || now < max(j.since+ackGrace, j.nextAlert) {
 		return
 	}
 	if n := len(t.finished.all); n > 0 && t.finished.all[n-1].channel == j.Channel && time.Since(t.finished.all[n-1].at) < ackGrace {
-		return // the channel has another thread
+		return // Another job on this channel finished recently, so the worker has another thread and isn't blocked.
 	}
 	isBlocked := func(o *job) bool {
 		later := o.Channel == j.Channel && o.since >= j.deliveredAt
@@ -108,7 +116,7 @@ func (j *job) alertIfBlockingBuffer(now time.Duration) {
 			zap.String("alert", AlertJobHung), zap.String("waiting_target_id", t.byState[atWorker][i].key.id.TargetID))...)
 }
 
-// recordWriteWithLeaseID records a write that names the job's lease. t.mu must be held.
+// recordWriteWithLeaseID records that the worker sent j's lease ID with a write. t.mu must be held.
 func (j *job) recordWriteWithLeaseID() {
 	if !j.sentLeaseID {
 		j.unsuspectIfUnleasedWriter()
@@ -117,11 +125,13 @@ func (j *job) recordWriteWithLeaseID() {
 	j.sentLeaseID = true
 }
 
-// maxComparedKinds bounds the jobs that [Table.KindAtWorker] compares, since it runs for each write without a name.
+// maxComparedKinds limits how many jobs [Table.KindAtWorker] compares, because it is called for
+// every write without a lease ID.
 const maxComparedKinds = 32
 
-// KindAtWorker returns the kind of the job that has probably made a write for a target: the job of that target, or else any job
-// if all have one kind. It is empty if the kind is in doubt.
+// KindAtWorker returns the kind (such as the task name) of the job that most likely made a write to
+// the given key. It prefers a current or recently finished job with that key. Otherwise it returns
+// the kind that all jobs at the worker share, or "" if the kind can't be determined.
 func (t *Table) KindAtWorker(key leaseclient.Identity) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

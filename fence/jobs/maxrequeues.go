@@ -12,40 +12,50 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Under a rule with max_requeues, the sidecar rejects a job that its worker keeps requeuing:
+// If a queue's rule sets max_requeues, the sidecar rejects a job that its worker keeps requeuing:
 //
-//   - Only a requeue that is [countedForLimit] counts; see requeues.go.
-//   - The count travels in the note that each requeue leaves in the store. A lost note starts the count again, as does a
-//     sidecar that is killed with the job or whose rule lacks the field, and a job that stays in its queue for 15 minutes.
-//   - The note waits while the requeue is pending, and the job's lease waits for the note.
-//     So no receiver starts the job without its count, and each requeue blocks its target for a quarter of a second.
-//   - The next receiver rejects the job if the count exceeds the limit of its own rule. A rejection in place of the requeue
-//     could not wait for that decision. With a single active consumer, the target's other jobs keep their order.
+//   - Only requeues that are classified as [countedForLimit] count; see requeues.go.
+//   - The count is carried in the requeue marker that each requeue leaves in the store. It resets
+//     if the marker is lost, if the job's sidecar is killed or has a rule without max_requeues, or
+//     if the job stays in its queue for 15 minutes.
+//   - The marker is held back until the requeue has been classified, and the job's lease is held
+//     until the marker is stored. No sidecar can therefore start the job without its count, but
+//     each requeue blocks the key for about a quarter of a second.
+//   - The next sidecar to receive the job rejects it if the count exceeds the limit in its own
+//     rule. Rejecting the job in place of the requeue isn't possible, because that couldn't wait
+//     for the classification. With a single active consumer, the key's other jobs stay in order.
 //
-// No pause lies between the runs: paused jobs would fill the prefetch and the look-ahead, and stop other keys. Nothing guesses at
-// an outage of the worker's own servers, since a batch of bad jobs looks the same. Runs that exceed their time, and deaths of the
-// worker, do not count: a slow job and a worker without a handler for SIGTERM look the same.
+// There is no backoff between attempts, because paused jobs would fill the prefetch and look-ahead
+// slots and block other keys. The sidecar doesn't try to detect outages of the worker's own
+// dependencies, because they look the same as a batch of bad jobs. Timeouts and worker crashes
+// don't count, because a slow job or a worker without a SIGTERM handler would be mistaken for a
+// failing job.
 
-// AlertJobGivenUp is the kind of alert for a job that the sidecar has rejected under max_requeues.
+// AlertJobGivenUp is the alert that is raised when the sidecar rejects a job for exceeding
+// max_requeues.
 const AlertJobGivenUp = "job_given_up"
 
-// GivenUp is the cause in the [Record] of such a job.
+// GivenUp is the value of [Record.Cause] for a job that was rejected for exceeding max_requeues.
 const GivenUp = "given_up"
 
-// ErrMaxRequeues ends the wait of a job that the caller must reject; see [Job.GiveUp].
+// ErrMaxRequeues is returned by [Job.Await] if the job has exceeded max_requeues. The caller must
+// reject the message; see [Job.RejectForMaxRequeues].
 var ErrMaxRequeues = errors.New("the job was requeued too often")
 
-// delayedMarker delays the note with a job's count of requeues until the table knows whether the latest one counts. No report of
-// its target reaches the store meanwhile.
+// delayedMarker holds back a job's requeue marker, which carries its requeue count, until the table
+// knows whether the latest requeue counts toward max_requeues. In the meantime, no reports for the
+// job's key are sent to the store.
 type delayedMarker struct {
 	key *keyState
-	// marker is zero until the job is requeued, and if the job leaves no note.
+	// marker is the requeue marker to send. It is zero until the job is requeued, and remains zero
+	// if the job leaves no marker.
 	marker leaseclient.ReturnedJob
-	// leaseLost is closed when the run's lease ends.
+	// leaseLost is closed when the requeued attempt loses its lease.
 	leaseLost <-chan struct{}
 }
 
-// newDelayedMarker returns nil unless the job's rule counts requeues. t.mu must be held.
+// newDelayedMarker starts holding back j's requeue marker. It returns nil if j's rule doesn't set
+// max_requeues. t.mu must be held.
 func (j *job) newDelayedMarker() *delayedMarker {
 	if j.Decision.MaxRequeues == 0 || j.Fingerprint == "" {
 		return nil
@@ -54,7 +64,8 @@ func (j *job) newDelayedMarker() *delayedMarker {
 	return &delayedMarker{key: j.key, leaseLost: j.handle.Lost()}
 }
 
-// leaseEnded reports whether the lease has ended while the note waited. delayed may be nil.
+// leaseEnded reports whether the job lost its lease while its requeue marker was being held back.
+// It returns false if delayed is nil.
 func (delayed *delayedMarker) leaseEnded() bool {
 	if delayed == nil {
 		return false
@@ -67,7 +78,8 @@ func (delayed *delayedMarker) leaseEnded() bool {
 	}
 }
 
-// leaveMarker queues the note of a requeued job for the store, with the job's count. t.mu must be held.
+// leaveMarker adds j's requeue count to marker, and queues the marker for the store. If the requeue
+// hasn't been classified yet, the marker is held back instead. t.mu must be held.
 func (j *job) leaveMarker(marker leaseclient.ReturnedJob) {
 	marker.Requeues = j.requeues()
 	if pending := j.pendingRequeue; pending != nil && pending.delayed != nil {
@@ -77,7 +89,9 @@ func (j *job) leaveMarker(marker leaseclient.ReturnedJob) {
 	j.key.queueMarker(marker)
 }
 
-// sendMarker lets the note of a requeue go to the store, if it is still delayed. t.mu must be held.
+// sendMarker queues the held-back marker of a pending requeue for the store, after incrementing its
+// count if the requeue counts toward max_requeues. It does nothing if no marker is being held back.
+// t.mu must be held.
 func (t *Table) sendMarker(pending *pendingRequeue, counted requeueCounting) {
 	delayed := pending.delayed
 	if delayed == nil {
@@ -95,7 +109,8 @@ func (t *Table) sendMarker(pending *pendingRequeue, counted requeueCounting) {
 	t.report(delayed.key)
 }
 
-// requeues returns the count of the job's earlier deliveries. The note of a message that only has the same digest does not apply.
+// requeues returns the requeue count from j's earlier deliveries. It ignores a requeue marker whose
+// fingerprint differs, because that marker was left by a different message with the same digest.
 func (j *job) requeues() leaseclient.Requeues {
 	if j.Fingerprint == "" || j.marker.Requeues.Fingerprint != j.Fingerprint {
 		return leaseclient.Requeues{Fingerprint: j.Fingerprint}
@@ -103,12 +118,14 @@ func (j *job) requeues() leaseclient.Requeues {
 	return j.marker.Requeues
 }
 
-// exceedsRequeues reports whether the job must be rejected. t.mu must be held.
+// exceedsRequeues reports whether j has been requeued more often than max_requeues allows, and must
+// therefore be rejected. t.mu must be held.
 func (j *job) exceedsRequeues() bool {
 	return j.Decision.MaxRequeues > 0 && j.requeues().Count > j.Decision.MaxRequeues
 }
 
-// checkMaxRequeues returns an error if the job must be rejected.
+// checkMaxRequeues returns an error that wraps [ErrMaxRequeues] if j is waiting and has exceeded
+// max_requeues.
 func (j *job) checkMaxRequeues() error {
 	if j.Decision.MaxRequeues == 0 {
 		return nil
@@ -121,8 +138,8 @@ func (j *job) checkMaxRequeues() error {
 	return &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "deliver", Err: ErrMaxRequeues}
 }
 
-// announceDelayedMarker tells the caller of Await that the job's target has a pending requeue,
-// so that other targets go first.
+// announceDelayedMarker calls j.OnWait if j's key is blocked by a held-back requeue marker, so that
+// the caller of Await can let jobs for other keys go first.
 func (j *job) announceDelayedMarker() {
 	if j.Decision.MaxRequeues == 0 {
 		return
@@ -174,7 +191,8 @@ func (j *job) RejectForMaxRequeues() {
 	j.release(over)
 }
 
-// MaxRequeuesJobs returns the latest jobs that were given up in the last day, and the number of all.
+// MaxRequeuesJobs returns the most recent jobs that were rejected for exceeding max_requeues in the
+// last day, and the total number of such jobs.
 func (t *Table) MaxRequeuesJobs() (latest []alerts.MaxRequeuesJob, total int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

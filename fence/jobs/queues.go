@@ -2,7 +2,7 @@ package jobs
 
 import "slices"
 
-// maxQueues bounds the queues that a table remembers.
+// maxQueues limits how many queues a table remembers.
 const maxQueues = 32
 
 // QueueID identifies a queue. Different virtual hosts can have queues with the same name.
@@ -11,20 +11,21 @@ type QueueID struct{ VHost, Name string }
 // QueueLoad counts the jobs of one queue that RabbitMQ has delivered to a sidecar.
 type QueueLoad struct {
 	QueueID
-	// Waiting counts the jobs that wait in the sidecar, and AtWorker those that the worker has
-	// received and not yet acknowledged. Stale attempts don't count, because their jobs are requeued.
+	// Waiting counts the jobs that are waiting in the sidecar. AtWorker counts the jobs that the
+	// worker has received but not yet acknowledged. Stale attempts aren't counted, because their
+	// jobs are requeued.
 	Waiting, AtWorker int
 }
 
-// recordQueue records that a job has come from a queue. A full list loses its oldest queue. t.mu must
-// be held.
+// recordQueue remembers that a job arrived from the given queue, evicting the oldest queue if the
+// list is full. t.mu must be held.
 func (t *Table) recordQueue(queue QueueID) {
 	if !slices.Contains(t.queues, queue) {
 		t.queues = append(t.queues[max(0, len(t.queues)+1-maxQueues):], queue)
 	}
 }
 
-// Queues returns the names of the queues from which the sidecar has had jobs with leases.
+// Queues returns the names of the queues from which the sidecar has received jobs that need leases.
 func (t *Table) Queues() (names []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -36,8 +37,8 @@ func (t *Table) Queues() (names []string) {
 	return names
 }
 
-// QueueLoads counts the jobs of each queue that the table remembers or currently has jobs from.
-// A job without a lease counts if it has an [UnleasedJob.VHost].
+// QueueLoads returns the job counts for each queue that the table remembers or currently has jobs
+// from. A job without a lease is counted only if its [UnleasedJob.VHost] is set.
 func (t *Table) QueueLoads() (loads []QueueLoad) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,84 +10,98 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A worker's requeue does not say why it comes. So each requeue is pending for a moment, and
-// the table then decides what it counts for:
+// When a worker requeues a job, it doesn't say why. The table therefore keeps each requeue pending
+// for a moment, and then decides whether it counts as a failure for the job_failing alert and for
+// max_requeues. That depends on what happened during or just after the attempt:
 //
-//	during the run, or just after it                                 job_failing   max_requeues
-//	nothing of the following                                         counts        counts
-//	the frame requeues several jobs                                  counts
-//	the channel closes, or the sidecar delays the end of another     counts
-//	CouchDB responds with 500, or is still busy with a request       counts
-//	the worker cancels a consumer of the channel
-//	the sidecar repeats the run, or the lease ends
-//	a server is down, or the sidecar stalls, stops or is passive
+//	what happened                                                      job_failing   max_requeues
+//	none of the following                                              counts        counts
+//	one frame requeued several jobs                                    counts        -
+//	the channel closed, or the sidecar delayed closing another one     counts        -
+//	CouchDB responded with 500, or is still processing a request       counts        -
+//	the worker cancelled a consumer on the channel                     -             -
+//	the sidecar is retrying the job, or the lease was lost             -             -
+//	a server was down, or the sidecar stalled, stopped or is passive   -             -
 //
-// The sidecar's own requeues, and those of a closed channel, are never pending.
-// maxrequeues.go applies max_requeues.
+// Requeues that the sidecar initiates, or that result from a closed channel, never count.
+// maxrequeues.go enforces max_requeues.
 
-// requeuePendingTime is how long a requeue is pending. pika requeues the jobs in its buffer before it
-// cancels their consumer.
+// requeuePendingTime is how long the table waits before deciding whether a worker's requeue counts
+// as a failure. The delay is needed because, on shutdown, pika requeues the jobs in its buffer
+// before it cancels their consumer.
 const requeuePendingTime = 200 * time.Millisecond
 
-// Requeues lets the RabbitMQ adapter report what it knows of a worker's requeues, apart from
-// [Job.RecordWorkerRequeue].
+// Requeues is the interface through which the RabbitMQ adapter reports the events that determine
+// whether a worker's requeue counts as a failure. See also [Job.RecordWorkerRequeue].
 type Requeues interface {
-	// RecordUnfencedRequeue records that the worker requeues a job whose consumer is not cancelled. RecordUnfencedEnd records that the worker
-	// acknowledges or rejects a job.
+	// RecordUnfencedRequeue records that the worker requeued a job without a lease while its
+	// consumer was still active. RecordUnfencedEnd records that the worker acknowledged or rejected
+	// such a job.
 	RecordUnfencedRequeue(UnfencedJob)
 	RecordUnfencedEnd(UnfencedJob)
-	// RecordConsumerCancel records that the worker cancels a consumer. channel is [Request.Channel].
+	// RecordConsumerCancel records that the worker cancelled a consumer on the given
+	// [Request.Channel]. That channel's pending requeues then don't count as failures.
 	RecordConsumerCancel(channel uint64)
-	// RecordChannelClose records that a channel ends for the worker, or may do so unseen.
+	// RecordChannelClose records that one of the worker's channels is closing, or may close without
+	// the sidecar noticing. That channel's pending requeues then don't count toward max_requeues.
 	RecordChannelClose(channel uint64)
-	// RecordOutage records that RabbitMQ is unreachable or slow. A job that fails meanwhile is not
-	// to blame.
+	// RecordOutage records that RabbitMQ is unreachable or slow. Requeues during an outage don't
+	// count as job failures.
 	RecordOutage()
 }
 
-// UnfencedJob is a redelivered message for which the sidecar has acquired no lease. Its first delivery is not followed, so that a
-// healthy message costs nothing.
+// UnfencedJob is a redelivered message for which the sidecar acquired no lease. First deliveries of
+// such messages aren't tracked, so that healthy messages add no overhead.
 type UnfencedJob struct {
 	Label
-	// Key has the lock that the acknowledgement needs, if it needs one.
+	// Key identifies the message. It includes the lock that the acknowledgment requires, if there
+	// is one.
 	Key     alerts.JobKey
 	Channel uint64
-	// Began is when the worker got the message.
+	// Began is when the worker received the message.
 	Began time.Time
 }
 
-// FailingJob is an entry of [Table.FailingJobs].
+// FailingJob describes a job that the worker keeps requeuing; see [Table.FailingJobs].
 type FailingJob = alerts.FailingJob
 
-// requeueCounting says what a requeue counts for. A higher value makes a failure of the job more certain.
+// requeueCounting classifies a requeue by whether it counts as a job failure. The higher the value,
+// the more certain it is that the job itself failed.
 type requeueCounting uint8
 
 const (
 	notCounted requeueCounting = iota
-	// countedForAlert counts for job_failing alone.
+	// countedForAlert means that the requeue counts toward the job_failing alert, but not toward
+	// max_requeues.
 	countedForAlert
-	// countedForLimit also counts for max_requeues.
+	// countedForLimit means that the requeue counts toward both the job_failing alert and
+	// max_requeues.
 	countedForLimit
 )
 
-// pendingRequeue is a worker's requeue whose counting is not decided yet.
+// pendingRequeue is a requeue by the worker, for which the table hasn't decided yet whether it
+// counts as a job failure.
 type pendingRequeue struct {
 	job FailingJob
-	// token is that of the run's lease, and refusal describes a refused write of the run.
+	// token is the fencing token of the requeued attempt. refusal describes a write that was
+	// refused during that attempt, if any.
 	token   uint64
 	refusal string
-	// isFirst is set if no worker has had the message before.
+	// isFirst is set if the requeued attempt was the first time that any worker received the
+	// message.
 	isFirst bool
 	channel uint64
-	// began is the start of the run. due is the boot time of the decision;
-	// it is [never] until the run has ended.
+	// began is when the attempt started. due is when the requeue will be classified, on the boot
+	// clock, and is [never] until the attempt has ended.
 	began time.Time
 	due   time.Duration
-	// atMost is the highest counting that is still possible.
+	// atMost is the highest classification that this requeue can still receive.
 	atMost requeueCounting
-	// jobEnded is set if the job has since been acknowledged or rejected.
+	// jobEnded is set if a later delivery of the job was acknowledged or rejected while this
+	// requeue was pending.
 	jobEnded bool
-	// delayed is set under max_requeues.
+	// delayed holds back the job's requeue marker. It is nil unless the queue's rule sets
+	// max_requeues.
 	delayed *delayedMarker
 }
 
@@ -121,11 +135,11 @@ func (j *job) RecordWorkerRequeue(alone bool) {
 
 func (j *job) messageKey() alerts.JobKey { return alerts.JobKey{Lock: j.key.id, Digest: j.Digest} }
 
-// attemptEnd says who has ended a run, as far as the counting of requeues depends on it.
+// attemptEnd describes how an attempt ended, in just enough detail to count requeues.
 type attemptEnd uint8
 
 const (
-	// interrupted means that the sidecar repeats the run, or that the run's channel has closed.
+	// interrupted means that the sidecar is retrying the job, or that the attempt's channel closed.
 	interrupted attemptEnd = iota
 	requeuedByWorker
 	// endedByWorker means that the worker has acknowledged or rejected the job.
@@ -144,8 +158,10 @@ func (r *openAttempt) end(retryCause RetryCause) attemptEnd {
 	return requeuedByWorker
 }
 
-// attemptEnded starts the wait for the decision on a requeue, or ends the job's requeues in a row.
-// r gives only the texts for operators. t.mu must be held.
+// attemptEnded updates the requeue counting when an attempt ends. If the worker requeued the job,
+// it starts the delay before that requeue is classified. If the worker acknowledged or rejected the
+// job, it resets the job's count of consecutive requeues. r is used only for the error text shown
+// to operators. t.mu must be held.
 func (j *job) attemptEnded(end attemptEnd, r Record) {
 	t := j.t
 	pending := j.pendingRequeue
@@ -155,7 +171,9 @@ func (j *job) attemptEnded(end attemptEnd, r Record) {
 		pending.refusal = r.Refusal
 		pending.setError(r.Error)
 		pending.due = t.now() + requeuePendingTime
-		if t.waits.Health.WorstSince(pending.began) != outage.Healthy { // an open request may end before the decision
+		// Check server health now, because a slow request that is still in flight may complete
+		// before the requeue is classified.
+		if t.waits.Health.WorstSince(pending.began) != outage.Healthy {
 			pending.atMost = min(pending.atMost, countedForAlert)
 		}
 	case pending != nil:
@@ -165,7 +183,8 @@ func (j *job) attemptEnded(end attemptEnd, r Record) {
 	}
 }
 
-// setError describes the failure of a run by the worker's error, and by the refusal that may have caused it.
+// setError sets the requeued job's error text to the worker's error, followed by the description of
+// any refused write that may have caused it.
 func (pending *pendingRequeue) setError(ofWorker string) {
 	pending.job.Error = cmp.Or(ofWorker, pending.refusal)
 	if ofWorker != "" && pending.refusal != "" {
@@ -173,8 +192,8 @@ func (pending *pendingRequeue) setError(ofWorker string) {
 	}
 }
 
-// amendPendingRequeue gives the error of a record to the requeue of its run, if that is still
-// pending. t.mu must be held.
+// amendPendingRequeue copies the error from r to the requeue of the same attempt, if that requeue
+// is still pending. t.mu must be held.
 func (t *Table) amendPendingRequeue(r Record) {
 	if r.Error == "" {
 		return
@@ -187,7 +206,8 @@ func (t *Table) amendPendingRequeue(r Record) {
 	}
 }
 
-// jobEnded ends the requeues in a row of a job, once the last one is decided. t.mu must be held.
+// jobEnded resets a job's count of consecutive requeues. If one of the job's requeues is still
+// pending, the reset is postponed until that requeue has been classified. t.mu must be held.
 func (t *Table) jobEnded(key alerts.JobKey) {
 	for _, pending := range slices.Backward(t.pendingRequeues) {
 		if pending.job.Key == key {
@@ -227,7 +247,9 @@ func (t *Table) RecordConsumerCancel(channel uint64) {
 	t.decideRequeues(func(pending *pendingRequeue) bool { return pending.channel == channel }, notCounted)
 }
 
-// RecordChannelClose implements [Requeues]. A worker that shuts down looks like one that exits after each failure.
+// RecordChannelClose implements [Requeues]. The channel's pending requeues still count toward
+// job_failing, because a worker that is shutting down is indistinguishable from one that exits
+// after every failure.
 func (t *Table) RecordChannelClose(channel uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -239,8 +261,8 @@ func (t *Table) RecordChannelClose(channel uint64) {
 	}
 }
 
-// RecordShutdown records that the sidecar or its child stops, so that the worker may requeue
-// healthy jobs from here on.
+// RecordShutdown records that the sidecar or its child process is shutting down. From then on,
+// requeues don't count as failures, because the worker may be requeuing healthy jobs.
 func (t *Table) RecordShutdown() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -250,7 +272,8 @@ func (t *Table) RecordShutdown() {
 // RecordOutage implements [Requeues].
 func (t *Table) RecordOutage() { t.waits.Health.Record(outage.Down) }
 
-// decideRequeues ends the selected pending requeues, and counts them. t.mu must be held.
+// decideRequeues classifies, counts and removes the pending requeues for which selects returns
+// true. No requeue is classified higher than atMost. t.mu must be held.
 func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost requeueCounting) {
 	t.pendingRequeues = slices.DeleteFunc(t.pendingRequeues, func(pending *pendingRequeue) bool {
 		if !selects(pending) {
@@ -269,7 +292,8 @@ func (t *Table) decideRequeues(selects func(*pendingRequeue) bool, atMost requeu
 	})
 }
 
-// countingOf returns the highest counting that the signs of trouble allow.
+// countingOf returns the highest classification that a pending requeue can receive. An outage, a
+// shutdown or a lost lease lowers it, because the job may then not be at fault.
 func (t *Table) countingOf(pending *pendingRequeue) requeueCounting {
 	switch trouble := t.waits.Health.WorstSince(pending.began); {
 	case t.shuttingDown, trouble == outage.Down, t.opts.Pool.Passive(), pending.delayed.leaseEnded():
@@ -280,7 +304,8 @@ func (t *Table) countingOf(pending *pendingRequeue) requeueCounting {
 	return pending.atMost
 }
 
-// recordServerFault records a failed write as a sign of trouble. A bulk has such writes behind the status 201.
+// recordServerFault updates the server health after a failed write. The HTTP status alone isn't
+// enough for this, because a bulk request can return 201 even though some of its documents failed.
 func (t *Table) recordServerFault(f Fault) {
 	switch f {
 	case ServerDown:
@@ -294,14 +319,16 @@ func (t *Table) recordServerFault(f Fault) {
 // Health implements [Results].
 func (t *Table) Health() *outage.Health { return &t.waits.Health }
 
-// FailingJobs returns the jobs that the worker has requeued at least so many times in a row, the highest count first.
+// FailingJobs returns the jobs that the worker has requeued at least the given number of times in a
+// row, highest count first.
 func (t *Table) FailingJobs(least int) []FailingJob {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.alerts.FailingJobs(least)
 }
 
-// hasMessage reports whether a message waits in the sidecar, or is in the worker's hand. t.mu must be held.
+// hasMessage reports whether the given message is currently waiting in the sidecar or is at the
+// worker. t.mu must be held.
 func (t *Table) hasMessage(key alerts.JobKey) bool {
 	isIt := func(j *job) bool { return j.Digest == key.Digest && j.state < stale }
 	return key.Lock != leaseclient.Identity{} && slices.ContainsFunc(t.jobsOf(key.Lock), isIt)

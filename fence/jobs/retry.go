@@ -13,57 +13,67 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Jobs that wait for CouchDB before their rerun can fill the worker's prefetch, and so stop jobs that need no CouchDB. Their error
-// handlers have run, although they may yet succeed.
+// Jobs that are waiting for CouchDB to recover before their retry can fill the worker's prefetch
+// slots, and so block jobs that don't need CouchDB. The waiting jobs' error handlers have already
+// run, even though the retry may still succeed.
 
 const (
-	// retryPause is how long a target waits before a job's rerun. Each further run of that job with a refused write
-	// multiplies the job's pause by pauseGrowth, up to maxRetryPause.
+	// retryPause is the initial backoff before a job is retried, during which its key is blocked.
+	// Each further attempt with a refused write multiplies the job's backoff by pauseGrowth, up to
+	// maxRetryPause.
 	retryPause    = time.Second
 	pauseGrowth   = 4
 	maxRetryPause = 5 * time.Minute
-	// maxRefusalsBeforeAlert is how many runs of a job may have a refused write without an alert.
+	// maxRefusalsBeforeAlert is how many attempts of a job can have a refused write before the
+	// job_refused alert is raised.
 	maxRefusalsBeforeAlert = 3
-	// maxOutageRetries is how many reruns for a server overrule a rejection. The job's own write may be what stops the server.
+	// maxOutageRetries is how many times a server outage can cause a retry of a job that the worker
+	// rejected. It is limited because the job's own write may be what brings the server down.
 	maxOutageRetries = 3
-	// probeEvery is the pause between two checks whether a server is back.
+	// probeEvery is the interval between checks of whether a failed server has recovered.
 	probeEvery = time.Second
-	// retryRetention is how long after its pause the record of a requeued job is kept for the redelivery.
+	// retryRetention is how long a requeued job's retry state is kept after its backoff has
+	// elapsed, in case the job is redelivered to this sidecar.
 	retryRetention = time.Minute
 )
 
-// retryState is the record of a job that runs again.
-// The record stays in one sidecar, so the count of refused runs starts again at another replica.
+// retryState is the backoff state of a job that is being retried. It is local to one sidecar, so
+// the count of refused attempts starts over if the job moves to another replica.
 type retryState struct {
-	// cause is why the latest run is repeated.
+	// cause is the reason why the latest attempt is being retried.
 	cause RetryCause
-	// count is the number of runs in which the sidecar has refused a write. refusal describes the last refusal.
+	// count is the number of attempts in which the sidecar refused a write. refusal describes the
+	// most recent refusal.
 	count   int
 	refusal string
-	// dropped is the number of those runs that had a [DroppedAfterRefusal].
+	// dropped is the number of attempts in which a write failed with [DroppedAfterRefusal].
 	dropped int
-	// notBefore is the boot time at which the job's pause ends.
+	// notBefore is when the job's backoff elapses, on the boot clock.
 	notBefore time.Duration
-	// serverRetries counts the job's reruns because a server failed. responds probes that server, and is nil once
-	// the server is back.
+	// serverRetries counts how often the job was retried because a server failed. probe checks
+	// whether that server has recovered, and is set to nil once it has.
 	serverRetries int
 	probe         func(context.Context) bool
 }
 
-// retryState returns the record of a job's earlier runs, or the zero value if there were none. t.mu must be held.
+// retryState returns the backoff state from j's earlier attempts, or the zero value if there were
+// none. t.mu must be held.
 func (j *job) retryState() retryState {
-	// A first delivery is a new job, even with the content of an earlier one. Stream jobs have no digest and are never
-	// flagged as redelivered.
+	// A first delivery is a new job, even if it has the same content as an earlier job. Jobs from a
+	// RabbitMQ stream are exempt from this check, because they have no digest and are never flagged
+	// as redelivered.
 	if !j.ran && !j.Redelivered && j.Digest != "" {
 		return retryState{}
 	}
 	return j.key.retries[j.Digest]
 }
 
-// notBefore returns the earliest boot time at which the job may request its lease. t.mu must be held.
+// notBefore returns the earliest time at which the job may request its lease, on the boot clock.
+// t.mu must be held.
 func (j *job) notBefore() time.Duration { return max(j.key.notBefore, j.retryState().notBefore) }
 
-// announceRetry returns the cause of the job's next run. It logs and counts a cause once for each run. t.mu must be held.
+// announceRetry returns the reason why j will be retried, or NoRetry. It logs the retry and counts
+// it in the metrics, at most once per attempt. t.mu must be held.
 func (j *job) announceRetry() RetryCause {
 	cause := j.retryCause()
 	if cause == NoRetry || j.announced != NoRetry {
@@ -79,7 +89,8 @@ func (j *job) announceRetry() RetryCause {
 	return cause
 }
 
-// backOff sets the pause before the next run of a job, and raises an alert after too many refusals. t.mu must be held.
+// backOff sets the delay before j's next attempt, and raises the job_refused alert if too many
+// attempts have had a refused write. t.mu must be held.
 func (j *job) backOff() {
 	r, now := j.retryState(), j.t.now()
 	j.key.notBefore = now + retryPause
@@ -87,7 +98,8 @@ func (j *job) backOff() {
 	r.cause = j.announceRetry()
 	switch r.cause {
 	case NoRetry, LeaseExpired, LeaseLost, TimeExceeded, SidecarStalled:
-		// The run has failed because its lease or a connection ended, so it does not lengthen the pause.
+		// The attempt failed because it lost its lease or a connection, not because of a refused
+		// write, so the backoff doesn't grow.
 	case WriteRefused, AckRefused, MessageWithheld, MessagesUndecided:
 		pause = pauseAfter(r.count)
 		r.count, r.refusal = r.count+1, cmp.Or(j.writes.refusal, r.cause.Text())
@@ -112,7 +124,8 @@ func (j *job) backOff() {
 	j.key.retries[j.Digest] = r
 }
 
-// pauseAfter returns the pause after a run with a refused write. refused is the number of such runs before it.
+// pauseAfter returns the exponential backoff to apply after an attempt with a refused write.
+// refused is the number of earlier attempts that also had one.
 func pauseAfter(refused int) time.Duration {
 	if refused == 0 {
 		return retryPause
@@ -121,12 +134,13 @@ func pauseAfter(refused int) time.Duration {
 	for ; refused > 0 && pause < maxRetryPause; refused-- {
 		pause = min(pause*pauseGrowth, maxRetryPause)
 	}
-	// Without jitter, two jobs that write to each other's targets would collide in every run.
+	// Add jitter. Without it, two jobs that write to each other's keys would collide on every
+	// retry.
 	return pause - rand.N(pause/4)
 }
 
-// awaitServer waits until the server that failed in the job's last run responds again, or the job is cancelled.
-// It reports false if ctx ends first.
+// awaitServer blocks until the server that failed during j's last attempt responds again, or until
+// an operator cancels j. It returns false if ctx is done first.
 func (j *job) awaitServer(ctx context.Context) bool {
 	t := j.t
 	t.mu.Lock()
@@ -149,7 +163,8 @@ func (j *job) awaitServer(ctx context.Context) bool {
 	return true
 }
 
-// pruneRetries removes the rerun records of requeued jobs that were not redelivered in time. t.mu must be held.
+// pruneRetries deletes the retry state of requeued jobs that weren't redelivered within
+// retryRetention. t.mu must be held.
 func (k *keyState) pruneRetries(now time.Duration) {
 	maps.DeleteFunc(k.retries, func(digest string, r retryState) bool {
 		return now > r.notBefore+retryRetention && !slices.ContainsFunc(k.jobs, func(j *job) bool { return j.Digest == digest })

@@ -12,30 +12,40 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A lost job blocks the jobs whose leases it could use. These rules keep the worker busy:
+// A stale attempt (one that has lost its lease but may still be running) blocks every job whose
+// lease it could write under. These rules keep the worker from sitting idle as a result:
 //
-//   - While nobody else has had the target, the worker may run the lost job again. Both runs can then write under the new
-//     lease. Each grant names the previous lease, so the sidecar can verify that this was its own. Later jobs wait, unless
-//     nobody can restart the worker, and the worker has cancelled its consumer and closed the channel itself.
-//   - If the worker has promised to stop the lost job, the second run waits, too; see stopdeadline.go.
-//   - If a lost job blocks another job, and a supervisor can restart the worker, no further job is handed out. The restart
-//     is due when the last job in hand has ended. The worker first has 10 s to acknowledge the lost job.
-//   - If lease: in_hand is only the policy's last alternative, a worker that nobody can restart gets jobs of other targets
-//     until one of its writes names no target.
-//   - If the worker names the lease in its writes, no job waits for a lost one; see leaseid.go.
+//   - As long as nobody else has held the key, the same worker may retry the job. Both attempts can
+//     then write under the new lease. Each grant includes the ID of the previous lease, so the
+//     sidecar can verify that it was the last holder. Later jobs still wait, unless the worker has
+//     no supervisor, and cancelled its consumer and closed the channel itself.
+//   - If the worker has promised to stop the stale attempt, the retry waits too; see
+//     stopdeadline.go.
+//   - If a stale attempt blocks another job and a supervisor can restart the worker, no more jobs
+//     are delivered, and the worker is restarted once its other jobs have finished. The worker
+//     first gets 10 seconds to acknowledge the stale attempt.
+//   - If "lease: in_hand" is only the policy's last alternative, a worker without a supervisor
+//     keeps receiving jobs for other keys until it makes a write that specifies no key.
+//   - If the worker sends the lease ID with its writes, stale attempts block no jobs; see
+//     leaseid.go.
 
 const (
-	// maxStaleAttempts is the number of lost jobs at which a worker gets no further job.
+	// maxStaleAttempts is the number of stale attempts at which the sidecar stops delivering jobs
+	// to the worker.
 	maxStaleAttempts = 10_000
-	// ackGrace is how long a worker has to acknowledge a lost job on its open channel, before it is restarted.
+	// ackGrace is how long a worker has to acknowledge a stale attempt on a channel that is still
+	// open, before the worker can be restarted.
 	ackGrace = 10 * time.Second
-	// maxOverdue is how long later jobs wait for a lost job whose channel stays open.
+	// maxOverdue is the longest time that later jobs wait for a stale attempt whose channel remains
+	// open.
 	maxOverdue = 24 * time.Hour
-	// takeoverQueryInterval is the shortest time between two queries whether another sidecar has held the target of a lost job.
+	// takeoverQueryInterval is the minimum interval between queries that check whether another
+	// sidecar has held a stale attempt's key.
 	takeoverQueryInterval = time.Second
 )
 
-// localRetryState is the progress of the worker's second run of a lost job.
+// localRetryState tracks whether the worker that has a stale attempt has started or finished a
+// retry of the same job.
 type localRetryState uint8
 
 const (
@@ -44,35 +54,39 @@ const (
 	retried
 )
 
-// ackState says whether the worker's acknowledgement of a lost job can still come.
+// ackState tracks whether the worker can still acknowledge a stale attempt.
 type ackState uint8
 
 const (
 	ackExpected  ackState = iota
-	ackOverdue            // the channel is open, but the job's time limit has passed since the loss
-	ackAbandoned          // the channel has closed
+	ackOverdue            // The channel is open, but the attempt has been stale for a full job timeout.
+	ackAbandoned          // The channel has closed, so no acknowledgment can arrive.
 )
 
-// staleState is the state of a lost job.
+// staleState is the state of a stale attempt: one that has lost its lease or channel, but may still
+// be running in the worker.
 type staleState struct {
-	// until is the boot time at which the wait for the job ends.
+	// until is when the table's wait for the stale attempt times out, on the boot clock.
 	until time.Duration
 	ack   ackState
-	// timedOut is set if the table has ceased to wait for the job, without a sign of its end. ack keeps its value.
+	// timedOut is set if the table gave up waiting for the stale attempt without any evidence that
+	// it stopped. Giving up doesn't change the ack field.
 	timedOut bool
-	// closedGracefully is set if the worker itself has cancelled the consumer and closed the channel.
+	// closedGracefully is set if the worker itself cancelled the consumer and closed the channel.
 	closedGracefully bool
 	history          leaseHistory
 	localRetry       localRetryState
-	// blocksOthers is set once another job has had to wait for this lost job.
+	// blocksOthers is set once another job has had to wait for this stale attempt.
 	blocksOthers bool
-	// nextAlert is the earliest boot time of the next alert.
+	// nextAlert is the earliest time at which job_hung may be raised again for this attempt, on the
+	// boot clock.
 	nextAlert time.Duration
-	// restartAt is the boot time at which the worker is restarted if this run goes on, or zero; see restart.go.
+	// restartAt is when the worker will be restarted at an operator's request if this attempt is
+	// still running, on the boot clock. It is zero if no restart is planned; see restart.go.
 	restartAt time.Duration
 }
 
-// checkLeaseLoss moves a job in hand to the state lost if its lease has ended.
+// checkLeaseLoss marks j as stale if it is at the worker and has lost its lease.
 func (j *job) checkLeaseLoss() {
 	if j.state != atWorker || j.finishing || !j.leaseEnded() {
 		return
@@ -82,14 +96,16 @@ func (j *job) checkLeaseLoss() {
 	j.markStale(cmp.Or(j.limit.DescribeOverrun(), "its lease has ended"))
 }
 
-// restartDeadlinesIfFirstStale restarts the time limits of the later jobs, unless the worker has a lost job already.
+// restartDeadlinesIfFirstStale restarts the timeouts of the jobs that were delivered after j,
+// unless the worker already has a stale attempt on an open channel.
 func (j *job) restartDeadlinesIfFirstStale() {
 	if !slices.ContainsFunc(j.t.byState[stale], func(l *job) bool { return l.ack != ackAbandoned }) {
 		j.restartLaterDeadlines(j.limit.Timeout())
 	}
 }
 
-// markStale moves a job to the state lost, and starts the wait for its end.
+// markStale moves j to the stale state, releases its lease handle, and starts waiting for the
+// attempt to stop. why is the reason to log.
 func (j *job) markStale(why string) {
 	if !j.attempt.ackedOrRejected() {
 		j.recordAttempt(j.retryCause())
@@ -101,7 +117,8 @@ func (j *job) markStale(why string) {
 	j.t.opts.Logger.Warn("a job is lost and may still run", j.logFields(why)...)
 }
 
-// endStaleAttempt removes the record of a lost job that the worker has not acknowledged.
+// endStaleAttempt stops tracking a stale attempt that the worker never acknowledged. why is the
+// reason to log.
 func (t *Table) endStaleAttempt(j *job, why string) {
 	t.move(j, over)
 	t.opts.Logger.Info("a lost job is over", j.logFields(why)...)
@@ -114,28 +131,30 @@ func (j *job) logFields(why string) []zap.Field {
 	}
 }
 
-// mayRetryLocally reports whether the same worker may run this lost job again.
-// That begins when the job's channel has closed, or when the worker has not acknowledged the lost job within its time limit.
-// The two runs share a lease.
+// mayRetryLocally reports whether the worker that has the stale attempt j may run a retry of the
+// same job. That is allowed once j's channel has closed, or once j has gone unacknowledged for a
+// full job timeout, provided that nobody else has held the key and no such retry has finished. Both
+// attempts then share the retry's lease.
 func (j *job) mayRetryLocally() bool {
 	return j.ack != ackExpected && !j.history.takenOver && j.localRetry != retried
 }
 
-// isLocalRetryOf reports whether j is the redelivery of the lost job l, and the worker may run it. l has
-// no digest if it comes from a stream, or from the state file of a release up to v0.16.0. The
-// next job of its target then counts as its redelivery.
+// isLocalRetryOf reports whether j is a redelivery of the stale attempt l, and the same worker may
+// run it. If l has no digest, because it came from a stream or from a state file written by v0.16.0
+// or earlier, the next job for its key counts as its redelivery.
 func (j *job) isLocalRetryOf(l *job) bool {
 	sameMessage := l.Digest == "" || l.Digest == j.Digest
 	return l.state == stale && l.key == j.key && l.mayRetryLocally() && sameMessage
 }
 
-// sharedLeaseWith reports whether two lost jobs ran under the same lease, and so at the same time.
+// sharedLeaseWith reports whether j and o are both stale attempts that ran concurrently under the
+// same lease.
 func (j *job) sharedLeaseWith(o *job) bool {
 	return j.state == stale && o.state == stale && j.ref.LeaseID == o.ref.LeaseID
 }
 
-// beginLocalRetry is called when j is handed out. If j is the redelivery of a lost job, the target's lost jobs are marked as
-// running again. t.mu must be held.
+// beginLocalRetry is called when j is delivered to the worker. If j is the redelivery of a stale
+// attempt, it marks the key's stale attempts as being retried. t.mu must be held.
 func (k *keyState) beginLocalRetry(j *job) {
 	if !slices.ContainsFunc(k.active, j.isLocalRetryOf) || j.Decision.StaleAttempt == policy.SendsLeaseID {
 		return
@@ -147,8 +166,9 @@ func (k *keyState) beginLocalRetry(j *job) {
 	}
 }
 
-// endLocalRetry is called when the worker acknowledges or rejects a message. If it is the redelivery of a lost job, that job is
-// marked as repeated. t.mu must be held.
+// endLocalRetry is called when the worker acknowledges or rejects the message with the given
+// digest. If that message was the retry of a stale attempt, the stale attempt is marked as retried.
+// t.mu must be held.
 func (k *keyState) endLocalRetry(digest string) {
 	for _, l := range k.active {
 		if l.localRetry == retrying && (l.Digest == "" || l.Digest == digest) {
@@ -158,14 +178,16 @@ func (k *keyState) endLocalRetry(digest string) {
 	}
 }
 
-// isPresumedStopped reports whether later jobs need not wait for this lost job. That holds if the worker has cancelled its consumer
-// and closed the channel itself, has run the job again, and has no supervisor that could restart it.
-// The old run can then also write under the leases of the jobs that follow.
+// isPresumedStopped reports whether later jobs can stop waiting for the stale attempt j. That is
+// the case if the worker cancelled its consumer and closed the channel itself, has since finished a
+// retry of the job, and has no supervisor to restart it. If j is in fact still running, it can then
+// write under the leases of later jobs.
 func (j *job) isPresumedStopped() bool {
 	return j.localRetry == retried && j.closedGracefully && !j.t.supervised && !j.history.takenOver
 }
 
-// mayUseLaterLeases reports whether the writes of a lost job may use the worker's later leases.
+// mayUseLaterLeases reports whether writes from the stale attempt j are allowed to use the worker's
+// later leases, because j is being retried in the same worker or is presumed to have stopped.
 func (j *job) mayUseLaterLeases() bool {
 	runsAgain := func(o *job) bool { return o.localRetry == retrying && o.sharedLeaseWith(j) }
 	return j.isPresumedStopped() || !j.history.takenOver && slices.ContainsFunc(j.key.active, runsAgain)
@@ -178,7 +200,7 @@ func (j *job) RecordGracefulClose() {
 	j.closedGracefully = true
 }
 
-// leaseUsableBy reports whether a write of the lost job l could use the lease of j.
+// leaseUsableBy reports whether a write from the stale attempt l could be assigned to j's lease.
 func (j *job) leaseUsableBy(l *job) bool {
 	if j.sendsLeaseID() {
 		return false
@@ -186,14 +208,16 @@ func (j *job) leaseUsableBy(l *job) bool {
 	return l.key == j.key || j.t.opts.Policy().UsesJobAtWorker() && j.MayUse(l.key.id)
 }
 
-// staleBlocksAllKeys reports whether a lost job also blocks jobs of other targets whose leases it could use. If not, those jobs
-// run, and a write that names no target is refused as ambiguous.
+// staleBlocksAllKeys reports whether a stale attempt also blocks jobs for other keys, if it could
+// write under their leases. If it doesn't, those jobs run, and any write that specifies no key is
+// refused as ambiguous.
 func (t *Table) staleBlocksAllKeys() bool {
 	return t.supervised || t.sawKeylessWrite || t.opts.Policy().NeedsSingleKeyAtWorker()
 }
 
-// possibleBlockers returns the stale attempts that can block j. Usually only those of its own key
-// can, which spares each waiting job a scan of thousands of others after a restart.
+// possibleBlockers returns the stale attempts that could block j. Usually those are just the stale
+// attempts for j's own key, so after a restart each waiting job doesn't have to scan thousands of
+// others.
 func (j *job) possibleBlockers() []*job {
 	t := j.t
 	if len(t.byState[stale]) > 0 && !j.sendsLeaseID() && t.opts.Policy().UsesJobAtWorker() && t.staleBlocksAllKeys() {
@@ -202,8 +226,9 @@ func (j *job) possibleBlockers() []*job {
 	return j.key.stale
 }
 
-// updateBlockedByStale reports whether a lost job prevents handing out j. It first moves the target's jobs whose leases have ended
-// to the state lost, and sets blocksOthers on each lost job that blocks j.
+// updateBlockedByStale reports whether a stale attempt prevents j from being delivered. As side
+// effects, it marks any jobs for j's key that have lost their leases as stale, and sets
+// blocksOthers on each stale attempt that blocks j.
 func (j *job) updateBlockedByStale() bool {
 	t := j.t
 	for _, o := range j.key.active {
@@ -212,7 +237,8 @@ func (j *job) updateBlockedByStale() bool {
 	earlier := slices.IndexFunc(j.key.active, j.isLocalRetryOf)
 	blocked := len(t.byState[stale]) >= maxStaleAttempts
 	for _, l := range j.possibleBlockers() {
-		// Jobs that were lost together would block each other's reruns, so they do not block a rerun of any of them.
+		// Attempts that became stale together would block each other's retries forever, so none of
+		// them blocks the retry of another.
 		together := earlier >= 0 && (l.mayRetryLocally() || l.sharedLeaseWith(j.key.active[earlier]))
 		if j.leaseUsableBy(l) && !together && !l.isPresumedStopped() {
 			blocked = true
@@ -222,7 +248,8 @@ func (j *job) updateBlockedByStale() bool {
 	return blocked || t.draining() || slices.ContainsFunc(t.restartCauses, (*job).awaitsRestart)
 }
 
-// markBlocking records that this stale attempt blocks another job. t.mu must be held.
+// markBlocking records that the stale attempt j is blocking another job, and raises the job_hung
+// alert if it is due. t.mu must be held.
 func (j *job) markBlocking() {
 	if !j.blocksOthers {
 		j.blocksOthers = true
@@ -231,7 +258,8 @@ func (j *job) markBlocking() {
 	j.alertHung()
 }
 
-// jobsOf returns the jobs of an identity that can have had a lease. t.mu must be held.
+// jobsOf returns the jobs for the given key that hold, or may once have held, a lease. It skips
+// jobs for which Await has never been called. t.mu must be held.
 func (t *Table) jobsOf(id leaseclient.Identity) []*job {
 	if k := t.keys[id]; k != nil {
 		return k.active
@@ -239,8 +267,9 @@ func (t *Table) jobsOf(id leaseclient.Identity) []*job {
 	return nil
 }
 
-// reportLoss tells the pool that a job in hand is lost, so that the worker hears of it. A job that is finishing was
-// acknowledged. t.mu must be held.
+// reportLoss tells the pool that j's attempt is stale, so that the worker is notified. It does
+// nothing if j isn't at the worker, or if j was acknowledged and its lease is being released. t.mu
+// must be held.
 func (j *job) reportLoss() {
 	if j.state == atWorker && !j.finishing {
 		j.t.opts.Pool.MarkStale(j.ref.LeaseID)
@@ -250,7 +279,8 @@ func (j *job) reportLoss() {
 // BlockIfLost implements [Scheduler].
 func (t *Table) BlockIfLost(ref leaseclient.Ref) bool { return t.opts.Pool.BlockIfLost(ref) }
 
-// StaleLeases returns the lease of each lost job that may still run.
+// StaleLeases returns the leases of all attempts that have lost their lease but may still be
+// running.
 func (t *Table) StaleLeases() []leaseclient.Ref {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -13,7 +13,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// restoreSavedJobs records the jobs from the state file as lost. They are the first jobs of the table, so they keep their numbers.
+// restoreSavedJobs adds the jobs from the state file to the table as stale attempts. They must be
+// the first jobs added, so that they get the same job numbers as in the state file.
 func (t *Table) restoreSavedJobs(all []state.Job) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -35,22 +36,26 @@ func (t *Table) restoreSavedJobs(all []state.Job) {
 	}
 }
 
-// stateFile writes the jobs that have changed into the state file.
+// stateFile saves changed jobs to the state file, so that a restarted sidecar knows which attempts
+// may still be running.
 type stateFile struct {
 	pool   Pool
 	logger *zap.Logger
-	// saving is held while the file is written, and guards the next three fields. saved is the version that was written last.
+	// saving is held while the file is being written, and guards saved, saveLog and closed. saved
+	// is the last version that was written successfully.
 	saving  sync.Mutex
 	saved   uint64
 	saveLog rate.Sometimes
 	closed  bool
-	// mu is the table's lock. version counts the changes, and unsaved has the jobs that have changed since the last save.
+	// mu is the table's mutex, and guards the next two fields. version is incremented on every
+	// change, and unsaved holds the jobs that have changed since the last save.
 	mu      *sync.Mutex
 	version uint64
 	unsaved map[uint64]*job
 }
 
-// save returns when all changes made before the call are in the state file. Concurrent callers share one write.
+// save blocks until all changes made before the call have been written to the state file.
+// Concurrent callers share a single write.
 func (f *stateFile) save() error {
 	f.mu.Lock()
 	needed := f.version
@@ -80,13 +85,13 @@ func (f *stateFile) save() error {
 	return nil
 }
 
-// changed marks a job for the next write of the state file. f.mu must be held.
+// changed marks j to be included in the next write of the state file. f.mu must be held.
 func (f *stateFile) changed(j *job) {
 	f.version++
 	f.unsaved[j.number] = j
 }
 
-// takeUnsaved returns the changes since the last save, and their version.
+// takeUnsaved returns and clears the changes since the last save, along with their version.
 func (f *stateFile) takeUnsaved() (map[uint64]*state.Job, uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -98,7 +103,8 @@ func (f *stateFile) takeUnsaved() (map[uint64]*state.Job, uint64) {
 	return changes, f.version
 }
 
-// stateEntry returns the job's entry for the state file, or nil if it needs none.
+// stateEntry returns the job's entry for the state file, or nil if the job doesn't need to be
+// saved.
 func (j *job) stateEntry() *state.Job {
 	if !j.state.leased() || j.Decision.StaleAttempt == policy.EndsWithChannel {
 		return nil

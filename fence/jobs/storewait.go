@@ -27,11 +27,13 @@ func (t *Table) RecordServerWait(server string) (end func()) { return t.waits.Be
 
 // AwaitStore implements [Results].
 func (t *Table) AwaitStore(ctx context.Context, call func(context.Context) error) error {
-	// A passive sidecar fails an acquisition with the error code of an unavailable store, and waiting does not help.
+	// Don't retry if the sidecar is passive. It then refuses lease requests with the same error
+	// code as an unavailable store, but waiting wouldn't help.
 	return t.waits.Retry(ctx, func() bool { return t.HasJobAtWorker() && !t.opts.Pool.Passive() }, call)
 }
 
-// Gate wraps a gate, so that the writes and acknowledgements of jobs are retried while the lease store is unavailable.
+// Gate wraps g so that the writes and acknowledgments of jobs are retried while the lease store is
+// unavailable.
 func (t *Table) Gate(g fence.Gate) fence.Gate {
 	return t.waits.Gate(g, t.mayBelongToJob, t.opts.Pool.LatestForeignLease)
 }
@@ -39,7 +41,8 @@ func (t *Table) Gate(g fence.Gate) fence.Gate {
 // RecentOutage implements [Results].
 func (t *Table) RecentOutage() bool { return t.waits.RecentOutage() }
 
-// mayBelongToJob reports whether a write under a lease may come from a job that is in hand or has just finished.
+// mayBelongToJob reports whether a write under the given lease may come from a job that is at the
+// worker or has just finished.
 func (t *Table) mayBelongToJob(ref leaseclient.Ref) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -49,7 +52,9 @@ func (t *Table) mayBelongToJob(ref leaseclient.Ref) bool {
 	return len(t.byState[atWorker]) > 0 || t.finished.recent(ref.Identity) != nil
 }
 
-// WaitDetail says what the worker's writes wait for. It is empty if none waits, or if the status of a job in hand says so.
+// WaitDetail describes, for the status, which servers the worker's writes are waiting for. It
+// returns "" if no write is waiting, or if the worker has a job, whose own status then shows the
+// wait.
 func (t *Table) WaitDetail() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

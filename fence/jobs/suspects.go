@@ -7,18 +7,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// An operator sends the job of a lost result again, so a report must not name a healthy job. The rules of this file choose the
-// jobs that a report names. They decide nothing about a job or a write.
+// Operators resend the jobs that are listed in a dropped result, so the list must not include
+// healthy jobs. The rules in this file choose which jobs are listed as suspects. They have no
+// effect on how jobs or writes are handled.
 //
-//   - A write that names the lease of an ended run is that run's.
-//   - A job that has named its own lease has not made a write that names another one.
-//   - Nor has it made a write without a name, if there is a likelier author: a job without a lease, or a job that is rejected
-//     and has never named its lease. Without such an author, the job may have forgotten the header.
-//   - A job that has not written yet may wait in the client's buffer. It has not made a write for the key of a job without a lease,
-//     if the worker's jobs have always named their leases.
+//   - A write that carries the lease ID of a finished attempt came from that attempt.
+//   - A job that has sent its own lease ID didn't make a write that carries a different lease ID.
+//   - Such a job also didn't make a write without a lease ID, if there is a more likely writer: a
+//     job without a lease, or a rejected job that never sent its lease ID. If there is no such
+//     writer, the job may have omitted the header.
+//   - A job that hasn't written yet may still be in the client's prefetch buffer. If the worker's
+//     jobs have always sent their lease IDs, that job didn't make a write to the key of a job
+//     without a lease.
 
-// endedAttemptsFor returns the ended runs of the lease that a write names. A lease that outlives its jobs has none, since the worker
-// also uses it outside them. t.mu must be held.
+// endedAttemptsFor returns the finished attempts that ran under the lease ID that w carries. It
+// returns nil for a lease that outlives its jobs, because the worker also uses such a lease outside
+// of jobs. t.mu must be held.
 func (t *Table) endedAttemptsFor(w FailedWrite) []*endedAttempt {
 	if w.SentLeaseID == "" || t.outlivesJobs(w.SentLeaseID) {
 		return nil
@@ -26,8 +30,8 @@ func (t *Table) endedAttemptsFor(w FailedWrite) []*endedAttempt {
 	return t.ended.withLease(w.SentLeaseID)
 }
 
-// attributeToEnded reports that one of these ended runs has lost the result w. It skips the runs that are repeated or requeued.
-// t.mu must be held.
+// attributeToEnded reports w as a dropped result of one of the given finished attempts. It ignores
+// attempts whose jobs were retried or requeued. t.mu must be held.
 func (t *Table) attributeToEnded(attempts []*endedAttempt, w FailedWrite) {
 	var suspects []Label
 	for _, attempt := range attempts {
@@ -46,8 +50,8 @@ func (t *Table) attributeToEnded(attempts []*endedAttempt, w FailedWrite) {
 	t.attributeToFinished(w, alerts.NewFinishedRefusal(w.alert(), lease, suspects...))
 }
 
-// suspectsAmong returns the labels of the authors that may have made w.
-// A job of w's target comes first.
+// suspectsAmong returns the labels of the jobs in writers that may have made the failed write w.
+// Jobs that have w's key or lease ID are listed first.
 func suspectsAmong(w FailedWrite, writers []*job) (all []Label) {
 	for _, j := range writers {
 		sentOtherLeaseID := w.SentLeaseID != "" && w.SentLeaseID != j.ref.LeaseID
@@ -63,7 +67,8 @@ func suspectsAmong(w FailedWrite, writers []*job) (all []Label) {
 	return all
 }
 
-// leasedSuspects is suspectsAmong beside the jobs without a lease.
+// leasedSuspects is like suspectsAmong, but leaves out the jobs in leased that are less likely to
+// have made w than the worker's jobs without a lease.
 func (all *unleasedJobs) leasedSuspects(w FailedWrite, leased []*job) []Label {
 	if !all.mayWrite() || w.carriesLeaseID() {
 		return suspectsAmong(w, leased)
@@ -78,22 +83,28 @@ func (all *unleasedJobs) leasedSuspects(w FailedWrite, leased []*job) []Label {
 	return suspectsAmong(w, slices.DeleteFunc(slices.Clone(leased), isCleared))
 }
 
-// mayWrite reports whether a job in hand lacks its lease by mistake. An exempt job is meant to make no fenced write.
+// mayWrite reports whether the worker has a job that unintentionally lacks a lease, and so may
+// attempt fenced writes. Jobs that a rule exempts from leases aren't supposed to make any.
 func (all *unleasedJobs) mayWrite() bool {
 	return slices.ContainsFunc(all.atWorker, func(u *unleasedJob) bool { return !u.isExempt() })
 }
 
-// haveKey reports whether a job in hand has a key in a place that its rule does not read.
+// haveKey reports whether the worker has a job without a lease whose message contains the given
+// key, but in a field that the queue's rule doesn't read.
 func (all *unleasedJobs) haveKey(targetID string) bool {
 	return slices.ContainsFunc(all.atWorker, func(u *unleasedJob) bool { return u.Keyless.Has(targetID) })
 }
 
-// unsuspectIfUnleasedWriter clears a job that has just named its lease for the first time. t.mu must be held.
+// unsuspectIfUnleasedWriter removes j as a suspect from the refused writes that a job without a
+// lease may have made. It is called when j sends its lease ID for the first time. t.mu must be
+// held.
 func (j *job) unsuspectIfUnleasedWriter() {
 	j.writes.permanent.RemoveSuspect(j.label(), j.key.id.TargetID, (*alerts.Refusal).SuspectsUnleased)
 }
 
-// unsuspectOthers clears the jobs that have named their leases, if this job is the likelier author. t.mu must be held.
+// unsuspectOthers narrows down the suspects for j's refused writes. If the worker rejected j and j
+// never sent its lease ID, j is the most likely writer, so jobs that did send their lease IDs are
+// removed as suspects. t.mu must be held.
 func (j *job) unsuspectOthers() {
 	if j.sentLeaseID || j.attempt.outcome != Rejected || len(j.writes.permanent) == 0 {
 		return

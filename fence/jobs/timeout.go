@@ -9,19 +9,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A job may wait in the client's buffer until the jobs before it have ended. So its time limit starts again whenever an
-// earlier job ends, and its lease is acquired with a lifetime that allows for that. Only the first job that times out
-// restarts the others' limits, so a worker that hangs loses all of its jobs within twice the limit.
+// A job may sit in the client's prefetch buffer until the jobs ahead of it have finished. Its
+// timeout therefore restarts whenever an earlier job finishes, and its lease is acquired with a
+// lifetime that allows for this. Only the first job that times out restarts the other jobs'
+// timeouts, so a hung worker loses all of its jobs within twice the timeout.
 //
-// A limit starts again with the longest limit in that worker. So a job that hangs lifts the hard limit of other targets there.
+// A restarted timeout uses the longest timeout of any job in the worker. A hung job with an
+// extended timeout therefore also extends the job timeout for other keys in that worker.
 //
-// A worker that cancels its timed-out jobs restarts the limits each time. The sidecar does not see which jobs have started, and
-// healthy jobs in the buffer of a worker with one thread would otherwise run twice.
+// If a worker stops its timed-out attempts, each of them restarts the timeouts. The sidecar can't
+// see which jobs have started, so without this, healthy jobs in the buffer of a single-threaded
+// worker would run twice.
 
-// timeoutReportWait is how long the lease of a timed-out job is kept at most, while the timeout is reported to the store.
+// timeoutReportWait is the longest time that a timed-out job keeps its lease while the timeout is
+// being reported to the store.
 const timeoutReportWait = time.Second
 
-// timeoutCounts counts the jobs in hand by their time limits.
+// timeoutCounts maps each timeout value to the number of jobs at the worker that have that timeout.
 type timeoutCounts map[time.Duration]int
 
 func (h timeoutCounts) count(timeout time.Duration, n int) {
@@ -33,7 +37,8 @@ func (h timeoutCounts) count(timeout time.Duration, n int) {
 	}
 }
 
-// longest returns the longest among these limits and a job's own. In the client's buffer, that job may wait behind any other.
+// longest returns the longest timeout in h, or own if that is longer. A job needs this much time
+// because it may wait behind any other job in the client's prefetch buffer.
 func (h timeoutCounts) longest(own time.Duration) time.Duration {
 	for timeout := range h {
 		own = max(own, timeout)
@@ -41,18 +46,22 @@ func (h timeoutCounts) longest(own time.Duration) time.Duration {
 	return own
 }
 
-// expireIfDue ends the lease of a job in hand that has exceeded its time limit. The timeout is reported to the store first, so
-// that the next run gets more time at any replica. t.mu must be held.
+// expireIfDue releases the lease of a job at the worker if the job has timed out. It first reports
+// the timeout to the store, so that the retry gets a longer timeout on whichever replica runs it.
+// t.mu must be held.
 func (j *job) expireIfDue(now time.Duration) {
 	t := j.t
 	since, due := j.limit.Due(now)
 	if !due || !t.opts.Pool.EndsOnJobTimeout(j.ref.LeaseID) {
 		return
 	}
-	// A single timeout is normal for a long job, whose retry gets three times as long.
+	// Only a repeated timeout is worth reporting. A single timeout is normal for a long job, whose
+	// retry gets three times as long.
 	isRepeated := j.limit.IsRetry() && !j.limit.Exceeded()
 	if atDeadline := j.limit.MarkExceeded(); atDeadline {
-		j.restartDeadlinesIfFirstStale() // the jobs in the buffer can have the same deadline
+		// Restart the other jobs' timeouts now, because jobs in the prefetch buffer can have the
+		// same deadline as j.
+		j.restartDeadlinesIfFirstStale()
 	}
 	if isRepeated {
 		t.alerts.RecordRepeatedTimeout(alerts.TimedOutJob{Label: j.label(), TargetID: j.key.id.TargetID, Limit: j.limit.DescribeOverrun()})
@@ -71,8 +80,10 @@ func (j *job) WithinTimeout() bool {
 	return j.state == atWorker && !j.limit.RunsLong(j.t.now()) && j.t.opts.Pool.EndsOnJobTimeout(j.ref.LeaseID)
 }
 
-// extendTimeoutIfLongRunning gives the next run more time if the channel of a long run ends. A worker that sends no heartbeats during a job
-// would otherwise lose its connection in every run. t.mu must be held.
+// extendTimeoutIfLongRunning is called when j's channel closes. If the attempt had already
+// outlasted its timeout, as yield_after allows, the retry gets a longer one. Otherwise a worker
+// that sends no heartbeats during a job would lose its connection on every attempt. t.mu must be
+// held.
 func (j *job) extendTimeoutIfLongRunning() {
 	j.applyRestarts()
 	if j.state == atWorker && j.limit.RunsLong(j.t.now()) {
@@ -81,7 +92,8 @@ func (j *job) extendTimeoutIfLongRunning() {
 	}
 }
 
-// ExceededTimeout describes the time limit that the job of a lease has exceeded, or returns "" if it has not.
+// ExceededTimeout returns a description of the timeout that the job under the given lease exceeded,
+// or "" if that job hasn't timed out.
 func (t *Table) ExceededTimeout(ref leaseclient.Ref) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -93,60 +105,73 @@ func (t *Table) ExceededTimeout(ref leaseclient.Ref) string {
 	return ""
 }
 
-// Under a rule with yield_after, only the time counts during which somebody waits for the job's target. The deadline
-// then ends a run only if [Options].HardLimit is set.
+// If a queue's rule sets yield_after, a job's time counts only while someone is waiting for its
+// key. The regular job timeout then applies only if [Options].HardLimit is set.
 //
-//   - A waiter is a job in any sidecar, or a caller that repeats a refused acquisition within a minute. A job that is still in
-//     its queue is none. Neither is a caller at StarIntel's lease service.
-//   - The table asks the store for waiters every 0.5 to 10 s, so the count can be wrong by that much for each wait. A query
-//     that fails shows no waiter.
-//   - Each job in the client's buffer has its own count. A job without yield_after keeps its deadline behind a long job.
-//   - The worker may miss heartbeats only for the longer of both limits, since a frozen worker must lose its connection.
-//     That time also bounds the wait for a lost job whose channel has closed.
-//   - While the worker waits for its restart, each of its jobs in hand counts as having a waiter; see countWaiterTime.
+//   - A waiter is a job in any sidecar, or a client that repeats a refused lease request within a
+//     minute. Jobs that are still in their queue aren't waiters, and neither are clients of
+//     StarIntel's lease service.
+//   - The table polls the store for waiters every 0.5 to 10 seconds, so each wait can be miscounted
+//     by that much. A failed poll counts as having found no waiter.
+//   - Time is counted separately for each job in the client's prefetch buffer. A job without
+//     yield_after keeps its deadline even if it is stuck behind a long job.
+//   - The worker may miss heartbeats only for the longer of yield_after and the job timeout,
+//     because a frozen worker must eventually lose its connection. The same time limits the wait
+//     for a stale attempt whose channel has closed.
+//   - While the worker is waiting to be restarted, all of its jobs count as having a waiter; see
+//     countWaiterTime.
 
 const (
-	// queriesPerLimit is how often the store is asked for waiters during the time of yield_after.
+	// queriesPerLimit is how many times the table polls the store for waiters during one
+	// yield_after period.
 	queriesPerLimit = 20
-	// minQueryPause and maxQueryPause bound the pause between two such queries. A shorter job causes none.
+	// minQueryPause and maxQueryPause bound the interval between polls for waiters. A job that
+	// finishes within that interval causes no poll.
 	minQueryPause = 500 * time.Millisecond
 	maxQueryPause = 10 * time.Second
 )
 
-// waiterQuery is the state of a table's queries for waiters.
+// waiterQuery is the state of the table's periodic query for clients that are waiting for the keys
+// of running jobs.
 type waiterQuery struct {
 	running bool
-	// began is the boot time of the latest query.
+	// began is when the latest query started, on the boot clock.
 	began time.Duration
-	// notBefore is a boot time until which no query can become due.
+	// notBefore is the earliest time at which the next query could be due, on the boot clock.
 	notBefore time.Duration
 }
 
-// mayYield reports whether waiters can end the run of a job in hand.
+// mayYield reports whether j, a job at the worker, can lose its lease under yield_after if someone
+// waits for its key.
 func (j *job) mayYield() bool {
 	return j.limit.MayYield() && j.t.opts.Pool.EndsOnJobTimeout(j.ref.LeaseID)
 }
 
-// hasWaitingJob reports whether a job of this table needs the target's lease.
+// hasWaitingJob reports whether any job in this sidecar is waiting for the key's lease.
 func (k *keyState) hasWaitingJob() bool {
 	return slices.ContainsFunc(k.jobs, func(j *job) bool { return j.state < ready && (!j.requeued || j.deferred != nil) })
 }
 
-// countWaiterTime adds the time since the last check to a job in hand, if anybody waits for its target. t.mu must be held.
+// countWaiterTime counts the time since the last check toward j's yield_after limit, if someone is
+// waiting for j's key. t.mu must be held.
 func (j *job) countWaiterTime(now, passed time.Duration) {
-	// A worker that is to be restarted gets no job until its jobs in hand have ended, so its whole queue waits for them.
+	// A worker that is due for a restart receives no new jobs until its current jobs finish. Its
+	// whole queue is then effectively waiting for j.
 	wanted := (j.hasRemoteWaiter || j.key.hasWaitingJob() || j.t.draining()) && j.mayYield()
-	// Nothing is known about waiters during a pause of this process.
+	// Cap the counted time, because it is unknown whether anyone was waiting while this process was
+	// suspended.
 	j.limit.CountWait(now, min(passed, suspendThreshold, now-j.since), wanted)
 }
 
-// queryPause returns the time between two queries for the waiters of a job at the worker.
+// queryPause returns the interval at which the store is polled to see whether anyone is waiting for
+// j's key.
 func (j *job) queryPause() time.Duration {
 	return min(max(j.limit.YieldAfter()/queriesPerLimit, minQueryPause), maxQueryPause)
 }
 
-// isWaiterQueryDue reports whether a job needs a query for waiters. It reads the jobs only about
-// once in minQueryPause, because no new job can need a query sooner. t.mu must be held.
+// isWaiterQueryDue reports whether it is time to ask the store if anyone is waiting for the keys of
+// running jobs. It scans the jobs only about once per minQueryPause, because a newly delivered job
+// can't need a query any sooner. t.mu must be held.
 func (t *Table) isWaiterQueryDue(now time.Duration) bool {
 	q := &t.query
 	if t.opts.HasWaiters == nil || q.running || now < q.notBefore {
@@ -163,7 +188,8 @@ func (t *Table) isWaiterQueryDue(now time.Duration) bool {
 	return false
 }
 
-// queryWaiters starts a query for the targets of the longer jobs in hand, if one is due. t.mu must be held.
+// queryWaiters asks the store, in the background, whether anyone is waiting for the keys of
+// long-running jobs under yield_after. It does nothing if no query is due. t.mu must be held.
 func (t *Table) queryWaiters(now time.Duration) {
 	if !t.isWaiterQueryDue(now) {
 		return

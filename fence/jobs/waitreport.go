@@ -11,113 +11,140 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Jobs of one target get their leases oldest first, each a lease of its own. The table keeps that order within a sidecar,
-// and the store keeps it between sidecars ([leaseclient.Turns]):
+// Jobs with the same key get their leases oldest first, and each job gets its own lease. The
+// [Table] enforces that order within one sidecar. This file extends it across sidecars, through the
+// lease store ([leaseclient.Turns]):
 //
-//   - A job requests its lease with the time of its delivery. The store refuses while another sidecar reports an earlier
-//     job. Every wait is for an earlier job, so the waits cannot form a cycle.
-//   - A sidecar reports the oldest waiting job of each target, after each change and once a second. A job that gets its
-//     lease at once needs no report.
-//   - A job that runs again keeps its lease until the store has recorded its place in the order.
-//   - After an outage a job waits for a second, so that the other sidecars can report, too.
-//   - A requeued job leaves a note in the store, under the digest of its message: its place, whether a worker has had it,
-//     and how often it has timed out or failed. The next receiver claims the note before it requests the lease. A request
-//     that is under way with a later place starts again.
+//   - A job sends its delivery time with its lease request. The store refuses the request while
+//     another sidecar is reporting an earlier job. Jobs only ever wait for earlier jobs, so they
+//     can't deadlock.
+//   - A sidecar reports the oldest waiting job of each key whenever that job changes, and again
+//     once a second. A job that gets its lease immediately needs no report.
+//   - A job that is about to be retried holds on to its lease until the store has recorded its
+//     position, so that a later job can't start in between.
+//   - After a store outage, jobs wait one second, which gives the other sidecars time to report
+//     their own jobs.
+//   - A sidecar that requeues a job leaves a requeue marker in the store, under the message's
+//     digest. The marker records the job's position, whether a worker has seen the job, and its
+//     timeout and requeue counts. The sidecar that receives the redelivery claims the marker before
+//     it requests the lease. If the marker moves the job forward, any pending request with a later
+//     position starts over.
 //
-// Once a second, a sidecar leaves a busy target free for a moment. Callers that take no turns can acquire the lease then;
-// see maxStreak. Under FENCERIDER_CONCURRENCY, the sidecar skips that pause if the store shows
-// that no such caller has asked lately.
+// Clients that don't take part in this ordering, such as users of the lease API, could starve on a
+// busy key. A sidecar therefore leaves a busy key free for a moment once a second; see maxStreak.
+// Under FENCERIDER_CONCURRENCY, the sidecar skips that pause if the store shows that no such client
+// has requested the key recently.
 
 const (
-	// reportEvery is how often a target's oldest waiting job is reported to the store. reportRetryDelay is the delay after a
-	// report that has failed, or has not found the note of a redelivered job.
+	// reportEvery is how often a key's oldest waiting job is reported to the store.
+	// reportRetryDelay is the shorter delay that applies after a report has failed, or has found no
+	// requeue marker for a redelivered job.
 	reportEvery      = leaseclient.TurnLifetime / 3
 	reportRetryDelay = 200 * time.Millisecond
-	// A report that fails, or reaches [outage.Latency.OutageThreshold], indicates an outage. The target's jobs then wait for
-	// outageCatchUp after the next reply, so that the reports of the other sidecars arrive, too.
+	// outageCatchUp is how long a key's jobs keep waiting after a store outage, counted from the
+	// first reply, so that the other sidecars' reports can arrive too. A report counts as an outage
+	// if it fails or takes at least [outage.Latency.OutageThreshold].
 	outageCatchUp = time.Second
-	// slowGrant is how long a job may wait for the grant of its lease before it is reported to the store.
+	// slowGrant is how long a lease request can be pending before its job counts as waiting and is
+	// reported to the store.
 	slowGrant = 250 * time.Millisecond
-	// maxPositions bounds the targets whose waiting jobs a sidecar reports, because each target costs one report a second.
-	// The targets with the oldest jobs come first.
+	// maxPositions limits how many keys a sidecar reports to the store, because each key costs one
+	// store call per second. The periodic check offers free slots to the keys with the oldest
+	// waiting jobs first.
 	maxPositions = 256
-	// maxMarkers bounds the notes of a target that wait for a report. It is the largest prefetch.
+	// maxMarkers limits how many unsent requeue markers a key can accumulate. It equals the largest
+	// prefetch count that AMQP allows.
 	maxMarkers = math.MaxUint16
-	// reportRetryTimeout is how long failed reports are retried for a target that has no jobs left.
+	// reportRetryTimeout is how long failed reports to the store are retried for a key that has no
+	// jobs left.
 	reportRetryTimeout = time.Minute
-	// closeReportTimeout is how long Close waits for the reports that are in flight.
+	// closeReportTimeout is how long [Table.Close] waits for unfinished reports to the store.
 	closeReportTimeout = time.Second
 )
 
-// orderState is the state that keeps a job's position among the jobs of its target, across replicas.
+// orderState is the per-job state that preserves a job's position among the jobs of its key, across
+// sidecars.
 type orderState struct {
-	// waited is set if the job has not got its lease at once. Only such jobs are reported to the store.
+	// waited is set if the job didn't get its lease immediately. A key is normally reported to the
+	// store only once one of its jobs has waited, so an uncontended key costs no reports.
 	waited bool
 	// busyRequests counts the job's lease requests that have found the key busy.
 	busyRequests int
-	// markerRequested is set once the store was asked for a note from an earlier delivery of the message. earlier is that note, if
-	// there was one.
+	// markerRequested is set once the store has been asked for a requeue marker from an earlier
+	// delivery of this message. marker is the result, or zero if the store had none.
 	markerRequested bool
 	marker          leaseclient.ReturnedJob
-	// pausedUntil is the boot time until which a refusal after a revocation is assumed to apply.
+	// pausedUntil is set when the lease is refused because an operator recently revoked or
+	// force-released it. Until this time on the boot clock, the job is assumed to be still locked
+	// out of its key; see [job.lockedOutTooLong].
 	pausedUntil time.Duration
-	// ran is set once the worker has had the message. requeued is set once the message is being requeued.
+	// ran is set once this delivery has been handed to the worker. requeued is set once the job
+	// gives up its position here, because its message is being requeued or was cancelled.
 	ran, requeued bool
-	// retriedHere is set once the job has waited for a further run in this sidecar.
+	// retriedHere is set once this sidecar has queued the job for a retry; see [job.ScheduleRetry].
 	retriedHere bool
-	// interrupt ends the request for the lease. It is set while the pool is asked.
+	// interrupt cancels the job's pending lease request. It is nil if there is no such request.
 	interrupt context.CancelFunc
 }
 
-// waitReporter is the state of the reports that tell the store about a target's waiting jobs.
+// waitReporter is the per-key state of the reports that tell the lease store which job is waiting
+// in this sidecar.
 type waitReporter struct {
-	// reported is the delivery time of the oldest waiting job as the store has it, or zero. returned has the notes of
-	// requeued jobs that are not yet reported.
+	// reported is the position that the store currently has for this sidecar: the delivery time of
+	// its oldest waiting job, or zero. markers lists the requeue markers that are still to be sent.
 	reported time.Time
 	markers  []leaseclient.ReturnedJob
-	// retainedLeases has the leases of jobs that run again. They are released once the store has recorded the jobs' places.
+	// retainedLeases holds the leases of retried or requeued jobs until the store has recorded
+	// those jobs' positions; see [waitReporter.retainUntilReported].
 	retainedLeases []fence.Handle
-	// ofCancelledConsumers has the jobs of cancelled consumers. They are always reported.
+	// ofCancelledConsumers lists the jobs of cancelled consumers. They are reported to the store
+	// even if they never waited, the sidecar is passive, or maxPositions has been reached.
 	ofCancelledConsumers []*job
-	// running is set while a report is in flight. err is the error of the last report, and failures counts the failed ones.
+	// running is set while a goroutine is sending reports. err is the result of the last report,
+	// and failures counts all failed reports so far.
 	running  bool
 	err      error
 	failures uint64
-	// next, sent and replied are boot times: of the next periodic report, of the latest report, and of the last reply.
-	// sent includes the wait for a slot, because the store does not know the position during that wait either.
-	// Before the first reply, replied is when the target's first job arrived.
+	// next is when the next periodic report is due, sent is when the latest report was started, and
+	// replied is when a report last succeeded, all on the boot clock. sent is set before waiting
+	// for a free slot, because the store doesn't know the position during that wait either. replied
+	// starts out as the arrival time of the key's first job.
 	next, sent, replied time.Duration
-	// caughtUp is the boot time at which the wait after an outage ends, or zero if there is no such wait.
+	// caughtUp is when the outageCatchUp wait after a store outage is over, on the boot clock. It
+	// is zero if there is no such wait.
 	caughtUp time.Duration
-	// delayedMarkers counts the notes of pending requeues; see [delayedMarker].
+	// delayedMarkers counts the requeue markers that are held back until the table knows whether
+	// their requeues count toward max_requeues; see [delayedMarker].
 	delayedMarkers int
 }
 
-// inOutage reports whether the store is or has just been unavailable, so that it may not know of earlier jobs at other
-// sidecars.
+// inOutage reports whether the store is unavailable or has only just recovered. In either case, it
+// may not know about earlier jobs that are waiting in other sidecars.
 func (w *waitReporter) inOutage(now time.Duration, pace *outage.Latency) bool {
 	return w.err != nil || w.running && now >= w.sent+pace.OutageThreshold(now) || now < w.caughtUp
 }
 
-// idle reports whether nothing is left to report, and the store lists no waiting job of this sidecar for the target.
+// idle reports whether there is nothing left to send, and the store no longer lists this sidecar as
+// waiting for the key.
 func (w *waitReporter) idle() bool {
 	return !w.running && w.err == nil && w.reported.IsZero() && len(w.markers)+len(w.retainedLeases)+w.delayedMarkers == 0
 }
 
-// retainUntilReported delays the release of a job's lease until the store has recorded the job's place in the order. A later job of
-// the target could otherwise start first. It returns the job's new handle.
+// retainUntilReported postpones the release of a job's lease until the store has recorded the job's
+// position. Otherwise a later job for the same key could start first. The caller must replace the
+// job's handle with the returned one.
 func (w *waitReporter) retainUntilReported(h fence.Handle) fence.Handle {
 	w.retainedLeases = append(w.retainedLeases, h)
 	return retainedHandle{h}
 }
 
-// retainedHandle replaces a job's lease handle after [waitReporter.retainUntilReported]. Its Release does nothing, because [waitReporter.release] releases
-// the lease.
+// retainedHandle replaces a job's lease handle after [waitReporter.retainUntilReported]. Its
+// Release does nothing, because [waitReporter.release] releases the lease later.
 type retainedHandle struct{ fence.Handle }
 
 func (retainedHandle) Release(fence.Linger) {}
 
-// release releases the first n leases that were kept for jobs that run again.
+// release releases the n oldest leases that [waitReporter.retainUntilReported] is holding.
 func (w *waitReporter) release(n int) {
 	for _, h := range w.retainedLeases[:n] {
 		h.Release(fence.LingerNone)
@@ -128,51 +155,65 @@ func (w *waitReporter) release(n int) {
 // before reports whether j was delivered before o.
 func (j *job) before(o *job) bool { return byPosition(j, o) < 0 }
 
-// blocksLaterJobs reports whether later jobs of the target wait for j, also at other replicas.
+// blocksLaterJobs reports whether later jobs for the same key must wait for j, both in this sidecar
+// and in others.
 func (j *job) blocksLaterJobs() bool {
 	toRun := j.state < atWorker || j.expiredInOutage
 	return toRun && j.Digest != "" && !j.requeued && j.MayUse(j.key.id)
 }
 
-// shouldClaimMarker reports whether j is a redelivery for which the store may have a note from the sidecar that requeued it.
+// shouldClaimMarker reports whether j should ask the store for a requeue marker, because j is a
+// redelivery and the sidecar that requeued it may have left one.
 func (j *job) shouldClaimMarker() bool {
 	return j.t.opts.Order != nil && j.Redelivered && !j.ran && j.marker.Digest == "" && j.blocksLaterJobs()
 }
 
-// mayGetMarker reports whether a report may claim a note for j, at present or later. Once false, it stays false.
+// mayGetMarker reports whether a current or future report could still claim a requeue marker for j.
+// Once it returns false for a job, it always does.
 func (j *job) mayGetMarker() bool {
 	markerPending := j.Redelivered && !j.ran && j.marker.Digest == "" && j.Digest != ""
 	return markerPending && !(j.markerRequested && j.claimExpired(j.t.now()))
 }
 
-// claimExpired reports whether a note that the store has not had so far is not expected any longer.
+// claimExpired reports whether j arrived so long ago that its requeue marker, if it hasn't reached
+// the store by now, is no longer expected.
 func (j *job) claimExpired(now time.Duration) bool { return now >= j.since+leaseclient.TurnLifetime }
 
-// positionUnknown reports whether j is a redelivery whose note the store was not asked for yet. The note may give j an earlier
-// place.
+// positionUnknown reports whether j is a redelivery whose requeue marker hasn't been requested yet.
+// Until then j's position is uncertain, because the marker may move it forward.
 func (j *job) positionUnknown() bool { return j.shouldClaimMarker() && !j.markerRequested }
 
-// positionOf returns the turn with which the job requests its lease, or nil if the job has no place in the order across
-// sidecars.
+// positionOf returns the position to send with j's lease request, or nil if j doesn't take part in
+// the ordering across sidecars.
 func (t *Table) positionOf(j *job) *leaseclient.Turn {
 	if t.opts.Order == nil || j.Digest == "" {
 		return nil
 	}
-	// Jobs that share a lease wait for one request.
+	// Jobs that share a lease also share one request, so use the earliest of their positions.
 	first := j
 	for _, o := range j.key.active {
 		if o.state == acquiring && o.before(first) {
 			first = o
 		}
 	}
-	// A job that has given way has no position yet, and gets one if it finds its key busy.
+	// Under FENCERIDER_CONCURRENCY, the job's position may not be in the store yet. Tell the store
+	// that the position will be reported if the key turns out to be busy.
 	willReport := j.Concurrency > 0 && t.positions < maxPositions
 	return &leaseclient.Turn{Waiter: t.opts.Waiter, Since: first.Since, WillReport: willReport}
 }
 
-// oldestWaiting returns the delivery time of a target's oldest waiting job, to be reported to the store. It returns zero if no job
-// has had to wait, or if the sidecar is passive.
-// So a passive sidecar takes no turns. Neither does a sidecar that alone cannot reach the store, since its places expire.
+// oldestWaiting returns the position to report to the store: the delivery time of the key's oldest
+// waiting job. It returns zero, which gives up the position, in these cases:
+//
+//   - None of the key's jobs has had to wait.
+//   - The oldest job may be overtaken; see [job.mayBeOvertaken].
+//   - The sidecar is passive, so other sidecars shouldn't wait for it.
+//   - This sidecar has been unable to run one of the jobs for too long; see [job.lockedOutTooLong].
+//
+// None of these cases applies while a cancelled consumer still has a job for the key.
+//
+// A sidecar that is cut off from the store doesn't block the others for long, because its position
+// expires after [leaseclient.TurnLifetime].
 func (k *keyState) oldestWaiting(pool Pool) time.Time {
 	since := k.reporter.oldestOfCancelledConsumers()
 	leaving, waited := !since.IsZero(), false
@@ -199,8 +240,8 @@ func (k *keyState) oldestWaiting(pool Pool) time.Time {
 	return since
 }
 
-// reportDue reports whether a report about a target must be sent to the store. isRefresh is set if
-// that report is only periodic, or is the retry of a failed one.
+// reportDue reports whether a report for the key should be sent to the store now. isRefresh is true
+// if that report is merely periodic or retries a failed report, as opposed to announcing a change.
 func (t *Table) reportDue(k *keyState) (due, isRefresh bool) {
 	w := &k.reporter
 	if w.delayedMarkers > 0 {
@@ -220,14 +261,16 @@ func (t *Table) reportDue(k *keyState) (due, isRefresh bool) {
 	return !since.IsZero() && t.now() >= w.next, true
 }
 
-// report is called after each change of a target. It starts a report if one is due, and has the next check look at the target.
-// t.mu must be held.
+// report must be called after every change to a key's jobs. It starts a report to the store if one
+// is due, and schedules the key for the next periodic check. t.mu must be held.
 func (t *Table) report(k *keyState) {
 	t.schedule.schedule(k, atNextCheck)
 	t.startReport(k)
 }
 
-// startReport starts a goroutine that sends a target's reports, if one is due. t.mu must be held.
+// startReport starts a goroutine that sends the key's reports, if one is due and no such goroutine
+// is running. If the table is closed or has no store to report to, startReport drops the unsent
+// requeue markers and releases the retained leases instead. t.mu must be held.
 func (t *Table) startReport(k *keyState) {
 	w := &k.reporter
 	if t.opts.Order == nil || t.closed {
@@ -263,8 +306,8 @@ func (t *Table) startReport(k *keyState) {
 	})
 }
 
-// sendReports reports a target until no report is due. t.mu must be held, and is released during
-// each call to the store.
+// sendReports sends reports for k to the store until no more are due. t.mu must be held, and is
+// released during each call to the store.
 func (t *Table) sendReports(k *keyState) {
 	for due, _ := t.reportDue(k); due && t.ctx.Err() == nil; due, _ = t.reportDue(k) {
 		t.reportOnce(k)
@@ -272,7 +315,8 @@ func (t *Table) sendReports(k *keyState) {
 	}
 }
 
-// reportOnce sends one report. t.mu must be held, and is released during the call to the store.
+// reportOnce sends one report to the store, with k's position, its unsent requeue markers, and its
+// claims for markers. t.mu must be held, and is released during the call to the store.
 func (t *Table) reportOnce(k *keyState) {
 	w := &k.reporter
 	r := leaseclient.TurnReport{
@@ -306,7 +350,8 @@ func (t *Table) reportOnce(k *keyState) {
 		j.markerRequested = true
 		j.relist()
 		if claimed[i].Digest == "" {
-			// The note of the sidecar that requeued the message may not have reached the store yet.
+			// The sidecar that requeued the message may not have stored its requeue marker yet, so
+			// ask again soon.
 			w.next = now + reportRetryDelay
 			continue
 		}
@@ -317,8 +362,9 @@ func (t *Table) reportOnce(k *keyState) {
 	}
 }
 
-// claimants returns the jobs whose notes the next report claims, in the order of their arrival. A job repeats its claim only
-// if the report has room beside all first claims.
+// claimants returns the jobs whose requeue markers the next report should claim, in arrival order.
+// If they don't all fit in one report, jobs that have never asked take precedence over jobs that
+// are asking again.
 func (k *keyState) claimants(now time.Duration) []*job {
 	for _, j := range slices.Clone(k.markerPending[:k.expiredClaims(now)]) {
 		j.relist()
@@ -330,7 +376,8 @@ func (k *keyState) claimants(now time.Duration) []*job {
 	return all[:min(len(all), leaseclient.MaxTurns)]
 }
 
-// expiredClaims counts the jobs at the start of g.unnoted that have asked for long enough.
+// expiredClaims counts the jobs at the start of k.markerPending that have asked for a requeue
+// marker and no longer expect one.
 func (k *keyState) expiredClaims(now time.Duration) (n int) {
 	for n < len(k.markerPending) && k.markerPending[n].markerRequested && k.markerPending[n].claimExpired(now) {
 		n++
@@ -338,7 +385,8 @@ func (k *keyState) expiredClaims(now time.Duration) (n int) {
 	return n
 }
 
-// firstClaimants returns the jobs of a list that claim a note, up to one more than a report can take.
+// firstClaimants returns the jobs in list that should claim a requeue marker. It stops at one more
+// than fits in a report, so that the caller can detect an overflow.
 func firstClaimants(list []*job, now time.Duration) (all []*job) {
 	for _, j := range list {
 		if j.shouldClaimMarker() && !(j.markerRequested && j.claimExpired(now)) {
@@ -351,8 +399,9 @@ func firstClaimants(list []*job, now time.Duration) (all []*job) {
 	return all
 }
 
-// applyRequeueMarker applies the note from an earlier delivery to a redelivered job: its place in the order, and its count of timeouts.
-// t.mu must be held.
+// applyRequeueMarker applies a claimed requeue marker to the redelivered job j, which gets back its
+// original position and its timeout and requeue counts. If j has been requeued again in the
+// meantime, the marker goes back to the store. t.mu must be held.
 func (j *job) applyRequeueMarker(earlier leaseclient.ReturnedJob) {
 	if j.requeued {
 		j.key.queueMarker(earlier)
@@ -367,10 +416,14 @@ func (j *job) applyRequeueMarker(earlier leaseclient.ReturnedJob) {
 		j.key.interruptFrom(j)
 	}
 	if j.Digest == j.key.deferred.lastRequeued {
-		return // j was deferred here until it was the next job of its key, so all others come later
+		// This sidecar deferred j's requeue until j was next in line for its key, so no other job
+		// belongs ahead of it.
+		return
 	}
-	// A job can be redelivered without a note, for example if its acknowledgement was lost. If the queue delivered it before
-	// j, it stays ahead of j. A deferred job keeps its position, under which it may have left a requeue marker.
+	// A job can be redelivered without a requeue marker, for example if its acknowledgment was
+	// lost. If the queue delivered such a job before j, move it forward too, so that j doesn't
+	// overtake it. Don't move deferred jobs, because they may already have left a marker under
+	// their current position.
 	for _, o := range j.key.jobs {
 		markerPending := o.Redelivered && o.marker.Digest == "" && !o.ran && o.deferred == nil
 		if markerPending && o.number < j.number && j.before(o) {
@@ -380,8 +433,9 @@ func (j *job) applyRequeueMarker(earlier leaseclient.ReturnedJob) {
 	}
 }
 
-// interruptFrom ends the requests of j and of later jobs, after j has moved forward. Such a request would wait for a job at
-// another replica, which waits for j. t.mu must be held.
+// interruptFrom cancels the pending lease requests of j and of every later job, so that they start
+// over after j has moved forward. Otherwise they could deadlock: a request with an outdated
+// position would wait for a job in another sidecar, which in turn waits for j. t.mu must be held.
 func (k *keyState) interruptFrom(j *job) {
 	for _, o := range k.active {
 		if o.interrupt != nil && !o.before(j) {
@@ -390,22 +444,27 @@ func (k *keyState) interruptFrom(j *job) {
 	}
 }
 
-// queueMarker adds the note of a requeued job to the next reports. The store keeps the notes of the latest jobs, and
-// [job.applyRequeueMarker] puts the earlier ones ahead of them.
-// The store's limit is [leaseclient.MaxTurns] notes of a target. The earlier jobs of a longer burst have the flag redelivered.
+// queueMarker queues a requeue marker for an upcoming report, or drops it if maxMarkers markers are
+// already queued.
+//
+// The store keeps at most [leaseclient.MaxTurns] markers per key, and evicts those of the oldest
+// jobs first. Those jobs still run in order, because [job.applyRequeueMarker] moves them ahead of
+// the jobs that have markers. However, they reach the worker with the redelivered flag set, even if
+// no worker has seen them before.
 func (k *keyState) queueMarker(job leaseclient.ReturnedJob) {
 	if len(k.reporter.markers) < maxMarkers {
 		k.reporter.markers = append(k.reporter.markers, job)
 	}
 }
 
-// orderUnknown reports whether j must wait because its place in the order is uncertain: its note was not fetched yet, or the
-// store has an outage.
+// orderUnknown reports whether j must wait because its position is uncertain: either its requeue
+// marker hasn't been requested yet, or the store is in an outage.
 func (j *job) orderUnknown() bool {
 	return j.positionUnknown() || j.blocksLaterJobs() && j.key.reporter.inOutage(j.t.now(), &j.t.reportLatency)
 }
 
-// awaitPosition waits until the job's place among the jobs of its target is known. It fails if a report fails or ctx ends.
+// awaitPosition blocks until j's position among the jobs of its key is known. It returns an error
+// if a report to the store fails or ctx is done first.
 func (j *job) awaitPosition(ctx context.Context) error {
 	t, w := j.t, &j.key.reporter
 	t.mu.Lock()
@@ -441,16 +500,19 @@ func (j *job) RecordRequeue() {
 	j.reopenCancelRequest()
 }
 
-// markRequeued queues a note for the store, so that the next receiver of the message gets the job's place in the order. t.mu
-// must be held.
+// markRequeued queues a requeue marker for j, so that the sidecar that receives the redelivery can
+// restore j's position. t.mu must be held.
 //
-// Later jobs wait for a requeued job for 2 s while the target is free. A requeued job that no worker has had is delivered
-// without the flag redelivered. A sidecar that is killed leaves no note.
+// Because of the marker, the store keeps a free key reserved for j for up to 2 seconds. The marker
+// also records whether a worker has seen j. If none has, the next sidecar clears the redelivered
+// flag. A sidecar that is killed leaves no markers, so its jobs lose their positions and arrive
+// flagged as redelivered.
 func (j *job) markRequeued() {
 	if j.requeued || j.state == over {
 		return
 	}
-	// If this job has not claimed the note of an earlier requeue, that note is still in the store and stays valid.
+	// If j hasn't claimed the marker of an earlier requeue yet, that marker is still in the store
+	// and still valid, so j doesn't need a new one.
 	if j.Digest != "" && !j.positionUnknown() {
 		fresh := !j.ran && (!j.Redelivered || j.marker.Fresh)
 		j.leaveMarker(leaseclient.ReturnedJob{

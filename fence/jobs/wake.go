@@ -2,27 +2,30 @@ package jobs
 
 import "time"
 
-// A waiting job sleeps until a change that may unblock it. Some changes concern all waiting jobs,
-// as does every change while the worker has a stale attempt. When a channel with thousands of jobs
-// closes, each of those jobs is such a change. Waking thousands of waiting jobs each time would keep
-// the table's lock busy for minutes, so these wake-ups are combined.
+// A waiting job sleeps until something changes that may unblock it. Some changes affect all waiting
+// jobs, and while the worker has a stale attempt, every change does. Closing a channel with
+// thousands of jobs causes one such change per job. Waking thousands of waiting jobs for each of
+// those changes would keep the table's mutex busy for minutes, so these wake-ups are coalesced.
 
 const (
-	// maxWokenAtOnce is the number of waiting jobs up to which every change wakes them immediately.
+	// maxWokenAtOnce is the largest number of waiting jobs that are woken immediately on every
+	// change. With more jobs than this, wake-ups are coalesced.
 	maxWokenAtOnce = 256
-	// wakePausePerJob sets the shortest time between two wake-ups of more jobs: 1 s for 5,000 jobs.
+	// wakePausePerJob, multiplied by the number of waiting jobs, is the minimum interval between
+	// coalesced wake-ups. For 5,000 jobs, that is one second.
 	wakePausePerJob = 200 * time.Microsecond
 )
 
-// wakeUps is the state of the combined wake-ups.
+// wakeUps is the state used to coalesce wake-ups when many jobs are waiting.
 type wakeUps struct {
-	// postponed is set if a change has not woken all jobs yet. next is the earliest boot time for that.
+	// postponed is set if a wake-up of all waiting jobs has been put off. next is the earliest time
+	// for the next such wake-up, on the boot clock.
 	postponed bool
 	next      time.Duration
 }
 
-// wake wakes the waiting jobs that j may block, or all waiting jobs. j may be nil if all is set.
-// t.mu must be held.
+// wake wakes the waiting jobs that j may have been blocking. If all is true, it wakes every waiting
+// job, and j may be nil. t.mu must be held.
 func (t *Table) wake(j *job, all bool) {
 	if all && t.wakeAll(j) || j == nil {
 		return
@@ -39,8 +42,8 @@ func (t *Table) wake(j *job, all bool) {
 	}
 }
 
-// wakeAll wakes all waiting jobs but one, which may be nil. It returns false if it has postponed
-// that to a later check. t.mu must be held.
+// wakeAll wakes every waiting job other than except, which may be nil. It returns false if it
+// postponed the wake-up to a later periodic check instead. t.mu must be held.
 func (t *Table) wakeAll(except *job) bool {
 	if n := len(t.blocked); n > maxWokenAtOnce {
 		now := t.now()
@@ -58,7 +61,8 @@ func (t *Table) wakeAll(except *job) bool {
 	return true
 }
 
-// wakePostponed makes up for a postponed wake-up, once it is due. t.mu must be held.
+// wakePostponed wakes all waiting jobs if an earlier wake-up was postponed and is now due. t.mu
+// must be held.
 func (t *Table) wakePostponed() {
 	if t.wakeUps.postponed && t.wakeAll(nil) {
 		t.wakeUps.postponed = false

@@ -6,53 +6,63 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A worker reports the error of a run on the event socket, and answers the job on its channel. Either can come first, and the
-// answer never waits for the report. An error that comes second amends the record of its run; see [Record.Amends].
+// A worker reports an attempt's error on the event socket, and acknowledges or rejects the job on
+// its AMQP channel. Either can arrive first, and the ack or reject never waits for the error
+// report. If the error arrives second, the attempt's record is amended; see [Record.Amends].
 //
-// An error is left out in these cases:
+// A reported error isn't recorded in these cases:
 //
-//   - The sidecar repeats the run. The record has the sidecar's cause, and the error is usually its effect.
-//   - More than maxEndedAttempts runs have ended since.
-//   - The report has no message id, and several runs have had its lease, or the worker also uses that lease outside jobs. Such an
-//     error goes only to a run that is open, is not acknowledged afterwards, and has seen no other such error.
+//   - The sidecar is retrying the job. The record then shows the sidecar's retry cause, which
+//     usually also caused the error.
+//   - More than maxEndedAttempts attempts have ended since the attempt in question.
+//   - The report is ambiguous: it has no message ID, and its lease was used by several attempts or
+//     is also used outside of jobs. Such an error is recorded only for an attempt that is still
+//     open, isn't acknowledged afterward, and receives no other ambiguous error.
 
-// WorkerError is the error with which a run has failed in the worker. It is masked and bounded.
+// WorkerError is the error with which an attempt failed in the worker. Its text has already been
+// redacted and truncated.
 type WorkerError struct {
 	Type string
-	// Text is the type, and the first line of the message unless a setting leaves that out.
+	// Text is the error type followed by the first line of the error message. A setting can exclude
+	// the message.
 	Text string
 }
 
-// ErrorReport is what a worker says about a failed run.
+// ErrorReport is a worker's report that an attempt failed with an error.
 type ErrorReport struct {
 	Error WorkerError
 	// LeaseID is empty for a job without a lease.
 	LeaseID string
-	// MessageID identifies a job without a lease, or one of several that share their lease. It may be empty.
+	// MessageID identifies the job if it has no lease, or shares its lease with other jobs. It may
+	// be empty.
 	MessageID string
-	// MayUse says which leases the worker may use; nil allows all. A worker with such a limit reports only jobs with leases.
+	// MayUse reports whether the worker is allowed to use the lease of an identity. If it is nil,
+	// all leases are allowed. If it is set, reports about jobs without a lease are ignored.
 	MayUse func(leaseclient.Identity) bool
 }
 
-// attemptErrors has the errors that were reported while a run was open.
+// attemptErrors holds the errors that the worker reported while an attempt was in progress.
 type attemptErrors struct {
 	own WorkerError
-	// shared is the latest error that is that of one of several runs of the lease. sharedCount counts such errors.
+	// shared is the latest ambiguous error: one that could belong to any of several attempts under
+	// the same lease. sharedCount counts such errors.
 	shared      WorkerError
 	sharedCount int
 }
 
-// workerLostError is the type of the error with which Celery reports the end of a task's process.
+// workerLostError is the error type that Celery reports when the process running a task exits.
 const workerLostError = "WorkerLostError"
 
-// setOwn records the latest error of a run. The end of a process does not replace the error that has caused it.
+// setOwn records an error that is known to belong to this attempt. A WorkerLostError doesn't
+// overwrite an earlier error, because the earlier error is what caused the process to exit.
 func (e *attemptErrors) setOwn(latest WorkerError) {
 	if latest.Type != workerLostError || e.own == (WorkerError{}) {
 		e.own = latest
 	}
 }
 
-// of returns the error of a run with an outcome; zero for none.
+// of returns the error to record for an attempt that ended with the given outcome, or the zero
+// value if there is none.
 func (e attemptErrors) of(outcome Outcome) WorkerError {
 	switch {
 	case outcome == Repeated:
@@ -63,14 +73,16 @@ func (e attemptErrors) of(outcome Outcome) WorkerError {
 	return e.own
 }
 
-// reportedAttempt is a run that a report may mean. Either open or ended is set.
+// reportedAttempt is an attempt that an [ErrorReport] may refer to. Exactly one of open and ended
+// is set.
 type reportedAttempt struct {
 	messageID string
 	open      *attemptErrors
 	ended     *endedAttempt
 }
 
-// RecordError gives a worker's error to the record of its run. It decides nothing about the job.
+// RecordError adds an error that the worker reported to the record of the attempt that failed. It
+// has no effect on how the job is handled.
 func (t *Table) RecordError(report ErrorReport) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -82,7 +94,8 @@ func (t *Table) RecordError(report ErrorReport) {
 		shareError(attempts, report.Error)
 		return
 	}
-	// Runs with one message id are those of one job, and the latest is meant.
+	// Attempts with the same message ID belong to the same job, so the report refers to the most
+	// recent one.
 	if latest := attempts[0]; latest.open != nil {
 		latest.open.setOwn(report.Error)
 	} else {
@@ -90,7 +103,8 @@ func (t *Table) RecordError(report ErrorReport) {
 	}
 }
 
-// RecordRecovery withdraws the error of an open run, since the worker has repeated the work with success.
+// RecordRecovery clears the error of an attempt that is still in progress, because the worker has
+// since retried the work successfully.
 func (t *Table) RecordRecovery(leaseID string, may func(leaseclient.Identity) bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,7 +113,8 @@ func (t *Table) RecordRecovery(leaseID string, may func(leaseclient.Identity) bo
 	}
 }
 
-// reportedAttempts returns the runs that a report may mean: the open ones, and then the ended ones, the newest first. t.mu must be held.
+// reportedAttempts returns the attempts that report may refer to: first those in progress, and then
+// the finished ones, newest first. t.mu must be held.
 func (t *Table) reportedAttempts(report ErrorReport) []reportedAttempt {
 	hasOtherID := func(attempt reportedAttempt) bool { return attempt.messageID != report.MessageID }
 	if report.LeaseID == "" {
@@ -115,7 +130,8 @@ func (t *Table) reportedAttempts(report ErrorReport) []reportedAttempt {
 	return attempts
 }
 
-// attemptsWithLease returns the runs of a lease that a worker may use. t.mu must be held.
+// attemptsWithLease returns the open and finished attempts under the given lease. If may is
+// non-nil, only attempts for identities that it allows are included. t.mu must be held.
 func (t *Table) attemptsWithLease(leaseID string, may func(leaseclient.Identity) bool) []reportedAttempt {
 	var attempts []reportedAttempt
 	for _, j := range t.jobsWithLease(leaseID) {
@@ -131,7 +147,8 @@ func (t *Table) attemptsWithLease(leaseID string, may func(leaseclient.Identity)
 	return attempts
 }
 
-// attemptsWithoutLease returns the runs of the jobs without a lease. t.mu must be held.
+// attemptsWithoutLease returns the open and finished attempts of jobs without a lease. t.mu must be
+// held.
 func (t *Table) attemptsWithoutLease() []reportedAttempt {
 	var attempts []reportedAttempt
 	for _, u := range t.unleased.atWorker {
@@ -143,7 +160,8 @@ func (t *Table) attemptsWithoutLease() []reportedAttempt {
 	return attempts
 }
 
-// shareError notes an error with each open run that may have had it.
+// shareError records an ambiguous error on each of the given attempts that is still in progress,
+// because it could belong to any of them.
 func shareError(attempts []reportedAttempt, e WorkerError) {
 	for _, attempt := range attempts {
 		if attempt.open != nil {
@@ -153,7 +171,8 @@ func shareError(attempts []reportedAttempt, e WorkerError) {
 	}
 }
 
-// amend reports the record of an ended run again, with its error. t.mu must be held.
+// amend adds a late error to the record of a finished attempt, and emits the record again. It does
+// nothing if the sidecar retried the job, or if the record already has an error. t.mu must be held.
 func (t *Table) amend(attempt *endedAttempt, e WorkerError) {
 	if attempt.Outcome == Repeated || attempt.Error != "" {
 		return
