@@ -169,7 +169,7 @@ func (t *Table) refusalOutsideJob(w FailedWrite) *alerts.Refusal {
 		}
 	}
 	if time.Since(t.unleased.lastFinish) <= finishedRetention && !w.carriesLeaseID() {
-		w.Cause = cmp.Or(last.Kind, "a job") + " had no lease, and may have written after its acknowledgement; " + w.Cause
+		w.Cause = cmp.Or(last.Kind, "a job") + " ran without a lease and may have made this write after it was acknowledged; " + w.Cause
 	}
 	return alerts.NewRefusalOutsideJob(w.alert())
 }

@@ -30,7 +30,7 @@ var (
 	ErrNeedsOtherReplica = errors.New("another replica should run this job")
 	// ErrKeyStalled means that this worker can't run jobs for the key and no other replica is known
 	// to be running them. The worker can still run jobs for other keys.
-	ErrKeyStalled = errors.New("no replica runs this target")
+	ErrKeyStalled = errors.New("no replica is running jobs for this key")
 )
 
 // lockedOutTooLong reports whether this sidecar has been unable to run j for so long, because of a
@@ -67,6 +67,8 @@ func (j *job) alertHung() {
 	}
 	j.nextAlert = now + hungAlertEvery
 	t.opts.OnAlert(AlertJobHung)
-	t.opts.Logger.Error("a lost job blocks later jobs; restart the worker, and run it under `fencerider exec` or `fencerider follow`",
-		append(j.logFields("the job may still run, and no supervisor restarts its worker"), zap.String("alert", AlertJobHung))...)
+	t.opts.Logger.Error("a job that lost its lease is blocking later jobs; restart the worker, "+
+		"and run it under `fencerider exec` or `fencerider follow` to have it restarted automatically",
+		append(j.logFields("the stale attempt may still be running, and the worker has no supervisor to restart it"),
+			zap.String("alert", AlertJobHung))...)
 }

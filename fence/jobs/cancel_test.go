@@ -342,7 +342,7 @@ func TestJobWaitsWhileAnotherDeliveryHasItsRequest(t *testing.T) {
 			result := s.awaits(s.redelivers("1"))
 			advanceTime(2 * time.Second)
 			require.Empty(t, result)
-			assert.Equal(t, "an operator is cancelling this job, or an equal one", s.status("a").Detail)
+			assert.Equal(t, "an operator is cancelling this job or an identical message", s.status("a").Detail)
 
 			require.NoError(t, c.other(other, t.Context()))
 			assert.ErrorIs(t, <-result, c.want)

@@ -112,7 +112,7 @@ func TestStatusNamesTheConcurrencyOnlyOnAFullChannel(t *testing.T) {
 		status := a.table.Status()
 
 		require.Equal(all.t, "the worker has as many unacknowledged jobs as FENCERIDER_CONCURRENCY=1 allows", status[1].Detail)
-		require.Equal(all.t, "the worker has other jobs first", status[2].Detail)
+		require.Equal(all.t, "waiting for the worker to finish other jobs", status[2].Detail)
 	})
 }
 

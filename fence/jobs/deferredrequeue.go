@@ -39,7 +39,7 @@ const (
 
 // ErrRequeueBacklog is returned by [Job.Await] for a job whose requeue was deferred. The caller
 // must now requeue that job, along with all later deferred jobs for the same key.
-var ErrRequeueBacklog = errors.New("the staying jobs of this target go back together")
+var ErrRequeueBacklog = errors.New("all deferred jobs for this key must be requeued together")
 
 // DeferTimeouts limit how long a job's requeue is deferred while its key is free, but no consumer
 // fetches the key's earlier job from the queue.

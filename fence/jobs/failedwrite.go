@@ -76,7 +76,7 @@ func (w Write) Refused(p *policy.Policy, fault Fault, err error) FailedWrite {
 	}
 	f.Hint = fence.HintForMissingLeaseID(w.Leases, p, w.Decision, w.Creates)
 	if !errors.Is(err, fence.ErrJobHasNoLease) {
-		f.Cause += "; either a job has forgotten that header, or a thread or a tool has outlived a lost run"
+		f.Cause += "; either a job omitted the lease ID header, or a thread or subprocess of a stale attempt is still running"
 	}
 	return f
 }

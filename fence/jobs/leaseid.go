@@ -82,7 +82,7 @@ func (t *Table) attributeToSuccessors(holders []*job, w FailedWrite) {
 	if len(holders) == 0 {
 		return
 	}
-	w.Cause += "; the worker does not name its leases in every write, so this one counts as that of a lost job"
+	w.Cause += "; the worker does not send the lease ID with every write, so this write was attributed to a stale attempt"
 	for _, j := range holders[0].key.jobs {
 		if j.state == atWorker && j.ref.LeaseID != w.LeaseID && j.expectsLeaseID {
 			j.recordPermanentRefusal(alerts.NewLeasedRefusal(w.alert(), suspectsAmong(w, []*job{j})...))
@@ -111,8 +111,9 @@ func (j *job) alertIfBlockingBuffer(now time.Duration) {
 	}
 	j.nextAlert = now + hungAlertEvery
 	t.opts.OnAlert(AlertJobHung)
-	t.opts.Logger.Error("a lost job still runs, and may hold up a later job in the worker's buffer; restart the worker, or let it cancel lost jobs",
-		append(j.logFields("a worker that names its leases is not restarted"),
+	t.opts.Logger.Error("a job that lost its lease is still running and may be blocking a later job in the worker's prefetch buffer; "+
+		"restart the worker, or make it stop jobs that lose their lease",
+		append(j.logFields("a worker that sends lease IDs is not restarted automatically"),
 			zap.String("alert", AlertJobHung), zap.String("waiting_target_id", t.byState[atWorker][i].key.id.TargetID))...)
 }
 

@@ -40,7 +40,7 @@ const GivenUp = "given_up"
 
 // ErrMaxRequeues is returned by [Job.Await] if the job has exceeded max_requeues. The caller must
 // reject the message; see [Job.RejectForMaxRequeues].
-var ErrMaxRequeues = errors.New("the job was requeued too often")
+var ErrMaxRequeues = errors.New("the job was requeued more often than max_requeues allows")
 
 // delayedMarker holds back a job's requeue marker, which carries its requeue count, until the table
 // knows whether the latest requeue counts toward max_requeues. In the meantime, no reports for the
@@ -159,8 +159,8 @@ func (j *job) RejectForMaxRequeues() {
 	defer t.mu.Unlock()
 	earlier := j.requeues()
 	t.opts.OnAlert(AlertJobGivenUp)
-	t.opts.Logger.Error("a job is given up: it is a dead letter, or gone if its queue has no dead-letter exchange",
-		zap.String("do", "remove the cause, and send the job again: docs/dead-letters.md"),
+	t.opts.Logger.Error("job exceeded max_requeues; its message is dead-lettered, or discarded if the queue has no dead-letter exchange",
+		zap.String("do", "fix the cause of the failures, then resend the job; see docs/dead-letters.md"),
 		zap.String("alert", AlertJobGivenUp),
 		zap.String("target_id", j.key.id.TargetID),
 		zap.String("queue", j.Queue),
@@ -184,7 +184,7 @@ func (j *job) RejectForMaxRequeues() {
 		Cause:       GivenUp,
 		Error:       earlier.Error,
 		At:          time.Now(),
-		Refusal:     fmt.Sprintf("its worker has requeued it in %d runs, and max_requeues is %d", earlier.Count, j.Decision.MaxRequeues),
+		Refusal:     fmt.Sprintf("the worker requeued the job %d times, and max_requeues is %d", earlier.Count, j.Decision.MaxRequeues),
 	})
 	t.jobEnded(j.messageKey())
 	j.reopenCancelRequest()

@@ -299,7 +299,7 @@ func TestJobAboveMaxRequeuesIsRejected(t *testing.T) {
 			assert.Empty(t, s.lastMarker().Digest, "later jobs wait for no note")
 			assert.Equal(t, []string{jobs.AlertJobGivenUp}, s.alerts)
 			require.Equal(t, "rejected given_up 1", all.String())
-			assert.Contains(t, (*all)[0].Refusal, "3 runs")
+			assert.Contains(t, (*all)[0].Refusal, "3 times")
 			assert.Equal(t, earlier.Error, (*all)[0].Error)
 			s.timeToLease(s.delivers("2"))
 		})

@@ -85,7 +85,7 @@ func (j *job) announceRetry() RetryCause {
 		why += ": " + j.writes.refusal
 	}
 	j.t.opts.OnRetry(cause)
-	j.t.opts.Logger.Warn("a job runs again", append(j.logFields(why), zap.String("cause", string(cause)))...)
+	j.t.opts.Logger.Warn("job will be retried", append(j.logFields(why), zap.String("cause", string(cause)))...)
 	return cause
 }
 
@@ -108,7 +108,8 @@ func (j *job) backOff() {
 		}
 		if r.count > maxRefusalsBeforeAlert {
 			j.t.opts.OnAlert(AlertJobRefused)
-			j.t.opts.Logger.Error("the sidecar has refused a write in every run of a job; the job stays and runs rarely, and its target's later jobs wait",
+			j.t.opts.Logger.Error("the sidecar refused a write in every attempt of a job; "+
+				"the job is being retried with exponential backoff, and later jobs for its key are blocked",
 				append(j.logFields(r.refusal), zap.String("alert", AlertJobRefused), zap.Int("runs", r.count), zap.Duration("pause", pause))...)
 		}
 	case AckedAfterServerError:

@@ -93,7 +93,7 @@ func (j *job) checkLeaseLoss() {
 	}
 	j.reportLoss()
 	j.restartDeadlinesIfFirstStale()
-	j.markStale(cmp.Or(j.limit.DescribeOverrun(), "its lease has ended"))
+	j.markStale(cmp.Or(j.limit.DescribeOverrun(), "the job's lease is no longer valid"))
 }
 
 // restartDeadlinesIfFirstStale restarts the timeouts of the jobs that were delivered after j,
@@ -114,14 +114,14 @@ func (j *job) markStale(why string) {
 	j.stopDeadline.start(j.t.now())
 	j.release(stale)
 	j.t.staleLeases.add(j.ref, j.t.now(), j.exclusiveLease)
-	j.t.opts.Logger.Warn("a job is lost and may still run", j.logFields(why)...)
+	j.t.opts.Logger.Warn("job lost its lease but may still be running in the worker", j.logFields(why)...)
 }
 
 // endStaleAttempt stops tracking a stale attempt that the worker never acknowledged. why is the
 // reason to log.
 func (t *Table) endStaleAttempt(j *job, why string) {
 	t.move(j, over)
-	t.opts.Logger.Info("a lost job is over", j.logFields(why)...)
+	t.opts.Logger.Info("no longer waiting for a job that lost its lease", j.logFields(why)...)
 }
 
 func (j *job) logFields(why string) []zap.Field {

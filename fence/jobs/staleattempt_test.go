@@ -24,7 +24,7 @@ func TestNoLocalRetryWhileLeaseHistoryIsUnknown(t *testing.T) {
 			require.ErrorIs(t, s.awaitFor(j, tick), errOutage, "each attempt asks, and fails with the question")
 		}
 		assert.Equal(t, 1, s.grants("a"), "a lease was acquired that may overtake the lost job of another replica")
-		assert.Contains(t, s.table.Status()[1].Detail, "cannot be acquired: "+string(leaseclient.CodeUnavailable), "the status")
+		assert.Contains(t, s.table.Status()[1].Detail, "failed to acquire the lease: "+string(leaseclient.CodeUnavailable), "the status")
 		s.latestOfOthers = nil
 		s.timeToLease(j)
 	})
@@ -95,7 +95,8 @@ func TestLaterJobsFollowARetryOnlyIfTheStaleAttemptIsPresumedStopped(t *testing.
 			s.table.SetSupervised(c.supervised)
 			c.lose(s, s.deliver("a"))
 			again := s.deliver("a")
-			assert.Equal(t, "may still run; the worker has received it again", s.status("a").Detail, "the status during the second run")
+			assert.Equal(t, "may still be running; the job was redelivered to the same worker", s.status("a").Detail,
+				"the status during the second run")
 			again.Complete()
 			later, _ := s.try("a")
 			assert.Equal(t, c.follow, later != nil, "the worker gets the next job")
@@ -222,7 +223,7 @@ func TestWaitingJobStartsOnceAStaleAttemptStopsBlocking(t *testing.T) {
 			advanceTime(tick)
 			assert.Equal(t, jobs.Status{
 				State: jobs.Lost, Identity: identity("a"), LeaseID: old.Ref().LeaseID,
-				Detail: "may still run; later jobs wait until the worker acknowledges it, or is restarted",
+				Detail: "may still be running; later jobs are blocked until the worker acknowledges this job or is restarted",
 			}, s.status("a"), "the status of the lost job")
 			result := s.awaits(s.addWith("b", func(r *jobs.Request) { r.NoPrefetch = false }))
 			s.table.RecordStopped("other", nil)
@@ -263,7 +264,7 @@ func TestOnlyTheFirstEndOfAJobCounts(t *testing.T) {
 		assert.EqualValues(t, 59_000, s.status("a").RemainingMS, "the rest of the wait")
 		assert.Contains(t, s.status("a").Detail, "`fencerider begin`", "the status")
 		s.deliver("b").Abandon()
-		assert.Equal(t, 1, s.logs.FilterMessageSnippet("nobody restarts this worker").Len(), "the warnings")
+		assert.Equal(t, 1, s.logs.FilterMessageSnippet("this worker has no supervisor").Len(), "the warnings")
 	})
 }
 
@@ -277,9 +278,9 @@ func TestSupervisedWorkerHasTimeToAckAStaleAttempt(t *testing.T) {
 		assert.False(t, s.table.RestartDue(), "a restart within the time")
 		advanceTime(1)
 		assert.True(t, s.table.RestartDue(), "a restart afterwards")
-		assert.Contains(t, s.status("a").Detail, "the worker is restarted", "the status")
+		assert.Contains(t, s.status("a").Detail, "the worker will be restarted", "the status")
 		old.Abandon()
-		assert.Zero(t, s.logs.FilterMessageSnippet("nobody restarts this worker").Len(), "the warnings")
+		assert.Zero(t, s.logs.FilterMessageSnippet("this worker has no supervisor").Len(), "the warnings")
 
 		other := s.awaits(s.add("b"))
 		require.Empty(t, other, "a job is handed out before the restart")

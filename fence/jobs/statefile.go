@@ -67,7 +67,7 @@ func (f *stateFile) save() error {
 	}
 	refusal := &leaseclient.Error{
 		Code: leaseclient.CodeUnavailable, Op: "deliver", RetryAfter: time.Second,
-		Detail: "the job cannot be saved in the state file",
+		Detail: "failed to save the job in the sidecar's state file",
 	}
 	if f.closed {
 		return refusal
@@ -76,7 +76,8 @@ func (f *stateFile) save() error {
 	refusal.Err = f.pool.SaveJobs(changes)
 	if refusal.Err != nil {
 		f.saveLog.Do(func() {
-			f.logger.Error("the state file cannot be written, so no job is handed out: the next sidecar would not know of it",
+			f.logger.Error("failed to write the state file; no jobs are delivered until it is writable, "+
+				"because a restarted sidecar would not know that they are running",
 				zap.Error(refusal.Err))
 		})
 		return refusal

@@ -29,7 +29,7 @@ func (s *scriptedSidecar) makeStaleWithStopDeadline(within time.Duration) (lease
 func (s *scriptedSidecar) requireWaitsHere(j jobs.Job, d time.Duration) {
 	s.t.Helper()
 	err := s.awaitFor(j, d)
-	require.ErrorContains(s.t, err, "the worker is stopping a lost job")
+	require.ErrorContains(s.t, err, "waiting for the worker to stop a stale attempt")
 	require.NotErrorIs(s.t, err, jobs.ErrBlockedByStaleAttempt)
 }
 
@@ -150,8 +150,8 @@ func TestStatusExplainsAPromisedStop(t *testing.T) {
 		s.requireWaitsHere(s.redelivers("1"), 2*time.Second)
 
 		status := s.table.Status()
-		assert.Equal(t, jobs.DetailStaleStopping+", which takes at most 5s more", status[0].Detail)
-		assert.Equal(t, "the worker is stopping a lost job", status[1].Detail)
+		assert.Equal(t, jobs.DetailStaleStopping+", which will take at most another 5s", status[0].Detail)
+		assert.Equal(t, "waiting for the worker to stop a stale attempt", status[1].Detail)
 
 		advanceTime(promisedStopTime)
 		assert.Contains(t, s.status("a").Detail, "`fencerider begin`", "the report is overdue")

@@ -59,7 +59,7 @@ func (t *Table) WaitDetail() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if servers := t.waits.Servers(); servers != "" && len(t.byState[atWorker]) == 0 {
-		return "a write waits for " + servers
+		return "a write is waiting for " + servers
 	}
 	return ""
 }

@@ -46,7 +46,7 @@ func TestWriteOfAJobWaitsForTheStore(t *testing.T) {
 		})
 		assert.Empty(t, code)
 		assert.InDelta(t, 5.25, took.Seconds(), 0.5)
-		assert.Equal(t, "a write of the worker waits for the lease store", shown)
+		assert.Equal(t, "one of the worker's writes is waiting for the lease store", shown)
 		assert.Empty(t, s.status("a").Detail, "the status afterwards")
 	})
 	runScripted(t, "for the write timeout", byIdentity, func(t *testing.T, s *scriptedSidecar) {
