@@ -10,19 +10,23 @@ import (
 	"time"
 )
 
-// The limits of a scan.
+// Size limits for a scan of a dead-letter queue.
 const (
 	maxScanMessages = 10_000
-	// maxWindowBytes is the size up to which one consumer takes the whole queue.
+	// maxWindowBytes is the size of the largest queue that a scan reads with a single consumer. A
+	// larger queue is split among several consumers.
 	maxWindowBytes = 64 << 20
-	// maxConsumers bounds the consumers that hold messages. When a channel closes or dies, a quorum
-	// queue requeues the messages of up to 32 consumers in order, and shuffles those of more.
+	// maxConsumers limits how many consumers hold messages during a scan. When a channel closes, a
+	// quorum queue requeues the messages of up to 32 consumers in order, but reorders them if there
+	// are more consumers.
 	maxConsumers = 30
-	// maxBufferedBytes bounds the messages that a resend keeps in memory, unless a single one is larger.
+	// maxBufferedBytes limits the total size of the messages that a resend buffers in memory. A
+	// single larger message is still buffered, on its own.
 	maxBufferedBytes = 20 << 20
 )
 
-// scan holds all messages of a dead-letter queue, changes the selected ones, and requeues the rest.
+// scan reads all messages of a dead-letter queue without acknowledging them, resends or drops those
+// that t selects, and requeues the rest.
 func (b Broker) scan(ctx context.Context, q Queues, t scanTask) (err error) {
 	conns, err := b.Login.connectPair(ctx)
 	if err != nil {
@@ -35,7 +39,8 @@ func (b Broker) scan(ctx context.Context, q Queues, t scanTask) (err error) {
 	if err == nil && t.verb == Resend {
 		out = b.newSender(ctx, conns.target, q, true)
 	}
-	// Once messages are held, a signal only prevents further changes.
+	// From here on, a signal such as Ctrl-C prevents further changes but leaves the connections
+	// open, so that the held messages can be requeued in order.
 	if !conns.detachFromSignal() {
 		return errInterrupted
 	}
@@ -64,46 +69,54 @@ func (b Broker) scan(ctx context.Context, q Queues, t scanTask) (err error) {
 	return err
 }
 
-// amqpScan holds all messages of a dead-letter queue unacknowledged.
+// amqpScan is the state of one scan, which holds all messages of a dead-letter queue
+// unacknowledged.
 type amqpScan struct {
 	conns    connPair
 	queues   Queues
 	settings scanSettings
 	printer  Printer
 	now      func() time.Time
-	// windowBytes is the size up to which one consumer takes the whole queue.
+	// windowBytes is the size of the largest queue that is read with a single consumer.
 	windowBytes int
 
-	// in is nil while nothing is held.
+	// in receives the dead-lettered messages. It is nil while the scan holds no messages.
 	in *receiver
-	// held has the job of each letter, by its place. removed counts those that were acknowledged.
+	// held lists the delivered messages, indexed by [Message.position]. removed counts how many of
+	// them have been acknowledged.
 	held    []heldJob
 	removed int
 }
 
 type heldJob struct {
 	*job
-	// isBuffered is set if the job still has its properties and its body.
+	// isBuffered is set if the job's properties and body are still in memory, so that it can be
+	// resent.
 	isBuffered bool
 }
 
-// bodyBudget decides which jobs a scan keeps in memory.
+// bodyBudget decides which message bodies a scan buffers in memory, within [maxBufferedBytes].
 type bodyBudget struct {
-	// acceptsAny is set for the first scan of a resend, which doesn't know its selection yet.
+	// acceptsAny allows any message to be buffered. It is set for the first scan of a resend, when
+	// the selection isn't known yet.
 	acceptsAny bool
-	// wanted counts the selected jobs by their names in a later scan, and sizes has their sizes.
+	// wanted and sizes describe the messages that a repeated scan is looking for. wanted counts
+	// them by [Message.Name], and sizes is the set of their body sizes.
 	wanted map[string]int
 	sizes  map[int]bool
 	bytes  int
 }
 
-// mayBuffer is asked before the body is read. A later scan keeps at least one job, however large.
+// mayBuffer reports whether j's body is worth buffering, judging only by its size, because the body
+// hasn't been read yet. A repeated scan accepts at least one job of any size, so that it always
+// makes progress.
 func (b *bodyBudget) mayBuffer(j *job) bool {
 	fits := b.bytes+j.headerSize+j.size <= maxBufferedBytes
 	return b.acceptsAny && fits || b.sizes[j.size] && (fits || b.bytes == 0)
 }
 
-// reserve is asked when the job's name is known.
+// reserve reports whether j's body should stay in memory, and if so charges it to the budget. It is
+// called after the body has been read, when the message's name is known.
 func (b *bodyBudget) reserve(j *job, name string) bool {
 	if !b.acceptsAny {
 		if b.wanted[name] == 0 {
@@ -115,7 +128,8 @@ func (b *bodyBudget) reserve(j *job, name string) bool {
 	return true
 }
 
-// readAll holds and describes all messages.
+// readAll reads the whole dead-letter queue without acknowledging anything, and returns a
+// description of each message.
 func (sc *amqpScan) readAll(k *bodyBudget) ([]Message, error) {
 	dead := sc.queues.deadQueue()
 	total, err := sc.conns.target.length(dead)
@@ -136,7 +150,8 @@ func (sc *amqpScan) readAll(k *bodyBudget) ([]Message, error) {
 		consumers += sc.in.consumers
 	}
 
-	// A client that ignores the lock may have begun in the same moment, and have some of the messages.
+	// Check for other consumers again. A client that ignores the lock may have started at the same
+	// time as this scan and taken some of the messages.
 	state, err := sc.conns.target.state(dead)
 	if err == nil && state.consumers > consumers {
 		err = errConsumed
@@ -147,12 +162,16 @@ func (sc *amqpScan) readAll(k *bodyBudget) ([]Message, error) {
 	return all, nil
 }
 
-// readWindows starts each consumer when the previous one has received its whole window. The last
-// consumer also takes the messages that arrive during the scan, so that none waits, and its higher
-// priority keeps them behind the others when an acknowledgement makes room in an earlier window.
+// readWindows reads total messages in windows, with one consumer per window. Each consumer starts
+// when the previous consumer has received its whole window.
+//
+// The last consumer also receives the messages that arrive during the scan, so that none is left
+// ready in the queue. It has a higher priority than the others. Otherwise a new message could go to
+// an earlier consumer when an acknowledgement frees a prefetch slot, and be requeued out of order.
 func (sc *amqpScan) readWindows(total int, k *bodyBudget) (all []Message, err error) {
 	window := total
-	// One consumer takes all messages in one step, so that even a kill keeps their order.
+	// Split the queue into windows only if it is large. A single consumer receives all messages in
+	// one step, which preserves their order even if the command is killed.
 	if total*sc.settings.meanBytes > sc.windowBytes && !sc.settings.allowsOneConsumer {
 		window = (total + maxConsumers - 1) / maxConsumers
 	}
@@ -185,7 +204,8 @@ func (sc *amqpScan) readWindows(total int, k *bodyBudget) (all []Message, err er
 	return all, nil
 }
 
-// hold reads the body of a job, and returns its description.
+// hold reads j's body, adds j to the held messages, and returns its description. The body stays in
+// memory only if the budget k allows it.
 func (sc *amqpScan) hold(j *job, k *bodyBudget) (Message, error) {
 	m := newMessageDigester(j.properties, sc.queues.Queue)
 	read, mayKeep := sc.in.streamBody, k.mayBuffer(j)
@@ -205,8 +225,9 @@ func (sc *amqpScan) hold(j *job, k *bodyBudget) (Message, error) {
 	return msg, nil
 }
 
-// rescan requeues all messages, and scans them again for the bodies of some. It returns those of
-// the given letters that are still there, with their new places.
+// rescan requeues all held messages and reads the queue again, this time buffering the bodies of
+// the messages in remaining. It returns those that are still in the queue, with their new
+// positions.
 func (sc *amqpScan) rescan(ctx context.Context, remaining []Message) (found []Message, err error) {
 	if err := interruption(ctx); err != nil {
 		return nil, err
@@ -217,7 +238,8 @@ func (sc *amqpScan) rescan(ctx context.Context, remaining []Message) (found []Me
 	if err := sc.conns.source.openChannel(); err != nil {
 		return nil, queueError{sc.queues.deadQueue(), err}
 	}
-	// This scan has measured the queue, even if the facts did not know its size.
+	// Use the mean body size that the previous scan measured, because RabbitMQ's statistics may not
+	// have included a size.
 	bytes := 0
 	for _, j := range sc.held {
 		bytes += j.size
@@ -241,8 +263,8 @@ func (sc *amqpScan) rescan(ctx context.Context, remaining []Message) (found []Me
 	return found, err
 }
 
-// applyToBuffered drops letters, or resends them up to the first one whose body is not in memory. It
-// returns the remaining letters. out is nil for a drop.
+// applyToBuffered drops the messages if out is nil, and otherwise resends them. A resend stops at
+// the first message whose body isn't in memory, and returns the messages from there on.
 func (sc *amqpScan) applyToBuffered(ctx context.Context, t scanTask, out *sender, messages []Message) (remaining []Message, err error) {
 	end := slices.IndexFunc(messages, func(msg Message) bool { return out != nil && !sc.held[msg.position].isBuffered })
 	if end < 0 {
@@ -259,8 +281,8 @@ func (sc *amqpScan) applyToBuffered(ctx context.Context, t scanTask, out *sender
 	return messages[end:], nil
 }
 
-// applyBatch resends or drops one batch. After an error, it still removes the letters whose jobs are
-// confirmed.
+// applyBatch resends or drops one batch of messages. If a resend fails partway, the messages whose
+// copies RabbitMQ has confirmed are still removed from the dead-letter queue.
 func (sc *amqpScan) applyBatch(t scanTask, out *sender, messages []Message) error {
 	jobs := make([]*job, len(messages))
 	for i, msg := range messages {
@@ -294,9 +316,10 @@ func (sc *amqpScan) applyBatch(t scanTask, out *sender, messages []Message) erro
 	return fmt.Errorf("%w; up to %d further jobs may be in the queue, and stay dead letters, too", queueError{sc.queues.Queue, sendErr}, batchSize)
 }
 
-// remove acknowledges messages, and waits until their queue has the acknowledgements. A channel
-// holds them back while its quorum queue is behind, and loses them if it closes. The queue itself
-// answers a consume and a cancel, so a further consumer proves them.
+// remove acknowledges messages, and waits until the dead-letter queue has received the
+// acknowledgements. The wait is needed because a RabbitMQ channel buffers acknowledgements while
+// its quorum queue is lagging, and loses them if it closes. remove therefore starts and cancels an
+// extra consumer: the queue itself answers those requests, which shows that it has caught up.
 func (sc *amqpScan) remove(jobs []*job) error {
 	if len(jobs) == 0 {
 		return nil
@@ -307,8 +330,8 @@ func (sc *amqpScan) remove(jobs []*job) error {
 	if err := sc.in.consume(lowPriority); err != nil {
 		return err
 	}
-	// The reply to basic.qos comes after the consume. By then the channel has passed on all that it
-	// held back.
+	// Use basic.qos as a barrier. RabbitMQ replies only after it has handled the consume above, and
+	// by then the channel has forwarded all buffered acknowledgements to the queue.
 	if err := sc.in.setPrefetch(1); err != nil {
 		return err
 	}
@@ -316,9 +339,9 @@ func (sc *amqpScan) remove(jobs []*job) error {
 	return sc.in.cancel()
 }
 
-// requeueHeld requeues the held messages, and waits for them, so that the next scan finds them.
-// RabbitMQ does not announce their return, so it polls, also after a signal. A failed poll only
-// ends that wait.
+// requeueHeld requeues the held messages, and waits until they are back in the queue so that the
+// next scan finds them. RabbitMQ doesn't confirm a requeue, so requeueHeld polls the queue length,
+// even after a signal. A failed poll stops the wait but isn't an error.
 func (sc *amqpScan) requeueHeld(timeout time.Duration) error {
 	if sc.in == nil {
 		return nil
@@ -329,7 +352,9 @@ func (sc *amqpScan) requeueHeld(timeout time.Duration) error {
 		return queueError{sc.queues.deadQueue(), err}
 	}
 	for start := time.Now(); time.Since(start) < timeout; time.Sleep(pollInterval) {
-		// The consumers end in the same step that requeues their messages, some of which may expire.
+		// The queue may never reach the expected length, because requeued messages can expire. The
+		// scan's consumers disappear in the same step that requeues their messages, so check for
+		// that too.
 		s, err := sc.conns.target.state(sc.queues.deadQueue())
 		isLate := time.Since(start) > releaseTimeout
 		if err != nil || s.ready >= expected || isLate && s.consumers <= sc.settings.crashedConsumers {

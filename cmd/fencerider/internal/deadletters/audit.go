@@ -10,27 +10,31 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// auditTimeout bounds the wait for the events of one window.
+// auditTimeout limits how long a command waits for the audit events of one batch to be stored.
 const auditTimeout = 10 * time.Second
 
-// Audit writes an event for each letter that one command sends again or deletes.
+// Audit writes an audit log event for each dead-lettered message that a command resends or deletes.
 type Audit struct {
-	// Open is called at the first change. The log is nil if nothing keeps events, and done if there is nothing to close.
+	// Open opens the audit log, and is called when the first change is recorded. It returns a nil
+	// log if auditing is disabled, and a nil done if there is nothing to close.
 	Open func() (log *audit.Log, done func(), err error)
-	// User is the operator's login at RabbitMQ. It is empty for a temporary user.
+	// User is the operator's RabbitMQ user name. It is empty if the command uses a temporary user.
 	User         string
 	VHost, Queue string
 
 	log  *audit.Log
 	done func()
-	// decisionID is empty before the first change.
+	// decisionID is shared by all audit events of the command. It is empty until the first change
+	// is recorded.
 	decisionID string
-	// err is the first failure. The audit tries nothing after it, and counts the letters in missing.
+	// err is the first error from opening or writing the audit log. After an error, no more events
+	// are written, and missing counts the messages that weren't recorded.
 	err     error
 	missing int
 }
 
-// Record is [Scan.Record]. A signal does not stop it, since the letters have changed.
+// Record writes an audit event for each message, and is meant for [Scan.Record]. It can't be
+// interrupted by a signal, because the messages have already been resent or deleted.
 func (a *Audit) Record(verb Verb, messages []Message) {
 	if a.decisionID == "" {
 		a.decisionID = leaseclient.NewID("decision")
@@ -44,7 +48,8 @@ func (a *Audit) Record(verb Verb, messages []Message) {
 	}
 }
 
-// write waits only for the last event. A sink writes the events in their order.
+// write records an audit event for each message. It waits only for the last event to be stored,
+// which is enough because audit sinks write events in order.
 func (a *Audit) write(verb Verb, messages []Message) error {
 	last := len(messages) - 1
 	for _, msg := range messages[:last] {
@@ -72,7 +77,8 @@ func (a *Audit) event(verb Verb, msg Message) audit.Event {
 	}
 }
 
-// Close closes the log. Its error says how many changes the audit may lack.
+// Close closes the audit log. If any event couldn't be written, the error says how many changes may
+// be missing from the log.
 func (a *Audit) Close() error {
 	if a.done != nil {
 		a.done()

@@ -13,19 +13,21 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// Broker is a command's access to one virtual host of RabbitMQ.
+// Broker runs the dead-letter commands against one RabbitMQ virtual host.
 type Broker struct {
-	// Login is not needed to count through rabbitmqctl.
+	// Login is the AMQP address and credentials. [Broker.Count] doesn't need it when rabbitmqctl is
+	// used.
 	Login Login
-	// Facts is nil if the command has neither rabbitmqctl nor the management API. It can then only
-	// count, and resend all messages.
+	// Facts looks up queue settings through rabbitmqctl or the management API. It is nil if neither
+	// is available, in which case only counting and unfiltered resends work.
 	Facts *rabbitmq.Facts
-	// ErrOtherBroker is the error for facts that are not those of the broker at the AMQP address.
+	// ErrOtherBroker is returned if Facts turns out to describe a different broker than the one at
+	// the AMQP address.
 	ErrOtherBroker error
 	Printer        Printer
 	Now            func() time.Time
 
-	// windowBytes replaces [maxWindowBytes] in tests.
+	// windowBytes overrides [maxWindowBytes] in tests.
 	windowBytes int
 }
 
@@ -36,22 +38,24 @@ func (b Broker) withConnection(ctx context.Context, use func(*connection) error)
 	}
 	defer c.close()
 	if err = use(c); err != nil && ctx.Err() != nil {
-		return errInterrupted // the signal has cut the connection
+		return errInterrupted // a signal closed the connection
 	}
 	return err
 }
 
-// hasOwnCredentials reports whether the operator has given credentials.
+// hasOwnCredentials reports whether the command logs in with credentials that the operator
+// supplied, rather than as a temporary user.
 func (b Broker) hasOwnCredentials() bool { return b.Login.Broker != nil && !b.Login.IsTemporary }
 
-// FindDeadQueues fills in the user's own dead-letter queue for each job queue that has no
-// QUEUE.dead, and says so.
+// FindDeadQueues looks for a custom dead-letter queue for each job queue that has no QUEUE.dead. It
+// stores each queue that it finds in [Queues.DeadQueue], and prints a notice.
 func (b Broker) FindDeadQueues(ctx context.Context, all []Queues) error {
 	for i, q := range all {
 		if q.DeadQueue != "" || b.Facts == nil {
 			continue
 		}
-		// AMQP is asked first, so that a count or an unfiltered resend works without the management API.
+		// Look for QUEUE.dead over AMQP first, so that a count or an unfiltered resend works even
+		// if the management API is unavailable.
 		if b.hasOwnCredentials() {
 			var lookup error
 			if err := b.withConnection(ctx, func(c *connection) error { _, lookup = c.state(q.deadQueue()); return nil }); err != nil {
@@ -73,8 +77,8 @@ func (b Broker) FindDeadQueues(ctx context.Context, all []Queues) error {
 	return nil
 }
 
-// Count prints how many messages wait in each dead-letter queue. It scans nothing, so the number
-// for a shared queue includes the messages of other job queues.
+// Count prints the number of ready messages in each dead-letter queue. It doesn't read the
+// messages, so the number for a shared dead-letter queue includes those of other job queues.
 func (b Broker) Count(ctx context.Context, all []Queues) error {
 	lengths := make([]int, len(all))
 	for i, q := range all {
@@ -111,8 +115,9 @@ func (b Broker) count(ctx context.Context, q Queues) (n int, err error) {
 	return n, err
 }
 
-// newSender takes the cautious answer to each question that the facts cannot answer. isSameBroker
-// is set if the facts are already known to describe the broker at the AMQP address.
+// newSender returns a sender for the job queue of q. Where b.Facts can't answer a question about
+// the broker's topology, the sender makes the safest assumption. isSameBroker is set if b.Facts is
+// already known to describe the broker at the AMQP address.
 func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSameBroker bool) *sender {
 	t := topology{
 		mayHaveQueue:       func(string) bool { return true },
@@ -123,7 +128,8 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 	if b.Facts == nil {
 		return newSender(conn, q, t, true)
 	}
-	// The current batch is finished after a signal, and its jobs must keep their keys.
+	// Topology lookups ignore signals. The current batch is still completed after a signal, and a
+	// failed lookup could cost its jobs their routing keys.
 	steady := context.WithoutCancel(ctx)
 	t.mayHaveQueue = func(name string) bool {
 		_, err := b.Facts.Queue(steady, name)
@@ -132,7 +138,8 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckDeadLetterRoute(steady, q.Queue, q.deadQueue()) != nil })
 	copiesRefused, err := b.Facts.DeadLettersRefusedJobs(ctx, q.Queue)
 	if err != nil {
-		// A wrong address would answer "no such queue" to every question.
+		// The lookup failed, so don't trust b.Facts to say that a queue is missing. A wrong
+		// management URL would report every queue as missing.
 		t.mayHaveQueue = func(string) bool { return true }
 	} else {
 		reachesOnly := b.Facts.ReachesOnly(steady, q.Queue)
@@ -142,9 +149,12 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 	return newSender(conn, q, t, copiesRefused || err != nil)
 }
 
-// mayBeAutoDelete reports whether a queue may be auto-delete. Without facts, it redeclares the
-// queue as durable and not auto-delete: RabbitMQ compares these two flags before the arguments, and
-// its refusal names the first difference. A transient queue is classic, so basic.get suits it, too.
+// mayBeAutoDelete reports whether a queue may be auto-delete.
+//
+// If b.Facts can't tell, it redeclares the queue as durable and not auto-delete. RabbitMQ compares
+// these two flags before the arguments, and its error names the first mismatch. A mismatch in
+// durability also returns true, which is harmless: a transient queue is always classic, so it can
+// be read with basic.get as well.
 func (b Broker) mayBeAutoDelete(ctx context.Context, conn *connection, queue string) bool {
 	if b.Facts != nil {
 		if q, err := b.Facts.Queue(ctx, queue); err == nil {

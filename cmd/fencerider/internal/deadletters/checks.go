@@ -13,7 +13,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// checkQueues fails unless the dead-letter queue exists, and with needsJobs also the job queue.
+// checkQueues returns an error if the dead-letter queue doesn't exist. If needsJobs is set, the job
+// queue must exist too.
 func checkQueues(c *connection, q Queues, needsJobs bool) error {
 	if _, err := c.state(q.deadQueue()); closeCode(err) == amqp091.NotFound {
 		return missingDeadQueue(c, q)
@@ -31,8 +32,8 @@ func checkQueues(c *connection, q Queues, needsJobs bool) error {
 	return nil
 }
 
-// missingDeadQueue gives what advice it can over AMQP, which shows neither the arguments of a queue
-// nor its policy.
+// missingDeadQueue returns the error for a dead-letter queue that doesn't exist. Its advice is a
+// best guess, because AMQP exposes neither a queue's arguments nor its policy.
 func missingDeadQueue(c *connection, q Queues) error {
 	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
 		"otherwise fencerider dead-letters keep creates it"
@@ -52,7 +53,7 @@ func (s Queues) missingError(remedy string) error {
 	return fmt.Errorf("there is no queue %s in %s; %s", s.deadQueue(), s.VHost, remedy)
 }
 
-// tooManyError is the error for more messages than a scan can hold.
+// tooManyError returns the error for a dead-letter queue with more than [maxScanMessages] messages.
 func (s Queues) tooManyError(total int) error {
 	remedy := "a plain resend sends all of them again"
 	if s.deadQueue() != rabbitmq.DeadQueue(s.Queue) { // an unfiltered resend reads only QUEUE.dead
@@ -61,19 +62,23 @@ func (s Queues) tooManyError(total int) error {
 	return fmt.Errorf("queue %s: has %d dead letters, and a look holds at most %d; %s", s.deadQueue(), total, maxScanMessages, remedy)
 }
 
-// scanSettings is what a scan must know about its queue.
+// scanSettings holds the properties of a dead-letter queue that determine how a scan reads it.
 type scanSettings struct {
-	// crashedConsumers counts the consumers of crashed nodes, which RabbitMQ still reports.
+	// crashedConsumers is the number of consumers that RabbitMQ still reports although their nodes
+	// have crashed.
 	crashedConsumers int
-	// meanBytes is the mean size of a body, or zero if it is unknown. The statistics of the management
-	// API are seconds old, so their total can lack the latest messages.
+	// meanBytes is the mean size of a message body, or zero if unknown. The mean is used instead of
+	// the total size, because the management API's statistics lag by seconds and can omit the
+	// latest messages.
 	meanBytes int
-	// allowsOneConsumer is set if a second consumer would get no message.
+	// allowsOneConsumer is set if the queue uses a single active consumer, so that a second
+	// consumer would receive no messages.
 	allowsOneConsumer bool
 	isAutoDelete      bool
 }
 
-// prepareScan takes the lock, and fails if a scan could harm or miss messages.
+// prepareScan acquires the dead-letter queue's lock and returns the settings for a scan. It fails
+// if the scan could lose, reorder or miss messages.
 func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb Verb) (terms scanSettings, err error) {
 	if err := checkQueues(conns.target, q, verb == Resend); err != nil {
 		return terms, err
@@ -95,7 +100,8 @@ func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb 
 	if err != nil {
 		return terms, err
 	}
-	// The cached facts can be older than the lock, and so count the messages of the previous scan.
+	// The cached statistics may predate the lock, and count messages that the previous scan was
+	// holding. Refresh them before concluding that another client holds messages.
 	if held, _ := dead.Unacknowledged(); held > 0 {
 		if dead, err = b.Facts.Refresh(ctx, q.deadQueue()); err != nil {
 			return terms, err
@@ -111,7 +117,8 @@ func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb 
 	return terms, nil
 }
 
-// checkOtherClients fails if idle consumers may be alive, and merely have no room.
+// checkOtherClients returns an error if consumers that appear to have crashed may in fact be alive.
+// A live consumer also takes no messages while its prefetch is full.
 func (b Broker) checkOtherClients(ctx context.Context, q Queues, suspects otherClients) error {
 	if suspects == (otherClients{}) {
 		return nil
@@ -129,11 +136,12 @@ func (b Broker) checkOtherClients(ctx context.Context, q Queues, suspects otherC
 	return nil
 }
 
-// checkSameBroker fails unless the facts show the lock, which proves that they describe the broker
-// at the AMQP address. Another node can learn of the lock a moment later.
+// checkSameBroker verifies that b.Facts describes the broker at the AMQP address, by looking up the
+// lock queue that was declared over AMQP. It retries briefly, because another cluster node may take
+// a moment to see that queue.
 func (b Broker) checkSameBroker(ctx context.Context, q Queues) error {
 	if b.Login.IsTemporary {
-		return nil // only the broker behind rabbitmqctl knows that user
+		return nil // the temporary user exists only on the broker that rabbitmqctl manages
 	}
 	for end := time.Now().Add(releaseTimeout); ; {
 		if _, err := b.Facts.Refresh(ctx, q.lockQueue()); !errors.Is(err, rabbitmq.ErrNoQueue) {

@@ -16,26 +16,30 @@ const (
 	replyTimeout  = 30 * time.Second
 	frameMax      = 128 << 10
 	maxProperties = 16 << 20
-	// channel is the only one of a connection.
+	// channel is the number of the only AMQP channel that a connection opens.
 	channel = 1
 )
 
-// connection has one channel in confirm mode. Its methods are for one goroutine.
+// connection is an AMQP connection with a single channel in confirm mode. It isn't safe for
+// concurrent use.
 type connection struct {
 	client upstream.Client
-	// connErr is why the connection can no longer be used, and refused is why the broker has closed
-	// the channel. With either, a request fails at once instead of waiting for a reply.
+	// connErr is the error that made the connection unusable, and channelErr is the broker's reason
+	// for closing the channel. While either is set, requests fail immediately instead of waiting
+	// for a reply.
 	connErr, channelErr error
-	// published is the sequence number of the channel's latest publish.
+	// published is the sequence number of the latest publish on the channel, which publisher
+	// confirms refer to.
 	published uint64
 
-	// writing keeps a heartbeat out of another frame.
+	// writing serializes writes, so that a heartbeat isn't sent in the middle of another frame.
 	writing    sync.Mutex
 	stop       context.CancelFunc
 	heartbeats sync.WaitGroup
 }
 
-// newConnection starts the heartbeats, since one connection is idle while the other waits.
+// newConnection wraps client and sends heartbeats in the background. A command needs them because
+// one of its two connections sits idle while it waits on the other.
 func newConnection(ctx context.Context, client upstream.Client) *connection {
 	alive, stop := context.WithCancel(ctx)
 	c := &connection{client: client, stop: stop}
@@ -43,7 +47,7 @@ func newConnection(ctx context.Context, client upstream.Client) *connection {
 		for ticks := time.Tick(upstream.Heartbeat * time.Second / 2); ; {
 			select {
 			case <-ticks:
-				_ = c.write(wire.Heartbeat) // the next read fails, too
+				_ = c.write(wire.Heartbeat) // after a write error, the next read fails too
 			case <-alive.Done():
 				_ = client.Close()
 				return
@@ -54,7 +58,8 @@ func newConnection(ctx context.Context, client upstream.Client) *connection {
 }
 
 func (c *connection) close() {
-	// The broker's reply shows that it has read all acknowledgements.
+	// Close gracefully, even after a channel error. The broker's reply confirms that it has read
+	// all acknowledgements.
 	c.channelErr = nil
 	_, _ = c.call(wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose), wire.ConnectionCloseOK)
 	c.stop()
@@ -80,10 +85,12 @@ func (c *connection) send(frames []byte) error {
 	return c.connErr
 }
 
-// errIdle means that no frame has begun in time. The connection can still be used.
+// errIdle means that no frame started to arrive before the deadline. The connection is still
+// usable.
 var errIdle = errors.New("no frame has arrived")
 
-// poll returns the next frame but a heartbeat, or [errIdle] at the deadline.
+// poll returns the next frame, skipping heartbeats. It returns [errIdle] if no frame arrives before
+// the deadline.
 func (c *connection) poll(deadline time.Time) (wire.Frame, error) {
 	for c.connErr == nil {
 		_ = c.client.SetReadDeadline(deadline)
@@ -94,7 +101,8 @@ func (c *connection) poll(deadline time.Time) (wire.Frame, error) {
 		var f wire.Frame
 		if err == nil {
 			_ = c.client.SetReadDeadline(time.Now().Add(replyTimeout))
-			// RabbitMQ does not split the properties, so their frame can exceed the agreed size.
+			// RabbitMQ never splits a message's properties across frames, so a header frame can
+			// exceed the negotiated frame size.
 			f, err = wire.ReadFrame(c.client.Reader, maxProperties)
 		}
 		switch {
@@ -115,11 +123,11 @@ func (c *connection) poll(deadline time.Time) (wire.Frame, error) {
 }
 
 func reasonOf(closing wire.Frame) error {
-	reason, _ := wire.ParseClose(closing.Payload()) // a malformed reason has the code zero
+	reason, _ := wire.ParseClose(closing.Payload()) // a malformed close frame yields code zero
 	return &upstream.RefusedError{Close: reason}
 }
 
-// next is [connection.poll] for a frame that must arrive.
+// next is like [connection.poll], but treats a missed deadline as a failure of the connection.
 func (c *connection) next(deadline time.Time) (wire.Frame, error) {
 	f, err := c.poll(deadline)
 	if errors.Is(err, errIdle) {
@@ -129,7 +137,8 @@ func (c *connection) next(deadline time.Time) (wire.Frame, error) {
 	return f, err
 }
 
-// await skips frames up to one of some methods.
+// await returns the next frame that carries one of the given methods, and discards all frames
+// before it.
 func (c *connection) await(methods ...wire.Method) (wire.Frame, error) {
 	for deadline := time.Now().Add(replyTimeout); ; {
 		if f, err := c.next(deadline); err != nil || slices.Contains(methods, f.Method()) {
@@ -145,7 +154,7 @@ func (c *connection) call(request []byte, replies ...wire.Method) (wire.Frame, e
 	return c.await(replies...)
 }
 
-// reopen opens the channel again if the broker has closed it.
+// reopen reopens the channel if the broker has closed it.
 func (c *connection) reopen() error {
 	if c.channelErr == nil {
 		return c.connErr
@@ -169,8 +178,9 @@ func (c *connection) closeChannel() error {
 	return err
 }
 
-// tryCall sends a request that the broker may refuse, on a channel that holds no messages. After a
-// refusal, the channel is open again.
+// tryCall sends a request that the broker may refuse by closing the channel, and reopens the
+// channel in that case. The channel must not hold unacknowledged messages, because a refusal would
+// requeue them.
 func (c *connection) tryCall(request []byte, reply wire.Method) (wire.Frame, error) {
 	f, err := c.call(request, reply)
 	if c.channelErr != nil {
@@ -181,12 +191,13 @@ func (c *connection) tryCall(request []byte, reply wire.Method) (wire.Frame, err
 	return f, err
 }
 
-// queueState has the numbers of a queue's waiting messages, and of its consumers.
+// queueState holds a queue's ready message count and consumer count.
 type queueState struct {
 	ready, consumers int
 }
 
-// state fails with the code 404 if there is no such queue.
+// state returns a queue's message and consumer counts, using a passive declare. It fails with AMQP
+// code 404 if the queue doesn't exist.
 func (c *connection) state(queue string) (s queueState, err error) {
 	reply, err := c.tryCall(wire.AppendPassiveQueue(nil, channel, queue), wire.QueueDeclareOK)
 	if err == nil {
@@ -195,8 +206,9 @@ func (c *connection) state(queue string) (s queueState, err error) {
 	return s, err
 }
 
-// length returns how many messages wait in a queue that the user may read. A quorum queue whose
-// leader is slow reports no messages, so it is then asked for one.
+// length returns the number of ready messages in a queue, and needs read permission for it. A
+// quorum queue with a slow leader wrongly reports zero messages, so length double-checks a zero by
+// fetching a message and requeueing it.
 func (c *connection) length(queue string) (int, error) {
 	if s, err := c.state(queue); err != nil || s.ready > 0 {
 		return s.ready, err

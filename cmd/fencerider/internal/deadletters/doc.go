@@ -1,77 +1,88 @@
 // Package deadletters counts, lists, resends and deletes dead-lettered jobs.
 //
-// Messages move only over AMQP, and a message is acknowledged only after its queue has confirmed
-// the resent job. Facts that AMQP doesn't show, such as a delivery limit, come from
-// [rabbitmq.Facts], through either the management API or rabbitmqctl. With rabbitmqctl, the command
-// logs in as a temporary user.
+// Messages are moved only over AMQP. A dead-lettered message is acknowledged only after the job
+// queue has confirmed the resent copy, so a failure can duplicate a job but can't lose it.
 //
-// Properties are copied with rabbit/wire, because amqp091-go would drop a priority of 0 and every
-// empty string.
+// Information that AMQP doesn't expose, such as a queue's delivery limit, comes from
+// [rabbitmq.Facts], which uses either the management API or rabbitmqctl. With rabbitmqctl, the
+// command logs in to AMQP as a temporary user.
+//
+// Message properties are copied with rabbit/wire, because amqp091-go would drop a priority of 0 and
+// every empty string.
 //
 // # Scans
 //
-// AMQP cannot read a message in place. A [Scan] therefore holds all messages unacknowledged,
-// acknowledges the selected ones, and requeues the others by closing its channel. Publishing them
-// again would change their routing keys, and an interruption would change their order.
+// AMQP can't read a message without having it delivered. A [Scan] therefore holds all messages of
+// the dead-letter queue unacknowledged, acknowledges the selected ones, and requeues the rest by
+// closing its channel. Republishing the rest instead would change their routing keys, and would
+// reorder them if the command were interrupted.
 //
-//   - A scan always takes the whole queue. A quorum queue puts a requeued message behind those that
-//     were requeued earlier, so scanning a part would reorder the queue.
-//   - It uses consumers, because basic.get waits for the disk at each message, and RabbitMQ 3
-//     requeues such messages in any order. Only an auto-delete queue is read with basic.get, because
-//     the end of a consumer would delete it.
-//   - A consumer that holds messages is never cancelled. Up to RabbitMQ 4.2, a quorum queue doesn't
-//     requeue the messages of a cancelled consumer whose node crashes.
-//   - RabbitMQ loads all messages of a consumer's prefetch at once. A queue of more than
-//     [maxWindowBytes] is therefore read by up to [maxConsumers] consumers, one window after the
-//     other.
-//   - The command keeps at most [maxBufferedBytes] of messages, and none for list and drop. If the
-//     selected messages exceed that, further scans find the remaining ones by their names.
-//   - A requeue counts toward a quorum queue's delivery limit, at which RabbitMQ deletes the
-//     message. A scan therefore checks that limit first.
-//   - The exclusive queue DEAD.lock keeps other scans and unfiltered resends out. [lockWait] handles
-//     the lock of a crashed node.
+//   - A scan always reads the whole queue. A quorum queue puts a requeued message behind those that
+//     were requeued earlier, so a partial scan would reorder the queue.
+//   - A scan uses consumers, because basic.get waits for the disk on every message, and RabbitMQ 3
+//     requeues fetched messages in arbitrary order. Only an auto-delete queue is read with
+//     basic.get, because RabbitMQ would delete that queue when its consumer stops.
+//   - A scan never cancels a consumer that holds messages. Up to RabbitMQ 4.2, a quorum queue
+//     doesn't requeue the messages of a cancelled consumer if that consumer's node crashes.
+//   - RabbitMQ loads all of a consumer's prefetched messages into memory at once. A queue larger
+//     than [maxWindowBytes] is therefore split into windows, which up to [maxConsumers] consumers
+//     read in sequence.
+//   - A resend buffers at most [maxBufferedBytes] of messages, and list and drop buffer none. If
+//     the selected messages don't fit, the command scans again and finds the remaining messages by
+//     [Message.Name].
+//   - A requeue counts toward a quorum queue's delivery limit, and RabbitMQ deletes a message that
+//     exceeds the limit. A scan therefore checks the limit before it starts.
+//   - An exclusive queue, named after the dead-letter queue with the suffix ".lock", serves as a
+//     lock against other scans and unfiltered resends. [lockWait] detects a lock that a crashed
+//     node has left behind.
 //
 // # Routing
 //
-// A resent job must reach only its own queue, but keep its routing key: workers dispatch on that
-// key, and a dead-letter exchange may route by it. Workers also publish retry messages to the
-// exchange and key of a delivery, so that route should still lead to the queue after the command
-// has exited. See [routeOf] and [router].
+// A resent job must reach only its own queue. It should also keep its routing key, because workers
+// dispatch on that key, and a dead-letter exchange may route by it. Workers also publish retry
+// messages to the exchange and routing key of a delivery, so that route should still lead to the
+// queue after the command has exited. See [routeOf] and [router].
 //
 // # Limits
 //
-//   - The digest misses a job's attempts after a delay. A message has no digest if RabbitMQ 3 has
-//     removed its CC header. It then shows no failure if messages with its ID have failed
-//     differently, even if they are one job before and after a resend.
-//   - The audit log gets a message after its change, so it can miss the last changes of a command
-//     that is killed or cut off.
-//   - If the journal has only another job with the ID of a message that has no digest, the list
-//     shows that job's failure.
-//   - Most journal rows of a job without a key have no digest, so such a job needs an ID to show
-//     its failure.
-//   - Equal jobs with one key share their rows in the journal, so each of their messages shows the
-//     latest failure of all.
-//   - Through the management API, a scan misses messages that another client holds without a
-//     consumer.
-//   - A window is a thirtieth of the messages, so its size grows with the queue. A queue with a
-//     single active consumer is read in one window, and so is one whose size the management API
-//     doesn't report.
-//   - If a command is killed or cut off before its last window, a quorum queue puts the messages
-//     that it has read behind those of an earlier scan.
-//   - RabbitMQ doesn't record the keys of a BCC header, so a resent job loses them.
-//   - A job whose headers exceed one frame, or nest deeper than rabbit/wire reads, can be listed
-//     and dropped, but not resent.
-//   - The bindings of an original exchange are read once, so a resend misses later changes.
-//   - Through the management API, "keep" and the setup refuse a virtual host with a policy whose
-//     pattern has rare syntax of PCRE, such as \h. Simplify that pattern, or use rabbitmqctl.
-//   - RabbitMQ 4 delivers dead letters of a higher priority first, and 4.3 also does so for those
-//     of a classic queue. A job that is rejected again can then run several times in one resend,
-//     while others stay dead letters. None is lost. Stopped workers avoid that.
-//   - A full queue with "overflow: reject-publish" ends the command. With reject-publish-dlx, the
-//     one refused job is then dead-lettered twice. By default, RabbitMQ dead-letters the queue's
-//     oldest jobs instead.
-//   - An unfiltered resend costs one requeue for each refused job, and for up to 100 jobs if it
-//     stops early. The queue of "keep" allows a million.
-//   - Celery's count of a task's retries goes on after a resend.
-//   - Jobs that expire, or exceed their queue's length or delivery limit, are dead letters, too.
+//   - A message's digest doesn't match the attempts that its job made after passing through a delay
+//     queue. A message has no digest at all if RabbitMQ 3 has removed its CC header. Such a message
+//     is listed without a failure if messages with its ID have failed in different ways, even if
+//     they are the same job before and after a resend.
+//   - A change is written to the audit log after it has been made, so the log can miss the last
+//     changes of a command that is killed or disconnected.
+//   - If a message has no digest, and the only job with its ID in the failure journal is a
+//     different job, the list shows that other job's failure.
+//   - Most journal rows of a job without a key have no digest, so the list can show such a job's
+//     failure only if the job has an ID.
+//   - Identical jobs with the same key share their journal rows, so each of their messages shows
+//     the latest failure among them.
+//   - With the management API, a scan misses messages that another client holds unacknowledged
+//     without having a consumer.
+//   - A window is one thirtieth of the messages, so its size grows with the queue. A queue is read
+//     in a single window if it uses a single active consumer, or if the management API doesn't
+//     report its size.
+//   - If a command is killed or disconnected before its last window, a quorum queue puts the
+//     messages read so far behind those that an earlier scan requeued.
+//   - RabbitMQ doesn't record the routing keys of a BCC header, so a resent job loses them.
+//   - A job can be listed and dropped, but not resent, if its headers exceed one frame or are
+//     nested deeper than rabbit/wire can parse.
+//   - The bindings of a job's original exchange are read only once, so a resend doesn't notice
+//     later changes to them.
+//   - With the management API, `dead-letters keep` and `fencerider setup` refuse a virtual host if
+//     one of its policy patterns uses rare PCRE syntax, such as \h. Simplify the pattern, or use
+//     rabbitmqctl.
+//   - RabbitMQ 4 delivers dead-lettered messages with a higher priority first, and 4.3 also does so
+//     for those of a classic queue. A job that is rejected again can then run several times during
+//     one resend, while other jobs stay dead-lettered. No job is lost. To avoid this, stop the
+//     workers first.
+//   - The command stops if the job queue is full and has "overflow: reject-publish". With
+//     reject-publish-dlx, the refused job also ends up in the dead-letter queue twice. By default,
+//     RabbitMQ dead-letters the queue's oldest jobs instead.
+//   - An unfiltered resend requeues each refused job once, and up to 100 more jobs if it stops
+//     early. These requeues count toward the delivery limit, which is one million for a queue that
+//     `dead-letters keep` creates.
+//   - A resend doesn't reset Celery's retry count for a task.
+//   - RabbitMQ also dead-letters jobs that expire, or that exceed their queue's length limit or
+//     delivery limit.
 package deadletters

@@ -17,7 +17,8 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// knownError is a failure whose text is safe to show.
+// knownError is an error with a fixed text, which is safe to print because it can't contain job
+// data.
 type knownError string
 
 func (e knownError) Error() string { return string(e) }
@@ -32,7 +33,7 @@ const (
 	errNoWritePermission knownError = "the user lacks a permission: it must write to amq.default"
 )
 
-// interruption returns an error if ctx has ended.
+// interruption returns [errInterrupted] if ctx is done, and nil otherwise.
 func interruption(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return errInterrupted
@@ -40,7 +41,8 @@ func interruption(ctx context.Context) error {
 	return nil
 }
 
-// closeCode returns the code with which the broker has closed a channel or the connection, or zero.
+// closeCode returns the AMQP reply code with which the broker closed the channel or connection, or
+// zero if err is any other error.
 func closeCode(err error) int {
 	if refused, is := errors.AsType[*upstream.RefusedError](err); is {
 		return int(refused.Code)
@@ -48,14 +50,15 @@ func closeCode(err error) int {
 	return 0
 }
 
-// closeReasonContains reports whether the broker's reason for a refusal contains a text.
+// closeReasonContains reports whether the broker closed the channel or connection with a reason
+// that contains text.
 func closeReasonContains(err error, text string) bool {
 	refused, is := errors.AsType[*upstream.RefusedError](err)
 	return is && strings.Contains(refused.Text, text)
 }
 
-// queueError is the failure of an AMQP operation on a queue. Its text describes the cause without
-// quoting it, because the broker's own text can quote a job.
+// queueError is a failed AMQP operation on a queue. Its message paraphrases the cause instead of
+// quoting it, because the broker's error text can contain job data.
 type queueError struct {
 	queue string
 	cause error
@@ -94,7 +97,8 @@ func describeFailure(err error) string {
 
 func isTLSFailure(err error) bool {
 	_, isBadRecord := errors.AsType[tls.RecordHeaderError](err)
-	// Package crypto/tls reports an alert as one of these two operations.
+	// Package crypto/tls reports a TLS alert as a net.OpError whose Op is "remote error" or "local
+	// error".
 	op, isOp := errors.AsType[*net.OpError](err)
 	return isBadRecord || isOp && (op.Op == "remote error" || op.Op == "local error")
 }

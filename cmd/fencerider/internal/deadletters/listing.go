@@ -13,19 +13,22 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// Listing has dead letters of a queue, in their order.
+// Listing is the result of [Scan.List]: the dead-lettered messages of one job queue, in queue
+// order.
 type Listing struct {
 	Queue    string    `json:"queue"`
 	Messages []Message `json:"dead_letters"`
-	// JournalAnswered is set if the letters have their keys and failures.
+	// JournalAnswered is set if the failure journal could be read. Otherwise the messages have no
+	// keys or failures.
 	JournalAnswered bool `json:"journal_answered"`
 
-	// isFiltered is set if letters may have been left out.
+	// isFiltered is set if a filter was applied, so that the listing may omit messages.
 	isFiltered bool
 }
 
-// Print writes a table. It has a column for the queues only if a letter has died in another one, and columns for
-// failures and titles only if it knows one.
+// Print writes the listing as a table. The column for the source queue appears only if a message
+// was dead-lettered from another queue. The failure and title columns appear only if some message
+// has a value for them.
 func (l Listing) Print(w io.Writer) error {
 	if len(l.Messages) == 0 {
 		none := "no dead letters"

@@ -12,23 +12,26 @@ import (
 
 const (
 	pollInterval = 50 * time.Millisecond
-	// releaseTimeout is how long the lock and the letters of a command that has ended may take to return.
+	// releaseTimeout is how long RabbitMQ is given to release the lock and requeue the messages of
+	// a command that has exited.
 	releaseTimeout = 3 * time.Second
-	// crashTimeout is how long letters must wait untouched before a lock or a consumer counts as that of a crashed node.
-	// The management API shows a consumer within 5 s.
+	// crashTimeout is how long messages must sit unconsumed before another client's lock or
+	// consumer is assumed to belong to a crashed node. It exceeds the 5 s that the management API
+	// can take to show a live consumer.
 	crashTimeout = 10 * time.Second
-	// maxResendWait is how long an unfiltered resend waits for another command.
+	// maxResendWait is how long an unfiltered resend waits for another command to release the lock.
 	maxResendWait = 5 * time.Minute
 )
 
-// The causes for which a scan does not get its turn.
+// Errors for a scan that can't start because another client is using the dead-letter queue.
 const (
 	errLocked   knownError = "another command looks at its letters, or sends them again; try again when it has ended"
 	errConsumed knownError = "another client consumes its letters, so a look would miss or reorder them; stop that client, or wait for the end of a resend"
 	errHeld     knownError = "another client consumes or holds its letters, so a look would miss or reorder them; stop that client"
 )
 
-// otherClients is what a scan sees of other clients at one moment.
+// otherClients is a snapshot of how other clients are using a dead-letter queue: its message and
+// consumer counts, and whether another command holds the lock.
 type otherClients struct {
 	queueState
 	isLocked bool
@@ -41,12 +44,15 @@ func (r otherClients) cause() error {
 	return errConsumed
 }
 
-// lockWait decides whether a scan may begin.
+// lockWait decides whether a scan can start, or must wait for another client.
 //
-// RabbitMQ keeps the lock and the consumer of a crashed node until that node is back, and no request removes them. But it takes
-// their letters back, and no letter waits while a scan lives. So letters that go on waiting show that the rival is dead.
+// When a cluster node crashes, RabbitMQ reports that node's lock and consumers until the node is
+// back, and no request can remove them. It does requeue their messages, though, whereas a live scan
+// leaves no message ready. If messages stay ready for long enough, the other client must therefore
+// be dead.
 type lockWait struct {
-	// ready is the number of letters at the last moment, and untouchedSince the time from which it has neither fallen nor been zero.
+	// ready is the number of ready messages at the previous poll. untouchedSince is when that
+	// number last fell or was zero, measured from the start of the wait.
 	ready          int
 	untouchedSince time.Duration
 }
@@ -58,7 +64,8 @@ const (
 	keepWaiting decision = iota
 	beginScan
 	stopWaiting
-	// suspectCrash means that no rival has taken a letter for [crashTimeout].
+	// suspectCrash means that no other client has taken a message for [crashTimeout], so the
+	// client's node has probably crashed.
 	suspectCrash
 )
 
@@ -79,14 +86,16 @@ func (t *lockWait) decide(r otherClients, waited time.Duration) decision {
 	return keepWaiting
 }
 
-// lock is the exclusive queue DEAD.lock. It is released when the source connection closes.
+// lock gives one command at a time access to a dead-letter queue. It is implemented as an exclusive
+// queue, so RabbitMQ releases it when the source connection closes.
 type lock struct {
 	conns   connPair
 	queues  Queues
 	printer Printer
 }
 
-// poll tries to take the lock, unless an earlier call has taken it, and reads the queue's state.
+// poll tries to acquire the lock, unless an earlier call has acquired it, and updates r with the
+// dead-letter queue's current counts.
 func (l lock) poll(r *otherClients) (err error) {
 	if r.isLocked {
 		_, err = l.conns.source.tryCall(wire.AppendExclusiveQueue(nil, channel, l.queues.lockQueue()), wire.QueueDeclareOK)
@@ -100,14 +109,16 @@ func (l lock) poll(r *otherClients) (err error) {
 	return nil
 }
 
-// backOff waits before the next attempt. The pauses grow, since RabbitMQ logs each refused lock.
+// backOff sleeps before the next attempt to acquire the lock. The delay grows with the time waited,
+// because RabbitMQ logs every failed attempt.
 func backOff(ctx context.Context, waited time.Duration) error {
 	retry.Sleep(ctx, min(time.Second, pollInterval+waited/2))
 	return interruption(ctx)
 }
 
-// awaitForScan takes the lock, and waits until the queue has no consumer. It returns the rivals that
-// remain because their node seems to have crashed, or the zero value.
+// awaitForScan acquires the lock and waits until the dead-letter queue has no consumers. If another
+// client's lock or consumers remain and its node seems to have crashed, awaitForScan stops waiting
+// and describes that client. Otherwise a successful call returns the zero value.
 func (l lock) awaitForScan(ctx context.Context) (otherClients, error) {
 	var t lockWait
 	r := otherClients{isLocked: true}
@@ -137,9 +148,10 @@ func (l lock) awaitForScan(ctx context.Context) (otherClients, error) {
 	}
 }
 
-// awaitForResend takes the lock for an unfiltered resend, which would otherwise take messages from
-// the middle of a scan. It goes on without the lock if the user may not declare it, if the virtual
-// host allows no further queue, or if the lock's owner seems to have crashed.
+// awaitForResend acquires the lock for an unfiltered resend, so that the resend doesn't take
+// messages from a running scan. It proceeds without the lock if the user isn't allowed to declare
+// the lock queue, if the virtual host is at its queue limit, or if the lock's holder seems to have
+// crashed.
 func (l lock) awaitForResend(ctx context.Context) error {
 	var t lockWait
 	r := otherClients{isLocked: true}

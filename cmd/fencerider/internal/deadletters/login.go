@@ -12,16 +12,17 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// Login is the AMQP address of a broker, with the credentials of a command.
+// Login holds the AMQP address and the credentials with which a command connects to RabbitMQ.
 type Login struct {
 	Broker  *upstream.Broker
 	Address diagnose.Server
-	// IsTemporary is set if rabbitmqctl has just created the user.
+	// IsTemporary is set if the user was created through rabbitmqctl for this command only.
 	IsTemporary bool
 }
 
-// connect opens a connection, which the end of ctx cuts. Another node of a cluster can learn of a
-// temporary user a moment after its creation, so that user's refused login is repeated.
+// connect opens an AMQP connection, which is closed when ctx is done. If RabbitMQ refuses a
+// temporary user, connect retries briefly, because a new user can take a moment to reach the other
+// cluster nodes.
 func (l Login) connect(ctx context.Context) (*connection, error) {
 	for end := time.Now().Add(releaseTimeout); ; {
 		client, err := l.logIn(ctx)
@@ -54,7 +55,8 @@ func (l Login) logIn(ctx context.Context) (upstream.Client, error) {
 
 func isConnectionLimit(err error) bool { return closeReasonContains(err, "connection limit") }
 
-// explain describes a failed login.
+// explain converts a failed connection or login into an error that tells the operator the likely
+// cause.
 func (l Login) explain(ctx context.Context, err error) error {
 	switch uri := l.Broker.URI; {
 	case closeCode(err) == 0 || ctx.Err() != nil:
@@ -72,14 +74,15 @@ func (l Login) explain(ctx context.Context, err error) error {
 	}
 }
 
-// connPair is the two connections of a command that takes messages. Deliveries have a connection of
-// their own, so that TCP holds them back while the command waits for confirms.
+// connPair holds the two connections of a command that consumes messages. Deliveries use a separate
+// connection, so that TCP backpressure holds them back while the command waits for publisher
+// confirms.
 type connPair struct {
-	// source has the lock and the consumers. target publishes, and asks for the state of queues.
+	// source holds the lock and runs the consumers. target publishes jobs and queries queue counts.
 	source, target *connection
 	abort          context.CancelFunc
-	// detachFromSignal stops a signal from cutting the connections, so that it duplicates and reorders
-	// no message. It returns false if the signal has already come.
+	// detachFromSignal stops signals such as Ctrl-C from closing the connections, which could
+	// duplicate or reorder messages. It returns false if a signal has already arrived.
 	detachFromSignal func() bool
 }
 

@@ -19,47 +19,62 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// maxText bounds the texts that a worker chooses.
+// maxText is the length in bytes to which client-supplied strings, such as message IDs and task
+// names, are truncated.
 const maxText = 255
 
-// Message describes a dead letter without its body.
+// Message describes a dead-lettered message. It doesn't include the body.
 type Message struct {
-	// Name is a digest of the body and the properties. Only equal letters share it.
+	// Name is a hash of the message's body and properties, so only identical messages have the same
+	// name.
 	Name string `json:"letter"`
-	// DiedAt, DiedIn and Reason are from the header x-death. A job that a worker has published may have none of them.
+	// DiedAt, DiedIn and Reason say when, from which queue and why the message was dead-lettered,
+	// according to its x-death header. They may be empty if a worker published the message to the
+	// dead-letter queue itself.
 	DiedAt leaseclient.StoreTime `json:"died_at,omitzero"`
 	DiedIn string                `json:"died_in,omitempty"`
 	Reason string                `json:"reason,omitempty"`
 	Bytes  int                   `json:"bytes"`
 	Kind   string                `json:"kind,omitempty"`
-	// MessageID is the id of a Celery task, or else the job's message_id.
+	// MessageID is the Celery task ID, or the AMQP message_id property for any other job.
 	MessageID string `json:"message_id,omitempty"`
-	// Digest is the one that a sidecar has computed for the job, unless the broker has changed a header.
+	// Digest is the job's digest, recomputed from the message. It equals the digest that the
+	// sidecar computed for the job, unless the broker has changed a header.
 	Digest string `json:"digest,omitempty"`
-	// IsExpired is set for a Celery task that a worker would discard.
+	// IsExpired is set for a Celery task whose expiry time has passed, which a worker would
+	// discard.
 	IsExpired bool `json:"task_expired,omitempty"`
-	// Key, Title and LatestFailure are from the job's latest failed run.
+	// Key, Title and LatestFailure come from the job's latest failed attempt in the failure
+	// journal.
 	Key           string `json:"key,omitempty"`
 	Title         string `json:"title,omitempty"`
 	LatestFailure string `json:"latest_failure,omitempty"`
 
-	// position is the index of the letter in its scan.
+	// position is the message's index in the order in which the scan received it.
 	position int
-	// otherDigest is the job's digest if its producer wrote large numbers with the type L.
+	// otherDigest is an alternative to Digest. It applies if the producer encoded large integers
+	// with the AMQP field type 'L', which RabbitMQ changes to 'l' when it re-encodes the headers.
 	otherDigest string
-	// contentDigest is equal for the letters of equal jobs, whenever they have died.
+	// contentDigest is the same for the messages of identical jobs, regardless of when they were
+	// dead-lettered.
 	contentDigest string
-	// isUnreadable is set if the properties cannot be read.
+	// isUnreadable is set if the message's properties can't be parsed.
 	isUnreadable bool
-	// expiredOrOverflowed is set if the job has only expired or overflowed, so it may never have run.
+	// expiredOrOverflowed is set if the job was dead-lettered by a TTL or a queue length limit, so
+	// it may never have run.
 	expiredOrOverflowed bool
-	// mayBeRepublished is set if the job has only expired, in other queues; see republished.go.
+	// mayBeRepublished is set if x-death shows only that the message expired in other queues. It
+	// may still belong to the job queue, if a worker published it to the dead-letter queue; see
+	// republished.go.
 	mayBeRepublished bool
-	// diedOnce is set if the job's last run had the routing key in x-death. diedAgain means that DiedAt is the first of several deaths.
+	// diedOnce is set if the job was dead-lettered exactly once, so x-death has the routing key of
+	// its last attempt. diedAgain is set if it was dead-lettered repeatedly from the same queue for
+	// the same reason, in which case DiedAt is the time of the first occurrence.
 	diedOnce, diedAgain bool
 }
 
-// label names a letter in a sentence.
+// label identifies the message in command output and audit events, by its name and its ID if it has
+// one.
 func (msg Message) label() string {
 	if msg.MessageID == "" {
 		return "letter " + msg.Name
@@ -67,16 +82,18 @@ func (msg Message) label() string {
 	return fmt.Sprintf("letter %s (id %s)", msg.Name, msg.MessageID)
 }
 
-// messageDigester describes a dead-lettered message without keeping its body, which is written to it.
+// messageDigester builds the [Message] for a delivery. The body is streamed to it through Write,
+// and is hashed but not stored.
 type messageDigester struct {
-	// properties is nil if they cannot be read.
+	// properties is nil if the message's properties can't be parsed.
 	properties *wire.Properties
-	// queue is the job queue that the operator has named.
+	// queue is the job queue that the operator passed to the command.
 	queue   string
 	deaths  deaths
 	size    int
 	bodySum hash.Hash
-	// digests has [Message.Digest] and then [Message.otherDigest], as far as the message has them.
+	// digests computes [Message.Digest] and [Message.otherDigest], in that order. It has fewer than
+	// two entries if the message lacks those digests.
 	digests []dispatch.Digest
 }
 
@@ -87,21 +104,23 @@ func newMessageDigester(properties *wire.Properties, queue string) *messageDiges
 	}
 	m.deaths = deathsOf(properties)
 	own := m.deaths.owningDeath(queue)
-	hasLostCC := len(own.keys) > 1 && !hasHeader(properties, "CC") // as on RabbitMQ 3
+	hasLostCC := len(own.keys) > 1 && !hasHeader(properties, "CC") // RabbitMQ 3 removes the CC header
 	if own.queue == "" || hasLostCC {
 		return m
 	}
 	job := policy.Delivery{Queue: own.queue, Exchange: own.exchange, RoutingKey: own.routingKey()}
 	job.MessageID, _ = properties.MessageID()
 	m.digests = append(m.digests, dispatch.NewDigest(job, properties))
-	// Sidecars of all versions must agree on a job's digest, so they hash a number's type as it is.
+	// A digest includes the AMQP type of each integer, and that can't change because sidecars of
+	// all versions must agree on it. RabbitMQ may have changed the type 'L' to 'l' since the
+	// sidecar saw the job, so compute a second digest with 'L' restored.
 	if original := properties.WithCapitalLongs(); original != nil {
 		m.digests = append(m.digests, dispatch.NewDigest(job, original))
 	}
 	return m
 }
 
-// Write takes the next part of the body, and never fails.
+// Write hashes the next chunk of the message body. It never returns an error.
 func (m *messageDigester) Write(part []byte) (int, error) {
 	m.size += len(part)
 	for i := range m.digests {
@@ -110,20 +129,22 @@ func (m *messageDigester) Write(part []byte) (int, error) {
 	return m.bodySum.Write(part)
 }
 
-// name returns a digest of all that a scan does not change, or of the body alone if the properties
-// cannot be read.
+// name returns [Message.Name]: a hash of the body and properties, excluding the headers that change
+// on every delivery. If the properties can't be parsed, only the body is hashed.
 func (m *messageDigester) name() string {
 	if m.properties == nil {
 		return hex.EncodeToString(m.bodySum.Sum(nil)[:8])
 	}
-	// RabbitMQ sets these headers at each delivery.
+	// RabbitMQ rewrites these headers on every delivery, so they differ between scans.
 	ofDelivery := []string{"x-delivery-count", "x-acquired-count", "x-opt-rabbitmq-sent-time"}
 	return m.sumWithout(func(header string) bool { return slices.Contains(ofDelivery, header) })
 }
 
-// sumWithout returns a digest of the body and the properties, without some headers. The order of the others does not count.
+// sumWithout hashes the body and properties, excluding the headers for which isLeftOut returns
+// true. The order of the headers doesn't affect the result.
 func (m *messageDigester) sumWithout(isLeftOut func(header string) bool) string {
-	// The first field also gives each message a table of headers, as a delivery may.
+	// Add the body's hash as an extra header. This also ensures that every message has a header
+	// table, so the hash stays the same if a redelivery adds one.
 	headers := [][]byte{wire.AppendTextField(nil, "", string(m.bodySum.Sum(nil)))}
 	m.properties.Headers(func(f wire.Field) {
 		if !isLeftOut(f.Key) {
@@ -135,7 +156,8 @@ func (m *messageDigester) sumWithout(isLeftOut func(header string) bool) string 
 	return hex.EncodeToString(sum[:8])
 }
 
-// describe returns the letter without its place, once the whole body is written.
+// describe returns the message's description, except for its position. Call it after the whole body
+// has been written.
 func (m *messageDigester) describe(now time.Time) Message {
 	if m.properties == nil {
 		return Message{Name: m.name(), Bytes: m.size, isUnreadable: true}
@@ -169,7 +191,8 @@ func (m *messageDigester) describe(now time.Time) Message {
 	return msg
 }
 
-// truncate copies the beginning of a text, so that a letter doesn't keep a long header in memory.
+// truncate returns the first [maxText] bytes of text. It copies them, so that a [Message] doesn't
+// keep a long header in memory.
 func truncate(text string) string { return strings.Clone(text[:min(len(text), maxText)]) }
 
 func hasHeader(p *wire.Properties, name string) (has bool) {
@@ -177,7 +200,8 @@ func hasHeader(p *wire.Properties, name string) (has bool) {
 	return has
 }
 
-// headersOf returns a function that looks up the text of a header. Of several headers with one name it takes the first.
+// headersOf returns a function that looks up the string value of a header by name. If a name occurs
+// more than once, the first header wins.
 func headersOf(p *wire.Properties) func(name string) string {
 	texts := map[string]string{}
 	p.Headers(func(f wire.Field) {
@@ -188,13 +212,14 @@ func headersOf(p *wire.Properties) func(name string) string {
 	return func(name string) string { return texts[name] }
 }
 
-// death is an entry of the header x-death. RabbitMQ keeps one for each queue and reason, with the time and the route of the first such death.
+// death is one entry of the x-death header. RabbitMQ keeps one entry per queue and reason, with the
+// time, exchange and routing keys of the first time that the message was dead-lettered that way.
 type death struct {
 	queue, reason string
 	exchange      string
 	at            leaseclient.StoreTime
 	count         int64
-	// keys has the routing key, and then the keys of the header CC.
+	// keys lists the message's routing key, followed by the keys from its CC header.
 	keys []string
 }
 
@@ -205,7 +230,7 @@ func (d death) routingKey() string {
 	return d.keys[0]
 }
 
-// deaths has the latest death first.
+// deaths holds the entries of an x-death header, most recent first.
 type deaths []death
 
 func deathsOf(p *wire.Properties) (all deaths) {
@@ -219,7 +244,8 @@ func deathsOf(p *wire.Properties) (all deaths) {
 	return all
 }
 
-// parseDeath leaves out what it cannot read. A producer can write anything into x-death.
+// parseDeath parses one x-death entry. It ignores malformed fields, because a producer can put
+// anything in that header.
 func parseDeath(entry map[string]wire.Field) (d death) {
 	d.queue, _ = entry["queue"].Text()
 	d.reason, _ = entry["reason"].Text()
@@ -233,7 +259,7 @@ func parseDeath(entry map[string]wire.Field) (d death) {
 	return d
 }
 
-// latest is zero if there is no death.
+// latest returns the most recent x-death entry, or the zero value if there are none.
 func (all deaths) latest() death {
 	if len(all) == 0 {
 		return death{}
@@ -241,8 +267,10 @@ func (all deaths) latest() death {
 	return all[0]
 }
 
-// owningDeath returns the death that says to which queue a job belongs. That is its latest failure, since a job also expires in a
-// queue for delays. A job that has last expired in the given queue belongs to that one.
+// owningDeath returns the x-death entry that identifies the job's own queue. That is normally the
+// most recent entry whose reason isn't "expired", because jobs also expire in delay queues that
+// they only pass through. It returns the most recent entry instead if that entry names the given
+// queue, or if all entries are expirations.
 func (all deaths) owningDeath(queue string) death {
 	i := slices.IndexFunc(all, func(d death) bool { return d.reason != "expired" })
 	if i < 0 || all[0].queue == queue {

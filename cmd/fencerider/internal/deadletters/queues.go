@@ -12,25 +12,27 @@ import (
 // Queues names a job queue and its dead-letter queue.
 type Queues struct {
 	VHost, Queue string
-	// DeadQueue is the user's own dead-letter queue, or empty for QUEUE.dead. If it is set, no
-	// command takes a message of another job queue.
+	// DeadQueue is the name of a custom dead-letter queue, or empty for the default, QUEUE.dead.
+	// Job queues can share a custom queue, so commands leave its messages alone if they came from
+	// another job queue.
 	DeadQueue string
 }
 
 // deadQueue returns the name of the dead-letter queue.
 func (s Queues) deadQueue() string { return cmp.Or(s.DeadQueue, rabbitmq.DeadQueue(s.Queue)) }
 
-// lockQueue returns the name of the exclusive queue that keeps other commands out.
+// lockQueue returns the name of the exclusive queue that serves as the dead-letter queue's lock.
 func (s Queues) lockQueue() string { return s.deadQueue() + ".lock" }
 
-// sprintf returns a printable line about the job queue.
+// sprintf formats a line of output with the job queue's name as a prefix, and makes it safe to
+// print on a terminal.
 func (s Queues) sprintf(format string, values ...any) string {
 	return display.Printable("queue " + s.Queue + ": " + fmt.Sprintf(format, values...))
 }
 
 // Printer writes the output of a command.
 type Printer struct {
-	// Out gets the results, and Progress all remarks.
+	// Out receives the command's results. Progress receives progress reports, notices and warnings.
 	Out, Progress io.Writer
 }
 

@@ -11,41 +11,49 @@ import (
 )
 
 const (
-	// maxBody is the largest message that RabbitMQ can be set to accept.
+	// maxBody is the largest message size that RabbitMQ can be configured to accept.
 	maxBody = 512 << 20
-	// idleTimeout without a delivery means that somebody else may have taken the other dead letters.
+	// idleTimeout is how long to wait for a delivery before checking whether the queue is empty.
+	// Another client may have taken the remaining messages.
 	idleTimeout = 2 * time.Second
-	// lowPriority is that of a consumer that should get no message which another consumer can take.
+	// lowPriority is the priority for a consumer that should receive a message only if no other
+	// consumer can take it.
 	lowPriority = -1
 )
 
-// job is a delivery from the dead-letter queue.
+// job is a message that was delivered from the dead-letter queue.
 type job struct {
 	wire.Delivery
-	// properties is nil if they cannot be read.
+	// properties is nil if the message's properties can't be parsed.
 	properties *wire.Properties
-	// size is that of the body, and headerSize that of the properties.
+	// size is the length of the body, and headerSize is the length of the encoded properties, both
+	// in bytes.
 	size, headerSize int
-	// body is dropped when the job is published.
+	// body is the buffered message body. It is set to nil once the job has been published, to free
+	// the memory.
 	body []byte
 }
 
-// receiver consumes a dead-letter queue.
+// receiver reads messages from a dead-letter queue.
 type receiver struct {
 	conn  *connection
 	queue string
-	// isEmpty asks the broker, on another connection, whether no message waits.
+	// isEmpty reports whether the queue has no ready messages. It asks the broker on a separate
+	// connection.
 	isEmpty func() (bool, error)
-	// usesGet is set for an auto-delete queue, which RabbitMQ deletes with all its messages when its
-	// last consumer ends. The receiver then starts no consumer. Only a classic queue can be
-	// auto-delete, and it keeps the order of requeued messages.
+	// usesGet makes the receiver use basic.get instead of consumers. It is set for an auto-delete
+	// queue, which RabbitMQ would delete with all its messages when the last consumer stops.
+	// basic.get is safe here, because only classic queues can be auto-delete, and they preserve the
+	// order of requeued messages.
 	usesGet bool
-	// consumers counts the consumers so far, and taken the deliveries.
+	// consumers counts the consumers started so far, and received counts the messages delivered so
+	// far.
 	consumers, received int
 }
 
-// newReceiver consumes on the source. settle waits for the confirms on the target, which a request
-// on that connection would discard.
+// newReceiver returns a receiver that consumes on conns.source. It calls awaitConfirms before it
+// checks the queue length on conns.target, because a request on that connection would discard any
+// pending publisher confirms.
 func newReceiver(conns connPair, q Queues, isAutoDelete bool, awaitConfirms func() error) *receiver {
 	return &receiver{conn: conns.source, queue: q.deadQueue(), usesGet: isAutoDelete, isEmpty: func() (bool, error) {
 		if err := awaitConfirms(); err != nil {
@@ -56,17 +64,20 @@ func newReceiver(conns connPair, q Queues, isAutoDelete bool, awaitConfirms func
 	}}
 }
 
-// consumerTag returns the tag of the latest consumer. When a channel closes, RabbitMQ 3 requeues the
-// messages of its consumers in the order of their tags.
+// consumerTag returns the tag of the most recently started consumer. Tags sort in the order in
+// which the consumers started, because RabbitMQ 3 requeues their messages in tag order when the
+// channel closes.
 func (r *receiver) consumerTag() string { return fmt.Sprintf("fencerider-letters-%06d", r.consumers) }
 
-// setPrefetch sets the prefetch of the next consumer. It discards deliveries that are on their way.
+// setPrefetch sets the prefetch count for the next consumer. Any deliveries that arrive while it
+// waits for the reply are discarded.
 func (r *receiver) setPrefetch(n int) error {
 	_, err := r.conn.call(wire.Qos{Messages: uint16(n)}.Append(nil, channel), wire.BasicQosOK)
 	return err
 }
 
-// consume starts a consumer.
+// consume starts a consumer with the given priority. It does nothing if the receiver uses
+// basic.get.
 func (r *receiver) consume(priority int64) error {
 	if r.usesGet {
 		return nil
@@ -75,7 +86,8 @@ func (r *receiver) consume(priority int64) error {
 	return r.conn.send(wire.AppendPriorityConsume(nil, channel, r.queue, r.consumerTag(), priority))
 }
 
-// replaceConsumer cancels the latest consumer, which keeps its messages, and starts another one.
+// replaceConsumer cancels the most recent consumer and starts a new one. The old consumer's
+// unacknowledged messages aren't requeued.
 func (r *receiver) replaceConsumer() error {
 	if r.usesGet {
 		return nil
@@ -86,8 +98,9 @@ func (r *receiver) replaceConsumer() error {
 	return r.consume(0)
 }
 
-// cancel cancels the latest consumer. A channel holds acknowledgements back while its quorum queue
-// is behind, and the reply comes after them.
+// cancel cancels the most recent consumer and waits for RabbitMQ's reply. This also flushes earlier
+// acknowledgements: a channel buffers them while its quorum queue is lagging, and replies only
+// after forwarding them.
 func (r *receiver) cancel() error {
 	if r.usesGet {
 		return nil
@@ -96,7 +109,7 @@ func (r *receiver) cancel() error {
 	return err
 }
 
-// acknowledge removes messages from the queue.
+// acknowledge acknowledges the jobs, which removes them from the dead-letter queue.
 func (r *receiver) acknowledge(jobs []*job) error {
 	var frames []byte
 	for _, j := range jobs {
@@ -105,7 +118,8 @@ func (r *receiver) acknowledge(jobs []*job) error {
 	return r.conn.send(frames)
 }
 
-// next returns the next delivery, or nil if no message is left. The caller must then read the body.
+// next returns the next delivery, or nil if the queue is empty. The caller must read the delivery's
+// body before it calls next again.
 func (r *receiver) next() (*job, error) {
 	if r.usesGet {
 		f, err := r.conn.call(wire.AppendGet(nil, channel, r.queue), wire.BasicGetOK, wire.BasicGetEmpty)
@@ -123,8 +137,8 @@ func (r *receiver) next() (*job, error) {
 		case !errors.Is(err, errIdle):
 			return nil, err
 		case wasEmpty:
-			// The queue may have sent its last messages just before it was counted, so one more wait
-			// has followed.
+			// The queue was empty at the previous check, and nothing has arrived since. The extra
+			// wait allows for messages that the queue sent just before that check.
 			return nil, nil
 		}
 		if wasEmpty, err = r.isEmpty(); err != nil {
@@ -154,7 +168,8 @@ func (r *receiver) readHead(deliver wire.Frame) (*job, error) {
 	return &job{Delivery: delivery, properties: properties, size: int(header.BodySize), headerSize: len(header.Properties)}, nil
 }
 
-// streamBody passes the body of the latest delivery to a writer that cannot fail, frame by frame.
+// streamBody copies the body of the most recent delivery to w, frame by frame. It ignores write
+// errors, so w must be a writer that can't fail.
 func (r *receiver) streamBody(j *job, w io.Writer) error {
 	for left := j.size; left > 0; {
 		f, err := r.conn.next(time.Now().Add(replyTimeout))
@@ -170,7 +185,7 @@ func (r *receiver) streamBody(j *job, w io.Writer) error {
 	return nil
 }
 
-// bufferBody is [receiver.streamBody], and also stores the body in the job.
+// bufferBody is like [receiver.streamBody], but also stores the body in j.
 func (r *receiver) bufferBody(j *job, w io.Writer) error {
 	body := bytes.NewBuffer(make([]byte, 0, j.size))
 	err := r.streamBody(j, io.MultiWriter(body, w))

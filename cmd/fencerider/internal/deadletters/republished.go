@@ -7,15 +7,17 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// A worker can "park" a job: it publishes the job to the dead-letter queue itself, with its headers.
-// If the job came through a delay queue, x-death then names only that queue, just as for a message
-// that expired in an unrelated queue. This file tells the two apart.
+// A worker can publish a failed job to the dead-letter queue itself, with the job's original
+// headers. If that job had come through a delay queue, its x-death header names only the delay
+// queue. It then looks just like a message that expired in an unrelated queue. The functions in
+// this file distinguish the two cases.
 
-// maxDelayQueues bounds the queues whose topology one command looks up.
+// maxDelayQueues limits how many possible delay queues one command looks up in RabbitMQ.
 const maxDelayQueues = 20
 
-// attributeByTopology assigns letters to the job queue if the queue in which they expired leads only
-// there. If that queue cannot lead there, its letters are certain to be foreign.
+// attributeByTopology uses RabbitMQ's bindings to decide whether messages that expired in another
+// queue belong to the job queue. They do if the other queue dead-letters only to the job queue.
+// They definitely don't if its dead-letter destinations exclude the job queue.
 func (s Scan) attributeByTopology(ctx context.Context, messages []Message) {
 	receivers := map[string][]string{}
 	for i := range messages {
@@ -25,7 +27,8 @@ func (s Scan) attributeByTopology(ctx context.Context, messages []Message) {
 		}
 		next, isKnown := receivers[msg.DiedIn]
 		if !isKnown && len(receivers) < maxDelayQueues {
-			// Without an answer, as for a delay queue that has been deleted, the letter stays in doubt.
+			// If the lookup fails, for example because the delay queue has been deleted, the
+			// message's origin remains undecided.
 			next, _ = s.Source.deadLetterDestinations(ctx, msg.DiedIn)
 			receivers[msg.DiedIn] = next
 		}
@@ -37,8 +40,9 @@ func (s Scan) attributeByTopology(ctx context.Context, messages []Message) {
 	}
 }
 
-// attributeByJournal assigns a letter to the job queue if a job with its ID has failed there since it
-// expired. A message that expired straight into the dead-letter queue has no later attempt.
+// attributeByJournal assigns a message that expired in another queue to the job queue, if the
+// failure journal shows that a job with the same ID failed in the job queue afterwards. A message
+// that expired directly into the dead-letter queue would have no such attempt.
 func (s Queues) attributeByJournal(l *Message, index failedAttempts) {
 	attempts := index.rows[index.idOf(Message{MessageID: l.MessageID}, s.Queue)]
 	if l.mayBeRepublished && slices.ContainsFunc(attempts, func(r journal.Row) bool { return r.At >= l.DiedAt }) {
@@ -46,8 +50,8 @@ func (s Queues) attributeByJournal(l *Message, index failedAttempts) {
 	}
 }
 
-// attribute makes a letter that of a job which has run in the job queue. Its digest was computed for
-// the delay queue, so it is dropped.
+// attribute marks a message as a job that has run in the job queue. It clears the message's
+// digests, because they were computed with the delay queue's name.
 func (s Queues) attribute(l *Message) {
 	l.DiedIn = s.Queue
 	l.Digest, l.otherDigest = "", ""

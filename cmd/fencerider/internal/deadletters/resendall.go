@@ -12,8 +12,9 @@ import (
 
 const progressInterval = 2 * time.Second
 
-// ResendAll moves the messages that are in each QUEUE.dead at its start back to their queues, so a
-// job that is rejected again stays. It checks all queues before it changes any.
+// ResendAll moves the messages in each QUEUE.dead back to their job queue, without a filter. It
+// moves only as many messages as the queue held at the start, so a job that is rejected again stays
+// dead-lettered. It checks that all queues exist before it moves anything.
 func (b Broker) ResendAll(ctx context.Context, all []Queues) error {
 	if len(all) == 0 {
 		return nil
@@ -39,7 +40,8 @@ func (b Broker) ResendAll(ctx context.Context, all []Queues) error {
 	return errors.Join(failures...)
 }
 
-// resendAll resends one queue. refused describes single jobs that stay, and err ends the command.
+// resendAll resends the dead-lettered messages of one job queue. refused reports individual jobs
+// that couldn't be resent, which doesn't stop the command. A non-nil err does.
 func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	conns, err := b.Login.connectPair(ctx)
 	if err != nil {
@@ -78,10 +80,12 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	return refused, nil
 }
 
-// bulkResend is the unfiltered resend of one queue. It holds one body in memory.
+// bulkResend is the state of an unfiltered resend for one queue. It holds only one message body in
+// memory at a time.
 //
-// It works in rounds: it publishes a batch of messages, waits for their confirms, and acknowledges
-// them. A refused job stays unacknowledged until its connection closes, and so keeps its position.
+// It works in batches: it publishes a batch, waits for the publisher confirms, and then
+// acknowledges the originals. A job that can't be resent stays unacknowledged until the connection
+// closes, which preserves its position in the dead-letter queue.
 type bulkResend struct {
 	queues  Queues
 	in      *receiver
@@ -90,17 +94,18 @@ type bulkResend struct {
 	now     func() time.Time
 
 	total, moved int
-	// prefetch is that of the current consumer, and skippedBefore counts the refused jobs of earlier
-	// consumers.
+	// prefetch is the current consumer's prefetch count. skippedBefore counts the jobs that earlier
+	// consumers received and that couldn't be resent.
 	prefetch, skippedBefore int
-	// warned has the remarks that were printed.
+	// warned is the set of warnings that have already been printed.
 	warned map[string]bool
 }
 
-// run stops at the end of a round when ctx ends, so a signal duplicates no job.
+// run moves the messages in batches. If ctx is cancelled, it finishes the current batch first, so
+// that a signal never duplicates a job.
 func (r *bulkResend) run(ctx context.Context) error {
-	// A failure requeues each fetched job, which counts toward a delivery limit. So jobs are fetched
-	// one at a time until the queue has taken one.
+	// Fetch one job at a time until the job queue has accepted one. If the resend fails, every
+	// prefetched job is requeued, which counts toward the dead-letter queue's delivery limit.
 	r.prefetch = 1
 	err := r.in.setPrefetch(r.prefetch)
 	if err == nil {
@@ -115,15 +120,16 @@ func (r *bulkResend) run(ctx context.Context) error {
 			r.printer.progress(r.queues, "%d of %d", r.moved, r.total)
 		}
 	}
-	// After a failure, too, the queue must have the acknowledgements before the channel closes.
+	// Cancel the consumer even after an error. The cancel waits until the queue has received the
+	// acknowledgements, which closing the channel could otherwise lose.
 	if cancelErr := r.in.cancel(); err == nil {
 		err = cancelErr
 	}
 	return err
 }
 
-// moveBatch moves as many jobs as the consumer can get. After an error, it still acknowledges the
-// confirmed ones.
+// moveBatch resends as many jobs as the consumer's free prefetch slots allow. After an error, it
+// still acknowledges the jobs whose copies RabbitMQ has confirmed.
 func (r *bulkResend) moveBatch() error {
 	confirmed, err := r.out.send(min(r.prefetch-r.skippedInPrefetch(), r.total-r.in.received), r.nextJob)
 	isTrial := r.moved == 0
@@ -140,11 +146,13 @@ func (r *bulkResend) moveBatch() error {
 	return err
 }
 
-// skippedInPrefetch counts the refused jobs that take up the prefetch of the current consumer.
+// skippedInPrefetch returns how many of the current consumer's prefetch slots are occupied by jobs
+// that couldn't be resent.
 func (r *bulkResend) skippedInPrefetch() int { return r.out.skipped - r.skippedBefore }
 
-// renewConsumer starts a consumer with a whole prefetch. That of the old consumer is used up, so no
-// delivery is on its way.
+// renewConsumer replaces the consumer with a new one whose prefetch slots are all free. The old
+// consumer's prefetch must be full, so that no delivery is in transit. If endsTrial is set, the
+// prefetch count grows from one to a full batch.
 func (r *bulkResend) renewConsumer(endsTrial bool) error {
 	if endsTrial {
 		r.prefetch = min(batchSize, r.total-r.in.received)
@@ -156,7 +164,7 @@ func (r *bulkResend) renewConsumer(endsTrial bool) error {
 	return r.in.replaceConsumer()
 }
 
-// nextJob returns the next job with its body, or nil if none is left.
+// nextJob returns the next job with its body buffered, or nil if the dead-letter queue is empty.
 func (r *bulkResend) nextJob() (*job, error) {
 	j, err := r.in.next()
 	if j != nil {
@@ -168,7 +176,9 @@ func (r *bulkResend) nextJob() (*job, error) {
 	return nil, err
 }
 
-// warnIfForeignOrExpired says once that a job was moved which a scan would have left.
+// warnIfForeignOrExpired prints a warning if the resent job j came from another queue or is an
+// expired Celery task. A filtered resend would have skipped such a job. Each warning is printed
+// only once.
 func (r *bulkResend) warnIfForeignOrExpired(j *job) {
 	sayOnce := func(remark string) {
 		if !r.warned[remark] {

@@ -14,32 +14,37 @@ import (
 )
 
 const (
-	// keysHeader lists the routing keys of a job that was resent with some of them in BCC. RabbitMQ
-	// routes a dead letter by those keys, but doesn't record them for the next resend.
+	// keysHeader is the header that lists all routing keys of a job that was resent with some of
+	// them in BCC. RabbitMQ uses BCC keys when it dead-letters the job again, but omits them from
+	// x-death, so the next resend reads them from this header.
 	keysHeader = "x-resend-routing-keys"
-	// maxKeyBytes is the longest routing key of AMQP.
+	// maxKeyBytes is the maximum length of an AMQP routing key.
 	maxKeyBytes = 255
-	// maxKnownNames bounds the routing keys for which a router remembers whether they name a queue.
+	// maxKnownNames limits the size of the caches of queue name lookups and of exchanges that have
+	// accepted a publish.
 	maxKnownNames = 10_000
 )
 
-// route is how a job should arrive in its queue.
+// route describes the exchange and routing keys with which a resent job should reach its queue.
 type route struct {
-	// keys has the routing key that the worker sees, and then those that only a dead-letter exchange
-	// sees.
+	// keys lists the routing key that the worker sees, followed by any BCC keys, which matter only
+	// to a dead-letter exchange.
 	keys []string
-	// mayNeedKeys is set if RabbitMQ may delete the job at its next failure unless it has these keys.
+	// mayNeedKeys is set if the dead-letter exchange may route by these keys. Without them,
+	// RabbitMQ could drop the job the next time it is rejected.
 	mayNeedKeys bool
-	// needsDefaultExchange is set if the worker publishes retries to the exchange of the delivery.
+	// needsDefaultExchange rules out the fanout exchange for this job. It is set for Celery tasks,
+	// whose workers publish retries to the exchange of the delivery.
 	needsDefaultExchange bool
-	// exchange and originalKeys are what the job was published with. exchange is empty if it is
-	// unknown, the default exchange, or the fanout exchange of an earlier resend.
+	// exchange and originalKeys are the exchange and routing keys with which the job was originally
+	// published. exchange is empty if it is unknown, the default exchange, or the fanout exchange
+	// of an earlier resend.
 	exchange     string
 	originalKeys []string
 }
 
-// routeOf returns the route on which a job last reached its queue. If that is unknown, the routing
-// key is the name of the queue.
+// routeOf reconstructs from a job's headers the route by which it last reached its queue. If the
+// headers don't show that route, the queue's name is used as the routing key.
 func routeOf(j *job, queue string) route {
 	all := deathsOf(j.properties)
 	own := all.owningDeath(queue)
@@ -56,7 +61,8 @@ func routeOf(j *job, queue string) route {
 	case len(keys) == 0, slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }):
 		return route{keys: []string{queue}}
 	case own.queue != queue && (keys[0] == own.queue || own.reason == "expired" && keys[0] != j.RoutingKey):
-		// This key only led to another queue, such as a delay queue, which then replaced it.
+		// The recorded routing key only led to another queue, such as a delay queue, which replaced
+		// the key when it dead-lettered the job. Use the job queue's name instead.
 		return route{keys: []string{queue}}
 	}
 
@@ -68,34 +74,36 @@ func routeOf(j *job, queue string) route {
 	if r.mayNeedKeys {
 		r.keys = keys
 	}
-	// Celery dispatches on a header, but publishes a retry on the route of the delivery. The fanout
-	// exchange could be gone by then, and after the default exchange, Celery takes the key for the
-	// name of a queue.
+	// Route Celery tasks by queue name. Celery dispatches on a header, so it doesn't need the
+	// original routing key, but it publishes retries using the route of the delivery. The fanout
+	// exchange could be gone by then, and on the default exchange Celery treats the routing key as
+	// a queue name.
 	if _, isTask := celery.TaskOf(headersOf(j.properties)); isTask {
 		r = r.byQueueName(queue)
 	}
 	return r
 }
 
-// byQueueName returns the route for the default exchange. The worker sees the queue's name as the
-// routing key, and the original keys remain only if a dead-letter exchange may need them.
+// byQueueName adapts r to the default exchange, with the queue's name as the routing key that the
+// worker sees. The original keys are kept as BCC keys only if a dead-letter exchange may need them.
 func (r route) byQueueName(queue string) route {
 	hidden := slices.DeleteFunc(slices.Clone(r.keys), func(key string) bool { return key == queue || !r.mayNeedKeys })
 	r.keys, r.needsDefaultExchange = append([]string{queue}, hidden...), true
 	return r
 }
 
-// address is where a job is published.
+// address is the exchange and routing key to which a resent job is published.
 type address struct {
 	exchange, key string
-	// headers are encoded fields to add to the job.
+	// headers holds encoded AMQP header fields, such as CC or BCC, to add to the job.
 	headers []byte
-	// isOriginal is set if the exchange is the one to which the job was first published.
+	// isOriginal is set if the job is resent to the exchange to which it was originally published.
 	isOriginal bool
 }
 
-// original returns the address to which a job was first published. Further keys are in CC again, so
-// that a retry message with the job's headers takes the same route.
+// original returns the address to which the job was originally published. Additional routing keys
+// go back into the CC header, so that a retry message that copies the job's headers takes the same
+// route.
 func (r route) original() address {
 	a := address{exchange: r.exchange, key: r.originalKeys[0], isOriginal: true}
 	if len(r.originalKeys) > 1 {
@@ -113,55 +121,65 @@ func (r route) through(exchange string) address {
 	return a
 }
 
-// topology answers a [router]'s questions that AMQP cannot answer. In doubt, those that begin
-// with "may" answer true.
+// topology answers the questions about the broker's configuration that a [router] can't answer over
+// AMQP. The fields whose names start with "may" report true when the answer is unknown.
 type topology struct {
 	mayHaveQueue func(name string) bool
-	// mayDeadLetterByKey is false if the job queue's rejected jobs are kept whatever their key is.
+	// mayDeadLetterByKey returns false if the job queue's rejected jobs are known to reach the
+	// dead-letter queue regardless of their routing key.
 	mayDeadLetterByKey func() bool
-	// reachesOnlyQueue is true if an exchange is certain to route some keys to the job queue alone.
+	// reachesOnlyQueue returns true if exchange is known to route the given keys to the job queue
+	// and nowhere else.
 	reachesOnlyQueue func(exchange string, keys []string) bool
-	// mayRefuseKeys is set if the user may have topic permissions.
+	// mayRefuseKeys is set if the RabbitMQ user may have topic permissions, which can forbid
+	// individual routing keys.
 	mayRefuseKeys bool
 }
 
-// router finds the address that brings a job to one queue only, with its routing keys.
+// router chooses an address that delivers a resent job only to its own queue, and preserves its
+// routing keys if possible.
 //
-// Many workers publish a retry message to the exchange and key of the delivery. The router
-// therefore prefers the job's original exchange, and then a fanout exchange that stays bound to the
-// queue. If the user may use neither, it takes the default exchange with the queue's name as the
-// key, because a retry message with any other key would reach no queue there. The original keys
-// then go into BCC. The default exchange also delivers to every queue that is named like such a
-// key, so the router first rules out those queues.
+// Many workers publish retry messages to the exchange and routing key of the delivery, so that
+// route has to keep working. The router therefore prefers the job's original exchange, and then a
+// fanout exchange that stays bound to the queue.
+//
+// If the user may use neither, the router falls back to the default exchange, with the queue's name
+// as the routing key, because a retry with any other key wouldn't reach the queue there. The
+// original keys then go into the BCC header. The default exchange also delivers to any queue that
+// is named like a BCC key, so the router first checks that no such queue exists.
 type router struct {
 	conn     *connection
 	queues   Queues
 	topology topology
-	// awaitConfirms waits for all confirms, which a request on the connection would discard.
+	// awaitConfirms waits for all pending publisher confirms. Call it before making a request on
+	// conn, which would otherwise discard them.
 	awaitConfirms func() error
 
 	isDeclared, isBound, isForbidden bool
-	// isQueue has the keys that were looked up.
+	// isQueue caches, for each routing key that was looked up, whether a queue with that name may
+	// exist.
 	isQueue map[string]bool
-	// isRefused has the original exchanges to which RabbitMQ has refused a publish.
+	// isRefused is the set of original exchanges to which the user turned out to lack write
+	// permission.
 	isRefused map[string]bool
 }
 
-// exchange returns the name of the fanout exchange. It is the same for every resend between two
-// queues, so they share one exchange.
+// exchange returns the name of the fanout exchange for resent jobs. The name depends only on the
+// job queue and the dead-letter queue, so repeated resends reuse the same exchange.
 func (r *router) exchange() string {
 	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.deadQueue()))
 	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
 }
 
-// The results of [router.find] for a job that cannot keep its routing keys.
+// Errors that [router.find] returns when a job's routing keys can't be preserved.
 const (
 	errKeyLost   knownError = "the job can be sent without its routing keys"
 	errKeyNeeded knownError = "the job must not be sent without its routing keys"
 )
 
-// find returns the address for a route. With [errKeyLost], the address is valid, but the worker sees
-// the queue's name in place of the routing key.
+// find returns the address to publish to for the wanted route. If the error is [errKeyLost], the
+// address is still usable, but the worker will see the queue's name instead of the original routing
+// key.
 func (r *router) find(wanted route) (address, error) {
 	queue := r.queues.Queue
 	if wanted.exchange != "" && !r.isRefused[wanted.exchange] && r.topology.reachesOnlyQueue(wanted.exchange, wanted.originalKeys) {
@@ -194,7 +212,8 @@ func (r *router) find(wanted route) (address, error) {
 	return wanted.through(""), keyLost
 }
 
-// bindExchange creates the fanout exchange, or learns that the user may not.
+// bindExchange binds the job queue to the fanout exchange, and declares the exchange if necessary.
+// If RabbitMQ doesn't allow that, it sets r.isForbidden and returns nil.
 func (r *router) bindExchange() error {
 	if r.isBound || r.isForbidden {
 		return nil
@@ -202,7 +221,8 @@ func (r *router) bindExchange() error {
 	if err := r.awaitConfirms(); err != nil {
 		return err
 	}
-	// Binding comes first, so that close never deletes the exchange of an earlier resend.
+	// Try to bind before declaring, to find out whether the exchange already exists. [router.close]
+	// must never delete an exchange that an earlier resend created.
 	bind := wire.AppendBind(nil, channel, r.queues.Queue, r.exchange())
 	_, err := r.conn.tryCall(bind, wire.QueueBindOK)
 	if closeCode(err) == amqp091.NotFound {
@@ -212,14 +232,16 @@ func (r *router) bindExchange() error {
 		}
 	}
 	r.isBound = err == nil
-	// A limit on the number of exchanges is a failed precondition.
+	// RabbitMQ answers PRECONDITION_FAILED when its limit on the number of exchanges is reached.
+	// Treat that like a missing permission.
 	if r.isForbidden = closeCode(err) == amqp091.AccessRefused || closeCode(err) == amqp091.PreconditionFailed; r.isForbidden {
 		return nil
 	}
 	return err
 }
 
-// mayReachOtherQueue reports whether the default exchange may route a key to another destination.
+// mayReachOtherQueue reports whether the default exchange might deliver a message with this routing
+// key to some other queue or consumer.
 func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	switch isQueue, isKnown := r.isQueue[key]; {
 	case key == "":
@@ -227,7 +249,7 @@ func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	case isKnown:
 		return isQueue, nil
 	case strings.HasPrefix(key, "amq.rabbitmq.reply-to"), strings.ContainsAny(key, "\r\n"):
-		return true, nil // RabbitMQ would look up another name
+		return true, nil // RabbitMQ rewrites such names, so a lookup would prove nothing
 	}
 	if err := r.awaitConfirms(); err != nil {
 		return false, err
@@ -239,7 +261,7 @@ func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	case closeCode(err) == amqp091.NotFound:
 		isQueue = false
 	case closeCode(err) == amqp091.AccessRefused:
-		isQueue = r.topology.mayHaveQueue(key) // RabbitMQ 4.2 demands a permission for that name
+		isQueue = r.topology.mayHaveQueue(key) // RabbitMQ 4.2 needs a permission even for a passive declare
 	case err != nil && closeCode(err) != amqp091.ResourceLocked:
 		return false, err
 	}
@@ -249,8 +271,9 @@ func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	return isQueue, nil
 }
 
-// close deletes a new fanout exchange that could not be bound. A bound exchange stays for the retry
-// messages of workers, and RabbitMQ deletes it together with the queue.
+// close deletes the fanout exchange if this command declared it but couldn't bind it. A bound
+// exchange is left in place, because workers may publish retry messages to it. RabbitMQ deletes it
+// when the job queue is deleted.
 func (r *router) close() {
 	if r.isDeclared && !r.isBound && r.conn.reopen() == nil {
 		_, _ = r.conn.tryCall(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)

@@ -10,17 +10,17 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// Verb is what a scan does with the chosen letters.
+// Verb is the operation that a scan applies to the selected messages.
 type Verb string
 
-// The verbs.
+// The operations that a scan supports.
 const (
 	list   Verb = "list"
 	Resend Verb = "resend"
 	Drop   Verb = "drop"
 )
 
-// outcome says what has become of a letter.
+// outcome returns the past participle that describes the operation in command output.
 func (v Verb) outcome() string {
 	if v == Drop {
 		return "deleted"
@@ -28,32 +28,37 @@ func (v Verb) outcome() string {
 	return "sent again"
 }
 
-// Source gives a [Scan] access to the messages. [Broker] implements it.
+// Source gives a [Scan] access to the messages of a dead-letter queue. [Broker] implements it.
 type Source interface {
 	scan(ctx context.Context, q Queues, t scanTask) error
-	// deadLetterDestinations returns the queues to which a queue may dead-letter its messages.
+	// deadLetterDestinations returns the queues that may receive the messages that are
+	// dead-lettered from queue.
 	deadLetterDestinations(ctx context.Context, queue string) ([]string, error)
 }
 
-// scanTask is the work of a [Source]: it reads all letters, and resends or drops the chosen ones.
+// scanTask tells a [Source] which messages to select from a dead-letter queue, and whether to
+// resend or drop them.
 type scanTask struct {
 	verb Verb
-	// choose gets all letters in their order, and returns some of them in that order.
+	// choose receives all messages in queue order, and returns the ones to resend or drop, in the
+	// same order.
 	choose func(all []Message) ([]Message, error)
-	// onApplied gets letters that have left their queue.
+	// onApplied is called with each batch of messages that has been removed from the dead-letter
+	// queue.
 	onApplied func([]Message)
 }
 
-// Scan lists, resends and deletes some of the dead letters of a queue.
+// Scan lists, resends or deletes selected dead-lettered messages of one job queue.
 type Scan struct {
 	Queues
 	Source  Source
 	Printer Printer
-	// Failures returns the rows of the journal, the newest first.
+	// Failures returns the rows of the failure journal, newest first.
 	Failures func(context.Context) ([]journal.Row, error)
-	// Record gets the letters that were sent again or deleted, before they are printed.
+	// Record is called with each batch of messages that was resent or deleted, before the batch is
+	// printed.
 	Record func(Verb, []Message)
-	// DryRun makes the methods print their changes, and make none.
+	// DryRun makes the methods print what they would resend or delete, without changing anything.
 	DryRun bool
 }
 
@@ -65,7 +70,8 @@ func (s Scan) printProgress(lines []string) {
 
 var errNoJournal = errors.New("--error needs the journal: `fencerider failures` gets no answer here, and says why")
 
-// List returns the letters that fit a filter. For the zero filter it returns all letters, also those of other queues.
+// List returns the dead-lettered messages that match f. With the zero Filter it returns all
+// messages, including those that were dead-lettered from other job queues.
 func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
 	listing := Listing{Queue: s.Queue, Messages: []Message{}, isFiltered: f != Filter{}}
 	collect := func(all []Message) ([]Message, error) {
@@ -99,8 +105,9 @@ func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
 	return listing, nil
 }
 
-// ApplyToIDs resends or drops one letter for each id. An id is a [Message.Name], a [Message.MessageID] or a [Message.Digest].
-// If an id fits no letter, or different ones, nothing changes. The ids must have passed [CheckIDs].
+// ApplyToIDs resends or drops one message for each ID, which can be a [Message.Name], a
+// [Message.MessageID] or a [Message.Digest]. Nothing is changed if any ID matches no message, or
+// matches several messages that aren't identical. The caller must validate ids with [CheckIDs].
 func (s Scan) ApplyToIDs(ctx context.Context, verb Verb, ids []string) error {
 	ids = slices.Compact(slices.Sorted(slices.Values(ids)))
 	return s.applyToSelected(ctx, verb, func(all []Message) ([]Message, error) {
@@ -109,15 +116,17 @@ func (s Scan) ApplyToIDs(ctx context.Context, verb Verb, ids []string) error {
 	})
 }
 
-// ResendMatching moves the letters that [Scan.List] shows for a filter back to the queue. The zero
-// filter takes all of the queue's own letters. The command fails if it selects nothing, unless the
-// filter is zero and every letter is certain to belong to another queue. Its last line says which
-// letters stay in doubt.
+// ResendMatching moves the dead-lettered messages that match f back to the job queue. The zero
+// Filter matches all messages that belong to that queue.
+//
+// Selecting nothing is an error, unless f is zero and any messages are known to belong to other
+// queues. The output ends with advice about the messages that were skipped for lack of information.
 func (s Scan) ResendMatching(ctx context.Context, f Filter) error {
 	var found selection
 	err := s.applyToSelected(ctx, Resend, func(all []Message) ([]Message, error) {
 		s.attributeByTopology(ctx, all)
-		// The journal is read after the letters, so it has the runs that have made them.
+		// Read the failure journal after the messages, so that it includes the attempts that caused
+		// them to be dead-lettered.
 		if f.Error != "" || anyMayBeRepublished(all) {
 			rows, err := s.Failures(ctx)
 			if err != nil && f.Error != "" {
@@ -142,7 +151,7 @@ func (s Scan) ResendMatching(ctx context.Context, f Filter) error {
 	return err
 }
 
-// unchangedError says why a command has changed no letter.
+// unchangedError wraps an error that stopped a command before it resent or deleted any message.
 type unchangedError struct {
 	queues Queues
 	cause  error
@@ -151,12 +160,13 @@ type unchangedError struct {
 func (e unchangedError) Error() string { return e.queues.sprintf("%v; nothing was changed", e.cause) }
 func (e unchangedError) Unwrap() error { return e.cause }
 
-// tally is the state of one call of [Scan.applyToSelected].
+// tally tracks how many messages one call of [Scan.applyToSelected] has selected and processed.
 type tally struct {
 	scan         Scan
 	verb         Verb
 	chosen, done int
-	// expiredErrs has an error for each expired task.
+	// expiredErrs has one error for each selected Celery task that wasn't resent because it has
+	// expired.
 	expiredErrs []error
 }
 
@@ -181,7 +191,8 @@ func (s Scan) applyToSelected(ctx context.Context, verb Verb, pick func(all []Me
 	return errors.Join(append(t.expiredErrs, err)...)
 }
 
-// prepare returns the letters that the source is to change.
+// prepare returns the picked messages that the [Source] should resend or drop. A resend skips
+// expired Celery tasks. In a dry run, prepare prints the messages and returns none.
 func (t *tally) prepare(picked []Message) (chosen []Message) {
 	for _, msg := range picked {
 		if t.verb == Resend && msg.IsExpired {

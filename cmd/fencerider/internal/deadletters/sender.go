@@ -14,37 +14,42 @@ import (
 )
 
 const (
-	// batchSize is how many jobs are resent before their messages are acknowledged, and so how many a
-	// failure can duplicate.
+	// batchSize is how many jobs are resent before their originals are acknowledged. It is
+	// therefore also the largest number of jobs that a failure can duplicate.
 	batchSize = 100
-	// maxUserIDs bounds the user ids whose fate is remembered.
+	// maxUserIDs limits the size of the cache that records which user-id properties RabbitMQ
+	// accepts.
 	maxUserIDs = 1000
 )
 
-// sender publishes jobs to their queue, and waits for the confirms.
+// sender publishes dead-lettered jobs back to their job queue, and waits for publisher confirms.
 type sender struct {
 	conn   *connection
 	queues Queues
 	router *router
-	// mayCopyRefused is set if the queue may have "overflow: reject-publish-dlx". RabbitMQ then
-	// dead-letters a copy of every job that it refuses, so jobs are sent one at a time.
+	// mayCopyRefused is set if the job queue may have "overflow: reject-publish-dlx". When such a
+	// queue is full, RabbitMQ dead-letters a copy of every job that it refuses, so jobs are sent
+	// one at a time to limit the duplicates to one.
 	mayCopyRefused bool
 
-	// unconfirmed has the job for each sequence number of the channel.
+	// unconfirmed maps publish sequence numbers to the jobs that are waiting for a publisher
+	// confirm.
 	unconfirmed map[uint64]*job
 	confirmed   []*job
 
-	// A refusal closes the channel, and loses the confirms of other jobs. So a job is published alone
-	// unless RabbitMQ has accepted its exchange, its user id, and a body of its size.
+	// exchanges, userIDs and largest record which exchanges, user-id properties and body sizes
+	// RabbitMQ has accepted so far. A job with anything untested is published on its own, because a
+	// refused publish closes the channel and loses the pending confirms of other jobs.
 	exchanges, userIDs map[string]bool
 	largest            int
 
-	// skipReasons counts the jobs that stay dead-lettered by their cause, and left is their total.
+	// skipReasons counts the jobs that couldn't be resent, by reason. skipped is their total.
 	skipReasons map[string]int
 	skipped     int
-	// keysLost counts the jobs that were published without their routing key.
+	// keysLost counts the jobs that were resent with the queue's name instead of their original
+	// routing key.
 	keysLost int
-	// usedOriginal is set once a job was published to its original exchange.
+	// usedOriginal is set once any job has been resent through its original exchange.
 	usedOriginal bool
 	wasFull      bool
 }
@@ -63,8 +68,9 @@ func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sen
 	return s
 }
 
-// send publishes up to count jobs, and waits for their confirms. next returns nil if no job is
-// left. The confirmed jobs are in the order of their delivery, and are also returned with an error.
+// send publishes up to count jobs from next, which returns nil when no jobs are left, and waits for
+// their publisher confirms. It returns the confirmed jobs in delivery order, even if it also
+// returns an error.
 func (s *sender) send(count int, next func() (*job, error)) (confirmed []*job, err error) {
 	for ; err == nil && count > 0; count-- {
 		var j *job
@@ -82,20 +88,22 @@ func (s *sender) send(count int, next func() (*job, error)) (confirmed []*job, e
 	return confirmed, err
 }
 
-// attemptHeaders matches the headers by which workers and sidecars count a job's attempts, and those that
-// carry further routing keys.
+// attemptHeaders matches the headers that a resend removes: those that workers and sidecars use to
+// count a job's attempts, and those that carry additional routing keys.
 var attemptHeaders = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` + keysHeader + `)$`)
 
 func isAttemptHeader(header string) bool { return attemptHeaders.MatchString(header) }
 
 const (
 	foreignUser = "each has the user-id of another user, which needs the tag impersonator"
-	// keyAdvice follows a statement about jobs that cannot keep their routing key.
+	// keyAdvice is the remedy that is appended to messages about jobs whose routing key can't be
+	// preserved.
 	keyAdvice = "to keep the key, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
 		"see docs/dead-letters.md#the-routing-key"
 )
 
-// publish sends a job, or counts it as refused.
+// publish resends j. If only this job can't be resent, publish counts it as skipped and returns
+// nil.
 func (s *sender) publish(j *job) error {
 	if j.properties == nil {
 		return s.skip("each has properties that this program cannot read")
@@ -155,8 +163,9 @@ func (s *sender) rememberUserID(j *job, isAccepted bool) {
 	}
 }
 
-// handleRefusal handles the failure of a job that was published alone. It returns nil if other jobs
-// can still be sent.
+// handleRefusal handles the failed publish of a job that was sent on its own, where possible by
+// trying another exchange or skipping the job. It returns nil if the resend can continue with other
+// jobs.
 func (s *sender) handleRefusal(j *job, to address, failure error) error {
 	code := closeCode(failure)
 	if code != amqp091.PreconditionFailed && code != amqp091.AccessRefused {
@@ -184,19 +193,21 @@ func (s *sender) handleRefusal(j *job, to address, failure error) error {
 	return s.skip("RabbitMQ refuses each with the code 406, and its log has the reason")
 }
 
-// skip counts a job that stays dead-lettered. That is no error of the batch, so it returns nil.
+// skip records that a job stays in the dead-letter queue for the given reason. It always returns
+// nil, because a skipped job doesn't fail the batch.
 func (s *sender) skip(cause string) error {
 	s.skipped++
 	s.skipReasons[cause]++
 	return nil
 }
 
-// awaitConfirms waits until each published job is confirmed or refused.
+// awaitConfirms waits until RabbitMQ has acked or nacked every published job.
 func (s *sender) awaitConfirms() (failure error) {
 	for len(s.unconfirmed) > 0 {
 		f, err := s.conn.await(wire.BasicAck, wire.BasicNack, wire.BasicReturn)
-		// A returned job is confirmed, too, so no later confirm counts. The fanout exchange is
-		// deleted together with the queue.
+		// Stop at a basic.return. RabbitMQ also confirms a returned message, so later confirms
+		// wouldn't prove that a job was delivered. A missing exchange is handled the same way,
+		// because the fanout exchange is deleted along with the job queue.
 		if closeCode(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
 			if s.usedOriginal {
 				return errUnrouted // later jobs may have reached the queue through other bindings
@@ -225,13 +236,14 @@ func (s *sender) awaitConfirms() (failure error) {
 	return failure
 }
 
-// isOutcomeKnown reports whether a failure of [sender.send] leaves no doubt about any job.
+// isOutcomeKnown reports whether, after this error from [sender.send], every unconfirmed job is
+// known not to have reached the job queue.
 func isOutcomeKnown(err error) bool {
 	return errors.Is(err, errQueueFull) || errors.Is(err, errQueueDeleted) || errors.Is(err, errNoWritePermission)
 }
 
-// finish closes the router, and prints warnings about jobs whose route has changed. Its error
-// has a line for each cause for which jobs were refused.
+// finish closes the router, and prints a warning if any jobs lost their routing key. If jobs were
+// skipped, it returns an error with one line per reason.
 func (s *sender) finish(p Printer) error {
 	s.router.close()
 	if s.keysLost > 0 {
