@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// explainTLS explains a failed TLS handshake.
+// explainTLS explains a failed TLS handshake. It returns false if err isn't a TLS error.
 func (s Server) explainTLS(err error) (Problem, bool) {
 	if is[tls.RecordHeaderError](err) || errors.Is(err, http.ErrSchemeMismatch) {
 		return s.noTLS(), true
@@ -48,7 +48,7 @@ func (s Server) noTLS() Problem {
 	return Problem{"it does not speak TLS", "use " + s.Protocol.scheme + ":// in " + s.Setting + ", or name the server's TLS port"}
 }
 
-// explainDial explains a connection that was not established.
+// explainDial explains a failure to open a connection. It returns false if err isn't a dial error.
 func (s Server) explainDial(err error) (Problem, bool) {
 	e, ok := errors.AsType[*net.OpError](err)
 	switch {
@@ -69,7 +69,8 @@ func (s Server) explainDial(err error) (Problem, bool) {
 	return Problem{"its host does not answer", "check the host in " + s.Setting + ", the route to it, and firewalls or network policies"}, true
 }
 
-// isTransport reports whether a connection has timed out or ended, as opposed to a reply of the server.
+// isTransport reports whether err is a network failure, such as a timeout or a closed connection,
+// rather than an error reply from the server.
 func isTransport(err error) bool {
 	return is[net.Error](err) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }

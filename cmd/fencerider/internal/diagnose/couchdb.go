@@ -8,7 +8,8 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// explainStatus explains an HTTP response with an error status.
+// explainStatus explains an HTTP error status. It returns false if err has no status that it
+// recognizes.
 func (s Server) explainStatus(err error) (Problem, bool) {
 	status, reason := client.StatusAndReason(err)
 	responds := fmt.Sprintf("it answers %d", status)
@@ -38,7 +39,8 @@ func (s Server) explainStatus(err error) (Problem, bool) {
 	return Problem{}, false
 }
 
-// WrongPath is the problem of a URL that leads to an HTTP server, but not to the root of a CouchDB.
+// WrongPath returns the problem for a URL that reaches an HTTP server, but doesn't point to the
+// root of a CouchDB server.
 func (s Server) WrongPath() Problem {
 	return Problem{"its URL does not lead to the root of a CouchDB", "correct the path in " + s.Setting + "; it must not name a database"}
 }

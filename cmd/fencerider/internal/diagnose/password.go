@@ -2,8 +2,9 @@ package diagnose
 
 import "strings"
 
-// PasswordHint returns a clause for the message about a refused password, if a file or a slip may have spoilt that password.
-// The clause begins with a semicolon. It is empty for an ordinary password.
+// PasswordHint returns a clause to append to a "wrong password" message if the password is empty or
+// has surrounding whitespace, which usually points to a mistake in a password file. The clause
+// starts with a semicolon. For any other password, the result is empty.
 func PasswordHint(password string) string {
 	switch {
 	case password == "":

@@ -12,14 +12,15 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// probeTimeout bounds a probe.
+// probeTimeout limits how long a probe of a server's address can take.
 const probeTimeout = 3 * time.Second
 
-// probeRequest changes nothing, and all three servers reply to it: CouchDB with a status line, RabbitMQ with its protocol
-// header, and Valkey with an error.
+// probeRequest is a harmless request whose reply identifies the server: CouchDB sends an HTTP
+// status line, RabbitMQ its AMQP protocol header, and Valkey an error.
 const probeRequest = "OPTIONS / HTTP/1.0\r\n\r\n"
 
-// probe finds out what listens at the server's address.
+// probe diagnoses a connection failure by connecting to the server's address with and without TLS,
+// to see what is listening there.
 func (s Server) probe(ctx context.Context) Problem {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -27,7 +28,9 @@ func (s Server) probe(ctx context.Context) Problem {
 	var handshake sync.WaitGroup
 	handshake.Go(func() { speaksTLS = s.probeTLS(ctx) })
 	reply, err := s.probePlain(ctx)
-	// An HTTPS server may reply to a plain request, too. Other servers that reply have no TLS, and may never end the handshake.
+	// If Valkey or RabbitMQ replied in plaintext, the port doesn't use TLS and the handshake might
+	// hang, so abort it. An HTTP reply is inconclusive, because HTTPS servers may also answer
+	// plaintext requests.
 	if found := protocolOf(reply); found != nil && found != HTTP {
 		cancel()
 	}
@@ -52,7 +55,8 @@ func (s Server) probe(ctx context.Context) Problem {
 	return Problem{"it answers too late, or not as " + own + " does", "check " + s.Setting + ", and the load and the log of the server"}
 }
 
-// protocolOf returns the protocol of a reply to [probeRequest], or nil.
+// protocolOf identifies the protocol of a reply to [probeRequest]. It returns nil if the protocol
+// is unknown.
 func protocolOf(reply string) *Protocol {
 	for _, p := range []*Protocol{Valkey, AMQP, HTTP} {
 		if strings.HasPrefix(reply, p.replyPrefix) {
@@ -72,7 +76,7 @@ func describe(p *Protocol) string {
 	return p.product
 }
 
-// dial connects to the server. The connection is closed when ctx ends.
+// dial connects to the server. The connection is closed when ctx is done.
 func (s Server) dial(ctx context.Context) (net.Conn, error) {
 	network, address := s.address()
 	c, err := nodes.New(s.Hosts...).DialContext(ctx, network, address)
@@ -82,7 +86,8 @@ func (s Server) dial(ctx context.Context) (net.Conn, error) {
 	return c, err
 }
 
-// probePlain returns the start of the reply to [probeRequest], which is empty if the server sends none. The error is the dialer's.
+// probePlain sends [probeRequest] without TLS and returns the first bytes of the reply, or "" if
+// there is no reply. It returns an error only if it can't connect.
 func (s Server) probePlain(ctx context.Context) (string, error) {
 	c, err := s.dial(ctx)
 	if err != nil {
@@ -94,7 +99,8 @@ func (s Server) probePlain(ctx context.Context) (string, error) {
 	return string(reply[:n]), nil
 }
 
-// probeTLS reports whether the server responds to a handshake in TLS, even if one side then refuses the other.
+// probeTLS reports whether the server speaks TLS. A handshake that fails still counts, as long as
+// the server responded with TLS.
 func (s Server) probeTLS(ctx context.Context) bool {
 	c, err := s.dial(ctx)
 	if err != nil {

@@ -13,20 +13,21 @@ import (
 	"github.com/starintel/fencerider/proxy"
 )
 
-// Problem is the cause of a failure, and its remedy. In both, "it" is the server.
+// Problem describes the cause of a failure and its remedy, as text for operators.
 type Problem struct{ Cause, Remedy string }
 
-// Protocol describes the URLs and the replies of one kind of server.
+// Protocol describes one kind of server: its URL schemes, its default ports and how it answers a
+// probe.
 type Protocol struct {
 	product                     string
 	scheme, tlsScheme           string
 	defaultPort, defaultTLSPort string
 	hasClientCertificates       bool
-	// replyPrefix is the start of the server's reply to [probeRequest].
+	// replyPrefix is the prefix by which this server's reply to [probeRequest] is recognized.
 	replyPrefix string
 }
 
-// The protocols of the servers.
+// The protocols of the servers that Fencerider connects to.
 var (
 	Valkey = &Protocol{
 		product: "Valkey", scheme: "valkey", tlsScheme: "valkeys", defaultPort: "6379", defaultTLSPort: "6379", hasClientCertificates: true, replyPrefix: "-",
@@ -41,19 +42,23 @@ var (
 	}
 )
 
-// Server is a configured server.
+// Server describes a configured server, including the names of the settings that remedies should
+// mention.
 type Server struct {
 	Protocol *Protocol
 	URL      *url.URL
-	// Hosts are dialled instead of the URL's host, if there are any.
+	// Hosts, if not empty, lists the addresses to dial instead of the URL's host.
 	Hosts []string
-	// Setting is the variable with the URL. The names of the server's other settings begin with Prefix.
+	// Setting is the name of the environment variable that holds the server's URL. Prefix is the
+	// common prefix of the server's other variables.
 	Setting, Prefix string
-	// PasswordHint is the result of [PasswordHint] for the setting with the password, if that is set.
+	// PasswordHint is the result of [PasswordHint] for the server's password setting. It is empty
+	// if that setting isn't used.
 	PasswordHint string
 }
 
-// Explain returns the problem behind an error of the server. It takes up to [probeTimeout].
+// Explain returns the cause and remedy for an error from the server. If the error alone is
+// inconclusive, Explain probes the server, which takes up to [probeTimeout].
 func (s Server) Explain(ctx context.Context, err error) Problem {
 	if p := s.Recognize(err); p.Cause != "" {
 		return p
@@ -61,7 +66,8 @@ func (s Server) Explain(ctx context.Context, err error) Problem {
 	return s.probe(ctx)
 }
 
-// Unreachable returns the error for a person whose connection to the server has failed. It does not repeat the text of err.
+// Unreachable converts a failed connection attempt into an error for command output, with the
+// server's address, the cause and a remedy. The result doesn't include the text of err.
 func (s Server) Unreachable(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return errors.New("interrupted")
@@ -79,7 +85,8 @@ func (s Server) Unreachable(ctx context.Context, err error) error {
 	return fmt.Errorf("cannot reach %s at %s: %s; %s", s.Protocol.product, s.URL.Host, p.Cause, p.Remedy)
 }
 
-// Recognize is [Server.Explain] without a call to the server. The result is zero if the error alone does not show the problem.
+// Recognize is like [Server.Explain], but never contacts the server. It returns the zero Problem if
+// the error alone doesn't identify the cause.
 func (s Server) Recognize(err error) Problem {
 	if errors.Is(err, proxy.ErrLoginRefused) {
 		return s.WrongLogin()
@@ -98,7 +105,7 @@ func (s Server) Recognize(err error) Problem {
 	return Problem{}
 }
 
-// WrongLogin is the problem of a server that refuses the sidecar's credentials.
+// WrongLogin returns the problem for a server that refuses the sidecar's credentials.
 func (s Server) WrongLogin() Problem {
 	return Problem{
 		s.Protocol.product + " does not know the user, or the password is wrong",
@@ -106,12 +113,14 @@ func (s Server) WrongLogin() Problem {
 	}
 }
 
-// UsesTLS reports whether the URL asks for TLS. Valkey also has the schemes redis, rediss and unix.
+// UsesTLS reports whether the URL's scheme selects TLS. Valkey URLs can also use the schemes redis,
+// rediss and unix, of which only rediss means TLS.
 func (s Server) UsesTLS() bool {
 	return s.URL.Scheme == s.Protocol.tlsScheme || s.URL.Scheme == "rediss"
 }
 
-// address returns where the server is dialled.
+// address returns the network and address to dial, using the protocol's default port if the URL has
+// none.
 func (s Server) address() (network, address string) {
 	if s.URL.Scheme == "unix" {
 		return "unix", strings.TrimSpace(s.URL.Path)

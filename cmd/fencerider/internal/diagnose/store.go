@@ -8,7 +8,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// storeProblems explain the typed errors of the lease store. The first match applies.
+// storeProblems maps the lease store's sentinel errors to their causes and remedies. The first
+// matching entry is used.
 var storeProblems = []struct {
 	err error
 	Problem
@@ -51,7 +52,8 @@ var storeProblems = []struct {
 	}},
 }
 
-// explainStore explains a refusal of the lease store.
+// explainStore explains an error with which the lease store refused a request. It returns false for
+// any other error.
 func (s Server) explainStore(err error) (Problem, bool) {
 	if cause, remedy := valkeystore.ExplainRefusal(err); cause != "" {
 		if strings.Contains(cause, "password") {
