@@ -7,8 +7,8 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// checkCertificates checks when the certificates in use expire. It runs last, after the other checks have seen the servers'
-// certificates.
+// checkCertificates reports when each TLS certificate in use expires. It must run after the other
+// checks, because their connections collect the servers' certificates.
 func checkCertificates(w *certs.Watch) []Finding {
 	var out []Finding
 	for _, c := range w.Expiries() {

@@ -9,8 +9,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// checkShards checks that no shard of the namespace is lost. The check of the namespace covers the first shard, and a
-// store that cannot be reached.
+// checkShards checks that the lease store hasn't lost any shard of the namespace. It reports
+// nothing if the store is unreachable or the first shard isn't ready, because [checkStore] reports
+// those cases.
 func checkShards(ctx context.Context, o Options) []Finding {
 	const check = "lease store: shards"
 	if o.Store == nil {
@@ -34,7 +35,8 @@ func checkShards(ctx context.Context, o Options) []Finding {
 	return []Finding{newFinding(check, Failed, found, "run `fencerider recover --reason data-loss`")}
 }
 
-// checkReservations checks that the registry has the reservations of the lease store. Other checks cover both servers.
+// checkReservations checks that the registry still has all the fencing token reservations that the
+// lease store relies on. It ignores other errors, because both servers have checks of their own.
 func checkReservations(ctx context.Context, o Options) []Finding {
 	const check = "registry: reservations"
 	if o.Store == nil || o.Registry.URL == nil {

@@ -13,22 +13,25 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// deadSuffix ends the name of the queue that `fencerider dead-letters keep` creates.
+// deadSuffix is appended to a job queue's name to form the name of the dead-letter queue that
+// `fencerider dead-letters keep` creates.
 const deadSuffix = ".dead"
 
-// deadLetterAddress returns the exchange and the routing key of a queue's dead letters. The exchange is nil for none. An
-// argument of the queue overrides its policy.
+// deadLetterAddress returns the queue's dead-letter exchange, or nil if none is set, and its
+// dead-letter routing key. Queue arguments take precedence over the RabbitMQ policy.
 func (q queue) deadLetterAddress() (exchange *string, key string) {
 	return cmp.Or(q.Arguments.DeadLetter, q.Policy.DeadLetter), cmp.Or(q.Arguments.DeadLetterKey, q.Policy.DeadLetterKey)
 }
 
-// hasDeadLetterExchange reports whether a queue passes its rejected jobs on. The default exchange has no name, and needs a routing key.
+// hasDeadLetterExchange reports whether the queue dead-letters its rejected jobs. The default
+// exchange, whose name is empty, counts only if a dead-letter routing key is set too.
 func (q queue) hasDeadLetterExchange() bool {
 	exchange, key := q.deadLetterAddress()
 	return exchange != nil && *exchange+key != ""
 }
 
-// deadLetterRoute names the place to which a queue with dead letters sends them.
+// deadLetterRoute describes the exchange or queue that receives q's dead-lettered messages, for use
+// in a finding. q must have a dead-letter exchange.
 func (q queue) deadLetterRoute() string {
 	exchange, key := q.deadLetterAddress()
 	if *exchange == "" {
@@ -37,13 +40,15 @@ func (q queue) deadLetterRoute() string {
 	return fmt.Sprintf("the exchange %q", *exchange)
 }
 
-// isDelayQueue reports whether the messages of a queue wait for their expiry, as before a retry.
+// isDelayQueue reports whether q looks like a queue for delayed retries: it has a message TTL and
+// no consumers.
 func (q queue) isDelayQueue() bool {
 	return q.Consumers.value == 0 && cmp.Or(q.Arguments.TTL, q.Policy.TTL) != nil
 }
 
-// checkDeadLetters warns of each queue with leases that drops a rejected job, and counts the dead letters of the others. checkJobQueues
-// says why the queues cannot be seen.
+// checkDeadLetters checks that each queue with leased jobs dead-letters its rejected jobs, and
+// counts the messages in the dead-letter queues. If the queues can't be listed, [checkJobQueues]
+// reports the reason.
 func checkDeadLetters(ctx context.Context, o Options) []Finding {
 	if o.AMQP == nil || !o.Policy.FencesAcks() {
 		return nil
@@ -61,13 +66,15 @@ func checkDeadLetters(ctx context.Context, o Options) []Finding {
 	return slices.Concat(host.checkDroppedJobs(), host.checkMaxRequeues(), host.countDeadLetters())
 }
 
-// checkDroppedJobs warns of each queue with leases that drops a rejected job.
+// checkDroppedJobs reports each queue with leased jobs that has no dead-letter exchange, and
+// therefore discards rejected jobs.
 func (h virtualHost) checkDroppedJobs() (out []Finding) {
 	const check = "rabbitmq: dead letters"
 	receiversUnknown, unsure := h.bindings == nil && slices.ContainsFunc(h.queues, queue.hasDeadLetterExchange), false
 	for _, q := range h.leasedQueues() {
 		switch {
-		case q.hasDeadLetterExchange(), strings.HasSuffix(q.Name, deadSuffix), q.Type == "stream": // a stream keeps a rejected job
+		// streams retain rejected jobs
+		case q.hasDeadLetterExchange(), strings.HasSuffix(q.Name, deadSuffix), q.Type == "stream":
 		case receiversUnknown && q.Consumers.value == 0 && !h.namedByPolicy(q):
 			unsure = true
 		case h.policy.HasMaxRequeues(q.Name):
@@ -89,7 +96,8 @@ func (h virtualHost) checkDroppedJobs() (out []Finding) {
 	return out
 }
 
-// countDeadLetters counts the messages in each queue in which the dead letters of jobs with leases stay.
+// countDeadLetters reports the number of messages in each dead-letter queue that stores leased
+// jobs. It also warns if an operator policy can delete those messages.
 func (h virtualHost) countDeadLetters() (out []Finding) {
 	leased, receivers, foreign := h.leasedQueues(), map[string]bool{}, h.unrelatedDeadLetterQueues()
 	h.addDeadLetterQueues(receivers, leased)
@@ -118,8 +126,10 @@ func (h virtualHost) countDeadLetters() (out []Finding) {
 	return out
 }
 
-// unrelatedDeadLetterQueues returns the queues that are bound only with the names of queues without leases, as when services share a
-// dead-letter exchange. A dead letter keeps its job's routing key, which usually is the name of its queue.
+// unrelatedDeadLetterQueues returns the queues whose binding keys are all names of queues without
+// leased jobs. Such queues belong to other services that share a dead-letter exchange. This works
+// because a dead-lettered message keeps its routing key, which is usually the name of its original
+// queue.
 func (h virtualHost) unrelatedDeadLetterQueues() map[string]bool {
 	unleased := map[string]bool{}
 	for _, q := range h.queues {
@@ -128,11 +138,12 @@ func (h virtualHost) unrelatedDeadLetterQueues() map[string]bool {
 	return h.bindings.BoundOnlyWith(unleased)
 }
 
-// maxQueueName is the longest name of a queue, in bytes.
+// maxQueueName is the maximum length of an AMQP queue name, in bytes.
 const maxQueueName = 255
 
-// countDeadLettersOverAMQP counts dead letters without the management API, for the queues that the policy names without a wildcard.
-// It reports no count of 0, which RabbitMQ also gives if the leader of a quorum queue is slow.
+// countDeadLettersOverAMQP counts dead-lettered messages when the management API isn't available.
+// It covers only the queues that the policy names without a wildcard. A count of zero isn't
+// reported, because RabbitMQ also returns zero when a quorum queue's leader is slow.
 func countDeadLettersOverAMQP(conn *amqp091.Connection, o Options) (out []Finding) {
 	for _, jobs := range o.Policy.Names().Queues {
 		name := jobs + deadSuffix
@@ -145,7 +156,8 @@ func countDeadLettersOverAMQP(conn *amqp091.Connection, o Options) (out []Findin
 			return err
 		})
 		if asked.State == NotChecked {
-			// From 4.2.6 and 4.3.0 on, RabbitMQ demands a permission for a passive declaration.
+			// The count may be unavailable because, from 4.2.6 and 4.3.0 on, RabbitMQ requires a
+			// permission on the queue even for a passive declare.
 			out = append(out, newFinding(deadLetterCheckPrefix+name, NotChecked, asked.Found, managementURLRemedy))
 		} else if dead.Messages > 0 {
 			out = append(out, deadLetterFinding(name, dead.Messages, resendAdvice(jobs)))
@@ -154,19 +166,21 @@ func countDeadLettersOverAMQP(conn *amqp091.Connection, o Options) (out []Findin
 	return out
 }
 
-// deadLetterCheckPrefix begins the name of the check that counts the dead letters in a queue.
+// deadLetterCheckPrefix is the name prefix of the checks that count the messages in a dead-letter
+// queue. The queue's name follows it.
 const deadLetterCheckPrefix = "rabbitmq: dead letters in "
 
-// deadLetterFinding returns the finding about a queue that has dead letters.
+// deadLetterFinding returns the warning for a dead-letter queue that contains count messages.
 func deadLetterFinding(name string, count int, advice string) Finding {
 	return newFinding(deadLetterCheckPrefix+name, Warning, display.Count(count, "waits", "wait"), "remove the cause, and "+advice+": docs/dead-letters.md")
 }
 
-// shellSafeName matches a name that a shell passes on unchanged, and that is no flag.
+// shellSafeName matches names that need no shell quoting and can't be mistaken for a flag.
 var shellSafeName = regexp.MustCompile(`^\w[\w.:-]*$`)
 
-// resendAdvice returns the advice to send some dead letters of a queue of jobs again. A plain resend would also bring
-// cancelled jobs back.
+// resendAdvice explains how to list and selectively resend the dead-lettered messages of the job
+// queue named jobs. It doesn't suggest an unfiltered resend, which would also resend every
+// cancelled job.
 func resendAdvice(jobs string) string {
 	command := func(verb string) string {
 		if !shellSafeName.MatchString(jobs) {

@@ -23,17 +23,18 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// State is the verdict of a check.
+// State is the outcome of a check.
 type State string
 
-// The states, from good to bad.
+// The possible outcomes of a check, from best to worst.
 const (
 	OK State = "ok"
-	// NotChecked: the check could not be run. Do says how to run it.
+	// NotChecked means that the check couldn't be run. [Finding.Do] may say how to make it
+	// possible.
 	NotChecked State = "not checked"
-	// Warning: the sidecar works, but most operators would change this.
+	// Warning means that the sidecar works, but most operators would want to fix the finding.
 	Warning State = "warning"
-	// Failed: the sidecar will not work, or does not protect.
+	// Failed means that the sidecar won't work, or won't protect writes.
 	Failed State = "failed"
 )
 
@@ -42,20 +43,22 @@ type Finding struct {
 	// Check is the name of the check, such as "couchdb: login".
 	Check string `json:"check"`
 	State State  `json:"state"`
-	// Found describes the result, and Do is the remedy. Do is empty if the state is ok.
+	// Found describes what the check observed, and Do is the remedy. Do is empty if the state is
+	// [OK].
 	Found string `json:"found,omitempty"`
 	Do    string `json:"do,omitempty"`
-	// Optional marks a warning about protection that a healthy deployment can do without.
+	// Optional marks a warning about an extra safeguard that a healthy deployment doesn't require.
 	Optional bool `json:"optional,omitempty"`
 }
 
-// titleReplacer has the words that people read in place of some in the names of checks. Programs know checks by their names.
+// titleReplacer turns check names into more readable titles. The names themselves can't change,
+// because programs identify checks by name in the JSON output.
 var titleReplacer = strings.NewReplacer("going round:", "bypassing the sidecar:", ": settlement", ": unfinished writes")
 
-// Title returns the name of the check for people.
+// Title returns the check's name as it is displayed in text output.
 func (f Finding) Title() string { return titleReplacer.Replace(f.Check) }
 
-// Lines returns the finding for people, with its remedy.
+// Lines formats the finding for text output, with its remedy, if any, on a second line.
 func (f Finding) Lines() string {
 	text := fmt.Sprintf("%-11s  %s: %s\n", f.State, display.Printable(f.Title()), display.Printable(f.Found))
 	if f.Do != "" {
@@ -68,7 +71,7 @@ func optionalWarning(check, found, do string) Finding {
 	return Finding{Check: check, State: Warning, Found: found, Do: do, Optional: true}
 }
 
-// okFinding and bad build findings.
+// okFinding returns a passing finding with a formatted description.
 func okFinding(check, format string, args ...any) Finding {
 	return Finding{Check: check, State: OK, Found: fmt.Sprintf(format, args...)}
 }
@@ -77,7 +80,7 @@ func newFinding(check string, s State, found, do string) Finding {
 	return Finding{Check: check, State: s, Found: found, Do: do}
 }
 
-// Store has the methods of the lease store that the checks use.
+// Store is the subset of the lease store's methods that the checks use.
 type Store interface {
 	leaseclient.LogReader
 	leaseclient.Quarantine
@@ -90,66 +93,82 @@ type Store interface {
 	Upgrade(ctx context.Context, dryRun bool) (oldShards int, err error)
 }
 
-// Servers explain the errors of each server.
+// Servers holds a [diagnose.Server] for each configured server, which is used to explain that
+// server's errors.
 type Servers struct{ Store, Registry, CouchDB, AMQP diagnose.Server }
 
-// explain returns the problem behind an error. It gets its own time, because the error may be the end of the check's.
+// explain returns the cause and remedy for an error from server. It ignores ctx's deadline, because
+// the error may be that the check has timed out, and the diagnosis still needs time to probe the
+// server.
 func explain(ctx context.Context, server diagnose.Server, err error) diagnose.Problem {
 	return server.Explain(context.WithoutCancel(ctx), err)
 }
 
-// failedFinding returns the finding about a problem. lead goes in front of the cause.
+// failedFinding returns a [Failed] finding for p. lead is prepended to the problem's cause.
 func failedFinding(check, lead string, p diagnose.Problem) Finding {
 	return newFinding(check, Failed, lead+p.Cause, p.Remedy)
 }
 
-// Options name the servers and files to check. A nil or empty field is skipped.
+// Options specifies the servers and files to check. The checks for a nil or empty field are
+// skipped.
 type Options struct {
 	Servers   Servers
 	Store     Store
 	Namespace string
-	// StarIntelPrefix is the prefix of StarIntel's keys, if the store shares its locks with StarIntel.
+	// StarIntelPrefix is the prefix of StarIntel's Valkey keys. It is set only if the lease store
+	// shares its locks with StarIntel.
 	StarIntelPrefix string
-	// Registry is the server of the registry. Its URL is nil if the registry is off. TrustStore is set if the lease store is
-	// then trusted never to lose data.
+	// Registry is the CouchDB server that hosts the fencing token registry. Its URL is nil if the
+	// registry is disabled. TrustStore is set if, in that case, the lease store is trusted never to
+	// lose data.
 	Registry         client.Couch
 	RegistryDatabase string
 	TrustStore       bool
-	// CouchDB and AMQP have the sidecar's own credentials.
+	// CouchDB and AMQP address the two servers with the sidecar's own credentials.
 	CouchDB client.Couch
 	AMQP    *url.URL
-	// Guard reads the guards of CouchDB.
+	// Guard reads the status of the guard, the validation function that checks stamps in a CouchDB
+	// database.
 	Guard *couch.Guard
-	// AMQPHosts are the broker's nodes, "host:port"; empty means the host of the URL.
+	// AMQPHosts lists the RabbitMQ nodes as "host:port". If it is empty, the host in the AMQP URL
+	// is used.
 	AMQPHosts []string
-	// AMQPTLS has the trusted CAs; nil means those of the system. Its VerifyConnection notes when the broker's certificate expires.
+	// AMQPTLS is the TLS configuration for RabbitMQ, or nil to trust the system's CAs. Its
+	// VerifyConnection callback records when the broker's certificate expires.
 	AMQPTLS *tls.Config
-	// CouchLogin and AMQPLogin are set if the sidecar logs in to that server for its workers.
+	// CouchLogin and AMQPLogin are set if the sidecar uses its own credentials for its workers'
+	// requests to CouchDB and RabbitMQ, respectively.
 	CouchLogin, AMQPLogin bool
 	// WorkerCouchDB and WorkerAMQP address the servers directly, with a worker's credentials.
 	WorkerCouchDB client.Couch
 	WorkerAMQP    *url.URL
-	// Management is RabbitMQ's management API.
+	// Management is the URL of RabbitMQ's management API.
 	Management *url.URL
-	// MaxConflictRequeues is how often sidecars return a message because its target is busy.
+	// MaxConflictRequeues is how many times sidecars may requeue a job because another job holds
+	// the lease for its key.
 	MaxConflictRequeues int
-	// Databases are the databases that the policy fences by name. Patterns is set if it also fences some by pattern.
+	// Databases lists the databases that the policy fences by exact name. Patterns is set if the
+	// policy also fences databases by pattern.
 	Databases []string
 	Patterns  bool
 	Policy    *policy.Policy
-	// HasPolicy is set if there is a policy file.
+	// HasPolicy is set if a policy file was given.
 	HasPolicy bool
-	// Certificates has the sidecar's own certificates and those of its servers; nil for none.
+	// Certificates tracks the expiry of the sidecar's own certificates and those of its servers. It
+	// may be nil.
 	Certificates *certs.Watch
-	// Status asks the sidecar at the control socket of the settings.
+	// Status fetches the status of the local sidecar through the configured control socket.
 	Status func(ctx context.Context) (control.Status, error)
-	// UnderDev is set beside `fencerider dev`. The checks that only production needs are left out.
+	// UnderDev is set when checking a `fencerider dev` environment. Checks that matter only in
+	// production are then skipped.
 	UnderDev bool
-	// Settings are the caller's findings about the settings.
+	// Settings holds the caller's own findings about the settings, which are appended to the
+	// results.
 	Settings []Finding
 }
 
-// checkTimeout bounds each check, and listTimeout those that list all queues. A list of 10,000 takes RabbitMQ several seconds.
+// checkTimeout is the timeout for most checks. listTimeout applies to the checks that list all
+// queues, because RabbitMQ takes several seconds to list 10,000 of them.
 const checkTimeout, listTimeout = 10 * time.Second, time.Minute
 
 // Examine runs all checks concurrently, and returns the findings in a fixed order.
@@ -178,8 +197,9 @@ func Examine(ctx context.Context, o Options) []Finding {
 	return slices.Concat(slices.Concat(out...), checkCertificates(o.Certificates), o.Settings)
 }
 
-// Worst is the worst state of some findings. Waiting dead letters are left out: they are no fault of the setup, and a strict check
-// must let their remedy be deployed.
+// Worst returns the most severe state among the findings. It ignores the findings that count
+// dead-lettered messages. Those messages aren't a configuration error, and a strict check must not
+// block the deployment that fixes their cause.
 func Worst(fs []Finding) State {
 	order, worst := []State{OK, NotChecked, Warning, Failed}, 0
 	for _, f := range fs {
@@ -190,8 +210,9 @@ func Worst(fs []Finding) State {
 	return order[worst]
 }
 
-// maxClockSkew is the clock difference from which the doctor warns. This machine's clock decides nothing, but people read its
-// times in the log.
+// maxClockSkew is the largest difference between the local clock and the lease store's clock that
+// causes no warning. Leases don't depend on the local clock, but skewed log timestamps mislead
+// operators.
 const maxClockSkew = time.Second
 
 // checkStarIntelLogin checks whether StarIntel can log in to the lease store.
@@ -210,7 +231,8 @@ func checkStarIntelLogin(login leaseclient.Login) Finding {
 	}
 }
 
-// checkStore checks the lease store.
+// checkStore checks the lease store's connectivity, clock, configuration and namespace, and looks
+// for blocked locks.
 func checkStore(ctx context.Context, o Options) []Finding {
 	if o.Store == nil {
 		return nil
@@ -248,10 +270,12 @@ func checkStore(ctx context.Context, o Options) []Finding {
 	return out
 }
 
-// starIntelACLHint follows the advice of users.acl, which would lock StarIntel out.
+// starIntelACLHint is appended to any advice to install users.acl, because that file would lock
+// StarIntel out of a shared Valkey server.
 const starIntelACLHint = " (on StarIntel's server, use users-starintel.acl instead)"
 
-// usersFile returns the ACL file that suits the settings.
+// usersFile returns the path of the Valkey ACL file to recommend, which depends on whether the
+// server is shared with StarIntel.
 func usersFile(o Options) string {
 	if o.StarIntelPrefix != "" {
 		return "deploy/valkey/users-starintel.acl"

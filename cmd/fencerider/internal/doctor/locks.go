@@ -8,10 +8,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxLocks bounds the blocked locks that are named.
+// maxLocks limits how many blocked locks are reported individually.
 const maxLocks = 20
 
-// checkLocks names the locks of the namespace that accept no writes, each with the cause.
+// checkLocks reports the locks in the namespace that can't accept writes, and the cause for each.
 func checkLocks(ctx context.Context, s Store) []Finding {
 	var out []Finding
 	shards, err := s.Shards(ctx)
@@ -35,7 +35,8 @@ func checkLocks(ctx context.Context, s Store) []Finding {
 	return out
 }
 
-// overdueLocks finds the locks of a shard whose oldest accepted write is past its arrival bound.
+// overdueLocks reports the locks in a shard that are corrupt, or whose oldest accepted write is
+// still unfinished after its arrival bound.
 func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	logs, total, err := s.Logged(ctx, shard)
 	if err != nil || len(logs) == 0 {
@@ -73,7 +74,8 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	return out, nil
 }
 
-// fullQuarantines finds the locks of a shard that refuse writes until an operator makes room.
+// fullQuarantines reports the locks in a shard whose quarantine is full. They refuse new writes
+// until an operator retries or drops quarantined writes.
 func fullQuarantines(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	keys, err := s.Aside(ctx, shard, "", leaseclient.MaxAside)
 	var out []Finding

@@ -7,13 +7,15 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// maxRequeuesCheck is the name of the check that jobs under max_requeues become dead letters.
+// maxRequeuesCheck is the name of the check that jobs that exceed max_requeues reach a dead-letter
+// queue.
 const maxRequeuesCheck = "rabbitmq: max_requeues"
 
 const maxRequeuesRemedy = "run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, " +
 	"or remove max_requeues from its rule: docs/dead-letters.md"
 
-// maxRequeuesNotChecked returns the finding for a policy with max_requeues whose queues cannot be seen.
+// maxRequeuesNotChecked returns the "not checked" finding to use when the queues with max_requeues
+// can't be inspected. It returns nil if no policy rule sets max_requeues.
 func maxRequeuesNotChecked(p *policy.Policy, remedy string) []Finding {
 	rules := p.RulesWithMaxRequeues()
 	if rules == nil {
@@ -22,8 +24,9 @@ func maxRequeuesNotChecked(p *policy.Policy, remedy string) []Finding {
 	return []Finding{newFinding(maxRequeuesCheck, NotChecked, strings.Join(rules, ", ")+": "+policy.DeadLetterExchangeWarning, remedy)}
 }
 
-// checkMaxRequeues checks that a queue takes the dead letters of each queue under max_requeues. [virtualHost.checkDroppedJobs] has the
-// queues without a dead-letter exchange.
+// checkMaxRequeues checks that, for each queue with max_requeues, the dead-letter exchange routes
+// to some queue. Queues without a dead-letter exchange are reported by
+// [virtualHost.checkDroppedJobs].
 func (h virtualHost) checkMaxRequeues() (out []Finding) {
 	queues := slices.DeleteFunc(h.matchedQueues(), func(q queue) bool { return !h.policy.HasMaxRequeues(q.Name) })
 	if len(queues) == 0 {
@@ -35,7 +38,8 @@ func (h virtualHost) checkMaxRequeues() (out []Finding) {
 		case h.hasDeadLetterQueue(q):
 			out = append(out, okFinding(maxRequeuesCheck+": "+q.Name, "a job that is given up goes to %s", q.deadLetterRoute()))
 		default:
-			// An alternate exchange or a plugin can take a message without a binding.
+			// This isn't necessarily a failure, because an alternate exchange or a plugin can route
+			// messages without a binding.
 			out = append(out, newFinding(maxRequeuesCheck+": "+q.Name, NotChecked,
 				"no queue was found behind "+q.deadLetterRoute()+"; without one, RabbitMQ deletes each job that is given up",
 				"check that a queue takes these dead letters, or remove max_requeues from the rule: docs/dead-letters.md"))
@@ -44,8 +48,8 @@ func (h virtualHost) checkMaxRequeues() (out []Finding) {
 	return out
 }
 
-// hasDeadLetterQueue reports whether a listed queue may get q's dead letters.
-// q must have a dead-letter exchange.
+// hasDeadLetterQueue reports whether any queue in the virtual host may receive the messages that
+// are dead-lettered from q. q must have a dead-letter exchange.
 func (h virtualHost) hasDeadLetterQueue(q queue) bool {
 	names := map[string]bool{}
 	exchange, key := q.deadLetterAddress()

@@ -5,10 +5,11 @@ import (
 	"fmt"
 )
 
-// nearlyFull is the share of the lease store's memory from which the doctor warns, as the alert FenceriderStoreNearlyFull does.
+// nearlyFull is the fraction of the lease store's memory limit at which doctor starts to warn. It
+// matches the threshold of the FenceriderStoreNearlyFull alert.
 const nearlyFull = 0.8
 
-// checkMemory checks how much room the lease store has left.
+// checkMemory checks how close the lease store is to its memory limit.
 func checkMemory(ctx context.Context, store Store) Finding {
 	const check, mib = "lease store: memory", 1 << 20
 	m, err := store.Memory(ctx)

@@ -11,7 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// checkQueuesAndExchanges checks that the queues and exchanges of the policy exist. A passive declaration creates nothing.
+// checkQueuesAndExchanges checks that the queues and exchanges named in the policy exist. It uses
+// passive declares, so it creates nothing.
 func checkQueuesAndExchanges(conn *amqp091.Connection, o Options) []Finding {
 	var out []Finding
 	names := o.Policy.Names()
@@ -52,7 +53,8 @@ func declarePassively(conn *amqp091.Connection, declare func(*amqp091.Channel) e
 	return err
 }
 
-// replyCode returns the code with which RabbitMQ has refused a command, or zero for any other result.
+// replyCode returns the AMQP reply code with which RabbitMQ refused a request, or zero if err isn't
+// an error from the broker.
 func replyCode(err error) int {
 	if e, ok := errors.AsType[*amqp091.Error](err); ok && e.Server {
 		return e.Code
@@ -60,16 +62,17 @@ func replyCode(err error) int {
 	return 0
 }
 
-// checkDeclared runs a passive declaration, and returns its finding.
+// checkDeclared runs a passive declare and returns a finding that says whether the queue or
+// exchange exists.
 func checkDeclared(conn *amqp091.Connection, check string, declare func(*amqp091.Channel) error) Finding {
 	return findingOfDeclaration(check, declarePassively(conn, declare))
 }
 
-// findingOfDeclaration returns the finding for the result of a passive declaration.
-// A missing name is only a warning, since many workers declare their queues when they start.
+// findingOfDeclaration converts the result of a passive declare into a finding. A missing queue or
+// exchange is only a warning, because many workers declare theirs at startup.
 func findingOfDeclaration(check string, err error) Finding {
 	switch code := replyCode(err); {
-	case err == nil, code == amqp091.ResourceLocked: // an exclusive queue of another connection
+	case err == nil, code == amqp091.ResourceLocked: // ResourceLocked: exists, but is exclusive to another connection
 		return okFinding(check, "is there")
 	case code == amqp091.NotFound:
 		return newFinding(check, Warning, "the policy names it, and it does not exist in the virtual host of FENCERIDER_AMQP_URL",
@@ -80,7 +83,8 @@ func findingOfDeclaration(check string, err error) Finding {
 	return newFinding(check, NotChecked, "RabbitMQ has not answered", "")
 }
 
-// checkUnfencedDatabases names the missing databases among those that only rules with "fence: off" name.
+// checkUnfencedDatabases warns about databases that don't exist and that the policy names only in
+// "fence: off" rules. Fenced databases are covered by [checkDatabase].
 func checkUnfencedDatabases(ctx context.Context, o Options) []Finding {
 	var out []Finding
 	for _, db := range o.Policy.Names().Databases {

@@ -8,12 +8,15 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
-// NoStarIntelPrefix says what becomes of a policy with adopt if the setting is missing.
+// NoStarIntelPrefix is the warning for a policy that uses adopt while FENCERIDER_STARINTEL_PREFIX
+// isn't set.
 const NoStarIntelPrefix = "FENCERIDER_STARINTEL_PREFIX is not set: a job gets a second lease beside StarIntel's, " +
 	"and a write that names StarIntel's lease is refused"
 
-// checkPolicy lists the writes that the policy lets pass without a lease. A sidecar may get its policy by a flag, so
-// the settings alone do not show that there is none.
+// checkPolicy reports the writes that the policy allows without a lease, and checks that the
+// running sidecars use the same policy. If doctor has no policy file, it checks the running
+// sidecars before reporting that there is no policy, because they may have been started with
+// --policy.
 func checkPolicy(ctx context.Context, o Options) []Finding {
 	const nameIt = "run doctor with the sidecar's --policy FILE, or set FENCERIDER_POLICY_FILE for both"
 	inForce, known := policiesInForce(ctx, o.Store)
@@ -44,7 +47,8 @@ func checkPolicy(ctx context.Context, o Options) []Finding {
 	return out
 }
 
-// policiesInForce returns the digests of the running sidecars' policies. known is false if a sidecar may be missing.
+// policiesInForce returns the digests of the policies that the running sidecars have loaded. known
+// is false if the list of sidecars may be incomplete.
 func policiesInForce(ctx context.Context, store Store) (digests []string, known bool) {
 	if store == nil {
 		return nil, false

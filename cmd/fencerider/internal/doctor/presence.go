@@ -9,8 +9,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// checkPresenceQueue declares a queue and consumes from it, as a sidecar does on each connection that publishes.
-// The queue ends with the connection.
+// checkPresenceQueue checks that conn's user can declare and consume from a presence queue. A
+// sidecar creates such an exclusive queue on each publishing connection, so that the queue's
+// disappearance shows that the connection has closed. RabbitMQ deletes the test queue when conn
+// closes.
 func checkPresenceQueue(check string, conn *amqp091.Connection) Finding {
 	queue := "fencerider.presence." + leaseclient.NewID("doctor")
 	ch, err := conn.Channel()

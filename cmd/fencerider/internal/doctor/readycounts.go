@@ -9,7 +9,8 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// CountReady implements [why.Broker.CountReady] with the RabbitMQ settings of o.
+// CountReady returns the number of ready messages in each queue, using the RabbitMQ settings in o.
+// It implements [why.Broker.CountReady].
 func CountReady(ctx context.Context, o Options, vhost string, queues []string) []why.ReadyCount {
 	conn, problem := openVirtualHost(ctx, o, vhost)
 	if conn == nil {
@@ -34,9 +35,10 @@ func CountReady(ctx context.Context, o Options, vhost string, queues []string) [
 	return counts
 }
 
-// openVirtualHost connects to one virtual host of RabbitMQ, or returns why it can't.
+// openVirtualHost connects to a RabbitMQ virtual host. On failure, conn is nil and problem
+// describes the cause.
 func openVirtualHost(ctx context.Context, o Options, vhost string) (conn *amqp091.Connection, problem string) {
-	if o.AMQP.User.Username() == "" { // the client library would try guest
+	if o.AMQP.User.Username() == "" { // amqp091-go would fall back to the guest user
 		return nil, "FENCERIDER_AMQP_URL has no credentials"
 	}
 	u := *o.AMQP
@@ -45,7 +47,7 @@ func openVirtualHost(ctx context.Context, o Options, vhost string) (conn *amqp09
 	switch badLogin, badVHost := loginRefusal(err); {
 	case err == nil:
 		return conn, ""
-	case ctx.Err() != nil: // the library reports a connection that closes during the login as a refusal
+	case ctx.Err() != nil: // amqp091-go reports a timeout during login as a refused login
 	case badVHost:
 		return nil, "the virtual host doesn't exist, or the user of FENCERIDER_AMQP_URL has no access to it"
 	case badLogin:

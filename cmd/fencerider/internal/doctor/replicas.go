@@ -6,7 +6,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// checkReplicas warns if the lease store has no replica to spare. The check of the namespace covers too few replicas.
+// checkReplicas warns if losing one Valkey replica would leave fewer replicas than writes require.
+// If there are too few already, it reports nothing, because the namespace check in [checkStore]
+// fails.
 func checkReplicas(r leaseclient.Replicas) []Finding {
 	const check = "lease store: replicas"
 	found := fmt.Sprintf("%d in sync, %d needed", r.InSync, r.Needed)

@@ -2,7 +2,8 @@ package doctor
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// checkRestart checks whether the lease store keeps its data, its settings and its users when it restarts.
+// checkRestart checks whether the lease store's data, settings and users would survive a Valkey
+// restart.
 func checkRestart(x leaseclient.Examination, sharesLocks bool) Finding {
 	const check = "lease store: restart"
 	const useFile = "start Valkey with a configuration file that it may write, and repeat its setup; " +
@@ -24,7 +25,8 @@ func checkRestart(x leaseclient.Examination, sharesLocks bool) Finding {
 	case file.Unsaved && file.Missing && file.RewriteFailed:
 		return newFinding(check, Failed, loss+"the server has no configuration file, so CONFIG REWRITE has failed", useFile)
 	case x.Replay != leaseclient.ReplayWhole:
-		// A provider changes settings at run time, too, and restores them in its own way.
+		// Skip the configuration file checks, because this may be a managed Valkey. Providers also
+		// change settings at run time, but have their own way of restoring them.
 		return newFinding(check, NotChecked, "what it keeps is not known: the server does not say, or its user may not run ACL DRYRUN",
 			`at a provider, nothing; on your own server, as an administrator, see that ACL GETUSER default shows ~* and +@all`)
 	case file.Unsaved && file.Missing:

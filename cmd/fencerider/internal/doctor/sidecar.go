@@ -9,15 +9,16 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// checkLocalSidecar reports the servers that the running sidecar cannot use. The other checks open new connections,
-// and may reach other servers than the sidecar's connections do.
+// checkLocalSidecar reports the servers that the running local sidecar can't use. The other checks
+// can miss such problems, because they open new connections, which may reach different servers than
+// the sidecar's existing connections.
 func checkLocalSidecar(ctx context.Context, o Options) []Finding {
 	if o.Status == nil {
 		return nil
 	}
 	status, err := o.Status(ctx)
 	if err != nil {
-		return nil // no sidecar needs to run
+		return nil // doctor doesn't require a running sidecar
 	}
 	var out []Finding
 	for _, c := range status.Checks {

@@ -2,7 +2,9 @@ package doctor
 
 import "context"
 
-// checkStaleAttempts reports the risk if a job may outlive its channel. Only the running sidecar knows who starts its worker.
+// checkStaleAttempts points out the risk of a policy under which a stale attempt (one that has lost
+// its lease) may keep running after its channel closes. The state is "not checked", because only
+// the running sidecar knows whether anything supervises its worker.
 func checkStaleAttempts(_ context.Context, o Options) []Finding {
 	if o.UnderDev || !o.Policy.StaleAttemptsMayRun() {
 		return nil

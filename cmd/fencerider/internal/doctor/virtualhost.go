@@ -15,17 +15,22 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// virtualHost is the sidecar's virtual host, as the management API shows it.
+// virtualHost is a snapshot of the queues and bindings in the sidecar's virtual host, read from the
+// management API.
 type virtualHost struct {
 	policy *policy.Policy
 	queues []queue
-	// bindings has the bindings by their sources. It is nil if they cannot be read.
+	// bindings holds the virtual host's bindings, grouped by source exchange. It is nil if they
+	// couldn't be read.
 	bindings broker.Bindings
-	// deadLetterQueues has the names of the queues that get the dead letters of a queue with a rule for jobs.
+	// deadLetterQueues is the set of queues that receive dead-lettered messages from a queue whose
+	// jobs get leases.
 	deadLetterQueues map[string]bool
 }
 
-// managementTimesOut reports whether the management API leaves a small request unanswered. Only a list deserves a longer wait.
+// managementTimesOut reports whether the management API fails to answer a small request within
+// [checkTimeout]. Callers use it to avoid waiting the much longer [listTimeout] for an unresponsive
+// API.
 func managementTimesOut(ctx context.Context, o Options) bool {
 	management := client.New(o.Management, client.Options{TLS: o.unwatchedTLS()})
 	defer management.Close()
@@ -34,7 +39,8 @@ func managementTimesOut(ctx context.Context, o Options) bool {
 	return management.Ping(prompt) != nil && prompt.Err() != nil
 }
 
-// readVirtualHost reads the queues and the bindings. The problem says why the queues cannot be read.
+// readVirtualHost reads the virtual host's queues and bindings from the management API. It returns
+// a problem if the queues can't be read. Unreadable bindings are tolerated.
 func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Problem) {
 	management := client.New(o.Management, client.Options{TLS: o.unwatchedTLS()})
 	defer management.Close()
@@ -68,7 +74,9 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 	return h, nil
 }
 
-// completePolicies finds the policies of the queues for which RabbitMQ names none, as `cancel` and `dead-letters` find them.
+// completePolicies works out the effective policy of each queue for which the management API
+// reported none. It matches the virtual host's policies against the queue, as the `cancel` and
+// `dead-letters` commands do.
 func (h virtualHost) completePolicies(ctx context.Context, m broker.Management, vhost string) {
 	if !slices.ContainsFunc(h.queues, func(q queue) bool { return !q.Policy.isKnown }) {
 		return
@@ -76,7 +84,7 @@ func (h virtualHost) completePolicies(ctx context.Context, m broker.Management, 
 	m.Address = diagnose.Server{Protocol: diagnose.Management, URL: m.API.URL}
 	policies, err := m.ReadPolicies(ctx, vhost)
 	if err != nil {
-		return // the checks go by the arguments
+		return // the checks then rely on queue arguments alone
 	}
 	for i := range h.queues {
 		q := &h.queues[i]
@@ -85,32 +93,36 @@ func (h virtualHost) completePolicies(ctx context.Context, m broker.Management, 
 		}
 		var keys map[string]json.RawMessage
 		keys, q.OperatorPolicy = policies.Effective(q.Name, q.Type)
-		definition, _ := json.Marshal(keys)       // the values are JSON
-		_ = json.Unmarshal(definition, &q.Policy) // RabbitMQ has checked their types
+		definition, _ := json.Marshal(keys)       // can't fail: the values are valid JSON
+		_ = json.Unmarshal(definition, &q.Policy) // RabbitMQ has already validated the value types
 	}
 }
 
-// matchedQueues returns the queues that a rule for jobs matches.
+// matchedQueues returns the queues that match a policy rule with "acquire: on_delivery".
 func (h virtualHost) matchedQueues() []queue {
 	return slices.DeleteFunc(slices.Clone(h.queues), func(q queue) bool { return !h.policy.OnDelivery(q.Name) })
 }
 
-// leasedQueues returns the queues whose jobs get leases. A rule with a wildcard can also match a queue of dead letters.
+// leasedQueues returns the queues whose jobs get leases. It excludes dead-letter queues, which a
+// wildcard rule can match by accident.
 func (h virtualHost) leasedQueues() []queue {
 	return slices.DeleteFunc(h.matchedQueues(), h.isDeadLetterQueue)
 }
 
-// isDeadLetterQueue reports whether a queue gets dead letters, passes none on, and is no queue of jobs as well.
+// isDeadLetterQueue reports whether q only stores dead-lettered messages: it receives them, has no
+// dead-letter exchange of its own, and doesn't appear to be a job queue as well.
 func (h virtualHost) isDeadLetterQueue(q queue) bool {
 	return h.deadLetterQueues[q.Name] && !q.hasDeadLetterExchange() && q.Consumers.value == 0 && !h.namedByPolicy(q)
 }
 
-// namedByPolicy reports whether the jobs of a queue get leases, and the policy names the queue without a wildcard.
+// namedByPolicy reports whether q's jobs get leases and the policy lists q by its exact name, not
+// just through a wildcard.
 func (h virtualHost) namedByPolicy(q queue) bool {
 	return h.policy.OnDelivery(q.Name) && slices.Contains(h.policy.Names().Queues, q.Name)
 }
 
-// addDeadLetterQueues adds the names of the queues that get the dead letters of some queues.
+// addDeadLetterQueues adds to names every queue that may receive dead-lettered messages from one of
+// senders. Senders that are delay queues are skipped.
 func (h virtualHost) addDeadLetterQueues(names map[string]bool, senders []queue) {
 	for _, q := range senders {
 		if !q.hasDeadLetterExchange() || q.isDelayQueue() {
@@ -121,7 +133,8 @@ func (h virtualHost) addDeadLetterQueues(names map[string]bool, senders []queue)
 	}
 }
 
-// addBoundQueues adds the queues to which an exchange may route a key.
+// addBoundQueues adds to names every queue to which exchange may route a message with the given
+// routing key.
 func (h virtualHost) addBoundQueues(names map[string]bool, exchange, key string) {
 	for _, name := range h.bindings.Destinations(exchange, key) {
 		names[name] = true
