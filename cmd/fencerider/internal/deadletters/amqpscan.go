@@ -198,7 +198,7 @@ func (sc *amqpScan) readWindows(total int, k *bodyBudget) (all []Message, err er
 		}
 		if all = append(all, msg); len(all)%1000 == 0 || time.Since(shown) > progressInterval {
 			shown = time.Now()
-			sc.printer.progress(sc.queues, "read %d of %d dead letters", len(all), total)
+			sc.printer.progress(sc.queues, "read %d of %d dead-lettered messages", len(all), total)
 		}
 	}
 	return all, nil
@@ -307,13 +307,15 @@ func (sc *amqpScan) applyBatch(t scanTask, out *sender, messages []Message) erro
 	case sendErr == nil && removeErr == nil:
 		return nil
 	case out == nil:
-		return fmt.Errorf("%w; up to %d further letters may be deleted", queueError{sc.queues.deadQueue(), removeErr}, len(messages))
+		return fmt.Errorf("%w; up to %d more messages may have been deleted",
+			queueError{sc.queues.deadQueue(), removeErr}, len(messages))
 	case removeErr == nil && isOutcomeKnown(sendErr):
 		return queueError{sc.queues.Queue, sendErr}
 	case sendErr == nil:
 		sendErr = removeErr
 	}
-	return fmt.Errorf("%w; up to %d further jobs may be in the queue, and stay dead letters, too", queueError{sc.queues.Queue, sendErr}, batchSize)
+	return fmt.Errorf("%w; up to %d more jobs may now be in both the job queue and the dead-letter queue",
+		queueError{sc.queues.Queue, sendErr}, batchSize)
 }
 
 // remove acknowledges messages, and waits until the dead-letter queue has received the

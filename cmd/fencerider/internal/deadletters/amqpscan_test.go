@@ -30,7 +30,7 @@ func TestScanLeavesTheOtherMessagesInTheirOrder(t *testing.T) {
 			require.NoError(t, l.ApplyToIDs(t.Context(), Resend, []string{"70", "39"}))
 			require.NoError(t, l.ApplyToIDs(t.Context(), Drop, []string{"0", "1199"}))
 
-			assert.Contains(t, l.output.String(), "read 1000 of 1200 dead letters")
+			assert.Contains(t, l.output.String(), "read 1000 of 1200 dead-lettered messages")
 			l.assertIDs(l.Queue, "39", "70")
 			l.assertIDs(l.deadQueue(), numbers(0, 1200, 1, 0, 39, 70, 1199)...)
 		})
@@ -95,7 +95,7 @@ func TestScanKeepsTheOrderWhenItsConnectionIsCut(t *testing.T) {
 
 	err = l.ResendMatching(t.Context(), Filter{Kind: "even"})
 
-	require.ErrorContains(t, err, "the connection to RabbitMQ has broken: ")
+	require.ErrorContains(t, err, "the connection to RabbitMQ was lost: ")
 	l.assertIDs(l.Queue, numbers(0, 2*batchSize, 2)...)
 	l.assertIDs(l.deadQueue(), append(numbers(1, 2*batchSize, 2), numbers(2*batchSize, count, 1)...)...)
 }
@@ -166,7 +166,7 @@ func TestMessageWithUnreadableHeadersCanBeDropped(t *testing.T) {
 	listing, err := l.List(t.Context(), Filter{})
 	require.NoError(t, err)
 
-	require.ErrorContains(t, l.ApplyToIDs(t.Context(), Resend, []string{listing.Messages[0].Name}), "cannot read")
+	require.ErrorContains(t, l.ApplyToIDs(t.Context(), Resend, []string{listing.Messages[0].Name}), "cannot be parsed")
 	require.NoError(t, l.ApplyToIDs(t.Context(), Drop, []string{listing.Messages[0].Name}))
 
 	l.assertIDs(l.deadQueue(), "other")
@@ -214,7 +214,7 @@ func TestScanOfTooManyMessagesGivesAdviceThatWorks(t *testing.T) {
 	l.add(make([]amqp091.Publishing, maxScanMessages+1)...)
 
 	_, err := l.List(t.Context(), Filter{})
-	require.ErrorContains(t, err, "has 10001 dead letters, and a look holds at most 10000; a plain resend")
+	require.ErrorContains(t, err, "has 10001 messages, but a scan can read at most 10000; to resend all of them")
 
 	l.Queues = Queues{VHost: "/", Queue: "other", DeadQueue: l.deadQueue()}
 	_, err = l.List(t.Context(), Filter{})

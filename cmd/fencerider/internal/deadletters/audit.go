@@ -86,5 +86,6 @@ func (a *Audit) Close() error {
 	if a.err == nil {
 		return nil
 	}
-	return fmt.Errorf("the audit may lack the last %d of these changes, so keep this output: %w", a.missing, a.err)
+	return fmt.Errorf("the last %d of these changes may be missing from the audit log, so save this output as a record: %w",
+		a.missing, a.err)
 }

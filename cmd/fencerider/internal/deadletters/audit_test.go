@@ -41,5 +41,6 @@ func TestFailedAuditLogCountsMissingEvents(t *testing.T) {
 	a.Record(Drop, make([]Message, 2))
 	a.Record(Drop, make([]Message, 1))
 
-	assert.ErrorContains(t, a.Close(), "may lack the last 3 of these changes, so keep this output: permission denied")
+	assert.ErrorContains(t, a.Close(),
+		"the last 3 of these changes may be missing from the audit log, so save this output as a record: permission denied")
 }

@@ -90,7 +90,9 @@ func (b Broker) Count(ctx context.Context, all []Queues) error {
 	for i, q := range all {
 		b.Printer.result(q, "dead letters: %d", lengths[i])
 		if q.deadQueue() != rabbitmq.DeadQueue(q.Queue) && lengths[i] > 0 {
-			b.Printer.progress(q, "that is all of %s, including any messages of other queues; list shows where each was dead-lettered", q.deadQueue())
+			b.Printer.progress(q,
+				"this count covers all of %s, including any messages from other queues; "+
+					"`fencerider dead-letters list` shows each message's source queue", q.deadQueue())
 		}
 	}
 	return nil

@@ -25,7 +25,7 @@ func checkQueues(c *connection, q Queues, needsJobs bool) error {
 		return nil
 	}
 	if _, err := c.state(q.Queue); closeCode(err) == amqp091.NotFound {
-		return fmt.Errorf("there is no queue %s in %s; declare it first", q.Queue, q.VHost)
+		return fmt.Errorf("queue %s does not exist in virtual host %s; declare it first", q.Queue, q.VHost)
 	} else if err != nil {
 		return queueError{q.Queue, err}
 	}
@@ -36,30 +36,30 @@ func checkQueues(c *connection, q Queues, needsJobs bool) error {
 // best guess, because AMQP exposes neither a queue's arguments nor its policy.
 func missingDeadQueue(c *connection, q Queues) error {
 	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
-		"otherwise fencerider dead-letters keep creates it"
+		"otherwise, create the dead-letter queue with `fencerider dead-letters keep`"
 	switch _, err := c.state(q.Queue); {
 	case q.deadQueue() != rabbitmq.DeadQueue(q.Queue):
 		remedy = "check --dead-queue"
 	case strings.HasSuffix(q.Queue, rabbitmq.DeadQueue("")):
-		remedy = "name the queue of jobs, and not that of its dead letters"
+		remedy = "pass the name of the job queue, not of its dead-letter queue"
 	case closeCode(err) == amqp091.NotFound:
-		remedy = "nor is there a queue " + q.Queue + ", so check that name; the id of a letter needs --id. " +
-			"For a new queue, fencerider dead-letters keep creates it"
+		remedy = "queue " + q.Queue + " does not exist either, so check the name (to select a message by ID, use --id). " +
+			"For a new job queue, create the dead-letter queue with `fencerider dead-letters keep`"
 	}
 	return q.missingError(remedy)
 }
 
 func (s Queues) missingError(remedy string) error {
-	return fmt.Errorf("there is no queue %s in %s; %s", s.deadQueue(), s.VHost, remedy)
+	return fmt.Errorf("queue %s does not exist in virtual host %s; %s", s.deadQueue(), s.VHost, remedy)
 }
 
 // tooManyError returns the error for a dead-letter queue with more than [maxScanMessages] messages.
 func (s Queues) tooManyError(total int) error {
-	remedy := "a plain resend sends all of them again"
+	remedy := "to resend all of them, run `fencerider dead-letters resend` without filters"
 	if s.deadQueue() != rabbitmq.DeadQueue(s.Queue) { // an unfiltered resend reads only QUEUE.dead
-		remedy = "move some of them to another queue, for example with a shovel, and name each queue with --dead-queue"
+		remedy = "move some of them to another queue, for example with a shovel, and run the command for each queue with --dead-queue"
 	}
-	return fmt.Errorf("queue %s: has %d dead letters, and a look holds at most %d; %s", s.deadQueue(), total, maxScanMessages, remedy)
+	return fmt.Errorf("queue %s has %d messages, but a scan can read at most %d; %s", s.deadQueue(), total, maxScanMessages, remedy)
 }
 
 // scanSettings holds the properties of a dead-letter queue that determine how a scan reads it.
@@ -132,7 +132,7 @@ func (b Broker) checkOtherClients(ctx context.Context, q Queues, suspects otherC
 			return queueError{q.deadQueue(), suspects.cause()}
 		}
 	}
-	b.Printer.progress(q, "that client takes no letter, so this command goes on")
+	b.Printer.progress(q, "the other client is not consuming any messages and has probably crashed; continuing")
 	return nil
 }
 

@@ -87,7 +87,7 @@ func (c *connection) send(frames []byte) error {
 
 // errIdle means that no frame started to arrive before the deadline. The connection is still
 // usable.
-var errIdle = errors.New("no frame has arrived")
+var errIdle = errors.New("no AMQP frame arrived before the deadline")
 
 // poll returns the next frame, skipping heartbeats. It returns [errIdle] if no frame arrives before
 // the deadline.

@@ -24,13 +24,15 @@ type knownError string
 func (e knownError) Error() string { return string(e) }
 
 const (
-	errInterrupted       knownError = "interrupted"
-	errAlarm             knownError = "RabbitMQ is short of memory or disk, and takes no message"
-	errQueueFull         knownError = "is full, or cannot store a job"
-	errQueueDeleted      knownError = "has been deleted"
-	errUnrouted          knownError = "has been deleted, or an exchange or binding that led to it has changed; repeat the command"
-	errDeliveryTimeout   knownError = "its dead letters were not delivered within 30 s; stop other consumers of them"
-	errNoWritePermission knownError = "the user lacks a permission: it must write to amq.default"
+	errInterrupted  knownError = "interrupted"
+	errAlarm        knownError = "RabbitMQ is blocking publishers because of a memory or disk alarm"
+	errQueueFull    knownError = "the queue is full or cannot store the job"
+	errQueueDeleted knownError = "the queue has been deleted"
+	errUnrouted     knownError = "the queue has been deleted, or an exchange or binding that routed to it has changed; " +
+		"run the command again"
+	errDeliveryTimeout knownError = "RabbitMQ delivered no dead-lettered message for 30 s; " +
+		"stop any other consumers of the dead-letter queue"
+	errNoWritePermission knownError = "the RabbitMQ user needs write permission on the exchange amq.default"
 )
 
 // interruption returns [errInterrupted] if ctx is done, and nil otherwise.
@@ -71,26 +73,26 @@ func describeFailure(err error) string {
 	if known, is := errors.AsType[knownError](err); is {
 		return string(known)
 	}
-	const broken = "the connection to RabbitMQ has broken"
+	const broken = "the connection to RabbitMQ was lost"
 	switch code := closeCode(err); {
 	case code == amqp091.AccessRefused:
-		return "the user lacks a permission; docs/dead-letters.md#with-a-login lists them"
+		return "the RabbitMQ user lacks a permission; the required permissions are listed in docs/dead-letters.md#with-a-login"
 	case code == amqp091.ConnectionForced:
-		return "RabbitMQ has closed the connection, as it does when it stops or an administrator closes it"
+		return "RabbitMQ closed the connection, either because it is shutting down or at an administrator's request"
 	case closeReasonContains(err, "queue limit"):
-		return "the virtual host allows no further queue; raise its limit max-queues"
+		return "the virtual host has reached its queue limit; raise max-queues"
 	case code != 0:
-		return fmt.Sprintf("RabbitMQ has refused a step with the code %d; its log has the reason", code)
+		return fmt.Sprintf("RabbitMQ refused a request with AMQP code %d; see RabbitMQ's log for the reason", code)
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return fmt.Sprintf("RabbitMQ has not answered within %.0f s", replyTimeout.Seconds())
+		return fmt.Sprintf("RabbitMQ did not respond within %.0f s", replyTimeout.Seconds())
 	case errors.Is(err, wire.ErrSyntax), errors.Is(err, wire.ErrFrameTooLarge):
-		return broken + ": it has carried a malformed, oversized or unexpected frame"
+		return broken + ": received a malformed, oversized or unexpected AMQP frame"
 	case isTLSFailure(err):
-		return broken + ": TLS has failed"
+		return broken + ": TLS error"
 	case errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
-		return broken + ": it was reset"
+		return broken + ": connection reset"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return broken + ": the other side has closed it"
+		return broken + ": closed by the remote host"
 	}
 	return broken
 }

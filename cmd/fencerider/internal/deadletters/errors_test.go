@@ -17,13 +17,13 @@ import (
 
 func TestFailureNamesItsCauseWithoutQuotingIt(t *testing.T) {
 	for want, cause := range map[string]error{
-		"it was reset":              &net.OpError{Op: "read", Net: "secret", Err: syscall.ECONNRESET},
-		"TLS has failed":            &net.OpError{Op: "remote error", Err: errors.New("secret")},
-		"the other side has closed": io.EOF,
+		"connection reset":          &net.OpError{Op: "read", Net: "secret", Err: syscall.ECONNRESET},
+		"TLS error":                 &net.OpError{Op: "remote error", Err: errors.New("secret")},
+		"closed by the remote host": io.EOF,
 		"malformed":                 fmt.Errorf("%w: secret", wire.ErrSyntax),
-		"has not answered":          os.ErrDeadlineExceeded,
-		"when it stops":             &upstream.RefusedError{Close: wire.Close{Code: 320, Text: "secret"}},
-		"the code 541":              &upstream.RefusedError{Close: wire.Close{Code: 541, Text: "secret"}},
+		"did not respond":           os.ErrDeadlineExceeded,
+		"is shutting down":          &upstream.RefusedError{Close: wire.Close{Code: 320, Text: "secret"}},
+		"AMQP code 541":             &upstream.RefusedError{Close: wire.Close{Code: 541, Text: "secret"}},
 	} {
 		err := queueError{"jobs", cause}
 

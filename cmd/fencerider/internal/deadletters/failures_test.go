@@ -109,7 +109,7 @@ func TestErrorOfAnotherJobWithSameIDSelectsNoMessage(t *testing.T) {
 	f.addFailure("order-7", "ValueError", "7", f.letters[0].Digest)
 
 	assert.Equal(t, []string{"order-7 ValueError"}, f.listedFailures(t))
-	assert.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Error: "KeyError"}), "no dead letter fits")
+	assert.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Error: "KeyError"}), "no dead-lettered message matches the selection")
 	assert.NoError(t, f.ResendMatching(t.Context(), Filter{Error: "ValueError"}))
 }
 
@@ -123,7 +123,7 @@ func TestMessageKeepsFailureWhenBrokerRemovesCC(t *testing.T) {
 
 	f.addFailure("order-7", "KeyError", "7", "digest of another job")
 
-	assert.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Error: "ValueError"}), "no dead letter fits")
+	assert.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Error: "ValueError"}), "no dead-lettered message matches the selection")
 }
 
 func TestListShowsTheTitleOfAJob(t *testing.T) {

@@ -31,9 +31,9 @@ type Listing struct {
 // has a value for them.
 func (l Listing) Print(w io.Writer) error {
 	if len(l.Messages) == 0 {
-		none := "no dead letters"
+		none := "no dead-lettered messages"
 		if l.isFiltered {
-			none = "no dead letter fits"
+			none = "no dead-lettered message matches the filters"
 		}
 		_, err := fmt.Fprintf(w, "queue %s: %s\n", display.Printable(l.Queue), none)
 		return err
@@ -58,7 +58,7 @@ func (l Listing) Print(w io.Writer) error {
 		}
 		fmt.Fprintln(table, strings.Join(cells, "\t"))
 	}
-	row("DIED IN", "KEY", "TITLE", "LATEST FAILURE", "LETTER", "DIED (UTC)", "REASON", "BYTES", "KIND", "ID")
+	row("SOURCE QUEUE", "KEY", "TITLE", "LATEST FAILURE", "LETTER", "DEAD-LETTERED (UTC)", "REASON", "BYTES", "KIND", "ID")
 	for _, msg := range l.Messages {
 		died := ""
 		if msg.DiedAt != 0 {

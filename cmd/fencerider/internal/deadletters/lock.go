@@ -25,9 +25,11 @@ const (
 
 // Errors for a scan that can't start because another client is using the dead-letter queue.
 const (
-	errLocked   knownError = "another command looks at its letters, or sends them again; try again when it has ended"
-	errConsumed knownError = "another client consumes its letters, so a look would miss or reorder them; stop that client, or wait for the end of a resend"
-	errHeld     knownError = "another client consumes or holds its letters, so a look would miss or reorder them; stop that client"
+	errLocked   knownError = "another command is scanning or resending the dead-lettered messages; try again when it has finished"
+	errConsumed knownError = "another client is consuming from this queue, so a scan would miss or reorder messages; " +
+		"stop that client or, if it is a resend, wait for it to finish"
+	errHeld knownError = "another client holds unacknowledged messages from this queue, so a scan would miss or reorder them; " +
+		"stop that client"
 )
 
 // otherClients is a snapshot of how other clients are using a dead-letter queue: its message and
@@ -139,8 +141,8 @@ func (l lock) awaitForScan(ctx context.Context) (otherClients, error) {
 		}
 		if waited > releaseTimeout && !hasSaid {
 			hasSaid = true
-			l.printer.progress(l.queues, "another client has a lock or a consumer at its dead letters; "+
-				"waiting %.0f s to see whether its node has crashed", crashTimeout.Seconds())
+			l.printer.progress(l.queues, "another client has locked or is consuming from the dead-letter queue; "+
+				"waiting %.0f s to see whether that client's RabbitMQ node has crashed", crashTimeout.Seconds())
 		}
 		if err := backOff(ctx, waited); err != nil {
 			return r, err
@@ -170,12 +172,13 @@ func (l lock) awaitForResend(ctx context.Context) error {
 		}
 		switch {
 		case t.decide(r, waited) == suspectCrash, waited-usedAt >= crashTimeout:
-			l.printer.progress(l.queues, "the owner of %s takes no message, so this command goes on", l.queues.lockQueue())
+			l.printer.progress(l.queues,
+				"the client that holds the lock %s is not consuming any messages; continuing without the lock", l.queues.lockQueue())
 			return nil
 		case waited >= maxResendWait:
 			return queueError{l.queues.deadQueue(), errLocked}
 		case !hasSaid:
-			l.printer.result(l.queues, "waiting for a command that looks at its dead letters")
+			l.printer.result(l.queues, "waiting for another command to finish with the dead-letter queue")
 		}
 		if err := backOff(ctx, waited); err != nil {
 			return err

@@ -62,15 +62,16 @@ func (l Login) explain(ctx context.Context, err error) error {
 	case closeCode(err) == 0 || ctx.Err() != nil:
 		return l.Address.Unreachable(ctx, err)
 	case isConnectionLimit(err):
-		return fmt.Errorf("RabbitMQ allows no further connection to the virtual host %s, and this command needs two; "+
-			"raise the limit max-connections of the virtual host or the user", uri.Vhost)
+		return fmt.Errorf("RabbitMQ's connection limit is reached in virtual host %s, and this command needs two connections; "+
+			"raise max-connections for the virtual host or the user", uri.Vhost)
 	case l.IsTemporary:
-		return fmt.Errorf("RabbitMQ at %s refuses the temporary user that rabbitmqctl has created; check that %sURL leads to the same broker. "+
+		return fmt.Errorf("RabbitMQ at %s refused the temporary user created with rabbitmqctl; "+
+			"check that %sURL points to the same broker. "+
 			"If that broker has no internal users, add --rabbitmq-user NAME", l.Address.URL.Host, l.Address.Prefix)
 	case closeCode(err) == amqp091.AccessRefused:
 		return fmt.Errorf("RabbitMQ does not know the user %s, or the password is wrong%s", uri.Username, diagnose.PasswordHint(uri.Password))
 	default:
-		return fmt.Errorf("there is no virtual host %s, or the user %s may not use it", uri.Vhost, uri.Username)
+		return fmt.Errorf("virtual host %s does not exist, or user %s has no access to it", uri.Vhost, uri.Username)
 	}
 }
 

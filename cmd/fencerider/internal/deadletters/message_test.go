@@ -30,8 +30,8 @@ func TestTableHasOnlyTheColumnsThatItNeeds(t *testing.T) {
 	listing.Messages[1].DiedIn = "mails"
 	require.NoError(t, listing.Print(&with))
 
-	assert.NotRegexp(t, "FAILURE|DIED IN", without.String())
-	assert.Regexp(t, `(?m)DIED IN +KEY +LATEST FAILURE\n00ff .* a +jobs +- +KeyError\n11ee .* mails +- +-$`, with.String())
+	assert.NotRegexp(t, "FAILURE|SOURCE QUEUE", without.String())
+	assert.Regexp(t, `(?m)SOURCE QUEUE +KEY +LATEST FAILURE\n00ff .* a +jobs +- +KeyError\n11ee .* mails +- +-$`, with.String())
 }
 
 func FuzzMessageIsOnePrintableRow(f *testing.F) {

@@ -23,7 +23,7 @@ func TestAutoDeleteQueueKeepsItsMessages(t *testing.T) {
 
 			err = eachResend[name](l)
 
-			require.Regexp(t, "(?s)is full.*130 of (299|300) were sent again", err)
+			require.Regexp(t, "(?s)is full.*130 of (299|300) messages were resent", err)
 			l.assertIDs(l.Queue, numbers(0, 130, 1)...)
 			left := numbers(130, 300, 1)
 			if name == "selection" {

@@ -31,7 +31,7 @@ func TestRepublishedJobBelongsToQueueBehindDelayQueue(t *testing.T) {
 	require.NoError(t, f.ResendMatching(t.Context(), Filter{}))
 
 	assert.Equal(t, []int{1}, f.changed)
-	assert.Regexp(t, `which queue they belong to: 1; .*--id\n$`, f.remarks.String())
+	assert.Regexp(t, `source queue is unknown: 1; .*--id\n$`, f.remarks.String())
 }
 
 func TestRepublishedJobBelongsToQueueWhereItFailedAfterDelay(t *testing.T) {
@@ -47,14 +47,14 @@ func TestRepublishedJobBelongsToQueueWhereItFailedAfterDelay(t *testing.T) {
 }
 
 func TestResendFailsIfAllMessagesAreUncertain(t *testing.T) {
-	assert.Regexp(t, "(?s)nothing was changed.*belong to: 1", newRepublishedFixture(t, "deleted").ResendMatching(t.Context(), Filter{}))
+	assert.Regexp(t, "(?s)nothing was changed.*unknown: 1", newRepublishedFixture(t, "deleted").ResendMatching(t.Context(), Filter{}))
 	assert.NoError(t, newRepublishedFixture(t, "mails").ResendMatching(t.Context(), Filter{}))
 }
 
 func TestIDSelectsPossiblyRepublishedJobButNotForeignJob(t *testing.T) {
 	f := newRepublishedFixture(t, "mails", "deleted")
 
-	require.ErrorContains(t, f.ApplyToIDs(t.Context(), Resend, []string{"mails"}), "has died in the queue mails")
+	require.ErrorContains(t, f.ApplyToIDs(t.Context(), Resend, []string{"mails"}), "from a different queue, mails")
 	require.NoError(t, f.ApplyToIDs(t.Context(), Resend, []string{"deleted"}))
 
 	assert.Equal(t, []int{1}, f.changed)

@@ -70,13 +70,14 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 		refused = m.out.finish(b.Printer)
 	}
 	if err != nil {
-		failure := fmt.Errorf("%w; %d of %d were sent again, and the others stay", queueError{q.Queue, err}, m.moved, m.total)
+		failure := fmt.Errorf("%w; %d of %d messages were resent, "+
+			"and the rest remain in the dead-letter queue", queueError{q.Queue, err}, m.moved, m.total)
 		if !isOutcomeKnown(err) && !errors.Is(err, errInterrupted) && !errors.Is(err, errDeliveryTimeout) {
-			failure = fmt.Errorf("%w; up to %d jobs may be both in the queue and dead-lettered", failure, batchSize)
+			failure = fmt.Errorf("%w; up to %d jobs may now be in both the job queue and the dead-letter queue", failure, batchSize)
 		}
 		return refused, failure
 	}
-	b.Printer.result(q, "jobs sent again: %d", m.moved)
+	b.Printer.result(q, "jobs resent: %d", m.moved)
 	return refused, nil
 }
 
@@ -117,7 +118,7 @@ func (r *bulkResend) run(ctx context.Context) error {
 		}
 		if time.Since(shown) > progressInterval {
 			shown = time.Now()
-			r.printer.progress(r.queues, "%d of %d", r.moved, r.total)
+			r.printer.progress(r.queues, "resent %d of %d messages", r.moved, r.total)
 		}
 	}
 	// Cancel the consumer even after an error. The cancel waits until the queue has received the
@@ -183,13 +184,13 @@ func (r *bulkResend) warnIfForeignOrExpired(j *job) {
 	sayOnce := func(remark string) {
 		if !r.warned[remark] {
 			r.warned[remark] = true
-			r.printer.result(r.queues, "has got %s", remark)
+			r.printer.result(r.queues, "warning: resent %s", remark)
 		}
 	}
 	if diedIn := deathsOf(j.properties).owningDeath(r.queues.Queue).queue; diedIn != "" && diedIn != r.queues.Queue {
-		sayOnce("a job that died in another queue; see docs/dead-letters.md#your-own-dead-letter-exchange")
+		sayOnce("a job that was dead-lettered from a different queue; see docs/dead-letters.md#your-own-dead-letter-exchange")
 	}
 	if celery.HasExpired(headersOf(j.properties), r.now()) {
-		sayOnce("a Celery task whose expires has passed, which its worker discards")
+		sayOnce("an expired Celery task, which the worker will discard")
 	}
 }

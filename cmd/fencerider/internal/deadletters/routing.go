@@ -173,8 +173,8 @@ func (r *router) exchange() string {
 
 // Errors that [router.find] returns when a job's routing keys can't be preserved.
 const (
-	errKeyLost   knownError = "the job can be sent without its routing keys"
-	errKeyNeeded knownError = "the job must not be sent without its routing keys"
+	errKeyLost   knownError = "the job can only be resent without its original routing keys"
+	errKeyNeeded knownError = "the job's routing keys cannot be preserved, and resending it without them is unsafe"
 )
 
 // find returns the address to publish to for the wanted route. If the error is [errKeyLost], the

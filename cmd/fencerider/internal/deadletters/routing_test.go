@@ -111,7 +111,7 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	// Without the fanout exchange, the job stays: its next failure would delete it.
 	r.withDocumentedPermissions()
 	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
-		assert.ErrorContains(t, eachResend[kind](r.liveFixture), "RabbitMQ could delete each at its next failure", kind)
+		assert.ErrorContains(t, eachResend[kind](r.liveFixture), "RabbitMQ could drop them the next time they fail", kind)
 		r.awaitLength(r.deadQueue(), 1)
 	}
 	r.assertIDs(r.key)
@@ -139,7 +139,7 @@ func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
 	job := r.failsAgain("selection")
 
 	assert.Equal(t, r.Queue, job.RoutingKey)
-	assert.Contains(t, r.output.String(), "in place of their routing key: 1")
+	assert.Contains(t, r.output.String(), "instead of their original routing key: 1")
 	r.assertIDs(r.key)
 }
 

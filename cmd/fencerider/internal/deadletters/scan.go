@@ -25,7 +25,7 @@ func (v Verb) outcome() string {
 	if v == Drop {
 		return "deleted"
 	}
-	return "sent again"
+	return "resent"
 }
 
 // Source gives a [Scan] access to the messages of a dead-letter queue. [Broker] implements it.
@@ -68,7 +68,7 @@ func (s Scan) printProgress(lines []string) {
 	}
 }
 
-var errNoJournal = errors.New("--error needs the journal: `fencerider failures` gets no answer here, and says why")
+var errNoJournal = errors.New("--error needs the failure journal, which could not be read; run `fencerider failures` to see why")
 
 // List returns the dead-lettered messages that match f. With the zero Filter it returns all
 // messages, including those that were dead-lettered from other job queues.
@@ -95,7 +95,8 @@ func (s Scan) List(ctx context.Context, f Filter) (Listing, error) {
 	case f.Error != "":
 		return Listing{}, errNoJournal
 	default:
-		fmt.Fprintln(s.Printer.Progress, "The list has no keys and failures: `fencerider failures` gets no answer here, and says why.")
+		fmt.Fprintln(s.Printer.Progress,
+			"Keys and failures are not shown because the failure journal could not be read. Run `fencerider failures` to see why.")
 	}
 	if listing.isFiltered {
 		found := s.filter(listing.Messages, f)
@@ -137,7 +138,7 @@ func (s Scan) ResendMatching(ctx context.Context, f Filter) error {
 		found = s.filter(all, f)
 		s.printProgress(found.summary())
 		if len(found.matching) == 0 && (f != Filter{} || found.unattributed+found.uncertain > 0) {
-			return nil, errors.New("no dead letter fits")
+			return nil, errors.New("no dead-lettered message matches the selection")
 		}
 		return found.matching, nil
 	})
@@ -183,7 +184,7 @@ func (s Scan) applyToSelected(ctx context.Context, verb Verb, pick func(all []Me
 	err := s.Source.scan(ctx, s.Queues, work)
 	switch {
 	case t.done < t.chosen:
-		const partly = "at least %d of %d were %s; dead-letters list shows the letters that stay"
+		const partly = "at least %d of %d messages were %s; run `fencerider dead-letters list` to see which remain"
 		err = errors.Join(err, errors.New(s.sprintf(partly, t.done, t.chosen, t.verb.outcome())))
 	case err == nil && s.DryRun:
 		fmt.Fprintln(s.Printer.Out, "dry run: nothing was changed")
@@ -210,7 +211,8 @@ func (t *tally) prepare(picked []Message) (chosen []Message) {
 }
 
 func (t *tally) recordExpired(msg Message) {
-	const cause = "stays, since Celery would discard a task whose expires has passed; let its producer send it again, and drop the letter"
+	const cause = "not resent, because the task has expired and Celery would discard it; have its producer submit a new task, " +
+		"then drop this message"
 	t.expiredErrs = append(t.expiredErrs, errors.New(t.scan.sprintf("%s: %s", msg.label(), cause)))
 }
 
@@ -225,7 +227,7 @@ func (t *tally) recordApplied(messages []Message) {
 	for _, msg := range messages {
 		t.scan.Printer.result(t.scan.Queues, "%s: %s", msg.label(), outcome)
 		if t.scan.isForeign(msg) {
-			t.scan.Printer.progress(t.scan.Queues, "%s has died in the queue %s", msg.label(), msg.DiedIn)
+			t.scan.Printer.progress(t.scan.Queues, "%s was dead-lettered from queue %s", msg.label(), msg.DiedIn)
 		}
 	}
 }

@@ -104,7 +104,7 @@ func TestFilterSkipsMessagesOfOtherQueues(t *testing.T) {
 		require.NoError(t, f.ResendMatching(t.Context(), c.filter), dead)
 
 		assert.Equal(t, c.want, f.changed, dead)
-		assert.Contains(t, f.remarks.String(), "not known to have died in this queue: "+strconv.Itoa(6-len(c.want)), dead)
+		assert.Contains(t, f.remarks.String(), "not known to come from this queue: "+strconv.Itoa(6-len(c.want)), dead)
 	}
 }
 
@@ -112,14 +112,14 @@ func TestIDSelectsForeignMessageOnlyWithoutDeadQueueFlag(t *testing.T) {
 	f := newFixture(t, sharedQueueMessages()...)
 	f.DeadQueue = "dlq"
 
-	require.ErrorContains(t, f.ApplyToIDs(t.Context(), Drop, []string{"own", "mail"}), "has died in the queue mails; nothing was changed")
+	require.ErrorContains(t, f.ApplyToIDs(t.Context(), Drop, []string{"own", "mail"}), "different queue, mails; nothing was changed")
 	require.Empty(t, f.changed)
 	require.NoError(t, f.ApplyToIDs(t.Context(), Drop, []string{"bare"}))
 	f.DeadQueue = ""
 	require.NoError(t, f.ApplyToIDs(t.Context(), Drop, []string{"mail"}))
 
 	assert.Equal(t, []int{5, 1}, f.changed)
-	assert.Contains(t, f.remarks.String(), "(id mail) has died in the queue mails")
+	assert.Contains(t, f.remarks.String(), "(id mail) was dead-lettered from queue mails")
 }
 
 func TestIDsSelectOneMessageEachInQueueOrder(t *testing.T) {
@@ -145,9 +145,9 @@ func TestUnknownOrAmbiguousIDChangesNothing(t *testing.T) {
 
 func TestInvalidIDsAreRefusedBeforeScan(t *testing.T) {
 	for want, ids := range map[string][]string{
-		"name each letter":    nil,
+		"select each message": nil,
 		"--id is empty":       {""},
-		"at most 100 letters": slices.Repeat([]string{"a"}, maxIDs+1),
+		"at most 100 IDs":     slices.Repeat([]string{"a"}, maxIDs+1),
 		"at most 255 bytes":   {strings.Repeat("a", maxText+1)},
 		"printable text":      {"a\x1b[2J"},
 	} {
@@ -158,7 +158,7 @@ func TestInvalidIDsAreRefusedBeforeScan(t *testing.T) {
 func TestFilterWithoutAMatchOrWithoutItsJournalFails(t *testing.T) {
 	f := newFixture(t, testMessage{kind: "ship"})
 
-	require.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Kind: "shi"}), "no dead letter fits; nothing was changed")
+	require.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Kind: "shi"}), "matches the selection; nothing was changed")
 
 	f.journalErr = errors.New("no answer")
 	require.ErrorIs(t, f.ResendMatching(t.Context(), Filter{Error: "a"}), errNoJournal)
@@ -176,7 +176,7 @@ func TestExpiredTaskStaysUntilItIsDropped(t *testing.T) {
 
 	err := f.ResendMatching(t.Context(), Filter{Kind: "*"})
 
-	require.ErrorContains(t, err, "(id late): stays, since Celery would discard")
+	require.ErrorContains(t, err, "(id late): not resent, because the task has expired")
 	require.Equal(t, []int{1, 2}, f.changed)
 
 	require.NoError(t, f.ApplyToIDs(t.Context(), Drop, []string{"late"}))
@@ -192,7 +192,7 @@ func TestResendByErrorReportsMessagesMissingFromJournal(t *testing.T) {
 
 	require.NoError(t, f.ResendMatching(t.Context(), Filter{Error: "KeyError"}))
 
-	const last = `journal.*: 2; .*--since 2026-01-01T07:00:00Z --until 2026-01-01T08:00:00Z in place of --error .*`
+	const last = `journal.*: 2; .*--since 2026-01-01T07:00:00Z --until 2026-01-01T08:00:00Z, and preview .*`
 	assert.Regexp(t, last+`\n$`, f.out.String())
 	assert.Regexp(t, last+`$`, f.ResendMatching(t.Context(), Filter{Error: "ValueError"}).Error())
 
@@ -207,7 +207,7 @@ func TestDryRunChangesAndAuditsNothing(t *testing.T) {
 
 	require.NoError(t, f.ResendMatching(t.Context(), Filter{Kind: "*"}))
 
-	assert.Regexp(t, `\(id a\): would be sent again\ndry run: nothing was changed\n$`, f.out.String())
+	assert.Regexp(t, `\(id a\): would be resent\ndry run: nothing was changed\n$`, f.out.String())
 	assert.Empty(t, f.changed)
 	assert.Empty(t, f.recorded)
 }

@@ -95,10 +95,10 @@ var attemptHeaders = regexp.MustCompile(`^(x-(death|delivery-count|acquired-coun
 func isAttemptHeader(header string) bool { return attemptHeaders.MatchString(header) }
 
 const (
-	foreignUser = "each has the user-id of another user, which needs the tag impersonator"
+	foreignUser = "their user-id property names another user, so resending them requires the RabbitMQ user tag impersonator"
 	// keyAdvice is the remedy that is appended to messages about jobs whose routing key can't be
 	// preserved.
-	keyAdvice = "to keep the key, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
+	keyAdvice = "to preserve routing keys, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
 		"see docs/dead-letters.md#the-routing-key"
 )
 
@@ -106,7 +106,7 @@ const (
 // nil.
 func (s *sender) publish(j *job) error {
 	if j.properties == nil {
-		return s.skip("each has properties that this program cannot read")
+		return s.skip("their AMQP properties cannot be parsed")
 	}
 	userID, hasUserID := j.properties.UserID()
 	isAccepted, isKnown := s.userIDs[userID]
@@ -116,14 +116,14 @@ func (s *sender) publish(j *job) error {
 	to, err := s.router.find(routeOf(j, s.queues.Queue))
 	losesKey := errors.Is(err, errKeyLost)
 	if errors.Is(err, errKeyNeeded) {
-		return s.skip("without its routing key, RabbitMQ could delete each at its next failure, " +
-			"and another queue may be named like that key; " + keyAdvice)
+		return s.skip("their routing key may also be the name of another queue, which would receive a copy, " +
+			"and without that key RabbitMQ could drop them the next time they fail; " + keyAdvice)
 	} else if err != nil && !losesKey {
 		return err
 	}
 	header := wire.Header{BodySize: uint64(len(j.body)), Properties: j.properties.Rewrite(isAttemptHeader, to.headers, "")}.Append(nil, channel)
 	if len(header) > s.conn.client.FrameMax {
-		return s.skip(fmt.Sprintf("each has properties of more than %d bytes", s.conn.client.FrameMax))
+		return s.skip(fmt.Sprintf("their AMQP properties exceed the frame size of %d bytes", s.conn.client.FrameMax))
 	}
 
 	permission := to.exchange
@@ -188,9 +188,9 @@ func (s *sender) handleRefusal(j *job, to address, failure error) error {
 		s.rememberUserID(j, false)
 		return s.skip(foreignUser)
 	case closeReasonContains(failure, "message size"):
-		return s.skip("each is larger than RabbitMQ's max_message_size")
+		return s.skip("they are larger than RabbitMQ's max_message_size")
 	}
-	return s.skip("RabbitMQ refuses each with the code 406, and its log has the reason")
+	return s.skip("RabbitMQ refused them with AMQP code 406; see RabbitMQ's log for the reason")
 }
 
 // skip records that a job stays in the dead-letter queue for the given reason. It always returns
@@ -247,14 +247,15 @@ func isOutcomeKnown(err error) bool {
 func (s *sender) finish(p Printer) error {
 	s.router.close()
 	if s.keysLost > 0 {
-		p.progress(s.queues, "warning: jobs that got the queue's name in place of their routing key: %d; %s", s.keysLost, keyAdvice)
+		p.progress(s.queues,
+			"warning: jobs resent with the queue's name instead of their original routing key: %d; %s", s.keysLost, keyAdvice)
 	}
 	var lines []error
 	for _, cause := range slices.Sorted(maps.Keys(s.skipReasons)) {
-		lines = append(lines, fmt.Errorf("queue %s: jobs that stay dead letters: %d; %s", s.queues.Queue, s.skipReasons[cause], cause))
+		lines = append(lines, fmt.Errorf("queue %s: jobs that could not be resent: %d; %s", s.queues.Queue, s.skipReasons[cause], cause))
 	}
 	if s.wasFull && s.mayCopyRefused {
-		const twice = "queue %s: if its overflow is reject-publish-dlx, the one job that it has refused is now in %s twice"
+		const twice = "queue %s: if the queue's overflow setting is reject-publish-dlx, the job that it refused is now in %s twice"
 		lines = append(lines, fmt.Errorf(twice, s.queues.Queue, s.queues.deadQueue()))
 	}
 	return errors.Join(lines...)

@@ -24,7 +24,7 @@ func TestResendRemovesOnlyTheMessagesThatAFullQueueConfirms(t *testing.T) {
 
 			l.assertIDs(l.Queue, numbers(0, 130, 1)...)
 			assert.ElementsMatch(t, numbers(130, 300, 1), l.drain(l.deadQueue()))
-			assert.Regexp(t, "(?s)is full.*130 of 300 were sent again", err)
+			assert.Regexp(t, "(?s)is full.*130 of 300 messages were resent", err)
 		})
 	}
 }
@@ -56,7 +56,7 @@ func TestResendWithoutWritePermissionNamesThatCauseAlone(t *testing.T) {
 		err := eachResend[name](l)
 
 		require.ErrorIs(t, err, errNoWritePermission, name)
-		assert.NotContains(t, err.Error(), "may be in the queue", name)
+		assert.NotContains(t, err.Error(), "may now be in both", name)
 	}
 	assert.Len(t, l.drain(l.deadQueue()), 3)
 }
@@ -69,8 +69,8 @@ func TestUnfilteredResendNamesForeignAndExpiredJobsOnce(t *testing.T) {
 
 	require.NoError(t, l.resendAll(t.Context()))
 
-	assert.Equal(t, 1, strings.Count(l.output.String(), "died in another queue"))
-	assert.Equal(t, 1, strings.Count(l.output.String(), "expires has passed"))
+	assert.Equal(t, 1, strings.Count(l.output.String(), "from a different queue"))
+	assert.Equal(t, 1, strings.Count(l.output.String(), "an expired Celery task"))
 	l.assertIDs(l.Queue, "foreign", "foreign", "late")
 }
 
@@ -79,7 +79,7 @@ func TestUnfilteredResendWaitsForAScan(t *testing.T) {
 	l := newLiveFixture(t, amqp091.Table{}, keptQuorum)
 	l.fill(shuffled, 10)
 	second, waits, ended := l.operator(), make(chan struct{}), make(chan error, 1)
-	second.output.awaited, second.output.then = "waiting for a command", func() { close(waits) }
+	second.output.awaited, second.output.then = "waiting for another command", func() { close(waits) }
 	l.Record = func(Verb, []Message) {
 		go func() { ended <- second.resendAll(t.Context()) }()
 		select {
@@ -100,13 +100,13 @@ func TestUnfilteredResendKeepsAScanOutAndDuplicatesNoJobAtCtrlC(t *testing.T) {
 	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	l.add(amqp091.Publishing{MessageId: "foreign", Headers: diedIn("mails")}, amqp091.Publishing{MessageId: "stays"})
 	ctx, interrupt := context.WithCancel(t.Context())
-	l.output.awaited, l.output.then = "died in another queue", func() {
+	l.output.awaited, l.output.then = "from a different queue", func() {
 		_, err := l.operator().List(t.Context(), Filter{})
 		assert.ErrorIs(t, err, errLocked)
 		interrupt()
 	}
 
-	require.Regexp(t, "interrupted; 1 of 2 were sent again, and the others stay$", l.resendAll(ctx))
+	require.Regexp(t, "interrupted; 1 of 2 messages were resent, and the rest remain in the dead-letter queue$", l.resendAll(ctx))
 
 	l.assertIDs(l.Queue, "foreign")
 	l.awaitLength(l.deadQueue(), 1)
@@ -121,9 +121,9 @@ func TestUnfilteredResendWarnsOfDuplicatesWhenItsConnectionIsCut(t *testing.T) {
 	address, err := upstream.New(&relayed, nil, nil)
 	require.NoError(t, err)
 	l.broker.Login.Broker = address
-	l.output.awaited, l.output.then = "died in another queue", func() { link.Cut() }
+	l.output.awaited, l.output.then = "from a different queue", func() { link.Cut() }
 
-	require.ErrorContains(t, l.resendAll(t.Context()), "up to 100 jobs may be both in the queue and dead-lettered")
+	require.ErrorContains(t, l.resendAll(t.Context()), "up to 100 jobs may now be in both the job queue and the dead-letter queue")
 }
 
 func TestUnfilteredResendNeedsNoPermissionForTheLock(t *testing.T) {
@@ -141,9 +141,9 @@ func TestWrongNameOfAQueueGetsItsOwnAdvice(t *testing.T) {
 	t.Parallel()
 	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
 	for want, q := range map[string]Queues{
-		"nor is there a queue 4f1c, so check that name": {Queue: "4f1c"},
-		"name the queue of jobs":                        {Queue: l.deadQueue()},
-		"check --dead-queue":                            {Queue: l.Queue, DeadQueue: "absent"},
+		"queue 4f1c does not exist either, so check the name": {Queue: "4f1c"},
+		"pass the name of the job queue":                      {Queue: l.deadQueue()},
+		"check --dead-queue":                                  {Queue: l.Queue, DeadQueue: "absent"},
 	} {
 		assert.ErrorContains(t, l.broker.ResendAll(t.Context(), []Queues{l.Queues, q}), want)
 	}
