@@ -17,7 +17,7 @@ func TestRemedyForACertificateFitsTheOptionsOfTheURL(t *testing.T) {
 		failure error
 		want    string
 	}{
-		{options: "", failure: otherName, want: "use a host name of the certificate"},
+		{options: "", failure: otherName, want: "use a host name that matches the server's certificate"},
 		{options: "master_set=leases", failure: otherName, want: "sentinel announce-hostnames yes"},
 		{options: "skip_verify=true", failure: otherName, want: "skip_verify has no effect"},
 		{options: "skip_verify=true", failure: x509.UnknownAuthorityError{}, want: "skip_verify has no effect"},

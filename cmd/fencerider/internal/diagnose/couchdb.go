@@ -12,17 +12,18 @@ import (
 // recognizes.
 func (s Server) explainStatus(err error) (Problem, bool) {
 	status, reason := client.StatusAndReason(err)
-	responds := fmt.Sprintf("it answers %d", status)
+	responds := fmt.Sprintf("the server returned HTTP %d", status)
 	switch {
 	case client.IsLockout(err):
 		return Problem{
-			"it answers 403: it has locked the user out after several wrong passwords",
-			s.WrongLogin().Remedy + ", also of other sidecars at this address; the lockout ends by itself, by default after five minutes",
+			"the server returned HTTP 403: the user is locked out after too many wrong passwords",
+			s.WrongLogin().Remedy + "; also check other sidecars that connect from this address; " +
+				"the lockout expires after five minutes by default",
 		}, true
 	case status == http.StatusForbidden, status == http.StatusUnauthorized && strings.HasPrefix(reason, "You are not"):
 		return Problem{
 			responds + ": the user lacks a permission",
-			"let the user of " + s.Setting + " read and write the database, as `fencerider setup` does",
+			"grant the user in " + s.Setting + " read and write access to the database, as `fencerider setup` does",
 		}, true
 	case status == http.StatusUnauthorized:
 		p := s.WrongLogin()
@@ -34,7 +35,9 @@ func (s Server) explainStatus(err error) (Problem, bool) {
 	case status == http.StatusInternalServerError:
 		return Problem{responds, "read CouchDB's log, and check its free disk space and memory"}, true
 	case status > http.StatusInternalServerError:
-		return Problem{responds, "CouchDB is starting, overloaded or in maintenance, or a proxy cannot reach it: read their logs"}, true
+		return Problem{responds,
+			"CouchDB is starting, overloaded or in maintenance, or a proxy cannot reach it; " +
+				"check the logs of CouchDB and the proxy"}, true
 	}
 	return Problem{}, false
 }
@@ -42,5 +45,6 @@ func (s Server) explainStatus(err error) (Problem, bool) {
 // WrongPath returns the problem for a URL that reaches an HTTP server, but doesn't point to the
 // root of a CouchDB server.
 func (s Server) WrongPath() Problem {
-	return Problem{"its URL does not lead to the root of a CouchDB", "correct the path in " + s.Setting + "; it must not name a database"}
+	return Problem{"the URL does not point to the root of a CouchDB server",
+		"correct the path in " + s.Setting + "; the path must not include a database name"}
 }

@@ -8,9 +8,9 @@ import "strings"
 func PasswordHint(password string) string {
 	switch {
 	case password == "":
-		return "; the password is empty: a file must have it in its first line"
+		return "; the password is empty (a password file must have the password on its first line)"
 	case password != strings.TrimSpace(password):
-		return "; the password begins or ends with white space or a blank line, which counts as part of it"
+		return "; the password begins or ends with whitespace or a blank line, which is treated as part of the password"
 	}
 	return ""
 }

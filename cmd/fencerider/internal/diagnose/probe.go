@@ -41,18 +41,19 @@ func (s Server) probe(ctx context.Context) Problem {
 	own := s.Protocol.product
 	switch found := protocolOf(reply); {
 	case speaksTLS && !s.UsesTLS():
-		return Problem{"it expects TLS", "use " + s.Protocol.tlsScheme + ":// in " + s.Setting}
+		return Problem{"the server expects TLS", "use " + s.Protocol.tlsScheme + ":// in " + s.Setting}
 	case speaksTLS, reply == "":
 		return Problem{
-			"it accepts connections, but does not answer as " + own + " does",
+			"the server accepts connections, but does not respond like " + own + " would",
 			"check the port in " + s.Setting + ", and whether " + own + " is starting, frozen, overloaded or behind a proxy that cannot reach it",
 		}
 	case found == nil || found.replyPrefix != s.Protocol.replyPrefix:
-		return Problem{describe(found) + " listens at its port", "correct the port in " + s.Setting}
+		return Problem{describe(found) + " is listening on the configured port", "correct the port in " + s.Setting}
 	case s.UsesTLS():
 		return s.noTLS()
 	}
-	return Problem{"it answers too late, or not as " + own + " does", "check " + s.Setting + ", and the load and the log of the server"}
+	return Problem{"the server responds too slowly, or not like " + own + " would",
+		"check " + s.Setting + ", and the server's load and log"}
 }
 
 // protocolOf identifies the protocol of a reply to [probeRequest]. It returns nil if the protocol

@@ -80,7 +80,7 @@ func (s Server) Unreachable(ctx context.Context, err error) error {
 		p = s.probe(ctx)
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		p.Cause = "the connection is refused, since nothing listens there"
+		p.Cause = "connection refused (nothing is listening at that address)"
 	}
 	return fmt.Errorf("cannot reach %s at %s: %s; %s", s.Protocol.product, s.URL.Host, p.Cause, p.Remedy)
 }
@@ -98,8 +98,8 @@ func (s Server) Recognize(err error) Problem {
 	}
 	if s.Protocol == Valkey && !isTransport(err) {
 		return Problem{
-			"the lease store answers, but its namespace is closed or cannot be read",
-			"`fencerider recover --dry-run` says whether it has lost data; also read the log of a sidecar",
+			"the lease store is reachable, but the namespace is closed or cannot be read",
+			"run `fencerider recover --dry-run` to see whether the lease store has lost data, and check a sidecar's log",
 		}
 	}
 	return Problem{}
@@ -109,7 +109,7 @@ func (s Server) Recognize(err error) Problem {
 func (s Server) WrongLogin() Problem {
 	return Problem{
 		s.Protocol.product + " does not know the user, or the password is wrong",
-		"check the user in " + s.Setting + ", and the password there or in " + s.Prefix + "PASSWORD" + s.PasswordHint,
+		"check the user in " + s.Setting + ", and the password in that URL or in " + s.Prefix + "PASSWORD" + s.PasswordHint,
 	}
 }
 

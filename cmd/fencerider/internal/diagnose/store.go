@@ -15,39 +15,45 @@ var storeProblems = []struct {
 	Problem
 }{
 	{leaseclient.ErrNotMade, Problem{
-		"the namespace is not made",
-		"the store has no data of the namespace: after a loss, run `fencerider recover --reason data-loss`; only for a new deployment run `fencerider init`",
+		"the namespace does not exist in the lease store",
+		"if the lease store has lost its data, run `fencerider recover --reason data-loss`; " +
+			"run `fencerider init` only for a new deployment",
 	}},
-	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard, and its targets are refused", "run `fencerider recover --reason data-loss`"}},
+	{leaseclient.ErrForgotten, Problem{"the lease store has lost a shard's data, " +
+		"so requests for that shard's keys are refused", "run `fencerider recover --reason data-loss`"}},
 	{leaseclient.ErrUnproved, Problem{
-		"no job starts and no write is accepted: the lease store has restarted or failed over, and FENCERIDER_REGISTRY is off",
-		"run `fencerider recover --reason restart`; FENCERIDER_REGISTRY=trust-store needs no recovery",
+		"jobs and writes are blocked because the lease store has restarted or failed over, and FENCERIDER_REGISTRY is off",
+		"run `fencerider recover --reason restart`; with FENCERIDER_REGISTRY=trust-store, restarts need no recovery",
 	}},
 	{leaseclient.ErrRegistryBehind, Problem{
 		leaseclient.ErrRegistryBehind.Error(),
-		"let the sidecar's user write the registry, so that the sidecar restores it; otherwise run `fencerider recover --reason data-loss`",
+		"give the sidecar's user write access to the registry database, so that the sidecar can restore the reservations; " +
+			"otherwise run `fencerider recover --reason data-loss`",
 	}},
 	{leaseclient.ErrStarIntelCluster, Problem{
 		"locks cannot be shared with StarIntel on a Valkey Cluster",
-		"use a single server or Sentinel for both, or leave FENCERIDER_STARINTEL_PREFIX out",
+		"use a single server or Sentinel for both, or unset FENCERIDER_STARINTEL_PREFIX",
 	}},
 	{leaseclient.ErrStarIntelRights, Problem{
-		"the lease store's user may not read and write StarIntel's keys",
-		"give Valkey the user of deploy/valkey/users-starintel.acl, with your prefix if it is another one",
+		"the sidecar's Valkey user lacks permission to read and write StarIntel's keys",
+		"configure the Valkey user as in deploy/valkey/users-starintel.acl, substituting your key prefix if it differs",
 	}},
 	{leaseclient.ErrNoWaitAOF, Problem{
-		"no lease can be acquired: the server has no command WAITAOF, or its user may not run it",
-		"use Valkey 8.0 or later, and the user of deploy/valkey/users.acl",
+		"no lease can be acquired: the server does not support WAITAOF, or the sidecar's Valkey user is not allowed to run it",
+		"use Valkey 8.0 or later, and configure the user as in deploy/valkey/users.acl",
 	}},
-	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(), "allow its user WAIT and INFO, or choose another service: docs/recovery.md#clusters"}},
+	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(),
+		"allow the sidecar's Valkey user to run WAIT and INFO, or use a different Valkey service; see docs/recovery.md#clusters"}},
 	{leaseclient.ErrNeedsUpgrade, Problem{leaseclient.ErrNeedsUpgrade.Error(), "run `fencerider upgrade`"}},
 	{leaseclient.ErrReplicas, Problem{
-		"no write is accepted: a primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or its min-replicas-to-write demands",
-		"bring a replica back; a primary with two replicas and the value 1 survives the loss of a node: docs/recovery.md#clusters",
+		"writes are refused because a Valkey primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or " +
+			"min-replicas-to-write requires",
+		"bring a replica back online; to survive the loss of a node, run two replicas per primary and require only one; " +
+			"see docs/recovery.md#clusters",
 	}},
 	{leaseclient.ErrVolatile, Problem{
-		"the lease store may forget or evict what it acknowledged",
-		"set appendonly yes, appendfsync always and maxmemory-policy noeviction: deploy/valkey/valkey.conf; " +
+		"the lease store is configured so that it can lose or evict acknowledged writes",
+		"set appendonly yes, appendfsync always and maxmemory-policy noeviction, as in deploy/valkey/valkey.conf; " +
 			"a managed Valkey needs noeviction and FENCERIDER_VALKEY_DURABILITY=replicas",
 	}},
 }
