@@ -16,11 +16,11 @@ func checkCertificates(w *certs.Watch) []Finding {
 		days := int(c.Left / (24 * time.Hour))
 		switch {
 		case c.Left < 0:
-			out = append(out, newFinding(check, Failed, "has expired on "+end, "renew it"))
+			out = append(out, newFinding(check, Failed, "expired on "+end, "renew the certificate"))
 		case c.Soon:
-			out = append(out, newFinding(check, Warning, fmt.Sprintf("expires on %s, in %d days", end, days), "renew it"))
+			out = append(out, newFinding(check, Warning, fmt.Sprintf("expires on %s, in %d days", end, days), "renew the certificate"))
 		default:
-			out = append(out, okFinding(check, "valid until %s, %d days", end, days))
+			out = append(out, okFinding(check, "valid until %s (%d more days)", end, days))
 		}
 	}
 	return out

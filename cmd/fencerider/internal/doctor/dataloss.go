@@ -19,8 +19,8 @@ func checkShards(ctx context.Context, o Options) []Finding {
 	}
 	states, err := o.Store.Survey(ctx, 1)
 	if err != nil && o.Store.Ready(ctx) == nil {
-		return []Finding{newFinding(check, Warning, "a node does not answer, and the targets of its shards wait",
-			"bring the node back, or promote its replica")}
+		return []Finding{newFinding(check, Warning, "a Valkey node is not responding, so the keys in its shards are blocked",
+			"bring the node back online, or promote its replica")}
 	}
 	unverified := func(st leaseclient.ShardState) bool { return st.Unproved }
 	if err != nil || states[0].State != "ready" || slices.ContainsFunc(states, unverified) {
@@ -29,9 +29,10 @@ func checkShards(ctx context.Context, o Options) []Finding {
 	all := len(states)
 	lost := slices.DeleteFunc(states, func(st leaseclient.ShardState) bool { return st.State == "ready" })
 	if len(lost) == 0 {
-		return []Finding{okFinding(check, "all %d are open", all)}
+		return []Finding{okFinding(check, "all %d shards are open", all)}
 	}
-	found := fmt.Sprintf("%d of %d are not open, and their targets are refused: shard %d is %s", len(lost), all, lost[0].Shard, lost[0].State)
+	found := fmt.Sprintf("%d of %d shards are not open, so requests for their keys are refused: "+
+		"shard %d is %s", len(lost), all, lost[0].Shard, lost[0].State)
 	return []Finding{newFinding(check, Failed, found, "run `fencerider recover --reason data-loss`")}
 }
 
@@ -45,9 +46,10 @@ func checkReservations(ctx context.Context, o Options) []Finding {
 	switch err := o.Store.CheckReservations(ctx); {
 	case errors.Is(err, leaseclient.ErrRegistryBehind):
 		return []Finding{newFinding(check, Failed, err.Error()+"; a restart of the lease store would close the namespace",
-			"a running sidecar writes them again within a minute, if it may write the registry; otherwise run `fencerider recover --reason data-loss`")}
+			"a running sidecar restores the reservations within a minute if it has write access to the registry; "+
+				"otherwise run `fencerider recover --reason data-loss`")}
 	case err != nil:
 		return nil
 	}
-	return []Finding{okFinding(check, "none is lost")}
+	return []Finding{okFinding(check, "no fencing token reservations are missing")}
 }

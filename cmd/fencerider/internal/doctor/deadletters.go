@@ -79,19 +79,21 @@ func (h virtualHost) checkDroppedJobs() (out []Finding) {
 			unsure = true
 		case h.policy.HasMaxRequeues(q.Name):
 			out = append(out, newFinding(check+": "+q.Name, Failed,
-				"the queue has no dead-letter exchange, so RabbitMQ deletes each job that max_requeues gives up",
+				"the queue has no dead-letter exchange, so RabbitMQ deletes every job that exceeds max_requeues",
 				maxRequeuesRemedy))
 		default:
 			out = append(out, newFinding(check+": "+q.Name, Warning,
-				"the queue has no dead-letter exchange, so a job that a wrong policy refuses cannot be sent again",
+				"the queue has no dead-letter exchange, so a job that is rejected, "+
+					"for example because of a mistake in the policy, cannot be resent",
 				"run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, "+
-					"and let the worker reject such a job: docs/dead-letters.md"))
+					"and have the worker reject jobs whose writes are refused; see docs/dead-letters.md"))
 		}
 	}
 	if unsure {
 		out = append(out, newFinding(check, NotChecked,
-			"the management API lists no bindings, so a queue without consumers may be one of jobs or one of dead letters",
-			"run doctor again while the workers run"))
+			"the management API did not return the bindings, so doctor cannot tell whether a queue without consumers is a job "+
+				"queue or a dead-letter queue",
+			"run doctor again while the workers are running"))
 	}
 	return out
 }
@@ -110,17 +112,21 @@ func (h virtualHost) countDeadLetters() (out []Finding) {
 		}
 		if limit := q.Policy.removalLimits(); limit != "" && q.OperatorPolicy != "" {
 			out = append(out, newFinding("rabbitmq: limits of dead letters: "+q.Name, Warning,
-				fmt.Sprintf("under the operator policy %s, its %s removes dead letters", q.OperatorPolicy, limit), "exclude this queue from that policy"))
+				fmt.Sprintf("the operator policy %s applies to this queue, "+
+					"and the setting %s can delete dead-lettered messages", q.OperatorPolicy, limit),
+				"exclude this queue from that policy"))
 		}
 		switch {
 		case !q.Messages.known:
-			out = append(out, newFinding(deadLetterCheckPrefix+q.Name, NotChecked, "the management API has no count of them", ""))
+			out = append(out, newFinding(deadLetterCheckPrefix+q.Name, NotChecked,
+				"the management API reports no message count for this queue", ""))
 		case q.Messages.value == 0:
-			out = append(out, okFinding(deadLetterCheckPrefix+q.Name, "0 wait"))
+			out = append(out, okFinding(deadLetterCheckPrefix+q.Name, "0 messages"))
 		case isDead:
 			out = append(out, deadLetterFinding(q.Name, q.Messages.value, resendAdvice(jobs)))
 		default:
-			out = append(out, deadLetterFinding(q.Name, q.Messages.value, "run `fencerider dead-letters list` for their queue of jobs, with --dead-queue"))
+			out = append(out, deadLetterFinding(q.Name, q.Messages.value,
+				"run `fencerider dead-letters list` for the job queue, passing this queue as --dead-queue"))
 		}
 	}
 	return out
@@ -172,7 +178,8 @@ const deadLetterCheckPrefix = "rabbitmq: dead letters in "
 
 // deadLetterFinding returns the warning for a dead-letter queue that contains count messages.
 func deadLetterFinding(name string, count int, advice string) Finding {
-	return newFinding(deadLetterCheckPrefix+name, Warning, display.Count(count, "waits", "wait"), "remove the cause, and "+advice+": docs/dead-letters.md")
+	return newFinding(deadLetterCheckPrefix+name, Warning, display.Count(count, "message", "messages"),
+		"fix the cause of the failures, then "+advice+"; see docs/dead-letters.md")
 }
 
 // shellSafeName matches names that need no shell quoting and can't be mistaken for a flag.
@@ -184,10 +191,10 @@ var shellSafeName = regexp.MustCompile(`^\w[\w.:-]*$`)
 func resendAdvice(jobs string) string {
 	command := func(verb string) string {
 		if !shellSafeName.MatchString(jobs) {
-			return "`fencerider dead-letters " + verb + "` for their queue of jobs"
+			return "`fencerider dead-letters " + verb + "` for the job queue"
 		}
 		return "`fencerider dead-letters " + verb + " " + jobs + "`"
 	}
 	return "run " + command("list") + ", with rabbitmqctl or --rabbitmq-management-url; " +
-		command("resend") + " then takes those that you choose with --id, --since or --error"
+		command("resend") + " resends the messages that you select with --id, --since or --error"
 }

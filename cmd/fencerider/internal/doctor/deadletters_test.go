@@ -46,7 +46,7 @@ func TestDefaultExchangeKeepsAJobBeyondItsDeliveryLimit(t *testing.T) {
 	found := checkDeliveryLimit("jobs", q, 4, 2, baseRequeues)
 
 	assert.Equal(t, OK, found.State)
-	assert.Contains(t, found.Found, `goes to the queue "jobs.dead"`)
+	assert.Contains(t, found.Found, `is dead-lettered to the queue "jobs.dead"`)
 }
 
 func TestQueueWithoutStatisticsIsJudgedByThePoliciesThatApply(t *testing.T) {
@@ -66,5 +66,5 @@ func TestQueueWithoutStatisticsIsJudgedByThePoliciesThatApply(t *testing.T) {
 	found := fmt.Sprint(checkDeadLetters(t.Context(), Options{AMQP: &url.URL{}, Management: management, Policy: jobsWith(t, "")}))
 
 	assert.NotContains(t, found, "no dead-letter exchange")
-	assert.Contains(t, found, "under the operator policy ttl, its message-ttl removes dead letters")
+	assert.Contains(t, found, "the operator policy ttl applies to this queue, and the setting message-ttl can delete")
 }

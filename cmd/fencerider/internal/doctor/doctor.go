@@ -53,7 +53,14 @@ type Finding struct {
 
 // titleReplacer turns check names into more readable titles. The names themselves can't change,
 // because programs identify checks by name in the JSON output.
-var titleReplacer = strings.NewReplacer("going round:", "bypassing the sidecar:", ": settlement", ": unfinished writes")
+var titleReplacer = strings.NewReplacer(
+	"going round:", "bypassing the sidecar:",
+	": settlement", ": unfinished writes",
+	"lost jobs", "stale attempts",
+	"lock of target ", "lock of key ",
+	"quarantine of target ", "quarantine of key ",
+	"rabbitmq: queues of jobs", "rabbitmq: job queues",
+)
 
 // Title returns the check's name as it is displayed in text output.
 func (f Finding) Title() string { return titleReplacer.Replace(f.Check) }
@@ -218,16 +225,20 @@ const maxClockSkew = time.Second
 // checkStarIntelLogin checks whether StarIntel can log in to the lease store.
 func checkStarIntelLogin(login leaseclient.Login) Finding {
 	const check = "lease store: login of StarIntel"
-	const remedy = "give the server the ACL file deploy/valkey/users-starintel.acl, with the hash of StarIntel's password"
+	const remedy = "configure Valkey with the ACL file deploy/valkey/users-starintel.acl, filling in the hash of StarIntel's password"
 	switch login {
 	case leaseclient.LoginPassword:
 		return okFinding(check, `the user "default" has a password`)
 	case leaseclient.LoginOpen:
-		return newFinding(check, Warning, `the user "default" needs no password, so everybody can change leases`, remedy)
+		return newFinding(check, Warning,
+			`the Valkey user "default" has no password, so anyone who can connect can change leases`, remedy)
 	case leaseclient.LoginOff:
-		return newFinding(check, Failed, `StarIntel is locked out: it can only log in as the user "default", and nobody can`, remedy)
+		return newFinding(check, Failed,
+			`StarIntel is locked out: it can only log in as the Valkey user "default", and logins as that user are disabled`, remedy)
 	default:
-		return newFinding(check, Warning, `StarIntel may be locked out: the store's user may not ask whether the user "default" can log in`, remedy)
+		return newFinding(check, Warning,
+			`StarIntel may be locked out: the sidecar's Valkey user lacks permission to check whether the user `+
+				`"default" can log in`, remedy)
 	}
 }
 
@@ -244,17 +255,19 @@ func checkStore(ctx context.Context, o Options) []Finding {
 	out := []Finding{okFinding("lease store: reach", "%s", x.Server)}
 	if off := x.Offset.Round(time.Millisecond); off.Abs() > maxClockSkew {
 		out = append(out,
-			newFinding("lease store: clock", Warning, fmt.Sprintf("its clock is %v ahead of this machine's (behind where negative)", off),
-				"run NTP on both machines; leases go by the store's clock, logs by this one's"))
+			newFinding("lease store: clock", Warning,
+				fmt.Sprintf("Valkey's clock is %v ahead of this machine's (a negative value means behind)", off),
+				"run NTP on both machines; leases use Valkey's clock, but log timestamps use this machine's"))
 	} else {
-		out = append(out, okFinding("lease store: clock", "%v from this machine's", off))
+		out = append(out, okFinding("lease store: clock", "differs from this machine's clock by %v", off))
 	}
 	if !o.UnderDev {
 		out = append(out, checkStoreSetup(ctx, o, x)...)
 	}
 	if _, err := o.Store.Watchers(ctx); errors.Is(err, leaseclient.ErrUser) {
-		out = append(out, newFinding("lease store: notices", Warning, "its user may not publish, so other sidecars learn late of a release or a revocation",
-			"allow it PUBLISH, SUBSCRIBE and the channels of "+usersFile(o)))
+		out = append(out, newFinding("lease store: notices", Warning,
+			"the sidecar's Valkey user cannot use pub/sub, so other sidecars are slow to notice released or revoked leases",
+			"grant that user PUBLISH, SUBSCRIBE and the channels listed in "+usersFile(o)))
 	}
 	if err := o.Store.Ready(ctx); err != nil {
 		return append(out, failedFinding("lease store: namespace "+o.Namespace, "", explain(ctx, o.Servers.Store, err)))
@@ -265,7 +278,8 @@ func checkStore(ctx context.Context, o Options) []Finding {
 	}
 	out = append(out, checkLocks(ctx, o.Store)...)
 	if o.StarIntelPrefix != "" {
-		out = append(out, okFinding("lease store: StarIntel", "shares its locks with a StarIntel whose keys begin with %s", o.StarIntelPrefix))
+		out = append(out, okFinding("lease store: StarIntel",
+			"locks are shared with StarIntel under the key prefix %s", o.StarIntelPrefix))
 	}
 	return out
 }
@@ -291,13 +305,15 @@ func checkStoreSetup(ctx context.Context, o Options, x leaseclient.Examination) 
 	}
 	switch x.Rights {
 	case leaseclient.RightsAll:
-		out = append(out, newFinding("lease store: rights", Warning, "its user may do everything, so a leaked password empties the store",
-			"use a user of its own: "+users))
+		out = append(out, newFinding("lease store: rights", Warning,
+			"the sidecar's Valkey user can run every command, so anyone with its password could erase the lease store",
+			"create a restricted user for the sidecar, as in "+users))
 	case leaseclient.RightsFew:
-		out = append(out, okFinding("lease store: rights", "a user of its own"))
+		out = append(out, okFinding("lease store: rights", "the sidecar's Valkey user has restricted permissions"))
 	default:
-		out = append(out, newFinding("lease store: rights", NotChecked, "its user may be able to empty the store",
-			"unless a provider manages the users, use a user of its own: "+users))
+		out = append(out, newFinding("lease store: rights", NotChecked,
+			"could not determine whether the sidecar's Valkey user can erase the lease store",
+			"unless your provider manages the users, create a restricted user for the sidecar, as in "+users))
 	}
 	out = append(out, checkRestart(x, o.StarIntelPrefix != ""), checkMemory(ctx, o.Store))
 	return append(out, checkReplicas(x.Replicas)...)

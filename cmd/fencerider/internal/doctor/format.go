@@ -9,8 +9,9 @@ import (
 // The warning and the remedy for a namespace that uses an older data format. They are exported so
 // that the sidecar can log the same text.
 const (
-	OldFormat       = "the namespace has an older format: jobs are slower, idle targets stay for ever, and a lossy failover needs `fencerider recover`"
-	OldFormatRemedy = "when every sidecar has this version, run `fencerider upgrade --strict`: docs/operations.md#upgrading"
+	OldFormat = "the namespace uses an older format: jobs are slower, idle keys are never cleaned up, " +
+		"and a Valkey failover that loses data requires `fencerider recover`"
+	OldFormatRemedy = "once every sidecar runs this version, run `fencerider upgrade --strict`; see docs/operations.md#upgrading"
 )
 
 // checkFormat checks whether the namespace uses the latest data format.
@@ -22,5 +23,5 @@ func checkFormat(ctx context.Context, store Store) Finding {
 	case oldShards > 0:
 		return newFinding(check, Warning, OldFormat, OldFormatRemedy)
 	}
-	return okFinding(check, "the latest")
+	return okFinding(check, "the namespace uses the latest format")
 }

@@ -23,14 +23,14 @@ func checkLocks(ctx context.Context, s Store) []Finding {
 		}
 	}
 	if n := len(out); n > maxLocks {
-		out = append(out[:maxLocks], newFinding("locks", Worst(out), fmt.Sprintf("%d more are blocked", n-maxLocks),
-			"`fencerider log list` and `fencerider quarantine list` show them"))
+		out = append(out[:maxLocks], newFinding("locks", Worst(out), fmt.Sprintf("%d more locks are blocked", n-maxLocks),
+			"run `fencerider log list` and `fencerider quarantine list` to see all blocked locks"))
 	}
 	switch {
 	case err != nil:
 		return append(out, newFinding("locks", NotChecked, "not all locks could be read: "+string(leaseclient.CodeOf(err)), ""))
 	case len(out) == 0:
-		return []Finding{okFinding("locks", "none is blocked by an unfinished write or a full quarantine")}
+		return []Finding{okFinding("locks", "no lock is blocked by an unfinished write or a full quarantine")}
 	}
 	return out
 }
@@ -54,7 +54,8 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	}
 	for _, l := range logs {
 		if l.Damage != "" {
-			out = append(out, newFinding("lock "+l.LockKey, Warning, "is corrupt, so its unfinished writes wait: "+l.Damage,
+			out = append(out, newFinding("lock "+l.LockKey, Warning,
+				"the lock's data is corrupt, so its unfinished writes are stuck: "+l.Damage,
 				"run `fencerider recover --reason damage`"))
 			continue
 		}
@@ -66,10 +67,10 @@ func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 			server = "CouchDB"
 		}
 		out = append(out, newFinding("lock of target "+l.Identity.TargetID, Warning,
-			fmt.Sprintf("%s has %d unfinished writes; the first has waited %v for %s (%q)", l.LockKey, l.Total,
+			fmt.Sprintf("%s has %d unfinished writes; the oldest has waited %v for %s (%q)", l.LockKey, l.Total,
 				now.Sub(first.AcceptedAt).Round(time.Second), server, first.Target),
-			"a running sidecar finishes them when "+server+" takes writes and the sidecar reaches this lease store; "+
-				"`fencerider status` of the holder's sidecar names the cause"))
+			"a running sidecar finishes these writes once "+server+" accepts writes and the lease store is reachable; "+
+				"to see the cause, run `fencerider status` on the sidecar that holds the lease"))
 	}
 	return out, nil
 }
@@ -81,14 +82,14 @@ func fullQuarantines(ctx context.Context, s Store, shard int) ([]Finding, error)
 	var out []Finding
 	if len(keys) == leaseclient.MaxAside {
 		out = append(out, newFinding("locks", NotChecked, fmt.Sprintf("only the first %d quarantines of shard %d were read", len(keys), shard),
-			"`fencerider quarantine list` shows all"))
+			"run `fencerider quarantine list` to see all quarantined writes"))
 	}
 	for i := 0; err == nil && i < len(keys); i++ {
 		var quarantined []leaseclient.Entry
 		if quarantined, err = s.Quarantined(ctx, keys[i]); len(quarantined) >= leaseclient.DefaultMaxQuarantined {
 			out = append(out, newFinding("quarantine of target "+quarantined[0].Identity.TargetID, Failed,
-				fmt.Sprintf("%s refuses new writes, since %d are in its quarantine", keys[i], len(quarantined)),
-				"make room with `fencerider quarantine retry` or `drop`"))
+				fmt.Sprintf("%s refuses new writes because its quarantine is full (%d writes)", keys[i], len(quarantined)),
+				"free up space with `fencerider quarantine retry` or `fencerider quarantine drop`"))
 		}
 	}
 	return out, err

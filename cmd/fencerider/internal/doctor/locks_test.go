@@ -51,12 +51,12 @@ func TestCheckLocksReportsWhatBlocksALock(t *testing.T) {
 		store oneLock
 		want  []string
 	}{
-		"a write in time":    {oneLock{log: due(leaseclient.KindDocument, time.Hour)}, []string{"none is blocked"}},
+		"a write in time":    {oneLock{log: due(leaseclient.KindDocument, time.Hour)}, []string{"no lock is blocked"}},
 		"a late document":    {oneLock{log: due(leaseclient.KindDocument, -time.Hour)}, []string{"lock of target t", "key has 1", "for CouchDB"}},
 		"a late message":     {oneLock{log: due(leaseclient.KindPublish, -time.Hour)}, []string{"lock of target t", "key has 1", "for RabbitMQ"}},
-		"a corrupt log":      {oneLock{damage: "log: an entry is damaged"}, []string{"lock key warning is corrupt"}},
+		"a corrupt log":      {oneLock{damage: "log: an entry is damaged"}, []string{"lock key warning the lock's data is corrupt"}},
 		"too many locks":     {oneLock{unread: 4}, []string{"not checked only 1 of 5"}},
-		"room in quarantine": {oneLock{aside: 999}, []string{"none is blocked"}},
+		"room in quarantine": {oneLock{aside: 999}, []string{"no lock is blocked"}},
 		"a full quarantine":  {oneLock{aside: 1000}, []string{"quarantine of target t", "key refuses new writes"}},
 	} {
 		found := fmt.Sprint(checkLocks(t.Context(), c.store))

@@ -12,7 +12,7 @@ import (
 const maxRequeuesCheck = "rabbitmq: max_requeues"
 
 const maxRequeuesRemedy = "run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, " +
-	"or remove max_requeues from its rule: docs/dead-letters.md"
+	"or remove max_requeues from the queue's policy rule; see docs/dead-letters.md"
 
 // maxRequeuesNotChecked returns the "not checked" finding to use when the queues with max_requeues
 // can't be inspected. It returns nil if no policy rule sets max_requeues.
@@ -36,13 +36,16 @@ func (h virtualHost) checkMaxRequeues() (out []Finding) {
 		switch {
 		case !q.hasDeadLetterExchange():
 		case h.hasDeadLetterQueue(q):
-			out = append(out, okFinding(maxRequeuesCheck+": "+q.Name, "a job that is given up goes to %s", q.deadLetterRoute()))
+			out = append(out, okFinding(maxRequeuesCheck+": "+q.Name,
+				"jobs that exceed max_requeues are dead-lettered to %s", q.deadLetterRoute()))
 		default:
 			// This isn't necessarily a failure, because an alternate exchange or a plugin can route
 			// messages without a binding.
 			out = append(out, newFinding(maxRequeuesCheck+": "+q.Name, NotChecked,
-				"no queue was found behind "+q.deadLetterRoute()+"; without one, RabbitMQ deletes each job that is given up",
-				"check that a queue takes these dead letters, or remove max_requeues from the rule: docs/dead-letters.md"))
+				"found no queue that stores the messages dead-lettered to "+q.deadLetterRoute()+
+					"; if there is none, RabbitMQ deletes every job that exceeds max_requeues",
+				"check that a queue receives the dead-lettered messages, or remove max_requeues from the policy rule; "+
+					"see docs/dead-letters.md"))
 		}
 	}
 	return out

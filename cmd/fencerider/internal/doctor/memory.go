@@ -14,15 +14,16 @@ func checkMemory(ctx context.Context, store Store) Finding {
 	const check, mib = "lease store: memory", 1 << 20
 	m, err := store.Memory(ctx)
 	if err != nil || m.Limit == 0 {
-		return newFinding(check, NotChecked, "the server does not say how much memory it may use", "set maxmemory")
+		return newFinding(check, NotChecked, "Valkey does not report a memory limit", "set maxmemory in Valkey's configuration")
 	}
 	limit := "maxmemory"
 	if m.Unbounded {
-		limit = "its machine's memory; maxmemory is not set"
+		limit = "the host's total memory; maxmemory is not set"
 	}
 	found := fmt.Sprintf("%.0f %% full: %.1f of %.1f MiB (%s)", 100*m.Share(), float64(m.Used)/mib, float64(m.Limit)/mib, limit)
 	if m.Share() >= nearlyFull {
-		return newFinding(check, Warning, found, "a full store grants no lease and accepts no write: give it more memory, see Sizing in docs/operations.md")
+		return newFinding(check, Warning, found,
+			"give Valkey more memory, because a full lease store refuses all new leases and writes; see Sizing in docs/operations.md")
 	}
 	return okFinding(check, "%s", found)
 }

@@ -73,14 +73,14 @@ func checkDeclared(conn *amqp091.Connection, check string, declare func(*amqp091
 func findingOfDeclaration(check string, err error) Finding {
 	switch code := replyCode(err); {
 	case err == nil, code == amqp091.ResourceLocked: // ResourceLocked: exists, but is exclusive to another connection
-		return okFinding(check, "is there")
+		return okFinding(check, "exists")
 	case code == amqp091.NotFound:
-		return newFinding(check, Warning, "the policy names it, and it does not exist in the virtual host of FENCERIDER_AMQP_URL",
-			"correct the name in the policy, unless a worker declares it later: a rule with a wrong name never applies")
+		return newFinding(check, Warning, "is listed in the policy, but does not exist in the virtual host of FENCERIDER_AMQP_URL",
+			"correct the name in the policy, unless a worker will declare it later; a rule with a misspelled name never matches")
 	case code == amqp091.AccessRefused:
-		return newFinding(check, NotChecked, "the sidecar's user may not ask whether it exists", "")
+		return newFinding(check, NotChecked, "the sidecar's RabbitMQ user lacks permission to check whether this name exists", "")
 	}
-	return newFinding(check, NotChecked, "RabbitMQ has not answered", "")
+	return newFinding(check, NotChecked, "RabbitMQ did not respond", "")
 }
 
 // checkUnfencedDatabases warns about databases that don't exist and that the policy names only in
@@ -92,7 +92,7 @@ func checkUnfencedDatabases(ctx context.Context, o Options) []Finding {
 			continue
 		}
 		if status, _ := databaseStatus(ctx, o.CouchDB, db); status == http.StatusNotFound {
-			out = append(out, newFinding("couchdb: database "+db, Warning, "the policy names it, and it does not exist",
+			out = append(out, newFinding("couchdb: database "+db, Warning, "the database is listed in the policy, but does not exist",
 				"correct the name in the policy, or create the database"))
 		}
 	}

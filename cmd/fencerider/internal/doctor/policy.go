@@ -10,39 +10,43 @@ import (
 
 // NoStarIntelPrefix is the warning for a policy that uses adopt while FENCERIDER_STARINTEL_PREFIX
 // isn't set.
-const NoStarIntelPrefix = "FENCERIDER_STARINTEL_PREFIX is not set: a job gets a second lease beside StarIntel's, " +
-	"and a write that names StarIntel's lease is refused"
+const NoStarIntelPrefix = "FENCERIDER_STARINTEL_PREFIX is not set, so each job gets a separate lease instead of adopting StarIntel's, " +
+	"and writes that carry StarIntel's lease ID are refused"
 
 // checkPolicy reports the writes that the policy allows without a lease, and checks that the
 // running sidecars use the same policy. If doctor has no policy file, it checks the running
 // sidecars before reporting that there is no policy, because they may have been started with
 // --policy.
 func checkPolicy(ctx context.Context, o Options) []Finding {
-	const nameIt = "run doctor with the sidecar's --policy FILE, or set FENCERIDER_POLICY_FILE for both"
+	const nameIt = "run doctor with the sidecar's --policy FILE, or set FENCERIDER_POLICY_FILE for both doctor and the sidecar"
 	inForce, known := policiesInForce(ctx, o.Store)
 	switch {
 	case o.HasPolicy:
 	case len(inForce) > 0:
-		return []Finding{newFinding("policy", NotChecked, "a running sidecar has a policy, but doctor was not given its file", nameIt)}
+		return []Finding{newFinding("policy", NotChecked,
+			"a running sidecar has a policy, but doctor was not given the policy file", nameIt)}
 	case !known:
-		return []Finding{newFinding("policy", NotChecked, "doctor was given no file, and cannot tell whether the sidecars have one", nameIt)}
+		return []Finding{newFinding("policy", NotChecked,
+			"doctor was not given a policy file, and cannot tell whether the sidecars use a policy", nameIt)}
 	default:
-		return []Finding{okFinding("policy", "none: every write needs the sidecar's single lease")}
+		return []Finding{okFinding("policy", "no policy is configured, so every write needs the sidecar's single lease")}
 	}
 	var out []Finding
 	for _, u := range o.Policy.Unprotected() {
-		out = append(out, optionalWarning("policy: "+u, "passes without a lease", "if that is meant, leave it"))
+		out = append(out, optionalWarning("policy: "+u,
+			"is allowed without a lease, so it is not fenced", "no action is needed if this is intentional"))
 	}
 	if len(out) == 0 {
-		out = append(out, okFinding("policy", "everything that it names is fenced"))
+		out = append(out, okFinding("policy", "everything that the policy lists is fenced"))
 	}
 	if adopting := o.Policy.RulesWithAdopt(); adopting != nil && o.StarIntelPrefix == "" {
 		out = append(out, newFinding("policy: adopt in "+strings.Join(adopting, ", "), Warning, NoStarIntelPrefix,
-			"set it to StarIntel's key prefix for every sidecar and command, or remove adopt"))
+			"set FENCERIDER_STARINTEL_PREFIX to StarIntel's key prefix for every sidecar and command, or remove adopt from the policy"))
 	}
 	if len(inForce) > 0 && !slices.Contains(inForce, o.Policy.Digest()) {
-		out = append(out, newFinding("policy in force", NotChecked, "the running sidecars have another policy than this file",
-			"after a change of the file, run `fencerider reload`"))
+		out = append(out, newFinding("policy in force", NotChecked,
+			"the policy that the running sidecars have loaded differs from this file",
+			"if you have changed the policy file, run `fencerider reload`"))
 	}
 	return out
 }

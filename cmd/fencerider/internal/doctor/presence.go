@@ -25,14 +25,18 @@ func checkPresenceQueue(check string, conn *amqp091.Connection) Finding {
 	}
 	switch e, ok := errors.AsType[*amqp091.Error](err); {
 	case err == nil:
-		return okFinding(check, "the empty queue that shows the end of a connection can be declared and kept")
+		return okFinding(check, "the user can declare and consume from a presence queue, which lets sidecars detect closed connections")
 	case !ok || !e.Server:
-		return newFinding(check, NotChecked, "RabbitMQ has not answered", "")
+		return newFinding(check, NotChecked, "RabbitMQ did not respond", "")
 	case declared:
-		return newFinding(check, Warning, `the user may not consume from it, so a policy with "expires" can delete it, and messages can lose their order`,
-			"let the user read queues named ^fencerider\\., as `fencerider setup` does")
+		return newFinding(check, Warning,
+			`the user cannot consume from the presence queue, so a RabbitMQ policy with "expires" could delete the queue, `+
+				`which can reorder messages`,
+			"grant the user read permission on queues matching ^fencerider\\., as `fencerider setup` does")
 	default:
-		return newFinding(check, Warning, "is refused, so a target waits after every broken connection: "+settle.QueueRefusal(uint16(e.Code)),
-			"allow one queue for each connection that publishes; `fencerider setup` grants the permissions")
+		return newFinding(check, Warning,
+			"RabbitMQ refused to declare the presence queue, so keys are blocked for a while after every lost connection: "+
+				settle.QueueRefusal(uint16(e.Code)),
+			"allow one extra queue per publishing connection; `fencerider setup` grants the required permissions")
 	}
 }

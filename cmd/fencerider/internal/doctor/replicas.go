@@ -11,19 +11,25 @@ import (
 // fails.
 func checkReplicas(r leaseclient.Replicas) []Finding {
 	const check = "lease store: replicas"
-	found := fmt.Sprintf("%d in sync, %d needed", r.InSync, r.Needed)
+	found := fmt.Sprintf("replicas in sync: %d, required: %d", r.InSync, r.Needed)
 	switch {
 	case r.Needed == 0 || r.InSync < r.Needed:
 		return nil
 	case r.InSync == r.Needed:
-		return []Finding{newFinding(check, Warning, found+": the loss of one replica, or a failover, stops all work until the node is back",
-			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node: docs/recovery.md#clusters")}
+		return []Finding{newFinding(check, Warning,
+			found+"; losing one replica, or a failover, would stop all work until the node is back",
+			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node; "+
+				"see docs/recovery.md#clusters")}
 	case r.MayNeedMore:
 		return []Finding{newFinding(check, NotChecked,
-			fmt.Sprintf("%d in sync; how many the server's min-replicas-to-write demands is not known, since the store's user cannot read it", r.InSync),
-			fmt.Sprintf("as an administrator, run CONFIG GET min-replicas-to-write: with %d, the loss of one replica stops all work", r.InSync))}
+			fmt.Sprintf("replicas in sync: %d; the required number is unknown, "+
+				"because the sidecar's Valkey user cannot read min-replicas-to-write", r.InSync),
+			fmt.Sprintf("as an administrator, run CONFIG GET min-replicas-to-write; if the value is %d, "+
+				"losing one replica would stop all work", r.InSync))}
 	case r.Partial:
-		return []Finding{newFinding(check, NotChecked, found+" on the nodes that answer; another node does not", "bring the node back, and run doctor again")}
+		return []Finding{newFinding(check, NotChecked,
+			found+" on the nodes that responded, but at least one Valkey node did not respond",
+			"bring the node back online, and run doctor again")}
 	}
 	return []Finding{okFinding(check, "%s", found)}
 }

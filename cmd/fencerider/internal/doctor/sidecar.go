@@ -22,19 +22,20 @@ func checkLocalSidecar(ctx context.Context, o Options) []Finding {
 	}
 	var out []Finding
 	for _, c := range status.Checks {
-		const restart = "a sidecar reads its passwords only at its start: restart it with a login that the server accepts"
+		const restart = "restart the sidecar with credentials that the server accepts; it reads passwords only at startup"
 		byRegistry, byStore := c.State == string(leaseclient.CodeInvalidCredential), strings.HasSuffix(c.State, leaseclient.ErrUser.Error())
 		switch refused := c.State == control.LoginRefused || byRegistry || byStore; {
 		case c.State == control.LockedOut && !c.OK:
 			out = append(out, newFinding("running sidecar: "+c.Name, Failed, "not ready: "+c.State,
-				"stop the process that sends a wrong password; the lockout ends by itself, by default after five minutes"))
+				"stop the process that is sending a wrong password; the lockout expires after five minutes by default"))
 		case refused && c.OK:
 			out = append(out, newFinding("running sidecar: "+c.Name, Warning, c.State, restart))
 		case refused:
 			out = append(out, newFinding("running sidecar: "+c.Name, Failed, "not ready: "+c.State, restart))
 		case !c.OK && slices.Contains([]string{"lease_store", "registry", "couchdb", "rabbitmq"}, c.Name):
 			out = append(out, newFinding("running sidecar: "+c.Name, Warning, "not ready: "+c.State,
-				"if the server passes the checks above, it has just started, or the sidecar has other settings or a replaced server; see the sidecar's log"))
+				"see the sidecar's log; if the server passed the checks above, it may have just started or been replaced, "+
+					"or the sidecar may use different settings than doctor"))
 		}
 	}
 	return out

@@ -10,7 +10,9 @@ func checkStaleAttempts(_ context.Context, o Options) []Finding {
 		return nil
 	}
 	return []Finding{newFinding("lost jobs", NotChecked,
-		"whether a library stops lost jobs, or somebody restarts the worker. With neither, later jobs wait for a lost job "+
-			"until its process has exited, at most for FENCERIDER_JOB_TIMEOUT; a lost job that runs longer can overwrite their results",
-		"nothing with a library; else run the worker under `fencerider exec` or `fencerider follow`, give it the probes, or set lost_job in the policy")}
+		"doctor cannot tell whether a job that loses its lease is stopped, by a client library or a worker restart. "+
+			"If it is not, later jobs wait until its process exits, for at most FENCERIDER_JOB_TIMEOUT; "+
+			"if the stale attempt runs longer, it can overwrite their results",
+		"no action is needed if the worker uses a client library; otherwise, "+
+			"run it under `fencerider exec` or `fencerider follow`, configure its Kubernetes probes, or set lost_job in the policy")}
 }

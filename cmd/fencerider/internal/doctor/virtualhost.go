@@ -51,13 +51,14 @@ func readVirtualHost(ctx context.Context, o Options) (virtualHost, *diagnose.Pro
 	case http.StatusOK:
 	case http.StatusUnauthorized, http.StatusForbidden:
 		return h, &diagnose.Problem{
-			Cause:  "its user has no permissions in the virtual host of FENCERIDER_AMQP_URL",
-			Remedy: `give it empty ones, which are enough to look: rabbitmqctl set_permissions -p VHOST USER '^$' '^$' '^$'`,
+			Cause: "the user has no permissions in the virtual host of FENCERIDER_AMQP_URL",
+			Remedy: `grant the user empty permissions, which are enough to list queues: ` +
+				`rabbitmqctl set_permissions -p VHOST USER '^$' '^$' '^$'`,
 		}
 	case http.StatusNotFound:
 		return h, &diagnose.Problem{
-			Cause:  "it does not know the virtual host of FENCERIDER_AMQP_URL",
-			Remedy: "check the path of that URL, and that --rabbitmq-management-url names the same broker",
+			Cause:  "the virtual host of FENCERIDER_AMQP_URL was not found",
+			Remedy: "check the virtual host in FENCERIDER_AMQP_URL, and that --rabbitmq-management-url points to the same broker",
 		}
 	default:
 		return h, &diagnose.Problem{Cause: describeFailure(err, status), Remedy: "check --rabbitmq-management-url"}

@@ -60,7 +60,7 @@ func TestDeadLetterQueueIsCountedAndNeedsNoDeadLetterExchange(t *testing.T) {
 		chained = `{"source":"dlx","destination":"next","destination_type":"exchange"},` +
 			`{"source":"next","destination":"dlx","destination_type":"exchange"},{"source":"next","destination":"jobs.dlq","destination_type":"queue"}`
 
-		counted, needsThem = "jobs.dlq=warning: 3 wait", "jobs.dlq=warning: the queue has no dead-letter exchange.*"
+		counted, needsThem = "jobs.dlq=warning: 3 messages", "jobs.dlq=warning: the queue has no dead-letter exchange.*"
 	)
 	for name, c := range map[string]struct{ queues, bindings, want string }{
 		"behind an exchange":     {toExchange + dlq, bound, counted},
@@ -69,7 +69,7 @@ func TestDeadLetterQueueIsCountedAndNeedsNoDeadLetterExchange(t *testing.T) {
 		"beside another program": {byKey + dlq + `,{"name":"other.dlq","messages":9}`, bound + foreign, counted},
 		"behind a pattern":       {byKey + dlq + `,{"name":"other.dlq","messages":9}`, strings.Replace(bound, `"a"`, `"#"`, 1) + foreign, counted},
 		"its own dead letters":   {`{"name":"jobs.dlq","messages":3,"arguments":{"x-dead-letter-exchange":"dlx"}}` + "," + toExchange, bound, ""},
-		"empty":                  {toExchange + `,{"name":"jobs.dlq","messages":0}`, bound, "jobs.dlq=ok: 0 wait"},
+		"empty":                  {toExchange + `,{"name":"jobs.dlq","messages":0}`, bound, "jobs.dlq=ok: 0 messages"},
 		"without statistics":     {toExchange + `,{"name":"jobs.dlq","messages":""}`, bound, "jobs.dlq=not checked: .*"},
 		"a delay before a retry": {toExchange + `,{"name":"jobs.dlq","messages":3,"arguments":{"x-message-ttl":5}}`, bound, ""},
 		"not bound":              {toExchange + dlq, "", needsThem},
@@ -108,21 +108,21 @@ func TestWithoutBindingsOnlyConsumedQueuesGetDeadLetterWarning(t *testing.T) {
 func TestDeadLettersComeWithTheCommandThatListsThem(t *testing.T) {
 	for jobs, command := range map[string]string{
 		"jobs.a":     "`fencerider dead-letters list jobs.a`",
-		"jobs.a; ls": "`fencerider dead-letters list` for their queue",
+		"jobs.a; ls": "`fencerider dead-letters list` for the job queue",
 	} {
 		o := managedBroker(t, `[{"name":"`+jobs+`","arguments":{"x-dead-letter-exchange":"d"}},{"name":"`+jobs+`.dead","messages":1}]`, "[]")
 
 		found := checkDeadLetters(t.Context(), o)
 
 		require.Len(t, found, 1)
-		assert.Equal(t, "1 waits", found[0].Found)
+		assert.Equal(t, "1 message", found[0].Found)
 		assert.Contains(t, found[0].Do, command)
 		assert.Equal(t, OK, Worst(found), "the verdict of a strict check")
 	}
 }
 
 func TestMissingPermissionsAreNotBlamedOnATag(t *testing.T) {
-	for path, remedy := range map[string]string{"/": "set_permissions", "/other": "the path of that URL"} {
+	for path, remedy := range map[string]string{"/": "set_permissions", "/other": "check the virtual host in"} {
 		o := managedBroker(t, "", "")
 		o.AMQP.Path = path
 
@@ -162,7 +162,7 @@ func TestOwnDeadLettersAreCountedAtASharedExchange(t *testing.T) {
 		`[{"source":"dlx","destination":"billing.dlq","destination_type":"queue","routing_key":"billing"},
 		{"source":"dlx","destination":"own.dlq","destination_type":"queue","routing_key":"jobs.a"}]`)
 
-	assert.Equal(t, "own.dlq=warning: 2 wait", summarize(checkDeadLetters(t.Context(), o)))
+	assert.Equal(t, "own.dlq=warning: 2 messages", summarize(checkDeadLetters(t.Context(), o)))
 }
 
 func TestTenThousandQueuesAreChecked(t *testing.T) {
@@ -171,5 +171,5 @@ func TestTenThousandQueuesAreChecked(t *testing.T) {
 	o := managedBroker(t, "["+others+`{"name":"jobs.a","arguments":{"x-dead-letter-exchange":"dlx"}},{"name":"jobs.dlq","messages":3}]`,
 		"["+bindings+`{"source":"dlx","destination":"jobs.dlq","destination_type":"queue"}]`)
 
-	assert.Equal(t, "jobs.dlq=warning: 3 wait", summarize(checkDeadLetters(t.Context(), o)))
+	assert.Equal(t, "jobs.dlq=warning: 3 messages", summarize(checkDeadLetters(t.Context(), o)))
 }
