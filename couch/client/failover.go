@@ -9,15 +9,17 @@ import (
 )
 
 const (
-	// probeAfter is how long a request waits for its response before its node is probed.
+	// probeAfter is how long a request may wait for a response before the transport checks whether
+	// its CouchDB node is still alive.
 	probeAfter = time.Second
-	// probeTimeout is how long a node has to respond to a probe.
+	// probeTimeout is how long a CouchDB node has to answer a liveness probe.
 	probeTimeout = 3 * time.Second
 )
 
-// failOverIfUnresponsive moves to another node if the current one does not respond and the other one does. The kernel of a
-// frozen node still accepts connections, and those to a lost machine stay open, so no dial fails. The connections to
-// the silent node are closed, which ends the requests that wait there.
+// failOverIfUnresponsive switches to another CouchDB node if the current node fails a probe and the
+// other node passes. Dial errors can't detect this case: a frozen node's kernel still accepts
+// connections, and existing connections to a lost machine remain open. After a switch, all
+// connections to the old node are closed, which fails the requests that are waiting on them.
 func (t *Transport) failOverIfUnresponsive(server url.URL) {
 	if !t.probing.CompareAndSwap(false, true) {
 		return
@@ -31,7 +33,8 @@ func (t *Transport) failOverIfUnresponsive(server url.URL) {
 	}
 }
 
-// probeNode reports whether a node sends any response to a request without credentials, on a new connection.
+// probeNode reports whether a CouchDB node responds, with any status, to an unauthenticated HEAD
+// request on a new connection.
 func (t *Transport) probeNode(server url.URL, node string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()

@@ -16,37 +16,41 @@ import (
 
 // Size limits of a response, in bytes.
 const (
-	// MaxShortResponse is enough for everything but documents.
+	// MaxShortResponse is the size limit for responses that contain no documents.
 	MaxShortResponse = 1 << 20
-	// MaxResponse bounds documents that are held in memory.
+	// MaxResponse is the size limit for responses with documents that are read into memory.
 	MaxResponse = 64 << 20
 )
 
-// Kivik is kivik's client, made safe for every name of a database.
+// Kivik wraps the kivik CouchDB client so that it can safely be called with any database name.
 type Kivik struct{ *kivik.Client }
 
-// DB returns a database. kivik reads a name with a colon as a URL, and then asks for another path or panics. CouchDB allows
-// neither a colon nor a percent sign, so it refuses the escaped name as it would the given one.
+// DB returns a handle for the named database. Colons are escaped, because kivik would parse such a
+// name as a URL and then request the wrong path or panic. CouchDB allows neither colons nor percent
+// signs in database names, so it refuses the escaped name just as it would the original.
 func (k Kivik) DB(name string) *kivik.DB { return k.Client.DB(strings.ReplaceAll(name, ":", "%3A")) }
 
-// Kivik returns a client for the sidecar's own requests, which reads at most maxResponse bytes of a response. It needs no
-// closing.
+// Kivik returns a kivik client for the sidecar's own requests. It reads at most maxResponse bytes
+// of each response, and doesn't need to be closed.
 func (c Couch) Kivik(maxResponse int64) Kivik {
 	option := couchdb.OptionHTTPClient(&http.Client{Transport: kivikTransport{c, maxResponse}})
-	k, _ := kivik.New("couch", c.root(), option, couchdb.OptionNoRequestCompression()) // only a malformed URL fails
+	k, _ := kivik.New("couch", c.root(), option, couchdb.OptionNoRequestCompression()) // fails only for a malformed URL
 	return Kivik{k}
 }
 
-// GetJSON reads an endpoint for which kivik has no method. The path is escaped.
+// GetJSON sends a GET request to an endpoint that kivik has no method for, and decodes the JSON
+// response. path must already be escaped.
 func (c Couch) GetJSON(ctx context.Context, path string, into any) error {
-	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxShortResponse}}, c.root(), kivik.Params(nil)) // as in Kivik
+	// fails only for a malformed URL
+	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxShortResponse}}, c.root(), kivik.Params(nil))
 	return k.DoJSON(ctx, http.MethodGet, path, nil, into)
 }
 
-// DoJSON sends a request for which kivik has no method, and reads at most [MaxResponse] bytes. The path is escaped. body and
-// into may be nil.
+// DoJSON sends a JSON request that kivik has no method for, and decodes at most [MaxResponse] bytes
+// of the response. path must already be escaped. body and into may be nil.
 func (c Couch) DoJSON(ctx context.Context, method, path string, body, into any) error {
-	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxResponse}}, c.root(), kivik.Params(nil)) // as in Kivik
+	// fails only for a malformed URL
+	k, _ := chttp.New(&http.Client{Transport: kivikTransport{c, MaxResponse}}, c.root(), kivik.Params(nil))
 	options := &chttp.Options{NoGzip: true}
 	if body != nil {
 		options.GetBody = chttp.BodyEncoder(body)
@@ -58,13 +62,14 @@ func (c Couch) DoJSON(ctx context.Context, method, path string, body, into any) 
 	return err
 }
 
-// root returns the URL without path and credentials. Below a path, kivik would unescape the slash in the name of a database.
+// root returns the server's URL without its path or credentials. The path is added later by
+// kivikTransport, because with a base path kivik would unescape slashes in database names.
 func (c Couch) root() string {
 	return (&url.URL{Scheme: c.URL.Scheme, Host: c.URL.Host, Path: "/"}).String()
 }
 
-// StatusAndReason returns the status and the reason of the response that caused an error of kivik. The status is zero if the
-// server has not responded; [kivik.HTTPStatus] would invent one.
+// StatusAndReason extracts CouchDB's HTTP status and error reason from a kivik error. The status is
+// zero if the server didn't respond, whereas [kivik.HTTPStatus] would make one up.
 func StatusAndReason(err error) (status int, reason string) {
 	if e, ok := errors.AsType[*chttp.HTTPError](err); ok {
 		return e.HTTPStatus(), e.Reason
@@ -72,8 +77,8 @@ func StatusAndReason(err error) (status int, reason string) {
 	return 0, ""
 }
 
-// Ping returns an error unless the server responds with a status below 500. It sends no credentials, since CouchDB locks
-// out a user whose login fails often.
+// Ping returns an error unless the server responds with a status below 500. It sends no
+// credentials, because repeated pings with a wrong password would make CouchDB lock the user out.
 func (c Couch) Ping(ctx context.Context) error {
 	c.URL = c.withPath("", "")
 	_, err := c.Kivik(MaxShortResponse).Ping(ctx)
@@ -83,7 +88,8 @@ func (c Couch) Ping(ctx context.Context) error {
 	return err
 }
 
-// kivikTransport adds the server's path and the login to the requests of kivik, and limits the size of the responses.
+// kivikTransport adds the server's base path and the sidecar's credentials to kivik's requests, and
+// limits the size of the responses.
 type kivikTransport struct {
 	Couch
 	maxResponse int64
@@ -93,7 +99,8 @@ type kivikTransport struct {
 func (t kivikTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	if r.Body != nil {
-		// kivik sends bodies in chunks, which takes CouchDB 20 % longer.
+		// Buffer the body and send a Content-Length. kivik would use chunked encoding, which takes
+		// CouchDB 20% longer to process.
 		body, err := io.ReadAll(r.Body)
 		_ = r.Body.Close()
 		if err != nil {
@@ -103,7 +110,7 @@ func (t kivikTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.GetBody = func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
 	}
 	if redirect := r.Response; redirect == nil {
-		// CouchDB reads a plus sign in a path as a space.
+		// Escape plus signs, which CouchDB would read as spaces in a path.
 		r.URL = t.withPath(strings.ReplaceAll(r.URL.EscapedPath(), "+", "%2B"), r.URL.RawQuery)
 	} else if redirect.Request.Method != r.Method {
 		return nil, errors.New("the server redirects a write to a read")

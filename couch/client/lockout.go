@@ -10,36 +10,42 @@ import (
 	"golang.org/x/sync/singleflight"
 )
 
-// The pauses after the first, the second and each further wrong password. By default, CouchDB locks a user out after five wrong
-// passwords from one address within five minutes. These pauses allow four in the first five minutes, and two in any later five.
-// The first pause is short, since the user may be created a moment after the sidecar has started. At a CouchDB that cannot lock
-// users out, every pause is the first one.
+// These are the delays after the first, second and each later attempt to log in with a wrong
+// password. By default, CouchDB locks a user out after five wrong passwords from one address within
+// five minutes. The delays allow four attempts in the first five minutes, and two in any later five
+// minutes.
+//
+// The first delay is short because the user may be created just after the sidecar starts. If the
+// CouchDB version has no lockout, firstBackoff is always used.
 const (
 	firstBackoff  = 3 * time.Second
 	secondBackoff = 30 * time.Second
 	maxBackoff    = 160 * time.Second
 )
 
-// loginTimeout bounds one try of a login.
+// loginTimeout is the timeout for one attempt to log in to CouchDB.
 const loginTimeout = 10 * time.Second
 
-// LoginThrottle keeps a process with a wrong password from locking out other processes of the same user and address.
+// LoginThrottle rate-limits failed CouchDB logins. Without it, a process with a wrong password
+// would trigger a lockout that also affects other processes with the same user and address.
 //
-// Until CouchDB has accepted a login, requests with that login wait for one shared try. During the pause after a refusal they are
-// not sent, and get a copy of the refusal. Nothing limits the requests that are under way when a password changes, and each
-// process counts only its own tries.
+// Until CouchDB has accepted a set of credentials, all requests that use them wait for one shared
+// login attempt. During the backoff after a failed login, requests aren't sent, and receive a copy
+// of CouchDB's error response instead. The throttle can't stop requests that are already in flight
+// when a password changes, and each process counts only its own attempts.
 //
-// The zero value is ready, and safe for concurrent use.
+// The zero value is ready to use and safe for concurrent use.
 type LoginThrottle struct {
 	mu       sync.Mutex
 	accounts map[accountName]*account
 }
 
-// accountName identifies a login at one server.
+// accountName identifies one set of credentials on one CouchDB server.
 type accountName struct{ host, authorization string }
 
-// Wrap returns a client that shares its tries with the other clients of the same server and credentials. Requests with other
-// credentials pass unchanged.
+// Wrap returns a copy of c whose logins are throttled together with those of all other wrapped
+// clients that have the same server and credentials. Requests that carry different credentials
+// aren't throttled.
 func (l *LoginThrottle) Wrap(c Couch) Couch {
 	if c.URL == nil || c.URL.User == nil {
 		return c
@@ -57,7 +63,8 @@ func (l *LoginThrottle) Wrap(c Couch) Couch {
 	return c
 }
 
-// throttledTransport is the transport of [LoginThrottle.Wrap].
+// throttledTransport is the transport that [LoginThrottle.Wrap] installs. It holds back requests
+// while CouchDB is refusing the account's credentials.
 type throttledTransport struct {
 	server  Couch
 	account *account
@@ -65,7 +72,8 @@ type throttledTransport struct {
 
 // RoundTrip implements [http.RoundTripper].
 func (t throttledTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	// CouchDB prefers a worker's cookie to the password.
+	// Don't throttle requests that authenticate differently. That includes requests with a worker's
+	// cookie, which CouchDB checks in preference to the password.
 	if r.Header.Get("Authorization") != t.account.authorization || r.Header.Get("Cookie") != "" {
 		return t.server.Transport.RoundTrip(r)
 	}
@@ -82,7 +90,8 @@ func (t throttledTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return refused.responseTo(r), nil
 }
 
-// send sends a request, and starts a pause if CouchDB refuses its login.
+// send forwards a request, and starts a backoff period if CouchDB refuses the request's
+// credentials.
 func (t throttledTransport) send(r *http.Request) (*http.Response, error) {
 	res, err := t.server.Transport.RoundTrip(r)
 	if err != nil {
@@ -97,27 +106,30 @@ func (t throttledTransport) send(r *http.Request) (*http.Response, error) {
 	return refused.responseTo(r), nil
 }
 
-// account is what a process knows of one login.
+// account tracks whether CouchDB accepts one set of credentials, and when this process may next try
+// them.
 type account struct {
 	accountName
 	tries singleflight.Group
 
 	mu sync.Mutex
-	// accepted and refused are the latest result. Neither is set before the first result.
+	// accepted and refused hold the result of the latest login. Both are unset until the first
+	// result is known.
 	accepted bool
 	refused  *refusedLogin
-	// failures counts the wrong passwords since the login was last accepted.
+	// failures counts how often CouchDB has refused the password since it last accepted it.
 	failures int
 	nextTry  time.Time
 }
 
-// await returns the refusal that applies, or nil. If a try is due, await waits for its result.
+// await returns CouchDB's latest refusal of the credentials, or nil if requests may be sent. If a
+// login attempt is due, await first starts or joins that attempt and waits for its result.
 func (a *account) await(ctx context.Context, server Couch) (*refusedLogin, error) {
 	refused, due := a.state()
 	if !due {
 		return refused, nil
 	}
-	// loginTimeout ends the goroutine of the try.
+	// The goroutine that DoChan starts can outlive ctx, but it exits within loginTimeout.
 	tried := a.tries.DoChan("", func() (any, error) { return nil, a.tryLogin(server) })
 	select {
 	case result := <-tried:
@@ -134,11 +146,12 @@ func (a *account) state() (refused *refusedLogin, due bool) {
 	return a.refused, !a.accepted && !time.Now().Before(a.nextTry)
 }
 
-// tryLogin logs in once. It returns an error only if the server cannot be reached.
+// tryLogin makes one login attempt and records the result. It returns an error only if the server
+// can't be reached.
 func (a *account) tryLogin(server Couch) error {
 	earlier, due := a.state()
 	if !due {
-		return nil // another try has just ended
+		return nil // another attempt has just finished
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), loginTimeout)
 	defer cancel()
@@ -155,7 +168,7 @@ func (a *account) tryLogin(server Couch) error {
 	case err == nil && status < http.StatusInternalServerError:
 		a.recordAccepted()
 	case earlier != nil:
-		a.recordRefusal(earlier, 1) // CouchDB may have counted this try
+		a.recordRefusal(earlier, 1) // the result is unclear, but CouchDB may have counted a failure
 	}
 	return nil
 }
@@ -166,11 +179,13 @@ func (a *account) recordAccepted() {
 	a.accepted, a.refused, a.failures = true, nil, 0
 }
 
-// recordRefusal counts refused requests, and starts a pause unless one is running.
+// recordRefusal records that CouchDB refused the credentials on the given number of requests. It
+// starts a backoff period unless one is already running.
 func (a *account) recordRefusal(refused *refusedLogin, requests int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	// During a lockout CouchDB checks no password, so it counts no try.
+	// Only a 401 counts as a failed attempt. During a lockout (403), CouchDB doesn't check the
+	// password at all.
 	counted := refused.status == http.StatusUnauthorized
 	if counted {
 		a.failures += requests

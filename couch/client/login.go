@@ -12,27 +12,32 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// The reasons with which CouchDB refuses a login.
+// The "reason" texts that CouchDB sends when it refuses credentials.
 const (
-	// WrongPassword comes with the status 401, also for an unknown user.
+	// WrongPassword is the reason that CouchDB sends with status 401 for a wrong password or an
+	// unknown user.
 	WrongPassword = "Name or password is incorrect."
-	// LockedOut comes with the status 403. From version 3.4 on, CouchDB sends it after too many wrong passwords.
+	// LockedOut is the reason that CouchDB 3.4 and later send with status 403 after too many wrong
+	// passwords.
 	LockedOut = "Account is temporarily locked due to multiple authentication failures"
 )
 
-// maxRefusal bounds the body of a refused login, in bytes.
+// maxRefusal is how many bytes of a response body are read to recognize an authentication failure.
 const maxRefusal = 512
 
-// ErrLockedOut says that CouchDB refuses the user, whatever its password is.
+// ErrLockedOut indicates that CouchDB has temporarily locked the user out, and refuses even the
+// correct password.
 var ErrLockedOut = errors.New("CouchDB has locked the user out")
 
-// IsLockout reports whether an error of kivik or of [Couch.TryLogin] is CouchDB's lockout.
+// IsLockout reports whether an error from kivik or [Couch.TryLogin] means that CouchDB has locked
+// the user out.
 func IsLockout(err error) bool {
 	status, reason := StatusAndReason(err)
 	return errors.Is(err, ErrLockedOut) || status == http.StatusForbidden && reason == LockedOut
 }
 
-// TryLogin reports whether CouchDB refuses the credentials of the URL. A lockout is a refusal with [ErrLockedOut].
+// TryLogin logs in with the credentials in the client's URL and reports whether CouchDB refused
+// them. If the user is locked out, it returns true and [ErrLockedOut].
 func (c Couch) TryLogin(ctx context.Context) (refused bool, err error) {
 	_, err = c.Kivik(MaxShortResponse).Session(ctx)
 	status, _ := StatusAndReason(err)
@@ -45,17 +50,20 @@ func (c Couch) TryLogin(ctx context.Context) (refused bool, err error) {
 	return status == http.StatusUnauthorized, nil
 }
 
-// RefusesLogin reports whether the response to a request with the credentials of the URL refuses those credentials. The
-// response's body can still be read afterwards.
+// RefusesLogin reports whether res shows that CouchDB refused the credentials in the client's URL,
+// which r must have used. The response body can still be read afterward.
 func (c Couch) RefusesLogin(r *http.Request, res *http.Response) bool {
 	refused, _ := c.refusalOf(r, res)
 	return refused != nil
 }
 
-// refusalOf returns the refused login behind a response, or nil, and how many requests CouchDB has refused.
+// refusalOf returns the authentication failure that res represents, or nil if the credentials
+// weren't the problem. It also returns how many requests CouchDB refused, including any that
+// refusalOf sent itself.
 //
-// A validation function can throw the very words of a refused login, and the response to HEAD has no words. In these cases a
-// request for the session decides.
+// Some responses are ambiguous: a validation function can throw the same text as an authentication
+// failure, and a HEAD response has no body. In those cases, refusalOf checks the credentials with a
+// request to /_session.
 func (c Couch) refusalOf(r *http.Request, res *http.Response) (refused *refusedLogin, requests int) {
 	if known, ok := res.Body.(cachedRefusalBody); ok {
 		return known.refusal, 0
@@ -75,7 +83,8 @@ func (c Couch) refusalOf(r *http.Request, res *http.Response) (refused *refusedL
 	return refused, 1
 }
 
-// fetchSession logs in once.
+// fetchSession tests the client's credentials with a single GET /_session. refused is non-nil if
+// CouchDB refused them.
 func (c Couch) fetchSession(ctx context.Context) (status int, refused *refusedLogin, err error) {
 	session := request.Target{Segments: []string{"_session"}}
 	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, session, c.AuthHeader(), nil, 0))
@@ -83,17 +92,17 @@ func (c Couch) fetchSession(ctx context.Context) (status int, refused *refusedLo
 		return 0, nil, err
 	}
 	refused = readRefusal(res)
-	_, _ = io.CopyN(io.Discard, res.Body, MaxShortResponse) // an unread body would cost the connection
+	_, _ = io.CopyN(io.Discard, res.Body, MaxShortResponse) // drain the body so that the connection can be reused
 	_ = res.Body.Close()
 	return res.StatusCode, refused, nil
 }
 
-// refusedLogin is a response of CouchDB that refuses a login.
+// refusedLogin is a saved CouchDB response that reports a wrong password or a lockout.
 type refusedLogin struct {
 	status int
 	header http.Header
 	body   []byte
-	// version is the server's; empty if unknown.
+	// version is the CouchDB version of the server, or "" if it is unknown.
 	version string
 }
 
@@ -101,12 +110,13 @@ func deniesAccess(res *http.Response) bool {
 	return res.StatusCode == http.StatusUnauthorized || res.StatusCode == http.StatusForbidden
 }
 
-// readRefusal returns nil unless a response has the status and the reason of a refused login. It rewinds the body.
+// readRefusal returns a copy of res if its status and reason indicate a wrong password or a
+// lockout, and nil otherwise. It restores res.Body so that the caller can read it from the start.
 func readRefusal(res *http.Response) *refusedLogin {
 	if !deniesAccess(res) {
 		return nil
 	}
-	start, _ := io.ReadAll(io.LimitReader(res.Body, maxRefusal)) // the next reader gets the error again
+	start, _ := io.ReadAll(io.LimitReader(res.Body, maxRefusal)) // a read error recurs for the next reader
 	res.Body = struct {
 		io.Reader
 		io.Closer
@@ -123,13 +133,15 @@ func readRefusal(res *http.Response) *refusedLogin {
 	return &refusedLogin{res.StatusCode, res.Header.Clone(), start, versionIn(res.Header)}
 }
 
-// cachedRefusalBody marks a response that is known to refuse the login.
+// cachedRefusalBody is the body of a response that was built from a saved authentication failure.
+// Its type lets refusalOf recognize the response without checking or counting it again.
 type cachedRefusalBody struct {
 	io.ReadCloser
 	refusal *refusedLogin
 }
 
-// responseTo repeats the refusal for a request.
+// responseTo builds a response to r from the saved authentication failure, without contacting
+// CouchDB.
 func (l *refusedLogin) responseTo(r *http.Request) *http.Response {
 	body := l.body
 	if r.Method == http.MethodHead {

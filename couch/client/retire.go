@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// asCheckedConn returns the [checkedConn] below a connection of the HTTP library.
+// asCheckedConn returns the [checkedConn] underneath a connection from net/http, unwrapping TLS if
+// necessary.
 func asCheckedConn(c net.Conn) *checkedConn {
 	if secure, ok := c.(*tls.Conn); ok {
 		c = secure.NetConn()
@@ -17,20 +18,22 @@ func asCheckedConn(c net.Conn) *checkedConn {
 	return c.(*checkedConn) // [Transport.dial] opens every connection
 }
 
-// unsafeToReuse reports whether CouchDB may close the connection after a response, or send a second response,
-// without announcing it. The next request, which may be another client's, would fail or read the wrong response.
+// unsafeToReuse reports whether the connection must not be reused after res, because CouchDB may
+// close it without notice or send a second response on it. The next request, possibly from a
+// different client, would then fail or read the wrong response.
 func unsafeToReuse(res *http.Response) bool {
 	r := res.Request
 	// CouchDB stops reading a multipart body at the closing boundary, and parses the remaining bytes as a request.
 	if strings.HasPrefix(r.Header.Get("Content-Type"), "multipart/") {
 		return true
 	}
-	// CouchDB crashes after a list function that has sent nothing. It also sends a function's body after the status 204.
+	// CouchDB's request handler crashes after a list function that produced no output. CouchDB also
+	// sends a design function's body even after status 204.
 	if res.Body == http.NoBody && callsDesignFunction(r.URL.EscapedPath()) {
 		return true
 	}
-	// CouchDB can fail in the middle of a list, as for an illegal id among the keys of _all_docs. It then sends the
-	// error, followed by the rest of the list.
+	// CouchDB can fail partway through a listing, for example on an illegal ID among the keys of
+	// _all_docs. It then sends an error response, followed by the rest of the listing.
 	failed := res.StatusCode == http.StatusBadRequest || res.StatusCode == http.StatusInternalServerError
 	mayList := r.Method == http.MethodGet || r.Method == http.MethodHead || r.Method == http.MethodPost
 	return failed && mayList
@@ -48,7 +51,8 @@ func callsDesignFunction(path string) bool {
 	return false
 }
 
-// retire closes the connection when its response has been read, and lets no further request begin on it.
+// retire prevents new requests from starting on the connection, and closes it once the body of res
+// has been closed.
 func (c *checkedConn) retire(res *http.Response) {
 	c.retired.Store(true)
 	if res.Body == http.NoBody {
@@ -58,7 +62,8 @@ func (c *checkedConn) retire(res *http.Response) {
 	res.Body = connClosingBody{res.Body, c}
 }
 
-// connClosingBody is the body of the last response on a connection.
+// connClosingBody is a response body that closes its connection when the body is closed, so that
+// the connection isn't reused.
 type connClosingBody struct {
 	io.ReadCloser
 	conn net.Conn
@@ -67,6 +72,6 @@ type connClosingBody struct {
 // Close implements [io.Closer].
 func (b connClosingBody) Close() error {
 	err := b.ReadCloser.Close()
-	_ = b.conn.Close() // the library may have closed it
+	_ = b.conn.Close() // net/http may already have closed it
 	return err
 }

@@ -19,63 +19,70 @@ import (
 
 // Options configure a [Transport].
 type Options struct {
-	// Hosts are the nodes of a cluster, "host:port", the preferred one first; empty means
-	// the host of each request.
+	// Hosts lists the nodes of a cluster as "host:port", in order of preference. If it is empty,
+	// each request goes to the host in its URL.
 	Hosts []string
-	// TLS is used for https; nil means the authorities of the system.
+	// TLS is the configuration for https connections. If it is nil, the system's certificate
+	// authorities are used.
 	TLS *tls.Config
-	// Lifetime is how long connections are used for new requests; zero means no bound.
-	// Behind a name that points to another server after a failover, requests follow the
-	// name within this time.
+	// Lifetime is how long a connection is used for new requests. Zero means no limit. If a
+	// failover points the host name at a different server, requests move to that server within this
+	// time.
 	Lifetime time.Duration
-	// MaxConns bounds the connections that new requests use; zero means no bound.
+	// MaxConns is the maximum number of connections available to new requests. Zero means no limit.
 	MaxConns int
 }
 
-// Transport carries the HTTP requests to one upstream. Health checks and writes must share it: if they reached
-// different servers, the checks would hide a failover. It is safe for concurrent use; close it when done.
+// Transport sends HTTP requests to one CouchDB server or cluster. Health checks and writes must use
+// the same Transport, because the checks would hide a failover if they reached a different server.
+// It is safe for concurrent use. Close its idle connections when done.
 //
-// Transport does not decompress responses, since that would change attachments that are stored compressed. It sets no
-// timeout on a response, since a feed can last for ever.
+// Transport doesn't decompress responses, because that would alter attachments that are stored
+// compressed. It sets no response timeout, because a changes feed can stay open indefinitely.
 type Transport struct {
 	opts  Options
 	nodes *nodes.Nodes
 	now   func() time.Time
-	// probing is set while the nodes are probed.
+	// probing is set while a liveness probe of the nodes is running, so that only one runs at a
+	// time.
 	probing atomic.Bool
 
 	mu sync.Mutex
-	// nodeCtx is the context of the connections to the current node. cancelNode cancels it, which closes these connections.
+	// nodeCtx controls the lifetime of all connections to the current node. Calling cancelNode
+	// closes those connections.
 	nodeCtx    context.Context
 	cancelNode context.CancelFunc
-	// current is the pool for new requests, and started is when it was created. previous only finishes its running
-	// requests.
+	// current is the connection pool for new requests, and started is when it was created. previous
+	// is the pool that it replaced, which only finishes its in-flight requests.
 	current, previous *http.Transport
 	started           time.Time
 }
 
-// NewTransport returns a transport. It does not connect.
+// NewTransport returns a Transport with the given options. It doesn't connect until the first
+// request.
 func NewTransport(o Options) *Transport {
 	t := &Transport{opts: o, nodes: nodes.New(o.Hosts...), now: time.Now}
 	t.nodeCtx, t.cancelNode = context.WithCancel(context.Background())
 	return t
 }
 
-// NotSentError wraps the error of a request of which nothing was sent.
+// NotSentError wraps the error of a request that failed before any of it was sent, so the server
+// can't have acted on it.
 type NotSentError struct{ Err error }
 
 // Error implements the error interface.
 func (e *NotSentError) Error() string { return e.Err.Error() }
 
-// Unwrap returns the cause.
+// Unwrap returns the error that prevented the request from being sent.
 func (e *NotSentError) Unwrap() error { return e.Err }
 
-// RoundTrip implements [http.RoundTripper]. The error is a [*NotSentError] if nothing of the request has reached the
-// server.
+// RoundTrip implements [http.RoundTripper]. It returns a [*NotSentError] if no part of the request
+// reached the server.
 //
-// If the server has closed a reused connection, the request is retried on another one if nothing of it was sent, or if
-// it only reads. A request with a body needs GetBody for that. As with [http.Transport], an empty list as
-// Idempotency-Key marks a POST that only reads.
+// If a reused connection turns out to be closed, the request is retried on another connection,
+// provided that nothing was sent or the request is read-only. A request with a body is retried only
+// if it has GetBody. As with [http.Transport], setting the Idempotency-Key header to an empty list
+// marks a POST as safe to retry.
 func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	for {
 		res, err := t.try(r)
@@ -96,13 +103,15 @@ func (t *Transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 }
 
-// reusedConnError is the failure of a connection that had served other requests.
+// reusedConnError marks a failure on a keep-alive connection that had already served other
+// requests. RoundTrip may retry after such a failure.
 type reusedConnError struct{ err error }
 
 // Error implements the error interface.
 func (e *reusedConnError) Error() string { return e.err.Error() }
 
-// isRetryable reports whether a failed request is safe to send again, and its body can be read again.
+// isRetryable reports whether a failed request can safely be resent. It must be idempotent or not
+// have been sent at all, and its body must be rewindable.
 func isRetryable(r *http.Request, err error) bool {
 	_, notSent := errors.AsType[*NotSentError](err)
 	_, idempotent := r.Header["Idempotency-Key"]
@@ -111,13 +120,15 @@ func isRetryable(r *http.Request, err error) bool {
 	return (notSent || reads) && rewinds
 }
 
-// try calls the HTTP library once. The library may retry by itself.
+// try sends the request through net/http once, although net/http may retry internally. It wraps
+// errors to show whether anything was sent and whether the connection was reused.
 func (t *Transport) try(r *http.Request) (*http.Response, error) {
 	if len(t.opts.Hosts) > 1 {
 		server := url.URL{Scheme: r.URL.Scheme, Host: r.URL.Host, Path: "/"}
 		defer time.AfterFunc(probeAfter, func() { t.failOverIfUnresponsive(server) }).Stop()
 	}
-	// The library calls both hooks on this goroutine, once for each of its own attempts.
+	// net/http calls both trace hooks on this goroutine, once per internal attempt, so these
+	// variables need no lock.
 	var conn *checkedConn
 	var reused bool
 	release := func() {
@@ -154,14 +165,14 @@ func (t *Transport) try(r *http.Request) (*http.Response, error) {
 	return nil, err
 }
 
-// CutAtQuote cuts a message of the HTTP library at its first quotation mark. The library quotes the malformed parts of a
-// response, and responses must not reach the log.
+// CutAtQuote truncates a net/http error message at its first quotation mark. net/http quotes the
+// malformed parts of a response, and response content must not appear in logs.
 func CutAtQuote(text string) string {
 	before, _, _ := strings.Cut(text, `"`)
 	return strings.TrimSpace(before)
 }
 
-// redactedError is an error whose text was cut.
+// redactedError is an error whose message has been truncated to remove quoted response content.
 type redactedError struct {
 	text string
 	err  error
@@ -170,11 +181,11 @@ type redactedError struct {
 // Error implements the error interface.
 func (e *redactedError) Error() string { return e.text }
 
-// Unwrap returns the whole error.
+// Unwrap returns the original error, with its full message.
 func (e *redactedError) Unwrap() error { return e.err }
 
-// redactError removes quoted parts of a response from an error. Certificate errors stay whole, since they quote no
-// response.
+// redactError removes quoted response content from an error's message. Certificate errors are
+// returned unchanged, because their quotes don't come from a response.
 func redactError(err error) error {
 	_, certificate := errors.AsType[*tls.CertificateVerificationError](err)
 	if text := err.Error(); !certificate && strings.Contains(text, `"`) {
@@ -183,8 +194,8 @@ func redactError(err error) error {
 	return err
 }
 
-// currentPool returns the connection pool for new requests. A pool that has reached its lifetime is replaced, and only
-// finishes its running requests.
+// currentPool returns the connection pool for new requests. It replaces a pool that is older than
+// Options.Lifetime, and lets the old pool finish its in-flight requests.
 func (t *Transport) currentPool() *http.Transport {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -209,7 +220,8 @@ func (t *Transport) newPool() *http.Transport {
 	}
 }
 
-// dial connects to a node.
+// dial opens a connection to the current CouchDB node. The connection is closed automatically if
+// the transport fails over because that node is unresponsive.
 func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	t.mu.Lock()
 	node := t.nodeCtx
@@ -221,15 +233,15 @@ func (t *Transport) dial(ctx context.Context, network, addr string) (net.Conn, e
 	return &checkedConn{Conn: socket.Direct(c), detach: context.AfterFunc(node, func() { _ = c.Close() })}, nil
 }
 
-// CloseIdleConnections closes every connection that no request uses.
+// CloseIdleConnections closes all connections that aren't serving a request.
 func (t *Transport) CloseIdleConnections() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closeIdle()
 }
 
-// closeIdle closes idle connections. Those that become idle later are closed, too, unless
-// another request comes.
+// closeIdle closes the idle connections of both pools. net/http also closes connections that become
+// idle afterward, until the pool receives another request. t.mu must be held.
 func (t *Transport) closeIdle() {
 	for _, tr := range []*http.Transport{t.current, t.previous} {
 		if tr != nil {
@@ -238,22 +250,25 @@ func (t *Transport) closeIdle() {
 	}
 }
 
-// errStaleConn says that a connection was closed by the server before a request began.
+// errStaleConn is returned instead of starting a request on a reused connection that the server has
+// closed or that is otherwise unsafe to use.
 var errStaleConn = errors.New("the server has closed the connection")
 
-// checkedConn refuses to start a request after the server has closed the connection, or has sent unsolicited bytes. The
-// HTTP library notices both a moment later than the kernel, and a request that is written in that moment would have an
-// unknown outcome.
+// checkedConn is a connection that refuses to start a request if the server has closed it or has
+// sent unsolicited bytes. net/http notices both conditions slightly later than the kernel does, and
+// a request written in that window would have an unknown outcome.
 type checkedConn struct {
 	net.Conn
-	// inUse is held from the start of a request until its response has been checked with [unsafeToReuse]. If the
-	// response has no body, the library hands the connection to the next request before that check.
+	// inUse is held from the start of a request until its response has been checked with
+	// [unsafeToReuse]. The lock is needed because, if a response has no body, net/http hands the
+	// connection to the next request before that check.
 	inUse sync.Mutex
-	// beforeFirstWrite is set from the start of a request on a reused connection until its first write.
+	// beforeFirstWrite is true while a request on a reused connection hasn't written any bytes yet.
 	beforeFirstWrite atomic.Bool
-	// retired is set when the connection must begin no further request.
+	// retired is set once the connection must not be used for any new request.
 	retired atomic.Bool
-	// detach stops closing the connection when its node is left.
+	// detach unregisters the callback that closes this connection when the transport fails over to
+	// another node.
 	detach func() bool
 }
 
@@ -263,7 +278,9 @@ func (c *checkedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Write implements [net.Conn]. An error of the check means that nothing was written.
+// Write implements [net.Conn]. Before the first write of a request on a reused connection, it
+// checks that the connection is still usable. If it isn't, Write returns errStaleConn without
+// sending anything.
 func (c *checkedConn) Write(p []byte) (int, error) {
 	if c.beforeFirstWrite.Load() && (c.retired.Load() || socket.Peek(c.Conn) != socket.Quiet) {
 		return 0, errStaleConn

@@ -11,14 +11,16 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// mayLockOut reports whether a version of CouchDB may lock users out, as 3.4 and later do. An unknown version may.
+// mayLockOut reports whether a CouchDB version can lock users out after wrong passwords, as 3.4 and
+// later do. It returns true if the version is unknown.
 func mayLockOut(version string) bool {
 	var major, minor int
 	_, err := fmt.Sscanf(version, "%d.%d", &major, &minor)
 	return err != nil || major > 3 || major == 3 && minor >= 4
 }
 
-// versionIn returns the version that CouchDB names in each response. It is empty if a proxy has replaced that header.
+// versionIn returns the CouchDB version from the Server response header. It returns "" if a proxy
+// has replaced that header.
 func versionIn(header http.Header) string {
 	if version, found := strings.CutPrefix(header.Get("Server"), "CouchDB/"); found {
 		return version
@@ -26,7 +28,8 @@ func versionIn(header http.Header) string {
 	return ""
 }
 
-// fetchVersion returns the version in the welcome message, or an empty text. The request has no login, so it counts as no try.
+// fetchVersion returns the version from CouchDB's welcome message (GET /), or "" if that fails. The
+// request carries no credentials, so it doesn't count toward a lockout.
 func (c Couch) fetchVersion(ctx context.Context) string {
 	res, err := c.Transport.RoundTrip(c.Request(ctx, http.MethodGet, request.Target{}, http.Header{}, nil, 0))
 	if err != nil {

@@ -1,4 +1,5 @@
-// Package couchtest is a model of one CouchDB node, for tests that run without a server and without real time.
+// Package couchtest simulates a single CouchDB node in memory, for tests that run without a server
+// or a real clock.
 package couchtest
 
 import (
@@ -15,23 +16,24 @@ import (
 	"github.com/starintel/fencerider/fence"
 )
 
-// Node is one revision of a modelled document.
+// Node is one revision in the revision tree of a simulated document.
 type Node struct {
 	Rev, Parent string
 	Deleted     bool
 	Body        map[string]json.RawMessage
 	Stamp       *fence.Stamp
-	// ResolvesConflict is set for a revision whose stamp says that it only removes a loser.
+	// ResolvesConflict is set if the stamp marks this revision as a tombstone that only removes the
+	// losing leaf of a conflict.
 	ResolvesConflict bool
 }
 
-// Document is a document with its revision tree, as one node of CouchDB keeps it.
+// Document is a simulated document with its full revision tree, as a single CouchDB node stores it.
 type Document struct {
 	Nodes map[string]*Node
 	Order []*Node
 }
 
-// Leaves returns the revisions without a successor, in the order in which they were written.
+// Leaves returns the revisions that have no children, in the order in which they were written.
 func (d *Document) Leaves() []*Node {
 	parents := make(map[string]bool, len(d.Order))
 	for _, n := range d.Order {
@@ -46,7 +48,8 @@ func (d *Document) Leaves() []*Node {
 	return out
 }
 
-// Winner returns the leaf that a reader gets; nil if there is none.
+// Winner returns the winning revision according to CouchDB's rules, or nil if the document has no
+// revisions.
 func (d *Document) Winner() *Node {
 	var best *Node
 	for _, n := range d.Leaves() {
@@ -57,38 +60,43 @@ func (d *Document) Winner() *Node {
 	return best
 }
 
-// RevOf parses a revision.
+// RevOf parses a revision string. It returns the zero revision if s is invalid.
 func RevOf(s string) request.Revision {
 	rev, _ := request.ParseRevision(s)
 	return rev
 }
 
-// Server is a small model of one CouchDB node with one database. Its rules for revisions
-// are those of CouchDB 3.3 (merge_rev_tree).
+// Server simulates one CouchDB node with one database. It handles revisions the way CouchDB 3.3
+// does in merge_rev_tree.
 type Server struct {
 	Docs map[string]*Document
-	// Rule is the validation function of the database.
+	// Rule selects the database's validation function.
 	Rule Rule
-	// WritersSource is the source of the function of [ByRole].
+	// WritersSource is the validation function source that the server reports when Rule is
+	// [ByRole].
 	WritersSource string
-	// SessionExpired is set when the login of [Session] has ended.
+	// SessionExpired makes the server answer requests from the [Session] user with 401.
 	SessionExpired bool
-	// OnStored is called for every revision that is added.
+	// OnStored, if set, is called for each new revision n, with the winning revisions before and
+	// after the write.
 	OnStored func(id string, n *Node, before, after *Node)
 	seq      int
 }
 
-// Rule is a validation function. Each one also throws a text at the document [ForbiddenID].
+// Rule identifies a simulated validation function. In addition to its own check, every rule throws
+// a string for the document [ForbiddenID], which produces a 500 response.
 type Rule int
 
 const (
-	// OnlyBob refuses every other user, also that of the sidecar.
+	// OnlyBob refuses writes from every user except bob, including the sidecar's user.
 	OnlyBob Rule = iota
-	// NotEve refuses one user.
+	// NotEve refuses writes from the user eve and allows all others.
 	NotEve
-	// ByRole is the function of the recommended installation. Eve may only read.
+	// ByRole simulates the recommended role-based validation function, under which the user eve has
+	// read-only access.
 	ByRole
-	// MustChange refuses a revision with the content of the one before it, and so every barrier.
+	// MustChange refuses a revision that has the same content as its parent. It therefore refuses
+	// all barrier revisions, which settlement writes with unchanged content.
 	MustChange
 	// Anybody lets every user write.
 	Anybody
@@ -99,7 +107,8 @@ const (
 // ForbiddenID is the id of a document that nobody may write.
 const ForbiddenID = "never"
 
-// Session is a login of bob that expires.
+// Session is a user name that stands for a session of the user bob. Set SessionExpired to make it
+// expire.
 const Session = "session"
 
 // MayWrite reports whether the validation function lets a user write a document.
@@ -113,7 +122,8 @@ func (c *Server) MayWrite(user, id string) bool {
 	return user != "eve" || c.Rule != NotEve && c.Rule != ByRole
 }
 
-// validate returns the refusal of a revision, or nil.
+// validate runs the simulated validation function. It returns the error response, or nil if the
+// write is allowed.
 func (c *Server) validate(user, id string, body map[string]json.RawMessage) *http.Response {
 	var old *Node
 	if d := c.Docs[id]; d != nil {
@@ -188,7 +198,8 @@ func (c *Server) Serve(method string, u *url.URL, user string, body []byte) *htt
 	return res
 }
 
-// render is a revision as CouchDB shows it.
+// render returns revision n in the JSON form that CouchDB serves. If revs is set, the result
+// includes _revisions.
 func (d *Document) render(id string, n *Node, revs bool) map[string]any {
 	out := map[string]any{"_id": id, "_rev": n.Rev}
 	for k, v := range n.Body {
@@ -224,7 +235,8 @@ func (c *Server) revsDiff(body []byte) *http.Response {
 	return Reply(200, out)
 }
 
-// listDesignDocs lists the one design document of the database.
+// listDesignDocs answers an _all_docs request with the database's only design document, whose
+// validation function depends on Rule.
 func (c *Server) listDesignDocs() *http.Response {
 	source := "function(n, o) { if (!n.ok) throw({forbidden: 'no'}); }"
 	if c.Rule == ByRole {
@@ -236,14 +248,14 @@ func (c *Server) listDesignDocs() *http.Response {
 	return Reply(200, map[string]any{"rows": []any{map[string]any{"doc": map[string]string{"validate_doc_update": source}}}})
 }
 
-// BulkDocs returns the documents in the body of a _bulk_docs.
+// BulkDocs extracts the documents from the body of a _bulk_docs request.
 func BulkDocs(body []byte) []json.RawMessage {
 	var ask struct{ Docs []json.RawMessage }
 	_ = json.Unmarshal(body, &ask)
 	return ask.Docs
 }
 
-// bulk writes several documents.
+// bulk handles a _bulk_docs request by writing each document in turn.
 func (c *Server) bulk(user string, body []byte) *http.Response {
 	var rows []map[string]json.RawMessage
 	for _, doc := range BulkDocs(body) {
@@ -256,7 +268,8 @@ func (c *Server) bulk(user string, body []byte) *http.Response {
 	return Reply(201, rows)
 }
 
-// Put writes one revision.
+// Put writes one revision and returns CouchDB's response. If keepRev is set, the revision ID is
+// taken from the body, as with new_edits=false.
 func (c *Server) Put(id, user string, keepRev bool, raw []byte) *http.Response {
 	var body map[string]json.RawMessage
 	if json.Unmarshal(raw, &body) != nil {
@@ -299,14 +312,15 @@ func (c *Server) Put(id, user string, keepRev bool, raw []byte) *http.Response {
 	return Reply(201, map[string]any{"ok": true, "id": id, "rev": n.Rev})
 }
 
-// add puts a revision into the tree.
+// add inserts revision n into the document's revision tree.
 func (d *Document) add(n *Node) {
 	d.Nodes[n.Rev] = n
 	d.Order = append(d.Order, n)
 }
 
-// extend adds a revision whose id CouchDB chooses. The write must replace a leaf. A write without a revision creates
-// the document, or creates a deleted one again.
+// extend adds n as a child of rev and generates its revision ID. It returns false for a conflict,
+// such as when rev isn't a leaf. An empty rev creates the document, or recreates it if it is
+// deleted.
 func (c *Server) extend(d *Document, n *Node, rev string) bool {
 	leaves := d.Leaves()
 	alive := slices.ContainsFunc(leaves, func(l *Node) bool { return !l.Deleted })
@@ -327,7 +341,8 @@ func (c *Server) extend(d *Document, n *Node, rev string) bool {
 	return true
 }
 
-// merge adds a revision with the id that the client has sent. CouchDB ignores a revision that it already has.
+// merge adds a revision whose ID and ancestry the client supplied, as replication does. Like
+// CouchDB, it ignores a revision that already exists.
 func (c *Server) merge(d *Document, n *Node, rev string, start uint64, ids []string) {
 	n.Rev = rev
 	if d.Nodes[rev] != nil {
@@ -343,7 +358,7 @@ func (c *Server) merge(d *Document, n *Node, rev string, start uint64, ids []str
 	d.add(n)
 }
 
-// HasLiveDescendant reports whether a revision has a living leaf among its successors, without a deletion in
+// HasLiveDescendant reports whether n is an undeleted leaf, or leads to one without any deletion in
 // between.
 func (d *Document) HasLiveDescendant(n *Node) bool {
 	return slices.ContainsFunc(d.Leaves(), func(l *Node) bool {

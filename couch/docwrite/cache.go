@@ -13,19 +13,20 @@ import (
 )
 
 const (
-	// maxCached bounds the entries of the cache.
+	// maxCached is the maximum number of cache entries. The whole cache is cleared when it is full.
 	maxCached = 4096
-	// winnerTTL is how long the cache assumes that a revision which CouchDB has returned is still the winner, and
-	// that a database keeps its number of replicas.
+	// winnerTTL is how long a revision that CouchDB returned is assumed to still be the winning
+	// revision. It also applies to a database's cached replica count and to a user's cached access
+	// to the database.
 	winnerTTL = 10 * time.Second
-	// missingTTL is how long the cache trusts that a document has never been written.
+	// missingTTL is how long the cache remembers that a document has never been written.
 	missingTTL = 2 * time.Second
-	// rolesTTL is how long the cache trusts the roles of a login.
+	// rolesTTL is how long a CouchDB user's roles are cached.
 	rolesTTL = time.Minute
 )
 
-// Cache has recent results of CouchDB for each login: winners, access to databases, and roles. It is safe for
-// concurrent use.
+// Cache holds recent results from CouchDB for each set of credentials: winning revisions, database
+// access and roles. It saves requests before a write, and is safe for concurrent use.
 type Cache struct {
 	clock leaseclient.Clock
 
@@ -33,16 +34,20 @@ type Cache struct {
 	entries map[cacheKey]cacheEntry
 }
 
-// cacheKey has four forms. With user and database, the entry says that the user may use the database. With only the
-// user, the entry has the user's role. With all fields, the entry has the winner of a document. With only the
-// database, the entry has the layout of the database.
+// cacheKey identifies a cache entry. The fields that are set determine what the entry holds:
+//
+//   - user and database: the fact that the user has access to the database.
+//   - user only: whether the user's roles allow writing.
+//   - database only: the database's node and replica counts.
+//   - all fields: the winning revision of a document.
 type cacheKey struct {
 	user         [sha256.Size]byte
 	database, id string
 	stampPath    policy.StampPath
 }
 
-// cacheEntry is one result of CouchDB, with the boot time at which it expires.
+// cacheEntry is one cached result from CouchDB. It expires at until, which is measured as time
+// since boot.
 type cacheEntry struct {
 	mayWrite bool
 	layout   layout
@@ -55,8 +60,8 @@ func NewCache() *Cache {
 	return &Cache{clock: leaseclient.SystemClock(), entries: make(map[cacheKey]cacheEntry)}
 }
 
-// headerDigest returns a digest of headers, so that no credentials are kept. It leaves out
-// headers that identify a single request.
+// headerDigest hashes request headers, so that callers can be told apart without storing their
+// credentials. Headers that differ for every request, such as trace IDs, are ignored.
 func headerDigest(header http.Header) [sha256.Size]byte {
 	names := make([]string, 0, 16)
 	for name := range header {
@@ -75,9 +80,10 @@ func headerDigest(header http.Header) [sha256.Size]byte {
 	return sha256.Sum256(text)
 }
 
-// put adds an entry that expires after keep.
+// put adds a cache entry that expires after the duration keep.
 func (c *Cache) put(t cacheKey, s cacheEntry, keep time.Duration) {
-	// The names may be substrings of a large request, which the cache must not keep alive.
+	// Copy the strings: they may be substrings of a large request, which the cache would otherwise
+	// keep in memory.
 	t.database, t.id = strings.Clone(t.database), strings.Clone(t.id)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -88,8 +94,8 @@ func (c *Cache) put(t cacheKey, s cacheEntry, keep time.Duration) {
 	c.entries[t] = s
 }
 
-// get returns an entry that has not expired. It removes the entry of a document, since the caller is about to change
-// that document.
+// get returns the entry for t and reports whether it exists and is unexpired. A document's entry is
+// removed as it is read, because the caller is about to change that document.
 func (c *Cache) get(t cacheKey) (cacheEntry, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -100,20 +106,22 @@ func (c *Cache) get(t cacheKey) (cacheEntry, bool) {
 	return s, known && c.clock.Boot() <= s.until
 }
 
-// recordAccess remembers that CouchDB has let a worker use a database.
+// recordAccess caches the fact that CouchDB has granted these credentials access to the database.
 func (c *Cache) recordAccess(database string, login http.Header) {
 	c.put(cacheKey{user: headerDigest(login), database: database}, cacheEntry{}, winnerTTL)
 }
 
-// HasAccess reports whether CouchDB has just let the same worker use a database.
+// HasAccess reports whether CouchDB has recently (within winnerTTL) granted these credentials
+// access to the database.
 func (c *Cache) HasAccess(database string, login http.Header) bool {
 	_, known := c.get(cacheKey{user: headerDigest(login), database: database})
 	return known
 }
 
-// RecordRead caches the winner that a worker has just read, or the fact that the document has never been written. The
-// worker's next write of the document then needs no read: CouchDB has checked the worker's access, and a single replica
-// refuses the write if the winner has changed.
+// RecordRead caches the winning revision that a worker has just read, or the fact that the document
+// has never been written. The worker's next write to the document can then skip its own read. This
+// is safe for a database with one replica: CouchDB has already checked the worker's access, and
+// will refuse the write if the winning revision has changed.
 func (c *Cache) RecordRead(database, id string, stampPath policy.StampPath, login http.Header, winner Document) {
 	keep := winnerTTL
 	if !winner.Exists {

@@ -12,30 +12,34 @@ import (
 	"github.com/starintel/fencerider/fence/jsonedit"
 )
 
-// ResponseClass classifies CouchDB's response to a write.
+// ResponseClass describes what CouchDB's response says about the outcome of a write.
 type ResponseClass uint8
 
-// The table in the package documentation lists the statuses of each meaning.
+// The response classes. The package documentation has a table of HTTP statuses and how each is
+// handled.
 const (
-	// InDoubt: the outcome is unknown. The write may have been stored, or may still be stored.
+	// InDoubt means that the outcome is unknown. The write may have been stored, or may be stored
+	// later.
 	InDoubt ResponseClass = iota
-	// Done: the write is stored.
+	// Done means that CouchDB stored the write.
 	Done
-	// MissedQuorum: the write has missed its quorum. The other replicas may have stored a different write.
+	// MissedQuorum means that too few replicas confirmed the write (status 202). The other replicas
+	// may have stored a different write.
 	MissedQuorum
-	// Conflict: the revision that the write names is not a leaf. Another write has replaced it, or the same write was
-	// delivered twice.
+	// Conflict means that the revision specified by the write is no longer a leaf. Either another
+	// write replaced that revision, or this write was delivered twice.
 	Conflict
-	// Refused: CouchDB refuses the write, and would refuse a retry, too.
+	// Refused means that CouchDB refused the write and would refuse a retry too.
 	Refused
-	// Busy: CouchDB has not read the write, and asks the client to repeat it later.
+	// Busy means that CouchDB didn't process the write and asks the client to retry later.
 	Busy
-	// DatabaseMissing: the database does not exist.
+	// DatabaseMissing means that the database doesn't exist.
 	DatabaseMissing
-	// LoginRefused: CouchDB has refused the login, and has not checked the document.
+	// LoginRefused means that CouchDB refused the credentials without looking at the document.
 	LoginRefused
-	// Failed: CouchDB has returned an error that a validation function typically causes. Other faults give the same error,
-	// so only reading the document shows that nothing was written.
+	// Failed means that CouchDB returned a 500 error that usually comes from a validation function.
+	// Other faults produce the same error, so the document must be read to confirm that nothing was
+	// written.
 	Failed
 )
 
@@ -43,7 +47,8 @@ const (
 // 500, and does not write the document.
 var scriptError = regexp.MustCompile(`^([A-Z][A-Za-z]*)?Error$`)
 
-// ClassifyResponse classifies the response to a write of one document. a is nil if there was no response.
+// ClassifyResponse classifies CouchDB's response to a single-document write. Pass nil if no
+// response arrived.
 func ClassifyResponse(a *Response) ResponseClass {
 	switch {
 	case a == nil:
@@ -70,25 +75,27 @@ func ClassifyResponse(a *Response) ResponseClass {
 	return InDoubt
 }
 
-// refusalErrorNames are CouchDB's error names for a document of a _bulk_docs that was not written. Every
-// other name says that something went wrong, and the document may have been written.
+// refusalErrorNames lists the error names in a _bulk_docs result row which guarantee that the
+// document wasn't written. An unrecognized name indicates a fault, after which the document may or
+// may not have been written.
 var refusalErrorNames = []string{
 	"forbidden", "unauthorized", "not_found", "bad_request", "doc_validation", "illegal_docid", "illegal_partition",
 	"partition_overflow", "missing_stub", "document_too_large", "attachment_too_large", "too_large",
 }
 
-// leaseLostPrefix begins the reason with which the guard refuses an old lease or a late write.
+// leaseLostPrefix starts the error reason that the guard (our CouchDB validation function) gives
+// when it refuses a write from an outdated lease or past its deadline.
 const leaseLostPrefix = "lease_lost:"
 
-// refusedFor reports whether the reason in a response begins with prefix.
+// refusedFor reports whether the "reason" field of a CouchDB error response starts with prefix.
 func refusedFor(a *Response, prefix string) bool {
 	_, reason := (*ResponseError)(a).NameAndReason()
 	return strings.HasPrefix(reason, prefix)
 }
 
-// classifyServerError classifies a response with the status 500. A validation function that throws a string gives
-// unknown_error. One that throws a value for which CouchDB has no clause crashes the request, and the response to a
-// crash has the field ref.
+// classifyServerError classifies a 500 response by recognizing the errors that validation functions
+// cause. A function that throws a string produces unknown_error. A function that throws a value
+// which CouchDB can't handle crashes the request, and the response then has a "ref" field.
 func classifyServerError(a *Response) ResponseClass {
 	var e struct {
 		Error       string
@@ -100,7 +107,8 @@ func classifyServerError(a *Response) ResponseClass {
 		return Refused
 	case e.Error == "unknown_error" && (e.Ref == nil || string(e.Reason) == `"function_clause"`),
 		e.Error == "case_clause", e.Error == "os_process_error", e.Error == "compilation_error", e.Error == "unnamed_error", e.Error == "invalid_require_path",
-		// CouchDB prints a thrown object that has a name of its own in this form.
+		// CouchDB formats the reason this way when a validation function throws an object with a
+		// custom name.
 		e.Ref == nil && bytes.HasPrefix(e.Reason, []byte(`"{[`)):
 		return Failed
 	}
@@ -112,7 +120,8 @@ func responseHeader() http.Header {
 	return http.Header{"Content-Type": {"application/json"}, "Cache-Control": {"must-revalidate"}}
 }
 
-// revisionIn returns the revision in the body of a response.
+// revisionIn parses the "rev" field of a response body. It returns false if there is no valid
+// revision.
 func revisionIn(body []byte) (request.Revision, bool) {
 	o, err := jsonedit.ParseObject(body, jsonedit.Limits{})
 	if err != nil {
@@ -123,7 +132,7 @@ func revisionIn(body []byte) (request.Revision, bool) {
 	return request.ParseRevision(text)
 }
 
-// savedRow returns the body that CouchDB sends for a stored document.
+// savedRow builds the JSON body that CouchDB returns after a successful write.
 func savedRow(id string, rev request.Revision) []byte {
 	b := append([]byte(`{"ok":true,"id":`), jsonedit.Quote(id)...)
 	return append(append(b, `,"rev":`...), append(jsonedit.Quote(rev.String()), '}')...)

@@ -16,20 +16,23 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 )
 
-// minTimeToShare is the least time that a call must have left to share a request with others.
+// minTimeToShare is the minimum time that a call must have left before its deadline to share a
+// CouchDB request with other calls.
 const minTimeToShare = 2 * time.Second
 
-// nearDeadline reports whether a call has less than minTimeToShare left. Its deadline would cut a shared request short.
+// nearDeadline reports whether ctx expires within minTimeToShare. Such a call must not share a
+// request, because its deadline could abort the request for the other calls too.
 func nearDeadline(ctx context.Context) bool {
 	deadline, ok := ctx.Deadline()
 	return ok && time.Until(deadline) < minTimeToShare
 }
 
-// limitKey is the key of the context of [WithLimit].
+// limitKey is the context key under which [WithLimit] stores its limit context.
 type limitKey struct{}
 
-// WithLimit returns a context whose writes end with limit, also after they are accepted. It is for a time limit
-// that can move, and so is no deadline.
+// WithLimit returns a child of ctx that is also cancelled when limit is done. Unlike the
+// cancellation of ctx, limit interrupts even writes that have already been accepted. Use it for a
+// timeout that can be extended, which a context deadline can't express.
 func WithLimit(ctx, limit context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, limitKey{}, limit))
 	stop := context.AfterFunc(limit, cancel)
@@ -39,8 +42,9 @@ func WithLimit(ctx, limit context.Context) (context.Context, context.CancelFunc)
 	}
 }
 
-// detached returns a context with the same deadline that is not cancelled with the worker's connection. An accepted
-// write must go on after the worker has disconnected.
+// detached returns a context that retains the deadline or [WithLimit] limit of ctx, but isn't
+// cancelled when the worker disconnects. An accepted write must be completed even if its worker is
+// gone.
 func detached(ctx context.Context) (context.Context, context.CancelFunc) {
 	if limit, ok := ctx.Value(limitKey{}).(context.Context); ok {
 		return WithLimit(context.WithoutCancel(ctx), limit)
@@ -52,18 +56,20 @@ func detached(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithDeadline(context.WithoutCancel(ctx), deadline)
 }
 
-// winnerQuery is the lookup of the winner before a creation, with its result.
+// winnerQuery holds the lookup of a document's winning revision that precedes a creation, together
+// with the result.
 type winnerQuery struct {
 	*Write
 	ctx context.Context //nolint:containedctx // the context of the waiting call
-	// winner and err are both nil if the call must send its own request. An error that one call has caused must not reach
-	// the others.
+	// winner and err are the result of the lookup. If both are nil, the shared request gave no
+	// answer and the caller must send its own. A shared request never sets err, so that an error
+	// caused by one caller can't reach the others.
 	winner *Document
 	err    error
 }
 
-// winnerBeforeCreate reads the winner of a document that is to be created. Concurrent lookups of the same worker share a
-// request.
+// winnerBeforeCreate reads the winning revision, if any, of a document that is about to be created.
+// Concurrent lookups with the same credentials and database share one request.
 func (w *Writer) winnerBeforeCreate(ctx context.Context, x *Write) (*Document, error) {
 	q := &winnerQuery{Write: x, ctx: ctx}
 	if !nearDeadline(ctx) {
@@ -78,7 +84,9 @@ func (w *Writer) winnerBeforeCreate(ctx context.Context, x *Write) (*Document, e
 	return q.winner, q.err
 }
 
-// queryCoalesced reads the leaves of one document, or finds out which of several have never been written.
+// queryCoalesced runs a group of lookups. For a single lookup, it reads the document's winning
+// revision. For several, it only identifies the documents that have never been written, and leaves
+// the other lookups unanswered.
 func (w *Writer) queryCoalesced(group []*winnerQuery) {
 	first := group[0]
 	if len(group) == 1 {
@@ -106,7 +114,8 @@ func (w *Writer) queryCoalesced(group []*winnerQuery) {
 	}
 }
 
-// creation is a write of a new document that is being sent, with its response.
+// creation holds a write that creates a document while it is being sent, and then CouchDB's
+// response.
 type creation struct {
 	*Write
 	ctx      context.Context //nolint:containedctx // the context of the waiting call
@@ -116,15 +125,16 @@ type creation struct {
 	sendAlone bool
 }
 
-// perRequestHeaders are headers that identify a single request. CouchDB does not read them.
+// perRequestHeaders lists tracing and correlation headers, which differ for every request. CouchDB
+// ignores them, so they don't prevent requests from being combined.
 var perRequestHeaders = []string{
 	"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id",
 	"B3", "X-B3-Traceid", "X-B3-Spanid", "X-B3-Parentspanid", "Uber-Trace-Id", "Sentry-Trace", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context",
 	"X-Datadog-Trace-Id", "X-Datadog-Parent-Id", "X-Datadog-Tags",
 }
 
-// create sends a stamped creation. Concurrent creations of the same worker share a request. The result is nil if no
-// response arrived.
+// create sends the stamped document doc, which has no revision. Concurrent creations with the same
+// headers and database share one _bulk_docs request. It returns nil if no response arrived.
 func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Response {
 	ctx, cancel := detached(ctx)
 	defer cancel()
@@ -146,8 +156,8 @@ func (w *Writer) create(ctx context.Context, x *Write, doc []byte) *Response {
 	return w.responseTo(c)
 }
 
-// responseTo returns the response to a creation. If the shared request has no usable result for it, the creation is
-// sent again by itself.
+// responseTo returns CouchDB's response to a creation. If the creation was left out of the shared
+// request or was refused there, responseTo first sends it in a request of its own.
 func (w *Writer) responseTo(c *creation) *Response {
 	if c.sendAlone {
 		return w.put(c.ctx, c.Write, c.doc)
@@ -155,8 +165,9 @@ func (w *Writer) responseTo(c *creation) *Response {
 	return c.response
 }
 
-// createCoalesced sends creations in one request, and sets the response of each. A creation that CouchDB refuses is
-// sent again by itself. So each worker gets CouchDB's exact error, and never the error of another document.
+// createCoalesced sends several creations in one _bulk_docs request and sets the response of each.
+// A creation that CouchDB refuses is marked to be resent alone, so that its worker receives
+// CouchDB's exact error and never an error caused by another document.
 func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 	var sent []*creation
 	var xs []*Write
@@ -192,7 +203,8 @@ func (w *Writer) createCoalesced(header http.Header, group []*creation) {
 	}
 }
 
-// shareHeaders copies the headers of a shared request's response to the response for one creation.
+// shareHeaders copies the headers of a shared _bulk_docs response to the response for a single
+// creation, except for Content-Length, Etag and Location.
 func shareHeaders(one, group *Response) {
 	for name, values := range group.Header {
 		if name != "Content-Length" && name != "Etag" && name != "Location" {
@@ -215,7 +227,7 @@ func (w *Writer) put(ctx context.Context, x *Write, doc []byte) *Response {
 	return a
 }
 
-// markNotSent marks writes whose request has failed before its first byte.
+// markNotSent records whether err shows that the writes' request failed before any of it was sent.
 func markNotSent(err error, xs ...*Write) {
 	_, notSent := errors.AsType[*client.NotSentError](err)
 	for _, x := range xs {

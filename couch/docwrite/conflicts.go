@@ -15,29 +15,36 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// fieldResolves is a field in the stamp of a tombstone that only removes the loser of a conflict. Its value is the
-// revision that stays. Such a tombstone says nothing about the document, so it never wins against another leaf.
+// fieldResolves is the stamp field that marks a tombstone as having been written only to remove the
+// losing leaf of a conflict. Its value is the surviving revision. Such a tombstone doesn't mean
+// that the document was deleted, so conflict resolution never picks it as the winner.
 const fieldResolves = "resolves"
 
-// maxResolve bounds how often the leaves are read again while a conflict is resolved.
+// maxResolve is the maximum number of times that Resolve reads a document's leaves before it gives
+// up.
 const maxResolve = 3
 
-// Resolution describes the accepted write for which a conflict is resolved.
+// Resolution describes an accepted write that missed its quorum, whose conflicts [Client.Resolve]
+// should remove.
 type Resolution struct {
 	Database, ID string
 	StampPath    policy.StampPath
-	// Shared is set if the leaves may carry stamps of several locks. Their fencing tokens cannot be compared then.
+	// Shared is set if the leaves may have been stamped under different locks, in which case their
+	// fencing tokens aren't comparable.
 	Shared bool
 	Stamp  fence.Stamp
-	// Replaced is the revision that the write has replaced; none for a creation.
+	// Replaced is the revision that the write replaced. It is zero if the write created the
+	// document.
 	Replaced request.Revision
 	Header   http.Header
-	// Late reports whether the time for the write is over. It is called directly before each removal.
+	// Late reports whether the deadline for writing has passed. It is checked immediately before
+	// each losing leaf is deleted.
 	Late func() bool
 }
 
-// outranks orders leaves by fencing token, and then by the time of acceptance. Leaves that are
-// equal in both are ordered by CouchDB's rules, so that every sidecar decides alike.
+// outranks reports whether leaf a should win a conflict with leaf b. The higher fencing token wins
+// (unless shared is set), and then the write that was accepted later. Remaining ties are broken by
+// CouchDB's own rules, so that all sidecars pick the same winner.
 func outranks(a, b *Document, shared bool) bool {
 	var s, o fence.Stamp
 	if a.Stamp != nil {
@@ -57,7 +64,8 @@ func outranks(a, b *Document, shared bool) bool {
 	return b.Rev.Less(a.Rev)
 }
 
-// isResolutionTombstone reports whether a leaf is a tombstone that only removes the loser of a conflict.
+// isResolutionTombstone reports whether d is a tombstone that was written only to remove the losing
+// leaf of a conflict.
 func (d *Document) isResolutionTombstone(stampPath policy.StampPath) bool {
 	o, err := jsonedit.ParseObject(d.Body, jsonedit.Limits{MaxBytes: MaxResponse})
 	if err != nil {
@@ -68,9 +76,11 @@ func (d *Document) isResolutionTombstone(stampPath policy.StampPath) bool {
 	return d.Deleted && found
 }
 
-// isRival reports whether other replicas may have stored this leaf instead of the write. Such a leaf was written through
-// a sidecar, and replaces the same revision. Any other leaf comes from replication, and is left for the application to
-// merge. Two creations are rivals only if their fencing tokens differ, since the other worker may have got 201.
+// isRival reports whether leaf d is either the write itself or a competing write that other
+// replicas may have stored instead. A competing write was made through a sidecar and replaces the
+// same revision. Any other leaf came from replication, and is left for the application to merge.
+// Two creations compete only if they have the same lock and different fencing tokens, because
+// otherwise the other worker may have received a 201.
 func (n Resolution) isRival(d *Document) bool {
 	switch {
 	case d.Stamp == nil:
@@ -81,9 +91,10 @@ func (n Resolution) isRival(d *Document) bool {
 	return slices.Contains(d.Ancestors(), n.Replaced)
 }
 
-// Resolve removes conflicts after a write has missed its quorum. Other replicas may have stored a different write, and
-// CouchDB would pick an arbitrary winner. Resolve keeps the leaf with the highest token, and among those the one that
-// was accepted last. It replaces the others with stamped tombstones, and returns the leaf that it has kept.
+// Resolve removes conflicts after a write has missed its quorum. Other replicas may have stored a
+// different write, and CouchDB would pick an arbitrary winner. Resolve instead picks the leaf with
+// the highest fencing token, breaking ties in favor of the write that was accepted last. It
+// replaces the competing leaves with stamped tombstones, and returns the surviving leaf.
 func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 	for range maxResolve {
 		leaves, err := c.Leaves(ctx, n.Database, n.ID, n.StampPath, n.Header)
@@ -104,7 +115,8 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			if d == best || d.Deleted || !n.isRival(d) {
 				continue
 			}
-			// The tombstone can become the winner when the document is deleted.
+			// Copy the survivor's origins into the tombstone, which can become the winning revision
+			// if the document is deleted later.
 			n.Stamp.Origins = best.origins()
 			status, err := c.remove(ctx, n, d.Rev, best.Rev)
 			switch {
@@ -113,7 +125,8 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			case status == http.StatusConflict:
 				again = true
 			case status >= http.StatusBadRequest && status != http.StatusForbidden:
-				// 403 is expected: a guard may forbid this lease to remove the write of a later lease.
+				// A 403 isn't an error here, because the guard may forbid this lease to delete a
+				// later lease's write.
 				return nil, fmt.Errorf("resolve conflict: CouchDB answered %d", status)
 			}
 		}
@@ -124,7 +137,8 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 	return nil, errors.New("resolve conflict: the document keeps changing")
 }
 
-// remove replaces a leaf by a tombstone.
+// remove deletes the losing leaf rev with a stamped tombstone that records stands as the surviving
+// revision. It returns CouchDB's HTTP status.
 func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.Revision) (int, error) {
 	if n.Late() {
 		return 0, ErrLate
@@ -144,7 +158,8 @@ func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.R
 	return res.Status, nil
 }
 
-// resolvingStamp returns the stamp of a tombstone that only removes the loser of a conflict.
+// resolvingStamp encodes the stamp for a tombstone that removes the losing leaf of a conflict. The
+// stamp records stands as the surviving revision.
 func resolvingStamp(s fence.Stamp, stands request.Revision) ([]byte, error) {
 	stamp, err := jsonedit.ParseObject(s.Document(), jsonedit.Limits{})
 	if err != nil {

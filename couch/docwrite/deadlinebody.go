@@ -9,22 +9,23 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 )
 
-// ErrLate is the error of a body whose write has reached its time limit.
+// ErrLate is returned instead of sending a write whose send deadline has passed.
 var ErrLate = errors.New("the time to send this write has expired")
 
-// DeadlineBody is the body of accepted writes. Directly before the first byte is sent, it checks the
-// time limits of the writes, and sends nothing when one has passed. CouchDB writes nothing before
-// it has the whole body.
+// DeadlineBody is a request body that enforces the send deadlines of accepted writes. It checks the
+// deadlines immediately before the first byte is read, and fails if any of them has passed. Failing
+// the read is enough, because CouchDB stores nothing until it has the whole body.
 type DeadlineBody struct {
 	Accepted []*fence.Accepted
 	R        *bytes.Reader
-	// claim is the time limit if a settler sends the body.
+	// claim supplies the deadline when the write is being sent by settlement instead of by its
+	// original writer.
 	claim   fence.Claim
 	checked bool
 }
 
-// Read implements [io.Reader].
-// It sends nothing of a late write: rule ARRIVAL_BOUND of e2e/model.
+// Read implements [io.Reader]. The first call fails without returning any data if a deadline has
+// passed. This implements the ARRIVAL_BOUND rule of the model in e2e/model.
 func (b *DeadlineBody) Read(p []byte) (int, error) {
 	switch {
 	case b.checked:

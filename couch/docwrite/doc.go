@@ -1,205 +1,267 @@
-// Package docwrite writes documents so that no write of a lease can land after the first commit of the next lease.
-// [Writer] takes a write from the check of the stored document to the response. [Replayer] finishes writes whose
-// sidecar is gone. The handler, _bulk_docs, attachments, copies and relock use the same writer. This package does not
-// know the worker's HTTP request, and sees the lease store only as a [fence.Gate] and a [MemoStore].
+// Package docwrite writes CouchDB documents in such a way that a write made under one lease can't
+// be stored after the first commit of the next lease. [Writer] handles a write from the check of
+// the stored document through to the response. [Replayer] settles writes that were left unfinished,
+// for example because their sidecar died. The HTTP handler, _bulk_docs, attachments, COPY and
+// relock all use the same Writer. This package knows nothing about the worker's HTTP request, and
+// reaches the lease store only through a [fence.Gate] and a [MemoStore].
+//
+// # Terms
+//
+//   - A creation is a write without a revision. An update is a write that specifies the revision it
+//     replaces.
+//   - A write is in doubt if it was sent, but the sidecar doesn't know whether CouchDB stored it.
+//   - A barrier is a copy of the winning revision with a new stamp. Settlement writes a barrier so
+//     that CouchDB will refuse a delayed update with a conflict.
+//   - The send deadline is the time, shortly before the stamp's not_after, after which the writer
+//     must not start sending an accepted write.
 //
 // # The states of a write
 //
-//	state      who may act                next step
-//	asked      its writer                 CouchDB shows the document to the worker's own user, and
-//	                                      the stored document allows the write
-//	accepted   its writer, until shortly  the write is sent; its time limit is checked directly
-//	           before not_after           before the first byte
-//	sent       CouchDB                    a response after any time, or none
-//	in doubt   its writer, else one       the write is found, or repeated, or barred
-//	           settler with a claim
-//	ended      nobody                     confirmed, refused, cancelled or quarantined
+//	state      who may act                 next step
+//	checked    its writer                  CouchDB lets the worker's user read the document,
+//	                                       and the stored document allows the write
+//	accepted   its writer, until the       the write is sent; the deadline is checked
+//	           send deadline               immediately before the first byte
+//	sent       CouchDB                     a response arrives after any delay, or never
+//	in doubt   its writer, or else one     the write is found in the database, replayed,
+//	           replayer with a claim       or blocked by a barrier
+//	finished   nobody                      confirmed, refused, cancelled or quarantined
 //
-// # The meaning of CouchDB's responses
+// # How CouchDB's responses are interpreted
 //
-//	status                          the writer                   a settler
-//	200, 201                        confirmed                    confirmed
-//	202                             confirmed if it wins against the writes on other replicas
-//	409                             confirmed if it is this very write, delivered twice; else refused
-//	other 4xx, 500 of a validation  refused                      barred, then refused
-//	function that throws
-//	404, no database                refused                      quarantined
-//	401, 403 of a login lockout     cancelled                    retried with the sidecar's login,
-//	                                                             up to 10 times
-//	425, 429                        cancelled                    tried for a minute
-//	408, 502, 503, 504, no response in doubt                     tried for a minute
-//	other 5xx                       in doubt                     tried 10 times
+//	status                           the writer     a replayer
+//	200, 201                         confirmed      confirmed
+//	202                              both: confirmed if it beats the writes on other replicas
+//	409                              both: confirmed if this same write is already stored,
+//	                                 otherwise refused
+//	other 4xx, or 500 from a         refused        writes a barrier, then refused
+//	validation function that throws
+//	404, database missing            refused        quarantined
+//	401, or 403 for a lockout        cancelled      retried with the sidecar's credentials,
+//	                                                up to 10 times
+//	425, 429                         cancelled      retried for a minute
+//	408, 502, 503, 504, no response  in doubt       retried for a minute
+//	other 5xx                        in doubt       tried 10 times
 //
-// After the last try the write is barred if CouchDB allows it, and quarantined. The minute runs only while CouchDB
-// responds to /_up: settlement waits as long as an outage lasts.
+// When the retries are exhausted, the replayer writes a barrier if CouchDB allows it, and
+// quarantines the write. The minute counts only while CouchDB responds to /_up, so settlement waits
+// out an outage of any length.
 //
-// A missing response or a broken connection never means that a write did not happen. A commit ends as refused only when
-// CouchDB has refused its write, or when another revision has replaced the one that the write names. A write that can
-// be neither found nor barred is quarantined, and its worker is told that the outcome is unknown. A refusal that comes
-// after the time limit is compared with the document, since a settler may have repeated the write.
+// A missing response or a broken connection is never taken as proof that a write didn't happen. A
+// commit's outcome is "refused" only if CouchDB refused the write, or if another revision has
+// replaced the write's base revision. A write that can be neither found nor blocked by a barrier is
+// quarantined, and its worker is told that the outcome is unknown. If a refusal arrives after the
+// send deadline, the writer checks it against the stored document, because a replayer may have
+// replayed the write in the meantime.
 //
-// A settler repeats every write that it finds in the log. So the worker gets a refusal only when the lease store has the
-// ending, and after 10 s lease_outcome_unknown instead. A conflict does not wait, since a settler would get it too.
+// A replayer replays any write that it finds in the commit log. The worker is therefore told of a
+// refusal only after the lease store has recorded the outcome. If that takes more than 10 s, the
+// worker receives lease_outcome_unknown instead. A conflict is reported without waiting, because a
+// replay would fail with the same conflict.
 //
-// # Why a late arrival does no harm
+// # Why a delayed write does no harm
 //
-//   - An update names the revision that it replaces, and CouchDB takes it only while that revision is a
-//     leaf. Settlement does not end an update before the revision has been replaced: by the update
-//     itself, by another write, or by a barrier. A barrier is the winner, written once more with a stamp
-//     of its own. A losing leaf gets no barrier, since the new revision could win.
-//   - A creation is an ordinary write without a revision. CouchDB takes it whenever the document has no
-//     living leaf. Settlement makes the document exist, and the first request is a conflict from then on.
-//     Before that, settlement notes the document in the [MemoStore], and no sidecar deletes it for a minute.
+//   - An update specifies the revision that it replaces, and CouchDB accepts the update only while
+//     that revision is a leaf. Settlement doesn't finish an update until the revision has been
+//     replaced, whether by the update itself, by another write, or by a barrier. No barrier is
+//     written on a losing leaf, because the new revision could become the winner.
+//   - CouchDB accepts a creation whenever the document has no live leaf. Settlement makes sure that
+//     the document exists, so that the original request fails with a conflict if it arrives later.
+//     Before doing so, settlement records the document in the [MemoStore], which stops all sidecars
+//     from deleting it for a minute.
 //
-// A creation could bring its own revision along (new_edits=false), which CouchDB never takes twice. But CouchDB treats
-// such a write as replication: it finds no conflict, reports no missed quorum, and shows validation functions other
-// documents. v0.2.0 writes creations that way, and legacy.go settles its entries.
+// A creation could instead supply its own revision ID (new_edits=false), which CouchDB never stores
+// twice. However, CouchDB treats such a write as replication: it doesn't detect conflicts, doesn't
+// report a missed quorum, and passes different documents to validation functions. v0.2.0 writes
+// creations that way, and legacy.go settles its commits.
 //
-// # Repetitions
+// # Idempotent retries
 //
-// The commit id of a request with an Idempotency-Key follows from the key, the lock and the document. Before the write
-// is accepted, the [MemoStore] gets a digest of the worker's request. CouchDB's response is added before the worker gets
-// it. A repetition gets that response, or the revision that carries the commit id. If no attempt has written anything
-// and none is open, the repetition is a new commit whose id has the number of the attempt. It replaces the barrier of
-// an earlier attempt.
+// For a request with an Idempotency-Key, the commit ID is derived from the idempotency key, the
+// lock and the document. A digest of the worker's request is saved in the [MemoStore] before the
+// write is accepted, and CouchDB's response is saved there before it is returned to the worker. A
+// retry receives the saved response, or else the revision whose stamp contains the commit ID. If no
+// earlier attempt has written anything and none is still open, the retry becomes a new commit, with
+// the attempt number appended to its ID. If an earlier attempt left a barrier, the retry replaces
+// that revision.
 //
-// The digest of a request that the gate has refused stays in the [MemoStore], but must not block the key for a different
-// request. So if the log has no attempt, the key is unbound, and the first request that the log accepts binds it. An
-// accepted write that is refused with lease_lost unbinds its key, too.
+// When the gate refuses a request, its digest remains in the [MemoStore], but must not stop a
+// different request from using the idempotency key. If the commit log contains no attempt, the
+// idempotency key is therefore unbound, and is bound again to the first request that the log
+// accepts. The idempotency key is also unbound when an accepted write is refused with lease_lost.
 //
 // # Origins
 //
-// Under "origin: ordered", a write has the origin of its job, and the stored stamp lists the latest origin of each lock. A
-// lower token of a listed lock gets superseded before the gate is asked. An update names the revision whose list was
-// compared, so the check is atomic. A creation names none, and relies on its lease: under "locks: shared", it can replace a
-// tombstone that another lock has left since its read.
+// A job's origin is the lock and fencing token under which its message was published. Under
+// "origin: ordered", a write inherits the origin of its job, and the stored stamp lists the latest
+// origin for each lock. A write whose origin has a lower token than the listed one is refused as
+// superseded, before it reaches the gate. For an update this check is atomic, because the update
+// specifies the revision whose list was compared. A creation specifies no revision and relies on
+// its lease alone. Under "locks: shared", a creation can therefore replace a tombstone that another
+// lock wrote after the document was read.
 //
-// The new list is part of the plan, so a settler writes the same bytes. Every write without an origin keeps the stored list:
-// one under another rule, a barrier, a move by relock. The guard and [Client.Resolve] compare only the writers' own tokens.
-// A node without a quorum compares a write with its own replica alone. So it can store a late result, which can win the
-// conflict when the other nodes return.
+// The updated list is part of the write's [Plan], so a replayer writes exactly the same bytes. A
+// write without an origin, such as a write under another rule, a barrier or a move by relock,
+// preserves the stored list. The guard and [Client.Resolve] ignore origins and compare only the
+// writers' own tokens. A CouchDB node without a quorum compares a write with its own replica only.
+// Such a node can store an outdated result, which can win the conflict when the other nodes return.
 //
-// Up to v0.10.0, a sidecar ignores the list. Its write, or its settlement of another sidecar's write, erases it. A list has no
-// expiry: after a message with too high a token, only a write that bypasses the sidecar removes that token.
+// Sidecars up to v0.10.0 ignore the list, and erase it when they write the document or settle
+// another sidecar's write. The list never expires. If a message carried a token that was too high,
+// only a write that bypasses the sidecar can remove that token.
 //
 // A write has no origin in these cases:
 //
-//   - Its job's message has "stamp: short", or its rule has "per_target: many" or "retry_and_reply: by_rules".
-//   - It is for another target than its job's, and does not name the job's lease.
-//   - Its job is a retry without the id of the first job, and with a changed body, such as JSON that was encoded again.
-//   - Its job is a retry without that id, which was sent over 10 s after the acknowledgement.
-//   - Its job is a retry with a new id, which was sent while the same sidecar ran the sender again for that target. The retry
-//     could be the result of that run.
+//   - Its job's message was published with "stamp: short", or its rule has "per_target: many" or
+//     "retry_and_reply: by_rules".
+//   - It is for a different key than its job, and doesn't send the job's lease ID.
+//   - Its job is a retry that lacks the original job's ID and has a different body, such as
+//     re-encoded JSON.
+//   - Its job is a retry that lacks the original job's ID and was published more than 10 s after
+//     the acknowledgement.
+//   - Its job is a retry with a new ID, published while the same sidecar was running the sender
+//     again for that key. The message could be the result of that new attempt.
 //
-// A retry has its origin in the header x-fence-origin. If a storing worker passes a result on, unchanged and under a new id,
-// the tokens of both locks apply. Between two results of one sender, the sender's token decides. Such a result takes two of the
-// 16 places in a document's list, so eight other senders can make the list forget a token. Its header has the optional fields
-// retry_lock_key (the lock for which the message is only a retry), via_lock_key and via_fencing_token (the second stamp, in a
-// retry). A sidecar of v0.12.0 ignores these fields, and orders by the sender alone.
+// A retry message carries its origin in the x-fence-origin header. If a storing worker forwards a
+// result unchanged under a new ID, the tokens of both locks are checked. Two results from the same
+// sender are ordered by the sender's token. A forwarded result occupies two of the 16 slots in a
+// document's list, so eight other senders are enough to evict a token. The header has three
+// optional fields: retry_lock_key is the lock for which the message is only a retry, and
+// via_lock_key and via_fencing_token hold the second stamp in a retry message. A v0.12.0 sidecar
+// ignores these fields and orders by the sender alone.
 //
-// # Shared requests
+// # Request coalescing
 //
-// Writes of one worker to one database that wait at the same time share requests. Each write keeps its own state, time
-// limit and response.
+// Concurrent writes from one worker to one database share HTTP requests. Each write still has its
+// own state, send deadline and response.
 //
-//   - The lookup before a creation is sent at once if no other lookup is running. Further lookups wait for the running
-//     one, at most 50 ms, and are sent together. If the shared lookup fails, or the document has been written before,
-//     the write sends its own.
-//   - Creations share a _bulk_docs in the same way. A creation that CouchDB refuses is sent once more by itself, so
-//     that its worker gets CouchDB's exact error. Without a clear response each creation is in doubt. A creation whose
-//     time limit has passed is left out.
-//   - Updates are sent one by one.
+//   - The lookup that precedes a creation is sent immediately if no other lookup is in flight.
+//     Later lookups wait up to 50 ms for the one in flight, and are then sent together. If the
+//     shared lookup fails, or shows that the document has been written before, the write sends a
+//     lookup of its own.
+//   - Creations share a _bulk_docs request in the same way. A creation that CouchDB refuses is
+//     resent alone, so that its worker receives CouchDB's exact error. If there is no clear
+//     response, every creation in the request is in doubt. A creation whose send deadline has
+//     passed is left out.
+//   - Updates are always sent individually.
 //
-// # The read before a _bulk_docs
+// # Reading documents before a _bulk_docs request
 //
-// _revs_diff lists the leaves of all documents, and so finds those that have never been written. If ten or more have a
-// single leaf, _bulk_get reads these. _all_docs reads the others, at four times the cost. A tombstone is read by itself.
+// A _revs_diff request lists the leaves of all the documents, which reveals the documents that have
+// never been written. If ten or more documents have a single leaf, they are read with _bulk_get.
+// The rest are read with _all_docs, which costs four times as much. Tombstones are read
+// individually.
 //
-// A request with deletions also asks the [MemoStore] whether a creation of its documents may still arrive.
+// If the request contains deletions, the writer also asks the [MemoStore] whether a delayed
+// creation of any of those documents may still arrive.
 //
-// The documents are read 250 at a time. In a cluster, _all_docs reads all of them, since it also repairs replicas that lag.
-// Those of a system database are read one by one there.
+// Documents are read 250 at a time. In a cluster they are all read with _all_docs, because that
+// also repairs lagging replicas. The exception is a system database in a cluster, whose documents
+// are read individually.
 //
-// A worker's own write never replaces the read before its next one. Replication may have brought another winner in
-// between, and CouchDB would extend the losing leaf.
+// The result of a worker's own write is never used in place of the read before its next write.
+// Replication may have brought in a different winning revision in between, and CouchDB would then
+// extend the losing leaf.
 //
-// # Which answers of a cluster count
+// # Which responses from a cluster can be trusted
 //
-// A replica that is catching up takes a write whose revision the others have replaced, and that write can win. So each
-// write follows a read from a quorum. That read shows every write that has got 201, while a quorum is reachable.
+// A replica that is catching up accepts a write whose base revision the other replicas have already
+// replaced, and that write can win. Every write is therefore preceded by a quorum read. As long as
+// a quorum is reachable, that read reflects every write that was answered with 201.
 //
 //	request                     answered by       why it can be trusted
-//	GET of a document, also     a quorum          CouchDB merges the replies. Settlement, COPY and the
-//	with rev or open_revs                         installation of the guard read this way, too.
-//	_all_docs with keys         a quorum          CouchDB reads each key as for a GET.
-//	PUT, _bulk_docs             a quorum, or 202  After 202 or 409 the leaves are read.
-//	_revs_diff                  one replica       Only on a single node: it omits an absent node's leaves.
-//	_bulk_get                   a quorum          It repairs no replica, and is not sent to a cluster.
-//	the worker's earlier read   a quorum, then    In a cluster it never replaces the read before a write.
-//	_all_docs with a range      one replica       relock and settlement read a listed document again.
-//	_shards                     one node          Each node has the whole map, and routes requests by it.
+//	GET of a document, also     a quorum          CouchDB merges the replies. Settlement, COPY
+//	with rev or open_revs                         and guard installation also read this way.
+//	_all_docs with keys         a quorum          CouchDB reads each key as it does for a GET.
+//	PUT, _bulk_docs             a quorum, or 202  After a 202 or 409, the leaves are read.
+//	_revs_diff                  one replica       Used only on a single node, because it omits
+//	                                              the leaves of a node that is down.
+//	_bulk_get                   a quorum          Not sent to a cluster: it repairs no replica.
+//	the worker's earlier read   a quorum, at the  In a cluster it never replaces the read
+//	                            time              before a write.
+//	_all_docs with a range      one replica       relock and settlement reread each document.
+//	_shards                     one node          Every node has the whole map and routes by it.
 //	_session, _up, GET /db      one node          They decide nothing about a stored document.
 //
-// _shards is asked once in 10 s for a database. Without an answer, the database counts as a cluster's. Limits:
+// The _shards response is cached for 10 s per database. If CouchDB doesn't provide it, the database
+// is assumed to be clustered. These limits remain:
 //
-//   - A database that gets further replicas, or is created again with more, counts as a single one for up to 10 s.
-//   - CouchDB has no listing by quorum. relock can miss a document, and settlement a new validation function.
-//   - A node that does not know a new database yet makes a settler quarantine its write.
+//   - A database that gains replicas, or is recreated with more of them, is still treated as having
+//     one replica for up to 10 s.
+//   - CouchDB can't list documents with a quorum. As a result, relock can miss a document, and
+//     settlement can miss a new validation function.
+//   - If a node doesn't know about a new database yet, a replayer that reaches this node
+//     quarantines its write.
 //
 // # Whose permissions apply
 //
-// CouchDB is asked with the worker's own login before a write is accepted. The write is sent and settled with that
-// login as long as this process lives and CouchDB accepts it. The log never sees a login. With one replica, the worker's own read
-// replaces that check: for 10 s if it has returned the winner, and for 2 s if the document was missing. A document
-// whose id the sidecar has chosen needs no check if CouchDB has let the worker use the database within 10 s.
+// Before a write is accepted, the document is read with the worker's own credentials. The write is
+// sent and settled with those credentials for as long as this process is alive and CouchDB accepts
+// them. Credentials are never written to the commit log. If the database has one replica, a recent
+// read by the worker replaces the check: for 10 s if the read returned the winning revision, and
+// for 2 s if the document was missing. A document whose ID the sidecar generated needs no check if
+// CouchDB has granted the worker access to the database within the last 10 s.
 //
-// Without the worker's login a settler repeats a write with the sidecar's user, in these cases:
+// A replayer that lacks the worker's credentials replays a write as the sidecar's user in these
+// cases:
 //
-//   - The worker has written as that user.
-//   - No validation function reads who writes, and the document is no design document.
-//   - Only the function of the recommended installation reads it, and the worker has one of its roles.
-//     The writer asks /_session for the roles of a login once a minute.
+//   - The worker itself wrote as the sidecar's user.
+//   - No validation function inspects the user, and the document is not a design document.
+//   - Only the validation function of the recommended installation inspects the user, and the
+//     worker has one of the roles that this function allows. The writer fetches each user's roles
+//     from /_session once a minute.
 //
-// Every other write is barred and quarantined. So a user who has just lost the permission to write may still write for
-// up to a minute if a sidecar dies.
+// Any other write is blocked by a barrier and quarantined. Because roles are cached, a user who has
+// just lost write permission may still have writes stored for up to a minute if a sidecar dies.
 //
-// The model in model_test.go runs this writer and this effector against a CouchDB that is slow, responds late, twice or
-// not at all, has validation functions and lets logins expire, with sidecars that are killed at every step.
+// The model in model_test.go runs the Writer and the Replayer against a simulated CouchDB that is
+// slow, responds late, twice or never, runs validation functions and expires sessions. It kills
+// sidecars at every step.
 //
-// # When a write can land late
+// # When a delayed write can still be stored
 //
-// The guard's option --late stops all of these but the last, except for design documents and streamed attachments.
+// The guard's --late option prevents all but the last of these cases, except for design documents
+// and streamed attachments.
 //
-//   - The barrier cannot be written: CouchDB fails, or a validation function refuses unchanged content from the
-//     sidecar's user.
-//   - A creation, or a write to the loser of a conflict, is not repeated. Neither can be barred.
-//   - A creation arrives after its document was deleted: after the minute, by a client without a sidecar, or by a
-//     deletion that was under way before settlement. The same applies to a copy that a gateway sends after it has
-//     responded. The [MemoStore] holds the latest 20,000 creations of a database.
-//   - The lease store has forgotten the write, and CouchDB holds its request for longer than the arrival bound.
-//   - A sidecar of v0.2.0 or earlier takes part: it deletes documents in doubt, and withdraws writes that a settler
-//     has tried.
+//   - The barrier can't be written, because CouchDB fails or a validation function refuses
+//     unchanged content from the sidecar's user.
+//   - A creation, or a write to a losing leaf, is not replayed. A barrier can't block either of
+//     them.
+//   - A creation arrives after its document has been deleted. The deletion may have come after the
+//     one-minute block, from a client without a sidecar, or from a request that was already in
+//     flight before settlement. The same applies to a duplicate request that a gateway sends after
+//     it has responded. The [MemoStore] remembers only the latest 20,000 creations per database.
+//   - The lease store has lost the commit, and the request is delayed in CouchDB for longer than
+//     the arrival bound.
+//   - A sidecar of v0.2.0 or earlier is involved. Those versions delete documents that are in
+//     doubt, and withdraw writes that a replayer has already attempted.
 //   - The document was purged.
-//   - A node of a cluster has missed the successor's write. The late write then shows as a conflict.
+//   - A cluster node missed the write of the next lease. The delayed write then appears as a
+//     conflict.
 //
 // # Other limits
 //
-//   - For 2 s after a worker was told that a document is missing, its creation is not compared with a tombstone. It
-//     can replace one that another lock has left in that time.
-//   - A validation function that throws an object with several fields makes CouchDB fail a whole _bulk_docs with 500.
-//     Its documents are then in doubt: the valid ones are written, and the worker gets a row for each.
-//   - An Idempotency-Key applies to one document under one lock. While the first attempt is under way, a second one
-//     gets lease_outcome_unknown and sends nothing. A request that has written nothing is carried out again up to 100
-//     times.
-//   - After a 202, the leaf with the highest fencing token wins, and of those the last accepted one. The worker gets
-//     202 if its write was kept, and otherwise lease_lost or 409. A conflict that arises despite a 201 is resolved only
-//     at the next 202. Two creations under one lease, or under two locks, stay a conflict.
-//   - A write whose response was lost gets 201 when it is found, however many replicas have it.
-//   - In a cluster, the settlement of another user's writes reads each design document of the database for each write. The lock
-//     waits meanwhile.
-//   - A write that stops CouchDB each time stays in doubt, so settlement repeats it after each restart. Its job and its lock
-//     wait until CouchDB responds to it.
-//   - If a later revision exists, and a compaction has removed the earlier ones, settlement cannot see whether the write has
-//     arrived. The write then goes to quarantine.
-//   - A validation function refuses a barrier if it forbids deletions, for example, or demands a rising version.
+//   - For 2 s after a worker has been told that a document is missing, its creation isn't checked
+//     against tombstones. The creation can replace a tombstone that another lock wrote during that
+//     time.
+//   - If a validation function throws an object with several fields, CouchDB fails the whole
+//     _bulk_docs request with 500. All of its documents are then in doubt. The valid documents are
+//     written, and the worker receives a row for each document.
+//   - An Idempotency-Key applies to one document under one lock. While the first attempt is in
+//     flight, a second attempt receives lease_outcome_unknown and sends nothing. A request that has
+//     written nothing can be executed up to 100 times.
+//   - After a 202, the leaf with the highest fencing token wins, and a tie goes to the write that
+//     was accepted last. The worker receives 202 if its write won, and otherwise lease_lost or 409.
+//     A conflict that arises despite a 201 isn't resolved until the next 202. Two creations under
+//     the same lease, or under two different locks, remain in conflict.
+//   - If a write's response was lost and the write is later found, the worker receives 201,
+//     regardless of how many replicas have stored it.
+//   - In a cluster, settling another user's writes reads every design document of the database for
+//     each write. The lock is blocked in the meantime.
+//   - A write that crashes CouchDB every time remains in doubt, so settlement replays it after each
+//     restart. Its job and its lock are blocked until CouchDB responds to the write.
+//   - If a later revision exists and compaction has removed the earlier ones, settlement can't tell
+//     whether the write was stored. The write is then quarantined.
+//   - A validation function can refuse a barrier, for example if it forbids deletions or requires a
+//     version field to increase.
 package docwrite

@@ -12,30 +12,37 @@ import (
 )
 
 const (
-	// maxFailures bounds the error responses to the settlement of one commit.
+	// maxFailures is how many error responses from CouchDB the settlement of one commit tolerates
+	// before it quarantines the write.
 	maxFailures = 10
-	// maxFailureDuration is how long the settlement of one commit may fail in any way while CouchDB responds to other requests.
+	// maxFailureDuration is how long the settlement of one commit may keep failing, for any reason,
+	// before the write is quarantined. The time restarts whenever CouchDB as a whole is
+	// unavailable.
 	maxFailureDuration = time.Minute
-	// maxTrackedCommits bounds the commits whose failures are counted.
+	// maxTrackedCommits is the maximum number of commits whose failures are counted. All counts are
+	// reset when it is reached.
 	maxTrackedCommits = 10_000
-	// shortTimeout bounds the health check of CouchDB, and the last attempt at a barrier.
+	// shortTimeout is the timeout for CouchDB's health check, and for the final attempt to settle a
+	// commit whose retries are exhausted.
 	shortTimeout = 2 * time.Second
 )
 
-// failureTracker counts the failures of settlement, so that no commit blocks its lock for ever. It is safe for
-// concurrent use.
+// failureTracker counts failed settlement attempts per commit, so that a commit that can't be
+// settled doesn't block its lock forever. It is safe for concurrent use.
 type failureTracker struct {
 	mu      sync.Mutex
 	failing map[string]failureStats
 }
 
-// failureStats records the failed settlements of one commit.
+// failureStats records when the settlement of one commit first and last failed, and how many error
+// responses CouchDB sent.
 type failureStats struct {
 	first, last time.Time
 	errors      int
 }
 
-// exhausted reports whether a commit has failed often or long enough.
+// exhausted reports whether the settlement of a commit has reached maxFailures errors, or has been
+// failing for maxFailureDuration.
 func (p *failureTracker) exhausted(commitID string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -43,7 +50,8 @@ func (p *failureTracker) exhausted(commitID string) bool {
 	return f.errors >= maxFailures || f.last.Sub(f.first) >= maxFailureDuration
 }
 
-// record adds a failure. fromCouchDB is set for an error response of CouchDB itself.
+// record notes a failed attempt to settle a commit. fromCouchDB is true if CouchDB itself sent an
+// error response. Only those failures count toward maxFailures.
 func (p *failureTracker) record(commitID string, fromCouchDB bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -61,15 +69,15 @@ func (p *failureTracker) record(commitID string, fromCouchDB bool) {
 	p.failing[commitID] = f
 }
 
-// forget removes the failures of a commit.
+// forget resets the failure count and the failure times of a commit.
 func (p *failureTracker) forget(commitID string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.failing, commitID)
 }
 
-// recordFailure counts a failure of settlement. An outage of CouchDB does not count, since no other write
-// would succeed either.
+// recordFailure counts a failed attempt to settle a commit. Failures during a CouchDB outage don't
+// count, because no other write could succeed then either.
 func (e *Replayer) recordFailure(ctx context.Context, commitID string, err error) {
 	if errors.Is(err, fence.ErrClaimLate) || errors.Is(ctx.Err(), context.Canceled) {
 		return
@@ -87,7 +95,8 @@ func (e *Replayer) recordFailure(ctx context.Context, commitID string, err error
 	e.failures.record(commitID, false)
 }
 
-// isUnavailableStatus reports whether a status says that CouchDB is temporarily unavailable.
+// isUnavailableStatus reports whether an HTTP status indicates that CouchDB is temporarily
+// unavailable.
 func isUnavailableStatus(status int) bool {
 	switch status {
 	case http.StatusRequestTimeout, http.StatusTooManyRequests, http.StatusTooEarly, http.StatusServiceUnavailable,

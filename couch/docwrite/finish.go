@@ -12,8 +12,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// finish ends a commit according to CouchDB's response, and returns the response for the worker. a is nil if CouchDB
-// has not responded.
+// finish records the outcome of a commit based on CouchDB's response a, which is nil if none
+// arrived. It returns the result to send to the worker. If the outcome is unclear, finish hands the
+// write to settlement and waits.
 func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, error) {
 	var r Result
 	if _, ended := x.Accepted.Prior(); ended {
@@ -29,15 +30,16 @@ func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, 
 	return r.Response, r.Err
 }
 
-// tryEnd ends a commit if CouchDB's response or the document shows the outcome. It returns false for a write that stays in
-// doubt.
+// tryEnd records the outcome of a commit if it can be determined from CouchDB's response or from
+// the stored document. It returns false if the outcome is still unknown.
 func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, bool) {
 	as := func(o leaseclient.Outcome, r Result) (Result, bool) {
 		w.Gate.End(x.Accepted, o)
 		x.replayable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
 		return r, true
 	}
-	// After the time limit of the write, a settler may have repeated it.
+	// Once the send deadline has passed, settlement may have replayed the write, so a failure of
+	// our own request no longer proves that nothing was stored.
 	m, late := ClassifyResponse(a), x.Accepted.Late()
 	switch {
 	case m == Done, m == MissedQuorum && x.Loser != nil:
@@ -47,7 +49,8 @@ func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, boo
 	case (m == Busy || m == LoginRefused) && !late:
 		return as(leaseclient.OutcomeCancelled, Result{Response: a})
 	case x.notSent && !late:
-		// The worker may retry or give up, as it would without the sidecar. So the write must not land later.
+		// Nothing was sent, and the worker may now retry or give up, as it would without a sidecar.
+		// Cancel the commit so that settlement doesn't store the write later.
 		return as(leaseclient.OutcomeCancelled, Result{Err: notWritten()})
 	}
 	ctx, cancel := detached(ctx)
@@ -80,7 +83,8 @@ func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, boo
 	return Result{}, false
 }
 
-// abandon hands writes in doubt to settlement, and waits for their results until ctx ends.
+// abandon hands writes with an unknown outcome over to settlement, and waits for their results
+// until ctx is done.
 func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
 	as, pending := make([]*fence.Accepted, len(xs)), make([]*pendingWrite, len(xs))
 	for i, x := range xs {
@@ -100,14 +104,16 @@ func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
 	return out
 }
 
-// settledResult returns the result of a commit that somebody else has ended. repeated is CouchDB's response to the settler of
-// this process, if there was one.
+// settledResult builds the worker's result for a commit whose outcome o was recorded by settlement
+// or by an earlier request. If this process replayed the write, repeated is CouchDB's response to
+// the replay. Otherwise it is nil.
 func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Response) Result {
 	if o != leaseclient.OutcomeConfirmed && o != leaseclient.OutcomeRefused {
 		return Result{Err: OutcomeUnknown()}
 	}
 	if repeated != nil && (repeated.Status < http.StatusMultipleChoices) == (o == leaseclient.OutcomeConfirmed) {
-		// The settler may have logged in as the sidecar. Its session is not for the worker.
+		// The replay may have used the sidecar's credentials, whose session cookie must not leak to
+		// the worker.
 		repeated.Header.Del("Set-Cookie")
 		return Result{Response: repeated}
 	}
@@ -121,7 +127,10 @@ func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outc
 	return Result{Err: OutcomeUnknown()}
 }
 
-// supersededError returns the error for a write whose revision another write has replaced.
+// supersededError returns the error for a write whose base revision has been replaced by another
+// write. That is normally [ErrConflict], but lease_lost if a later lease wrote the winning
+// revision. An idempotent write that was only blocked by its own barrier is reported as safe to
+// retry.
 func (x *Write) supersededError(winner *Document) error {
 	if x.Digest != nil && winner.isBarrierFor(x.Commit.ID) {
 		return notWritten()
@@ -132,7 +141,8 @@ func (x *Write) supersededError(winner *Document) error {
 	return ErrConflict
 }
 
-// savedResponse builds the response that CouchDB has sent for a write that was later found in the database.
+// savedResponse reconstructs the success response that CouchDB sends when it stores a write as
+// revision rev.
 func (w *Writer) savedResponse(x *Write, rev request.Revision) *Response {
 	a := &Response{http.StatusCreated, responseHeader(), append(savedRow(x.ID, rev), '\n')}
 	a.Header.Set("Etag", `"`+rev.String()+`"`)
@@ -143,10 +153,12 @@ func (w *Writer) savedResponse(x *Write, rev request.Revision) *Response {
 	return a
 }
 
-// ErrInDoubt is wrapped by [OutcomeUnknown]. It tells a missing response of CouchDB from a missing reply of the lease store.
+// ErrInDoubt is wrapped by the error that [OutcomeUnknown] returns. It lets callers distinguish a
+// missing response from CouchDB from a missing reply from the lease store.
 var ErrInDoubt = errors.New("CouchDB has not confirmed the write")
 
-// OutcomeUnknown is the error for an accepted write whose result is not known.
+// OutcomeUnknown returns the lease_outcome_unknown error for an accepted write that may or may not
+// have been stored.
 func OutcomeUnknown() *leaseclient.Error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", RetryAfter: time.Second, Err: ErrInDoubt,
@@ -154,7 +166,8 @@ func OutcomeUnknown() *leaseclient.Error {
 	}
 }
 
-// notWritten is the error for an accepted write that can never land, and that may be sent again.
+// notWritten returns the error for an accepted write that wasn't stored and never will be, so the
+// worker can safely retry it.
 func notWritten() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeUpstreamUnavailable, Op: "write", RetryAfter: time.Second,

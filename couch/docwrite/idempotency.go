@@ -15,38 +15,45 @@ import (
 )
 
 const (
-	// idempotencyTTL is how long the request and the response of an Idempotency-Key are kept.
+	// idempotencyTTL is how long the request digest and the response for an Idempotency-Key are
+	// stored.
 	idempotencyTTL = time.Hour
-	// maxRefusal bounds a refusal that is kept. After a longer one the repetition is carried out.
+	// maxRefusal is the size in bytes of the largest error response that is saved for an
+	// Idempotency-Key. If the response was larger, a retry executes the write again.
 	maxRefusal = 1 << 10
-	// maxAttempts bounds the commits of one Idempotency-Key.
+	// maxAttempts is the maximum number of commits that can be made under one Idempotency-Key.
 	maxAttempts = 100
-	// attemptSeparator separates the commit id of a request from the number of a later attempt.
+	// attemptSeparator joins a request's original commit ID to the attempt number in the commit ID
+	// of a retry.
 	attemptSeparator = "_attempt"
-	// A commit ends shortly after its worker has the response. A repetition waits for that up to outcomePolls times
-	// outcomePollInterval.
+	// A commit's outcome is recorded shortly after the worker receives the response. A retry that
+	// arrives in between polls for the outcome up to outcomePolls times, outcomePollInterval apart.
 	outcomePolls        = 10
 	outcomePollInterval = 25 * time.Millisecond
 )
 
-// firstAttempt returns the commit id of the first attempt at a request.
+// firstAttempt strips the attempt number from a commit ID, which yields the ID of the request's
+// first attempt.
 func firstAttempt(commitID string) string {
 	first, _, _ := strings.Cut(commitID, attemptSeparator)
 	return first
 }
 
-// idempotencyConflict is the error for an Idempotency-Key that belongs to another request.
+// idempotencyConflict returns the error for an Idempotency-Key that was already used for a
+// different request.
 func idempotencyConflict() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeIdempotencyConflict, Op: "write", Detail: "the Idempotency-Key was used for another write of this document",
 	}
 }
 
-// responseMemo returns the name of the memo with the response to a request.
+// responseMemo returns the name of the memo that stores the response to the request with the given
+// digest.
 func (x *Write) responseMemo(digest string) string { return hashOf(firstAttempt(x.Commit.ID), digest) }
 
-// SaveResult stores CouchDB's response to an accepted write for repetitions under the same key. A refusal of the lease
-// or the login is not kept, since the repetition may have another one.
+// SaveResult saves CouchDB's response to an accepted write, so that it can be returned to retries
+// with the same Idempotency-Key. A refusal caused by the lease or the credentials isn't saved,
+// because a retry may use a different lease or different credentials.
 func (w *Writer) SaveResult(ctx context.Context, x *Write, r Result) {
 	w.unbindIfLeaseLost(ctx, x, r)
 	a := r.Response
@@ -62,13 +69,14 @@ func (w *Writer) SaveResult(ctx context.Context, x *Write, r Result) {
 	ctx, cancel := detached(ctx)
 	defer cancel()
 	if digest, err := x.Digest(); err == nil {
-		// Without the memo a repetition finds the outcome in the document.
+		// Errors are ignored, because a retry can also determine the outcome from the stored
+		// document.
 		_, _ = w.Memos.KeepMemo(ctx, x.Ref.LockKey, x.responseMemo(digest), strconv.Itoa(a.Status)+" "+text, idempotencyTTL)
 	}
 }
 
-// Recall returns the result of a request that was sent before with the same Idempotency-Key. Response and error are
-// both nil if no earlier attempt has written anything, so that the write must be carried out.
+// Recall returns the result of an earlier request with the same Idempotency-Key. It returns nil,
+// nil if no earlier attempt has written anything, in which case the caller must perform the write.
 func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 	if x.Digest == nil {
 		return nil, nil
@@ -88,13 +96,13 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 	first, over, _ := strings.Cut(memo, " ")
 	e := x.Payload
 	e.Plan = Plan{Checked: memo != "", Tombstone: over}
-	// CouchDB checks the login of the repetition with this request.
+	// This read also makes CouchDB authenticate the retry before any saved result is returned.
 	f, err := w.Client.findWrite(ctx, e, x.Commit.ID, x.Login)
 	if err != nil {
 		return nil, retryReadError(err)
 	}
 	if f.writeState == stateUnknown && last == leaseclient.OutcomeRefused && firstAttempt(x.Commit.ID)+attemptSeparator+"2" == x.Commit.ID {
-		f.writeState = stateSuperseded // The log has the outcome of the only attempt.
+		f.writeState = stateSuperseded // There was only one attempt, and the log says that it was refused.
 	}
 	kept, err := w.Memos.Memo(ctx, x.Ref.LockKey, x.responseMemo(first))
 	switch {
@@ -106,7 +114,8 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 		return nil, OutcomeUnknown()
 	case memo == "",
 		kept == "" && f.writeState != stateStored && f.writeState != stateUnknown && last != leaseclient.OutcomeConfirmed && last != leaseclient.OutcomeUnknown:
-		// The barrier of an earlier attempt has the content that the worker has read.
+		// If an earlier attempt was blocked by a barrier revision, base the retry on that barrier.
+		// It has the same content as the revision that the worker read.
 		if x.Rev != "" && hasMemo && f.winner.isBarrierFor(x.Commit.ID) {
 			x.Rev, x.Winner = f.winner.Rev.String(), f.winner
 		}
@@ -125,7 +134,7 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 	return nil, OutcomeUnknown()
 }
 
-// parseResponseMemo parses the memo of [Writer.SaveResult].
+// parseResponseMemo rebuilds a response from the memo that [Writer.SaveResult] stored.
 func (w *Writer) parseResponseMemo(x *Write, memo string) (*Response, error) {
 	number, text, _ := strings.Cut(memo, " ")
 	status, err := strconv.Atoi(number)
@@ -140,8 +149,9 @@ func (w *Writer) parseResponseMemo(x *Write, memo string) (*Response, error) {
 	return &Response{status, responseHeader(), []byte(text)}, nil
 }
 
-// nextAttempt gives a write the first commit id of its request that has not failed, since the log
-// accepts an id only once. It returns the outcome of the latest attempt, or none.
+// nextAttempt sets x.Commit.ID to the request's first attempt ID that hasn't been refused or
+// quarantined, because the commit log accepts each ID only once. It returns the outcome of the
+// latest attempt, or an empty outcome if there was none.
 func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Outcome, err error) {
 	x.Commit.ID = firstAttempt(x.Commit.ID)
 	for n, polls := 1, 0; n <= maxAttempts; {
@@ -164,7 +174,9 @@ func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Ou
 	}
 }
 
-// retryReadError returns the error for a repetition whose document cannot be read. The first attempt may be stored.
+// retryReadError returns the error to report when a retry can't read the document. CouchDB
+// responses below 500 are passed through. Any other failure becomes lease_outcome_unknown, because
+// the first attempt may have been stored.
 func retryReadError(err error) error {
 	if a, ok := errors.AsType[*ResponseError](err); ok && a.Status < http.StatusInternalServerError {
 		return err

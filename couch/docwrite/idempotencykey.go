@@ -7,21 +7,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// unboundMemo is the memo of an Idempotency-Key that belongs to no known request. The next request that the log accepts
-// under the key replaces this memo.
+// unboundMemo is the memo text for an Idempotency-Key that isn't bound to any request. The next
+// request that the commit log accepts under that key replaces the memo with its own digest.
 const unboundMemo = "-"
 
-// idempotencyMemo is the memo that binds an Idempotency-Key to the request of a write.
+// idempotencyMemo describes the record in the [MemoStore] that binds an Idempotency-Key to one
+// particular request.
 type idempotencyMemo struct {
-	// text is the digest of the request, and the tombstone that a creation replaces.
+	// text is the request's digest, followed by a space and, if the write recreates a deleted
+	// document, the tombstone's revision.
 	text string
-	// deferred is set if the text is stored only after the write is accepted.
+	// deferred is set if the Idempotency-Key already had a different memo, so that text can be
+	// stored only after the write has been accepted.
 	deferred bool
 }
 
-// bindIdempotencyKey keeps the digest of the request under its key. The key may have the digest of another request
-// that the log has not accepted. That request may be refused or still under way, so the key is unbound
-// until the log has accepted one of the two.
+// bindIdempotencyKey stores the request's digest under its Idempotency-Key. If the key already
+// holds the digest of a different request that the commit log has accepted, it returns an
+// idempotency conflict. If the log hasn't accepted that other request, it may have been refused or
+// may still be in flight, so the key is marked as unbound until the log accepts one of the two.
 func (w *Writer) bindIdempotencyKey(ctx context.Context, x *Write) error {
 	if x.Digest == nil {
 		return nil
@@ -54,15 +58,16 @@ func (w *Writer) bindIdempotencyKey(ctx context.Context, x *Write) error {
 	return nil
 }
 
-// bindAccepted gives an unbound key to the request that the log has accepted. If that fails, a repetition is compared
-// with the stored document.
+// bindAccepted binds an unbound Idempotency-Key to the request that the commit log has just
+// accepted. Errors are ignored, because a retry can be compared with the stored document instead.
 func (w *Writer) bindAccepted(ctx context.Context, x *Write) {
 	if _, ended := x.Accepted.Prior(); x.idempotency.deferred && !ended {
 		_, _ = w.replaceIdempotencyMemo(ctx, x, unboundMemo, x.idempotency.text)
 	}
 }
 
-// unbindIfLeaseLost frees the key of an accepted write that is refused with lease_lost, for the next holder.
+// unbindIfLeaseLost releases the Idempotency-Key of an accepted write that was then refused with
+// lease_lost, so that the next lease holder can use the same key.
 func (w *Writer) unbindIfLeaseLost(ctx context.Context, x *Write, r Result) {
 	lost := leaseclient.CodeOf(r.Err) == leaseclient.CodeLost || r.Response != nil && refusedFor(r.Response, leaseLostPrefix)
 	if x.idempotency.text == "" || !lost {
@@ -70,24 +75,28 @@ func (w *Writer) unbindIfLeaseLost(ctx context.Context, x *Write, r Result) {
 	}
 	ctx, cancel := detached(ctx)
 	defer cancel()
-	// The memo of a later attempt can name the tombstone of the first one.
+	// Compare only the digests, because the stored memo may still contain the tombstone revision
+	// that the first attempt saw.
 	if memo, err := w.Memos.Memo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID)); err == nil && digestIn(memo) == digestIn(x.idempotency.text) {
-		_, _ = w.replaceIdempotencyMemo(ctx, x, memo, unboundMemo) // the key stays bound if that fails
+		_, _ = w.replaceIdempotencyMemo(ctx, x, memo, unboundMemo) // on error, the key remains bound
 	}
 }
 
-// digestIn returns the digest that the memo of a key holds.
+// digestIn extracts the request digest from the memo of an Idempotency-Key.
 func digestIn(memo string) string {
 	digest, _, _ := strings.Cut(memo, " ")
 	return digest
 }
 
-// replaceIdempotencyMemo replaces the memo of a write's key if it has the old text. It returns the earlier text.
+// replaceIdempotencyMemo sets the memo of the write's Idempotency-Key to text, provided that it
+// currently equals old. It returns the previous text.
 func (w *Writer) replaceIdempotencyMemo(ctx context.Context, x *Write, old, text string) (string, error) {
 	return w.Memos.ReplaceMemo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID), old, text, idempotencyTTL)
 }
 
-// recallUnbound returns the result of a request whose key is unbound, although a write under that key is stored.
+// recallUnbound returns the result for a retry when a write under its Idempotency-Key is confirmed,
+// but the key isn't bound to a request digest. It uses the saved response if there is one, and
+// otherwise compares the request with the stored revision.
 func (w *Writer) recallUnbound(ctx context.Context, x *Write, f searchResult) (*Response, error) {
 	digest, err := x.Digest()
 	if err != nil {

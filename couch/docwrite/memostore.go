@@ -9,35 +9,40 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MemoStore has the facts about writes that all sidecars share, apart from the open commits. The lease store implements
-// it.
+// MemoStore stores memos: short, expiring text records about writes that all sidecars need to see,
+// such as idempotency records. It also reports commit outcomes. The lease store implements it.
 type MemoStore interface {
-	// Memo returns the text that is kept under a name, or an empty one.
+	// Memo returns the text stored under the given scope and name, or "" if there is none.
 	Memo(ctx context.Context, scope, name string) (string, error)
-	// HasMemos reports whether a scope has a text under any name.
+	// HasMemos reports whether any memo exists in the given scope.
 	HasMemos(ctx context.Context, scope string) (bool, error)
-	// KeepMemo keeps a text for a time. An earlier text of the name stays and is returned.
+	// KeepMemo stores text under the given scope and name for the duration keep. If a memo with
+	// that name already exists, KeepMemo leaves it unchanged and returns its text.
 	KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error)
-	// ReplaceMemo is KeepMemo, except that the new text also replaces the given old one.
+	// ReplaceMemo is like KeepMemo, but also overwrites an existing memo if its text equals old.
 	ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error)
-	// Outcome is how a commit has ended: unknown while it is open, and empty if there is no record.
+	// Outcome returns the outcome of a commit. It returns [leaseclient.OutcomeUnknown] while the
+	// commit is still open, and "" if the store has no record of it.
 	Outcome(ctx context.Context, lockKey, commitID string) (leaseclient.Outcome, error)
 }
 
-// deletionBlockTTL is how long a document is not deleted after a creation of it was in doubt. CouchDB and common gateways time
-// a request out within this time.
+// deletionBlockTTL is how long a document can't be deleted after a request to create it went
+// unanswered. That request could still arrive and undo the deletion, but CouchDB and common
+// gateways time requests out within this period.
 const deletionBlockTTL = time.Minute
 
-// ErrDeletionBlocked is wrapped by the refusal of a deletion whose document may still be created. It comes with
-// upstream_unavailable, although CouchDB is well.
+// ErrDeletionBlocked is wrapped by the error for a deletion that is refused because a delayed
+// request to create the document may still arrive. The error's code is upstream_unavailable, even
+// though CouchDB is healthy.
 var ErrDeletionBlocked = errors.New("a creation of the document is in doubt")
 
-// doubtScope returns the scope of the creations in doubt. The scope is the database and not the lock,
-// since a shared document can be deleted under any lock.
+// doubtScope returns the memo scope that lists a database's creations with an unknown outcome. The
+// scope is per database and not per lock, because a shared document can be deleted under any lock.
 func doubtScope(database string) string { return "creations in doubt " + database }
 
-// Admit is the last check of a write before it is accepted. It refuses the deletion of a document whose
-// creation may still arrive, and ties an Idempotency-Key to its request.
+// Admit runs the last checks before a write is accepted. It refuses to delete a document if a
+// delayed request to create it may still arrive, and it binds the Idempotency-Key, if any, to the
+// request.
 func (w *Writer) Admit(ctx context.Context, x *Write) error {
 	return w.admit(ctx, x, x.deletesWinner())
 }
@@ -58,8 +63,9 @@ func (w *Writer) admit(ctx context.Context, x *Write, checksDoubt bool) error {
 	return w.bindIdempotencyKey(ctx, x)
 }
 
-// BulkAdmitter returns [Writer.Admit] for the rows of a _bulk_docs. While no creation in the database is in doubt, one call to
-// the store serves all deletions. The result is safe for concurrent use.
+// BulkAdmitter returns a function that does the work of [Writer.Admit] for each document of a
+// _bulk_docs request. If the database has no creations with an unknown outcome, a single store call
+// covers all the deletions. The function is safe for concurrent use.
 func (w *Writer) BulkAdmitter(ctx context.Context, database string) func(*Write) error {
 	anyInDoubt := sync.OnceValues(func() (bool, error) { return w.Memos.HasMemos(ctx, doubtScope(database)) })
 	return func(x *Write) error {
@@ -74,5 +80,6 @@ func (w *Writer) BulkAdmitter(ctx context.Context, database string) func(*Write)
 	}
 }
 
-// deletesWinner reports whether a late creation could undo the write.
+// deletesWinner reports whether the write deletes the document itself, as opposed to a losing leaf.
+// A delayed creation could undo such a deletion.
 func (x *Write) deletesWinner() bool { return x.Deletes && x.Loser == nil }

@@ -15,45 +15,51 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// PayloadVersion is the version of the format of an [Payload] in the commit log.
+// PayloadVersion is the version of the format in which a [Payload] is stored in the commit log.
 const PayloadVersion = 1
 
-// Payload is one document write in the commit log. It has everything that a settler needs to repeat
-// the write, except for the stamp.
+// Payload is a document write as it is stored in the commit log. It contains everything that
+// settlement needs to replay the write, except for the stamp.
 type Payload struct {
 	Version  int    `json:"v"`
 	Database string `json:"db"`
 	ID       string `json:"id"`
-	// Rev is the revision that must be the winner; empty for a creation.
+	// Rev is the revision that the write replaces. It is empty if the write creates the document.
 	Rev string `json:"rev,omitempty"`
-	// StampPath is the path of the stamp.
+	// StampPath is the location of the stamp within the document.
 	StampPath policy.StampPath `json:"member"`
-	// Shared is set if stamps of other locks do not prevent the write.
+	// Shared allows the write to replace a document that was stamped under a different lock.
 	Shared bool `json:"shared,omitempty"`
-	// StampedOnly is set if a stored document without a stamp prevents the write.
+	// StampedOnly refuses the write if the stored document has no stamp.
 	StampedOnly bool `json:"stamped_only,omitempty"`
-	// FormerLock is the old lock, if the write may move the document to a new one.
+	// FormerLock is the key of the document's old lock, if the write is allowed to move the
+	// document to a new lock.
 	FormerLock string `json:"from,omitempty"`
-	// Doc is the document as the worker wrote it. The log omits it if it is too long.
+	// Doc is the document exactly as the worker sent it. It is omitted from the commit log if it is
+	// too large.
 	Doc []byte `json:"-"`
-	// Plan follows the header in the log.
+	// Plan is encoded separately, as a second JSON value after the other fields. See
+	// [Payload.Encode].
 	Plan Plan `json:"-"`
 }
 
-// Revision returns the revision that the write replaces; none for a creation.
+// Revision returns the revision that the write replaces, or the zero revision if the write creates
+// the document.
 func (e Payload) Revision() request.Revision {
 	rev, _ := request.ParseRevision(e.Rev)
 	return rev
 }
 
-// base returns the revision that the writer has read before the write: the one that it replaces, a tombstone, or none.
+// base returns the revision that the write is based on: the revision that it updates, or the
+// tombstone if it recreates a deleted document. It returns the zero revision for a new document.
 func (e Payload) base() request.Revision {
 	rev, _ := request.ParseRevision(cmp.Or(e.Rev, e.Plan.Tombstone))
 	return rev
 }
 
-// Encode returns a line of JSON, followed by the document. The line has two values. All releases know every field of
-// the first one, the header. In the second one, the plan, each release ignores the fields that it does not know.
+// Encode serializes the payload as one line of JSON followed by the document. The line contains up
+// to two values. The first is the header, whose fields every release must know. The second is the
+// [Plan], in which a release ignores unknown fields.
 func (e Payload) Encode() ([]byte, error) {
 	head, err := json.Marshal(e)
 	if err != nil {
@@ -102,7 +108,8 @@ func DecodePayload(b []byte) (Payload, error) {
 	return e, nil
 }
 
-// CommitTarget returns the name of a document in the commit log.
+// CommitTarget returns the string that identifies a document in the commit log: "database/id", with
+// both parts percent-encoded.
 func CommitTarget(database, id string) string {
 	return request.Encode(database) + "/" + request.Encode(id)
 }
@@ -122,8 +129,8 @@ func ParseCommitTarget(s string) (database, id string, err error) {
 	return database, id, nil
 }
 
-// Stamped returns the document as CouchDB gets it: with its id, its stamp, and the revision that it
-// replaces or makes. All other bytes are as the worker wrote them.
+// Stamped returns the document to send to CouchDB, with its ID, revision and stamp filled in. All
+// other bytes are exactly as the worker sent them.
 func (e Payload) Stamped(s fence.Stamp) ([]byte, error) {
 	s.Origins = e.Plan.Origins
 	if e.Plan.StandingWinner == "" {
@@ -137,7 +144,7 @@ func (e Payload) Stamped(s fence.Stamp) ([]byte, error) {
 	return e.WithEncodedStamp(marked)
 }
 
-// WithEncodedStamp is [Payload.Stamped] for an encoded stamp.
+// WithEncodedStamp is like [Payload.Stamped], but takes a stamp that is already encoded as JSON.
 func (e Payload) WithEncodedStamp(stamp []byte) ([]byte, error) {
 	o, err := jsonedit.ParseObject(e.Doc, jsonedit.Limits{MaxBytes: MaxResponse})
 	if err != nil {
@@ -168,7 +175,8 @@ func (e Payload) WithEncodedStamp(stamp []byte) ([]byte, error) {
 	return o.With(append(set, at)...)
 }
 
-// StampCheck returns the terms of an entry of the log.
+// StampCheck combines the lease of a commit log entry with the payload's policy options, for
+// checking a stored document's stamp.
 func (e Payload) StampCheck(entry leaseclient.Entry) StampCheck {
 	return StampCheck{LockKey: entry.LockKey, LeaseID: entry.LeaseID, Token: entry.Token, Shared: e.Shared, StampedOnly: e.StampedOnly, FormerLock: e.FormerLock}
 }

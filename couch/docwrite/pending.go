@@ -5,30 +5,34 @@ import (
 	"sync"
 )
 
-// maxPending bounds the writes that are remembered.
+// maxPending is the maximum number of writes that a [Pending] table holds. Further writes aren't
+// recorded.
 const maxPending = 10_000
 
-// Pending passes data about writes in doubt, which the commit log lacks, from the writer to the effector of the same
-// process. It is safe for concurrent use. A nil Pending stores nothing.
+// Pending is an in-memory table of writes whose outcome is unknown. The [Writer] uses it to give
+// the [Replayer] in the same process data that the commit log lacks, such as the worker's
+// credentials. It is safe for concurrent use. A nil Pending stores nothing.
 type Pending struct {
 	mu    sync.Mutex
 	known map[string]*pendingWrite
 }
 
-// pendingWrite is one write in doubt.
+// pendingWrite holds the in-memory data for one write that is waiting for settlement.
 type pendingWrite struct {
-	// login has the worker's credentials, which the commit log never has. It is nil once CouchDB has refused them.
+	// login holds the worker's credentials, which are never written to the commit log. It is set to
+	// nil once CouchDB has refused them.
 	login http.Header
-	// doc is the document, as long as its worker waits. The log may not carry it.
+	// doc is the document body, which the commit log omits if it is too large. It is retained only
+	// while the worker is waiting for the result.
 	doc []byte
-	// response is CouchDB's response to the settler's repetition of the write.
+	// response is CouchDB's response to the replayed write, if settlement has replayed it.
 	response *Response
 }
 
-// NewPending returns an empty table.
+// NewPending returns an empty [Pending] table.
 func NewPending() *Pending { return &Pending{known: make(map[string]*pendingWrite)} }
 
-// put remembers the write of a commit.
+// put records a write under its commit ID, unless the table is full.
 func (p *Pending) put(commitID string, w *pendingWrite) {
 	if p == nil {
 		return
@@ -40,7 +44,8 @@ func (p *Pending) put(commitID string, w *pendingWrite) {
 	}
 }
 
-// with calls f with the write of a commit, if that write is known.
+// with calls f, while holding p.mu, with the write recorded under commitID. It does nothing if
+// there is no such write.
 func (p *Pending) with(commitID string, f func(*pendingWrite)) {
 	if p == nil {
 		return
@@ -52,7 +57,8 @@ func (p *Pending) with(commitID string, f func(*pendingWrite)) {
 	}
 }
 
-// detach drops the document of a write whose worker has stopped waiting, and returns CouchDB's response to the settler.
+// detach frees the document body of a write whose worker is no longer waiting. It returns CouchDB's
+// response to the replay, or nil if there was none.
 func (p *Pending) detach(w *pendingWrite) *Response {
 	if p == nil {
 		return nil
@@ -63,7 +69,7 @@ func (p *Pending) detach(w *pendingWrite) *Response {
 	return w.response
 }
 
-// drop forgets a commit that has ended.
+// drop removes a write from the table once its commit has an outcome.
 func (p *Pending) drop(commitID string) {
 	if p == nil {
 		return

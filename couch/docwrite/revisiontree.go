@@ -9,39 +9,45 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// writeState says whether a write has landed, that is, whether CouchDB has stored it. It is read from the revision tree
-// of the document.
+// writeState describes whether CouchDB has stored a write, and if not, whether it still could. It
+// is derived from the document's revision tree.
 type writeState uint8
 
 const (
-	// stateOpen: the write has not landed, and the document is as the write has found it. The write may
-	// still arrive, and it may be repeated.
+	// stateOpen means that the write isn't stored and the document hasn't changed since the writer
+	// read it. The original request may still arrive, and the write can be replayed.
 	stateOpen writeState = iota
-	// stateStored: the write has landed. It may have been replaced since.
+	// stateStored means that CouchDB stored the write, although a later revision may have replaced
+	// it since.
 	stateStored
-	// stateSuperseded: another write has replaced the revision that the write names, so the write can never land.
+	// stateSuperseded means that another write replaced this write's base revision, so this write
+	// can never be stored.
 	stateSuperseded
-	// stateQuarantined: the write was barred for quarantine.
+	// stateQuarantined means that an earlier settlement blocked the write with a barrier revision
+	// in order to quarantine it.
 	stateQuarantined
-	// stateStrayCreation: the write is a creation that has not landed. The document has changed since, and
-	// CouchDB would still take the creation.
+	// stateStrayCreation means that the write is a creation that isn't stored. The document has
+	// changed since, but it is deleted or missing, so CouchDB would still accept the creation.
 	stateStrayCreation
-	// stateUnknown: a revision that may be the write cannot be read, for example after a compaction.
+	// stateUnknown means that a revision that might be the write can't be read, for example because
+	// compaction removed it.
 	stateUnknown
 )
 
-// maxAncestors bounds how many ancestors of a leaf are read to find a write.
+// maxAncestors is the maximum number of revisions per branch that are read when searching for a
+// write.
 const maxAncestors = 20
 
-// searchResult is the result of the search for a write in the revision tree of its document.
+// searchResult is the result of searching a document's revision tree for a write.
 type searchResult struct {
 	writeState writeState
-	// revision is the revision of a write that has landed.
+	// revision is the revision that the write created. It is nil if the write wasn't found.
 	revision *Document
 	winner   *Document
 }
 
-// findWrite reads all leaves of a document, and looks for the revision of a commit.
+// findWrite searches all branches of a document's revision tree for the revision whose stamp has
+// the given commit ID.
 func (c *Client) findWrite(ctx context.Context, e Payload, commitID string, login http.Header) (searchResult, error) {
 	leaves, err := c.readLeaves(ctx, e.Database, e.ID, login, func(b []byte) (*Document, error) { return readAllowingForeign(b, e.StampPath) })
 	if err != nil {
@@ -71,7 +77,8 @@ func (c *Client) findWrite(ctx context.Context, e Payload, commitID string, logi
 	return f, nil
 }
 
-// searchBranch looks for the revision of a commit on the branch of one leaf, and sets the result in f.
+// searchBranch searches leaf and its ancestors for the revision that the commit wrote, and updates
+// f with what it finds.
 func (c *Client) searchBranch(ctx context.Context, e Payload, commitID string, login http.Header, leaf *Document, f *searchResult) error {
 	revs, whole := e.candidates(leaf)
 	for _, rev := range revs {
@@ -91,19 +98,22 @@ func (c *Client) searchBranch(ctx context.Context, e Payload, commitID string, l
 		case d.WrittenBy(barrierID(commitID, leaseclient.OutcomeQuarantined)):
 			f.writeState = stateQuarantined
 		case e.Rev != "" && !d.isBarrier() && whole:
-			// Only barriers can stand between an update and the revision that it names.
+			// Stop searching this branch. Only barrier revisions can lie between an update and its
+			// base revision, and this revision is an ordinary write.
 			return nil
 		}
 	}
-	// v0.1.0 does not record the revision that a write replaces, so missing old revisions prove nothing about its writes.
+	// Missing revisions make the state unknown, except for writes by v0.1.0. That release doesn't
+	// record which revision a write replaces, so missing old revisions say nothing about its
+	// writes.
 	if !whole && e.Plan.Checked {
 		f.writeState = stateUnknown
 	}
 	return nil
 }
 
-// candidates lists the revisions of a branch that may be the write, the most likely one first. whole is false if the
-// list is incomplete.
+// candidates returns the revisions on the branch of leaf that might be the write, most likely
+// first. whole is false if the list may be incomplete.
 func (e Payload) candidates(leaf *Document) (revs []request.Revision, whole bool) {
 	base, path := e.base(), leaf.path()
 	oldest := path[len(path)-1].Gen
@@ -117,7 +127,7 @@ func (e Payload) candidates(leaf *Document) (revs []request.Revision, whole bool
 	return revs[:min(len(revs), maxAncestors)], oldest <= base.Gen+1 && (e.Rev != "" || len(revs) <= maxAncestors)
 }
 
-// path returns the revisions of a leaf and its ancestors, the latest first.
+// path returns the revision of d followed by its ancestors, newest first.
 func (d *Document) path() []request.Revision {
 	return append([]request.Revision{d.Rev}, d.Ancestors()...)
 }
@@ -125,13 +135,15 @@ func (d *Document) path() []request.Revision {
 // isLive reports whether the document exists and is not deleted.
 func (d *Document) isLive() bool { return d.Exists && !d.Deleted }
 
-// WrittenBy reports whether a revision was written by a commit, or by another attempt at the same request.
+// WrittenBy reports whether this revision was written by the given commit, or by another attempt at
+// the same idempotent request.
 func (d *Document) WrittenBy(commitID string) bool {
 	return d.Stamp != nil && firstAttempt(d.Stamp.CommitID) == firstAttempt(commitID)
 }
 
-// pickWinner returns the winner among leaves by CouchDB's rules. A living leaf comes before a
-// deleted one, and then the higher revision wins.
+// pickWinner returns the winning leaf according to CouchDB's rules: an undeleted leaf beats a
+// tombstone, and otherwise the higher revision wins. It returns an empty [Document] if there are no
+// leaves.
 func pickWinner(leaves []*Document) *Document {
 	winner := &Document{}
 	for _, d := range leaves {

@@ -5,33 +5,37 @@ import (
 	"time"
 )
 
-// Bounds of a shared request.
+// Limits on combining several calls into one CouchDB request.
 const (
-	// maxShareWait is the longest time that a call waits for the request before it. It is several times CouchDB's usual
-	// response time.
+	// maxShareWait is the longest that a group of calls waits for the previous request to finish.
+	// It is several times CouchDB's typical response time.
 	maxShareWait = 50 * time.Millisecond
-	// maxSharedCalls and maxSharedBytes bound one shared request. A larger call is sent alone.
+	// maxSharedCalls and maxSharedBytes limit the number of calls and the total size of one shared
+	// request. A call larger than maxSharedBytes is sent alone.
 	maxSharedCalls = 64
 	maxSharedBytes = 1 << 20
 )
 
-// sharedRequests lets several calls share one request to CouchDB. If no request with its key is running, a call sends
-// one at once. Further calls wait until that request has ended, or for [maxShareWait], and then share the next one. It
-// is safe for concurrent use.
+// sharedRequests batches concurrent calls into shared requests to CouchDB. A call is sent
+// immediately if no request with the same [shareKey] is in flight. Otherwise calls accumulate until
+// that request finishes or [maxShareWait] passes, and are then sent together. It is safe for
+// concurrent use.
 type sharedRequests[T any] struct {
 	mu sync.Mutex
-	// latest has the most recent group of each key, until the group's request has ended.
+	// latest holds the most recent group of calls for each shareKey. An entry is removed when its
+	// request finishes.
 	latest map[shareKey]*requestGroup[T]
 }
 
-// shareKey has the values that all calls of a shared request must have in common: the database, and a digest of the
-// headers.
+// shareKey holds the values that calls must have in common to share a request: the database and a
+// digest of the headers.
 type shareKey struct {
 	Database string
 	Header   [32]byte
 }
 
-// requestGroup has the calls that share one request. The first call sends the request.
+// requestGroup is a batch of calls that share one request. The first call to join the group sends
+// the request.
 type requestGroup[T any] struct {
 	items []*T
 	size  int
@@ -39,8 +43,8 @@ type requestGroup[T any] struct {
 	ended chan struct{}
 }
 
-// Do calls send with the item, alone or in a group, in this call or in another one. send sets the
-// results in the items.
+// Do adds item to a group and returns once send has processed that group. Only the group's first
+// caller runs send, which must store the results in the items.
 func (s *sharedRequests[T]) Do(key shareKey, item *T, size int, send func(group []*T)) {
 	g, before := s.join(key, item, size)
 	if g == before {
@@ -60,7 +64,9 @@ func (s *sharedRequests[T]) Do(key shareKey, item *T, size int, send func(group 
 	send(g.items)
 }
 
-// join adds an item to the latest group, or begins a new one. before is the group that was the latest.
+// join adds item to the latest group, or starts a new group if the latest is full or already sent.
+// before is the group that was the latest when join was called, so g == before means that item
+// joined an existing group.
 func (s *sharedRequests[T]) join(key shareKey, item *T, size int) (g, before *requestGroup[T]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +82,8 @@ func (s *sharedRequests[T]) join(key shareKey, item *T, size int) (g, before *re
 	return g, before
 }
 
-// end tells the calls of a group, and the next group, that the request has ended.
+// end marks a group's request as finished, which wakes both the group's own callers and the next
+// group.
 func (s *sharedRequests[T]) end(key shareKey, g *requestGroup[T]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// document is an entry as it is stored.
+// document is the JSON form in which a registry entry is stored in CouchDB.
 type document struct {
 	head
 	Version   int             `json:"version"`
@@ -25,15 +25,15 @@ type document struct {
 	UpdatedAt string          `json:"updated_at"`
 }
 
-// prefix begins the ids of the namespace.
+// prefix returns the document ID prefix that all entries of this namespace share.
 func (r *Registry) prefix() string { return r.opts.Namespace + ":" }
 
-// idOf is the id of an identity's document.
+// idOf returns the document ID of an identity's registry entry.
 func (r *Registry) idOf(id leaseclient.Identity) string {
 	return r.prefix() + strings.TrimPrefix(id.LockKey(), leaseclient.LockKeyPrefix)
 }
 
-// entryRecord returns the entry of an identity.
+// entryRecord returns a handle for reading and updating an identity's registry entry.
 func (r *Registry) entryRecord(id leaseclient.Identity) record[document, leaseclient.Registered] {
 	return record[document, leaseclient.Registered]{
 		r: r, id: r.idOf(id), none: leaseclient.Registered{Identity: id}, decode: r.decodeEntry, merge: mergeEntries,
@@ -43,7 +43,8 @@ func (r *Registry) entryRecord(id leaseclient.Identity) record[document, leasecl
 	}
 }
 
-// decodeEntry validates a stored document, and returns its content.
+// decodeEntry validates a stored document and converts it to a registry entry. If the document is
+// malformed, the error wraps [ErrCorrupt].
 func (r *Registry) decodeEntry(d *document) (leaseclient.Registered, error) {
 	bad := func(problem string) (leaseclient.Registered, error) {
 		return leaseclient.Registered{}, fmt.Errorf("%w: %s: %s", ErrCorrupt, d.ID, problem)
@@ -74,10 +75,11 @@ func (r *Registry) decodeEntry(d *document) (leaseclient.Registered, error) {
 	return leaseclient.Registered{Identity: id, Token: d.Token, LeaseID: d.LeaseID, RevokedThrough: d.Revoked, Requests: d.Requests}, nil
 }
 
-// requestName matches the names that the lease store gives to requests.
+// requestName matches the names that the lease store assigns to acquire requests.
 var requestName = regexp.MustCompile(`^[0-9A-Za-z_-]{1,64}$`)
 
-// appendRequests adds requests to the known ones, and drops the oldest above the limit.
+// appendRequests returns a copy of known with the new request names appended, skipping duplicates.
+// If the list exceeds [leaseclient.MaxRegisteredRequests], the oldest names are dropped.
 func appendRequests(known []string, requests ...string) []string {
 	out := slices.Clone(known)
 	for _, r := range requests {
@@ -88,7 +90,9 @@ func appendRequests(known []string, requests ...string) []string {
 	return out[max(0, len(out)-leaseclient.MaxRegisteredRequests):]
 }
 
-// mergeEntries merges two conflicting revisions of an entry.
+// mergeEntries merges two conflicting revisions of a registry entry by taking the higher of each
+// token. If both have the same token under different lease IDs, neither lease is treated as its
+// owner.
 func mergeEntries(a, b leaseclient.Registered) leaseclient.Registered {
 	out := a
 	out.RevokedThrough, out.Requests = max(a.RevokedThrough, b.RevokedThrough), appendRequests(a.Requests, b.Requests...)
@@ -101,10 +105,11 @@ func mergeEntries(a, b leaseclient.Registered) leaseclient.Registered {
 	return out
 }
 
-// ambiguous replaces the lease id, or the history, on which two conflicting revisions disagree.
+// ambiguous is stored in place of a lease ID or a Valkey history ID when two conflicting revisions
+// disagree about it. It matches no real ID.
 const ambiguous = "-"
 
-// encodeEntry is the form in which an entry is stored.
+// encodeEntry converts a registry entry to the CouchDB document that replaces revision rev.
 func (r *Registry) encodeEntry(e leaseclient.Registered, rev string) document {
 	return document{
 		head:    head{ID: r.idOf(e.Identity), Rev: rev},

@@ -37,8 +37,8 @@ func (r *Registry) checkDatabase(ctx context.Context) error {
 	return nil
 }
 
-// recordSize remembers the counts of the database, and tells if one has fallen. The update sequence
-// begins with the number of updates.
+// recordSize stores the database's update and document counts, and calls OnShrunk if either has
+// decreased. The update count is the numeric prefix of CouchDB's update sequence.
 func (r *Registry) recordSize(about *kivik.DBStats) {
 	count, _, _ := strings.Cut(about.UpdateSeq, "-")
 	updates, _ := strconv.ParseInt(count, 10, 64)
@@ -48,10 +48,10 @@ func (r *Registry) recordSize(about *kivik.DBStats) {
 	}
 }
 
-// isReplicated reports whether the server keeps several replicas of an entry. A cluster serves a listing from one
-// replica, and also a read if the other replicas are slow. That replica may have missed a write. So an entry from a
-// cluster is trusted only after it was written again, which succeeds only if most replicas have the revision that was
-// read.
+// isReplicated reports whether CouchDB keeps more than one replica of each entry. A cluster serves
+// listings from a single replica, and does the same for reads if the other replicas are slow. That
+// replica may have missed a write. An entry read from a cluster is therefore trusted only after it
+// has been rewritten, which succeeds only if most replicas have the revision that was read.
 func (r *Registry) isReplicated(ctx context.Context) (bool, error) {
 	if r.replicas.Load() == 0 {
 		if err := r.checkDatabase(ctx); err != nil {
@@ -61,8 +61,9 @@ func (r *Registry) isReplicated(ctx context.Context) (bool, error) {
 	return r.replicas.Load() > 1, nil
 }
 
-// confirm writes entries again unchanged. If that fails, because the entry has changed or came from a stale replica,
-// the entry is replaced by its current value.
+// confirm verifies that entries read from a cluster are current, by rewriting them unchanged. If a
+// rewrite fails because the entry has changed or came from a stale replica, confirm replaces that
+// element of entries with the current value.
 func (r *Registry) confirm(ctx context.Context, entries []leaseclient.Registered, revs []string) error {
 	if len(entries) == 0 {
 		return nil
@@ -90,15 +91,17 @@ func (r *Registry) confirm(ctx context.Context, entries []leaseclient.Registered
 	return nil
 }
 
-// probe is a document that is written only to check the quorum. Its id is outside every namespace.
+// probe is a document that is written only to check that a quorum of replicas is reachable. Its ID
+// can't collide with the documents of any namespace.
 type probe struct {
 	ID        string `json:"_id"`
 	Rev       string `json:"_rev,omitempty"`
 	UpdatedAt string `json:"updated_at"`
 }
 
-// probeID returns the id of a probe in the same shard as a document. CouchDB shards by the CRC-32 of the id; this
-// function assumes at most 256 shards.
+// probeID returns an ID for a probe document that CouchDB will place in the same shard as docID.
+// CouchDB picks the shard from the CRC-32 of the ID. This function assumes that there are at most
+// 256 shards.
 func probeID(docID string) string {
 	part := crc32.ChecksumIEEE([]byte(docID)) >> 24
 	for n := 0; ; n++ {
@@ -108,8 +111,9 @@ func probeID(docID string) string {
 	}
 }
 
-// checkQuorum fails if most replicas of a document cannot be written. It writes a probe in the document's shard,
-// because CouchDB reports a missed quorum only for a new revision.
+// checkQuorum returns an error unless a majority of a document's replicas are writable. It writes a
+// probe document to the same shard, because CouchDB reports a missed quorum only when it stores a
+// new revision.
 func (r *Registry) checkQuorum(ctx context.Context, docID string) error {
 	db := r.client.DB(r.opts.Database)
 	id := probeID(docID)

@@ -13,7 +13,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// head has the fields that CouchDB adds to every document.
+// head holds the metadata fields that CouchDB adds to a document.
 type head struct {
 	ID        string   `json:"_id"`
 	Rev       string   `json:"_rev,omitempty"`
@@ -22,21 +22,23 @@ type head struct {
 
 func (h head) revisions() head { return h }
 
-// record is one document of the registry. D is its stored form, and T its decoded value.
+// record is a handle for reading and updating one registry document. D is the stored JSON form, and
+// T is the decoded value.
 type record[D interface{ revisions() head }, T any] struct {
 	r  *Registry
 	id string
-	// none is the value of a missing document.
+	// none is the value to return if the document doesn't exist.
 	none   T
 	decode func(d *D) (T, error)
-	// merge joins two conflicting revisions.
+	// merge combines the values of two conflicting revisions into one.
 	merge func(a, b T) T
-	// encode returns false for a value that needs no document.
+	// encode converts v to the document that replaces revision rev. It returns false if v is empty
+	// and doesn't need to be stored.
 	encode func(v T, rev string) (D, bool)
 }
 
-// read returns the head of the document, which is empty without one, and the merged value of all its conflicting
-// revisions.
+// read returns the document's metadata and its value, merged across all conflicting revisions. If
+// the document doesn't exist, it returns an empty head and x.none.
 func (x record[D, T]) read(ctx context.Context) (head, T, error) {
 	db := x.r.client.DB(x.r.opts.Database)
 	var d D
@@ -65,8 +67,9 @@ func (x record[D, T]) read(ctx context.Context) (head, T, error) {
 	return d.revisions(), known, nil
 }
 
-// update replaces the document with the result of f, and retries after a conflict. In a cluster it reads once more
-// after its write: two writers can both be told that they have succeeded there.
+// update reads the document, applies f and writes the result, retrying after a conflict. In a
+// cluster it reads the document again after writing, because two conflicting writers can both be
+// told that they succeeded.
 func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) error {
 	ctx, cancel := context.WithTimeout(ctx, x.r.opts.Timeout)
 	defer cancel()
@@ -91,7 +94,8 @@ func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) er
 		}
 		doc, needed := x.encode(next, stored.Rev)
 		if !needed {
-			// There is nothing to write. The read is valid if most replicas were reachable.
+			// There is nothing to write, but the read could have come from a stale replica. Trust
+			// it only if it was made after a successful quorum check.
 			if reached {
 				return nil
 			}
@@ -105,7 +109,8 @@ func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) er
 		switch {
 		case err == nil:
 			x.r.updates.Add(1)
-			// The losing revisions were merged into this write. If a deletion fails, the next read merges that revision again.
+			// Delete the conflicting revisions, whose values this write includes. Errors are
+			// harmless, because the next read merges any remaining revision again.
 			for _, rev := range stored.Conflicts {
 				_, _ = db.Delete(ctx, x.id, rev)
 			}
@@ -122,7 +127,8 @@ func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) er
 				return err
 			}
 		case connectionBroke(err) && !broken:
-			// CouchDB may have the write or not. The entry is read again, and written again.
+			// CouchDB may or may not have stored the write. Reread the entry and retry, but only
+			// once.
 			broken = true
 		default:
 			return fmt.Errorf("write a registry entry: %w", err)
@@ -131,14 +137,15 @@ func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) er
 	return errors.New("write a registry entry: others change it all the time, or too few nodes of the cluster have its latest revision")
 }
 
-// connectionBroke reports whether a request has no response because its connection ended. CouchDB can close an idle
-// connection without notice.
+// connectionBroke reports whether a request failed because its connection was lost, as opposed to a
+// timeout or a missed quorum. CouchDB can close an idle connection without notice.
 func connectionBroke(err error) bool {
 	e, ok := errors.AsType[*url.Error](err)
 	return ok && !e.Timeout() && !errors.Is(err, errTooFewNodes)
 }
 
-// conflictBackoff keep several writers of one entry from colliding again.
+// conflictBackoff returns the backoff to use after a write conflict, which makes it less likely
+// that concurrent writers of an entry collide again.
 func conflictBackoff() retry.Backoff {
 	return retry.Backoff{First: 4 * time.Millisecond, Max: 60 * time.Millisecond}
 }

@@ -14,48 +14,55 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Defaults and bounds of [Options].
+// Default values for [Options], and the registry's limits.
 const (
-	// DefaultDatabase is the name of the database.
+	// DefaultDatabase is the default name of the registry's CouchDB database.
 	DefaultDatabase = "fencerider-registry"
-	// DefaultTimeout bounds one call.
+	// DefaultTimeout is the default timeout for one registry call.
 	DefaultTimeout = 5 * time.Second
-	// MaxPage bounds a page.
+	// MaxPage is the maximum number of entries that [Registry.Page] returns at a time.
 	MaxPage = 1000
-	// maxAttempts bounds how often an entry is read again because somebody else has
-	// changed it.
+	// maxAttempts limits the read-modify-write attempts on a document that other writers are
+	// changing concurrently.
 	maxAttempts = 16
-	// maxShards is the most shards that a namespace has, and reservationsPerRead how many of them one request reads.
+	// maxShards is the maximum number of shards in a namespace. reservationsPerRead is the number
+	// of shard reservations that one request reads.
 	maxShards, reservationsPerRead = 4096, 256
 )
 
 // Options configure a [Registry].
 type Options struct {
-	// Couch is the server, with credentials that may write the database. Its connections are the registry's own, so that no
-	// request of a worker keeps a registration waiting.
+	// Couch is the CouchDB server, with credentials that can write to the registry database. It
+	// must have its own connection pool, so that workers' requests can't delay the registration of
+	// a lease.
 	Couch client.Couch
-	// Database is created if it is missing and the credentials allow it; default [DefaultDatabase].
+	// Database is the name of the registry database. It is created if it is missing and the
+	// credentials allow that. The default is [DefaultDatabase].
 	Database string
-	// Namespace is that of the lease store. Several may share a database.
+	// Namespace is the lease store's namespace. Several namespaces can share one registry database.
 	Namespace string
-	// Timeout bounds one call; [DefaultTimeout].
+	// Timeout is the timeout for one registry call. The default is [DefaultTimeout].
 	Timeout time.Duration
-	// OnShrunk, if set, is told when [Registry.Ready] finds fewer updates or documents in the database than
-	// before, as after a deletion or a restore. It must not block.
+	// OnShrunk, if set, is called when [Registry.Ready] finds that the database has fewer updates
+	// or documents than before, as happens after it is deleted or restored from a backup. It must
+	// not block.
 	OnShrunk func()
 }
 
-// ErrCorrupt is wrapped by the error of a call that has read a malformed entry. The entry is left unchanged.
+// ErrCorrupt is wrapped by the error that a call returns when it reads a malformed registry entry.
+// The entry is left unchanged.
 var ErrCorrupt = errors.New("registry entry is damaged")
 
-// Registry implements [leaseclient.Registry] and [leaseclient.Reserver]. It is safe for concurrent use.
-// Close it when done.
+// Registry records fencing tokens in a CouchDB database. It implements [leaseclient.Registry] and
+// [leaseclient.Reserver], and is safe for concurrent use. Close it when done.
 type Registry struct {
 	opts   Options
 	client client.Kivik
-	// replicas is how many replicas the server keeps of an entry; zero while it is not known.
+	// replicas is the number of replicas that CouchDB keeps of each entry. It is zero until the
+	// database has been checked.
 	replicas atomic.Int32
-	// updates and documents are the counts of the database at its last check. updates includes the own writes since.
+	// updates and documents are the database's update and document counts as of the last check.
+	// updates also includes this process's writes since then.
 	updates, documents atomic.Int64
 	reads              sharedReads
 }
@@ -65,7 +72,7 @@ var (
 	_ leaseclient.Reserver = (*Registry)(nil)
 )
 
-// Open returns a registry. It does not connect.
+// Open validates the options and returns a Registry. It doesn't connect to CouchDB.
 func Open(o Options) (*Registry, error) {
 	if o.Couch.Validate() != nil {
 		return nil, &leaseclient.InvalidError{Field: "registry", Reason: "needs the http or https URL of a CouchDB"}
@@ -135,7 +142,8 @@ func (r *Registry) Lookup(ctx context.Context, id leaseclient.Identity) (leasecl
 	return known, err
 }
 
-// Page implements [leaseclient.Registry]. The cursor is the id of the next entry's document.
+// Page implements [leaseclient.Registry]. The cursor is the document ID of the first entry on the
+// next page.
 func (r *Registry) Page(ctx context.Context, after string, limit int) ([]leaseclient.Registered, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
@@ -183,7 +191,8 @@ func (r *Registry) Page(ctx context.Context, after string, limit int) ([]leasecl
 	return out, next, err
 }
 
-// Ready makes sure that the database exists and can be read. A wrong login has its own code, since a retry does not help.
+// Ready creates the registry database if necessary and verifies that it can be read. Authentication
+// and permission failures are returned with their own error codes, because retrying won't fix them.
 func (r *Registry) Ready(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()

@@ -12,7 +12,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// reservation is a [leaseclient.Reservation] as it is stored.
+// reservation is the JSON form in which a [leaseclient.Reservation] is stored in CouchDB.
 type reservation struct {
 	head
 	Version   int    `json:"version"`
@@ -25,10 +25,11 @@ type reservation struct {
 	UpdatedAt string `json:"updated_at"`
 }
 
-// reservationPrefix begins the ids of the namespace's reservations.
+// reservationPrefix returns the document ID prefix that all token reservations of this namespace
+// share.
 func (r *Registry) reservationPrefix() string { return r.opts.Namespace + "~reserved:" }
 
-// reservationID is the id of a shard's reservation.
+// reservationID returns the document ID of a shard's token reservation.
 func (r *Registry) reservationID(shard leaseclient.Shard) string {
 	return fmt.Sprintf("%s%d-of-%d", r.reservationPrefix(), shard.Number, shard.Of)
 }
@@ -37,7 +38,7 @@ func (d reservation) shard() leaseclient.Shard {
 	return leaseclient.Shard{Number: d.Shard, Of: d.Shards}
 }
 
-// reservationRecord returns the reservation of a shard.
+// reservationRecord returns a handle for reading and updating a shard's token reservation.
 func (r *Registry) reservationRecord(shard leaseclient.Shard) record[reservation, leaseclient.Reservation] {
 	id := r.reservationID(shard)
 	return record[reservation, leaseclient.Reservation]{
@@ -51,7 +52,8 @@ func (r *Registry) reservationRecord(shard leaseclient.Shard) record[reservation
 	}
 }
 
-// decodeReservation validates a stored reservation, and returns its content.
+// decodeReservation validates a stored reservation document and returns its value. If the document
+// is malformed, the error wraps [ErrCorrupt].
 func (r *Registry) decodeReservation(d *reservation) (leaseclient.Reservation, error) {
 	ordered := d.Voided <= d.Floor && d.Floor <= d.Ceiling && d.Ceiling <= leaseclient.MaxToken
 	named := d.ID == r.reservationID(d.shard()) && (d.History == "") == (d.Ceiling == 0)
@@ -61,7 +63,8 @@ func (r *Registry) decodeReservation(d *reservation) (leaseclient.Reservation, e
 	return leaseclient.Reservation{Ceiling: d.Ceiling, History: d.History, Floor: d.Floor, Voided: d.Voided}, nil
 }
 
-// mergeReservations merges two conflicting revisions of a reservation.
+// mergeReservations merges two conflicting revisions of a token reservation by taking the maximum
+// of each number. If they were made by different Valkey histories, the result belongs to neither.
 func mergeReservations(a, b leaseclient.Reservation) leaseclient.Reservation {
 	if a.History != b.History {
 		a.History = ambiguous
@@ -77,8 +80,9 @@ func (r *Registry) Reserve(
 	return r.reservationRecord(shard).update(ctx, next)
 }
 
-// Ceilings implements [leaseclient.Reserver]. The listing of a cluster may lag, so it only tells the number of shards.
-// The reservations of all those shards are then read by their ids, from a quorum.
+// Ceilings implements [leaseclient.Reserver]. In a cluster, the listing may come from a stale
+// replica, so it is used to learn the number of shards. The reservations of all those shards are
+// then fetched by ID, which reads from a quorum.
 func (r *Registry) Ceilings(ctx context.Context) (map[leaseclient.Shard]uint64, error) {
 	ceilings, err := r.readCeilings(ctx, kivik.Param("startkey", r.reservationPrefix()), kivik.Param("endkey", r.reservationPrefix()+"\ufff0"))
 	if err != nil || len(ceilings) == 0 {
@@ -107,7 +111,8 @@ func (r *Registry) Ceilings(ctx context.Context) (map[leaseclient.Shard]uint64, 
 	return ceilings, nil
 }
 
-// readCeilings returns the ceilings of the reservations that some options of _all_docs select.
+// readCeilings queries _all_docs with the options in which, and returns the token ceiling of each
+// reservation that it finds.
 func (r *Registry) readCeilings(ctx context.Context, which ...kivik.Option) (map[leaseclient.Shard]uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()

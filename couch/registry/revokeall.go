@@ -11,10 +11,11 @@ import (
 
 var _ leaseclient.BulkRevoker = (*Registry)(nil)
 
-// RevokeAll implements [leaseclient.BulkRevoker] with one read and one write. It leaves out entries that are
-// corrupt, that have conflicting revisions, or that somebody changes in between.
+// RevokeAll implements [leaseclient.BulkRevoker] with one bulk read and one bulk write. It skips
+// entries that are corrupt, have conflicting revisions, or change between the read and the write.
 //
-// A cluster needs no second read: a revocation depends on no other field, and survives every merge.
+// Unlike other updates, it doesn't need to reread entries in a cluster. A revocation depends on no
+// other field, and is preserved whenever conflicting revisions are merged.
 func (r *Registry) RevokeAll(ctx context.Context, tokens map[leaseclient.Identity]uint64) ([]leaseclient.Identity, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.opts.Timeout)
 	defer cancel()
@@ -57,8 +58,9 @@ func (r *Registry) RevokeAll(ctx context.Context, tokens map[leaseclient.Identit
 	return revoked, nil
 }
 
-// readAll returns the documents of some ids. An unreadable document is left out like a missing one, because a write
-// without its revision cannot replace it.
+// readAll fetches the documents with the given IDs. A document that can't be decoded is omitted as
+// if it were missing. That is safe, because a write without the document's revision can't overwrite
+// it.
 func (r *Registry) readAll(ctx context.Context, keys []string) (map[string]document, error) {
 	rows := r.client.DB(r.opts.Database).AllDocs(ctx, kivik.Params(map[string]any{"include_docs": true, "conflicts": true, "keys": keys}))
 	defer func() { _ = rows.Close() }()

@@ -11,30 +11,36 @@ import (
 )
 
 const (
-	// maxSharedIDs bounds the entries of a shared read, whose ids must fit into a URL.
+	// maxSharedIDs is the maximum number of entries in one batched lookup. It is small because the
+	// IDs must fit in a URL.
 	maxSharedIDs = 32
-	// maxGatherWait bounds the wait for the read before, so that a slow or hanging request delays no other by more.
+	// maxGatherWait is the longest that a batch of lookups waits for the previous batch, so that a
+	// slow or hung request can't delay other lookups by more than this.
 	maxGatherWait = 10 * time.Millisecond
 )
 
-// sharedRead asks in one request which of several entries do not exist. That is the usual result for a new lock.
+// sharedRead is a batch of lookups that uses one request to find out which registry entries don't
+// exist. A missing entry is the usual result for a new lock.
 type sharedRead struct {
 	ids []string
-	// missing is valid when done is closed. It has only what CouchDB has confirmed.
+	// missing is true for each ID that CouchDB has confirmed doesn't exist. It may be read only
+	// after done is closed.
 	missing map[string]bool
 	done    chan struct{}
 }
 
-// sharedReads gathers the lookups that arrive while a read is in flight.
+// sharedReads batches the registry lookups that arrive while another read is in flight.
 type sharedReads struct {
 	mu sync.Mutex
-	// gathering is not sent yet. A lookup joins no other read, since it must see every write from before its call.
+	// gathering is the batch that hasn't been sent yet. A lookup never joins a batch that is
+	// already in flight, because it must see every write that completed before the lookup started.
 	gathering *sharedRead
-	// latest is the read that was created last.
+	// latest is the most recently created batch, which the next batch waits for.
 	latest *sharedRead
 }
 
-// join adds an entry to the next read. The caller that gets first must send the read. before is then the previous read, or nil.
+// join adds id to the batch that will be sent next. If that starts a new batch, first is true, the
+// caller must send the batch, and before is the previous batch or nil.
 func (s *sharedReads) join(id string) (read, before *sharedRead, first bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -46,7 +52,7 @@ func (s *sharedReads) join(id string) (read, before *sharedRead, first bool) {
 	return s.gathering, before, first
 }
 
-// seal lets no further lookup join a read.
+// seal closes a batch, so that later lookups start a new one.
 func (s *sharedReads) seal(read *sharedRead) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -55,8 +61,9 @@ func (s *sharedReads) seal(read *sharedRead) {
 	}
 }
 
-// lookup returns an entry of a server with one replica. Concurrent calls share a request. An entry that this request
-// does not show to be missing is read by itself, so no caller gets the failure of another.
+// lookup reads a registry entry from a server with one replica. Concurrent calls share a request
+// that checks which entries are missing. Any entry that isn't confirmed as missing is then read
+// individually, so one caller's failure never affects another.
 func (r *Registry) lookup(ctx context.Context, entry record[document, leaseclient.Registered]) (leaseclient.Registered, error) {
 	read, before, first := r.reads.join(entry.id)
 	if first {
@@ -70,7 +77,8 @@ func (r *Registry) lookup(ctx context.Context, entry record[document, leaseclien
 		read.missing = r.findMissing(ctx, read.ids)
 		close(read.done)
 	}
-	// The other half of the time is for a read of its own.
+	// Wait at most half the timeout for the shared request, which leaves time to read the entry
+	// individually.
 	if read.await(ctx, r.opts.Timeout/2) && read.missing[entry.id] {
 		return entry.none, nil
 	}
@@ -78,7 +86,8 @@ func (r *Registry) lookup(ctx context.Context, entry record[document, leaseclien
 	return known, err
 }
 
-// await reports whether a read has ended within the limit. A nil read has.
+// await waits up to limit for the read to finish, and reports whether it did. A nil read counts as
+// finished.
 func (s *sharedRead) await(ctx context.Context, limit time.Duration) bool {
 	if s == nil {
 		return true
@@ -92,13 +101,14 @@ func (s *sharedRead) await(ctx context.Context, limit time.Duration) bool {
 	return false
 }
 
-// findMissing returns the ids for which CouchDB says that it has no document. It returns none if the request fails.
+// findMissing reports, for each ID, whether CouchDB confirms that no such document exists. It
+// returns nil if the request fails.
 func (r *Registry) findMissing(ctx context.Context, ids []string) map[string]bool {
-	// kivik drops the error of a row.
+	// Decode the response directly, because kivik discards the "error" field of each row.
 	var listing struct {
 		Rows []struct{ Key, Error string }
 	}
-	keys, _ := json.Marshal(ids) // strings always have a JSON form
+	keys, _ := json.Marshal(ids) // marshaling strings can't fail
 	path := "/" + url.PathEscape(r.opts.Database) + "/_all_docs?keys=" + url.QueryEscape(string(keys))
 	if err := r.opts.Couch.GetJSON(ctx, path, &listing); err != nil {
 		return nil

@@ -7,7 +7,8 @@ import (
 
 var errTooFewNodes = errors.New("fewer nodes than needed have taken the write")
 
-// quorumTransport turns the status 202, a missed quorum, into an error.
+// quorumTransport turns a 202 response into an error. CouchDB sends 202 when too few replicas have
+// confirmed a write.
 type quorumTransport struct{ next http.RoundTripper }
 
 func (t quorumTransport) RoundTrip(req *http.Request) (*http.Response, error) {

@@ -8,16 +8,18 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// Kind classifies a request by its possible effect.
+// Kind classifies a request by what it can change in CouchDB.
 type Kind uint8
 
-// The kinds. The zero kind is refused.
+// The kinds of request. The zero value is Unknown, so an unclassified request is refused by
+// default.
 const (
-	// Unknown: the request is not in the table of endpoints. It is refused unless its database is unfenced.
+	// Unknown is a request that matches no known CouchDB endpoint. It is refused unless its
+	// database is unfenced.
 	Unknown Kind = iota
-	// Read: the request cannot write, whatever its body is.
+	// Read is a request that can't write, regardless of its body.
 	Read
-	// The document writes that the sidecar can fence.
+	// Put through DeleteAttachment are the document writes that the sidecar can fence.
 	Put
 	Delete
 	Create
@@ -25,35 +27,41 @@ const (
 	Copy
 	PutAttachment
 	DeleteAttachment
-	// Unfenceable: the request writes a document in a way that cannot be fenced.
+	// Unfenceable is a request that writes a document in a way that the sidecar can't fence.
 	Unfenceable
-	// Endpoint: the request changes something other than documents, so the policy must open its endpoint.
+	// Endpoint is a request that changes something other than documents. It is allowed only if the
+	// policy enables its endpoint.
 	Endpoint
 )
 
-// Class is the result of looking a request up in the table of endpoints.
+// Class is the result of [Classify]: the kind of request, and the database and document that it
+// addresses.
 type Class struct {
 	Kind Kind
-	// Database is empty for requests to the server as a whole.
+	// Database is the database in the request path. It is empty for server-level requests.
 	Database string
-	// ID is the document that the request names. For a Copy, ID is the source.
+	// ID is the document ID in the request path. For a Copy, it is the source document.
 	ID string
-	// Attachment is the name of the attachment that the request names.
+	// Attachment is the attachment name in the request path, if there is one.
 	Attachment string
-	// Endpoint is the endpoint that the policy must open for a request of the kind Endpoint.
+	// Endpoint is the endpoint that the policy must enable to allow the request. It is set only if
+	// Kind is Endpoint.
 	Endpoint policy.Endpoint
-	// IllegalID is set for a write whose path has an illegal id in the place of a document's id. The kind is Unknown
-	// then, since a later version of CouchDB may have an endpoint of that name.
+	// IllegalID is set if a write's path has an illegal document ID, one that starts with an
+	// underscore. Kind is Unknown in that case, because a future CouchDB version may add an
+	// endpoint with that name.
 	IllegalID string
-	// Description names an unfenceable write in the worker's error.
+	// Description describes an Unfenceable write, such as "a form upload", for the error that is
+	// sent to the worker.
 	Description string
 }
 
-// overrideMethods are the methods that CouchDB takes from X-HTTP-Method-Override.
+// overrideMethods lists the methods that CouchDB accepts in the X-HTTP-Method-Override header.
 var overrideMethods = []string{"GET", "HEAD", "POST", "PUT", "DELETE", "TRACE", "CONNECT", "COPY"}
 
-// EffectiveMethod returns the method that CouchDB acts on. CouchDB takes another method from a
-// header only for a POST, and ignores the part behind a semicolon.
+// EffectiveMethod returns the method that CouchDB will act on, taking X-HTTP-Method-Override into
+// account. CouchDB honors that header only on a POST, and ignores anything after a semicolon in its
+// value.
 func EffectiveMethod(r *http.Request) string {
 	values := r.Header.Values("X-HTTP-Method-Override")
 	if r.Method != http.MethodPost || len(values) == 0 {
@@ -66,12 +74,13 @@ func EffectiveMethod(r *http.Request) string {
 	return r.Method
 }
 
-// isReadMethod reports whether a method only reads, at every endpoint that can be read.
+// isReadMethod reports whether method is GET or HEAD, the methods that are read-only on every
+// readable endpoint.
 func isReadMethod(method string) bool {
 	return method == http.MethodGet || method == http.MethodHead
 }
 
-// readIf sets the kind Read if ok is set.
+// readIf returns c with its kind set to Read if ok is true, and unchanged otherwise.
 func readIf(c Class, ok bool) Class {
 	if ok {
 		c.Kind = Read
@@ -79,7 +88,7 @@ func readIf(c Class, ok bool) Class {
 	return c
 }
 
-// needsEndpoint returns the class of a request whose endpoint the policy must open.
+// needsEndpoint classifies a request as allowed only if the policy enables endpoint e.
 func needsEndpoint(c Class, e policy.Endpoint) Class {
 	c.Kind, c.Endpoint = Endpoint, e
 	return c
@@ -91,11 +100,12 @@ func unfenceable(c Class, description string) Class {
 	return c
 }
 
-// systemDatabases are databases whose name begins with an underscore. Other names with an
-// underscore are endpoints of the server.
+// systemDatabases lists the databases whose names start with an underscore. Any other top-level
+// name with a leading underscore is a server endpoint.
 var systemDatabases = []string{"_users", "_replicator", "_global_changes"}
 
-// Classify is the table of CouchDB's endpoints.
+// Classify determines what a request can do by matching its method and path against CouchDB's known
+// endpoints.
 func Classify(method string, t Target) Class {
 	s := t.Segments
 	switch {
@@ -106,7 +116,8 @@ func Classify(method string, t Target) Class {
 	}
 	c := Class{Database: s[0]}
 	if s[0] == "_replicator" || strings.HasSuffix(s[0], "/_replicator") {
-		// A document in this database makes CouchDB write to other databases.
+		// Writing a document to a _replicator database starts a replication, which writes to other
+		// databases.
 		if !isReadMethod(method) && !(method == http.MethodPost && len(s) == 2 && slices.Contains(postReads, s[1])) {
 			return needsEndpoint(c, policy.EndpointReplicate)
 		}
@@ -127,13 +138,14 @@ func Classify(method string, t Target) Class {
 	return classifyDatabase(method, c, s[1:])
 }
 
-// classifyServer classifies requests to the server as a whole.
+// classifyServer classifies server-level requests, which don't address a database.
 func classifyServer(method string, s []string) Class {
 	var c Class
 	switch s[0] {
 	case "favicon.ico", "_utils", "_up", "_uuids", "_all_dbs", "_active_tasks", "_membership", "_db_updates", "_scheduler",
 		"_dbs_info", "_search_analyze", "_nouveau_analyze", "_session":
-		// For these endpoints, CouchDB responds with 405 to every method that does not read.
+		// These endpoints are safe with any method, because CouchDB answers 405 to every method
+		// that isn't a read.
 		return readIf(c, true)
 	case "_reshard":
 		if isReadMethod(method) {
@@ -153,22 +165,24 @@ func classifyServer(method string, s []string) Class {
 		if isReadMethod(method) && (len(s) == 2 || len(s) >= 3 && slices.Contains(nodeReads, s[2])) {
 			return readIf(c, true)
 		}
-		// This endpoint gives access to every part of the server, including the shards.
+		// The _node endpoint gives access to every part of the server, including the shards.
 		return needsEndpoint(c, policy.EndpointNode)
 	}
-	// CouchDB takes the segment for the name of a database, which cannot exist.
+	// CouchDB treats any other segment as the name of a database, and no database can have such a
+	// name.
 	return readIf(c, isReadMethod(method))
 }
 
-// nodeReads are the parts of /_node/{name} that only read on GET.
+// nodeReads lists the endpoints under /_node/{name} for which a GET is read-only.
 var nodeReads = []string{"_stats", "_system", "_prometheus", "_versions", "_smoosh", "_config"}
 
-// postReads are the endpoints of a database whose POST only reads.
+// postReads lists the database endpoints for which a POST is read-only.
 var postReads = []string{
 	"_all_docs", "_design_docs", "_local_docs", "_bulk_get", "_revs_diff", "_missing_revs", "_find", "_explain", "_changes", "_ensure_full_commit",
 }
 
-// classifyDatabase classifies requests to a database. s has the segments after the database's name.
+// classifyDatabase classifies requests within a database. s holds the path segments after the
+// database name.
 func classifyDatabase(method string, c Class, s []string) Class {
 	// "_design%2Fname" is the same document as "_design/name".
 	for _, kind := range []string{"_design/", "_local/"} {
@@ -239,7 +253,8 @@ func classifyDatabase(method string, c Class, s []string) Class {
 	return classifyIllegalID(method, c, s)
 }
 
-// classifyIllegalID classifies requests whose segments s begin with an underscore and name no endpoint.
+// classifyIllegalID classifies a request whose first segment after the database starts with an
+// underscore but isn't a known endpoint.
 func classifyIllegalID(method string, c Class, s []string) Class {
 	if method == http.MethodPut || method == http.MethodDelete || method == "COPY" && len(s) == 1 {
 		c.IllegalID = s[0]
@@ -247,7 +262,8 @@ func classifyIllegalID(method string, c Class, s []string) Class {
 	return readIf(c, isReadMethod(method))
 }
 
-// classifyPartition classifies requests to a partition. s begins with its name.
+// classifyPartition classifies requests under /{db}/_partition. The first segment of s is the
+// partition name.
 func classifyPartition(method string, c Class, s []string) Class {
 	get, post := isReadMethod(method), method == http.MethodPost
 	if len(s) >= 2 {
@@ -266,8 +282,8 @@ func classifyPartition(method string, c Class, s []string) Class {
 		}
 		return needsEndpoint(c, policy.EndpointIndex)
 	case s[1] == "_design":
-		// In a partition only functions of a design document can be called. The document itself and
-		// its attachments cannot be reached there.
+		// Under a partition, a request can only call a design document's functions. It can't access
+		// the design document itself or its attachments.
 		if d := classifyDesign(method, c, s[2:]); d.Kind == Read || d.Kind == Endpoint {
 			return d
 		}
@@ -276,7 +292,8 @@ func classifyPartition(method string, c Class, s []string) Class {
 	return readIf(c, get)
 }
 
-// classifyDesign classifies requests to a design document. s begins with its name.
+// classifyDesign classifies requests under /{db}/_design. The first segment of s is the design
+// document's name.
 func classifyDesign(method string, c Class, s []string) Class {
 	get, post := isReadMethod(method), method == http.MethodPost
 	if len(s) == 0 {
@@ -293,8 +310,8 @@ func classifyDesign(method string, c Class, s []string) Class {
 	case "_show", "_list":
 		return readIf(c, get || post || method == http.MethodOptions)
 	case "_update":
-		// An update function can write on every method but GET and HEAD. For those two, only the query server of its language
-		// prevents a write.
+		// Treat every method as a possible write. An update function can't normally write on GET or
+		// HEAD, but only the query server for its language enforces that.
 		return needsEndpoint(c, policy.EndpointUpdate)
 	case "_rewrite":
 		// A rewrite can turn a GET into any other request.
@@ -303,8 +320,8 @@ func classifyDesign(method string, c Class, s []string) Class {
 	return classifyDocument(method, c, "_design/"+s[0], s[1:])
 }
 
-// classifyDocument classifies requests to a document. With more segments in rest, the request is
-// for an attachment.
+// classifyDocument classifies requests to the document id. If rest isn't empty, it is the path of
+// an attachment of that document.
 func classifyDocument(method string, c Class, id string, rest []string) Class {
 	c.ID, c.Attachment = id, strings.Join(rest, "/")
 	if isReadMethod(method) || method == http.MethodOptions {

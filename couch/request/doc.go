@@ -1,8 +1,8 @@
-// Package request parses a request to CouchDB: its target (path and query), its class, and the revisions that it names.
-// All functions are pure.
+// Package request parses and classifies HTTP requests to CouchDB. It handles the request target
+// (the URL's path and query), the kind of operation, and revision IDs. All functions are pure.
 //
-// The target is parsed as CouchDB parses it, and is written back in one canonical
-// form. So CouchDB gets exactly the target that was classified. The table of endpoints
-// in [Classify] says whether a request can write. A request that is not in the table is
-// [Unknown], never a [Read].
+// A URL is parsed the way CouchDB parses it and is then re-encoded in a canonical form, so CouchDB
+// receives exactly the URL that was classified. [Classify] uses a table of known endpoints to
+// determine whether a request can write. A request that isn't in the table is classified as
+// [Unknown], never as a [Read].
 package request

@@ -7,36 +7,37 @@ import (
 	"unicode/utf8"
 )
 
-// MaxTargetBytes bounds a request's target.
+// MaxTargetBytes is the maximum length of a request's URL, including the query.
 const MaxTargetBytes = 1 << 20
 
-// Bounds of the parts of a target.
+// The maximum numbers of path segments and query parameters in a request URL.
 const (
 	MaxSegments = 64
 	maxParams   = 256
 )
 
-// errTarget says that CouchDB would read the target in another way than the sidecar.
+// errTarget is returned for a URL that is malformed, and that CouchDB might therefore interpret
+// differently from the sidecar.
 var errTarget = errors.New("request target is malformed")
 
-// Param is one decoded key and value of a query.
+// Param is one decoded query parameter.
 type Param struct{ Key, Value string }
 
-// NewParam returns a parameter of a query.
+// NewParam returns the query parameter key=value.
 func NewParam(key, value string) Param { return Param{key, value} }
 
-// Target is a request's target as CouchDB reads it. Empty segments are ignored, a plus sign is a
-// space, and every character may be percent-encoded. Ampersands and semicolons separate the
-// parameters of a query.
+// Target is the path and query of a request URL, parsed the way CouchDB parses them. Empty segments
+// are ignored, a plus sign means a space, and any character may be percent-encoded. Both ampersands
+// and semicolons separate query parameters.
 type Target struct {
 	Segments []string
 	Query    []Param
-	// TrailingSlash is set if the target ends with a slash. CouchDB ignores that slash, but redirects of its web interface depend
-	// on it.
+	// TrailingSlash is set if the path ends with a slash. CouchDB's API ignores the slash, but the
+	// redirects in its web interface depend on it.
 	TrailingSlash bool
 }
 
-// Document returns the target of a document.
+// Document returns the [Target] that addresses a document, with optional query parameters.
 func Document(database, id string, query ...Param) Target {
 	t := Target{Segments: []string{database}, Query: query}
 	if name, ok := strings.CutPrefix(id, "_design/"); ok {
@@ -47,10 +48,11 @@ func Document(database, id string, query ...Param) Target {
 	return t
 }
 
-// ErrTooManyParts says that a target has too many segments or parameters.
+// ErrTooManyParts is returned for a URL with too many path segments or query parameters.
 var ErrTooManyParts = fmt.Errorf("the URL has more than the limit of %d segments or %d parameters", MaxSegments, maxParams)
 
-// ParseTarget reads a raw request target, in origin form or absolute form.
+// ParseTarget parses the URL from an HTTP request line, in either origin form ("/db/id") or
+// absolute form ("http://host/db/id").
 func ParseTarget(raw string) (Target, error) {
 	if len(raw) > MaxTargetBytes {
 		return Target{}, errTarget
@@ -100,7 +102,8 @@ func ParseTarget(raw string) (Target, error) {
 	return t, nil
 }
 
-// Decode resolves percent-encoding and plus signs.
+// Decode decodes percent escapes and turns plus signs into spaces. It returns an error for a
+// malformed escape or invalid UTF-8.
 func Decode(s string) (string, error) {
 	if !strings.ContainsAny(s, "%+") {
 		if !utf8.ValidString(s) {
@@ -146,8 +149,8 @@ func unhex(c byte) int {
 	return -1
 }
 
-// Encode percent-encodes a segment or a part of a query so that every parser decodes it alike. Only letters, digits and
-// "-_.~" stay unescaped.
+// Encode percent-encodes a path segment, query key or query value so that every parser decodes it
+// the same way. Everything except a-z, A-Z, 0-9 and "-_.~" is escaped.
 func Encode(s string) string {
 	const hex = "0123456789ABCDEF"
 	escaped := 0
@@ -170,13 +173,13 @@ func Encode(s string) string {
 	return string(b)
 }
 
-// unreserved reports whether [Encode] leaves a character as it is.
+// unreserved reports whether [Encode] leaves c unescaped.
 func unreserved(c byte) bool {
 	letter := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
 	return letter || strings.IndexByte("0123456789-_.~", c) >= 0
 }
 
-// Path returns the canonical path.
+// Path returns the URL path in its canonical percent-encoded form.
 func (t Target) Path() string {
 	var b strings.Builder
 	for _, s := range t.Segments {
@@ -189,7 +192,7 @@ func (t Target) Path() string {
 	return b.String()
 }
 
-// RawQuery returns the canonical query.
+// RawQuery returns the query string in its canonical percent-encoded form.
 func (t Target) RawQuery() string {
 	parts := make([]string, len(t.Query))
 	for i, p := range t.Query {
@@ -198,7 +201,8 @@ func (t Target) RawQuery() string {
 	return strings.Join(parts, "&")
 }
 
-// First returns the first value of a key. CouchDB uses the first value of rev, w and batch.
+// First returns the first value of a query parameter. If rev, w or batch is repeated, CouchDB uses
+// the first value.
 func (t Target) First(key string) (string, bool) {
 	for _, p := range t.Query {
 		if p.Key == key {
@@ -208,7 +212,8 @@ func (t Target) First(key string) (string, bool) {
 	return "", false
 }
 
-// Last returns the last value of a key. CouchDB uses the last value of new_edits.
+// Last returns the last value of a query parameter. If new_edits is repeated, CouchDB uses the last
+// value.
 func (t Target) Last(key string) (string, bool) {
 	for i := len(t.Query) - 1; i >= 0; i-- {
 		if t.Query[i].Key == key {
@@ -218,7 +223,7 @@ func (t Target) Last(key string) (string, bool) {
 	return "", false
 }
 
-// Without returns the target without the given keys in its query.
+// Without returns a copy of t with the given query parameters removed.
 func (t Target) Without(keys ...string) Target {
 	out := Target{Segments: t.Segments, TrailingSlash: t.TrailingSlash}
 next:
