@@ -59,7 +59,7 @@ func (c Couch) Close() {
 // Validate returns an error unless the client's URL is an http or https URL with a host.
 func (c Couch) Validate() error {
 	if u := c.URL; u == nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") {
-		return &leaseclient.InvalidError{Field: "couchdb_url", Reason: "must be http://host[:port][/path] or https://"}
+		return &leaseclient.InvalidError{Field: "couchdb_url", Reason: "must be a URL of the form http[s]://host[:port][/path]"}
 	}
 	return nil
 }

@@ -113,7 +113,7 @@ func (t kivikTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		// Escape plus signs, which CouchDB would read as spaces in a path.
 		r.URL = t.withPath(strings.ReplaceAll(r.URL.EscapedPath(), "+", "%2B"), r.URL.RawQuery)
 	} else if redirect.Request.Method != r.Method {
-		return nil, errors.New("the server redirects a write to a read")
+		return nil, errors.New("refusing to follow a redirect from CouchDB that would turn a write into a GET; check the CouchDB URL")
 	}
 	leavesTLS := t.URL.Scheme == "https" && r.URL.Scheme != "https"
 	if t.URL.User != nil && r.URL.Hostname() == t.URL.Hostname() && !leavesTLS {

@@ -108,7 +108,7 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			}
 		}
 		if best == nil {
-			return nil, errors.New("resolve conflict: the document has no leaf that counts")
+			return nil, errors.New("resolve conflict: no leaf revision of the document belongs to this write or a competing write")
 		}
 		again := false
 		for _, d := range leaves {
@@ -127,14 +127,14 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			case status >= http.StatusBadRequest && status != http.StatusForbidden:
 				// A 403 isn't an error here, because the guard may forbid this lease to delete a
 				// later lease's write.
-				return nil, fmt.Errorf("resolve conflict: CouchDB answered %d", status)
+				return nil, fmt.Errorf("resolve conflict: CouchDB returned HTTP %d when deleting the losing revision", status)
 			}
 		}
 		if !again {
 			return best, nil
 		}
 	}
-	return nil, errors.New("resolve conflict: the document keeps changing")
+	return nil, errors.New("resolve conflict: gave up because other writers keep changing the document")
 }
 
 // remove deletes the losing leaf rev with a stamped tombstone that records stands as the surviving

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrLate is returned instead of sending a write whose send deadline has passed.
-var ErrLate = errors.New("the time to send this write has expired")
+var ErrLate = errors.New("the deadline for sending this write to CouchDB has passed")
 
 // DeadlineBody is a request body that enforces the send deadlines of accepted writes. It checks the
 // deadlines immediately before the first byte is read, and fails if any of them has passed. Failing

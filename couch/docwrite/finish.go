@@ -162,7 +162,7 @@ var ErrInDoubt = errors.New("CouchDB has not confirmed the write")
 func OutcomeUnknown() *leaseclient.Error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", RetryAfter: time.Second, Err: ErrInDoubt,
-		Detail: "the write was accepted and its answer never came; it is being settled",
+		Detail: "the sidecar accepted the write, but CouchDB has not confirmed it; it may have been stored, or may be stored later",
 	}
 }
 
@@ -171,6 +171,6 @@ func OutcomeUnknown() *leaseclient.Error {
 func notWritten() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeUpstreamUnavailable, Op: "write", RetryAfter: time.Second,
-		Detail: "the write did not get through to CouchDB, and nothing was written",
+		Detail: "the write did not reach CouchDB and nothing was written; it is safe to retry",
 	}
 }

@@ -43,7 +43,8 @@ func firstAttempt(commitID string) string {
 // different request.
 func idempotencyConflict() error {
 	return &leaseclient.Error{
-		Code: leaseclient.CodeIdempotencyConflict, Op: "write", Detail: "the Idempotency-Key was used for another write of this document",
+		Code: leaseclient.CodeIdempotencyConflict, Op: "write",
+		Detail: "this Idempotency-Key was already used for a different write to this document; use a new Idempotency-Key",
 	}
 }
 
@@ -170,7 +171,7 @@ func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Ou
 	}
 	return "", &leaseclient.Error{
 		Code: leaseclient.CodeIdempotencyConflict, Op: "write",
-		Detail: fmt.Sprintf("%d attempts under this Idempotency-Key have failed; use a new key", maxAttempts),
+		Detail: fmt.Sprintf("%d attempts with this Idempotency-Key have failed; use a new Idempotency-Key", maxAttempts),
 	}
 }
 

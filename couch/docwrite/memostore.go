@@ -34,7 +34,7 @@ const deletionBlockTTL = time.Minute
 // ErrDeletionBlocked is wrapped by the error for a deletion that is refused because a delayed
 // request to create the document may still arrive. The error's code is upstream_unavailable, even
 // though CouchDB is healthy.
-var ErrDeletionBlocked = errors.New("a creation of the document is in doubt")
+var ErrDeletionBlocked = errors.New("an earlier request to create the document may still reach CouchDB")
 
 // doubtScope returns the memo scope that lists a database's creations with an unknown outcome. The
 // scope is per database and not per lock, because a shared document can be deleted under any lock.
@@ -55,8 +55,8 @@ func (w *Writer) admit(ctx context.Context, x *Write, checksDoubt bool) error {
 		case doubt != "":
 			return &leaseclient.Error{
 				Code: leaseclient.CodeUpstreamUnavailable, Op: "delete document", RetryAfter: 5 * time.Second, Err: ErrDeletionBlocked,
-				Detail: "CouchDB has not answered a creation of this document, which could still arrive and undo the deletion; " +
-					"nothing was written, and the document can be deleted in 60 s at the latest",
+				Detail: "cannot delete the document yet: an earlier request to create it went unanswered, and could still reach " +
+					"CouchDB and undo the deletion; nothing was written, and a retry will be allowed within 60 s",
 			}
 		}
 	}

@@ -63,12 +63,12 @@ func (e Payload) base() request.Revision {
 func (e Payload) Encode() ([]byte, error) {
 	head, err := json.Marshal(e)
 	if err != nil {
-		return nil, fmt.Errorf("encode effect: %w", err)
+		return nil, fmt.Errorf("encode commit payload: %w", err)
 	}
 	if e.Plan != (Plan{}) {
 		plan, err := json.Marshal(e.Plan)
 		if err != nil {
-			return nil, fmt.Errorf("encode effect: %w", err)
+			return nil, fmt.Errorf("encode commit payload: %w", err)
 		}
 		head = append(append(head, ' '), plan...)
 	}
@@ -83,25 +83,25 @@ func (e Payload) Encode() ([]byte, error) {
 func DecodePayload(b []byte) (Payload, error) {
 	head, doc, ok := bytes.Cut(b, []byte{'\n'})
 	if !ok {
-		return Payload{}, errors.New("decode effect: no document")
+		return Payload{}, errors.New("decode commit payload: missing newline after the header")
 	}
 	var e Payload
 	dec := json.NewDecoder(bytes.NewReader(head))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&e); err != nil {
-		return Payload{}, fmt.Errorf("decode effect: %w", err)
+		return Payload{}, fmt.Errorf("decode commit payload: %w", err)
 	}
 	if rest := bytes.TrimSpace(head[dec.InputOffset():]); len(rest) > 0 {
 		if err := json.Unmarshal(rest, &e.Plan); err != nil {
-			return Payload{}, fmt.Errorf("decode effect: %w", err)
+			return Payload{}, fmt.Errorf("decode commit payload: %w", err)
 		}
 	}
 	if e.Version != PayloadVersion || e.Database == "" || e.ID == "" || e.StampPath == "" {
-		return Payload{}, errors.New("decode effect: unknown version or a part is missing")
+		return Payload{}, errors.New("decode commit payload: unsupported version, or missing database, document ID or stamp path")
 	}
 	for _, rev := range []string{e.Rev, e.Plan.LegacyRev, e.Plan.Tombstone, e.Plan.StandingWinner} {
 		if _, ok := request.ParseRevision(rev); rev != "" && !ok {
-			return Payload{}, errors.New("decode effect: malformed revision")
+			return Payload{}, errors.New("decode commit payload: malformed revision")
 		}
 	}
 	e.Doc = doc
@@ -118,13 +118,13 @@ func CommitTarget(database, id string) string {
 func ParseCommitTarget(s string) (database, id string, err error) {
 	a, b, ok := strings.Cut(s, "/")
 	if !ok {
-		return "", "", errors.New("parse commit target: no document")
+		return "", "", errors.New("parse document name in commit log: expected the form database/id")
 	}
 	if database, err = request.Decode(a); err != nil {
-		return "", "", fmt.Errorf("parse commit target: %w", err)
+		return "", "", fmt.Errorf("parse document name in commit log: %w", err)
 	}
 	if id, err = request.Decode(b); err != nil {
-		return "", "", fmt.Errorf("parse commit target: %w", err)
+		return "", "", fmt.Errorf("parse document name in commit log: %w", err)
 	}
 	return database, id, nil
 }

@@ -55,6 +55,7 @@ func (w *Writer) verifyRefusal(ctx context.Context, x *Write, refusal Result) Re
 func cancellationUnconfirmed() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", RetryAfter: time.Second,
-		Detail: "CouchDB has not taken the write, and the lease store has not confirmed its cancellation; it may still arrive",
+		Detail: "the write to CouchDB failed, but the lease store has not confirmed its cancellation, " +
+			"so it may still be replayed and stored",
 	}
 }

@@ -51,25 +51,25 @@ func (r *Registry) decodeEntry(d *document) (leaseclient.Registered, error) {
 	}
 	var canonical bytes.Buffer
 	if d.Version != 1 {
-		return bad("unknown version")
+		return bad("unsupported format version")
 	}
 	if err := json.Compact(&canonical, d.Identity); err != nil {
-		return bad("no identity")
+		return bad("the identity field is missing or invalid")
 	}
 	id, err := leaseclient.ParseCanonical(canonical.String())
 	if err != nil || id.LockKey() != d.LockKey || r.idOf(id) != d.ID {
-		return bad("another identity")
+		return bad("the identity is invalid or does not match the lock key and document ID")
 	}
 	highest := max(d.Token, d.Revoked)
 	if highest == 0 || highest > leaseclient.MaxToken || (d.Token == 0) != (d.LeaseID == "") {
-		return bad("its numbers are malformed")
+		return bad("fencing_token, revoked_through or lease_id is invalid")
 	}
 	if len(d.Requests) > leaseclient.MaxRegisteredRequests {
-		return bad("it names too many requests")
+		return bad("the requests field has too many elements")
 	}
 	for _, name := range d.Requests {
 		if !requestName.MatchString(name) {
-			return bad("the name of a request is malformed")
+			return bad("the requests field contains a malformed name")
 		}
 	}
 	return leaseclient.Registered{Identity: id, Token: d.Token, LeaseID: d.LeaseID, RevokedThrough: d.Revoked, Requests: d.Requests}, nil

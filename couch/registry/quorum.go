@@ -26,7 +26,7 @@ func (r *Registry) checkDatabase(ctx context.Context) error {
 		about, err = db.Stats(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("reach the registry: %w", err)
+		return fmt.Errorf("check the registry database: %w", err)
 	}
 	r.recordSize(about)
 	replicas := 1
@@ -74,7 +74,7 @@ func (r *Registry) confirm(ctx context.Context, entries []leaseclient.Registered
 	}
 	results, err := r.client.DB(r.opts.Database).BulkDocs(ctx, docs)
 	if err != nil {
-		return fmt.Errorf("confirm registry entries: %w", err)
+		return fmt.Errorf("verify registry entries with a quorum write: %w", err)
 	}
 	confirmed := make(map[string]bool, len(results))
 	for _, res := range results {
@@ -121,12 +121,12 @@ func (r *Registry) checkQuorum(ctx context.Context, docID string) error {
 	for range maxAttempts {
 		var p probe
 		if err := db.Get(ctx, id).ScanDoc(&p); err != nil && kivik.HTTPStatus(err) != http.StatusNotFound {
-			return fmt.Errorf("read a probe of the registry: %w", err)
+			return fmt.Errorf("read the registry's quorum probe document: %w", err)
 		}
 		_, err := db.Put(ctx, id, probe{ID: id, Rev: p.Rev, UpdatedAt: now()})
 		if kivik.HTTPStatus(err) != http.StatusConflict {
 			if err != nil {
-				return fmt.Errorf("write a probe of the registry: %w", err)
+				return fmt.Errorf("write the registry's quorum probe document: %w", err)
 			}
 			return nil
 		}
@@ -134,5 +134,5 @@ func (r *Registry) checkQuorum(ctx context.Context, docID string) error {
 			return ctx.Err()
 		}
 	}
-	return errors.New("write a probe of the registry: others change it all the time")
+	return errors.New("write the registry's quorum probe document: gave up after repeated conflicts with other writers")
 }

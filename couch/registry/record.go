@@ -134,7 +134,8 @@ func (x record[D, T]) update(ctx context.Context, f func(known T) (T, error)) er
 			return fmt.Errorf("write a registry entry: %w", err)
 		}
 	}
-	return errors.New("write a registry entry: others change it all the time, or too few nodes of the cluster have its latest revision")
+	return errors.New("write a registry entry: gave up after repeated conflicts; " +
+		"either other writers keep changing the entry, or too few CouchDB nodes have its latest revision")
 }
 
 // connectionBroke reports whether a request failed because its connection was lost, as opposed to a

@@ -51,7 +51,7 @@ type Options struct {
 
 // ErrCorrupt is wrapped by the error that a call returns when it reads a malformed registry entry.
 // The entry is left unchanged.
-var ErrCorrupt = errors.New("registry entry is damaged")
+var ErrCorrupt = errors.New("registry entry is corrupt")
 
 // Registry records fencing tokens in a CouchDB database. It implements [leaseclient.Registry] and
 // [leaseclient.Reserver], and is safe for concurrent use. Close it when done.
@@ -99,7 +99,7 @@ func (r *Registry) Close() error {
 func (r *Registry) create(ctx context.Context) error {
 	err := r.client.CreateDB(ctx, r.opts.Database)
 	if err != nil && kivik.HTTPStatus(err) != http.StatusPreconditionFailed {
-		return fmt.Errorf("create the database %s of the registry: %w", r.opts.Database, err)
+		return fmt.Errorf("create the registry database %s: %w", r.opts.Database, err)
 	}
 	return nil
 }

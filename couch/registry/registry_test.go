@@ -353,7 +353,7 @@ func TestWriteOnTooFewNodesIsNoSuccess(t *testing.T) {
 	u.Host = strings.TrimPrefix(front.URL, "http://")
 	r := c.openAnother(&u)
 	err := r.Register(t.Context(), id, 5, "lease_a", "request_a")
-	assert.ErrorContains(t, err, "fewer nodes")
+	assert.ErrorContains(t, err, "too few CouchDB nodes confirmed")
 	if strings.Contains(fmt.Sprint(err), c.u.User.String()) {
 		t.Errorf("the error shows credentials: %v", err)
 	}
@@ -476,7 +476,7 @@ func TestCouchDBRefusalFailsTheCall(t *testing.T) {
 
 // TestUpdateFailsAfterRepeatedConflicts after a number of attempts, or when time is up.
 func TestUpdateFailsAfterRepeatedConflicts(t *testing.T) {
-	for timeout, want := range map[time.Duration]string{0: "others change it all the time", 50 * time.Millisecond: context.DeadlineExceeded.Error()} {
+	for timeout, want := range map[time.Duration]string{0: "repeated conflicts", 50 * time.Millisecond: context.DeadlineExceeded.Error()} {
 		c := open(t)
 		r, asked := c.refusing(func(r *http.Request) bool { return r.Method == http.MethodPut && strings.Count(r.URL.Path, "/") > 1 }, http.StatusConflict, timeout)
 		if err := r.Revoke(t.Context(), identity(t, "a"), 9); err == nil || !strings.Contains(err.Error(), want) || *asked > 100 {

@@ -5,7 +5,7 @@ import (
 	"net/http"
 )
 
-var errTooFewNodes = errors.New("fewer nodes than needed have taken the write")
+var errTooFewNodes = errors.New("too few CouchDB nodes confirmed the write to reach a quorum (HTTP 202)")
 
 // quorumTransport turns a 202 response into an error. CouchDB sends 202 when too few replicas have
 // confirmed a write.

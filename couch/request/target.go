@@ -18,7 +18,7 @@ const (
 
 // errTarget is returned for a URL that is malformed, and that CouchDB might therefore interpret
 // differently from the sidecar.
-var errTarget = errors.New("request target is malformed")
+var errTarget = errors.New("the request URL is malformed")
 
 // Param is one decoded query parameter.
 type Param struct{ Key, Value string }
@@ -49,7 +49,7 @@ func Document(database, id string, query ...Param) Target {
 }
 
 // ErrTooManyParts is returned for a URL with too many path segments or query parameters.
-var ErrTooManyParts = fmt.Errorf("the URL has more than the limit of %d segments or %d parameters", MaxSegments, maxParams)
+var ErrTooManyParts = fmt.Errorf("the URL exceeds the limit of %d path segments or %d query parameters", MaxSegments, maxParams)
 
 // ParseTarget parses the URL from an HTTP request line, in either origin form ("/db/id") or
 // absolute form ("http://host/db/id").
