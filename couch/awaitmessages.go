@@ -9,12 +9,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A document may say that a message was sent. So it must not overtake a message of its lease that has no confirm.
+// A document may record that a message was sent. A document write therefore must not overtake a
+// message that was published earlier under the same lease without publisher confirms, and waits for
+// such messages first.
 //
-// A lease that the sidecar holds is chosen before the wait, so the document cannot get a later lease by waiting. A lease from
-// the pool is acquired after the wait, since the message may need the pool to release it.
+// If the sidecar already holds the write's lease, the lease is chosen before the wait, so that
+// waiting can't move the write to a newer lease. If the lease must be acquired from the pool, it is
+// acquired after the wait, because the message may be waiting for the pool to release that lease.
 
-// findLeaseAfterMessages is [Handler.findLease] with the wait for the messages of the write's lease.
+// findLeaseAfterMessages calls [Handler.findLease], and also waits for earlier messages that were
+// published under the write's lease without publisher confirms.
 func (h *Handler) findLeaseAfterMessages(r *http.Request, req *exchange, x *documentWrite) error {
 	if fence.Acquires(req.leases, h.opts.Pool, x.decision, leaseIDFrom(r)) {
 		if err := h.awaitMessages(r, req, leaseclient.Ref{Identity: x.decision.Identity}); err != nil {
@@ -29,8 +33,9 @@ func (h *Handler) findLeaseAfterMessages(r *http.Request, req *exchange, x *docu
 	return h.awaitMessages(r, req, x.Ref)
 }
 
-// awaitMessages waits for the earlier messages of some leases that have no confirm. The wait does not count for the request's
-// time limit, so the request gets a new context after it.
+// awaitMessages waits for the messages that were published earlier under the given leases without
+// publisher confirms. The wait doesn't count toward the write timeout, so after a noticeable wait,
+// r is updated in place with a fresh timeout.
 func (h *Handler) awaitMessages(r *http.Request, req *exchange, leases ...leaseclient.Ref) error {
 	if req.observer != nil || len(leases) == 0 {
 		return nil
@@ -50,7 +55,8 @@ func (h *Handler) awaitMessages(r *http.Request, req *exchange, leases ...leasec
 	return nil
 }
 
-// leasesOfRows returns the distinct leases of rows. A lease that is still to be acquired has only its identity.
+// leasesOfRows returns the distinct leases that the rows need. For a lease that hasn't been
+// acquired yet, only the Identity field is set.
 func leasesOfRows(rows []*bulkRow) []leaseclient.Ref {
 	var leases []leaseclient.Ref
 	seen := make(map[leaseclient.Ref]bool)

@@ -14,12 +14,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// badRequest returns CouchDB's error for a malformed request.
+// badRequest returns a 400 bad_request error in CouchDB's format.
 func badRequest(reason string) error {
 	return &docwrite.CouchError{Status: http.StatusBadRequest, Name: "bad_request", Reason: reason}
 }
 
-// readBody reads a body of up to [Options].MaxBody bytes, and decompresses it if needed.
+// readBody reads the request body and decompresses it if it is gzipped. The result can be at most
+// [Options].MaxBody bytes long.
 func (h *Handler) readBody(r *http.Request) ([]byte, error) {
 	switch enc := r.Header.Get("Content-Encoding"); enc {
 	case "", "identity":
@@ -37,7 +38,7 @@ func (h *Handler) readBody(r *http.Request) ([]byte, error) {
 	}
 }
 
-// bodyTooLarge refuses a body over the limit of a document.
+// bodyTooLarge returns the error for a body that exceeds [Options].MaxBody.
 func (h *Handler) bodyTooLarge() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeTooLarge, Op: "read body",
@@ -45,10 +46,12 @@ func (h *Handler) bodyTooLarge() error {
 	}
 }
 
-// specialFields are the fields with a leading underscore that CouchDB accepts, besides those of the replicator.
+// specialFields lists the underscore-prefixed document fields that CouchDB accepts, apart from the
+// replicator's _replication_* fields.
 var specialFields = []string{"_id", "_rev", "_deleted", "_attachments", "_conflicts", "_deleted_conflicts", "_revs_info", "_local_seq", "_access"}
 
-// parseMultipartDocument parses one document of a write. Attachments may follow it in a multipart body.
+// parseMultipartDocument parses and validates a document that a worker wants to write. Unlike
+// [Handler.parseDocument], it allows attachments whose content follows in a multipart body.
 func (h *Handler) parseMultipartDocument(body []byte) (*jsonedit.Object, error) {
 	o, err := jsonedit.ParseObject(body, jsonedit.Limits{MaxBytes: int(h.opts.MaxBody)})
 	switch {
@@ -60,7 +63,8 @@ func (h *Handler) parseMultipartDocument(body []byte) (*jsonedit.Object, error) 
 	if _, found := o.Field("_revisions"); found {
 		return nil, unsupported("_revisions disables the revision check of a write; send _rev")
 	}
-	// CouchDB checks these names before it looks at any stored document, and refuses a whole _bulk_docs for one.
+	// CouchDB validates underscore-prefixed field names before it reads any stored document. A
+	// single invalid name fails a whole _bulk_docs request.
 	for name := range o.Names() {
 		if strings.HasPrefix(name, "_") && !slices.Contains(specialFields, name) && !strings.HasPrefix(name, "_replication_") {
 			return nil, &docwrite.CouchError{Status: http.StatusBadRequest, Name: "doc_validation", Reason: "Bad special document member: " + name}
@@ -69,7 +73,8 @@ func (h *Handler) parseMultipartDocument(body []byte) (*jsonedit.Object, error) 
 	return o, nil
 }
 
-// parseDocument parses one document that no attachments follow.
+// parseDocument parses and validates a document from a plain JSON body. It refuses attachments
+// marked "follows", which are only valid in a multipart body.
 func (h *Handler) parseDocument(body []byte) (*jsonedit.Object, error) {
 	o, err := h.parseMultipartDocument(body)
 	if err != nil {
@@ -88,8 +93,9 @@ func (h *Handler) parseDocument(body []byte) (*jsonedit.Object, error) {
 	return o, nil
 }
 
-// requestedRevision returns the revision that a write of one document names. The revision can be in the
-// body, in the query and in the If-Match header. They must agree.
+// requestedRevision returns the revision that a single-document request specifies. The revision can
+// appear in the body, the query string and the If-Match header, and it is an error if they
+// disagree.
 func requestedRevision(r *http.Request, req *exchange, o *jsonedit.Object) (request.Revision, error) {
 	var found request.Revision
 	take := func(text, clash string) error {
@@ -111,7 +117,7 @@ func requestedRevision(r *http.Request, req *exchange, o *jsonedit.Object) (requ
 		found = rev
 	}
 	if req.class.Kind == request.Create {
-		// CouchDB ignores the query and the header here.
+		// For POST /db, CouchDB ignores both the rev parameter and the If-Match header.
 		return found, nil
 	}
 	if v, ok := req.target.First("rev"); ok {

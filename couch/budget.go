@@ -11,21 +11,24 @@ import (
 )
 
 const (
-	// BodyCopies is how many times a write holds its body: as it came, with its stamps, and in the request to CouchDB or
-	// in the commit log.
+	// BodyCopies is the number of copies of its body that a write holds in memory: the original,
+	// the stamped version, and the copy in the request to CouchDB or in the commit log entry.
 	BodyCopies = 3
-	// responseCopies is how many times a write holds a stored document: in a buffer that has grown, and parsed.
+	// responseCopies is the memory that a stored document takes, as a multiple of its size. It
+	// covers the read buffer and the parsed document.
 	responseCopies = 2
-	// rowBytes estimates the memory of a row of a _bulk_docs, without its document.
+	// rowBytes is the estimated memory overhead of one _bulk_docs row, excluding its document.
 	rowBytes = 3 << 10
-	// smallBody is how much of a body is read before the budget is asked. [Options].MaxWrites bounds such bodies.
+	// smallBody is the number of body bytes that can be read before reserving memory from the
+	// budget. [Options].MaxWrites limits how many such unreserved reads exist at once.
 	smallBody = budget.SmallWriteBytes / 4
 )
 
-// accountKey carries the [*budget.Account] of a request.
+// accountKey is the context key for a request's [*budget.Account].
 type accountKey struct{}
 
-// withAccount gives a request its part of the budget. The returned function releases that part.
+// withAccount opens a memory budget account for r and stores it in the request's context. The
+// returned function releases all memory reserved through the account.
 func (h *Handler) withAccount(r *http.Request) (*http.Request, func()) {
 	account := h.opts.Budget.Open()
 	return r.WithContext(context.WithValue(r.Context(), accountKey{}, account)), account.Close
@@ -36,7 +39,9 @@ func accountOf(ctx context.Context) *budget.Account {
 	return account
 }
 
-// reserve takes bytes for a request. A request that holds much does not wait, since two such requests could wait for each other.
+// reserve reserves memory from the budget for a request, waiting if the budget is exhausted. A
+// request that already holds more than [budget.SmallWriteBytes] overdraws the budget instead of
+// waiting, because two such requests could deadlock.
 func (h *Handler) reserve(ctx context.Context, bytes int64) error {
 	account := accountOf(ctx)
 	if account.Writes() > budget.SmallWriteBytes {
@@ -51,7 +56,8 @@ func (h *Handler) reserve(ctx context.Context, bytes int64) error {
 	return account.Take(ctx, bytes)
 }
 
-// readWithinBudget reads a body of up to [Options].MaxBody bytes, when the budget has room for it. length is negative if it is not known.
+// readWithinBudget reads a body of up to [Options].MaxBody bytes, waiting until the memory budget
+// has room for it. length is the declared length, or negative if the length is unknown.
 func (h *Handler) readWithinBudget(ctx context.Context, in io.Reader, length int64) ([]byte, error) {
 	if length > h.opts.MaxBody {
 		return nil, h.bodyTooLarge()
@@ -60,7 +66,8 @@ func (h *Handler) readWithinBudget(ctx context.Context, in io.Reader, length int
 	if length >= 0 {
 		most = length
 	}
-	// A worker that declares a length may send less, so a body gets its room after its first part.
+	// A worker may send less than the length it declared, so read the first smallBody bytes before
+	// reserving memory for the whole body.
 	body, err := readUpTo(in, length, nil, min(most, smallBody))
 	if err != nil {
 		return nil, bodyError(err)
@@ -84,15 +91,17 @@ func (h *Handler) readWithinBudget(ctx context.Context, in io.Reader, length int
 	return body, nil
 }
 
-// readUpTo appends to a body until it ends, or has more than most bytes.
+// readUpTo appends data from in to body until EOF, or until body is longer than most bytes. length
+// is the expected size, used for preallocation.
 func readUpTo(in io.Reader, length int64, body []byte, most int64) ([]byte, error) {
 	buffer := bytes.NewBuffer(append(make([]byte, 0, max(min(length, most), int64(len(body)))+1+bytes.MinRead), body...))
 	_, err := buffer.ReadFrom(io.LimitReader(in, most+1-int64(len(body))))
 	return buffer.Bytes(), err
 }
 
-// reserveResponse takes memory from the budget for a response that the sidecar buffers, such as the stored document
-// that a write replaces. It returns the body to read.
+// reserveResponse reserves memory from the budget for a CouchDB response that the sidecar buffers,
+// such as the stored document that a write replaces. The caller must read the body from the
+// returned reader.
 func (h *Handler) reserveResponse(ctx context.Context, res *http.Response) (io.Reader, error) {
 	reserve := func(bytes int64) error { return h.reserve(ctx, responseCopies*bytes) }
 	switch {
@@ -104,11 +113,13 @@ func (h *Handler) reserveResponse(ctx context.Context, res *http.Response) (io.R
 	return res.Body, nil
 }
 
-// reservingBody takes bytes of the budget while a response of unknown length is read.
+// reservingBody wraps a response body of unknown length, and reserves memory from the budget
+// incrementally as the body is read.
 type reservingBody struct {
 	io.Reader
 	reserve func(bytes int64) error
-	// read counts the bytes that were read, and reserved those for which there is room.
+	// read is the number of bytes read so far, and reserved is the number of bytes that memory has
+	// been reserved for.
 	read, reserved int64
 }
 

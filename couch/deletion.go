@@ -8,8 +8,9 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// findDeleted reads the content that a deletion removes. A repeated deletion finds only the tombstone, so it reads the
-// revision that the request names.
+// findDeleted sets x.deleted to the content of the document that x deletes. If the document is
+// already deleted and the request has an Idempotency-Key, the request may be a retry. In that case,
+// the content is read from the revision that the request specifies.
 func (h *Handler) findDeleted(r *http.Request, req *exchange, x *documentWrite, id string) error {
 	if !x.Winner.Deleted {
 		x.deleted = x.Winner.Body
@@ -25,8 +26,9 @@ func (h *Handler) findDeleted(r *http.Request, req *exchange, x *documentWrite, 
 	return err
 }
 
-// findLoser finds the leaf that a deletion names, if that leaf is not the winner. Workers resolve a conflict by
-// deleting its losers. Such a deletion needs the lock of the document, which is the lock of the winner.
+// findLoser sets x.Loser if x specifies a losing leaf revision of a conflicted document. Workers
+// resolve a conflict by deleting the losing revisions. Such a deletion needs the document's lock,
+// which is determined by the winning revision.
 func (h *Handler) findLoser(r *http.Request, req *exchange, x *documentWrite, id string) error {
 	if d := x.Winner; x.Rev == "" || !d.Exists || d.Rev == x.Revision() {
 		return nil
@@ -43,8 +45,9 @@ func (h *Handler) findLoser(r *http.Request, req *exchange, x *documentWrite, id
 	return nil
 }
 
-// nothingToDelete returns CouchDB's error for the deletion of a document or attachment, if the document is missing or
-// deleted. It returns nil for every other write. Such a deletion changes nothing, and has no content that names a target.
+// nothingToDelete returns the error that CouchDB would send if x deletes a document or attachment,
+// but the document is missing or already deleted. It returns nil for any other write. Such a
+// deletion changes nothing, and there is no content from which the policy could derive a key.
 func (x *documentWrite) nothingToDelete(kind request.Kind) error {
 	byMethod := kind == request.Delete || kind == request.DeleteAttachment
 	switch {
@@ -59,8 +62,10 @@ func (x *documentWrite) nothingToDelete(kind request.Kind) error {
 	return nil
 }
 
-// protectMerges refuses the deletions of each document whose new content only the sidecar refuses. A worker resolves a
-// conflict with such rows, and the deleted leaves would take the merged content with them.
+// protectMerges prevents data loss when a worker resolves a conflict with _bulk_docs, by writing
+// merged content and deleting the other leaf revisions. If the sidecar refuses the merged content
+// although CouchDB might have stored it, the deletions of that document are refused too. Otherwise
+// the conflicting revisions would be deleted without the merge being saved.
 func (h *Handler) protectMerges(r *http.Request, req *exchange, rows []*bulkRow) {
 	deletions := make(map[string][]*documentWrite)
 	for _, row := range fencedRows(rows) {
@@ -82,8 +87,9 @@ func (h *Handler) protectMerges(r *http.Request, req *exchange, rows []*bulkRow)
 	}
 }
 
-// sidecarOnlyRefusal returns the error of a row that the sidecar refuses, although CouchDB might store it. CouchDB extends a
-// losing leaf, too.
+// sidecarOnlyRefusal returns the error for a row that the sidecar will refuse although CouchDB
+// might have stored it, and nil for any other row. One example is an update of a losing leaf
+// revision, which CouchDB allows and the sidecar doesn't.
 func (h *Handler) sidecarOnlyRefusal(r *http.Request, req *exchange, row *bulkRow, winner *docwrite.Document) error {
 	if row.err != nil || row.write == nil {
 		return row.err

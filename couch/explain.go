@@ -12,27 +12,31 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// DocumentDecision is the decision of a policy about one document of a request.
+// DocumentDecision is the policy's decision about one document in a request.
 type DocumentDecision struct {
-	// ID is the document's id. It is empty if CouchDB or the sidecar would choose one.
+	// ID is the document ID. It is empty if CouchDB or the sidecar would generate the ID.
 	ID       string
 	Decision policy.Decision
 }
 
-// Explanation predicts how the proxy handles a request, from the request and the policy alone. It does not consider the
-// leases or the stored documents.
+// Explanation predicts how the proxy would handle a request, based only on the request and the
+// policy. It doesn't take current leases or stored documents into account.
 type Explanation struct {
-	// Refused is why the request would be refused, in words for the worker.
+	// Refused is the error message that the worker would receive, or empty if the request as a
+	// whole wouldn't be refused.
 	Refused string
-	// Fenced is set for a write that needs a lease for its documents. A request that is neither
-	// fenced nor refused is forwarded as it is.
+	// Fenced is set if the request is a write whose documents need a lease. A request that is
+	// neither fenced nor refused is forwarded unchanged.
 	Fenced    bool
 	Documents []DocumentDecision
 }
 
-// Explain applies the table of endpoints and a policy to a request, exactly as the proxy does. It sends nothing. target
-// is the target in the request line. body is the document. For a deletion, a copy or an attachment, body is the stored
-// document, since its fields decide which lock it belongs to.
+// Explain classifies a request and applies the policy p exactly as the proxy would, without sending
+// anything.
+//
+// target is the path and query from the HTTP request line, and body is the document being written.
+// For a deletion, a copy or an attachment request, body must be the stored document, because its
+// fields determine which lock applies.
 func Explain(p *policy.Policy, method, target string, header http.Header, body []byte, reserved ...string) (Explanation, error) {
 	t, err := request.ParseTarget(target)
 	if err != nil {
@@ -60,13 +64,15 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 		if c.Kind == request.Put || c.Kind == request.Create || c.Kind == request.Bulk {
 			sent = doc
 		}
-		// If the identity cannot be built, the decision is a refusal with its reason, so the error can be ignored.
+		// The error can be ignored: if the policy can't derive an identity, the decision is already
+		// a refusal that includes the reason.
 		d, _ := p.ResolveDocument(policy.DocumentWrite{
 			Database: c.Database, ID: id, Doc: doc, Sent: sent, Creates: isCreation(c, t, header, doc), Header: headerSource(header),
 		})
 		switch d.Verdict {
 		case policy.Fenced, policy.SingleLease, policy.AtWorker:
-			// A tombstone can always carry the stamp, whatever document it deletes.
+			// DELETE is exempt from this check, because its tombstone can always be stamped,
+			// whatever the deleted document contains.
 			if err := docwrite.CheckStampable(doc, p.StampPath()); c.Kind != request.Delete && leaseclient.CodeOf(err) == leaseclient.CodePolicyDenied {
 				d.Verdict, d.Reason = policy.Deny, leaseclient.AsError(err).Detail
 			}
@@ -98,7 +104,8 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 	return out, nil
 }
 
-// isCreation reports whether a request sends a whole document without a revision.
+// isCreation reports whether a request creates a document, that is, whether it sends a complete
+// document without specifying a revision.
 func isCreation(c request.Class, t request.Target, header http.Header, doc []byte) bool {
 	o, err := jsonedit.ParseObject(doc, jsonedit.Limits{MaxBytes: len(doc)})
 	if err != nil || c.Kind != request.Put && c.Kind != request.Create && c.Kind != request.Bulk {

@@ -18,11 +18,12 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// flushInterval is how long a part of a response waits for more data before it is forwarded. CouchDB sends a list row
-// by row, and flushing each row costs more than reading it. A feed that stays open is flushed at once.
+// flushInterval is how long the proxy buffers response data before flushing it to the worker.
+// CouchDB sends results such as views row by row, and flushing every row would cost more than
+// reading it. Changes feeds are flushed immediately.
 const flushInterval = 5 * time.Millisecond
 
-// forwarder returns the proxy for requests that pass unchanged.
+// forwarder returns the reverse proxy for requests that are forwarded to CouchDB unchanged.
 func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Transport:     transport,
@@ -52,8 +53,9 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 			}
 			hideStamps(res, req)
 			if list {
-				// The library flushes each row if the length is not known. Without this header the library would send the length of
-				// a short list, which CouchDB does not.
+				// ReverseProxy flushes after every row when ContentLength is -1, so set it to 0.
+				// The explicit Transfer-Encoding header stops net/http from adding a Content-Length
+				// to a short response, which CouchDB wouldn't send.
 				res.ContentLength = 0
 				res.Header.Set("Transfer-Encoding", "chunked")
 			}
@@ -61,7 +63,8 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 		},
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
-				// A return would send an empty 200, which a worker that has only closed its own direction still reads.
+				// Abort the connection. Simply returning would send an empty 200 response, which a
+				// worker that has only half-closed its connection would still receive.
 				panic(http.ErrAbortHandler)
 			}
 			req, _ := r.Context().Value(requestKey{}).(*exchange)
@@ -76,7 +79,8 @@ func (h *Handler) forwarder(transport http.RoundTripper) *httputil.ReverseProxy 
 // buffers is a pool of the buffers through which responses are copied.
 type buffers struct{ pool sync.Pool }
 
-// copyBuffers avoids one allocation for each response. Collecting these buffers would cost more than copying.
+// copyBuffers saves one buffer allocation per forwarded response. Without the pool, garbage
+// collection of the buffers would cost more than the copying itself.
 var copyBuffers = buffers{sync.Pool{New: func() any { return new([32 << 10]byte) }}}
 
 // Get implements [httputil.BufferPool].
@@ -85,13 +89,14 @@ func (b *buffers) Get() []byte { return b.pool.Get().(*[32 << 10]byte)[:] }
 // Put implements [httputil.BufferPool].
 func (b *buffers) Put(p []byte) { b.pool.Put((*[32 << 10]byte)(p)) }
 
-// requestKey is the key of the [*exchange] in a context.
+// requestKey is the context key for a request's [*exchange].
 type requestKey struct{}
 
-// passThrough forwards a request unchanged.
+// passThrough forwards a request to CouchDB unchanged and streams the response back to the worker.
 func (h *Handler) passThrough(w http.ResponseWriter, r *http.Request, req *exchange) {
 	if a, own := w.(*localResponse); own {
-		// CouchDB's response has its own headers.
+		// Bypass the localResponse wrapper, because CouchDB's response already includes the session
+		// and CORS headers that the wrapper would add.
 		w = a.ResponseWriter
 		req.tracker = a.tracker
 	}
@@ -104,11 +109,12 @@ func (h *Handler) passThrough(w http.ResponseWriter, r *http.Request, req *excha
 	h.forward.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), requestKey{}, req)))
 }
 
-// contentLengthWriter keeps the Content-Length that CouchDB sends with the statuses 204 and 304. The HTTP library removes that
-// header there, but does not recognize it in lower case.
+// contentLengthWriter preserves the Content-Length header that CouchDB sends with 204 and 304
+// responses. net/http strips that header for these statuses, but doesn't recognize it if its name
+// is in lower case.
 type contentLengthWriter struct{ http.ResponseWriter }
 
-// Unwrap is for [http.ResponseController].
+// Unwrap returns the underlying writer, so that [http.ResponseController] can reach it.
 func (w contentLengthWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 // WriteHeader implements [http.ResponseWriter].
@@ -121,8 +127,9 @@ func (w contentLengthWriter) WriteHeader(code int) {
 	w.ResponseWriter.WriteHeader(code)
 }
 
-// passThroughError returns the error for an unfenced request without a response. It is certain that nothing has changed only
-// if nothing was sent, or if the request only reads.
+// passThroughError returns the error for a forwarded request to which CouchDB didn't respond. If
+// the request is a read or was never sent, the error says that nothing was written. Otherwise it
+// says that the outcome is unknown.
 func passThroughError(err error, reads bool) error {
 	if _, notSent := errors.AsType[*client.NotSentError](err); notSent || reads {
 		return upstreamError(err)
@@ -130,7 +137,8 @@ func passThroughError(err error, reads bool) error {
 	return unfencedOutcomeUnknown(err)
 }
 
-// proxyLogWriter logs messages of the HTTP library, without the parts of a response that they quote.
+// proxyLogWriter sends the reverse proxy's error messages to the sidecar's log. It removes any
+// response data that the messages quote.
 type proxyLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
@@ -139,8 +147,8 @@ func (l proxyLogWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// addressOf returns the address by which a worker knows the server. It follows the headers of a
-// proxy in front of the sidecar, as CouchDB does.
+// addressOf returns the scheme and host that the worker used to reach the sidecar. Like CouchDB, it
+// honors the X-Forwarded-* headers of a proxy in front of the sidecar.
 func addressOf(r *http.Request) url.URL {
 	u := url.URL{Scheme: "http", Host: r.Host}
 	if host := r.Header.Get("X-Forwarded-Host"); host != "" {
@@ -152,7 +160,8 @@ func addressOf(r *http.Request) url.URL {
 	return u
 }
 
-// rewriteLocation replaces the upstream's address in a Location by the address that the worker knows.
+// rewriteLocation rewrites a Location header that points at CouchDB, so that it points at the
+// address that the worker uses for the sidecar.
 func (h *Handler) rewriteLocation(header http.Header, address url.URL) {
 	loc := header.Get("Location")
 	if loc == "" {
@@ -169,8 +178,8 @@ func (h *Handler) rewriteLocation(header http.Header, address url.URL) {
 	header.Set("Location", u.String())
 }
 
-// rewriteReferer replaces the address that the worker knows by the upstream's own one in a Referer. CouchDB
-// accepts a form only from a page of the server that receives it.
+// rewriteReferer replaces the sidecar's host in a Referer header with CouchDB's host. CouchDB
+// accepts a form submission only if the Referer matches its own host.
 func (h *Handler) rewriteReferer(header http.Header, address url.URL) {
 	referer := header.Get("Referer")
 	if referer == "" {

@@ -12,40 +12,46 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// probeTimeout bounds a request that only fetches headers or a setting.
+// probeTimeout is the timeout for auxiliary requests to CouchDB that only fetch headers or check a
+// setting.
 const probeTimeout = 2 * time.Second
 
-// maxCORSOrigins bounds the origins whose headers are remembered.
+// maxCORSOrigins is the maximum number of origins whose CORS headers are cached.
 const maxCORSOrigins = 64
 
-// isSessionOrCORSHeader reports whether a header of CouchDB must be in every response to a worker: the renewed session cookie, and
-// the CORS headers.
+// isSessionOrCORSHeader reports whether name is Set-Cookie, which renews the session, or a CORS
+// header. Workers need these CouchDB headers in every response, including the responses that the
+// sidecar generates.
 func isSessionOrCORSHeader(name string) bool {
 	return name == "Set-Cookie" || strings.HasPrefix(name, "Access-Control-")
 }
 
-// localResponse writes a response of the sidecar itself, and adds the session and CORS headers that CouchDB would have
-// sent. It takes them from CouchDB's responses to the requests that the sidecar has made for the worker. If there was
-// no such request, it makes one.
+// localResponse is the [http.ResponseWriter] for responses that the sidecar generates. It adds the
+// session and CORS headers that CouchDB would have sent, copying them from CouchDB's responses to
+// the requests that the sidecar made on the worker's behalf. If the sidecar made no such request,
+// localResponse makes one when it needs the headers.
 type localResponse struct {
 	http.ResponseWriter
 	h *Handler
 	r *http.Request
 
 	mu sync.Mutex
-	// upstreamHeader has the carried headers of CouchDB's responses. It is nil until CouchDB has responded.
+	// upstreamHeader collects the session and CORS headers from CouchDB's responses. It is nil
+	// until CouchDB has responded.
 	upstreamHeader http.Header
 	written        bool
-	// refusal is the error with which the sidecar has responded; nil for none.
+	// refusal is the error with which the sidecar refused the request, or nil if it hasn't refused
+	// it.
 	refusal error
-	// tracker is nil for a preflight.
+	// tracker records signs of a CouchDB outage. It is nil for a CORS preflight request.
 	tracker *outageTracker
 }
 
-// localResponseKey carries an [*localResponse] to the transport.
+// localResponseKey is the context key under which [headerRecorder] finds a request's
+// [*localResponse].
 type localResponseKey struct{}
 
-// Unwrap is for [http.ResponseController].
+// Unwrap returns the underlying writer, so that [http.ResponseController] can reach it.
 func (a *localResponse) Unwrap() http.ResponseWriter { return a.ResponseWriter }
 
 // WriteHeader implements [http.ResponseWriter].
@@ -70,7 +76,7 @@ func (a *localResponse) Write(p []byte) (int, error) {
 	return a.ResponseWriter.Write(p)
 }
 
-// record keeps the carried headers of a response of CouchDB.
+// record saves the session and CORS headers of a CouchDB response.
 func (a *localResponse) record(header http.Header) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -84,15 +90,16 @@ func (a *localResponse) record(header http.Header) {
 	}
 }
 
-// hasUpstreamResponse reports whether CouchDB has sent any response for this request.
+// hasUpstreamResponse reports whether CouchDB has responded to any request that the sidecar made
+// while handling the worker's request.
 func (a *localResponse) hasUpstreamResponse() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.upstreamHeader != nil
 }
 
-// headers returns the recorded headers. If there are none yet, and the request has a session cookie or an Origin, it
-// fetches them from CouchDB.
+// headers returns the session and CORS headers to add to the response. If none have been recorded
+// yet and the request has a session cookie or an Origin header, it fetches them from CouchDB.
 func (a *localResponse) headers() http.Header {
 	a.mu.Lock()
 	upstreamHeader := a.upstreamHeader
@@ -103,7 +110,8 @@ func (a *localResponse) headers() http.Header {
 		ctx, cancel := context.WithTimeout(context.WithValue(context.WithoutCancel(a.r.Context()), localResponseKey{}, a), probeTimeout)
 		defer cancel()
 		if _, err := a.h.upstream.Get(ctx, http.MethodHead, request.Target{}, credentials(a.r)); err != nil {
-			// The headers for an origin depend on CouchDB's settings alone.
+			// CouchDB is unreachable, so fall back to the cached CORS headers. They depend only on
+			// the origin and on CouchDB's configuration.
 			return a.h.cors.get(origin)
 		}
 		a.mu.Lock()
@@ -116,8 +124,8 @@ func (a *localResponse) headers() http.Header {
 	return upstreamHeader
 }
 
-// headerRecorder is the transport of the requests that the sidecar makes for a worker. It passes the headers of
-// CouchDB's responses to the worker's [localResponse].
+// headerRecorder is the transport for requests that the sidecar makes on a worker's behalf. It
+// records the headers of CouchDB's responses in the worker's [localResponse].
 type headerRecorder struct{ next http.RoundTripper }
 
 // RoundTrip implements [http.RoundTripper].
@@ -137,28 +145,29 @@ func (t headerRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// newLocalResponse returns the writer for a response of the sidecar itself, and the request with a context in which
-// [headerRecorder] finds that writer.
+// newLocalResponse wraps w in a [localResponse]. It also returns a copy of r whose context carries
+// that writer, so that [headerRecorder] can find it.
 func (h *Handler) newLocalResponse(w http.ResponseWriter, r *http.Request) (*localResponse, *http.Request) {
 	a := &localResponse{ResponseWriter: w, h: h, r: r}
 	return a, r.WithContext(context.WithValue(r.Context(), localResponseKey{}, a))
 }
 
-// corsCache remembers which headers CouchDB sends to the web pages of an origin. They are used while
-// CouchDB cannot be reached. origins is safe for concurrent use.
+// corsCache remembers the CORS headers that CouchDB sends for each origin, so that the sidecar can
+// still send them while CouchDB is unreachable. It is safe for concurrent use.
 type corsCache struct {
 	mu    sync.Mutex
 	known map[string]http.Header
 }
 
-// get returns the headers for an origin; nil if none are known.
+// get returns the cached CORS headers for an origin, or nil if there are none.
 func (o *corsCache) get(origin string) http.Header {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.known[origin]
 }
 
-// put remembers the headers for an origin.
+// put caches the CORS headers for an origin, leaving out any session cookie. If the cache is full,
+// it is emptied first.
 func (o *corsCache) put(origin string, header http.Header) {
 	header = maps.Clone(header)
 	delete(header, "Set-Cookie")
@@ -170,14 +179,15 @@ func (o *corsCache) put(origin string, header http.Header) {
 	o.known[origin] = header
 }
 
-// isPreflight reports whether a request is a CORS preflight. CouchDB handles a preflight before anything else, from its
-// settings alone.
+// isPreflight reports whether a request is a CORS preflight. CouchDB answers a preflight from its
+// configuration alone, before any other processing.
 func isPreflight(r *http.Request) bool {
 	return r.Method == http.MethodOptions && r.Header.Get("Origin") != "" && r.Header.Get("Access-Control-Request-Method") != ""
 }
 
-// passPreflight forwards a preflight to CouchDB. If CORS is off, CouchDB handles it as an ordinary request. So it goes
-// to the root of the server, unless its own target only reads.
+// passPreflight forwards a CORS preflight to CouchDB. If CORS is disabled, CouchDB treats a
+// preflight as an ordinary request, which might write. The preflight is therefore sent to the
+// server's root path, unless its own path is known to be a read of an unreserved database.
 func (h *Handler) passPreflight(w http.ResponseWriter, r *http.Request) {
 	t, err := request.ParseTarget(r.RequestURI)
 	class := request.Classify(http.MethodOptions, t)

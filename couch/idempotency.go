@@ -11,11 +11,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// hasIdempotencyKey reports whether a request has an Idempotency-Key, so that it may have been sent before.
+// hasIdempotencyKey reports whether a request has an Idempotency-Key header, which means that it
+// may be a retry of an earlier request.
 func hasIdempotencyKey(r *http.Request) bool { return r.Header.Get("Idempotency-Key") != "" }
 
-// commitID returns the id of a commit. The id is derived from the Idempotency-Key if the worker has sent one, so a
-// repeated request has the same id. Otherwise it is random.
+// commitID returns the commit ID for a write. If the worker sent an Idempotency-Key, the ID is
+// derived from it, so that a retried request has the same ID. Otherwise the ID is random.
 func commitID(r *http.Request, lockKey, part string) string {
 	key := r.Header.Get("Idempotency-Key")
 	if key == "" {
@@ -25,9 +26,9 @@ func commitID(r *http.Request, lockKey, part string) string {
 	return "commit_" + hex.EncodeToString(sum[:16])
 }
 
-// idempotentDocumentID returns an id for a document that came without one. A request with an
-// Idempotency-Key gets the same id each time, so that a repeated creation is the same write. part
-// tells the documents of one request apart.
+// idempotentDocumentID generates an ID for a document that the worker sent without an _id. If the
+// request has an Idempotency-Key, the ID is derived from it, so that a retry doesn't create a
+// second document. part distinguishes the documents within one request.
 func idempotentDocumentID(r *http.Request, database, part string) string {
 	key := r.Header.Get("Idempotency-Key")
 	if key == "" {
@@ -37,8 +38,9 @@ func idempotentDocumentID(r *http.Request, database, part string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// digest returns the function for [docwrite.Write].Digest. The digest covers only the worker's request, and no data
-// that the sidecar has read from CouchDB.
+// digest returns the function for [docwrite.Write].Digest, which detects an Idempotency-Key that is
+// reused for a different request. The digest covers only what the worker sent, and excludes data
+// that the sidecar read from CouchDB.
 func (x *documentWrite) digest() func() (string, error) {
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %s", x.Rev, x.digestInput)
@@ -49,8 +51,9 @@ func (x *documentWrite) digest() func() (string, error) {
 	return func() (string, error) { return sum, nil }
 }
 
-// digest adds the bytes of the parts to the digest of their document. The function that it returns is
-// called before the first part is read, or after the last one.
+// digest extends a document's digest function to cover the content of the streamed attachments. The
+// returned function consumes any unread attachments, so it must be called either before the first
+// attachment is read or after the last.
 func (s *stream) digest(document func() (string, error)) func() (string, error) {
 	h, next, opened := sha256.New(), s.next, 0
 	s.next = func() (io.Reader, error) {

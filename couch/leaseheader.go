@@ -11,13 +11,15 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// leaseIDFrom returns the lease that a request names.
+// leaseIDFrom returns the lease ID in the request's Fencerider-Lease header, or "" if there is
+// none.
 func leaseIDFrom(r *http.Request) string {
 	return strings.TrimSpace(r.Header.Get(fence.HTTPHeaderLease))
 }
 
-// checkLeaseID counts a fenced write that names no lease, and refuses it under "unnamed: deny". Observe mode only counts. d and
-// unresolved are the policy's.
+// checkLeaseID records a fenced write that carries no lease ID, and refuses the write if its rule
+// has "unnamed: deny". In observe mode, the write is recorded but not refused. d and unresolved are
+// the decision and the error that the policy returned for the write.
 func (h *Handler) checkLeaseID(r *http.Request, req *exchange, database string, d policy.Decision, unresolved error) (refusal error) {
 	if req.observer == nil {
 		refusal = fence.RequireLeaseID(req.leases, d, leaseIDFrom(r), fence.HTTPHeaderLease)
@@ -28,7 +30,8 @@ func (h *Handler) checkLeaseID(r *http.Request, req *exchange, database string, 
 	return refusal
 }
 
-// warnOfWrongHeader logs a write whose lease is in a header that is meant for messages.
+// warnOfWrongHeader logs a warning if a request lacks the Fencerider-Lease header but has one of
+// the lease headers that are meant for AMQP messages.
 func (h *Handler) warnOfWrongHeader(r *http.Request) {
 	for header := range r.Header {
 		forMessages := strings.EqualFold(header, fence.HeaderLease) || strings.EqualFold(header, jobs.HeaderJobLease)

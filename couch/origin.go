@@ -7,7 +7,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// originOf returns the origin of the job that makes a write under "origin: ordered". It warns once of each gap.
+// originOf returns the origin (the stamp on the job's message) of the job that makes a write under
+// "origin: ordered". If the job has no usable origin, it returns the zero value and logs a warning,
+// once for each distinct reason.
 func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	var o fence.JobOrigin
 	if h.opts.Observe != nil {
@@ -25,9 +27,12 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	return fence.Origin{}
 }
 
-// markSupersededStored lets each superseded write count as stored: no result is lost, and another run would be refused, too.
+// markSupersededStored treats writes that were refused as superseded as if they had been stored.
+// The document already holds a newer result, so nothing is lost, and a retry of the job would be
+// refused too.
 //
-// A write under the lease of a lost job stays a failure. A later job may have made it, whose own origin is not superseded.
+// A write under the lease of a stale attempt still counts as a failure. It may really have come
+// from a later job, whose own origin isn't superseded.
 func (h *Handler) markSupersededStored(req *exchange, all []writeResult) {
 	for i, x := range all {
 		superseded := x.write != nil && leaseclient.CodeOf(x.err) == leaseclient.CodeSuperseded

@@ -7,17 +7,20 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/outage"
 )
 
-// outageTracker is a request of the worker, as its jobs see it. A job that fails because of such a request is not to blame.
+// outageTracker watches one worker request for signs that CouchDB is down or degraded, so that a
+// job that fails during an outage isn't blamed for the failure.
 type outageTracker struct {
 	*outage.Request
-	// status is that of the response; zero if none has begun while the worker waited.
+	// status is the HTTP status of the response. It is zero if no response started before the
+	// worker disconnected.
 	status int
-	// complete is set unless the response was cut off.
+	// complete is set when the handler finishes normally, without aborting the response.
 	complete bool
 	isFeed   bool
 }
 
-// markFeed records that CouchDB may take any time for the response. a may be nil.
+// markFeed marks the request as a changes feed, so that a long wait for its response isn't mistaken
+// for an outage. It does nothing if a is nil.
 func (a *outageTracker) markFeed() {
 	if a != nil {
 		a.isFeed = true
@@ -25,7 +28,8 @@ func (a *outageTracker) markFeed() {
 	}
 }
 
-// recordStatus records the status of the response, unless the worker has left. a may be nil.
+// recordStatus records the HTTP status of the response. It does nothing if a is nil or the worker
+// has already disconnected.
 func (a *outageTracker) recordStatus(worker context.Context, status int) {
 	if a != nil && worker.Err() == nil {
 		a.status = status
@@ -33,11 +37,12 @@ func (a *outageTracker) recordStatus(worker context.Context, status int) {
 	}
 }
 
-// end reports the trouble that the request has met.
+// end reports whether the finished request found CouchDB healthy, degraded or down.
 func (a *outageTracker) end(worker context.Context) {
 	switch {
 	case a.isFeed && worker.Err() != nil:
-		// A worker ends a feed by leaving it.
+		// Disconnecting is the normal way for a worker to close a changes feed, so it isn't a sign
+		// of an outage.
 	case a.status == 0, a.status == http.StatusTooManyRequests, a.status > http.StatusInternalServerError:
 		a.End(outage.Down)
 	case !a.complete && worker.Err() == nil:

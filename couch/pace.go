@@ -5,24 +5,26 @@ import (
 	"time"
 )
 
-// Bounds of the pauses between the reads of a list.
+// These constants limit how long [pacedBody] pauses between reads.
 const (
 	minPause = 100 * time.Microsecond
 	maxPause = 50 * time.Millisecond
-	// pauseDivisor divides the time that a list has taken so far. No pause is longer than the result, so a
-	// short list is hardly delayed.
+	// pauseDivisor caps each pause at the response's elapsed time divided by this value, so that
+	// short responses are barely delayed.
 	pauseDivisor = 16
 )
 
-// pacedBody is the body of a list. CouchDB sends a list row by row, and waking up for a row costs more
-// than copying it. So pacedBody pauses after it has read all rows that have arrived, and the next read
-// gets several rows. The pauses are so short that the rows of one pause fit into the reader's buffer.
-// The connection holds them in the meantime, so CouchDB does not wait.
+// pacedBody wraps a response that CouchDB sends row by row, such as a view result. Waking up for
+// each row costs more than copying it, so pacedBody pauses briefly once it has read all available
+// data, and the next read returns several rows at once.
+//
+// The pause adapts so that the rows that arrive during it fit in the reader's buffer. The socket
+// buffers them in the meantime, so CouchDB isn't slowed down.
 type pacedBody struct {
 	io.ReadCloser
 	begun time.Time
 	pause time.Duration
-	// drained is set when the last read got everything that had arrived.
+	// drained is set if the previous read consumed all the data that had arrived.
 	drained bool
 }
 

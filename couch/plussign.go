@@ -9,9 +9,10 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// normalizePlusSigns returns the target of a request. Usually CouchDB reads a plus sign as a space ([chttpd]
-// decode_plus_to_space). If CouchDB reads it literally, normalizePlusSigns encodes it as %2B, in the path and in the destination
-// of a COPY. The result means the same with both settings.
+// normalizePlusSigns returns the request URI with unambiguous plus signs. By default, CouchDB
+// decodes a plus sign in a path as a space (decode_plus_to_space in its chttpd section). If CouchDB
+// is configured to take the sign literally, normalizePlusSigns encodes it as %2B, both in the path
+// and in the Destination header of a COPY. The encoded form means the same under either setting.
 func (h *Handler) normalizePlusSigns(r *http.Request) string {
 	path, query, asks := strings.Cut(r.RequestURI, "?")
 	to, rev, names := strings.Cut(r.Header.Get("Destination"), "?")
@@ -30,10 +31,13 @@ func (h *Handler) normalizePlusSigns(r *http.Request) string {
 	return path
 }
 
-// plusIsLiteral checks how CouchDB reads a plus sign. It asks for each request, since the setting can change at any time.
-// Only administrators can read the setting. But CouchDB quotes an illegal name when it refuses that name: that of an
-// attachment to everybody who may use the database, and that of a database to everybody who may create one. If CouchDB
-// quotes neither, the usual meaning applies.
+// plusIsLiteral reports whether CouchDB takes a plus sign in a path literally. The result isn't
+// cached, because the setting can change at any time.
+//
+// Only administrators can read the setting, so plusIsLiteral sends an illegal name that contains a
+// plus sign and checks how CouchDB's error quotes it. It tries an attachment name, which works for
+// any user of the database, and then a database name, which works for users who can create
+// databases. If neither error quotes the name, it assumes CouchDB's default and returns false.
 func (h *Handler) plusIsLiteral(r *http.Request, path string) bool {
 	t, err := request.ParseTarget(strings.ReplaceAll(path, "+", "%2B"))
 	if err != nil || len(t.Segments) == 0 {
@@ -46,7 +50,8 @@ func (h *Handler) plusIsLiteral(r *http.Request, path string) bool {
 	return strings.Contains(reason, "'_a+b'")
 }
 
-// putIllegalName sends a PUT of the name "_a+b" below a path, and returns CouchDB's refusal.
+// putIllegalName sends a PUT for the illegal name "_a+b" under the given path segments, and returns
+// the status and reason of CouchDB's error.
 func (h *Handler) putIllegalName(r *http.Request, below ...string) (status int, reason string) {
 	ctx, cancel := context.WithTimeout(r.Context(), probeTimeout)
 	defer cancel()

@@ -9,12 +9,14 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// precheck relays CouchDB's own error if CouchDB would refuse the request before reading it: the login is wrong, the
-// user has no access to the database, or the database does not exist. precheck reports whether it has sent a response.
+// precheck checks whether CouchDB would refuse a request before even reading it, because the
+// credentials are wrong, the user can't access the database, or the database doesn't exist. If so,
+// precheck relays CouchDB's error to the worker and returns true.
 func (h *Handler) precheck(w http.ResponseWriter, r *http.Request) bool {
 	a, own := w.(*localResponse)
 	if !own || a.hasUpstreamResponse() {
-		// CouchDB has already checked a request for this worker, and the sidecar has acted on the result.
+		// No extra check is needed if CouchDB has already responded while handling this request,
+		// because the sidecar has acted on that response.
 		return false
 	}
 	t, err := request.ParseTarget(r.RequestURI)

@@ -10,12 +10,13 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// maxCachedRead bounds a document that is read on its way to the worker.
+// maxCachedRead is the size of the largest response that [Handler.cacheRead] buffers and parses, in
+// bytes.
 const maxCachedRead = 64 << 10
 
-// cacheRead caches the revision and the stamp of a document that a worker reads. When the worker writes the document
-// back, the sidecar need not read it first. Only the winner is cached, or the fact that the document has never been
-// written.
+// cacheRead caches the revision and stamp of a document that a worker is reading. If the worker
+// then updates the document, the sidecar doesn't have to fetch it first. Only two results are
+// cached: the winning revision, and the fact that a document has never existed.
 func (h *Handler) cacheRead(res *http.Response, req *exchange) {
 	c := req.class
 	switch {
@@ -49,7 +50,8 @@ func (h *Handler) cacheRead(res *http.Response, req *exchange) {
 	}
 }
 
-// errorReader returns the error with which a body has ended, or io.EOF.
+// errorReader is a reader that always returns err, or io.EOF if err is nil. It reproduces the end
+// of a body that was already buffered.
 type errorReader struct{ err error }
 
 // Read implements [io.Reader].

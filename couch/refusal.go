@@ -11,11 +11,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// HeaderCode carries the stable code in every error response of the sidecar itself.
+// HeaderCode is the response header that carries the stable error code whenever the sidecar itself
+// refuses a request.
 const HeaderCode = "Fencerider-Code"
 
-// refusal is the body of an error response of the sidecar itself. The first two fields have CouchDB's names, so that
-// every client finds them.
+// refusal is the JSON body of an error response that the sidecar generates. The first two fields
+// have the same names as in CouchDB's errors, so that any CouchDB client can display them.
 type refusal struct {
 	Error       string `json:"error"`
 	Reason      string `json:"reason"`
@@ -24,9 +25,9 @@ type refusal struct {
 	Retryable   *bool  `json:"retryable,omitempty"`
 }
 
-// statusForCode maps a code to a status and an error name that CouchDB clients understand. A lost lease is
-// never 409, 408, 429 or 5xx. Clients take 409 for "already there", and repeat the others without
-// end.
+// statusForCode maps a sidecar error code to an HTTP status and an error name that CouchDB clients
+// understand. A lost lease must never map to 409, 408, 429 or 5xx: clients take 409 to mean
+// "already exists", and retry the other statuses indefinitely.
 func statusForCode(code leaseclient.Code) (int, string) {
 	switch code {
 	case leaseclient.CodeUnavailable, leaseclient.CodeOutcomeUnknown, leaseclient.CodeDeadlineExceeded, leaseclient.CodeConflict:
@@ -46,7 +47,7 @@ func statusForCode(code leaseclient.Code) (int, string) {
 	}
 }
 
-// refusalOf is the body for an error.
+// refusalOf builds the JSON response body for err.
 func refusalOf(err error) refusal {
 	e := leaseclient.AsError(err)
 	_, name := statusForCode(e.Code)
@@ -57,11 +58,12 @@ func refusalOf(err error) refusal {
 	}
 }
 
-// errUnfenced marks a write whose outcome is never settled.
+// errUnfenced marks the failure of an unfenced write. Such a write isn't in the commit log, so
+// settlement will never determine its outcome.
 var errUnfenced = errors.New("the write is not fenced")
 
-// unfencedOutcomeUnknown returns the error for an unfenced write without a response. A worker that sends it again may write
-// twice.
+// unfencedOutcomeUnknown returns the error for an unfenced write to which CouchDB didn't respond.
+// The error is not retryable, because resending the write could apply it twice.
 func unfencedOutcomeUnknown(cause error) error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", Err: errors.Join(errUnfenced, cause),
@@ -69,13 +71,14 @@ func unfencedOutcomeUnknown(cause error) error {
 	}
 }
 
-// refuse responds with an error of the sidecar itself, and logs it once.
+// refuse sends the worker an error response that the sidecar generates, and logs the refusal.
 func (h *Handler) refuse(w http.ResponseWriter, r *http.Request, err error) {
 	code, _ := statusForCode(leaseclient.AsError(err).Code)
 	h.refuseWith(w, r, code, err)
 }
 
-// refuseWith is [Handler.refuse] with a given status.
+// refuseWith is like [Handler.refuse], but uses the given HTTP status instead of deriving it from
+// the error.
 func (h *Handler) refuseWith(w http.ResponseWriter, r *http.Request, code int, err error) {
 	e := leaseclient.AsError(err)
 	body := refusalOf(err)
@@ -95,16 +98,18 @@ func writeCouchError(w http.ResponseWriter, code int, name, reason string) {
 	writeJSON(w, code, refusal{Error: name, Reason: reason})
 }
 
-// writeJSON writes a body the way CouchDB does, with a line end.
+// writeJSON sends a JSON response formatted like CouchDB's, including the trailing newline.
 func writeJSON(w http.ResponseWriter, code int, body any) {
 	b, err := json.Marshal(body)
 	if err != nil {
-		// Strings, numbers and raw JSON that was validated always encode.
+		// This shouldn't happen: body contains only strings, numbers and validated raw JSON, all of
+		// which can be encoded.
 		code, b = http.StatusInternalServerError, []byte(`{"error":"internal_server_error","reason":"answer cannot be encoded"}`)
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "must-revalidate")
-	// With the length, a client has the whole response while the rest of its body is drained.
+	// Content-Length lets the client see that the response is complete while the sidecar is still
+	// draining the request body.
 	w.Header().Set("Content-Length", strconv.Itoa(len(b)+1))
 	w.WriteHeader(code)
 	_, _ = w.Write(append(b, '\n'))

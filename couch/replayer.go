@@ -12,18 +12,21 @@ import (
 
 // ReplayerOptions configure a [docwrite.Replayer].
 type ReplayerOptions struct {
-	// Upstream is CouchDB. Settlement uses the credentials of its URL.
+	// Upstream is the CouchDB server. Settlement authenticates with the credentials in its URL.
 	Upstream client.Couch
-	// StampPath returns the path of the stamp, for commits whose document was too long for the log; nil means the default.
+	// StampPath returns the path of the stamp within a document. It is needed for commits whose
+	// document was too large for the commit log. If it is nil, the default path is used.
 	StampPath func() policy.StampPath
-	// Memos is as in [Options].
+	// Memos stores the records that all sidecars share; see [Options].Memos.
 	Memos docwrite.MemoStore
-	// Pending, when set, is shared with the [Handler] of this process.
+	// Pending, if set, is shared with this process's [Handler], so that the replayer can settle the
+	// handler's writes with each worker's own credentials.
 	Pending *docwrite.Pending
 	Logger  *zap.Logger
 }
 
-// NewReplayer returns the effector that finishes accepted document writes.
+// NewReplayer returns a replayer, which finishes document writes that were accepted into the commit
+// log but not completed.
 func NewReplayer(o ReplayerOptions) *docwrite.Replayer {
 	if o.StampPath == nil {
 		o.StampPath = func() policy.StampPath { return policy.DefaultStampPath }

@@ -13,9 +13,9 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// checkReplication refuses a replication that would write into a database of the sidecar itself. Observe
-// mode and the policy can open the endpoint, but only for the databases of workers. The body of the
-// request can still be read afterwards.
+// checkReplication refuses a replication request that would write to one of the sidecar's own
+// databases. Observe mode and the policy can allow replication, but only for the workers'
+// databases. The request body is restored, so that the request can still be forwarded.
 func (h *Handler) checkReplication(r *http.Request, req *exchange) error {
 	if req.class.Kind != request.Endpoint || req.class.Endpoint != policy.EndpointReplicate || r.Body == nil {
 		return nil
@@ -31,16 +31,21 @@ func (h *Handler) checkReplication(r *http.Request, req *exchange) error {
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(rec.read.Bytes()), r.Body), r.Body}
-	// json.Valid also bounds the depth of the nesting.
+	// json.Valid also limits the nesting depth, which bounds the recursion in usesReservedDatabase.
 	if json.Valid(body) && h.usesReservedDatabase(json.NewDecoder(bytes.NewReader(body)), false) {
 		return unsupported("this replication uses a database that is the sidecar's own")
 	}
 	return nil
 }
 
-// usesReservedDatabase looks for a reserved database among the targets of replications, and with the sidecar's login among
-// their sources. A target can be a name, a URL or an object with a URL, and replications can be nested in documents. If
-// a name occurs twice, usesReservedDatabase reads both fields, since CouchDB may use either.
+// usesReservedDatabase reports whether the next JSON value in d uses a reserved database as a
+// replication target. If workers use the sidecar's credentials, replication sources are checked
+// too. The target parameter is true if the value itself is in a position that specifies such a
+// database.
+//
+// A database can be given as a name, a URL or an object with a "url" field, and replications can be
+// nested inside documents. If a field name occurs twice, both values are checked, because CouchDB
+// may use either.
 func (h *Handler) usesReservedDatabase(d *json.Decoder, target bool) bool {
 	found := false
 	switch t, _ := d.Token(); t := t.(type) {

@@ -6,8 +6,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// checkReservedRead refuses a read of a database of the sidecar itself with the sidecar's login. These databases hold the
-// targets and lease ids of all tenants. For a worker with its own login, CouchDB checks the permissions.
+// checkReservedRead refuses access to one of the sidecar's own databases if the request would use
+// the sidecar's credentials. These databases contain the keys and lease IDs of all tenants. If
+// workers use their own credentials, access control is left to CouchDB.
 func (h *Handler) checkReservedRead(database string) error {
 	if h.opts.Login == nil || database == "" || !slices.Contains(h.opts.Reserved, database) {
 		return nil

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// interpretResult interprets the result of a fenced write, whichever request has brought the write. It returns the error for the
-// worker, or nil if the worker gets CouchDB's response.
+// interpretResult processes the result of a fenced write, for both single and bulk requests. It
+// returns the error to send to the worker, or nil if the worker should receive CouchDB's response.
 func (h *Handler) interpretResult(x *documentWrite, res docwrite.Result) error {
 	if res.Err != nil {
 		return fence.Correlate(res.Err)
@@ -23,8 +23,9 @@ func (h *Handler) interpretResult(x *documentWrite, res docwrite.Result) error {
 	return fence.Correlate(guardRefusal(res.Response.Status, res.Response.Body))
 }
 
-// reportWrite counts a write once. A write that the gate has accepted counts as accepted, unless the guard or a stored stamp
-// has refused it. x is nil for a row that needs no lease.
+// reportWrite records the result of one write in the metrics and the audit log. A write that the
+// gate accepted counts as accepted even if it failed afterwards, unless the guard or the stored
+// document's stamp refused it. x is nil for a row that needs no lease.
 func (h *Handler) reportWrite(x *documentWrite, err error) {
 	code := leaseclient.CodeOf(err)
 	fencedOff := code == leaseclient.CodeLost || code == leaseclient.CodeLockMismatch
@@ -34,10 +35,11 @@ func (h *Handler) reportWrite(x *documentWrite, err error) {
 	h.reportResult(err)
 }
 
-// accepted reports whether there is a write, and the gate has accepted it.
+// accepted reports whether the gate accepted the write. It returns false if x is nil.
 func (x *documentWrite) accepted() bool { return x != nil && x.Accepted != nil }
 
-// reportFirstStamp reports that an existing document has got its first stamp.
+// reportFirstStamp logs a write and calls [Options].OnFirstStamp if the write stamped an existing
+// document that had no stamp.
 func (h *Handler) reportFirstStamp(x *documentWrite) {
 	if x.FirstStamp {
 		h.opts.Logger.Info("stamped a document that had no stamp", zap.String("adapter", "couch"),
@@ -47,8 +49,9 @@ func (h *Handler) reportFirstStamp(x *documentWrite) {
 	}
 }
 
-// asWorkerResponse converts the response to the document write into the response to the worker's request. A DELETE, for
-// example, is written as a tombstone with PUT, which gets other headers and another status.
+// asWorkerResponse adjusts the status and headers of res to match what CouchDB would have returned
+// for the worker's original request. For example, the sidecar sends a DELETE as a PUT of a
+// tombstone, so CouchDB's 201 has to become 200.
 func (req *exchange) asWorkerResponse(res *docwrite.Response) {
 	class := req.class.Kind
 	if class == request.Delete || class == request.DeleteAttachment {

@@ -7,29 +7,34 @@ import (
 	"sync"
 )
 
-// maxRetryBuffer bounds the part of a worker's body that is buffered for a retry.
+// maxRetryBuffer is the maximum number of request body bytes that are buffered so that the request
+// can be retried.
 const maxRetryBuffer = 64 << 10
 
-// rewindableBody lets the transport send a worker's request again over another connection. It keeps the
-// beginning of the body. The transport never reads more than that before the first byte is sent.
+// rewindableBody buffers the beginning of a worker's request body, so that the transport can retry
+// the request on another connection. The buffer is larger than what the transport reads before it
+// sends the first byte, so a request that wasn't sent can always be retried.
 type rewindableBody struct {
 	mu       sync.Mutex
 	src      io.Reader
 	buffered []byte
-	// overflowed is set when more was read than can be kept.
+	// overflowed is set once more than maxRetryBuffer bytes have been read. The request can't be
+	// retried after that.
 	overflowed bool
-	// last is the latest attempt. Earlier attempts can read nothing.
+	// last is the reader for the most recent attempt to send the request. Reads from earlier
+	// attempts fail.
 	last *bodyAttempt
 }
 
-// bodyAttempt is the body as one connection gets it.
+// bodyAttempt reads a [rewindableBody] from the beginning, for one attempt to send the request.
 type bodyAttempt struct {
 	r  *rewindableBody
 	at int
 }
 
-// makeRetryable gives a request a body that can be sent again. A request that only reads is also sent again when the
-// connection broke before the response began.
+// makeRetryable makes the body of r rewindable, so that the transport can retry a request that
+// wasn't sent. If reads is true, the request is read-only, and is also retried if the connection
+// breaks before the response starts.
 func makeRetryable(r *http.Request, reads bool) {
 	if r.Body == nil || r.Body == http.NoBody {
 		return
@@ -39,13 +44,14 @@ func makeRetryable(r *http.Request, reads bool) {
 	body.last = &bodyAttempt{r: body}
 	r.Body = body.last
 	if reads {
-		// The library takes this header as a sign that the request can be repeated. It sends
-		// nothing for an empty list.
+		// net/http treats a request with an Idempotency-Key header as safe to retry. Because the
+		// list of values is empty, the header isn't actually sent.
 		r.Header["Idempotency-Key"] = []string{}
 	}
 }
 
-// rewind starts another attempt.
+// rewind returns a new reader that starts at the beginning of the body, and invalidates the
+// previous reader.
 func (p *rewindableBody) rewind() (io.ReadCloser, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -80,5 +86,6 @@ func (a *bodyAttempt) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close implements [io.Closer]. The server closes the worker's body.
+// Close implements [io.Closer]. It does nothing, because the HTTP server closes the underlying
+// request body.
 func (a *bodyAttempt) Close() error { return nil }

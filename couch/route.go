@@ -8,8 +8,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// route reports whether a request goes to the fence. The error is the refusal of a request that
-// must not reach CouchDB. A request with neither is forwarded as it is.
+// route decides how to handle a classified request. It returns true for a fenced write, and an
+// error for a request that must not reach CouchDB. If it returns neither, the request is forwarded
+// unchanged.
 func route(c request.Class, p *policy.Policy, reserved []string) (fenced bool, err error) {
 	switch {
 	case c.Kind == request.Read:
@@ -30,13 +31,14 @@ func route(c request.Class, p *policy.Policy, reserved []string) (fenced bool, e
 	return true, nil
 }
 
-// isEndpointOpen reports whether the policy opens an endpoint.
+// isEndpointOpen reports whether the policy allows unfenced use of the request's endpoint, either
+// explicitly or because the whole database is unfenced.
 func isEndpointOpen(p *policy.Policy, c request.Class) bool {
 	return p.Opened(c.Database, c.Endpoint) || (c.Database != "" && p.FullyUnfenced(c.Database) && staysInDatabase(c.Endpoint))
 }
 
-// staysInDatabase reports whether an endpoint changes only its own database. A database without a fence
-// may use such endpoints freely.
+// staysInDatabase reports whether an endpoint can only modify the database that it is called on.
+// Such endpoints are always allowed in an unfenced database.
 func staysInDatabase(e policy.Endpoint) bool {
 	switch e {
 	case policy.EndpointRewrite, policy.EndpointReplicate, policy.EndpointNode:
@@ -46,13 +48,14 @@ func staysInDatabase(e policy.Endpoint) bool {
 	}
 }
 
-// unsupported is the refusal of a request that cannot be fenced.
+// unsupported returns the operation_not_fenced error, which refuses a request that can't be fenced.
 func unsupported(detail string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeUnsupported, Op: "classify", Detail: detail}
 }
 
-// checkQueryOptions finds query parameters that remove the revision condition from a write. Such a write is forwarded unchanged
-// if the policy has opened the parameter, and refused otherwise.
+// checkQueryOptions looks for query parameters that disable CouchDB's revision check (new_edits,
+// batch and w). If the policy allows the parameters that are present, open is true and the write
+// should be forwarded unchanged. If it doesn't allow one of them, the result is an error.
 func checkQueryOptions(req *exchange) (open bool, err error) {
 	var asked []policy.Endpoint
 	if v, ok := req.target.Last("new_edits"); ok && v != "true" {
@@ -72,7 +75,8 @@ func checkQueryOptions(req *exchange) (open bool, err error) {
 	return len(asked) > 0, nil
 }
 
-// unconditionalWriteError is the refusal of a write without a revision condition.
+// unconditionalWriteError returns the error for a write that uses the option e to disable CouchDB's
+// revision check.
 func unconditionalWriteError(e policy.Endpoint) error {
 	name := string(e)
 	if e == policy.EndpointNewEdits {

@@ -9,11 +9,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// shutdownPollInterval is the pause between two checks whether the last write has ended.
+// shutdownPollInterval is how often [Handler.Shutdown] checks whether all writes have finished.
 const shutdownPollInterval = 5 * time.Millisecond
 
-// Shutdown ends the feeds, which never end by themselves, and waits for the requests that may write. Other reads need no
-// lease, and go on. The caller first stops accepting requests.
+// Shutdown closes long-running changes feeds, which wouldn't finish by themselves, and waits for
+// all requests that may write. Other reads need no lease, so it neither interrupts nor waits for
+// them. The caller must stop accepting new requests first.
 func (h *Handler) Shutdown(ctx context.Context) error {
 	h.endFeeds()
 	for h.activeWrites.Load() > 0 {
@@ -24,10 +25,13 @@ func (h *Handler) Shutdown(ctx context.Context) error {
 	return nil
 }
 
-// maxShortFeedTimeout is the longest timeout of a feed that a shutdown treats like any other read.
+// maxShortFeedTimeout is the longest timeout that a changes feed can have and still be left to
+// finish during shutdown, like an ordinary read.
 const maxShortFeedTimeout = 10 * time.Second
 
-// isLongFeed reports whether a request is for a feed that does not end soon by itself. A heartbeat overrides the timeout.
+// isLongFeed reports whether a request is for a changes feed that may stay open longer than
+// maxShortFeedTimeout. A feed with a heartbeat always counts as long, because the heartbeat
+// overrides the timeout.
 func isLongFeed(t request.Target) bool {
 	if feed, _ := t.First("feed"); feed == "" || feed == "normal" {
 		return false
@@ -38,7 +42,9 @@ func isLongFeed(t request.Target) bool {
 	return heartbeat != "" || err != nil || milliseconds > maxShortFeedTimeout.Milliseconds()
 }
 
-// beginRead tells [Handler.Shutdown] that a request only reads, and returns the context for that read.
+// beginRead marks a request as read-only, so that [Handler.Shutdown] doesn't wait for it. For a
+// long-running changes feed, the returned context is cancelled at shutdown. The caller must call
+// end when the request finishes.
 func (h *Handler) beginRead(ctx context.Context, req *exchange) (_ context.Context, end func()) {
 	h.activeWrites.Add(-1)
 	if !isLongFeed(req.target) {

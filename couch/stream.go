@@ -17,28 +17,29 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 )
 
-// stream is a document whose attachments are not held in memory. They follow the document in one
-// multipart body.
+// stream is a sequence of attachments that are sent after their document in a multipart body,
+// without being held in memory.
 type stream struct {
 	parts []attachmentPart
-	// next returns the bytes of the next part.
+	// next returns a reader for the content of the next attachment.
 	next func() (io.Reader, error)
-	// close closes the source of the parts.
+	// close releases the source of the attachments, such as a temporary file or a CouchDB response.
 	close func()
 }
 
-// discard closes a stream that is not used.
+// discard releases the stream's source once the stream is no longer needed.
 func (s *stream) discard() {
 	if s.close != nil {
 		s.close()
 	}
 }
 
-// errStopped is the error of a body that is no longer needed.
+// errStopped is returned by reads from a [gatedBody] after its write has been stopped or has
+// failed.
 var errStopped = errors.New("the write was given up")
 
-// exactReader reads one part, and returns an error when the part is shorter or longer than its declared
-// length.
+// exactReader reads the next attachment of a stream, and returns an error if the attachment is
+// shorter or longer than its declared length.
 type exactReader struct {
 	s    *stream
 	r    io.Reader
@@ -75,15 +76,16 @@ func (e *exactReader) Read(p []byte) (int, error) {
 	return 0, bodyError(err)
 }
 
-// gatedBody is a multipart body whose last important byte waits for the gate. CouchDB writes a
-// document as soon as it has as many bytes of the attachments as were declared, whether or not the
-// body ends there. So the last byte of the last attachment is held back until the write is
-// accepted.
+// gatedBody is a multipart request body that can't be completed until the gate accepts the write.
+// CouchDB stores a document as soon as it has received the declared number of attachment bytes,
+// even without the closing boundary. gatedBody therefore holds back the last byte of attachment
+// data, and everything after it, until the write is accepted.
 type gatedBody struct {
 	src io.Reader
-	// ungated counts the bytes that may still be sent before the write is accepted.
+	// ungated is the number of bytes that can still be sent before the gate has to accept the
+	// write.
 	ungated int64
-	// accept begins the commit. It is called once, when the rest of src has been read.
+	// accept asks the gate to accept the write. It is called once, after all of src has been read.
 	accept func() (*fence.Accepted, error)
 
 	mu      sync.Mutex
@@ -125,7 +127,8 @@ func (b *gatedBody) Read(p []byte) (int, error) {
 	return b.rest.Read(p)
 }
 
-// stop ends the body. It waits while accept is running, and returns the result of accept.
+// stop makes all further reads fail, and waits for any call to accept that is in progress. It
+// returns the accepted commit, if there is one, and any error from reading or accepting.
 func (b *gatedBody) stop() (*fence.Accepted, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -133,8 +136,8 @@ func (b *gatedBody) stop() (*fence.Accepted, error) {
 	return b.a, b.err
 }
 
-// render returns the multipart body, its length, and how many of its bytes may be sent before the
-// write is accepted.
+// render builds the multipart body for doc and the stream's attachments. It returns the body, its
+// total length, and the number of bytes that can safely be sent before the write is accepted.
 func (s *stream) render(boundary string, doc []byte) (src io.Reader, total, before int64) {
 	var readers []io.Reader
 	fixed := func(text string) {
@@ -155,7 +158,8 @@ func (s *stream) render(boundary string, doc []byte) (src io.Reader, total, befo
 	return io.MultiReader(readers...), total, before
 }
 
-// writeStreamed sends a document together with its attachments.
+// writeStreamed performs a fenced write whose attachments are streamed after the document, and
+// sends the result to the worker.
 func (h *Handler) writeStreamed(w http.ResponseWriter, r *http.Request, req *exchange, x *documentWrite, s *stream) {
 	send := func(ctx context.Context, doc []byte, accept func() (*fence.Accepted, error)) (*docwrite.Response, error) {
 		ctx, cancel := context.WithCancel(ctx)
@@ -165,7 +169,8 @@ func (h *Handler) writeStreamed(w http.ResponseWriter, r *http.Request, req *exc
 		body := &gatedBody{src: src, ungated: before, accept: func() (*fence.Accepted, error) {
 			a, err := accept()
 			if err == nil {
-				// CouchDB has the whole body from here on. Only its response is still to come.
+				// The upload is now essentially complete, so start the timeout for CouchDB's
+				// response.
 				time.AfterFunc(h.opts.Timeout, cancel)
 			}
 			return a, err
@@ -184,20 +189,21 @@ func (h *Handler) writeStreamed(w http.ResponseWriter, r *http.Request, req *exc
 		case err == nil && res.Status < http.StatusBadRequest:
 			return nil, fmt.Errorf("CouchDB answered %d to a body that it has not seen whole", res.Status)
 		}
-		// CouchDB has responded before the end of the body. Nothing was accepted.
+		// The request ended before the whole body was sent, so the gate never accepted the write.
 		return res, err
 	}
 	a, err := h.writer.DoStreamed(req.base, h.opts.Timeout, &x.Write, send)
 	h.respond(w, r, req, x, a, err)
 }
 
-// progressBody gives every read of a worker's body its own time limit. A long body may arrive
-// slowly, but it must not stop.
+// progressBody applies a separate timeout to each read of a request body. A large upload can take
+// as long as it needs, provided that it doesn't stall.
 type progressBody struct {
 	r       io.Reader
 	control *http.ResponseController
 	timeout time.Duration
-	// ended is set at the end of the body. No deadline may be set after that; see [Handler.write].
+	// ended is set once the body reaches EOF. Setting a read deadline after that could cancel later
+	// requests on the connection; see [Handler.write].
 	ended bool
 }
 
@@ -206,14 +212,15 @@ func (b *progressBody) Read(p []byte) (int, error) {
 	if b.ended {
 		return 0, io.EOF
 	}
-	// If the connection supports no deadlines, the server's own timeouts apply.
+	// Ignore the error: if the connection doesn't support deadlines, the server's own timeouts
+	// apply.
 	_ = b.control.SetReadDeadline(time.Now().Add(b.timeout))
 	n, err := b.r.Read(p)
 	b.ended = errors.Is(err, io.EOF)
 	return n, err
 }
 
-// timedBody returns the worker's body with a time limit for each read.
+// timedBody returns the request body, wrapped so that each read has its own timeout.
 func (h *Handler) timedBody(w http.ResponseWriter, r *http.Request) io.Reader {
 	return &progressBody{r: r.Body, control: http.NewResponseController(w), timeout: h.opts.Timeout, ended: r.ContentLength == 0}
 }

@@ -13,13 +13,15 @@ import (
 )
 
 const (
-	// slowThreshold is how soon a CouchDB responds that is not slow. It is also the pause between two checks.
+	// slowThreshold is how long a health check can take before CouchDB counts as slow. It is also
+	// the interval between checks.
 	slowThreshold = time.Second
-	// sendAllowance is added to the time limit of a job's write, which may have spent all of that limit waiting for the lease store.
+	// sendAllowance is added to the write timeout while the worker has a job. It leaves time to
+	// send the write to CouchDB even if the whole timeout was spent waiting for the lease store.
 	sendAllowance = 10 * time.Second
 )
 
-// health is the result of one check of CouchDB.
+// health is the result of a CouchDB health check.
 type health uint8
 
 const (
@@ -28,7 +30,8 @@ const (
 	down
 )
 
-// probe checks CouchDB. Callers that come together share one request.
+// probe checks CouchDB's health with GET /_up, and returns slow if no response arrives within the
+// given time. Concurrent callers with the same time limit share one request.
 func (h *Handler) probe(within time.Duration) health {
 	result, _, _ := h.probes.Do(within.String(), func() (any, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), within)
@@ -45,10 +48,11 @@ func (h *Handler) probe(within time.Duration) health {
 	return result.(health)
 }
 
-// isResponsive reports whether CouchDB responds, however slowly.
+// isResponsive reports whether CouchDB passes a health check. It tolerates a slow response, up to
+// the write timeout.
 func (h *Handler) isResponsive(ctx context.Context) bool {
 	result := make(chan health, 1)
-	go func() { result <- h.probe(h.opts.Timeout) }() // the probe's time limit ends the goroutine
+	go func() { result <- h.probe(h.opts.Timeout) }() // The probe's timeout keeps this goroutine from leaking.
 	select {
 	case got := <-result:
 		return got == healthy
@@ -57,11 +61,13 @@ func (h *Handler) isResponsive(ctx context.Context) bool {
 	}
 }
 
-// withWriteTimeout returns a context with the time limit of a write. While the worker has a job in hand, the time in which CouchDB
-// is slow does not count. Without the sidecar the worker would wait, and an error could make the job run again.
+// withWriteTimeout returns a context that enforces the write timeout d. While the worker has a job,
+// the timeout is extended for as long as CouchDB is slow. Without the sidecar, the worker would
+// simply wait, whereas a timeout error could cause the job to be retried.
 //
-// With the default settings, a job gets an error only if CouchDB leaves a write unanswered for 25 s while it responds to /_up
-// within a second, or leaves a streamed attachment unanswered for 15 s.
+// With the default settings, a job's write times out only if CouchDB leaves it unanswered for 25 s
+// while still responding to /_up within a second, or leaves a streamed attachment unanswered for 15
+// s.
 func (h *Handler) withWriteTimeout(parent context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if !h.opts.Results.HasJobAtWorker() {
 		return context.WithTimeout(parent, d)
@@ -79,8 +85,8 @@ func (h *Handler) withWriteTimeout(parent context.Context, d time.Duration) (con
 	}
 }
 
-// awaitWriteTimeout returns when the write is over, or when CouchDB has not been slow for the time d. A write whose worker has
-// gone, or has no job, gets no more time.
+// awaitWriteTimeout blocks until the write finishes or times out. The timeout d restarts whenever a
+// health check finds CouchDB slow, but only while the worker is still connected and has a job.
 func (h *Handler) awaitWriteTimeout(write, worker context.Context, d time.Duration) {
 	ticks := time.NewTicker(slowThreshold)
 	defer ticks.Stop()
@@ -95,7 +101,8 @@ func (h *Handler) awaitWriteTimeout(write, worker context.Context, d time.Durati
 			}
 		}
 		if !extended && h.opts.Results.RecentOutage() {
-			// The gate may take a second write timeout for the pause after the outage.
+			// Commits are paused for a while after a lease store outage, and the gate may wait up
+			// to another write timeout for that pause. Extend the deadline once to match.
 			end, extended = end.Add(h.opts.Timeout), true
 		}
 		select {
@@ -106,13 +113,14 @@ func (h *Handler) awaitWriteTimeout(write, worker context.Context, d time.Durati
 	}
 }
 
-// waitingMemoStore is a [docwrite.MemoStore] whose calls wait for the lease store while the worker has a job in hand.
+// waitingMemoStore wraps a [docwrite.MemoStore] so that, while the worker has a job, calls are
+// retried during a lease store outage instead of failing immediately.
 type waitingMemoStore struct {
 	store   docwrite.MemoStore
 	results jobs.Results
 }
 
-// awaitStore is [jobs.Results.AwaitStore] for a call with a result.
+// awaitStore adapts [jobs.Results.AwaitStore] to a call that returns a value.
 func awaitStore[T ~string | bool](ctx context.Context, results jobs.Results, call func(context.Context) (T, error)) (value T, err error) {
 	err = results.AwaitStore(ctx, func(ctx context.Context) (err error) {
 		value, err = call(ctx)
