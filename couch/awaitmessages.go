@@ -44,7 +44,8 @@ func (h *Handler) awaitMessages(r *http.Request, req *exchange, leases ...leasec
 	if err != nil {
 		return &leaseclient.Error{
 			Code: leaseclient.CodeDeadlineExceeded, Op: "write", RetryAfter: time.Second, Err: err,
-			Detail: "the write has waited for an earlier message without a confirm, which was not sent; nothing was written",
+			Detail: "nothing was written: this write had to wait for a message that was published earlier under the same lease " +
+				"without publisher confirms, and that message was not sent",
 		}
 	}
 	if waited {

@@ -42,7 +42,7 @@ func (h *Handler) readBody(r *http.Request) ([]byte, error) {
 func (h *Handler) bodyTooLarge() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeTooLarge, Op: "read body",
-		Detail: fmt.Sprintf("the body is longer than the limit of %d bytes (FENCERIDER_COUCH_MAX_BODY_BYTES)", h.opts.MaxBody),
+		Detail: fmt.Sprintf("the request body exceeds the limit of %d bytes (FENCERIDER_COUCH_MAX_BODY_BYTES)", h.opts.MaxBody),
 	}
 }
 
@@ -61,7 +61,8 @@ func (h *Handler) parseMultipartDocument(body []byte) (*jsonedit.Object, error) 
 		return nil, jsonParseError(err)
 	}
 	if _, found := o.Field("_revisions"); found {
-		return nil, unsupported("_revisions disables the revision check of a write; send _rev")
+		return nil, unsupported("a document with a _revisions field cannot be fenced, " +
+			"because that field bypasses the revision check; send _rev instead")
 	}
 	// CouchDB validates underscore-prefixed field names before it reads any stored document. A
 	// single invalid name fails a whole _bulk_docs request.
@@ -87,7 +88,7 @@ func (h *Handler) parseDocument(body []byte) (*jsonedit.Object, error) {
 	for name := range atts.Names() {
 		m, _ := atts.Field(name)
 		if follows, _ := m.Field("follows"); follows.True() {
-			return nil, badRequest("an attachment can follow only a document in a multipart body")
+			return nil, badRequest("an attachment marked as follows requires a multipart/related request")
 		}
 	}
 	return o, nil

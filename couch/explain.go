@@ -40,7 +40,7 @@ type Explanation struct {
 func Explain(p *policy.Policy, method, target string, header http.Header, body []byte, reserved ...string) (Explanation, error) {
 	t, err := request.ParseTarget(target)
 	if err != nil {
-		return Explanation{}, fmt.Errorf("read the target: %w", err)
+		return Explanation{}, fmt.Errorf("parse the request URL: %w", err)
 	}
 	c := request.Classify(method, t)
 	var out Explanation
@@ -90,7 +90,7 @@ func Explain(p *policy.Policy, method, target string, header http.Header, body [
 	}
 	docs, found := o.Field("docs")
 	if !found || docs.Kind() != jsonedit.Array {
-		return out, errors.New("the body of _bulk_docs must have an array `docs`")
+		return out, errors.New("the body of _bulk_docs must contain a `docs` array")
 	}
 	for v := range docs.Elements() {
 		id := ""

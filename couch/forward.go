@@ -143,7 +143,7 @@ type proxyLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
 func (l proxyLogWriter) Write(line []byte) (int, error) {
-	l.log.Info("the HTTP library reports a problem", zap.String("problem", client.CutAtQuote(string(line))))
+	l.log.Info("error while proxying a request to CouchDB", zap.String("problem", client.CutAtQuote(string(line))))
 	return len(line), nil
 }
 

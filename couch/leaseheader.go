@@ -37,8 +37,8 @@ func (h *Handler) warnOfWrongHeader(r *http.Request) {
 		forMessages := strings.EqualFold(header, fence.HeaderLease) || strings.EqualFold(header, jobs.HeaderJobLease)
 		if forMessages && leaseIDFrom(r) == "" {
 			h.wrongHeader.Do(func() {
-				h.opts.Logger.Warn("a request has its lease in the wrong header, and so names none; use Fencerider-Lease",
-					zap.String("header", header))
+				h.opts.Logger.Warn("ignoring a lease ID that a CouchDB request sent in a header meant for messages; "+
+					"use the Fencerider-Lease header", zap.String("header", header))
 			})
 		}
 	}

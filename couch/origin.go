@@ -21,7 +21,8 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 		return o.Origin
 	}
 	if _, warned := h.originGaps.LoadOrStore(o.Gap, true); !warned {
-		h.opts.Logger.Warn("a job has no origin, so its write can replace a later result", zap.String("why", string(o.Gap)),
+		h.opts.Logger.Warn("cannot enforce \"origin: ordered\" for a write because its job has no usable origin stamp, "+
+			"so the write could overwrite a newer result", zap.String("why", string(o.Gap)),
 			zap.String("database", req.class.Database), zap.String("target_id", x.Ref.Identity.TargetID))
 	}
 	return fence.Origin{}

@@ -67,7 +67,7 @@ var errUnfenced = errors.New("the write is not fenced")
 func unfencedOutcomeUnknown(cause error) error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeOutcomeUnknown, Op: "write", Err: errors.Join(errUnfenced, cause),
-		Detail: "CouchDB did not answer, and this write is not fenced, so its outcome is unknown: read before you write again",
+		Detail: "CouchDB did not respond to this unfenced write, so it may or may not have been applied; read the data before retrying",
 	}
 }
 

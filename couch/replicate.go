@@ -33,7 +33,7 @@ func (h *Handler) checkReplication(r *http.Request, req *exchange) error {
 	}{io.MultiReader(bytes.NewReader(rec.read.Bytes()), r.Body), r.Body}
 	// json.Valid also limits the nesting depth, which bounds the recursion in usesReservedDatabase.
 	if json.Valid(body) && h.usesReservedDatabase(json.NewDecoder(bytes.NewReader(body)), false) {
-		return unsupported("this replication uses a database that is the sidecar's own")
+		return unsupported("this replication uses a database that is reserved for the sidecar")
 	}
 	return nil
 }

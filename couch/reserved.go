@@ -13,5 +13,5 @@ func (h *Handler) checkReservedRead(database string) error {
 	if h.opts.Login == nil || database == "" || !slices.Contains(h.opts.Reserved, database) {
 		return nil
 	}
-	return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "classify", Detail: "this database is the sidecar's own"}
+	return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "classify", Detail: "this database is reserved for the sidecar"}
 }

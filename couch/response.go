@@ -42,7 +42,7 @@ func (x *documentWrite) accepted() bool { return x != nil && x.Accepted != nil }
 // document that had no stamp.
 func (h *Handler) reportFirstStamp(x *documentWrite) {
 	if x.FirstStamp {
-		h.opts.Logger.Info("stamped a document that had no stamp", zap.String("adapter", "couch"),
+		h.opts.Logger.Info("added the first lease stamp to an existing document", zap.String("adapter", "couch"),
 			zap.String("target_id", x.Ref.Identity.TargetID), zap.String("lease_id", x.Ref.LeaseID),
 			zap.Uint64("fencing_token", x.Ref.Token), zap.String("commit_id", x.Commit.ID), zap.String("rule", x.decision.Rule))
 		h.opts.OnFirstStamp(x.Ref)

@@ -56,7 +56,7 @@ func (p *rewindableBody) rewind() (io.ReadCloser, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.overflowed {
-		return nil, errors.New("too much of the body was sent to send it again")
+		return nil, errors.New("cannot retry the request: too much of its body has already been sent")
 	}
 	p.last = &bodyAttempt{r: p}
 	return p.last, nil
@@ -68,7 +68,7 @@ func (a *bodyAttempt) Read(b []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.last != a {
-		return 0, errors.New("the request was sent again")
+		return 0, errors.New("cannot read the request body: the request was retried on another connection")
 	}
 	if a.at < len(p.buffered) {
 		n := copy(b, p.buffered[a.at:])

@@ -16,17 +16,17 @@ func route(c request.Class, p *policy.Policy, reserved []string) (fenced bool, e
 	case c.Kind == request.Read:
 		return false, nil
 	case c.Database != "" && slices.Contains(reserved, c.Database):
-		return false, unsupported("this database is the sidecar's own")
+		return false, unsupported("this database is reserved for the sidecar, and workers cannot write to it")
 	case c.Kind == request.Endpoint && isEndpointOpen(p, c):
 		return false, nil
 	case c.Kind == request.Endpoint:
-		return false, unsupported(string(c.Endpoint) + " is not fenced and not opened by the policy")
+		return false, unsupported(string(c.Endpoint) + " cannot be fenced; to use it unfenced, allow it under couch.open in the policy")
 	case c.Database != "" && p.FullyUnfenced(c.Database):
 		return false, nil
 	case c.Kind == request.Unfenceable:
 		return false, unsupported(c.Description + " cannot be fenced; write the whole document instead")
 	case c.Kind == request.Unknown:
-		return false, unsupported("this request is not known to be harmless")
+		return false, unsupported("the sidecar does not recognize this method and path, and refuses the request because it might write")
 	}
 	return true, nil
 }
@@ -82,5 +82,6 @@ func unconditionalWriteError(e policy.Endpoint) error {
 	if e == policy.EndpointNewEdits {
 		name += "=false"
 	}
-	return unsupported(name + " disables the revision check of a write; leave it out")
+	return unsupported(name + " bypasses the revision check that fencing relies on; " +
+		"remove it, or allow it under couch.open in the policy")
 }

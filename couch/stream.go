@@ -36,7 +36,7 @@ func (s *stream) discard() {
 
 // errStopped is returned by reads from a [gatedBody] after its write has been stopped or has
 // failed.
-var errStopped = errors.New("the write was given up")
+var errStopped = errors.New("the streamed write was aborted")
 
 // exactReader reads the next attachment of a stream, and returns an error if the attachment is
 // shorter or longer than its declared length.
@@ -187,7 +187,7 @@ func (h *Handler) writeStreamed(w http.ResponseWriter, r *http.Request, req *exc
 		case failed != nil:
 			return nil, failed
 		case err == nil && res.Status < http.StatusBadRequest:
-			return nil, fmt.Errorf("CouchDB answered %d to a body that it has not seen whole", res.Status)
+			return nil, fmt.Errorf("CouchDB returned HTTP %d before it had received the whole request body", res.Status)
 		}
 		// The request ended before the whole body was sent, so the gate never accepted the write.
 		return res, err
