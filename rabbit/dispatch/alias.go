@@ -8,11 +8,14 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// aliasPrefix begins the broker's tag of a consumer that has the tag of a cancelled one with staying jobs. A quorum queue would
-// take both for one consumer, and count these jobs against its prefetch. An alias sorts before the tags of spare consumers.
+// aliasPrefix is the prefix of the substitute tag that the sidecar sends to the broker when a new
+// consumer reuses the tag of a cancelled consumer that still has deferred jobs. With the same tag,
+// a quorum queue would treat the two as one consumer and count the deferred jobs against the new
+// prefetch. Aliases sort before the tags of look-ahead consumers.
 const aliasPrefix = "~fencerider.alias."
 
-// aliasFor returns the broker's tag for a new consumer.
+// aliasFor returns the tag to send to the broker for a new consumer: the worker's own tag, or an
+// alias if a deferred job still uses that tag.
 func (ch *Channel) aliasFor(tag string) string {
 	if !slices.ContainsFunc(ch.held.deferred, func(a *Arrival) bool { return tag != "" && a.consumer == tag }) {
 		return tag
@@ -23,7 +26,7 @@ func (ch *Channel) aliasFor(tag string) string {
 // workerTag returns the tag under which the worker knows a consumer.
 func (from *source) workerTag() string { return cmp.Or(from.request.Tag, from.tag) }
 
-// brokerTag returns the broker's tag of a running consumer of the worker.
+// brokerTag translates the worker's tag for an active consumer into the tag that the broker knows.
 func (c *consumers) brokerTag(tag string) string {
 	for _, from := range c.running() {
 		if from.workerTag() == tag && !from.cancelled {
@@ -33,12 +36,13 @@ func (c *consumers) brokerTag(tag string) string {
 	return tag
 }
 
-// unalias returns a frame of the broker with the worker's consumer tag, or nil if the frame names no alias.
+// unalias returns a copy of a frame from the broker with the consumer's alias replaced by the
+// worker's own tag. It returns nil if the frame contains no alias.
 func (c *consumers) unalias(f wire.Frame) wire.Frame {
 	if m := f.Method(); m != wire.BasicConsumeOK && m != wire.BasicCancel && m != wire.BasicCancelOK {
 		return nil
 	}
-	tag, _ := wire.ParseName(f.Payload()) // no consumer has the empty tag
+	tag, _ := wire.ParseName(f.Payload()) // on error the tag is empty, which matches no consumer
 	if from := c.Source(tag); from != nil && from.workerTag() != tag {
 		return wire.WithConsumerTag(f, from.workerTag())
 	}

@@ -7,52 +7,65 @@ import (
 	"github.com/starintel/fencerider/fence/sorted"
 )
 
-// backlog has the held deliveries of a channel that are complete and due. Each rule reads a short list of the deliveries that
-// concern it, so that an event costs the same however many others wait. index.go says which lists have a delivery.
+// backlog contains a channel's held deliveries that have fully arrived and are due to run. It
+// indexes them in several short lists, so that the cost of an event doesn't depend on how many
+// deliveries are waiting. index.go decides which lists a delivery belongs in.
 type backlog struct {
-	// queue has all deliveries, in the order in which the worker should get them. tags has them by the broker's delivery tag.
+	// queue lists all deliveries in the order in which the worker should receive them. tags lists
+	// the same deliveries sorted by the broker's delivery tag.
 	queue ranked
 	tags  []*Arrival
-	// byKey has the deliveries of each line, and groups those of each [Arrival.orderGroup].
+	// byKey indexes the deliveries by key and queue, and groups indexes them by
+	// [Arrival.orderGroup].
 	byKey  map[keyQueueID]*keyBacklog
 	groups map[keyQueueID]*ranked
-	// sources has the sources of the deliveries.
+	// sources lists the consumers and basic.get sources that have at least one delivery in the
+	// backlog.
 	sources []*source
-	// active and advised are described at [indexState].
+	// active and withRequeueHint list the deliveries whose [indexState] has the active or
+	// hasRequeueHint flag set, respectively.
 	active, withRequeueHint ranked
-	// deadlines has the deliveries whose requeue can become due, the earliest first.
+	// deadlines lists the deliveries that have a requeue deadline, earliest first.
 	deadlines []*Arrival
-	// keysOverRequeueLimit counts the lines whose returns stop the look-ahead.
+	// keysOverRequeueLimit counts the keys with a job that has been requeued so often that the
+	// look-ahead must stop.
 	keysOverRequeueLimit int
 }
 
-// sourceBacklog is the part of a backlog that one source has delivered.
+// sourceBacklog is the part of a channel's backlog that came from one consumer or basic.get source.
 type sourceBacklog struct {
 	all ranked
-	// ready and engaged are described at [indexState].
+	// ready and withLeaseState list the deliveries whose [indexState] has the ready or
+	// hasLeaseState flag set, respectively.
 	ready, withLeaseState ranked
-	// waiting counts the deliveries whose target is busy, and stopped those whose target a lost job has stopped.
+	// waiting counts the deliveries whose key is busy. keyBlocked counts the deliveries whose key
+	// is blocked by a stale attempt.
 	waiting, keyBlocked int
 }
 
-// notBusy counts the deliveries whose target is not known to be busy.
+// notBusy returns the number of deliveries whose key isn't known to be busy.
 func (q *sourceBacklog) notBusy() int { return len(q.all) - q.waiting }
 
-// keyBacklog is the part of a backlog that belongs to one line.
+// keyBacklog is the part of a channel's backlog that has the same key and comes from the same
+// queue.
 type keyBacklog struct {
 	bySource map[*source]ranked
-	// busy, stopped and worn are described at [indexState].
+	// busy, keyBlocked and overRequeueLimit each list the deliveries whose [indexState] has the
+	// flag of that name set.
 	busy, keyBlocked, overRequeueLimit ranked
-	// redelivered has the deliveries with that flag, by their delivery counts. size counts all deliveries.
+	// redelivered lists the key's redelivered messages, sorted by delivery count. size counts all
+	// of the key's deliveries.
 	redelivered []*Arrival
 	size        int
 }
 
-// entry is the position of a delivery in a backlog. It is zero for any other delivery.
+// entry records where a delivery is stored in a backlog. It is the zero value if the delivery isn't
+// in a backlog.
 type entry struct {
 	heldBy *Channel
 	rank   int64
-	// keyBacklog and group have the delivery. group is nil if the delivery keeps no order.
+	// keyBacklog and group are the lists that contain the delivery. group is nil if the delivery
+	// has no ordering constraints.
 	keyBacklog *keyBacklog
 	group      *ranked
 	index      indexState
@@ -64,7 +77,7 @@ func byDeliveryCount(a, b *Arrival) int {
 	return cmp.Or(cmp.Compare(a.deliveryCount, b.deliveryCount), byRank(a, b))
 }
 
-// hold puts a delivery at an index of the held queue.
+// hold inserts a delivery into the held queue at the given index.
 func (ch *Channel) hold(a *Arrival, at int) { ch.holdWithRank(a, ch.held.queue.rankAt(at)) }
 
 func (ch *Channel) holdWithRank(a *Arrival, rank int64) {
@@ -103,7 +116,8 @@ func (b *backlog) take(a *Arrival) {
 	a.entry = entry{}
 }
 
-// setListed adds a delivery to the lists that do not depend on its state, or removes it from them.
+// setListed adds a delivery to the lists that don't depend on its state, or removes it from them if
+// is is false.
 func (b *backlog) setListed(a *Arrival, is bool) {
 	b.queue.update(a, !is, is)
 	b.tags = sorted.Update(b.tags, a, !is, is, byTag)
@@ -118,7 +132,7 @@ func (b *backlog) setListed(a *Arrival, is bool) {
 	}
 	a.group.update(a, !is, is)
 	if behind := a.group.from(a.rank + 1).first(); behind != nil {
-		behind.reindex() // it may have become the first of its group, or the second
+		behind.reindex() // it may have just become first in its group, or stopped being first
 	}
 }
 
@@ -134,11 +148,13 @@ func (q *keyBacklog) setListed(a *Arrival, is bool) {
 	}
 }
 
-// count adds a line to the counts of the backlog and of its sources if sign is 1, and subtracts the line if sign is -1.
-// What a delivery has learned about its target also applies to the deliveries behind it.
+// count adds a key's deliveries to the counters of the backlog and its sources if sign is 1, or
+// subtracts them if sign is -1. When one delivery finds its key busy or blocked, all later
+// deliveries with that key are counted the same way.
 func (b *backlog) count(q *keyBacklog, sign int) {
 	busy, stopped, overLimit := q.busy.first(), q.keyBlocked.first(), q.overRequeueLimit.first()
-	// A crash of the worker ends the lost job, so the jobs of a stopped target risk one count only.
+	// Jobs that are blocked by a stale attempt don't stop the look-ahead. A worker crash would also
+	// terminate the stale attempt, so these jobs risk only one more counted requeue.
 	if overLimit != nil && (stopped == nil || overLimit.rank < stopped.rank) {
 		b.keysOverRequeueLimit += sign
 	}
@@ -155,7 +171,8 @@ func (b *backlog) count(q *keyBacklog, sign int) {
 	}
 }
 
-// deliveriesOf returns the deliveries of some lines, as a new list. A line may be named repeatedly.
+// deliveriesOf returns a new list of the held deliveries with any of the given keys, in queue
+// order. Duplicate keys are ignored.
 func (b *backlog) deliveriesOf(keys ...keyQueueID) (all ranked) {
 	seen := make(map[*keyBacklog]bool)
 	for _, l := range keys {
@@ -170,7 +187,8 @@ func (b *backlog) deliveriesOf(keys ...keyQueueID) (all ranked) {
 	return all
 }
 
-// setStream records whether a source is a stream. That decides the groups of its deliveries.
+// setStream records whether a source is a stream. If that changes, the source's held deliveries are
+// reindexed, because a stream is ordered as a whole rather than per key.
 func (ch *Channel) setStream(from *source, stream bool) {
 	if from.stream == stream {
 		return

@@ -9,26 +9,31 @@ import (
 )
 
 const (
-	// maxBlockedKeyJobs is how many jobs of stopped targets a consumer can hold beside its look-ahead.
-	// The other targets go on meanwhile, up to [MaxWaitingBytes]. Without a look-ahead, the queue stops once such jobs fill the
+	// maxBlockedKeyJobs is how many jobs that are blocked by stale attempts a consumer can hold, on
+	// top of its normal look-ahead and within [MaxWaitingBytes]. This lets jobs with other keys
+	// continue to run. If look-ahead is disabled, the queue stalls once the blocked jobs fill the
 	// prefetch.
 	maxBlockedKeyJobs = 1_000
-	// holdTimePerBlockedJob delays the requeue of a stopped target's jobs, for each such job. The look-ahead must fetch all of them
-	// again before it reaches other targets.
+	// holdTimePerBlockedJob is how much each additional job that is blocked by a stale attempt
+	// delays the requeue of those jobs. Requeueing many of them is expensive, because the
+	// look-ahead has to fetch them all again before it reaches other keys.
 	holdTimePerBlockedJob = 100 * time.Millisecond
 )
 
-// keyBlocked reports whether a delivery waits for a lost job, and no other replica is known to run its target.
+// keyBlocked reports whether the delivery is blocked by a stale attempt while no other replica is
+// known to be running jobs with its key.
 func (a *Arrival) keyBlocked() bool { return errors.Is(a.cause, jobs.ErrKeyStalled) }
 
-// recordBlockedCounts records for each source how many jobs of stopped targets it holds.
+// recordBlockedCounts saves, for each source, how many of its held jobs are currently blocked by
+// stale attempts.
 func (h *held) recordBlockedCounts() {
 	for _, from := range h.sources {
 		from.blockedJobs = from.held.keyBlocked
 	}
 }
 
-// maxLookAhead returns how many jobs may be held beyond the prefetch at most.
+// maxLookAhead returns the maximum number of jobs that the source may hold beyond the worker's
+// prefetch.
 func (from *source) maxLookAhead() int {
 	if from.lookAhead == 0 {
 		return 0
@@ -36,7 +41,8 @@ func (from *source) maxLookAhead() int {
 	return from.lookAhead + min(from.blockedJobs, maxBlockedKeyJobs)
 }
 
-// extraHoldTime returns how much longer than usual a delivery stays before it is requeued.
+// extraHoldTime returns how much longer than usual to hold a delivery before requeueing it. It is
+// zero unless the delivery's key is blocked by a stale attempt.
 func (a *Arrival) extraHoldTime() time.Duration {
 	if !a.keyBlocked() {
 		return 0
@@ -44,11 +50,12 @@ func (a *Arrival) extraHoldTime() time.Duration {
 	return time.Duration(a.from.blockedJobs-1) * holdTimePerBlockedJob
 }
 
-// requeueForOtherReplica requeues the first deliveries of targets that another replica should run. A queue serves its consumers in turn,
-// so a job that is requeued at once goes to another consumer, if one has room.
+// requeueForOtherReplica immediately requeues the jobs of keys that another replica should run. A
+// queue serves its consumers round-robin, so a job that is requeued right away goes to another
+// consumer if one has room. Redelivered jobs are skipped, so no job is passed on twice.
 //
-// Another replica should run a target after an operator has revoked its lease here, and while that replica serves a target that
-// a lost job blocks here. A job that is delivered again is not handed over a second time.
+// Another replica should run a key if an operator has revoked the key's lease in this sidecar, or
+// if a stale attempt blocks the key here while the other replica is already running it.
 func (s *Dispatcher) requeueForOtherReplica(ch *Channel) {
 	var keys []keyQueueID
 	for _, a := range ch.held.withRequeueHint {

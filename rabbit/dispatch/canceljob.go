@@ -8,34 +8,42 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// An operator who cancels a job must learn whether the broker has read its rejection. AMQP has no
-// reply to basic.reject, but the broker handles the methods of a channel in their order. So a
-// basic.qos that changes nothing follows the rejection, and its reply is the proof.
+// An operator who cancels a job needs to know whether the broker has processed the job's rejection.
+// AMQP has no reply to basic.reject, but the broker handles a channel's methods in order. The
+// sidecar therefore follows the rejection with a no-op basic.qos as a probe, and treats the qos-ok
+// as confirmation.
 
-// pendingReject waits for the proof that the broker has read the rejection of a cancelled job.
+// pendingReject tracks the rejection of a cancelled job until the broker is known to have processed
+// it.
 type pendingReject struct {
 	received func()
-	// from is the consumer that has fetched the job.
+	// from is the consumer that fetched the job.
 	from *source
-	// replies counts the qos-oks that are still to come. It is zero until the rejection is sent.
+	// replies counts the qos-ok replies that must still arrive before the rejection is confirmed.
+	// It is zero until the rejection has been sent.
 	replies int
 }
 
 func (r pendingReject) isUnsent() bool { return r.replies == 0 }
 
-// cancelledByOperator reports whether a held job is to be rejected at an operator's request.
+// cancelledByOperator reports whether a held job must be rejected because an operator has cancelled
+// it.
 func (a *Arrival) cancelledByOperator() bool { return errors.Is(a.cause, jobs.ErrCancelled) }
 
-// mayReject reports whether a cancelled job can be rejected here. Any other one is requeued.
+// mayReject reports whether an operator has cancelled a held job and this sidecar is able to reject
+// it. A cancelled job that can't be rejected here is requeued instead.
 func (s *Dispatcher) mayReject(a *Arrival) bool {
 	return a.heldBy != nil && !s.session.EndedAtBroker(a.heldBy.Channel) && !a.from.mayHaveTimedOut() && a.Job.Cancelled()
 }
 
-// mayHaveTimedOut reports whether the broker has cancelled a consumer. RabbitMQ 4.3 does that when it takes a job back at the
-// consumer timeout, and then ignores that job's rejection. So the job is requeued, and its next receiver rejects it.
+// mayHaveTimedOut reports whether the broker, rather than the worker, cancelled the consumer.
+// RabbitMQ 4.3 does that when it takes a job back after the consumer timeout, and it then ignores a
+// rejection of that job. A job from such a consumer is therefore requeued, and the sidecar that
+// receives it next rejects it.
 func (from *source) mayHaveTimedOut() bool { return from.cancelled && !from.cancelledByWorker }
 
-// rejectHeld rejects a held job that an operator has cancelled. The worker needs no room for that.
+// rejectHeld rejects a held job that an operator has cancelled. This works even if the worker has
+// no room for the job.
 func (s *Dispatcher) rejectHeld(a *Arrival, cause error) {
 	ch := a.heldBy
 	ch.held.take(a)
@@ -43,8 +51,8 @@ func (s *Dispatcher) rejectHeld(a *Arrival, cause error) {
 	ch.rejectWithProbe(s.unhold(ch, a))
 }
 
-// rejectAtWorker rejects a job that an operator has cancelled, and that the worker still has. The
-// worker's ack or reject of that job is not forwarded.
+// rejectAtWorker rejects a job that an operator cancelled after it was passed to the worker. The
+// worker's own ack or reject for that job won't be forwarded.
 func (s *Dispatcher) rejectAtWorker(ch *Channel, d span) {
 	ch.unacked.takenBack++
 	s.leftWorker(ch, d.Delivery)
@@ -57,7 +65,8 @@ func (ch *Channel) rejectWithProbe(d span) {
 	ch.held.pendingRejects = append(ch.held.pendingRejects, pendingReject{received: d.Job.Cancel(), from: d.from})
 }
 
-// appendRejectProbes asks the broker for a reply behind the rejections that dst has.
+// appendRejectProbes appends a no-op basic.qos for each cancelled job whose rejection was just
+// written to dst. The broker's reply confirms that it has processed the rejection.
 func (ch *Channel) appendRejectProbes(dst []byte) []byte {
 	c := &ch.consumers
 	for i, r := range ch.held.pendingRejects {
@@ -70,18 +79,20 @@ func (ch *Channel) appendRejectProbes(dst []byte) []byte {
 	return dst
 }
 
-// appendProbe appends a basic.qos that changes nothing.
+// appendProbe appends a basic.qos that repeats the current prefetch, so its only effect is a reply
+// from the broker.
 func (ch *Channel) appendProbe(dst []byte) []byte {
 	c := &ch.consumers
 	if c.globalAtBroker > 0 {
-		// A basic.qos that is not global would remove the global prefetch.
+		// Repeat the global prefetch, because a non-global basic.qos would clear it.
 		return ch.appendQos(dst, wire.Qos{Messages: c.globalAtBroker, Global: true})
 	}
 	return ch.appendQos(dst, wire.Qos{Messages: c.consumerPrefetch})
 }
 
-// countQosOK reports the rejection that a qos-ok completes, if there is one. If the broker's basic.cancel has crossed the rejection,
-// the operator hears that the outcome is unknown.
+// countQosOK handles a qos-ok, and confirms the pending rejection that was waiting for it, if any.
+// If the broker has cancelled the job's consumer in the meantime, the rejection isn't confirmed,
+// and the operator is told that the outcome is unknown.
 func (h *held) countQosOK() {
 	waiting := h.pendingRejects[:0]
 	for _, r := range h.pendingRejects {
@@ -96,8 +107,8 @@ func (h *held) countQosOK() {
 	h.pendingRejects = waiting
 }
 
-// dropUnsentRejects forgets the rejections that are never sent. The operator then
-// hears that the outcome is unknown.
+// dropUnsentRejects forgets the pending rejections that haven't been sent and now never will be.
+// The operator who cancelled those jobs is told that the outcome is unknown.
 func (h *held) dropUnsentRejects() {
 	h.pendingRejects = slices.DeleteFunc(h.pendingRejects, pendingReject.isUnsent)
 }

@@ -6,17 +6,20 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// ConsumerCancelAlert has the jobs that waited in the sidecar when the broker cancelled their consumer. They are requeued. But the broker
-// also cancels the consumers of a queue that it deletes, and then they are gone. Without a sidecar, the worker would have them.
+// ConsumerCancelAlert lists the jobs that were waiting in the sidecar when the broker cancelled
+// their consumer. The sidecar requeues those jobs, but if the cancel was caused by the deletion of
+// their queue, they are gone. That deserves an alert, because without a sidecar the worker would
+// already have received them.
 type ConsumerCancelAlert struct {
 	Queue string
 	Jobs  []HeldJob
 }
 
-// HeldJob names a job for an operator. Either field may be empty.
+// HeldJob identifies a job in an alert. Either field may be empty.
 type HeldJob struct{ Key, MessageID string }
 
-// addConsumerCancelAlert adds the held jobs of a consumer that the broker cancels to the next Moves.
+// addConsumerCancelAlert handles a basic.cancel from the broker by adding an alert about the
+// consumer's held jobs, if there are any, to the next [Actions].
 func (ch *Channel) addConsumerCancelAlert(f wire.Frame) {
 	tag, err := wire.ParseName(f.Payload())
 	from := ch.consumers.sources[tag]

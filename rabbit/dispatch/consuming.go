@@ -2,8 +2,8 @@ package dispatch
 
 import "slices"
 
-// Consuming reports whether the worker has a consumer on this connection, or a delivery that it has yet to acknowledge. A lost
-// job does not count, because the sidecar has requeued its message.
+// Consuming reports whether the worker has an active consumer or an unacknowledged delivery on this
+// connection. Stale attempts don't count, because the sidecar has already requeued their messages.
 func (s *Dispatcher) Consuming() bool {
 	for ch := range s.channels {
 		if !ch.Ended() && (ch.consumers.anyActive() || ch.unacked.anyAtWorker()) {
@@ -23,7 +23,8 @@ func (c *consumers) anyActive() bool {
 	return false
 }
 
-// anyAtWorker reports whether there is a delivery that the sidecar has not requeued.
+// anyAtWorker reports whether the worker has an unacknowledged delivery that the sidecar hasn't
+// already requeued or rejected.
 func (u *unacked) anyAtWorker() bool {
 	return slices.ContainsFunc(u.spans, func(d span) bool { return !d.takenBack })
 }

@@ -9,31 +9,41 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// A quorum queue counts a return for each held job when its consumer, channel or connection ends, and drops the job at its
-// delivery limit. So a worker that comes and goes must not return a waiting job each time.
+// When a consumer is cancelled or its channel or connection closes, each job that the sidecar holds
+// for it is normally requeued. A quorum queue counts those requeues and drops the job at its
+// delivery limit. To stop short-lived workers from exhausting that limit, the sidecar defers the
+// requeue of jobs that have already been requeued several times:
 //
-//	counted returns   when the worker leaves
-//	0 or 1            the job is requeued
-//	2 or more         the job stays on its channel, and is requeued when it is the next one of its target to run
-//	4 or more         in addition, basic.get waits for the job, and each return without a run is a [AtRiskJob]
+//	delivery count   what happens when the worker leaves
+//	0 or 1           the job is requeued
+//	2 or more        the job is held on its channel until it is the next job of its key to run
+//	4 or more        in addition, basic.get waits for the job, and each requeue before it has run
+//	                 is reported as an [AtRiskJob]
 //
-// With on_conflict: requeue, the numbers are [Rules.MaxConflictRequeues], but at least 2, and twice that. requeuelimits.go has all limits.
+// With on_conflict: requeue, the first threshold is [Rules.MaxConflictRequeues] (but at least 2),
+// and the second is twice the first. All limits are defined in requeuelimits.go.
 //
-// So a line goes back one by one, as fast as consumers take its jobs. It goes back as a whole if that makes no progress, which
-// package jobs decides. A new consumer with the tag of a staying job has an alias at the broker (alias.go).
+// A key's deferred jobs are therefore requeued one at a time, as fast as consumers take them. If
+// package jobs finds that this is making no progress, they are all requeued together. A new
+// consumer that reuses the consumer tag of a deferred job is given an alias at the broker
+// (alias.go).
 
-// maxDeferred bounds the jobs of a channel that stay without a consumer.
+// maxDeferred limits how many jobs a channel continues to hold after their consumers have been
+// cancelled.
 const maxDeferred = 1_000
 
-// AtRiskJob is a job that goes back to its quorum queue without a run, after so many returns that the queue may soon drop it.
+// AtRiskJob describes a job that the sidecar is requeueing without running it, and that has been
+// requeued so often that its quorum queue may soon drop it.
 type AtRiskJob struct {
 	Queue, Key, MessageID string
-	// Requeues is the job's delivery count before this return.
+	// Requeues is the job's delivery count before this requeue.
 	Requeues int
 }
 
-// keysToDefer returns the lines that must not be requeued when their consumer or channel ends. They wait for their leases,
-// and a job of each has used up its usual returns. A worker that comes and goes would requeue them until the queue drops them.
+// keysToDefer returns the keys whose held jobs must not be requeued when their consumer is
+// cancelled or their channel closes. A key qualifies if its jobs are waiting for the lease and at
+// least one of them has reached requeueLimits.deferRequeue. Short-lived workers would otherwise
+// requeue those jobs until the queue drops them.
 func (s *Dispatcher) keysToDefer(ch *Channel) map[keyQueueID]bool {
 	if len(ch.held.queue)+len(ch.held.deferred) == 0 {
 		return nil
@@ -46,9 +56,12 @@ func (s *Dispatcher) keysToDefer(ch *Channel) map[keyQueueID]bool {
 		if a.Job == nil || a.from.stream {
 			continue
 		}
-		// A consumer may be cancelled before the first attempt, again and again. After a crash, such jobs go back at once.
+		// Also count jobs whose lease hasn't been requested yet if the worker cancelled the
+		// consumer, since a worker may repeatedly cancel before the first request. If the worker
+		// crashed instead, such jobs are requeued immediately.
 		wantsLease := a.state.tried() || a.from.cancelledByWorker
-		// A redelivered job moves to the front of its line, so the job that was tried can be any.
+		// Check every job with this key. A redelivered job moves to the front of the key's backlog,
+		// so the job that requested the lease isn't necessarily the first.
 		waits[a.keyQueue] = waits[a.keyQueue] || wantsLease && !a.refusedPermanently()
 		usedUp[a.keyQueue] = usedUp[a.keyQueue] || a.deliveryCount >= s.limits(a).deferRequeue
 		if waits[a.keyQueue] && usedUp[a.keyQueue] {
@@ -58,7 +71,8 @@ func (s *Dispatcher) keysToDefer(ch *Channel) map[keyQueueID]bool {
 	return deferred
 }
 
-// deferRequeues moves the jobs of cancelled consumers that must stay out of the held queue.
+// deferRequeues moves jobs of cancelled consumers from the held queue to the deferred list if their
+// keys qualify; see keysToDefer.
 func (s *Dispatcher) deferRequeues(ch *Channel) {
 	h, keys := &ch.held, s.keysToDefer(ch)
 	for _, a := range slices.Clone(h.queue) {
@@ -73,7 +87,9 @@ func (s *Dispatcher) deferRequeues(ch *Channel) {
 	}
 }
 
-// advanceDeferred has the caller await the oldest staying job of each line. A job stays for at most maxWait after its delivery.
+// advanceDeferred processes the jobs whose requeue is deferred. It tells the caller to wait until
+// the oldest such job of each key is next to run, and passes on the jobs that are ready. Once
+// maxWait has elapsed since a job's delivery, all of its key's deferred jobs are requeued.
 func (s *Dispatcher) advanceDeferred(ch *Channel, now time.Time) {
 	h := &ch.held
 	if len(h.deferred) == 0 {
@@ -107,14 +123,15 @@ func (s *Dispatcher) advanceDeferred(ch *Channel, now time.Time) {
 	}
 }
 
-// resumeOrRequeue passes on a staying job that is the next one of its key: to a new consumer of the channel
-// (resume.go), or else to its queue. It reports false if the job waits for such a consumer.
+// resumeOrRequeue handles a deferred job that is now the next job of its key. It moves the job to a
+// new consumer on the channel if there is one (see resume.go), and otherwise requeues it. It
+// returns false if the job should remain deferred because a new consumer is just starting.
 func (s *Dispatcher) resumeOrRequeue(ch *Channel, a *Arrival, now time.Time) bool {
 	switch to := ch.resumingConsumer(a); {
 	case to != nil:
 		s.resume(ch, a, to)
 	case ch.expectsConsumer(a, now):
-		a.Job.ReleaseLease() // its requeue marker keeps later jobs of the key waiting
+		a.Job.ReleaseLease() // the job's requeue marker still holds back later jobs with this key
 		return false
 	default:
 		ch.held.toRequeue = append(ch.held.toRequeue, s.takeDeferred(ch, func(o *Arrival) bool { return o == a })...)
@@ -126,7 +143,8 @@ func (s *Dispatcher) requeueDeferredKey(ch *Channel, l keyQueueID) {
 	ch.held.toRequeue = append(ch.held.toRequeue, s.takeDeferred(ch, func(a *Arrival) bool { return a.keyQueue == l })...)
 }
 
-// takeDeferred removes and discards the staying jobs that match a predicate, and returns their spans.
+// takeDeferred removes the deferred jobs that match a predicate, abandons them and returns their
+// spans.
 func (s *Dispatcher) takeDeferred(ch *Channel, is func(*Arrival) bool) (out []span) {
 	ch.held.deferred = slices.DeleteFunc(ch.held.deferred, func(a *Arrival) bool {
 		if is(a) {
@@ -137,17 +155,20 @@ func (s *Dispatcher) takeDeferred(ch *Channel, is func(*Arrival) bool) (out []sp
 	return out
 }
 
-// RequeueDeferred returns the frames that requeue the staying jobs of a channel at once.
-// The caller sends them before the first tx.select, since a channel with transactions cannot stay open
-// for them after the worker has closed it.
+// RequeueDeferred returns the frames that immediately requeue all of the channel's deferred jobs.
+// The caller sends them before the first tx.select, because the sidecar can't keep a transactional
+// channel open for those jobs after the worker closes it.
 func (ch *Channel) RequeueDeferred() []byte {
 	return ch.appendAcks(nil, wire.BasicNack, true, ch.s.takeDeferred(ch, anyArrival), 0)
 }
 
-// startsSoon reports whether a consumer may soon get a held job that has used up its usual returns. Either the store has not
-// answered yet, or the job has further returns, as after a stay that has ended with its turn.
-// A job behind one that the worker has does not count. It needs that job's acknowledgement, which the
-// sidecar reads only after the cancel.
+// startsSoon reports whether a consumer is likely to start a held job soon that shouldn't be
+// requeued again. That applies to a job whose delivery count equals requeueLimits.deferRequeue
+// while its lease request is unanswered. It also applies to a job with a higher count, which was
+// probably requeued because it is next to run.
+//
+// A job that is waiting behind another job at the worker doesn't qualify. It depends on that job's
+// acknowledgement, which the sidecar only reads after it has processed the worker's cancel.
 func (s *Dispatcher) startsSoon(ch *Channel, from *source) bool {
 	return ch.hasRoom(from) && slices.ContainsFunc(from.held.all, func(a *Arrival) bool {
 		unanswered := a.state.undecided() && a.deliveryCount == s.limits(a).deferRequeue
@@ -155,9 +176,13 @@ func (s *Dispatcher) startsSoon(ch *Channel, from *source) bool {
 	})
 }
 
-// getMustWait reports whether basic.get waits for a job at risk. The job's returns show that it cannot stay, for example
-// because the sidecar exits with its worker. A worker with a job in hand must not wait, because it may hold the target itself.
-// That includes a job on another channel of the connection. The wait ends maxWait after the delivery of the job at risk.
+// getMustWait reports whether basic.get must wait for a held job instead of returning
+// basic.get-empty, because the job may be close to its queue's delivery limit. Such a high delivery
+// count shows that deferring the requeue isn't working, for example because the sidecar exits with
+// its worker. The wait lasts until at most maxWait after the job's delivery.
+//
+// A worker that has an unacknowledged job on any channel of the connection never waits, because
+// that job may hold the lease on the same key.
 func (s *Dispatcher) getMustWait(from *source, now time.Time) bool {
 	awaitable := func(a *Arrival) bool {
 		startsHere := a.history != ranHere && !a.refusedPermanently() && !errors.Is(a.cause, jobs.ErrBlockedByStaleAttempt)

@@ -10,19 +10,26 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// indexState says which lists of a [backlog] have a delivery. A job that only waits behind another one has just its deadline.
+// indexState records which of a [backlog]'s index lists contain a delivery. A job that is merely
+// waiting behind another job appears only in the list of deadlines.
 type indexState struct {
-	// ready is set if the delivery is the next one of its target, and waits for its turn to ask for the lease.
+	// ready is set if the delivery is first in line for its key but isn't requesting its lease yet.
 	ready bool
-	// active is set if each round of handOut must look at the delivery, whether the worker has room or not.
+	// active is set if every call to handOut must visit the delivery, whether or not the worker has
+	// room.
 	active bool
-	// hasLeaseState is set if [Channel.releaseOrCancelAcquire] has anything to undo.
+	// hasLeaseState is set if the delivery has a lease, a running lease request or the result of an
+	// earlier request, which [Channel.releaseOrCancelAcquire] would have to reset.
 	hasLeaseState bool
-	// busy is set in that state. advised is set if the cause also names a lost job, a missing job or another replica.
+	// busy is set if the delivery's key is busy. hasRequeueHint is set if the cause also suggests a
+	// requeue: a stale attempt blocks the job, an earlier job is still in the queue, or another
+	// replica should run the key.
 	busy, hasRequeueHint bool
-	// keyBlocked is [Arrival.keyBlocked]. worn is set if the delivery has too many returns for a look-ahead.
+	// keyBlocked caches [Arrival.keyBlocked]. overRequeueLimit is set if the delivery has been
+	// requeued so often that the look-ahead must stop.
 	keyBlocked, overRequeueLimit bool
-	// deadline is [Dispatcher.requeueDeadline].
+	// deadline is the earliest time at which the delivery may be requeued; see
+	// [Dispatcher.requeueDeadline].
 	deadline time.Time
 }
 
@@ -30,14 +37,17 @@ func byDeadline(a, b *Arrival) int {
 	return cmp.Or(a.index.deadline.Compare(b.index.deadline), byRank(a, b))
 }
 
-// reindex updates the lists of a delivery's backlog, if it is in one. Call it after each change of what indexStateOf reads.
+// reindex updates the backlog's index lists for a delivery, if the delivery is in a backlog. Call
+// it after changing anything that indexStateOf reads.
 func (a *Arrival) reindex() {
 	if ch := a.heldBy; ch != nil {
 		ch.held.updateIndexes(a, ch.indexStateOf(a))
 	}
 }
 
-// reindexFirst refiles the deliveries that a job of a line can block while it is in hand or parked.
+// reindexFirst reindexes the first held delivery of a key, and the first held delivery of the key's
+// stream, if any. Those are the deliveries that can be blocked by a job with that key that is at
+// the worker or waiting to be requeued.
 func (b *backlog) reindexFirst(l keyQueueID) {
 	ofStream := keyQueueID{queue: l.queue}
 	for _, order := range []keyQueueID{l, ofStream} {
@@ -62,7 +72,7 @@ func (ch *Channel) indexStateOf(a *Arrival) indexState {
 	case a.idle():
 		f.ready = true
 	default:
-		// Nothing is to be done for an overtaken delivery until its wait ends.
+		// A busy or stalled delivery needs no attention until its running lease request returns.
 		overtaken := a.state == busy || a.state == stalled
 		f.active = !overtaken || a.acquire == acquireIdle
 	}
@@ -73,18 +83,21 @@ func isRequeueHint(cause error) bool {
 	return errors.Is(cause, jobs.ErrBlockedByStaleAttempt) || errors.Is(cause, jobs.ErrNeedsOtherReplica) || errors.Is(cause, leaseclient.ErrJobMissing)
 }
 
-// behindEarlier reports whether a delivery must give way to an earlier one that is held, in hand or parked.
+// behindEarlier reports whether a delivery has to wait for an earlier delivery that is still held,
+// is at the worker, or is waiting to be requeued.
 func (ch *Channel) behindEarlier(a *Arrival) bool {
 	return !a.leadsGroup() || ch.behindJobAtWorker(a) || ch.behindPendingRequeue(a)
 }
 
-// leadsGroup reports whether no held delivery must reach the worker before this one.
+// leadsGroup reports whether the delivery is first in its [Arrival.orderGroup], meaning that no
+// other held delivery has to reach the worker before it.
 func (a *Arrival) leadsGroup() bool { return a.group == nil || a.group.first() == a }
 
-// idle reports whether a delivery's target may be free, and nobody awaits its lease.
+// idle reports whether the delivery's key may be free but no lease request is running for it.
 func (a *Arrival) idle() bool { return a.state.undecided() && a.acquire == acquireIdle }
 
-// updateIndexes moves a delivery to the lists that a filing names.
+// updateIndexes adds a delivery to the backlog's index lists, or removes it from them, to match its
+// new [indexState].
 func (b *backlog) updateIndexes(a *Arrival, is indexState) {
 	was, q, from := a.index, a.keyBacklog, &a.from.held
 	if was == is {
@@ -100,7 +113,7 @@ func (b *backlog) updateIndexes(a *Arrival, is indexState) {
 	case a.keyQueue != keyQueueID{}:
 		q.busy.update(a, was.busy, is.busy)
 	case is.busy && !was.busy:
-		from.waiting++ // no delivery waits behind one without a target
+		from.waiting++ // a delivery without a key blocks no others, so it counts only itself
 	case was.busy && !is.busy:
 		from.waiting--
 	}

@@ -10,19 +10,23 @@ import (
 )
 
 const (
-	// headerAcquiredCount is like [headerDeliveryCount]. From RabbitMQ 4.3 on, it also counts the returns that are no failures.
+	// headerAcquiredCount is like [headerDeliveryCount], but from RabbitMQ 4.3 on it also counts
+	// the requeues that aren't treated as failed attempts.
 	headerAcquiredCount = "x-acquired-count"
-	// headerSentTime is the time of a delivery. RabbitMQ adds it from 4.2 on, with message_interceptors.outgoing.timestamp.
+	// headerSentTime holds the time at which the broker sent a delivery. RabbitMQ 4.2 and later add
+	// it if message_interceptors.outgoing.timestamp is enabled.
 	headerSentTime = "x-opt-rabbitmq-sent-time"
 )
 
-// isPerDeliveryHeader reports whether RabbitMQ sets a header at each delivery. Up to 4.3, it changes no other header of a requeued job.
+// isPerDeliveryHeader reports whether RabbitMQ sets the header anew on each delivery. As of
+// RabbitMQ 4.3, these are the only headers that change when a job is requeued.
 func isPerDeliveryHeader(header string) bool {
 	return header == headerDeliveryCount || header == headerAcquiredCount || header == headerSentTime
 }
 
-// Fingerprint is [jobs.Request.Fingerprint]. It covers the headers and the ids that the digest leaves out, except the headers that
-// change with each delivery.
+// Fingerprint returns a checksum that tells apart messages with the same digest; see
+// [jobs.Request.Fingerprint]. It covers the headers and ID properties that the digest omits, except
+// for headers that change on each delivery. It is empty unless the job's rule sets max_requeues.
 func (a *Arrival) Fingerprint() string {
 	if a.Decision.MaxRequeues == 0 {
 		return ""
@@ -45,10 +49,12 @@ func (a *Arrival) Fingerprint() string {
 	return strconv.FormatUint(crc64.Update(headers, digestTable, ids), 16)
 }
 
-// reachedMaxRequeues reports whether a held job is to be rejected under max_requeues.
+// reachedMaxRequeues reports whether a held job must be rejected because it has reached its rule's
+// max_requeues.
 func (a *Arrival) reachedMaxRequeues() bool { return errors.Is(a.cause, jobs.ErrMaxRequeues) }
 
-// rejectForMaxRequeues rejects a held job. The caller removes the delivery from the held queue.
+// rejectForMaxRequeues rejects a held job that has reached max_requeues. The caller must remove the
+// delivery from the held queue.
 func (s *Dispatcher) rejectForMaxRequeues(ch *Channel, a *Arrival) {
 	ch.held.toReject = append(ch.held.toReject, s.unhold(ch, a))
 	a.Job.RejectForMaxRequeues()

@@ -7,12 +7,15 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// If the worker closes the channel of a staying job, the channel is vacant: it stays open at the broker, and serves as the
-// worker's next channel with that number. If the worker disconnects, package rabbit keeps the connection to the broker until
-// no channel is vacant.
+// If the worker closes a channel that has jobs whose requeue must be deferred, the channel becomes
+// orphaned. The sidecar keeps it open at the broker, and reuses it when the worker next opens a
+// channel with that number. If the worker disconnects, package rabbit keeps the broker connection
+// open until no orphaned channels remain.
 
-// CanOrphan reports whether an open channel has jobs that must stay, and whether the sidecar can undo all else that the
-// worker has done on it. That excludes other deliveries than jobs, which may be those of a stream.
+// CanOrphan reports whether the sidecar should keep the channel open at the broker after the worker
+// closes it. The channel must have jobs whose requeue has to be deferred, and the sidecar must be
+// able to undo everything else that the worker did on it. That rules out channels with deliveries
+// other than jobs, because those may come from a stream.
 func (ch *Channel) CanOrphan() bool {
 	s := ch.s
 	if ch.Ended() || s.session.BrokerLost() || len(s.keysToDefer(ch)) == 0 {
@@ -26,9 +29,11 @@ func (ch *Channel) CanOrphan() bool {
 	return !hasPlain && !plainArrives && len(c.consuming) == 0 && !ch.Transacted() && !ch.held.hasUnackedStreamMessage && !ch.unacked.overflow
 }
 
-// Orphan ends a channel for the worker and keeps it open at the broker; see [Channel.CanOrphan]. It returns the frames that
-// do the rest of a close's work: they cancel the consumers, requeue the worker's deliveries, and reset the prefetch. Unlike a
-// close, they do that in steps, so the jobs of the cancelled consumers need their places first.
+// Orphan closes the channel from the worker's point of view but keeps it open at the broker; see
+// [Channel.CanOrphan]. It returns frames that emulate the other effects of a close: they cancel the
+// consumers, requeue the worker's deliveries and reset the prefetch. Unlike a real close, those
+// steps aren't atomic, so the caller must save the positions of the cancelled consumers' jobs
+// before sending the frames.
 func (ch *Channel) Orphan() (frames []byte, cancelled []ConsumerCancel) {
 	s := ch.s
 	c := &ch.consumers
@@ -44,7 +49,8 @@ func (ch *Channel) Orphan() (frames []byte, cancelled []ConsumerCancel) {
 	for _, from := range c.getters {
 		from.cancelled, from.stoppedByBroker, from.getDeadlines = true, true, nil
 	}
-	// RabbitMQ 4.3 counts basic.reject like the close of a channel, so a job that crashes its worker still reaches its limit.
+	// Requeue with basic.reject, which RabbitMQ 4.3 counts just like a channel close. That way, a
+	// job that crashes its worker still reaches the queue's delivery limit.
 	atWorker := slices.DeleteFunc(slices.Clone(ch.unacked.spans), func(d span) bool { return d.takenBack })
 	frames = ch.appendAcks(frames, wire.BasicReject, true, atWorker, 0)
 	s.dropUnacked(ch)
@@ -55,7 +61,8 @@ func (ch *Channel) Orphan() (frames []byte, cancelled []ConsumerCancel) {
 	return ch.appendQos(frames, wire.Qos{}), cancelled
 }
 
-// Drained reports whether the broker has answered all that was sent on a channel that the worker has left.
+// Drained reports whether the broker has answered every request on a channel that the worker is no
+// longer using.
 func (ch *Channel) Drained() bool {
 	if ch.Orphaned() {
 		return ch.consumers.MaxListLen() == 0 && len(ch.held.recovering) == 0 && ch.s.session.Drained(ch.Channel)
@@ -63,8 +70,9 @@ func (ch *Channel) Drained() bool {
 	return !ch.Refused() || ch.Free()
 }
 
-// MustOutliveWorker reports whether jobs must stay on the connection when its worker leaves. That is impossible after the
-// worker has declared an exclusive queue, which only the end of the connection frees.
+// MustOutliveWorker reports whether the broker connection must stay open after the worker
+// disconnects, because it has jobs whose requeue is deferred. It is always false once the worker
+// has declared an exclusive queue, since only closing the connection frees that queue.
 func (s *Dispatcher) MustOutliveWorker() bool {
 	if s.exclusive || s.session.BrokerLost() || s.session.BrokerClosed() {
 		return false
@@ -77,7 +85,8 @@ func (s *Dispatcher) MustOutliveWorker() bool {
 	return false
 }
 
-// Resume gives a vacant channel to the worker as a new one.
+// Resume reuses an orphaned channel (one that the worker closed but that is still open at the
+// broker) as the worker's new channel. The worker's delivery tags restart at 1.
 func (ch *Channel) Resume() {
 	ch.Channel.Resume()
 	ch.unacked.last = 0

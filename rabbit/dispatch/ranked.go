@@ -7,18 +7,20 @@ import (
 	"github.com/starintel/fencerider/fence/sorted"
 )
 
-// rankGap is the distance between the ranks of deliveries that are appended. It leaves room for insertions.
+// rankGap is the difference between the ranks (sort keys) of consecutively appended deliveries. The
+// gap allows later insertions without renumbering.
 const rankGap = 1 << 20
 
-// ranked has deliveries in the order of the held queue.
+// ranked is a list of deliveries sorted by rank, which is their order in the channel's held queue.
 type ranked []*Arrival
 
 func byRank(a, b *Arrival) int { return cmp.Compare(a.rank, b.rank) }
 
-// update is [sorted.Update].
+// update inserts or removes a delivery, given whether it was in the list and whether it should be
+// now; see [sorted.Update].
 func (r *ranked) update(a *Arrival, was, is bool) { *r = sorted.Update(*r, a, was, is, byRank) }
 
-// first returns the first delivery, or nil.
+// first returns the first delivery, or nil if the list is empty.
 func (r ranked) first() *Arrival {
 	if len(r) == 0 {
 		return nil
@@ -26,12 +28,14 @@ func (r ranked) first() *Arrival {
 	return r[0]
 }
 
-// from returns the deliveries that have at least the given rank.
+// from returns the deliveries whose rank is greater than or equal to rank.
 func (r ranked) from(rank int64) ranked {
 	return r[sort.Search(len(r), func(i int) bool { return r[i].rank >= rank }):]
 }
 
-// rankAt returns the rank for a new delivery at an index of the whole queue. It may change the other ranks, but not their order.
+// rankAt returns the rank to give a delivery that will be inserted at index i. r must be the whole
+// held queue. If no rank is free at that index, rankAt renumbers the existing deliveries without
+// changing their order.
 func (r ranked) rankAt(i int) int64 {
 	switch {
 	case len(r) == 0:

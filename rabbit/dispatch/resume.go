@@ -8,36 +8,43 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// Some workers cancel their consumer during each job, and consume again afterward. The broker fills
-// the new consumer's prefetch with later jobs while the earlier ones are deferred (deferred.go). If a
-// deferred job were then requeued, that consumer could not receive it, and its key would be idle
-// until the store stops waiting for the job after 2 s.
+// Some workers cancel their consumer during each job and start a new one afterward. The broker
+// fills the new consumer's prefetch with later jobs, while the sidecar is still deferring the
+// requeue of the earlier ones (deferred.go). If a deferred job were requeued at that point, the new
+// consumer would have no prefetch slot for it. Its key would be idle for 2 s, until the store stops
+// waiting for the job.
 //
-// So a deferred job keeps its message if memory allows. When the job is the next one of its key, and
-// the channel has a new consumer of the same queue, the job moves to that consumer without a requeue.
+// To avoid that, the sidecar retains a deferred job's message if memory allows. When the job is the
+// next one of its key and the channel has a new consumer on the same queue, the job moves to that
+// consumer without being requeued.
 
 const (
-	// maxResumableBytes bounds the messages that a connection keeps for its deferred jobs. The jobs
-	// beyond this limit are requeued.
+	// maxResumableBytes limits the total size of the messages that a connection retains for its
+	// deferred jobs. A job whose message doesn't fit can't move to a new consumer, and is requeued
+	// instead.
 	maxResumableBytes = 8 << 20
 	// firstDeliveryWait is how long after basic.consume a deferred job waits for the new consumer's
-	// first delivery. Only that delivery shows that the consumer is not a standby.
+	// first delivery. Until that delivery arrives, the new consumer could be just a standby for a
+	// single active consumer.
 	firstDeliveryWait = 500 * time.Millisecond
 )
 
-// resumable is the message of a deferred job.
+// resumable is a message that is retained while its job's requeue is deferred, so that the job can
+// move to a new consumer.
 type resumable struct {
 	frames []wire.Frame
-	// message has no body, because frames has it.
+	// message omits the body, which is already stored in frames.
 	message policy.Delivery
 	size    int
 }
 
-// deferMessage frees the message of a held job that becomes a deferred one, or keeps it for resume.
+// deferMessage is called when a held job's requeue is deferred. It retains the message for
+// [Dispatcher.resume] if possible, and frees it otherwise.
 func (s *Dispatcher) deferMessage(a *Arrival) {
 	m := &resumable{a.frames, a.message, a.size}
 	m.message.Body = nil
-	// If the broker has cancelled the consumer, it may have taken the message back.
+	// Don't retain the message if the broker cancelled the consumer, because the broker may already
+	// have taken the message back.
 	keeps := !a.from.get && !a.from.mayHaveTimedOut() && a.spilled == nil
 	keeps = keeps && s.resumableBytes+m.size <= maxResumableBytes && !s.memoryLow()
 	s.freeMessage(a)
@@ -47,7 +54,7 @@ func (s *Dispatcher) deferMessage(a *Arrival) {
 	}
 }
 
-// dropResumable frees the message that a deferred job has kept, if any.
+// dropResumable frees the message that was retained for a deferred job, if there is one.
 func (s *Dispatcher) dropResumable(a *Arrival) {
 	if a.resumable != nil {
 		s.resumableBytes -= a.resumable.size
@@ -55,7 +62,8 @@ func (s *Dispatcher) dropResumable(a *Arrival) {
 	}
 }
 
-// resumingConsumer returns the consumer to which a deferred job can move, or nil.
+// resumingConsumer returns a consumer on the channel that can take over a deferred job without a
+// requeue, or nil if there is none.
 func (ch *Channel) resumingConsumer(a *Arrival) *source {
 	i := slices.IndexFunc(ch.consumers.leased, func(to *source) bool {
 		return to.Name == a.Queue && !to.cancelled && !to.stream && ch.hasRoom(to)
@@ -66,9 +74,10 @@ func (ch *Channel) resumingConsumer(a *Arrival) *source {
 	return ch.consumers.leased[i]
 }
 
-// expectsConsumer reports whether a new consumer of a deferred job's queue is about to receive its
-// first delivery. That is likely if the queue had enough jobs to fill the previous consumer. An empty
-// queue delivers a requeued job at once, so there is no reason to wait in that case.
+// expectsConsumer reports whether a deferred job should wait because a new consumer on its queue is
+// about to receive its first delivery. Such a delivery is likely if the queue had enough jobs to
+// fill the previous consumer's prefetch. Otherwise the queue is probably empty and would redeliver
+// a requeued job immediately, so there is no reason to wait.
 func (ch *Channel) expectsConsumer(a *Arrival, now time.Time) bool {
 	c := &ch.consumers
 	starting := func(to *source) bool {
@@ -85,16 +94,19 @@ func (ch *Channel) expectsConsumer(a *Arrival, now time.Time) bool {
 	return false
 }
 
-// resume ends the stay of a job, and holds its message for another consumer as if the broker had
-// redelivered it. The new job claims the requeue marker of the deferred one.
+// resume moves a deferred job to a new consumer, and holds its message as if the broker had
+// redelivered it. The deferred job is abandoned, and its replacement claims the requeue marker to
+// take over its position.
 func (s *Dispatcher) resume(ch *Channel, a *Arrival, to *source) {
 	m := a.resumable
 	again := &Arrival{
-		// The broker does not count the message against the new consumer's prefetch, as for a spare one.
+		// As with a look-ahead delivery, the broker doesn't count this message against the new
+		// consumer's prefetch.
 		Delivery: &Delivery{Queue: a.Queue, from: to, viaLookAhead: true},
 		message:  m.message, frames: m.frames, size: m.size,
 		tag: a.tag, consumer: to.workerTag(), origin: to, redelivered: true,
-		// The broker's consumer timeout still counts from the first delivery.
+		// Keep the original times, because the broker's consumer timeout still runs from the first
+		// delivery.
 		since: a.since, delivered: a.delivered, deliveryCount: a.deliveryCount,
 	}
 	again.message.Body = bodyOf(m.frames)

@@ -5,16 +5,20 @@ import (
 	"time"
 )
 
-// round is one call of handOut. It visits the ready and the active deliveries, in the order of the held queue.
+// round is the state of one call to handOut. It visits the deliveries that are indexed as ready or
+// active (see [indexState]), in the order of the held queue.
 type round struct {
 	ch  *Channel
 	now time.Time
-	// acquiring counts the earlier deliveries that are undecided, or that have their leases behind an undecided one.
+	// acquiring counts the deliveries visited so far that are waiting for the result of a lease
+	// request, or that have a lease but are queued behind such a delivery.
 	acquiring int
 }
 
-// handOut tries the first held delivery of each target, the oldest first, and removes those that the worker gets. It asks
-// for as many leases at once as the worker has room for, but a target is overtaken only if it is known to be busy.
+// handOut tries to pass the first held delivery of each key to the worker, oldest first, and
+// removes the delivered ones from the backlog. It requests as many leases concurrently as the
+// worker has room for, but lets a delivery overtake an earlier one only if the earlier key is known
+// to be busy.
 func (s *Dispatcher) handOut(ch *Channel, now time.Time) {
 	r := round{ch: ch, now: now}
 	for a := r.next(math.MinInt64); a != nil; {
@@ -25,14 +29,17 @@ func (s *Dispatcher) handOut(ch *Channel, now time.Time) {
 	r.recordRoom(math.MaxInt64)
 }
 
-// next returns the first delivery to visit that has at least the given rank, or nil.
+// next returns the first delivery at or after the given rank that the round needs to visit, or nil
+// if there is none.
 func (r *round) next(rank int64) *Arrival {
 	first := r.ch.held.active.from(rank).first()
 	if r.acquiring == maxAcquiring {
 		return first
 	}
 	for _, from := range r.ch.held.sources {
-		// A delivery without room matters only behind one that asks: it keeps later ones from asking.
+		// Skip sources that the worker has no room for, unless an earlier delivery is requesting
+		// its lease. In that case their deliveries must be visited, because they stop later
+		// deliveries from requesting leases.
 		if r.acquiring == 0 && !r.ch.hasRoom(from) {
 			continue
 		}
@@ -43,7 +50,8 @@ func (r *round) next(rank int64) *Arrival {
 	return first
 }
 
-// visit takes the next step for a delivery.
+// visit moves a delivery one step forward: depending on its state, it requests the lease, releases
+// the lease, or hands the delivery to the worker.
 func (r *round) visit(a *Arrival) {
 	ch, s := r.ch, r.ch.s
 	if r.acquiring == maxAcquiring && a.idle() {
@@ -52,7 +60,8 @@ func (r *round) visit(a *Arrival) {
 	eligible := a.state.undecided() || a.state == acquired
 	switch {
 	case ch.behindEarlier(a):
-		// An earlier job of the same target may have been redelivered, or may wait for a rerun.
+		// Give way to an earlier job with the same key, which may have been redelivered or may be
+		// waiting for a retry.
 		ch.releaseOrCancelAcquire(a)
 	case r.acquiring > 0 && eligible && ch.mayAcquireConcurrently(a, r.acquiring):
 		if a.state != acquired && a.mayAcquire(r.now) {
@@ -60,7 +69,7 @@ func (r *round) visit(a *Arrival) {
 		}
 		r.acquiring++
 	case r.acquiring > 0 && a.state.undecided():
-		r.acquiring = maxAcquiring // no later delivery asks before this one
+		r.acquiring = maxAcquiring // stop later deliveries from requesting leases before this one
 	case ch.hasRoom(a.from):
 		r.recordRoom(a.rank)
 		if s.tryHandOut(ch, a, r.now) {
@@ -77,7 +86,8 @@ func (r *round) visit(a *Arrival) {
 	a.reindex()
 }
 
-// recordRoom records for which sources the worker has room, among those that have a delivery up to the given rank.
+// recordRoom updates lastRoomAt for every source that the worker has room for and that has a held
+// delivery at or before the given rank.
 func (r *round) recordRoom(rank int64) {
 	for _, from := range r.ch.held.sources {
 		if from.held.all.first().rank <= rank && r.ch.hasRoom(from) {

@@ -2,8 +2,10 @@ package dispatch
 
 import "slices"
 
-// RunsTimedJob reports whether the worker has a job in hand that a time limit ends. It reports false while the worker has not
-// answered a lost job: that worker may hang, and would get one further job after the other.
+// RunsTimedJob reports whether the worker has an unacknowledged job that is subject to a timeout
+// and hasn't exceeded it yet. It returns false while the worker has a stale attempt that it hasn't
+// acknowledged or rejected. Such a worker may be hung, and would otherwise look busy forever as it
+// receives one new job after another.
 func (s *Dispatcher) RunsTimedJob() (runs bool) {
 	timed := func(d span) bool { return d.Job != nil && d.Job.WithinTimeout() }
 	for ch := range s.channels {

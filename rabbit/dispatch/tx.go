@@ -6,18 +6,20 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// HasHadJobs reports whether the sidecar has ever held a delivery of the channel with a number.
+// HasHadJobs reports whether the sidecar has ever held a delivery on the channel with the given
+// number.
 func (s *Dispatcher) HasHadJobs(id uint16) bool {
 	ch := Of(s.session.Channel(id))
 	return ch != nil && ch.renumbered
 }
 
-// LastTag returns the worker's tag of the channel's latest delivery.
+// LastTag returns the most recent delivery tag given to the worker on this channel.
 func (ch *Channel) LastTag() uint64 { return ch.unacked.last }
 
-// LimitAck keeps an ack or nack of all deliveries (tag 0) from covering those after the tag last. The
-// worker may have received them between that frame and its tx.commit. LimitAck returns nil if the
-// frame covers nothing, and any other frame unchanged.
+// LimitAck rewrites an ack or nack of all deliveries (tag 0) so that it only covers tags up to
+// last. That excludes deliveries that the worker received between sending the frame and sending
+// tx.commit. LimitAck returns nil if the frame then covers nothing. Other frames are returned
+// unchanged.
 func (ch *Channel) LimitAck(f wire.Frame, last uint64) wire.Frame {
 	a, err := wire.ParseAcknowledgement(f.Method(), f.Payload())
 	if err != nil || !a.Multiple || a.Tag != 0 {
@@ -32,7 +34,8 @@ func (ch *Channel) LimitAck(f wire.Frame, last uint64) wire.Frame {
 	return nil
 }
 
-// EndTransaction forgets the acknowledgements of a transaction, or undoes them after a rollback.
+// EndTransaction clears the list of uncommitted acknowledgements. If the transaction was rolled
+// back, it first marks their deliveries as unacknowledged again.
 func (ch *Channel) EndTransaction(rolledBack bool) {
 	if rolledBack {
 		ch.restoreUnacked(ch.uncommitted)
@@ -40,13 +43,15 @@ func (ch *Channel) EndTransaction(rolledBack bool) {
 	ch.uncommitted = nil
 }
 
-// mayCommit reports whether the sidecar can commit a requeue of its own. That is impossible while the
-// broker has uncommitted acknowledgements of the worker, which it only gets before the channel's first
-// job. The requeue then waits for the end of the worker's transaction.
+// mayCommit reports whether the sidecar can send and commit its own requeues. It can't while the
+// broker has uncommitted acknowledgements from the worker, because the commit would include them.
+// The requeues then wait until the worker's transaction finishes. This only affects
+// acknowledgements sent before the channel's first job, since later ones aren't forwarded ahead of
+// their commit.
 func (ch *Channel) mayCommit() bool { return len(ch.uncommitted) == 0 }
 
-// withOwnCommit returns frames with the sidecar's own rejects, followed by a tx.commit if the channel
-// needs one.
+// withOwnCommit appends a tx.commit to the sidecar's own reject frames if the channel is
+// transactional, so that they take effect.
 func (ch *Channel) withOwnCommit(rejects []byte) []byte {
 	if len(rejects) == 0 || !ch.Transacted() {
 		return rejects
@@ -54,23 +59,24 @@ func (ch *Channel) withOwnCommit(rejects []byte) []byte {
 	return ch.AppendOwnCommit(rejects)
 }
 
-// Probe returns a request that changes nothing. Once [Channel.Answered] holds, the broker has handled
-// all earlier commands of the channel.
+// Probe returns a no-op request to send to the broker. Once [Channel.Answered] returns true, the
+// broker has processed all earlier commands on the channel.
 func (ch *Channel) Probe() []byte { return ch.appendProbe(nil) }
 
 // Answered reports whether the broker has replied to every basic.qos of the channel.
 func (ch *Channel) Answered() bool { return len(ch.consumers.pendingQos) == 0 }
 
-// Replaceable reports whether the channel could be closed at the broker without any effect: it has no
-// consumer, no pending request and no unacknowledged delivery.
+// Replaceable reports whether the channel could be closed at the broker without side effects,
+// because it has no consumers, pending requests or unacknowledged deliveries.
 func (ch *Channel) Replaceable() bool {
 	h := &ch.held
 	deliveries := len(ch.unacked.spans) + len(h.toRequeue) + len(h.toReject) + len(h.pendingRequeues)
 	return ch.consumers.MaxListLen() == 0 && deliveries == 0 && !ch.NeedsTick() && !h.hasUnackedStreamMessage && !ch.unacked.overflow
 }
 
-// Inherit continues a channel that the sidecar has replaced at the broker. It returns the frames that
-// restore the prefetch. The worker's delivery tags go on from where they were.
+// Inherit takes over the state of old, a channel that the sidecar has replaced at the broker
+// without the worker noticing. The worker's delivery tags continue where they left off. Inherit
+// returns the frames that restore the prefetch on the new channel.
 func (ch *Channel) Inherit(old *Channel) (frames []byte) {
 	c := &ch.consumers
 	c.consumerPrefetch, c.globalPrefetch, c.competing = old.consumers.consumerPrefetch, old.consumers.globalPrefetch, old.consumers.competing
