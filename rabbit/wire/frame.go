@@ -17,11 +17,11 @@ const (
 	frameEnd       = 0xCE
 )
 
-// Sizes of a frame.
+// Frame sizes, in bytes.
 const (
 	// Overhead is the size of a frame without its payload.
 	Overhead = 8
-	// MinFrameMax is the least frame size that every peer must accept.
+	// MinFrameMax is the smallest allowed frame_max. Every peer must accept frames of this size.
 	MinFrameMax = 4096
 )
 
@@ -29,15 +29,16 @@ const (
 // sends it back to a client of any other protocol.
 var ProtocolHeader = []byte{'A', 'M', 'Q', 'P', 0, 0, 9, 1}
 
-// protocolHeader09 is the older spelling that some clients still send.
+// protocolHeader09 is an older form of the protocol header that some clients still send.
 var protocolHeader09 = []byte{'A', 'M', 'Q', 'P', 1, 1, 0, 9}
 
-// IsProtocolHeader reports whether eight bytes open this protocol.
+// IsProtocolHeader reports whether b is the eight-byte header that starts an AMQP 0-9-1 connection,
+// in either its current or its older form.
 func IsProtocolHeader(b []byte) bool {
 	return string(b) == string(ProtocolHeader) || string(b) == string(protocolHeader09)
 }
 
-// ErrSyntax is wrapped by every error about malformed bytes.
+// ErrSyntax is wrapped by every error that reports malformed AMQP data.
 var ErrSyntax = errors.New("malformed AMQP")
 
 // ErrFrameTooLarge means that a frame exceeds the negotiated frame_max.
@@ -47,20 +48,20 @@ func syntaxError(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
 }
 
-// Frame is one whole frame as it was read, its end octet included.
+// Frame is the raw bytes of one complete AMQP frame, including the frame-end octet.
 type Frame []byte
 
 // Type returns the frame's type.
 func (f Frame) Type() byte { return f[0] }
 
-// Channel returns the frame's channel.
+// Channel returns the frame's channel number.
 func (f Frame) Channel() uint16 { return binary.BigEndian.Uint16(f[1:3]) }
 
-// Payload returns the bytes between the frame's head and its end octet.
+// Payload returns the bytes between the 7-byte frame header and the frame-end octet.
 func (f Frame) Payload() []byte { return f[7 : len(f)-1] }
 
-// Method returns the class and method of a method frame, and zero for any other
-// frame or one that is too short.
+// Method returns the class and method IDs of a method frame. It returns zero if the frame is of
+// another type or is too short.
 func (f Frame) Method() Method {
 	if p := f.Payload(); f.Type() == FrameMethod && len(p) >= 4 {
 		return Method(binary.BigEndian.Uint32(p))
@@ -68,9 +69,10 @@ func (f Frame) Method() Method {
 	return 0
 }
 
-// ReadFrame reads one frame into memory of its own. max bounds the whole frame.
-// The error is [io.EOF] at a clean end, [io.ErrUnexpectedEOF] inside a frame, and
-// wraps [ErrSyntax] or [ErrFrameTooLarge] for bytes that are no frame.
+// ReadFrame reads one frame into a newly allocated buffer. max limits the size of the whole frame,
+// including its overhead. The error is [io.EOF] if the input ends between frames, and
+// [io.ErrUnexpectedEOF] if it ends inside a frame. For an invalid frame, the error matches
+// [ErrSyntax] or [ErrFrameTooLarge].
 func ReadFrame(r *bufio.Reader, max int) (Frame, error) {
 	var head [7]byte
 	if _, err := io.ReadFull(r, head[:1]); err != nil {
@@ -110,7 +112,8 @@ func unexpectedEOF(err error) error {
 	return err
 }
 
-// AppendFrame writes a frame.
+// AppendFrame appends a frame to dst. The frame's payload is the concatenation of the payload
+// arguments.
 func AppendFrame(dst []byte, typ byte, channel uint16, payload ...[]byte) []byte {
 	size := 0
 	for _, p := range payload {

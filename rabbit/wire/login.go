@@ -6,7 +6,8 @@ import (
 	"encoding/binary"
 )
 
-// StartOK is connection.start-ok: how a client logs in.
+// StartOK holds the arguments of connection.start-ok, the method in which a client sends its
+// credentials.
 type StartOK struct {
 	// Properties is the encoded table of client properties.
 	Properties []byte
@@ -15,7 +16,7 @@ type StartOK struct {
 	Locale     string
 }
 
-// ParseStartOK reads the arguments of connection.start-ok.
+// ParseStartOK parses the payload of a connection.start-ok frame.
 func ParseStartOK(payload []byte) (StartOK, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -23,7 +24,7 @@ func ParseStartOK(payload []byte) (StartOK, error) {
 	return s, r.done("connection.start-ok")
 }
 
-// Append writes the method as a frame.
+// Append appends s to dst as a connection.start-ok frame.
 func (s StartOK) Append(dst []byte) []byte {
 	args := appendLong(nil, s.Properties)
 	args = AppendShort(args, s.Mechanism)
@@ -31,10 +32,11 @@ func (s StartOK) Append(dst []byte) []byte {
 	return AppendMethod(dst, 0, ConnectionStartOK, AppendShort(args, s.Locale))
 }
 
-// Product returns the name that the client gives itself; empty when it gives none.
+// Product returns the client library's name from the client properties, or "" if the client didn't
+// send one.
 func (s StartOK) Product() (name string) {
 	var binding string
-	// The broker refuses a table that cannot be read.
+	// Ignore errors: if the table is malformed, the broker will refuse the connection anyway.
 	_ = WalkTable(s.Properties, func(f Field) error {
 		switch f.Key {
 		case "product":
@@ -44,19 +46,21 @@ func (s StartOK) Product() (name string) {
 		}
 		return nil
 	})
-	// Bindings of the C library, such as PHP's extension, leave its name as the product.
+	// Bindings of the C library, such as the PHP extension, all report "rabbitmq-c" as their
+	// product. Use the binding's own name if it provides one.
 	if name == "rabbitmq-c" && binding != "" {
 		return binding
 	}
 	return name
 }
 
-// nestedText returns the string with this key in a nested table, or "".
+// nestedText treats the field as a table and returns the string stored in it under key. It returns
+// "" if the field isn't a table or has no such string.
 func (f Field) nestedText(key string) (text string) {
 	if f.Type != 'F' {
 		return ""
 	}
-	_ = WalkTable(f.Value[4:], func(g Field) error { // the outer walk has checked the table
+	_ = WalkTable(f.Value[4:], func(g Field) error { // can't fail: the outer walk validated the table
 		if g.Key == key {
 			text, _ = g.Text()
 		}
@@ -65,12 +69,12 @@ func (f Field) nestedText(key string) (text string) {
 	return text
 }
 
-// capabilities is the client property that lists the protocol extensions which the
+// capabilities is the name of the client property that lists the protocol extensions that the
 // client supports.
 const capabilities = "capabilities"
 
-// WithCapability returns a client's properties with a capability set, and whether the
-// client had set it itself. All other fields keep their bytes.
+// WithCapability returns a copy of the encoded client properties with the named capability enabled.
+// had reports whether the client had already enabled it. All other fields are copied byte for byte.
 func WithCapability(properties []byte, name string) (out []byte, had bool, err error) {
 	var table []byte
 	err = WalkTable(properties, func(f Field) error {
@@ -78,7 +82,7 @@ func WithCapability(properties []byte, name string) (out []byte, had bool, err e
 			out = append(out, f.Raw...)
 			return nil
 		}
-		// The outer walk has validated this nested table.
+		// The outer WalkTable call has already validated this nested table.
 		return WalkTable(f.Value[4:], func(g Field) error {
 			if g.Key == name {
 				had = g.True()
@@ -95,15 +99,16 @@ func WithCapability(properties []byte, name string) (out []byte, had bool, err e
 	return appendLong(append(AppendShort(out, capabilities), 'F'), table), had, nil
 }
 
-// appendLong writes a long string.
+// appendLong appends b as an AMQP long string.
 func appendLong(dst, b []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(dst, uint32(len(b))), b...)
 }
 
-// Plain is the response of the mechanism PLAIN.
+// Plain returns the SASL PLAIN response for a user and password.
 func Plain(user, password string) []byte { return []byte("\x00" + user + "\x00" + password) }
 
-// HasCredentials reports whether a client logs in as a user, with the mechanisms PLAIN and AMQPLAIN.
+// HasCredentials reports whether the client is logging in with the given user and password. It
+// supports the PLAIN and AMQPLAIN mechanisms.
 func (s StartOK) HasCredentials(user, password string) bool {
 	if s.Mechanism == "PLAIN" {
 		return subtle.ConstantTimeCompare(s.Response, Plain(user, password)) == 1
@@ -112,8 +117,8 @@ func (s StartOK) HasCredentials(user, password string) bool {
 	return ok && name == user && subtle.ConstantTimeCompare([]byte(given), []byte(password)) == 1
 }
 
-// Password returns the client's password. Only the mechanisms PLAIN and AMQPLAIN have
-// one.
+// Password returns the password that the client sent. It returns false for mechanisms other than
+// PLAIN and AMQPLAIN.
 func (s StartOK) Password() (string, bool) {
 	_, password, ok := s.login()
 	return password, ok

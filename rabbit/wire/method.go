@@ -2,10 +2,11 @@ package wire
 
 import "encoding/binary"
 
-// Method is a class and a method, as on the wire.
+// Method identifies an AMQP method. As on the wire, the class ID is in the upper 16 bits and the
+// method ID is in the lower 16 bits.
 type Method uint32
 
-// The methods that the sidecar acts on. All others are passed on as they are.
+// The AMQP methods that the sidecar acts on. All other methods are forwarded unchanged.
 const (
 	ConnectionStart     Method = 10<<16 | 10
 	ConnectionStartOK   Method = 10<<16 | 11
@@ -54,17 +55,17 @@ const (
 	TxRollback          Method = 90<<16 | 30
 )
 
-// OfConnection reports whether a method belongs to the class connection, and so
-// to channel 0.
+// OfConnection reports whether the method belongs to the connection class, whose methods are sent
+// on channel 0.
 func (m Method) OfConnection() bool { return m>>16 == 10 }
 
-// HasContent reports whether a header and a body follow a method.
+// HasContent reports whether the method is followed by a content header and a message body.
 func (m Method) HasContent() bool {
 	return m == BasicPublish || m == BasicReturn || m == BasicDeliver || m == BasicGetOK
 }
 
-// reader decodes arguments. After the first failure, bad stays set and all
-// reads return zero values.
+// reader decodes the arguments of an AMQP method. After the first failed read, bad remains set and
+// all further reads return zero values.
 type reader struct {
 	b   []byte
 	bad bool
@@ -117,28 +118,28 @@ func (r *reader) done(what string) error {
 	return nil
 }
 
-// AppendShort writes a short string, cut to 255 bytes.
+// AppendShort appends s as an AMQP short string, truncating it to 255 bytes.
 func AppendShort(dst []byte, s string) []byte {
 	s = s[:min(len(s), 255)]
 	dst = append(dst, byte(len(s)))
 	return append(dst, s...)
 }
 
-// method starts the payload of a method frame.
+// method returns the first four bytes of a method frame's payload: the class and method IDs.
 func method(m Method) []byte { return binary.BigEndian.AppendUint32(nil, uint32(m)) }
 
-// AppendMethod writes a method frame with its arguments.
+// AppendMethod appends a method frame with the given encoded arguments.
 func AppendMethod(dst []byte, channel uint16, m Method, args []byte) []byte {
 	return AppendFrame(dst, FrameMethod, channel, method(m), args)
 }
 
-// Publish is basic.publish.
+// Publish holds the arguments of basic.publish.
 type Publish struct {
 	Exchange, RoutingKey string
 	Mandatory, Immediate bool
 }
 
-// ParsePublish reads the payload of basic.publish.
+// ParsePublish parses the payload of a basic.publish frame.
 func ParsePublish(payload []byte) (Publish, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -155,14 +156,14 @@ func ParsePublish(payload []byte) (Publish, error) {
 	return p, nil
 }
 
-// Append writes basic.publish.
+// Append appends p to dst as a basic.publish frame.
 func (p Publish) Append(dst []byte, channel uint16) []byte {
 	args := AppendShort([]byte{0, 0}, p.Exchange)
 	args = AppendShort(args, p.RoutingKey)
 	return AppendMethod(dst, channel, BasicPublish, append(args, p.flags()))
 }
 
-// flags packs the two bits.
+// flags packs the Mandatory and Immediate bits into one byte.
 func (p Publish) flags() byte {
 	var b byte
 	if p.Mandatory {
@@ -174,14 +175,14 @@ func (p Publish) flags() byte {
 	return b
 }
 
-// Close is connection.close or channel.close.
+// Close holds the arguments of connection.close or channel.close.
 type Close struct {
 	Code   uint16
 	Text   string
 	Method Method
 }
 
-// ParseClose reads the payload of connection.close or channel.close.
+// ParseClose parses the payload of a connection.close or channel.close frame.
 func ParseClose(payload []byte) (Close, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -189,7 +190,7 @@ func ParseClose(payload []byte) (Close, error) {
 	return c, r.done("close")
 }
 
-// Append writes the method m, which is connection.close or channel.close.
+// Append appends c to dst as a frame of method m, which must be connection.close or channel.close.
 func (c Close) Append(dst []byte, channel uint16, m Method) []byte {
 	args := binary.BigEndian.AppendUint16(nil, c.Code)
 	args = AppendShort(args, c.Text)
@@ -197,14 +198,15 @@ func (c Close) Append(dst []byte, channel uint16, m Method) []byte {
 	return AppendMethod(dst, channel, m, args)
 }
 
-// Return is basic.return.
+// Return holds the arguments of basic.return.
 type Return struct {
 	Code                 uint16
 	Text                 string
 	Exchange, RoutingKey string
 }
 
-// Append writes basic.return; its content follows.
+// Append appends t to dst as a basic.return frame. The caller must append the returned message's
+// header and body after it.
 func (t Return) Append(dst []byte, channel uint16) []byte {
 	args := binary.BigEndian.AppendUint16(nil, t.Code)
 	args = AppendShort(args, t.Text)
@@ -213,8 +215,8 @@ func (t Return) Append(dst []byte, channel uint16) []byte {
 	return AppendMethod(dst, channel, BasicReturn, args)
 }
 
-// ParseAck reads the delivery tag and the flag multiple of basic.ack or
-// basic.nack.
+// ParseAck parses the delivery tag and the multiple flag from the payload of a basic.ack or
+// basic.nack frame.
 func ParseAck(payload []byte) (tag uint64, multiple bool, err error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -223,17 +225,17 @@ func ParseAck(payload []byte) (tag uint64, multiple bool, err error) {
 	return tag, multiple, r.done("basic.ack")
 }
 
-// AppendAck writes a single basic.ack.
+// AppendAck appends a basic.ack for a single delivery tag.
 func AppendAck(dst []byte, channel uint16, tag uint64) []byte {
 	return AppendMethod(dst, channel, BasicAck, append(binary.BigEndian.AppendUint64(nil, tag), 0))
 }
 
-// AppendNack writes a single basic.nack of a publish.
+// AppendNack appends a basic.nack that negatively confirms a single publish.
 func AppendNack(dst []byte, channel uint16, tag uint64) []byte {
 	return AppendMethod(dst, channel, BasicNack, append(binary.BigEndian.AppendUint64(nil, tag), 0))
 }
 
-// ParseOpen reads the virtual host out of connection.open.
+// ParseOpen returns the virtual host from the payload of a connection.open frame.
 func ParseOpen(payload []byte) (string, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -241,14 +243,14 @@ func ParseOpen(payload []byte) (string, error) {
 	return vhost, r.done("connection.open")
 }
 
-// Tune is connection.tune or connection.tune-ok.
+// Tune holds the arguments of connection.tune or connection.tune-ok.
 type Tune struct {
 	ChannelMax uint16
 	FrameMax   uint32
 	Heartbeat  uint16
 }
 
-// ParseTune reads the payload of connection.tune or connection.tune-ok.
+// ParseTune parses the payload of a connection.tune or connection.tune-ok frame.
 func ParseTune(payload []byte) (Tune, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -256,7 +258,8 @@ func ParseTune(payload []byte) (Tune, error) {
 	return t, r.done("connection.tune")
 }
 
-// Append writes the method m, which is connection.tune or connection.tune-ok.
+// Append appends t to dst as a frame of method m, which must be connection.tune or
+// connection.tune-ok.
 func (t Tune) Append(dst []byte, m Method) []byte {
 	args := binary.BigEndian.AppendUint16(nil, t.ChannelMax)
 	args = binary.BigEndian.AppendUint32(args, t.FrameMax)

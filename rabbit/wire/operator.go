@@ -6,9 +6,10 @@ import (
 	"math"
 )
 
-// This file has the methods that only the operator's commands for dead letters send or read.
+// This file contains the AMQP methods that are used only by the operator commands for dead-letter
+// queues.
 
-// The replies to the requests in this file.
+// The broker's replies to exchange.declare, exchange.delete and queue.bind.
 const (
 	ExchangeDeclareOK Method = 40<<16 | 11
 	ExchangeDeleteOK  Method = 40<<16 | 21
@@ -21,26 +22,27 @@ const (
 	queueBind       Method = 50<<16 | 20
 )
 
-// AppendFanoutExchange writes exchange.declare for a durable fanout exchange, which the broker
-// deletes together with its last binding.
+// AppendFanoutExchange appends an exchange.declare for a durable, auto-delete fanout exchange. The
+// broker deletes the exchange when its last binding is removed.
 func AppendFanoutExchange(dst []byte, channel uint16, name string) []byte {
 	const durable, autoDelete = 2, 4
 	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "fanout"), durable|autoDelete)
 	return AppendMethod(dst, channel, exchangeDeclare, appendLong(args, nil))
 }
 
-// AppendDeleteExchange writes exchange.delete.
+// AppendDeleteExchange appends an exchange.delete frame.
 func AppendDeleteExchange(dst []byte, channel uint16, name string) []byte {
 	return AppendMethod(dst, channel, exchangeDelete, append(AppendShort([]byte{0, 0}, name), 0))
 }
 
-// AppendBind writes queue.bind with an empty routing key.
+// AppendBind appends a queue.bind frame with an empty routing key.
 func AppendBind(dst []byte, channel uint16, queue, exchange string) []byte {
 	args := append(AppendShort(AppendShort(AppendShort([]byte{0, 0}, queue), exchange), ""), 0)
 	return AppendMethod(dst, channel, queueBind, appendLong(args, nil))
 }
 
-// AppendPriorityConsume is [AppendConsume] for a consumer with a priority. Zero is the default.
+// AppendPriorityConsume is like [AppendConsume], but sets the consumer's priority (x-priority).
+// Zero is the default priority.
 func AppendPriorityConsume(dst []byte, channel uint16, queue, tag string, priority int64) []byte {
 	var arguments []byte
 	if priority != 0 {
@@ -49,12 +51,14 @@ func AppendPriorityConsume(dst []byte, channel uint16, queue, tag string, priori
 	return AppendConsume(dst, channel, queue, tag, string(appendLong(nil, arguments)))
 }
 
-// AppendConfirmedCancel writes a basic.cancel that the broker answers with basic.cancel-ok.
+// AppendConfirmedCancel appends a basic.cancel without no-wait, so that the broker replies with
+// basic.cancel-ok.
 func AppendConfirmedCancel(dst []byte, channel uint16, tag string) []byte {
 	return AppendMethod(dst, channel, BasicCancel, append(AppendShort(nil, tag), 0))
 }
 
-// ParseQueueCounts reads the numbers of ready messages and of consumers from queue.declare-ok.
+// ParseQueueCounts returns the number of ready messages and the number of consumers from the
+// payload of a queue.declare-ok frame.
 func ParseQueueCounts(payload []byte) (ready, consumers int, err error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -63,7 +67,8 @@ func ParseQueueCounts(payload []byte) (ready, consumers int, err error) {
 	return ready, consumers, r.done("queue.declare-ok")
 }
 
-// ParseGetOK reads the delivery tag of basic.get-ok, and the number of messages that remain ready.
+// ParseGetOK returns the delivery tag and the number of ready messages left in the queue from the
+// payload of a basic.get-ok frame.
 func ParseGetOK(payload []byte) (tag uint64, remaining int, err error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -75,7 +80,7 @@ func ParseGetOK(payload []byte) (tag uint64, remaining int, err error) {
 	return tag, remaining, r.done("basic.get-ok")
 }
 
-// AppendTextsField writes a table entry with an array of long strings.
+// AppendTextsField appends a table entry whose value is an array of long strings.
 func AppendTextsField(dst []byte, key string, values []string) []byte {
 	var array []byte
 	for _, value := range values {
@@ -85,9 +90,9 @@ func AppendTextsField(dst []byte, key string, values []string) []byte {
 }
 
 // WithCapitalLongs returns a copy of the properties in which every header value of type 'l' that
-// needs more than 32 bits has the type 'L', at any depth. It returns nil if there is no such
-// value. Celery's client writes these numbers as 'L', and RabbitMQ changes the type to 'l' whenever
-// it encodes the headers again.
+// doesn't fit in 32 bits is changed to type 'L', at any nesting depth. It returns nil if there are
+// no such values. This restores Celery's encoding: its client writes large integers as 'L', and
+// RabbitMQ changes them to 'l' whenever it re-encodes the headers.
 func (p *Properties) WithCapitalLongs() *Properties {
 	changed := *p
 	changed.raw = bytes.Clone(p.raw)
@@ -98,7 +103,8 @@ func (p *Properties) WithCapitalLongs() *Properties {
 	return &changed
 }
 
-// capitalizeLongs changes the values of a validated table or array in place.
+// capitalizeLongs changes the type of integers that don't fit in 32 bits from 'l' to 'L', in place.
+// b must be a table or array that has already been validated.
 func capitalizeLongs(b []byte, isTable bool) {
 	for len(b) > 0 {
 		if isTable {
@@ -117,7 +123,8 @@ func capitalizeLongs(b []byte, isTable bool) {
 	}
 }
 
-// AppendOpenConfirming writes channel.open and confirm.select.
+// AppendOpenConfirming appends channel.open and confirm.select, which together open a channel in
+// confirm mode.
 func AppendOpenConfirming(dst []byte, channel uint16) []byte {
 	return AppendMethod(AppendMethod(dst, channel, ChannelOpen, []byte{0}), channel, ConfirmSelect, []byte{0})
 }

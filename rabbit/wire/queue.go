@@ -5,17 +5,22 @@ import (
 	"encoding/binary"
 )
 
-// QueueDeclareArgs are the arguments of queue.declare that say which queue it is.
+// QueueDeclareArgs holds the parts of a queue.declare that the sidecar needs: the queue's name and
+// what kind of queue it is.
 type QueueDeclareArgs struct {
 	Queue             string
 	Exclusive, NoWait bool
-	// Competing is set if the broker accepts the declaration only for a queue without a single active consumer.
+	// Competing is set if the declaration is non-passive and has no x-single-active-consumer
+	// argument. If the broker accepts such a declaration, the queue has ordinary competing
+	// consumers.
 	Competing bool
-	// Temporary is set if the broker deletes the queue once it is not in use.
+	// Temporary is set if the broker deletes the queue when it is no longer in use, because it is
+	// exclusive, auto-delete or has x-expires.
 	Temporary bool
 }
 
-// ParseQueueDeclare reads the payload of queue.declare. Its table is searched, and not parsed.
+// ParseQueueDeclare parses the payload of a queue.declare frame. It doesn't decode the arguments
+// table, but only searches the raw bytes for the argument names that it needs.
 func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -29,44 +34,44 @@ func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	return q, r.done("queue.declare")
 }
 
-// AppendExclusiveQueue writes queue.declare for an exclusive queue, which the
-// broker deletes when its connection closes.
+// AppendExclusiveQueue appends a queue.declare for an exclusive queue, which the broker deletes
+// when the connection closes.
 func AppendExclusiveQueue(dst []byte, channel uint16, name string) []byte {
 	const exclusive = 4
 	args := append(AppendShort([]byte{0, 0}, name), exclusive)
-	// A virtual host may have another default type, which cannot be exclusive.
+	// Ask for a classic queue explicitly, because the virtual host's default queue type may not
+	// support exclusive queues.
 	return AppendMethod(dst, channel, QueueDeclare, appendLong(args, AppendTextField(nil, "x-queue-type", "classic")))
 }
 
-// AppendDeleteQueue writes queue.delete with no-wait.
+// AppendDeleteQueue appends a queue.delete frame with no-wait set.
 func AppendDeleteQueue(dst []byte, channel uint16, name string) []byte {
 	const noWait = 4
 	return AppendMethod(dst, channel, QueueDelete, append(AppendShort([]byte{0, 0}, name), noWait))
 }
 
-// AppendIdleConsumer writes basic.consume with no-ack. The consumer tag is the name
-// of the queue.
+// AppendIdleConsumer appends a basic.consume with no-ack set, using the queue's name as the
+// consumer tag.
 func AppendIdleConsumer(dst []byte, channel uint16, queue string) []byte {
 	const noAck = 2
 	return AppendMethod(dst, channel, BasicConsume, append(AppendShort(AppendShort([]byte{0, 0}, queue), queue), noAck, 0, 0, 0, 0))
 }
 
-// AppendPassiveQueue writes a passive queue.declare, which only checks that the
-// queue exists.
+// AppendPassiveQueue appends a passive queue.declare, which only checks that the queue exists.
 func AppendPassiveQueue(dst []byte, channel uint16, name string) []byte {
 	const passive = 1
 	return AppendMethod(dst, channel, QueueDeclare, append(AppendShort([]byte{0, 0}, name), passive, 0, 0, 0, 0))
 }
 
-// Consume are the arguments of basic.consume.
+// Consume holds the arguments of basic.consume.
 type Consume struct {
 	Queue, Tag               string
 	NoAck, Exclusive, NoWait bool
-	// Arguments is the encoded table, including its length.
+	// Arguments is the encoded arguments table, including its length prefix.
 	Arguments string
 }
 
-// ParseConsume reads the payload of basic.consume.
+// ParseConsume parses the payload of a basic.consume frame.
 func ParseConsume(payload []byte) (Consume, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -77,29 +82,29 @@ func ParseConsume(payload []byte) (Consume, error) {
 	return c, r.done("basic.consume")
 }
 
-// AppendConsume writes basic.consume with manual acknowledgements and no-wait.
+// AppendConsume appends a basic.consume frame with manual acknowledgements and no-wait set.
 func AppendConsume(dst []byte, channel uint16, queue, tag, arguments string) []byte {
 	const noWait = 8
 	args := append(AppendShort(AppendShort([]byte{0, 0}, queue), tag), noWait)
 	return AppendMethod(dst, channel, BasicConsume, append(args, arguments...))
 }
 
-// AppendCancel writes basic.cancel with no-wait.
+// AppendCancel appends a basic.cancel frame with no-wait set.
 func AppendCancel(dst []byte, channel uint16, tag string) []byte {
 	const noWait = 1
 	return AppendMethod(dst, channel, BasicCancel, append(AppendShort(nil, tag), noWait))
 }
 
-// Qos is basic.qos.
+// Qos holds the arguments of basic.qos.
 type Qos struct {
 	// Messages is the prefetch count. Zero means no limit.
 	Messages uint16
-	// Global is set when all consumers of the channel share the prefetch. Otherwise each later consumer
-	// has it for itself.
+	// Global is set if all consumers on the channel share the prefetch count. Otherwise, the count
+	// applies separately to each consumer that is started afterward.
 	Global bool
 }
 
-// ParseQos reads the payload of basic.qos.
+// ParseQos parses the payload of a basic.qos frame.
 func ParseQos(payload []byte) (Qos, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -108,7 +113,7 @@ func ParseQos(payload []byte) (Qos, error) {
 	return q, r.done("basic.qos")
 }
 
-// Append writes basic.qos.
+// Append appends q to dst as a basic.qos frame.
 func (q Qos) Append(dst []byte, channel uint16) []byte {
 	var bits byte
 	if q.Global {
@@ -117,18 +122,18 @@ func (q Qos) Append(dst []byte, channel uint16) []byte {
 	return AppendMethod(dst, channel, BasicQos, append(binary.BigEndian.AppendUint16(make([]byte, 4), q.Messages), bits))
 }
 
-// AppendGet writes basic.get with manual acknowledgement.
+// AppendGet appends a basic.get frame with manual acknowledgement.
 func AppendGet(dst []byte, channel uint16, queue string) []byte {
 	return AppendMethod(dst, channel, BasicGet, append(AppendShort([]byte{0, 0}, queue), 0))
 }
 
-// Get are the arguments of basic.get.
+// Get holds the arguments of basic.get.
 type Get struct {
 	Queue string
 	NoAck bool
 }
 
-// ParseGet reads the payload of basic.get.
+// ParseGet parses the payload of a basic.get frame.
 func ParseGet(payload []byte) (Get, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -138,8 +143,8 @@ func ParseGet(payload []byte) (Get, error) {
 	return g, r.done("basic.get")
 }
 
-// ParseName reads the name that a method begins with: the queue of
-// queue.declare-ok, the consumer of basic.consume-ok, basic.cancel and
+// ParseName returns a method's first argument, which must be a short string. That is the queue name
+// for queue.declare-ok, and the consumer tag for basic.consume-ok, basic.cancel and
 // basic.cancel-ok.
 func ParseName(payload []byte) (string, error) {
 	r := &reader{b: payload}
@@ -148,7 +153,8 @@ func ParseName(payload []byte) (string, error) {
 	return name, r.done("method")
 }
 
-// Delivery is basic.deliver or basic.get-ok; the latter has no consumer.
+// Delivery holds the arguments of basic.deliver or basic.get-ok. Consumer is empty for
+// basic.get-ok.
 type Delivery struct {
 	Consumer             string
 	Tag                  uint64
@@ -156,7 +162,7 @@ type Delivery struct {
 	Exchange, RoutingKey string
 }
 
-// ParseDelivery reads the payload of basic.deliver or basic.get-ok.
+// ParseDelivery parses the payload of a basic.deliver or basic.get-ok frame.
 func ParseDelivery(m Method, payload []byte) (Delivery, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -170,8 +176,8 @@ func ParseDelivery(m Method, payload []byte) (Delivery, error) {
 	return d, r.done("delivery")
 }
 
-// AppendRetagged copies a delivery frame with a new delivery tag and, for
-// basic.deliver, a new consumer tag. [ParseDelivery] must have accepted the frame.
+// AppendRetagged appends a copy of a delivery frame with a new delivery tag and, for basic.deliver,
+// a new consumer tag. The frame must already have been validated by [ParseDelivery].
 func AppendRetagged(dst []byte, f Frame, consumer string, tag uint64) []byte {
 	r := &reader{b: f.Payload()}
 	head := method(Method(r.u32()))
@@ -183,7 +189,8 @@ func AppendRetagged(dst []byte, f Frame, consumer string, tag uint64) []byte {
 	return AppendFrame(dst, FrameMethod, f.Channel(), binary.BigEndian.AppendUint64(head, tag), r.b)
 }
 
-// SetRedelivered changes that flag in a frame that [ParseDelivery] has read.
+// SetRedelivered sets or clears the redelivered flag of a delivery frame in place. The frame must
+// already have been validated by [ParseDelivery].
 func SetRedelivered(f Frame, redelivered bool) {
 	r := &reader{b: f.Payload()}
 	r.u32()
@@ -197,13 +204,13 @@ func SetRedelivered(f Frame, redelivered bool) {
 	}
 }
 
-// Ack is basic.ack, basic.nack or basic.reject of a worker.
+// Ack holds the arguments of a worker's basic.ack, basic.nack or basic.reject.
 type Ack struct {
 	Tag               uint64
 	Multiple, Requeue bool
 }
 
-// ParseAcknowledgement reads the payload of basic.ack, basic.nack or basic.reject.
+// ParseAcknowledgement parses the payload of a basic.ack, basic.nack or basic.reject frame.
 func ParseAcknowledgement(m Method, payload []byte) (Ack, error) {
 	r := &reader{b: payload}
 	r.u32()
@@ -220,7 +227,8 @@ func ParseAcknowledgement(m Method, payload []byte) (Ack, error) {
 	return a, r.done("acknowledgement")
 }
 
-// Append writes the method m, which is basic.ack, basic.nack or basic.reject.
+// Append appends the acknowledgement to dst as a frame of method m, which must be basic.ack,
+// basic.nack or basic.reject.
 func (a Ack) Append(dst []byte, channel uint16, m Method) []byte {
 	var bits byte
 	switch {
@@ -233,7 +241,8 @@ func (a Ack) Append(dst []byte, channel uint16, m Method) []byte {
 	return AppendMethod(dst, channel, m, append(binary.BigEndian.AppendUint64(nil, a.Tag), bits))
 }
 
-// WithConsumerTag returns a basic.consume, consume-ok, cancel or cancel-ok with another consumer tag. The frame must be valid.
+// WithConsumerTag returns a copy of a basic.consume, consume-ok, cancel or cancel-ok frame with its
+// consumer tag replaced. The frame must be well-formed.
 func WithConsumerTag(f Frame, tag string) Frame {
 	p, at := f.Payload(), 4
 	if f.Method() == BasicConsume {
