@@ -13,26 +13,31 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// RequestTimeout bounds the time for one request to the broker and its reply.
+// RequestTimeout is the time limit for sending one request to the broker and receiving its reply.
 const RequestTimeout = 10 * time.Second
 
-// Client is a connection on which the sidecar itself asks the broker, one request at a time.
+// Client is a synchronous AMQP connection for the sidecar's own requests to the broker. It handles
+// one request at a time.
 type Client struct {
 	net.Conn
 	Reader *bufio.Reader
-	// FrameMax is the largest frame size that the client asks for, and after Login the agreed one.
+	// FrameMax is the maximum frame size that the client proposes. Login replaces it with the
+	// negotiated value.
 	FrameMax int
 }
 
-// errBlocked says that the broker is short of memory or disk.
+// errBlocked means that the broker has blocked the connection because it is low on memory or disk
+// space.
 var errBlocked = &fence.BlockedError{Reason: fence.BlockedByAlarm}
 
-// RefusedError says that the broker has closed a channel or the connection instead of replying.
+// RefusedError means that the broker responded to a request by closing the channel or the
+// connection.
 type RefusedError struct{ wire.Close }
 
 func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused: %d", e.Code) }
 
-// Login is the client's side of the handshake after the protocol header.
+// Login performs the client's side of the AMQP handshake, using the credentials and virtual host in
+// uri. The protocol header must already have been sent.
 func (c *Client) Login(uri amqp091.URI) error {
 	_ = c.SetDeadline(time.Now().Add(RequestTimeout))
 	if _, err := c.Expect(wire.ConnectionStart); err != nil {
@@ -40,7 +45,8 @@ func (c *Client) Login(uri amqp091.URI) error {
 	}
 	properties, _, err := wire.WithCapability(nil, "connection.blocked")
 	if err == nil {
-		// Without this capability, a wrong password gets three seconds of silence and no error.
+		// Without this capability, RabbitMQ responds to a wrong password with three seconds of
+		// silence and no error message.
 		properties, _, err = wire.WithCapability(properties, "authentication_failure_close")
 	}
 	if err != nil {
@@ -86,7 +92,8 @@ func (c *Client) OpenChannel(id uint16) error {
 	return err
 }
 
-// Next reads the next frame. It echoes heartbeats, and fails when the broker blocks the connection.
+// Next returns the next frame other than a heartbeat. It answers heartbeats itself, and returns an
+// error if the broker blocks the connection.
 func (c *Client) Next() (wire.Frame, error) {
 	for {
 		f, err := wire.ReadFrame(c.Reader, c.FrameMax+wire.Overhead)
@@ -106,7 +113,8 @@ func (c *Client) Next() (wire.Frame, error) {
 	}
 }
 
-// Expect reads the next method, which must be the given one.
+// Expect reads the next frame and checks that it is method m. If the broker closes the channel or
+// the connection instead, the error is a [*RefusedError].
 func (c *Client) Expect(m wire.Method) (wire.Frame, error) {
 	f, err := c.Next()
 	switch {
