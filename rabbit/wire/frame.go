@@ -39,10 +39,10 @@ func IsProtocolHeader(b []byte) bool {
 }
 
 // ErrSyntax is wrapped by every error that reports malformed AMQP data.
-var ErrSyntax = errors.New("malformed AMQP")
+var ErrSyntax = errors.New("malformed AMQP data")
 
 // ErrFrameTooLarge means that a frame exceeds the negotiated frame_max.
-var ErrFrameTooLarge = errors.New("frame is larger than frame_max")
+var ErrFrameTooLarge = errors.New("AMQP frame is larger than the negotiated frame_max")
 
 func syntaxError(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrSyntax, fmt.Sprintf(format, args...))
@@ -96,10 +96,10 @@ func ReadFrame(r *bufio.Reader, max int) (Frame, error) {
 		return nil, unexpectedEOF(err)
 	}
 	if f[len(f)-1] != frameEnd {
-		return nil, syntaxError("frame does not end with its end octet")
+		return nil, syntaxError("frame does not end with the frame-end octet 0xCE")
 	}
 	if f[0] == FrameMethod && size < 4 {
-		return nil, syntaxError("method frame is too short")
+		return nil, syntaxError("method frame is too short to contain a class ID and a method ID")
 	}
 	return f, nil
 }

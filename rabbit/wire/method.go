@@ -113,7 +113,7 @@ func (r *reader) long() []byte {
 // done returns an error if any read has failed.
 func (r *reader) done(what string) error {
 	if r.bad {
-		return syntaxError("%s is too short", what)
+		return syntaxError("%s is truncated", what)
 	}
 	return nil
 }
@@ -151,7 +151,7 @@ func ParsePublish(payload []byte) (Publish, error) {
 		return Publish{}, err
 	}
 	if len(r.b) != 0 {
-		return Publish{}, syntaxError("basic.publish is too long")
+		return Publish{}, syntaxError("unexpected data after the arguments of basic.publish")
 	}
 	return p, nil
 }
