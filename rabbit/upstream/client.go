@@ -34,7 +34,7 @@ var errBlocked = &fence.BlockedError{Reason: fence.BlockedByAlarm}
 // connection.
 type RefusedError struct{ wire.Close }
 
-func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused: %d", e.Code) }
+func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused the request with AMQP reply code %d", e.Code) }
 
 // Login performs the client's side of the AMQP handshake, using the credentials and virtual host in
 // uri. The protocol header must already have been sent.
@@ -129,5 +129,5 @@ func (c *Client) Expect(m wire.Method) (wire.Frame, error) {
 		}
 		return nil, &RefusedError{cl}
 	}
-	return nil, errors.New("the broker answered with something unexpected")
+	return nil, errors.New("the broker replied to the sidecar's request with an unexpected AMQP frame")
 }
