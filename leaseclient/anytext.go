@@ -7,17 +7,19 @@ import (
 	"unicode"
 )
 
-// The lengths of the two parts of a component from [ComponentOf]. Lock keys depend on both numbers, so they must never
-// change.
+// These constants set the lengths of the readable prefix and of the hash that [ComponentOf]
+// generates. Lock keys depend on both numbers, so they must never change.
 const (
 	readableBytes = 80
 	hashBytes     = 16
 )
 
-// ComponentOf maps any text to a canonical component of an identity. A text that is a valid component is only normalized:
-// it is trimmed, put into Unicode's form NFC and lower-cased, so "aBc" and "abc" are one component.
-// Any other text becomes its words, joined by '-', and 128 bits of the SHA-256 of its exact bytes. The empty text stays
-// empty.
+// ComponentOf converts arbitrary text, such as a URL, to a canonical component of an [Identity].
+//
+// Text that is already a valid component is only normalized: it is trimmed, converted to Unicode
+// NFC and lowercased, so "aBc" and "abc" give the same result. For any other text, the result is
+// its first words joined by '-', followed by 128 bits of the SHA-256 of its exact bytes. The empty
+// string is returned unchanged.
 func ComponentOf(text string) string {
 	if valid, err := normalizeComponent(text); err == nil || text == "" {
 		return valid
@@ -30,7 +32,8 @@ func ComponentOf(text string) string {
 	return hash
 }
 
-// readablePrefix returns the first words of a text, joined by '-'. A single dot between two words is kept, as in a host name.
+// readablePrefix returns the first words of text, joined by '-'. A single dot between two words is
+// preserved, so that host names remain readable.
 func readablePrefix(text string) string {
 	var b strings.Builder
 	gap := ""
@@ -52,8 +55,9 @@ func readablePrefix(text string) string {
 	return b.String()
 }
 
-// ExpandTarget parses a target as users write it in flags, settings and requests: "{any:TEXT}" becomes [ComponentOf] TEXT.
-// Every other value is returned unchanged. A valid component has no braces, so this form is unambiguous.
+// ExpandTarget parses a key that a user entered in a flag, setting or request. For a value of the
+// form "{any:TEXT}", it returns the result of [ComponentOf] for TEXT. Any other value is returned
+// unchanged. The form is unambiguous because a valid component can't contain braces.
 func ExpandTarget(target string) string {
 	text, opened := strings.CutPrefix(target, "{any:")
 	text, closed := strings.CutSuffix(text, "}")
@@ -63,8 +67,9 @@ func ExpandTarget(target string) string {
 	return ComponentOf(text)
 }
 
-// NormalizeTyped is [Identity.Normalize] for an identity that a user has written. Its target may have the form of
-// [ExpandTarget], and the error for an invalid target suggests that form.
+// NormalizeTyped is like [Identity.Normalize], but for an identity that a user entered. TargetID
+// may use the "{any:TEXT}" form (see [ExpandTarget]), and the error for an invalid TargetID
+// suggests that form.
 func (id Identity) NormalizeTyped() (Identity, error) {
 	id.TargetID = ExpandTarget(id.TargetID)
 	if _, err := normalizeComponent(id.TargetID); err != nil && id.TargetID != "" {

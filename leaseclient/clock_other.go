@@ -6,8 +6,8 @@ import "time"
 
 var processStart = time.Now()
 
-// SystemClock returns the portable clock. Whether it counts suspension depends
-// on the platform; only Linux is supported for production use.
+// SystemClock returns a [Clock] based on Go's monotonic clock. Whether it includes time spent
+// suspended depends on the platform. Only Linux is supported in production.
 func SystemClock() Clock { return portableClock{} }
 
 // portableClock measures the time since the start of the process.

@@ -5,176 +5,186 @@ import (
 	"time"
 )
 
-// Kind says which adapter can finish a commit.
+// Kind is the type of a commit's payload. It determines whether the CouchDB or the RabbitMQ adapter
+// can complete the commit.
 type Kind string
 
-// The kinds of effects a commit can have.
+// These are the types of payload that a commit can carry.
 const (
-	// KindDocument is one revision-conditioned document write.
+	// KindDocument is a write of one CouchDB document, conditional on the document's revision.
 	KindDocument Kind = "document"
-	// KindPublish is one message.
+	// KindPublish is a publish of one RabbitMQ message.
 	KindPublish Kind = "publish"
 )
 
-// Outcome says how a commit ended.
+// Outcome is the result of a commit, such as confirmed or refused.
 type Outcome string
 
-// The outcomes of a commit. OutcomeUnknown never ends an entry of the commit log. A
-// caller gets it while the real outcome is still open.
+// These are the possible outcomes of a commit. OutcomeUnknown is returned to callers only while the
+// final outcome is pending, and is never used to remove an entry from the commit log.
 const (
-	// OutcomeConfirmed: CouchDB or RabbitMQ has the effect.
+	// OutcomeConfirmed means that CouchDB stored the document or RabbitMQ confirmed the message.
 	OutcomeConfirmed Outcome = "confirmed"
-	// OutcomeRefused: CouchDB or RabbitMQ refused the effect, or a check before it
-	// did.
+	// OutcomeRefused means that the write was refused, either by CouchDB or RabbitMQ or by a check
+	// that ran before it was sent.
 	OutcomeRefused Outcome = "refused"
-	// OutcomeCancelled: the commit was withdrawn before its effect was sent.
+	// OutcomeCancelled means that the commit was withdrawn before its payload was sent to CouchDB
+	// or RabbitMQ.
 	OutcomeCancelled Outcome = "cancelled"
-	// OutcomeQuarantined: the effect cannot be delivered, and the commit was moved to
-	// the quarantine.
+	// OutcomeQuarantined means that the payload couldn't be delivered, so the commit was moved to
+	// quarantine for an operator to handle.
 	OutcomeQuarantined Outcome = "quarantined"
-	// OutcomeUnknown: the outcome is not known yet.
+	// OutcomeUnknown means that the outcome isn't known yet.
 	OutcomeUnknown Outcome = "unknown"
 )
 
-// Commit is one document write or one publish that the lease store is asked to
-// accept.
+// Commit is a single document write or message publish. The lease store must accept it before it is
+// sent to CouchDB or RabbitMQ.
 type Commit struct {
-	// ID is globally unique. A repeated Begin with the same ID finds the first
-	// commit, if Kind, Target and Effect are the same.
+	// ID is a globally unique idempotency key. Calling Begin again with the same ID returns the
+	// original commit, provided that Kind, Target and Effect are unchanged.
 	ID string
-	// Kind selects the adapter that can finish the commit.
+	// Kind says whether the commit is a document write or a message publish, which determines the
+	// adapter that can complete it.
 	Kind Kind
-	// Target names the database and document, or the exchange and routing key, in at
-	// most MaxTargetBytes. Operators read it, and a settler uses it to look for an
-	// effect that the log does not carry.
+	// Target is the commit's destination: the database and document ID, or the exchange and routing
+	// key. It is limited to MaxTargetBytes. It is shown to operators. If the payload isn't in the
+	// commit log, a process that settles the commit uses Target to check whether the write arrived.
 	Target string
-	// Effect is the data that any process needs to finish the commit, without the
-	// stamp. It is empty if it is too large for the log.
+	// Effect is the payload: the data that another process would need to complete the write,
+	// excluding the lease stamp. It is empty if the payload is too large for the commit log.
 	Effect []byte
-	// TraceID is the trace of the effect. If it is empty, the lease's trace applies.
-	// A repeated Begin may carry a different TraceID.
+	// TraceID is the trace ID to record with the write. If it is empty, the lease's trace ID is
+	// used. It may differ between retries of Begin.
 	TraceID string
-	// Traceparent is the worker's W3C trace header, for tracing. It is not sent to
-	// the store.
+	// Traceparent is the W3C traceparent header that the worker sent. It is used only for tracing,
+	// and isn't sent to the lease store.
 	Traceparent string
-	// Once means that the ID was generated for this commit, and that no other attempt
-	// has used it. The store may then keep all commits of a Begin in one record,
-	// which it finds only by the attempt.
+	// Once means that ID was freshly generated and that no other attempt has used it. This lets the
+	// lease store save all commits of a Begin call in a single record, which can then be looked up
+	// only by [BeginRequest].Attempt.
 	Once bool
 }
 
-// MaxTargetBytes bounds [Commit.Target].
+// MaxTargetBytes is the maximum length of [Commit.Target].
 const MaxTargetBytes = 4096
 
-// Entry is an accepted commit as the log keeps it.
+// Entry is an accepted commit as it is stored in the commit log.
 type Entry struct {
 	Commit
 	Identity Identity
 	LockKey  string
-	// Seq is the position in the lock's commit log. It only increases.
+	// Seq is the entry's sequence number in its lock's commit log. Sequence numbers only increase.
 	Seq         uint64
 	Token       uint64
 	LeaseID     string
 	ExecutionID string
 	TraceID     string
-	// Attempt is the [BeginRequest].Attempt that created the entry. It may be empty.
+	// Attempt is the [BeginRequest].Attempt of the request that created the entry. It may be empty.
 	Attempt string
-	// AcceptedAt is the linearization point. From NotAfter on, only a settler may
-	// send the effect. ExpiresAt is the lease's expiry at the time of acceptance.
+	// AcceptedAt is when the lease store accepted the commit, which is the commit's linearization
+	// point. NotAfter is the original writer's deadline for sending the payload; from then on, only
+	// a process that has claimed the commit for settlement may send it. ExpiresAt is the lease's
+	// expiry time as of AcceptedAt.
 	AcceptedAt StoreTime
 	NotAfter   StoreTime
 	ExpiresAt  StoreTime
 }
 
-// BeginRequest asks the store to accept commits of one lock, in order, all or
-// none.
+// BeginRequest asks the lease store to accept an ordered batch of commits for one lock. Either all
+// of the commits are accepted or none are.
 type BeginRequest struct {
 	Ref      Ref
 	Deadline time.Time
 	Commits  []Commit
-	// Attempt names this attempt of the caller. A repeated request with the same name
-	// finds the commits that it has accepted. A request with another name gets an
-	// [*InFlightError] while the commit is open. A withdrawal with this name never
-	// removes another attempt's entry for the same commit id.
+	// Attempt identifies the caller's attempt to make these commits. Retrying with the same value
+	// returns the commits that were already accepted. A request for the same commit with a
+	// different value fails with an [*InFlightError] until that commit has finished. Withdrawing a
+	// commit under this value never removes an entry that another attempt created for the same
+	// commit ID.
 	Attempt string
-	// Writer names the calling process. Attempt must then begin with this name and a
-	// colon. Begin returns an [*UnsettledError] until the open commits of other
-	// writers of the same lease are finished. It does the same for the writer's own
-	// commits if the server may have lost their outcomes. If Writer is empty, Begin
-	// waits only for the commits of earlier leases.
+	// Writer identifies the calling process. If it is set, Attempt must start with Writer followed
+	// by a colon, and Begin returns an [*UnsettledError] while other processes have unfinished
+	// commits under the same lease. Begin also returns that error for the caller's own commits if
+	// the server may have lost their outcomes. If Writer is empty, only unfinished commits of
+	// earlier leases block Begin.
 	Writer string
-	// Settled is the log position up to which a claim has found everything settled,
-	// or zero without a claim. See [UnsettledError].
+	// Settled is the sequence number up to which a Claim call found the commit log fully settled,
+	// or zero if the caller hasn't called Claim. See [UnsettledError].
 	Settled uint64
-	// After names the attempt of the writer's previous request, while that request
-	// has no reply yet. The store then accepts new commits only if the last log entry
-	// belongs to that attempt, so that requests cannot overtake each other. A refused
-	// caller retries once the previous request has its reply.
+	// After keeps pipelined requests in order. If the writer's previous request is still awaiting
+	// its reply, After is that request's Attempt. The lease store then accepts the new commits only
+	// if that attempt created the last entry in the commit log. If the store refuses them, the
+	// caller retries after the previous reply has arrived.
 	After string
-	// Endings are finished commits of the same lock, with their receipts. A store may
-	// remove them from the log in the step that accepts the new commits. See
-	// [Begun].Ended.
+	// Endings lists finished commits of the same lock, with their receipts. The lease store may
+	// remove them from the commit log in the same atomic step that accepts the new commits.
+	// [Begun].Ended reports whether it did.
 	Endings []Ending
 }
 
-// BegunCommit is the store's result for one commit of an accepted batch.
+// BegunCommit is the lease store's result for one commit in an accepted batch.
 type BegunCommit struct {
-	// Seq, AcceptedAt and NotAfter are those of the first acceptance.
+	// Seq, AcceptedAt and NotAfter are set when the commit is first accepted, and don't change if
+	// Begin is retried.
 	Seq        uint64
 	AcceptedAt StoreTime
 	NotAfter   StoreTime
 	ExpiresAt  StoreTime
-	// Repeated is set if this commit id had been accepted before.
+	// Repeated is true if a commit with this ID had already been accepted.
 	Repeated bool
-	// Prior is the outcome of the commit if it has already ended. Its effect must not
-	// be sent then.
+	// Prior is the commit's outcome if the commit has already finished. In that case, the caller
+	// must not send the payload.
 	Prior Outcome
-	// Receipt is to be passed back in [Ending].Receipt. It may be empty.
+	// Receipt is an opaque record of the accepted commit, which the caller passes back in
+	// [Ending].Receipt. It may be empty.
 	Receipt string
 }
 
-// Begun is an accepted batch.
+// Begun is the result of a successful [CommitLog].Begin call.
 type Begun struct {
 	Commits []BegunCommit
 	Now     StoreTime
-	// Sent is the boot time at which the request was sent.
+	// Sent is the local boot clock reading (see [Clock]) from when the request was sent.
 	Sent time.Duration
-	// Ended is set if [BeginRequest].Endings were removed from the log. Otherwise the
-	// caller passes them to [CommitLog].End.
+	// Ended is true if the commits in [BeginRequest].Endings were removed from the commit log. If
+	// it is false, the caller must remove them by calling [CommitLog].End.
 	Ended bool
 }
 
-// UnsettledError is returned by Begin while unfinished commits must be settled first:
-// those of an earlier lease of the same lock, and those described at
-// [BeginRequest].Writer.
+// UnsettledError is returned by Begin when the commit log contains unfinished commits that must be
+// settled (completed or refused) before new commits are accepted. These are commits made under an
+// earlier lease of the same lock, plus the cases described at [BeginRequest].Writer.
 type UnsettledError struct {
-	// Count is how many entries the log holds.
+	// Count is the number of entries in the commit log.
 	Count int
-	// UpTo is the position of the last entry. Once a claim has found the log settled
-	// up to there, the next request passes this position in [BeginRequest].Settled.
+	// UpTo is the sequence number of the last entry in the commit log. Once Claim reports that the
+	// log is settled up to this number, the caller retries Begin with the number in
+	// [BeginRequest].Settled.
 	UpTo uint64
-	// Wait is the time until any process may settle the oldest entry.
+	// Wait is the time remaining until other processes are allowed to settle the oldest entry.
 	Wait time.Duration
 }
 
 // Error implements error.
 func (e *UnsettledError) Error() string { return "earlier commits of this lock are not settled" }
 
-// InFlightError is returned by Begin while another attempt under the same lease has
-// an open commit with this id. Nothing of the batch was accepted. Only that attempt
-// or a settler may send the effect or end the commit.
+// InFlightError is returned by Begin when a different attempt under the same lease has an
+// unfinished commit with the same ID. No commit in the batch was accepted. Only the original
+// attempt, or a process that claims the commit for settlement, may send its payload or record its
+// outcome.
 type InFlightError struct {
-	// Wait is the time until only a settler may send the effect. It is zero if that
-	// time has passed.
+	// Wait is the time that the original attempt has left to send the payload, or zero if that time
+	// has passed. Afterward, only a process that claims the commit for settlement may send it.
 	Wait time.Duration
 }
 
 // Error implements error.
 func (e *InFlightError) Error() string { return "another attempt at this commit is in flight" }
 
-// LogFullError is returned by Begin when the lock's log is at its limit.
+// LogFullError is returned by Begin when the lock's commit log has reached its size limit.
 type LogFullError struct {
-	// Entries and Bytes are the size of the log.
+	// Entries and Bytes give the current size of the commit log.
 	Entries int
 	Bytes   int64
 }
@@ -182,12 +192,14 @@ type LogFullError struct {
 // Error implements error.
 func (e *LogFullError) Error() string { return "commit log of this lock is full" }
 
-// SettlingError is returned by an End without a claim, if a settler may be sending
-// the effects of the listed entries at this moment. These entries stay in the log,
-// because otherwise the next holder could write before their effects have arrived.
-// All other entries were removed. The caller repeats End until the settler has
-// finished or its claim has expired. A document that was handed to a settler stays in
-// the log until it is confirmed, or until a settler ends it.
+// SettlingError is returned by End when the caller holds no claim, and a settler (a process that
+// has claimed unfinished commits to complete them) may be sending the payloads of the commits in
+// IDs.
+//
+// Those commits remain in the commit log, because otherwise the next lease holder could write
+// before their payloads arrive. All other commits in the call were removed. The caller should retry
+// End until the settler has finished or its claim has expired. Once a document write has been
+// handed to a settler, it remains in the log until it is confirmed or a settler removes it.
 type SettlingError struct {
 	IDs []string
 }
@@ -195,159 +207,169 @@ type SettlingError struct {
 // Error implements error.
 func (e *SettlingError) Error() string { return "another settler is finishing these commits" }
 
-// Ending removes a commit from the log.
+// Ending reports a commit's outcome to the lease store, which then removes the commit from the
+// commit log.
 type Ending struct {
 	ID      string
 	Outcome Outcome
-	// Attempt, if set, ends the entry only if that attempt created it.
+	// Attempt, if set, makes the removal conditional: the entry is removed only if this attempt
+	// created it.
 	Attempt string
-	// Receipt, if set, comes from the [BegunCommit]. It makes the ending much cheaper
-	// for the store.
+	// Receipt is the optional [BegunCommit].Receipt of this commit. Passing it back makes the
+	// removal much cheaper for the lease store.
 	Receipt string
-	// Forget means that nobody will ask for the outcome, so the store need not record
-	// it. Set it only if the Begin was sent once and its reply has arrived: the
-	// outcome record is the only thing that stops a delayed copy of the Begin from
-	// being accepted.
+	// Forget tells the lease store that it needn't record the outcome, because no caller will ask
+	// for it. Set Forget only if the Begin request was sent exactly once and its reply was
+	// received. Otherwise a delayed duplicate of that request could be accepted, since only the
+	// recorded outcome prevents that.
 	Forget bool
 }
 
-// ClaimMode says which entries a settler may take.
+// ClaimMode selects which commit log entries a process may claim for settlement.
 type ClaimMode string
 
-// The claim modes. All of them take entries oldest first. Except in ClaimOwn, an
-// entry can be taken only after its NotAfter.
+// These are the claim modes. Every mode claims the oldest entries first. Except with ClaimOwn, an
+// entry can't be claimed until its NotAfter deadline has passed.
 const (
-	// ClaimBefore takes the entries of leases with a lower token. With
-	// [ClaimRequest].Writer it also takes those of other writers of the same lease. A
-	// writer uses it before its first new commit.
+	// ClaimBefore claims entries from leases with a lower fencing token than the caller's. If
+	// [ClaimRequest].Writer is set, it also claims entries that other processes made under the
+	// caller's lease. A process uses this mode before it makes its first commit.
 	ClaimBefore ClaimMode = "before"
-	// ClaimSweep takes entries whose lease has ended, and entries of an active lease
-	// that have been unfinished for a whole TTL. The sweeper uses it for locks that
-	// nobody acquires again.
+	// ClaimSweep claims entries whose lease is no longer active, and entries of an active lease
+	// that are overdue by a full TTL. The background sweeper uses this mode to settle locks that no
+	// one acquires again.
 	ClaimSweep ClaimMode = "sweep"
-	// ClaimOwn takes the named entries at once. Their own sidecar uses it after it
-	// has made sure that it will not send their effects.
+	// ClaimOwn claims the entries listed in [ClaimRequest].IDs immediately. The sidecar that
+	// created the entries uses this mode, after making sure that it won't send the original writes.
 	ClaimOwn ClaimMode = "own"
 )
 
-// ClaimRequest asks for entries to settle. Only one settler at a time has the claim
-// on a lock. A claim expires by itself.
+// ClaimRequest asks for the exclusive right to settle (complete or refuse) a lock's unfinished
+// commits. Only one process at a time can hold the claim on a lock, and the claim expires
+// automatically.
 type ClaimRequest struct {
 	LockKey string
 	Mode    ClaimMode
-	// Claimer names the settler. A request with the same name extends the claim.
+	// Claimer identifies the process that makes the claim. Another request with the same Claimer
+	// extends the claim.
 	Claimer string
-	// Token limits ClaimBefore to entries with lower tokens.
+	// Token is the caller's fencing token. ClaimBefore claims entries with lower tokens.
 	Token uint64
-	// Writer and UpTo extend ClaimBefore to those entries of Token's own lease that
-	// block new commits of this writer, up to the position UpTo. The caller takes
-	// UpTo from an [UnsettledError], or sends zero first and takes it from the reply.
-	// It keeps that position until the log is settled.
+	// Writer and UpTo make ClaimBefore also claim entries of the caller's own lease, if those
+	// entries block new commits by Writer and their sequence numbers are at most UpTo. The caller
+	// takes UpTo from an [UnsettledError], or first sends zero and takes it from the reply. It must
+	// then use the same UpTo until the commit log is settled.
 	Writer string
 	UpTo   uint64
-	// IDs names the entries of ClaimOwn, and Attempts the attempt that created each.
-	// If Attempts is empty, the store has to search for commits that were accepted
-	// together.
+	// IDs lists the commits to claim in ClaimOwn mode, and Attempts lists the attempt that created
+	// each of them. If Attempts is empty, the lease store has to search for commits that were
+	// accepted as a batch.
 	IDs      []string
 	Attempts []string
-	// MaxEntries and MaxBytes limit the reply. At least one entry is returned,
-	// whatever its size.
+	// MaxEntries and MaxBytes limit the size of the reply. The first entry is returned even if it
+	// exceeds MaxBytes.
 	MaxEntries int
 	MaxBytes   int64
 	Deadline   time.Time
 }
 
-// UnsettledCursor is a position in one shard's list of unsettled locks: the last lock
-// of a page. It stays valid when that lock leaves the list.
+// UnsettledCursor is a pagination cursor for [CommitLog.Unsettled]. It identifies the last lock on
+// the previous page, and remains valid even if that lock is removed from the list.
 type UnsettledCursor struct {
-	// Since is the time by which the list is sorted, in the store's format.
+	// Since is the timestamp by which the list is sorted, in the lease store's own format.
 	Since   string
 	LockKey string
 }
 
-// MaxUnsettled bounds a page of [CommitLog.Unsettled].
+// MaxUnsettled is the maximum page size of [CommitLog.Unsettled].
 const MaxUnsettled = 1000
 
-// Claimed is the result of a claim.
+// Claimed is the result of [CommitLog.Claim].
 type Claimed struct {
-	// Entries are to be settled in this order.
+	// Entries are the claimed commits, in the order in which they must be settled.
 	Entries []Entry
-	// Wait is set if no entry can be taken yet: the entries are too young, or another
-	// settler has the claim.
+	// Wait is how long to wait before retrying if no entry can be claimed yet, either because the
+	// entries are too recent or because another process holds the claim.
 	Wait time.Duration
-	// Settled says that nothing is left for this mode.
+	// Settled is true if no entries remain to be settled in the requested claim mode.
 	Settled bool
-	// UpTo is the position up to which ClaimBefore settles entries of the caller's
-	// own lease. It is zero if no such entry blocks the caller.
+	// UpTo is the highest sequence number that ClaimBefore settles among the entries of the
+	// caller's own lease. It is zero if no such entry blocks the caller.
 	UpTo uint64
-	// Ended has the outcomes of those IDs of ClaimOwn that have already left the log.
-	// It omits ids that the log never had.
+	// Ended maps the commit IDs of a ClaimOwn request to their outcomes, for commits that have
+	// already been removed from the commit log. IDs that were never in the log are omitted.
 	Ended map[string]Outcome
-	// Until is the boot time from which the claim may have expired. No effect may be
-	// sent under the claim after that.
+	// Until is the earliest local boot clock reading (see [Clock]) at which the claim may expire.
+	// The caller must not send any claimed payload after this time.
 	Until time.Duration
 	Now   StoreTime
-	// Tried is the position up to which earlier claims have handed documents to
-	// settlers. The requests of those settlers may still be in flight.
+	// Tried is the highest sequence number up to which document writes were handed out under
+	// earlier claims. CouchDB requests sent under those claims may still be in flight.
 	Tried uint64
 }
 
-// Logged is the commit log of one lock: its accepted commits that are not finished.
+// Logged describes the commit log of one lock, which contains the commits that were accepted but
+// haven't finished.
 type Logged struct {
 	LockKey  string
 	Identity Identity
-	// Entries are the oldest ones, without their effects, and Total is how many
-	// there are.
+	// Entries contains the oldest entries of the commit log, without their payloads. Total is the
+	// number of entries in the whole log.
 	Entries []Entry
 	Total   int
-	// Damage describes the corruption if the log could not be read.
+	// Damage describes the corruption if the commit log couldn't be read.
 	Damage string
 }
 
-// Bounds of [LogReader.Logged].
+// These constants limit how many locks, and how many entries per lock, [LogReader.Logged] returns.
 const (
 	MaxLoggedLocks   = 100
 	MaxLoggedEntries = 100
 )
 
-// MaxOpen bounds the entries of [LogReader.LoggedOf].
+// MaxOpen is the maximum number of entries that [LogReader.LoggedOf] returns.
 const MaxOpen = 10_000
 
-// LogReader shows commit logs to operators.
+// LogReader reads commit logs so that operators can inspect them.
 type LogReader interface {
-	// Logged lists the non-empty logs of one shard, the longest waiting first, and
-	// returns their total number. It lists at most [MaxLoggedLocks] logs, with
-	// [MaxLoggedEntries] entries each.
+	// Logged lists the non-empty commit logs of one shard, starting with the log that has waited
+	// longest, and returns the total number of such logs. It lists at most [MaxLoggedLocks] logs,
+	// with at most [MaxLoggedEntries] entries each.
 	Logged(ctx context.Context, shard int) (logs []Logged, total int, err error)
-	// LoggedOf reads the oldest [MaxOpen] entries of one lock's log. The result has
-	// no identity only if the store has never known the lock, because counters are
-	// kept for ever.
+	// LoggedOf returns up to [MaxOpen] of the oldest entries in one lock's commit log. The result's
+	// Identity is empty only if the lease store has no fencing token counter for the lock. The
+	// counter outlives the lock's leases.
 	LoggedOf(ctx context.Context, lockKey string) (Logged, error)
 	// Shards returns the number of shards.
 	Shards(ctx context.Context) (int, error)
 }
 
-// CommitLog is the store's half of the fence. As in [Store], each method is one
-// atomic step, uses the store's clock, and fails with an [*Error]. The error of Begin
-// may wrap an [*UnsettledError], an [*InFlightError] or a [*LogFullError].
+// CommitLog is the part of the lease store that fences writes: it accepts a write only while the
+// write's lease is active, and tracks the write until it finishes.
+//
+// As in [Store], each method is atomic, uses the lease store's clock, and returns errors of type
+// [*Error]. An error from Begin may wrap an [*UnsettledError], an [*InFlightError] or a
+// [*LogFullError].
 type CommitLog interface {
-	// Begin accepts commits while the lease is active at the store, and
-	// raises the high-water mark. It is idempotent by commit id.
+	// Begin accepts commits if their lease is still active in the lease store, and raises the
+	// lock's high-water mark (the highest fencing token that has committed). It is idempotent for
+	// each commit ID.
 	Begin(ctx context.Context, r BeginRequest) (*Begun, error)
-	// End removes entries from the log, and ignores unknown ids. If claimer is set,
-	// it must hold the claim, or End fails with [CodeLost]. If claimer is empty, the
-	// error may wrap a [*SettlingError].
+	// End removes finished commits from the commit log, ignoring unknown IDs. If claimer is set but
+	// doesn't hold the lock's claim, End fails with [CodeLost]. If claimer is empty, the error may
+	// wrap a [*SettlingError].
 	End(ctx context.Context, lockKey, claimer string, endings []Ending) error
-	// Claim hands out entries to settle.
+	// Claim gives the caller the exclusive right to settle a lock's unfinished commits, and returns
+	// those commits.
 	Claim(ctx context.Context, r ClaimRequest) (*Claimed, error)
-	// Unclaim gives a claim up early.
+	// Unclaim releases a claim before it expires.
 	Unclaim(ctx context.Context, lockKey, claimer string) error
-	// Unsettled lists the lock keys of one shard whose oldest entry is past its
-	// NotAfter, the longest waiting first. A page has at most limit and at most
-	// [MaxUnsettled] keys. The zero cursor asks for the first page, and next is zero
-	// after the last. Pages are not a snapshot: a lock that changes its position in
-	// between may be missed or listed twice.
+	// Unsettled lists the lock keys in one shard whose oldest commit log entry is past its NotAfter
+	// deadline, starting with the lock that has waited longest. A page contains at most limit keys,
+	// and never more than [MaxUnsettled]. Pass the zero cursor to get the first page; next is zero
+	// on the last page. Pagination isn't a snapshot, so a lock whose position changes between calls
+	// may be skipped or listed twice.
 	Unsettled(ctx context.Context, shard int, after UnsettledCursor, limit int) (keys []string, next UnsettledCursor, err error)
-	// Shards is how many shards the namespace has.
+	// Shards returns the number of shards in the namespace.
 	Shards(ctx context.Context) (int, error)
 }

@@ -1,5 +1,5 @@
 package leaseclient
 
-// ContractVersion is the version of CONTRACT.md that this code implements. It
-// changes whenever a promise changes.
+// ContractVersion is the version of CONTRACT.md that this code implements. It changes whenever a
+// guarantee in that document changes.
 const ContractVersion = "1.7"

@@ -1,25 +1,32 @@
-// Package leaseclient is the lease contract: who may work on a target, for how
-// long, and how that is known.
+// Package leaseclient defines the types and interfaces for leases. A lease gives one owner the
+// exclusive right to work on a key, such as an order or a URL, for a limited time. Field names call
+// the key a "target".
 //
 // # Contents
 //
-// The package has the [Identity] of mutually exclusive work and its lock key,
-// the lease record and its states, the table of results ([Codes]), and the
-// [Store] and [CommitLog] interfaces, which package valkeystore implements. The
-// [Keeper] renews a lease and reports its loss.
+// An [Identity] is a key together with six other components, such as the tenant. Each identity has
+// one lock, which has at most one active [Lease] at a time. A commit is a document write or a
+// message publish made under a lease.
+//
+// The [Store] interface manages leases, and the [CommitLog] interface accepts commits. Package
+// valkeystore implements both. A [Keeper] renews a lease in the background and reports when the
+// lease is lost. [Codes] lists all result codes.
 //
 // # Limits
 //
-// This package never authorizes a write. A [Keeper] only tells a worker to
-// stop, and the store decides atomically about every commit. The package knows
-// nothing of proxies. It never repeats an operation whose outcome is unknown:
-// it returns [CodeOutcomeUnknown], and the caller finds the outcome by sending
-// the same request id again.
+// Nothing in this package authorizes a write. A [Keeper] only tells a worker when to stop; the
+// lease store accepts or refuses each commit atomically. The package doesn't depend on the
+// sidecar's proxies.
+//
+// The package never retries an operation whose outcome is unknown. It returns [CodeOutcomeUnknown],
+// and the caller learns the outcome by resending the request with the same request ID.
 //
 // # Time
 //
-// There are three clocks and they are never mixed. The store's clock decides
-// about leases ([StoreTime]). The boot clock ([Clock]) measures locally, from
-// the moment a request was sent, and counts suspension. The wall clock is for
-// deadlines that a caller names, and for nothing else.
+// The package uses three clocks and never mixes them:
+//
+//   - The lease store's clock ([StoreTime]) decides when leases begin and expire.
+//   - The boot clock ([Clock]) measures a lease's remaining time locally, starting from when the
+//     request was sent. It keeps running while the machine is suspended.
+//   - The wall clock is used only for the deadlines that callers set.
 package leaseclient

@@ -5,100 +5,123 @@ import (
 	"time"
 )
 
-// Errors of a misconfigured store. An error with [CodeUnavailable] wraps them.
+// These errors indicate that the lease store is misconfigured or unhealthy. They are returned
+// wrapped in an [*Error] with the code [CodeUnavailable].
 var (
-	// ErrNotMade means that the namespace was never created, or that the server has lost it.
+	// ErrNotMade means that the namespace was never initialized, or that the server has lost its
+	// data.
 	ErrNotMade = errors.New("the namespace is not made")
-	// ErrUser means that the server refuses the user or its password, or that the user lacks a
-	// permission.
+	// ErrUser means that the server rejected the user name or password, or that the user lacks a
+	// required permission. Don't change the text: `fencerider doctor` looks for it in the status of
+	// running sidecars, which may be of another version.
 	ErrUser = errors.New("the lease store refuses the user, its password, or one of its commands")
-	// ErrVolatile means that the server may lose writes that it has acknowledged.
+	// ErrVolatile means that the server is configured in a way that can lose acknowledged writes.
 	ErrVolatile = errors.New("lease store may lose what it acknowledged")
-	// ErrNoWaitAOF says that the server cannot confirm that a lease is on its disk.
+	// ErrNoWaitAOF means that the WAITAOF command is unavailable, so the server can't confirm that
+	// a lease has been written to disk.
 	ErrNoWaitAOF = errors.New("the lease store has no command WAITAOF, or its user may not run it; Valkey 8.0 and later have it")
-	// ErrNoWait means that a server without an append-only file cannot confirm that its replicas have a lease, or hides its failovers.
+	// ErrNoWait means that a server without an append-only file can't be used safely: either it
+	// can't confirm that a lease has reached its replicas, or its INFO output doesn't reveal
+	// failovers.
 	ErrNoWait = errors.New("the lease store does not allow WAIT, or its INFO lacks run_id, master_replid or master_replid2")
-	// ErrNeedsUpgrade means that the namespace has a format that is not safe on a server without an append-only file.
+	// ErrNeedsUpgrade means that the namespace uses an older storage format, which isn't safe on a
+	// server without an append-only file.
 	ErrNeedsUpgrade = errors.New("FENCERIDER_VALKEY_DURABILITY=replicas needs a namespace of the latest format")
-	// ErrUnproved means that the server may have lost data, and the store has no registry to check that. Nothing is
-	// granted or accepted until a recovery.
+	// ErrUnproved means that the server may have lost data in a restart or failover, and that there
+	// is no registry to verify its fencing tokens against. No lease is granted and no write is
+	// accepted until an operator runs a recovery.
 	ErrUnproved = errors.New("the lease store has restarted or failed over, and the registry is off: " +
 		"no job starts and no write is accepted until you run `fencerider recover --reason restart`")
-	// ErrReplicas says that a primary has fewer replicas than acquisitions and writes need.
+	// ErrReplicas means that a primary has too few in-sync replicas to grant leases and accept
+	// writes.
 	ErrReplicas = errors.New("too few replicas are in sync with the primary")
-	// ErrNoRoom says that the server refuses writes since its memory is full or its disk fails.
+	// ErrNoRoom means that the server refuses writes because it is out of memory or can't write to
+	// disk.
 	ErrNoRoom = errors.New("the lease store refuses writes: its memory is full, or its disk fails")
-	// ErrStarIntelCluster says that locks are to be shared with StarIntel on a Valkey Cluster.
+	// ErrStarIntelCluster means that lock sharing with StarIntel is enabled on a Valkey Cluster,
+	// where it isn't supported.
 	ErrStarIntelCluster = errors.New("locks cannot be shared with StarIntel on a Valkey Cluster: " +
 		"its keys and those of this store lie in different slots, and no script reaches both")
-	// ErrStarIntelRights says that the store's user may not use StarIntel's keys.
+	// ErrStarIntelRights means that the lease store's user lacks permission to access StarIntel's
+	// Valkey keys.
 	ErrStarIntelRights = errors.New("locks cannot be shared with StarIntel: the lease store's user " +
 		"may not read and write StarIntel's keys; deploy/valkey/users-starintel.acl has one that may")
 )
 
-// Rights says whether the store's user has more permissions than it needs.
+// Rights indicates whether the lease store's user has more permissions than it needs.
 type Rights string
 
-// The values of [Rights].
+// These are the possible values of [Rights].
 const (
-	// RightsUnknown: the server did not say, or the user is barred from some commands and may still be able to empty the store.
+	// RightsUnknown means that the permissions couldn't be determined. Either the server didn't
+	// report them, or the user is denied some commands but may still be able to delete all data.
 	RightsUnknown Rights = ""
-	// RightsFew: the user may not empty the store, or has only listed commands. This is recommended.
+	// RightsFew means that the user can't delete all data, or is limited to an explicit list of
+	// commands. This is the recommended setup.
 	RightsFew Rights = "few"
-	// RightsAll: the user may run every command.
+	// RightsAll means that the user may run every command.
 	RightsAll Rights = "all"
 )
 
-// Replay says how much of its append-only file the server will load at its next start.
+// Replay indicates how much of its append-only file the server will load the next time it starts.
 type Replay string
 
-// The values of [Replay].
+// These are the possible values of [Replay].
 const (
-	// ReplayUnknown: the server did not say.
+	// ReplayUnknown means that the server didn't report enough to tell whether it will load its
+	// whole append-only file.
 	ReplayUnknown Replay = ""
-	// ReplayWhole: the server will load everything.
+	// ReplayWhole means that the server will load its whole append-only file.
 	ReplayWhole Replay = "whole"
-	// ReplayPartial: the server will drop the writes of scripts, because its user "default" has
-	// too few permissions. Leases, counters and accepted writes are lost then.
+	// ReplayPartial means that the server will skip writes made by scripts when it loads its
+	// append-only file, because its "default" user lacks permissions. A restart would lose leases,
+	// fencing token counters and accepted writes.
 	ReplayPartial Replay = "partial"
-	// ReplayHidden: the store's user may not ask. The ACL file of the first release forbids the
-	// question, and also loses the writes of scripts.
+	// ReplayHidden means that the lease store's user isn't allowed to check the permissions of the
+	// "default" user. This suggests that the server uses the ACL file from Fencerider's first
+	// release, which forbids the check and also causes writes made by scripts to be lost on
+	// restart.
 	ReplayHidden Replay = "hidden"
-	// ReplayNone: the server has no append-only file by the operator's choice, and relies on its replicas.
+	// ReplayNone means that the operator chose to run the server without an append-only file,
+	// relying on replicas for durability.
 	ReplayNone Replay = "none"
 )
 
-// ReplayRemedy is the advice for [ReplayPartial] and [ReplayHidden]. It follows the words
-// "before the server starts the next time".
+// ReplayRemedy tells an operator how to fix [ReplayPartial] and [ReplayHidden]. It is worded to
+// follow a phrase such as "before the server restarts,".
 const ReplayRemedy = "give the server the user list of deploy/valkey/users.acl, or run ACL SETUSER default off ~* &* +@all, " +
 	"ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof and ACL SAVE on each server"
 
-// StarIntelReplayRemedy is [ReplayRemedy] for a server on which StarIntel logs in as the user "default".
+// StarIntelReplayRemedy replaces [ReplayRemedy] on a server where StarIntel logs in as the
+// "default" user.
 const StarIntelReplayRemedy = "give the server the user list of deploy/valkey/users-starintel.acl, or run ACL SETUSER default ~* &* +@all, " +
 	"ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof and ACL SAVE on each server; " +
 	"where a container writes the list at its start, change it there"
 
-// Login says who can log in as the server's user "default", the only user that StarIntel can be.
+// Login indicates who can log in as the server's "default" user. It matters because StarIntel can't
+// log in as any other user.
 type Login string
 
-// The closed set of logins.
+// These are the possible values of [Login].
 const (
-	// LoginUnknown: the server did not say, or the store shares no locks with StarIntel.
+	// LoginUnknown means that the server didn't report how its "default" user is configured, or
+	// that lock sharing with StarIntel is off.
 	LoginUnknown Login = ""
-	// LoginOff: nobody can log in.
+	// LoginOff means that the "default" user is disabled.
 	LoginOff Login = "off"
-	// LoginPassword: the login needs a password.
+	// LoginPassword means that the "default" user requires a password.
 	LoginPassword Login = "password"
-	// LoginOpen: everybody can log in.
+	// LoginOpen means that anyone can log in as the "default" user without a password.
 	LoginOpen Login = "open"
 )
 
-// Examination describes the setup of a lease store, for an administrator.
+// Examination describes how a lease store server is configured, so that an administrator can check
+// the setup.
 type Examination struct {
 	// Server is the server's product name and version.
 	Server string
-	// Offset is how far the server's clock is ahead of this machine's. It is exact to half the
-	// round trip.
+	// Offset is how far the server's clock is ahead of this machine's clock. It is accurate to
+	// within half the round-trip time.
 	Offset       time.Duration
 	Rights       Rights
 	Replay       Replay
@@ -107,40 +130,47 @@ type Examination struct {
 	Replicas     Replicas
 }
 
-// Replicas counts the replicas of a primary. In a cluster it describes the primary with the fewest to spare.
+// Replicas gives the replica counts of a Valkey primary. In a cluster, it describes the primary
+// with the fewest spare replicas.
 type Replicas struct {
-	// Needed is how many replicas must be in sync for a lease or a write. It is zero if the server does not say.
+	// InSync is the number of replicas that are in sync. Needed is the number that must be in sync
+	// to grant a lease or accept a write, or zero if the server doesn't report it.
 	InSync, Needed int
-	// MayNeedMore is set if a primary demands replicas by its min-replicas-to-write, and does not say how many.
+	// MayNeedMore is true if a primary enforces min-replicas-to-write but doesn't report its value,
+	// so Needed may be too low.
 	MayNeedMore bool
-	// Partial is set if a node of a cluster has not answered.
+	// Partial is true if a cluster node didn't respond, so the counts may be incomplete.
 	Partial bool
 }
 
-// ConfigFile says whether the settings and users of a server outlive its restart.
+// ConfigFile indicates whether a server's settings and ACL users will survive a restart.
 type ConfigFile struct {
-	// Missing is set if the server was started without a configuration file.
+	// Missing is true if the server was started without a configuration file.
 	Missing bool
-	// RewriteFailed is set if CONFIG REWRITE was run since the start, and has never succeeded.
+	// RewriteFailed is true if CONFIG REWRITE has been run since the server started, but has never
+	// succeeded.
 	RewriteFailed bool
-	// Unsaved is set if settings or users were changed since the start, and cannot have been saved.
+	// Unsaved is true if settings or users were changed after the server started, and the changes
+	// can't have been saved to disk.
 	Unsaved bool
-	// Unverified is set if the file may lack settings: CONFIG SET has run since the start and CONFIG REWRITE has not, or a
-	// server does not say.
+	// Unverified is true if the configuration file may be missing settings. Either CONFIG SET has
+	// been run since the server started but CONFIG REWRITE hasn't, or a server doesn't report which
+	// commands were run.
 	Unverified bool
-	// NewUsers is set if ACL SETUSER has run since the start, and nobody has tried to save the users.
+	// NewUsers is true if ACL SETUSER has been run since the server started, and no attempt has
+	// been made to save the users.
 	NewUsers bool
 }
 
-// Memory says how full a server of the lease store is, in bytes.
+// Memory describes the memory usage of a lease store server, in bytes.
 type Memory struct {
-	// Limit is the server's maxmemory or, if Unbounded is set, the memory of its machine. It is
-	// zero if the server reports neither.
+	// Used is the memory in use. Limit is the server's maxmemory setting or, if Unbounded is true,
+	// the total memory of its machine. Limit is zero if the server reports neither.
 	Used, Limit int64
 	Unbounded   bool
 }
 
-// Share returns the used fraction of the limit, or zero if the limit is unknown.
+// Share returns the fraction of the memory limit that is in use, or zero if the limit is unknown.
 func (m Memory) Share() float64 {
 	if m.Limit <= 0 {
 		return 0

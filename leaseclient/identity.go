@@ -13,19 +13,20 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// LockKeyPrefix starts every lock key. Its last segment is the version of the
-// derivation; another derivation is another prefix.
+// LockKeyPrefix is the prefix of every lock key. Its last segment is the version of the key
+// derivation algorithm, so changing the algorithm requires a new prefix.
 const LockKeyPrefix = "starintel:target-lease:v1:"
 
-// DefaultComponent is the canonical value of an absent workflow name or
-// operation class. An omitted component is never left out of the tuple.
+// DefaultComponent is the value used for an empty workflow name or operation class, so that an
+// identity always has all seven components.
 const DefaultComponent = "default"
 
-// Identity is the canonical tuple that names mutually exclusive work. Two
-// workers exclude each other exactly when all seven components are equal.
+// Identity identifies a unit of work that only one worker may perform at a time. It consists of the
+// key (TargetID) and six components that scope the key. Two workers compete for the same lock if
+// and only if all seven components are equal.
 //
-// The zero value is not an identity. Values come from [Identity.Normalize];
-// everything that takes an Identity expects a canonical one.
+// The zero value is invalid. Functions that take an Identity expect it to be in canonical form, as
+// returned by [Identity.Normalize].
 type Identity struct {
 	TenantID        string `json:"tenant_id"`
 	ProgramID       string `json:"program_id"`
@@ -36,13 +37,14 @@ type Identity struct {
 	OperationClass  string `json:"operation_class"`
 }
 
-// component is one named part of an identity, in contract order.
+// component pairs one field of an [Identity] with its JSON name.
 type component struct {
 	name  string
 	value *string
 }
 
-// components lists the seven parts in the order that the lock key hashes them.
+// components returns the seven fields of id in the order in which they are hashed to form the lock
+// key.
 func (id *Identity) components() [7]component {
 	return [7]component{
 		{"tenant_id", &id.TenantID},
@@ -55,13 +57,12 @@ func (id *Identity) components() [7]component {
 	}
 }
 
-// Normalize returns the canonical form: every component trimmed, in NFC,
-// lower-cased rune by rune and within its limits. An absent workflow name or
-// operation class becomes [DefaultComponent]. The error is an [*InvalidError]
-// that names the first component at fault.
+// Normalize returns the canonical form of id. Each component is trimmed, converted to Unicode NFC,
+// lowercased rune by rune and validated. An empty workflow name or operation class is replaced with
+// [DefaultComponent]. On failure, the error is an [*InvalidError] for the first invalid component.
 //
-// Normalize is idempotent: a component whose canonical form would change when
-// normalized once more is refused.
+// Normalize is idempotent. To guarantee that, it refuses any component that a second normalization
+// would change.
 func (id Identity) Normalize() (Identity, error) {
 	if id.WorkflowName == "" {
 		id.WorkflowName = DefaultComponent
@@ -79,7 +80,7 @@ func (id Identity) Normalize() (Identity, error) {
 	return id, nil
 }
 
-// validate checks that the identity is already canonical.
+// validate returns an error unless id is valid and already in canonical form.
 func (id Identity) validate() error {
 	n, err := id.Normalize()
 	if err != nil {
@@ -91,12 +92,13 @@ func (id Identity) validate() error {
 	return nil
 }
 
-// maxRawComponent limits a component before normalization. The real limit
-// applies afterwards, because trimming and NFC can shorten a text.
+// maxRawComponent is the maximum length of an identity component before normalization.
+// MaxIdentifierBytes is enforced only after normalization, because trimming and NFC can shorten the
+// text.
 const maxRawComponent = 8 * MaxIdentifierBytes
 
-// normalizeComponent returns the canonical form of one component, or the reason
-// why it is invalid.
+// normalizeComponent returns the canonical form of one identity component, or an error that
+// explains why the component is invalid.
 func normalizeComponent(s string) (string, error) {
 	if len(s) > maxRawComponent {
 		return "", fmt.Errorf("longer than %d bytes", MaxIdentifierBytes)
@@ -132,11 +134,12 @@ func normalizeComponent(s string) (string, error) {
 	return s, nil
 }
 
-// Canonical returns the JSON array that the lock key hashes. The store also
-// keeps it beside the fencing counter, to detect a key that belongs to another
-// identity.
+// Canonical returns id as the JSON array that is hashed to form the lock key. The lease store also
+// saves this array with the lock's fencing token counter, so that it can detect a lock key that
+// belongs to a different identity.
 func (id Identity) Canonical() string {
-	// A job needs this text a dozen times, and most identities need no escaping.
+	// Try plain concatenation first. Each job calls this method about a dozen times, and most
+	// identities need no JSON escaping.
 	text := `["` + id.TenantID + `","` + id.ProgramID + `","` + id.TargetNamespace + `","` + id.TargetID + `","` +
 		id.ActorName + `","` + id.WorkflowName + `","` + id.OperationClass + `"]`
 	const quotes = 2 * 7
@@ -152,21 +155,22 @@ func (id Identity) Canonical() string {
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(parts); err != nil {
-		// Seven strings always encode; a failure here is memory corruption.
+		// Encoding seven strings can't fail unless memory is corrupted.
 		panic(fmt.Sprintf("encode identity: %v", err))
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-// LockKey derives the opaque key of a canonical identity. It never leaves the
-// sidecar except in stamps, which say which lock a write was accepted under.
+// LockKey returns the opaque name of the lock for id, which must be in canonical form. The sidecar
+// includes the lock key in the stamp that it adds to a write, to record which lock the write was
+// accepted under. The lease API reveals a lock key only to the holder of its lease.
 func (id Identity) LockKey() string {
 	sum := sha256.Sum256([]byte(id.Canonical()))
 	return LockKeyPrefix + base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// ParseCanonical parses the output of [Identity.Canonical]. It refuses any text
-// that is not exactly canonical.
+// ParseCanonical parses the output of [Identity.Canonical]. It returns an error for any text that
+// isn't exactly in canonical form.
 func ParseCanonical(s string) (Identity, error) {
 	var parts []string
 	if err := json.Unmarshal([]byte(s), &parts); err != nil {
@@ -189,8 +193,8 @@ func ParseCanonical(s string) (Identity, error) {
 	return id, nil
 }
 
-// ParseLockKey returns the digest of a lock key. The error says that the text
-// is not a lock key of this version.
+// ParseLockKey returns the SHA-256 digest that a lock key contains. It returns an error if key is
+// malformed or doesn't start with [LockKeyPrefix].
 func ParseLockKey(key string) ([sha256.Size]byte, error) {
 	var digest [sha256.Size]byte
 	enc, ok := strings.CutPrefix(key, LockKeyPrefix)

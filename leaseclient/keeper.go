@@ -9,60 +9,62 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Bounds of the keeper's times.
+// These constants control the timing of a [Keeper].
 const (
-	// minMargin is the least safety margin before the end of a lease.
+	// minMargin is the lower bound that [Margin] applies to the safety margin before a lease
+	// expires.
 	minMargin = 500 * time.Millisecond
-	// maxSleep caps every wait of the keeper. Go's timers stop while the machine is
-	// suspended, so the keeper checks the boot clock this often to notice an expiry
-	// after the machine resumes.
+	// maxSleep is how often the boot clock is polled while a [Keeper] waits. Go's timers stop while
+	// the machine is suspended, so polling is needed to notice promptly after a resume that a lease
+	// has expired.
 	maxSleep = 250 * time.Millisecond
-	// retryFirst and retryMax bound the pause after a failed renewal.
+	// retryFirst and retryMax are the initial and maximum backoff after a failed renewal.
 	retryFirst = 100 * time.Millisecond
 	retryMax   = 2 * time.Second
-	// maxGapSpread limits the random delay before a keeper renews because it may
-	// have missed a notice.
+	// maxGapSpread is the maximum jitter before the extra renewal that a [Keeper] makes when it may
+	// have missed a release or revocation notice.
 	maxGapSpread = time.Second
 )
 
-// Margin is the safety margin of a TTL: a tenth of it, at least half a second,
-// and never more than half of the TTL.
+// Margin returns the safety margin for a lease with the given TTL. If renewals are failing, a
+// [Keeper] reports the lease as lost this long before it expires. The margin is a tenth of the TTL
+// or half a second, whichever is longer, but never more than half of the TTL.
 func Margin(ttl time.Duration) time.Duration {
 	return min(max(ttl/10, minMargin), ttl/2)
 }
 
-// KeeperOptions configure a [Keeper].
+// KeeperOptions configures a [Keeper].
 type KeeperOptions struct {
-	// Store renews and releases.
+	// Store is the lease store used to renew and release the lease.
 	Store Store
-	// Clock must count suspension; nil means [SystemClock].
+	// Clock measures the lease's remaining time, and must keep running while the machine is
+	// suspended. It defaults to [SystemClock].
 	Clock Clock
-	// Acquired is the grant. It may be a replayed one: the expiry is then counted
-	// from the store's latest reply.
+	// Acquired is the result of acquiring the lease. It may be the replayed result of a retried
+	// request, in which case the remaining time is measured from the lease store's latest reply.
 	Acquired *Acquired
-	// Adopted means that another process owns the lease. The keeper then inspects
-	// the lease by its id, and neither renews nor releases it.
+	// Adopted means that another process owns the lease. Unless Renewable is set, the Keeper only
+	// polls the lease's state, and never renews or releases the lease.
 	Adopted bool
-	// Renewable means that StarIntel has granted the adopted lease, as in [Adopted].
-	// The keeper then renews it and may release it like its own.
+	// Renewable means that the adopted lease was granted by StarIntel (see [Adopted].Renewable).
+	// The Keeper then renews the lease and can release it, as if this process had acquired it.
 	Renewable bool
-	// Notices, if set, tell the keeper at once when its lease is revoked or
-	// released.
+	// Notices, if set, notifies the Keeper immediately when its lease is revoked or released.
 	Notices *Notices
-	// OnRenewed and OnFailed, when set, are told about every renewal. They are
-	// called from the keeper's own goroutine and must not block.
+	// OnRenewed and OnFailed are optional callbacks for successful and failed renewals. They are
+	// called synchronously during the renewal, and must not block.
 	OnRenewed func(l Lease)
 	OnFailed  func(l Lease, err error)
 	// OnAttempt, if set, is called after every automatic renewal, successful or not.
 	// It must not block.
 	OnAttempt func(a Attempt)
-	// OnLost, when set, is called once, in a goroutine of its own, when the lease is
-	// lost, for whatever reason.
+	// OnLost, if set, is called once, in its own goroutine, when the lease is lost for any reason.
 	OnLost func(k *Keeper)
 }
 
-// Keeper renews one lease and reports its loss once. It authorizes nothing: it only
-// advises a worker to stop, and the store decides about every commit.
+// Keeper renews a lease in the background, and reports exactly once when the lease is lost. The
+// report only tells the worker to stop. A Keeper never authorizes writes, because the lease store
+// checks the lease for every commit.
 //
 // Its methods are safe for concurrent use.
 type Keeper struct {
@@ -72,20 +74,20 @@ type Keeper struct {
 	lost chan struct{}
 	sub  *subscription
 
-	// renewals counts the renewals in flight.
+	// renewals tracks the goroutines of in-flight renewals.
 	renewals sync.WaitGroup
 
 	mu    sync.Mutex
 	lease Lease
-	// expiry is the boot time until which the lease is known to last.
+	// expiry is the local boot clock reading until which the lease is known to be valid.
 	expiry time.Duration
 	loss   Loss
 	isLost bool
 }
 
-// StartKeeper starts to renew a lease. The keeper stops when the lease is lost or
-// [Keeper.Stop] is called, and [Keeper.Wait] waits for that. When ctx ends, the
-// lease is lost with [LossShuttingDown].
+// StartKeeper starts renewing a lease in the background. The Keeper runs until the lease is lost or
+// [Keeper.Stop] is called; use [Keeper.Wait] to wait for it to exit. When ctx is done, the lease is
+// reported as lost with the reason [LossShuttingDown].
 func StartKeeper(ctx context.Context, o KeeperOptions) *Keeper {
 	if o.Clock == nil {
 		o.Clock = SystemClock()
@@ -96,39 +98,39 @@ func StartKeeper(ctx context.Context, o KeeperOptions) *Keeper {
 		lease:  o.Acquired.Lease,
 		expiry: localExpiry(o.Acquired.Lease.ExpiresAt, o.Acquired.Now, o.Acquired.Sent),
 	}
-	// Subscribe before anybody else can see the keeper, so that no notice is missed.
+	// Subscribe before returning the Keeper, so that it can't miss a release or revocation notice.
 	k.sub = o.Notices.subscribe(k.lease.LockKey)
 	go k.run(ctx)
 	return k
 }
 
-// localExpiry converts a lease's expiry to boot time, counting from the moment when the
-// request was sent. The store decided later than that, so the real expiry is never
-// earlier than the result.
+// localExpiry converts a lease's expiry time from the lease store's clock to the local boot clock.
+// It measures the remaining time from when the request was sent. The store processed the request
+// later than that, so the lease never expires earlier than the result.
 func localExpiry(expires, now StoreTime, sent time.Duration) time.Duration {
 	return sent + expires.Sub(now)
 }
 
-// Lost is closed when the lease is lost.
+// Lost returns a channel that is closed when the lease is lost.
 func (k *Keeper) Lost() <-chan struct{} { return k.lost }
 
-// Loss returns why the lease was lost. The reason is empty while the lease is held.
+// Loss returns why the lease was lost. Its Reason is empty while the lease is still held.
 func (k *Keeper) Loss() Loss {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.loss
 }
 
-// Lease returns the lease from the store's latest reply.
+// Lease returns the lease as of the lease store's most recent reply.
 func (k *Keeper) Lease() Lease {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lease
 }
 
-// Remaining is the time for which the lease certainly lasts, by the boot clock. It
-// is zero after a loss. Use it for display and for deadlines, never to authorize a
-// write.
+// Remaining returns the minimum time until the lease expires, measured by the local boot clock, or
+// zero if the lease has been lost. Use it for display and for setting deadlines, but never to
+// authorize a write.
 func (k *Keeper) Remaining() time.Duration {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -138,16 +140,16 @@ func (k *Keeper) Remaining() time.Duration {
 	return max(0, k.expiry-k.opts.Clock.Boot())
 }
 
-// Stop stops the keeper, and reports the lease as lost for the given reason. Only
-// the first reason is kept.
+// Stop stops renewing the lease and reports it as lost for the given reason. If the lease was
+// already lost, the original reason is preserved.
 func (k *Keeper) Stop(reason LossReason) { k.markLost(reason, nil) }
 
-// Wait returns when the keeper's goroutine has ended.
+// Wait blocks until the Keeper's goroutine has exited.
 func (k *Keeper) Wait() { <-k.done }
 
-// Release releases the lease. It reports the loss, with [LossReleased], before it
-// sends the request, because nobody may rely on the lease from then on. If this
-// owner no longer holds the lease, the result is an [*Error] with [CodeLost].
+// Release releases the lease. It reports the lease as lost, with the reason [LossReleased], before
+// it sends the request, because the lease can't be relied on once the request is in flight. If this
+// owner no longer holds the lease, Release returns an [*Error] with the code [CodeLost].
 func (k *Keeper) Release(ctx context.Context, call Call) (*Released, error) {
 	if k.isWatchOnly() {
 		return nil, errAcquirerOnly("release")
@@ -160,19 +162,20 @@ func (k *Keeper) Release(ctx context.Context, call Call) (*Released, error) {
 	})
 }
 
-// Adopted reports whether the lease is another process's.
+// Adopted reports whether the lease was acquired by another process.
 func (k *Keeper) Adopted() bool { return k.opts.Adopted }
 
-// isWatchOnly reports whether somebody else renews the lease.
+// isWatchOnly reports whether another process renews the lease, so that k only monitors it.
 func (k *Keeper) isWatchOnly() bool { return k.opts.Adopted && !k.opts.Renewable }
 
-// errAcquirerOnly returns the error for an operation that only the acquirer of a lease
-// may perform.
+// errAcquirerOnly returns the error for trying to renew or release a lease that another process
+// acquired.
 func errAcquirerOnly(op string) error {
 	return &Error{Code: CodeLost, Op: op, Detail: "an adopted lease is renewed and released by the process that acquired it"}
 }
 
-// markLost records the first reason and wakes everybody.
+// markLost marks the lease as lost, stops the renewals and notifies the waiters. Only the first
+// call has any effect.
 func (k *Keeper) markLost(reason LossReason, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -188,7 +191,7 @@ func (k *Keeper) markLost(reason LossReason, err error) {
 	}
 }
 
-// run renews until the lease is lost.
+// run is the Keeper's main loop. It renews the lease until the lease is lost.
 func (k *Keeper) run(ctx context.Context) {
 	defer close(k.done)
 	defer k.renewals.Wait()
@@ -219,8 +222,9 @@ func (k *Keeper) run(ctx context.Context) {
 			switch k.wait(ctx, sleep, l) {
 			case waitElapsed:
 			case waitGap:
-				// A notice may have been missed, so renew soon. The random delay
-				// keeps the keepers from all asking at once.
+				// A release or revocation notice may have been missed, so check the lease by
+				// renewing it soon. The jitter prevents all leases from being renewed at the same
+				// moment.
 				next = min(next, now+rand.N(min(maxGapSpread, l.TTL()/10)+1))
 			case waitStopped:
 				k.markLost(LossShuttingDown, ctx.Err())
@@ -231,8 +235,8 @@ func (k *Keeper) run(ctx context.Context) {
 		err := k.renewInGoroutine(ctx, l, end)
 		switch {
 		case ctx.Err() != nil:
-			// Return whatever the reply was. A stopped keeper does not extend its
-			// lease, so the next renewal would be due at once.
+			// Exit even if the renewal succeeded. A stopped Keeper no longer updates the lease's
+			// expiry, so it would otherwise renew again immediately, in a busy loop.
 			k.markLost(LossShuttingDown, ctx.Err())
 			return
 		case err == nil:
@@ -243,8 +247,8 @@ func (k *Keeper) run(ctx context.Context) {
 			k.markLost(LossRenewalRejected, err)
 			return
 		default:
-			// A failed renewal never ends the loop. The next renewal has a request id of its
-			// own: renewing twice does no harm.
+			// Retry after any other error, with backoff. The retry uses a new request ID, which is
+			// safe because renewing a lease twice is harmless.
 			lastErr = err
 			if k.opts.OnFailed != nil {
 				k.opts.OnFailed(l, err)
@@ -254,8 +258,8 @@ func (k *Keeper) run(ctx context.Context) {
 	}
 }
 
-// expiryReason distinguishes a lease that has reached its maximum lifetime from one
-// that was not renewed in time.
+// expiryReason returns why the lease expired: either it reached its maximum lifetime, or it wasn't
+// renewed in time.
 func (k *Keeper) expiryReason(l Lease) LossReason {
 	if l.ExpiresAt >= l.LastInstant() {
 		return LossMaxLifetime
@@ -263,20 +267,21 @@ func (k *Keeper) expiryReason(l Lease) LossReason {
 	return LossExpired
 }
 
-// snapshot returns the lease and its local end.
+// snapshot returns the lease and its expiry time on the local boot clock.
 func (k *Keeper) snapshot() (Lease, time.Duration) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.lease, k.expiry
 }
 
-// nextRenewal returns the boot time of the next renewal: when a third of the TTL has
-// passed, or up to a tenth sooner, so that sidecars which started together do not
-// renew together. A lease at its maximum lifetime is not renewed.
+// nextRenewal returns the local boot clock reading at which to renew the lease next. A lease is
+// renewed after a third of its TTL. Jitter shortens that interval by up to 10%, so that sidecars
+// that started together don't renew together. A lease that can't be extended because of its maximum
+// lifetime isn't renewed again.
 //
-// The time is rounded to one of forty ticks per third of the TTL, so that the leases
-// of one process renew in groups. Waking up is most of the cost of a renewal, and
-// the lease store syncs its log once for a whole group.
+// The result is rounded down to a multiple of 1/40 of the interval, so that a process renews its
+// leases in batches. Batching helps because waking the process is most of the cost of a renewal,
+// and because the lease store can sync its log to disk once per batch.
 func (k *Keeper) nextRenewal() time.Duration {
 	l, end := k.snapshot()
 	if l.ExpiresAt >= l.LastInstant() {
@@ -284,7 +289,8 @@ func (k *Keeper) nextRenewal() time.Duration {
 	}
 	third := l.TTL() / 3
 	if k.isWatchOnly() {
-		// The end of an adopted lease moves when its acquirer renews, not when the keeper inspects it.
+		// Polling an adopted lease doesn't extend it; only its owner's renewals do. Poll more often
+		// as the lease approaches its expiry.
 		now := k.opts.Clock.Boot()
 		left := (end - Margin(l.TTL()) - now) / 2
 		return now + min(third, max(left, retryFirst)) - rand.N(retryFirst/2)
@@ -293,7 +299,7 @@ func (k *Keeper) nextRenewal() time.Duration {
 	return (end - l.TTL() + third - rand.N(3*beat+1)).Truncate(beat)
 }
 
-// waitResult says why a wait of the keeper ended.
+// waitResult is the reason why a call to Keeper.wait returned.
 type waitResult int
 
 const (
@@ -302,8 +308,8 @@ const (
 	waitStopped
 )
 
-// wait sleeps until d has passed, ctx ends, or a notice arrives. A notice about this
-// lease marks it as lost.
+// wait blocks until d has elapsed, ctx is done or a notice arrives. If a notice says that l was
+// released or revoked, wait marks the lease as lost.
 func (k *Keeper) wait(ctx context.Context, d time.Duration, l Lease) waitResult {
 	t := time.NewTimer(max(d, time.Millisecond))
 	defer t.Stop()

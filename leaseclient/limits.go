@@ -2,48 +2,50 @@ package leaseclient
 
 import "time"
 
-// Limits of the contract, in UTF-8 bytes unless said otherwise.
+// These constants are the limits of the lease contract. Lengths are measured in UTF-8 bytes.
 const (
-	// MaxIdentifierBytes bounds every component of an identity and every
-	// identifier of a request.
+	// MaxIdentifierBytes is the maximum length of an identity component, and of any ID in a
+	// request.
 	MaxIdentifierBytes = 256
-	// MaxReasonBytes bounds an administrator's reason.
+	// MaxReasonBytes is the maximum length of the reason that an administrator gives for an action,
+	// such as revoking a lease.
 	MaxReasonBytes = 512
-	// MaxMetadataBytes bounds the serialized metadata object.
+	// MaxMetadataBytes is the maximum size of a lease's metadata when encoded as JSON.
 	MaxMetadataBytes = 4096
-	// MaxMetadataKeys bounds the fields of the metadata object.
+	// MaxMetadataKeys is the maximum number of top-level fields in a lease's metadata.
 	MaxMetadataKeys = 64
-	// MaxMetadataDepth bounds nesting inside the metadata object.
+	// MaxMetadataDepth is the maximum nesting depth of a lease's metadata.
 	MaxMetadataDepth = 4
-	// MaxToken is the highest fencing token. JavaScript in CouchDB must be
-	// able to compare it exactly, so it is 2^53 - 1.
+	// MaxToken is the highest possible fencing token. It is 2^53 - 1 so that JavaScript code in
+	// CouchDB can compare tokens without losing precision.
 	MaxToken = 1<<53 - 1
-	// EpochShift separates the token ranges of two epochs.
+	// EpochShift is the bit position of the epoch number in a fencing token. Each epoch is a range
+	// of 2^40 tokens, all higher than the tokens of earlier epochs.
 	EpochShift = 40
-	// MaxEpoch is the last epoch whose whole range lies below MaxToken.
+	// MaxEpoch is the highest epoch in which no fencing token exceeds MaxToken.
 	MaxEpoch = 1<<(53-EpochShift) - 1
 )
 
-// TimePolicy limits the lease times that a request may ask for. The store
-// counts in whole milliseconds, so fractions are dropped and a time below one
+// TimePolicy sets the defaults and limits for the TTL and maximum lifetime of leases. The lease
+// store works in whole milliseconds, so durations are truncated, and a duration under one
 // millisecond is invalid.
 type TimePolicy struct {
-	// MinTTL is exclusive: a TTL equal to it is refused.
+	// MinTTL is the exclusive lower bound for a requested TTL. A TTL equal to MinTTL is refused.
 	MinTTL time.Duration
-	// DefaultTTL applies when a request names none.
+	// DefaultTTL is used when a request doesn't specify a TTL.
 	DefaultTTL time.Duration
-	// MaxTTL is inclusive.
+	// MaxTTL is the longest TTL that a request may specify.
 	MaxTTL time.Duration
-	// DefaultMaxLifetime applies when a request names none.
+	// DefaultMaxLifetime is used when a request doesn't specify a maximum lifetime.
 	DefaultMaxLifetime time.Duration
-	// MaxLifetimeCeiling is the longest maximum lifetime a request may ask for.
+	// MaxLifetimeCeiling is the longest maximum lifetime that a request may specify.
 	MaxLifetimeCeiling time.Duration
-	// RetryWindow is how long after a lease's last possible instant a repeated
-	// request still finds its first result.
+	// RetryWindow is how long a request's result is retained beyond the end of the lease's maximum
+	// lifetime, so that a retry of the request returns the original result.
 	RetryWindow time.Duration
 }
 
-// DefaultTimePolicy returns the times that apply if none are configured.
+// DefaultTimePolicy returns the TTL and lifetime settings that apply unless others are configured.
 func DefaultTimePolicy() TimePolicy {
 	return TimePolicy{
 		MinTTL:             time.Second,
@@ -55,7 +57,8 @@ func DefaultTimePolicy() TimePolicy {
 	}
 }
 
-// Validate says which of the times contradict each other.
+// Validate returns an [*InvalidError] if a duration in p is out of range or inconsistent with
+// another duration.
 func (p TimePolicy) Validate() error {
 	switch {
 	case p.MinTTL < 0:
@@ -76,9 +79,9 @@ func (p TimePolicy) Validate() error {
 	return nil
 }
 
-// Effective returns the TTL and the maximum lifetime that apply to a request,
-// in whole milliseconds and at least one, or an [*InvalidError] when the request
-// is outside the policy. Zero means that the request named none.
+// Effective returns the TTL and maximum lifetime to use for a request, truncated to whole
+// milliseconds. A zero argument selects the default. Effective returns an [*InvalidError] if a
+// value is under one millisecond or outside the policy's limits.
 func (p TimePolicy) Effective(ttl, maxLifetime time.Duration) (time.Duration, time.Duration, error) {
 	if ttl == 0 {
 		ttl = p.DefaultTTL

@@ -1,36 +1,39 @@
 package leaseclient
 
-// LossReason says why a lease is not held any more.
+// LossReason is the reason why a lease is no longer held.
 type LossReason string
 
-// The reasons for a loss. A worker is told exactly one of them, once.
+// These are the reasons for losing a lease. A worker is notified once per lost lease, with exactly
+// one reason.
 const (
-	// LossExpired: the lease expired before it was renewed.
+	// LossExpired means that the lease expired before it was renewed.
 	LossExpired LossReason = "expired"
-	// LossRenewalRejected: the store replied that this owner no longer holds
-	// the lease.
+	// LossRenewalRejected means that the lease store refused a renewal because this owner no longer
+	// holds the lease.
 	LossRenewalRejected LossReason = "renewal_rejected"
-	// LossBackendUnavailable: no renewal was confirmed by the end of the lease
-	// less the safety margin.
+	// LossBackendUnavailable means that renewals kept failing until the lease was within its safety
+	// margin (see [Margin]) of expiring.
 	LossBackendUnavailable LossReason = "backend_unavailable"
-	// LossReleased: the worker, or the sidecar on its behalf, released the
-	// lease.
+	// LossReleased means that the worker released the lease, or that the sidecar released it on the
+	// worker's behalf.
 	LossReleased LossReason = "released"
-	// LossForceReleased and LossRevoked: an administrator took the lease away.
+	// LossForceReleased and LossRevoked mean that an administrator force-released or revoked the
+	// lease.
 	LossForceReleased LossReason = "force_released"
 	LossRevoked       LossReason = "revoked"
-	// LossMaxLifetime: the lease has reached its maximum lifetime.
+	// LossMaxLifetime means that the lease reached its maximum lifetime and couldn't be renewed any
+	// further.
 	LossMaxLifetime LossReason = "max_lifetime"
-	// LossWorkerGone: the connection that the lease was bound to has closed.
-	// LossWorkerSilent: the worker has missed its heartbeat. In both cases the
-	// lease is released.
+	// LossWorkerGone means that the lease was released because the worker connection that it was
+	// bound to closed. LossWorkerSilent means that the lease was released because the worker missed
+	// its heartbeat.
 	LossWorkerGone   LossReason = "worker_gone"
 	LossWorkerSilent LossReason = "worker_silent"
-	// LossShuttingDown: the sidecar is shutting down.
+	// LossShuttingDown means that the sidecar is shutting down.
 	LossShuttingDown LossReason = "shutting_down"
 )
 
-// LossReasons returns the closed set, in the order of the documentation.
+// LossReasons returns every [LossReason], in the same order as in the documentation.
 func LossReasons() []LossReason {
 	return []LossReason{
 		LossExpired, LossRenewalRejected, LossBackendUnavailable, LossReleased,
@@ -38,9 +41,9 @@ func LossReasons() []LossReason {
 	}
 }
 
-// Loss is the end of a lease as its keeper saw it.
+// Loss describes why a [Keeper] considers its lease lost.
 type Loss struct {
 	Reason LossReason
-	// Err is the last failure before the loss, for logs. It may be nil.
+	// Err is the last error that occurred before the lease was lost, for logging. It may be nil.
 	Err error
 }

@@ -10,16 +10,16 @@ import (
 	"unicode/utf8"
 )
 
-// secretKey matches field names that would hold a credential.
+// secretKey matches metadata field names that suggest a credential, such as "password".
 var secretKey = regexp.MustCompile(`(?i)(pass(word|wd|phrase)?$|secret|token$|api[_-]?key|authorization|credential|` +
 	`private[_-]?key|bearer|cookie|connection[_-]?string|dsn$)`)
 
 // databasePorts are the usual ports of SQL Server, Oracle, MySQL, PostgreSQL, RabbitMQ, CouchDB, Valkey and MongoDB.
 const databasePorts = "1433|1521|3306|5432|6432|5671|5672|5984|6984|6379|27017"
 
-// secretValue matches texts that are a credential by their form: bearer and basic
-// authorization, this project's API keys, private keys, signed tokens, keys of
-// widespread services, and URLs with a password.
+// secretValue matches strings that look like credentials: Bearer and Basic authorization values,
+// Fencerider API keys, private keys, JWTs, API keys of popular services, and URLs that contain a
+// password.
 var secretValue = regexp.MustCompile(strings.Join([]string{
 	`(?i:\b(bearer|basic)\s+[A-Za-z0-9._~+/-]{8,})`,
 	`\bstar_sk_v[0-9]+_`,
@@ -30,15 +30,16 @@ var secretValue = regexp.MustCompile(strings.Join([]string{
 	`\bxox[abprs]-[A-Za-z0-9-]{10,}`,
 	`\bsk-[A-Za-z0-9_-]{20,}`,
 	`[A-Za-z][A-Za-z0-9+.-]*://[^/\s:@]*:[^/\s@]+@`,
-	// Addresses of databases without a scheme: "user:password@tcp(host)/db", "user:password@/db", "user:password@host:5432/db".
-	// Only the port tells the last form from an address such as "sip:alice@pbx:5060/x".
+	// Match database addresses that have a password but no scheme: "user:password@tcp(host)/db",
+	// "user:password@/db" and "user:password@host:5432/db". The last form requires a well-known
+	// database port, to avoid matching addresses such as "sip:alice@pbx:5060/x".
 	`(^|[\s="'])[\w.-]*:[^\s/]\S*@((tcp[46]?|unix|cloudsql)\(|\([\w.-]+:[0-9]+\)/|/\w+($|\?)|[\w.-]+:(` + databasePorts + `)/)`,
-	// Connection strings of databases and queues that are no URLs: "Server=a;Password=b".
+	// Match key=value connection strings for databases and queues, such as "Server=a;Password=b".
 	`(?i:\b(password|passwd|pwd|(account|access|shared|sas)_?(access_?)?key|client_?secret|secret)\s*=\s*[^\s;]+)`,
 }, "|"))
 
-// EncodeMetadata validates metadata and returns its JSON with sorted fields. The error is an [*InvalidError] on the
-// field "metadata".
+// EncodeMetadata validates a lease's metadata and encodes it as JSON with sorted keys. On failure,
+// the error is an [*InvalidError] for the field "metadata".
 func EncodeMetadata(m map[string]any) (string, error) {
 	if len(m) == 0 {
 		return "{}", nil
@@ -62,7 +63,8 @@ func EncodeMetadata(m map[string]any) (string, error) {
 	return s, nil
 }
 
-// checkMetadata walks a metadata value, and returns the reason why it is invalid, or "".
+// checkMetadata recursively validates a metadata value. It returns the reason why the value is
+// invalid, or "" if the value is valid.
 func checkMetadata(v any, depth int) string {
 	switch v.(type) {
 	case map[string]any, []any:

@@ -7,24 +7,23 @@ import (
 	"time"
 )
 
-// maxQueued bounds the notices that wait for one subscriber. If a lock changes
-// hands faster than the subscriber reads, the queue is replaced by one [Notice]
-// with Gap.
+// maxQueued is the maximum number of unread notices per subscriber. On overflow, the queue is
+// replaced by a single [Notice] with Gap set, which tells the subscriber that it missed notices.
 const maxQueued = 16
 
-// Notices distributes the notices of a [Watcher] to those who wait for a lock,
-// so that one subscription at the store serves all leases. The zero value is
-// ready to use, but delivers nothing until Run is called. It is safe for
+// Notices fans out the release and revocation notices from a [Watcher] to the goroutines that are
+// interested in each lock, so that a single lease store subscription serves all leases. The zero
+// value is ready to use, but delivers no notices until Run is called. Notices is safe for
 // concurrent use.
 type Notices struct {
 	mu   sync.Mutex
 	subs map[string]map[*subscription]bool
-	// watchingClock is set while WatchClock runs.
+	// watchingClock is true while WatchClock is running.
 	watchingClock atomic.Bool
 }
 
-// subscription is one waiter. Its channel is never closed, and holds a value
-// while notices are queued.
+// subscription queues the notices about one lock for one subscriber. The ready channel holds a
+// value while there are unread notices, and is never closed.
 type subscription struct {
 	lockKey string
 	ready   chan struct{}
@@ -33,12 +32,12 @@ type subscription struct {
 	queued []Notice
 }
 
-// Run distributes the notices of w until ctx ends.
+// Run receives notices from w and distributes them to subscribers until ctx is done.
 func (h *Notices) Run(ctx context.Context, w Watcher) error { return w.Watch(ctx, h.publish) }
 
-// WatchClock wakes every keeper when the clock jumps ahead of Go's timers, as it
-// does after a suspend. It runs until ctx ends. Meanwhile keepers do not poll
-// the clock themselves, which with thousands of leases would cost more than all
+// WatchClock wakes every [Keeper] when clock jumps ahead of Go's timers, which happens when the
+// machine resumes from suspend. It runs until ctx is done. While it is running, Keepers don't poll
+// the clock individually. With thousands of leases, that polling would cost more than all of the
 // renewals.
 func (h *Notices) WatchClock(ctx context.Context, clock Clock) {
 	h.watchingClock.Store(true)
@@ -63,7 +62,7 @@ func (h *Notices) WatchClock(ctx context.Context, clock Clock) {
 // clockWatched reports whether WatchClock is running.
 func (h *Notices) clockWatched() bool { return h != nil && h.watchingClock.Load() }
 
-// wake wakes every subscriber without a notice.
+// wake wakes every subscriber without sending it a notice.
 func (h *Notices) wake() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -77,8 +76,8 @@ func (h *Notices) wake() {
 	}
 }
 
-// publish delivers a notice to the subscribers of its lock, and a gap to all
-// subscribers.
+// publish delivers n to the subscribers of its lock. If n.Gap is set, meaning that notices may have
+// been missed, publish delivers n to all subscribers.
 func (h *Notices) publish(n Notice) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -95,7 +94,7 @@ func (h *Notices) publish(n Notice) {
 	}
 }
 
-// put queues a notice and wakes the waiter.
+// put queues a notice and wakes the subscriber.
 func (s *subscription) put(n Notice) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,7 +109,7 @@ func (s *subscription) put(n Notice) {
 	}
 }
 
-// take returns the notices that have come, and empties the queue.
+// take removes and returns all queued notices.
 func (s *subscription) take() []Notice {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -119,8 +118,8 @@ func (s *subscription) take() []Notice {
 	return out
 }
 
-// subscribe starts to collect the notices of a lock. With a nil receiver, the
-// subscription never gets a notice.
+// subscribe returns a subscription to the notices about a lock. If h is nil, the subscription is
+// valid but never receives a notice.
 func (h *Notices) subscribe(lockKey string) *subscription {
 	s := &subscription{lockKey: lockKey, ready: make(chan struct{}, 1)}
 	if h == nil {

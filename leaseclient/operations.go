@@ -6,29 +6,31 @@ import (
 	"time"
 )
 
-// Adopted is a lease that came in a dispatch envelope, as the store holds it.
+// Adopted is the result of [Adopter.Adopt]. It contains the lease store's current record of a lease
+// that another process acquired and passed along with a job.
 type Adopted struct {
 	Lease Lease
 	Now   StoreTime
-	// Sent is the boot time at which the request left, as in [Acquired].
+	// Sent is the local boot clock reading (see [Clock]) from when the request was sent.
 	Sent time.Duration
-	// Renewable means that StarIntel has granted the lease. StarIntel does not
-	// know the adopter's store, so the adopter renews the lease and may release
-	// it.
+	// Renewable is true if the lease was granted by StarIntel, an external service that can share
+	// locks with Fencerider. StarIntel is unaware of the adopting process's lease store, so that
+	// process must renew the lease itself, and may release it.
 	Renewable bool
-	// Predecessor is the id of the lease before this one, as in [Acquired].
+	// Predecessor is the ID of the lock's previous lease. See [Acquired].Predecessor.
 	Predecessor string
 }
 
-// AdoptRequest presents a lease that another process acquired and passed on in
-// a dispatch envelope. The adopter may commit under the lease, but only the
-// acquirer renews or releases it.
+// AdoptRequest asks to use a lease that another process acquired and passed along in a job's
+// dispatch envelope. The caller may then commit under the lease, but only the process that acquired
+// the lease renews or releases it.
 //
-// A store that shares its locks with StarIntel also takes leases that StarIntel has granted.
-// Such a lease has one adopter, which renews it; every other store gets [CodeConflict].
+// If the lease store shares its locks with StarIntel, leases granted by StarIntel can be adopted
+// too. Only one client can adopt such a lease, and that client must renew it. Requests from other
+// clients fail with [CodeConflict].
 type AdoptRequest struct {
-	// LockKey, LeaseID, Token, ExecutionID and TraceID must be those of the
-	// record; ExpiresAt must not be later than the record says.
+	// LockKey, LeaseID, Token, ExecutionID and TraceID must match the stored lease record.
+	// ExpiresAt must not be later than the stored expiry time.
 	LockKey     string
 	LeaseID     string
 	Token       uint64
@@ -36,30 +38,31 @@ type AdoptRequest struct {
 	ExecutionID string
 	TraceID     string
 	Deadline    time.Time
-	// Identity replaces LockKey in StarIntel's envelopes. ExpiresAt,
-	// ExecutionID and TraceID are optional then.
+	// Identity is set instead of LockKey for a lease that StarIntel granted. In that case,
+	// ExpiresAt, ExecutionID and TraceID are optional.
 	Identity Identity
-	// Borrow asks for a lease of StarIntel without becoming its adopter. The caller
-	// may commit under the lease, and must neither renew nor release it.
+	// Borrow asks to use a lease that StarIntel granted without taking over responsibility for it.
+	// The caller may commit under the lease, but must not renew or release it.
 	Borrow bool
 }
 
-// ErrUnadoptable is wrapped by the [CodeLost] error for a lease that is active
-// in StarIntel but cannot be adopted. An acquisition can replace that lease;
-// see [AcquireRequest].
+// ErrUnadoptable means that a lease is still active in StarIntel but can't be adopted. It is
+// wrapped in an error with the code [CodeLost]. The caller can acquire a new lease in its place by
+// setting [AcquireRequest].Replaces.
 var ErrUnadoptable = errors.New("the lease of StarIntel cannot be adopted")
 
-// Adopter verifies leases of dispatch envelopes.
+// Adopter verifies leases that other processes acquired and passed along with a job.
 type Adopter interface {
-	// Adopt returns the active record. It fails with [CodeLost] if the envelope
-	// differs from the record, or if the lease has ended.
+	// Adopt returns the stored record of the lease described by r. It fails with [CodeLost] if r
+	// doesn't match the record, or if the lease is no longer active.
 	Adopt(ctx context.Context, r AdoptRequest) (*Adopted, error)
 }
 
-// ListBy names the trusted filter of a listing.
+// ListBy selects how a [ListRequest] filters leases.
 type ListBy string
 
-// The filters. Every one is within one tenant and one program.
+// These are the available filters: by owner, by key and by program. Every filter is restricted to
+// one tenant and one program.
 const (
 	ListByOwner   ListBy = "owner"
 	ListByTarget  ListBy = "target"
@@ -69,40 +72,39 @@ const (
 // ListRequest asks for one page of active leases.
 type ListRequest struct {
 	By ListBy
-	// TenantID and ProgramID are always set.
+	// TenantID and ProgramID are required for every filter.
 	TenantID, ProgramID string
-	// PrincipalID is set for [ListByOwner].
+	// PrincipalID is the lease owner to filter by. It is required for [ListByOwner].
 	PrincipalID string
-	// TargetNamespace and TargetID are set for [ListByTarget].
+	// TargetNamespace and TargetID identify the key to filter by. They are required for
+	// [ListByTarget].
 	TargetNamespace, TargetID string
-	// Cursor is [Listed.Next] of the previous page, or empty. It is opaque, and
-	// the API layer authenticates it. A store refuses a cursor that it cannot
-	// have issued with [CodeInvalid].
+	// Cursor is [Listed.Next] from the previous page, or empty for the first page. It is opaque,
+	// and authenticating it is the API layer's job. The lease store refuses a malformed cursor with
+	// [CodeInvalid].
 	Cursor string
-	// Limit is the size of the page: zero means [DefaultPage], more than
-	// [MaxPage] is refused.
+	// Limit is the page size. Zero means [DefaultPage], and a value above [MaxPage] is refused.
 	Limit    int
 	Deadline time.Time
 }
 
-// Bounds of a page.
+// These are the default and maximum page sizes for listing leases.
 const (
 	DefaultPage = 100
 	MaxPage     = 500
 )
 
-// Listed is one page of leases in a stable order. Every row was validated
-// against its record. Ended and corrupt leases are left out.
+// Listed is one page of active leases, in a stable order. Each lease was checked against its stored
+// record, so inactive and corrupt leases are omitted.
 type Listed struct {
 	Leases []Lease
-	// Next continues the listing; it is empty on the last page. A page may be
-	// short, even empty, and still have a next one.
+	// Next is the cursor for the next page, or empty on the last page. A short or empty page isn't
+	// necessarily the last page.
 	Next string
 	Now  StoreTime
 }
 
-// HistoryRequest asks for one page of the terminal records of an identity,
-// newest first.
+// HistoryRequest asks for one page of an identity's past leases, newest first.
 type HistoryRequest struct {
 	Identity Identity
 	Cursor   string
@@ -110,69 +112,75 @@ type HistoryRequest struct {
 	Deadline time.Time
 }
 
-// Ended is a terminal record.
+// Ended describes a past lease, which expired, was released or was revoked.
 type Ended struct {
 	Lease Lease
-	// EndedAt is the store time at which the lease ended or expired.
+	// EndedAt is when the lease expired, was released or was revoked, according to the lease
+	// store's clock.
 	EndedAt StoreTime
-	// Reason and Incident are set if an administrator ended the lease.
+	// Reason and Incident are set if an administrator revoked or force-released the lease.
 	Reason, Incident string
-	// EndedBy is the principal that ended the lease. It is empty for an expired
-	// lease.
+	// EndedBy is the ID of the principal that released or revoked the lease. It is empty if the
+	// lease expired.
 	EndedBy string
 }
 
-// HistoryPage is one page of terminal records.
+// HistoryPage is one page of an identity's past leases.
 type HistoryPage struct {
 	Entries []Ended
 	Next    string
 	Now     StoreTime
 }
 
-// Reader lists active and past leases. It changes nothing.
+// Reader lists active and past leases without modifying them.
 type Reader interface {
 	List(ctx context.Context, r ListRequest) (*Listed, error)
 	History(ctx context.Context, r HistoryRequest) (*HistoryPage, error)
 }
 
-// InvalidateRequest takes a lease away from its holder. The caller must have
-// authorized the request. The store compares the lease id and the token with
-// the record, so a later lease is never ended by mistake.
+// InvalidateRequest asks to revoke or force-release a lease. The caller is responsible for
+// authorizing the request. The lease store checks the lease ID and fencing token against the
+// current lease, so the request can't invalidate a newer lease by mistake.
 type InvalidateRequest struct {
 	Call
-	// To is [StateReleased] for a force-release, [StateRevoked] for a revoke.
+	// To is the lease's new state: [StateReleased] to force-release it, or [StateRevoked] to revoke
+	// it.
 	To       State
 	Identity Identity
-	// LeaseID and Token are those of the lease that was observed.
+	// LeaseID and Token identify the lease that the administrator saw and wants to invalidate.
 	LeaseID string
 	Token   uint64
-	// Admin is the administrator who asks, with their own credential.
+	// Admin identifies the administrator who makes the request, and the administrator's own
+	// credential.
 	Admin Owner
-	// Reason or Incident must be given; each is at most [MaxReasonBytes].
+	// Reason and Incident explain why the lease is being invalidated. At least one of them is
+	// required, and neither may be longer than [MaxReasonBytes].
 	Reason, Incident string
-	// CorrelationID and DecisionID go into the audit event that the same step
-	// writes.
+	// CorrelationID and DecisionID are included in the audit event, which is written atomically
+	// with the invalidation.
 	CorrelationID, DecisionID string
 }
 
-// Invalidated is the result of a force-release or a revoke.
+// Invalidated is the result of revoking or force-releasing a lease.
 type Invalidated struct {
-	// Lease is the terminal record.
+	// Lease is the lease record in its final state, released or revoked.
 	Lease    Lease
 	Replayed bool
-	// InFlight is how many accepted commits of the lock were unfinished at
-	// that instant. They may still arrive; nothing new is accepted.
+	// InFlight is the number of the lock's commits that had been accepted but hadn't finished when
+	// the lease was invalidated. Those writes may still reach CouchDB or RabbitMQ, but no new
+	// commits are accepted under the lease.
 	InFlight int
 	Now      StoreTime
 }
 
-// Invalidator takes leases away.
+// Invalidator revokes and force-releases leases.
 type Invalidator interface {
-	// Invalidate ends exactly the observed lease; else [CodeLost]. Its audit
-	// event is written in the same step, and success means that both are on
-	// disk.
+	// Invalidate revokes or force-releases the lease identified by r, and fails with [CodeLost] if
+	// that lease is no longer active. The audit event is written in the same atomic step. When
+	// Invalidate succeeds, both the change and the event are on disk.
 	Invalidate(ctx context.Context, r InvalidateRequest) (*Invalidated, error)
-	// InFlight is how many accepted commits of an identity are unfinished now.
+	// InFlight returns the number of commits for id that have been accepted but haven't finished
+	// yet.
 	InFlight(ctx context.Context, id Identity, deadline time.Time) (int, error)
 }
 
@@ -183,22 +191,24 @@ type Notice struct {
 	Token   uint64
 	// State is [StateReleased] or [StateRevoked].
 	State State
-	// Forced distinguishes a force-release from a release by the holder.
+	// Forced is true if an administrator force-released the lease, and false if its holder released
+	// it.
 	Forced bool
-	// Gap means that notices may have been missed, as after a reconnect. All
-	// other fields are empty then.
+	// Gap means that notices may have been missed, for example during a reconnect. If Gap is true,
+	// all other fields are empty.
 	Gap bool
-	// Turn means that the lock is free for a job of this process. Only LockKey is
-	// set then. A process gets such notices only if it watches under its name.
+	// Turn means that the lock is free and that one of this process's jobs is next in line for it.
+	// If Turn is true, the only other field that is set is LockKey. A process receives these
+	// notices only if it subscribed under the name that it uses in [Turn].Waiter.
 	Turn bool
 }
 
-// Watcher pushes notices. They only save time: safety does not depend on them,
-// because the store checks every commit and renewal.
+// Watcher streams notices about released and revoked leases. Notices only make processes react
+// sooner. Safety doesn't depend on them, because the lease store checks the lease on every commit
+// and renewal.
 type Watcher interface {
-	// Watch calls f for every notice, from one goroutine, until ctx ends. It
-	// resubscribes by itself, with backoff. After each subscription, the first
-	// included, it reports a [Notice] with Gap, because earlier notices were
-	// missed.
+	// Watch calls f for every notice, from a single goroutine, until ctx is done. It resubscribes
+	// automatically, with backoff. Each time it subscribes, including the first time, it delivers a
+	// [Notice] with Gap set, because it missed any earlier notices.
 	Watch(ctx context.Context, f func(Notice)) error
 }

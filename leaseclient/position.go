@@ -6,94 +6,115 @@ import (
 	"time"
 )
 
-// Turn is the place of a job among the jobs that wait for a lock. An acquisition with a turn is a conflict while
-// an earlier job waits. An acquisition without one is granted whenever the lock is free.
+// Turn is a job's position among the jobs that are waiting for a lock. An acquisition that includes
+// a Turn fails with a conflict while an earlier job is waiting. An acquisition without a Turn
+// succeeds whenever the lock is free.
 type Turn struct {
-	// Waiter names the process that has the job.
+	// Waiter identifies the process that received the job.
 	Waiter string
 	// Since is when the job was delivered.
 	Since time.Time
-	// WillReport is set in an acquisition if the waiter reports this turn as soon as it is refused.
-	// The release of the lock is then announced to the first waiter alone, which can ask at once.
-	// Otherwise the refusal of an unreported job makes all waiters ask, each after a random delay.
+	// WillReport promises that if this acquisition is refused, the caller will immediately report
+	// its position with [Turns.ReportTurn]. The lease store can then notify only the first waiter
+	// when the lock is released, and that waiter can retry at once. If a job is refused without
+	// this promise and hasn't been reported, all waiters are notified, and each retries after a
+	// random delay.
 	WillReport bool
 }
 
-// ErrJobMissing comes with the conflict of an acquisition that has a turn. The lock is free, but an earlier job was
-// requeued, and no waiter has claimed it for half a second.
+// ErrJobMissing means that the lock is free but reserved for an earlier job that was requeued, and
+// that no process has claimed that job for half a second. It is wrapped in the conflict error of an
+// acquisition that includes a [Turn].
 var ErrJobMissing = errors.New("an earlier job is still in its queue")
 
-// ErrWaitKnown comes with a conflict whose caller need not report that it waits: the store has told the holder, no
-// holder would hear of it, or the sidecar of an earlier job reports it.
+// ErrWaitKnown is wrapped in a conflict error when the caller doesn't need to report that it is
+// waiting for the lock. That is the case if the lease store has already notified the holder, if no
+// holder would receive the report, or if a sidecar with an earlier job is already reporting.
 var ErrWaitKnown = errors.New("the lock is held, or kept for an earlier job")
 
-// Turns keeps the order of the jobs that wait for a lock. The order is advice: no lease depends on it, and a
-// waiter that stops reporting loses its place.
+// Turns tracks the order of the jobs that are waiting for each lock, across processes. The order is
+// advisory, and lease safety doesn't depend on it. A process that stops reporting loses its
+// position.
 type Turns interface {
-	// ReportTurn replaces a waiter's place in the order. It returns one result for each claim of the report: the
-	// requeued job with that digest, or the zero value. If a claimed job has an earlier place, the waiter gets
-	// that place.
+	// ReportTurn updates the caller's position among the processes that are waiting for a lock. For
+	// each digest in r.Claims, it returns the requeued job with that digest, or the zero value if
+	// there is no such job. If a claimed job's position is earlier than the reported position, the
+	// caller takes the earlier position.
 	ReportTurn(ctx context.Context, r TurnReport) ([]ReturnedJob, error)
 }
 
-// TurnLifetime is how long a place is kept without a further report.
+// TurnLifetime is how long the lease store remembers a waiting job's position after the job was
+// last reported.
 const TurnLifetime = 3 * time.Second
 
-// MaxTurns bounds the places that are kept for one lock, and the returned jobs and the claims of one report.
+// MaxTurns is the maximum number of waiting positions that the lease store tracks per lock. It also
+// limits the length of Returned and Claims in a [TurnReport].
 const MaxTurns = 256
 
-// TurnReport is a waiter's state for one lock.
+// TurnReport tells the lease store about a process's waiting and requeued jobs for one lock.
 type TurnReport struct {
 	Identity Identity
-	// Turn is the place of the waiter's oldest job. A zero time gives the place up.
+	// Turn is the position of the process's oldest waiting job. A zero Turn.Since means that the
+	// process is no longer waiting.
 	Turn Turn
-	// Returned are jobs that are requeued and keep their places.
+	// Returned lists jobs that the process is requeueing, and whose positions should be preserved
+	// until they are redelivered.
 	Returned []ReturnedJob
-	// Claims are the digests of messages that a queue has delivered again.
+	// Claims lists the digests of redelivered messages, so that the process can take over the
+	// positions saved when they were requeued.
 	Claims []string
 }
 
-// Places are the jobs that have a place in the order of a lock.
+// Places lists the waiting and requeued jobs that the lease store is tracking for one lock.
 type Places struct {
-	// Waiting has the oldest job of each waiter.
+	// Waiting contains the oldest job of each waiting process.
 	Waiting []Turn
-	// Returned has the requeued jobs for which later ones wait, and Overtaken those that a later job has passed.
+	// Returned contains the requeued jobs that later jobs are still waiting for. Overtaken contains
+	// the requeued jobs that a later job has already overtaken.
 	Returned, Overtaken []ReturnedJob
 }
 
-// ReturnedJob tells the next receiver of a requeued message about its earlier delivery.
+// ReturnedJob is a requeue marker: a record that a sidecar leaves in the lease store when it
+// requeues a message, so that the sidecar that receives the redelivery knows the job's position and
+// earlier attempts.
 type ReturnedJob struct {
-	// Digest identifies the message, in hexadecimal digits.
+	// Digest is the hex-encoded checksum that identifies the message.
 	Digest string
 	// Since is when the job was first delivered.
 	Since time.Time
-	// Fresh is set when no worker has had the message.
+	// Fresh is true if the message has never been handed to a worker.
 	Fresh bool
-	// Overruns counts the runs that have exceeded the time of a job.
+	// Overruns is the number of attempts that exceeded the job's timeout.
 	Overruns int
-	// NeverTimedOut is set if Overruns is above zero although no attempt of this job has timed out.
-	// The job has then inherited its key's longer limit, or a long attempt was interrupted.
+	// NeverTimedOut is true if Overruns is positive even though no attempt of this job actually
+	// timed out. That happens when the job inherits a longer timeout from its key, or when a
+	// long-running attempt is interrupted.
 	NeverTimedOut bool
-	// Requeues counts the runs that have failed. The store keeps it only if its count is above zero.
+	// Requeues records the job's failed attempts. The lease store saves it only if Requeues.Count
+	// is positive.
 	Requeues Requeues
 }
 
-// Requeues counts how often workers have requeued one job.
+// Requeues records how many times workers have requeued a job, and the job's latest error.
 type Requeues struct {
-	// Fingerprint tells apart messages with one digest, in hexadecimal digits.
+	// Fingerprint is a hex-encoded value that distinguishes different messages with the same
+	// digest.
 	Fingerprint string
 	Count       int
-	// Error is the latest error or refusal of the job. The store keeps its first [MaxRequeueError] bytes.
+	// Error is the job's most recent error or refused write. The lease store truncates it to
+	// [MaxRequeueError] bytes.
 	Error string
 }
 
-// MaxRequeueError bounds [Requeues.Error].
+// MaxRequeueError is the maximum stored length of [Requeues.Error], in bytes.
 const MaxRequeueError = 300
 
-// Waiters is what a store knows of those who wait for a lock.
+// Waiters reports whether the lease store knows of anyone who is waiting for a lock.
 type Waiters struct {
-	// Any is set if a job has a place in the order, or if refused acquisitions follow each other within a minute.
+	// Any is true if a job has been reported as waiting for the lock, or if acquisitions are being
+	// refused repeatedly, less than a minute apart.
 	Any bool
-	// Complete is set if no process is connected whose refusals the store may have missed.
+	// Complete is true if the lease store can't have missed a waiter, because it records the
+	// refused acquisitions of every connected process.
 	Complete bool
 }

@@ -5,30 +5,31 @@ import (
 	"errors"
 )
 
-// DefaultMaxQuarantined is the number of commits at which the quarantine of a lock is full.
+// DefaultMaxQuarantined is the default limit on the number of quarantined commits per lock.
 const DefaultMaxQuarantined = 1000
 
-// ErrQuarantineFull is wrapped by the error of a Begin while the quarantine of the lock is full.
+// ErrQuarantineFull is wrapped in the error that [CommitLog.Begin] returns while the lock has the
+// maximum number of quarantined commits.
 var ErrQuarantineFull = errors.New("quarantine is full")
 
-// MaxAside is how many locks [Quarantine.Aside] lists at most in one call.
+// MaxAside is the maximum number of locks that one call to [Quarantine.Aside] returns.
 const MaxAside = 1000
 
-// MaxQuarantineIDs bounds how many commits one call names.
+// MaxQuarantineIDs is the maximum number of commit IDs in one call to a [Quarantine] method.
 const MaxQuarantineIDs = 256
 
-// Quarantine gives operators access to accepted commits that could not be delivered,
-// because their exchange, queue or database was gone. Each lock keeps a bounded number of
-// them, until somebody delivers or drops them.
+// Quarantine gives operators access to commits that were accepted but couldn't be delivered,
+// because their exchange, queue or database no longer existed. The lease store retains a limited
+// number of these commits per lock until an operator delivers or drops them.
 type Quarantine interface {
-	// Aside lists the locks that have quarantined commits, in key order, starting after the
-	// given key. The empty key starts at the beginning.
+	// Aside lists the lock keys that have quarantined commits, in sorted order, starting after the
+	// given lock key. Pass an empty string to start at the beginning.
 	Aside(ctx context.Context, shard int, after string, limit int) (lockKeys []string, err error)
-	// Quarantined returns the quarantined commits of a lock, in the order of their
-	// acceptance. Without ids it returns all of them, without their effects. With ids, at
-	// most [MaxQuarantineIDs], it returns those commits with their effects.
+	// Quarantined returns a lock's quarantined commits in the order in which they were accepted. If
+	// ids is empty, it returns all of the commits without their payloads. Otherwise it returns the
+	// listed commits, at most [MaxQuarantineIDs], with their payloads.
 	Quarantined(ctx context.Context, lockKey string, ids ...string) ([]Entry, error)
-	// Unquarantine deletes commits from the quarantine, and returns how many it found.
+	// Unquarantine deletes the given commits from quarantine, and returns how many of them existed.
 	Unquarantine(ctx context.Context, lockKey string, ids ...string) (int, error)
 	// Shards returns the number of shards.
 	Shards(ctx context.Context) (int, error)

@@ -2,15 +2,15 @@ package leaseclient
 
 import "time"
 
-// RecordVersion is the version of the record this code writes and reads.
-// Another version in the store is treated as corrupt, never guessed at.
+// RecordVersion is the version of the lease record format that this code reads and writes. A stored
+// record with any other version is treated as corrupt.
 const RecordVersion = 1
 
-// State is the externally observable state of a lease. There is no other, and
-// nothing terminal becomes active again.
+// State is the externally visible state of a lease. A lease starts out active. The other three
+// states are terminal, so a lease never returns from them to active.
 type State string
 
-// The four states of the contract.
+// These are the four states that a lease can be in.
 const (
 	StateActive   State = "active"
 	StateExpired  State = "expired"
@@ -18,58 +18,62 @@ const (
 	StateRevoked  State = "revoked"
 )
 
-// Owner says who holds a lease. Renewal and release must match the principal
-// and the service instance exactly; a commit is bound to the principal.
+// Owner identifies the holder of a lease. To renew or release the lease, a request must have the
+// same PrincipalID and InstanceID. A commit only needs the same PrincipalID.
 type Owner struct {
-	// PrincipalID is the authenticated principal.
+	// PrincipalID identifies the authenticated user or service.
 	PrincipalID string `json:"owner_principal_id"`
-	// ClientID names the client software of that principal.
+	// ClientID identifies the client application that the principal is using.
 	ClientID string `json:"owner_client_id"`
-	// CredentialID names the credential, never its secret.
+	// CredentialID identifies the credential that the principal authenticated with. It never
+	// contains the secret itself.
 	CredentialID string `json:"owner_credential_id"`
-	// InstanceID names one run of one service process.
+	// InstanceID identifies one running instance of the service.
 	InstanceID string `json:"service_instance_id"`
 }
 
-// Lease is one lease as the store recorded it.
+// Lease is a lease record as saved in the lease store.
 type Lease struct {
 	RecordVersion int    `json:"record_version"`
 	LockKey       string `json:"lock_key"`
 	Identity
 	LeaseID string `json:"lease_id"`
 	Owner
-	// Token is the fencing token, immutable for the lifetime of the lease.
+	// Token is the fencing token. It never changes during the lease's lifetime.
 	Token uint64 `json:"fencing_token"`
-	// AcquiredAt, RenewedAt and ExpiresAt are instants of the store.
+	// AcquiredAt, RenewedAt and ExpiresAt are timestamps from the lease store's clock.
 	AcquiredAt StoreTime `json:"acquired_at"`
 	RenewedAt  StoreTime `json:"renewed_at"`
 	ExpiresAt  StoreTime `json:"expires_at"`
-	// TTLMillis is the effective TTL that policy chose.
+	// TTLMillis is the lease's TTL in milliseconds, after the [TimePolicy] was applied to the
+	// request.
 	TTLMillis int64 `json:"ttl_ms"`
-	// MaxLifetimeMillis limits renewals: ExpiresAt never exceeds AcquiredAt
-	// plus this time.
+	// MaxLifetimeMillis is the lease's maximum lifetime in milliseconds. Renewals never move
+	// ExpiresAt past AcquiredAt plus this duration.
 	MaxLifetimeMillis int64  `json:"maximum_lifetime_ms"`
 	ExecutionID       string `json:"execution_id"`
 	JobID             string `json:"job_id"`
 	TraceID           string `json:"trace_id"`
 	RequestID         string `json:"request_id"`
-	// Metadata is a bounded, non-secret object.
+	// Metadata is a size-limited JSON object supplied by the lease's owner. It must not contain
+	// secrets.
 	Metadata map[string]any `json:"metadata"`
 	State    State          `json:"state"`
 }
 
-// TTL returns the effective TTL.
+// TTL returns the lease's time to live.
 func (l *Lease) TTL() time.Duration { return time.Duration(l.TTLMillis) * time.Millisecond }
 
-// MaxLifetime returns the bound on the whole life of the lease.
+// MaxLifetime returns how long the lease can last in total, including all renewals.
 func (l *Lease) MaxLifetime() time.Duration {
 	return time.Duration(l.MaxLifetimeMillis) * time.Millisecond
 }
 
-// LastInstant returns the store time after which no renewal can keep the lease.
+// LastInstant returns the time at which the lease reaches its maximum lifetime, according to the
+// lease store's clock. No renewal can extend the lease past this time.
 func (l *Lease) LastInstant() StoreTime { return l.AcquiredAt + StoreTime(l.MaxLifetimeMillis) }
 
-// Ref returns the fields of the lease that a commit presents to the gate.
+// Ref returns the fields that identify the lease in a commit.
 func (l *Lease) Ref() Ref {
 	return Ref{
 		Identity:         l.Identity,
@@ -83,8 +87,8 @@ func (l *Lease) Ref() Ref {
 	}
 }
 
-// Ref identifies the lease of a commit. Having a Ref authorizes nothing: the
-// store checks the lease again for every commit.
+// Ref identifies the lease under which a commit is made. Holding a Ref doesn't authorize a write,
+// because the lease store checks the lease again for every commit.
 type Ref struct {
 	Identity         Identity
 	LockKey          string

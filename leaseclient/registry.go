@@ -5,69 +5,70 @@ import (
 	"fmt"
 )
 
-// Registered is the [Registry] entry of one identity.
+// Registered is the [Registry] entry for one identity.
 type Registered struct {
 	Identity Identity
-	// Token and LeaseID are those of the latest lease that committed anything.
+	// Token and LeaseID identify the most recent lease under which a write was committed.
 	Token   uint64
 	LeaseID string
-	// RevokedThrough is the highest token whose lease was revoked, or released
-	// without being brief or local; zero if there is none.
+	// RevokedThrough is the highest fencing token whose lease was revoked or released, or zero if
+	// there is no such token. Releases of leases acquired with [AcquireRequest].Brief or
+	// [AcquireRequest].Local aren't counted.
 	RevokedThrough uint64
-	// Requests names the acquisitions of the latest leases that committed, the
-	// newest last, at most [MaxRegisteredRequests]. A store that has lost these
-	// acquisitions does not grant them a second time.
+	// Requests identifies the acquire requests of the most recent leases that committed a write,
+	// oldest first, up to [MaxRegisteredRequests]. If the lease store loses its record of these
+	// requests, this list prevents it from granting them a second time.
 	Requests []string
 }
 
-// MaxRegisteredRequests bounds [Registered].Requests.
+// MaxRegisteredRequests is the maximum length of [Registered].Requests.
 const MaxRegisteredRequests = 16
 
-// Highest is the highest token that the registry has seen for the identity.
+// Highest returns the highest fencing token that the registry has recorded for the identity.
 func (r Registered) Highest() uint64 { return max(r.Token, r.RevokedThrough) }
 
-// Registry is a second record of fencing tokens, independent of the lease store.
-// Each identity has one entry, whose token only rises. If the store loses a grant
-// and issues its token again, the registry detects that before anything is
-// committed under the token.
+// Registry is a second record of fencing tokens, stored independently of the lease store. It has
+// one entry per identity, and the entry's token only increases. If the lease store loses data and
+// issues a token twice, the registry detects the duplicate before anything is committed under it.
 //
-// Every method is idempotent, so a caller retries after a lost response. After an
-// error that is not documented here, the outcome is unknown. Implementations are
+// Every method is idempotent, so callers can retry after a lost response. After any error that
+// isn't documented here, the operation may or may not have taken effect. Implementations must be
 // safe for concurrent use.
 type Registry interface {
-	// Register notes that a lease is about to commit for the first time. It
-	// fails with a [*RegistryError] when the entry of the identity does not allow
-	// it; nothing was changed then. request names the acquisition of the lease; it is
-	// empty for one with [AcquireRequest].Brief.
+	// Register records that a lease is about to make its first commit. If the identity's entry
+	// shows that the lease is stale, Register changes nothing and returns a [*RegistryError]. The
+	// request argument identifies the request that acquired the lease, and is empty for a lease
+	// acquired with [AcquireRequest].Brief.
 	Register(ctx context.Context, id Identity, token uint64, leaseID, request string) error
-	// Revoke prevents the registration of this token and all lower ones.
+	// Revoke prevents the given fencing token, and all lower tokens, from being registered for id.
 	Revoke(ctx context.Context, id Identity, token uint64) error
-	// Lookup returns the entry of an identity. For an unknown identity, only the
-	// field Identity is set.
+	// Lookup returns the registry entry for id. If there is no entry, only the result's Identity
+	// field is set.
 	Lookup(ctx context.Context, id Identity) (Registered, error)
-	// Page returns the entries that follow the cursor after, in a stable order.
-	// next is empty on the last page.
+	// Page returns up to limit entries following the given cursor, in a stable order. The returned
+	// cursor is empty on the last page.
 	Page(ctx context.Context, after string, limit int) (entries []Registered, next string, err error)
 }
 
-// BulkRevoker is a [Registry] in which many revocations can share a request.
+// BulkRevoker is implemented by a [Registry] that can revoke many fencing tokens in one request.
 type BulkRevoker interface {
-	// RevokeAll is Revoke for one token of each identity. It returns the identities for which it has
-	// succeeded. The caller passes the others to Revoke.
+	// RevokeAll is a batch version of [Registry.Revoke] that takes one fencing token per identity.
+	// It returns the identities for which it succeeded. The caller should call Revoke individually
+	// for the rest.
 	RevokeAll(ctx context.Context, tokens map[Identity]uint64) (revoked []Identity, err error)
 }
 
-// RegistryError says that the registry knows more than the lease store does: the
-// lease that asks is not the latest one.
+// RegistryError means that the registry refused a lease because it has a record of a newer lease or
+// a revocation that the lease store is unaware of.
 type RegistryError struct {
-	// Known is the registry entry that contradicts the lease.
+	// Known is the registry entry that conflicts with the refused lease.
 	Known Registered
-	// Token and LeaseID are those of the lease that asked.
+	// Token and LeaseID identify the refused lease.
 	Token   uint64
 	LeaseID string
 }
 
-// Error implements error. It names no lease: it may be somebody else's.
+// Error implements error. The message omits lease IDs, because they may belong to another owner.
 func (e *RegistryError) Error() string {
 	switch {
 	case e.Token <= e.Known.RevokedThrough:

@@ -5,19 +5,20 @@ import (
 	"time"
 )
 
-// Attempt is one renewal that a keeper made by itself.
+// Attempt describes one automatic renewal by a [Keeper], whether or not it succeeded.
 type Attempt struct {
 	Lease     Lease
 	RequestID string
-	// Took is the time until the reply.
+	// Took is how long the renewal request took.
 	Took time.Duration
 	// Err is nil when the lease was renewed.
 	Err error
 }
 
-// Renew extends the lease at once, at a worker's request, and the keeper continues from
-// the result. It never revives a lease that the keeper has reported as lost. In that
-// case only a repeated request succeeds, with its first result.
+// Renew renews the lease immediately, at a worker's request, and updates the Keeper with the new
+// expiry time. It never revives a lease that the Keeper has reported as lost. For a lost lease,
+// Renew succeeds only if call is a retry of an earlier renewal, and then returns the original
+// result.
 func (k *Keeper) Renew(ctx context.Context, call Call) (*Renewed, error) {
 	if k.isWatchOnly() {
 		return nil, errAcquirerOnly("renew")
@@ -45,14 +46,15 @@ func (k *Keeper) Renew(ctx context.Context, call Call) (*Renewed, error) {
 		return nil, err
 	}
 	if !k.extend(r.Lease, granted) {
-		// The loss was reported to the worker while the reply was in flight.
+		// The lease was reported as lost while the renewal was in flight, and must remain lost.
 		return nil, &Error{Code: CodeLost, Op: "renew"}
 	}
 	return r, nil
 }
 
-// expiryAfterRenewal returns the local expiry after a renewal. If the reply arrived after the
-// previous expiry, an inspection must first confirm that the lease is still active.
+// expiryAfterRenewal returns the lease's new expiry time on the local boot clock. If the renewal's
+// reply arrived after end, the previous expiry time, it first checks with the lease store that the
+// lease is still active.
 func (k *Keeper) expiryAfterRenewal(ctx context.Context, r *Renewed, end time.Duration) (time.Duration, error) {
 	if k.opts.Clock.Boot() < end {
 		return localExpiry(r.Lease.ExpiresAt, r.Now, r.Sent), nil
@@ -60,8 +62,9 @@ func (k *Keeper) expiryAfterRenewal(ctx context.Context, r *Renewed, end time.Du
 	return k.confirmActive(ctx, r.Lease)
 }
 
-// checkAdopted replaces the renewal for an adopted lease: it reads the state and the
-// expiry, which the acquirer maintains.
+// checkAdopted is called instead of a renewal for a lease that another process renews. It reads the
+// lease's state and expiry time from the lease store, and marks the lease as lost if it is no
+// longer active.
 func (k *Keeper) checkAdopted(ctx context.Context, l Lease) error {
 	in, err := k.inspect(ctx, l)
 	if CodeOf(err) == CodeNotFound {
@@ -84,9 +87,10 @@ func (k *Keeper) checkAdopted(ctx context.Context, l Lease) error {
 	return nil
 }
 
-// renewInGoroutine runs a renewal in its own goroutine and waits for it, so that thousands of
-// keepers do not each keep the large stack of a request. It waits only until the lease
-// expires, so a slow store cannot delay the report of the loss.
+// renewInGoroutine renews the lease in a short-lived goroutine and waits for the result. A request
+// needs a large stack, which thousands of long-lived Keeper goroutines would otherwise each retain.
+// The wait ends when the lease expires, so a slow lease store can't delay reporting the lease as
+// lost.
 func (k *Keeper) renewInGoroutine(ctx context.Context, l Lease, end time.Duration) error {
 	done := make(chan error, 1)
 	k.renewals.Go(func() { done <- k.renew(ctx, l, end) })
@@ -108,10 +112,11 @@ func (k *Keeper) renewInGoroutine(ctx context.Context, l Lease, end time.Duratio
 // errExpiredBeforeReply means that the lease expired before the reply to its renewal arrived.
 var errExpiredBeforeReply = &Error{Code: CodeOutcomeUnknown, Op: "renew", Detail: "the lease ended before the answer came"}
 
-// renew sends one renewal, bounded by the local end of the lease.
+// renew sends one renewal request. Its timeout is derived from end, the lease's expiry time on the
+// local boot clock.
 func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
-	// An attempt may use half of the time left before the margin, so that there is time
-	// for another if the store does not reply.
+	// Limit the request to half of the time remaining before the lease's safety margin begins,
+	// which leaves time for a retry if the lease store doesn't reply.
 	left := end - Margin(l.TTL()) - k.opts.Clock.Boot()
 	wait := max(left/2, minMargin/2)
 	ctx, cancel := context.WithTimeout(ctx, wait)
@@ -142,7 +147,8 @@ func (k *Keeper) renew(ctx context.Context, l Lease, end time.Duration) error {
 	return nil
 }
 
-// extend stores the result of a renewal, and reports whether the lease is still held.
+// extend records the result of a renewal, unless the lease has already been marked as lost. It
+// reports whether the lease is still held.
 func (k *Keeper) extend(l Lease, end time.Duration) bool {
 	k.mu.Lock()
 	held := !k.isLost
@@ -157,8 +163,8 @@ func (k *Keeper) extend(l Lease, end time.Duration) bool {
 	return held
 }
 
-// confirmActive asks the store whether a lease is still the current one, and returns
-// its local end.
+// confirmActive checks with the lease store that l is still the active lease, and returns its
+// expiry time on the local boot clock.
 func (k *Keeper) confirmActive(ctx context.Context, l Lease) (time.Duration, error) {
 	in, err := k.inspect(ctx, l)
 	if err != nil {
@@ -170,7 +176,8 @@ func (k *Keeper) confirmActive(ctx context.Context, l Lease) (time.Duration, err
 	return localExpiry(in.Lease.ExpiresAt, in.Now, in.Sent), nil
 }
 
-// inspect reads the record of a lease in any state.
+// inspect reads the current record of l from the lease store, even if the lease is no longer
+// active.
 func (k *Keeper) inspect(ctx context.Context, l Lease) (*Inspected, error) {
 	return k.opts.Store.Inspect(ctx, InspectRequest{LeaseID: l.LeaseID, Deadline: time.Now().Add(minMargin)})
 }

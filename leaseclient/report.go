@@ -2,17 +2,18 @@ package leaseclient
 
 import "time"
 
-// MaxReportBytes bounds the texts of one [Report] together.
+// MaxReportBytes is the maximum combined size of the About and Activity fields of a [Report].
 const MaxReportBytes = 256 << 10
 
-// Report is the status that a process publishes to the others in its namespace. No lease depends on a report.
+// Report is the status that a process publishes for the other processes in its namespace. Reports
+// are informational, and don't affect leases.
 type Report struct {
-	// About describes the process. The store keeps this text after the process has ended.
+	// About describes the process. The lease store retains this text after the process exits.
 	About string
-	// Activity describes the current work of the process. It is empty if the process has exited, or has not repeated its report in
-	// time.
+	// Activity describes what the process is currently working on. It is empty if the process has
+	// exited or hasn't refreshed its report in time.
 	Activity string
-	// At is when the store got the report, and Now is when it was read.
+	// At is when the lease store received the report, and Now is when the report was read.
 	At, Now StoreTime
 }
 

@@ -9,54 +9,61 @@ import (
 	"unicode/utf8"
 )
 
-// Call holds the fields that every mutating request has.
+// Call contains the fields common to all requests that modify a lease.
 type Call struct {
-	// RequestID is globally unique. A repetition with the same id and the
-	// same inputs returns the first result and changes nothing.
+	// RequestID is a globally unique idempotency key. Retrying a request with the same ID and the
+	// same inputs returns the original result and changes nothing.
 	RequestID string
-	// Deadline is the caller's own time by which the operation must have
-	// begun. It must be set; the store is asked to refuse after it.
+	// Deadline is the time, on the caller's clock, by which the operation must start. It is
+	// required. The lease store refuses a request that arrives after its deadline.
 	Deadline time.Time
-	// Repeated asks only for the result of an earlier request with this id, and changes
-	// nothing. Without such a request, the error is [CodeNotFound].
+	// Repeated makes the request a read-only lookup of the result of an earlier request with the
+	// same RequestID. If there was no such request, the call fails with [CodeNotFound].
 	Repeated bool
 }
 
-// AcquireRequest asks for a lease on a free identity.
+// AcquireRequest asks for a lease on an identity that isn't currently leased.
 type AcquireRequest struct {
 	Call
 	Identity Identity
 	Owner    Owner
-	// TTL and MaxLifetime of zero ask for the policy's defaults.
+	// TTL and MaxLifetime are optional. Zero selects the default from the lease store's
+	// [TimePolicy].
 	TTL         time.Duration
 	MaxLifetime time.Duration
 	ExecutionID string
 	JobID       string
 	TraceID     string
-	// Metadata is a bounded, non-secret JSON object; nil means empty.
+	// Metadata is an optional, size-limited JSON object to store with the lease. It must not
+	// contain secrets.
 	Metadata map[string]any
-	// Replaces is the lease of StarIntel that came with the caller's job. While no adopter holds that
-	// lease, it is no conflict: the new lease takes its place in one step, with a higher token.
+	// Replaces identifies a lease that StarIntel granted and passed along with the caller's job.
+	// Unless a process has adopted that lease, it doesn't cause a conflict. Instead, the new lease
+	// atomically replaces it and receives a higher fencing token.
 	Replaces StarIntelLease
-	// Brief means that the lease is for a job or a write that follows at once, and that the
-	// request is not repeated after its reply. Only the process that has acquired such a lease
-	// releases it.
+	// Brief requests a per-job lease, which covers a single job or write that starts immediately.
+	// The caller must not retry the request after receiving its reply. Only the process that
+	// acquired a per-job lease releases it.
 	Brief bool
-	// Local means that the process that acquires the lease also renews and releases it. That release need not
-	// reach the [Registry]. After a restart of the store, other processes can use the lease only once its
-	// acquirer has renewed it. Brief overrides Local.
+	// Local promises that the process that acquires the lease will also renew and release it. The
+	// release then doesn't need to be recorded in the [Registry]. After the lease store restarts,
+	// other processes can't use the lease until the acquiring process has renewed it. Local is
+	// ignored if Brief is set.
 	Local bool
-	// Turn, when set, lets earlier jobs of the lock go first.
+	// Turn, if set, makes the acquisition fail with a conflict while an earlier job is waiting for
+	// the same lock.
 	Turn *Turn
 }
 
-// StarIntelLease names a lease that StarIntel has granted. The zero value names none.
+// StarIntelLease identifies a lease that was granted by StarIntel, an external service that can
+// share locks with Fencerider. The zero value means that there is no such lease.
 type StarIntelLease struct {
 	LeaseID string
 	Token   uint64
 }
 
-// RenewRequest asks to extend a lease. Every field must match the record.
+// RenewRequest asks to extend a lease. The fields that identify the lease and its owner must all
+// match the stored lease.
 type RenewRequest struct {
 	Call
 	Identity    Identity
@@ -64,12 +71,14 @@ type RenewRequest struct {
 	PrincipalID string
 	InstanceID  string
 	Token       uint64
-	// Once means that the request id is never used again, so the store need not remember the
-	// result. A keeper renews thousands of times, each time with a new id.
+	// Once promises that the request won't be retried with the same ID, so the lease store doesn't
+	// need to save its result. This saves memory, because a [Keeper] may renew a lease thousands of
+	// times, each time with a new request ID.
 	Once bool
 }
 
-// ReleaseRequest releases a lease. Every field must match the record.
+// ReleaseRequest asks to release a lease. The fields that identify the lease and its owner must all
+// match the stored lease.
 type ReleaseRequest struct {
 	Call
 	Identity    Identity
@@ -77,43 +86,45 @@ type ReleaseRequest struct {
 	PrincipalID string
 	InstanceID  string
 	Token       uint64
-	// Brief, when set, says that the lease was acquired with [AcquireRequest].Brief, or adopted for one job.
+	// Brief is set when releasing a per-job lease, which was either acquired with
+	// [AcquireRequest].Brief or adopted for a single job.
 	Brief *BriefRelease
 }
 
-// BriefRelease ends a lease about which only its holder could ask. A minute later the store has forgotten
-// its requests, and has only a short entry in the history.
+// BriefRelease contains the options for releasing a per-job lease. Only its holder would ever look
+// up such a lease, so the lease store discards the results of its requests a minute after the
+// release, and retains only a short entry in the lease history.
 type BriefRelease struct {
-	// AcquiredBy is the request id of the acquisition.
+	// AcquiredBy is the ID of the request that acquired the lease.
 	AcquiredBy string
-	// IfIdle keeps the lease if its lock has an unfinished commit, or if a new commit would not
-	// be accepted at once. The error then wraps [ErrNotIdle].
+	// IfIdle makes the release conditional. If the lock has an unfinished commit, or couldn't
+	// accept a new commit immediately, the lease isn't released and the error wraps [ErrNotIdle].
 	IfIdle bool
-	// Endings are finished commits that the store may remove from the log first, as in a
-	// [BeginRequest]. If a release with IfIdle succeeds, they have been removed.
+	// Endings lists finished commits that the lease store may remove from the commit log before it
+	// releases the lease, like [BeginRequest].Endings. If a release with IfIdle succeeds, these
+	// commits have been removed.
 	Endings []Ending
 }
 
-// InspectRequest reads a record by its identity or by its lease id; exactly one
-// of them is set.
+// InspectRequest asks for a lease record. Set either Identity or LeaseID, but not both.
 type InspectRequest struct {
 	Identity Identity
 	LeaseID  string
 	Deadline time.Time
 }
 
-// NewID returns a fresh random identifier with the given prefix, such as
-// "request". It carries 128 random bits.
+// NewID returns a new ID that consists of the given prefix, such as "request", an underscore and
+// 128 random bits.
 func NewID(prefix string) string {
 	return prefix + "_" + strings.ToLower(rand.Text())
 }
 
-// MadeUpTrace reports whether a trace id was generated because the acquirer gave none. Such ids
-// begin with "trace_".
+// MadeUpTrace reports whether a trace ID was generated automatically because the caller didn't
+// supply a trace ID when acquiring the lease. Generated IDs start with "trace_".
 func MadeUpTrace(id string) bool { return strings.HasPrefix(id, "trace_") }
 
-// isPlainIdentifier reports whether an identifier needs no escaping in logs, headers and JSON. It runs for
-// every commit.
+// isPlainIdentifier reports whether id can be used in logs, headers and JSON without escaping. It
+// is called for every commit, so it must be fast.
 func isPlainIdentifier(id string) bool {
 	for i := range len(id) {
 		c := id[i]
@@ -128,7 +139,8 @@ func isPlainIdentifier(id string) bool {
 	return true
 }
 
-// ValidateIdentifier checks an identifier of a request, such as a request id.
+// ValidateIdentifier checks the length and characters of an ID, such as a request ID. If value is
+// invalid, it returns an [*InvalidError] for the given field.
 func ValidateIdentifier(field, value string) error {
 	switch {
 	case value == "":
@@ -150,7 +162,7 @@ func (c Call) validate() error {
 	return validateDeadline(c.Deadline)
 }
 
-// validateLeaseCall checks the tuple that renewal and release compare.
+// validateLeaseCall validates the fields that renew and release requests have in common.
 func validateLeaseCall(c Call, id Identity, leaseID, principal, instance string, token uint64) error {
 	if err := c.validate(); err != nil {
 		return err
@@ -166,17 +178,20 @@ func validateLeaseCall(c Call, id Identity, leaseID, principal, instance string,
 	return validateToken(token)
 }
 
-// Validate checks the request's form; the store decides everything else.
+// Validate checks that the request is well formed. It doesn't check whether the caller holds the
+// lease.
 func (r RenewRequest) Validate() error {
 	return validateLeaseCall(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
 }
 
-// Validate checks the request's form; the store decides everything else.
+// Validate checks that the request is well formed. It doesn't check whether the caller holds the
+// lease.
 func (r ReleaseRequest) Validate() error {
 	return validateLeaseCall(r.Call, r.Identity, r.LeaseID, r.PrincipalID, r.InstanceID, r.Token)
 }
 
-// Validate checks the request's form. The store's [TimePolicy] checks the TTL and the lifetime.
+// Validate checks that the request is well formed. TTL and MaxLifetime are checked separately, by
+// the lease store's [TimePolicy].
 func (r AcquireRequest) Validate() error {
 	if err := r.Call.validate(); err != nil {
 		return err
@@ -195,7 +210,7 @@ func (r AcquireRequest) Validate() error {
 	return err
 }
 
-// Validate checks the request's form.
+// Validate checks that the request is well formed.
 func (r InspectRequest) Validate() error {
 	if err := validateDeadline(r.Deadline); err != nil {
 		return err
@@ -209,7 +224,7 @@ func (r InspectRequest) Validate() error {
 	return ValidateIdentifier("lease_id", r.LeaseID)
 }
 
-// Validate checks the request's form; the store decides everything else.
+// Validate checks that the request is well formed. It doesn't check whether the lease is active.
 func (r AdoptRequest) Validate() error {
 	if err := validateDeadline(r.Deadline); err != nil {
 		return err
@@ -218,7 +233,8 @@ func (r AdoptRequest) Validate() error {
 		return r.validateStarIntel()
 	}
 	if _, err := ParseLockKey(r.LockKey); err != nil {
-		// The error does not describe the format of a lock key, which is private.
+		// Don't pass on the parse error, because it describes the lock key format, which is
+		// internal.
 		return &InvalidError{Field: "lock_key", Reason: "is not a lock key"}
 	}
 	if err := validateIdentifiers(
@@ -232,7 +248,8 @@ func (r AdoptRequest) Validate() error {
 	return validateToken(r.Token)
 }
 
-// validateStarIntel checks an envelope that names the identity.
+// validateStarIntel validates a request to adopt a lease that StarIntel granted. Such a request has
+// an Identity instead of a LockKey.
 func (r AdoptRequest) validateStarIntel() error {
 	if r.LockKey != "" {
 		return &InvalidError{Field: "lock_key", Reason: "cannot be combined with an identity"}
@@ -257,7 +274,8 @@ func (r AdoptRequest) validateStarIntel() error {
 	return validateToken(r.Token)
 }
 
-// Canonicalize brings the components of the filter into canonical form.
+// Canonicalize normalizes the identity components in the request's filter, and then validates the
+// request.
 func (r *ListRequest) Canonicalize() error {
 	list := []struct {
 		name  string
@@ -282,7 +300,8 @@ func (r *ListRequest) Canonicalize() error {
 	return r.Validate()
 }
 
-// Validate checks the request's form. The store checks the cursor.
+// Validate checks that the request is well formed. Cursor is checked separately, by the lease
+// store.
 func (r ListRequest) Validate() error {
 	if err := validateDeadline(r.Deadline); err != nil {
 		return err
@@ -312,7 +331,7 @@ func (r ListRequest) Validate() error {
 	return nil
 }
 
-// Validate checks the request's form.
+// Validate checks that the request is well formed.
 func (r HistoryRequest) Validate() error {
 	if err := validateDeadline(r.Deadline); err != nil {
 		return err
@@ -323,7 +342,8 @@ func (r HistoryRequest) Validate() error {
 	return r.Identity.validate()
 }
 
-// Validate checks the request's form. It does not authorize the caller.
+// Validate checks that the request is well formed. It doesn't check whether the caller is
+// authorized.
 func (r InvalidateRequest) Validate() error {
 	if err := r.ValidateRequest(); err != nil {
 		return err
@@ -331,8 +351,8 @@ func (r InvalidateRequest) Validate() error {
 	return r.Identity.validate()
 }
 
-// ValidateRequest is [InvalidateRequest.Validate] without the identity, for a caller that takes
-// the identity from the stored record.
+// ValidateRequest is like [InvalidateRequest.Validate], but doesn't check Identity. Use it when
+// Identity will be filled in later from the stored lease record.
 func (r InvalidateRequest) ValidateRequest() error {
 	if r.To != StateReleased && r.To != StateRevoked {
 		return &InvalidError{Field: "to", Reason: "want released or revoked"}
@@ -365,8 +385,9 @@ func (r InvalidateRequest) ValidateRequest() error {
 	return ValidateIdentifier("incident_id", r.Incident)
 }
 
-// ValidateText checks a text for people: bounded, one line, valid UTF-8. An
-// empty one is allowed.
+// ValidateText checks that a free-form text field is a single line of valid UTF-8, at most
+// [MaxReasonBytes] long. The empty string is allowed, but a value that contains only whitespace is
+// not.
 func ValidateText(field, value string) error {
 	switch {
 	case len(value) > MaxReasonBytes:
@@ -381,7 +402,7 @@ func ValidateText(field, value string) error {
 	return nil
 }
 
-// namedValue is a value with the name of its request field.
+// namedValue pairs the name of a request field with its value.
 type namedValue struct{ name, value string }
 
 func validateIdentifiers(list ...namedValue) error {

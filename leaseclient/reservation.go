@@ -5,34 +5,38 @@ import (
 	"errors"
 )
 
-// ErrRegistryBehind means that the registry lacks reservations that the lease store has.
+// ErrRegistryBehind means that the registry is missing fencing token reservations that the lease
+// store has on record, which indicates that the registry has lost data.
 var ErrRegistryBehind = errors.New("the registry has lost reservations of fencing tokens")
 
-// Shard names one of the shards of a namespace. A namespace that is created again may have another
-// number of them, and then has other locks in each.
+// Shard identifies a shard by its number and by the total number of shards in the namespace. The
+// total is included because a namespace can be recreated with a different number of shards, which
+// assigns locks to shards differently.
 type Shard struct{ Number, Of int }
 
-// Reservation is a [Reserver]'s record of the fencing tokens of one shard. The zero value means
-// that the shard has never reserved tokens.
+// Reservation records the range of fencing tokens that one shard has reserved in a [Reserver]. The
+// zero value means that the shard has never reserved any tokens.
 type Reservation struct {
-	// Ceiling is the highest token that may have been granted.
+	// Ceiling is the highest fencing token that the shard may have granted.
 	Ceiling uint64
-	// History names the history of the lease store that has reserved last. A history ends
-	// with a restart, a failover or a recovery.
+	// History identifies the Valkey history that made the latest reservation. A history is the
+	// lease store's data since its last restart, failover or recovery.
 	History string
-	// Floor is the highest token that an earlier history may have granted.
+	// Floor is the highest fencing token that may have been granted before the lease store's last
+	// restart, failover or recovery.
 	Floor uint64
-	// Voided is the highest token whose lease is void.
+	// Voided marks invalidated leases: a lease is invalid if its fencing token is at most Voided.
 	Voided uint64
 }
 
-// Reserver is a [Registry] that keeps a ceiling above all tokens of each shard. The lease store
-// raises the ceiling before it grants those tokens.
+// Reserver is a [Registry] that also stores an upper bound, or ceiling, for each shard's fencing
+// tokens. The lease store raises the ceiling before it grants any token above it.
 type Reserver interface {
-	// Reserve reads the reservation of a shard, and replaces it with the result of next. If
-	// somebody else has written in between, it calls next again. An error from next ends the call.
-	// After a success, the last argument of next was the latest reservation.
+	// Reserve atomically updates a shard's reservation. It passes the current reservation to next
+	// and stores the result. If another process updates the reservation concurrently, Reserve calls
+	// next again with the new value, so on success, the final call to next saw the latest
+	// reservation. If next returns an error, Reserve stops and returns an error.
 	Reserve(ctx context.Context, shard Shard, next func(known Reservation) (Reservation, error)) error
-	// Ceilings returns the ceiling of each shard that has reserved tokens.
+	// Ceilings returns the highest reserved fencing token of each shard that has a reservation.
 	Ceilings(ctx context.Context) (map[Shard]uint64, error)
 }

@@ -6,43 +6,45 @@ import (
 	"time"
 )
 
-// ErrDamaged is wrapped by the error of an operation that found a corrupt record. The record
-// is unchanged, and nothing was granted.
+// ErrDamaged means that an operation found a corrupt record in the lease store. The operation left
+// the record unchanged and granted no lease. It is returned wrapped in an [*Error].
 var ErrDamaged = errors.New("record at the lease store is damaged")
 
-// ErrForgotten is wrapped by the error of an operation that found that the store has lost
-// acknowledged writes. The namespace is then closed until it is recovered.
+// ErrForgotten means that the lease store has lost writes that it had acknowledged. The namespace
+// is then closed to clients until an operator recovers it. It is returned wrapped in an [*Error].
 var ErrForgotten = errors.New("lease store has lost what it acknowledged")
 
-// ErrNotIdle is wrapped by the error of a release with [BriefRelease].IfIdle that has kept the lease.
+// ErrNotIdle means that a release with [BriefRelease].IfIdle didn't release the lease, because the
+// lock wasn't idle. It is returned wrapped in an [*Error].
 var ErrNotIdle = errors.New("the lock has commits that have not ended")
 
-// Acquired is the result of an acquisition.
+// Acquired is the result of acquiring a lease.
 type Acquired struct {
-	// Lease is the grant as it was first made.
+	// Lease is the lease as it was originally granted.
 	Lease Lease
-	// Replayed says that an earlier request with this id made the grant.
+	// Replayed is true if this request was a retry, and an earlier request with the same ID had
+	// already acquired the lease.
 	Replayed bool
-	// Current is the present state of the lease. If it is not [StateActive], the caller must
-	// acquire again with a new request id.
+	// Current is the lease's current state, which can differ from Lease.State if the request was a
+	// retry. If it isn't [StateActive], the caller must acquire a new lease with a new request ID.
 	Current State
-	// Now is the store's time of the decision.
+	// Now is the time at which the lease store processed the request, according to its own clock.
 	Now StoreTime
-	// Sent is the boot time at which the request was sent. The local expiry counts from
-	// here, never from the arrival of the reply.
+	// Sent is the local boot clock reading (see [Clock]) from when the request was sent. Measure
+	// the lease's remaining time from Sent, never from when the reply arrived.
 	Sent time.Duration
-	// Settled says that earlier leases have left no unfinished commit.
+	// Settled is true if the lock has no unfinished commits from earlier leases.
 	Settled bool
-	// Unregistered means that this brief lease could not be recorded in the registry, so its
-	// writes would be refused.
+	// Unregistered is true if a lease acquired with [AcquireRequest].Brief couldn't be recorded in
+	// the registry, so writes under the lease would be refused.
 	Unregistered bool
-	// Predecessor is the id of the lock's previous lease. It is empty if the store cannot
-	// rule out another lease in between. A token alone does not identify a lease, because a
-	// store that has lost a grant issues its token again.
+	// Predecessor is the ID of the lock's previous lease. It is empty if the lease store can't be
+	// sure which lease came immediately before this one. The fencing token alone can't identify the
+	// previous lease, because a lease store that has lost data may issue the same token twice.
 	Predecessor string
 }
 
-// Renewed is the result of a renewal.
+// Renewed is the result of renewing a lease.
 type Renewed struct {
 	Lease    Lease
 	Replayed bool
@@ -50,45 +52,48 @@ type Renewed struct {
 	Sent     time.Duration
 }
 
-// Released is the result of a release.
+// Released is the result of releasing a lease.
 type Released struct {
 	Lease    Lease
 	Replayed bool
 	Now      StoreTime
-	// Uncontested is set if the store knows that the lease was in the way of nobody but jobs that
-	// report their [Turn]. The store can know that only for the lease of a job.
+	// Uncontested is true if the lease store knows that no one was waiting for the lock, apart from
+	// jobs that report their position (see [Turn]). The store can determine this only for a lease
+	// that was acquired for a job.
 	Uncontested bool
 }
 
-// Inspected is the stored record for an identity or a lease id.
+// Inspected is the result of looking up a lease by its identity or lease ID.
 type Inspected struct {
-	// Lease is the record, in state expired when its end has passed.
+	// Lease is the stored lease record. Its State is [StateExpired] if the lease has run past its
+	// expiry time.
 	Lease Lease
 	Now   StoreTime
-	// Sent is the boot time at which the request left, as in [Acquired].
+	// Sent is the local boot clock reading (see [Clock]) from when the request was sent.
 	Sent time.Duration
 }
 
-// Store is the lease contract. Every method is one atomic step at the store,
-// decides by the store's clock, and fails with an [*Error]:
+// Store acquires, renews, releases and inspects leases. Every method is atomic, uses the lease
+// store's clock, and returns errors of type [*Error]. Two error codes indicate a failure of the
+// store itself:
 //
-//   - [CodeUnavailable]: nothing was changed.
-//   - [CodeOutcomeUnknown]: the step may have taken effect. The same request id
-//     resolves it; nothing in this package repeats it blindly.
+//   - [CodeUnavailable] means that nothing was changed.
+//   - [CodeOutcomeUnknown] means that the operation may have taken effect. To find out, resend the
+//     request with the same request ID. This package never does that automatically.
 //
-// Implementations are safe for concurrent use.
+// Implementations must be safe for concurrent use.
 type Store interface {
-	// Acquire grants the lease if no unexpired one exists; else
-	// [CodeConflict].
+	// Acquire grants a lease on the identity. It fails with [CodeConflict] if the identity already
+	// has an unexpired lease.
 	Acquire(ctx context.Context, r AcquireRequest) (*Acquired, error)
-	// Renew extends the lease of exactly this owner, instance and token; else
-	// [CodeLost].
+	// Renew extends a lease. It fails with [CodeLost] unless the request's owner, instance and
+	// fencing token all match the active lease.
 	Renew(ctx context.Context, r RenewRequest) (*Renewed, error)
-	// Release releases the lease of exactly this owner, instance and token; else [CodeLost].
-	// It never touches a successor.
+	// Release releases a lease. It fails with [CodeLost] unless the request's owner, instance and
+	// fencing token all match the active lease, so it can never release a newer lease.
 	Release(ctx context.Context, r ReleaseRequest) (*Released, error)
-	// Inspect by identity returns the active lease, or the last one if it has expired.
-	// Inspect by lease id returns that lease in any state. Otherwise the error is
-	// [CodeNotFound].
+	// Inspect looks up a lease. Given an identity, it returns the active lease, or the most recent
+	// lease if that lease expired. Given a lease ID, it returns that lease in any state. If there
+	// is no such lease, it fails with [CodeNotFound].
 	Inspect(ctx context.Context, r InspectRequest) (*Inspected, error)
 }

@@ -10,19 +10,19 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// The backoff of a waiting acquisition. A notice of a release wakes the waiter
-// at once, so these pauses only matter if no notice arrives.
+// These constants set the backoff between attempts to acquire a lock that is held. A release notice
+// wakes the waiter immediately, so the backoff matters only if no notice arrives.
 const (
 	waitFirst = 100 * time.Millisecond
 	waitMax   = time.Second
-	// wakeSpread is the jitter that keeps the waiters for one lock from all
-	// asking at the same moment.
+	// wakeSpread is the maximum jitter after a release notice. It prevents all of a lock's waiters
+	// from retrying at the same moment.
 	wakeSpread = 10 * time.Millisecond
 )
 
-// Waiter acquires with a bounded wait. It keeps no queue: whoever asks first
-// after a release gets the lease, and nobody waits longer than they said.
-// It is safe for concurrent use.
+// Waiter acquires leases, waiting for a limited time if the lock is held. Waiters aren't queued:
+// the first request to arrive after a release gets the lease. No caller waits longer than the time
+// it specified. A Waiter is safe for concurrent use.
 type Waiter struct {
 	store   Store
 	notices *Notices
@@ -30,8 +30,9 @@ type Waiter struct {
 	slots   chan struct{}
 }
 
-// NewWaiter limits each wait to maxWait, and concurrent waits to maxWaiters.
-// Zero means 30 s and 256. If notices is nil, the waiter only polls.
+// NewWaiter returns a Waiter that allows at most maxWaiters concurrent waits, each lasting at most
+// maxWait. If zero, maxWaiters defaults to 256 and maxWait to 30 seconds. If notices is nil, the
+// Waiter detects releases only by polling.
 func NewWaiter(store Store, notices *Notices, maxWait time.Duration, maxWaiters int) *Waiter {
 	if maxWait <= 0 {
 		maxWait = 30 * time.Second
@@ -42,12 +43,13 @@ func NewWaiter(store Store, notices *Notices, maxWait time.Duration, maxWaiters 
 	return &Waiter{store: store, notices: notices, maxWait: maxWait, slots: make(chan struct{}, maxWaiters)}
 }
 
-// Acquire repeats [Store.Acquire] for up to wait while somebody else holds the
-// lock. It fails with [CodeConflict] when the wait is over, with
-// [CodeDeadlineExceeded] if the request's deadline comes first, and with
-// [CodeRateLimited] if there are too many waiters. It returns every other result
-// at once, [CodeOutcomeUnknown] included. The store does not remember a
-// conflict, so all attempts use one request id.
+// Acquire calls [Store.Acquire], and retries for up to wait while another owner holds the lock. It
+// fails with [CodeConflict] if wait elapses, with [CodeDeadlineExceeded] if the request's deadline
+// passes first, and with [CodeRateLimited] if too many callers are already waiting. Any other
+// result, including [CodeOutcomeUnknown], is returned immediately.
+//
+// All attempts use the same request ID, which works because the lease store doesn't save the result
+// of a conflict.
 func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Duration) (*Acquired, error) {
 	const op = "acquire"
 	if wait < 0 || wait > w.maxWait {
@@ -63,15 +65,15 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 	case w.slots <- struct{}{}:
 		defer func() { <-w.slots }()
 	default:
-		// Try once without a slot: the lock may be free, or the request may be a
-		// repetition.
+		// Too many callers are waiting, but still try once without waiting. The lock may be free,
+		// or this may be a retry of a request that already succeeded.
 		if a, err := w.store.Acquire(ctx, r); CodeOf(err) != CodeConflict {
 			return a, err
 		}
 		return nil, &Error{Code: CodeRateLimited, Op: op, RetryAfter: waitMax, Detail: "too many acquisitions are waiting"}
 	}
 	end := time.Now().Add(wait)
-	// Subscribe before the first attempt, so that no release is missed.
+	// Subscribe before the first attempt, so that no release notice is missed.
 	sub := w.notices.subscribe(r.Identity.LockKey())
 	defer w.notices.unsubscribe(sub)
 	backoff := retry.Backoff{First: waitFirst, Max: waitMax}
@@ -88,14 +90,15 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 		if !now.Before(r.Deadline) {
 			return nil, late
 		}
-		// If the other lease expires before the next pause ends, retry at its
-		// expiry.
+		// If the lease store suggests retrying sooner than the backoff would, follow its
+		// suggestion.
 		next := min(backoff.Next(), max(AsError(err).RetryAfter, time.Millisecond))
 		next = min(next, end.Sub(now), r.Deadline.Sub(now))
 		select {
 		case <-time.After(next):
 		case <-sub.ready:
-			// Only one process is told of its turn, so it need not spread its request.
+			// Add jitter, unless the notice says that this process is next in line. Only one
+			// process receives such a notice, so it can retry immediately.
 			if isNext := slices.ContainsFunc(sub.take(), func(n Notice) bool { return n.Turn }); !isNext {
 				retry.Sleep(ctx, rand.N(wakeSpread))
 			}
@@ -103,8 +106,8 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 		case <-ctx.Done():
 		}
 		if ctx.Err() != nil {
-			// No request is in flight, and the last one was refused, so the
-			// outcome is known.
+			// The outcome is known: no request is in flight and the last request was refused, so no
+			// lease was acquired.
 			late.Err = ctx.Err()
 			return nil, late
 		}

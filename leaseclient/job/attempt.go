@@ -6,7 +6,8 @@ import (
 	"sync"
 )
 
-// leaseKind says whether a lease has come with a message.
+// leaseKind distinguishes a lease that arrived with a delivered message (deliveryLease) from a
+// lease that the worker holds independently of any message (workerLease).
 type leaseKind int
 
 const (
@@ -14,21 +15,23 @@ const (
 	workerLease
 )
 
-// attempt is work under a lease. A run without a lease is never lost.
+// attempt is one execution of a job. It becomes stale, and its context is cancelled, if its lease
+// is lost. An attempt that has no lease never becomes stale.
 type attempt struct {
 	lease  string
 	kind   leaseKind
 	cancel context.CancelCauseFunc
-	// tokenReady is closed when the run has its token, or is lost.
+	// tokenReady is closed when the fencing token becomes known or the lease is lost.
 	tokenReady       chan struct{}
 	setTokenReady    func()
 	runningCallbacks sync.WaitGroup
-	// released is set if the lease was released during the run, and so cannot expire. The listener's mutex guards it.
+	// released is true if the lease was released while the attempt was running, which means that
+	// the lease can no longer expire. It is guarded by the listener's mutex.
 	released bool
 
 	mu    sync.Mutex
 	token uint64
-	// reason is empty until the run is lost.
+	// reason is why the lease was lost, or empty if it hasn't been lost.
 	reason    string
 	ended     bool
 	callbacks map[*func()]bool
@@ -36,7 +39,9 @@ type attempt struct {
 
 type attemptKey struct{}
 
-// newAttempt returns a run and its context. A run without a lease is stored too, so that a job never inherits the lease of another one.
+// newAttempt returns a new attempt and a context that carries it. The attempt is stored in the
+// context even if lease is empty, so that a job never inherits another job's lease from the parent
+// context.
 func newAttempt(parent context.Context, lease string, k leaseKind) (context.Context, *attempt) {
 	a := &attempt{lease: lease, kind: k, tokenReady: make(chan struct{}), callbacks: map[*func()]bool{}}
 	a.setTokenReady = sync.OnceFunc(func() { close(a.tokenReady) })
@@ -45,7 +50,8 @@ func newAttempt(parent context.Context, lease string, k leaseKind) (context.Cont
 	return ctx, a
 }
 
-// attemptOf returns the run of a context. Outside a job, that is a run which has ended without a lease.
+// attemptOf returns the attempt that ctx carries. If ctx doesn't belong to a job, it returns a
+// placeholder attempt that has no lease and has already finished.
 func attemptOf(ctx context.Context) *attempt {
 	if a, ok := ctx.Value(attemptKey{}).(*attempt); ok {
 		return a
@@ -66,7 +72,8 @@ func (a *attempt) lossReason() string {
 	return a.reason
 }
 
-// markStale cancels the run. Only the first reason applies.
+// markStale records that the attempt has lost its lease, cancels its context and starts its
+// [OnLost] callbacks. Only the first call has any effect.
 func (a *attempt) markStale(reason string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -82,7 +89,7 @@ func (a *attempt) markStale(reason string) {
 	clear(a.callbacks)
 }
 
-// startCallback starts a callback, for which end waits. r.mu must be held.
+// startCallback runs f in a new goroutine, which a.end waits for. a.mu must be held.
 func (a *attempt) startCallback(f func()) {
 	a.runningCallbacks.Go(func() {
 		defer func() {
@@ -94,7 +101,8 @@ func (a *attempt) startCallback(f func()) {
 	})
 }
 
-// end waits for the callbacks that have started, and starts no others, so that none can hit the worker's next job.
+// end marks the attempt as finished. It discards the [OnLost] callbacks that haven't started and
+// waits for those that have, so that no callback can interfere with the worker's next job.
 func (a *attempt) end() {
 	a.mu.Lock()
 	a.ended = true

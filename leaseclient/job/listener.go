@@ -9,35 +9,42 @@ import (
 )
 
 const (
-	// restartWait is how long an own lease outlives its sidecar: the default TTL.
+	// restartWait is how long to wait for an unreachable sidecar to restart before treating the
+	// leases of [LeaseContext] as lost. It equals the default lease TTL.
 	restartWait = 30 * time.Second
-	// maxRemembered bounds the lost leases, and the unsent lines.
+	// maxRemembered limits both the number of lost leases that the listener remembers and the
+	// number of requests queued for the sidecar.
 	maxRemembered = 10_000
 )
 
-// listener decides from the sidecar's events which runs are lost. The libraries for Python and Node follow the same rules.
+// listener processes the sidecar's events to detect which attempts have lost their leases. The
+// Python and Node libraries follow the same rules.
 //
-// A message's lease is not lost just because it is not held: the message can overtake its event, and an acknowledgement
-// releases the lease.
+// A delivery's lease isn't considered lost merely because it is missing from the set of held
+// leases. The message can arrive before the lease_acquired event, and acknowledging the message
+// releases the lease normally.
 type listener struct {
-	// ready is closed after the first attempt to connect.
+	// ready is closed when the first connection attempt has either received the sidecar's snapshot
+	// or failed.
 	ready    chan struct{}
 	setReady func()
 	warned   atomic.Bool
-	// unsent has the lines about leases. They go out before reports.
+	// unsent queues the "ack" and "alive" requests for the sidecar. They are sent ahead of the
+	// error reports in the reports channel.
 	unsent  chan request
 	reports chan request
 
 	mu       sync.Mutex
 	attempts map[string]map[*attempt]bool
 	held     map[string]leaseView
-	// lost has the reason of each lost lease.
+	// lost maps the ID of each lost lease to the reason why it was lost.
 	lost map[string]string
-	// losses has the keys of lost, the oldest first.
+	// losses lists the IDs of the lost leases, oldest first, so that the oldest can be evicted.
 	losses []string
-	// takesErrors is set if the latest sidecar knows the line for a failure.
+	// takesErrors is true if the sidecar's most recent snapshot said that it accepts job error
+	// reports.
 	takesErrors bool
-	// silence is how long the connection has brought nothing.
+	// silence is how long it has been since any data arrived from the sidecar.
 	silence time.Duration
 }
 
@@ -72,7 +79,8 @@ func (l *listener) watch(a *attempt) {
 	l.queryLease(a)
 }
 
-// forget ends a run. The last run of a lost lease tells the sidecar that the work has stopped.
+// forget stops tracking a finished attempt. If the attempt lost its lease and was the last attempt
+// running under that lease, forget tells the sidecar that the work has stopped.
 func (l *listener) forget(a *attempt) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -98,7 +106,8 @@ func (l *listener) handle(e event) {
 			a.released = true
 		}
 		l.cancel(e.Lease.ID, workerLease, reasonReleased)
-		if e.JobLost { // not remembered: the next run can adopt the same lease
+		// Don't record the lease in l.lost, because the job's retry may adopt the same lease.
+		if e.JobLost {
 			l.cancel(e.Lease.ID, deliveryLease, reasonReleased)
 		}
 	case "lease_lost":
@@ -121,7 +130,8 @@ func (l *listener) applySnapshot(e event) {
 	for _, held := range e.Leases {
 		l.markHeld(held)
 	}
-	// A sidecar that has restarted without its state file does not know what was lost.
+	// Don't rely on LostJobs alone, because a sidecar that restarted without its state file doesn't
+	// know which leases were lost. Also check for leases that are missing from the new snapshot.
 	for id := range before {
 		switch {
 		case slices.Contains(e.Resuming, id):
@@ -138,7 +148,10 @@ func (l *listener) applySnapshot(e event) {
 	l.setReady()
 }
 
-// handleSidecarGone cancels the jobs of messages, which have gone back to their queues. The next sidecar may resume an own lease.
+// handleSidecarGone handles a sidecar that has been unreachable for the given time. Attempts for
+// delivered messages are interrupted immediately, because RabbitMQ has requeued those messages.
+// Attempts started by [LeaseContext] are interrupted only after restartWait, because a restarted
+// sidecar may resume their leases.
 func (l *listener) handleSidecarGone(since time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -196,14 +209,17 @@ func (l *listener) queryAllLeases() {
 	}
 }
 
-// queryLease asks about an own lease that is not held. The sidecar's refusal says whether it has ended, or is being resumed.
+// queryLease asks the sidecar about the lease of an attempt started by [LeaseContext], if that
+// lease isn't known to be held. If the sidecar doesn't hold the lease, its reply says whether the
+// lease is lost or is being resumed after a restart.
 func (l *listener) queryLease(a *attempt) {
 	if a.kind == workerLease && a.lossReason() == "" && !l.holds(a.lease) {
 		l.send(request{Alive: a.lease})
 	}
 }
 
-// send never waits.
+// send queues a request for the sidecar without blocking. If the queue is full, the request is
+// dropped.
 func (l *listener) send(req request) {
 	waiting := l.unsent
 	if req.Failed != nil {

@@ -9,29 +9,36 @@ import (
 )
 
 const (
-	// maxErrorBytes bounds the type and the message of an error together, and maxTypeBytes the type.
+	// maxErrorBytes limits the combined length of a reported error's type name and message.
+	// maxTypeBytes limits the type name alone.
 	maxErrorBytes = 200
 	maxTypeBytes  = 100
-	// maxWaitingReports bounds the reports that wait for the sidecar, which remembers no more ended runs.
+	// maxWaitingReports limits the number of error reports queued for the sidecar. A longer queue
+	// wouldn't help, because the sidecar remembers only this many finished attempts.
 	maxWaitingReports = 1024
-	// maxUnwrapped bounds the search for the type of an error.
+	// maxUnwrapped limits how many times typeOf unwraps an error while looking for a meaningful
+	// type name.
 	maxUnwrapped = 100
-	// plainType stands for the types of [errors.New], [errors.Join] and [fmt.Errorf], which say nothing.
+	// plainType is the type name reported for errors created by [errors.New], [errors.Join] and
+	// [fmt.Errorf], whose real type names aren't informative.
 	plainType = "error"
 )
 
-// failure is the error of a run, as the sidecar hears it.
+// failure is the error report that is sent to the sidecar for a failed attempt.
 type failure struct {
 	LeaseID string `json:"lease_id"`
 	Type    string `json:"type"`
 	Message string `json:"message"`
 }
 
-// ReportError tells the sidecar why the job of ctx has failed, so that `fencerider failures` can show it. The sidecar hears the
-// error's type and its first line, at most 200 bytes. Call ReportError once, before or just after the job's ack or reject.
+// ReportError tells the sidecar why the job of ctx failed, so that `fencerider failures` can show
+// the reason. It sends the error's type name and the first line of its message, truncated to 200
+// bytes in total. Call ReportError once, either before or just after acknowledging or rejecting the
+// job.
 //
-// ReportError never waits, so a process that exits at once may lose the report. It does nothing for a nil error, for a job that
-// is lost or has no lease, and beside a sidecar that takes no errors.
+// ReportError doesn't block, so the report may be lost if the process exits immediately afterward.
+// It does nothing if err is nil, if the job has no lease or has lost it, or if the sidecar doesn't
+// accept error reports.
 func ReportError(ctx context.Context, err error) {
 	a := attemptOf(ctx)
 	if err == nil || a.lease == "" || a.lossReason() != "" {
@@ -48,7 +55,8 @@ func (l *listener) report(f failure) {
 	}
 }
 
-// failureOf describes an error. If a method of the error panics, as that of a nil pointer does, the rest is left out.
+// failureOf builds the error report for err. If one of err's methods panics, which can happen with
+// a nil pointer, failureOf returns the fields that it has filled in so far.
 func failureOf(lease string, err error) (f failure) {
 	defer func() { _ = recover() }()
 	f.LeaseID = lease
@@ -57,7 +65,8 @@ func failureOf(lease string, err error) (f failure) {
 	return f
 }
 
-// typeOf returns the first type in the chain of an error that is no plain one.
+// typeOf returns the name of the first type in err's chain that doesn't come from package errors or
+// fmt. If there is no such type, it returns plainType.
 func typeOf(err error) string {
 	for range maxUnwrapped {
 		if err == nil {
@@ -72,7 +81,8 @@ func typeOf(err error) string {
 	return plainType
 }
 
-// firstLine returns the first line that has text, without control characters, in at most limit bytes.
+// firstLine returns the first non-blank line of text, with control characters replaced by spaces,
+// truncated to limit bytes.
 func firstLine(text string, limit int) string {
 	const ellipsis = "..."
 	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")

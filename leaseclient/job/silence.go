@@ -9,15 +9,20 @@ import (
 )
 
 const (
-	// silenceStep is the unit in which silence is counted. A pause of the worker adds one step, however long it takes.
+	// silenceStep is the read timeout used to measure how long the sidecar has been silent. Silence
+	// is counted in timeouts rather than elapsed time, so a pause of the worker process adds only
+	// one step, however long the pause lasts.
 	silenceStep = time.Second
-	// heartbeatTime is how long a sidecar may have gone on renewing leases after its last line.
+	// heartbeatTime is the interval between the sidecar's heartbeats. A sidecar that hangs may have
+	// continued to renew leases for this long after its last event.
 	heartbeatTime = 5 * time.Second
-	// unknownTTL applies to a lease whose TTL the listener has not heard: the default of the longest TTL.
+	// unknownTTL is the TTL assumed for a lease whose real TTL the listener hasn't received. It
+	// equals the sidecar's default maximum TTL.
 	unknownTTL = 300 * time.Second
 )
 
-// timedReader tells a listener how long its connection has been silent.
+// timedReader reads from the sidecar's event socket, and reports to the listener how long the
+// socket has been silent.
 type timedReader struct {
 	conn net.Conn
 	l    *listener
@@ -26,7 +31,7 @@ type timedReader struct {
 // Read implements [io.Reader].
 func (t timedReader) Read(p []byte) (int, error) {
 	for silence := silenceStep; ; silence += silenceStep {
-		_ = t.conn.SetReadDeadline(time.Now().Add(silenceStep)) // if that fails, so does the read
+		_ = t.conn.SetReadDeadline(time.Now().Add(silenceStep)) // If this fails, the Read below fails too.
 		n, err := t.conn.Read(p)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			t.l.recordSilence(0)
@@ -36,7 +41,9 @@ func (t timedReader) Read(p []byte) (int, error) {
 	}
 }
 
-// recordSilence cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost.
+// recordSilence records how long the sidecar has been silent, and interrupts the attempts whose
+// leases must have expired by now. It leaves those leases in l.held, because the sidecar will
+// report which leases were really lost if it resumes.
 func (l *listener) recordSilence(silence time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -52,7 +59,8 @@ func (l *listener) recordSilence(silence time.Duration) {
 	}
 }
 
-// silenceExceedsTTL reports whether the silence is longer than a lease can have lived.
+// silenceExceedsTTL reports whether the sidecar has been silent for so long that the given lease
+// must have expired.
 func (l *listener) silenceExceedsTTL(id string) bool {
 	ttl := cmp.Or(time.Duration(l.held[id].TTLMillis)*time.Millisecond, unknownTTL)
 	return l.silence >= ttl+heartbeatTime+silenceStep

@@ -15,15 +15,17 @@ import (
 )
 
 const (
-	// snapshotWait is how long the first jobs of a process wait for the snapshot.
+	// snapshotWait is how long the first jobs in a process wait for the sidecar's initial snapshot
+	// of its leases.
 	snapshotWait = time.Second
-	// minBackoff and maxBackoff bound the time between two attempts to connect.
+	// minBackoff and maxBackoff are the shortest and longest delays between attempts to connect to
+	// the sidecar.
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = 5 * time.Second
 	maxLine    = 64 << 20
 )
 
-// event is a line from the sidecar.
+// event is one line of JSON received from the sidecar's event socket.
 type event struct {
 	Event       string      `json:"event"`
 	Lease       leaseView   `json:"lease"`
@@ -43,15 +45,15 @@ type leaseView struct {
 	TTLMillis int64  `json:"ttl_ms"`
 }
 
-// request is a line to the sidecar.
+// request is one line of JSON sent to the sidecar's event socket.
 type request struct {
 	Ack    string   `json:"ack,omitempty"`
 	Alive  string   `json:"alive,omitempty"`
 	Failed *failure `json:"failed,omitempty"`
 }
 
-// processListener returns the one listener of the process. It waits for the first attempt to connect, so that a job that is
-// already lost does not begin.
+// processListener returns the process-wide listener, starting it on first use. The first call waits
+// briefly for the sidecar's snapshot, so that a job whose lease is already lost doesn't start.
 var processListener = sync.OnceValue(func() *listener {
 	l := newListener()
 	path := os.Getenv("FENCERIDER_EVENTS_SOCKET")
@@ -68,7 +70,8 @@ var processListener = sync.OnceValue(func() *listener {
 	return l
 })
 
-// listen connects again whenever a connection fails or ends, unless ctx has ended.
+// listen connects to the sidecar and handles its events. It reconnects whenever the connection
+// fails or closes, until ctx is done.
 func (l *listener) listen(ctx context.Context, dial func() (net.Conn, error)) {
 	backoff, lastContact := minBackoff, time.Now()
 	for ctx.Err() == nil {
@@ -91,7 +94,8 @@ func (l *listener) listen(ctx context.Context, dial func() (net.Conn, error)) {
 	}
 }
 
-// read handles the events of one connection. It fails if there are none.
+// read handles events from conn until the connection closes. It returns an error if an event can't
+// be parsed, or if the connection closes before the first event.
 func (l *listener) read(conn net.Conn) error {
 	var writer sync.WaitGroup
 	ended := make(chan struct{})
@@ -101,7 +105,7 @@ func (l *listener) read(conn net.Conn) error {
 
 	lines := bufio.NewScanner(timedReader{conn, l})
 	lines.Buffer(nil, maxLine)
-	// The last line of a connection that breaks may be incomplete, so it is left out.
+	// Ignore a final line that has no newline, because a broken connection may have truncated it.
 	lines.Split(func(data []byte, _ bool) (int, []byte, error) { return bufio.ScanLines(data, false) })
 	gotEvent := false
 	for lines.Scan() {
@@ -124,10 +128,12 @@ func (l *listener) read(conn net.Conn) error {
 	return nil
 }
 
-// write sends lines until the connection ends. The remaining lines wait for the next connection.
+// write sends queued requests to the sidecar until the connection closes. Unsent requests remain
+// queued for the next connection.
 func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
 	lines := json.NewEncoder(conn)
-	lines.SetEscapeHTML(false) // an escape has six bytes, and the sidecar bounds a line
+	// HTML escapes take six bytes each, and could push a request over the sidecar's line limit.
+	lines.SetEscapeHTML(false)
 	for {
 		reports := l.reports
 		if len(l.unsent) > 0 {

@@ -7,10 +7,11 @@ import (
 	"sync"
 )
 
-// testPrefix begins the id of each [TestLease], and of no lease of a sidecar.
+// testPrefix is the prefix of every [TestLease] ID. Real lease IDs never start with it.
 const testPrefix = "fencerider-test-"
 
-// testListener gets the events of every [TestLease], and has no socket.
+// testListener returns the listener that handles the simulated events of every [TestLease]. It
+// never connects to a socket.
 var testListener = sync.OnceValue(newListener)
 
 func listenerOf(lease string) *listener {
@@ -20,22 +21,25 @@ func listenerOf(lease string) *listener {
 	return processListener()
 }
 
-// TestLease is a lease for a worker's own unit test. It needs no sidecar, and only [TestLease.Lose] ends it.
+// TestLease is a fake lease for unit testing a worker without a sidecar. It remains held until
+// [TestLease.Lose] is called.
 type TestLease struct {
-	// ID is for [LeaseContext].
+	// ID is the lease ID to pass to [LeaseContext].
 	ID string
-	// Headers are those of a delivery under this lease, for [Context].
+	// Headers are the AMQP headers of a delivery under this lease, to pass to [Context].
 	Headers map[string]any
 }
 
-// NewTestLease returns a new lease with a fencing token.
+// NewTestLease returns a new fake lease with the given fencing token.
 func NewTestLease(token uint64) TestLease {
 	id := testPrefix + rand.Text()
 	testListener().handle(event{Event: "lease_acquired", Lease: leaseView{ID: id, Token: token}})
 	return TestLease{ID: id, Headers: map[string]any{jobHeader: id, tokenHeader: strconv.FormatUint(token, 10)}}
 }
 
-// Lose cancels the jobs of the lease before it returns, and those that begin later. A reason is, for example, "revoked".
+// Lose simulates losing the lease for the given reason, such as "revoked". The contexts of all jobs
+// running under the lease are cancelled before Lose returns. Jobs that start under the lease later
+// begin with a cancelled context.
 func (l TestLease) Lose(reason string) {
 	testListener().handle(event{Event: "lease_lost", Lease: leaseView{ID: l.ID}, Reason: reason})
 }

@@ -1,20 +1,30 @@
-// Package journalstore reads and writes the keys of the journal in the lease store. Package proxy/journal decides what a row
-// says; this package sees a row only as a text.
+// Package journalstore reads and writes the failure journal, the record of failed job attempts that
+// is stored in Valkey. Package proxy/journal defines the contents of a journal row; this package
+// treats rows as opaque strings.
 //
-// No call counts in the lease store's call times, or changes what its client knows.
+// Journal calls aren't included in the lease store's latency measurements, and don't affect the
+// state of the lease store client.
 //
-// This package may change with any version: other programs must not import it.
+// This package is internal to Fencerider and may change in any version. Other programs must not
+// import it.
 //
 // # Stored format
 //
-// The keys are in shard 0, and begin with "journal:". A list is an outcome, or "gaps". Times are milliseconds by the
-// sidecar's clock, like those of its log; those of "gaps" are by the store's. Hours and days count from 1970.
+// All Valkey keys are in shard 0 and start with "journal:". There is one list for each type of
+// attempt outcome, plus a list named "gaps". Timestamps are in milliseconds. They come from the
+// sidecar's clock, so that they match its log, except in "gaps", where they come from Valkey's
+// clock. Hours and days are numbered from the Unix epoch.
 //
-//	LIST         hash   entries by name: "TIMES FIRST LAST TOKENS ROW". A comma ends each token, and the latest is first.
-//	LIST:order   zset   the names by LAST
-//	day:DAY      hash   "HOUR LIST OWNER" counts the endings of an hour, with or without an entry
-//	kinds:HOUR   hash   "RUNS MILLISECONDS" by a row with an owner, a scope and a kind: the sums of the acknowledged runs
-//	writer:ID    hash   the number of a process's last batch, and the endings of that batch that have got no entry
+//	LIST         hash   entry name -> "TIMES FIRST LAST TOKENS ROW"
+//	LIST:order   zset   entry names, scored by LAST
+//	day:DAY      hash   "HOUR LIST OWNER" -> number of outcomes in that hour
+//	kinds:HOUR   hash   row with an owner, scope and job kind -> "RUNS MILLISECONDS"
+//	writer:ID    hash   a process's last batch number, and how many of its outcomes were refused
 //
-// An entry of "gaps" counts the endings that have got no entry. Its ROW is an OWNER: a row with only an owner and a scope.
+// TOKENS lists fencing tokens, newest first, each followed by a comma. The counts in day:DAY
+// include outcomes for which no entry was stored. "RUNS MILLISECONDS" is the number and total
+// duration of the acknowledged attempts.
+//
+// An entry in "gaps" counts the outcomes for which no entry was stored. Its ROW is an OWNER, which
+// is a row that contains only an owner and a scope.
 package journalstore

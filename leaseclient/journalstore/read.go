@@ -10,14 +10,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Readers use plain commands, so no reading blocks the server as a script would.
+// The read methods use plain Valkey commands instead of a Lua script, which would block the server
+// for the whole read.
 
-// Names returns the names of a list's entries, the newest first.
+// Names returns the names of the entries in a journal list, newest first.
 func (s *Store) Names(ctx context.Context, list string) ([]string, error) {
 	return s.server.Read(ctx, "ZRANGE", list+":order", "0", "-1", "REV")
 }
 
-// Entries returns the named entries of a list. It leaves out those that are gone or damaged.
+// Entries returns the entries with the given names from a journal list. Missing and corrupt entries
+// are omitted.
 func (s *Store) Entries(ctx context.Context, list string, names []string) ([]Entry, error) {
 	stored, err := s.server.Read(ctx, "HMGET", list, names...)
 	if err != nil {
@@ -36,7 +38,8 @@ func (s *Store) Entries(ctx context.Context, list string, names []string) ([]Ent
 	return entries, nil
 }
 
-// parseEntry reads "TIMES FIRST LAST TOKENS ROW", and reports whether the text has that form.
+// parseEntry parses a stored journal entry of the form "TIMES FIRST LAST TOKENS ROW". It returns
+// false if the entry is malformed.
 func parseEntry(stored string) (Entry, bool) {
 	parts := strings.SplitN(stored, " ", 5)
 	if len(parts) < 5 {
@@ -61,7 +64,7 @@ func parseTokens(stored string) []uint64 {
 	return tokens
 }
 
-// Counts returns the counts of the hours from first to last.
+// Counts returns the hourly outcome counts for the hours from first to last, inclusive.
 func (s *Store) Counts(ctx context.Context, first, last Hour) ([]Count, error) {
 	var counts []Count
 	for day := first.day(); day <= last.day(); day++ {
@@ -79,7 +82,8 @@ func (s *Store) Counts(ctx context.Context, first, last Hour) ([]Count, error) {
 	return counts, nil
 }
 
-// parseCount reads the field "HOUR LIST OWNER" and its value, and reports whether the field has that form.
+// parseCount parses a hash field of the form "HOUR LIST OWNER", and its value, into a Count. It
+// returns false if the field is malformed.
 func parseCount(field, value string) (Count, bool) {
 	parts := strings.SplitN(field, " ", 3)
 	if len(parts) < 3 {
@@ -93,7 +97,8 @@ func parseCount(field, value string) (Count, bool) {
 	}, true
 }
 
-// Sums returns the sums of an hour.
+// Sums returns the number and total duration of the attempts in the given hour, for each kind of
+// job.
 func (s *Store) Sums(ctx context.Context, hour Hour) ([]Sum, error) {
 	stored, err := s.server.Read(ctx, "HGETALL", sumsKey(hour))
 	if err != nil {
@@ -112,7 +117,7 @@ func (s *Store) Sums(ctx context.Context, hour Hour) ([]Sum, error) {
 	return sums, nil
 }
 
-// parseNumber reads a stored number. A damaged one is zero.
+// parseNumber parses a stored decimal integer. It returns zero if text isn't a number.
 func parseNumber(text string) int64 {
 	n, _ := strconv.ParseInt(text, 10, 64)
 	return n

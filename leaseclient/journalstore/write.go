@@ -9,28 +9,34 @@ import (
 	"time"
 )
 
-// Batch is what one call adds to the journal.
+// Batch is the data that one call to [Store.Write] adds to the failure journal.
 type Batch struct {
-	// Writer identifies the process, and Number counts its batches from 1. A batch that is sent again counts once.
+	// Writer identifies the writing process, and Number is the batch's sequence number in that
+	// process, starting at 1. Together they make retries idempotent: a batch that is sent twice is
+	// applied only once.
 	Writer string
 	Number int
 
-	// MaxEntries and Keep bound each list.
+	// MaxEntries and Retention limit the number and the age of the entries in each journal list.
 	MaxEntries int
 	Retention  time.Duration
 
 	Entries []Entry
 	Counts  []Count
-	// Sums are left out while memory is short, or if their hour is full.
+	// Sums are added to the stored hourly totals. A sum for a new kind of job is skipped if Valkey
+	// is low on memory, or if its hour already has [MaxSums] records.
 	Sums []Sum
 
-	// Dropped counts the endings for which the writer has no entry. They go into [Gaps], in the entry OwnerName with the row Owner.
+	// Dropped is the number of attempt outcomes that the writer discarded without creating an
+	// entry. The count is added to the [Gaps] list, in an entry whose name is OwnerName and whose
+	// row is Owner.
 	Dropped   int64
 	Owner     string
 	OwnerName string
 }
 
-// Write adds a batch, and returns the number of its endings that the store has not taken.
+// Write adds a batch to the failure journal. It returns the number of attempt outcomes in the batch
+// for which Valkey didn't store an entry, for example because it was low on memory.
 func (s *Store) Write(ctx context.Context, b Batch) (refused int64, err error) {
 	argument, err := json.Marshal(scriptBatchOf(b))
 	if err != nil {
@@ -40,14 +46,15 @@ func (s *Store) Write(ctx context.Context, b Batch) (refused int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// The reply has a verdict, the store's time, and a number.
+	// The reply consists of a status, the server's time and the number of outcomes that weren't
+	// stored.
 	if len(reply) != 3 || reply[0] != "written" {
 		return 0, fmt.Errorf("the lease store has refused a batch of the journal: %s", strings.Join(reply, " "))
 	}
 	return strconv.ParseInt(reply[2], 10, 64)
 }
 
-// scriptBatch is a [Batch] as the script reads it.
+// scriptBatch is the JSON form of a [Batch] that is passed to the Lua script.
 type scriptBatch struct {
 	Writer     string        `json:"writer"`
 	Number     int           `json:"serial"`
@@ -63,7 +70,7 @@ type scriptBatch struct {
 	OwnerName  string        `json:"owner_name"`
 }
 
-// scriptEntry is an [Entry] as the script reads it.
+// scriptEntry is the JSON form of an [Entry] that is passed to the Lua script.
 type scriptEntry struct {
 	List   string `json:"list"`
 	Name   string `json:"name"`
@@ -74,14 +81,15 @@ type scriptEntry struct {
 	Row    string `json:"row"`
 }
 
-// scriptCount is a [Count] as the script reads it: a field of a key, and the number to add.
+// scriptCount is the JSON form of a [Count] that is passed to the Lua script. It specifies a hash
+// key, a field and the amount by which to increment the field.
 type scriptCount struct {
 	Key     string `json:"key"`
 	Field   string `json:"field"`
 	Endings int64  `json:"endings"`
 }
 
-// scriptSum is a [Sum] as the script reads it.
+// scriptSum is the JSON form of a [Sum] that is passed to the Lua script.
 type scriptSum struct {
 	Key     string `json:"key"`
 	Field   string `json:"field"`
@@ -130,7 +138,7 @@ func scriptBatchOf(b Batch) scriptBatch {
 	return out
 }
 
-// formatTokens ends each token with a comma.
+// formatTokens formats fencing tokens as decimal numbers, each followed by a comma.
 func formatTokens(tokens []uint64) string {
 	var text []byte
 	for _, token := range tokens {

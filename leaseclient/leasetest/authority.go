@@ -18,10 +18,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Authority is a certificate authority for a test. It writes all certificates to
+// Authority is a certificate authority for tests. It writes all of its certificates to temporary
 // files.
 type Authority struct {
-	// File holds the authority's certificate, and Pool contains only that
+	// File is the path of the CA certificate, and Pool is a pool that contains only that
 	// certificate.
 	File string
 	Pool *x509.CertPool
@@ -32,13 +32,13 @@ type Authority struct {
 	key  *ecdsa.PrivateKey
 }
 
-// Certificate is a certificate that an [Authority] has issued.
+// Certificate is a certificate and private key issued by an [Authority].
 type Certificate struct {
 	CertFile, KeyFile string
 	Pair              tls.Certificate
 }
 
-// NewAuthority creates a self-signed authority.
+// NewAuthority creates a certificate authority with a self-signed certificate.
 func NewAuthority(t testing.TB) *Authority {
 	t.Helper()
 	a := &Authority{t: t, dir: t.TempDir(), Pool: x509.NewCertPool()}
@@ -52,8 +52,8 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Issue creates a certificate for 127.0.0.1 that is valid for an hour. The changes
-// are applied before it is signed.
+// Issue creates a certificate for 127.0.0.1 that is valid for an hour. Each function in changes can
+// modify the certificate before it is signed.
 func (a *Authority) Issue(name string, changes ...func(c *x509.Certificate)) Certificate {
 	a.t.Helper()
 	template := &x509.Certificate{
@@ -72,7 +72,8 @@ func (a *Authority) Issue(name string, changes ...func(c *x509.Certificate)) Cer
 	}
 }
 
-// WithCommonName changes the common name of a certificate, but not the names of its files.
+// WithCommonName returns an option for [Authority.Issue] that sets the certificate's common name
+// without affecting its file names.
 func WithCommonName(name string) func(c *x509.Certificate) {
 	return func(c *x509.Certificate) { c.Subject.CommonName = name }
 }
@@ -93,7 +94,7 @@ func (a *Authority) sign(template, parent *x509.Certificate, by *ecdsa.PrivateKe
 	return cert, key
 }
 
-// write writes a PEM file that only its owner reads.
+// write writes der to a PEM file that only the current user can read, and returns the file's path.
 func (a *Authority) write(name, kind string, der []byte) string {
 	a.t.Helper()
 	path := filepath.Join(a.dir, name)

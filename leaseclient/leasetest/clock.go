@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Clock is a boot clock that follows the time of a synctest bubble and can leap,
-// as a machine's does while it is suspended. The zero value is ready to use.
+// Clock is a fake boot clock for tests. It follows the virtual time of a synctest bubble, and can
+// also jump forward, as a real boot clock does when the machine is suspended. The zero value is
+// ready to use.
 type Clock struct {
 	mu        sync.Mutex
 	start     time.Time
@@ -23,8 +24,8 @@ func (c *Clock) Boot() time.Duration {
 	return time.Since(c.start) + c.suspended + time.Hour
 }
 
-// Suspend simulates a suspend of the machine: the boot clock advances by d, and
-// timers do not.
+// Suspend simulates suspending the machine for d. The boot clock advances by d, but Go's timers
+// don't.
 func (c *Clock) Suspend(d time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -5,18 +5,19 @@ import (
 	"time"
 )
 
-// Condition is met when it returns true, or no error.
+// Condition is a function that [Eventually] polls. The condition is met when the function returns
+// true or a nil error.
 type Condition interface{ func() bool | func() error }
 
-// Eventually repeats a condition until it is met. It fails the test after a minute, which is enough on a
-// busy machine, too. The failure has the condition's last error.
+// Eventually polls condition until it is met. If that takes more than a minute, which is long
+// enough even on a busy machine, Eventually fails the test and reports the condition's last error.
 func Eventually[C Condition](t testing.TB, what string, condition C) {
 	t.Helper()
 	EventuallyIn(t, time.Minute, what, condition)
 }
 
-// EventuallyIn is [Eventually] with a limit of its own. The pauses grow with the wait, since a check may
-// keep several servers busy.
+// EventuallyIn is like [Eventually], but with a custom timeout. The polling interval increases over
+// time, because each check may put load on several servers.
 func EventuallyIn[C Condition](t testing.TB, limit time.Duration, what string, condition C) {
 	t.Helper()
 	for start := time.Now(); ; <-time.After(min(2*time.Millisecond+time.Since(start)/4, 200*time.Millisecond)) {

@@ -7,34 +7,35 @@ import (
 )
 
 const (
-	// lateRequestIdle is the silence after which a client's request counts as complete.
+	// lateRequestIdle is how long a client must stop sending before its request is considered
+	// complete.
 	lateRequestIdle = 50 * time.Millisecond
-	// lateReplyTimeout bounds the wait for the reply to a late request.
+	// lateReplyTimeout is how long to wait for the server's reply to a delayed request.
 	lateReplyTimeout = 20 * time.Second
 )
 
-// LateRequest is a request that reaches the server after its connection was cut, and whose reply
-// is lost.
+// LateRequest is a request that [Link.DeliverLate] delays until after the client has been
+// disconnected, so the client never receives the reply.
 type LateRequest struct {
 	text  []byte
 	delay time.Duration
-	// disconnected and answer signal once. answer is closed without a value if the server did not
-	// reply.
+	// disconnected is closed when the client is disconnected. reply receives at most one value, and
+	// is closed without a value if the server didn't reply.
 	disconnected chan struct{}
 	reply        chan string
 }
 
-// Disconnected is closed when the connection has been cut.
+// Disconnected returns a channel that is closed when the client has been disconnected.
 func (d *LateRequest) Disconnected() <-chan struct{} { return d.disconnected }
 
-// Reply receives the first line of the reply that the client missed. It is closed without
-// a value if the server did not reply.
+// Reply returns a channel that receives the first line of the reply that the client missed. The
+// channel is closed without a value if the server didn't reply.
 func (d *LateRequest) Reply() <-chan string { return d.reply }
 
-// DeliverLate delays the next request that contains text: the client's connection is cut
-// first, and the server gets the request after the delay. A real network does this if its
-// buffers still hold the request when the client gives up. [Link.CancelLateDelivery] cancels the call
-// until such a request arrives.
+// DeliverLate delays the next request that contains text. The link first disconnects the client,
+// and then sends the request to the server after delay. This simulates a request that is still in a
+// network buffer when the client times out. Until a matching request arrives,
+// [Link.CancelLateDelivery] can undo the call.
 func (l *Link) DeliverLate(text string, delay time.Duration) *LateRequest {
 	d := &LateRequest{text: []byte(text), delay: delay, disconnected: make(chan struct{}), reply: make(chan string, 1)}
 	l.mu.Lock()
@@ -43,14 +44,15 @@ func (l *Link) DeliverLate(text string, delay time.Duration) *LateRequest {
 	return d
 }
 
-// CancelLateDelivery ends [Link.DeliverLate] for a request that has not come yet.
+// CancelLateDelivery undoes [Link.DeliverLate] if no matching request has arrived yet.
 func (l *Link) CancelLateDelivery() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.late = nil
 }
 
-// takeLate returns the pending late delivery if the request matches it, and clears it.
+// takeLate returns and clears the pending [LateRequest] if request contains its text. Otherwise it
+// returns nil.
 func (l *Link) takeLate(request []byte) *LateRequest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,8 +64,8 @@ func (l *Link) takeLate(request []byte) *LateRequest {
 	return d
 }
 
-// deliver reads the rest of a request, disconnects the client, and sends the request after
-// the delay. ended is closed when the relay has stopped reading the server's replies.
+// deliver reads the rest of the request, disconnects the client, and sends the request to the
+// server after d.delay. The caller closes ended when it has stopped reading the server's replies.
 func (d *LateRequest) deliver(server, client net.Conn, request []byte, ended <-chan struct{}) {
 	defer func() {
 		_ = server.Close()
@@ -91,7 +93,7 @@ func (d *LateRequest) deliver(server, client net.Conn, request []byte, ended <-c
 	}
 }
 
-// recordReply records the first line of a reply.
+// recordReply sends the first line of the server's reply to d.reply.
 func (d *LateRequest) recordReply(reply []byte) {
 	line, _, _ := bytes.Cut(reply, []byte("\r\n"))
 	d.reply <- string(line)

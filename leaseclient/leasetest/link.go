@@ -1,7 +1,7 @@
-// Package leasetest supports tests of leases. It has a link to a server that can be
-// cut at a chosen moment, an in-memory server, and a manual clock. Production code
-// must never import it. It may change with any version: other programs must not import
-// it.
+// Package leasetest provides test helpers for code that uses leases, including a TCP proxy that
+// injects network faults ([Link]), an in-memory Valkey server ([Valkey]) and a fake boot clock
+// ([Clock]). Production code must never import it. It is internal to Fencerider and may change in
+// any version, so other programs must not import it either.
 package leasetest
 
 import (
@@ -19,40 +19,42 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Link is a TCP relay in front of a real server. It can drop, hold or slow down
-// traffic, or cut all connections. It is safe for concurrent use.
+// Link is a TCP proxy that injects network faults between clients and a server. It can drop, hold
+// back or throttle traffic, and close all connections. It is safe for concurrent use.
 type Link struct {
 	addr string
 	dial func(target string) (net.Conn, error)
 	wg   sync.WaitGroup
-	// requests and answers are read-locked during each write in their direction, so a
-	// write lock holds the traffic back.
+	// requests and replies are read-locked while data is forwarded to the server and to the client,
+	// respectively. Taking the write lock therefore pauses traffic in that direction.
 	requests, replies sync.RWMutex
 
 	mu     sync.Mutex
 	target string
-	// conns has the open connections. The value is true for a stranded one, whose
-	// traffic is dropped.
+	// conns contains the open connections. The value is true if [Link.Blackhole] is dropping the
+	// connection's traffic.
 	conns map[net.Conn]bool
-	// chunkSize is the number of bytes that pass after each pause. Zero means no limit.
+	// chunkSize is the number of bytes forwarded after each pause while the link is throttled. Zero
+	// means that it isn't throttled.
 	chunkSize   int
 	pause       time.Duration
 	dropReplies bool
 	down        bool
 	closed      bool
-	// A request that contains dropReplyText loses its reply. A request that contains take is
-	// dropped.
+	// The link starts dropping replies once a request contains dropReplyText. It drops any request
+	// that contains dropRequestText.
 	dropReplyText, dropRequestText []byte
-	// failIn counts down to the request that fails. If lose is set, only its reply is
-	// lost.
+	// failIn counts down the requests until the one that [Link.FailAt] makes fail. If lose is true,
+	// that request reaches the server and only its reply is dropped.
 	failIn int
 	lose   bool
-	// late applies to the next request that contains its text.
+	// late is the pending call to [Link.DeliverLate], or nil.
 	late *LateRequest
-	// seen is closed when a request contains awaited.
+	// seen is closed when a client sends a request that contains the text in awaited.
 	awaited []byte
 	seen    chan struct{}
-	// sent has the requests of each connection. It is nil until Record is called.
+	// sent records the bytes that each client connection has sent. It is nil until Record is
+	// called.
 	sent map[net.Conn][]byte
 
 	droppedReplies  chan struct{}
@@ -60,13 +62,13 @@ type Link struct {
 	blackholed      chan struct{}
 }
 
-// NewLink relays to an address until the test ends.
+// NewLink starts a [Link] that proxies connections to the address target until the test finishes.
 func NewLink(t testing.TB, target string) *Link {
 	t.Helper()
 	return NewLinkAt(t, "127.0.0.1:0", target)
 }
 
-// NewLinkAt is [NewLink] with the address that clients connect to.
+// NewLinkAt is like [NewLink], but listens on the given address.
 func NewLinkAt(t testing.TB, at, target string) *Link {
 	t.Helper()
 	ln, err := net.Listen("tcp", at)
@@ -74,7 +76,8 @@ func NewLinkAt(t testing.TB, at, target string) *Link {
 	return serveLink(t, ln, target)
 }
 
-// NewTLSLink is [NewLink] for clients that speak TLS. The server gets the plain bytes.
+// NewTLSLink is like [NewLink], but terminates TLS from clients and forwards plaintext to the
+// server.
 func NewTLSLink(t testing.TB, target string, config *tls.Config) *Link {
 	t.Helper()
 	ln, err := tls.Listen("tcp", "127.0.0.1:0", config)
@@ -82,7 +85,7 @@ func NewTLSLink(t testing.TB, target string, config *tls.Config) *Link {
 	return serveLink(t, ln, target)
 }
 
-// serveLink relays the connections of a listener.
+// serveLink returns a [Link] that proxies the connections accepted by ln.
 func serveLink(t testing.TB, ln net.Listener, target string) *Link {
 	l := newLink(t, target, func(target string) (net.Conn, error) { return net.DialTimeout("tcp", target, 5*time.Second) })
 	l.addr = ln.Addr().String()
@@ -91,17 +94,17 @@ func serveLink(t testing.TB, ln net.Listener, target string) *Link {
 	return l
 }
 
-// newLink returns a link that reaches its server through dial.
+// newLink returns a [Link] that uses dial to connect to its server.
 func newLink(t testing.TB, target string, dial func(string) (net.Conn, error)) *Link {
 	l := &Link{target: target, dial: dial, conns: make(map[net.Conn]bool), droppedReplies: make(chan struct{}, 1024), droppedRequests: make(chan struct{}, 1024), blackholed: make(chan struct{}, 1024)}
 	t.Cleanup(l.close)
 	return l
 }
 
-// Addr is where clients connect.
+// Addr returns the address on which the link accepts clients.
 func (l *Link) Addr() string { return l.addr }
 
-// Dial connects a client in memory.
+// Dial opens an in-memory client connection through the link.
 func (l *Link) Dial(context.Context, string) (net.Conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,8 +116,9 @@ func (l *Link) Dial(context.Context, string) (net.Conn, error) {
 	return client, nil
 }
 
-// Seen returns a channel that is closed when a client has sent a text. Under [Link.HoldRequests] the link
-// reads one more piece of each connection. A later call replaces the text.
+// Seen returns a channel that is closed when a client sends a request that contains text. Calling
+// Seen again replaces the previous text. While [Link.HoldRequests] is in effect, the link reads
+// only one more chunk from each connection, so it won't see any text after that chunk.
 func (l *Link) Seen(text string) <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -122,8 +126,8 @@ func (l *Link) Seen(text string) <-chan struct{} {
 	return l.seen
 }
 
-// Record starts to record the traffic of clients. sent returns the bytes of each
-// connection that has sent any.
+// Record starts recording the data that clients send. The returned function returns the recorded
+// bytes of each connection that has sent data.
 func (l *Link) Record() (sent func() [][]byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,50 +139,51 @@ func (l *Link) Record() (sent func() [][]byte) {
 	}
 }
 
-// DropReplies passes requests on, but cuts the connection at the first byte of a
-// reply. False turns this off.
+// DropReplies turns the dropping of replies on or off. While it is on, the link forwards requests
+// to the server, but closes the connection as soon as the server starts to reply.
 func (l *Link) DropReplies(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropReplies, l.dropReplyText = on, nil
 }
 
-// DroppedReplies receives one value for every reply that was lost.
+// DroppedReplies returns a channel that receives a value for every dropped reply.
 func (l *Link) DroppedReplies() <-chan struct{} { return l.droppedReplies }
 
-// DropRepliesTo is [Link.DropReplies] from the first request on that contains a
-// text.
+// DropRepliesTo turns on [Link.DropReplies] as soon as a client sends a request that contains text.
 func (l *Link) DropRepliesTo(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropReplyText = []byte(text)
 }
 
-// DropRequests drops the end of a request that contains text, and all later data on
-// its connection, as a network with outbound packet loss does. The empty text turns
-// this off for new connections.
+// DropRequests simulates outbound packet loss. When a request contains text, the link drops the
+// rest of that request and all later data from the same connection. Passing an empty string turns
+// this off for connections that aren't affected yet.
 func (l *Link) DropRequests(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dropRequestText = []byte(text)
 }
 
-// FailAt fails the n-th request from now. Its connection is cut before the request is
-// passed on or, with lose, when the server replies.
+// FailAt makes the nth request from now fail by closing its connection. If lose is false, the
+// connection is closed before the request is forwarded. If lose is true, it is closed when the
+// server replies.
 func (l *Link) FailAt(n int, lose bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failIn, l.lose = n, lose
 }
 
-// Failed reports whether the request of [Link.FailAt] has come.
+// Failed reports whether the request selected by [Link.FailAt] has arrived.
 func (l *Link) Failed() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.failIn == 0
 }
 
-// countRequest counts a request, and reports whether it is the one that fails, and how.
+// countRequest counts a request for [Link.FailAt]. now is true if this request must fail, and lose
+// is true if it should fail by dropping its reply.
 func (l *Link) countRequest() (now, lose bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -189,35 +194,36 @@ func (l *Link) countRequest() (now, lose bool) {
 	return l.failIn == 0, l.lose
 }
 
-// DroppedRequests receives one value for every request that [Link.DropRequests] has dropped.
+// DroppedRequests returns a channel that receives a value for every request dropped by
+// [Link.DropRequests].
 func (l *Link) DroppedRequests() <-chan struct{} { return l.droppedRequests }
 
-// HoldRequests holds back all data from clients until release is called. The
-// connections stay open. Once it has returned, nothing more reaches the server. Held
-// data is delivered even if its client has disconnected, as it would be from kernel
-// buffers.
+// HoldRequests holds back all data from clients, without closing their connections, until release
+// is called. No more data reaches the server after HoldRequests returns. On release, held data is
+// delivered even if its client has disconnected, as data in kernel buffers would be.
 func (l *Link) HoldRequests() (release func()) {
 	l.requests.Lock()
 	return sync.OnceFunc(l.requests.Unlock)
 }
 
-// HoldReplies is [Link.HoldRequests] for replies: the server executes requests, but
-// clients do not get the results.
+// HoldReplies holds back all replies until release is called. The server still executes requests in
+// the meantime, but clients don't receive the results.
 func (l *Link) HoldReplies() (release func()) {
 	l.replies.Lock()
 	return sync.OnceFunc(l.replies.Unlock)
 }
 
-// Throttle passes at most portion bytes at once, with a pause before each portion. A
-// portion of zero turns this off.
+// Throttle slows the link down by forwarding at most chunkSize bytes at a time, and sleeping for
+// pause before each chunk. A chunkSize of zero turns throttling off.
 func (l *Link) Throttle(chunkSize int, pause time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.chunkSize, l.pause = chunkSize, pause
 }
 
-// Blackhole makes the existing connections half open: both sides see them as open, but no
-// data passes. New connections work. [Link.Cut] ends this state, as a TCP reset would.
+// Blackhole silently drops all data on the existing connections, which still appear open to both
+// sides. New connections work normally. [Link.Cut] closes the affected connections, as a TCP reset
+// would.
 func (l *Link) Blackhole() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -226,17 +232,18 @@ func (l *Link) Blackhole() {
 	}
 }
 
-// Blackholed receives one value for every write on a stranded connection.
+// Blackholed returns a channel that receives a value for every write dropped by [Link.Blackhole].
 func (l *Link) Blackholed() <-chan struct{} { return l.blackholed }
 
-// Redirect leads new connections to another server.
+// Redirect makes the link forward new connections to a different server address.
 func (l *Link) Redirect(target string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.target = target
 }
 
-// SetDown cuts all connections and refuses new ones; false ends it.
+// SetDown(true) simulates an outage by closing all connections and refusing new connections.
+// SetDown(false) ends the outage.
 func (l *Link) SetDown(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,21 +253,21 @@ func (l *Link) SetDown(on bool) {
 	}
 }
 
-// Cut cuts all connections once.
+// Cut closes all current connections. Clients can reconnect immediately.
 func (l *Link) Cut() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cut()
 }
 
-// cut closes every connection. The caller holds l.mu.
+// cut closes every connection. l.mu must be held.
 func (l *Link) cut() {
 	for c := range l.conns {
 		_ = c.Close()
 	}
 }
 
-// close ends the relay and waits for it.
+// close shuts down the link and waits for its goroutines to exit.
 func (l *Link) close() {
 	l.mu.Lock()
 	l.closed = true
@@ -279,7 +286,8 @@ func (l *Link) accept(ln net.Listener) {
 	}
 }
 
-// track remembers a connection so that it can be cut.
+// track registers c so that [Link.Cut] can close it later. If the link is down or closed, track
+// closes c and returns false.
 func (l *Link) track(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -291,7 +299,7 @@ func (l *Link) track(c net.Conn) bool {
 	return true
 }
 
-// untrackAndClose forgets and closes a connection.
+// untrackAndClose removes c from the set of open connections and closes it.
 func (l *Link) untrackAndClose(c net.Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -299,7 +307,7 @@ func (l *Link) untrackAndClose(c net.Conn) {
 	_ = c.Close()
 }
 
-// relay carries one connection both ways.
+// relay connects to the server, and forwards data between the server and client in both directions.
 func (l *Link) relay(client net.Conn) {
 	if !l.track(client) {
 		return
@@ -342,7 +350,8 @@ func (l *Link) relay(client net.Conn) {
 				signal(l.droppedReplies)
 				break
 			}
-			// When the client has gone, carry delivers the rest and closes the server's end.
+			// Ignore write errors. If the client has disconnected, the other goroutine still
+			// forwards the client's remaining data, and then closes the server connection.
 			_ = l.forward(&l.replies, client, buf[:n])
 		}
 		if err != nil {
@@ -355,7 +364,8 @@ func (l *Link) relay(client net.Conn) {
 	<-done
 }
 
-// forward forwards data to one end of a connection, subject to the link's faults.
+// forward writes b to one side of a proxied connection, applying any blackhole, throttle or hold
+// that is in effect.
 func (l *Link) forward(direction *sync.RWMutex, to net.Conn, b []byte) error {
 	for len(b) > 0 {
 		l.mu.Lock()
@@ -384,8 +394,9 @@ func (l *Link) forward(direction *sync.RWMutex, to net.Conn, b []byte) error {
 	return nil
 }
 
-// forwardRequests forwards a client's data until one side closes. It sets mute if the reply is
-// to be lost. If a request is to arrive late, it returns the start of that request.
+// forwardRequests forwards the client's data to the server until either side closes. It sets
+// dropReply if the server's reply must be dropped. If a request matches [Link.DeliverLate], it
+// stops and returns the [LateRequest] with the bytes of the request read so far.
 func (l *Link) forwardRequests(server, client net.Conn, dropReply *atomic.Bool) (*LateRequest, []byte) {
 	buf := make([]byte, 32<<10)
 	var recent []byte
@@ -420,7 +431,7 @@ func (l *Link) forwardRequests(server, client net.Conn, dropReply *atomic.Bool) 
 				signal(l.droppedRequests)
 			}
 			l.mu.Unlock()
-			// A text may lie across two reads.
+			// Retain the last 1 KiB, because the text being searched for may span two reads.
 			recent = recent[max(0, len(recent)-1024):]
 			if !dropping {
 				if l.forward(&l.requests, server, buf[:n]) != nil {
@@ -434,7 +445,7 @@ func (l *Link) forwardRequests(server, client net.Conn, dropReply *atomic.Bool) 
 	}
 }
 
-// signal signals without blocking.
+// signal sends a value on ch, unless the send would block.
 func signal(ch chan<- struct{}) {
 	select {
 	case ch <- struct{}{}:

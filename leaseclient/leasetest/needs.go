@@ -11,13 +11,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// SkipsForbidden reports whether make runs the tests, or somebody has started servers for them. No test is skipped then.
+// SkipsForbidden reports whether a test with a missing dependency must fail instead of being
+// skipped. That is the case when the tests are run through make, or when test servers have been
+// started for them.
 func SkipsForbidden() bool {
 	return os.Getenv("FENCERIDER_TEST_NO_SKIP") != "" || os.Getenv("FENCERIDER_TEST_VALKEY_URL") != ""
 }
 
-// SkipOrFail ends a test that cannot run without something that make provides. The test fails in a [SkipsForbidden] run. A plain
-// `go test` skips it.
+// SkipOrFail stops a test because a dependency that make would provide, such as a server or tool,
+// is missing. It fails the test if [SkipsForbidden] is true. Otherwise, as with a plain `go test`,
+// it skips the test.
 func SkipOrFail(t testing.TB, what string) {
 	t.Helper()
 	if SkipsForbidden() {
@@ -26,7 +29,8 @@ func SkipOrFail(t testing.TB, what string) {
 	t.Skipf("this test needs %s: run `make test`, or `make test-all` for every test", what)
 }
 
-// Service returns a variable that deploy/services.sh sets, such as FENCERIDER_TEST_VALKEY_URL.
+// Service returns the value of an environment variable set by deploy/services.sh, such as
+// FENCERIDER_TEST_VALKEY_URL. If the variable is unset, it calls [SkipOrFail].
 func Service(t testing.TB, name string) string {
 	t.Helper()
 	value := os.Getenv(name)
@@ -36,7 +40,7 @@ func Service(t testing.TB, name string) string {
 	return value
 }
 
-// ServiceURL is [Service] for the address of a server.
+// ServiceURL is like [Service], but parses the value as a URL.
 func ServiceURL(t testing.TB, name string) *url.URL {
 	t.Helper()
 	u, err := url.Parse(Service(t, name))
@@ -44,10 +48,11 @@ func ServiceURL(t testing.TB, name string) *url.URL {
 	return u
 }
 
-// RequireTool ends the test, as [SkipOrFail] does, unless a command that probes for a tool or a client succeeds.
+// RequireTool runs the command in probe to check that a tool or client library is installed, and
+// calls [SkipOrFail] if the command fails.
 //
-// `make test` names the tools that it installs in FENCERIDER_TEST_TOOLS. Any other tool then counts as missing, as it is on a
-// fresh machine.
+// `make test` lists the tools that it installs in FENCERIDER_TEST_TOOLS. If that variable is set,
+// any unlisted tool is treated as missing, as it would be on a fresh machine.
 func RequireTool(t testing.TB, probe ...string) {
 	t.Helper()
 	installed := strings.Fields(os.Getenv("FENCERIDER_TEST_TOOLS"))

@@ -24,22 +24,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// StarIntelPrefix is the usual prefix of StarIntel's keys.
+// StarIntelPrefix is the default prefix of the Valkey keys in which StarIntel stores its leases.
 const StarIntelPrefix = "starintel:target-lease:v1"
 
-// StarIntel works on leases as StarIntel's own service does: on the same keys, by the same
-// commands, in the same form.
+// StarIntel simulates the lease service of StarIntel, an external system that can share locks with
+// Fencerider. It uses the same Valkey keys, commands and record format as the real service.
 type StarIntel struct {
-	// Client is connected to the server that has the leases.
+	// Client is connected to the Valkey server that stores the leases.
 	Client valkey.Client
-	// Prefix is that of the keys.
+	// Prefix is the prefix of StarIntel's Valkey keys.
 	Prefix string
-	// Metadata is the JSON object in each new lease. The default is an empty one, which [Valkey] encodes as a list.
+	// Metadata is the JSON object stored in each new lease. It defaults to an empty object, which
+	// the in-memory [Valkey] server re-encodes as an empty array.
 	Metadata string
 }
 
-// StarIntelLease is the record that StarIntel keeps of an active lease. Every field must be there,
-// and no other one.
+// StarIntelLease is StarIntel's stored record of an active lease. Every field is required, and
+// unknown fields aren't allowed.
 type StarIntelLease struct {
 	RecordVersion     *int                  `json:"record_version"`
 	LockKey           string                `json:"lock_key"`
@@ -63,10 +64,11 @@ type StarIntelLease struct {
 	State             string                `json:"state"`
 }
 
-// ErrHeld says that somebody has the lock.
+// ErrHeld means that another owner holds the lock.
 var ErrHeld = errors.New("the lease is held")
 
-// Scripts of StarIntel's service. KEYS are the lease and the counter.
+// These Lua scripts simulate StarIntel's lease operations. KEYS[1] is the lease record, and KEYS[2]
+// is the fencing token counter.
 var (
 	starIntelAcquire = valkey.NewLuaScript(`
 if redis.call('PTTL', KEYS[1]) > 0 then return nil end
@@ -93,8 +95,9 @@ if not r or r.lease_id ~= ARGV[1] or r.fencing_token ~= tonumber(ARGV[2]) then r
 return redis.call('DEL', KEYS[1])`)
 )
 
-// User creates a user with the permissions that a shipped ACL file gives to "fencerider", and
-// returns the server's URL for that user. The user is deleted when the test ends.
+// User creates a temporary Valkey user with the permissions of the "fencerider" user in the ACL
+// file at the path list. It returns the server URL with the new user's credentials. The user is
+// deleted when the test finishes.
 func (s StarIntel) User(t testing.TB, list, server string) string {
 	t.Helper()
 	b, err := os.ReadFile(list)
@@ -114,7 +117,8 @@ func (s StarIntel) User(t testing.TB, list, server string) string {
 	return u.String()
 }
 
-// starIntelLockKey derives a lock key as StarIntel does: its JSON escapes everything outside ASCII.
+// starIntelLockKey derives a lock key the way StarIntel does. Unlike Fencerider, StarIntel escapes
+// all non-ASCII characters in the JSON that it hashes.
 func starIntelLockKey(id leaseclient.Identity) string {
 	var text []byte
 	for _, unit := range utf16.Encode([]rune(id.Canonical())) {
@@ -128,13 +132,14 @@ func starIntelLockKey(id leaseclient.Identity) string {
 	return leaseclient.LockKeyPrefix + base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// Keys returns the keys of an identity's lease and counter.
+// Keys returns the Valkey keys of an identity's lease record and fencing token counter.
 func (s StarIntel) Keys(id leaseclient.Identity) (lease, fence string) {
 	at := s.Prefix + ":{" + strings.TrimPrefix(starIntelLockKey(id), leaseclient.LockKeyPrefix) + "}:"
 	return at + "lease", at + "fence"
 }
 
-// run runs one of the scripts; nil means that it has refused.
+// run runs one of the StarIntel scripts and returns the resulting lease. It returns [ErrHeld] if
+// the script refuses the operation.
 func (s StarIntel) run(ctx context.Context, script *valkey.Lua, id leaseclient.Identity, args ...string) (*StarIntelLease, error) {
 	lease, fence := s.Keys(id)
 	v, err := script.Exec(ctx, s.Client, []string{lease, fence}, args).ToString()
@@ -147,7 +152,8 @@ func (s StarIntel) run(ctx context.Context, script *valkey.Lua, id leaseclient.I
 	return parseStarIntel(v)
 }
 
-// parseStarIntel reads a record as strictly as it is documented.
+// parseStarIntel parses a StarIntel lease record, and strictly enforces the format that StarIntel
+// documents.
 func parseStarIntel(v string) (*StarIntelLease, error) {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal([]byte(v), &fields); err != nil {
@@ -171,7 +177,7 @@ func parseStarIntel(v string) (*StarIntelLease, error) {
 	return &l, nil
 }
 
-// Acquire takes the lock for a principal, or fails with [ErrHeld].
+// Acquire acquires a lease for the principal who. It returns [ErrHeld] if the lock is already held.
 func (s StarIntel) Acquire(ctx context.Context, id leaseclient.Identity, who string, ttl time.Duration) (*StarIntelLease, error) {
 	one := 1
 	b, err := json.Marshal(StarIntelLease{
@@ -190,14 +196,15 @@ func (s StarIntel) Renew(ctx context.Context, l *StarIntelLease, ttl time.Durati
 	return s.run(ctx, starIntelRenew, *l.Identity, l.LeaseID, fmt.Sprint(l.Token), fmt.Sprint(ttl.Milliseconds()))
 }
 
-// End deletes the record of a lease, as a release and a revocation do. It reports whether it was there.
+// End deletes a lease's record, as StarIntel does when it releases or revokes the lease. It reports
+// whether the record existed.
 func (s StarIntel) End(ctx context.Context, l *StarIntelLease) (bool, error) {
 	lease, fence := s.Keys(*l.Identity)
 	n, err := starIntelEnd.Exec(ctx, s.Client, []string{lease, fence}, []string{l.LeaseID, fmt.Sprint(l.Token)}).AsInt64()
 	return n == 1, err
 }
 
-// Lease reads the record of an identity, or returns nil if there is none.
+// Lease returns StarIntel's lease record for id, or nil if there is no record.
 func (s StarIntel) Lease(ctx context.Context, id leaseclient.Identity) (*StarIntelLease, error) {
 	key, _ := s.Keys(id)
 	v, err := s.Client.Do(ctx, s.Client.B().Get().Key(key).Build()).ToString()
@@ -210,7 +217,7 @@ func (s StarIntel) Lease(ctx context.Context, id leaseclient.Identity) (*StarInt
 	return parseStarIntel(v)
 }
 
-// Counter reads the last token of an identity, or returns 0 if there is none.
+// Counter returns the most recent fencing token issued for id, or 0 if no token has been issued.
 func (s StarIntel) Counter(ctx context.Context, id leaseclient.Identity) (int64, error) {
 	_, key := s.Keys(id)
 	n, err := s.Client.Do(ctx, s.Client.B().Get().Key(key).Build()).AsInt64()

@@ -10,11 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// AwaitValidation repeats a write until its result shows that a database of the tests' CouchDB uses a changed validation
-// function.
+// AwaitValidation waits for a changed validate_doc_update function to take effect in a database of
+// the test CouchDB server. It calls write repeatedly, and write must report whether it observed the
+// new behavior.
 //
-// Waiting is not enough. CouchDB refreshes its cache of these functions in the background, and a shard that gets a write
-// before that keeps the old ones until it is closed, or a design document changes. So each failure saves an empty one.
+// Waiting alone isn't enough. CouchDB refreshes its cache of validation functions in the
+// background. A shard that receives a write before the refresh continues to use the old functions
+// until the shard is closed or a design document changes. AwaitValidation therefore saves an empty
+// design document after each failed check.
 func AwaitValidation[C Condition](t testing.TB, database string, write C) {
 	t.Helper()
 	designs := ServiceURL(t, "FENCERIDER_TEST_COUCHDB_URL").JoinPath(database, "_design")

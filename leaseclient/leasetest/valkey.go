@@ -16,7 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/minivalkey"
 )
 
-// Valkey is an in-memory server that runs the real scripts inside a synctest bubble.
+// Valkey is an in-memory Valkey substitute that runs the lease store's real Lua scripts inside a
+// synctest bubble.
 type Valkey struct {
 	redis   *miniredis.Miniredis
 	adapter minivalkey.Adapter
@@ -25,16 +26,17 @@ type Valkey struct {
 	starts  int
 	backups int
 	started time.Time
-	// expiredUpTo is the time up to which keys have expired.
+	// expiredUpTo is the time to which key expiry was last advanced.
 	expiredUpTo time.Time
-	// clockError is how far the server's clock is ahead. It is nil until a test sets the clock.
+	// clockError is how far the server's clock is ahead of the test's clock. It is nil until
+	// SetClockError is called.
 	clockError *time.Duration
 	conns      []net.Conn
-	// fastCalls counts the calls that the fast path of a script has served.
+	// fastCalls counts the script calls that were handled by a script's fast path.
 	fastCalls int
 }
 
-// newValkey returns a server that has run for an hour, and does not listen.
+// newValkey returns a server that reports an uptime of one hour and isn't listening on a socket.
 func newValkey() *Valkey {
 	return &Valkey{
 		redis: miniredis.NewMiniRedis(), adapter: minivalkey.Adapter{Edit: echoFastPath},
@@ -42,8 +44,9 @@ func newValkey() *Valkey {
 	}
 }
 
-// ExampleValkey returns the URL of a server for an example, which cannot skip itself as a test can. The server is the
-// real one in a [SkipsForbidden] run. Otherwise it runs in memory, until stop is called.
+// ExampleValkey returns a Valkey URL for use in Go examples, which can't be skipped the way tests
+// can. If [SkipsForbidden] is true, it returns the URL of the real test server. Otherwise it starts
+// an in-memory server that runs until stop is called.
 func ExampleValkey() (url string, stop func()) {
 	if SkipsForbidden() {
 		return os.Getenv("FENCERIDER_TEST_VALKEY_URL"), func() {}
@@ -56,24 +59,25 @@ func ExampleValkey() (url string, stop func()) {
 	return "valkey://" + s.redis.Addr(), s.redis.Close
 }
 
-// NewValkey starts a server that ends with the test.
+// NewValkey starts an in-memory server that is shut down when the test finishes.
 func NewValkey(t testing.TB) *Valkey {
 	t.Helper()
 	s := newValkey()
-	// The first connection creates the server.
+	// miniredis creates its server lazily, so open a throwaway connection to initialize it.
 	c, err := s.Dial()
 	require.NoError(t, err)
 	_ = c.Close()
 	s.redis.Server().SetPreHook(s.intercept)
 	t.Cleanup(func() {
 		s.redis.Close()
-		// The client library ends its last goroutines with timers.
+		// Advance virtual time so that the Valkey client's remaining goroutines, which wait on
+		// timers, can exit.
 		<-time.After(2 * time.Minute)
 	})
 	return s
 }
 
-// Dial opens a connection.
+// Dial opens an in-memory connection to the server.
 func (s *Valkey) Dial() (net.Conn, error) {
 	c, err := s.redis.Dial()
 	if err != nil {
@@ -85,13 +89,15 @@ func (s *Valkey) Dial() (net.Conn, error) {
 	return expiringConn{c, s}, nil
 }
 
-// Link returns a link to the server. Clients connect with [Link.Dial]. Such a link must not hold or slow
-// its traffic: virtual time stands still while a goroutine waits for a mutex.
+// Link returns a [Link] to the server, which clients connect to with [Link.Dial]. Don't hold back
+// or throttle this link's traffic, because virtual time can't advance while a goroutine is blocked
+// on a mutex.
 func (s *Valkey) Link(t testing.TB) *Link {
 	return newLink(t, "", func(string) (net.Conn, error) { return s.Dial() })
 }
 
-// intercept handles the commands that miniredis lacks, and reports whether it has replied.
+// intercept handles the commands that miniredis doesn't support, and reports whether it replied to
+// the command.
 func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -99,18 +105,19 @@ func (s *Valkey) intercept(c *server.Peer, command string, args ...string) bool 
 		s.fastCalls++
 	}
 	if command == "ACL" && len(args) > 0 && args[0] == "DRYRUN" {
-		c.WriteOK() // miniredis permits every command
+		c.WriteOK() // miniredis has no ACLs, so every command is allowed.
 		return true
 	}
 	return s.adapter.Intercept(minivalkey.Process{ID: uint64(s.starts), Started: s.started, Durable: true}, c, command, args)
 }
 
-// echoFastPath makes a script call ECHO when its fast path has served a call.
+// echoFastPath rewrites a Lua script to call ECHO whenever the script's fast path handles a call,
+// so that the server can count those calls.
 func echoFastPath(script string) string {
 	return strings.Replace(script, "if done then", "if done and redis.call('ECHO', 'fast path') then", 1)
 }
 
-// FastCalls returns how many calls the fast paths of the scripts have served.
+// FastCalls returns the number of script calls that were handled by a script's fast path.
 func (s *Valkey) FastCalls() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -120,7 +127,8 @@ func (s *Valkey) FastCalls() int {
 // Keys returns the names of all keys.
 func (s *Valkey) Keys() []string { return s.redis.Keys() }
 
-// Restart closes all connections, and gives the server a new run id with the same data.
+// Restart simulates a server restart without data loss. It closes all connections and changes the
+// server's run_id.
 func (s *Valkey) Restart() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,15 +138,16 @@ func (s *Valkey) Restart() {
 	s.starts, s.started, s.conns = s.starts+1, time.Now(), nil
 }
 
-// SetClockError has the server's clock run ahead by d from now on, or behind if d is negative.
+// SetClockError sets the server's clock ahead of the test's clock by d, or behind it if d is
+// negative.
 func (s *Valkey) SetClockError(d time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.clockError = &d
 }
 
-// Backup copies the data. restore restarts the server with that copy, so that the server has forgotten
-// everything since. It can be called at any later time, and more than once.
+// Backup takes a snapshot of the server's data. Calling restore restarts the server from that
+// snapshot, which discards all later writes. restore can be called at any time, and more than once.
 func (s *Valkey) Backup() (restore func()) {
 	s.mu.Lock()
 	s.backups++
@@ -151,16 +160,18 @@ func (s *Valkey) Backup() (restore func()) {
 	}
 }
 
-// copyDatabase replaces one database by a copy of another.
+// copyDatabase replaces the contents of the database numbered to with a copy of the database
+// numbered from.
 func (s *Valkey) copyDatabase(from, to int) {
 	synctest.Wait()
 	s.redis.DB(to).FlushDB()
 	for _, key := range s.redis.DB(from).Keys() {
-		_ = s.redis.Copy(from, key, to, key) // only a missing key fails
+		_ = s.redis.Copy(from, key, to, key) // Copy fails only if the key no longer exists.
 	}
 }
 
-// expiringConn is a connection to the store. miniredis expires keys only when it is told the time.
+// expiringConn is a client connection that advances the miniredis clock before each write.
+// miniredis expires keys only when its clock is advanced explicitly.
 type expiringConn struct {
 	net.Conn
 	s *Valkey

@@ -1,7 +1,9 @@
-// Package minivalkey runs the real scripts of the lease store in memory. It extends miniredis by the features of Valkey that
-// the scripts need. Tests in virtual time use it, and so does `fencerider dev` where no valkey-server is installed.
+// Package minivalkey is an in-memory substitute for Valkey that can run the lease store's real Lua
+// scripts. It extends miniredis with the Valkey features that the scripts need. It is used by tests
+// that run in virtual time, and by `fencerider dev` when valkey-server isn't installed.
 //
-// This package may change with any version: other programs must not import it.
+// This package is internal to Fencerider and may change in any version. Other programs must not
+// import it.
 package minivalkey
 
 import (
@@ -14,25 +16,28 @@ import (
 	"github.com/alicebob/miniredis/v2/server"
 )
 
-// Process describes one run of a server, as INFO shows it.
+// Process describes the simulated server process, as reported by the INFO command.
 type Process struct {
-	// ID is the run id and the replication id.
+	// ID is reported as both run_id and master_replid.
 	ID      uint64
 	Started time.Time
-	// Durable says that the server claims to have an append-only file.
+	// Durable makes the server claim to have an append-only file.
 	Durable bool
 }
 
-// Adapter handles the commands that miniredis lacks. It is safe for concurrent use.
+// Adapter implements the Valkey commands that miniredis doesn't support. It is safe for concurrent
+// use.
 type Adapter struct {
-	// Edit, if set, changes the text of each script before the server sees it.
+	// Edit, if set, rewrites each Lua script before miniredis runs it.
 	Edit func(script string) string
 
-	// digests maps the digest of a script to that of its changed text.
+	// digests maps the SHA-1 of each original script to the SHA-1 of its rewritten version, so that
+	// EVALSHA finds the rewritten script.
 	digests sync.Map
 }
 
-// Intercept is a hook of miniredis for a process. It reports whether it has replied to the command.
+// Intercept is called from a miniredis pre-hook for each command, and emulates the server process
+// p. It returns true if it replied to the command, or false if miniredis should run the command.
 func (a *Adapter) Intercept(p Process, c *server.Peer, command string, args []string) bool {
 	switch {
 	case command == "INFO":
@@ -63,8 +68,10 @@ func (p Process) info() string {
 	return fmt.Sprintf(text, p.ID, 0, time.Since(p.Started)/time.Second, appendOnly)
 }
 
-// translate returns a script in the form that miniredis runs. miniredis cannot read the first line, which has flags for Valkey.
-// It has only one JSON decoder, which has no options, and it permits every command.
+// translate rewrites a Valkey Lua script so that miniredis can run it. It comments out the first
+// line, whose Valkey flags miniredis can't parse. It also stubs out cjson.new and
+// redis.acl_check_cmd, because miniredis has only one JSON decoder, with no options, and permits
+// every command.
 func (a *Adapter) translate(script string) string {
 	changed := "--" + strings.ReplaceAll(script, "cjson.new()", "{decode = cjson.decode, decode_invalid_numbers = tostring}")
 	changed = strings.ReplaceAll(changed, "redis.acl_check_cmd", "function() return true end")
@@ -75,5 +82,5 @@ func (a *Adapter) translate(script string) string {
 	return changed
 }
 
-// digest returns the SHA-1 by which EVALSHA names a script.
+// digest returns the hex-encoded SHA-1 that identifies a script in EVALSHA.
 func digest(script string) string { return fmt.Sprintf("%x", sha1.Sum([]byte(script))) }

@@ -2,7 +2,8 @@ package minivalkey
 
 import lua "github.com/yuin/gopher-lua"
 
-// The server's Lua keeps every integer key below this bound in an array, and fills the gaps. The scripts use times
-// in milliseconds as keys, so with the default bound one call would allocate up to a gigabyte. No list of a script is
-// this long.
+// The Lua interpreter in miniredis stores every integer table key below MaxArrayIndex in a dense
+// array. Our scripts use times in milliseconds as table keys, so with the default limit, a single
+// call could allocate up to a gigabyte. The lower limit is still larger than any real list in the
+// scripts.
 func init() { lua.MaxArrayIndex = 1 << 14 }

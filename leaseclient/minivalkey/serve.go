@@ -12,19 +12,22 @@ import (
 )
 
 const (
-	// expireEvery is the shortest pause between two searches for expired keys. A search reads every key.
+	// expireEvery is the minimum interval between scans for expired keys. Scans are expensive
+	// because they read every key.
 	expireEvery = 100 * time.Millisecond
-	// writeTimeout is how long a client may leave the server's output unread. The server waits meanwhile, for all of its clients.
+	// writeTimeout is how long the server waits for a client to read its output before
+	// disconnecting the client. All other clients are blocked during this wait.
 	writeTimeout = time.Second
-	// writeChunk is the output that a client must read within writeTimeout.
+	// writeChunk is the number of bytes that a client must read within writeTimeout.
 	writeChunk = 64 << 10
 )
 
-// Serve runs an empty server until ctx ends or the listener fails. The server has no disk, and says so: only a client that
-// allows a volatile store accepts it.
+// Serve runs an initially empty in-memory server on l until ctx is done or the listener fails. The
+// server reports that it has no persistence, so a lease store client will use it only if configured
+// to allow a volatile store.
 func Serve(ctx context.Context, l net.Listener) error {
 	s := &store{redis: miniredis.NewMiniRedis(), expiredUpTo: wallClock()}
-	// The first connection creates the server.
+	// miniredis creates its server lazily, so open a throwaway connection to initialize it.
 	first, err := s.redis.Dial()
 	if err != nil {
 		return err
@@ -50,19 +53,20 @@ func Serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// store is the data of a server.
+// store wraps miniredis to make its keys expire in real time.
 type store struct {
 	redis *miniredis.Miniredis
 
 	mu sync.Mutex
-	// expiredUpTo is the time up to which keys have expired.
+	// expiredUpTo is the time to which key expiry was last advanced.
 	expiredUpTo time.Time
 }
 
-// wallClock returns the time that scripts see. Unlike the monotonic clock, it runs on while the machine sleeps.
+// wallClock returns the current wall clock time, which is the time that Lua scripts see. It strips
+// the monotonic reading, because the monotonic clock stops while the machine is suspended.
 func wallClock() time.Time { return time.Now().Round(0) }
 
-// expire deletes the keys whose time is over. miniredis does that only when it is told the time.
+// expire deletes expired keys. miniredis expires keys only when its clock is advanced explicitly.
 func (s *store) expire() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,7 +77,7 @@ func (s *store) expire() {
 	}
 }
 
-// client is the server's end of a connection.
+// client is the server side of a client connection.
 type client struct {
 	net.Conn
 	store *store
@@ -86,7 +90,8 @@ func (c client) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Write implements [net.Conn]. It closes the connection of a client that does not read, such as one that Ctrl-Z has suspended.
+// Write implements [net.Conn]. It closes the connection if the client stops reading, for example
+// because the client was suspended with Ctrl-Z.
 func (c client) Write(b []byte) (written int, err error) {
 	for written < len(b) {
 		_ = c.SetWriteDeadline(time.Now().Add(writeTimeout))

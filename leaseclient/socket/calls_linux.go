@@ -17,7 +17,7 @@ func peek(fd uintptr, p []byte) (int, error) {
 	return raw(syscall.SYS_RECVFROM, fd, p, syscall.MSG_PEEK|syscall.MSG_DONTWAIT)
 }
 
-// raw makes a system call that cannot block, and does not tell the scheduler. p must not be empty.
+// raw makes a non-blocking system call without notifying the Go scheduler. p must not be empty.
 func raw(call, fd uintptr, p []byte, flags uintptr) (int, error) {
 	n, _, errno := syscall.RawSyscall6(call, fd, uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), flags, 0, 0)
 	if errno != 0 {

@@ -4,7 +4,7 @@ package socket
 
 import "errors"
 
-// hasCalls is false if the system has no calls on sockets that do not block.
+// This platform doesn't support the non-blocking socket system calls that the package uses.
 const hasCalls = false
 
 func read(uintptr, []byte) (int, error) { return 0, errors.ErrUnsupported }

@@ -4,7 +4,8 @@ package socket
 
 import "syscall"
 
-// These are the ordinary system calls. The race detector needs them, to see that a read follows a write.
+// This file uses the standard syscall wrappers instead of raw system calls. The race detector needs
+// the wrappers to see that a socket read happens after the corresponding write.
 
 const hasNonblockingCalls = true
 

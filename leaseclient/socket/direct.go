@@ -9,18 +9,22 @@ import (
 	"syscall"
 )
 
-// maxDirect is the size of the largest buffer for a direct system call. The kernel takes longer to copy a larger one, and
-// the scheduler should then give the CPU's other goroutines to another thread.
+// maxDirect is the largest buffer that is read or written with a raw system call. The kernel takes
+// long enough to copy a larger buffer that the Go scheduler should be able to move other goroutines
+// to another thread in the meantime.
 const maxDirect = 64 << 10
 
-// Direct returns a connection whose reads and writes bypass the scheduler's handling of system calls. Its results, errors
-// and deadlines are those of c. A connection that is not TCP is returned as it is.
+// Direct wraps c so that reads and writes use raw system calls, which bypass the Go scheduler.
+// Results, errors and deadlines behave the same as with c. If c isn't a TCP connection, Direct
+// returns it unchanged.
 //
-// Package net treats each read and write as a call that may block, although its sockets never do. In a process that was
-// idle, that wakes the runtime's monitor thread, which then polls every 20 µs and hands the caller's goroutines over to
-// other threads. A sidecar is idle between most steps of a job, so this took an eighth of its CPU time.
+// Package net tells the scheduler that each read and write may block, even though its sockets are
+// non-blocking. In an idle process, this wakes the runtime's monitor thread (sysmon), which then
+// polls every 20 µs and moves goroutines to other threads. A sidecar is idle between most steps of
+// a job, so this overhead would take an eighth of its CPU time.
 //
-// The monitor also preempts goroutines. It still wakes for every timer and for every other system call.
+// Goroutine preemption, which also relies on the monitor thread, still works, because timers and
+// all other system calls still wake that thread.
 func Direct(c net.Conn) net.Conn {
 	tcp, ok := c.(*net.TCPConn)
 	if !ok || !hasNonblockingCalls {
@@ -35,7 +39,8 @@ func Direct(c net.Conn) net.Conn {
 	return d
 }
 
-// TCP returns the TCP connection that c is, or that was given to [Direct].
+// TCP returns the underlying *net.TCPConn of c, which may have been wrapped by [Direct]. It returns
+// false if c isn't a TCP connection.
 func TCP(c net.Conn) (*net.TCPConn, bool) {
 	if d, ok := c.(*directConn); ok {
 		return d.TCPConn, true
@@ -50,10 +55,12 @@ type directConn struct {
 	reading, writing transfer
 }
 
-// transfer is the state of the current read or write. It is part of the connection, so that a call allocates nothing.
+// transfer holds the state of the current read or write. It is stored in the connection so that
+// reads and writes don't allocate.
 type transfer struct {
 	mu sync.Mutex
-	// try is read or write. It returns false if the caller must wait for the socket.
+	// try is the transfer's read or write method. It returns false if the caller must wait for the
+	// socket to become ready and then call it again.
 	try    func(fd uintptr) bool
 	buffer []byte
 	done   int
@@ -104,7 +111,8 @@ func (c *directConn) Write(p []byte) (int, error) {
 	return c.run("write", &c.writing, p, c.raw.Write)
 }
 
-// run repeats a transfer until it has ended. await waits for the socket between two tries.
+// run performs the read or write t on the buffer p. await calls t.try repeatedly until the transfer
+// is complete, waiting for the socket to become ready between calls.
 func (c *directConn) run(op string, t *transfer, p []byte, await func(try func(uintptr) bool) error) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -113,7 +121,7 @@ func (c *directConn) run(op string, t *transfer, p []byte, await func(try func(u
 	t.buffer = nil
 	switch {
 	case err != nil:
-		err = errors.Unwrap(err) // a deadline, or a local close
+		err = errors.Unwrap(err) // The deadline passed, or the connection was closed locally.
 	case t.err != nil:
 		err = os.NewSyscallError(op, t.err)
 	default:
@@ -122,7 +130,7 @@ func (c *directConn) run(op string, t *transfer, p []byte, await func(try func(u
 	return t.done, &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: err}
 }
 
-// WriteAll writes buffers to a connection, in one system call if the connection allows that.
+// WriteAll writes all of the buffers to c, in a single system call if the connection supports that.
 func WriteAll(c net.Conn, buffers net.Buffers) (int64, error) {
 	if len(buffers) != 1 {
 		return buffers.WriteTo(c)

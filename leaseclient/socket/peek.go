@@ -1,5 +1,5 @@
-// Package socket has operations on network connections that package net lacks. It may change with any version: other
-// programs must not import it.
+// Package socket provides operations on network connections that package net lacks. It is internal
+// to Fencerider and may change in any version. Other programs must not import it.
 package socket
 
 import (
@@ -9,21 +9,25 @@ import (
 	"syscall"
 )
 
-// State is the state of a connection's input.
+// State describes the read side of a connection, as reported by [Peek].
 type State int
 
 const (
-	// Quiet means that the connection is open and has nothing to read. A connection without a socket is always quiet.
+	// Quiet means that the connection is open and has no data to read. A connection that isn't
+	// backed by a socket is always reported as Quiet.
 	Quiet State = iota
-	// Readable means that bytes wait in the socket.
+	// Readable means that the socket has unread data.
 	Readable
-	// HungUp means that the other side has closed or reset the connection, and that everything was read.
+	// HungUp means that the peer has closed or reset the connection, and that no unread data
+	// remains.
 	HungUp
-	// Broken means that the connection was closed locally, or has another error.
+	// Broken means that the connection was closed locally, or failed with an error other than a
+	// reset.
 	Broken
 )
 
-// Peek returns the state of the socket below a connection. It reads nothing, and does not wait for a blocked reader.
+// Peek returns the state of c's underlying socket. It doesn't consume any data, and it doesn't
+// block, even if another goroutine is blocked reading from c.
 func Peek(c net.Conn) State {
 	if t, ok := c.(*tls.Conn); ok {
 		c = t.NetConn()
@@ -37,7 +41,7 @@ func Peek(c net.Conn) State {
 		return Quiet
 	}
 	state := Broken
-	_ = raw.Control(func(fd uintptr) { state = stateOf(fd) }) // it fails only for a closed socket
+	_ = raw.Control(func(fd uintptr) { state = stateOf(fd) }) // Control fails only if the socket is closed.
 	return state
 }
 

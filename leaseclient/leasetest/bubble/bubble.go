@@ -1,5 +1,6 @@
-// Package bubble runs a test in virtual time, also under the race detector. It is for the tests of
-// this module; other programs must not import it.
+// Package bubble runs tests in virtual time with [testing/synctest], and works around a crash that
+// occurs under the race detector. It is only for this module's tests. Other programs must not
+// import it.
 package bubble
 
 import (
@@ -9,22 +10,25 @@ import (
 	"testing/synctest"
 )
 
-// Test is [synctest.Test], on one processor if the race detector is on.
+// Test calls [synctest.Test]. If the race detector is enabled, it sets GOMAXPROCS to 1 for the
+// duration of the test.
 //
-// In Go 1.26, all timers of a bubble share one state of the detector, and a timer that is already due
-// fires on the thread that uses it. Two such timers on two processors corrupt that state, and the test
-// binary crashes (https://go.dev/issue/78156). The detector finds races on one processor, too, since
-// it looks for missing synchronization. Without the detector, the test has every processor.
+// This works around https://go.dev/issue/78156. In Go 1.26, all timers in a synctest bubble share
+// one race detector context, and a timer that is already due fires on the thread that uses it. If
+// two such timers fire in parallel, they corrupt that context and crash the test binary. The
+// detector still finds races with GOMAXPROCS=1, because it looks for missing synchronization rather
+// than for simultaneous accesses.
 func Test(t *testing.T, test func(t *testing.T)) {
 	t.Helper()
 	if raceDetector {
 		enter()
 		defer leave()
 	}
-	synctest.Test(t, test) //nolint:forbidigo // the one call, which all tests share
+	synctest.Test(t, test) //nolint:forbidigo // All other tests must call synctest.Test through this wrapper.
 }
 
-// running counts the bubbles of parallel tests, so that the last of them restores the processors.
+// running counts the tests that are currently inside [Test], so that the last test to finish can
+// restore GOMAXPROCS.
 var running struct {
 	sync.Mutex
 	bubbles          int
