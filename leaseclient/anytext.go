@@ -73,7 +73,7 @@ func ExpandTarget(target string) string {
 func (id Identity) NormalizeTyped() (Identity, error) {
 	id.TargetID = ExpandTarget(id.TargetID)
 	if _, err := normalizeComponent(id.TargetID); err != nil && id.TargetID != "" {
-		return Identity{}, &InvalidError{Field: "target_id", Reason: err.Error() + "; {any:TEXT} makes a target of any text"}
+		return Identity{}, &InvalidError{Field: "target_id", Reason: err.Error() + "; to use arbitrary text as a key, write it as {any:TEXT}"}
 	}
 	return id.Normalize()
 }

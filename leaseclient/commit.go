@@ -167,7 +167,9 @@ type UnsettledError struct {
 }
 
 // Error implements error.
-func (e *UnsettledError) Error() string { return "earlier commits of this lock are not settled" }
+func (e *UnsettledError) Error() string {
+	return "earlier writes under this lock must finish before new writes are accepted"
+}
 
 // InFlightError is returned by Begin when a different attempt under the same lease has an
 // unfinished commit with the same ID. No commit in the batch was accepted. Only the original
@@ -180,7 +182,9 @@ type InFlightError struct {
 }
 
 // Error implements error.
-func (e *InFlightError) Error() string { return "another attempt at this commit is in flight" }
+func (e *InFlightError) Error() string {
+	return "another attempt to make the same write is still in flight"
+}
 
 // LogFullError is returned by Begin when the lock's commit log has reached its size limit.
 type LogFullError struct {
@@ -190,7 +194,9 @@ type LogFullError struct {
 }
 
 // Error implements error.
-func (e *LogFullError) Error() string { return "commit log of this lock is full" }
+func (e *LogFullError) Error() string {
+	return "the commit log of this lock is full because too many writes are unfinished"
+}
 
 // SettlingError is returned by End when the caller holds no claim, and a settler (a process that
 // has claimed unfinished commits to complete them) may be sending the payloads of the commits in
@@ -205,7 +211,7 @@ type SettlingError struct {
 }
 
 // Error implements error.
-func (e *SettlingError) Error() string { return "another settler is finishing these commits" }
+func (e *SettlingError) Error() string { return "another process is completing these writes" }
 
 // Ending reports a commit's outcome to the lease store, which then removes the commit from the
 // commit log.

@@ -10,42 +10,43 @@ import (
 var (
 	// ErrNotMade means that the namespace was never initialized, or that the server has lost its
 	// data.
-	ErrNotMade = errors.New("the namespace is not made")
+	ErrNotMade = errors.New("the namespace does not exist in the lease store")
 	// ErrUser means that the server rejected the user name or password, or that the user lacks a
 	// required permission. Don't change the text: `fencerider doctor` looks for it in the status of
 	// running sidecars, which may be of another version.
 	ErrUser = errors.New("the lease store refuses the user, its password, or one of its commands")
 	// ErrVolatile means that the server is configured in a way that can lose acknowledged writes.
-	ErrVolatile = errors.New("lease store may lose what it acknowledged")
+	ErrVolatile = errors.New("the lease store is not durable and may lose acknowledged writes")
 	// ErrNoWaitAOF means that the WAITAOF command is unavailable, so the server can't confirm that
 	// a lease has been written to disk.
-	ErrNoWaitAOF = errors.New("the lease store has no command WAITAOF, or its user may not run it; Valkey 8.0 and later have it")
+	ErrNoWaitAOF = errors.New("the lease store does not support WAITAOF or does not allow this user to run it; use Valkey 8.0 or later")
 	// ErrNoWait means that a server without an append-only file can't be used safely: either it
 	// can't confirm that a lease has reached its replicas, or its INFO output doesn't reveal
 	// failovers.
-	ErrNoWait = errors.New("the lease store does not allow WAIT, or its INFO lacks run_id, master_replid or master_replid2")
+	ErrNoWait = errors.New("the lease store does not allow the WAIT command, " +
+		"or its INFO output lacks run_id, master_replid or master_replid2")
 	// ErrNeedsUpgrade means that the namespace uses an older storage format, which isn't safe on a
 	// server without an append-only file.
-	ErrNeedsUpgrade = errors.New("FENCERIDER_VALKEY_DURABILITY=replicas needs a namespace of the latest format")
+	ErrNeedsUpgrade = errors.New("FENCERIDER_VALKEY_DURABILITY=replicas requires the namespace to be upgraded to the latest storage format")
 	// ErrUnproved means that the server may have lost data in a restart or failover, and that there
 	// is no registry to verify its fencing tokens against. No lease is granted and no write is
 	// accepted until an operator runs a recovery.
-	ErrUnproved = errors.New("the lease store has restarted or failed over, and the registry is off: " +
-		"no job starts and no write is accepted until you run `fencerider recover --reason restart`")
+	ErrUnproved = errors.New("the lease store restarted or failed over and may have lost data, and FENCERIDER_REGISTRY is off: " +
+		"jobs and writes are blocked until you run `fencerider recover --reason restart`")
 	// ErrReplicas means that a primary has too few in-sync replicas to grant leases and accept
 	// writes.
 	ErrReplicas = errors.New("too few replicas are in sync with the primary")
 	// ErrNoRoom means that the server refuses writes because it is out of memory or can't write to
 	// disk.
-	ErrNoRoom = errors.New("the lease store refuses writes: its memory is full, or its disk fails")
+	ErrNoRoom = errors.New("the lease store is refusing writes because it is out of memory or cannot write to disk")
 	// ErrStarIntelCluster means that lock sharing with StarIntel is enabled on a Valkey Cluster,
 	// where it isn't supported.
 	ErrStarIntelCluster = errors.New("locks cannot be shared with StarIntel on a Valkey Cluster: " +
-		"its keys and those of this store lie in different slots, and no script reaches both")
+		"StarIntel's keys and Fencerider's keys are in different hash slots, so one script cannot access both")
 	// ErrStarIntelRights means that the lease store's user lacks permission to access StarIntel's
 	// Valkey keys.
 	ErrStarIntelRights = errors.New("locks cannot be shared with StarIntel: the lease store's user " +
-		"may not read and write StarIntel's keys; deploy/valkey/users-starintel.acl has one that may")
+		"lacks permission to read and write StarIntel's keys; use the user defined in deploy/valkey/users-starintel.acl")
 )
 
 // Rights indicates whether the lease store's user has more permissions than it needs.
@@ -89,14 +90,14 @@ const (
 
 // ReplayRemedy tells an operator how to fix [ReplayPartial] and [ReplayHidden]. It is worded to
 // follow a phrase such as "before the server restarts,".
-const ReplayRemedy = "give the server the user list of deploy/valkey/users.acl, or run ACL SETUSER default off ~* &* +@all, " +
-	"ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof and ACL SAVE on each server"
+const ReplayRemedy = "install the ACL file deploy/valkey/users.acl, or run these commands on each server: " +
+	"`ACL SETUSER default off ~* &* +@all`, `ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof` and `ACL SAVE`"
 
 // StarIntelReplayRemedy replaces [ReplayRemedy] on a server where StarIntel logs in as the
 // "default" user.
-const StarIntelReplayRemedy = "give the server the user list of deploy/valkey/users-starintel.acl, or run ACL SETUSER default ~* &* +@all, " +
-	"ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof and ACL SAVE on each server; " +
-	"where a container writes the list at its start, change it there"
+const StarIntelReplayRemedy = "install the ACL file deploy/valkey/users-starintel.acl, or run these commands on each server: " +
+	"`ACL SETUSER default ~* &* +@all`, `ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof` and `ACL SAVE`; " +
+	"if a container generates the ACL file at startup, make the change in the container's configuration"
 
 // Login indicates who can log in as the server's "default" user. It matters because StarIntel can't
 // log in as any other user.

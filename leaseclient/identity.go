@@ -87,7 +87,7 @@ func (id Identity) validate() error {
 		return err
 	}
 	if n != id {
-		return &InvalidError{Field: "lock_identity", Reason: "not in canonical form"}
+		return &InvalidError{Field: "lock_identity", Reason: "must be in canonical form (trimmed, lowercase, Unicode NFC)"}
 	}
 	return nil
 }
@@ -101,21 +101,21 @@ const maxRawComponent = 8 * MaxIdentifierBytes
 // explains why the component is invalid.
 func normalizeComponent(s string) (string, error) {
 	if len(s) > maxRawComponent {
-		return "", fmt.Errorf("longer than %d bytes", MaxIdentifierBytes)
+		return "", fmt.Errorf("must not be longer than %d bytes", MaxIdentifierBytes)
 	}
 	if !utf8.ValidString(s) {
-		return "", fmt.Errorf("not valid UTF-8")
+		return "", fmt.Errorf("must be valid UTF-8")
 	}
 	s = norm.NFC.String(strings.TrimSpace(s))
 	s = strings.Map(unicode.ToLower, s)
 	if s == "" {
-		return "", fmt.Errorf("empty")
+		return "", fmt.Errorf("must not be empty")
 	}
 	if len(s) > MaxIdentifierBytes {
-		return "", fmt.Errorf("longer than %d bytes", MaxIdentifierBytes)
+		return "", fmt.Errorf("must not be longer than %d bytes", MaxIdentifierBytes)
 	}
 	if strings.Contains(s, "..") {
-		return "", fmt.Errorf("contains path syntax")
+		return "", fmt.Errorf("must not contain '..'")
 	}
 	for i, r := range s {
 		if unicode.IsLetter(r) || unicode.IsDigit(r) {
@@ -125,11 +125,11 @@ func normalizeComponent(s string) (string, error) {
 			return "", fmt.Errorf("must start with a letter or a digit")
 		}
 		if !strings.ContainsRune("._:-", r) {
-			return "", fmt.Errorf("contains the character %q; letters, digits, '.', '_', ':' and '-' are allowed", r)
+			return "", fmt.Errorf("contains the character %q, but only letters, digits, '.', '_', ':' and '-' are allowed", r)
 		}
 	}
 	if !norm.NFC.IsNormalString(s) {
-		return "", fmt.Errorf("has no stable lower-case form")
+		return "", fmt.Errorf("contains characters that are no longer in Unicode NFC form once converted to lowercase")
 	}
 	return s, nil
 }
@@ -199,11 +199,11 @@ func ParseLockKey(key string) ([sha256.Size]byte, error) {
 	var digest [sha256.Size]byte
 	enc, ok := strings.CutPrefix(key, LockKeyPrefix)
 	if !ok {
-		return digest, fmt.Errorf("lock key lacks the prefix %s", LockKeyPrefix)
+		return digest, fmt.Errorf("lock key must start with %s", LockKeyPrefix)
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(enc)
 	if err != nil || len(b) != len(digest) {
-		return digest, fmt.Errorf("lock key is not a digest of %d bytes", len(digest))
+		return digest, fmt.Errorf("lock key must end with a base64url-encoded digest of %d bytes", len(digest))
 	}
 	return [sha256.Size]byte(b), nil
 }

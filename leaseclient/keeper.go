@@ -171,7 +171,7 @@ func (k *Keeper) isWatchOnly() bool { return k.opts.Adopted && !k.opts.Renewable
 // errAcquirerOnly returns the error for trying to renew or release a lease that another process
 // acquired.
 func errAcquirerOnly(op string) error {
-	return &Error{Code: CodeLost, Op: op, Detail: "an adopted lease is renewed and released by the process that acquired it"}
+	return &Error{Code: CodeLost, Op: op, Detail: "only the process that acquired this lease can renew or release it"}
 }
 
 // markLost marks the lease as lost, stops the renewals and notifies the waiters. Only the first

@@ -62,19 +62,19 @@ func DefaultTimePolicy() TimePolicy {
 func (p TimePolicy) Validate() error {
 	switch {
 	case p.MinTTL < 0:
-		return &InvalidError{Field: "minimum_ttl", Reason: "negative"}
+		return &InvalidError{Field: "minimum_ttl", Reason: "must not be negative"}
 	case p.DefaultTTL < time.Millisecond:
-		return &InvalidError{Field: "default_ttl", Reason: "below one millisecond"}
+		return &InvalidError{Field: "default_ttl", Reason: "must be at least 1ms"}
 	case p.DefaultTTL.Truncate(time.Millisecond) <= p.MinTTL:
-		return &InvalidError{Field: "default_ttl", Reason: "not above the minimum TTL"}
+		return &InvalidError{Field: "default_ttl", Reason: "must be greater than the minimum TTL"}
 	case p.MaxTTL < p.DefaultTTL:
-		return &InvalidError{Field: "maximum_ttl", Reason: "below the default TTL"}
+		return &InvalidError{Field: "maximum_ttl", Reason: "must not be less than the default TTL"}
 	case p.DefaultMaxLifetime < time.Millisecond:
-		return &InvalidError{Field: "maximum_lifetime", Reason: "below one millisecond"}
+		return &InvalidError{Field: "maximum_lifetime", Reason: "must be at least 1ms"}
 	case p.MaxLifetimeCeiling < p.DefaultMaxLifetime:
-		return &InvalidError{Field: "maximum_lifetime_ceiling", Reason: "below the default maximum lifetime"}
+		return &InvalidError{Field: "maximum_lifetime_ceiling", Reason: "must not be less than the default maximum lifetime"}
 	case p.RetryWindow < time.Millisecond:
-		return &InvalidError{Field: "retry_window", Reason: "below one millisecond"}
+		return &InvalidError{Field: "retry_window", Reason: "must be at least 1ms"}
 	}
 	return nil
 }
@@ -92,17 +92,17 @@ func (p TimePolicy) Effective(ttl, maxLifetime time.Duration) (time.Duration, ti
 	wholeTTL, wholeLife := ttl.Truncate(time.Millisecond), maxLifetime.Truncate(time.Millisecond)
 	switch {
 	case wholeTTL < time.Millisecond:
-		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "below one millisecond"}
+		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "must be at least 1ms"}
 	case wholeTTL <= p.MinTTL:
-		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "not above the minimum of " + p.MinTTL.String()}
+		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "must be greater than " + p.MinTTL.String()}
 	case ttl > p.MaxTTL:
-		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "above the maximum of " + p.MaxTTL.String()}
+		return 0, 0, &InvalidError{Field: "ttl_ms", Reason: "must not exceed " + p.MaxTTL.String()}
 	case wholeLife < time.Millisecond:
-		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "below one millisecond"}
+		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "must be at least 1ms"}
 	case maxLifetime > p.MaxLifetimeCeiling:
-		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "above the ceiling of " + p.MaxLifetimeCeiling.String()}
+		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "must not exceed " + p.MaxLifetimeCeiling.String()}
 	case wholeLife < wholeTTL:
-		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "shorter than the TTL"}
+		return 0, 0, &InvalidError{Field: "maximum_lifetime_ms", Reason: "must not be shorter than the TTL"}
 	}
 	return wholeTTL, wholeLife, nil
 }

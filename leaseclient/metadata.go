@@ -45,7 +45,7 @@ func EncodeMetadata(m map[string]any) (string, error) {
 		return "{}", nil
 	}
 	if len(m) > MaxMetadataKeys {
-		return "", &InvalidError{Field: "metadata", Reason: fmt.Sprintf("more than %d fields", MaxMetadataKeys)}
+		return "", &InvalidError{Field: "metadata", Reason: fmt.Sprintf("must not have more than %d fields", MaxMetadataKeys)}
 	}
 	if reason := checkMetadata(m, 1); reason != "" {
 		return "", &InvalidError{Field: "metadata", Reason: reason}
@@ -54,11 +54,11 @@ func EncodeMetadata(m map[string]any) (string, error) {
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	if err := enc.Encode(m); err != nil {
-		return "", &InvalidError{Field: "metadata", Reason: "cannot be written as JSON"}
+		return "", &InvalidError{Field: "metadata", Reason: "cannot be encoded as JSON"}
 	}
 	s := strings.TrimSuffix(b.String(), "\n")
 	if len(s) > MaxMetadataBytes {
-		return "", &InvalidError{Field: "metadata", Reason: fmt.Sprintf("longer than %d bytes as JSON", MaxMetadataBytes)}
+		return "", &InvalidError{Field: "metadata", Reason: fmt.Sprintf("must not exceed %d bytes when encoded as JSON", MaxMetadataBytes)}
 	}
 	return s, nil
 }
@@ -69,7 +69,7 @@ func checkMetadata(v any, depth int) string {
 	switch v.(type) {
 	case map[string]any, []any:
 		if depth > MaxMetadataDepth {
-			return fmt.Sprintf("nested deeper than %d levels", MaxMetadataDepth)
+			return fmt.Sprintf("must not be nested deeper than %d levels", MaxMetadataDepth)
 		}
 	}
 	switch v := v.(type) {
@@ -79,7 +79,7 @@ func checkMetadata(v any, depth int) string {
 				return "has a field whose name is empty, too long or not printable"
 			}
 			if secretKey.MatchString(k) {
-				return "has a field whose name says that it holds a credential"
+				return "must not contain secrets, but has a field whose name suggests a credential"
 			}
 			if s := checkMetadata(e, depth+1); s != "" {
 				return s
@@ -93,14 +93,14 @@ func checkMetadata(v any, depth int) string {
 		}
 	case string:
 		if !utf8.ValidString(v) {
-			return "holds text that is not valid UTF-8"
+			return "contains a string that is not valid UTF-8"
 		}
 		if secretValue.MatchString(v) {
-			return "holds text that looks like a credential"
+			return "must not contain secrets, but has a value that looks like a credential"
 		}
 	case nil, bool, float64, json.Number, int, int64:
 	default:
-		return "holds a value that JSON cannot express"
+		return "contains a value that cannot be encoded as JSON"
 	}
 	return ""
 }

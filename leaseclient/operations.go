@@ -49,7 +49,7 @@ type AdoptRequest struct {
 // ErrUnadoptable means that a lease is still active in StarIntel but can't be adopted. It is
 // wrapped in an error with the code [CodeLost]. The caller can acquire a new lease in its place by
 // setting [AcquireRequest].Replaces.
-var ErrUnadoptable = errors.New("the lease of StarIntel cannot be adopted")
+var ErrUnadoptable = errors.New("the lease granted by StarIntel is still active but cannot be adopted")
 
 // Adopter verifies leases that other processes acquired and passed along with a job.
 type Adopter interface {

@@ -25,12 +25,12 @@ type Turn struct {
 // ErrJobMissing means that the lock is free but reserved for an earlier job that was requeued, and
 // that no process has claimed that job for half a second. It is wrapped in the conflict error of an
 // acquisition that includes a [Turn].
-var ErrJobMissing = errors.New("an earlier job is still in its queue")
+var ErrJobMissing = errors.New("the lock is reserved for an earlier job that was requeued and has not been redelivered yet")
 
 // ErrWaitKnown is wrapped in a conflict error when the caller doesn't need to report that it is
 // waiting for the lock. That is the case if the lease store has already notified the holder, if no
 // holder would receive the report, or if a sidecar with an earlier job is already reporting.
-var ErrWaitKnown = errors.New("the lock is held, or kept for an earlier job")
+var ErrWaitKnown = errors.New("the lock is held by another owner or reserved for an earlier job")
 
 // Turns tracks the order of the jobs that are waiting for each lock, across processes. The order is
 // advisory, and lease safety doesn't depend on it. A process that stops reporting loses its

@@ -10,7 +10,7 @@ const DefaultMaxQuarantined = 1000
 
 // ErrQuarantineFull is wrapped in the error that [CommitLog.Begin] returns while the lock has the
 // maximum number of quarantined commits.
-var ErrQuarantineFull = errors.New("quarantine is full")
+var ErrQuarantineFull = errors.New("this lock has too many quarantined commits")
 
 // MaxAside is the maximum number of locks that one call to [Quarantine.Aside] returns.
 const MaxAside = 1000

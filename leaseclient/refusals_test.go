@@ -101,12 +101,12 @@ func TestContradictingTimes(t *testing.T) {
 
 func TestCommitLogErrorsRevealNoOwner(t *testing.T) {
 	for want, err := range map[string]error{
-		"earlier commits of this lock are not settled":                                &UnsettledError{Count: 1},
-		"another attempt at this commit is in flight":                                 &InFlightError{},
-		"commit log of this lock is full":                                             &LogFullError{},
-		"the registry refuses everything up to fencing token 5, and this lease has 4": &RegistryError{Known: Registered{RevokedThrough: 5}, Token: 4, LeaseID: "lease_secret"},
-		"the registry knows fencing token 7 under another lease":                      &RegistryError{Known: Registered{Token: 7, LeaseID: "lease_other"}, Token: 7, LeaseID: "lease_secret"},
-		"the registry knows fencing token 9, and this lease has 7":                    &RegistryError{Known: Registered{Token: 9, LeaseID: "lease_other"}, Token: 7, LeaseID: "lease_secret"},
+		"earlier writes under this lock must finish before new writes are accepted":               &UnsettledError{Count: 1},
+		"another attempt to make the same write is still in flight":                               &InFlightError{},
+		"the commit log of this lock is full because too many writes are unfinished":              &LogFullError{},
+		"the registry has invalidated all fencing tokens up to 5, including this lease's token 4": &RegistryError{Known: Registered{RevokedThrough: 5}, Token: 4, LeaseID: "lease_secret"},
+		"the registry shows that fencing token 7 was already used by another lease":               &RegistryError{Known: Registered{Token: 7, LeaseID: "lease_other"}, Token: 7, LeaseID: "lease_secret"},
+		"the registry has recorded fencing token 9, which is newer than this lease's token 7":     &RegistryError{Known: Registered{Token: 9, LeaseID: "lease_other"}, Token: 7, LeaseID: "lease_secret"},
 	} {
 		if got := err.Error(); got != want {
 			t.Errorf("%q, want %q", got, want)

@@ -72,9 +72,10 @@ type RegistryError struct {
 func (e *RegistryError) Error() string {
 	switch {
 	case e.Token <= e.Known.RevokedThrough:
-		return fmt.Sprintf("the registry refuses everything up to fencing token %d, and this lease has %d", e.Known.RevokedThrough, e.Token)
+		return fmt.Sprintf("the registry has invalidated all fencing tokens up to %d, including this lease's token %d",
+			e.Known.RevokedThrough, e.Token)
 	case e.Token == e.Known.Token:
-		return fmt.Sprintf("the registry knows fencing token %d under another lease", e.Token)
+		return fmt.Sprintf("the registry shows that fencing token %d was already used by another lease", e.Token)
 	}
-	return fmt.Sprintf("the registry knows fencing token %d, and this lease has %d", e.Known.Token, e.Token)
+	return fmt.Sprintf("the registry has recorded fencing token %d, which is newer than this lease's token %d", e.Known.Token, e.Token)
 }

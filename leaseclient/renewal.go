@@ -68,7 +68,7 @@ func (k *Keeper) expiryAfterRenewal(ctx context.Context, r *Renewed, end time.Du
 func (k *Keeper) checkAdopted(ctx context.Context, l Lease) error {
 	in, err := k.inspect(ctx, l)
 	if CodeOf(err) == CodeNotFound {
-		return &Error{Code: CodeLost, Op: "look at adopted lease", Err: err}
+		return &Error{Code: CodeLost, Op: "inspect adopted lease", Err: err}
 	}
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ func (k *Keeper) renewInGoroutine(ctx context.Context, l Lease, end time.Duratio
 }
 
 // errExpiredBeforeReply means that the lease expired before the reply to its renewal arrived.
-var errExpiredBeforeReply = &Error{Code: CodeOutcomeUnknown, Op: "renew", Detail: "the lease ended before the answer came"}
+var errExpiredBeforeReply = &Error{Code: CodeOutcomeUnknown, Op: "renew", Detail: "the lease expired before the lease store replied"}
 
 // renew sends one renewal request. Its timeout is derived from end, the lease's expiry time on the
 // local boot clock.

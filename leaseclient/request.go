@@ -144,13 +144,13 @@ func isPlainIdentifier(id string) bool {
 func ValidateIdentifier(field, value string) error {
 	switch {
 	case value == "":
-		return &InvalidError{Field: field, Reason: "missing"}
+		return &InvalidError{Field: field, Reason: "is required"}
 	case len(value) > MaxIdentifierBytes:
-		return &InvalidError{Field: field, Reason: fmt.Sprintf("longer than %d bytes", MaxIdentifierBytes)}
+		return &InvalidError{Field: field, Reason: fmt.Sprintf("must not be longer than %d bytes", MaxIdentifierBytes)}
 	case strings.Contains(value, ".."):
-		return &InvalidError{Field: field, Reason: "contains path syntax"}
+		return &InvalidError{Field: field, Reason: "must not contain '..'"}
 	case !isPlainIdentifier(value):
-		return &InvalidError{Field: field, Reason: "must start with a letter or a digit and hold only letters, digits and . _ : @ / + = -"}
+		return &InvalidError{Field: field, Reason: "must start with a letter or a digit and contain only letters, digits and . _ : @ / + = -"}
 	}
 	return nil
 }
@@ -235,7 +235,7 @@ func (r AdoptRequest) Validate() error {
 	if _, err := ParseLockKey(r.LockKey); err != nil {
 		// Don't pass on the parse error, because it describes the lock key format, which is
 		// internal.
-		return &InvalidError{Field: "lock_key", Reason: "is not a lock key"}
+		return &InvalidError{Field: "lock_key", Reason: "is not a valid lock key"}
 	}
 	if err := validateIdentifiers(
 		namedValue{"lease_id", r.LeaseID}, namedValue{"execution_id", r.ExecutionID}, namedValue{"trace_id", r.TraceID},
@@ -243,7 +243,7 @@ func (r AdoptRequest) Validate() error {
 		return err
 	}
 	if r.ExpiresAt <= 0 || r.ExpiresAt > MaxToken {
-		return &InvalidError{Field: "expires_at", Reason: "out of range"}
+		return &InvalidError{Field: "expires_at", Reason: "is outside the supported range of timestamps"}
 	}
 	return validateToken(r.Token)
 }
@@ -269,7 +269,7 @@ func (r AdoptRequest) validateStarIntel() error {
 		}
 	}
 	if r.ExpiresAt < 0 || r.ExpiresAt > MaxToken {
-		return &InvalidError{Field: "expires_at", Reason: "out of range"}
+		return &InvalidError{Field: "expires_at", Reason: "is outside the supported range of timestamps"}
 	}
 	return validateToken(r.Token)
 }
@@ -319,13 +319,13 @@ func (r ListRequest) Validate() error {
 		want = append(want, namedValue{"target_namespace", r.TargetNamespace}, namedValue{"target_id", r.TargetID})
 	case ListByProgram:
 	default:
-		return &InvalidError{Field: "by", Reason: "want owner, target or program"}
+		return &InvalidError{Field: "by", Reason: "must be owner, target or program"}
 	}
 	for _, f := range want {
 		if v, err := normalizeComponent(f.value); err != nil {
 			return &InvalidError{Field: f.name, Reason: err.Error()}
 		} else if v != f.value {
-			return &InvalidError{Field: f.name, Reason: "not in canonical form"}
+			return &InvalidError{Field: f.name, Reason: "must be in canonical form (trimmed, lowercase, Unicode NFC)"}
 		}
 	}
 	return nil
@@ -355,7 +355,7 @@ func (r InvalidateRequest) Validate() error {
 // Identity will be filled in later from the stored lease record.
 func (r InvalidateRequest) ValidateRequest() error {
 	if r.To != StateReleased && r.To != StateRevoked {
-		return &InvalidError{Field: "to", Reason: "want released or revoked"}
+		return &InvalidError{Field: "to", Reason: "must be released or revoked"}
 	}
 	if err := r.Call.validate(); err != nil {
 		return err
@@ -374,7 +374,7 @@ func (r InvalidateRequest) ValidateRequest() error {
 		return err
 	}
 	if r.Reason == "" && r.Incident == "" {
-		return &InvalidError{Field: "reason", Reason: "missing; a reason or an incident_id is needed"}
+		return &InvalidError{Field: "reason", Reason: "is required unless incident_id is set"}
 	}
 	if err := ValidateText("reason", r.Reason); err != nil {
 		return err
@@ -391,13 +391,13 @@ func (r InvalidateRequest) ValidateRequest() error {
 func ValidateText(field, value string) error {
 	switch {
 	case len(value) > MaxReasonBytes:
-		return &InvalidError{Field: field, Reason: fmt.Sprintf("longer than %d bytes", MaxReasonBytes)}
+		return &InvalidError{Field: field, Reason: fmt.Sprintf("must not be longer than %d bytes", MaxReasonBytes)}
 	case !utf8.ValidString(value):
-		return &InvalidError{Field: field, Reason: "not valid UTF-8"}
+		return &InvalidError{Field: field, Reason: "must be valid UTF-8"}
 	case strings.ContainsFunc(value, unicode.IsControl):
-		return &InvalidError{Field: field, Reason: "contains a control character"}
+		return &InvalidError{Field: field, Reason: "must not contain control characters, such as line breaks"}
 	case value != "" && strings.TrimSpace(value) == "":
-		return &InvalidError{Field: field, Reason: "is blank"}
+		return &InvalidError{Field: field, Reason: "must not consist only of whitespace"}
 	}
 	return nil
 }
@@ -416,14 +416,14 @@ func validateIdentifiers(list ...namedValue) error {
 
 func validateDeadline(t time.Time) error {
 	if t.IsZero() {
-		return &InvalidError{Field: "deadline_at", Reason: "missing"}
+		return &InvalidError{Field: "deadline_at", Reason: "is required"}
 	}
 	return nil
 }
 
 func validateToken(token uint64) error {
 	if token == 0 || token > MaxToken {
-		return &InvalidError{Field: "fencing_token", Reason: "out of range"}
+		return &InvalidError{Field: "fencing_token", Reason: "must be from 1 to 2^53-1"}
 	}
 	return nil
 }

@@ -7,7 +7,7 @@ import (
 
 // ErrRegistryBehind means that the registry is missing fencing token reservations that the lease
 // store has on record, which indicates that the registry has lost data.
-var ErrRegistryBehind = errors.New("the registry has lost reservations of fencing tokens")
+var ErrRegistryBehind = errors.New("the registry has lost its records of reserved fencing token ranges")
 
 // Shard identifies a shard by its number and by the total number of shards in the namespace. The
 // total is included because a namespace can be recreated with a different number of shards, which

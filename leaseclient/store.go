@@ -8,15 +8,15 @@ import (
 
 // ErrDamaged means that an operation found a corrupt record in the lease store. The operation left
 // the record unchanged and granted no lease. It is returned wrapped in an [*Error].
-var ErrDamaged = errors.New("record at the lease store is damaged")
+var ErrDamaged = errors.New("a record in the lease store is corrupt")
 
 // ErrForgotten means that the lease store has lost writes that it had acknowledged. The namespace
 // is then closed to clients until an operator recovers it. It is returned wrapped in an [*Error].
-var ErrForgotten = errors.New("lease store has lost what it acknowledged")
+var ErrForgotten = errors.New("the lease store has lost acknowledged writes")
 
 // ErrNotIdle means that a release with [BriefRelease].IfIdle didn't release the lease, because the
 // lock wasn't idle. It is returned wrapped in an [*Error].
-var ErrNotIdle = errors.New("the lock has commits that have not ended")
+var ErrNotIdle = errors.New("the lock has unfinished writes")
 
 // Acquired is the result of acquiring a lease.
 type Acquired struct {

@@ -70,7 +70,7 @@ func (w *Waiter) Acquire(ctx context.Context, r AcquireRequest, wait time.Durati
 		if a, err := w.store.Acquire(ctx, r); CodeOf(err) != CodeConflict {
 			return a, err
 		}
-		return nil, &Error{Code: CodeRateLimited, Op: op, RetryAfter: waitMax, Detail: "too many acquisitions are waiting"}
+		return nil, &Error{Code: CodeRateLimited, Op: op, RetryAfter: waitMax, Detail: "too many requests are already waiting for a lease"}
 	}
 	end := time.Now().Add(wait)
 	// Subscribe before the first attempt, so that no release notice is missed.

@@ -94,7 +94,7 @@ func (a *attempt) startCallback(f func()) {
 	a.runningCallbacks.Go(func() {
 		defer func() {
 			if failure := recover(); failure != nil {
-				slog.Error("the callback of a lost job has panicked", "lease_id", a.lease, "panic", failure)
+				slog.Error("a job.OnLost callback panicked", "lease_id", a.lease, "panic", failure)
 			}
 		}()
 		f()

@@ -65,7 +65,7 @@ var processListener = sync.OnceValue(func() *listener {
 	select {
 	case <-l.ready:
 	case <-time.After(snapshotWait):
-		l.warn(errors.New("the sidecar does not answer"))
+		l.warn(errors.New("the sidecar did not respond on FENCERIDER_EVENTS_SOCKET"))
 	}
 	return l
 })
@@ -111,7 +111,7 @@ func (l *listener) read(conn net.Conn) error {
 	for lines.Scan() {
 		var e event
 		if err := json.Unmarshal(lines.Bytes(), &e); err != nil {
-			return fmt.Errorf("read an event: %w", err)
+			return fmt.Errorf("parse an event from the sidecar: %w", err)
 		}
 		if !gotEvent {
 			gotEvent = true
@@ -121,9 +121,9 @@ func (l *listener) read(conn net.Conn) error {
 	}
 	switch {
 	case errors.Is(lines.Err(), bufio.ErrTooLong):
-		return fmt.Errorf("an event has more than %d bytes", maxLine)
+		return fmt.Errorf("an event from the sidecar exceeds the limit of %d bytes", maxLine)
 	case !gotEvent:
-		return errors.New("the sidecar has refused this reader; its log says why")
+		return errors.New("the sidecar refused the connection to its event socket; see the sidecar's log for the reason")
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func (l *listener) write(conn net.Conn, ended <-chan struct{}) {
 
 func (l *listener) warn(why error) {
 	if !l.warned.Swap(true) {
-		slog.Warn("fencerider cannot listen for lost leases", "error", why)
+		slog.Warn("fencerider cannot listen for lost leases, so a job that loses its lease may keep running", "error", why)
 	}
 	l.setReady()
 }

@@ -40,7 +40,7 @@ type Batch struct {
 func (s *Store) Write(ctx context.Context, b Batch) (refused int64, err error) {
 	argument, err := json.Marshal(scriptBatchOf(b))
 	if err != nil {
-		return 0, fmt.Errorf("encode a batch of the journal: %w", err)
+		return 0, fmt.Errorf("encode failure journal entries: %w", err)
 	}
 	reply, err := s.server.RunScript(ctx, string(argument))
 	if err != nil {
@@ -49,7 +49,7 @@ func (s *Store) Write(ctx context.Context, b Batch) (refused int64, err error) {
 	// The reply consists of a status, the server's time and the number of outcomes that weren't
 	// stored.
 	if len(reply) != 3 || reply[0] != "written" {
-		return 0, fmt.Errorf("the lease store has refused a batch of the journal: %s", strings.Join(reply, " "))
+		return 0, fmt.Errorf("the lease store refused a write to the failure journal: %s", strings.Join(reply, " "))
 	}
 	return strconv.ParseInt(reply[2], 10, 64)
 }

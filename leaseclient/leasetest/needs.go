@@ -44,7 +44,7 @@ func Service(t testing.TB, name string) string {
 func ServiceURL(t testing.TB, name string) *url.URL {
 	t.Helper()
 	u, err := url.Parse(Service(t, name))
-	require.NoError(t, err, "%s is no URL", name)
+	require.NoError(t, err, "%s is not a valid URL", name)
 	return u
 }
 

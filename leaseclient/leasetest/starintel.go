@@ -160,7 +160,7 @@ func parseStarIntel(v string) (*StarIntelLease, error) {
 		return nil, fmt.Errorf("read StarIntel's record: %w", err)
 	}
 	if len(fields) != 20 {
-		return nil, fmt.Errorf("StarIntel's record has %d fields: %s", len(fields), v)
+		return nil, fmt.Errorf("StarIntel's lease record has %d fields instead of 20: %s", len(fields), v)
 	}
 	d := json.NewDecoder(bytes.NewReader([]byte(v)))
 	d.DisallowUnknownFields()
@@ -169,10 +169,10 @@ func parseStarIntel(v string) (*StarIntelLease, error) {
 		return nil, fmt.Errorf("read StarIntel's record: %w", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("there is something behind StarIntel's record")
+		return nil, errors.New("unexpected data after StarIntel's lease record")
 	}
 	if l.RecordVersion == nil || *l.RecordVersion != 1 || l.Identity == nil || starIntelLockKey(*l.Identity) != l.LockKey || l.Metadata[0] != '{' || l.State != "active" {
-		return nil, fmt.Errorf("StarIntel cannot read %s", v)
+		return nil, fmt.Errorf("StarIntel would reject this lease record as invalid: %s", v)
 	}
 	return &l, nil
 }

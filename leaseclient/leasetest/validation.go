@@ -34,6 +34,6 @@ func AwaitValidation[C Condition](t testing.TB, database string, write C) {
 		require.NoError(t, err)
 		require.NoError(t, response.Body.Close())
 		require.Equal(t, http.StatusCreated, response.StatusCode, "save a design document")
-		return errors.New("the write has another result" + reason)
+		return errors.New("the write does not have the expected result yet" + reason)
 	})
 }
