@@ -8,8 +8,8 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// Write replaces the file at path by one that only its owner can read. The file and its directory are
-// synced when Write returns.
+// Write atomically replaces the file at path with a new file that only its owner can read. It syncs
+// both the file and its directory to disk before it returns.
 func Write(path string, contents []byte) error {
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {

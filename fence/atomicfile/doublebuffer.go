@@ -9,35 +9,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// spanGap is the distance up to which two spans share one write.
+// spanGap is the largest gap, in bytes, at which two changed ranges are merged into a single write.
 const spanGap = 1024
 
 // Span is the byte range [From, To) of a file.
 type Span struct{ From, To int }
 
-// DoubleBuffer replaces a file of which only small parts change, at the cost of these parts. It keeps the previous
-// version beside the file, brings that copy up to date, and exchanges the two. So neither a reader nor the
-// next process ever sees a part of a change. The contents outlive a crash of the process, but not one of the machine.
+// DoubleBuffer atomically updates a file by writing only the byte ranges that changed. It keeps the
+// previous version as a standby file in the same directory, patches the standby file, and then
+// swaps the two files. Neither a concurrent reader nor the next process ever sees a partial update.
+// Nothing is synced to disk, so the contents survive a process crash but not a machine crash.
 //
-// If a reader still has the spare copy open, the copy is left alone and the new version is written in full. The
-// same happens on a file system that has no file leases or cannot exchange two files.
+// If a reader still has the standby file open, that file isn't patched, and the new version is
+// written to a new file in full. The same happens on a file system that doesn't support file leases
+// or can't swap two files.
 //
-// A Twin is not safe for concurrent use.
+// A DoubleBuffer is not safe for concurrent use.
 type DoubleBuffer struct {
 	Path          string
 	live, standby version
 }
 
-// version describes the contents of one of the two files.
+// version tracks how the live file or the standby file differs from the latest contents.
 type version struct {
-	// file is nil if the contents are unknown. Otherwise they differ from the latest contents only in spans.
+	// file identifies the file on disk, or is nil if its contents are unknown. If file is set, the
+	// file differs from the latest contents only in the ranges listed in spans.
 	file  fs.FileInfo
 	spans []Span
 }
 
 func (t *DoubleBuffer) standbyPath() string { return t.Path + ".next" }
 
-// MarkChanged notes a part of the contents that has changed.
+// MarkChanged records that the byte range s has changed, so that [DoubleBuffer.Write] rewrites it.
 func (t *DoubleBuffer) MarkChanged(s Span) {
 	for _, v := range []*version{&t.live, &t.standby} {
 		if v.file != nil {
@@ -46,10 +49,10 @@ func (t *DoubleBuffer) MarkChanged(s Span) {
 	}
 }
 
-// Reset records that all of the contents, and their length, may have changed.
+// Reset marks the entire contents as changed, including their length. The next write is a full one.
 func (t *DoubleBuffer) Reset() { t.live, t.standby = version{}, version{} }
 
-// Write replaces the file by one that only its owner can read.
+// Write atomically replaces the file with contents. Only the file's owner can read the result.
 func (t *DoubleBuffer) Write(contents []byte) (err error) {
 	file := t.standby.file
 	if !t.patch(contents) {
@@ -66,7 +69,8 @@ func (t *DoubleBuffer) Write(contents []byte) (err error) {
 	return nil
 }
 
-// patch writes the changed parts into the spare copy, and reports whether that copy is up to date.
+// patch writes the changed ranges into the standby file, and reports whether that file now matches
+// contents.
 func (t *DoubleBuffer) patch(contents []byte) bool {
 	if t.standby.file == nil {
 		return false
@@ -90,7 +94,7 @@ func (t *DoubleBuffer) patch(contents []byte) bool {
 	return true
 }
 
-// mergeSpans sorts spans, and joins those that are close to each other.
+// mergeSpans sorts spans by offset, and merges spans that are at most spanGap bytes apart.
 func mergeSpans(spans []Span) (out []Span) {
 	slices.SortFunc(spans, func(a, b Span) int { return cmp.Compare(a.From, b.From) })
 	for _, s := range spans {
@@ -103,7 +107,7 @@ func mergeSpans(spans []Span) (out []Span) {
 	return out
 }
 
-// create writes a new spare copy.
+// create writes contents to a new standby file, after removing any existing standby file.
 func (t *DoubleBuffer) create(contents []byte) (fs.FileInfo, error) {
 	t.Close()
 	f, err := os.OpenFile(t.standbyPath(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -115,5 +119,5 @@ func (t *DoubleBuffer) create(contents []byte) (fs.FileInfo, error) {
 	return file, cmp.Or(err, statErr, f.Close())
 }
 
-// Close removes the spare copy.
+// Close removes the standby file.
 func (t *DoubleBuffer) Close() { _ = os.Remove(t.standbyPath()) }

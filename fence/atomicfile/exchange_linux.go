@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exchange moves the file from to the path to. It swaps the two files if it can, so the old one may remain under the name
-// from. A plain rename over a file makes ext4 flush the new one, and takes three times as long.
+// exchange atomically moves the file at the path from to the path to. Where possible it swaps the
+// two files, which leaves the old file at the path from. Swapping is faster: a plain rename over an
+// existing file makes ext4 flush the new file, and takes three times as long.
 func exchange(from, to string) error {
 	old, err := os.Lstat(to)
 	isFile := err == nil && old.Mode().IsRegular()
@@ -19,8 +20,9 @@ func exchange(from, to string) error {
 	return os.Rename(from, to)
 }
 
-// keepReadersOut takes a Linux file lease, which succeeds only if nobody else has the file open. A later open blocks
-// until fd is closed. The kernel then sends this process SIGIO, which the Go runtime ignores.
+// keepReadersOut tries to take a Linux file lease on fd, and reports whether it succeeded. The
+// lease is granted only if nobody else has the file open. Any later open blocks until fd is closed,
+// and makes the kernel send this process a SIGIO, which the Go runtime ignores.
 func keepReadersOut(fd int) bool {
 	_, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_WRLCK)
 	return err == nil

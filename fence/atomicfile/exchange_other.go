@@ -4,8 +4,9 @@ package atomicfile
 
 import "os"
 
-// exchange puts a file in the place of another one.
+// exchange replaces the destination file with the source file, using a plain rename.
 func exchange(from, to string) error { return os.Rename(from, to) }
 
-// keepReadersOut reports false: only Linux tells whether somebody else has a file open.
+// keepReadersOut always reports false, because only Linux can detect whether another process has a
+// file open.
 func keepReadersOut(int) bool { return false }

@@ -7,7 +7,8 @@ import (
 	"syscall"
 )
 
-// CheckPrivate returns an error unless only the owner can read a file, and the owner is this process's user or root.
+// CheckPrivate returns an error if a file grants any permission to its group or to others, or if
+// its owner is neither the current user nor root.
 func CheckPrivate(fi fs.FileInfo) error {
 	if fi.Mode().Perm()&0o077 != 0 {
 		return fmt.Errorf("file mode is %04o, want 0600: others can read it", fi.Mode().Perm())
