@@ -1,30 +1,38 @@
-// Package budget bounds the bytes that one sidecar holds for all its workers: the bodies of writes and the jobs that wait.
+// Package budget limits the memory that a sidecar uses for the bodies of writes and for waiting
+// jobs, across all of its workers.
 //
-// A write reserves its bytes before it reads its body, and waits while the budget has no room. Jobs are pushed by the
-// broker, so they are counted on arrival. Their owner spills large jobs to files while [Budget.ShouldSpillJobs] is true,
-// and fetches none beyond the workers' prefetch while [Budget.JobShareExhausted] is true.
+// A write reserves memory before it reads its body, and blocks until the budget has room. Jobs
+// can't block like that, because the broker pushes them, so they are counted as they arrive. The
+// caller spills large jobs to files while [Budget.ShouldSpillJobs] is true, and fetches no jobs
+// beyond the workers' prefetch while [Budget.JobShareExhausted] is true.
 //
-// A write never waits for a job, because jobs need writes to finish. Jobs count for at most their share, and a large
-// write is admitted as if it needed at most half of the budget. So every write is admitted once the earlier writes have
-// ended.
+// A write must never wait for a job to free memory, because jobs need their writes in order to
+// finish. Two rules ensure that every write is admitted once the earlier writes have completed:
+// jobs count for at most their share of the budget, and a large write is admitted as if it needed
+// at most half of the budget.
 //
-// A document write is also charged twice the size of a large stored document that it reads, and 3 KiB for each row of a
-// bulk request. A message is charged four times its size until it is accepted, and once until it is confirmed. Observe
-// mode refuses no write for lack of memory.
+// A document write that reads a large stored document is also charged twice the size of that
+// document, and a bulk request is charged 3 KiB per row. A message is charged four times its size
+// until it is accepted, and then its plain size until it is confirmed. Observe mode never refuses a
+// write for lack of memory.
 //
-// Beyond the budget, one job of each connection is in memory while it passes through, and jobs stay in memory once
-// 10,000 are in files. Settlement holds 8 MiB or one write for each lock.
+// Some memory use can exceed the budget. Each connection holds one job in memory while forwarding
+// it, and once 10,000 jobs have been spilled to files, further jobs remain in memory. Settlement
+// holds 8 MiB or one write for each lock.
 //
 // # Figures
 //
-// The budget is half of the sidecar's memory. That memory is the lowest limit of the cgroups above the process, or GOMEMLIMIT
-// unless a cgroup has less. Without a limit it is 512 MiB, plus 0.5 MiB for each of FENCERIDER_AMQP_MAX_CONNECTIONS beyond 1,000.
+// The budget is half of the sidecar's memory limit. That limit is the lowest of GOMEMLIMIT and the
+// limits of the cgroups that contain the process. If no limit is set, the sidecar assumes 512 MiB,
+// plus 0.5 MiB for each connection beyond 1,000 that FENCERIDER_AMQP_MAX_CONNECTIONS allows.
 //
-//   - A document write needs three times its size, and a message four times. During a RabbitMQ alarm, a message waits for
-//     memory until the alarm ends.
-//   - Small writes do not wait behind large ones. A write that is larger than the budget runs alone.
-//   - A waiting job needs twice its size. From an eighth of the budget, jobs of 16 KiB or more move to temporary files. From a
-//     quarter, the look-ahead stops.
+//   - A document write needs three times its size, and a message four times its size. During a
+//     RabbitMQ alarm, a message waits for memory until the alarm clears.
+//   - Small writes don't wait behind large writes. A write that is larger than the whole budget
+//     runs alone.
+//   - A waiting job needs twice its size. Once jobs use an eighth of the budget, jobs of 16 KiB or
+//     more are spilled to temporary files. Once they use a quarter, look-ahead consumers stop
+//     fetching.
 package budget
 
 import (
@@ -37,32 +45,33 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// SmallWriteBytes is the size up to which a write does not wait behind larger ones. An eighth of the budget is reserved for such
-// writes.
+// SmallWriteBytes is the largest size at which a write counts as small. Small writes don't queue
+// behind large writes, and an eighth of the budget is reserved for them.
 const SmallWriteBytes = 1 << 20
 
-// Budget is the memory of one process. It is safe for concurrent use. A nil budget has no limit.
+// Budget tracks and limits the memory that one process uses for writes and jobs. It is safe for
+// concurrent use. A nil *Budget imposes no limit.
 type Budget struct {
 	limit int64
 
 	mu           sync.Mutex
 	writes, jobs int64
-	// waiters are in the order of their arrival.
+	// waiters lists the writes that are waiting for memory, in arrival order.
 	waiters []*waiter
 }
 
-// waiter is a write that waits for its bytes.
+// waiter is a write that is blocked until the budget has room for it.
 type waiter struct {
 	account *Account
 	bytes   int64
-	// admitted is closed when the account has the bytes.
+	// admitted is closed once the requested bytes have been charged to the account.
 	admitted chan struct{}
 }
 
-// New returns a budget of so many bytes.
+// New returns a budget of limit bytes.
 func New(limit int64) *Budget { return &Budget{limit: limit} }
 
-// Status is the current use of a budget.
+// Status is a snapshot of a budget's usage.
 type Status struct {
 	Limit   int64 `json:"budget_bytes"`
 	Writes  int64 `json:"write_bytes"`
@@ -70,7 +79,7 @@ type Status struct {
 	Waiting int   `json:"waiting_writes"`
 }
 
-// Status returns the current use of the budget.
+// Status returns a snapshot of the budget's usage.
 func (b *Budget) Status() Status {
 	if b == nil {
 		return Status{}
@@ -80,16 +89,17 @@ func (b *Budget) Status() Status {
 	return Status{Limit: b.limit, Writes: b.writes, Jobs: b.jobs, Waiting: len(b.waiters)}
 }
 
-// jobShare is the number of bytes that jobs may hold.
+// jobShare returns the number of bytes that jobs may use, which is a quarter of the budget.
 func (b *Budget) jobShare() int64 { return b.limit / 4 }
 
-// ShouldSpillJobs reports whether jobs have half of their share.
+// ShouldSpillJobs reports whether jobs use at least half of their share of the budget. The caller
+// should then spill large jobs to files.
 func (b *Budget) ShouldSpillJobs() bool { return b != nil && b.Status().Jobs >= b.jobShare()/2 }
 
-// JobShareExhausted reports whether jobs have used up their share.
+// JobShareExhausted reports whether jobs have used up their share, a quarter of the budget.
 func (b *Budget) JobShareExhausted() bool { return b != nil && b.Status().Jobs >= b.jobShare() }
 
-// fits reports whether there is room for a write. The caller holds b.mu.
+// fits reports whether the budget has room for a write of the given size. b.mu must be held.
 func (b *Budget) fits(bytes int64) bool {
 	room := b.limit - b.writes - min(b.jobs, b.jobShare())
 	if bytes > SmallWriteBytes {
@@ -98,8 +108,8 @@ func (b *Budget) fits(bytes int64) bool {
 	return min(bytes, b.limit/2) <= room
 }
 
-// admit gives waiters their bytes. A large write overtakes no other large one, so that none starves. The caller holds
-// b.mu.
+// admit unblocks the waiting writes that now fit into the budget. Large writes are admitted
+// strictly in arrival order, so that none of them starves. b.mu must be held.
 func (b *Budget) admit() {
 	blocked := false
 	b.waiters = slices.DeleteFunc(b.waiters, func(w *waiter) bool {
@@ -114,16 +124,16 @@ func (b *Budget) admit() {
 	})
 }
 
-// Account is the part of a budget that one request or one connection holds. It is safe for concurrent use. A nil
-// account counts nothing.
+// Account tracks the memory that one request or one connection has taken from a [Budget]. It is
+// safe for concurrent use. A nil *Account tracks nothing and never blocks.
 type Account struct {
 	budget *Budget
-	// The budget's lock guards these fields.
+	// These fields are guarded by budget.mu.
 	writes, jobs int64
 	closed       bool
 }
 
-// Open returns an empty account. The caller closes it.
+// Open returns a new, empty account. The caller must close it.
 func (b *Budget) Open() *Account {
 	if b == nil {
 		return nil
@@ -131,7 +141,8 @@ func (b *Budget) Open() *Account {
 	return &Account{budget: b}
 }
 
-// add adds to the bytes of writes. The caller holds the budget's mutex.
+// add charges bytes of write memory to the account and its budget, unless the account is closed.
+// a.budget.mu must be held.
 func (a *Account) add(bytes int64) {
 	if !a.closed {
 		a.writes += bytes
@@ -139,7 +150,7 @@ func (a *Account) add(bytes int64) {
 	}
 }
 
-// change changes the account under the lock, and admits the writes that fit afterwards.
+// change calls f with the budget's mutex held, and then admits any waiting writes that now fit.
 func (a *Account) change(f func()) {
 	if a == nil {
 		return
@@ -150,8 +161,8 @@ func (a *Account) change(f func()) {
 	a.budget.admit()
 }
 
-// Take waits until the budget has room for a write, and adds its bytes. When ctx ends first, the error has the code
-// lease_rate_limited.
+// Take blocks until the budget has room for a write of the given size, and then charges it to the
+// account. If ctx is done first, Take returns an error with the code lease_rate_limited.
 func (a *Account) Take(ctx context.Context, bytes int64) error {
 	if a == nil {
 		return nil
@@ -176,19 +187,21 @@ func (a *Account) Take(ctx context.Context, bytes int64) error {
 	return err
 }
 
-// waiterIndex returns the index of the account's first waiting write, or -1. The caller holds the budget's mutex.
+// waiterIndex returns the index in budget.waiters of the account's first waiting write, or -1 if
+// the account has no waiting write. a.budget.mu must be held.
 func (a *Account) waiterIndex() int {
 	return slices.IndexFunc(a.budget.waiters, func(w *waiter) bool { return w.account == a })
 }
 
-// IsWaiting reports whether a write of the account waits for its bytes.
+// IsWaiting reports whether any write of the account is waiting for memory.
 func (a *Account) IsWaiting() (waits bool) {
 	a.change(func() { waits = a.waiterIndex() >= 0 })
 	return waits
 }
 
-// Overdraw gives a waiting write of the account its bytes, although they do not fit. It does nothing while the writes exceed
-// the budget, so all accounts together overdraw it by one write.
+// Overdraw admits the account's first waiting write even though it doesn't fit into the budget. It
+// does nothing if writes already exceed the budget, so the budget is never overdrawn by more than
+// one write across all accounts.
 func (a *Account) Overdraw() {
 	a.change(func() {
 		b := a.budget
@@ -200,16 +213,17 @@ func (a *Account) Overdraw() {
 	})
 }
 
-// Add counts bytes of writes without waiting. A negative number releases bytes.
+// Add charges write memory to the account immediately, even if the budget is full. A negative
+// number releases memory.
 func (a *Account) Add(bytes int64) { a.change(func() { a.add(bytes) }) }
 
-// Writes returns the bytes of writes that the account holds.
+// Writes returns the number of bytes that are charged to the account for writes.
 func (a *Account) Writes() (bytes int64) {
 	a.change(func() { bytes = a.writes })
 	return bytes
 }
 
-// SetJobs sets the bytes of the jobs that the account holds.
+// SetJobs sets the number of bytes that are charged to the account for jobs.
 func (a *Account) SetJobs(bytes int64) {
 	a.change(func() {
 		if !a.closed {
@@ -219,7 +233,7 @@ func (a *Account) SetJobs(bytes int64) {
 	})
 }
 
-// Close releases all bytes. The account counts nothing afterwards.
+// Close returns all of the account's memory to the budget. Later charges are ignored.
 func (a *Account) Close() {
 	a.change(func() {
 		a.budget.writes -= a.writes
