@@ -2,7 +2,7 @@
 
 package failpoint
 
-// Enabled says whether this build stops at armed points.
+// Enabled reports whether failpoints are compiled into this build.
 const Enabled = false
 
 // Hit does nothing in a production build.
