@@ -6,8 +6,9 @@ import (
 	"github.com/starintel/fencerider/fence/budget"
 )
 
-// Budget returns a memory budget that must be empty when the test ends. Call it before starting the server that uses it,
-// so that the check runs after the server has stopped.
+// Budget returns a memory budget, and fails the test if any memory is still charged to it when the
+// test finishes. Call it before starting the server that uses the budget, so that the check runs
+// after the server has stopped.
 func Budget(t testing.TB, limit int64) *budget.Budget {
 	b := budget.New(limit)
 	t.Cleanup(func() {

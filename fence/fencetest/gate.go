@@ -1,6 +1,6 @@
-// Package fencetest has a gate for unit tests of the adapters. It owns nothing
-// that runs in production, and it must never stand in for the store where a
-// guarantee is tested: those tests run against a real Valkey.
+// Package fencetest provides fakes, such as a fake [fence.Gate], for unit tests of the CouchDB and
+// RabbitMQ proxies. None of it runs in production. Tests of a safety guarantee must run against a
+// real Valkey instead of these fakes.
 package fencetest
 
 import (
@@ -13,21 +13,23 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Gate is a scripted [fence.Gate] that records its calls. The zero value
-// accepts everything with an arrival bound of five seconds. It is safe for
-// concurrent use; the fields are set before it is used.
+// Gate is a configurable fake [fence.Gate] that records its calls. The zero value accepts every
+// commit, with an arrival bound of five seconds. A Gate is safe for concurrent use, provided that
+// its fields are set before the first call.
 type Gate struct {
-	// Refuse, when set, is asked about every Begin; an error refuses it.
+	// Refuse, if set, is called by every Begin. If it returns an error, Begin fails with that
+	// error.
 	Refuse func(ref leaseclient.Ref, commits []leaseclient.Commit) error
-	// Delay, when set, is called first and may wait, at most for ctx.
+	// Delay, if set, is called at the start of Begin. It may block, but must return once ctx is
+	// done.
 	Delay func(ctx context.Context, ref leaseclient.Ref)
-	// Bound is the arrival bound; zero means five seconds, negative means
-	// that every accepted commit is late at once.
+	// Bound is the arrival bound: how long an accepted commit has to reach its server. Zero means
+	// five seconds. A negative value makes every accepted commit overdue immediately.
 	Bound time.Duration
-	// Prior, when set, gives the outcome of an earlier run of a commit id.
+	// Prior, if set, returns the outcome of an earlier commit with the same ID.
 	Prior func(id string) leaseclient.Outcome
-	// Settle, when set, gives the outcome of an abandoned commit; without it
-	// abandoned commits are confirmed.
+	// Settle, if set, returns the outcome of an abandoned commit. By default, abandoned commits are
+	// confirmed.
 	Settle func(a *fence.Accepted) leaseclient.Outcome
 
 	mu        sync.Mutex
@@ -106,7 +108,8 @@ func (g *Gate) Abandon(as ...*fence.Accepted) *fence.Settlement {
 	return s
 }
 
-// finish records an outcome, and notes a commit that is ended twice.
+// finish records the outcome of a commit. If the commit already has an outcome, its ID is added to
+// g.twice.
 func (g *Gate) finish(id string, o leaseclient.Outcome) {
 	if g.ended == nil {
 		g.ended = make(map[string]leaseclient.Outcome)
@@ -117,14 +120,14 @@ func (g *Gate) finish(id string, o leaseclient.Outcome) {
 	g.ended[id] = o
 }
 
-// Begun returns the accepted batches.
+// Begun returns the commits of each successful Begin call, in order.
 func (g *Gate) Begun() [][]leaseclient.Commit {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return append([][]leaseclient.Commit(nil), g.begun...)
 }
 
-// Outcome returns how a commit ended, and whether it did.
+// Outcome returns the outcome of the commit with the given ID, and whether an outcome was recorded.
 func (g *Gate) Outcome(id string) (leaseclient.Outcome, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -132,15 +135,15 @@ func (g *Gate) Outcome(id string) (leaseclient.Outcome, bool) {
 	return o, ok
 }
 
-// Abandoned returns the ids of abandoned commits in order.
+// Abandoned returns the IDs of the commits that were passed to Abandon, in order.
 func (g *Gate) Abandoned() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return append([]string(nil), g.abandoned...)
 }
 
-// Open returns the ids of accepted commits that were never ended or abandoned,
-// and of those that were ended more than once. Both are bugs of the adapter.
+// Open returns the IDs of accepted commits that were never passed to End or Abandon, and the IDs of
+// commits that were passed more than once. Either indicates a bug in the code under test.
 func (g *Gate) Open() (missing, twice []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -154,5 +157,5 @@ func (g *Gate) Open() (missing, twice []string) {
 	return missing, append([]string(nil), g.twice...)
 }
 
-// BatchOutcomes holds no ending back.
+// BatchOutcomes returns nil, because this fake records each commit outcome immediately.
 func (g *Gate) BatchOutcomes(string) *fence.OutcomeBatch { return nil }

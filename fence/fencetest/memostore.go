@@ -8,21 +8,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MemoStore keeps memos as the lease store does, except that none expires. It is safe for concurrent use.
+// MemoStore is an in-memory fake of the lease store's memos, which are strings stored by scope and
+// name. Unlike real memos, these never expire by themselves. It is safe for concurrent use.
 type MemoStore struct {
-	// Gate, when set, knows the outcomes of commits.
+	// Gate, if set, is the fake gate in which [MemoStore.Outcome] looks up commit outcomes.
 	Gate *Gate
 
 	mu    sync.Mutex
 	memos map[[2]string]string
 }
 
-// Memo returns the text that is kept under a name.
+// Memo returns the text stored under scope and name, or an empty string if nothing is stored.
 func (m *MemoStore) Memo(ctx context.Context, scope, name string) (string, error) {
 	return m.KeepMemo(ctx, scope, name, "", 0)
 }
 
-// HasMemos reports whether a scope has a text under any name.
+// HasMemos reports whether any memo is stored in scope.
 func (m *MemoStore) HasMemos(_ context.Context, scope string) (bool, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -34,12 +35,14 @@ func (m *MemoStore) HasMemos(_ context.Context, scope string) (bool, error) {
 	return false, nil
 }
 
-// KeepMemo keeps a text, unless the name has one. It returns the earlier text.
+// KeepMemo stores text under scope and name, unless a memo already exists there. It returns the
+// previous text.
 func (m *MemoStore) KeepMemo(ctx context.Context, scope, name, text string, keep time.Duration) (string, error) {
 	return m.ReplaceMemo(ctx, scope, name, "", text, keep)
 }
 
-// ReplaceMemo keeps a text, unless the name has another one than old. It returns the earlier text.
+// ReplaceMemo stores text under scope and name if the current text is empty or equals old. It
+// returns the previous text.
 func (m *MemoStore) ReplaceMemo(_ context.Context, scope, name, old, text string, _ time.Duration) (string, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -53,14 +56,15 @@ func (m *MemoStore) ReplaceMemo(_ context.Context, scope, name, old, text string
 	return earlier, nil
 }
 
-// Expire forgets all memos.
+// Expire deletes all memos, as if they had expired.
 func (m *MemoStore) Expire() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	clear(m.memos)
 }
 
-// Outcome returns how a commit has ended at the gate.
+// Outcome returns the outcome that m.Gate recorded for a commit, or an empty outcome if m.Gate is
+// nil.
 func (m *MemoStore) Outcome(_ context.Context, _, commitID string) (leaseclient.Outcome, error) {
 	if m.Gate == nil {
 		return "", nil
