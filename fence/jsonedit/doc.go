@@ -1,21 +1,25 @@
-// Package jsonedit reads and changes JSON texts without re-encoding them.
+// Package jsonedit reads and edits JSON without re-encoding it.
 //
-// A document must reach CouchDB as the worker wrote it, except for the fields that the sidecar sets. The order of
-// fields, the spelling of numbers (1.0, 1e2, thirty-digit integers), duplicate fields and white space are all visible
-// to readers or in the revision hash. Decoding and encoding would lose them, so this package splices the bytes of
-// fields instead.
+// A document must reach CouchDB exactly as the worker wrote it, apart from the fields that the
+// sidecar sets. Field order, number formatting (1.0, 1e2, thirty-digit integers), duplicate fields
+// and white space are all visible to readers or affect the revision hash. Decoding and re-encoding
+// would lose them, so this package splices fields into and out of the original bytes.
 //
-// If several fields have the same name, however it is escaped, CouchDB uses the last one. So does this package.
-// Otherwise the sidecar would check a different document than CouchDB stores.
+// If an object has several fields with the same name, however the name is escaped, CouchDB uses the
+// last of them. This package does the same. Otherwise the sidecar would check a different document
+// than CouchDB stores.
 //
-// The package never accepts a text that CouchDB refuses, but has stricter limits for nesting, sizes and numbers. It
-// does no I/O, and returns parts of a text only after it has validated the whole text.
+// The package never accepts JSON that CouchDB would refuse, and has stricter limits on nesting,
+// size and numbers. It does no I/O, and validates the entire input before it returns any part of
+// it.
 //
-// Decisions:
-//   - A field that is set goes to the end of its object, and all other fields of that name are removed. If a spelling
-//     of the name were overlooked, CouchDB would still use the last field.
-//   - Setting the same fields twice changes no byte. Setting fields and then removing them gives the same text as only
-//     removing them. Fuzz tests check both properties.
-//   - The experimental JSON v2 of the standard library would do the scanning, but it needs a build flag. By default it
-//     also refuses duplicate names, which CouchDB accepts.
+// # Design decisions
+//
+//   - Setting a field appends it to the end of the object, and removes all other fields with that
+//     name. Even if the package missed an unusually escaped duplicate, CouchDB would still use the
+//     appended field.
+//   - Setting fields is idempotent, byte for byte. Setting fields and then removing them produces
+//     the same bytes as only removing them. Fuzz tests check both properties.
+//   - The standard library's experimental JSON v2 package could do the scanning, but it needs a
+//     build flag. By default it also refuses duplicate names, which CouchDB accepts.
 package jsonedit

@@ -8,18 +8,19 @@ import (
 	"slices"
 )
 
-// span has the offsets of one field in the text of its object: of the name with its quotes, and of the value. Offsets
-// have 32 bits, because a body of 8 MB can hold more than a million fields.
+// span locates one field within its object's JSON: the start and end offsets of the quoted name,
+// and those of the value. The offsets are 32 bits wide to save memory, because an 8 MB body can
+// contain more than a million fields.
 type span struct {
 	key0, key1, val0, val1 uint32
 }
 
-// relativeTo returns the span with offsets that count from the given one.
+// relativeTo returns the span with from subtracted from each of its offsets.
 func (m span) relativeTo(from uint32) span {
 	return span{m.key0 - from, m.key1 - from, m.val0 - from, m.val1 - from}
 }
 
-// is reports whether the field has this name, however the name is escaped.
+// is reports whether the field's name equals name after unescaping.
 func (m span) is(src []byte, name string) bool {
 	raw := src[m.key0:m.key1]
 	if len(raw)-2 == len(name) {
@@ -29,21 +30,22 @@ func (m span) is(src []byte, name string) bool {
 	return len(raw)-2 > len(name) && bytes.IndexByte(raw, '\\') >= 0 && unquote(raw) == name
 }
 
-// Object is a validated JSON object with an index of its top-level fields. It refers to the parsed text, and is safe
-// for concurrent readers.
+// Object is a validated JSON object with an index of its top-level fields. It references the parsed
+// input instead of copying it, and is safe for concurrent reads.
 type Object struct {
 	src    []byte
 	fields []span
 }
 
-// Field is a name and the JSON text of its value.
+// Field is an object field to set: its name, and its value encoded as JSON.
 type Field struct {
 	Name  string
 	Value []byte
 }
 
-// ParseObject validates a whole text and indexes its outermost object. It returns [ErrNotObject] for valid JSON that is
-// not an object, and otherwise the errors of [Parse].
+// ParseObject validates all of src and indexes the fields of its top-level object. It returns
+// [ErrNotObject] if src is valid JSON but not an object. Its other errors are the same as those of
+// [Parse].
 func ParseObject(src []byte, limits Limits) (*Object, error) {
 	// Most documents have few fields.
 	o := Object{fields: make([]span, 0, 8)}
@@ -58,7 +60,7 @@ func ParseObject(src []byte, limits Limits) (*Object, error) {
 	return &o, nil
 }
 
-// Object indexes the fields of a value. It returns false if the value is not an object.
+// Object indexes the fields of v and returns the result. It returns false if v is not an object.
 func (v Value) Object() (*Object, bool) {
 	if v.Kind() != Container {
 		return nil, false
@@ -69,7 +71,7 @@ func (v Value) Object() (*Object, bool) {
 	return o, true
 }
 
-// Bytes returns the object as it is written. The caller must not change it.
+// Bytes returns the object's original JSON. The caller must not modify the returned slice.
 func (o *Object) Bytes() []byte { return o.src }
 
 // Empty reports whether the object has no fields.
@@ -85,7 +87,7 @@ func (o *Object) Field(name string) (Value, bool) {
 	return Value{}, false
 }
 
-// Names iterates over the unescaped names of all fields in the order of the text, including duplicates.
+// Names iterates over the unescaped names of all fields in source order, including duplicates.
 func (o *Object) Names() iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for _, m := range o.fields {
@@ -96,7 +98,7 @@ func (o *Object) Names() iter.Seq[string] {
 	}
 }
 
-// All iterates over the names and values of all fields in the order of the text, including duplicates.
+// All iterates over the names and values of all fields in source order, including duplicates.
 func (o *Object) All() iter.Seq2[string, Value] {
 	return func(yield func(string, Value) bool) {
 		for _, m := range o.fields {
@@ -107,15 +109,17 @@ func (o *Object) All() iter.Seq2[string, Value] {
 	}
 }
 
-// Without returns a copy of the object without the fields of the given names. Each field is removed with the comma and
-// the white space that separate it from its neighbour. All other bytes are kept.
+// Without returns a copy of the object with the named fields removed. Each field is removed
+// together with the comma and white space that separate it from its neighbor. All other bytes are
+// preserved.
 func (o *Object) Without(names ...string) []byte {
 	kept, _ := o.strip(names, 0)
 	return kept
 }
 
-// With returns a copy of the object with the given fields at its end, in order. Other fields of the same names are
-// removed as by [Object.Without]. With returns an error if a value is not JSON.
+// With returns a copy of the object with the given fields appended in order. Existing fields with
+// the same names are removed, as in [Object.Without]. With returns an error if a value is not valid
+// JSON.
 func (o *Object) With(set ...Field) ([]byte, error) {
 	if len(set) == 0 {
 		return append([]byte(nil), o.Bytes()...), nil
@@ -130,8 +134,8 @@ func (o *Object) With(set ...Field) ([]byte, error) {
 		room += len(m.Name) + len(m.Value) + 8
 	}
 	kept, end := o.strip(names, room)
-	// The new fields directly follow the last value that was kept. So the white space before the closing brace stays in
-	// place, and a second call changes nothing.
+	// Insert the new fields directly after the last remaining value. This preserves the white space
+	// before the closing brace, and makes With idempotent.
 	tail := append([]byte(nil), kept[end:]...)
 	out := kept[:end]
 	for i, m := range set {
@@ -145,11 +149,13 @@ func (o *Object) With(set ...Field) ([]byte, error) {
 	return append(out, tail...), nil
 }
 
-// strip copies the object without the fields of these names. end is the offset in the copy after the last kept field,
-// or after the opening brace if no field was kept. room is spare capacity for the caller.
+// strip returns a copy of the object with the named fields removed. end is the offset in the copy
+// just after the last remaining field, or just after the opening brace if no field remains. room is
+// extra capacity to allocate for the caller to append to.
 //
-// The white space after the opening brace and before the closing brace stays. Of the two separators around a removed
-// field, the later one stays.
+// White space after the opening brace and before the closing brace is preserved. When a field
+// between two others is removed, the separator before it is dropped and the separator after it is
+// kept.
 func (o *Object) strip(names []string, room int) (kept []byte, end int) {
 	out := make([]byte, 0, len(o.src)+room)
 	if len(o.fields) == 0 {
@@ -171,13 +177,14 @@ func (o *Object) strip(names []string, room int) (kept []byte, end int) {
 	return append(out, o.src[o.fields[len(o.fields)-1].val1:]...), end
 }
 
-// named reports whether the field has one of the names.
+// named reports whether the name of the field m is in names.
 func (o *Object) named(m span, names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return m.is(o.src, name) })
 }
 
-// quote encodes a name as a JSON string. Names are constants, or ids that were validated as UTF-8, so the encoder
-// cannot fail. It escapes more than necessary, which CouchDB accepts.
+// quote encodes name as a JSON string. Encoding can't fail, because names are either constants or
+// IDs that were validated as UTF-8. The encoder escapes more characters than necessary, which
+// CouchDB accepts.
 func quote(name string) []byte {
 	if plainName(name) {
 		out := make([]byte, 0, len(name)+2)
@@ -185,13 +192,12 @@ func quote(name string) []byte {
 	}
 	out, err := json.Marshal(name)
 	if err != nil {
-		// Marshalling a string cannot fail.
 		panic(fmt.Sprintf("quote a field name: %v", err))
 	}
 	return out
 }
 
-// plainName reports whether the encoder would write a name without any escape.
+// plainName reports whether name is printable ASCII that [json.Marshal] would not escape.
 func plainName(name string) bool {
 	for i := range len(name) {
 		switch c := name[i]; {
@@ -202,5 +208,5 @@ func plainName(name string) bool {
 	return true
 }
 
-// Quote writes a string as a JSON string, for values that go into [Object.With].
+// Quote encodes text as a JSON string, for use as a field value in [Object.With].
 func Quote(text string) []byte { return quote(text) }

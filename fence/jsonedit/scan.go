@@ -10,27 +10,28 @@ import (
 	"unicode/utf8"
 )
 
-// Limits bounds the texts that [Parse] accepts. A zero field means the default, never "no limit".
+// Limits restricts the size and nesting of the JSON that [Parse] accepts. A zero field selects the
+// default limit; it never means "no limit".
 type Limits struct {
-	// MaxBytes is the length of the whole text in bytes.
+	// MaxBytes is the maximum length of the input in bytes.
 	MaxBytes int
-	// MaxDepth bounds the nesting of arrays and objects. The outermost value has depth one.
+	// MaxDepth is the maximum nesting depth of arrays and objects. The top-level value has depth 1.
 	MaxDepth int
 }
 
 const (
-	// DefaultMaxBytes is a little above the eight million bytes that CouchDB accepts for one document.
+	// DefaultMaxBytes is slightly above CouchDB's limit of 8,000,000 bytes per document.
 	DefaultMaxBytes = 8 << 20
 	// DefaultMaxDepth is well above the 2000 levels that CouchDB is known to accept.
 	DefaultMaxDepth = 4096
-	// maxNumber bounds the length of one number. JSON allows any length, but CouchDB needs quadratic time to parse a
-	// number.
+	// maxNumber is the maximum length of a number, in characters. JSON allows any length, but
+	// CouchDB takes quadratic time to parse a number.
 	maxNumber = 4096
-	// LongNumber is the [SyntaxError].Rule of a number that is longer than maxNumber.
+	// LongNumber is the value of [SyntaxError.Rule] when a number is longer than maxNumber.
 	LongNumber = "a number is longer than the limit of 4096 characters"
 )
 
-// withDefaults fills in the fields that were left zero.
+// withDefaults returns l with unset or out-of-range limits replaced by their defaults.
 func (l Limits) withDefaults() Limits {
 	if l.MaxBytes <= 0 || l.MaxBytes > math.MaxUint32 {
 		l.MaxBytes = DefaultMaxBytes
@@ -41,21 +42,21 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// Errors for which callers send a different response than for a [SyntaxError].
+// These errors are distinct from [SyntaxError] so that callers can respond to them differently.
 var (
-	// ErrTooLarge says that the text is longer than Limits.MaxBytes.
+	// ErrTooLarge means that the input is longer than [Limits.MaxBytes].
 	ErrTooLarge = errors.New("json text is too large")
-	// ErrTooDeep says that the nesting is deeper than Limits.MaxDepth.
+	// ErrTooDeep means that the input is nested deeper than [Limits.MaxDepth].
 	ErrTooDeep = errors.New("json text is nested too deeply")
-	// ErrNotObject says that the text is valid JSON but its outermost value is not an object.
+	// ErrNotObject means that the input is valid JSON, but its top-level value is not an object.
 	ErrNotObject = errors.New("json text is not an object")
 )
 
-// SyntaxError reports the first position at which CouchDB would refuse a text.
+// SyntaxError describes the first place where the input is not JSON that CouchDB would accept.
 type SyntaxError struct {
-	// Offset is the byte at which the text is wrong, counted from zero.
+	// Offset is the zero-based byte offset of the error.
 	Offset int
-	// Rule names the rule that was broken. It never quotes the text.
+	// Rule describes the syntax rule that the input violates. It never quotes the input.
 	Rule string
 }
 
@@ -64,8 +65,8 @@ func (e *SyntaxError) Error() string {
 	return fmt.Sprintf("invalid json at byte %d: %s", e.Offset, e.Rule)
 }
 
-// scanner validates a text in one pass. Its only state is its position and depth, so a new scanner can scan a nested
-// value again from a slice of the text.
+// scanner validates JSON in a single pass. Its only state is its position and nesting depth, so a
+// nested value can be scanned again by creating a new scanner on that value's bytes.
 type scanner struct {
 	src   []byte
 	pos   int
@@ -73,12 +74,12 @@ type scanner struct {
 	max   int
 }
 
-// fail returns the error for the current position.
+// fail returns a [SyntaxError] at the current position.
 func (s *scanner) fail(rule string) error {
 	return &SyntaxError{Offset: s.pos, Rule: rule}
 }
 
-// space skips the four characters that JSON calls white space.
+// space skips JSON white space: spaces, tabs, line feeds and carriage returns.
 func (s *scanner) space() {
 	for s.pos < len(s.src) {
 		switch s.src[s.pos] {
@@ -90,8 +91,8 @@ func (s *scanner) space() {
 	}
 }
 
-// peek returns the current byte, or zero at the end. A zero byte is illegal outside a string, so callers treat both
-// alike.
+// peek returns the current byte without consuming it, or 0 at the end of the input. A real NUL byte
+// is invalid outside a string, so callers don't need to tell the two cases apart.
 func (s *scanner) peek() byte {
 	if s.pos < len(s.src) {
 		return s.src[s.pos]
@@ -99,7 +100,7 @@ func (s *scanner) peek() byte {
 	return 0
 }
 
-// value scans one value of any kind. The caller has skipped the white space before it.
+// value scans one JSON value of any type. The caller must have skipped leading white space.
 func (s *scanner) value() error {
 	switch c := s.peek(); {
 	case c == '{':
@@ -123,7 +124,8 @@ func (s *scanner) value() error {
 	}
 }
 
-// enter and leave count nesting, so that a small text cannot use up the stack.
+// enter increments the nesting depth, and fails if the depth exceeds the limit. The limit prevents
+// a small, deeply nested input from exhausting the stack.
 func (s *scanner) enter() error {
 	s.depth++
 	if s.depth > s.max {
@@ -134,13 +136,13 @@ func (s *scanner) enter() error {
 
 func (s *scanner) leave() { s.depth-- }
 
-// object scans an object. found, if set, is called with the span of each field.
+// object scans a JSON object. If found is not nil, it is called with the span of each field.
 func (s *scanner) object(found func(span)) error {
 	if err := s.enter(); err != nil {
 		return err
 	}
 	defer s.leave()
-	s.pos++ // the brace
+	s.pos++ // Skip the opening brace.
 	s.space()
 	if s.peek() == '}' {
 		s.pos++
@@ -184,14 +186,14 @@ func (s *scanner) object(found func(span)) error {
 	}
 }
 
-// array scans an array. found, if set, is called with the offsets of each element. If found returns false, the scan
-// stops, and the scanner must not be used again.
+// array scans a JSON array. If found is not nil, it is called with the start and end offsets of
+// each element. If found returns false, scanning stops and the scanner must not be used again.
 func (s *scanner) array(found func(from, to int) bool) error {
 	if err := s.enter(); err != nil {
 		return err
 	}
 	defer s.leave()
-	s.pos++ // the bracket
+	s.pos++ // Skip the opening bracket.
 	s.space()
 	if s.peek() == ']' {
 		s.pos++
@@ -228,8 +230,8 @@ func (s *scanner) literal(word string) error {
 	return nil
 }
 
-// number scans a number. Like CouchDB, it refuses a fraction or an exponent that overflows a double. Integers have no
-// such limit.
+// number scans a JSON number. Like CouchDB, it refuses a number with a fraction or an exponent if
+// the number overflows a float64. Integers aren't subject to that limit.
 func (s *scanner) number() error {
 	from := s.pos
 	if s.peek() == '-' {
@@ -274,7 +276,7 @@ func (s *scanner) number() error {
 	return nil
 }
 
-// digits skips digits, and reports whether there were any.
+// digits skips a run of digits, and reports whether there was at least one.
 func (s *scanner) digits() bool {
 	from := s.pos
 	for s.pos < len(s.src) && s.src[s.pos] >= '0' && s.src[s.pos] <= '9' {
@@ -283,10 +285,10 @@ func (s *scanner) digits() bool {
 	return s.pos > from
 }
 
-// string scans a string with its quotes. Like CouchDB, it refuses raw control characters, invalid UTF-8, unknown
-// escapes and unpaired surrogates.
+// string scans a JSON string, including its quotes. Like CouchDB, it refuses unescaped control
+// characters, invalid UTF-8, unknown escapes and unpaired surrogates.
 func (s *scanner) string() error {
-	s.pos++ // the opening quote
+	s.pos++ // Skip the opening quote.
 	for {
 		s.plain()
 		if s.pos >= len(s.src) {
@@ -313,20 +315,22 @@ func (s *scanner) string() error {
 	}
 }
 
-// Constants of [scanner.plain]: a word of eight bytes with the same value.
+// Bit masks that let [scanner.plain] test eight bytes at once. Each mask repeats one byte value
+// across a 64-bit word.
 const (
 	everyByte = 0x0101010101010101
 	highBits  = 0x80 * everyByte
 )
 
-// plain skips unescaped, printable ASCII characters. Strings are most of a document, so plain checks eight bytes at a
-// time.
+// plain skips printable ASCII characters that need no escaping. It checks eight bytes at a time,
+// because strings make up most of a typical document.
 func (s *scanner) plain() {
 	rest := s.src[s.pos:]
 	for ; len(rest) >= 8; rest = rest[8:] {
 		w := binary.LittleEndian.Uint64(rest)
-		// Each term has the high bit of a byte that is a control character, a quote or a backslash. The subtraction can also
-		// mark bytes after such a byte, but never one before it.
+		// Set the high bit of each byte that is a control character, a quote, a backslash or
+		// non-ASCII. A borrow in the subtraction can also flag later bytes, but never an earlier
+		// byte, so the first flag is always accurate.
 		quote, backslash := w^'"'*everyByte, w^'\\'*everyByte
 		marks := ((w-0x20*everyByte)&^w | (quote-everyByte)&^quote | (backslash-everyByte)&^backslash | w) & highBits
 		if marks != 0 {
@@ -340,7 +344,7 @@ func (s *scanner) plain() {
 	s.pos = len(s.src) - len(rest)
 }
 
-// escape scans one escape sequence, or the two of a surrogate pair.
+// escape scans one escape sequence, or both escape sequences of a UTF-16 surrogate pair.
 func (s *scanner) escape() error {
 	if s.pos+1 >= len(s.src) {
 		return s.fail("a string ends inside an escape")
@@ -376,7 +380,7 @@ func (s *scanner) escape() error {
 	return nil
 }
 
-// hex4 reads the four digits of a \u escape.
+// hex4 parses the four hexadecimal digits of a \u escape.
 func hex4(b []byte) (rune, bool) {
 	if len(b) < 4 {
 		return 0, false
@@ -398,6 +402,6 @@ func hex4(b []byte) (rune, bool) {
 	return r, true
 }
 
-// isHigh and isLow tell the two halves of a surrogate pair apart.
+// isHigh and isLow report whether r is the high or the low half of a UTF-16 surrogate pair.
 func isHigh(r rune) bool { return r >= 0xD800 && r < 0xDC00 }
 func isLow(r rune) bool  { return r >= 0xDC00 && r < 0xE000 }

@@ -11,7 +11,7 @@ import (
 // Kind is the type of a JSON value.
 type Kind uint8
 
-// The kinds. The zero Kind is that of the zero Value, which is no value at all.
+// The JSON value types. None is the Kind of the zero Value, which represents a missing value.
 const (
 	None Kind = iota
 	Null
@@ -19,20 +19,21 @@ const (
 	Number
 	String
 	Array
-	Container // an object; the name Object belongs to the parsed form
+	Container // A JSON object. The name Object is taken by the type [Object].
 )
 
-// Value is one JSON value of a validated text, without white space around it. It keeps a reference to the text,
-// which must not be changed while the value is in use. The zero Value stands for "not there".
+// Value is a single validated JSON value, without surrounding white space. It references the parsed
+// input, which must not be modified while the Value is in use. The zero Value represents a missing
+// value.
 type Value struct {
 	raw []byte
 }
 
-// Parse validates a whole text and returns its outermost value. The value refers to src.
+// Parse validates all of src and returns its top-level value, which references src.
 func Parse(src []byte, limits Limits) (Value, error) { return parse(src, limits, nil) }
 
-// parse implements [Parse]. If the value is an object and found is set, found is called with the span of each field,
-// relative to the returned value.
+// parse implements [Parse]. If the top-level value is an object and found is not nil, found is
+// called with the span of each field. The offsets are relative to the start of the returned value.
 func parse(src []byte, limits Limits, found func(span)) (Value, error) {
 	limits = limits.withDefaults()
 	if len(src) > limits.MaxBytes {
@@ -58,7 +59,7 @@ func parse(src []byte, limits Limits, found func(span)) (Value, error) {
 	return Value{raw: src[from:to:to]}, nil
 }
 
-// Bytes returns the value as it is written. The caller must not change it.
+// Bytes returns the value's original JSON. The caller must not modify the returned slice.
 func (v Value) Bytes() []byte { return v.raw }
 
 // Kind returns the type of the value.
@@ -93,7 +94,7 @@ func (v Value) Text() (string, bool) {
 // True reports whether the value is the literal true.
 func (v Value) True() bool { return string(v.raw) == "true" }
 
-// Elements iterates over the elements of an array. Any other value has none.
+// Elements iterates over the elements of an array. It yields nothing if v is not an array.
 func (v Value) Elements() iter.Seq[Value] {
 	return func(yield func(Value) bool) {
 		if v.Kind() != Array {
@@ -107,8 +108,9 @@ func (v Value) Elements() iter.Seq[Value] {
 	}
 }
 
-// Field returns the value of an object's last field with this name. It returns false if the value is not an object, or
-// has no such field. Each call scans the object, so use [Object] to read several fields.
+// Field returns the value of the last field with the given name. It returns false if v is not an
+// object or has no such field. Each call scans the whole object, so use [Value.Object] to read
+// several fields.
 func (v Value) Field(name string) (Value, bool) {
 	if v.Kind() != Container {
 		return Value{}, false
@@ -124,8 +126,8 @@ func (v Value) Field(name string) (Value, bool) {
 	return last, found
 }
 
-// Lookup follows a dotted path of field names. It returns false if a field is missing. A path cannot reach a name with
-// a dot, or an element of an array.
+// Lookup returns the value at a dot-separated path of field names, or false if a field is missing.
+// A path can't address array elements, or fields whose names contain a dot.
 func (v Value) Lookup(path string) (Value, bool) {
 	for name := range strings.SplitSeq(path, ".") {
 		next, ok := v.Field(name)
@@ -137,13 +139,13 @@ func (v Value) Lookup(path string) (Value, bool) {
 	return v, true
 }
 
-// rescan returns a scanner for a value that was validated before. The depth of the value was
-// checked then.
+// rescan returns a scanner for a value that has already been validated. The scanner has no
+// effective depth limit, because the first scan checked the depth.
 func rescan(raw []byte) *scanner {
 	return &scanner{src: raw, max: len(raw) + 1}
 }
 
-// unquote resolves the escapes of a validated string, quotes included in raw.
+// unquote decodes a validated JSON string. raw must include the surrounding quotes.
 func unquote(raw []byte) string {
 	in := raw[1 : len(raw)-1]
 	if bytes.IndexByte(in, '\\') < 0 {
@@ -176,7 +178,7 @@ func unquote(raw []byte) string {
 			}
 			out = utf8.AppendRune(out, r)
 			i += 4
-		default: // the quote, the backslash and the slash stand for themselves
+		default: // An escaped quote, backslash or slash decodes to itself.
 			out = append(out, c)
 		}
 		i += 2
