@@ -1,9 +1,9 @@
-// Package login decides whether a worker may write with the sidecar's own credentials
-// for CouchDB and RabbitMQ instead of credentials that it has itself.
+// Package login decides whether a worker may use the sidecar's own CouchDB and RabbitMQ credentials
+// instead of supplying its own.
 //
-// Both adapters check a worker's password with this package. It never holds the
-// upstream credentials, which stay in the upstream URL and are hidden from workers. A
-// nil *Login means that workers log in with their own credentials.
+// The CouchDB and RabbitMQ proxies both check a worker's password with this package. The package
+// never sees the upstream credentials, which remain in the upstream URL and are hidden from
+// workers. A nil *Login means that workers authenticate with their own credentials.
 package login
 
 import (
@@ -11,21 +11,21 @@ import (
 	"crypto/subtle"
 )
 
-// Login lets the sidecar log in for its workers. It is immutable and safe for
-// concurrent use.
+// Login checks the password that workers must present to use the sidecar's upstream credentials. It
+// is immutable and safe for concurrent use.
 type Login struct {
 	sum      [sha256.Size]byte
 	allowAll bool
 }
 
-// New returns a login that admits workers with this password. An empty password
-// admits everybody who reaches the listener.
+// New returns a Login that accepts workers that present the given password. If the password is
+// empty, it accepts anyone who can connect to the listener.
 func New(password string) *Login {
 	return &Login{sum: sha256.Sum256([]byte(password)), allowAll: password == ""}
 }
 
-// Accepts checks a worker's password in constant time. The password is empty if the
-// worker sent none.
+// Accepts reports whether a worker's password is correct, comparing in constant time. Pass an empty
+// string if the worker sent no password.
 func (l *Login) Accepts(given string) bool {
 	sum := sha256.Sum256([]byte(given))
 	return subtle.ConstantTimeCompare(sum[:], l.sum[:]) == 1 || l.allowAll
