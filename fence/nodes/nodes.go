@@ -1,9 +1,9 @@
-// Package nodes dials one of the nodes of an upstream cluster.
+// Package nodes connects to one node of an upstream cluster, and fails over to the other nodes.
 //
-// All connections go to the same node for as long as it is reachable. Writes that are
-// spread over CouchDB nodes can create conflicts that no writer sees, and messages of
-// consecutive connections could reach a queue by different routes. The package sends only
-// a greeting, so trying the next node never repeats a request.
+// All connections go to the same node for as long as it is reachable. Spreading writes across
+// CouchDB nodes could create conflicts that no writer sees, and spreading connections across
+// RabbitMQ nodes could let the messages of consecutive connections reach a queue by different
+// routes. The package sends nothing but a handshake, so failing over never repeats a request.
 package nodes
 
 import (
@@ -14,42 +14,44 @@ import (
 	"time"
 )
 
-// Dial limits of every connection to an upstream.
+// Timeouts and the keep-alive interval for all upstream connections.
 const (
-	// DialTimeout bounds the attempt at one node.
+	// DialTimeout is the timeout for connecting to a single node.
 	DialTimeout = 5 * time.Second
-	// firstTimeout bounds the first attempt if there are other nodes, because a lock may
-	// be waiting for the connection. A node that is only slow gets the full DialTimeout
-	// after the others have failed.
+	// firstTimeout is the shorter timeout for the first dial when there are other nodes to fail
+	// over to, because a lock may be blocked until the connection is up. A node that is merely slow
+	// is dialed again with the full DialTimeout if all other nodes fail.
 	firstTimeout = 1500 * time.Millisecond
 	keepAlive    = 15 * time.Second
 )
 
-// Nodes are the nodes of one cluster. It is safe for concurrent use.
+// Nodes lists the nodes of one cluster and tracks which node is in use. It is safe for concurrent
+// use.
 type Nodes struct {
-	// Connect connects to one node, whichever node is in use.
+	// Connect dials the given node, regardless of which node is currently in use.
 	Connect func(ctx context.Context, network, node string) (net.Conn, error)
 	names   []string
 	current atomic.Int64
 }
 
-// New returns the nodes with these names, "host:port", the preferred one first.
-// Without names, every address is dialled as it is asked for.
+// New returns a Nodes for the given "host:port" addresses, with the preferred node first. If the
+// list is empty, each dial connects to the address that its caller passes.
 func New(names ...string) *Nodes {
 	d := &net.Dialer{Timeout: DialTimeout, KeepAlive: keepAlive}
 	return &Nodes{names: names, Connect: d.DialContext}
 }
 
-// DialContext connects to the node that was reached last, or else to the next reachable
-// one. addr is used only if no nodes are named. The error joins the errors of all nodes.
+// DialContext connects to the node that is currently in use, and fails over to the next reachable
+// node if that fails. addr is used only if no nodes are configured. If no node is reachable, the
+// errors of all nodes are joined.
 func (n *Nodes) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	return n.Dial(ctx, network, addr, func(_ context.Context, c net.Conn) (net.Conn, error) { return c, nil })
 }
 
-// Dial is [Nodes.DialContext] with a greeting that the node must reply to, because a load
-// balancer may accept connections for a dead node. greet returns the connection to use.
-// If greet fails, Dial closes the connection. greet may send only data that is safe to
-// send twice.
+// Dial is like [Nodes.DialContext], but a node counts as reachable only if the handshake greet
+// succeeds, because a load balancer may accept connections for a dead node. greet returns the
+// connection to use. If greet fails, Dial closes the connection. Whatever greet sends must be
+// idempotent, because it may be sent again.
 func (n *Nodes) Dial(ctx context.Context, network, addr string, greet func(ctx context.Context, c net.Conn) (net.Conn, error)) (net.Conn, error) {
 	one := func(ctx context.Context, addr string) (net.Conn, error) {
 		c, err := n.Connect(ctx, network, addr)
@@ -93,8 +95,8 @@ func (n *Nodes) Dial(ctx context.Context, network, addr string, greet func(ctx c
 	return nil, all
 }
 
-// Seek moves to the first node that responds, beginning with the node in use. It reports
-// whether the node has changed.
+// Seek probes the nodes with responds, starting at the node in use, and switches to the first node
+// that responds. It reports whether it switched to a different node.
 func (n *Nodes) Seek(responds func(node string) bool) bool {
 	at := n.current.Load()
 	for next := at; next < at+int64(len(n.names)); next++ {
