@@ -8,8 +8,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// OriginOf returns the origin of the job in hand of a target. There is none beside a second job of that target, since either
-// may have made a write.
+// OriginOf returns the origin (the stamp on the message) of the unacknowledged job for id. It
+// returns the zero value if there may be several such jobs, because a write could then come from
+// any of them.
 func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -24,19 +25,20 @@ func (o *Observer) OriginOf(id leaseclient.Identity) fence.JobOrigin {
 	return fence.JobOrigin{}
 }
 
-// OriginOfCopy is [runs.Table.OriginOfCopy] for a worker's message.
+// OriginOfCopy returns the origin header to add to m if m is a job's retry message, and an empty
+// string otherwise. See [runs.Table.OriginOfCopy].
 func (o *Observer) OriginOfCopy(m runs.Message) string {
 	return o.attempts.OriginOfCopy(m, o.opts.Policy(), nil)
 }
 
-// CheckOrigin records that a document would get an origin. It returns a refusal if an earlier write would have given the document a
-// higher token of the origin's lock.
+// CheckOrigin records that a document would be stamped with origin. It returns a "superseded" error
+// if an earlier write to the document had an origin with the same lock and a higher fencing token.
 func (o *Observer) CheckOrigin(database, id string, used leaseclient.Ref, origin fence.Origin) error {
 	if origin.Token == 0 {
 		return nil
 	}
 	key := maphash.Comparable(o.seed, [2]string{database, id})
-	origin.LeaseID, origin.ExecutionID, origin.TraceID = "", "", "" // saves memory
+	origin.LeaseID, origin.ExecutionID, origin.TraceID = "", "", "" // Drop the unneeded IDs to save memory.
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.origins[key].Supersedes(origin) {

@@ -7,10 +7,12 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// maxStale bounds the targets whose lost runs are remembered. It has room for all jobs of a channel.
+// maxStale is the maximum number of keys for which stale attempts are remembered. It is large
+// enough for all tracked jobs of a channel.
 const maxStale = 2 * maxJobs
 
-// recordStale remembers jobs that went back to their queues while the worker may still run them. Only advice depends on it.
+// recordStale remembers the keys of jobs that were requeued while the worker may still be running
+// them. The record is used only to suppress advice about their writes.
 func (o *Observer) recordStale(all []*job) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -25,7 +27,8 @@ func (o *Observer) recordStale(all []*job) {
 	}
 }
 
-// ForgetStaleAttempts forgets the lost runs. Call it only when nothing of the previous worker is left.
+// ForgetStaleAttempts clears the record of stale attempts. Call it only after all processes of the
+// previous worker have exited.
 func (o *Observer) ForgetStaleAttempts() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -33,8 +36,10 @@ func (o *Observer) ForgetStaleAttempts() {
 	o.staleUntil = time.Time{}
 }
 
-// mayBeFromStaleAttempt reports whether a write has the target of a lost run, or names no target while such a run may last. The
-// observer sees the end of a lost run only by [Observer.ForgetStaleAttempts].
+// mayBeFromStaleAttempt reports whether a write could come from a stale attempt. That is the case
+// if the write's key has a stale attempt and no current job, or if the write has no key while any
+// stale attempt is still within the job timeout. The observer can't see a stale attempt stop, so it
+// relies on [Observer.ForgetStaleAttempts].
 func (o *Observer) mayBeFromStaleAttempt(d policy.Decision) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
