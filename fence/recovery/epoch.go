@@ -7,13 +7,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// errLastEpoch refuses a recovery that needs an epoch after the last one.
+// errLastEpoch is returned when a recovery would need an epoch above [leaseclient.MaxEpoch].
 var errLastEpoch = &leaseclient.InvalidError{
 	Field: "epoch", Reason: fmt.Sprintf("the recovery needs a higher one, and %d is the last", leaseclient.MaxEpoch),
 }
 
-// readClock finds the range that the store's clock gives to a recovery without a registry, and warns if that range
-// cannot be relied on.
+// readClock determines where fencing tokens can continue according to the lease store's clock, and
+// adds a warning to the report if the clock can't be relied on. It does nothing if there is a
+// registry, because the clock isn't used then.
 func (r *recoveryRun) readClock() {
 	if r.Registry != nil {
 		return
@@ -33,7 +34,8 @@ func (r *recoveryRun) readClock() {
 	}
 }
 
-// chooseEpoch returns the epoch with which the namespace opens, by the losses that are known so far.
+// chooseEpoch returns the epoch in which the namespace should reopen, based on the data loss that
+// has been detected so far.
 func (r *recoveryRun) chooseEpoch() (uint64, error) {
 	highest, clock := max(r.report.HighestToken, r.reserved), r.report.ClockToken
 	clockSuffices := clock > 0 && r.report.HighestToken <= clock
@@ -42,7 +44,8 @@ func (r *recoveryRun) chooseEpoch() (uint64, error) {
 		known = max(known, (highest-1)/epochTokens)
 	}
 	epoch := max(known, r.Epoch, r.report.EpochBefore)
-	// An epoch above the clock is safe only in backups that have it. So it is not chosen without need.
+	// Avoid moving to an epoch above the clock unless it is necessary. If a backup from before that
+	// epoch were restored later, clock-based tokens would be lower than tokens already granted.
 	passesClock := clockSuffices && (known+1)*epochTokens > clock
 	if r.NextEpoch || len(r.losses) > 0 && !passesClock {
 		epoch = max(known+1, epoch)

@@ -9,66 +9,74 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// epochTokens is how many fencing tokens an epoch has.
+// epochTokens is the number of fencing tokens in one epoch.
 const epochTokens = 1 << 40
 
-// reservedFormat is the first format of a namespace that reserves tokens.
+// reservedFormat is the first storage format in which a namespace reserves its fencing tokens in
+// the registry.
 const reservedFormat = 3
 
-// registryPageSize is how many entries of the registry are read at once.
+// registryPageSize is the number of registry entries to read per request.
 const registryPageSize = 500
 
-// noRegistry is the error of a deployment without a registry, in the report.
+// noRegistry is the value of [Report.RegistryError] for a deployment that has no registry.
 const noRegistry = "there is none"
 
-// Stamp is the lock key and the token from a document's stamp.
+// Stamp holds the lock key and fencing token that were read from a stored document's stamp.
 type Stamp struct {
 	LockKey string
 	Token   uint64
-	// Origin is set for an origin that the stamp lists. New tokens must exceed it, or the document would refuse new results.
+	// Origin is set if the lock key and token come from the stamp's list of origins (the leases
+	// that published the writing jobs), not from the write itself. New tokens must exceed these
+	// too, or new results for the document would be refused as superseded.
 	Origin bool
 }
 
-// valid reports whether a lease store can have granted the stamp.
+// valid reports whether the stamp has a well-formed lock key and a token that a lease store could
+// have granted.
 func (s Stamp) valid() bool {
 	_, err := leaseclient.ParseLockKey(s.LockKey)
 	return err == nil && s.Token <= leaseclient.MaxToken
 }
 
-// Options name the store to recover, and the sources of its tokens.
+// Options specifies the lease store to recover, and where to look up the fencing tokens that were
+// already used.
 type Options struct {
 	Store leaseclient.Recoverer
-	// Registry is the proof; nil where there is none.
+	// Registry is the record of which fencing tokens were used. It is nil if the deployment has no
+	// registry.
 	Registry leaseclient.Registry
-	// Documents, when set, calls f for the stamp of every document of the fenced
-	// databases: the proof where the registry is gone. It can be called more than once, and returns the error of f.
+	// Documents, if set, calls f with the stamp of every document in the fenced databases. The
+	// stamps show which tokens were used even if the registry is lost. Documents may be called more
+	// than once, and must return any error that f returns.
 	Documents func(ctx context.Context, f func(s Stamp) error) error
-	// Shards is how many shards the namespace has. It is needed only where no
-	// marker is left to tell.
+	// Shards is the number of shards in the namespace. It is needed only if all namespace markers,
+	// which record that number, have been lost.
 	Shards int
-	// Epoch is the least epoch to go on from, NextEpoch asks for the next one
-	// whatever the proof says.
+	// Epoch is the minimum epoch in which tokens continue. NextEpoch forces a move to the next
+	// epoch even if no data loss is detected.
 	Epoch     uint64
 	NextEpoch bool
-	// DryRun changes nothing, and reports the result that a recovery would have.
+	// DryRun reports what a recovery would do, without changing anything.
 	DryRun bool
-	// Progress, if set, is called as the steps advance.
+	// Progress, if set, is called for each step of the recovery.
 	Progress func(s Step)
-	// Audit, if set, records the steps. The recovery neither starts nor finishes
-	// if it fails.
+	// Audit, if set, writes each step to the audit log. If it returns an error, the recovery stops,
+	// so a recovery can neither start nor finish without being audited.
 	Audit func(ctx context.Context, s Step) error
 }
 
-// Step is one step of a recovery.
+// Step describes the progress of a recovery, for progress output and the audit log.
 type Step struct {
-	// Name is closing, quiet, raising, raised, scanning, epoch or opened.
+	// Name is one of "closing", "quiet", "raising", "raised", "scanning", "epoch" and "opened".
 	Name string
-	// Done counts the items that the step has finished so far.
+	// Done is the number of registry entries or documents that the step has processed so far.
 	Done int
-	// Identity and Raised are set for raised.
+	// Identity and Raised describe the lock whose counter was raised. They are set only for the
+	// step "raised".
 	Identity leaseclient.Identity
 	Raised   leaseclient.Raised
-	// Epoch and Generation are set from closing on.
+	// Epoch and Generation are set in every step after the namespace has been closed.
 	Epoch      uint64
 	Generation string
 }
@@ -76,36 +84,39 @@ type Step struct {
 // Report is the result of a recovery.
 type Report struct {
 	DryRun bool `json:"dry_run"`
-	// Shards counts shards by the state in which they were found.
+	// Shards counts the shards by their state before the recovery.
 	Shards map[string]int `json:"shards"`
-	// Closed says why the namespace was closed, where it was.
+	// Closed is the reason why the namespace was already closed before the recovery, or empty if it
+	// wasn't.
 	Closed string `json:"closed,omitempty"`
-	// Registered counts the identities of the registry; Raised those whose
-	// counter was behind it, Forgotten those among them that the store did not
-	// know at all.
+	// Registered is the number of identities in the registry. Raised is the number of token
+	// counters that were too low and had to be raised. Forgotten is how many of those counters were
+	// missing from the lease store altogether.
 	Registered int `json:"registered"`
 	Raised     int `json:"raised"`
 	Forgotten  int `json:"forgotten"`
-	// Damaged counts the locks that were listed as corrupt, and Removed the
-	// lease records that were deleted for that. StillDamaged is for the locks
-	// that need an operator.
+	// Damaged is the number of locks that were listed as corrupt, and Removed is the number of
+	// lease records that were deleted to repair them. StillDamaged maps each lock that needs manual
+	// repair to its error.
 	Damaged      int               `json:"damaged"`
 	Removed      int               `json:"removed"`
 	StillDamaged map[string]string `json:"still_damaged,omitempty"`
-	// Documents counts stamps that were read, Unknown the locks that only they
-	// know.
+	// Documents is the number of document stamps that were read. Unknown is the number of locks
+	// that appear only in those stamps, and not in the lease store or the registry.
 	Documents int `json:"documents"`
 	Unknown   int `json:"unknown"`
-	// HighestToken is the highest token that anything knows.
+	// HighestToken is the highest fencing token found in the lease store, the registry or the
+	// documents.
 	HighestToken uint64 `json:"highest_token"`
-	// RegistryError says why the registry was no proof.
+	// RegistryError explains why the registry couldn't be used to determine which tokens were used.
 	RegistryError string `json:"registry_error,omitempty"`
-	// ClockToken is the start of the range that the store's clock gives; zero if the recovery does not use the clock.
-	// Warning says when a recovery without a registry can repeat a token.
+	// ClockToken is the value above which fencing tokens continue, derived from the lease store's
+	// clock. It is zero if the recovery doesn't use the clock. Warning describes the conditions
+	// under which a recovery without a registry could reuse a token.
 	ClockToken uint64 `json:"clock_token,omitempty"`
 	Warning    string `json:"warning,omitempty"`
-	// EpochBefore and Epoch are the old and the new epoch. Why is the reason for
-	// a higher one.
+	// EpochBefore and Epoch are the epochs before and after the recovery. Why lists the reasons for
+	// moving to a higher epoch.
 	EpochBefore uint64        `json:"epoch_before"`
 	Epoch       uint64        `json:"epoch"`
 	Why         []string      `json:"why,omitempty"`
@@ -113,31 +124,35 @@ type Report struct {
 	Took        time.Duration `json:"took_ns"`
 }
 
-// ErrUsedTokensUnknown is returned when nothing tells which tokens were used, and no epoch
-// is named.
+// ErrUsedTokensUnknown is returned when there is no record of which fencing tokens were used, and
+// the operator hasn't specified an epoch.
 var ErrUsedTokensUnknown = errors.New("nothing is left that tells which fencing tokens were used: name an epoch that is higher than ever before")
 
-// ErrClockBehind is returned while the namespace could not open, because its leases would be void at once.
+// ErrClockBehind is returned when the lease store's clock is earlier than the creation or last
+// recovery of the namespace. The namespace can't be reopened then, because new leases would be
+// invalid immediately.
 var ErrClockBehind = errors.New("the clock of the lease store is behind the creation or the last recovery of the namespace")
 
-// recoveryRun is one recovery under way.
+// recoveryRun holds the state of a recovery in progress.
 type recoveryRun struct {
 	Options
 	report *Report
 	shards int
 	rec    leaseclient.Recovery
-	// losses says that the store has forgotten something, for a reason each.
+	// losses describes each kind of data loss that has been detected.
 	losses []string
 	seen   map[string]bool
-	// markers are the shards as they were found. reserved is the highest reserved token that the store or the registry knows.
+	// markers holds the state of each shard before the recovery. reserved is the highest reserved
+	// token recorded in the lease store or the registry.
 	markers  []leaseclient.ShardState
 	reserved uint64
-	// usedEpoch is the highest epoch whose tokens the store may have forgotten.
+	// usedEpoch is the highest epoch in which the lease store may have granted tokens and then lost
+	// the record of them.
 	usedEpoch uint64
 }
 
-// Run recovers a namespace. With an error the namespace stays closed, unless
-// nothing was begun; running it again goes on.
+// Run recovers a namespace. If it fails after closing the namespace, the namespace remains closed,
+// and calling Run again resumes the recovery.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	start := time.Now()
 	r := &recoveryRun{Options: o, report: &Report{DryRun: o.DryRun, Shards: make(map[string]int), StillDamaged: make(map[string]string)}, seen: make(map[string]bool)}
@@ -146,7 +161,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return r.report, err
 }
 
-// run takes the steps.
+// run performs the steps of the recovery in order.
 func (r *recoveryRun) run(ctx context.Context) error {
 	if err := r.survey(ctx); err != nil {
 		return err
@@ -180,7 +195,8 @@ func (r *recoveryRun) run(ctx context.Context) error {
 	return r.open(ctx)
 }
 
-// reportStep reports a step that was done, and adds it to the report.
+// reportStep passes a step to the Progress callback and, unless this is a dry run, writes it to the
+// audit log.
 func (r *recoveryRun) reportStep(ctx context.Context, s Step) error {
 	if r.rec != nil {
 		s.Epoch, s.Generation = r.report.Epoch, r.rec.Generation()
@@ -197,7 +213,7 @@ func (r *recoveryRun) reportStep(ctx context.Context, s Step) error {
 	return nil
 }
 
-// recordLoss records a kind of loss in the store, once.
+// recordLoss adds a description of data loss to r.losses, unless it is already listed.
 func (r *recoveryRun) recordLoss(what string) {
 	for _, w := range r.losses {
 		if w == what {
@@ -207,7 +223,7 @@ func (r *recoveryRun) recordLoss(what string) {
 	r.losses = append(r.losses, what)
 }
 
-// close starts the recovery and waits for the effects in flight.
+// close closes the namespace for the recovery, and waits for writes that are still in flight.
 func (r *recoveryRun) close(ctx context.Context) error {
 	if r.DryRun {
 		return nil
@@ -233,7 +249,8 @@ func (r *recoveryRun) close(ctx context.Context) error {
 	return nil
 }
 
-// raiseFromRegistry raises every counter to the registry's token.
+// raiseFromRegistry raises each lock's token counter to the highest token that the registry has
+// recorded for that lock.
 func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 	if r.Registry == nil {
 		return nil
@@ -266,14 +283,19 @@ func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 		return err
 	}
 	if r.report.Registered == 0 && reservations == 0 {
-		// Nobody has committed yet, or it is gone itself; that cannot be told apart.
+		// Either nothing has been written yet or the registry has lost its data too. There is no
+		// way to tell, so assume data loss.
 		r.recordLoss("the registry knows nothing of this namespace")
 	}
 	return nil
 }
 
-// compareReservations compares the reservations of the registry with those of the store, and counts them. A store
-// that is behind needs no new epoch, since its next reservation lies above all others, unless its format reserves nothing.
+// compareReservations compares the token reservations in the registry with those in the lease
+// store, records any data loss, and returns the number of reservations in the registry.
+//
+// A store that is behind the registry doesn't need a new epoch, because its next reservation will
+// be above all earlier reservations. The exception is a store in an old format that doesn't reserve
+// tokens.
 func (r *recoveryRun) compareReservations(ctx context.Context) (int, error) {
 	reserver, ok := r.Registry.(leaseclient.Reserver)
 	if !ok {
@@ -301,7 +323,8 @@ func (r *recoveryRun) compareReservations(ctx context.Context) (int, error) {
 	return len(ceilings), nil
 }
 
-// raiseFromDocuments raises every counter to the highest token in the documents' stamps.
+// raiseFromDocuments raises each lock's token counter to the highest token found for that lock in
+// the documents' stamps.
 func (r *recoveryRun) raiseFromDocuments(ctx context.Context) error {
 	if r.Documents == nil {
 		return nil
@@ -335,7 +358,8 @@ func (r *recoveryRun) raiseFromDocuments(ctx context.Context) error {
 	return nil
 }
 
-// raise raises one counter.
+// raise raises the token counter of one lock to at least token, and updates the report. In a dry
+// run, it only previews the change.
 func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Identity, token uint64) error {
 	var was leaseclient.Raised
 	var err error
@@ -348,7 +372,8 @@ func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Iden
 	r.report.HighestToken = max(r.report.HighestToken, token, was.Token)
 	if err != nil {
 		if errors.Is(err, leaseclient.ErrDamaged) {
-			// A corrupt lock stays refused by itself, so the recovery goes on with the others.
+			// The store refuses all operations on a corrupt lock anyway, so it is safe to continue
+			// with the other locks.
 			r.report.StillDamaged[key] = err.Error()
 			r.recordLoss("a lock is damaged")
 			return nil
@@ -378,9 +403,10 @@ func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Iden
 	return r.reportStep(ctx, Step{Name: "raised", Identity: id, Raised: was})
 }
 
-// open chooses the epoch and opens the namespace.
+// open chooses the new epoch and reopens the namespace.
 func (r *recoveryRun) open(ctx context.Context) error {
-	// A part of the registry is no proof, because the rest may know a later epoch.
+	// Don't rely on a registry that was only partly read, because the unread entries may contain
+	// tokens of a later epoch.
 	hasSource := r.report.RegistryError == "" || r.report.Documents > 0
 	tokensAreKnown := hasSource && max(r.report.HighestToken, r.reserved) > 0
 	if r.epochIsUnknown() && !tokensAreKnown {

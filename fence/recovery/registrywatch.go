@@ -9,23 +9,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Pauses between two comparisons of the lease store's reservations with the registry.
+// Intervals at which the lease store's token reservations are compared with the registry.
 const (
 	compareInterval      = time.Minute
-	compareRetryInterval = 5 * time.Second // after a failure
+	compareRetryInterval = 5 * time.Second // Used after a comparison has failed.
 )
 
-// RegistryWatch has the reservations written again that the registry has lost. The lease store can only
-// vouch for them until its next restart. Use [NewRegistryWatch].
+// RegistryWatch periodically restores token reservations that the registry has lost, using the
+// lease store's copy. That must happen before the lease store next restarts, because its copy can't
+// be trusted afterward. Create a RegistryWatch with [NewRegistryWatch].
 type RegistryWatch struct {
 	requested chan struct{}
 	behind    atomic.Bool
 }
 
-// NewRegistryWatch returns a watch that has found nothing yet.
+// NewRegistryWatch returns a RegistryWatch. Call [RegistryWatch.Run] to start it.
 func NewRegistryWatch() *RegistryWatch { return &RegistryWatch{requested: make(chan struct{}, 1)} }
 
-// CompareSoon asks for a comparison at once. It does not block.
+// CompareSoon requests an immediate comparison of the lease store's reservations with the registry.
+// It doesn't block.
 func (w *RegistryWatch) CompareSoon() {
 	select {
 	case w.requested <- struct{}{}:
@@ -33,7 +35,8 @@ func (w *RegistryWatch) CompareSoon() {
 	}
 }
 
-// Err returns [leaseclient.ErrRegistryBehind] while lost reservations cannot be written again.
+// Err returns [leaseclient.ErrRegistryBehind] if the registry has lost reservations and they
+// couldn't be restored yet. Otherwise it returns nil.
 func (w *RegistryWatch) Err() error {
 	if w.behind.Load() {
 		return leaseclient.ErrRegistryBehind
@@ -41,8 +44,9 @@ func (w *RegistryWatch) Err() error {
 	return nil
 }
 
-// Run calls restore at once and then regularly, until ctx ends. failed is told when the registry stays behind. Other
-// errors are left to the readiness checks of both servers.
+// Run calls restore immediately and then periodically, until ctx is done. It calls failed when
+// restore starts returning [leaseclient.ErrRegistryBehind]. Other errors aren't reported here,
+// because the readiness checks of Valkey and CouchDB cover them.
 func (w *RegistryWatch) Run(ctx context.Context, restore func(context.Context) error, failed func(error)) {
 	for {
 		err, pause := restore(ctx), compareRetryInterval

@@ -11,10 +11,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// counterBehind is a reason for the next epoch.
+// counterBehind is the reason that a recovery reports for moving to the next epoch when a token
+// counter was too low.
 const counterBehind = "a counter was behind what had been accepted"
 
-// survey reads the markers, with the losses that an unfinished recovery has noted in them.
+// survey reads the namespace marker of each shard, and records any data loss that the markers
+// reveal. That includes losses that an earlier, interrupted recovery saved in them.
 func (r *recoveryRun) survey(ctx context.Context) error {
 	if err := r.readMarkers(ctx); err != nil {
 		return err
@@ -51,7 +53,7 @@ func (r *recoveryRun) survey(ctx context.Context) error {
 	return nil
 }
 
-// readMarkers finds out how many shards the namespace has, and reads their markers.
+// readMarkers determines how many shards the namespace has, and reads each shard's marker.
 func (r *recoveryRun) readMarkers(ctx context.Context) error {
 	states, err := r.Store.Survey(ctx, max(r.Shards, 1))
 	if err != nil {
@@ -78,8 +80,9 @@ func (r *recoveryRun) readMarkers(ctx context.Context) error {
 	return nil
 }
 
-// halfOpen reports whether a recovery was interrupted while it opened the shards, and the store has kept
-// everything since. The epoch of the open shards then needs no successor. The first shard opens last.
+// halfOpen reports whether an earlier recovery was interrupted after reopening some of the shards,
+// and the lease store has lost no data since. The recovery can then reuse the epoch of the open
+// shards instead of moving to another. The first shard is always reopened last.
 func halfOpen(markers []leaseclient.ShardState) bool {
 	first := markers[0]
 	opened := func(st leaseclient.ShardState) bool { return st.State == "ready" }
@@ -89,7 +92,8 @@ func halfOpen(markers []leaseclient.ShardState) bool {
 	return first.State == "recovering" && slices.ContainsFunc(markers, opened) && !slices.ContainsFunc(markers, disturbed)
 }
 
-// epochIsUnknown reports whether neither a marker nor the operator names an epoch.
+// epochIsUnknown reports whether the namespace markers don't record an epoch and the operator
+// hasn't specified one either.
 func (r *recoveryRun) epochIsUnknown() bool {
 	namesEpoch := func(st leaseclient.ShardState) bool {
 		created := st.Lost == leaseclient.LostMarker || st.Lost == leaseclient.LostUnknown
@@ -98,10 +102,12 @@ func (r *recoveryRun) epochIsUnknown() bool {
 	return r.Epoch == 0 && !slices.ContainsFunc(r.markers, namesEpoch)
 }
 
-// clockSkew is how far the clock of a shard may be behind the last generation, which another server may have dated.
+// clockSkew is how far a shard's clock may lag behind the timestamp of the namespace's creation or
+// last recovery. Some lag is tolerated because that timestamp may come from another server's clock.
 const clockSkew = time.Second
 
-// checkPreconditions returns why the recovery could not finish. It runs before the first change, also in a dry run.
+// checkPreconditions returns an error if the recovery would be unable to finish. It runs before
+// anything is changed, and in dry runs too.
 func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	if r.Epoch > leaseclient.MaxEpoch {
 		return &leaseclient.InvalidError{Field: "epoch", Reason: fmt.Sprintf("must be from 0 to %d", leaseclient.MaxEpoch)}
@@ -122,7 +128,8 @@ func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	}
 	epoch, err := r.chooseEpoch()
 	if epoch == leaseclient.MaxEpoch && !r.DryRun {
-		// A loss that only the registry or the documents show would need a higher epoch. A dry run finds that loss.
+		// There is no epoch left above this one, so the recovery would fail if the registry or the
+		// documents revealed further data loss. Check that with a dry run before changing anything.
 		dry := r.Options
 		dry.DryRun, dry.Progress = true, nil
 		_, err = Run(ctx, dry)
@@ -130,10 +137,11 @@ func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	return err
 }
 
-// errStampFound stops the search for a stamp.
+// errStampFound is a sentinel that stops the document scan at the first valid stamp.
 var errStampFound = errors.New("a stamp was found")
 
-// checkTokenSources returns [ErrUsedTokensUnknown] if nothing can tell the recovery which tokens were used.
+// checkTokenSources returns [ErrUsedTokensUnknown] if the epoch is unknown, and neither the
+// registry nor the documents show which fencing tokens were used.
 func (r *recoveryRun) checkTokenSources(ctx context.Context) error {
 	if !r.epochIsUnknown() {
 		return nil
@@ -164,7 +172,8 @@ func (r *recoveryRun) checkTokenSources(ctx context.Context) error {
 	return ErrUsedTokensUnknown
 }
 
-// checkRegistry returns an error if the registry cannot be read, or knows no token of the namespace.
+// checkRegistry returns an error if the registry can't be read, or has no tokens or reservations
+// for the namespace.
 func (r *recoveryRun) checkRegistry(ctx context.Context) error {
 	if reserver, ok := r.Registry.(leaseclient.Reserver); ok {
 		if ceilings, err := reserver.Ceilings(ctx); err != nil || len(ceilings) > 0 {

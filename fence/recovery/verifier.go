@@ -9,53 +9,55 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Pauses between two attempts at a proof that could not be finished.
+// Initial and maximum backoff for retrying a failed verification.
 const (
 	verifyRetryFirst = time.Second
 	verifyRetryMax   = time.Minute
 )
 
-// Verifier verifies every lock against the registry in the background, after the
-// lease store has restarted. An acquisition verifies its own lock, and does not
-// wait for the Prover. Use [NewVerifier].
+// Verifier verifies every lock against the registry in the background after the lease store has
+// restarted or failed over. Acquiring a lease doesn't wait for the Verifier, because each
+// acquisition verifies its own lock. Create a Verifier with [NewVerifier].
 type Verifier struct {
 	store   leaseclient.Prover
 	events  VerifierEvents
 	changed chan struct{}
 }
 
-// VerifierEvents are the hooks of a [Verifier]. None may be nil or block.
+// VerifierEvents holds the callbacks of a [Verifier]. All of them must be set, and they must not
+// block.
 type VerifierEvents struct {
 	// HistoryChanged is called when the store has restarted or failed over.
 	HistoryChanged func(shard int)
-	// Progress is told how far the proof has come, Done that it is through.
+	// Progress is called as the verification advances, and Done is called when it has completed.
 	Progress, Done func(p leaseclient.Proof)
-	// Failed is told why it could not be finished; it is begun again, unless the
-	// store was found to have forgotten.
+	// Failed is called when a verification fails. The verification is then retried, unless it
+	// failed because the lease store has lost data.
 	Failed func(err error)
 }
 
-// NewVerifier returns a prover. The store may be set later, by [Verifier.SetStore], but
-// before Run.
+// NewVerifier returns a Verifier that has no store yet. Call [Verifier.SetStore] before
+// [Verifier.Run].
 func NewVerifier(e VerifierEvents) *Verifier {
 	return &Verifier{events: e, changed: make(chan struct{}, 1)}
 }
 
-// SetStore says which store is proved.
+// SetStore sets the lease store whose locks are verified.
 func (v *Verifier) SetStore(s leaseclient.Prover) { v.store = s }
 
-// HistoryChanged notes that a shard's server has restarted or failed over. It
-// does not block.
+// HistoryChanged schedules a verification because a shard's server has restarted or failed over. It
+// doesn't block.
 func (v *Verifier) HistoryChanged(shard int) {
 	v.events.HistoryChanged(shard)
 	select {
 	case v.changed <- struct{}{}:
 	default:
-		// A proof that has not begun yet comes after this, too.
+		// A verification is already scheduled and hasn't started, so it will cover this restart
+		// too.
 	}
 }
 
-// Run proves whenever there is reason to, until ctx ends.
+// Run verifies all locks after each call of [Verifier.HistoryChanged], until ctx is done.
 func (v *Verifier) Run(ctx context.Context) {
 	for {
 		select {
@@ -67,7 +69,8 @@ func (v *Verifier) Run(ctx context.Context) {
 	}
 }
 
-// verify proves everything, however often it takes.
+// verify verifies all locks, retrying with backoff until it succeeds. It gives up if ctx is done or
+// the lease store turns out to have lost data.
 func (v *Verifier) verify(ctx context.Context) {
 	backoff := retry.Backoff{First: verifyRetryFirst, Max: verifyRetryMax}
 	for {
