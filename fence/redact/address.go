@@ -9,26 +9,32 @@ import (
 
 const (
 	quotes = `"'`
-	// minRepeatedBytes is the length from which a part of a password is masked wherever it stands.
+	// minRepeatedBytes is the minimum length at which a word from a password is also masked
+	// everywhere else in the text.
 	minRepeatedBytes = 3
-	// host matches a name or an address of IPv6, with or without a port.
+	// host matches a host name or a bracketed IPv6 address, with an optional port.
 	host = `(?:\[[^\]]*\]|[^:]*)(?::\d{0,5})?`
-	// plainHost is a host as people write it.
+	// plainHost is a stricter version of host that allows only the usual host name characters.
 	plainHost = `(?:\[[^\]]*\]|[\pL\pN_.%-]+)(?::\d{1,5})?`
 )
 
 var (
-	// validHosts matches the hosts of a URL, and the punctuation of the sentence behind them.
+	// validHosts matches a URL's list of hosts, followed by any punctuation from the surrounding
+	// sentence.
 	validHosts = regexp.MustCompile(`^` + host + `(?:[,;]` + host + `)*[.,;:)\]}>"'\\]*$`)
-	// plainHosts matches hosts without an odd character, whose ports are numbers. http: is a scheme that has lost a slash.
+	// plainHosts matches a list of hosts that have only the usual characters and numeric ports. It
+	// also matches "http:" and "https:", which look like a host when a URL is missing a slash.
 	plainHosts = regexp.MustCompile(`^(?:https?:|(?:` + plainHost + `(?:[,;]` + plainHost + `)*)?)$`)
-	// certainHost matches a host that hardly is a user's name.
+	// certainHost matches text that is almost certainly a host and not a user name: an IPv6
+	// address, localhost, or a name with a dot.
 	certainHost = regexp.MustCompile(`^(?:\[|localhost\b|[^:.]+\.[^:.])`)
-	// validUserinfo matches a login that every parser of URLs accepts.
+	// validUserinfo matches a user:password part that every URL parser accepts.
 	validUserinfo = regexp.MustCompile(`^(?:[\w.~!$&'()*+,;=:-]|%[[:xdigit:]]{2})*$`)
-	// schemeOrUser matches the beginning of a URL, or a name that may be the user of a login without a scheme.
+	// schemeOrUser matches a URL scheme such as "amqp://", or a prefix such as "app:" that may be
+	// the user name in an address without a scheme.
 	schemeOrUser = regexp.MustCompile(`[\w.+-]*:(?://)?`)
-	// parameter matches the name of a query's parameter. A second = would make it the end of a token in base64.
+	// parameter matches the "name=" at the start of a query parameter. It doesn't match "name==",
+	// which is more likely the padded end of a base64 token.
 	parameter  = regexp.MustCompile(`^[\w.$%\[\]-]+=(?:[^=]|$)`)
 	namedQuery = regexp.MustCompile(`\?[\w.$%\[\]-]+=`)
 	word       = regexp.MustCompile(`[\pL\pN]+`)
@@ -36,7 +42,8 @@ var (
 
 func isWordRune(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
 
-// addressEnd returns the end of the address that has a position: its closing quote, or else the next space.
+// addressEnd returns the end offset of the address that contains position. A quoted address extends
+// to its closing quote, and an unquoted address to the next space.
 func (m *masker) addressEnd(position int) int {
 	wordStart := strings.LastIndexByte(m.text[:position], ' ') + 1
 	opening := strings.LastIndexAny(m.text[wordStart:position], quotes)
@@ -49,7 +56,8 @@ func (m *masker) addressEnd(position int) int {
 		if m.text[i] != m.text[opening] || isEscaped(i) != isEscaped(opening) {
 			continue
 		}
-		// Many errors do not escape a quote inside their value.
+		// Error messages often don't escape quotes within a value, so a quote that is followed by a
+		// letter or digit doesn't count as the closing quote.
 		if next, _ := utf8.DecodeRuneInString(m.text[i+1:]); !isWordRune(next) {
 			return i
 		}
@@ -57,7 +65,8 @@ func (m *masker) addressEnd(position int) int {
 	return len(m.text)
 }
 
-// indexOrEnd returns the position of the first of some characters between two positions, or else the end.
+// indexOrEnd returns the offset of the first of the given characters in m.text[start:end], or end
+// if none of them occurs. The offset is relative to the whole text.
 func (m *masker) indexOrEnd(start, end int, characters string) int {
 	if i := strings.IndexAny(m.text[start:end], characters); i >= 0 {
 		return start + i
@@ -65,7 +74,8 @@ func (m *masker) indexOrEnd(start, end int, characters string) int {
 	return end
 }
 
-// markAllUserinfo marks the login of each address, with or without a scheme.
+// markAllUserinfo marks the credentials in every address as secret, whether or not the address has
+// a scheme.
 func (m *masker) markAllUserinfo() {
 	hostEnd := 0
 	for _, match := range schemeOrUser.FindAllStringIndex(m.text, -1) {
@@ -78,9 +88,11 @@ func (m *masker) markAllUserinfo() {
 	}
 }
 
-// isUserinfoWithoutScheme reports whether a name and its colon begin a text such as app:secret@db.
+// isUserinfoWithoutScheme reports whether the "name:" at m.text[start:behindColon] is the start of
+// credentials in an address without a scheme, such as app:secret@db.
 func (m *masker) isUserinfoWithoutScheme(start, behindColon int) bool {
-	// A login may have no user. In "mail":"ada@example.org", the colon follows a name.
+	// Credentials can start with a colon if the user name is empty. Don't confuse that with a colon
+	// after a quoted name, as in "mail":"ada@example.org".
 	before, _ := utf8.DecodeLastRuneInString(strings.TrimRight(m.text[:start], quotes+`\`))
 	if m.text[start] == ':' && isWordRune(before) {
 		return false
@@ -93,15 +105,17 @@ func (m *masker) isUserinfoWithoutScheme(start, behindColon int) bool {
 	return hasHost || m.isCutAt(end) && !validHosts.MatchString(m.text[start:m.indexOrEnd(start, end, "/?# ")])
 }
 
-// isCutAt reports whether the worker may have cut the text at a position.
+// isCutAt reports whether position is the end of a text that the worker may have truncated.
 func (m *masker) isCutAt(position int) bool { return m.mayBeCut && position == len(m.text) }
 
-// markUserinfo marks the login of an address, which starts behind its scheme. It returns the end of the host.
+// markUserinfo marks the credentials of one address as secret, and returns the end offset of its
+// host. start is the offset just after the scheme.
 //
-// A password may have any character, also one that ends the host. So the login goes on from @ to @
-// until a host follows.
+// A password can contain any character, including those that normally terminate the host. The
+// credentials are therefore extended to each following @ until a valid host comes after it.
 //
-// Only a password behind a scheme is also masked elsewhere in the text. Other names have a colon, too, as s3:GetObject has.
+// The password is also masked elsewhere in the text, but only if the address has a scheme. Without
+// a scheme, harmless names such as s3:GetObject look too much like user:password.
 func (m *masker) markUserinfo(start, end int, hasScheme bool) (hostEnd int) {
 	hostStart := start
 	for {
@@ -135,11 +149,12 @@ func (m *masker) markUserinfo(start, end int, hasScheme bool) (hostEnd int) {
 			hostStart = m.indexOrEnd(hostEnd, end, "@") + 1
 			continue
 		case found && (hasUserinfo || hosts != "" && !isCertain):
-			// db:5984/users/ada@example.org looks like app:12/secret@db, and db/ada@example.org like app/secret@db.
-			// The host stays, and the path goes.
+			// This address is ambiguous: db:5984/users/ada@example.org looks like the credentials
+			// in app:12/secret@db, and db/ada@example.org looks like app/secret@db. Leave the
+			// apparent host visible, and mask the path up to the @.
 			m.mark(hostEnd+1, at)
 		case !hasUserinfo && m.isCutAt(hostEnd):
-			m.mark(start, hostEnd) // the cut may have taken the @
+			m.mark(start, hostEnd) // The @ may have been truncated, so this could be credentials.
 		}
 		break
 	}
@@ -153,23 +168,25 @@ func (m *masker) markUserinfo(start, end int, hasScheme bool) (hostEnd int) {
 	return hostEnd
 }
 
-// beginsUserinfo reports whether a text that could be a host is rather the beginning of a login: an @ follows
-// in the address, and the host is odd, or the address has a fragment and no path.
+// beginsUserinfo reports whether the apparent host m.text[hostStart:hostEnd] is more likely the
+// start of the credentials. That is the case if an @ comes later in the address, and the host
+// either contains unusual characters or is directly followed by a #.
 func (m *masker) beginsUserinfo(hostStart, hostEnd, end int) bool {
 	rest := m.text[hostEnd:end]
 	return strings.Contains(rest, "@") && (rest[0] == '#' || !plainHosts.MatchString(m.text[hostStart:hostEnd]))
 }
 
-// recordQueryBefore notes a query or a fragment that begins between a possible host and an @.
-// That @ may be part of a value, and not the end of a login.
+// recordQueryBefore remembers a query or fragment that starts between a possible host and a later
+// @. That @ may belong to a query value instead of ending the credentials, so the query's values
+// must be masked too.
 func (m *masker) recordQueryBefore(hostEnd, at int) {
 	if i := m.indexOrEnd(hostEnd, at, "?#"); i < at && parameter.MatchString(m.text[i+1:]) {
 		m.queriesInUserinfo = append(m.queriesInUserinfo, i)
 	}
 }
 
-// nextAt returns the position of the next @ of an address. mayHaveSpace lets it look behind the
-// address's end, up to the next URL.
+// nextAt returns the offset of the next @ between position and end. If mayHaveSpace is set, the
+// password may contain a space, so the search continues past end until the next URL.
 func (m *masker) nextAt(position, end int, mayHaveSpace bool) (at int, found bool) {
 	if at = m.indexOrEnd(position, end, "@"); at < end {
 		return at, true
@@ -178,7 +195,8 @@ func (m *masker) nextAt(position, end int, mayHaveSpace bool) (at int, found boo
 	return end + len(between), mayHaveSpace && found && !strings.Contains(between, "://")
 }
 
-// findAtSignInPath returns the position of the last @ between a host and the named values of its query.
+// findAtSignInPath returns the offset of the last @ that comes after the host and before the first
+// name=value parameter of the query.
 func (m *masker) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 	if query := namedQuery.FindStringIndex(m.text[hostEnd:end]); query != nil {
 		end = hostEnd + query[0]
@@ -187,18 +205,20 @@ func (m *masker) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 	return hostEnd + i, i >= 0
 }
 
-// markPasswordWithoutHost marks and returns what follows the colon in app:secret. Go's errors end a URL at a # in its password.
+// markPasswordWithoutHost marks and returns the password in an incomplete address such as
+// app:secret. Such addresses occur because Go's error messages truncate a URL at a # in its
+// password.
 func (m *masker) markPasswordWithoutHost(start, end int) string {
 	if m.mayBeCut && !strings.ContainsAny(m.text[end:], quotes) {
-		end = len(m.text) // the password may have a space
+		end = len(m.text) // The password may contain spaces, so mask the rest of the text.
 	}
 	password := min(m.indexOrEnd(start, end, ":")+1, end)
 	m.mark(password, end)
 	return m.text[password:end]
 }
 
-// markRepetitions marks each word of a password in the whole text. A parser that fails at a login
-// quotes the part that it has taken for a port or a host.
+// markRepetitions registers each word of password to be masked throughout the text. When a URL
+// parser fails on the credentials, its error quotes the part that it mistook for a port or a host.
 func (m *masker) markRepetitions(password string) {
 	for _, part := range word.FindAllString(password, -1) {
 		if len(part) >= minRepeatedBytes {
@@ -207,7 +227,8 @@ func (m *masker) markRepetitions(password string) {
 	}
 }
 
-// markSecretWords marks each word of the text that is also a word of a password, since a parser may have quoted it.
+// markSecretWords marks every word in the text that also occurs in a password, because a parser's
+// error message may quote part of the password.
 func (m *masker) markSecretWords() {
 	if len(m.secretWords) == 0 {
 		return
@@ -219,8 +240,9 @@ func (m *masker) markSecretWords() {
 	}
 }
 
-// markQueries marks each value of a query or a fragment, also where the text has only a path.
-// A ? in a password begins no query, so the logins must be marked first.
+// markQueries marks every value in a query or fragment as secret, even if the text contains only a
+// path and not a full URL. Credentials must be marked first, so that a ? within a password isn't
+// mistaken for the start of a query.
 func (m *masker) markQueries() {
 	for i := 0; i < len(m.text); i++ {
 		if m.isSecret[i] || m.text[i] != '?' && m.text[i] != '#' {
@@ -233,13 +255,15 @@ func (m *masker) markQueries() {
 		}
 		i = m.markValues(i)
 	}
-	// These come last, since their marks could hide another ? from the loop above.
+	// Mark the queries inside possible credentials last. The loop above skips marked bytes, so
+	// marking them earlier could make it miss another question mark.
 	for _, i := range m.queriesInUserinfo {
 		m.markValues(i)
 	}
 }
 
-// markValues marks each value behind the ? or # at a position, and returns the end of the last one.
+// markValues marks each value of the query or fragment whose ? or # is at position. It returns the
+// end offset of the last value.
 func (m *masker) markValues(position int) int {
 	end := m.addressEnd(position)
 	for position < end {

@@ -9,81 +9,90 @@ import (
 const secretName = `(?:password|passwd|passphrase|pwd|secret|token|credentials?|signature|authorization|cookie|session[_-]?id|` +
 	`(?:api|access|account|private|secret|encryption|signing|master)[_ -]?key)(?:[_-][\w-]*)?`
 
-// quotedText matches a text in quotes, also in those of JSON inside a string. The end of the text
-// may have taken the closing quote.
+// quotedText matches a quoted string, including one with escaped quotes, as in JSON that is
+// embedded in another string. The closing quote is optional, because the text may be truncated.
 const quotedText = `(?:[bu]?"(?:\\.|[^"])*"?|[bu]?'(?:\\.|[^'])*'?|\\"(?:\\[^"]|[^\\])*(?:\\")?)`
 
 const secretValue = `(?:` + quotedText + `|[^\s&]+)`
 
-// urlUser matches the login of a URL up to its first @. The group is the user.
+// urlUser matches a URL's credentials up to the first @, and captures the user name.
 var urlUser = regexp.MustCompile(`://([\w.-]+):[^\s@]*@`)
 
-// secrets are the known forms of a secret, besides the logins and queries of addresses.
-// The first group is the text before the secret, and the second the text behind it.
-// Each rule rather masks too much: a password may have any character.
+// secrets lists the patterns for all known kinds of secret, apart from the credentials and queries
+// of addresses. Each pattern has two capture groups, and the text between them is masked. The
+// patterns err on the side of masking too much, because a password can contain any character.
 var secrets = []*regexp.Regexp{
-	// The end of a login that a parser has taken for a path or a host.
+	// The tail of a URL's credentials, which a parser mistook for a path or a host.
 	regexp.MustCompile(`()[^\s"'/@?]+(@[\w.-]+:\d{2,5}\b)`),
 	regexp.MustCompile(`(?i)(host ?(?:name)?[ =]["'])[^"']*(@)`),
-	// The beginning of a password that a parser has taken for a port.
+	// The start of a password that a URL parser mistook for a port.
 	regexp.MustCompile(`(?i)(\bport\b[a-z :(.]{1,45})` + quotedText + `()`),
 	regexp.MustCompile(`(?i)(\bvalue )` + quotedText + `([a-z ]+"port")`),
-	// Other parts of an address that does not parse.
+	// Other fragments of an invalid URL or connection string that parsers quote in their errors.
 	regexp.MustCompile(`(URL escape )` + quotedText + `()`),
 	regexp.MustCompile(`(missing "=" after ").*?(" in connection info|$)`),
 	regexp.MustCompile(`(invalid connection option ").*?("?$)`),
-	// A further value of a query, behind one with a space.
+	// A query value that comes after an earlier value containing a space.
 	regexp.MustCompile(`(&[\w.$%\[\]-]+=)[^\s&"']+()`),
-	// A header that is called invalid. Its name is the whole line if somebody has not split that.
+	// An HTTP header that an error message quotes as invalid. The header name is masked too,
+	// because it contains the value if the caller passed a whole "Name: value" line as the name.
 	regexp.MustCompile(`(?i)(\bheader\b[\w -]{0,60}?\b(?:value|name|part)(?: must be [\w ]+)?(?:: *|[ (\[]+))b?["'].*()`),
 	regexp.MustCompile(`(?i)(\bheader (?:field )?value: *|\bvalue for header \{[^:]*: ).+()`),
 	regexp.MustCompile(`(?i)(\bvalue )` + quotedText + `( for header)`),
 	regexp.MustCompile(`(?i)^((?:Headers\.\w+: )?).+( is (?:an invalid|not (?:an? )?(?:valid|legal)) (?:HTTP )?header (?:value|name))`),
 	regexp.MustCompile(`(\bHeaders\.\w+: )".*?( is an invalid|$)`),
-	// The login of a data source for MySQL in Go.
+	// The credentials in a Go MySQL DSN, such as user:password@tcp(host).
 	regexp.MustCompile(`()[^\s"']+(@(?:tcp|unix)\()`),
-	// An API key of a sidecar.
+	// A sidecar API key.
 	regexp.MustCompile(`(?i)(star_sk_v\d+_)[\w-]+()`),
-	// The value of the header Authorization.
+	// A Bearer or Basic credential from an Authorization header.
 	regexp.MustCompile(`(\b(?:[Bb]earer|Basic) )[\w.~+/=|-]+()`),
-	// That header with any other scheme, such as Token, and the header Cookie with several cookies.
+	// An Authorization header with any other scheme, such as Token, and a Cookie header with
+	// several cookies.
 	regexp.MustCompile(`(?i)(authorization\s*[=:]\s*)\[?[a-z][\w-]* +[^\s&]+()`),
 	regexp.MustCompile(`(?i)(cookie\s*[=:]\s*)(?:[^\s;"']+; +)+\S+()`),
-	// A pair of a name and a value, and one of a user and a password.
+	// A tuple such as ("password", "value"), and a tuple such as auth=("user", "password").
 	regexp.MustCompile(`(?i)(\(b?["'][\w-]*` + secretName + `["'],\s*)` + secretValue + `()`),
 	regexp.MustCompile(`(?i)(\bauth=)\w*\((?:'[^']*'?|"[^"]*"?|[^)])*\)?()`),
-	// An element of XML.
+	// An XML element whose name indicates a secret, such as <password>.
 	regexp.MustCompile(`(?i)(<[\w:-]*` + secretName + `>)[^<\s][^<]*()`),
-	// The login of curl, also in a list of arguments.
+	// The credentials passed to curl with -u or --user, on a command line or in an argument list.
 	regexp.MustCompile(`(\bcurl\b.*?[\s,]["']?(?:-u|--user)(?:["'],\s*|\s+)["']?)[^\s"']+()`),
 	regexp.MustCompile(`(\bcurl\b.*?\s["']?(?:-u|--user=)["']?)[^\s"',][^\s"']*()`),
-	// The password of MySQL's programs.
+	// The password passed to a MySQL or MariaDB client with -p.
 	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p)[^\s"']+()`),
 	regexp.MustCompile(`(\b(?:mysql|mariadb).*?\s["']?-p["'])[^\s"',][^\s"']*()`),
-	// A setting, a parameter, a header, or a field of JSON or of a dictionary.
+	// The value of a setting, parameter, header, JSON field or dictionary entry whose name
+	// indicates a secret.
 	regexp.MustCompile(`(?i)(` + secretName + `(?:\\?["'])?\s*(?:=>|[=:])\s*)` + secretValue + `()`),
-	// Short names, which are also ordinary words.
+	// The values of key, pass, auth and sig. These names are also ordinary words, so their patterns
+	// are stricter.
 	regexp.MustCompile(`(?i)((?:[?&]key|(?:\b|_)(?:pass|auth|sig))=)` + secretValue + `()`),
 	regexp.MustCompile(`(?i)(["'_]pass\\?["']\s*:\s*)` + secretValue + `()`),
 	regexp.MustCompile(`(?i)(\b(?:pass|auth):\s*)(?:"(?:\\.|[^"])*"?|'(?:\\.|[^'])*'?)()`),
-	// A flag of a command, also in a list of arguments.
+	// The value of a flag such as --password, on a command line or in an argument list.
 	regexp.MustCompile(`(?i)(--[\w-]*` + secretName + `(?:["'],)?\s+)` + secretValue + `()`),
 }
 
 // masker records which bytes of a text are secret.
 type masker struct {
 	text string
-	// mayBeCut is set if the worker may have cut the end of the text.
+	// mayBeCut is set if the worker may have truncated the text.
 	mayBeCut bool
 	isSecret []bool
-	// secretWords has parts of passwords, in lower case.
+	// secretWords is the set of lowercased words from passwords, which are masked wherever they
+	// occur.
 	secretWords map[string]bool
-	// queriesInUserinfo has the position of each ? or # of a login that may as well begin a query.
+	// queriesInUserinfo holds the offset of each ? or # that was treated as part of a URL's
+	// credentials, but could also be the start of a query or fragment.
 	queriesInUserinfo []int
 }
 
-// Text replaces each secret of a known form by three stars. Every rule reads the whole text, since one may take the name of
-// another's secret for a value. mayBeCut says that the end of the text may be missing.
+// Text replaces each recognized secret in text with "***". Set mayBeCut if the text may have been
+// truncated.
+//
+// Every rule searches the original, unmasked text. Otherwise one rule could mask a field name that
+// another rule needs in order to find its secret.
 func Text(text string, mayBeCut bool) string {
 	m := newMasker(text, mayBeCut)
 	m.markAllUserinfo()
@@ -101,7 +110,7 @@ func newMasker(text string, mayBeCut bool) *masker {
 	return &masker{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
 }
 
-// masked returns the text with three stars in place of each secret.
+// masked returns the text with each run of secret bytes replaced by "***".
 func (m *masker) masked() string {
 	var masked strings.Builder
 	for i := range len(m.text) {
@@ -121,8 +130,9 @@ func (m *masker) mark(start, end int) {
 	}
 }
 
-// markMatches marks each secret that one rule finds. It searches on from the start of a secret, since what it takes
-// for a value may hold the name of the next one.
+// markMatches marks every secret that rule matches. After a match, it resumes searching at the
+// start of the secret instead of its end, because the matched value may contain the field name of
+// the next secret.
 func (m *masker) markMatches(text []byte, rule *regexp.Regexp) {
 	const endOfFirstGroup, startOfSecondGroup = 3, 4
 	for from := 0; from < len(text); {
@@ -135,8 +145,9 @@ func (m *masker) markMatches(text []byte, rule *regexp.Regexp) {
 	}
 }
 
-// withoutURLUsers overwrites the user of each URL, and keeps the length of the text. A user such as x-access-token would count as
-// the name of a secret, whose value takes the host with it.
+// withoutURLUsers returns a copy of text in which the user name of each URL is overwritten with
+// underscores, preserving all offsets. Otherwise a user name such as x-access-token would be
+// mistaken for the name of a secret, and the host would be masked as part of its value.
 func withoutURLUsers(text string) []byte {
 	const startOfUser, endOfUser = 2, 3
 	overwritten := []byte(text)

@@ -6,16 +6,17 @@ import (
 )
 
 var (
-	// addressWithoutScheme matches a text such as app:secret@db:5432, but not mailto:ada@example.org.
+	// addressWithoutScheme matches credentials and a host without a URL scheme, such as
+	// app:secret@db:5432. It doesn't match mailto:ada@example.org.
 	addressWithoutScheme = regexp.MustCompile(`:\S+@[\w.-]+(?::\d|[/(])`)
-	// secretParameter matches a parameter of a URL whose name says that it is a secret, with the same
-	// two groups as in secrets.
+	// secretParameter matches a URL parameter whose name indicates a secret. The secret is the text
+	// between the two capture groups.
 	secretParameter = regexp.MustCompile(`(?i)([?&;#](?:[\w.-]*` + secretName + `|key|pass|auth|sig)=)[^\s&]+()`)
 )
 
-// URLs masks the credentials, the secret parameters and the webhook secrets of the URLs in a text.
-// It is meant for a text that identifies something, such as a job's title. Unlike [Text], it
-// therefore leaves ordinary words and the other values of a query alone.
+// URLs masks the credentials, secret parameters and webhook tokens in the URLs that text contains.
+// It is meant for identifying text such as a job title, which must remain recognizable. Unlike
+// [Text], it therefore doesn't mask ordinary words or other query values.
 func URLs(text string, mayBeCut bool) string {
 	if !strings.ContainsAny(text, "/@=") {
 		return text

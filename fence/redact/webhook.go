@@ -5,42 +5,45 @@ import (
 	"strings"
 )
 
-// The secret of a webhook is a segment of its URL's path, and looks like the ID of a document. The
-// rules therefore go by what precedes the segment. Most of them need no host, because some clients
-// quote only the path.
+// A webhook's secret is a segment of its URL path, and looks just like a document ID. The rules in
+// this file therefore recognize the secret by what precedes it. Most rules don't require a host,
+// because some HTTP clients quote only the path in their errors.
 
 const (
-	// minTokenBytes is the length from which a segment of a webhook's path can be a secret.
+	// minTokenBytes is the minimum length at which a segment of a webhook path is treated as a
+	// secret.
 	minTokenBytes = 16
-	// slash also matches the escaped slash that some JSON encoders write.
+	// slash matches "/", and also the escaped form "\/" that some JSON encoders produce.
 	slash = `\\?/`
-	// restOfPath matches up to the end of a URL's path, as a group.
+	// restOfPath captures the remainder of a URL path.
 	restOfPath = `(` + slash + `[^\s"'?#<>()]*)`
 	// urllib3Separator is what urllib3 and requests print between a host and its path.
 	urllib3Separator = `', port=\d+\): Max retries exceeded with url: `
 )
 
-// serviceSecrets match the paths of specific services, with the same two groups as in secrets.
+// serviceSecrets match the webhook paths of specific services. In each pattern, the secret is the
+// text between the two capture groups.
 var serviceSecrets = []*regexp.Regexp{
-	// Slack: the ID of a workspace, further IDs, and the secret.
+	// Slack webhook paths consist of a workspace ID, further IDs, and then the secret.
 	pathRule(`(/(?:services|workflows|triggers|commands|actions)/[TE](?:\d[A-Z\d]*|[A-Z\d]{7,})/(?:[A-Z\d]+/)+)[\w-]+()`),
-	// Discord.
+	// Discord webhook paths.
 	pathRule(`(/api/(?:v\d+/)?webhooks/\d{15,}/)[\w-]+()`),
-	// Telegram.
+	// Telegram Bot API paths.
 	pathRule(`(/bot\d+(?::|%3[Aa]))[\w-]+()`),
-	// Zapier.
+	// Zapier webhook paths.
 	pathRule(`(/hooks/(?:catch|standard)/\d+/)[\w,-]+()`),
-	// IFTTT.
+	// IFTTT webhook paths.
 	pathRule(`(/with/key/)[\w-]+()`),
-	// PagerDuty.
+	// PagerDuty integration paths.
 	pathRule(`(/integration/)[[:xdigit:]]{32}(/enqueue)`),
-	// Vercel.
+	// Vercel deploy hook paths.
 	pathRule(`(/integrations/deploy/prj_\w+/)\w+()`),
 }
 
-// webhookPaths match the part of a path that follows a sign of a webhook.
+// webhookPaths recognize generic webhook URLs, and capture the part of the path that may contain
+// the secret.
 var webhookPaths = []*regexp.Regexp{
-	// A segment such as hooks, webhook, build_hooks or webhookb2.
+	// A path segment such as hooks, webhook, build_hooks or webhookb2.
 	regexp.MustCompile(`(?i)/(?:[a-z]+[_-])?(?:web)?hooks?(?:b2|-test)?` + restOfPath),
 	// A host such as hooks.example.org.
 	regexp.MustCompile(`(?:^|[/\s"'@])(?:(?:web)?hooks?\.[\w.-]{2,}|hc-ping\.com)(?::\d+|` + urllib3Separator + `)?` + restOfPath),
@@ -48,8 +51,8 @@ var webhookPaths = []*regexp.Regexp{
 
 var (
 	pathSegment = regexp.MustCompile(`[\w@=~%+-]+(?:\.[\w@=~%+-]+)*`)
-	// ordinarySegment matches a number, a file name, a name such as payment_intent.succeeded, and
-	// the name of a React hook.
+	// ordinarySegment matches path segments that aren't secrets: numbers, file names, event names
+	// such as payment_intent.succeeded, and React hook names.
 	ordinarySegment = regexp.MustCompile(`^\d+$|\.[a-z][a-z\d]{0,4}$|^[a-z]{1,15}(?:[_.-]+(?:[a-z]{1,15}|v\d))+$|^use[A-Z][a-z]`)
 )
 
@@ -57,7 +60,7 @@ func pathRule(pattern string) *regexp.Regexp {
 	return regexp.MustCompile(strings.ReplaceAll(pattern, "/", slash))
 }
 
-// markWebhooks marks the secrets in the paths of webhooks.
+// markWebhooks marks the secret tokens in webhook URL paths.
 func (m *masker) markWebhooks() {
 	if !strings.Contains(m.text, "/") {
 		return
@@ -73,8 +76,9 @@ func (m *masker) markWebhooks() {
 	}
 }
 
-// markTokens marks each segment of a webhook's path that may be a secret. A segment that was cut
-// off is always marked, because its length and form are unknown.
+// markTokens marks each segment of the webhook path m.text[start:end] that may be a secret. A
+// segment that may have been truncated is always marked, because its real length and form are
+// unknown.
 func (m *masker) markTokens(start, end int) {
 	for _, match := range pathSegment.FindAllStringIndex(m.text[start:end], -1) {
 		from, to := start+match[0], start+match[1]
