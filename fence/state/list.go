@@ -10,15 +10,16 @@ import (
 	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
-// image is the file's contents in memory.
+// image is the in-memory copy of the state file's contents.
 type image struct {
 	text []byte
 	file atomicfile.DoubleBuffer
-	// full is set when a list had no room for an entry. The text is then laid out again.
+	// full is set when a list has run out of padding for new entries. The whole text must then be
+	// rebuilt before it is written.
 	full bool
 }
 
-// set overwrites a part of the text.
+// set overwrites the image at the given offset, and marks that range as changed.
 func (m *image) set(at int, text []byte) {
 	copy(m.text[at:], text)
 	m.file.MarkChanged(atomicfile.Span{From: at, To: at + len(text)})
@@ -26,27 +27,28 @@ func (m *image) set(at int, text []byte) {
 
 func spaces(n int) []byte { return bytes.Repeat([]byte{' '}, n) }
 
-// list is a JSON array in the image whose entries keep their offsets. A new entry overwrites the spaces after the
-// last one, and a removed entry is overwritten with spaces.
+// list is a JSON array in the state file that is edited in place, so its entries never move. Adding
+// an entry overwrites the padding spaces after the last entry, and removing an entry overwrites it
+// with spaces.
 type list[K cmp.Ordered, V Lease | Job] struct {
 	entries map[K]*entry[V]
 	added   uint64
-	// The spaces from tail up to end are the room for new entries.
+	// tail and end are the start and end offsets of the padding that is available for new entries.
 	tail, end int
 }
 
 // entry is one element of a list.
 type entry[V Lease | Job] struct {
 	value V
-	// text is a comma followed by the value's JSON, and at is its offset in the image. In the image, the first entry
-	// has a space instead of the comma.
+	// text is a comma followed by the value's JSON, and at is its offset in the file. For the first
+	// entry of a list, the file has a space in place of the comma.
 	text []byte
 	at   int
-	// number orders the entries by their last change.
+	// number is a sequence number that orders entries by when they were last changed.
 	number uint64
 }
 
-// change replaces the entries of some keys. A nil value removes its entry.
+// change adds or replaces the entry for each key in changes. A nil value removes the entry.
 func (l *list[K, V]) change(m *image, changes map[K]*V) {
 	for _, key := range slices.Sorted(maps.Keys(changes)) {
 		l.remove(m, key)
@@ -56,7 +58,7 @@ func (l *list[K, V]) change(m *image, changes map[K]*V) {
 	}
 }
 
-// add appends an entry for a key that has none.
+// add appends an entry for key, which must not be in the list yet.
 func (l *list[K, V]) add(m *image, key K, v V) {
 	text, _ := json.Marshal(v) //nolint:errchkjson // leases and jobs have only strings, numbers and booleans
 	if l.entries == nil {
@@ -76,7 +78,7 @@ func (l *list[K, V]) add(m *image, key K, v V) {
 	}
 }
 
-// remove removes the entry of a key, if there is one.
+// remove removes the entry for key, if it exists.
 func (l *list[K, V]) remove(m *image, key K) {
 	e := l.entries[key]
 	delete(l.entries, key)
@@ -90,12 +92,12 @@ func (l *list[K, V]) remove(m *image, key K) {
 	}
 }
 
-// ordered returns the entries in the order of the file.
+// ordered returns the entries in file order.
 func (l *list[K, V]) ordered() []*entry[V] {
 	return slices.SortedFunc(maps.Values(l.entries), func(a, b *entry[V]) int { return cmp.Compare(a.number, b.number) })
 }
 
-// values returns the values in the order of the file.
+// values returns the values of all entries in file order.
 func (l *list[K, V]) values() (all []V) {
 	for _, e := range l.ordered() {
 		all = append(all, e.value)
@@ -103,7 +105,7 @@ func (l *list[K, V]) values() (all []V) {
 	return all
 }
 
-// size returns the bytes of all entries.
+// size returns the total encoded size of all entries, in bytes.
 func (l *list[K, V]) size() (n int) {
 	for _, e := range l.entries {
 		n += len(e.text)
@@ -111,7 +113,8 @@ func (l *list[K, V]) size() (n int) {
 	return n
 }
 
-// layOut appends the list to the text as a field, with room for new entries.
+// layOut appends the list to m.text as a JSON field with the given name, leaving padding bytes of
+// spaces for future entries.
 func (l *list[K, V]) layOut(m *image, name string, padding int) {
 	m.text = append(m.text, `,"`+name+`":[`...)
 	for i, e := range l.ordered() {
