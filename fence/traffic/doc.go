@@ -1,21 +1,34 @@
-// Package traffic samples the jobs and writes that a sidecar sees in observe mode. [Message.ValuesFunc] also serves the
-// advice for a job without a key.
+// Package traffic samples the jobs and writes that a sidecar sees in observe mode, so that a policy
+// can be suggested from them. [Message.ValuesFunc] is also used to give advice about jobs that have
+// no key.
 //
 // This package may change with any version: other programs must not import it.
 //
-// A [Recorder] keeps samples in memory. A sample has the names of fields, the name of a job's kind (kinds.go), and a keyed hash
-// of each value. The key ends with the process. A link says that a field of a write has the same value as a field of a job.
-// [Samples.Save] keeps the samples for [Load], so that the user can name a key after the process has exited. An exiting sidecar
-// leaves observed-traffic.json and suggested-policy.yaml in its socket directory.
+// A [Recorder] holds the samples in memory. A sample contains field names, the job's type name (see
+// kinds.go), and a seeded hash of each value. The seed is never saved, so it is lost when the
+// process exits. [Samples.Save] serializes the samples for [Load], so that the user can still
+// choose a job's key after the sidecar has exited. On exit, the sidecar writes
+// observed-traffic.json and suggested-policy.yaml to its socket directory.
+//
+// # Terms
+//
+//   - A source is the path by which a policy reads a value, such as "body.url" or "header.task".
+//   - A link records that a field of a write has the same value as a field of a job.
+//   - The shape of a job or write is a hash of its set of sources.
+//   - An epoch is the interval between one job finishing and the next job finishing. It is
+//     unrelated to the epochs of fencing tokens.
 //
 // # Limits
 //
-//   - The names of fields are kept as text, also where they are data, as in a map by address.
-//   - A late write that the next job of its target hides is noticed only by the number of writes (surplus.go), and only among
-//     jobs of one kind and queue.
-//   - Values must be equal to form a link. Only a document's id is also cut, at ":", "/", "_" and "-".
-//   - A call is noticed only if its request has reply_to, and its reply comes through this sidecar. The recorder follows 256
-//     calls at once. An API's request for the target of a finished job looks like a call of that job.
-//   - The recorder samples 200 queues and 200 databases or routing keys. Of each body it keeps 128 values, 6 levels
-//     and the first 8 elements of an array. memory.go bounds all samples to about 12 MiB.
+//   - Field names are stored as plain text, even if they are data, as in a map keyed by address.
+//   - A late write that arrives while the next job with the same key is running can be detected
+//     only by counting writes (see surplus.go), and only among jobs of the same type and queue.
+//   - Two values are linked only if they are equal. The only exception is a document ID, which is
+//     also split at ":", "/", "_" and "-".
+//   - An RPC call is detected only if its request sets reply_to and its reply passes through this
+//     sidecar. The recorder tracks up to 256 calls at a time. A request that an API sends for the
+//     key of a finished job looks like a call made by that job.
+//   - The recorder samples up to 200 queues, and up to 200 databases or routing keys. From each
+//     body it reads up to 128 values, 6 levels of nesting, and the first 8 elements of each array.
+//     All samples together are limited to about 12 MiB (see memory.go).
 package traffic

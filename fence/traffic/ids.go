@@ -2,24 +2,29 @@ package traffic
 
 import "regexp"
 
-// maxKnownIDs bounds the hashes by which the recorder notices that an id or a prefix recurs.
+// maxKnownIDs is the maximum number of hashes that the recorder stores to detect repeated document
+// IDs and ID prefixes.
 const maxKnownIDs = 16384
 
 var (
-	// fixedID matches an id that a programmer may have chosen, such as "progress" or "daily-stats".
+	// fixedID matches document IDs that look hard-coded, such as "progress" or "daily-stats".
 	fixedID = regexp.MustCompile(`^\pL([\pL:./_-]*|\pL*\d)$`)
-	// idPrefix matches the first word of an id, with its separator.
+	// idPrefix matches the first word of a document ID and the separator after it, such as
+	// "order:".
 	idPrefix = regexp.MustCompile(`^\pL+[:./_-]`)
 )
 
-// IDPatterns are the patterns for the whole id of a document and for its prefix. Each one is empty unless it has recurred.
+// IDPatterns holds the patterns by which a policy rule could select a document: its exact ID, and
+// its ID prefix. Each pattern is set only if it has been seen in an earlier write.
 type IDPatterns struct {
 	ID, Prefix string
-	// PrefixValue is the hash of the prefix, also at its first write.
+	// PrefixValue is the hash of the prefix pattern. Unlike Prefix, it is set even the first time
+	// that the prefix is seen.
 	PrefixValue Value
 }
 
-// patternsOfID returns the patterns of an id. An id that is a value of a job is content, and is not kept.
+// patternsOfID returns the patterns for a document ID. An ID that equals a value in a recent job is
+// user data, so it isn't stored as plain text.
 func (r *Recorder) patternsOfID(id string) (p IDPatterns) {
 	if matchesShort(fixedID, id, 40) && r.index[r.valueOf(id)] == nil && r.recurs(id) {
 		p.ID = id

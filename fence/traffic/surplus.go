@@ -2,28 +2,34 @@ package traffic
 
 import "cmp"
 
-// consecutiveJobs counts the writes with one value while jobs that have the value follow each other without a pause. A write after one
-// job's acknowledgement then looks like a write of the next job. It shows only in the number of writes.
+// consecutiveJobs counts the writes that contain a given value while jobs with that value run back
+// to back. In that situation, a write that arrives after its job was acknowledged looks like a
+// write of the next job. Such a late write can be detected only because the total number of writes
+// is too high.
 type consecutiveJobs struct {
-	// jobs counts the jobs, and overlapped is set if one has come before the end of another.
+	// jobs is the number of jobs in the sequence. overlapped is set if any of them was delivered
+	// before the previous job had finished.
 	jobs       int
 	overlapped bool
-	// retried is set once a job has sent its copy. That job has stopped early, so its writes are no measure.
+	// retried is set once one of the jobs has published a retry message. That job stopped early, so
+	// its number of writes isn't representative.
 	retried bool
-	// epoch has begun with the latest end of a job.
+	// epoch is the value of Recorder.epoch just after the most recent of these jobs finished.
 	epoch  int
 	writes map[*samples[Write]]*writeCount
 }
 
-// writeCount counts the writes to one destination: all of them, and those before the first job's end.
+// writeCount counts the writes to one destination, both in total and before the first job finished.
 type writeCount struct {
 	all, first int
-	// latest is the number of the last counted write, which can have the value in several sources.
+	// latest is the sequence number of the last counted write. It prevents a write from being
+	// counted twice if the value appears in several of its fields.
 	latest int
 }
 
-// countSurplus counts a write. It reports whether the jobs have written more to its destination than the first one of them did,
-// times their number.
+// countSurplus counts a write to a destination, and reports whether there have been more writes
+// than expected, which suggests a late write. The expected number is the first job's number of
+// writes, multiplied by the number of jobs.
 func (h *valueJobs) countSurplus(to *samples[Write]) bool {
 	if h.writes == nil {
 		h.writes = map[*samples[Write]]*writeCount{}
@@ -36,14 +42,17 @@ func (h *valueJobs) countSurplus(to *samples[Write]) bool {
 		c.first = c.all
 	}
 	h.writes[to] = c
-	// A job that has come after the end of another is often the next step, which writes to other places.
+	// If the first job didn't write to this destination, report a surplus only if the jobs
+	// overlapped. A job that arrives after another has finished is often the next step of a
+	// workflow, and writes to different destinations.
 	return h.atWorker > 0 && !h.retried && c.all > h.jobs*c.first && (c.first > 0 || h.overlapped)
 }
 
-// tally has the counts that include one write.
+// tally is the set of counters that one write has incremented.
 type tally map[*writeCount]bool
 
-// retract takes back a write that has changed nothing, so that its repetition is no surplus.
+// retract removes a write that changed nothing from the counters, so that a retry of the write
+// isn't mistaken for a surplus write.
 func (t tally) retract() {
 	for c := range t {
 		c.all--
