@@ -15,24 +15,28 @@ import (
 	"strings"
 )
 
-// tables are where the kernel lists the TCP sockets of a network namespace.
+// tables lists the files in which the kernel exposes the TCP sockets of the current network
+// namespace.
 var tables = []string{"/proc/net/tcp", "/proc/net/tcp6"}
 
-// The states of a socket in the kernel's tables. A socket in one of the two states finWait has closed its sending side.
+// TCP states as encoded in /proc/net/tcp. A socket in state finWait1 or finWait2 has shut down its
+// sending side.
 const (
 	established = "01"
 	finWait1    = "04"
 	finWait2    = "05"
 )
 
-// socketRow is the part of a socket's row that names its owner. The inode is 0 once no process has the socket open.
+// socketRow holds the ownership columns of a row in /proc/net/tcp. inode is "0" once no process has
+// the socket open.
 type socketRow struct {
 	uid   int
 	inode string
 }
 
-// tcpUID returns the user of the socket whose own address is remote and whose other end is local. A closed socket stays
-// listed for a while, but without its user.
+// tcpUID returns the UID that owns the peer's socket, which is bound to remote and connected to
+// local. It considers only established connections, because the kernel lists a closed socket for a
+// while longer, but without its owner.
 func tcpUID(remote, local *net.TCPAddr) (int, error) {
 	row, err := findSocket(remote, local, established)
 	if err != nil {
@@ -41,13 +45,15 @@ func tcpUID(remote, local *net.TCPAddr) (int, error) {
 	return row.uid, nil
 }
 
-// tcpHalfClosed reports whether such a socket has closed its sending side, and a process still has it open.
+// tcpHalfClosed reports whether the peer's socket has shut down its sending side but is still open
+// in some process.
 func tcpHalfClosed(remote, local *net.TCPAddr) bool {
 	row, err := findSocket(remote, local, finWait1, finWait2)
 	return err == nil && row.inode != "0"
 }
 
-// findSocket looks for a socket that is in one of some states.
+// findSocket searches the kernel's IPv4 and IPv6 tables for a socket that is bound to remote,
+// connected to local, and in one of the given states.
 func findSocket(remote, local *net.TCPAddr, states ...string) (socketRow, error) {
 	for _, name := range tables {
 		row, err := find(name, remote, local, states)
@@ -58,7 +64,7 @@ func findSocket(remote, local *net.TCPAddr, states ...string) (socketRow, error)
 	return socketRow{}, errNoUser
 }
 
-// find is findSocket for one of the kernel's tables.
+// find is like [findSocket], but searches only the table in the named file.
 func find(name string, remote, local *net.TCPAddr, states []string) (socketRow, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -72,7 +78,8 @@ func find(name string, remote, local *net.TCPAddr, states []string) (socketRow, 
 	}
 	s := bufio.NewScanner(f)
 	for s.Scan() {
-		// sl local_address rem_address st queues timers retransmits uid timeout inode ...
+		// The columns are: sl local_address rem_address st queues timers retransmits uid timeout
+		// inode, and others.
 		p := strings.Fields(s.Text())
 		if len(p) > 9 && p[1] == own && p[2] == other && slices.Contains(states, p[3]) {
 			uid, err := strconv.Atoi(p[7])
@@ -88,8 +95,9 @@ func find(name string, remote, local *net.TCPAddr, states []string) (socketRow, 
 	return socketRow{}, errNoUser
 }
 
-// address writes an address as the kernel does: words of four bytes in the machine's
-// own order, in hexadecimal. It is empty for one that the table cannot hold.
+// address formats a as it appears in /proc/net/tcp, or in /proc/net/tcp6 if wide is set: as 32-bit
+// words in native byte order, in hexadecimal. It returns an empty string if the address doesn't fit
+// that table's IP version.
 func address(a *net.TCPAddr, wide bool) string {
 	ip := a.IP.To4()
 	if wide {

@@ -11,14 +11,15 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// maxProblems bounds how many problems are told at once.
+// maxProblems is the maximum number of problems that are listed in one error.
 const maxProblems = 20
 
-// shapeChecker finds the places at which a YAML document differs from the type [file]. The decoder decides whether a file
-// is valid. shape only words the errors, because the decoder's name Go types.
+// shapeChecker finds the places where a YAML document doesn't match the structure of [file]. The
+// YAML decoder still decides whether a file is valid. shapeChecker only produces more readable
+// errors, because the decoder's errors refer to Go types.
 type shapeChecker struct{ problems []string }
 
-// explain describes the faults of a file that the decoder has refused.
+// explain returns a readable error for a workers file that the YAML decoder failed to decode.
 func explain(data []byte, refusal error) error {
 	var doc yaml.Node
 	if yaml.Unmarshal(data, &doc) == nil && len(doc.Content) > 0 {
@@ -58,10 +59,12 @@ func (s *shapeChecker) file(n *yaml.Node) {
 	}
 }
 
-// hasValue reports whether a node has a value at this place. The value of an alias is checked at its anchor.
+// hasValue reports whether n is a value that needs checking. Missing values and nulls don't, and an
+// alias is checked where its anchor is defined.
 func hasValue(n *yaml.Node) bool { return n != nil && n.Kind != yaml.AliasNode && n.Tag != "!!null" }
 
-// mapping returns the values of a mapping with a closed set of keys.
+// mapping checks that n is a YAML mapping without unknown or duplicate keys, and returns its values
+// by key.
 func (s *shapeChecker) mapping(n *yaml.Node, at string, known ...string) map[string]*yaml.Node {
 	if !hasValue(n) {
 		return nil
@@ -85,7 +88,8 @@ func (s *shapeChecker) mapping(n *yaml.Node, at string, known ...string) map[str
 	return values
 }
 
-// unknownKey describes a key that a mapping must not have.
+// unknownKey returns the error text for an unknown YAML key, and suggests a similar known key if
+// there is one.
 func unknownKey(key string, known []string) string {
 	key = key[:min(len(key), 64)]
 	hint := ""
@@ -118,7 +122,8 @@ func (s *shapeChecker) number(n *yaml.Node, at string) {
 	}
 }
 
-// locationOf names a worker of a file that has the right form, with its line.
+// locationOf describes where the worker at index is defined, for use in error messages. The result
+// looks like "line 3: workers[0]".
 func locationOf(data []byte, index int) string {
 	at := fmt.Sprintf("workers[%d]", index)
 	var lines struct{ Workers []yaml.Node }

@@ -16,39 +16,41 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of the file.
+// Limits for the workers file.
 const (
-	// MaxBytes bounds the file.
+	// MaxBytes is the maximum size of the workers file.
 	MaxBytes = 1 << 20
-	// MaxWorkers bounds the workers of a file, and maxScopes the lease patterns of each
-	// worker.
+	// MaxWorkers is the maximum number of workers in a file, and maxScopes is the maximum number of
+	// lease patterns per worker.
 	MaxWorkers = 1000
 	maxScopes  = 100
-	// minToken is the least length of a token, in bytes.
+	// minToken is the minimum length of a worker's token, in bytes.
 	minToken = 16
 )
 
-// ErrUnknown says that no worker of the file is at the other end.
+// ErrUnknown means that the connecting client doesn't match any entry in the workers file.
 var ErrUnknown = errors.New("no worker of the file is at the other end")
 
-// Worker is one entry of the file. It is immutable.
+// Worker is a parsed entry of the workers file. It is immutable.
 type Worker struct {
-	// Name appears in logs.
+	// Name identifies the worker in logs.
 	Name string
-	// uid is the user of its processes; negative for any.
+	// uid is the Unix user ID that the worker's processes must run as. It is negative if any user
+	// is allowed.
 	uid int
-	// token is the hash of the worker's token, or nil if it needs none.
+	// token is the SHA-256 hash of the worker's token, or nil if no token is required.
 	token  []byte
 	scopes []scope
-	// ineffective names the patterns that can never match. Their scopes are left out.
+	// ineffective describes each of the worker's lease patterns that can never match. These
+	// patterns are omitted from scopes.
 	ineffective []string
 }
 
-// scope names identities: a pattern for each component, in the order of
-// leaseclient.Identity.
+// scope is a lease pattern. It has one glob for each component of [leaseclient.Identity], in the
+// same order.
 type scope [7]policy.Glob
 
-// Allows reports whether the worker may use leases of an identity.
+// Allows reports whether the worker may use the lease for id.
 func (w *Worker) Allows(id leaseclient.Identity) bool {
 	parts := [...]string{id.TenantID, id.ProgramID, id.TargetNamespace, id.TargetID, id.ActorName, id.WorkflowName, id.OperationClass}
 next:
@@ -63,16 +65,16 @@ next:
 	return false
 }
 
-// Workers is a file that was read. It is immutable and safe for concurrent use.
+// Workers is a parsed workers file. It is immutable and safe for concurrent use.
 type Workers struct{ list []*Worker }
 
-// file is the form of the file.
+// file is the YAML structure of the workers file.
 type file struct {
 	Version int           `yaml:"version"`
 	Workers []workerEntry `yaml:"workers"`
 }
 
-// workerEntry is one worker.
+// workerEntry is the YAML structure of one worker in the workers file.
 type workerEntry struct {
 	Name   string              `yaml:"name"`
 	UID    *int                `yaml:"uid"`
@@ -80,10 +82,10 @@ type workerEntry struct {
 	Leases []map[string]string `yaml:"leases"`
 }
 
-// components are the names of an identity's parts, in order.
+// components lists the YAML field names of the components of [leaseclient.Identity], in order.
 var components = [7]string{"tenant_id", "program_id", "target_namespace", "target_id", "actor_name", "workflow_name", "operation_class"}
 
-// Parse reads a workers file. The error names the place and the fault.
+// Parse parses and validates a workers file. Its errors say what is wrong and where.
 func Parse(data []byte) (*Workers, error) {
 	if len(data) > MaxBytes {
 		return nil, fmt.Errorf("file is longer than %d bytes", MaxBytes)
@@ -125,8 +127,9 @@ func Parse(data []byte) (*Workers, error) {
 	return out, nil
 }
 
-// IneffectivePatterns names the patterns that can never match. Released versions have run with such files, so
-// [Parse] refuses only one with which no worker could write.
+// IneffectivePatterns describes each lease pattern that can never match. Earlier releases accepted
+// such patterns, so for compatibility [Parse] refuses a file only if no worker has a usable
+// pattern.
 func (ws *Workers) IneffectivePatterns() (out []string) {
 	for _, w := range ws.list {
 		out = append(out, w.ineffective...)
@@ -134,7 +137,7 @@ func (ws *Workers) IneffectivePatterns() (out []string) {
 	return out
 }
 
-// worker reads one line.
+// worker validates the entry and converts it to a [Worker].
 func (l workerEntry) worker() (*Worker, error) {
 	if err := leaseclient.ValidateIdentifier("name", l.Name); err != nil {
 		return nil, err
@@ -187,9 +190,9 @@ func (l workerEntry) worker() (*Worker, error) {
 	return w, nil
 }
 
-// Admit finds the first worker that matches the peer's user and the token, which may be
-// empty. The error wraps [ErrUnknown], and also the cause if the user could not be
-// determined.
+// Admit returns the first worker that matches the peer's UID and the given token, which may be
+// empty. If no worker matches, the error wraps [ErrUnknown], along with any error from looking up
+// the UID.
 func (ws *Workers) Admit(p *Peer, token string) (*Worker, error) {
 	sum := sha256.Sum256([]byte(token))
 	var found *Worker
@@ -219,7 +222,8 @@ func (ws *Workers) Admit(p *Peer, token string) (*Worker, error) {
 	return found, nil
 }
 
-// UIDs returns the users that the file names, for the peer checks of unix sockets.
+// UIDs returns the user IDs that are listed in the workers file. Unix socket listeners check their
+// peers against this list.
 func (ws *Workers) UIDs() []int {
 	var out []int
 	for _, w := range ws.list {
@@ -230,8 +234,8 @@ func (ws *Workers) UIDs() []int {
 	return out
 }
 
-// NeedTokens returns the name of a worker that has a token, if there is one. The
-// sidecar can check a token only if it logs in for its workers.
+// NeedTokens reports whether any worker requires a token, and returns the name of the first such
+// worker. The sidecar can check tokens only if it authenticates upstream on behalf of its workers.
 func (ws *Workers) NeedTokens() (string, bool) {
 	for _, w := range ws.list {
 		if w.token != nil {
