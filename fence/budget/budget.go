@@ -180,7 +180,7 @@ func (a *Account) Take(ctx context.Context, bytes int64) error {
 			b.waiters = slices.Delete(b.waiters, i, i+1)
 			err = &leaseclient.Error{
 				Code: leaseclient.CodeRateLimited, Op: "wait for memory", RetryAfter: time.Second,
-				Detail: fmt.Sprintf("other writes fill the sidecar's memory budget of %d bytes", b.limit),
+				Detail: fmt.Sprintf("other writes fill the sidecar's memory budget of %d bytes; retry, or raise its memory limit", b.limit),
 			}
 		}
 	})
