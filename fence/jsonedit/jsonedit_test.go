@@ -418,7 +418,7 @@ func FuzzAcceptance(f *testing.F) {
 			t.Fatalf("an untyped error: %v", err)
 		}
 		switch syntax.Rule {
-		case "a string is not UTF-8", "a surrogate has no partner", "a number is out of range", "a number is too long":
+		case "invalid UTF-8 in string", "unpaired UTF-16 surrogate in string", "number is out of range for a 64-bit float", LongNumber:
 		default:
 			t.Fatalf("refused %q, which is valid: %v", src, err)
 		}

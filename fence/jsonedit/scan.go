@@ -45,11 +45,11 @@ func (l Limits) withDefaults() Limits {
 // These errors are distinct from [SyntaxError] so that callers can respond to them differently.
 var (
 	// ErrTooLarge means that the input is longer than [Limits.MaxBytes].
-	ErrTooLarge = errors.New("json text is too large")
+	ErrTooLarge = errors.New("JSON input is too large")
 	// ErrTooDeep means that the input is nested deeper than [Limits.MaxDepth].
-	ErrTooDeep = errors.New("json text is nested too deeply")
+	ErrTooDeep = errors.New("JSON input is nested too deeply")
 	// ErrNotObject means that the input is valid JSON, but its top-level value is not an object.
-	ErrNotObject = errors.New("json text is not an object")
+	ErrNotObject = errors.New("top-level JSON value is not an object")
 )
 
 // SyntaxError describes the first place where the input is not JSON that CouchDB would accept.
@@ -62,7 +62,7 @@ type SyntaxError struct {
 
 // Error implements error.
 func (e *SyntaxError) Error() string {
-	return fmt.Sprintf("invalid json at byte %d: %s", e.Offset, e.Rule)
+	return fmt.Sprintf("invalid JSON at byte %d: %s", e.Offset, e.Rule)
 }
 
 // scanner validates JSON in a single pass. Its only state is its position and nesting depth, so a
@@ -118,9 +118,9 @@ func (s *scanner) value() error {
 	case c == 'n':
 		return s.literal("null")
 	case s.pos >= len(s.src):
-		return s.fail("the text ends where a value is due")
+		return s.fail("unexpected end of input; expected a value")
 	default:
-		return s.fail("no value starts with this byte")
+		return s.fail("unexpected character; expected a value")
 	}
 }
 
@@ -150,7 +150,7 @@ func (s *scanner) object(found func(span)) error {
 	}
 	for {
 		if s.peek() != '"' {
-			return s.fail("a field's name must be a string")
+			return s.fail("expected a field name in double quotes")
 		}
 		var m span
 		m.key0 = uint32(s.pos)
@@ -160,7 +160,7 @@ func (s *scanner) object(found func(span)) error {
 		m.key1 = uint32(s.pos)
 		s.space()
 		if s.peek() != ':' {
-			return s.fail("a colon is due after a field's name")
+			return s.fail("expected a colon after the field name")
 		}
 		s.pos++
 		s.space()
@@ -181,7 +181,7 @@ func (s *scanner) object(found func(span)) error {
 			s.pos++
 			return nil
 		default:
-			return s.fail("a comma or a closing brace is due")
+			return s.fail("expected a comma or a closing brace")
 		}
 	}
 }
@@ -216,7 +216,7 @@ func (s *scanner) array(found func(from, to int) bool) error {
 			s.pos++
 			return nil
 		default:
-			return s.fail("a comma or a closing bracket is due")
+			return s.fail("expected a comma or a closing bracket")
 		}
 	}
 }
@@ -224,7 +224,7 @@ func (s *scanner) array(found func(from, to int) bool) error {
 // literal scans true, false or null.
 func (s *scanner) literal(word string) error {
 	if len(s.src)-s.pos < len(word) || string(s.src[s.pos:s.pos+len(word)]) != word {
-		return s.fail("not one of true, false and null")
+		return s.fail("invalid literal; expected true, false or null")
 	}
 	s.pos += len(word)
 	return nil
@@ -243,14 +243,14 @@ func (s *scanner) number() error {
 	case c >= '1' && c <= '9':
 		s.digits()
 	default:
-		return s.fail("a digit is due")
+		return s.fail("expected a digit")
 	}
 	fraction, exponent := false, false
 	if s.peek() == '.' {
 		fraction = true
 		s.pos++
 		if !s.digits() {
-			return s.fail("a digit is due after the decimal point")
+			return s.fail("expected a digit after the decimal point")
 		}
 	}
 	if c := s.peek(); c == 'e' || c == 'E' {
@@ -260,7 +260,7 @@ func (s *scanner) number() error {
 			s.pos++
 		}
 		if !s.digits() {
-			return s.fail("a digit is due in the exponent")
+			return s.fail("expected a digit in the exponent")
 		}
 	}
 	size := s.pos - from
@@ -270,7 +270,7 @@ func (s *scanner) number() error {
 	if exponent || fraction && size > 300 {
 		f, err := strconv.ParseFloat(string(s.src[from:s.pos]), 64)
 		if err != nil || math.IsInf(f, 0) {
-			return s.fail("a number is out of range")
+			return s.fail("number is out of range for a 64-bit float")
 		}
 	}
 	return nil
@@ -292,7 +292,7 @@ func (s *scanner) string() error {
 	for {
 		s.plain()
 		if s.pos >= len(s.src) {
-			return s.fail("a string has no end")
+			return s.fail("unterminated string")
 		}
 		switch c := s.src[s.pos]; {
 		case c == '"':
@@ -303,12 +303,12 @@ func (s *scanner) string() error {
 				return err
 			}
 		case c < 0x20:
-			return s.fail("a control character must be escaped")
+			return s.fail("unescaped control character in string")
 		}
 		for s.pos < len(s.src) && s.src[s.pos] >= utf8.RuneSelf {
 			r, size := utf8.DecodeRune(s.src[s.pos:])
 			if r == utf8.RuneError && size <= 1 {
-				return s.fail("a string is not UTF-8")
+				return s.fail("invalid UTF-8 in string")
 			}
 			s.pos += size
 		}
@@ -347,7 +347,7 @@ func (s *scanner) plain() {
 // escape scans one escape sequence, or both escape sequences of a UTF-16 surrogate pair.
 func (s *scanner) escape() error {
 	if s.pos+1 >= len(s.src) {
-		return s.fail("a string ends inside an escape")
+		return s.fail("unexpected end of input in an escape sequence")
 	}
 	switch s.src[s.pos+1] {
 	case '"', '\\', '/', 'b', 'f', 'n', 'r', 't':
@@ -355,25 +355,25 @@ func (s *scanner) escape() error {
 		return nil
 	case 'u':
 	default:
-		return s.fail("an unknown escape")
+		return s.fail("invalid escape sequence in string")
 	}
 	first, ok := hex4(s.src[s.pos+2:])
 	if !ok {
-		return s.fail("four hexadecimal digits are due")
+		return s.fail("expected four hexadecimal digits in a Unicode escape")
 	}
 	switch {
 	case isHigh(first):
 		rest := s.src[s.pos+6:]
 		if len(rest) < 6 || rest[0] != '\\' || rest[1] != 'u' {
-			return s.fail("a surrogate has no partner")
+			return s.fail("unpaired UTF-16 surrogate in string")
 		}
 		second, ok := hex4(rest[2:])
 		if !ok || !isLow(second) {
-			return s.fail("a surrogate has no partner")
+			return s.fail("unpaired UTF-16 surrogate in string")
 		}
 		s.pos += 12
 	case isLow(first):
-		return s.fail("a surrogate has no partner")
+		return s.fail("unpaired UTF-16 surrogate in string")
 	default:
 		s.pos += 6
 	}

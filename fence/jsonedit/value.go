@@ -54,7 +54,7 @@ func parse(src []byte, limits Limits, found func(span)) (Value, error) {
 	to := s.pos
 	s.space()
 	if s.pos != len(src) {
-		return Value{}, s.fail("something follows the value")
+		return Value{}, s.fail("unexpected data after the top-level value")
 	}
 	return Value{raw: src[from:to:to]}, nil
 }
