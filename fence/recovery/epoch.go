@@ -9,7 +9,7 @@ import (
 
 // errLastEpoch is returned when a recovery would need an epoch above [leaseclient.MaxEpoch].
 var errLastEpoch = &leaseclient.InvalidError{
-	Field: "epoch", Reason: fmt.Sprintf("the recovery needs a higher one, and %d is the last", leaseclient.MaxEpoch),
+	Field: "epoch", Reason: fmt.Sprintf("the recovery needs a higher epoch, but %d is the maximum", leaseclient.MaxEpoch),
 }
 
 // readClock determines where fencing tokens can continue according to the lease store's clock, and
@@ -26,11 +26,11 @@ func (r *recoveryRun) readClock() {
 	behind := func(st leaseclient.ShardState) bool { return st.ClockToken <= st.Ceiling }
 	switch {
 	case r.report.ClockToken == 0:
-		r.report.Warning = "the tokens of this namespace do not come from the clock: " +
-			"if the lease store is from before an earlier recovery, name an epoch that is higher than ever before"
+		r.report.Warning = "this namespace's fencing tokens aren't based on the clock, so they could be reused: " +
+			"if the lease store's data predates an earlier recovery, run recover with an --epoch higher than any used before"
 	case slices.ContainsFunc(r.markers, behind):
-		r.report.Warning = "the clock of the lease store is behind its fencing tokens: " +
-			"if it is also from before an earlier restart, correct the clock and recover again"
+		r.report.Warning = "the lease store's clock is behind its fencing tokens, so tokens could be reused: " +
+			"if its data also predates an earlier restart, correct the clock and run recover again"
 	}
 }
 

@@ -144,7 +144,7 @@ func TestRecoveryIsRefusedOnlyIfUsedTokensAreUnknown(t *testing.T) {
 		change  func(d *deployment)
 		refusal error
 	}{
-		"nothing is left":                 {func(*deployment) {}, recovery.ErrUsedTokensUnknown},
+		"no record remains":               {func(*deployment) {}, recovery.ErrUsedTokensUnknown},
 		"a recovery has created a marker": {func(d *deployment) { d.markers[1].State, d.markers[1].Lost = "recovering", leaseclient.LostMarker }, recovery.ErrUsedTokensUnknown},
 		"a marker of epoch 0 is left":     {func(d *deployment) { d.markers[1].State = "ready" }, nil},
 		"a corrupt marker has its epoch":  {func(d *deployment) { d.markers[1].State, d.markers[1].Epoch = "damaged", 2 }, nil},
@@ -197,7 +197,7 @@ func TestRecoveryWithoutARegistryLeavesTheEpochBelowTheClock(t *testing.T) {
 		"tokens have come from the clock": {3, clock - 1, clock, 4, ""},
 		"the epoch has reached the clock": {100, clock - 1, clock, 100, ""},
 		"the clock is behind":             {3, clock + 1, clock, 4, "is behind its fencing tokens"},
-		"the clock gives no range":        {3, 0, 0, 4, "do not come from the clock"},
+		"the clock gives no range":        {3, 0, 0, 4, "aren't based on the clock"},
 	} {
 		d := newDeployment()
 		for i := range d.markers {
@@ -215,13 +215,13 @@ func TestRecoveryThatCannotFinishDoesNotBegin(t *testing.T) {
 	t.Parallel()
 	for refusal, change := range map[string]func(d *deployment, o *recovery.Options){
 		"must be from 0 to 8191": func(_ *deployment, o *recovery.Options) { o.Epoch = leaseclient.MaxEpoch + 1 },
-		"8191 is the last":       func(d *deployment, o *recovery.Options) { d.markers[0].Epoch, o.NextEpoch = leaseclient.MaxEpoch, true },
-		"needs a higher one":     func(d *deployment, _ *recovery.Options) { d.markers[0].Epoch, d.entries = leaseclient.MaxEpoch, nil },
-		"nothing is left": func(d *deployment, o *recovery.Options) {
+		"8191 is the maximum":    func(d *deployment, o *recovery.Options) { d.markers[0].Epoch, o.NextEpoch = leaseclient.MaxEpoch, true },
+		"needs a higher epoch":   func(d *deployment, _ *recovery.Options) { d.markers[0].Epoch, d.entries = leaseclient.MaxEpoch, nil },
+		"no record remains": func(d *deployment, o *recovery.Options) {
 			d.markers, d.entries, o.Documents = []leaseclient.ShardState{{State: "absent"}, {State: "absent", Shard: 1}}, nil, noStamps
 		},
-		"created as one of 1":    func(d *deployment, _ *recovery.Options) { d.markers[0].Shards = 1 },
-		"is behind the creation": func(d *deployment, _ *recovery.Options) { d.markers[1].Generation, d.markers[1].Now = "90000", 30_000 },
+		"a shard count of 1": func(d *deployment, _ *recovery.Options) { d.markers[0].Shards = 1 },
+		"is behind the time": func(d *deployment, _ *recovery.Options) { d.markers[1].Generation, d.markers[1].Now = "90000", 30_000 },
 	} {
 		for _, dry := range []bool{true, false} {
 			d := newDeployment()

@@ -20,7 +20,7 @@ const reservedFormat = 3
 const registryPageSize = 500
 
 // noRegistry is the value of [Report.RegistryError] for a deployment that has no registry.
-const noRegistry = "there is none"
+const noRegistry = "no registry is configured"
 
 // Stamp holds the lock key and fencing token that were read from a stored document's stamp.
 type Stamp struct {
@@ -126,12 +126,12 @@ type Report struct {
 
 // ErrUsedTokensUnknown is returned when there is no record of which fencing tokens were used, and
 // the operator hasn't specified an epoch.
-var ErrUsedTokensUnknown = errors.New("nothing is left that tells which fencing tokens were used: name an epoch that is higher than ever before")
+var ErrUsedTokensUnknown = errors.New("no record remains of which fencing tokens were used: specify an epoch higher than any used before")
 
 // ErrClockBehind is returned when the lease store's clock is earlier than the creation or last
 // recovery of the namespace. The namespace can't be reopened then, because new leases would be
 // invalid immediately.
-var ErrClockBehind = errors.New("the clock of the lease store is behind the creation or the last recovery of the namespace")
+var ErrClockBehind = errors.New("the lease store's clock is behind the time when the namespace was created or last recovered")
 
 // recoveryRun holds the state of a recovery in progress.
 type recoveryRun struct {
@@ -208,7 +208,7 @@ func (r *recoveryRun) reportStep(ctx context.Context, s Step) error {
 		return nil
 	}
 	if err := r.Audit(ctx, s); err != nil {
-		return fmt.Errorf("record the recovery in the audit: %w", err)
+		return fmt.Errorf("write the recovery step to the audit log: %w", err)
 	}
 	return nil
 }
@@ -244,7 +244,7 @@ func (r *recoveryRun) close(ctx context.Context) error {
 		return err
 	}
 	if err := r.rec.Quiet(ctx); err != nil {
-		return fmt.Errorf("wait for what is under way: %w", err)
+		return fmt.Errorf("wait for in-flight writes to finish: %w", err)
 	}
 	return nil
 }
@@ -262,7 +262,7 @@ func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 				return ctx.Err()
 			}
 			r.report.RegistryError = err.Error()
-			r.recordLoss("the registry cannot be read")
+			r.recordLoss("the registry could not be read")
 			return nil
 		}
 		for _, e := range entries {
@@ -285,7 +285,7 @@ func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 	if r.report.Registered == 0 && reservations == 0 {
 		// Either nothing has been written yet or the registry has lost its data too. There is no
 		// way to tell, so assume data loss.
-		r.recordLoss("the registry knows nothing of this namespace")
+		r.recordLoss("the registry has no entries for this namespace")
 	}
 	return nil
 }
@@ -304,17 +304,17 @@ func (r *recoveryRun) compareReservations(ctx context.Context) (int, error) {
 	ceilings, err := reserver.Ceilings(ctx)
 	if err != nil {
 		r.report.RegistryError = err.Error()
-		r.recordLoss("the registry cannot be read")
+		r.recordLoss("the registry could not be read")
 		return 0, ctx.Err()
 	}
 	for _, st := range r.markers {
 		known := ceilings[leaseclient.Shard{Number: st.Shard, Of: r.shards}]
 		if known < st.Ceiling {
-			r.recordLoss("the registry has lost a reservation of tokens")
+			r.recordLoss("the registry has lost a fencing token reservation")
 		}
 		reservesNothing := st.Format > 0 && st.Format < reservedFormat
 		if reservesNothing && known > st.Epoch*epochTokens {
-			r.recordLoss("the lease store is from before its upgrade")
+			r.recordLoss("the lease store's data predates the upgrade of its storage format")
 		}
 	}
 	for _, ceiling := range ceilings {
@@ -345,7 +345,7 @@ func (r *recoveryRun) raiseFromDocuments(ctx context.Context) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("read the stamps of documents: %w", err)
+		return fmt.Errorf("read the stamps in CouchDB documents: %w", err)
 	}
 	if err := r.reportStep(ctx, Step{Name: "scanning", Done: r.report.Documents}); err != nil {
 		return err
@@ -375,10 +375,10 @@ func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Iden
 			// The store refuses all operations on a corrupt lock anyway, so it is safe to continue
 			// with the other locks.
 			r.report.StillDamaged[key] = err.Error()
-			r.recordLoss("a lock is damaged")
+			r.recordLoss("a lock's record in the lease store is damaged")
 			return nil
 		}
-		return fmt.Errorf("raise a counter: %w", err)
+		return fmt.Errorf("raise a lock's fencing token counter: %w", err)
 	}
 	if was.Removed != "" {
 		r.report.Removed++
@@ -388,7 +388,7 @@ func (r *recoveryRun) raise(ctx context.Context, key string, id leaseclient.Iden
 	case was.Unknown:
 		if token > 0 {
 			r.report.Unknown++
-			r.recordLoss("documents carry stamps of locks that the store does not know")
+			r.recordLoss("some documents are stamped with locks that are missing from the lease store")
 		}
 	case behind:
 		r.report.Raised++
@@ -413,7 +413,7 @@ func (r *recoveryRun) open(ctx context.Context) error {
 		return ErrUsedTokensUnknown
 	}
 	if r.NextEpoch {
-		r.recordLoss("it was asked for")
+		r.recordLoss("a new epoch was requested with --next-epoch")
 	}
 	epoch, err := r.chooseEpoch()
 	if err != nil {

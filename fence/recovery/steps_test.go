@@ -183,8 +183,9 @@ func TestADryRunSaysWhatWouldBeDone(t *testing.T) {
 		StillDamaged: map[string]string{"no lock's": "odd", lock("broken").LockKey(): leaseclient.ErrDamaged.Error() + ": broken"},
 		Documents:    10_000, Unknown: 1, HighestToken: 5 << 40, EpochBefore: 3, Epoch: 5, Generation: "g",
 		Why: []string{
-			"a namespace marker is absent", "a counter was behind what had been accepted",
-			"documents carry stamps of locks that the store does not know", "a lock is damaged", "it was asked for",
+			"a namespace marker is absent", "a fencing token counter was lower than a token that had already been used",
+			"some documents are stamped with locks that are missing from the lease store",
+			"a lock's record in the lease store is damaged", "a new epoch was requested with --next-epoch",
 		},
 	}
 	if !reflect.DeepEqual(done, want) {

@@ -13,7 +13,7 @@ import (
 
 // counterBehind is the reason that a recovery reports for moving to the next epoch when a token
 // counter was too low.
-const counterBehind = "a counter was behind what had been accepted"
+const counterBehind = "a fencing token counter was lower than a token that had already been used"
 
 // survey reads the namespace marker of each shard, and records any data loss that the markers
 // reveal. That includes losses that an earlier, interrupted recovery saved in them.
@@ -38,12 +38,12 @@ func (r *recoveryRun) survey(ctx context.Context) error {
 		case st.Lost == leaseclient.LostCounter:
 			r.recordLoss(counterBehind)
 		case st.Lost == leaseclient.LostUnknown:
-			r.recordLoss("an earlier release has begun this recovery, and may have found a loss")
+			r.recordLoss("an older Fencerider version started this recovery, and may have detected data loss")
 		}
 	}
 	if r.Registry == nil {
 		r.report.RegistryError = noRegistry
-		r.recordLoss("there is no registry")
+		r.recordLoss("there is no registry to show which fencing tokens were used")
 	}
 	r.readClock()
 	r.report.Epoch, r.usedEpoch = r.report.EpochBefore, r.report.EpochBefore
@@ -65,7 +65,9 @@ func (r *recoveryRun) readMarkers(ctx context.Context) error {
 	if r.shards == 0 {
 		r.shards = r.Shards
 		if r.shards <= 0 {
-			return &leaseclient.InvalidError{Field: "shards", Reason: "no marker of the namespace is left, so it must be told how many shards it is to have"}
+			return &leaseclient.InvalidError{
+				Field: "shards", Reason: "the lease store has no record of this namespace, so the number of shards must be specified",
+			}
 		}
 	}
 	if len(states) < r.shards {
@@ -115,7 +117,8 @@ func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	for _, st := range r.markers {
 		if st.Shards != 0 && st.Shards != r.shards {
 			return &leaseclient.InvalidError{
-				Field: "shards", Reason: fmt.Sprintf("shard %d was created as one of %d, and another as one of %d", st.Shard, st.Shards, r.shards),
+				Field:  "shards",
+				Reason: fmt.Sprintf("shard %d records a shard count of %d, but another shard records %d", st.Shard, st.Shards, r.shards),
 			}
 		}
 		generation, err := strconv.ParseInt(st.Generation, 10, 64)
@@ -165,7 +168,7 @@ func (r *recoveryRun) checkTokenSources(ctx context.Context) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("read the stamps of documents: %w", err)
+			return fmt.Errorf("read the stamps in CouchDB documents: %w", err)
 		}
 	}
 	r.report.RegistryError = registryError
@@ -182,7 +185,7 @@ func (r *recoveryRun) checkRegistry(ctx context.Context) error {
 	}
 	entries, next, err := r.Registry.Page(ctx, "", 1)
 	if err == nil && len(entries) == 0 && next == "" {
-		return errors.New("it knows nothing of this namespace")
+		return errors.New("the registry has no entries for this namespace")
 	}
 	return err
 }
