@@ -15,7 +15,7 @@ type Peer struct {
 
 // errNoUser means that the kernel has no record of the peer's user, for example because the peer is
 // on another machine.
-var errNoUser = errors.New("the user at the other end is not known on this machine")
+var errNoUser = errors.New("cannot determine the client's UID, because its socket was not found on this machine")
 
 // PeerOf returns the Peer for c. The user ID is looked up on the first call of UID, which must
 // happen while the connection is still open.

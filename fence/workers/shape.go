@@ -28,7 +28,7 @@ func explain(data []byte, refusal error) error {
 			return errors.New(strings.Join(s.problems, "\n"))
 		}
 	}
-	return errors.New("not a YAML document: " + policy.NotYAML(string(data), refusal))
+	return errors.New("invalid YAML: " + policy.NotYAML(string(data), refusal))
 }
 
 func (s *shapeChecker) problem(n *yaml.Node, at, text string) {
@@ -70,7 +70,7 @@ func (s *shapeChecker) mapping(n *yaml.Node, at string, known ...string) map[str
 		return nil
 	}
 	if n.Kind != yaml.MappingNode {
-		s.problem(n, at, "must be a mapping of "+strings.Join(known, ", "))
+		s.problem(n, at, "must be a mapping; valid fields are "+strings.Join(known, ", "))
 		return nil
 	}
 	values := map[string]*yaml.Node{}
@@ -80,7 +80,7 @@ func (s *shapeChecker) mapping(n *yaml.Node, at string, known ...string) map[str
 		case !slices.Contains(known, key.Value):
 			s.problem(key, at, unknownKey(key.Value, known))
 		case values[key.Value] != nil:
-			s.problem(key, at, fmt.Sprintf("key %q occurs twice", key.Value))
+			s.problem(key, at, fmt.Sprintf("duplicate field %q", key.Value))
 		default:
 			values[key.Value] = pair[1]
 		}
@@ -96,7 +96,7 @@ func unknownKey(key string, known []string) string {
 	if near := policy.Nearest(key, known); near != "" {
 		hint = fmt.Sprintf(", did you mean %q", near)
 	}
-	return fmt.Sprintf("unknown key %q%s; known are %s", key, hint, strings.Join(known, ", "))
+	return fmt.Sprintf("unknown field %q%s; valid fields are %s", key, hint, strings.Join(known, ", "))
 }
 
 func (s *shapeChecker) list(n *yaml.Node, at string) []*yaml.Node {
@@ -112,7 +112,7 @@ func (s *shapeChecker) list(n *yaml.Node, at string) []*yaml.Node {
 
 func (s *shapeChecker) text(n *yaml.Node, at string) {
 	if hasValue(n) && n.Kind != yaml.ScalarNode {
-		s.problem(n, at, "must be a text; a value that begins with { or [ needs quotes")
+		s.problem(n, at, "must be a string; put quotes around a value that starts with { or [")
 	}
 }
 

@@ -29,7 +29,7 @@ const (
 )
 
 // ErrUnknown means that the connecting client doesn't match any entry in the workers file.
-var ErrUnknown = errors.New("no worker of the file is at the other end")
+var ErrUnknown = errors.New("the client's UID or token doesn't match any worker in the workers file")
 
 // Worker is a parsed entry of the workers file. It is immutable.
 type Worker struct {
@@ -88,7 +88,7 @@ var components = [7]string{"tenant_id", "program_id", "target_namespace", "targe
 // Parse parses and validates a workers file. Its errors say what is wrong and where.
 func Parse(data []byte) (*Workers, error) {
 	if len(data) > MaxBytes {
-		return nil, fmt.Errorf("file is longer than %d bytes", MaxBytes)
+		return nil, fmt.Errorf("the workers file is larger than the limit of %d bytes", MaxBytes)
 	}
 	var f file
 	dec := yaml.NewDecoder(bytes.NewReader(data))
@@ -97,15 +97,15 @@ func Parse(data []byte) (*Workers, error) {
 		return nil, explain(data, err)
 	}
 	if err := dec.Decode(&struct{}{}); !errors.Is(err, io.EOF) {
-		return nil, errors.New("has more than one document")
+		return nil, errors.New("the workers file must contain only one YAML document")
 	}
 	switch {
 	case f.Version != 1:
-		return nil, fmt.Errorf("version is %d; this is version 1", f.Version)
+		return nil, fmt.Errorf("unsupported workers file version %d; set version: 1", f.Version)
 	case len(f.Workers) == 0:
-		return nil, errors.New("names no worker, so nobody would get in")
+		return nil, errors.New("the workers file lists no workers, so every connection would be refused")
 	case len(f.Workers) > MaxWorkers:
-		return nil, fmt.Errorf("names more than %d workers", MaxWorkers)
+		return nil, fmt.Errorf("the workers file can't list more than %d workers", MaxWorkers)
 	}
 	out := &Workers{}
 	seen := map[string]bool{}
@@ -116,7 +116,8 @@ func Parse(data []byte) (*Workers, error) {
 		}
 		key := fmt.Sprintf("%d %x", w.uid, w.token)
 		if seen[w.Name] || seen[key] {
-			return nil, fmt.Errorf("%s: %s has the name, or the uid and token, of one before it", locationOf(data, i), w.Name)
+			return nil, fmt.Errorf("%s: worker %s has the same name, or the same uid and token, as an earlier entry",
+				locationOf(data, i), w.Name)
 		}
 		seen[w.Name], seen[key] = true, true
 		out.list = append(out.list, w)
@@ -146,7 +147,7 @@ func (l workerEntry) worker() (*Worker, error) {
 	if l.UID != nil {
 		w.uid = *l.UID
 		if w.uid < 0 {
-			return nil, errors.New("uid is negative")
+			return nil, errors.New("uid must not be negative")
 		}
 	}
 	if l.Token != "" {
@@ -157,11 +158,11 @@ func (l workerEntry) worker() (*Worker, error) {
 	}
 	switch {
 	case w.uid < 0 && w.token == nil:
-		return nil, errors.New("has neither uid nor token_sha256, so everybody would be this worker")
+		return nil, errors.New("set uid or token_sha256, or any client could connect as this worker")
 	case len(l.Leases) == 0:
-		return nil, errors.New("names no leases, so it could write nothing")
+		return nil, errors.New("leases is empty, so this worker couldn't write anything; add at least one lease pattern")
 	case len(l.Leases) > maxScopes:
-		return nil, fmt.Errorf("names more than %d leases", maxScopes)
+		return nil, fmt.Errorf("a worker can't have more than %d lease patterns", maxScopes)
 	}
 	for i, m := range l.Leases {
 		var s scope
