@@ -11,10 +11,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// BlockReason is the cause that blocks a lock.
+// BlockReason identifies what the writes of a blocked lock are waiting for.
 type BlockReason string
 
-// The causes that can block a lock.
+// The reasons why a lock's writes can be blocked.
 const (
 	BlockedBySidecar    BlockReason = "other_sidecar"
 	BlockedByStore      BlockReason = "lease_store"
@@ -25,7 +25,7 @@ const (
 	BlockedByQuarantine BlockReason = "quarantine"
 )
 
-// Text describes the cause in a sentence for operators.
+// Text returns a description of the reason for operators.
 func (w BlockReason) Text() string {
 	return map[BlockReason]string{
 		BlockedBySidecar:    "another sidecar has to finish accepted writes",
@@ -38,13 +38,14 @@ func (w BlockReason) Text() string {
 	}[w]
 }
 
-// BlockedError is the error of an [Replayer] that knows why it cannot continue.
+// BlockedError is returned by a [Replayer] that can't make progress and knows the reason.
 type BlockedError struct{ Reason BlockReason }
 
 // Error implements error.
 func (e *BlockedError) Error() string { return e.Reason.Text() }
 
-// blockReasonOf returns the cause that blocks an entry whose effector has failed.
+// blockReasonOf returns the reason to report when the replayer for a kind of commit has failed with
+// err.
 func blockReasonOf(kind leaseclient.Kind, err error) BlockReason {
 	w, known := errors.AsType[*BlockedError](err)
 	switch {
@@ -58,7 +59,7 @@ func blockReasonOf(kind leaseclient.Kind, err error) BlockReason {
 	return BlockedByRabbitMQ
 }
 
-// Blocked is a lock whose new writes wait or are refused, as this process sees it.
+// Blocked describes a lock whose new writes are waiting or being refused, as seen by this process.
 type Blocked struct {
 	LockKey  string
 	Identity leaseclient.Identity
@@ -68,31 +69,36 @@ type Blocked struct {
 }
 
 const (
-	// blockedAfter is how long a lock waits before it counts as blocked. Shorter waits are part of a handover.
+	// blockedAfter is how long a lock's writes must wait before the lock is reported as blocked.
+	// Shorter waits are normal when a lease changes hands.
 	blockedAfter = time.Second
-	// blockedStale is how long a wait is shown after this process has last seen it. Another sidecar or
-	// an operator may have ended the wait since.
+	// blockedStale is how long a lock is still reported as blocked after this process last observed
+	// the wait. The report expires because another sidecar or an operator may have unblocked the
+	// lock.
 	blockedStale = 30 * time.Second
-	// maxBlocked bounds the waits that are remembered.
+	// maxBlocked limits how many blocked locks are tracked.
 	maxBlocked = 10_000
 )
 
-// lockWait is the recorded wait of one lock. since and seen are boot times.
+// lockWait records why one lock is blocked. since and seen are the boot-clock times at which the
+// wait was first and last observed.
 type lockWait struct {
 	Blocked
 	since, seen time.Duration
-	// own is set when this process settles commits of its own. Commits of the other kind pass meanwhile.
+	// own is set if the lock is waiting for this process to settle its own abandoned commits. Such
+	// a wait blocks only one kind of commit (documents or messages).
 	own bool
 }
 
-// lockWaits are the waits of all locks. They are for display only.
+// lockWaits tracks which locks are blocked, and why. It is used only for status reporting.
 type lockWaits struct {
 	clock  leaseclient.Clock
 	mu     sync.Mutex
 	byLock map[string]*lockWait
 }
 
-// record records that a lock waits.
+// record marks a lock as blocked for the given cause. own says whether the wait is for this
+// process's own abandoned commits.
 func (l *lockWaits) record(lockKey string, id leaseclient.Identity, cause BlockReason, own bool) {
 	now := l.clock.Boot()
 	l.mu.Lock()
@@ -105,15 +111,15 @@ func (l *lockWaits) record(lockKey string, id leaseclient.Identity, cause BlockR
 		w = &lockWait{Blocked: Blocked{LockKey: lockKey, For: cause}, since: now}
 		l.byLock[lockKey] = w
 	}
-	// Failing settlers take turns with the claim. Keep the cause of their failure, which says more than
-	// "another sidecar".
+	// When settlement fails repeatedly, the sidecars alternate in holding the claim. Don't
+	// overwrite the cause of the failure with the less informative BlockedBySidecar.
 	if cause != BlockedBySidecar {
 		w.For = cause
 	}
 	w.Identity, w.seen, w.own = cmp.Or(id, w.Identity), now, w.own || own
 }
 
-// refresh records that a lock is still blocked, if it has a recorded wait.
+// refresh marks a lock's recorded wait, if there is one, as still current.
 func (l *lockWaits) refresh(lockKey string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -122,19 +128,20 @@ func (l *lockWaits) refresh(lockKey string) {
 	}
 }
 
-// onSettled clears the wait of a lock whose settlement has made progress. A wait for a full quarantine
-// stays, because settlement frees no room there.
+// onSettled marks a lock as unblocked after its settlement has made progress. A lock with a full
+// quarantine remains blocked, because settlement frees no space in the quarantine.
 func (l *lockWaits) onSettled(lockKey string) {
 	l.clearIf(lockKey, func(w *lockWait) bool { return w.For != BlockedByQuarantine })
 }
 
-// onAccepted clears the wait of a lock that has accepted a commit. A wait for this process's own commits
-// stays, because it may block only the other kind of commit.
+// onAccepted marks a lock as unblocked after the store has accepted one of its commits. A lock that
+// is waiting for this process's own abandoned commits remains blocked, because that wait may affect
+// only the other kind of commit.
 func (l *lockWaits) onAccepted(lockKey string) {
 	l.clearIf(lockKey, func(w *lockWait) bool { return !w.own || w.For == BlockedByQuarantine })
 }
 
-// clearIf forgets the wait of a lock if the wait is over.
+// clearIf deletes a lock's recorded wait if over returns true for it.
 func (l *lockWaits) clearIf(lockKey string, over func(*lockWait) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -143,14 +150,17 @@ func (l *lockWaits) clearIf(lockKey string, over func(*lockWait) bool) {
 	}
 }
 
-// storeCall is a Begin or an ending that the store has not decided yet. since is a boot time.
+// storeCall describes a Begin or End call that is waiting for the store's reply. since is when the
+// wait started, on the boot clock.
 type storeCall struct {
 	identity leaseclient.Identity
 	since    time.Duration
 }
 
-// slowCalls returns the locks whose Begin or refusal waits for the store, by lock key. After a restart, the store delays
-// the Begin of an adopter until the holder has renewed the lease.
+// slowCalls returns, by lock key, the locks that have been waiting for at least blockedAfter for
+// the store to answer a Begin or to record a refusal. That can happen even with a healthy store:
+// after a restart, the store delays a Begin under an adopted lease until the lease's holder has
+// renewed it.
 func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +173,7 @@ func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
 	return slow
 }
 
-// Blocked returns the locks that are blocked, the longest wait first.
+// Blocked returns the blocked locks, with the longest wait first.
 func (c *Coordinator) Blocked() []Blocked {
 	now := c.opts.Clock.Boot()
 	blocked := c.slowCalls(now)

@@ -8,52 +8,57 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Claim is a settler's exclusive permission to send the effects of one commit log.
-// It expires, because the settler may die, and another settler may then take over.
-// The zero value never expires. It is for effects that nobody else can send, such
-// as those in quarantine.
+// Claim is a settler's exclusive permission to send the writes in one commit log. A claim expires,
+// so that another settler can take over if its holder dies.
+//
+// The zero value never expires. Use it for writes that no other process can send, such as
+// quarantined writes.
 type Claim struct {
-	// At is the store's time at which the claim was granted.
+	// At is when the claim was granted, on the store's clock.
 	At    leaseclient.StoreTime
 	clock leaseclient.Clock
-	// until is the boot time at which the claim expires.
+	// until is when the claim expires, on the boot clock.
 	until time.Duration
-	// check is nil for a claim that only its time limits.
+	// check verifies that the store still has the claimed entries. If nil, only the expiry time
+	// limits the claim.
 	check *claimCheck
 }
 
-// NewClaim returns a claim that expires at the given boot time.
+// NewClaim returns a claim that expires when the boot clock reaches until.
 func NewClaim(clock leaseclient.Clock, until time.Duration) Claim {
 	return Claim{clock: clock, until: until}
 }
 
-// Late is the last check of an [Replayer], directly before it sends an effect. When
-// Late is true the effector must not send; it returns [ErrClaimLate].
+// Late reports whether it is too late to send under the claim. A [Replayer] must call it
+// immediately before sending each write, and return [ErrClaimLate] instead of sending if it is
+// true.
 //
-// Once the claim is older than the arrival bound, Late may ask the store.
+// Once the claim is older than the arrival bound, Late may make a call to the store.
 func (c Claim) Late() bool {
 	return c.check != nil && !c.check.valid() || c.expired()
 }
 
-// expired reports whether the time of the claim is over.
+// expired reports whether the claim's expiry time has passed.
 func (c Claim) expired() bool { return c.clock != nil && c.clock.Boot() >= c.until }
 
-// claimCheck shows that the store still has the entries of a claim. A store that has lost them pauses only for the arrival
-// bound, and then lets the next holder write. So each reply of the store is a proof for that long.
+// claimCheck verifies that the store still has the log entries of a claim. A store that has lost
+// the entries pauses for only the arrival bound before it lets the next lease holder write. A reply
+// that contains the entries therefore makes it safe to send them for only that long.
 type claimCheck struct {
 	clock    leaseclient.Clock
 	validFor time.Duration
-	// recheck reports whether the store gives the settler the same entries again.
+	// recheck repeats the claim request, and reports whether the store returned the same entries.
 	recheck func() bool
 
 	mu sync.Mutex
-	// checkedAt is the boot time at which the latest successful request was sent.
+	// checkedAt is when the latest successful claim request was sent, on the boot clock.
 	checkedAt time.Duration
 }
 
-// valid reports whether the settler may send. It replaces a proof that is too old, so that settlement also makes progress
-// with a server that needs longer than the arrival bound.
-// This is rule PROOF of e2e/model.
+// valid reports whether the store has confirmed the claimed entries recently enough for the settler
+// to send them. If the last confirmation is too old, valid asks the store again, so that settlement
+// can make progress even when a server takes longer than the arrival bound. This is rule PROOF in
+// e2e/model.
 func (p *claimCheck) valid() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -63,5 +68,5 @@ func (p *claimCheck) valid() bool {
 	return p.clock.Boot() < p.checkedAt+p.validFor
 }
 
-// ErrClaimLate is the error of an [Replayer] whose claim has expired.
+// ErrClaimLate is returned by a [Replayer] that stops because its claim has expired.
 var ErrClaimLate = errors.New("the claim on this commit log has expired")

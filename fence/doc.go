@@ -1,204 +1,217 @@
-// Package fence is the only place where a write is accepted, tracked until it ends, or finished
-// on behalf of another process.
+// Package fence implements fenced writes. It is the only package that has the lease store accept a
+// write, tracks that write until its outcome is known, and finishes writes that another process
+// left behind.
 //
-// This package and those below it may change with any version: other programs must not
-// import them.
+// This package and its subpackages may change in any version, so other programs must not import
+// them.
 //
 // # The problem
 //
-// A check of the lease followed by a write is not fencing, because the process can stall between the two for any length of
-// time. So the store does not only check: Begin validates the lease and appends the write to the lock's commit log in one
-// atomic step. Any process can then finish that write, and the next holder does so before it starts. docs/design/README.md has
-// the argument with pictures. This page has the protocol.
+// Checking the lease and then writing isn't fencing, because the process can stall for any length
+// of time between the two steps. The lease store therefore does more than check. In one atomic
+// step, Begin validates the lease and appends the write to the lock's commit log. From then on any
+// process can finish that write, and the next lease holder does so before it starts its own work.
+// docs/design/README.md explains the reasoning with diagrams. This page specifies the protocol.
 //
 // # An example
 //
-// Sidecar A holds order-7 with the token 7.
+// Sidecar A holds the lease on order-7 with fencing token 7.
 //
-//  1. A calls Begin for the document d1. The store accepts it. A sends d1 and calls End, which removes it from the log.
-//  2. A calls Begin for d2, and stalls. Its lease expires, and sidecar B gets the token 8.
-//  3. B's first Begin gets "unsettled". B claims d2, has CouchDB's [Replayer] deliver it, ends it, and repeats its Begin.
-//  4. A wakes up. [Accepted.Late] is true, so A calls Abandon and sends nothing. Its Begin for d3 gets lease_lost.
+//  1. A calls Begin for document d1, and the store accepts it. A writes d1 to CouchDB and calls
+//     End, which removes d1 from the commit log.
+//  2. A calls Begin for d2 and then stalls. Its lease expires, and sidecar B acquires the lease with
+//     token 8.
+//  3. The store replies "unsettled" to B's first Begin. B claims d2, delivers it through the CouchDB
+//     [Replayer], records its outcome, and retries the Begin.
+//  4. A wakes up. [Accepted.Late] is true, so A calls Abandon instead of sending d2. Its Begin for
+//     d3 fails with lease_lost.
 //
 // # Scope
 //
-// The package has the [Gate], through which couch and rabbit write, and the [Stamp] that every
-// accepted effect carries. It settles the commits that other writers have left open, and sweeps
-// locks that nobody acquires again.
+// The package provides the [Gate], through which the adapters (packages couch and rabbit) write,
+// and the [Stamp] that is added to every accepted write. It settles the commits that other writers
+// have left open, and sweeps locks that nobody acquires again.
 //
-// # Words
+// # Definitions
 //
-// docs/glossary.md has the words of the manual. The code of all packages adds these:
+// docs/glossary.md defines the terms of the manual. The code also uses these:
 //
-//	gate           the one way to write: Gate, with Begin, then the effect, then End or Abandon
-//	commit         one write that the store has accepted, from Begin on
-//	effect         the document write or the message of a commit, as bytes in the commit log
-//	effector       finishes the effects of others; couch and rabbit have one each
-//	writer         one process that accepts commits under a lease
-//	settler        a process that finishes another writer's commits, under a claim
-//	takeover       the settlement of earlier writers' commits; the Begins of the lock wait for it
-//	keeper         renews one lease and tells when it is lost
-//	lock queue     the Begins of one lock that wait in this process; its leader asks the store for several at once
-//	receipt        the store's record of an accepted commit or of a lease; the client sends it back, so that a
-//	               script can compare instead of validate
-//	pool, handle   the leases that the sidecar acquires by itself, and one use of such a lease
-//	history        the data of one run of the lease store; each restart and failover begins a new one
-//	brief          a lease that the sidecar acquires for one job or write; the store keeps less of it
-//	ending         the outcome of a commit, on its way to remove the commit from the log
-//	prove, proved  to verify a counter against the registry; the field records under which history that was done
-//	aside          in quarantine
-//	evidence       the record of a lease under its own id, which outlives the lease
-//	void           a lease from before a recovery or a loss of data; the store refuses it
-//	turn           the place of a job among those that wait for a lock
+//   - A commit is one write that the store has accepted. Its payload (the Effect field) is the
+//     document write or the message, stored as bytes in the commit log.
+//   - A writer is one process that begins commits under a lease.
+//   - A settler is a process that finishes commits which their writer left open. It needs a
+//     [Claim], an exclusive and expiring permission from the store, and sends the payloads through
+//     a [Replayer].
+//   - A takeover is the settlement of earlier writers' commits. The lock's Begins wait for it.
+//   - A receipt is a copy of the store's record of an accepted commit or a lease. The client sends
+//     the receipt back, so that a script can compare the record instead of validating it.
+//   - A Valkey history is the store's data since its last restart or failover.
 //
 // # Rules
 //
-// The package never accepts a commit from local state, such as a cache or a keeper: the store's
-// script decides about each. The local clock only ends the time in which an accepted commit may be
-// sent. The package never talks to CouchDB or RabbitMQ itself. Each adapter provides an [Replayer]
-// for its kind of commit.
+// The package never accepts a commit based on local state, such as a cache or a lease renewer. A
+// script in the store decides on every commit, and the local clock only limits how long an accepted
+// commit may be sent. The package never talks to CouchDB or RabbitMQ itself. Each adapter provides
+// a [Replayer] for its kind of commit.
 //
 // # The protocol
 //
-// A writer is one process that accepts commits under a lease. A lease can have
-// several writers, one after the other or side by side: the sidecar that acquired
-// it, the same sidecar after a restart, and one that has adopted it. Not_after is
-// the end of the arrival bound F, which begins with the acceptance. The writer cannot
-// see that moment, so it counts from before it has sent its Begin, and stops 0.5 s early.
+// A lease can have several writers, one after another or concurrently: the sidecar that acquired
+// it, the same sidecar after a restart, and a sidecar that has adopted it.
 //
-//	state of a commit        who may send its effect       next step
+// Each commit is reserved for its writer during the arrival bound, F. That period starts when the
+// store accepts the commit, and its end is called not_after. The writer can't observe the moment of
+// acceptance, so it counts from just before it sent the Begin, and stops 0.5 s early.
+//
+//	State of a commit        Who may send its payload      Next step
 //	not in the log           nobody                        Begin accepts it
-//	open, before not_after   its writer, once              End, or Abandon
+//	open, before not_after   its writer, once              End or Abandon
 //	open, after not_after    one settler, with a claim     End under the claim
-//	ended, outcome kept      nobody                        a repeated Begin is told the outcome
+//	ended, outcome recorded  nobody                        a repeated Begin returns the outcome
 //
-// Abandon makes the writer the settler of its commit at once, because the writer knows that it
-// has stopped sending.
+// After Abandon, the writer settles its own commit without waiting for not_after, because it knows
+// that it has stopped sending.
 //
-// Messages are an exception to the third row: their writer may still send after not_after, while
-// RabbitMQ is slow or has an alarm. So their effector first waits for the end of the writer's
-// connection. Package rabbit has these rules.
+// Messages are an exception to the third row. While RabbitMQ is slow or has a resource alarm, a
+// writer may still send a message after not_after. The replayer for messages therefore first waits
+// for the writer's connection to close. Package rabbit documents these rules.
 //
-// The log has the effect of a document only up to a limit, by default 1 MiB. A settler cannot repeat
-// a larger write. It finds that write in CouchDB, or bars or quarantines it; see package docwrite.
+// The commit log stores a document's payload only up to a size limit, 1 MiB by default, so a
+// settler can't replay a larger write. Instead it finds the write in CouchDB, blocks it with a
+// barrier revision, or quarantines it; see package docwrite.
 //
-// The meaning of the store's replies, and of a missing reply (silence):
+// The store's replies have these meanings:
 //
-//	Begin  accepted      the effect may be sent until shortly before not_after
-//	       lease_lost    nothing was accepted, and nothing of this attempt ever will be
-//	       unsettled     other writers have open commits: they are settled, then Begin is repeated
-//	       refused       nothing was accepted
-//	       silence       accepted, or not, or accepted later, up to the deadline of the
-//	                     request: the same attempt is repeated. Without a reply by then
-//	                     it is withdrawn, and the caller is told lease_outcome_unknown,
-//	                     whatever refusal comes later. A caller that leaves is no silence:
-//	                     the reply is awaited without it, for half of F
-//	End    taken out     the commit has its outcome
-//	       settling      a settler may be sending the effect: repeated until it has finished
-//	       silence       repeated
-//	Claim  entries       the settler may send these effects until the claim expires
-//	       silence       the claim may be granted: others wait until it has expired
+//	Begin  accepted      The payload may be sent until shortly before not_after.
+//	       lease_lost    Nothing was accepted, and no copy of this request ever will be.
+//	       unsettled     Other writers have open commits. The gate settles them and retries.
+//	       refused       Nothing was accepted.
+//	       no reply      The request may have been accepted, or may still be until its deadline.
+//	End    removed       The outcome is stored, and the commit has left the log.
+//	       settling      A settler may be sending the payload. End is retried until it finishes.
+//	       no reply      End is retried.
+//	Claim  entries       The settler may send these payloads until the claim expires.
+//	       no reply      The claim may have been granted. Other settlers wait until it expires.
+//
+// A Begin that gets no reply is retried under the same attempt ID until the request's deadline. If
+// there is still no reply, the gate withdraws (cancels) the commits and returns
+// lease_outcome_unknown, even if a refusal arrives later. A caller that cancels its context doesn't
+// count as a missing reply: the gate continues to wait for the reply for up to half of F.
 //
 // # One request at a time
 //
-// The Begins of a lock wait in a queue, and those that wait together share one request. The next
-// request is sent when the previous one has its reply. New commits also wait for the withdrawal
-// of earlier ones of their kind. So the log has the commits in the order of the queue, whatever
-// the network does.
+// The Begins of a lock wait in a queue, and Begins that are queued together share one request to
+// the store. The next request is sent only after the previous request has been answered. New
+// commits also wait until any withdrawal of earlier commits of the same kind has finished. As a
+// result, the commit log is in queue order, however the network delays or reorders requests.
 //
-// # Endings
+// # Outcomes
 //
-// The store returns a receipt for each commit, and the ending sends it back, so that the store
-// can compare the entry instead of validating it. A request that was retried gets no receipt. A
-// copy of it may still arrive, and only an outcome record keeps the store from accepting the
-// commit again. A cancelled commit frees its id despite that record, so its ending is repeated
-// once no copy can be accepted. If a commit has a receipt and a generated id
-// ([leaseclient.Commit].Once), nobody can ask for its outcome, and the store keeps no record.
+// The store returns a receipt for each commit. End sends the receipt back with the outcome, so that
+// the store can compare the log entry instead of validating it.
 //
-// A settler sends whatever it finds in the log. So a refusal is true only once the store has its
-// ending ([Accepted.AwaitOutcomeStored]).
+// A Begin that was retried gets no receipt. A delayed copy of that request may still arrive, and
+// only an outcome record prevents the store from accepting the commit again. A cancelled commit
+// frees its ID despite that record, so its outcome is sent a second time once no copy can be
+// accepted anymore. If a commit has both a receipt and a generated ID ([leaseclient.Commit].Once),
+// nobody can ask for its outcome, and the store writes no outcome record.
 //
-// Endings without an outcome record are sent with the next Begin of their lock, or with the
-// release of a job's lease. The endings of a lock are in one of these states:
+// A settler sends whatever it finds in the log. A worker can therefore be told that its write was
+// refused only after the store has recorded that outcome ([Accepted.AwaitOutcomeStored]).
 //
-//	state     meaning                                       next state
-//	idle      none waits                                    ready; resting, for a confirmed commit of a job
-//	resting   they wait for a call that takes them along    sending; ready after 20 ms, or with an ending of another sort
-//	ready     they wait for a request of their own          sending
-//	sending   the first ones are on their way               resting, for a job or a busy lock; else ready or idle;
-//	                                                        paused, when their own request has failed
-//	paused    they wait after that failure                  ready; sending, with a call that takes them along
+// Outcomes that need no outcome record are piggybacked on the lock's next Begin, or on the release
+// of a job's lease. The queued outcomes of a lock are in one of these states:
 //
-// A lock is busy if a Begin has carried endings, or if a request had many. A lock that is neither
-// busy nor a job's ([OutcomeBatch]) does not rest, because no further call is expected and a crash
-// would repeat a confirmed message. If a Begin is refused or gets no reply, the endings that it
-// carried get a request of their own.
+//	State        Meaning                        Next state
+//	idle         no outcome is queued           ready; delayed for a job's confirmed commit
+//	delayed      waiting to be piggybacked      sending; ready after 20 ms, or when any other
+//	                                            type of outcome is queued
+//	ready        waiting for their own request  sending
+//	sending      the oldest are in flight       delayed for a job or a busy lock, otherwise ready
+//	                                            or idle; backing off if their own request fails
+//	backing off  waiting after that failure     ready; sending if a call piggybacks them
+//
+// A lock counts as busy if a Begin has just carried its outcomes, or if its last request contained
+// many outcomes. Outcomes are delayed only for a busy lock or a job's lock ([OutcomeBatch]). For
+// any other lock no further call is expected, and a crash during the delay would cause a confirmed
+// message to be published again. If a Begin is refused or gets no reply, the outcomes that it
+// carried are sent in a request of their own.
 //
 // # Who waits for whom
 //
-//	who        waits for                            until, at the latest
-//	Begin      the settlement of earlier commits    its deadline
-//	refusal    its End                              a bound that its adapter states
-//	settler    the writer                           not_after
-//	settler    the claim of another settler         that settler fails once, or its claim runs out
-//	End        the claim of a settler               the same
-//	End        the settlement of a tried document   a settler is through; a withdrawal starts one
-//	effector   the writer's connection to a server  a bound that its adapter states
-//	effector   its server                           the end of the claim; then it tries again
+//	Who       Waits for                            At most until
+//	Begin     the settlement of earlier commits    its deadline
+//	refusal   its End                              a timeout that the adapter documents
+//	settler   the writer                           not_after
+//	settler   another settler's claim              that settler fails once, or its claim expires
+//	End       a settler's claim                    that settler fails once, or its claim expires
+//	End       the settlement of a document that    a settler finishes (a withdrawal starts a
+//	          a settler has already tried          settler)
+//	replayer  the writer's connection to close     a timeout that the adapter documents
+//	replayer  its server                           the claim expires; then it retries
 //
-// An effector may wait for a writer whose End waits for the claim. So no settler keeps its claim
-// over a failure, and it pauses before it asks again. No other wait points back up the table.
-// [Coordinator.Blocked] shows the waits.
+// A replayer may be waiting for a writer whose End is in turn waiting for the claim. To break that
+// cycle, a settler releases its claim after every failure and pauses before it claims again. No
+// other wait depends on an earlier row of the table. [Coordinator.Blocked] reports the current
+// waits.
 //
-// # When the store forgets
+// # When the store loses data
 //
-// A store that restarts without its last writes has a new history, and accepts nothing for F. By
-// then a live writer has abandoned the commits that it could not finish. It has the store accept
-// the lost commits again. Entries that have reappeared in the log it ends again, without sending
-// them. If the lease has ended, the outcome is reported as unknown ([Events].Forgotten). Commits
-// are lost if their writer dies before that.
+// A store that restarts without its latest writes begins a new history, and accepts no commits for
+// F. By then, a writer that is still alive has abandoned the commits that it couldn't finish, and
+// it asks the store to accept the lost commits again. If entries that it had already ended reappear
+// in the log, the writer ends them again without resending them. If the lease is no longer valid,
+// the outcome of a lost commit is reported as unknown ([Events].Forgotten). If the writer dies
+// before this recovery, the commits are lost.
 //
-// A claim can last longer than that pause. So a settler sends only within F of a request to which the
-// store has replied with the entry, and otherwise asks again first.
+// A claim can outlast the store's pause. A settler therefore sends a payload only within F of a
+// request whose reply contained that entry. After that, it must ask the store again first.
 //
-// # Why the effects of a predecessor come first
+// # Why a previous holder's writes arrive first
 //
-//  1. The store accepts a new commit of a writer only when the log holds nothing of an
-//     earlier lease, nothing of another writer, and nothing from before the last change
-//     of the store's history. Two writers that live side by side each wait for the commits
-//     that the other had open when they asked.
-//  2. An entry leaves the log with its outcome. Its writer ends it when the effect has
-//     arrived or can arrive no more, and not while a settler may be sending it. A settler
-//     ends it under its claim, for the same reasons. CouchDB can hold a settler's request beyond
-//     the claim. So a document that a settler has tried is neither cancelled nor refused by its
-//     writer: the next settler finds, repeats or bars it.
-//  3. A settler sends nothing before not_after, and nothing after its claim. A writer sends no
-//     document after not_after. Both check the boot clock directly before the first byte. A
+//  1. The store accepts a writer's new commit only if the log contains no commit from an earlier
+//     lease, from another writer, or from an earlier Valkey history. Two concurrent writers each
+//     wait for the commits that the other had open at the time of the request.
+//  2. An entry leaves the log only when its outcome is stored. The writer ends an entry once the
+//     payload has arrived or can no longer arrive, and never while a settler may be sending it. A
+//     settler ends an entry under its claim, on the same conditions. CouchDB can process a
+//     settler's request after the claim has expired, so a writer neither cancels nor refuses a
+//     document that a settler has tried. The next settler finds that write, replays it, or blocks
+//     it with a barrier revision.
+//  3. A settler sends nothing before not_after or after its claim has expired, and a writer sends
+//     no document after not_after. Both check the boot clock immediately before the first byte. A
 //     writer may send a message later, so a settler of messages also waits until RabbitMQ has
-//     closed the writer's connection, or has accepted messages for 15 s.
+//     closed the writer's connection, or has been accepting messages for 15 s.
 //
-// So when the first commit of a successor is accepted, every effect of a predecessor has arrived
-// or never will. A worker that is told of its lease after [Coordinator.SettleBefore] reads all of
-// them. A job always waits for that; "Limits" has the exception for other leases.
+// By the time the store accepts a new holder's first commit, every write of the previous holders
+// has therefore either arrived or will never arrive. A worker that is handed its lease after
+// [Coordinator.SettleBefore] has returned can read all of those writes. A job always waits for
+// SettleBefore; "Limits" describes the exception for other leases.
 //
-// Two risks remain: a process that is paused in the few instructions between the last check and
-// the system call, and a server that acts on data which it received before its connection was
-// cut. Each adapter documents the consequences for its kind of effect.
+// Two risks remain. A process can be paused in the few instructions between the last check and the
+// system call, and a server can act on data that it received before the connection was cut. Each
+// adapter documents the consequences for its kind of write.
 //
 // # Limits
 //
-// docs/guarantees.md has the promises that e2e/model checks, and docs/known-limits.md their exceptions. Further details:
+// docs/guarantees.md lists the guarantees that e2e/model checks, and docs/known-limits.md lists
+// their exceptions. In addition:
 //
-//   - A worker is told of its lease after 15 s at the latest, with a warning, even if earlier writes are unfinished.
-//     Its own writes then wait, but its reads may be stale. A job does not start then: its lease is released, and acquired again.
-//     A program that acquires over TCP gets its response at once, and the sidecar that adopts the lease waits instead.
-//   - A full quarantine needs an operator, and so does a server that refuses the sidecar's login. The quarantine of a
-//     lock is full at 1,000 writes. New writes are refused then, and accepted ones always find room.
-//   - The pause after a change of the store's history counts from the start of the server, or from the first
-//     connection to a promoted replica. A backup causes no pause, and neither does a replica that comes or goes.
-//   - A message that the sidecar cancels after its acceptance, for example because its channel has closed, fares like
-//     one that RabbitMQ rejects.
-//   - A wait that another sidecar has ended can be shown for 30 s more.
-//   - Once a Valkey Cluster has given up a node without a replica, calls for its shards get lease_outcome_unknown, although
-//     nothing was done.
+//   - A worker that acquires a lease gets the response after at most 15 s, with a warning if
+//     earlier writes are still unfinished. Its own writes then wait, but its reads may be stale. A
+//     job doesn't start in that situation: its lease is released and acquired again. A program that
+//     acquires a lease over TCP gets its response immediately, and the sidecar that adopts the
+//     lease waits instead.
+//   - An operator has to intervene if a quarantine is full, or if a server refuses the sidecar's
+//     credentials. A lock's quarantine is full at 1,000 writes. New writes are then refused, but
+//     writes that were already accepted can always be quarantined.
+//   - The pause at the start of a new Valkey history is counted from the start of the server, or
+//     from the first connection to a promoted replica. Taking a backup causes no pause, and neither
+//     does adding or removing a replica.
+//   - A message that the sidecar cancels after the store has accepted it, for example because its
+//     channel has closed, is treated like a message that RabbitMQ has nacked.
+//   - A lock can still be reported as blocked for up to 30 s after another sidecar has unblocked
+//     it.
+//   - Once a Valkey Cluster has marked a node without a replica as failed, calls for that node's
+//     shards fail with lease_outcome_unknown, even though they had no effect.
 package fence

@@ -8,102 +8,105 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Gate is the only way to write. Every effect is sent between two calls:
+// Gate is the interface through which every fenced write must pass. The caller sends each write
+// between two calls:
 //
-//	accepted, err := gate.Begin(ctx, ref, commits)   // from here on accepted
+//	accepted, err := gate.Begin(ctx, ref, commits)   // the store accepts the writes
 //	... stamp, check Late, send ...
-//	gate.End(accepted[i], outcome)                    // or gate.Abandon(...)
+//	gate.End(accepted[i], outcome)                   // or gate.Abandon(...)
 //
-// Every [*Accepted] must be passed to End or Abandon exactly once. A Gate is
-// safe for concurrent use. Calls for one lock are decided in the order in which
-// Begin was called.
+// Every [*Accepted] must be passed to End or Abandon exactly once. A Gate is safe for concurrent
+// use. The Begin calls of one lock are decided in the order in which they were made.
 type Gate interface {
-	// Begin asks the store to accept the commits, all of one lock, all or
-	// none, in order. The error wraps a [*leaseclient.Error]:
+	// Begin asks the store to accept the commits atomically and in order. All of them must belong
+	// to one lock. The error wraps a [*leaseclient.Error] with one of these codes:
 	//
-	//   - lease_lost: the lease is not the current one; nothing was accepted.
-	//   - lease_backend_unavailable: nothing was accepted.
-	//   - lease_rate_limited: the commit log is full; nothing was accepted.
-	//   - deadline_exceeded: earlier commits were not settled in time;
-	//     nothing was accepted.
-	//   - lease_outcome_unknown: the store may have accepted them; the gate
-	//     withdraws them in the background. The caller sends nothing.
+	//   - lease_lost: the lease is no longer current. Nothing was accepted.
+	//   - lease_backend_unavailable: the store is unavailable. Nothing was accepted.
+	//   - lease_rate_limited: the commit log is full. Nothing was accepted.
+	//   - deadline_exceeded: earlier commits weren't settled in time. Nothing was accepted.
+	//   - lease_outcome_unknown: the store may have accepted the commits, and the gate cancels them
+	//     in the background. The caller must not send them.
 	//
-	// Begin first settles the open commits of earlier leases and of other
-	// writers, so it may take up to the arrival bound. ctx bounds the wait.
+	// Begin first settles the open commits of earlier leases and other writers, so it can take as
+	// long as the arrival bound. ctx limits the wait.
 	Begin(ctx context.Context, ref leaseclient.Ref, commits []leaseclient.Commit) ([]*Accepted, error)
 
-	// End removes a commit from the log with its outcome. Call it when the
-	// effect has arrived, or can never arrive. End returns at once, and the
-	// gate retries in the background until the store has the ending.
-	// [Accepted.AwaitOutcomeStored] waits for that.
+	// End records a commit's outcome and removes the commit from the log. Call it once the write
+	// has arrived or can never arrive. End returns immediately, and the gate retries in the
+	// background until the store has recorded the outcome. Use [Accepted.AwaitOutcomeStored] to
+	// wait for that.
 	End(a *Accepted, outcome leaseclient.Outcome)
 
-	// Abandon hands accepted commits over to settlement: the caller does not
-	// know whether their effects arrived, and promises not to send them any
-	// more (it has closed the connection, or never sent). New commits of the
-	// lock wait until they are settled, so that order is kept.
+	// Abandon hands accepted commits over to settlement when the caller doesn't know whether the
+	// writes arrived. The caller must guarantee that it can no longer send them, because it has
+	// either closed the connection or never sent them. To preserve order, new commits of the lock
+	// wait until the abandoned commits are settled.
 	Abandon(as ...*Accepted) *Settlement
 }
 
-// Accepted is one commit that the store has accepted.
+// Accepted is a commit (one document write or message) that the store has accepted into the commit
+// log.
 type Accepted struct {
-	// Commit is the commit as it was requested.
+	// Commit is the commit as it was passed to Begin.
 	Commit leaseclient.Commit
-	// Stamp must be added to the effect.
+	// Stamp identifies the lease that the write was accepted under. The caller must add it to the
+	// document or message.
 	Stamp Stamp
 
-	// prior is the outcome of an earlier run of the same commit id.
+	// prior is the outcome of an earlier commit with the same ID, or empty if there was none.
 	prior leaseclient.Outcome
-	// cutoff is the boot time from which the effect must not be sent.
+	// cutoff is the boot-clock time from which the write must no longer be sent.
 	cutoff time.Duration
-	// begunAt is the boot time at which the commit's Begin was sent, and answered that of its reply.
+	// begunAt is when the commit's Begin request was sent, and repliedAt is when the reply arrived.
+	// Both are boot-clock times.
 	begunAt, repliedAt time.Duration
 	clock              leaseclient.Clock
-	// lockKey names the entry's log, ref its lease, and attempt the request
-	// that created it. receipt is the store's receipt for the entry. It is
-	// empty if a copy of the Begin may still be in flight.
+	// lockKey identifies the commit log that contains the entry, ref is the entry's lease, and
+	// attempt is the ID of the request that created the entry. receipt is the store's receipt for
+	// the entry, which is empty if a copy of the Begin request may still be in flight.
 	lockKey, attempt, receipt string
 	ref                       leaseclient.Ref
-	// handedBack is set by the first End or Abandon.
+	// handedBack is set by the first call to End or Abandon, so that further calls have no effect.
 	handedBack atomic.Bool
-	// refusal is set by an End whose outcome says that the effect has not arrived.
+	// refusal lets [Accepted.AwaitOutcomeStored] wait for the store. End sets it if the outcome
+	// means that the write didn't arrive.
 	refusal *refusal
 }
 
-// NewAccepted builds an accepted commit. It exists for implementations of
-// [Gate]; adapters get theirs from Begin. cutoff is boot time of the clock; a
-// prior outcome that is not empty says that the commit ended before.
+// NewAccepted creates an accepted commit. It is meant for implementations of [Gate]; adapters get
+// their commits from Begin. cutoff is the deadline for sending, as a boot time of clock. A
+// non-empty prior means that a commit with the same ID has already ended with that outcome.
 func NewAccepted(c leaseclient.Commit, s Stamp, clock leaseclient.Clock, cutoff time.Duration, prior leaseclient.Outcome) *Accepted {
 	return &Accepted{Commit: c, Stamp: s, clock: clock, cutoff: cutoff, prior: prior, lockKey: s.LockKey}
 }
 
-// Prior returns the outcome of an earlier commit with the same id, if that has
-// already ended. The caller then reports that outcome and sends nothing. End
-// and Abandon do nothing.
+// Prior returns the outcome of an earlier commit with the same ID, and true, if such a commit has
+// already ended. In that case the caller must report that outcome instead of sending the write, and
+// End and Abandon do nothing.
 func (a *Accepted) Prior() (leaseclient.Outcome, bool) { return a.prior, a.prior != "" }
 
-// Remaining is how long the effect may still be sent: the arrival bound,
-// counted from the moment Begin was sent, on a clock that counts suspension.
-// Use it as the deadline of the upstream call.
+// Remaining returns how much time is left to send the write. Use it as the timeout of the call to
+// CouchDB or RabbitMQ. The time limit is the arrival bound, measured from when the Begin request
+// was sent, on a clock that advances while the machine is suspended.
 func (a *Accepted) Remaining() time.Duration { return a.cutoff - a.clock.Boot() }
 
-// DueBefore reports whether the time to send this effect ends before that of another one.
+// DueBefore reports whether this commit's deadline for sending is earlier than the other commit's.
 func (a *Accepted) DueBefore(than *Accepted) bool { return a.cutoff < than.cutoff }
 
-// Late is the last check, directly before the first byte is sent. If it is
-// true, the caller must not send. It calls Abandon, and settlement finds the
-// outcome.
+// Late reports whether the deadline for sending the write has passed. Call it immediately before
+// sending the first byte. If it returns true, the caller must call Abandon instead of sending, and
+// settlement then determines the outcome.
 func (a *Accepted) Late() bool { return a.Remaining() <= 0 }
 
-// Settlement is the future result of settling abandoned commits.
+// Settlement is a future that resolves to the outcomes of the commits passed to Abandon.
 type Settlement struct {
 	done     chan struct{}
 	outcomes []leaseclient.Outcome
 }
 
-// NewSettlement returns a settlement of n commits and the function that
-// resolves it, once. It exists for implementations of [Gate].
+// NewSettlement returns a pending settlement of n commits, and a function that resolves it and may
+// be called only once. It is meant for implementations of [Gate].
 func NewSettlement(n int) (*Settlement, func([]leaseclient.Outcome)) {
 	s := &Settlement{done: make(chan struct{}), outcomes: make([]leaseclient.Outcome, n)}
 	for i := range s.outcomes {
@@ -115,9 +118,9 @@ func NewSettlement(n int) (*Settlement, func([]leaseclient.Outcome)) {
 	}
 }
 
-// Wait returns the outcomes in the order of the commits given to Abandon. When
-// ctx ends first, they are all OutcomeUnknown: settlement goes on without the
-// caller.
+// Wait blocks until the commits are settled, and returns their outcomes in the order in which they
+// were passed to Abandon. If ctx is done first, Wait returns OutcomeUnknown for every commit, and
+// settlement continues in the background.
 func (s *Settlement) Wait(ctx context.Context) []leaseclient.Outcome {
 	select {
 	case <-s.done:
@@ -131,17 +134,19 @@ func (s *Settlement) Wait(ctx context.Context) []leaseclient.Outcome {
 	}
 }
 
-// Replayer finishes accepted commits that their own sidecar did not finish. An
-// adapter implements it for its kind and rebuilds exactly the bytes that the
-// adapter would have sent, stamp included.
+// Replayer finishes accepted commits that their own sidecar left unfinished. Each adapter
+// implements it for its kind of commit, and must rebuild exactly the bytes that the original
+// sidecar would have sent, including the stamp.
 type Replayer interface {
-	// Settle finishes the entries in order, and returns the outcomes of a
-	// prefix of them. An entry's effect may already have arrived, and Settle
-	// must detect that if its server allows it. An error says why Settle
-	// stopped early, and the rest is retried later. So an effect that can never
-	// be delivered must get OutcomeQuarantined instead of an error.
+	// Settle finishes the entries in order, and returns the outcomes of the leading entries that it
+	// completed. An entry's write may already have arrived, which Settle must detect if the server
+	// makes that possible.
 	//
-	// The claim expires. Directly before sending each effect, the effector must
-	// check [Claim.Late], and stop with [ErrClaimLate] if it is true.
+	// An error explains why Settle stopped early, and the remaining entries are retried later. For
+	// a write that can never be delivered, Settle must therefore return OutcomeQuarantined rather
+	// than an error.
+	//
+	// The claim can expire during the call. Settle must check [Claim.Late] immediately before
+	// sending each write, and return [ErrClaimLate] if it is true.
 	Settle(ctx context.Context, entries []leaseclient.Entry, claim Claim) ([]leaseclient.Outcome, error)
 }

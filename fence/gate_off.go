@@ -9,11 +9,11 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// gateOff turns the fence off. A build with this tag protects nothing. It
-// exists to show that the tests of the fence can fail.
+// gateOff disables fencing, so a build with the gateoff tag protects nothing. That build exists
+// only to show that the fencing tests fail without fencing.
 const gateOff = true
 
-// waveThrough accepts without asking anybody, as a proxy without a fence would.
+// waveThrough accepts every commit without asking the store, as a proxy without fencing would.
 func (c *Coordinator) waveThrough(ref leaseclient.Ref, commits []leaseclient.Commit) []*Accepted {
 	out := make([]*Accepted, len(commits))
 	now := leaseclient.StoreTime(time.Now().UnixMilli())

@@ -4,8 +4,9 @@ package fence
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// gateOff is false in every build but the one that shows the tests can fail.
+// gateOff is false in normal builds. The gateoff build tag sets it to true, to show that the
+// fencing tests fail without fencing.
 const gateOff = false
 
-// waveThrough does not exist in this build.
+// waveThrough is a stub that is never called. Only builds with the gateoff tag use it.
 func (c *Coordinator) waveThrough(leaseclient.Ref, []leaseclient.Commit) []*Accepted { return nil }

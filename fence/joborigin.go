@@ -7,47 +7,58 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// HeaderOrigin has the origin of a job in the copy that its worker publishes, since the copy gets a stamp of its own.
+// HeaderOrigin is the AMQP header that preserves a job's [Origin] when the worker republishes the
+// job, for example to retry it. A separate header is needed because the republished message gets a
+// new stamp.
 const HeaderOrigin = HeaderPrefix + "origin"
 
-// NoOriginReason says why a stamped message gives its job no origin, and what to change.
+// NoOriginReason explains to an operator why a job has no [Origin] even though its message is
+// stamped, and which setting to change.
 type NoOriginReason string
 
-// The gaps.
+// The reasons why a job can lack an origin.
 const (
 	NoOriginRule       NoOriginReason = "the rule of its queue needs retry_and_reply: with_job and per_target: one"
 	NoOriginShortStamp NoOriginReason = "its stamp names no lock; the sender's rule needs stamp: full"
 	NoOriginOwnLock    NoOriginReason = "its stamp is of the job's own lock; the storing worker needs another actor_name than the sender"
 )
 
-// JobOrigin is what the headers of a job say about its origin.
+// JobOrigin is a job's [Origin] and related details, as read from the headers of the job's message.
 type JobOrigin struct {
 	Origin
-	// CommitID identifies the message that was first published, in all its copies and deliveries.
+	// CommitID is the commit ID of the originally published message. It stays the same across retry
+	// messages and redeliveries.
 	CommitID string `json:"commit_id,omitempty"`
-	// RetryLock is set in a message that may be a delayed retry, or be passed on. It is a retry for a job of this lock.
+	// RetryLock is set if the sidecar couldn't tell whether a worker published the message as a
+	// delayed retry or forwarded it to another worker. It is the lock key of the publishing job.
+	// The message counts as a retry if the receiving job has the same lock key.
 	RetryLock string `json:"retry_lock_key,omitempty"`
-	// Gap is set if the message has a stamp, and the job has no origin.
+	// Gap explains why the job has no origin even though its message is stamped. It is empty
+	// otherwise.
 	Gap NoOriginReason `json:"-"`
 }
 
-// OriginOfJob reads the origin of a job from the headers of its message. It returns nil if no rule has "origin: ordered".
+// OriginOfJob reads a job's origin from the headers of its message. It returns nil if no policy
+// rule has "origin: ordered".
 //
-// A stamp of the job's own lock is no origin. It may be that of a copy which the sidecar has not recognized. The tokens of such
-// copies give the order of their failures, by which a newer result could be refused.
+// A stamp from the job's own lock doesn't count as an origin, because the message may be a retry
+// that the sidecar didn't recognize. The fencing tokens of such retries reflect the order in which
+// the jobs failed, so comparing them could refuse a newer result.
 func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) policy.Value) *JobOrigin {
 	if header == nil || !p.OrdersOrigins() {
 		return nil
 	}
 	text := func(name string) string { return header(name).Text }
-	token, _ := strconv.ParseUint(text(HeaderToken), 10, 64) // checked refuses the value that comes with an error
+	// on error, sanitized rejects the value that ParseUint returns
+	token, _ := strconv.ParseUint(text(HeaderToken), 10, 64)
 	var o JobOrigin
 	switch carried := text(HeaderOrigin); {
 	case !d.OnePerKey || !d.WithJob:
-		// The lease of a write names no single job, or a copy loses the origin.
+		// Origins need both settings. Without OnePerKey, a write's lease doesn't identify a single
+		// job. Without WithJob, a retry message loses the origin.
 		o.Gap = NoOriginRule
 	case carried != "":
-		_ = json.Unmarshal([]byte(carried), &o) // a value that cannot be read is no origin
+		_ = json.Unmarshal([]byte(carried), &o) // a malformed header counts as no origin
 		if own := d.Identity.LockKey(); o.RetryLock != "" && o.RetryLock != own && text(HeaderLockKey) != own {
 			o.ViaLock, o.ViaToken = text(HeaderLockKey), token
 		}
@@ -66,8 +77,9 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 	return &o
 }
 
-// ForCopy returns the value of [HeaderOrigin] for a copy of the job; empty for no header. The copy of a job without an origin
-// gets "{}", so that its own stamp is not taken for one. o may be nil.
+// ForCopy returns the value of [HeaderOrigin] for a republished copy of the job, or "" if the
+// header should be omitted. For a job without an origin it returns "{}", so that the copy's own
+// stamp isn't mistaken for an origin. o may be nil.
 func (o *JobOrigin) ForCopy() string {
 	if o == nil || o.Gap == NoOriginRule {
 		return ""

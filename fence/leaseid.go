@@ -8,17 +8,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// No library can prove that all work of a lost run has ended. A thread or a tool that goes on, and names no lease, looks like
-// the key's next job. Under "unnamed: deny" the sidecar does not guess: it refuses such a write whichever jobs the worker has.
+// No client library can guarantee that all the work of a stale attempt has stopped. If a leftover
+// thread or subprocess writes without a lease ID, its write looks like a write of the key's next
+// job. With "unnamed: deny" in the policy, the sidecar doesn't guess: it refuses every write
+// without a lease ID, regardless of which jobs the worker is running.
 
-// ErrMissingLeaseID says that a write names no lease, although its rule has "unnamed: deny". It comes with policy_denied.
+// ErrMissingLeaseID means that a write has no lease ID even though its policy rule requires one
+// ("unnamed: deny"). It is wrapped in a policy_denied error.
 var ErrMissingLeaseID = errors.New("the write names no lease")
 
-// ErrJobHasNoLease is [ErrMissingLeaseID] for the write of a job that has no lease, and so cannot name one.
+// ErrJobHasNoLease is the variant of [ErrMissingLeaseID] for a write whose job runs without a
+// lease, and so has no lease ID to send.
 var ErrJobHasNoLease = fmt.Errorf("%w, and its job has none", ErrMissingLeaseID)
 
-// RequireLeaseID returns the refusal of a write that lacks the name which its rule demands. named is the value of the write's
-// header, and header is its name. The jobs in hand change only the text of the refusal.
+// RequireLeaseID returns a policy_denied error if the write's policy rule requires a lease ID and
+// the write has none. header is the name of the lease ID header, and leaseID is its value. The jobs
+// that the worker is running affect only how the refusal is explained.
 func RequireLeaseID(l Leases, d policy.Decision, leaseID, header string) error {
 	if !d.LacksRequiredLeaseID(leaseID) {
 		return nil
@@ -32,7 +37,8 @@ func RequireLeaseID(l Leases, d policy.Decision, leaseID, header string) error {
 		Detail: demand + sendHeader,
 	}
 
-	// Where several workers share the sidecar, a job without a lease may be another worker's.
+	// Mention a job without a lease only for an unrestricted worker. If several workers share the
+	// sidecar, that job may belong to another worker.
 	if h := l.WorkerJobs(d.Identity); h.UnleasedReason != "" && RestrictionOf(l) == nil {
 		lack := "a job in hand has got no lease (" + h.UnleasedReason + ")"
 		if mayBeFromLeasedJob(d, h) {
@@ -45,7 +51,8 @@ func RequireLeaseID(l Leases, d policy.Decision, leaseID, header string) error {
 	return withRef(err, leaseclient.Ref{Identity: d.Identity})
 }
 
-// mayBeFromLeasedJob reports whether a write could pass if a job with a lease had named that lease.
+// mayBeFromLeasedJob reports whether a write without a lease ID could have come from a job that was
+// given a lease, in which case the job only failed to send the ID.
 func mayBeFromLeasedJob(d policy.Decision, h policy.WorkerJobs) bool {
 	if d.Verdict == policy.Fenced {
 		return h.HasKey
@@ -53,22 +60,24 @@ func mayBeFromLeasedJob(d policy.Decision, h policy.WorkerJobs) bool {
 	return h.Leased || h.Stale
 }
 
-// HintForMissingLeaseID is [Hint] for [ErrMissingLeaseID]: the advice that the write would get without "unnamed: deny", apart from a line
-// that weakens the fence. Such a line would not let the write pass.
+// HintForMissingLeaseID is the counterpart of [Hint] for a write that was refused with
+// [ErrMissingLeaseID]. It returns the advice that the write would get without "unnamed: deny". It
+// omits any suggested policy change that weakens fencing, because the write would be refused even
+// with that change.
 func HintForMissingLeaseID(l Leases, p *policy.Policy, d policy.Decision, creates bool) policy.Hint {
 	h := l.WorkerJobs(d.Identity)
 	h.Unleased = h.Unleased && RestrictionOf(l) == nil
 	refusal := &leaseclient.Error{Code: leaseclient.CodePolicyDenied}
 	switch {
-	case d.Verdict == policy.Deny: // the rule has found no key
+	case d.Verdict == policy.Deny: // the rule found no key in the write
 	case mayBeFromLeasedJob(d, h):
-		return policy.Hint{} // only the name is missing
+		return policy.Hint{} // only the lease ID is missing
 	case d.Verdict == policy.Fenced:
 		refusal.Code = leaseclient.CodeLost
 	}
 	hint := p.Hint(d, refusal, h, creates)
 	if hint.Risk != "" && !h.Unleased {
-		return policy.Hint{} // the write may be that of a lost run, which the rule exists to refuse
+		return policy.Hint{} // the write may come from a stale attempt, which the rule is meant to refuse
 	}
 	if hint.Risk != "" {
 		return policy.Hint{Change: hint.Advice}
@@ -76,8 +85,9 @@ func HintForMissingLeaseID(l Leases, p *policy.Policy, d policy.Decision, create
 	return hint
 }
 
-// LacksLeaseID reports whether a write counts as one that "unnamed: deny" would refuse: a rule for a lease matches it, and it names
-// none. d and err are the policy's.
+// LacksLeaseID reports whether "unnamed: deny" would refuse a write: the write matches a rule that
+// requires a lease, but carries no lease ID. d and err are the results of evaluating the policy for
+// the write.
 func LacksLeaseID(d policy.Decision, err error, leaseID string) bool {
 	_, lacksKey := errors.AsType[*policy.ResolveError](err)
 	fenced := lacksKey || !d.Unfenced() && d.Verdict != policy.Deny

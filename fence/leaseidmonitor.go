@@ -9,17 +9,21 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// LeaseIDMonitor counts the fenced writes that name no lease, and warns once of each of two dangers. Nothing else shows them before
-// a lost run's write has passed:
+// LeaseIDMonitor counts the fenced writes that carry no lease ID. It also logs a one-time warning
+// for each of two unsafe setups, which would otherwise go unnoticed until a write from a stale
+// attempt (one that has lost its lease but is still running) is accepted:
 //
-//   - Workers name their leases in messages, and not in documents. Some clients of CouchDB drop the header without an error.
-//   - A worker reports that a lost run has stopped, although some of its writes name no lease. The key's next job then starts,
-//     and a thread or a tool of the old run can write under its lease.
+//   - Workers send lease IDs with messages but not with documents. Some CouchDB clients drop the
+//     header silently.
+//   - A worker reports that a stale attempt has stopped, but some of its writes carry no lease ID.
+//     The key's next job then starts, and a leftover thread or subprocess of the stale attempt can
+//     write under the new job's lease.
 //
-// A nil watch does nothing. It is safe for concurrent use.
+// A nil LeaseIDMonitor does nothing. It is safe for concurrent use.
 type LeaseIDMonitor struct {
 	Logger *zap.Logger
-	// KindOf, if set, returns the kind of the job that has probably made a write for a target.
+	// KindOf, if set, returns the kind (such as the task name) of the job that most likely made a
+	// write for the given key.
 	KindOf func(leaseclient.Identity) string
 
 	missing                                missingIDCounts
@@ -28,8 +32,8 @@ type LeaseIDMonitor struct {
 	warnedOfDocument, warnedOfStop         sync.Once
 }
 
-// RecordMissingID counts a fenced write that names no lease. target is zero if the write has none. refused is set if its rule has
-// refused it for the missing name.
+// RecordMissingID counts a fenced write that carries no lease ID. key is zero if the write has no
+// key. refused says whether the policy refused the write because the lease ID was missing.
 func (w *LeaseIDMonitor) RecordMissingID(source MissingIDSource, key leaseclient.Identity, refused bool) {
 	if w == nil {
 		return
@@ -44,7 +48,7 @@ func (w *LeaseIDMonitor) RecordMissingID(source MissingIDSource, key leaseclient
 	}
 }
 
-// RecordStopReport records a worker's report that a lost run has stopped.
+// RecordStopReport records that a worker has reported a stale attempt as stopped.
 func (w *LeaseIDMonitor) RecordStopReport() {
 	if w != nil {
 		w.sawStopReport.Store(true)
@@ -62,7 +66,7 @@ func (w *LeaseIDMonitor) warnIfStopUnsafe() {
 	}
 }
 
-// RecordMessageWithID records a message that names a lease.
+// RecordMessageWithID records that a worker has published a message with a lease ID.
 func (w *LeaseIDMonitor) RecordMessageWithID() {
 	if w != nil && !w.sawMessageWithID.Load() {
 		w.sawMessageWithID.Store(true)
@@ -70,7 +74,8 @@ func (w *LeaseIDMonitor) RecordMessageWithID() {
 	}
 }
 
-// RecordDocumentWithoutID records a document that has got a lease without naming it.
+// RecordDocumentWithoutID records that a document write carried no lease ID, so that the sidecar
+// had to choose its lease.
 func (w *LeaseIDMonitor) RecordDocumentWithoutID() {
 	if w != nil && !w.sawDocumentWithoutID.Load() {
 		w.sawDocumentWithoutID.Store(true)

@@ -8,10 +8,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// piggybackDelay is how long endings wait for another call that can carry them.
+// piggybackDelay is how long commit outcomes wait to be piggybacked on another call to the store
+// before they are sent in a request of their own.
 const piggybackDelay = 20 * time.Millisecond
 
-// outcomesState is the state of a lock's endings. The package documentation lists the transitions.
+// outcomesState is the state of a lock's queued commit outcomes. The package documentation lists
+// the transitions.
 type outcomesState uint8
 
 const (
@@ -22,26 +24,29 @@ const (
 	outcomesBackingOff
 )
 
-// lockOutcomes is the record of one lock in the ending queue, whose mutex guards it.
+// lockOutcomes is the per-lock state of the [outcomeQueue]. It is guarded by parent.mu.
 type lockOutcomes struct {
 	parent *outcomeQueue
 	key    string
 	state  outcomesState
-	// queue has the endings that the store lacks, in their order.
+	// queue holds the commit outcomes that the store hasn't recorded yet, oldest first.
 	queue []queuedOutcome
-	// needsOwnRequest is set after a call that carried the endings has failed to end them. They then get a request of
-	// their own, or a series of refused Begins could keep them from the store.
+	// needsOwnRequest is set when a call that piggybacked the outcomes has failed to store them.
+	// They must then be sent in a request of their own, because a series of refused Begins could
+	// otherwise delay them indefinitely.
 	needsOwnRequest bool
-	// timer ends a rest or a pause at until.
+	// timer flushes the queued outcomes at the time until, when the piggyback delay or the backoff
+	// is over.
 	timer *time.Timer
 	until time.Time
-	// backoff is the backoff after a failed request for these endings, and nil otherwise.
+	// backoff spaces out the retries after a request to store these outcomes has failed. It is nil
+	// otherwise.
 	backoff *retry.Backoff
-	// batch is set while a job has the lock.
+	// batch is non-nil while a job holds the lock's lease.
 	batch *OutcomeBatch
 }
 
-// forLock returns the record of a lock, and creates it if necessary. The caller holds e.mu.
+// forLock returns the outcome state of a lock, creating it if necessary. q.mu must be held.
 func (q *outcomeQueue) forLock(key string) *lockOutcomes {
 	if q.locks[key] == nil {
 		q.locks[key] = &lockOutcomes{parent: q, key: key}
@@ -49,11 +54,12 @@ func (q *outcomeQueue) forLock(key string) *lockOutcomes {
 	return q.locks[key]
 }
 
-// isUrgent reports whether an ending must be sent at once. If it were held back and the process crashed, a
-// settler could send an effect that the worker was told was refused.
+// isUrgent reports whether a commit outcome must be sent to the store immediately. If such an
+// outcome were delayed and the process crashed, a settler could send a write that the worker was
+// told had been refused.
 func isUrgent(v queuedOutcome) bool { return !v.Forget || v.Outcome != leaseclient.OutcomeConfirmed }
 
-// enqueue puts endings at the end of the queue.
+// enqueue appends outcomes to the lock's queue. An urgent outcome cuts a piggyback delay short.
 func (l *lockOutcomes) enqueue(items []queuedOutcome) {
 	l.queue = append(l.queue, items...)
 	switch {
@@ -64,8 +70,9 @@ func (l *lockOutcomes) enqueue(items []queuedOutcome) {
 	}
 }
 
-// afterCall chooses the next state of a lock that has no call in flight. A busy lock rests even without
-// endings.
+// afterCall decides whether to delay or flush the outcomes of a lock that has no store call in
+// flight. A busy lock enters the delayed state even if its queue is empty, so that the outcomes
+// that follow are batched.
 func (l *lockOutcomes) afterCall(busy bool) {
 	batching := l.batch != nil
 	delay := batching && len(l.queue) > 0 || !batching && busy
@@ -76,8 +83,8 @@ func (l *lockOutcomes) afterCall(busy bool) {
 	}
 }
 
-// piggybackFailed notes that a call has failed to end the endings that it carried. A running backoff
-// continues.
+// piggybackFailed schedules a separate request for outcomes that a Begin or a release carried but
+// failed to store. If a backoff is in progress, the request waits for it.
 func (l *lockOutcomes) piggybackFailed() {
 	l.needsOwnRequest = true
 	if left := time.Until(l.until); l.backoff != nil && left > 0 {
@@ -87,7 +94,8 @@ func (l *lockOutcomes) piggybackFailed() {
 	}
 }
 
-// flush hands the endings to the queue's goroutines. A lock without endings becomes idle.
+// flush marks the lock's outcomes as ready and wakes a goroutine to send them. If no outcomes are
+// queued, the lock becomes idle instead.
 func (l *lockOutcomes) flush() {
 	e := l.parent
 	l.batch.signal()
@@ -105,7 +113,8 @@ func (l *lockOutcomes) flush() {
 	}
 }
 
-// wait enters the state resting or paused for the duration d.
+// wait puts the lock into state, which is outcomesDelayed or outcomesBackingOff, and schedules a
+// flush after d.
 func (l *lockOutcomes) wait(state outcomesState, d time.Duration) {
 	l.batch.signal()
 	l.state, l.until = state, time.Now().Add(d)
@@ -116,7 +125,8 @@ func (l *lockOutcomes) wait(state outcomesState, d time.Duration) {
 	}
 }
 
-// endWait is the timer's function. The timer may belong to an earlier wait.
+// endWait is the timer callback that flushes the outcomes after a delay or backoff. It rechecks the
+// state and the deadline, because the timer may have fired for an earlier wait.
 func (l *lockOutcomes) endWait() {
 	l.parent.mu.Lock()
 	defer l.parent.mu.Unlock()

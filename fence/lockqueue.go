@@ -7,34 +7,35 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// lockQueue is the coordinator's state for one lock while it is in use: the waiting
-// Begins in their order, and the settlements that new commits must wait for.
+// lockQueue is the coordinator's state for one lock. It holds the waiting Begin calls in order, and
+// tracks the settlements that new commits must wait for. It exists only while the lock is in use.
 type lockQueue struct {
 	lockKey string
-	// users counts the callers that use the queue. The coordinator guards it.
+	// users is the queue's reference count. It is guarded by Coordinator.mu.
 	users int
-	// pendingBeginCall is the Begin that waits for the store's reply, or nil. ending is a refusal that
-	// waits until the store has its ending.
+	// pendingBeginCall is the Begin request that is waiting for the store's reply. pendingEndCall
+	// is a refused write that is waiting for the store to record its outcome. Either may be nil.
 	pendingBeginCall, pendingEndCall atomic.Pointer[storeCall]
 
 	mu sync.Mutex
-	// pending holds the Begins that were not sent to the store yet, in the order in
-	// which they came. led is set while one Begin is the leader: it builds the next
-	// request.
+	// pending holds the Begins that haven't been sent to the store yet, in arrival order. hasLeader
+	// is set while one Begin is the leader, which builds and sends the next request.
 	pending   []*pendingBegin
 	hasLeader bool
-	// held counts, by kind, the settlements that must end before new commits of that
-	// kind begin. changed is closed and renewed when a count falls.
+	// held counts, for each kind of commit, the settlements that must finish before new commits of
+	// that kind can begin. changed is closed and replaced whenever a count drops.
 	held    map[leaseclient.Kind]int
 	changed chan struct{}
-	// settling is closed when the last settlement of abandoned commits has ended.
+	// settling is closed when the most recently queued settlement of abandoned commits has
+	// finished.
 	settling chan struct{}
-	// takeover is the running settlement of earlier writers' commits, or nil. All
-	// Begins of the lock wait for the same one.
+	// takeover is the settlement of earlier writers' commits that is in progress, or nil. All
+	// Begins of the lock wait for the same takeover.
 	takeover *takeover
 }
 
-// retainQueue returns the queue of a lock. Every call is paired with leave.
+// retainQueue returns a lock's queue, creating it if necessary, and increments its reference count.
+// Every call must be paired with a call to releaseQueue.
 func (c *Coordinator) retainQueue(lockKey string) *lockQueue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -47,7 +48,8 @@ func (c *Coordinator) retainQueue(lockKey string) *lockQueue {
 	return q
 }
 
-// releaseQueue forgets a queue that nobody uses.
+// releaseQueue decrements a queue's reference count, and deletes the queue once no caller or
+// settlement is using it.
 func (c *Coordinator) releaseQueue(q *lockQueue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,21 +59,21 @@ func (c *Coordinator) releaseQueue(q *lockQueue) {
 	}
 }
 
-// inUse reports whether a Begin or a settlement uses the queue of a lock.
+// inUse reports whether a Begin or a settlement is in progress for the lock.
 func (c *Coordinator) inUse(lockKey string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.queues[lockKey] != nil
 }
 
-// idle reports whether no settlement uses the queue.
+// idle reports whether the lock has no settlement in progress.
 func (q *lockQueue) idle() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return len(q.held) == 0 && q.takeover == nil
 }
 
-// hold keeps new commits of a kind waiting until the returned function is called.
+// hold blocks the lock's new commits of the given kind until the returned function is called.
 func (q *lockQueue) hold(kind leaseclient.Kind) func() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -88,8 +90,8 @@ func (q *lockQueue) hold(kind leaseclient.Kind) func() {
 	})
 }
 
-// nextSettlement queues a settlement of abandoned commits behind the previous one.
-// The settlement waits for before, and closes done when it has ended.
+// nextSettlement serializes the settlements of a lock's abandoned commits. The caller must wait for
+// before to be closed, run its settlement, and then close done.
 func (q *lockQueue) nextSettlement() (before <-chan struct{}, done chan struct{}) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -8,28 +8,32 @@ import (
 )
 
 const (
-	// maxMissingIDSources bounds the sources of unnamed writes that a [LeaseIDMonitor] remembers.
+	// maxMissingIDSources limits how many sources of writes without a lease ID a [LeaseIDMonitor]
+	// remembers.
 	maxMissingIDSources = 5
-	// maxDestinationBytes is the longest name of an exchange, and longer than that of any database.
+	// maxDestinationBytes is the length to which database and exchange names are truncated. It is
+	// the maximum length of an exchange name, and exceeds that of a database name.
 	maxDestinationBytes = 255
 )
 
-// The adapters of an [MissingIDSource].
+// The values of [MissingIDSource].Adapter.
 const (
 	AdapterCouch  = "couch"
 	AdapterRabbit = "rabbit"
 )
 
-// MissingIDSource says where to look for the code that forgets to name its lease.
+// MissingIDSource describes the destination and job kind of writes without a lease ID, to help a
+// developer find the code that omits the ID.
 type MissingIDSource struct {
 	Adapter string `json:"adapter"`
-	// Place is the database or the exchange.
+	// Place is the name of the database or exchange that was written to.
 	Place string `json:"place"`
-	// Kind is that of the job; empty if it is unknown.
+	// Kind is the kind of job that made the write, such as a task name, or empty if unknown.
 	Kind string `json:"kind,omitempty"`
 }
 
-// MissingIDWrites counts the unnamed writes of one source, since that source was last forgotten.
+// MissingIDWrites counts the writes without a lease ID from one source. The count restarts if the
+// source is evicted from the list of recent sources.
 type MissingIDWrites struct {
 	MissingIDSource
 	Count uint64 `json:"count"`
@@ -37,7 +41,7 @@ type MissingIDWrites struct {
 	At time.Time `json:"at"`
 }
 
-// String returns a text such as "database orders".
+// String describes the destination of the writes, for example "database orders".
 func (s MissingIDSource) String() string {
 	switch {
 	case s.Adapter == AdapterCouch:
@@ -48,12 +52,12 @@ func (s MissingIDSource) String() string {
 	return "exchange " + s.Place
 }
 
-// missingIDCounts counts the unnamed writes. It is safe for concurrent use.
+// missingIDCounts counts the writes that carry no lease ID. It is safe for concurrent use.
 type missingIDCounts struct {
 	mu        sync.Mutex
 	documents uint64
 	messages  uint64
-	// latest has the newest first.
+	// latest lists the most recent sources of writes without a lease ID, newest first.
 	latest []MissingIDWrites
 }
 
@@ -72,7 +76,7 @@ func (c *missingIDCounts) add(source MissingIDSource) {
 		writes = c.latest[i]
 		c.latest = slices.Delete(c.latest, i, i+1)
 	} else {
-		source.Place = strings.Clone(source.Place) // the name may be a part of a large request
+		source.Place = strings.Clone(source.Place) // don't retain a large request that the name may be a substring of
 		writes.MissingIDSource = source
 		c.latest = c.latest[:min(len(c.latest), maxMissingIDSources-1)]
 	}
@@ -81,12 +85,13 @@ func (c *missingIDCounts) add(source MissingIDSource) {
 	c.latest = slices.Insert(c.latest, 0, writes)
 }
 
-// MissingIDCount returns the count of [LeaseIDMonitor.RecordMissingID].
+// MissingIDCount returns the total number of fenced writes that carried no lease ID.
 func (w *LeaseIDMonitor) MissingIDCount() uint64 {
 	return w.MissingIDCountOf(AdapterCouch) + w.MissingIDCountOf(AdapterRabbit)
 }
 
-// MissingIDCountOf is [LeaseIDMonitor.MissingIDCount] for one adapter.
+// MissingIDCountOf returns the number of fenced writes without a lease ID that passed through one
+// adapter, [AdapterCouch] or [AdapterRabbit].
 func (w *LeaseIDMonitor) MissingIDCountOf(adapter string) uint64 {
 	if w == nil {
 		return 0
@@ -99,7 +104,7 @@ func (w *LeaseIDMonitor) MissingIDCountOf(adapter string) uint64 {
 	return w.missing.messages
 }
 
-// LatestMissingID returns the latest sources of unnamed writes, the newest first.
+// LatestMissingID returns the most recent sources of writes without a lease ID, newest first.
 func (w *LeaseIDMonitor) LatestMissingID() []MissingIDWrites {
 	if w == nil {
 		return nil

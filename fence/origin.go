@@ -7,24 +7,28 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaxOrigins bounds the locks that one document remembers.
+// MaxOrigins limits how many senders' locks a document's stamp tracks in its [Origins].
 const MaxOrigins = 16
 
-// Origin is the stamp under which the message of a job was first published. The zero value means none.
+// Origin identifies the lease under which a job's message was first published. It is used to stop
+// an older result from overwriting a newer result in a document. The zero value means that the job
+// has no origin.
 type Origin struct {
 	LockKey     string `json:"lock_key,omitempty"`
 	Token       uint64 `json:"fencing_token,omitempty"`
 	LeaseID     string `json:"lease_id,omitempty"`
 	ExecutionID string `json:"execution_id,omitempty"`
 	TraceID     string `json:"trace_id,omitempty"`
-	// ViaLock and ViaToken are the stamp of the last worker that has passed the message on under another id.
+	// ViaLock and ViaToken are the lock key and fencing token of the last worker that forwarded the
+	// message under a different job ID.
 	ViaLock  string `json:"via_lock_key,omitempty"`
 	ViaToken uint64 `json:"via_fencing_token,omitempty"`
 }
 
 func (o Origin) via() Origin { return Origin{LockKey: o.ViaLock, Token: o.ViaToken}.sanitized() }
 
-// sanitized returns the origin, or none if its lock key or its token is invalid. Invalid ids are left out.
+// sanitized returns the origin with any invalid IDs cleared. If the lock key or the fencing token
+// is invalid, it returns the zero Origin.
 func (o Origin) sanitized() Origin {
 	if _, err := leaseclient.ParseLockKey(o.LockKey); err != nil || o.Token == 0 || o.Token > leaseclient.MaxToken {
 		return Origin{}
@@ -33,7 +37,7 @@ func (o Origin) sanitized() Origin {
 	return o
 }
 
-// validID returns an id, or "" if no sidecar writes such an id.
+// validID returns id if it is a well-formed identifier, and "" otherwise.
 func validID(id string) string {
 	if leaseclient.ValidateIdentifier("id", id) != nil {
 		return ""
@@ -41,11 +45,16 @@ func validID(id string) string {
 	return id
 }
 
-// Origins has the latest origin of each lock whose results a document has stored, the last stored one first. Only that one has
-// more than a lock key and a token. The value is comparable, and always has the same encoding. The zero value is empty.
+// Origins records, for each lock whose results have been stored in a document, the latest [Origin]
+// from that lock. The most recently stored origin comes first and is complete. The other origins
+// contain only a lock key and a fencing token.
+//
+// Origins values are comparable, and their encoding is deterministic. The zero value is an empty
+// list.
 type Origins struct{ encoded string }
 
-// originsOf encodes the first valid origin of each lock, up to [MaxOrigins].
+// originsOf builds an [Origins] value from the first valid origin of each lock in all, up to
+// [MaxOrigins] locks.
 func originsOf(all []Origin) Origins {
 	var kept []Origin
 	for _, o := range all {
@@ -67,16 +76,20 @@ func originsOf(all []Origin) Origins {
 	return Origins{string(b)}
 }
 
-// All returns the origins.
+// All returns the origins, with the most recently stored origin first.
 func (s Origins) All() (all []Origin) {
 	if s.encoded != "" {
-		_ = json.Unmarshal([]byte(s.encoded), &all) // originsOf has encoded them
+		_ = json.Unmarshal([]byte(s.encoded), &all) // can't fail, because originsOf produced the JSON
 	}
 	return all
 }
 
-// Supersedes reports whether the list has a higher token of an origin's lock, or of the lock that it has come by. The
-// second lock does not apply to a later result of the last stored sender, since results can be passed on out of order.
+// Supersedes reports whether the document already contains a newer result than a write with origin
+// o. That is the case if s has a higher fencing token for o's lock, or for the lock of the worker
+// that forwarded the message (ViaLock).
+//
+// The forwarder's token is ignored if o is a newer result from the sender whose result was stored
+// last, because results can be forwarded out of order.
 func (s Origins) Supersedes(o Origin) bool {
 	all := s.All()
 	hasLater := func(o Origin) bool {
@@ -86,7 +99,8 @@ func (s Origins) Supersedes(o Origin) bool {
 	return hasLater(o) || !followsLast && hasLater(o.via())
 }
 
-// SupersededError returns the refusal of a write under a lease, whose origin the document supersedes.
+// SupersededError returns the error for a write under the lease ref that is refused because the
+// document already contains a newer result.
 func SupersededError(ref leaseclient.Ref) error {
 	return withRef(&leaseclient.Error{
 		Code: leaseclient.CodeSuperseded, Op: "check winner",
@@ -94,7 +108,8 @@ func SupersededError(ref leaseclient.Ref) error {
 	}, ref)
 }
 
-// With returns the list after a write with an origin that it does not supersede. A write without an origin keeps the list.
+// With returns the origins to store in the document after a write with origin o. The caller must
+// have checked that s doesn't supersede o. If the write has no origin, With returns s unchanged.
 func (s Origins) With(o Origin) Origins {
 	if o.Token == 0 {
 		return s
@@ -110,11 +125,11 @@ func (s Origins) MarshalJSON() ([]byte, error) {
 	return []byte(s.encoded), nil
 }
 
-// UnmarshalJSON implements [json.Unmarshaler]. It skips whatever is no origin, so that such a field does not make a whole stamp
-// unreadable.
+// UnmarshalJSON implements [json.Unmarshaler]. It ignores invalid origins, so that a malformed
+// origins field doesn't make the whole stamp unreadable.
 func (s *Origins) UnmarshalJSON(b []byte) error {
 	var all []Origin
-	_ = json.Unmarshal(b, &all) // a value of another type stays zero
+	_ = json.Unmarshal(b, &all) // values of the wrong type are left zero, and originsOf skips them
 	*s = originsOf(all)
 	return nil
 }

@@ -7,22 +7,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// lastOutcomesTimeout bounds how long a release waits locally for the job's last commits to end. After that the
-// store decides.
+// lastOutcomesTimeout limits how long the release of a job's lease waits for the job's last commits
+// to end. After the timeout the release is sent anyway, and the store checks for open commits.
 const lastOutcomesTimeout = 500 * time.Millisecond
 
-// OutcomeBatch holds back the endings of a job's lease for a moment, so that the job's next Begin or its
-// release can carry them. It only saves calls: the store decides whether commits are open. A nil
-// Gathering holds nothing back. The ending queue's mutex guards the fields.
+// OutcomeBatch briefly delays the commit outcomes of a job's lease, so that they can be piggybacked
+// on the job's next Begin or on the release of the lease. It is only an optimization that saves
+// calls: the store still decides whether commits are open.
+//
+// A nil OutcomeBatch delays nothing. The mutable fields are guarded by queue.mu.
 type OutcomeBatch struct {
 	queue   *outcomeQueue
 	lockKey string
-	// open counts the commits that were accepted and have no ending yet.
+	// open counts the accepted commits that have no outcome yet.
 	open    int
 	changed chan struct{}
 }
 
-// BatchOutcomes begins a gathering for a lock. The caller ends it with [OutcomeBatch.Stop].
+// BatchOutcomes starts batching the commit outcomes of a lock. The caller must call
+// [OutcomeBatch.Stop] when it is done.
 func (c *Coordinator) BatchOutcomes(lockKey string) *OutcomeBatch {
 	e := c.outcomes
 	g := &OutcomeBatch{queue: e, lockKey: lockKey, changed: make(chan struct{}, 1)}
@@ -32,7 +35,8 @@ func (c *Coordinator) BatchOutcomes(lockKey string) *OutcomeBatch {
 	return g
 }
 
-// addOpen counts commits of a lock that will have endings.
+// addOpen adds n newly accepted commits to the open count of the lock's [OutcomeBatch], if the lock
+// has a batch.
 func (q *outcomeQueue) addOpen(lockKey string, n int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -41,7 +45,8 @@ func (q *outcomeQueue) addOpen(lockKey string, n int) {
 	}
 }
 
-// markEnded subtracts n commits whose endings were queued. The caller holds the ending queue's mutex.
+// markEnded subtracts n commits, whose outcomes have just been queued, from the batch's open count.
+// b.queue.mu must be held.
 func (b *OutcomeBatch) markEnded(n int) {
 	if b != nil {
 		b.open = max(0, b.open-n)
@@ -60,8 +65,8 @@ func (b *OutcomeBatch) signal() {
 	}
 }
 
-// isComplete reports whether every commit has ended, and its ending is either in the store or available
-// to the release.
+// isComplete reports whether every commit of the batch has an outcome that is either already stored
+// or ready to be piggybacked on the lease's release.
 func (b *OutcomeBatch) isComplete() bool {
 	b.queue.mu.Lock()
 	defer b.queue.mu.Unlock()
@@ -69,7 +74,8 @@ func (b *OutcomeBatch) isComplete() bool {
 	return b.open == 0 && (l == nil || l.state <= outcomesDelayed)
 }
 
-// Idle reports whether this process has no commit of the lock that is open, being settled, or about to begin.
+// Idle reports whether this process has no work in progress for the lock: no open commit, no
+// settlement and no waiting Begin.
 func (b *OutcomeBatch) Idle() bool {
 	if b == nil || b.queue.c.inUse(b.lockKey) {
 		return false
@@ -79,8 +85,9 @@ func (b *OutcomeBatch) Idle() bool {
 	return b.open == 0
 }
 
-// FlushWith waits until the open commits have ended, and passes their endings to release. release reports
-// whether the store has taken them.
+// FlushWith waits up to lastOutcomesTimeout for the open commits to end, and then calls release
+// with the outcomes to piggyback on the lease's release. release must report whether the store
+// recorded the outcomes.
 func (b *OutcomeBatch) FlushWith(ctx context.Context, release func([]leaseclient.Ending) bool) {
 	if b == nil {
 		release(nil)
@@ -98,7 +105,7 @@ func (b *OutcomeBatch) FlushWith(ctx context.Context, release func([]leaseclient
 	b.queue.finishPiggyback(b.lockKey, len(outcomes), release(outcomes))
 }
 
-// Stop ends the gathering.
+// Stop ends batching for the lock, and flushes any outcomes that are still delayed.
 func (b *OutcomeBatch) Stop() {
 	if b == nil {
 		return

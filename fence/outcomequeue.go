@@ -11,60 +11,63 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Bounds of the ending queue. Every ending that waits here has an entry in the
-// log, so the limit of the log bounds the queue, too.
+// Limits of the outcome queue. The queue needs no size limit of its own: every queued outcome
+// belongs to a commit log entry, and the size of the log is limited.
 const (
 	outcomeWorkers  = 4
 	maxOutcomeBatch = 256
-	// After a call with busyOutcomeBatch endings or more, a lock waits briefly to collect the next
-	// batch. Most of the cost of a call does not depend on its size.
+	// busyOutcomeBatch is the batch size from which a lock counts as busy. After sending that many
+	// outcomes in one call, the lock waits briefly to collect the next batch, because most of a
+	// call's cost is independent of its size.
 	busyOutcomeBatch   = 16
 	outcomeRetryFirst  = 50 * time.Millisecond
 	outcomeRetryMax    = 2 * time.Second
 	outcomeCallTimeout = 5 * time.Second
-	// maxRecentOutcomes is how many outcomes are remembered. It exceeds the commits that a busy
-	// sidecar ends in the time that a killed lease store can lose.
+	// maxRecentOutcomes is how many recent commit outcomes are kept in memory. It is more than a
+	// busy sidecar produces in the window of writes that a killed lease store can lose.
 	maxRecentOutcomes = 32_768
 )
 
-// queuedOutcome is a queued [leaseclient.Ending]. after, if set, is called once the store has it.
+// queuedOutcome is a commit outcome that is waiting to be sent to the store. onStored, if set, is
+// called once the store has recorded it.
 type queuedOutcome struct {
 	leaseclient.Ending
 	onStored        func()
 	needsSettlement chan<- struct{}
 }
 
-// outcomeWaiter receives the progress of the endings that withdraw a Begin, or that refuse a commit.
+// outcomeWaiter notifies a caller about the progress of queued commit outcomes. It is used when a
+// Begin is withdrawn or a commit is refused.
 type outcomeWaiter struct {
-	// onStored is called when the store has all of the endings.
+	// onStored is called once the store has recorded all of the outcomes.
 	onStored func()
-	// needsSettlement is signalled whenever the store leaves one of the commits to settlement. Its buffer
-	// holds one signal.
+	// needsSettlement is signaled whenever the store declines one of the outcomes because a settler
+	// has to finish that commit. The channel buffers one signal.
 	needsSettlement chan struct{}
 }
 
-// outcomeQueue sends endings to the store in the background, and retries each until the store
-// has it. The endings of one lock keep their order. A Begin of the lock may carry them, which
-// saves the store a write.
+// outcomeQueue sends commit outcomes to the store in the background, and retries each outcome until
+// it is recorded. The outcomes of one lock are sent in order. They may be piggybacked on a Begin
+// request of the same lock, which saves the store a write.
 type outcomeQueue struct {
 	c *Coordinator
 
 	mu sync.Mutex
-	// locks has a record for each lock that is not idle, or has a gathering.
+	// locks holds the state of each lock that isn't idle or that has an [OutcomeBatch].
 	locks map[string]*lockOutcomes
-	// ready has the locks whose endings wait for one of the queue's goroutines. A Begin may have
-	// taken those endings meanwhile.
+	// ready lists the locks whose outcomes are waiting for a sender goroutine. An entry can be out
+	// of date, because a Begin may have piggybacked the lock's outcomes in the meantime.
 	ready   []*lockOutcomes
 	pending int
 	wake    chan struct{}
 	empty   chan struct{}
-	// recent is a ring buffer of the latest endings that were sent. Once it is full, oldest is the
-	// next index to overwrite.
+	// recent is a ring buffer of the most recently sent outcomes. Once the buffer is full, oldest
+	// is the index to overwrite next.
 	recent []leaseclient.Ending
 	oldest int
 }
 
-// newOutcomeQueue starts the workers.
+// newOutcomeQueue creates the queue and starts its sender goroutines.
 func newOutcomeQueue(c *Coordinator) *outcomeQueue {
 	q := &outcomeQueue{
 		c: c, locks: make(map[string]*lockOutcomes), wake: make(chan struct{}, outcomeWorkers), empty: make(chan struct{}),
@@ -75,7 +78,7 @@ func newOutcomeQueue(c *Coordinator) *outcomeQueue {
 	return q
 }
 
-// add puts endings of one lock into the queue. w is empty if nobody waits for them.
+// add queues commit outcomes for one lock. w is the zero value if the caller needs no notification.
 func (q *outcomeQueue) add(lockKey string, outcomeList []leaseclient.Ending, w outcomeWaiter) {
 	items := make([]queuedOutcome, len(outcomeList))
 	for i, v := range outcomeList {
@@ -90,7 +93,8 @@ func (q *outcomeQueue) add(lockKey string, outcomeList []leaseclient.Ending, w o
 	l.enqueue(items)
 }
 
-// next takes a lock and up to a batch of its endings.
+// next returns the next lock that is ready, with up to maxOutcomeBatch of its outcomes, and marks
+// the lock as sending. It returns nil if no lock is ready.
 func (q *outcomeQueue) next() (*lockOutcomes, []queuedOutcome) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -105,9 +109,9 @@ func (q *outcomeQueue) next() (*lockOutcomes, []queuedOutcome) {
 	return nil, nil
 }
 
-// piggyback returns the endings of a lock that a Begin or a release can carry. They stay in the queue
-// until returned is called. piggyback returns none while other endings of the lock are in flight, or
-// if they are due for a request of their own.
+// piggyback returns the queued outcomes of a lock that can be attached to a Begin or a release. The
+// outcomes remain in the queue until the caller calls finishPiggyback. piggyback returns nil if
+// other outcomes of the lock are in flight, or if the outcomes need a request of their own.
 func (q *outcomeQueue) piggyback(key string) []leaseclient.Ending {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -125,8 +129,9 @@ func (q *outcomeQueue) piggyback(key string) []leaseclient.Ending {
 	return out
 }
 
-// knownOutcomes returns, by commit id, the outcomes of those log entries that this process has already
-// ended. The store may not have these outcomes yet, or may have lost them.
+// knownOutcomes returns, by commit ID, the outcomes of the given log entries that this process has
+// already ended. Such entries are still in the log if the store hasn't received their outcomes yet,
+// or has lost them.
 func (q *outcomeQueue) knownOutcomes(entries []leaseclient.Entry) map[string]leaseclient.Outcome {
 	attempts := make(map[string]string)
 	for _, v := range entries {
@@ -151,7 +156,8 @@ func (q *outcomeQueue) knownOutcomes(entries []leaseclient.Entry) map[string]lea
 	return out
 }
 
-// rememberSettled remembers the outcomes of a settlement.
+// rememberSettled adds the outcomes of a settlement to the buffer of recent outcomes, in case the
+// store loses them.
 func (q *outcomeQueue) rememberSettled(outcomeList []leaseclient.Ending) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -160,7 +166,7 @@ func (q *outcomeQueue) rememberSettled(outcomeList []leaseclient.Ending) {
 	}
 }
 
-// remember remembers an ending. The caller holds e.mu.
+// remember adds an outcome to the ring buffer of recent outcomes. q.mu must be held.
 func (q *outcomeQueue) remember(v leaseclient.Ending) {
 	v.Receipt = ""
 	if len(q.recent) < maxRecentOutcomes {
@@ -171,7 +177,8 @@ func (q *outcomeQueue) remember(v leaseclient.Ending) {
 	q.oldest = (q.oldest + 1) % maxRecentOutcomes
 }
 
-// finishPiggyback completes a call of lend for n endings. ended says whether the store has them.
+// finishPiggyback handles the result of a call that carried n outcomes from
+// [outcomeQueue.piggyback]. ended says whether the store recorded them.
 func (q *outcomeQueue) finishPiggyback(key string, n int, ended bool) {
 	switch {
 	case n == 0:
@@ -184,17 +191,17 @@ func (q *outcomeQueue) finishPiggyback(key string, n int, ended bool) {
 	}
 }
 
-// dequeue removes the first n endings of a lock from the queue. Those whose ids are in repeat are
-// queued again after a pause. busy says that more endings, or a Begin that can carry them, will
-// probably follow.
+// dequeue removes a lock's first n outcomes from the queue. Outcomes whose commit IDs are in repeat
+// are queued again after a delay. busy says that more outcomes, or a Begin that can carry them, are
+// likely to follow.
 func (q *outcomeQueue) dequeue(key string, n int, repeat []string, busy bool) {
 	q.mu.Lock()
 	l := q.locks[key]
 	var after []func()
 	var again []queuedOutcome
 	for _, v := range l.queue[:n] {
-		// Remember repeated endings too: they are in no queue during their pause, and settlement
-		// must know their outcomes.
+		// Remember even the outcomes that will be retried. They are in no queue while they wait for
+		// the retry, and settlement must still be able to find them.
 		q.remember(v.Ending)
 		if slices.Contains(repeat, v.ID) {
 			again = append(again, v)
@@ -225,7 +232,7 @@ func (q *outcomeQueue) dequeue(key string, n int, repeat []string, busy bool) {
 		call()
 		return
 	}
-	// Call the callbacks of this batch only after its repeated endings are through.
+	// Defer this batch's callbacks until the outcomes that are being retried have been stored too.
 	last := &again[len(again)-1]
 	if last.onStored != nil {
 		after = append(after, last.onStored)
@@ -240,7 +247,7 @@ func (q *outcomeQueue) dequeue(key string, n int, repeat []string, busy bool) {
 	})
 }
 
-// work sends endings until the coordinator ends.
+// work sends queued outcomes to the store until the coordinator shuts down.
 func (q *outcomeQueue) work() {
 	for {
 		l, batch := q.next()
@@ -258,12 +265,12 @@ func (q *outcomeQueue) work() {
 		case err == nil:
 			q.dequeue(l.key, len(batch), nil, len(batch) >= busyOutcomeBatch && len(batch) < maxOutcomeBatch)
 		case settling != nil:
-			// A settler holds the claim on these commits. Retry until it has ended them or its
-			// claim has expired.
+			// A settler holds the claim on these commits. Retry until the settler has ended them or
+			// its claim has expired.
 			q.dequeue(l.key, len(batch), settling.IDs, false)
 		case isPermanent(err):
-			// The request is invalid, and retrying it would block the lock's queue for ever. The
-			// entries stay in the log, where settlement finds them.
+			// Drop the outcomes, because retrying an invalid request would block the lock's queue
+			// forever. The commits remain in the log, where settlement will find them.
 			q.c.reportFailure("end commits", err)
 			q.dequeue(l.key, len(batch), nil, false)
 		default:
@@ -273,8 +280,8 @@ func (q *outcomeQueue) work() {
 	}
 }
 
-// retryLater retries a lock's endings after a backoff. Other locks continue meanwhile, so that one
-// corrupt lock does not block the rest.
+// retryLater schedules a retry of a lock's outcomes with exponential backoff. The sender goroutines
+// serve other locks in the meantime, so that one corrupt lock doesn't block the rest.
 func (q *outcomeQueue) retryLater(l *lockOutcomes) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -284,7 +291,8 @@ func (q *outcomeQueue) retryLater(l *lockOutcomes) {
 	l.wait(outcomesBackingOff, l.backoff.Next())
 }
 
-// isPermanent reports whether repeating an ending cannot help.
+// isPermanent reports whether err means that the request was invalid, so that retrying it can't
+// help.
 func isPermanent(err error) bool {
 	_, invalid := errors.AsType[*leaseclient.InvalidError](err)
 	return invalid

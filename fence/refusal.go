@@ -2,16 +2,20 @@ package fence
 
 import "context"
 
-// refusal follows the ending of a refused or cancelled commit on its way to the store.
+// refusal tracks whether the store has recorded the outcome of a refused or cancelled commit.
 type refusal struct {
 	c *Coordinator
-	// stored is closed when the commit has left the log, and no copy of its Begin can bring it back.
+	// stored is closed once the commit has been removed from the log and no delayed copy of its
+	// Begin request can add it again.
 	stored chan struct{}
 }
 
-// AwaitOutcomeStored waits until a commit that was ended as refused or cancelled has left the log. Until then a
-// settler can still send the effect, so nobody may be told that nothing was written. The result is false
-// if ctx ends first. If the commit is [Accepted.Late] afterwards, a settler may have ended it first.
+// AwaitOutcomeStored waits until a commit that was ended as refused or cancelled has been removed
+// from the commit log. Until then a settler can still send the write, so the worker must not be
+// told that nothing was written. AwaitOutcomeStored returns false if ctx is done first.
+//
+// If [Accepted.Late] is true afterwards, a settler may have finished the commit before the store
+// received this outcome.
 func (a *Accepted) AwaitOutcomeStored(ctx context.Context) bool {
 	r := a.refusal
 	if r == nil {
@@ -28,7 +32,8 @@ func (a *Accepted) AwaitOutcomeStored(ctx context.Context) bool {
 		leave()
 		return true
 	}
-	// As after a withdrawal, new commits wait. A settler could otherwise send this one behind them.
+	// Block new commits until the outcome is stored, as withdraw does. A settler could otherwise
+	// send this commit after newer commits, out of order.
 	release := q.hold(a.Commit.Kind)
 	rest := func() {
 		r.await(r.c.work)
@@ -41,7 +46,8 @@ func (a *Accepted) AwaitOutcomeStored(ctx context.Context) bool {
 	return false
 }
 
-// await reports whether the store has the ending before ctx or the coordinator ends.
+// await waits until the store has recorded the outcome. It returns false if ctx is done or the
+// coordinator shuts down first.
 func (r *refusal) await(ctx context.Context) bool {
 	select {
 	case <-r.stored:
@@ -56,7 +62,8 @@ func (r *refusal) await(ctx context.Context) bool {
 	}
 }
 
-// trackRefusal returns the receiver of the ending for which [Accepted.AwaitOutcomeStored] waits.
+// trackRefusal attaches a [refusal] to the commit. It returns the waiter that wakes
+// [Accepted.AwaitOutcomeStored] once the commit's outcome is stored.
 func (c *Coordinator) trackRefusal(a *Accepted) outcomeWaiter {
 	r := &refusal{c: c, stored: make(chan struct{})}
 	a.refusal = r

@@ -6,22 +6,24 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// WriteResult is the result of one write that needed a lease, for metrics and audit.
+// WriteResult is the result of one write that needed a lease, for metrics and the audit log.
 type WriteResult struct {
-	// Code is empty for a write that was accepted.
+	// Code is the error code of a refused write, or empty if the write was accepted.
 	Code leaseclient.Code
-	// Ref is the lease that a refused write presented. Without a lease, it may still have the
-	// identity that the policy asked for, and the lease id that the worker named.
+	// Ref is the lease that a refused write was checked against. If no lease was found, Ref may
+	// still contain the identity that the policy required and the lease ID that the worker sent.
 	Ref leaseclient.Ref
-	// Correlation is the id that the worker got with the refusal, if any.
+	// Correlation is the correlation ID that was returned to the worker with the refusal, if any.
 	Correlation string
-	// Observed is set in observe mode, in which the write passes even if it would be refused.
+	// Observed is set in observe mode, where a write is forwarded even if fencing would refuse it.
 	Observed bool
-	// Acknowledgement is set for the acknowledgement of a message. It needs a lease, but people do not call it a write.
+	// Acknowledgement is set if the operation was a message acknowledgement. An acknowledgement
+	// needs a lease too, but isn't described to users as a write.
 	Acknowledgement bool
 }
 
-// ResultOf converts an error of [Choose] or [Gate].Begin to a result. nil means accepted.
+// ResultOf converts an error from [Choose] or [Gate].Begin into a WriteResult. A nil error means
+// that the write was accepted.
 func ResultOf(err error) WriteResult {
 	v := WriteResult{Code: leaseclient.CodeOf(err)}
 	if p, ok := errors.AsType[*refusalError](err); ok {
@@ -30,21 +32,23 @@ func ResultOf(err error) WriteResult {
 	return v
 }
 
-// LeaseLostError returns the refusal of a write under a lease that the sidecar knows to be lost.
+// LeaseLostError returns the lease_lost error for a write under a lease that the sidecar already
+// knows is lost.
 func LeaseLostError(ref leaseclient.Ref) error {
 	return withRef(&leaseclient.Error{Code: leaseclient.CodeLost, Op: "begin"}, ref)
 }
 
-// refusalError is an error with the lease that the refused write presented. Its text
-// is the error's alone.
+// refusalError annotates the error of a refused write with the write's lease and a correlation ID.
+// It doesn't change the error's text.
 type refusalError struct {
 	error
 	ref         leaseclient.Ref
 	correlation string
 }
 
-// Correlate attaches a correlation id to a refusal that has none. The worker, the log and the
-// audit all show that id. The error's text stays the same.
+// Correlate attaches a correlation ID to the error of a refused write, unless the error already has
+// one. The same ID appears in the response to the worker, the log and the audit log. The error's
+// text doesn't change.
 func Correlate(err error) error {
 	if _, ok := errors.AsType[*refusalError](err); ok {
 		return err
@@ -52,7 +56,7 @@ func Correlate(err error) error {
 	return withRef(err, leaseclient.Ref{})
 }
 
-// CorrelationOf returns the id of [Correlate], or a new one if the refusal has none.
+// CorrelationOf returns the correlation ID that is attached to err, or a new ID if there is none.
 func CorrelationOf(err error) string {
 	if p, ok := errors.AsType[*refusalError](err); ok {
 		return p.correlation
@@ -62,7 +66,8 @@ func CorrelationOf(err error) string {
 
 func (p *refusalError) Unwrap() error { return p.error }
 
-// withRef attaches the presented lease and a new correlation id to a refusal.
+// withRef annotates the error of a refused write with the write's lease and a new correlation ID.
+// It returns nil if err is nil.
 func withRef(err error, ref leaseclient.Ref) error {
 	if err == nil {
 		return nil

@@ -10,59 +10,63 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// Bounds of the sweeper.
+// Limits and delays for the sweeper.
 const (
-	// sweepPage is how many locks are listed at a time, and sweepLocks bounds
-	// the locks of one round.
+	// sweepPage is how many locks the sweeper lists per store call, and sweepLocks limits how many
+	// locks it visits in one round.
 	sweepPage  = 100
 	sweepLocks = 10_000
-	// sweepBackoff and sweepBackoffMax space attempts at a lock that failed.
+	// sweepBackoff and sweepBackoffMax are the initial and maximum delay before the sweeper retries
+	// a lock that it failed to settle.
 	sweepBackoff    = 2 * time.Second
 	sweepBackoffMax = time.Minute
-	// maxSweepFailures bounds the locks whose failures are remembered.
+	// maxSweepFailures limits how many locks the sweeper tracks a backoff for.
 	maxSweepFailures = 10_000
 )
 
-// sweeper settles the open commits of locks that nobody acquires again. Every
-// sidecar sweeps, and claims keep two of them from working on the same lock.
+// sweeper periodically settles the open commits of locks that nobody acquires again. Every sidecar
+// runs a sweeper, and claims prevent two sweepers from working on the same lock.
 type sweeper struct {
 	c *Coordinator
-	// failures has the backoff of each lock whose settlement has failed.
+	// failures holds the backoff state of each lock whose settlement has failed, by lock key.
 	failures map[string]sweepFailure
-	// resume has the cursor at which the next round continues, for each shard
-	// that the last round did not finish.
+	// resume holds, for each shard that the previous round didn't finish, the cursor at which the
+	// next round continues.
 	resume map[int]leaseclient.UnsettledCursor
 }
 
-// sweepFailure is when a lock may be tried again, on the boot clock.
+// sweepFailure is the backoff state of a lock that the sweeper failed to settle. next is the
+// earliest time for a retry, on the boot clock.
 type sweepFailure struct {
 	backoff retry.Backoff
 	next    time.Duration
 }
 
-// sweep makes rounds until ctx ends.
+// sweep runs a sweeper round every SweepInterval until ctx is done.
 func sweep(ctx context.Context, c *Coordinator) {
 	if c.opts.SweepInterval < 0 || gateOff {
 		<-ctx.Done()
 		return
 	}
 	s := &sweeper{c: c, failures: make(map[string]sweepFailure), resume: make(map[int]leaseclient.UnsettledCursor)}
-	// The jitter keeps sidecars that were started together apart.
+	// Use Backoff for its jitter, so that sidecars that started together don't sweep at the same
+	// time.
 	backoff := retry.Backoff{First: c.opts.SweepInterval, Max: c.opts.SweepInterval}
 	for backoff.Wait(ctx) {
 		s.round(ctx)
 	}
 }
 
-// round visits every shard once. It visits all locks of a shard, because those
-// that have waited longest may be the ones that cannot be settled.
+// round sweeps every shard once. It visits all unsettled locks of a shard rather than only the
+// oldest, because the oldest locks may be exactly those that can't be settled.
 func (s *sweeper) round(ctx context.Context) {
 	shards, err := s.c.opts.Log.Shards(ctx)
 	if err != nil {
 		s.report(ctx, err)
 		return
 	}
-	// A random start keeps several sweepers out of each other's way.
+	// Start at a random shard, so that concurrent sweepers are less likely to compete for the same
+	// locks.
 	start, left, seen := rand.N(shards), sweepLocks, 0
 	for i := range shards {
 		n, err := s.sweepShard(ctx, (start+i)%shards, left)
@@ -80,8 +84,8 @@ func (s *sweeper) round(ctx context.Context) {
 	}
 }
 
-// sweepShard sweeps up to limit locks of one shard, page by page, and returns how
-// many it saw.
+// sweepShard sweeps up to limit unsettled locks of one shard, page by page, and returns how many
+// locks it visited.
 func (s *sweeper) sweepShard(ctx context.Context, shard, limit int) (int, error) {
 	var end leaseclient.UnsettledCursor
 	at, seen := s.resume[shard], 0
@@ -108,14 +112,15 @@ func (s *sweeper) sweepShard(ctx context.Context, shard, limit int) (int, error)
 	}
 }
 
-// report reports a failure, unless the sweeper is shutting down.
+// report passes err to the Failed hook, unless the sweeper is shutting down.
 func (s *sweeper) report(ctx context.Context, err error) {
 	if ctx.Err() == nil {
 		s.c.reportFailure("sweep", err)
 	}
 }
 
-// sweepLock settles one lock until it is done or a step fails.
+// sweepLock settles one lock's commits until there is nothing left to claim or a step fails. It
+// skips a lock that is backing off after an earlier failure.
 func (s *sweeper) sweepLock(ctx context.Context, key string) {
 	s.c.waits.refresh(key)
 	now := s.c.opts.Clock.Boot()
@@ -131,14 +136,15 @@ func (s *sweeper) sweepLock(ctx context.Context, key string) {
 			}
 			s.postpone(key)
 		} else if len(claimed.Entries) == 0 {
-			// The lock is settled, or somebody else settles it. The next round looks again.
+			// Either the lock is settled or another process is finishing its commits. The next
+			// round will check again.
 			delete(s.failures, key)
 		}
 		return err != nil || len(claimed.Entries) == 0
 	})
 }
 
-// postpone spaces the attempts at a lock that cannot be settled now.
+// postpone schedules the next attempt to settle a lock after a failure, with exponential backoff.
 func (s *sweeper) postpone(key string) {
 	if len(s.failures) >= maxSweepFailures {
 		clear(s.failures)

@@ -8,32 +8,34 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// takeover is the settlement of earlier writers' commits. All Begins of the lock wait for
-// it.
+// takeover is a background settlement of the commits that earlier writers left in a lock's commit
+// log. All Begins of the lock wait for it.
 type takeover struct {
 	done chan struct{}
-	// token belongs to the lease that started the takeover. Only the commits of lower
-	// tokens are settled, so a later lease may need another takeover.
+	// token is the fencing token of the lease that started the takeover. The takeover settles
+	// earlier leases only if their tokens are lower, so a later lease may need another takeover.
 	token uint64
-	// upTo is the position up to which other writers' commits under the same lease are
-	// settled too. It is zero until the store has reported it.
+	// upTo is the commit log position up to which the takeover also settles other writers' commits
+	// under the same lease. It is zero until the store has reported the position.
 	upTo uint64
-	// settled is set, before done is closed, if everything was settled.
+	// settled reports whether the takeover settled all of its commits. It is set before done is
+	// closed.
 	settled bool
-	// waiters counts the waiting Begins. A failing takeover stops when there are none.
+	// waiters counts the callers that are waiting for the takeover. After a failed step, the
+	// takeover gives up if there are no waiters.
 	waiters int
 	// failure is the error of the last failed step.
 	failure error
 }
 
-// settleOthers waits for a takeover, which settles the commits of earlier leases, and
-// those of this lease's other writers up to the position upTo. The takeover outlives the
-// caller's deadline, so that a worker with short deadlines does not restart it again and
-// again.
+// settleOthers starts or joins a takeover and waits for it. The takeover settles the commits of
+// earlier leases, and the commits of this lease's other writers up to the log position upTo. It
+// continues after the caller's deadline, so that a worker with short deadlines doesn't restart it
+// over and over.
 //
-// The result is true if everything that the caller asked for is settled. It is false if
-// the takeover gave up, or was for an earlier lease or position. The caller should then
-// call again.
+// settleOthers returns true if all of those commits are settled. It returns false if the takeover
+// gave up, or had been started for an earlier lease or position. The caller should then call
+// settleOthers again.
 func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leaseclient.Ref, upTo uint64) (bool, error) {
 	q.mu.Lock()
 	j, fresh := q.takeover, q.takeover == nil
@@ -43,7 +45,8 @@ func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leasec
 	}
 	j.waiters++
 	q.mu.Unlock()
-	// The coordinator's lock is taken before that of a queue, never after it.
+	// Call spawn only after unlocking q.mu, because spawn locks c.mu, which must never be acquired
+	// after q.mu.
 	if fresh && !c.spawn(func() { c.runTakeover(q, j, ref.Identity) }) {
 		q.finish(j)
 	}
@@ -62,11 +65,13 @@ func (c *Coordinator) settleOthers(ctx context.Context, q *lockQueue, ref leasec
 	}
 }
 
-// SettleBefore waits until all commits of other writers are finished: those of earlier
-// leases, and those under this lease from before a restart or a handover. A holder must
-// call it before it reads data that it will change. Writes stay in order without it, but
-// the holder could read stale data and write that over an accepted write. ctx bounds the
-// wait, and the error names the cause of a timeout.
+// SettleBefore waits until all commits of other writers are finished. That includes the commits of
+// earlier leases, and commits made under this lease before a restart or a handover.
+//
+// A lease holder must call SettleBefore before reading data that it intends to modify. Writes stay
+// in order even without the call, but the holder could read stale data and then overwrite an
+// accepted write. ctx limits the wait, and a timeout error includes the reason why settlement was
+// failing.
 func (c *Coordinator) SettleBefore(ctx context.Context, ref leaseclient.Ref) error {
 	if gateOff {
 		return nil
@@ -84,7 +89,7 @@ func (c *Coordinator) SettleBefore(ctx context.Context, ref leaseclient.Ref) err
 	}
 }
 
-// finish ends a takeover and lets its waiters go.
+// finish marks a takeover as complete and wakes its waiters.
 func (q *lockQueue) finish(j *takeover) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -92,16 +97,18 @@ func (q *lockQueue) finish(j *takeover) {
 	close(j.done)
 }
 
-// runTakeover settles until the store says that nothing is left.
+// runTakeover settles earlier writers' commits until the store reports that none are left, or until
+// a step fails while no caller is waiting.
 func (c *Coordinator) runTakeover(q *lockQueue, j *takeover, id leaseclient.Identity) {
 	s := c.newSettler(id, leaseclient.ClaimRequest{
 		LockKey: q.lockKey, Mode: leaseclient.ClaimBefore, Token: j.token, Writer: c.name, UpTo: j.upTo,
 	})
 	defer func() {
 		q.finish(j)
-		// Release the claim, because the log may have newer entries of other writers.
+		// Release the claim explicitly, because the log may contain newer entries from other
+		// writers, which need the claim to be free.
 		s.unclaim()
-		// The queue may have been kept only for this takeover.
+		// Retain and release the queue to delete it if only this takeover was keeping it alive.
 		c.releaseQueue(c.retainQueue(q.lockKey))
 	}()
 	s.run(c.work, func(claimed *leaseclient.Claimed, _ []leaseclient.Outcome, err error) bool {

@@ -7,17 +7,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// HeaderTraceparent is the header of W3C Trace Context by which workers name the trace
-// of a request or of a message. It is passed on untouched.
+// HeaderTraceparent is the W3C Trace Context header in which a worker identifies the trace of a
+// request or message. The sidecar forwards it unchanged.
 const HeaderTraceparent = "traceparent"
 
-// traceparent matches the header's version, trace id, span id and flags. Later
-// versions may append more.
+// traceparent matches the version, trace ID, span ID and flags of a traceparent header. Future
+// versions of the header may append more fields.
 var traceparent = regexp.MustCompile(`^([0-9a-f]{2})-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}(-.*)?$`)
 
-// TraceOf returns the trace id from a write's traceparent header, if the stamp should
-// carry it instead of the lease's. That is so if the lease has only a generated trace
-// id. Otherwise, or if the header is invalid, it returns "".
+// TraceOf returns the trace ID from a write's traceparent header, to be used in the stamp instead
+// of the lease's trace ID. It returns "" if the header is invalid, or if the lease has a real trace
+// ID rather than a generated placeholder.
 func TraceOf(ref leaseclient.Ref, header string) string {
 	if header == "" || !leaseclient.MadeUpTrace(ref.TraceID) {
 		return ""
