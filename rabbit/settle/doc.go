@@ -1,57 +1,68 @@
-// Package settle publishes accepted messages that another sidecar, or a broken connection, has left
-// behind. It owns the format of messages in the commit log, and the bytes of their stamps. It knows
-// no worker's connection. Package rabbit has the states of a message, and the meaning of the broker's
-// confirms and returns.
+// Package settle publishes messages that the lease store accepted but that were left unconfirmed by
+// another sidecar or by a broken connection. It also defines how messages are encoded in the commit
+// log and how their stamps are encoded. It has no access to workers' connections. Package rabbit
+// documents the states of a message and the meaning of the broker's confirms and returns.
 //
-// This package may change with any version: other programs must not import it.
+// This package may change in any version, so other programs must not import it.
 //
-// # Why the messages of an earlier holder come first
+// # Why a previous holder's messages arrive first
 //
-// When a connection is cut, the broker's kernel may already have bytes of it, and the broker still
-// reads them. So each connection declares an exclusive queue, the presence queue, whose name is
-// logged with each message. RabbitMQ deletes the queue when it has read the connection to its end.
-// Until then nobody settles the message, and the next holder of the lease cannot write.
+// When a connection is cut, some of its data may already be in the broker's socket buffer, and the
+// broker will still process that data. Each connection therefore declares an exclusive queue,
+// called its presence queue, and the queue's name is stored in the commit log with each message.
+// RabbitMQ deletes the queue once it has read everything from the connection. Until then nobody
+// settles the message, and the next lease holder can't write.
 //
-// The wait is bounded: it ends when RabbitMQ has been accepting messages for three heartbeats
-// (drain.go). The presence queue only shortens it. This bound covers a queue that was refused, a
-// queue on a dead node, and a queue whose sidecar is alive but cannot end its commits. An earlier
-// settler's connection also has an exclusive queue, and the same wait applies to it.
+// The wait is limited. It ends once RabbitMQ has been accepting messages for three heartbeat
+// intervals (see drain.go), so the presence queue only shortens it. The limit applies if RabbitMQ
+// refused to declare the queue, if the queue is on a dead node, or if the queue's sidecar is alive
+// but can't end its commits. A settler's connection also declares an exclusive queue, and later
+// settlers wait for that queue in the same way.
 //
-// A sidecar that has lost the lease store cannot end its commits in the log, and the worker's
-// connection may live for days. So the sidecar deletes the presence queue itself, as soon as the
-// broker has confirmed or rejected every message of the connection.
+// A sidecar that can't reach the lease store can't end its commits, and the worker's connection may
+// stay open for days. In that case the sidecar deletes the presence queue itself, as soon as the
+// broker has confirmed or nacked every message on the connection.
 //
-// A repeatable message has the same log entry each time that its worker sends it, on any connection,
-// so the entry cannot name a presence queue. A presence entry in front of it does. That entry is
-// encoded as an acknowledgement of zero messages, because earlier versions end other sidecars'
-// acknowledgements without doing anything, and so can settle such a log. The entry also lists the
-// unverified permissions of its messages, which the settler remembers. They are lost only if a claim
-// expires between the entry and its message, and another sidecar gets the next claim.
+// A repeatable message (one that the worker may publish again under the same commit ID) must have
+// an identical log entry on every connection, so its entry can't contain the name of a presence
+// queue. That name is stored in a separate presence entry ahead of the message. The presence entry
+// is encoded as an acknowledgement of zero messages. Earlier versions of the sidecar end other
+// sidecars' acknowledgements without taking any action, so they can still settle such a log.
+//
+// A presence entry also lists the unverified permissions of its messages, which the settler
+// remembers. That information is lost only if a claim expires between the presence entry and its
+// message, and a different sidecar gets the next claim.
 //
 // # Late duplicates
 //
-// The original of a settled message can arrive after the next holder's first message in these cases:
+// In these cases, another copy of a settled message can arrive after the next lease holder's first
+// message:
 //
-//   - The broker holds the message for longer than the wait, or the link between two nodes stalls with the message in
-//     it.
-//   - A node is frozen while the others work, and then continues.
-//   - A settler has failed while the broker still holds its copy, and the message's own sidecar then ends the commit.
-//     If that sidecar has withdrawn the message, the late copy is the only one.
-//   - A policy with expires has deleted the presence queue of a user that may not read it.
-//   - The lease store has forgotten the confirm, and another sidecar settles the message.
+//   - The broker delays the message for longer than settlement waits, or the link between two nodes
+//     stalls while the message is in transit.
+//   - One node is frozen while the other nodes continue to work, and then resumes.
+//   - A settler fails while the broker is still processing the settler's copy, and the original
+//     sidecar then ends the commit. If that sidecar withdrew the message, the late copy is the only
+//     copy.
+//   - A RabbitMQ policy with "expires" has deleted the presence queue of a user who lacks read
+//     permission on that queue.
+//   - The lease store has lost the record of the confirm, and another sidecar settles the message.
 //
-// A consumer can drop the duplicate by its x-fence-commit-id. A single consumer can instead remember the highest
-// x-fence-fencing-token for each x-fence-lock-key, and drop lower ones. That also drops requeued messages, and those from
-// quarantine.
+// Consumers can deduplicate on x-fence-commit-id. If there is only one consumer, it can instead
+// track the highest x-fence-fencing-token for each x-fence-lock-key and drop messages with lower
+// tokens. That approach also drops requeued messages and messages that are retried from quarantine.
 //
 // # Quarantine
 //
-//   - A message goes to quarantine after three nacks, because every try leaves a copy in the exchange's other queues.
-//     On the worker's own connection a nack ends the message, as it does without a sidecar. A worker without confirms
-//     is not told, so the sidecar logs and counts it.
-//   - A user's first message to an exchange goes to quarantine if the connection broke before the confirm, because the
-//     user's permission is unknown. That cannot happen where the sidecar logs in for its workers.
-//   - Permissions are known by exchange, not by topic. A message whose unverified permission is lost is published with
-//     the permissions of the sidecar's user.
-//   - The messages of a transaction are settled one by one. If one goes to quarantine, the others arrive without it.
+//   - Settlement quarantines a message after three nacks, because every attempt leaves a copy in
+//     the exchange's other queues. On the worker's own connection a nack is final, as it is without
+//     a sidecar. A worker that doesn't use publisher confirms isn't notified, so the sidecar logs
+//     and counts the nack.
+//   - A user's first message to an exchange is quarantined if the connection broke before the
+//     confirm, because it is unknown whether the user may publish there. This can't happen if the
+//     sidecar logs in on behalf of its workers.
+//   - Permissions are tracked per exchange, not per topic. If the record of a message's unverified
+//     permission is lost, the message is published with the permissions of the sidecar's user.
+//   - The messages of a transaction are settled individually. If one message is quarantined, the
+//     others are still delivered.
 package settle

@@ -8,32 +8,34 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// payloadVersion is the first octet of a message's encoding in the commit log.
+// payloadVersion is the first byte of an encoded message in the commit log.
 const payloadVersion = 1
 
-// headerPresence names the presence queue of the connection that a message is sent on. It appears
-// only in the commit log. It has the stamp's prefix, so that every version of the sidecar removes
-// it before publishing.
+// headerPresence stores the name of the presence queue, which exists for as long as the message's
+// original connection is open. The header appears only in the commit log. It uses the stamp's
+// prefix, so that every version of the sidecar removes it before publishing.
 const headerPresence = fence.HeaderPrefix + "presence"
 
-// headerPermission names a publish permission that a message needs, and that the worker's user is not
-// yet known to have. It appears only in the commit log.
+// headerPermission stores a publish permission that the message needs and that the worker's user
+// isn't yet known to have. The header appears only in the commit log.
 const headerPermission = fence.HeaderPrefix + "right"
 
-// headerShort means that a message gets the short stamp. It appears only in the commit log.
+// headerShort marks a message that has [Message.ShortStamp] set. The header appears only in the
+// commit log.
 const headerShort = fence.HeaderPrefix + "short"
 
-// headerText means that all headers of a message's stamp are strings. It appears only in the commit
-// log.
+// headerText marks a message whose stamp headers are all encoded as strings. The header appears
+// only in the commit log.
 const headerText = fence.HeaderPrefix + "text"
 
-// headerLoggedOrigin has [Message.Origin]. It appears only in the commit log. A worker may have copied [fence.HeaderOrigin] from a
-// job into another message, so that name cannot be used.
+// headerLoggedOrigin stores [Message.Origin], and appears only in the commit log.
+// [fence.HeaderOrigin] can't be used for this, because a worker may have copied that header from a
+// job into an unrelated message.
 const headerLoggedOrigin = fence.HeaderPrefix + "carries"
 
-// EncodePayload writes a message as the log carries it, without its stamp: version, mandatory,
-// virtual host, exchange, routing key, length of the properties, the properties, the body. The
-// message's [Metadata] are encoded as headers.
+// EncodePayload encodes a message, without its stamp, for the commit log. The fields are, in order:
+// version, mandatory flag, virtual host, exchange, routing key, length of the properties,
+// properties, and body. The message's [Metadata] is encoded as extra headers.
 func EncodePayload(vhost string, p *Message) []byte {
 	raw := p.Raw
 	headers := p.appendOrigin(nil, headerLoggedOrigin)
@@ -62,7 +64,8 @@ func EncodePayload(vhost string, p *Message) []byte {
 	return append(out, p.Body...)
 }
 
-// PayloadSize is the length of a message's encoding in the commit log, without its notes.
+// PayloadSize returns the length of a message's encoding in the commit log, excluding the extra
+// headers that [EncodePayload] adds.
 func PayloadSize(vhost string, p *Message) int {
 	return 2 + 3 + len(vhost) + len(p.Exchange) + len(p.RoutingKey) + 4 + len(p.Raw) + len(p.Body)
 }
@@ -115,7 +118,8 @@ func DecodePayload(b []byte) (vhost string, p *Message, err error) {
 	return vhost, p, nil
 }
 
-// readShorts reads short strings, and returns the remaining bytes.
+// readShorts decodes one AMQP short string from b into each element of to, and returns the
+// remaining bytes.
 func readShorts(b []byte, to ...*string) ([]byte, error) {
 	for _, s := range to {
 		if len(b) < 1 || len(b) < 1+int(b[0]) {
@@ -127,11 +131,12 @@ func readShorts(b []byte, to ...*string) ([]byte, error) {
 	return b, nil
 }
 
-// payloadAck is the first octet of an acknowledgement's encoding in the commit log.
+// payloadAck is the first byte of an encoded acknowledgement in the commit log.
 const payloadAck = 2
 
-// EncodeAck encodes an acknowledgement for the log: version, virtual host, queue, the last tag, and
-// the number of messages. An entry with zero messages names a presence queue; see [EncodePresenceEntry].
+// EncodeAck encodes an acknowledgement for the commit log. The fields are, in order: version,
+// virtual host, queue, last delivery tag, and number of messages. An acknowledgement of zero
+// messages has a special meaning; see [EncodePresenceEntry].
 func EncodeAck(vhost, queue string, last uint64, messages int) []byte {
 	out := wire.AppendShort([]byte{payloadAck}, vhost)
 	out = wire.AppendShort(out, queue)
@@ -139,12 +144,13 @@ func EncodeAck(vhost, queue string, last uint64, messages int) []byte {
 	return binary.BigEndian.AppendUint32(out, uint32(messages))
 }
 
-// IsAck reports whether a log entry is an acknowledgement.
+// IsAck reports whether a commit log payload encodes an acknowledgement.
 func IsAck(payload []byte) bool { return len(payload) > 0 && payload[0] == payloadAck }
 
-// EncodePresenceEntry encodes a presence entry: an acknowledgement of zero messages, which names the
-// presence queue of the repeatable messages behind it. unproved maps their commit ids to the
-// permissions that are not verified yet.
+// EncodePresenceEntry encodes a presence entry, which tells settlement the presence queue of the
+// repeatable messages that follow it in the commit log. The entry has the format of an
+// acknowledgement of zero messages. unverified maps the commit IDs of those messages to the
+// permissions that haven't been verified yet.
 func EncodePresenceEntry(vhost, queue string, unverified map[string]string) []byte {
 	out := EncodeAck(vhost, queue, 0, 0)
 	for id, permission := range unverified {
@@ -153,8 +159,8 @@ func EncodePresenceEntry(vhost, queue string, unverified map[string]string) []by
 	return out
 }
 
-// DecodePresenceEntry decodes a presence entry from [EncodePresenceEntry]. ok is false for every other
-// acknowledgement.
+// DecodePresenceEntry decodes the output of [EncodePresenceEntry]. ok is false if the payload is an
+// ordinary acknowledgement or is malformed.
 func DecodePresenceEntry(payload []byte) (vhost, queue string, unverified map[string]string, ok bool) {
 	rest, err := readShorts(payload[1:], &vhost, &queue)
 	if err != nil || len(rest) < 12 || binary.BigEndian.Uint32(rest[8:]) != 0 {

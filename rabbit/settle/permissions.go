@@ -10,21 +10,22 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// Permissions remember the exchanges to which the workers' own users have published. Settlement uses
-// the sidecar's credentials, and must not bypass the permissions of a worker's user. So it
-// delivers a message only if RabbitMQ has accepted an earlier message of the same user for the
-// same exchange. Until that is known, the commit log names the permission that the message needs.
+// Permissions tracks the exchanges to which each worker's RabbitMQ user has successfully published.
+// Settlement publishes with the sidecar's credentials, and must not bypass the permissions of the
+// worker's user. It therefore delivers a message only if RabbitMQ has accepted an earlier message
+// from the same user for the same exchange. Until that has happened, each message's commit log
+// entry records the permission that it needs.
 type Permissions struct {
-	// secret is the HMAC key. It keeps readers of the commit log from guessing a password from a
-	// permission's name.
+	// secret is the HMAC key for permission names. The names are derived from credentials, so
+	// without the key a reader of the commit log could use them to guess a password.
 	secret []byte
 
 	mu      sync.Mutex
 	granted map[string]bool
 }
 
-// maxPermissions bounds the remembered permissions. A dropped permission is learned again from the next
-// confirm.
+// maxPermissions limits how many permissions are cached. An evicted permission is learned again
+// from the next publisher confirm.
 const maxPermissions = 10_000
 
 func newPermissions() *Permissions {
@@ -33,12 +34,12 @@ func newPermissions() *Permissions {
 	return r
 }
 
-// User returns an opaque name for the credentials of a login.
+// User returns an opaque identifier for the credentials in a connection.start-ok.
 func (r *Permissions) User(login wire.StartOK) string {
 	return r.Hash(login.Mechanism, string(login.Response))
 }
 
-// Hash returns a keyed hash of the parts, which does not reveal them.
+// Hash returns a hex-encoded HMAC of the parts, from which the parts can't be recovered.
 func (r *Permissions) Hash(parts ...string) string {
 	h := hmac.New(sha256.New, r.secret)
 	for _, p := range parts {

@@ -16,27 +16,27 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// The channels of a publisher.
+// The AMQP channel numbers that a publisher uses.
 const (
 	publishChannel = 1
 	declareChannel = 2
 	probeChannel   = 3
 )
 
-// publisher is a connection on which the effector publishes.
+// publisher is a broker connection on which the [Replayer] publishes messages.
 type publisher struct {
 	upstream.Client
 	log *zap.Logger
-	// declareChannelOpen is set while declareChannel is open. excludes is set once the publisher has declared its lock's
-	// settlement queue.
+	// declareChannelOpen is set while declareChannel is open. hasSettleQueue is set once the
+	// publisher has tried to declare the exclusive queue that serializes its lock's settlements.
 	declareChannelOpen, hasSettleQueue bool
 	// ended is set when the broker has closed the connection.
 	ended bool
-	// cause says why the last message that went to quarantine could not be delivered.
+	// cause explains why the most recently quarantined message couldn't be delivered.
 	cause string
 }
 
-// quarantine notes a cause, and returns the outcome.
+// quarantine records why a message can't be delivered, and returns OutcomeQuarantined.
 func (p *publisher) quarantine(cause string) leaseclient.Outcome {
 	p.cause = cause
 	return leaseclient.OutcomeQuarantined
@@ -53,15 +53,16 @@ func causeOfClose(f wire.Frame) string {
 	return "RabbitMQ refuses its size or a property, such as user-id"
 }
 
-// vhostGone reports whether an error says that the virtual host of a message does not exist. The broker
-// uses the same code for a user that may not enter the virtual host, so vhostGone reads the text, too.
+// vhostGone reports whether err means that the virtual host doesn't exist. RabbitMQ uses the same
+// reply code when the user lacks access to the virtual host, so vhostGone also checks the reply
+// text.
 func vhostGone(err error) bool {
 	e, ok := errors.AsType[*upstream.RefusedError](err)
 	return ok && e.Code == amqp091.NotAllowed && strings.HasSuffix(e.Text, "not found")
 }
 
-// connect logs in to a virtual host, checks that the broker has no alarm, and opens a channel in confirm
-// mode.
+// connect logs in to a virtual host, checks that the broker has no memory or disk alarm, and opens
+// a channel in confirm mode.
 func (e *Replayer) connect(ctx context.Context, vhost string) (*publisher, error) {
 	nc, r, err := e.up.Dial(ctx)
 	if err != nil {
@@ -83,8 +84,8 @@ func (e *Replayer) connect(ctx context.Context, vhost string) (*publisher, error
 	return p, nil
 }
 
-// TryLogin reports whether the broker refuses the credentials of settlement. If it returns an error, the
-// result is unknown.
+// TryLogin reports whether the broker refuses the credentials that settlement uses. If err is
+// non-nil, the check was inconclusive.
 func (e *Replayer) TryLogin(ctx context.Context) (refused bool, err error) {
 	nc, r, err := e.up.Dial(ctx)
 	if err != nil {
@@ -95,13 +96,14 @@ func (e *Replayer) TryLogin(ctx context.Context) (refused bool, err error) {
 	err = p.Login(e.up.URI)
 	p.end(err == nil)
 	if closed, ok := errors.AsType[*upstream.RefusedError](err); ok {
-		return closed.Code == amqp091.AccessRefused, nil // workers may use other virtual hosts than that of the URL
+		return closed.Code == amqp091.AccessRefused, nil // ignore other codes, since workers may use a different virtual host
 	}
 	return false, err
 }
 
-// end closes the connection. An orderly end waits until the broker has deleted the exclusive queues
-// of the connection. Otherwise the connection is reset, so that no message arrives later.
+// end closes the connection. If orderly is set, it performs the close handshake, which waits until
+// the broker has deleted the connection's exclusive queues. Otherwise it resets the TCP connection,
+// so that no buffered message can arrive later.
 func (p *publisher) end(orderly bool) {
 	switch {
 	case p.ended:
@@ -118,9 +120,10 @@ func (p *publisher) end(orderly bool) {
 	_ = p.Close()
 }
 
-// probeAlarm makes a broker with a memory or disk alarm block this connection, so that the next request
-// fails. The broker tells only publishers of an alarm. So probeAlarm starts a publish and never sends its
-// body, which needs no permission and publishes nothing.
+// probeAlarm makes the broker block this connection if there is a memory or disk alarm, so that the
+// next request fails. RabbitMQ reports an alarm only to connections that publish. probeAlarm
+// therefore starts a publish but never sends its body, which needs no permission and publishes
+// nothing.
 func (p *publisher) probeAlarm() error {
 	out := wire.AppendMethod(nil, probeChannel, wire.ChannelOpen, []byte{0})
 	if _, err := p.Write(out); err != nil {
@@ -144,20 +147,20 @@ func deadlineOf(ctx context.Context) time.Time {
 }
 
 const (
-	// closeTimeout bounds the wait for connection.close-ok.
+	// closeTimeout limits the wait for connection.close-ok.
 	closeTimeout = 2 * time.Second
-	// maxNacks is how often settlement publishes a message that the broker rejects. Other queues of
-	// the exchange may get a copy each time.
+	// maxNacks is how many times settlement tries to publish a message that the broker nacks. The
+	// limit is low because the exchange's other queues may receive a copy on every attempt.
 	maxNacks = 3
-	// nackPause is the pause between two of these attempts.
+	// nackPause is the delay before a nacked message is published again.
 	nackPause = 500 * time.Millisecond
 )
 
-// errNacked is the broker's basic.nack.
+// errNacked means that the broker answered a publish with basic.nack.
 var errNacked = errors.New("a queue has rejected the message")
 
-// deliver publishes a message, retries after a nack, and returns the outcome of its commit. No worker can
-// be told of a failure here, so an undeliverable message is quarantined.
+// deliver publishes a message, retrying after a nack, and returns the outcome of its commit. An
+// undeliverable message is quarantined, because settlement has no worker to report the failure to.
 func (p *publisher) deliver(ctx context.Context, claim fence.Claim, m *Message, props []byte) (leaseclient.Outcome, error) {
 	for n := 1; ; n++ {
 		if claim.Late() {
@@ -180,8 +183,8 @@ func (p *publisher) deliver(ctx context.Context, claim fence.Claim, m *Message, 
 func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leaseclient.Outcome, error) {
 	_ = p.SetDeadline(deadlineOf(ctx))
 	msg := *m
-	// With mandatory, the broker returns an unroutable message, which is then quarantined instead of
-	// lost.
+	// Set mandatory so that the broker returns an unroutable message, which is then quarantined
+	// instead of being silently dropped.
 	msg.Mandatory, msg.Immediate = true, false
 	if len(props)+wire.HeaderSize+wire.Overhead > p.FrameMax {
 		return p.quarantine("its headers do not fit into a frame"), nil
@@ -215,7 +218,8 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 			_, _ = p.Write(wire.AppendMethod(nil, 0, wire.ConnectionCloseOK, nil))
 			p.ended = true
 			if cl.Method == wire.BasicPublish {
-				// The broker would close the connection each time that it gets this message.
+				// Quarantine the message, because the broker would close the connection on every
+				// retry.
 				p.log.Warn("RabbitMQ closed the connection because of a message", zap.Uint16("reply_code", cl.Code))
 				return p.quarantine("RabbitMQ closes the connection because of it"), nil
 			}

@@ -18,24 +18,27 @@ import (
 )
 
 const (
-	// presenceQueuePrefix is the prefix of presence queue names.
+	// presenceQueuePrefix starts the name of every presence queue: the exclusive queue that a
+	// connection declares so that other sidecars can tell when the connection has closed.
 	presenceQueuePrefix = "fencerider.presence."
-	// NoPresence is logged for a connection that has no presence queue. Settlement cannot see such
-	// a connection close, so it waits for the whole [DrainTime].
+	// NoPresence is the queue name stored in the commit log for a connection that has no presence
+	// queue. Settlement can't detect when such a connection closes, so it waits for the full
+	// [DrainTime].
 	NoPresence = presenceQueuePrefix + "none"
 	// settleQueuePrefix is the prefix of the exclusive queues that serialize the settlements of one lock.
 	settleQueuePrefix = "fencerider.settle."
-	// firstPollDelay and maxPollDelay bound the pause between two polls of a queue.
+	// firstPollDelay and maxPollDelay are the initial and maximum delay between two checks of
+	// whether another connection still owns a queue.
 	firstPollDelay = 5 * time.Millisecond
 	maxPollDelay   = time.Second
-	// pollTimeout bounds the wait for a queue in one settlement. It is short because the original
-	// sidecar may still get its confirm, and can end the commit only while no settler has the
-	// claim.
+	// pollTimeout limits how long one settlement attempt waits for another connection's queue to
+	// disappear. It is short because the original sidecar may still receive its confirm, and can't
+	// end the commit while a settler holds the claim.
 	pollTimeout = 2 * time.Second
 )
 
-// NewPresenceQueue returns a random name for a presence queue. Only readers of the commit log can
-// learn the name.
+// NewPresenceQueue returns a random name for a connection's presence queue. The name can't be
+// guessed, so only readers of the commit log can learn it.
 func NewPresenceQueue() string { return presenceQueuePrefix + leaseclient.NewID("c") }
 
 // QueueRefusal explains the reply code with which RabbitMQ refused to declare one of the sidecar's
@@ -50,11 +53,12 @@ func QueueRefusal(code uint16) string {
 	return "RabbitMQ has refused the queue; its log says why"
 }
 
-// errEarlierConnection says that a message may still arrive from an earlier connection.
+// errEarlierConnection means that settlement must wait, because a message may still arrive over an
+// earlier connection.
 var errEarlierConnection = &fence.BlockedError{Reason: fence.BlockedByConnection}
 
-// declare sends one queue.declare, and returns the code with which the broker refuses it. The code is
-// zero when the broker accepts it.
+// declare sends one queue.declare. It returns zero if the declaration succeeds, and the broker's
+// reply code if the broker refuses it.
 func (p *publisher) declare(declare []byte) (uint16, error) {
 	var out []byte
 	if !p.declareChannelOpen {
@@ -79,8 +83,9 @@ func (p *publisher) declare(declare []byte) (uint16, error) {
 	return refused.Code, err
 }
 
-// declareUntilUnlocked repeats a queue.declare while the broker replies RESOURCE_LOCKED, which means that
-// another connection has the queue. It returns the last reply code.
+// declareUntilUnlocked retries a queue.declare for as long as the broker replies RESOURCE_LOCKED,
+// which means that another connection owns the queue. It returns the final reply code, or
+// errEarlierConnection after pollTimeout.
 func (p *publisher) declareUntilUnlocked(ctx context.Context, declare []byte) (uint16, error) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
@@ -89,7 +94,8 @@ func (p *publisher) declareUntilUnlocked(ctx context.Context, declare []byte) (u
 		_ = p.SetDeadline(deadlineOf(ctx))
 		code, err := p.declare(declare)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			// If the queue's node is down, the broker takes a minute to reply.
+			// Treat a timeout like a locked queue. If the queue's node is down, the broker takes a
+			// minute to reply.
 			return 0, errEarlierConnection
 		}
 		if err != nil || code != amqp091.ResourceLocked {
@@ -101,9 +107,10 @@ func (p *publisher) declareUntilUnlocked(ctx context.Context, declare []byte) (u
 	}
 }
 
-// lockSettlement declares an exclusive queue that acts as a mutex for the settlements of one lock. It
-// waits until no other connection has the queue, and keeps it until this connection closes. So a
-// message of an abandoned settlement cannot arrive between the messages of this one.
+// lockSettlement declares an exclusive queue that acts as a mutex for the settlements of one lock.
+// It waits until no other connection owns the queue, and then owns the queue until this connection
+// closes. This prevents a message from an interrupted earlier settlement from arriving among this
+// settlement's messages.
 func (p *publisher) lockSettlement(ctx context.Context, lockKey string) error {
 	if p.hasSettleQueue {
 		return nil
@@ -118,8 +125,8 @@ func (p *publisher) lockSettlement(ctx context.Context, lockKey string) error {
 	return err
 }
 
-// awaitGone waits until a presence queue is gone. From then on, no message arrives from the
-// connection that had declared it.
+// awaitGone waits until a presence queue has been deleted. From then on, no message can arrive over
+// the connection that declared the queue.
 func (p *publisher) awaitGone(ctx context.Context, queue string) error {
 	if queue == NoPresence {
 		return errEarlierConnection

@@ -17,24 +17,25 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// Options configure an [Replayer].
+// Options configure a [Replayer].
 type Options struct {
-	// Upstream is the broker's URL; its credentials are those of settlement.
+	// Upstream is the broker's URL, including the credentials that settlement logs in with.
 	Upstream *url.URL
-	// Hosts and TLS are those of [upstream.New].
+	// Hosts and TLS are passed to [upstream.New].
 	Hosts  []string
 	TLS    *tls.Config
 	Logger *zap.Logger
-	// Connect, if set, replaces the network to the broker.
+	// Connect, if set, replaces the function that opens network connections to the broker.
 	Connect upstream.Connect
-	// OnQuarantine, if set, gets the cause when a message is quarantined. The cause contains no data
-	// of the message.
+	// OnQuarantine, if set, is called with the cause whenever a message is quarantined. The cause
+	// never contains data from the message.
 	OnQuarantine func(ctx context.Context, entry leaseclient.Entry, cause string)
 }
 
-// Replayer publishes accepted messages for which their own sidecar got no confirm, with exactly the
-// bytes that the sidecar would have sent. It uses no client library, because that would re-encode the
-// headers. It opens a connection for each settlement, and is safe for concurrent use.
+// Replayer publishes accepted messages for which the original sidecar received no confirm, using
+// exactly the bytes that the original sidecar would have sent. It doesn't use an AMQP client
+// library, which would re-encode the headers. It opens a new connection for each settlement, and is
+// safe for concurrent use.
 type Replayer struct {
 	opts Options
 	up   *upstream.Broker
@@ -44,18 +45,19 @@ type Replayer struct {
 	drains      drains
 
 	mu sync.Mutex
-	// metadata has notes that are not in a message's own log entry. For this process's messages the key
-	// is the commit id. For notes from other sidecars' presence entries it is [presenceEntryKey].
+	// metadata holds the [Metadata] that isn't stored in a message's own log entry. The map key is
+	// the commit ID for this process's messages, and [presenceEntryKey] for metadata that was read
+	// from another sidecar's presence entry.
 	metadata map[string]Metadata
 }
 
 var _ fence.Replayer = (*Replayer)(nil)
 
-// maxMetadata bounds the notes of commits that were handed to settlement. Dropping a message's notes can
-// delay the message, but never lets it be sent too early.
+// maxMetadata limits how many commits the [Replayer] holds [Metadata] for. Evicting a message's
+// metadata can delay the message, but never causes it to be sent too early.
 const maxMetadata = 10_000
 
-// New returns an effector.
+// New returns a [Replayer] for the broker in o.Upstream.
 func New(o Options) (*Replayer, error) {
 	up, err := upstream.New(o.Upstream, o.Hosts, o.TLS)
 	if err != nil {
@@ -66,7 +68,8 @@ func New(o Options) (*Replayer, error) {
 	return &Replayer{opts: o, up: up, Permissions: newPermissions(), metadata: make(map[string]Metadata)}, nil
 }
 
-// SetMetadata keeps the notes of a commit of this process that is handed over to settlement.
+// SetMetadata stores the metadata for a commit that this process is handing over to settlement. It
+// overrides the metadata in the commit's log entry.
 func (e *Replayer) SetMetadata(commitID string, n Metadata) {
 	if e == nil {
 		return
@@ -79,11 +82,12 @@ func (e *Replayer) SetMetadata(commitID string, n Metadata) {
 	e.metadata[commitID] = n
 }
 
-// presenceEntryKey is the key of the notes from a presence entry. It includes the lease id, because another
-// lease may use the same commit id.
+// presenceEntryKey returns the key in Replayer.metadata for metadata that was read from a presence
+// entry. The key includes the lease ID, because another lease may use the same commit ID.
 func presenceEntryKey(leaseID, commitID string) string { return leaseID + " " + commitID }
 
-// metadataOf returns the notes that this process has for an entry, or else the logged ones.
+// metadataOf returns the metadata that this process holds in memory for a log entry. If there is
+// none, it returns logged, the metadata from the entry itself.
 func (e *Replayer) metadataOf(entry leaseclient.Entry, logged Metadata) Metadata {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -95,7 +99,7 @@ func (e *Replayer) metadataOf(entry leaseclient.Entry, logged Metadata) Metadata
 	return logged
 }
 
-// dropMetadata drops the notes of a commit that is settled.
+// dropMetadata deletes the in-memory metadata of a commit that has been settled.
 func (e *Replayer) dropMetadata(entry leaseclient.Entry) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -103,9 +107,8 @@ func (e *Replayer) dropMetadata(entry leaseclient.Entry) {
 	delete(e.metadata, presenceEntryKey(entry.LeaseID, entry.ID))
 }
 
-// Settle implements [fence.Replayer]. Messages go one by one: the next is sent
-// when the broker has confirmed the one before, so that order is kept and a
-// failure belongs to one message.
+// Settle implements [fence.Replayer]. It publishes one message at a time and waits for each
+// confirm. That preserves the order of the messages, and shows which message caused a failure.
 func (e *Replayer) Settle(ctx context.Context, entries []leaseclient.Entry, claim fence.Claim) (out []leaseclient.Outcome, err error) {
 	s := &settlement{replayer: e, claim: claim}
 	defer func() { s.disconnect(err == nil) }()
@@ -125,25 +128,27 @@ func (e *Replayer) Settle(ctx context.Context, entries []leaseclient.Entry, clai
 	return out, nil
 }
 
-// settlement is one call of [Replayer.Settle].
+// settlement holds the state of one call to [Replayer.Settle].
 type settlement struct {
 	replayer *Replayer
 	claim    fence.Claim
-	// p is the connection to the virtual host vhost; nil until an entry needs one.
+	// p is the broker connection, which is logged in to the virtual host vhost. It is nil until an
+	// entry needs a connection.
 	p     *publisher
 	vhost string
-	// connected is when the broker was seen to accept messages on p.
+	// connected is when the connection p was opened and the broker was found to be accepting
+	// messages.
 	connected time.Time
-	// deletedPresence is the last presence queue that was found deleted. Each connection uses a new name, so the
-	// queue never returns.
+	// deletedPresence caches the name of the last presence queue that was found to be deleted.
+	// Every connection uses a new name, so a deleted queue never reappears.
 	deletedPresence string
 }
 
-// settle finishes one entry.
+// settle finishes one commit log entry and returns its outcome.
 func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (leaseclient.Outcome, error) {
 	if IsAck(entry.Effect) {
-		// Only the channel that got a message can acknowledge it. If the acknowledgement was lost, the
-		// broker redelivers the message.
+		// An acknowledgement can't be replayed, because only the channel that received a message
+		// can acknowledge it. If the acknowledgement was lost, the broker redelivers the message.
 		return leaseclient.OutcomeCancelled, s.settlePresenceEntry(ctx, entry)
 	}
 	quarantine := func(why string) (leaseclient.Outcome, error) {
@@ -174,13 +179,14 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 	return o, err
 }
 
-// byOperator reports whether an operator is delivering messages from the quarantine. The permission
-// check and the wait for earlier connections are skipped then: the operator has approved the messages,
-// and they are out of order anyway.
+// byOperator reports whether an operator is retrying quarantined messages. Such a retry skips the
+// permission check and the wait for earlier connections, because the operator has approved the
+// messages and they are already out of order.
 func (s *settlement) byOperator() bool { return s.claim == fence.Claim{} }
 
-// settlePresenceEntry records the unverified permissions of a presence entry, and waits until the entry's
-// connection has closed. It does nothing for an ordinary acknowledgement.
+// settlePresenceEntry records the unverified permissions that a presence entry lists, and waits
+// until the connection that wrote the entry has closed. It does nothing if the entry is an ordinary
+// acknowledgement.
 func (s *settlement) settlePresenceEntry(ctx context.Context, entry leaseclient.Entry) error {
 	vhost, queue, unverified, ok := DecodePresenceEntry(entry.Effect)
 	if !ok {
@@ -198,10 +204,11 @@ func (s *settlement) settlePresenceEntry(ctx context.Context, entry leaseclient.
 	return nil
 }
 
-// awaitEarlier connects to a virtual host, and makes sure that no earlier connection can still deliver
-// an entry: neither that of another settlement, nor the one with a presence queue. The error is
-// [errEarlierConnection] until the broker has deleted their queues or [DrainTime] has passed.
-// This is rule PRESENCE of e2e/model.
+// awaitEarlier connects to a virtual host, and checks that no earlier connection can still deliver
+// the entry's message. That covers both the original connection, which owns the queue named
+// presence, and the connection of any earlier settlement. awaitEarlier returns
+// [errEarlierConnection] until the broker has deleted the exclusive queues of those connections or
+// [DrainTime] has passed. This is rule PRESENCE in e2e/model.
 func (s *settlement) awaitEarlier(ctx context.Context, entry leaseclient.Entry, vhost, presence string) (err error) {
 	if s.p == nil || s.vhost != vhost || s.p.ended {
 		s.disconnect(true)
