@@ -28,13 +28,13 @@ const (
 // Text returns a description of the reason for operators.
 func (w BlockReason) Text() string {
 	return map[BlockReason]string{
-		BlockedBySidecar:    "another sidecar has to finish accepted writes",
-		BlockedByStore:      "the lease store is slow or unreachable, or delays writes after its restart",
-		BlockedByCouchDB:    "CouchDB is unreachable, or refuses accepted writes from the sidecar's user",
-		BlockedByRabbitMQ:   "RabbitMQ is unreachable, or refuses accepted messages from the sidecar's user",
-		BlockedByAlarm:      "RabbitMQ is short of memory or disk and takes no messages",
-		BlockedByConnection: "RabbitMQ may still deliver messages from an earlier connection",
-		BlockedByQuarantine: "the quarantine of the lock is full; `fencerider quarantine retry` or `drop` makes room",
+		BlockedBySidecar:    "waiting for another sidecar to finish earlier writes to this key",
+		BlockedByStore:      "the lease store is slow or unreachable, or is pausing writes after a restart",
+		BlockedByCouchDB:    "CouchDB is unreachable, or does not allow the sidecar's user to finish earlier writes",
+		BlockedByRabbitMQ:   "RabbitMQ is unreachable, or does not allow the sidecar's user to publish earlier messages",
+		BlockedByAlarm:      "RabbitMQ is short of memory or disk space and is blocking publishers",
+		BlockedByConnection: "waiting for an earlier RabbitMQ connection to close, because its messages may still arrive",
+		BlockedByQuarantine: "this key's quarantine is full; free up space with `fencerider quarantine retry` or `drop`",
 	}[w]
 }
 

@@ -69,4 +69,4 @@ func (p *claimCheck) valid() bool {
 }
 
 // ErrClaimLate is returned by a [Replayer] that stops because its claim has expired.
-var ErrClaimLate = errors.New("the claim on this commit log has expired")
+var ErrClaimLate = errors.New("the sidecar's claim to settle this key's unfinished writes has expired")

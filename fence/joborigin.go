@@ -18,9 +18,10 @@ type NoOriginReason string
 
 // The reasons why a job can lack an origin.
 const (
-	NoOriginRule       NoOriginReason = "the rule of its queue needs retry_and_reply: with_job and per_target: one"
-	NoOriginShortStamp NoOriginReason = "its stamp names no lock; the sender's rule needs stamp: full"
-	NoOriginOwnLock    NoOriginReason = "its stamp is of the job's own lock; the storing worker needs another actor_name than the sender"
+	NoOriginRule       NoOriginReason = "the policy rule for the job's queue must set retry_and_reply: with_job and per_target: one"
+	NoOriginShortStamp NoOriginReason = "the message's stamp has no lock key; set stamp: full in the publisher's policy rule"
+	NoOriginOwnLock    NoOriginReason = "the message was published under the same lock as the job that consumes it; " +
+		"give the consuming worker a different actor_name from the publisher"
 )
 
 // JobOrigin is a job's [Origin] and related details, as read from the headers of the job's message.
@@ -49,7 +50,7 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 		return nil
 	}
 	text := func(name string) string { return header(name).Text }
-	// on error, sanitized rejects the value that ParseUint returns
+	// The error can be ignored: ParseUint then returns an out-of-range token, which sanitized rejects.
 	token, _ := strconv.ParseUint(text(HeaderToken), 10, 64)
 	var o JobOrigin
 	switch carried := text(HeaderOrigin); {

@@ -15,11 +15,11 @@ import (
 
 // ErrMissingLeaseID means that a write has no lease ID even though its policy rule requires one
 // ("unnamed: deny"). It is wrapped in a policy_denied error.
-var ErrMissingLeaseID = errors.New("the write names no lease")
+var ErrMissingLeaseID = errors.New("the write has no lease ID")
 
 // ErrJobHasNoLease is the variant of [ErrMissingLeaseID] for a write whose job runs without a
 // lease, and so has no lease ID to send.
-var ErrJobHasNoLease = fmt.Errorf("%w, and its job has none", ErrMissingLeaseID)
+var ErrJobHasNoLease = fmt.Errorf("%w, because its job is running without a lease", ErrMissingLeaseID)
 
 // RequireLeaseID returns a policy_denied error if the write's policy rule requires a lease ID and
 // the write has none. header is the name of the lease ID header, and leaseID is its value. The jobs
@@ -28,8 +28,8 @@ func RequireLeaseID(l Leases, d policy.Decision, leaseID, header string) error {
 	if !d.LacksRequiredLeaseID(leaseID) {
 		return nil
 	}
-	demand := "the write names no lease, which " + d.LeaseIDRequiredBy + " demands"
-	sendHeader := "; send the id of its lease in the header " + header
+	demand := "the write has no lease ID, which " + d.LeaseIDRequiredBy + " requires"
+	sendHeader := "; send the lease ID in the header " + header
 	err := &leaseclient.Error{
 		Code:   leaseclient.CodePolicyDenied,
 		Op:     "choose lease",
@@ -40,9 +40,9 @@ func RequireLeaseID(l Leases, d policy.Decision, leaseID, header string) error {
 	// Mention a job without a lease only for an unrestricted worker. If several workers share the
 	// sidecar, that job may belong to another worker.
 	if h := l.WorkerJobs(d.Identity); h.UnleasedReason != "" && RestrictionOf(l) == nil {
-		lack := "a job in hand has got no lease (" + h.UnleasedReason + ")"
+		lack := "a job at the worker has no lease (" + h.UnleasedReason + ")"
 		if mayBeFromLeasedJob(d, h) {
-			err.Detail += ", unless the write is that of another job: " + lack
+			err.Detail += ", unless the write comes from another job: " + lack
 		} else {
 			err.Err = ErrJobHasNoLease
 			err.Detail = demand + ": " + lack

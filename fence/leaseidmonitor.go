@@ -59,9 +59,9 @@ func (w *LeaseIDMonitor) RecordStopReport() {
 func (w *LeaseIDMonitor) warnIfStopUnsafe() {
 	if w.sawStopReport.Load() && w.allowedWithoutID.Load() {
 		w.warnedOfStop.Do(func() {
-			w.Logger.Warn("the worker reports lost runs as stopped, and some of its fenced writes name no lease, so a thread or a tool " +
-				"that outlives such a run can write under the next job's lease; send the header " + HTTPHeaderLease + " with each " +
-				"document and " + HeaderLease + " with each message, and then add `unnamed: deny` to the rules for writes")
+			w.Logger.Warn("the worker reports that jobs have stopped after losing their lease, but some of its writes have no lease ID, " +
+				"so a leftover thread or subprocess could write under the next job's lease; send the header " + HTTPHeaderLease +
+				" with each document and " + HeaderLease + " with each message, then add `unnamed: deny` to the policy's write rules")
 		})
 	}
 }
@@ -86,8 +86,8 @@ func (w *LeaseIDMonitor) RecordDocumentWithoutID() {
 func (w *LeaseIDMonitor) warnIfOnlyMessagesHaveID() {
 	if w.sawMessageWithID.Load() && w.sawDocumentWithoutID.Load() {
 		w.warnedOfDocument.Do(func() {
-			w.Logger.Warn("a document names no lease, although messages do; send the header " + HTTPHeaderLease +
-				" with each write to CouchDB, or the document of a lost run can pass under the next run's lease")
+			w.Logger.Warn("a document write has no lease ID, although the worker's messages do; send the header " + HTTPHeaderLease +
+				" with each write to CouchDB, or a job that has lost its lease could write under the next attempt's lease")
 		})
 	}
 }

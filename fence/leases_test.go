@@ -210,9 +210,9 @@ func TestWriteUsesLeaseOfOnlyJobAtWorker(t *testing.T) {
 	assert.False(t, fence.RestrictionOf(mine)(x.Identity), "the worker may use the lease of another one")
 
 	_, err = fence.Choose(all, d, "")
-	assert.ErrorContains(t, err, "several targets in hand")
+	assert.ErrorContains(t, err, "jobs for several keys")
 	_, err = fence.Choose(&jobsAtWorker{}, d, "")
-	assert.ErrorContains(t, err, "no message in hand")
+	assert.ErrorContains(t, err, "no unacknowledged job")
 }
 
 func TestOnlyWriteWithKeyAndWithoutLeaseIDAcquiresLease(t *testing.T) {

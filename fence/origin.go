@@ -104,7 +104,7 @@ func (s Origins) Supersedes(o Origin) bool {
 func SupersededError(ref leaseclient.Ref) error {
 	return withRef(&leaseclient.Error{
 		Code: leaseclient.CodeSuperseded, Op: "check winner",
-		Detail: "the document has the result of a later lease than this job's message; go on with the job, and acknowledge it",
+		Detail: "the document already contains a newer result than this job's message; skip this write and acknowledge the job",
 	}, ref)
 }
 

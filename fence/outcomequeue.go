@@ -271,10 +271,10 @@ func (q *outcomeQueue) work() {
 		case isPermanent(err):
 			// Drop the outcomes, because retrying an invalid request would block the lock's queue
 			// forever. The commits remain in the log, where settlement will find them.
-			q.c.reportFailure("end commits", err)
+			q.c.reportFailure("record commit outcomes", err)
 			q.dequeue(l.key, len(batch), nil, false)
 		default:
-			q.c.reportFailure("end commits", err)
+			q.c.reportFailure("record commit outcomes", err)
 			q.retryLater(l)
 		}
 	}
