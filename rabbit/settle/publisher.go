@@ -157,7 +157,7 @@ const (
 )
 
 // errNacked means that the broker answered a publish with basic.nack.
-var errNacked = errors.New("a queue has rejected the message")
+var errNacked = errors.New("RabbitMQ nacked the message")
 
 // deliver publishes a message, retrying after a nack, and returns the outcome of its commit. An
 // undeliverable message is quarantined, because settlement has no worker to report the failure to.
@@ -220,10 +220,11 @@ func (p *publisher) publish(ctx context.Context, m *Message, props []byte) (leas
 			if cl.Method == wire.BasicPublish {
 				// Quarantine the message, because the broker would close the connection on every
 				// retry.
-				p.log.Warn("RabbitMQ closed the connection because of a message", zap.Uint16("reply_code", cl.Code))
+				p.log.Warn("RabbitMQ closed the connection when settlement republished a message; the message will be quarantined",
+					zap.Uint16("reply_code", cl.Code))
 				return p.quarantine("RabbitMQ closes the connection because of it"), nil
 			}
-			return "", errors.New("the broker closed the connection")
+			return "", errors.New("RabbitMQ closed the connection before confirming the message")
 		}
 	}
 }

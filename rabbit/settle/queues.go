@@ -46,11 +46,11 @@ func NewPresenceQueue() string { return presenceQueuePrefix + leaseclient.NewID(
 func QueueRefusal(code uint16) string {
 	switch code {
 	case amqp091.AccessRefused:
-		return `the user may not configure queues named ^fencerider\.`
+		return `the RabbitMQ user lacks the configure permission for queues matching ^fencerider\.`
 	case amqp091.PreconditionFailed:
-		return "the virtual host (max-queues) or the cluster (cluster_queue_limit) is at its limit of queues"
+		return "the virtual host (max-queues) or the cluster (cluster_queue_limit) has reached its queue limit"
 	}
-	return "RabbitMQ has refused the queue; its log says why"
+	return "RabbitMQ refused to declare the queue; see RabbitMQ's log for the reason"
 }
 
 // errEarlierConnection means that settlement must wait, because a message may still arrive over an
@@ -119,8 +119,8 @@ func (p *publisher) lockSettlement(ctx context.Context, lockKey string) error {
 	queue := settleQueuePrefix + lockKey[strings.LastIndexByte(lockKey, ':')+1:]
 	code, err := p.declareUntilUnlocked(ctx, wire.AppendExclusiveQueue(nil, declareChannel, queue))
 	if code != 0 {
-		p.log.Warn("the sidecar cannot declare a queue, so two settlements of one lock are not kept apart: "+QueueRefusal(code),
-			zap.Uint16("reply_code", code))
+		p.log.Warn("cannot declare the exclusive queue that stops two sidecars from republishing a key's messages at once, "+
+			"so messages may arrive out of order: "+QueueRefusal(code), zap.Uint16("reply_code", code))
 	}
 	return err
 }
