@@ -6,10 +6,11 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Borrows reports whether a write names a lease of StarIntel. The write gets that lease or none.
+// Borrows reports whether the write carries the ID of a lease that StarIntel holds. Such a write is
+// checked against that lease only, and the sidecar never substitutes another lease.
 func (d Decision) Borrows() bool { return d.OnWrite && d.MessageLease != MessageLease{} }
 
-// borrow returns the decision about a write that may name a lease of StarIntel.
+// borrow adds the StarIntel lease that a write carries, if any, to the decision d.
 func (t *messageLeaseTemplate) borrow(d Decision, get lookup) Decision {
 	if d.MessageLease = t.read(get); d.MessageLease != (MessageLease{}) {
 		d.OnWrite = true
@@ -17,14 +18,15 @@ func (t *messageLeaseTemplate) borrow(d Decision, get lookup) Decision {
 	return d
 }
 
-// sent returns the write without a stored document. A former holder that deletes or copies a document must not get
-// the lease which its successor has written into that document.
+// sent returns a copy of w that exposes only the document in the worker's request, not the stored
+// document. Otherwise a former lease holder that deletes or copies a document could borrow the
+// lease that its successor wrote into the stored document.
 func (w DocumentWrite) sent() DocumentWrite {
 	w.Doc = w.Sent
 	return w
 }
 
-// borrowedLease parses the key adopt of a rule for writes.
+// borrowedLease parses the "adopt" field of a write rule.
 func (p *parser) borrowedLease(n *yaml.Node, at string, identity *identityTemplate, where side) *messageLeaseTemplate {
 	if n != nil && (identity == nil || slices.ContainsFunc(identity[:], func(c component) bool { return c.atWorker })) {
 		p.problem(n, at, "needs a key without %s", atWorkerSource)
@@ -32,7 +34,8 @@ func (p *parser) borrowedLease(n *yaml.Node, at string, identity *identityTempla
 	return p.messageLease(n, at, where)
 }
 
-// RulesWithAdopt returns the places of the rules that have the key adopt, such as "rabbit.acks[0]".
+// RulesWithAdopt returns the locations of the rules that have an "adopt" field, such as
+// "rabbit.acks[0]".
 func (p *Policy) RulesWithAdopt() (places []string) {
 	if p == nil {
 		return nil

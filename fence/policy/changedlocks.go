@@ -7,15 +7,17 @@ import (
 	"strings"
 )
 
-// ChangedLocks returns a warning for each queue whose jobs get other locks from p than from an earlier policy. Each
-// lock counts its own tokens, so a database that stores a job's token would refuse the writes of the next jobs.
+// ChangedLocks returns a warning for each queue whose jobs map to different locks under p than
+// under the earlier policy. Each lock has its own sequence of fencing tokens, so a database that
+// stores the tokens of the old locks would refuse writes from later jobs.
 func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	if p == nil || earlier == nil {
 		return nil
 	}
 	var warnings []string
 	for _, r := range slices.Concat(p.rabbit.acks, earlier.rabbit.acks) {
-		// The text of a pattern stands for the queues that it matches.
+		// Use the queue pattern itself as a sample queue name, to find the corresponding rule in
+		// both policies.
 		forItsKind := func(other *ackRule) bool { return other.kind.covers(r.kind) }
 		changed := earlier.changedComponents(earlier.ackRuleOf(r.queue.raw, forItsKind), p.ackRuleOf(r.queue.raw, forItsKind))
 		warning := fmt.Sprintf("the jobs of queue %q get other locks, because %s has changed, and their fencing tokens start again; "+
@@ -28,8 +30,12 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	return warnings
 }
 
-// changedComponents names the components in which the locks of two rules for jobs differ. a is a rule of p.
-// A key that p has advised is that of jobs which had no lock, unless it replaces a key that jobs have.
+// changedComponents returns the names of the identity components that differ between the job rules
+// a (from p, the earlier policy) and b (from the new policy).
+//
+// A new key source that one of p's hints recommended doesn't count as a change, because the jobs
+// that it applies to had no lock before. It does count if b takes over jobs for which a has already
+// found keys.
 func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil

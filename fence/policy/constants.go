@@ -9,13 +9,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// keyIndex is the position of target_id among the components.
+// keyIndex is the index of the key (target_id) among an identity's components.
 const keyIndex = 3
 
-// fieldName matches a text that is spelled like the field of a key, such as order_id or orderId.
+// fieldName matches text that looks like the name of an ID field, such as order_id or orderId.
 var fieldName = regexp.MustCompile(`(?i:(^|[_.:-])(uu)?id|(^|[_.:])(key|url|number))$|[a-z](I[dD]|Uuid|UUID|Key|Url|URL|Number)$`)
 
-// constant returns the text of a component that is the same for every job and write.
+// constant returns the component's text and true if the component has no sources, and is therefore
+// the same for every job and write.
 func (c component) constant() (string, bool) {
 	if len(c.templates) != 1 {
 		return "", false
@@ -23,17 +24,20 @@ func (c component) constant() (string, bool) {
 	return c.templates[0].Literal()
 }
 
-// constantKey is a target_id without a source.
+// constantKey records a rule whose target_id is constant, so that the parser can warn if the author
+// probably meant a field name.
 type constantKey struct {
 	node     *yaml.Node
 	at, text string
-	// payload is the word by which the rule reads a field: doc or body.
+	// payload is the prefix that the rule would use to read a field: "doc" or "body".
 	payload string
-	// ofDelivery is set if the rule can read the properties of a job.
+	// ofDelivery is set if the rule has "acquire: on_delivery", and can therefore read a job's AMQP
+	// properties.
 	ofDelivery bool
 }
 
-// recordKey records the target of a rule if it is a constant, and else the fields that it reads.
+// recordKey collects the input for [parser.warnOfBareFields]: a rule's key if it is constant, or
+// else the field paths that the key is read from.
 func (p *parser) recordKey(n *yaml.Node, at string, target component, where side) {
 	if text, ok := target.constant(); ok {
 		payload := ifElse(where == couchSide, "doc", "body")
@@ -48,7 +52,8 @@ func (p *parser) recordKey(n *yaml.Node, at string, target component, where side
 	}
 }
 
-// warnOfBareFields adds a warning for each constant target that is spelled like a field, or that another rule reads as one.
+// warnOfBareFields warns about each constant key that was probably meant to read a field, because
+// it looks like a field name or another rule reads a field of that name.
 func (p *parser) warnOfBareFields() {
 	for _, k := range p.constantKeys {
 		isField := fieldName.MatchString(k.text) || slices.Contains(p.keyFields, k.text)
@@ -63,7 +68,8 @@ func (p *parser) warnOfBareFields() {
 	}
 }
 
-// ConstantKeys names the queues whose jobs all get the same key. That is right for jobs that must run one at a time.
+// ConstantKeys returns a line of text for each queue whose jobs all share one constant key. This
+// isn't necessarily a mistake, since a constant key is how to run jobs one at a time.
 func (p *Policy) ConstantKeys() (list []string) {
 	for _, r := range p.rabbit.acks {
 		if !r.onDelivery || r.kind != nil {

@@ -2,14 +2,15 @@ package policy
 
 import "slices"
 
-// NeedsNoLease reports whether no job and no write needs a lease under a policy file.
+// NeedsNoLease reports whether there is a policy file, but none of its rules requires a lease.
 func (p *Policy) NeedsNoLease() bool {
 	return p != nil && !p.FencesAcks() &&
 		!slices.ContainsFunc(p.couch.rules, func(r couchRule) bool { return !r.off() }) &&
 		!slices.ContainsFunc(p.rabbit.rules, func(r rabbitRule) bool { return !r.off() })
 }
 
-// UncoveredWrites names the kinds of write for which the file has no rule, and which it does not let pass either.
+// UncoveredWrites returns a line of text for each kind of write (documents or messages) that is
+// always refused, because its section of the policy has neither rules nor "unmatched: pass".
 func (p *Policy) UncoveredWrites() (list []string) {
 	if len(p.couch.rules) == 0 && p.couch.unmatched != unmatchedPass {
 		list = append(list, "all documents; if the worker writes to CouchDB, add couch.rules")

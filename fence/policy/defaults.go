@@ -8,8 +8,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Complete fills the components that an identity lacks: with the policy's defaults, or else with "default". So a target alone
-// is enough for an identity.
+// Complete fills in the empty components of id from the policy's defaults, falling back to
+// "default". Callers therefore only need to supply the key.
 func (p *Policy) Complete(id leaseclient.Identity) leaseclient.Identity {
 	var defaults leaseclient.Identity
 	if p != nil {
@@ -21,21 +21,23 @@ func (p *Policy) Complete(id leaseclient.Identity) leaseclient.Identity {
 	return id
 }
 
-// omission is a component that neither a rule nor the file's defaults name.
+// omission records an identity component that is set neither in a rule nor in the file's defaults.
 type omission struct {
 	node     *yaml.Node
 	at, name string
 }
 
-// recordComponent records that the file names a component.
+// recordComponent remembers the first component other than target_id that the file sets, for
+// [parser.checkOmitted].
 func (p *parser) recordComponent(name string) {
 	if name != "target_id" {
 		p.named = cmp.Or(p.named, name)
 	}
 }
 
-// checkOmitted accepts omitted components only in a file that names nothing but targets. In any other file an omission is
-// probably a mistake, which would give one target two locks.
+// checkOmitted reports omitted identity components as errors, unless target_id is the only
+// component that the file sets anywhere. In a file that sets other components, an omission is
+// probably a mistake, and would map one key to two different locks.
 func (p *parser) checkOmitted() {
 	if p.named == "" {
 		return

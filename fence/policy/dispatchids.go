@@ -9,8 +9,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// DispatchIDs are the ids that a job's message gives to its lease, and so to the stamps of its writes. The sidecar generates
-// an id that is empty.
+// DispatchIDs are the execution ID and trace ID read from a job's message. They are recorded in the
+// job's lease and in the stamps of its writes. If an ID is empty, the sidecar generates it.
 type DispatchIDs struct{ Execution, Trace string }
 
 // dispatchTemplate reads [DispatchIDs] from a message.
@@ -20,8 +20,9 @@ func (t dispatchTemplate) read(get lookup) DispatchIDs {
 	return DispatchIDs{Execution: t.execution.identifier(get), Trace: t.trace.identifier(get)}
 }
 
-// identifier renders a template as an id of a lease. Text that is no valid id is hashed as the store hashes the ids
-// of an adopted lease, so that a dispatch has the same ids with either lease.
+// identifier renders the template as an execution or trace ID, or returns "" if it has no value.
+// Text that isn't a valid ID is hashed the same way that the store hashes the IDs of an adopted
+// lease, so a job has the same IDs whether its lease was adopted or acquired by the sidecar.
 func (t Template) identifier(get lookup) string {
 	text, _, err := t.render(get)
 	if err != nil || text == "" {
@@ -34,7 +35,7 @@ func (t Template) identifier(get lookup) string {
 	return "sha1:" + hex.EncodeToString(sum[:])
 }
 
-// dispatchIDs parses the keys execution_id and trace_id of a rule for jobs.
+// dispatchIDs parses the execution_id and trace_id fields of a job rule.
 func (p *parser) dispatchIDs(m map[string]*yaml.Node, at string, onDelivery bool) dispatchTemplate {
 	read := func(key string) Template {
 		if m[key] == nil {
@@ -46,7 +47,8 @@ func (p *parser) dispatchIDs(m map[string]*yaml.Node, at string, onDelivery bool
 	return dispatchTemplate{execution: read("execution_id"), trace: read("trace_id")}
 }
 
-// needsDelivery refuses a key in a rule that lacks acquire: on_delivery. n is nil if the rule lacks the key.
+// needsDelivery reports an error if the field n appears in a rule without "acquire: on_delivery". n
+// is nil if the rule omits the field.
 func (p *parser) needsDelivery(n *yaml.Node, at string, onDelivery bool) {
 	if n != nil && !onDelivery {
 		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)

@@ -1,51 +1,75 @@
 // Package policy decides which lease a write or a job needs.
 //
-// The package has the parser of the policy file, the patterns that select writes, and the templates that build an identity
-// from a write. A [Decision] is a value. Other packages check whether the lease is held, and send the write.
+// It contains the parser for the policy file, the patterns that select writes and jobs, and the
+// templates that build a lease identity from them. The result is a [Decision], which is a plain
+// value. Other packages check whether the lease is held and send the write.
 //
-// The package does no I/O and reads no clock. A refusal names the rule and the source, and never a value from a document or
-// a message.
+// The package does no I/O and never reads the clock. When it refuses a write, the error names the
+// rule and the source, but never includes a value from the document or message.
 //
-// # Decisions
+// # Terms
 //
-//   - The first matching rule wins, so that a file can be read from top to bottom. An unreachable rule is an error,
-//     because it is always a mistake and can leave writes unfenced.
-//   - The zero [Decision] is a denial, so a forgotten case fails closed.
-//   - A document id that starts with an underscore is matched only by a pattern that starts with one. Otherwise "*" would
-//     open design documents, which hold code that runs inside the database. For the same reason "unmatched: pass" never
-//     lets such an id through in a fenced database.
-//   - A field that occurs twice on the path of a source is refused. CouchDB takes the last one and other readers take the
-//     first, but an identity must not depend on the reader.
-//   - A number in a path indexes an array, or names a field of an object. Brackets are not used for indexes, since
-//     existing files may have them in names.
-//   - Only whole numbers can be components. 1, 1.0 and 1e0 are one identity, but the last two are minor keys ([IsFallbackKey]).
-//   - YAML's anchors, aliases and merge keys are refused, so that a reviewer can read each rule by itself.
+//   - An identity selects a lock. It has seven components, of which the most important is the key
+//     (target_id in the policy file), such as an order ID.
+//   - A source is a reference to a value in a job or write, such as {body.order_id} or
+//     {header.url}. A template combines sources and constant text to build one component.
+//   - A job rule is an entry of rabbit.acks. A write rule is an entry of couch.rules or
+//     rabbit.rules.
+//   - The worker's current job (in_hand in the policy file) is a job that has been delivered to the
+//     worker, is unacknowledged, and still holds its lease.
+//
+// # Design decisions
+//
+//   - The first matching rule wins, so a file can be read from top to bottom. An unreachable rule
+//     is an error, because it is always a mistake and can leave writes unfenced.
+//   - The zero [Decision] is a denial, so a case that the code overlooks fails closed.
+//   - A document ID that starts with an underscore only matches a pattern that also starts with an
+//     underscore. Otherwise "*" would allow writes to design documents, which contain code that
+//     runs inside the database. For the same reason, "unmatched: pass" never applies to such an ID
+//     in a fenced database.
+//   - A write is refused if a JSON field on the path of a source occurs twice. CouchDB uses the
+//     last occurrence and other parsers use the first, and an identity must not depend on the
+//     parser.
+//   - A number in a path is an array index or the name of an object's field. Brackets aren't index
+//     syntax, because existing policy files may use them in field names.
+//   - A number can be a component only if it is a whole number. 1, 1.0 and 1e0 produce the same
+//     identity, but the last two are used only if no other alternative has a value (see
+//     [IsFallbackKey]).
+//   - YAML anchors, aliases and merge keys are refused, so that a reviewer can understand each rule
+//     on its own.
 //
 // # Corner cases
 //
-//   - A "key" in another syntax draws a warning, such as kwargs.order_id, $.order_id, headers.order or ship=order_id. So do
-//     several keys in one.
-//   - A source reads a header as a whole: json(), after() and before() do not lead into it.
-//   - "when" can read the body and the property type only under acquire: on_delivery.
-//   - Rules that match different kinds of job keep order 7 and user 7 apart by a text before the source, as in
-//     "order:{any:body.id}". The rules for their writes need the same text.
+//   - A "key" that is written in another tool's syntax, such as kwargs.order_id, $.order_id,
+//     headers.order or ship=order_id, causes a warning. So does a "key" that lists several fields.
+//   - A source always reads the whole value of a header. json(), after() and before() can't select
+//     part of a header.
+//   - "when" can read the message body and properties such as type only under "acquire:
+//     on_delivery".
+//   - Rules for different kinds of job can keep order 7 and user 7 apart with a prefix, as in
+//     "order:{any:body.id}". The rules for those jobs' writes must then use the same prefix.
 //
-// # Under "unnamed: deny"
+// # Requiring lease IDs with "unnamed: deny"
 //
-//   - Each document of a _bulk_docs follows its own rule. A message with CC or BCC needs a name if the rule of any routing key
-//     has the line.
-//   - A write under "lease: in_hand" needs a name, too. An acknowledgement needs none, and neither does a write that
-//     "unidentified: pass" leaves unfenced.
-//   - A lease that the write borrows counts as its name. So a writer must not copy that lease from a document that it has read.
-//   - The channel of a dropped message without a confirm stays open if the worker has a consumer or a job. If no job is in hand
-//     then, only the log and the status show the refusal.
-//   - A transaction fails as a whole at its commit, which closes its channel.
-//   - A sidecar counts the writes without a name since its start, for all its workers, and with or without the line. The JSON
-//     of its status has that count as unnamed_writes. The status names the latest five, by database or exchange and by kind of
-//     job.
+//   - Each document in a _bulk_docs request is checked against its own rule. A message with CC or
+//     BCC headers needs a lease ID if the rule for any of its routing keys has "unnamed: deny".
+//   - A write under "lease: in_hand" needs a lease ID too. An acknowledgement doesn't, and neither
+//     does a write that passes unfenced under "unidentified: pass".
+//   - A write that borrows a StarIntel lease (with "adopt") counts as having sent a lease ID. A
+//     writer must therefore never copy that lease from a document that it has read.
+//   - A refused message is dropped if its channel has no publisher confirms. The channel stays open
+//     if the worker has a consumer or a job. If the worker has no current job, the refusal is
+//     visible only in the log and the status.
+//   - If a message in an AMQP transaction is refused, the whole transaction fails on commit, which
+//     closes the channel.
+//   - A sidecar counts all of its workers' writes without a lease ID since it started, whether or
+//     not a rule has "unnamed: deny". The status JSON reports the count as unnamed_writes. The
+//     status also lists the latest five, by database or exchange and by kind of job.
 //
-// # The place of the stamp
+// # Where the stamp is stored
 //
-//   - couch.stamp names a path of up to 8 levels, such as extensions.fence, or [a.b] for a name with a dot.
-//   - Missing objects on the path are created. A document with any other value there ("extensions": null) gets policy_denied.
+//   - couch.stamp is a path of up to 8 levels, such as extensions.fence. Use a list, such as [a.b],
+//     for a field name that contains a dot.
+//   - The sidecar creates any objects that are missing along the path. If the path runs into a
+//     value that isn't an object ("extensions": null), the write is refused with policy_denied.
 package policy

@@ -7,14 +7,16 @@ import (
 	"unicode/utf8"
 )
 
-// IntoJSON is the segment of a path that leads into a string which holds JSON. A path without it never enters a string, so
-// an alternative or a "when" that passes over such a string keeps doing so.
+// IntoJSON is the path segment that parses a string as JSON, as in body.message.json().id. A path
+// never looks inside a string without this segment, so an alternative or a "when" condition that
+// runs into such a string simply doesn't match.
 const IntoJSON = "json()"
 
-// quotedJSON matches the beginning of a JSON string that may hold an object or an array.
+// quotedJSON matches the start of a JSON string whose content may be an encoded object or array.
 var quotedJSON = regexp.MustCompile(`^"( |\\[nrt])*[{[]`)
 
-// JSONIn returns the object or the array that a valid JSON value holds as a string; nil for any other value.
+// JSONIn returns the JSON object or array that is encoded in the JSON string value. It returns nil
+// if value is anything else. value must be valid JSON.
 func JSONIn(value []byte) []byte {
 	var text string
 	if !quotedJSON.Match(value) || json.Unmarshal(value, &text) != nil {
@@ -27,7 +29,8 @@ func JSONIn(value []byte) []byte {
 	return bytes.TrimSpace(inner)
 }
 
-// partOfText applies a path such as after( ).before( ) to a body that is a text.
+// partOfText extracts part of a plain-text message body by applying a path of before() and after()
+// segments, such as after( ).before( ).
 func partOfText(text []byte, path []string) (string, error) {
 	if !utf8.Valid(text) {
 		return "", problemNotJSON

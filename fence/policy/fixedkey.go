@@ -9,7 +9,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// identityRule is a rule of any list that has an identity.
+// identityRule is a common view of a job rule or write rule that has an identity.
 type identityRule struct {
 	at       string
 	identity *identityTemplate
@@ -30,9 +30,13 @@ func (p *Policy) identityRules() (rules []identityRule) {
 	return slices.DeleteFunc(rules, func(r identityRule) bool { return r.identity == nil })
 }
 
-// MismatchWith compares the rules with the canonical identity of a fixed target. They do not fit if none of them can give that
-// identity, or if one names the target and differs in another component. A policy without identities fits.
-// The result names a rule and its components that differ. It is empty if the policy fits.
+// MismatchWith checks the rules against fixed, the canonical identity of a fixed key (a lease that
+// the sidecar holds for as long as its worker runs). There is a mismatch if no rule can produce
+// that identity, or if a rule uses the same key but differs in another component. A policy without
+// identities never mismatches.
+//
+// The result names one mismatching rule and the components that differ. It is empty if there is no
+// mismatch.
 func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 	if p == nil {
 		return ""
@@ -61,7 +65,8 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 	return ""
 }
 
-// differences describes the components that can never be those of a fixed target.
+// differences describes each component of t that can never equal the same component of the fixed
+// key's identity.
 func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []string) {
 	for i, want := range componentsOf(&fixed) {
 		if t[i].atWorker || slices.ContainsFunc(t[i].templates, func(t Template) bool { return t.mayProduce(*want) }) {
@@ -76,10 +81,12 @@ func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []strin
 	return list
 }
 
-// hashedText matches the end of the component that [leaseclient.ComponentOf] makes of a text that is not valid.
+// hashedText matches the hash suffix that [leaseclient.ComponentOf] appends when its input isn't a
+// valid component.
 var hashedText = regexp.MustCompile(`[0-9a-f]{32}$`)
 
-// mayProduce reports whether some values of the sources may make a template give a canonical component.
+// mayProduce reports whether the template could render as the canonical component want, given
+// suitable source values.
 func (t Template) mayProduce(want string) bool {
 	if text, ok := t.Literal(); ok {
 		return leaseclient.ComponentOf(text) == want

@@ -6,18 +6,17 @@ import (
 	"unicode/utf8"
 )
 
-// maxPatternBytes bounds every pattern of a policy file. Document ids and
-// routing keys are shorter than this in practice, so a longer pattern is a
-// mistake; the bound also keeps matching cheap.
+// maxPatternBytes is the maximum length of a pattern in a policy file. Real document IDs and
+// routing keys are shorter, so a longer pattern is a mistake. The limit also keeps matching cheap.
 const maxPatternBytes = 512
 
-// globKind is the type of a pattern's element.
+// globKind distinguishes literal characters from wildcards in a compiled pattern.
 type globKind uint8
 
 const (
-	globRune globKind = iota // one given character
-	globOne                  // "?": any one character
-	globRun                  // "*": any run of characters, also none
+	globRune globKind = iota // A literal character.
+	globOne                  // "?" matches any single character.
+	globRun                  // "*" matches zero or more characters.
 )
 
 // globToken is one element of a compiled pattern.
@@ -26,15 +25,16 @@ type globToken struct {
 	r    rune
 }
 
-// Glob matches whole names. "*" matches any run of characters, including slashes, and "?" exactly one. A backslash escapes the
-// next character. A Glob is immutable and safe for concurrent use.
+// Glob is a wildcard pattern that must match a whole name. "*" matches zero or more characters,
+// including slashes, and "?" matches exactly one. A backslash escapes the next character. A Glob is
+// immutable and safe for concurrent use.
 type Glob struct {
 	raw    string
 	tokens []globToken
 }
 
-// ParseGlob compiles a pattern. An empty pattern matches the empty name only,
-// which is how the default exchange is written.
+// ParseGlob compiles a wildcard pattern. The empty pattern matches only the empty name, which is
+// how a policy selects the default exchange.
 func ParseGlob(pattern string) (Glob, error) {
 	if len(pattern) > maxPatternBytes {
 		return Glob{}, fmt.Errorf("pattern is longer than %d bytes", maxPatternBytes)
@@ -55,7 +55,8 @@ func ParseGlob(pattern string) (Glob, error) {
 		case r == '\\':
 			escaped = true
 		case r == '*':
-			// Two stars in a row match the same as one, which is cheaper.
+			// Collapse consecutive stars. They match the same names as a single star, which is
+			// cheaper to evaluate.
 			if n := len(g.tokens); n == 0 || g.tokens[n-1].kind != globRun {
 				g.tokens = append(g.tokens, globToken{kind: globRun})
 			}
@@ -71,7 +72,8 @@ func ParseGlob(pattern string) (Glob, error) {
 	return g, nil
 }
 
-// literal returns the one name that a pattern without wildcards matches.
+// literal returns the only name that the pattern matches, or false if the pattern contains
+// wildcards.
 func (g Glob) literal() (string, bool) {
 	var b strings.Builder
 	for _, t := range g.tokens {
@@ -86,8 +88,9 @@ func (g Glob) literal() (string, bool) {
 // String returns the pattern as it was written.
 func (g Glob) String() string { return g.raw }
 
-// Match reports whether the whole name fits the pattern. The cost is at most the product of both lengths. Only the last star
-// is revisited, because it can match any text that an earlier star has left.
+// Match reports whether the pattern matches the whole name. It takes at most len(pattern) *
+// len(name) steps, because it only backtracks to the most recent star. That is enough, since that
+// star can absorb any text that an earlier star could have matched.
 func (g Glob) Match(name string) bool {
 	t := 0
 	i := 0
@@ -124,14 +127,15 @@ func (g Glob) matchesAll() bool {
 	return len(g.tokens) == 1 && g.tokens[0].kind == globRun
 }
 
-// reserved reports whether the pattern begins with a literal underscore. Only such a pattern matches design and local
-// documents.
+// reserved reports whether the pattern begins with a literal underscore. Only such patterns can
+// match CouchDB's design documents and local documents.
 func (g Glob) reserved() bool {
 	return len(g.tokens) > 0 && g.tokens[0] == globToken{kind: globRune, r: '_'}
 }
 
-// covers reports whether this pattern surely matches every name that the other one does. It detects only equal patterns and
-// "*". The parser uses it to find unreachable rules, and missing one is harmless.
+// covers reports whether g is known to match every name that other matches. It only detects
+// identical patterns and "*". The parser uses it to find unreachable rules, where a false negative
+// is harmless.
 func (g Glob) covers(other Glob) bool {
 	return g.matchesAll() || g.raw == other.raw
 }
@@ -151,7 +155,8 @@ func (g Glob) overlaps(other Glob) bool {
 		tried[[2]int{i, j}] = true
 		switch {
 		case i < len(a) && a[i].kind == globRun, j < len(b) && b[j].kind == globRun:
-			// The star ends here, or it matches the other pattern's next element.
+			// One of the patterns is at a star. Either skip the star, or let it consume the other
+			// pattern's next token.
 			return from(i+1, j) || from(i, j+1)
 		case i == len(a) || j == len(b):
 			return i == len(a) && j == len(b)

@@ -1,13 +1,17 @@
 package policy
 
-// GuardNeeds says which writes of a policy a strict guard would refuse in one database.
+// GuardNeeds describes the writes to one database that the policy allows but a strict guard (the
+// CouchDB validation function that checks stamps) would refuse.
 type GuardNeeds struct {
-	// Unstamped is set if documents may pass without a stamp. Exempt is set if a rule has "fence: off" for some.
-	// Shared is set if a document may go from one lock to another.
+	// Unstamped is set if the policy lets some documents through without a stamp. Exempt is set if
+	// a rule has "fence: off" for some documents. Shared is set if a document may be written under
+	// different locks ("locks: shared").
 	Unstamped, Exempt, Shared bool
 }
 
-// GuardNeeds leaves out design documents and local documents, since CouchDB does not show them to a guard.
+// GuardNeeds reports what the guard of a database must allow under this policy. It ignores rules
+// for design documents and local documents, because CouchDB doesn't run validation functions on
+// them.
 func (p *Policy) GuardNeeds(database string) (n GuardNeeds) {
 	if p == nil {
 		return n

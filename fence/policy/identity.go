@@ -12,38 +12,45 @@ import (
 )
 
 const (
-	// maxAlternatives bounds the templates of one component.
+	// maxAlternatives is the maximum number of alternative templates for one component.
 	maxAlternatives = 8
-	// atWorkerSource is the alternative that takes a component from the job that the worker has in hand.
+	// atWorkerSource is the special alternative that copies a component from the identity of the
+	// worker's current job.
 	atWorkerSource = "{in_hand}"
 )
 
-// component builds one part of an identity from the first of its templates that finds a value.
+// component builds one of the seven components of an identity. It tries its templates in order and
+// uses the first that finds a value.
 type component struct {
 	templates []Template
-	// atWorker takes the component from the job in hand if no template finds a value.
+	// atWorker is set if the component falls back to the value from the worker's current job when
+	// no template finds a value.
 	atWorker bool
-	// key is the field that the templates read, if the rule spells them as a key.
+	// key is the field path that the templates read, if the rule uses the "key" shorthand. It is
+	// empty if the rule uses "identity".
 	key string
-	// byPosition lets the key of a job be a positional argument; see [lookup.orByPosition].
+	// byPosition allows a job's key to be a positional argument of a Celery task; see
+	// [lookup.orByPosition].
 	byPosition bool
 }
 
-// literalComponent is a component that reads nothing.
+// literalComponent returns a component with a constant value.
 func literalComponent(text string) component {
 	return component{templates: []Template{{parts: []part{{literal: text}}}}}
 }
 
-// identityTemplate builds an identity; defaults are merged in already.
+// identityTemplate builds the seven components of an identity. The policy's defaults have already
+// been merged in.
 type identityTemplate [7]component
 
-// fromBody reports whether any component reads the worker's payload.
+// fromBody reports whether any component is read from the document or the message body.
 func (t *identityTemplate) fromBody() bool {
 	return slices.ContainsFunc(t[:], func(c component) bool { return slices.ContainsFunc(c.templates, Template.fromBody) })
 }
 
-// render returns the text of a component, or an empty text if the job in hand supplies it. A minor key comes after the keys
-// of all other places, and before a constant or the job in hand.
+// render returns the component's value, or "" if the value must come from the worker's current job.
+// A fallback key (see [IsFallbackKey]) is used only if no other source has a value, but takes
+// precedence over a constant and over {in_hand}.
 func (c component) render(get lookup) (string, *ResolveError) {
 	if c.byPosition {
 		get = get.orByPosition
@@ -57,7 +64,8 @@ func (c component) render(get lookup) (string, *ResolveError) {
 	return c.first(get)
 }
 
-// sourceTemplates returns the templates that have sources. Only the last template can be a constant.
+// sourceTemplates returns the component's templates without the constant, if there is one. The
+// parser only allows a constant as the last template.
 func (c component) sourceTemplates() []Template {
 	last := len(c.templates) - 1
 	if last >= 0 && !c.templates[last].uses(func(source) bool { return true }) {
@@ -66,14 +74,16 @@ func (c component) sourceTemplates() []Template {
 	return c.templates
 }
 
-// withoutFallback takes a minor key and an empty text for absent ones.
+// withoutFallback reads a source, but treats fallback keys (see [IsFallbackKey]) and empty strings
+// as missing.
 func (get lookup) withoutFallback(s source) (string, error) {
 	s.skipsFallback = true
 	return get.notEmpty(s)
 }
 
-// first renders the first template that finds a value. Only a missing value leads to the next template: a write with a
-// malformed target must not get the lease of another target.
+// first renders the first template that finds a value. It moves on to the next template only if a
+// value is missing. A malformed value is an error, because a write with a malformed key must not
+// fall through to another key's lease.
 func (c component) first(get lookup) (string, *ResolveError) {
 	var missing []ResolveError
 	for i, t := range c.templates {
@@ -110,7 +120,8 @@ func (c component) first(get lookup) (string, *ResolveError) {
 	return "", &all
 }
 
-// notEmpty takes an empty text for an absent one. Its hash would otherwise hide the next alternative.
+// notEmpty reads a source, but treats an empty string as missing. Otherwise a hashed source would
+// turn the empty string into a valid value, and the next alternative would never be tried.
 func (get lookup) notEmpty(s source) (string, error) {
 	v, err := get(s)
 	if err == nil && v == "" {
@@ -119,7 +130,8 @@ func (get lookup) notEmpty(s source) (string, error) {
 	return v, err
 }
 
-// indexHint returns advice for a path that uses brackets as an index. Brackets are part of a field's name.
+// indexHint returns a suffix for an error message if source seems to use brackets as an array
+// index, and "" otherwise. In a path, brackets are just part of the field name.
 func indexHint(source string) string {
 	if strings.Contains(source, "[") && !strings.HasPrefix(source, "routing_key") {
 		return " (elements of arrays are written with dots, as in body.urls.0)"
@@ -127,7 +139,8 @@ func indexHint(source string) string {
 	return ""
 }
 
-// decide builds the identity of a write. The verdict is [AtWorker] if the job in hand supplies a component.
+// decide builds the identity of a write or job from the template t. The verdict is [AtWorker] if
+// any component must come from the worker's current job.
 func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision, error) {
 	deny := func(e *ResolveError) (Decision, error) {
 		e.Rule = rule
@@ -163,7 +176,8 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 	return Decision{Verdict: AtWorker, known: id, Rule: rule}, nil
 }
 
-// resolveErrorOf says which component of a resolved identity is not canonical.
+// resolveErrorOf converts an identity validation error into a [ResolveError] that names the invalid
+// component.
 func resolveErrorOf(err error) *ResolveError {
 	if e, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
 		return &ResolveError{Component: e.Field, Problem: "needs {any:<source>} in the policy for this text: " + e.Reason}
@@ -171,8 +185,9 @@ func resolveErrorOf(err error) *ResolveError {
 	return &ResolveError{Component: "identity", Problem: "is not valid"}
 }
 
-// Fits reports whether an identity has every component that a write names. With the verdict [AtWorker], a write names only
-// some components, or none.
+// Fits reports whether a lease with the identity id could cover the write. For the verdict
+// [Fenced], the identities must be equal. For [AtWorker], only the components that the write itself
+// supplies are compared, and there may be none.
 func (d Decision) Fits(id leaseclient.Identity) bool {
 	if d.Verdict == Fenced {
 		return id == d.Identity
@@ -186,7 +201,7 @@ func (d Decision) Fits(id leaseclient.Identity) bool {
 	return true
 }
 
-// component reads one template, or a list of alternatives.
+// component parses an identity component, which is either one template or a list of alternatives.
 func (p *parser) component(n *yaml.Node, at string, where side) component {
 	items := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
@@ -225,7 +240,7 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 	return c
 }
 
-// identity reads the components of an identity and fills in the defaults.
+// identity parses a rule's "identity" mapping and fills in the defaults.
 func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate {
 	m := p.object(n, at, componentNames[:]...)
 	if m == nil {
@@ -234,7 +249,8 @@ func (p *parser) identity(n *yaml.Node, at string, where side) *identityTemplate
 	return p.completeIdentity(p.defaults, m, n, at, where)
 }
 
-// completeIdentity adds the components that a rule names to an identity, and "default" for those that it still lacks.
+// completeIdentity overlays the components that a rule sets in m onto t, and uses "default" for any
+// that are still unset. A missing target_id is an error.
 func (p *parser) completeIdentity(t identityTemplate, m map[string]*yaml.Node, n *yaml.Node, at string, where side) *identityTemplate {
 	for i, name := range componentNames {
 		switch {
@@ -257,7 +273,8 @@ func (p *parser) completeIdentity(t identityTemplate, m map[string]*yaml.Node, n
 	return &t
 }
 
-// checkLiterals validates the constant components, so that a mistake shows before the first write.
+// checkLiterals validates the constant components, so that a mistake is reported when the policy is
+// loaded instead of on the first write.
 func (t *identityTemplate) checkLiterals(classes []string) error {
 	var probe leaseclient.Identity
 	for i, field := range componentsOf(&probe) {

@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// idPart selects the text before or after the first separator in a document's id or a plain text. The zero value selects all.
+// idPart selects the text before or after the first occurrence of a separator, in a document ID or
+// a plain-text body. The zero value selects the whole text.
 type idPart struct {
 	separator string
 	before    bool
@@ -13,7 +14,8 @@ type idPart struct {
 
 var idPartForm = regexp.MustCompile(`^(before|after)\((.+)\)$`)
 
-// parseIDPart recognizes a path such as _id.after(:). An id is a string, so no real field has this path.
+// parseIDPart parses a path such as _id.after(:). The syntax can't clash with a real nested field,
+// because _id is always a string.
 func parseIDPart(path []string) (idPart, bool) {
 	if len(path) == 2 && path[0] == "_id" {
 		return parsePart(path[1])
@@ -21,7 +23,7 @@ func parseIDPart(path []string) (idPart, bool) {
 	return idPart{}, false
 }
 
-// parsePart recognizes a segment such as after(:).
+// parsePart parses a path segment such as after(:) or before(:).
 func parsePart(segment string) (idPart, bool) {
 	if m := idPartForm.FindStringSubmatch(segment); m != nil {
 		return idPart{separator: m[2], before: m[1] == "before"}, true
@@ -29,7 +31,8 @@ func parsePart(segment string) (idPart, bool) {
 	return idPart{}, false
 }
 
-// of returns the part of an id. An id without the separator has no parts.
+// of returns the selected part of id. If id doesn't contain the separator, the value counts as
+// missing.
 func (p idPart) of(id string) (string, error) {
 	switch before, after, found := strings.Cut(id, p.separator); {
 	case !found:

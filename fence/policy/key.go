@@ -15,17 +15,21 @@ import (
 	"github.com/starintel/fencerider/fence/celery"
 )
 
-// keyField is the short spelling of an identity whose target is one field of the document or the message.
+// keyField is the name of the "key" field of a rule. It is shorthand for an identity whose
+// target_id is read from one field of the document or message.
 const keyField = "key"
 
-// jobDefaults are the fields that a key implies in a rule for jobs, unless the rule has them.
+// jobDefaults are the settings that the "key" shorthand implies in a job rule. The rule can
+// override them.
 var jobDefaults = []struct{ name, value string }{
 	{"acquire", acquireOnDelivery},
 	{"retry_and_reply", "with_job"},
 	{"yield_after", "10m"},
 }
 
-// KeyFor returns the key that reads a source of a job. It is empty if there is none, or if its spelling would draw a warning.
+// KeyFor converts a job source such as body.order_id to the equivalent value of a rule's "key"
+// field. It returns "" if the shorthand can't express the source, or if the value would cause a
+// parser warning.
 func KeyFor(source string) string {
 	path, inBody := strings.CutPrefix(source, "body.")
 	key, probe := strings.TrimPrefix(path, "1."), parser{policy: &Policy{}}
@@ -33,7 +37,8 @@ func KeyFor(source string) string {
 	return ifElse(inBody && probe.policy.warnings == nil, key, "")
 }
 
-// KeyOf returns the fields that the key of a rule stands for; empty if the rule has no key.
+// KeyOf returns the policy fields that a rule's "key" shorthand expands to, for display. It returns
+// "" if the rule doesn't use the shorthand.
 func (p *Policy) KeyOf(rule string) string {
 	if p == nil {
 		return ""
@@ -41,7 +46,8 @@ func (p *Policy) KeyOf(rule string) string {
 	return strings.Join(slices.Sorted(slices.Values(p.keys[rule])), ", ")
 }
 
-// recordLongForm records one field of the long form of a rule's key.
+// recordLongForm records one of the policy fields that a rule's "key" shorthand expands to; see
+// [Policy.KeyOf].
 func (p *parser) recordLongForm(rule, name, value string) {
 	if p.policy.keys == nil {
 		p.policy.keys = map[string][]string{}
@@ -49,7 +55,7 @@ func (p *parser) recordLongForm(rule, name, value string) {
 	p.policy.keys[rule] = append(p.policy.keys[rule], name+": "+value)
 }
 
-// implyJobDefaults adds [jobDefaults] to the fields of a rule for jobs that has a key.
+// implyJobDefaults adds [jobDefaults] to the fields m of a job rule that uses the "key" shorthand.
 func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
 	key, acquire := m[keyField], m["acquire"]
 	if key == nil {
@@ -67,11 +73,13 @@ func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
 	}
 }
 
-// keyIdentity reads the key of a rule, and returns the identity that it stands for.
+// keyIdentity parses a rule's "key" shorthand and returns the identity template that it expands to.
 func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTemplate {
 	at := join(rule, keyField)
 	t := p.defaults
-	t[keyIndex] = literalComponent("invalid") // keeps the rule's other fields from reporting a missing identity
+	// Start with a placeholder, so that an invalid key doesn't also cause errors about a missing
+	// identity in the rule's other fields.
+	t[keyIndex] = literalComponent("invalid")
 	if n.Kind == yaml.SequenceNode {
 		p.problem(n, at, `must be one field; for several, use identity, as in {target_id: "{any:%[1]s.tenant_id}:{any:%[1]s.order_id}"}`,
 			ifElse(where == couchSide, "doc", "body"))
@@ -105,8 +113,10 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	return p.completeIdentity(t, nil, n, at, where)
 }
 
-// orByPosition reads an absent keyword argument of a Celery task from the position that the producer has named. The keyword
-// comes first, since a retry can copy the names and have other arguments.
+// orByPosition reads a source, and falls back to the positional argument if the source is a Celery
+// keyword argument that is missing. The position comes from the header in which the producer lists
+// the parameter names. The keyword takes precedence, because a retry can copy that header but pass
+// different arguments.
 func (get lookup) orByPosition(s source) (string, error) {
 	text, err := get(s)
 	if isKeyword := len(s.path) > 1 && s.path[0] == "1"; !isKeyword || !errors.Is(err, problemAbsent) {
@@ -121,10 +131,12 @@ func (get lookup) orByPosition(s source) (string, error) {
 	return get(s)
 }
 
-// problemPositional is why a key is not found in a task that [lookup.hasUnnamedArguments].
+// problemPositional explains a missing key in a Celery task that has positional arguments but no
+// header with their names; see [lookup.hasUnnamedArguments].
 const problemPositional = "is no keyword argument, and the producer has not named the positional ones"
 
-// hasUnnamedArguments reports whether a job is a Celery task with positional arguments, and lacks their names.
+// hasUnnamedArguments reports whether the job is a Celery task that has positional arguments, but
+// no header that lists their names.
 func (get lookup) hasUnnamedArguments() bool {
 	task, _ := get(source{kind: sourceHeader, name: celery.NameHeader})
 	names, _ := get(source{kind: sourceHeader, name: celery.ParametersHeader})
@@ -135,10 +147,12 @@ func (get lookup) hasUnnamedArguments() bool {
 	return err == nil || errors.Is(err, problemKind)
 }
 
-// textOfStep matches the argument of a step such as after(:), which can be any text.
+// textOfStep matches the parenthesized argument of a path segment such as after(:). The argument
+// can contain any characters.
 var textOfStep = regexp.MustCompile(`\([^)]*\)`)
 
-// warnOfSpelling adds a warning if a key is written in another syntax. It is no error, since a field can have such a name.
+// warnOfSpelling warns if a rule's "key" seems to be written in another syntax, such as JSONPath.
+// This is only a warning, because a field could really have that name.
 func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 	path := textOfStep.ReplaceAllString(field, "")
 	first := strings.ToLower(path[:strings.IndexAny(path+".", ".[:")])
@@ -161,7 +175,8 @@ func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 	}
 }
 
-// keyError says why a key has no value. missing has the fault of each place in which the key was looked for.
+// keyError builds the error for a "key" field that wasn't found. missing holds one error for each
+// location that was searched, and the first error that says more than "not there" is reported.
 func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *ResolveError {
 	var telling string
 	for _, e := range missing {
@@ -179,7 +194,8 @@ func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *
 	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
 }
 
-// readsAllSourcesOf reports whether a component is a key that reads every source of another component. Jobs then keep their locks.
+// readsAllSourcesOf reports whether c uses the "key" shorthand and includes every template of
+// other. If so, replacing other with c doesn't move jobs to different locks.
 func (c component) readsAllSourcesOf(other component) bool {
 	unread := func(t Template) bool {
 		return !slices.ContainsFunc(c.templates, func(own Template) bool { return reflect.DeepEqual(own, t) })

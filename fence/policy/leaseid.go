@@ -6,16 +6,18 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// unnamedKey is the key with which a rule for writes demands that each write names its lease.
+// unnamedKey is the name of the write rule field that can require every write to send its lease ID
+// ("unnamed: deny").
 const unnamedKey = "unnamed"
 
-// locatedNode is a value of the file with its place.
+// locatedNode is a YAML node together with its path in the policy file.
 type locatedNode struct {
 	node *yaml.Node
 	at   string
 }
 
-// requiresLeaseID reads the key "unnamed" of a rule for writes. n is the rule's need.
+// requiresLeaseID parses the "unnamed" field of a write rule, and reports whether it is a valid
+// "deny". n is the lease that the rule requires.
 func (p *parser) requiresLeaseID(m map[string]*yaml.Node, at string, n leaseRequirement, where side) bool {
 	v := m[unnamedKey]
 	if v == nil {
@@ -40,7 +42,8 @@ func (p *parser) requiresLeaseID(m map[string]*yaml.Node, at string, n leaseRequ
 	return false
 }
 
-// checkLeaseIDRules refuses "unnamed: deny" in a file under which a write without a name can pass unfenced.
+// checkLeaseIDRules reports an error for each "unnamed: deny" in a file that also has
+// "unleased_writes: pass", which would let writes without a lease ID through unfenced.
 func (p *parser) checkLeaseIDRules() {
 	if !p.policy.PassesUnleased() {
 		return
@@ -54,7 +57,8 @@ func (p *parser) checkLeaseIDRules() {
 // RequiresLeaseIDs reports whether any rule has "unnamed: deny".
 func (p *Policy) RequiresLeaseIDs() bool { return p != nil && p.requiresLeaseIDs }
 
-// leaseIDRequiredBy returns the first rule with "unnamed: deny" that decides about a routing key of a message; empty for none.
+// leaseIDRequiredBy returns the location of the first rule with "unnamed: deny" that applies to one
+// of the message's routing keys, or "" if there is none.
 func (p *Policy) leaseIDRequiredBy(m Publish) string {
 	if r := p.rabbitRuleOf(m.Exchange, m.RoutingKey); r != nil && r.requiresLeaseID {
 		return r.at
@@ -67,7 +71,8 @@ func (p *Policy) leaseIDRequiredBy(m Publish) string {
 	return ""
 }
 
-// rabbitRuleOf returns the rule that decides about a routing key; nil for none.
+// rabbitRuleOf returns the first entry of rabbit.rules that matches the exchange and routing key,
+// or nil.
 func (p *Policy) rabbitRuleOf(exchange, key string) *rabbitRule {
 	i := slices.IndexFunc(p.rabbit.rules, func(r rabbitRule) bool { return r.exchange.Match(exchange) && r.routingKey.Match(key) })
 	if i < 0 {
@@ -79,11 +84,13 @@ func (p *Policy) rabbitRuleOf(exchange, key string) *rabbitRule {
 // Unfenced reports whether a write passes without a lease.
 func (d Decision) Unfenced() bool { return d.Verdict == Off || d.Verdict == Pass }
 
-// LacksLeaseID reports whether a write names no lease. named is the lease in its header. A write that borrows a lease names that
-// lease in its content.
+// LacksLeaseID reports whether the write was sent without a lease ID. leaseID is the value of its
+// lease ID header. A write that borrows a StarIntel lease carries the ID in its content, so it
+// needs no header.
 func (d Decision) LacksLeaseID(leaseID string) bool { return leaseID == "" && !d.Borrows() }
 
-// LacksRequiredLeaseID reports whether a write is refused because its rule has "unnamed: deny".
+// LacksRequiredLeaseID reports whether the write must be refused because it has no lease ID and its
+// rule has "unnamed: deny".
 func (d Decision) LacksRequiredLeaseID(leaseID string) bool {
 	return d.LeaseIDRequiredBy != "" && d.LacksLeaseID(leaseID)
 }

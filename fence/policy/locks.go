@@ -7,15 +7,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Pattern is an identity in which an empty component stands for any value.
+// Pattern is a partial identity, in which an empty component matches any value.
 type Pattern leaseclient.Identity
 
-// Fits reports whether an identity has every component of the pattern.
+// Fits reports whether id matches every non-empty component of the pattern.
 func (p Pattern) Fits(id leaseclient.Identity) bool {
 	return Decision{known: leaseclient.Identity(p)}.Fits(id)
 }
 
-// Or fills the empty components with those of another pattern.
+// Or returns a copy of p whose empty components are filled in from other.
 func (p Pattern) Or(other Pattern) Pattern {
 	from := other.components()
 	for i, c := range p.components() {
@@ -24,7 +24,7 @@ func (p Pattern) Or(other Pattern) Pattern {
 	return p
 }
 
-// Canonical maps each component as [leaseclient.ComponentOf] does.
+// Canonical returns a copy of p with [leaseclient.ComponentOf] applied to each component.
 func (p Pattern) Canonical() Pattern {
 	for _, c := range p.components() {
 		*c = leaseclient.ComponentOf(*c)
@@ -32,7 +32,7 @@ func (p Pattern) Canonical() Pattern {
 	return p
 }
 
-// Identity returns the one identity that fits a pattern without an empty component.
+// Identity converts the pattern to an identity. It reports false if any component is empty.
 func (p Pattern) Identity() (leaseclient.Identity, bool) {
 	all := p.components()
 	return leaseclient.Identity(p), !slices.ContainsFunc(all[:], func(c *string) bool { return *c == "" })
@@ -40,8 +40,9 @@ func (p Pattern) Identity() (leaseclient.Identity, bool) {
 
 func (p *Pattern) components() [7]*string { return componentsOf((*leaseclient.Identity)(p)) }
 
-// Locks returns the identities that the rules make of a target, spelled as in a job or a document. A component stays empty if
-// the rule reads it from the job or the write.
+// Locks returns the identities that the policy's rules could build for key, which is given as it
+// appears in a job or document. Other components that a rule reads from the job or write are
+// unknown, and are left empty.
 func (p *Policy) Locks(key string) []Pattern {
 	if p == nil {
 		return nil
@@ -59,7 +60,9 @@ func (p *Policy) Locks(key string) []Pattern {
 	return out
 }
 
-// appendLocks adds the patterns of one rule. The rule selects by the source place, with the pattern name.
+// appendLocks appends the patterns that one rule produces for the key target. name is the rule's
+// queue, database or exchange pattern, and place is the corresponding source kind. If name has no
+// wildcards, it supplies the value of that source.
 func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourceKind, name Glob) []Pattern {
 	if t == nil {
 		return out
@@ -79,7 +82,8 @@ func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourc
 			*c = render(t[i].templates[0], "")
 		}
 	}
-	// The operator may also have copied the finished component from a status or a log.
+	// Also try the key as given, since the operator may have copied an already rendered key from
+	// the status or a log.
 	targets := []string{leaseclient.ComponentOf(leaseclient.ExpandTarget(target))}
 	for _, template := range t[keyIndex].templates {
 		if render(template, "") == "" {
@@ -94,7 +98,8 @@ func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourc
 	return out
 }
 
-// Common returns the components on which all rules agree, and the defaults for the others. The result has no target.
+// Common returns the identity components on which all rules agree, and the policy's defaults for
+// the rest. The key is left out, unless the defaults set one.
 func (p *Policy) Common() Pattern {
 	if p == nil {
 		return Pattern{}
@@ -114,7 +119,7 @@ func (p *Policy) Common() Pattern {
 	return common.Or(Pattern(p.defaults))
 }
 
-// FencesExchange reports whether a message to an exchange can need a lease.
+// FencesExchange reports whether any message published to the named exchange may need a lease.
 func (p *Policy) FencesExchange(name string) bool {
 	return p == nil || slices.ContainsFunc(p.rabbit.rules, func(r rabbitRule) bool { return !r.off() && r.exchange.Match(name) })
 }

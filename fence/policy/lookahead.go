@@ -7,14 +7,14 @@ import (
 )
 
 const (
-	// DefaultLookAhead is [Decision].LookAhead of a rule that sets none. A quorum queue keeps the order of as many
-	// returned messages.
+	// DefaultLookAhead is the [Decision.LookAhead] of a rule that doesn't set look_ahead. A quorum
+	// queue preserves the order of up to this many requeued messages.
 	DefaultLookAhead = 32
-	// maxLookAhead is the largest look_ahead of a rule.
+	// maxLookAhead is the largest allowed value of look_ahead.
 	maxLookAhead = 1000
 )
 
-// lookAhead reads look_ahead of a rule. n is nil if the rule has none.
+// lookAhead parses a job rule's look_ahead field. n is nil if the rule omits the field.
 func (p *parser) lookAhead(n *yaml.Node, at string, onDelivery bool) int {
 	if n == nil {
 		return DefaultLookAhead

@@ -7,13 +7,16 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// maxRequeuesLimit is the largest max_requeues.
+// maxRequeuesLimit is the largest allowed value of max_requeues.
 const maxRequeuesLimit = 1000
 
-// retryLimitAliases are what other programs call a limit like max_requeues.
+// retryLimitAliases are names that other job systems use for a retry limit. The parser suggests
+// max_requeues when a rule uses one of them.
 var retryLimitAliases = []string{"max_retries", "max_attempts", "max_tries", "retries", "attempts", "delivery_limit"}
 
-// maxRequeues reads max_requeues of a rule. n is nil if the rule has none. ownLease is set if each job gets a lease of its own.
+// maxRequeues parses a job rule's max_requeues field. n is nil if the rule omits the field.
+// ownLease is set if the sidecar acquires a separate lease for each job, which max_requeues
+// requires.
 func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
 	if n == nil {
 		return 0
@@ -33,7 +36,8 @@ func (p *Policy) HasMaxRequeues(queue string) bool {
 	return p.ackRuleOf(queue, func(r *ackRule) bool { return r.maxRequeues > 0 }) != nil
 }
 
-// RulesWithMaxRequeues names the rules with max_requeues and their queues.
+// RulesWithMaxRequeues returns the location and queue pattern of each rule that sets max_requeues,
+// for display.
 func (p *Policy) RulesWithMaxRequeues() (rules []string) {
 	if p == nil {
 		return nil
@@ -46,5 +50,6 @@ func (p *Policy) RulesWithMaxRequeues() (rules []string) {
 	return rules
 }
 
-// DeadLetterExchangeWarning is the condition of max_requeues.
+// DeadLetterExchangeWarning reminds operators that a queue with max_requeues needs a dead-letter
+// exchange.
 const DeadLetterExchangeWarning = "RabbitMQ deletes a job that max_requeues gives up, unless its queue has a dead-letter exchange"

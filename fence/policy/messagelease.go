@@ -8,15 +8,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MessageLease is a lease that has come with a message: StarIntel can hold a target for the actor that
-// it sends the target to. The zero value says that the message names none.
+// MessageLease is the ID and fencing token of a StarIntel lease that a message carries. StarIntel
+// can acquire a key's lease on behalf of the worker that it sends a job to. The zero value means
+// that the message carries no lease.
 type MessageLease = leaseclient.StarIntelLease
 
 // messageLeaseTemplate reads a [MessageLease] from a message.
 type messageLeaseTemplate struct{ leaseID, token Template }
 
-// read returns the lease that a message names, or the zero value if a part is missing or malformed. The rule then applies
-// as without adopt.
+// read returns the StarIntel lease that a message carries. It returns the zero value if the lease
+// ID or the token is missing or malformed, in which case the rule behaves as if it had no "adopt"
+// field.
 func (t *messageLeaseTemplate) read(get lookup) MessageLease {
 	if t == nil {
 		return MessageLease{}
@@ -36,7 +38,8 @@ func (t *messageLeaseTemplate) read(get lookup) MessageLease {
 	return MessageLease{LeaseID: id, Token: token}
 }
 
-// messageLease parses the key adopt, which has the sources of a message's lease.
+// messageLease parses a rule's "adopt" field, which says where a message carries its lease ID and
+// fencing token.
 func (p *parser) messageLease(n *yaml.Node, at string, where side) *messageLeaseTemplate {
 	if n == nil {
 		return nil
@@ -57,7 +60,7 @@ func (p *parser) messageLease(n *yaml.Node, at string, where side) *messageLease
 	return &t
 }
 
-// plainTemplate parses a template that is no component of an identity.
+// plainTemplate parses a template that isn't part of an identity, such as a title or a trace ID.
 func (p *parser) plainTemplate(n *yaml.Node, at string, where side) Template {
 	s, ok := p.text(n, at)
 	if !ok {

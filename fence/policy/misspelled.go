@@ -9,8 +9,9 @@ import (
 	"github.com/starintel/fencerider/fence/celery"
 )
 
-// correction returns the advice to correct the job's rule, or the zero value. The rule must have found its key in no job, and
-// this job must have a target under a similar name.
+// correction returns a hint to fix a typo in the job's rule, or the zero value if there is no sign
+// of a typo. It suspects a typo if the rule has never found a key in any job, and this job contains
+// keyValue in a field with a similar name.
 func (k *KeylessJob) correction(keyValue string) Hint {
 	if k.policy.matched.slot(k.rule.at).Load() {
 		return Hint{}
@@ -20,7 +21,8 @@ func (k *KeylessJob) correction(keyValue string) Hint {
 	for _, partOf := range []func(string) string{wholePath, lastName} {
 		for _, place := range places {
 			if k.resolveErr.Component == keyField {
-				place = celery.AsKeyword(k.parameters, place) // only a key finds a position by its name
+				// Only the "key" shorthand can look up a positional argument by name.
+				place = celery.AsKeyword(k.parameters, place)
 			}
 			for _, read := range k.rule.identity[keyIndex].sources() {
 				if looksMisspelled(partOf(read), partOf(place)) {
@@ -34,7 +36,7 @@ func (k *KeylessJob) correction(keyValue string) Hint {
 	return Hint{}
 }
 
-// replacement returns the advice to read one source in place of a misspelt one.
+// replacement returns a hint to replace the misspelled source in the job's rule with source.
 func (k *KeylessJob) replacement(misspelt, source string) Hint {
 	from, to, advised := misspelt, source, source
 	if key := k.rule.identity[keyIndex].key; key != "" {
@@ -51,7 +53,7 @@ func (k *KeylessJob) replacement(misspelt, source string) Hint {
 	}
 }
 
-// sources returns the sources of all alternatives, as they are written.
+// sources returns the sources of all of the component's templates, as written in the policy file.
 func (c component) sources() (all []string) {
 	for _, t := range c.templates {
 		for _, p := range t.parts {
@@ -66,14 +68,17 @@ func (c component) sources() (all []string) {
 // lastName returns the part of a source after its last dot.
 func lastName(source string) string { return source[strings.LastIndex(source, ".")+1:] }
 
-// minTypoLength is the length of the shortest name in which one slip counts as a typo. Shorter names, such as id and ip, are all alike.
+// minTypoLength is the shortest field name for which a one-character difference counts as a typo.
+// Shorter names, such as id and ip, are often that similar by chance.
 const minTypoLength = 3
 
-// withoutSeparators removes the characters in which order_id, order-id and orderId differ in lower case.
+// withoutSeparators removes underscores and hyphens, so that order_id, order-id and orderId are
+// equal once lowercased.
 var withoutSeparators = strings.NewReplacer("_", "", "-", "")
 
-// looksMisspelled reports whether two names or paths differ only in their style, or by one slip. Another digit or a further
-// dot is no slip, since it selects another argument.
+// looksMisspelled reports whether two field names or paths differ only in case and separators, or
+// by a single edit. A different digit or an extra dot doesn't count as a typo, because it selects a
+// different argument.
 func looksMisspelled(written, found string) bool {
 	sameShape := digitsOf(written) == digitsOf(found) && strings.Count(written, ".") == strings.Count(found, ".")
 	if written == found || !sameShape {

@@ -5,10 +5,12 @@ import (
 	"strings"
 )
 
-// Names are the databases, queues and exchanges that the rules of a policy name without a pattern. Each list is sorted.
+// Names lists the databases, queues and exchanges that a policy's rules refer to by exact name,
+// without wildcards. Each list is sorted.
 type Names struct{ Databases, Queues, Exchanges []string }
 
-// Names returns the names of all rules, also of those with "fence: off". A routing key of the default exchange is a queue.
+// Names collects the exact names from all rules, including rules with "fence: off". A routing key
+// on the default exchange counts as a queue name.
 func (p *Policy) Names() Names {
 	var n Names
 	if p == nil {

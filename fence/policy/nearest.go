@@ -2,9 +2,9 @@ package policy
 
 import "unicode/utf8"
 
-// Nearest returns the candidate that is most like the given name, or an empty string if none is near. The limit is an edit
-// distance of a third of the name, but at least two. So a typo is found, and an unrelated name is not suggested. Among equals
-// the first candidate wins.
+// Nearest returns the candidate that is most similar to name, or "" if none is close. The edit
+// distance may be at most a third of the name's length, or 2 if that is greater, which catches
+// typos without suggesting unrelated names. The first candidate wins a tie.
 func Nearest(name string, candidates []string) string {
 	best, bestDistance := "", max(2, utf8.RuneCountInString(name)/3)+1
 	for _, c := range candidates {
@@ -15,12 +15,14 @@ func Nearest(name string, candidates []string) string {
 	return best
 }
 
-// WithinOneEdit reports whether two names differ by at most one character, or by one swap of neighbours. Callers bound the names.
+// WithinOneEdit reports whether a and b differ by at most one inserted, deleted or replaced
+// character, or one swap of adjacent characters. The cost is quadratic, so callers must limit the
+// lengths.
 func WithinOneEdit(a, b string) bool { return editDistance(a, b) <= 1 }
 
-// editDistance counts the insertions, deletions, replacements and swaps of
-// neighbours that turn one name into the other. Its cost is the product of both
-// lengths, so callers bound the names first.
+// editDistance returns the number of insertions, deletions, replacements and swaps of adjacent
+// characters needed to turn a into b. It takes len(a) * len(b) steps, so callers must limit the
+// lengths.
 func editDistance(a, b string) int {
 	x, y := []rune(a), []rune(b)
 	before := make([]int, len(y)+1)

@@ -6,19 +6,21 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Refusal is the form in which a publish on a channel with confirms is refused.
+// Refusal selects how the sidecar reports a refused publish on a channel that uses publisher
+// confirms.
 type Refusal uint8
 
 const (
-	// RefusalAuto chooses the form by the name that the client gives in the handshake.
+	// RefusalAuto chooses between RefusalReturn and RefusalNack based on the client library name in
+	// the AMQP handshake.
 	RefusalAuto Refusal = iota
-	// RefusalReturn is basic.return with the reason, then basic.nack.
+	// RefusalReturn sends basic.return with the reason, followed by basic.nack.
 	RefusalReturn
-	// RefusalNack is basic.nack alone.
+	// RefusalNack sends only basic.nack.
 	RefusalNack
 )
 
-// Refusal returns the form of refusals that the policy asks for.
+// Refusal returns the policy's rabbit.refusal setting.
 func (p *Policy) Refusal() Refusal {
 	if p == nil {
 		return RefusalAuto
@@ -26,7 +28,7 @@ func (p *Policy) Refusal() Refusal {
 	return p.rabbit.refusal
 }
 
-// refusal reads rabbit.refusal.
+// refusal parses rabbit.refusal. n is nil if the file omits the field.
 func (p *parser) refusal(n *yaml.Node) Refusal {
 	if n == nil {
 		return RefusalAuto

@@ -12,16 +12,18 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxAMQPName is the longest name of a queue or an exchange.
+// maxAMQPName is the maximum length of a queue or exchange name, in bytes.
 const maxAMQPName = 255
 
-// errVariable refuses a variable that a shell or a deployment tool should have replaced.
+// errVariable reports a ${...} placeholder that a shell or deployment tool should have expanded.
 var errVariable = errors.New("has ${...}, but no variables are replaced here; a source of an identity has no $, as in {body.id}")
 
-// ErrNeverMatches marks a pattern that is well-formed and matches nothing.
+// ErrNeverMatches reports a pattern that is syntactically valid but can't match any valid name.
 var ErrNeverMatches = errors.New("can never match")
 
-// reportIneffective notes a text with which a rule can never apply, and reports whether the file is accepted with it.
+// reportIneffective reports a value that prevents its rule from ever applying. In lenient mode it
+// adds the value to [Policy.IneffectiveRules] and returns true. Otherwise it records an error and
+// returns false.
 func (p *parser) reportIneffective(n *yaml.Node, at string, why error) bool {
 	if !p.lenient {
 		p.problem(n, at, "%v", why)
@@ -31,17 +33,19 @@ func (p *parser) reportIneffective(n *yaml.Node, at string, why error) bool {
 	return p.lenient
 }
 
-// IneffectiveRules says where and why rules of the policy can never apply.
+// IneffectiveRules describes each rule that can never apply, with its location and the reason. It
+// is empty unless the policy was parsed with [ParseOptions.Lenient].
 func (p *Policy) IneffectiveRules() []string { return p.ineffective }
 
 var databaseName = regexp.MustCompile(`^[a-z_][a-z0-9_$()+/-]*$`)
 
-// IsDatabase reports whether a text can be the name of a database.
+// IsDatabase reports whether name is a valid CouchDB database name.
 func IsDatabase(name string) bool {
 	return len(name) <= maxPatternBytes && databaseName.MatchString(name)
 }
 
-// sample returns a name that the pattern matches, with a letter for each wildcard. If that name is invalid, every match is.
+// sample returns an example of a name that the pattern matches, with "a" in place of each wildcard.
+// If the example is an invalid name, so is every other match.
 func (g Glob) sample() string {
 	var b strings.Builder
 	for _, t := range g.tokens {
@@ -53,7 +57,7 @@ func (g Glob) sample() string {
 	return b.String()
 }
 
-// matchesDatabase says why a pattern matches no database.
+// matchesDatabase returns an error if the pattern can't match any valid database name.
 func matchesDatabase(g Glob) error {
 	if g.raw != "" && !IsDatabase(g.sample()) {
 		return errors.New("a database begins with a lower-case letter, and has only these, digits and _ $ ( ) + - /; " +
@@ -62,7 +66,7 @@ func matchesDatabase(g Glob) error {
 	return nil
 }
 
-// matchesDocument says why a pattern matches no id.
+// matchesDocument returns an error if the pattern can't match any valid document ID.
 func matchesDocument(g Glob) error {
 	start, wild := g.raw, strings.IndexAny(g.raw, "*?")
 	if wild >= 0 {
@@ -77,7 +81,7 @@ func matchesDocument(g Glob) error {
 	return nil
 }
 
-// matchesQueue says why a pattern matches no queue.
+// matchesQueue returns an error if the pattern can't match any valid queue name.
 func matchesQueue(g Glob) error {
 	if len(g.sample())-strings.Count(g.raw, "*") > maxAMQPName {
 		return fmt.Errorf("a name has at most %d bytes", maxAMQPName)
@@ -85,7 +89,8 @@ func matchesQueue(g Glob) error {
 	return nil
 }
 
-// matchesExchange says why a pattern matches no exchange.
+// matchesExchange returns an error if the pattern can't match any exchange name that a client would
+// send.
 func matchesExchange(g Glob) error {
 	if g.raw == "amq.default" || g.raw == "(AMQP default)" {
 		return errors.New(`clients call the default exchange ""`)
@@ -93,9 +98,9 @@ func matchesExchange(g Glob) error {
 	return matchesQueue(g)
 }
 
-// componentProblem says why a text is no component of an identity.
+// componentProblem returns an error if text isn't a valid identity component.
 func componentProblem(text string) error {
-	// The space keeps an empty text from its default.
+	// Prepend a space, so that Complete doesn't replace an empty string with the default.
 	_, err := (*Policy)(nil).Complete(leaseclient.Identity{TargetID: " " + text}).Normalize()
 	if e, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
 		return errors.New(e.Reason)
@@ -103,7 +108,8 @@ func componentProblem(text string) error {
 	return err
 }
 
-// satisfiable says why a template gives no component, whatever its sources hold.
+// satisfiable returns an error if the template can never produce a valid component, whatever values
+// its sources have.
 func (t Template) satisfiable() error {
 	sample, _, _ := t.render(func(source) (string, error) { return "a", nil })
 	if err := componentProblem(sample); err != nil {
@@ -112,11 +118,13 @@ func (t Template) satisfiable() error {
 	return nil
 }
 
-// pathInHeader matches the name of a header that goes on like a path into the header's text.
+// pathInHeader matches a header name that contains a path segment such as .json() or .after(:).
 var pathInHeader = regexp.MustCompile(`\.(json\(\)|(before|after)\(.+\))(\.|$)`)
 
-// checkHeader notes a source that is meant to read a part of a header. The path is taken for a part of the header's name. It cannot
-// be given a meaning, since a job would get another lock where the source is one of several alternatives.
+// checkHeader reports a source that tries to read part of a header, such as {header.x.json().id}.
+// The whole path is treated as the header's name, so the source never finds a value. Support for
+// such paths can't be added now: wherever an existing policy uses one among several alternatives,
+// jobs would move to a different lock.
 func (p *parser) checkHeader(n *yaml.Node, at string, s *source) {
 	if s != nil && s.kind == sourceHeader && pathInHeader.MatchString(s.name) {
 		p.reportIneffective(n, at, fmt.Errorf("{%s} never finds a value: a header is read as a whole, so this is the header named %q; "+
@@ -124,21 +132,22 @@ func (p *parser) checkHeader(n *yaml.Node, at string, s *source) {
 	}
 }
 
-// checkHeaders is checkHeader for each source of a template.
+// checkHeaders calls [parser.checkHeader] for each source in the template.
 func (p *parser) checkHeaders(n *yaml.Node, at string, t Template) {
 	for _, part := range t.parts {
 		p.checkHeader(n, at, part.source)
 	}
 }
 
-// ParseComponentGlob compiles a pattern over a component of an identity. The pattern is case-insensitive, as identities are,
-// and {any:TEXT} is the target of that text. A pattern that matches no component is refused.
+// ParseComponentGlob compiles a wildcard pattern that matches an identity component. Like
+// identities, the pattern is case-insensitive. The form {any:TEXT} matches the key that is derived
+// from TEXT. A pattern that can't match any valid component is an error.
 func ParseComponentGlob(pattern string) (Glob, error) {
 	if strings.Contains(pattern, "${") {
 		return Glob{}, fmt.Errorf("%w: it %w", ErrNeverMatches, errVariable)
 	}
 	if _, err := ParseGlob(pattern); err != nil && leaseclient.ExpandTarget(pattern) == pattern {
-		return Glob{}, err // before a change of case hides bytes that are no text
+		return Glob{}, err // Fail now, because lowercasing would hide invalid UTF-8.
 	}
 	g, err := ParseGlob(strings.ToLower(norm.NFC.String(leaseclient.ExpandTarget(strings.TrimSpace(pattern)))))
 	if err != nil {

@@ -10,17 +10,20 @@ import (
 	"unicode/utf8"
 )
 
-// maxExactFloat is the largest float that stands for one integer alone.
+// maxExactFloat is the largest integer that a float64 represents unambiguously.
 const maxExactFloat = 1<<53 - 1
 
-// KeyIn returns the key that one valid JSON value stands for. It reports false if the value cannot be a key.
+// KeyIn returns the key that a JSON value represents, or false if the value can't be used as a key.
+// value must be valid JSON.
 func KeyIn(value []byte) (string, bool) {
 	key, err := scalar(value)
 	return key, err == nil
 }
 
-// IsFallbackKey reports whether a valid JSON value is a key only if no other alternative has one. Floats, and kombu's objects
-// other than a UUID, are mostly amounts and dates: 20.0 must not get another lock than 19.99.
+// IsFallbackKey reports whether a JSON value should be used as a key only if no other alternative
+// has a value. This applies to floats, and to the typed objects of Celery's kombu library other
+// than UUIDs. Such values are usually amounts or dates, and a job with the amount 20.0 must not use
+// a different lock than a job with 19.99. value must be valid JSON.
 func IsFallbackKey(value []byte) bool {
 	value = bytes.TrimSpace(value)
 	if value[0] == '{' {
@@ -30,7 +33,8 @@ func IsFallbackKey(value []byte) bool {
 	return value[0] != '"' && !isInteger(value)
 }
 
-// FloatValue returns the value of a float, which is an [Integer] if the float is a whole number.
+// FloatValue converts f to a [Value]. The kind is [Integer] if f is a whole number that a float64
+// represents unambiguously, and [Unusable] otherwise.
 func FloatValue(f float64) Value {
 	if f != math.Trunc(f) || math.Abs(f) > maxExactFloat {
 		return Value{Kind: Unusable}
@@ -38,7 +42,8 @@ func FloatValue(f float64) Value {
 	return Value{Kind: Integer, Text: strconv.FormatInt(int64(f), 10), float: true}
 }
 
-// scalar returns the text of a string, a whole number, or a plain value that kombu has wrapped in an object.
+// scalar converts a JSON value to the text of a key. It accepts strings, whole numbers, and simple
+// values that Celery's kombu library has wrapped in an object.
 func scalar(value json.RawMessage) (string, error) {
 	value = bytes.TrimSpace(value)
 	switch {
@@ -51,7 +56,8 @@ func scalar(value json.RawMessage) (string, error) {
 	case isInteger(value):
 		return string(value), nil
 	}
-	// Workers read a number with a fraction or an exponent as a float, and so does CouchDB.
+	// Parse a number with a fraction or an exponent as a float, because that is how workers and
+	// CouchDB read it.
 	f, err := strconv.ParseFloat(string(value), 64)
 	if err != nil {
 		return "", problemKind
@@ -59,22 +65,22 @@ func scalar(value json.RawMessage) (string, error) {
 	return FloatValue(f).text()
 }
 
-// stringIn returns the text of a JSON string.
+// stringIn decodes a JSON string, and returns an error if it isn't valid Unicode.
 func stringIn(value json.RawMessage) (string, error) {
 	var s string
 	if !utf8.Valid(value) || json.Unmarshal(value, &s) != nil {
 		return "", problemNotJSON
 	}
-	// Go replaces half of a surrogate pair by U+FFFD, so different texts would become one target. A real U+FFFD also
-	// stands for unreadable text.
+	// Go decodes an unpaired surrogate as U+FFFD, which would map different strings to the same
+	// key. A literal U+FFFD is refused too, since it also marks text that was lost in decoding.
 	if strings.ContainsRune(s, utf8.RuneError) {
 		return "", problemNotUTF8
 	}
 	return s, nil
 }
 
-// kombuValue returns the text of an object such as {"__type__": "decimal", "__value__": "1.5"}. Celery's library kombu
-// writes a UUID, a decimal, a date, a time and bytes that way.
+// kombuValue unwraps an object such as {"__type__": "decimal", "__value__": "1.5"}. Celery's kombu
+// library uses this encoding for UUIDs, decimals, dates, times and bytes.
 func kombuValue(object json.RawMessage) (string, error) {
 	kind, noKind := field(object, "__type__")
 	value, noValue := field(object, "__value__")
@@ -90,7 +96,8 @@ func kombuValue(object json.RawMessage) (string, error) {
 	return "", problemKind
 }
 
-// kombuUUID returns the usual text of a UUID that is written as {"hex": "..."}.
+// kombuUUID converts a UUID that kombu has encoded as {"hex": "..."} to the standard form with
+// hyphens.
 func kombuUUID(value json.RawMessage) (string, error) {
 	const uuidBytes = 16
 	quoted, _ := field(value, "hex")
@@ -103,8 +110,8 @@ func kombuUUID(value json.RawMessage) (string, error) {
 	return strings.Join([]string{digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]}, "-"), nil
 }
 
-// isInteger reports whether a JSON number is an integer in its only spelling. The digits are never converted, so their
-// number does not matter.
+// isInteger reports whether v is an integer in canonical form, without leading zeros, a fraction or
+// an exponent. The digits are never converted to a number, so there is no size limit.
 func isInteger(v []byte) bool {
 	digits := bytes.TrimPrefix(v, []byte("-"))
 	if len(digits) == 0 {

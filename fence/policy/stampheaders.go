@@ -2,10 +2,11 @@ package policy
 
 import "go.yaml.in/yaml/v3"
 
-// TextStamps reports whether every header of a message's stamp is a text. Otherwise the fencing token is an integer.
+// TextStamps reports whether all stamp headers of a message are sent as strings. Otherwise the
+// fencing token is sent as an integer.
 func (p *Policy) TextStamps() bool { return p != nil && p.rabbit.textStamps }
 
-// textStamps reads rabbit.stamp_headers.
+// textStamps parses rabbit.stamp_headers, and reports whether its value is "text".
 func (p *parser) textStamps(n *yaml.Node) bool {
 	if n == nil {
 		return false

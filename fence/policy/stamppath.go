@@ -12,30 +12,32 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// StampPath is the path of the field in which documents carry their stamps. The name of a
-// top-level field converts to its path. [NewStampPath] builds the path of a nested one. Two
-// paths are equal if they name the same field.
+// StampPath is the path of the document field that holds the stamp. For a top-level field, convert
+// the field name directly to a StampPath. For a nested field, use [NewStampPath]. Two paths are
+// equal if they refer to the same field.
 type StampPath string
 
-// pathSeparator separates the names. It is not UTF-8, so no name contains it.
+// pathSeparator separates the field names in a [StampPath]. It is invalid UTF-8, so it can't occur
+// in a name.
 const pathSeparator = "\xff"
 
-// maxPathNames bounds how deep a stamp may lie.
+// maxPathNames is the maximum nesting depth of the stamp field.
 const maxPathNames = 8
 
-// NewStampPath makes a path of names, the outermost first.
+// NewStampPath builds a path from field names, starting with the outermost.
 func NewStampPath(names ...string) StampPath { return StampPath(strings.Join(names, pathSeparator)) }
 
-// Cut returns the outermost name, and the path inside the field of that name. That path is empty if the field is the stamp.
+// Cut splits the path into its outermost field name and the rest. inside is empty if the outermost
+// field is the stamp itself.
 func (p StampPath) Cut() (name string, inside StampPath) {
 	name, rest, _ := strings.Cut(string(p), pathSeparator)
 	return name, StampPath(rest)
 }
 
-// Names lists the names, the outermost first.
+// Names returns the path's field names, starting with the outermost.
 func (p StampPath) Names() []string { return strings.Split(string(p), pathSeparator) }
 
-// String writes the path with dots, or as a list if a name contains a dot.
+// String returns the field names joined with dots, or as a JSON array if any name contains a dot.
 func (p StampPath) String() string {
 	names := p.Names()
 	if !strings.Contains(string(p), ".") {
@@ -48,7 +50,7 @@ func (p StampPath) String() string {
 	return string(b)
 }
 
-// MarshalJSON writes a string for a top-level field, and a list of names for a nested one.
+// MarshalJSON encodes a top-level field as a string, and a nested field as an array of names.
 func (p StampPath) MarshalJSON() ([]byte, error) {
 	if names := p.Names(); len(names) > 1 {
 		return json.Marshal(names)
@@ -56,7 +58,7 @@ func (p StampPath) MarshalJSON() ([]byte, error) {
 	return json.Marshal(string(p))
 }
 
-// UnmarshalJSON reads both forms.
+// UnmarshalJSON decodes either a string (a top-level field) or an array of names (a nested field).
 func (p *StampPath) UnmarshalJSON(b []byte) error {
 	var name string
 	if json.Unmarshal(b, &name) == nil {
@@ -71,7 +73,7 @@ func (p *StampPath) UnmarshalJSON(b []byte) error {
 	return p.Validate()
 }
 
-// Validate checks that a document can have such a field.
+// Validate returns an error if the path can't be used for the stamp field of a CouchDB document.
 func (p StampPath) Validate() error {
 	names := p.Names()
 	switch {
@@ -87,8 +89,8 @@ func (p StampPath) Validate() error {
 	return nil
 }
 
-// stampPath reads couch.stamp. A string is one name in version 1, and a path with dots from version 2 on. A list of names is a
-// path in both.
+// stampPath parses couch.stamp. In a version 1 file, a string is a single field name. From version
+// 2 on, a string is a dot-separated path. A list of names is a path in every version.
 func (p *parser) stampPath(n *yaml.Node) StampPath {
 	const at = "couch.stamp"
 	var names []string

@@ -12,27 +12,30 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of a template.
+// Size limits for a template.
 const (
 	maxTemplateBytes = 1024
 	maxTemplateParts = 32
 	maxPathSegments  = 16
-	// maxWordIndex is the last word that a routing key of 255 bytes can have.
+	// maxWordIndex is the largest n in {routing_key[n]}. It follows from the 255-byte limit on
+	// routing keys.
 	maxWordIndex = 254
 )
 
-// side is the section of the policy file that a template is in. It decides which sources the template may use.
+// side identifies the kind of rule that a template belongs to, which determines the sources that
+// the template may use.
 type side uint8
 
 const (
 	couchSide side = 1 << iota
 	rabbitSide
 	ackSide
-	// deliverySide is a rule with acquire: on_delivery. Such a rule can read the whole message, including its body.
+	// deliverySide is a job rule with "acquire: on_delivery". Such a rule can read the whole
+	// message, including its body.
 	deliverySide
 )
 
-// sourceKind tells the sources of a template apart.
+// sourceKind identifies the part of a write or job that a source reads.
 type sourceKind uint8
 
 const (
@@ -45,43 +48,46 @@ const (
 	sourceRoutingWord
 	sourceBody
 	sourceQueue
-	// sourceProperty is a property of a job; see [Delivery.property].
+	// sourceProperty reads an AMQP property of a job, such as message_id; see [Delivery.property].
 	sourceProperty
 )
 
-// source is one place of a write that a template reads.
+// source is a reference to one value in a write or job, such as {body.order_id}.
 type source struct {
-	// raw is the source as written, for messages.
+	// raw is the source as written in the policy file, for use in error messages.
 	raw  string
 	kind sourceKind
-	// name is that of the header or the property.
+	// name is the name of the header or AMQP property to read.
 	name string
-	// path leads to a field of the document or the body.
+	// path is the path of the field to read in the document or message body.
 	path []string
-	// index is the word of the routing key, from zero.
+	// index is the zero-based position of the routing key word to read.
 	index int
-	// idPart is the part of the document's id.
+	// idPart selects the part of the document ID to read.
 	idPart idPart
-	// skipsFallback makes a minor key count as none; see [IsFallbackKey].
+	// skipsFallback is set if a value that is only a fallback key, such as a float, counts as
+	// missing; see [IsFallbackKey].
 	skipsFallback bool
 }
 
-// part is literal text or a source, never both.
+// part is one piece of a template: either literal text or a source, never both.
 type part struct {
 	literal string
 	source  *source
-	// hashed replaces the source's text by its SHA-256 in lower-case hexadecimal. Identities are lower-cased, which would
-	// merge texts in base64.
+	// hashed is set for {sha256:...}, which replaces the value with its SHA-256 hash in lowercase
+	// hex. Identities are lowercased, so values that differ only in case, such as base64 IDs, would
+	// otherwise share a lock.
 	hashed bool
-	// anyText lets the source hold any text; see [leaseclient.ComponentOf].
+	// anyText is set for {any:...}, which accepts any text and converts it to a valid component
+	// with [leaseclient.ComponentOf].
 	anyText bool
 }
 
-// Template builds one component of an identity from a write. It is immutable
-// and safe for concurrent use.
+// Template builds one identity component from constant text and values in a write or job. It is
+// immutable and safe for concurrent use.
 type Template struct{ parts []part }
 
-// Literal returns the text of a template without sources. The second result is false for any other template.
+// Literal returns the template's constant text, or false if the template contains a source.
 func (t Template) Literal() (string, bool) {
 	if t.uses(func(source) bool { return true }) {
 		return "", false
@@ -98,13 +104,14 @@ func (t Template) uses(q func(source) bool) bool {
 	return slices.ContainsFunc(t.parts, func(p part) bool { return p.source != nil && q(*p.source) })
 }
 
-// fromBody reports whether the template reads the worker's payload. The caller
-// must then compare the write with the stored document.
+// fromBody reports whether the template reads the document or message body. If it does, the caller
+// must check that the stored document resolves to the same identity as the write.
 func (t Template) fromBody() bool {
 	return t.uses(func(s source) bool { return s.kind == sourceDoc || s.kind == sourceBody })
 }
 
-// parseTemplate compiles a template of one side. A literal brace is written twice.
+// parseTemplate compiles a template, allowing only the sources that are available in the kind of
+// rule given by where. A doubled brace stands for a literal brace.
 func parseTemplate(raw string, where side) (Template, error) {
 	switch {
 	case raw == "":
@@ -158,8 +165,8 @@ func parseTemplate(raw string, where side) (Template, error) {
 	return t, nil
 }
 
-// cutSource splits the text after an opening brace at the closing one. A
-// backslash escapes the next character, so that a field name may hold braces.
+// cutSource splits s, the text after an opening brace, at the closing brace. A backslash escapes
+// the next character, so that field names can contain braces.
 func cutSource(s string) (inside, after string, ok bool) {
 	for i := 0; i < len(s); i++ {
 		switch s[i] {
@@ -172,7 +179,7 @@ func cutSource(s string) (inside, after string, ok bool) {
 	return "", "", false
 }
 
-// sourceForms lists the sources of each side for messages.
+// sourceForms lists the sources that each kind of rule supports, for use in error messages.
 var sourceForms = map[side]string{
 	couchSide:  "{doc.<path>}, {doc._id}, {database}, {header.<name>}",
 	rabbitSide: "{header.<name>}, {routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
@@ -182,7 +189,8 @@ var sourceForms = map[side]string{
 		"{routing_key}, {routing_key[n]}, {exchange}, {body}, {body.<path>}",
 }
 
-// parseSource parses the text between two braces.
+// parseSource parses the text between a pair of braces: a source with an optional any: or sha256:
+// prefix.
 func parseSource(inside string, where side) (part, error) {
 	text, hashed := strings.CutPrefix(inside, "sha256:")
 	anyText := false
@@ -204,10 +212,12 @@ func parseSource(inside string, where side) (part, error) {
 	return part{source: &s, hashed: hashed, anyText: anyText}, nil
 }
 
-// messageSides are the sides of publishes and of deliveries.
+// messageSides is the set of rule kinds that apply to AMQP messages, whether published or
+// delivered.
 const messageSides = rabbitSide | ackSide | deliverySide
 
-// readSource parses one source, and returns the sides on which it exists. An unknown name exists on none.
+// readSource parses a source, and returns the kinds of rule in which it may be used. For an unknown
+// source, that set is empty.
 func readSource(text string) (source, side, error) {
 	head, tail, dotted := strings.Cut(text, ".")
 	switch {
@@ -250,7 +260,8 @@ func readSource(text string) (source, side, error) {
 	return source{}, 0, nil
 }
 
-// parsePath splits a path at its dots. A backslash makes the next dot, brace or backslash part of a field's name.
+// parsePath splits a field path at its dots. A backslash escapes a dot, brace or backslash that is
+// part of a field name.
 func parsePath(s string) ([]string, error) {
 	var path []string
 	var segment strings.Builder
@@ -287,16 +298,18 @@ func parsePath(s string) ([]string, error) {
 	return path, nil
 }
 
-// lookup reads one source of a write. The error is one of the problems below.
+// lookup returns the value of a source in a particular write or job. Any error is a
+// [sourceProblem].
 type lookup func(source) (string, error)
 
-// sourceProblem tells the worker why a source cannot be part of an identity. It never contains the value.
+// sourceProblem tells the worker why a source can't be used in an identity. It never contains the
+// source's value.
 type sourceProblem string
 
-// Error returns the problem.
+// Error returns the description of the problem.
 func (p sourceProblem) Error() string { return string(p) }
 
-// The closed set of problems with a source.
+// All of the problems that can occur when a source is read.
 const (
 	problemAbsent    sourceProblem = "is absent"
 	problemKind      sourceProblem = "is neither a string nor an integer"
@@ -308,16 +321,18 @@ const (
 	problemTooLong   sourceProblem = "is longer than a component may be; {any:<source>} takes any length"
 )
 
-// missing reports whether there is no value at a source, as opposed to a value that cannot be trusted.
+// missing reports whether the problem means that the source has no usable value, so that the next
+// alternative may be tried. Other problems mean that a value is present but can't be trusted.
 func (p sourceProblem) missing() bool {
 	return p == problemAbsent || p == problemKind || p == problemNotObject || p == problemNotJSON || p == problemInString
 }
 
-// maxRawValue bounds a value that is used unchanged, since a longer one cannot be a component. Only the size of the write
-// bounds a hashed value.
+// maxRawValue is the maximum length of a source value that is used verbatim, since a longer value
+// could never be a valid component. Hashed values are limited only by the size of the write.
 const maxRawValue = 4096
 
-// render builds the component. The second result names the source at fault.
+// render builds the component by reading each source with get. On error, the second result is the
+// source that failed.
 func (t Template) render(get lookup) (string, string, error) {
 	var b strings.Builder
 	anyText := false
@@ -345,10 +360,12 @@ func (t Template) render(get lookup) (string, string, error) {
 		}
 	}
 	text := b.String()
-	// A component cannot begin with a minus sign, but half of all random 64-bit ids do.
+	// A component can't begin with a minus sign, but half of all random 64-bit IDs are negative, so
+	// convert negative integers as if the source had any:.
 	negative := strings.HasPrefix(text, "-") && isInteger([]byte(text))
 	if anyText || negative {
-		// The whole component is mapped, so that one which is valid as a whole keeps its lock.
+		// Convert the whole component instead of each source, so that a component that is already
+		// valid stays unchanged and maps to the same lock.
 		return leaseclient.ComponentOf(text), "", nil
 	}
 	return text, "", nil

@@ -7,20 +7,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// AdmitsTenant reports whether a tenant is one of the policy's. A policy admits every tenant if it names none, or if a job or
-// a write chooses the tenant.
+// AdmitsTenant reports whether the policy can apply to the tenant. That is true for the tenants
+// that the policy sets as constants. It is true for every tenant if the policy sets none, or if a
+// rule reads the tenant from the job or write.
 func (p *Policy) AdmitsTenant(tenant string) bool {
 	named, chosen := p.tenants()
 	return chosen || len(named) == 0 || slices.Contains(named, tenant)
 }
 
-// FirstTenant returns the first tenant that the policy names, or "" if it names none.
+// FirstTenant returns the first constant tenant_id in the policy, or "" if there is none.
 func (p *Policy) FirstTenant() string {
 	named, _ := p.tenants()
 	return cmp.Or(named...)
 }
 
-// tenants returns the tenants that the policy names. chosen is set if a job or a write chooses the tenant.
+// tenants returns the constant tenant IDs in the policy. chosen is set if a rule reads the tenant
+// from the job or write, in which case named may be incomplete.
 func (p *Policy) tenants() (named []string, chosen bool) {
 	if p == nil {
 		return nil, false

@@ -9,19 +9,21 @@ import (
 	"github.com/starintel/fencerider/fence/redact"
 )
 
-// maxSearchedTitle bounds the part of a title that is searched for secrets. It exceeds the part that
-// is shown, because only the @ after a password identifies that password.
+// maxSearchedTitle is how many bytes of a title are scanned for secrets. It is longer than the
+// displayed part, because a password in a URL can only be recognized by the @ that follows it.
 const maxSearchedTitle = 1024
 
-// fieldPath matches a text that is spelled like the name or path of a field.
+// fieldPath matches text that looks like a field name or a dot-separated field path.
 var fieldPath = regexp.MustCompile(`^[\pL\pN_-]+(?:\.[\pL\pN_-]+)*$`)
 
-// titleTemplates are the alternatives of a job's title. A title tells operators what a job is about
-// where its key is a hash. A hash can hide a value on purpose, so only a rule with this field has one.
+// titleTemplates are the alternative templates for a job's title, which tells operators what a job
+// is about when its key is a hash. Titles are opt-in, because a key may be hashed on purpose to
+// hide its value.
 type titleTemplates []Template
 
-// read returns the first alternative that has a value. A job without one has no title, and runs as before.
-// The secrets in a title's URLs are masked here, so that no log, report or journal row gets them.
+// read renders the first alternative that has a value. If none has, the title is empty and the job
+// still runs normally. Secrets in URLs are masked here, so that they never reach a log, a report or
+// the failure journal.
 func (t titleTemplates) read(get lookup) string {
 	for _, alternative := range t {
 		if text, _, err := alternative.render(get); err == nil && text != "" {
@@ -32,7 +34,7 @@ func (t titleTemplates) read(get lookup) string {
 	return ""
 }
 
-// title parses the key title of a rule for jobs. n is nil if the rule lacks it.
+// title parses a job rule's "title" field. n is nil if the rule omits the field.
 func (p *parser) title(n *yaml.Node, at string, onDelivery bool) (t titleTemplates) {
 	if n == nil {
 		return nil
@@ -56,9 +58,9 @@ func (p *parser) title(n *yaml.Node, at string, onDelivery bool) (t titleTemplat
 	return t
 }
 
-// warnOfConstantTitle warns of a title without a source, such as `title: name`. A constant is
-// useful as the last of several alternatives, so that fallback gets a warning only if it is spelled
-// like a source or a key's field.
+// warnOfConstantTitle warns about a title that has no source, such as `title: name`. A constant is
+// useful as the last of several alternatives (isFallback), so in that position it causes a warning
+// only if it looks like a source or an ID field.
 func (p *parser) warnOfConstantTitle(n *yaml.Node, at, text string, isFallback bool) {
 	if isFallback && !spelledLikeSource(text) && !fieldName.MatchString(text) {
 		return

@@ -7,16 +7,16 @@ import (
 	"unicode/utf8"
 )
 
-// Topic matches routing keys the way a topic exchange does: words are separated
-// by dots, "*" stands for exactly one word and "#" for any number of words, also
-// none. A Topic is immutable and safe for concurrent use.
+// Topic is a pattern that matches routing keys the way a topic exchange does. Words are separated
+// by dots, "*" matches exactly one word, and "#" matches zero or more words. A Topic is immutable
+// and safe for concurrent use.
 type Topic struct {
 	raw   string
 	words []string
 }
 
-// ParseTopic compiles a pattern. It refuses a star or a hash inside a word: the broker takes it as an ordinary character, but
-// the author of "new*" means a wildcard.
+// ParseTopic compiles a routing key pattern. A "*" or "#" inside a word is an error, because
+// RabbitMQ treats it as a literal character, while someone who writes "new*" expects a wildcard.
 func ParseTopic(pattern string) (Topic, error) {
 	if len(pattern) > maxPatternBytes {
 		return Topic{}, fmt.Errorf("pattern is longer than %d bytes", maxPatternBytes)
@@ -29,7 +29,7 @@ func ParseTopic(pattern string) (Topic, error) {
 		if w != "*" && w != "#" && strings.ContainsAny(w, "*#") {
 			return Topic{}, fmt.Errorf("'*' and '#' stand alone between dots")
 		}
-		// Two hashes in a row match the same as one.
+		// Collapse consecutive "#" words, which match the same routing keys as a single "#".
 		if n := len(t.words); w == "#" && n > 0 && t.words[n-1] == "#" {
 			continue
 		}
@@ -38,8 +38,8 @@ func ParseTopic(pattern string) (Topic, error) {
 	return t, nil
 }
 
-// routingWords splits a routing key into its words. An empty key has no words,
-// as at the broker; an empty text between two dots is a word.
+// routingWords splits a routing key into words the way RabbitMQ does: an empty key has no words,
+// but the empty string between two dots counts as a word.
 func routingWords(key string) []string {
 	if key == "" {
 		return nil
@@ -50,9 +50,9 @@ func routingWords(key string) []string {
 // String returns the pattern as it was written.
 func (t Topic) String() string { return t.raw }
 
-// Match reports whether the whole key fits the pattern. As in [Glob.Match] only
-// the last hash is revisited, so a hostile key costs no more than the product
-// of both lengths.
+// Match reports whether the pattern matches the whole routing key. Like [Glob.Match], it only
+// backtracks to the most recent "#", so even a malicious key takes at most len(pattern) * len(key)
+// steps.
 func (t Topic) Match(key string) bool {
 	words := routingWords(key)
 	p, w := 0, 0
@@ -82,8 +82,8 @@ func (t Topic) Match(key string) bool {
 	return p == len(t.words)
 }
 
-// covers reports whether this pattern surely matches every key that the other one does. Like [Glob.covers], it detects only
-// simple cases.
+// covers reports whether t is known to match every routing key that other matches. It only detects
+// identical patterns and "#".
 func (t Topic) covers(other Topic) bool {
 	return slices.Equal(t.words, []string{"#"}) || slices.Equal(t.words, other.words)
 }

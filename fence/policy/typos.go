@@ -7,20 +7,23 @@ import (
 	"sync/atomic"
 )
 
-// hashSet is a set of texts with a fixed size. Two texts rarely share a mark, so only advice and warnings depend on it.
+// hashSet is a fixed-size, approximate set of strings. A hash collision can occasionally cause a
+// false positive, so it must only be used for hints and warnings.
 type hashSet [4096]atomic.Bool
 
 func (m *hashSet) slot(s string) *atomic.Bool {
 	return &m[crc32.ChecksumIEEE([]byte(s))%uint32(len(m))]
 }
 
-// locatedRequirement is what a rule of any list requires, with the rule's place in the file.
+// locatedRequirement is the lease requirement of a job rule or write rule, together with the rule's
+// location in the policy file.
 type locatedRequirement struct {
 	at string
 	leaseRequirement
 }
 
-// fencingRules returns the rules that require a lease, and whose place begins with a prefix.
+// fencingRules returns the rules that require a lease and whose location begins with prefix, such
+// as "couch.rules".
 func (p *Policy) fencingRules(prefix string) []locatedRequirement {
 	var all []locatedRequirement
 	for _, r := range p.rabbit.acks {
@@ -35,10 +38,11 @@ func (p *Policy) fencingRules(prefix string) []locatedRequirement {
 	return slices.DeleteFunc(all, func(r locatedRequirement) bool { return r.off() || !strings.HasPrefix(r.at, prefix) })
 }
 
-// maxSuspects bounds the rules that one hint names.
+// maxSuspects is the maximum number of rules or sources that one hint lists.
 const maxSuspects = 3
 
-// neverMatched names those of [Policy.fencingRules] that may be misspelt; empty for none.
+// neverMatched lists the [Policy.fencingRules] under prefix that have never found a key, and may
+// therefore contain a typo. The list is formatted for a hint, and is "" if there are no such rules.
 func (p *Policy) neverMatched(prefix string) string {
 	var places []string
 	for _, r := range p.fencingRules(prefix) {
@@ -52,7 +56,8 @@ func (p *Policy) neverMatched(prefix string) string {
 	return strings.Join(places, " or ")
 }
 
-// fitsNoJob reports whether the identity of a rule about writes has other constants than that of each rule about jobs.
+// fitsNoJob reports whether a write rule can never produce the identity of a job, because the
+// constant text in its identity differs from that of every job rule.
 func (p *Policy) fitsNoJob(rule string) bool {
 	for _, write := range p.fencingRules(rule) {
 		for _, job := range p.fencingRules(jobRules) {
@@ -64,7 +69,8 @@ func (p *Policy) fitsNoJob(rule string) bool {
 	return true
 }
 
-// mayEqual reports whether two components have templates whose constant texts do not contradict each other.
+// mayEqual reports whether two components could have the same value, judging only by the constant
+// text in their templates.
 func (c component) mayEqual(other component) bool {
 	for _, mine := range c.templates {
 		for _, theirs := range other.templates {
@@ -77,7 +83,7 @@ func (c component) mayEqual(other component) bool {
 	return c.atWorker
 }
 
-// constantText returns a template without its sources.
+// constantText returns the template's literal parts, concatenated.
 func (t Template) constantText() string {
 	var text strings.Builder
 	for _, p := range t.parts {

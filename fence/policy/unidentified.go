@@ -8,7 +8,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// passesUnidentified reads the key "unidentified" of a rule about writes.
+// passesUnidentified parses a write rule's "unidentified" field, and reports whether its value is
+// "pass".
 func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n leaseRequirement) bool {
 	v := m["unidentified"]
 	if v == nil {
@@ -20,24 +21,28 @@ func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n leaseR
 	return p.unmatched(v, at+".unidentified") == unmatchedPass
 }
 
-// isMissingKey reports whether an identity was not built because a write lacks a value. A malformed value is not a missing one.
+// isMissingKey reports whether err means that an identity couldn't be built because a value was
+// missing. It returns false for a malformed value.
 func isMissingKey(err error) bool {
 	e, ok := errors.AsType[*ResolveError](err)
 	return ok && e.missing
 }
 
-// lacksJSON reports whether an identity was not built because a body is not JSON. No spelling of a key would help.
+// lacksJSON reports whether err means that an identity couldn't be built because the body isn't
+// JSON. In that case, correcting the rule's field name wouldn't help.
 func lacksJSON(err error) bool {
 	e, ok := errors.AsType[*ResolveError](err)
 	return ok && strings.Contains(e.Problem, string(problemNotJSON))
 }
 
-// passUnidentified is the decision of a rule that lets a write without an identity pass.
+// passUnidentified returns the decision for a write without a key that passes unfenced under
+// "unidentified: pass".
 func passUnidentified(rule string) Decision {
 	return Decision{Verdict: Pass, Rule: rule + ".unidentified"}
 }
 
-// Unlisted reports whether writes pass into a database only because of "couch.unmatched: pass".
+// Unlisted reports whether no rule matches the database, and its writes pass only because of
+// "couch.unmatched: pass".
 func (p *Policy) Unlisted(database string) bool {
 	if p == nil || p.couch.unmatched != unmatchedPass {
 		return false

@@ -5,13 +5,13 @@ import (
 	"fmt"
 )
 
-// latestVersion is the version of policy files that has the better defaults. Version 1 keeps
-// its meaning, since files of it are in use.
+// latestVersion is the newest version of the policy file format, which has better defaults. Version
+// 1 is still in use, so the meaning of version 1 files must not change.
 const latestVersion = 2
 
-// Changes lists how a file of an earlier version would behave differently under the latest
-// one: a line for each rule and key. It is empty for a file of the latest version. The file
-// must be valid.
+// Changes describes how a policy file would behave differently if it were upgraded to the latest
+// format version, with one line per affected rule and field. The result is empty if the file
+// already uses the latest version. The file must be valid.
 func Changes(data []byte, o ParseOptions) ([]string, error) {
 	now, err := Parse(data, o)
 	if err != nil || now.version == latestVersion {
@@ -45,7 +45,7 @@ func Changes(data []byte, o ParseOptions) ([]string, error) {
 	return out, nil
 }
 
-// ifElse is the word of the policy file for a switch.
+// ifElse returns yes if set is true, and no otherwise.
 func ifElse(set bool, yes, no string) string {
 	if set {
 		return yes

@@ -9,17 +9,18 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Warnings names the places in a valid file that are probably mistakes.
+// Warnings describes the parts of a valid policy file that are probably mistakes.
 func (p *Policy) Warnings() []string { return p.warnings }
 
-// warn adds a warning about a place in the file.
+// warn records a warning about the YAML node n, whose path in the file is at.
 func (p *parser) warn(n *yaml.Node, at, format string, args ...any) {
 	if len(p.policy.warnings) < maxProblems {
 		p.policy.warnings = append(p.policy.warnings, fmt.Sprintf("line %d: %s: ", n.Line, at)+fmt.Sprintf(format, args...))
 	}
 }
 
-// warnOfMissingBraces adds a warning if a constant component is spelled like a source. All writes would share one lease.
+// warnOfMissingBraces warns if a constant component looks like a source without its braces. That
+// mistake would make all writes share one lease.
 func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	text := strings.TrimSpace(constant)
 	if spelledLikeSource(text) {
@@ -27,22 +28,25 @@ func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	}
 }
 
-// spelledLikeSource reports whether a text would be a source between braces. The words database, exchange, queue and body,
-// and those of the properties, are ordinary names, too, so they do not count.
+// spelledLikeSource reports whether text would be a valid source if it were enclosed in braces. It
+// returns false for database, exchange, queue, body and the names of AMQP properties, because those
+// are also plausible constants.
 func spelledLikeSource(text string) bool {
 	_, err := parseSource(text, couchSide|messageSides)
 	return "{"+text+"}" == atWorkerSource || err == nil && strings.ContainsAny(text, ".:_") && !isIDProperty(text)
 }
 
-// isIDProperty reports whether a name is that of a property which may have a job's key.
+// isIDProperty reports whether name is one of the AMQP properties that may hold a job's key.
 func isIDProperty(name string) bool {
 	return name == "app_id" || name == "correlation_id" || name == "message_id"
 }
 
-// otherSyntax matches a pattern that is meant as a regular expression, a comparison or a list.
+// otherSyntax matches a wildcard pattern that was probably meant as a regular expression, a
+// comparison or a list.
 var otherSyntax = regexp.MustCompile(`^[!^<>]|\$$|\||\.\+|, |\[.+\]|\{.+\}`)
 
-// whyUnmatched says why a pattern of "when" does not match the jobs that its author means; empty if it can.
+// whyUnmatched explains why a pattern in a "when" condition won't match the jobs that its author
+// intended. It returns "" if the pattern looks fine.
 func whyUnmatched(of source, pattern *yaml.Node) string {
 	typed := of.kind == sourceBody || of.kind == sourceHeader
 	number := pattern.Tag == "!!int" || pattern.Tag == "!!float"

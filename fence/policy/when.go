@@ -7,20 +7,23 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// maxConditions bounds the sources in the key "when" of a rule.
+// maxConditions is the maximum number of conditions in a rule's "when" field.
 const maxConditions = 8
 
-// condition limits a rule of rabbit.acks to the jobs in which a source matches one of some patterns.
+// condition is one entry of a job rule's "when" field. It holds if the value of source matches any
+// of the patterns.
 type condition struct {
 	source   source
 	patterns []Glob
 }
 
-// kindOfJob has the conditions of a rule, which must all hold. Without conditions the rule is for every job of its queue.
+// kindOfJob is a job rule's "when" field: a list of conditions that must all hold. A rule without
+// conditions applies to every job in its queue.
 type kindOfJob []condition
 
-// matches reports whether a job is of this kind. A job that lacks a source is not. The error is for a value that readers may
-// disagree about: such a job must not get the lease of a later rule.
+// matches reports whether a job meets all conditions. A condition fails if its source is missing
+// from the job. An ambiguous value, such as a duplicate JSON field, is an error instead, because
+// such a job must not fall through to a later rule and use that rule's lease.
 func (k kindOfJob) matches(get lookup) (bool, *ResolveError) {
 	for _, c := range k {
 		text, err := get(c.source)
@@ -34,7 +37,7 @@ func (k kindOfJob) matches(get lookup) (bool, *ResolveError) {
 	return true, nil
 }
 
-// covers reports whether every job of another kind is surely of this kind, too.
+// covers reports whether every job that matches other is known to match k too.
 func (k kindOfJob) covers(other kindOfJob) bool {
 	for _, c := range k {
 		i := slices.IndexFunc(other, func(o condition) bool { return o.source.raw == c.source.raw })
@@ -48,12 +51,14 @@ func (k kindOfJob) covers(other kindOfJob) bool {
 	return true
 }
 
-// readsContent reports whether a condition reads a part of the job that only acquire: on_delivery provides.
+// readsContent reports whether any condition reads the message body or an AMQP property, which are
+// only available under "acquire: on_delivery".
 func (k kindOfJob) readsContent() bool {
 	return slices.ContainsFunc(k, func(c condition) bool { return c.source.kind == sourceBody || c.source.kind == sourceProperty })
 }
 
-// memoized reads a source once for all rules that ask for it.
+// memoized returns a lookup that caches its results, so that a source is read only once even if
+// several rules test it.
 func (get lookup) memoized() lookup {
 	type result struct {
 		text string
@@ -70,7 +75,7 @@ func (get lookup) memoized() lookup {
 	}
 }
 
-// kindOfJob reads the key "when" of a rule. n is nil if the rule has none.
+// kindOfJob parses a job rule's "when" field. n is nil if the rule omits the field.
 func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
 	if n == nil {
 		return nil
@@ -98,7 +103,8 @@ func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
 	return kind
 }
 
-// patterns reads one pattern, or a list of them.
+// patterns parses the value of a "when" condition, which is one wildcard pattern or a list of
+// patterns.
 func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) {
 	items := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
@@ -117,8 +123,9 @@ func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) 
 	return patterns
 }
 
-// checkEarlierAcks compares a rule with those before it. A consumer is set up before its first job comes, so all rules of
-// one queue must agree on who acquires the leases.
+// checkEarlierAcks validates the job rule r against the rules before it: r must be reachable, and
+// all rules for a queue must agree on whether the worker or the sidecar acquires the leases. They
+// must agree because the sidecar sets up a consumer before it sees the first job.
 func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	byWorker := r.identity != nil && !r.onDelivery
 	if byWorker && r.kind.readsContent() {
@@ -149,5 +156,6 @@ func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	}
 }
 
-// needsWholeJob reports whether the sidecar must hold a job back until it has read the body.
+// needsWholeJob reports whether the sidecar must read a job's entire message before it can deliver
+// the job to the worker.
 func (r ackRule) needsWholeJob() bool { return r.onDelivery || r.kind.readsContent() }

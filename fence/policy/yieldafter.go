@@ -6,13 +6,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// The range of a rule's yield_after.
+// The allowed range of a job rule's yield_after field.
 const (
 	minYieldAfter = time.Second
 	maxYieldAfter = 24 * time.Hour
 )
 
-// yieldAfter reads yield_after of a rule. n is nil if the rule has none. "off" takes back the time that a key implies.
+// yieldAfter parses a job rule's yield_after field. n is nil if the rule omits the field. The value
+// "off" disables the default that the "key" shorthand implies.
 func (p *parser) yieldAfter(n *yaml.Node, at string, onDelivery bool) time.Duration {
 	if n == nil {
 		return 0
