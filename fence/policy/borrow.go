@@ -29,7 +29,7 @@ func (w DocumentWrite) sent() DocumentWrite {
 // borrowedLease parses the "adopt" field of a write rule.
 func (p *parser) borrowedLease(n *yaml.Node, at string, identity *identityTemplate, where side) *messageLeaseTemplate {
 	if n != nil && (identity == nil || slices.ContainsFunc(identity[:], func(c component) bool { return c.atWorker })) {
-		p.problem(n, at, "needs a key without %s", atWorkerSource)
+		p.problem(n, at, "can only be used in a rule with a key, or with an identity that doesn't use %s", atWorkerSource)
 	}
 	return p.messageLease(n, at, where)
 }

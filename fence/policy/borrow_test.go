@@ -94,10 +94,10 @@ func TestJobGivesItsLeaseTheIDsOfItsDispatch(t *testing.T) {
 func TestKeysAboutStarIntelAreRefusedWhereTheyMeanNothing(t *testing.T) {
 	const adopt = `adopt: {lease_id: "{header.l}", fencing_token: "{header.n}"}`
 	for file, want := range map[string]string{
-		`couch: {rules: [{database: db, fence: off, ` + adopt + `}]}`:                                           "adopt: needs a key without {in_hand}",
-		`couch: {rules: [{database: db, lease: in_hand, ` + adopt + `}]}`:                                       "adopt: needs a key without {in_hand}",
-		`rabbit: {rules: [{exchange: x, identity: {target_id: a, actor_name: "{in_hand}"}, ` + adopt + `}]}`:    "adopt: needs a key without {in_hand}",
-		`rabbit: {acks: [{queue: q, identity: {target_id: a}, trace_id: "{header.t}"}]}`:                        "trace_id: goes with acquire: on_delivery",
+		`couch: {rules: [{database: db, fence: off, ` + adopt + `}]}`:                                           "adopt: can only be used in a rule with a key, or with an identity that doesn't use {in_hand}",
+		`couch: {rules: [{database: db, lease: in_hand, ` + adopt + `}]}`:                                       "adopt: can only be used in a rule with a key, or with an identity that doesn't use {in_hand}",
+		`rabbit: {rules: [{exchange: x, identity: {target_id: a, actor_name: "{in_hand}"}, ` + adopt + `}]}`:    "adopt: can only be used in a rule with a key, or with an identity that doesn't use {in_hand}",
+		`rabbit: {acks: [{queue: q, identity: {target_id: a}, trace_id: "{header.t}"}]}`:                        "trace_id: can only be used in a rule with acquire: on_delivery",
 		`rabbit: {acks: [{queue: q, identity: {target_id: a}, acquire: on_delivery, execution_id: "{doc.e}"}]}`: "execution_id: ",
 	} {
 		_, err := Parse([]byte("version: 2\n"+file), ParseOptions{})

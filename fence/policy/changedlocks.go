@@ -20,7 +20,7 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 		// both policies.
 		forItsKind := func(other *ackRule) bool { return other.kind.covers(r.kind) }
 		changed := earlier.changedComponents(earlier.ackRuleOf(r.queue.raw, forItsKind), p.ackRuleOf(r.queue.raw, forItsKind))
-		warning := fmt.Sprintf("the jobs of queue %q get other locks, because %s has changed, and their fencing tokens start again; "+
+		warning := fmt.Sprintf("jobs in queue %q now use different locks because %s changed, so their fencing tokens start over; "+
 			"if a database stores these tokens, stop the workers and run `fencerider recover --next-epoch --reason policy`",
 			r.queue.raw, strings.Join(changed, ", "))
 		if len(changed) > 0 && !slices.Contains(warnings, warning) {

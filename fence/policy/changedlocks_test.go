@@ -25,12 +25,12 @@ func TestChangeOfAJobsLockGetsAWarning(t *testing.T) {
 		"another option":  {byOrder, `{queue: "jobs*", identity: {target_id: "{body.order}"}, acquire: on_delivery, per_target: many}`, ""},
 		"a workflow": {
 			byOrder, `{queue: "jobs*", identity: {target_id: "{body.order}", workflow_name: packing}, acquire: on_delivery}`,
-			`queue "jobs*" get other locks, because workflow_name has changed`,
+			`queue "jobs*" now use different locks because workflow_name changed`,
 		},
-		"a queue gets its own rule":  {byOrder, urgent + ", " + byOrder, `queue "jobs.urgent" get other locks, because target_id`},
-		"a kind gets its own rule":   {byOrder, refunds + ", " + byOrder, `queue "jobs*" get other locks, because target_id`},
+		"a queue gets its own rule":  {byOrder, urgent + ", " + byOrder, `queue "jobs.urgent" now use different locks because target_id`},
+		"a kind gets its own rule":   {byOrder, refunds + ", " + byOrder, `queue "jobs*" now use different locks because target_id`},
 		"a kind keeps its own rule":  {refunds + ", " + byOrder, refunds + ", " + byOrder, ""},
-		"a queue loses its own rule": {urgent + ", " + byOrder, byOrder, `queue "jobs.urgent" get other locks, because target_id`},
+		"a queue loses its own rule": {urgent + ", " + byOrder, byOrder, `queue "jobs.urgent" now use different locks because target_id`},
 	} {
 		warnings := withRules(tc.after).ChangedLocks(withRules(tc.before))
 		if tc.want == "" {

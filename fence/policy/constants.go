@@ -59,7 +59,8 @@ func (p *parser) warnOfBareFields() {
 		isField := fieldName.MatchString(k.text) || slices.Contains(p.keyFields, k.text)
 		switch {
 		case k.ofDelivery && isIDProperty(k.text):
-			p.warn(k.node, k.at, `%q is a constant, the same for every job and write; a source needs braces in a rule: "{%[1]s}"`, k.text)
+			p.warn(k.node, k.at, `%q is a constant, so all jobs of this rule share one lease; `+
+				`to read the message property, write "{%[1]s}"`, k.text)
 		case isField && !spelledLikeSource(k.text):
 			field := strings.LastIndex(k.text, ":") + 1
 			p.warn(k.node, k.at, `%q is a constant, so all jobs and writes of this rule share one lease; to read the field, write "%s{any:%s.%s}"`,
@@ -76,7 +77,7 @@ func (p *Policy) ConstantKeys() (list []string) {
 			continue
 		}
 		if text, ok := r.identity[keyIndex].constant(); ok {
-			list = append(list, fmt.Sprintf("%s: all jobs of queue %q get the constant key %q", r.at, r.queue, text))
+			list = append(list, fmt.Sprintf("%s: all jobs in queue %q share the constant key %q", r.at, r.queue, text))
 		}
 	}
 	return list

@@ -13,12 +13,12 @@ func (p *Policy) NeedsNoLease() bool {
 // always refused, because its section of the policy has neither rules nor "unmatched: pass".
 func (p *Policy) UncoveredWrites() (list []string) {
 	if len(p.couch.rules) == 0 && p.couch.unmatched != unmatchedPass {
-		list = append(list, "all documents; if the worker writes to CouchDB, add couch.rules")
+		list = append(list, "all document writes; if the worker writes to CouchDB, add couch.rules")
 	}
 	if len(p.rabbit.rules) == 0 && p.rabbit.unmatched != unmatchedPass {
-		which := "all messages"
+		which := "all published messages"
 		if p.AnyWithJob() {
-			which += " except the retries and replies of jobs"
+			which += " except jobs' retry messages and replies"
 		}
 		list = append(list, which+"; if the worker publishes to RabbitMQ, add rabbit.rules")
 	}

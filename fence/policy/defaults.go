@@ -43,6 +43,7 @@ func (p *parser) checkOmitted() {
 		return
 	}
 	for _, o := range p.omitted {
-		p.problem(o.node, o.at, "%s is missing, here and in defaults; a policy that names %s needs it, too", o.name, p.named)
+		p.problem(o.node, o.at, "%s is missing; it is required because the policy sets %s, so add it here or under defaults",
+			o.name, p.named)
 	}
 }

@@ -26,7 +26,7 @@ func TestPolicyMayNameOnlyTheKey(t *testing.T) {
 func TestPolicyThatNamesSomeComponentsNeedsTheOthers(t *testing.T) {
 	const whole = "identity: {tenant_id: t, program_id: p, target_namespace: n, target_id: x, actor_name: a}"
 	for text, want := range map[string]string{
-		onlyTarget + "defaults: {tenant_id: t}":                       "program_id is missing, here and in defaults; a policy that names tenant_id",
+		onlyTarget + "defaults: {tenant_id: t}":                       "program_id is missing; it is required because the policy sets tenant_id",
 		onlyTarget + "defaults: {workflow_name: w}":                   "tenant_id is missing",
 		onlyTarget + "couch: {rules: [{database: d, " + whole + "}]}": "actor_name is missing",
 

@@ -51,6 +51,6 @@ func (p *parser) dispatchIDs(m map[string]*yaml.Node, at string, onDelivery bool
 // is nil if the rule omits the field.
 func (p *parser) needsDelivery(n *yaml.Node, at string, onDelivery bool) {
 	if n != nil && !onDelivery {
-		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
+		p.problem(n, at, "can only be used in a rule with acquire: %s", acquireOnDelivery)
 	}
 }

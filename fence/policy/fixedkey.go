@@ -73,9 +73,10 @@ func (t *identityTemplate) differences(fixed leaseclient.Identity) (list []strin
 			continue
 		}
 		if text, ok := t[i].constant(); ok {
-			list = append(list, fmt.Sprintf("%s is %q, but the fixed target has %q", componentNames[i], text, *want))
+			list = append(list, fmt.Sprintf("%s is %q in the rule, but %q in the fixed key's identity", componentNames[i], text, *want))
 		} else {
-			list = append(list, fmt.Sprintf("%s can never be the fixed target's %q", componentNames[i], *want))
+			list = append(list, fmt.Sprintf("the rule's %s can never equal %q, the value in the fixed key's identity",
+				componentNames[i], *want))
 		}
 	}
 	return list

@@ -17,12 +17,12 @@ func TestRulesThatMissTheFixedKeyAreNamed(t *testing.T) {
 		{rule: `identity: {target_id: ["a-{doc.k}", feed]}`},
 		{rule: `identity: {target_id: other}` + fitting},
 		{rule: `fence: off`},
-		{rule: `identity: {target_id: feed, workflow_name: w}`, reason: `workflow_name is "w", but the fixed target has "default"`},
+		{rule: `identity: {target_id: feed, workflow_name: w}`, reason: `workflow_name is "w" in the rule, but "default"`},
 		{rule: `identity: {target_id: feed, actor_name: b}` + fitting, reason: "couch.rules[0]: actor_name"},
 		{rule: `identity: {target_id: feed, workflow_name: w}, acquire: on_write`, reason: "workflow_name"},
 		{rule: `identity: {target_id: other}`, reason: `target_id is "other"`},
-		{rule: `identity: {target_id: "order:{any:doc.k}"}`, reason: "target_id can never be"},
-		{rule: `identity: {target_id: "{sha256:doc.k}"}`, reason: "target_id can never be"},
+		{rule: `identity: {target_id: "order:{any:doc.k}"}`, reason: "target_id can never equal"},
+		{rule: `identity: {target_id: "{sha256:doc.k}"}`, reason: "target_id can never equal"},
 	} {
 		p, err := Parse([]byte(`version: 2
 defaults: {tenant_id: t, program_id: p, target_namespace: n, actor_name: a}

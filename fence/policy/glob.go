@@ -67,7 +67,7 @@ func ParseGlob(pattern string) (Glob, error) {
 		}
 	}
 	if escaped {
-		return Glob{}, fmt.Errorf("pattern ends with a backslash")
+		return Glob{}, fmt.Errorf("pattern ends with a backslash; write two backslashes to match a literal one")
 	}
 	return g, nil
 }

@@ -101,7 +101,7 @@ func (c component) first(get lookup) (string, *ResolveError) {
 		case err != nil:
 			return "", &ResolveError{Source: src, Problem: err.Error()}
 		case text == "":
-			missing = append(missing, ResolveError{Problem: "comes out empty"})
+			missing = append(missing, ResolveError{Problem: "evaluates to an empty string"})
 		default:
 			return text, nil
 		}
@@ -134,7 +134,7 @@ func (get lookup) notEmpty(s source) (string, error) {
 // index, and "" otherwise. In a path, brackets are just part of the field name.
 func indexHint(source string) string {
 	if strings.Contains(source, "[") && !strings.HasPrefix(source, "routing_key") {
-		return " (elements of arrays are written with dots, as in body.urls.0)"
+		return " (array indexes are written with dots, as in body.urls.0)"
 	}
 	return ""
 }
@@ -165,7 +165,7 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 		return deny(resolveErrorOf(err))
 	}
 	if !slices.Contains(p.classes, id.OperationClass) {
-		return deny(&ResolveError{Component: "operation_class", Problem: "is not one of this deployment's operation classes"})
+		return deny(&ResolveError{Component: "operation_class", Problem: "is not one of the classes in FENCERIDER_OPERATION_CLASSES"})
 	}
 	if len(open) == 0 {
 		return Decision{Verdict: Fenced, Identity: id, Rule: rule}, nil
@@ -180,7 +180,7 @@ func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision,
 // component.
 func resolveErrorOf(err error) *ResolveError {
 	if e, ok := errors.AsType[*leaseclient.InvalidError](err); ok {
-		return &ResolveError{Component: e.Field, Problem: "needs {any:<source>} in the policy for this text: " + e.Reason}
+		return &ResolveError{Component: e.Field, Problem: "the value is invalid unless the rule uses {any:<source>}: " + e.Reason}
 	}
 	return &ResolveError{Component: "identity", Problem: "is not valid"}
 }
@@ -218,7 +218,7 @@ func (p *parser) component(n *yaml.Node, at string, where side) component {
 		switch {
 		case !ok:
 		case final:
-			p.problem(item, at, "%q is never reached, the alternative before it always has a value", s)
+			p.problem(item, at, "%q is never reached, because an earlier alternative always has a value", s)
 		case s == atWorkerSource && where&(couchSide|rabbitSide) != 0:
 			c.atWorker, final = true, true
 		default:
@@ -261,7 +261,7 @@ func (p *parser) completeIdentity(t identityTemplate, m map[string]*yaml.Node, n
 		case name == "workflow_name" || name == "operation_class":
 			t[i] = literalComponent(leaseclient.DefaultComponent)
 		case name == "target_id":
-			p.problem(n, at, "%s is missing, here and in defaults", name)
+			p.problem(n, at, "%s is missing; set it here or under defaults", name)
 		default:
 			t[i] = literalComponent(leaseclient.DefaultComponent)
 			p.omitted = append(p.omitted, omission{n, at, name})
@@ -287,7 +287,8 @@ func (t *identityTemplate) checkLiterals(classes []string) error {
 	}
 	canonical, err := probe.Normalize()
 	if err == nil && !slices.Contains(classes, canonical.OperationClass) {
-		return fmt.Errorf("operation_class %q is not one of this deployment's: %s", canonical.OperationClass, strings.Join(classes, ", "))
+		return fmt.Errorf("operation_class %q is not one of this deployment's operation classes: %s",
+			canonical.OperationClass, strings.Join(classes, ", "))
 	}
 	return err
 }

@@ -41,7 +41,7 @@ func TestIdentityOfArraysAlternativesAndAnyText(t *testing.T) {
 		{`"{body.a[0]}"`, `{"a": ["b"]}`, "", "written with dots"},
 		{`"{any:body.a}"`, `{"a": "b/c"}`, leaseclient.ComponentOf("b/c"), ""},
 		{`"{any:body.a}"`, `{"a": "` + long + `"}`, leaseclient.ComponentOf(long), ""},
-		{`"{any:body.a}"`, `{"a": ""}`, "", "comes out empty"},
+		{`"{any:body.a}"`, `{"a": ""}`, "", "evaluates to an empty string"},
 		{`"x{any:body.a}"`, `{"a": "_B"}`, "x_b", ""},
 		{`["{body.a}", "{in_hand}"]`, `{"a": "b"}`, "b", ""},
 	} {
@@ -65,7 +65,7 @@ func TestIdentityFromJobAtWorkerMatchesWriteComponents(t *testing.T) {
 func TestIdentityWithBadAlternativesIsRefused(t *testing.T) {
 	for template, want := range map[string]string{
 		`[a, "{body.a}"]`: "never reached", `["{in_hand}", a]`: "never reached", `["{body.a}", "a/b"]`: "contains the character",
-		`[a, a, a, a, a, a, a, a, a]`: "1 to 8", `"{body[0]}"`: "written with dots", `[{body.a}]`: "needs quotes",
+		`[a, a, a, a, a, a, a, a, a]`: "1 to 8", `"{body[0]}"`: "written with dots", `[{body.a}]`: "put quotes around",
 	} {
 		if _, err := Parse([]byte(withIdentity("target_id: "+template)), ParseOptions{}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: %v, want %q", template, err, want)

@@ -62,7 +62,8 @@ func (p *parser) implyJobDefaults(m map[string]*yaml.Node, rule string) {
 		return
 	}
 	if acquire != nil && keyword(acquire.Value) == "worker" {
-		p.problem(acquire, rule+".acquire", "must be %s beside key, since only such a rule reads the body of a job", acquireOnDelivery)
+		p.problem(acquire, rule+".acquire", "must be %s in a rule with key, because the key is read from the job's body on delivery",
+			acquireOnDelivery)
 		delete(m, "acquire")
 	}
 	for _, d := range jobDefaults {
@@ -81,7 +82,8 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	// identity in the rule's other fields.
 	t[keyIndex] = literalComponent("invalid")
 	if n.Kind == yaml.SequenceNode {
-		p.problem(n, at, `must be one field; for several, use identity, as in {target_id: "{any:%[1]s.tenant_id}:{any:%[1]s.order_id}"}`,
+		p.problem(n, at, `must be a single field; to combine several fields, use identity instead, `+
+			`as in {target_id: "{any:%[1]s.tenant_id}:{any:%[1]s.order_id}"}`,
 			ifElse(where == couchSide, "doc", "body"))
 		return &t
 	}
@@ -101,7 +103,7 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 		source := "{any:" + root + "." + field + "}"
 		template, err := parseTemplate(source, couchSide|messageSides)
 		if err != nil || strings.ContainsAny(field, "{}") {
-			p.problem(n, at, "must be the name or the path of a field, such as order_id or order.id; other sources need identity")
+			p.problem(n, at, "must be a field name or path, such as order_id or order.id; for any other source, use identity instead")
 			return &t
 		}
 		target.templates, sources = append(target.templates, template), append(sources, fmt.Sprintf("%q", source))
@@ -133,7 +135,7 @@ func (get lookup) orByPosition(s source) (string, error) {
 
 // problemPositional explains a missing key in a Celery task that has positional arguments but no
 // header with their names; see [lookup.hasUnnamedArguments].
-const problemPositional = "is no keyword argument, and the producer has not named the positional ones"
+const problemPositional = "is not a keyword argument, and the producer didn't send the names of the positional arguments"
 
 // hasUnnamedArguments reports whether the job is a Celery task that has positional arguments, but
 // no header that lists their names.
@@ -159,19 +161,23 @@ func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 	under := func(names ...string) bool { return len(first) < len(path) && slices.Contains(names, first) }
 	switch head, tail, _ := strings.Cut(field, "."); {
 	case strings.ContainsAny(path, ",;|+& "):
-		p.warn(n, at, "%q is read as the name of one field; several fields need identity", field)
+		p.warn(n, at, "%q is treated as a single field name; to combine several fields, use identity instead of key", field)
 	case tail != "" && (head == "body" || head == "doc"):
-		p.warn(n, at, "%q reads a field inside the field %q; a key needs no prefix, so you may mean %q", field, head, tail)
+		p.warn(n, at, "%q looks inside a field named %q; key doesn't take that prefix, so you probably mean %q", field, head, tail)
 	case under("header", "headers", "properties"), first == "routing_key", strings.HasPrefix(first, "x-"):
-		p.warn(n, at, "%q is read as %s.%s; a header or the routing key needs identity", field, root, field)
+		p.warn(n, at, "%q is read as the field %s.%s; to read a header or the routing key, use identity instead of key",
+			field, root, field)
 	case under("args", "kwargs"):
-		p.warn(n, at, "%q reads inside the field %q; for a Celery task, write only the parameter's name, such as order_id", field, first)
+		p.warn(n, at, "%q looks inside a JSON field named %q; if your jobs have that field, ignore this warning, "+
+			"but for a Celery task, write only the parameter name, such as order_id", field, first)
 	case under("$", "@"), strings.ContainsAny(path, "/*"):
-		p.warn(n, at, "%q is not read as JSONPath or a JSON pointer; write names with dots, as in order.id", field)
+		p.warn(n, at, "%q looks like JSONPath or a JSON pointer, which aren't supported; "+
+			"separate field names with dots, as in order.id", field)
 	case strings.ContainsAny(path, "=:"):
-		p.warn(n, at, "%q is not split as by policy suggest --key; write only the field, and select a kind of job with when", field)
+		p.warn(n, at, "%q is treated as a single field name, because = and : are only special in `fencerider policy suggest --key`; "+
+			`write only the field name, and use "when" to select a kind of job`, field)
 	case strings.Contains(path, "["):
-		p.warn(n, at, "brackets are part of a field's name; elements of arrays are written with dots, as in urls.0")
+		p.warn(n, at, "brackets are treated as part of the field name; array indexes are written with dots, as in urls.0")
 	}
 }
 
@@ -189,7 +195,8 @@ func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *
 		telling = cmp.Or(telling, problemPositional)
 	}
 	if ofJob && isIDProperty(key) {
-		telling = cmp.Or(telling, fmt.Sprintf("%s from the body; only an identity reads the property, as {%s}", problemAbsent, key))
+		telling = cmp.Or(telling, fmt.Sprintf("%s from the body; to read the AMQP property instead, use an identity with {%s}",
+			problemAbsent, key))
 	}
 	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
 }

@@ -108,14 +108,14 @@ func TestKeyTakesTheOtherComponentsFromTheDefaults(t *testing.T) {
 
 func TestWrongKeyGetsOneErrorThatSaysKey(t *testing.T) {
 	for fields, want := range map[string]string{
-		`key: "{any:body.id}"`:              "rabbit.acks[0].key: must be the name or the path of a field",
-		`key: "a}{b"`:                       "rabbit.acks[0].key: must be the name or the path of a field",
-		`key: ""`:                           "rabbit.acks[0].key: must be the name or the path of a field",
-		`key: order..id`:                    "rabbit.acks[0].key: must be the name or the path of a field",
-		`key: [a, b]`:                       `must be one field; for several, use identity, as in {target_id: "{any:body.tenant_id}:{any:body.order_id}"}`,
+		`key: "{any:body.id}"`:              "rabbit.acks[0].key: must be a field name or path",
+		`key: "a}{b"`:                       "rabbit.acks[0].key: must be a field name or path",
+		`key: ""`:                           "rabbit.acks[0].key: must be a field name or path",
+		`key: order..id`:                    "rabbit.acks[0].key: must be a field name or path",
+		`key: [a, b]`:                       `use identity instead, as in {target_id: "{any:body.tenant_id}:{any:body.order_id}"}`,
 		`key: id, fence: off`:               "has both key and fence",
 		`key: id, identity: {target_id: a}`: "has both key and identity",
-		`key: id, acquire: worker`:          "must be on_delivery beside key",
+		`key: id, acquire: worker`:          "must be on_delivery in a rule with key",
 	} {
 		_, err := Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, "+fields+"}]}"), ParseOptions{})
 
@@ -131,8 +131,8 @@ func TestWrongKeyGetsOneErrorThatSaysKey(t *testing.T) {
 
 func TestKeyThatIsWrittenLikeASourceGetsAWarning(t *testing.T) {
 	for key, want := range map[string]string{
-		"body.order_id":   `you may mean "order_id"`,
-		"header.order":    "a header or the routing key needs identity",
+		"body.order_id":   `you probably mean "order_id"`,
+		"header.order":    "a header or the routing key, use identity",
 		"urls[0]":         "written with dots",
 		"kwargs.order_id": "for a Celery task",
 		"args[0]":         "for a Celery task",
@@ -140,7 +140,7 @@ func TestKeyThatIsWrittenLikeASourceGetsAWarning(t *testing.T) {
 		"/order/id":       "JSONPath",
 		"headers.order":   "a header or",
 		"X-Order-Id":      "a header or",
-		"routing_key":     "the routing key needs identity",
+		"routing_key":     "the routing key, use identity",
 		"ship=order_id":   "suggest --key",
 		"order:order_id":  "suggest --key",
 		"shop,order":      "several fields",

@@ -38,9 +38,9 @@ rabbit:
 		assert.Equal(t, c.unmatched, d.Reason == NoWhenMatches, "%+v", c)
 	}
 	assert.Equal(t, []string{
-		`rabbit.acks[1]: some jobs of queue "shop*" get no lease`,
-		`rabbit.acks[2]: other jobs of queue "shop-eu" get no lease`,
-		`rabbit.acks[3]: the jobs of queue "logs" get no lease`,
+		`rabbit.acks[1]: some jobs in queue "shop*" run without a lease`,
+		`rabbit.acks[2]: other jobs in queue "shop-eu" run without a lease`,
+		`rabbit.acks[3]: all jobs in queue "logs" run without a lease`,
 	}, p.Unprotected())
 }
 

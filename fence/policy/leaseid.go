@@ -30,11 +30,11 @@ func (p *parser) requiresLeaseID(m map[string]*yaml.Node, at string, n leaseRequ
 	case s != "allow" && s != "deny":
 		p.problem(v, at, "must be allow or deny")
 	case m["fence"] != nil:
-		p.problem(v, at, "needs a lease: with fence: off every write passes, whether it names a lease or not")
+		p.problem(v, at, "can't be used with fence: off, which allows every write, with or without a lease ID")
 	case s == "allow":
 	case where == rabbitSide && n.passUnidentified && n.usesJobAtWorker():
-		p.problem(v, at, "cannot be deny beside in_hand with unidentified: pass, "+
-			"which lets a message without a name pass unfenced while its worker has no job")
+		p.problem(v, at, "can't be deny in a rule that combines in_hand with unidentified: pass, "+
+			"because that lets messages without a lease ID through unfenced while the worker has no job")
 	default:
 		p.leaseIDRequiredAt, p.policy.requiresLeaseIDs = append(p.leaseIDRequiredAt, locatedNode{v, at}), true
 		return true
@@ -49,8 +49,8 @@ func (p *parser) checkLeaseIDRules() {
 		return
 	}
 	for _, line := range p.leaseIDRequiredAt {
-		p.problem(line.node, line.at, "cannot be deny under %s: pass, which lets a write without a name pass unfenced; "+
-			"remove that line, and give the writes of jobs without a lease their own rules with fence: off", unleasedKey)
+		p.problem(line.node, line.at, "can't be deny together with %s: pass, which lets writes without a lease ID through unfenced; "+
+			"remove that setting, and add rules with fence: off for the writes of jobs that run without a lease", unleasedKey)
 	}
 }
 

@@ -14,12 +14,12 @@ func TestLeaseIDRequirementIsRefusedWhereUnenforceable(t *testing.T) {
 	t.Parallel()
 	for file, problem := range map[string]string{
 		`couch: {rules: [{database: x, key: id, unnamed: pass}]}`:                                "couch.rules[0].unnamed: must be allow or deny",
-		`couch: {rules: [{database: x, fence: off, unnamed: deny}]}`:                             "with fence: off every write passes",
-		`rabbit: {rules: [{exchange: x, fence: off, unnamed: allow}]}`:                           "with fence: off every write passes",
-		`rabbit: {rules: [{exchange: x, lease: in_hand, unidentified: pass, unnamed: deny}]}`:    "pass unfenced while its worker has no job",
-		`rabbit: {acks: [{queue: x, key: id, unnamed: deny}]}`:                                   `unknown key "unnamed"`,
-		"couch: {rules: [{database: x, key: id, unnamed: deny}]}\nunleased_writes: pass":         "couch.rules[0].unnamed: cannot be deny under unleased_writes: pass",
-		"unleased_writes: pass\nrabbit: {rules: [{exchange: x, lease: in_hand, unnamed: Deny}]}": "rabbit.rules[0].unnamed: cannot be deny under unleased_writes: pass",
+		`couch: {rules: [{database: x, fence: off, unnamed: deny}]}`:                             "can't be used with fence: off",
+		`rabbit: {rules: [{exchange: x, fence: off, unnamed: allow}]}`:                           "can't be used with fence: off",
+		`rabbit: {rules: [{exchange: x, lease: in_hand, unidentified: pass, unnamed: deny}]}`:    "through unfenced while the worker has no job",
+		`rabbit: {acks: [{queue: x, key: id, unnamed: deny}]}`:                                   `unknown field "unnamed"`,
+		"couch: {rules: [{database: x, key: id, unnamed: deny}]}\nunleased_writes: pass":         "couch.rules[0].unnamed: can't be deny together with unleased_writes: pass",
+		"unleased_writes: pass\nrabbit: {rules: [{exchange: x, lease: in_hand, unnamed: Deny}]}": "rabbit.rules[0].unnamed: can't be deny together with unleased_writes: pass",
 	} {
 		_, err := Parse([]byte("version: 2\n"+file), ParseOptions{})
 

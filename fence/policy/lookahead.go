@@ -22,9 +22,9 @@ func (p *parser) lookAhead(n *yaml.Node, at string, onDelivery bool) int {
 	jobs, err := strconv.Atoi(n.Value)
 	switch {
 	case err != nil || jobs < 0 || jobs > maxLookAhead:
-		p.problem(n, at, "must be a number of jobs from 0 to %d", maxLookAhead)
+		p.problem(n, at, "must be a whole number of jobs from 0 to %d", maxLookAhead)
 	case !onDelivery:
-		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
+		p.problem(n, at, "can only be used in a rule with acquire: %s", acquireOnDelivery)
 	}
 	return jobs
 }

@@ -24,9 +24,9 @@ func (p *parser) maxRequeues(n *yaml.Node, at string, ownLease bool) int {
 	times, err := strconv.Atoi(n.Value)
 	switch {
 	case err != nil || times < 1 || times > maxRequeuesLimit:
-		p.problem(n, at, "must be a whole number from 1 to %d; without the field, a job can be requeued for ever", maxRequeuesLimit)
+		p.problem(n, at, "must be a whole number from 1 to %d; omit the field to allow unlimited requeues", maxRequeuesLimit)
 	case !ownLease:
-		p.problem(n, at, "goes with acquire: %s and per_target: one", acquireOnDelivery)
+		p.problem(n, at, "can only be used in a rule with acquire: %s and per_target: one", acquireOnDelivery)
 	}
 	return times
 }
@@ -52,4 +52,5 @@ func (p *Policy) RulesWithMaxRequeues() (rules []string) {
 
 // DeadLetterExchangeWarning reminds operators that a queue with max_requeues needs a dead-letter
 // exchange.
-const DeadLetterExchangeWarning = "RabbitMQ deletes a job that max_requeues gives up, unless its queue has a dead-letter exchange"
+const DeadLetterExchangeWarning = "a job that exceeds max_requeues is rejected, and RabbitMQ deletes it " +
+	"unless its queue has a dead-letter exchange"

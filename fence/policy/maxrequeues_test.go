@@ -38,6 +38,6 @@ func TestMaxRequeuesIsANumberOfARuleWithOwnLeases(t *testing.T) {
 
 	for _, fields := range []string{"key: id, per_target: many", "identity: {target_id: x}", "fence: off"} {
 		_, err := parse(fields + ", max_requeues: 3")
-		assert.ErrorContains(t, err, "goes with acquire: on_delivery and per_target: one", fields)
+		assert.ErrorContains(t, err, "can only be used in a rule with acquire: on_delivery and per_target: one", fields)
 	}
 }

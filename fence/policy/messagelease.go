@@ -52,7 +52,7 @@ func (p *parser) messageLease(n *yaml.Node, at string, where side) *messageLease
 	for name, into := range map[string]*Template{"lease_id": &t.leaseID, "fencing_token": &t.token} {
 		v := m[name]
 		if v == nil {
-			p.problem(n, at, "%s is missing", name)
+			p.problem(n, at, "the required field %s is missing", name)
 			continue
 		}
 		*into = p.plainTemplate(v, at+"."+name, where)

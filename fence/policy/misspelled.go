@@ -48,8 +48,9 @@ func (k *KeylessJob) replacement(misspelt, source string) Hint {
 	}
 	k.policy.advisedSources.slot(advised).Store(true)
 	return Hint{
-		Advice: fmt.Sprintf("%s has found %s in no job, and %s has the write's key at %s", k.rule.at, misspelt, cmp.Or(k.task, "the job"), source),
-		Change: fmt.Sprintf("unless other jobs have %s, correct %s: replace `%s` by `%s`", misspelt, k.rule.at, from, to),
+		Advice: fmt.Sprintf("%s has not found %s in any job yet, but %s contains the write's key at %s",
+			k.rule.at, misspelt, cmp.Or(k.task, "the job"), source),
+		Change: fmt.Sprintf("unless other jobs do contain %s, fix the typo in %s: replace `%s` with `%s`", misspelt, k.rule.at, from, to),
 	}
 }
 

@@ -21,7 +21,7 @@ func policyReading(t *testing.T, fields string) *policy.Policy {
 	return p
 }
 
-var correction = regexp.MustCompile("correct rabbit.acks\\[0\\]: replace `(.+)` by `(.+)`$")
+var correction = regexp.MustCompile("fix the typo in rabbit.acks\\[0\\]: replace `(.+)` with `(.+)`$")
 
 func TestMisspelledKeyIsCorrectedInItsRule(t *testing.T) {
 	const plain = `{"account_id":"x"}`
@@ -70,7 +70,7 @@ func TestKeyThatAJobHasHadIsNoTypo(t *testing.T) {
 
 	advice := call{body: `{"accountId":"x"}`}.adviceUnder(p, "x")
 
-	assert.Contains(t, advice, "put a copy")
+	assert.Contains(t, advice, "insert a copy")
 }
 
 func TestAnotherNameIsNoTypo(t *testing.T) {
@@ -82,15 +82,15 @@ func TestAnotherNameIsNoTypo(t *testing.T) {
 	} {
 		advice := call{body: body}.adviceUnder(policyReading(t, "key: "+key), "x")
 
-		assert.Contains(t, advice, "put a copy", key)
+		assert.Contains(t, advice, "insert a copy", key)
 	}
 }
 
 func TestAdviceAboutATypoEndsWhenTheRuleFindsAKey(t *testing.T) {
-	for body, later := range map[string]string{`{"accountId":"x"}`: "put a copy", `{}`: "^$"} {
+	for body, later := range map[string]string{`{"accountId":"x"}`: "insert a copy", `{}`: "^$"} {
 		p, odd := policyReading(t, "key: account_id"), call{body: body}
 		hint := odd.hintUnder(p, "x")
-		require.Regexp(t, "in no job|has given no job a lease", p.AdviceOf(hint))
+		require.Regexp(t, "in any job yet", p.AdviceOf(hint))
 
 		require.Equal(t, "y", call{body: `{"account_id":"y"}`}.keyUnder(p))
 

@@ -8,13 +8,13 @@ import (
 )
 
 func TestOrderedOriginsNeedAQueueThatGivesThem(t *testing.T) {
-	const withJob, needsQueue = "retry_and_reply: with_job", "needs a rule in rabbit.acks"
+	const withJob, needsQueue = "retry_and_reply: with_job", "requires a rule in rabbit.acks"
 	for _, c := range []struct{ queue, rule, problem string }{
 		{withJob, `identity: {target_id: "{doc.id}"}, origin: ordered`, ""},
 		{withJob, `lease: in_hand, origin: ordered`, ""},
 		{withJob + ", per_target: many", `lease: in_hand, origin: ordered`, needsQueue},
 		{"per_target: one", `lease: in_hand, origin: ordered`, needsQueue},
-		{withJob, `fence: off, origin: ordered`, "does not go with fence: off"},
+		{withJob, `fence: off, origin: ordered`, "can't be ordered in a rule with fence: off"},
 		{withJob, `lease: in_hand, origin: latest`, "must be ignore or ordered"},
 	} {
 		p, err := Parse([]byte(`version: 2

@@ -16,7 +16,8 @@ import (
 const maxAMQPName = 255
 
 // errVariable reports a ${...} placeholder that a shell or deployment tool should have expanded.
-var errVariable = errors.New("has ${...}, but no variables are replaced here; a source of an identity has no $, as in {body.id}")
+var errVariable = errors.New("contains ${...}, but variables aren't expanded in this file; " +
+	"to read a value from a job or write, omit the $, as in {body.id}")
 
 // ErrNeverMatches reports a pattern that is syntactically valid but can't match any valid name.
 var ErrNeverMatches = errors.New("can never match")
@@ -60,7 +61,7 @@ func (g Glob) sample() string {
 // matchesDatabase returns an error if the pattern can't match any valid database name.
 func matchesDatabase(g Glob) error {
 	if g.raw != "" && !IsDatabase(g.sample()) {
-		return errors.New("a database begins with a lower-case letter, and has only these, digits and _ $ ( ) + - /; " +
+		return errors.New("a database name must begin with a lowercase letter and contain only a-z, 0-9 and _ $ ( ) + - /; " +
 			"the wildcards are * and ?")
 	}
 	return nil
@@ -76,7 +77,7 @@ func matchesDocument(g Glob) error {
 		return strings.HasPrefix(start, prefix) || wild >= 0 && strings.HasPrefix(prefix, start)
 	}
 	if g.raw == "" || g.reserved() && !below("_design/") && !below("_local/") {
-		return errors.New("an id is not empty, and begins with _ only as _design/ or _local/")
+		return errors.New("a document ID can't be empty, and can only begin with _ if it begins with _design/ or _local/")
 	}
 	return nil
 }
@@ -84,7 +85,7 @@ func matchesDocument(g Glob) error {
 // matchesQueue returns an error if the pattern can't match any valid queue name.
 func matchesQueue(g Glob) error {
 	if len(g.sample())-strings.Count(g.raw, "*") > maxAMQPName {
-		return fmt.Errorf("a name has at most %d bytes", maxAMQPName)
+		return fmt.Errorf("a queue or exchange name can't be longer than %d bytes", maxAMQPName)
 	}
 	return nil
 }
@@ -93,7 +94,7 @@ func matchesQueue(g Glob) error {
 // send.
 func matchesExchange(g Glob) error {
 	if g.raw == "amq.default" || g.raw == "(AMQP default)" {
-		return errors.New(`clients call the default exchange ""`)
+		return errors.New(`write "" for the default exchange, because that is the name that clients send`)
 	}
 	return matchesQueue(g)
 }
@@ -113,7 +114,7 @@ func componentProblem(text string) error {
 func (t Template) satisfiable() error {
 	sample, _, _ := t.render(func(source) (string, error) { return "a", nil })
 	if err := componentProblem(sample); err != nil {
-		return fmt.Errorf("can never be a component: %w; {any:<source>} makes one of any text", err)
+		return fmt.Errorf("can never produce a valid identity component: %w; use {any:<source>} to allow any text", err)
 	}
 	return nil
 }
@@ -127,8 +128,9 @@ var pathInHeader = regexp.MustCompile(`\.(json\(\)|(before|after)\(.+\))(\.|$)`)
 // jobs would move to a different lock.
 func (p *parser) checkHeader(n *yaml.Node, at string, s *source) {
 	if s != nil && s.kind == sourceHeader && pathInHeader.MatchString(s.name) {
-		p.reportIneffective(n, at, fmt.Errorf("{%s} never finds a value: a header is read as a whole, so this is the header named %q; "+
-			"send the value in a header of its own, or in the body", s.raw, s.name))
+		p.reportIneffective(n, at, fmt.Errorf("{%s} never finds a value: a source can't select part of a header, "+
+			"so this reads a header named %q; "+
+			"send the value in a separate header or in the body", s.raw, s.name))
 	}
 }
 
@@ -154,7 +156,7 @@ func ParseComponentGlob(pattern string) (Glob, error) {
 		return Glob{}, err
 	}
 	if err := componentProblem(g.sample()); err != nil {
-		return Glob{}, fmt.Errorf("%w: %w; {any:TEXT} is the target of any text", ErrNeverMatches, err)
+		return Glob{}, fmt.Errorf("%w: %w; write {any:TEXT} to match the key that is derived from TEXT", ErrNeverMatches, err)
 	}
 	return g, nil
 }

@@ -19,7 +19,7 @@ func TestParseRefusesWhatNeverMatches(t *testing.T) {
 		target("${doc.id}"): "${...}", target("${any:doc.id}"): "${...}",
 		target("pages/{doc.id}"): "never", target("_{doc.id}"): "never", target("{doc.a} {doc.b}"): "never", target("{doc.a}..{sha256:doc.b}"): "never",
 		target("pages/{any:doc.id}"): "", target("Page:{doc.id}"): "",
-		"couch:\n\trules: []": "tabs", "```": "remove", "couch:\u00a0{a: b}\n c: d": "no-break", "rabbit: {acks: [{queue: ${Q}}]}": "${...}",
+		"couch:\n\trules: []": "tabs", "```": "remove", "couch:\u00a0{a: b}\n c: d": "non-breaking", "rabbit: {acks: [{queue: ${Q}}]}": "${...}",
 
 		`couch: {rules: [{database: Results, fence: off}]}`:                          "never",
 		`couch: {open: [{database: "results.*", endpoints: [w]}]}`:                   "never",

@@ -245,7 +245,7 @@ func TestSchemaKeysAreTheParsers(t *testing.T) {
 			objects[name] = d.Properties
 		}
 	}
-	known := regexp.MustCompile(`unknown key "\?"; known are (.*)`)
+	known := regexp.MustCompile(`unknown field "\?"; valid fields are (.*)`)
 	for name, file := range map[string]string{
 		"": "version: 1\n? '?'\n", "defaults": "defaults: {'?': x}", "couch": "couch: {'?': x}", "rabbit": "rabbit: {'?': x}",
 		"couchRule": "couch: {rules: [{'?': x}]}", "rabbitRule": "rabbit: {rules: [{'?': x}]}", "ackRule": "rabbit: {acks: [{'?': x}]}",

@@ -67,7 +67,7 @@ func (p *StampPath) UnmarshalJSON(b []byte) error {
 	}
 	var names []string
 	if err := json.Unmarshal(b, &names); err != nil {
-		return fmt.Errorf("read the path of a stamp: %w", err)
+		return fmt.Errorf("decode the stamp path: %w", err)
 	}
 	*p = NewStampPath(names...)
 	return p.Validate()
@@ -78,13 +78,13 @@ func (p StampPath) Validate() error {
 	names := p.Names()
 	switch {
 	case slices.Contains(names, ""):
-		return errors.New("must name a field, and no name in it may be empty")
+		return errors.New("must be a field name or path without empty segments")
 	case names[0][0] == '_':
-		return errors.New("must be the name of a field that does not begin with an underscore")
+		return errors.New("must not begin with an underscore, because CouchDB reserves those fields")
 	case len(p) > leaseclient.MaxIdentifierBytes:
 		return fmt.Errorf("is longer than %d bytes", leaseclient.MaxIdentifierBytes)
 	case len(names) > maxPathNames:
-		return fmt.Errorf("names more than %d fields", maxPathNames)
+		return fmt.Errorf("is nested more than %d levels deep", maxPathNames)
 	}
 	return nil
 }

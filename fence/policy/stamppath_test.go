@@ -48,8 +48,8 @@ func TestStampPathOfAPolicy(t *testing.T) {
 func TestDotInStampNameIsReported(t *testing.T) {
 	for stamp, want := range map[string][]string{
 		"fence": nil, "[a, b]": nil,
-		"a.b":  {`couch.stamp: the path a.b instead of one field; write ["a.b"] to keep the field`},
-		"a..b": {`refused, line 2: couch.stamp: must name a field, and no name in it may be empty`},
+		"a.b":  {`couch.stamp: a.b would be a nested path instead of a single field name; write ["a.b"] to keep the current field`},
+		"a..b": {`the file would be invalid: line 2: couch.stamp: must be a field name or path without empty segments`},
 	} {
 		got, err := Changes([]byte("version: 1\ncouch: {stamp: "+stamp+"}\n"), ParseOptions{})
 		if assert.NoError(t, err, stamp) {

@@ -54,8 +54,8 @@ func TestWhoAcquires(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		"couch: {rules: [{database: a, acquire: always, " + identity + "}]}\n":      "must be worker or on_write",
-		"couch: {rules: [{database: a, acquire: on_write, fence: off}]}\n":          "on_write needs an identity",
-		"rabbit: {rules: [{exchange: a, acquire: [on_write], " + identity + "}]}\n": "must be a text",
+		"couch: {rules: [{database: a, acquire: on_write, fence: off}]}\n":          "on_write requires a key or an identity",
+		"rabbit: {rules: [{exchange: a, acquire: [on_write], " + identity + "}]}\n": "must be a string",
 	} {
 		_, err := parse(text)
 		assert.ErrorContains(t, err, want, text)

@@ -144,11 +144,11 @@ func parseTemplate(raw string, where side) (Template, error) {
 			continue
 		}
 		if brace == '}' {
-			return Template{}, fmt.Errorf("a '}' closes nothing; write '}}' for the character")
+			return Template{}, fmt.Errorf("'}' has no matching '{'; write '}}' for a literal brace")
 		}
 		inside, after, ok := cutSource(rest)
 		if !ok {
-			return Template{}, fmt.Errorf("a '{' is never closed; write '{{' for the character")
+			return Template{}, fmt.Errorf("'{' is never closed; write '{{' for a literal brace")
 		}
 		flush()
 		p, err := parseSource(inside, where)
@@ -202,10 +202,12 @@ func parseSource(inside string, where side) (part, error) {
 		return part{}, fmt.Errorf("{%s}: %w", inside, err)
 	}
 	if where == ackSide && sides&(ackSide|deliverySide) == deliverySide {
-		return part{}, fmt.Errorf("{%s}: add `acquire: %s`; only such a rule reads the body and the properties of a job", inside, acquireOnDelivery)
+		return part{}, fmt.Errorf("{%s}: add `acquire: %s` to the rule, which is required to read a job's body or properties",
+			inside, acquireOnDelivery)
 	}
 	if sides&where == 0 {
-		return part{}, fmt.Errorf("{%s}: no such source here%s; there are %s, each also as {any:...} and {sha256:...}",
+		return part{}, fmt.Errorf("{%s}: not a valid source in this kind of rule%s; "+
+			"valid sources are %s, optionally written as {any:...} or {sha256:...}",
 			inside, indexHint(text), sourceForms[where])
 	}
 	s.raw = text
@@ -235,12 +237,12 @@ func readSource(text string) (source, side, error) {
 		digits := text[len("routing_key[") : len(text)-1]
 		n, err := strconv.ParseUint(digits, 10, 16)
 		if err != nil || n > maxWordIndex || strconv.FormatUint(n, 10) != digits {
-			return source{}, messageSides, fmt.Errorf("the word must be a number from 0 to %d", maxWordIndex)
+			return source{}, messageSides, fmt.Errorf("the routing key index must be a number from 0 to %d", maxWordIndex)
 		}
 		return source{kind: sourceRoutingWord, index: int(n)}, messageSides, nil
 	case dotted && head == "header":
 		if tail == "" {
-			return source{}, couchSide | messageSides, fmt.Errorf("the header has no name")
+			return source{}, couchSide | messageSides, fmt.Errorf("the header name is missing")
 		}
 		return source{kind: sourceHeader, name: tail}, couchSide | messageSides, nil
 	case text == "doc._id":
@@ -315,10 +317,10 @@ const (
 	problemKind      sourceProblem = "is neither a string nor an integer"
 	problemRepeated  sourceProblem = "occurs more than once"
 	problemNotJSON   sourceProblem = "cannot be read because the body is not a JSON object or array in UTF-8"
-	problemNotObject sourceProblem = "is inside something that is not an object"
-	problemInString  sourceProblem = "is inside a string; json() leads into one, as in body.message.json().id"
+	problemNotObject sourceProblem = "can't be read because a value on its path is not an object"
+	problemInString  sourceProblem = "is inside a string; use json() to parse the string, as in body.message.json().id"
 	problemNotUTF8   sourceProblem = "is not valid UTF-8"
-	problemTooLong   sourceProblem = "is longer than a component may be; {any:<source>} takes any length"
+	problemTooLong   sourceProblem = "is too long for an identity component; use {any:<source>} to allow any length"
 )
 
 // missing reports whether the problem means that the source has no usable value, so that the next

@@ -71,5 +71,6 @@ func (p *parser) warnOfConstantTitle(n *yaml.Node, at, text string, isFallback b
 	} else if fieldPath.MatchString(text) {
 		source = "body." + text
 	}
-	p.warn(n, at, `%q is a constant, so jobs get this text as their title; to show a value of the job, write it in braces, as in "{%s}"`, text, source)
+	p.warn(n, at, `%q is a constant, so jobs will show this exact text as their title; `+
+		`to show a value from the job, put its source in braces, as in "{%s}"`, text, source)
 }

@@ -40,7 +40,7 @@ func TestTitleIsChecked(t *testing.T) {
 	for fields, want := range map[string]string{
 		`key: id, title: []`:                            "title: must list 1 to 8 alternatives",
 		`key: id, title: "{doc.name}"`:                  "title:",
-		`identity: {target_id: a}, title: "{header.a}"`: "title: goes with acquire: on_delivery",
+		`identity: {target_id: a}, title: "{header.a}"`: "title: can only be used in a rule with acquire: on_delivery",
 	} {
 		_, err := Parse([]byte("version: 2\nrabbit: {acks: [{queue: q, "+fields+"}]}"), ParseOptions{})
 

@@ -27,7 +27,7 @@ func ParseTopic(pattern string) (Topic, error) {
 	t := Topic{raw: pattern}
 	for _, w := range routingWords(pattern) {
 		if w != "*" && w != "#" && strings.ContainsAny(w, "*#") {
-			return Topic{}, fmt.Errorf("'*' and '#' stand alone between dots")
+			return Topic{}, fmt.Errorf("'*' and '#' must be whole words in a routing key pattern, as in orders.*.created")
 		}
 		// Collapse consecutive "#" words, which match the same routing keys as a single "#".
 		if n := len(t.words); w == "#" && n > 0 && t.words[n-1] == "#" {

@@ -16,7 +16,7 @@ func (p *parser) passesUnidentified(m map[string]*yaml.Node, at string, n leaseR
 		return false
 	}
 	if n.off() {
-		p.problem(v, at+".unidentified", "needs a lease: with fence: off every write passes")
+		p.problem(v, at+".unidentified", "can't be used with fence: off, which already allows every write")
 	}
 	return p.unmatched(v, at+".unidentified") == unmatchedPass
 }

@@ -21,7 +21,7 @@ func Changes(data []byte, o ParseOptions) ([]string, error) {
 	next, err := Parse(data, o)
 	if e, ok := errors.AsType[*ParseError](err); ok {
 		for i, problem := range e.Problems {
-			e.Problems[i] = "refused, " + problem
+			e.Problems[i] = "the file would be invalid: " + problem
 		}
 		return e.Problems, nil
 	} else if err != nil {
@@ -29,13 +29,14 @@ func Changes(data []byte, o ParseOptions) ([]string, error) {
 	}
 	var out []string
 	if path := next.couch.stamp; path != now.couch.stamp {
-		out = append(out, fmt.Sprintf("couch.stamp: the path %s instead of one field; write %s to keep the field", path, now.couch.stamp))
+		out = append(out, fmt.Sprintf("couch.stamp: %s would be a nested path instead of a single field name; "+
+			"write %s to keep the current field", path, now.couch.stamp))
 	}
 	for i, r := range now.rabbit.acks {
 		later := next.rabbit.acks[i]
 		tell := func(key, before, after string) {
 			if r.onDelivery && before != after {
-				out = append(out, fmt.Sprintf("%s: %s: %s instead of %s", r.at, key, after, before))
+				out = append(out, fmt.Sprintf("%s: %s would default to %s instead of %s", r.at, key, after, before))
 			}
 		}
 		tell("on_loss", ifElse(r.keepChannel, "requeue", "close"), ifElse(later.keepChannel, "requeue", "close"))

@@ -24,7 +24,8 @@ func (p *parser) warn(n *yaml.Node, at, format string, args ...any) {
 func (p *parser) warnOfMissingBraces(n *yaml.Node, at, constant string) {
 	text := strings.TrimSpace(constant)
 	if spelledLikeSource(text) {
-		p.warn(n, at, `%q is a constant, the same for every job and write; a source needs braces in a rule: "{%s}"`, text, text)
+		p.warn(n, at, `%q is a constant, so it is the same for every job and write; `+
+			`to read the value from each job or write, use braces in the rule: "{%s}"`, text, text)
 	}
 }
 
@@ -52,17 +53,17 @@ func whyUnmatched(of source, pattern *yaml.Node) string {
 	number := pattern.Tag == "!!int" || pattern.Tag == "!!float"
 	switch text := pattern.Value; {
 	case typed && pattern.Tag == "!!bool":
-		return "booleans are not read; if the job has a string, put the pattern in quotes"
+		return "booleans never match; if the value in the job is a string, put the pattern in quotes"
 	case typed && number && !isInteger([]byte(text)):
-		return "only whole numbers are read, spelled like 2; if the job has a string, put the pattern in quotes"
+		return "only whole numbers in plain form, such as 2, can match; if the value in the job is a string, put the pattern in quotes"
 	case slices.Contains(strings.Split(text, "."), "#"):
-		return "# is no wildcard here; * is any text"
+		return "# is not a wildcard here; use * to match any text"
 	case otherSyntax.MatchString(text):
-		return "only * and ? are special; several patterns are a list, as in [a, b]"
+		return "the only wildcards are * and ?; to match one of several patterns, write a list, as in [a, b]"
 	case of.kind == sourceRoutingWord && strings.Contains(text, "."):
-		return "a word of a routing key has no dot"
+		return "a single word of a routing key can't contain a dot"
 	case of.kind == sourceBody && indexHint(of.raw) != "":
-		return "brackets are part of a field's name" + indexHint(of.raw)
+		return "brackets are treated as part of the field name" + indexHint(of.raw)
 	}
 	return ""
 }

@@ -34,13 +34,13 @@ func TestSourceWithoutBracesGetsAWarning(t *testing.T) {
 
 func TestWhenThatCannotMatchGetsAWarning(t *testing.T) {
 	for _, c := range []struct{ wrong, warning, right string }{
-		{`routing_key: "orders.#"`, "# is no wildcard", `routing_key: "orders.*"`},
+		{`routing_key: "orders.#"`, "# is not a wildcard", `routing_key: "orders.*"`},
 		{`body.urgent: true`, "booleans", `body.urgent: "true"`},
 		{`header.version: [1, 2.0]`, "whole numbers", `header.version: [1, 2]`},
 		{`type: "ship|pack"`, "a list", `type: [ship, pack]`},
-		{`"routing_key[0]": a.b`, "no dot", `"routing_key[0]": a`},
+		{`"routing_key[0]": a.b`, "contain a dot", `"routing_key[0]": a`},
 		{`"body.args[0]": a`, "with dots", `body.args.0: a`},
-		{`queue: mails`, `for the queue "jobs*"`, `queue: jobs.eu`},
+		{`queue: mails`, `applies to queue "jobs*"`, `queue: jobs.eu`},
 	} {
 		warnings := func(when string) []string {
 			p, err := Parse([]byte(`{version: 2, rabbit: {acks: [{queue: "jobs*", fence: off, when: {`+when+`}}]}}`), ParseOptions{})

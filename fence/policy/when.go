@@ -92,9 +92,10 @@ func (p *parser) kindOfJob(n *yaml.Node, at string) (kind kindOfJob) {
 		case err != nil:
 			p.problem(pair[0], at, "%s: %v", name, err)
 		case sides&deliverySide == 0:
-			p.problem(pair[0], at, "%q is no source of a job; write one without braces, such as header.task, type or body.kind", name)
+			p.problem(pair[0], at, "%q is not a valid source for a job; write the source without braces, "+
+				"as in header.task, type or body.kind", name)
 		case slices.ContainsFunc(kind, func(c condition) bool { return c.source.raw == name }):
-			p.problem(pair[0], at, "key %q occurs twice; give it a list of patterns", name)
+			p.problem(pair[0], at, "source %q is listed twice; list it once, with a list of patterns", name)
 		default:
 			p.checkHeader(pair[0], at, &s)
 			kind = append(kind, condition{s, p.patterns(pair[1], join(at, name), s)})
@@ -109,7 +110,7 @@ func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) 
 	items := []*yaml.Node{n}
 	if n.Kind == yaml.SequenceNode {
 		if items = p.list(n, at); len(n.Content) == 0 {
-			p.problem(n, at, "is empty")
+			p.problem(n, at, "must not be an empty list")
 		}
 	}
 	for _, item := range items {
@@ -129,18 +130,18 @@ func (p *parser) patterns(n *yaml.Node, at string, of source) (patterns []Glob) 
 func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 	byWorker := r.identity != nil && !r.onDelivery
 	if byWorker && r.kind.readsContent() {
-		p.problem(n, r.at+".when", "reads the body or a property, which needs acquire: %s", acquireOnDelivery)
+		p.problem(n, r.at+".when", "reads the message body or an AMQP property, which requires acquire: %s", acquireOnDelivery)
 	}
 	for _, c := range r.kind {
 		if c.source.kind == sourceQueue && !slices.ContainsFunc(c.patterns, r.queue.overlaps) {
-			p.warn(n, r.at+".when.queue", "will not match: the rule is for the queue %q", r.queue)
+			p.warn(n, r.at+".when.queue", "will not match, because the rule only applies to queue %q", r.queue)
 		}
 	}
 	needsWholeJob := r.needsWholeJob()
 	for i := range p.policy.rabbit.acks {
 		earlier := &p.policy.rabbit.acks[i]
 		if earlier.queue.covers(r.queue) && earlier.kind.covers(r.kind) {
-			p.problem(n, r.at, "is never reached, %s matches everything it does", earlier.at)
+			p.problem(n, r.at, "this rule is never reached, because %s comes first and matches all of its jobs", earlier.at)
 		}
 		earlierByWorker := earlier.identity != nil && !earlier.onDelivery
 		disagree := byWorker && earlier.needsWholeJob() || earlierByWorker && needsWholeJob
@@ -151,7 +152,8 @@ func (p *parser) checkEarlierAcks(n *yaml.Node, r ackRule) {
 			return between.kind == nil && (between.queue.covers(earlier.queue) || between.queue.covers(r.queue))
 		}
 		if !slices.ContainsFunc(p.policy.rabbit.acks[i:], takesRest) {
-			p.problem(n, r.at, "can have the same queue as %s, so both need acquire: %s", earlier.at, acquireOnDelivery)
+			p.problem(n, r.at, "this rule can match the same queue as %s, so both rules must use acquire: %s",
+				earlier.at, acquireOnDelivery)
 		}
 	}
 }

@@ -78,15 +78,15 @@ func TestWrongRulesForKindsAreRefused(t *testing.T) {
 	const byWorker, onDelivery = "identity: {target_id: a}", "identity: {target_id: a}, acquire: on_delivery"
 	for rules, problem := range map[string]string{
 		`{queue: q, when: ship, fence: off}`:                                                           "must map 1 to 8 sources",
-		`{queue: q, when: {task: ship}, fence: off}`:                                                   `"task" is no source of a job`,
-		`{queue: q, when: {type: a, type: b}, fence: off}`:                                             "occurs twice",
+		`{queue: q, when: {task: ship}, fence: off}`:                                                   `"task" is not a valid source for a job`,
+		`{queue: q, when: {type: a, type: b}, fence: off}`:                                             "is listed twice",
 		`{queue: q, when: {body..a: b}, fence: off}`:                                                   "empty segment",
-		`{queue: q, when: {body.a: b}, ` + byWorker + `}`:                                              "reads the body",
+		`{queue: q, when: {body.a: b}, ` + byWorker + `}`:                                              "reads the message body",
 		`{queue: q, fence: off}, {queue: q, when: {type: a}, fence: off}`:                              "is never reached",
 		`{queue: q, when: {type: [a, b]}, fence: off}, {queue: q, when: {type: a}, fence: off}`:        "is never reached",
-		`{queue: "a*", when: {type: a}, ` + onDelivery + `}, {queue: "*b", ` + byWorker + `}`:          "both need acquire: on_delivery",
-		`{queue: q, when: {header.a: a}, ` + byWorker + `}, {queue: q, ` + onDelivery + `}`:            "both need acquire: on_delivery",
-		`{queue: q, when: {body.a: b}, fence: off}, {queue: q, when: {header.a: a}, ` + byWorker + `}`: "both need acquire: on_delivery",
+		`{queue: "a*", when: {type: a}, ` + onDelivery + `}, {queue: "*b", ` + byWorker + `}`:          "both rules must use acquire: on_delivery",
+		`{queue: q, when: {header.a: a}, ` + byWorker + `}, {queue: q, ` + onDelivery + `}`:            "both rules must use acquire: on_delivery",
+		`{queue: q, when: {body.a: b}, fence: off}, {queue: q, when: {header.a: a}, ` + byWorker + `}`: "both rules must use acquire: on_delivery",
 	} {
 		_, err := Parse([]byte("version: 2\nrabbit: {acks: ["+rules+"]}"), ParseOptions{})
 

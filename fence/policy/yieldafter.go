@@ -24,9 +24,9 @@ func (p *parser) yieldAfter(n *yaml.Node, at string, onDelivery bool) time.Durat
 	after, err := time.ParseDuration(n.Value)
 	switch {
 	case err != nil || after < minYieldAfter || after > maxYieldAfter:
-		p.problem(n, at, "must be a time from 1s to 24h, such as 90s or 10m, or off")
+		p.problem(n, at, "must be off or a duration from 1s to 24h, such as 90s or 10m")
 	case !onDelivery:
-		p.problem(n, at, "goes with acquire: %s", acquireOnDelivery)
+		p.problem(n, at, "can only be used in a rule with acquire: %s", acquireOnDelivery)
 	}
 	return after
 }

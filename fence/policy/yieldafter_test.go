@@ -28,9 +28,9 @@ func TestYieldAfterIsATimeOfARuleThatAcquiresOnDelivery(t *testing.T) {
 
 	for _, value := range []string{"600", "0", "999ms", "-1m", "25h", "never", "[10m]", ""} {
 		_, err := parse("acquire: on_delivery, yield_after: " + value)
-		assert.ErrorContains(t, err, "must be a time from 1s to 24h", value)
+		assert.ErrorContains(t, err, "must be off or a duration from 1s to 24h", value)
 	}
 
 	_, err := parse("yield_after: 10m")
-	assert.ErrorContains(t, err, "goes with acquire: on_delivery")
+	assert.ErrorContains(t, err, "can only be used in a rule with acquire: on_delivery")
 }
