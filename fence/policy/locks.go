@@ -60,7 +60,7 @@ func (p *Policy) Locks(key string) []Pattern {
 	return out
 }
 
-// appendLocks appends the patterns that one rule produces for the key target. name is the rule's
+// appendLocks appends the patterns that one rule produces for a given key. name is the rule's
 // queue, database or exchange pattern, and place is the corresponding source kind. If name has no
 // wildcards, it supplies the value of that source.
 func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourceKind, name Glob) []Pattern {
