@@ -14,8 +14,8 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// namespacesFile has a line for each namespace of the directory. One that the setup has not created has a second line,
-// which begins with joined.
+// namespacesFile names the file that lists the deployment's namespaces, one per line. A namespace
+// that already existed when setup first saw it gets a second line that starts with joinedPrefix.
 const namespacesFile, joinedPrefix = "namespaces", "joined "
 
 func (r *runner) createNamespaces(ctx context.Context) error {
@@ -25,11 +25,12 @@ func (r *runner) createNamespaces(ctx context.Context) error {
 	return r.createNamespace(ctx, r.secondNamespace)
 }
 
-// createNamespace creates a namespace only once: in a Valkey that has lost its data, init would give out the same tokens
-// again. The file "namespaces" remembers it for a deployment without a registry.
+// createNamespace creates a namespace unless it exists or has existed before. Recreating a
+// namespace after Valkey has lost its data would reissue old fencing tokens. Earlier namespaces are
+// looked up in namespacesFile and, if the deployment has one, in the registry.
 func (r *runner) createNamespace(ctx context.Context, name string) error {
 	variable := []string{config.Prefix + "NAMESPACE=" + name}
-	text, _ := readFile(r.path(namespacesFile)) // a new directory has none
+	text, _ := readFile(r.path(namespacesFile)) // the file doesn't exist on the first run
 	listed := strings.Split(config.NormalizeText(text), "\n")
 	isListed := slices.Contains(listed, name)
 	lines := []string{name}
@@ -69,8 +70,10 @@ func (r *runner) createNamespace(ctx context.Context, name string) error {
 	return r.log.Apply(func() error { return appendLines(file, lines...) }, "%s: added %s", file, name)
 }
 
-// warnIfNamespaceShared names what the sidecars' user cannot write. Any sidecar of a namespace finishes the writes of a dead one,
-// and puts a refused write into quarantine. No server says which users share a namespace.
+// warnIfNamespaceShared warns if other sidecars' users can write to databases or exchanges that
+// this deployment's user can't. Any sidecar in a namespace may have to finish a dead sidecar's
+// writes, and it quarantines a write that the server refuses. This is only a warning, because no
+// server records which users share a namespace.
 func (r *runner) warnIfNamespaceShared(ctx context.Context, name string) {
 	var lacks []string
 	if r.couchdb.isGiven() {
@@ -93,7 +96,7 @@ func (r *runner) warnIfNamespaceShared(ctx context.Context, name string) {
 		"in this one the permission for each other's databases and exchanges; see docs/setup.md#a-second-team")
 }
 
-// abbreviateList lists up to five names.
+// abbreviateList joins the first five names with commas, and adds a count of the remaining names.
 func abbreviateList(names []string) string {
 	const shown = 5
 	if len(names) <= shown {
@@ -102,13 +105,14 @@ func abbreviateList(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 }
 
-// hasNamespace asks Valkey. A dry run has not created the sidecars' user, so it asks as the administrator.
+// hasNamespace reports whether the namespace exists in Valkey. In a dry run, the sidecars' user may
+// not exist yet, so it logs in as the administrator instead.
 func (r *runner) hasNamespace(ctx context.Context, name string) (bool, error) {
 	login := r.store.user
 	if r.DryRun && r.store.plan != nil && r.store.plan.IsUsed() {
 		login = r.store.admin
 	} else if r.DryRun && !r.store.isPrepared {
-		return false, nil // this Valkey is new, and a look at a key would make the real run take it for a used one
+		return false, nil // Valkey is unused, and reading a key would make the real run treat it as in use
 	}
 	store, err := valkeystore.Open(valkeystore.Options{
 		URL: r.store.URL.String(), TLS: r.store.TLS, Username: login.Name, Password: login.Password,

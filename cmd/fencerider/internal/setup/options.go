@@ -13,11 +13,12 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// Options are the command line. No error repeats a text that may be a password.
+// Options holds the command-line arguments of `fencerider setup`. Validation errors never echo an
+// argument, because it might contain a password.
 type Options struct {
 	Dir                   string
 	Celery, Audit, DryRun bool
-	// Management is RabbitMQ's management API. Without it, the setup uses rabbitmqctl.
+	// Management is the URL of RabbitMQ's management API. If it is nil, setup uses rabbitmqctl.
 	Management *url.URL
 
 	valkey, couchdb, rabbitmq                              address
@@ -27,7 +28,8 @@ type Options struct {
 	databases, jobQueues, queues, exchanges, givenSettings []string
 }
 
-// address is a server on the command line. It is zero if the option is missing.
+// address is a server address parsed from a command-line flag. The zero value means that the flag
+// wasn't given.
 type address struct {
 	scheme, admin, host, vhost string
 	hasTLS                     bool
@@ -35,17 +37,20 @@ type address struct {
 
 func (a address) isGiven() bool { return a.host != "" }
 
-// hostAndPath is the part of the sidecars' URL after the user.
+// hostAndPath returns the part of the sidecars' server URL that follows "user@": the host, the port
+// and any virtual host.
 func (a address) hostAndPath() string {
 	return strings.TrimSuffix(a.host+"/"+url.PathEscape(a.vhost), "/")
 }
 
 const plainName = `[A-Za-z0-9_][A-Za-z0-9_.-]*`
 
-// vhostName may have slashes, as in /prod, which a URL also writes as %2F.
+// vhostName matches a RabbitMQ virtual host name. The name may contain slashes, as in /prod,
+// written either literally or as %2F.
 const vhostName = `(?:\w|/|%2[Ff])(?:[\w./-]|%2[Ff])*`
 
-// serverKind has the schemes and the usual ports of a server, without and with TLS.
+// serverKind describes the address format of one type of server: its URL schemes, its default ports
+// with and without TLS, and its default admin user.
 type serverKind struct {
 	schemes, scheme, port, tlsPort, admin string
 }
@@ -56,7 +61,8 @@ var addressKinds = map[string]serverKind{
 	"rabbitmq": {"amqp", "amqp", "5672", "5671", ""},
 }
 
-// defaultPath matches the default database or virtual host, which many URLs name.
+// defaultPath matches a URL path that selects the default Valkey database (/0) or the default
+// RabbitMQ virtual host (/). Many URLs spell these out, so parseAddress strips them.
 var defaultPath = map[string]*regexp.Regexp{"valkey": regexp.MustCompile(`()/0$`), "rabbitmq": regexp.MustCompile(`([^:])/(%2[Ff]|/)$`)}
 
 func parseAddress(option, text string) (address, error) {
@@ -73,7 +79,7 @@ func parseAddress(option, text string) (address, error) {
 		}
 		return address{}, fmt.Errorf("takes HOST:PORT or %ss://HOST:PORT, without a password%s", k.scheme, hint[option])
 	}
-	vhost, _ := url.PathUnescape(m[5]) // the form has only valid escapes
+	vhost, _ := url.PathUnescape(m[5]) // can't fail: the regexp accepts only valid escapes
 	a, port := address{scheme: k.scheme + m[1], hasTLS: m[1] != "", admin: cmp.Or(m[2], k.admin), vhost: vhost}, cmp.Or(m[4], k.port)
 	if a.hasTLS {
 		port = cmp.Or(m[4], k.tlsPort)
@@ -88,13 +94,13 @@ func parseAddress(option, text string) (address, error) {
 	return a, nil
 }
 
-// Flag is an option with a value.
+// Flag is a command-line flag of `fencerider setup` that takes a value.
 type Flag struct {
 	Name, Help string
 	read       func(value string) error
 }
 
-// Set checks and stores a value.
+// Set validates the flag's value and stores it in the [Options].
 func (f Flag) Set(value string) error {
 	if value == "" || value[0] == '-' {
 		return fmt.Errorf("--%s needs a value", f.Name)
@@ -111,7 +117,9 @@ func matchesFully(pattern, text string) bool {
 	return regexp.MustCompile(`^(?:` + pattern + `)$`).MatchString(text)
 }
 
-// Flags returns the options with a value. The order of --queue and --queues is kept, since a permission is compared as text.
+// Flags returns the command-line flags that take a value. The values of --queue and --queues are
+// collected in command-line order, because they are joined into a RabbitMQ permission pattern that
+// later runs compare as a string.
 func (o *Options) Flags() []Flag {
 	type reader = func(string) error
 	text := func(into *string) reader { return func(v string) error { *into = v; return nil } }
@@ -173,7 +181,7 @@ func (o *Options) addSetting(pair string) error {
 	if name, _, _ := strings.Cut(pair, "="); matchesFully(`.*(PASSWORD|PEPPER|API_KEY)`, name) {
 		return fmt.Errorf("is shown in a list of processes, so use %s_FILE", name)
 	}
-	// The last option comes first, and wins.
+	// Prepend the setting: the first entry for a name takes effect, and the last --set should win.
 	o.givenSettings = append([]string{strings.TrimPrefix(pair, config.Prefix)}, o.givenSettings...)
 	return nil
 }
@@ -186,7 +194,7 @@ func (o *Options) setEpoch(number string) error {
 	return nil
 }
 
-// check refuses options that do not fit together.
+// check returns an error if a required flag is missing or if the given flags conflict.
 func (o *Options) check() error {
 	hasCouch, hasBroker, hasNames := o.couchdb.isGiven(), o.rabbitmq.isGiven(), len(o.queues)+len(o.exchanges) > 0
 	switch {

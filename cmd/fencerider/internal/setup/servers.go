@@ -30,7 +30,9 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// resolveServer returns a server, and the sidecars' user there. It refuses to prepare another server than the sidecars use.
+// resolveServer returns a server's address and the sidecars' user name on that server. It fails if
+// the address on the command line differs from the URL in the sidecars' settings, because setup
+// would then prepare the wrong server.
 func (r *runner) resolveServer(protocol *diagnose.Protocol, option, name string, given address) (diagnose.Server, string, error) {
 	prefix := config.Prefix + name + "_"
 	form := `^([a-z]+)://(` + plainName + `)@(.*?)/?$`
@@ -69,16 +71,20 @@ func (r *runner) resolveServers() (err error) {
 	return err
 }
 
-// passwordMismatchError refuses an existing user, since a new password would lock running sidecars out.
+// passwordMismatchError returns the error for a user that already exists on a server with a
+// password that setup doesn't know. Setup never resets the password, because that would lock out
+// running sidecars.
 func (r *runner) passwordMismatchError(server, user, file string) error {
 	return fmt.Errorf("%s has the user %s, and %s does not have its password. Copy that file from the first setup, or choose another --user",
 		server, user, r.path(file))
 }
 
-// unsavedFile exists while Valkey may forget the setup.
+// unsavedFile names the marker file that exists for as long as setup's changes to Valkey might be
+// lost when Valkey restarts.
 const unsavedFile = "valkey-unsaved"
 
-// checkValkey leaves a Valkey alone that already accepts the sidecars' user, unless it may forget that user.
+// checkValkey inspects Valkey and plans the changes to it. It plans none if the sidecars' user can
+// already log in and no earlier run has left unsaved changes.
 func (r *runner) checkValkey(ctx context.Context) error {
 	s := &r.store
 	var earlier valkey.Pending
@@ -86,7 +92,7 @@ func (r *runner) checkValkey(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_ = json.Unmarshal([]byte(text), &earlier) // most directories have no such file
+	_ = json.Unmarshal([]byte(text), &earlier) // text is empty unless an earlier run left unsaved changes
 	earlier.HasUser = hasContent(r.path(valkeyPassword)) && s.CanLogIn(ctx, s.user)
 	if s.isPrepared = earlier.HasUser && text == ""; s.isPrepared {
 		return nil
@@ -133,8 +139,9 @@ func (r *runner) prepareValkey(ctx context.Context) (err error) {
 func (r *runner) changeValkey(ctx context.Context, log change.Log) error {
 	marker := r.path(unsavedFile)
 	hadMarker := hasContent(marker)
-	// The note comes first, so that an interrupted setup is not taken for a saved one.
-	pending, _ := json.Marshal(r.store.plan.Pending) // the type has an encoding
+	// Write the marker file before changing Valkey, so that the next run doesn't assume that an
+	// interrupted run saved its changes.
+	pending, _ := json.Marshal(r.store.plan.Pending) // can't fail for this type
 	if err := log.Do(func() error { return atomicfile.Write(marker, pending) }); err != nil {
 		return err
 	}
@@ -152,7 +159,8 @@ func (r *runner) changeValkey(ctx context.Context, log change.Log) error {
 		r.store.unsaved = unsaved
 		return err
 	}
-	// The lines have the hash of a password that a dry run does not keep.
+	// A dry run doesn't print the configuration lines, because they contain the hash of a generated
+	// password that the dry run discards.
 	for _, u := range unsaved {
 		log.Printf("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
 	}
@@ -161,7 +169,9 @@ func (r *runner) changeValkey(ctx context.Context, log change.Log) error {
 
 func (r *runner) startNewValkey(ctx context.Context) error {
 	const startTime = 2 * time.Minute
-	// The command may pull an image, so only the user ends it. A server in its background must not inherit a pipe of this process.
+	// The command has no timeout, because it may need to pull an image. It uses the real standard
+	// streams instead of pipes, because a server that it starts in the background would hold a pipe
+	// open and block cmd.Run.
 	cmd := exec.CommandContext(ctx, "bash", "-ec", "umask 077\n"+r.startValkey)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = r.Environ, os.Stdin, os.Stdout, os.Stderr
 	if cmd.Run() != nil {
@@ -205,7 +215,8 @@ func (r *runner) checkCouchDB(ctx context.Context) error {
 	if exists, err := c.HasUser(ctx, user.Name); err != nil || !exists {
 		return err
 	}
-	// CouchDB counts wrong passwords, so a new one is not tried.
+	// Try to log in only with a password from an existing file. A newly generated password would be
+	// wrong, and CouchDB counts failed logins.
 	if hasContent(r.path(couchdbPassword)) {
 		if accepted, err := c.CanLogIn(ctx, user); err != nil || accepted {
 			return err
@@ -221,7 +232,8 @@ func (r *runner) prepareCouchDB(ctx context.Context) error {
 	access, err := r.couch.Prepare(ctx, r.couch.wanted)
 	r.couch.access = access
 	if err == nil && !r.DryRun {
-		// CouchDB remembers a login's costly hash. init and doctor would not wait for the first one.
+		// Log in once so that CouchDB caches the slow password hash. Otherwise `init` and `doctor`
+		// could time out on the user's first login.
 		_, err = r.couch.CanLogIn(ctx, r.couch.wanted.Sidecar)
 	}
 	if err != nil {
@@ -230,7 +242,8 @@ func (r *runner) prepareCouchDB(ctx context.Context) error {
 	return nil
 }
 
-// rabbitmqctlCommand returns the command of rabbitmqctl, or nothing if the setup uses the management API.
+// rabbitmqctlCommand returns the command line that runs rabbitmqctl, or "" if setup uses the
+// management API instead.
 func (r *runner) rabbitmqctlCommand() string {
 	if r.Management != nil {
 		return ""
@@ -238,13 +251,15 @@ func (r *runner) rabbitmqctlCommand() string {
 	return NewCtl(r.rabbitmqctl, r.Environ).Line
 }
 
-// NewCtl returns the rabbitmqctl of an option, of the variable RABBITMQCTL, or of PATH.
+// NewCtl returns the rabbitmqctl command to use: option if it is set, otherwise the RABBITMQCTL
+// environment variable, otherwise rabbitmqctl from PATH.
 func NewCtl(option string, environ []string) rabbitmq.Ctl {
 	line := cmp.Or(strings.TrimSpace(option), strings.TrimSpace(config.Lookup(environ, "RABBITMQCTL")), "rabbitmqctl")
 	return rabbitmq.Ctl{Line: line, Environ: environ}
 }
 
-// OpenManagement returns the management API. It asks the source for a password that the URL lacks. Close its API when done.
+// OpenManagement returns a client for RabbitMQ's management API. If the URL contains no password,
+// it reads the password from source. The caller must close the client's API field.
 func OpenManagement(ctx context.Context, at url.URL, source password.Source, amqp *tls.Config) (rabbitmq.Management, error) {
 	if _, hasPassword := at.User.Password(); !hasPassword {
 		secret, err := source.Read(ctx, "RabbitMQ", at.User.Username())
@@ -297,10 +312,11 @@ func (r *runner) checkRabbitMQ(ctx context.Context) error {
 	return nil
 }
 
-// adviceWithoutAdministrator says how to set a deployment up with an existing user of RabbitMQ.
+// adviceWithoutAdministrator returns instructions for setting up a deployment with an existing
+// RabbitMQ user, for operators who have no administrator account on the broker.
 func (r *runner) adviceWithoutAdministrator() string {
 	const manual = "docs/setup.md#without-an-administrator"
-	if r.databases == nil { // without --rabbitmq, the command needs a database
+	if r.databases == nil { // with no --database, setup can't be rerun without --rabbitmq
 		return "Without an administrator of RabbitMQ, give the sidecars an existing user and write their settings by hand: " + manual
 	}
 	return fmt.Sprintf("Without an administrator of RabbitMQ, give the sidecars an existing user. Repeat this command without --celery "+
@@ -310,7 +326,8 @@ func (r *runner) adviceWithoutAdministrator() string {
 		config.Prefix+"AMQP_", r.broker.address.URL.Scheme, r.rabbitmq.hostAndPath(), amqpListen, manual)
 }
 
-// refusesPassword tries a login. doctor reports its other failures.
+// refusesPassword reports whether RabbitMQ refuses the user's login with ACCESS_REFUSED. It ignores
+// other failures, which `fencerider doctor` reports at the end of setup.
 func refusesPassword(ctx context.Context, broker *upstream.Broker, vhost string, user rabbitmq.User) bool {
 	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()

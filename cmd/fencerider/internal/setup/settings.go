@@ -14,13 +14,15 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 )
 
-// envDraft is the env file with the settings that it lacks. The setup changes none of its lines.
+// envDraft holds the existing env file and the missing settings that setup will append to it. Setup
+// never modifies an existing line.
 type envDraft struct {
 	old                string
 	newNames, newLines []string
-	// environ has the variables that will be in force.
+	// environ is the environment that the sidecars will see, including the new settings.
 	environ []string
-	// couchPrefix begins the names of CouchDB's settings. It is REGISTRY if that server holds nothing else.
+	// couchPrefix is the prefix of the CouchDB setting names. It is REGISTRY if CouchDB stores only
+	// the registry, and COUCHDB otherwise.
 	couchPrefix string
 }
 
@@ -33,7 +35,8 @@ func variableLine(name, value string) string {
 	return strings.TrimSuffix(config.EnvLine(name, value), "\n")
 }
 
-// has reports whether the draft has a setting, with or without _FILE.
+// has reports whether the env file or the new lines define the setting, as either NAME or
+// NAME_FILE.
 func (d *envDraft) has(name string) bool {
 	line := regexp.MustCompile(`(?m)^\s*(export\s+)?` + config.Prefix + strings.TrimSuffix(name, "_FILE") + `(_FILE)?\s*=`)
 	return line.MatchString(config.NormalizeText(d.old)) || slices.ContainsFunc(d.newLines, line.MatchString)
@@ -53,7 +56,9 @@ func (d *envDraft) add(name, value string) {
 	}
 }
 
-// addSecret names the file of a secret. While that file is missing, the check of the settings gets the secret itself.
+// addSecret adds a NAME_FILE setting that points to a secret file. If the file doesn't exist yet,
+// the draft's environment gets the secret inline instead, so that the settings can be validated
+// before any file is written.
 func (r *runner) addSecret(name, file string) {
 	d := &r.draft
 	needsInlineSecret := !d.has(name) && !d.isSet(name) && !d.isSet(name+"_FILE") && !hasContent(r.path(file))
@@ -79,7 +84,8 @@ func (r *runner) draftSettings() {
 		d.couchPrefix = "COUCHDB"
 	}
 	switch {
-	case d.has(d.couchPrefix + "_URL"): // a server that the file already names keeps the defaults of its other settings, too
+	// the env file already configures this server, so leave its other settings alone too
+	case d.has(d.couchPrefix + "_URL"):
 	case !r.couchdb.isGiven():
 		d.add("REGISTRY", "trust-store")
 	default:
@@ -142,7 +148,7 @@ func (r *runner) checkPolicy(context.Context) error {
 		return errors.New("--queue needs --policy, which gives each job its key")
 	}
 	if r.policy != "" && !hasContent(inForce) {
-		inForce = "" // the setup creates it
+		inForce = "" // setup will create this file from --policy
 	}
 	for _, file := range []string{r.policy, inForce} {
 		if file == "" {

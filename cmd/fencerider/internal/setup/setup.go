@@ -1,11 +1,15 @@
-// Package setup sets a deployment up: a directory with passwords, settings and the operator's API key, a user at each server,
-// dead letters and the namespace. The running sidecar calls none of it.
+// Package setup implements `fencerider setup`, which prepares a deployment. The command writes
+// passwords, settings and the operator's API key to a directory, creates a user for the sidecars on
+// each server, configures dead-letter queues, and creates the namespace. A running sidecar never
+// calls this package.
 //
-// All checks come before the first change, and only read. Each change adds to what is there, and is safe to repeat. The
-// packages valkey, couchdb and rabbitmq have the changes of one server each.
+// All checks are read-only and run before the first change. Every change is idempotent and only
+// adds to what already exists. The subpackages valkey, couchdb and rabbitmq each make the changes
+// for one server.
 //
-// At its end, the setup prints those findings of doctor that need an action. It leaves out optional protection, such as the
-// guard, and the queues and exchanges that the workers have yet to declare.
+// Finally, the command runs `fencerider doctor` and prints the findings that require action. It
+// omits warnings about optional protection, such as the guard, and about queues and exchanges that
+// the workers haven't declared yet.
 package setup
 
 import (
@@ -31,25 +35,30 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// Process is what the setup needs of its process.
+// Process provides the environment, output streams and callbacks that [Run] needs from the calling
+// program.
 type Process struct {
 	Environ        []string
 	Stdout, Stderr io.Writer
-	// Execute runs another command of this binary, and returns its exit code.
+	// Execute runs another fencerider subcommand and returns its exit code.
 	Execute func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) int
-	// WorkerEnv points a worker's variables at its sidecar, as exec does.
+	// WorkerEnv rewrites a worker's environment variables so that the worker connects to its
+	// sidecar, as `fencerider exec` does.
 	WorkerEnv func(environ, command []string, c *config.Config) []string
 }
 
-// ErrDoctor says that the setup is complete, and that doctor has printed a failed check.
+// ErrDoctor means that setup completed, but the final `fencerider doctor` run reported a failed
+// check. That check has already been printed.
 var ErrDoctor = errors.New("a check of doctor has failed")
 
-// UnsavedError says that Valkey would forget the setup. Its text has the lines to add.
+// UnsavedError means that some changes couldn't be saved to Valkey's configuration files and would
+// be lost when Valkey restarts. Its message lists the lines that the operator must add.
 type UnsavedError struct {
 	files []valkey.Unsaved
-	// markerFile is the file that makes a repetition fail.
+	// markerFile is the path of the file that records the unsaved changes, so that running setup
+	// again keeps failing until they are saved.
 	markerFile string
-	// Other is the failure of a later step, or nil.
+	// Other is the error from a later setup step, or nil if all later steps succeeded.
 	Other error
 }
 
@@ -78,16 +87,17 @@ func (e *UnsavedError) Error() string {
 	return text.String()
 }
 
-// runner is one setup.
+// runner holds the state of one run of `fencerider setup`.
 type runner struct {
 	Options
 	Process
 	log     change.Log
 	envFile string
-	// secrets has the content of each file with a secret. That of a missing file is new.
+	// secrets maps the name of each secret file to its content. If a file doesn't exist yet, its
+	// entry is a newly generated secret.
 	secrets map[string]string
 	draft   envDraft
-	// settings will be in force.
+	// settings is the configuration that the sidecars will use once setup has written the env file.
 	settings *config.Config
 	tls      app.ServerTLS
 
@@ -114,7 +124,8 @@ type runner struct {
 	closers        []func()
 }
 
-// Run sets a deployment up. An error before the first change is a [usage.Error].
+// Run performs `fencerider setup`. If it fails before making any change, the error is a
+// [usage.Error].
 func Run(ctx context.Context, o Options, p Process) error {
 	r := &runner{Options: o, Process: p, log: change.Log{Out: p.Stdout, DryRun: o.DryRun}}
 	defer func() {
@@ -138,7 +149,7 @@ func Run(ctx context.Context, o Options, p Process) error {
 	return err
 }
 
-// runSteps runs steps up to the first error.
+// runSteps runs the steps in order, and stops at the first error or when ctx is cancelled.
 func runSteps(ctx context.Context, all ...func(context.Context) error) error {
 	for _, step := range all {
 		if ctx.Err() != nil {
@@ -165,7 +176,8 @@ func (r *runner) inspect(ctx context.Context) (err error) {
 	return runSteps(ctx, r.checkDirectory, r.readSecrets, r.planSettings, r.checkPolicy, r.checkValkey, r.checkCouchDB, r.checkRabbitMQ)
 }
 
-// prepare writes the passwords first, so that a repetition after a failure finds those that the servers have got.
+// prepare makes all changes. It writes the password files first, so that a rerun after a failure
+// uses the same passwords that the servers already received.
 func (r *runner) prepare(ctx context.Context) error {
 	return runSteps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.createOperatorShell,
 		r.prepareValkey, r.prepareCouchDB, r.prepareRabbitMQ, r.createNamespaces)
@@ -208,7 +220,9 @@ func (r *runner) finish(ctx context.Context) error {
 	return nil
 }
 
-// needsAction leaves out optional protection, and the missing queues and exchanges that the sidecars' user may declare.
+// needsAction reports whether a doctor finding requires the operator to act. Warnings about
+// optional protection don't, and neither do warnings about missing queues and exchanges that the
+// sidecars' user is allowed to declare.
 func (r *runner) needsAction(f doctor.Finding) bool {
 	for kind, patterns := range map[string][]string{"rabbitmq: queue ": r.queues, "rabbitmq: exchange ": r.exchanges} {
 		if name, isName := strings.CutPrefix(f.Check, kind); isName && patterns != nil {
@@ -218,7 +232,8 @@ func (r *runner) needsAction(f doctor.Finding) bool {
 	return f.State == doctor.Failed || f.State == doctor.Warning && !f.Optional
 }
 
-// runSubcommand runs another command with the env file and further variables. Its error has what that command has printed about it.
+// runSubcommand runs another fencerider subcommand with the deployment's env file and the given
+// extra environment variables. If the subcommand fails, the error contains its stderr.
 func (r *runner) runSubcommand(ctx context.Context, variables []string, args ...string) (output string, err error) {
 	var stdout, stderr strings.Builder
 	if r.Execute(ctx, append(args, "--env-file", r.envFile), slices.Concat(r.Environ, variables), &stdout, &stderr) != 0 {

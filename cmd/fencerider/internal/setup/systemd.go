@@ -19,25 +19,28 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// unitFile is a file that the units of deploy/systemd read.
+// unitFile is a file that setup installs for the systemd units in deploy/systemd.
 type unitFile struct {
 	path, text string
 	mode       fs.FileMode
 }
 
-// privateFile matches the settings whose files only root may read. The unit gets those files as credentials.
+// privateFile matches the names of settings that point to secret files. The installed copies are
+// readable only by root, and systemd passes them to the sidecar with LoadCredential.
 var privateFile = regexp.MustCompile(`(PASSWORD|PEPPER|KEYS?|WORKERS)_FILE$`)
 
-// privateKey matches a key in PEM. One file can have both a certificate and its key, and all users may read a certificate's copy.
+// privateKey matches a PEM-encoded private key. Installed certificates are world-readable, so the
+// key is stripped from any file that bundles a certificate with its key.
 var privateKey = regexp.MustCompile(`(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----\r?\n?`)
 
-// installedName returns the name of the copy of a setting's file.
+// installedName returns the file name under which the file of a *_FILE setting is installed.
 func installedName(setting string) string {
 	own := map[string]string{"API_KEYS_FILE": "keys.json", "API_PEPPER_FILE": pepper, "POLICY_FILE": "policy.yaml"}
 	return cmp.Or(own[setting], strings.ToLower(strings.ReplaceAll(strings.TrimSuffix(setting, "_FILE"), "_", "-")))
 }
 
-// variablesOf returns what an env file sets. Under sudo, ${HOME} is that of the operator, unless root's has the directory.
+// variablesOf parses an env file and returns its variables. Under sudo, ${HOME} expands to the home
+// directory of the user who ran sudo, unless the setup directory is inside the current $HOME.
 func (r *runner) variablesOf(path string) ([]string, error) {
 	home := config.Lookup(r.Environ, "HOME")
 	isAtHome := home != "" && strings.HasPrefix(r.Dir, home+"/")
@@ -47,7 +50,8 @@ func (r *runner) variablesOf(path string) ([]string, error) {
 	return config.ParseEnvFile(path, map[string]string{"HOME": home, "PWD": r.Dir})
 }
 
-// planUnits turns the directory into the files of a pair of units.
+// planUnits computes the files to install for a sidecar's systemd unit and its worker's unit, based
+// on the setup directory. It doesn't write anything.
 func (r *runner) planUnits(context.Context) error {
 	worker, err := user.Lookup("worker-" + r.systemd)
 	if err != nil {
@@ -81,7 +85,8 @@ func (r *runner) planUnits(context.Context) error {
 
 func (r *runner) unitPath(suffix string) string { return "/etc/fencerider/" + r.systemd + suffix }
 
-// planSidecarUnit copies each file that a setting names, and points the setting at the copy.
+// planSidecarUnit plans the sidecar unit's env file and credentials. It plans a copy of every file
+// that a setting refers to, and points the setting at the copy.
 func (r *runner) planSidecarUnit(variables []string) error {
 	var installed []string
 	credentials := "[Service]\n"
@@ -89,12 +94,13 @@ func (r *runner) planSidecarUnit(variables []string) error {
 		name, value, _ := strings.Cut(v, "=")
 		setting, text := strings.TrimPrefix(name, config.Prefix), value
 		switch {
-		case value == "", setting == "CONTROL_SOCKET", setting == "STATE_FILE" && value != "off": // the unit chooses these two
+		// the systemd unit sets these two paths
+		case value == "", setting == "CONTROL_SOCKET", setting == "STATE_FILE" && value != "off":
 			continue
 		case setting == "AUDIT_FILE":
 			installed = append(installed, name+"=/var/lib/fencerider/"+r.systemd+"/audit.jsonl")
 			continue
-		case slices.Contains(config.Names(), name+"_FILE"): // the unit expects each secret in a file
+		case slices.Contains(config.Names(), name+"_FILE"): // the systemd unit reads secrets only from files
 			setting += "_FILE"
 		case setting == name || setting == "STATE_FILE" || !strings.HasSuffix(name, "_FILE"):
 			installed = append(installed, v)
@@ -118,7 +124,8 @@ func (r *runner) planSidecarUnit(variables []string) error {
 	return nil
 }
 
-// envText returns an env file with the last value of each variable.
+// envText formats variables as an env file. If a variable appears more than once, its last value
+// wins.
 func envText(variables []string) string {
 	lines := map[string]string{}
 	for _, v := range variables {
@@ -128,9 +135,10 @@ func envText(variables []string) string {
 	return strings.Join(slices.Sorted(maps.Values(lines)), "")
 }
 
-// installUnits keeps each installed file, which an operator may have corrected.
+// installUnits writes the files for the systemd units. It never overwrites an installed file,
+// because an operator may have edited it.
 func (r *runner) installUnits(context.Context) error {
-	defer syscall.Umask(syscall.Umask(0o022)) // the sidecar's user must pass new directories
+	defer syscall.Umask(syscall.Umask(0o022)) // the sidecar's user must be able to traverse new directories
 	for _, f := range r.units {
 		if kept, _ := readFile(f.path); kept != "" && kept != f.text {
 			r.log.Printf("%s: kept, although the directory differs; to replace it, remove it and repeat this command", f.path)
@@ -142,9 +150,9 @@ func (r *runner) installUnits(context.Context) error {
 			return err
 		}
 	}
-	old, _ := readFile(r.path("operator.sh")) // a directory that was written by hand has none
+	old, _ := readFile(r.path("operator.sh")) // a manually created directory has no operator.sh
 	if next := operatorCommand.ReplaceAllLiteralString(old, fmt.Sprintf(systemdOperatorCommand, r.unitPath(".env"))); next != old {
-		// The file keeps its owner.
+		// Overwrite the file in place, so that its owner doesn't change to root.
 		write := func() error { return os.WriteFile(r.path("operator.sh"), []byte(next), 0o600) }
 		if err := r.log.Apply(write, "%s: its commands use %s; read it again", r.path("operator.sh"), r.unitPath(".env")); err != nil {
 			return err
@@ -156,5 +164,7 @@ func (r *runner) installUnits(context.Context) error {
 
 var operatorCommand = regexp.MustCompile(`local run=\(command .*\)`)
 
-// systemdOperatorCommand passes on the variables of dead letters, and those with which doctor's advice names CouchDB's administrator.
+// systemdOperatorCommand is the line in operator.sh that runs fencerider through sudo with the
+// installed env file. It preserves the variables that `dead-letters` needs, and the variables that
+// `doctor` suggests for logging in as CouchDB's administrator.
 const systemdOperatorCommand = "local run=(sudo --preserve-env=RABBITMQCTL,VHOST,FENCERIDER_COUCHDB_URL,FENCERIDER_COUCHDB_PASSWORD_FILE fencerider --env-file %s)"

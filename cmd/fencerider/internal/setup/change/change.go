@@ -1,4 +1,5 @@
-// Package change prints the changes of a setup, and leaves them out in a dry run.
+// Package change applies and prints the changes that `fencerider setup` makes. In a dry run, it
+// prints the changes without applying them.
 package change
 
 import (
@@ -10,21 +11,22 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// Log prints one line for each change.
+// Log applies setup changes and prints one line for each.
 type Log struct {
 	Out    io.Writer
 	DryRun bool
-	// Server begins each line, unless it is empty.
+	// Server is an optional prefix for every line, such as "Valkey: ".
 	Server string
 }
 
-// ForServer returns the log for a server's changes.
+// ForServer returns a copy of the log that prefixes every line with the server's name.
 func (l Log) ForServer(server string) Log {
 	l.Server = server + ": "
 	return l
 }
 
-// Printf prints a line. Servers choose some of its names, so it has no control characters.
+// Printf prints one line. It sanitizes control characters, because some of the values are names
+// that come from a server.
 func (l Log) Printf(format string, values ...any) {
 	prefix := "setup: "
 	if l.DryRun {
@@ -33,7 +35,7 @@ func (l Log) Printf(format string, values ...any) {
 	fmt.Fprintln(l.Out, prefix+l.Server+display.Printable(fmt.Sprintf(format, values...)))
 }
 
-// Do makes a change, unless this is a dry run.
+// Do calls change and returns its error. In a dry run, it does nothing.
 func (l Log) Do(change func() error) error {
 	if l.DryRun {
 		return nil
@@ -41,7 +43,7 @@ func (l Log) Do(change func() error) error {
 	return change()
 }
 
-// Apply is [Log.Do], and prints a line unless the change has failed.
+// Apply calls change like [Log.Do], and prints the formatted line unless change fails.
 func (l Log) Apply(change func() error, format string, values ...any) error {
 	err := l.Do(change)
 	if err == nil {
@@ -52,7 +54,7 @@ func (l Log) Apply(change func() error, format string, values ...any) error {
 
 const progressInterval = 10 * time.Second
 
-// ReportWait reports a long wait, until the caller calls done.
+// ReportWait prints a "waiting for" progress line every 10 seconds until the caller calls done.
 func (l Log) ReportWait(subject string) (done func()) {
 	ended, start := make(chan struct{}), time.Now()
 	var reporter sync.WaitGroup

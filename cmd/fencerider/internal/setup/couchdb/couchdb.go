@@ -1,14 +1,19 @@
-// Package couchdb creates the sidecars' user and the databases. It only adds: a user keeps its roles, and a
-// database keeps everybody who can use it.
+// Package couchdb creates the sidecars' CouchDB user and the deployment's databases. It never
+// removes access: existing users keep their roles, and existing databases keep their members.
 //
-// The role fencerider opens every database that admits it. So only the first deployment at a server gets that role, and a
-// user for a database that admits it, since a validation function may demand it. Any other user is admitted by its name.
+// A user with the role fencerider can access every database that lists this role as a member. To
+// keep deployments apart, only the first deployment on a server gets the role, and later users are
+// added to their databases by name. A later user does get the role if one of its databases already
+// lists it, because a validation function may require it.
 //
-//   - The design document _design/fencerider-writers demands the role. If another validation function demands it, the operator
-//     must first add that role to the database's members.
-//   - The databases of a user without the role do not admit the roles of workers and readers.
-//   - A user that has the role keeps it, and the setup names up to 25 other users of that role. If their search takes over 20
-//     s, as among tens of thousands of users, the setup warns, and gives a new user the role.
+//   - The design document _design/fencerider-writers requires the role. If a different validation
+//     function requires it, the operator must add the role to the database's members before running
+//     setup.
+//   - If the sidecars' user doesn't get the role, the worker and reader roles aren't added to its
+//     databases either.
+//   - A user that already has the role keeps it, and setup lists up to 25 other users with the
+//     role. If the search for them takes more than 20 s, as it can with tens of thousands of users,
+//     setup prints a warning and gives a new user the role.
 package couchdb
 
 import (
@@ -33,35 +38,39 @@ const (
 	readerRole  = "fencerider-reader"
 	adminRole   = "_admin"
 
-	// replyTimeout is long, since CouchDB 3.4 and later compute a costly hash for a new password, and for its first login.
+	// replyTimeout limits each CouchDB request. It is long because CouchDB 3.4 and later compute a
+	// slow password hash when a password is set and again on its first login.
 	replyTimeout = 5 * time.Minute
 )
 
-// User is a login.
+// User holds the credentials of a CouchDB user.
 type User struct{ Name, Password string }
 
-// Server is a CouchDB.
+// Server is the CouchDB server that setup prepares.
 type Server struct {
-	// Admin has the administrator's login.
+	// Admin is a client that logs in as CouchDB's administrator.
 	Admin   client.Couch
 	Address diagnose.Server
 	Log     change.Log
 }
 
-// object is a JSON object. Fields that this package does not know are written back.
+// object is a JSON object with undecoded values, so that unknown fields are preserved when a
+// document is written back.
 type object map[string]json.RawMessage
 
-// field returns a field, or the zero value if the object has none of that type.
+// field decodes the named field of a JSON object. It returns the zero value if the field is missing
+// or isn't of type T.
 func field[T any](o object, name string) (value T) {
 	_ = json.Unmarshal(o[name], &value)
 	return value
 }
 
 func set[T string | []string | object](o object, name string, value T) {
-	o[name], _ = json.Marshal(value) // these types have an encoding
+	o[name], _ = json.Marshal(value) // can't fail for these types
 }
 
-// addMissing adds the roles or names that a user or the members of a database lack, and returns them.
+// addMissing adds the wanted items to a list field of o, such as "roles" or "names", and returns
+// the items that weren't there before.
 func addMissing(o object, list string, wanted ...string) []string {
 	present := field[[]string](o, list)
 	lacking := slices.DeleteFunc(wanted, func(item string) bool { return slices.Contains(present, item) })
@@ -69,7 +78,8 @@ func addMissing(o object, list string, wanted ...string) []string {
 	return lacking
 }
 
-// send returns the status of a request. Each status but success and the expected ones is an error.
+// send makes a CouchDB request and returns the response body and status. Every success is reported
+// as 200. Any other status is an error unless it is listed in expected.
 func (s Server) send(ctx context.Context, as client.Couch, method, path string, body object, expected ...int) (object, int, error) {
 	defer s.Log.ReportWait("CouchDB's answer")()
 	limited, cancel := context.WithTimeout(ctx, replyTimeout)
@@ -94,7 +104,7 @@ func (s Server) send(ctx context.Context, as client.Couch, method, path string, 
 	}
 }
 
-// get returns an empty object if there is none.
+// get reads a path as the administrator. It returns an empty object if CouchDB responds with 404.
 func (s Server) get(ctx context.Context, path string) (object, error) {
 	answer, _, err := s.send(ctx, s.Admin, http.MethodGet, path, nil, http.StatusNotFound)
 	return answer, err
@@ -105,7 +115,8 @@ func (s Server) put(ctx context.Context, path string, body object) error {
 	return err
 }
 
-// CheckAdmin returns an error unless the login is that of an administrator.
+// CheckAdmin returns an error unless the credentials in s.Admin belong to a CouchDB server
+// administrator.
 func (s Server) CheckAdmin(ctx context.Context) error {
 	name := s.Admin.URL.User.Username()
 	session, status, err := s.send(ctx, s.Admin, http.MethodGet, "_session", nil)
@@ -123,13 +134,13 @@ func (s Server) CheckAdmin(ctx context.Context) error {
 
 func userPath(name string) string { return "_users/org.couchdb.user:" + url.PathEscape(name) }
 
-// HasUser reports whether a user exists.
+// HasUser reports whether CouchDB's _users database contains the named user.
 func (s Server) HasUser(ctx context.Context, name string) (bool, error) {
 	account, err := s.get(ctx, userPath(name))
 	return len(account) > 0, err
 }
 
-// CanLogIn tries a login once.
+// CanLogIn reports whether CouchDB accepts the user's credentials. It makes a single attempt.
 func (s Server) CanLogIn(ctx context.Context, u User) (bool, error) {
 	as, address := s.Admin, *s.Admin.URL
 	address.User, as.URL = url.UserPassword(u.Name, u.Password), &address
@@ -137,7 +148,8 @@ func (s Server) CanLogIn(ctx context.Context, u User) (bool, error) {
 	return status == http.StatusOK, err
 }
 
-// RegistryHasNamespace reports whether the registry has an entry of a namespace.
+// RegistryHasNamespace reports whether the registry database contains any document for the
+// namespace.
 func (s Server) RegistryHasNamespace(ctx context.Context, registry, namespace string) (bool, error) {
 	prefix := namespace + "~"
 	answer, err := s.get(ctx, registry+"/_all_docs?limit=1&startkey="+url.QueryEscape(`"`+prefix+`"`))
@@ -145,16 +157,17 @@ func (s Server) RegistryHasNamespace(ctx context.Context, registry, namespace st
 	return len(rows) > 0 && strings.HasPrefix(field[string](rows[0], "id"), prefix), err
 }
 
-// Spec is what a deployment needs.
+// Spec describes the user and the databases that a deployment needs in CouchDB.
 type Spec struct {
 	Sidecar   User
 	Registry  string
 	Databases []string
 }
 
-// Prepare creates what is missing.
+// Prepare creates the sidecars' user and the databases if they don't exist, and gives the user
+// access to the databases.
 func (s Server) Prepare(ctx context.Context, w Spec) (Access, error) {
-	// A new server may lack the database of its users.
+	// A freshly installed CouchDB may not have a _users database yet.
 	if _, err := s.create(ctx, "_users"); err != nil {
 		return Access{}, err
 	}
@@ -162,7 +175,8 @@ func (s Server) Prepare(ctx context.Context, w Spec) (Access, error) {
 	if err != nil {
 		return a, err
 	}
-	// The sidecars' user is no administrator, so it cannot create the registry itself.
+	// Create the registry along with the workers' databases. The sidecars can't create it
+	// themselves, because their user isn't an administrator.
 	for _, name := range append([]string{w.Registry}, w.Databases...) {
 		if err := s.prepareDatabase(ctx, name, w, a); err != nil {
 			return a, err
@@ -171,14 +185,15 @@ func (s Server) Prepare(ctx context.Context, w Spec) (Access, error) {
 	return a, nil
 }
 
-// Access says how the sidecars' user is admitted.
+// Access records whether the sidecars' user is a member of its databases by role or by name.
 type Access struct {
 	byRole bool
-	// otherRoleUsers are the other users with the role.
+	// otherRoleUsers lists the other CouchDB users that have the role fencerider.
 	otherRoleUsers []string
 }
 
-// roleHolders returns up to 25 users with the sidecars' role. CouchDB reads every user for that, so the search can stay unfinished.
+// roleHolders returns up to 25 users that have the role fencerider. The query scans every user and
+// is abandoned after 20 s, in which case isFinished is false.
 func (s Server) roleHolders(ctx context.Context) (names []string, isFinished bool, err error) {
 	const searchTime = 20 * time.Second
 	limited, cancel := context.WithTimeout(ctx, searchTime)
@@ -196,7 +211,8 @@ func (s Server) roleHolders(ctx context.Context) (names []string, isFinished boo
 	return names, true, err
 }
 
-// expectsRole reports whether a database admits the sidecars' role, or has the validation function that demands it.
+// expectsRole reports whether a database lists the role fencerider as a member, or contains the
+// design document whose validation function requires that role.
 func (s Server) expectsRole(ctx context.Context, name string) (bool, error) {
 	design, designErr := s.get(ctx, name+writersPath)
 	security, err := s.get(ctx, name+"/_security")
@@ -204,7 +220,8 @@ func (s Server) expectsRole(ctx context.Context, name string) (bool, error) {
 	return len(design) > 0 || admitsRole, cmp.Or(designErr, err)
 }
 
-// prepareUser creates the sidecars' user, or gives an existing one the role.
+// prepareUser decides whether the sidecars' user should have the role fencerider. It then creates
+// the user, or adds the role to an existing user that needs it.
 func (s Server) prepareUser(ctx context.Context, w Spec) (a Access, err error) {
 	u := w.Sidecar
 	account, accountErr := s.get(ctx, userPath(u.Name))

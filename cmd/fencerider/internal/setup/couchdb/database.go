@@ -11,7 +11,7 @@ import (
 	shipped "github.com/starintel/fencerider/deploy/couchdb"
 )
 
-// create creates a database unless it exists.
+// create creates a database if it doesn't exist, and reports whether the database is new.
 func (s Server) create(ctx context.Context, name string) (isNew bool, err error) {
 	if about, err := s.get(ctx, name); err != nil || len(about) > 0 {
 		return false, err
@@ -19,7 +19,7 @@ func (s Server) create(ctx context.Context, name string) (isNew bool, err error)
 	isNew = true
 	err = s.Log.Do(func() error {
 		_, status, err := s.send(ctx, s.Admin, http.MethodPut, name, nil, http.StatusPreconditionFailed)
-		isNew = status == http.StatusOK // another setup may have been faster
+		isNew = status == http.StatusOK // false if a concurrent setup created the database first
 		return err
 	})
 	if isNew {
@@ -28,7 +28,8 @@ func (s Server) create(ctx context.Context, name string) (isNew bool, err error)
 	return isNew, err
 }
 
-// ensureSecurity returns who may use a database. It creates a missing database for administrators alone.
+// ensureSecurity returns a database's security object. If the database doesn't exist, it is created
+// with access restricted to administrators.
 func (s Server) ensureSecurity(ctx context.Context, name string) (object, error) {
 	isNew, err := s.create(ctx, name)
 	if err != nil {
@@ -49,7 +50,8 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Acce
 	}
 	members := field[object](security, "members")
 	if len(principals(members)) == 0 {
-		// The first member would lock everybody else out.
+		// A database without members is public. Adding the first member would lock out everyone who
+		// uses it now.
 		s.Log.Printf("database %s: members unchanged", name)
 		s.Log.Printf("database %s: stays open to everybody, whose writes no sidecar checks", name)
 		return nil
@@ -66,7 +68,8 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Acce
 	case name == w.Registry:
 		wanted = []string{sidecarRole}
 	case len(others) == 0:
-		// The validation function would refuse the writes of other users.
+		// Install the validation function only if the database has no other users, because it would
+		// refuse their writes.
 		wanted = append(wanted, readerRole)
 		if err := s.installWritersValidation(ctx, name, design); err != nil {
 			return err
@@ -93,8 +96,9 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Acce
 	return err
 }
 
-// otherPrincipals returns the names and roles that a database admits, and that the validation function would keep from writing.
-// Without that function, the role of readers may write, too.
+// otherPrincipals returns the users and roles that have access to a database but whose writes our
+// validation function would refuse. The reader role is included only if that function isn't
+// installed (hasFunction is false), because readers can then write too.
 func otherPrincipals(security object, sidecar string, hasFunction bool) (found []string) {
 	for _, group := range []object{field[object](security, "members"), field[object](security, "admins")} {
 		found = append(found, slices.DeleteFunc(field[[]string](group, "names"), func(name string) bool { return name == sidecar })...)
@@ -105,7 +109,8 @@ func otherPrincipals(security object, sidecar string, hasFunction bool) (found [
 	return slices.Compact(slices.Sorted(slices.Values(found)))
 }
 
-// principals returns the names and roles of a database's members or admins.
+// principals returns the user names and roles in the "members" or "admins" section of a security
+// object.
 func principals(group object) []string {
 	return append(field[[]string](group, "names"), field[[]string](group, "roles")...)
 }
@@ -114,10 +119,12 @@ func quoted(names []string) string { return strings.Trim(fmt.Sprintf("%q", names
 
 const writersPath = "/_design/fencerider-writers"
 
-// writersValidation has single spaces, since sidecars recognize the function in that form.
+// writersValidation is the source of the validation function, with whitespace collapsed to single
+// spaces because sidecars recognize the function in that form.
 var writersValidation = regexp.MustCompile(`\s+`).ReplaceAllString(shipped.Writers, " ")
 
-// installWritersValidation installs the validation function that lets only sidecars and workers write.
+// installWritersValidation installs the validate_doc_update function that allows only sidecars and
+// workers to write to a database.
 func (s Server) installWritersValidation(ctx context.Context, name string, design object) error {
 	if field[string](design, "validate_doc_update") == writersValidation {
 		return nil

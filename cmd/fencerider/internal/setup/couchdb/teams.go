@@ -10,11 +10,13 @@ import (
 	"strings"
 )
 
-// maxSearched bounds the search of UnwritableDatabases, which costs a request for each database.
+// maxSearched limits how many databases [Server.UnwritableDatabases] checks, because each database
+// costs at least one request.
 const maxSearched = 1000
 
-// UnwritableDatabases returns the databases that admit the user of other sidecars, and to which this deployment's user cannot
-// write. Such another user has the sidecars' role, or is a member of the registry.
+// UnwritableDatabases returns the databases that another deployment's sidecars can access but this
+// deployment's user can't write to. A user counts as another deployment's if it has the role
+// fencerider or is a member of the registry database.
 func (s Server) UnwritableDatabases(ctx context.Context, w Spec, a Access) (closed []string, err error) {
 	account, accountErr := s.get(ctx, userPath(w.Sidecar.Name))
 	registry, registryErr := s.get(ctx, w.Registry+"/_security")
@@ -23,7 +25,7 @@ func (s Server) UnwritableDatabases(ctx context.Context, w Spec, a Access) (clos
 	}
 	roles := field[[]string](account, "roles")
 	if a.byRole {
-		roles = append(roles, sidecarRole) // a dry run has not added it
+		roles = append(roles, sidecarRole) // in a dry run, the stored user may not have the role yet
 	}
 	others := field[[]string](field[object](registry, "members"), "names")
 	others = slices.DeleteFunc(others, func(name string) bool { return name == w.Sidecar.Name })
@@ -62,7 +64,8 @@ func (s Server) UnwritableDatabases(ctx context.Context, w Spec, a Access) (clos
 	return closed, nil
 }
 
-// containsAny reports whether the names or the roles of a database's members have one of the items.
+// containsAny reports whether the given list ("names" or "roles") of a database's members contains
+// any of the items.
 func containsAny(members object, list string, items ...string) bool {
 	return slices.ContainsFunc(field[[]string](members, list), func(item string) bool { return slices.Contains(items, item) })
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// APIRoot returns a management URL without a final /api, which providers often show and which each
-// request adds again. It keeps the suffix if the API really is below it, as with
-// "management.path_prefix = /api".
+// APIRoot strips a trailing /api from a management URL. Hosting providers often show the URL with
+// that suffix, but every request adds /api itself. The suffix is kept if a probe shows that the API
+// really is served under /api/api, as with "management.path_prefix = /api".
 func APIRoot(ctx context.Context, at url.URL, certificates *tls.Config) url.URL {
 	root, hasSuffix := strings.CutSuffix(strings.TrimRight(at.Path, "/"), "/api")
 	if !hasSuffix {

@@ -12,11 +12,13 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// The requests of this file need only the tag management, and any permission in the virtual host.
+// The management API requests in this file don't need an administrator. The management tag and any
+// permission in the virtual host are enough.
 
 var errNotFound = errors.New("the management API does not show it; check that its URL leads to the root of that API")
 
-// read gets what the API has at a path. into may be nil.
+// read sends a GET request to the management API and decodes the JSON response into the value into,
+// which may be nil.
 func (m Management) read(ctx context.Context, into any, path ...string) error {
 	escaped := make([]string, len(path))
 	for i, part := range path {
@@ -43,8 +45,9 @@ func (m Management) read(ctx context.Context, into any, path ...string) error {
 	}
 }
 
-// ReadPolicies returns the present policies of a virtual host. A queue's effective_policy_definition is a statistic:
-// it is missing for a new queue, and shows a policy for seconds after its change.
+// ReadPolicies returns the current policies and operator policies of a virtual host. Use it instead
+// of a queue's effective_policy_definition, which is missing for a new queue and stays outdated for
+// several seconds after a policy changes.
 func (m Management) ReadPolicies(ctx context.Context, vhost string) (s Policies, err error) {
 	var overview struct {
 		Version string `json:"rabbitmq_version"`
@@ -62,7 +65,7 @@ func (m Management) ReadPolicies(ctx context.Context, vhost string) (s Policies,
 	return s, nil
 }
 
-// apiSource is the [source] behind the management API.
+// apiSource implements [source] with the management API.
 type apiSource struct {
 	management Management
 	vhost      string
@@ -70,7 +73,8 @@ type apiSource struct {
 	inVHost    *Policies
 }
 
-// Facts returns a view that reads each queue and exchange when it is first needed.
+// Facts returns a read-only view of a virtual host that loads queues and exchanges from the
+// management API on demand.
 func (m Management) Facts(vhost string, _ ...QueuePair) *Facts {
 	return &Facts{vhost: vhost, source: &apiSource{management: m, vhost: vhost, queues: map[string]Queue{}}}
 }

@@ -21,19 +21,24 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// Ctl is rabbitmqctl. It is used like the scripts in deploy/rabbitmq use it, in one way for all versions:
+// Ctl administers RabbitMQ through rabbitmqctl. Like the scripts in deploy/rabbitmq, it uses only
+// invocations that work on every RabbitMQ version:
 //
-//   - Exports and imports of definitions fail on some healthy brokers, so it runs neither.
-//   - From RabbitMQ 3.12 on, add_user reads a password only if the command has no option.
-//   - Debian's rabbitmqctl, sudo -i and ssh pass the arguments through a second shell. So patterns and the names of queues
-//     travel as numbers or in base64, in a program, which has one line.
+//   - It doesn't export or import definitions, because both fail on some healthy brokers.
+//   - It passes no options to add_user, because RabbitMQ 3.12 and later then don't read the
+//     password from standard input.
+//   - It sends Erlang programs as a single line, with patterns and queue names encoded as byte
+//     values or base64. Debian's rabbitmqctl, sudo -i and ssh all pass arguments through a second
+//     shell, which would corrupt them otherwise.
 type Ctl struct {
-	// Line is a command such as "sudo rabbitmqctl". Spaces separate its words.
+	// Line is the command that runs rabbitmqctl, such as "sudo rabbitmqctl". It is split at
+	// whitespace, with no support for quoting.
 	Line    string
 	Environ []string
 }
 
-// command returns the program with further arguments. It stays in the foreground, where sudo can ask for its password.
+// command builds the rabbitmqctl command with the given arguments. The process runs in the
+// foreground process group, so that sudo can prompt for a password.
 func (c Ctl) command(ctx context.Context, args ...string) *exec.Cmd {
 	words := strings.Fields(c.Line)
 	if slices.ContainsFunc(words, isSSH) {
@@ -45,17 +50,20 @@ func (c Ctl) command(ctx context.Context, args ...string) *exec.Cmd {
 	}
 	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
 	cmd.Env, cmd.WaitDelay = c.Environ, time.Second
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo passes this signal on
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // sudo forwards SIGTERM to its child
 	return cmd
 }
 
-// maxArgument is Linux's limit for one argument of a command. It allows about 600 queues in one call.
+// maxArgument is Linux's size limit for a single command-line argument. It is enough for about 600
+// queues in one rabbitmqctl call.
 const maxArgument = 128 << 10
 
-// eval runs a program of Erlang, and calls each with every line of its output.
+// eval runs an Erlang program with `rabbitmqctl eval`, and passes every line of output to the
+// callback each.
 //
-// A script can hide ssh. The shell behind it stops at the program's first parenthesis, before it has run anything of that
-// line. The program is then sent again, in quotes.
+// If rabbitmqctl is a wrapper script that calls ssh, the remote shell reports a syntax error at the
+// program's first parenthesis, without having run anything. eval then retries with the program
+// shell-quoted.
 func (c Ctl) eval(ctx context.Context, each func(line string), program string) error {
 	const syntaxErrorOfShell = 2
 	line, hasRun := strings.TrimSpace(lineBreakAndComments.ReplaceAllString(program, " ")), false
@@ -70,10 +78,12 @@ func (c Ctl) eval(ctx context.Context, each func(line string), program string) e
 	return err
 }
 
-// lineBreakAndComments matches the end of a line of Erlang, and the lines of comment behind it.
+// lineBreakAndComments matches a line break in Erlang source, along with any indentation and
+// comment lines that follow it.
 var lineBreakAndComments = regexp.MustCompile(`\n(\s|%%.*)*`)
 
-// isSSH reports whether a word is the command ssh, which joins its arguments for the shell of another machine.
+// isSSH reports whether a word of a command line is the ssh program. ssh passes its arguments
+// through a remote shell, so they need quoting.
 func isSSH(word string) bool { return filepath.Base(word) == "ssh" }
 
 func quoteForShell(args []string) (quoted []string) {
@@ -83,7 +93,8 @@ func quoteForShell(args []string) (quoted []string) {
 	return quoted
 }
 
-// lacksShebang reports whether a program is a script without "#!", which a shell runs and the kernel refuses.
+// lacksShebang reports whether the file at path is a script without a "#!" line. A shell can run
+// such a script, but the kernel refuses to execute it directly.
 func lacksShebang(path string) bool {
 	file, err := os.Open(path)
 	if err != nil {
@@ -95,18 +106,20 @@ func lacksShebang(path string) bool {
 	return !isBinary && !bytes.HasPrefix(head, []byte("#!"))
 }
 
-// managementHint ends the message of a rabbitmqctl that has failed.
+// managementHint is appended to rabbitmqctl errors to suggest the management API instead. It must
+// end with the flag name, because callers append " or --rabbitmq-user".
 const managementHint = "Without it, name --rabbitmq-management-url"
 
-// ErrCtlUnavailable says that rabbitmqctl is missing, or does not reach a broker.
+// ErrCtlUnavailable means that rabbitmqctl can't be run or can't connect to the broker.
 var ErrCtlUnavailable = errors.New("--rabbitmqctl or RABBITMQCTL must reach a running RabbitMQ, as in 'sudo rabbitmqctl'. " + managementHint)
 
 var errNoResult = fmt.Errorf("rabbitmqctl eval has printed no result; %w", ErrCtlUnavailable)
 
-// dataLine matches a line with the fields of a [row], which is no reason for an error.
+// dataLine matches an output line that encodes a [row]. Such lines are left out of error messages.
 var dataLine = regexp.MustCompile(`^[a-z]+,\S`)
 
-// prefixBuffer keeps the start of what is written to it.
+// prefixBuffer is an io.Writer that stores the first 2,000 bytes written to it and discards the
+// rest.
 type prefixBuffer []byte
 
 func (h *prefixBuffer) Write(p []byte) (int, error) {
@@ -115,12 +128,15 @@ func (h *prefixBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// rejectionExitCodes are the exit codes of a rabbitmqctl that has run, and has refused its input or passed the broker's error on.
+// rejectionExitCodes lists the exit codes that mean rabbitmqctl did run, but refused its input or
+// reported an error from the broker.
 var rejectionExitCodes = []int{64, 65, 67, 70}
 
-// run runs a subcommand, and calls each with every line of its output. An error has rabbitmqctl's reason, without the password.
+// run runs a rabbitmqctl subcommand with password on its standard input, and passes every non-empty
+// line of output to the callback each. On failure, the error includes rabbitmqctl's message with
+// the password redacted.
 func (c Ctl) run(ctx context.Context, password string, each func(line string), args ...string) error {
-	const maxLine = 32 << 20 // a line has one policy, argument or permission
+	const maxLine = 32 << 20 // each line holds a single policy, argument or permission
 	var reason prefixBuffer
 	cmd, last := c.command(ctx, args...), ""
 	cmd.Stdin, cmd.Stderr = strings.NewReader(password), &reason
@@ -129,7 +145,8 @@ func (c Ctl) run(ctx context.Context, password string, each func(line string), a
 		err = cmd.Start()
 	}
 	if err == nil {
-		// A child of a wrapper can outlive the wrapper, and keep the pipe open.
+		// Close the pipe when ctx is cancelled, because the child of a wrapper script can outlive
+		// the wrapper and hold the pipe open.
 		defer context.AfterFunc(ctx, func() { _ = output.Close() })()
 		lines := bufio.NewScanner(output)
 		for lines.Buffer(nil, maxLine); lines.Scan(); {
@@ -140,7 +157,7 @@ func (c Ctl) run(ctx context.Context, password string, each func(line string), a
 				}
 			}
 		}
-		_ = output.Close() // a line that was too long has ended the reading
+		_ = output.Close() // unblocks the process if scanning stopped at an oversized line
 		err = errors.Join(cmd.Wait(), lines.Err())
 	}
 	if err == nil || ctx.Err() != nil {
@@ -160,24 +177,27 @@ func (c Ctl) run(ctx context.Context, password string, each func(line string), a
 	return err
 }
 
-// errorParagraph matches rabbitmqctl's own statement of an error. Pages of diagnostics can follow.
+// errorParagraph matches the paragraph of rabbitmqctl's output that states the error, without the
+// pages of diagnostics that can follow.
 var errorParagraph = regexp.MustCompile(`(?m)^Error\b(.*:\n+)?.*(\n.+)*`)
 
-// reasonIn reduces the output of a failed rabbitmqctl to one line.
+// reasonIn extracts a one-line error message from the output of a failed rabbitmqctl command.
 func reasonIn(output string) string {
 	reason := cmp.Or(errorParagraph.FindString(output), output)
 	reason, _, _ = strings.Cut(reason, " Please see diagnostics")
 	return strings.TrimSuffix(oneLine(reason), ".")
 }
 
-// oneLine joins the lines of a text, and shortens it to 300 characters.
+// oneLine collapses all whitespace in text to single spaces, and truncates the result to 300
+// characters.
 func oneLine(text string) string {
 	return fmt.Sprintf("%.300s", strings.Join(strings.Fields(text), " "))
 }
 
 func ignore(string) {}
 
-// erlangBinaries writes texts as numbers, so that no name needs quoting.
+// erlangBinaries formats strings as comma-separated Erlang binaries of byte values, such as
+// <<97,98>>, so that they need no quoting or escaping.
 func erlangBinaries(texts ...string) string {
 	binaries := make([]string, len(texts))
 	for i, text := range texts {
@@ -186,8 +206,9 @@ func erlangBinaries(texts ...string) string {
 	return strings.Join(binaries, ",")
 }
 
-// permissionsProgram prints all permissions, if a virtual host exists. list_permissions would print them in the encoding of
-// the locale, which loses letters.
+// permissionsProgram is an Erlang program that checks that a virtual host exists, and then prints
+// all permissions in base64. `rabbitmqctl list_permissions` isn't used because it prints in the
+// locale's encoding, which can lose characters.
 const permissionsProgram = `case rabbit_vhost:exists(%s) of
   false -> no_such_vhost;
   true ->
@@ -196,7 +217,8 @@ const permissionsProgram = `case rabbit_vhost:exists(%s) of
     ok
 end.`
 
-// readUsers returns the users and their permissions. It fails without the virtual host.
+// readUsers returns the broker's users and their permissions. It fails if the virtual host doesn't
+// exist.
 func (c Ctl) readUsers(ctx context.Context, b Broker, vhost string) (*Definitions, error) {
 	var d Definitions
 	err := b.withTimeout(ctx, func(ctx context.Context) error {
@@ -209,7 +231,8 @@ func (c Ctl) readUsers(ctx context.Context, b Broker, vhost string) (*Definition
 		return nil, err
 	}
 
-	// Without the program's value, a missing line could be a permission that the setup would replace.
+	// Fail unless the program's final "ok" is printed. Truncated output could be missing an
+	// existing permission, which setup would then overwrite.
 	result := errNoResult
 	err = b.withTimeout(ctx, func(ctx context.Context) error {
 		return c.eval(ctx, func(line string) {
@@ -225,7 +248,8 @@ func (c Ctl) readUsers(ctx context.Context, b Broker, vhost string) (*Definition
 	return &d, cmp.Or(err, result)
 }
 
-// parsePermission reads a line of permissionsProgram. Erlang prints its warnings there, too.
+// parsePermission parses one line printed by permissionsProgram. It returns false for other lines,
+// such as Erlang warnings.
 func parsePermission(line string) (m permission, isPermission bool) {
 	fields := strings.Split(line, ",")
 	if len(fields) != 6 || fields[0] != "permission" {
@@ -241,7 +265,8 @@ func parsePermission(line string) (m permission, isPermission bool) {
 	return m, true
 }
 
-// addUsers returns a line for each user that it has created, also with an error.
+// addUsers creates the planned users and sets their permissions. The returned plan has an output
+// line for each user that was created, even if an error occurs later.
 func (c Ctl) addUsers(ctx context.Context, b Broker, added Definitions) (made *plan, err error) {
 	made = &plan{}
 	for _, u := range added.Users {

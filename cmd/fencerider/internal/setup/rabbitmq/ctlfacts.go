@@ -8,8 +8,9 @@ import (
 	"strconv"
 )
 
-// upstreamFun defines Upstream, which returns the names of the exchanges from which bindings lead
-// to some queues, directly or through other exchanges. It leaves out the default exchange.
+// upstreamFun is Erlang code that defines the function Upstream. Given a list of queues, Upstream
+// returns the names of all exchanges that are bound to them, directly or through other exchanges,
+// except the default exchange.
 const upstreamFun = `Walk = fun Visit([], Seen) -> Seen;
   Visit([Target | Rest], Seen) ->
     New = lists:usort([element(2, B) || B <- rabbit_binding:list_for_destination(Target)]) -- Seen,
@@ -17,13 +18,14 @@ const upstreamFun = `Walk = fun Visit([], Seen) -> Seen;
 Upstream = fun(Ends) -> [element(4, X) || X <- Walk([Resource(queue, N) || N <- Ends], [])] -- [<<>>] end,
 `
 
-// factsStep prints the version, the policies, and the queues and exchanges of a [query]. The
-// ordinary commands of rabbitmqctl cannot replace it: each takes about a second to start, and
-// RabbitMQ 3.10 lists a stale length for a quorum queue.
+// factsStep is Erlang code that prints the RabbitMQ version, the policies, and the queues and
+// exchanges requested by a [query]. Regular rabbitmqctl subcommands aren't used because each takes
+// about a second to start, and RabbitMQ 3.10 reports outdated lengths for quorum queues.
 //
-// For a queue in Followed, the step also prints the dead-letter exchanges that its arguments and
-// policies name, and up to 100 queues that their bindings name. That only saves further calls.
-// With ReadsUpstream, it also prints the exchanges that lead to the queues in Named.
+// To save later calls, the step prefetches data for each queue in Followed: the dead-letter
+// exchanges named in the queue's arguments and policies, and up to 100 queues named in their
+// bindings. If ReadsUpstream is true, it also prints the exchanges that route to the queues in
+// Named.
 const factsStep = upstreamFun + `{Named, Counted, Followed, NamedExchanges, Validates, ReadsUpstream} = {%s, %s, %s, %s, %t, %t},
 Lookup = fun(Name) -> [Q || {ok, Q} <- [rabbit_amqqueue:lookup(Resource(queue, Name))]] end,
 Policies = [{user, P} || P <- rabbit_policy:list(VHost)] ++ [{operator, P} || P <- rabbit_policy:list_op(VHost)],
@@ -38,7 +40,8 @@ Bindings = [[binding, X, To, Type, Key] || X <- Exchanges,
 Nearby = Given(<<"dead-letter-routing-key">>) ++
   [Name || Followed =/= [], [_, X, To, queue, Key] <- Bindings, lists:member(X, Wanted), Name <- [To, Key]],
 Queues = lists:usort(Named ++ Counted ++ lists:sublist(Nearby, 100)),
-%% A key such as ha-params is valid only together with the other keys of its validator.
+%% Some policy keys, such as ha-params, are valid only in combination, so Refused also tries each key
+%% together with the other keys that share its validator.
 Validators = [{atom_to_binary(N, utf8), M} || {N, M} <- rabbit_registry:lookup_all(policy_validator)],
 Accepts = fun(Keys) -> lists:usort(lists:flatten([rabbit_policy:validate(VHost, <<"policy">>, <<"trial">>,
   [{<<"pattern">>, <<"a">>}, {<<"priority">>, 0}, {<<"apply-to">>, <<"queues">>}, {<<"definition">>, Keys}],
@@ -53,7 +56,8 @@ PolicyRows = fun({Class, P}) ->
   [[suits, Name, rabbit_queue_type:is_policy_applicable(Q, Keys)] || Name <- Matched, Q <- Lookup(Name)] ++
   [[refuses, K] || Validates, Class =:= user, Matched =/= [], K <- Refused(Keys)]
 end,
-%% A queue whose node is down answers none of these, and each type of queue answers only some.
+%% Try each way of reading a queue's state and ignore failures. Each queue type supports only some of
+%% these calls, and all of them fail if the queue's node is down.
 StateRows = fun(Name, Q) -> [R || Read <- [
   fun() -> {ok, Ready, _} = rabbit_amqqueue:stat(Q), [ready, Name, Ready] end,
   fun() -> rabbit_classic_queue = amqqueue:get_type(Q), [state, Name | [V || {_, V} <-
@@ -69,47 +73,50 @@ Say([[version, list_to_binary(rabbit_misc:version())]] ++
   [[argument, Name, K, is_binary(V), V] || Name <- Queues, Q <- Lookup(Name), {K, _, V} <- amqqueue:get_arguments(Q)] ++
   [R || Name <- Counted, Q <- Lookup(Name), R <- StateRows(Name, Q)] ++
   [[askedexchange, Name] || Name <- Exchanges] ++
-  %% The fields 3 to 6 of an exchange are its type, durable, auto_delete and internal.
+  %% Elements 3 to 6 of an exchange record are type, durable, auto_delete and internal.
   [[exchange, Name, atom_to_binary(element(3, X), utf8), element(4, X), element(5, X), element(6, X)] ||
     Name <- Exchanges, {ok, X} <- [rabbit_exchange:lookup(Resource(exchange, Name))]] ++
   Bindings ++ lists:flatmap(PolicyRows, Policies))`
 
-// query says what [factsStep] reads.
+// query specifies which queues and exchanges [factsStep] reads from the broker.
 type query struct {
-	// queues are read with their declarations, and counted also with their messages and consumers.
+	// queues lists the queues whose declarations are read. For the queues in counted, the message
+	// counts and consumers are read as well.
 	queues, counted []string
-	// followed are those of queues whose dead-letter exchanges will be needed.
+	// followed lists the queues whose dead-letter exchanges should be prefetched.
 	followed  []string
 	exchanges []string
-	// validates asks which keys of the matching policies the broker would refuse in a new policy.
+	// validates requests a check of which keys in the matching policies the broker would refuse in
+	// a new policy.
 	validates bool
-	// readsUpstream asks for the exchanges that lead to the queues.
+	// readsUpstream requests the exchanges that route to the listed queues.
 	readsUpstream bool
 }
 
 func (q query) step() string {
-	program := lineBreakAndComments.ReplaceAllString(factsStep, " ") // a comment's percent signs are no verbs
+	program := lineBreakAndComments.ReplaceAllString(factsStep, " ") // Sprintf would unescape the %% of Erlang comments
 	return fmt.Sprintf(program, erlangList(q.queues), erlangList(q.counted), erlangList(q.followed), erlangList(q.exchanges),
 		q.validates, q.readsUpstream)
 }
 
-// snapshot is the result of [factsStep]. A queue or exchange is nil if it does not exist, and is
-// missing from its map if it was not read.
+// snapshot is the broker state that [factsStep] printed. In its maps, a nil entry means that the
+// queue or exchange doesn't exist, and a missing entry means that it wasn't requested.
 type snapshot struct {
 	queues    map[string]*Queue
 	exchanges map[string]*exchange
 	policies  Policies
 }
 
-// queueTypes translates the modules that implement the types of queues.
+// queueTypes maps the Erlang module that implements a queue type to the name of that type.
 var queueTypes = map[string]string{
 	"rabbit_classic_queue": "classic", "rabbit_quorum_queue": "quorum", "rabbit_stream_queue": "stream",
 }
 
-// parseSnapshot skips the rows of other steps.
+// parseSnapshot builds a snapshot from the rows that [factsStep] printed. It ignores rows from
+// other steps.
 func parseSnapshot(vhost string, rows []row) (snapshot, error) {
 	s := snapshot{queues: map[string]*Queue{}, exchanges: map[string]*exchange{}}
-	last := &policy{} // the rows about a policy follow that policy's own row
+	last := &policy{} // "matches", "suits" and "refuses" rows refer to the preceding policy
 	for _, r := range rows {
 		name := r.field(0)
 		switch r.kind {
@@ -153,7 +160,8 @@ func parseSnapshot(vhost string, rows []row) (snapshot, error) {
 	return s, nil
 }
 
-// addPolicy returns the added policy, which is valid until the next call.
+// addPolicy parses a policy row and appends the policy to the snapshot. The returned pointer is
+// valid only until the next call.
 func (s *snapshot) addPolicy(vhost string, r row) (*policy, error) {
 	o := policy{VHost: vhost, Name: r.field(1), Pattern: r.field(2), ApplyTo: r.field(3), brokerMatches: brokerMatches{evaluated: s.queues}}
 	priority, err := strconv.ParseFloat(r.field(4), 64)
@@ -169,15 +177,17 @@ func (s *snapshot) addPolicy(vhost string, r row) (*policy, error) {
 	return &(*list)[len(*list)-1], nil
 }
 
-// brokerMatches are the broker's own answers about a policy. The management API provides none.
+// brokerMatches holds the results of having RabbitMQ itself evaluate a policy. It is empty with the
+// management API backend.
 type brokerMatches struct {
-	// evaluated has the queues against which the broker has run the pattern, and matched are those
-	// that the pattern matches.
+	// evaluated contains the queues whose names the broker tested against the policy's pattern, and
+	// matched lists the names that matched.
 	evaluated map[string]*Queue
 	matched   []string
-	// applicable says for each existing, matched queue whether its type supports all keys of the policy.
+	// applicable records, for each existing queue that matched, whether the queue's type supports
+	// every key in the policy.
 	applicable map[string]bool
-	// refusedKeys would be refused in a new policy.
+	// refusedKeys lists the policy's keys that the broker would refuse in a new policy.
 	refusedKeys []string
 }
 
@@ -195,19 +205,21 @@ func (v *brokerMatches) add(r row) {
 	}
 }
 
-// add reads a row about the queue's arguments, messages or consumers.
+// add updates the queue from a row that describes one of its arguments, its message counts or its
+// consumers.
 func (q *Queue) add(r row) {
 	switch r.kind {
 	case "argument":
 		value := json.RawMessage(r.field(3))
 		if isText := r.field(2) == "true"; isText || !json.Valid(value) {
-			value, _ = json.Marshal(r.field(3)) // a text has an encoding
+			value, _ = json.Marshal(r.field(3)) // can't fail for a string
 		}
 		q.Arguments[r.field(1)] = value
 	case "ready":
 		q.ready = r.field(1)
 	case "state":
-		// This count replaces that of "ready", which is zero if a quorum queue's leader is slow.
+		// Overwrite the count from the "ready" row, which is wrongly zero if a quorum queue's
+		// leader responds slowly.
 		q.ready, q.unacknowledged = r.field(1), r.field(2)
 		q.Messages, q.Bytes = json.RawMessage(r.field(1)), json.RawMessage(r.field(3))
 	case "consumers":
@@ -218,18 +230,20 @@ func (q *Queue) add(r row) {
 	}
 }
 
-// ctlSource is the [source] behind rabbitmqctl. If its snapshot lacks an answer, it extends its
-// query and reads everything again.
+// ctlSource implements [source] with rabbitmqctl. When asked for something that isn't in its cached
+// snapshot, it extends its query and reloads the whole snapshot.
 type ctlSource struct {
 	ctl   Ctl
 	vhost string
 	query query
-	// jobQueues are never counted, because a busy queue can take long to answer.
+	// jobQueues lists the job queues. Their message counts are never requested, because a busy
+	// queue can be slow to respond.
 	jobQueues []string
 	current   *snapshot
 }
 
-// Facts returns a view whose first use reads all that concerns the routes, in one call.
+// Facts returns a read-only view of a virtual host. On first use, the view loads everything about
+// the given queue pairs in a single rabbitmqctl call.
 func (c Ctl) Facts(vhost string, routes ...QueuePair) *Facts {
 	s := c.newSource(vhost, routes)
 	s.query.readsUpstream = true
@@ -249,7 +263,7 @@ func appendMissing(names []string, name string) []string {
 	return append(names, name)
 }
 
-// include adds routes to the query of the next load.
+// include adds the queue pairs to the query, so that the next load reads them.
 func (s *ctlSource) include(routes []QueuePair) {
 	for _, r := range routes {
 		s.jobQueues = appendMissing(s.jobQueues, r.Queue)
@@ -261,7 +275,8 @@ func (s *ctlSource) include(routes []QueuePair) {
 	}
 }
 
-// load runs some steps and then reads the facts, in one call. It returns all rows.
+// load runs the given Erlang steps and then takes a new snapshot, in a single rabbitmqctl call. It
+// returns all the rows that were printed.
 func (s *ctlSource) load(ctx context.Context, steps ...string) (rows []row, err error) {
 	s.current = nil
 	err = withReplyTimeout(ctx, func(ctx context.Context) (err error) {
@@ -278,7 +293,7 @@ func (s *ctlSource) load(ctx context.Context, steps ...string) (rows []row, err 
 	return rows, err
 }
 
-// loadUnless reads the facts, unless there is a snapshot that has the answer.
+// loadUnless loads a new snapshot unless one is cached and hasAnswer returns true for it.
 func (s *ctlSource) loadUnless(ctx context.Context, hasAnswer func(*snapshot) bool) error {
 	if s.current != nil && hasAnswer(s.current) {
 		return nil

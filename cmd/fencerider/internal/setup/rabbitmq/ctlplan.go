@@ -8,9 +8,10 @@ import (
 	"strconv"
 )
 
-// The single changes that [Ctl] makes. Only a policy has a command in rabbitmqctl, and through
-// Debian's wrapper that command silently alters a pattern. The results of these functions differ
-// between versions of RabbitMQ, so the facts are read again afterward.
+// Erlang snippets for the individual changes that [Ctl] makes. rabbitmqctl has no subcommands for
+// queues, exchanges or bindings, and Debian's wrapper silently corrupts patterns passed to
+// set_policy. The return values of these functions vary between RabbitMQ versions, so the result is
+// verified by reading the broker's state again.
 const (
 	setPolicyStep = `[Name, Pattern, Keys, Priority, ApplyTo] = %s,
 case rabbit_policy:parse_set(VHost, Name, Pattern, Keys, Priority, ApplyTo, Actor) of
@@ -18,7 +19,8 @@ case rabbit_policy:parse_set(VHost, Name, Pattern, Keys, Priority, ApplyTo, Acto
 
 	deletePolicyStep = `[Name] = %s, ok = rabbit_policy:delete(VHost, Name, Actor)`
 
-	// On RabbitMQ 3, only a channel checks the limit max-queues.
+	// declareQueueStep checks the max-queues limit itself, because RabbitMQ 3 enforces that limit
+	// only for queues declared through a channel.
 	declareQueueStep = `[Name, Type] = %s,
 rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false orelse throw({refused, "the virtual host has reached its limit max-queues"}),
 case rabbit_amqqueue:declare(Resource(queue, Name), true, false, [{<<"x-queue-type">>, longstr, Type}], none, Actor) of
@@ -31,14 +33,17 @@ rabbit_exchange:declare(Resource(exchange, Name), binary_to_atom(Type, utf8), tr
 ok = rabbit_binding:add({binding, Resource(exchange, From), Key, Resource(queue, To), []}, Actor)`
 )
 
-// maxStepBytes bounds the changes of one call, whose program is one argument of at most 128 KiB.
+// maxStepBytes limits the Erlang code for the changes in one rabbitmqctl call. The whole program is
+// passed as a single argument, which Linux limits to 128 KiB.
 const maxStepBytes = 48 << 10
 
-// changeStep is one change in Erlang. subject names it in an error.
+// changeStep is the Erlang code for one change to the broker. subject describes the change in error
+// messages.
 type changeStep struct{ subject, erlang string }
 
-// steps returns the changes to queues, exchanges and policies. The policy of a job queue comes
-// last, so that a failure never leaves a job queue pointing to an exchange that leads nowhere.
+// steps returns the planned changes to queues, exchanges, bindings and policies, in execution
+// order. Job queue policies come last, so that a failure never leaves a job queue dead-lettering to
+// a missing or unbound exchange.
 func (p *plan) steps() (steps []changeStep) {
 	add := func(subject, step string, values ...string) {
 		steps = append(steps, changeStep{subject, fmt.Sprintf(step, erlangList(values)) + ", Say([[changed, VHost]])"})
@@ -80,7 +85,8 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 		s.query.queues = append(s.query.queues, queue, DeadQueue(queue))
 		s.query.exchanges = append(s.query.exchanges, deadLetterExchange(queue))
 	}
-	// planAfter runs some steps, and plans from the facts that it reads in the same call.
+	// planAfter runs the given steps and reads the broker's state in one rabbitmqctl call, then
+	// plans the changes that are still missing.
 	planAfter := func(steps ...string) (*plan, []row, error) {
 		if len(w.JobQueues) == 0 {
 			p, err := newPlan(users, w).complete(w)
@@ -109,7 +115,7 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 		return p, nil
 	}
 	if rest == nil && ctx.Err() == nil {
-		rest, _, _ = planAfter() // without it, only the changes to users are known
+		rest, _, _ = planAfter() // if this fails too, only the changes to users are reported
 	}
 	if rest == nil {
 		made := newPlan(p.existing, w)
@@ -119,8 +125,9 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 	return p.appliedPart(rest), err
 }
 
-// makeChanges runs steps in as few calls as possible, and fails unless the broker then has all
-// changes. With an error, rest is what the broker still lacks, or nil if that is not known.
+// makeChanges runs the steps in as few rabbitmqctl calls as possible, and then verifies that no
+// change is missing. On error, rest holds the changes that are still missing, or is nil if they are
+// unknown.
 func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, error)) (rest *plan, err error) {
 	for len(steps) > 0 {
 		var batch []string
@@ -143,7 +150,8 @@ func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, er
 	return rest, nil
 }
 
-// definitions adds the snapshot to definitions that have only users.
+// definitions returns d, which contains only users and permissions, extended with the snapshot's
+// policies, queues, exchanges and bindings.
 func (s *snapshot) definitions(d Definitions) *Definitions {
 	d.Version, d.Policies, d.operatorPolicies = s.policies.version, s.policies.users, s.policies.operators
 	for _, q := range s.queues {

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// Definitions are what RabbitMQ exports and imports. An import adds or replaces, and removes nothing.
+// Definitions is RabbitMQ's format for exporting and importing its configuration. An import adds or
+// replaces objects, but never deletes any.
 type Definitions struct {
 	Version     string       `json:"rabbit_version,omitempty"`
 	VHosts      []resource   `json:"vhosts,omitempty"`
@@ -18,15 +19,17 @@ type Definitions struct {
 	Queues      []resource   `json:"queues,omitempty"`
 	Exchanges   []resource   `json:"exchanges,omitempty"`
 	Bindings    []Binding    `json:"bindings,omitempty"`
-	// operatorPolicies are read through rabbitmqctl. An export has them among its Parameters.
+	// operatorPolicies is set only by the rabbitmqctl backend. The management API exports operator
+	// policies in Parameters instead.
 	operatorPolicies []policy
 }
 
 type account struct {
 	Name string `json:"name"`
-	// Password is only imported, so that the broker applies its own rules and its own hash.
+	// Password is used only for imports. It is sent unhashed, so that the broker applies its own
+	// password rules and hash algorithm.
 	Password string `json:"password,omitempty"`
-	// Tags is a list, or a text before RabbitMQ 3.9.
+	// Tags is a JSON array, or a string before RabbitMQ 3.9.
 	Tags json.RawMessage `json:"tags"`
 }
 
@@ -48,7 +51,8 @@ type policy struct {
 	brokerMatches brokerMatches
 }
 
-// parameter is an operator policy, or a setting of a plugin. Value has the form of its component.
+// parameter is a RabbitMQ runtime parameter, such as an operator policy or a plugin setting. The
+// format of Value depends on Component.
 type parameter struct {
 	VHost     string          `json:"vhost"`
 	Component string          `json:"component"`
@@ -76,10 +80,11 @@ type Binding struct {
 	Arguments       table  `json:"arguments"`
 }
 
-// table has the keys of a policy, or arguments.
+// table holds a policy definition, or the arguments of a queue, exchange or binding.
 type table map[string]json.RawMessage
 
-// UnmarshalJSON also accepts the list of pairs that some versions write for an empty table, and for an operator policy.
+// UnmarshalJSON decodes a table from a JSON object or an array of key-value pairs. Some RabbitMQ
+// versions use the array form for empty tables and for operator policies.
 func (t *table) UnmarshalJSON(b []byte) error {
 	var pairs [][2]json.RawMessage
 	if json.Unmarshal(b, &pairs) != nil {
@@ -92,10 +97,10 @@ func (t *table) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// String returns JSON with sorted keys. Equal tables give equal texts, although Go and RabbitMQ
-// escape some characters differently.
+// String returns the table as canonical JSON with sorted keys. It re-encodes the values, so equal
+// tables produce equal strings even though Go and RabbitMQ escape some characters differently.
 func (t table) String() string {
-	text, _ := json.Marshal(t) // the values are JSON
+	text, _ := json.Marshal(t) // can't fail: the values are valid JSON
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.UseNumber()
 	var value any

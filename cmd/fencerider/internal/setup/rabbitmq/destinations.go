@@ -5,13 +5,13 @@ import (
 	"strings"
 )
 
-// Bindings has bindings by the names of their source exchanges. `doctor` and [Facts.FindDeadQueue]
-// use it to find the queues behind a dead-letter exchange.
+// Bindings maps each exchange name to that exchange's outgoing bindings. `fencerider doctor` and
+// [Facts.FindDeadQueue] use it to find the queues that a dead-letter exchange routes to.
 type Bindings map[string][]Binding
 
-// mayRoute reports whether a binding may take a routing key, which is empty if it is not known.
-// The type of the exchange is not known either, so a binding without a key counts as that of a
-// fanout exchange.
+// mayRoute reports whether the binding might match a routing key. An empty key means that the
+// routing key is unknown. The exchange type isn't known here, so a binding with an empty binding
+// key is assumed to match everything, as on a fanout exchange.
 func (b Binding) mayRoute(key string) bool {
 	if key == "" || b.RoutingKey == "" || b.RoutingKey == key {
 		return true
@@ -19,8 +19,9 @@ func (b Binding) mayRoute(key string) bool {
 	return strings.ContainsAny(b.RoutingKey, "*#") && topicMatches(b.RoutingKey, key)
 }
 
-// Destinations returns the sorted names of the queues to which an exchange may route a key, also
-// through other exchanges. An empty key stands for any key.
+// Destinations returns the sorted names of the queues to which an exchange may route a message with
+// the given routing key, directly or through other exchanges. An empty key stands for any routing
+// key.
 func (all Bindings) Destinations(exchange, key string) (queues []string) {
 	switch {
 	case exchange == "" && key == "":
@@ -45,9 +46,10 @@ func (all Bindings) Destinations(exchange, key string) (queues []string) {
 	return slices.Compact(queues)
 }
 
-// BoundOnlyWith returns the queues whose binding keys are all in a set. When services share a
-// dead-letter exchange, this finds the dead-letter queues of the other services: a dead-lettered
-// message keeps its routing key, which usually is the name of its job queue.
+// BoundOnlyWith returns a map that is true for each queue whose binding keys are all in keys. When
+// services share a dead-letter exchange, this identifies the other services' dead-letter queues,
+// because a dead-lettered message keeps its routing key, which is usually the name of its job
+// queue.
 func (all Bindings) BoundOnlyWith(keys map[string]bool) map[string]bool {
 	queues := map[string]bool{}
 	for exchange, bindings := range all {

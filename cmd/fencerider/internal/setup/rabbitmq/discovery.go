@@ -11,41 +11,46 @@ import (
 	"github.com/starintel/fencerider/proxy/display"
 )
 
-// ErrNoDeadQueue says that a job queue has neither QUEUE.dead nor a single dead-letter queue of the
-// user's own.
+// ErrNoDeadQueue means that no dead-letter queue was found for a job queue: QUEUE.dead doesn't
+// exist, and no user-configured dead-letter exchange leads to exactly one suitable queue.
 var ErrNoDeadQueue = errors.New("there is no queue")
 
-// errCustomExchange marks an [ErrNoDeadQueue] that `dead-letters keep` cannot fix.
+// errCustomExchange accompanies [ErrNoDeadQueue] if the job queue has a user-configured dead-letter
+// exchange. Running `dead-letters keep` doesn't help in that case.
 var errCustomExchange = errors.New("the queue has its own dead-letter exchange")
 
-// The search stops at these numbers, because it reads each exchange and each queue separately.
+// Limits on the search for a user-configured dead-letter queue, which needs a separate request for
+// every exchange and queue that it visits.
 const (
 	maxExchanges  = 10
 	maxCandidates = 50
 )
 
-// DeadQueueChoice is the dead-letter queue Name of the job queue Queue.
+// DeadQueueChoice identifies the dead-letter queue (Name) that was chosen for a job queue (Queue).
 type DeadQueueChoice struct {
 	Queue, Name string
-	// IsCustom is set if Name was found behind the user's own dead-letter exchange. It may then also
-	// hold the messages of other queues.
+	// IsCustom is set if the dead-letter queue was found by following a user-configured dead-letter
+	// exchange. Such a queue may also contain messages from other job queues.
 	IsCustom bool
 }
 
-// Notice returns the line with which a command says that it uses the user's own queue.
+// Notice returns the line that a command prints to tell the operator which user-configured
+// dead-letter queue it is using.
 func (c DeadQueueChoice) Notice() string {
 	return display.Printable(fmt.Sprintf("queue %s: using the dead-letter queue %s, which is behind its dead-letter exchange", c.Queue, c.Name))
 }
 
-// FindDeadQueue returns QUEUE.dead if that exists, or else the only queue that stores what the
-// user's own dead-letter exchange receives from the job queue. If there is neither, the error wraps
-// [ErrNoDeadQueue] and says what to do.
+// FindDeadQueue returns the dead-letter queue of a job queue. It chooses QUEUE.dead if that queue
+// exists. Otherwise it follows the job queue's user-configured dead-letter exchange, which must
+// lead to exactly one queue that stores the messages. If neither is found, the error wraps
+// [ErrNoDeadQueue] and tells the operator what to do.
 func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoice, error) {
 	choice := DeadQueueChoice{Queue: queue, Name: DeadQueue(queue)}
 	if exists, err := f.exists(ctx, choice.Name); exists || err != nil {
 		return choice, err
 	}
-	// A wrong management URL shows no queue either, and the policies tell that apart.
+	// A wrong management URL produces the same 404 as a missing queue. Read the policies to tell
+	// the two cases apart.
 	if _, err := f.source.policies(ctx); err != nil {
 		return choice, err
 	}
@@ -84,8 +89,9 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 	return DeadQueueChoice{Queue: queue, Name: found[0], IsCustom: true}, nil
 }
 
-// DeadLetterDestinations returns the queues to which a queue may dead-letter its messages, including delay
-// queues and the queue itself. It fails with [ErrNoQueue] if the queue does not exist.
+// DeadLetterDestinations returns every queue to which the given queue may dead-letter messages,
+// which can include delay queues and the queue itself. It returns [ErrNoQueue] if the queue doesn't
+// exist.
 func (f *Facts) DeadLetterDestinations(ctx context.Context, queue string) ([]string, error) {
 	s, err := f.settingsOf(ctx, queue)
 	if err != nil {
@@ -95,7 +101,9 @@ func (f *Facts) DeadLetterDestinations(ctx context.Context, queue string) ([]str
 	return names, err
 }
 
-// destinationsOf also returns the bindings on the way, if each message keeps its own routing key.
+// destinationsOf returns the queues to which a queue with settings s may dead-letter messages. If
+// the queue has no dead-letter routing key, so that messages keep their original routing keys, it
+// also returns the bindings along the route.
 func (f *Facts) destinationsOf(ctx context.Context, s queueSettings) (names []string, byOwnKey Bindings, err error) {
 	exchange, key, err := s.deadLetterAddress()
 	if err != nil || exchange == nil {
@@ -108,7 +116,8 @@ func (f *Facts) destinationsOf(ctx context.Context, s queueSettings) (names []st
 	return bindings.Destinations(*exchange, ""), bindings, err
 }
 
-// customDeadQueues returns the queues in which the rejected jobs of a queue may stay.
+// customDeadQueues returns the queues that may store the jobs rejected from queue, by following its
+// user-configured dead-letter exchange.
 func (f *Facts) customDeadQueues(ctx context.Context, queue string, jobs queueSettings) (found []string, err error) {
 	receivers, byOwnKey, err := f.destinationsOf(ctx, jobs)
 	if err != nil {
@@ -129,7 +138,8 @@ func (f *Facts) customDeadQueues(ctx context.Context, queue string, jobs queueSe
 		if err != nil && !errors.Is(err, ErrNoQueue) {
 			return nil, err
 		}
-		// A queue that passes its messages on when they expire only delays a retry.
+		// Skip delay queues, which have both a TTL and a dead-letter exchange and hold a job only
+		// until its retry.
 		if isDelay := s.isSet(exchangeKey) && s.isSet("message-ttl"); err == nil && !isDelay {
 			found = append(found, name)
 		}
@@ -137,8 +147,9 @@ func (f *Facts) customDeadQueues(ctx context.Context, queue string, jobs queueSe
 	return found, nil
 }
 
-// bindingsFrom reads the bindings that a dead-lettered message may take from an exchange on. key is
-// nil if each job keeps its own routing key.
+// bindingsFrom returns the bindings that a dead-lettered message might follow, starting at the
+// exchange named first. key is the dead-letter routing key, or nil if messages keep their original
+// routing keys.
 func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bindings, error) {
 	all := Bindings{}
 	for pending := []string{first}; len(pending) > 0; pending = pending[1:] {
@@ -161,7 +172,7 @@ func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bi
 				continue
 			}
 			if x.Type != "direct" && x.Type != "topic" {
-				b.RoutingKey = "" // the exchange does not compare it with the routing key
+				b.RoutingKey = "" // this exchange type doesn't match on binding keys
 			}
 			all[name] = append(all[name], b)
 			if b.DestinationType == "exchange" {
@@ -172,7 +183,8 @@ func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bi
 	return all, nil
 }
 
-// destinationsOfOthers returns the queues that are bound only with the names of other job queues.
+// destinationsOfOthers identifies the dead-letter queues that belong to other job queues, because
+// all of their binding keys are names of other job queues.
 func (f *Facts) destinationsOfOthers(ctx context.Context, queue string, all Bindings) (map[string]bool, error) {
 	others := map[string]bool{"": false, queue: false}
 	for _, bindings := range all {
@@ -187,8 +199,9 @@ func (f *Facts) destinationsOfOthers(ctx context.Context, queue string, all Bind
 			if err != nil && !errors.Is(err, ErrNoQueue) {
 				return nil, err
 			}
-			// A dead-letter queue is often bound with its own name, and a policy for all queues
-			// can give it a dead-letter exchange.
+			// A binding key counts as a job queue's name if that queue has a dead-letter exchange.
+			// Exclude a queue that is bound with its own name: that is common for dead-letter
+			// queues, and a catch-all policy can give them a dead-letter exchange too.
 			others[b.RoutingKey] = s.isSet(exchangeKey) && b.RoutingKey != b.Destination
 		}
 	}

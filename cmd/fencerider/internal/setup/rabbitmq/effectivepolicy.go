@@ -10,24 +10,26 @@ import (
 	"strings"
 )
 
-// Policies are those of one virtual host. [Policies.candidatesFor] is the one place that decides which
-// of them applies to a queue.
+// Policies holds the policies and operator policies of one virtual host. Only
+// [Policies.candidatesFor] decides which of them applies to a queue.
 type Policies struct {
-	// version is that of RabbitMQ. An unknown one counts as the latest.
+	// version is the RabbitMQ version. An unknown version is treated as the latest.
 	version          string
 	users, operators []policy
 }
 
-// candidates are the policies of which RabbitMQ applies at most one to a queue. There are several if their priorities are
-// equal, or if only RabbitMQ can evaluate a pattern.
+// candidates holds the policies that might apply to a queue, of which RabbitMQ applies at most one.
+// There can be several candidates if priorities are tied, or if a pattern uses PCRE syntax that
+// this package can't evaluate.
 type candidates struct {
-	// all has the highest priority first.
+	// all lists the candidate policies, highest priority first.
 	all []policy
-	// oneApplies is false if no pattern is known to match.
+	// oneApplies is set if at least one candidate's pattern is known to match the queue.
 	oneApplies bool
 }
 
-// candidatesFor chooses among the user's policies, or among the operator policies. queueType is empty for a queue that does not exist.
+// candidatesFor returns the policies that might apply to a queue. among is a list of either regular
+// policies or operator policies. queueType is empty if the queue doesn't exist.
 func (s Policies) candidatesFor(among []policy, queue, queueType string) (found candidates) {
 	suitable := slices.DeleteFunc(slices.Clone(among), func(o policy) bool {
 		isForType := slices.Contains([]string{"all", "queues", queueType + "_queues"}, o.ApplyTo)
@@ -49,8 +51,9 @@ func (s Policies) candidatesFor(among []policy, queue, queueType string) (found 
 	return found
 }
 
-// matches reports whether the pattern matches a queue. It prefers the broker's own answer, and
-// fails if there is none and the pattern has rare PCRE syntax.
+// matches reports whether the policy's pattern matches a queue name. It uses the broker's own
+// result if there is one. Otherwise it evaluates the pattern locally, and returns an error for
+// unsupported PCRE syntax.
 func (o policy) matches(queue string) (bool, error) {
 	if _, isKnown := o.brokerMatches.evaluated[queue]; isKnown {
 		return slices.Contains(o.brokerMatches.matched, queue), nil
@@ -58,7 +61,8 @@ func (o policy) matches(queue string) (bool, error) {
 	return Matches(o.Pattern, queue)
 }
 
-// only returns the policy that applies, which is zero for none. isCertain is false if RabbitMQ has a choice.
+// only returns the policy that applies to the queue, or the zero policy if none does. isCertain is
+// false if the candidates don't determine which policy RabbitMQ applies.
 func (c candidates) only() (o policy, isCertain bool) {
 	if len(c.all) == 1 && c.oneApplies {
 		return c.all[0], true
@@ -66,7 +70,7 @@ func (c candidates) only() (o policy, isCertain bool) {
 	return policy{}, len(c.all) == 0
 }
 
-// values returns each value that a key may have.
+// values returns the value of a policy key in each candidate policy that sets it.
 func (c candidates) values(key string) (values []json.RawMessage) {
 	for _, o := range c.all {
 		if o.Keys[key] != nil {
@@ -76,16 +80,18 @@ func (c candidates) values(key string) (values []json.RawMessage) {
 	return values
 }
 
-// isSet reports whether a key has a value, whichever candidate applies.
+// isSet reports whether a policy key is certain to be set: one of the candidate policies applies,
+// and all of them set the key.
 func (c candidates) isSet(key string) bool { return c.oneApplies && len(c.values(key)) == len(c.all) }
 
-// majorMinor returns zeros for an unknown version.
+// majorMinor returns RabbitMQ's major and minor version, or zeros if the version is unknown.
 func (s Policies) majorMinor() (major, minor int) {
 	_, _ = fmt.Sscanf(s.version, "%d.%d", &major, &minor)
 	return major, minor
 }
 
-// unsupportedKeys returns the keys for which RabbitMQ skips a whole policy for a type of queue.
+// unsupportedKeys returns the policy keys that a queue type doesn't support. RabbitMQ ignores the
+// entire policy for such a queue if the policy contains any of them.
 func (s Policies) unsupportedKeys(queueType string) []string {
 	keys := []string{"max-age", "stream-max-segment-size-bytes", "initial-cluster-size", "selector-fields", "selector-field-max-bytes"}
 	switch queueType {
@@ -105,8 +111,9 @@ func (s Policies) unsupportedKeys(queueType string) []string {
 	return nil
 }
 
-// Effective returns the keys that the policy and the operator policy of a classic or quorum queue give it together, and the name
-// of that operator policy. The keys are nil if only RabbitMQ can tell.
+// Effective returns the merged definition of the policy and the operator policy that apply to a
+// classic or quorum queue, and the operator policy's name. keys is nil for other queue types, or if
+// it is uncertain which policies RabbitMQ applies.
 func (s Policies) Effective(queue, queueType string) (keys map[string]json.RawMessage, operatorPolicy string) {
 	users, isUsersCertain := s.candidatesFor(s.users, queue, queueType).only()
 	operators, isOperatorsCertain := s.candidatesFor(s.operators, queue, queueType).only()
@@ -116,7 +123,8 @@ func (s Policies) Effective(queue, queueType string) (keys map[string]json.RawMe
 	keys = map[string]json.RawMessage{}
 	maps.Copy(keys, users.Keys)
 	for key, value := range operators.Keys {
-		// Of two limits, the lower one applies. A negative one is none.
+		// If both policies set a numeric limit, the lower limit applies. A negative value means
+		// unlimited.
 		ofUser, usersErr := strconv.Atoi(string(keys[key]))
 		ofOperator, operatorsErr := strconv.Atoi(string(value))
 		if usersErr != nil || operatorsErr != nil || ofUser < 0 || ofOperator >= 0 && ofOperator < ofUser {
@@ -126,7 +134,8 @@ func (s Policies) Effective(queue, queueType string) (keys map[string]json.RawMe
 	return keys, operators.Name
 }
 
-// typeOf returns the type of a queue. An export of definitions can name it only among the arguments.
+// typeOf returns a queue's type, such as "classic" or "quorum". It checks the x-queue-type argument
+// first, because exported definitions may have no type field.
 func typeOf(queue resource) string {
 	declared := strings.Trim(string(queue.Arguments["x-queue-type"]), `"`)
 	if declared == "quorum" || declared == "stream" {

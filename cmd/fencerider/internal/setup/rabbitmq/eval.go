@@ -10,13 +10,15 @@ import (
 	"strings"
 )
 
-// The Erlang in this package runs inside the broker, through `rabbitmqctl eval`. It only reads
-// facts and makes single changes. Debian's rabbitmqctl passes it through a second shell, so it must
-// contain no backslash, backquote or dollar sign, and all names travel as numbers or in base64.
+// The Erlang code in this package runs inside the broker, through `rabbitmqctl eval`. It only reads
+// state and makes individual changes, and leaves the planning to Go. Debian's rabbitmqctl passes
+// the code through a second shell, so the code must not contain backslashes, backquotes or dollar
+// signs, and all names are encoded as byte values or base64.
 
-// programTemplate wraps the steps of one call. It gives them VHost, Actor, Get, Resource, and Say, which
-// prints rows: a kind and its fields in base64, separated by commas. The group leader is changed
-// because the broker's log lines would otherwise be printed, too.
+// programTemplate is the Erlang program that wraps the steps of one rabbitmqctl call. It defines
+// VHost, Actor, Get, Resource and Say for the steps to use. Say prints one row per line: the row's
+// kind and its base64-encoded fields, separated by commas. The program switches its group leader to
+// keep the broker's log messages out of the output.
 const programTemplate = `Terminal = group_leader(),
 group_leader(whereis(init), self()),
 VHost = %s,
@@ -35,13 +37,14 @@ case rabbit:is_running() andalso {vhost, rabbit_vhost:exists(VHost)} of
   catch throw:{refused, Reason} -> Say([[refused, unicode:characters_to_binary(Reason)]]); _:Crash -> Say([[crash, Crash]]) end
 end.`
 
-// row is one line that a step has printed with Say.
+// row is one line of output that an Erlang step printed with the Say function of [programTemplate].
 type row struct {
 	kind   string
 	fields []string
 }
 
-// parseRow decodes a line of output. Erlang prints its warnings there, too.
+// parseRow decodes one line of `rabbitmqctl eval` output. It returns false for lines that aren't
+// rows, such as Erlang warnings.
 func parseRow(line string) (r row, isRow bool) {
 	if !dataLine.MatchString(line) {
 		return r, false
@@ -58,7 +61,7 @@ func parseRow(line string) (r row, isRow bool) {
 	return r, true
 }
 
-// field returns an empty text for a field that the row lacks.
+// field returns the row's i-th field, or "" if the row has too few fields.
 func (r row) field(i int) string {
 	if i >= len(r.fields) {
 		return ""
@@ -66,18 +69,21 @@ func (r row) field(i int) string {
 	return r.fields[i]
 }
 
-// refusedError is the reason of a step that has thrown {refused, Reason}.
+// refusedError is the reason that an Erlang step gave when it threw {refused, Reason} because
+// RabbitMQ refused a change.
 type refusedError string
 
 func (e refusedError) Error() string { return string(e) }
 
-// call runs steps of Erlang in one `rabbitmqctl eval`, and returns their rows, also with an error.
+// call runs Erlang steps in a single `rabbitmqctl eval`. It returns the rows that they printed,
+// even on error.
 func (c Ctl) call(ctx context.Context, vhost string, steps ...string) (rows []row, err error) {
 	scoped := make([]string, len(steps))
 	for i, step := range steps {
-		scoped[i] = "(fun() -> " + step + " end)()" // each step has its own variables
+		scoped[i] = "(fun() -> " + step + " end)()" // gives each step its own variable scope
 	}
-	// Without the last row, a missing row could be a policy that a plan would then override.
+	// Fail unless the final "finished" row is printed. Truncated output could be missing an
+	// existing policy, which the plan would then override.
 	result := errNoResult
 	err = c.eval(ctx, func(line string) {
 		switch r, isRow := parseRow(line); {
@@ -99,8 +105,9 @@ func (c Ctl) call(ctx context.Context, vhost string, steps ...string) (rows []ro
 	return rows, cmp.Or(err, result)
 }
 
-// erlangList writes a list of binaries. It is a third as long as [erlangBinaries], which matters
-// because a program is one argument, and Linux limits an argument to 128 KiB.
+// erlangList formats strings as an Erlang expression that decodes a list of binaries from base64.
+// The result is about a third as long as that of [erlangBinaries], which matters because the whole
+// program must fit in one 128 KiB command-line argument.
 func erlangList(texts []string) string {
 	encoded := make([]string, len(texts))
 	for i, text := range texts {

@@ -8,44 +8,46 @@ import (
 	"strconv"
 )
 
-// QueuePair names a job queue and its dead-letter queue. An empty Dead means QUEUE.dead.
+// QueuePair names a job queue and its dead-letter queue. If Dead is empty, the dead-letter queue is
+// Queue + ".dead".
 type QueuePair struct{ Queue, Dead string }
 
 func (r QueuePair) dead() string { return cmp.Or(r.Dead, DeadQueue(r.Queue)) }
 
-// Facts is a read-only view of one virtual host, through the management API or rabbitmqctl. It
-// loads what it is asked for and caches it. It is not safe for concurrent use.
+// Facts is a read-only view of one RabbitMQ virtual host, backed by the management API or
+// rabbitmqctl. It loads data on demand and caches it. It is not safe for concurrent use.
 type Facts struct {
 	vhost  string
 	source source
 }
 
-// source is a backend of [Facts]. Its methods only report what the broker has; the rules are in
-// Facts.
+// source is a backend that reads queues, exchanges and policies for [Facts]. It only fetches data,
+// and leaves all interpretation to Facts.
 type source interface {
-	// queue fails with [ErrNoQueue] if the queue does not exist.
+	// queue returns the named queue, or [ErrNoQueue] if it doesn't exist.
 	queue(ctx context.Context, name string, need detail) (Queue, error)
-	// exchange fails with errNotFound if the exchange does not exist.
+	// exchange returns the named exchange, or errNotFound if it doesn't exist.
 	exchange(ctx context.Context, name string) (exchange, error)
-	// upstreamExchange is exchange, but may also fail with errNotFound if no bindings lead from the
-	// exchange to a job queue.
+	// upstreamExchange is like the exchange method, but may also return errNotFound for an existing
+	// exchange that doesn't route to any job queue.
 	upstreamExchange(ctx context.Context, name string) (exchange, error)
 	policies(ctx context.Context) (Policies, error)
 }
 
-// detail says how much a caller needs to know about a queue.
+// detail selects how much information about a queue a caller needs, and how fresh it must be.
 type detail uint8
 
 const (
-	// declaration is the type and the arguments.
+	// declaration requests only the queue's type and arguments.
 	declaration detail = iota
-	// cachedState adds the messages and the consumers, as they were first read.
+	// cachedState also requests the queue's message counts and consumers, which may come from the
+	// cache.
 	cachedState
-	// currentState reads them again.
+	// currentState requests the queue's message counts and consumers, bypassing the cache.
 	currentState
 )
 
-// exchange is an exchange with the bindings whose source it is.
+// exchange is a RabbitMQ exchange together with its outgoing bindings.
 type exchange struct {
 	resource
 	// Internal is set if clients may not publish to the exchange.
@@ -57,18 +59,19 @@ func missingQueue(vhost, name string) error {
 	return fmt.Errorf("%w %s in %s", ErrNoQueue, name, vhost)
 }
 
-// Queue returns a queue as it was first read. It fails with [ErrNoQueue] if there is none.
+// Queue returns the named queue, from the cache if it has been read before. It returns [ErrNoQueue]
+// if the queue doesn't exist.
 func (f *Facts) Queue(ctx context.Context, name string) (Queue, error) {
 	return f.source.queue(ctx, name, cachedState)
 }
 
-// Refresh is [Facts.Queue], but always asks the broker.
+// Refresh is like [Facts.Queue], but bypasses the cache.
 func (f *Facts) Refresh(ctx context.Context, name string) (Queue, error) {
 	return f.source.queue(ctx, name, currentState)
 }
 
-// Count returns the number of ready messages in a queue. It needs the Facts of a [Ctl], because
-// the statistics of the management API are several seconds old.
+// Count returns the number of ready messages in a queue. It works only with the rabbitmqctl
+// backend, because the management API's statistics are several seconds old.
 func (f *Facts) Count(ctx context.Context, name string) (int, error) {
 	q, err := f.Queue(ctx, name)
 	if err != nil {
@@ -81,7 +84,7 @@ func (f *Facts) Count(ctx context.Context, name string) (int, error) {
 	return ready, nil
 }
 
-// exists reports whether a queue is declared.
+// exists reports whether the named queue exists in the virtual host.
 func (f *Facts) exists(ctx context.Context, name string) (bool, error) {
 	_, err := f.source.queue(ctx, name, declaration)
 	if errors.Is(err, ErrNoQueue) {
@@ -90,7 +93,7 @@ func (f *Facts) exists(ctx context.Context, name string) (bool, error) {
 	return err == nil, err
 }
 
-// settingsOf returns the type and the arguments of a queue, with the policies that may apply to it.
+// settingsOf returns a queue's type and arguments, and the policies that may apply to the queue.
 func (f *Facts) settingsOf(ctx context.Context, name string) (queueSettings, error) {
 	q, err := f.source.queue(ctx, name, declaration)
 	if err != nil {

@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// ReachesOnly returns a function that reports whether a client's message to an exchange, with some
-// routing keys, is certain to reach a queue and no other. The function reads each exchange once.
+// ReachesOnly returns a function that reports whether a message published to an exchange with the
+// given routing keys is certain to reach queue and no other queue. The function reads each exchange
+// only once.
 //
-// It reports false if an exchange on the route cannot be read, or is not a direct, topic or fanout
-// exchange. It also reports false if no binding of such an exchange matches, because RabbitMQ would
-// then use an alternate exchange.
+// The function returns false if an exchange along the route can't be read, or isn't a direct, topic
+// or fanout exchange. It also returns false if none of an exchange's bindings match, because
+// RabbitMQ might then use an alternate exchange.
 func (f *Facts) ReachesOnly(ctx context.Context, queue string) func(exchange string, keys []string) bool {
 	known := map[string]exchange{}
 	return func(first string, keys []string) bool {
@@ -45,12 +46,13 @@ func (f *Facts) ReachesOnly(ctx context.Context, queue string) func(exchange str
 	}
 }
 
-// bindingsFor returns the bindings that match any of some routing keys. It returns none for an
-// exchange that doesn't route by keys alone.
+// bindingsFor returns the exchange's bindings that match at least one of the routing keys. It
+// returns nil unless the exchange is a direct, topic or fanout exchange.
 func (x exchange) bindingsFor(keys []string) (matching []Binding) {
 	for _, b := range x.bindings {
 		if slices.ContainsFunc(keys, func(key string) bool {
-			// The prefix rules out most patterns, and is much faster than topicMatches.
+			// Compare the binding's literal prefix first, which rules out most bindings much faster
+			// than topicMatches.
 			prefix := b.RoutingKey[:strings.IndexAny(b.RoutingKey+"#", "*#")]
 			return x.Type == "fanout" || x.Type == "direct" && b.RoutingKey == key ||
 				x.Type == "topic" && strings.HasPrefix(key+".", prefix) && topicMatches(b.RoutingKey, key)

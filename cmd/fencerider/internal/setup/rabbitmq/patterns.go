@@ -11,19 +11,24 @@ import (
 	"github.com/dlclark/regexp2"
 )
 
-// possessive matches a quantifier of PCRE that neither library knows. The plain quantifier accepts the same names, or more.
+// possessive matches a possessive PCRE quantifier such as "*+", which neither regexp nor regexp2
+// supports. [Matches] substitutes the plain quantifier, which matches the same names and possibly
+// more.
 var possessive = regexp.MustCompile(`([^\\][*+?}])\+`)
 
-// escape matches a quotation, which ends at \E or with the pattern, or another escape.
+// escape matches either a \Q...\E quoted section, whose \E is optional at the end of the pattern,
+// or a single backslash escape.
 var escape = regexp.MustCompile(`(?s)\\Q.*?(\\E|$)|\\.`)
 
-// unknownEscapes are those of PCRE that regexp2 would take for letters.
+// unknownEscapes lists the letters of the PCRE escapes, such as \h, that regexp2 would misread as
+// literal characters.
 const unknownEscapes = "CEHKNRVXgho"
 
-// ErrUnknownEscape says that only RabbitMQ can evaluate a pattern.
+// ErrUnknownEscape means that a pattern uses a PCRE escape that [Matches] can't evaluate.
 var ErrUnknownEscape = errors.New("the pattern has an escape that only PCRE knows")
 
-// expandQuotations replaces each \Q...\E with single escapes. It also reports an escape that neither library knows.
+// expandQuotations replaces each \Q...\E section of a pattern with individually escaped characters.
+// It also reports whether the pattern contains an escape listed in unknownEscapes.
 func expandQuotations(pattern string) (expanded string, hasUnknownEscape bool) {
 	expanded = escape.ReplaceAllStringFunc(pattern, func(text string) string {
 		if quoted, isQuotation := strings.CutPrefix(text, `\Q`); isQuotation {
@@ -39,7 +44,8 @@ func expandQuotations(pattern string) (expanded string, hasUnknownEscape bool) {
 
 const matchTimeout = 10 * time.Second
 
-// Matches evaluates a pattern of RabbitMQ, whose syntax is PCRE's. Go's own package lacks the lookahead of `^(?!amq\.)`.
+// Matches reports whether name matches a RabbitMQ pattern, which uses PCRE syntax. It falls back to
+// regexp2 for syntax that Go's regexp package lacks, such as the lookahead in `^(?!amq\.)`.
 func Matches(pattern, name string) (bool, error) {
 	pattern, hasUnknownEscape := expandQuotations(pattern)
 	pattern = possessive.ReplaceAllString(pattern, "$1")
@@ -57,8 +63,9 @@ func Matches(pattern, name string) (bool, error) {
 	return extended.MatchString(name)
 }
 
-// IsPattern reports whether RabbitMQ may accept a pattern. It asks grep, if that has PCRE. Otherwise it leaves
-// rare syntax to RabbitMQ.
+// IsPattern reports whether a pattern appears to be valid PCRE, as RabbitMQ requires. It checks
+// with `grep -P` if that is available. Otherwise it accepts unusual syntax that it can't verify,
+// and leaves the validation to RabbitMQ.
 func IsPattern(pattern string) bool {
 	if hasPCRE := grepAccepts("."); hasPCRE {
 		return grepAccepts(pattern)
@@ -67,7 +74,7 @@ func IsPattern(pattern string) bool {
 	return err == nil || errors.Is(err, ErrUnknownEscape) || specialGroup.MatchString(pattern)
 }
 
-// specialGroup matches the start of an extension of PCRE, such as `(?|` or `(*FAIL`.
+// specialGroup matches the start of a special PCRE group, such as `(?|` or `(*FAIL`.
 var specialGroup = regexp.MustCompile(`\((\?|\*[A-Z])`)
 
 func grepAccepts(pattern string) bool {

@@ -9,13 +9,16 @@ import (
 	"strings"
 )
 
-// An upgrade of RabbitMQ keeps each policy, also one with keys that the new version refuses in a new policy. The copy of
-// a user's policy leaves such keys out. [factsStep] asks the broker's validator for them. The management API has no
-// such call, so a dry run knows only the keys for mirroring and locatorKey. The refusal of an import names the others.
+// Existing policies survive a RabbitMQ upgrade even if they contain keys that the new version
+// refuses in new policies. Such keys must be omitted when a user's policy is copied. With
+// rabbitmqctl, [factsStep] asks the broker's validator which keys it refuses. The management API
+// has no equivalent, so a dry run can predict only the ha-* keys and queue-master-locator. A real
+// run learns the other keys from the error of a failed import.
 
 const locatorKey = "queue-master-locator"
 
-// copyKeys returns the keys of a user's policy that the broker still takes, and names the others.
+// copyKeys returns a copy of the user's policy definition without the keys that the broker no
+// longer accepts. It adds an output line for each omitted key.
 func (p *plan) copyKeys(queue string, users policy) table {
 	major, _ := p.policies().majorMinor()
 	copied := table{}
@@ -31,17 +34,19 @@ func (p *plan) copyKeys(queue string, users policy) table {
 	return copied
 }
 
-// deprecatedFeature is a row of the API's list. Earlier versions leave the state out.
+// deprecatedFeature is an entry in the response of /api/deprecated-features. Older RabbitMQ
+// versions omit State.
 type deprecatedFeature struct {
 	Name  string `json:"name"`
 	State string `json:"state"`
 	Phase string `json:"deprecation_phase"`
 }
 
-// deniesLocator is false for a broker that does not list its deprecated features.
+// deniesLocator reports whether the broker refuses the deprecated policy key queue-master-locator.
+// It returns false if the broker can't list its deprecated features.
 func (m Management) deniesLocator(ctx context.Context, b Broker) bool {
 	var features []deprecatedFeature
-	_ = b.withTimeout(ctx, func(ctx context.Context) error { // the import finds the key, too
+	_ = b.withTimeout(ctx, func(ctx context.Context) error { // on error, a failed import reveals the key
 		return m.API.DoJSON(ctx, http.MethodGet, "/api/deprecated-features", nil, &features)
 	})
 	feature, isListed := find(features, func(f deprecatedFeature) bool { return f.Name == "queue_master_locator" })
@@ -52,12 +57,14 @@ func (m Management) deniesLocator(ctx context.Context, b Broker) bool {
 }
 
 var (
-	// validationFailure matches RabbitMQ's reason for the refusal of a policy, without the policy's name behind it.
+	// validationFailure captures the reason in RabbitMQ's "Validation failed" error for a policy,
+	// excluding the virtual host and policy name at the end.
 	validationFailure = regexp.MustCompile(`(?s)Validation failed(.*?)(\(vhost: |$)`)
 	keyName           = regexp.MustCompile(`[\w-]+`)
 )
 
-// keysNamedIn returns the copied keys about which a refusal of the import complains.
+// keysNamedIn returns the keys copied from a user's policy that are mentioned in the validation
+// error of a failed import.
 func (p *plan) keysNamedIn(refusal error) []string {
 	found := validationFailure.FindStringSubmatch(refusal.Error())
 	if found == nil {

@@ -9,8 +9,9 @@ import (
 	"strings"
 )
 
-// CheckDeadLetterRoute fails unless a rejected job of a queue reaches only the queue dead, whatever its routing key is, and stays there.
-// It needs no administrator.
+// CheckDeadLetterRoute returns an error unless every job rejected from queue is routed only to the
+// dead-letter queue dead, regardless of its routing key, and can't expire or be dropped there. It
+// doesn't require administrator access.
 func (f *Facts) CheckDeadLetterRoute(ctx context.Context, queue, dead string) error {
 	jobs, err := f.settingsOf(ctx, queue)
 	if err != nil {
@@ -40,18 +41,21 @@ func (f *Facts) CheckDeadLetterRoute(ctx context.Context, queue, dead string) er
 	return r.checkLeadsOnlyTo(queue, dead)
 }
 
-// deadLetterRoute is the way of a queue's rejected jobs.
+// deadLetterRoute describes how a queue's dead-letter exchange routes rejected jobs.
 type deadLetterRoute struct {
 	exchangeType string
 	bindings     []Binding
-	// key is nil if each job keeps its own routing key.
+	// key is the queue's dead-letter routing key, or nil if dead-lettered jobs keep their original
+	// routing keys.
 	key *string
 }
 
-// deadLetterAddress returns the dead-letter exchange and routing key. Each is nil if it is not set.
+// deadLetterAddress returns the queue's dead-letter exchange and dead-letter routing key. Each is
+// nil if it isn't configured.
 func (s queueSettings) deadLetterAddress() (exchange, routingKey *string, err error) {
 	applying, isCertain := s.users.only()
-	// text returns nil for a key that is not set. An argument overrides the policy.
+	// text returns the string value of a policy key, or nil if it isn't set. A queue argument takes
+	// precedence over the policy.
 	text := func(key string) (value *string) {
 		given := s.arguments["x-"+key]
 		if given == nil {
@@ -60,7 +64,7 @@ func (s queueSettings) deadLetterAddress() (exchange, routingKey *string, err er
 				err = fmt.Errorf("only RabbitMQ can tell which policy gives it a %s; check their priorities and patterns", key)
 			}
 		}
-		_ = json.Unmarshal(given, &value) // RabbitMQ accepts only a text
+		_ = json.Unmarshal(given, &value) // RabbitMQ accepts only strings for these keys
 		return value
 	}
 	exchange, routingKey = text(exchangeKey), text("dead-letter-routing-key")
@@ -91,7 +95,8 @@ func (f *Facts) routeOf(ctx context.Context, jobs queueSettings) (deadLetterRout
 	return r, err
 }
 
-// matches reports whether a binding takes each rejected job, and whether it may take one.
+// matches reports whether binding b is certain to match every rejected job (each), and whether it
+// might match at least one (some).
 func (r deadLetterRoute) matches(b Binding) (each, some bool) {
 	switch {
 	case r.exchangeType == "fanout", r.exchangeType == "topic" && b.RoutingKey == "#":
@@ -122,7 +127,8 @@ func (r deadLetterRoute) checkLeadsOnlyTo(queue, dead string) error {
 	return nil
 }
 
-// topicMatches reports whether the pattern of a topic exchange's binding takes a routing key. An empty text has no word.
+// topicMatches reports whether a topic exchange's binding pattern matches a routing key. An empty
+// pattern or routing key counts as zero words, not as one empty word.
 func topicMatches(pattern, key string) bool {
 	if pattern == "" {
 		return key == ""
@@ -141,6 +147,6 @@ func topicMatches(pattern, key string) bool {
 	if key != "" {
 		key = "." + key
 	}
-	matches, _ := regexp.MatchString(expression+"$", key) // the words are quoted
+	matches, _ := regexp.MatchString(expression+"$", key) // always compiles, because the words are quoted
 	return matches
 }

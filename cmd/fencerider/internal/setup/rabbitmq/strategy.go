@@ -6,28 +6,30 @@ import (
 	"slices"
 )
 
-// By default, RabbitMQ does not retry the move of a rejected job to the dead-letter queue, so it
-// loses the job if that queue is electing a leader. A quorum queue retries with
-// "dead-letter-strategy: at-least-once", but only together with "overflow: reject-publish".
+// By default, RabbitMQ makes only one attempt to move a rejected job to the dead-letter queue, so
+// the job is lost if that queue is electing a leader. A quorum queue retries the move if it has
+// both "dead-letter-strategy: at-least-once" and "overflow: reject-publish".
 //
-// This package never sets overflow. If the queue later got a length limit, RabbitMQ would drop the
-// new jobs of publishers without confirms, whereas by default it dead-letters the oldest jobs.
+// This package never sets overflow itself. If the queue were later given a length limit,
+// reject-publish would silently drop new jobs from publishers that don't use confirms, whereas the
+// default behavior dead-letters the oldest jobs.
 
 const strategyKey = "dead-letter-strategy"
 
-// classicPolicyName names the policy that applies if a quorum queue is redeclared as a classic
-// queue. A classic queue ignores a whole policy that has strategyKey, including its dead-letter
-// exchange.
+// classicPolicyName returns the name of the fallback policy that applies if a quorum job queue is
+// redeclared as a classic queue. A classic queue ignores any policy that contains
+// dead-letter-strategy, so without the fallback it would lose its dead-letter exchange.
 func classicPolicyName(queue string) string { return "fencerider-classic." + queue }
 
-// setJobsPolicy sets the policy of a job queue, with at-least-once dead-lettering where that is
-// safe. keys are those of the user's policy, and the dead-letter exchange.
+// setJobsPolicy plans the policy for a job queue, and enables at-least-once dead-lettering if that
+// is safe. keys contains the keys copied from the user's policy, plus the dead-letter exchange.
 func (p *plan) setJobsPolicy(queue string, keys table) error {
 	priority, err := p.priorityFor(queue)
 	if err != nil {
 		return err
 	}
-	// A check accepts either strategy, so that `cancel` keeps working after an upgrade.
+	// When only checking the configuration, don't require at-least-once, so that `fencerider
+	// cancel` still accepts policies written by older releases.
 	atLeastOnce := !p.isCheck && p.permitsAtLeastOnce(queue, keys)
 	if _, hasClassic := p.policyNamed(classicPolicyName(queue)); atLeastOnce || hasClassic {
 		classic := maps.Clone(keys)
@@ -43,8 +45,10 @@ func (p *plan) setJobsPolicy(queue string, keys table) error {
 	return nil
 }
 
-// permitsAtLeastOnce reports whether a queue is a quorum queue that already rejects publishes when
-// it is full. For other quorum queues, it adds a line that says how to opt in.
+// permitsAtLeastOnce reports whether at-least-once dead-lettering can be enabled for a queue: it
+// must be a quorum queue on RabbitMQ 3.12 or later, with "overflow: reject-publish" and no
+// dead-letter strategy of its own. If only the overflow setting is missing, it adds a notice to the
+// plan's output.
 func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 	queue, exists := p.lookUp(p.existing.Queues, name)
 	policies := p.policies()
@@ -55,7 +59,8 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 		return false
 	}
 
-	// For the overflow of a quorum queue, a policy overrides the argument.
+	// On a quorum queue, the overflow setting in a policy takes precedence over the x-overflow
+	// argument.
 	overflow := queue.Arguments["x-overflow"]
 	operators, _ := policies.candidatesFor(policies.operators, name, "quorum").only()
 	for _, from := range []table{keys, operators.Keys} {
@@ -70,8 +75,9 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 	return true
 }
 
-// isForOtherType reports whether a queue has both policies, and does not depend on the named one. A
-// classic queue falls back to the policy for classic queues, and a quorum queue never uses that.
+// isForOtherType reports whether the named policy is irrelevant to a queue because of the queue's
+// type. When both of our policies exist, a classic queue relies only on the classic fallback
+// policy, and a quorum queue only on the main policy.
 func (p *plan) isForOtherType(queue, policyName string) bool {
 	declared, _ := p.lookUp(p.existing.Queues, queue)
 	_, hasClassic := p.policyNamed(classicPolicyName(queue))

@@ -15,19 +15,23 @@ import (
 
 const (
 	temporaryPrefix = "fencerider-letters-"
-	// temporaryTimeLayout is the layout of the time in a user's name. Such names sort by age.
+	// temporaryTimeLayout formats the creation time in a temporary user's name, so that the names
+	// sort chronologically.
 	temporaryTimeLayout = "20060102T150405Z"
-	// temporaryName matches the names that [Ctl.CreateUser] chooses, and no name of a person.
+	// temporaryName matches the user names that [Ctl.CreateUser] generates. It is strict so that
+	// cleanup never deletes a real user.
 	temporaryName = `^` + temporaryPrefix + `[0-9]{8}T[0-9]{6}Z-[A-Z2-7]{8}$`
-	// abandonedAfter is the age at which a user is assumed to belong to a killed command. Deleting
-	// a user closes its connections, so the age must exceed the duration of any resend.
+	// abandonedAfter is the age at which a temporary user is assumed to be left over from a killed
+	// command, and is deleted. Deleting a user closes its connections, so this must be longer than
+	// any resend takes.
 	abandonedAfter = 24 * time.Hour
-	// gracePeriod is how long the creation or deletion of a user may continue after an interruption.
+	// gracePeriod is how long the creation or deletion of a temporary user may continue after the
+	// command is interrupted.
 	gracePeriod = 30 * time.Second
 )
 
-// The steps for a temporary user. createStep announces itself before its first change, so that a
-// failed call shows whether the user may exist.
+// Erlang steps that create, authorize and delete a temporary user. createStep prints a row before
+// its first change, so that the caller of a failed call can tell whether the user may exist.
 const (
 	createStep = `[Name, Hash, Pattern, Oldest] = [%s],
 Say([[creating, Name]]),
@@ -36,8 +40,9 @@ Say([[creating, Name]]),
 rabbit_auth_backend_internal:put_user(#{name => Name, password_hash => Hash, tags => <<"impersonator">>,
   hashing_algorithm => <<"rabbit_password_hashing_sha256">>}, Actor)`
 
-	// permitStep adds the exchanges that lead to the job queues to Write. Each byte of their names is
-	// written as a hexadecimal escape; 92 is a backslash, and 36 a dollar sign.
+	// permitStep sets a temporary user's permissions, and extends the write permission to every
+	// exchange that routes to the job queues. It hex-escapes each byte of the exchange names. The
+	// numbers 92 and 36 stand for a backslash and a dollar sign, which a shell would interpret.
 	permitStep = upstreamFun + `[Name, Configure, Write, Read | Jobs] = %s,
 Further = [["|^", [io_lib:format("~cx~2.16.0b", [92, C]) || <<C>> <= X], 36] || X <- Upstream(Jobs)],
 ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, iolist_to_binary([Write, Further]), Read, Actor)`
@@ -49,17 +54,17 @@ ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, iolist
 // TemporaryUser is a RabbitMQ user that exists for the duration of one command. It lets an operator
 // who has only rabbitmqctl move dead-lettered messages over AMQP.
 //
-// The password never leaves this process except in the AMQP login; rabbitmqctl receives a salted
-// hash. A user that a killed command leaves behind therefore gives nobody access.
+// The password leaves this process only in the AMQP login, and rabbitmqctl receives a salted hash.
+// If the command is killed before it deletes the user, nobody can log in as that user.
 type TemporaryUser struct {
 	Name, Password string
 	source         *ctlSource
 	routes         []QueuePair
 }
 
-// CreateUser creates a user that may scan and resend the messages of some routes, and reads the
-// facts about these routes in the same call. It also deletes abandoned temporary users. After a
-// success, the caller must call [TemporaryUser.Delete].
+// CreateUser creates a temporary user that can scan and resend the dead-lettered messages of the
+// given queue pairs. The same rabbitmqctl call loads the [Facts] for those queues and deletes
+// abandoned temporary users. On success, the caller must call [TemporaryUser.Delete].
 func (c Ctl) CreateUser(ctx context.Context, vhost string, routes ...QueuePair) (*TemporaryUser, *Facts, error) {
 	return c.createUser(ctx, time.Now(), vhost, routes)
 }
@@ -73,7 +78,8 @@ func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes
 	u.source.query.readsUpstream = true
 	create := fmt.Sprintf(createStep, erlangBinaries(u.Name, saltedHash(u.Password), temporaryName, nameAt(now.Add(-abandonedAfter))))
 
-	// A call that is cut short could create the user after the attempt to delete it.
+	// Let the call finish even if ctx is cancelled. If it were aborted, the broker might still
+	// create the user after the cleanup below has tried to delete it.
 	steady, cancel := withGrace(ctx)
 	defer cancel()
 	rows, err := u.source.load(steady, create, u.permitStep(routes))
@@ -89,25 +95,26 @@ func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes
 	return nil, nil, err
 }
 
-// saltedHash returns a password in the form of rabbit_password_hashing_sha256.
+// saltedHash hashes a password in the format of RabbitMQ's rabbit_password_hashing_sha256.
 func saltedHash(password string) string {
 	salt := make([]byte, 4)
-	_, _ = rand.Read(salt) // it never fails
+	_, _ = rand.Read(salt) // crypto/rand.Read never fails
 	sum := sha256.Sum256(slices.Concat(salt, []byte(password)))
 	return base64.StdEncoding.EncodeToString(slices.Concat(salt, sum[:]))
 }
 
-// ResendExchangePrefix begins the names of the exchanges that a temporary user may create, so that
-// it can resend a job with its original routing key.
+// ResendExchangePrefix is the name prefix of the exchanges that a temporary user may create in
+// order to resend a job with its original routing key.
 const ResendExchangePrefix = "fencerider.resend."
 
-// permitStep grants what a scan or a resend of the routes needs, and nothing else.
+// permitStep returns the Erlang step that grants the user only the permissions needed to scan and
+// resend the messages of the given queue pairs.
 func (u *TemporaryUser) permitStep(routes []QueuePair) string {
 	var configure, read, jobs []string
 	write := []string{"amq.default"}
 	for _, r := range routes {
 		configure = append(configure, r.Queue, r.dead(), r.dead()+".lock")
-		write = append(write, r.Queue) // to bind it
+		write = append(write, r.Queue) // binding a queue requires write permission on it
 		read = append(read, r.dead())
 		jobs = append(jobs, r.Queue)
 	}
@@ -115,7 +122,8 @@ func (u *TemporaryUser) permitStep(routes []QueuePair) string {
 	return fmt.Sprintf(permitStep, erlangList(append(fixed, jobs...)))
 }
 
-// permissionFor returns a pattern that matches some names, and those with [ResendExchangePrefix].
+// permissionFor returns a permission pattern that matches exactly the given names, plus any name
+// that starts with [ResendExchangePrefix].
 func permissionFor(names []string) string {
 	alternatives := []string{regexp.QuoteMeta(ResendExchangePrefix) + ".*"}
 	for _, name := range names {
@@ -124,8 +132,9 @@ func permissionFor(names []string) string {
 	return "^(" + strings.Join(alternatives, "|") + ")$"
 }
 
-// Permit extends the user's permissions, and the facts that [Ctl.CreateUser] has returned, to
-// further routes. It makes no call if the user already has them.
+// Permit grants the user access to additional queue pairs, and adds them to the [Facts] that
+// [Ctl.CreateUser] returned. It doesn't call rabbitmqctl if the user already has access to all of
+// them.
 func (u *TemporaryUser) Permit(ctx context.Context, routes ...QueuePair) error {
 	all := slices.Clone(u.routes)
 	for _, r := range routes {
@@ -144,7 +153,8 @@ func (u *TemporaryUser) Permit(ctx context.Context, routes ...QueuePair) error {
 	return nil
 }
 
-// Delete deletes the user, which closes its connections. It also works after ctx has ended.
+// Delete deletes the temporary user, which also closes its connections. It works even if ctx is
+// already cancelled.
 func (u *TemporaryUser) Delete(ctx context.Context) error {
 	steady, cancel := withGrace(ctx)
 	defer cancel()
@@ -157,7 +167,7 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 	wasInterrupted := ctx.Err() != nil
 	err := remove()
 	if err != nil && !wasInterrupted && ctx.Err() != nil {
-		err = remove() // Ctrl-C also reaches the rabbitmqctl that is running at that moment
+		err = remove() // retry, because Ctrl-C also kills the rabbitmqctl that was running
 	}
 	if err != nil {
 		return fmt.Errorf("the temporary RabbitMQ user %s may still exist. Nobody knows its password; "+
@@ -166,7 +176,7 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 	return nil
 }
 
-// withGrace returns a context that ends [gracePeriod] after ctx.
+// withGrace returns a context that is cancelled [gracePeriod] after ctx is done.
 func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
 	steady, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {

@@ -6,37 +6,41 @@ import (
 	"strings"
 )
 
-// User is a login with the patterns that it may use, besides those that it has.
+// User holds the credentials of a RabbitMQ user, and the permission patterns to grant in addition
+// to any that the user already has.
 type User struct {
 	Name, Password         string
 	configure, write, read string
 }
 
-// Access has the regular expressions of what workers use.
+// Access describes the exchanges and queues that the workers use, as regular expressions.
 type Access struct {
 	Exchanges, Queues string
-	// Celery adds that framework's own exchanges and queues.
+	// Celery also grants access to Celery's internal exchanges and queues.
 	Celery bool
 }
 
-// presenceQueuePattern matches the queues that show when RabbitMQ has finished with a connection.
+// presenceQueuePattern matches the sidecars' presence queues. RabbitMQ deletes a presence queue
+// with its connection, which tells other sidecars that the connection is closed.
 const presenceQueuePattern = `fencerider\..*`
 
-// Worker returns a user with all permissions of workers. Its patterns have the text that deploy/rabbitmq/setup.sh
-// writes, so that neither adds them a second time.
+// Worker returns u with all the permissions that the workers need. The patterns are identical to
+// those that deploy/rabbitmq/setup.sh writes, so running both doesn't add them twice.
 func (a Access) Worker(u User) User {
 	published, declared := a.Exchanges, "|"+a.Exchanges+"|"+a.Queues
 	if a.Celery {
-		// Celery sends retries and chains through the default exchange.
+		// Celery publishes retry messages and chained tasks through the default exchange.
 		published += `|amq\.default|celery_delayed_[0-9]+`
 		declared += `|(.*\.)?celery\.pidbox|celeryev(\..*)?|celery_delayed_([0-9]+|delivery)`
 	}
-	// A binding writes to its queue and reads its exchange, so a declaration needs all three permissions.
+	// Declaring and binding needs all three permissions: configure to declare, write on the bound
+	// queue, and read on the exchange.
 	u.configure, u.write, u.read = presenceQueuePattern+declared, published+declared, presenceQueuePattern+"|"+a.Queues+declared
 	return u
 }
 
-// addUsers adds users and permissions. An existing user keeps its password.
+// addUsers plans the creation of missing users and permissions. It never changes an existing user's
+// password.
 func (p *plan) addUsers(users []User) {
 	for _, u := range users {
 		if !slices.ContainsFunc(p.existing.Users, func(a account) bool { return a.Name == u.Name }) {
@@ -73,8 +77,9 @@ func (p *plan) grantPermissions(u User) {
 	}
 }
 
-// usersWithWiderAccess returns the other sidecars' users that may write to an exchange to which user may not.
-// It compares the texts of their permissions.
+// usersWithWiderAccess returns other deployments' sidecar users that can publish to an exchange
+// that the given user can't. It compares the alternatives in their write patterns as strings,
+// without evaluating them.
 func (p *plan) usersWithWiderAccess(user string) (wider []string) {
 	planned := slices.Concat(p.added.Permissions, p.existing.Permissions)
 	for _, other := range p.existing.Permissions {
@@ -90,7 +95,8 @@ func (p *plan) usersWithWiderAccess(user string) (wider []string) {
 	return slices.Compact(slices.Sorted(slices.Values(wider)))
 }
 
-// alternatives splits a permission in the form that permit writes.
+// alternatives splits a permission pattern of the form "^(a|b)$|^(c)$", as written by
+// grantPermissions, into its alternatives a, b and c.
 func alternatives(pattern string) []string {
 	parts := strings.Split(pattern, "|")
 	for i, part := range parts {

@@ -9,16 +9,18 @@ import (
 	"strings"
 )
 
-// directive is a line of one of Valkey's files, without quotes.
+// directive is one line of a Valkey configuration or ACL file, with quotes removed.
 type directive struct {
 	setting
 	file string
 }
 
-// conf is what this machine can read of a file of Valkey and of the files that it includes.
+// conf holds the directives of a Valkey configuration or ACL file and of the files it includes, as
+// far as they can be read from this machine.
 type conf struct {
 	directives []directive
-	// unreadable has the files that are elsewhere, or closed to this user.
+	// unreadable lists the files that couldn't be read, for example because they are on another
+	// machine or the current user lacks permission.
 	unreadable []string
 }
 
@@ -35,7 +37,8 @@ func (c *conf) read(path string, depth int) {
 	if about, _ := os.Stat(path); about != nil && about.Mode().IsRegular() && about.Size() <= maxFile && depth < maxDepth {
 		raw, err = os.ReadFile(path)
 	}
-	// A relative path depends on the server's working directory.
+	// Treat a relative path as unreadable, because Valkey resolves it against its own working
+	// directory.
 	if err != nil || !filepath.IsAbs(path) {
 		c.unreadable = append(c.unreadable, path)
 		return
@@ -56,24 +59,28 @@ func (c *conf) read(path string, depth int) {
 	}
 }
 
-// hasUser reports whether the files declare a user with its password.
+// hasUser reports whether the files declare the user u with u's password hash.
 func (c conf) hasUser(u User) bool {
 	return slices.ContainsFunc(c.directives, func(d directive) bool {
 		return d.name == "user" && strings.HasPrefix(d.value, u.Name+" ") && strings.Contains(d.value, hashOf(u.Password))
 	})
 }
 
-// defaults are those of Valkey, for the settings that sidecars need.
+// defaults holds Valkey's default values for the settings that sidecars depend on.
 var defaults = map[string]string{"appendonly": "no", "appendfsync": "everysec", "maxmemory-policy": "noeviction"}
 
-// isSafe reports whether sidecars accept a setting.
+// isSafe reports whether sidecars accept this value of a Valkey setting.
 func (s setting) isSafe() bool {
 	safe := map[string][]string{"appendonly": {"yes"}, "appendfsync": {"always", "everysec"}, "maxmemory-policy": {"noeviction"}}[s.name]
 	return safe == nil || slices.Contains(safe, strings.ToLower(s.value))
 }
 
-// atNextStart returns the line that decides a setting, which is the last one. rewritten names the main file after CONFIG
-// REWRITE. That command keeps the first line of a setting there, or appends one unless the value is the default.
+// atNextStart returns the directive that will determine setting s when Valkey next starts, which is
+// the last directive with that name.
+//
+// If rewritten is the path of the main configuration file, the result accounts for CONFIG REWRITE.
+// That command updates the setting's first line in the main file and drops the others. If the file
+// has no such line, it appends one unless the value is the default.
 func (c conf) atNextStart(s setting, rewritten string) directive {
 	last, isInMain := directive{setting: setting{s.name, defaults[s.name]}}, false
 	for _, d := range c.directives {

@@ -16,13 +16,15 @@ import (
 
 const replyTimeout = 30 * time.Second
 
-// Address is a Valkey. TLS applies if the scheme of the URL asks for it, and may be nil.
+// Address describes how to connect to a Valkey server. TLS is used only if the URL scheme requires
+// it, and may be nil to use the default configuration.
 type Address struct {
 	diagnose.Server
 	TLS *tls.Config
 }
 
-// replyError is the code of an error reply. The rest of the reply can repeat the command, with its password.
+// replyError is the error code of a Valkey error reply, such as NOPERM. The rest of the reply is
+// dropped because it can echo the command, including a password.
 type replyError string
 
 func (r replyError) Error() string { return string(r) }
@@ -44,7 +46,7 @@ func isReplyError(err error) bool {
 	return is
 }
 
-// connection is one user's connection.
+// connection is a Valkey connection that is authenticated as one user.
 type connection struct {
 	Address
 	client valkey.Client
@@ -69,7 +71,7 @@ func (a Address) connect(ctx context.Context, user, password string) (*connectio
 	return &connection{a, client}, nil
 }
 
-// CanLogIn reports whether the server answers a user.
+// CanLogIn reports whether the user can log in to Valkey and run PING.
 func (a Address) CanLogIn(ctx context.Context, u User) bool {
 	c, err := a.connect(ctx, u.Name, u.Password)
 	if err != nil {
@@ -91,7 +93,7 @@ func (c *connection) run(ctx context.Context, command ...string) error {
 	return err
 }
 
-// info is the reply to INFO.
+// info holds the fields of Valkey's INFO reply by name.
 type info map[string]string
 
 var infoLine = regexp.MustCompile(`(?m)^(\w+):(.*)\r$`)
@@ -106,7 +108,8 @@ func (c *connection) info(ctx context.Context) (info, error) {
 	return fields, err
 }
 
-// isUsed reports whether the server has keys, or whether a program has looked for one since its start.
+// isUsed reports whether Valkey is in use: it stores keys, or a key has been looked up, evicted or
+// expired since the server started.
 func (i info) isUsed() bool {
 	for name, value := range i {
 		if usageCounter.MatchString(name) && value != "0" {

@@ -9,19 +9,24 @@ import (
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/change"
 )
 
-// Unsaved has the lines that a file of Valkey needs, so that the changes outlast a restart.
+// Unsaved describes the lines that an operator must add to a Valkey configuration or ACL file so
+// that setup's changes survive a restart.
 type Unsaved struct {
 	File, Reason string
 	Lines        []string
-	// EnablesAppendOnly is set if a restart without the lines leaves an outdated append-only file.
+	// EnablesAppendOnly is set if Lines turns on appendonly. If Valkey restarts before the lines
+	// are added, the append-only file on disk becomes outdated.
 	EnablesAppendOnly bool
-	// IsUnreadable is set if this user cannot read the file, or one that it includes. It may then have the lines.
+	// IsUnreadable is set if the current user can't read File or a file that it includes, in which
+	// case the lines may already be there.
 	IsUnreadable bool
-	// WasPrinted is set if an earlier setup has printed the lines, and Valkey has not restarted since.
+	// WasPrinted is set if an earlier run of setup already printed the lines and Valkey hasn't
+	// restarted since.
 	WasPrinted bool
 }
 
-// save lets Valkey write its files where that is safe. It returns the lines that the files still lack.
+// save persists the changes with ACL SAVE and, if it is safe, CONFIG REWRITE. It returns the lines
+// that the operator must still add by hand.
 func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	write := func(file string, command ...string) (problem string) {
 		if log.Apply(func() error { return p.run(ctx, command...) }, "saved the changes in %s", file) != nil {
@@ -53,19 +58,23 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	return unsaved
 }
 
-// lacksUser is false for a user that has outlasted a restart. Valkey does not start with a second line for a user.
+// lacksUser reports whether the sidecars' user must still be added to the files. If the user has
+// survived a restart, it is assumed to be in an unreadable file. Declaring a user twice would
+// prevent Valkey from starting.
 func (p *Plan) lacksUser(files conf) bool {
 	isInHiddenFile := p.KeepsUser && files.unreadable != nil
 	return !isInHiddenFile && !files.hasUser(p.user)
 }
 
-// missingLines returns the lines for a main file that Valkey has not written, or nil if that file needs none.
+// missingLines returns the lines to add to the main configuration file when CONFIG REWRITE was
+// skipped or failed. It returns nil if the file needs no changes.
 func (p *Plan) missingLines(files conf) (lines []string) {
 	isLacking := false
 	for _, s := range p.wanted {
 		d := files.atNextStart(s, "")
 		isDeclared := d.file != "" && d.isSafe() && d.value != "0"
-		hasValue := d.value == s.value || s.name == "maxmemory" // a size has several spellings
+		// sizes can be written in different units, so accept any
+		hasValue := d.value == s.value || s.name == "maxmemory"
 		if !isDeclared || !hasValue || files.unreadable != nil {
 			lines = append(lines, s.name+" "+s.value)
 		}
@@ -80,7 +89,8 @@ func (p *Plan) missingLines(files conf) (lines []string) {
 	return lines
 }
 
-// overridden returns the lines that included files need after CONFIG REWRITE. It warns of the files that it cannot check.
+// overridden returns the lines to add to included files whose settings would override the result of
+// CONFIG REWRITE. It prints a warning about any file that it can't read.
 func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
 	if p.currentConfig["aclfile"] == "" {
 		log.Printf("the line \"user default\" in that file overrides requirepass, so change that user's password there")
@@ -100,10 +110,12 @@ func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
 	return unsaved
 }
 
-// rewriteRisk returns why CONFIG REWRITE may keep Valkey from starting, or nothing.
+// rewriteRisk returns the reason why CONFIG REWRITE might prevent Valkey from starting again, or ""
+// if the rewrite is safe.
 //
-// That command writes each module into the main file, and each user unless there is an ACL file. Valkey does not start if an
-// included file or its command line declares one of them, too. No command shows where they were declared.
+// CONFIG REWRITE writes every loaded module to the main configuration file, and also every user
+// unless there is an ACL file. Valkey then fails to start if an included file or the command line
+// declares the same module or user. No Valkey command shows where they were declared.
 func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 	const risk = " may come from an included file or the command line, and Valkey would not start with a second copy"
 	if p.hasModules(ctx) {
@@ -115,12 +127,13 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 	main := p.state["config_file"]
 	hasInclude := slices.ContainsFunc(files.directives, func(d directive) bool { return d.name == "include" })
 	for _, rules := range p.users {
-		// Valkey has started, so a user of the main file is declared nowhere else.
+		// A user declared in the main file can't also be declared elsewhere, or Valkey wouldn't
+		// have started.
 		name := strings.Fields(rules)[1]
 		declares := func(d directive) bool { return d.name == "user" && strings.Fields(d.value)[0] == name }
 		i := slices.IndexFunc(files.directives, declares)
 		isInFile := i >= 0 && files.directives[i].file == main
-		isUnsaved := i < 0 && name == p.user.Name && files.unreadable == nil // an earlier run of this setup has created it
+		isUnsaved := i < 0 && name == p.user.Name && files.unreadable == nil // created by an earlier run of setup
 		mayHideDefault := hasInclude || p.currentConfig["requirepass"] == "" && files.unreadable != nil
 		isImplied := p.comesFromRequirepass(rules) && !mayHideDefault
 		if !isInFile && !isUnsaved && !isImplied {
@@ -130,7 +143,8 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 	return ""
 }
 
-// comesFromRequirepass reports whether a line of ACL LIST is the user that the setting requirepass gives, or its absence.
+// comesFromRequirepass reports whether a line of ACL LIST is exactly the default user that Valkey
+// derives from the requirepass setting, whether or not a password is set.
 func (p *Plan) comesFromRequirepass(rules string) bool {
 	password := `(sanitize-payload )?#` + hashOf(p.currentConfig["requirepass"])
 	if p.currentConfig["requirepass"] == "" {
@@ -140,7 +154,8 @@ func (p *Plan) comesFromRequirepass(rules string) bool {
 	return given.MatchString(rules)
 }
 
-// hasModules is also true if the server does not say. From 9.1 on, Valkey lists its own Lua as a module.
+// hasModules reports whether Valkey has modules loaded, and assumes that it has if MODULE LIST
+// fails. It ignores the built-in Lua engine, which Valkey 9.1 and later list as a module.
 func (p *Plan) hasModules(ctx context.Context) bool {
 	reply, err := p.call(ctx, "MODULE", "LIST")
 	modules, _ := reply.ToArray()

@@ -1,25 +1,31 @@
-// Package valkey gives a single Valkey durable settings and the sidecars' user. [Inspect] only reads.
+// Package valkey configures a standalone Valkey server for durability and creates the sidecars'
+// user. [Inspect] plans the changes without making any, and [Plan.Apply] makes them.
 //
-// Other programs may use the server, and it must start again:
+// The changes must not harm other programs that use the server, or prevent it from restarting. The
+// package takes these precautions:
 //
-//	change            risk                                       what the package does
-//	noeviction        a cache refuses writes once it is full     refuses a used server that evicts
-//	maxmemory         other programs reach the limit             limits only an unused server
-//	appendonly        the replay drops what default may not do   refuses a used server with a restricted default
-//	appendonly        a start before the file exists is empty    saves the setting when the file is complete
-//	CONFIG REWRITE    users and modules are declared twice       see [Plan.rewriteRisk]
+//   - With noeviction, a full cache refuses writes. Setup therefore fails if the server is in use
+//     and configured to evict keys.
+//   - Other programs could hit a new maxmemory limit, so the limit is set only on an unused server.
+//   - Valkey replays the append-only file as the user "default", and drops the commands that this
+//     user may not run. Setup therefore won't turn on appendonly if the server is in use and that
+//     user is restricted.
+//   - With appendonly on, Valkey starts empty if the append-only file doesn't exist yet. The
+//     setting is therefore saved only once that file is complete.
+//   - CONFIG REWRITE can declare a user or module a second time; see [Plan.rewriteRisk].
 //
-// The changes are saved with ACL SAVE and CONFIG REWRITE. The second command runs only for a server without modules that has
-// one of these:
+// The changes are saved with ACL SAVE and CONFIG REWRITE. CONFIG REWRITE runs only if the server
+// has no modules and one of the following is true:
 //
-//   - An ACL file.
-//   - A main file that the setup can read, and that declares each user.
-//   - No other user than default, as requirepass gives it. If the setup can read the file, it must have no include. Without a
-//     password it must be readable.
+//   - The server uses an ACL file.
+//   - Setup can read the main configuration file, and that file declares every user.
+//   - The only user is "default", exactly as requirepass defines it, and setup finds no include
+//     directive. If requirepass is empty, the configuration file must also be readable.
 //
-// Otherwise the setup prints the lines that the files lack. So it does if Valkey cannot write a file, or if an included file
-// would turn the durable settings off again. Each repetition prints them and fails, until it finds them in the file, or they
-// have outlasted a restart.
+// Otherwise, setup prints the lines for the operator to add. It does the same if Valkey can't write
+// a file, or if an included file would turn the durability settings off again. Every later run
+// prints the lines and fails, until setup finds them in the file or the changes have survived a
+// restart.
 package valkey
 
 import (
@@ -39,15 +45,16 @@ import (
 
 const manualSetupHint = "see docs/setup.md#by-hand"
 
-// User is a login.
+// User holds the credentials of a Valkey user.
 type User struct{ Name, Password string }
 
-// ACLFile returns the shipped ACL file for the sidecars' user.
+// ACLFile returns the ACL file from deploy/valkey, with u's name and password hash filled in for
+// the sidecars' user.
 func (u User) ACLFile() string {
 	return strings.NewReplacer("@PASSWORD_SHA256@", hashOf(u.Password), "user fencerider", "user "+u.Name).Replace(shipped.Users)
 }
 
-// line returns the user's line of the ACL file.
+// line returns the "user ..." line that declares u in the ACL file.
 func (u User) line() string {
 	_, line, _ := strings.Cut(strings.TrimSpace(u.ACLFile()), "\n")
 	return line
@@ -55,46 +62,52 @@ func (u User) line() string {
 
 func hashOf(password string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(password))) }
 
-// ErrUserExists says that the server has the sidecars' user.
+// ErrUserExists means that the sidecars' user already exists in Valkey, but setup can't log in as
+// that user.
 var ErrUserExists = errors.New("the user exists")
 
 type setting struct{ name, value string }
 
-// Pending is what a setup has begun to change, and Valkey may forget.
+// Pending records the changes that setup has started making and that Valkey might lose on restart.
+// It is stored between runs of setup.
 type Pending struct {
-	// RunID changes with each start of Valkey.
+	// RunID is the run_id from Valkey's INFO, which changes every time Valkey starts.
 	RunID string `json:"run_id"`
-	// Changed has the names of the settings.
+	// Changed lists the names of the Valkey settings that setup changes.
 	Changed []string `json:"changed"`
-	// KeepsUser is set once the sidecars' user has outlasted a restart.
+	// KeepsUser is set once the sidecars' user has survived a Valkey restart.
 	KeepsUser bool `json:"keeps_user,omitempty"`
-	// HasUser is set if Valkey accepts the sidecars' user.
+	// HasUser is set if the sidecars' user can currently log in to Valkey.
 	HasUser bool `json:"-"`
 }
 
-// Plan has the changes of a server. Close it when done.
+// Plan holds the changes that setup will make to a Valkey server, and an open connection to that
+// server. The caller must close it.
 type Plan struct {
 	*connection
 	Pending
-	// hasRestarted is false if an earlier setup has met the same run of Valkey.
+	// hasRestarted is set if Valkey has restarted since the previous run of setup, or if there was
+	// no previous run.
 	hasRestarted bool
-	// isSaved is set if the changes of an earlier setup have outlasted a restart.
+	// isSaved is set if all changes from an earlier run of setup have survived a Valkey restart.
 	isSaved       bool
 	user          User
 	state         info
 	currentConfig map[string]string
-	// users has the lines of ACL LIST.
+	// users holds the output of ACL LIST, one line per user.
 	users  []string
 	wanted []setting
 }
 
-// IsUsed reports whether a program has used the server.
+// IsUsed reports whether Valkey stores keys, or has had a key accessed since it started.
 func (p *Plan) IsUsed() bool { return p.state.isUsed() }
 
 // Close closes the administrator's connection.
 func (p *Plan) Close() { p.client.Close() }
 
-// Inspect plans the changes, and refuses a server that they would harm. earlier is zero for a first setup.
+// Inspect plans the changes to Valkey without making any. It returns an error if the changes could
+// harm the server or its other clients. earlier describes the unsaved changes of a previous run of
+// setup, if any.
 func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending) (*Plan, error) {
 	c, err := at.connect(ctx, admin.Name, admin.Password)
 	if isReplyError(err) {
@@ -123,7 +136,9 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 	return p, nil
 }
 
-// survivesRestart reports whether no readable file undoes a setting. After a restart, somebody may have set it again by hand.
+// survivesRestart reports whether the named setting will survive the next restart, judging by the
+// readable configuration files. The live value proves nothing, because an operator may have set it
+// again by hand after the last restart.
 func (p *Plan) survivesRestart(name string) bool {
 	d := readConf(p.state["config_file"]).atNextStart(setting{name: name}, "")
 	return d.file == "" || d.isSafe()
@@ -152,7 +167,7 @@ func (p *Plan) read(ctx context.Context) (err error) {
 	return err
 }
 
-// rulesOf returns a user's line of ACL LIST, or nothing.
+// rulesOf returns the named user's line from ACL LIST, or "" if the user doesn't exist.
 func (p *Plan) rulesOf(name string) string {
 	for _, line := range p.users {
 		if strings.HasPrefix(line, "user "+name+" ") {
@@ -184,7 +199,8 @@ func (p *Plan) check() error {
 
 func (p *Plan) chooseSettings() {
 	sync := "always"
-	// Whoever has turned the append-only file on has chosen everysec, which sidecars accept.
+	// If the append-only file is already on with appendfsync everysec, treat that as the operator's
+	// choice and leave it. Sidecars accept everysec.
 	if p.currentConfig["appendonly"] == "yes" && p.currentConfig["appendfsync"] == "everysec" {
 		sync = "everysec"
 	}
@@ -201,7 +217,8 @@ func (p *Plan) chooseSettings() {
 	}
 }
 
-// Apply makes the changes, and takes them back after a failure. It returns the changes that it could not save.
+// Apply changes Valkey's settings, creates the sidecars' user, and saves both. If a change fails,
+// it restores the previous settings. It returns the changes that it couldn't save.
 func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
 	if p.isSaved {
 		log.Printf("unchanged")
@@ -211,7 +228,7 @@ func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
 		for _, s := range p.wanted {
 			if old := p.currentConfig[s.name]; old != s.value {
 				restore := func() error { return p.run(context.WithoutCancel(ctx), "CONFIG", "SET", s.name, old) }
-				_ = log.Apply(restore, "%s is %s again", s.name, old) // the first error is the cause
+				_ = log.Apply(restore, "%s is %s again", s.name, old) // report the original error instead
 			}
 		}
 		return nil, err
@@ -248,8 +265,9 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 
 const aofTimeout = 30 * time.Minute
 
-// awaitAOF waits until the first append-only file has all data. Valkey reports that only in INFO, so it polls. An
-// interruption fails its next request.
+// awaitAOF waits until Valkey has finished writing its initial append-only file. It polls INFO,
+// which is the only place where Valkey reports this. If ctx is cancelled, the next poll fails and
+// ends the wait.
 func (p *Plan) awaitAOF(ctx context.Context, log change.Log) error {
 	defer log.ReportWait("the append-only file")()
 	for end := time.Now().Add(aofTimeout); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
