@@ -49,11 +49,14 @@ func (r *runner) createNamespace(ctx context.Context, name string) error {
 			r.warnIfNamespaceShared(ctx, name)
 		}
 	case isListed:
-		return fmt.Errorf("the namespace %s has existed, and Valkey lacks it, so the setup does not create it. If Valkey has lost it, run: "+
+		return fmt.Errorf("namespace %s existed before but is missing from Valkey. Setup does not recreate it, "+
+			"because that would reuse fencing tokens. If Valkey has lost its data, run: "+
 			"%s fencerider recover --env-file %s --reason lost", name, variable[0], display.ShellQuoted(r.envFile))
 	case isRegistered:
-		return fmt.Errorf("the namespace %s has existed: the registry knows it, and this Valkey does not. If another deployment uses it, choose "+
-			"another with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost it, see docs/recovery.md", name)
+		return fmt.Errorf("namespace %s is recorded in the registry but is missing from this Valkey. "+
+			"If another deployment uses it, choose "+
+			"a different name with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost its data, see docs/recovery.md",
+			name)
 	default:
 		create := func() error {
 			_, err := r.runSubcommand(ctx, variable, "init", "--epoch", cmp.Or(r.epoch, "1"))
@@ -85,15 +88,16 @@ func (r *runner) warnIfNamespaceShared(ctx context.Context, name string) {
 		}
 	}
 	if wider := r.broker.found.WiderUsers; wider != nil {
-		lacks = append(lacks, "publish wherever the users "+abbreviateList(wider)+" can")
+		lacks = append(lacks, "publish to all exchanges that the users "+abbreviateList(wider)+" can publish to")
 	}
 	if lacks == nil {
 		return
 	}
-	r.log.Printf("warning: another setup has made the namespace %s, and the user %s cannot %s. If a sidecar with such writes dies in "+
-		"this namespace, yours cannot finish them, and puts them into quarantine", name, r.store.user.Name, strings.Join(lacks, ", or "))
-	r.log.Printf("either take a namespace of your own, with --set FENCERIDER_NAMESPACE=fencerider-NAME, or give the users of all teams " +
-		"in this one the permission for each other's databases and exchanges; see docs/setup.md#a-second-team")
+	r.log.Printf("warning: namespace %s already existed and might be shared with other sidecars, but the user %s cannot %s. "+
+		"If another sidecar dies during such a write, your sidecars cannot finish the write and will quarantine it",
+		name, r.store.user.Name, strings.Join(lacks, ", or "))
+	r.log.Printf("either use a separate namespace, with --set FENCERIDER_NAMESPACE=fencerider-NAME, or give all teams that share " +
+		"the namespace write access to each other's databases and exchanges; see docs/setup.md#a-second-team")
 }
 
 // abbreviateList joins the first five names with commas, and adds a count of the remaining names.

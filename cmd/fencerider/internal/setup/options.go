@@ -75,7 +75,7 @@ func parseAddress(option, text string) (address, error) {
 	if m == nil {
 		hint := map[string]string{
 			"valkey":   ". For Sentinel or a Valkey Cluster, see docs/setup.md#by-hand",
-			"rabbitmq": ", and then perhaps /VHOST, of letters, digits and _./-",
+			"rabbitmq": ", optionally followed by /VHOST (letters, digits and _./-)",
 		}
 		return address{}, fmt.Errorf("takes HOST:PORT or %ss://HOST:PORT, without a password%s", k.scheme, hint[option])
 	}
@@ -85,10 +85,10 @@ func parseAddress(option, text string) (address, error) {
 		port = cmp.Or(m[4], k.tlsPort)
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return address{}, errors.New("takes a port up to 65535")
+		return address{}, errors.New("takes a port number between 1 and 65535")
 	}
 	if a.vhost != "" && option != "rabbitmq" {
-		return address{}, errors.New("takes no path")
+		return address{}, errors.New("takes an address without a path")
 	}
 	a.host = m[3] + ":" + port
 	return a, nil
@@ -143,32 +143,39 @@ func (o *Options) Flags() []Flag {
 			return list(into)(v)
 		}
 	}
-	const name = "a name of letters, digits and _.-"
+	const name = "a name that contains only letters, digits and _.-"
 	return []Flag{
-		{"valkey", "`address` of Valkey: [valkeys://][ADMIN@]HOST[:PORT]; ADMIN is default", server("valkey", &o.valkey)},
-		{"couchdb", "`address` of CouchDB: [https://][ADMIN@]HOST[:PORT]; ADMIN is admin", server("couchdb", &o.couchdb)},
+		{"valkey", "`address` of Valkey: [valkeys://][ADMIN@]HOST[:PORT]; ADMIN defaults to the user named default",
+			server("valkey", &o.valkey)},
+		{"couchdb", "`address` of CouchDB: [https://][ADMIN@]HOST[:PORT]; ADMIN defaults to admin", server("couchdb", &o.couchdb)},
 		{"rabbitmq", "`address` of RabbitMQ: [amqps://]HOST[:PORT][/VHOST]", server("rabbitmq", &o.rabbitmq)},
-		{"valkey-password-file", "`file` with the administrator's password; without it, the command asks", text(&o.valkeyPassword)},
-		{"couchdb-password-file", "the same `file` for CouchDB", text(&o.couchdbPassword)},
-		{"rabbitmq-password-file", "the same `file` for the management API", text(&o.rabbitmqPassword)},
-		{"rabbitmqctl", "`command` such as 'sudo rabbitmqctl' or 'docker exec -i rabbitmq rabbitmqctl'", form(`(?s).*\S.*`, "a command", text(&o.rabbitmqctl))},
-		{"policy", "policy `file`, which is copied into DIRECTORY", text(&o.policy)},
-		{"database", "`name` of a database of the workers; without one, CouchDB holds only the registry *",
-			form(databaseName, "one name of a-z, 0-9, _ and -", list(&o.databases))},
-		{"queue", "`name` of a queue of jobs, which gets dead letters *",
-			form(`\w[\w.:-]{0,199}`, "one name of up to 200 letters, digits and _.:-; --queues takes a pattern", o.addQueue)},
-		{"queues", "regular `expression` of further queues, which get none *", patterns(&o.queues)},
-		{"exchanges", "regular `expression` of the exchanges to which workers publish *", patterns(&o.exchanges)},
-		{"set", "a further `setting`, or another value, as FENCERIDER_NAME=VALUE *",
+		{"valkey-password-file", "`file` containing the Valkey administrator's password; prompts if omitted", text(&o.valkeyPassword)},
+		{"couchdb-password-file", "`file` containing the CouchDB administrator's password; prompts if omitted", text(&o.couchdbPassword)},
+		{"rabbitmq-password-file", "`file` containing the password for RabbitMQ's management API; prompts if omitted",
+			text(&o.rabbitmqPassword)},
+		{"rabbitmqctl", "`command` that runs rabbitmqctl, such as 'sudo rabbitmqctl' or 'docker exec -i rabbitmq rabbitmqctl'",
+			form(`(?s).*\S.*`, "a command", text(&o.rabbitmqctl))},
+		{"policy", "policy `file` to copy into DIRECTORY", text(&o.policy)},
+		{"database", "`name` of a CouchDB database that the workers write to; if omitted, CouchDB stores only the registry *",
+			form(databaseName, "a single database name that starts with a-z and contains only a-z, 0-9, _ and -", list(&o.databases))},
+		{"queue", "`name` of a job queue; setup configures a dead-letter queue for it *",
+			form(`\w[\w.:-]{0,199}`, "a single queue name of up to 200 letters, digits and _.:-; for a pattern, use --queues",
+				o.addQueue)},
+		{"queues", "regular `expression` matching other queues that the workers use; these get no dead-letter queue *",
+			patterns(&o.queues)},
+		{"exchanges", "regular `expression` matching the exchanges that the workers publish to *", patterns(&o.exchanges)},
+		{"set", "`setting` to add to the env file, as FENCERIDER_NAME=VALUE; overrides the value that setup would choose *",
 			form(`FENCERIDER_[A-Z_]+=[^[:cntrl:]]+`, "FENCERIDER_NAME=VALUE", o.addSetting)},
-		{"user", "`name` of the sidecars' user at each server (default fencerider)", form(plainName, name, text(&o.user))},
-		{"epoch", "`number` of a new namespace's epoch (default 1)", o.setEpoch},
+		{"user", "`name` of the user that the sidecars log in as on each server (default fencerider)",
+			form(plainName, name, text(&o.user))},
+		{"epoch", "initial epoch `number` of a newly created namespace (default 1)", o.setEpoch},
 		{"env-name", "`name` of the env file (default fencerider.env)", form(plainName, name, text(&o.envName))},
-		{"second-namespace", "`name` of a further namespace to create",
-			form(`fencerider[a-z0-9-]+`, "fencerider, followed by a-z, 0-9 and -", text(&o.secondNamespace))},
-		{"start-valkey", "for a new Valkey: writes valkey.conf and users.acl into DIRECTORY, and runs this `command` in bash", text(&o.startValkey)},
-		{"systemd", "without servers, as root: installs DIRECTORY for the units of this `name`, such as a",
-			form(`[a-z0-9][a-z0-9_-]{0,19}`, "up to 20 of a-z, 0-9, _ and -", text(&o.systemd))},
+		{"second-namespace", "`name` of an additional namespace to create",
+			form(`fencerider[a-z0-9-]+`, "a name that starts with fencerider, followed by a-z, 0-9 and -", text(&o.secondNamespace))},
+		{"start-valkey", "bash `command` that starts a new Valkey; setup first writes valkey.conf and users.acl to DIRECTORY",
+			text(&o.startValkey)},
+		{"systemd", "install a prepared DIRECTORY for the systemd units with this instance `name`; run as root, without server flags",
+			form(`[a-z0-9][a-z0-9_-]{0,19}`, "a name of up to 20 characters from a-z, 0-9, _ and -", text(&o.systemd))},
 	}
 }
 
@@ -179,7 +186,7 @@ func (o *Options) addQueue(name string) error {
 
 func (o *Options) addSetting(pair string) error {
 	if name, _, _ := strings.Cut(pair, "="); matchesFully(`.*(PASSWORD|PEPPER|API_KEY)`, name) {
-		return fmt.Errorf("is shown in a list of processes, so use %s_FILE", name)
+		return fmt.Errorf("would expose the secret in the process list; put it in a file and set %s_FILE instead", name)
 	}
 	// Prepend the setting: the first entry for a name takes effect, and the last --set should win.
 	o.givenSettings = append([]string{strings.TrimPrefix(pair, config.Prefix)}, o.givenSettings...)
@@ -199,24 +206,25 @@ func (o *Options) check() error {
 	hasCouch, hasBroker, hasNames := o.couchdb.isGiven(), o.rabbitmq.isGiven(), len(o.queues)+len(o.exchanges) > 0
 	switch {
 	case o.Dir == "":
-		return errors.New("name a directory for the passwords and settings")
+		return errors.New("missing DIRECTORY argument: specify where to write the passwords and settings")
 	case o.systemd != "" && (o.valkey.isGiven() || hasCouch || hasBroker || hasNames || o.databases != nil || o.policy != "" || o.Audit):
-		return errors.New("--systemd installs a directory that is set up; name no servers, and change its settings only with --set")
+		return errors.New("--systemd installs a directory that is already set up, so it cannot be combined with flags for " +
+			"servers, databases, queues, exchanges, the policy or the audit log; use --set to change a setting")
 	case o.systemd != "":
 	case !o.valkey.isGiven():
-		return errors.New("--valkey is missing")
+		return errors.New("--valkey is required")
 	case !hasCouch && !hasBroker:
-		return errors.New("name --couchdb, --rabbitmq or both")
+		return errors.New("at least one of --couchdb and --rabbitmq is required")
 	case !hasCouch && o.databases != nil:
-		return errors.New("--database needs --couchdb")
+		return errors.New("--database requires --couchdb")
 	case !hasBroker && hasNames:
-		return errors.New("queues and exchanges need --rabbitmq")
+		return errors.New("--queue, --queues and --exchanges require --rabbitmq")
 	case !hasBroker && o.databases == nil:
-		return errors.New("without --rabbitmq, name a --database")
+		return errors.New("at least one --database is required when --rabbitmq is not given")
 	case hasBroker && !hasNames:
-		return errors.New("--rabbitmq needs --queue, --queues or --exchanges")
+		return errors.New("--rabbitmq requires --queue, --queues or --exchanges")
 	case o.Management != nil && o.rabbitmqctl != "":
-		return errors.New("name either --rabbitmqctl or --rabbitmq-management-url")
+		return errors.New("--rabbitmqctl and --rabbitmq-management-url cannot be used together")
 	}
 	return nil
 }

@@ -38,12 +38,14 @@ func (r *runner) resolveServer(protocol *diagnose.Protocol, option, name string,
 	form := `^([a-z]+)://(` + plainName + `)@(.*?)/?$`
 	m := regexp.MustCompile(form).FindStringSubmatch(config.Lookup(r.draft.environ, prefix+"URL"))
 	if m == nil || m[3] != given.hostAndPath() || m[2] != cmp.Or(r.user, m[2]) {
-		return diagnose.Server{}, "", fmt.Errorf("%sURL in %s or the environment does not name %s@%s; change one of the two",
+		return diagnose.Server{}, "", fmt.Errorf("%sURL (from %s or the environment) does not match %s@%s "+
+			"from the command line; change the setting or the flags so that they agree",
 			prefix, r.envFile, cmp.Or(r.user, "USER"), given.hostAndPath())
 	}
 	s := diagnose.Server{Protocol: protocol, URL: &url.URL{Scheme: m[1], Host: given.host}, Setting: option, Prefix: "--set " + prefix}
 	if given.hasTLS && !s.UsesTLS() {
-		return s, "", fmt.Errorf("%s asks for TLS, but %sURL in %s or the environment does not; change one of the two", option, prefix, r.envFile)
+		return s, "", fmt.Errorf("%s uses TLS, but %sURL (from %s or the environment) does not; change one of them so that they agree",
+			option, prefix, r.envFile)
 	}
 	return s, m[2], nil
 }
@@ -75,7 +77,8 @@ func (r *runner) resolveServers() (err error) {
 // password that setup doesn't know. Setup never resets the password, because that would lock out
 // running sidecars.
 func (r *runner) passwordMismatchError(server, user, file string) error {
-	return fmt.Errorf("%s has the user %s, and %s does not have its password. Copy that file from the first setup, or choose another --user",
+	return fmt.Errorf("%s already has a user %s, but %s does not contain that user's password. "+
+		"Copy the file from the directory where the user was first set up, or choose a different --user",
 		server, user, r.path(file))
 }
 
@@ -98,7 +101,8 @@ func (r *runner) checkValkey(ctx context.Context) error {
 		return nil
 	}
 	if !strings.HasPrefix(r.settings.Namespace, "fencerider") {
-		return errors.New("the shipped user of Valkey needs a FENCERIDER_NAMESPACE that begins with fencerider")
+		return errors.New("FENCERIDER_NAMESPACE must start with fencerider, " +
+			"because the Valkey user that setup creates can access only such keys")
 	}
 	if r.startValkey != "" {
 		if _, err := exec.LookPath("bash"); err != nil {
@@ -162,7 +166,7 @@ func (r *runner) changeValkey(ctx context.Context, log change.Log) error {
 	// A dry run doesn't print the configuration lines, because they contain the hash of a generated
 	// password that the dry run discards.
 	for _, u := range unsaved {
-		log.Printf("you would have to add some lines to %s, since %s; the setup would exit with 1", u.File, u.Reason)
+		log.Printf("a real run would ask you to add lines to %s and exit with status 1, because %s", u.File, u.Reason)
 	}
 	return err
 }
@@ -175,7 +179,7 @@ func (r *runner) startNewValkey(ctx context.Context) error {
 	cmd := exec.CommandContext(ctx, "bash", "-ec", "umask 077\n"+r.startValkey)
 	cmd.Env, cmd.Stdin, cmd.Stdout, cmd.Stderr = r.Environ, os.Stdin, os.Stdout, os.Stderr
 	if cmd.Run() != nil {
-		return errors.New("the command that starts Valkey has failed")
+		return errors.New("the --start-valkey command failed")
 	}
 	defer r.log.ReportWait("Valkey")()
 	for end := time.Now().Add(startTime); !r.store.CanLogIn(ctx, r.store.user); {
@@ -183,7 +187,8 @@ func (r *runner) startNewValkey(ctx context.Context) error {
 			return errors.New("interrupted")
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("the Valkey at %s has not accepted the user %s within %.0f s", r.valkey.host, r.store.user.Name, startTime.Seconds())
+			return fmt.Errorf("cannot log in to Valkey at %s as %s; gave up %.0f s after running the --start-valkey command",
+				r.valkey.host, r.store.user.Name, startTime.Seconds())
 		}
 	}
 	return nil
@@ -195,10 +200,10 @@ func (r *runner) checkCouchDB(ctx context.Context) error {
 	}
 	c, user := &r.couch, r.couch.wanted.Sidecar
 	if !matchesFully(databaseName, c.wanted.Registry) {
-		return errors.New("FENCERIDER_REGISTRY_DATABASE must have only a-z, 0-9, _ and -")
+		return errors.New("FENCERIDER_REGISTRY_DATABASE must start with a-z and contain only a-z, 0-9, _ and -")
 	}
 	if user.Name == r.couchdb.admin {
-		return fmt.Errorf("the sidecars' user %s is CouchDB's administrator; choose another --user", user.Name)
+		return fmt.Errorf("the sidecars' user %s is also the CouchDB administrator; choose a different --user", user.Name)
 	}
 	secret, err := password.Source{Flag: "--couchdb-password-file", File: r.couchdbPassword, Prompts: r.Stderr}.Read(ctx, "CouchDB", r.couchdb.admin)
 	if err != nil {
@@ -237,7 +242,7 @@ func (r *runner) prepareCouchDB(ctx context.Context) error {
 		_, err = r.couch.CanLogIn(ctx, r.couch.wanted.Sidecar)
 	}
 	if err != nil {
-		return fmt.Errorf("%w\nCouchDB is not prepared", err)
+		return fmt.Errorf("%w\ncould not finish setting up CouchDB", err)
 	}
 	return nil
 }
@@ -317,12 +322,13 @@ func (r *runner) checkRabbitMQ(ctx context.Context) error {
 func (r *runner) adviceWithoutAdministrator() string {
 	const manual = "docs/setup.md#without-an-administrator"
 	if r.databases == nil { // with no --database, setup can't be rerun without --rabbitmq
-		return "Without an administrator of RabbitMQ, give the sidecars an existing user and write their settings by hand: " + manual
+		return "If you have no RabbitMQ administrator account, let the sidecars use an existing user " +
+			"and write their settings by hand: " + manual
 	}
-	return fmt.Sprintf("Without an administrator of RabbitMQ, give the sidecars an existing user. Repeat this command without --celery "+
-		"and the options that begin with --rabbitmq, --queue or --exchanges, and add:\n"+
+	return fmt.Sprintf("If you have no RabbitMQ administrator account, let the sidecars use an existing user. "+
+		"Run this command again without --celery and the flags that start with --rabbitmq, --queue or --exchanges, and add:\n"+
 		"  --set %[1]sURL=%[2]s://USER@%[3]s --set %[1]sPASSWORD_FILE=/PATH/TO/PASSWORD --set %[1]sLOGIN=sidecar --set %[1]sLISTEN=%[4]s\n"+
-		"That user's permissions and the dead-letter queues are then up to you: %[5]s",
+		"You must then grant that user's permissions and configure the dead-letter queues yourself: %[5]s",
 		config.Prefix+"AMQP_", r.broker.address.URL.Scheme, r.rabbitmq.hostAndPath(), amqpListen, manual)
 }
 
@@ -346,7 +352,7 @@ func (r *runner) prepareRabbitMQ(ctx context.Context) error {
 		return nil
 	}
 	if err := r.broker.Prepare(ctx, r.broker.wanted); err != nil {
-		return fmt.Errorf("%w\nRabbitMQ is not prepared", err)
+		return fmt.Errorf("%w\ncould not finish setting up RabbitMQ", err)
 	}
 	return nil
 }

@@ -137,7 +137,8 @@ func (r *runner) planSettings(context.Context) (err error) {
 		return fmt.Errorf("%w\nthe settings from --set, the environment and %s are not valid", err, r.envFile)
 	}
 	if len(r.settings.SocketDir) > 87 {
-		return errors.New("the directory of the sockets has more than 87 bytes; add --set FENCERIDER_SOCKET_DIR=SHORTER")
+		return errors.New("the socket directory's path is longer than 87 bytes; " +
+			"choose a shorter one with --set FENCERIDER_SOCKET_DIR=PATH")
 	}
 	return r.resolveServers()
 }
@@ -145,7 +146,7 @@ func (r *runner) planSettings(context.Context) (err error) {
 func (r *runner) checkPolicy(context.Context) error {
 	inForce := r.settings.PolicyFile
 	if inForce == "" && r.jobQueues != nil {
-		return errors.New("--queue needs --policy, which gives each job its key")
+		return errors.New("--queue requires --policy, because the policy defines each job's key")
 	}
 	if r.policy != "" && !hasContent(inForce) {
 		inForce = "" // setup will create this file from --policy
@@ -175,7 +176,7 @@ func (r *runner) writePolicy(context.Context) error {
 		return err
 	}
 	if kept != "" && strings.TrimRight(kept, "\n") != strings.TrimRight(given, "\n") {
-		r.log.Printf("%s: kept, although %s differs", r.settings.PolicyFile, r.policy)
+		r.log.Printf("%s: not overwritten, although it differs from %s", r.settings.PolicyFile, r.policy)
 	}
 	return r.createFile(r.settings.PolicyFile, given, 0o644)
 }
@@ -185,12 +186,13 @@ func (r *runner) writeSettings(context.Context) error {
 	for _, pair := range r.givenSettings {
 		name, value, _ := strings.Cut(pair, "=")
 		if !slices.Contains(d.newNames, config.Prefix+name) && !slices.Contains(strings.Split(config.NormalizeText(d.old), "\n"), envLine(name, value)) {
-			r.log.Printf("%s: kept its own %s", r.envFile, config.Prefix+name)
+			r.log.Printf("%s: already defines %s, so the value from --set was ignored; edit the file to change it",
+				r.envFile, config.Prefix+name)
 		}
 	}
 	if d.old == "" || d.newLines == nil {
 		return r.createFile(r.envFile, strings.Join(d.newLines, "\n")+"\n", 0o600)
 	}
 	return r.log.Apply(func() error { return appendLines(r.envFile, d.newLines...) },
-		"%s: added %s; restart running sidecars", r.envFile, strings.Join(d.newNames, " "))
+		"%s: added %s; restart any running sidecars to apply the new settings", r.envFile, strings.Join(d.newNames, " "))
 }

@@ -49,7 +49,7 @@ type Process struct {
 
 // ErrDoctor means that setup completed, but the final `fencerider doctor` run reported a failed
 // check. That check has already been printed.
-var ErrDoctor = errors.New("a check of doctor has failed")
+var ErrDoctor = errors.New("a check of `fencerider doctor` failed")
 
 // UnsavedError means that some changes couldn't be saved to Valkey's configuration files and would
 // be lost when Valkey restarts. Its message lists the lines that the operator must add.
@@ -68,20 +68,24 @@ func (e *UnsavedError) Error() string {
 	for _, file := range e.files {
 		isHidden = isHidden || file.IsUnreadable
 		if file.IsUnreadable && file.WasPrinted {
-			fmt.Fprintf(&text, "This user cannot read all of %s, so the setup cannot see whether you have added its lines.\n"+
-				"If you have, one step is left: restart Valkey, or remove %s. Then run the same command again. "+
-				"Do not add the lines twice, or Valkey does not start.\nIf you have not: ", file.File, e.markerFile)
+			fmt.Fprintf(&text, "Setup cannot read %s or a file that it includes, "+
+				"so it cannot tell whether you have added the lines below.\n"+
+				"If you have added them, restart Valkey or delete %s, then run the same command again. "+
+				"Do not add the lines twice, or Valkey will not start.\nIf you have not added them: ", file.File, e.markerFile)
 		}
-		fmt.Fprintf(&text, "Valkey has the changes only until its restart. %s is unchanged, since %s. Add these lines to it:\n\n%s\n\n",
+		fmt.Fprintf(&text, "Valkey will lose these changes when it restarts. %s was not updated, because %s. "+
+			"Add these lines to that file:\n\n%s\n\n",
 			file.File, file.Reason, strings.Join(file.Lines, "\n"))
 		if file.EnablesAppendOnly {
-			text.WriteString("If Valkey restarts before you add them, first run `CONFIG SET appendonly yes`, and wait until INFO shows\n" +
+			text.WriteString("If Valkey restarts before you add the lines, " +
+				"first run `CONFIG SET appendonly yes` and wait until INFO shows\n" +
 				"aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok.\n" +
-				"Otherwise its next start loads an outdated file, and loses all later writes.\n")
+				"Otherwise Valkey will load an outdated append-only file at its next start, and lose all newer writes.\n")
 		}
 	}
 	if isHidden {
-		fmt.Fprintf(&text, "This user cannot check that file. So with the lines in it, restart Valkey, or remove %s. ", e.markerFile)
+		fmt.Fprintf(&text, "Setup cannot read that file to check it, so after adding the lines, restart Valkey or delete %s. ",
+			e.markerFile)
 	}
 	text.WriteString("Then run the same command again.")
 	return text.String()
@@ -195,7 +199,7 @@ func (r *runner) finish(ctx context.Context) error {
 	output, failure := r.runSubcommand(ctx, nil, args...)
 	var found []doctor.Finding
 	if json.Unmarshal([]byte(output), &found) != nil {
-		return fmt.Errorf("doctor has not run: %w", failure)
+		return fmt.Errorf("cannot run `fencerider doctor`: %w", failure)
 	}
 	counts := map[doctor.State]int{}
 	var optional int
@@ -208,14 +212,17 @@ func (r *runner) finish(ctx context.Context) error {
 			optional++
 		}
 	}
-	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings that need an action; `fencerider doctor` lists all findings, with %d optional warnings\n",
+	fmt.Fprintf(r.Stdout, "doctor: %d failed, %d warnings that need action; "+
+		"run `fencerider doctor` to see all findings, including %d optional warnings\n",
 		counts[doctor.Failed], counts[doctor.Warning], optional)
-	r.log.Printf("for commands such as status and why, first run: . %s", display.ShellWord(r.path("operator.sh")))
+	r.log.Printf("to use commands such as `fencerider status`, first load this deployment into your shell: . %s",
+		display.ShellWord(r.path("operator.sh")))
 	if failure != nil {
 		return ErrDoctor
 	}
 	if r.store.unsaved == nil {
-		fmt.Fprintf(r.Stdout, "next, observe your worker: fencerider exec --env-file %s --observe -- COMMAND\n", display.ShellWord(r.envFile))
+		fmt.Fprintf(r.Stdout, "next, run your worker in observe mode: fencerider exec --env-file %s --observe -- COMMAND\n",
+			display.ShellWord(r.envFile))
 	}
 	return nil
 }

@@ -55,12 +55,13 @@ func (r *runner) variablesOf(path string) ([]string, error) {
 func (r *runner) planUnits(context.Context) error {
 	worker, err := user.Lookup("worker-" + r.systemd)
 	if err != nil {
-		return fmt.Errorf("there is no user worker-%[1]s; run: sudo useradd --system worker-%[1]s", r.systemd)
+		return fmt.Errorf("the system user worker-%[1]s does not exist; run: sudo useradd --system worker-%[1]s", r.systemd)
 	}
 	variables, sidecarErr := r.variablesOf(r.envFile)
 	workers, workerErr := r.variablesOf(r.path("worker.env"))
 	if err := cmp.Or(sidecarErr, workerErr); err != nil || config.Lookup(workers, "WORKER_COMMAND") == "" {
-		return errors.Join(err, errors.New("--systemd needs the directory of a setup, with WORKER_COMMAND in its worker.env; see docs/production.md#systemd"))
+		return errors.Join(err, errors.New("--systemd requires a directory prepared by `fencerider setup` "+
+			"that contains a worker.env with WORKER_COMMAND; see docs/production.md#systemd"))
 	}
 	for _, pair := range slices.Backward(r.givenSettings) {
 		variables = append(variables, config.Prefix+pair)
@@ -77,7 +78,8 @@ func (r *runner) planUnits(context.Context) error {
 	r.units = append(r.units, unitFile{r.unitPath(".worker.env"), envText(r.WorkerEnv(workers, command, settings)), 0o600})
 	for _, folder := range []string{filepath.Dir(r.unitPath("")), r.unitPath("")} {
 		if about, err := os.Stat(folder); err == nil && about.Mode()&0o001 == 0 {
-			return fmt.Errorf("the sidecar's user could not read its policy in %[1]s; run: sudo chmod o+x %[1]s", folder)
+			return fmt.Errorf("the sidecar's system user would be unable to read the policy under %[1]s; run: sudo chmod o+x %[1]s",
+				folder)
 		}
 	}
 	return checkWritable(r.unitPath(""))
@@ -107,7 +109,7 @@ func (r *runner) planSidecarUnit(variables []string) error {
 			continue
 		default:
 			if text, _ = readFile(value); text == "" {
-				return fmt.Errorf("%s: %s is empty, or cannot be read", name, value)
+				return fmt.Errorf("%s: the file %s is missing, empty or unreadable", name, value)
 			}
 		}
 		file := unitFile{r.unitPath("/" + installedName(setting)), text, 0o644}
@@ -141,7 +143,8 @@ func (r *runner) installUnits(context.Context) error {
 	defer syscall.Umask(syscall.Umask(0o022)) // the sidecar's user must be able to traverse new directories
 	for _, f := range r.units {
 		if kept, _ := readFile(f.path); kept != "" && kept != f.text {
-			r.log.Printf("%s: kept, although the directory differs; to replace it, remove it and repeat this command", f.path)
+			r.log.Printf("%s: not overwritten, although it differs from the version in the setup directory; "+
+				"to replace it, delete it and run this command again", f.path)
 		}
 		if err := r.createDirectory(filepath.Dir(f.path), 0o755); err != nil {
 			return err
@@ -154,7 +157,8 @@ func (r *runner) installUnits(context.Context) error {
 	if next := operatorCommand.ReplaceAllLiteralString(old, fmt.Sprintf(systemdOperatorCommand, r.unitPath(".env"))); next != old {
 		// Overwrite the file in place, so that its owner doesn't change to root.
 		write := func() error { return os.WriteFile(r.path("operator.sh"), []byte(next), 0o600) }
-		if err := r.log.Apply(write, "%s: its commands use %s; read it again", r.path("operator.sh"), r.unitPath(".env")); err != nil {
+		if err := r.log.Apply(write, "%s: updated to use %s; source it again in your shell",
+			r.path("operator.sh"), r.unitPath(".env")); err != nil {
 			return err
 		}
 	}

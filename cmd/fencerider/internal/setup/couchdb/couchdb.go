@@ -81,7 +81,7 @@ func addMissing(o object, list string, wanted ...string) []string {
 // send makes a CouchDB request and returns the response body and status. Every success is reported
 // as 200. Any other status is an error unless it is listed in expected.
 func (s Server) send(ctx context.Context, as client.Couch, method, path string, body object, expected ...int) (object, int, error) {
-	defer s.Log.ReportWait("CouchDB's answer")()
+	defer s.Log.ReportWait("CouchDB to respond")()
 	limited, cancel := context.WithTimeout(ctx, replyTimeout)
 	defer cancel()
 	answer, err := object{}, error(nil)
@@ -98,9 +98,9 @@ func (s Server) send(ctx context.Context, as client.Couch, method, path string, 
 	case slices.Contains(expected, status):
 		return object{}, status, nil
 	case method != http.MethodPut:
-		return nil, status, fmt.Errorf("cannot read %s: CouchDB answered %d", path, status)
+		return nil, status, fmt.Errorf("cannot read %s: CouchDB returned HTTP %d", path, status)
 	default:
-		return nil, status, fmt.Errorf("cannot write %s: CouchDB answered %d", path, status)
+		return nil, status, fmt.Errorf("cannot write %s: CouchDB returned HTTP %d", path, status)
 	}
 }
 
@@ -123,11 +123,12 @@ func (s Server) CheckAdmin(ctx context.Context) error {
 	switch {
 	case err != nil && status != 0:
 		password, _ := s.Admin.URL.User.Password()
-		return fmt.Errorf("cannot log in to CouchDB at %s as %s: it has answered %d%s", s.Admin.URL.Host, name, status, diagnose.PasswordHint(password))
+		return fmt.Errorf("cannot log in to CouchDB at %s as %s: the server returned HTTP %d%s",
+			s.Admin.URL.Host, name, status, diagnose.PasswordHint(password))
 	case err != nil:
 		return err
 	case !slices.Contains(field[[]string](field[object](session, "userCtx"), "roles"), adminRole):
-		return fmt.Errorf("%s is no administrator of CouchDB", name)
+		return fmt.Errorf("the user %s is not a CouchDB administrator", name)
 	}
 	return nil
 }
@@ -201,7 +202,8 @@ func (s Server) roleHolders(ctx context.Context) (names []string, isFinished boo
 	query := object{"selector": []byte(`{"roles":{"$elemMatch":{"$eq":"` + sidecarRole + `"}}}`), "fields": []byte(`["name"]`), "limit": []byte("25")}
 	answer, _, err := s.send(limited, s.Admin, http.MethodPost, "_users/_find", query, http.StatusNotFound)
 	if err != nil && limited.Err() != nil && ctx.Err() == nil {
-		s.Log.Printf("warning: the search for users with the role %s was given up after %.0f s; such users can write to each other's databases",
+		s.Log.Printf("warning: the search for other users with the role %s timed out after %.0f s; "+
+			"any users that share this role can write to each other's databases",
 			sidecarRole, searchTime.Seconds())
 		return nil, false, nil
 	}
@@ -250,9 +252,10 @@ func (s Server) prepareUser(ctx context.Context, w Spec) (a Access, err error) {
 		set(account, "roles", []string{})
 	}
 	if !a.byRole {
-		change = "created without the role " + sidecarRole + ", which would open the databases of another deployment"
+		change = "created without the role " + sidecarRole + ", because that role would give it access to another deployment's databases"
 	} else if addMissing(account, "roles", sidecarRole); len(a.otherRoleUsers) > 0 {
-		change += fmt.Sprintf(", which one of its databases expects; that role also opens the databases of %s", quoted(a.otherRoleUsers))
+		change += fmt.Sprintf(", which one of its databases requires; the role also gives it access to the databases of %s",
+			quoted(a.otherRoleUsers))
 	}
 	return a, s.Log.Apply(func() error { return s.put(ctx, userPath(u.Name), account) }, "user %s: %s", u.Name, change)
 }

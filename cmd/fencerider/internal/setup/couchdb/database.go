@@ -83,12 +83,12 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Acce
 		err = s.Log.Apply(write, "database %s: added the %s %s to its members", name, list, quoted(added))
 	}
 	if err == nil && name != w.Registry && len(a.otherRoleUsers) > 0 && slices.Contains(field[[]string](members, "roles"), sidecarRole) {
-		s.Log.Printf("database %s: stays open to %s, by the role %s", name, quoted(a.otherRoleUsers), sidecarRole)
+		s.Log.Printf("database %s: is also accessible to %s through the role %s", name, quoted(a.otherRoleUsers), sidecarRole)
 	}
 	switch {
 	case err != nil, len(others) == 0:
 	case len(design) > 0:
-		s.Log.Printf("database %s: admits %s, but _design/fencerider-writers refuses their writes unless they have the role %s",
+		s.Log.Printf("database %s: is accessible to %s, but _design/fencerider-writers refuses their writes unless they have the role %s",
 			name, quoted(others), workerRole)
 	default:
 		s.Log.Printf("database %s: stays open to %s, whose writes no sidecar checks", name, quoted(others))

@@ -15,7 +15,7 @@ import (
 // The management API requests in this file don't need an administrator. The management tag and any
 // permission in the virtual host are enough.
 
-var errNotFound = errors.New("the management API does not show it; check that its URL leads to the root of that API")
+var errNotFound = errors.New("the management API returned HTTP 404; check that the management URL points to the root of the API")
 
 // read sends a GET request to the management API and decodes the JSON response into the value into,
 // which may be nil.
@@ -38,10 +38,11 @@ func (m Management) read(ctx context.Context, into any, path ...string) error {
 		return errNotFound
 	case status == http.StatusUnauthorized:
 		password, _ := m.API.URL.User.Password()
-		return fmt.Errorf("the management API refuses %s: the password is wrong, or the user lacks the tag management or this virtual host%s",
+		return fmt.Errorf("the management API refused the user %s: the password is wrong, "+
+			"or the user lacks the management tag or access to this virtual host%s",
 			m.API.URL.User.Username(), diagnose.PasswordHint(password))
 	default:
-		return fmt.Errorf("the management API has answered %d", status)
+		return fmt.Errorf("the management API returned HTTP %d", status)
 	}
 }
 
@@ -59,7 +60,7 @@ func (m Management) ReadPolicies(ctx context.Context, vhost string) (s Policies,
 		err = m.read(ctx, &s.operators, "operator-policies", vhost)
 	}
 	if err != nil {
-		return Policies{}, fmt.Errorf("the policies of %s: %w", vhost, err)
+		return Policies{}, fmt.Errorf("cannot read the policies of virtual host %s: %w", vhost, err)
 	}
 	s.version = overview.Version
 	return s, nil

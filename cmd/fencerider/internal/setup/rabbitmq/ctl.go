@@ -68,8 +68,8 @@ func (c Ctl) eval(ctx context.Context, each func(line string), program string) e
 	const syntaxErrorOfShell = 2
 	line, hasRun := strings.TrimSpace(lineBreakAndComments.ReplaceAllString(program, " ")), false
 	if len(line) >= maxArgument {
-		return fmt.Errorf("the request for rabbitmqctl has %d KiB, but a command's argument must be under %d KiB. "+
-			"Name fewer queues at a time, or use --rabbitmq-management-url", len(line)>>10, maxArgument>>10)
+		return fmt.Errorf("the request for rabbitmqctl is %d KiB, but a command-line argument must be under %d KiB. "+
+			"Pass fewer queues at a time, or use --rabbitmq-management-url", len(line)>>10, maxArgument>>10)
 	}
 	err := c.run(ctx, "", func(said string) { hasRun = true; each(said) }, "eval", line)
 	if exit, failed := errors.AsType[*exec.ExitError](err); failed && exit.ExitCode() == syntaxErrorOfShell && !hasRun {
@@ -108,12 +108,13 @@ func lacksShebang(path string) bool {
 
 // managementHint is appended to rabbitmqctl errors to suggest the management API instead. It must
 // end with the flag name, because callers append " or --rabbitmq-user".
-const managementHint = "Without it, name --rabbitmq-management-url"
+const managementHint = "To work without rabbitmqctl, pass --rabbitmq-management-url"
 
 // ErrCtlUnavailable means that rabbitmqctl can't be run or can't connect to the broker.
-var ErrCtlUnavailable = errors.New("--rabbitmqctl or RABBITMQCTL must reach a running RabbitMQ, as in 'sudo rabbitmqctl'. " + managementHint)
+var ErrCtlUnavailable = errors.New("set --rabbitmqctl or RABBITMQCTL to a command that can connect to a running RabbitMQ, " +
+	"such as 'sudo rabbitmqctl'. " + managementHint)
 
-var errNoResult = fmt.Errorf("rabbitmqctl eval has printed no result; %w", ErrCtlUnavailable)
+var errNoResult = fmt.Errorf("rabbitmqctl eval printed no result; %w", ErrCtlUnavailable)
 
 // dataLine matches an output line that encodes a [row]. Such lines are left out of error messages.
 var dataLine = regexp.MustCompile(`^[a-z]+,\S`)
@@ -167,7 +168,7 @@ func (c Ctl) run(ctx context.Context, password string, each func(line string), a
 	if password != "" {
 		said = strings.ReplaceAll(said, password, "PASSWORD")
 	}
-	err = fmt.Errorf("rabbitmqctl %s has failed (%w)%s", args[0], err, strings.TrimSuffix(": "+reasonIn(said), ": "))
+	err = fmt.Errorf("rabbitmqctl %s failed (%w)%s", args[0], err, strings.TrimSuffix(": "+reasonIn(said), ": "))
 	switch {
 	case !slices.Contains(rejectionExitCodes, cmd.ProcessState.ExitCode()):
 		return fmt.Errorf("%w; %w", err, ErrCtlUnavailable)
@@ -272,8 +273,9 @@ func (c Ctl) addUsers(ctx context.Context, b Broker, added Definitions) (made *p
 	for _, u := range added.Users {
 		add := func(ctx context.Context) error { return c.run(ctx, u.Password, ignore, "add_user", u.Name) }
 		if err := b.withTimeout(ctx, add); err != nil {
-			return made, fmt.Errorf("%w\nthe user %s was not created. If no password has arrived: rabbitmqctl needs standard input, as with docker exec -i, "+
-				"and no option; RABBITMQ_NODENAME names another node", err, u.Name)
+			return made, fmt.Errorf("%w\nthe user %s was not created. rabbitmqctl reads the password from standard input, "+
+				"so the command must forward standard input (as docker exec -i does) and must not pass options to rabbitmqctl. "+
+				"To select another node, set RABBITMQ_NODENAME", err, u.Name)
 		}
 		made.logUserCreated(u.Name)
 	}

@@ -79,7 +79,7 @@ func TestFailureOfRabbitmqctlIsOneLineThatNamesTheAlternative(t *testing.T) {
 		`printf "Error: unable to perform an operation on node 'a@b'. Please see diagnostics information below.\n\nMost common\n" >&2; exit 69`: "node 'a@b';",
 		`printf 'warning: locale\nError:\n{undef,\n  [x]}\n\nUsage\n' >&2; exit 70`:                                                             "): Error: {undef, [x]}.",
 		`printf 'sudo: a terminal is required\nsudo: a password is required\n' >&2; exit 1`:                                                     "required sudo: a password",
-		`exit 0`: "has printed no result",
+		`exit 0`: "printed no result",
 	} {
 		path := filepath.Join(t.TempDir(), "ctl")
 		require.NoError(t, os.WriteFile(path, []byte(script), 0o600))
@@ -87,7 +87,7 @@ func TestFailureOfRabbitmqctlIsOneLineThatNamesTheAlternative(t *testing.T) {
 		_, err := Ctl{Line: "sh " + path}.call(t.Context(), "/", "ok")
 
 		require.ErrorContains(t, err, reason)
-		assert.Regexp(t, `^.* name --rabbitmq-management-url$`, err.Error())
+		assert.Regexp(t, `^.* pass --rabbitmq-management-url$`, err.Error())
 	}
 }
 
@@ -96,5 +96,5 @@ func TestProgramThatExceedsAnArgumentNamesTheLimit(t *testing.T) {
 
 	err := Ctl{Line: "true"}.eval(t.Context(), ignore, strings.Repeat("a", maxArgument))
 
-	assert.ErrorContains(t, err, "must be under 128 KiB. Name fewer queues")
+	assert.ErrorContains(t, err, "must be under 128 KiB. Pass fewer queues")
 }

@@ -166,7 +166,7 @@ func (s *snapshot) addPolicy(vhost string, r row) (*policy, error) {
 	o := policy{VHost: vhost, Name: r.field(1), Pattern: r.field(2), ApplyTo: r.field(3), brokerMatches: brokerMatches{evaluated: s.queues}}
 	priority, err := strconv.ParseFloat(r.field(4), 64)
 	if err != nil || json.Unmarshal([]byte(r.field(5)), &o.Keys) != nil {
-		return nil, fmt.Errorf("rabbitmqctl eval has printed the policy %s in an unknown form. %s", o.Name, managementHint)
+		return nil, fmt.Errorf("rabbitmqctl eval printed the policy %s in an unrecognized format. %s", o.Name, managementHint)
 	}
 	o.Priority = int(priority)
 	list := &s.policies.users

@@ -46,7 +46,7 @@ func TestOneCallOfRabbitmqctlReadsTheExactStateOfQueues(t *testing.T) {
 	require.NoError(t, err)
 	assert.True(t, deadLetters)
 	_, err = facts.FindDeadQueue(t.Context(), b.queue+"x")
-	assert.ErrorContains(t, err, "nor is there a queue")
+	assert.ErrorContains(t, err, "does not exist either")
 	assert.Equal(t, 1, b.callCount())
 
 	b.declare(b.queue+"x", nil)

@@ -22,7 +22,7 @@ case rabbit_policy:parse_set(VHost, Name, Pattern, Keys, Priority, ApplyTo, Acto
 	// declareQueueStep checks the max-queues limit itself, because RabbitMQ 3 enforces that limit
 	// only for queues declared through a channel.
 	declareQueueStep = `[Name, Type] = %s,
-rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false orelse throw({refused, "the virtual host has reached its limit max-queues"}),
+rabbit_vhost_limit:is_over_queue_limit(VHost) =:= false orelse throw({refused, "the virtual host has reached its max-queues limit"}),
 case rabbit_amqqueue:declare(Resource(queue, Name), true, false, [{<<"x-queue-type">>, longstr, Type}], none, Actor) of
   {protocol_error, _, Format, Values} -> throw({refused, io_lib:format(Format, Values)}); _ -> ok end`
 
@@ -92,7 +92,7 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 			p, err := newPlan(users, w).complete(w)
 			return p, nil, err
 		}
-		defer b.Log.ReportWait("RabbitMQ's answer")()
+		defer b.Log.ReportWait("RabbitMQ to respond")()
 		rows, err := s.load(ctx, steps...)
 		if err != nil {
 			return nil, rows, err
@@ -138,14 +138,14 @@ func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, er
 		if rest, rows, err = planAfter(batch...); err != nil {
 			made := len(slices.DeleteFunc(rows, func(r row) bool { return r.kind != "changed" }))
 			if refused, isRefused := errors.AsType[refusedError](err); isRefused && made < len(batch) {
-				err = fmt.Errorf("RabbitMQ refuses %s: %w", steps[made].subject, refused)
+				err = fmt.Errorf("RabbitMQ refused %s: %w", steps[made].subject, refused)
 			}
 			return nil, err
 		}
 		steps = steps[len(batch):]
 	}
 	if rest != nil && len(rest.steps()) > 0 {
-		return rest, fmt.Errorf("RabbitMQ has not accepted %s; its log has the reason", rest.steps()[0].subject)
+		return rest, fmt.Errorf("RabbitMQ did not apply %s; see RabbitMQ's log for the reason", rest.steps()[0].subject)
 	}
 	return rest, nil
 }

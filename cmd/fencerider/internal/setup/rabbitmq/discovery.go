@@ -17,7 +17,7 @@ var ErrNoDeadQueue = errors.New("there is no queue")
 
 // errCustomExchange accompanies [ErrNoDeadQueue] if the job queue has a user-configured dead-letter
 // exchange. Running `dead-letters keep` doesn't help in that case.
-var errCustomExchange = errors.New("the queue has its own dead-letter exchange")
+var errCustomExchange = errors.New("the job queue has its own dead-letter exchange")
 
 // Limits on the search for a user-configured dead-letter queue, which needs a separate request for
 // every exchange and queue that it visits.
@@ -37,7 +37,8 @@ type DeadQueueChoice struct {
 // Notice returns the line that a command prints to tell the operator which user-configured
 // dead-letter queue it is using.
 func (c DeadQueueChoice) Notice() string {
-	return display.Printable(fmt.Sprintf("queue %s: using the dead-letter queue %s, which is behind its dead-letter exchange", c.Queue, c.Name))
+	return display.Printable(fmt.Sprintf("queue %s: using the dead-letter queue %s, which its dead-letter exchange routes to",
+		c.Queue, c.Name))
 }
 
 // FindDeadQueue returns the dead-letter queue of a job queue. It chooses QUEUE.dead if that queue
@@ -54,7 +55,7 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 	if _, err := f.source.policies(ctx); err != nil {
 		return choice, err
 	}
-	missing := fmt.Errorf("%w %s in %s", ErrNoDeadQueue, choice.Name, f.vhost)
+	missing := fmt.Errorf("%w %s in virtual host %s", ErrNoDeadQueue, choice.Name, f.vhost)
 	jobs, err := f.settingsOf(ctx, queue)
 	if err != nil && !errors.Is(err, ErrNoQueue) {
 		return choice, err
@@ -66,24 +67,25 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 	switch {
 	case slices.ContainsFunc(jobs.values(exchangeKey), isOwn):
 	case strings.HasSuffix(queue, DeadQueue("")):
-		return choice, fmt.Errorf("%w; name the queue of jobs, and not that of its dead letters", missing)
+		return choice, fmt.Errorf("%w; pass the name of the job queue, not the name of its dead-letter queue", missing)
 	case err != nil:
-		return choice, fmt.Errorf("%w; nor is there a queue %s, so check that name; the id of a letter needs --id. "+
-			"For a new queue, fencerider dead-letters keep creates it", missing, queue)
+		return choice, fmt.Errorf("%w; the job queue %s does not exist either, so check its name (to pass a message ID, use --id). "+
+			"For a new job queue, run `fencerider dead-letters keep` to create the dead-letter queue", missing, queue)
 	default:
-		return choice, fmt.Errorf("%w; fencerider dead-letters keep creates it", missing)
+		return choice, fmt.Errorf("%w; run `fencerider dead-letters keep` to create the dead-letter queue", missing)
 	}
 
 	const manual = "see docs/dead-letters.md#your-own-dead-letter-exchange"
 	found, err := f.customDeadQueues(ctx, queue, jobs)
 	switch {
 	case err != nil:
-		return choice, fmt.Errorf("%w; %w, so name the queue behind it with --dead-queue: %w", missing, errCustomExchange, err)
+		return choice, fmt.Errorf("%w; %w, but the search for its dead-letter queue failed: %w. Specify the queue with --dead-queue",
+			missing, errCustomExchange, err)
 	case len(found) == 0:
-		return choice, fmt.Errorf("%w; %w, but no queue that stores its rejected jobs was found behind it. "+
-			"If there is one, name it with --dead-queue; %s", missing, errCustomExchange, manual)
+		return choice, fmt.Errorf("%w; %w, but that exchange routes to no queue that stores rejected jobs. "+
+			"If such a queue exists, specify it with --dead-queue; %s", missing, errCustomExchange, manual)
 	case len(found) > 1:
-		return choice, fmt.Errorf("%w; %w, which leads to several queues (%s). Name one with --dead-queue; %s",
+		return choice, fmt.Errorf("%w; %w, which routes to several queues (%s). Choose one with --dead-queue; %s",
 			missing, errCustomExchange, strings.Join(found, ", "), manual)
 	}
 	return DeadQueueChoice{Queue: queue, Name: found[0], IsCustom: true}, nil
@@ -124,7 +126,7 @@ func (f *Facts) customDeadQueues(ctx context.Context, queue string, jobs queueSe
 		return nil, err
 	}
 	if len(receivers) > maxCandidates {
-		return nil, fmt.Errorf("it leads to more than %d queues", maxCandidates)
+		return nil, fmt.Errorf("the exchange routes to more than %d queues", maxCandidates)
 	}
 	foreign, err := f.destinationsOfOthers(ctx, queue, byOwnKey)
 	if err != nil {
@@ -158,7 +160,7 @@ func (f *Facts) bindingsFrom(ctx context.Context, first string, key *string) (Bi
 			continue
 		}
 		if len(all) == maxExchanges {
-			return nil, fmt.Errorf("it leads through more than %d exchanges", maxExchanges)
+			return nil, fmt.Errorf("the route passes through more than %d exchanges", maxExchanges)
 		}
 		x, err := f.source.exchange(ctx, name)
 		if errors.Is(err, errNotFound) {
@@ -193,7 +195,7 @@ func (f *Facts) destinationsOfOthers(ctx context.Context, queue string, all Bind
 				continue
 			}
 			if len(others) > maxCandidates {
-				return nil, fmt.Errorf("it has more than %d binding keys", maxCandidates)
+				return nil, fmt.Errorf("the route has more than %d binding keys", maxCandidates)
 			}
 			s, err := f.settingsOf(ctx, b.RoutingKey)
 			if err != nil && !errors.Is(err, ErrNoQueue) {

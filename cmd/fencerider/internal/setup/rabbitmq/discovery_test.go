@@ -48,7 +48,7 @@ func TestFindDeadQueueTakesOnlyASingleQueueThatStoresRejectedJobs(t *testing.T) 
 		return exchange{resource: resource{Type: exchangeType}, bindings: bindings}
 	}
 	toExchange := func(name string) Binding { return Binding{Destination: name, DestinationType: "exchange"} }
-	const several, none = "several queues (dlq, other). Name one with --dead-queue", "no queue that stores"
+	const several, none = "several queues (dlq, other). Choose one with --dead-queue", "no queue that stores"
 	for name, c := range map[string]struct {
 		jobs      string
 		x         exchange
@@ -68,8 +68,8 @@ func TestFindDeadQueueTakesOnlyASingleQueueThatStoresRejectedJobs(t *testing.T) 
 		"a store with a TTL":          {toX, of("fanout", to("week", "")), "week", ""},
 		"the job queue itself":        {toX, of("fanout", to("jobs", "")), "", none},
 		"a missing exchange":          {`{"x-dead-letter-exchange": "z"}`, exchange{}, "", "the exchange z does not exist"},
-		"no dead-letter exchange":     {`{}`, exchange{}, "", "keep creates it"},
-		"the exchange of keep":        {`{"x-dead-letter-exchange": "jobs.dead-letters"}`, exchange{}, "", "keep creates it"},
+		"no dead-letter exchange":     {`{}`, exchange{}, "", "keep` to create the dead-letter queue"},
+		"the exchange of keep":        {`{"x-dead-letter-exchange": "jobs.dead-letters"}`, exchange{}, "", "keep` to create the dead-letter queue"},
 	} {
 		s := topology{
 			queues: map[string]string{

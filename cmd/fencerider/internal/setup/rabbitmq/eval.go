@@ -91,13 +91,13 @@ func (c Ctl) call(ctx context.Context, vhost string, steps ...string) (rows []ro
 		case r.kind == "finished":
 			result = nil
 		case r.kind == "stopped":
-			result = errors.New("RabbitMQ is stopped, or still starts")
+			result = errors.New("RabbitMQ is stopped or is still starting")
 		case r.kind == "novhost":
-			result = fmt.Errorf("there is no virtual host %s; check VHOST", vhost)
+			result = fmt.Errorf("RabbitMQ has no virtual host %s; check the VHOST environment variable", vhost)
 		case r.kind == "refused":
 			result = refusedError(oneLine(r.field(0)))
 		case r.kind == "crash":
-			result = fmt.Errorf("rabbitmqctl eval has failed in RabbitMQ: %s. %s", oneLine(r.field(0)), managementHint)
+			result = fmt.Errorf("rabbitmqctl eval failed inside RabbitMQ: %s. %s", oneLine(r.field(0)), managementHint)
 		default:
 			rows = append(rows, r)
 		}

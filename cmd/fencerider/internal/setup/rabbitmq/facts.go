@@ -56,7 +56,7 @@ type exchange struct {
 }
 
 func missingQueue(vhost, name string) error {
-	return fmt.Errorf("%w %s in %s", ErrNoQueue, name, vhost)
+	return fmt.Errorf("%w %s in virtual host %s", ErrNoQueue, name, vhost)
 }
 
 // Queue returns the named queue, from the cache if it has been read before. It returns [ErrNoQueue]
@@ -79,7 +79,7 @@ func (f *Facts) Count(ctx context.Context, name string) (int, error) {
 	}
 	ready, err := strconv.Atoi(q.ready)
 	if err != nil {
-		return 0, fmt.Errorf("queue %s: does not answer; try again when its nodes are running", name)
+		return 0, fmt.Errorf("queue %s is not responding; try again when the RabbitMQ nodes that host it are running", name)
 	}
 	return ready, nil
 }

@@ -48,9 +48,9 @@ func TestCheckPassesOnlyIfRejectedJobIsDeadLettered(t *testing.T) {
 	}{
 		"as keep leaves it":          {func(*Definitions) {}, ""},
 		"a provider has added a key": {func(d *Definitions) { d.Policies[ofJobs].Keys["queue-version"] = []byte("2") }, ""},
-		"no policy":                  {func(d *Definitions) { d.Policies = d.Policies[:ofJobs] }, "may keep no dead letters"},
-		"no binding":                 {func(d *Definitions) { d.Bindings = nil }, "may keep no dead letters"},
-		"no queue":                   {func(d *Definitions) { d.Queues = d.Queues[:ofJobs] }, "there is no queue jobs in /"},
+		"no policy":                  {func(d *Definitions) { d.Policies = d.Policies[:ofJobs] }, "dead-lettering is not fully configured"},
+		"no binding":                 {func(d *Definitions) { d.Bindings = nil }, "dead-lettering is not fully configured"},
+		"no queue":                   {func(d *Definitions) { d.Queues = d.Queues[:ofJobs] }, "there is no queue jobs in virtual host /"},
 		"a key that disables the policy": {
 			func(d *Definitions) { d.Policies[ofJobs].Keys["delivery-limit"] = []byte("2") }, "does not apply to this queue",
 		},
@@ -62,11 +62,11 @@ func TestCheckPassesOnlyIfRejectedJobIsDeadLettered(t *testing.T) {
 				{"/", "operator_policy", "ttl", []byte(`{"pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}}`)},
 				{"/", "operator_policy", "ha", []byte(`{"pattern": "", "apply-to": "queues", "priority": 1, "definition": {"ha-mode": "all"}}`)},
 			}
-		}, "an operator policy removes dead letters"},
+		}, "an operator policy can delete dead-lettered messages"},
 		"an operator policy with a TTL": {func(d *Definitions) {
 			value := `{"pattern": "dead", "apply-to": "queues", "definition": {"message-ttl": 1000}}`
 			d.Parameters = []parameter{{VHost: "/", Component: "operator_policy", Name: "ttl", Value: []byte(value)}}
-		}, "an operator policy removes dead letters"},
+		}, "an operator policy can delete dead-lettered messages"},
 	} {
 		definitions := configuredDefinitions(t)
 		c.change(definitions)

@@ -101,7 +101,7 @@ func TestKeepReportsTheChangesBeforeOneThatRabbitMQRefuses(t *testing.T) {
 
 	output, err := b.keepIn(vhost, "a", "b")
 
-	require.ErrorContains(t, err, "RabbitMQ refuses the queue b.dead: the virtual host has reached its limit max-queues")
+	require.ErrorContains(t, err, "RabbitMQ refused the queue b.dead: the virtual host has reached its max-queues limit")
 	assert.Contains(t, output, "queue a.dead: created")
 	assert.NotRegexp(t, "b.dead: created|exchange", output)
 }
@@ -229,7 +229,7 @@ func TestKeepExplainsErrors(t *testing.T) {
 	fails("/", "amq.jobs", "RabbitMQ reserves names")
 
 	b.declare(b.dead, amqp091.Table{"x-message-ttl": 1000})
-	fails("/", b.queue, "message-ttl would remove dead letters")
+	fails("/", b.queue, "message-ttl could delete dead-lettered messages")
 
 	b.eval(b.userPolicy("a", "0", `{"max-length": 1}`), b.userPolicy("b", "0", `{"max-length": 2}`))
 	fails("/", b.queue, "different priorities")
@@ -254,5 +254,5 @@ func TestChangesForManyQueuesAreSplitIntoCallsThatLinuxAccepts(t *testing.T) {
 	})
 
 	assert.Equal(t, want, got)
-	assert.ErrorContains(t, err, "RabbitMQ has not accepted the policy")
+	assert.ErrorContains(t, err, "RabbitMQ did not apply the policy")
 }

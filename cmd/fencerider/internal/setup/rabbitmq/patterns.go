@@ -25,7 +25,7 @@ var escape = regexp.MustCompile(`(?s)\\Q.*?(\\E|$)|\\.`)
 const unknownEscapes = "CEHKNRVXgho"
 
 // ErrUnknownEscape means that a pattern uses a PCRE escape that [Matches] can't evaluate.
-var ErrUnknownEscape = errors.New("the pattern has an escape that only PCRE knows")
+var ErrUnknownEscape = errors.New("the pattern contains an unsupported PCRE escape sequence")
 
 // expandQuotations replaces each \Q...\E section of a pattern with individually escaped characters.
 // It also reports whether the pattern contains an escape listed in unknownEscapes.

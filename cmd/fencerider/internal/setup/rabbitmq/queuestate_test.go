@@ -35,7 +35,7 @@ func TestRequeuesNeedHighDeliveryLimitWhicheverPolicyApplies(t *testing.T) {
 		"a tie with a lower one":   {"", Policies{users: of(high, low)}, "is 999999"},
 		"a tie with none":          {"", Policies{users: of(high, `{}`)}, "is not set"},
 		"a skipped policy":         {"", Policies{users: of(`{"delivery-limit": 1000000, "ha-mode": "all"}`)}, "is not set"},
-		"delayed retries":          {"1000000", Policies{users: of(`{"delayed-retry-type": "all"}`)}, "delays each letter"},
+		"delayed retries":          {"1000000", Policies{users: of(`{"delayed-retry-type": "all"}`)}, "delays requeued messages"},
 	} {
 		q := Queue{resource: resource{Name: "jobs.dead", Type: "quorum", Arguments: table{}}}
 		if c.argument != "" {

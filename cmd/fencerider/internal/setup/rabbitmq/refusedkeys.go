@@ -25,7 +25,8 @@ func (p *plan) copyKeys(queue string, users policy) table {
 	for _, key := range slices.Sorted(maps.Keys(users.Keys)) {
 		isForMirroring := strings.HasPrefix(key, "ha-")
 		if isForMirroring && major != 3 || slices.Contains(p.refusedKeys, key) || slices.Contains(users.brokerMatches.refusedKeys, key) {
-			p.logf("queue %s: the copy of your policy %s leaves out %s, which this RabbitMQ refuses in a new policy", queue, users.Name, key)
+			p.logf("queue %s: the copy of your policy %s leaves out %s, because this RabbitMQ no longer accepts it in new policies",
+				queue, users.Name, key)
 			continue
 		}
 		copied[key] = users.Keys[key]

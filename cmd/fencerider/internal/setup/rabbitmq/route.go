@@ -22,15 +22,15 @@ func (f *Facts) CheckDeadLetterRoute(ctx context.Context, queue, dead string) er
 	case errors.Is(err, ErrNoQueue) && dead == DeadQueue(queue):
 		return fmt.Errorf("queue %s: %w", queue, ErrDeadLettersNotConfigured)
 	case errors.Is(err, ErrNoQueue):
-		return fmt.Errorf("queue %s: is not in %s; check --dead-queue", dead, f.vhost)
+		return fmt.Errorf("queue %s does not exist in virtual host %s; check --dead-queue", dead, f.vhost)
 	case err != nil:
 		return err
 	case jobs.queueType == "stream":
-		return fmt.Errorf("queue %s: only classic and quorum queues have dead letters", queue)
+		return fmt.Errorf("queue %s: only classic and quorum queues support dead-lettering", queue)
 	}
 	for _, key := range removalKeys {
 		if len(deadSettings.values(key)) > 0 {
-			return fmt.Errorf("queue %s: its %s removes dead letters", dead, key)
+			return fmt.Errorf("queue %s: its %s can delete dead-lettered messages; remove that limit", dead, key)
 		}
 	}
 
@@ -61,7 +61,7 @@ func (s queueSettings) deadLetterAddress() (exchange, routingKey *string, err er
 		if given == nil {
 			given = applying.Keys[key]
 			if !isCertain && len(s.users.values(key)) > 0 {
-				err = fmt.Errorf("only RabbitMQ can tell which policy gives it a %s; check their priorities and patterns", key)
+				err = fmt.Errorf("cannot determine which policy sets the queue's %s; check the policies' priorities and patterns", key)
 			}
 		}
 		_ = json.Unmarshal(given, &value) // RabbitMQ accepts only strings for these keys
@@ -78,7 +78,7 @@ func (f *Facts) routeOf(ctx context.Context, jobs queueSettings) (deadLetterRout
 	case err != nil:
 		return r, err
 	case exchange == nil:
-		return r, errors.New("has no dead-letter exchange")
+		return r, errors.New("no dead-letter exchange is configured")
 	case *exchange == "" && r.key != nil:
 		r.exchangeType = "direct"
 		r.bindings = []Binding{{Destination: *r.key, DestinationType: "queue", RoutingKey: *r.key}}
@@ -118,11 +118,12 @@ func (r deadLetterRoute) checkLeadsOnlyTo(queue, dead string) error {
 		if b.DestinationType == "queue" && b.Destination == dead {
 			isKept = isKept || each
 		} else if some {
-			return fmt.Errorf("queue %s: a rejected job may reach %s, which could drop it or bring it back", queue, b.Destination)
+			return fmt.Errorf("queue %s: a rejected job may be routed to %s, which could drop the job or send it back to the queue",
+				queue, b.Destination)
 		}
 	}
 	if !isKept {
-		return fmt.Errorf("queue %s: no binding takes each of its rejected jobs to %s", queue, dead)
+		return fmt.Errorf("queue %s: no binding is guaranteed to route every rejected job to the dead-letter queue %s", queue, dead)
 	}
 	return nil
 }

@@ -18,7 +18,7 @@ func TestRouteMustLeadEachJobToItsDeadQueueAlone(t *testing.T) {
 	to := func(queue, key string) Binding {
 		return Binding{Destination: queue, DestinationType: "queue", RoutingKey: key}
 	}
-	const unsure, further = "no binding takes each", "may reach"
+	const unsure, further = "no binding is guaranteed to route", "may be routed to"
 	for name, c := range map[string]struct {
 		route deadLetterRoute
 		want  string
@@ -57,13 +57,15 @@ func TestTopicMatchesWholeWords(t *testing.T) {
 func TestCheckFollowsTheRouteForAUserWhoIsNoAdministrator(t *testing.T) {
 	const jobs, dead, exchange = "/api/queues///jobs", "/api/queues///jobs.dead", "/api/exchanges///jobs.dead-letters"
 	for name, c := range map[string]struct{ path, answer, want string }{
-		"as keep leaves it":      {"/api/overview", `{}`, ""},
-		"no queue of jobs":       {jobs, "", "there is no queue jobs in /"},
-		"no queue of letters":    {dead, "", "may keep no dead letters"},
-		"no policy":              {"/api/policies//", `[]`, "has no dead-letter exchange"},
-		"no exchange":            {exchange, "", "its dead-letter exchange jobs.dead-letters does not exist"},
-		"a TTL":                  {dead, `{"name": "jobs.dead", "arguments": {"x-message-ttl": 1}}`, "its message-ttl removes dead letters"},
-		"an argument goes first": {jobs, `{"name": "jobs", "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"}}`, "may reach wait"},
+		"as keep leaves it":   {"/api/overview", `{}`, ""},
+		"no queue of jobs":    {jobs, "", "there is no queue jobs in virtual host /"},
+		"no queue of letters": {dead, "", "dead-lettering is not fully configured"},
+		"no policy":           {"/api/policies//", `[]`, "no dead-letter exchange is configured"},
+		"no exchange":         {exchange, "", "its dead-letter exchange jobs.dead-letters does not exist"},
+		"a TTL":               {dead, `{"name": "jobs.dead", "arguments": {"x-message-ttl": 1}}`, "its message-ttl can delete dead-lettered messages"},
+		"an argument goes first": {
+			jobs, `{"name": "jobs", "arguments": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"}}`, "routed to wait",
+		},
 	} {
 		answers := map[string]string{
 			jobs:                       `{"name": "jobs", "vhost": "/"}`,

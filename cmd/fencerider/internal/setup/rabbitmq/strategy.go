@@ -69,7 +69,8 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 		}
 	}
 	if string(overflow) != `"reject-publish"` {
-		p.logf("queue %s: a job that is rejected while a node of a cluster stops can be lost; see docs/dead-letters.md#on-a-cluster", name)
+		p.logf("queue %s: on a RabbitMQ cluster, a job that is rejected while a node is stopping can be lost; "+
+			"see docs/dead-letters.md#on-a-cluster", name)
 		return false
 	}
 	return true

@@ -171,7 +171,7 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 	}
 	if err != nil {
 		return fmt.Errorf("the temporary RabbitMQ user %s may still exist. Nobody knows its password; "+
-			"remove it with `rabbitmqctl delete_user %[1]s`, or a later command does so after 24 hours: %w", u.Name, err)
+			"delete it with `rabbitmqctl delete_user %[1]s`, or a later command will delete it after 24 hours: %w", u.Name, err)
 	}
 	return nil
 }

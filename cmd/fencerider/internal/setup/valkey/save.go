@@ -30,7 +30,7 @@ type Unsaved struct {
 func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	write := func(file string, command ...string) (problem string) {
 		if log.Apply(func() error { return p.run(ctx, command...) }, "saved the changes in %s", file) != nil {
-			return "Valkey cannot write it"
+			return "Valkey cannot write to the file"
 		}
 		return ""
 	}
@@ -93,16 +93,18 @@ func (p *Plan) missingLines(files conf) (lines []string) {
 // CONFIG REWRITE. It prints a warning about any file that it can't read.
 func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
 	if p.currentConfig["aclfile"] == "" {
-		log.Printf("the line \"user default\" in that file overrides requirepass, so change that user's password there")
+		log.Printf("the \"user default\" line in Valkey's configuration file now overrides requirepass; " +
+			"to change that user's password, edit that line")
 	}
 	if files.unreadable != nil {
-		log.Printf("warning: cannot read %s. An include, the command line, or a chart that writes Valkey's files at each start can undo "+
+		log.Printf("warning: cannot read %s. An included file, a command-line option, or a Helm chart that regenerates "+
+			"Valkey's configuration at startup could undo "+
 			"these changes; see docs/setup.md#valkeys-files", strings.Join(files.unreadable, ", "))
 	}
 	for _, s := range p.wanted {
 		if d := files.atNextStart(s, p.state["config_file"]); !d.isSafe() {
 			unsaved = append(unsaved, Unsaved{
-				File: d.file, Reason: "Valkey writes no included file, and this one sets " + d.name + " " + d.value,
+				File: d.file, Reason: "CONFIG REWRITE does not update included files, and this file sets " + d.name + " " + d.value,
 				Lines: []string{s.name + " " + s.value}, EnablesAppendOnly: s.name == "appendonly",
 			})
 		}
@@ -117,9 +119,10 @@ func (p *Plan) overridden(files conf, log change.Log) (unsaved []Unsaved) {
 // unless there is an ACL file. Valkey then fails to start if an included file or the command line
 // declares the same module or user. No Valkey command shows where they were declared.
 func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
-	const risk = " may come from an included file or the command line, and Valkey would not start with a second copy"
+	const risk = " may be declared in an included file or on the command line, " +
+		"and Valkey would fail to start if CONFIG REWRITE declared them again"
 	if p.hasModules(ctx) {
-		return "its modules" + risk
+		return "Valkey's modules" + risk
 	}
 	if p.currentConfig["aclfile"] != "" {
 		return ""
@@ -137,7 +140,7 @@ func (p *Plan) rewriteRisk(ctx context.Context, files conf) string {
 		mayHideDefault := hasInclude || p.currentConfig["requirepass"] == "" && files.unreadable != nil
 		isImplied := p.comesFromRequirepass(rules) && !mayHideDefault
 		if !isInFile && !isUnsaved && !isImplied {
-			return "its users" + risk
+			return "Valkey's users" + risk
 		}
 	}
 	return ""

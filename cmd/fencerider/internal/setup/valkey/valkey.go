@@ -64,7 +64,7 @@ func hashOf(password string) string { return fmt.Sprintf("%x", sha256.Sum256([]b
 
 // ErrUserExists means that the sidecars' user already exists in Valkey, but setup can't log in as
 // that user.
-var ErrUserExists = errors.New("the user exists")
+var ErrUserExists = errors.New("the user already exists in Valkey")
 
 type setting struct{ name, value string }
 
@@ -117,7 +117,8 @@ func Inspect(ctx context.Context, at Address, admin, user User, earlier Pending)
 	}
 	p := &Plan{connection: c, user: user, Pending: earlier}
 	if err = p.read(ctx); isReplyError(err) {
-		err = fmt.Errorf("%s may not use ACL and CONFIG at Valkey, as at most providers; %s", admin.Name, manualSetupHint)
+		err = fmt.Errorf("the Valkey user %s is not allowed to run ACL and CONFIG commands, as is common with hosted Valkey; "+
+			"configure the server manually: %s", admin.Name, manualSetupHint)
 	} else if err == nil {
 		err = p.check()
 	}
@@ -155,7 +156,8 @@ func (p *Plan) read(ctx context.Context) (err error) {
 	}
 	isAlone := p.state["role"] == "master" && p.state["cluster_enabled"] == "0" && p.state["connected_slaves"] == "0"
 	if !isAlone {
-		return fmt.Errorf("the Valkey at %s is one of several nodes, and each needs the user and the settings; %s", p.URL.Host, manualSetupHint)
+		return fmt.Errorf("the Valkey server at %s uses replication or cluster mode, but setup can configure only a standalone server; "+
+			"configure each node manually: %s", p.URL.Host, manualSetupHint)
 	}
 	users, err := p.call(ctx, "ACL", "LIST")
 	if err != nil {
@@ -186,13 +188,15 @@ func (p *Plan) check() error {
 	case p.rulesOf(p.user.Name) != "" && !p.HasUser:
 		return ErrUserExists
 	case evicts && p.state.isUsed():
-		return fmt.Errorf("another program uses Valkey at %s as a cache, with maxmemory-policy %s. Leases need noeviction, under which a full "+
-			"cache refuses writes. Give the sidecars a Valkey of their own, or set noeviction yourself", p.URL.Host, p.currentConfig["maxmemory-policy"])
+		return fmt.Errorf("another program uses Valkey at %s as a cache, with maxmemory-policy %s. "+
+			"Leases require noeviction, which would make that cache refuse writes when it is full. "+
+			"Use a separate Valkey for the sidecars, or set noeviction yourself", p.URL.Host, p.currentConfig["maxmemory-policy"])
 	case replayWouldDrop && p.state.isUsed():
-		return fmt.Errorf("another program uses Valkey at %s, whose user default lacks permissions. Leases need an append-only file, which "+
-			"Valkey replays as that user, so a restart would drop data; see docs/production.md#valkey", p.URL.Host)
+		return fmt.Errorf("another program uses Valkey at %s, and the user \"default\" has restricted permissions. Leases require an "+
+			"append-only file, which Valkey replays as that user, so a restart would drop data; see docs/production.md#valkey", p.URL.Host)
 	case p.state["config_file"] == "":
-		return errors.New("without a configuration file, Valkey would forget the setup at its restart")
+		return errors.New("the Valkey server was started without a configuration file, so it would lose the changes on restart; " +
+			"start it with a configuration file")
 	}
 	return nil
 }
@@ -228,7 +232,7 @@ func (p *Plan) Apply(ctx context.Context, log change.Log) ([]Unsaved, error) {
 		for _, s := range p.wanted {
 			if old := p.currentConfig[s.name]; old != s.value {
 				restore := func() error { return p.run(context.WithoutCancel(ctx), "CONFIG", "SET", s.name, old) }
-				_ = log.Apply(restore, "%s is %s again", s.name, old) // report the original error instead
+				_ = log.Apply(restore, "restored %s to %s", s.name, old) // report the original error instead
 			}
 		}
 		return nil, err
@@ -243,7 +247,7 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 		}
 		set := func() error { return p.run(ctx, "CONFIG", "SET", s.name, s.value) }
 		if err := log.Apply(set, "set %s to %s; it was %s", s.name, s.value, p.currentConfig[s.name]); err != nil {
-			return fmt.Errorf("cannot set %s to %s at Valkey: %w; its log has the reason", s.name, s.value, err)
+			return fmt.Errorf("cannot set %s to %s in Valkey: %w; see Valkey's log for the reason", s.name, s.value, err)
 		}
 	}
 	if slices.Contains(p.Changed, "appendonly") {
@@ -258,7 +262,7 @@ func (p *Plan) change(ctx context.Context, log change.Log) error {
 		return p.run(ctx, append([]string{"ACL", "SETUSER"}, strings.Fields(p.user.line())[1:]...)...)
 	}
 	if err := log.Apply(create, "created the user %s", p.user.Name); err != nil {
-		return fmt.Errorf("cannot create the user %s at Valkey: %w", p.user.Name, err)
+		return fmt.Errorf("cannot create the user %s in Valkey: %w", p.user.Name, err)
 	}
 	return nil
 }
@@ -269,7 +273,7 @@ const aofTimeout = 30 * time.Minute
 // which is the only place where Valkey reports this. If ctx is cancelled, the next poll fails and
 // ends the wait.
 func (p *Plan) awaitAOF(ctx context.Context, log change.Log) error {
-	defer log.ReportWait("the append-only file")()
+	defer log.ReportWait("Valkey to write its append-only file")()
 	for end := time.Now().Add(aofTimeout); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
 		state, err := p.info(ctx)
 		switch {
@@ -277,10 +281,10 @@ func (p *Plan) awaitAOF(ctx context.Context, log change.Log) error {
 			return err
 		case state["aof_rewrite_in_progress"] == "1":
 		case state["aof_last_bgrewrite_status"] != "ok" && state["aof_rewrites"] != p.state["aof_rewrites"]:
-			return errors.New("the append-only file of Valkey cannot be written; its log has the reason")
+			return errors.New("writing Valkey's append-only file failed; see Valkey's log for the reason")
 		case state["aof_rewrite_scheduled"] == "0":
 			return nil
 		}
 	}
-	return errors.New("the append-only file of Valkey is not complete after 30 minutes")
+	return errors.New("timed out after 30 minutes waiting for Valkey to write its append-only file")
 }
