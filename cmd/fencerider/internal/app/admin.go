@@ -7,10 +7,11 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// ServerTLS has the sidecar's TLS configurations, for commands that log in as another user. Each is nil without settings.
+// ServerTLS holds the sidecar's TLS configuration for each server, for use by commands that log in
+// as a different user. A field is nil if no certificate or CA file is configured for that server.
 type ServerTLS struct{ Valkey, CouchDB, Registry, AMQP *tls.Config }
 
-// ServerTLS reads the certificates that the settings name.
+// ServerTLS loads the configured certificates and returns the TLS configuration for each server.
 func (p *Parts) ServerTLS() (ServerTLS, error) {
 	valkey, valkeyErr := p.storeTLS()
 	couch, couchErr := p.clientTLS("CouchDB", certs.CouchDB, "", "", p.CouchDBCAFile)

@@ -11,13 +11,15 @@ import (
 )
 
 const (
-	// alertQuarantined is the kind of alert for writes that go to quarantine.
+	// alertQuarantined is the alert raised when an accepted write can't be delivered and is moved
+	// to quarantine.
 	alertQuarantined = "quarantined"
-	// alertForgottenWrite is the kind of alert for accepted writes that the lease store has lost. They may or may not have arrived.
+	// alertForgottenWrite is the alert raised when the lease store loses its record of an accepted
+	// write. The write may or may not have reached CouchDB or RabbitMQ.
 	alertForgottenWrite = "forgotten_write"
 )
 
-// fenceEvents count and log the fence's background work.
+// fenceEvents returns callbacks that report the gate's background work in the metrics and the log.
 func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
 	var failures failureDeduper
 	e := metrics.FenceEvents(func(what string, err error) {
@@ -42,7 +44,8 @@ func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
 	return e
 }
 
-// storeAlert counts and logs a problem of the lease store. A loss that has healed goes into the audit, too.
+// storeAlert counts and logs an alert from the lease store. If the store lost data but recovered
+// automatically, storeAlert also records that in the audit log.
 func (s *sidecar) storeAlert(a valkeystore.Alert) {
 	s.metrics.Alert(string(a.Kind))
 	message := "the lease store needs an operator"

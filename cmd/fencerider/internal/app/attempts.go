@@ -11,8 +11,12 @@ import (
 	"github.com/starintel/fencerider/proxy/journal"
 )
 
-// openAttemptRecorders returns the functions that take the record of each run, and the start of a further run; nil in observe mode. Call it
-// before the table of jobs exists, so that the journal closes after the table has reported its last lost results.
+// openAttemptRecorders starts the failure journal and the crash loop detector, and returns the
+// callbacks that feed them. onAttempt receives the record of each job attempt, and onRetry is
+// called when a retry is delivered to the worker. Both are nil in observe mode.
+//
+// Call it before creating the job table. Components close in reverse order, and the journal must
+// still be open when the closing table reports its last dropped results.
 func (s *sidecar) openAttemptRecorders() (onAttempt func(jobs.Record), onRetry func(queue, targetID string)) {
 	if s.opts.Observe {
 		return nil, nil
@@ -24,7 +28,7 @@ func (s *sidecar) openAttemptRecorders() (onAttempt func(jobs.Record), onRetry f
 		Logger:  s.Log,
 	})
 	s.opts.Crashes = crashes
-	s.background(context.Background(), crashes.Run) // it ends after the journal's last write
+	s.background(context.Background(), crashes.Run) // Stops after the journal's last write.
 	about := s.opts.About()
 	failed := journal.NewWriter(journal.Options{
 		Store: journalstore.New(s.up.store),
@@ -52,7 +56,8 @@ func (s *sidecar) openAttemptRecorders() (onAttempt func(jobs.Record), onRetry f
 	}, crashes.AddSuspect
 }
 
-// ownScope returns an identity without a target that [Parts.localPrincipal] covers.
+// ownScope returns a lease identity with an empty key that this sidecar's own principal
+// ([Parts.localPrincipal]) is authorized to access.
 func (s *sidecar) ownScope() leaseclient.Identity {
 	p := s.Policy()
 	id := s.identity

@@ -8,7 +8,7 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// newAudit opens the sinks of audit events that are configured.
+// newAudit opens the audit log with the configured sinks: a file, a CouchDB database, or both.
 func (p *Parts) newAudit() (*audit.Log, error) {
 	o := audit.Options{Logger: p.auditLog, LogQueue: p.auditQueue, OnFailed: p.metrics.AuditFailed}
 	if p.AuditFile != "" {
@@ -30,8 +30,8 @@ func (p *Parts) newAudit() (*audit.Log, error) {
 	return events, nil
 }
 
-// LogAuditIfNoSink gives a command's audit events to a log, unless the audit has a file or a database.
-// Call it before [Parts.Audit].
+// LogAuditIfNoSink sends a command's audit events to log if neither an audit file nor an audit
+// database is configured. Call it before [Parts.Audit].
 func (p *Parts) LogAuditIfNoSink(log *zap.Logger) {
 	if p.AuditFile == "" && p.AuditDatabase == "" {
 		p.auditLog = log

@@ -8,7 +8,8 @@ import (
 	"github.com/starintel/fencerider/proxy/cancel"
 )
 
-// Canceller returns the parts with which an operator cancels a job. The caller sets CheckQueue and Say.
+// Canceller returns a [cancel.Canceller], which an operator uses to cancel a job. The caller must
+// set its CheckQueue and Say fields.
 func (p *Parts) Canceller() (*cancel.Canceller, error) {
 	store, err := p.Store()
 	if err != nil {
@@ -18,7 +19,7 @@ func (p *Parts) Canceller() (*cancel.Canceller, error) {
 	if err != nil {
 		return nil, err
 	}
-	explainer.AllOwners = true // the scopes of the API key decide, as for a force-release
+	explainer.AllOwners = true // As with a force-release, the API key's scopes control access.
 	events, err := p.Audit()
 	if err != nil {
 		return nil, err
@@ -26,7 +27,8 @@ func (p *Parts) Canceller() (*cancel.Canceller, error) {
 	return &cancel.Canceller{Store: store, Audit: events, Authenticate: p.authenticateOperator, Explain: explainer.Explain}, nil
 }
 
-// authenticateOperator verifies the API key of the settings against the sidecars' file of keys.
+// authenticateOperator verifies the operator's configured API key against the API keys that the
+// sidecars accept.
 func (p *Parts) authenticateOperator(ctx context.Context) (cancel.Operator, error) {
 	switch {
 	case p.HasAPIKeys():

@@ -15,8 +15,9 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// certificate reads a certificate and its private key. It refuses a key that other users can read, and returns nil without
-// files.
+// certificate loads a certificate and its private key into a TLS configuration, and registers them
+// for reloading. It fails if other users can access the private key. It returns nil if certFile is
+// empty.
 func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile string) (*tls.Config, error) {
 	if certFile == "" {
 		return nil, nil
@@ -49,7 +50,8 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 	}, nil
 }
 
-// checkReplacement refuses to replace a valid certificate with one that is expired or not yet valid.
+// checkReplacement returns an error if a reload would replace a valid certificate with one that is
+// expired or not yet valid.
 func checkReplacement(now, next *x509.Certificate, at time.Time) error {
 	valid := func(c *x509.Certificate) bool { return !at.Before(c.NotBefore) && !at.After(c.NotAfter) }
 	switch {
@@ -65,7 +67,7 @@ func checkReplacement(now, next *x509.Certificate, at time.Time) error {
 func readCertificate(of, certFile, keyFile string) (*tls.Certificate, error) {
 	fi, err := os.Stat(keyFile)
 	if err == nil && fi.Mode().Perm()&0o037 != 0 {
-		// The group may read the key, because containers mount secrets that way.
+		// Group read permission is allowed, because container secrets are mounted with it.
 		err = fmt.Errorf("file mode is %04o, want 0600, 0400 or 0440: other users can access it", fi.Mode().Perm())
 	}
 	if err != nil {
@@ -78,8 +80,9 @@ func readCertificate(of, certFile, keyFile string) (*tls.Certificate, error) {
 	return &cert, nil
 }
 
-// clientTLS returns the TLS configuration for a server, or nil if neither a client certificate nor a CA file is set. The CA
-// file is read only once, so add a new CA to it before the servers change their certificates.
+// clientTLS returns the TLS configuration for connecting to a server, or nil if neither a client
+// certificate nor a CA file is set. The CA file is read only once, at startup, so operators must
+// add a new CA to it before the servers switch certificates.
 func (p *Parts) clientTLS(server string, holder certs.Holder, certFile, keyFile, caFile string) (*tls.Config, error) {
 	t, err := p.certificate("the sidecar at "+server, holder, certFile, keyFile)
 	if err != nil || caFile == "" {
@@ -104,7 +107,7 @@ func (p *Parts) watchExpiry(h certs.Holder, u *url.URL, t *tls.Config) *tls.Conf
 	return t
 }
 
-// LoadCAPool reads a file of CA certificates.
+// LoadCAPool reads a PEM file of CA certificates. of names the server in error messages.
 func LoadCAPool(of, file string) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(file)
 	if err != nil {
@@ -117,7 +120,8 @@ func LoadCAPool(of, file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// listenerCertificates reads the certificates that workers see.
+// listenerCertificates loads the certificates that the sidecar's CouchDB and AMQP listeners present
+// to workers.
 func (p *Parts) listenerCertificates() (couch, amqp *tls.Config, err error) {
 	couch, err = p.certificate("workers' way to CouchDB", certs.CouchListener, p.CouchListenCert, p.CouchListenKey)
 	if err == nil {
@@ -126,7 +130,7 @@ func (p *Parts) listenerCertificates() (couch, amqp *tls.Config, err error) {
 	return couch, amqp, err
 }
 
-// apiCertificate reads the certificate of the lease API.
+// apiCertificate loads the server certificate of the lease API listener.
 func (p *Parts) apiCertificate() (*tls.Config, error) {
 	return p.certificate("the lease API", certs.API, p.APICertFile, p.APIKeyFile)
 }

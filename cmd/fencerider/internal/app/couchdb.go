@@ -11,7 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// The registry and the audit have their own connection pools, of these sizes.
+// The registry and the audit log each use a separate pool of CouchDB connections. These are the
+// pool sizes.
 const (
 	registryConnections = 32
 	auditConnections    = 2
@@ -19,7 +20,8 @@ const (
 
 var errNoCouchDB = usage.Errorf("%sCOUCHDB_URL is not set", config.Prefix)
 
-// withPassword puts a password from a setting of its own into a URL. The result is nil for a URL that is not set.
+// withPassword returns the configured URL with the separately configured password inserted, if
+// there is one. It returns nil if the URL isn't set.
 func withPassword(setting config.URL, password config.Secret) *url.URL {
 	u := setting.Get()
 	if u == nil || password.Reveal() == "" {
@@ -32,10 +34,11 @@ func withPassword(setting config.URL, password config.Secret) *url.URL {
 
 func (p *Parts) couchURL() *url.URL { return withPassword(p.CouchDBURL, p.CouchDBPassword) }
 
-// CouchDB returns a new client of the CouchDB that has the documents.
+// CouchDB returns a new client for the CouchDB server that stores the workers' documents.
 func (p *Parts) CouchDB() (client.Couch, error) { return p.couchAt(p.couchURL(), 0) }
 
-// Guard returns the installer of the guard in databases.
+// Guard returns a [couch.Guard], which installs the guard (a validation function that makes CouchDB
+// check stamps) in databases.
 func (p *Parts) Guard() (*couch.Guard, error) {
 	server, err := p.CouchDB()
 	if err != nil {
@@ -44,11 +47,11 @@ func (p *Parts) Guard() (*couch.Guard, error) {
 	return couch.NewGuard(server), nil
 }
 
-// CouchAt is [Parts.CouchDB] for a worker's address.
+// CouchAt is like [Parts.CouchDB], but connects to u, a worker's own CouchDB URL.
 func (p *Parts) CouchAt(u *url.URL) (client.Couch, error) { return p.couchAt(u, 0) }
 
-// couchAt returns a client for a URL, with the nodes and the CA file that are set for CouchDB. A maxConns of zero means no
-// limit.
+// couchAt returns a CouchDB client for u that uses the configured CouchDB hosts and CA file. A
+// maxConns of zero means that the number of connections is unlimited.
 func (p *Parts) couchAt(u *url.URL, maxConns int) (client.Couch, error) {
 	if u == nil {
 		return client.Couch{}, errNoCouchDB
@@ -57,7 +60,9 @@ func (p *Parts) couchAt(u *url.URL, maxConns int) (client.Couch, error) {
 	return server, cmp.Or(err, server.Validate())
 }
 
-// registryServer returns the CouchDB of the registry: its own one, or that of the documents. The URL is nil without a registry.
+// registryServer returns a client for the CouchDB server that hosts the registry. If no registry
+// URL is set, this is the server that stores the workers' documents. The client's URL is nil if no
+// registry is used.
 func (p *Parts) registryServer() (client.Couch, error) {
 	if p.Registry != "couchdb" {
 		return client.Couch{}, nil
@@ -70,7 +75,8 @@ func (p *Parts) registryServer() (client.Couch, error) {
 	return p.newCouch("the registry's CouchDB", certs.Registry, u, cmp.Or(p.RegistryCAFile, p.CouchDBCAFile), o)
 }
 
-// newCouch returns a client that is closed with the parts. name is the server's name in errors.
+// newCouch returns a CouchDB client that [Parts.Close] will close. name identifies the server in
+// error messages.
 func (p *Parts) newCouch(name string, holder certs.Holder, u *url.URL, caFile string, o client.Options) (client.Couch, error) {
 	t, err := p.clientTLS(name, "", "", "", caFile)
 	o.TLS, o.Lifetime = p.watchExpiry(holder, u, t), p.CouchDBLifetime

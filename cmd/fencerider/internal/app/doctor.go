@@ -17,7 +17,8 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// Doctor opens the clients that `fencerider doctor` needs. workerCouchDB is a worker's own address of CouchDB, or nil.
+// Doctor opens the clients that `fencerider doctor` needs. workerCouchDB is the CouchDB URL that a
+// worker itself uses, and may be nil.
 func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 	o = doctor.Options{
 		Namespace: p.Namespace, StarIntelPrefix: p.StarIntelPrefix, TrustStore: p.Registry == "trust-store",
@@ -47,7 +48,7 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 			return o, err
 		}
 		o.Guard = couch.NewGuard(o.CouchDB)
-		// The call cannot fail, because the same CA file has just been read.
+		// This call can't fail, because p.CouchDB has just read the same CA file.
 		o.WorkerCouchDB, _ = p.newCouch("CouchDB", certs.CouchDB, workerCouchDB, p.CouchDBCAFile, client.Options{})
 	}
 	b, err := p.broker()
@@ -61,7 +62,8 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 	return o, err
 }
 
-// checkDev takes the place of the checks of the settings, which `fencerider dev` has chosen.
+// checkDev returns the single finding that replaces the settings checks under `fencerider dev`,
+// which chooses the settings itself.
 func checkDev(c *config.Config) []doctor.Finding {
 	found := "this is a run of `fencerider dev`, so the checks for production are left out"
 	if c.Mode == "observe" {
@@ -70,7 +72,7 @@ func checkDev(c *config.Config) []doctor.Finding {
 	return []doctor.Finding{{Check: "dev", State: doctor.OK, Found: found}}
 }
 
-// checkSettings returns the findings that need no server.
+// checkSettings runs the doctor's configuration checks, which don't contact any server.
 func checkSettings(c *config.Config) []doctor.Finding {
 	var out []doctor.Finding
 	warn := func(check, found, do string) {
@@ -101,7 +103,7 @@ func checkSettings(c *config.Config) []doctor.Finding {
 		out[len(out)-1].Optional = true
 	}
 	if c.HasAPIKeys() {
-		// checkStart reports a file that cannot be read.
+		// The error is ignored because checkStart already reports an unreadable API keys file.
 		keys, _ := apiKeys(c).List()
 		for _, k := range keys {
 			if k.Active(time.Now()) && k.HasCapability(apikey.Lease) && k.HasCapability(apikey.ForceRelease) {

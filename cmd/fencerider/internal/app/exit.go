@@ -6,10 +6,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// exitTimeout is how long a sidecar's parts may take to write their last data, after its leases are released.
+// exitTimeout is how long an exiting sidecar waits, after releasing its leases, for its components
+// to flush their remaining data.
 const exitTimeout = 20 * time.Second
 
-// closeWithTimeout is [Parts.Close] for a sidecar, which must exit even if a disk or the audit database has stalled.
+// closeWithTimeout calls [Parts.Close] but waits at most exitTimeout, because a sidecar must exit
+// even if a disk or the audit database has stalled.
 func (p *Parts) closeWithTimeout() {
 	closed := make(chan struct{})
 	go func() {

@@ -12,7 +12,8 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// Explainer returns the explainer that a sidecar with these settings would have.
+// Explainer returns the same [why.Explainer] that a sidecar with these settings would use, so that
+// a command can diagnose keys and documents on its own.
 func (p *Parts) Explainer() (*why.Explainer, error) {
 	unreadable := p.ReadPolicy()
 	h, err := leaseOwnerOf(p.Config, p.Policy(), "")
@@ -26,7 +27,8 @@ func (p *Parts) Explainer() (*why.Explainer, error) {
 	return p.explainer(up, h), nil
 }
 
-// explainer builds the source of answers about targets, documents and sidecars.
+// explainer builds the [why.Explainer], which answers diagnostic queries about keys, documents and
+// sidecars.
 func (p *Parts) explainer(up *Upstreams, h leaseOwner) *why.Explainer {
 	e := &why.Explainer{
 		Store: up.store, Policy: p.Policy, Identity: h.identity, Principal: h.owner.PrincipalID, Covers: p.localPrincipal(h).Covers,

@@ -8,19 +8,22 @@ import (
 )
 
 const (
-	// dedupeWindow is the time without a failure after which that failure is a new one.
+	// dedupeWindow is how long a failure must be absent before its next occurrence is logged as a
+	// new failure.
 	dedupeWindow = 5 * time.Minute
-	// maxTrackedFailures bounds the failures that are remembered.
+	// maxTrackedFailures limits how many distinct failures a failureDeduper remembers.
 	maxTrackedFailures = 1000
 )
 
-// failureDeduper keeps a failure that lasts from filling the log. It is safe for concurrent use.
+// failureDeduper prevents a persistent failure from flooding the log, by demoting repeats to debug
+// level. It is safe for concurrent use.
 type failureDeduper struct {
 	mu   sync.Mutex
 	last map[string]time.Time
 }
 
-// level returns the level of a warning for a new failure, and the debug level for its repetitions.
+// level returns the log level for a failure: warn if the failure is new, and debug if it has
+// already occurred within dedupeWindow.
 func (r *failureDeduper) level(failure string) zapcore.Level {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -2,8 +2,9 @@ package app
 
 import "go.uber.org/zap"
 
-// warnIfFixedLeaseMismatch logs a policy under which the fixed target's lease does not fence the worker. That is no error, since the
-// worker can acquire the policy's lease by itself.
+// warnIfFixedLeaseMismatch logs a warning if the policy requires a different lease than the one
+// that the sidecar holds for its fixed key. The fixed key's lease then doesn't fence the worker's
+// writes. This isn't an error, because the worker can acquire the required lease itself.
 func (s *sidecar) warnIfFixedLeaseMismatch() {
 	if s.fixed == nil {
 		return

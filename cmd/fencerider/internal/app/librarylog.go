@@ -9,8 +9,9 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// libraryLogWriter copies the output of libraries into the sidecar's log. The HTTP library sometimes quotes CouchDB's responses,
-// which contain documents, so each line is cut at its first quote.
+// libraryLogWriter forwards the log output of third-party and standard libraries to the sidecar's
+// log. The HTTP client sometimes quotes CouchDB responses, which can contain documents, so each
+// line is truncated at its first quotation mark.
 type libraryLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
@@ -19,7 +20,8 @@ func (l libraryLogWriter) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// LogLibraries sends the lines of libraries to a writer until restore is called.
+// LogLibraries redirects Go's standard logger, which libraries write to, to w until restore is
+// called.
 func LogLibraries(w io.Writer) (restore func()) {
 	old, flags := stdlog.Writer(), stdlog.Flags()
 	stdlog.SetOutput(w)

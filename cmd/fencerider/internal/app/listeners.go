@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/proxy/apikey"
 )
 
-// openListeners sets the addresses of the listeners, and who may connect to them.
+// openListeners configures the listeners' addresses, certificates and access control.
 func (s *sidecar) openListeners() (err error) {
 	o := &s.opts
 	o.Listeners = proxy.Listeners{
@@ -35,19 +35,21 @@ func (s *sidecar) openListeners() (err error) {
 	return err
 }
 
-// socketMode returns the file mode of the sockets. No mode admits exactly one more user. So for a worker of another user the
-// files are open to all, and the sidecar checks the user of each connection.
+// socketMode returns the file mode for the sidecar's Unix sockets. File permissions can't grant
+// access to exactly one additional user. If the worker runs as a different user, the default mode
+// is therefore widened to all users, and the sidecar checks the peer's user ID on each connection
+// instead.
 func socketMode(c *config.Config) os.FileMode {
 	const private, open = 0o600, 0o666
-	mode, _ := strconv.ParseUint(c.SocketMode, 8, 9) // package config has checked the text
-	mode = cmp.Or(mode, private)                     // the mode 0 would lock out the sidecar's own user
+	mode, _ := strconv.ParseUint(c.SocketMode, 8, 9) // Package config has already validated the value.
+	mode = cmp.Or(mode, private)                     // Mode 0 would lock out the sidecar's own user.
 	if mode == private && c.WorkerUID != 0 {
 		return open
 	}
 	return os.FileMode(mode)
 }
 
-// openAPI sets who may use the lease API, and its rate limits.
+// openAPI configures authentication and rate limits for the lease API.
 func (s *sidecar) openAPI() (err error) {
 	o := &s.opts
 	o.API = api.Options{
@@ -62,7 +64,8 @@ func (s *sidecar) openAPI() (err error) {
 	if o.API.Keys, err = apikey.NewVerifier(apiKeys(s.Config), pepper); err != nil {
 		return usage.Wrap(err)
 	}
-	// Cursors of one sidecar are valid at the others of its deployment.
+	// Derive the cursor signing key from shared settings, so that a pagination cursor issued by one
+	// sidecar is valid at every sidecar in the deployment.
 	mac := hmac.New(sha256.New, pepper)
 	mac.Write([]byte("fencerider cursors " + s.Namespace))
 	o.API.CursorKey = mac.Sum(nil)
@@ -73,7 +76,8 @@ func (s *sidecar) openAPI() (err error) {
 	return err
 }
 
-// apiKeys returns the API keys of the settings.
+// apiKeys returns the configured API keys: the content of FENCERIDER_API_KEYS if it is set, and
+// otherwise the API keys file.
 func apiKeys(c *config.Config) apikey.File {
 	if content := c.APIKeys.Reveal(); content != "" {
 		return apikey.FromContent(config.Prefix+"API_KEYS", content)
@@ -81,8 +85,9 @@ func apiKeys(c *config.Config) apikey.File {
 	return apikey.OpenFile(c.APIKeysFile)
 }
 
-// probesOf returns which probes the sidecar trusts. A probe without a token can be a kubelet's only in a pod, or on a listener
-// that other machines reach.
+// probesOf returns the rules for recognizing Kubernetes probes. A request without the probe token
+// is trusted by its User-Agent only if it could really come from a kubelet: the sidecar runs in a
+// pod, or its admin listener is exposed to other machines.
 func probesOf(c *config.Config) proxy.Probes {
 	inPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 	return proxy.Probes{Token: c.ProbeToken.Reveal(), TrustUserAgent: inPod || slices.Contains(c.Expose, "admin")}

@@ -9,17 +9,19 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// Adapters log this many lines of each kind in a minute. Further lines are only counted.
+// The adapters log each distinct message at most sampleFirst times per sampleWindow. Further
+// occurrences are only counted.
 const (
 	sampleWindow = time.Minute
 	sampleFirst  = 20
 )
 
-// logSampler passes the first lines of each kind in every minute and counts the others:
-// a worker that writes on without its lease can be refused thousands of times a second.
+// logSampler rate-limits the adapters' log. It lets through the first few occurrences of each
+// message per minute, and counts the rest. This is needed because a worker that keeps writing after
+// losing its lease can be refused thousands of times a second.
 type logSampler struct {
 	log *zap.Logger
-	// sampled is the logger that adapters write to.
+	// sampled is the rate-limited logger that the adapters write to.
 	sampled *zap.Logger
 
 	mu         sync.Mutex
@@ -40,7 +42,7 @@ func newLogSampler(log *zap.Logger) *logSampler {
 	return f
 }
 
-// run logs the counts once a minute, until ctx ends.
+// run logs the number of suppressed lines once a minute, and one last time when ctx is done.
 func (f *logSampler) run(ctx context.Context) {
 	tick := time.NewTicker(sampleWindow)
 	defer tick.Stop()
@@ -55,7 +57,8 @@ func (f *logSampler) run(ctx context.Context) {
 	}
 }
 
-// logCounts logs how many lines were suppressed in the last minute.
+// logCounts logs how often each message was suppressed since the previous call, and resets the
+// counts.
 func (f *logSampler) logCounts() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

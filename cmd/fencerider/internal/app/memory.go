@@ -13,23 +13,30 @@ import (
 )
 
 const (
-	// defaultMemory is the memory of a sidecar that has no limit. The chart gives it as much.
+	// defaultMemory is how much memory a sidecar assumes it can use if no limit is set. The Helm
+	// chart gives the sidecar the same amount.
 	defaultMemory = 512 << 20
-	// connectionMemory is added to that for each connection that the settings allow beyond defaultConnections.
+	// connectionMemory is added to defaultMemory for each AMQP connection that the settings allow
+	// beyond defaultConnections.
 	connectionMemory, defaultConnections = 512 << 10, 1000
-	// minBudget lets a few small writes run side by side.
+	// minBudget is the smallest memory budget for writes. It is enough for a few small concurrent
+	// writes.
 	minBudget = 8 << 20
-	// rabbit4MaxMessage is the largest body that RabbitMQ 4 accepts by default. propertiesAllowance is larger than any frame of
-	// properties.
+	// rabbit4MaxMessage is the largest message body that RabbitMQ 4 accepts by default.
+	// propertiesAllowance is extra space for a message's properties, and is larger than any
+	// properties frame.
 	rabbit4MaxMessage, propertiesAllowance = 16 << 20, 256 << 10
-	// RabbitMQ 3 takes messages of rabbit3MaxMessage bytes by default, and no version takes more than rabbitMessageCeiling.
+	// rabbit3MaxMessage is the largest message that RabbitMQ 3 accepts by default.
+	// rabbitMessageCeiling is the largest that any version can be configured to accept.
 	rabbit3MaxMessage, rabbitMessageCeiling = 128 << 20, 512 << 20
-	// minBodyLimit is more than the largest document that CouchDB takes by default.
+	// minBodyLimit is the floor for the default size limit on request bodies. It exceeds the
+	// largest document that CouchDB accepts by default.
 	minBodyLimit = 8 << 20
 )
 
-// memoryLimit returns how much memory the sidecar may use. cgroup is the limit of its cgroup, and goLimit is GOMEMLIMIT; zero
-// means no limit. A worker that is the sidecar's child shares the cgroup.
+// memoryLimit returns how many bytes of memory the sidecar may use. cgroup is the cgroup's memory
+// limit and goLimit is GOMEMLIMIT; zero means unlimited for both. withWorker is true if the worker
+// runs as the sidecar's child, in which case the two share the cgroup's memory.
 func memoryLimit(cgroup, goLimit int64, connections int, withWorker bool) int64 {
 	usual := defaultMemory + connectionMemory*int64(max(0, connections-defaultConnections))
 	switch {
@@ -43,29 +50,32 @@ func memoryLimit(cgroup, goLimit int64, connections int, withWorker bool) int64 
 	return cgroup
 }
 
-// openBudget gives half of the sidecar's memory to the budget. The other half is for connections and garbage. It also sets
-// Go's memory limit, and the returned function restores the previous limit.
+// openBudget creates the memory budget for in-flight writes, and gives it half of the sidecar's
+// memory. The other half is left for connections and uncollected garbage. It also sets the Go
+// runtime's memory limit; the returned function restores the previous limit.
 func openBudget(c *config.Config, withWorker bool) (*budget.Budget, func()) {
 	cgroup, err := memlimit.FromCgroup()
 	if err != nil || cgroup > math.MaxInt64/2 {
-		cgroup = 0 // no cgroup limits this process
+		cgroup = 0 // The process has no cgroup memory limit.
 	}
 	before := debug.SetMemoryLimit(-1)
-	goLimit := before % math.MaxInt64 // Go's value for no limit becomes zero
+	goLimit := before % math.MaxInt64 // Maps MaxInt64, Go's value for "no limit", to zero.
 	memory := memoryLimit(int64(cgroup), goLimit, c.AMQPMaxConnections, withWorker)
-	// Go's limit includes the heap's ballast, which takes no memory. It does not include the pages of the binary.
+	// Go's memory limit counts the heap ballast, which uses no physical memory, so the ballast is
+	// added. The limit doesn't count the binary's own pages, so some headroom is left for them.
 	debug.SetMemoryLimit(min(before, max(memory, 2*minBudget)/4*3+ballastBytes))
 	return budget.New(max(memory/2, minBudget)), func() { debug.SetMemoryLimit(before) }
 }
 
-// sizeLimits are the limits of single writes.
+// sizeLimits holds the maximum sizes, in bytes, of a single CouchDB request body or AMQP message.
 type sizeLimits struct {
 	body                   int64
 	message, fencedMessage int
 }
 
-// sizeLimitsOf returns the size limits of writes. A limit that is not set equals the server's own limit, if the budget has room for
-// such a write.
+// sizeLimitsOf returns the size limits for writes. A limit that isn't configured explicitly
+// defaults to the server's own limit, but is lowered if a write of that size wouldn't fit in the
+// memory budget.
 func sizeLimitsOf(c *config.Config, budget int64) sizeLimits {
 	s := sizeLimits{body: c.CouchMaxBody, message: c.AMQPMaxMessage, fencedMessage: c.EffectMax}
 	if !c.IsSet("COUCH_MAX_BODY_BYTES") {
@@ -76,7 +86,8 @@ func sizeLimitsOf(c *config.Config, budget int64) sizeLimits {
 		s.fencedMessage = max(s.fencedMessage, int(fits))
 	}
 	if c.Mode == "observe" {
-		// An observed message has no effect, so it is held twice.
+		// In observe mode a message isn't copied into the commit log, so the sidecar holds only two
+		// copies of it and can allow larger messages.
 		s.message = int(min(max(budget/2, rabbit3MaxMessage), rabbitMessageCeiling))
 	}
 	return s

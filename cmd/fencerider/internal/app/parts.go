@@ -19,43 +19,51 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// Parts opens the clients and stores of the settings on first use. Opening connects to no server. Close it when done.
+// Parts opens the configured clients and stores lazily, on first use. Opening them doesn't connect
+// to any server. Call Close when done.
 type Parts struct {
 	*config.Config
-	// Log is for the parts that are opened after it is set. At first it discards everything.
+	// Log is the logger given to components when they are opened, so set it before opening any. The
+	// default discards all output.
 	Log *zap.Logger
-	// UnderDev is set under `fencerider dev`, and for a command that has found one of its runs. dev takes the addresses
-	// from the worker's variables.
+	// UnderDev is true in `fencerider dev`, and in a command that is using a running dev session.
+	// In that case, the server URLs come from the worker's environment variables.
 	UnderDev bool
 
-	// Each of these functions opens its part at the first call, and returns the same result afterwards.
+	// Audit, Store and Upstreams each open their component on the first call, and return the same
+	// result on later calls.
 	Audit     func() (*audit.Log, error)
 	Store     func() (*Store, error)
 	Upstreams func() (*Upstreams, error)
 
-	// auditLog shows audit events. Only a sidecar has them in its log.
+	// auditLog is the logger that audit events are written to. It discards them, except in a
+	// sidecar or after [Parts.LogAuditIfNoSink].
 	auditLog   *zap.Logger
 	auditQueue audit.LogQueue
 	metrics    *proxy.Metrics
-	// certs watches the certificates in use.
+	// certs tracks the expiry dates of the certificates in use.
 	certs *certs.Watch
-	// couchLogins is shared by all clients of CouchDB, which counts their wrong passwords together.
+	// couchLogins throttles failed logins. All CouchDB clients share it, because CouchDB counts
+	// their wrong passwords together.
 	couchLogins client.LoginThrottle
-	// watchStore adds a sidecar's callbacks to the options of the lease store.
+	// watchStore adds the sidecar's event callbacks to the lease store's options before the store
+	// is opened.
 	watchStore func(o *valkeystore.Options)
 	closers    []func()
 
-	// A running sidecar can reload policy and files. Every write and every handshake uses the current content, so a reload
-	// does not disturb open connections.
+	// A running sidecar can reload its policy and certificate files. Each write and each TLS
+	// handshake uses the version that is current at the time, so a reload doesn't disturb open
+	// connections.
 	policy    atomic.Pointer[policy.Policy]
 	files     []reloadable
 	reloading sync.Mutex
-	// replacedDigests has the digests of earlier policies. editChecks joins the readings of the policy file for the status.
+	// replacedDigests holds the digests of policies that reloads have replaced. editChecks lets
+	// concurrent status requests share one read of the policy file.
 	replacedDigests atomic.Pointer[[]string]
 	editChecks      singleflight.Group
 }
 
-// New returns parts of which none is open.
+// New returns a Parts for the settings c. No component is opened yet.
 func New(c *config.Config) *Parts {
 	p := &Parts{
 		Config: c, Log: zap.NewNop(), metrics: proxy.NewMetrics(Version()), certs: certs.NewWatch(certs.Options{WarnBefore: c.CertificateWarn}),
@@ -67,17 +75,18 @@ func New(c *config.Config) *Parts {
 	return p
 }
 
-// onClose adds a function to those that Close calls.
+// onClose registers f to be called by [Parts.Close].
 func (p *Parts) onClose(f func()) { p.closers = append(p.closers, f) }
 
-// Close closes the parts, the latest first.
+// Close closes all opened components, in the reverse order of opening.
 func (p *Parts) Close() {
 	for _, f := range slices.Backward(p.closers) {
 		f()
 	}
 }
 
-// background runs f until ctx ends or the parts are closed. Close waits for f.
+// background runs f in a goroutine. f's context is cancelled when ctx is done or [Parts.Close] is
+// called, and Close waits for f to return.
 func (p *Parts) background(ctx context.Context, f func(ctx context.Context)) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup

@@ -10,13 +10,15 @@ import (
 )
 
 const (
-	// maxReplaced bounds the digests of earlier policies that a sidecar remembers.
+	// maxReplaced limits how many digests of previous policies a sidecar remembers.
 	maxReplaced = 16
-	// editCheckTimeout bounds the wait for the policy file, whose disk may have stalled.
+	// editCheckTimeout limits how long isPolicyEdited waits to read the policy file, in case the
+	// disk has stalled.
 	editCheckTimeout = 500 * time.Millisecond
 )
 
-// recordReplacedPolicy records that one policy has replaced another. earlier is nil at the start.
+// recordReplacedPolicy remembers the digest of the policy earlier, which next has just replaced.
+// earlier is nil when the first policy is loaded at startup.
 func (p *Parts) recordReplacedPolicy(earlier, next *policy.Policy) {
 	if earlier == nil {
 		return
@@ -36,15 +38,15 @@ func (p *Parts) replacedPolicies() []string {
 	return nil
 }
 
-// isPolicyEdited reports whether the policy file differs from the policy in force. It is false if the
-// file cannot be read in time.
+// isPolicyEdited reports whether the policy file on disk differs from the active policy. It returns
+// false if the file can't be read within editCheckTimeout.
 func (p *Parts) isPolicyEdited(ctx context.Context) bool {
 	if p.PolicyFile == "" {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, editCheckTimeout)
 	defer cancel()
-	// Callers share one reading, so a stalled disk keeps only one goroutine.
+	// Concurrent callers share one read of the file, so a stalled disk blocks only one goroutine.
 	select {
 	case read := <-p.editChecks.DoChan("", func() (any, error) { return p.policyFileDiffers(), nil }):
 		return read.Val == true
@@ -53,7 +55,9 @@ func (p *Parts) isPolicyEdited(ctx context.Context) bool {
 	}
 }
 
-// policyFileDiffers reads no pipe, whose content the first reading has used up.
+// policyFileDiffers reports whether the policy file's content differs from the active policy. It
+// returns false for anything but a regular file, because a pipe's content was consumed when the
+// policy was first loaded.
 func (p *Parts) policyFileDiffers() bool {
 	info, err := os.Stat(p.PolicyFile)
 	if err != nil || !info.Mode().IsRegular() {

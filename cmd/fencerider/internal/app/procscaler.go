@@ -13,22 +13,26 @@ import (
 )
 
 const (
-	// loadEvery is the pause between two readings of the CPU time.
+	// loadEvery is the interval at which the process's CPU usage is sampled.
 	loadEvery = 100 * time.Millisecond
-	// Above busyLoad, in cores, a sidecar takes all processors. It gives them back after scaleDownDelay below idleLoad.
+	// The sidecar switches to all processors when its CPU usage, measured in cores, exceeds
+	// busyLoad. It returns to one processor once usage has stayed below idleLoad for
+	// scaleDownDelay.
 	busyLoad       = 0.6
 	idleLoad       = 0.4
 	scaleDownDelay = 2 * time.Second
 )
 
-// procScaler runs the sidecar on one processor while that is enough. Each step of a job passes several goroutines. With an idle
-// processor at hand, Go wakes a thread at each of these handovers, and that thread finds no work.
+// procScaler lowers GOMAXPROCS to 1 while one processor is enough for the load. This saves CPU
+// time: each step of a job passes through several goroutines, and whenever a processor is idle, the
+// Go scheduler wakes a thread at each handoff, only for that thread to find no work.
 type procScaler struct {
 	// cpuTime returns the CPU time that the process has used.
 	cpuTime func() time.Duration
-	// hasLargeWrite reports whether a large write is under way. Parsing one would delay all else by a time slice of 10 ms.
+	// hasLargeWrite reports whether a large write is in progress. On a single processor, parsing a
+	// large write would delay all other work by a 10 ms scheduler time slice.
 	hasLargeWrite func() bool
-	// useOne limits the process to one processor, and useAll gives it those that Go would choose.
+	// useOne sets GOMAXPROCS to 1. useAll restores Go's default value.
 	useOne, useAll func()
 
 	mu       sync.Mutex
@@ -36,7 +40,8 @@ type procScaler struct {
 	lastBusy time.Time
 }
 
-// newProcScaler returns the processors of this process, and false if there is nothing to choose. getenv reads its environment.
+// newProcScaler returns a procScaler for this process, and whether it should be used. It shouldn't
+// if the machine has only one CPU, or if getenv shows that GOMAXPROCS is set.
 func newProcScaler(getenv func(string) string, memory *budget.Budget) (*procScaler, bool) {
 	p := &procScaler{
 		cpuTime:       ownCPUTime,
@@ -47,8 +52,9 @@ func newProcScaler(getenv func(string) string, memory *budget.Budget) (*procScal
 	return p, getenv("GOMAXPROCS") == "" && runtime.NumCPU() > 1
 }
 
-// startProcScaler lets the processors follow the load until ctx ends, unless GOMAXPROCS is set. The
-// sidecar must not serve requests yet.
+// startProcScaler starts adjusting the number of processors to the load, until ctx is done. It does
+// nothing if the GOMAXPROCS environment variable is set. Call it before the sidecar starts serving
+// requests.
 func (s *sidecar) startProcScaler(ctx context.Context) {
 	p, hasChoice := newProcScaler(os.Getenv, s.opts.Budget)
 	if !hasChoice {
@@ -60,7 +66,8 @@ func (s *sidecar) startProcScaler(ctx context.Context) {
 	s.background(ctx, p.followLoad)
 }
 
-// followLoad chooses the number of processors until ctx ends.
+// followLoad samples CPU usage and switches between one processor and all processors, until ctx is
+// done.
 func (p *procScaler) followLoad(ctx context.Context) {
 	p.scaleDownIfIdle(time.Now())
 	defer p.scaleUp()
@@ -83,8 +90,9 @@ func (p *procScaler) followLoad(ctx context.Context) {
 	}
 }
 
-// scaleUp takes all processors at once. Work that ends before the next reading of the load calls it
-// first. It changes nothing unless [procScaler.followLoad] runs.
+// scaleUp switches to all processors immediately. Call it before a burst of CPU-heavy work that
+// would be over before the next load sample. It has no effect unless [procScaler.followLoad] is
+// running.
 func (p *procScaler) scaleUp() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -95,7 +103,8 @@ func (p *procScaler) scaleUp() {
 	}
 }
 
-// markBusy begins the wait for a calm time again.
+// markBusy records that the process was busy at time now, which restarts the delay before scaling
+// down.
 func (p *procScaler) markBusy(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -114,6 +123,6 @@ func (p *procScaler) scaleDownIfIdle(now time.Time) {
 // ownCPUTime returns the CPU time that this process has used.
 func ownCPUTime() time.Duration {
 	var usage syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // it fails only for a wrong argument
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // Fails only if an argument is invalid.
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 }

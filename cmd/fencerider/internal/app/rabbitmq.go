@@ -14,19 +14,21 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// broker has the URL and the TLS configuration of RabbitMQ. The URL is nil if no broker is set.
+// broker holds the URL and TLS configuration for connecting to RabbitMQ. The URL is nil if RabbitMQ
+// isn't configured.
 type broker struct {
 	url *url.URL
 	tls *tls.Config
 }
 
-// broker reads the settings for RabbitMQ.
+// broker builds the RabbitMQ URL and TLS configuration from the settings.
 func (p *Parts) broker() (broker, error) {
 	t, err := p.clientTLS("RabbitMQ", certs.RabbitMQClient, p.AMQPCertFile, p.AMQPKeyFile, p.AMQPCAFile)
 	return broker{withPassword(p.AMQPURL, p.AMQPPassword), t}, err
 }
 
-// BrokerProblem connects to RabbitMQ, and returns why that fails. A refused login is no problem here.
+// BrokerProblem tries to connect to RabbitMQ, and returns a diagnosis if that fails. A refused
+// login doesn't count as a problem.
 func (p *Parts) BrokerProblem(ctx context.Context) (*diagnose.Problem, error) {
 	b, err := p.broker()
 	if err != nil {
@@ -35,14 +37,16 @@ func (p *Parts) BrokerProblem(ctx context.Context) (*diagnose.Problem, error) {
 	return doctor.ReachBroker(ctx, doctor.Options{AMQP: b.url, AMQPTLS: b.tls, AMQPHosts: p.AMQPHosts, Servers: p.Servers()}), nil
 }
 
-// brokerAddress returns the host and port of an AMQP URL. The port defaults to that of the scheme.
+// brokerAddress returns the host and port of an AMQP URL. If the URL has no port, it uses 5672 for
+// amqp and 5671 for amqps.
 func brokerAddress(u *url.URL) string {
 	usual := map[string]string{"amqp": "5672", "amqps": "5671"}
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), usual[u.Scheme]))
 }
 
-// brokerDialCheck returns a check of the broker's port. The check connects to the URL's host or to one of the hosts, and
-// completes the TLS handshake for amqps.
+// brokerDialCheck returns a function that checks whether RabbitMQ's port accepts connections. The
+// function dials the host in u, or one of hosts if any are given. For an amqps URL it also
+// completes the TLS handshake.
 func brokerDialCheck(u *url.URL, tc *tls.Config, hosts ...string) func(context.Context) error {
 	all := nodes.New(hosts...)
 	addr := brokerAddress(u)

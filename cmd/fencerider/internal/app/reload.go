@@ -12,15 +12,17 @@ import (
 	"github.com/starintel/fencerider/proxy/control"
 )
 
-// reloadable is a file that can be reloaded. load reads the file, and returns a function that activates the new content.
-// That function reports whether the content differs from the one in force.
+// reloadable is a file that a running sidecar can reload. load reads the file and returns a
+// function, use, that activates the new content. use reports whether the new content differs from
+// what was active before.
 type reloadable struct {
 	name string
 	load func() (use func() (changed bool), err error)
 }
 
-// reload reloads all files. A file that cannot be read keeps its content, and its error is
-// returned with the others. The file of API keys is read at each use and needs no reload.
+// reload rereads the policy and certificate files, and returns a result for each. If a file fails
+// to load, its previous version stays active and its result contains the error. The API keys file
+// needs no reload, because it is read on every use.
 func (p *Parts) reload() control.Reload {
 	p.reloading.Lock()
 	defer p.reloading.Unlock()
@@ -47,7 +49,8 @@ func (p *Parts) reload() control.Reload {
 	return all
 }
 
-// reloadOnHangup reloads at each SIGHUP, until ctx ends.
+// reloadOnHangup calls reload on every SIGHUP until ctx is done, and notifies systemd before and
+// after each reload.
 func reloadOnHangup(ctx context.Context, reload func() control.Reload) {
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)

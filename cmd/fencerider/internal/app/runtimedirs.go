@@ -15,7 +15,8 @@ import (
 	"github.com/starintel/fencerider/fence/state"
 )
 
-// runtimeDir is the directory of a sidecar's sockets or of its state file. Its owner can replace these files.
+// runtimeDir is a directory that contains the sidecar's sockets or its state file. Its ownership
+// matters, because the owner can replace those files.
 type runtimeDir struct {
 	setting, path string
 }
@@ -28,11 +29,13 @@ func runtimeDirs(c *config.Config) []runtimeDir {
 	return folders
 }
 
-// createRuntimeDirs creates the folders. It refuses a folder that another user may have created in advance.
+// createRuntimeDirs creates the directories for the sockets and the state file. It fails if another
+// user may have created one of them in advance to gain control of it.
 func createRuntimeDirs(c *config.Config, log *zap.Logger) error {
 	created := missingDirs(c.SocketDir)
 	for _, f := range runtimeDirs(c) {
-		// The folder is created first, or another user could create it after the check.
+		// Create the directory before checking its owner. Otherwise another user could create it
+		// between the check and our own attempt.
 		failure := os.MkdirAll(f.path, 0o700)
 		if err := f.checkOwner(); err != nil {
 			return usage.Wrap(err)
@@ -49,8 +52,9 @@ func createRuntimeDirs(c *config.Config, log *zap.Logger) error {
 	return nil
 }
 
-// checkOwner returns an error if another user owns the folder, or one of its parents, in a world-writable place. Any other folder
-// of another user is an administrator's choice, such as a container's volume or a service's folder in /run.
+// checkOwner returns an error if the directory or one of its parents belongs to another user and is
+// in a world-writable location. Elsewhere, ownership by another user is assumed to be an
+// administrator's choice, as with a container volume or a service directory in /run.
 func (f runtimeDir) checkOwner() error {
 	given, err := filepath.Abs(f.path)
 	if err != nil {
@@ -78,7 +82,8 @@ func (f runtimeDir) checkOwner() error {
 	return nil
 }
 
-// pathPrefixes returns the folders from the root to an absolute path, with that path.
+// pathPrefixes returns every directory from the root down to the absolute path, including path
+// itself. For /a/b it returns /, /a and /a/b.
 func pathPrefixes(path string) []string {
 	var steps []string
 	for ; len(path) > 1; path = filepath.Dir(path) {
@@ -100,7 +105,7 @@ func ownedByOtherUser(info os.FileInfo) bool {
 	return uid != 0 && uid != os.Getuid()
 }
 
-// statePath returns the path of the state file. The path is empty if the file is off.
+// statePath returns the path of the state file, or an empty string if the state file is disabled.
 func statePath(c *config.Config) string {
 	if c.StateFile == "off" {
 		return ""
@@ -108,7 +113,8 @@ func statePath(c *config.Config) string {
 	return cmp.Or(c.StateFile, filepath.Join(c.SocketDir, "state.json"))
 }
 
-// openState claims the sidecar's folders and opens the state file, or returns nil when it is off.
+// openState creates the sidecar's runtime directories and opens the state file. It returns nil if
+// the state file is disabled.
 func openState(c *config.Config, log *zap.Logger) (*state.File, error) {
 	if err := createRuntimeDirs(c, log); err != nil {
 		return nil, err

@@ -11,7 +11,8 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// Servers describes the servers of the settings for a diagnosis. A server that is not set has no URL.
+// Servers describes the configured servers, for use in diagnosing connection problems. A server
+// that isn't configured has a nil URL.
 func (p *Parts) Servers() doctor.Servers {
 	server := func(protocol *diagnose.Protocol, name string, u config.URL, hosts []string, password config.Secret) diagnose.Server {
 		prefix := config.Prefix + name + "_"
@@ -38,7 +39,8 @@ func (p *Parts) Servers() doctor.Servers {
 	return s
 }
 
-// explainerOf adapts a server to [proxy.Check].
+// explainerOf returns a function for the Explain field of [proxy.Check] that diagnoses errors from
+// the server s.
 func explainerOf(s diagnose.Server) func(context.Context, error) (cause, remedy string) {
 	return func(ctx context.Context, err error) (string, string) {
 		p := s.Explain(ctx, err)
@@ -46,10 +48,11 @@ func explainerOf(s diagnose.Server) func(context.Context, error) (cause, remedy 
 	}
 }
 
-// checkFormat logs a warning if the namespace has an older format. It returns an error while the format cannot be read.
+// checkFormat logs a warning if the namespace in Valkey uses an outdated storage format. It returns
+// an error if the format can't be read.
 func (s *sidecar) checkFormat(ctx context.Context) error {
 	if s.UnderDev {
-		return nil // dev has no registry, and the format matters only in production
+		return nil // dev has no registry, and the storage format matters only in production.
 	}
 	const dryRun = true
 	oldShards, err := s.up.store.Upgrade(ctx, dryRun)

@@ -10,25 +10,28 @@ import (
 	"github.com/starintel/fencerider/config"
 )
 
-// Permissions to enter a folder. They do not allow to list it.
+// These permission bits allow the group and other users to enter a directory, but not to list it.
 const (
 	groupExecute  os.FileMode = 0o010
 	othersExecute os.FileMode = 0o001
 )
 
-// missingDirs returns the folders on the way to a path that do not exist yet.
+// missingDirs returns the directories that don't exist yet among path and its ancestors.
 func missingDirs(path string) []string {
-	absolute, _ := filepath.Abs(path) // createRuntimeDirs reports this error
+	absolute, _ := filepath.Abs(path) // createRuntimeDirs reports this error.
 	return slices.DeleteFunc(pathPrefixes(absolute), exists)
 }
 
-// grantWorkerAccess lets the worker's user enter the folder of the sockets, and the parents that the sidecar has created. The umask or an
-// earlier start may have closed them. Any other parent may protect other files, so it only draws a warning.
+// grantWorkerAccess lets the worker's user enter the socket directory and any parent directories
+// that the sidecar created. The umask or a previous start may have left them too restrictive. Other
+// parent directories may protect unrelated files, so if one of them blocks the worker,
+// grantWorkerAccess only logs a warning.
 func grantWorkerAccess(c *config.Config, created []string, log *zap.Logger) {
 	if c.WorkerUID == 0 {
 		return
 	}
-	// A folder that stays closed after an error is reported below.
+	// Chmod errors are ignored here, because the loop below warns about any directory that is still
+	// inaccessible.
 	for _, path := range append(created, c.SocketDir) {
 		if mode, closed := deniesAccess(c.WorkerUID, path); closed {
 			_ = os.Chmod(path, mode|groupExecute|othersExecute)
@@ -48,7 +51,8 @@ func grantWorkerAccess(c *config.Config, created []string, log *zap.Logger) {
 	}
 }
 
-// deniesAccess returns the mode of a folder, and whether that keeps a user out. The user's groups are unknown.
+// deniesAccess returns the mode of the directory at path, and whether that mode prevents the user
+// uid from entering. Group permissions are ignored, because the user's groups are unknown.
 func deniesAccess(uid int, path string) (mode os.FileMode, closed bool) {
 	info, err := os.Stat(path)
 	if err != nil {

@@ -18,10 +18,12 @@ import (
 	"github.com/starintel/fencerider/proxy/apikey"
 )
 
-// defaultSocketDir is the folder that a container's image or a unit of systemd provides.
+// defaultSocketDir is the default socket directory, which the container image or the systemd unit
+// provides.
 const defaultSocketDir = "/run/fencerider"
 
-// checkStart finds the files, folders and ports that would keep a sidecar of this user from starting. It creates nothing.
+// checkStart reports problems with files, directories and ports that would prevent a sidecar from
+// starting as the current user. It doesn't create anything.
 func checkStart(c *config.Config) []doctor.Finding {
 	var out []doctor.Finding
 	fail := func(check string, err error) {
@@ -33,7 +35,8 @@ func checkStart(c *config.Config) []doctor.Finding {
 		}
 		out[len(out)-1].Do = "correct that: a sidecar does not start with it"
 	}
-	// own runs a check of a file, unless the file is that of a sidecar under another user.
+	// own runs a check on a file. If another user owns the file, the sidecar probably runs as that
+	// user, so own reports the file as not checked.
 	own := func(check, path string, problem func() error) {
 		if info, err := os.Stat(path); err == nil && ownedByOtherUser(info) {
 			out = append(out, doctor.Finding{
@@ -89,7 +92,8 @@ func exists(path string) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// checkWritable returns an error if this user can neither write into the folder nor create it.
+// checkWritable returns an error if the current user can neither write to the directory nor create
+// it.
 func (f runtimeDir) checkWritable() error {
 	path := f.path
 	for !exists(path) && path != filepath.Dir(path) {
@@ -101,7 +105,9 @@ func (f runtimeDir) checkWritable() error {
 	return nil
 }
 
-// checkPrivateFile returns an error if the sidecar can neither create a private file at the path, nor use the existing one.
+// checkPrivateFile returns an error if the sidecar couldn't use path for a private file. An
+// existing file must be a regular file that only its owner can access. If the file doesn't exist,
+// its directory must be writable.
 func checkPrivateFile(path string) error {
 	info, err := os.Stat(path)
 	switch {
@@ -120,8 +126,8 @@ func checkPrivateFile(path string) error {
 	return nil
 }
 
-// CheckFiles reads the policy and the workers file as a sidecar does. It skips a missing file, which may exist only on the
-// sidecar's machine.
+// CheckFiles validates the policy file and the workers file in the same way as a starting sidecar.
+// It skips missing files, because they may exist only on the sidecar's machine.
 func CheckFiles(c *config.Config) error {
 	if c.PolicyFile != "" && exists(c.PolicyFile) {
 		if _, err := ReadPolicy(c.PolicyFile, c.OperationClasses); err != nil {

@@ -16,12 +16,14 @@ import (
 	"github.com/starintel/fencerider/proxy/certs"
 )
 
-// Store is the lease store with its registry of fencing tokens.
+// Store combines the lease store (Valkey) with the registry, a CouchDB database that records which
+// fencing tokens may have been used.
 type Store struct {
 	*valkeystore.Store
 	// Registry is nil when FENCERIDER_REGISTRY is not couchdb.
 	Registry *registry.Registry
-	// registryWatch runs only in a sidecar.
+	// registryWatch repairs the registry if it loses token reservations. It runs only in a sidecar,
+	// not in other commands.
 	registryWatch *recovery.RegistryWatch
 }
 
@@ -73,7 +75,7 @@ func (p *Parts) newStore() (*Store, error) {
 	return s, nil
 }
 
-// watchRegistry writes lost reservations to the registry again, until ctx ends.
+// watchRegistry restores any fencing token reservations that the registry loses, until ctx is done.
 func (s *Store) watchRegistry(ctx context.Context, log *zap.Logger) {
 	s.registryWatch.Run(ctx, s.RestoreReservations, func(err error) {
 		log.Error("lost reservations cannot be written to the registry again: a restart of the lease store would close the namespace",
@@ -81,12 +83,12 @@ func (s *Store) watchRegistry(ctx context.Context, log *zap.Logger) {
 	})
 }
 
-// registryReady is the readiness check of the registry.
+// registryReady is the readiness check for the registry.
 func (s *Store) registryReady(ctx context.Context) error {
 	return cmp.Or(s.Registry.Ready(ctx), s.registryWatch.Err())
 }
 
-// closeTimeout limits the wait for a client to close. Its server may be unreachable.
+// closeTimeout limits how long to wait for a client to close, in case its server is unreachable.
 const closeTimeout = 250 * time.Millisecond
 
 // closeClient calls a client's close function, and waits for at most closeTimeout.
@@ -102,8 +104,8 @@ func closeClient(closing func()) {
 	}
 }
 
-// countQuarantined counts the locks with quarantined commits, up to the first thousand of
-// each shard.
+// countQuarantined returns the number of locks that have quarantined commits. It counts at most
+// 1,000 locks per shard.
 func (s *Store) countQuarantined(ctx context.Context) (int, error) {
 	shards, err := s.Shards(ctx)
 	n := 0
@@ -115,7 +117,8 @@ func (s *Store) countQuarantined(ctx context.Context) (int, error) {
 	return n, err
 }
 
-// warnUnverifiedRestart logs and counts a restart or failover after which no proof can run.
+// warnUnverifiedRestart logs and counts a Valkey restart or failover when there is no registry
+// against which to verify the fencing tokens.
 func (p *Parts) warnUnverifiedRestart(shard int) {
 	p.metrics.StoreRestarted()
 	message := leaseclient.ErrUnproved.Error()
@@ -130,7 +133,8 @@ func (p *Parts) warnUnverifiedRestart(shard int) {
 	p.Log.Warn(message, zap.Int("shard", shard))
 }
 
-// verifierEvents log and measure the check of fencing tokens against the registry.
+// verifierEvents returns callbacks that report, in the log and the metrics, the progress of
+// verifying fencing tokens against the registry.
 func verifierEvents(log *zap.Logger, m *proxy.Metrics) recovery.VerifierEvents {
 	return recovery.VerifierEvents{
 		HistoryChanged: func(shard int) {

@@ -18,10 +18,12 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// Upstreams are the servers that writes go to, with the effectors that finish accepted writes there.
+// Upstreams holds the clients for CouchDB and RabbitMQ, and their replayers. A replayer finishes
+// writes that the lease store accepted but the original writer didn't complete.
 type Upstreams struct {
 	Replayers map[leaseclient.Kind]fence.Replayer
-	// Documents is the effector for CouchDB, and messages is the one for RabbitMQ. Each is nil if its server is not set.
+	// Documents is the replayer for CouchDB, and messages is the replayer for RabbitMQ. Each is nil
+	// if its server isn't configured.
 	Documents *docwrite.Replayer
 	messages  *settle.Replayer
 
@@ -31,7 +33,7 @@ type Upstreams struct {
 	rabbit *upstream.Broker
 }
 
-// newUpstreams builds an effector for each upstream that is set.
+// newUpstreams builds a client and a replayer for each configured server (CouchDB and RabbitMQ).
 func (p *Parts) newUpstreams() (*Upstreams, error) {
 	store, err := p.Store()
 	if err != nil {
@@ -69,7 +71,8 @@ func (p *Parts) newUpstreams() (*Upstreams, error) {
 	return u, err
 }
 
-// Gate returns a new gate above the lease store and the upstreams. The caller runs it.
+// Gate returns a new gate that uses the lease store and the CouchDB and RabbitMQ replayers. The
+// caller is responsible for running it.
 func (p *Parts) Gate(events fence.Events) (*fence.Coordinator, error) {
 	up, err := p.Upstreams()
 	if err != nil {
@@ -80,7 +83,8 @@ func (p *Parts) Gate(events fence.Events) (*fence.Coordinator, error) {
 	})
 }
 
-// Restamper returns the writer of `fencerider relock`. It moves documents to the locks of the current policy, through a gate.
+// Restamper returns the component behind `fencerider relock`. It rewrites each document's stamp to
+// refer to the lock that the current policy assigns, and sends those writes through gate.
 func (p *Parts) Restamper(gate fence.Gate) (*couch.Restamper, error) {
 	up, err := p.Upstreams()
 	if err != nil {
@@ -94,7 +98,7 @@ func (p *Parts) Restamper(gate fence.Gate) (*couch.Restamper, error) {
 	}), nil
 }
 
-// checks returns the readiness checks of the servers that are set.
+// checks returns a readiness check for each configured server.
 func (p *Parts) checks(u *Upstreams) []proxy.Check {
 	servers := p.Servers()
 	out := []proxy.Check{{Name: "lease_store", Probe: u.store.Ready, Explain: explainerOf(servers.Store)}}

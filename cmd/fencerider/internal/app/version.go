@@ -9,7 +9,8 @@ import (
 	"github.com/starintel/fencerider/fence/failpoint"
 )
 
-// givenVersion is set by the linker in the Dockerfile, where Go has no repository to take the version from.
+// givenVersion is set through a linker flag in the Dockerfile, because the Docker build has no Git
+// repository from which Go could derive the version.
 var givenVersion string
 
 // Version returns the version of this build.
@@ -19,7 +20,8 @@ func Version() string {
 		if info.Main.Version != "" && info.Main.Version != "(devel)" {
 			v = info.Main.Version
 		}
-		// A build for tests that guards nothing must be recognizable.
+		// A test build with the gateoff tag doesn't fence writes, so its version must make that
+		// obvious.
 		gateOff := func(s debug.BuildSetting) bool { return s.Key == "-tags" && strings.Contains(s.Value, "gateoff") }
 		if slices.ContainsFunc(info.Settings, gateOff) {
 			v += "+gateoff"

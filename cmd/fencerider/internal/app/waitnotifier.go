@@ -8,8 +8,9 @@ import (
 	"github.com/starintel/fencerider/rabbit"
 )
 
-// waitNotifier is the gate and the pool of the CouchDB adapter. It tells the RabbitMQ adapter of each wait of a document,
-// during which the worker may send no heartbeat.
+// waitNotifier wraps the gate and the lease pool for the CouchDB adapter. It tells the RabbitMQ
+// adapter whenever the sidecar is making a CouchDB request wait, because a worker that is blocked
+// on the request may be unable to send AMQP heartbeats.
 type waitNotifier struct {
 	fence.Gate
 	s *sidecar
@@ -31,7 +32,8 @@ func (w waitNotifier) Acquire(ctx context.Context, r fence.PoolRequest) (fence.H
 	return w.s.opts.Jobs.Acquire(ctx, r)
 }
 
-// awaitMessages lets documents wait for the earlier messages of their leases that have no confirm.
+// awaitMessages delays a document write until the outcome is known for all messages that were
+// published earlier, under the same leases, without publisher confirms.
 func (w waitNotifier) awaitMessages(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
 	if messages, on := w.s.opts.Rabbit.(*rabbit.Server); on {
 		defer messages.TrackHeldRequest()()

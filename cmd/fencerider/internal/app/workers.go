@@ -12,8 +12,8 @@ import (
 	"github.com/starintel/fencerider/fence/workers"
 )
 
-// readWorkers reads the workers file, or returns nil without one. The file decides who may use which lease, so other users
-// must not be able to write it.
+// readWorkers reads the workers file, or returns nil if none is configured. The file controls which
+// worker may use which lease, so readWorkers fails if other users can write to it.
 func readWorkers(c *config.Config, log *zap.Logger) (*workers.Workers, error) {
 	if c.WorkersFile == "" {
 		return nil, nil
