@@ -1,28 +1,40 @@
-// Package child runs a worker as a child of the sidecar, for as long as a lease is held.
+// Package child runs a worker as a child process of the sidecar, for as long as a lease is held.
 //
-// It owns one process group at a time, and every process that leaves this group. It starts the worker when the events say that the lease
-// is held, and passes signals on. When the lease is lost, it asks the worker to end, and kills it after a while. It never starts a second
-// worker, and never lets the sidecar release the lease, before every process of the first worker is gone. It never decides about leases:
-// that is up to the sidecar whose events it reads. The kernel kills a worker whose sidecar is killed; children of that worker are
-// found by their tag and killed before the next worker starts.
+// The package manages one process group at a time, along with any process that leaves that group.
+// It starts the worker when the sidecar's event stream reports that the lease is held, and forwards
+// signals to the worker. If the lease is lost, it sends the worker SIGTERM, and kills the worker
+// after a grace period. It doesn't start a new worker, or let the sidecar release the lease, until
+// every process of the previous worker has exited. All decisions about leases are made by the
+// sidecar; this package only reacts to its events.
+//
+// If the sidecar is killed, the kernel kills the worker too. The worker's descendants survive that,
+// but they carry an inherited tag by which they are found and killed before the next worker starts.
 //
 // # Signals
 //
-// docs/without-a-queue.md#stopping says which processes get a signal. SIGHUP is passed on, too. Ctrl-Z also stops the sidecar, so
-// the lease can expire. Messages that the worker has sent before its exit are still forwarded.
+// docs/without-a-queue.md#stopping describes which processes receive a signal. SIGHUP is also
+// forwarded. Ctrl-Z suspends the sidecar as well as the worker, so the lease may expire. Messages
+// that the worker sent before it exited are still forwarded.
 //
 // # Limits
 //
-//   - The tag is the soft limit of file locks (ulimit -x), which Linux hands down and does not enforce. A process is
-//     missed only if it has changed both this limit and its environment, or if another service has started it for the
-//     worker.
-//   - A shell script that forwards a signal by itself makes its worker get the signal twice.
-//   - When a wrapper exits at SIGTERM, the processes that it leaves get SIGTERM and the rest of the grace period. The
-//     whole group gets a signal only when the lease is lost, the worker has only lost jobs, or the grace period is over. The
-//     sidecar does not count a job with auto-ack, or one that goes on after its acknowledgement in a queue with leases.
-//   - If another job runs when a restart begins, a pool waits for its hung job until the grace period is over.
-//   - A worker that finishes its job at SIGTERM, as the examples do, takes the whole grace period if that job hangs.
-//   - On other systems than Linux, and with the build tag "portable", a worker is only its process group. The whole group
-//     gets every signal, and outlives a sidecar that is killed.
-//   - A worker that is stopped without a terminal keeps its lease, and the log says so.
+//   - The tag is stored in the soft limit on file locks (ulimit -x), which child processes inherit
+//     and Linux doesn't enforce. A process escapes detection only if it changes both that limit and
+//     its environment, or if another service started it on the worker's behalf.
+//   - If a shell script forwards a signal itself, its worker receives the signal twice.
+//   - If a wrapper exits on SIGTERM, the processes that it leaves behind receive SIGTERM and get
+//     the rest of the grace period.
+//   - The whole process group is signalled only when the lease is lost, when the grace period
+//     expires, or when all of the worker's jobs are stale attempts (attempts that have lost their
+//     lease but may still be running). For that last condition, the sidecar doesn't count auto-ack
+//     jobs, or jobs from a queue with leases that keep running after they are acknowledged.
+//   - If a worker pool is restarted because of a hung job while another job is running, the pool
+//     waits for the hung job until the grace period expires.
+//   - A worker that finishes its current job on SIGTERM, as the example workers do, uses the whole
+//     grace period if that job hangs.
+//   - On platforms other than Linux, and with the build tag "portable", only the worker's process
+//     group is tracked. Every signal goes to the whole group, and the group keeps running if the
+//     sidecar is killed.
+//   - A worker that is suspended when there is no terminal keeps its lease. The sidecar logs a
+//     warning about this.
 package child

@@ -22,24 +22,29 @@ import (
 )
 
 const (
-	// maxLine bounds one event. A snapshot has up to a million leases.
+	// maxLine is the maximum size of one event, in bytes. It is large because a snapshot event can
+	// list up to a million leases.
 	maxLine = 1 << 30
-	// dialEvery is the pause between two attempts to connect to the event socket.
+	// dialEvery is the delay between attempts to connect to the sidecar's event socket.
 	dialEvery = 20 * time.Millisecond
-	// redialEvery is the pause after the sidecar has turned a connection away, since it logs each of them.
+	// redialEvery is the longer delay before reconnecting after the sidecar has refused a
+	// connection. The sidecar logs every refusal, so faster retries would flood its log.
 	redialEvery = 500 * time.Millisecond
-	// warnAfter is how long a sidecar may take to start before the wait for it is logged. The line repeats after warnEvery.
+	// warnAfter is how long to wait for the sidecar to start before logging a warning. The warning
+	// is then repeated at intervals of warnEvery.
 	warnAfter = 3 * time.Second
 	warnEvery = time.Minute
 )
 
-// errConnectionDropped means that the sidecar has not sent the snapshot, which every accepted reader gets.
+// errConnectionDropped means that the sidecar closed the connection without sending anything. This
+// indicates a refusal, because the sidecar sends a snapshot to every client that it accepts.
 var errConnectionDropped = errors.New("the sidecar closed the connection without an event")
 
-// eventDisconnected is a synthetic event: the connection to a separate sidecar has closed.
+// eventDisconnected is an event that this package generates itself when its connection to a
+// separate sidecar process closes.
 const eventDisconnected = "away"
 
-// activeLease returns the active lease of a snapshot, or nil.
+// activeLease returns the first active lease in a snapshot event, or nil if there is none.
 func activeLease(e control.Event) *api.Lease {
 	for _, l := range e.Leases {
 		if l.State == leaseclient.StateActive {
@@ -49,7 +54,7 @@ func activeLease(e control.Event) *api.Lease {
 	return nil
 }
 
-// eventImpact is the effect of an event on the worker's lease.
+// eventImpact classifies what a sidecar event means for the worker's lease.
 type eventImpact int
 
 const (
@@ -60,7 +65,7 @@ const (
 	impactShuttingDown
 )
 
-// impactOf returns the meaning of an event for one lease.
+// impactOf returns what the event e means for the worker that holds the lease with the given ID.
 func impactOf(e control.Event, id string) eventImpact {
 	switch mine := e.Lease != nil && e.Lease.LeaseID == id; e.Event {
 	case eventDisconnected:
@@ -74,10 +79,11 @@ func impactOf(e control.Event, id string) eventImpact {
 			return impactLeaseHeld
 		}
 		if e.Configured {
-			return impactLeaseLost // there is another one in its place
+			return impactLeaseLost // A new lease for the fixed key has replaced the worker's lease.
 		}
 	case control.EventLost:
-		// This includes a lease that the worker has released itself. Such a worker is about to exit.
+		// EventLost is also sent when the worker releases the lease itself. Treating that as a loss
+		// is fine, because such a worker is about to exit.
 		if mine {
 			return impactLeaseLost
 		}
@@ -94,7 +100,8 @@ func impactOf(e control.Event, id string) eventImpact {
 	return impactNone
 }
 
-// stream is the sidecar's stream of events. The channel is closed when the stream ends.
+// stream is a connection to the sidecar's event socket. Its events channel is closed when no more
+// events will arrive.
 type stream struct {
 	events <-chan control.Event
 	stop   context.CancelFunc
@@ -103,8 +110,8 @@ type stream struct {
 	conn net.Conn
 }
 
-// follow connects to the event socket and reads from it. If the sidecar is a separate process, the stream reconnects until it
-// is closed.
+// follow connects to the sidecar's event socket and reads events in the background. If the sidecar
+// is a separate process, the stream reconnects after each disconnect until it is closed.
 func follow(ctx context.Context, o Options) *stream {
 	reading, stop := context.WithCancel(context.WithoutCancel(ctx))
 	events := make(chan control.Event, 16)
@@ -118,8 +125,9 @@ func follow(ctx context.Context, o Options) *stream {
 	return s
 }
 
-// connectAndRead retries until the sidecar accepts a connection, and reads that connection to its end. It logs why it has to wait
-// for a separate sidecar. It returns false if the stream is closed.
+// connectAndRead dials the event socket until the sidecar accepts the connection, and then reads
+// events until the connection closes. While waiting for a separate sidecar process, it periodically
+// logs why it can't connect. It returns false if the stream is closed before it can connect.
 func (s *stream) connectAndRead(ctx context.Context, o Options, events chan<- control.Event) bool {
 	warnAt := time.Now().Add(warnAfter)
 	for {
@@ -141,7 +149,8 @@ func (s *stream) connectAndRead(ctx context.Context, o Options, events chan<- co
 	}
 }
 
-// remedyFor says why the event socket cannot be used, and what helps.
+// remedyFor returns a message that explains why connecting to the event socket failed with err, and
+// how to fix it.
 func remedyFor(err error) string {
 	admit := fmt.Sprintf("start the sidecar with FENCERIDER_WORKER_UID=%d", os.Getuid())
 	switch {
@@ -155,7 +164,8 @@ func remedyFor(err error) string {
 	return "its event socket accepts no connection; check that the sidecar runs"
 }
 
-// read delivers events until the connection or the stream is closed. It reports whether the sidecar has sent anything.
+// read forwards events from conn to the events channel until the connection or the stream is
+// closed. It reports whether the sidecar sent anything.
 func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.Event) (received bool) {
 	s.mu.Lock()
 	s.conn = conn
@@ -174,7 +184,7 @@ func (s *stream) read(ctx context.Context, conn net.Conn, events chan<- control.
 	return received
 }
 
-// deliver passes one event to the channel. It returns false if the stream is closed.
+// deliver sends e on the events channel. It returns false if the stream is closed first.
 func (s *stream) deliver(ctx context.Context, events chan<- control.Event, e control.Event) bool {
 	select {
 	case events <- e:
@@ -184,7 +194,8 @@ func (s *stream) deliver(ctx context.Context, events chan<- control.Event, e con
 	}
 }
 
-// send writes a message to the sidecar. It ignores errors, because the reader notices a broken connection, too.
+// send writes a message to the sidecar. It ignores write errors, because the reading goroutine also
+// detects a broken connection.
 func (s *stream) send(m control.WorkerMessage) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -192,7 +203,7 @@ func (s *stream) send(m control.WorkerMessage) {
 	_ = json.NewEncoder(s.conn).Encode(m)
 }
 
-// close closes the stream and waits for its reader.
+// close closes the stream and waits for its reading goroutine to exit.
 func (s *stream) close() {
 	s.stop()
 	for range s.events {
@@ -200,8 +211,8 @@ func (s *stream) close() {
 	}
 }
 
-// awaitLease waits for the event that lets a new worker start, and returns the worker's lease. A queue worker's lease is
-// empty.
+// awaitLease waits for the sidecar event that allows a new worker to start, and returns the
+// worker's lease. For a queue worker, which starts without a lease, it returns an empty lease.
 func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) {
 	var shown *api.Lease
 	asks := o.SeparateSidecar || o.QueueWorker
@@ -214,7 +225,8 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) 
 			}
 			switch {
 			case e.Event == control.EventSnapshot && asks:
-				// The sidecar replies with the lease as soon as the new worker may use it.
+				// Announce a new worker. The sidecar replies with the lease as soon as the worker
+				// may use it.
 				shown = activeLease(e)
 				s.send(control.WorkerMessage{Begin: control.BeginAnew})
 			case e.Event == control.EventSnapshot && activeLease(e) != nil:
@@ -222,7 +234,7 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) 
 			case e.Event == control.EventAcquired && e.Lease != nil && (e.Configured || !asks):
 				return e.Lease, nil
 			case e.Event == control.EventRefused && shown != nil:
-				return shown, nil // a sidecar of a release that does not know the message
+				return shown, nil // The sidecar is an older release that doesn't support the Begin message.
 			case e.Event == control.EventRefused:
 				return nil, fmt.Errorf("%w: %s", ErrNoLease, e.Detail)
 			case e.Event == control.EventStart:

@@ -12,9 +12,10 @@ import (
 	"go.uber.org/zap"
 )
 
-// Without /proc and subreapers, a worker is its process group. A process that leaves the group is not found.
+// This file is for platforms without /proc and subreapers. The worker is tracked only through its
+// process group, so a process that leaves the group can't be found.
 
-// group is the process group of the running worker, or zero.
+// group is the process group ID of the running worker, or zero if no worker is running.
 var group atomic.Int64
 
 func ownGroup() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
@@ -27,26 +28,31 @@ func tagDescendants(string) error { return nil }
 
 func runnerID() (string, error) { return strconv.Itoa(os.Getpid()), nil }
 
-// KillOrphans does nothing, because the workers of a killed sidecar cannot be found on this system.
+// KillOrphans does nothing on this platform, which has no way to find the workers of a sidecar that
+// was killed.
 func KillOrphans(string, *zap.Logger) error { return nil }
 
-// forward signals the worker's whole group, as a terminal does.
+// forward sends s to the worker's whole process group, as a terminal would.
 func (p *process) forward(s syscall.Signal) { p.signal(s) }
 
-// forwardToLeftovers reports whether the group still has a process. All of them have had the signal.
+// forwardToLeftovers reports whether any process remains in the worker's group. It needn't signal
+// them, because on this platform the whole group has already been signalled.
 func (p *process) forwardToLeftovers() bool { return syscall.Kill(-p.pid, 0) == nil }
 
-// KillAll kills the group of the running worker, and waits for its end for at most a second.
+// KillAll kills the running worker's process group, and waits up to one second for it to exit.
 func KillAll() { killGroup() }
 
-// killRemaining kills the processes that the worker has left in its group.
+// killRemaining kills any processes that remain in the worker's process group after the worker has
+// exited.
 func killRemaining(log *zap.Logger) {
 	if !killGroup() {
 		log.Warn("processes that the worker left behind do not exit")
 	}
 }
 
-// killGroup reports whether the group is gone in time. The wait has a limit, because a zombie looks like a living process.
+// killGroup kills the worker's process group, and reports whether it disappeared within
+// killTimeout. The wait must be limited, because zombies can't be told apart from live processes on
+// this platform.
 func killGroup() (gone bool) {
 	pid := int(group.Swap(0))
 	if pid == 0 {

@@ -15,14 +15,15 @@ import (
 	"go.uber.org/zap"
 )
 
-// runnerID returns a name for this process that is unique until the machine reboots.
+// runnerID returns an ID for this process, made of its PID and start time. The ID is unique until
+// the machine reboots.
 func runnerID() (string, error) {
 	started, err := startTimeOf(os.Getpid())
 	return fmt.Sprintf("%d/%s", os.Getpid(), started), err
 }
 
-// startTimeOf returns the start time of a process, in the kernel's ticks. It returns an error for a process that has exited, also
-// for a zombie.
+// startTimeOf returns a process's start time, in kernel clock ticks. It returns an error if the
+// process has exited, even if it is still a zombie.
 func startTimeOf(pid int) (string, error) {
 	f, err := statOf(pid)
 	if err != nil {
@@ -34,18 +35,21 @@ func startTimeOf(pid int) (string, error) {
 	return f[columnStart], nil
 }
 
-// isRunning reports whether the process with a name from [runnerID] still runs.
+// isRunning reports whether the process identified by name, an ID from [runnerID], is still
+// running.
 func isRunning(name string) bool {
 	pid, started, _ := strings.Cut(name, "/")
 	n, err := strconv.Atoi(pid)
 	if err != nil {
-		return true // it is not known whose name that is
+		return true // The ID is malformed, so assume that its process is alive.
 	}
 	now, err := startTimeOf(n)
 	return err == nil && now == started
 }
 
-// orphans returns the processes of a sidecar's earlier workers whose runner was killed before it could stop them.
+// orphans returns the PIDs of processes left over from earlier workers of the sidecar whose event
+// socket is at the path events. A process is an orphan if its runner (the process that started its
+// worker) was killed before it could stop the worker.
 func orphans(events string) ([]int, error) {
 	entries, err := os.ReadDir(procRoot)
 	if err != nil {
@@ -68,9 +72,12 @@ func orphans(events string) ([]int, error) {
 	return out, nil
 }
 
-// orphanByEnvironment recognizes an orphan without a [tag]: one of an earlier release, or one whose limits were reset.
+// orphanByEnvironment reports whether a process's environment variables identify it as an orphan.
+// This catches orphans that have no [tag], because an older release started them or their resource
+// limits were reset.
 func orphanByEnvironment(pid int, events string) bool {
-	environ, _ := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "environ")) // that of another user cannot be read
+	// Fails for another user's process.
+	environ, _ := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "environ"))
 	by, mine := "", false
 	for v := range strings.SplitSeq(string(environ), "\x00") {
 		if name, ok := strings.CutPrefix(v, runByEnv+"="); ok {
@@ -81,15 +88,16 @@ func orphanByEnvironment(pid int, events string) bool {
 	return mine && by != "" && !isRunning(by)
 }
 
-// KillOrphans kills the processes that earlier workers of the sidecar have left behind, and returns when all of them are gone. They would
-// otherwise write under the next lease. It spares the ancestors of this process.
+// KillOrphans kills the processes left behind by this sidecar's earlier workers, and returns once
+// they have all exited. If they survived, they could write under the next lease. It never kills an
+// ancestor of the current process.
 func KillOrphans(events string, log *zap.Logger) error {
 	spared := map[int]bool{}
 	for pid := os.Getppid(); pid > 1 && !spared[pid]; {
 		spared[pid] = true
 		f, err := statOf(pid)
 		if err != nil {
-			break // it belongs to another namespace
+			break // The ancestor is in another PID namespace.
 		}
 		pid, _ = strconv.Atoi(f[columnParent])
 	}

@@ -20,17 +20,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// preexistingChildren are the children that this process had before its first worker, for example after "exec" in a shell with background
-// jobs. They belong to no worker. The variable is global, since a process has one set of children.
+// preexistingChildren records the children that this process already had before it started its
+// first worker. For example, a shell's background jobs become our children if the shell runs us
+// with "exec". They don't belong to any worker, and must not be killed. The variable is global
+// because the set of children is process-wide.
 var preexistingChildren struct {
 	sync.Mutex
 	adopting bool
 	pids     []int
 }
 
-// becomeSubreaper makes this process a subreaper: the new parent of every process that the worker leaves behind. Processes that have
-// left the worker's group are therefore found and killed with the worker. If the kernel refuses, init becomes their parent.
-// adopt fails if /proc cannot be read, because it would be unknown when all of a worker's processes are gone.
+// becomeSubreaper makes this process a subreaper, so that it becomes the parent of every process
+// that the worker orphans. Even processes that have left the worker's group can then be found and
+// killed along with the worker. If the kernel refuses, orphans are reparented to init as usual.
+//
+// It returns an error if /proc can't be read, because there would then be no way to tell when all
+// of a worker's processes have exited.
 func becomeSubreaper() error {
 	preexistingChildren.Lock()
 	defer preexistingChildren.Unlock()
@@ -45,18 +50,20 @@ func becomeSubreaper() error {
 	return nil
 }
 
-// ownGroup gives a worker its own process group, and has the kernel kill the worker together with this process.
+// ownGroup returns process attributes that put the worker in its own process group, and make the
+// kernel kill the worker if this process dies.
 func ownGroup() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }
 
-// recordGroup does nothing, since a subreaper finds the worker's processes by itself.
+// recordGroup does nothing on Linux, where this process is a subreaper and can find the worker's
+// processes without knowing their group.
 func recordGroup(int) {}
 
 // procRoot is the mount point of procfs.
 var procRoot = "/proc"
 
-// Columns of /proc/PID/stat, counted from the first one after the process's name.
+// Indexes of the fields in /proc/PID/stat, where index 0 is the first field after the process name.
 const (
 	columnState   = 0
 	columnParent  = 1
@@ -68,7 +75,8 @@ const (
 	columnCaught  = 31
 )
 
-// isZombie reports whether the columns are those of a process that has exited and was not reaped yet.
+// isZombie reports whether the /proc/PID/stat fields f describe a process that has exited but
+// hasn't been reaped yet.
 func isZombie(f []string) bool { return f[columnState] == "Z" && f[columnThreads] == "1" }
 
 // statOf returns the fields of /proc/PID/stat that follow the process name.
@@ -77,7 +85,8 @@ func statOf(pid int) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The name of the program is in parentheses and may hold any character.
+	// The process name is enclosed in parentheses and can contain any character, so search for the
+	// last closing parenthesis.
 	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(f) <= columnStart {
 		return nil, fmt.Errorf("%s tells too little of process %d", procRoot, pid)
@@ -85,7 +94,7 @@ func statOf(pid int) ([]string, error) {
 	return f, nil
 }
 
-// childrenOf returns the pids of a process's children.
+// childrenOf returns the PIDs of a process's direct children.
 func childrenOf(parent int) ([]int, error) {
 	entries, err := os.ReadDir(procRoot)
 	if err != nil {
@@ -100,7 +109,7 @@ func childrenOf(parent int) ([]int, error) {
 		}
 		f, err := statOf(pid)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ESRCH) {
-			continue // it has ended
+			continue // The process has exited in the meantime.
 		}
 		if err != nil {
 			return nil, err
@@ -116,8 +125,9 @@ func childrenOf(parent int) ([]int, error) {
 	return out, nil
 }
 
-// leftovers returns the children that a worker has left behind. When one of them exits, its children become children of this
-// process.
+// leftovers returns the PIDs of the worker's processes that are now direct children of this
+// process. When one of them exits, its own children are reparented to this process, and a later
+// call returns them.
 func leftovers() ([]int, error) {
 	preexistingChildren.Lock()
 	defer preexistingChildren.Unlock()
@@ -125,7 +135,8 @@ func leftovers() ([]int, error) {
 	return slices.DeleteFunc(pids, func(pid int) bool { return slices.Contains(preexistingChildren.pids, pid) }), err
 }
 
-// killLeftovers kills the children that a worker has left behind. It returns their pids, including those of zombies.
+// killLeftovers sends SIGKILL to the child processes that a worker has left behind. It returns
+// their PIDs, including those of zombies.
 func killLeftovers() ([]int, error) {
 	reapZombies()
 	pids, err := leftovers()
@@ -135,8 +146,8 @@ func killLeftovers() ([]int, error) {
 	return pids, err
 }
 
-// KillAll kills every process of this process's workers, and gives up after a second. It is for an immediate exit, and does
-// nothing if there was no worker.
+// KillAll kills all worker processes and their descendants, and gives up after one second. Use it
+// when this process must exit immediately. It does nothing if no worker was ever started.
 func KillAll() {
 	preexistingChildren.Lock()
 	adopting := preexistingChildren.adopting
@@ -154,11 +165,13 @@ func KillAll() {
 	}
 }
 
-// leftoverLogInterval is the pause between two log lines about processes that do not exit.
+// leftoverLogInterval is the interval between warnings about leftover processes that still haven't
+// exited after SIGKILL.
 const leftoverLogInterval = 10 * time.Second
 
-// killRemaining kills the processes that the worker has left behind, in whatever group or session, until none is alive. It has no time limit,
-// since a process that is alive could still write.
+// killRemaining kills all processes that the worker has left behind, whatever their process group
+// or session, and waits until they have exited. It has no timeout, because any surviving process
+// could still write.
 func killRemaining(log *zap.Logger) {
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()

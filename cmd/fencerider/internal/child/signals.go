@@ -11,29 +11,33 @@ import (
 	"syscall"
 )
 
-// shells are programs that do not pass a signal on to their commands.
+// shells lists the names of shell programs. A shell doesn't forward signals to the commands it
+// runs, so those commands must be signalled directly.
 var shells = []string{"sh", "ash", "dash", "bash", "busybox", "ksh", "ksh93", "mksh", "zsh", "yash", "fish", "csh", "tcsh"}
 
-// forkedWithoutExec is the flag of a process that still runs the program of its parent.
+// forkedWithoutExec is the kernel's PF_FORKNOEXEC flag, which marks a process that was forked and
+// hasn't called exec.
 const forkedWithoutExec = 0x40
 
 // terminates reports whether a signal asks the worker to exit.
 func terminates(s syscall.Signal) bool { return s == syscall.SIGTERM || s == syscall.SIGINT }
 
-// member is a living process of the worker's group.
+// member describes a live process in the worker's process group.
 type member struct {
 	pid, parent int
 	shell       bool
-	// forked is set for a subshell, and for a process of a pool.
+	// forked is true if the process was forked without exec, like a subshell or a child in a
+	// prefork worker pool.
 	forked bool
-	// caught and ignored have a bit for each signal.
+	// caught and ignored are bitmasks of the signals that the process handles and ignores.
 	caught, ignored uint64
 }
 
 func (m member) catches(s syscall.Signal) bool { return m.caught>>(s-1)&1 == 1 }
 func (m member) ignores(s syscall.Signal) bool { return m.ignored>>(s-1)&1 == 1 }
 
-// members lists the worker's group. Processes that cannot be read are left out: they are killed with the rest.
+// members lists the live processes in the worker's process group. It skips processes whose status
+// can't be read; they are still killed when the whole group is killed.
 func (p *process) members() []member {
 	entries, _ := os.ReadDir(procRoot)
 	var out []member
@@ -60,8 +64,9 @@ func (p *process) members() []member {
 	return out
 }
 
-// forward signals the worker's first process and, if that is a script, its commands. Each program decides how its own children
-// exit: a pool lets them finish their jobs.
+// forward sends s to the worker's main process and, if that process is a shell script, to the
+// commands it runs. It doesn't signal the children of those programs, so each program controls how
+// its children exit. A worker pool, for example, can let them finish their jobs.
 func (p *process) forward(s syscall.Signal) {
 	group := p.members()
 	p.signalOne(p.pid, s)
@@ -70,13 +75,16 @@ func (p *process) forward(s syscall.Signal) {
 	}
 }
 
-// forwardBelow signals the children of a shell, or of a wrapper that ignores the signal.
+// forwardBelow recursively sends s to the children of parent, if parent won't forward the signal
+// itself because it is a shell or a wrapper that ignores s.
 func (p *process) forwardBelow(parent member, group []member, s syscall.Signal) {
 	for _, m := range group {
 		if m.parent != parent.pid || !parent.shell && (!parent.ignores(s) || m.forked) {
 			continue
 		}
-		// A subshell exits with its commands. A signal such as SIGUSR1 must not kill the tools of a script.
+		// Don't terminate a subshell, which exits by itself when its commands do. Send other
+		// signals, such as SIGUSR1, only to processes that handle them, because they would kill a
+		// script's other subprocesses.
 		subshell := m.shell && m.forked
 		if m.catches(s) || terminates(s) && !subshell {
 			p.signalOne(m.pid, s)
@@ -85,7 +93,8 @@ func (p *process) forwardBelow(parent member, group []member, s syscall.Signal) 
 	}
 }
 
-// signalOne signals one process, and records it if the signal asks it to exit.
+// signalOne sends s to a single process. If s is SIGTERM or SIGINT, it records the PID in
+// p.signalled.
 func (p *process) signalOne(pid int, s syscall.Signal) {
 	if terminates(s) {
 		p.signalled[pid] = true
@@ -93,8 +102,8 @@ func (p *process) signalOne(pid int, s syscall.Signal) {
 	_ = syscall.Kill(pid, s)
 }
 
-// forwardToLeftovers signals, once each, the processes whose parent has exited without waiting for them. It reports whether
-// the group still has a process.
+// forwardToLeftovers sends SIGTERM, at most once each, to the worker's processes whose parent
+// exited without waiting for them. It reports whether any process remains in the worker's group.
 func (p *process) forwardToLeftovers() bool {
 	reapZombies()
 	group := p.members()

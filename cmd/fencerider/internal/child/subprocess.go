@@ -6,9 +6,13 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// RunSubprocess runs one command of a job, and returns its status like [Run]. The end of ctx means that the job is lost: the command
-// is then stopped or does not start, and the error wraps [ErrLeaseLost]. RunSubprocess tells the sidecar nothing, since the job may
-// have other work. As for a worker, SIGTERM and SIGINT start the grace period, and the processes that the command leaves are killed.
+// RunSubprocess runs a command as part of a job, and returns its exit status as [Run] does.
+// Cancelling ctx indicates that the job has lost its lease. The command is then stopped, or not
+// started at all, and the returned error wraps [ErrLeaseLost].
+//
+// RunSubprocess reports nothing to the sidecar, because the job may have other work besides this
+// command. As with a worker, SIGTERM and SIGINT start the grace period, and any processes that the
+// command leaves behind are killed.
 func RunSubprocess(ctx context.Context, o Options) (int, error) {
 	if ctx.Err() != nil {
 		return 0, ErrLeaseLost

@@ -13,11 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tag tells which sidecar a process works for, and which process has started its worker: the runner. The tag is kept as the
-// soft limit of file locks. Linux does not enforce that limit, and every descendant inherits it, also one that clears its
-// environment, closes its files and leaves its session.
+// tag marks a worker's processes so that they can be found later. It identifies the worker's
+// sidecar and its runner (the process that started the worker). The tag is stored in the soft limit
+// on file locks (RLIMIT_LOCKS), which Linux doesn't enforce. Every descendant inherits the limit,
+// even if it clears its environment, closes its files and starts a new session.
 //
-// From the top, a tag has the bits 01, 30 bits for the sidecar, 10 of the runner's start time, and 22 for the runner's pid.
+// From the most significant bit, a tag consists of the bits 01, a 30-bit hash that identifies the
+// sidecar, a 10-bit hash of the runner's start time, and the runner's 22-bit PID.
 type tag uint64
 
 const (
@@ -25,17 +27,20 @@ const (
 	runnerBits = 32
 )
 
-// sidecarTag is the part of a tag that names a sidecar. Containers may use one path for different sidecars, so the
-// namespace of pids counts, too.
+// sidecarTag returns the part of a tag that identifies a sidecar, derived from the path of its
+// event socket. The hash includes the PID namespace, because sidecars in different containers may
+// use the same path.
 func sidecarTag(events string) tag {
 	if abs, err := filepath.Abs(events); err == nil {
 		events = abs
 	}
-	namespace, _ := os.Readlink(filepath.Join(procRoot, "self/ns/pid")) // a kernel without namespaces has none
+	// Empty if the kernel doesn't support namespaces.
+	namespace, _ := os.Readlink(filepath.Join(procRoot, "self/ns/pid"))
 	return 1<<62 | tag(crc32.ChecksumIEEE([]byte(namespace+events))>>2)<<runnerBits
 }
 
-// withRunner adds a runner to the tag of a sidecar. It returns zero where that process has ended.
+// withRunner returns the sidecar tag t combined with the PID and start time of runner, the process
+// that starts the worker. It returns zero if that process has exited.
 func (t tag) withRunner(runner int) tag {
 	started, err := startTimeOf(runner)
 	if err != nil {
@@ -44,12 +49,14 @@ func (t tag) withRunner(runner int) tag {
 	return t | tag(crc32.ChecksumIEEE([]byte(started))<<pidBits) | tag(runner)
 }
 
-// isOrphanOf reports whether a process with this tag works for a sidecar, and its runner has ended.
+// isOrphanOf reports whether a process with the tag t belongs to the given sidecar, and the process
+// that started its worker has exited.
 func (t tag) isOrphanOf(sidecar tag) bool {
 	return t>>runnerBits == sidecar>>runnerBits && t != sidecar.withRunner(int(t&(1<<pidBits-1)))
 }
 
-// tagDescendants tags this process and its future descendants.
+// tagDescendants sets the identifying [tag] on this process, so that all processes it starts from
+// now on inherit the tag.
 func tagDescendants(events string) error {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_LOCKS, &limit); err != nil {
@@ -62,7 +69,8 @@ func tagDescendants(events string) error {
 	return nil
 }
 
-// tagOf reads the tag of a process; zero where it has none or has ended.
+// tagOf reads a process's [tag] from /proc. It returns zero if the process has no tag or has
+// exited.
 func tagOf(pid int) tag {
 	limits, _ := os.ReadFile(filepath.Join(procRoot, strconv.Itoa(pid), "limits"))
 	_, row, _ := bytes.Cut(limits, []byte("Max file locks"))
