@@ -7,17 +7,18 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// AddressesPath is the path of the control socket that serves [Addresses].
+// AddressesPath is the HTTP path on the control socket that returns [Addresses].
 const AddressesPath = "/dev/addresses"
 
-// Addresses are the URLs of a run's servers with the worker's logins, or empty for a server that the run does not use.
-// Commands in another terminal ask the run for them, so no password is written to disk.
+// Addresses holds the server URLs that a `fencerider dev` session uses, including the worker's
+// credentials. A URL is empty if the session doesn't use that server. Commands in other terminals
+// fetch the URLs from the running session, so that no password is written to disk.
 type Addresses struct {
 	CouchDB string `json:"couchdb"`
 	AMQP    string `json:"amqp"`
 }
 
-// ServeAddresses returns the handler of [AddressesPath]. Each URL may be nil.
+// ServeAddresses returns the HTTP handler for [AddressesPath]. Either URL may be nil.
 func ServeAddresses(couchDB, amqp *url.URL) http.HandlerFunc {
 	var a Addresses
 	if couchDB != nil {

@@ -16,11 +16,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Console prints lines for the author of a worker. It is safe for concurrent use.
+// Console prints the human-readable output of `fencerider dev`, for the developer of a worker. It
+// is safe for concurrent use.
 type Console struct {
-	// OnlyTraffic hides the refusals of observe mode. Without a policy and a target, every write would get one.
+	// OnlyTraffic hides observe mode's "would be refused" messages. It is set when there is neither
+	// a policy nor a fixed key, because every write would then produce such a message.
 	OnlyTraffic bool
-	// Tokens, if set, gets the token of each lease that is shown.
+	// Tokens, if set, records the fencing token of each lease that the console shows.
 	Tokens *TokenRecorder
 
 	mu  sync.Mutex
@@ -31,7 +33,8 @@ type Console struct {
 // NewConsole returns a console that writes to out.
 func NewConsole(out io.Writer, now func() time.Time) *Console { return &Console{out: out, now: now} }
 
-// Print prints one line. Names come from jobs, so their control characters do not reach the terminal.
+// Print prints one line with a timestamp. It replaces control characters with spaces, because text
+// can include names from job messages, which must not be able to control the terminal.
 func (c *Console) Print(kind, text string) {
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
@@ -44,32 +47,37 @@ func (c *Console) Print(kind, text string) {
 	fmt.Fprintf(c.out, "%s fencerider %-8s %s\n", c.now().Format(time.TimeOnly), kind, text)
 }
 
-// announceWaitAfter is how long dev waits for a server without saying so.
+// announceWaitAfter is how long `fencerider dev` waits for a server before it prints a "waiting
+// for" message.
 const announceWaitAfter = time.Second
 
-// AnnounceWait says what dev waits for, unless the returned function is called within a second.
+// AnnounceWait prints "waiting for" followed by what, unless the returned function is called within
+// one second.
 func (c *Console) AnnounceWait(what string) (done func()) {
 	timer := time.AfterFunc(announceWaitAfter, func() { c.Print("dev", "waiting for "+what) })
 	return func() { timer.Stop() }
 }
 
-// Logger returns a logger that prints refusals, observed traffic, and every other entry from a level on.
+// Logger returns a logger that prints to the console. It always prints refusals, discarded messages
+// and observed traffic. It prints other entries only if level enables them.
 func (c *Console) Logger(level zapcore.LevelEnabler) *zap.Logger {
 	return zap.New(consoleCore{console: c, level: level})
 }
 
-// consoleCore turns entries of the log into lines of a console. It implements [zapcore.Core].
+// consoleCore is a [zapcore.Core] that formats log entries as lines on a [Console].
 type consoleCore struct {
 	console *Console
 	level   zapcore.LevelEnabler
-	// keyField has the field that names the target of all entries, or nothing.
+	// keyField holds the target_id log field that was added through With, if any. It is printed
+	// with every entry.
 	keyField []zap.Field
 }
 
-// Enabled is true for all levels, since Write chooses by the message.
+// Enabled returns true for all levels, because Write filters entries by their message as well as
+// their level.
 func (consoleCore) Enabled(zapcore.Level) bool { return true }
 
-// With keeps only the target. Other fields would repeat in every line.
+// With keeps only the target_id field, which holds the key. Other fields would clutter every line.
 func (l consoleCore) With(fields []zap.Field) zapcore.Core {
 	if i := slices.IndexFunc(fields, func(f zap.Field) bool { return f.Key == "target_id" }); i >= 0 {
 		l.keyField = []zap.Field{fields[i]}

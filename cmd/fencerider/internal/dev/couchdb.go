@@ -14,11 +14,12 @@ import (
 	"github.com/starintel/fencerider/couch/request"
 )
 
-// couchTimeout bounds the search for CouchDB.
+// couchTimeout limits how long [CouchRoot] may spend locating the CouchDB server.
 const couchTimeout = 10 * time.Second
 
-// CouchRoot returns the URL of the server in a worker's address of CouchDB. The address's path may lead to the server, to a
-// database, or to both. The server is at the shortest prefix that returns CouchDB's welcome message.
+// CouchRoot returns the root URL of the CouchDB server, given a client for the worker's CouchDB
+// URL. That URL's path may contain a prefix for the server, a database name, or both. The root is
+// the shortest path prefix that responds with CouchDB's welcome message.
 func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 	ctx, cancel := context.WithTimeout(ctx, couchTimeout)
 	defer cancel()
@@ -28,15 +29,18 @@ func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 	for segment := range strings.SplitSeq(strings.TrimSuffix(worker.EscapedPath(), "/"), "/") {
 		at = at.JoinPath(segment + "/")
 		server.URL = at
-		// The request bypasses kivik, which follows redirects and hides the field "error" of a response.
+		// Use the transport directly, because kivik follows redirects and hides the response's
+		// "error" field.
 		res, err := server.Transport.RoundTrip(server.Request(ctx, http.MethodGet, request.Target{}, server.AuthHeader(), nil, 0))
 		if err != nil {
 			return nil, fmt.Errorf("%s does not answer: %w", at.Host, err)
 		}
 		var response struct{ Version, Error string }
-		_ = json.NewDecoder(io.LimitReader(res.Body, 64<<10)).Decode(&response) // any other response is not CouchDB's
+		// Invalid JSON means that this isn't CouchDB.
+		_ = json.NewDecoder(io.LimitReader(res.Body, 64<<10)).Decode(&response)
 		_ = res.Body.Close()
-		// A worker may have its password elsewhere than in the address.
+		// An "unauthorized" error also identifies CouchDB. It can occur with a valid URL, because
+		// the worker may supply its password separately.
 		status = res.StatusCode
 		if response.Version != "" || response.Error == "unauthorized" {
 			return at, nil
@@ -45,7 +49,8 @@ func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 	return nil, &NotCouchDBError{worker.Redacted(), status}
 }
 
-// NotCouchDBError means that an HTTP server responds at an address, but not as CouchDB does.
+// NotCouchDBError means that an HTTP server responded at the URL, but the response wasn't from
+// CouchDB.
 type NotCouchDBError struct {
 	address string
 	status  int
@@ -55,5 +60,6 @@ func (e *NotCouchDBError) Error() string {
 	return fmt.Sprintf("%s answers with HTTP %d, and not as CouchDB does", e.address, e.status)
 }
 
-// MayNeedTLS reports whether the response is that of many HTTPS servers to a request without TLS.
+// MayNeedTLS reports whether the server responded with HTTP 400, as many HTTPS servers do when they
+// receive a plain HTTP request.
 func (e *NotCouchDBError) MayNeedTLS() bool { return e.status == http.StatusBadRequest }

@@ -1,22 +1,27 @@
-// Package dev has the additions of `fencerider dev` to an ordinary sidecar: a private lease store, the worker's
-// addresses, and a console that prints one line for each lease, write and refusal.
+// Package dev implements what `fencerider dev` adds to an ordinary sidecar: a private lease store,
+// handling of the worker's server URLs, and a console that prints one line for each lease, write
+// and refusal. A "session" is one running `fencerider dev` process (a "run" in identifiers).
 //
-// This package may change with any version: other programs must not import it.
+// This package may change in any version, so other programs must not import it.
 //
-// The package never decides about a write. All runs of one user share one lease store, because two workers must
-// exclude each other. That store is valkey-server, or an embedded one where that is not installed. Its fencing tokens
-// rise from one run to the next, because a document refuses a token below that of its stamp.
+// The package never decides whether a write is allowed. All sessions of one user share a lease
+// store, so that their workers exclude each other. That store is valkey-server if it is installed,
+// and an embedded replacement otherwise. Fencing tokens keep increasing across sessions, because a
+// write to a document is refused if its token is lower than the token in the document's stamp.
 //
-// The last run to exit stops the store; after kill -9, the next run does. The embedded store runs the same scripts in memory.
-// When it stops, it forgets everything but its highest token, even unfinished writes.
+// The last session to exit stops the store. If that session is killed with SIGKILL, the next
+// session stops the store when it exits. The embedded store runs the same Lua scripts as Valkey,
+// but in memory. When it stops, all of its data is lost, including unfinished writes; only the
+// highest token is preserved.
 //
-// The namespace is fencerider-dev, and is created at the start. The pause after a revocation is 3 s instead of a minute.
-// A run with a policy takes over the documents that a run without one has written under the key "default".
+// The namespace is fencerider-dev, and is created at startup. After a revocation, the pause before
+// a lease is acquired again is 3 s instead of a minute. A session with a policy takes over the
+// documents that a session without a policy wrote under the key "default".
 //
-// For the command celery, dev also reads BROKER_URL and CELERY_BROKER. If it cannot use that broker, it warns, and goes on with
-// its other servers.
+// If the worker's command is celery, dev also reads BROKER_URL and CELERY_BROKER. If it can't use
+// that broker, it prints a warning and continues with the other servers.
 //
 // # macOS
 //
-// docs/commands.md#macos says how signals and acknowledgements differ there.
+// docs/commands.md#macos describes how signals and acknowledgements differ on macOS.
 package dev

@@ -11,21 +11,26 @@ import (
 	"github.com/starintel/fencerider/leaseclient/minivalkey"
 )
 
-// EmbeddedCommand is the hidden command below `fencerider dev` that calls [Home.ServeEmbedded]. The embedded store is a
-// process of its own, because it must outlive the run that has started it.
+// EmbeddedCommand is the name of the hidden `fencerider dev` subcommand that calls
+// [Home.ServeEmbedded]. The embedded lease store runs as a separate process, because it must be
+// able to outlive the dev session that started it.
 const EmbeddedCommand = "embedded-store"
 
 const (
-	// embeddedFile exists if the latest private store is the embedded one.
+	// embeddedFile is a marker file that exists if the most recently started lease store is the
+	// embedded store and not valkey-server.
 	embeddedFile = "embedded"
-	// embeddedUsed exists if the home has ever had the embedded store.
+	// embeddedUsed is a marker file that exists if the embedded store has ever been used in this
+	// [Home].
 	embeddedUsed = "embedded-used"
 )
 
-// Embedded reports whether the private lease store is the embedded one.
+// Embedded reports whether the private lease store is the embedded in-memory store and not
+// valkey-server.
 func (h Home) Embedded() bool { return h.has(embeddedFile) }
 
-// embeddedCommand returns the command of the embedded store. The store gets none of the worker's secrets.
+// embeddedCommand returns the command that runs the embedded store, and creates the marker files.
+// The command has an empty environment, so that it doesn't inherit the worker's secrets.
 func (h Home) embeddedCommand() (*exec.Cmd, error) {
 	program, err := os.Executable()
 	if err != nil {
@@ -38,12 +43,13 @@ func (h Home) embeddedCommand() (*exec.Cmd, error) {
 
 func (h Home) clearEmbeddedMarker() error { return h.remove(embeddedFile) }
 
-// ServeEmbedded runs the embedded store until ctx ends. Its data ends with it.
+// ServeEmbedded runs the embedded lease store until ctx is done. The store's data is kept in memory
+// only, and is lost when it stops.
 func (h Home) ServeEmbedded(ctx context.Context) error {
 	if h.storeListens() {
 		return errors.New("the private lease store runs already")
 	}
-	// A store that was killed has left its socket.
+	// Remove any socket file left behind by a store that was killed.
 	if err := h.remove(storeSocket); err != nil {
 		return err
 	}
@@ -63,7 +69,7 @@ func (h Home) has(name string) bool {
 	return err == nil
 }
 
-// remove deletes a file of the home, if it exists.
+// remove deletes the named file from the directory h. A missing file isn't an error.
 func (h Home) remove(name string) error {
 	if err := os.Remove(h.path(name)); !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -14,32 +14,35 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Gate is a [fence.Gate] that shows leases and accepted writes on a console, and revokes leases on request.
+// Gate is a [fence.Gate] wrapper for `fencerider dev`. It prints leases and accepted writes on a
+// console, and revokes leases on request.
 type Gate struct {
 	fence.Gate
 	console *Console
 	store   leaseclient.Invalidator
-	// ticket is the path of a [TicketFile] while the lease of the next write is to be revoked.
+	// ticket is the path of a [TicketFile] if a request to revoke the next write's lease is
+	// pending, and nil otherwise.
 	ticket atomic.Pointer[string]
 
 	mu   sync.Mutex
 	held map[string]heldLease
 }
 
-// heldLease is a lease of the sidecar.
+// heldLease is a lease that the sidecar currently holds.
 type heldLease struct {
 	ref   leaseclient.Ref
 	since time.Time
-	// ended is closed when the sidecar knows that the lease has ended.
+	// ended is closed when the sidecar learns that the lease has been released or lost.
 	ended chan struct{}
 }
 
-// NewGate wraps a gate.
+// NewGate returns a Gate that wraps inner, prints to console, and revokes leases in store.
 func NewGate(inner fence.Gate, console *Console, store leaseclient.Invalidator) *Gate {
 	return &Gate{Gate: inner, console: console, store: store, held: map[string]heldLease{}}
 }
 
-// OnLease shows a lease that was acquired, or that has ended for a reason.
+// OnLease prints a lease event on the console. ended is empty if the lease was just acquired.
+// Otherwise it is the reason why the lease was released or lost.
 func (g *Gate) OnLease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -59,7 +62,8 @@ func (g *Gate) OnLease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 	}
 }
 
-// recordToken records the token of a lease before a document can get it.
+// recordToken saves a lease's fencing token to disk, so that later dev sessions don't reuse it. It
+// must be called before the token is stamped on a document.
 func (g *Gate) recordToken(ref leaseclient.Ref) {
 	if err := g.console.Tokens.record(ref.Token); err != nil {
 		g.console.Print("warn", "a later run may repeat the token of the lease "+describeLease(ref)+": "+err.Error())
@@ -97,16 +101,18 @@ func (g *Gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
 	g.Gate.End(a, outcome)
 }
 
-// Pool has every acknowledgement go through the gate, so that the console shows it.
+// Pool wraps a [jobs.Pool] to force every job acknowledgement through the gate, so that the console
+// prints it.
 type Pool struct{ jobs.Pool }
 
 // ReleaseFinished implements [jobs.Pool].
 func (Pool) ReleaseFinished(context.Context, string) bool { return false }
 
-// describeCommit returns the kind of a commit and its destination, in words.
+// describeCommit returns a commit's kind ("write", "ack" or "publish") and its destination,
+// formatted for the console.
 func describeCommit(c leaseclient.Commit) (kind, subject string) {
 	if c.Kind == leaseclient.KindDocument {
-		path, _ := url.PathUnescape(c.Target) // the adapter has escaped it
+		path, _ := url.PathUnescape(c.Target) // The CouchDB adapter escaped the path, so it is valid.
 		return "write", path
 	}
 	exchange, key, _ := strings.Cut(c.Target, " ")

@@ -13,20 +13,24 @@ import (
 )
 
 const (
-	// maxRuns bounds the sidecars that one user runs at a time.
+	// maxRuns limits how many `fencerider dev` sessions one user can run at the same time.
 	maxRuns = 99
-	// maxHomePathLen leaves room for a socket's name in the bytes that its path may have: 107 on Linux, and 103 on macOS.
+	// maxHomePathLen is the maximum length of a [Home] path. It leaves space for a socket's name
+	// within the limit on Unix socket paths, which is 107 bytes on Linux and 103 on macOS.
 	maxHomePathLen = len(syscall.RawSockaddrUnix{}.Path) - 1 - len("/99/control.sock")
-	// SettingsFile is the env file in a run's directory with which other commands find that run.
+	// SettingsFile is the name of the env file in a dev session's directory. Other commands read it
+	// to connect to that session.
 	SettingsFile = "env"
-	// runLock is locked while a run uses its directory.
+	// runLock is the name of the lock file that a dev session holds while it uses its directory.
 	runLock = "run.lock"
 )
 
-// Home is the directory with the private lease store, and with a numbered directory for each run.
+// Home is the per-user state directory of `fencerider dev`. It contains the private lease store's
+// files, and a numbered subdirectory for each dev session.
 type Home string
 
-// HomeOf returns the home of the user with an environment.
+// HomeOf returns the user's [Home], based on the environment. It prefers XDG_STATE_HOME, then HOME,
+// and falls back to the temporary directory.
 func HomeOf(getenv func(name string) string) Home {
 	if dir := getenv("XDG_STATE_HOME"); filepath.IsAbs(dir) {
 		return Home(filepath.Join(dir, "fencerider"))
@@ -40,7 +44,8 @@ func HomeOf(getenv func(name string) string) Home {
 
 func (h Home) path(name string) string { return filepath.Join(string(h), name) }
 
-// isPrivate reports whether the home is a directory in which no other user can have put anything.
+// isPrivate reports whether h is a directory that the current user owns and no other user can write
+// to.
 func (h Home) isPrivate() bool {
 	info, err := os.Lstat(string(h))
 	if err != nil {
@@ -50,7 +55,8 @@ func (h Home) isPrivate() bool {
 	return ok && info.IsDir() && int(stat.Uid) == os.Getuid() && info.Mode().Perm()&0o022 == 0
 }
 
-// Claim returns the first directory that no other run uses.
+// Claim locks and returns the first numbered subdirectory that no other dev session is using. Call
+// release to unlock it.
 func (h Home) Claim() (dir string, release func(), err error) {
 	const remedy = "set XDG_STATE_HOME to another directory"
 	if len(h) > maxHomePathLen {
@@ -75,13 +81,14 @@ func (h Home) Claim() (dir string, release func(), err error) {
 	return "", nil, fmt.Errorf("%d sidecars run in %s already", maxRuns, h)
 }
 
-// IsRun reports whether a directory of sockets is that of a run of dev.
+// IsRun reports whether the socket directory dir belongs to a `fencerider dev` session.
 func IsRun(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, runLock))
 	return err == nil
 }
 
-// Runs returns the directories of the runs that have a file, the one with the newest file first.
+// Runs returns the dev session directories that contain the named file, ordered by that file's
+// modification time, newest first.
 func (h Home) Runs(file string) []string {
 	if !h.isPrivate() {
 		return nil

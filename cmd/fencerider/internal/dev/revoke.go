@@ -16,32 +16,38 @@ import (
 )
 
 const (
-	// RevokePath is the path of the control socket that serves [Gate.Revoke].
+	// RevokePath is the HTTP path on the control socket that [Gate.Revoke] handles.
 	RevokePath = "/dev/revoke"
-	// TicketFile stands for one revocation that several runs have been asked for. The run that deletes the file carries it out.
+	// TicketFile is the name of a file that represents one pending request to revoke the next
+	// write's lease. The request is sent to several dev sessions, and only the session that
+	// succeeds in deleting the file performs the revocation.
 	TicketFile = "revoke-next-write"
 
-	// revokeTimeout bounds one revocation.
+	// revokeTimeout limits how long the lease store may take to revoke one lease.
 	revokeTimeout = 5 * time.Second
-	// maxRevocationBytes bounds a [Revocation], in bytes.
+	// maxRevocationBytes is the maximum size of a [Revocation] request body.
 	maxRevocationBytes = 8 << 10
 )
 
-// Revocation is the request of [Gate.Revoke]. It has one of its fields.
+// Revocation is the request body for [Gate.Revoke]. Only one of its fields is set.
 type Revocation struct {
-	// HeldAt selects the leases that were acquired before this time. A later lease may follow one that another run has just lost.
+	// HeldAt requests revocation of the leases acquired up to this time. Newer leases are spared,
+	// because this dev session may have acquired them as a result of the same command revoking
+	// another session's lease.
 	HeldAt time.Time `json:"held_at,omitzero"`
-	// TicketDir selects the lease of the next write, if the directory still has its [TicketFile] then.
+	// TicketDir requests revocation of the next write's lease, provided that this directory still
+	// contains a [TicketFile] when the write arrives.
 	TicketDir string `json:"ticket_dir,omitempty"`
 }
 
-// Revoked is the response of [Gate.Revoke].
+// Revoked is the response body of [Gate.Revoke]. It lists the keys whose leases were revoked.
 type Revoked struct {
 	Targets []string `json:"targets"`
 }
 
-// Revoke revokes leases of the sidecar. Most jobs are over before a person can type a command. So it can also revoke the lease
-// of the next write, just before that write.
+// Revoke is the HTTP handler that revokes the sidecar's current leases. Because most jobs finish
+// before a person can type a command, it can instead arrange to revoke the next write's lease, just
+// before that write is checked.
 func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
 	var request Revocation
 	if err := json.NewDecoder(io.LimitReader(r.Body, maxRevocationBytes)).Decode(&request); err != nil {
@@ -72,7 +78,9 @@ func (g *Gate) Revoke(w http.ResponseWriter, r *http.Request) {
 	api.Respond(w, http.StatusOK, response)
 }
 
-// takeTicket reports whether the lease of this write is to be revoked.
+// takeTicket consumes the pending request to revoke the next write's lease, if there is one. It
+// returns true if the caller should revoke the lease, and false if there is no request or another
+// dev session has already taken it.
 func (g *Gate) takeTicket() bool {
 	ticket := g.ticket.Swap(nil)
 	return ticket != nil && os.Remove(*ticket) == nil
@@ -82,17 +90,20 @@ func (g *Gate) revoke(ctx context.Context, ref leaseclient.Ref) error {
 	_, err := g.store.Invalidate(ctx, leaseclient.InvalidateRequest{
 		Call: leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: g.console.now().Add(revokeTimeout)},
 		To:   leaseclient.StateRevoked, Identity: ref.Identity, LeaseID: ref.LeaseID, Token: ref.Token,
-		// The store lets no credential revoke its own leases.
+		// Use a separate credential, because the store doesn't let a credential revoke its own
+		// leases.
 		Admin:  leaseclient.Owner{PrincipalID: "developer", ClientID: "dev", CredentialID: "dev-revoke", InstanceID: "dev"},
 		Reason: "fencerider dev revoke", CorrelationID: leaseclient.NewID("corr"), DecisionID: leaseclient.NewID("decision"),
 	})
 	return err
 }
 
-// revokeNoticeTimeout bounds the wait for the store's notice of a revocation.
+// revokeNoticeTimeout limits how long to wait for the lease store to notify the sidecar of a
+// revocation.
 const revokeNoticeTimeout = 2 * time.Second
 
-// awaitEnd waits until the sidecar has heard that a lease has ended, so that the refusal of a write can name the cause.
+// awaitEnd waits until the sidecar has been notified that the lease was revoked, so that the error
+// for the refused write can state the cause.
 func (g *Gate) awaitEnd(ctx context.Context, ref leaseclient.Ref) {
 	g.mu.Lock()
 	l, held := g.held[ref.LeaseID]

@@ -25,12 +25,13 @@ const (
 	storeSocket  = "valkey.sock"
 )
 
-// StoreURL is the address of the private lease store.
+// StoreURL returns the URL of the private lease store's Unix socket.
 func (h Home) StoreURL() string {
 	return (&url.URL{Scheme: "unix", Path: h.path(storeSocket)}).String()
 }
 
-// UseStore starts the private lease store, unless another run has done so. The last run that calls leave stops the store.
+// UseStore starts the private lease store, unless another dev session has already started it. Call
+// release when done; the last session to do so stops the store.
 func (h Home) UseStore(ctx context.Context) (release func() error, err error) {
 	users := flock.New(h.path("users.lock"))
 	err = h.withStoreLock(ctx, func(ctx context.Context) error {
@@ -56,7 +57,8 @@ func (h Home) UseStore(ctx context.Context) (release func() error, err error) {
 	}, nil
 }
 
-// withStoreLock calls f while no other run starts or stops the store.
+// withStoreLock calls f while holding a file lock that prevents other dev sessions from starting or
+// stopping the lease store.
 func (h Home) withStoreLock(ctx context.Context, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
@@ -76,7 +78,8 @@ func (h Home) storeListens() bool {
 	return err == nil
 }
 
-// storeCommand returns the command of the private lease store: valkey-server if it is installed, and otherwise the embedded store.
+// storeCommand returns the command that runs the private lease store: valkey-server if it is
+// installed, and otherwise the embedded store.
 func (h Home) storeCommand() (*exec.Cmd, error) {
 	cmd := exec.Command("valkey-server", "--port", "0", "--unixsocket", h.path(storeSocket), "--unixsocketperm", "600",
 		"--dir", string(h), "--appendonly", "yes", "--appendfsync", "always", "--save", "")
@@ -86,7 +89,9 @@ func (h Home) storeCommand() (*exec.Cmd, error) {
 	return cmd, h.clearEmbeddedMarker()
 }
 
-// startStore starts the server in its own session, so that Ctrl-C stops the worker first.
+// startStore starts the private lease store and waits until it accepts connections. The store is
+// detached from the terminal with setsid, so that Ctrl-C doesn't stop it before the worker has
+// exited.
 func (h Home) startStore(ctx context.Context) error {
 	cmd, err := h.storeCommand()
 	if err != nil {
@@ -116,7 +121,8 @@ func (h Home) startStore(ctx context.Context) error {
 	return cmd.Process.Release()
 }
 
-// stopStore stops a running server, and waits until it has written its data.
+// stopStore sends SIGTERM to the private lease store, and waits until it has saved its data and
+// stopped listening.
 func (h Home) stopStore(ctx context.Context) error {
 	text, err := os.ReadFile(h.path("valkey.pid"))
 	if err != nil {

@@ -8,11 +8,17 @@ import (
 	"sync"
 )
 
-// tokenFile is in the directory of a run. It has the highest fencing token that the private store has granted to a run there.
+// tokenFile is the name of a file in each dev session's directory. It stores the highest fencing
+// token that the private lease store has granted to any session in that directory.
 const tokenFile = "highest-token"
 
-// TokenFloor returns the token above which the private store must continue, because documents keep their stamps. The embedded store
-// forgets its tokens, and valkey-server does not know them. A home that has only had valkey-server needs no floor.
+// TokenFloor returns the highest fencing token recorded by any dev session. The private lease store
+// must issue tokens above it, because existing documents still carry the old tokens in their
+// stamps.
+//
+// The floor is needed because the embedded store loses its tokens when it stops, and valkey-server
+// doesn't know the tokens that the embedded store issued. If only valkey-server has ever been used,
+// TokenFloor returns zero.
 func (h Home) TokenFloor() (token uint64) {
 	if !h.has(embeddedUsed) {
 		return 0
@@ -23,14 +29,16 @@ func (h Home) TokenFloor() (token uint64) {
 	return token
 }
 
-// highestToken reads a [tokenFile]. A missing file counts as zero.
+// highestToken returns the fencing token stored in dir's [tokenFile], or zero if the file is
+// missing.
 func highestToken(dir string) uint64 {
 	text, _ := os.ReadFile(filepath.Join(dir, tokenFile))
 	token, _ := strconv.ParseUint(string(text), 10, 64)
 	return token
 }
 
-// TokenRecorder records the highest token of a run for [Home.TokenFloor]. It is safe for concurrent use, and nil records nothing.
+// TokenRecorder saves a dev session's highest fencing token to disk, for [Home.TokenFloor]. It is
+// safe for concurrent use. A nil TokenRecorder records nothing.
 type TokenRecorder struct {
 	dir string
 
@@ -38,12 +46,13 @@ type TokenRecorder struct {
 	highest uint64
 }
 
-// NewTokenRecorder returns the record of the run in a directory.
+// NewTokenRecorder returns a TokenRecorder for the dev session in dir.
 func NewTokenRecorder(dir string) *TokenRecorder {
 	return &TokenRecorder{dir: dir, highest: highestToken(dir)}
 }
 
-// record records a token. It overwrites digits in place, so that kill -9 cannot leave an empty file.
+// record saves token if it is the highest so far. It overwrites the file's digits in place instead
+// of truncating the file, so that a SIGKILL can't leave the file empty.
 func (t *TokenRecorder) record(token uint64) error {
 	if t == nil {
 		return nil
