@@ -1,12 +1,14 @@
-// Package logqueue stands between a sidecar and its standard error, so that a stalled reader of the log stalls no lease.
+// Package logqueue buffers a sidecar's log output on its way to standard error, so that a stalled
+// log reader can't block lease operations.
 //
-// Lines are written in order, as soon as the reader takes them. Only [Queue.Urgently] changes that order.
-// A line that finds the queue full is dropped
-// and counted. A process that crashes or is killed loses the lines that wait. At its exit, a sidecar waits 5 s for a stalled
-// reader, and up to 30 s for a slow one.
+// Lines are written in order, as fast as the reader accepts them. Only [Queue.Urgently] changes the
+// order. When the queue is full, new lines are dropped and counted. Queued lines are lost if the
+// process crashes or is killed. On a normal exit, the sidecar waits 5 s for a stalled reader, and
+// up to 30 s for a slow one.
 //
-// Without an audit file or database, a dropped line can be an audit event. A revocation through the API then takes effect, but
-// answers lease_outcome_unknown.
+// If no audit file or audit database is configured, a dropped line may be an audit event. If that
+// happens to a revocation requested through the API, the revocation still takes effect, but the API
+// responds with lease_outcome_unknown.
 package logqueue
 
 import (
@@ -18,36 +20,42 @@ import (
 )
 
 const (
-	// maxBytes bounds the lines that wait.
+	// maxBytes limits the total size of the queued lines.
 	maxBytes = 8 << 20
-	// syncTimeout bounds the wait of [Queue.Sync].
+	// syncTimeout limits how long [Queue.Sync] waits.
 	syncTimeout = 250 * time.Millisecond
-	// [Queue.Close] gives up after closeRounds times closeStall, or when the reader takes no line in one of these rounds.
+	// [Queue.Close] waits for the reader for up to closeRounds rounds of closeStall each. It gives
+	// up early if the reader accepts no line during a whole round.
 	closeStall  = 5 * time.Second
 	closeRounds = 6
-	// Urgent lines overtake a backlog of more than urgentBytes, and may exceed maxBytes by as much.
+	// urgentBytes is the backlog size above which urgent lines skip to the front of the queue.
+	// Urgent lines may also exceed maxBytes by this amount.
 	urgentBytes = 16 << 10
 )
 
-// Queue is a writer of lines that never blocks. It is safe for concurrent use. Close it when done.
+// Queue is an [io.Writer] for log lines that never blocks: it buffers each line and writes it in
+// the background. It is safe for concurrent use. Call Close when done.
 type Queue struct {
 	to io.Writer
 
 	mu      sync.Mutex
 	changed sync.Cond
-	// lines includes the line that is being written. size is their length in bytes.
+	// lines holds the queued lines, including the one currently being written. size is their total
+	// length in bytes.
 	lines  [][]byte
 	size   int
 	closed bool
-	// urgent counts the running calls of Urgently. lastUrgent is the value of written at which their lines have left.
+	// urgent is the number of calls to Urgently whose log function is running. lastUrgent is the
+	// value that written will reach once the most recent urgent line has been written.
 	urgent     int
 	lastUrgent uint64
-	// written and dropped count lines. reported is the part of dropped that report has got.
+	// written and dropped are the total numbers of lines written and dropped. reported is how many
+	// of the dropped lines have been passed to report so far.
 	written, dropped, reported uint64
 	report                     func(dropped uint64)
 }
 
-// New returns a queue that writes to a writer.
+// New returns a queue that writes its lines to the writer to, from a background goroutine.
 func New(to io.Writer) *Queue {
 	q := &Queue{to: to, report: func(uint64) {}}
 	q.changed.L = &q.mu
@@ -55,17 +63,19 @@ func New(to io.Writer) *Queue {
 	return q
 }
 
-// Unwrap returns the writer behind the queue.
+// Unwrap returns the underlying writer.
 func (q *Queue) Unwrap() io.Writer { return q.to }
 
-// OnDropped sets the function that logs how many lines were dropped. It is called when half of the queue is free again.
+// OnDropped sets the callback that reports how many lines were dropped. After lines have been
+// dropped, the callback is called once the queue has drained to half of its capacity.
 func (q *Queue) OnDropped(report func(dropped uint64)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.report = report
 }
 
-// Write queues or drops one line. It implements [io.Writer].
+// Write queues one line, or drops it if the queue is full or closed. It implements [io.Writer], and
+// never returns an error.
 func (q *Queue) Write(line []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -83,21 +93,24 @@ func (q *Queue) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// reserveIndex returns the index of the next line. q.mu must be held.
+// reserveIndex returns the index in q.lines at which to insert a new line. That is the end, unless
+// the line is urgent and the backlog is large. q.mu must be held.
 func (q *Queue) reserveIndex() int {
 	at := len(q.lines)
 	if q.urgent == 0 {
 		return at
 	}
 	if q.size > urgentBytes {
-		// The first line is being written, and earlier urgent lines stay ahead.
+		// Insert after the line that is currently being written, and after any earlier urgent
+		// lines.
 		at = int(max(q.lastUrgent, q.written+1) - q.written)
 	}
 	q.lastUrgent = q.written + uint64(at) + 1
 	return at
 }
 
-// Urgently calls log, and waits until its lines have been written. They do not wait behind the backlog of a slow reader.
+// Urgently calls log, and waits until the lines that it logged have been written. If a slow reader
+// has caused a large backlog, those lines skip ahead of it.
 func (q *Queue) Urgently(ctx context.Context, log func()) error {
 	q.mu.Lock()
 	q.urgent++
@@ -110,17 +123,18 @@ func (q *Queue) Urgently(ctx context.Context, log func()) error {
 	return q.awaitWritten(ctx, last)
 }
 
-// run writes lines until the queue is closed. Each line gets its own write, so that the output of a worker that shares the
-// pipe does not split a line.
+// run writes queued lines until the queue is closed. It writes each line with a separate call, so
+// that output from a worker that shares the pipe can't land in the middle of a line.
 func (q *Queue) run() {
 	for line, ok := q.waitFirst(); ok; line, ok = q.waitFirst() {
-		_, _ = q.to.Write(line) // there is no other place for this error
+		_, _ = q.to.Write(line) // There is nowhere to report a failure to write the log.
 		q.reportDropped()
 		q.removeFirst()
 	}
 }
 
-// waitFirst waits for a line. It reports false once the queue is closed.
+// waitFirst blocks until the queue contains a line, and returns the first line without removing it.
+// It returns false once the queue is closed.
 func (q *Queue) waitFirst() ([]byte, bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -155,14 +169,14 @@ func (q *Queue) reportDropped() {
 	}
 }
 
-// Dropped counts all lines that were dropped.
+// Dropped returns the total number of lines dropped so far.
 func (q *Queue) Dropped() uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.dropped
 }
 
-// awaitWritten waits until so many lines have been written in all.
+// awaitWritten waits until the total number of lines written reaches last, or ctx is done.
 func (q *Queue) awaitWritten(ctx context.Context, last uint64) error {
 	defer context.AfterFunc(ctx, func() {
 		q.mu.Lock()
@@ -186,17 +200,19 @@ func (q *Queue) flushWithin(limit time.Duration) error {
 	return q.awaitWritten(ctx, written+uint64(waiting))
 }
 
-// Sync waits briefly until the lines in the queue have been written.
+// Sync waits until the lines that are currently queued have been written, for at most 250 ms.
 func (q *Queue) Sync() error { return q.flushWithin(syncTimeout) }
 
-// progress counts the lines that were written, and those that wait.
+// progress returns the number of lines written so far, and the number still queued.
 func (q *Queue) progress() (written uint64, waiting int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.written, len(q.lines)
 }
 
-// Close writes the remaining lines while the reader takes them. A write that is stalled ends only with the process.
+// Close flushes the remaining lines for as long as the reader keeps accepting them, up to 30 s, and
+// then closes the queue. It can't interrupt a stalled write, which may block its goroutine until
+// the process exits.
 func (q *Queue) Close() {
 	for range closeRounds {
 		before, _ := q.progress()
@@ -211,8 +227,9 @@ func (q *Queue) Close() {
 	q.changed.Broadcast()
 }
 
-// SyncWriter is a writer that waits briefly for each line, unless the reader is behind. So a person sees the sidecar's line before
-// the worker's reaction to it.
+// SyncWriter wraps a [Queue] and waits briefly for each line to be written, unless there is already
+// a backlog. In a shared terminal, a sidecar's log line then appears before any output that the
+// worker prints in response.
 type SyncWriter struct{ *Queue }
 
 // Write implements [io.Writer].
