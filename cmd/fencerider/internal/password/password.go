@@ -1,4 +1,5 @@
-// Package password reads an administrator's password from a file or the terminal, so that no list of processes shows it.
+// Package password reads an administrator's password from a file or the terminal. Unlike a
+// command-line argument, such a password doesn't appear in process listings.
 package password
 
 import (
@@ -21,19 +22,21 @@ const (
 	promptTimeout = 5 * time.Minute
 )
 
-// Source is where a password comes from.
+// Source specifies where to read a password from.
 type Source struct {
-	// Flag is the option that names File. Without a file, the terminal is asked.
+	// File is the path of the password file, and Flag is the command-line flag that sets it, for
+	// use in messages. If File is empty, the user is prompted on the terminal.
 	Flag, File string
 	Prompts    io.Writer
 }
 
-// Read returns the first line of the file, or what is typed.
+// Read returns the first line of the password file, or prompts for the password if no file is set.
 func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	if s.File == "" {
 		return s.prompt(ctx, fmt.Sprintf("Password of %s at %s: ", user, server))
 	}
-	// In a container, standard input may be a pipe of another user, which this process cannot open again.
+	// Use os.Stdin directly instead of opening /dev/stdin. In a container, standard input may be a
+	// pipe owned by another user, which this process isn't permitted to reopen.
 	file, err := os.Stdin, error(nil)
 	if s.File != "/dev/stdin" {
 		if file, err = os.Open(s.File); err != nil {
@@ -49,7 +52,7 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 		return "", fmt.Errorf("cannot read the file of %s", s.Flag)
 	}
 	if strings.HasPrefix(string(line), "\xff\xfe") && len(line)%2 == 1 {
-		line = append(line, 0) // in this form of UTF-16, the reading has stopped in the middle of the line end
+		line = append(line, 0) // Complete the two-byte UTF-16LE newline, of which only the first byte was read.
 	}
 	password, _, _ := strings.Cut(config.NormalizeText(string(line)), "\n")
 	if strings.ContainsRune(password, 0) {
@@ -61,7 +64,8 @@ func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	return password, nil
 }
 
-// byteReader reads one byte at a time, so that the next line of a pipe is left for the next password.
+// byteReader reads one byte at a time. This stops a buffered reader from consuming the next line of
+// a pipe, which may contain the next password.
 type byteReader struct{ io.Reader }
 
 func (r byteReader) Read(p []byte) (int, error) { return r.Reader.Read(p[:min(len(p), 1)]) }
@@ -70,16 +74,18 @@ func (s Source) prompt(ctx context.Context, prompt string) (string, error) {
 	terminal := int(os.Stdin.Fd())
 	before, err := term.GetState(terminal)
 	if err != nil {
-		// A repetition asks fewer questions, so the lines of a pipe could reach the wrong server.
+		// Don't fall back to reading passwords from a pipe. A rerun of the command may ask for
+		// fewer passwords, so a piped password could be sent to the wrong server.
 		return "", fmt.Errorf("without a terminal, name %s", s.Flag)
 	}
 	fmt.Fprint(s.Prompts, prompt)
 	defer fmt.Fprintln(s.Prompts)
 
-	// A read of a terminal cannot be cancelled. After an error the command exits, which ends this goroutine.
+	// Read in a goroutine, because a terminal read can't be cancelled. The goroutine doesn't leak
+	// after an interrupt or timeout, because the command then exits.
 	typed := make(chan []byte, 1)
 	go func() {
-		line, _ := term.ReadPassword(terminal) // the server refuses the empty password of a closed terminal
+		line, _ := term.ReadPassword(terminal) // An error yields an empty password, which the server refuses.
 		typed <- line
 	}()
 	select {
