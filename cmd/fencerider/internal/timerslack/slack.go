@@ -1,14 +1,17 @@
-// Package timerslack lets the kernel end the sidecar's timed waits a little late, and keeps that from its worker.
+// Package timerslack raises the sidecar's Linux timer slack, which allows the kernel to fire its
+// timers slightly late. It also prevents the worker from inheriting that setting.
 //
-// After a system call, such as a line of the log, Go's monitor thread sleeps in steps of 20 µs. Each step takes a processor from
-// the servers and the workers. With some slack, that thread wakes far less often.
+// After a system call, such as writing a log line, the Go runtime's monitor thread (sysmon) sleeps
+// in steps of 20 µs. Every wakeup takes a CPU away from the servers and workers on the same
+// machine. With more slack, the thread wakes far less often.
 //
-// No guarantee rests on a punctual timer. The gate and the keeper of a lease read the clock before they act, so a late timer only
-// makes them refuse or renew later. Only the deadline of a socket write is a timer, and it has the gate's margin: 500 ms, and
-// 10 ms under the shortest arrival bound.
+// None of the sidecar's guarantees requires timers to be punctual. The gate and the lease renewer
+// read the clock before they act, so a late timer only delays a refusal or a renewal. The one
+// deadline that a timer enforces is that of a socket write, and it is covered by the gate's safety
+// margin: normally 500 ms, and 10 ms with the shortest arrival bound.
 package timerslack
 
 import "time"
 
-// Slack is how much later than asked a timed wait may end.
+// Slack is the maximum delay that the kernel may add to a timer after [Loosen].
 const Slack = time.Millisecond

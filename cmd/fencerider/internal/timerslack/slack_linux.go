@@ -12,14 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inherited is the slack of this process before [Loosen], in nanoseconds; zero if nothing has changed.
+// inherited is the timer slack, in nanoseconds, that this process had before [Loosen]. It is zero
+// if Loosen hasn't changed the slack.
 var inherited atomic.Int64
 
-// Loosen gives every thread of this process [Slack], unless it has more. A binary with cgo cannot reach all threads, and stays
-// as it is.
+// Loosen raises the timer slack of every thread in this process to [Slack], unless it is already at
+// least that high. It has no effect in a binary that uses cgo, where Go can't run a system call on
+// all threads.
 func Loosen() {
 	before, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0)
-	if err != nil || before == 0 || before >= int(Slack) { // a real-time process has no slack
+	if err != nil || before == 0 || before >= int(Slack) { // Zero means a real-time process, which has no slack.
 		return
 	}
 	if !canQueueSignals() {
@@ -30,8 +32,9 @@ func Loosen() {
 	}
 }
 
-// canQueueSignals reports whether this user can queue a signal for each thread. Go reaches all threads by a signal, and waits
-// for ever if the kernel refuses one.
+// canQueueSignals reports whether the user's limit on pending signals leaves room for one signal
+// per thread. syscall.AllThreadsSyscall signals every thread, and hangs forever if the kernel
+// refuses to queue one of those signals.
 func canQueueSignals() bool {
 	const mostThreads = 256
 	status, err := os.ReadFile("/proc/self/status")
@@ -44,8 +47,8 @@ func canQueueSignals() bool {
 	return err == nil && queued+mostThreads <= limit
 }
 
-// RestoreThread undoes [Loosen] for the calling thread, so that a process that it starts inherits no slack. The caller must be
-// locked to its thread.
+// RestoreThread undoes [Loosen] for the calling thread, so that child processes started from the
+// thread don't inherit the raised timer slack. The caller must have called runtime.LockOSThread.
 func RestoreThread() error {
 	before := inherited.Load()
 	if before == 0 {

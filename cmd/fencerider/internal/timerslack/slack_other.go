@@ -2,8 +2,8 @@
 
 package timerslack
 
-// Loosen does nothing on this system.
+// Loosen does nothing on this platform, because timer slack is a Linux feature.
 func Loosen() {}
 
-// RestoreThread does nothing on this system.
+// RestoreThread does nothing on this platform, because timer slack is a Linux feature.
 func RestoreThread() error { return nil }
