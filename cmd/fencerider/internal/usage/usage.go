@@ -1,16 +1,17 @@
-// Package usage marks an error as a mistake in flags, arguments or settings. A command exits with code 2 after such an error.
+// Package usage marks errors as usage errors, meaning invalid flags, arguments or settings. A
+// command that fails with a usage error exits with code 2.
 package usage
 
 import "fmt"
 
-// Error is a mistake in flags, arguments or settings.
+// Error is an error caused by invalid flags, arguments or settings.
 type Error struct{ error }
 
-// Unwrap returns the cause.
+// Unwrap returns the underlying error.
 func (e *Error) Unwrap() error { return e.error }
 
-// Wrap marks an error as a mistake. The error must not be nil.
+// Wrap marks err as a usage error. err must not be nil.
 func Wrap(err error) error { return &Error{err} }
 
-// Errorf is [fmt.Errorf] for a mistake.
+// Errorf is like [fmt.Errorf], but returns a usage error.
 func Errorf(format string, values ...any) error { return Wrap(fmt.Errorf(format, values...)) }
