@@ -30,14 +30,15 @@ func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
 		counted(x, mode, o)
 		if o == leaseclient.OutcomeQuarantined {
 			metrics.Alert(alertQuarantined)
-			log.Error("an accepted write cannot be delivered and is quarantined; `fencerider quarantine list` shows it",
+			log.Error("an accepted write cannot be delivered and is quarantined; run `fencerider quarantine list` to inspect it",
 				zap.String("alert", alertQuarantined),
 				zap.String("commit_id", x.ID), zap.String("kind", string(x.Kind)), zap.String("target_id", x.Identity.TargetID))
 		}
 	}
 	e.Forgotten = func(cm leaseclient.Commit, ref leaseclient.Ref) {
 		metrics.Alert(alertForgottenWrite)
-		log.Error("the lease store has forgotten an accepted write, and its lease is over: nobody can tell whether it has arrived",
+		log.Error("the lease store lost an accepted write whose lease is no longer held; "+
+			"check whether the write reached CouchDB or RabbitMQ",
 			zap.String("alert", alertForgottenWrite), zap.String("commit_id", cm.ID), zap.String("kind", string(cm.Kind)),
 			zap.String("target_id", ref.Identity.TargetID), zap.String("lease_id", ref.LeaseID))
 	}
@@ -48,9 +49,9 @@ func fenceEvents(log *zap.Logger, metrics *proxy.Metrics) fence.Events {
 // automatically, storeAlert also records that in the audit log.
 func (s *sidecar) storeAlert(a valkeystore.Alert) {
 	s.metrics.Alert(string(a.Kind))
-	message := "the lease store needs an operator"
+	message := "the lease store reported a problem that needs operator action; see the alert and error fields"
 	if a.Kind == valkeystore.AlertHealed {
-		message = "the lease store has healed by itself"
+		message = "the lease store lost data and recovered automatically"
 		s.opts.Audit.Record(audit.AutoRecovered(a.Identity, a.Err.Error()))
 	}
 	s.Log.Error(message, zap.String("alert", string(a.Kind)), zap.String("doing", a.Op),

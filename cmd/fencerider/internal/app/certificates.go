@@ -58,10 +58,10 @@ func checkReplacement(now, next *x509.Certificate, at time.Time) error {
 	case valid(next) || !valid(now):
 		return nil
 	case at.After(next.NotAfter):
-		return fmt.Errorf("the certificate in the file has expired on %s, and the one in use is valid until %s",
+		return fmt.Errorf("the new certificate expired on %s; keeping the current certificate, which is valid until %s",
 			next.NotAfter.Format(time.DateOnly), now.NotAfter.Format(time.DateOnly))
 	}
-	return fmt.Errorf("the certificate in the file is not valid before %s", next.NotBefore.Format(time.DateTime))
+	return fmt.Errorf("the new certificate is not valid before %s; keeping the current certificate", next.NotBefore.Format(time.DateTime))
 }
 
 func readCertificate(of, certFile, keyFile string) (*tls.Certificate, error) {
@@ -71,7 +71,7 @@ func readCertificate(of, certFile, keyFile string) (*tls.Certificate, error) {
 		err = fmt.Errorf("file mode is %04o, want 0600, 0400 or 0440: other users can access it", fi.Mode().Perm())
 	}
 	if err != nil {
-		return nil, usage.Errorf("the private key of %s: %w", of, err)
+		return nil, usage.Errorf("cannot use the private key of %s: %w", of, err)
 	}
 	cert, err := tls.LoadX509KeyPair(certFile, keyFile)
 	if err != nil {
@@ -111,11 +111,11 @@ func (p *Parts) watchExpiry(h certs.Holder, u *url.URL, t *tls.Config) *tls.Conf
 func LoadCAPool(of, file string) (*x509.CertPool, error) {
 	pem, err := os.ReadFile(file)
 	if err != nil {
-		return nil, usage.Errorf("read the certificates of %s: %w", of, err)
+		return nil, usage.Errorf("read the CA certificates of %s: %w", of, err)
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, usage.Errorf("%s holds no certificate", file)
+		return nil, usage.Errorf("CA file %s contains no PEM certificate", file)
 	}
 	return pool, nil
 }
@@ -123,9 +123,9 @@ func LoadCAPool(of, file string) (*x509.CertPool, error) {
 // listenerCertificates loads the certificates that the sidecar's CouchDB and AMQP listeners present
 // to workers.
 func (p *Parts) listenerCertificates() (couch, amqp *tls.Config, err error) {
-	couch, err = p.certificate("workers' way to CouchDB", certs.CouchListener, p.CouchListenCert, p.CouchListenKey)
+	couch, err = p.certificate("the CouchDB listener", certs.CouchListener, p.CouchListenCert, p.CouchListenKey)
 	if err == nil {
-		amqp, err = p.certificate("workers' way to RabbitMQ", certs.AMQPListener, p.AMQPListenCert, p.AMQPListenKey)
+		amqp, err = p.certificate("the AMQP listener", certs.AMQPListener, p.AMQPListenCert, p.AMQPListenKey)
 	}
 	return couch, amqp, err
 }

@@ -39,7 +39,7 @@ func TestReloadKeepsAValidCertificate(t *testing.T) {
 	}
 	before := end()
 	for want, change := range map[string]func(c *x509.Certificate){
-		"has expired on":      func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) },
+		"expired on":          func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) },
 		"is not valid before": func(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Minute) },
 	} {
 		if r := replace(change); r.OK || !strings.Contains(r.Reason, want) || end() != before {

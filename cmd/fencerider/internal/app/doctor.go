@@ -65,9 +65,9 @@ func (p *Parts) Doctor(workerCouchDB *url.URL) (o doctor.Options, err error) {
 // checkDev returns the single finding that replaces the settings checks under `fencerider dev`,
 // which chooses the settings itself.
 func checkDev(c *config.Config) []doctor.Finding {
-	found := "this is a run of `fencerider dev`, so the checks for production are left out"
+	found := "this sidecar runs under `fencerider dev`, so the production checks are skipped"
 	if c.Mode == "observe" {
-		found += "; it only observes, and every write passes"
+		found += "; it is in observe mode, so no write is refused"
 	}
 	return []doctor.Finding{{Check: "dev", State: doctor.OK, Found: found}}
 }
@@ -79,27 +79,30 @@ func checkSettings(c *config.Config) []doctor.Finding {
 		out = append(out, doctor.Finding{Check: check, State: doctor.Warning, Found: found, Do: do})
 	}
 	if c.Mode == "observe" {
-		warn("mode", "observe: every write passes, nothing is protected", config.Prefix+"MODE=enforce, when the log is silent")
+		warn("mode", "the sidecar is in observe mode: it forwards every write, so nothing is fenced",
+			"set "+config.Prefix+"MODE=enforce once the log no longer reports writes that would be refused")
 	}
 	if c.AllowVolatile {
-		warn("lease store: durability", "a store that can lose data is accepted, so no guarantee applies",
+		warn("lease store: durability", "the settings allow a Valkey server that can lose data, so the fencing guarantees don't apply",
 			"unset "+config.Prefix+"ALLOW_VOLATILE_STORE")
 	}
 	for _, name := range c.Expose {
 		if name != "admin" && c.WorkerPassword.Reveal() == "" && c.WorkersFile == "" {
-			warn("listener "+name, "other machines can reach it and write under this sidecar's leases",
-				"take it out of "+config.Prefix+"EXPOSE, or name the workers: "+config.Prefix+"WORKERS_FILE")
+			warn("listener "+name, "other machines can connect to this listener and write under this sidecar's leases",
+				"remove the listener from "+config.Prefix+"EXPOSE, or list the allowed workers in "+config.Prefix+"WORKERS_FILE")
 		}
 	}
 	if probes := probesOf(c); probes.Token == "" && probes.TrustUserAgent {
 		out = append(out, doctor.Finding{
-			Check: "probes", State: doctor.NotChecked, Found: "without a token, whoever reaches the admin listener can pose as the kubelet",
+			Check: "probes", State: doctor.NotChecked,
+			Found: "no probe token is set, so anyone who can reach the admin listener can impersonate the kubelet",
 			Do: "run `fencerider inject` on the workload; outside of Kubernetes, set " + config.Prefix +
-				"SERVICE_PROBE_TOKEN to a random text",
+				"SERVICE_PROBE_TOKEN to a random string",
 		})
 	}
 	if c.AuditFile == "" && c.AuditDatabase == "" {
-		warn("audit", "events are in the log only", config.Prefix+"AUDIT_FILE or "+config.Prefix+"AUDIT_DATABASE")
+		warn("audit", "audit events are written only to the sidecar's log",
+			"set "+config.Prefix+"AUDIT_FILE or "+config.Prefix+"AUDIT_DATABASE")
 		out[len(out)-1].Optional = true
 	}
 	if c.HasAPIKeys() {
@@ -107,8 +110,9 @@ func checkSettings(c *config.Config) []doctor.Finding {
 		keys, _ := apiKeys(c).List()
 		for _, k := range keys {
 			if k.Active(time.Now()) && k.HasCapability(apikey.Lease) && k.HasCapability(apikey.ForceRelease) {
-				warn("api key "+k.ID, "may acquire leases and take others' away",
-					"use two keys: a leaked key then does less harm, and no key can take away its own leases")
+				warn("api key "+k.ID, "this API key can both acquire leases and force-release other owners' leases",
+					"use a separate API key for each: a leaked key then does less harm, "+
+						"and an API key cannot force-release its own leases anyway")
 			}
 		}
 	}
@@ -120,10 +124,10 @@ func checkSettings(c *config.Config) []doctor.Finding {
 			dir = filepath.Dir(dir)
 			continue
 		case err != nil:
-			warn("sockets", "the directory cannot be read", "look at "+config.Prefix+"SOCKET_DIR")
+			warn("sockets", "the socket directory cannot be read", "check the path and permissions of "+config.Prefix+"SOCKET_DIR")
 		case dir == c.SocketDir && fi.Mode().Perm()&0o022 != 0 && fi.Mode()&os.ModeSticky == 0:
 			warn("sockets",
-				fmt.Sprintf("others can write into the directory (mode %04o) and put sockets of their own there", fi.Mode().Perm()),
+				fmt.Sprintf("other users can write to the socket directory (mode %04o) and replace the sockets", fi.Mode().Perm()),
 				"chmod 0700 "+c.SocketDir)
 		default:
 			out = append(out, doctor.Finding{Check: "sockets", State: doctor.OK, Found: c.SocketDir})

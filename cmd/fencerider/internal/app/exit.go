@@ -21,7 +21,7 @@ func (p *Parts) closeWithTimeout() {
 	select {
 	case <-closed:
 	case <-time.After(exitTimeout):
-		p.Log.Error("a file or the audit database was not written in time; the last audit events may be missing",
+		p.Log.Error("timed out writing to a file or the audit database during shutdown; the last audit events may be missing",
 			zap.Duration("timeout", exitTimeout))
 	}
 }

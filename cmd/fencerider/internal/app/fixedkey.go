@@ -10,8 +10,10 @@ func (s *sidecar) warnIfFixedLeaseMismatch() {
 		return
 	}
 	if why := s.Policy().MismatchWith(s.fixed.Request.Identity); why != "" {
-		s.Log.Warn("the policy asks for another lease than that of the fixed target, so writes are refused, or are not fenced by that target",
+		s.Log.Warn("the policy requires a different lease than the one held for the fixed key (--target), "+
+			"so writes will be refused or will not be fenced by that key",
 			zap.String("why", why),
-			zap.String("remedy", "give the rule the identity of the fixed target, or change that identity in all replicas with flags such as --workflow"))
+			zap.String("remedy", "change the rule's identity to match the fixed key's, "+
+				"or change the fixed key's identity on all replicas with flags such as --workflow"))
 	}
 }

@@ -16,7 +16,7 @@ type libraryLogWriter struct{ log *zap.Logger }
 
 // Write implements [io.Writer].
 func (l libraryLogWriter) Write(line []byte) (int, error) {
-	l.log.Warn("a library reports a problem", zap.String("problem", client.CutAtQuote(string(line))))
+	l.log.Warn("a Go library used by the sidecar logged a problem", zap.String("problem", client.CutAtQuote(string(line))))
 	return len(line), nil
 }
 

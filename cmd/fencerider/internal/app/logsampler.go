@@ -63,7 +63,7 @@ func (f *logSampler) logCounts() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for msg, n := range f.suppressed {
-		f.log.Warn("repeated log lines were counted and suppressed", zap.String("line", msg), zap.Int("count", n))
+		f.log.Warn("repeats of a log message were suppressed in the last minute", zap.String("line", msg), zap.Int("count", n))
 	}
 	clear(f.suppressed)
 }

@@ -33,14 +33,14 @@ func (p *Parts) reload() control.Reload {
 		if result.OK {
 			earlier := p.Policy()
 			result.Changed = new(use())
-			p.Log.Info("read anew", zap.String("what", f.name), zap.Boolp("changed", result.Changed))
+			p.Log.Info("file reloaded", zap.String("what", f.name), zap.Boolp("changed", result.Changed))
 			result.Warnings = p.Policy().ChangedLocks(earlier)
 			for _, warning := range result.Warnings {
 				p.Log.Warn(warning)
 			}
 		} else {
 			result.Reason = err.Error()
-			p.Log.Error("cannot be reloaded; the previous version stays in force", zap.String("what", f.name), zap.Error(err))
+			p.Log.Error("failed to reload a file; the previous version remains active", zap.String("what", f.name), zap.Error(err))
 		}
 		out = append(out, result)
 	}

@@ -41,7 +41,7 @@ func createRuntimeDirs(c *config.Config, log *zap.Logger) error {
 			return usage.Wrap(err)
 		}
 		if failure != nil {
-			return usage.Errorf("%s: %w; name a directory that this user can write", f.setting, failure)
+			return usage.Errorf("%s: %w; use a directory that this user can write to", f.setting, failure)
 		}
 		if info, err := os.Stat(f.path); err == nil && ownedByOtherUser(info) {
 			log.Warn("a directory belongs to another user, who can replace the sidecar's sockets and state",
@@ -74,7 +74,7 @@ func (f runtimeDir) checkOwner() error {
 			reachable := shared || open && step == path
 			if ownedByOtherUser(info) && !mounted && reachable {
 				return fmt.Errorf("%s: %s belongs to another user (uid %d), who could replace the sidecar's sockets and state; "+
-					"name a directory of this user, outside of /tmp", f.setting, step, statOf(info).Uid)
+					"use a directory that this user owns, outside /tmp", f.setting, step, statOf(info).Uid)
 			}
 			shared, parent = shared || open, info
 		}
@@ -128,7 +128,8 @@ func openState(c *config.Config, log *zap.Logger) (*state.File, error) {
 		return nil, usage.Wrap(err)
 	}
 	if why := f.IgnoreReason(); why != "" {
-		log.Warn("what the state file held is left aside: no earlier lease is resumed", zap.String("file", path), zap.String("why", why))
+		log.Warn("ignoring the contents of the state file; leases from before the restart will not be resumed",
+			zap.String("file", path), zap.String("why", why))
 	}
 	return f, nil
 }

@@ -44,7 +44,7 @@ func grantWorkerAccess(c *config.Config, created []string, log *zap.Logger) {
 	slices.Sort(steps)
 	for _, path := range slices.Compact(steps) {
 		if _, closed := deniesAccess(c.WorkerUID, path); closed {
-			log.Warn("a directory may keep the user in FENCERIDER_WORKER_UID from the sockets; "+
+			log.Warn("a directory's permissions may prevent the worker's user (FENCERIDER_WORKER_UID) from reaching the sockets; "+
 				"run `chmod go+x` on it, or choose another FENCERIDER_SOCKET_DIR",
 				zap.String("folder", path), zap.Int("uid", c.WorkerUID))
 		}

@@ -33,7 +33,7 @@ func checkStart(c *config.Config) []doctor.Finding {
 		for line := range strings.Lines(err.Error()) {
 			out = append(out, doctor.Finding{Check: check, State: doctor.Failed, Found: strings.TrimSpace(line)})
 		}
-		out[len(out)-1].Do = "correct that: a sidecar does not start with it"
+		out[len(out)-1].Do = "fix this problem; it prevents the sidecar from starting"
 	}
 	// own runs a check on a file. If another user owns the file, the sidecar probably runs as that
 	// user, so own reports the file as not checked.
@@ -74,7 +74,7 @@ func checkStart(c *config.Config) []doctor.Finding {
 		} else if !exists(f.path) && f.checkWritable() != nil {
 			out = append(out, doctor.Finding{
 				Check: "folders", State: doctor.NotChecked, Found: "this user cannot create " + f.path,
-				Do: "for a sidecar of this user, set " + f.setting,
+				Do: "to run a sidecar as this user, choose a writable directory with " + f.setting,
 			})
 		}
 	}
@@ -100,7 +100,7 @@ func (f runtimeDir) checkWritable() error {
 		path = filepath.Dir(path)
 	}
 	if err := unix.Access(path+"/", unix.W_OK|unix.X_OK); err != nil {
-		return fmt.Errorf("%s: this user cannot write into %s: %w", f.setting, path, err)
+		return fmt.Errorf("%s: this user cannot write to %s: %w", f.setting, path, err)
 	}
 	return nil
 }

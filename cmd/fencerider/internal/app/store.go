@@ -33,8 +33,8 @@ func (p *Parts) newStore() (*Store, error) {
 		return nil, err
 	}
 	if p.HasSkipVerify() {
-		p.Log.Warn("the option skip_verify of FENCERIDER_VALKEY_URL has no effect, since every certificate is verified",
-			zap.String("remedy", "remove the option; FENCERIDER_VALKEY_CA_FILE names a private CA"))
+		p.Log.Warn("the skip_verify option in FENCERIDER_VALKEY_URL has no effect, because certificates are always verified",
+			zap.String("remedy", "remove the option; to trust a private CA, set FENCERIDER_VALKEY_CA_FILE"))
 	}
 	o := valkeystore.Options{
 		URL: p.ValkeyURL.Get().String(), TLS: p.watchExpiry(certs.LeaseStore, p.ValkeyURL.Get(), t),
@@ -78,7 +78,8 @@ func (p *Parts) newStore() (*Store, error) {
 // watchRegistry restores any fencing token reservations that the registry loses, until ctx is done.
 func (s *Store) watchRegistry(ctx context.Context, log *zap.Logger) {
 	s.registryWatch.Run(ctx, s.RestoreReservations, func(err error) {
-		log.Error("lost reservations cannot be written to the registry again: a restart of the lease store would close the namespace",
+		log.Error("the registry lost fencing token reservations and they cannot be restored; "+
+			"if the lease store restarts now, the namespace will be closed until it is recovered",
 			zap.Error(err))
 	})
 }
@@ -124,10 +125,11 @@ func (p *Parts) warnUnverifiedRestart(shard int) {
 	message := leaseclient.ErrUnproved.Error()
 	if p.Registry == "trust-store" {
 		message = "the lease store has restarted or failed over: " +
-			"writes pause for the arrival bound, and in format 3 fencing tokens continue above its clock"
+			"writes are paused for FENCERIDER_ARRIVAL_BOUND; " +
+			"with storage format 3, new fencing tokens are based on Valkey's clock so that they keep increasing"
 		if p.AllowVolatile || p.StarIntelPrefix != "" {
 			message = "the lease store has restarted or failed over: " +
-				"writes pause for the arrival bound, and fencing tokens can repeat if it has lost data"
+				"writes are paused for FENCERIDER_ARRIVAL_BOUND, and fencing tokens may be reused if Valkey lost data"
 		}
 	}
 	p.Log.Warn(message, zap.Int("shard", shard))
@@ -141,17 +143,21 @@ func verifierEvents(log *zap.Logger, m *proxy.Metrics) recovery.VerifierEvents {
 			m.StoreRestarted()
 			m.SetVerifying(true)
 			log.Warn("the lease store has restarted or failed over: "+
-				"writes pause for the arrival bound, and its data is checked against the registry", zap.Int("shard", shard))
+				"writes are paused for FENCERIDER_ARRIVAL_BOUND, and fencing tokens are being verified against the registry",
+				zap.Int("shard", shard))
 		},
 		Progress: func(p leaseclient.Proof) {
 			m.SetVerifiedCounters(p.Proved)
-			log.Info("checking fencing tokens against the registry", zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
+			log.Info("verifying fencing tokens against the registry", zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
 		},
 		Done: func(p leaseclient.Proof) {
 			m.SetVerifiedCounters(p.Proved)
 			m.SetVerifying(false)
-			log.Info("every registered counter is proved", zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
+			log.Info("all fencing token counters have been verified against the registry",
+				zap.Int("proved", p.Proved), zap.Duration("took", p.Took))
 		},
-		Failed: func(err error) { log.Error("the proof of counters was not finished", zap.Error(err)) },
+		Failed: func(err error) {
+			log.Error("could not finish verifying fencing tokens against the registry", zap.Error(err))
+		},
 	}
 }

@@ -42,7 +42,8 @@ func (p *Parts) newUpstreams() (*Upstreams, error) {
 	u := &Upstreams{Replayers: map[leaseclient.Kind]fence.Replayer{}, store: store}
 	saveCause := func(ctx context.Context, e leaseclient.Entry, cause string) {
 		if err := why.SaveQuarantineCause(ctx, store, e, cause); err != nil {
-			p.Log.Warn("the cause of a quarantine was not stored", zap.String("commit_id", e.ID), zap.String("cause", cause), zap.Error(err))
+			p.Log.Warn("failed to store the reason why a write was quarantined",
+				zap.String("commit_id", e.ID), zap.String("cause", cause), zap.Error(err))
 		}
 	}
 	if u.amqp, err = p.broker(); err != nil {

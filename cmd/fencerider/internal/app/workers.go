@@ -26,7 +26,7 @@ func readWorkers(c *config.Config, log *zap.Logger) (*workers.Workers, error) {
 	defer func() { _ = f.Close() }()
 	fi, err := f.Stat()
 	if err == nil && fi.Mode().Perm()&0o022 != 0 {
-		err = fmt.Errorf("file mode is %04o: others can write it", fi.Mode().Perm())
+		err = fmt.Errorf("file mode is %04o, which lets other users write to the file; run `chmod go-w` on it", fi.Mode().Perm())
 	}
 	var b []byte
 	if err == nil {
@@ -48,7 +48,8 @@ func readWorkers(c *config.Config, log *zap.Logger) (*workers.Workers, error) {
 			on          bool
 		}{{"COUCH_LOGIN", c.CouchLogin, c.CouchDBURL.Get() != nil}, {"AMQP_LOGIN", c.AMQPLogin, c.AMQPURL.Get() != nil}} {
 			if l.on && l.login != "sidecar" {
-				return nil, usage.Errorf("%s: worker %s has a token, which it can only show where the sidecar logs in for it: %s%s=sidecar",
+				return nil, usage.Errorf("%s: worker %s has a token, but tokens work only if the sidecar logs in for workers; "+
+					"set %s%s=sidecar",
 					at, name, config.Prefix, l.name)
 			}
 		}
