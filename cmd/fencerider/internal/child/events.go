@@ -38,7 +38,7 @@ const (
 
 // errConnectionDropped means that the sidecar closed the connection without sending anything. This
 // indicates a refusal, because the sidecar sends a snapshot to every client that it accepts.
-var errConnectionDropped = errors.New("the sidecar closed the connection without an event")
+var errConnectionDropped = errors.New("the sidecar closed the connection without sending an event")
 
 // eventDisconnected is an event that this package generates itself when its connection to a
 // separate sidecar process closes.
@@ -155,13 +155,13 @@ func remedyFor(err error) string {
 	admit := fmt.Sprintf("start the sidecar with FENCERIDER_WORKER_UID=%d", os.Getuid())
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return "this user may not open its event socket; " + admit + ", in a directory that this user may enter"
+		return "this user has no permission to open its event socket; " + admit + ", and use a socket directory that this user can access"
 	case errors.Is(err, errConnectionDropped):
-		return "it turns this process away, and its log says why; if it does not know this user, " + admit
+		return "it refused the connection (see its log for the reason); if this user is not allowed, " + admit
 	case errors.Is(err, fs.ErrNotExist):
 		return "its event socket does not exist; start the sidecar, or check " + eventsSocketEnv + " and the volume with the sockets"
 	}
-	return "its event socket accepts no connection; check that the sidecar runs"
+	return "its event socket is not accepting connections; check that the sidecar is running"
 }
 
 // read forwards events from conn to the events channel until the connection or the stream is

@@ -27,7 +27,7 @@ func TestWaitForSidecarLogsCauseAndStopsOnSignal(t *testing.T) {
 	}
 	for want, prepare := range map[string]func(t *testing.T, path string){
 		"does not exist": func(*testing.T, string) {},
-		"accepts no connection": func(t *testing.T, path string) {
+		"is not accepting connections": func(t *testing.T, path string) {
 			ln := listen(t, path)
 			ln.SetUnlinkOnClose(false)
 			require.NoError(t, ln.Close())

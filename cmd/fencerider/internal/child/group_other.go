@@ -46,7 +46,7 @@ func KillAll() { killGroup() }
 // exited.
 func killRemaining(log *zap.Logger) {
 	if !killGroup() {
-		log.Warn("processes that the worker left behind do not exit")
+		log.Warn("processes left behind by the worker are still running after SIGKILL")
 	}
 }
 

@@ -106,14 +106,14 @@ func KillOrphans(events string, log *zap.Logger) error {
 	for said := false; ; <-tick.C {
 		pids, err := orphans(events)
 		if err != nil {
-			return fmt.Errorf("look for what earlier workers have left: %w", err)
+			return fmt.Errorf("search for processes left behind by earlier workers: %w", err)
 		}
 		left := pids[:0]
 		for _, pid := range pids {
 			if !spared[pid] {
 				left = append(left, pid)
 				if err := syscall.Kill(pid, syscall.SIGKILL); errors.Is(err, syscall.EPERM) {
-					return fmt.Errorf("kill process %d, which an earlier worker has left: %w", pid, err)
+					return fmt.Errorf("kill process %d, left behind by an earlier worker: %w", pid, err)
 				}
 			}
 		}
@@ -122,7 +122,7 @@ func KillOrphans(events string, log *zap.Logger) error {
 		}
 		if !said {
 			said = true
-			log.Warn("an earlier worker whose sidecar was killed has left processes, they are killed", zap.Ints("pids", left))
+			log.Warn("killing processes left behind by an earlier worker whose sidecar was killed", zap.Ints("pids", left))
 		}
 	}
 }

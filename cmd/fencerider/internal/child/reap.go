@@ -42,7 +42,7 @@ func becomeSubreaper() error {
 	if !preexistingChildren.adopting {
 		pids, err := childrenOf(os.Getpid())
 		if err != nil {
-			return fmt.Errorf("read the tree of processes: %w", err)
+			return fmt.Errorf("read the process tree: %w", err)
 		}
 		preexistingChildren.adopting, preexistingChildren.pids = true, pids
 	}
@@ -89,7 +89,7 @@ func statOf(pid int) ([]string, error) {
 	// last closing parenthesis.
 	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(f) <= columnStart {
-		return nil, fmt.Errorf("%s tells too little of process %d", procRoot, pid)
+		return nil, fmt.Errorf("%s has too few stat fields for process %d", procRoot, pid)
 	}
 	return f, nil
 }
@@ -183,7 +183,7 @@ func killRemaining(log *zap.Logger) {
 		}
 		if time.Since(said) > leftoverLogInterval {
 			said = time.Now()
-			log.Warn("processes that the worker left behind do not exit", zap.Ints("pids", pids), zap.Error(err))
+			log.Warn("processes left behind by the worker are still running after SIGKILL", zap.Ints("pids", pids), zap.Error(err))
 		}
 		<-tick.C
 	}

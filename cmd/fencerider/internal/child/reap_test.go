@@ -55,7 +55,7 @@ func TestWorkerDoesNotStartWithoutProcfs(t *testing.T) {
 			setProcRoot(t, dir)
 			ran := filepath.Join(t.TempDir(), "ran")
 			_, err := start(Options{Args: []string{"touch", ran}, Logger: zap.NewNop()}, api.Lease{LeaseID: "l", Token: 1})
-			if err == nil || !strings.Contains(err.Error(), "tree of processes") {
+			if err == nil || !strings.Contains(err.Error(), "process tree") {
 				t.Errorf("error %v", err)
 			}
 			if _, err := os.Stat(ran); err == nil {

@@ -60,11 +60,11 @@ func (t tag) isOrphanOf(sidecar tag) bool {
 func tagDescendants(events string) error {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_LOCKS, &limit); err != nil {
-		return fmt.Errorf("read the limit of file locks: %w", err)
+		return fmt.Errorf("read the limit on file locks: %w", err)
 	}
 	limit.Cur = uint64(sidecarTag(events).withRunner(os.Getpid()))
 	if err := unix.Setrlimit(unix.RLIMIT_LOCKS, &limit); err != nil {
-		return fmt.Errorf("the hard limit of file locks (ulimit -Hx) must be unlimited: %w", err)
+		return fmt.Errorf("the hard limit on file locks (ulimit -Hx) must be unlimited: %w", err)
 	}
 	return nil
 }
