@@ -33,7 +33,7 @@ func CouchRoot(ctx context.Context, server client.Couch) (*url.URL, error) {
 		// "error" field.
 		res, err := server.Transport.RoundTrip(server.Request(ctx, http.MethodGet, request.Target{}, server.AuthHeader(), nil, 0))
 		if err != nil {
-			return nil, fmt.Errorf("%s does not answer: %w", at.Host, err)
+			return nil, fmt.Errorf("cannot reach %s: %w", at.Host, err)
 		}
 		var response struct{ Version, Error string }
 		// Invalid JSON means that this isn't CouchDB.
@@ -57,7 +57,7 @@ type NotCouchDBError struct {
 }
 
 func (e *NotCouchDBError) Error() string {
-	return fmt.Sprintf("%s answers with HTTP %d, and not as CouchDB does", e.address, e.status)
+	return fmt.Sprintf("%s does not appear to be a CouchDB server (it responded with HTTP %d)", e.address, e.status)
 }
 
 // MayNeedTLS reports whether the server responded with HTTP 400, as many HTTPS servers do when they

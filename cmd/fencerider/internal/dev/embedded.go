@@ -47,7 +47,7 @@ func (h Home) clearEmbeddedMarker() error { return h.remove(embeddedFile) }
 // only, and is lost when it stops.
 func (h Home) ServeEmbedded(ctx context.Context) error {
 	if h.storeListens() {
-		return errors.New("the private lease store runs already")
+		return errors.New("the private lease store is already running")
 	}
 	// Remove any socket file left behind by a store that was killed.
 	if err := h.remove(storeSocket); err != nil {

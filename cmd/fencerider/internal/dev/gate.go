@@ -66,12 +66,13 @@ func (g *Gate) OnLease(ref leaseclient.Ref, ended leaseclient.LossReason) {
 // must be called before the token is stamped on a document.
 func (g *Gate) recordToken(ref leaseclient.Ref) {
 	if err := g.console.Tokens.record(ref.Token); err != nil {
-		g.console.Print("warn", "a later run may repeat the token of the lease "+describeLease(ref)+": "+err.Error())
+		g.console.Print("warn", "cannot save the fencing token of the lease "+describeLease(ref)+
+			", so a later `fencerider dev` may reuse it: "+err.Error())
 	}
 }
 
 func describeLease(ref leaseclient.Ref) string {
-	return fmt.Sprintf("(target %s, token %d)", ref.Identity.TargetID, ref.Token)
+	return fmt.Sprintf("(key %s, token %d)", ref.Identity.TargetID, ref.Token)
 }
 
 // Begin implements [fence.Gate].
@@ -96,7 +97,7 @@ func (g *Gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 func (g *Gate) End(a *fence.Accepted, outcome leaseclient.Outcome) {
 	if outcome == leaseclient.OutcomeRefused {
 		_, subject := describeCommit(a.Commit)
-		g.console.Print("failed", subject+" had its lease, but was not stored")
+		g.console.Print("failed", subject+" passed the lease check, but was not stored")
 	}
 	g.Gate.End(a, outcome)
 }

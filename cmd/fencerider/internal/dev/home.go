@@ -60,13 +60,13 @@ func (h Home) isPrivate() bool {
 func (h Home) Claim() (dir string, release func(), err error) {
 	const remedy = "set XDG_STATE_HOME to another directory"
 	if len(h) > maxHomePathLen {
-		return "", nil, fmt.Errorf("%s is longer than %d bytes, too long for sockets; %s", h, maxHomePathLen, remedy)
+		return "", nil, fmt.Errorf("the path %s is longer than %d bytes, which is too long for Unix sockets; %s", h, maxHomePathLen, remedy)
 	}
 	if err := os.MkdirAll(string(h), 0o700); err != nil {
 		return "", nil, fmt.Errorf("%w; %s", err, remedy)
 	}
 	if !h.isPrivate() {
-		return "", nil, fmt.Errorf("%s must be a directory of this user that others cannot write; %s", h, remedy)
+		return "", nil, fmt.Errorf("%s must be a directory that this user owns and other users cannot write to; %s", h, remedy)
 	}
 	for n := 1; n <= maxRuns; n++ {
 		dir = h.path(strconv.Itoa(n))
@@ -78,7 +78,7 @@ func (h Home) Claim() (dir string, release func(), err error) {
 			return dir, func() { _ = lock.Close() }, err
 		}
 	}
-	return "", nil, fmt.Errorf("%d sidecars run in %s already", maxRuns, h)
+	return "", nil, fmt.Errorf("%d dev sidecars are already running in %s, which is the maximum; stop one of them", maxRuns, h)
 }
 
 // IsRun reports whether the socket directory dir belongs to a `fencerider dev` session.

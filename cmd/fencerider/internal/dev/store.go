@@ -109,7 +109,7 @@ func (h Home) startStore(ctx context.Context) error {
 	err = os.WriteFile(h.path("valkey.pid"), []byte(strconv.Itoa(cmd.Process.Pid)), 0o600)
 	for err == nil && !h.storeListens() {
 		if ended, _ := syscall.Wait4(cmd.Process.Pid, nil, syscall.WNOHANG, nil); ended > 0 {
-			return fmt.Errorf("the private lease store exited at its start; %s says why", log.Name())
+			return fmt.Errorf("the private lease store exited during startup; see %s for the reason", log.Name())
 		}
 		retry.Sleep(ctx, pollEvery)
 		err = ctx.Err()
@@ -130,7 +130,7 @@ func (h Home) stopStore(ctx context.Context) error {
 	}
 	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 	if pid <= 1 {
-		return fmt.Errorf("%s names no process", h.path("valkey.pid"))
+		return fmt.Errorf("%s does not contain a valid process ID", h.path("valkey.pid"))
 	}
 	err = syscall.Kill(pid, syscall.SIGTERM)
 	for err == nil && h.storeListens() {
