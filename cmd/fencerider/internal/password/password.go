@@ -33,33 +33,34 @@ type Source struct {
 // Read returns the first line of the password file, or prompts for the password if no file is set.
 func (s Source) Read(ctx context.Context, server, user string) (string, error) {
 	if s.File == "" {
-		return s.prompt(ctx, fmt.Sprintf("Password of %s at %s: ", user, server))
+		return s.prompt(ctx, fmt.Sprintf("Password for %s at %s: ", user, server))
 	}
 	// Use os.Stdin directly instead of opening /dev/stdin. In a container, standard input may be a
 	// pipe owned by another user, which this process isn't permitted to reopen.
 	file, err := os.Stdin, error(nil)
 	if s.File != "/dev/stdin" {
 		if file, err = os.Open(s.File); err != nil {
-			return "", fmt.Errorf("cannot read the file of %s", s.Flag)
+			return "", fmt.Errorf("cannot read the password file given with %s", s.Flag)
 		}
 		defer func() { _ = file.Close() }()
 	}
 	line, err := bufio.NewReaderSize(byteReader{file}, maxLength).ReadSlice('\n')
 	switch {
 	case errors.Is(err, bufio.ErrBufferFull):
-		return "", fmt.Errorf("the first line in the file of %s has more than %d bytes", s.Flag, maxLength)
+		return "", fmt.Errorf("the first line of the password file given with %s is longer than %d bytes", s.Flag, maxLength)
 	case err != nil && !errors.Is(err, io.EOF):
-		return "", fmt.Errorf("cannot read the file of %s", s.Flag)
+		return "", fmt.Errorf("cannot read the password file given with %s", s.Flag)
 	}
 	if strings.HasPrefix(string(line), "\xff\xfe") && len(line)%2 == 1 {
 		line = append(line, 0) // Complete the two-byte UTF-16LE newline, of which only the first byte was read.
 	}
 	password, _, _ := strings.Cut(config.NormalizeText(string(line)), "\n")
 	if strings.ContainsRune(password, 0) {
-		return "", fmt.Errorf("the file of %s is not text; save it as UTF-8", s.Flag)
+		return "", fmt.Errorf("the password file given with %s is not text; save it as UTF-8", s.Flag)
 	}
 	if password != strings.TrimSpace(password) {
-		fmt.Fprintf(s.Prompts, "warning: the first line in the file of %s begins or ends with white space, which counts as part of the password\n", s.Flag)
+		fmt.Fprintf(s.Prompts, "warning: the first line of the password file given with %s begins or ends with whitespace, "+
+			"which is treated as part of the password\n", s.Flag)
 	}
 	return password, nil
 }
@@ -76,7 +77,7 @@ func (s Source) prompt(ctx context.Context, prompt string) (string, error) {
 	if err != nil {
 		// Don't fall back to reading passwords from a pipe. A rerun of the command may ask for
 		// fewer passwords, so a piped password could be sent to the wrong server.
-		return "", fmt.Errorf("without a terminal, name %s", s.Flag)
+		return "", fmt.Errorf("cannot prompt for a password without a terminal; use %s", s.Flag)
 	}
 	fmt.Fprint(s.Prompts, prompt)
 	defer fmt.Fprintln(s.Prompts)
