@@ -6,10 +6,11 @@ import (
 	"strings"
 )
 
-// generatedWord matches a word that looks like a random id, or that ends in the number of a process.
+// generatedWord matches a word that looks like a random ID or contains a process ID.
 var generatedWord = regexp.MustCompile(`(?i)^[\da-f]{8,}$|\d\pL+\d.{3}|.{3}\d\pL+\d|\d{4}`)
 
-// whyNameMayChange says why the rule of a queue may not match at the next start or on another host; empty if nothing shows that.
+// whyNameMayChange explains why a queue may have a different name after a restart or on another
+// host, in which case its rule would stop matching. It returns "" if the name looks stable.
 func (s *suggestion) whyNameMayChange(q *queueRule) string {
 	host, _, _ := strings.Cut(s.Host, ".")
 	var ofHost, temporary bool
@@ -30,10 +31,12 @@ func (s *suggestion) whyNameMayChange(q *queueRule) string {
 	return ""
 }
 
-// betweenWords matches the text between the words of a name.
+// betweenWords matches the separators in a name: any run of characters other than letters and
+// digits.
 var betweenWords = regexp.MustCompile(`[^\pL\d]+`)
 
-// spacedWords returns the words of a name in lower case, with a space on both sides of each.
+// spacedWords returns the words of name in lower case, with a space before and after each word, so
+// that a substring search matches only whole words.
 func spacedWords(name string) string {
 	return betweenWords.ReplaceAllString(" "+strings.ToLower(name)+" ", " ")
 }

@@ -6,10 +6,14 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// A job has its lease from its delivery on, also while it waits in the worker behind another job. So a worker that
-// waits for a reply can hold any target of its queues, and neither the request nor the reply may need such a lease.
+// This file detects request/reply patterns in which leases could cause a deadlock. A job holds its
+// lease from the moment it is delivered, even while it sits in the worker's prefetch buffer. A
+// worker that waits for a reply may therefore hold the lease on any key of its queues, so neither
+// the request nor the reply can be allowed to need such a lease.
 
-// isNestedCall reports whether jobs have waited for those of a queue, which have the targets of their callers' queue.
+// isNestedCall reports whether other jobs waited for the jobs of q while sharing keys with them.
+// With leases, a job of q could wait forever for the lease of its caller, or of another job in the
+// caller's queue.
 func (s *suggestion) isNestedCall(q *queueRule) bool {
 	return slices.ContainsFunc(s.Nestings, func(n traffic.Nesting) bool {
 		outer, inner := n[0], n[1]
@@ -23,14 +27,16 @@ func (s *suggestion) isNestedCall(q *queueRule) bool {
 	})
 }
 
-// blocksReplies reports whether a reply could wait for an earlier message of its own queue: one that has sent the request,
-// or one that the worker never acknowledges.
+// blocksReplies reports whether leases could make a reply wait behind an earlier message in the
+// same queue. That happens if the earlier message is the job that sent the request, or if the
+// worker never acknowledges the queue's messages.
 func (s *suggestion) blocksReplies(q *queueRule) bool {
 	fromItself := func(t traffic.Topic) bool { return s.callerOf(t) == q && s.ruleOf[t.Through] == q }
 	return q.usage.Inbox && (q.usage.Batch == 0 || slices.ContainsFunc(s.Topics, fromItself))
 }
 
-// callerOf returns the rule of the jobs whose target a request has named; nil if the topic is not their target.
+// callerOf returns the queue rule of the job whose key appeared in the request that t describes. It
+// returns nil if the value in the request came from a field other than the job's key.
 func (s *suggestion) callerOf(t traffic.Topic) *queueRule {
 	if q := s.ruleOf[t.Queue]; q != nil && slices.Contains(q.key.sources, t.Source) {
 		return q
@@ -38,7 +44,8 @@ func (s *suggestion) callerOf(t traffic.Topic) *queueRule {
 	return nil
 }
 
-// mayWaitForReplies reports whether a reply has come to a job in hand, or to jobs that may go on after their acknowledgement.
+// mayWaitForReplies reports whether jobs may block on replies: a reply arrived while its caller was
+// unacknowledged, or a caller seems to keep working after its acknowledgement.
 func (s *suggestion) mayWaitForReplies() bool {
 	return s.Calls || slices.ContainsFunc(s.Topics, func(t traffic.Topic) bool {
 		caller := s.callerOf(t)
@@ -50,8 +57,9 @@ func (s *suggestion) mayWaitForReplies() bool {
 	})
 }
 
-// awaitedAfterAck reports whether a queue carries the calls of jobs that go on after their acknowledgement. A few foreign
-// writes do not show that.
+// awaitedAfterAck reports whether q carries requests or replies for jobs that keep working after
+// their acknowledgement. Late writes count as evidence only if they are at least as frequent as
+// timely writes, because a few may come from something other than the job.
 func (s *suggestion) awaitedAfterAck(q *queueRule) bool {
 	return slices.ContainsFunc(s.Topics, func(t traffic.Topic) bool {
 		caller := s.callerOf(t)

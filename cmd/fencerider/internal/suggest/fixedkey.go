@@ -7,13 +7,16 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// keepsFixedKey reports whether the traffic was observed under a fixed key, and the user has not asked for the keys of jobs.
+// keepsFixedKey reports whether the policy should fence everything with the fixed key that the
+// sidecar had while observing. That is the case unless jobs were observed and the user passed
+// --key.
 func (s *suggestion) keepsFixedKey() bool {
 	return s.FixedKey != "" && (s.keyFlags == nil || len(s.Queues) == 0)
 }
 
-// fixedKeyPolicy returns the policy under which every document and message needs the lease of the fixed key, as without a
-// policy. It opens the endpoints that the worker has used.
+// fixedKeyPolicy returns a policy under which every document and message needs the fixed key's
+// lease, just as it would without a policy. The policy also allows the unfenceable CouchDB
+// endpoints that the worker used.
 func (s *suggestion) fixedKeyPolicy() string {
 	s.databases, _ = s.grouped(true)
 	identity := "identity: {target_id: " + strconv.Quote(s.FixedKey) + "}"
@@ -34,7 +37,8 @@ func (s *suggestion) fixedKeyPolicy() string {
 	return p.String()
 }
 
-// forFixedKey returns the commented policy of a fixed key.
+// forFixedKey returns the complete suggestion for a worker with a fixed key: the introduction, the
+// report and the policy.
 func (s *suggestion) forFixedKey() string {
 	rules := s.fixedKeyPolicy()
 	p, err := s.parse(rules)

@@ -12,26 +12,29 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// keyFlag is the user's name for the target of jobs, as in --key SCOPE=THING:NAME.
+// keyFlag is a parsed --key flag, which tells where jobs carry their key. Its full form is
+// SCOPE=PREFIX:NAME, and only NAME is required.
 type keyFlag struct {
-	// text is the whole key, as the user has spelled it.
+	// text is the flag's value exactly as the user typed it.
 	text string
-	// scope is the name or the pattern of a queue or a kind of job; empty for all jobs.
+	// scope is the name or pattern of the queue or kind of job that the flag applies to. It is
+	// empty if the flag applies to all jobs.
 	scope string
-	// valuePrefix is put before each value, so that order:7 and user:7 are two targets. It is empty, or ends with a colon.
+	// valuePrefix is prepended to each key value, so that order:7 and user:7 are different keys. It
+	// is either empty or ends with a colon.
 	valuePrefix string
-	// name is that of a field or a header, or a source.
+	// name is the name of a field or header, or a full path such as body.order.id.
 	name string
 }
 
 var (
-	// beforeName matches the part of a key before its name.
+	// beforeName matches the optional "SCOPE=" and "PREFIX:" parts at the start of a --key flag.
 	beforeName = regexp.MustCompile(`^(?:(.+)=)?(\w[\w-]*:)?$`)
-	// incompleteKey matches a key without a name, or with an empty scope.
+	// incompleteKey matches a --key flag that has no name, or has nothing before its "=".
 	incompleteKey = regexp.MustCompile(`^\s*=|(^|=)[{}\s]*$`)
 )
 
-// CheckKeys returns an error for a key that lacks a part.
+// CheckKeys returns an error if any of the --key values has no name or an empty scope.
 func CheckKeys(texts []string) error {
 	if i := slices.IndexFunc(texts, incompleteKey.MatchString); i >= 0 {
 		return fmt.Errorf("--key %q: write NAME or QUEUE=NAME or KIND=THING:NAME, such as order_id or ship=order:body.0.0", texts[i])
@@ -39,8 +42,12 @@ func CheckKeys(texts []string) error {
 	return nil
 }
 
-// parseKeyFlag splits a key. A field can have "=" or ":" in its name, so the longest name that the traffic has wins. A source may
-// have the braces that it has in a policy. The name of a kind of job is that kind's key, unless a job has such a field.
+// parseKeyFlag splits a --key value into its scope, prefix and name. Field names can contain "="
+// and ":", so it picks the split with the longest name that occurs in the samples. The name may be
+// in braces, as in a policy.
+//
+// If the value is the name of a kind of job, and no job has a field of that name, the kind's name
+// itself becomes the key of those jobs.
 func (s *suggestion) parseKeyFlag(text string) (k keyFlag) {
 	seen, jobs := traffic.Fields{}, s.samplesFor(false, slices.Sorted(maps.Keys(s.Queues))...).jobs
 	for _, j := range jobs {
@@ -70,12 +77,13 @@ func (s *suggestion) parseKeyFlag(text string) (k keyFlag) {
 	return k
 }
 
-// appliesToQueue reports whether a key is for all jobs in the queue of a job.
+// appliesToQueue reports whether the flag applies to every job in j's queue.
 func (k keyFlag) appliesToQueue(j *traffic.Job) bool {
 	return k.scope == "" || k.scope == j.Queue || matches(strings.TrimSpace(k.scope), j.Queue)
 }
 
-// appliesToKind reports whether a key is for the kind of a job. The last words of its name are enough, as ship is for tasks.ship.
+// appliesToKind reports whether the flag is scoped to j's kind of job. The scope can be just the
+// last words of the kind's name, so ship matches tasks.ship.
 func (k keyFlag) appliesToKind(j *traffic.Job) bool {
 	return j.Name != "" && !k.appliesToQueue(j) && (endsWithWords(j.Name, k.scope) || matches(k.scope, j.Name))
 }
@@ -87,21 +95,24 @@ func endsWithWords(text, words string) bool {
 	return ok && (rest == "" || strings.ContainsAny(rest[len(rest)-1:], `.:\`))
 }
 
-// keyFlagsFor returns the keys that are for any of some jobs.
+// keyFlagsFor returns the --key flags that apply to at least one of the jobs.
 func (s *suggestion) keyFlagsFor(jobs ...*traffic.Job) []keyFlag {
 	return slices.DeleteFunc(slices.Clone(s.keyFlags), func(k keyFlag) bool { return !slices.ContainsFunc(jobs, k.appliesTo) })
 }
 
 var (
-	// wholeSource matches a key that says where it is.
+	// wholeSource matches a key name that is given as a full path, such as body.order_id.
 	wholeSource = regexp.MustCompile(`^(body|header|doc)\.`)
-	// pathEscapes gives the names in a source their own spelling, and leaves out the step into a string.
+	// pathEscapes removes the backslash escapes and json() segments from a path, so that it can be
+	// compared with a field name as the user would type it.
 	pathEscapes = strings.NewReplacer(`\\`, `\`, `\`, "", "."+policy.IntoJSON, "")
-	// separators removes the parts in which order_id, orderId and x-order-id differ in lower case.
+	// separators normalizes lowercased names, so that order_id, orderId and x-order-id compare
+	// equal.
 	separators = strings.NewReplacer(".x-", ".", "_", "", "-", "")
 )
 
-// matchesSource reports whether a source ends with the key.
+// matchesSource reports whether the path source ends with the flag's name. Header names are
+// compared case-insensitively.
 func (k keyFlag) matchesSource(source string) bool {
 	name := k.name
 	if strings.HasPrefix(source, "header.") {
@@ -110,24 +121,25 @@ func (k keyFlag) matchesSource(source string) bool {
 	return endsWithWords(source, name) || endsWithWords(pathEscapes.Replace(source), name)
 }
 
-// resembles reports whether a source ends with the key in any spelling.
+// resembles is a looser matchesSource that ignores case, underscores, hyphens and an "x-" prefix.
 func (k keyFlag) resembles(source string) bool {
 	return strings.HasSuffix(separators.Replace(strings.ToLower(source)), separators.Replace("."+strings.ToLower(k.name)))
 }
 
-// isArrayElement reports whether a source is an element of an array, as an argument without a name is.
+// isArrayElement reports whether the path source ends in an array index, as the path of a
+// positional argument does.
 func isArrayElement(source string) bool { return traffic.Integer.MatchString(traffic.NameOf(source)) }
 
-// depthOf returns the number of levels of a source. Sources such as the queue and the name of a task count as the deepest, so
-// that a field of the same name wins.
+// depthOf returns the nesting depth of the path source. Message metadata, such as the queue or the
+// task name, counts as deepest, so that a body field with the same name takes precedence.
 func depthOf(source string) int {
 	return cmp.Or(strings.Count(strings.TrimPrefix(source, traffic.TaskHeader), "."), traffic.MaxFields)
 }
 
-// isRoutingKey reports whether a source is the routing key, or a word of it.
+// isRoutingKey reports whether source refers to the routing key or to one of its words.
 func isRoutingKey(source string) bool { return strings.HasPrefix(source, "routing_key") }
 
-// matching returns the sources that match, those near the top first.
+// matching returns the paths in f for which match is true, least deeply nested first.
 func matching(f traffic.Fields, match func(string) bool) (sources []string) {
 	for source := range f {
 		if match(source) {
@@ -138,12 +150,14 @@ func matching(f traffic.Fields, match func(string) bool) (sources []string) {
 	return sources
 }
 
-// matchingIn is [matching] for a job, whose positional arguments also match by their names.
+// matchingIn is like [matching] for a job's fields, but also matches a positional argument by its
+// parameter name.
 func matchingIn(j *traffic.Job, match func(string) bool) []string {
 	return matching(j.Fields, func(source string) bool { return match(source) || j.Parameters != "" && match(j.KeywordSource(source)) })
 }
 
-// findIn returns the source of the key in a job; empty for none. rival is a source with another value that the user may mean as well.
+// findIn returns the path at which the flag's key appears in j, or "" if it doesn't appear. If the
+// name is ambiguous, conflicting is another matching path that holds a different value.
 func (k keyFlag) findIn(j *traffic.Job) (source, conflicting string) {
 	sources := matchingIn(j, k.matchesSource)
 	if sources == nil {
@@ -154,11 +168,12 @@ func (k keyFlag) findIn(j *traffic.Job) (source, conflicting string) {
 	}
 	source = sources[0]
 	if v := j.Fields[source]; isRoutingKey(source) && !v.Small() {
-		// Another place with the same value also has it after a retry.
+		// Prefer a field or header with the same value, because a retry can change the routing key.
 		return matching(j.Fields, func(other string) bool { return j.Fields[other] == v })[0], ""
 	}
 	for _, other := range sources {
-		// The id at the top is often that of an envelope.
+		// The name "id" is ambiguous even across nesting levels, because a top-level id often
+		// identifies the envelope and not the entity that the job works on.
 		if j.Fields[other] != j.Fields[source] && (depthOf(other) == depthOf(source) || k.name == "id") {
 			return source, other
 		}
@@ -166,8 +181,9 @@ func (k keyFlag) findIn(j *traffic.Job) (source, conflicting string) {
 	return source, ""
 }
 
-// wasObserved reports whether a job has a key. Some job or write must spell it as the user does, so that a slip is noticed.
-// Only the whole source of a keyword argument need not have been seen.
+// wasObserved reports whether any sampled job has the key that k describes. A job or a write must
+// spell the name exactly as the user did, so that typos are caught. The exception is a full path to
+// a Celery keyword argument, which doesn't have to appear in the samples.
 func (s *suggestion) wasObserved(k keyFlag) bool {
 	for name, q := range s.ruleOf {
 		named := slices.ContainsFunc(s.Queues[name].Jobs, func(j *traffic.Job) bool {

@@ -10,37 +10,43 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// maxSources bounds the alternatives that are suggested for one target.
+// maxSources limits how many alternative fields a rule with a guessed key can list.
 const maxSources = 6
 
-// ranked returns sources by their scores, the best first.
+// ranked returns the paths in scores, ordered from the highest score to the lowest.
 func ranked(scores map[string]float64) []string {
 	return slices.SortedFunc(maps.Keys(scores), func(a, b string) int {
 		return cmp.Or(cmp.Compare(scores[b], scores[a]), cmp.Compare(len(a), len(b)), strings.Compare(a, b))
 	})
 }
 
-// keyPlan says where the jobs of a queue name their target. It has no sources if the traffic shows none.
+// keyPlan describes where the jobs of a queue carry their key. Its sources are empty if the samples
+// don't reveal a key.
 type keyPlan struct {
-	// sources are those of all rules.
+	// sources lists every path from which any of the queue's rules reads the key.
 	sources []string
-	// kinds are the rules for single kinds of job, and locateByName has them by the names of these kinds. common is for other jobs.
+	// kinds holds the rules that apply to specific kinds of job, and byName indexes them by the
+	// kind's name. common is the rule for all other jobs.
 	kinds  []*extractor
 	byName map[string]*extractor
 	common extractor
-	// flags are the user's keys that jobs have. A target without keys is a guess.
+	// flags lists the --key flags that matched a job. If it is empty, the key was guessed.
 	flags []keyFlag
-	// ambiguity says why the user must choose among the sources. The target then has none.
+	// ambiguity explains why the key can't be chosen automatically. If it is set, sources is empty
+	// and the user has to choose with --key.
 	ambiguity string
-	// missedSource is a place of the key that the sources miss.
+	// missedSource is a path at which some jobs carry their key but their rule doesn't read it.
 	missedSource string
-	// values counts the different targets, and missing the jobs without one.
+	// values is the number of distinct keys in the sampled jobs, and missing is the number of jobs
+	// without a key.
 	values, missing int
-	// shared counts the writes that have the target of a job, and sharedValues their different targets.
+	// shared is the number of writes that contain a job's key, and sharedValues is the number of
+	// distinct keys among those writes.
 	shared, sharedValues int
 }
 
-// jobSamples has the jobs of a queue, and the links of writes to these jobs by the source in the job.
+// jobSamples holds the sampled jobs of one or more queues, and the writes that share a value with
+// them, indexed by the path of that value in the job.
 type jobSamples struct {
 	jobs  []*traffic.Job
 	links map[string][]writeLink
@@ -49,11 +55,14 @@ type jobSamples struct {
 type writeLink struct {
 	traffic.Link
 	write *traffic.Write
-	// isDedupRecord is set if the write seems to record that a job was handled.
+	// isDedupRecord is set if the write seems to be a deduplication record, which only marks a job
+	// as processed.
 	isDedupRecord bool
 }
 
-// samplesFor collects the samples of some queues. Links to finished jobs count only with late: small numbers have many by chance.
+// samplesFor collects the jobs of the given queues and the writes that share values with them.
+// Writes that came after the job's acknowledgement are included only if late is set, because small
+// numbers often match finished jobs by coincidence.
 func (s *suggestion) samplesFor(late bool, queues ...string) jobSamples {
 	e := jobSamples{links: map[string][]writeLink{}}
 	for _, name := range queues {
@@ -67,7 +76,8 @@ func (s *suggestion) samplesFor(late bool, queues ...string) jobSamples {
 	return e
 }
 
-// planKey returns the target of the jobs of some queues.
+// planKey determines where the jobs of the given queues carry their key. It follows the --key flags
+// if any apply, and guesses otherwise.
 func (s *suggestion) planKey(queues ...string) keyPlan {
 	timely, find := s.samplesFor(false, queues...), jobSamples.guessKey
 	if keys := s.keyFlagsFor(timely.jobs...); len(keys) > 0 {
@@ -79,7 +89,8 @@ func (s *suggestion) planKey(queues ...string) keyPlan {
 	return find(s.samplesFor(true, queues...))
 }
 
-// evaluate applies some alternatives to the samples. ok is false if one of the alternatives is never used.
+// evaluate measures how well a list of alternative key paths fits the samples. ok is false if one
+// of the paths never supplies a job's key.
 func (e jobSamples) evaluate(sources ...string) (t keyPlan, ok bool) {
 	t.sources, t.common.sources = sources, sources
 	values, used := map[traffic.Value]bool{}, map[string]bool{}
@@ -102,15 +113,15 @@ func (e jobSamples) evaluate(sources ...string) (t keyPlan, ok bool) {
 	return t, len(used) == len(sources)
 }
 
-// documentBonus rates how directly the values of a source identify documents. That is the best evidence, since the target is
-// the thing that a job changes.
+// documentBonus scores how directly the values of a job field appear in document IDs. That is the
+// strongest sign of a key, because the key identifies the entity that a job changes.
 func (e jobSamples) documentBonus(source string) (bonus float64) {
 	first := traffic.Fields{}
 	for _, l := range e.links[source] {
 		v := l.write.Fields[l.To]
 		first[l.To] = cmp.Or(first[l.To], v)
 		switch {
-		case v == first[l.To]: // one value may be chance
+		case v == first[l.To]: // a single matching value may be a coincidence
 		case l.To == traffic.IDSource:
 			return 6
 		case strings.HasPrefix(l.To, traffic.IDPiece):
@@ -122,7 +133,8 @@ func (e jobSamples) documentBonus(source string) (bonus float64) {
 	return bonus
 }
 
-// namesAgree reports whether a write has the value of a source under the same name.
+// namesAgree reports whether any write stores the value of the job field source under an equivalent
+// field name or document ID prefix.
 func (e jobSamples) namesAgree(source string) bool {
 	names := map[string]bool{}
 	for _, l := range e.links[source] {
@@ -134,8 +146,9 @@ func (e jobSamples) namesAgree(source string) bool {
 	return slices.ContainsFunc(slices.Collect(maps.Keys(names)), func(name string) bool { return sameName(source, name) })
 }
 
-// looksLikeJobID reports whether a source seems to be the id of a job: by its name in the job or in the writes, as the id of an
-// envelope around serialized arguments, or because it repeats the message's own id.
+// looksLikeJobID reports whether a field seems to identify the job itself, and not the entity that
+// the job works on. The signs are the field's name in the job or in the writes, being the ID of an
+// envelope around serialized arguments, or repeating the message ID or correlation ID.
 func (e jobSamples) looksLikeJobID(source string, t keyPlan) bool {
 	if hint := nameScore(source); hint == perJobScore || hint >= idScore {
 		return hint == perJobScore
@@ -157,14 +170,15 @@ func (e jobSamples) looksLikeJobID(source string, t keyPlan) bool {
 	return t.values+t.missing == len(e.jobs) || source == "body.id"
 }
 
-// candidate is a source that writes share with the jobs.
+// candidate is a job field that could be the key, because its values also appear in writes.
 type candidate struct {
 	keyPlan
-	// locateByName is the part of the score that names give, and bonus the part that documents give.
+	// byName is the part of the score that comes from the field's name, and bonus is the part that
+	// comes from matching document IDs.
 	byName, bonus float64
 }
 
-// candidates returns the sources that can be the target, and their scores.
+// candidates returns the job fields that could be the key, and a score for each field.
 func (e jobSamples) candidates() (all map[string]candidate, scores map[string]float64) {
 	all, scores = map[string]candidate{}, map[string]float64{}
 	most := 1
@@ -173,11 +187,11 @@ func (e jobSamples) candidates() (all map[string]candidate, scores map[string]fl
 		c := candidate{keyPlan: t, byName: nameScore(source), bonus: e.documentBonus(source)}
 		fewValues := c.byName <= 0 && t.values*fewKeys <= len(e.jobs)-t.missing
 		if !ok || c.bonus == 0 && (c.byName == coarseScore || fewValues) {
-			continue // its lease would serialize the jobs of unrelated targets
+			continue // too coarse: unrelated jobs would wait for the same lease
 		}
-		// A few repeated values may be retries.
+		// A job ID can repeat when the job is retried, so a few repeats don't make a field a key.
 		if recurs := 3*t.values <= 2*(len(e.jobs)-t.missing); !recurs && e.looksLikeJobID(source, t) {
-			continue // its lease would keep no jobs apart
+			continue // unique per job, so its lease would serialize nothing
 		}
 		if e.namesAgree(source) {
 			c.byName += 1.5
@@ -187,7 +201,8 @@ func (e jobSamples) candidates() (all map[string]candidate, scores map[string]fl
 	for source, c := range all {
 		variety := min(4, 2*math.Log2(float64(c.sharedValues))) + float64(c.values)/float64(len(e.jobs))
 		scores[source] = c.byName + c.bonus + variety + 3*float64(c.shared)/float64(most)
-		// Of a customer and an order, the order serializes less.
+		// Penalize this field if a finer-grained candidate is about as good. For example, keying by
+		// order makes fewer jobs wait than keying by customer.
 		for _, finer := range all {
 			if 2*finer.values >= 3*c.values && finer.bonus >= c.bonus && finer.byName > 1 && 2*finer.shared >= c.shared {
 				scores[source] -= 4
@@ -198,13 +213,15 @@ func (e jobSamples) candidates() (all map[string]candidate, scores map[string]fl
 	return all, scores
 }
 
-// sameSmallValues reports whether two sources have the same small number in each job. That may be chance, as with a counter.
+// sameSmallValues reports whether the fields a and b hold the same small integer in every job. That
+// can be a coincidence, for example if one of them is a counter.
 func (e jobSamples) sameSmallValues(a, b string) bool {
 	return !slices.ContainsFunc(e.jobs, func(j *traffic.Job) bool { return j.Fields[a] != j.Fields[b] || !j.Fields[a].Small() })
 }
 
-// guessKey chooses the best source, and adds alternatives for jobs of other forms. One shared value may be chance, or a
-// constant, so a target needs two.
+// guessKey picks the highest-scoring field as the key, and adds fallback fields for jobs that have
+// a different shape. Jobs and writes must share at least two distinct values of the key, because a
+// single value could be a constant or a coincidence.
 func (e jobSamples) guessKey() keyPlan {
 	all, scores := e.candidates()
 	order := ranked(scores)
@@ -215,9 +232,11 @@ func (e jobSamples) guessKey() keyPlan {
 		}
 		for _, source := range order {
 			if source != first && e.sameSmallValues(first, source) && all[source].byName >= all[first].byName && !sameName(first, source) {
-				return keyPlan{ambiguity: first + " and " + source + " are equal in all jobs"} // the wrong one would refuse every later write
+				// Don't guess: the wrong field would cause refused writes as soon as the two differ.
+				return keyPlan{ambiguity: first + " and " + source + " are equal in all jobs"}
 			}
-			// Two jobs of one order would overlap if one kind of job had its customer as the target.
+			// Don't guess if kinds of job would be keyed by different entities. Two jobs for the
+			// same order could run concurrently if one of them were keyed by its customer.
 			own, _ := e.links[source][0].Job.Fields.First(best.sources)
 			for _, other := range best.sources {
 				if own != "" && nameScore(source) >= 0 && e.writtenToSameField(source, other) && !e.writtenToSameField(own, other) {
@@ -233,7 +252,9 @@ func (e jobSamples) guessKey() keyPlan {
 	return keyPlan{}
 }
 
-// rejectionReason says why a guess may keep no jobs apart, or nearly all of them, while another source would do better.
+// rejectionReason explains why a guessed key shouldn't be used: it seems to be unique per job, or
+// shared by nearly all jobs, while another field looks more suitable. It returns "" if the guess is
+// acceptable.
 func (e jobSamples) rejectionReason(t keyPlan) string {
 	first := t.sources[0]
 	unique := t.values+t.missing == len(e.jobs)
@@ -261,7 +282,8 @@ func (e jobSamples) rejectionReason(t keyPlan) string {
 	return ""
 }
 
-// writtenToSameField reports whether writes have the values of two sources in the same field.
+// writtenToSameField reports whether the values of the job fields a and b end up in the same field
+// of the writes, which suggests that they identify the same entity.
 func (e jobSamples) writtenToSameField(a, b string) bool {
 	written := map[string]bool{}
 	for _, l := range e.links[a] {
@@ -270,13 +292,15 @@ func (e jobSamples) writtenToSameField(a, b string) bool {
 	return slices.ContainsFunc(e.links[b], func(l writeLink) bool { return written[l.To] })
 }
 
-// withAlternatives adds the sources with which more writes have the target of their job.
+// withAlternatives extends best with each field from others that increases the number of writes
+// that contain their job's key.
 func (e jobSamples) withAlternatives(best keyPlan, others []string) keyPlan {
 	first := best.sources[0]
 	for _, source := range others {
 		for _, sources := range [][]string{slices.Concat(best.sources, []string{source}), slices.Concat([]string{source}, best.sources)} {
 			t, ok := e.evaluate(sources...)
-			// Small numbers are shared by chance, so only the same thing can come before the first source.
+			// A field may take precedence over the best guess only if both are written to the same
+			// field, because small numbers often match by coincidence.
 			plausible := nameScore(source) >= 0 && (sources[0] != source || e.writtenToSameField(first, source))
 			if ok && plausible && len(sources) <= maxSources && t.values >= best.values && t.shared > best.shared {
 				best = t

@@ -12,21 +12,24 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// maxKeySources is the number of alternatives that a policy allows for one target.
+// maxKeySources is the maximum number of alternative paths that a policy rule can list for its key.
 const maxKeySources = 8
 
-// extractor is how one rule reads its target.
+// extractor describes how one policy rule reads the key from a job or a write.
 type extractor struct {
-	// when limits a rule of acks to a kind of job, in the words of a policy.
+	// when is the rule's "when" line in YAML, which restricts a queue rule to one kind of job.
 	when    string
 	sources []string
-	// prefixes has the [keyFlag.valuePrefix] of each source.
+	// prefixes maps each path in sources to the prefix that is prepended to its value; see
+	// [keyFlag.valuePrefix].
 	prefixes map[string]string
-	// parameter is the source of a keyword argument. If it is set, the rule has that key in place of the sources.
+	// parameter is the path of a Celery keyword argument. If it is set, the rule uses the policy
+	// field "key" with that parameter's name instead of listing sources.
 	parameter string
 }
 
-// extract returns the source in which the rule finds a job's target, and its value; zero for none.
+// extract returns the path at which the rule finds j's key, and the key's value. Both are zero if
+// the rule finds no key.
 func (r *extractor) extract(j *traffic.Job) (string, traffic.Value) {
 	if r.parameter != "" {
 		return j.Key(matchingIn(j, func(source string) bool { return source == r.parameter || source == "body."+r.parameterName() }))
@@ -36,16 +39,18 @@ func (r *extractor) extract(j *traffic.Job) (string, traffic.Value) {
 
 func (r *extractor) parameterName() string { return strings.TrimPrefix(r.parameter, keywordArguments) }
 
-// keyLocation is where a job has a key of the user. named is [traffic.Job.KeywordSource] of the source, unless a key or a write shows the position.
+// keyLocation is the path at which one job carries the key from a --key flag. For a positional
+// argument that is known only by its parameter name, namedSource is the equivalent keyword path. If
+// a flag or a write confirms the position, namedSource equals source.
 type keyLocation struct{ source, prefix, namedSource string }
 
-// misreads reports whether a rule would give a job another target than its key.
+// misreads reports whether the rule would extract the wrong key from j, whose real key is at own.
 func (r *extractor) misreads(j *traffic.Job, own keyLocation) bool {
 	source, v := r.extract(j)
 	return own.source != "" && (v != j.Fields[own.source] || r.prefixes[source] != own.prefix)
 }
 
-// extractorFor returns the rule that reads the target of a job.
+// extractorFor returns the rule for j's kind of job, or the common rule if that kind has none.
 func (t *keyPlan) extractorFor(j *traffic.Job) *extractor {
 	if r := t.byName[j.Name]; r != nil {
 		return r
@@ -53,13 +58,13 @@ func (t *keyPlan) extractorFor(j *traffic.Job) *extractor {
 	return &t.common
 }
 
-// extract returns the source of a job's target, and its value; zero for none.
+// extract returns the path and the value of j's key. Both are zero if j has no key.
 func (t *keyPlan) extract(j *traffic.Job) (string, traffic.Value) {
 	return t.extractorFor(j).extract(j)
 }
 
-// addKindRule gives the kind of a job a rule of its own, unless the kind has one or has no name. Kinds that match the same
-// pattern share their rule.
+// addKindRule creates a separate rule for j's kind of job, unless the kind already has one or j has
+// no kind. Kinds that match the same pattern share a rule.
 func (t *keyPlan) addKindRule(j *traffic.Job, pattern string) {
 	if j.Name == "" || t.byName[j.Name] != nil {
 		return
@@ -75,8 +80,9 @@ func (t *keyPlan) addKindRule(j *traffic.Job, pattern string) {
 	t.byName[j.Name] = t.kinds[i]
 }
 
-// planFromFlags returns the target that the user's keys give some jobs. A job has the first key that it names. The writes and the
-// other jobs show where the key is in a job that names none.
+// planFromFlags works out where the jobs carry the keys that the --key flags describe. Each job
+// uses the first flag whose name it contains. If a job contains none of the names, its key is
+// located by comparing its values with those in the writes and in the other jobs.
 func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 	locations, order := map[*traffic.Job]keyLocation{}, []string(nil)
 	var used []keyFlag
@@ -100,8 +106,10 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 					order = append(order, found[j])
 				}
 			}
-			// A chain puts its previous result into a position. Among several keys, the user's order stays.
-			// A keyword of another name may mean something else in other tasks, so it gets no such precedence.
+			// Read keyword arguments before positional ones, because a Celery chain passes the
+			// previous task's result by position. Reorder only this flag's paths, to preserve the
+			// user's order of flags. Keywords that were matched by value aren't moved up, because
+			// their names may mean something else in other tasks.
 			if isNamed := pass == 0; isNamed {
 				moveLast(order[ofEarlierKeys:], isPositionalArg)
 			}
@@ -118,7 +126,8 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 	}
 	t.orderSources(locations)
 	for _, j := range e.jobs {
-		// The position of one task's parameter says nothing about other tasks.
+		// A parameter's position in one task doesn't carry over to other tasks, so a key that is
+		// known only by that position needs a rule for this kind of job.
 		onlyItsPosition := locations[j].namedSource != locations[j].source && t.common.parameter == ""
 		if onlyItsPosition || t.common.misreads(j, locations[j]) {
 			t.addKindRule(j, "")
@@ -144,8 +153,9 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 	return t
 }
 
-// readKeywordsFirst gives a task with its key in a keyword a rule of its own, if the common rule reads a position before that
-// keyword. A chain puts the previous result into that position.
+// readKeywordsFirst creates a separate rule for a Celery task that passes its key by keyword, if
+// the common rule would read a positional argument first. In a chain, that position holds the
+// previous task's result and not the key.
 func (t *keyPlan) readKeywordsFirst(j *traffic.Job, locations map[*traffic.Job]keyLocation) {
 	own := extractor{sources: slices.Clone(t.common.sources), prefixes: t.common.prefixes}
 	at := slices.Index(own.sources, locations[j].source)
@@ -164,26 +174,30 @@ func (t *keyPlan) readKeywordsFirst(j *traffic.Job, locations map[*traffic.Job]k
 	t.byName[j.Name].sources, t.byName[j.Name].prefixes = own.sources, own.prefixes
 }
 
-// Beginnings of the sources of a Celery task's arguments.
+// Path prefixes of a Celery task's positional and keyword arguments.
 const (
 	positionalArguments = "body.0."
 	keywordArguments    = "body.1."
 )
 
-// isPositionalArg reports whether a source is a positional argument, or a part of one.
+// isPositionalArg reports whether source is the path of a Celery positional argument, or of a value
+// nested in one.
 func isPositionalArg(source string) bool { return strings.HasPrefix(source, positionalArguments) }
 
-// moveLast moves some sources behind the others, and keeps the order within both groups.
+// moveLast moves the paths for which isLast is true to the end of sources, preserving the order
+// within both groups.
 func moveLast(sources []string, isLast func(string) bool) {
 	last := slices.DeleteFunc(slices.Clone(sources), func(source string) bool { return !isLast(source) })
 	copy(sources[len(slices.DeleteFunc(sources, isLast)):], last)
 }
 
-// keywordName matches a name that a keyword argument can have.
+// keywordName matches a valid name for a Python keyword argument.
 var keywordName = regexp.MustCompile(`^[\pL_][\pL\w]*$`)
 
-// addKeyword lets a task that has its key by position also have it by keyword. The keyword comes first, since a chain puts
-// the previous result into the first position. A place that the samples have is left as they have decided.
+// addKeyword extends the rule of a Celery task that was observed with a positional key, so that the
+// rule also finds the key as a keyword argument. The keyword is read first, because a chain passes
+// the previous task's result in the first position. If the keyword already occurs in the rule's
+// sampled jobs, the rule is left unchanged.
 func (e jobSamples) addKeyword(t *keyPlan, j *traffic.Job, k keyFlag, keys []keyFlag) {
 	r, name := t.extractorFor(j), strings.TrimPrefix(k.name, keywordArguments)
 	own, _ := t.extract(j)
@@ -202,7 +216,8 @@ func (e jobSamples) addKeyword(t *keyPlan, j *traffic.Job, k keyFlag, keys []key
 	}
 }
 
-// orderSources orders the sources of each rule so that a policy, which takes the first one with a value, reads the key of each job.
+// orderSources chooses the order of each rule's key paths. A policy uses the first path that has a
+// value, so each step picks the path that would give the fewest jobs the wrong key.
 func (t *keyPlan) orderSources(locations map[*traffic.Job]keyLocation) {
 	for _, r := range append(t.kinds, &t.common) {
 		r.sources, r.prefixes = nil, map[string]string{}
@@ -231,7 +246,9 @@ func (t *keyPlan) orderSources(locations map[*traffic.Job]keyLocation) {
 	}
 }
 
-// sharedParameter returns the [extractor.parameter] that finds the keys of all jobs. It is empty unless some come by position.
+// sharedParameter returns the Celery parameter that holds the key in all of the jobs, for use as
+// [extractor.parameter]. It returns "" if there is no such parameter, or if no job needs the name
+// to locate a positional argument.
 func sharedParameter(locations map[*traffic.Job]keyLocation) string {
 	var names []string
 	byPosition := false
@@ -244,7 +261,7 @@ func sharedParameter(locations map[*traffic.Job]keyLocation) string {
 	return names[0]
 }
 
-// locateByName returns the source of a key in each job that names it.
+// locateByName returns, for each job, the path of the field or header whose name matches k.
 func (e jobSamples) locateByName(k keyFlag) map[*traffic.Job]string {
 	locations := map[*traffic.Job]string{}
 	for _, j := range e.jobs {
@@ -253,8 +270,9 @@ func (e jobSamples) locateByName(k keyFlag) map[*traffic.Job]string {
 	return locations
 }
 
-// locateByValue returns the source of a key in each job that has it under no name or another name. For each kind of job, that is the
-// source with the most values that writes or other jobs have as the key.
+// locateByValue finds k's key in jobs that carry it positionally or under a different name. For
+// each kind of job, it picks the path with the most values that appear as the key in writes or in
+// other jobs.
 func (e jobSamples) locateByValue(k keyFlag) map[*traffic.Job]string {
 	if wholeSource.MatchString(k.name) && !strings.HasPrefix(k.name, "doc.") {
 		return nil

@@ -7,20 +7,23 @@ import (
 )
 
 const (
-	// perJobScore rates a name whose value differs between two jobs of one target.
+	// perJobScore is the score of a field name such as job_id, whose value differs even between
+	// jobs with the same key.
 	perJobScore = -12
-	// coarseScore rates a name whose value is the same for many targets.
+	// coarseScore is the score of a field name such as status or tenant_id, whose value is shared
+	// by many unrelated jobs.
 	coarseScore = -6
-	// idScore rates a name such as order_id.
+	// idScore is the score of a field name that looks like an entity's ID, such as order_id.
 	idScore = 2
 )
 
-// nameScores rate the name of a field as that of a target. The first match applies.
+// nameScores scores field names by how likely the field is to be a job's key. The first matching
+// entry applies.
 var nameScores = []struct {
 	name  *regexp.Regexp
 	score float64
 }{
-	// These differ between two jobs of one target, so a lease of them would exclude nobody.
+	// These fields are unique to each job, so using one as the key would serialize nothing.
 	{regexp.MustCompile(`(job|task|request|message|msg|trace|correlation|run|event|lease|execution)[_-]?(uu)?id$|` +
 		`(time|timestamp|date|[_-]at|edat)$|idempoten|dedup|^(ts|nonce|uuid|(ce|cloudevents)[:_-]id)$`), perJobScore},
 	{regexp.MustCompile(`(type|kind|actor|action|status|state|version|priority|attempts?|retries|depth|^count)$|^(queue|task)$|` +
@@ -31,7 +34,7 @@ var nameScores = []struct {
 	{regexp.MustCompile(`^(id|0)$|name$`), 1},
 }
 
-// nameScore rates the name of a source.
+// nameScore scores how much the last segment of the path source looks like the name of a key.
 func nameScore(source string) float64 {
 	name := traffic.NameOf(source)
 	for _, h := range nameScores {
@@ -43,15 +46,19 @@ func nameScore(source string) float64 {
 }
 
 var (
-	// jobWord matches the name of a field in which a write refers to its job, such as last_job.
+	// jobWord matches a field name such as last_job, in which a write refers to the job that made
+	// it.
 	jobWord = regexp.MustCompile(`job|task|request|message|correlation`)
-	// dedupWord matches the name of a database, or the prefix of ids, under which a worker notes the jobs that it has handled.
+	// dedupWord matches a database name or document ID prefix under which a worker records the jobs
+	// that it has already processed.
 	dedupWord = regexp.MustCompile(`(?i)handled|processed|seen|done|dedup|idempoten|inbox`)
-	// nameFiller matches the parts in which two spellings of a name differ, as order_id, orderId and x-order do.
+	// nameFiller matches the affixes and separators to strip from a name, so that order_id, orderId
+	// and x-order all reduce to "order".
 	nameFiller = regexp.MustCompile(`^x-|[_-]?id$|[_:/.*-]`)
 )
 
-// sameName reports whether two sources, or a source and the prefix of an id, are named after the same thing.
+// sameName reports whether a and b are named after the same entity, as order_id and "order:*" are.
+// Each argument is a field path or a document ID prefix.
 func sameName(a, b string) bool {
 	a, b = nameFiller.ReplaceAllString(traffic.NameOf(a), ""), nameFiller.ReplaceAllString(traffic.NameOf(b), "")
 	return a == b && len(a) > 1

@@ -6,14 +6,16 @@ import (
 	"github.com/starintel/fencerider/fence/traffic"
 )
 
-// mayBeOutsideJobs reports whether a write may come from something without a lease, such as an API or a periodic task.
+// mayBeOutsideJobs reports whether a write may have come from code that holds no lease, such as an
+// API handler or a periodic task.
 func (s *suggestion) mayBeOutsideJobs(w *traffic.Write) bool {
 	keys, unleased := s.keysAtWorker(w)
 	return unleased || len(keys) == 0
 }
 
-// ruleWithNonJobWrites is [suggestion.ruleFor] for documents of which only some name the target of a job. The others are foreign,
-// and acquire their own leases. The fence stays off if jobs would often wait for these leases.
+// ruleWithNonJobWrites is like [suggestion.ruleFor], but also handles documents of which only some
+// contain a job's key. It then suggests "acquire: on_write", so that the other writes acquire their
+// own leases. It leaves the documents unfenced if jobs would often have to wait for those leases.
 func (s *suggestion) ruleWithNonJobWrites(writes []*traffic.Write) *rule {
 	strict := s.ruleFor(true, writes)
 	if !strict.off() {
@@ -30,12 +32,13 @@ func (s *suggestion) ruleWithNonJobWrites(writes []*traffic.Write) *rule {
 		case n == matchesLeasedJob:
 			named = append(named, w)
 		case n == matchesUnleasedJob && (len(s.Nestings) > 0 || s.anyQueueHasGap(gapSeparateWorkflow)):
-			return strict // the write would wait for the job that waits for it
+			return strict // deadlock: the write would wait for its own caller's lease
 		case !s.mayBeOutsideJobs(w):
 			duringJobs = append(duringJobs, w)
 		}
 	}
-	// Nobody waits for a document of another form that is written once, such as the note of a handled id.
+	// Don't count documents that are written only once and have different fields from the jobs'
+	// results, such as deduplication records. Nothing competes for their leases.
 	contended := slices.DeleteFunc(duringJobs, func(w *traffic.Write) bool {
 		return named != nil && times[w.Fields[traffic.IDSource]] == 1 && !slices.Equal(w.Fields.Names(), named[0].Fields.Names())
 	})
@@ -48,8 +51,9 @@ func (s *suggestion) ruleWithNonJobWrites(writes []*traffic.Write) *rule {
 	return r
 }
 
-// everyJobWritesLate reports whether a write has followed the acknowledgement of each job. Such writes are not foreign.
-// If they acquired leases, two replicas could wait for each other's prefetched jobs.
+// everyJobWritesLate reports whether every job with a matching write also had one after its
+// acknowledgement. Such late writes come from the jobs themselves and must not acquire their own
+// leases, or two replicas could deadlock on each other's prefetched jobs.
 func (s *suggestion) everyJobWritesLate(writes []*traffic.Write) bool {
 	all, late := map[*traffic.Job]bool{}, map[*traffic.Job]bool{}
 	for _, w := range writes {
