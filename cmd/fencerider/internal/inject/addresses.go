@@ -10,18 +10,21 @@ import (
 	"github.com/starintel/fencerider/config/redirect"
 )
 
-// server is CouchDB or RabbitMQ, as the variables of a worker name it.
+// server describes how to recognize the address of CouchDB or RabbitMQ in a worker's environment
+// variables.
 type server struct {
 	title, option string
-	// address matches the server's addresses, without their logins.
+	// address matches a URL of this server after its credentials have been removed.
 	address *regexp.Regexp
-	// stem matches the names of variables with its host, and port is its usual port, on which the sidecar listens.
+	// stem matches the name prefix of variables that hold this server's host. port is the server's
+	// default port, on which the sidecar listens too.
 	stem *regexp.Regexp
 	port string
 }
 
 var (
-	// servers has the servers by their variables in the definition.
+	// servers describes CouchDB and RabbitMQ, keyed by the variable that the chart's sidecar.yaml
+	// uses for each address.
 	servers = map[string]server{
 		"COUCHDB_URL": {
 			"CouchDB", "couchdb-env",
@@ -31,32 +34,34 @@ var (
 		"AMQP_URL": {"RabbitMQ", "amqp-env", regexp.MustCompile(`(?i)\b(?:py)?amqps?://[^/\s]*`), redirect.RabbitMQStem, "5672"},
 	}
 	userinfo = regexp.MustCompile(`://\S*@`)
-	// urlName matches names of variables with a URL.
+	// urlName matches variable names that suggest a URL.
 	urlName = regexp.MustCompile(`(?i)(ur[li]|dsn|connection_?string)$`)
-	// credentialName matches names of variables with a user or a password, also in camel case.
+	// credentialName matches variable names that suggest a username or password, including
+	// camel-case names.
 	credentialName = regexp.MustCompile(`(?i:(^|[_.-]|mq|db|couch|rabbit|amqp)(user|login|pass|pwd?)|user_?name|passw(or)?d)(?i:_?file)?$|` +
 		`[a-z](User|Login|Pass|Pwd)$`)
 )
 
 const (
 	sidecarIP = "127.0.0.1"
-	// sidecarHost begins the address of each listener of the sidecar.
+	// sidecarHost is the prefix of every host:port address on which the sidecar listens.
 	sidecarHost = sidecarIP + ":"
 )
 
-// pointsToSidecar reports whether a value is an address of the sidecar.
+// pointsToSidecar reports whether value is a URL with the sidecar's loopback address.
 func pointsToSidecar(value string) bool {
 	a, _ := redirect.Parse(value)
 	return strings.HasPrefix(a.Host, sidecarHost)
 }
 
-// appearsIn reports whether a text has an address of the server that is not the sidecar's.
+// appearsIn reports whether value contains a URL of this server that bypasses the sidecar.
 func (s server) appearsIn(value string) bool {
 	found := s.address.FindAllString(userinfo.ReplaceAllString(value, "://"), -1)
 	return slices.ContainsFunc(found, func(address string) bool { return !strings.Contains(address, "://"+sidecarHost) })
 }
 
-// findVariables returns the usual variable of a server, and those whose values are addresses of such a server.
+// findVariables returns the names of the variables whose values are URLs of this server, followed
+// by usual, the server's standard variable. It fails if the URLs point at different hosts.
 func (s server) findVariables(env variables, usual string) ([]string, error) {
 	var names, hosts, expandedHosts []string
 	for _, v := range env.items() {
@@ -74,7 +79,8 @@ func (s server) findVariables(env variables, usual string) ([]string, error) {
 	return append(names, usual), nil
 }
 
-// addressVariables returns the variables of a worker that lead to a server, each as NAME or NAME=/path.
+// addressVariables returns the worker's environment variables that should be redirected from server
+// s to the sidecar. Each entry has the form NAME or NAME=/path.
 func (w *workload) addressVariables(worker node, s server, usual string) ([]string, error) {
 	env := variablesOf(worker)
 	switch chosen := w.option(s.option); {
@@ -101,7 +107,8 @@ func (w *workload) addressVariables(worker node, s server, usual string) ([]stri
 	return names, err
 }
 
-// checkNoCredentials fails if a variable that the user has chosen holds a user or a password instead of an address.
+// checkNoCredentials returns an error if a variable that the user chose to redirect seems to hold a
+// username or password instead of an address.
 func (s server) checkNoCredentials(env variables, chosen []string) error {
 	for _, name := range chosen {
 		name = strings.TrimSpace(name)
@@ -113,7 +120,8 @@ func (s server) checkNoCredentials(env variables, chosen []string) error {
 	return nil
 }
 
-// redirect points the worker's addresses of a server at the sidecar. Databases and virtual hosts stay, logins go.
+// redirect rewrites the worker's addresses of server s to point at the sidecar. It preserves
+// database names and virtual hosts, and removes credentials.
 func (w *workload) redirect(worker node, s server, usual node) error {
 	names, err := w.addressVariables(worker, s, usual.str("name"))
 	if err != nil {
@@ -121,9 +129,11 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	}
 	standard, _ := redirect.Parse(usual.str("value"))
 	listener := redirect.Listener{Address: redirect.Address{Scheme: standard.Scheme, Host: standard.Host}, LogsIn: true}
-	// Celery is most likely to use the virtual host of an address that the manifest shows.
+	// firstShown is the first URL that is visible in the manifest. If Celery's broker URL isn't
+	// visible, this URL is the best guess for its virtual host.
 	var firstShown *redirect.Address
-	// The ports come first, since a port shows that a hidden value is a host.
+	// Redirect the port variables first, because having a port variable is what identifies a value
+	// from a secret as a host and not a URL.
 	addresses := w.redirectPorts(worker, s, names)
 	env := variablesOf(worker)
 	for _, name := range addresses {
@@ -166,7 +176,8 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	return nil
 }
 
-// urlIn returns the URL of a variable. References stay in it, unless they hide its parts.
+// urlIn parses the value of the named variable as a URL. References such as $(HOST) are expanded
+// only if the value can't be parsed without expanding them.
 func (env variables) urlIn(name string) (redirect.Address, bool) {
 	if a, ok := redirect.Parse(env.named(name).str("value")); ok {
 		return a, true

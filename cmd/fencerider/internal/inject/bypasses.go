@@ -10,39 +10,44 @@ import (
 )
 
 var (
-	// accessName matches names of variables that lead to a server.
+	// accessName matches variable names that suggest the address of CouchDB or RabbitMQ.
 	accessName = regexp.MustCompile(`(?i)(COUCH|AMQP|RABBIT|BROKER|(^|_)R?MQ_).*(HOST|ADDR|UR[LI]|DSN)|^CELERY_BROKER$|` +
 		`(COUCH|AMQP|RABBIT).*(SERVERS?|ENDPOINTS?|CONNECTION_?STRING)$|CONNECTION_?STRINGS?_+(COUCH|AMQP|RABBIT)`)
-	// serverHostPort finds a host with the usual port of a server. It skips the name of a shell's variable.
+	// serverHostPort matches host:port with the default port of CouchDB or RabbitMQ. It doesn't
+	// match if the host is a shell variable, as in $HOST:5672.
 	serverHostPort = regexp.MustCompile(`(?:^|[\s=,;@"'])([\w.-]+):(?:5672|5984)\b`)
-	// serverHost matches a host that is named after a server.
+	// serverHost matches a host name that contains "rabbitmq" or "couchdb".
 	serverHost = regexp.MustCompile(`(?i)^[\w.-]*(rabbitmq|couchdb)`)
-	// loopbackHost matches a host or a URL that stays in the pod, and sidecarPort one with a port of the sidecar.
+	// loopbackHost matches a host or URL that points at the pod itself. sidecarPort matches a
+	// loopback address with one of the sidecar's proxy ports.
 	loopbackHost = regexp.MustCompile(`(?i)(^|//|@)(127\.0\.0\.1|localhost)([:/]|$)`)
 	sidecarPort  = regexp.MustCompile(`(?i)\b(127\.0\.0\.1|localhost):(5672|5984)\b`)
 )
 
-// hasServerURL reports whether a text has the URL of a server.
+// hasServerURL reports whether value contains a CouchDB or RabbitMQ URL that bypasses the sidecar.
 func hasServerURL(value string) bool {
 	backend := redirect.IsCouchDBBackend(value) && !pointsToSidecar(value)
 	return backend || servers["COUCHDB_URL"].appearsIn(value) || servers["AMQP_URL"].appearsIn(value)
 }
 
-// mentionsWait reports whether a text is about waiting for a server, as WAIT_HOSTS is.
+// mentionsWait reports whether text seems to belong to a wait-for-server check, such as the
+// variable WAIT_HOSTS. Such a check doesn't write anything.
 func mentionsWait(text string) bool { return strings.Contains(strings.ToUpper(text), "WAIT") }
 
-// hasServerHostPort reports whether a text has the host and port of a server, such as mq:5672.
+// hasServerHostPort reports whether text contains a direct host:port address of CouchDB or
+// RabbitMQ, such as mq:5672.
 func hasServerHostPort(text string) bool {
 	outsidePod := func(m []string) bool { return !loopbackHost.MatchString(m[1]) }
 	return !mentionsWait(text) && slices.ContainsFunc(serverHostPort.FindAllStringSubmatch(text, -1), outsidePod)
 }
 
-// hasServerHost reports whether a variable has a host of either server.
+// hasServerHost reports whether the named variable holds a CouchDB or RabbitMQ host.
 func (env variables) hasServerHost(name string) bool {
 	return servers["COUCHDB_URL"].isHostVariable(env, name) || servers["AMQP_URL"].isHostVariable(env, name)
 }
 
-// mayBypassSidecar reports whether a variable may give direct access to a server.
+// mayBypassSidecar reports whether the named variable may let a container connect directly to
+// CouchDB or RabbitMQ.
 func (env variables) mayBypassSidecar(name string) bool {
 	value := env.values[name]
 	hiddenBackend := name == redirect.CeleryBackend && env.named(name).get("valueFrom").exists()
@@ -52,7 +57,8 @@ func (env variables) mayBypassSidecar(name string) bool {
 	return hasServerURL(value) || hasServerHostPort(name+"="+value) || hiddenBackend || (byName || byHost) && !loopbackHost.MatchString(value)
 }
 
-// warnOfBypasses names the ways to the servers that do not lead through the sidecar.
+// warnOfBypasses warns about every way in which the pod's containers might still reach CouchDB or
+// RabbitMQ without going through the sidecar.
 func (w *workload) warnOfBypasses(worker node) {
 	for _, c := range w.containers() {
 		var places []string
@@ -82,8 +88,9 @@ func (w *workload) warnOfBypasses(worker node) {
 	}
 }
 
-// reachesSidecar reports whether the worker has an address of the sidecar that it is known to read. The usual variables do not
-// count if inject has only added them.
+// reachesSidecar reports whether the worker is known to read an address that points at the sidecar.
+// COUCHDB_URL and AMQP_URL don't count if inject merely added them, because the worker may ignore
+// them.
 func (w *workload) reachesSidecar(worker node) bool {
 	env := variablesOf(worker)
 	return sidecarPort.MatchString(env.command) || slices.ContainsFunc(env.items(), func(v node) bool {

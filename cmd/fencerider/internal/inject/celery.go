@@ -9,19 +9,23 @@ import (
 )
 
 var (
-	// brokerOption finds the value of Celery's option for its broker, and reference the variable that such a value consists of.
+	// brokerOption captures the value of Celery's -b or --broker option. reference matches a value
+	// that is just a reference to a variable, and captures the variable's name.
 	brokerOption = regexp.MustCompile(`\s(?:-b|--broker)[\s=]+["']?([^\s"']+)`)
 	reference    = regexp.MustCompile(`^\$[({]?(\w+)[)}]?$`)
 )
 
-// celeryBrokers returns the variables from which Celery takes its broker, where the manifest does not show their values.
+// celeryBrokers returns the variables from which Celery reads its broker URL, so that they are
+// redirected even if the manifest doesn't show their values. It fails if the command line contains
+// a broker address that bypasses the sidecar.
 func (w *workload) celeryBrokers(worker node) ([]string, error) {
 	env, command := worker.get("env"), commandLine(worker)
 	names := slices.DeleteFunc(slices.Clone(redirect.CeleryBrokers), func(name string) bool { return !env.named(name).exists() })
 	if redirect.RunsCelery(command) {
 		switch option := brokerOption.FindStringSubmatch(command); {
 		case option == nil && w.option("target") == "":
-			// The jobs come from a broker that Celery has in its code, or in a variable of envFrom.
+			// The broker may be set in the application's code or through envFrom, so add the
+			// variable that overrides both.
 			names = append(names, redirect.CeleryBroker)
 		case option == nil, redirect.IsNonAMQPBroker(option[1]):
 		case reference.MatchString(option[1]):

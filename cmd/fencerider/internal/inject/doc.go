@@ -1,38 +1,50 @@
-// Package inject adds the sidecar to the workloads in Kubernetes manifests, and takes it out again. It edits YAML as
-// a tree of nodes, so comments and unknown fields stay. It never talks to a cluster.
+// Package inject adds the sidecar to the workloads in Kubernetes manifests, and removes it again.
+// It edits the YAML node tree, so comments and unknown fields are preserved. It never contacts a
+// cluster.
 //
-// The input is YAML or JSON from files of up to 32 MiB, directories or standard input. The workloads are Deployment, StatefulSet,
-// DaemonSet, ReplicaSet, Job, CronJob, ScaledJob and Pod. Taking the sidecar out keeps the annotations with the user's flags.
+// The input is YAML or JSON from files of up to 32 MiB, from directories or from standard input.
+// The supported workloads are Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob,
+// ScaledJob and Pod.
 //
-// The chart's sidecar.yaml defines the additions to a pod. The annotations of a workload hold its [Options], and one
-// more annotation records the values that were replaced. So a second run needs no flags and changes nothing.
+// The Helm chart's sidecar.yaml defines what is added to a pod. A workload's [Options] are saved in
+// its annotations, and one more annotation records the values that were replaced. Running inject
+// again therefore needs no flags and changes nothing. Removing the sidecar leaves the option
+// annotations in place.
 //
-// The output goes to `kubectl apply`, which removes only fields that an earlier apply has set. For a workload that
-// comes from a cluster, a field that has to go is therefore written as null.
+// The output is meant for `kubectl apply`, which removes a field only if an earlier apply set it.
+// If a workload was exported from a cluster, a field that has to be removed is therefore set to
+// null.
 //
-// A new token for the probes is a hash of the workload's name, its containers and, in a cluster, its uid. The chart's
-// token is a hash of the release, its settings and the secret's uid. Without a token, a sidecar in a pod or with "admin" in
-// FENCERIDER_EXPOSE trusts the User-Agent of a probe, with a warning.
+// The worker's probes authenticate to the sidecar with a token. A new token is a hash of the
+// workload's name, its containers and, if it comes from a cluster, its UID. The chart instead
+// hashes the release, its settings and the secret's UID. Without a token, a sidecar that runs in a
+// pod or has "admin" in FENCERIDER_EXPOSE logs a warning and trusts the probe's User-Agent.
 //
-// When a worker uses up the whole grace period, its sidecar has two seconds left. Writes that are unfinished by then
-// are in the commit log, and other sidecars finish them.
+// If a worker uses up the whole termination grace period, its sidecar has two seconds left to shut
+// down. Writes that are still unfinished then remain in the commit log, and other sidecars finish
+// them.
 //
-// Aliases are expanded, and fields that the cluster has added are dropped.
+// YAML aliases are expanded, and fields that the cluster added are dropped.
 //
 // # Addresses
 //
-// A URL is found by its value, also after references to other variables are expanded. A host is found by the name of its
-// variable, or by its port. Unless a flag names it, a host stays as it is, with a warning:
+// An environment variable that holds a URL is recognized by its value, before or after references
+// to other variables are expanded. A variable that holds a host is recognized by its name or its
+// port. Unless a flag lists the variable, a host is left unchanged, with a warning, in these cases:
 //
-//   - if the command or other variables use it with TLS or with another port, such as that of the management API;
-//   - if another variable names a different host of the same kind of server, or has its URL in a secret;
-//   - if it comes from a secret and has no variable for its port, since it may be a URL;
-//   - if the workload has a sidecar already, and the host was not redirected then.
+//   - The command or other variables use the host with TLS or with another port, such as the
+//     management API's.
+//   - Another variable points at a different host for the same type of server, or takes that
+//     server's URL from a secret.
+//   - The value comes from a secret and there is no matching port variable, so it may really be a
+//     URL.
+//   - The workload already has a sidecar, and the earlier injection didn't redirect this host.
 //
-// A variable that a flag names gets a URL, unless its name, a port or a dotted value shows that it holds a host. A flag that
-// names a user or a password is refused. [Injector.Report] says what was redirected, so that the user can check each guess.
+// A variable that a flag lists is set to a URL, unless its name, a port or a dotted value shows
+// that it holds a host. A flag that lists a username or password variable is refused.
+// [Injector.Report] lists what was redirected, so that the user can check each guess.
 //
 // # Workloads that are refused
 //
-// deploy/kubernetes/README.md#what-inject-changes lists these workloads.
+// See deploy/kubernetes/README.md#what-inject-changes for the list.
 package inject

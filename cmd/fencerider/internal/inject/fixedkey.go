@@ -11,7 +11,8 @@ import (
 
 var placeholder = regexp.MustCompile(`\{\w*\}`)
 
-// addFixedKey adds a fixed target to the variables of the sidecar.
+// addFixedKey adds the fixed key from --target, if there is one, to the sidecar's environment. It
+// refuses a workload whose pods would all compete for the same key.
 func (w *workload) addFixedKey(env node) error {
 	key := escapeReferences(w.option("target"))
 	if key == "" {
@@ -54,14 +55,16 @@ func (w *workload) addFixedKey(env node) error {
 			"run one pod, or use {pod} or {index} in the target of a StatefulSet or an indexed Job")
 	}
 	if w.kind == "Deployment" {
-		// A new pod is not ready before the old one has released the target. With the strategy Recreate, no new pod
-		// would start while the old one is on a dead node.
+		// Stop the old pod first, because the new pod can't become ready until the old one releases
+		// the lease. The Recreate strategy won't do: it starts no new pod while the old one is
+		// stuck on a dead node.
 		w.replace(w.controller, "strategy", mustParse("type: RollingUpdate\nrollingUpdate: {maxSurge: 0, maxUnavailable: 1}"))
 	}
 	return nil
 }
 
-// podField returns a variable for a placeholder, and the field of the pod from which Kubernetes fills it.
+// podField returns the environment variable that stands in for the placeholder p ({pod} or
+// {index}), and the downward API field from which Kubernetes fills it.
 func (w *workload) podField(p string) (name, field string, err error) {
 	switch {
 	case p == "{pod}" && (w.kind == "StatefulSet" || w.kind == "Pod"):

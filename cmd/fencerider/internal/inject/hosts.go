@@ -11,26 +11,31 @@ import (
 )
 
 var (
-	// endpointName matches names under which host:port is an address, and portName those of ports.
+	// endpointName matches names of variables that may hold a host:port address. portName matches
+	// names of variables that hold a port.
 	endpointName = regexp.MustCompile(`(?i)(ur[li]s?|endpoints?|brokers?)$`)
 	portName     = regexp.MustCompile(`(?i)(^|[_.-])port(_number|_?\d+)?$`)
-	// numberOrBool matches values that are no hosts, as in RABBITMQ_NODES=3.
+	// numberOrBool matches numbers and booleans, which can't be hosts, as in RABBITMQ_NODES=3.
 	numberOrBool = regexp.MustCompile(`(?i)^(\d+|true|false|yes|no|on|off|none)$`)
-	// variableWithPort finds a variable in a command, and the port that follows it.
+	// variableWithPort matches a variable reference followed by a port, such as $(HOST):5672, and
+	// captures both.
 	variableWithPort = regexp.MustCompile(`\$[({]?(\w+)[)}]?:(\d+)`)
-	// otherUseName matches the settings of TLS and of the management API, which the sidecar does not serve.
+	// otherUseName matches names of TLS and management API settings. The sidecar offers the worker
+	// neither of those.
 	otherUseName = regexp.MustCompile(`(?i)ssl|tls|secure|scheme|protocol|management|mgmt|(api|http)_?port`)
-	// disabledValue matches the values that turn such a setting off.
+	// disabledValue matches values that turn a TLS or management API setting off.
 	disabledValue = regexp.MustCompile(`(?i)^(|0|false|no|off|none|disabled?|(http|amqp)(://)?)$`)
-	// otherPorts are those of TLS, and of the servers' other protocols.
+	// otherPorts lists the well-known ports that the sidecar doesn't proxy: those for TLS, and for
+	// other protocols such as MQTT, STOMP and the management API.
 	otherPorts = []string{"443", "5671", "6984", "15671", "15672", "15692", "1883", "8883", "5551", "5552", "61613", "61614"}
 )
 
-// variables are those of a container, with the result of [expandedValues].
+// variables is a container's env list, together with each variable's value after references are
+// expanded; see [expandedValues].
 type variables struct {
 	node
 	values map[string]string
-	// command is the container's command line, which can use them.
+	// command is the container's command line, which may refer to the variables.
 	command string
 }
 
@@ -38,13 +43,15 @@ func variablesOf(container node) variables {
 	return variables{container.get("env"), expandedValues(container.get("env")), commandLine(container)}
 }
 
-// isOpaque reports whether the manifest shows no part of a variable's value.
+// isOpaque reports whether the manifest reveals nothing about the named variable's value, for
+// example because the value comes from a secret.
 func (env variables) isOpaque(name string) bool {
 	_, rest := cutBase(env.values[name])
 	return rest == ""
 }
 
-// portVariableFor returns the variable with the port of a host's variable; empty for none.
+// portVariableFor returns the port variable that belongs to a host variable, such as MQ_PORT for
+// MQ_HOST. It returns "" if there is none.
 func (env variables) portVariableFor(host string) string {
 	for _, v := range env.items() {
 		if redirect.IsPortOf(host, v.str("name")) {
@@ -54,29 +61,33 @@ func (env variables) portVariableFor(host string) string {
 	return ""
 }
 
-// hasHost reports whether a variable has hosts instead of a URL.
+// hasHost reports whether the named variable seems to hold one or more hosts, as opposed to a URL.
 func (env variables) hasHost(name string) bool {
 	if env.isOpaque(name) {
-		// A secret may have a whole URL under the name of a host.
+		// A secret may hold a full URL even if the variable is named like a host, so also require a
+		// matching port variable.
 		return redirect.IsHostVariable(name) && env.portVariableFor(name) != ""
 	}
 	if numberOrBool.MatchString(env.values[name]) {
 		return false
 	}
 	nodes := redirect.ParseNodes(env.values[name])
-	// A single word in a variable for a URL is a placeholder.
+	// If the variable is named like a URL, a bare word such as "changeme" is a placeholder and not
+	// a host.
 	return nodes != nil && (nodes[0].Port != "" || !urlName.MatchString(name))
 }
 
-// isKnownHost reports whether a variable is known to have hosts: by its name, by a port, or by a value such as mq.shop.svc. Any
-// other word may be a placeholder for a URL.
+// isKnownHost reports whether the named variable clearly holds hosts, judging by its name, a port,
+// or a value such as mq.shop.svc. A bare word isn't enough, because it may be a placeholder for a
+// URL.
 func (env variables) isKnownHost(name string) bool {
 	value := env.values[name]
 	hostShape := strings.ContainsAny(value, ".:,") || config.IsLoopback(value)
 	return env.hasHost(name) && (redirect.IsHostVariable(name) || env.portVariableFor(name) != "" || hostShape)
 }
 
-// portNameFor returns the usual name of the variable with the port of a host's variable.
+// portNameFor returns the conventional name of the port variable for a host variable, such as
+// MQ_PORT for MQ_HOST.
 func portNameFor(host string) string {
 	if redirect.IsHostVariable(host) {
 		return redirect.Stem(host) + "PORT"
@@ -84,7 +95,8 @@ func portNameFor(host string) string {
 	return host + "_PORT"
 }
 
-// hostsIn returns the hosts of a variable in any shape, other than the pod itself.
+// hostsIn returns the non-loopback hosts in the named variable, whether it holds URLs or plain
+// hosts.
 func (env variables) hostsIn(name string) (hosts []string) {
 	for _, piece := range redirect.Split(env.values[name]) {
 		if a, isURL := redirect.Parse(piece); isURL {
@@ -99,7 +111,8 @@ func (env variables) hostsIn(name string) (hosts []string) {
 	return hosts
 }
 
-// isHostVariable reports whether the name of a variable or its port shows that it has a host of the server.
+// isHostVariable reports whether the named variable holds a host of this server, judging by the
+// variable's name and port.
 func (s server) isHostVariable(env variables, name string) bool {
 	isAddress := redirect.IsHostVariable(name) || endpointName.MatchString(name)
 	if !isAddress || mentionsWait(name) || env.values[name] == "" || !env.hasHost(name) {
@@ -112,7 +125,8 @@ func (s server) isHostVariable(env variables, name string) bool {
 	})
 }
 
-// hasOtherUse reports whether the worker needs a host for something that the sidecar does not serve.
+// hasOtherUse reports whether the worker also uses the variable host for something that the sidecar
+// doesn't proxy, such as TLS or the management API.
 func (s server) hasOtherUse(env variables, host string) bool {
 	for _, m := range variableWithPort.FindAllStringSubmatch(env.command, -1) {
 		if m[1] == host && m[2] != s.port {
@@ -132,15 +146,17 @@ func (s server) hasOtherUse(env variables, host string) bool {
 	})
 }
 
-// additionalVariables returns the variables with hosts of the server, and those whose URLs show only after their references are
-// expanded. It returns none if they may name another server than each other, or than the known variables.
+// additionalVariables finds more variables to redirect besides those in known: variables that hold
+// a host of server s, and variables that become a URL once their references are expanded. It
+// returns nil unless all of them, including the known ones, seem to point at the same cluster.
 func (w *workload) additionalVariables(env variables, s server, known []string) (names []string) {
 	for _, v := range env.items() {
 		name := v.str("name")
 		a, isURL := redirect.Parse(env.values[name])
 		base, _ := cutBase(v.str("value"))
 		followsBase := slices.Contains(known, base) || slices.Contains(names, base)
-		// An upgrade of the sidecar must not put a fence before a connection that works without one.
+		// Leave a variable alone if an earlier injection did. Upgrading the sidecar must not start
+		// fencing a direct connection that already works.
 		leftBefore := w.isInjected() && w.replaced.get("env").index(name) < 0
 		switch {
 		case slices.Contains(known, name), leftBefore:
@@ -162,7 +178,8 @@ func (w *workload) additionalVariables(env variables, s server, known []string) 
 	return names
 }
 
-// redirectPorts gives the sidecar's port to those of the variables that have ports, and returns the others.
+// redirectPorts sets each port variable in names to the sidecar's port, and returns the remaining
+// names.
 func (w *workload) redirectPorts(worker node, s server, names []string) (others []string) {
 	env := variablesOf(worker)
 	for _, name := range names {
@@ -176,7 +193,7 @@ func (w *workload) redirectPorts(worker node, s server, names []string) (others 
 	return others
 }
 
-// redirectHost points a variable with hosts, and that with their port, at the sidecar.
+// redirectHost points a host variable, and its port variable if there is one, at the sidecar.
 func (w *workload) redirectHost(worker node, env variables, s server, name string) {
 	value := sidecarIP
 	if slices.ContainsFunc(redirect.ParseNodes(env.values[name]), func(n redirect.Node) bool { return n.Port != "" }) {

@@ -9,13 +9,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Injector collects manifests, and edits their workloads.
+// Injector reads Kubernetes manifests and adds the sidecar to their workloads, or removes it.
 type Injector struct {
-	// Flags are values of [Options] by name. They replace those in the annotations of each workload.
+	// Flags holds values for [Options], by option name. They override each workload's annotations.
 	Flags map[string]string
-	// Image is for workloads that have no sidecar yet, and name no image.
+	// Image is the default sidecar image. It is used if a workload has neither an image option nor
+	// an existing sidecar.
 	Image string
-	// Undo takes the sidecar out.
+	// Undo removes the sidecar instead of adding it.
 	Undo bool
 
 	documents, warnings, report []string
@@ -23,7 +24,8 @@ type Injector struct {
 	keda                        kedaChecker
 }
 
-// Read adds the manifests of one file: YAML or JSON, with any number of objects and Lists.
+// Read edits the manifests in one file and adds them to the result. The file can be YAML or JSON,
+// and can contain any number of objects and Lists.
 func (in *Injector) Read(r io.Reader) error {
 	documents, err := readDocuments(r)
 	if err != nil {
@@ -42,7 +44,8 @@ func (in *Injector) Read(r io.Reader) error {
 	return errors.Join(refusals...)
 }
 
-// Result returns all manifests as one YAML stream, and warnings for the user to check.
+// Result returns all manifests as one YAML stream, along with warnings for the user. It fails if
+// the input contained no workload.
 func (in *Injector) Result() (manifests string, warnings []string, err error) {
 	if in.workloads == 0 {
 		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob, ScaledJob or Pod")
@@ -50,7 +53,8 @@ func (in *Injector) Result() (manifests string, warnings []string, err error) {
 	return strings.Join(in.documents, "---\n"), append(in.warnings, in.keda.warnings()...), nil
 }
 
-// editDocument returns a document without workloads as it is.
+// editDocument edits the workloads in one YAML document and returns the new text. A document
+// without workloads is returned unchanged.
 func (in *Injector) editDocument(source string, linesBefore int) (string, error) {
 	doc, err := parseDocument(source, linesBefore)
 	if err != nil {
@@ -94,7 +98,7 @@ func (in *Injector) editObject(object node) error {
 	return nil
 }
 
-// runsContainers reports whether an object has a list of containers at any depth of its spec.
+// runsContainers reports whether a list of containers appears anywhere in the object's spec.
 func runsContainers(object node) (found bool) {
 	if spec := object.get("spec"); spec.exists() {
 		spec.walk(func(n node) { found = found || len(n.get("containers").items()) > 0 })

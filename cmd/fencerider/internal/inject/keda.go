@@ -10,16 +10,17 @@ import (
 // kedaVersion is the apiVersion of KEDA's objects.
 const kedaVersion = "keda.sh/v1alpha1"
 
-// kedaChecker collects the worker variables that KEDA reads. KEDA connects from a pod of its own, so it cannot use an
-// address that leads to a sidecar.
+// kedaChecker finds KEDA triggers that read a worker variable which now points at the sidecar. KEDA
+// connects from its own pod, so it can't reach the sidecar's loopback address.
 type kedaChecker struct {
-	// redirected has the variables that lead to a sidecar, by the title of their workload.
+	// redirected lists the variables that inject has set, keyed by the workload's kind and name.
 	redirected map[string][]string
-	// objects are KEDA's objects in the input.
+	// objects holds the KEDA objects found in the input.
 	objects []node
 }
 
-// add records an object if KEDA may read it or its variables.
+// add remembers w if it is a KEDA object, and remembers its redirected variables if it has a
+// sidecar.
 func (s *kedaChecker) add(w *workload) {
 	if w.object.str("apiVersion") == kedaVersion {
 		s.objects = append(s.objects, w.object)
@@ -33,7 +34,7 @@ func (s *kedaChecker) add(w *workload) {
 	s.redirected[w.title()] = w.replaced.get("env").keys()
 }
 
-// warnings names each trigger that reads a redirected variable.
+// warnings returns a warning for each redirected variable that a KEDA trigger reads.
 func (s *kedaChecker) warnings() []string {
 	var out []string
 	for _, scaler := range s.objects {
@@ -54,7 +55,8 @@ func (s *kedaChecker) warnings() []string {
 	return out
 }
 
-// variablesOf returns the variables that a trigger reads, by itself or through its authentication.
+// variablesOf returns the environment variables that a KEDA trigger reads, either directly or
+// through its TriggerAuthentication.
 func (s *kedaChecker) variablesOf(trigger node) []string {
 	var names []string
 	for _, key := range trigger.get("metadata").keys() {

@@ -8,20 +8,22 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// node is a part of a manifest. Its zero value stands for a field that is missing or null, and can be read.
+// node wraps a YAML node of a manifest. The zero value represents a missing or null field, and is
+// safe to read from.
 type node struct{ *yaml.Node }
 
-// text returns a string. It has quotes, since Kubernetes reads words such as "on" as booleans.
+// text returns a string node. It is quoted because Kubernetes would parse a bare word such as "on"
+// as a boolean.
 func text(s string) node {
 	return node{&yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s, Style: yaml.DoubleQuotedStyle}}
 }
 
-// plain returns a scalar whose type follows from its spelling.
+// plain returns an unquoted scalar node, whose type YAML infers from s.
 func plain(s string) node { return node{&yaml.Node{Kind: yaml.ScalarNode, Value: s}} }
 
 func number(n int) node { return plain(strconv.Itoa(n)) }
 
-// parse reads one YAML value, without its comments.
+// parse parses a single YAML value and strips its comments.
 func parse(s string) (node, error) {
 	var doc yaml.Node
 	if err := yaml.Unmarshal([]byte(s), &doc); err != nil || len(doc.Content) == 0 {
@@ -31,7 +33,7 @@ func parse(s string) (node, error) {
 	return n.withoutComments(), err
 }
 
-// mustParse reads YAML that is part of the program.
+// mustParse parses YAML that is built into the program, and panics if it is invalid.
 func mustParse(s string) node {
 	n, err := parse(s)
 	if err != nil {
@@ -40,9 +42,11 @@ func mustParse(s string) node {
 	return n
 }
 
-// expand returns a copy without aliases and merge keys, so that an edit changes one place only.
+// expand returns a copy of n with aliases and merge keys resolved, so that editing one field can't
+// change another.
 func expand(n node) (node, error) {
-	// Decoding refuses duplicate keys, circular aliases, and aliases that expand without bound.
+	// Decode first as a validity check: the decoder rejects duplicate keys, circular aliases and
+	// excessive alias expansion.
 	var value any
 	if err := n.Decode(&value); err != nil {
 		return node{}, err
@@ -50,7 +54,7 @@ func expand(n node) (node, error) {
 	return n.clone(), nil
 }
 
-// clone returns a deep copy, with aliases and merge keys written out.
+// clone returns a deep copy of n in which aliases and merge keys are replaced by their content.
 func (n node) clone() node {
 	if n.is(yaml.AliasNode) {
 		return node{n.Alias}.clone().withCommentsOf(n)
@@ -86,7 +90,7 @@ func (n node) withoutComments() node {
 	return n
 }
 
-// walk visits a node and everything below it.
+// walk calls visit for n and for each of its descendants.
 func (n node) walk(visit func(node)) {
 	if !n.exists() {
 		return
@@ -101,7 +105,7 @@ func (n node) exists() bool { return n.Node != nil }
 
 func (n node) is(kind yaml.Kind) bool { return n.exists() && n.Kind == kind }
 
-// index returns the position of a key in a mapping, or -1.
+// index returns the position of key in n.Content, or -1 if n isn't a mapping with that key.
 func (n node) index(key string) int {
 	for i := 0; n.is(yaml.MappingNode) && i < len(n.Content); i += 2 {
 		if n.Content[i].Value == key {
@@ -130,7 +134,7 @@ func (n node) get(path ...string) node {
 	return n
 }
 
-// str returns a scalar as it is spelled, and "" for anything else.
+// str returns the text of the scalar at path, or "" if the field is missing or isn't a scalar.
 func (n node) str(path ...string) string {
 	if n = n.get(path...); n.is(yaml.ScalarNode) {
 		return n.Value
@@ -143,7 +147,8 @@ func (n node) isTrue(key string) bool {
 	return n.get(key).exists() && n.get(key).Decode(&b) == nil && b
 }
 
-// integer returns the number under a key, or the default. ok is false for a value that is no number.
+// integer returns the integer at key, or byDefault if the key is missing. ok is false if the value
+// isn't an integer.
 func (n node) integer(key string, byDefault int) (value int, ok bool) {
 	ok = !n.get(key).exists() || n.get(key).Decode(&byDefault) == nil
 	return byDefault, ok
@@ -157,7 +162,8 @@ func (n node) items() []node {
 	return items
 }
 
-// named returns the item of a list that has the name. Among variables of one name the last one wins.
+// named returns the list item whose "name" field equals name. If there are several, it returns the
+// last, as Kubernetes does for environment variables.
 func (n node) named(name string) node {
 	for _, item := range slices.Backward(n.items()) {
 		if item.str("name") == name {
@@ -167,7 +173,7 @@ func (n node) named(name string) node {
 	return node{}
 }
 
-// set gives a key its value, or removes the key if the value does not exist.
+// set assigns value to key in a mapping. If value is the zero node, it removes the key.
 func (n node) set(key string, value node) {
 	i := n.index(key)
 	switch {
@@ -188,7 +194,7 @@ func (n node) remove(keys ...string) {
 	}
 }
 
-// prune removes those of the keys whose mapping or list is empty.
+// prune removes each of the given keys whose value is an empty mapping or list.
 func (n node) prune(keys ...string) {
 	for _, key := range keys {
 		if child := n.get(key); child.exists() && len(child.Content) == 0 {
@@ -197,10 +203,10 @@ func (n node) prune(keys ...string) {
 	}
 }
 
-// mapping returns the mapping under a key, and creates a missing one.
+// mapping returns the mapping at key, creating it if necessary.
 func (n node) mapping(key string) node { return n.child(key, yaml.MappingNode) }
 
-// list returns the list under a key, and creates a missing one.
+// list returns the list at key, creating it if necessary.
 func (n node) list(key string) node { return n.child(key, yaml.SequenceNode) }
 
 func (n node) child(key string, kind yaml.Kind) node {
@@ -210,7 +216,7 @@ func (n node) child(key string, kind yaml.Kind) node {
 	return n.get(key)
 }
 
-// put replaces the item of the same name in a list, or appends the item.
+// put appends item to a list, or replaces the existing item that has the same name.
 func (n node) put(item node) {
 	if old := n.named(item.str("name")); old.exists() {
 		*old.Node = *item.withCommentsOf(old).Node
@@ -219,7 +225,8 @@ func (n node) put(item node) {
 	}
 }
 
-// drop removes the items of a name from the list under a key, and then the list if it is empty.
+// drop removes all items called name from the list at key. If that leaves the list empty, it
+// removes the list too.
 func (n node) drop(key, name string) {
 	if list := n.get(key); list.is(yaml.SequenceNode) {
 		list.Content = slices.DeleteFunc(list.Content, func(item *yaml.Node) bool { return node{item}.str("name") == name })

@@ -8,20 +8,23 @@ import (
 )
 
 const (
-	// prefix begins every annotation.
+	// prefix is the prefix of all annotations that inject reads or writes.
 	prefix = "fencerider/"
-	// skipAnnotation keeps the sidecar out of a workload, with the value false.
+	// skipAnnotation excludes a workload from injection when it is set to "false".
 	skipAnnotation = prefix + "inject"
-	// recordAnnotation holds the values that were replaced.
+	// recordAnnotation stores the original values that inject replaced, so that --undo can restore
+	// them.
 	recordAnnotation = prefix + "replaced"
 )
 
-// Option is a choice for a workload. It is a flag of the command, and an annotation.
+// Option is a per-workload setting, which can be given as a flag of `fencerider inject` or as an
+// annotation on the workload.
 type Option struct {
 	Name, Usage string
-	// Lines is set where the value is a list, with one item a line.
+	// Lines is set if the option's value is a list with one item per line.
 	Lines bool
-	// pattern matches the values, and patternHelp describes them.
+	// pattern is a regular expression for valid values, and patternHelp describes those values in
+	// error messages.
 	pattern, patternHelp string
 }
 
@@ -30,7 +33,7 @@ const (
 	variableNames = `[\w.-]+(=/[^\s,]*)?(\s*,\s*[\w.-]+(=/[^\s,]*)?)*`
 )
 
-// Options lists every option.
+// Options lists all per-workload options of `fencerider inject`.
 var Options = []Option{
 	{
 		Name: "image", Usage: "`IMAGE` of the sidecar (default: the one that it has, or fencerider with this version)", pattern: `[\w./:@-]+`,
@@ -59,7 +62,8 @@ var Options = []Option{
 	{Name: "secret", Usage: "`NAME` of the secret with the passwords (default: fencerider)", pattern: objectName, patternHelp: "the name of a secret"},
 }
 
-// annotations returns the mapping that holds an annotation: that of the workload, or else that of its pods.
+// annotations returns the workload's own annotations if they contain key, and the pod template's
+// annotations otherwise.
 func (w *workload) annotations(key string) node {
 	if own := w.object.get("metadata", "annotations"); own.get(key).exists() {
 		return own
@@ -71,7 +75,8 @@ func (w *workload) option(name string) string {
 	return strings.TrimSpace(w.annotations(prefix + name).str(prefix + name))
 }
 
-// applyOptions writes flags into annotations, and checks all annotations. An empty flag removes its annotation.
+// applyOptions saves the flags as annotations, and then validates all of the workload's Fencerider
+// annotations. A flag with an empty value removes its annotation.
 func (w *workload) applyOptions(flags map[string]string) error {
 	ofPods := w.template.mapping("metadata").mapping("annotations")
 	known := []string{skipAnnotation, recordAnnotation}

@@ -11,21 +11,24 @@ import (
 )
 
 const (
-	// tokenSetting gives the sidecar the token that the worker's probes show in tokenHeader.
+	// tokenSetting is the sidecar setting that holds the probe token. The worker's probes
+	// authenticate by sending that token in the tokenHeader header.
 	tokenSetting = config.Prefix + "SERVICE_PROBE_TOKEN"
 	tokenHeader  = "Fencerider-Probe"
 	tokenBytes   = 16
 )
 
-// setProbeToken gives the sidecar and the worker's probes one token. A workload keeps the token that it has. A new token is a
-// hash of the workload and not random, so that injecting one file again replaces no pod.
+// setProbeToken sets the same token on the sidecar and on the worker's probes. token is the
+// workload's existing token, or empty to generate one. A new token is a hash of the workload
+// instead of a random value, so that injecting the same file again doesn't trigger a rollout.
 func (w *workload) setProbeToken(token string) {
 	if token == "" {
-		// Hash only values, because comments, styles and the order of fields do not reach the cluster.
+		// Hash only the sorted values, so that changing comments, quoting or field order doesn't
+		// change the token.
 		values := []string{w.uid, w.title(), w.object.str("metadata", "namespace")}
 		w.pod.get("containers").walk(func(n node) { values = append(values, n.Value) })
 		slices.Sort(values)
-		all, _ := json.Marshal(values) // texts always have a JSON form
+		all, _ := json.Marshal(values) // marshaling strings can't fail
 		sum := sha256.Sum256(all)
 		token = hex.EncodeToString(sum[:tokenBytes])
 	}
@@ -35,7 +38,8 @@ func (w *workload) setProbeToken(token string) {
 	}
 }
 
-// workerProbes returns the field httpGet of each probe by which the sidecar restarts the worker, also of those that the user wrote.
+// workerProbes returns the httpGet field of each worker probe that the sidecar answers in order to
+// restart the worker, including probes that the user wrote by hand.
 func (w *workload) workerProbes() []node {
 	var found []node
 	worker := w.pod.get("containers").named(w.replaced.str("container"))

@@ -13,24 +13,29 @@ import (
 	"github.com/starintel/fencerider/deploy/helm"
 )
 
-// These texts stand for a password in the record: in a URL, and in a list of settings. Annotations end up in logs and metrics.
+// These placeholders replace passwords in URLs and in connection strings before the original values
+// are saved in an annotation, because annotations end up in logs and metrics.
 const maskedURLPassword, maskedSettingPassword = ":PASSWORD@", "=PASSWORD"
 
 var (
-	// passwordSetting finds the password in a text such as "host=mq;password=secret", unless the password is a reference.
+	// passwordSetting matches the password in a connection string such as
+	// "host=mq;password=secret", unless the password is a reference to a variable.
 	passwordSetting = regexp.MustCompile(`(?i)(password|pwd)=(?:[^$;]|\$[^(])[^;]*`)
-	// barePassword is like [urlPassword] for an address without a scheme.
+	// barePassword is like [urlPassword], but for an address without a scheme, such as
+	// user:secret@mq.
 	barePassword = regexp.MustCompile(`^([^/:@\s]*):(?:[^$/]|\$[^(]).*@`)
-	// nextLogin finds the end of a node that is followed by one with its own login.
+	// nextLogin matches the boundary between two comma-separated addresses, if the second address
+	// has its own credentials.
 	nextLogin = regexp.MustCompile(`(@[\w.:-]+,)[\w.-]+:[^/$@][^@]*@`)
 )
 
-// maskURLPassword hides the password of a URL in any text.
+// maskURLPassword replaces the password of a URL in text with a placeholder.
 func maskURLPassword(text string) string {
 	return urlPassword.ReplaceAllString(text, "${1}"+maskedURLPassword)
 }
 
-// maskPasswords hides the passwords in the value of a variable, and keeps each node of a list.
+// maskPasswords replaces the passwords in a variable's value with placeholders. A list of addresses
+// is masked one address at a time, so that no host is lost.
 func maskPasswords(value string) string {
 	var out strings.Builder
 	for _, rest := range redirect.Split(value) {
@@ -73,7 +78,8 @@ func (w *workload) writeRecord() error {
 	return err
 }
 
-// recordOriginal records the first value of a key. hide takes the passwords out of its texts.
+// recordOriginal saves old in record as the original value of key, unless an original is already
+// saved. hide is applied to every string in the value to mask passwords.
 func recordOriginal(record node, key string, old node, hide func(string) string) {
 	if !old.exists() {
 		old = plain("null")
@@ -85,7 +91,7 @@ func recordOriginal(record node, key string, old node, hide func(string) string)
 	}
 }
 
-// replace sets a field, and records its old value.
+// replace sets a field and records its original value for --undo.
 func (w *workload) replace(parent node, key string, value node) {
 	recordOriginal(w.replaced, key, parent.get(key), maskURLPassword)
 	if w.live {
@@ -94,7 +100,8 @@ func (w *workload) replace(parent node, key string, value node) {
 	parent.set(key, value)
 }
 
-// nullRemovedFields sets the fields that only the old value has to null in the new one.
+// nullRemovedFields adds an explicit null to value for each field that exists only in old, so that
+// `kubectl apply` removes the field.
 func nullRemovedFields(old, value node) {
 	for _, key := range old.keys() {
 		if value.is(yaml.MappingNode) && value.index(key) < 0 {
@@ -104,13 +111,14 @@ func nullRemovedFields(old, value node) {
 	}
 }
 
-// setVariable sets a variable of the worker, and records its old value.
+// setVariable sets an environment variable of the worker and records its original value for --undo.
 func (w *workload) setVariable(worker node, name, value string) {
 	old := worker.get("env").named(name)
 	recordOriginal(w.replaced.mapping("env"), name, old, maskPasswords)
 	switch env := worker.get("env"); {
 	case !old.exists() && firstUse(env, name) >= 0:
-		// A reference sees only earlier variables. It would otherwise take the server's address from envFrom.
+		// Insert the variable before its first use, because $(NAME) sees only earlier variables.
+		// Otherwise the reference could resolve to the server's direct address from envFrom.
 		env.Content = slices.Insert(env.Content, firstUse(env, name), variable(name, value).Node)
 		return
 	case !old.exists():
@@ -124,7 +132,7 @@ func (w *workload) setVariable(worker node, name, value string) {
 	old.set("value", text(value))
 }
 
-// restore puts back a field that was replaced.
+// restore resets a field to its recorded original value, if inject replaced it.
 func (w *workload) restore(parent node, key string) {
 	if parent.exists() && w.replaced.index(key) >= 0 {
 		parent.set(key, w.originalValue(key, w.replaced.get(key)))
@@ -132,7 +140,8 @@ func (w *workload) restore(parent node, key string) {
 	}
 }
 
-// originalValue returns a value of the record, with a warning if it lacks its password.
+// originalValue returns a recorded original value. It warns if the value's password was masked,
+// because the user has to fill it in again.
 func (w *workload) originalValue(name string, value node) node {
 	value.walk(func(n node) {
 		if strings.Contains(n.Value, maskedURLPassword) || strings.Contains(n.Value, maskedSettingPassword) {
@@ -142,7 +151,8 @@ func (w *workload) originalValue(name string, value node) node {
 	return value
 }
 
-// undo takes the sidecar out. The annotations with options stay.
+// undo removes the sidecar from the workload and restores the values that inject replaced. It
+// leaves the option annotations in place.
 func (w *workload) undo() error {
 	if !w.isInjected() {
 		w.warn("has no sidecar that inject has added")

@@ -6,16 +6,18 @@ import (
 	"strings"
 )
 
-// maxExpanded bounds the text that references add to one value. Further references stay as they are.
+// maxExpanded limits how many bytes the expansion of $(NAME) references can add to one value.
+// References beyond the limit are left unexpanded.
 const maxExpanded = 4096
 
-// anyReference matches a reference to a variable, or the escape that prevents one.
+// anyReference matches a $(NAME) reference to a variable, or the escape sequence $$.
 var anyReference = regexp.MustCompile(`\$\$|\$\(([\w.-]+)\)`)
 
 func referenceTo(name string) string { return "$(" + name + ")" }
 
-// expandedValues returns the values of variables as the kubelet builds them from earlier ones. A value that the manifest does
-// not show is a reference to its variable.
+// expandedValues returns each variable's value with references to earlier variables expanded, as
+// the kubelet would expand them. A variable that uses valueFrom has no visible value, so it maps to
+// its own reference, $(NAME).
 func expandedValues(env node) map[string]string {
 	values := map[string]string{}
 	for _, v := range env.items() {
@@ -35,7 +37,8 @@ func expandedValues(env node) map[string]string {
 	return values
 }
 
-// cutBase returns the variable with which a value begins, as in $(COUCHDB_URL)/results, and the rest of the value.
+// cutBase splits a value that starts with a reference, such as $(COUCHDB_URL)/results, into the
+// variable's name and the rest. base is empty if the value doesn't start with a reference.
 func cutBase(value string) (base, rest string) {
 	m := anyReference.FindStringSubmatch(value)
 	if m == nil || m[1] == "" || !strings.HasPrefix(value, m[0]) {
@@ -44,7 +47,8 @@ func cutBase(value string) (base, rest string) {
 	return m[1], value[len(m[0]):]
 }
 
-// firstUse returns the position of the first variable that is built from another one, or -1.
+// firstUse returns the index of the first variable in env whose value refers to $(name), or -1 if
+// there is none.
 func firstUse(env node, name string) int {
 	return slices.IndexFunc(env.items(), func(v node) bool { return strings.Contains(v.str("value"), referenceTo(name)) })
 }

@@ -6,15 +6,18 @@ import (
 	"strings"
 )
 
-// Report says, for each server of each workload, which variables of the worker lead to the sidecar.
+// Report returns one line per workload and server (CouchDB or RabbitMQ), listing the worker's
+// variables that now point at the sidecar.
 func (in *Injector) Report() []string { return in.report }
 
-// wasAdded reports whether inject has set a variable that the original manifest lacks.
+// wasAdded reports whether inject added the named variable, which the original manifest didn't
+// have.
 func (w *workload) wasAdded(name string) bool {
 	return w.replaced.get("env").index(name) >= 0 && !w.replaced.get("env", name).exists()
 }
 
-// reportRedirects adds a server's line to the report. addresses are the variables that have got the sidecar's URL or host.
+// reportRedirects adds the report line for server s. addresses lists the variables that were set to
+// the sidecar's URL or host.
 func (w *workload) reportRedirects(worker node, s server, addresses []string) {
 	env := variablesOf(worker)
 	var redirected, added []string

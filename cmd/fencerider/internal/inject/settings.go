@@ -15,10 +15,11 @@ const (
 	policySetting   = config.Prefix + "POLICY_FILE"
 )
 
-// urlPassword finds the password in an address, unless the password is a reference to a variable.
+// urlPassword matches the password in a URL, unless the password is a reference to a variable.
 var urlPassword = regexp.MustCompile(`(://[^/:@]*):(?:[^$]|\$[^(]).*@`)
 
-// mergeSettings returns lines NAME=VALUE in sorted order, with the last value of each name. NAME= removes a setting.
+// mergeSettings sorts NAME=VALUE lines and keeps only the last value for each name. A line with an
+// empty value (NAME=) removes that setting.
 func mergeSettings(lines string) string {
 	var merged []string
 	for line := range strings.Lines(lines) {
@@ -33,7 +34,7 @@ func mergeSettings(lines string) string {
 	return strings.Join(merged, "\n")
 }
 
-// addSettings adds the variables that the options ask for to those of the sidecar.
+// addSettings adds the settings from --policy and --set to the sidecar's environment.
 func (w *workload) addSettings(env node) error {
 	policy := w.option("policy")
 	if policy == "" && w.option("target") == "" {
@@ -62,8 +63,8 @@ func (w *workload) addSettings(env node) error {
 	return nil
 }
 
-// checkSetting validates one setting by itself. Its files and the other settings are in the cluster, and cannot be
-// checked.
+// checkSetting validates one sidecar setting in isolation. It can't check the files that a setting
+// refers to, or conflicts with other settings, because those exist only in the cluster.
 func checkSetting(name, value string) error {
 	known := slices.Contains(config.Names(), name)
 	if known && strings.HasSuffix(name, "_FILE") {
@@ -80,14 +81,14 @@ func checkSetting(name, value string) error {
 	return nil
 }
 
-// escapeReferences keeps Kubernetes from reading $(NAME) in a value as a reference.
+// escapeReferences escapes dollar signs, so that Kubernetes doesn't expand $(NAME) in value.
 func escapeReferences(value string) string { return strings.ReplaceAll(value, "$", "$$") }
 
 func variable(name, value string) node {
 	v := mustParse("{}")
 	v.set("name", text(name))
 	if strings.Contains(name, "_") {
-		v.get("name").Style = 0 // no word that Kubernetes takes for a boolean
+		v.get("name").Style = 0 // safe to unquote: no YAML boolean contains an underscore
 	}
 	v.set("value", text(value))
 	return v

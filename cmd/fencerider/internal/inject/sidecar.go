@@ -14,17 +14,18 @@ import (
 
 const (
 	sidecarName = "fencerider"
-	// imageUser is the user of the sidecar's image.
+	// imageUser is the UID that the sidecar's image runs as by default.
 	imageUser  = 65532
 	graceField = "terminationGracePeriodSeconds"
-	// defaultGrace is the grace period of Kubernetes, and sidecarGrace is the time that the sidecar adds, in
-	// seconds. The sidecar gets its signal when the worker has ended.
+	// defaultGrace is Kubernetes' default termination grace period, and sidecarGrace is the time
+	// added to it for the sidecar, both in seconds. The sidecar needs extra time because it
+	// receives SIGTERM only after the worker has exited.
 	defaultGrace, sidecarGrace = 30, 30
 )
 
 func (w *workload) sidecar() node { return w.pod.get("initContainers").named(sidecarName) }
 
-// inject adds the sidecar, or brings it up to date.
+// inject adds the sidecar to the workload, or updates the sidecar that is already there.
 func (w *workload) inject(in *Injector) error {
 	imageAnnotated := w.option("image") != ""
 	if err := w.applyOptions(in.Flags); err != nil {
@@ -36,7 +37,8 @@ func (w *workload) inject(in *Injector) error {
 		w.warn("the nodes must have the image %s; --image names one in your registry", image)
 	}
 	if !imageAnnotated {
-		// The container keeps the image. An annotation would take back a later `kubectl set image`.
+		// Store the image only in the container. If it were also saved as an annotation, the next
+		// injection would revert a `kubectl set image`.
 		w.annotations(prefix + "image").remove(prefix + "image")
 	}
 	names := strings.NewReplacer("@NAME@", cmp.Or(w.option("name"), sidecarName), "@SECRET@", cmp.Or(w.option("secret"), sidecarName))
@@ -73,7 +75,8 @@ func (w *workload) inject(in *Injector) error {
 	return w.writeRecord()
 }
 
-// checkPodCompatible refuses a pod in which the sidecar cannot run, or cannot keep its passwords and leases to itself.
+// checkPodCompatible returns an error if the sidecar can't run in the pod, or if other processes
+// could read its passwords or write under its leases.
 func (w *workload) checkPodCompatible(parts node) error {
 	switch {
 	case w.pod.isTrue("hostNetwork"):
@@ -138,7 +141,8 @@ func (w *workload) extendGrace() error {
 	return nil
 }
 
-// matchWorkerUser runs the sidecar as the worker's user, since only the sidecar's user and root can use its sockets.
+// matchWorkerUser makes the sidecar run as the same user as the worker, because only root and the
+// sidecar's own user can open its Unix sockets.
 func (w *workload) matchWorkerUser(worker, sidecar node) error {
 	const field, unknown = "runAsUser", -1
 	ofPod, podOK := w.pod.get("securityContext").integer(field, unknown)

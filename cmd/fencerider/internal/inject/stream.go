@@ -15,18 +15,21 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// maxInput bounds one file, in bytes.
+// maxInput is the maximum size of one input file, in bytes.
 const maxInput = 32 << 20
 
 var (
 	separator = regexp.MustCompile(`(?m)^---(?:[ \t]*\n|[ \t]+|\z)`)
-	// markers are lines that mean nothing once the documents are apart.
+	// markers matches %YAML directives and "..." end-of-document lines, which can be dropped
+	// because each document is parsed separately.
 	markers = regexp.MustCompile(`(?m)^(?:%YAML 1\.[12]|\.\.\.)[ \t]*$`)
-	// firstList finds the first list of containers, with the indentation of the key and of the list.
+	// firstList matches a "containers:" list and captures the indentation of the key and of its
+	// first item, so that the output can use the same list style.
 	firstList = regexp.MustCompile(`(?m)^( *)containers:.*\n(?: *(?:#.*)?\n)*( *)- `)
 )
 
-// readDocuments returns the documents of a file as YAML. Windows saves the output of kubectl as UTF-16 with CRLF.
+// readDocuments splits a YAML or JSON file into YAML documents. It accepts UTF-16 and CRLF line
+// endings, because that is how Windows saves redirected kubectl output.
 func readDocuments(r io.Reader) ([]string, error) {
 	b, err := io.ReadAll(io.LimitReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)), maxInput+1))
 	switch {
@@ -45,7 +48,8 @@ func readDocuments(r io.Reader) ([]string, error) {
 	return documents, nil
 }
 
-// fromJSON returns a YAML document for each JSON object in a text, or the text itself if it is not JSON.
+// fromJSON converts each JSON object in part into a YAML document. If part isn't JSON, it is
+// returned unchanged.
 func fromJSON(part string) []string {
 	var documents []string
 	for objects := json.NewDecoder(strings.NewReader(part)); ; {
@@ -55,7 +59,8 @@ func fromJSON(part string) []string {
 		if errors.Is(err, io.EOF) && len(documents) > 0 {
 			return documents
 		}
-		// Go's own JSON has only escapes that YAML knows. Read as YAML, whole numbers stay whole.
+		// Re-encode the object, because Go's JSON encoder uses only escapes that are also valid in
+		// YAML. Decoding the result as YAML keeps integers from turning into floats.
 		b, _ := json.Marshal(object)
 		if err != nil || yaml.Unmarshal(b, &value) != nil {
 			return []string{part}
@@ -67,7 +72,9 @@ func fromJSON(part string) []string {
 	}
 }
 
-// parseDocument reads a document that follows so many lines of its file. The result is missing if there are only comments.
+// parseDocument parses one YAML document. linesBefore is the number of lines that precede it in the
+// file, and corrects the line numbers in errors. It returns the zero node if the document contains
+// only comments.
 func parseDocument(source string, linesBefore int) (node, error) {
 	read := func(s string) (node, error) {
 		var doc, more yaml.Node
@@ -84,7 +91,8 @@ func parseDocument(source string, linesBefore int) (node, error) {
 	}
 	doc, err := read(source)
 	if err != nil {
-		// Parse again with blank lines in front, so that the error names the line of the file.
+		// Parse again with leading blank lines, so that the error's line number is relative to the
+		// file and not to this document.
 		if _, inFile := read(strings.Repeat("\n", linesBefore) + source); inFile != nil {
 			err = inFile
 		}
@@ -92,7 +100,8 @@ func parseDocument(source string, linesBefore int) (node, error) {
 	return doc, err
 }
 
-// withLikelyCause adds a common cause of YAML errors that the parser's message does not name.
+// withLikelyCause adds a hint to a YAML parse error if source contains a common mistake, such as
+// tabs or unrendered Helm templates.
 func withLikelyCause(err error, source string) error {
 	for _, c := range []struct{ text, advice string }{
 		{"\n\t", "YAML needs spaces in place of tabs"},
@@ -107,24 +116,28 @@ func withLikelyCause(err error, source string) error {
 	return err
 }
 
-// format writes a document, with its lists indented like those of the source.
+// format encodes doc as YAML, indenting lists the same way as source does. It fails if the encoded
+// text wouldn't parse back to the same values.
 func format(doc node, source string) (string, error) {
-	// kubectl takes input that begins with a brace for JSON.
+	// Use block style at the top level, because kubectl parses input that starts with a brace as
+	// JSON.
 	doc.Content[0].Style = 0
 	doc.walk(func(n node) {
 		switch {
 		case n.Style&yaml.FoldedStyle != 0:
-			// The encoder adds line ends to folded text.
+			// Avoid the folded style, in which the encoder inserts extra newlines.
 			n.Style = yaml.LiteralStyle
 		case n.is(yaml.MappingNode):
-			// The encoder loses the comment at the end of a line whose value has become a block.
+			// Move a trailing comment from a block value to its key, because the encoder would
+			// otherwise drop the comment.
 			for i := 0; i < len(n.Content); i += 2 {
 				if key, value := n.Content[i], n.Content[i+1]; len(value.Content) > 0 && value.Style == 0 && key.LineComment == "" {
 					key.LineComment, value.LineComment = value.LineComment, ""
 				}
 			}
 		case n.Tag == "!!null" && n.Value == "":
-			// Between braces the encoder would write an empty string.
+			// Spell out null, because in flow style the encoder would turn an empty null into an
+			// empty string.
 			n.Value = "null"
 		}
 	})

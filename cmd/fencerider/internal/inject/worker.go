@@ -7,11 +7,12 @@ import (
 	"strings"
 )
 
-// probeFields are the probes by which the kubelet restarts a worker.
+// probeFields lists the probes whose failure makes the kubelet restart a container.
 var probeFields = []string{"startupProbe", "livenessProbe"}
 
-// chooseWorker returns the worker's container. There is only one, since the restart of a container opens the next
-// lease for the whole pod.
+// chooseWorker returns the container that runs the worker. A pod can have only one worker, because
+// the sidecar takes that container's restart as the signal to let the whole pod write under the
+// next lease.
 func (w *workload) chooseWorker() (node, error) {
 	containers := w.pod.get("containers")
 	var names []string
@@ -33,7 +34,8 @@ func (w *workload) chooseWorker() (node, error) {
 	return containers.named(name), nil
 }
 
-// configureWorker gives the worker its part of the definition: addresses, sockets and probes.
+// configureWorker applies the "worker" section of the chart's sidecar.yaml to the worker's
+// container: the server addresses, the socket mount and the probes.
 func (w *workload) configureWorker(worker, part node) error {
 	for _, v := range part.get("env").items() {
 		if s, isAddress := servers[v.str("name")]; !isAddress {
@@ -65,7 +67,8 @@ func (w *workload) addProbes(worker, part node) error {
 		case choice == "keep" || choice == "" && runsFollow(worker):
 			w.restore(worker, field)
 		case own.str("httpGet", "path") == part.str(field, "httpGet", "path"):
-			// The probe is the sidecar's. Its times may be the user's.
+			// The probe already points at the sidecar. Leave it alone, because the user may have
+			// tuned its timing.
 		case own.exists() && choice == "":
 			return fmt.Errorf("container %s has a %s, and the sidecar needs that probe to restart the worker after a lost lease; "+
 				"use --probes replace, or start the worker with `fencerider follow --restart --` and use --probes keep", worker.str("name"), field)
@@ -84,5 +87,6 @@ func commandLine(container node) string {
 	return strings.Join(words, " ")
 }
 
-// runsFollow reports whether `fencerider follow` restarts the worker.
+// runsFollow reports whether the container's command uses `fencerider follow`, which restarts the
+// worker without the help of probes.
 func runsFollow(worker node) bool { return strings.Contains(commandLine(worker), "fencerider follow ") }

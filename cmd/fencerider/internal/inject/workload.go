@@ -10,24 +10,28 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// controllers has, for each kind of workload, the path to the spec that holds the template of its pods.
+// controllers maps each supported "apiVersion kind" to the path of the spec that contains its pod
+// template.
 var controllers = map[string][]string{
 	"apps/v1 Deployment": {"spec"}, "apps/v1 StatefulSet": {"spec"}, "apps/v1 DaemonSet": {"spec"}, "apps/v1 ReplicaSet": {"spec"},
 	"batch/v1 Job": {"spec"}, "batch/v1 CronJob": {"spec", "jobTemplate", "spec"}, "v1 Pod": nil,
 	kedaVersion + " ScaledJob": {"spec", "jobTargetRef"},
 }
 
-// workload is an object that runs pods.
+// workload is a Kubernetes object that runs pods, such as a Deployment, while it is being edited.
 type workload struct {
 	kind string
-	// pod is the spec of the template. A Pod is its own template, and has no controller.
+	// controller is the spec that contains the pod template, and pod is the template's own spec.
+	// For a bare Pod, template is the object itself and controller is the zero node.
 	object, controller, template, pod node
-	// live is set for an object that comes from a cluster, where it has the id uid.
+	// live is set if the object was exported from a cluster, in which case uid is its metadata.uid.
 	live bool
 	uid  string
-	// replaced maps fields, and under "env" variables, to their values before the first injection. null stands for none.
+	// replaced holds the values that fields had before the first injection, with environment
+	// variables under "env". A null value means that the field or variable didn't exist.
 	replaced node
-	// report has the lines for [Injector.Report].
+	// warnings and report collect this workload's lines for [Injector.Result] and
+	// [Injector.Report].
 	warnings, report []string
 }
 
@@ -67,7 +71,8 @@ func (w *workload) edit(in *Injector) error {
 		return err
 	}
 	if w.live {
-		// With these fields kubectl apply conflicts with the controllers, and a later apply of the user's own file fails.
+		// Remove the fields that the cluster manages. They would make `kubectl apply` conflict with
+		// the controllers, and make a later apply of the user's own file fail.
 		w.object.remove("status")
 		metadata := w.object.get("metadata")
 		metadata.remove("uid", "resourceVersion", "generation", "creationTimestamp", "managedFields")
@@ -83,7 +88,7 @@ func (w *workload) edit(in *Injector) error {
 	return w.inject(in)
 }
 
-// checkShape refuses a workload in which a field that is edited has the wrong type.
+// checkShape returns an error if any field that inject edits has the wrong YAML type.
 func (w *workload) checkShape() error {
 	if len(w.pod.get("containers").items()) == 0 {
 		return errors.New("has no list of containers in the spec of its pods")
