@@ -10,32 +10,34 @@ import (
 	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
-// checkpointVersion is the version of the file format.
+// checkpointVersion is the version of the checkpoint file format.
 const checkpointVersion = 1
 
-// maxCheckpointBytes bounds the file that is read.
+// maxCheckpointBytes is the size of the largest checkpoint file that [OpenCheckpoint] will read.
 const maxCheckpointBytes = 64 << 10
 
-// Params identifies a run. A run with other settings must not continue from its checkpoint.
+// Params holds the settings that identify a relock run. A run can resume from a checkpoint only if
+// its Params match those in the file.
 type Params struct {
-	// Server is the server of the database, without credentials.
+	// Server is the CouchDB server's address, without credentials.
 	Server    string `json:"server"`
 	Database  string `json:"database"`
 	Documents string `json:"documents"`
 	Unstamped bool   `json:"unstamped"`
-	// Policy is a digest of the policy.
+	// Policy is a digest of the policy that the run uses.
 	Policy string `json:"policy"`
 }
 
-// Checkpoint is the file that records the progress of a run, so that a later run can continue from there.
+// Checkpoint is a file that records the progress of a relock run, so that an interrupted run can be
+// resumed.
 type Checkpoint struct {
 	path   string
 	params Params
-	// skipped counts the documents that earlier runs have skipped.
+	// skipped is the number of documents that were skipped before this run resumed.
 	skipped int
 }
 
-// checkpointFile is the content of the file.
+// checkpointFile is the JSON content of a checkpoint file.
 type checkpointFile struct {
 	Version int `json:"version"`
 	Params
@@ -43,11 +45,13 @@ type checkpointFile struct {
 	Skipped int    `json:"skipped"`
 }
 
-// ErrCheckpointMismatch says that a file belongs to a run of other settings.
+// ErrCheckpointMismatch is returned if a checkpoint file was written by a run with different
+// [Params].
 var ErrCheckpointMismatch = errors.New("the file belongs to a run of another server, database, selection or policy; name another file, or remove it")
 
-// OpenCheckpoint returns the last document that the previous run has finished; empty without a previous run. It also
-// writes the file, so a run that cannot keep its checkpoint does not start.
+// OpenCheckpoint opens or creates the checkpoint file at path. It also returns the ID of the last
+// document that the previous run finished, or "" for a new checkpoint. It writes the file
+// immediately, so that an unwritable path is detected before the run starts.
 func OpenCheckpoint(path string, w Params) (*Checkpoint, string, error) {
 	p := &Checkpoint{path: path, params: w}
 	switch fi, err := os.Stat(path); {
@@ -78,11 +82,11 @@ func OpenCheckpoint(path string, w Params) (*Checkpoint, string, error) {
 	return p, in.Last, p.Save(in.Last, 0)
 }
 
-// Skipped returns how many documents earlier runs have skipped.
+// Skipped returns the number of documents that were skipped before this run resumed.
 func (c *Checkpoint) Skipped() int { return c.skipped }
 
-// Save writes the last finished document, and how many documents this run has skipped up to there.
-// At every moment the file has either the old or the new content.
+// Save records the ID of the last finished document, and the number of documents that this run has
+// skipped so far. The file is replaced atomically.
 func (c *Checkpoint) Save(last string, skipped int) error {
 	b, err := json.Marshal(checkpointFile{checkpointVersion, c.params, last, c.skipped + skipped})
 	if err == nil {
@@ -94,7 +98,7 @@ func (c *Checkpoint) Save(last string, skipped int) error {
 	return nil
 }
 
-// Remove removes the file when the run is finished.
+// Remove deletes the checkpoint file. Call it once the run has finished.
 func (c *Checkpoint) Remove() error {
 	if err := os.Remove(c.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove checkpoint file: %w", err)

@@ -1,70 +1,76 @@
-// Package relock moves the documents of a database to new locks, after a change of the policy that
-// tells which lock a document belongs to.
+// Package relock moves a database's documents to new locks after a policy change has altered which
+// lock they belong to. A lock is the lease store's record for one key, and a document's stamp says
+// which lock it was written under. Moving a document means rewriting its stamp under a lease on the
+// new lock. A run is one invocation of `fencerider relock`.
 //
 // # Scope
 //
-//   - The walk over a database, page by page.
-//   - The decision whether a document is moved, stays as it is or is skipped, with a closed set of
-//     reasons.
-//   - The leases of a run.
-//   - The checkpoint, from which a run continues after it was stopped.
+//   - Scanning a database page by page.
+//   - Deciding whether each document is moved, needs no move or has to be skipped, with a fixed set
+//     of reasons.
+//   - Acquiring and releasing the leases that a run needs.
+//   - The checkpoint file, from which an interrupted run resumes.
 //
-// Documents are read and written by [github.com/starintel/fencerider/couch.Restamper].
+// [github.com/starintel/fencerider/couch.Restamper] reads and writes the documents.
 //
 // # Rules
 //
-//   - A run never changes the content of a document.
-//   - It never writes without the gate.
-//   - It never overwrites a revision that it has not read.
-//   - It never moves a document whose new lock somebody else holds.
-//   - It never takes a lease away from anybody.
+//   - A run never changes a document's content.
+//   - Every write goes through the gate, like any other fenced write.
+//   - A run never overwrites a revision that it hasn't read.
+//   - A run never moves a document while someone else holds the lease on its new lock.
+//   - A run never revokes or force-releases anyone's lease.
 //
 // # Why this is safe
 //
-// A document carries the stamp of lock A, and is to carry the stamp of lock B. Three things could
-// interfere: a holder of A, a holder of B, and accepted writes in the log of A or B whose sidecars
-// are gone.
+// Suppose that a document is stamped with lock A and has to move to lock B. Three things could
+// interfere: a holder of A, a holder of B, and writes in the commit log of A or B that were
+// accepted but whose sidecars have died.
 //
-//   - The run acquires B's lease, and the move is a commit of that lease like any other. The store accepts it, B's log
-//     has it, and the document carries B's token. So nobody else writes under B during the run. Accepted writes of
-//     earlier holders of B are finished first, and the store refuses their other writes. B's next holder has a higher
-//     token than the stamp. If this process dies, B's next holder or a sweeper finishes the move, or finds that it is
-//     no longer possible. A second run changes nothing that is already done.
-//   - The run does not acquire A's lease, because it does not need it. The move is conditioned on the revision that was
-//     read, so CouchDB takes either the move or a write of A's holder, never one over the other. When the holder's
-//     write is first, the move is a conflict. The document is then read again, and the new content is moved. When the
-//     move is first, the holder's write is a conflict or a lock_mismatch, and its worker is told that nothing was
-//     written. So every write that was acknowledged to a worker is in a revision before the move. Also, A's lease may
-//     never become free: if a lock is split, the old lock stays in use for other documents.
-//   - A sidecar can die after its write was accepted under A and before the write was sent. Nobody
-//     has told the worker that this write succeeded, but settlement would still send it. If the move
-//     came first, the settler would find the stamp of another lock and end the commit as refused.
-//     That is allowed, but the write would be lost. So the log of A is read before a page is
-//     written. A document with an open commit in that log waits until the commit has ended, and is
-//     then read again. When that takes too long, the document is skipped and reported. The stamp
-//     has only a hash of A, which is enough to find the log. A commit of A that begins later has a
-//     living sidecar, and its write is conditioned on the revision.
-//   - On a cluster of CouchDB nodes, a write of A and the move can both be stored, each with the status 202. Both
-//     writers then read the leaves and keep the one with the higher fencing token. Tokens of two locks say nothing
-//     about each other, but it is enough that both writers keep the same leaf. A sidecar whose policy has `locks:
-//     shared` decides by the time of acceptance instead. So stop the workers of the old policy first if CouchDB is a
-//     cluster.
+//   - The run acquires B's lease, and the move is an ordinary commit under that lease: the store
+//     accepts it, B's commit log records it, and the document gets B's fencing token. No one else
+//     can write under B in the meantime. Writes already accepted from earlier holders of B are
+//     finished first, and the store refuses any new writes from them. B's next holder gets a higher
+//     token than the stamp. If this process dies, B's next holder or a sweeper finishes the move,
+//     or finds that it is no longer possible. Running relock again is idempotent.
+//   - The run doesn't acquire A's lease. It doesn't need that lease, and might never get it: when a
+//     lock is split, the old lock stays in use for other documents. The move is conditional on the
+//     revision that was read, so CouchDB never lets the move and a write by A's holder overwrite
+//     each other. If the holder's write comes first, the move gets a conflict, and the run reads
+//     the document again and moves the new revision. If the move comes first, the holder's write
+//     fails with a conflict or lock_mismatch, and its worker is told that nothing was written.
+//     Every write that was confirmed to a worker is therefore in a revision that precedes the move.
+//   - A sidecar can die after the store has accepted its write under A but before the write was
+//     sent to CouchDB. The worker was never told that the write succeeded, but settlement would
+//     still send it. If the move came first, settlement would find another lock's stamp and mark
+//     the commit as refused. That is allowed, but it would drop the write, so the run reads A's
+//     commit log before it writes a page. If a document has an open commit there, the run waits for
+//     that commit to finish and then reads the document again. If the wait times out, the document
+//     is skipped and reported. The stamp contains only a hash of A, which is enough to find the
+//     log. Commits under A that start later aren't a concern, because their sidecar is alive and
+//     their writes are conditional on the revision.
+//   - In a CouchDB cluster, a write under A and the move can both be stored, each with status 202.
+//     Both writers then read the conflicting leaf revisions and keep the one with the higher
+//     fencing token. Tokens of different locks aren't comparable, but all that matters is that both
+//     writers choose the same leaf. A sidecar whose policy has `locks: shared` chooses by the time
+//     of acceptance instead, and may disagree. With a CouchDB cluster, stop the workers that use
+//     the old policy first.
 //
-// Documents of a rule with `locks: shared` may carry the stamp of any lock, so they are not moved.
+// Documents whose rule has `locks: shared` can carry any lock's stamp, so they aren't moved.
 //
 // # Decisions
 //
-//   - Documents are written one by one, a few at a time. Moves of one lock that come together share
-//     a write of the lease store. Each move has its own time limit, and is repeated and settled by
-//     itself.
-//   - A lease is acquired once for a run and released at the end. Above [MaxLeases] locks, the
-//     leases that were used longest ago are released earlier.
-//   - The run waits only once for a lock that somebody holds. Later documents of that lock are tried
-//     without a wait.
-//   - A lease that an operator takes away is not acquired again in that run.
-//   - A document that a worker of the old lock writes all the time is tried until [Options].Wait has
-//     passed. The time between reading and writing it is as short as possible, so that sooner or
-//     later the move is faster than the worker's next write.
-//   - The checkpoint is written when a page is finished. A run that was stopped repeats at most one
-//     page.
+//   - Each document is written in its own request, and a few requests run concurrently. Concurrent
+//     moves to the same lock share one write to the lease store. Each move has its own timeout, and
+//     is retried and settled independently.
+//   - Each lease is acquired once and released when the run finishes. If a run holds more than
+//     [MaxLeases] leases, it releases the least recently used ones early.
+//   - The run waits only once for a lock that someone else holds. For later documents of that lock,
+//     it tries to acquire the lease without waiting.
+//   - If an operator revokes or force-releases one of the run's leases, the run doesn't acquire
+//     that lease again.
+//   - If a worker keeps writing a document under the old lock, the run retries the move until
+//     [Options].Wait has passed. It keeps the time between its read and its write as short as
+//     possible, so that the move eventually gets in ahead of the worker's next write.
+//   - The checkpoint is saved after each page, so a resumed run repeats at most one page.
 package relock

@@ -10,46 +10,50 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaxLeases is how many leases a run keeps at once. Leases that are just being acquired or released
-// are not counted.
+// MaxLeases is the maximum number of leases that a relock run holds at once, not counting leases
+// that are being acquired or released.
 const MaxLeases = 128
 
-// Bounds of the work on one lease.
+// Limits for acquiring and tracking leases.
 const (
 	leaseCallTimeout = 5 * time.Second
-	// maxRemembered bounds the locks that a run remembers as busy or stuck.
+	// maxRemembered limits how many locks a run remembers as having timed out, either waiting for
+	// the lease or waiting for open commits.
 	maxRemembered = 10_000
-	// reacquireBlockTime is longer than any run: a run never acquires a lease again that was taken away.
+	// reacquireBlockTime is how long a revoked or force-released lease is blocked from being
+	// acquired again. It is longer than any run, so the block is effectively permanent.
 	reacquireBlockTime = 365 * 24 * time.Hour
 )
 
-// leaseCache are the leases of a run. It is safe for concurrent use, but only one caller at a time may use a given lock.
+// leaseCache holds the leases that a relock run has acquired. It is safe for concurrent use, but
+// only one caller at a time may use a given lock.
 type leaseCache struct {
 	o        *Options
 	acquirer *acquire.Acquirer
 
 	mu sync.Mutex
-	// held has the leases by lock key. order has their keys; the lease that was used longest ago is
-	// the first.
+	// held maps lock keys to their leases. lru lists the same lock keys, least recently used first.
 	held map[string]*heldLease
 	lru  []string
-	// timedOut has the locks whose holder did not release them in time.
+	// timedOut is the set of locks whose holder didn't release them in time. The run doesn't wait
+	// for these locks again.
 	timedOut map[string]bool
 }
 
-// heldLease is one lease.
+// heldLease is a cached lease. It isn't evicted while inUse is set.
 type heldLease struct {
 	keeper *leaseclient.Keeper
 	inUse  bool
 }
 
-// newLeaseCache returns the leases of a run.
+// newLeaseCache returns an empty lease cache.
 func newLeaseCache(o *Options) *leaseCache {
 	acquirer := acquire.New(acquire.Options{Store: o.Store, Deadline: leaseCallTimeout, OnResult: o.OnAcquire})
 	return &leaseCache{o: o, acquirer: acquirer, held: map[string]*heldLease{}, timedOut: map[string]bool{}}
 }
 
-// checkOut returns the lease of an identity, and acquires it if needed.
+// checkOut returns the lease for id, whose lock key is key, and acquires the lease first if the
+// cache doesn't hold it. The lease is marked as in use until checkIn is called.
 func (l *leaseCache) checkOut(ctx context.Context, id leaseclient.Identity, key string) (leaseclient.Ref, error) {
 	l.mu.Lock()
 	h, waited := l.held[key], l.timedOut[key]
@@ -82,7 +86,8 @@ func (l *leaseCache) checkOut(ctx context.Context, id leaseclient.Identity, key 
 	return lease.Ref(), nil
 }
 
-// checkIn ends the use of a lease. Unused leases above [MaxLeases] are released.
+// checkIn marks a lease as no longer in use. If the cache holds more than [MaxLeases] leases, it
+// releases the least recently used idle ones.
 func (l *leaseCache) checkIn(ctx context.Context, key string) {
 	l.mu.Lock()
 	if h := l.held[key]; h != nil {
@@ -106,7 +111,8 @@ func (l *leaseCache) checkIn(ctx context.Context, key string) {
 	}
 }
 
-// recordTimeout records that the wait for a lock's holder has timed out.
+// recordTimeout remembers that waiting for a lock timed out, so that later attempts don't wait for
+// it again.
 func (l *leaseCache) recordTimeout(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -116,14 +122,14 @@ func (l *leaseCache) recordTimeout(key string) {
 	l.timedOut[key] = true
 }
 
-// dropLostLease removes a lost lease, and finds out whether it may be acquired again. It returns an error if an operator has
-// taken the lease away.
+// dropLostLease removes a lost lease from the cache and checks whether it may be acquired again. It
+// returns an error if an operator revoked or force-released the lease.
 func (l *leaseCache) dropLostLease(ctx context.Context, key, leaseID string) error {
 	ctx = context.WithoutCancel(ctx)
 	l.mu.Lock()
 	h := l.held[key]
 	if h == nil || h.keeper.Lease().LeaseID != leaseID {
-		// Another call has already handled this loss.
+		// Another goroutine has already removed the lost lease.
 		l.mu.Unlock()
 		return nil
 	}
@@ -138,7 +144,8 @@ func (l *leaseCache) dropLostLease(ctx context.Context, key, leaseID string) err
 	return l.acquirer.CheckAllowed(ctx, lease.Identity)
 }
 
-// acquire acquires a lease and starts its keeper. A holder is waited for once.
+// acquire acquires the lease for id and starts renewing it in the background. If the lease is held,
+// acquire waits up to [Options].Wait, unless waited says that an earlier wait timed out.
 func (l *leaseCache) acquire(ctx context.Context, id leaseclient.Identity, waited bool) (*leaseclient.Keeper, error) {
 	r := acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
 		Identity: id, Owner: l.o.Owner, ExecutionID: l.o.Execution, JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),
@@ -153,7 +160,8 @@ func (l *leaseCache) acquire(ctx context.Context, id leaseclient.Identity, waite
 	return leaseclient.StartKeeper(context.WithoutCancel(ctx), leaseclient.KeeperOptions{Store: l.o.Store, Acquired: a}), nil
 }
 
-// release releases a lease. If that fails, the lease expires.
+// release stops renewing a lease and releases it. If the release fails, the lease is left to
+// expire.
 func (l *leaseCache) release(ctx context.Context, h *heldLease) {
 	ctx, cancel := context.WithTimeout(ctx, leaseCallTimeout)
 	defer cancel()
@@ -170,7 +178,7 @@ func (l *leaseCache) release(ctx context.Context, h *heldLease) {
 	}
 }
 
-// close releases all leases.
+// close releases all leases in the cache.
 func (l *leaseCache) close(ctx context.Context) {
 	l.mu.Lock()
 	all := l.held

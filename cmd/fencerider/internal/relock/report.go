@@ -5,54 +5,60 @@ import (
 	"slices"
 )
 
-// Reason says why a document was not moved.
+// Reason says why a document wasn't moved to a new lock.
 type Reason string
 
-// The closed set of reasons. With the first six, the document does not need to be moved. With the
-// others, it should be moved and could not be.
+// All possible reasons for not moving a document. The first six mean that the document doesn't need
+// to be moved. The rest mean that it should have been moved but was skipped.
 const (
-	// ReasonCurrent: the document carries a stamp of the lock that the policy asks for.
+	// ReasonCurrent means that the document is already stamped with the lock that the policy
+	// requires.
 	ReasonCurrent Reason = "current"
-	// ReasonUnstamped: the document has no stamp, and gets one with its next write.
+	// ReasonUnstamped means that the document has no stamp yet. Its next fenced write will add one.
 	ReasonUnstamped Reason = "unstamped"
-	// ReasonUnfenced: the policy asks for no lease.
+	// ReasonUnfenced means that the policy doesn't require a lease to write the document.
 	ReasonUnfenced Reason = "unfenced"
-	// ReasonShared: the rule allows stamps of any lock.
+	// ReasonShared means that the document's rule has "locks: shared", which accepts any lock's
+	// stamp.
 	ReasonShared Reason = "shared"
-	// ReasonDesign: no rule asks for a lease for this design document.
+	// ReasonDesign means that the document is a design document that no rule fences.
 	ReasonDesign Reason = "design_document"
-	// ReasonGone: the document was deleted during the run.
+	// ReasonGone means that the document was deleted while relock was running.
 	ReasonGone Reason = "gone"
 
-	// ReasonDenied: the policy lets nobody write the document.
+	// ReasonDenied means that the policy refuses all writes to the document.
 	ReasonDenied Reason = "denied"
-	// ReasonUnresolved: the identity of the rule cannot be built from the document.
+	// ReasonUnresolved means that the rule can't build a lease identity from the document, for
+	// example because the key field is missing.
 	ReasonUnresolved Reason = "unresolved"
-	// ReasonDesignFenced: a rule asks for a lease for this design document. It has code, so the
-	// person who is responsible for it must write it again.
+	// ReasonDesignFenced means that the document is a design document that a rule fences. Design
+	// documents contain code, so relock leaves it to their owner to rewrite them.
 	ReasonDesignFenced Reason = "fenced_design_document"
-	// ReasonUnreadable: the field at the path of the stamp is not a stamp.
+	// ReasonUnreadable means that the document's stamp field contains something other than a valid
+	// stamp.
 	ReasonUnreadable Reason = "unreadable_stamp"
-	// ReasonTooLong: the document is over a limit.
+	// ReasonTooLong means that the document exceeds a size limit.
 	ReasonTooLong Reason = "too_long"
-	// ReasonChanged: somebody changed the document before each attempt to move it.
+	// ReasonChanged means that another writer changed the document before every attempt to move it,
+	// or changed its key.
 	ReasonChanged Reason = "changed"
-	// ReasonHeld: somebody else holds the lease of the new lock.
+	// ReasonHeld means that another process holds the lease on the document's new lock.
 	ReasonHeld Reason = "lock_held"
-	// ReasonTaken: an operator has taken the lease of the new lock away.
+	// ReasonTaken means that an operator revoked or force-released relock's lease on the new lock.
 	ReasonTaken Reason = "lease_taken"
-	// ReasonUnfinished: the old lock has an accepted write of this document that is not finished,
-	// or the new lock has any unfinished write.
+	// ReasonUnfinished means that an open commit blocks the move: either a commit for this document
+	// under the old lock, or any commit under the new lock.
 	ReasonUnfinished Reason = "unfinished"
-	// ReasonDamaged: the records of the new lock in the lease store are corrupt.
+	// ReasonDamaged means that the lease store's records for the new lock are corrupt.
 	ReasonDamaged Reason = "lock_damaged"
-	// ReasonRefused: CouchDB does not accept the document.
+	// ReasonRefused means that CouchDB refused to store the restamped document.
 	ReasonRefused Reason = "refused"
-	// ReasonUnknown: the move was accepted, and its result is not known yet.
+	// ReasonUnknown means that the lease store accepted the move, but it isn't known yet whether
+	// CouchDB stored it.
 	ReasonUnknown Reason = "outcome_unknown"
 )
 
-// IsSkipped reports whether the document should have been moved.
+// IsSkipped reports whether r means that a document needed to be moved but couldn't be.
 func (r Reason) IsSkipped() bool {
 	switch r {
 	case ReasonCurrent, ReasonUnstamped, ReasonUnfenced, ReasonShared, ReasonDesign, ReasonGone:
@@ -62,70 +68,71 @@ func (r Reason) IsSkipped() bool {
 	}
 }
 
-// Unmoved is a document that was skipped, or that has further revisions which were not moved.
+// Unmoved describes a document that was skipped, or a moved document whose conflicting revisions
+// were left behind.
 type Unmoved struct {
 	Document string `json:"document"`
-	// Reason is empty if the document was moved and only Others were not.
+	// Reason is empty if the winning revision was moved and only the revisions in Others weren't.
 	Reason Reason `json:"reason,omitempty"`
-	// Detail is a text for people.
+	// Detail is a human-readable explanation.
 	Detail string `json:"detail,omitempty"`
-	// Others are the revisions beside the winner. Each of them keeps its stamp.
+	// Others lists the document's conflicting (non-winning) revisions, which keep their old stamps.
 	Others []string `json:"other_revisions,omitempty"`
 }
 
-// Limits of the lists in a report.
+// Limits on the number of lock pairs in a report, and on the example documents listed per pair.
 const (
 	maxPairs    = 1000
 	maxExamples = 3
 )
 
-// LockPair is an old lock together with the new lock of its documents.
+// LockPair summarizes the documents that moved from one old lock to one new lock.
 type LockPair struct {
-	// From is the key of the old lock; empty for documents without a stamp. FromIdentity is its identity, if the lease
-	// store knows it.
+	// From is the old lock's key, or empty for documents that had no stamp. FromIdentity is the old
+	// lock's identity, if the lease store still has it.
 	From         string `json:"from_lock,omitempty"`
 	FromIdentity string `json:"from_identity,omitempty"`
 	To           string `json:"to_lock"`
 	ToIdentity   string `json:"to_identity"`
 	Documents    int    `json:"documents"`
-	// Examples are the ids of the first of these documents.
+	// Examples lists the IDs of the first few documents that moved between these locks.
 	Examples []string `json:"examples"`
 }
 
-// Report is the result of a run, or the expected result if DryRun is set.
+// Report is the result of a relock run. If DryRun is set, it describes what a real run would do.
 type Report struct {
 	Database string `json:"database"`
 	DryRun   bool   `json:"dry_run"`
-	// Read counts the documents that were read, and Moved those that were moved. Stamped counts the
-	// moved documents that had no stamp before.
+	// Read is the number of documents examined, and Moved is how many of them were moved. Stamped
+	// is how many of the moved documents had no stamp before.
 	Read    int `json:"read"`
 	Moved   int `json:"moved"`
 	Stamped int `json:"first_stamps"`
-	// Left counts documents that did not need to be moved, and Skipped those that should have been
-	// moved.
+	// Left counts the documents that didn't need to be moved, and Skipped counts those that needed
+	// to be moved but couldn't be. Both are broken down by reason.
 	Left    map[Reason]int `json:"left"`
 	Skipped map[Reason]int `json:"skipped"`
-	// Conflicted counts moved documents that have further revisions.
+	// Conflicted is the number of moved documents that have conflicting revisions.
 	Conflicted int `json:"with_other_revisions"`
-	// Pairs lists the locks; those with the most documents come first. Unlisted counts the
-	// documents of locks that are not listed.
+	// Pairs lists each combination of old and new lock, with the most documents first. Unlisted is
+	// the number of moved documents whose pair didn't fit in the list.
 	Pairs    []LockPair `json:"locks"`
 	Unlisted int        `json:"documents_of_further_locks,omitempty"`
-	// Last is the last document of the last finished page. Finished is set when no documents follow it.
+	// Last is the ID of the last document on the last completed page. Finished is set if the run
+	// reached the end of the database.
 	Last     string `json:"last_document,omitempty"`
 	Finished bool   `json:"finished"`
 
 	pairs map[[2]string]*LockPair
 }
 
-// newReport returns an empty report.
 func newReport(o *Options) *Report {
 	return &Report{
 		Database: o.Database, DryRun: o.DryRun, Left: map[Reason]int{}, Skipped: map[Reason]int{}, Pairs: []LockPair{}, pairs: map[[2]string]*LockPair{},
 	}
 }
 
-// TotalSkipped counts all skipped documents.
+// TotalSkipped returns the number of skipped documents across all reasons.
 func (r *Report) TotalSkipped() int {
 	n := 0
 	for _, k := range r.Skipped {
@@ -134,7 +141,7 @@ func (r *Report) TotalSkipped() int {
 	return n
 }
 
-// recordMoved counts a moved document under its locks.
+// recordMoved adds a moved document to the totals, and to the entry for its old and new lock.
 func (r *Report) recordMoved(m *move) {
 	r.Moved++
 	if m.doc.Stamp == nil {
@@ -156,7 +163,8 @@ func (r *Report) recordMoved(m *move) {
 	}
 }
 
-// finalizePairs sorts the pairs of locks.
+// finalizePairs builds the sorted Pairs list. identities maps the lock keys of old locks to their
+// identities.
 func (r *Report) finalizePairs(identities map[string]string) {
 	for _, p := range r.pairs {
 		p.FromIdentity = identities[p.From]

@@ -21,78 +21,84 @@ type Documents interface {
 	Restamp(ctx context.Context, database string, d *couch.StoredDocument, ref leaseclient.Ref) error
 }
 
-// Log reads the commit log of one lock; see [leaseclient.LogReader].
+// Log reads the commit log of a lock from the lease store; see [leaseclient.LogReader].
 type Log interface {
 	LoggedOf(ctx context.Context, lockKey string) (leaseclient.Logged, error)
 }
 
-// DefaultWait is how long a run waits for a lock that somebody holds.
+// DefaultWait is the default for how long a relock run waits for a lease that another process
+// holds.
 const DefaultWait = 10 * time.Second
 
-// Bounds of a run.
+// Limits for paging, concurrency and retries.
 const (
-	// defaultPageSize is how many documents are read at once.
+	// defaultPageSize is the default number of documents to read per request.
 	defaultPageSize = 200
-	// concurrency is how many documents are written at a time, and how many locks are acquired at a
-	// time.
+	// concurrency limits both the number of concurrent document writes and the number of locks that
+	// are processed at once.
 	concurrency = 8
-	// minMoveAttempts is the minimum number of attempts to move a document that keeps changing. Further attempts follow until
-	// [Options].Wait has passed. maxRetries bounds the attempts of a request while a server is unavailable.
+	// minMoveAttempts is the minimum number of attempts to move a document that keeps changing.
+	// More attempts follow until [Options].Wait has passed. maxRetries is the maximum number of
+	// attempts for one request while a server is unavailable.
 	minMoveAttempts = 5
 	maxRetries      = 5
-	// pollInterval is the pause before a commit log with open commits is read again, and the first
-	// pause while a server is not available.
+	// pollInterval is how often a commit log is polled while waiting for its open commits. It is
+	// also the initial backoff when a server is unavailable.
 	pollInterval = 250 * time.Millisecond
 )
 
-// Options configure a run. Zero values mean the defaults named here.
+// Options configures a relock run. Documents, Log, Store, Policy and Database are required.
 type Options struct {
 	Documents Documents
 	Log       Log
-	// Store grants the leases. Owner and Execution are recorded in them.
+	// Store is the lease store. Owner and Execution are recorded in each lease that the run
+	// acquires.
 	Store     acquire.Store
 	Owner     leaseclient.Owner
 	Execution string
-	// Policy tells which lock a document belongs to.
+	// Policy determines which lock each document should belong to.
 	Policy *policy.Policy
-	// Database is the database whose documents are moved. Match selects documents by their id; nil
-	// selects all.
+	// Database is the name of the database to process. Match filters its documents by ID; if Match
+	// is nil, all documents are processed.
 	Database string
 	Match    func(id string) bool
-	// Unstamped also stamps documents that have no stamp.
+	// Unstamped makes the run also stamp documents that don't have a stamp yet.
 	Unstamped bool
-	// DryRun changes nothing and acquires nothing.
+	// DryRun reports what would be moved, without writing documents or acquiring leases.
 	DryRun bool
-	// Wait is how long the run waits until a new lock is free, and until the writes of an old lock are finished. It also
-	// bounds the attempts to move a document that keeps changing; 10 s.
+	// Wait is how long the run waits for the lease on a new lock, and for the open commits of an
+	// old lock. It also limits how long a document that keeps changing is retried. The default is
+	// 10 s.
 	Wait time.Duration
-	// After is the id of the document after which the run begins.
+	// After is the document ID after which the run starts. If it is empty, the run starts at the
+	// beginning of the database.
 	After string
-	// PageSize is how many documents one request reads; 200.
+	// PageSize is the number of documents to read per request. The default is 200.
 	PageSize int
-	// Drain waits until every accepted commit has ended. It is called before the leases are
-	// released.
+	// Drain, if set, waits until all accepted commits have finished. The run calls it before
+	// releasing its leases.
 	Drain func(ctx context.Context) error
 
-	// OnPageDone, when set, is called after every page, with its last document and the number of
-	// documents that the run has skipped so far. An error ends the run.
+	// OnPageDone, if set, is called after each page, except in a dry run. It receives the ID of the
+	// page's last document and the number of documents skipped so far. Returning an error stops the
+	// run.
 	OnPageDone func(last string, skipped int) error
-	// OnProgress, when set, is called with the report after every page.
+	// OnProgress, if set, is called after each page with the report so far.
 	OnProgress func(r *Report)
-	// OnSkipped, when set, is called for every document that was skipped or has further revisions.
-	// The calls do not overlap.
+	// OnSkipped, if set, is called for each document that was skipped, or was moved but has
+	// conflicting revisions. It is never called concurrently.
 	OnSkipped func(l Unmoved)
-	// OnAcquire and Released, when set, are called for every request to acquire or release a lease.
-	// Calls from several goroutines can overlap.
+	// OnAcquire and OnRelease, if set, are called for each request to acquire or release a lease.
+	// They can be called concurrently.
 	OnAcquire func(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error)
 	OnRelease func(l leaseclient.Lease, c leaseclient.Call, err error)
 }
 
-// ErrInterrupted says that the context of the run has ended. Every write that had begun was
-// finished.
+// ErrInterrupted is returned by [Run] if its context is done before the run completes. Writes that
+// had already started have been finished.
 var ErrInterrupted = errors.New("interrupted")
 
-// relocker is the state of one run.
+// relocker holds the state of one call to [Run].
 type relocker struct {
 	o      *Options
 	leases *leaseCache
@@ -100,31 +106,32 @@ type relocker struct {
 
 	mu     sync.Mutex
 	report *Report
-	// fatal is the error that ends the run. pageIncomplete is set if the current page was not finished.
+	// fatal is the first error that aborted the run. pageIncomplete is set if work on the current
+	// page was stopped early.
 	fatal          error
 	pageIncomplete bool
-	// identities has the identities of old locks by lock key. stuck has the old locks whose commits did
-	// not end in time. Both are bounded.
+	// identities maps the lock keys of old locks to their identities, for the report. stuck is the
+	// set of old locks whose open commits didn't finish in time. Both maps are limited in size.
 	identities map[string]string
 	stuck      map[string]bool
 }
 
-// move is one document that is to be moved.
+// move is a document that needs to be moved, with the identity and lock key of its new lock.
 type move struct {
 	doc      *couch.StoredDocument
 	identity leaseclient.Identity
 	key      string
 }
 
-// lockGroup is a new lock, with the documents of a page that belong to it.
+// lockGroup holds the documents of one page that move to the same new lock.
 type lockGroup struct {
 	key   string
 	moves []*move
-	// mu is held while the lease is acquired.
+	// mu serializes acquiring and dropping the lock's lease.
 	mu sync.Mutex
 }
 
-// oldLockKey returns the key of the old lock; empty if the document has no stamp.
+// oldLockKey returns the lock key in the document's current stamp, or "" if it has no stamp.
 func (m *move) oldLockKey() string {
 	if m.doc.Stamp == nil {
 		return ""
@@ -132,9 +139,12 @@ func (m *move) oldLockKey() string {
 	return m.doc.Stamp.LockKey
 }
 
-// Run moves the documents of a database. When ctx ends, writes that have begun are finished, and
-// the error is [ErrInterrupted]. Every other error says that a server is not available or that a
-// callback has failed. The report is valid in every case. Skipped documents are no error.
+// Run moves the documents of a database to the locks that the policy assigns to them. If ctx is
+// done, Run finishes the writes that it has started and returns [ErrInterrupted]. Any other error
+// means that the options are incomplete, a server is unavailable or a callback failed.
+//
+// Unless the options are incomplete, the report is valid even if there is an error. Skipped
+// documents are counted in the report and don't cause an error.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.Documents == nil || o.Log == nil || o.Store == nil || o.Policy == nil || o.Database == "" {
 		return nil, errors.New("relock: options name no documents, no log, no store, no policy or no database")
@@ -149,8 +159,9 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	err := r.processPages(ctx)
 	after := context.WithoutCancel(ctx)
 	if o.Drain != nil {
-		// When a lease is released with open commits, its next holder must wait for the arrival
-		// bound. Nothing else happens, so the error of Drain is ignored.
+		// Drain's error can be ignored. If a lease is released with open commits, the only
+		// consequence is that its next holder has to wait out the arrival bound before settling
+		// them.
 		drain, cancel := context.WithTimeout(after, leaseCallTimeout)
 		_ = o.Drain(drain)
 		cancel()
@@ -160,7 +171,7 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return r.report, err
 }
 
-// processPages handles one page after the other.
+// processPages reads and processes the database page by page, and reports progress after each page.
 func (r *relocker) processPages(ctx context.Context) error {
 	r.report.Last = r.o.After
 	for more := true; more; {
@@ -191,10 +202,12 @@ func (r *relocker) processPages(ctx context.Context) error {
 	return nil
 }
 
-// readPage reads the next page.
+// readPage reads the page of documents that follows the last completed page, retrying while CouchDB
+// is unavailable.
 func (r *relocker) readPage(ctx context.Context) (docs []couch.StoredDocument, more bool, err error) {
 	err = r.withRetries(ctx, func(context.Context) error {
-		// Reading ends together with the run: the run does not wait for a server that hangs.
+		// Use the run's cancellable context, so that an interrupt doesn't have to wait for a server
+		// that hangs.
 		docs, more, err = r.o.Documents.Page(ctx, r.o.Database, r.report.Last, r.o.PageSize)
 		return err
 	})
@@ -207,7 +220,8 @@ func (r *relocker) readPage(ctx context.Context) (docs []couch.StoredDocument, m
 	return docs, more, err
 }
 
-// retryable reports whether an error says that nothing was done, and that a retry may succeed.
+// retryable reports whether err is a transient failure that had no effect, so that the request can
+// safely be retried.
 func retryable(err error) bool {
 	switch leaseclient.CodeOf(err) {
 	case leaseclient.CodeUnavailable, leaseclient.CodeUpstreamUnavailable, leaseclient.CodeRateLimited, leaseclient.CodeDeadlineExceeded:
@@ -217,8 +231,9 @@ func retryable(err error) bool {
 	}
 }
 
-// withRetries calls f up to maxRetries times while a server is unavailable. Cancelling ctx does not interrupt a running
-// call of f.
+// withRetries calls f up to maxRetries times, with exponential backoff, while a server is
+// unavailable. Cancelling ctx stops the retries but doesn't interrupt a call of f that is in
+// progress.
 func (r *relocker) withRetries(ctx context.Context, f func(ctx context.Context) error) error {
 	pauses := retry.Backoff{First: pollInterval, Max: pollInterval << maxRetries}
 	for n := 1; ; n++ {
@@ -232,7 +247,7 @@ func (r *relocker) withRetries(ctx context.Context, f func(ctx context.Context) 
 	}
 }
 
-// processPage classifies the documents of a page, and moves those that need it, lock by lock.
+// processPage classifies a page of documents and moves those that need it, grouped by new lock.
 func (r *relocker) processPage(ctx context.Context, docs []couch.StoredDocument) error {
 	var order []*lockGroup
 	byKey := map[string]*lockGroup{}
@@ -291,7 +306,8 @@ func (r *relocker) processPage(ctx context.Context, docs []couch.StoredDocument)
 	return nil
 }
 
-// shouldStop reports whether the run must not start further work. If so, it marks the current page as incomplete.
+// shouldStop reports whether the run was interrupted or has failed, and so must not start more
+// work. If so, it marks the current page as incomplete.
 func (r *relocker) shouldStop(ctx context.Context) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -299,7 +315,7 @@ func (r *relocker) shouldStop(ctx context.Context) bool {
 	return r.pageIncomplete
 }
 
-// fail ends the run with an error.
+// fail aborts the run with err, unless an earlier error has already aborted it.
 func (r *relocker) fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -308,7 +324,8 @@ func (r *relocker) fail(err error) {
 	}
 }
 
-// classify returns the move that a document needs, or the reason why the document stays as it is.
+// classify returns the move that d needs. If d doesn't need to be moved or can't be, it returns
+// nil, the reason and an optional explanation for the user.
 func (r *relocker) classify(d *couch.StoredDocument) (*move, Reason, string) {
 	switch {
 	case errors.Is(d.Err, couch.ErrTooLong):
@@ -342,7 +359,8 @@ func (r *relocker) classify(d *couch.StoredDocument) (*move, Reason, string) {
 	return m, "", ""
 }
 
-// recordUnmoved counts a document that is not moved, and reports it if it should have been moved.
+// recordUnmoved counts a document that wasn't moved. If the document needed to be moved, it also
+// calls OnSkipped.
 func (r *relocker) recordUnmoved(id string, reason Reason, detail string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -356,7 +374,8 @@ func (r *relocker) recordUnmoved(id string, reason Reason, detail string) {
 	}
 }
 
-// recordMoved counts a moved document, and reports its other revisions.
+// recordMoved counts a moved document. If the document has conflicting revisions, it reports them
+// through OnSkipped.
 func (r *relocker) recordMoved(m *move) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -370,24 +389,27 @@ func (r *relocker) recordMoved(m *move) {
 	}
 }
 
-// openCommits has the documents with open commits in the log of a lock.
+// openCommits records which documents have open (accepted but unfinished) commits in one lock's
+// commit log.
 type openCommits struct {
-	// oldest has the position of each document's oldest open commit. newest is the last position in
-	// the log.
+	// oldest maps each document to the sequence number of its oldest open commit. newest is the
+	// highest sequence number that was read from the log.
 	oldest map[string]uint64
 	newest uint64
-	// truncated is set when the log has more entries than were read. Then every document may have an open
-	// commit.
+	// truncated is set if the log couldn't be read completely, in which case any document may have
+	// an open commit.
 	truncated bool
 }
 
-// mayInclude reports whether a document may have an open commit at a position up to last.
+// mayInclude reports whether the given document may have an open commit with a sequence number of
+// at most last.
 func (u openCommits) mayInclude(target string, last uint64) bool {
 	seq, ok := u.oldest[target]
 	return u.truncated || ok && seq <= last
 }
 
-// readLogs reads the logs of the old locks of a page.
+// readLogs reads the commit log of every old lock on a page, and returns the open commits by lock
+// key.
 func (r *relocker) readLogs(ctx context.Context, locks []*lockGroup) (map[string]openCommits, error) {
 	out := map[string]openCommits{}
 	for _, l := range locks {
@@ -406,10 +428,11 @@ func (r *relocker) readLogs(ctx context.Context, locks []*lockGroup) (map[string
 	return out, nil
 }
 
-// readLog reads the commit log of an old lock, and remembers the identity of that lock.
+// readLog returns the open commits of an old lock. It also saves the lock's identity for the
+// report.
 func (r *relocker) readLog(ctx context.Context, lockKey string) (openCommits, error) {
 	if _, err := leaseclient.ParseLockKey(lockKey); err != nil {
-		// The stamp names a lock that cannot be in any lease store, so there is no log.
+		// The stamp's lock key is malformed, so the lease store can't have a commit log for it.
 		return openCommits{}, nil
 	}
 	if r.o.DryRun {
@@ -451,7 +474,8 @@ func (r *relocker) readLog(ctx context.Context, lockKey string) (openCommits, er
 	return u, nil
 }
 
-// moveGroup moves the documents of one new lock.
+// moveGroup acquires the lease on one new lock and moves that lock's documents. Documents with open
+// commits under their old lock are moved last, after those commits have finished.
 func (r *relocker) moveGroup(ctx context.Context, l *lockGroup, open map[string]openCommits) {
 	if _, err := r.acquireLease(ctx, l, l.moves[0]); err != nil {
 		r.handleLeaseError(l.moves, err)
@@ -494,21 +518,22 @@ func (r *relocker) moveGroup(ctx context.Context, l *lockGroup, open map[string]
 	group.Wait()
 }
 
-// acquireLease returns the lease that a document is moved under.
+// acquireLease returns the lease on m's new lock, and retries while the lease store is unavailable.
 func (r *relocker) acquireLease(ctx context.Context, l *lockGroup, m *move) (ref leaseclient.Ref, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err = r.withRetries(ctx, func(context.Context) error {
-		// use ends its waits together with the run, so it gets the context of the run.
+		// Pass the run's cancellable context, so that an interrupt stops the wait for the lease.
 		ref, err = r.leases.checkOut(ctx, m.identity, m.key)
 		return err
 	})
 	return ref, err
 }
 
-// awaitOpenCommits waits for the end of the document's commits that are in the old lock's log when await starts. It ignores later
-// commits: their sidecar is alive, and beside a busy worker the wait would never end. If an earlier wait for the same
-// lock has timed out, await reads the log only once.
+// awaitOpenCommits waits until the document's open commits under its old lock have finished, and
+// reports whether they did so in time. It ignores commits that start during the wait, because their
+// sidecar is alive and a busy worker could prolong the wait forever. If an earlier wait for the
+// same lock timed out, it checks the log only once.
 func (r *relocker) awaitOpenCommits(ctx context.Context, m *move) (done bool, err error) {
 	from, target := m.oldLockKey(), couch.CommitTarget(r.o.Database, m.doc.ID)
 	r.mu.Lock()
@@ -535,7 +560,8 @@ func (r *relocker) awaitOpenCommits(ctx context.Context, m *move) (done bool, er
 	return false, nil
 }
 
-// handleLeaseError reports documents whose lease could not be acquired, or ends the run.
+// handleLeaseError handles a failure to get the lease for the moves in ms. If the problem affects
+// only that lock, the documents are skipped. Any other error aborts the run.
 func (r *relocker) handleLeaseError(ms []*move, err error) {
 	reason, detail := Reason(""), ""
 	switch {
@@ -554,17 +580,19 @@ func (r *relocker) handleLeaseError(ms []*move, err error) {
 	}
 }
 
-// errUnsettled says that earlier commits of the new lock do not end.
+// errUnsettled means that a move timed out waiting for earlier commits under the new lock to
+// finish.
 var errUnsettled = errors.New("earlier writes of the new lock are not finished; `fencerider log list` shows it")
 
-// dropLostLease removes a lease that the store reports as lost.
+// dropLostLease removes a lease from the cache after the store has reported it as lost.
 func (r *relocker) dropLostLease(ctx context.Context, l *lockGroup, ref leaseclient.Ref) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return r.leases.dropLostLease(ctx, l.key, ref.LeaseID)
 }
 
-// moveOne moves one document. A document that has changed is read and classified again.
+// moveOne moves one document to its new lock. If another writer changes the document first, moveOne
+// reads and classifies it again and retries.
 func (r *relocker) moveOne(ctx context.Context, l *lockGroup, m *move, reread bool) {
 	end := time.Now().Add(r.o.Wait)
 	for n := 0; n < minMoveAttempts || time.Now().Before(end) && ctx.Err() == nil; n++ {
@@ -621,8 +649,9 @@ func (r *relocker) moveOne(ctx context.Context, l *lockGroup, m *move, reread bo
 	r.recordUnmoved(m.doc.ID, ReasonChanged, "")
 }
 
-// reread reads and classifies a document again. It returns false if the document need not be moved under this lock: it
-// was deleted, was already moved, or belongs to another lock.
+// reread fetches and classifies a document again. It returns false, after recording the reason, if
+// the read failed or the document should no longer be moved to this lock, for example because it
+// was deleted, was already moved or now has a different key.
 func (r *relocker) reread(ctx context.Context, m *move) (*move, bool) {
 	var d *couch.StoredDocument
 	err := r.withRetries(ctx, func(ctx context.Context) (err error) {
