@@ -22,11 +22,11 @@ func (s *suggestion) whyNameMayChange(q *queueRule) string {
 	}
 	switch {
 	case ofHost:
-		return "Its name has the name of the host on which it was observed."
+		return "The queue's name contains the name of the host on which it was observed."
 	case slices.ContainsFunc(nameToken.FindAllString(q.pattern, -1), generatedWord.MatchString):
-		return "A part of its name looks generated."
+		return "Part of the queue's name looks generated."
 	case temporary:
-		return "It is exclusive, auto-delete or expiring, and such a queue often has another name at each start or on each host."
+		return "The queue is exclusive, auto-delete or expiring, so its name may change on each restart or differ between hosts."
 	}
 	return ""
 }

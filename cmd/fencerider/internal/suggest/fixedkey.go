@@ -47,18 +47,22 @@ func (s *suggestion) forFixedKey() string {
 	}
 	t := s.runTrial(p)
 	f := &findings{subjects: map[finding][]string{}}
-	f.add("Fixed key", fmt.Sprintf("every document and message needs the lease of %q", s.FixedKey),
-		"Run the worker with the same --target and the same flags of its identity. A worker of another key needs its own policy. "+
-			"Writes under a further lease that the worker acquires itself are refused, and need a rule with their own identity.")
+	f.add("Fixed key", fmt.Sprintf("every document write and publish needs the lease on key %q", s.FixedKey),
+		"Run the worker with the same --target and identity flags as during observation. "+
+			"A worker with a different key needs its own policy. "+
+			"If the worker acquires other leases itself, writes under those leases are refused until you add a rule with their identity.")
 	if len(s.Queues) > 0 {
-		f.add("No lease", "jobs get no lease of their own", "One worker runs at a time. For one job per key, name the key with --key.")
+		f.add("No lease", "jobs don't get their own leases",
+			"The fixed key lets only one worker run at a time. "+
+				"To run one job at a time per key instead, pass the jobs' key field with --key.")
 	}
 	if s.keyFlags != nil {
-		f.add("Check", "--key is not used", "No job was seen.")
+		f.add("Check", "--key was ignored", "--key selects a field of the jobs, but no jobs were observed.")
 	}
 	s.reportStamps(f)
 	s.reportEndpoints(f)
-	f.add("Not seen", "other requests that cannot be fenced are refused", "Add them to couch.open.")
+	f.add("Not seen", "other CouchDB requests that can't be fenced are refused",
+		"To allow such a request, add its endpoint to couch.open in the policy.")
 	first := fmt.Sprintf("%s%d sampled writes: %d are fenced.", reportStart, t.writes, t.fenced)
 	return comment(introduction(rules)...) + "\n" + comment(first) + comment(f.lines()...) + "\n" + rules
 }

@@ -50,5 +50,5 @@ func TestReportSaysThatAKeyOfJobsReplacesTheFixedKey(t *testing.T) {
 	report := Report(Policy(underFixedKey(t, `job {"order":"%"};write db % {};ack`), "order"))
 
 	assert.Contains(t, report, `Serialized: queue "jobs"`)
-	assert.Contains(t, report, `the fixed key "feed" fences no write`)
+	assert.Contains(t, report, `the fixed key "feed" no longer fences any writes`)
 }

@@ -37,7 +37,8 @@ var (
 // CheckKeys returns an error if any of the --key values has no name or an empty scope.
 func CheckKeys(texts []string) error {
 	if i := slices.IndexFunc(texts, incompleteKey.MatchString); i >= 0 {
-		return fmt.Errorf("--key %q: write NAME or QUEUE=NAME or KIND=THING:NAME, such as order_id or ship=order:body.0.0", texts[i])
+		return fmt.Errorf("--key %q is incomplete; use NAME, QUEUE=NAME or KIND=THING:NAME, "+
+			"for example order_id or ship=order:order_id", texts[i])
 	}
 	return nil
 }

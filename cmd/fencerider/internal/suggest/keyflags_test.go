@@ -28,9 +28,9 @@ func TestUserNamesTheKey(t *testing.T) {
 		"a kind without the key": {"order_id", order + `job {"user":"2%"};`, "No lease|--key order_id --key body.user ", "any:body.user"},
 		"one queue":              {"a jobs-2=b", `queue jobs-1;job {"a":"%"};queue jobs-2;job {"a":"%","b":"2%"};`, `"jobs-1" by body.a|"jobs-2" by body.b`, "jobs-*"},
 		"a header":               {"cloudEvents:subject", "header cloudEvents:subject %;job {};", "{any:header.cloudEvents:subject}", "No lease"},
-		"a slip":                 {"orderid", order, `No job has the key "orderid"|have: body.order_id`, "version"},
-		"another queue":          {"other=order_id", order, `No job has the key "other=order_id"`, "version"},
-		"two meanings":           {"id", `job {"id":"j%","order":{"id":"%"}};`, "body.id or body.order.id", "version"},
+		"a slip":                 {"orderid", order, `No observed job matches --key "orderid"|fields: body.order_id`, "version"},
+		"another queue":          {"other=order_id", order, `No observed job matches --key "other=order_id"`, "version"},
+		"two meanings":           {"id", `job {"id":"j%","order":{"id":"%"}};`, "body.id and body.order.id", "version"},
 		"auto-ack":               {"order_id", "auto-ack;" + order, `Not fenced: queue "jobs"|auto-ack`, "Serialized"},
 		"a periodic task":        {"", order + "write db % {};ack;job {};write db 2% {};write db 3% {};", "Serialized|on_write", "fence: off"},
 		"an API":                 {"order_id", order + `write db r% {"order_id":"%"};ack;write db settings {"_rev":"1-a"};`, "Weakly fenced", "fence: off"},
@@ -38,12 +38,12 @@ func TestUserNamesTheKey(t *testing.T) {
 			`Serialized: queue "jobs"`, "No lease"},
 		"a retry through a delay queue": {"order_id", "queue jobs;" + order + `publish - later {"order_id":"%"};ack;queue later;` + order +
 			`publish - jobs {"order_id":"%"};ack;queue jobs;` + order, `Serialized: queue "jobs"|No lease: queue "later"`, "Not fenced"},
-		"the routing key":         {"routing_key[1]", "key jobs.%;job {};", "{any:routing_key[1]}|Put the key into a header", "Not fenced"},
+		"the routing key":         {"routing_key[1]", "key jobs.%;job {};", "{any:routing_key[1]}|Put the key in a header", "Not fenced"},
 		"beside the routing key":  {"routing_key[1]", "key jobs.%;" + order, "{any:body.order_id}", "routing_key"},
 		"NaN and a UUID of kombu": {"body.0.0", `celery;job [[{"__type__":"uuid","__value__":"%"},NaN]];`, "{any:body.0.0}", "Unreadable"},
 		"pickle for some":         {"body.0.0", "celery;job [[\"%\"]];ack;job \x80\x04%;", "Unreadable: |task_serializer", "Symfony"},
 		"an object of PHP":        {"order_id", `job O:5:"Order";`, "Unreadable: |Symfony", "Laravel"},
-		"msgpack":                 {"order_id", "job \x81\xa1%;", "Unreadable: |into a header", "Celery"},
+		"msgpack":                 {"order_id", "job \x81\xa1%;", "Unreadable: |in a header", "Celery"},
 		"notes and no key":        {"", `job {"ref":"j%","order_id":"%"};write handled j% {};`, "No policy|--key body.order_id", "version"},
 	} {
 		t.Run(name, func(t *testing.T) {

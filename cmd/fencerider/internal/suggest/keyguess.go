@@ -233,14 +233,15 @@ func (e jobSamples) guessKey() keyPlan {
 		for _, source := range order {
 			if source != first && e.sameSmallValues(first, source) && all[source].byName >= all[first].byName && !sameName(first, source) {
 				// Don't guess: the wrong field would cause refused writes as soon as the two differ.
-				return keyPlan{ambiguity: first + " and " + source + " are equal in all jobs"}
+				return keyPlan{ambiguity: first + " and " + source + " are equal in all sampled jobs, so either could be the key"}
 			}
 			// Don't guess if kinds of job would be keyed by different entities. Two jobs for the
 			// same order could run concurrently if one of them were keyed by its customer.
 			own, _ := e.links[source][0].Job.Fields.First(best.sources)
 			for _, other := range best.sources {
 				if own != "" && nameScore(source) >= 0 && e.writtenToSameField(source, other) && !e.writtenToSameField(own, other) {
-					return keyPlan{ambiguity: "jobs with " + own + " also have " + source + ", which seems to be the " + other + " of other jobs"}
+					return keyPlan{ambiguity: "jobs that have " + own + " also have " + source +
+						", which seems to identify the same entity as " + other + " in other jobs"}
 				}
 			}
 		}
@@ -274,9 +275,9 @@ func (e jobSamples) rejectionReason(t keyPlan) string {
 		})
 		switch {
 		case unique && (mayBeJob || serial && recurs) && differs:
-			return first + " differs in every job, so it may keep no jobs apart"
+			return first + " is different in every job, so using it as the key may not serialize anything"
 		case likely && c.values > t.values && (nameScore(first) == coarseScore || t.values == len(t.sources)):
-			return first + " has so few values that unrelated jobs would wait for each other"
+			return first + " has so few distinct values that unrelated jobs would wait for each other"
 		}
 	}
 	return ""

@@ -95,7 +95,7 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 					continue
 				}
 				if source, rival := k.findIn(j); rival != "" {
-					return keyPlan{ambiguity: fmt.Sprintf("the key %q can be %s or %s", k.name, source, rival)}
+					return keyPlan{ambiguity: fmt.Sprintf("--key %q matches both %s and %s", k.name, source, rival)}
 				}
 				own := keyLocation{found[j], k.valuePrefix, found[j]}
 				if e.links[own.source] == nil && !slices.ContainsFunc(keys, func(k keyFlag) bool { return k.matchesSource(own.source) }) {

@@ -81,7 +81,7 @@ func TestKeysByKindAndPrefix(t *testing.T) {
 			`["order:{any:body.order_id}", "user:{any:body.user_id}"]|jobs with body.user_id in queue "jobs": key user:body.user_id, 4`, "when"},
 		"a kind without a key": {"placed=id", order + "ack;" + user,
 			`"user.joined" in queue "jobs": no lease|--key placed=id --key user.joined=body.id |--key user.joined=type `, "Can overlap"},
-		"an unknown kind":          {"refund=id", order, `No job has the key "refund=id"|Kind: "order.placed"`, "version"},
+		"an unknown kind":          {"refund=id", order, `No observed job matches --key "refund=id"|Kind: "order.placed"`, "version"},
 		"a misspelt kind":          {"plcaed=id", order, `is called "plcaed"; did you mean order.placed?`, "--key"},
 		"a kind named as a field":  {"backup", `task backup;job [[],{}];write db r% {"backup":"done"};`, "{any:header.task}", "No lease"},
 		"a keyword named task":     {"task", `celery;job [[],{"task":"%"}];`, "{any:body.1.task}", "any:header.task"},
@@ -142,7 +142,7 @@ func TestNamedKeyAlsoCountsAsAKeywordArgument(t *testing.T) {
 		assert.Equal(t, "7", keyOfTask(t, text, "ship", `[],{"order_id":7}`), keys)
 		assert.Equal(t, "7", keyOfTask(t, text, "ship", `["result"],{"order_id":7}`), keys)
 	}
-	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No job has the key "ordr_id"`)
+	assert.Contains(t, suggested(t, lines(byPosition), 4, "body.0.0", "ordr_id"), `No observed job matches --key "ordr_id"`)
 }
 
 const namedTasks = `task ship;parameters order_id;job [["%"],{}];ack;` +
