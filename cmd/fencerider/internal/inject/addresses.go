@@ -73,7 +73,8 @@ func (s server) findVariables(env variables, usual string) ([]string, error) {
 		}
 	}
 	if len(slices.Compact(hosts)) > 1 && len(slices.Compact(expandedHosts)) > 1 {
-		return nil, fmt.Errorf("%s name different hosts of %s, and a sidecar serves only one; choose its variables with --%s",
+		return nil, fmt.Errorf("%s point at different %s hosts, but a sidecar can proxy only one; "+
+			"choose the variables to redirect with --%s",
 			strings.Join(names, " and "), s.title, s.option)
 	}
 	return append(names, usual), nil
@@ -113,8 +114,8 @@ func (s server) checkNoCredentials(env variables, chosen []string) error {
 	for _, name := range chosen {
 		name = strings.TrimSpace(name)
 		if _, isURL := env.urlIn(name); credentialName.MatchString(name) && !strings.Contains(name, "=") && !isURL {
-			return fmt.Errorf("--%s names %s, which is a user or a password; name only variables with a URL, a host or a port, "+
-				"and write %[2]s=/ if this one is a URL", s.option, name)
+			return fmt.Errorf("--%s lists %s, which looks like a username or password; list only variables that hold a URL, host or port, "+
+				"or write %[2]s=/ if it really holds a URL", s.option, name)
 		}
 	}
 	return nil
@@ -159,11 +160,13 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 				own.Path = rest
 			}
 			if old.exists() || ofCelery {
-				w.warn("the manifest does not show the address in %s; if it has a database or a virtual host, say so with --%s %s=/NAME",
+				w.warn("%s now points at the sidecar, but the manifest doesn't show its original address; "+
+					"if that address includes a database or virtual host, specify it with --%s %s=/NAME",
 					name, s.option, name)
 			}
 			if mayBeHost && env.hasHost(name) || env.isOpaque(name) && redirect.IsHostVariable(name) {
-				w.warn("%s gets a URL; if the worker needs a host there, inject the original manifest with --%s %[1]s,%[3]s",
+				w.warn("%s was set to the sidecar's URL; if the worker expects a host name there, "+
+					"run inject on the original manifest with --%s %[1]s,%[3]s",
 					name, s.option, portNameFor(name))
 			}
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // noAddress is in the warning about a worker without a redirected address.
-const noAddress = "no address of it was redirected"
+const noAddress = "none of its addresses were redirected"
 
 // withVariables returns a deployment whose worker has some NAME=VALUE. A name alone has its value in a secret.
 func withVariables(list string) string {
@@ -47,7 +47,7 @@ func TestRedirectedAddressesKeepTheirFormat(t *testing.T) {
 		{given: "COUCH_HOST COUCH_PORT DB=http://$(COUCH_HOST):$(COUCH_PORT)/orders", want: "DB=http://~:5984/orders"},
 		{given: "BASE=http://db:5984 COUCHDB_URL=$(BASE)/a COUCH_URL=$(BASE)/b", want: "COUCHDB_URL=http://~:5984/a COUCH_URL=http://~:5984/b"},
 		{given: "DB=$(COUCHDB_URL)/orders", want: "DB=http://~:5984/orders"},
-		{given: "BASE COUCHDB_URL=$(BASE)/orders", want: "COUCHDB_URL=http://~:5984/orders", warning: "does not show"},
+		{given: "BASE COUCHDB_URL=$(BASE)/orders", want: "COUCHDB_URL=http://~:5984/orders", warning: "doesn't show"},
 		{given: "R=redis://r CELERY_BROKER_URL=$(R)/0", want: "CELERY_BROKER_URL=redis://r/0", warning: noAddress},
 
 		{given: "MQ=mq MQ_PORT=1", flag: "MQ", want: "MQ=~ MQ_PORT=5672"},
@@ -57,10 +57,10 @@ func TestRedirectedAddressesKeepTheirFormat(t *testing.T) {
 		{given: "A=b", flag: "MQ_HOST", want: "MQ_HOST=amqp://~:5672", warning: "--amqp-env MQ_HOST,MQ_PORT"},
 		{given: "MQ_HOST", flag: "MQ_HOST,MQ_PORT", want: "MQ_HOST=~ MQ_PORT=5672"},
 		{given: "MQ_HOST", flag: "MQ_HOST=/v", want: "MQ_HOST=amqp://~:5672/v"},
-		{given: "MQ_URL=changeme", flag: "MQ_URL", want: "MQ_URL=amqp://~:5672", warning: "does not show"},
+		{given: "MQ_URL=changeme", flag: "MQ_URL", want: "MQ_URL=amqp://~:5672", warning: "doesn't show"},
 		{given: "MQ_HOST=mq MQ_TLS=true", flag: "MQ_HOST", want: "MQ_HOST=~", warning: "without TLS"},
 		{given: "A=b", flag: "AMQP_URL"},
-		{given: "AMQP_CONNECTION_STRING=PLACEHOLDER", flag: "AMQP_CONNECTION_STRING", want: "AMQP_CONNECTION_STRING=amqp://~:5672", warning: "does not show"},
+		{given: "AMQP_CONNECTION_STRING=PLACEHOLDER", flag: "AMQP_CONNECTION_STRING", want: "AMQP_CONNECTION_STRING=amqp://~:5672", warning: "doesn't show"},
 		{given: "AMQP_BROKER=changeme", flag: "AMQP_BROKER", want: "AMQP_BROKER=amqp://~:5672", warning: "--amqp-env AMQP_BROKER,AMQP_BROKER_PORT"},
 		{given: "MQ=mq", flag: "MQ,MQ_PORT", want: "MQ=~ MQ_PORT=5672"},
 		{given: "MQ=mq.shop.svc", flag: "MQ", want: "MQ=~"},
@@ -149,7 +149,7 @@ func TestUndoRestoresAllButThePasswords(t *testing.T) {
 
 		require.NoError(t, err)
 		assert.Equal(t, strings.ReplaceAll(value, "hunter2", "PASSWORD"), valuesIn(back)["B"])
-		assert.Contains(t, warnings, "the password in B was not kept")
+		assert.Contains(t, warnings, "the password in B couldn't be restored")
 	}
 }
 
@@ -158,7 +158,7 @@ func TestFlagThatNamesACredentialIsRefused(t *testing.T) {
 		for _, value := range []string{"", "=guest"} {
 			_, _, err := run(Injector{Flags: flags{"amqp-env": "MQ_HOST, " + name}}, withVariables("MQ_HOST=mq "+name+value))
 
-			assert.ErrorContains(t, err, "--amqp-env names "+name+", which is a user or a password")
+			assert.ErrorContains(t, err, "--amqp-env lists "+name+", which looks like a username or password")
 		}
 	}
 }
@@ -169,7 +169,7 @@ func TestReportNamesTheVariablesOfEachServer(t *testing.T) {
 		{"A=b", "", noCouchDB, "RabbitMQ: found no variable to redirect; added AMQP_URL (URL)"},
 		{"RABBITMQ_HOST=mq RABBITMQ_PORT=5672 RABBITMQ_PASSWORD=x", "", noCouchDB, "RabbitMQ: redirected RABBITMQ_HOST (host); added AMQP_URL (URL)"},
 		{"COUCHDB_URL=http://u:p@db B", "B=/v", "CouchDB: redirected COUCHDB_URL (URL)", "RabbitMQ: redirected B (URL)"},
-		{"B=amqp://mq", "none", noCouchDB, "RabbitMQ: redirected no variable, since --amqp-env is none"},
+		{"B=amqp://mq", "none", noCouchDB, "RabbitMQ: redirected no variables, because --amqp-env is none"},
 	} {
 		in := Injector{Flags: flags{"image": "f:1", "amqp-env": c.flag}}
 		require.NoError(t, in.Read(strings.NewReader(withVariables(c.given))))

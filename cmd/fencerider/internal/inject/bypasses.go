@@ -72,19 +72,22 @@ func (w *workload) warnOfBypasses(worker node) {
 			places = append(places, "its command")
 		}
 		if len(places) > 0 && c != w.sidecar() {
-			w.warn("container %s keeps an address of a server in %s; what it writes there directly is not fenced. "+
-				"--couchdb-env and --amqp-env lead the worker's URLs and hosts to the sidecar", c.str("name"), strings.Join(places, ", "))
+			w.warn("container %s may still have a direct CouchDB or RabbitMQ address in %s; writes that bypass the sidecar aren't fenced. "+
+				"Use --couchdb-env or --amqp-env to redirect the worker's variables to the sidecar",
+				c.str("name"), strings.Join(places, ", "))
 		}
 	}
 	for _, from := range worker.get("envFrom").items() {
 		if w.option("couchdb-env") == "" || w.option("amqp-env") == "" {
-			w.warn("container %s takes variables from %s; name those with addresses, and their paths, with --couchdb-env and --amqp-env",
+			w.warn("container %s loads variables from %s with envFrom, which inject can't inspect; "+
+				"list any that hold CouchDB or RabbitMQ addresses, as NAME or NAME=/path, in --couchdb-env and --amqp-env",
 				worker.str("name"), cmp.Or(from.str("secretRef", "name"), from.str("configMapRef", "name")))
 		}
 	}
 	if !w.reachesSidecar(worker) {
-		w.warn("container %s is not fenced unless it connects to the sidecar by itself, since no address of it was redirected; "+
-			"name the variables that it reads with --couchdb-env or --amqp-env, also if they are COUCHDB_URL and AMQP_URL", worker.str("name"))
+		w.warn("container %s isn't fenced unless it already connects to the sidecar, because none of its addresses were redirected; "+
+			"list the variables that it reads in --couchdb-env or --amqp-env, even if they are COUCHDB_URL and AMQP_URL",
+			worker.str("name"))
 	}
 }
 

@@ -31,8 +31,8 @@ func (w *workload) celeryBrokers(worker node) ([]string, error) {
 		case reference.MatchString(option[1]):
 			names = append(names, reference.FindStringSubmatch(option[1])[1])
 		case !pointsToSidecar(option[1]):
-			return nil, fmt.Errorf("container %s names Celery's broker in its command, so its tasks would bypass the sidecar; "+
-				"move the address to the variable %s", worker.str("name"), redirect.CeleryBroker)
+			return nil, fmt.Errorf("container %s sets Celery's broker on its command line, so its tasks would bypass the sidecar; "+
+				"move the broker URL to the environment variable %s", worker.str("name"), redirect.CeleryBroker)
 		}
 	}
 	values := expandedValues(env)

@@ -17,8 +17,9 @@ func (w *workload) addFixedKey(env node) error {
 	key := escapeReferences(w.option("target"))
 	if key == "" {
 		if strings.HasSuffix(w.kind, "Job") {
-			w.warn("its sidecar stops with each run, so if it takes jobs from a quorum queue, the delivery limit can drop them; use a classic queue, " +
-				"or a delivery-limit of -1 (before RabbitMQ 4.3, not with a single active consumer)")
+			w.warn("the sidecar stops whenever a pod finishes, which requeues the jobs that it has fetched; " +
+				"on a quorum queue, the delivery limit can then drop those jobs, so use a classic queue " +
+				"or set delivery-limit to -1 (before RabbitMQ 4.3, don't combine -1 with a single active consumer)")
 		}
 		w.restore(w.controller, "strategy")
 		return nil
@@ -51,8 +52,8 @@ func (w *workload) addFixedKey(env node) error {
 		replicas, _ = w.object.get("spec").integer("maxReplicaCount", kedaDefault)
 	}
 	if replicas > 1 || parallelism > 1 || w.kind == "DaemonSet" {
-		return errors.New("has several pods, and all but one would wait for the one target; " +
-			"run one pod, or use {pod} or {index} in the target of a StatefulSet or an indexed Job")
+		return errors.New("the workload runs several pods, but only one can hold the lease on the fixed key and the rest would wait; " +
+			"run a single pod, or use a StatefulSet or an indexed Job with {pod} or {index} in --target")
 	}
 	if w.kind == "Deployment" {
 		// Stop the old pod first, because the new pod can't become ready until the old one releases
@@ -70,13 +71,14 @@ func (w *workload) podField(p string) (name, field string, err error) {
 	case p == "{pod}" && (w.kind == "StatefulSet" || w.kind == "Pod"):
 		return "POD_NAME", "metadata.name", nil
 	case p == "{pod}":
-		return "", "", errors.New("{pod} needs a StatefulSet or a Pod: here the next pod has another name, so its lease would not fence the old pod")
+		return "", "", errors.New("{pod} in --target needs a StatefulSet or a Pod; in other workloads a replacement pod gets a new name, " +
+			"so its lease wouldn't fence the old pod")
 	case p == "{index}" && w.kind == "StatefulSet":
 		return "POD_INDEX", "metadata.labels['apps.kubernetes.io/pod-index']", nil
 	case p == "{index}" && w.controller.str("completionMode") == "Indexed":
 		return "POD_INDEX", "metadata.annotations['batch.kubernetes.io/job-completion-index']", nil
 	case p == "{index}":
-		return "", "", errors.New("{index} needs a StatefulSet, or a Job with completionMode: Indexed")
+		return "", "", errors.New("{index} in --target needs a StatefulSet, or a Job with completionMode: Indexed")
 	}
-	return "", "", fmt.Errorf("the target has %s; known are {pod} and {index}", p)
+	return "", "", fmt.Errorf("--target contains the unknown placeholder %s; only {pod} and {index} are supported", p)
 }

@@ -204,7 +204,8 @@ func (w *workload) redirectHost(worker node, env variables, s server, name strin
 		w.setVariable(worker, port, s.port)
 	}
 	if s.hasOtherUse(env, name) {
-		w.warn("the command or other variables use %s with TLS or with another port, and the sidecar serves only port %s without TLS; change them",
+		w.warn("%s now points at the sidecar, but the command or other variables use it with TLS or a different port; "+
+			"update them, because the sidecar accepts connections only on port %s, without TLS",
 			name, s.port)
 	}
 }

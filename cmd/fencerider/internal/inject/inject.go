@@ -48,7 +48,8 @@ func (in *Injector) Read(r io.Reader) error {
 // the input contained no workload.
 func (in *Injector) Result() (manifests string, warnings []string, err error) {
 	if in.workloads == 0 {
-		return "", in.warnings, errors.New("the input has no Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob, ScaledJob or Pod")
+		return "", in.warnings, errors.New("the input contains no workload; " +
+			"expected a Deployment, StatefulSet, DaemonSet, ReplicaSet, Job, CronJob, ScaledJob or Pod")
 	}
 	return strings.Join(in.documents, "---\n"), append(in.warnings, in.keda.warnings()...), nil
 }
@@ -65,7 +66,8 @@ func (in *Injector) editDocument(source string, linesBefore int) (string, error)
 	}
 	object, before := node{doc.Content[0]}, in.workloads
 	if object.str("kind") == "" && object.Tag != "!!null" {
-		return "", fmt.Errorf("line %d: this is not a Kubernetes object, since it has no kind; kubectl get needs -o yaml", linesBefore+object.Line)
+		return "", fmt.Errorf("line %d: not a Kubernetes object, because it has no \"kind\" field; "+
+			"if this is the output of kubectl get, add -o yaml", linesBefore+object.Line)
 	}
 	if err := in.editObject(object); err != nil || in.workloads == before {
 		return source, err
@@ -87,7 +89,7 @@ func (in *Injector) editObject(object node) error {
 		in.workloads++
 		err = w.edit(in)
 	} else if runsContainers(object) {
-		w.warn("gets no sidecar, since this kind of apiVersion %q is not known", object.str("apiVersion"))
+		w.warn("no sidecar was added, because inject doesn't support this kind of workload (apiVersion %q)", object.str("apiVersion"))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", w.title(), err)

@@ -46,8 +46,9 @@ func (s *kedaChecker) warnings() []string {
 		for _, trigger := range scaler.get("spec", "triggers").items() {
 			for _, name := range s.variablesOf(trigger) {
 				if slices.Contains(s.redirected[target], name) {
-					out = append(out, fmt.Sprintf("%s: KEDA reads %s, which leads to the sidecar, and KEDA cannot connect there; "+
-						"give the trigger the server's address in a TriggerAuthentication with secretTargetRef", title, name))
+					out = append(out, fmt.Sprintf("%s: KEDA reads %s, which now points at the sidecar, "+
+						"but KEDA can't reach the sidecar from its own pod; "+
+						"give the trigger the server's direct address in a TriggerAuthentication with secretTargetRef", title, name))
 				}
 			}
 		}

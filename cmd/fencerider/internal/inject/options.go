@@ -36,30 +36,42 @@ const (
 // Options lists all per-workload options of `fencerider inject`.
 var Options = []Option{
 	{
-		Name: "image", Usage: "`IMAGE` of the sidecar (default: the one that it has, or fencerider with this version)", pattern: `[\w./:@-]+`,
-		patternHelp: "an image, such as registry.example.com/fencerider:v1.2.3",
-	},
-	{Name: "target", Usage: "one fixed `TARGET`; {pod} stands for the pod's name, {index} for its number (default: jobs name their targets)"},
-	{
-		Name: "policy", Usage: "`FILE` of the chart with the policy, or none (default: policy.yaml, and none with a target)",
-		pattern: `[\w.-]+`, patternHelp: "the name of one of the chart's files, without a folder",
-	},
-	{Name: "set", Usage: "a setting of this sidecar as `NAME=VALUE`; can be repeated", Lines: true},
-	{Name: "container", Usage: "`NAME` of the worker's container, where the pod has several"},
-	{
-		Name:    "couchdb-env",
-		Usage:   "`VARIABLES` with the worker's address of CouchDB, each NAME or NAME=/path, or none (default: found by their values and names)",
-		pattern: variableNames, patternHelp: "NAME or NAME=/path, with commas between",
+		Name: "image", Usage: "the sidecar's container `IMAGE` (default: its current image, or fencerider tagged with this version)",
+		pattern:     `[\w./:@-]+`,
+		patternHelp: "an image reference, such as registry.example.com/fencerider:v1.2.3",
 	},
 	{
-		Name:    "amqp-env",
-		Usage:   "`VARIABLES` with the worker's address of RabbitMQ, each NAME or NAME=/vhost, or none (default: found by their values and names)",
-		pattern: variableNames, patternHelp: "NAME or NAME=/vhost, with commas between",
+		Name: "target", Usage: "run as a singleton under this fixed `KEY`; {pod} expands to the pod's name and {index} to its ordinal " +
+			"(default: each job has its own key)",
+	},
+	{
+		Name: "policy", Usage: "name of the policy `FILE` in the Helm chart, or none (default: policy.yaml, or none with --target)",
+		pattern: `[\w.-]+`, patternHelp: "the name of one of the Helm chart's files, without a directory",
+	},
+	{Name: "set", Usage: "a sidecar setting, as `NAME=VALUE`; can be repeated", Lines: true},
+	{Name: "container", Usage: "`NAME` of the worker's container, if the pod has several"},
+	{
+		Name: "couchdb-env",
+		Usage: "environment `VARIABLES` that hold the worker's CouchDB address, each as NAME or NAME=/path, or none " +
+			"(default: detected from their names and values)",
+		pattern: variableNames, patternHelp: "a comma-separated list of NAME or NAME=/path",
+	},
+	{
+		Name: "amqp-env",
+		Usage: "environment `VARIABLES` that hold the worker's RabbitMQ address, each as NAME or NAME=/vhost, or none " +
+			"(default: detected from their names and values)",
+		pattern: variableNames, patternHelp: "a comma-separated list of NAME or NAME=/vhost",
 	},
 	{Name: "probes", Usage: "`replace|keep` the worker's own startup and liveness probes", pattern: "replace|keep", patternHelp: "replace or keep"},
-	{Name: "override", Usage: "`YAML` with other resources, securityContext, startupProbe or imagePullPolicy for the sidecar"},
-	{Name: "name", Usage: "`NAME` of the chart's config maps (default: fencerider)", pattern: objectName, patternHelp: "the name of a config map"},
-	{Name: "secret", Usage: "`NAME` of the secret with the passwords (default: fencerider)", pattern: objectName, patternHelp: "the name of a secret"},
+	{Name: "override", Usage: "`YAML` that overrides the sidecar's resources, securityContext, startupProbe or imagePullPolicy"},
+	{
+		Name: "name", Usage: "`NAME` of the Helm chart's ConfigMaps (default: fencerider)",
+		pattern: objectName, patternHelp: "a valid ConfigMap name",
+	},
+	{
+		Name: "secret", Usage: "`NAME` of the Secret that holds the sidecar's passwords (default: fencerider)",
+		pattern: objectName, patternHelp: "a valid Secret name",
+	},
 }
 
 // annotations returns the workload's own annotations if they contain key, and the pod template's
@@ -84,7 +96,7 @@ func (w *workload) applyOptions(flags map[string]string) error {
 		key := prefix + o.Name
 		known = append(known, key)
 		if old := w.annotations(key).get(key); old.exists() && len(old.Content) > 0 {
-			return fmt.Errorf("the annotation %s must be text: put it in quotes", key)
+			return fmt.Errorf("the value of the annotation %s must be a string; put it in quotes", key)
 		}
 		value, given := flags[o.Name]
 		if o.Lines && value != "" {
@@ -104,7 +116,7 @@ func (w *workload) applyOptions(flags map[string]string) error {
 	}
 	for _, key := range append(ofPods.keys(), w.object.get("metadata", "annotations").keys()...) {
 		if strings.HasPrefix(key, prefix) && !slices.Contains(known, key) {
-			return fmt.Errorf("there is no annotation %s; known are %s", key, strings.Join(known, ", "))
+			return fmt.Errorf("unknown annotation %s; the supported annotations are %s", key, strings.Join(known, ", "))
 		}
 	}
 	return nil

@@ -61,7 +61,8 @@ func (w *workload) readRecord() (err error) {
 		return nil
 	}
 	if w.replaced, err = parse(w.template.str("metadata", "annotations", recordAnnotation)); err != nil || w.replaced.str("container") == "" {
-		return fmt.Errorf("the annotation %s is not as inject has written it", recordAnnotation)
+		return fmt.Errorf("the annotation %s is invalid; inject saves the workload's original values there, "+
+			"so restore the annotation if it was edited", recordAnnotation)
 	}
 	return nil
 }
@@ -145,7 +146,8 @@ func (w *workload) restore(parent node, key string) {
 func (w *workload) originalValue(name string, value node) node {
 	value.walk(func(n node) {
 		if strings.Contains(n.Value, maskedURLPassword) || strings.Contains(n.Value, maskedSettingPassword) {
-			w.warn("the password in %s was not kept: write it in place of PASSWORD", name)
+			w.warn("the password in %s couldn't be restored, because inject doesn't save passwords; "+
+				"replace the placeholder PASSWORD with the real password", name)
 		}
 	})
 	return value
@@ -155,12 +157,13 @@ func (w *workload) originalValue(name string, value node) node {
 // leaves the option annotations in place.
 func (w *workload) undo() error {
 	if !w.isInjected() {
-		w.warn("has no sidecar that inject has added")
+		w.warn("nothing to undo, because inject hasn't added a sidecar to this workload")
 		return nil
 	}
 	worker := w.pod.get("containers").named(w.replaced.str("container"))
 	if !worker.exists() {
-		return fmt.Errorf("the sidecar served container %s, which is gone; inject once more with --container, then undo", w.replaced.str("container"))
+		return fmt.Errorf("the sidecar was added for container %s, which no longer exists; "+
+			"run inject again with --container set to the worker's current name, then run --undo", w.replaced.str("container"))
 	}
 	for _, name := range w.replaced.get("env").keys() {
 		if old := w.replaced.get("env", name); old.exists() {

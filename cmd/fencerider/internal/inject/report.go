@@ -38,7 +38,7 @@ func (w *workload) reportRedirects(worker node, s server, addresses []string) {
 	text := "found no variable to redirect"
 	switch {
 	case w.option(s.option) == "none":
-		text = "redirected no variable, since --" + s.option + " is none"
+		text = "redirected no variables, because --" + s.option + " is none"
 	case redirected != nil:
 		text = "redirected " + strings.Join(redirected, ", ")
 	}

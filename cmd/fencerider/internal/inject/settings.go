@@ -47,13 +47,13 @@ func (w *workload) addSettings(env node) error {
 		name, value, ok := strings.Cut(strings.TrimSpace(line), "=")
 		switch {
 		case !ok || !strings.HasPrefix(name, config.Prefix):
-			return fmt.Errorf("--set needs %sNAME=VALUE", config.Prefix)
+			return fmt.Errorf("--set must have the form %sNAME=VALUE", config.Prefix)
 		case slices.Contains(config.Names(), name+"_FILE") || urlPassword.MatchString(value):
-			return fmt.Errorf("--set %s would put a password into the manifest: put it into the secret", name)
+			return fmt.Errorf("--set %s would put a password into the manifest; store the password in the sidecar's Secret instead", name)
 		case name == fixedKeySetting || name == policySetting:
-			return fmt.Errorf("--set cannot change %s: use --target and --policy", name)
+			return fmt.Errorf("--set cannot change %s; use --target for the fixed key or --policy for the policy file", name)
 		case env.named(name).exists():
-			return fmt.Errorf("--set cannot change %s, on which probes, volumes or the worker's addresses depend", name)
+			return fmt.Errorf("--set cannot change %s, because the pod's probes, volumes or worker addresses depend on its value", name)
 		}
 		if err := checkSetting(name, value); err != nil {
 			return err

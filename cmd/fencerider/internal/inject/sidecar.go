@@ -34,7 +34,8 @@ func (w *workload) inject(in *Injector) error {
 	image := cmp.Or(w.option("image"), w.sidecar().str("image"))
 	if image == "" {
 		image = in.Image
-		w.warn("the nodes must have the image %s; --image names one in your registry", image)
+		w.warn("the sidecar uses the default image %s, which must already be on the cluster's nodes; "+
+			"use --image to pull it from your registry instead", image)
 	}
 	if !imageAnnotated {
 		// Store the image only in the container. If it were also saved as an annotation, the next
@@ -80,36 +81,38 @@ func (w *workload) inject(in *Injector) error {
 func (w *workload) checkPodCompatible(parts node) error {
 	switch {
 	case w.pod.isTrue("hostNetwork"):
-		return errors.New("has hostNetwork, with which every process of the node could write under this sidecar's leases")
+		return errors.New("hostNetwork isn't supported, because any process on the node could then write under the sidecar's leases")
 	case w.pod.isTrue("shareProcessNamespace") || w.pod.isTrue("hostPID"):
-		return errors.New("has shareProcessNamespace or hostPID, with which processes of an old worker can outlive its restart, " +
-			"and can reach the sidecar's passwords")
+		return errors.New("shareProcessNamespace and hostPID aren't supported, because the worker's processes " +
+			"could then survive its restart and read the sidecar's passwords")
 	case w.pod.str("os", "name") == "windows" || w.pod.str("nodeSelector", "kubernetes.io/os") == "windows":
-		return errors.New("runs on Windows, and the sidecar needs Linux")
+		return errors.New("the pod runs on Windows, but the sidecar requires Linux")
 	}
 	for _, c := range w.containers() {
 		if c == w.sidecar() && w.isInjected() {
 			continue
 		}
 		if c.str("name") == sidecarName {
-			return fmt.Errorf("has a container %s that inject did not add; "+
-				"remove it with its volumes, or leave this workload out with the annotation %s: \"false\"", sidecarName, skipAnnotation)
+			return fmt.Errorf("the pod already has a container named %s that inject did not add; "+
+				"remove that container and its volumes, or skip this workload with the annotation %s: \"false\"",
+				sidecarName, skipAnnotation)
 		}
 		if strings.Contains(commandLine(c), "fencerider exec ") {
-			return fmt.Errorf("container %s has a sidecar already, since it runs `fencerider exec`; let it start the worker alone", c.str("name"))
+			return fmt.Errorf("container %s already runs a sidecar through `fencerider exec`; "+
+				"change its command to start the worker directly", c.str("name"))
 		}
 		for _, port := range c.get("ports").items() {
 			for _, v := range parts.get("sidecar", "env").items() {
 				if n := port.str("containerPort"); strings.HasSuffix(v.str("value"), ":"+n) && cmp.Or(port.str("protocol"), "TCP") == "TCP" {
-					return fmt.Errorf("container %s has the port %s, on which the sidecar listens; "+
-						"move it, or leave this workload out with the annotation %s: \"false\"", c.str("name"), n, skipAnnotation)
+					return fmt.Errorf("container %s uses port %s, which the sidecar needs; "+
+						"change the port, or skip this workload with the annotation %s: \"false\"", c.str("name"), n, skipAnnotation)
 				}
 			}
 		}
 	}
 	for _, volume := range parts.get("volumes").items() {
 		if name := volume.str("name"); w.pod.get("volumes").named(name).exists() && !w.isInjected() {
-			return fmt.Errorf("has a volume %s, whose name the sidecar needs", name)
+			return fmt.Errorf("the pod already has a volume named %s, and the sidecar needs that name; rename the volume", name)
 		}
 	}
 	return nil
@@ -123,7 +126,7 @@ func (w *workload) override(sidecar node) error {
 	}
 	for _, key := range fields.keys() {
 		if !slices.Contains(allowed, key) {
-			return fmt.Errorf("--override cannot replace %s, only %s", key, strings.Join(allowed, ", "))
+			return fmt.Errorf("--override cannot replace %s; it supports only %s", key, strings.Join(allowed, ", "))
 		}
 		sidecar.set(key, fields.get(key))
 	}
@@ -156,7 +159,9 @@ func (w *workload) matchWorkerUser(worker, sidecar node) error {
 	case ofPod == 0:
 		sidecar.mapping("securityContext").set(field, number(imageUser))
 	case ofWorker == unknown && (runsFollow(worker) || w.option("policy") == "none"):
-		w.warn("container %s can open the sidecar's sockets only as root or as user %d; for another user set its runAsUser", worker.str("name"), imageUser)
+		w.warn("container %s can open the sidecar's sockets only if it runs as root or as UID %d; "+
+			"if it runs as another user, set its securityContext.runAsUser so that the sidecar runs as the same user",
+			worker.str("name"), imageUser)
 	}
 	return nil
 }

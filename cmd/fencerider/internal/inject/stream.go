@@ -36,9 +36,9 @@ func readDocuments(r io.Reader) ([]string, error) {
 	case err != nil:
 		return nil, err
 	case len(b) > maxInput:
-		return nil, fmt.Errorf("is longer than %d MiB", maxInput>>20)
+		return nil, fmt.Errorf("the input is larger than the limit of %d MiB", maxInput>>20)
 	case !utf8.Valid(b):
-		return nil, errors.New("is not UTF-8; save it in that encoding")
+		return nil, errors.New("the input is not valid UTF-8; save the file as UTF-8")
 	}
 	all := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(b))
 	var documents []string
@@ -85,7 +85,8 @@ func parseDocument(source string, linesBefore int) (node, error) {
 			return node{}, err
 		}
 		if err := decoder.Decode(&more); !errors.Is(err, io.EOF) {
-			return node{}, errors.Join(errors.New("text follows the end of a document; check its indentation, or put --- before it"), err)
+			return node{}, errors.Join(errors.New("unexpected text after the end of a YAML document; "+
+				"check the indentation, or separate documents with ---"), err)
 		}
 		return expand(node{&doc})
 	}
@@ -104,10 +105,10 @@ func parseDocument(source string, linesBefore int) (node, error) {
 // tabs or unrendered Helm templates.
 func withLikelyCause(err error, source string) error {
 	for _, c := range []struct{ text, advice string }{
-		{"\n\t", "YAML needs spaces in place of tabs"},
-		{"\u00a0", "replace the no-break spaces (U+00A0)"},
-		{"\n```", "remove the lines with ```"},
-		{"{{", "for a template of a chart, use the output of `helm template`"},
+		{"\n\t", "indent YAML with spaces instead of tabs"},
+		{"\u00a0", "replace the non-breaking spaces (U+00A0) with ordinary spaces"},
+		{"\n```", "remove the Markdown code fences (```)"},
+		{"{{", "if this is a Helm chart template, render it with `helm template` first"},
 	} {
 		if strings.Contains("\n"+source, c.text) {
 			return fmt.Errorf("%w; %s", err, c.advice)
@@ -150,7 +151,8 @@ func format(doc node, source string) (string, error) {
 	var meant, written any
 	err := errors.Join(encoder.Encode(doc.Node), encoder.Close(), doc.Decode(&meant), yaml.Unmarshal([]byte(out.String()), &written))
 	if err != nil || !reflect.DeepEqual(meant, written) {
-		return "", errors.New("has YAML that cannot be written back unchanged; pass it through `kubectl create --dry-run=client -o yaml -f` first")
+		return "", errors.New("the manifest uses YAML that inject can't rewrite without changing its meaning; " +
+			"normalize it with `kubectl create --dry-run=client -o yaml -f` first")
 	}
 	return out.String(), nil
 }

@@ -26,9 +26,10 @@ func (w *workload) chooseWorker() (node, error) {
 	}
 	switch {
 	case !containers.named(name).exists():
-		return node{}, fmt.Errorf("--container must name the worker, one of %s", strings.Join(names, ", "))
+		return node{}, fmt.Errorf("can't tell which container is the worker; set --container to one of %s", strings.Join(names, ", "))
 	case name != before && containers.named(before).exists():
-		return node{}, fmt.Errorf("the sidecar serves container %s; take it out with --undo before it serves %s", before, name)
+		return node{}, fmt.Errorf("the sidecar was already added for container %s; "+
+			"remove it with --undo before adding it for container %s", before, name)
 	}
 	w.replaced.set("container", text(name))
 	return containers.named(name), nil
@@ -48,7 +49,8 @@ func (w *workload) configureWorker(worker, part node) error {
 	for _, mount := range part.get("volumeMounts").items() {
 		for _, own := range worker.get("volumeMounts").items() {
 			if path.Clean(own.str("mountPath")) == mount.str("mountPath") && own.str("name") != mount.str("name") {
-				return fmt.Errorf("container %s mounts %s at %s, where the sidecar's sockets belong", worker.str("name"), own.str("name"),
+				return fmt.Errorf("container %s mounts volume %s at %s, which is needed for the sidecar's sockets; "+
+					"mount the volume at a different path", worker.str("name"), own.str("name"),
 					mount.str("mountPath"))
 			}
 		}
@@ -60,7 +62,8 @@ func (w *workload) configureWorker(worker, part node) error {
 func (w *workload) addProbes(worker, part node) error {
 	choice := w.option("probes")
 	if choice == "keep" && !runsFollow(worker) {
-		w.warn("nothing restarts container %s after a lost lease, unless its image starts the worker with `fencerider follow --restart --`", worker.str("name"))
+		w.warn("with --probes keep, nothing restarts container %s after it loses a lease, "+
+			"unless its image starts the worker with `fencerider follow --restart --`", worker.str("name"))
 	}
 	for _, field := range probeFields {
 		switch own := worker.get(field); {
@@ -70,7 +73,7 @@ func (w *workload) addProbes(worker, part node) error {
 			// The probe already points at the sidecar. Leave it alone, because the user may have
 			// tuned its timing.
 		case own.exists() && choice == "":
-			return fmt.Errorf("container %s has a %s, and the sidecar needs that probe to restart the worker after a lost lease; "+
+			return fmt.Errorf("container %s already has a %s, but the sidecar needs that probe to restart a worker that loses its lease; "+
 				"use --probes replace, or start the worker with `fencerider follow --restart --` and use --probes keep", worker.str("name"), field)
 		default:
 			w.replace(worker, field, part.get(field))

@@ -83,7 +83,8 @@ func (w *workload) edit(in *Injector) error {
 		return w.undo()
 	}
 	if release := w.object.str("metadata", "annotations", "meta.helm.sh/release-name"); release != "" {
-		w.warn("an upgrade of the Helm release %s can put the worker's direct addresses back; let its chart use the template fencerider.pod", release)
+		w.warn("upgrading the Helm release %s can restore the worker's direct addresses, which bypass the sidecar; "+
+			"to prevent that, use the fencerider.pod template in the release's chart", release)
 	}
 	return w.inject(in)
 }
@@ -91,19 +92,19 @@ func (w *workload) edit(in *Injector) error {
 // checkShape returns an error if any field that inject edits has the wrong YAML type.
 func (w *workload) checkShape() error {
 	if len(w.pod.get("containers").items()) == 0 {
-		return errors.New("has no list of containers in the spec of its pods")
+		return errors.New("the pod spec has no \"containers\" list, or the list is empty")
 	}
 	for _, metadata := range []node{w.object.get("metadata"), w.template.get("metadata")} {
 		for _, n := range []node{metadata, metadata.get("labels"), metadata.get("annotations")} {
 			if n.exists() && !n.is(yaml.MappingNode) {
-				return errors.New("metadata, labels and annotations must be mappings")
+				return errors.New("metadata, labels and annotations must be YAML mappings")
 			}
 		}
 	}
 	for _, parent := range append(w.containers(), w.pod) {
 		for _, key := range []string{"containers", "initContainers", "volumes", "env", "volumeMounts"} {
 			if list := parent.get(key); list.exists() && (!list.is(yaml.SequenceNode) || list.named("").exists()) {
-				return fmt.Errorf("%s must be a list whose items have names", key)
+				return fmt.Errorf("%s must be a list in which every item has a \"name\" field", key)
 			}
 		}
 	}
@@ -113,11 +114,13 @@ func (w *workload) checkShape() error {
 func (w *workload) checkMutable() error {
 	for _, owner := range w.object.get("metadata", "ownerReferences").items() {
 		if owner.isTrue("controller") {
-			return fmt.Errorf("is controlled by %s %s; change that one", owner.str("kind"), owner.str("name"))
+			return fmt.Errorf("the workload is controlled by %s %s, which would overwrite any changes; "+
+				"add the sidecar to that owner instead", owner.str("kind"), owner.str("name"))
 		}
 	}
 	if w.live && (w.kind == "Pod" || w.kind == "Job") {
-		return errors.New("exists in a cluster, where its containers cannot change; inject the file from which it is created")
+		return errors.New("the workload already exists in a cluster, and Kubernetes doesn't allow adding containers " +
+			"to an existing Pod or Job; run inject on the manifest that creates it")
 	}
 	return nil
 }
