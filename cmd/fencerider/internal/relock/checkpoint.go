@@ -47,7 +47,8 @@ type checkpointFile struct {
 
 // ErrCheckpointMismatch is returned if a checkpoint file was written by a run with different
 // [Params].
-var ErrCheckpointMismatch = errors.New("the file belongs to a run of another server, database, selection or policy; name another file, or remove it")
+var ErrCheckpointMismatch = errors.New("the checkpoint file was written for a different server, database, document selection or policy; " +
+	"use another file, or delete this file to start over")
 
 // OpenCheckpoint opens or creates the checkpoint file at path. It also returns the ID of the last
 // document that the previous run finished, or "" for a new checkpoint. It writes the file
@@ -60,9 +61,9 @@ func OpenCheckpoint(path string, w Params) (*Checkpoint, string, error) {
 	case err != nil:
 		return nil, "", fmt.Errorf("read checkpoint file: %w", err)
 	case !fi.Mode().IsRegular():
-		return nil, "", errors.New("read checkpoint file: it is not a regular file")
+		return nil, "", errors.New("read checkpoint file: the path is not a regular file")
 	case fi.Size() > maxCheckpointBytes:
-		return nil, "", errors.New("read checkpoint file: the file is too long")
+		return nil, "", errors.New("read checkpoint file: the file is too large to be a relock checkpoint")
 	}
 	f, err := os.Open(path)
 	if err != nil {
@@ -73,7 +74,7 @@ func OpenCheckpoint(path string, w Params) (*Checkpoint, string, error) {
 	dec := json.NewDecoder(f)
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&in); err != nil || in.Version != checkpointVersion {
-		return nil, "", errors.New("read checkpoint file: the file was not written by this command")
+		return nil, "", errors.New("read checkpoint file: the file is not a checkpoint that this version of `fencerider relock` can read")
 	}
 	if in.Params != w {
 		return nil, "", ErrCheckpointMismatch

@@ -147,7 +147,7 @@ func (m *move) oldLockKey() string {
 // documents are counted in the report and don't cause an error.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.Documents == nil || o.Log == nil || o.Store == nil || o.Policy == nil || o.Database == "" {
-		return nil, errors.New("relock: options name no documents, no log, no store, no policy or no database")
+		return nil, errors.New("relock: the options Documents, Log, Store, Policy and Database are all required")
 	}
 	o.Wait = cmp.Or(o.Wait, DefaultWait)
 	o.PageSize = cmp.Or(o.PageSize, defaultPageSize)
@@ -215,7 +215,7 @@ func (r *relocker) readPage(ctx context.Context) (docs []couch.StoredDocument, m
 		return nil, false, ErrInterrupted
 	}
 	if err == nil && more && len(docs) == 0 {
-		err = errors.New("CouchDB lists no further documents, and does not end the list")
+		err = errors.New("CouchDB returned an empty page of documents before the end of the database")
 	}
 	return docs, more, err
 }
@@ -354,7 +354,9 @@ func (r *relocker) classify(d *couch.StoredDocument) (*move, Reason, string) {
 	case m.oldLockKey() == m.key:
 		return nil, ReasonCurrent, ""
 	case design:
-		return nil, ReasonDesignFenced, "write it directly at CouchDB, without its stamp; its next write through a sidecar is stamped again"
+		return nil, ReasonDesignFenced, "relock doesn't rewrite design documents; " +
+			"remove the stamp by writing the document directly to CouchDB, " +
+			"and its next write through a sidecar will add a new stamp"
 	}
 	return m, "", ""
 }
@@ -385,7 +387,10 @@ func (r *relocker) recordMoved(m *move) {
 	}
 	r.report.Conflicted++
 	if r.o.OnSkipped != nil {
-		r.o.OnSkipped(Unmoved{Document: m.doc.ID, Others: m.doc.Conflicts, Detail: "only the winner is moved"})
+		r.o.OnSkipped(Unmoved{
+			Document: m.doc.ID, Others: m.doc.Conflicts,
+			Detail: "only the winning revision was moved; the conflicting revisions keep their old stamps",
+		})
 	}
 }
 
@@ -512,7 +517,8 @@ func (r *relocker) moveGroup(ctx context.Context, l *lockGroup, open map[string]
 		case done:
 			start(m, true)
 		default:
-			r.recordUnmoved(m.doc.ID, ReasonUnfinished, "the old lock has an accepted write of this document that is not finished; `fencerider log list` shows it")
+			r.recordUnmoved(m.doc.ID, ReasonUnfinished, "the old lock's commit log has an unfinished write to this document; "+
+				"run `fencerider log list` to see it")
 		}
 	}
 	group.Wait()
@@ -566,11 +572,11 @@ func (r *relocker) handleLeaseError(ms []*move, err error) {
 	reason, detail := Reason(""), ""
 	switch {
 	case errors.Is(err, leaseclient.ErrDamaged):
-		reason, detail = ReasonDamaged, "the lease store's record of the lock of "+ms[0].identity.Canonical()+" is damaged"
+		reason, detail = ReasonDamaged, "the Valkey record of the lock for "+ms[0].identity.Canonical()+" is corrupt"
 	case leaseclient.CodeOf(err) == leaseclient.CodeConflict:
-		reason, detail = ReasonHeld, "somebody else holds the lease of "+ms[0].identity.Canonical()
+		reason, detail = ReasonHeld, "another process holds the lease on "+ms[0].identity.Canonical()
 	case errors.Is(err, acquire.ErrRevokedOrForceReleased):
-		reason, detail = ReasonTaken, "the lease of "+ms[0].identity.Canonical()+" was taken away"
+		reason, detail = ReasonTaken, "an operator revoked or force-released relock's lease on "+ms[0].identity.Canonical()
 	default:
 		r.fail(err)
 		return
@@ -582,7 +588,7 @@ func (r *relocker) handleLeaseError(ms []*move, err error) {
 
 // errUnsettled means that a move timed out waiting for earlier commits under the new lock to
 // finish.
-var errUnsettled = errors.New("earlier writes of the new lock are not finished; `fencerider log list` shows it")
+var errUnsettled = errors.New("the new lock's commit log has unfinished earlier writes; run `fencerider log list` to see them")
 
 // dropLostLease removes a lease from the cache after the store has reported it as lost.
 func (r *relocker) dropLostLease(ctx context.Context, l *lockGroup, ref leaseclient.Ref) error {
@@ -672,7 +678,7 @@ func (r *relocker) reread(ctx context.Context, m *move) (*move, bool) {
 		r.recordUnmoved(m.doc.ID, reason, detail)
 		return nil, false
 	case next.key != m.key:
-		r.recordUnmoved(m.doc.ID, ReasonChanged, "the document belongs to another target")
+		r.recordUnmoved(m.doc.ID, ReasonChanged, "the document's key changed while relock was running; run relock again to move it")
 		return nil, false
 	}
 	return next, true
