@@ -12,7 +12,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// acquire grants a lease, waiting for it when asked to.
+// acquire handles a request to acquire a lease. If another lease holds the lock, acquire waits for
+// up to the request's wait_ms.
 func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		leaseclient.Identity
@@ -105,9 +106,10 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 	return &Success{Code: leaseclient.CodeAcquired, Replayed: a.Replayed, Lease: &v, CurrentState: a.Current}, nil
 }
 
-// acquireIfAdmitted acquires a lease if the sidecar takes new leases and the principal is within its
-// quota. Even otherwise, a repetition of a granted request gets its first result. named
-// means that the caller chose the request id. Only such a request can be a repetition.
+// acquireIfAdmitted acquires a lease if the sidecar is accepting new leases and the principal is
+// within its quota. A retry of a request that was already granted bypasses both checks and returns
+// the original result. hasRequestID reports whether the caller supplied the request ID; a request
+// without one can't be a retry.
 func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclient.AcquireRequest, hasRequestID bool, wait time.Duration) (*leaseclient.Acquired, error) {
 	done, ok := s.quota.admit(r.Owner.PrincipalID, r.RequestID)
 	defer done()
@@ -133,13 +135,14 @@ func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclie
 	return nil, refusal
 }
 
-// Bounds of a heartbeat.
+// The allowed range for heartbeat_ms in an acquire request.
 const (
 	minHeartbeat = time.Second
 	maxHeartbeat = time.Hour
 )
 
-// parseLiveness parses the heartbeat and the binding that tie a lease to its worker.
+// parseLiveness validates the heartbeat_ms and bind fields of an acquire request, which tell the
+// sidecar to release the lease if the worker hangs or disconnects.
 func parseLiveness(e *exchange, heartbeat *int64, bind string) (Liveness, error) {
 	h, err := parsePositiveMillis("heartbeat_ms", heartbeat)
 	if err != nil {
@@ -164,8 +167,8 @@ func parseLiveness(e *exchange, heartbeat *int64, bind string) (Liveness, error)
 	return Liveness{Heartbeat: h, Connection: bind != ""}, nil
 }
 
-// deriveID returns a default for an identifier that the caller left out. It is computed from
-// the request id, so that a repeated request stays the same.
+// deriveID returns the default for an ID that the caller omitted. The default is derived from the
+// request ID, so that a retry has the same inputs as the original request.
 func deriveID(prefix, requestID string) string {
 	id := prefix + "_" + strings.TrimPrefix(requestID, "request_")
 	if len(id) > leaseclient.MaxIdentifierBytes {

@@ -11,17 +11,19 @@ import (
 	"github.com/starintel/fencerider/proxy/joberror"
 )
 
-// forceRelease takes a lease away for operational reasons.
+// forceRelease handles an administrator's request to release any owner's lease for operational
+// reasons.
 func (s *Server) forceRelease(ctx context.Context, e *exchange) (*Success, error) {
 	return s.invalidate(ctx, e, leaseclient.StateReleased, leaseclient.CodeReleased)
 }
 
-// revoke takes a lease away for security reasons.
+// revoke handles an administrator's request to revoke any owner's lease for security reasons.
 func (s *Server) revoke(ctx context.Context, e *exchange) (*Success, error) {
 	return s.invalidate(ctx, e, leaseclient.StateRevoked, leaseclient.CodeRevoked)
 }
 
-// invalidate ends exactly the lease that the administrator saw.
+// invalidate force-releases or revokes a lease. The request must give the lease ID and fencing
+// token, so it can't affect a newer lease that the administrator hasn't seen.
 func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.State, code leaseclient.Code) (*Success, error) {
 	var in struct {
 		callFields
@@ -51,7 +53,8 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	}
 	r.Admin.InstanceID = s.opts.InstanceID
 	e.event.DecisionID, e.event.InstanceID = r.DecisionID, r.Admin.InstanceID
-	// Validate the request before any lookup. The identity comes from the record.
+	// Validate the request before querying the store. The identity isn't validated here, because it
+	// is read from the lease record below.
 	if err := r.ValidateRequest(); err != nil {
 		return nil, err
 	}
@@ -64,7 +67,8 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	}
 	e.event.Identity = l.Identity
 	if !e.principal.Covers(l.Identity) {
-		// A lease out of scope gets the same response as one that does not exist.
+		// Respond to an out-of-scope lease as if it didn't exist, so that its existence isn't
+		// revealed.
 		return nil, errLeaseLost(e.op.name)
 	}
 	r.Identity = l.Identity
@@ -72,7 +76,9 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	err = s.opts.Audit.Healthy(audited)
 	cancel()
 	if err != nil && in.RequestID != "" {
-		// A repeated request must still learn that it was done, although the audit does not have it everywhere yet.
+		// An audit sink is failing, but this may be a retry of an operation that already succeeded.
+		// Look up the original result without changing anything, so that the caller learns the
+		// outcome.
 		again := r
 		again.Repeated = true
 		if done, err := s.opts.Store.Invalidate(ctx, again); err == nil {
@@ -80,7 +86,8 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 		}
 	}
 	if err != nil {
-		// The store is healthy. Only the audit is unavailable.
+		// The request is refused because of the audit log, so don't record the lease store as
+		// unavailable.
 		e.event.BackendHealth = audit.BackendOK
 		return nil, &leaseclient.Error{
 			Code: leaseclient.CodeUnavailable, Op: e.op.name, RetryAfter: defaultRetryAfter, Detail: "The audit is broken, nothing was done", Err: err,
@@ -93,7 +100,9 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 	return s.invalidateResponse(ctx, e, r, done, code, drain), nil
 }
 
-// addKeyToAuditEvent finds the target of a denied attempt to take a lease away, for the audit alone. The request names only the lease.
+// addKeyToAuditEvent adds the lease's identity to the audit event of a denied force-release or
+// revoke. The request contains only a lease ID, so the identity has to be read from the store. The
+// caller never sees it.
 func (s *Server) addKeyToAuditEvent(ctx context.Context, e *exchange) {
 	s.fillAuditEvent(e)
 	if e.event.LeaseID == "" {
@@ -104,7 +113,8 @@ func (s *Server) addKeyToAuditEvent(ctx context.Context, e *exchange) {
 	}
 }
 
-// invalidateResponse builds the response for a lease that was taken away.
+// invalidateResponse builds the response to a successful force-release or revoke. If drain is
+// positive, it first waits up to that long for the lock's in-flight commits to finish.
 func (s *Server) invalidateResponse(ctx context.Context, e *exchange, r leaseclient.InvalidateRequest, done *leaseclient.Invalidated,
 	code leaseclient.Code, drain time.Duration) *Success {
 	e.auditLease(done.Lease)

@@ -12,16 +12,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// maxCursorBytes bounds the length of a cursor.
+// maxCursorBytes is the maximum length of a pagination cursor that a client may send.
 const maxCursorBytes = 1024
 
-// cursorEncoding writes cursors. It is strict, so that no two texts are one
-// cursor.
+// cursorEncoding is the base64 encoding of pagination cursors. Strict mode ensures that each cursor
+// has only one valid encoding.
 var cursorEncoding = base64.RawURLEncoding.Strict()
 
-// newCursorCipher creates the cipher that seals cursors. A position in a listing
-// is the digest of a lock key, perhaps of a lease outside the caller's scope. So
-// cursors are encrypted, not only signed.
+// newCursorCipher creates the cipher that encrypts pagination cursors. Signing them wouldn't be
+// enough: a cursor contains the digest of a lock key, which may belong to a lease that the caller
+// isn't allowed to see.
 func newCursorCipher(key []byte) (cipher.AEAD, error) {
 	sum := sha256.Sum256(key)
 	block, err := aes.NewCipher(sum[:])
@@ -31,8 +31,8 @@ func newCursorCipher(key []byte) (cipher.AEAD, error) {
 	return cipher.NewGCM(block)
 }
 
-// sealCursor encrypts a position in a listing as a cursor, which is valid only for
-// this principal and this filter.
+// sealCursor encrypts the store's pagination position into a cursor for the client. The cursor is
+// valid only for the given principal and filter.
 func (s *Server) sealCursor(principal, position string, filter ...string) string {
 	if position == "" {
 		return ""
@@ -42,7 +42,8 @@ func (s *Server) sealCursor(principal, position string, filter ...string) string
 	return cursorEncoding.EncodeToString(s.cursors.Seal(nonce, nonce, []byte(position), cursorContext(principal, filter)))
 }
 
-// unsealCursor decrypts a cursor into a position in a listing.
+// unsealCursor decrypts a client's cursor and returns the store's pagination position. It fails if
+// the cursor was issued for a different principal or filter.
 func (s *Server) unsealCursor(principal, cursor string, filter ...string) (string, error) {
 	if cursor == "" {
 		return "", nil
@@ -63,9 +64,9 @@ func (s *Server) unsealCursor(principal, cursor string, filter ...string) (strin
 	return string(position), nil
 }
 
-// cursorContext names the principal and the filter that a cursor is bound to.
+// cursorContext returns the AEAD additional data that binds a cursor to a principal and a filter.
 func cursorContext(principal string, filter []string) []byte {
-	// Strings always encode, and as JSON no two lists are one text.
+	// JSON gives each list of strings a distinct encoding, and marshaling strings can't fail.
 	b, _ := json.Marshal(append([]string{principal}, filter...))
 	return b
 }

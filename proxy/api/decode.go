@@ -16,14 +16,15 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// Bounds of a request's body.
+// Limits on the size and nesting depth of a request body.
 const (
 	maxRequestBytes = 64 << 10
 	maxDepth        = 32
 )
 
-// decode parses a request strictly. It refuses unknown fields, duplicate fields at any
-// depth, and anything but one object, and names the field at fault.
+// decode strictly parses a JSON request body, which must be a single object. It refuses top-level
+// fields that aren't listed in known, and duplicate fields at any depth. The error identifies the
+// invalid field.
 func decode(body []byte, into any, known ...string) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		body = []byte("{}")
@@ -36,7 +37,8 @@ func decode(body []byte, into any, known ...string) error {
 	}
 	if err := json.Unmarshal(body, into); err != nil {
 		if te, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && te.Field != "" {
-			// The path of an embedded struct is of no use to the caller.
+			// Report only the JSON field name. The path before it names embedded Go structs, which
+			// mean nothing to the caller.
 			field := te.Field[strings.LastIndexByte(te.Field, '.')+1:]
 			return &leaseclient.InvalidError{Field: field, Reason: "is of the wrong type or out of range"}
 		}
@@ -45,7 +47,8 @@ func decode(body []byte, into any, known ...string) error {
 	return nil
 }
 
-// validateJSON walks the tokens of a body.
+// validateJSON checks that body is a single well-formed JSON object without unknown, duplicate or
+// empty fields.
 func validateJSON(body []byte, known []string) error {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.UseNumber()
@@ -66,7 +69,8 @@ func validateJSON(body []byte, known []string) error {
 	return nil
 }
 
-// validateObject reads the rest of an object.
+// validateObject validates a JSON object whose opening brace has already been read. known lists the
+// allowed fields of the top-level object, and is nil for nested objects.
 func validateObject(d *json.Decoder, path string, depth int, known []string) error {
 	if depth > maxDepth {
 		return &leaseclient.InvalidError{Field: topLevelField(path), Reason: fmt.Sprintf("is nested deeper than %d levels", maxDepth)}
@@ -92,7 +96,7 @@ func validateObject(d *json.Decoder, path string, depth int, known []string) err
 		if err != nil {
 			return err
 		}
-		// An omitted field has a default, but a field that is present must have a value.
+		// A top-level field may be omitted, but if it is present it must not be null or empty.
 		if known != nil && (value == nil || value == "" && !slices.Contains(mayBeEmpty, name)) {
 			return &leaseclient.InvalidError{Field: name, Reason: "is empty; leave it out instead"}
 		}
@@ -101,10 +105,12 @@ func validateObject(d *json.Decoder, path string, depth int, known []string) err
 	return err
 }
 
-// mayBeEmpty are the fields for which an empty string means the same as omitting them.
+// mayBeEmpty lists the request fields for which an empty string is equivalent to omitting the
+// field.
 var mayBeEmpty = []string{"cursor", "reason"}
 
-// validateValue reads one value and returns its first token.
+// validateValue reads and validates the next JSON value, including any nested values, and returns
+// its first token.
 func validateValue(d *json.Decoder, path string, depth int) (json.Token, error) {
 	t, err := d.Token()
 	if err != nil {
@@ -128,7 +134,7 @@ func validateValue(d *json.Decoder, path string, depth int) (json.Token, error) 
 	return t, nil
 }
 
-// topLevelField returns the top-level field of a path.
+// topLevelField returns the first field name in a dotted JSON path, or "body" if the path is empty.
 func topLevelField(path string) string {
 	name, _, _ := strings.Cut(strings.TrimPrefix(path, "."), ".")
 	if name == "" {
@@ -137,20 +143,20 @@ func topLevelField(path string) string {
 	return name
 }
 
-// identityFields are the components that a request may name.
+// identityFields lists the JSON field names of the seven components of a lock identity.
 var identityFields = []string{"tenant_id", "program_id", "target_namespace", "target_id", "actor_name", "workflow_name", "operation_class"}
 
-// fieldNames joins lists of field names.
+// fieldNames concatenates lists of field names.
 func fieldNames(lists ...[]string) []string { return slices.Concat(lists...) }
 
-// callFields are the fields that every request may have.
+// callFields holds the optional fields that are common to all requests.
 type callFields struct {
 	RequestID string `json:"request_id"`
 	Deadline  string `json:"deadline_at"`
 }
 
-// newCall builds the request id and the deadline, with defaults if the caller gave none.
-// extra extends the default deadline for an operation that waits.
+// newCall returns the request's ID and deadline, using defaults for any that the caller omitted.
+// extra is added to the default deadline, for operations that wait.
 func (s *Server) newCall(e *exchange, m callFields, extra time.Duration) (leaseclient.Call, error) {
 	now := time.Now()
 	ceiling := now.Add(s.opts.DeadlineCeiling)
@@ -173,11 +179,12 @@ func (s *Server) newCall(e *exchange, m callFields, extra time.Duration) (leasec
 		}
 		c.Deadline = d
 		if d.IsZero() {
-			// The store would take the zero time for a missing deadline.
+			// The store treats the zero time as a missing deadline, so move it forward by a
+			// nanosecond.
 			c.Deadline = d.Add(time.Nanosecond)
 		}
 		e.event.DeadlineClass = audit.ClassOfDeadline(d.Sub(now))
-		// The server's ceiling holds, whatever the client asks for.
+		// Cap the client's deadline at the server's maximum.
 		if d.After(ceiling) {
 			c.Deadline, e.event.DeadlineClass = ceiling, audit.DeadlineCapped
 		}
@@ -185,7 +192,8 @@ func (s *Server) newCall(e *exchange, m callFields, extra time.Duration) (leasec
 	return c, nil
 }
 
-// normalizeIdentity completes and canonicalizes the identity of a request.
+// normalizeIdentity validates a request's identity and returns its canonical form. On the control
+// socket, it first fills in any omitted components.
 func (s *Server) normalizeIdentity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
 	if e.principal.Class == audit.ClassLocal {
 		id = s.completeIdentity(id)
@@ -200,9 +208,9 @@ func (s *Server) normalizeIdentity(e *exchange, id leaseclient.Identity) (leasec
 	return n, nil
 }
 
-// completeIdentity fills in the identity components that a request on the control socket leaves
-// out. The policy is used only if the settings do not suffice, so that a request that is
-// valid without a policy names the same lock with one.
+// completeIdentity fills in the identity components that a control socket request omits. It
+// consults the policy only if the sidecar's settings leave a required component empty. That way,
+// adding a policy never changes which lock a previously valid request refers to.
 func (s *Server) completeIdentity(given leaseclient.Identity) leaseclient.Identity {
 	settings := policy.Pattern(s.opts.Identity)
 	id := policy.Pattern(given).Or(settings)
@@ -216,12 +224,13 @@ func (s *Server) completeIdentity(given leaseclient.Identity) leaseclient.Identi
 	}
 	p := s.opts.Policy()
 	if id = policy.Pattern(given).Or(settings); p == nil && id == (policy.Pattern{TargetID: id.TargetID}) {
-		return p.Complete(leaseclient.Identity(id)) // a target alone means the same as in the settings
+		return p.Complete(leaseclient.Identity(id)) // a bare key defaults the same way as in the settings
 	}
 	return leaseclient.Identity(id.Or(p.Common()))
 }
 
-// authorizeIdentity canonicalizes an identity and refuses one that is out of scope.
+// authorizeIdentity returns the canonical form of a request's identity, or an access_denied error
+// if the identity is outside the caller's scope.
 func (s *Server) authorizeIdentity(e *exchange, id leaseclient.Identity) (leaseclient.Identity, error) {
 	n, err := s.normalizeIdentity(e, id)
 	if err != nil {

@@ -1,43 +1,44 @@
-// Package api is the HTTP API of leases: one set of operations on the control
-// socket, for the worker beside the sidecar, and over TCP, for holders of API
-// keys.
+// Package api implements the HTTP lease API. The same operations are served on the control socket,
+// for the sidecar's own worker, and over TCP, for clients with an API key.
 //
 // # Scope
 //
-// The package owns the callers ([Principal]) and their permissions, the format
-// of requests and responses, cursors, limits, and one audit event for every
-// request. The document at /openapi.json describes the API, and tests check the
-// handlers against it.
+// The package handles authentication and authorization (see [Principal]), the request and response
+// formats, pagination cursors, and rate limits and quotas. It records one audit event per request.
+// The OpenAPI document at /openapi.json describes the API, and tests check the handlers against it.
 //
 // # Rules
 //
-// The package never decides about a lease: the store does. It never reveals
-// another owner, a lock key or a backend. Access to the socket alone never
-// allows taking a lease away: that needs an API key with the capability.
+// Only the lease store decides whether a lease is granted or valid; this package passes requests
+// on. Responses never reveal another owner's identity or lock key, or any details of a backend.
+// Access to the control socket is not enough to force-release or revoke a lease. Both operations
+// require an API key with the [apikey.ForceRelease] capability.
 //
 // # Decisions
 //
-//   - The sidecar renews a lease that was acquired over the control socket. A lease that
-//     was acquired with an API key is renewed by its holder, who must name the service
-//     instance that acquired it.
-//   - Mutations name a lease by its id. A lease that is unknown, another owner's, out
-//     of scope, or ended is lease_lost in every case, so that nobody learns who holds
-//     which lease.
-//   - A cursor is encrypted and bound to its principal and its filter, because its
-//     position is the digest of a lock key.
-//   - An empty or null field is an error. An instance or a token that the caller has
-//     lost must not pass for one that was omitted.
-//   - A missing identity component defaults to the configured one on the control socket,
-//     and is an error over TCP.
-//   - The execution, job, trace and instance of an acquisition default to values that are
-//     derived from its request id, so that a repeated request stays the same.
-//   - An operation that takes a lease away is refused while an audit sink is broken. If it
-//     was done but could not be audited everywhere, it returns lease_outcome_unknown, and
-//     a repetition audits it again. A request has one event, which says what was done.
+//   - The sidecar renews leases that were acquired over the control socket. A client that acquired
+//     a lease with an API key renews it itself, and must send the ID of the service instance that
+//     acquired it.
+//   - Requests that modify a lease identify it by its lease ID. The response is lease_lost whether
+//     the lease is unknown, belongs to another owner, is out of scope or is no longer active, so
+//     callers can't find out who holds which lease.
+//   - A cursor is encrypted, because it contains the digest of a lock key. It is valid only for the
+//     principal and the filter that it was issued for.
+//   - An empty or null field is an error. Otherwise, a client that had lost its instance ID or
+//     fencing token would be treated as if it had omitted the field on purpose.
+//   - On the control socket, a missing identity component defaults to the configured value. Over
+//     TCP, a missing component is an error.
+//   - If an acquire request omits the execution, job, trace or instance ID, the default is derived
+//     from the request ID, so that a retry has the same inputs as the original request.
+//   - Force-release and revoke are refused while an audit sink is failing. If the operation
+//     succeeds but a sink can't record it, the response is lease_outcome_unknown, and a retry
+//     records the event again. The request's single audit event still reports that the operation
+//     succeeded.
 //
 // # Deadlines and releases
 //
-//   - deadline_at includes the time to finish the writes of earlier leases.
-//   - A release with an API key is also written to the registry, so that the lease stays ended if Valkey loses data.
-//     `fencerider status` counts the releases that wait for that.
+//   - deadline_at also covers the time needed to finish the pending writes of earlier leases.
+//   - A release made with an API key is also written to the registry, so that the lease stays
+//     released even if Valkey loses data. `fencerider status` shows how many releases have yet to
+//     be written.
 package api

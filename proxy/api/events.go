@@ -11,24 +11,24 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// Bounds of streams of events.
+// Limits and timeouts for event streams.
 const (
-	// maxStreams bounds streams over this API.
+	// maxStreams is the maximum number of event streams that can be open at once.
 	maxStreams = 64
-	// keyRecheckInterval is how often the key of an open stream is verified again.
+	// keyRecheckInterval is how often the API key of an open event stream is verified again.
 	keyRecheckInterval = 5 * time.Second
-	// streamWriteTimeout bounds the writing of one event.
+	// streamWriteTimeout is the timeout for writing one event to the client.
 	streamWriteTimeout = 10 * time.Second
-	// keyRecheckTimeout bounds one verification of the key.
+	// keyRecheckTimeout is the timeout for each periodic check of a stream's API key.
 	keyRecheckTimeout = 2 * time.Second
 )
 
-// eventsPath is where events are streamed.
+// eventsPath is the URL path of the event stream.
 const eventsPath = "/v1/events"
 
-// events streams this sidecar's lease events as server-sent events, for a worker that
-// cannot reach its sockets. Each line of the event socket is the data of one event. The
-// stream ends within keyRecheckInterval after its key has become invalid.
+// events streams this sidecar's lease events as server-sent events, for workers that can't reach
+// the sidecar's Unix sockets. Each event's data is one line in the format of the event socket. If
+// the client's API key becomes invalid, the stream is closed within keyRecheckInterval.
 func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) error {
 	e.op = operation{path: eventsPath, name: "events", event: audit.TypeEvents, capability: apikey.Events}
 	e.event.EventType, e.event.BackendHealth = audit.TypeEvents, audit.BackendNotAsked
@@ -69,8 +69,8 @@ func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) err
 	return nil
 }
 
-// stream writes events until they end, the client leaves or reads too slowly, or its
-// key becomes invalid.
+// stream forwards events to the client. It returns when lines is closed, when the client
+// disconnects or reads too slowly, or when the client's API key is no longer valid.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []byte, p *Principal) {
 	rc := http.NewResponseController(w)
 	recheck := time.NewTicker(keyRecheckInterval)
@@ -82,7 +82,7 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []b
 			if !ok {
 				return
 			}
-			// Only the writers of tests lack deadlines.
+			// Ignore the error: only the response writers used in tests don't support deadlines.
 			_ = rc.SetWriteDeadline(time.Now().Add(streamWriteTimeout))
 			if _, err := w.Write(append(append([]byte("data: "), line...), '\n')); err != nil || rc.Flush() != nil {
 				return
@@ -98,12 +98,12 @@ func (s *Server) stream(w http.ResponseWriter, r *http.Request, lines <-chan []b
 			case err == nil && reflect.DeepEqual(now.Grant, p.Grant):
 				unsure = false
 			case err != nil && leaseclient.CodeOf(err) != leaseclient.CodeInvalidCredential && !unsure:
-				// The key could not be checked: there are too many requests, or the key
-				// file is unusable.
+				// The API key couldn't be checked, because of rate limiting or an unreadable key
+				// file. Tolerate that once; a second failure in a row closes the stream.
 				unsure = true
 			default:
-				// The key is invalid, or its scope has changed. The client must open a
-				// new stream.
+				// The API key is invalid, its permissions have changed, or it couldn't be checked
+				// twice in a row. Close the stream, so that the client has to authenticate again.
 				return
 			}
 		case <-r.Context().Done():

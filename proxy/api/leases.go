@@ -9,10 +9,11 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// maxMillis bounds durations in requests, so that none overflows.
+// maxMillis is the largest duration in milliseconds that a request may contain. The limit prevents
+// time.Duration from overflowing.
 const maxMillis = int64(1<<62) / int64(time.Millisecond)
 
-// parseMillis reads a duration of a request.
+// parseMillis converts a request field in milliseconds to a duration, and checks its range.
 func parseMillis(field string, v int64) (time.Duration, error) {
 	if v < 0 || v > maxMillis {
 		return 0, &leaseclient.InvalidError{Field: field, Reason: "out of range"}
@@ -20,7 +21,8 @@ func parseMillis(field string, v int64) (time.Duration, error) {
 	return time.Duration(v) * time.Millisecond, nil
 }
 
-// parsePositiveMillis parses an optional duration, which must be above zero if it is present.
+// parsePositiveMillis converts an optional request field in milliseconds to a duration. It returns
+// zero if the field was omitted; a field that is present must be positive.
 func parsePositiveMillis(field string, v *int64) (time.Duration, error) {
 	if v == nil {
 		return 0, nil
@@ -31,21 +33,25 @@ func parsePositiveMillis(field string, v *int64) (time.Duration, error) {
 	return parseMillis(field, *v)
 }
 
-// leaseFields name a lease.
+// leaseFields holds the fields that identify the lease in a renew or release request.
 type leaseFields struct {
 	LeaseID string `json:"lease_id"`
-	// Token is nil if the caller omitted it. Zero is invalid, so that a worker that has
-	// lost its token does not pass for one that omits it.
+	// Token is the fencing token, or nil if the caller omitted it. Zero is refused, so that a
+	// worker that has lost its token isn't treated as if it had omitted the field on purpose.
 	Token      *uint64 `json:"fencing_token"`
 	InstanceID string  `json:"service_instance_id"`
-	// hasRequestID is set if the caller has chosen the request's id.
+	// hasRequestID is set if the caller supplied a request ID, in which case the request may be a
+	// retry.
 	hasRequestID bool
 }
 
-// errLeaseLost is the error for any mutation of a lease that is not the caller's.
+// errLeaseLost returns the error for a request to modify a lease that doesn't exist or that the
+// caller isn't allowed to modify.
 func errLeaseLost(op string) error { return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op} }
 
-// resolveLease reads a request that names a lease, and finds it.
+// resolveLease parses a renew or release request, looks up its lease, and checks that the caller
+// may modify the lease. The returned keeper is nil unless the request comes from the local worker
+// and this sidecar holds the lease.
 func (s *Server) resolveLease(ctx context.Context, e *exchange) (leaseclient.Call, leaseFields, *leaseclient.Lease, *leaseclient.Keeper, error) {
 	var in struct {
 		callFields
@@ -119,9 +125,9 @@ func (s *Server) resolveLease(ctx context.Context, e *exchange) (leaseclient.Cal
 	return call, in.leaseFields, l, nil, nil
 }
 
-// findFormerLease finds a lease that this sidecar no longer holds, for a request on the control
-// socket that may repeat an earlier one. It asks only for the first result, so a lease
-// that another process holds is never changed.
+// findFormerLease looks up a lease that this sidecar no longer holds, in case a control socket
+// request is a retry of an earlier renew or release. It sets call.Repeated, so that the store only
+// returns the original result and never modifies a lease that another process holds.
 func (s *Server) findFormerLease(ctx context.Context, e *exchange, call *leaseclient.Call, in *leaseFields, hasRequestID bool) (*leaseclient.Lease, error) {
 	if !hasRequestID {
 		e.event.BackendHealth = audit.BackendNotAsked
@@ -142,13 +148,13 @@ func (s *Server) findFormerLease(ctx context.Context, e *exchange, call *leasecl
 	return l, nil
 }
 
-// errNotHeld is the error for a lease that this sidecar does not hold.
+// errNotHeld returns the lease_lost error for a lease that this sidecar doesn't hold.
 func errNotHeld(op string) error {
 	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "this sidecar does not hold that lease"}
 }
 
-// mapReplayError converts the error of a request that asked only for its first result: if there is
-// none, the lease is lost.
+// mapReplayError converts a not-found error to lease_lost if the call was only looking up the
+// result of an earlier request. It returns any other error unchanged.
 func mapReplayError(op string, call leaseclient.Call, err error) error {
 	if call.Repeated && leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
 		return errNotHeld(op)
@@ -156,7 +162,8 @@ func mapReplayError(op string, call leaseclient.Call, err error) error {
 	return err
 }
 
-// findLease reads a lease by its id for a mutation. A missing lease is lease_lost.
+// findLease reads the lease that a request wants to modify. It returns lease_lost if the store has
+// no lease with that ID.
 func (s *Server) findLease(ctx context.Context, e *exchange, leaseID string, deadline time.Time) (*leaseclient.Lease, error) {
 	in, err := s.opts.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: leaseID, Deadline: deadline})
 	if leaseclient.CodeOf(err) == leaseclient.CodeNotFound {
@@ -168,7 +175,8 @@ func (s *Server) findLease(ctx context.Context, e *exchange, leaseID string, dea
 	return &in.Lease, nil
 }
 
-// leaseResponse is the envelope of an operation on a lease.
+// leaseResponse builds the response to a successful renew or release, and adds the lease to the
+// request's audit event.
 func leaseResponse(e *exchange, code leaseclient.Code, l leaseclient.Lease, replayed bool, now leaseclient.StoreTime) *Success {
 	e.event.SetLease(l)
 	e.event.At, e.event.PreviousState = now, leaseclient.StateActive
@@ -176,7 +184,7 @@ func leaseResponse(e *exchange, code leaseclient.Code, l leaseclient.Lease, repl
 	return &Success{Code: code, Replayed: replayed, Lease: &v}
 }
 
-// renew extends a lease.
+// renew handles a request to extend a lease's expiry.
 func (s *Server) renew(ctx context.Context, e *exchange) (*Success, error) {
 	call, in, l, k, err := s.resolveLease(ctx, e)
 	if err != nil {
@@ -224,13 +232,14 @@ func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
 	return leaseResponse(e, leaseclient.CodeReleased, r.Lease, r.Replayed, r.Now), nil
 }
 
-// reuseCheckTimeout bounds the question whether the id of a release was used before. The workers hear
-// of the release only afterwards.
+// reuseCheckTimeout is the timeout for checking whether a release's request ID was used before. It
+// is short because the check delays the release, and with it the notification to workers.
 const reuseCheckTimeout = 250 * time.Millisecond
 
-// isReusedRelease reports whether the id of a release was used with other inputs. A keeper stops
-// before it sends its release, so the store's refusal would come too late to spare the lease. The
-// question changes nothing. Without a timely answer, the release goes on.
+// isReusedRelease reports whether a release's request ID was already used with different inputs.
+// This has to be checked in advance: a keeper stops renewing before it sends a release, so the
+// lease would be lost even if the store then refused the request. The check is read-only. If it
+// times out, the result is false and the release proceeds.
 func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l leaseclient.Lease) bool {
 	ctx, cancel := context.WithTimeout(ctx, min(reuseCheckTimeout, time.Until(call.Deadline)/2))
 	defer cancel()
@@ -241,8 +250,9 @@ func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l l
 	return leaseclient.CodeOf(err) == leaseclient.CodeIdempotencyConflict
 }
 
-// adopt verifies a lease that came in a dispatch envelope. On the control socket
-// the sidecar commits under it from then on.
+// adopt verifies a lease that another process acquired and passed along in a job's dispatch
+// envelope. If the request came over the control socket, the sidecar then accepts writes under that
+// lease.
 func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		callFields
@@ -270,7 +280,8 @@ func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	return s.adoptLease(ctx, e, r)
 }
 
-// adoptLease adopts the lease of an envelope.
+// adoptLease verifies a lease with the store and checks that it is in the caller's scope. For a
+// request from the local worker, it also adds the lease to those that the sidecar holds.
 func (s *Server) adoptLease(ctx context.Context, e *exchange, r leaseclient.AdoptRequest) (*Success, error) {
 	if err := r.Validate(); err != nil {
 		return nil, err

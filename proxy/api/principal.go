@@ -16,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// Short names for the capabilities that operations need.
+// Shorthands for the capabilities that the API's operations require.
 const (
 	capLease        = apikey.Lease
 	capRead         = apikey.Read
@@ -24,40 +24,41 @@ const (
 	capAudit        = apikey.AuditRead
 )
 
-// Principal is the caller of a request.
+// Principal is an authenticated caller of the API, along with its permissions.
 type Principal struct {
 	Class audit.PrincipalClass
-	// Owner is recorded in this principal's leases. For the holder of an API key,
-	// InstanceID is empty and comes from each request.
+	// Owner is recorded as the owner of the leases that this principal acquires. For a caller with
+	// an API key, Owner.InstanceID is empty, because each request supplies its own.
 	Owner leaseclient.Owner
 	apikey.Grant
-	// Tenants, when set, narrows the grant to some tenants.
+	// Tenants, if set, further restricts the principal to the tenants for which it returns true.
 	Tenants func(tenant string) bool
-	// leaseFilter, if set, limits a worker on a shared control socket to its own
-	// leases.
+	// leaseFilter, if set, restricts a worker to its own leases when several workers share the
+	// control socket.
 	leaseFilter func(id leaseclient.Identity) bool
 }
 
-// Covers reports whether an identity is in the principal's scope.
+// Covers reports whether the principal is allowed to access the leases of an identity.
 func (p *Principal) Covers(id leaseclient.Identity) bool {
 	return p.Grant.Covers(id) && p.allowsTenant(id.TenantID) && p.canUse(id)
 }
 
-// MayCoverProgram reports whether any target of a program can be in the principal's scope.
+// MayCoverProgram reports whether the principal might be allowed to access any key in the given
+// tenant and program.
 func (p *Principal) MayCoverProgram(tenant, program string) bool {
 	return p.Grant.MayCoverProgram(tenant, program) && p.allowsTenant(tenant)
 }
 
 func (p *Principal) allowsTenant(tenant string) bool { return p.Tenants == nil || p.Tenants(tenant) }
 
-// canUse reports whether an identity is one that this worker may use.
+// canUse reports whether the principal's leaseFilter, if it has one, allows the identity.
 func (p *Principal) canUse(id leaseclient.Identity) bool {
 	return p.leaseFilter == nil || p.leaseFilter(id)
 }
 
-// LocalGrant returns the grant of the control socket: everything except taking
-// leases away, within the tenant, program and actor of the identity. A component
-// that is not configured is not restricted.
+// LocalGrant returns the permissions of callers on the control socket. They can use every operation
+// except force-release and revoke, within the tenant, program and actor of id. An empty component
+// in id allows any value.
 func LocalGrant(id leaseclient.Identity) apikey.Grant {
 	or := func(v string) string {
 		if v == "" {
@@ -71,13 +72,14 @@ func LocalGrant(id leaseclient.Identity) apikey.Grant {
 	}
 }
 
-// errCredential is the same error for every bad credential.
+// errCredential returns the error for a bad credential. The error is the same whatever the cause,
+// so it tells the caller nothing about which API keys exist.
 func errCredential() error {
 	return &leaseclient.Error{Code: leaseclient.CodeInvalidCredential, Op: "authenticate"}
 }
 
-// authenticate identifies the caller. On the control socket that is the local
-// principal, unless the request has an API key.
+// authenticate identifies the caller from the request's API key. A control socket request without
+// an Authorization header is treated as the local principal.
 func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) (*Principal, error) {
 	headers := r.Header.Values("Authorization")
 	if len(headers) == 0 && local {
@@ -127,20 +129,21 @@ func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) 
 	}, nil
 }
 
-// errVerifyTimeout says that a key was not verified in time.
+// errVerifyTimeout is returned when a throttled API key verification times out while waiting for
+// its turn.
 var errVerifyTimeout = errors.New("too many keys of this address wait to be verified")
 
-// errTooManyFailures is the error for a wrong key from an address that has sent too many
-// wrong keys.
+// errTooManyFailures returns the rate limit error for a client address that has sent too many
+// invalid API keys.
 func errTooManyFailures() error {
 	return &leaseclient.Error{
 		Code: leaseclient.CodeRateLimited, Op: "authenticate", RetryAfter: time.Second, Detail: "too many failed credentials from this address",
 	}
 }
 
-// verify finds the API key with this text. A valid key is always accepted. Keys
-// from an address that has sent too many wrong ones are verified one at a time, so
-// that they cannot use up the CPU.
+// verify verifies an API key that was sent from the address from. Verification is CPU-intensive, so
+// keys from addresses with too many recent failures are verified one at a time. Such addresses are
+// only throttled, not blocked: a valid key from them is still accepted.
 func (s *Server) verify(ctx context.Context, text, from string) (*apikey.Key, error) {
 	if s.authFailures.hasToken(from) {
 		return s.opts.Keys.Verify(ctx, text)
@@ -159,10 +162,11 @@ func (s *Server) verify(ctx context.Context, text, from string) (*apikey.Key, er
 	return s.opts.Keys.Verify(ctx, text)
 }
 
-// maxLimiterEntries bounds the names that a limiter remembers.
+// maxLimiterEntries is the maximum number of principals or addresses that a limiter tracks.
 const maxLimiterEntries = 10_000
 
-// limiter is a rate limiter for each name. It is safe for concurrent use.
+// limiter maintains a separate token bucket for each name, such as a principal ID or a client
+// address. It is safe for concurrent use.
 type limiter struct {
 	rate  rate.Limit
 	burst int
@@ -180,8 +184,9 @@ func newLimiter(perSecond float64, burst int) *limiter {
 	return &limiter{rate: rate.Limit(perSecond), burst: burst, names: make(map[string]*limiterEntry)}
 }
 
-// entry returns the limiter of a name. When there are too many names, those that
-// were not used for a minute go; if that is not enough, all do.
+// entry returns the token bucket for name, creating it if necessary. If the map is full, entry
+// first evicts the buckets that have been idle for over a minute. If that frees no space, it evicts
+// all of them.
 func (l *limiter) entry(name string) *limiterEntry {
 	now := time.Now()
 	l.mu.Lock()
@@ -205,28 +210,28 @@ func (l *limiter) entry(name string) *limiterEntry {
 	return e
 }
 
-// allow consumes one token of a name's limiter, and reports whether there was one.
+// allow takes a token from name's bucket, and reports whether one was available.
 func (l *limiter) allow(name string) bool { return l.entry(name).Allow() }
 
-// hasToken reports whether a name's limiter has a token.
+// hasToken reports whether name's bucket contains a token, without consuming it.
 func (l *limiter) hasToken(name string) bool { return l.entry(name).Tokens() >= 1 }
 
-// quota counts the active leases that a principal has acquired here, and the
-// acquisitions under way. The end of a lease is counted by this machine's clock
-// from the grant; that is exact enough for a limit, and nothing else relies on it.
+// quota limits the number of active leases that each principal can acquire through this server.
+// Pending acquisitions count toward the limit. A lease's expiry is estimated with the local clock,
+// which is accurate enough for a quota; nothing else uses the estimate.
 type quota struct {
 	limit int
 
 	mu sync.Mutex
-	// entries has each principal's leases by lease id. An acquisition in flight
-	// has a space and its request id as the key.
+	// entries maps each principal ID to that principal's leases, indexed by lease ID. A pending
+	// acquisition has no lease ID yet, so it is indexed by its request ID prefixed with a space.
 	entries map[string]map[string]quotaEntry
 }
 
-// quotaEntry is one lease or one acquisition.
+// quotaEntry is an active lease or a pending acquisition that counts toward a principal's quota.
 type quotaEntry struct {
 	requestID string
-	// until is zero for an acquisition under way.
+	// until is the lease's estimated expiry time, or zero for a pending acquisition.
 	until time.Time
 }
 
@@ -234,10 +239,9 @@ func newQuota(limit int) *quota {
 	return &quota{limit: limit, entries: make(map[string]map[string]quotaEntry)}
 }
 
-// admit reports whether a principal may acquire one more lease. It counts the
-// acquisition until the returned function is called, so that concurrent requests
-// cannot exceed the limit. A repetition of a granted request is always admitted,
-// because it must get its first result.
+// admit reports whether a principal may acquire another lease. The acquisition counts toward the
+// quota until done is called, so concurrent requests can't exceed the limit. A retry of a granted
+// request is always admitted, because it must return the original result.
 func (q *quota) admit(principal, requestID string) (done func(), ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -266,7 +270,8 @@ func (q *quota) admit(principal, requestID string) (done func(), ok bool) {
 	}, true
 }
 
-// set counts a lease for the time left, or removes it if that is zero or less.
+// set records that a lease expires after the duration left, and counts it toward its owner's quota
+// until then. If left is zero or negative, set removes the lease from the quota.
 func (q *quota) set(l leaseclient.Lease, left time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -277,7 +282,7 @@ func (q *quota) set(l leaseclient.Lease, left time.Duration) {
 	q.put(l.PrincipalID, l.LeaseID, quotaEntry{requestID: l.RequestID, until: time.Now().Add(left)})
 }
 
-// put adds an entry. The caller holds q.mu.
+// put adds or replaces an entry in a principal's quota. q.mu must be held.
 func (q *quota) put(principal, name string, c quotaEntry) {
 	if q.entries[principal] == nil {
 		q.entries[principal] = make(map[string]quotaEntry)
@@ -285,7 +290,7 @@ func (q *quota) put(principal, name string, c quotaEntry) {
 	q.entries[principal][name] = c
 }
 
-// drop removes an entry. The caller holds q.mu.
+// drop removes an entry from a principal's quota. q.mu must be held.
 func (q *quota) drop(principal, name string) {
 	delete(q.entries[principal], name)
 	if len(q.entries[principal]) == 0 {
@@ -293,7 +298,7 @@ func (q *quota) drop(principal, name string) {
 	}
 }
 
-// auditPrincipal names a principal in the audit event of the request.
+// auditPrincipal records p as the caller in the request's audit event.
 func (e *exchange) auditPrincipal(p *Principal) {
 	e.event.PrincipalClass, e.event.PrincipalID = p.Class, p.Owner.PrincipalID
 	e.event.CredentialID, e.event.InstanceID = p.Owner.CredentialID, p.Owner.InstanceID

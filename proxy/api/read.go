@@ -10,7 +10,8 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// EndedLease is a terminal lease, as it is shown to callers who may read the audit.
+// EndedLease is an expired, released or revoked lease, as returned by the history operation. Only
+// callers with the audit:read capability can see it.
 type EndedLease struct {
 	Lease    Lease                 `json:"lease"`
 	EndedAt  leaseclient.StoreTime `json:"ended_at"`
@@ -19,7 +20,7 @@ type EndedLease struct {
 	Incident string                `json:"incident_id,omitempty"`
 }
 
-// inspect reads the lease of an identity, or one by its id.
+// inspect handles a request to look up a lease, either by identity or by lease ID.
 func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		leaseclient.Identity
@@ -49,7 +50,8 @@ func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 		return nil, err
 	}
 	if !e.principal.Covers(r.Lease.Identity) {
-		// Only a lookup by id can find a lease out of scope. Treat it as missing.
+		// A lookup by lease ID can find a lease outside the caller's scope. Report it as not found,
+		// so that its existence isn't revealed.
 		return nil, &leaseclient.Error{Code: leaseclient.CodeNotFound, Op: "inspect"}
 	}
 	v := viewFor(e.principal, r.Lease, s.holds(e, r.Lease.LeaseID))
@@ -58,12 +60,12 @@ func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 	return &Success{Code: leaseclient.CodeInspected, Lease: &v}, nil
 }
 
-// holds reports whether a lease is this sidecar's, for the local principal.
+// holds reports whether the request comes from the local worker and this sidecar holds the lease.
 func (s *Server) holds(e *exchange, leaseID string) bool {
 	return e.principal.Class == audit.ClassLocal && s.opts.Held.Find(leaseID) != nil
 }
 
-// list reads active leases, page by page.
+// list handles a request for one page of active leases.
 func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		callFields
@@ -139,11 +141,13 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 	return &Success{Code: leaseclient.CodeListed, Leases: &views, NextCursor: s.sealCursor(e.principal.Owner.PrincipalID, page.Next, filter...)}, nil
 }
 
-// maxListReads bounds the pages of the store that one listing reads.
+// maxListReads is the maximum number of pages that one list request reads from the store.
 const maxListReads = 100
 
-// listCovered returns a page of the leases in a principal's scope. It reads past all others, since a short page with a cursor
-// would tell that they exist. After half of the call's time, such a page is better than none.
+// listCovered returns one page of the leases in a principal's scope. It skips out-of-scope leases
+// and keeps reading until the page is full, because a short page with a cursor would reveal that
+// hidden leases exist. It does return a short page after maxListReads reads, or once half of the
+// time until ctx's deadline has passed, since that is better than timing out.
 func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
 	out, limit := &leaseclient.Listed{Next: r.Cursor}, cmp.Or(r.Limit, leaseclient.DefaultPage)
 	r.Limit = limit
@@ -154,7 +158,8 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 		if err != nil {
 			return nil, err
 		}
-		// end is the length of the store's page that ends with the last wanted lease.
+		// end is how many of the store's results it took to fill the caller's page, or zero if the
+		// page isn't full yet.
 		covered, end := out.Leases, 0
 		for i, l := range page.Leases {
 			if end == 0 && p.Covers(l.Identity) {
@@ -164,7 +169,7 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 			}
 		}
 		if end > 0 && end < r.Limit {
-			r.Limit = end // only that page has the right cursor
+			r.Limit = end // read a shorter page, so that its cursor points right after the last lease returned
 			continue
 		}
 		out.Leases, out.Now, out.Next = covered, page.Now, page.Next
@@ -177,8 +182,8 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 	return out, nil
 }
 
-// parseLimit parses the size of a page. It returns zero, the default, if the size is
-// omitted.
+// parseLimit parses a request's page size. If the size was omitted, it returns zero, which selects
+// the default.
 func parseLimit(v *int) (int, error) {
 	if v == nil {
 		return 0, nil
@@ -189,7 +194,8 @@ func parseLimit(v *int) (int, error) {
 	return *v, nil
 }
 
-// history reads the terminal leases of an identity, the newest first.
+// history handles a request for one page of an identity's expired, released and revoked leases,
+// newest first.
 func (s *Server) history(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		leaseclient.Identity

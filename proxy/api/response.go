@@ -12,17 +12,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of the retry hints in responses.
+// Limits and the default for the retry delay that error responses suggest.
 const (
 	retryMin          = 100 * time.Millisecond
 	retryMax          = time.Minute
 	defaultRetryAfter = time.Second
-	// maxDrain bounds how long force-release and revoke may wait for commits in
-	// flight.
+	// maxDrain is the longest that a force-release or revoke can wait for in-flight commits to
+	// finish.
 	maxDrain = 30 * time.Second
 )
 
-// Success is the envelope of an operation that was completed.
+// Success is the JSON body of a successful response.
 type Success struct {
 	Status      string           `json:"status"`
 	Code        leaseclient.Code `json:"code"`
@@ -30,18 +30,20 @@ type Success struct {
 	RequestID   string           `json:"request_id,omitempty"`
 	Replayed    bool             `json:"replayed,omitempty"`
 	Lease       *Lease           `json:"lease,omitempty"`
-	// CurrentState is the present state of the lease of a repeated acquisition.
+	// CurrentState is the lease's current state in a response to acquire. If the request is a
+	// retry, the originally granted lease may no longer be active.
 	CurrentState leaseclient.State `json:"current_state,omitempty"`
 	Leases       *[]Lease          `json:"leases,omitempty"`
 	Entries      *[]EndedLease     `json:"entries,omitempty"`
 	NextCursor   string            `json:"next_cursor,omitempty"`
-	// InFlight is how many accepted commits an invalidated lease left. Drained
-	// says whether they had finished before this response.
+	// InFlight is the number of accepted commits that were still unfinished after a force-release
+	// or revoke. Drained is set if the request included drain_ms, and reports whether all of those
+	// commits finished in time.
 	InFlight *int  `json:"in_flight,omitempty"`
 	Drained  *bool `json:"drained,omitempty"`
 }
 
-// Failure is the envelope of an operation that was not completed.
+// Failure is the JSON body of an error response.
 type Failure struct {
 	Status      string           `json:"status"`
 	Code        leaseclient.Code `json:"code"`
@@ -52,8 +54,9 @@ type Failure struct {
 	RetryAfter  int64            `json:"retry_after_ms,omitempty"`
 }
 
-// recordSuccess records a completed operation. One that takes a lease away is
-// only reported once every sink has it.
+// recordSuccess records the audit event for a successful operation. For a force-release or revoke,
+// it waits until every audit sink has stored the event, and returns lease_outcome_unknown if any
+// sink fails.
 func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) error {
 	e.event.Code = out.Code
 	e.event.SetReplayed(out.Replayed)
@@ -63,7 +66,8 @@ func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) e
 		s.opts.Audit.Record(e.event)
 		return nil
 	}
-	// The operation was done, so its event is recorded even if the caller has hung up.
+	// The operation has already taken effect, so record its event even if the caller has
+	// disconnected.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.opts.Deadline)
 	defer cancel()
 	if err := s.opts.Audit.RecordDurably(ctx, e.event); err != nil {
@@ -75,9 +79,9 @@ func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) e
 	return nil
 }
 
-// refuse audits a failed request and writes its response. If the operation was
-// done but could not be audited everywhere, the event says that it was done, and
-// only the caller is told that the outcome is unknown.
+// refuse records the audit event for a failed request and writes the error response. If the
+// operation succeeded but an audit sink failed to store its event, no second event is recorded: the
+// audit log shows a success, while the caller is told that the outcome is unknown.
 func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 	le := leaseclient.AsError(err)
 	name := e.op.name
@@ -94,8 +98,8 @@ func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 	if le.Code == leaseclient.CodeInvalidCredential {
 		w.Header().Set("WWW-Authenticate", "Bearer")
 	}
-	// Do not log a caller's mistake. The response and the audit describe it in
-	// full, and a caller could flood the log.
+	// Don't log client errors. The response and the audit event already describe them, and logging
+	// them would let a client flood the log.
 	if le.Code != leaseclient.CodeInvalid && (le.Code == leaseclient.CodeInternal || le.Err != nil) {
 		s.opts.Logger.Info("a request was not completed", zap.String("operation", name), zap.String("code", string(le.Code)),
 			zap.String("correlation_id", e.correlation), zap.NamedError("cause", err))
@@ -103,8 +107,8 @@ func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 	WriteError(w, e.correlation, e.event.RequestID, err)
 }
 
-// fillAuditEvent copies the valid identifiers from a refused request's body into the
-// empty fields of its audit event.
+// fillAuditEvent fills the empty fields of a refused request's audit event with whatever valid
+// identifiers the request body contains.
 func (s *Server) fillAuditEvent(e *exchange) {
 	if e.principal == nil || len(e.body) == 0 {
 		return
@@ -120,7 +124,7 @@ func (s *Server) fillAuditEvent(e *exchange) {
 		Reason      string `json:"reason"`
 		Incident    string `json:"incident_id"`
 	}
-	// Fields of the wrong type are skipped, and the others are still decoded.
+	// Ignore the error: Unmarshal skips fields of the wrong type and still decodes the rest.
 	_ = json.Unmarshal(e.body, &in)
 	for _, f := range []struct {
 		have  *string
@@ -146,7 +150,8 @@ func (s *Server) fillAuditEvent(e *exchange) {
 	}
 }
 
-// WriteError writes the envelope of a failure.
+// WriteError writes err as a JSON error response with the matching HTTP status. If the error is
+// retryable, the response includes a suggested delay.
 func WriteError(w http.ResponseWriter, correlation, requestID string, err error) {
 	le := leaseclient.AsError(err)
 	info := le.Code.Info()
@@ -164,7 +169,7 @@ func WriteError(w http.ResponseWriter, correlation, requestID string, err error)
 	Respond(w, info.HTTP, f)
 }
 
-// Respond writes a response in JSON.
+// Respond writes an HTTP response with the given status and body encoded as JSON.
 func Respond(w http.ResponseWriter, status int, body any) {
 	b, err := json.Marshal(body)
 	if err != nil {

@@ -23,37 +23,42 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// HeaderCorrelation carries a request's correlation id, in and out.
+// HeaderCorrelation is the HTTP header that carries the correlation ID in requests and responses.
 const HeaderCorrelation = "X-Correlation-Id"
 
-// HeldLeases is the sidecar's own leases.
+// HeldLeases gives the API access to the leases that the sidecar holds for its worker.
 type HeldLeases interface {
-	// Keep renews a lease from now on, within the limits of its liveness. For a lease
-	// that is already kept, it only binds one more connection. A different heartbeat is
-	// [leaseclient.CodeIdempotencyConflict].
+	// Keep starts renewing a lease in the background, for as long as the worker meets the liveness
+	// conditions in b. If the lease is already being renewed, Keep only binds it to the additional
+	// connection, and fails with [leaseclient.CodeIdempotencyConflict] if b has a different
+	// heartbeat.
 	Keep(ctx context.Context, a *leaseclient.Acquired, b Liveness) error
-	// Adopt watches a lease that another process acquired.
+	// Adopt starts monitoring a lease that another process acquired.
 	Adopt(a *leaseclient.Adopted)
-	// Find returns the keeper of a lease, or nil.
+	// Find returns the keeper of a held lease, or nil if the sidecar doesn't hold the lease.
 	Find(leaseID string) *leaseclient.Keeper
-	// IsResuming reports whether a lease from before a crash may still be resumed.
+	// IsResuming reports whether the sidecar is still trying to resume a lease that it held before
+	// a crash.
 	IsResuming(leaseID string) bool
-	// Count is how many leases are held.
+	// Count returns the number of leases that the sidecar holds.
 	Count() int
-	// ClosedReason says why the sidecar takes no new leases; empty when it does.
+	// ClosedReason returns the reason why the sidecar isn't accepting new leases, or "" if it is
+	// accepting them.
 	ClosedReason() string
 }
 
-// Liveness ties a lease to the worker that asked for it. Without it, the lease is kept
-// until it is released, is taken away, or reaches its maximum lifetime.
+// Liveness specifies how the sidecar detects that a lease's worker has died or hung. With the zero
+// value, the sidecar renews the lease until it is released, force-released or revoked, or reaches
+// its maximum lifetime.
 type Liveness struct {
-	// Heartbeat is how long the worker may be silent. Zero means no limit.
+	// Heartbeat is how long the worker can go without sending a heartbeat before the lease is
+	// released. Zero means that no heartbeats are required.
 	Heartbeat time.Duration
-	// Connection releases the lease when the connection of the request closes.
+	// Connection, if true, releases the lease when the connection that requested it closes.
 	Connection bool
 }
 
-// Options configure a [Server]. Every limit must be set; package config has the defaults.
+// Options configures a [Server]. All limits must be set; their defaults are in package config.
 type Options struct {
 	Store  leases.Store
 	Waiter *leaseclient.Waiter
@@ -61,59 +66,67 @@ type Options struct {
 	Audit  *audit.Log
 	Logger *zap.Logger
 
-	// Local is the principal of the control socket. Identity holds the
-	// components that it may leave out.
+	// Local is the principal for control socket requests that have no API key. Identity supplies
+	// the identity components that those requests omit.
 	Local Principal
-	// LeaseFilter, when set, says which leases the worker of a request on the control socket
-	// may use; nil for all.
+	// LeaseFilter, if set, returns a predicate for the identities that the worker behind a control
+	// socket request may use. A nil predicate allows all identities.
 	LeaseFilter func(ctx context.Context) func(id leaseclient.Identity) bool
 	Identity    leaseclient.Identity
-	// Policy, if set, returns the policy in force. It supplies the components that
-	// Identity lacks.
+	// Policy, if set, returns the current policy. The policy supplies any default identity
+	// components that are missing from Identity.
 	Policy func() *policy.Policy
-	// Classes is the closed list of operation classes.
+	// Classes lists the operation classes that requests may use. If it is empty, any class is
+	// allowed.
 	Classes []string
-	// Keys verifies API keys; nil refuses every one.
+	// Keys verifies API keys. If it is nil, all API keys are refused.
 	Keys *apikey.Verifier
-	// InstanceID names this run of the service for administrative operations.
+	// InstanceID is the service instance ID that is recorded for force-release and revoke
+	// operations.
 	InstanceID string
 
-	// Deadline and DeadlineCeiling are the server's.
+	// Deadline is the timeout for requests that don't set deadline_at. DeadlineCeiling is the
+	// maximum timeout for any request.
 	Deadline, DeadlineCeiling time.Duration
-	// BodyTimeout is how long a request's body may take to arrive; zero means 10 s.
+	// BodyTimeout is the timeout for reading a request body. It defaults to 10 seconds.
 	BodyTimeout time.Duration
-	// Rate and Burst limit the requests of each holder of a key.
+	// Rate (in requests per second) and Burst set the rate limit for each principal that uses an
+	// API key.
 	Rate  float64
 	Burst int
-	// Concurrency bounds the concurrent requests.
+	// Concurrency is the maximum number of requests that are handled at once.
 	Concurrency int
-	// MaxLeases bounds the active leases that one principal acquires through this server.
+	// MaxLeases is the maximum number of active leases that one principal can acquire through this
+	// server.
 	MaxLeases int
-	// CursorKey encrypts cursors. With a random key, cursors are valid only until the
-	// process exits.
+	// CursorKey is the secret that encrypts pagination cursors. If it is empty, a random secret is
+	// used, and cursors become invalid when the process exits.
 	CursorKey []byte
-	// Events, if set, opens a stream of the event socket's lines about the leases that
-	// may accepts. The channel is closed when the stream ends, and is nil if there is no
-	// stream. leave ends it.
+	// Events, if set, subscribes to the sidecar's lease events, filtered to the identities for
+	// which may returns true. Each value on lines is one line in the format of the event socket.
+	// The channel is closed when the stream ends, and is nil if no stream could be opened. Calling
+	// leave unsubscribes.
 	Events func(may func(id leaseclient.Identity) bool) (lines <-chan []byte, leave func())
-	// OnOperation, when set, counts every request by its operation and code.
+	// OnOperation, if set, is called with the operation name and result code of each request, for
+	// metrics.
 	OnOperation func(operation string, code leaseclient.Code)
 }
 
-// Server serves the API. It is safe for concurrent use.
+// Server serves the lease API. It is safe for concurrent use.
 type Server struct {
 	opts         Options
 	slots        chan struct{}
 	limits       *limiter
 	authFailures *limiter
-	// throttledVerify is taken by the verification of a key from an address with too many wrong ones.
+	// throttledVerify is a semaphore that allows only one API key verification at a time for
+	// addresses with too many authentication failures.
 	throttledVerify chan struct{}
 	quota           *quota
 	streams         atomic.Int64
 	cursors         cipher.AEAD
 }
 
-// New completes the options.
+// New returns a server for the lease API, applying defaults to any optional fields of o.
 func New(o Options) (*Server, error) {
 	if o.Store == nil || o.Waiter == nil || o.Held == nil || o.Audit == nil || o.Logger == nil {
 		return nil, errors.New("api: a collaborator is missing")
@@ -141,17 +154,17 @@ func New(o Options) (*Server, error) {
 	}, nil
 }
 
-// operation is one row of the API.
+// operation describes one endpoint of the lease API.
 type operation struct {
 	path string
-	// name labels metrics, and event is the audit event type.
+	// name is the operation's label in metrics, and event is the type of its audit events.
 	name       string
 	event      audit.Type
 	capability apikey.Capability
 	run        func(s *Server, ctx context.Context, e *exchange) (*Success, error)
 }
 
-// operations is the whole API but its document.
+// operations lists the API's endpoints, except for the event stream and the OpenAPI document.
 var operations = []operation{
 	{"/v1/leases/acquire", "acquire", audit.TypeAcquire, capLease, (*Server).acquire},
 	{"/v1/leases/renew", "renew", audit.TypeRenew, capLease, (*Server).renew},
@@ -165,32 +178,33 @@ var operations = []operation{
 	{"/v1/leases/revoke", "revoke", audit.TypeRevoke, capForceRelease, (*Server).revoke},
 }
 
-// exchange is the state of one request.
+// exchange holds the state of one API request while it is being handled.
 type exchange struct {
 	op          operation
 	correlation string
 	local       bool
-	// closesConn is set if the connection closes after this response.
+	// closesConn is set if the HTTP connection will be closed after the response is sent.
 	closesConn bool
 	principal  *Principal
 	body       []byte
 	started    time.Time
 	event      audit.Event
-	// recorded is set once the audit event is written, so that each request has exactly
-	// one.
+	// recorded is set once the request's audit event has been recorded, to prevent a duplicate
+	// event.
 	recorded bool
 }
 
 //go:embed openapi.json
 var openAPISpec []byte
 
-// Local is the API on the control socket.
+// Local returns the HTTP handler for the control socket, where an API key is optional.
 func (s *Server) Local() http.Handler { return s.handler(true) }
 
-// Remote is the API over TCP, where every request shows an API key.
+// Remote returns the HTTP handler for the TCP listener, where every operation requires an API key.
 func (s *Server) Remote() http.Handler { return s.handler(false) }
 
-// handler routes requests.
+// handler returns the HTTP handler that routes requests to operations. local is true for the
+// control socket.
 func (s *Server) handler(local bool) http.Handler {
 	byPath := make(map[string]operation)
 	for _, op := range operations {
@@ -231,7 +245,8 @@ func (s *Server) handler(local bool) http.Handler {
 	})
 }
 
-// correlationID is the caller's id where it is usable, else a new one.
+// correlationID returns the correlation ID from the request's header, or generates a new ID if the
+// header is missing or invalid.
 func correlationID(r *http.Request) string {
 	if id := r.Header.Get(HeaderCorrelation); id != "" && leaseclient.ValidateIdentifier("correlation_id", id) == nil {
 		return id
@@ -239,7 +254,8 @@ func correlationID(r *http.Request) string {
 	return leaseclient.NewID("corr")
 }
 
-// serve admits a request, reads it and runs its operation.
+// serve authenticates and authorizes a request, applies the rate and concurrency limits, and runs
+// the requested operation.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Success, error) {
 	select {
 	case s.slots <- struct{}{}:
@@ -258,7 +274,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 	}
 	e.principal = p
 	e.auditPrincipal(p)
-	// The body is read before anything is refused, so that the audit event can name the target.
+	// Read the body before the rate limit and permission checks, so that the audit event of a
+	// refused request can include the key that it was for.
 	body, bodyErr := s.readBody(w, r)
 	e.body = body
 	if p.Class == audit.ClassAPIKey && !s.limits.allow(p.Owner.PrincipalID) {
@@ -283,8 +300,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 	return e.op.run(s, r.Context(), e)
 }
 
-// isJSON reports whether a request's content type allows JSON. It accepts the form type
-// too, because curl sends that by default.
+// isJSON reports whether a request's Content-Type is acceptable for a JSON body. It also accepts a
+// missing type, and application/x-www-form-urlencoded because curl sends that by default.
 func isJSON(h http.Header) bool {
 	text := h.Get("Content-Type")
 	if text == "" {
@@ -294,18 +311,18 @@ func isJSON(h http.Header) bool {
 	return err == nil && (t == "application/json" || t == "application/x-www-form-urlencoded")
 }
 
-// readBody reads a request's body within its bounds of length and time.
+// readBody reads a request body, enforcing the size limit and the read timeout.
 func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	rc := http.NewResponseController(w)
-	// Only the writers of tests lack deadlines.
+	// Ignore the error: only the response writers used in tests don't support deadlines.
 	_ = rc.SetReadDeadline(time.Now().Add(s.opts.BodyTimeout))
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRequestBytes))
 	if err == nil {
 		_ = rc.SetReadDeadline(time.Time{})
 		return b, nil
 	}
-	// Keep the deadline: before it responds, the server reads the rest of the body, and
-	// would otherwise wait for it.
+	// Leave the read deadline in place. net/http drains the rest of the body before it responds,
+	// and without a deadline a slow client could block it indefinitely.
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "read body", Detail: fmt.Sprintf("request is longer than %d bytes", maxRequestBytes)}
 	}

@@ -9,8 +9,9 @@ import (
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
-// adoptStarIntel is adopt for a lease that StarIntel has granted: the messages of StarIntel name neither a lock key nor an
-// expiry.
+// adoptStarIntel handles a request to adopt a lease that was granted by StarIntel. Unlike adopt, it
+// takes the lease's identity, because StarIntel's messages include neither a lock key nor an expiry
+// time.
 func (s *Server) adoptStarIntel(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		leaseclient.Identity
@@ -45,8 +46,9 @@ func (s *Server) adoptStarIntel(ctx context.Context, e *exchange) (*Success, err
 	})
 }
 
-// replaceStarIntelLease acquires a lease of the sidecar's own after a refused adoption, if StarIntel's lease is still active. If that
-// lease has ended, only a repetition of a request that has already replaced it gets a lease.
+// replaceStarIntelLease is the fallback when a StarIntel lease can't be adopted. If that lease is
+// still active, the sidecar acquires a lease of its own to replace it. Otherwise, the request
+// succeeds only if it is a retry of a request that already replaced the lease.
 func (s *Server) replaceStarIntelLease(ctx context.Context, e *exchange, refusal error, r leaseclient.AcquireRequest) (*Success, error) {
 	r.Repeated = !errors.Is(refusal, leaseclient.ErrUnadoptable)
 	a, err := s.acquireIfAdmitted(ctx, e, r, true, 0)

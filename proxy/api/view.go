@@ -2,11 +2,12 @@ package api
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// Lease is a lease as callers see it: without the owner's credential and metadata.
+// Lease is the representation of a lease in API responses. It omits the owner's credential and
+// metadata.
 type Lease struct {
 	Identity leaseclient.Identity `json:"lock_identity"`
-	// LockKey is shown only to the lease's holder, in responses that serve as a
-	// job's envelope, because adopt needs it.
+	// LockKey is included only in responses to the lease's holder. The holder passes it along in a
+	// job's dispatch envelope, because the receiver needs it to adopt the lease.
 	LockKey     string                `json:"lock_key,omitempty"`
 	LeaseID     string                `json:"lease_id,omitempty"`
 	Token       uint64                `json:"fencing_token"`
@@ -21,7 +22,7 @@ type Lease struct {
 	State       leaseclient.State     `json:"state"`
 }
 
-// ViewOf shows a lease to its owner.
+// ViewOf returns the API representation of a lease as its owner sees it, without the lock key.
 func ViewOf(l leaseclient.Lease) Lease {
 	return Lease{
 		Identity: l.Identity, LeaseID: l.LeaseID, Token: l.Token, AcquiredAt: l.AcquiredAt, RenewedAt: l.RenewedAt, ExpiresAt: l.ExpiresAt,
@@ -29,16 +30,17 @@ func ViewOf(l leaseclient.Lease) Lease {
 	}
 }
 
-// envelopeOf shows a lease to its holder, with all that a job's envelope needs.
+// envelopeOf returns the API representation of a lease for its holder. It includes the lock key, so
+// the holder can pass it to another process to adopt.
 func envelopeOf(l leaseclient.Lease) Lease {
 	v := ViewOf(l)
 	v.LockKey = l.LockKey
 	return v
 }
 
-// auditLease copies a lease into the audit event. For another owner's lease it omits
-// the ids of the owner's work, and keeps the lease id only for callers who may take
-// the lease away.
+// auditLease copies a lease's details into the request's audit event. If the lease belongs to
+// another principal, the trace, execution and job IDs are omitted. So is the lease ID, unless the
+// caller supplied it or is allowed to force-release leases.
 func (e *exchange) auditLease(l leaseclient.Lease) {
 	named := e.event.LeaseID
 	e.event.SetLease(l)
@@ -51,9 +53,10 @@ func (e *exchange) auditLease(l leaseclient.Lease) {
 	}
 }
 
-// viewFor shows a lease to a principal. Its owner sees everything. Others do not
-// see the ids of the owner's work. They see the lease id only if they may take the
-// lease away, because they must name it to do so.
+// viewFor returns the fields of a lease that p is allowed to see. The lease's owner sees all of
+// them, as does the local worker if the sidecar holds the lease (held). Other callers don't see the
+// instance, execution, job or trace ID. They see the lease ID only if they are allowed to
+// force-release or revoke leases, since those operations require it.
 func viewFor(p *Principal, l leaseclient.Lease, held bool) Lease {
 	v := ViewOf(l)
 	if held || p.Owner.PrincipalID == l.PrincipalID {

@@ -1,22 +1,26 @@
-// Package apikey says who may use the lease API from elsewhere: API keys, the capabilities and scopes that they have, and the file that
-// keeps them.
+// Package apikey manages the API keys that authenticate callers of the lease API: their
+// capabilities, their scopes, and the file in which they are stored.
 //
 // # Scope
 //
-// The package owns the format of a key, "star_sk_v1_<credential id>_<secret>", and its verification. The key file has only argon2id
-// hashes of peppered secrets. A [Grant] lists a holder's capabilities and targets.
+// The package defines the API key format, "star_sk_v1_<credential id>_<secret>", and verifies API
+// keys. The key file stores only argon2id hashes of the peppered secrets. A [Grant] lists which
+// operations an API key allows, and on which identities.
 //
 // # Rules
 //
-// The package never keeps, logs or returns a secret after [File.Create] has shown it once. All bad credentials cost the same work and get
-// the same error: an unknown id, a wrong secret, a revoked or expired key, and a text that is no key. Nothing is granted by default: a
-// scope has only the targets that it names, and a denial wins over every permission.
+// A secret is returned once, by [File.Create] or [File.Rotate], and is never stored or logged. All
+// bad credentials take the same amount of work to verify and produce the same error, whether the ID
+// is unknown, the secret is wrong, or the API key is revoked, expired or malformed. Access is
+// denied by default: a grant covers only the identities that its allow rules match, and a deny rule
+// overrides any allow rule.
 //
 // # Decisions
 //
-//   - Every verification looks at the file, so a revocation applies to the next request. A file that cannot be read, or that others
-//     could read, refuses everybody.
-//   - Verified keys are remembered for a while, since argon2id is slow on purpose. They are remembered by a keyed hash of the whole key
-//     under a secret of this process, never by the key itself. An entry is valid only while the file has the hash against which the key
-//     was verified.
+//   - Every verification checks whether the file has changed, so a revocation takes effect on the
+//     next request. If the file is unreadable, or is readable by other users, all API keys are
+//     refused.
+//   - Successful verifications are cached for a few minutes, because argon2id is deliberately slow.
+//     The cache never holds an API key itself, only its HMAC under a per-process secret. An entry
+//     is valid only while the file still contains the hash that the API key was verified against.
 package apikey

@@ -18,65 +18,71 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of the file of keys.
+// Size limits for the API key file.
 const (
 	maxFileBytes = 4 << 20
-	// MaxKeys bounds the keys of one file, revoked ones included.
+	// MaxKeys is the maximum number of API keys in a file, including revoked keys.
 	MaxKeys = 10_000
-	// MaxRules bounds the rules of one key, allowing and denying.
+	// MaxRules is the maximum number of allow and deny rules, combined, that one API key can have.
 	MaxRules = 256
 )
 
-// Key is one key as the file keeps it. It holds no secret.
+// Key is an API key's record in the key file. It contains a hash of the secret, but not the secret
+// itself.
 type Key struct {
-	// ID names the credential in leases, logs and audit events.
+	// ID identifies the API key in leases, logs and audit events.
 	ID string `json:"id"`
-	// PrincipalID owns the leases that the key acquires.
+	// PrincipalID is the owner of the leases that are acquired with this API key.
 	PrincipalID string `json:"principal_id"`
-	// ClientID names the software that uses it.
+	// ClientID identifies the application that uses this API key.
 	ClientID string `json:"client_id"`
 	Grant
 	CreatedAt time.Time `json:"created_at"`
-	// ExpiresAt and RevokedAt are zero while they do not apply.
+	// ExpiresAt is zero if the API key never expires. RevokedAt is zero unless it has been revoked.
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
 	RevokedAt time.Time `json:"revoked_at,omitzero"`
-	// ReplacedBy is the key that has taken its place.
+	// ReplacedBy is the ID of the API key that replaced this key in a rotation, if any.
 	ReplacedBy string `json:"replaced_by,omitempty"`
 	Note       string `json:"note,omitempty"`
 	// Hash is the argon2id hash of the peppered secret.
 	Hash string `json:"hash"`
 }
 
-// Active reports whether the key may be used at an instant.
+// Active reports whether the API key is neither revoked nor expired at the given time.
 func (k *Key) Active(now time.Time) bool {
 	return k.RevokedAt.IsZero() && (k.ExpiresAt.IsZero() || now.Before(k.ExpiresAt))
 }
 
-// contents is the file.
+// contents is the JSON structure of the API key file.
 type contents struct {
 	Version int    `json:"version"`
 	Keys    []*Key `json:"keys"`
 }
 
-// File is a file of keys. Its methods lock it against other processes.
+// File is a file that stores API keys. Methods that modify it take a file lock, so several
+// processes can update it safely.
 type File struct {
 	path string
-	// inline is the content of a file that exists only in memory, and never changes.
+	// inline, if not empty, holds read-only content that is used instead of a file on disk.
 	inline string
-	// Show, if set, gets the text of a new key before the key is stored. If it fails, nothing is changed.
+	// Show, if set, is called with a new API key, including its secret, before the key is saved. If
+	// Show returns an error, the file is left unchanged.
 	Show func(text string) error
 }
 
-// OpenFile names a file of keys; it need not exist yet.
+// OpenFile returns a [File] for the API keys at path. The file doesn't have to exist yet.
 func OpenFile(path string) File { return File{path: path} }
 
-// FromContent returns keys that can only be verified and listed. content is that of a file, and place names it in errors.
+// FromContent returns an in-memory [File] whose API keys can be verified and listed, but not
+// modified. content has the same format as a key file, and source is the name to use in error
+// messages.
 func FromContent(source, content string) File { return File{path: source, inline: content} }
 
-// ErrNoKey says that the file has no key of that id.
+// ErrNoKey is returned when the file contains no API key with the requested ID.
 var ErrNoKey = errors.New("there is no key of that id")
 
-// load reads and checks the file. It fails if anybody but the owner can read the file.
+// load reads and validates the API key file. It fails if the file is readable by anyone but its
+// owner.
 func (f File) load() (*contents, fs.FileInfo, error) {
 	if f.inline != "" {
 		c, err := parse([]byte(f.inline), f.path)
@@ -105,7 +111,8 @@ func (f File) load() (*contents, fs.FileInfo, error) {
 	return c, fi, err
 }
 
-// parse decodes and validates the content of a file. place names it in errors.
+// parse decodes and validates the content of an API key file. source is the name to use in error
+// messages.
 func parse(b []byte, source string) (*contents, error) {
 	var c contents
 	d := json.NewDecoder(bytes.NewReader(b))
@@ -122,7 +129,7 @@ func parse(b []byte, source string) (*contents, error) {
 	return &c, nil
 }
 
-// validate checks the file's version and keys.
+// validate checks the file's format version and each of its API keys.
 func (c *contents) validate() error {
 	if c.Version != 1 {
 		return fmt.Errorf("version %d is unknown, want 1", c.Version)
@@ -164,10 +171,12 @@ func (k *Key) validate() error {
 	return k.Grant.Validate()
 }
 
-// update changes the file in one step: a reader sees it before or after the change. It creates a file that does not exist. do makes the
-// change and returns the text of a new key.
+// update atomically modifies the API key file, creating it if it doesn't exist. The function do
+// edits the contents. If it adds an API key, it returns the full key so that update can pass it to
+// f.Show.
 func (f File) update(do func(c *contents) (text string, err error)) error {
-	// If the path is a link, the file behind it is changed, since others may know the file by its own name.
+	// Resolve symlinks, so that the update replaces the real file and not the link. Other processes
+	// may be reading the file by its real path.
 	if path, err := filepath.EvalSymlinks(f.path); err == nil {
 		f.path = path
 	}
@@ -212,8 +221,8 @@ func (f File) update(do func(c *contents) (text string, err error)) error {
 	return nil
 }
 
-// Create adds a key and returns it with its whole text, which is shown once and stored nowhere. Create makes the id, the creation time
-// and the hash.
+// Create adds an API key to the file, generating its ID, creation time and secret. It returns the
+// stored record and the full API key. The full key isn't stored, so it can't be retrieved later.
 func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 	if len(pepper) < MinPepperBytes {
 		return nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepperBytes)
@@ -234,9 +243,10 @@ func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 	return &k, text, nil
 }
 
-// Rotate creates a key with the permissions, the principal and the expiry of an existing key. The old key stays valid for the time
-// overlap, so that clients can switch without a gap. Zero ends it at once. Both changes happen in one step. A key that was revoked,
-// has expired or was rotated before cannot be rotated.
+// Rotate atomically replaces an API key with a new key that has the same principal, permissions and
+// expiry. The old key remains valid for the duration overlap, so that clients can switch without
+// downtime; an overlap of zero revokes it immediately. Rotate fails if the old key is revoked, has
+// expired or has already been rotated.
 func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []byte) (old, created *Key, text string, err error) {
 	switch {
 	case len(pepper) < MinPepperBytes:
@@ -278,10 +288,11 @@ func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []b
 	return old, created, text, nil
 }
 
-// MaxOverlap bounds how long a rotated key stays valid beside its successor.
+// MaxOverlap is the longest that an API key can remain valid after it has been rotated.
 const MaxOverlap = 30 * 24 * time.Hour
 
-// Revoke ends a key at once. The key stays in the file, so that people who look up its id find it. Revoking a key twice is no error.
+// Revoke immediately revokes an API key. The key's record stays in the file, so that its ID can
+// still be looked up. Revoking an already revoked key is not an error.
 func (f File) Revoke(id string) (*Key, error) {
 	var out *Key
 	err := f.update(func(c *contents) (string, error) {
@@ -297,7 +308,7 @@ func (f File) Revoke(id string) (*Key, error) {
 	return out, err
 }
 
-// List returns every key of the file.
+// List returns all API keys in the file, including revoked and expired keys.
 func (f File) List() ([]*Key, error) {
 	c, _, err := f.load()
 	if err != nil {

@@ -8,44 +8,46 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Capability is one thing that a principal may do.
+// Capability is a permission to use a group of lease API operations.
 type Capability string
 
-// The closed set of capabilities.
+// The capabilities that an API key can have.
 const (
-	// Lease: acquire, renew, release and adopt.
+	// Lease allows acquiring, renewing, releasing and adopting leases.
 	Lease Capability = "targets:lease"
-	// Read: inspect and list.
+	// Read allows inspecting and listing leases.
 	Read Capability = "targets:read"
-	// ForceRelease: force-release and revoke.
+	// ForceRelease allows force-releasing and revoking leases.
 	ForceRelease Capability = "targets:force-release"
-	// AuditRead: history.
+	// AuditRead allows reading the history of expired, released and revoked leases.
 	AuditRead Capability = "audit:read"
-	// Events: stream the events of the sidecar's own leases, with their lease ids.
+	// Events allows streaming the events of the sidecar's own leases. The events include lease IDs.
 	Events Capability = "targets:events"
 )
 
-// Capabilities returns the closed set.
+// Capabilities returns all valid capabilities.
 func Capabilities() []Capability { return []Capability{Lease, Read, ForceRelease, AuditRead, Events} }
 
-// Rule names targets. Every part must match. A part is a text, a text with "*" at its end for everything that begins with it, or "*" for
-// everything. An empty part matches nothing.
+// Rule is a pattern that matches lock identities. An identity matches if all four fields do. Each
+// field is an exact value, a prefix followed by "*", or just "*" to match any value. An empty field
+// matches nothing.
 type Rule struct {
 	Tenant  string `json:"tenant"`
 	Program string `json:"program"`
 	Actor   string `json:"actor"`
-	// Target is "<namespace>/<id>".
+	// Target matches the identity's namespace and key, written as "<namespace>/<id>".
 	Target string `json:"target"`
 }
 
-// Grant lists the capabilities and the targets of a principal.
+// Grant defines a principal's permissions: the operations that it can use, and the identities that
+// it can use them on.
 type Grant struct {
 	Capabilities []Capability `json:"capabilities"`
 	Allow        []Rule       `json:"allow"`
 	Deny         []Rule       `json:"deny,omitempty"`
 }
 
-// Validate checks the capabilities and the rules of a grant.
+// Validate returns an error if the grant has an unknown capability or a malformed rule.
 func (g Grant) Validate() error {
 	for _, c := range g.Capabilities {
 		if !slices.Contains(Capabilities(), c) {
@@ -78,10 +80,10 @@ func (g Grant) Validate() error {
 	return nil
 }
 
-// HasCapability reports whether the grant has a capability.
+// HasCapability reports whether the grant includes the capability c.
 func (g Grant) HasCapability(c Capability) bool { return slices.Contains(g.Capabilities, c) }
 
-// Covers reports whether an identity is in scope. A denial wins.
+// Covers reports whether an identity matches at least one allow rule and no deny rule.
 func (g Grant) Covers(id leaseclient.Identity) bool {
 	match := func(r Rule) bool {
 		return matchPart(r.Tenant, id.TenantID) && matchPart(r.Program, id.ProgramID) && matchPart(r.Actor, id.ActorName) &&
@@ -90,13 +92,15 @@ func (g Grant) Covers(id leaseclient.Identity) bool {
 	return slices.ContainsFunc(g.Allow, match) && !slices.ContainsFunc(g.Deny, match)
 }
 
-// MayCoverProgram reports whether any target of a program can be in scope. A listing of the program is then allowed, and each of its rows is
-// checked.
+// MayCoverProgram reports whether any allow rule matches the given tenant and program. If so, the
+// principal may list the program's leases, but each result must still be checked with
+// [Grant.Covers].
 func (g Grant) MayCoverProgram(tenant, program string) bool {
 	return slices.ContainsFunc(g.Allow, func(r Rule) bool { return matchPart(r.Tenant, tenant) && matchPart(r.Program, program) })
 }
 
-// matchPart matches one part of a rule.
+// matchPart reports whether value matches one field of a [Rule]. A trailing "*" matches any suffix,
+// and an empty pattern matches nothing.
 func matchPart(pattern, value string) bool {
 	if prefix, ok := strings.CutSuffix(pattern, "*"); ok {
 		return strings.HasPrefix(value, prefix)

@@ -14,16 +14,17 @@ import (
 	"golang.org/x/crypto/argon2"
 )
 
-// Prefix starts every key; its number is the version of the form.
+// Prefix is the start of every API key. The "v1" in it is the version of the key format.
 const Prefix = "star_sk_v1_"
 
-// MinPepperBytes is the least length of the pepper, in bytes.
+// MinPepperBytes is the minimum length of the pepper, the server-side secret that is mixed into
+// every API key's hash.
 const MinPepperBytes = 32
 
-// maxKeyBytes bounds the length of a key.
+// maxKeyBytes is the maximum length of an API key.
 const maxKeyBytes = 512
 
-// The cost of one verification: 19 MiB and two passes.
+// Parameters for argon2id. Each verification uses 19 MiB of memory and makes two passes over it.
 const (
 	argonMemory = 19 * 1024
 	argonTime   = 2
@@ -32,12 +33,14 @@ const (
 	saltBytes   = 16
 )
 
-// newSecret returns 260 random bits as text without "_".
+// newSecret returns a secret with 260 random bits. It never contains "_", which separates the ID
+// from the secret in an API key.
 func newSecret() string { return strings.ToLower(rand.Text() + rand.Text()) }
 
 func format(id, secret string) string { return Prefix + id + "_" + secret }
 
-// split takes a key apart. The id may hold "_", the secret does not.
+// split parses an API key into its ID and its secret. It splits at the last "_", because the ID can
+// contain underscores but the secret can't.
 func split(text string) (id, secret string, ok bool) {
 	rest, ok := strings.CutPrefix(text, Prefix)
 	if !ok || len(text) > maxKeyBytes {
@@ -50,14 +53,15 @@ func split(text string) (id, secret string, ok bool) {
 	return rest[:i], rest[i+1:], true
 }
 
-// parsedHash is a hash taken apart.
+// parsedHash holds the decoded salt and digest of an argon2id hash.
 type parsedHash struct{ salt, sum []byte }
 
-// hashPattern is the only form of a hash that this version writes and reads.
+// hashPattern matches the only hash format that is supported: argon2id with exactly the parameters
+// that this package uses.
 var hashPattern = regexp.MustCompile(fmt.Sprintf(`^\$argon2id\$v=19\$m=%d,t=%d,p=%d\$([A-Za-z0-9+/]{22})\$([A-Za-z0-9+/]{43})$`,
 	argonMemory, argonTime, argonLanes))
 
-// parseHash reads a hash of the file.
+// parseHash decodes an argon2id hash string from the API key file.
 func parseHash(text string) (parsedHash, error) {
 	m := hashPattern.FindStringSubmatch(text)
 	if m == nil {
@@ -74,14 +78,15 @@ func parseHash(text string) (parsedHash, error) {
 	return parsedHash{salt, sum}, nil
 }
 
-// derive hashes a peppered secret.
+// derive returns the argon2id hash of a secret, after combining the secret with the pepper using
+// HMAC-SHA256.
 func derive(pepper []byte, secret string, salt []byte) []byte {
 	mac := hmac.New(sha256.New, pepper)
 	mac.Write([]byte(secret))
 	return argon2.IDKey(mac.Sum(nil), salt, argonTime, argonMemory, argonLanes, hashBytes)
 }
 
-// newHash hashes a new secret.
+// newHash hashes a secret with a random salt, and returns the string to store in the API key file.
 func newHash(pepper []byte, secret string) string {
 	salt := make([]byte, saltBytes)
 	_, _ = rand.Read(salt)
@@ -89,7 +94,7 @@ func newHash(pepper []byte, secret string) string {
 		base64.RawStdEncoding.EncodeToString(salt), base64.RawStdEncoding.EncodeToString(derive(pepper, secret, salt)))
 }
 
-// matches verifies a secret in constant time.
+// matches reports whether secret matches the hash, using a constant-time comparison.
 func (s parsedHash) matches(pepper []byte, secret string) bool {
 	return subtle.ConstantTimeCompare(derive(pepper, secret, s.salt), s.sum) == 1
 }

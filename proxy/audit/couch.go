@@ -16,14 +16,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// A write is sent up to writeTries times if CouchDB, or a proxy in front of it, gives no response or a temporary error.
-// The first pause is writeBackoff, and each one is twice the last.
+// A write to the audit database is attempted up to writeTries times if CouchDB, or a proxy in front
+// of it, doesn't respond or returns a temporary error. Retries use exponential backoff, starting at
+// writeBackoff.
 const (
 	writeTries   = 4
 	writeBackoff = 100 * time.Millisecond
 )
 
-// maxResponse bounds a response of the database.
+// maxResponse is the maximum size in bytes of a response from the audit database.
 const maxResponse = 4 << 20
 
 var (
@@ -31,16 +32,17 @@ var (
 	errRefused = errors.New("audit database refused an event; check its validation functions and who may write to it")
 )
 
-// couchSink writes events to a database, a batch in one request.
+// couchSink writes audit events to a CouchDB database, with one bulk request per batch.
 type couchSink struct {
 	server client.Couch
 	db     *kivik.DB
-	// timeout bounds one write.
+	// timeout is the time limit for writing one batch, including retries.
 	timeout time.Duration
 }
 
-// OpenCouch opens a database of events, which is created when it is missing. The sink does not connect yet, and closes the
-// client when it is closed.
+// OpenCouch returns a sink that writes audit events to a CouchDB database. The sink doesn't connect
+// until its first write, and creates the database if it doesn't exist. Closing the sink also closes
+// server.
 func OpenCouch(server client.Couch, database string) Sink {
 	return &couchSink{server, server.Kivik(maxResponse).DB(database), 5 * time.Second}
 }
@@ -48,8 +50,8 @@ func OpenCouch(server client.Couch, database string) Sink {
 // Name implements [Sink].
 func (s *couchSink) Name() string { return "couchdb" }
 
-// Write implements [Sink]. Ids are made here and begin with the time, so that the
-// database is in order. Writing nothing makes sure that the database is there.
+// Write implements [Sink]. Each document ID starts with a timestamp, so that the database is sorted
+// chronologically. If lines is empty, Write only ensures that the database exists.
 func (s *couchSink) Write(lines [][]byte) error {
 	ctx, cancel := context.WithTimeout(context.Background(), s.timeout)
 	defer cancel()
@@ -80,8 +82,8 @@ func (s *couchSink) Write(lines [][]byte) error {
 		return errNoRows
 	}
 	for _, r := range rows {
-		// Each event has an id of its own. Where a repetition finds that id taken, an earlier try
-		// has kept the event.
+		// Document IDs are unique to each event, so a conflict on a retry means that an earlier try
+		// already stored the event.
 		if r.Rev == "" && (tries == 1 || kivik.HTTPStatus(r.Error) != http.StatusConflict) {
 			return errRefused
 		}
@@ -89,13 +91,15 @@ func (s *couchSink) Write(lines [][]byte) error {
 	return nil
 }
 
-// isTemporary reports whether an error may be temporary. kivik gives a missing response the status 502.
+// isTemporary reports whether a failed CouchDB request is worth retrying. That includes requests
+// that got no response, which kivik reports as status 502.
 func isTemporary(err error) bool {
 	status := kivik.HTTPStatus(err)
 	return status == http.StatusTooManyRequests || status >= http.StatusInternalServerError
 }
 
-// databaseError describes a failed request without the text of the server's response.
+// databaseError returns the error for a failed request to the audit database. It includes the HTTP
+// status but omits the response body.
 func databaseError(doing string, err error) error {
 	if status, _ := client.StatusAndReason(err); status != 0 {
 		return fmt.Errorf("audit database answered %d", status)

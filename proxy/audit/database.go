@@ -12,13 +12,14 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 )
 
-// ReadDatabase reads the events of a database, page by page. The ids begin with the time, so it asks only for the times that the filter
-// wants.
+// ReadDatabase reads audit events from a CouchDB database, one page at a time. Document IDs start
+// with a timestamp, so the query can skip events from before the filter's Since time.
 func (r *Reader) ReadDatabase(ctx context.Context, server client.Couch, database string) error {
 	db := server.Kivik(maxResponse).DB(database)
 	start := ""
 	if !r.Filter.Since.IsZero() {
-		// An event is written some time after it happened, never before.
+		// A document ID holds the time of the write, which is never earlier than the time of the
+		// event. Starting at Since therefore can't skip a matching event.
 		start = fmt.Sprintf("%016x", r.Filter.Since.UnixNano())
 	}
 	for {
@@ -30,7 +31,8 @@ func (r *Reader) ReadDatabase(ctx context.Context, server client.Couch, database
 	}
 }
 
-// readPage reads the events from the id start on. It returns the first id of the next page, which is empty behind the last event.
+// readPage reads one page of audit events, beginning at the document ID start. It returns the first
+// ID of the next page, or "" if this was the last page.
 func (r *Reader) readPage(ctx context.Context, db *kivik.DB, start string) (next string, err error) {
 	rows := db.AllDocs(ctx, kivik.Params(map[string]any{"include_docs": true, "limit": pageSize + 1, "startkey": start}))
 	defer func() { _ = rows.Close() }()
@@ -42,7 +44,7 @@ func (r *Reader) readPage(ctx context.Context, db *kivik.DB, start string) (next
 			return "", cmp.Or(ctx.Err(), errNoRows)
 		case n == pageSize:
 			next = id
-		case !strings.HasPrefix(id, "_"): // not a design document
+		case !strings.HasPrefix(id, "_"): // skip design documents
 			if err := r.handleLine(doc, id); err != nil {
 				return "", err
 			}

@@ -1,25 +1,35 @@
-// Package audit records every request about leases: its caller, its operation and its result.
+// Package audit records who requested each lease operation, and with what result.
 //
 // # Scope
 //
-// The package owns [Event], [Log], which completes and checks every event, and the sinks: the process log, a file that is synced and
-// rotated, and a CouchDB database. The file and the database get every event, and the process log then counts a flood of one kind.
-// Without them the process log is the only record. It then has every request to the lease API, and the first refused write of each lease
-// with each code. It still counts floods of further refusals, of requests without a valid credential,
-// and of the events that the sidecar causes by itself. It never counts a [Type.Privileged] event, and has these also at the level warn.
-// Of the events that it counts, it keeps ten of a kind a minute.
+// The package defines [Event], and [Log], which fills in and validates each event. Events are
+// written to the process log and to two optional sinks: a file that is synced and rotated, and a
+// CouchDB database.
+//
+// Sinks receive every event. The process log is sampled: by default, it shows ten events per minute
+// for each combination of type and code, and only counts the rest. [Type.Privileged] events are
+// never sampled, and are logged even if the log level is warn.
+//
+// If no sink is configured, the process log is the only record, so less is sampled. It then shows
+// every authenticated request to the lease API, and the first refused write for each combination of
+// lease and code. Further refused writes, requests without a valid credential, and events that the
+// sidecar generates itself are still sampled.
 //
 // # Rules
 //
-// An event never holds a credential's secret, metadata, a request's body, a lock key, a backend's command or text, or another owner's
-// fields. So an event has no free text but an administrator's reason, whose secrets are masked. Everything else in it is a checked
-// identifier, such as the name of a database, or a value from a closed set.
+// An event never contains a credential's secret, lease metadata, a request body, a lock key, a
+// backend's commands or error text, or another owner's fields. The only free text is an
+// administrator's reason, in which secrets are masked. Every other field is either a validated
+// identifier, such as a database name, or a value from a fixed set.
 //
 // # Decisions
 //
-//   - Operations that take a lease away are recorded before they report success, by [Log.RecordDurably]. They are refused while a sink
-//     is broken ([Log.Healthy]). The lease store writes an event of its own in the step of the operation itself, which cannot be lost.
-//     The events of this package are for reading.
-//   - For all other operations a broken sink is an alert. Work does not stop because a disk is full, but the operator hears of it.
-//   - The time of an event is the lease store's if the store has decided, and this machine's otherwise. The event says which one it is.
+//   - Force-release and revoke are recorded with [Log.RecordDurably] before they report success,
+//     and are refused while a sink is failing (see [Log.Healthy]). The lease store also writes its
+//     own event atomically with the operation, so that event can't be lost. The events in this
+//     package are the ones meant for people to read.
+//   - For all other operations, a failing sink only raises an alert. The operator is notified of a
+//     full disk, but work continues.
+//   - An event's timestamp comes from the lease store's clock if the store made the decision, and
+//     from the local clock otherwise. [Event.TimeSource] records which clock was used.
 package audit

@@ -9,29 +9,31 @@ import (
 	"strconv"
 )
 
-// FileOptions configure a file of events.
+// FileOptions configures the sink that writes audit events to a file.
 type FileOptions struct {
 	Path string
 	// MaxBytes is the size at which the file is rotated.
 	MaxBytes int64
-	// Keep is how many rotated files are kept.
+	// Keep is the number of rotated files to retain.
 	Keep int
 }
 
-// fileSink appends lines to a file and syncs it after each batch.
+// fileSink appends audit events to a file, one per line, and syncs the file after each batch.
 type fileSink struct {
 	opts FileOptions
 	f    *os.File
 	size int64
 }
 
-// OpenFile opens or creates a file of events, mode 0600.
+// OpenFile returns a sink that appends audit events to a file. If the file doesn't exist, it is
+// created with mode 0600.
 func OpenFile(o FileOptions) (Sink, error) {
 	s := &fileSink{opts: o}
 	return s, s.open()
 }
 
-// open opens the file. If a crash has cut off the last line, open ends that line, so that the next event is on a line of its own.
+// open opens the audit file for appending. If a crash left the last line incomplete, open appends a
+// newline, so that the next event starts on its own line.
 func (s *fileSink) open() error {
 	f, err := os.OpenFile(s.opts.Path, os.O_RDWR|os.O_APPEND|os.O_CREATE, 0o600)
 	if err != nil {
@@ -61,8 +63,9 @@ func (s *fileSink) open() error {
 // Name implements [Sink].
 func (s *fileSink) Name() string { return "file" }
 
-// Write implements [Sink]. After a failure it reopens the file, so that it recovers when the disk has room. Without lines it still tests
-// the disk.
+// Write implements [Sink]. After a failure, the next call reopens the file, so the sink recovers
+// once disk space is available again. If lines is empty, Write appends a blank line to check that
+// the disk is writable.
 func (s *fileSink) Write(lines [][]byte) (err error) {
 	defer func() {
 		if err != nil && s.f != nil {
@@ -71,7 +74,8 @@ func (s *fileSink) Write(lines [][]byte) (err error) {
 		}
 	}()
 	if s.f != nil && isReplaced(s.f, s.opts.Path) {
-		// Another process or a person has moved or removed the file. Reopen the path, or nobody would find the new events.
+		// The audit file has been moved or deleted. Reopen its path, so that new events are written
+		// where readers expect them.
 		_ = s.f.Close()
 		s.f = nil
 	}
@@ -86,7 +90,8 @@ func (s *fileSink) Write(lines [][]byte) (err error) {
 		b.WriteByte('\n')
 	}
 	if b.Len() == 0 {
-		// Opening a file succeeds on a full disk, so test it with a synced write.
+		// An empty batch is a health check. Opening the file succeeds even on a full disk, so write
+		// and sync a blank line.
 		b.WriteByte('\n')
 	}
 	if s.size > 0 && s.size+int64(b.Len()) > s.opts.MaxBytes {
@@ -105,7 +110,8 @@ func (s *fileSink) Write(lines [][]byte) (err error) {
 	return nil
 }
 
-// rotate renames the file and begins a new one. Everything in the old file is synced.
+// rotate renames the audit file to end in ".1", renumbers the older files, and opens a new file.
+// The old file needs no sync, because Write syncs after every batch.
 func (s *fileSink) rotate() error {
 	err := s.f.Close()
 	s.f = nil

@@ -15,14 +15,14 @@ import (
 	"strings"
 )
 
-// auditFile is the audit file or one of its rotated files.
+// auditFile is an open audit file, either the current file or a rotated one.
 type auditFile struct {
 	*os.File
-	// current is set if it was the file being written when it was opened.
+	// current is set if this was the active audit file, not a rotated one, when it was opened.
 	current bool
 }
 
-// openFiles opens the audit file and its rotated files, and returns them from the oldest to the newest.
+// openFiles opens the audit file at path and its rotated files, and returns them oldest first.
 func openFiles(path string) (files []auditFile, err error) {
 	defer func() {
 		if err != nil {
@@ -38,12 +38,13 @@ func openFiles(path string) (files []auditFile, err error) {
 	for _, e := range entries {
 		suffix, ok := strings.CutPrefix(e.Name(), base+".")
 		if n, err := strconv.Atoi(suffix); ok && err == nil && n > 0 && strconv.Itoa(n) == suffix {
-			// n+1 may not exist. It does when the file is rotated while the list is read.
+			// Also try n+1, in case a rotation renames this file after the directory was listed.
 			numbers = append(numbers, n, n+1)
 		}
 	}
 	slices.Sort(numbers)
-	// From the newest to the oldest: a file that is rotated meanwhile is met twice, but never missed.
+	// Open the files newest first. A concurrent rotation can then cause a file to be opened twice,
+	// which is detected below, but can't cause a file to be missed.
 	for _, n := range slices.Compact(numbers) {
 		name := path
 		if n > 0 {
@@ -69,21 +70,21 @@ func openFiles(path string) (files []auditFile, err error) {
 	return files, nil
 }
 
-// closeFiles closes files that were read.
+// closeFiles closes audit files that were opened for reading, ignoring errors.
 func closeFiles(files []auditFile) {
 	for _, f := range files {
 		_ = f.Close()
 	}
 }
 
-// sameFile reports whether two open files are one.
+// sameFile reports whether a and b refer to the same file on disk.
 func sameFile(a, b *os.File) bool {
 	x, errX := a.Stat()
 	y, errY := b.Stat()
 	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
-// ReadFiles reads the files of a path in order.
+// ReadFiles reads the events in the audit file at path and its rotated files, oldest first.
 func (r *Reader) ReadFiles(ctx context.Context, path string) error {
 	files, err := openFiles(path)
 	if err != nil {
@@ -93,7 +94,8 @@ func (r *Reader) ReadFiles(ctx context.Context, path string) error {
 	return r.readFiles(ctx, files)
 }
 
-// readFiles reads open files in order. With Latest set it begins with the newest file, and stops when it has enough events.
+// readFiles passes the matching events in files to r.OnEvent, oldest first. If r.Latest is set, it
+// scans from the newest file backward, and skips the older files once it has found enough events.
 func (r *Reader) readFiles(ctx context.Context, files []auditFile) error {
 	if r.Latest <= 0 {
 		for _, f := range files {
@@ -131,7 +133,7 @@ func (r *Reader) readFiles(ctx context.Context, files []auditFile) error {
 	return nil
 }
 
-// readFile reads one file.
+// readFile reads the events in one audit file. It reports an incomplete last line to r.OnInvalid.
 func (r *Reader) readFile(ctx context.Context, f *os.File) error {
 	n, rest, err := r.readLines(ctx, bufio.NewReaderSize(f, maxLineBytes), f.Name(), 0)
 	if err == nil && rest > 0 {
@@ -140,7 +142,7 @@ func (r *Reader) readFile(ctx context.Context, f *os.File) error {
 	return err
 }
 
-// countingReader counts the bytes that are read.
+// countingReader wraps a reader and counts the bytes read from it.
 type countingReader struct {
 	r io.Reader
 	n int64

@@ -11,12 +11,14 @@ import (
 	"time"
 )
 
-// Follow reads the files of a path like [Reader.ReadFiles]. Then it reads new events as they are written, over rotations, until ctx ends. In
-// between it calls caughtUp, when it has read everything that existed. It waits for a file that does not exist yet.
+// Follow reads the existing audit events like [Reader.ReadFiles], calls caughtUp, and then reads
+// new events as they are written, until ctx is done. It follows the file across rotations. If the
+// file doesn't exist yet, Follow waits for it to be created.
 func (r *Reader) Follow(ctx context.Context, path string, caughtUp func() error) error {
 	tick := time.NewTicker(followInterval)
 	defer tick.Stop()
-	// The file is opened before the others are read. So it is read once, even if it is rotated meanwhile.
+	// Open the current file before reading the rotated files, so that it is read exactly once even
+	// if it is rotated in the meantime.
 	f, err := os.Open(path)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("open audit file: %w", err)
@@ -41,7 +43,8 @@ func (r *Reader) Follow(ctx context.Context, path string, caughtUp func() error)
 			}
 			caughtUp = func() error { return nil }
 		}
-		// The next file is opened first, so that no rotation can hide a file between the two.
+		// Open the new current file before looking for files that were rotated since the last read,
+		// so that another rotation can't cause a file to be skipped.
 		if f, err = os.Open(path); err == nil {
 			if err := r.readBetween(ctx, path, last, f); err != nil {
 				_ = f.Close()
@@ -61,7 +64,8 @@ func (r *Reader) Follow(ctx context.Context, path string, caughtUp func() error)
 	return nil
 }
 
-// readRotated reads the rotated files, except the one that is already open.
+// readRotated reads the rotated audit files. It skips the file open, which the caller is about to
+// read and which may have been rotated since it was opened.
 func (r *Reader) readRotated(ctx context.Context, path string, open *os.File) error {
 	files, err := openFiles(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -74,14 +78,16 @@ func (r *Reader) readRotated(ctx context.Context, path string, open *os.File) er
 	return r.readFiles(ctx, slices.DeleteFunc(slices.Clone(files), func(f auditFile) bool { return f.current || open != nil && sameFile(f.File, open) }))
 }
 
-// readBetween reads the files between two given ones, if a writer was faster by more than one file. after may be nil.
+// readBetween reads the rotated files that are newer than after and older than next. Such files
+// exist if the audit file was rotated more than once between two polls. If after is nil,
+// readBetween does nothing.
 func (r *Reader) readBetween(ctx context.Context, path string, after os.FileInfo, next *os.File) error {
 	if ctx.Err() != nil || after == nil {
 		return nil
 	}
 	files, err := openFiles(path)
 	if err != nil {
-		return nil //nolint:nilerr // there is none
+		return nil //nolint:nilerr // no audit files could be opened, so there is nothing to read
 	}
 	defer closeFiles(files)
 	i := slices.IndexFunc(files, func(f auditFile) bool {
@@ -102,8 +108,8 @@ func (r *Reader) readBetween(ctx context.Context, path string, after os.FileInfo
 	return nil
 }
 
-// followFile reads a file until another one is at its path, or ctx ends, and closes it.
-// followFile returns the identity of the file that it read.
+// followFile tails f until the file is rotated or deleted, or ctx is done, and then closes it. It
+// returns f's file info, so that the caller can find f among the rotated files.
 func (r *Reader) followFile(ctx context.Context, f *os.File, path string, caughtUp func() error, tick <-chan time.Time) (os.FileInfo, error) {
 	defer func() { _ = f.Close() }()
 	fi, err := f.Stat()
@@ -113,7 +119,8 @@ func (r *Reader) followFile(ctx context.Context, f *os.File, path string, caught
 	n, at := 0, int64(0)
 	in := bufio.NewReaderSize(f, maxLineBytes)
 	for first := true; ; first = false {
-		// The path is looked at before the file is read. So everything that was written before the rotation is read.
+		// Check for rotation before reading, so that the final read includes everything that was
+		// written before the rotation.
 		gone := isReplaced(f, path)
 		if _, err := f.Seek(at, io.SeekStart); err != nil {
 			return fi, err
@@ -140,7 +147,8 @@ func (r *Reader) followFile(ctx context.Context, f *os.File, path string, caught
 	}
 }
 
-// isReplaced reports whether another file, or none, is at the path of an open one.
+// isReplaced reports whether path no longer refers to the open file f, because f was renamed or
+// deleted.
 func isReplaced(f *os.File, path string) bool {
 	open, err := f.Stat()
 	if err != nil {

@@ -2,7 +2,8 @@ package audit
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// LeaseRecorder audits the lease operations that a sidecar performs by itself.
+// LeaseRecorder records audit events for the lease operations that the sidecar performs on its own,
+// outside of lease API requests.
 type LeaseRecorder struct {
 	Log   *Log
 	Owner leaseclient.Owner
@@ -16,7 +17,7 @@ func (s LeaseRecorder) event(t Type, l leaseclient.Lease, code leaseclient.Code)
 	return e
 }
 
-// Renewal records a renewal by a keeper.
+// Renewal records the result of a keeper's background renewal of a lease.
 func (s LeaseRecorder) Renewal(a leaseclient.Attempt) {
 	code := leaseclient.CodeRenewed
 	if a.Err != nil {
@@ -31,7 +32,8 @@ func (s LeaseRecorder) Renewal(a leaseclient.Attempt) {
 	s.Log.Record(e)
 }
 
-// Acquisition records an acquisition that the sidecar has tried by itself. a is nil when it failed.
+// Acquisition records the result of the sidecar's own request for a lease. a is nil if the request
+// failed.
 func (s LeaseRecorder) Acquisition(r leaseclient.AcquireRequest, a *leaseclient.Acquired, err error) {
 	code := leaseclient.CodeOf(err)
 	l := leaseclient.Lease{Identity: r.Identity, ExecutionID: r.ExecutionID, JobID: r.JobID, TraceID: r.TraceID}
@@ -46,7 +48,8 @@ func (s LeaseRecorder) Acquisition(r leaseclient.AcquireRequest, a *leaseclient.
 	s.Log.Record(e)
 }
 
-// Stopped records a worker's message that it has stopped its work under a lease. k is nil for an unknown lease.
+// Stopped records a worker's confirmation that it has stopped working under a lease. k is the
+// lease's keeper, or nil if the sidecar doesn't know the lease.
 func (s LeaseRecorder) Stopped(leaseID string, k *leaseclient.Keeper) {
 	l := leaseclient.Lease{LeaseID: leaseID}
 	if k != nil {
@@ -58,7 +61,7 @@ func (s LeaseRecorder) Stopped(leaseID string, k *leaseclient.Keeper) {
 	s.Log.Record(e)
 }
 
-// Release records a release by the sidecar.
+// Release records the result of the sidecar's own request to release a lease.
 func (s LeaseRecorder) Release(l leaseclient.Lease, c leaseclient.Call, r *leaseclient.Released, err error) {
 	code := leaseclient.CodeReleased
 	if err != nil {
@@ -73,7 +76,7 @@ func (s LeaseRecorder) Release(l leaseclient.Lease, c leaseclient.Call, r *lease
 	s.Log.Record(e)
 }
 
-// Adoption records an attempt to adopt the lease that came with a message.
+// Adoption records the result of adopting a lease that was attached to a message.
 func (s LeaseRecorder) Adoption(l leaseclient.Lease, err error) {
 	code := leaseclient.CodeAdopted
 	if err != nil {

@@ -14,42 +14,44 @@ import (
 	"github.com/starintel/fencerider/proxy/joberror"
 )
 
-// Sink keeps events. One goroutine uses it.
+// Sink is durable storage for audit events. Only one goroutine writes to a sink.
 type Sink interface {
-	// Name is a word for logs and metrics.
+	// Name returns a short name for the sink, for use in logs and metrics.
 	Name() string
-	// Write stores events, each encoded as a JSON object without a line end. When it returns nil, they outlive this process. Without
-	// events it only tests whether the sink works.
+	// Write stores a batch of events, each encoded as a JSON object without a trailing newline. It
+	// returns nil only once the events would survive a crash of this process. An empty batch is a
+	// health check.
 	Write(lines [][]byte) error
-	// Close ends the sink.
+	// Close releases the sink's resources.
 	Close() error
 }
 
-// Bounds of a sink's queue.
+// The maximum number of events in a sink's queue, and in one write to the sink.
 const (
 	maxBacklog = 4096
 	maxBatch   = 128
 )
 
-// Options configure a [Log].
+// Options configures a [Log].
 type Options struct {
 	Logger *zap.Logger
-	// LogQueue is nil if Logger writes each line before it returns.
+	// LogQueue is Logger's output queue, or nil if Logger writes synchronously.
 	LogQueue LogQueue
-	// Sinks get every event.
+	// Sinks are the destinations that receive every event, without sampling.
 	Sinks []Sink
-	// MaxLoggedPerMinute is how many events of one kind the process log shows a minute, of those
-	// that it may count instead. Zero means 10.
+	// MaxLoggedPerMinute limits how many events with the same type and code are written to the
+	// process log per minute. It applies only to events that can be sampled, and defaults to 10.
 	MaxLoggedPerMinute int
-	// OnFailed, when set, is told of every event that a sink did not keep.
+	// OnFailed, if set, is called for each event that a sink failed to store.
 	OnFailed func(sink string, err error)
-	// OnEvent, when set, is told of every event.
+	// OnEvent, if set, is called for every recorded event.
 	OnEvent func(e Event)
-	// Now is the time; time.Now.
+	// Now returns the current time. It defaults to [time.Now].
 	Now func() time.Time
 }
 
-// Log records events. It is safe for concurrent use; Close it when done.
+// Log writes audit events to the process log and the configured sinks. It is safe for concurrent
+// use, and must be closed with [Log.Close].
 type Log struct {
 	opts    Options
 	writers []*writer
@@ -61,13 +63,14 @@ type Log struct {
 	refused refusals
 }
 
-// samplingKey tells kinds of events apart.
+// samplingKey groups events by type and code, so that each group is sampled separately in the
+// process log.
 type samplingKey struct {
 	t Type
 	c leaseclient.Code
 }
 
-// writer feeds one sink.
+// writer holds the queue of pending events for one sink, and the result of the sink's last write.
 type writer struct {
 	sink Sink
 
@@ -77,13 +80,14 @@ type writer struct {
 	err    error
 }
 
-// entry is one event for one sink, with the channel of a caller that waits for it. Without a line it asks whether the sink works.
+// entry is an item in a sink's queue. line is the encoded event, or nil for a health check. result,
+// if not nil, receives the outcome of the write.
 type entry struct {
 	line   []byte
 	result chan error
 }
 
-// New returns a log, and starts a goroutine for each sink.
+// New returns a [Log] and starts a goroutine to write to each sink.
 func New(o Options) *Log {
 	if o.MaxLoggedPerMinute <= 0 {
 		o.MaxLoggedPerMinute = 10
@@ -100,7 +104,8 @@ func New(o Options) *Log {
 	return l
 }
 
-// Record stores an event. It does not wait. When a sink fails, or has too much to do, OnFailed and the log say so.
+// Record queues an event for every sink, and returns without waiting for it to be stored. If a sink
+// fails or its queue is full, the failure is logged and reported to [Options.OnFailed].
 func (l *Log) Record(e Event) {
 	line, err := l.prepare(e)
 	if err != nil {
@@ -113,8 +118,9 @@ func (l *Log) Record(e Event) {
 	}
 }
 
-// RecordDurably stores an event in every sink and waits for that. An error says that at least one sink has not stored it in time.
-// Without a sink it waits for the process log.
+// RecordDurably writes an event to every sink and waits until all of them have stored it. It
+// returns an error if a sink fails or ctx is done first. If there are no sinks, it waits until the
+// event has been written to the process log.
 func (l *Log) RecordDurably(ctx context.Context, e Event) error {
 	if l.onlyQueuedLog() {
 		return l.logDurably(ctx, e)
@@ -126,10 +132,12 @@ func (l *Log) RecordDurably(ctx context.Context, e Event) error {
 	return l.await(ctx, line)
 }
 
-// Healthy returns an error while a sink is broken. Operations that must be audited durably are refused then.
+// Healthy returns an error if any sink is failing. Callers use it to refuse operations that must be
+// audited durably.
 func (l *Log) Healthy(ctx context.Context) error { return l.await(ctx, nil) }
 
-// await gives a line to every sink and waits for all of them. Without a line it asks the sinks that were broken whether they work again.
+// await sends an encoded event to every sink and waits for the results. If line is nil, it instead
+// runs a health check on each sink whose last write failed.
 func (l *Log) await(ctx context.Context, line []byte) error {
 	var errs []error
 	var waits []entry
@@ -160,14 +168,15 @@ func (l *Log) await(ctx context.Context, line []byte) error {
 	return errors.Join(errs...)
 }
 
-// isHealthy reports whether the last write went well.
+// isHealthy reports whether the writer is still open and its last write succeeded.
 func (w *writer) isHealthy() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.err == nil && !w.closed
 }
 
-// enqueue queues an entry.
+// enqueue adds an entry to the sink's queue without blocking. It fails if the queue is full or
+// closed.
 func (w *writer) enqueue(e entry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -182,7 +191,7 @@ func (w *writer) enqueue(e entry) error {
 	}
 }
 
-// writeLoop writes queued events to a sink until the log is closed.
+// writeLoop writes queued events to a sink in batches, until the log is closed.
 func (l *Log) writeLoop(w *writer) {
 	for e := range w.queue {
 		batch := []entry{e}
@@ -209,7 +218,8 @@ func (l *Log) writeLoop(w *writer) {
 		w.err = err
 		w.mu.Unlock()
 		for _, e := range batch {
-			// The alert comes first. So when a caller hears that an event was lost, the operator has been told.
+			// Raise the alert before returning the result, so that it has always been raised by the
+			// time a caller sees the error.
 			if err != nil && e.line != nil {
 				l.reportFailure(w, err)
 			}
@@ -220,7 +230,7 @@ func (l *Log) writeLoop(w *writer) {
 	}
 }
 
-// reportFailure tells that a sink did not keep an event.
+// reportFailure logs that a sink failed to store an event, and calls OnFailed.
 func (l *Log) reportFailure(w *writer, err error) {
 	l.opts.Logger.Error("an audit event was not kept", zap.String("sink", w.sink.Name()), zap.Error(err))
 	if l.opts.OnFailed != nil {
@@ -228,7 +238,9 @@ func (l *Log) reportFailure(w *writer, err error) {
 	}
 }
 
-// prepare completes, checks and encodes an event. Every event passes through it.
+// prepare fills in and validates an event, writes it to the process log unless it is sampled out,
+// and calls OnEvent. It returns the event encoded as JSON for the sinks. Every recorded event goes
+// through prepare.
 func (l *Log) prepare(e Event) ([]byte, error) {
 	e.complete(l.opts.Now())
 	e.Reason = joberror.MaskReason(e.Reason)
@@ -236,7 +248,8 @@ func (l *Log) prepare(e Event) ([]byte, error) {
 		l.opts.Logger.DPanic("audit", zap.Error(err))
 		return nil, err
 	}
-	// Only sinks need the line. The logger would parse it again, which costs more than to encode the event.
+	// Encode the event only if there are sinks. The logger is given the struct instead, because it
+	// would parse encoded JSON again, which is slower than encoding the event.
 	var line []byte
 	if len(l.writers) > 0 {
 		var err error
@@ -253,7 +266,8 @@ func (l *Log) prepare(e Event) ([]byte, error) {
 	return line, nil
 }
 
-// shouldLog reports whether an event goes to the process log. Otherwise it is counted.
+// shouldLog reports whether an event should be written to the process log. Events over the sampling
+// limit are counted instead.
 func (l *Log) shouldLog(e *Event) bool {
 	k := samplingKey{e.EventType, e.Code}
 	now := l.opts.Now()
@@ -272,7 +286,8 @@ func (l *Log) shouldLog(e *Event) bool {
 	return l.opts.Logger.Core().Enabled(l.levelOf(e))
 }
 
-// logSuppressed logs how many events were counted instead of shown. The caller holds l.mu.
+// logSuppressed logs how many events sampling has left out of the process log, and resets the
+// counts. l.mu must be held.
 func (l *Log) logSuppressed() {
 	for k, n := range l.counts {
 		if more := n - l.opts.MaxLoggedPerMinute; more > 0 {
@@ -283,7 +298,8 @@ func (l *Log) logSuppressed() {
 	clear(l.counts)
 }
 
-// Close writes the queued events, logs the counts, and closes the sinks.
+// Close flushes the queued events, logs how many events sampling has left out, and closes the
+// sinks.
 func (l *Log) Close() error {
 	for _, w := range l.writers {
 		w.mu.Lock()

@@ -15,19 +15,21 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bounds of reading.
+// Limits and intervals for reading the audit log.
 const (
-	// maxLineBytes bounds an event as it is read.
+	// maxLineBytes is the maximum length of a line in an audit file. Longer lines are reported as
+	// invalid.
 	maxLineBytes = 1 << 20
-	// pageSize is how many events of a database are asked for at once.
+	// pageSize is the number of events to fetch from the audit database per request.
 	pageSize = 500
-	// followInterval is the pause between two looks at a file that is followed.
+	// followInterval is how often [Reader.Follow] polls the audit file for new events.
 	followInterval = 200 * time.Millisecond
 )
 
-// Filter says which events are wanted. Empty fields do not restrict anything.
+// Filter selects audit events. An event must match all fields that are set; empty fields match any
+// event.
 type Filter struct {
-	// Since and Until bound the time of an event; Until is not part of it.
+	// Since (inclusive) and Until (exclusive) limit the time range of the events.
 	Since, Until time.Time
 	Type         Type
 	Code         leaseclient.Code
@@ -35,15 +37,15 @@ type Filter struct {
 	PrincipalID  string
 	TenantID     string
 	ProgramID    string
-	// TargetIDs are alternatives.
+	// TargetIDs selects events for any of these keys.
 	TargetIDs []string
 	// Refused selects only refused requests.
 	Refused bool
-	// Text is a piece of the event as it is stored.
+	// Text selects events whose stored JSON contains this substring.
 	Text string
 }
 
-// Matches reports whether an event is wanted; raw is its stored form.
+// Matches reports whether an event passes the filter. raw is the event's stored JSON.
 func (f Filter) Matches(e Event, raw []byte) bool {
 	at := time.UnixMilli(int64(e.At))
 	same := func(want, have string) bool { return want == "" || want == have }
@@ -55,26 +57,29 @@ func (f Filter) Matches(e Event, raw []byte) bool {
 		(!f.Refused || e.Class != leaseclient.AuditAccepted) && (f.Text == "" || bytes.Contains(raw, []byte(f.Text)))
 }
 
-// EventFunc is told of an event; an error ends the reading.
+// EventFunc is called for each event that matches the filter. Returning an error stops the reader.
 type EventFunc func(raw []byte, e Event) error
 
-// InvalidLineFunc is called for a line that is no event, with its place, such as "audit.log:17".
+// InvalidLineFunc is called for each line that isn't a valid audit event. location identifies the
+// line, for example "audit.log:17".
 type InvalidLineFunc func(location string, err error)
 
-// Reader reads events back. Its functions are called from one goroutine.
+// Reader reads stored audit events from files or a database. It calls its callbacks from a single
+// goroutine.
 type Reader struct {
 	Filter    Filter
 	OnEvent   EventFunc
 	OnInvalid InvalidLineFunc
-	// Latest, when set, is how many of the latest events are wanted. Older rotated files are then not read.
+	// Latest, if positive, is the number of most recent events that the caller needs. The reader
+	// skips older rotated files once it has found that many.
 	Latest int
 }
 
-// handleLine parses and filters one stored line.
+// handleLine parses one stored event, and passes it to r.OnEvent if it matches the filter.
 func (r *Reader) handleLine(raw []byte, location string) error {
 	raw = bytes.TrimSpace(raw)
 	if len(raw) == 0 {
-		return nil // a sink writes empty lines to test its disk
+		return nil // the file sink's health check writes blank lines
 	}
 	var e Event
 	if err := json.Unmarshal(raw, &e); err != nil || e.EventType == "" {
@@ -87,8 +92,9 @@ func (r *Reader) handleLine(raw []byte, location string) error {
 	return r.OnEvent(raw, e)
 }
 
-// readLines reads a stream of lines, and returns how many whole lines it had. It leaves the text behind the last line end, and returns the
-// length of that text.
+// readLines passes each complete line of in to handleLine. from is the number of lines that were
+// read earlier, and n is the new total. A final line without a newline isn't processed; rest is its
+// length in bytes.
 func (r *Reader) readLines(ctx context.Context, in *bufio.Reader, name string, from int) (n, rest int, err error) {
 	n = from
 	for ctx.Err() == nil {

@@ -2,20 +2,23 @@ package audit
 
 import "github.com/starintel/fencerider/leaseclient"
 
-// maxRefusedLeases bounds each of the two generations of [refusals].
+// maxRefusedLeases is the maximum size of each of the two maps in [refusals].
 const maxRefusedLeases = 2048
 
-// refusal is the kind of a refused write under one lease.
+// refusal groups refused writes by lease ID and error code.
 type refusal struct {
 	leaseID string
 	code    leaseclient.Code
 }
 
-// refusals remembers the latest leases under which a write was refused. The next refusal of a forgotten lease counts as its
-// first, so no first one is missed.
+// refusals is a bounded set of the leases that recently had a write refused. When newer fills up,
+// it replaces older, whose entries are evicted. After an eviction, a lease's next refusal is
+// treated as its first again, so an extra refusal may be logged but a first refusal is never
+// missed.
 type refusals struct{ newer, older map[refusal]bool }
 
-// recordFirst notes a refusal, and reports whether it is the first of its kind.
+// recordFirst adds a refusal to the set, and reports whether it is the first with its lease ID and
+// code.
 func (r *refusals) recordFirst(of refusal) bool {
 	if r.newer[of] {
 		return false
@@ -28,19 +31,22 @@ func (r *refusals) recordFirst(of refusal) bool {
 	return !known
 }
 
-// isAlwaysLogged reports whether the process log shows an event however many of its kind there are. The caller holds l.mu.
+// isAlwaysLogged reports whether an event is exempt from sampling in the process log. l.mu must be
+// held.
 func (l *Log) isAlwaysLogged(e *Event) bool {
 	switch {
 	case e.EventType.Privileged():
 		return true
 	case len(l.writers) > 0:
-		// A sink has every event.
+		// The sinks store every event, so it is safe to sample the process log.
 		return false
 	case e.EventType == TypeCommitRejected:
 		return e.LeaseID != "" && l.refused.recordFirst(refusal{e.LeaseID, e.Code})
 	}
-	// A worker can cause these events with every job or write, and none of them is a request to the lease API.
+	// Sample routine events. They aren't lease API requests, and a worker can cause them with every
+	// job or write.
 	routine := e.PrincipalClass == ClassSystem || e.EventType == TypeFirstStamp || e.EventType == TypeAcknowledge
-	// Whoever reaches the port of the API could otherwise fill the log.
+	// Sample unauthenticated requests too, or anyone who can reach the API's port could flood the
+	// log.
 	return !routine && e.PrincipalClass != ClassAnonymous
 }

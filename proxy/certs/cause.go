@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Cause describes a TLS or certificate failure in a few words. It returns "" for other errors, and never names an address.
+// Cause returns a short description of a TLS or certificate error, or "" for any other error. The
+// description never includes the address that was dialed.
 func Cause(err error) string {
 	if e, ok := errors.AsType[x509.HostnameError](err); ok {
 		if names := namesOf(e.Certificate); names != "" {
@@ -38,7 +39,7 @@ func Cause(err error) string {
 	return ""
 }
 
-// invalidReason puts the reason of an invalid certificate into words.
+// invalidReason describes why a server's certificate is invalid.
 func invalidReason(e x509.CertificateInvalidError) string {
 	switch {
 	case e.Reason != x509.Expired:
@@ -49,10 +50,11 @@ func invalidReason(e x509.CertificateInvalidError) string {
 	return "its certificate has expired on " + e.Cert.NotAfter.Format(time.DateOnly)
 }
 
-// maxNames bounds how many names of a certificate are told.
+// maxNames is the maximum number of a certificate's host names that an error message lists.
 const maxNames = 5
 
-// namesOf lists the hosts that a certificate is for.
+// namesOf returns a comma-separated list of the DNS names and IP addresses that a certificate is
+// valid for, truncated to maxNames.
 func namesOf(c *x509.Certificate) string {
 	names := append([]string(nil), c.DNSNames...)
 	for _, ip := range c.IPAddresses {

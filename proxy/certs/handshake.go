@@ -9,12 +9,15 @@ import (
 	"time"
 )
 
-// RefusalTimeout is how long a check that is repeated waits for a server to refuse a certificate.
+// RefusalTimeout is how long a periodic health check waits after the TLS handshake to see whether
+// the server refuses the client certificate.
 const RefusalTimeout = 300 * time.Millisecond
 
-// Handshake begins TLS on a connection to a server that says nothing before it is spoken to. The
-// server can refuse the client's certificate only after the client's half of the handshake is done,
-// so Handshake waits for a refusal, until the time is over or the context ends.
+// Handshake performs a TLS client handshake on c, and checks that the server accepts the client
+// certificate. The server's refusal may arrive only after the client has finished its side of the
+// handshake, so Handshake waits for an alert until wait has elapsed or ctx's deadline has passed.
+// It must be used only with protocols in which the client sends first, because it discards a byte
+// that the server sends during the wait.
 func Handshake(ctx context.Context, c net.Conn, config *tls.Config, wait time.Duration) (net.Conn, error) {
 	t := tls.Client(c, config)
 	if err := t.HandshakeContext(ctx); err != nil {

@@ -1,8 +1,8 @@
-// Package certs watches the sidecar's own certificates and those of its servers. It
-// reports when they expire, and why one was refused.
+// Package certs monitors the TLS certificates of the sidecar and of the servers that it connects
+// to. It reports when they expire, and explains why a certificate was refused.
 //
-// The package never decides whether a certificate is accepted: crypto/tls does. An
-// expired certificate is reported and stays in use, because peers may still accept it.
+// The package only reports; crypto/tls decides whether a certificate is accepted. The sidecar
+// continues to use an expired certificate, because its peers may still accept it.
 package certs
 
 import (
@@ -18,10 +18,12 @@ import (
 	"go.uber.org/zap"
 )
 
-// Holder names who shows a certificate. The set is closed, since it labels a metric.
+// Holder identifies the listener, client or server that presents a certificate. It is used as a
+// metric label, so the set of values is fixed.
 type Holder string
 
-// The holders: the sidecar's listeners, the sidecar as a client, and the servers.
+// The certificate holders: the sidecar's listeners, the sidecar's clients, and the servers that the
+// sidecar connects to.
 const (
 	CouchListener    Holder = "couch_listener"
 	AMQPListener     Holder = "amqp_listener"
@@ -36,20 +38,21 @@ const (
 
 const (
 	day = 24 * time.Hour
-	// checkInterval is the pause between two checks of all certificates.
+	// checkInterval is how often all certificates are checked for upcoming expiry.
 	checkInterval = time.Hour
 )
 
-// Options configure a [Watch]. Zero values mean the defaults.
+// Options configures a [Watch]. All fields are optional.
 type Options struct {
-	// WarnBefore is how long before the end of a certificate the log warns of it.
+	// WarnBefore is how long before a certificate expires to start logging warnings.
 	WarnBefore time.Duration
 	Logger     *zap.Logger
-	// Now is the time of day, by which certificates are valid; [time.Now].
+	// Now returns the current time, which expiry dates are compared with. It defaults to
+	// [time.Now].
 	Now func() time.Time
 }
 
-// Watch knows when the certificates in use expire. It is a [prometheus.Collector].
+// Watch tracks the expiry times of the certificates in use. It implements [prometheus.Collector].
 type Watch struct {
 	opts Options
 	desc *prometheus.Desc
@@ -60,7 +63,7 @@ type Watch struct {
 	lastWarned map[Holder]time.Time
 }
 
-// NewWatch returns a watch that knows no certificate yet.
+// NewWatch returns an empty [Watch]. Certificates are added with [Watch.Record].
 func NewWatch(o Options) *Watch {
 	if o.Logger == nil {
 		o.Logger = zap.NewNop()
@@ -75,7 +78,8 @@ func NewWatch(o Options) *Watch {
 	}
 }
 
-// Record notes the certificate that a holder shows: the first of its chain.
+// Record saves the expiry time of the leaf certificate in chain, which h presents. It logs a
+// warning if the certificate expires soon.
 func (w *Watch) Record(h Holder, chain ...*x509.Certificate) {
 	if w == nil || len(chain) == 0 {
 		return
@@ -90,8 +94,8 @@ func (w *Watch) Record(h Holder, chain ...*x509.Certificate) {
 	w.warnIfExpiring(h)
 }
 
-// ClientConfig makes a client's TLS configuration note the certificate of the server. For nil it returns a configuration that trusts the
-// authorities of the system.
+// ClientConfig returns a copy of c that records the server's certificate under h on every
+// handshake. If c is nil, it starts from a default configuration that trusts the system's CAs.
 func (w *Watch) ClientConfig(h Holder, c *tls.Config) *tls.Config {
 	if c == nil {
 		c = &tls.Config{MinVersion: tls.VersionTLS12}
@@ -104,7 +108,8 @@ func (w *Watch) ClientConfig(h Holder, c *tls.Config) *tls.Config {
 	return c
 }
 
-// warnIfExpiring logs, once a day, a certificate that expires soon or has expired.
+// warnIfExpiring logs a message if h's certificate expires soon or has expired. It logs at most
+// once a day for each certificate.
 func (w *Watch) warnIfExpiring(h Holder) {
 	now := w.opts.Now()
 	w.mu.Lock()
@@ -124,7 +129,7 @@ func (w *Watch) warnIfExpiring(h Holder) {
 	}
 }
 
-// Run looks at all certificates every hour, until ctx ends.
+// Run checks all certificates for upcoming expiry once an hour, until ctx is done.
 func (w *Watch) Run(ctx context.Context) {
 	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
@@ -140,8 +145,8 @@ func (w *Watch) Run(ctx context.Context) {
 	}
 }
 
-// Expiry is the expiry of one certificate. Soon is set if it is near enough for a
-// warning.
+// Expiry describes when a certificate expires. Soon is set if the time left is less than
+// [Options.WarnBefore].
 type Expiry struct {
 	Holder   Holder
 	NotAfter time.Time
@@ -149,7 +154,7 @@ type Expiry struct {
 	Soon     bool
 }
 
-// Expiries lists the known expiries, by holder.
+// Expiries returns the expiry times of all recorded certificates, sorted by holder.
 func (w *Watch) Expiries() []Expiry {
 	if w == nil {
 		return nil

@@ -8,7 +8,8 @@ import (
 	"syscall"
 )
 
-// AccessDeniedHint explains a request without a response, if the socket seems to have refused this user. Otherwise it returns "".
+// AccessDeniedHint returns an explanation for a failed request if the likely cause is that the
+// current user isn't allowed to use the control socket. Otherwise it returns "".
 func (c Client) AccessDeniedHint(err error) string {
 	refusal := "user may not use the socket " + c.Socket + "; see FENCERIDER_WORKER_UID"
 	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
@@ -23,7 +24,7 @@ func (c Client) AccessDeniedHint(err error) string {
 	return ""
 }
 
-// isOtherUsersSocket reports whether this user is neither root nor the owner of a socket.
+// isOtherUsersSocket reports whether the current user is neither root nor the socket's owner.
 func isOtherUsersSocket(socket string) bool {
 	var stat syscall.Stat_t
 	return syscall.Stat(socket, &stat) == nil && os.Getuid() != 0 && os.Getuid() != int(stat.Uid)

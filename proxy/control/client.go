@@ -16,21 +16,23 @@ import (
 	"github.com/starintel/fencerider/proxy/api"
 )
 
-// maxResponse bounds the size of a response.
+// maxResponse is the maximum number of bytes that the client reads from a response body.
 const maxResponse = 16 << 20
 
-// Client asks a sidecar. It keeps no connection, and follows no redirect.
+// Client sends HTTP requests to a sidecar. It opens a new connection for each request, and doesn't
+// follow redirects.
 type Client struct {
-	// Socket is the path of the control socket. Where it is empty, Base is the URL of a listener, and TLS is used for https.
+	// Socket is the path of the control socket. If it is empty, the client connects to the URL in
+	// Base instead, using the TLS configuration for https.
 	Socket string
 	Base   string
 	TLS    *tls.Config
-	// Key is the API key; empty for none.
+	// Key is the API key to send as a bearer token, if any.
 	Key string
 }
 
-// Do sends a request with the JSON of body, which may be nil. The status is zero if no response has arrived. The error
-// does not name the URL, which may hold a password.
+// Do sends a request, with body encoded as JSON unless it is nil. The returned status is zero if no
+// response was received. Errors omit the URL, because it may contain a password.
 func (c Client) Do(ctx context.Context, method, path string, body any) (status int, response []byte, err error) {
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: c.TLS}
 	if c.Socket != "" {
@@ -62,16 +64,17 @@ func (c Client) Do(ctx context.Context, method, path string, body any) (status i
 	return res.StatusCode, bytes.TrimSpace(response), err
 }
 
-// Response is the result of an operation of the lease API.
+// Response is the sidecar's response to a lease API operation.
 type Response struct {
 	Raw     json.RawMessage
 	Success api.Success
-	// Failure is set when the operation was not completed.
+	// Failure holds the error response if the operation failed, and is nil otherwise.
 	Failure *api.Failure
 }
 
-// Operation sends one operation of the lease API. An error means that there is no response. The outcome is then unknown if
-// the request may have been sent.
+// Operation calls a lease API operation. Errors that the sidecar reports are returned in
+// [Response.Failure]. A non-nil error means that no valid response was received. Its code is
+// lease_outcome_unknown, unless the request was definitely never sent.
 func (c Client) Operation(ctx context.Context, path string, body map[string]any) (*Response, error) {
 	status, raw, err := c.Do(ctx, http.MethodPost, path, body)
 	out := &Response{Raw: raw}
@@ -98,7 +101,8 @@ func (c Client) Operation(ctx context.Context, path string, body map[string]any)
 	return nil, e
 }
 
-// wasNotSent reports whether a request cannot have reached anybody.
+// wasNotSent reports whether err occurred while dialing or verifying the server's certificate, in
+// which case the request was definitely not sent.
 func wasNotSent(err error) bool {
 	op, failed := errors.AsType[*net.OpError](err)
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)

@@ -1,6 +1,8 @@
-// Package control declares the messages of a sidecar's two sockets, and has the client of the control socket. The sidecar
-// and the commands use the same declarations. Package api has the messages of the lease API.
+// Package control defines the messages of a sidecar's control socket and event socket, and provides
+// a client for the control socket. The sidecar and the CLI commands share these types. The messages
+// of the lease API are defined in package api.
 //
-// A command may talk to a sidecar of an earlier release. So a field is never renamed and never changes its type, and the
-// zero value of a new field must describe the behaviour of earlier sidecars.
+// A command may talk to a sidecar from an earlier release. Fields must therefore never be renamed
+// or change their type, and the zero value of a new field must describe how earlier sidecars
+// behave.
 package control

@@ -2,7 +2,7 @@ package control
 
 import "slices"
 
-// PolicyFile is the name of the policy in a [Reloaded].
+// PolicyFile is the [Reloaded].Name that identifies the policy file.
 const PolicyFile = "policy"
 
 // Reload is the response to /reload.
@@ -10,18 +10,20 @@ type Reload struct {
 	Reloaded []Reloaded `json:"reloaded"`
 }
 
-// Reloaded is the result of reading one file again. Unless it is OK, the previous content stays in force.
+// Reloaded is the result of reloading one file. If OK is false, the sidecar continues to use the
+// file's previous content.
 type Reloaded struct {
 	Name   string `json:"name"`
 	OK     bool   `json:"ok"`
 	Reason string `json:"reason,omitempty"`
-	// Changed says whether the file differs from the content that was in force. It is nil unless OK.
+	// Changed reports whether the file's content differs from what was loaded before. It is nil if
+	// the reload failed.
 	Changed *bool `json:"changed,omitempty"`
-	// Warnings name the consequences of a change that is in force.
+	// Warnings describes consequences of the applied change that the operator should know about.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Failed reports whether a file could not be read again.
+// Failed reports whether any file failed to reload.
 func (r Reload) Failed() bool {
 	return slices.ContainsFunc(r.Reloaded, func(f Reloaded) bool { return !f.OK })
 }
