@@ -70,7 +70,8 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 	if owner.InstanceID == "" {
 		owner.InstanceID = or(in.InstanceID, "instance")
 	} else if in.InstanceID != "" && in.InstanceID != owner.InstanceID {
-		return nil, &leaseclient.InvalidError{Field: "service_instance_id", Reason: "is not this sidecar's; leave it out"}
+		return nil, &leaseclient.InvalidError{Field: "service_instance_id", Reason: "does not match this sidecar's instance ID; " +
+			"omit the field"}
 	}
 	r := leaseclient.AcquireRequest{
 		Call: call, Identity: id, Owner: owner, TTL: ttl, MaxLifetime: life, Local: e.principal.Class == audit.ClassLocal,
@@ -118,7 +119,8 @@ func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclie
 		refusal = &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "acquire", Detail: why}
 	} else if !ok || (e.principal.Class == audit.ClassLocal && s.opts.Held.Count() >= s.opts.MaxLeases) {
 		refusal = &leaseclient.Error{
-			Code: leaseclient.CodeRateLimited, Op: "acquire", RetryAfter: defaultRetryAfter, Detail: "too many active leases were acquired here",
+			Code: leaseclient.CodeRateLimited, Op: "acquire", RetryAfter: defaultRetryAfter, Detail: "too many active leases; " +
+				"release some, or raise FENCERIDER_LEASES_MAX",
 		}
 	}
 	if refusal == nil {
@@ -156,13 +158,16 @@ func parseLiveness(e *exchange, heartbeat *int64, bind string) (Liveness, error)
 		}
 	case h != 0 && !local:
 		return Liveness{},
-			&leaseclient.InvalidError{Field: "heartbeat_ms", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
+			&leaseclient.InvalidError{Field: "heartbeat_ms", Reason: "is only supported on the control socket without an API key; " +
+				"clients with an API key must renew their own leases"}
 	case bind != "" && bind != "connection":
 		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: `must be "connection"`}
 	case bind != "" && !local:
-		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "is for the control socket; with an API key the holder renews its lease itself"}
+		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "is only supported on the control socket without an API key; " +
+			"clients with an API key must renew their own leases"}
 	case bind != "" && e.closesConn:
-		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "needs a connection that stays open after the answer"}
+		return Liveness{}, &leaseclient.InvalidError{Field: "bind", Reason: "requires a keep-alive connection, " +
+			"but this request closes its connection after the response"}
 	}
 	return Liveness{Heartbeat: h, Connection: bind != ""}, nil
 }

@@ -90,7 +90,9 @@ func (s *Server) invalidate(ctx context.Context, e *exchange, to leaseclient.Sta
 		// unavailable.
 		e.event.BackendHealth = audit.BackendOK
 		return nil, &leaseclient.Error{
-			Code: leaseclient.CodeUnavailable, Op: e.op.name, RetryAfter: defaultRetryAfter, Detail: "The audit is broken, nothing was done", Err: err,
+			Code: leaseclient.CodeUnavailable, Op: e.op.name, RetryAfter: defaultRetryAfter,
+			Detail: "The audit log is unavailable, so the lease was not changed; " +
+				"check the audit file or database, then retry", Err: err,
 		}
 	}
 	done, err := s.opts.Store.Invalidate(ctx, r)

@@ -271,7 +271,7 @@ func TestFloodsAreCountedInTheLogAndKeptInTheSink(t *testing.T) {
 	}
 	require.NoError(t, f.audit.Close())
 	shown := f.observed.FilterMessage("audit").Len()
-	summary := f.observed.FilterMessage("repeated audit events were counted and left out of the log").All()
+	summary := f.observed.FilterMessage("suppressed repeated audit events in the process log").All()
 	if shown != 10 || len(summary) != 1 || summary[0].ContextMap()["count"] != int64(n-10) {
 		t.Errorf("%d shown, summary %+v", shown, summary)
 	}
@@ -289,7 +289,7 @@ func TestFailingSinkIsReportedAndBlocksOnlyPrivilegedOperations(t *testing.T) {
 	l := f.local().acquireLocal(t, "x")
 	f.local().want(t, "release", fields{"lease_id": l.LeaseID}, leaseclient.CodeReleased)
 	require.NoError(t, f.audit.Close())
-	if n := f.observed.FilterMessage("an audit event was not kept").Len(); n != 3 {
+	if n := f.observed.FilterMessage("failed to store an audit event").Len(); n != 3 {
 		t.Errorf("%d lines tell of the failure of 3 events", n)
 	}
 }

@@ -353,7 +353,7 @@ func TestBodyThatComesTooSlowlyIsRefusedAndTheConnectionEnds(t *testing.T) {
 	require.NoError(t, err)
 	s := string(b)
 	assert.True(t, strings.HasPrefix(s, "HTTP/1.1 400 "), "%q has the wrong beginning", s)
-	assert.Contains(t, s, "body: did not come within 20ms")
+	assert.Contains(t, s, "body: was not received within 20ms")
 	assert.Contains(t, s, "Connection: close")
 	if e := f.eventsOf("corr_slow"); len(e) != 1 || e[0].Code != leaseclient.CodeInvalid {
 		t.Errorf("events %+v", e)
@@ -369,7 +369,7 @@ func TestBodyThatIsCutOffIsRefusedAndChangesNothing(t *testing.T) {
 	require.NoError(t, err)
 	s := string(b)
 	assert.True(t, strings.HasPrefix(s, "HTTP/1.1 400 "), "%q has the wrong beginning", s)
-	assert.Contains(t, s, "body: was cut off")
+	assert.Contains(t, s, "body: was truncated")
 	if e := f.eventsOf("corr_slow"); len(e) != 1 || e[0].Code != leaseclient.CodeInvalid {
 		t.Errorf("events %+v", e)
 	}

@@ -26,7 +26,7 @@ func newCursorCipher(key []byte) (cipher.AEAD, error) {
 	sum := sha256.Sum256(key)
 	block, err := aes.NewCipher(sum[:])
 	if err != nil {
-		return nil, fmt.Errorf("api: cursor key: %w", err)
+		return nil, fmt.Errorf("api: create the cipher for pagination cursors: %w", err)
 	}
 	return cipher.NewGCM(block)
 }
@@ -48,7 +48,8 @@ func (s *Server) unsealCursor(principal, cursor string, filter ...string) (strin
 	if cursor == "" {
 		return "", nil
 	}
-	bad := &leaseclient.InvalidError{Field: "cursor", Reason: "is not one that this listing handed out to you"}
+	bad := &leaseclient.InvalidError{Field: "cursor", Reason: "is invalid, or was issued for a different caller or filter; " +
+		"request the first page again without a cursor"}
 	if len(cursor) > maxCursorBytes {
 		return "", bad
 	}

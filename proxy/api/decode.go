@@ -40,7 +40,7 @@ func decode(body []byte, into any, known ...string) error {
 			// Report only the JSON field name. The path before it names embedded Go structs, which
 			// mean nothing to the caller.
 			field := te.Field[strings.LastIndexByte(te.Field, '.')+1:]
-			return &leaseclient.InvalidError{Field: field, Reason: "is of the wrong type or out of range"}
+			return &leaseclient.InvalidError{Field: field, Reason: "has the wrong JSON type or is out of range"}
 		}
 		return &leaseclient.InvalidError{Field: "body", Reason: "must be a JSON object"}
 	}
@@ -64,7 +64,7 @@ func validateJSON(body []byte, known []string) error {
 		return &leaseclient.InvalidError{Field: "body", Reason: "is not well-formed JSON"}
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return &leaseclient.InvalidError{Field: "body", Reason: "has text after its object"}
+		return &leaseclient.InvalidError{Field: "body", Reason: "has unexpected data after the JSON object"}
 	}
 	return nil
 }
@@ -83,13 +83,14 @@ func validateObject(d *json.Decoder, path string, depth int, known []string) err
 		}
 		name, ok := t.(string)
 		if !ok {
-			return errors.New("a field without a name")
+			return errors.New("expected a JSON field name")
 		}
 		if known != nil && !slices.Contains(known, name) {
-			return &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("has the unknown field %.64q; known are %s", name, strings.Join(known, ", "))}
+			return &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("has an unknown field %.64q; "+
+				"valid fields are %s", name, strings.Join(known, ", "))}
 		}
 		if seen[name] {
-			return &leaseclient.InvalidError{Field: topLevelField(path + "." + name), Reason: "has a field that occurs twice"}
+			return &leaseclient.InvalidError{Field: topLevelField(path + "." + name), Reason: "is repeated or contains a duplicate field"}
 		}
 		seen[name] = true
 		value, err := validateValue(d, path+"."+name, depth)
@@ -98,7 +99,7 @@ func validateObject(d *json.Decoder, path string, depth int, known []string) err
 		}
 		// A top-level field may be omitted, but if it is present it must not be null or empty.
 		if known != nil && (value == nil || value == "" && !slices.Contains(mayBeEmpty, name)) {
-			return &leaseclient.InvalidError{Field: name, Reason: "is empty; leave it out instead"}
+			return &leaseclient.InvalidError{Field: name, Reason: "must not be null or empty; set a value or omit the field"}
 		}
 	}
 	_, err := d.Token()
@@ -175,7 +176,7 @@ func (s *Server) newCall(e *exchange, m callFields, extra time.Duration) (leasec
 	if m.Deadline != "" {
 		d, err := time.Parse(time.RFC3339Nano, m.Deadline)
 		if err != nil {
-			return c, &leaseclient.InvalidError{Field: "deadline_at", Reason: "must be a time such as 2026-08-05T12:00:00.000Z"}
+			return c, &leaseclient.InvalidError{Field: "deadline_at", Reason: "must be a timestamp such as 2026-08-05T12:00:00.000Z"}
 		}
 		c.Deadline = d
 		if d.IsZero() {
@@ -203,7 +204,7 @@ func (s *Server) normalizeIdentity(e *exchange, id leaseclient.Identity) (leasec
 		return n, err
 	}
 	if len(s.opts.Classes) > 0 && !slices.Contains(s.opts.Classes, n.OperationClass) {
-		return n, &leaseclient.InvalidError{Field: "operation_class", Reason: "is not one of this deployment's"}
+		return n, &leaseclient.InvalidError{Field: "operation_class", Reason: "is not listed in FENCERIDER_OPERATION_CLASSES"}
 	}
 	return n, nil
 }

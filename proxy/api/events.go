@@ -50,7 +50,10 @@ func (s *Server) events(w http.ResponseWriter, r *http.Request, e *exchange) err
 	}
 	if s.streams.Add(1) > maxStreams {
 		s.streams.Add(-1)
-		return &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: defaultRetryAfter, Detail: "too many streams of events are open"}
+		return &leaseclient.Error{
+			Code: leaseclient.CodeRateLimited, Op: "events", RetryAfter: defaultRetryAfter,
+			Detail: "too many event streams are open on this sidecar; close one or retry later",
+		}
 	}
 	defer s.streams.Add(-1)
 	lines, leave := s.opts.Events(p.Covers)

@@ -150,7 +150,7 @@ func (s *Server) findFormerLease(ctx context.Context, e *exchange, call *leasecl
 
 // errNotHeld returns the lease_lost error for a lease that this sidecar doesn't hold.
 func errNotHeld(op string) error {
-	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "this sidecar does not hold that lease"}
+	return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op, Detail: "this sidecar does not hold a lease with that ID"}
 }
 
 // mapReplayError converts a not-found error to lease_lost if the call was only looking up the
@@ -272,7 +272,7 @@ func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	}
 	var at leaseclient.StoreTime
 	if err := at.UnmarshalText([]byte(in.ExpiresAt)); err != nil {
-		return nil, &leaseclient.InvalidError{Field: "expires_at", Reason: "must be a time such as 2026-08-05T12:00:00.000Z"}
+		return nil, &leaseclient.InvalidError{Field: "expires_at", Reason: "must be a timestamp such as 2026-08-05T12:00:00.000Z"}
 	}
 	r := leaseclient.AdoptRequest{
 		LockKey: in.LockKey, LeaseID: in.LeaseID, Token: in.Token, ExpiresAt: at, ExecutionID: in.ExecutionID, TraceID: in.TraceID, Deadline: call.Deadline,
@@ -301,7 +301,8 @@ func (s *Server) adoptLease(ctx context.Context, e *exchange, r leaseclient.Adop
 		}
 		if s.opts.Held.Find(a.Lease.LeaseID) == nil && s.opts.Held.Count() >= s.opts.MaxLeases {
 			return nil, &leaseclient.Error{
-				Code: leaseclient.CodeRateLimited, Op: "adopt", RetryAfter: defaultRetryAfter, Detail: "too many active leases were acquired here",
+				Code: leaseclient.CodeRateLimited, Op: "adopt", RetryAfter: defaultRetryAfter, Detail: "too many active leases; " +
+					"release some, or raise FENCERIDER_LEASES_MAX",
 			}
 		}
 		s.opts.Held.Adopt(a)

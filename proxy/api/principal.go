@@ -119,7 +119,9 @@ func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) 
 		return nil, errTooManyFailures()
 	case err != nil:
 		return nil, &leaseclient.Error{
-			Code: leaseclient.CodeUnavailable, Op: "authenticate", RetryAfter: time.Second, Detail: "Credentials cannot be verified now", Err: err,
+			Code: leaseclient.CodeUnavailable, Op: "authenticate", RetryAfter: time.Second,
+			Detail: "The sidecar cannot verify API keys right now; " +
+				"see its log for the cause", Err: err,
 		}
 	}
 	return &Principal{
@@ -131,13 +133,15 @@ func (s *Server) authenticate(ctx context.Context, r *http.Request, local bool) 
 
 // errVerifyTimeout is returned when a throttled API key verification times out while waiting for
 // its turn.
-var errVerifyTimeout = errors.New("too many keys of this address wait to be verified")
+var errVerifyTimeout = errors.New("timed out waiting to verify an API key from a throttled address")
 
 // errTooManyFailures returns the rate limit error for a client address that has sent too many
 // invalid API keys.
 func errTooManyFailures() error {
 	return &leaseclient.Error{
-		Code: leaseclient.CodeRateLimited, Op: "authenticate", RetryAfter: time.Second, Detail: "too many failed credentials from this address",
+		Code: leaseclient.CodeRateLimited, Op: "authenticate", RetryAfter: time.Second,
+		Detail: "too many failed authentication attempts from this address; " +
+			"check the API key and retry later",
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *Server) inspect(ctx context.Context, e *exchange) (*Success, error) {
 	} else if err := leaseclient.ValidateIdentifier("lease_id", in.LeaseID); err != nil {
 		return nil, err
 	} else if in.Identity != (leaseclient.Identity{}) {
-		return nil, &leaseclient.InvalidError{Field: "lease_id", Reason: "and an identity are both given; name one"}
+		return nil, &leaseclient.InvalidError{Field: "lease_id", Reason: "cannot be combined with identity fields; send one or the other"}
 	}
 	e.event.LeaseID = in.LeaseID
 	r, err := s.opts.Store.Inspect(ctx, req)
@@ -115,7 +115,7 @@ func (s *Server) list(ctx context.Context, e *exchange) (*Success, error) {
 		{"target_id", in.TargetID, leaseclient.ListByTarget},
 	} {
 		if extra.value != "" && r.By != extra.by {
-			return nil, &leaseclient.InvalidError{Field: extra.name, Reason: "does not belong to a listing by " + string(r.By)}
+			return nil, &leaseclient.InvalidError{Field: extra.name, Reason: "cannot be used when listing by " + string(r.By)}
 		}
 	}
 	if err := r.Canonicalize(); err != nil {

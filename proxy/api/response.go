@@ -73,7 +73,8 @@ func (s *Server) recordSuccess(ctx context.Context, e *exchange, out *Success) e
 	if err := s.opts.Audit.RecordDurably(ctx, e.event); err != nil {
 		return &leaseclient.Error{
 			Code: leaseclient.CodeOutcomeUnknown, Op: e.op.name, RetryAfter: defaultRetryAfter,
-			Detail: "The operation was done and could not be recorded everywhere, repeat it by its request id", Err: err,
+			Detail: "The operation succeeded but could not be written to the audit log; " +
+				"retry it with the same request_id", Err: err,
 		}
 	}
 	return nil
@@ -101,7 +102,7 @@ func (s *Server) refuse(w http.ResponseWriter, e *exchange, err error) {
 	// Don't log client errors. The response and the audit event already describe them, and logging
 	// them would let a client flood the log.
 	if le.Code != leaseclient.CodeInvalid && (le.Code == leaseclient.CodeInternal || le.Err != nil) {
-		s.opts.Logger.Info("a request was not completed", zap.String("operation", name), zap.String("code", string(le.Code)),
+		s.opts.Logger.Info("lease API request failed", zap.String("operation", name), zap.String("code", string(le.Code)),
 			zap.String("correlation_id", e.correlation), zap.NamedError("cause", err))
 	}
 	WriteError(w, e.correlation, e.event.RequestID, err)

@@ -208,7 +208,7 @@ func TestAuditDatabaseFailureRevealsNoPassword(t *testing.T) {
 	}
 	admin.want(t, "revoke", revokeBody(l), leaseclient.CodeUnavailable)
 	require.NoError(t, f.audit.Close())
-	if f.observed.FilterMessage("an audit event was not kept").Len() == 0 {
+	if f.observed.FilterMessage("failed to store an audit event").Len() == 0 {
 		t.Error("nobody is told")
 	}
 	secrets := f.secretsOf(t, admin.key)

@@ -129,7 +129,7 @@ type Server struct {
 // New returns a server for the lease API, applying defaults to any optional fields of o.
 func New(o Options) (*Server, error) {
 	if o.Store == nil || o.Waiter == nil || o.Held == nil || o.Audit == nil || o.Logger == nil {
-		return nil, errors.New("api: a collaborator is missing")
+		return nil, errors.New("api: the options Store, Waiter, Held, Audit and Logger are required")
 	}
 	if o.BodyTimeout <= 0 {
 		o.BodyTimeout = 10 * time.Second
@@ -287,7 +287,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 		}
 		detail := ""
 		if p.Class == audit.ClassLocal {
-			detail = "This needs an API key, on the control socket too"
+			detail = "This operation requires an API key, even on the control socket"
 		}
 		return nil, &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: e.op.name, Detail: detail}
 	}
@@ -324,11 +324,12 @@ func (s *Server) readBody(w http.ResponseWriter, r *http.Request) ([]byte, error
 	// Leave the read deadline in place. net/http drains the rest of the body before it responds,
 	// and without a deadline a slow client could block it indefinitely.
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "read body", Detail: fmt.Sprintf("request is longer than %d bytes", maxRequestBytes)}
+		return nil, &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "read body", Detail: fmt.Sprintf("request body is larger than "+
+			"the limit of %d bytes", maxRequestBytes)}
 	}
 	w.Header().Set("Connection", "close")
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("did not come within %v", s.opts.BodyTimeout)}
+		return nil, &leaseclient.InvalidError{Field: "body", Reason: fmt.Sprintf("was not received within %v", s.opts.BodyTimeout)}
 	}
-	return nil, &leaseclient.InvalidError{Field: "body", Reason: "was cut off"}
+	return nil, &leaseclient.InvalidError{Field: "body", Reason: "was truncated before it was fully received"}
 }

@@ -312,7 +312,7 @@ func TestRotatedKeyStaysValidDuringOverlap(t *testing.T) {
 		pepper  []byte
 		want    string
 	}{
-		"unknown":  {"key_none", time.Hour, pepper, "no key of that id"},
+		"unknown":  {"key_none", time.Hour, pepper, "no API key has that ID"},
 		"revoked":  {made.ID, time.Hour, pepper, "is revoked"},
 		"expired":  {k.ID, time.Hour, pepper, "has expired"},
 		"negative": {third.ID, -1, pepper, "overlap"},

@@ -79,7 +79,7 @@ func OpenFile(path string) File { return File{path: path} }
 func FromContent(source, content string) File { return File{path: source, inline: content} }
 
 // ErrNoKey is returned when the file contains no API key with the requested ID.
-var ErrNoKey = errors.New("there is no key of that id")
+var ErrNoKey = errors.New("no API key has that ID")
 
 // load reads and validates the API key file. It fails if the file is readable by anyone but its
 // owner.
@@ -90,22 +90,22 @@ func (f File) load() (*contents, fs.FileInfo, error) {
 	}
 	file, err := os.Open(f.path)
 	if err != nil {
-		return nil, nil, fmt.Errorf("open API keys: %w", err)
+		return nil, nil, fmt.Errorf("open the API key file: %w", err)
 	}
 	defer func() { _ = file.Close() }()
 	fi, err := file.Stat()
 	if err != nil {
-		return nil, nil, fmt.Errorf("look at API keys: %w", err)
+		return nil, nil, fmt.Errorf("stat the API key file: %w", err)
 	}
 	if err := atomicfile.CheckPrivate(fi); err != nil {
-		return nil, nil, fmt.Errorf("API keys in %s: %w", f.path, err)
+		return nil, nil, fmt.Errorf("cannot load the API keys in %s: %w", f.path, err)
 	}
 	b, err := io.ReadAll(io.LimitReader(file, maxFileBytes+1))
 	if err != nil {
-		return nil, nil, fmt.Errorf("read API keys: %w", err)
+		return nil, nil, fmt.Errorf("read the API key file: %w", err)
 	}
 	if len(b) > maxFileBytes {
-		return nil, nil, fmt.Errorf("API keys in %s: longer than %d bytes", f.path, maxFileBytes)
+		return nil, nil, fmt.Errorf("API key file %s is larger than the limit of %d bytes", f.path, maxFileBytes)
 	}
 	c, err := parse(b, f.path)
 	return c, fi, err
@@ -118,13 +118,13 @@ func parse(b []byte, source string) (*contents, error) {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&c); err != nil {
-		return nil, fmt.Errorf("API keys in %s cannot be read as JSON: %w", source, err)
+		return nil, fmt.Errorf("cannot parse the API keys in %s as JSON: %w", source, err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("API keys in %s: something follows the keys", source)
+		return nil, fmt.Errorf("cannot parse the API keys in %s: unexpected data after the JSON object", source)
 	}
 	if err := c.validate(); err != nil {
-		return nil, fmt.Errorf("API keys in %s: %w", source, err)
+		return nil, fmt.Errorf("cannot load the API keys in %s: %w", source, err)
 	}
 	return &c, nil
 }
@@ -132,21 +132,21 @@ func parse(b []byte, source string) (*contents, error) {
 // validate checks the file's format version and each of its API keys.
 func (c *contents) validate() error {
 	if c.Version != 1 {
-		return fmt.Errorf("version %d is unknown, want 1", c.Version)
+		return fmt.Errorf("unsupported API key file version %d; only version 1 is supported", c.Version)
 	}
 	if len(c.Keys) > MaxKeys {
-		return fmt.Errorf("more than %d keys", MaxKeys)
+		return fmt.Errorf("too many API keys; the limit is %d, including revoked keys", MaxKeys)
 	}
 	seen := make(map[string]bool)
 	for _, k := range c.Keys {
 		if k == nil {
-			return errors.New("a key is null")
+			return errors.New("the list of API keys contains a null entry")
 		}
 		if err := k.validate(); err != nil {
-			return fmt.Errorf("key %.64q: %w", k.ID, err)
+			return fmt.Errorf("API key %.64q: %w", k.ID, err)
 		}
 		if seen[k.ID] {
-			return fmt.Errorf("key %q occurs twice", k.ID)
+			return fmt.Errorf("duplicate API key ID %q", k.ID)
 		}
 		seen[k.ID] = true
 	}
@@ -163,7 +163,7 @@ func (k *Key) validate() error {
 		return err
 	}
 	if len(k.Allow)+len(k.Deny) > MaxRules {
-		return &leaseclient.InvalidError{Field: "allow, deny", Reason: fmt.Sprintf("more than %d rules", MaxRules)}
+		return &leaseclient.InvalidError{Field: "allow, deny", Reason: fmt.Sprintf("must not have more than %d rules in total", MaxRules)}
 	}
 	if _, err := parseHash(k.Hash); err != nil {
 		return err
@@ -181,11 +181,11 @@ func (f File) update(do func(c *contents) (text string, err error)) error {
 		f.path = path
 	}
 	if err := os.MkdirAll(filepath.Dir(f.path), 0o700); err != nil {
-		return fmt.Errorf("create directory of API keys: %w", err)
+		return fmt.Errorf("create the directory for the API key file: %w", err)
 	}
 	lock := flock.New(f.path+".lock", flock.SetPermissions(0o600))
 	if err := lock.Lock(); err != nil {
-		return fmt.Errorf("lock API keys: %w", err)
+		return fmt.Errorf("lock the API key file: %w", err)
 	}
 	defer func() { _ = lock.Unlock() }()
 	c, _, err := f.load()
@@ -204,19 +204,19 @@ func (f File) update(do func(c *contents) (text string, err error)) error {
 	}
 	b, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
-		return fmt.Errorf("write API keys: %w", err)
+		return fmt.Errorf("write the API key file: %w", err)
 	}
 	shown := text != "" && f.Show != nil
 	if shown {
 		if err := f.Show(text); err != nil {
-			return fmt.Errorf("show the new key, so nothing was changed: %w", err)
+			return fmt.Errorf("cannot print the new API key, so it was not saved: %w", err)
 		}
 	}
 	if err := atomicfile.Write(f.path, append(b, '\n')); err != nil {
 		if shown {
-			err = fmt.Errorf("%w; do not use the key that was shown", err)
+			err = fmt.Errorf("%w; do not use the API key that was printed, because it may not have been saved", err)
 		}
-		return fmt.Errorf("write API keys: %w", err)
+		return fmt.Errorf("write the API key file: %w", err)
 	}
 	return nil
 }
@@ -225,7 +225,7 @@ func (f File) update(do func(c *contents) (text string, err error)) error {
 // stored record and the full API key. The full key isn't stored, so it can't be retrieved later.
 func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 	if len(pepper) < MinPepperBytes {
-		return nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepperBytes)
+		return nil, "", fmt.Errorf("the pepper (FENCERIDER_API_PEPPER) must be at least %d bytes long", MinPepperBytes)
 	}
 	k.ID, k.CreatedAt, k.RevokedAt = leaseclient.NewID("key"), time.Now().UTC().Truncate(time.Second), time.Time{}
 	secret := newSecret()
@@ -250,9 +250,9 @@ func (f File) Create(k Key, pepper []byte) (*Key, string, error) {
 func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []byte) (old, created *Key, text string, err error) {
 	switch {
 	case len(pepper) < MinPepperBytes:
-		return nil, nil, "", fmt.Errorf("the pepper is shorter than %d bytes", MinPepperBytes)
+		return nil, nil, "", fmt.Errorf("the pepper (FENCERIDER_API_PEPPER) must be at least %d bytes long", MinPepperBytes)
 	case overlap < 0 || overlap > MaxOverlap:
-		return nil, nil, "", fmt.Errorf("the overlap must be from 0 to %v", MaxOverlap)
+		return nil, nil, "", fmt.Errorf("the overlap for an API key rotation must be between 0 and %v", MaxOverlap)
 	}
 	now = now.UTC().Truncate(time.Second)
 	secret := newSecret()
@@ -265,11 +265,11 @@ func (f File) Rotate(id string, overlap time.Duration, now time.Time, pepper []b
 		old = c.Keys[i]
 		switch {
 		case !old.RevokedAt.IsZero():
-			return "", fmt.Errorf("key %s is revoked; create a new one", id)
+			return "", fmt.Errorf("cannot rotate API key %s because it is revoked; create a new key instead", id)
 		case !old.Active(now):
-			return "", fmt.Errorf("key %s has expired; create a new one", id)
+			return "", fmt.Errorf("cannot rotate API key %s because it has expired; create a new key instead", id)
 		case old.ReplacedBy != "":
-			return "", fmt.Errorf("key %s was rotated before; rotate %s, which replaced it", id, old.ReplacedBy)
+			return "", fmt.Errorf("API key %s has already been rotated; rotate its replacement, %s, instead", id, old.ReplacedBy)
 		}
 		next := *old
 		next.ID, next.Hash, next.CreatedAt = leaseclient.NewID("key"), hash, now

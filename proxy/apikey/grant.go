@@ -66,10 +66,10 @@ func (g Grant) Validate() error {
 					return &leaseclient.InvalidError{Field: list.name + "." + part.name, Reason: "is too long"}
 				}
 				if i := strings.IndexByte(part.value, '*'); i >= 0 && i != len(part.value)-1 {
-					return &leaseclient.InvalidError{Field: list.name + "." + part.name, Reason: `may hold "*" at its end only`}
+					return &leaseclient.InvalidError{Field: list.name + "." + part.name, Reason: `may contain "*" only at the end`}
 				}
 				if part.value != strings.ToLower(part.value) {
-					return &leaseclient.InvalidError{Field: list.name + "." + part.name, Reason: "must be lower case, as identities are"}
+					return &leaseclient.InvalidError{Field: list.name + "." + part.name, Reason: "must be lowercase, like identities"}
 				}
 			}
 			if t := r.Target; t != "" && t != "*" && !strings.Contains(t, "/") {

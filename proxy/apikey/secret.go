@@ -65,15 +65,15 @@ var hashPattern = regexp.MustCompile(fmt.Sprintf(`^\$argon2id\$v=19\$m=%d,t=%d,p
 func parseHash(text string) (parsedHash, error) {
 	m := hashPattern.FindStringSubmatch(text)
 	if m == nil {
-		return parsedHash{}, errors.New("its hash has an unknown form or cost")
+		return parsedHash{}, errors.New("the stored hash has an unsupported format or unsupported argon2id parameters")
 	}
 	salt, err := base64.RawStdEncoding.DecodeString(m[1])
 	if err != nil {
-		return parsedHash{}, errors.New("its hash is malformed")
+		return parsedHash{}, errors.New("the stored hash is not valid base64")
 	}
 	sum, err := base64.RawStdEncoding.DecodeString(m[2])
 	if err != nil {
-		return parsedHash{}, errors.New("its hash is malformed")
+		return parsedHash{}, errors.New("the stored hash is not valid base64")
 	}
 	return parsedHash{salt, sum}, nil
 }

@@ -113,7 +113,7 @@ func TestFloodsAreSampledInLogAndCompleteInFile(t *testing.T) {
 	}
 	now = now.Add(time.Minute)
 	l.Record(accepted())
-	counted := logs.FilterMessage("repeated audit events were counted and left out of the log").All()
+	counted := logs.FilterMessage("suppressed repeated audit events in the process log").All()
 	if assert.Len(t, counted, 1) {
 		assert.Equal(t, int64(n-10), counted[0].ContextMap()["count"], "%v", counted)
 	}
@@ -270,7 +270,7 @@ func TestSlowSinkDoesNotBlockAndIsBounded(t *testing.T) {
 		l.Record(accepted())
 	}
 	mu.Lock()
-	assert.ErrorContains(t, first, "wait already")
+	assert.ErrorContains(t, first, "the queue is full")
 	mu.Unlock()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -28,8 +28,8 @@ const (
 const maxResponse = 4 << 20
 
 var (
-	errNoRows  = errors.New("audit database answered something else than rows")
-	errRefused = errors.New("audit database refused an event; check its validation functions and who may write to it")
+	errNoRows  = errors.New("audit database returned an unexpected response instead of result rows")
+	errRefused = errors.New("audit database refused an event; check its validation functions and write permissions")
 )
 
 // couchSink writes audit events to a CouchDB database, with one bulk request per batch.
@@ -102,7 +102,7 @@ func isTemporary(err error) bool {
 // status but omits the response body.
 func databaseError(doing string, err error) error {
 	if status, _ := client.StatusAndReason(err); status != 0 {
-		return fmt.Errorf("audit database answered %d", status)
+		return fmt.Errorf("audit database returned HTTP status %d", status)
 	}
 	return fmt.Errorf("%s the audit database: %w", doing, err)
 }
@@ -113,7 +113,7 @@ func (s *couchSink) create(ctx context.Context) error {
 	case err == nil, status == http.StatusPreconditionFailed:
 		return nil
 	case status != 0:
-		return fmt.Errorf("audit database cannot be created: the server answered %d", status)
+		return fmt.Errorf("cannot create the audit database: CouchDB returned HTTP status %d", status)
 	}
 	return databaseError("write to", err)
 }

@@ -44,7 +44,7 @@ func (s *fileSink) open() error {
 		err = errors.New("it is not a regular file")
 	}
 	if err == nil && fi.Mode().Perm()&0o077 != 0 {
-		err = fmt.Errorf("its mode is %04o, want 0600: others can read it", fi.Mode().Perm())
+		err = fmt.Errorf("the file has mode %04o, so other users can access it; change the mode to 0600", fi.Mode().Perm())
 	}
 	if err == nil && fi.Size() > 0 {
 		last := make([]byte, 1)

@@ -32,7 +32,7 @@ func openFiles(path string) (files []auditFile, err error) {
 	dir, base := filepath.Split(path)
 	entries, err := os.ReadDir(cmp.Or(dir, "."))
 	if err != nil {
-		return nil, fmt.Errorf("look for audit files: %w", err)
+		return nil, fmt.Errorf("list audit files: %w", err)
 	}
 	numbers := []int{0}
 	for _, e := range entries {
@@ -137,7 +137,7 @@ func (r *Reader) readFiles(ctx context.Context, files []auditFile) error {
 func (r *Reader) readFile(ctx context.Context, f *os.File) error {
 	n, rest, err := r.readLines(ctx, bufio.NewReaderSize(f, maxLineBytes), f.Name(), 0)
 	if err == nil && rest > 0 {
-		r.OnInvalid(f.Name()+":"+strconv.Itoa(n+1), errors.New("is cut off"))
+		r.OnInvalid(f.Name()+":"+strconv.Itoa(n+1), errors.New("is truncated"))
 	}
 	return err
 }

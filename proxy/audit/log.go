@@ -181,13 +181,13 @@ func (w *writer) enqueue(e entry) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.closed {
-		return errors.New("closed")
+		return errors.New("the audit log is closed")
 	}
 	select {
 	case w.queue <- e:
 		return nil
 	default:
-		return fmt.Errorf("%d events wait already", maxBacklog)
+		return fmt.Errorf("the queue is full, with %d audit events waiting to be written", maxBacklog)
 	}
 }
 
@@ -232,7 +232,7 @@ func (l *Log) writeLoop(w *writer) {
 
 // reportFailure logs that a sink failed to store an event, and calls OnFailed.
 func (l *Log) reportFailure(w *writer, err error) {
-	l.opts.Logger.Error("an audit event was not kept", zap.String("sink", w.sink.Name()), zap.Error(err))
+	l.opts.Logger.Error("failed to store an audit event", zap.String("sink", w.sink.Name()), zap.Error(err))
 	if l.opts.OnFailed != nil {
 		l.opts.OnFailed(w.sink.Name(), err)
 	}
@@ -291,7 +291,7 @@ func (l *Log) shouldLog(e *Event) bool {
 func (l *Log) logSuppressed() {
 	for k, n := range l.counts {
 		if more := n - l.opts.MaxLoggedPerMinute; more > 0 {
-			l.opts.Logger.Info("repeated audit events were counted and left out of the log",
+			l.opts.Logger.Info("suppressed repeated audit events in the process log",
 				zap.String("event_type", string(k.t)), zap.String("code", string(k.c)), zap.Int("count", more))
 		}
 	}

@@ -42,11 +42,11 @@ func (l *Log) logDurably(ctx context.Context, e Event) error {
 	err := queue.Urgently(ctx, func() {
 		dropped := queue.Dropped()
 		if _, failure = l.prepare(e); failure == nil && queue.Dropped() != dropped {
-			failure = errors.New("the log is the only audit, and its queue is full")
+			failure = errors.New("cannot record the audit event: the process log is the only audit log, and its queue is full")
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("the log is the only audit, and is not read: %w", err)
+		return fmt.Errorf("cannot record the audit event: the process log is the only audit log, and its output is blocked: %w", err)
 	}
 	return failure
 }

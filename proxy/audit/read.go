@@ -83,7 +83,7 @@ func (r *Reader) handleLine(raw []byte, location string) error {
 	}
 	var e Event
 	if err := json.Unmarshal(raw, &e); err != nil || e.EventType == "" {
-		r.OnInvalid(location, errors.New("is no event"))
+		r.OnInvalid(location, errors.New("is not a valid audit event"))
 		return nil
 	}
 	if !r.Filter.Matches(e, raw) {

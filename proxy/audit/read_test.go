@@ -84,7 +84,7 @@ func TestFilesAreReadInOrderAndInvalidLinesSkipped(t *testing.T) {
 	if got := strings.Join(c.ids, ""); got != "12345" {
 		t.Errorf("found %s", got)
 	}
-	if got := strings.Join(c.broken, "\n"); got != fmt.Sprintf("audit.log.2:2 is no event\naudit.log.1:2 is longer than %d bytes\naudit.log:2 is no event\naudit.log:3 is cut off", maxLineBytes) {
+	if got := strings.Join(c.broken, "\n"); got != fmt.Sprintf("audit.log.2:2 is not a valid audit event\naudit.log.1:2 is longer than %d bytes\naudit.log:2 is not a valid audit event\naudit.log:3 is truncated", maxLineBytes) {
 		t.Errorf("broken:\n%s", got)
 	}
 	// The latest are found without those that were put aside before them.

@@ -41,7 +41,7 @@ func TestLogWithoutSinkSamplesOnlyRoutineEvents(t *testing.T) {
 		require.NoError(t, l.Close())
 
 		counted := 0
-		for _, line := range logs.FilterMessageSnippet("were counted").All() {
+		for _, line := range logs.FilterMessageSnippet("suppressed repeated").All() {
 			counted += int(line.ContextMap()["count"].(int64))
 		}
 		assert.Equal(t, c.shown, logs.FilterMessage("audit").Len(), name)

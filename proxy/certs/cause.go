@@ -14,27 +14,27 @@ import (
 func Cause(err error) string {
 	if e, ok := errors.AsType[x509.HostnameError](err); ok {
 		if names := namesOf(e.Certificate); names != "" {
-			return "its certificate is for other names: " + names
+			return "the server's certificate does not match its host name; it is valid for: " + names
 		}
-		return "its certificate names no host"
+		return "the server's certificate lists no host names or IP addresses"
 	}
 	if e, ok := errors.AsType[x509.CertificateInvalidError](err); ok {
 		return invalidReason(e)
 	}
 	if _, ok := errors.AsType[x509.UnknownAuthorityError](err); ok {
-		return "its certificate is signed by an authority that is not trusted"
+		return "the server's certificate is signed by an authority that is not trusted"
 	}
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return "its certificate is not valid"
+		return "the server's certificate is not valid"
 	}
 	if _, ok := errors.AsType[tls.RecordHeaderError](err); ok {
-		return "it does not speak TLS"
+		return "the server does not speak TLS"
 	}
 	if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "remote error" {
 		if strings.Contains(e.Err.Error(), "certificate") || strings.Contains(e.Err.Error(), "authority") {
-			return "it does not accept the sidecar's certificate"
+			return "the server does not accept the sidecar's certificate"
 		}
-		return "it ends the TLS handshake"
+		return "the server aborted the TLS handshake"
 	}
 	return ""
 }
@@ -43,11 +43,11 @@ func Cause(err error) string {
 func invalidReason(e x509.CertificateInvalidError) string {
 	switch {
 	case e.Reason != x509.Expired:
-		return "its certificate may not be used for this"
+		return "the server's certificate chain is not valid for TLS server authentication"
 	case time.Now().Before(e.Cert.NotBefore):
-		return "its certificate is not valid before " + e.Cert.NotBefore.Format(time.DateOnly)
+		return "the server's certificate is not valid before " + e.Cert.NotBefore.Format(time.DateOnly)
 	}
-	return "its certificate has expired on " + e.Cert.NotAfter.Format(time.DateOnly)
+	return "the server's certificate expired on " + e.Cert.NotAfter.Format(time.DateOnly)
 }
 
 // maxNames is the maximum number of a certificate's host names that an error message lists.

@@ -70,7 +70,7 @@ func TestSlowServerRefusalIsDetected(t *testing.T) {
 		if err == nil {
 			_ = c.Close()
 		}
-		assert.Equal(t, "it does not accept the sidecar's certificate", Cause(err), "%v", err)
+		assert.Equal(t, "the server does not accept the sidecar's certificate", Cause(err), "%v", err)
 	})
 }
 
@@ -84,12 +84,12 @@ func TestTheCauseOfARefusalIsNamed(t *testing.T) {
 		server *tls.Config
 		want   string
 	}{
-		"expired": {with(ca, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), "has expired on " + time.Now().Add(-time.Minute).Format(time.DateOnly)},
+		"expired": {with(ca, func(c *x509.Certificate) { c.NotAfter = time.Now().Add(-time.Minute) }), "expired on " + time.Now().Add(-time.Minute).Format(time.DateOnly)},
 		"not yet valid": {with(ca, func(c *x509.Certificate) {
 			c.NotBefore = time.Now().Add(time.Hour)
 			c.NotAfter = time.Now().Add(2 * time.Hour)
 		}), "is not valid before"},
-		"another name": {with(ca, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"couch.internal"} }), "for other names: couch.internal"},
+		"another name": {with(ca, func(c *x509.Certificate) { c.IPAddresses, c.DNSNames = nil, []string{"couch.internal"} }), "valid for: couch.internal"},
 		"a stranger":   {with(stranger, nothing), "an authority that is not trusted"},
 		"no TLS":       {nil, "does not speak TLS"},
 		"well":         {with(ca, nothing), ""},
@@ -129,7 +129,7 @@ func TestWarningIsLoggedBeforeCertificateExpires(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(w)
 	assert.NoError(t, testutil.GatherAndCompare(registry, strings.NewReader(`
-# HELP fencerider_certificate_days_left Days until a certificate expires, by its holder; negative afterwards.
+# HELP fencerider_certificate_days_left Days until a TLS certificate expires, by holder. Negative once it has expired.
 # TYPE fencerider_certificate_days_left gauge
 fencerider_certificate_days_left{holder="api"} 90
 fencerider_certificate_days_left{holder="couchdb"} 24

@@ -74,7 +74,7 @@ func NewWatch(o Options) *Watch {
 	return &Watch{
 		opts: o, expiries: make(map[Holder]time.Time), lastWarned: make(map[Holder]time.Time),
 		desc: prometheus.NewDesc("fencerider_certificate_days_left",
-			"Days until a certificate expires, by its holder; negative afterwards.", []string{"holder"}, nil),
+			"Days until a TLS certificate expires, by holder. Negative once it has expired.", []string{"holder"}, nil),
 	}
 }
 
@@ -123,9 +123,11 @@ func (w *Watch) warnIfExpiring(h Holder) {
 	switch {
 	case !due:
 	case now.After(end):
-		w.opts.Logger.Error("a certificate has expired: replace it, then run `fencerider reload` where it is the sidecar's own", fields...)
+		w.opts.Logger.Error("a TLS certificate has expired; replace it, "+
+			"and run `fencerider reload` if it is one of the sidecar's own certificates", fields...)
 	default:
-		w.opts.Logger.Warn("a certificate expires soon: replace it, then run `fencerider reload` where it is the sidecar's own", fields...)
+		w.opts.Logger.Warn("a TLS certificate expires soon; replace it, "+
+			"and run `fencerider reload` if it is one of the sidecar's own certificates", fields...)
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 // AccessDeniedHint returns an explanation for a failed request if the likely cause is that the
 // current user isn't allowed to use the control socket. Otherwise it returns "".
 func (c Client) AccessDeniedHint(err error) string {
-	refusal := "user may not use the socket " + c.Socket + "; see FENCERIDER_WORKER_UID"
+	refusal := "user is not allowed to use the socket " + c.Socket + "; check FENCERIDER_WORKER_UID"
 	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 	switch {
 	case c.Socket == "" || gaveUp:
@@ -19,7 +19,7 @@ func (c Client) AccessDeniedHint(err error) string {
 	case errors.Is(err, fs.ErrPermission):
 		return "This " + refusal
 	case !wasNotSent(err) && isOtherUsersSocket(c.Socket):
-		return "The sidecar has closed the connection, probably because this " + refusal
+		return "The sidecar closed the connection, probably because this " + refusal
 	}
 	return ""
 }

@@ -79,16 +79,16 @@ func (c Client) Operation(ctx context.Context, path string, body map[string]any)
 	status, raw, err := c.Do(ctx, http.MethodPost, path, body)
 	out := &Response{Raw: raw}
 	var f api.Failure
-	e := &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "read the answer", Err: err}
+	e := &leaseclient.Error{Code: leaseclient.CodeOutcomeUnknown, Op: "read the sidecar's response", Err: err}
 	switch {
 	case status == 0 && wasNotSent(err):
 		e.Code, e.Op = leaseclient.CodeUnavailable, "ask the sidecar"
-		e.Detail = cmp.Or(c.AccessDeniedHint(err), "The sidecar cannot be reached, nothing was sent")
+		e.Detail = cmp.Or(c.AccessDeniedHint(err), "Cannot connect to the sidecar, so the request was not sent")
 	case status == 0:
-		e.Op, e.Detail = "ask the sidecar", cmp.Or(c.AccessDeniedHint(err), "The request was sent and no answer came")
+		e.Op, e.Detail = "ask the sidecar", cmp.Or(c.AccessDeniedHint(err), "The request was sent, but the sidecar did not respond")
 	case err != nil:
 	case json.Unmarshal(raw, &f) != nil || f.Code == "":
-		e.Detail = fmt.Sprintf("HTTP %d, and not from a sidecar", status)
+		e.Detail = fmt.Sprintf("The response (HTTP %d) is not from a sidecar; check FENCERIDER_API_URL", status)
 	case f.Status != "success":
 		out.Failure = &f
 		return out, nil
