@@ -5,7 +5,7 @@ package socket
 import "errors"
 
 // This platform doesn't support the non-blocking socket system calls that the package uses.
-const hasCalls = false
+const hasNonblockingCalls = false
 
 func read(uintptr, []byte) (int, error) { return 0, errors.ErrUnsupported }
 
