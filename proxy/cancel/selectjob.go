@@ -11,11 +11,12 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// Question returns the question that finds the jobs of a key, also at a sidecar that has more jobs
-// than its report holds.
+// Question returns a query for the jobs of a key. The query also finds jobs that a sidecar would
+// normally omit because its roster report is full.
 func Question(key string) why.Question { return why.Question{Text: key, AllJobs: true} }
 
-// selectJob returns the job of a lock that the operator names.
+// selectJob returns the started job of l that matches the operator's --job and --token flags, and
+// reports whether there is a match.
 func (o Options) selectJob(l why.Lock) (why.StartedJob, bool) {
 	for _, b := range l.Begun {
 		isSeenAttempt := b.Repeats || b.Token == o.Token
@@ -29,11 +30,13 @@ func (o Options) selectJob(l why.Lock) (why.StartedJob, bool) {
 	return why.StartedJob{}, false
 }
 
-// digestPattern matches the digest of a message, whose leading zeros are left out.
+// digestPattern matches a message digest. The length varies because digests are printed without
+// leading zeros.
 var digestPattern = regexp.MustCompile(`^[0-9a-f]{12,16}$`)
 
-// noMatchError returns why no job of an answer is the one that the operator has named. It offers the
-// key's present job only where the operator may have meant that job.
+// noMatchError returns an error that explains why no job in a matches the operator's flags. It
+// prints the command for cancelling the key's current job only if the operator could plausibly have
+// meant that job.
 func (p *Prepared) noMatchError(a why.Answer) error {
 	var started []why.StartedJob
 	var waiting []why.SidecarItem
@@ -77,8 +80,8 @@ var msgReportFull = "the job may be missing from a sidecar's report, which holds
 	"That sidecar has not added the key to its report within " + display.Duration(roster.RequestTimeout.Milliseconds()) +
 	". Repeat the command, or upgrade the sidecar if it runs v0.18.0 or earlier"
 
-// SuggestCommands shows the command for each job that keeps the key of an answer. If there is no such job,
-// the error says why.
+// SuggestCommands prints a `fencerider cancel` command for each job in a that is blocking its key.
+// If no job is known to be blocking the key, it returns an error that explains why.
 func SuggestCommands(a why.Answer, printLine func(line string)) error {
 	var isOffered, mayPause bool
 	for _, l := range a.Locks {
