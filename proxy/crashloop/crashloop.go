@@ -1,22 +1,27 @@
-// Package crashloop finds the jobs whose runs keep ending with their channels, as when a job crashes
-// its worker. It decides no job's fate.
+// Package crashloop detects jobs whose attempts are repeatedly interrupted by a closed AMQP
+// channel, which typically means that the job crashes its worker. It only reports such jobs, and
+// never affects whether a job runs or is rejected.
 //
-// Only the journal can count those runs: under `exec` the sidecar ends with its worker, and the job
-// moves from replica to replica. [Find] reads the journal for `sidecars` and the page. A [Watch]
-// reads it for the jobs of one sidecar, and raises the alert job_failing.
+// Only the failure journal can count these attempts, because under `exec` the sidecar exits with
+// its worker and the job moves from replica to replica. [Find] reads the journal for `fencerider
+// sidecars` and the status page. A [Watch] reads it for the jobs of a single sidecar, and raises
+// the job_failing alert.
 //
 // This package may change with any version: other programs must not import it.
 //
 // # Limits
 //
-//   - The jobs that a crashing worker has prefetched look like the guilty one.
-//   - The journal has no row for a run that succeeds. So such a job still counts for a while, except
-//     in the watch of the sidecar that has seen its end.
-//   - Equal messages without an id share a row for 14 days. They count only while their interrupted
-//     runs have been less than 15 minutes apart on average, since deploys would count otherwise.
-//   - Equal messages with neither a key nor an ID look like one job if more than ten workers in a
-//     row are stopped while they hold a redelivery, and before they acknowledge an equal message.
-//   - A job with neither an id nor a digest is never found.
+//   - Jobs that a crashing worker has prefetched can't be told apart from the job that causes the
+//     crash.
+//   - The journal has no row for a successful attempt. A job that eventually succeeds is therefore
+//     still reported for a while, except by the Watch of the sidecar that saw it succeed.
+//   - Identical messages without an ID share a journal row for 14 days. They are reported only
+//     while their interruptions average less than 15 minutes apart, because ordinary deploys would
+//     otherwise look like a crash loop.
+//   - Identical messages with neither a key nor an ID look like a single crashing job if more than
+//     ten workers in a row are stopped while holding a redelivery, each before it has acknowledged
+//     an identical message.
+//   - A job with neither an ID nor a digest is never detected.
 package crashloop
 
 import (
@@ -30,23 +35,25 @@ import (
 )
 
 const (
-	// minQuietPeriod is the least time without a further interrupted run after which a job counts as
-	// ended. maxQuietPeriod allows for the slowest restarts of Kubernetes.
+	// A crash loop is considered over after a quiet period without interruptions. minQuietPeriod
+	// and maxQuietPeriod are the limits of that period. The maximum allows for the longest restart
+	// backoff in Kubernetes.
 	minQuietPeriod = 30 * time.Second
 	maxQuietPeriod = 15 * time.Minute
 )
 
-// KeylessAdvice says how to end the crash loop of a job without a key.
+// KeylessAdvice tells the operator how to stop the crash loop of a job that has no key.
 const KeylessAdvice = "A job without a key can't be cancelled. Make the worker catch the error and reject the message " +
 	"without requeue, or remove the message in RabbitMQ: docs/when-a-job-fails.md#a-crashing-job-without-a-key"
 
-// AnyKeyless reports whether one of the rows is the crash loop of a job without a key.
+// AnyKeyless reports whether any of the rows shows a crash loop of a job that has no key.
 func AnyKeyless(rows []journal.Row) bool {
 	return slices.ContainsFunc(rows, func(r journal.Row) bool { return r.IsOftenInterrupted() && r.Lock.TargetID == "" })
 }
 
-// Find returns the rows of the jobs that are often interrupted and may still come back, the newest
-// first. keys, if set, are the targets that are asked for.
+// Find returns the journal rows of jobs that appear to be in a crash loop, newest first. These jobs
+// have been interrupted repeatedly and recently, and haven't been rejected since. If keys is not
+// nil, only jobs with those keys are returned.
 func Find(ctx context.Context, store *journalstore.Store, visible journal.Visibility, keys []string) ([]journal.Row, error) {
 	query := journal.Query{
 		Outcomes: []jobs.Outcome{jobs.Requeued},
@@ -74,10 +81,12 @@ func Find(ctx context.Context, store *journalstore.Store, visible journal.Visibi
 	return slices.DeleteFunc(interrupted.Rows, func(r journal.Row) bool { return !rejectedAt[idOf(r)].Before(lastEndTime(r)) }), nil
 }
 
-// isCurrent reports whether a job's latest run is so recent that a further one may follow. The job
-// may be silent for twice the mean time between its runs.
+// isCurrent reports whether the job's last interruption is recent enough that the crash loop may
+// still be active. The allowed quiet period is minQuietPeriod plus twice the mean time between the
+// job's attempts, up to maxQuietPeriod.
 //
-// Equal messages without an id share a row, so rare interruptions of them are those of deploys.
+// Identical messages without an ID share a row. If such a row's interruptions are far apart, they
+// are attributed to deploys and isCurrent returns false.
 func isCurrent(r journal.Row) bool {
 	meanGap := r.At.Sub(r.First) / time.Duration(r.Times-1)
 	if r.MessageID == "" && meanGap >= maxQuietPeriod {
@@ -88,14 +97,14 @@ func isCurrent(r journal.Row) bool {
 
 func lastEndTime(r journal.Row) time.Time { return time.UnixMilli(int64(r.At)) }
 
-// jobID is what the rows of one job have in common, whatever their outcomes.
+// jobID identifies a job across journal rows with different outcomes.
 type jobID struct {
 	source
 	messageID string
 	digest    string
 }
 
-// source is the queue and the key of a job. The key is empty for a job without a lease.
+// source is a job's queue and key. The key is empty for a job that runs without a lease.
 type source struct {
 	queue string
 	key   string
