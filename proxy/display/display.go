@@ -1,4 +1,5 @@
-// Package display formats texts for an operator's terminal, page and shell.
+// Package display formats text for operators: terminal output, the status page, and commands to
+// paste into a shell.
 //
 // This package may change with any version: other programs must not import it.
 package display
@@ -11,7 +12,8 @@ import (
 	"unicode"
 )
 
-// Duration formats milliseconds as a readable duration.
+// Duration formats a number of milliseconds as a readable duration, such as "1m30s". Durations of a
+// second or more are rounded to whole seconds.
 func Duration(ms int64) string {
 	d := time.Duration(ms) * time.Millisecond
 	if d >= time.Second {
@@ -20,7 +22,7 @@ func Duration(ms int64) string {
 	return d.String()
 }
 
-// Count formats a number with its noun.
+// Count formats n followed by the singular or plural noun, such as "1 job" or "3 jobs".
 func Count(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
@@ -28,10 +30,11 @@ func Count(n int, one, many string) string {
 	return strconv.Itoa(n) + " " + many
 }
 
-// IsControl reports whether a character controls a terminal or the direction of text.
+// IsControl reports whether r is a terminal control character or a Unicode bidirectional control
+// character.
 func IsControl(r rune) bool { return unicode.IsControl(r) || unicode.Is(unicode.Bidi_Control, r) }
 
-// Printable replaces each control character of a text by a space.
+// Printable replaces each control character in text with a space.
 func Printable(text string) string {
 	return strings.Map(func(r rune) rune {
 		if IsControl(r) {
@@ -41,10 +44,11 @@ func Printable(text string) string {
 	}, text)
 }
 
-// plainWord matches a word that no shell changes. zsh expands one that begins with an equals sign.
+// plainWord matches a word that needs no quoting in any shell. A leading equals sign is excluded
+// because zsh expands it.
 var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
 
-// ShellWord returns a text as one word of a shell, in quotes if it needs them.
+// ShellWord returns text as a single shell argument, quoting it only if necessary.
 func ShellWord(text string) string {
 	if plainWord.MatchString(text) {
 		return text
@@ -52,5 +56,5 @@ func ShellWord(text string) string {
 	return ShellQuoted(text)
 }
 
-// ShellQuoted returns a text as one word of a shell, always in quotes.
+// ShellQuoted returns text as a single shell argument, always enclosed in single quotes.
 func ShellQuoted(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
