@@ -2,16 +2,17 @@ package fixedtarget
 
 import "sync"
 
-// activitySignal wake whoever waits for a sign of life of a worker that the configured lease can be for.
+// activitySignal wakes up goroutines that are waiting for activity from a worker that could use the
+// fixed key's lease.
 type activitySignal struct {
 	mu sync.Mutex
-	// seen is closed and replaced at every sign of life.
+	// seen is closed and replaced with a new channel each time a worker shows activity.
 	seen chan struct{}
 }
 
 func newActivitySignal() *activitySignal { return &activitySignal{seen: make(chan struct{})} }
 
-// notify records a sign of life.
+// notify signals that a worker is active, waking up all current waiters.
 func (s *activitySignal) notify() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -19,7 +20,7 @@ func (s *activitySignal) notify() {
 	s.seen = make(chan struct{})
 }
 
-// next returns a channel that is closed at the next sign of life.
+// next returns a channel that is closed the next time a worker shows activity.
 func (s *activitySignal) next() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

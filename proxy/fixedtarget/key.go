@@ -15,16 +15,21 @@ import (
 )
 
 const (
-	// acquireBackoffMin and acquireBackoffMax bound the pause between two attempts at the lease.
+	// acquireBackoffMin and acquireBackoffMax are the limits of the exponential backoff between
+	// attempts to acquire the lease.
 	acquireBackoffMin = 250 * time.Millisecond
 	acquireBackoffMax = 5 * time.Second
-	// checkInterval is the pause between two checks whether the lease may be acquired.
+	// checkInterval is how often the sidecar rechecks whether it may acquire the lease, while it is
+	// passive or an operator has revoked or force-released the lease.
 	checkInterval = 100 * time.Millisecond
-	// standbyTakeoverDelay is how long the lease stays free when an operator has taken it away. Other sidecars ask for it every few seconds.
+	// standbyTakeoverDelay caps the reacquire delay under [OnLossStay] after an operator has
+	// revoked or force-released the lease. It is long enough for a standby sidecar, which retries
+	// every few seconds, to take over.
 	standbyTakeoverDelay = 2 * acquireBackoffMax
 )
 
-// Key keeps the configured lease. It is safe for concurrent use.
+// Key acquires and holds the lease of the fixed key named in the sidecar's configuration. It is
+// safe for concurrent use.
 type Key struct {
 	opts     Options
 	log      *zap.Logger
@@ -33,10 +38,11 @@ type Key struct {
 	worker   workerRecord
 }
 
-// New returns a target that does nothing until [Key.Run].
+// New returns a Key that is idle until [Key.Run] is called.
 func New(o Options) *Key {
 	if o.Observe {
-		// Nothing needs the lease, so its loss must not end the sidecar.
+		// In observe mode no write depends on the lease, so failing to acquire it or losing it must
+		// not stop the sidecar.
 		o.Lease.AcquireTimeout, o.Lease.FailOnConflict = 0, false
 		if o.Lease.OnLoss == OnLossExit {
 			o.Lease.OnLoss = OnLossStay
@@ -46,13 +52,14 @@ func New(o Options) *Key {
 	return &Key{opts: o, log: log, acquirer: o.Leases.NewAcquirer(), activity: newActivitySignal()}
 }
 
-// Identity is that of the configured lease.
+// Identity returns the lock identity of the fixed key.
 func (t *Key) Identity() leaseclient.Identity { return t.opts.Lease.Request.Identity }
 
-// WorkerSeen records a sign of life from a worker that may be using the lease.
+// WorkerSeen records activity from a worker that may be using the fixed key's lease.
 func (t *Key) WorkerSeen() { t.activity.notify() }
 
-// State says in words whether the worker has the lease.
+// State returns a short description of the lease's state for health checks and status output. ok is
+// true if the worker can use the lease.
 func (t *Key) State() (state string, ok bool) {
 	switch v, held := t.opts.Leases.ViewOf(t.Identity()); {
 	case v.Announced:
@@ -67,13 +74,15 @@ func (t *Key) State() (state string, ok bool) {
 	return "lost; the worker must be restarted", false
 }
 
-// Unconfirmed reports whether the lease counts as held although its last renewal has failed.
+// Unconfirmed reports whether the lease is still considered held even though its last renewal
+// failed.
 func (t *Key) Unconfirmed() bool {
 	v, _ := t.opts.Leases.ViewOf(t.Identity())
 	return v.RenewalFailing
 }
 
-// Run keeps the lease until ctx ends. The error wraps [ErrNotAcquired], [ErrLost] or [ErrReleased].
+// Run acquires the lease and holds it until ctx is done, handling any loss as [Lease.OnLoss]
+// specifies. A non-nil error wraps [ErrNotAcquired], [ErrLost] or [ErrReleased].
 func (t *Key) Run(ctx context.Context) error {
 	l, acquireCtx := t.opts.Lease, ctx
 	if l.AcquireTimeout > 0 {
@@ -111,7 +120,8 @@ func (t *Key) Run(ctx context.Context) error {
 	}
 }
 
-// afterLoss applies the configured reaction to a lost lease, and reports whether to acquire the lease again.
+// afterLoss handles a lost lease according to [Lease.OnLoss], and reports whether the lease should
+// be acquired again.
 func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool, err error) {
 	l, why := t.opts.Lease, k.Loss().Reason
 	switch {
@@ -138,8 +148,9 @@ func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool,
 	return true, nil
 }
 
-// nextLease acquires a lease and hands it to the worker. If the worker must be restarted first, it acquires nothing until a
-// supervisor can do that, so that the target stays free for others. It gives up when patience ends.
+// nextLease acquires a lease and makes it available to the worker. If the worker has to be
+// restarted first, nextLease doesn't acquire the lease until a supervisor is available to restart
+// it, so that other sidecars can take the key in the meantime. It gives up when acquireCtx is done.
 func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, error) {
 	m, h := t.opts.Leases, t.opts.Handover
 	for {
@@ -154,14 +165,16 @@ func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, e
 		if err != nil {
 			return nil, err
 		}
-		// The terms are the same on every repetition, so Tie cannot fail with a conflict.
+		// TrackWorker fails only if the lease already has a different heartbeat, which can't happen
+		// because every call passes the same one.
 		_ = m.TrackWorker(a.Lease.LeaseID, t.opts.Lease.Heartbeat, false, nil)
 		k := m.Keep(a, terms)
 		m.Save()
 		t.savePending(nil)
 		switch why := k.Loss().Reason; {
 		case !m.WasExposed(a.Lease.LeaseID) && (why == leaseclient.LossExpired || why == leaseclient.LossBackendUnavailable):
-			// No worker has started under this lease, so acquiring the next one is safe.
+			// No worker has started under this lease, so it is safe to acquire a new lease without
+			// a restart.
 			t.log.Warn("the configured lease expired before it could be used, and is acquired again", zap.String("lease_id", a.Lease.LeaseID))
 		case !h.NeedsRestart():
 			return k, nil
@@ -169,7 +182,9 @@ func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, e
 	}
 }
 
-// acquire tries until it has the lease.
+// acquire requests the lease until it is granted, with exponential backoff. It gives up on a
+// non-retryable error, on a conflict if [Lease.FailOnConflict] is set, or when either context is
+// done.
 func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, error) {
 	r := acquire.Request{AcquireRequest: t.opts.Lease.Request, OnNew: func(r leaseclient.AcquireRequest) { t.savePending(&r) }}
 	r.Metadata = t.metadata()
@@ -190,7 +205,8 @@ func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, e
 		if !e.Code.Info().Retryable || t.opts.Lease.FailOnConflict && e.Code == leaseclient.CodeConflict || acquireCtx.Err() != nil {
 			return nil, err
 		}
-		// A conflict is normal, but an unreachable store deserves a warning.
+		// Log an unreachable store as a warning, but a conflict only as info, because conflicts are
+		// normal on a standby. Repeats of the same error are logged at debug level.
 		logAt := t.log.Warn
 		switch {
 		case err.Error() == logged:
@@ -205,7 +221,8 @@ func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, e
 	return nil, ctx.Err()
 }
 
-// requireRestart makes the next lease wait for a new worker.
+// requireRestart marks the worker as needing a restart, so that only a new worker can use the next
+// lease. why is the reason to log.
 func (t *Key) requireRestart(why string) {
 	t.opts.Handover.RequireRestart()
 	t.opts.OnRestart()

@@ -8,22 +8,25 @@ import (
 	"os"
 )
 
-// listenerIDBytes is how many bytes of the digest make a listener id.
+// listenerIDBytes is how many bytes of the SHA-256 hash are used for a listener ID.
 const listenerIDBytes = 12
 
-// listenerID returns a name for the place where workers reach a listener. A worker that has reached one sidecar can reach its successor
-// exactly if both have an id in common.
+// listenerID returns an ID for the endpoint at which workers reach ln. It is derived from the port
+// and either the network namespace (for a loopback address) or the host name. A worker of an
+// earlier sidecar can reach this sidecar if and only if the two sidecars have a listener ID in
+// common.
 func listenerID(ln *net.TCPListener) string {
 	at, _ := ln.Addr().(*net.TCPAddr)
 	where, err := "", error(nil)
 	if at.IP.IsLoopback() {
 		where, err = networkNamespaceID(ln)
 	} else {
-		// Use the host name, because workers on other machines outlive a reboot of this one.
+		// Use the host name rather than the boot ID, because workers on other machines survive a
+		// reboot of this machine.
 		where, err = os.Hostname()
 	}
 	if err != nil {
-		where = "" // then every sidecar on this port has the same id, which is safe
+		where = "" // safe fallback: all sidecars on this port share one ID
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s/%d", where, at.Port))
 	return base64.RawURLEncoding.EncodeToString(sum[:listenerIDBytes])

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// control runs a function on the descriptor of a connection or a listener.
+// control calls f with the file descriptor of a connection or listener.
 func control(c syscall.Conn, f func(fd int) error) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -24,8 +24,9 @@ func control(c syscall.Conn, f func(fd int) error) error {
 	return errors.Join(err, inner)
 }
 
-// networkNamespaceID returns a name for the network namespace of a listener that no other namespace ever has. Processes outside of the namespace
-// cannot reach the listener on a loopback address, and no process in it outlives the machine's boot.
+// networkNamespaceID returns an ID for ln's network namespace that is unique across namespaces and
+// reboots. The ID determines which processes can reach a loopback listener: processes outside the
+// namespace can't, and no process inside it survives a reboot.
 func networkNamespaceID(ln *net.TCPListener) (string, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -38,8 +39,9 @@ func networkNamespaceID(ln *net.TCPListener) (string, error) {
 	})
 	name := fmt.Sprint(cookie)
 	if err != nil {
-		// Kernels before 5.14 have no such number. The number of the file can be used again for another namespace, which then counts
-		// as the same one.
+		// Kernels before 5.14 don't support SO_NETNS_COOKIE, so fall back to the namespace's inode
+		// number. The kernel may reuse that number for another namespace, and the two are then
+		// treated as the same.
 		if name, err = os.Readlink("/proc/self/ns/net"); err != nil {
 			return "", fmt.Errorf("read the network namespace: %w", err)
 		}

@@ -6,6 +6,6 @@ import (
 	"net"
 )
 
-// networkNamespaceID returns one name for the whole machine, because this platform has no
+// networkNamespaceID returns a constant ID for the whole machine, because this platform has no
 // network namespaces.
 func networkNamespaceID(*net.TCPListener) (string, error) { return "machine", nil }

@@ -1,11 +1,14 @@
-// Package fixedtarget keeps the lease that the configuration names. When that lease is lost, the next one is for a new worker, unless
-// the configuration says otherwise. That holds across restarts of the sidecar: the state file and the lease's metadata record where a
-// worker may still run.
+// Package fixedtarget holds the lease of a fixed key: a single key, named in the configuration,
+// that the sidecar holds for as long as its worker runs, as in leader election.
 //
-// # Consumers after a loss
+// By default, once the lease is lost, only a restarted worker can use the next lease. This rule
+// also holds across sidecar restarts, because the state file and the lease's metadata record the
+// listeners through which an old worker could still connect.
 //
-//   - If the policy fences acknowledgements, FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop closes only the channels with messages of
-//     the lost target.
+// # Consumers after a lost lease
+//
+//   - If the policy fences acknowledgements, FENCERIDER_LEASE_ON_LOSS_CONSUMERS=stop closes only
+//     the channels that have messages for the key whose lease was lost.
 package fixedtarget
 
 import (
@@ -20,45 +23,51 @@ import (
 	"github.com/starintel/fencerider/proxy/handover"
 )
 
-// ErrNotAcquired says that the configured lease could not be acquired in time.
+// ErrNotAcquired is returned when the fixed key's lease could not be acquired in time.
 var ErrNotAcquired = errors.New("the configured lease could not be acquired")
 
-// ErrLost is the error of a sidecar that exits because the configured lease was lost.
+// ErrLost is returned when the sidecar must exit because it lost the fixed key's lease.
 var ErrLost = errors.New("the configured lease was lost")
 
-// ErrReleased says that the worker has released the configured lease.
+// ErrReleased is returned when the sidecar must exit because the worker released the fixed key's
+// lease.
 var ErrReleased = errors.New("the worker has released the configured lease")
 
-// OnLoss is the sidecar's reaction to the loss of the configured lease.
+// OnLoss specifies what the sidecar does when it loses the fixed key's lease.
 type OnLoss string
 
-// The closed set.
+// The valid values of [OnLoss].
 const (
-	// OnLossStay: the lease is not acquired again until there is a new worker. A worker that
-	// has not noticed the loss would otherwise write its stale data under the new lease.
+	// OnLossStay keeps the sidecar running, but doesn't reacquire the lease until the worker is
+	// restarted. Otherwise a worker that hadn't noticed the loss could write stale data under the
+	// new lease.
 	OnLossStay OnLoss = "stay"
-	// OnLossExit: the sidecar ends, with [ErrLost] unless the worker has released it.
+	// OnLossExit makes the sidecar exit with [ErrLost], or with [ErrReleased] if the worker
+	// released the lease itself.
 	OnLossExit OnLoss = "exit"
-	// OnLossReacquire: the lease is acquired again, with a new token.
+	// OnLossReacquire reacquires the lease, with a new fencing token, without restarting the
+	// worker.
 	OnLossReacquire OnLoss = "reacquire"
 )
 
-// Lease is the lease that the configuration names.
+// Lease configures the lease of the fixed key.
 type Lease struct {
 	Request leaseclient.AcquireRequest
-	// OnLoss is the reaction to a loss. Empty means [OnLossStay].
+	// OnLoss specifies what to do when the lease is lost. The default is [OnLossStay].
 	OnLoss OnLoss
-	// AcquireTimeout bounds how long the first acquisition is tried; zero: for ever. FailOnConflict ends
-	// it when somebody else holds the lease.
+	// AcquireTimeout limits how long the sidecar tries to acquire its first lease. Zero means no
+	// limit. If FailOnConflict is set, the sidecar gives up as soon as it finds the lease held by
+	// someone else.
 	AcquireTimeout time.Duration
 	FailOnConflict bool
-	// ReacquireDelay is how long the lease is not acquired again after an operator has taken it away.
+	// ReacquireDelay is how long the sidecar waits before reacquiring the lease after an operator
+	// has revoked or force-released it.
 	ReacquireDelay time.Duration
-	// Heartbeat is how long the worker may be silent before the lease is released. Zero
+	// Heartbeat is how long the worker can be inactive before the sidecar releases the lease. Zero
 	// means no limit.
 	Heartbeat time.Duration
-	// WorkerExitsWithSidecar means that the worker never outlives the sidecar's process, so a starting
-	// sidecar always has a new worker.
+	// WorkerExitsWithSidecar declares that the worker never outlives the sidecar process. A sidecar
+	// that starts up can then assume that its worker is new too.
 	WorkerExitsWithSidecar bool
 }
 
@@ -68,15 +77,16 @@ type Options struct {
 	Leases   *leases.Manager
 	Store    leases.Store
 	Handover *handover.Handover
-	// State is the state file, or nil.
+	// State is the sidecar's state file, or nil if it has none.
 	State *state.File
-	// Observe says that every write passes, so that nothing needs the lease.
+	// Observe is set in observe mode, in which all writes are allowed and none depends on the
+	// lease.
 	Observe bool
-	// Passive reports whether no new lease may be acquired.
+	// Passive reports whether the sidecar is passive, in which case it must not acquire new leases.
 	Passive func() bool
 	// OnRestart is called when the worker must be restarted.
 	OnRestart func()
-	// Deadline bounds an operation of the store.
+	// Deadline is the timeout for each call to the lease store.
 	Deadline time.Duration
 	Logger   *zap.Logger
 }

@@ -7,7 +7,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// savePending writes an acquisition into the state file before it is sent. With nil it notes that the outcome is known.
+// savePending saves an acquire request in the state file before the request is sent, so that the
+// sidecar can resume it after a crash. Pass nil to clear the saved request once its outcome is
+// known.
 func (t *Key) savePending(r *leaseclient.AcquireRequest) {
 	if t.opts.State == nil {
 		return
@@ -24,7 +26,8 @@ func (t *Key) savePending(r *leaseclient.AcquireRequest) {
 	}
 }
 
-// resumePending reuses the pending request of the previous process, if that was for the same identity.
+// resumePending resumes the acquire request that the previous sidecar process left in the state
+// file, provided that the request was for the same lock identity.
 func (t *Key) resumePending() {
 	if t.opts.State == nil {
 		return

@@ -14,30 +14,34 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// listenersKey names, in the metadata of a lease, the ids of the listeners that its worker uses.
+// listenersKey is the lease metadata field that lists the IDs of the listeners used by the lease's
+// worker.
 const listenersKey = "worker_places"
 
-// workerRecord tells the next sidecar that a worker may still run that has used the configured lease. It is in the state file, and
-// in the lease store in case the file is lost.
+// workerRecord tracks whether a worker has used the fixed key's lease, so that after a restart the
+// sidecar knows that this worker may still be running. The listener IDs are saved in the state
+// file, and also in the lease's metadata in case the file is lost.
 type workerRecord struct {
-	// listeners has the ids of this sidecar's listeners, see [listenerID].
+	// listeners holds the IDs of this sidecar's listeners; see [listenerID].
 	listeners []string
 
 	mu sync.Mutex
-	// connected is set when a worker has connected, and leased when the configured lease was held.
+	// connected is set once a worker has connected. leased is set once the sidecar has held the
+	// fixed key's lease.
 	connected, leased bool
-	// saved is set when the state file says that a worker may be left.
+	// saved is set once the state file records that a worker may have used the lease.
 	saved bool
 }
 
-// AddListener records a listener of workers. It is called before [Key.Run].
+// AddListener registers a listener that workers connect to. It must be called before [Key.Run].
 func (t *Key) AddListener(ln net.Listener) {
 	if tcp, ok := ln.(*net.TCPListener); ok && !slices.Contains(t.worker.listeners, listenerID(tcp)) {
 		t.worker.listeners = append(t.worker.listeners, listenerID(tcp))
 	}
 }
 
-// metadata returns the metadata of the configured lease: where its worker is.
+// metadata returns the metadata to store with the lease, which lists the listeners that the worker
+// connects to. It returns nil if the worker can't outlive the sidecar.
 func (t *Key) metadata() map[string]any {
 	if t.opts.Lease.WorkerExitsWithSidecar {
 		return nil
@@ -45,7 +49,7 @@ func (t *Key) metadata() map[string]any {
 	return metadataOf(t.worker.listeners)
 }
 
-// metadataOf puts listener ids into metadata.
+// metadataOf returns lease metadata that contains the given listener IDs, or nil if there are none.
 func metadataOf(listeners []string) map[string]any {
 	if len(listeners) == 0 {
 		return nil
@@ -57,7 +61,8 @@ func metadataOf(listeners []string) map[string]any {
 	return map[string]any{listenersKey: all}
 }
 
-// usedOwnListener reports whether the worker of a lease has used one of this sidecar's listeners.
+// usedOwnListener reports whether the worker of lease l connected through a listener with the same
+// ID as one of this sidecar's listeners.
 func (w *workerRecord) usedOwnListener(l leaseclient.Lease) bool {
 	all, _ := l.Metadata[listenersKey].([]any)
 	return slices.ContainsFunc(all, func(p any) bool {
@@ -66,8 +71,10 @@ func (w *workerRecord) usedOwnListener(l leaseclient.Lease) bool {
 	})
 }
 
-// record notes that a worker has connected, or that the lease is held. When record returns true, the state file has the note. So the next
-// sidecar knows of every worker that has read something under the lease.
+// record applies set to the worker record. Once a worker has connected and the lease has been held,
+// it saves that fact in the state file, so that the next sidecar process knows about any worker
+// that may have read data under the lease. It returns false if the state file could neither be
+// updated nor removed.
 func (t *Key) record(set func(w *workerRecord)) bool {
 	w := &t.worker
 	w.mu.Lock()
@@ -84,17 +91,20 @@ func (t *Key) record(set func(w *workerRecord)) bool {
 	return true
 }
 
-// Connected is called before a connection of a worker is served. It reports whether the connection may be served.
+// Connected must be called before the sidecar serves a worker's connection. If it returns false,
+// the worker couldn't be recorded in the state file, and the connection must be closed.
 func (t *Key) Connected() bool {
 	failpoint.Hit("proxy.connected")
 	return t.record(func(w *workerRecord) { w.connected = true })
 }
 
-// Admitted is called before a worker may use the configured lease.
+// Admitted records that the fixed key's lease is held. It must be called before a worker is allowed
+// to use the lease.
 func (t *Key) Admitted() { t.record(func(w *workerRecord) { w.leased = true }) }
 
-// previousWorkerMayRun reports whether a worker may still run that has used an earlier lease. Without a state file it asks the lease store,
-// again and again until ctx ends.
+// previousWorkerMayRun reports whether a worker that used an earlier lease may still be running. If
+// no state file was loaded, it queries the lease store instead, retrying on errors. It returns true
+// if ctx is done before the store responds.
 func (t *Key) previousWorkerMayRun(ctx context.Context) bool {
 	if t.opts.State != nil && t.opts.State.Loaded() {
 		return t.opts.State.WorkerUsed(t.worker.listeners)
@@ -112,7 +122,8 @@ func (t *Key) previousWorkerMayRun(ctx context.Context) bool {
 	}
 }
 
-// storeHasPreviousWorker looks for leases whose workers have used one of this sidecar's listeners. The store keeps the last hundred leases of an
+// storeHasPreviousWorker reports whether the lease store has a current or past lease whose worker
+// used one of this sidecar's listeners. The store retains the last 100 leases of each lock
 // identity.
 func (t *Key) storeHasPreviousWorker(ctx context.Context) (bool, error) {
 	id := t.opts.Lease.Request.Identity
