@@ -1,5 +1,7 @@
-// Package handover replaces a worker that may still write data which it read under a lost lease. It detects a new worker, and
-// closes every connection of the old one before it lets the new one in. It never starts or stops a process itself.
+// Package handover manages the switch from an old worker, which might still write data that it read
+// under a lost lease, to a new one. It detects when the worker has been restarted, and closes all
+// of the old worker's connections before it serves the new worker. It never starts or stops a
+// process itself.
 package handover
 
 import (
@@ -18,14 +20,16 @@ import (
 
 // Options configure a [Handover].
 type Options struct {
-	// Disconnect closes the AMQP connections, and returns when none of their commands is still being processed.
+	// Disconnect closes the workers' AMQP connections. It returns once no command from those
+	// connections is still being processed.
 	Disconnect func(ctx context.Context) error
-	// OnNewWorker is called when nothing of the old worker is left.
+	// OnNewWorker is called once the old worker has exited and all of its connections are closed.
 	OnNewWorker func()
 	Logger      *zap.Logger
 }
 
-// Handover stands between a sidecar's listeners and its worker. Once the listeners are added, it is safe for concurrent use.
+// Handover wraps a sidecar's listeners so that it can cut off an old worker and admit its
+// replacement. It is safe for concurrent use once all listeners have been added.
 type Handover struct {
 	*restartState
 	opts      Options
@@ -33,23 +37,26 @@ type Handover struct {
 	httpConns httpConns
 }
 
-// New returns a handover for a worker that has had no lease.
+// New returns a Handover in its initial state, in which the worker hasn't held a lease yet.
 func New(o Options) *Handover {
 	return &Handover{restartState: newRestartState(), opts: o, httpConns: httpConns{conns: map[net.Conn]bool{}}}
 }
 
-// Listen adds a listener of workers. enter says whether a connection may be served. The caller must call run, which returns when
-// the listener is closed.
+// Listen wraps a listener that workers connect to, so that it can be paused during a handover.
+// allow is called for each connection, which is closed if allow returns false. The caller must call
+// run, which accepts connections until the listener is closed.
 func (h *Handover) Listen(ln net.Listener, allow func() bool) (_ net.Listener, run func()) {
 	p := newPausableListener(ln, allow)
 	h.listeners = append(h.listeners, p)
 	return p, p.run
 }
 
-// ConnState is the [http.Server.ConnState] of the workers' HTTP server.
+// ConnState tracks the workers' HTTP connections. Set it as the [http.Server.ConnState] hook of the
+// server that workers connect to.
 func (h *Handover) ConnState(c net.Conn, s http.ConnState) { h.httpConns.trackState(c, s) }
 
-// AwaitSupervisor waits until somebody can start a new worker. It returns false when ctx ends first.
+// AwaitSupervisor blocks until a supervisor or the kubelet is available to start a new worker. It
+// returns false if ctx is done first.
 func (h *Handover) AwaitSupervisor(ctx context.Context) bool {
 	begun, probed, _, _ := h.signals()
 	select {
@@ -63,8 +70,9 @@ func (h *Handover) AwaitSupervisor(ctx context.Context) bool {
 
 var errCancelled = errors.New("the wait ended before there was a new worker")
 
-// awaitWorker waits until there is a new worker. When it returns, no connection of an earlier worker is left, and new
-// connections wait outside until the caller calls resume. The caller must do that after an error, too.
+// awaitWorker blocks until the worker has been replaced. On success, all of the old worker's
+// connections are closed, and new connections are held unread until resume is called. The caller
+// must call resume even if awaitWorker returns an error.
 func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (resume func(), err error) {
 	nobody := func(net.Conn) bool { return false }
 	keep := func(net.Conn) bool { return true }
@@ -91,7 +99,8 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	if err != nil {
 		return resume, err
 	}
-	// The old worker has ended, or is about to be ended.
+	// Either the old worker has exited, or it has failed a liveness probe and the kubelet is about
+	// to kill it.
 	if err := h.disconnectWorkers(ctx); err != nil {
 		return resume, err
 	}
@@ -107,16 +116,18 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 			return resume, err
 		}
 	}
-	// A new worker that waits for the lease has not connected yet, so no connection outside is its own. A new container may have
-	// connected. Connections of the old container have no owner any more.
+	// Decide which of the held connections to serve. If a supervisor announced the new worker, that
+	// worker is still waiting for the lease and hasn't connected, so close them all. If the kubelet
+	// restarted the container, the new container may already have connected, so close only the
+	// connections whose socket no longer has an owner, which are the old container's.
 	if keep = func(c net.Conn) bool { _, err := workers.PeerOf(c).UID(); return err == nil }; announced {
 		keep = nobody
 	}
 	return resume, nil
 }
 
-// AdmitNewWorker calls admit as soon as there is a new worker, before any of its connections is served. It returns false when cancelled is closed
-// or ctx ends first.
+// AdmitNewWorker waits until the worker has been replaced, and calls admit before serving any of
+// the new worker's connections. It returns false if cancelled is closed or ctx is done first.
 func (h *Handover) AdmitNewWorker(ctx context.Context, cancelled <-chan struct{}, admit func()) bool {
 	failpoint.Hit("proxy.sealed")
 	for {
@@ -142,7 +153,8 @@ func (h *Handover) AdmitNewWorker(ctx context.Context, cancelled <-chan struct{}
 	}
 }
 
-// disconnectWorkers ends every connection of workers. New connections wait outside.
+// disconnectWorkers pauses the listeners and closes all existing worker connections. New
+// connections are held unread until the listeners are resumed.
 func (h *Handover) disconnectWorkers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, disconnectTimeout)
 	defer cancel()

@@ -10,18 +10,21 @@ import (
 )
 
 const (
-	// maxPendingConns bounds the connections that wait, unread, while a listener is paused. The oldest are closed first.
+	// maxPendingConns limits how many connections a paused listener holds. Beyond the limit, the
+	// oldest connection is closed.
 	maxPendingConns = 1000
-	// pollInterval is the pause between two looks whether a connection was accepted.
+	// pollInterval is how often the handover checks whether a connection has been accepted or
+	// closed.
 	pollInterval = time.Millisecond
 )
 
-// pausableListener is a listener for workers. While it is paused, connections are accepted and wait outside, unread, until it is known
-// which of them belong to the new worker.
+// pausableListener is a listener for worker connections that can be paused. While paused, it
+// accepts connections but holds them unread, until it is known which of them belong to the new
+// worker.
 type pausableListener struct {
 	net.Listener
-	// allow is called before a connection is handed to its server. A connection that it
-	// refuses is closed.
+	// allow is called before each connection is passed to the server. If it returns false, the
+	// connection is closed.
 	allow func() bool
 
 	out  chan acceptResult
@@ -31,18 +34,20 @@ type pausableListener struct {
 	mu      sync.Mutex
 	paused  bool
 	pending []net.Conn
-	// delivered counts the connections that were handed to the server, and asked the server's calls of Accept. When the server
-	// calls Accept again, it has registered all earlier connections.
+	// delivered counts the results passed to the server, and acceptCalls counts the server's calls
+	// to Accept. The server registers each connection before it calls Accept again, so acceptCalls
+	// > delivered means that it has registered them all.
 	delivered, acceptCalls int
 }
 
-// acceptResult is a result of Accept of the wrapped listener.
+// acceptResult holds the return values of the wrapped listener's Accept method.
 type acceptResult struct {
 	conn net.Conn
 	err  error
 }
 
-// newPausableListener returns a listener that is not paused. Its run must be started.
+// newPausableListener wraps ln in a listener that is initially not paused. The caller must start
+// the listener's run method.
 func newPausableListener(ln net.Listener, allow func() bool) *pausableListener {
 	return &pausableListener{Listener: ln, allow: allow, out: make(chan acceptResult), quit: make(chan struct{})}
 }
@@ -66,7 +71,8 @@ func (l *pausableListener) Close() error {
 	return l.Listener.Close()
 }
 
-// run accepts connections until the listener is closed for good.
+// run accepts connections from the wrapped listener until Close is called. It then closes any
+// connections that are still held.
 func (l *pausableListener) run() {
 	defer func() {
 		l.mu.Lock()
@@ -95,8 +101,9 @@ func (l *pausableListener) run() {
 	}
 }
 
-// holdIfPaused keeps a connection outside while the listener is paused. It returns false when the caller must hand over the result of Accept. c is nil
-// when that is an error.
+// holdIfPaused adds c to the pending connections and returns true if the listener is paused.
+// Otherwise it returns false, and the caller must deliver the result of Accept to the server. c is
+// nil if Accept failed, and errors are never held.
 func (l *pausableListener) holdIfPaused(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -112,7 +119,8 @@ func (l *pausableListener) holdIfPaused(c net.Conn) bool {
 	return true
 }
 
-// deliver gives one connection to the server. It reports false when the server has ended.
+// deliver passes a connection or an Accept error to the server. It returns false if the listener
+// has been closed.
 func (l *pausableListener) deliver(a acceptResult) bool {
 	if a.conn != nil && !l.allow() {
 		_ = a.conn.Close()
@@ -132,8 +140,8 @@ func (l *pausableListener) deliver(a acceptResult) bool {
 	}
 }
 
-// pause lets new connections wait outside. When it returns, the server knows every connection that was handed
-// to it.
+// pause makes the listener hold new connections instead of passing them to the server. It blocks
+// until the server has registered every connection that was already passed to it.
 func (l *pausableListener) pause(ctx context.Context) error {
 	return l.await(ctx, func() bool {
 		l.paused = true
@@ -141,7 +149,8 @@ func (l *pausableListener) pause(ctx context.Context) error {
 	})
 }
 
-// resume ends the pause. Of the connections outside, the server gets those for which keep returns true. The others are closed.
+// resume unpauses the listener. It passes each held connection to the server if keep returns true
+// for it, and closes the rest.
 func (l *pausableListener) resume(keep func(net.Conn) bool) {
 	l.mu.Lock()
 	all := l.pending
@@ -163,8 +172,9 @@ func (l *pausableListener) resume(keep func(net.Conn) bool) {
 	}
 }
 
-// drainAcceptQueue returns when all connections that were made until now wait outside. It makes a connection of its own: the kernel hands
-// connections over in their order, so the own one arrives after the others.
+// drainAcceptQueue blocks until the paused listener has accepted every connection that was
+// established before the call. To detect that, it dials the listener itself and waits for its own
+// connection, since the kernel's accept queue is first in, first out.
 func (l *pausableListener) drainAcceptQueue(ctx context.Context) error {
 	at, err := dialAddress(l.Addr())
 	if err != nil {
@@ -187,7 +197,8 @@ func (l *pausableListener) drainAcceptQueue(ctx context.Context) error {
 	})
 }
 
-// await polls a condition under the mutex until it is true.
+// await polls met until it returns true, the listener is closed, or ctx is done. It holds l.mu
+// while calling met.
 func (l *pausableListener) await(ctx context.Context, met func() bool) error {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -208,14 +219,14 @@ func (l *pausableListener) await(ctx context.Context, met func() bool) error {
 	}
 }
 
-// httpConns tracks the connections of an HTTP server.
+// httpConns tracks the open connections of an HTTP server.
 type httpConns struct {
 	mu    sync.Mutex
 	conns map[net.Conn]bool
 }
 
-// trackState is the server's [http.Server.ConnState]. A connection is closed to the server when
-// its last handler has returned.
+// trackState implements the [http.Server.ConnState] hook. The server reports a connection as closed
+// only after the connection's last handler has returned.
 func (r *httpConns) trackState(c net.Conn, s http.ConnState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -228,8 +239,8 @@ func (r *httpConns) trackState(c net.Conn, s http.ConnState) {
 	}
 }
 
-// closeAll closes all connections, and returns when none of their requests is still being processed. The listener must be paused
-// meanwhile.
+// closeAll closes all tracked connections and waits for their handlers to return. The listener must
+// be paused for the duration of the call.
 func (r *httpConns) closeAll(ctx context.Context) error {
 	r.mu.Lock()
 	for c := range r.conns {
@@ -253,7 +264,8 @@ func (r *httpConns) closeAll(ctx context.Context) error {
 	}
 }
 
-// dialAddress is where this machine reaches a listener of its own.
+// dialAddress returns the address for dialing a local listener. It replaces a wildcard address with
+// the loopback address.
 func dialAddress(a net.Addr) (string, error) {
 	host, port, err := net.SplitHostPort(a.String())
 	if err != nil {

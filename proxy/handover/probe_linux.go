@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LastReceived returns when the last bytes of a connection arrived at this machine, even if nobody has read them yet. If that is
-// unknown, it returns the zero time.
+// LastReceived returns the time at which the kernel last received data on c, whether or not that
+// data has been read. It returns the zero time if the kernel doesn't provide this information.
 func LastReceived(c *net.TCPConn) (at time.Time) {
 	now := time.Now()
 	if raw, err := c.SyscallConn(); err == nil {

@@ -7,5 +7,6 @@ import (
 	"time"
 )
 
-// LastReceived is not known here.
+// LastReceived always returns the zero time, because this platform doesn't report when data arrived
+// on a connection.
 func LastReceived(*net.TCPConn) time.Time { return time.Time{} }

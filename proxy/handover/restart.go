@@ -6,15 +6,18 @@ import (
 )
 
 const (
-	// arrivalPrecision is the precision of the kernel's arrival time for a request.
+	// arrivalPrecision is the margin of error in the arrival time that the kernel reports for a
+	// probe request.
 	arrivalPrecision = 20 * time.Millisecond
-	// probeTTL is how long after a probe the kubelet is taken to watch the worker.
+	// probeTTL is how long after its last liveness probe the kubelet is assumed to still be
+	// monitoring the worker.
 	probeTTL = 2 * time.Minute
-	// disconnectTimeout bounds the end of the connections that an old worker had.
+	// disconnectTimeout is the timeout for closing an old worker's connections.
 	disconnectTimeout = 30 * time.Second
 )
 
-// signal is a signal that fires only the first time that it is given.
+// signal is a one-shot event. The first call to fire closes its channel, and later calls do
+// nothing.
 type signal struct {
 	once *sync.Once
 	c    chan struct{}
@@ -24,40 +27,47 @@ func newSignal() signal { return signal{new(sync.Once), make(chan struct{})} }
 
 func (o signal) fire() { o.once.Do(func() { close(o.c) }) }
 
-// restartState tracks whether the worker must be restarted before its writes pass again, and whether it has been. A worker
-// whose lease was lost may have read data that others have changed since, so it must not get the next lease.
+// restartState tracks whether the worker must be restarted before its writes are accepted again,
+// and whether that restart has happened. A worker that lost its lease may have read data that
+// others have since changed, so it must not be given the next lease.
 //
-// The sidecar learns of a new worker in one of two ways:
+// The sidecar detects a new worker in one of two ways:
 //
-//   - A supervisor says so, and starts the next worker when the lease is held:
-//     fencerider follow, fencerider begin, and workers that read the event socket.
-//   - The kubelet restarts a container whenever it likes. So the sidecar fails the liveness
-//     probe once the lease is held. The next startup probe then belongs to a container
-//     that was started after that.
+//   - A supervisor announces it, and then starts the worker once the lease is held. This is how
+//     `fencerider follow`, `fencerider begin` and workers that read the event socket work.
+//   - The kubelet restarts the container. The kubelet doesn't wait for the lease, so the sidecar
+//     fails the liveness probe only once the lease is held. The next startup probe must then be for
+//     a container that started after the lease was acquired.
 type restartState struct {
 	mu     sync.Mutex
 	needed bool
-	// workerHasLease is set while a worker has the lease. The message that a new worker begins then changes nothing.
+	// workerHasLease is true while a worker holds the lease. During that time, Begin ignores
+	// announcements of a new worker.
 	workerHasLease bool
-	// begun is given when somebody has said that a new worker begins. It is replaced when that worker gets a lease.
+	// begun fires when a supervisor announces a new worker. It is replaced with a fresh signal when
+	// that worker is given a lease.
 	begun signal
-	// probed is given at the kubelet's first liveness probe, which shows that the kubelet can restart the worker.
+	// probed fires at the first liveness probe after a restart became necessary. The probe shows
+	// that the kubelet is able to restart the worker.
 	probed signal
-	// lastProbe is when the kubelet has last asked.
+	// lastProbe is the time of the kubelet's most recent liveness probe.
 	lastProbe time.Time
-	// heldSince is the time from which the lease for the new worker is held; zero before.
+	// heldSince is when the lease for the new worker was acquired, or zero if it isn't held yet.
 	heldSince time.Time
-	// failedAt is the time of the first liveness probe that was failed, or zero. failing is given at that time.
+	// failedAt is the time of the first liveness probe that the sidecar deliberately failed, or
+	// zero if it hasn't failed any. The failing signal fires at that probe.
 	failedAt time.Time
 	failing  signal
-	// restarted is given when a container has started after the failed probe.
+	// restarted fires when a startup probe shows that a new container started after the failed
+	// liveness probe.
 	restarted signal
 }
 
-// newRestartState is for a worker that has had no lease.
+// newRestartState returns the initial state, in which the worker hasn't held a lease yet.
 func newRestartState() *restartState { return &restartState{begun: newSignal(), probed: newSignal()} }
 
-// RequireRestart notes that the worker must be restarted, since it has lost its lease.
+// RequireRestart records that the worker must be restarted, typically because it has lost its
+// lease.
 func (r *restartState) RequireRestart() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,14 +75,14 @@ func (r *restartState) RequireRestart() {
 	r.probed = newSignal()
 }
 
-// Admitted notes that a worker has the lease.
+// Admitted records that a worker has been given the lease, which clears any pending restart.
 func (r *restartState) Admitted() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.needed, r.workerHasLease, r.begun = false, true, newSignal()
 }
 
-// Lost notes that the worker has lost the lease.
+// Lost records that the worker has lost the lease.
 func (r *restartState) Lost() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -86,8 +96,9 @@ func (r *restartState) NeedsRestart() bool {
 	return r.needed
 }
 
-// Begin handles the message that nothing of earlier workers is left, and that the next worker begins when it hears that the lease is held.
-// It reports whether the next worker still has to wait for the lease.
+// Begin records a supervisor's announcement that all earlier workers have exited, and that the next
+// worker will start once the lease is held. It reports whether the next worker still has to wait
+// for the lease.
 func (r *restartState) Begin() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -97,7 +108,8 @@ func (r *restartState) Begin() bool {
 	return !r.workerHasLease
 }
 
-// markLeaseHeld notes that the lease for the new worker is held.
+// markLeaseHeld records that the sidecar now holds the lease for the new worker. From then on,
+// liveness probes fail until the worker is restarted.
 func (r *restartState) markLeaseHeld() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -105,7 +117,9 @@ func (r *restartState) markLeaseHeld() {
 	r.failing, r.restarted = newSignal(), newSignal()
 }
 
-// HandleLivenessProbe decides a liveness probe of the kubelet that was sent at a time.
+// HandleLivenessProbe reports whether a liveness probe that the kubelet sent at the given time
+// should succeed. It fails the probe to trigger a restart once the lease for the new worker is
+// held.
 func (r *restartState) HandleLivenessProbe(sent time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -114,8 +128,8 @@ func (r *restartState) HandleLivenessProbe(sent time.Time) bool {
 		return true
 	}
 	r.probed.fire()
-	// A probe that was sent before the lease was held may belong to a container that has ended since. The container after it may have
-	// read something by now.
+	// Don't fail a probe that was sent before the lease was held. It may be for a container that
+	// has since exited, and the replacement container may already have read data without the lease.
 	if r.heldSince.IsZero() || !sent.After(r.heldSince.Add(arrivalPrecision)) || hasFired(r.restarted) {
 		return true
 	}
@@ -126,8 +140,9 @@ func (r *restartState) HandleLivenessProbe(sent time.Time) bool {
 	return false
 }
 
-// HandleStartupProbe takes note of a startup probe of the kubelet that was sent at a time. Such probes
-// come before the first liveness probe of a container and never after it.
+// HandleStartupProbe records a startup probe that the kubelet sent at the given time. The kubelet
+// sends startup probes only before a container's first liveness probe, so a startup probe after a
+// failed liveness probe indicates a new container.
 func (r *restartState) HandleStartupProbe(sent time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -136,28 +151,30 @@ func (r *restartState) HandleStartupProbe(sent time.Time) {
 	}
 }
 
-// isProbed reports whether the kubelet watches the worker.
+// isProbed reports whether the kubelet has sent a liveness probe recently, which means that it can
+// restart the worker.
 func (r *restartState) isProbed() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return time.Since(r.lastProbe) < probeTTL
 }
 
-// hasBegun reports whether somebody has said that a new worker begins.
+// hasBegun reports whether a supervisor has announced a new worker.
 func (r *restartState) hasBegun() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return hasFired(r.begun)
 }
 
-// reset ends the wait for a new worker that needs no lease to begin.
+// reset clears the pending restart. It is used for queue workers, which start without holding a
+// lease.
 func (r *restartState) reset() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.needed, r.begun = false, newSignal()
 }
 
-// hasFired reports whether a signal was given.
+// hasFired reports whether the signal has fired, without blocking.
 func hasFired(o signal) bool {
 	select {
 	case <-o.c:
@@ -167,7 +184,7 @@ func hasFired(o signal) bool {
 	}
 }
 
-// signals returns the channels of the present wait.
+// signals returns the current channels of the four signals that mark the progress of a restart.
 func (r *restartState) signals() (begun, probed, failing, restarted <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
