@@ -5,8 +5,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// MaskReason masks the secrets in the reason that an operator gives, like those in an error. A mask
-// can be longer than its secret, so the result is cut to [leaseclient.MaxReasonBytes].
+// MaskReason masks secrets in a reason given by an operator, in the same way as in worker errors. A
+// mask can be longer than the secret it replaces, so the result is truncated to
+// [leaseclient.MaxReasonBytes].
 func MaskReason(reason string) string {
 	if reason == "" {
 		return ""
