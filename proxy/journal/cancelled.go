@@ -7,15 +7,16 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// attemptID identifies a run by its lease.
+// attemptID identifies an attempt by its lock and fencing token.
 type attemptID struct {
 	lock  leaseclient.Identity
 	token uint64
 }
 
-// withoutCancelledAttempts leaves a run that an operator has cancelled to the row of its rejection.
-// The run's own sidecar may have recorded it as repeated: that sidecar can notice the loss of the
-// lease before the request, and another sidecar can reject the job.
+// withoutCancelledAttempts removes attempts that an operator cancelled from rows with the outcome
+// "repeated", so that each is shown only as rejected. A cancelled attempt can be recorded under
+// both outcomes: its own sidecar may notice the lost lease before it sees the cancel request, and
+// another sidecar may then reject the job.
 func withoutCancelledAttempts(rows []Row) []Row {
 	cancelled := map[attemptID]bool{}
 	for _, r := range rows {

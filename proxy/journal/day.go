@@ -11,17 +11,19 @@ import (
 // Hours is the number of hours in a [Day].
 const Hours = 24
 
-// Day counts the endings of the last hours, with or without a row.
+// Day holds the hourly counts of failed attempts for the last 24 hours, including attempts whose
+// rows were dropped.
 type Day struct {
-	// Start is the beginning of the first hour. The last hour is the present one.
+	// Start is the start of the oldest hour. The last hour in Counts is the current one.
 	Start  time.Time
 	Counts map[jobs.Outcome][Hours]int64
 }
 
-// firstHour returns the first of the last [Hours] hours.
+// firstHour returns the oldest hour in a window of [Hours] hours that ends with the current hour.
 func firstHour() journalstore.Hour { return journalstore.HourOf(time.Now()) - Hours + 1 }
 
-// LastDay adds up the counters that an asker sees.
+// LastDay returns the hourly counts of failed attempts for the last 24 hours, summed over the
+// counters that the caller is allowed to see.
 func LastDay(ctx context.Context, s *journalstore.Store, visible Visibility) (Day, error) {
 	first := firstHour()
 	counts, err := s.Counts(ctx, first, first+Hours-1)
@@ -45,7 +47,8 @@ func LastDay(ctx context.Context, s *journalstore.Store, visible Visibility) (Da
 	return day, nil
 }
 
-// ownerVisible reports whether the asker may see the counts of a stored owner.
+// ownerVisible reports whether the caller is allowed to see the counters of an owner, given in the
+// form that [Writer.encodeOwner] produces.
 func (visible Visibility) ownerVisible(encoded string) bool {
 	owner, ok := decode(encoded)
 	return ok && visible(owner.Principal, owner.Lock)

@@ -9,20 +9,24 @@ import (
 )
 
 const (
-	// durationsInterval is the shortest pause between two writes of a sidecar's times, apart from the one at its end.
+	// durationsInterval is the minimum interval between writes of a sidecar's attempt durations.
+	// The final write at shutdown ignores it.
 	durationsInterval = time.Minute
-	// maxPendingDurations bounds the sums that wait in a sidecar. The kinds of the metrics need a day's outage to reach it.
+	// maxPendingDurations limits how many duration totals (one per job kind and hour) a sidecar
+	// buffers. The number of kinds is capped as in the metrics, so it takes a day-long store outage
+	// to reach this limit.
 	maxPendingDurations = 600
 )
 
-// Times adds up acknowledged runs.
+// Times holds the number and total duration of a set of acknowledged attempts.
 type Times struct {
 	Runs int64
-	// Total is their time in hand.
+	// Total is the sum of the attempts' durations, each measured from delivery to the worker until
+	// the acknowledgement.
 	Total time.Duration
 }
 
-// Plus returns the sum of two.
+// Plus returns the sum of t and other.
 func (t Times) Plus(other Times) Times {
 	return Times{
 		Runs:  t.Runs + other.Runs,
@@ -30,16 +34,17 @@ func (t Times) Plus(other Times) Times {
 	}
 }
 
-// Mean returns the mean time of a run; zero without a run.
+// Mean returns the mean duration of an attempt, or zero if there were no attempts.
 func (t Times) Mean() time.Duration { return t.Total / time.Duration(max(1, t.Runs)) }
 
-// durationsID identifies the times of one kind in one hour.
+// durationsID identifies the duration total for one job kind in one hour.
 type durationsID struct {
 	hour journalstore.Hour
 	kind string
 }
 
-// pendingDurations has the times that wait for a batch. The zero value is ready, and safe for concurrent use.
+// pendingDurations buffers duration totals until they are written in a batch. The zero value is
+// ready to use, and it is safe for concurrent use.
 type pendingDurations struct {
 	mu   sync.Mutex
 	sums map[durationsID]Times
@@ -56,7 +61,7 @@ func (p *pendingDurations) add(id durationsID, d Times) {
 	}
 }
 
-// take removes and returns all times.
+// take removes and returns all buffered duration totals.
 func (p *pendingDurations) take() map[durationsID]Times {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,16 +70,19 @@ func (p *pendingDurations) take() map[durationsID]Times {
 	return taken
 }
 
-// KindDurations has the times of each kind of job in the last hours, for the whole fleet.
+// KindDurations holds hourly attempt durations by job kind for the last 24 hours, across all
+// sidecars.
 type KindDurations struct {
-	// Start is the beginning of the first hour. The last hour is the present one.
+	// Start is the start of the oldest hour. The last hour in Kinds is the current one.
 	Start time.Time
 	Kinds map[string][Hours]Times
-	// Full is set if an hour has [journalstore.MaxSums] sums, so that further kinds are missing.
+	// Full is set if any hour has reached the limit of [journalstore.MaxSums] totals, in which case
+	// some job kinds may be missing.
 	Full bool
 }
 
-// LastDayDurations adds up the times that an asker sees.
+// LastDayDurations returns the hourly attempt durations by job kind for the last 24 hours, summed
+// over the totals that the caller is allowed to see.
 func LastDayDurations(ctx context.Context, s *journalstore.Store, visible Visibility) (KindDurations, error) {
 	first := firstHour()
 	times := KindDurations{

@@ -10,30 +10,31 @@ import (
 )
 
 const (
-	// maxPending bounds the rows of one outcome that wait in a sidecar.
+	// maxPending limits how many rows per outcome a sidecar buffers.
 	maxPending = 500
-	// maxBatch bounds the rows of one outcome in one call.
+	// maxBatch limits how many rows per outcome are written in one store call.
 	maxBatch = 100
 )
 
-// rowID identifies a row.
+// rowID identifies a journal row by its outcome and name.
 type rowID struct {
 	outcome jobs.Outcome
 	name    string
 }
 
-// counterID identifies the count of one outcome in one hour.
+// counterID identifies the counter for one outcome in one hour.
 type counterID struct {
 	hour    journalstore.Hour
 	outcome jobs.Outcome
 }
 
-// outcomeBatch are runs that have ended, and that the store does not have yet.
+// outcomeBatch holds failed attempts that haven't been written to the store yet.
 type outcomeBatch struct {
 	rows map[rowID]Row
-	// counts has all endings, with or without a row.
+	// counts holds the number of attempts per hour and outcome, including attempts whose rows were
+	// dropped.
 	counts map[counterID]int64
-	// dropped counts the endings without a row.
+	// dropped counts the attempts whose rows were dropped because the buffer was full.
 	dropped int64
 }
 
@@ -44,11 +45,12 @@ func newOutcomeBatch() outcomeBatch {
 	}
 }
 
-// pending has the endings that wait for a batch. Jobs take its lock, so nothing slow happens under it.
+// pending buffers failed attempts until they are written in a batch. Its mutex is taken on the job
+// processing path, so nothing slow may be done while holding it.
 type pending struct {
 	mu sync.Mutex
 	outcomeBatch
-	// rowsOf counts the rows of each outcome.
+	// rowsOf counts the buffered rows for each outcome.
 	rowsOf map[jobs.Outcome]int
 }
 
@@ -59,7 +61,8 @@ func newPending() *pending {
 	}
 }
 
-// add counts one ending, and reports whether there was room for its row.
+// add counts an attempt and buffers its row, merging it into any buffered row with the same name
+// and outcome. It returns false if the row was dropped because the buffer is full.
 func (p *pending) add(name string, row Row) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,7 +90,8 @@ func (p *pending) isEmpty() bool {
 	return len(p.rows) == 0
 }
 
-// mergeRows returns one row for the endings of two. It has the texts of the latest ending.
+// mergeRows combines two rows of the same job. The result counts the attempts of both rows, and
+// takes its details from the more recent one.
 func mergeRows(earlier, later Row) Row {
 	if earlier.At > later.At {
 		return mergeRows(later, earlier)
@@ -99,7 +103,8 @@ func mergeRows(earlier, later Row) Row {
 	return later
 }
 
-// take removes and returns what goes into the next batch.
+// take removes and returns the contents of the next batch: all counts, and up to maxBatch rows per
+// outcome.
 func (p *pending) take() outcomeBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -12,39 +12,44 @@ import (
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 )
 
-// rowsPerCall bounds the rows that one command reads.
+// rowsPerCall limits how many rows are fetched in one store call.
 const rowsPerCall = 250
 
-// Visibility reports whether the asker may see the rows and counts of an owner and a lock.
+// Visibility reports whether the caller is allowed to see the rows and counts that belong to the
+// given principal and lock.
 type Visibility func(principal string, lock leaseclient.Identity) bool
 
-// Query selects rows.
+// Query specifies which journal rows to read.
 type Query struct {
 	Outcomes []jobs.Outcome
-	// Keys, if set, are targets of which a row must have one, as that of its job or of its write.
+	// Keys, if not nil, restricts the result to rows whose job or refused write has one of these
+	// keys.
 	Keys []string
-	// Since, if set, is the time of the oldest ending.
+	// Since, if set, excludes rows whose latest attempt finished before this time.
 	Since   time.Time
 	Visible Visibility
-	// Filter, if set, selects among the rows that the asker sees.
+	// Filter, if set, is called for each visible row and reports whether to include it.
 	Filter func(Row) bool
-	// Limit bounds the rows of each outcome.
+	// Limit is the maximum number of rows to return for each outcome.
 	Limit int
 }
 
 // Result is the result of a [Query].
 type Result struct {
-	// Rows has the newest first.
+	// Rows holds the matching rows, newest first.
 	Rows []Row
-	// Hidden counts the rows that the asker may not see, as far as they were read.
+	// Hidden counts the rows that were skipped because the caller isn't allowed to see them. Rows
+	// beyond the query's limit aren't read, and aren't counted.
 	Hidden int
-	// Full has the outcomes whose lists are full, so that older rows may be gone.
+	// Full lists the outcomes that have reached [MaxRows], so their older rows may have been
+	// evicted.
 	Full []jobs.Outcome
-	// LastGap is the latest time at which an ending has got no row; zero for none.
+	// LastGap is the last time that a failed attempt's row was dropped, or zero if no row was
+	// dropped.
 	LastGap leaseclient.StoreTime
 }
 
-// Read returns the rows that a query selects.
+// Read returns the journal rows that match q.
 func Read(ctx context.Context, s *journalstore.Store, q Query) (Result, error) {
 	var found Result
 	for _, outcome := range q.Outcomes {
@@ -69,16 +74,17 @@ func Read(ctx context.Context, s *journalstore.Store, q Query) (Result, error) {
 	return found, err
 }
 
-// listing is what a query finds in one list.
+// listing is the result of a query on a single list of rows.
 type listing struct {
-	// rows has the newest first.
+	// rows holds the matching rows, newest first.
 	rows   []Row
 	hidden int
-	// stored is the length of the list.
+	// stored is the total number of rows in the list, whether or not they match.
 	stored int
 }
 
-// readList reads a list up to the limit, or to the first row that is too old.
+// readList returns the matching rows of one list, newest first. It stops at q.Limit or at the first
+// row that is too old.
 func (q Query) readList(ctx context.Context, s *journalstore.Store, list string) (listing, error) {
 	names, err := s.Names(ctx, list)
 	if err != nil {
@@ -96,7 +102,7 @@ func (q Query) readList(ctx context.Context, s *journalstore.Store, list string)
 			switch {
 			case !ok || !q.hasKeyOf(row):
 			case row.At < oldest:
-				return found, nil // all further rows are older
+				return found, nil // the remaining rows are even older
 			case !q.Visible(row.Principal, row.Lock):
 				found.hidden++
 			case q.Filter == nil || q.Filter(row):
@@ -110,13 +116,15 @@ func (q Query) readList(ctx context.Context, s *journalstore.Store, list string)
 	return found, nil
 }
 
-// oldest returns the time of the oldest row that the query selects. Only a write trims a list, so older rows can be stored.
+// oldest returns the query's cutoff time, which is the later of q.Since and the start of the
+// retention period. Lists are only trimmed on writes, so the store may still contain expired rows.
 func (q Query) oldest() leaseclient.StoreTime {
 	kept := time.Now().Add(-Retention)
 	return leaseclient.StoreTime(max(q.Since.UnixMilli(), kept.UnixMilli()))
 }
 
-// filterNamesByKey removes the names of the rows that cannot have one of the query's keys.
+// filterNamesByKey keeps only the row names that contain the hash of one of the query's keys, so
+// that other rows don't have to be fetched.
 func (q Query) filterNamesByKey(names []string) []string {
 	if q.Keys == nil {
 		return names
@@ -130,12 +138,14 @@ func (q Query) filterNamesByKey(names []string) []string {
 	})
 }
 
-// hasKeyOf reports whether the query asks for the key of a row's job or write.
+// hasKeyOf reports whether the key of r's job or refused write matches q.Keys. Every row matches if
+// q.Keys is nil.
 func (q Query) hasKeyOf(r Row) bool {
 	return q.Keys == nil || slices.Contains(q.Keys, r.Lock.TargetID) || slices.Contains(q.Keys, r.WriteLock.TargetID)
 }
 
-// hideWrite removes the key of a write that is outside the asker's scope. Of its refusal, only the code stays.
+// hideWrite redacts the refused write in r if the caller isn't allowed to see the write's key. It
+// removes the key, and replaces the refusal message with its error code.
 func (q Query) hideWrite(r Row) Row {
 	if r.WriteLock.TargetID != "" && !q.Visible(r.Principal, r.WriteLock) {
 		r.WriteLock = leaseclient.Identity{}

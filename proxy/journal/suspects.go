@@ -6,14 +6,19 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
-// The suspects of a lost result are stored as one text, which released versions print as it is:
+// When any of several jobs could have produced a dropped result, those jobs (the suspects) are
+// stored as a single string, which released versions print verbatim:
+//
 //
 //	one of 3 jobs: QUEUE (KIND, id ID) or QUEUE (id ID) or QUEUE (KIND) or others
 //
-// A row has no room for a second copy. So this file converts the text, and readers work on labels.
+//
+// A row has no space for a second, structured copy. This file therefore parses the string back into
+// job labels.
 
-// Jobs returns the row's job, and the other jobs that may have made its write. A suspect with neither kind nor id is left out.
-// The last kind or id may end with [Ellipsis].
+// Jobs returns the row's job, followed by any other jobs that could have made the refused write.
+// Jobs in that list that have neither a kind nor an ID are omitted. The last kind or ID may be
+// truncated, in which case it ends with [Ellipsis].
 func (r Row) Jobs() []jobs.Label {
 	return append([]jobs.Label{r.Label}, parseSuspects(r.Suspects)...)
 }
@@ -33,7 +38,7 @@ func parseSuspects(stored string) []jobs.Label {
 	return labels
 }
 
-// parseLabel reads "KIND, id ID", "id ID" or "KIND".
+// parseLabel parses a job description of the form "KIND, id ID", "id ID" or "KIND".
 func parseLabel(about string) jobs.Label {
 	if id, hasNoKind := strings.CutPrefix(about, "id "); hasNoKind {
 		return jobs.Label{MessageID: id}
@@ -42,7 +47,7 @@ func parseLabel(about string) jobs.Label {
 	return jobs.Label{Kind: kind, MessageID: id}
 }
 
-// lastQueue returns the last queue of "QUEUE or QUEUE".
+// lastQueue returns the last queue name in a list of the form "QUEUE or QUEUE".
 func lastQueue(queues string) string {
 	all := strings.Split(queues, " or ")
 	return all[len(all)-1]
