@@ -6,13 +6,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// WaiterReader reads the waiters that the lease store has recorded.
+// WaiterReader asks the lease store whether anyone is waiting for a lock.
 type WaiterReader interface {
 	Waiters(ctx context.Context, id leaseclient.Identity, holder string) (leaseclient.Waiters, error)
 }
 
-// Contended returns those of a holder's locks for which anybody waits. If the store fails, the result has only the locks that were
-// found until then.
+// Contended returns the subset of holder's locks that someone is waiting for. If a store call
+// fails, it returns the locks found up to that point.
 func Contended(ctx context.Context, store WaiterReader, holder string, locks []leaseclient.Identity) map[leaseclient.Identity]bool {
 	contended := map[leaseclient.Identity]bool{}
 	for _, id := range locks {

@@ -13,34 +13,39 @@ import (
 )
 
 const (
-	// checkInterval is the pause between two checks whether the report has changed.
+	// checkInterval is how often a sidecar checks whether its report has changed.
 	checkInterval = time.Second
-	// refreshInterval is the pause after which an unchanged report is written again, and expiry is how long the store keeps its
-	// activity.
+	// refreshInterval is how often a report is rewritten even if it hasn't changed. activityTTL is
+	// how long the store keeps the activity part of a report.
 	refreshInterval = 10 * time.Second
 	activityTTL     = 3 * refreshInterval
-	// bytesPerCheck slows large reports down, since each report goes into the store's append-only file.
+	// bytesPerCheck throttles large reports, because every write goes into Valkey's append-only
+	// file. Each multiple of this size delays the next update by one more checkInterval.
 	bytesPerCheck = 16 << 10
-	// maxItems bounds the items of a report.
+	// maxItems is the maximum number of items in a report.
 	maxItems = 500
-	// putTimeout bounds the writing of a report, and lastPutTimeout that of the last one.
+	// putTimeout is the timeout for writing a report. lastPutTimeout replaces it for the final
+	// report, at shutdown.
 	putTimeout     = 5 * time.Second
 	lastPutTimeout = time.Second
 )
 
-// MaxReportDelay is how long a running sidecar can take to report a change.
+// MaxReportDelay is the longest that a running sidecar can take to publish a change in its report.
 const MaxReportDelay = refreshInterval
 
-// Writer keeps reports, and reads which keys a full report must include.
+// Writer is the part of the lease store that [Publish] uses to store reports and to read which keys
+// a full report must include.
 type Writer interface {
 	MemoReader
 	PutReport(ctx context.Context, process, about, activity string, keep time.Duration) error
 }
 
-// Publish keeps the report of a sidecar up to date until ctx ends, and then reports that the sidecar has ended.
-// A value on soon, which may be nil, ends the pause before the next check.
+// Publish keeps a sidecar's report up to date until ctx is done, and then writes a final report
+// that marks the sidecar as stopped. Sending on soon triggers an immediate check for changes. soon
+// may be nil.
 func Publish(ctx context.Context, store Writer, current func() (About, Activity), soon <-chan struct{}, log *zap.Logger) {
-	// The write is not cancelled with ctx, because a cancelled report could still arrive after the final one.
+	// put ignores the cancellation of ctx, because an aborted write could still reach the store
+	// after the final report and overwrite it.
 	put := func(s Sidecar, limit time.Duration) (size int, isFull bool, err error) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
 		defer cancel()
@@ -77,14 +82,15 @@ func Publish(ctx context.Context, store Writer, current func() (About, Activity)
 		}
 		if ctx.Err() != nil {
 			if written.Running {
-				_, _, _ = put(Sidecar{About: s.About}, lastPutTimeout) // otherwise the activity expires
+				_, _, _ = put(Sidecar{About: s.About}, lastPutTimeout) // on failure, the activity expires by itself
 			}
 			return
 		}
 	}
 }
 
-// sleep reports whether it has waited for the whole pause. A value on soon ends it early.
+// sleep waits for pause and returns true. It returns false early if it receives from soon or ctx is
+// done.
 func sleep(ctx context.Context, pause time.Duration, soon <-chan struct{}) bool {
 	select {
 	case <-time.After(pause):
@@ -95,8 +101,8 @@ func sleep(ctx context.Context, pause time.Duration, soon <-chan struct{}) bool 
 	return false
 }
 
-// sleepUntilRequest is like sleep, but also ends when the requested keys differ from the known
-// ones. It returns the hashes of the requested keys.
+// sleepUntilRequest is like sleep, but polls for keys requested through [RequestKeys], and returns
+// early if they differ from known. It returns the hashes of the currently requested keys.
 func sleepUntilRequest(ctx context.Context, store MemoReader, pause time.Duration, soon <-chan struct{}, known []string) []string {
 	for end := time.Now().Add(pause); time.Now().Before(end) && sleep(ctx, checkInterval, soon); {
 		if requested, err := readRequests(ctx, store); err == nil && !slices.Equal(requested, known) {
@@ -106,7 +112,8 @@ func sleepUntilRequest(ctx context.Context, store MemoReader, pause time.Duratio
 	return known
 }
 
-// mergeItems returns the items oldest first, with one item for all jobs that differ only in their times, kinds and ids.
+// mergeItems returns the items sorted oldest first. Jobs that differ only in their times, job kinds
+// and IDs are merged into a single item.
 func mergeItems(items []Item) []Item {
 	var out []Item
 	indexes := map[Item]int{}
@@ -116,7 +123,7 @@ func mergeItems(items []Item) []Item {
 		if i, found := indexes[alike]; found {
 			out[i].Jobs += item.Jobs
 			if out[i].Digest == "" && item.Digest != "" {
-				out[i].copyJobFrom(item) // a job that has run before is the next one to run
+				out[i].copyJobFrom(item) // show the job awaiting a retry, since it runs next
 			}
 			continue
 		}
@@ -129,7 +136,7 @@ func oldestFirst(items []Item) []Item {
 	return slices.SortedStableFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
 }
 
-// copyJobFrom copies the fields that tell the jobs of one item apart.
+// copyJobFrom copies from o the fields that identify an individual job within a merged item.
 func (i *Item) copyJobFrom(o Item) {
 	i.Job = o.Job
 	i.VHost = o.VHost
@@ -137,7 +144,9 @@ func (i *Item) copyJobFrom(o Item) {
 	i.Repeats = o.Repeats
 }
 
-// isEquivalent reports whether two reports differ only in their times and in the count of unnamed writes, which each job may raise.
+// isEquivalent reports whether two reports are similar enough that the stored report needn't be
+// rewritten. It ignores times, and the exact count of writes without a lease ID, which can increase
+// with every job.
 func (s Sidecar) isEquivalent(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
 		slices.Equal(s.Failing, o.Failing) && s.GivenUp == o.GivenUp && slices.Equal(s.Queues, o.Queues) &&
@@ -146,7 +155,8 @@ func (s Sidecar) isEquivalent(o Sidecar) bool {
 		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.withoutTimes() == b.withoutTimes() })
 }
 
-// encode returns the texts of a report, with as many items as fit, and the number of the others.
+// encode returns the JSON for the two parts of a report. It includes as many items as fit within
+// the size limits, and returns the number of items omitted.
 func (s Sidecar) encode() (about, activity []byte, omitted int, err error) {
 	if about, err = json.Marshal(s.About); err != nil || !s.Running {
 		return about, nil, 0, err

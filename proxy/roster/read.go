@@ -14,13 +14,14 @@ import (
 )
 
 const (
-	// maxConcurrentReads bounds the shards that are read concurrently.
+	// maxConcurrentReads limits how many shards are read concurrently.
 	maxConcurrentReads = 8
-	// readTimeout bounds the reading of all shards, since a frozen node of a cluster never replies.
+	// readTimeout is the overall timeout for reading all shards. It is needed because a frozen
+	// cluster node never replies.
 	readTimeout = 3 * time.Second
 )
 
-// Reader reads reports.
+// Reader is the part of the lease store that is needed to read roster reports.
 type Reader interface {
 	Shards(ctx context.Context) (int, error)
 	Reports(ctx context.Context, shard int) ([]leaseclient.Report, error)
@@ -28,19 +29,21 @@ type Reader interface {
 	Watchers(ctx context.Context) (int, error)
 }
 
-// List has the running sidecars of a namespace.
+// List describes the running sidecars in a namespace.
 type List struct {
-	// Sidecars are ordered by host.
+	// Sidecars is sorted by host, then by PID.
 	Sidecars []Sidecar `json:"sidecars"`
-	// Others counts the sidecars of other owners that are left out.
+	// Others is the number of sidecars that were left out because they belong to other principals.
 	Others int `json:"of_other_owners"`
-	// WithoutReport counts the connected processes that write no report.
+	// WithoutReport is the number of processes that are connected to the store but publish no
+	// report.
 	WithoutReport int `json:"without_report"`
-	// Incomplete is set when a part of the store has not replied. Silent is zero then.
+	// Incomplete is set if part of the store didn't reply. In that case WithoutReport is zero.
 	Incomplete bool `json:"incomplete"`
 }
 
-// Read lists the running sidecars. It fails only if no shard replies.
+// Read lists the running sidecars. It returns an error only if no shard replies. If just some
+// shards fail, it sets [List.Incomplete].
 func Read(ctx context.Context, store Reader) (List, error) {
 	list, err := readShards(ctx, store)
 	if err != nil || list.Incomplete {
@@ -53,7 +56,8 @@ func Read(ctx context.Context, store Reader) (List, error) {
 	return list, nil
 }
 
-// readShards is [Read] without the count of silent processes, which costs a message to every sidecar.
+// readShards is like [Read], but doesn't count the processes that have no report, because counting
+// them sends a message to every sidecar.
 func readShards(ctx context.Context, store Reader) (List, error) {
 	shards, err := store.Shards(ctx)
 	if err != nil {
@@ -88,7 +92,8 @@ func readShards(ctx context.Context, store Reader) (List, error) {
 	return list, nil
 }
 
-// maskSecrets masks the titles and errors of a report, which may come from an earlier release.
+// maskSecrets masks secrets in a report's job titles and errors. The report may have been written
+// by an earlier release that didn't mask them.
 func (a *Activity) maskSecrets() {
 	for i := range a.Items {
 		a.Items[i].Job.Title = redact.StoredTitle(a.Items[i].Job.Title)
@@ -102,7 +107,8 @@ func (a *Activity) maskSecrets() {
 	}
 }
 
-// Find returns the last report of the sidecar that has acquired a lease, and false if the store has none.
+// Find returns the latest report of the sidecar identified by a lease's owner. It returns false if
+// the store has no such report.
 func Find(ctx context.Context, store Reader, owner leaseclient.Owner) (Sidecar, bool, error) {
 	r, err := store.Report(ctx, reportName(owner.PrincipalID, owner.InstanceID))
 	s, found := decode(r)

@@ -11,40 +11,45 @@ import (
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
-// A full report omits a sidecar's youngest jobs. To cancel such a job, a command adds a hash of the
-// job's key to one memo in the lease store. Each sidecar whose report is full polls that memo, adds
-// the items of the requested keys before any others, and confirms the hashes in
-// [Activity.Requested].
+// A full roster report omits the sidecar's newest jobs. To find such a job so that it can be
+// cancelled, a command adds the hash of the job's key to a shared memo (a small, expiring value in
+// the lease store). Every sidecar whose report is full polls this memo, gives the requested keys
+// priority in its report, and confirms their hashes in [Activity.Requested].
 
 const (
 	requestScope = "roster"
 	requestName  = "requested keys"
-	// requestLifetime is how long the memo lasts after the latest request.
+	// requestLifetime is how long the list of requested keys is kept in the store after the last
+	// request.
 	requestLifetime = 2 * time.Minute
-	// maxRequestedKeys bounds the memo. A new request displaces the oldest one.
+	// maxRequestedKeys limits how many keys can be requested at once. Beyond the limit, a new
+	// request evicts the oldest.
 	maxRequestedKeys = 64
 	keyHashBytes     = 8
-	// RequestTimeout bounds the wait for the sidecars that have to include a key.
+	// RequestTimeout is how long [RequestKeys] waits for sidecars to add the requested keys to
+	// their reports.
 	RequestTimeout = 5 * time.Second
-	// confirmationInterval is the pause between two reads of the reports during that wait.
+	// confirmationInterval is how often [RequestKeys] rereads the reports while it waits.
 	confirmationInterval = 400 * time.Millisecond
 )
 
-// MemoReader reads the memos of the lease store.
+// MemoReader reads memos, which are small, expiring values in the lease store.
 type MemoReader interface {
 	Memo(ctx context.Context, scope, name string) (string, error)
 }
 
-// Requester reads reports, and stores the requests for keys.
+// Requester is the part of the lease store that [RequestKeys] uses to read reports and to store the
+// requested keys.
 type Requester interface {
 	Reader
 	MemoReader
 	ReplaceMemo(ctx context.Context, scope, name, old, text string, keep time.Duration) (string, error)
 }
 
-// RequestKeys waits until the reports of the relevant sidecars include all items of some keys, for
-// at most [RequestTimeout]. It writes nothing unless one of those reports may omit an item.
-// [Sidecar.Includes] tells the caller whether a sidecar has complied.
+// RequestKeys asks sidecars whose reports are full to include all items for the given keys. It
+// waits up to [RequestTimeout] for the sidecars selected by isRelevant to do so, and writes nothing
+// if their reports already cover the keys. Use [Sidecar.Includes] afterward to check whether a
+// sidecar has complied.
 func RequestKeys(ctx context.Context, store Requester, keys []string, isRelevant func(Sidecar) bool) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
@@ -61,8 +66,8 @@ func RequestKeys(ctx context.Context, store Requester, keys []string, isRelevant
 	}
 }
 
-// addRequests adds keys to the memo. It has no effect if the store fails, or if another command
-// changes the memo at the same time, so the caller repeats it.
+// addRequests adds keys to the list of requested keys in the store. It silently does nothing if the
+// store fails or another command updates the list concurrently, so the caller must retry.
 func addRequests(ctx context.Context, store Requester, keys []string) {
 	stored, err := store.Memo(ctx, requestScope, requestName)
 	if err != nil {
@@ -77,7 +82,7 @@ func addRequests(ctx context.Context, store Requester, keys []string) {
 	_, _ = store.ReplaceMemo(ctx, requestScope, requestName, stored, strings.Join(latestRequests(hashes), " "), requestLifetime)
 }
 
-// readRequests returns the hashes of the requested keys.
+// readRequests returns the hashes of the keys that full reports have been asked to include.
 func readRequests(ctx context.Context, store MemoReader) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
@@ -87,19 +92,22 @@ func readRequests(ctx context.Context, store MemoReader) ([]string, error) {
 
 func latestRequests(hashes []string) []string { return hashes[max(0, len(hashes)-maxRequestedKeys):] }
 
-// hashOfKey keeps the memo small, and keeps one owner's keys out of the reports of another.
+// hashOfKey returns the hash by which a key is requested. Hashing keeps the list of requests small,
+// and prevents one principal's keys from appearing in another principal's reports.
 func hashOfKey(key string) string {
 	sum := sha256.Sum256([]byte(key))
 	return hex.EncodeToString(sum[:keyHashBytes])
 }
 
-// Includes reports whether the sidecar's report is certain to have all items of some keys.
+// Includes reports whether the sidecar's report is guaranteed to contain every item for the given
+// keys.
 func (s Sidecar) Includes(keys []string) bool {
 	isMissing := func(key string) bool { return !slices.Contains(s.Requested, hashOfKey(key)) }
 	return s.Omitted == 0 || !slices.ContainsFunc(keys, isMissing)
 }
 
-// requestedFirst returns the items with those of the requested keys first, and the number of those.
+// requestedFirst returns the report's items, reordered so that the items for requested keys come
+// first, and the number of those items.
 func (s Sidecar) requestedFirst() (items []Item, requested int) {
 	if len(s.Requested) == 0 {
 		return s.Items, 0

@@ -13,45 +13,55 @@ import (
 )
 
 const (
-	// waitTimeout is how long a wait lasts after its latest attempt. A waiter tries at least once a second.
+	// waitTimeout is how long after its last failed acquire request the sidecar still counts as
+	// waiting for a lock. An active waiter retries at least once a second.
 	waitTimeout = 3 * time.Second
-	// fixedWaitTimeout is waitTimeout for the configured lease, which is asked for every five to seven seconds.
+	// fixedWaitTimeout replaces waitTimeout for the fixed key, whose lease is requested only every
+	// five to seven seconds.
 	fixedWaitTimeout = 10 * time.Second
-	// maxWaits bounds the waits that are tracked.
+	// maxWaits limits how many lock waits are tracked.
 	maxWaits = 10_000
 )
 
-// Wait is a lock that the sidecar keeps trying to acquire while somebody else holds it.
+// Wait describes a lock that the sidecar is repeatedly trying to acquire while someone else holds
+// it.
 type Wait struct {
 	Identity  leaseclient.Identity `json:"lock_identity"`
 	Principal string               `json:"-"`
-	// Fixed is set for the configured lease. A standby waits for that lease by design.
+	// Fixed is set if the lock is the sidecar's fixed key. Waiting for that lock is normal for a
+	// standby.
 	Fixed bool  `json:"fixed_target"`
 	AgeMS int64 `json:"age_ms"`
 }
 
-// Waits derives the waits of a sidecar from the store's replies to its acquisitions. This covers jobs, writes, the
-// fixed target and the lease API, and a requeued job continues its earlier wait. Waits is safe for concurrent use.
+// Waits tracks which locks a sidecar is waiting for, by observing the store's replies to acquire
+// requests. This covers requests for jobs, writes, the fixed key and the lease API. A requeued job
+// continues its earlier wait instead of starting a new one. Waits is safe for concurrent use.
 type Waits struct {
-	// Fixed is the identity of the configured lease.
+	// Fixed is the lock identity of the sidecar's fixed key.
 	Fixed leaseclient.Identity
-	// OwnPrincipal is the principal of the sidecar's jobs. JobWait, if set, returns how long the oldest job of a lock has waited. A job
-	// asks for its lease only while its worker has room, so the conflicts alone do not show its whole wait.
+	// OwnPrincipal is the principal that acquires leases for the sidecar's jobs.
+	//
+	// JobWait, if set, returns how long the oldest job for a lock has been waiting. It is needed
+	// because a job requests its lease only while the worker has free capacity, so lease conflicts
+	// alone would understate the wait.
 	OwnPrincipal string
 	JobWait      func(leaseclient.Identity) time.Duration
 
 	mu sync.Mutex
-	// refused has the conflicts of each wait. AgeMS is zero in the keys.
+	// refused holds the lease conflicts seen for each wait. AgeMS is always zero in the map's keys.
 	refused map[Wait]conflicts
 }
 
-// conflicts are the refusals of one wait.
+// conflicts summarizes the acquire requests for one lock that were refused because someone else
+// held it.
 type conflicts struct {
 	first, expires time.Time
 	repeated       bool
 }
 
-// Record records the result of an acquisition.
+// Record updates the waits with the result of an acquire request. A conflict starts or extends a
+// wait, and a success removes it.
 func (w *Waits) Record(r leaseclient.AcquireRequest, err error) {
 	key, now := Wait{Identity: r.Identity, Principal: r.Owner.PrincipalID, Fixed: r.Identity == w.Fixed}, time.Now()
 	w.mu.Lock()
@@ -77,13 +87,15 @@ func (w *Waits) Record(r leaseclient.AcquireRequest, err error) {
 	w.refused[key] = c
 }
 
-// RecordConflict records that somebody else holds the lock of a job that waits for a full worker.
+// RecordConflict records that someone else holds the lock that a job needs. It is for jobs that
+// aren't requesting their lease because the worker is at capacity.
 func (w *Waits) RecordConflict(id leaseclient.Identity) {
 	r := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: w.OwnPrincipal}}
 	w.Record(r, &leaseclient.Error{Code: leaseclient.CodeConflict})
 }
 
-// All returns the waits, the longest first, and forgets those that were given up.
+// All returns the current waits, longest first. It discards waits that have expired because the
+// lease is no longer being requested.
 func (w *Waits) All() []Wait {
 	out := w.current()
 	for i, wait := range out {
@@ -97,7 +109,8 @@ func (w *Waits) All() []Wait {
 	return out
 }
 
-// current returns the waits, each with the time since its first conflict.
+// current discards expired waits and returns the rest, with AgeMS measured from the first conflict.
+// A single conflict doesn't count as a wait, except for the fixed key.
 func (w *Waits) current() []Wait {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -112,10 +125,11 @@ func (w *Waits) current() []Wait {
 	return out
 }
 
-// WrapStore returns a store that calls [Waits.Record] after each acquisition.
+// WrapStore returns a store that forwards to s and calls [Waits.Record] after each acquire request.
 func (w *Waits) WrapStore(s leases.Store) leases.Store { return recordingStore{s, w} }
 
-// recordingStore passes the result of every acquisition to [Waits.Record].
+// recordingStore is a lease store that passes the result of every acquire request to
+// [Waits.Record].
 type recordingStore struct {
 	leases.Store
 	waits *Waits
