@@ -12,7 +12,8 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 )
 
-// ExportAttempt exports the span of a job's run that has ended. The span lacks the job's id, which may be its key.
+// ExportAttempt exports a "job" span for a finished attempt. The span omits the job's ID, because
+// the ID could reveal the job's key.
 func (p *Provider) ExportAttempt(r jobs.Record) {
 	if !r.IsAttempt {
 		return
@@ -26,13 +27,14 @@ func (p *Provider) ExportAttempt(r jobs.Record) {
 	if hasFailed(r) {
 		outcome := string(r.DisplayOutcome())
 		span.SetStatus(codes.Error, outcome)
-		// The error's message stays out, since it may have the job's key.
+		// Export only the error's type, because its message could contain the job's key.
 		span.SetAttributes(attribute.String("error.type", cmp.Or(r.ErrorType, outcome)))
 	}
 	span.End(api.WithTimestamp(now))
 }
 
-// hasFailed reports whether a run is a failure. A channel closes at every deploy.
+// hasFailed reports whether an attempt's span should be marked as an error. A closed channel alone
+// doesn't count, because every deploy closes channels.
 func hasFailed(r jobs.Record) bool {
 	if r.Error != "" {
 		return true
@@ -40,7 +42,8 @@ func hasFailed(r jobs.Record) bool {
 	return r.Outcome != jobs.Acknowledged && r.Cause != jobs.ChannelClosed
 }
 
-// attributesOf returns the attributes that OpenTelemetry's conventions for messaging demand, and our own.
+// attributesOf returns the span attributes for an attempt: those required by OpenTelemetry's
+// messaging conventions, followed by Fencerider's own.
 func attributesOf(r jobs.Record) []attribute.KeyValue {
 	return []attribute.KeyValue{
 		attribute.String("messaging.system", "rabbitmq"),

@@ -1,15 +1,19 @@
-// Package tracing exports the steps of a fenced write as OpenTelemetry spans. It is
-// off unless an endpoint is configured.
+// Package tracing exports OpenTelemetry spans for fenced writes and job attempts. It is disabled
+// unless an endpoint is configured.
 //
-// The package wraps the gate. Each commit gets a span "begin" for the request to the
-// lease store, "upstream" from the acceptance until the outcome is known, and "end"
-// with the outcome. They belong to the trace in the worker's traceparent, or to a new
-// one. Tracing never delays a write or decides about one: spans that the exporter
-// cannot take are dropped. Each run of a job gets a span "job", in the trace of its message.
+// Writes are traced by wrapping the [fence.Gate]. Each commit produces up to three spans: "begin"
+// covers the request to the lease store, "upstream" lasts from when the commit is accepted until
+// its outcome is known, and "end" records the outcome. The spans join the trace in the worker's
+// traceparent header, or start a new trace if there is none.
+//
+// Each job attempt produces a "job" span in the trace of the job's message.
+//
+// Tracing never delays a write or affects whether it is accepted. Spans are dropped if the exporter
+// can't keep up.
 //
 // # Limits
 //
-//   - An acknowledgement that is part of its job's release has no span.
+//   - An acknowledgement that is committed as part of releasing its job's lease has no span.
 package tracing
 
 import (
@@ -35,32 +39,34 @@ import (
 
 // Options configure [New].
 type Options struct {
-	// Endpoint takes OTLP over HTTP, such as http://127.0.0.1:4318.
+	// Endpoint is the base URL of an OTLP/HTTP collector, such as http://127.0.0.1:4318.
 	Endpoint *url.URL
-	// Ratio is the share of traces that are exported if the worker's traceparent does not decide that; 1 means all.
+	// Ratio is the fraction of traces to sample, from 0 to 1. It applies only if the worker sends
+	// no traceparent with a sampling decision.
 	Ratio float64
-	// Version and Instance name this sidecar.
+	// Version and Instance identify this sidecar in exported spans.
 	Version, Instance string
-	// Logger gets failed exports, at level debug.
+	// Logger receives export errors, at debug level.
 	Logger *zap.Logger
 }
 
-// exportTimeout bounds one export, and shutdownTimeout the last one at shutdown.
+// exportTimeout is the timeout for each export of spans. shutdownTimeout is the timeout for the
+// final export at shutdown.
 const (
 	exportTimeout   = 5 * time.Second
 	shutdownTimeout = 500 * time.Millisecond
 )
 
-// tracerName names the source of all spans.
+// tracerName is the OpenTelemetry instrumentation scope of all spans.
 const tracerName = "github.com/starintel/fencerider"
 
-// Provider exports spans.
+// Provider creates spans and exports them to an OpenTelemetry collector.
 type Provider struct {
 	provider *trace.TracerProvider
 }
 
-// New returns a provider. It does not connect. Spans that cannot be delivered are
-// dropped.
+// New returns a Provider without connecting to the collector. Spans that can't be delivered later
+// are dropped.
 func New(o Options) (*Provider, error) {
 	exporter, err := otlptracehttp.New(context.Background(),
 		otlptracehttp.WithEndpointURL(o.Endpoint.JoinPath("/v1/traces").String()),
@@ -68,7 +74,7 @@ func New(o Options) (*Provider, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create the exporter of spans: %w", err)
 	}
-	// The library keeps one handler for the process and would write to standard error.
+	// Replace OpenTelemetry's process-wide error handler, which would otherwise write to stderr.
 	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { o.Logger.Debug("spans were not exported", zap.Error(err)) }))
 	return &Provider{provider: trace.NewTracerProvider(
 		trace.WithBatcher(exporter, trace.WithExportTimeout(exportTimeout)),
@@ -79,30 +85,31 @@ func New(o Options) (*Provider, error) {
 	)}, nil
 }
 
-// Close exports the queued spans, for a limited time, and stops the provider.
+// Close flushes the queued spans, waiting at most shutdownTimeout, and shuts down the provider.
 func (p *Provider) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
-	// Nothing depends on the last spans.
+	// Ignore the error, because losing the last few spans is harmless.
 	_ = p.provider.Shutdown(ctx)
 }
 
-// Gate wraps a gate so that its commits are traced.
+// Gate returns a [fence.Gate] that forwards to next and traces each commit.
 func (p *Provider) Gate(next fence.Gate) fence.Gate {
 	return &gate{next: next, tracer: p.provider.Tracer(tracerName)}
 }
 
-// gate traces the commits of another gate.
+// gate is a [fence.Gate] that wraps another gate and traces its commits.
 type gate struct {
 	next   fence.Gate
 	tracer api.Tracer
-	// open holds the spans of accepted commits.
+	// open maps each accepted, unfinished commit (*fence.Accepted) to its openSpans.
 	open sync.Map
 }
 
 var _ fence.Gate = (*gate)(nil)
 
-// parentContext is the trace that a commit or a run belongs to.
+// parentContext returns a context that makes new spans children of the given W3C traceparent. If
+// traceparent is empty or invalid, the spans start a new trace.
 func parentContext(traceparent string) context.Context {
 	return propagation.TraceContext{}.Extract(context.Background(), propagation.MapCarrier{fence.HeaderTraceparent: traceparent})
 }
@@ -126,8 +133,8 @@ func (g *gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 		if err != nil || !span.SpanContext().IsSampled() {
 			continue
 		}
-		// A commit with a prior outcome is never sent or ended, so it gets no further
-		// span.
+		// If the commit's outcome is already known from an earlier request, it won't be sent
+		// upstream and End won't be called, so it needs no more spans.
 		if _, ended := as[i].Prior(); !ended {
 			_, upstream := g.tracer.Start(in, "upstream", api.WithTimestamp(now), api.WithSpanKind(api.SpanKindClient),
 				api.WithAttributes(attribute.String("fencerider.commit_id", c.ID)))
@@ -137,13 +144,14 @@ func (g *gate) Begin(ctx context.Context, ref leaseclient.Ref, commits []leasecl
 	return as, err
 }
 
-// openSpans holds the spans of an accepted commit that has not ended.
+// openSpans holds the tracing state of a commit that has been accepted but has no outcome yet.
 type openSpans struct {
 	in       context.Context //nolint:containedctx // the parent of later spans
 	upstream api.Span
 }
 
-// endSpans ends the spans of a commit.
+// endSpans finishes a commit's "upstream" span and records an "end" span with the outcome. It does
+// nothing if the commit isn't being traced.
 func (g *gate) endSpans(a *fence.Accepted, outcome string) {
 	v, ok := g.open.LoadAndDelete(a)
 	if !ok {
