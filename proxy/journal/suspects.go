@@ -9,9 +9,7 @@ import (
 // When any of several jobs could have produced a dropped result, those jobs (the suspects) are
 // stored as a single string, which released versions print verbatim:
 //
-//
 //	one of 3 jobs: QUEUE (KIND, id ID) or QUEUE (id ID) or QUEUE (KIND) or others
-//
 //
 // A row has no space for a second, structured copy. This file therefore parses the string back into
 // job labels.
