@@ -74,7 +74,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 
 		_, err := f.Prepare(t.Context(), f.options)
 
-		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. With --may-delete")
+		assert.ErrorContains(t, err, "jobs keeps none\nnothing was done. To cancel the job anyway, pass --may-delete")
 	})
 	runWithFakeTime(t, "an equal job of another virtual host begins during the check", func(t *testing.T, f *fixture) {
 		f.reported = []why.StartedJob{{Digest: "d1", Queue: "jobs", VHost: "shop", Repeats: true}}
@@ -88,7 +88,7 @@ func TestQueueIsCheckedBeforeAnythingIsDone(t *testing.T) {
 		_, err := f.Prepare(t.Context(), f.options)
 
 		assert.Equal(t, "shop", checked)
-		assert.ErrorContains(t, err, "a job from another queue")
+		assert.ErrorContains(t, err, "comes from a different queue")
 	})
 	runWithFakeTime(t, "an equal job begins during the check", func(t *testing.T, f *fixture) {
 		seen := f.startHungFirstAttempt()
@@ -110,9 +110,9 @@ func TestSuggestCommandsExplainsMissingJob(t *testing.T) {
 		lock why.Lock
 		code leaseclient.Code
 	}{
-		"per_target: one":    {why.Lock{Holder: &why.Holder{}}, leaseclient.CodeNotFound},
-		"no job of that key": {why.Lock{}, leaseclient.CodeNotFound},
-		"cannot be read":     {why.Lock{Problem: "no answer"}, leaseclient.CodeUnavailable},
+		"per_target: one":             {why.Lock{Holder: &why.Holder{}}, leaseclient.CodeNotFound},
+		"found no job for this key":   {why.Lock{}, leaseclient.CodeNotFound},
+		"cannot read the key's state": {why.Lock{Problem: "no answer"}, leaseclient.CodeUnavailable},
 	} {
 		err := SuggestCommands(why.Answer{Locks: []why.Lock{c.lock}}, func(line string) { t.Error(line) })
 

@@ -56,29 +56,32 @@ func (p *Prepared) noMatchError(a why.Answer) error {
 
 	switch {
 	case !hasStarted && waits:
-		return refusal(leaseclient.CodeNotFound, "that job waits. "+msgNotStarted)
+		return refusal(leaseclient.CodeNotFound, "the job is still waiting to start. "+msgNotStarted)
 	case !hasStarted && isShortened:
-		return refusal(leaseclient.CodeNotFound, "no job with that id has begun, but one whose id or digest begins like it.\n"+
-			"Give the whole id or digest, as `fencerider why` shows it")
+		return refusal(leaseclient.CodeNotFound, "the value of --job matches only the beginning of a job's ID or digest.\n"+
+			"Pass the full ID or digest, as shown by `fencerider why`")
 	case p.options.RestartWorker && hung >= 0:
-		p.printRestartAdvice("the key has a lost run. If it hangs,", attempts[hung].Who)
-		return refusal(leaseclient.CodeNotFound, "that job or run is not there, and --restart-worker cannot be added afterwards")
+		p.printRestartAdvice("an attempt for this key lost its lease but may still be running. If it is stuck,", attempts[hung].Who)
+		return refusal(leaseclient.CodeNotFound, "no current job matches --job and --token. "+
+			"If the job was already cancelled, --restart-worker can't be added afterward")
 	case !hasStarted && a.MayOmitJobs():
 		return refusal(leaseclient.CodeNotFound, msgReportFull)
 	case !hasStarted && len(started) > 0 && !digestPattern.MatchString(name):
-		return refusal(leaseclient.CodeNotFound, "no job with that id runs, or is between two runs.\n"+msgNotStarted)
+		return refusal(leaseclient.CodeNotFound, "no job with that ID is running or waiting to be retried.\n"+msgNotStarted)
 	}
 	if err := SuggestCommands(a, p.Print); err != nil {
 		return err
 	}
-	return refusal(leaseclient.CodeNotFound, "the key has another job or run now")
+	return refusal(leaseclient.CodeNotFound, "the key's current job or attempt doesn't match --job and --token. "+
+		"To cancel the current one, use the command shown above")
 }
 
-const msgNotStarted = "A job that has not begun cannot be cancelled. `fencerider why` shows the job that keeps the key"
+const msgNotStarted = "A job can't be cancelled before it starts. Run `fencerider why` to see which job is blocking the key"
 
-var msgReportFull = "the job may be missing from a sidecar's report, which holds at most 500 jobs and is full.\n" +
-	"That sidecar has not added the key to its report within " + display.Duration(roster.RequestTimeout.Milliseconds()) +
-	". Repeat the command, or upgrade the sidecar if it runs v0.18.0 or earlier"
+var msgReportFull = "the job was not found, but a sidecar has more jobs than fit in its status report (at most 500).\n" +
+	"That sidecar was asked for this key's jobs, but did not report them within " +
+	display.Duration(roster.RequestTimeout.Milliseconds()) +
+	". Run the command again, or upgrade the sidecar if it runs v0.18.0 or earlier"
 
 // SuggestCommands prints a `fencerider cancel` command for each job in a that is blocking its key.
 // If no job is known to be blocking the key, it returns an error that explains why.
@@ -88,7 +91,10 @@ func SuggestCommands(a why.Answer, printLine func(line string)) error {
 		job, found := l.Blocker()
 		switch {
 		case found:
-			printAdvice(printLine, why.Advice{Text: "this makes " + job.String() + " a dead letter:", Command: job.CancelCommand(l.Identity)})
+			printAdvice(printLine, why.Advice{
+				Text:    "to cancel and dead-letter " + job.String() + ", run:",
+				Command: job.CancelCommand(l.Identity),
+			})
 			if l.CancelAdvice != nil {
 				printAdvice(printLine, *l.CancelAdvice)
 			}
@@ -96,8 +102,8 @@ func SuggestCommands(a why.Answer, printLine func(line string)) error {
 		case len(l.Begun) > 0 && l.Begun[0].MayHaveEnded && l.Holder == nil:
 			job = l.Begun[0]
 			printAdvice(printLine, why.Advice{
-				Text: job.String() + " has failed, and may have ended since. " +
-					"If it still pauses in its queue, this makes it a dead letter when it comes back within --wait:",
+				Text: job.String() + " failed earlier, but may have finished since then. " +
+					"If it is still queued for a retry, this command dead-letters it, provided that it is redelivered within --wait:",
 				Command: job.CancelCommand(l.Identity),
 			})
 			mayPause = true
@@ -107,17 +113,19 @@ func SuggestCommands(a why.Answer, printLine func(line string)) error {
 	case isOffered:
 		return nil
 	case slices.ContainsFunc(a.Locks, func(l why.Lock) bool { return l.Problem != "" }):
-		return refusal(leaseclient.CodeUnavailable, "the records of that key cannot be read. `fencerider why` shows more")
+		return refusal(leaseclient.CodeUnavailable, "cannot read the key's state from the lease store. Run `fencerider why` for details")
 	case a.MayOmitJobs():
 		return refusal(leaseclient.CodeNotFound, msgReportFull)
 	case slices.ContainsFunc(a.Locks, func(l why.Lock) bool { return l.Holder != nil }):
-		return refusal(leaseclient.CodeNotFound, "the key's holder reports no job that can be cancelled.\n"+
-			"That needs a rule with per_target: one. "+
-			"A new run is reported within "+display.Duration(roster.MaxReportDelay.Milliseconds()))
+		return refusal(leaseclient.CodeNotFound, "the key is leased, but the lease holder reports no job that can be cancelled.\n"+
+			"Only jobs under a policy rule with per_target: one can be cancelled. "+
+			"If the job has only just started, try again in "+display.Duration(roster.MaxReportDelay.Milliseconds()))
 	case mayPause:
-		return refusal(leaseclient.CodeNotFound, "no job of that key runs, and the one that has failed may have ended")
+		return refusal(leaseclient.CodeNotFound,
+			"no job is running for this key, and the job that failed earlier may have finished since then")
 	}
-	return refusal(leaseclient.CodeNotFound, "no job of that key is known to run, or to run again. `fencerider why` shows more")
+	return refusal(leaseclient.CodeNotFound, "found no job for this key that is running or waiting to be retried. "+
+		"Run `fencerider why` for details")
 }
 
 func printAdvice(printLine func(line string), a why.Advice) {

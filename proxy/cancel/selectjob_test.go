@@ -18,10 +18,10 @@ func TestHealthyJobIsNotSuggestedInsteadOfAnother(t *testing.T) {
 		restart bool
 		want    string
 	}{
-		"a job that waits in a sidecar": {job: idLikeADigest, want: "that job waits. A job that has not begun cannot be cancelled"},
-		"a job in RabbitMQ":             {job: "job-2", want: "A job that has not begun cannot be cancelled"},
-		"the beginning of an id":        {job: "job-", want: "Give the whole id"},
-		"a repetition with the flag":    {job: "0123456789abcdef", restart: true, want: "cannot be added afterwards"},
+		"a job that waits in a sidecar": {job: idLikeADigest, want: "still waiting to start. A job can't be cancelled before it starts"},
+		"a job in RabbitMQ":             {job: "job-2", want: "A job can't be cancelled before it starts"},
+		"the beginning of an id":        {job: "job-", want: "Pass the full ID"},
+		"a repetition with the flag":    {job: "0123456789abcdef", restart: true, want: "can't be added afterward"},
 	} {
 		runWithFakeTime(t, name, func(t *testing.T, f *fixture) {
 			f.startAttempt(false)
@@ -70,7 +70,7 @@ func TestRefusalNamesAFullReportThatLacksTheKey(t *testing.T) {
 	p := &Prepared{Canceller: &Canceller{}, options: Options{Job: "job-1"}}
 
 	for _, err := range []error{SuggestCommands(answer, nil), p.noMatchError(answer)} {
-		require.ErrorContains(t, err, "holds at most 500 jobs and is full")
+		require.ErrorContains(t, err, "more jobs than fit in its status report (at most 500)")
 		assert.NotContains(t, err.Error(), "per_target")
 		assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
 	}
