@@ -135,7 +135,7 @@ func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool,
 		l.ReacquireDelay = min(l.ReacquireDelay, standbyTakeoverDelay)
 		t.requireRestart(string(why))
 	case why == leaseclient.LossWorkerGone, why == leaseclient.LossWorkerSilent:
-		t.log.Info("the lease is acquired again when a worker connects")
+		t.log.Info("waiting for a worker to connect before reacquiring the fixed key's lease")
 		select {
 		case <-t.activity.next():
 		case <-ctx.Done():
@@ -143,7 +143,8 @@ func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool,
 	}
 	t.acquirer.RecordLoss(k.Lease(), why, l.ReacquireDelay)
 	if errors.Is(t.acquirer.CheckAllowed(ctx, t.Identity()), acquire.ErrRevokedOrForceReleased) {
-		t.log.Info("an operator has taken the lease away, it is not acquired again for a while", zap.Duration("pause", l.ReacquireDelay))
+		t.log.Info("an operator revoked or force-released the fixed key's lease; pausing before reacquiring it",
+			zap.Duration("pause", l.ReacquireDelay))
 	}
 	return true, nil
 }
@@ -175,7 +176,8 @@ func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, e
 		case !m.WasExposed(a.Lease.LeaseID) && (why == leaseclient.LossExpired || why == leaseclient.LossBackendUnavailable):
 			// No worker has started under this lease, so it is safe to acquire a new lease without
 			// a restart.
-			t.log.Warn("the configured lease expired before it could be used, and is acquired again", zap.String("lease_id", a.Lease.LeaseID))
+			t.log.Warn("the fixed key's lease expired before a worker could use it; acquiring a new lease",
+				zap.String("lease_id", a.Lease.LeaseID))
 		case !h.NeedsRestart():
 			return k, nil
 		}
@@ -215,7 +217,7 @@ func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, e
 			logAt = t.log.Info
 		}
 		logged = err.Error()
-		logAt("the configured lease cannot be acquired yet", zap.String("code", string(e.Code)), zap.NamedError("cause", err))
+		logAt("cannot acquire the fixed key's lease yet; retrying", zap.String("code", string(e.Code)), zap.NamedError("cause", err))
 		wait = max(pauses.Next(), min(e.RetryAfter, acquireBackoffMax))
 	}
 	return nil, ctx.Err()
@@ -226,7 +228,9 @@ func (t *Key) acquire(ctx, acquireCtx context.Context) (*leaseclient.Acquired, e
 func (t *Key) requireRestart(why string) {
 	t.opts.Handover.RequireRestart()
 	t.opts.OnRestart()
-	t.log.Warn("the worker must be restarted: until then the sidecar accepts none of its writes. exec, dev and follow do that with --restart, "+
-		"and the kubelet with probes at /worker/livez and /worker/startupz; elsewhere run `fencerider begin` when the worker has exited",
+	t.log.Warn("the worker must be restarted, and the sidecar refuses its writes until then. "+
+		"`fencerider exec`, `dev` and `follow` restart it automatically if you pass --restart, "+
+		"and so does Kubernetes if you configure probes at /worker/livez and /worker/startupz. "+
+		"Otherwise stop the worker, run `fencerider begin`, and start the worker again",
 		zap.String("why", why), zap.String("target_id", t.Identity().TargetID))
 }

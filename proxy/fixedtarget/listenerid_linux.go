@@ -30,7 +30,7 @@ func control(c syscall.Conn, f func(fd int) error) error {
 func networkNamespaceID(ln *net.TCPListener) (string, error) {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("read the boot id: %w", err)
+		return "", fmt.Errorf("read the boot ID: %w", err)
 	}
 	var cookie uint64
 	err = control(ln, func(fd int) (err error) {

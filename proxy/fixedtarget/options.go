@@ -24,14 +24,14 @@ import (
 )
 
 // ErrNotAcquired is returned when the fixed key's lease could not be acquired in time.
-var ErrNotAcquired = errors.New("the configured lease could not be acquired")
+var ErrNotAcquired = errors.New("could not acquire the fixed key's lease")
 
 // ErrLost is returned when the sidecar must exit because it lost the fixed key's lease.
-var ErrLost = errors.New("the configured lease was lost")
+var ErrLost = errors.New("the fixed key's lease was lost")
 
 // ErrReleased is returned when the sidecar must exit because the worker released the fixed key's
 // lease.
-var ErrReleased = errors.New("the worker has released the configured lease")
+var ErrReleased = errors.New("the worker released the fixed key's lease")
 
 // OnLoss specifies what the sidecar does when it loses the fixed key's lease.
 type OnLoss string

@@ -22,7 +22,8 @@ func (t *Key) savePending(r *leaseclient.AcquireRequest) {
 		}
 	}
 	if err := t.opts.State.SetPending(p); err != nil {
-		t.log.Warn("cannot write the state file: a crash during this acquisition would leave its lease to expire", zap.Error(err))
+		t.log.Warn("cannot write the state file; if the sidecar crashes while acquiring the lease, "+
+			"the key stays locked until that lease expires", zap.Error(err))
 	}
 }
 

@@ -84,7 +84,8 @@ func (t *Key) record(set func(w *workerRecord)) bool {
 		return true
 	}
 	if err := t.opts.State.SetUsedListeners(w.listeners); err != nil {
-		t.log.Error("the state file can neither be written nor removed, so a worker is not let in: the next sidecar would not know of it", zap.Error(err))
+		t.log.Error("refusing worker connections because the state file can't be written or removed, "+
+			"so a restarted sidecar wouldn't know about this worker; check the file's permissions and disk", zap.Error(err))
 		return false
 	}
 	w.saved = true
