@@ -68,7 +68,7 @@ func (h *Handover) AwaitSupervisor(ctx context.Context) bool {
 	return true
 }
 
-var errCancelled = errors.New("the wait ended before there was a new worker")
+var errCancelled = errors.New("stopped waiting before a new worker started")
 
 // awaitWorker blocks until the worker has been replaced. On success, all of the old worker's
 // connections are closed, and new connections are held unread until resume is called. The caller
@@ -139,14 +139,14 @@ func (h *Handover) AdmitNewWorker(ctx context.Context, cancelled <-chan struct{}
 			admit()
 			failpoint.Hit("proxy.handed")
 			resume()
-			h.opts.Logger.Info("there is a new worker")
+			h.opts.Logger.Info("detected a new worker; accepting its connections")
 			return true
 		case errors.Is(err, errCancelled), ctx.Err() != nil:
 			resume()
 			return false
 		}
 		resume()
-		h.opts.Logger.Error("connections of the old worker could not be closed, so the worker must be restarted once more", zap.Error(err))
+		h.opts.Logger.Error("cannot close the old worker's connections, so the worker must be restarted again", zap.Error(err))
 		if !retry.Sleep(ctx, time.Second) {
 			return false
 		}

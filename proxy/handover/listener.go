@@ -182,7 +182,7 @@ func (l *pausableListener) drainAcceptQueue(ctx context.Context) error {
 	}
 	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", at)
 	if err != nil {
-		return fmt.Errorf("connect to the own listener: %w", err)
+		return fmt.Errorf("connect to the sidecar's own listener: %w", err)
 	}
 	defer func() { _ = c.Close() }()
 	return l.await(ctx, func() bool {
