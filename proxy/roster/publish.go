@@ -54,7 +54,7 @@ func Publish(ctx context.Context, store Writer, current func() (About, Activity)
 			err = store.PutReport(ctx, reportName(s.Principal, s.Instance), string(about), string(activity), activityTTL)
 		}
 		if err != nil {
-			log.Debug("the sidecar's report was not written", zap.Error(err))
+			log.Debug("cannot write the sidecar's status report to the lease store", zap.Error(err))
 		}
 		return len(activity), omitted > 0, err
 	}
