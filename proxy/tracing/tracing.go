@@ -72,10 +72,10 @@ func New(o Options) (*Provider, error) {
 		otlptracehttp.WithEndpointURL(o.Endpoint.JoinPath("/v1/traces").String()),
 		otlptracehttp.WithTimeout(exportTimeout))
 	if err != nil {
-		return nil, fmt.Errorf("create the exporter of spans: %w", err)
+		return nil, fmt.Errorf("create the OpenTelemetry trace exporter: %w", err)
 	}
 	// Replace OpenTelemetry's process-wide error handler, which would otherwise write to stderr.
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { o.Logger.Debug("spans were not exported", zap.Error(err)) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { o.Logger.Debug("cannot export trace spans", zap.Error(err)) }))
 	return &Provider{provider: trace.NewTracerProvider(
 		trace.WithBatcher(exporter, trace.WithExportTimeout(exportTimeout)),
 		trace.WithSampler(trace.ParentBased(trace.TraceIDRatioBased(o.Ratio))),
