@@ -123,9 +123,9 @@ func LoadCAPool(of, file string) (*x509.CertPool, error) {
 // listenerCertificates loads the certificates that the sidecar's CouchDB and AMQP listeners present
 // to workers.
 func (p *Parts) listenerCertificates() (couch, amqp *tls.Config, err error) {
-	couch, err = p.certificate("the CouchDB listener", certs.CouchListener, p.CouchListenCert, p.CouchListenKey)
+	couch, err = p.certificate("workers' way to CouchDB", certs.CouchListener, p.CouchListenCert, p.CouchListenKey)
 	if err == nil {
-		amqp, err = p.certificate("the AMQP listener", certs.AMQPListener, p.AMQPListenCert, p.AMQPListenKey)
+		amqp, err = p.certificate("workers' way to RabbitMQ", certs.AMQPListener, p.AMQPListenCert, p.AMQPListenKey)
 	}
 	return couch, amqp, err
 }
