@@ -538,6 +538,40 @@ func TestRelockResumesAfterInterruption(t *testing.T) {
 	})
 }
 
+func TestInterruptionWaitsForMoveThatFollowedAnOpenCommit(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		s := newSetup(t)
+		key := identity(t, "old").LockKey()
+		for _, id := range []string{"a-0", "a-1", "a-2"} {
+			s.docs.put(id, `{"target":"x"}`, "old")
+			commit := leaseclient.Commit{Kind: leaseclient.KindDocument, Target: couch.CommitTarget("db", id)}
+			s.store.logs[key] = append(s.store.logs[key], leaseclient.Entry{Commit: commit})
+		}
+		// Only the commit of a-0 finishes, and the run is interrupted while it moves that document.
+		time.AfterFunc(pollInterval/2, func() {
+			s.store.mu.Lock()
+			defer s.store.mu.Unlock()
+			s.store.logs[key] = s.store.logs[key][1:]
+		})
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		held := make(chan bool, 1)
+		s.docs.before = func(_ *couch.StoredDocument, ref leaseclient.Ref) error {
+			stop()
+			time.Sleep(time.Second) // virtual time
+			held <- s.store.isActive(ref.LeaseID)
+			return nil
+		}
+
+		r, err := Run(ctx, s.options(func(o *Options) { o.Wait = time.Minute }))
+
+		require.ErrorIs(t, err, ErrInterrupted)
+		assert.Equal(t, 1, r.Moved, "%+v", r)
+		assert.True(t, <-held, "the lease was released during the write")
+		assert.Empty(t, s.store.active)
+	})
+}
+
 func TestUnavailableServerIsRetriedThenFailsRelock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := newSetup(t)

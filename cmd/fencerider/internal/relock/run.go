@@ -509,7 +509,7 @@ func (r *relocker) moveGroup(ctx context.Context, l *lockGroup, open map[string]
 	group.Wait()
 	for _, m := range later {
 		if r.shouldStop(ctx) {
-			return
+			break
 		}
 		switch done, err := r.awaitOpenCommits(ctx, m); {
 		case err != nil:
