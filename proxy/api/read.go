@@ -147,12 +147,11 @@ const maxListReads = 100
 // listCovered returns one page of the leases in a principal's scope. It skips out-of-scope leases
 // and keeps reading until the page is full, because a short page with a cursor would reveal that
 // hidden leases exist. It does return a short page after maxListReads reads, or once half of the
-// time until ctx's deadline has passed, since that is better than timing out.
+// time until r.Deadline has passed, since that is better than timing out.
 func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
 	out, limit := &leaseclient.Listed{Next: r.Cursor}, cmp.Or(r.Limit, leaseclient.DefaultPage)
 	r.Limit = limit
-	deadline, hasDeadline := ctx.Deadline()
-	reserve := time.Until(deadline) / 2
+	reserve := time.Until(r.Deadline) / 2
 	for range maxListReads {
 		page, err := s.opts.Store.List(ctx, r)
 		if err != nil {
@@ -173,7 +172,7 @@ func (s *Server) listCovered(ctx context.Context, p *Principal, r leaseclient.Li
 			continue
 		}
 		out.Leases, out.Now, out.Next = covered, page.Now, page.Next
-		isLate := hasDeadline && time.Until(deadline) < reserve
+		isLate := time.Until(r.Deadline) < reserve
 		if end > 0 || page.Next == "" || isLate {
 			break
 		}

@@ -18,6 +18,8 @@ import (
 type endlessListing struct{ leases.Store }
 
 func (endlessListing) List(ctx context.Context, r leaseclient.ListRequest) (*leaseclient.Listed, error) {
+	ctx, cancel := context.WithDeadline(ctx, r.Deadline)
+	defer cancel()
 	if !retry.Sleep(ctx, time.Second) {
 		return nil, ctx.Err()
 	}
@@ -27,10 +29,10 @@ func (endlessListing) List(ctx context.Context, r leaseclient.ListRequest) (*lea
 func TestListingBehindManyOtherLeasesEndsWithACursorBeforeItsDeadline(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := &Server{opts: Options{Store: endlessListing{}}}
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
+		// As in the handler, the request has the deadline and the context has none.
+		r := leaseclient.ListRequest{Deadline: time.Now().Add(5 * time.Second)}
 
-		page, err := s.listCovered(ctx, &Principal{}, leaseclient.ListRequest{})
+		page, err := s.listCovered(t.Context(), &Principal{}, r)
 
 		require.NoError(t, err)
 		assert.Equal(t, "+++", page.Next)
