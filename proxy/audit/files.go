@@ -23,18 +23,26 @@ type auditFile struct {
 }
 
 // openFiles opens the audit file at path and its rotated files, and returns them oldest first.
-func openFiles(path string) (files []auditFile, err error) {
+func openFiles(path string) ([]auditFile, error) {
+	dir, _ := filepath.Split(path)
+	entries, err := os.ReadDir(cmp.Or(dir, "."))
+	if err != nil {
+		return nil, fmt.Errorf("list audit files: %w", err)
+	}
+	return openListed(path, entries)
+}
+
+// openListed does the work of [openFiles], given a listing of path's directory. The listing may be
+// out of date by one rotation.
+func openListed(path string, entries []os.DirEntry) (files []auditFile, err error) {
 	defer func() {
 		if err != nil {
 			closeFiles(files)
 		}
 	}()
-	dir, base := filepath.Split(path)
-	entries, err := os.ReadDir(cmp.Or(dir, "."))
-	if err != nil {
-		return nil, fmt.Errorf("list audit files: %w", err)
-	}
-	numbers := []int{0}
+	_, base := filepath.Split(path)
+	// Always try 1, in case the first rotation happens after the directory was listed.
+	numbers := []int{0, 1}
 	for _, e := range entries {
 		suffix, ok := strings.CutPrefix(e.Name(), base+".")
 		if n, err := strconv.Atoi(suffix); ok && err == nil && n > 0 && strconv.Itoa(n) == suffix {

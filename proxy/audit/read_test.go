@@ -108,6 +108,26 @@ func TestFilesAreReadInOrderAndInvalidLinesSkipped(t *testing.T) {
 	assert.ErrorIs(t, c.ReadFiles(t.Context(), filepath.Join(dir, "nothing")), os.ErrNotExist)
 }
 
+func TestFirstRotationAfterListingHidesNoFile(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "audit.log")
+	sink, err := OpenFile(FileOptions{Path: path, MaxBytes: 1, Keep: 100})
+	require.NoError(t, err)
+	defer sink.Close()
+	require.NoError(t, sink.Write([][]byte{stored(t, "before", nil)}))
+	entries, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.NoError(t, sink.Write([][]byte{stored(t, "after", nil)}))
+
+	files, err := openListed(path, entries)
+
+	require.NoError(t, err)
+	defer closeFiles(files)
+	c := newCollector(Filter{})
+	require.NoError(t, c.readFiles(t.Context(), files))
+	assert.Equal(t, []string{"before", "after"}, c.found())
+}
+
 func TestFilter(t *testing.T) {
 	at := time.UnixMilli(1_700_000_000_000)
 	raw := stored(t, "lease_1", func(e *Event) {
