@@ -13,8 +13,8 @@ function describe (error) {
   const described = { type: '', message: '' }
   try {
     described.type = firstLine(typeOf(error), MAX_TYPE_BYTES)
-    const room = MAX_BYTES - Buffer.byteLength(`${described.type}: `)
-    described.message = firstLine(messageOf(error), room)
+    const budget = MAX_BYTES - Buffer.byteLength(`${described.type}: `)
+    described.message = firstLine(messageOf(error), budget)
   } catch {}
   return described
 }

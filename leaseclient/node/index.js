@@ -58,23 +58,23 @@ async function run (source, work) {
   if (!lease) return work(jobOf({ signal }, callbacks))
 
   const listener = lease.startsWith(TEST_PREFIX) ? testListener : processListener
-  /** @type {import('./listener').Run} */
-  const watched = {
+  /** @type {import('./listener').Attempt} */
+  const attempt = {
     lease,
     token,
-    own: typeof source === 'string',
+    workerLease: typeof source === 'string',
     signal,
-    lose: (reason) => controller.abort(Object.assign(new LeaseLost(`the job has lost ${lease}`), { reason }))
+    markStale: (reason) => controller.abort(Object.assign(new LeaseLost(`the job has lost ${lease}`), { reason }))
   }
-  await listener.watch(watched)
+  await listener.watch(attempt)
   try {
     signal.throwIfAborted()
-    const result = await work(jobOf(watched, callbacks))
-    listener.reportSuccess(watched)
+    const result = await work(jobOf(attempt, callbacks))
+    listener.reportSuccess(attempt)
     return result
   } catch (error) {
     if (!signal.aborted) {
-      if (!(error instanceof LeaseLost)) listener.reportFailure(watched, error)
+      if (!(error instanceof LeaseLost)) listener.reportFailure(attempt, error)
       throw error
     }
     if (headers) markRetry(headers, lease)
@@ -83,7 +83,7 @@ async function run (source, work) {
     throw Object.assign(new LeaseLost(signal.reason.message, { cause: error }), { reason: signal.reason.reason })
   } finally {
     for (const call of callbacks.end()) await call
-    listener.forget(watched)
+    listener.forget(attempt)
   }
 }
 
@@ -98,15 +98,15 @@ function markRetry (headers, lease) {
 }
 
 /**
- * @param {{lease?: string, token?: number, signal: AbortSignal}} watched
+ * @param {{lease?: string, token?: number, signal: AbortSignal}} attempt
  * @param {Callbacks} callbacks
  * @returns {import('./fencerider').Job}
  */
-function jobOf (watched, callbacks) {
-  const { lease, signal } = watched
+function jobOf (attempt, callbacks) {
+  const { lease, signal } = attempt
   return {
     lease,
-    get token () { return watched.token },
+    get token () { return attempt.token },
     get lost () { return signal.aborted },
     get reason () { return signal.reason?.reason },
     onLost: (callback) => callbacks.add(callback),

@@ -5,8 +5,8 @@ const { describe } = require('./errors')
 const { tokenOf } = require('./source')
 
 const SNAPSHOT_WAIT_MS = 1000 // how long the first jobs of a process wait for the snapshot, and an own lease for its event
-const SHORTEST_PAUSE_MS = 100 // between two attempts to connect
-const LONGEST_PAUSE_MS = 5000
+const MIN_BACKOFF_MS = 100 // between two attempts to connect
+const MAX_BACKOFF_MS = 5000
 const RESTART_WAIT_MS = 30_000 // how long an own lease outlives its sidecar: the default TTL
 const SILENCE_STEP_MS = 1000 // the unit in which silence is counted; a pause of the worker adds one step, however long it takes
 const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases after its last line
@@ -17,14 +17,14 @@ const MAX_WAITING = 1024 // failures, and withdrawals; a sidecar remembers no mo
 const MAX_LINE = 64 << 20
 
 /**
- * @typedef {object} Run A run is work under a lease.
+ * @typedef {object} Attempt A run is work under a lease.
  * @property {string} lease
- * @property {boolean} own The lease has not come with a message.
+ * @property {boolean} workerLease The lease has not come with a message.
  * @property {number} [token]
  * @property {boolean} [released] The lease was released during the run, and so cannot expire.
  * @property {AbortSignal} signal
- * @property {(reason: string) => void} lose
- * @property {() => void} [told] Ends the wait for the lease's event.
+ * @property {(reason: string) => void} markStale
+ * @property {() => void} [tokenReady] Ends the wait for the lease's event.
  */
 
 /**
@@ -42,7 +42,7 @@ const MAX_LINE = 64 << 20
  * and an acknowledgement releases the lease.
  */
 class Listener {
-  /** @type {Map<string, Set<Run>>} */ #runs = new Map()
+  /** @type {Map<string, Set<Attempt>>} */ #attempts = new Map()
   /** @type {Map<string, Lease>} */ #held = new Map()
   /** @type {Map<string, string>} */ #lost = new Map() // with their reasons
   /** @type {Set<string>} */ #failed = new Set() // leases with a reported failure, the oldest first
@@ -55,62 +55,62 @@ class Listener {
   #warned = false
   #takesErrors = false
   #unanswered = 0
-  #pause = SHORTEST_PAUSE_MS
-  #lastHeard = 0
+  #backoff = MIN_BACKOFF_MS
+  #lastContact = 0
   #silence = 0
 
   constructor ({ connects = true } = {}) {
     if (!connects) this.#ready = Promise.resolve()
   }
 
-  /** @param {Run} run */
-  async watch (run) {
+  /** @param {Attempt} attempt */
+  async watch (attempt) {
     this.#ready ??= this.#start()
     await this.#ready
-    this.#runs.set(run.lease, this.#runsOf(run.lease).add(run))
-    const held = this.#held.get(run.lease)
-    const reason = this.#lost.get(run.lease)
-    if (run.own) run.token = tokenOf(held?.fencing_token)
-    if (reason) run.lose(reason)
-    else if (this.#outlasted(run.lease)) run.lose('sidecar_silent')
-    else if (run.own && !held && this.#stream) await this.#awaitEvent(run)
+    this.#attempts.set(attempt.lease, this.#attemptsOf(attempt.lease).add(attempt))
+    const held = this.#held.get(attempt.lease)
+    const reason = this.#lost.get(attempt.lease)
+    if (attempt.workerLease) attempt.token = tokenOf(held?.fencing_token)
+    if (reason) attempt.markStale(reason)
+    else if (this.#silenceExceedsTTL(attempt.lease)) attempt.markStale('sidecar_silent')
+    else if (attempt.workerLease && !held && this.#stream) await this.#awaitEvent(attempt)
   }
 
   /**
    * The token of an own lease comes with its event, which may be on its way.
-   * @param {Run} run
+   * @param {Attempt} attempt
    */
-  #awaitEvent (run) {
+  #awaitEvent (attempt) {
     return new Promise((resolve) => {
       const timer = setTimeout(resolve, SNAPSHOT_WAIT_MS)
-      run.told = () => resolve(clearTimeout(timer))
-      run.signal.addEventListener('abort', run.told)
-      this.#askAbout(run)
+      attempt.tokenReady = () => resolve(clearTimeout(timer))
+      attempt.signal.addEventListener('abort', attempt.tokenReady)
+      this.#queryLease(attempt)
     })
   }
 
   /**
    * Ends a run. The last run of a lost lease tells the sidecar that the work has stopped.
-   * @param {Run} run
+   * @param {Attempt} attempt
    */
-  forget (run) {
-    const runs = this.#runsOf(run.lease)
-    runs.delete(run)
-    if (runs.size > 0) return
-    this.#runs.delete(run.lease)
-    if (run.signal.aborted) this.#send({ ack: run.lease })
+  forget (attempt) {
+    const attempts = this.#attemptsOf(attempt.lease)
+    attempts.delete(attempt)
+    if (attempts.size > 0) return
+    this.#attempts.delete(attempt.lease)
+    if (attempt.signal.aborted) this.#send({ ack: attempt.lease })
   }
 
   /**
    * Tells the sidecar why a run has failed. It neither waits nor throws.
-   * @param {Run} run
+   * @param {Attempt} attempt
    * @param {unknown} error
    */
-  reportFailure (run, error) {
+  reportFailure (attempt, error) {
     if (this.#failures.length >= MAX_WAITING) return
-    this.#failures.push({ lease_id: run.lease, ...describe(error) })
+    this.#failures.push({ lease_id: attempt.lease, ...describe(error) })
     this.#flushReports()
-    this.#failed.add(run.lease)
+    this.#failed.add(attempt.lease)
     if (this.#failed.size > MAX_REMEMBERED) {
       const [oldest] = this.#failed
       this.#failed.delete(oldest)
@@ -119,12 +119,12 @@ class Listener {
 
   /**
    * Withdraws the failure of an earlier attempt under the same lease.
-   * @param {Run} run
+   * @param {Attempt} attempt
    */
-  reportSuccess (run) {
-    if (!this.#failed.delete(run.lease)) return
-    this.#failures = this.#failures.filter((failure) => failure.lease_id !== run.lease)
-    if (this.#withdrawals.length < MAX_WAITING) this.#withdrawals.push(run.lease)
+  reportSuccess (attempt) {
+    if (!this.#failed.delete(attempt.lease)) return
+    this.#failures = this.#failures.filter((failure) => failure.lease_id !== attempt.lease)
+    if (this.#withdrawals.length < MAX_WAITING) this.#withdrawals.push(attempt.lease)
     this.#flushReports()
   }
 
@@ -204,15 +204,15 @@ class Listener {
   /** Cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost. */
   #countSilence () {
     this.#silence += SILENCE_STEP_MS
-    for (const [lease, runs] of this.#runs) {
-      for (const run of runs) {
-        if (!run.released && this.#outlasted(lease)) run.lose('sidecar_silent')
+    for (const [lease, attempts] of this.#attempts) {
+      for (const attempt of attempts) {
+        if (!attempt.released && this.#silenceExceedsTTL(lease)) attempt.markStale('sidecar_silent')
       }
     }
   }
 
   /** @param {string} lease */
-  #outlasted (lease) {
+  #silenceExceedsTTL (lease) {
     const ttl = this.#held.get(lease)?.ttl_ms || UNKNOWN_TTL_MS
     return this.#silence >= ttl + HEARTBEAT_MS + SILENCE_STEP_MS
   }
@@ -222,37 +222,39 @@ class Listener {
    * @param {NodeJS.ErrnoException} failure
    */
   #reconnect (path, failure) {
-    const heard = this.#stream !== undefined
+    const gotEvent = this.#stream !== undefined
     const gone = failure.code === 'ENOENT' || failure.code === 'ECONNREFUSED'
     this.#stream = undefined
-    if (gone) this.#sidecarGone()
-    if (heard) this.#lastHeard = performance.now()
+    if (gone) this.#handleSidecarGone()
+    if (gotEvent) this.#lastContact = performance.now()
     else this.#warn(`${path}: ${failure.code ?? failure.message}`)
-    this.#pause = heard || gone ? SHORTEST_PAUSE_MS : Math.min(2 * this.#pause, LONGEST_PAUSE_MS)
-    setTimeout(() => this.#connect(path), this.#pause).unref()
+    this.#backoff = gotEvent || gone ? MIN_BACKOFF_MS : Math.min(2 * this.#backoff, MAX_BACKOFF_MS)
+    setTimeout(() => this.#connect(path), this.#backoff).unref()
   }
 
   /** @param {Snapshot | Change | Refusal | {event: 'heartbeat'}} event */
   handle (event) {
     switch (event.event) {
       case 'lease_acquired':
-        this.#hold(event.lease)
+        this.#markHeld(event.lease)
         break
       case 'lease_released':
         this.#held.delete(event.lease.lease_id)
-        for (const run of this.#runsOf(event.lease.lease_id)) run.released = true
-        this.#cancel(event.lease.lease_id, 'released', { own: true })
+        for (const attempt of this.#attemptsOf(event.lease.lease_id)) attempt.released = true
+        this.#interrupt(event.lease.lease_id, 'released', { workerLease: true })
         // This loss is not remembered: the next run can adopt the same lease.
-        if (event.job_lost) this.#cancel(event.lease.lease_id, 'released', { own: false })
+        if (event.job_lost) this.#interrupt(event.lease.lease_id, 'released', { workerLease: false })
         break
       case 'lease_lost':
-        this.#lose(event.lease.lease_id, event.reason || 'unknown')
+        this.#markLost(event.lease.lease_id, event.reason || 'unknown')
         break
       case 'refused':
-        if (event.code === 'lease_lost' && !this.#held.has(event.lease_id)) this.#cancel(event.lease_id, 'unknown', { own: true })
+        if (event.code === 'lease_lost' && !this.#held.has(event.lease_id)) {
+          this.#interrupt(event.lease_id, 'unknown', { workerLease: true })
+        }
         break
       case 'snapshot':
-        this.#takeSnapshot(event)
+        this.#applySnapshot(event)
         break
       case 'heartbeat':
         this.#catchUp()
@@ -260,39 +262,39 @@ class Listener {
   }
 
   /** @param {Snapshot} snapshot */
-  #takeSnapshot (snapshot) {
+  #applySnapshot (snapshot) {
     this.#takesErrors = snapshot.takes_errors === true
     this.#dropReports() // the sidecar may be a new one
     const before = this.#held
     this.#held = new Map()
-    for (const lease of snapshot.leases ?? []) this.#hold(lease)
+    for (const lease of snapshot.leases ?? []) this.#markHeld(lease)
     // A sidecar that has restarted without its state file does not know what was lost.
     for (const lease of before.keys()) {
-      if (snapshot.resuming?.includes(lease)) this.#cancel(lease, 'sidecar_gone', { own: false })
-      else if (!this.#held.has(lease)) this.#lose(lease, 'unknown')
+      if (snapshot.resuming?.includes(lease)) this.#interrupt(lease, 'sidecar_gone', { workerLease: false })
+      else if (!this.#held.has(lease)) this.#markLost(lease, 'unknown')
     }
-    for (const lease of snapshot.lost_jobs ?? []) this.#lose(lease, 'unknown')
+    for (const lease of snapshot.lost_jobs ?? []) this.#markLost(lease, 'unknown')
     this.#catchUp()
     this.#warned = false
     this.#setReady()
   }
 
   /** Messages have gone back to their queues. The next sidecar may resume an own lease. */
-  #sidecarGone () {
-    const expired = performance.now() - this.#lastHeard > RESTART_WAIT_MS
+  #handleSidecarGone () {
+    const expired = performance.now() - this.#lastContact > RESTART_WAIT_MS
     for (const lease of this.#held.keys()) {
-      this.#cancel(lease, 'sidecar_gone', { own: false })
-      if (expired) this.#cancel(lease, 'sidecar_gone', { own: true })
+      this.#interrupt(lease, 'sidecar_gone', { workerLease: false })
+      if (expired) this.#interrupt(lease, 'sidecar_gone', { workerLease: true })
     }
   }
 
   /** @param {Lease} lease */
-  #hold (lease) {
+  #markHeld (lease) {
     this.#held.set(lease.lease_id, lease)
     this.#lost.delete(lease.lease_id)
-    for (const run of this.#runsOf(lease.lease_id)) {
-      if (run.own) run.token = tokenOf(lease.fencing_token)
-      run.told?.()
+    for (const attempt of this.#attemptsOf(lease.lease_id)) {
+      if (attempt.workerLease) attempt.token = tokenOf(lease.fencing_token)
+      attempt.tokenReady?.()
     }
   }
 
@@ -300,49 +302,49 @@ class Listener {
    * @param {string} lease
    * @param {string} reason
    */
-  #lose (lease, reason) {
+  #markLost (lease, reason) {
     this.#held.delete(lease)
     if (!this.#lost.has(lease)) this.#lost.set(lease, reason)
     if (this.#lost.size > MAX_REMEMBERED) {
       const [oldest] = this.#lost.keys()
       this.#lost.delete(oldest)
     }
-    for (const run of this.#runsOf(lease)) run.lose(reason)
+    for (const attempt of this.#attemptsOf(lease)) attempt.markStale(reason)
   }
 
   /**
    * @param {string} lease
    * @param {string} reason
-   * @param {{own: boolean}} kind
+   * @param {{workerLease: boolean}} kind
    */
-  #cancel (lease, reason, { own }) {
-    for (const run of this.#runsOf(lease)) {
-      if (run.own === own) run.lose(reason)
+  #interrupt (lease, reason, { workerLease }) {
+    for (const attempt of this.#attemptsOf(lease)) {
+      if (attempt.workerLease === workerLease) attempt.markStale(reason)
     }
   }
 
   /**
    * @param {string} lease
-   * @returns {Set<Run>}
+   * @returns {Set<Attempt>}
    */
-  #runsOf (lease) {
-    return this.#runs.get(lease) ?? new Set()
+  #attemptsOf (lease) {
+    return this.#attempts.get(lease) ?? new Set()
   }
 
   #catchUp () {
     this.#flush()
-    for (const runs of this.#runs.values()) {
-      for (const run of runs) this.#askAbout(run)
+    for (const attempts of this.#attempts.values()) {
+      for (const attempt of attempts) this.#queryLease(attempt)
     }
   }
 
   /**
    * An own lease that is not held has ended, or is being resumed. The sidecar's refusal says which.
-   * @param {Run} run
+   * @param {Attempt} attempt
    */
-  #askAbout (run) {
-    const inDoubt = run.own && !run.signal.aborted && !this.#held.has(run.lease)
-    if (inDoubt && this.#stream) this.#send({ alive: run.lease })
+  #queryLease (attempt) {
+    const inDoubt = attempt.workerLease && !attempt.signal.aborted && !this.#held.has(attempt.lease)
+    if (inDoubt && this.#stream) this.#send({ alive: attempt.lease })
   }
 
   /** @param {{ack: string} | {alive: string}} line */

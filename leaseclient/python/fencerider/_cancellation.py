@@ -28,7 +28,7 @@ class Cancellation:
         if sys.version_info >= (3, 11):
             others = task.uncancel()
         later = others > self._before_own
-        earlier = others > self._at_start and _shows_another(error)
+        earlier = others > self._at_start and _has_other_cancellation(error)
         return isinstance(error, asyncio.CancelledError) and not later and not earlier
 
     def _cancel(self) -> None:
@@ -42,7 +42,7 @@ class Cancellation:
         return 0
 
 
-def _shows_another(error: BaseException | None) -> bool:
+def _has_other_cancellation(error: BaseException | None) -> bool:
     """Reports whether an error is another cancellation, or has interrupted the cleanup after one."""
     while error:
         if isinstance(error, asyncio.CancelledError) and error.args != (MESSAGE,):

@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from celery.worker.request import Request
 
 DROPPED = 'fencerider_dropped'  # marks the request of a task that must not begin
-ROUND_PAUSE = 1.0  # between two looks at the sidecar's lost jobs
-ROUND_WAIT = 1.0  # for the sidecar's snapshot
-LAST_ROUNDS = 60  # without a lost job of this worker, since the sidecar can notice a loss late
+POLL_INTERVAL = 1.0  # between two looks at the sidecar's lost jobs
+SNAPSHOT_TIMEOUT = 1.0  # for the sidecar's snapshot
+MAX_IDLE_POLLS = 60  # without a lost job of this worker, since the sidecar can notice a loss late
 MAX_REPORTS = 100  # in one round; the sidecar reads further lines slowly
 
 
@@ -41,15 +41,15 @@ class Reporter:
         self._requests: weakref.WeakKeyDictionary[Request, str] = weakref.WeakKeyDictionary()
         # A lease is False if one of its tasks may be on its way to a process of the pool, or has its own strategy.
         self._leases: collections.OrderedDict[str, bool] = collections.OrderedDict()
-        self._connection = self._rounds_left = 0
-        self._close_of_celery = consumer.on_close
+        self._connection = self._polls_left = 0
+        self._celery_on_close = consumer.on_close
         consumer.on_close = self._close
 
     def receive(self, request: Request) -> None:
         lease = lease_of(request.request_dict)
         if not lease:
             return
-        end_is_visible = not has_own_strategy(self._consumer, request.type)
+        end_is_visible = not has_custom_strategy(self._consumer, request.type)
         with self._lock:
             self._requests[request] = lease
             self._leases[lease] = self._leases.get(lease, True) and end_is_visible
@@ -61,14 +61,14 @@ class Reporter:
         with self._lock:
             # The pool forgets the tasks that no process has accepted.
             results = {request: _result_of(request) for request in self._requests} if self._has_processes() else {}
-        self._close_of_celery()
+        self._celery_on_close()
         with self._lock:
             for request, result in results.items():
-                self._sort(request, result)
-            self._connection, self._rounds_left = self._connection + 1, LAST_ROUNDS
-        self._round(self._connection)
+                self._classify(request, result)
+            self._connection, self._polls_left = self._connection + 1, MAX_IDLE_POLLS
+        self._poll(self._connection)
 
-    def _sort(self, request: Request, result: ApplyResult | None) -> None:
+    def _classify(self, request: Request, result: ApplyResult | None) -> None:
         """Finds out what the end of the connection has done to a task."""
         if request._apply_result is None:
             request.request_dict[DROPPED] = True  # in case that Celery still gives it to the pool
@@ -92,22 +92,22 @@ class Reporter:
         result = _result_of(request)
         return request._apply_result is None or bool(result and not result.ready())
 
-    def _round(self, connection: int) -> None:
-        if connection != self._connection or not self._rounds_left or not self._leases:
+    def _poll(self, connection: int) -> None:
+        if connection != self._connection or not self._polls_left or not self._leases:
             return
         with contextlib.suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as stream:
-            stream.settimeout(ROUND_WAIT)
+            stream.settimeout(SNAPSHOT_TIMEOUT)
             stream.connect(os.environ.get('FENCERIDER_EVENTS_SOCKET', ''))
-            snapshot = json.loads(next(lines(stream, _give_up), b''))
+            snapshot = json.loads(next(lines(stream, _raise_on_timeout), b''))
             stopped = self._stopped(snapshot.get('lost_jobs') or [])
             stream.sendall(''.join(json.dumps({'ack': lease}) + '\n' for lease in stopped[:MAX_REPORTS]).encode())
-        self._consumer.timer.call_after(ROUND_PAUSE, self._next_round, (connection,))
+        self._consumer.timer.call_after(POLL_INTERVAL, self._next_poll, (connection,))
 
-    def _next_round(self, connection: int) -> None:
-        self._round(connection)
-        self._look_for_exits()
+    def _next_poll(self, connection: int) -> None:
+        self._poll(connection)
+        self._reap_exited_processes()
 
-    def _look_for_exits(self) -> None:
+    def _reap_exited_processes(self) -> None:
         """Does what Celery does every 5 s.
 
         After a new connection, the pool takes every process for idle, and gives tasks to one that is still stopping. It misses
@@ -123,11 +123,11 @@ class Reporter:
         with self._lock:
             own = [lease for lease in lost if self._leases.get(lease)]
             busy = {lease for request, lease in self._requests.items() if self._may_run(request)}
-            self._rounds_left = LAST_ROUNDS if own else self._rounds_left - 1
+            self._polls_left = MAX_IDLE_POLLS if own else self._polls_left - 1
         return [lease for lease in own if lease not in busy]
 
 
-def has_own_strategy(consumer: Consumer, task_name: str) -> bool:
+def has_custom_strategy(consumer: Consumer, task_name: str) -> bool:
     """Only Celery's own strategy is known to leave the pool's result in the request. Another one can run a task unseen."""
     handler = consumer.strategies.get(task_name)
     module: str = getattr(handler, '__globals__', {}).get('__name__', '')  # functools.wraps copies __module__
@@ -138,6 +138,6 @@ def _result_of(request: Request) -> ApplyResult | None:
     return request._apply_result and request._apply_result()
 
 
-def _give_up(timed_out: bool) -> None:
+def _raise_on_timeout(timed_out: bool) -> None:
     if timed_out:
         raise TimeoutError

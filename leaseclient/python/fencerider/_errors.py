@@ -21,8 +21,8 @@ def failure_of(type_name: str, error: object) -> Failure:
     except Exception:
         message = ''
     type_name = _first_line(type_name, MAX_TYPE_BYTES)
-    room = MAX_BYTES - len(f'{type_name}: '.encode())
-    return Failure(type=type_name, message=_first_line(message, room))
+    budget = MAX_BYTES - len(f'{type_name}: '.encode())
+    return Failure(type=type_name, message=_first_line(message, budget))
 
 
 def _first_line(text: str, limit: int) -> str:

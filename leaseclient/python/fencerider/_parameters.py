@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from . import _wrappers
-from ._taskrun import unproxied
+from ._taskattempt import unproxied
 
 if TYPE_CHECKING:
     from celery import Celery, Task
@@ -72,7 +72,7 @@ def create_tasks(app: Celery) -> None:
 
 @functools.lru_cache(MAX_TASKS)
 def _of_task(cls: type[Task], run: object) -> Names:
-    return _of_function(run) if all(map(_wrappers.call_keeps_positions, _wrappers.own_calls(cls))) else ()
+    return _of_function(run) if all(map(_wrappers.call_keeps_positions, _wrappers.custom_calls(cls))) else ()
 
 
 def _of_function(function: object) -> Names:

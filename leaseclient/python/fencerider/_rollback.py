@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Generator
 from typing import TYPE_CHECKING, cast
 
 from ._job import LeaseLost
-from ._taskrun import REJECTION, TaskRun, run_of
+from ._taskattempt import REJECTION, TaskAttempt, attempt_of
 
 if TYPE_CHECKING:
     from celery import Task
@@ -30,18 +30,18 @@ def guard(task: Task) -> None:
 
 def _checked(task: Task, function: Function) -> Function:
     def plain(*args: object, **kwargs: object) -> object:
-        run = run_of(task)
-        with Checks(run):
+        attempt = attempt_of(task)
+        with Checks(attempt):
             result = function(*args, **kwargs)
         # Under a decorator or autoretry_for, a plain function returns the coroutine.
-        return _awaited(run, result) if run and inspect.iscoroutine(result) else result
+        return _awaited(attempt, result) if attempt and inspect.iscoroutine(result) else result
 
     async def coroutine(*args: object, **kwargs: object) -> object:
-        with Checks(run_of(task)):
+        with Checks(attempt_of(task)):
             return await cast(Awaitable[object], function(*args, **kwargs))
 
     def generator(*args: object, **kwargs: object) -> Generator[object, object, object]:
-        with Checks(run_of(task)):
+        with Checks(attempt_of(task)):
             return (yield from cast(Generator[object, object, object], function(*args, **kwargs)))
 
     wrapper: Function = plain
@@ -57,37 +57,37 @@ def _checked(task: Task, function: Function) -> Function:
     return wrapper
 
 
-async def _awaited(run: TaskRun, result: Awaitable[object]) -> object:
-    with Checks(run):
+async def _awaited(attempt: TaskAttempt, result: Awaitable[object]) -> object:
+    with Checks(attempt):
         return await result
 
 
 class Checks:
     """Checks the lease at both ends of a block. contextlib.contextmanager would fail at a task's immutable exception."""
 
-    def __init__(self, run: TaskRun | None) -> None:
-        self._run = run if run and not run.in_function else None  # a task can call itself
+    def __init__(self, attempt: TaskAttempt | None) -> None:
+        self._attempt = attempt if attempt and not attempt.in_function else None  # a task can call itself
 
     def __enter__(self) -> None:
-        if self._run:
-            _check(self._run)
-            self._run.in_function = True
+        if self._attempt:
+            _check(self._attempt)
+            self._attempt.in_function = True
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if self._run:
-            self._run.in_function = False
+        if self._attempt:
+            self._attempt.in_function = False
             if error is None or isinstance(error, LeaseLost):
-                _check(self._run)
+                _check(self._attempt)
 
 
-def _check(run: TaskRun) -> None:
+def _check(attempt: TaskAttempt) -> None:
     try:
-        run.job.check()
+        attempt.job.check()
     except LeaseLost as loss:
         # Only the first loss is an Exception, so a base class that retries in a loop leaves it.
-        if run.grace is not None or run.rejected:
+        if attempt.grace is not None or attempt.rejected:
             raise
-        run.rejected = True
+        attempt.rejected = True
         raise _rejection(loss) from loss
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from . import _ambient, _rollback, _wrappers
-from ._taskrun import REJECTION, running
+from ._taskattempt import REJECTION, running
 
 if TYPE_CHECKING:
     from celery import Task
@@ -44,7 +44,7 @@ def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
 
     with _lock:
         if trace.task_has_custom(task, '__call__'):
-            if _wrappers.own_calls(type(task)):
+            if _wrappers.custom_calls(type(task)):
                 _rollback.guard(task)
             _guard_class(type(task))
             return tracer
@@ -98,8 +98,8 @@ def _guard_class(cls: type[Task]) -> None:
 
 
 def _call(task: Task, body: Callable[[], object]) -> object:
-    run = running.get()
+    attempt = running.get()
     # A task can also be called as a function, by another task or by a hook.
-    if not run or run.task is not task or run.in_body or run.job is not _ambient.running():
+    if not attempt or attempt.task is not task or attempt.in_body or attempt.job is not _ambient.running():
         return body()
-    return run.run_body(body)
+    return attempt.run_body(body)

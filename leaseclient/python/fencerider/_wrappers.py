@@ -10,7 +10,7 @@ import types
 KNOWN_PACKAGES = ('celery.app.', 'sentry_sdk.', f'{__package__}.')
 
 
-def own_calls(task_class: type) -> list[object]:
+def custom_calls(task_class: type) -> list[object]:
     """Returns each `__call__` that the application has put into the classes of a task."""
     calls = [unwrapped(vars(cls)['__call__']) for cls in task_class.__mro__ if '__call__' in vars(cls)]
     return [call for call in calls if not _is_known(call)]
@@ -74,12 +74,12 @@ def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool
             verdicts.append(given == own)
         elif re.fullmatch(bound, callee):
             verdicts.append(given == own[1:])
-        elif set(rest) & set(given) or _hands_over(node, f'{plain}|{bound}', parameters):
+        elif set(rest) & set(given) or _passes_callee_and_parameter(node, f'{plain}|{bound}', parameters):
             return False  # that callee may call the task in another way
     return bool(verdicts) and all(verdicts)
 
 
-def _hands_over(call: ast.Call, callee: str, parameters: set[str]) -> bool:
+def _passes_callee_and_parameter(call: ast.Call, callee: str, parameters: set[str]) -> bool:
     """Reports whether a call gets both the function that matches `callee` and one of the parameters, as in helper(function, args)."""
     given = [*call.args, *(keyword.value for keyword in call.keywords)]
     others = [each for each in given if not re.fullmatch(callee, ast.unparse(each))]

@@ -18,7 +18,7 @@ class Lease:
 
     def __init__(self, token: int = 1) -> None:
         self.id, self.token = TEST_PREFIX + uuid.uuid4().hex, token
-        offline.hear({'event': 'lease_acquired', 'lease': {'lease_id': self.id, 'fencing_token': token}})
+        offline.inject({'event': 'lease_acquired', 'lease': {'lease_id': self.id, 'fencing_token': token}})
 
     @property
     def headers(self) -> dict[str, object]:
@@ -27,4 +27,4 @@ class Lease:
 
     def lose(self, reason: str = 'revoked') -> None:
         """Cancels the jobs of the lease. A later job does not begin."""
-        offline.hear({'event': 'lease_lost', 'lease': {'lease_id': self.id}, 'reason': reason})
+        offline.inject({'event': 'lease_lost', 'lease': {'lease_id': self.id}, 'reason': reason})

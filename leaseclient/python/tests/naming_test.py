@@ -61,7 +61,7 @@ class Naming(unittest.TestCase):
 class Cancelling(unittest.IsolatedAsyncioTestCase):
     async def test_a_loss_at_the_end_does_not_hit_later_code(self) -> None:
         async with fencerider.Job('a') as job:
-            job._run.lose('revoked')
+            job._attempt.mark_stale('revoked')
         await asyncio.sleep(0)
         self.assertRaises(fencerider.LeaseLost, job.check)
 
@@ -69,7 +69,7 @@ class Cancelling(unittest.IsolatedAsyncioTestCase):
     async def test_another_cancellation_is_kept(self) -> None:
         async def work() -> None:
             async with fencerider.Job('a') as job:
-                job._run.lose('revoked')
+                job._attempt.mark_stale('revoked')
                 asyncio.get_running_loop().call_soon(task.cancel)
                 await asyncio.sleep(3600)
 

@@ -13,7 +13,7 @@ Write = Callable[[int, bytes], int]
 
 
 @contextlib.contextmanager
-def keeping_the_gil() -> Iterator[Write]:
+def holding_the_gil() -> Iterator[Write]:
     """Yields a replacement of os.write, which would release the GIL. The block must not wait for anything."""
     write = _write_with_gil()
     interval = sys.getswitchinterval()

@@ -29,26 +29,26 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, NoReturn
 
-from . import _alone, _ambient, _children
+from . import _ambient, _children, _gil
 from ._job import Job
-from ._tools import LAST_MOMENT, POLL_PAUSE, Tools
+from ._subprocesses import EXTRA_GRACE, POLL_INTERVAL, Subprocesses
 
 if TYPE_CHECKING:
     from celery import Task
 
 EXIT_CODE = 75  # EX_TEMPFAIL
-REPEAT_PAUSE = 0.1  # between two interruptions, while the task has not noticed one
+SIGNAL_INTERVAL = 0.1  # between two interruptions, while the task has not noticed one
 REPORT_MARGIN = 1.0  # for hearing of the loss, and for the report
 LOG_WAIT = 0.25  # for the last line, since nobody may be reading standard error
 REJECTION = 'the task has lost its lease'
 
 SignalHandler = Callable[[int, FrameType | None], object]
 
-running: contextvars.ContextVar[TaskRun | None] = contextvars.ContextVar('fencerider_task', default=None)
-_by_thread: dict[int, TaskRun] = {}
+running: contextvars.ContextVar[TaskAttempt | None] = contextvars.ContextVar('fencerider_task', default=None)
+_by_thread: dict[int, TaskAttempt] = {}
 
 
-class TaskRun:
+class TaskAttempt:
     """A task's body, and the result and links that Celery sends after it. Without a grace, it is not stopped.
 
     The body is all that Celery calls: the task's function inside the `__call__` of its classes.
@@ -62,10 +62,10 @@ class TaskRun:
         self.ended = False
         self.exiting = False  # the process is on its way out
         self.terminated = False  # SystemExit is Celery's own; after the task's sys.exit, billiard 4.3 keeps the process
-        self.left = False  # the task's finally blocks are over
+        self.shutting_down = False  # the task's finally blocks are over
         self.overdue = False  # the grace is over, so the task gets a second exception
         self.must_exit = False  # a second SIGTERM has come, of which a process without the library dies
-        self.tools = Tools()
+        self.subprocesses = Subprocesses()
         self._ending = threading.Lock()
         self._thread = threading.get_ident()
         self._pid = os.getpid()
@@ -76,12 +76,12 @@ class TaskRun:
     def begin(self) -> None:
         self._scope.callback(running.reset, running.set(self))
         _by_thread[self._thread] = self
-        self._scope.enter_context(_ambient.naming(self.job))
+        self._scope.enter_context(_ambient.bind_job(self.job))
         if self.grace is not None:
             _handle_signal()
             _handle_termination()
             _handle_soft_time_limit()
-            self.job._run.stops_within = self.grace + LAST_MOMENT + REPORT_MARGIN
+            self.job._attempt.stops_within = self.grace + EXTRA_GRACE + REPORT_MARGIN
         self.job._watch(self.start_grace)
 
     def end(self) -> None:
@@ -91,18 +91,18 @@ class TaskRun:
         if not self.exiting:
             self._forget()
         elif isinstance(sys.exc_info()[1], SystemExit) and self.terminated:
-            worker_process_shutdown.connect(self._last_act, weak=False)  # behind the application's handlers
-            self._leave()
+            worker_process_shutdown.connect(self._finish_shutdown, weak=False)  # behind the application's handlers
+            self._begin_shutdown()
         elif self.job.lost or self.must_exit:
             self._shut_down()
         else:
-            self._let_tools_end()  # the task has swallowed SystemExit, so its process stays
-            _children.kill(self.tools.suspend())
+            self._wait_for_subprocesses()  # the task has swallowed SystemExit, so its process stays
+            _children.kill(self.subprocesses.suspend())
             self._forget()
 
     def is_stopping(self) -> bool:
         """Reports whether a further exception would cut the task's finally blocks short, or the application's handlers."""
-        return self.exiting or self.in_body and self._thread in self.job._told
+        return self.exiting or self.in_body and self._thread in self.job._notified_threads
 
     def run_body(self, body: Callable[[], object]) -> object:
         from celery.exceptions import Reject
@@ -140,10 +140,10 @@ class TaskRun:
         sys.exit in a handler leads there, too. The application may have replaced that function, as tools for coverage do.
         """
         previous = os._exit
-        if not self._guards_exit and previous != self._exit_last:
+        if not self._guards_exit and previous != self._guarded_exit:
             self._guards_exit = True
             self._exit_at_once = previous
-            setattr(os, '_exit', self._exit_last)
+            setattr(os, '_exit', self._guarded_exit)
 
     def start_grace(self) -> None:
         if self.grace is not None:
@@ -155,43 +155,43 @@ class TaskRun:
         from celery.signals import worker_process_shutdown
 
         try:
-            self._leave()
+            self._begin_shutdown()
             worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=EXIT_CODE)
         finally:
-            self._last_act(EXIT_CODE)
+            self._finish_shutdown(EXIT_CODE)
 
-    def _leave(self) -> None:
+    def _begin_shutdown(self) -> None:
         """Comes between the task's finally blocks and the handlers."""
         self.exiting = True
-        self.left = True
+        self.shutting_down = True
         self.guard_exit()
         self._scope.close()  # the handlers are no part of the task
-        _ambient.keep_naming(self.job)
-        self._limit_tools()
+        _ambient.rebind_thread(self.job)
+        self._limit_subprocesses()
 
-    def _limit_tools(self) -> None:
-        self.tools.limit(self.grace or 0, self._is_acknowledged, lambda: self.job.lost, self._exit)
+    def _limit_subprocesses(self) -> None:
+        self.subprocesses.limit(self.grace or 0, self._is_acknowledged, lambda: self.job.lost, self._exit)
 
     def _is_acknowledged(self) -> bool:
-        return self.job._run.released and not self.job.lost
+        return self.job._attempt.released and not self.job.lost
 
-    def _exit_last(self, status: int) -> NoReturn:
+    def _guarded_exit(self, status: int) -> NoReturn:
         try:
-            self._last_act(status)
+            self._finish_shutdown(status)
         finally:
             self._exit_at_once(status)
 
-    def _last_act(self, exitcode: int, **_: object) -> None:
+    def _finish_shutdown(self, exitcode: int, **_: object) -> None:
         """Celery would keep the process, and so the task's threads, for a second more."""
         if not self.ended and self._pid == os.getpid():  # a forked child has a copy of the run
-            self._let_tools_end()
+            self._wait_for_subprocesses()
             self._exit(exitcode)
 
-    def _let_tools_end(self) -> None:
+    def _wait_for_subprocesses(self) -> None:
         """Returns only if nothing forces the process to exit."""
-        self.tools.handlers_are_over.set()
-        self._limit_tools()
-        while not self.job.lost and not self.tools.limit_is_over.wait(POLL_PAUSE):
+        self.subprocesses.handlers_done.set()
+        self._limit_subprocesses()
+        while not self.job.lost and not self.subprocesses.limit_done.wait(POLL_INTERVAL):
             pass
         if self.job.lost or self.must_exit:
             self.job._callbacks.close()
@@ -200,35 +200,35 @@ class TaskRun:
     def _forget(self) -> None:
         with self._ending:
             self.ended = True
-        if os._exit == self._exit_last:
+        if os._exit == self._guarded_exit:
             setattr(os, '_exit', self._exit_at_once)
         _by_thread.pop(self._thread, None)
         self.job._end()
 
     def _stop(self, grace: float) -> None:
-        self.tools.find()
+        self.subprocesses.find()
         end = time.monotonic() + grace
         while not self.ended:
             # Python misses a signal that arrives just before a call blocks.
-            if not self.exiting and self._thread not in self.job._told:
+            if not self.exiting and self._thread not in self.job._notified_threads:
                 signal.pthread_kill(self._thread, signal.SIGURG)
-            left = end - time.monotonic()
-            if left <= 0:
+            remaining = end - time.monotonic()
+            if remaining <= 0:
                 break
-            time.sleep(min(left, REPEAT_PAUSE))
+            time.sleep(min(remaining, SIGNAL_INTERVAL))
         if self.in_body and self.job.lost:
-            self._end_wait_for_tools()
+            self._interrupt_subprocess_wait()
         with self._ending:  # keeps the process from taking its next task
             if not self.ended:
                 self._exit()
 
-    def _end_wait_for_tools(self) -> None:
+    def _interrupt_subprocess_wait(self) -> None:
         """A kill would end the task's wait, too, but other threads would then go on as if their tools had finished."""
-        self.tools.find()
-        if self.tools.any_runs():
+        self.subprocesses.find()
+        if self.subprocesses.any_running():
             self.overdue = True
             signal.pthread_kill(self._thread, signal.SIGURG)
-            time.sleep(LAST_MOMENT)
+            time.sleep(EXTRA_GRACE)
 
     def _exit(self, exitcode: int | None = None) -> NoReturn:
         """An interrupted task can leave threads, coroutines and half-read connections to the next one.
@@ -238,19 +238,19 @@ class TaskRun:
         try:
             if exitcode is None:
                 cause = f'has lost {self.job.lease} and will run again' if self.job.lost else 'was terminated, and gets no more time'
-                _say(f'fencerider: a task {cause}, so its process exits\n')
-            tools = self.tools.suspend_for_exit(spares_handlers=exitcode is not None)
-            with _alone.keeping_the_gil() as write:
-                _children.kill(tools)
-                self.job._listener.forget(self.job._run, write)
+                _log_to_stderr(f'fencerider: a task {cause}, so its process exits\n')
+            subprocesses = self.subprocesses.suspend_for_exit(spares_handlers=exitcode is not None)
+            with _gil.holding_the_gil() as write:
+                _children.kill(subprocesses)
+                self.job._listener.forget(self.job._attempt, write)
         finally:
             self._exit_at_once(EXIT_CODE if exitcode is None else exitcode)
 
 
-def run_of(task: Task) -> TaskRun | None:
+def attempt_of(task: Task) -> TaskAttempt | None:
     """Returns the caller's run of a task, while its body runs. The thread comes first: an event loop can keep an earlier task's context."""
-    run = _by_thread.get(threading.get_ident()) or running.get()
-    return run if run and run.task is task and run.in_body else None
+    attempt = _by_thread.get(threading.get_ident()) or running.get()
+    return attempt if attempt and attempt.task is task and attempt.in_body else None
 
 
 def unproxied(task: Task) -> Task:
@@ -262,7 +262,7 @@ def unproxied(task: Task) -> Task:
     return task
 
 
-def _say(line: str) -> None:
+def _log_to_stderr(line: str) -> None:
     """Writes in a thread, since a full pipe blocks."""
     with contextlib.suppress(RuntimeError):
         writer = threading.Thread(target=os.write, args=(2, line.encode()), name='fencerider-log', daemon=True)
@@ -288,19 +288,19 @@ def _frames_of(error: BaseException | None) -> Iterator[FrameType]:
         error = error.__context__
 
 
-def _stoppable_run() -> TaskRun | None:
+def _stoppable_attempt() -> TaskAttempt | None:
     """Returns the run that a signal hits. A tool that the task has forked has a copy of the run, and of the signal handlers."""
-    run = _by_thread.get(threading.get_ident())
-    return run if run and run.grace is not None and run._pid == os.getpid() else None
+    attempt = _by_thread.get(threading.get_ident())
+    return attempt if attempt and attempt.grace is not None and attempt._pid == os.getpid() else None
 
 
 @functools.cache
 def _handle_signal() -> None:
     """SIGURG interrupts a blocked call. Neither Celery nor Python uses that signal."""
     def interrupt(*_: object) -> None:
-        run = running.get()
-        if run and run.in_body and run.grace is not None and (run.overdue or not run.is_stopping()):
-            run.job.check()
+        attempt = running.get()
+        if attempt and attempt.in_body and attempt.grace is not None and (attempt.overdue or not attempt.is_stopping()):
+            attempt.job.check()
 
     signal.signal(signal.SIGURG, interrupt)
 
@@ -316,29 +316,29 @@ def _handle_termination() -> None:
     handler: SignalHandler = installed
 
     def terminate(number: int, frame: FrameType | None) -> None:
-        run = _stoppable_run()
-        if not run:
+        attempt = _stoppable_attempt()
+        if not attempt:
             handler(number, frame)
-        elif not run.is_stopping():
-            raise_once(run, number, frame)
-        elif not run.job.lost and not run.must_exit:
-            run.must_exit = True
-            run.start_grace()
+        elif not attempt.is_stopping():
+            raise_once(attempt, number, frame)
+        elif not attempt.job.lost and not attempt.must_exit:
+            attempt.must_exit = True
+            attempt.start_grace()
 
-    def raise_once(run: TaskRun, number: int, frame: FrameType | None) -> None:
-        run.exiting = True  # before the call, since SIGURG can interrupt this handler
+    def raise_once(attempt: TaskAttempt, number: int, frame: FrameType | None) -> None:
+        attempt.exiting = True  # before the call, since SIGURG can interrupt this handler
         try:
             handler(number, frame)
         except SystemExit:
             signal.signal(number, terminate)  # Celery's handler has restored the default, which kills the process
-            run.terminated = True
-            run.guard_exit()
-            run.tools.find()
+            attempt.terminated = True
+            attempt.guard_exit()
+            attempt.subprocesses.find()
             raise
         except BaseException:
-            run.exiting = False
+            attempt.exiting = False
             raise
-        run.exiting = False  # the handler is the application's own
+        attempt.exiting = False  # the handler is the application's own
 
     signal.signal(TERM_SIGNAL, terminate)
 
@@ -354,8 +354,8 @@ def _handle_soft_time_limit() -> None:
     handler: SignalHandler = installed
 
     def time_out(number: int, frame: FrameType | None) -> None:
-        run = _stoppable_run()
-        if not (run and run.job.lost and run.is_stopping()):
+        attempt = _stoppable_attempt()
+        if not (attempt and attempt.job.lost and attempt.is_stopping()):
             handler(number, frame)
 
     signal.signal(SIG_SOFT_TIMEOUT, time_out)

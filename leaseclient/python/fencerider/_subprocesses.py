@@ -7,28 +7,28 @@ from collections.abc import Callable
 
 from . import _children
 
-POLL_PAUSE = 0.02
+POLL_INTERVAL = 0.02
 HEAD_START = 0.1  # of the handlers before a search of /proc, since Celery's hard time limit leaves them no more
-LAST_MOMENT = 1.0  # after the grace, for a clean-up that has waited for a tool
+EXTRA_GRACE = 1.0  # after the grace, for a clean-up that has waited for a tool
 EXIT_WAIT = 10.0  # of a thread that would start a tool during the exit
 
 
-class Tools:
+class Subprocesses:
     """Has the processes that have started since the task began."""
 
     def __init__(self) -> None:
         self._began = _children.ticks()
         self._found: list[_children.Process] = []
         self._limited = False
-        self._thread_has_started_one = threading.Event()
-        self.handlers_are_over = threading.Event()
-        self.limit_is_over = threading.Event()
+        self._thread_has_spawned = threading.Event()
+        self.handlers_done = threading.Event()
+        self.limit_done = threading.Event()
 
     def find(self) -> None:
         """An interrupted subprocess.run kills only its shell, whose children then have another parent. So look before that."""
         self._found.extend(_children.started_since(self._began))
 
-    def any_runs(self) -> bool:
+    def any_running(self) -> bool:
         return any(map(_children.is_running, self._found))
 
     def suspend(self) -> set[int]:
@@ -41,20 +41,20 @@ class Tools:
 
         The main thread runs the handlers, and inherits the tool of a thread that ends. In doubt, no process is spared.
         """
-        _children.before_other_threads_start_one(lambda: time.sleep(EXIT_WAIT))
-        time.sleep(POLL_PAUSE)  # for a start that is under way
-        young = _children.started_since(self._began)
-        if spares_handlers and not self._thread_has_started_one.is_set():
+        _children.before_other_threads_spawn(lambda: time.sleep(EXIT_WAIT))
+        time.sleep(POLL_INTERVAL)  # for a start that is under way
+        recent = _children.started_since(self._began)
+        if spares_handlers and not self._thread_has_spawned.is_set():
             spared = _children.of_main_thread()
-            young = [process for process in young if process.parent == os.getpid() and process.pid not in spared]
-        return _children.suspend_with_descendants(self._found + young)
+            recent = [process for process in recent if process.parent == os.getpid() and process.pid not in spared]
+        return _children.suspend_with_descendants(self._found + recent)
 
     def limit(
         self,
         seconds: float,
         is_acknowledged: Callable[[], bool],
         is_lost: Callable[[], bool],
-        leave: Callable[[], object],
+        force_exit: Callable[[], object],
     ) -> None:
         """Lets the present tools clean up for a time, whatever the caller does next.
 
@@ -69,28 +69,28 @@ class Tools:
         def wait_and_kill() -> None:
             try:
                 while may_live(HEAD_START):
-                    time.sleep(POLL_PAUSE)
-                young = _children.started_since(self._began)
-                self._found.extend(_children.older_than_this_thread(young))  # not the process of a handler
-                while may_live(seconds) and self.any_runs():
-                    time.sleep(POLL_PAUSE)
+                    time.sleep(POLL_INTERVAL)
+                recent = _children.started_since(self._began)
+                self._found.extend(_children.older_than_this_thread(recent))  # not the process of a handler
+                while may_live(seconds) and self.any_running():
+                    time.sleep(POLL_INTERVAL)
                 if is_acknowledged():
                     _children.suspend_with_descendants(self._found)
-                if self.any_runs() and not self.handlers_are_over.wait(began + seconds - time.monotonic()) and not is_lost():
+                if self.any_running() and not self.handlers_done.wait(began + seconds - time.monotonic()) and not is_lost():
                     _children.kill(_children.suspend_with_descendants(self._found))
-                    if not self.handlers_are_over.wait(seconds + LAST_MOMENT):
-                        leave()
+                    if not self.handlers_done.wait(seconds + EXTRA_GRACE):
+                        force_exit()
             finally:
-                self.limit_is_over.set()
+                self.limit_done.set()
 
         if self._limited:
             return
         self._limited = True
         began = time.monotonic()
-        if not self.handlers_are_over.is_set():
-            _children.before_other_threads_start_one(self._thread_has_started_one.set)
+        if not self.handlers_done.is_set():
+            _children.before_other_threads_spawn(self._thread_has_spawned.set)
         try:
             _thread.start_new_thread(wait_and_kill, ())  # Thread.start would wait for the thread
         except RuntimeError:  # the machine has no room for a thread
             _children.kill(self.suspend())
-            self.limit_is_over.set()
+            self.limit_done.set()
