@@ -1,12 +1,15 @@
-// Describes the error of a run for the sidecar. The libraries for Go and Python follow the same rules.
+// Formats a failed attempt's error for the sidecar, using the same rules as the Go and Python
+// libraries.
 'use strict'
 
-const MAX_BYTES = 200 // of the type and the message together
+// The size limit for an error's type and message combined.
+const MAX_BYTES = 200
 const MAX_TYPE_BYTES = 100
 const ELLIPSIS = '...'
 
 /**
- * Returns the type and the first line of whatever was thrown. A getter that throws leaves the rest empty.
+ * Returns the type of a thrown value and the first line of its message. If a getter on the value
+ * throws, the fields that haven't been read yet are left empty.
  * @param {unknown} error
  */
 function describe (error) {
@@ -20,7 +23,8 @@ function describe (error) {
 }
 
 /**
- * A subclass of Error inherits the name "Error", so its class says more.
+ * Returns the type name of a thrown value. If its name is just "Error", which subclasses inherit by
+ * default, the class name is used instead.
  * @param {unknown} error
  */
 function typeOf (error) {
@@ -33,13 +37,15 @@ function typeOf (error) {
 /** @param {unknown} error */
 function messageOf (error) {
   if (typeof error !== 'object' || error === null) return String(error)
-  // A failed connection to a name with several addresses has its message only in these errors.
+  // When connecting to a host with several addresses fails, Node throws an AggregateError with an
+  // empty message. Use the message of its first inner error.
   if (error instanceof AggregateError && !error.message) return String(error.errors[0]?.message ?? '')
   return 'message' in error ? String(error.message) : ''
 }
 
 /**
- * Returns the first line that has text, without control characters, in at most limit bytes.
+ * Returns the first non-blank line of text, with control characters replaced by spaces, truncated
+ * to limit bytes.
  * @param {string} text
  * @param {number} limit
  */
@@ -47,7 +53,7 @@ function firstLine (text, limit) {
   const [line] = text.trimStart().slice(0, limit + 1).split('\n')
   const bytes = Buffer.from(line.replace(/\p{Cc}/gu, ' '))
   if (bytes.length <= limit) return bytes.toString().trim()
-  // The cut can split a character, whose rest is read as a replacement character.
+  // Truncation can split a multi-byte character, which then decodes as U+FFFD. Remove that remnant.
   return bytes.subarray(0, limit - ELLIPSIS.length).toString().replace(/\uFFFD+$/, '') + ELLIPSIS
 }
 

@@ -1,73 +1,95 @@
-/** One run of a job. Without a lease (no sidecar, observe mode, no key) it names nothing, and is never aborted. */
+/**
+ * One attempt at a job. A job has no lease if there is no sidecar, if the sidecar is in observe
+ * mode, or if the job has no key. Such a job sends no lease ID and is never aborted.
+ */
 export interface Job {
-  /** The id of the lease, if the job has one. */
+  /** The lease ID, or undefined if the job has no lease. */
   readonly lease: string | undefined
-  /** The fencing token of the lease, if the job has one. */
+  /** The lease's fencing token, or undefined if the job has no lease. */
   readonly token: number | undefined
   /** Whether the job has lost its lease. */
   readonly lost: boolean
-  /** Why the job is lost: the reason of the sidecar's event, such as 'revoked', or else 'sidecar_gone', 'sidecar_silent' or 'unknown'. */
+  /**
+   * Why the lease was lost, or undefined if it hasn't been. The value is the reason in the
+   * sidecar's event, such as 'revoked', or 'sidecar_gone', 'sidecar_silent' or 'unknown'.
+   */
   readonly reason: string | undefined
   /**
-   * Calls a function once, when the job is lost or if it already is, but never after the run. The run waits for the
-   * function's promise, and a failure is only a warning. The result removes the function.
+   * Registers a callback that is called once when the job loses its lease, or immediately if the
+   * lease is already lost. It is never called after the job's work has finished. Returns a function
+   * that unregisters the callback.
+   *
+   * If the callback returns a promise, `run` waits for it. An error from the callback only emits a
+   * process warning.
    */
   readonly onLost: (callback: () => unknown) => () => void
-  /** Aborts with a LeaseLost when the lease is lost. */
+  /** A signal that is aborted with a LeaseLost error when the job loses its lease. */
   readonly signal: AbortSignal
-  /** The headers for a request to CouchDB. */
+  /** The HTTP headers that carry the lease ID. Add them to each CouchDB request. */
   readonly http: Record<string, string>
-  /** The headers for a message. */
+  /** The AMQP headers that carry the lease ID. Add them to each message that the job publishes. */
   readonly amqp: Record<string, string>
-  /** A fetch for CouchDB, which adds the job's header and signal to each request. */
+  /**
+   * A `fetch` for CouchDB that adds the lease ID header and the job's abort signal to each request.
+   */
   readonly fetch: typeof fetch
 }
 
-/** A message of amqplib, rascal or @cloudamqp/amqp-client. */
+/** A message as delivered by amqplib, rascal or @cloudamqp/amqp-client. */
 export interface Message {
   properties: { headers?: Record<string, unknown> | undefined }
 }
 
-/** What a job comes from. Any other plain object counts as headers, so do not pass the body of a message. */
+/**
+ * The values from which `run` can read a job's lease. Any other plain object is treated as message
+ * headers, so don't pass a message body.
+ */
 export type Source =
   | Message
-  | { headers?: Record<string, unknown> | undefined } // a message of rabbitmq-client, or the properties of a message
-  | { getMessage: () => object } // the RmqContext of NestJS
-  | Record<string, unknown> // headers, or a message as NestJS declares it
-  | string // the id of a lease
+  | { headers?: Record<string, unknown> | undefined } // A rabbitmq-client message, or a message's properties.
+  | { getMessage: () => object } // A NestJS RmqContext.
+  | Record<string, unknown> // Message headers, or a message as NestJS types it.
+  | string // A lease ID.
   | null
   | undefined
 
-/** The job has lost its lease. */
+/** The error that indicates that a job has lost its lease. */
 export class LeaseLost extends Error {
-  /** As in Job. */
+  /** Why the lease was lost. The values are the same as for Job.reason. */
   reason: string | undefined
 }
 
 /**
- * Runs the work of a message, or work under the lease with the given id. It rejects with a LeaseLost if the lease
- * is known to be lost at the start, or if the work fails after a loss. Acknowledge the message, or release the lease, afterwards.
+ * Runs `work` under the lease of a delivered message, or under the lease with the given ID.
+ * Acknowledge the message, or release the lease, after the returned promise has settled.
  *
- * If the work fails otherwise, the sidecar hears the error's type and its first line, for `fencerider failures`.
+ * The promise rejects with LeaseLost if the lease is already known to be lost at the start, or if
+ * `work` throws after the lease is lost. If `work` throws while the lease is held, the error's type
+ * and the first line of its message are sent to the sidecar, and appear in `fencerider failures`.
+ * If `source` isn't a supported value, the promise rejects with a TypeError.
  *
- * With a LeaseLost, the message gets two more headers. They make the sidecar withhold a retry that copies the headers,
- * since the job comes back by itself. A source that cannot be read is a TypeError.
+ * A job that loses its lease is redelivered, so a retry message published by your framework would
+ * run it twice. Before rejecting with LeaseLost, `run` therefore adds two headers to the message,
+ * which make the sidecar discard any message that copies them.
  */
 export function run<Result> (
   source: Source,
   work: (job: Job) => Result | PromiseLike<Result>
 ): Promise<Result>
 
-/** A lease for a worker's own unit test. It needs no sidecar, and only lose ends it. */
+/** A fake lease for unit tests. It needs no sidecar, and is held until the test calls `lose`. */
 export interface TestLease {
   readonly id: string
-  /** The headers of a message under this lease. */
+  /** The message headers that a sidecar would set when delivering a job under this lease. */
   readonly headers: Record<string, unknown>
-  /** Aborts the jobs of the lease before it returns, and those that begin later. The default reason is 'revoked'. */
+  /**
+   * Marks the lease as lost. Running jobs are aborted synchronously, and later jobs under this
+   * lease don't start. `reason` defaults to 'revoked'.
+   */
   readonly lose: (reason?: string) => void
 }
 
 export const testing: {
-  /** Returns a new lease. The default token is 1. */
+  /** Creates a fake lease for a unit test. Its fencing token defaults to 1. */
   lease: (options?: { token?: number }) => TestLease
 }

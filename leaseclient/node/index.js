@@ -1,5 +1,8 @@
-// Names a job's lease in its writes, and aborts the job when that lease is lost. fencerider.d.ts has the interface.
-// The job is only passed as an argument, so a limiter or a queue cannot mix up two jobs.
+// Adds a job's lease ID to its writes, and aborts the job if it loses that lease. The public API is
+// documented in fencerider.d.ts.
+//
+// The job is always passed as an argument, and never stored as implicit context, so that a
+// concurrency limiter or an in-process queue can't mix up two jobs.
 'use strict'
 const { randomUUID } = require('node:crypto')
 const { setMaxListeners } = require('node:events')
@@ -8,7 +11,8 @@ const { read, JOB_HEADER, TOKEN_HEADER } = require('./source')
 
 const MESSAGE_HEADER = 'x-fencerider-lease'
 const DROP_HEADER = 'x-fencerider-drop-if-lost'
-const TEST_PREFIX = 'fencerider-test-' // begins the id of each lease for tests, and of no lease of a sidecar
+// The prefix of the lease IDs that testing.lease creates. Real lease IDs never start with it.
+const TEST_PREFIX = 'fencerider-test-'
 
 const processListener = new Listener()
 const testListener = new Listener({ connects: false })
@@ -18,7 +22,7 @@ class LeaseLost extends Error {
   /** @type {string | undefined} */ reason
 }
 
-/** The functions that wait for the loss of one run. */
+/** The callbacks that one attempt has registered with job.onLost. */
 class Callbacks {
   /** @type {Promise<unknown>[]} */ #calls = []
   #ended = false
@@ -41,7 +45,10 @@ class Callbacks {
     return () => this.#signal.removeEventListener('abort', call)
   }
 
-  /** Starts no further callback, so that none can hit the worker's next job. The result has those that have started. */
+  /**
+   * Prevents further callbacks from starting, so that they can't interfere with the worker's next
+   * job. Returns the promises of the callbacks that have already started.
+   */
   end () {
     this.#ended = true
     return this.#calls
@@ -79,7 +86,8 @@ async function run (source, work) {
     }
     if (headers) markRetry(headers, lease)
     if (error === signal.reason) throw error
-    // Each client reports an abort with an error of its own.
+    // Each client library throws its own error type when it is aborted, so convert the error to
+    // LeaseLost.
     throw Object.assign(new LeaseLost(signal.reason.message, { cause: error }), { reason: signal.reason.reason })
   } finally {
     for (const call of callbacks.end()) await call
@@ -88,7 +96,8 @@ async function run (source, work) {
 }
 
 /**
- * Frameworks retry a failed job with a copy of its headers. Frozen headers stay as they are.
+ * Marks a stale attempt's message headers, so that the sidecar discards any retry message that a
+ * framework creates by copying them. Frozen headers are left unchanged.
  * @param {object} headers
  * @param {string} lease
  */
@@ -119,7 +128,8 @@ function jobOf (attempt, callbacks) {
       if (lease) headers.set('Fencerider-Lease', lease)
       const given = options?.signal ?? request?.signal
       const response = await fetch(input, { ...options, headers, signal: given ? either(signal, given) : signal })
-      // In Node, PouchDB reads an attachment with this method of node-fetch. Without it, PouchDB returns a Blob or no data.
+      // Add node-fetch's buffer() method, which PouchDB uses to read attachments in Node. Without
+      // it, PouchDB returns a Blob or no data.
       return Object.assign(response, { buffer: async () => Buffer.from(await response.arrayBuffer()) })
     }
   }
@@ -131,7 +141,8 @@ function jobOf (attempt, callbacks) {
  * @returns {AbortSignal}
  */
 function either (signal, given) {
-  // AbortSignal.any holds its sources weakly, so Node could collect the caller's timeout before it fires.
+  // Keep a strong reference to the caller's signal. AbortSignal.any holds its sources weakly, so a
+  // timeout signal could otherwise be garbage collected before it fires.
   return Object.assign(AbortSignal.any([signal, given]), { given })
 }
 

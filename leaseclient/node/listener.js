@@ -1,30 +1,51 @@
-// Reads the sidecar's event socket. The libraries for Go and Python follow the same rules.
+// Reads lease events from the sidecar's event socket, using the same rules as the Go and Python
+// libraries.
 'use strict'
 const net = require('node:net')
 const { describe } = require('./errors')
 const { tokenOf } = require('./source')
 
-const SNAPSHOT_WAIT_MS = 1000 // how long the first jobs of a process wait for the snapshot, and an own lease for its event
-const MIN_BACKOFF_MS = 100 // between two attempts to connect
+// How long the first jobs in a process wait for the sidecar's initial snapshot event. A job started
+// with a lease ID waits equally long for its lease_acquired event.
+const SNAPSHOT_WAIT_MS = 1000
+// The shortest delay between attempts to connect to the event socket.
+const MIN_BACKOFF_MS = 100
 const MAX_BACKOFF_MS = 5000
-const RESTART_WAIT_MS = 30_000 // how long an own lease outlives its sidecar: the default TTL
-const SILENCE_STEP_MS = 1000 // the unit in which silence is counted; a pause of the worker adds one step, however long it takes
-const HEARTBEAT_MS = 5000 // how long a sidecar may have gone on renewing leases after its last line
-const UNKNOWN_TTL_MS = 300_000 // for a lease whose TTL the listener has not heard: the default of the longest TTL
-const MAX_REMEMBERED = 10_000 // lost leases, and unsent lines
-const MAX_UNANSWERED = 100 // failures between two lines of the sidecar; a socket takes them and as many withdrawals without a reader
-const MAX_WAITING = 1024 // failures, and withdrawals; a sidecar remembers no more ended runs
+// How long a job started with a lease ID keeps running while the sidecar is down, in case a
+// restarted sidecar resumes the lease. This equals the default lease TTL.
+const RESTART_WAIT_MS = 30_000
+// The sidecar's silence is counted in timer ticks of this length instead of by the clock, so that a
+// pause of the worker counts as only one tick, however long it lasts.
+const SILENCE_STEP_MS = 1000
+// The sidecar's heartbeat interval. The sidecar may keep renewing leases for this long after its
+// last event.
+const HEARTBEAT_MS = 5000
+// The TTL to assume if a lease's real TTL is unknown. It is the maximum TTL under the sidecar's
+// default settings.
+const UNKNOWN_TTL_MS = 300_000
+// The size limit for the lists of lost leases and failed leases, and for the queue of lines not yet
+// sent to the sidecar.
+const MAX_REMEMBERED = 10_000
+// The most failure reports that are sent before the sidecar's next event arrives. The socket buffer
+// can hold this many reports, and as many withdrawals, even if the sidecar isn't reading.
+const MAX_UNANSWERED = 100
+// The most failure reports, and the most withdrawals, that are queued. Queuing more would be
+// pointless, because the sidecar remembers only this many finished attempts.
+const MAX_WAITING = 1024
 const MAX_LINE = 64 << 20
 
 /**
- * @typedef {object} Attempt A run is work under a lease.
+ * @typedef {object} Attempt One execution of a job under a lease, as tracked by the listener.
  * @property {string} lease
- * @property {boolean} workerLease The lease has not come with a message.
+ * @property {boolean} workerLease True if the worker passed in the lease ID, and false if the lease
+ *   was delivered with a message.
  * @property {number} [token]
- * @property {boolean} [released] The lease was released during the run, and so cannot expire.
+ * @property {boolean} [released] True if the lease was released during the attempt, so that it can
+ *   no longer expire.
  * @property {AbortSignal} signal
  * @property {(reason: string) => void} markStale
- * @property {() => void} [tokenReady] Ends the wait for the lease's event.
+ * @property {() => void} [tokenReady] Stops waiting for the lease_acquired event that carries the
+ *   fencing token.
  */
 
 /**
@@ -36,17 +57,23 @@ const MAX_LINE = 64 << 20
  */
 
 /**
- * The one reader of a process. It connects at the first lease, and does not keep the process alive.
+ * Reads the event socket for the whole process. It connects when the first lease is watched, and
+ * doesn't keep the process alive.
  *
- * A message's lease is not lost just because it is not held: the message can overtake its event,
- * and an acknowledgement releases the lease.
+ * A lease that was delivered with a message isn't considered lost merely because it is missing from
+ * the held leases. The message can arrive before the lease_acquired event, and acknowledging the
+ * message releases the lease normally.
  */
 class Listener {
   /** @type {Map<string, Set<Attempt>>} */ #attempts = new Map()
   /** @type {Map<string, Lease>} */ #held = new Map()
-  /** @type {Map<string, string>} */ #lost = new Map() // with their reasons
-  /** @type {Set<string>} */ #failed = new Set() // leases with a reported failure, the oldest first
-  /** @type {Failure[]} */ #failures = [] // that wait for the sidecar's next line
+  // Maps the IDs of recently lost leases to the reason for the loss.
+  /** @type {Map<string, string>} */ #lost = new Map()
+  // The lease IDs for which a failure was reported, oldest first.
+  /** @type {Set<string>} */ #failed = new Set()
+  // Failure reports that haven't been sent yet. Sending is retried when the sidecar's next event
+  // arrives.
+  /** @type {Failure[]} */ #failures = []
   /** @type {string[]} */ #withdrawals = []
   /** @type {string[]} */ #unsent = []
   /** @type {net.Socket | undefined} */ #stream
@@ -77,7 +104,8 @@ class Listener {
   }
 
   /**
-   * The token of an own lease comes with its event, which may be on its way.
+   * Waits for the lease_acquired event of a lease that the worker passed in by ID. That event
+   * carries the fencing token, and may still be in transit.
    * @param {Attempt} attempt
    */
   #awaitEvent (attempt) {
@@ -90,7 +118,8 @@ class Listener {
   }
 
   /**
-   * Ends a run. The last run of a lost lease tells the sidecar that the work has stopped.
+   * Unregisters an attempt. If it was the last attempt under a lost lease, this tells the sidecar
+   * that all work under that lease has stopped.
    * @param {Attempt} attempt
    */
   forget (attempt) {
@@ -102,7 +131,7 @@ class Listener {
   }
 
   /**
-   * Tells the sidecar why a run has failed. It neither waits nor throws.
+   * Reports a failed attempt's error to the sidecar, without blocking or throwing.
    * @param {Attempt} attempt
    * @param {unknown} error
    */
@@ -118,7 +147,7 @@ class Listener {
   }
 
   /**
-   * Withdraws the failure of an earlier attempt under the same lease.
+   * Withdraws any failure that was reported earlier under the same lease.
    * @param {Attempt} attempt
    */
   reportSuccess (attempt) {
@@ -128,7 +157,10 @@ class Listener {
     this.#flushReports()
   }
 
-  /** A withdrawal goes first, since the sidecar takes it only until the job is acknowledged. */
+  /**
+   * Sends queued failure reports, and withdrawals of earlier reports. Withdrawals are sent first,
+   * because the sidecar accepts a withdrawal only until the job is acknowledged.
+   */
   #flushReports () {
     if (!this.#takesErrors) this.#dropReports()
     while (this.#withdrawals.length > 0 && this.#mayReport(2 * MAX_UNANSWERED)) this.#report({ recovered: this.#withdrawals.shift() })
@@ -141,9 +173,10 @@ class Listener {
   }
 
   /**
-   * A report waits unless it can go out at once, so that it delays no line about a lease. A write that waits for a
-   * stalled sidecar would also keep the process alive.
-   * @param {number} limit of the unanswered reports
+   * Returns whether a failure report can be written without buffering. A buffered report would
+   * delay the more urgent messages about leases, and would keep the process alive if the sidecar
+   * stalled.
+   * @param {number} limit The most reports that may be sent before the sidecar's next event.
    */
   #mayReport (limit) {
     return this.#unanswered < limit && this.#stream?.writable && this.#stream.writableLength === 0
@@ -155,7 +188,10 @@ class Listener {
     this.#stream?.write(JSON.stringify(line) + '\n')
   }
 
-  /** Waits for the first attempt to connect, so that a job that is already lost does not begin. */
+  /**
+   * Connects to the event socket and waits for the result of the first attempt, so that a job whose
+   * lease is already lost doesn't start.
+   */
   async #start () {
     const path = process.env.FENCERIDER_EVENTS_SOCKET
     if (!path) return this.#warn('FENCERIDER_EVENTS_SOCKET is not set')
@@ -201,7 +237,11 @@ class Listener {
     })
   }
 
-  /** Cancels the runs whose leases must have expired. Those leases stay held, since a sidecar that wakes says what is lost. */
+  /**
+   * Adds one tick to the sidecar's silence, and aborts the attempts whose leases must have expired
+   * by now. Those leases remain in #held, because the sidecar will report which leases were really
+   * lost if it recovers.
+   */
   #countSilence () {
     this.#silence += SILENCE_STEP_MS
     for (const [lease, attempts] of this.#attempts) {
@@ -242,7 +282,7 @@ class Listener {
         this.#held.delete(event.lease.lease_id)
         for (const attempt of this.#attemptsOf(event.lease.lease_id)) attempt.released = true
         this.#interrupt(event.lease.lease_id, 'released', { workerLease: true })
-        // This loss is not remembered: the next run can adopt the same lease.
+        // Don't add the lease to #lost, because the next attempt may adopt the same lease.
         if (event.job_lost) this.#interrupt(event.lease.lease_id, 'released', { workerLease: false })
         break
       case 'lease_lost':
@@ -264,11 +304,14 @@ class Listener {
   /** @param {Snapshot} snapshot */
   #applySnapshot (snapshot) {
     this.#takesErrors = snapshot.takes_errors === true
-    this.#dropReports() // the sidecar may be a new one
+    // Discard unsent failure reports, because the snapshot may come from a restarted sidecar.
+    this.#dropReports()
     const before = this.#held
     this.#held = new Map()
     for (const lease of snapshot.leases ?? []) this.#markHeld(lease)
-    // A sidecar that has restarted without its state file does not know what was lost.
+    // Abort attempts whose lease was held before but is missing from the snapshot. Checking
+    // lost_jobs isn't enough, because a sidecar that restarted without its state file doesn't know
+    // which leases were lost.
     for (const lease of before.keys()) {
       if (snapshot.resuming?.includes(lease)) this.#interrupt(lease, 'sidecar_gone', { workerLease: false })
       else if (!this.#held.has(lease)) this.#markLost(lease, 'unknown')
@@ -279,7 +322,11 @@ class Listener {
     this.#setReady()
   }
 
-  /** Messages have gone back to their queues. The next sidecar may resume an own lease. */
+  /**
+   * Aborts attempts when the sidecar is unreachable. Jobs that came from a message are aborted
+   * immediately, because the broker has requeued their messages. Jobs started with a lease ID are
+   * aborted only after RESTART_WAIT_MS, because a restarted sidecar may resume their leases.
+   */
   #handleSidecarGone () {
     const expired = performance.now() - this.#lastContact > RESTART_WAIT_MS
     for (const lease of this.#held.keys()) {
@@ -339,7 +386,9 @@ class Listener {
   }
 
   /**
-   * An own lease that is not held has ended, or is being resumed. The sidecar's refusal says which.
+   * Asks the sidecar about a lease that the worker passed in by ID but that isn't known to be held.
+   * Either the lease no longer exists, or a restarted sidecar is still resuming it. In the first
+   * case, the sidecar refuses the query with the code lease_lost.
    * @param {Attempt} attempt
    */
   #queryLease (attempt) {
@@ -353,7 +402,10 @@ class Listener {
     this.#flush()
   }
 
-  /** Lines that cannot be written go out at the next heartbeat or snapshot. */
+  /**
+   * Writes queued lines to the sidecar. If the socket isn't writable, the lines are retried at the
+   * next heartbeat or snapshot event.
+   */
   #flush () {
     if (!this.#stream?.writable || this.#stream.writableNeedDrain) return
     for (const line of this.#unsent.splice(0)) this.#stream.write(line)

@@ -1,9 +1,12 @@
-// Finds the lease in whatever a client for RabbitMQ gives to its consumer.
+// Extracts the lease ID and fencing token from the message formats of the supported RabbitMQ
+// clients.
 'use strict'
 
 const JOB_HEADER = 'x-fencerider-job-lease'
 const TOKEN_HEADER = 'x-fencerider-job-token'
-const SEARCH_DEPTH = 3 // reaches the headers of a message inside another object
+// How many levels deep to search an unrecognized object for the lease header. This is enough to
+// detect a message wrapped in another object.
+const SEARCH_DEPTH = 3
 
 /** @typedef {Record<string, unknown>} Table */
 
@@ -27,12 +30,13 @@ function headersOf (source) {
   if (source === null || source === undefined) return undefined
   if (!isObject(source)) throw unreadable()
   if (JOB_HEADER in source) return source
-  if (isObject(source.properties)) return tableOf(source.properties.headers) // amqplib, rascal, @cloudamqp/amqp-client
-  if (typeof source.getMessage === 'function') return headersOf(source.getMessage()) // NestJS
-  if (isObject(source.headers)) return tableOf(source.headers) // rabbitmq-client, or a message's properties
+  if (isObject(source.properties)) return tableOf(source.properties.headers) // amqplib, rascal or @cloudamqp/amqp-client.
+  if (typeof source.getMessage === 'function') return headersOf(source.getMessage()) // A NestJS RmqContext.
+  if (isObject(source.headers)) return tableOf(source.headers) // A rabbitmq-client message, or a message's properties.
   if ('deliveryTag' in source) {
     if ('body' in source) return tableOf(source.headers)
-    throw unreadable() // only the fields of a message
+    // The caller passed message.fields, which doesn't contain the headers.
+    throw unreadable()
   }
   if (hidesLease(source, SEARCH_DEPTH)) throw unreadable()
   return tableOf(source)
@@ -67,7 +71,8 @@ function isObject (value) {
 }
 
 /**
- * A test runner can have an Object.prototype of its own, so the prototypes are only counted.
+ * Reports whether a value is a plain object. It checks the length of the prototype chain instead of
+ * comparing with Object.prototype, because a test runner may use a different Object.prototype.
  * @param {Table} value
  */
 function isPlain (value) {
@@ -84,7 +89,8 @@ function textOf (value) {
 }
 
 /**
- * A number that JavaScript has rounded is no token.
+ * Returns the number if it is a valid fencing token, and undefined otherwise. Numbers outside the
+ * safe integer range are invalid, because JavaScript may have rounded them.
  * @param {number | undefined} number
  */
 function tokenOf (number) {

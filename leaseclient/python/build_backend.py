@@ -1,6 +1,8 @@
-"""Builds the package for pip (PEP 517 and 660). `python3 build_backend.py DIR` writes the wheel into DIR.
+"""A minimal build backend for pip (PEP 517 and 660). `python3 build_backend.py DIR` writes the
+wheel to DIR.
 
-With setuptools, an installation would need a package index, and a release's bytes would depend on its version.
+It replaces setuptools, which would require a package index at install time, and would make the
+bytes of a release depend on the setuptools version.
 """
 import base64
 import email
@@ -15,10 +17,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).parent
 CHECKOUT = ROOT.resolve().parent.parent
-IN_CHECKOUT = ROOT.resolve() == CHECKOUT / 'leaseclient/python'  # and not copied into another project
-UNRELEASED = '0.0.0'  # a release has its version in PKG-INFO
+# False if this directory has been copied out of the Fencerider repository, for example into another
+# project.
+IN_CHECKOUT = ROOT.resolve() == CHECKOUT / 'leaseclient/python'
+# The placeholder version in a checkout's PKG-INFO. A release has its real version there.
+UNRELEASED = '0.0.0'
 SOURCES = [*sorted(ROOT.glob('fencerider/*.py')), ROOT / 'fencerider/py.typed']
-LICENSES = list(ROOT.glob('LICENSE'))  # a release has a copy here
+# This directory contains a LICENSE file only in a release.
+LICENSES = list(ROOT.glob('LICENSE'))
 WHEEL = b'Wheel-Version: 1.0\nGenerator: fencerider\nRoot-Is-Purelib: true\nTag: py3-none-any\n'
 
 
@@ -41,7 +47,9 @@ def _write_wheel(wheel_directory: str, files: dict[str, bytes]) -> str:
     name = f'{package}-py3-none-any.whl'
     with zipfile.ZipFile(Path(wheel_directory, name), 'w') as wheel:
         for path, data in files.items():
-            entry = zipfile.ZipInfo(path)  # uncompressed, and with a fixed date
+            # ZipInfo defaults to no compression and a fixed date, which makes the wheel
+            # reproducible.
+            entry = zipfile.ZipInfo(path)
             entry.external_attr = 0o100644 << 16
             wheel.writestr(entry, data)
     return name
@@ -60,7 +68,7 @@ def build_sdist(sdist_directory: str, config_settings: object = None) -> str:
 
 
 def _describe() -> tuple[str, bytes]:
-    """Returns the package's name with its version, and its metadata."""
+    """Returns the package's versioned name, such as fencerider-1.2.3, and its metadata."""
     metadata = (ROOT / 'PKG-INFO').read_bytes()
     version = email.message_from_bytes(metadata)['Version']
     if version == UNRELEASED:
@@ -69,10 +77,12 @@ def _describe() -> tuple[str, bytes]:
 
 
 def _version_of_checkout() -> str:
-    """Each commit has its own version, since pip keeps a package whose version is installed.
+    """Derives a version from git. Every commit needs a distinct version, because pip doesn't
+    reinstall a package whose version is already installed.
 
-    v1.2.3 gives 1.2.3, and v1.2.3-rc.1 gives 1.2.3.dev0+rc.1, as in a release. Four commits after v1.2.3 give
-    1.2.3+4.gHASH. Without a tag, the latest release of the changelog takes the tag's place.
+    As in a release, the tag v1.2.3 becomes 1.2.3, and v1.2.3-rc.1 becomes 1.2.3.dev0+rc.1. Four
+    commits after v1.2.3, the version is 1.2.3+4.gHASH. If there is no tag, the latest release in
+    the changelog is used instead.
     """
     described = _git('describe', '--tags', '--long', '--match', 'v[0-9]*.[0-9]*.[0-9]*')
     tag = re.fullmatch(r'v(\d+\.\d+\.\d+)(-.+)?-(\d+)-(g\w+)', described)
@@ -94,7 +104,9 @@ def _latest_release() -> str:
 
 
 def _git(*words: str) -> str:
-    """Returns no text if git is missing, or knows no answer."""
+    """Runs git in the checkout and returns its output, or an empty string if git is missing or
+    fails.
+    """
     if not IN_CHECKOUT or not (CHECKOUT / '.git').exists():
         return ''
     try:

@@ -1,4 +1,4 @@
-"""Names a job's lease in its writes, and cancels the job when that lease is lost.
+"""Adds a job's lease ID to its writes, and interrupts the job if it loses that lease.
 
     with fencerider.Job(properties.headers) as job:    # or "async with"
         requests.put(url, json=doc, headers=job.http)
@@ -7,27 +7,35 @@
 
     fencerider.install(app)    # Celery
 
-A job without a lease (no sidecar, observe mode, no key) names nothing, and is never cancelled.
+A job has no lease if there is no sidecar, if the sidecar is in observe mode, or if the job has no
+key. Such a job sends no lease ID and is never interrupted.
 
-Threads and child processes inherit no job. A process that outlives its job must name the lease itself, or it can write
-under a later one. Requests name a lease by themselves only at the host and port of COUCHDB_URL, by default localhost:5984.
+Threads and child processes don't inherit the current job. A process that outlives its job must send
+the lease ID itself, or its writes could be accepted under a later job's lease. Inside a Celery task
+or Job.call, the lease ID is added automatically, but only to HTTP requests for the host and port of
+COUCHDB_URL (localhost:5984 by default).
 
-Limits:
+Limitations:
 
-- Python 3.10 does not count cancellations. Under "async with" there, your own cancel() also ends as LeaseLost if the job is
-  lost before it has left the block.
-- install wraps the run of each task, also that of a coroutine, so that a lost task raises instead of returning. So a base class
-  must read the parameters with inspect.signature. getfullargspec, __code__ and __kwdefaults__ show those of the wrapper.
-- Where a lost task's process stays, its exception is also Celery's Reject, which "except Exception" catches. The task runs
-  again, whatever that handler raises or returns.
-- To find the names of parameters, the first send_task creates the producer's tasks. Later changes of settings such as
-  task_annotations do not reach them.
-- A handler of task_prerun runs before install knows the task's lease. Under "unnamed: deny", move its writes into the task, or
-  pass them the headers fencerider.Job(vars(task.request)).http.
-- A task with its own Strategy names no lease and is not stopped, unless that strategy leaves the task to Celery's own. Celery's
-  main process never reports it as stopped.
-- A task with rate_limit holds its key while it waits in an idle worker, so other tasks of that key wait, too.
-- "celery inspect" does not list the tasks that wait in the sidecar.
+- Python 3.10 doesn't count task cancellations. On that version, if you cancel() a task inside
+  "async with" and the job loses its lease before the block exits, the block raises LeaseLost
+  instead of CancelledError.
+- install wraps each task's `run` method, including coroutines, so that a task that has lost its
+  lease raises instead of returning. A base class must therefore read the task's parameters with
+  inspect.signature. getfullargspec, __code__ and __kwdefaults__ describe the wrapper.
+- If a task loses its lease in a configuration where its process doesn't exit, the LeaseLost that
+  its base class sees is also a Celery Reject, so "except Exception" catches it. The task is
+  requeued regardless of what that handler raises or returns.
+- The first send_task call instantiates the producer's tasks in order to find their parameter names.
+  Later changes to settings such as task_annotations don't affect those tasks.
+- A task_prerun handler runs before the library knows the task's lease, so its writes carry no lease
+  ID. Under "unnamed: deny", move those writes into the task, or pass them the headers
+  fencerider.Job(vars(task.request)).http.
+- A task with a custom Strategy sends no lease ID and isn't stopped, unless that strategy delegates
+  to Celery's default strategy. Even then, Celery's main process never reports the task as stopped.
+- A task with rate_limit holds its lease while it waits in an idle worker, which blocks other tasks
+  with the same key.
+- "celery inspect" doesn't list tasks that are waiting in the sidecar.
 """
 from . import testing
 from ._celery import install

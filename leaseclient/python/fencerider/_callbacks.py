@@ -1,4 +1,4 @@
-"""Calls the user's functions at the loss of a job."""
+"""Runs the callbacks registered with Job.on_lost when a job loses its lease."""
 from __future__ import annotations
 
 import logging
@@ -6,13 +6,16 @@ import threading
 import time
 from collections.abc import Callable
 
-CALLBACK_WAIT = 5.0  # how long the end of a block waits for its callbacks
+# How many seconds the exit of a `with` block waits for on_lost callbacks that are still running.
+CALLBACK_WAIT = 5.0
 
 log = logging.getLogger('fencerider')
 
 
 class Callback:
-    """A function that waits for a loss. A `with` block limits it to that block."""
+    """A function registered with Job.on_lost. When used as a context manager, it is unregistered at
+    the end of the `with` block.
+    """
 
     def __init__(self, owner: Callbacks, function: Callable[[], object]) -> None:
         self._owner, self._function = owner, function
@@ -25,7 +28,9 @@ class Callback:
         self._owner.remove([self])
 
     def _start(self) -> None:
-        """The job's thread may be blocked, and the listener must not be."""
+        """Runs the callback once, in a new thread, because the job's thread may be blocked and the
+        event listener's thread must never block.
+        """
         if not self._thread:
             thread = threading.Thread(target=self._call, name='fencerider-callback', daemon=True)
             try:
@@ -42,7 +47,7 @@ class Callback:
 
 
 class Callbacks:
-    """The callbacks of one job."""
+    """The on_lost callbacks of one job."""
 
     def __init__(self, is_lost: Callable[[], bool]) -> None:
         self._is_lost = is_lost
@@ -65,8 +70,12 @@ class Callbacks:
                     callback._start()
 
     def remove(self, callbacks: list[Callback]) -> None:
-        """Waits for the callbacks that run, so that they do not hit later work."""
-        self.start_if_lost()  # the job can see its loss before the listener has come here
+        """Unregisters callbacks, and waits up to CALLBACK_WAIT seconds for any that are running, so
+        that they don't interfere with the worker's next job.
+        """
+        # The job's thread may notice the lost lease before the listener's thread has started the
+        # callbacks.
+        self.start_if_lost()
         with self._lock:
             self._all = [callback for callback in self._all if callback not in callbacks]
         end = time.monotonic() + CALLBACK_WAIT

@@ -1,4 +1,4 @@
-"""Cancels the task of an `async with` block, and tells that cancellation from others."""
+"""Cancels the asyncio task of an `async with` block when its job loses the lease."""
 import asyncio
 import contextlib
 import sys
@@ -7,7 +7,11 @@ MESSAGE = 'the job has lost its lease'
 
 
 class Cancellation:
-    """Compares counts of cancellations, which need not begin at 0: before Python 3.13, a failed TaskGroup leaves one behind."""
+    """Cancels the current asyncio task, and distinguishes that cancellation from any other.
+
+    It does so by comparing values of Task.cancelling() over time. The count doesn't always start at
+    0: before Python 3.13, a failed TaskGroup leaves it incremented.
+    """
 
     def __init__(self) -> None:
         self._loop, self._task = asyncio.get_running_loop(), asyncio.current_task()
@@ -15,12 +19,14 @@ class Cancellation:
         self._before_own: int | None = None
 
     def request(self) -> None:
-        """Can be called in any thread."""
-        with contextlib.suppress(RuntimeError):  # the loop has closed
+        """Schedules the cancellation on the task's event loop. Safe to call from any thread."""
+        with contextlib.suppress(RuntimeError):  # The event loop is already closed.
             self._loop.call_soon_threadsafe(self._cancel)
 
     def end(self, error: BaseException | None) -> bool:
-        """Takes the cancellation back, and reports whether it is the only cause of the block's error."""
+        """Undoes the library's cancellation of the task, and reports whether that cancellation was
+        the only cause of the exception that ended the block.
+        """
         task, self._task = self._task, None
         if not task or self._before_own is None:
             return False
@@ -37,13 +43,16 @@ class Cancellation:
             self._before_own = before
 
     def _count(self) -> int:
-        if sys.version_info >= (3, 11) and self._task:  # earlier versions do not count
+        # Task.cancelling() was added in Python 3.11.
+        if sys.version_info >= (3, 11) and self._task:
             return self._task.cancelling()
         return 0
 
 
 def _has_other_cancellation(error: BaseException | None) -> bool:
-    """Reports whether an error is another cancellation, or has interrupted the cleanup after one."""
+    """Reports whether `error` is a CancelledError that this library didn't cause, or was raised
+    while such a CancelledError was being handled.
+    """
     while error:
         if isinstance(error, asyncio.CancelledError) and error.args != (MESSAGE,):
             return True

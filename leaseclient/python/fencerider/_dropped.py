@@ -1,10 +1,12 @@
-"""Tells the sidecar, from Celery's main process, which lost tasks do not run.
+"""Tells the sidecar, from Celery's main process, which tasks with a lost lease aren't running.
 
-When its connection ends, Celery drops the tasks that it has prefetched. A task can also end without being able
-to say so: its process dies, or the sidecar is down. The sidecar would keep the later jobs of such a key waiting.
+When the broker connection closes, Celery drops its prefetched tasks. A task can also stop without
+being able to report that, because its process dies or the sidecar is down. Without a report, the
+sidecar would assume that the task is still running, and would block later jobs with the same key.
 
-A task that may run is never reported here, since its own process reports it. A task with its own strategy is never
-reported at all. The main process forks, so this module starts no thread and keeps no socket.
+This module never reports a task that may still run, because the task's own process does that. It
+also never reports a task with a custom Strategy. Because the main process forks, the module starts
+no threads and keeps no socket open.
 """
 from __future__ import annotations
 
@@ -25,21 +27,33 @@ if TYPE_CHECKING:
     from celery.worker.consumer import Consumer
     from celery.worker.request import Request
 
-DROPPED = 'fencerider_dropped'  # marks the request of a task that must not begin
-POLL_INTERVAL = 1.0  # between two looks at the sidecar's lost jobs
-SNAPSHOT_TIMEOUT = 1.0  # for the sidecar's snapshot
-MAX_IDLE_POLLS = 60  # without a lost job of this worker, since the sidecar can notice a loss late
-MAX_REPORTS = 100  # in one round; the sidecar reads further lines slowly
+# The request field that marks a task as dropped with its connection, so that it is rejected instead
+# of started.
+DROPPED = 'fencerider_dropped'
+# Seconds between polls of the sidecar's list of stale attempts.
+POLL_INTERVAL = 1.0
+# How many seconds each poll waits for the sidecar's snapshot event.
+SNAPSHOT_TIMEOUT = 1.0
+# Polling stops after this many consecutive polls find no stale attempt of this worker. One poll
+# isn't enough, because the sidecar may detect a lost lease late.
+MAX_IDLE_POLLS = 60
+# The most attempts that one poll reports as stopped, because the sidecar reads any further lines
+# slowly.
+MAX_REPORTS = 100
 
 
 class Reporter:
-    """Knows the leases of the tasks that one consumer has received."""
+    """Tracks the leases of the tasks that one Celery consumer has received. After the consumer's
+    connection closes, it reports the tasks that aren't running to the sidecar.
+    """
 
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer
-        self._lock = threading.Lock()  # some pools run the timer in a thread
+        # The lock is needed because some Celery pools run the timer in a separate thread.
+        self._lock = threading.Lock()
         self._requests: weakref.WeakKeyDictionary[Request, str] = weakref.WeakKeyDictionary()
-        # A lease is False if one of its tasks may be on its way to a process of the pool, or has its own strategy.
+        # Maps each lease ID to whether it may be reported as stopped. The value is False if one of
+        # the lease's tasks may be in transit to a pool process, or has a custom Strategy.
         self._leases: collections.OrderedDict[str, bool] = collections.OrderedDict()
         self._connection = self._polls_left = 0
         self._celery_on_close = consumer.on_close
@@ -59,7 +73,8 @@ class Reporter:
 
     def _close(self) -> None:
         with self._lock:
-            # The pool forgets the tasks that no process has accepted.
+            # Save the pool's result objects first, because on_close makes the pool forget tasks
+            # that no process has accepted yet.
             results = {request: _result_of(request) for request in self._requests} if self._has_processes() else {}
         self._celery_on_close()
         with self._lock:
@@ -69,9 +84,12 @@ class Reporter:
         self._poll(self._connection)
 
     def _classify(self, request: Request, result: ApplyResult | None) -> None:
-        """Finds out what the end of the connection has done to a task."""
+        """Determines whether a task was dropped, may be in transit to a pool process, or is still
+        running after the broker connection closed, and updates the bookkeeping accordingly.
+        """
         if request._apply_result is None:
-            request.request_dict[DROPPED] = True  # in case that Celery still gives it to the pool
+            # Mark the task so that it doesn't start even if Celery still hands it to the pool.
+            request.request_dict[DROPPED] = True
             del self._requests[request]
         elif result and not result.accepted() and not result.ready():
             buffered = getattr(self._consumer.pool._pool, 'outbound_buffer', True)
@@ -79,7 +97,9 @@ class Reporter:
             if buffered or result._scheduled_for is not None:
                 self._leases[lease] = False
         elif result and not result.ready():
-            result._cache[result._job] = result  # from 5.3.0 to 5.6.2, the pool has forgotten it, and would miss its end
+            # In Celery 5.3.0 to 5.6.2, the pool forgets a running task when the connection closes.
+            # Put the task back in the pool's cache, or the pool wouldn't notice when it finishes.
+            result._cache[result._job] = result
 
     def _has_processes(self) -> bool:
         from celery.concurrency.prefork import TaskPool
@@ -108,18 +128,26 @@ class Reporter:
         self._reap_exited_processes()
 
     def _reap_exited_processes(self) -> None:
-        """Does what Celery does every 5 s.
+        """Makes the pool check for exited processes now, instead of at Celery's next 5-second
+        check.
 
-        After a new connection, the pool takes every process for idle, and gives tasks to one that is still stopping. It misses
-        that process's exit if the pipe closes before the exit status is ready. Those tasks then wait, and so do their keys.
+        After a reconnect, the pool considers every process idle, and may assign tasks to a process
+        that is still shutting down. The pool misses that process's exit if its pipe closes before
+        the exit status is available. The assigned tasks are then stuck until the next check, and
+        block their keys.
         """
         from celery.concurrency.asynpool import AsynPool
 
-        if self._has_processes() and isinstance(self._consumer.pool._pool, AsynPool):  # the other pool has a thread for this
+        # Only AsynPool needs this. billiard's regular pool has a supervisor thread that does the
+        # same.
+        if self._has_processes() and isinstance(self._consumer.pool._pool, AsynPool):
             self._consumer.pool._pool.maintain_pool()
 
     def _stopped(self, lost: list[str]) -> list[str]:
-        """Several tasks can share a lease, and one report covers them all."""
+        """Returns the leases in `lost` that can be reported as stopped. Several tasks can share a
+        lease, and one report covers all of them, so a lease is included only if none of its tasks
+        may still run.
+        """
         with self._lock:
             own = [lease for lease in lost if self._leases.get(lease)]
             busy = {lease for request, lease in self._requests.items() if self._may_run(request)}
@@ -128,9 +156,14 @@ class Reporter:
 
 
 def has_custom_strategy(consumer: Consumer, task_name: str) -> bool:
-    """Only Celery's own strategy is known to leave the pool's result in the request. Another one can run a task unseen."""
+    """Reports whether the task uses a Strategy other than Celery's default.
+
+    Only the default strategy is known to store the pool's result object in the request. With any
+    other strategy, the library can't tell whether the task is running.
+    """
     handler = consumer.strategies.get(task_name)
-    module: str = getattr(handler, '__globals__', {}).get('__name__', '')  # functools.wraps copies __module__
+    # Check __globals__ rather than __module__, which functools.wraps copies to a wrapper.
+    module: str = getattr(handler, '__globals__', {}).get('__name__', '')
     return module != 'celery.worker.strategy'
 
 

@@ -1,8 +1,11 @@
-"""Describes the error of a run for the sidecar. The libraries for Go and Node follow the same rules."""
+"""Formats a failed attempt's error for the sidecar, using the same rules as the Go and Node
+libraries.
+"""
 import re
 from typing import TypedDict
 
-MAX_BYTES = 200  # of the type and the message together
+# The size limit for an error's type and message combined.
+MAX_BYTES = 200
 MAX_TYPE_BYTES = 100
 ELLIPSIS = '...'
 
@@ -15,7 +18,9 @@ class Failure(TypedDict, total=False):
 
 
 def failure_of(type_name: str, error: object) -> Failure:
-    """Returns the type and the first line of an error. A `__str__` that raises leaves the line empty."""
+    """Returns an error's type name and the first line of its message, truncated to MAX_BYTES. The
+    message is empty if the error's `__str__` raises.
+    """
     try:
         message = str(error)
     except Exception:
@@ -26,7 +31,9 @@ def failure_of(type_name: str, error: object) -> Failure:
 
 
 def _first_line(text: str, limit: int) -> str:
-    """Returns the first line that has text, without control characters, in at most `limit` bytes."""
+    """Returns the first non-blank line of `text`, with control characters replaced by spaces,
+    truncated to `limit` bytes.
+    """
     line = text.lstrip()[:limit + 1].partition('\n')[0]
     encoded = re.sub(r'[\x00-\x1f\x7f-\x9f]', ' ', line).encode(errors='replace')
     if len(encoded) <= limit:

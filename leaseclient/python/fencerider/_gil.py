@@ -1,20 +1,25 @@
-"""Keeps the other threads of a process from running during its last steps.
+"""Prevents other threads from running just before the process exits, by holding the GIL.
 
-A thread that waits for a tool would go on at the tool's kill, and any thread could write between the report and the exit.
+Otherwise, a thread that is waiting for a subprocess would resume when that subprocess is killed.
+Any thread could also write after the library has reported the attempt as stopped.
 """
 import contextlib
 import os
 import sys
 from collections.abc import Callable, Iterator
 
-SWITCH_INTERVAL = 1.0  # seconds for which another thread waits before it demands the GIL
+# How many seconds another thread waits before it forces the current thread to release the GIL.
+SWITCH_INTERVAL = 1.0
 
 Write = Callable[[int, bytes], int]
 
 
 @contextlib.contextmanager
 def holding_the_gil() -> Iterator[Write]:
-    """Yields a replacement of os.write, which would release the GIL. The block must not wait for anything."""
+    """Holds the GIL for the duration of a `with` block, which must not make any blocking call.
+
+    Yields a function to use instead of os.write, because os.write releases the GIL.
+    """
     write = _write_with_gil()
     interval = sys.getswitchinterval()
     sys.setswitchinterval(SWITCH_INTERVAL)

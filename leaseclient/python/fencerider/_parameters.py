@@ -1,6 +1,8 @@
-"""Sends the names of a task's positional arguments, so that a policy's `key` finds its argument there.
+"""Adds the names of a task's positional arguments to its message, so that the policy's `key` can
+refer to them by name.
 
-A wrong name would give a job the lease of another key. So an argument whose name is in doubt gets none.
+A wrong name would make the job acquire the lease of a different key. If there is any doubt about an
+argument's name, no name is sent for it.
 """
 from __future__ import annotations
 
@@ -18,18 +20,23 @@ from ._taskattempt import unproxied
 if TYPE_CHECKING:
     from celery import Celery, Task
 
-HEADER = 'fencerider-parameters'  # a sidecar removes the headers that begin with x-fencerider
+# This header has no x- prefix, because the sidecar strips headers that start with x-fencerider.
+HEADER = 'fencerider-parameters'
 MAX_BYTES = 1024
-MAX_TASKS = 4096  # whose names are remembered
+# How many tasks have their parameter names cached.
+MAX_TASKS = 4096
 
 Names = tuple[str, ...]
 
 
 def header(name: str, count: int, keywords: Mapping[str, object]) -> str:
-    """Returns the header for a call of a task with so many positional arguments, or no text."""
+    """Returns the comma-separated names of the first `count` positional parameters of the task
+    `name`, or an empty string if they can't be determined reliably.
+    """
     from celery import _state
 
-    # Celery does not say which application sends the message, so all that know the task must agree.
+    # Celery doesn't tell signal handlers which application is sending the message. All applications
+    # that have a task with this name must therefore agree on its parameter names.
     tasks = [unproxied(app._tasks[name]) for app in _state._get_active_apps() if name in app._tasks]
     answers = {_of_task(task.__class__, task.run)[:count] for task in tasks}
     if len(answers) != 1:
@@ -42,7 +49,9 @@ def header(name: str, count: int, keywords: Mapping[str, object]) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class OncePerApp:
-    """A finalizer that Celery does not repeat. A second run can give a task a second function, of which Celery 5.7 warns."""
+    """Wraps a Celery app finalizer so that it runs only once per application. Running it twice
+    could register a second function under the same task name, which Celery 5.7 warns about.
+    """
 
     finalizer: Callable[[Celery], object]
     done: weakref.WeakSet[Celery] = dataclasses.field(default_factory=weakref.WeakSet, compare=False)
@@ -54,7 +63,12 @@ class OncePerApp:
 
 
 def create_tasks(app: Celery) -> None:
-    """Celery creates a task at its first use, which send_task is not. app.finalize would also run the application's handlers."""
+    """Instantiates the application's lazily declared tasks, so that their parameters can be
+    inspected.
+
+    Celery instantiates a task on first use, but send_task doesn't count as a use. Calling
+    app.finalize isn't an option, because it would also run the application's signal handlers.
+    """
     from celery import _state
 
     declared = len(app._pending), len(_state._on_app_finalizers)
@@ -76,7 +90,11 @@ def _of_task(cls: type[Task], run: object) -> Names:
 
 
 def _of_function(function: object) -> Names:
-    """Reads the code, since inspect.signature gives a decorator the signature of the function inside it."""
+    """Returns the names of a function's positional parameters.
+
+    It reads the code object instead of using inspect.signature, which reports the wrapped
+    function's signature even if a decorator rearranges the arguments.
+    """
     function = _wrappers.unwrapped(function)
     if type(function) is types.MethodType:
         return _of_function(function.__func__)[1:]

@@ -1,23 +1,28 @@
-"""The errors of runs, on their way to the sidecar."""
+"""Queues the error reports of failed attempts until they can be sent to the sidecar."""
 import collections
 import json
 
 from ._errors import Failure
 
-MAX_WAITING = 1024  # a sidecar remembers no more ended runs
+# The most reports that are queued. Queuing more would be pointless, because the sidecar remembers
+# only this many finished attempts.
+MAX_WAITING = 1024
 MAX_FAILED = 10_000
 
 
 class Reports:
-    """Has the reports that wait for room in the socket. The listener's lock guards it.
+    """Holds failure reports, and withdrawals of earlier reports, until the event socket is
+    writable. It is guarded by the listener's lock.
 
-    A withdrawal goes first, since the sidecar takes it only until the job is acknowledged.
+    Withdrawals are sent first, because the sidecar accepts a withdrawal only until the job is
+    acknowledged.
     """
 
     def __init__(self) -> None:
         self._failures: collections.deque[Failure] = collections.deque(maxlen=MAX_WAITING)
         self._withdrawals: collections.deque[str] = collections.deque(maxlen=MAX_WAITING)
-        self._failed: dict[str, None] = {}  # leases with a failure, the oldest first
+        # An ordered set of the lease IDs for which a failure was reported, oldest first.
+        self._failed: dict[str, None] = {}
 
     def has_failed(self, lease: str) -> bool:
         return lease in self._failed

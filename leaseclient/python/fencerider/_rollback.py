@@ -1,4 +1,8 @@
-"""Checks the lease around a task's `run`, since the `__call__` of a base class may commit when `run` returns."""
+"""Checks the lease before and after a Celery task's `run` method.
+
+A base class may commit a transaction in `__call__` when `run` returns. Raising LeaseLost from `run`
+makes it roll back instead.
+"""
 from __future__ import annotations
 
 import contextlib
@@ -18,7 +22,11 @@ Function = Callable[..., object]
 
 
 def guard(task: Task) -> None:
-    """Replaces `run` once. Its kind and its signature stay, since base classes inspect them."""
+    """Wraps the task's `run` method with lease checks, unless it is already wrapped.
+
+    The wrapper has the same signature and is the same kind of callable (function, coroutine or
+    generator), because base classes inspect both.
+    """
     if vars(task).get('_fencerider_checked') or inspect.isasyncgenfunction(task.run):
         return
     task._fencerider_checked = True
@@ -33,7 +41,8 @@ def _checked(task: Task, function: Function) -> Function:
         attempt = attempt_of(task)
         with Checks(attempt):
             result = function(*args, **kwargs)
-        # Under a decorator or autoretry_for, a plain function returns the coroutine.
+        # With a decorator or autoretry_for, an async task looks like a regular function that
+        # returns a coroutine. Check the lease around that coroutine too.
         return _awaited(attempt, result) if attempt and inspect.iscoroutine(result) else result
 
     async def coroutine(*args: object, **kwargs: object) -> object:
@@ -51,7 +60,8 @@ def _checked(task: Task, function: Function) -> Function:
         wrapper = generator
     functools.update_wrapper(wrapper, function)
     if not hasattr(function, '__wrapped__'):
-        # inspect.getcallargs follows no wrapper. Not every callable has a signature.
+        # Set __signature__ explicitly, because inspect.getcallargs doesn't follow __wrapped__.
+        # Ignore errors, because some callables have no signature.
         with contextlib.suppress(Exception):
             vars(wrapper)['__signature__'] = inspect.signature(function)
     return wrapper
@@ -63,10 +73,15 @@ async def _awaited(attempt: TaskAttempt, result: Awaitable[object]) -> object:
 
 
 class Checks:
-    """Checks the lease at both ends of a block. contextlib.contextmanager would fail at a task's immutable exception."""
+    """A context manager that checks the lease on entry and on exit.
+
+    It is a class because contextlib.contextmanager assigns to an exception's attributes, which
+    fails if the task raises an immutable exception.
+    """
 
     def __init__(self, attempt: TaskAttempt | None) -> None:
-        self._attempt = attempt if attempt and not attempt.in_function else None  # a task can call itself
+        # If the task calls itself recursively, only the outermost call checks the lease.
+        self._attempt = attempt if attempt and not attempt.in_function else None
 
     def __enter__(self) -> None:
         if self._attempt:
@@ -84,7 +99,9 @@ def _check(attempt: TaskAttempt) -> None:
     try:
         attempt.job.check()
     except LeaseLost as loss:
-        # Only the first loss is an Exception, so a base class that retries in a loop leaves it.
+        # If the process won't exit, raise a LeaseLost that `except Exception` can catch, but only
+        # the first time. Later checks raise a plain LeaseLost, which breaks out of a base class's
+        # retry loop.
         if attempt.grace is not None or attempt.rejected:
             raise
         attempt.rejected = True
@@ -92,7 +109,12 @@ def _check(attempt: TaskAttempt) -> None:
 
 
 def _rejection(loss: LeaseLost) -> LeaseLost:
-    """Returns a LeaseLost that `except Exception: rollback()` catches. In a process that stays, the next task would commit otherwise."""
+    """Returns a LeaseLost that is also a Celery Reject, so that `except Exception: rollback()`
+    catches it.
+
+    This matters if the process keeps running: without the rollback, the next task would commit the
+    stale attempt's open transaction.
+    """
     from celery.exceptions import Reject
 
     error: LeaseLost = type('LeaseLost', (Reject, LeaseLost), {})(REJECTION, requeue=True)

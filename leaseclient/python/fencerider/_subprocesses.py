@@ -1,4 +1,8 @@
-"""The tools of a task: the processes that it has started. They name no lease, so they could write under a later one."""
+"""Tracks and kills the subprocesses of a Celery task.
+
+Subprocesses don't send the task's lease ID, so if they outlived the task, their writes could be
+accepted under a later job's lease.
+"""
 import _thread
 import os
 import threading
@@ -8,13 +12,19 @@ from collections.abc import Callable
 from . import _children
 
 POLL_INTERVAL = 0.02
-HEAD_START = 0.1  # of the handlers before a search of /proc, since Celery's hard time limit leaves them no more
-EXTRA_GRACE = 1.0  # after the grace, for a clean-up that has waited for a tool
-EXIT_WAIT = 10.0  # of a thread that would start a tool during the exit
+# Seconds for which the shutdown handlers run before the slow scan of /proc starts. At Celery's hard
+# time limit, this is all the time that the handlers get.
+HEAD_START = 0.1
+# Seconds allowed beyond the grace period, for cleanup code that was blocked waiting for a
+# subprocess.
+EXTRA_GRACE = 1.0
+# How many seconds a thread is blocked if it tries to start a subprocess while the process is
+# exiting.
+EXIT_WAIT = 10.0
 
 
 class Subprocesses:
-    """Has the processes that have started since the task began."""
+    """The descendants of this process that have started since the task began."""
 
     def __init__(self) -> None:
         self._began = _children.ticks()
@@ -25,24 +35,32 @@ class Subprocesses:
         self.limit_done = threading.Event()
 
     def find(self) -> None:
-        """An interrupted subprocess.run kills only its shell, whose children then have another parent. So look before that."""
+        """Records the task's current subprocesses. Call it before interrupting the task: an
+        interrupted subprocess.run kills only its shell, and the shell's children are then
+        reparented and can't be found.
+        """
         self._found.extend(_children.started_since(self._began))
 
     def any_running(self) -> bool:
         return any(map(_children.is_running, self._found))
 
     def suspend(self) -> set[int]:
-        """Returns the ids for _children.kill."""
+        """Suspends the task's subprocesses and returns their PIDs, to be passed to _children.kill.
+        """
         self.find()
         return _children.suspend_with_descendants(self._found)
 
     def suspend_for_exit(self, spares_handlers: bool) -> set[int]:
-        """Is like suspend, but keeps the other threads from starting a further tool.
+        """Like suspend, but also blocks other threads from starting new subprocesses.
 
-        The main thread runs the handlers, and inherits the tool of a thread that ends. In doubt, no process is spared.
+        If `spares_handlers` is true, processes started by the shutdown handlers are left running.
+        They are recognized as children of the main thread, which runs the handlers. But the main
+        thread also inherits the children of threads that exit, so no process is spared if another
+        thread has started a process during the shutdown.
         """
         _children.before_other_threads_spawn(lambda: time.sleep(EXIT_WAIT))
-        time.sleep(POLL_INTERVAL)  # for a start that is under way
+        # Let any subprocess that is being started right now appear in /proc.
+        time.sleep(POLL_INTERVAL)
         recent = _children.started_since(self._began)
         if spares_handlers and not self._thread_has_spawned.is_set():
             spared = _children.of_main_thread()
@@ -56,12 +74,19 @@ class Subprocesses:
         is_lost: Callable[[], bool],
         force_exit: Callable[[], object],
     ) -> None:
-        """Lets the present tools clean up for a time, whatever the caller does next.
+        """Gives the existing subprocesses `seconds` to clean up. A background thread enforces the
+        limit, regardless of what the caller does next.
 
-        They get no earlier signal, since a second one would cut their clean-up short. The tools of an acknowledged task are
-        suspended at once, since nothing refuses their writes. Their kill is left to the exit: a thread that waits for a killed
-        tool would go on as if the tool had finished. Only handlers that outlast the time get an earlier kill, since they may
-        wait for a tool. They may also wait for a lock that it has held, so `leave` ends them if they outlast the time again.
+        The library doesn't signal them before then, because a second signal would interrupt their
+        cleanup. Once the task is acknowledged, they are suspended immediately, because the sidecar
+        would no longer refuse their writes.
+
+        Killing them is normally left until the process exits, because a thread that is waiting for
+        a killed subprocess would continue as if it had finished. They are killed earlier only if
+        the shutdown handlers are still running after `seconds`, since a handler may be waiting for
+        a subprocess. A handler could also be stuck on a lock that a killed subprocess held, so
+        `force_exit` is called if the handlers are still running after another `seconds` plus
+        EXTRA_GRACE.
         """
         def may_live(limit: float) -> bool:
             return time.monotonic() < began + limit and not is_acknowledged()
@@ -71,7 +96,9 @@ class Subprocesses:
                 while may_live(HEAD_START):
                     time.sleep(POLL_INTERVAL)
                 recent = _children.started_since(self._began)
-                self._found.extend(_children.older_than_this_thread(recent))  # not the process of a handler
+                # Exclude processes newer than this thread, because a shutdown handler may have
+                # started them.
+                self._found.extend(_children.older_than_this_thread(recent))
                 while may_live(seconds) and self.any_running():
                     time.sleep(POLL_INTERVAL)
                 if is_acknowledged():
@@ -90,7 +117,9 @@ class Subprocesses:
         if not self.handlers_done.is_set():
             _children.before_other_threads_spawn(self._thread_has_spawned.set)
         try:
-            _thread.start_new_thread(wait_and_kill, ())  # Thread.start would wait for the thread
-        except RuntimeError:  # the machine has no room for a thread
+            # Use the low-level API, because threading.Thread.start blocks until the new thread is
+            # running.
+            _thread.start_new_thread(wait_and_kill, ())
+        except RuntimeError:  # The system can't create another thread.
             _children.kill(self.suspend())
             self.limit_done.set()

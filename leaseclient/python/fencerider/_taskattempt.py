@@ -1,17 +1,26 @@
-"""One run of a Celery task, and how it is stopped.
+"""Tracks one attempt of a Celery task, and stops it if it loses its lease or is terminated.
 
-The sidecar refuses a lost run's writes until its report, since the job's second run waits for that, too. The report follows the
-kill of the task's tools, however the process leaves. So the steps before it can take their time:
+The sidecar refuses a stale attempt's writes, and delays the job's next attempt, until the library
+reports that the stale attempt has stopped. However the process exits, that report is sent only
+after the task's subprocesses have been killed. It is therefore safe for the earlier steps to take
+some time:
 
-1. One exception in the task, LeaseLost or SystemExit. A broken connection causes both, and the second raises nothing.
-2. The task's finally blocks.
-3. The application's handlers of worker_process_shutdown, which name no lease. The tools live on beside them for the grace. They
-   are suspended once the task is acknowledged, as Celery does at once with a revoked one: nothing refuses their writes then.
-4. The last act. The tools may end while the lease lasts. Then they are killed, a lost run is reported, and the process exits.
-   No thread runs between that kill and the exit, and none starts a tool between the last search and the kill.
+1. Exactly one exception is raised in the task: LeaseLost or SystemExit. A broken broker connection
+   triggers both, in which case the second is suppressed.
+2. The task's finally blocks run.
+3. The application's worker_process_shutdown handlers run, without a lease ID. Meanwhile, the task's
+   subprocesses may keep running for the grace period. They are suspended as soon as the task is
+   acknowledged, because the sidecar no longer refuses their writes after that. Celery acknowledges
+   a revoked task immediately.
+4. The shutdown finishes. If the lease is still held, the subprocesses get the rest of the grace
+   period to exit. Then they are killed, a stale attempt is reported as stopped, and the process
+   exits. No thread can start a subprocess between the last scan and the kill, and no other thread
+   runs between the kill and the exit.
 
-A loss or a second SIGTERM starts a grace for all steps. If a lost task and its tool outlast that, the task gets a second exception
-and a last moment. The handlers of task_postrun run only after SystemExit.
+Losing the lease, or a second SIGTERM, starts a single grace period that covers all four steps. If a
+stale task and one of its subprocesses are still running after that, LeaseLost is raised again and
+the task gets EXTRA_GRACE more seconds. task_postrun handlers run after SystemExit, but not after
+LeaseLost.
 """
 from __future__ import annotations
 
@@ -37,9 +46,14 @@ if TYPE_CHECKING:
     from celery import Task
 
 EXIT_CODE = 75  # EX_TEMPFAIL
-SIGNAL_INTERVAL = 0.1  # between two interruptions, while the task has not noticed one
-REPORT_MARGIN = 1.0  # for hearing of the loss, and for the report
-LOG_WAIT = 0.25  # for the last line, since nobody may be reading standard error
+# Seconds between signals to a task that hasn't yet noticed that it lost its lease.
+SIGNAL_INTERVAL = 0.1
+# Seconds added to the stop deadline, to allow for receiving the lease_lost event and reporting the
+# task as stopped.
+REPORT_MARGIN = 1.0
+# How many seconds to wait for the final log line to be written. The wait is limited because stderr
+# may be a full pipe that nobody reads.
+LOG_WAIT = 0.25
 REJECTION = 'the task has lost its lease'
 
 SignalHandler = Callable[[int, FrameType | None], object]
@@ -49,22 +63,34 @@ _by_thread: dict[int, TaskAttempt] = {}
 
 
 class TaskAttempt:
-    """A task's body, and the result and links that Celery sends after it. Without a grace, it is not stopped.
+    """One attempt of a Celery task. It covers the task's body, and the result and linked tasks that
+    Celery publishes afterwards.
 
-    The body is all that Celery calls: the task's function inside the `__call__` of its classes.
+    The body is everything that Celery calls to execute the task: the task's function, and any
+    `__call__` methods of its classes. If `grace` is None, the attempt is never stopped forcibly.
     """
 
     def __init__(self, job: Job, task: Task, grace: float | None) -> None:
         self.job, self.task, self.request, self.grace = job, unproxied(task), task.request, grace
         self.in_body = False
-        self.in_function = False  # in `run`, below a base class
-        self.rejected = False  # that class has been told of the loss
+        # True while the task's `run` method is executing inside a base class's `__call__`.
+        self.in_function = False
+        # True once a LeaseLost that is also a Reject has been raised to the task's base class.
+        self.rejected = False
         self.ended = False
-        self.exiting = False  # the process is on its way out
-        self.terminated = False  # SystemExit is Celery's own; after the task's sys.exit, billiard 4.3 keeps the process
-        self.shutting_down = False  # the task's finally blocks are over
-        self.overdue = False  # the grace is over, so the task gets a second exception
-        self.must_exit = False  # a second SIGTERM has come, of which a process without the library dies
+        # True once the process has started to exit.
+        self.exiting = False
+        # True if SystemExit came from Celery's SIGTERM handler. If the task calls sys.exit itself,
+        # billiard 4.3 keeps the process alive.
+        self.terminated = False
+        # True once the task's finally blocks have finished and the process is shutting down.
+        self.shutting_down = False
+        # True once the grace period has expired, which allows LeaseLost to be raised in the task a
+        # second time.
+        self.overdue = False
+        # True after a second SIGTERM. Without this library, that signal would have killed the
+        # process, so the process must exit.
+        self.must_exit = False
         self.subprocesses = Subprocesses()
         self._ending = threading.Lock()
         self._thread = threading.get_ident()
@@ -91,17 +117,22 @@ class TaskAttempt:
         if not self.exiting:
             self._forget()
         elif isinstance(sys.exc_info()[1], SystemExit) and self.terminated:
-            worker_process_shutdown.connect(self._finish_shutdown, weak=False)  # behind the application's handlers
+            # Connecting this late makes _finish_shutdown run after the application's own handlers.
+            worker_process_shutdown.connect(self._finish_shutdown, weak=False)
             self._begin_shutdown()
         elif self.job.lost or self.must_exit:
             self._shut_down()
         else:
-            self._wait_for_subprocesses()  # the task has swallowed SystemExit, so its process stays
+            # The task swallowed SystemExit, so the process keeps running. Clean up only its
+            # subprocesses.
+            self._wait_for_subprocesses()
             _children.kill(self.subprocesses.suspend())
             self._forget()
 
     def is_stopping(self) -> bool:
-        """Reports whether a further exception would cut the task's finally blocks short, or the application's handlers."""
+        """Reports whether the task is already being stopped. Raising another exception would then
+        interrupt its finally blocks or the application's shutdown handlers.
+        """
         return self.exiting or self.in_body and self._thread in self.job._notified_threads
 
     def run_body(self, body: Callable[[], object]) -> object:
@@ -135,9 +166,12 @@ class TaskAttempt:
             self._shut_down()
 
     def guard_exit(self) -> None:
-        """Puts the last act before os._exit, with which a finally block, a handler or a watchdog can end the process.
+        """Replaces os._exit with a wrapper that first kills the task's subprocesses and reports a
+        stale attempt as stopped.
 
-        sys.exit in a handler leads there, too. The application may have replaced that function, as tools for coverage do.
+        A finally block, a shutdown handler or a watchdog may call os._exit, and sys.exit in a
+        shutdown handler leads to it too. The wrapper calls the previous os._exit, because the
+        application may have replaced it as well, as coverage tools do.
         """
         previous = os._exit
         if not self._guards_exit and previous != self._guarded_exit:
@@ -151,7 +185,9 @@ class TaskAttempt:
             threading.Thread(target=self._stop, args=(self.grace,), name='fencerider-stop', daemon=True).start()
 
     def _shut_down(self) -> None:
-        """Does what Celery does after SystemExit."""
+        """Runs the worker_process_shutdown handlers and exits the process, as Celery does after
+        SystemExit.
+        """
         from celery.signals import worker_process_shutdown
 
         try:
@@ -161,11 +197,14 @@ class TaskAttempt:
             self._finish_shutdown(EXIT_CODE)
 
     def _begin_shutdown(self) -> None:
-        """Comes between the task's finally blocks and the handlers."""
+        """Starts the shutdown of the process. It is called after the task's finally blocks and
+        before the worker_process_shutdown handlers.
+        """
         self.exiting = True
         self.shutting_down = True
         self.guard_exit()
-        self._scope.close()  # the handlers are no part of the task
+        # The shutdown handlers aren't part of the task, so they must not send its lease ID.
+        self._scope.close()
         _ambient.rebind_thread(self.job)
         self._limit_subprocesses()
 
@@ -182,13 +221,20 @@ class TaskAttempt:
             self._exit_at_once(status)
 
     def _finish_shutdown(self, exitcode: int, **_: object) -> None:
-        """Celery would keep the process, and so the task's threads, for a second more."""
-        if not self.ended and self._pid == os.getpid():  # a forked child has a copy of the run
+        """Waits for the task's subprocesses, kills any that remain, and exits the process.
+
+        Leaving the exit to Celery would keep the process, and the task's threads, alive for another
+        second.
+        """
+        # Check the PID, because a child that the task has forked inherits a copy of this object.
+        if not self.ended and self._pid == os.getpid():
             self._wait_for_subprocesses()
             self._exit(exitcode)
 
     def _wait_for_subprocesses(self) -> None:
-        """Returns only if nothing forces the process to exit."""
+        """Waits until the task's subprocesses have exited or their grace period is over. If the
+        lease is lost or a second SIGTERM has arrived, it exits the process instead of returning.
+        """
         self.subprocesses.handlers_done.set()
         self._limit_subprocesses()
         while not self.job.lost and not self.subprocesses.limit_done.wait(POLL_INTERVAL):
@@ -209,7 +255,8 @@ class TaskAttempt:
         self.subprocesses.find()
         end = time.monotonic() + grace
         while not self.ended:
-            # Python misses a signal that arrives just before a call blocks.
+            # Send the signal repeatedly, because Python misses a signal that arrives just before a
+            # blocking call.
             if not self.exiting and self._thread not in self.job._notified_threads:
                 signal.pthread_kill(self._thread, signal.SIGURG)
             remaining = end - time.monotonic()
@@ -218,12 +265,18 @@ class TaskAttempt:
             time.sleep(min(remaining, SIGNAL_INTERVAL))
         if self.in_body and self.job.lost:
             self._interrupt_subprocess_wait()
-        with self._ending:  # keeps the process from taking its next task
+        # Holding the lock until the exit prevents the process from starting its next task.
+        with self._ending:
             if not self.ended:
                 self._exit()
 
     def _interrupt_subprocess_wait(self) -> None:
-        """A kill would end the task's wait, too, but other threads would then go on as if their tools had finished."""
+        """Raises LeaseLost in the task a second time if one of its subprocesses is still running,
+        because the task's cleanup may be waiting for that subprocess.
+
+        Killing the subprocess would also end the wait, but other threads would then continue as if
+        their subprocesses had finished.
+        """
         self.subprocesses.find()
         if self.subprocesses.any_running():
             self.overdue = True
@@ -231,9 +284,10 @@ class TaskAttempt:
             time.sleep(EXTRA_GRACE)
 
     def _exit(self, exitcode: int | None = None) -> NoReturn:
-        """An interrupted task can leave threads, coroutines and half-read connections to the next one.
+        """Kills the task's subprocesses, reports a stale attempt as stopped, and exits the process.
 
-        An exit without a code is the library's own decision.
+        The process isn't reused, because an interrupted task can leave behind threads, coroutines
+        and half-read connections. `exitcode` is None if the library itself has decided to exit.
         """
         try:
             if exitcode is None:
@@ -248,13 +302,21 @@ class TaskAttempt:
 
 
 def attempt_of(task: Task) -> TaskAttempt | None:
-    """Returns the caller's run of a task, while its body runs. The thread comes first: an event loop can keep an earlier task's context."""
+    """Returns the caller's attempt of `task` if the task's body is executing, and None otherwise.
+
+    It looks up the thread before the context variable, because an event loop may still hold an
+    earlier task's context.
+    """
     attempt = _by_thread.get(threading.get_ident()) or running.get()
     return attempt if attempt and attempt.task is task and attempt.in_body else None
 
 
 def unproxied(task: Task) -> Task:
-    """Celery's decorators return proxies. If an application registers one, signals get the proxy, and methods get the task."""
+    """Returns the real task behind a proxy returned by Celery's decorators.
+
+    If an application registers such a proxy, signal handlers receive the proxy while methods
+    receive the real task, so tasks must be unwrapped before they are compared.
+    """
     from celery.local import Proxy
 
     while isinstance(task, Proxy):
@@ -263,7 +325,7 @@ def unproxied(task: Task) -> Task:
 
 
 def _log_to_stderr(line: str) -> None:
-    """Writes in a thread, since a full pipe blocks."""
+    """Writes a line to stderr from a separate thread, so that a full pipe can't block the exit."""
     with contextlib.suppress(RuntimeError):
         writer = threading.Thread(target=os.write, args=(2, line.encode()), name='fencerider-log', daemon=True)
         writer.start()
@@ -271,7 +333,11 @@ def _log_to_stderr(line: str) -> None:
 
 
 def _cancel_awaited(error: BaseException) -> None:
-    """An exception from a signal ends run_until_complete, but leaves its coroutine on the loop, which a handler may run again."""
+    """Cancels the future that run_until_complete was waiting for when `error` interrupted it.
+
+    An exception raised by a signal handler exits run_until_complete, but leaves the coroutine
+    scheduled. The coroutine would resume if a shutdown handler ran the event loop again.
+    """
     for frame in _frames_of(error):
         if frame.f_code.co_name == 'run_until_complete':
             awaited = frame.f_locals.get('future')
@@ -280,7 +346,9 @@ def _cancel_awaited(error: BaseException) -> None:
 
 
 def _frames_of(error: BaseException | None) -> Iterator[FrameType]:
-    """Includes the frames of earlier exceptions, which one in a finally block has replaced."""
+    """Yields the traceback frames of `error` and of its __context__ chain, because an exception in
+    a finally block may have replaced the original exception.
+    """
     seen: set[int] = set()
     while error is not None and id(error) not in seen:
         seen.add(id(error))
@@ -289,14 +357,20 @@ def _frames_of(error: BaseException | None) -> Iterator[FrameType]:
 
 
 def _stoppable_attempt() -> TaskAttempt | None:
-    """Returns the run that a signal hits. A tool that the task has forked has a copy of the run, and of the signal handlers."""
+    """Returns the current thread's attempt if signals are allowed to stop it, and None otherwise.
+
+    It returns None in a child that the task has forked, which inherits both the attempt and the
+    signal handlers.
+    """
     attempt = _by_thread.get(threading.get_ident())
     return attempt if attempt and attempt.grace is not None and attempt._pid == os.getpid() else None
 
 
 @functools.cache
 def _handle_signal() -> None:
-    """SIGURG interrupts a blocked call. Neither Celery nor Python uses that signal."""
+    """Installs a SIGURG handler that raises LeaseLost in a stale task, even during a blocking call.
+    SIGURG was chosen because neither Celery nor Python uses it.
+    """
     def interrupt(*_: object) -> None:
         attempt = running.get()
         if attempt and attempt.in_body and attempt.grace is not None and (attempt.overdue or not attempt.is_stopping()):
@@ -307,7 +381,9 @@ def _handle_signal() -> None:
 
 @functools.cache
 def _handle_termination() -> None:
-    """Lets Celery's SIGTERM raise SystemExit only in a task that is not stopping yet."""
+    """Wraps Celery's SIGTERM handler, so that it doesn't raise SystemExit in a task that is already
+    being stopped.
+    """
     from billiard.common import TERM_SIGNAL
 
     installed = signal.getsignal(TERM_SIGNAL)
@@ -326,11 +402,14 @@ def _handle_termination() -> None:
             attempt.start_grace()
 
     def raise_once(attempt: TaskAttempt, number: int, frame: FrameType | None) -> None:
-        attempt.exiting = True  # before the call, since SIGURG can interrupt this handler
+        # Set this before calling Celery's handler, because SIGURG can interrupt that handler.
+        attempt.exiting = True
         try:
             handler(number, frame)
         except SystemExit:
-            signal.signal(number, terminate)  # Celery's handler has restored the default, which kills the process
+            # Reinstall this wrapper. Celery's handler has reset SIGTERM to the default action, so a
+            # second SIGTERM would kill the process immediately.
+            signal.signal(number, terminate)
             attempt.terminated = True
             attempt.guard_exit()
             attempt.subprocesses.find()
@@ -338,14 +417,18 @@ def _handle_termination() -> None:
         except BaseException:
             attempt.exiting = False
             raise
-        attempt.exiting = False  # the handler is the application's own
+        # No SystemExit was raised, so the handler must be the application's own, and the process
+        # isn't exiting.
+        attempt.exiting = False
 
     signal.signal(TERM_SIGNAL, terminate)
 
 
 @functools.cache
 def _handle_soft_time_limit() -> None:
-    """Keeps SoftTimeLimitExceeded from a lost task that is stopping. The grace limits that task."""
+    """Suppresses SoftTimeLimitExceeded in a task that has lost its lease and is already being
+    stopped. The grace period already limits how long that task can run.
+    """
     from billiard.pool import SIG_SOFT_TIMEOUT
 
     installed = SIG_SOFT_TIMEOUT and signal.getsignal(SIG_SOFT_TIMEOUT)

@@ -22,17 +22,19 @@ if TYPE_CHECKING:
     from billiard.process import BaseProcess
     from celery.worker.request import Request
 
-START_ATTRIBUTE = '_fencerider_start_ticks'  # set on a request when its task starts
+# The Request attribute that records when the task started, in clock ticks since boot.
+START_ATTRIBUTE = '_fencerider_start_ticks'
 
 log = logging.getLogger('fencerider')
 
 
 @functools.cache
 def kill_subprocesses_at_hard_limit(applies_to: Callable[[Request], bool]) -> None:
-    """Patches Celery's base class of requests, and the billiard method that kills a pool process.
+    """Patches Celery's Request class, and the billiard method that kills a pool process, so that a
+    task's subprocesses are killed at its hard time limit.
 
-    Billiard calls that private method only at a hard time limit. The public on_hard_timeout cannot
-    be patched instead, because the pool has already bound it.
+    Billiard calls that private method, _trywaitkill, only at a hard time limit. The public
+    on_hard_timeout can't be patched instead, because the pool has already bound it.
     """
     from billiard.pool import TimeoutHandler
     from celery.worker.request import Request
@@ -63,10 +65,11 @@ def kill_subprocesses_at_hard_limit(applies_to: Callable[[Request], bool]) -> No
 
     @functools.wraps(kill_pool_process)
     def kill_with_subprocesses(handler: TimeoutHandler, worker: BaseProcess) -> None:
-        """Lists the subprocesses first, because they get another parent when the process exits.
+        """Kills a timed-out pool process and then its task's subprocesses.
 
-        They are killed last. Otherwise a thread that waits for a subprocess would continue as if
-        that subprocess had finished.
+        The subprocesses are listed first, because they are reparented when the pool process exits.
+        They are killed last, because otherwise a thread that is waiting for a subprocess would
+        continue as if that subprocess had finished.
         """
         subprocesses: list[_children.Process] = []
         try:

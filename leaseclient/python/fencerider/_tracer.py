@@ -1,7 +1,7 @@
-"""Puts the library around Celery's tracer, the function that a worker calls for each task.
+"""Wraps Celery's tracer, the function that a worker calls to execute each task.
 
-Celery builds its tracers in each process, and again for each connection. A property of its base class sees
-them all, also those that were built before install.
+Celery builds tracers in every process, and rebuilds them for every connection. A descriptor on the
+Task base class intercepts all of them, including those built before install was called.
 """
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ if TYPE_CHECKING:
     from celery import Task
 
 Request = dict[str, object]
-Tracer = Callable[[str, object, object, Request], object]  # takes the task's id, its arguments, and the request
+# A Celery tracer takes the task ID, the positional arguments, the keyword arguments and the
+# request.
+Tracer = Callable[[str, object, object, Request], object]
 
 _lock = threading.Lock()
 _guarded_classes: weakref.WeakSet[type] = weakref.WeakSet()
@@ -39,7 +41,11 @@ def intercept(replace: Callable[[Task, Tracer], Tracer]) -> None:
 
 
 def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
-    """Returns a tracer that calls the task through TaskRun.run_body. Only below a base class's `__call__` is `run` replaced."""
+    """Returns a tracer that executes the task through TaskAttempt.run_body.
+
+    The task's `run` method is permanently replaced only if the application has defined a `__call__`
+    in one of the task's classes.
+    """
     from celery.app import trace
 
     with _lock:
@@ -49,7 +55,8 @@ def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
             _guard_class(type(task))
             return tracer
         if not vars(task).get('_fencerider_trace'):
-            # A tracer keeps the `run` that it finds when it is built.
+            # build_tracer captures task.run, so the wrapper only needs to be in place while the
+            # tracer is built.
             own = {'run': vars(task)['run']} if 'run' in vars(task) else {}
             task.run = _guarded_run(task, task.run)
             try:
@@ -62,7 +69,9 @@ def guarded(task: Task, tracer: Tracer, hostname: object) -> Tracer:
 
 
 def rejection(task: Task) -> object:
-    """Returns what a tracer returns for a rejected task. No signal is sent, and no state is stored."""
+    """Returns the value that Celery's tracer would return for a rejected task, without sending any
+    Celery signal or storing a task state.
+    """
     from billiard.einfo import ExceptionInfo
     from celery import states
     from celery.app import trace
@@ -99,7 +108,8 @@ def _guard_class(cls: type[Task]) -> None:
 
 def _call(task: Task, body: Callable[[], object]) -> object:
     attempt = running.get()
-    # A task can also be called as a function, by another task or by a hook.
+    # Skip the lease checks unless the worker is executing this task. A task can also be called as a
+    # plain function, by another task or by a hook.
     if not attempt or attempt.task is not task or attempt.in_body or attempt.job is not _ambient.running():
         return body()
     return attempt.run_body(body)

@@ -1,4 +1,4 @@
-"""Looks through the functions that lie around a Celery task's own function."""
+"""Inspects the decorators and `__call__` methods that wrap a Celery task's function."""
 from __future__ import annotations
 
 import ast
@@ -6,25 +6,30 @@ import inspect
 import re
 import types
 
-# Sentry wraps each task in a worker, in a way that _only_forwards cannot follow.
+# Packages whose wrappers are trusted to pass arguments through unchanged. Sentry is listed because
+# it wraps every task in a worker, in a way that _only_forwards can't analyze.
 KNOWN_PACKAGES = ('celery.app.', 'sentry_sdk.', f'{__package__}.')
 
 
 def custom_calls(task_class: type) -> list[object]:
-    """Returns each `__call__` that the application has put into the classes of a task."""
+    """Returns the `__call__` methods that the application has defined in a task class or its bases.
+    """
     calls = [unwrapped(vars(cls)['__call__']) for cls in task_class.__mro__ if '__call__' in vars(cls)]
     return [call for call in calls if not _is_known(call)]
 
 
 def unwrapped(function: object) -> object:
-    """Removes the wrappers of Celery, Sentry and this library. They move no argument, and open no transaction."""
+    """Strips the wrappers added by Celery, Sentry and this library, which are known not to
+    rearrange arguments or open transactions.
+    """
     while _is_known(function) and hasattr(function, '__wrapped__'):
         function = function.__wrapped__
     return function
 
 
 def _is_known(function: object) -> bool:
-    # functools.wraps copies __module__, and a proxy can imitate __class__.
+    # Use type() and __globals__, because a proxy can fake __class__ and functools.wraps copies
+    # __module__.
     if type(function) is not types.FunctionType:
         return False
     module: str = function.__globals__.get('__name__', '')
@@ -32,7 +37,9 @@ def _is_known(function: object) -> bool:
 
 
 def decorator_keeps_positions(wrapper: types.FunctionType) -> bool:
-    """Reports whether a wrapper calls the wrapped function with its own positional arguments."""
+    """Reports whether a decorator's wrapper passes its positional arguments to the wrapped function
+    unchanged.
+    """
     inner = vars(wrapper).get('__wrapped__')
     if inner is None:
         return False
@@ -42,7 +49,9 @@ def decorator_keeps_positions(wrapper: types.FunctionType) -> bool:
 
 
 def call_keeps_positions(call: object) -> bool:
-    """Reports whether a `__call__` gives its own positional arguments to `run`, or to the next `__call__`."""
+    """Reports whether a `__call__` method passes its positional arguments unchanged to `run` or to
+    the next `__call__`.
+    """
     if type(call) is not types.FunctionType:
         return False
     if hasattr(call, '__wrapped__'):
@@ -53,7 +62,12 @@ def call_keeps_positions(call: object) -> bool:
 
 
 def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool:
-    """Reads a function's source. The two patterns match its callees: a plain one gets all arguments, a bound one all but `self`."""
+    """Reports whether a function's source code shows that it forwards its positional arguments
+    unchanged.
+
+    `plain` and `bound` are regular expressions that match the expected callees. A `plain` callee
+    must receive all of the arguments, and a `bound` callee all except `self`.
+    """
     definition = _definition_of(function)
     if not definition:
         return False
@@ -75,12 +89,16 @@ def _only_forwards(function: types.FunctionType, plain: str, bound: str) -> bool
         elif re.fullmatch(bound, callee):
             verdicts.append(given == own[1:])
         elif set(rest) & set(given) or _passes_callee_and_parameter(node, f'{plain}|{bound}', parameters):
-            return False  # that callee may call the task in another way
+            # An unknown function receives the arguments, and might rearrange them before it calls
+            # the task.
+            return False
     return bool(verdicts) and all(verdicts)
 
 
 def _passes_callee_and_parameter(call: ast.Call, callee: str, parameters: set[str]) -> bool:
-    """Reports whether a call gets both the function that matches `callee` and one of the parameters, as in helper(function, args)."""
+    """Reports whether a call's arguments include both a function that matches `callee` and one of
+    `parameters`, as in helper(function, args).
+    """
     given = [*call.args, *(keyword.value for keyword in call.keywords)]
     others = [each for each in given if not re.fullmatch(callee, ast.unparse(each))]
     names = {node.id for each in others for node in ast.walk(each) if isinstance(node, ast.Name)}

@@ -1,9 +1,9 @@
-"""Loses a job in a unit test, without a sidecar.
+"""Simulates a lost lease in a unit test, without a sidecar.
 
     lease = fencerider.testing.Lease()
     with pytest.raises(fencerider.LeaseLost), fencerider.Job(lease.headers):
         lease.lose()
-        pack('order-7')    # finds the job in fencerider.current()
+        pack('order-7')    # gets the job from fencerider.current()
 """
 import uuid
 
@@ -14,7 +14,9 @@ __all__ = ['Lease']
 
 
 class Lease:
-    """A lease that only the test can lose. Give `headers` or `id` to the code that creates the Job."""
+    """A fake lease that is held until the test calls `lose`. Pass its `headers` or `id` to the code
+    that creates the Job.
+    """
 
     def __init__(self, token: int = 1) -> None:
         self.id, self.token = TEST_PREFIX + uuid.uuid4().hex, token
@@ -22,9 +24,11 @@ class Lease:
 
     @property
     def headers(self) -> dict[str, object]:
-        """The headers with which a sidecar would deliver the job."""
+        """The message headers that a sidecar would set when delivering a job under this lease."""
         return {JOB_HEADER: self.id, TOKEN_HEADER: str(self.token)}
 
     def lose(self, reason: str = 'revoked') -> None:
-        """Cancels the jobs of the lease. A later job does not begin."""
+        """Marks the lease as lost. Running jobs are interrupted, and later jobs under this lease
+        raise LeaseLost when their block is entered.
+        """
         offline.inject({'event': 'lease_lost', 'lease': {'lease_id': self.id}, 'reason': reason})
