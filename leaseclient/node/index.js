@@ -35,8 +35,8 @@ class Callbacks {
 
   /** @param {() => unknown} callback */
   add (callback) {
-    if (typeof callback !== 'function') throw new TypeError('job.onLost takes a function')
-    const warn = (/** @type {unknown} */ error) => process.emitWarning(`the callback of a lost job has failed: ${error}`)
+    if (typeof callback !== 'function') throw new TypeError('job.onLost expects a function')
+    const warn = (/** @type {unknown} */ error) => process.emitWarning(`a job.onLost callback failed: ${error}`)
     const call = () => {
       if (!this.#ended) this.#calls.push(new Promise((resolve) => resolve(callback())).catch(warn))
     }
@@ -71,7 +71,7 @@ async function run (source, work) {
     token,
     workerLease: typeof source === 'string',
     signal,
-    markStale: (reason) => controller.abort(Object.assign(new LeaseLost(`the job has lost ${lease}`), { reason }))
+    markStale: (reason) => controller.abort(Object.assign(new LeaseLost(`the job has lost its lease (${lease})`), { reason }))
   }
   await listener.watch(attempt)
   try {

@@ -195,7 +195,7 @@ class Listener {
   async #start () {
     const path = process.env.FENCERIDER_EVENTS_SOCKET
     if (!path) return this.#warn('FENCERIDER_EVENTS_SOCKET is not set')
-    const timer = setTimeout(() => this.#warn('the sidecar does not answer'), SNAPSHOT_WAIT_MS)
+    const timer = setTimeout(() => this.#warn('the sidecar did not respond on FENCERIDER_EVENTS_SOCKET'), SNAPSHOT_WAIT_MS)
     await new Promise((resolve) => {
       this.#setReady = () => resolve(undefined)
       this.#connect(path)
@@ -206,7 +206,7 @@ class Listener {
   /** @param {string} path */
   #connect (path) {
     const stream = net.connect({ path }).setEncoding('utf8').unref()
-    let failure = new Error('the sidecar has refused this reader; its log says why')
+    let failure = new Error("the sidecar refused the connection to its event socket; see the sidecar's log for the reason")
     let rest = ''
     const step = setInterval(() => this.#countSilence(), SILENCE_STEP_MS).unref()
     stream.on('data', (data) => {
@@ -216,7 +216,7 @@ class Listener {
       const lines = (rest + data).split('\n')
       rest = lines.pop() ?? ''
       try {
-        if (rest.length > MAX_LINE) throw new RangeError(`an event has more than ${MAX_LINE} bytes`)
+        if (rest.length > MAX_LINE) throw new RangeError(`an event from the sidecar exceeds the limit of ${MAX_LINE} bytes`)
         for (const line of lines) {
           const event = JSON.parse(line)
           this.#stream = stream
@@ -413,7 +413,9 @@ class Listener {
 
   /** @param {string} why */
   #warn (why) {
-    if (!this.#warned) process.emitWarning(`fencerider cannot listen for lost leases: ${why}`)
+    if (!this.#warned) {
+      process.emitWarning(`fencerider cannot listen for lost leases, so a job that loses its lease may keep running: ${why}`)
+    }
     this.#warned = true
     this.#setReady()
   }

@@ -85,7 +85,7 @@ function textOf (value) {
   if (value === null || value === undefined) return undefined
   if (ArrayBuffer.isView(value)) return Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString()
   if (typeof value === 'string') return value
-  throw new TypeError(`fencerider.run needs a text in the header ${JOB_HEADER}`)
+  throw new TypeError(`fencerider.run expects the header ${JOB_HEADER} to be a string or a Buffer`)
 }
 
 /**
@@ -98,7 +98,7 @@ function tokenOf (number) {
 }
 
 function unreadable () {
-  return new TypeError('fencerider.run takes a message with its properties, the headers of a message, or the id of a lease')
+  return new TypeError('fencerider.run expects a RabbitMQ message (including its properties), the headers of a message, or a lease ID')
 }
 
 module.exports = { read, tokenOf, JOB_HEADER, TOKEN_HEADER }

@@ -84,10 +84,10 @@ test('a lost job says why, and calls each callback once', async () => {
     lease.lose('expired')
     job.onLost(() => calls.push(`late ${job.lost} ${job.reason}`))
     return untilLost(job)
-  }), { name: 'LeaseLost', reason: 'max_lifetime', message: `the job has lost ${lease.id}` })
+  }), { name: 'LeaseLost', reason: 'max_lifetime', message: `the job has lost its lease (${lease.id})` })
 
   assert.deepEqual(calls, ['late true max_lifetime', 'slow'])
-  assert.match((await warned)[0].message, /callback of a lost job.*of the worker/)
+  assert.match((await warned)[0].message, /job\.onLost callback failed.*of the worker/)
   await assert.rejects(run(lease.id, () => assert.fail('the work begins')), { reason: 'max_lifetime' })
 })
 

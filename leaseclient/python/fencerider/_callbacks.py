@@ -37,13 +37,13 @@ class Callback:
                 thread.start()
                 self._thread = thread
             except RuntimeError:
-                log.exception('a callback of a lost job cannot start')
+                log.exception('fencerider cannot start a thread for a job.on_lost callback')
 
     def _call(self) -> None:
         try:
             self._function()
         except BaseException:
-            log.exception('a callback of a lost job has failed')
+            log.exception('a job.on_lost callback raised an exception')
 
 
 class Callbacks:
@@ -83,7 +83,7 @@ class Callbacks:
             if thread and thread is not threading.current_thread():
                 thread.join(max(0, end - time.monotonic()))
                 if thread.is_alive():
-                    log.warning('a callback of a lost job still runs after %g s', CALLBACK_WAIT)
+                    log.warning('a job.on_lost callback is still running after %g s; continuing without waiting for it', CALLBACK_WAIT)
 
     def open(self) -> None:
         self._closed = False

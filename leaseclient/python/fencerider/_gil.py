@@ -40,7 +40,7 @@ def _write_with_gil() -> Write:
     def write(descriptor: int, data: bytes) -> int:
         written: int = c_write(descriptor, data, ctypes.c_size_t(len(data)))
         if written < 0:
-            raise OSError('the line cannot be written')
+            raise OSError('cannot write to the event socket of the sidecar')
         return written
 
     return write

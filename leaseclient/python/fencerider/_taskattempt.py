@@ -291,7 +291,9 @@ class TaskAttempt:
         """
         try:
             if exitcode is None:
-                cause = f'has lost {self.job.lease} and will run again' if self.job.lost else 'was terminated, and gets no more time'
+                cause = (
+                    f'has lost its lease ({self.job.lease}) and will be requeued' if self.job.lost
+                    else 'was terminated and its grace period is over')
                 _log_to_stderr(f'fencerider: a task {cause}, so its process exits\n')
             subprocesses = self.subprocesses.suspend_for_exit(spares_handlers=exitcode is not None)
             with _gil.holding_the_gil() as write:

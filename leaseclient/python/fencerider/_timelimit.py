@@ -44,7 +44,7 @@ def kill_subprocesses_at_hard_limit(applies_to: Callable[[Request], bool]) -> No
     if not hasattr(TimeoutHandler, '_trywaitkill'):
         log.warning(
             'fencerider cannot kill the subprocesses of a task at its hard time limit with this '
-            'version of billiard; end them at a soft time limit instead')
+            'version of billiard; set a soft_time_limit and stop them in a finally block instead')
         return
     kill_pool_process = TimeoutHandler._trywaitkill
     on_accepted = Request.on_accepted

@@ -80,7 +80,7 @@ def rejection(task: Task) -> object:
     try:
         raise Reject(REJECTION, requeue=True)
     except Reject as error:
-        trace.logger.warning('Task %s does not begin: %s', task.name, REJECTION)
+        trace.logger.warning('Task %s was requeued without being started: %s', task.name, REJECTION)
         return trace.trace_ok_t(ExceptionInfo(internal=True), trace.TraceInfo(states.REJECTED, error), None, None)
 
 
