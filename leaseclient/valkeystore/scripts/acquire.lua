@@ -1,19 +1,28 @@
 #!lua
--- Grants the lease unless an unexpired one exists.
-local request_digest, request, ttl, life, retention, reclamation, -- times in ms
-  replaces = unpack(ARGV, 7, 13) -- id and token of a lease of StarIntel
+-- Grants a lease with a new fencing token, unless the lock already has an unexpired lease.
+--
+-- Durations are in milliseconds. The less obvious arguments are:
+--   * replaces: the ID and token of a StarIntel lease that the new lease may replace.
+--   * turn: the job's position among the waiting jobs, or empty; see wait_for_turn.
+--   * idle_locks: how many idle locks the shard retains. It is empty unless this is a per-job
+--     lease.
+--   * replicas: how many replicas must be in sync, if the client doesn't wait for them itself.
+--   * seen_in, seen: the Valkey history and grant count that the client last saw; see next_grant.
+--   * seen_token: the highest token that the client has received, if tokens come from the clock.
+local request_digest, request, ttl, life, retention, reclamation,
+  replaces = unpack(ARGV, 7, 13)
 local r = { record_version = '1', lock_key = LOCK_KEY, acquired_at = NOW, renewed_at = NOW, state = 'active' }
 r.lease_id, r.owner_principal_id, r.owner_client_id, r.owner_credential_id, r.service_instance_id,
   r.execution_id, r.job_id, r.trace_id, r.request_id, r.metadata = unpack(ARGV, 14, 23)
 set_identity(r, IDENTITY)
-local turn = ARGV[24] -- empty, or see wait_for_turn
--- ARGV[25] to ARGV[27] are the index keys, for the fast path.
-local idle_locks, -- how many idle locks the shard keeps; empty unless the lease is for a job
-  replicas, -- how many must be in sync, if the client does not wait for them
-  seen_in, seen = unpack(ARGV, 28, 31) -- see next_grant
+local turn = ARGV[24]
+-- ARGV[25] to ARGV[27] are the names of the index keys, which only the fast path uses.
+local idle_locks,
+  replicas,
+  seen_in, seen = unpack(ARGV, 28, 31)
 local is_local = ARGV[32] == 'true'
-local registry_at = 33 -- see prove_counter
-local registry_mode, _, seen_token = unpack(ARGV, registry_at, registry_at + 2) -- with the clock, the client's highest token
+local registry_at = 33 -- Index of the first argument for prove_counter.
+local registry_mode, _, seen_token = unpack(ARGV, registry_at, registry_at + 2)
 
 local refusal, m = open_marker()
 if refusal then return refusal end
@@ -25,8 +34,8 @@ if not first then return corrupt('idempotency: wrong type') end
 local fence, lease, corruption = load_lock()
 if corruption then return corrupt(corruption) end
 
--- A repeated request gets its first result before any other check, even after its deadline,
--- because the mutation has happened.
+-- A retried request receives its original result before any other check, even if its deadline has
+-- passed, because the lease has already been granted.
 if known == 1 and first.op == 'forgotten' and has_ttl(idem) then return { 'forgotten', text(NOW) } end
 if known > 0 then
   if first.op ~= 'acquire' or not first.digest or not first.lease_id or not number(first.acquired_at)
@@ -41,20 +50,21 @@ if known > 0 then
   end
   if first.digest ~= request_digest then
     if corruption then return { 'idempotency_conflict', text(NOW) } end
-    -- With these fields the client checks whether this is the same request under another
-    -- credential.
+    -- Return these fields so that the client can check whether this is the same request, retried
+    -- with a different credential.
     return { 'idempotency_conflict', text(NOW), first.digest, granted.owner_client_id, granted.owner_credential_id,
       text(granted.ttl_ms), text(granted.maximum_lifetime_ms) }
   end
   if corruption then return corrupt(corruption) end
-  -- A result that refers to the lease of another request would give that lease to this caller.
+  -- If a corrupt idempotency record pointed to another request's lease, replaying it would hand
+  -- that lease to the wrong caller.
   if granted.request_id ~= r.request_id or granted.owner_principal_id ~= r.owner_principal_id then
     return corrupt('idempotency: its evidence is of another request')
   end
   local stood = number(first.expires_at) - number(first.acquired_at)
   if stood <= 0 or stood > granted.ttl_ms then return corrupt('idempotency: its times contradict the lease') end
-  -- The first reply may have been lost before the grant reached the disk. WAITAOF covers only this
-  -- connection's writes, so write the same value again.
+  -- The original grant may not have reached the disk yet. WAITAOF only waits for writes made on the
+  -- current connection, so rewrite an existing value to give it something to wait for.
   redis.call('HSET', idem, 'op', 'acquire')
   local state = state_of(first.lease_id, granted.state, lease)
   granted.renewed_at, granted.expires_at, granted.state = number(first.acquired_at), number(first.expires_at), 'active'
@@ -77,7 +87,8 @@ if refusal then return refusal end
 local info = replication()
 if not seen_before(m, info) then return { 'history_changed', text(NOW) } end
 if lacks_replicas(info, tonumber(replicas)) then return { 'unavailable', text(NOW), 'too few replicas are near the primary' } end
--- A lease that is acquired before the generation's time would be void at once.
+-- If the clock is behind the last recovery, a new lease would appear to predate the recovery and be
+-- invalid immediately.
 if NOW < GENERATED then return { 'unavailable', text(NOW), 'the clock is behind the last recovery' } end
 local entries, last
 corruption, entries, last = ungrantable(fence)
@@ -96,8 +107,8 @@ local counter, known_requests, confirmed = safe_counter(m, fence), {}, nil
 if for_job then
   refusal = unproved(m, registry_mode)
 else
-  -- A new history must reserve first, because the reservation tells which lost tokens are
-  -- harmless.
+  -- After a restart or failover, tokens must be reserved before the counter is verified. The
+  -- reservation sets the token floor, which determines whether a lost token is harmless.
   refusal = unreserved(m, registry_mode, counter)
   if not refusal then refusal, known_requests, confirmed = prove_counter(m, fence, registry_at) end
 end

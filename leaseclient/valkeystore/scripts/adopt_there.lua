@@ -1,13 +1,21 @@
 #!lua
--- Adopts a lease that StarIntel has granted, and stores a record with the same id and token. Only one adopter
--- ever gets that id and token, so commits, renewals and releases can tell the lease from its successor as
--- usual. If the caller sends no identity, the script only returns the identity in StarIntel's record. The
--- client checks that the lock key belongs to that identity. A caller without an adopter's name borrows the
--- lease: it gets the record whoever has adopted it, and leaves a new record open to its first adopter.
+-- Adopts a lease that StarIntel granted, by storing a lease record with the same ID and token. Only
+-- one adopter ever receives that ID and token, so commits, renewals and releases can distinguish
+-- the lease from its successor as usual.
+--
+-- If the caller sends no identity, the script only returns the identity from StarIntel's record.
+-- The client then checks that the lock key matches that identity.
+--
+-- If "adopter" is empty, the caller only borrows the lease. A borrower receives the record
+-- regardless of who has adopted the lease, and a record that a borrower creates can still be
+-- adopted later.
+--
+-- "expires", "execution" and "trace" are empty if the message's envelope omits them. Durations are
+-- in milliseconds.
 local lease_id, token,
-  expires, execution, trace, -- each is empty if the envelope omits it
-  retry_window, reclamation, adopter, longest_ttl = unpack(ARGV, 7, 15) -- times in ms
-local registry_at = 16 -- see prove_counter
+  expires, execution, trace,
+  retry_window, reclamation, adopter, longest_ttl = unpack(ARGV, 7, 15)
+local registry_at = 16 -- Index of the first argument for prove_counter.
 longest_ttl = tonumber(longest_ttl or 0)
 local borrows = adopter == ''
 
@@ -37,14 +45,15 @@ if not r or not named(r) or (lease and not same_there(r, lease)) then return { '
 refusal = history_changed(m)
 if refusal then return refusal end
 
--- refused returns the refusal for a lease that is valid in StarIntel but cannot be adopted.
+-- refused returns the error reply for a lease that is valid in StarIntel but can't be adopted.
 local function refused(why) return { 'refused', text(NOW), why } end
 local FORGOTTEN = 'the lease store may have forgotten its adopter'
 local may_have_rival = not borrows and r.acquired_at < m.changed_number
 if lease then
   if not borrows and only_borrowed(lease) then
     if may_have_rival then
-      -- The record must end, or it would keep the caller from replacing the lease.
+      -- Valkey may have lost an earlier adopter in a restart or failover. Invalidate the borrowed
+      -- record, which would otherwise prevent the caller from replacing the lease.
       corruption = lapse(lease, fence, true)
       return corruption and corrupt(corruption) or refused(FORGOTTEN)
     end
@@ -54,7 +63,7 @@ if lease then
   return with_record({ 'lease_adopted', text(NOW), predecessor(lease, latest_ended(fence)) }, lease)
 end
 
--- Shorten the TTL in this store, so that a dead adopter does not block the lock for long.
+-- Cap the TTL in this store, so that an adopter that dies doesn't block the lock for long.
 local stands_there = r.expires_at
 if r.ttl_ms > longest_ttl then
   r.ttl_ms, r.renewed_at, r.expires_at = longest_ttl, NOW, math.min(r.expires_at, NOW + longest_ttl)
@@ -75,8 +84,8 @@ if refusal then return refusal end
 local known_requests, counter
 refusal, known_requests, counter = prove_counter(m, fence, registry_at)
 if refusal then return refusal end
--- StarIntel has its own counter, so the floor does not apply. The registry knows the tokens that have
--- committed.
+-- The shard's token floor doesn't apply, because StarIntel's tokens come from its own counter. Lost
+-- tokens that were used for a commit are covered by the registry check above.
 counter = math.max(counter, VOIDED, fence and 0 or sharable_top(m))
 if r.fencing_token <= counter then
   hook_raise(counter)

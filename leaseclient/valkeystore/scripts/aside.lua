@@ -1,6 +1,7 @@
 #!lua flags=no-writes
--- Lists locks of this shard that have quarantined commits, by digest.
-local count, after = unpack(ARGV, 4) -- after is the digest of the last lock seen, or empty
+-- Lists the digests of up to "count" locks in this shard that have quarantined commits. "after" is
+-- the last digest of the previous page, or empty for the first page.
+local count, after = unpack(ARGV, 4)
 local refusal = open_marker()
 if refusal then return refusal end
 local list = PREFIX .. 'aside'

@@ -1,12 +1,17 @@
 #!lua flags=allow-oom
--- Ends commits in batches, for the writer that created them. If a settler is active or a
--- batch is missing, the script changes nothing, and the client falls back to end.lua.
-local keep_ms, keep_entries, -- for how long endings are kept, and how many
-  count, kept = unpack(ARGV, 6, 9) -- how many batches, and how many endings are kept
+-- Records the outcomes of batched commits, on behalf of the writer that began them. If a settler is
+-- active or a batch is missing, the script changes nothing, and the client falls back to end.lua.
+--
+-- The arguments are:
+--   * keep_ms, keep_entries: how long outcome records are retained, and how many of them.
+--   * count: the number of batches.
+--   * kept: the number of commits that need their own outcome record.
+--   * For each batch, its ID and its outcome marks.
+--   * For each outcome record, the batch's index in this call, the commit's index in the batch, the
+--     commit ID and the outcome.
+local keep_ms, keep_entries,
+  count, kept = unpack(ARGV, 6, 9)
 count, kept = tonumber(count), tonumber(kept)
--- The further arguments are the id and the marks of each batch. Then, for each outcome to
--- record, come the number of its batch, its index in the batch, its commit id and the
--- outcome.
 
 local fence, refusal, head = for_receipts()
 if refusal then return refusal end

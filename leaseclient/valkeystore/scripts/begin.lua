@@ -1,27 +1,46 @@
 #!lua
--- Accepts commits of one lock, in order, all or none. This is the linearization
--- point of every authoritative write.
+-- Accepts commits for one lock by appending them to its commit log, in order and all or nothing.
+-- This is the linearization point of every fenced write.
 --
--- It has four rules of e2e/model. Only the current lease commits (LEASE_CHECK), and the log keeps each accepted effect (LOG).
--- The entries of earlier leases are settled first (TAKEOVER), and nothing is accepted right after a change of history (PAUSE).
+-- The script implements four rules of e2e/model:
+--   * LEASE_CHECK: only the current lease may commit.
+--   * LOG: the payload of every accepted commit is stored in the log.
+--   * TAKEOVER: the entries of earlier leases must be settled first.
+--   * PAUSE: nothing is accepted right after a restart or failover.
+--
+-- The arguments that follow the lease's ID, owner and token are:
+--   * bound: the arrival bound, in milliseconds.
+--   * max_entries, max_bytes, max_aside: the limits of the log and of the quarantine.
+--   * attempt, count: the ID of this Begin attempt, and the number of log entries in it.
+--   * registry_mode, registered: see check_registration.
+--   * replicas: how many replicas must be in sync.
+--   * quiet: how many milliseconds to pause after the server may have lost data.
+--   * writer: the name of the calling process, or empty.
+--   * settled: the position up to which the log is known to be settled.
+--   * size: the total size of the destinations and payloads, in bytes.
+--   * after: the ID of the attempt that must have created the log's last entry, or empty.
+--   * width: the number of commits per entry, which is more than 1 for a batch.
+--   * keep_ms, keep_entries: how long outcome records are retained, and how many of them.
+--   * ending: the number of earlier entries whose outcomes this call carries.
 local lease_id, principal, token,
-  bound, max_entries, max_bytes, max_aside, -- arrival bound in ms, limits of the log and of the quarantine
+  bound, max_entries, max_bytes, max_aside,
   attempt, count,
-  registry_mode, registered, -- the client's registry mode, and the history of its registration; see check_registration
-  replicas, quiet, -- how many must be in sync; ms to wait after the server may have lost data
-  writer, settled, -- or empty; the position up to which the log is settled
-  size, -- of targets and effects, in bytes
-  after, -- or empty; the attempt that must have made the last entry
-  width, -- commits in each entry: more than one in a batch
-  keep_ms, keep_entries, ending = unpack(ARGV, 7, 27) -- as in batches.lua; the number of batches with endings
--- ARGV[28] is the receipt of the lease, for the fast path.
+  registry_mode, registered,
+  replicas, quiet,
+  writer, settled,
+  size,
+  after,
+  width,
+  keep_ms, keep_entries, ending = unpack(ARGV, 7, 27)
+-- ARGV[28] is the lease's receipt, which only the fast path uses.
 token, count, width, ending = tonumber(token), tonumber(count), tonumber(width), tonumber(ending)
--- The further arguments are
---   * the id and the effect of each commit,
---   * the metadata of each entry, from its size on, and
---   * the endings of earlier commits; see end_batches.
--- The script only adds the position and the times to the metadata, because joining strings in Lua
--- takes the server longer than writing the entry.
+-- The remaining arguments are, in this order:
+--   * The ID and payload of each commit.
+--   * The metadata of each log entry, starting at its size field.
+--   * The outcomes of earlier commits; see end_batches.
+--
+-- The client builds the metadata, and the script only prepends the position and the timestamps,
+-- because concatenating strings in Lua takes longer than writing the entry.
 local ids_and_effects, entry_texts = 29, 28 + 2 * count
 local function digest_and_size(i)
   local bytes, of = string.match(ARGV[entry_texts + i], '^(%d+) %S+ (%x+) ')
@@ -54,7 +73,7 @@ for i = 1, count do
     else
       ended = parse_ending(endings[i])
       if not ended then return corrupt('log: an ending is damaged') end
-      -- A cancelled commit never sent its effect, so it may be begun again. Every other outcome
+      -- A cancelled commit never sent its write, so its ID may be begun again. Every other outcome
       -- is final.
       if ended.outcome ~= 'cancelled' then known[i] = ended else again[#again + 1] = ids[i] end
     end
@@ -66,8 +85,9 @@ for i = 1, count do
 end
 if not positions_unique(open) then return corrupt('log: an entry is damaged') end
 
--- A retry with a known commit id must have the same content and, while that write is unfinished, the
--- same lease. Otherwise a former holder could reuse an id of its successor, and send the write.
+-- A retry with a known commit ID must have the same content. While that commit is unfinished, the
+-- retry must also use the same lease. Otherwise a former lease holder could reuse one of its
+-- successor's commit IDs to send a write.
 local holds = fence and lease and lease.lease_id == lease_id
   and lease.owner_principal_id == principal and lease.fencing_token == token and token >= fence.hwm
 local earlier, conflict, in_flight = false, false, nil
@@ -76,9 +96,10 @@ for i = 1, count do
   if e then
     if e.digest ~= digest_and_size(i) and e.digest ~= NO_DIGEST then conflict = true end
     if e.outcome then
-      -- The commit has ended, so its lease does not matter.
+      -- The commit has already finished, so it doesn't matter which lease began it.
     elseif e.lease_id ~= lease_id then
-      -- The entry belongs to an earlier lease. The check for unsettled entries below makes the
+      -- The entry belongs to another lease. That is only acceptable if the caller holds the current
+      -- lease and the entry is older, in which case the check for unsettled entries below makes the
       -- caller wait for it.
       if not holds or e.token >= token then return { 'lease_lost', text(NOW) } end
       earlier = true
@@ -88,15 +109,15 @@ for i = 1, count do
   end
 end
 if conflict then return { 'idempotency_conflict', text(NOW) } end
--- Other writers' entries must be settled before a new commit begins, even if a repeated id is
--- among them. Only the current holder is told to wait, because waiting cannot help a former
--- holder.
+-- Other writers' entries must be settled before a new commit begins, even if this call is a retry
+-- of one of them. Only the current lease holder is asked to wait, because waiting can't help a
+-- caller that has lost its lease.
 local left = holds and others_left(head, fence, token, writer, tonumber(settled), m.changed_number) or 0
 if left > 0 and (head.token < token or fresh > 0 or in_flight) then
   return { 'unsettled', text(NOW), text(entries), text(math.max(0, head.not_after - NOW)), text(left) }
 end
--- Two requests with the same commit id may be in flight at once. Only the attempt that created
--- the entry may send, end or withdraw it, so the other one is told to wait.
+-- Two requests with the same commit ID can be in flight at once. Only the attempt that created the
+-- entry may send, finish or cancel the commit, so any other attempt is asked to wait.
 if in_flight then return { 'in_flight', text(NOW), text(in_flight) } end
 
 if fresh > 0 and after ~= '' then
@@ -110,8 +131,8 @@ if fresh > 0 then
   if not holds then return { 'lease_lost', text(NOW) } end
   local info = replication()
   if not seen_before(m, info) or m.changed_number > NOW then return { 'history_changed', text(NOW) } end
-  -- Wait after a change of history, until the effects of lost log entries have arrived or were
-  -- cut off.
+  -- Pause after a restart or failover. Valkey may have lost log entries, and their writes need time
+  -- to arrive or be aborted before new writes are accepted.
   if m.changed_number > 0 and NOW < m.changed_number + tonumber(quiet) then
     return { 'settling', text(NOW), text(m.changed_number + tonumber(quiet) - NOW) }
   end
@@ -121,11 +142,11 @@ if fresh > 0 then
 end
 if earlier then return corrupt('log: its entries are not in the order of their tokens') end
 if fresh > 0 then
-  -- Check the limit of the quarantine now, because an accepted commit must always find room there
-  -- later.
+  -- Enforce the quarantine's size limit now, because it must always be possible to quarantine a
+  -- commit once it has been accepted.
   if not only_entries and redis.call('HLEN', lock('qtn')) >= tonumber(max_aside) then return { 'quarantine_full', text(NOW) } end
-  -- A batch is one entry for many commits. Counting them is slow, so count only if the limit may
-  -- be reached.
+  -- The limit applies to commits, and one entry can be a batch of many commits. An exact count is
+  -- slow, so only count when the range of log positions shows that the limit may be exceeded.
   local open, most = entries + fresh * width, tonumber(max_entries)
   if open <= most and head and fence.seq - head.seq + fresh * width >= most then open = commits_in(entries) + fresh * width end
   if open > most or fence.log_bytes + bytes > tonumber(max_bytes) then
@@ -133,14 +154,14 @@ if fresh > 0 then
   end
 end
 
--- The reply begins with the values that all new commits share. Six values follow for each commit
--- that was already known.
+-- The reply starts with the values that all new commits share. Each commit that was already known
+-- adds six more values.
 local seq, not_after = fence and fence.seq or 0, NOW + tonumber(bound)
 local ends = text(fresh > 0 and lease.expires_at or 0)
 local out = { 'begun', text(NOW), text(seq + 1), text(not_after), ends, '0' }
 local ended_flag = #out
 local times = ' ' .. text(token) .. ' ' .. text(NOW) .. ' ' .. text(not_after) .. ' ' .. ends .. ' '
--- Each kind of record is written by one command for all commits.
+-- Collect the arguments for all commits first, so that each key is written with a single command.
 local order, written, effects, n, with_effect = {}, {}, {}, 0, 0
 for i = 1, count do
   local e = known[i]

@@ -1,12 +1,22 @@
 #!lua flags=allow-oom
--- Reads the unfinished writes of one lock for a settler, a process that finishes them. The
--- settler also gets a claim: for a while, it alone may send those writes and record their outcomes.
+-- Returns a lock's unfinished commits to a settler, which is a process that finishes them. It also
+-- gives the settler a claim: for claim_ms, only that settler may send those writes and record their
+-- outcomes.
+--
+-- The mode is "before", "sweep" or "own"; see leaseclient.ClaimMode. These arguments apply to the
+-- mode "before":
+--   * token: the claimer's fencing token. Entries with lower tokens are claimed.
+--   * writer: the name of the claiming writer, or empty.
+--   * upto: the position up to which entries of the claimer's own lease are claimed too, or 0 if
+--     the script should work that out.
 local mode, claimer, claim_ms,
-  token, -- for the mode "before"
+  token,
   max_entries, max_bytes,
-  writer, upto, -- or empty; the position up to which "before" settles the writer's own lease, 0 where that is not known yet
+  writer, upto,
   ids = unpack(ARGV, 6, 14)
-local named = 14 -- the ids follow this argument, and then an attempt or '' for each
+-- The commit IDs for the mode "own" follow ARGV[named]. After them comes the attempt ID of each
+-- commit, or '' if it is unknown.
+local named = 14
 claim_ms, token, upto, ids = tonumber(claim_ms), tonumber(token), tonumber(upto), tonumber(ids)
 max_entries, max_bytes = tonumber(max_entries), tonumber(max_bytes)
 
@@ -26,10 +36,10 @@ if corruption then return corrupt(corruption) end
 
 local tried = last_tried()
 if mode == 'before' and upto == 0 and writer ~= '' then
-  -- A writer must also settle its own entries if a settler has tried them.
+  -- A writer must also settle its own entries if a settler has already been handed them.
   upto = math.max(tried, others_left(head, fence, token, writer, 0, m.changed_number))
 end
--- before reports whether an entry must be finished before the claimer's new commits.
+-- before reports whether a log entry must be finished before the claimer can begin new commits.
 local function before(e) return e.token < token or (e.token == token and e.seq <= upto) end
 local function reply(wait, settled, entries, ended)
   local out = { 'claimed', text(NOW), text(wait), settled, text(upto), fence and fence.identity or '', text(#entries), text(tried) }
@@ -42,8 +52,8 @@ local function reply(wait, settled, entries, ended)
   return out
 end
 
--- Always return the outcomes of the named entries that have ended, because another process
--- may have finished them.
+-- In the mode "own", every reply includes the outcomes of those requested commits that have already
+-- finished, because another process may have finished them.
 local ended, wanted, open = {}, {}, 0
 if mode == 'own' then
   for i = 1, ids do
@@ -68,29 +78,31 @@ elseif not head or (mode == 'before' and not before(head)) then
   return reply(0, 'settled', {}, ended)
 end
 
--- The sweeper skips the entries of an active lease, because their own sidecar finishes
--- them. If they are still open a whole TTL after not_after, that sidecar is gone, and
--- another process renews the lease.
+-- The sweeper skips the entries of an active lease, because the sidecar that began them normally
+-- finishes them. The exception is an entry that is still unfinished a whole TTL after not_after:
+-- its sidecar must be gone, and another process is renewing the lease.
 if mode == 'sweep' and lease and lease.lease_id == head.lease_id and NOW < head.not_after + lease.ttl_ms then
   local look = math.min(lease.expires_at, head.not_after + lease.ttl_ms)
   redis.call('ZADD', PREFIX .. 'unsettled', text(look), DIGEST)
   return reply(look - NOW, 'open', {}, ended)
 end
--- The writer may still send until not_after: rule NOT_AFTER of e2e/model.
+-- The original writer may still send the write until not_after, so a settler has to wait until
+-- then. This is rule NOT_AFTER of e2e/model.
 if mode ~= 'own' and head.not_after > NOW then return reply(head.not_after - NOW, 'open', {}, ended) end
 
--- If a claim has more time left than it can have been given, the clock was set back.
--- Shorten the claim.
+-- If the existing claim has more time left than a new claim would be given, the clock must have
+-- been set back. Shorten the claim, so that it doesn't block settlement for too long.
 if claim and claim.stands > claim_ms then
   claim.stands = claim_ms
   redis.call('HSET', lock('claim'), 'until', text(NOW + claim.stands))
 end
--- A lock has one settler at a time: rule CLAIM of e2e/model.
+-- Only one settler at a time may work on a lock. This is rule CLAIM of e2e/model.
 if claim and claim.stands > 0 and claim.claimer ~= claimer then return reply(claim.stands, 'open', {}, ended) end
 
 local bytes, commits, entries = 0, 0, {}
 local start, step = 0, 100
--- The last batch may have more commits than fit. The client leaves them for the next claim.
+-- Batches are returned whole, so the last batch may take the total past max_entries. The client
+-- leaves the extra commits for its next claim.
 while commits < max_entries do
   local batch = redis.call('ZRANGE', lock('logq'), start, start + step - 1, 'WITHSCORES')
   local full = false

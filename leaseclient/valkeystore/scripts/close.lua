@@ -1,11 +1,18 @@
 #!lua flags=allow-oom
--- Closes a shard because the store has lost data. The client read the registry
--- in an earlier step, so the script repeats the check: a lease that has ended
--- meanwhile shows no loss.
-local of, -- the subject of the mismatch: lease, counter, format or shard
-  lease_id, token, -- of the lease, if that is the subject
-  highest, registry_mode, -- the highest token in the registry, and the client's registry mode
-  why = unpack(ARGV, 7) -- for an operator
+-- Closes a shard because a mismatch with the registry shows that Valkey has lost data. The client
+-- read the registry in an earlier step, so the script checks the mismatch again. For example, a
+-- lease that has ended in the meantime is no sign of data loss.
+--
+-- The arguments are:
+--   * of: what doesn't match the registry, which is "lease", "counter", "format" or "shard".
+--   * lease_id, token: the lease in question, if "of" is "lease".
+--   * highest: the highest token in the registry.
+--   * registry_mode: the client's registry mode.
+--   * why: the reason to show to operators.
+local of,
+  lease_id, token,
+  highest, registry_mode,
+  why = unpack(ARGV, 7)
 highest = tonumber(highest)
 local refusal, m = open_marker()
 if refusal then return refusal end

@@ -1,12 +1,15 @@
 #!lua flags=allow-oom
--- Removes entries from the log and records their outcomes. An entry that a settler may be
--- sending stays, because otherwise the next holder could write before its effect arrives. The
--- reply names the entries that stay.
-local claimer, -- or empty
-  keep_ms, keep_entries, -- for how long endings are kept, and how many
+-- Removes finished commits from the commit log and records their outcomes. An entry that a settler
+-- may be sending is left in the log, because otherwise the next lease holder could write before the
+-- settler's write arrives. The reply lists the commits that were left.
+--
+-- "claimer" is the name of the calling settler, or empty if the caller is the original writer.
+-- Outcome records are retained for keep_ms, up to a limit of keep_entries records.
+local claimer,
+  keep_ms, keep_entries,
   count = unpack(ARGV, 6, 9)
--- ending returns the commit id, the outcome and the attempt of the i-th ending. The attempt may
--- be empty.
+-- ending returns the commit ID, outcome and attempt ID of the i-th finished commit in the
+-- arguments. The attempt ID may be empty.
 local function ending(i) return unpack(ARGV, 7 + 3 * i, 9 + 3 * i) end
 count = tonumber(count)
 
@@ -23,19 +26,21 @@ if corruption then return corrupt(corruption) end
 if not fence then return { 'ended', text(NOW), '0' } end
 if claimer ~= '' and (not claim or claim.claimer ~= claimer or claim.stands <= 0) then return { 'lease_lost', text(NOW) } end
 
--- A settler gets an entry only after its not_after. A writer that settles its own commits also
--- has a claim, but that claim blocks no ending, because nobody else ends those commits.
+-- settling is true if the caller is the original writer and a settler holds the claim. That settler
+-- can only have been handed entries that are past their not_after. A claim by a writer that is
+-- settling its own commits doesn't count, because no other process finishes those commits.
 local settling = claimer == '' and claim and claim.stands > 0 and not claim.own
 local stay = {}
--- stays reports whether an entry must be left to settlers. The writer knows only the result of
--- its own request. So if a settler has tried a document, the writer may end it only as
--- confirmed. This is rule STAY of e2e/model.
+-- stays reports whether a log entry must be left for a settler to finish. The original writer only
+-- knows the result of its own request, and a settler's copy of the write may still succeed. Once a
+-- settler has been handed a document write, the writer may therefore only finish it as confirmed.
+-- This is rule STAY of e2e/model.
 local function stays(e, outcome)
   return settling and e.not_after <= NOW or claimer == '' and outcome ~= 'confirmed' and was_tried(e)
 end
 
--- Read and validate everything before removing anything. A commit without an entry of its own
--- may be part of a batch.
+-- Read and validate all entries before removing any. A commit that has no log entry of its own may
+-- be part of a batch.
 local entries, batches, batched, aside, seen, ids = {}, {}, {}, 0, {}, {}
 for i = 1, count do ids[i] = ending(i) end
 local metas = count > 0 and redis.call('HMGET', lock('logm'), unpack(ids))
@@ -85,7 +90,8 @@ if aside > 0 then
 end
 
 local bytes, now = fence.log_bytes, text(NOW)
--- Each kind of record is written by one command for all endings.
+-- Collect the arguments for all outcomes first, so that each log key is updated with a single
+-- command.
 local out, endings, n = {}, {}, 0
 for i, e in ipairs(entries) do
   if e.outcome == 'quarantined' then

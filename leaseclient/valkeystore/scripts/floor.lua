@@ -1,5 +1,6 @@
 #!lua flags=allow-oom
--- Makes the later tokens of a shard higher than one that another store has granted. Formats 1 and 2 have no floor.
+-- Raises the shard's token floor, so that all future fencing tokens are higher than a token that
+-- another store has granted. It does nothing in formats 1 and 2, which have no floor.
 local token = unpack(ARGV, 4)
 local refusal, m = open_marker()
 if refusal then return refusal end

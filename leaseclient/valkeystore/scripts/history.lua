@@ -1,6 +1,7 @@
 #!lua flags=allow-oom
--- Reads the records of the ended leases of a lock, the latest first.
-local count, below = unpack(ARGV, 7) -- only tokens below this one
+-- Returns up to "count" of a lock's ended leases, newest first. Only leases with a token lower than
+-- "below" are included.
+local count, below = unpack(ARGV, 7)
 count, below = tonumber(count), tonumber(below)
 local refusal = open_marker()
 if refusal then return refusal end
@@ -11,7 +12,8 @@ if refusal then return refusal end
 
 local out, rows = { 'listed', text(NOW), '0' }, 0
 corruption = each_ended(fence, function(entry)
-  -- The next page continues below the token of this page's last row.
+  -- Skip the leases on earlier pages, whose tokens are at least "below", and leases that are past
+  -- the retention period.
   if entry.fencing_token >= below or number(entry.ended_at) + HISTORY_MS <= NOW then return false end
   if rows == count then
     out[3] = '1'

@@ -1,5 +1,5 @@
 #!lua flags=allow-oom
--- Counts the accepted commits of a lock that have not ended.
+-- Counts a lock's commits that have been accepted but haven't finished.
 local refusal = open_marker()
 if refusal then return refusal end
 refusal = check_deadline()

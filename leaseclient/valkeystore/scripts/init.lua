@@ -1,7 +1,10 @@
 #!lua
--- Creates the marker of one shard, unless it exists.
-local epoch, _, _, format, -- the epoch replaces the deadline
-  any_format = unpack(ARGV, 3) -- not empty if an existing marker of another format is acceptable
+-- Creates a shard's marker (the hash with its metadata), unless the marker already exists.
+--
+-- The epoch is passed in the position where other scripts take the deadline. If any_format isn't
+-- empty, an existing marker may have a different format than the requested one.
+local epoch, _, _, format,
+  any_format = unpack(ARGV, 3)
 if not is(KEYS[1], 'hash') then return { 'conflict', text(NOW), 'the marker key holds something else' } end
 if redis.call('HLEN', KEYS[1]) == 0 then
   local history = history_of(replication())

@@ -1,8 +1,8 @@
 #!lua flags=allow-oom
--- Reads the current record of an identity, or the record of a lease id in any
--- state. Its only writes are to record that a lease has ended, and to list a
--- corrupt lock.
-local id = DIGEST == '' and IDENTITY -- without a lock, this argument is a lease id
+-- Returns the current lease of an identity, or looks up a lease in any state by its ID. It only
+-- writes for housekeeping, such as retiring an expired lease or listing a corrupt lock.
+-- For a lookup by lease ID, DIGEST is empty and the ID is passed in place of the identity.
+local id = DIGEST == '' and IDENTITY
 local refusal = open_marker()
 if refusal then return refusal end
 
@@ -11,7 +11,7 @@ if id then
   hook_find(id)
   local key = PREFIX .. 'lid:' .. id
   if not is(key, 'hash') then return corrupt('evidence: wrong type', id) end
-  local named = ARGV[7] -- the lock key that the id names, if it names one
+  local named = ARGV[7] -- The lock key encoded in the lease ID, or empty if the ID has none.
   has_evidence = redis.call('EXISTS', key) == 1
   if not has_evidence and named == '' then return check_deadline() or { 'lease_not_found', text(NOW) } end
   LOCK_KEY = has_evidence and (redis.call('HGET', key, 'lock_key') or '') or named
@@ -48,8 +48,8 @@ if id then
 end
 refusal = hook_inspect()
 if refusal then return refusal end
--- If the last lease of the identity has expired, return it: its holder never
--- reported that the work was done.
+-- If the lock's last lease expired, return that lease instead of "not found". It shows the caller
+-- that the holder never reported its work as done.
 local last
 last, corruption = last_ended('hist', fence)
 if corruption then return corrupt(corruption) end

@@ -1,9 +1,12 @@
 #!lua flags=allow-oom
--- Takes a lease away from its holder: exactly the one that was observed, and
--- never a successor. The audit event is written in the same step.
+-- Force-releases or revokes a lease. The lease must match the given ID and token, so a successor is
+-- never affected. The audit event is written atomically with the change.
+--
+-- "op" and "state" are either force_release and released, or revoke and revoked. "principal",
+-- "client", "credential" and "instance" identify the administrator.
 local request_digest, request, lease_id, token, retry_window,
-  op, state, -- force_release and released, or revoke and revoked
-  principal, client, credential, instance, -- of the administrator
+  op, state,
+  principal, client, credential, instance,
   reason, incident, request_id, correlation, decision, max_events = unpack(ARGV, 7)
 local refusal, m = open_marker()
 if refusal then return refusal end
@@ -24,8 +27,8 @@ if known > 0 then
   evidence, corruption = kept_evidence(lease_id, fence)
   if corruption then return corrupt(corruption) end
   if evidence.state ~= state then return corrupt('evidence: the lease has another state') end
-  -- Write the same value again, so that WAITAOF on this connection also covers
-  -- the first request.
+  -- WAITAOF only waits for writes made on the current connection. Rewrite an existing value, so
+  -- that it also waits for the original request's writes.
   redis.call('HSET', idem, 'op', op)
   return with_record({ 'lease_invalidated', text(NOW), 'replayed', first.in_flight }, evidence)
 end
@@ -35,7 +38,7 @@ if refusal then return refusal end
 if not lease or lease.lease_id ~= lease_id or text(lease.fencing_token) ~= token then
   return { 'lease_lost', text(NOW) }
 end
--- A lease cannot be taken away with the credential that holds it.
+-- The credential that holds a lease isn't allowed to force-release or revoke it.
 if lease.owner_credential_id == credential then return { 'access_denied', text(NOW) } end
 corruption = unretirable(lease, fence)
 if corruption then return corrupt(corruption) end
@@ -49,8 +52,8 @@ local in_flight = text(commits_in(entries))
 local retention = lease.maximum_lifetime_ms + retry_window
 retire(lease, state, NOW, retention, { ended_by = principal, reason = reason, incident_id = incident })
 share_lock(m, lease.expires_at)
--- The sweeper may settle the holder's open commits as soon as they are past
--- their not_after.
+-- The lease has ended, so the sweeper may settle its unfinished commits as soon as they are past
+-- their not_after time.
 if head then redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST) end
 redis.call('HSET', idem, 'op', op, 'digest', request_digest, 'lease_id', lease_id, 'in_flight', in_flight)
 keep(idem, retention)

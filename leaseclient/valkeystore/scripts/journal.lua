@@ -1,28 +1,32 @@
 #!lua flags=allow-oom
--- Adds a batch to the journal of failed runs. The argument is the batch as JSON; package
--- leaseclient/journalstore has its fields, and the stored format. While the server's memory is
--- short, the script adds no entry of a run, but it still counts and trims.
+-- Adds a batch of records to the failure journal. The argument is the batch as JSON; package
+-- leaseclient/journalstore defines its fields and the stored format. When the server is low on
+-- memory, the script adds no new entries for failed attempts, but it still updates the counts and
+-- trims old entries.
 local _, refusal = load_marker()
 if refusal then return refusal end
 
 local batch = cjson.decode(ARGV[1])
 local base = PREFIX .. 'journal:'
 
--- MEMORY_SHARE is the part of maxmemory above which no entry is added. The rest is for the jobs.
+-- MEMORY_SHARE is the fraction of maxmemory above which the journal stops adding entries. The
+-- remaining memory is left for the leases and commits of running jobs.
 local MEMORY_SHARE = 0.7
--- An entry takes at most twice its row's length, and ENTRY_OVERHEAD bytes.
+-- ENTRY_OVERHEAD is the fixed part of a journal entry's estimated size. An entry takes at most this
+-- many bytes plus twice the length of its row.
 local ENTRY_OVERHEAD = 300
--- MAX_TRIMMED bounds the entries that one call removes from a list.
+-- MAX_TRIMMED limits how many entries one call removes from a journal list.
 local MAX_TRIMMED = 500
 local SUMS_KEEP_MS = 25 * 3600 * 1000
 local WRITER_KEEP_MS = 3600 * 1000
 
--- A batch that has failed or whose reply was lost comes again, and counts once.
+-- The client resends a batch if the call failed or its reply was lost. Remember each writer's last
+-- serial number, so that a batch is only applied once.
 local mark = base .. 'writer:' .. batch.writer
 local previous = redis.call('HMGET', mark, 'batch', 'refused')
 if batch.serial <= tonumber(previous[1] or 0) then return { 'written', text(NOW), previous[2] } end
 
--- free_bytes returns how many bytes the journal may still take.
+-- free_bytes returns how many more bytes of the server's memory the journal may use.
 local function free_bytes()
   local info = redis.call('INFO', 'memory')
   local limit = tonumber(string.match(info, '\nmaxmemory:(%d+)') or 0)
@@ -42,7 +46,8 @@ local function add_count(count)
   keep(key, 2 * DAY_MS)
 end
 
--- takes_room reserves the memory for a new text, and reports whether there was enough.
+-- takes_room deducts the estimated size of new_text from the journal's memory budget, and reports
+-- whether it fits.
 local function takes_room(new_text)
   room = room - 2 * #new_text - ENTRY_OVERHEAD
   return room >= 0
@@ -56,7 +61,8 @@ local function add_sum(sum)
   keep(key, SUMS_KEEP_MS)
 end
 
--- stored_entry returns the stored entry with the list and the name of a new one, or nil.
+-- stored_entry returns the stored journal entry that has the same list and name as the entry "new",
+-- or nil if there is none.
 local function stored_entry(new)
   local stored = redis.call('HGET', base .. new.list, new.name) or ''
   local times, first, last, tokens, row = string.match(stored, '^(%d+) (%d+) (%d+) (%S*) (.*)$')
@@ -64,7 +70,8 @@ local function stored_entry(new)
   return { times = tonumber(times), first = tonumber(first), last = tonumber(last), tokens = tokens, row = row }
 end
 
--- merged returns one entry for the endings of two. It has the latest row, and the latest tokens.
+-- merged combines two journal entries for the same job. The result adds up their counts, and has
+-- the row of the later entry and the most recent fencing tokens.
 local function merged(old, new)
   if old.last > new.last then return merged(new, old) end
   return {
@@ -76,20 +83,24 @@ local function merged(old, new)
   }
 end
 
--- add_entry adds endings to the entry of their job, and reports whether there was room.
+-- add_entry stores a journal entry, merging it into the job's existing entry if there is one. It
+-- returns false if there wasn't enough memory for a new entry.
 local function add_entry(new)
   local entry = new
   local old = stored_entry(new)
   if old then
     entry = merged(old, new)
   elseif new.times == 0 then
-    return true -- the entry that it would amend is gone, or has had no room
+    -- An entry with a count of 0 only updates an existing entry, and that entry has been trimmed or
+    -- was never stored.
+    return true
   elseif new.list ~= 'gaps' and not takes_room(new.row) then
     return false
   end
   local key = base .. new.list
   local parts = { text(entry.times), text(entry.first), text(entry.last), entry.tokens, entry.row }
-  -- The order comes first, since no trim finds an entry that is not in it.
+  -- Write the sorted set first. If the script failed between the two writes, trim would never find
+  -- an entry that is only in the hash.
   redis.call('ZADD', key .. ':order', text(entry.last), new.name)
   redis.call('HSET', key, new.name, table.concat(parts, ' '))
   keep(key, batch.keep_ms)
@@ -109,7 +120,8 @@ local function add_gap(endings)
   })
 end
 
--- trim removes the entries of a list that are too old or too many.
+-- trim removes a journal list's entries that are past the retention period, and its oldest entries
+-- if the list is over its size limit.
 local function trim(list)
   local order = base .. list .. ':order'
   local old = redis.call('ZRANGEBYSCORE', order, '-inf', text(NOW - batch.keep_ms), 'LIMIT', 0, MAX_TRIMMED)
@@ -121,8 +133,9 @@ local function trim(list)
   end
 end
 
--- An error does not undo the writes before it, and the batch is marked as written. So an entry that
--- fails, as at a key of the wrong type, counts as refused, and the script goes on.
+-- The batch is already marked as applied, and Valkey doesn't roll back writes after an error. Each
+-- update therefore runs in pcall, so that one failure, such as a key of the wrong type, doesn't
+-- stop the rest. An entry that fails is counted as refused.
 for _, count in ipairs(batch.counts or {}) do pcall(add_count, count) end
 
 local refused = 0

@@ -1,11 +1,17 @@
 #!lua flags=allow-oom
--- Lists the active leases of this shard from an index, after a cursor. The order
--- is that of the digests, which never changes. Each row is validated against its
--- record, and ended, corrupt or foreign leases are left out. The reply reports
+-- Lists one page of this shard's active leases from an index. The page is ordered by lock digest,
+-- which gives a stable order. Each index row is validated against its lease record, and leases that
+-- have ended, are corrupt or don't belong in the index are omitted. The reply reports any
 -- corruption, so that the client can raise an alert.
-local count, after, -- the most rows to read; the last digest of the previous page, or empty
+--
+-- The arguments are:
+--   * count: the maximum number of index rows to read.
+--   * after: the last digest of the previous page, or empty for the first page.
+--   * by: the index to read, which is "owner", "target" or "program".
+--   * name: the principal for the "owner" index, or the target namespace for the "target" index.
+local count, after,
   by, tenant, program,
-  name, target = unpack(ARGV, 4) -- name is the principal or the target namespace
+  name, target = unpack(ARGV, 4)
 local refusal = open_marker()
 if refusal then return refusal end
 refusal = check_deadline()
@@ -34,8 +40,8 @@ for _, digest in ipairs(page) do
     corrupt(corruption)
     out[5] = corruption
   elseif not lease then
-    -- No active record is left, so the index row is stale. The key may have
-    -- expired before any script read it.
+    -- The lock has no active lease, so remove its stale index row. This can happen when the lease's
+    -- Valkey key expired before any script retired the lease.
     redis.call('ZREM', key, digest)
   else
     local mine = false

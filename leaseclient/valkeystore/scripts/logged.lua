@@ -1,7 +1,10 @@
 #!lua flags=no-writes
--- Lists the unfinished commits of one shard, by lock and without their effects. For each
--- entry it returns the id, the metadata and, for a batch, the commit headers.
-local locks, commits = unpack(ARGV, 4) -- how many locks, and how many commits of each, but no less than one entry
+-- Lists a shard's unfinished commits, grouped by lock and without their payloads. For each log
+-- entry it returns the ID, the metadata and, for a batch, the commit headers.
+--
+-- "locks" limits the number of locks, and "commits" the number of commits per lock. A batch is
+-- never split, so it can exceed that limit.
+local locks, commits = unpack(ARGV, 4)
 local refusal = open_marker()
 if refusal then return refusal end
 local list = PREFIX .. 'unsettled'
@@ -15,7 +18,8 @@ for _, d in ipairs(redis.call('ZRANGE', list, 0, tonumber(locks) - 1)) do
   local rows, shown = {}, 0
   if not corruption then
     for _, id in ipairs(redis.call('ZRANGE', lock('logq'), 0, tonumber(commits) - 1)) do
-      -- Stop early, because showing the commits of a batch means reading all of its effects.
+      -- Stop as soon as enough commits are listed, because listing a batch requires reading its
+      -- whole payload.
       if shown >= tonumber(commits) then break end
       local meta = redis.call('HGET', lock('logm'), id)
       local e = parse_entry(meta)

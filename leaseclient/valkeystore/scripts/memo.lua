@@ -1,7 +1,10 @@
 #!lua flags=allow-oom
--- Returns the text of a memo, or ''. If a text is given, it is stored if the memo is empty or equals
--- "replaced", and the memo's TTL starts again. Settlement needs this script even when the server's
--- memory is full.
+-- Reads, and optionally writes, a memo: a short text that all sidecars share. It returns the memo's
+-- previous text, or '' if there was none.
+--
+-- If "given" isn't empty, the memo's TTL is reset to keep_ms. "given" also becomes the memo's text
+-- if there was no text, or if the text equals "replaced". The script runs even when the server is
+-- out of memory, because settlement depends on it.
 local name, given, keep_ms, most, replaced = unpack(ARGV, 6, 10)
 local refusal = open_marker()
 if refusal then return refusal end

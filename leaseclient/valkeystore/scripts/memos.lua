@@ -1,5 +1,6 @@
 #!lua flags=allow-oom
--- Returns '' if a scope has no memo. The hash of a scope expires with its last memo; see memo.lua.
+-- Returns 'some' if a scope has any memos, and '' otherwise. Checking that the scope's hash exists
+-- is enough, because the hash expires together with its last memo; see memo.lua.
 local refusal = open_marker()
 if refusal then return refusal end
 local memos, order = lock('memo'), lock('memoq')

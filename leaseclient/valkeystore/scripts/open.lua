@@ -1,6 +1,5 @@
 #!lua flags=allow-oom
--- Reads the identity of one lock and the metadata of its unfinished commits,
--- without their effects.
+-- Returns a lock's identity and the metadata of its unfinished commits, without their payloads.
 local count = unpack(ARGV, 6)
 local refusal = open_marker()
 if refusal then return refusal end

@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- Returns the outcome of a commit: 'unknown' while it is open, and '' if the log has no
--- record of it.
+-- Returns the outcome of a commit. The result is 'unknown' if the commit is unfinished, and '' if
+-- the commit log has no record of it.
 local id = unpack(ARGV, 6)
 local refusal = open_marker()
 if refusal then return refusal end

@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- Returns the fields of the hash "turns" with their values: the requeued jobs, and the waiters that still report.
--- See lib/turns.lua.
+-- Lists the jobs that are waiting for a lock, as fields and values of its "turns" hash. It includes
+-- the requeue markers, and the sidecar reports that haven't expired. See lib/turns.lua.
 local refusal = open_marker()
 if refusal then return refusal end
 local out = { 'read', text(NOW) }

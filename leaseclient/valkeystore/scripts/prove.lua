@@ -1,12 +1,16 @@
 #!lua flags=allow-oom
--- Records that the counter of a lock is at least the registry's token, so that the
--- next acquisition need not read the registry. If tokens are reserved, a counter that
--- is behind is raised, and its lease is voided. A lease whose end the registry knows
--- is voided too.
-local registry_mode, asked_under, highest, -- as in prove_counter
-  ended, -- the highest token whose lease the registry refuses
+-- Verifies that a lock's token counter is at least the registry's highest token, and records that,
+-- so the next acquisition needn't read the registry. If the counter is behind but the lost tokens
+-- are covered by an earlier reservation, the script raises the counter and invalidates the lock's
+-- lease. It also invalidates a lease from before a restart or failover that the registry knows has
+-- ended.
+--
+-- "registry_mode", "asked_under" and "highest" are as described at prove_counter. "ended" is the
+-- highest token whose lease the registry refuses.
+local registry_mode, asked_under, highest,
+  ended,
   retention = unpack(ARGV, 7, 11)
-local requests = { unpack(ARGV, 12) } -- the requests that the registry knows
+local requests = { unpack(ARGV, 12) } -- The requests that the registry has recorded; see forget.
 highest = tonumber(highest)
 local refusal, m = open_marker()
 if refusal then return refusal end

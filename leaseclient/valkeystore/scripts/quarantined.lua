@@ -1,8 +1,8 @@
 #!lua flags=allow-oom
--- Reads the quarantined commits of a lock. Without ids it returns the metadata
--- of all of them. With ids it returns the metadata and the effects of those
--- commits.
-local count, ids = unpack(ARGV, 6, 6), 6 -- the ids follow their number
+-- Returns a lock's quarantined commits. If no commit IDs are given, it returns the metadata of all
+-- of them. Otherwise it returns the metadata and the payloads of the given commits. The arguments
+-- are the number of IDs, followed by the IDs.
+local count, ids = unpack(ARGV, 6, 6), 6
 local refusal = open_marker()
 if refusal then return refusal end
 local fence, corruption = load_fence(nil)

@@ -1,11 +1,12 @@
 #!lua flags=allow-oom
--- A recovery's step for one lock: raises its counter to the given token, never lowers it, and
--- ends its lease. A missing counter is recreated. A corrupt lease record is deleted, because
--- the lease is void anyway. A lock that only jobs have leased is deleted if its counter is
--- missing or corrupt.
+-- Recovers one lock, as part of a recovery of the namespace. It raises the lock's counter to the
+-- given token, without ever lowering it, and ends the lock's lease. A missing counter is recreated.
+-- A corrupt lease record is deleted, because the recovery invalidates the lease anyway. A lock that
+-- has only had per-job leases is deleted if its counter is missing or corrupt.
 --
--- If the generation is "any", this is a dry run, which works in every state of the namespace.
-local canonical, token = unpack(ARGV, 6) -- the identity is empty if it is unknown
+-- "canonical" is the lock's identity, or empty if it is unknown. If the generation argument is
+-- "any", this is a dry run, which works in every state of the namespace.
+local canonical, token = unpack(ARGV, 6)
 token = tonumber(token)
 local accepted = token
 local dry = GENERATION == 'any'
@@ -18,16 +19,17 @@ else
   GENERATED = m.generation_number
 end
 
--- refused returns the refusal for a corrupt lock, and lists the lock unless this is a dry
--- run.
+-- refused returns the error reply for a corrupt lock. Unless this is a dry run, it also adds the
+-- lock to the shard's list of corrupt locks.
 local function refused(what)
   if dry then return { 'corrupt', text(NOW), what } end
   return corrupt(what)
 end
 if canonical == '' then canonical = nil end
 
--- remains rebuilds the fields of a lost counter record from the log: the last position, the
--- bytes, and the last token with its lease. It returns nil if the log is corrupt too.
+-- remains reconstructs the fields of a lost counter record from the commit log: the last position,
+-- the total size, and the highest token with its lease ID. It returns nil if the log is corrupt
+-- too.
 local function remains()
   if not is(lock('logm'), 'hash') or not is(lock('done'), 'hash') then return nil end
   local r = { seq = 0, bytes = 0, token = 0, lease_id = '' }
@@ -41,7 +43,7 @@ local function remains()
   for i = 2, #endings, 2 do
     local e = parse_ending(endings[i])
     if not e then return nil end
-    -- The record of a batch stands for as many positions as it has marks.
+    -- A batch's outcome is "=" plus one mark per commit, and each commit has its own log position.
     r.seq = math.max(r.seq, e.seq + (OUTCOMES[e.outcome] and 0 or #e.outcome - 2))
   end
   return r
@@ -54,7 +56,7 @@ local was, removed = 0, ''
 local listed = is(PREFIX .. 'corrupt', 'hash') and redis.call('HEXISTS', PREFIX .. 'corrupt', DIGEST) == 1
 if fence then
   was = fence.token
-  -- The history is only for people to read, so a corrupt one is deleted.
+  -- The lease history is only informational, so it is safe to delete if it is corrupt.
   local what = listed and each_ended(fence, function() return false end)
   if what then
     removed = what
@@ -68,16 +70,17 @@ if fence then
     if not dry then redis.call('DEL', lock('lease')) end
   end
   if was < token and not dry then redis.call('HSET', lock('fence'), 'token', text(token)) end
-  -- The keys "done" and "doneq" both expire. A clock that was ahead, or an eviction, may have
-  -- removed only one of them. The other one is useless then.
+  -- The "done" and "doneq" keys together hold the commit outcomes, and both have a TTL. An
+  -- eviction, or a clock that was ahead, may have removed only one of them. The remaining key is
+  -- useless by itself, so delete it.
   local endings, order = redis.pcall('HLEN', lock('done')), redis.pcall('ZCARD', lock('doneq'))
   if type(endings) == 'number' and type(order) == 'number' and endings ~= order then
     if removed == '' then removed = 'log: its endings and their order contradict each other' end
     if not dry then redis.call('DEL', lock('done'), lock('doneq')) end
   end
 elseif not canonical and m and m.tokens and (corruption or listed) then
-  -- The registry does not know the identity, so the counter cannot be recreated. It is not
-  -- needed: the next token is above all reserved ones.
+  -- The registry doesn't know the lock's identity, so the counter can't be recreated. Deleting the
+  -- lock is safe, because its next token will be higher than all reserved tokens.
   if redis.call('EXISTS', lock('logm'), lock('done'), lock('qtn')) > 0 then
     return refused(corruption or 'fence: the counter is gone, its log is not')
   end
@@ -102,7 +105,9 @@ else
       'hwm', text(r.token), 'hwm_lease', r.lease_id, 'seq', text(r.seq), 'log_bytes', text(r.bytes), 'created_at', text(NOW))
   end
 end
-if not dry and was < accepted and m.why == 'none' then set_state(m.format, m.state, 'counter') end -- see recovering.lua
+-- If the counter was behind the given token, note in the marker that data was lost; see
+-- recovering.lua.
+if not dry and was < accepted and m.why == 'none' then set_state(m.format, m.state, 'counter') end
 if not dry then hook_raise(math.max(was, token)) end
 if not dry and is(PREFIX .. 'corrupt', 'hash') then redis.call('HDEL', PREFIX .. 'corrupt', DIGEST) end
 return { 'raised', text(NOW), text(was), text(math.max(was, token)), removed }

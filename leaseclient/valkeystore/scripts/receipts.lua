@@ -1,14 +1,18 @@
 #!lua flags=allow-oom
--- Removes entries from the log, for the writer that created them. The writer sends each entry's
--- exact text as its receipt, so a comparison replaces the validation. If anything differs, or a
--- settler is active, the script changes nothing, and the client falls back to end.lua.
-local keep_ms, keep_entries, -- for how long endings are kept, and how many
-  bytes, count, -- the total size of the entries, and their number
-  kept = unpack(ARGV, 6, 10) -- how many endings are kept
+-- Removes finished commits from the commit log, on behalf of the writer that began them. The writer
+-- sends each entry's exact text as a receipt, so the script can compare entries instead of
+-- validating them. If anything differs or a settler is active, the script changes nothing, and the
+-- client falls back to end.lua.
+--
+-- Outcome records are retained for keep_ms, up to a limit of keep_entries records. "bytes" and
+-- "count" are the total size and number of the entries. "kept" is the number of outcomes to record.
+local keep_ms, keep_entries,
+  bytes, count,
+  kept = unpack(ARGV, 6, 10)
 count, kept = tonumber(count), tonumber(kept)
--- The further arguments are the ids, the entries and the positions, each in log order. Then,
--- for each outcome to record, come its commit id and the two parts of its record, before and
--- after the time.
+-- The remaining arguments are the commit IDs, then the entry texts, then the positions, each in log
+-- order. After them come three arguments per outcome to record: the commit ID, and the parts of the
+-- outcome record before and after its timestamp.
 local ids, entry, position, ending = 11, 10 + count, 10 + 2 * count, 11 + 3 * count
 
 local fence, refusal = for_receipts()
@@ -19,7 +23,8 @@ local metas = redis.call('HMGET', lock('logm'), unpack(ARGV, ids, entry))
 for i = 1, count do
   if metas[i] ~= ARGV[entry + i] then return differs end
 end
--- Other entries may lie between these positions.
+-- Check that each entry is at the position that the writer expects. The range may also contain
+-- other entries, which are skipped.
 local order = redis.call('ZRANGEBYSCORE', lock('logq'), ARGV[position + 1], ARGV[position + count], 'WITHSCORES', 'LIMIT', 0, 4 * count)
 local found = 0
 for i = 1, #order, 2 do

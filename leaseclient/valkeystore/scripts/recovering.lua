@@ -1,11 +1,16 @@
 #!lua flags=allow-oom
--- Closes a shard for recovery, under a new generation, so that no client of the
--- old one does anything from here on. A shard without a marker, or with a corrupt
--- one, gets a new one: nothing of it is relied on.
--- The field "why" keeps the loss that the recovery has found, since its steps remove the traces.
-local epoch, _, _, -- the lowest epoch; it replaces the deadline
-  format, -- that of the other shards, for a marker that must be recreated
-  lead = unpack(ARGV, 3) -- the highest of all shards, see clock_lead
+-- Starts the recovery of a shard. It closes the shard and sets a new generation, so clients that
+-- still use the old generation are refused from now on. A missing or corrupt marker is replaced,
+-- and nothing in a corrupt marker is trusted. During the recovery, the marker's "why" field records
+-- which data loss was found, because the later steps remove the signs of it.
+--
+-- The arguments are:
+--   * epoch: the minimum epoch, passed in the position where other scripts take the deadline.
+--   * format: the format of the other shards, used if the marker must be recreated.
+--   * lead: the highest clock offset of any shard; see clock_lead.
+local epoch, _, _,
+  format,
+  lead = unpack(ARGV, 3)
 local m, refusal = whole_marker()
 if not m and refusal[1] ~= 'absent' then redis.call('DEL', KEYS[1]) end
 if m and m.shards ~= SHARDS then return { 'conflict', text(NOW), 'the shard was made for another number of shards' } end

@@ -1,13 +1,16 @@
 #!lua flags=allow-oom
--- Extends the lease of exactly this owner, instance and token.
+-- Renews a lease, provided that its ID, owner, instance and token all match the arguments.
+--
+-- retry_window and reclamation are in milliseconds. If retry_window is 0, the result isn't stored
+-- for retries. "role" is "holder", "voucher" or "other"; see roleOf in local.go.
 local request_digest, request, lease_id, principal, instance, token,
-  retry_window, reclamation, -- in ms; a window of 0 remembers nothing
-  role = unpack(ARGV, 7) -- holder, voucher or other; see local.go
+  retry_window, reclamation,
+  role = unpack(ARGV, 7)
 local refusal, m = open_marker()
 if refusal then return refusal end
 
--- Renewal results are kept in one hash for each lease, with a field for each request, because a
--- lease has many renewals that can all expire together.
+-- The results of a lease's renewals share one hash, with a field per request, because a lease is
+-- renewed many times and all of the results can expire together.
 local results = PREFIX .. 'rnw:' .. lease_id
 if not is(results, 'hash') then return corrupt('idempotency: wrong type') end
 if redis.call('PEXPIRETIME', results) == -1 then return corrupt('idempotency: renewals never leave the store') end
@@ -36,13 +39,15 @@ if not same(lease, lease_id, principal, instance, token) then return { 'lease_lo
 refusal = hook_renew(lease, fence)
 if refusal then return refusal end
 
--- Remembering the result sets the TTL of the evidence. Evidence without a TTL is corrupt, and
--- setting one would hide that.
+-- Storing the renewal's result also sets the TTL of the record under the lease ID. If that record
+-- has no TTL, it is corrupt, and setting one would hide the corruption.
 if retry_window ~= '0' and redis.call('PEXPIRETIME', PREFIX .. 'lid:' .. lease_id) == -1 then
   return corrupt('evidence: it never leaves the store')
 end
 
--- A local lease of an earlier history may have been released, which only its holder knows.
+-- After a restart or failover, a local lease may be one whose release was lost, and only its holder
+-- knows whether it is. The holder must vouch for the lease by renewing it with the role "voucher",
+-- which turns it into an ordinary lease.
 local since = local_since(fence, lease_id)
 if since and role == 'holder' then
   if since ~= m.history or history_changed(m) then return { 'unvouched', text(NOW) } end

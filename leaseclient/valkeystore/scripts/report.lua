@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- Replaces the report of a process. It runs even when the server's memory is
--- full, because operators need reports then.
+-- Replaces the status report of a process. The script runs even when the server is out of memory,
+-- because that is when operators need the reports.
 local about, activity, keep_ms, most = unpack(ARGV, 6, 9)
 local refusal = open_marker()
 if refusal then return refusal end

@@ -1,6 +1,7 @@
 #!lua flags=no-writes
--- Reads the report of the process that the digest names. Without a digest, the script reads the
--- reports of all running processes of the shard. A report is three values: time, about, activity.
+-- Returns the status report of the process identified by DIGEST. If DIGEST is empty, it returns the
+-- reports of all running processes in this shard. Each report consists of three values: its time,
+-- the description of the process, and its current activity.
 local refusal = open_marker()
 if refusal then return refusal end
 local all, names = PREFIX .. 'processes', { DIGEST }

@@ -1,12 +1,13 @@
 #!lua flags=allow-oom
--- Stores a reservation from the registry in the marker. The client need not wait for the disk,
--- because after a restart the next history asks the registry again.
+-- Stores a token reservation from the registry in the shard's marker. The client needn't wait for
+-- this write to reach the disk, because it asks the registry again after a restart.
 local name, ceiling, floor, voided = unpack(ARGV, 4)
 local refusal, m = open_marker()
 if refusal then return refusal end
 refusal = history_changed(m)
 if refusal then return refusal end
--- A reservation applies only in the history that has asked for it.
+-- A reservation is only valid for the Valkey history that requested it, so discard it if there has
+-- been a restart, failover or recovery since.
 if not m.tokens or name ~= history_name(m) then return { 'outdated', text(NOW) } end
 local t = m.tokens
 local ends_leases = tonumber(voided) > t.voided and t.history ~= 'recovered'

@@ -1,9 +1,14 @@
 #!lua flags=allow-oom
--- Updates the place of a waiter, records the jobs that it has requeued, and removes those that
--- it claims. See lib/turns.lua. It runs even when the server's memory is full, so that jobs
--- keep their order.
-local waiter, since, lifetime_ms, most, returned = unpack(ARGV, 6, 10) -- since is empty without a job
-local returned_at = 11 -- field and value of each returned job; the claimed digests follow
+-- Applies a sidecar's report about its jobs that wait for a lock. It updates the sidecar's
+-- position, stores requeue markers for the jobs that the sidecar has requeued, and removes and
+-- returns the markers that it claims. See lib/turns.lua. The script runs even when the server is
+-- out of memory, so that jobs stay in order.
+--
+-- "since" is the delivery time of the sidecar's oldest waiting job, or empty if it has none.
+-- "returned" is the number of requeued jobs. The ID and marker of each requeued job follow, and
+-- then the message digests whose markers the sidecar claims.
+local waiter, since, lifetime_ms, most, returned = unpack(ARGV, 6, 10)
+local returned_at = 11
 local claims_at = returned_at + 2 * tonumber(returned)
 local refusal = open_marker()
 if refusal then return refusal end
@@ -28,9 +33,11 @@ local function remove(name)
   redis.call('HDEL', key, name)
 end
 
--- A report has up to 256 claims and requeued jobs, and the hash as many fields. So each of these functions reads the hash once.
+-- A report can have up to 256 claims and requeued jobs, and the hash can have as many fields. To
+-- avoid quadratic work, by_digest and evict each scan the hash only once per call.
 
--- by_digest returns the fields of the requeued jobs with their times of delivery, under the digests of their messages.
+-- by_digest indexes the requeue markers by message digest. Each digest maps to a table of field
+-- names and their delivery times.
 local function by_digest()
   local index = {}
   for name, value in pairs(all) do
@@ -43,8 +50,9 @@ local function by_digest()
   return index
 end
 
--- evict removes n fields: first the requeued jobs that nobody waits for, then the other requeued jobs, then the waiters, then
--- any other field. Within each kind, the oldest goes first.
+-- evict removes n fields from the "turns" hash. It removes requeue markers that no job waits for
+-- first, then the other requeue markers, then sidecar reports, and then any other fields. Within
+-- each group, the oldest field is removed first.
 local function evict(n)
   local fields = {}
   for name, value in pairs(all) do
@@ -56,7 +64,8 @@ local function evict(n)
   for i = 1, n do remove(fields[i].name) end
 end
 
--- take_oldest removes the earliest field from an entry of by_digest, and returns its name.
+-- take_oldest removes the requeue marker with the earliest delivery time from "copies", which is
+-- one digest's table from by_digest, and returns the marker's field name.
 local function take_oldest(copies)
   local found
   for name, began in pairs(copies) do
@@ -72,7 +81,7 @@ for i = claims_at, #ARGV do
   local name = notes[ARGV[i]] and take_oldest(notes[ARGV[i]])
   out[#out + 1] = name and all[name] or ''
   if name then
-    -- The waiter takes over the job's place in the same step, so that no later job can
+    -- Move the requeued job's position to the claiming sidecar atomically, so that no later job can
     -- overtake it in between.
     local began = string.match(all[name], '^%d+')
     if since == '' or tonumber(began) < tonumber(since) then since = began end
@@ -87,7 +96,9 @@ else
 end
 if count > tonumber(most) then evict(count - tonumber(most)) end
 if count > 0 then keep(key, TURNS_MS) end
--- The release may have come before this report, or have called a waiter that leaves.
+-- If the lock is free and a different sidecar is now first in line, notify that sidecar. The lease
+-- may have been released before this report arrived, or the release may have notified a sidecar
+-- that is no longer waiting.
 local first = free and first_waiter(all)
 if first and first ~= was_first then call_waiter(first) end
 return out

@@ -1,6 +1,7 @@
 #!lua flags=allow-oom
--- Takes commits out of the quarantine of a lock.
-local count, ids = unpack(ARGV, 6, 6), 6 -- the ids follow their number
+-- Removes commits from a lock's quarantine. The arguments are the number of commit IDs, followed by
+-- the IDs.
+local count, ids = unpack(ARGV, 6, 6), 6
 local refusal = open_marker()
 if refusal then return refusal end
 local list = PREFIX .. 'aside'

@@ -1,17 +1,19 @@
 #!lua flags=no-writes
--- Lists the locks of this shard whose oldest entry anybody may settle, after a
--- cursor.
+-- Lists up to "count" locks in this shard whose oldest commit log entry is due for settlement.
+--
+-- "score" and "digest" identify the last lock of the previous page. For the first page, the score
+-- is -inf. "ahead" is how many milliseconds in the future a lock's due time can validly be.
 local count,
-  score, digest, -- of the last lock seen; the score is -inf for none
-  ahead = unpack(ARGV, 4) -- how many ms ahead a lock may be listed
+  score, digest,
+  ahead = unpack(ARGV, 4)
 count = tonumber(count)
 local refusal = open_marker()
 if refusal then return refusal end
 local list = PREFIX .. 'unsettled'
 if not is(list, 'zset') then return { 'corrupt', text(NOW), 'unsettled: wrong type' } end
 
--- behind reports whether a sorts after b bytewise, as in a sorted set. Lua's own
--- comparison depends on the server's locale.
+-- behind reports whether the string a sorts after b in byte order, which sorted sets use. Lua's own
+-- string comparison depends on the server's locale.
 local function behind(a, b)
   for i = 1, math.min(#a, #b) do
     local x, y = string.byte(a, i), string.byte(b, i)
@@ -35,8 +37,8 @@ local function take(from, to)
   end
 end
 take(score, text(NOW))
--- A lock that is listed further ahead than that was listed before the clock was set
--- back. Return it too: claiming it corrects its times.
+-- A due time that is more than "ahead" milliseconds in the future was written before the clock was
+-- set back. Return those locks too, because claiming a lock corrects its timestamps.
 local far = NOW + tonumber(ahead)
 take((tonumber(score) or 0) > far and score or '(' .. text(far), '+inf')
 return out

@@ -1,7 +1,10 @@
 #!lua flags=allow-oom
--- Upgrades a shard to the latest format. Only the marker changes.
-local history, -- under which the registry was read; empty for a dry run
-  highest = unpack(ARGV, 4) -- the highest token that the registry knows of the shard; empty without a registry
+-- Upgrades a shard to the latest storage format. Only the shard's marker changes.
+--
+-- "history" is the Valkey history in which the client read the registry, or empty for a dry run.
+-- "highest" is the registry's highest token for this shard, or empty if there is no registry.
+local history,
+  highest = unpack(ARGV, 4)
 local refusal, m = open_marker()
 if refusal then return refusal end
 if m.format == FORMAT then return { 'upgraded', text(NOW), 'before', m.history } end

@@ -1,6 +1,6 @@
 #!lua flags=allow-oom
--- Tells the holder of a lock whether anybody waits for it, and has acquire.lua record refusals from here on.
--- See lib/waiters.lua.
+-- Reports to a lease holder whether anyone else is waiting for its lock. It also creates the lock's
+-- "asked" hash, which makes acquire.lua record refused callers from now on. See lib/waiters.lua.
 local holder = unpack(ARGV, 6)
 local refusal = open_marker()
 if refusal then return refusal end

@@ -1,7 +1,8 @@
 #!lua
--- Reports whether this shard would accept a commit. The script writes nothing, but has
--- the flags of begin.lua, so a server that refuses writes refuses it too.
-local replicas, -- how many must be in sync
+-- Reports whether this shard would accept a commit. The script writes nothing, but it declares the
+-- same flags as begin.lua, so a server that is refusing writes refuses this script too. "replicas"
+-- is how many replicas must be in sync.
+local replicas,
   registry_mode = unpack(ARGV, 4)
 local refusal, m = open_marker()
 if refusal then return refusal end

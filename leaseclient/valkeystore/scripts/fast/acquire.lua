@@ -1,5 +1,6 @@
--- The fast path of acquire.lua: grants a job's lease on a lock that is new, or whose last lease was a job's. It also
--- grants a local lease on a lock whose counter is verified, or that neither the store nor the registry knows.
+-- The fast path of acquire.lua. It grants a per-job lease if the lock is new or its last lease was
+-- also a per-job lease. It grants a local lease if the lock's counter has been verified against the
+-- registry, or if neither Valkey nor the registry knows the lock.
 local request_digest, request, ttl, life, retention, reclamation, _, lease_id, principal, client, credential, instance,
   execution, job, trace, request_id, metadata, turn, by_owner, by_target, by_program, idle_locks, replicas, seen_in, seen,
   is_local, registry_mode, asked_under, registered, known_request = unpack(ARGV, 7, 36)
@@ -11,14 +12,17 @@ local tenant, program, namespace, target, actor, workflow, class = unpack(cjson.
 include 'start'
 local idem, idle = PREFIX .. 'idem:' .. request, PREFIX .. 'idle'
 local hist, evidence, shared = PREFIX .. 'hist:' .. DIGEST, PREFIX .. 'lid:' .. lease_id, PREFIX .. 'shared:' .. DIGEST
-local unshared = for_job and shared or idem -- only a job needs a lock that is not shared
+-- Only a per-job lease requires the "shared" key to be absent. For a local lease, "idem" is checked
+-- twice instead.
+local unshared = for_job and shared or idem
 local found = call('EXISTS', lease_key, idem, evidence, PREFIX .. 'turns:' .. DIGEST, unshared, hist)
 assert(found == 0 or found == 1 and call('EXISTS', hist) == 1)
 include 'log'
 include 'marker'
 include 'server'
 include 'fence'
-for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
+-- ZCARD raises an error if a key isn't a sorted set, so it serves as a type check.
+for _, key in ipairs({ unsettled_key, by_owner, by_target, by_program }) do call('ZCARD', key) end
 local grants, sharable = unpack(call('HMGET', KEYS[1], 'grants', 'sharable'))
 grants = number(grants)
 assert(generated <= NOW and seen_in == name and seen + 0 <= grants and (not counter or identity == IDENTITY))
@@ -26,14 +30,15 @@ if for_job then
   assert(not counter or exempt)
 else
   assert(proved == history or not counter and registered == '0' and not known_request or not counter and by_clock)
-  call('HLEN', shared) -- fails for another type
+  call('HLEN', shared) -- Raises an error if the key isn't a hash.
 end
 local highest = math.max(counter or 0, epoch * EPOCH_TOKENS)
 local token = math.max(highest, floor, counter and 0 or top) + 1
--- After a jump of the tokens, leave the grant to the general script, which looks for the predecessor.
+-- The first grant after the tokens jump to a new floor is left to the general script, which works
+-- out whether the previous lease is known; see predecessor_across.
 assert((by_clock or token <= ceiling) and not (counter and token == floor + 1))
 
--- Assert that the latest entries of the history are valid; see latest_ended.
+-- Assert that the newest entry of each lease history list is valid, as latest_ended would.
 local brief, last = PREFIX .. 'brief:' .. DIGEST, found == 1 and last_in_hist(identity, counter)
 local before = last and last.fencing_token == token - 1 and last.lease_id or ''
 local row = call('LINDEX', brief, '0')
@@ -48,13 +53,14 @@ if row then
 end
 
 if not for_job and not counter then
-  -- A lock in the list "idle" has lost its counter, see lost_counter. This ZADD only reads the lock's score.
+  -- A lock that is in the "idle" set but has no counter has lost its counter, and needs the general
+  -- script; see lost_counter. This ZADD adds 0, so it only reads the score.
   assert(not call('ZADD', idle, 'XX', 'INCR', '0', DIGEST))
-  -- The client must read the registry first, see prove_counter.
+  -- The client must look the lock up in the registry first and then retry; see prove_counter.
   if not by_clock and asked_under ~= history then return { 'unproved', now, history } end
 end
 
--- A new lock takes the place of the oldest one in a full list of idle locks, see reclaim.
+-- If the set of idle locks is full, a new lock replaces the least recently used one; see reclaim.
 local room, oldest, oldest_token = for_job and idle_locks - call('ZCARD', idle) or 0, nil, nil
 assert(room >= 0)
 if for_job and room == 0 and not counter then
@@ -63,13 +69,16 @@ if for_job and room == 0 and not counter then
   oldest_token, its_identity, its_mark = usual_fence(PREFIX .. 'fence:' .. oldest, LOCK_PREFIX .. oldest)
   assert(listed_at + 0 < NOW and its_mark == 'jobs' and find(its_identity, CANONICAL) and call('EXISTS', PREFIX .. 'lease:' .. oldest,
     PREFIX .. 'logq:' .. oldest, PREFIX .. 'done:' .. oldest, PREFIX .. 'qtn:' .. oldest) == 0)
-  -- Leave each change of the field "sharable" to the general script, see raise_top.
+  -- Fall back to the general script if reclaiming the oldest lock would change the marker's
+  -- "sharable" field; see raise_top.
   if is_unshared(its_identity) then assert(oldest_token <= top) else assert(not sharable) end
-  -- An unshared grant may have to spare the oldest lock. Only the general script does that, see reclaim.
+  -- A grant on a lock that StarIntel never shares may have to skip reclaiming a lock that StarIntel
+  -- could share. Only the general script implements that; see reclaim.
   assert(is_unshared(its_identity) or not is_unshared(IDENTITY))
 end
--- Assert that the list "idle" has this lock exactly if the lock has a counter. The store's user has no command to
--- read that, so use a ZADD that changes nothing if the assertion fails.
+-- Assert that the lock is in the "idle" set if and only if it has a counter, and update its score.
+-- The store's Valkey user has no permission for a command that reads one member, so this uses a
+-- ZADD that changes nothing if the assertion fails.
 assert(not for_job or proved == 'kept' or call('ZADD', idle, counter and 'XX' or 'NX', 'CH', now, DIGEST) == 1)
 
 writing = true

@@ -1,5 +1,5 @@
--- The fast path of begin.lua: accepts one entry into a log that is empty, or whose
--- only entry ends with this call.
+-- The fast path of begin.lua. It accepts one new entry if the commit log is empty, or if this call
+-- also carries the outcome of the log's only entry.
 local lease_id, principal, token, bound, max_entries, max_bytes, _, _, count, registry_mode, registered, replicas, quiet, writer, _,
   size, after, width, _, _, endings, lease_receipt, id, effect, entry_text, ended, receipt = unpack(ARGV, 7, 33)
 assert(count == '1' and endings == (ended and '1' or '0') and after == '')
@@ -13,8 +13,8 @@ include 'lease'
 local bytes = log_bytes + size
 assert(changed_at + quiet <= NOW and bytes <= max_bytes + 0 and seq - (ended_seq or seq) + width < max_entries + 0)
 if ended then
-  -- Assert that the ending entry is this writer's, under this lease and in this
-  -- history; see others_left.
+  -- Assert that the finished entry was created by this writer, under this lease, and after the last
+  -- restart or failover. Any other entry would have to be settled first; see others_left.
   local accepted = ended_accepted + 0
   assert(ended ~= id and ended_token == token and changed_at <= accepted and accepted <= NOW
     and string.sub(ended_attempt, 1, #writer + 1) == writer .. ':')

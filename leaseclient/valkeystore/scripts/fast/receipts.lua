@@ -1,5 +1,5 @@
--- The fast path of receipts.lua: ends the only entry of the log, if nobody asks
--- for its outcome.
+-- The fast path of receipts.lua. It removes the commit log's only entry, provided that the outcome
+-- doesn't need to be stored.
 local bytes, count, kept, ended, receipt, position = unpack(ARGV, 8, 13)
 assert(count == '1' and kept == '0')
 local lease_id = nil

@@ -1,5 +1,6 @@
--- The fast path of release.lua: releases a job's lease whose log is empty, or whose only entry ends with this call.
--- It also releases a local lease whose log is empty, and that was never renewed.
+-- The fast path of release.lua. It releases a per-job lease if the commit log is empty, or if this
+-- call also carries the outcome of the log's only entry. It releases a local lease if the log is
+-- empty and the lease was never renewed.
 local request_digest, request, lease_id, principal, own_instance, token, retry_window, acquisition, brief_ms, if_idle, _, _, endings,
   registry_mode, registered, replicas, lease_receipt, by_owner, by_target, by_program, ended, receipt = unpack(ARGV, 7, 28)
 local for_job = acquisition ~= ''
@@ -8,16 +9,21 @@ assert((for_job or not ended and if_idle == '') and endings == (ended and '1' or
 include 'start'
 local idem, granted, evidence = PREFIX .. 'idem:' .. request, PREFIX .. 'idem:' .. acquisition, PREFIX .. 'lid:' .. lease_id
 local hist = PREFIX .. 'hist:' .. DIGEST
-local no_evidence = for_job and evidence or idem -- only a job's lease has none yet
+-- A per-job lease must have no record under its lease ID yet. A local lease does have one, so
+-- "idem" is checked twice instead.
+local no_evidence = for_job and evidence or idem
 local found = call('EXISTS', idem, no_evidence, PREFIX .. 'rnw:' .. lease_id, hist)
 assert(found == 0 or found == 1 and call('EXISTS', hist) == 1)
 include 'log'
 include 'marker'
 include 'server'
 include 'fence'
-if not for_job then registered = history end -- a release needs no registration
+-- Make the registration check in the next step pass for a local lease, whose release doesn't
+-- require the lease to be registered.
+if not for_job then registered = history end
 include 'lease'
-for _, key in ipairs({ by_owner, by_target, by_program }) do call('ZCARD', key) end -- fails for another type
+-- ZCARD raises an error if an index isn't a sorted set, so it serves as a type check.
+for _, key in ipairs({ by_owner, by_target, by_program }) do call('ZCARD', key) end
 local brief, shared = PREFIX .. 'brief:' .. DIGEST, PREFIX .. 'shared:' .. DIGEST
 assert(instance == own_instance and (call('LLEN', brief) == 0 or call('PEXPIRETIME', brief) >= 0))
 if for_job then

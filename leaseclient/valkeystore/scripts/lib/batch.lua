@@ -1,14 +1,18 @@
--- A batch is one log entry for all commits of one Begin. Its id is the attempt that created it. Its
--- effect begins with a header for each commit, "<id> <trace> <size of effect> <size of target>
--- <target>", and continues with the commits' effects in the same order. Each commit has its own log
--- position, and the first one has the entry's.
+-- A batch is a single commit log entry for all the commits of one Begin call. Its ID is the attempt
+-- ID of that call. The batch's payload starts with one header per commit, followed by the commits'
+-- payloads in the same order. A header has this form:
+--
+--   <commit ID> <trace ID> <payload size> <destination size> <destination>
+--
+-- Each commit has its own log position, counting up from the position of the entry.
 
--- A mark is one letter for the outcome of a commit in a batch. It is a capital if somebody may ask for
--- the outcome. The store must then remember the batch after it has ended.
+-- MARKS maps a commit outcome to the character (the mark) that records it in a batch. The mark is
+-- stored in upper case if a client may ask for the outcome later. In that case, the batch's
+-- outcomes must be retained after the batch leaves the log.
 local MARKS = { confirmed = 'c', refused = 'r', cancelled = 'x', quarantined = 'q' }
 
--- parse_batch parses the headers of a batch's commits, and returns them with their total length. It
--- returns nil if the effect is corrupt.
+-- parse_batch parses the commit headers at the start of a batch's payload. It returns the commits
+-- and the total length of the headers, or nil if the payload is corrupt.
 local function parse_batch(e, effect)
   local commits, at = {}, 1
   for i = 1, e.count do
@@ -27,8 +31,8 @@ local function parse_batch(e, effect)
   return commits, heads
 end
 
--- heads_of returns the commit headers from a batch's effect. It returns '' for an entry that is no
--- batch.
+-- heads_of returns the commit headers at the start of a batch's payload. It returns '' if the log
+-- entry isn't a batch or is corrupt.
 local function heads_of(id, meta)
   local e = parse_entry(meta)
   if not e or not e.count then return '' end
@@ -37,8 +41,8 @@ local function heads_of(id, meta)
   return commits and string.sub(effect, 1, heads) or ''
 end
 
--- read_batch reads an open batch with its commits. It returns nil if the id names no batch, and nil
--- and a reason if the batch is corrupt.
+-- read_batch returns an unfinished batch with its parsed commits, and caches it in BATCHES. It
+-- returns nil if the log has no batch with that ID, and nil and a reason if the batch is corrupt.
 local BATCHES = {}
 local function read_batch(id)
   if BATCHES[id] == nil then
@@ -59,8 +63,9 @@ local function read_batch(id)
   return BATCHES[id] or nil
 end
 
--- batch_with finds the open batch that contains a commit. If no attempt is given, it searches all
--- batches of the log.
+-- batch_with returns the unfinished batch that contains the given commit ID, if there is one.
+-- "attempt" is the ID of the batch to look in. If it is empty, all batches in the log are searched,
+-- and the results are cached in EVERYWHERE.
 local EVERYWHERE = nil
 local function batch_with(commit, attempt)
   if attempt ~= '' then
@@ -78,8 +83,9 @@ local function batch_with(commit, attempt)
   return EVERYWHERE[commit]
 end
 
--- mark merges new outcomes into the marks of a batch, in memory. marks has one letter for each commit,
--- or "-" for an open one.
+-- mark merges new commit outcomes into the batch e, in memory only. "marks" has one character per
+-- commit: its outcome, or "-" if it is unfinished. Outcomes that the batch already has are never
+-- overwritten.
 local function mark(e, marks)
   if e.marks == '' then
     e.marks = marks
@@ -93,8 +99,9 @@ local function mark(e, marks)
   e.marks = table.concat(out)
 end
 
--- end_batch stores the marks of a batch. If all of its commits have ended, it removes the entry from
--- the log and sets e.gone. It returns the number of bytes freed.
+-- end_batch saves the outcome marks of a batch. Once all of its commits have finished, or if the
+-- entry is a single commit, it removes the entry from the log instead and sets e.gone. It returns
+-- the number of bytes freed.
 local function end_batch(e, keep_ms, keep_entries)
   if e.count and string.find(e.marks, '-', 1, true) then
     redis.call('HSET', lock('logm'), e.id, string.gsub(e.meta, ' [-crxqCRXQ]+$', '') .. ' ' .. e.marks)
@@ -105,19 +112,22 @@ local function end_batch(e, keep_ms, keep_entries)
   redis.call('HDEL', lock('logm'), e.id)
   redis.call('HDEL', lock('loge'), e.id)
   if e.count and string.find(e.marks, '%u') then
-    -- A batch that was withdrawn as a whole may be begun again, like a single commit.
+    -- If every commit was cancelled, record the batch as 'cancelled', so that it can be begun again
+    -- like a single cancelled commit.
     local outcome = string.find(e.marks, '[^xX]') and '=' .. e.marks or 'cancelled'
     keep_endings({ e.id, outcome .. ' ' .. times_at(e, 1) .. ' ' .. text(NOW) .. ' ' .. e.digest }, keep_ms, keep_entries)
   end
   return e.bytes
 end
 
--- end_batches ends commits in "count" batches. From ARGV[from] on, the arguments are pairs of a batch
--- id and its marks. A pair may also be a single commit whose outcome nobody needs, with its receipt
--- instead of marks. head is the first entry of the log, which is usually the one that ends.
+-- end_batches records commit outcomes for "count" log entries. The arguments, starting at
+-- ARGV[from], are pairs of a batch ID and its outcome marks. A pair can also be the ID and receipt
+-- of a single commit whose outcome needn't be stored. "head" is the oldest log entry, which is
+-- usually the one that is finishing.
 --
--- It returns the entries and the number of bytes freed. It returns nil if an entry is missing, differs
--- from the writer's view, or was tried by a settler. A third result describes corruption.
+-- It returns the entries and the number of bytes freed. It changes nothing and returns nil if an
+-- entry is missing, doesn't match what the writer sent, or may have been sent by a settler. If the
+-- log is corrupt, the third result is the reason.
 local function end_batches(head, from, count, keep_ms, keep_entries)
   local entries, free = {}, 0
   for i = 1, count do
@@ -132,7 +142,7 @@ local function end_batches(head, from, count, keep_ms, keep_entries)
     if (e.count and e.count ~= #given) or (not e.count and given ~= e.meta) or was_tried(e) then return nil end
     entries[i] = e
   end
-  -- load_log has already checked the position of the log's only entry.
+  -- If the log has only one entry, load_log has already checked its position.
   local only = count == 1 and entries[1].id == head.tail and head.id == head.tail
   if not only and not positions_unique(entries) then return nil, nil, 'log: an entry is damaged' end
   for i, e in ipairs(entries) do
@@ -142,15 +152,17 @@ local function end_batches(head, from, count, keep_ms, keep_entries)
   return entries, free
 end
 
--- settler_at_work reports whether a settler other than the writer may hold the claim on the log.
+-- settler_at_work reports whether a settler other than the writer may hold the claim on the commit
+-- log. A corrupt claim counts as held.
 local function settler_at_work() -- rare
   local claim, corruption = load_claim()
   return corruption or (claim and claim.stands > 0 and not claim.own)
 end
 
--- end_piggybacked runs end_batches for the endings that arrive with a Begin or a release. head and only_entries come
--- from load_log. It returns the number of bytes freed. If a settler may be active or an entry is
--- corrupt, it ends nothing and returns nil, and the client sends the endings in a separate call.
+-- end_piggybacked records the commit outcomes that the client sent along with a Begin or a release,
+-- and returns the number of bytes freed. "head" and "only_entries" are results of load_log. If a
+-- settler may be active, or end_batches can't apply the outcomes, it changes nothing and returns
+-- nil. The client then sends the outcomes in a separate call.
 local function end_piggybacked(head, only_entries, from, count, keep_ms, keep_entries)
   if count == 0 or not head then return nil end
   if not only_entries and settler_at_work() then return nil end
@@ -158,9 +170,9 @@ local function end_piggybacked(head, only_entries, from, count, keep_ms, keep_en
   return free
 end
 
--- alone converts one commit of a batch into the entry and the effect that the quarantine stores. The
--- digest is computed here, so it differs from that of an ordinary entry: see quarantineDigest in
--- batch.go.
+-- alone extracts one commit from a batch, and returns its metadata and payload in the form that the
+-- quarantine stores. The digest is computed here with SHA-1, so it differs from the digest of an
+-- ordinary entry; see quarantineDigest in batch.go.
 local SINGULAR = { documents = 'document', publishes = 'publish' }
 local function alone(e, place)
   local c = e.commits[place]

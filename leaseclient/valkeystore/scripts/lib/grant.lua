@@ -1,8 +1,9 @@
--- Granting: the steps that make a record the active lease of its lock.
+-- The steps for granting a lease: checking the lock, verifying its token counter, and storing the
+-- new active lease.
 
--- ungrantable checks a lock without an active lease for corruption, and returns the reason why no
--- lease may be granted. Otherwise it returns nil, the number of log entries, and the latest
--- terminal record.
+-- ungrantable checks a lock that has no active lease for corruption that would make a grant unsafe,
+-- and returns the reason if it finds any. Otherwise it returns nil, the number of commit log
+-- entries, and the record of the most recently ended lease.
 local function ungrantable(fence)
   local entries, _, corruption = load_log(fence)
   if corruption then return corruption end
@@ -15,12 +16,13 @@ local function ungrantable(fence)
   return nil, entries, last
 end
 
--- prove_counter checks a counter against the registry before a grant, because a server that has
--- lost data could issue a token twice. From ARGV[from] on, the arguments are the client's
--- registry mode, the history under which the client read the registry, the registry's highest
--- token, and the requests that the registry knows.
+-- prove_counter verifies the lock's token counter against the registry before a grant, because a
+-- server that has lost data could issue a token twice. It reads these arguments, starting at
+-- ARGV[from]: the client's registry mode, the Valkey history in which the client read the registry,
+-- the registry's highest token for the lock, and the requests that the registry has recorded.
 --
--- It returns a refusal, or else nil, those requests, and the counter. Only a registry verifies that.
+-- On failure it returns an error reply. On success it returns nil, the list of those requests, and
+-- the counter. The counter counts as verified only if the client has a registry.
 local function prove_counter(m, fence, from)
   local registry_mode, asked_under, highest = unpack(ARGV, from, from + 2)
   local counter = own_counter(m, fence)
@@ -31,14 +33,15 @@ local function prove_counter(m, fence, from)
   return nil, { unpack(ARGV, from + 3) }, math.max(counter, highest)
 end
 
--- proof_mark returns the new value of the field "proved" after prove_counter has accepted the
--- counter.
+-- proof_mark returns the value to store in the counter record's "proved" field after prove_counter
+-- has accepted the counter. The values are listed in tokens.lua.
 local function proof_mark(m, fence, registry_mode)
   if ASKS_REGISTRY[registry_mode] then return m.history end
   return fence and not of_job(fence) and fence.proved or ''
 end
 
--- set_counter raises the counter of the lock, or creates it.
+-- set_counter sets the lock's token counter and its "proved" field, creating the counter record if
+-- it doesn't exist.
 local function set_counter(fence, token, proved)
   if fence then
     redis.call('HSET', lock('fence'), 'token', token, 'proved', proved)
@@ -48,8 +51,10 @@ local function set_counter(fence, token, proved)
   end
 end
 
--- grant stores a record as the active lease, and sets the counter to its token. A job's lease has
--- no separate evidence, so its record is kept for as long as a remembered result may refer to it.
+-- grant stores the record r as the lock's active lease, indexes it, and sets the token counter to
+-- its token. It also stores a copy under the lease ID, unless the lease is a per-job lease that is
+-- exempt from registration. For such a lease, the active record is instead retained for as long as
+-- an idempotency record may refer to it.
 local function grant(fence, r, proved, retention, reclamation)
   set_counter(fence, text(r.fencing_token), proved)
   redis.call('HSET', lock('lease'), named(r))

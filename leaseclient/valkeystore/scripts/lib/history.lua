@@ -1,8 +1,13 @@
--- Ended leases: their evidence, the history of a lock, and the indexes.
+-- Ending leases, and the records that are involved:
+--   * The per-ID record ("lid:<lease ID>", called evidence in the code) is a copy of the lease
+--     record that outlives the lease and stores its final state.
+--   * The lease history of a lock lists its ended leases.
+--   * The indexes list the locks that have an active lease.
 
--- forget marks the requests that the registry knows and the store has lost, so that they are never
--- granted a second time. It leaves requests that the store knows unchanged. It reports whether it
--- has marked the request "mine".
+-- forget writes a tombstone for each request that the registry has recorded but Valkey has lost, so
+-- that a retry of the request can't be granted a second lease. Requests that still have an
+-- idempotency record are left unchanged. It reports whether it wrote a tombstone for the request
+-- "mine".
 local function forget(names, ms, mine)
   local hit = false
   for _, name in ipairs(names) do
@@ -16,13 +21,15 @@ local function forget(names, ms, mine)
   return hit
 end
 
--- Active leases are indexed by owner, by target and by program, each within one tenant and program.
--- An index holds only digests, all with the score 0, so that its order never changes. A listing
--- validates every row against its record.
+-- index_part encodes one component of an index key's name. Active leases are indexed by owner, by
+-- target and by program, always within one tenant and program. An index is a sorted set of lock
+-- digests that all have score 0, so its order is stable. A listing validates each row against the
+-- lease record.
 local function index_part(s) return ' ' .. text(#s) .. ':' .. s end
 local function index_of(kind, parts) return PREFIX .. 'ix:' .. redis.sha1hex(kind .. parts) end
 
--- indexes returns the index keys of a record. A script checks their types before its first write.
+-- indexes returns the names of the three index keys for a lease record. A script must check their
+-- types with indexes_ok before its first write.
 local INDEXES = {}
 local function indexes(r)
   if not INDEXES[r] then
@@ -36,14 +43,14 @@ local function indexes(r)
   return INDEXES[r]
 end
 
--- indexes_ok reports whether each index key of a record is absent or a sorted set.
+-- indexes_ok reports whether each of a lease record's index keys is either absent or a sorted set.
 local function indexes_ok(r)
   local owner, target, program = unpack(indexes(r))
   return is(owner, 'zset') and is(target, 'zset') and is(program, 'zset')
 end
 
--- row_of encodes a released lease as a row, with one space between fields. Only the last field
--- may contain spaces.
+-- row_of encodes a lease that was released at time "at" as a compact row of space-separated fields.
+-- Only the last field, the metadata, may contain spaces.
 local function row_of(r, at)
   return text(r.fencing_token) .. ' ' .. text(r.acquired_at) .. ' ' .. text(r.renewed_at) .. ' ' .. text(r.expires_at) .. ' ' .. text(at)
     .. ' ' .. text(r.ttl_ms) .. ' ' .. text(r.maximum_lifetime_ms) .. ' ' .. r.lease_id .. ' ' .. r.owner_principal_id
@@ -51,8 +58,8 @@ local function row_of(r, at)
     .. ' ' .. r.job_id .. ' ' .. r.trace_id .. ' ' .. r.request_id .. ' ' .. r.metadata
 end
 
--- parse_row decodes a row into a record whose values are strings. It may raise an error if the
--- identity is corrupt.
+-- parse_row decodes a row from row_of into a lease record, leaving the numbers as strings. It may
+-- raise an error if the identity is corrupt.
 local function parse_row(row, identity)
   local token, acquired, renewed, expires, ended, ttl, life, lease, principal, client, credential, instance, execution, job, trace,
     request, metadata = string.match(row, '^(%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%d+) (%S+) (%S+) (%S+) (%S+) (%S+) (%S+) (%S+) (%S+) (%S+) (.*)$')
@@ -66,9 +73,10 @@ local function parse_row(row, identity)
   return r
 end
 
--- read_evidence reads the evidence key of a lease, with the same results as read_lease. From format
--- 3 on, a released lease may have a short form: the lock key, the identity and a row. That form is
--- returned like a full record with ended_at.
+-- read_evidence reads the record that is stored under a lease's ID, and returns the same results as
+-- read_lease. From format 3 on, a released lease may be stored in a short form with only the lock
+-- key, the identity and a row from row_of. read_evidence expands that form into a full record with
+-- ended_at.
 local function read_evidence(key)
   local v, n = fields(key, 'lock_key', 'identity', 'row', 'ended_at')
   local lock_key, identity, row, ended_at = unpack(v or {})
@@ -83,15 +91,16 @@ local function read_evidence(key)
   return r, n
 end
 
--- evidence_of reads and validates the evidence of a lease. It returns nil if there is none, and nil
--- and a reason if it is corrupt or belongs to another lease.
+-- evidence_of reads and validates the record that is stored under a lease's ID. It returns nil if
+-- there is none, and nil and a reason if the record is corrupt or belongs to another lease.
 local function evidence_of(lease_id, fence) -- rare
   local key = PREFIX .. 'lid:' .. lease_id
   local r, n = read_evidence(key)
   if not r then return nil, 'evidence: wrong type' end
   if n == 0 then return nil end
   local corruption
-  -- Evidence outlives a lock that was reclaimed.
+  -- The record can outlive the counter of a reclaimed lock. In that case, validate its token
+  -- against the highest token that a reclaimed lock can have had.
   local reclaimed = math.max(RECLAIMED, FLOOR)
   r, corruption = validate_record('evidence', r, fence or (reclaimed > 0 and { token = reclaimed }))
   if corruption then return nil, corruption end
@@ -107,39 +116,42 @@ local function evidence_of(lease_id, fence) -- rare
   return r
 end
 
--- lacks_evidence reports whether a lease has no evidence key. A job's lease gets that key when it
--- ends, or when a renewal is remembered. Until then its active record is the evidence.
+-- lacks_evidence reports whether no record is stored under a lease's ID. For a per-job lease, that
+-- record is only written when the lease ends or when the result of a renewal is stored. Until then,
+-- the lock's active lease record is used in its place.
 local function lacks_evidence(lease_id) return redis.call('EXISTS', PREFIX .. 'lid:' .. lease_id) == 0 end
 
--- write_evidence stores a record as the evidence of its lease, for at least "retention"
--- milliseconds. If retention is nil, the evidence expires with the key of the active record.
+-- write_evidence stores a lease record under its lease ID, for at least "retention" milliseconds.
+-- If retention is nil, the copy expires together with the active lease record.
 local function write_evidence(r, retention) -- rare
   local key = PREFIX .. 'lid:' .. r.lease_id
   redis.call('HSET', key, named(r))
   keep(key, retention or redis.call('PEXPIRETIME', lock('lease')) - NOW)
 end
 
--- kept_evidence reads evidence that a remembered result refers to. Unlike in evidence_of, missing
--- evidence is corruption.
+-- kept_evidence reads the record under a lease's ID when that record must exist, for example
+-- because an idempotency record refers to it. Unlike evidence_of, it reports a missing record as
+-- corruption.
 local function kept_evidence(lease_id, fence) -- rare
   local r, corruption = evidence_of(lease_id, fence)
   if not r and not corruption then corruption = 'evidence: it is gone' end
   return r, corruption
 end
 
--- notify publishes that a lease was released or revoked. A failure to publish is ignored, because
--- safety does not depend on notices.
+-- notify publishes a notice that a lease was released or revoked. It ignores a failure to publish,
+-- because safety doesn't depend on notices.
 local function notify(what, r)
   redis.pcall('PUBLISH', channel('notices'), '1 ' .. what .. ' ' .. LOCK_KEY .. ' ' .. r.lease_id .. ' ' .. text(r.fencing_token))
 end
 
--- The history of a lock is in two lists, each with the latest entry first. "hist" has JSON objects.
--- "brief" has the leases that a sidecar has acquired and released by itself: a row for each.
+-- MAX_HISTORY limits the two lists that make up a lock's lease history, both ordered newest first.
+-- "brief" has compact rows for per-job leases that a sidecar acquired and released itself. "hist"
+-- has JSON objects for all other ended leases.
 local MAX_HISTORY = { hist = 100, brief = 20 }
 local HISTORY_MS = 30 * DAY_MS
 
--- history_corruption returns a reason if the key of a history list has the wrong type or no TTL.
--- Otherwise it returns nil and the length.
+-- history_corruption returns a reason if a lease history list has the wrong type or has no TTL.
+-- Otherwise it returns nil and the length of the list.
 local function history_corruption(list)
   local key = lock(list)
   local n = redis.pcall('LLEN', key)
@@ -148,8 +160,8 @@ local function history_corruption(list)
   return nil, n
 end
 
--- parse_object decodes an entry of the list "hist" into a record whose values are strings. It raises
--- an error if the entry is malformed.
+-- parse_object decodes a JSON entry of the "hist" list into a lease record, leaving the numbers as
+-- strings. It raises an error if the entry is malformed.
 local function parse_object(v)
   local r = cjson.decode(v)
   for _, name in ipairs({ 'ended_at', unpack(FIELDS) }) do r[name] = type(r[name]) == 'string' and r[name] end
@@ -157,7 +169,8 @@ local function parse_object(v)
   return r
 end
 
--- history_entry reads one terminal record.
+-- history_entry decodes and validates one entry of a lease history list. It returns the record of
+-- the ended lease, or nil and a reason if the entry is corrupt.
 local function history_entry(list, v, fence)
   if not fence then return nil, 'history: there is no counter' end
   local ok, r = pcall(list == 'brief' and parse_row or parse_object, v, fence.identity)
@@ -170,8 +183,8 @@ local function history_entry(list, v, fence)
   return r
 end
 
--- each_ended calls f for every terminal record of the lock, the latest first, until f returns true.
--- It returns a reason if a record is corrupt or out of order.
+-- each_ended calls f for each ended lease in the lock's two history lists, newest first, until f
+-- returns true. It returns a reason if an entry is corrupt or out of order.
 local function each_ended(fence, f)
   local corruption = history_corruption('hist') or history_corruption('brief')
   if corruption then return corruption end
@@ -196,23 +209,25 @@ local function each_ended(fence, f)
   return corruption
 end
 
--- last_ended reads the latest terminal record of one history list, or returns nil if the list is
--- empty.
+-- last_ended returns the most recently ended lease in one of the lock's history lists, or nil if
+-- the list is empty. The second result is a reason if the list is corrupt.
 local function last_ended(list, fence)
   local corruption, n = history_corruption(list)
   if corruption or n == 0 then return nil, corruption end
   return history_entry(list, redis.call('LINDEX', lock(list), 0), fence)
 end
 
--- last_in_hist is last_ended for the fast path, with the identity and the token of the counter. It raises an error for corruption.
+-- last_in_hist returns the most recently ended lease in the "hist" list, for use by the fast path.
+-- Unlike last_ended, it takes the counter's identity and token as separate values, and it raises an
+-- error if the list is corrupt.
 local function last_in_hist(identity, token) -- rare
   local last, corruption = last_ended('hist', token and { identity = identity, token = token })
   assert(not corruption)
   return last
 end
 
--- latest_ended reads the latest terminal record of both history lists, or returns nil if both are
--- empty.
+-- latest_ended returns the lock's most recently ended lease across both history lists, or nil if
+-- both are empty. The second result is a reason if a list is corrupt.
 local function latest_ended(fence)
   local whole, corruption = last_ended('hist', fence)
   if corruption then return nil, corruption end
@@ -222,15 +237,16 @@ local function latest_ended(fence)
   return whole and (not brief or whole.fencing_token > brief.fencing_token) and whole or brief
 end
 
--- predecessor returns the lease id of the terminal record "ended" if its token is exactly one below
--- that of r. Otherwise it returns ''.
+-- predecessor returns the ID of the lease "ended" if it directly preceded the lease r, meaning that
+-- its token is exactly one lower. Otherwise it returns ''.
 local function predecessor(r, ended)
   return ended and ended.fencing_token == r.fencing_token - 1 and ended.lease_id or ''
 end
 
--- unretirable returns a reason if retire() would write to corrupt evidence, history or indexes.
--- Corrupt keys must stay unchanged for an operator. The second result is true if the lease has no
--- evidence yet.
+-- unretirable returns a reason if retiring the lease r would write to a corrupt key: the record
+-- under its lease ID, a history list or an index. Corrupt keys must stay unchanged so that an
+-- operator can inspect them. Otherwise it returns nil, and true if no record is stored under the
+-- lease ID yet.
 local function unretirable(r, fence)
   local corruption = history_corruption('hist') or history_corruption('brief')
   if corruption then return corruption end
@@ -241,8 +257,8 @@ local function unretirable(r, fence)
   return nil, lacks
 end
 
--- take_out deletes the active record, removes it from the indexes, and adds an entry to a history
--- list.
+-- take_out deletes the lock's active lease record, removes the lock from the indexes, and adds
+-- "entry" to the given lease history list.
 local function take_out(r, list, entry, by)
   if redis.call('LPUSH', lock(list), entry) > MAX_HISTORY[list] then redis.call('LTRIM', lock(list), 0, MAX_HISTORY[list] - 1) end
   redis.call('PEXPIRE', lock(list), HISTORY_MS)
@@ -251,10 +267,10 @@ local function take_out(r, list, entry, by)
   hook_retire(r, r.state, by)
 end
 
--- retire ends a lease: it stores the terminal state as evidence, and moves the record to the
--- history. The evidence is kept for "retention" milliseconds or, if that is nil, keeps its current
--- expiry. "more" has additional fields for the history entry. If "brief" is set, the entry is a
--- short row.
+-- retire ends a lease. It stores the final state under the lease ID, and moves the active record to
+-- the lock's lease history. The record under the lease ID is retained for at least "retention"
+-- milliseconds. If retention is nil, an existing record keeps its expiry. "more" holds extra fields
+-- for the history entry. If "brief" is set, the entry is a compact row instead of a JSON object.
 local function retire(r, state, at, retention, more, brief) -- rare
   local key, entry = PREFIX .. 'lid:' .. r.lease_id, more or {}
   r.state, entry.ended_at = state, text(at)
@@ -267,8 +283,8 @@ local function retire(r, state, at, retention, more, brief) -- rare
   take_out(r, 'hist', cjson.encode(entry), entry.ended_by)
 end
 
--- shorten_evidence replaces the evidence of a released lease by the short form, which needs a third of the memory.
--- It keeps the evidence for at least "retention" milliseconds.
+-- shorten_evidence replaces the record under a released lease's ID with the short form, which needs
+-- a third of the memory. The record is retained for at least "retention" milliseconds.
 local function shorten_evidence(key, row, retention) -- rare
   local leaves_at = math.max(redis.call('PEXPIRETIME', key), NOW + retention)
   redis.call('DEL', key)
@@ -276,8 +292,9 @@ local function shorten_evidence(key, row, retention) -- rare
   redis.call('PEXPIREAT', key, text(leaves_at))
 end
 
--- retire_job is a cheaper retire for a job's lease that its holder releases, and that has no
--- evidence yet. The caller must set the expiry of the short evidence.
+-- retire_job is a cheaper version of retire, for a per-job lease that its holder releases and that
+-- has no record under its lease ID yet. It writes that record in the short form, and the caller
+-- must then set the record's expiry.
 local function retire_job(r)
   local row = row_of(r, NOW)
   r.state = 'released'

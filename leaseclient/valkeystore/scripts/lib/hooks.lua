@@ -1,8 +1,9 @@
--- Hooks through which the scripts consult or update a second lease service that shares the locks.
--- These defaults do nothing. starintel.lua and joint.lua implement them for StarIntel, and
--- describe each one.
+-- Hooks that let the scripts check and update a second lease service that shares the same locks.
+-- The defaults in this file do nothing. starintel.lua and joint.lua implement the hooks for
+-- StarIntel's lease service, and document each hook.
 
--- Each of the next three hooks returns the script's reply, or nil if the script continues.
+-- hook_acquire, hook_renew and hook_inspect return a reply to end the script early, or nil to let
+-- it continue.
 local function hook_acquire() end
 local function hook_renew() end
 local function hook_inspect() end

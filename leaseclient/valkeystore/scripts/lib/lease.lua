@@ -1,7 +1,7 @@
--- The active lease of a lock.
+-- Loading a lock's active lease, and ending it once it has expired or been invalidated.
 
--- load_lease reads the active record. It returns nil if there is none, and nil and a
--- reason if the record is corrupt or belongs to another identity.
+-- load_lease reads and validates the lock's active lease record. It returns nil if there is none,
+-- and nil and a reason if the record is corrupt or belongs to another identity.
 local function load_lease(fence)
   local key = lock('lease')
   local r, n = read_lease(key)
@@ -12,8 +12,8 @@ local function load_lease(fence)
   r, corruption = validate_record('lease', r, fence)
   if corruption then return nil, corruption end
   if r.state ~= 'active' then return nil, 'lease: not in state active' end
-  -- Skip this check for a lease that a recovery has voided, because the recovery may
-  -- have raised the counter above its token.
+  -- The lease's token must equal the counter, unless the lease predates the last recovery. A
+  -- recovery invalidates older leases and may raise the counter above their tokens.
   if r.acquired_at >= GENERATED then
     if r.fencing_token ~= fence.token then return nil, 'lease: its token is not the counter' end
     if fence.hwm == fence.token and fence.hwm_lease ~= r.lease_id then
@@ -26,22 +26,22 @@ local function load_lease(fence)
   return r
 end
 
--- same reports whether the record is of exactly this lease, owner, instance and
--- token, and still valid at this instant.
+-- same reports whether the lease record r is unexpired and has the given lease ID, owner, instance
+-- and fencing token.
 local function same(r, lease_id, principal, instance, token)
   return r and r.expires_at > NOW and r.lease_id == lease_id and r.owner_principal_id == principal
     and r.service_instance_id == instance and text(r.fencing_token) == token
 end
 
--- SEEN holds the leases that this call found expired, each as a list in the order of
--- FIELDS. They are sent with the reply, so that exactly one client reports each
+-- SEEN collects the expired leases that this call has retired, each as a list of values in the
+-- order of FIELDS. The linker's epilogue adds them to the reply, so exactly one client reports each
 -- expiry.
 local SEEN = {}
 
--- anchor moves a lease's last renewal to now if it lies in the future, which means
--- that the clock was set back. The lease then lasts for at most its TTL, which is
--- all that its holder expects. Otherwise a dead holder would block the lock for as
--- long as the clock was ahead.
+-- anchor corrects a lease after the server's clock was set back. If the lease's last renewal is in
+-- the future, anchor moves it to the current time, so that the lease expires within one TTL, which
+-- is all that its holder expects. Without this, a dead holder would block the lock for as long as
+-- the clock had been ahead.
 local function anchor(r)
   if r.renewed_at <= NOW then return end
   r.acquired_at, r.renewed_at = math.min(r.acquired_at, NOW), NOW
@@ -49,8 +49,8 @@ local function anchor(r)
   redis.call('HSET', lock('lease'), 'acquired_at', text(r.acquired_at), 'renewed_at', text(NOW), 'expires_at', text(r.expires_at))
 end
 
--- lapse retires a lease that has expired or is void. It returns a reason if
--- corruption prevents that.
+-- lapse retires a lease as expired, or as revoked by a recovery if "void" is set. It returns a
+-- reason if a corrupt key prevents that.
 local function lapse(r, fence, void) -- rare
   local corruption = unretirable(r, fence)
   if corruption then return corruption end
@@ -63,10 +63,10 @@ local function lapse(r, fence, void) -- rare
   return nil
 end
 
--- over retires a lease that has expired or that a recovery has voided, so that it
--- stays ended even if the clock goes back. It returns the lease if it is still
--- active, and nil otherwise. The second result is a reason if corruption keeps the
--- end from being recorded.
+-- over retires the lease r if it has expired or been invalidated, for example by a recovery.
+-- Recording this keeps the lease from becoming valid again if the clock goes back. It returns the
+-- lease if it is still active, and nil otherwise. The second result is a reason if a corrupt key
+-- prevented retiring the lease.
 local function over(r, fence)
   if r then anchor(r) end
   local gone, fault = hook_ended(r, fence)
@@ -76,17 +76,17 @@ local function over(r, fence)
   return nil, lapse(r, fence, void)
 end
 
--- state_of returns the present state of a lease, given the state in its evidence and
--- the lock's active record r.
+-- state_of returns the current state of a lease, given the state stored under its lease ID and the
+-- lock's active lease r. A lease that is stored as active counts as expired unless it is r and r is
+-- still valid.
 local function state_of(lease_id, recorded, r)
   if recorded ~= 'active' then return recorded end
   if r and r.lease_id == lease_id and r.expires_at > NOW then return 'active' end
   return 'expired'
 end
 
--- current returns the lock's counter record and its active lease. It retires an
--- expired lease first. The third result is a reason if one of the records is
--- corrupt.
+-- current returns the lock's counter record and its active lease, after retiring the lease if it
+-- has expired or been invalidated. The third result is a reason if either record is corrupt.
 local function current(canonical)
   local fence, corruption = load_fence(canonical)
   if corruption then return nil, nil, corruption end
@@ -97,6 +97,6 @@ local function current(canonical)
   return fence, lease, corruption
 end
 
--- load_lock is current for a caller that has sent the lock's identity, which must
--- match the stored one.
+-- load_lock returns the same results as current(), and also checks that the identity sent by the
+-- caller matches the stored identity.
 local function load_lock() return current(IDENTITY) end

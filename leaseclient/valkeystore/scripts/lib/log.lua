@@ -1,15 +1,18 @@
--- The commit log of a lock.
+-- A lock's commit log, which holds each accepted write until its outcome is known.
 
 local OUTCOMES = { confirmed = true, refused = true, cancelled = true, quarantined = true }
 
--- parse_entry decodes the metadata of a commit log entry. The key logq orders the ids by position,
--- logm holds the metadata, and loge the effects. Metadata fields are separated by one space. Only
--- the last, the target, may contain spaces.
+-- parse_entry decodes the metadata of a commit log entry, and returns nil if it is malformed. The
+-- log uses three keys: "logq" orders the entry IDs by position, "logm" holds the metadata, and
+-- "loge" holds the payloads. The metadata fields are separated by single spaces. Only the last
+-- field, the write's destination ("target"), may contain spaces.
 --
--- A batch is one entry for many commits; see lib/batch.lua. Its kind is in the plural. Instead of a
--- target it has the number of its commits and, once some have ended, a mark for each.
+-- A batch is one entry for many commits; see lib/batch.lua. Its kind is plural ("documents" or
+-- "publishes"). In place of a destination, it has its number of commits and, once any of them has
+-- finished, a one-character outcome mark for each commit.
 --
--- Version 2 is a quarantined commit from a batch, whose digest is computed differently.
+-- The first field is a version. Version 2 is used for a quarantined commit that came from a batch,
+-- whose digest is computed differently.
 local function parse_entry(meta)
   local seq, token, accepted, not_after, expires, bytes, attempt, digest, kind, lease_id, execution, trace, target =
     string.match(meta or '', '^[12] (@N@) (@N@) (@N@) (@N@) (@N@) (%d+) (%S+) (%x+) (%l+) (@ID@) (@ID@) (@ID@) (.*)$')
@@ -31,18 +34,19 @@ local function parse_entry(meta)
   return e.count and (marks == '' or #marks == e.count) and e or nil
 end
 
--- times_at returns the position and the times of a commit, for the record of its outcome. "place"
--- is the commit's index in its batch, and 1 outside a batch.
+-- times_at formats a commit's log position and timestamps for its outcome record. "place" is the
+-- commit's 1-based index in its batch, or 1 if it isn't part of a batch.
 local function times_at(e, place)
   return text(e.seq + place - 1) .. ' ' .. text(e.accepted) .. ' ' .. text(e.not_after) .. ' ' .. text(e.expires)
 end
 
--- NO_DIGEST replaces the digest in the outcome record of a commit from a batch, because scripts
--- cannot compute the digest of a single commit.
+-- NO_DIGEST is the placeholder digest in the outcome record of a commit that was part of a batch.
+-- The log only has the digest of the whole batch, and scripts can't compute that of a single
+-- commit.
 local NO_DIGEST = string.rep('0', 32)
 
--- parse_ending decodes the record of a commit's outcome. For a batch, the outcome is "=" and one
--- mark for each commit.
+-- parse_ending decodes a commit's outcome record, and returns nil if it is malformed. For a batch,
+-- the outcome is "=" followed by a one-character mark for each commit.
 local function parse_ending(v) -- rare
   local e, at = {}, nil
   e.outcome, e.seq, e.accepted, e.not_after, e.expires, at, e.digest =
@@ -55,8 +59,9 @@ local function parse_ending(v) -- rare
   return e
 end
 
--- positions_unique reports whether each entry is the only one at its position in the log. It reads entries
--- that are close together with one range query, and others one by one.
+-- positions_unique reports whether each of the given entries is the only entry at its position in
+-- the commit log. It uses one range query if the positions are close together, and one query per
+-- entry otherwise.
 local function positions_unique(entries)
   local n, low, high = #entries, MAX_NUMBER, 0
   if n == 0 then return true end
@@ -69,8 +74,8 @@ local function positions_unique(entries)
     return true
   end
   local at = {}
-  -- The limit is above the number of positions. If the range has more ids than that, one may be
-  -- missing here, and the comparison below fails.
+  -- The LIMIT exceeds the number of positions in the range, so it only truncates the result if
+  -- positions are duplicated. If it cuts off one of the given entries, the check below fails.
   local flat = redis.call('ZRANGEBYSCORE', lock('logq'), text(low), text(high), 'WITHSCORES', 'LIMIT', 0, 5 * n + 1)
   for i = 1, #flat, 2 do
     local seq = flat[i + 1]
@@ -82,8 +87,8 @@ local function positions_unique(entries)
   return true
 end
 
--- first_entry reads the oldest entry of the log. It returns nil if the log is empty or the entry is
--- corrupt.
+-- first_entry returns the oldest entry of the commit log, or nil if the log is empty or that entry
+-- is corrupt.
 local function first_entry()
   local first = redis.call('ZRANGE', lock('logq'), 0, 0, 'WITHSCORES')
   local meta = first[1] and redis.call('HGET', lock('logm'), first[1])
@@ -93,9 +98,9 @@ local function first_entry()
   return e
 end
 
--- count_log returns the sizes of the log's keys, and raises an error if a key has the wrong type.
--- Its first result is true if the log has only entries: no recorded outcomes, no quarantine and no
--- claim.
+-- count_log returns whether the commit log has nothing but entries (no recorded outcomes,
+-- quarantined commits or claim), followed by the sizes of the log's keys. It raises an error if a
+-- key has the wrong type.
 local function count_log()
   local done, doneq, qtn, qte, claim = lock('done'), lock('doneq'), lock('qtn'), lock('qte'), lock('claim')
   redis.call('ZCARD', PREFIX .. 'unsettled')
@@ -105,10 +110,10 @@ local function count_log()
   return false, entries, metas, effects, redis.call('HLEN', done), redis.call('ZCARD', doneq), redis.call('HLEN', qtn), redis.call('HLEN', qte)
 end
 
--- load_log validates the keys of the log against each other and against the counter record. It
--- returns the number of entries, the first entry, a reason if the log is corrupt, and whether the
--- log has only entries (see count_log). Keys of different sizes reveal a lost key: an accepted effect, or an
--- outcome that prevents a duplicate.
+-- load_log validates the commit log's keys against each other and against the counter record. Keys
+-- whose sizes don't match show that a key was lost, and with it an accepted payload or an outcome
+-- that prevents a duplicate write. The results are the number of entries, the oldest entry, a
+-- reason if the log is corrupt, and whether the log has nothing but entries (see count_log).
 local function load_log(fence)
   local counted, only_entries, entries, metas, effects, endings, order, aside, aside_effects = pcall(count_log)
   if not counted then return nil, nil, 'log: wrong type' end
@@ -133,20 +138,22 @@ local function load_log(fence)
   return entries, head, nil, only_entries
 end
 
--- open_in counts the open commits of an entry.
+-- open_in returns the number of unfinished commits in a log entry, which is 1 unless the entry is a
+-- batch.
 local function open_in(e)
   if not e.count then return 1 end
   local _, ended = string.gsub(e.marks, '%a', '')
   return e.count - ended
 end
 
--- commits_in counts the open commits of the log. "entries" is its number of entries.
+-- commits_in returns the number of unfinished commits in the whole commit log. "entries" is the
+-- number of log entries, each of which may be a batch of commits.
 local function commits_in(entries) -- rare
   local n, step = 0, 500
   for start = 0, entries - 1, step do
     local ids = redis.call('ZRANGE', lock('logq'), start, start + step - 1)
     for _, meta in ipairs(#ids > 0 and redis.call('HMGET', lock('logm'), unpack(ids)) or {}) do
-      -- Parsing is slow, and only batches need it. Their kind is in the plural.
+      -- Parsing is slow, so only parse entries that look like batches, whose kind is plural.
       local many = meta and (string.find(meta, ' publishes ', 1, true) or string.find(meta, ' documents ', 1, true))
       local e = many and parse_entry(meta)
       n = n + (e and open_in(e) or 1)
@@ -155,17 +162,18 @@ local function commits_in(entries) -- rare
   return n
 end
 
--- others_left returns the position up to which the log must be settled before a writer
--- may begin a new commit, or 0. A writer is one process, and its attempts begin with
--- its name. An entry blocks the writer if the entry is
---   * of an earlier lease,
---   * of another writer under the same lease: a process that has died, or one that
---     shares the lease, or
---   * older than the last change of the server's history, because the server may have
---     lost the entry's outcome.
--- Only the first and the last entry are read. A foreign entry between two of the writer's
--- own was accepted after the writer had begun, so the writer need not wait for it.
--- "after" is the position up to which a claim has found the log settled.
+-- others_left returns the position up to which the commit log must be settled before a writer may
+-- begin a new commit, or 0 if the writer needn't wait. A writer is one process, and its attempt IDs
+-- start with its name. An entry blocks the writer in any of these cases:
+--   * The entry belongs to an earlier lease.
+--   * The entry belongs to another writer under the same lease, such as a process that has died or
+--     that shares the lease.
+--   * The entry was accepted before the last restart or failover ("changed"), so Valkey may have
+--     lost its outcome.
+--
+-- Only the first and last entries are checked. If another writer's entry lies between two of this
+-- writer's entries, it was accepted after this writer had started, so this writer needn't wait for
+-- it. "after" is the position up to which a claim has already found the log settled.
 local function others_left(head, fence, token, writer, after, changed)
   if not head or head.token > token then return 0 end
   if head.token < token then return fence.seq end
@@ -180,9 +188,10 @@ local function others_left(head, fence, token, writer, after, changed)
   return fence.seq
 end
 
--- anchor_log moves acceptance times that lie in the future to now, because the clock was set back.
--- The effects of those entries arrive or are cut off within one arrival bound from now. It returns
--- a reason if an entry is corrupt.
+-- anchor_log corrects the commit log after the server's clock was set back, by moving acceptance
+-- times that are in the future to the current time. This is safe because the writes of those
+-- entries will have arrived or been aborted within one arrival bound from now. It returns a reason
+-- if an entry is corrupt.
 local function anchor_log(head)
   if not head or head.accepted <= NOW then return nil end
   local start, step = 0, 100
@@ -206,8 +215,9 @@ local function anchor_log(head)
   redis.call('ZADD', PREFIX .. 'unsettled', text(head.not_after), DIGEST)
 end
 
--- load_claim reads the claim on the log: the settler's name, and in "stands" the milliseconds left.
--- It returns nil if there is no claim.
+-- load_claim reads the claim that gives one settler the exclusive right to finish the log's
+-- commits. The result has the settler's name in "claimer" and the remaining milliseconds in
+-- "stands". It returns nil if there is no claim, and nil and a reason if the claim is corrupt.
 local function load_claim()
   local key = lock('claim')
   local v, n = fields(key, 'claimer', 'until')
@@ -218,13 +228,14 @@ local function load_claim()
   if n ~= 2 or not c.stands or not identifier(c.claimer) then return nil, 'claim: a field is missing or malformed' end
   if not has_ttl(key) then return nil, 'claim: it never leaves the store' end
   c.stands = c.stands - NOW
-  -- The prefix "own:" marks a writer that settles its own commits.
+  -- The prefix "own:" means that the claimer is a writer that is settling its own commits.
   if string.sub(c.claimer, 1, 4) == 'own:' then c.own, c.claimer = true, string.sub(c.claimer, 5) end
   return c
 end
 
--- last_tried returns the position of the last document that was handed to a settler, or 0. A
--- corrupt value counts as the highest position, until the log is empty.
+-- last_tried returns the log position of the last document write that was handed to a settler, or 0
+-- if there is none. A corrupt value is treated as the highest possible position, until the log is
+-- empty and the value is deleted.
 local function last_tried()
   local seq = redis.pcall('HGET', lock('tried'), 'seq')
   return seq and (type(seq) == 'string' and number(seq) or MAX_NUMBER) or 0
@@ -232,13 +243,14 @@ end
 
 local DOCUMENTS = { document = true, documents = true }
 
--- was_tried reports whether a settler may have sent a document. CouchDB can hold that request for
--- longer than the claim lasts.
+-- was_tried reports whether a settler may already have sent the document write of the log entry e.
+-- Such a request can still be pending in CouchDB after the settler's claim has expired.
 local function was_tried(e) return e.not_after <= NOW and DOCUMENTS[e.kind] and e.seq <= last_tried() end
 
--- for_receipts prepares a script that ends commits by their receipts. It returns the counter
--- record, nil, and the first log entry. If the script must stop, it returns nil and the reply. That
--- reply is "differs" if the log is empty, or if a settler is or was active.
+-- for_receipts does the common checks for receipts.lua and batches.lua, in which a writer finishes
+-- its own commits. On success it returns the counter record, nil, and the oldest log entry.
+-- Otherwise it returns nil and the reply to send. The reply is "differs" if the log is empty, if a
+-- settler holds the claim, or if a settler has already been handed the oldest entry.
 local function for_receipts()
   local refusal = open_marker()
   if refusal then return nil, refusal end
@@ -254,14 +266,16 @@ local function for_receipts()
   return fence, nil, head
 end
 
--- keep_endings records outcomes, given as a flat list of ids and outcome records. It deletes the
--- records that are older than "ms" milliseconds or exceed the count "most".
+-- keep_endings stores commit outcomes, given as a flat list of alternating commit IDs and outcome
+-- records. It also deletes records that are older than "ms" milliseconds, and the oldest records if
+-- there are more than "most".
 local function keep_endings(endings, ms, most)
   local done, doneq, now, order = lock('done'), lock('doneq'), text(NOW), {}
   for i = 1, #endings, 2 do order[i], order[i + 1] = now, endings[i] end
   redis.call('HSET', done, unpack(endings))
   redis.call('ZADD', doneq, unpack(order))
-  -- Bound the work of one call, but allow it to delete at least as many records as it writes.
+  -- Limit the deletions per call, but always allow at least as many as the call has added, so that
+  -- the cleanup keeps up.
   local step = 200 + #endings / 2
   local old = redis.call('ZRANGEBYSCORE', doneq, '-inf', text(NOW - tonumber(ms)), 'LIMIT', 0, step)
   local excess = redis.call('ZCARD', doneq) - tonumber(most)
@@ -274,15 +288,15 @@ local function keep_endings(endings, ms, most)
   redis.call('PEXPIRE', done, ms)
 end
 
--- list_settled removes a lock with an empty log from the list of unsettled locks, and deletes its
--- claim.
+-- list_settled is called when the lock's commit log has become empty. It removes the lock from the
+-- shard's "unsettled" set, and deletes the lock's "claim" and "tried" keys.
 local function list_settled()
   redis.call('ZREM', PREFIX .. 'unsettled', DIGEST)
   redis.call('DEL', lock('claim'), lock('tried'))
 end
 
--- list_unsettled updates the lock's place in the list of unsettled locks from its first log entry,
--- and returns that entry. It removes the lock if the log is empty.
+-- list_unsettled sets the lock's score in the shard's "unsettled" set to the not_after time of its
+-- oldest log entry, and returns that entry. If the log is empty, it removes the lock from the set.
 local function list_unsettled()
   local head = first_entry()
   if head then

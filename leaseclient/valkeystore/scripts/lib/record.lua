@@ -1,11 +1,14 @@
--- The counter record of a lock (the key "fence"), and lease records in all keys that hold them.
+-- Reading, validating and encoding a lock's records: the counter record (the key "fence"), which
+-- holds the fencing token counter, and the lease records, which several keys contain.
 
--- CANONICAL matches an identity: seven components, none of which can contain a quotation mark.
+-- CANONICAL matches an encoded identity: a JSON array of seven non-empty strings, none of which
+-- contains a quotation mark.
 local CANONICAL = '^%["[^"]+","[^"]+","[^"]+","[^"]+","[^"]+","[^"]+","[^"]+"%]$'
 
--- load_fence reads the lock's counter record: the counter, the high-water mark, and the
--- position and size of the log. It returns nil if there is none, and nil and a reason if it is
--- corrupt. If "canonical" is given, it must match the stored identity.
+-- load_fence reads and validates the lock's counter record. The record holds the last fencing token
+-- granted, the highest token that has committed (the high-water mark, "hwm"), and the commit log's
+-- last position and size. load_fence returns nil if the record doesn't exist, and nil and a reason
+-- if it is corrupt. If "canonical" is given, the stored identity must equal it.
 local function load_fence(canonical)
   local key = lock('fence')
   local v, n = fields(key, 'v', 'lock_key', 'identity', 'token', 'hwm', 'hwm_lease', 'seq', 'log_bytes', 'created_at', 'proved')
@@ -29,13 +32,13 @@ local function load_fence(canonical)
   if f.token == 0 or f.hwm > f.token then return nil, 'fence: the high-water mark is above the counter' end
   if (f.hwm == 0) ~= (f.hwm_lease == '') then return nil, 'fence: the high-water mark has no lease' end
   if f.hwm > 0 and not identifier(f.hwm_lease) then return nil, 'fence: the lease of the high-water mark is malformed' end
-  -- The key must not expire, or the lock would restart at the first token.
+  -- The counter record must not have a TTL. If it expired, the lock's fencing tokens would start
+  -- over.
   if has_ttl(key) then return nil, 'fence: it would leave the store' end
   return f
 end
 
--- A record is a table with the keys in FIELDS. NUMBERS names its numeric fields. All others are
--- strings.
+-- NUMBERS is the set of numeric fields in a lease record. All other fields in FIELDS are strings.
 local NUMBERS = { fencing_token = true, acquired_at = true, renewed_at = true, expires_at = true, ttl_ms = true, maximum_lifetime_ms = true }
 local COMPONENTS = { 'tenant_id', 'program_id', 'target_namespace', 'target_id', 'actor_name', 'workflow_name', 'operation_class' }
 local IDENTIFIERS = {
@@ -43,8 +46,8 @@ local IDENTIFIERS = {
   'job_id', 'trace_id', 'request_id',
 }
 
--- read_lease reads a lease record from a hash, and returns it with the hash's number of fields.
--- It returns nil if the key has another type.
+-- read_lease reads a lease record from a hash without validating it. It returns the record and the
+-- number of fields in the hash, or nil if the key has another type.
 local function read_lease(key)
   local v, n = fields(key, unpack(FIELDS))
   if not v then return n and {}, n end
@@ -57,7 +60,7 @@ local function read_lease(key)
   }, n
 end
 
--- named returns the names and values of a record's fields, as arguments for HSET.
+-- named returns a lease record as alternating field names and values, for use as HSET arguments.
 local function named(r)
   return 'record_version', r.record_version, 'lock_key', r.lock_key, 'tenant_id', r.tenant_id, 'program_id', r.program_id,
     'target_namespace', r.target_namespace, 'target_id', r.target_id, 'actor_name', r.actor_name, 'workflow_name', r.workflow_name,
@@ -69,7 +72,8 @@ local function named(r)
     'state', r.state
 end
 
--- with_record appends the values of a record to a list, as strings in the order of FIELDS.
+-- with_record appends the values of the lease record r to the list "out", as strings in the order
+-- of FIELDS, and returns the list.
 local function with_record(out, r)
   local n, first_number, last_number = #out, 15, 20
   for i = 1, #FIELDS do out[n + i] = r[FIELDS[i]] end
@@ -77,23 +81,26 @@ local function with_record(out, r)
   return out
 end
 
--- packed returns the values of a record as one string, which is cheaper to send. For an active record
--- that string is the lease's receipt; see fast/steps/lease.lua. No valid value contains the separator.
+-- packed joins the values of a lease record into one string, which is cheaper to send than a list.
+-- The separator is NUL, which no valid value contains. For an active lease, this string is also the
+-- receipt that the client sends back in later calls; see fast/steps/lease.lua.
 local function packed(r) return table.concat(with_record({}, r), '\0') end
 
--- identity_of returns the canonical identity of a record, as the client encodes it. Components
--- need no escaping.
+-- identity_of encodes the identity in a lease record as the same JSON array that the client
+-- produces. Valid components contain no characters that need escaping.
 local function identity_of(r)
   return '["' .. r.tenant_id .. '","' .. r.program_id .. '","' .. r.target_namespace .. '","' .. r.target_id .. '","' .. r.actor_name
     .. '","' .. r.workflow_name .. '","' .. r.operation_class .. '"]'
 end
 
--- set_identity is the reverse of identity_of.
+-- set_identity decodes a canonical identity into the seven identity fields of the lease record r.
+-- It is the inverse of identity_of.
 local function set_identity(r, canonical)
   r.tenant_id, r.program_id, r.target_namespace, r.target_id, r.actor_name, r.workflow_name, r.operation_class = unpack(cjson.decode(canonical))
 end
 
--- malformed says which field of a record is missing or malformed.
+-- malformed returns a description of a missing or malformed field in a lease record, or nil if it
+-- finds none.
 local function malformed(r) -- rare
   for _, name in ipairs(FIELDS) do
     if not r[name] then return name .. ' is missing' end
@@ -106,9 +113,10 @@ local function malformed(r) -- rare
   end
 end
 
--- plainly_whole is a fast check of all fields with one pattern. If it returns true, malformed
--- would find nothing. It raises an error for some missing fields. It caches the last valid
--- input, because a lease and its evidence usually have the same values.
+-- plainly_whole is a fast check that a lease record is well formed, using a single pattern match.
+-- If it returns true, the slower function "malformed" would find nothing wrong. It raises an error
+-- if certain fields are missing, so call it with pcall. It caches the last valid input, because a
+-- lease's active record and its per-ID record usually contain the same values.
 local LAST_WHOLE = nil
 local function plainly_whole(r)
   local lease, principal, client, credential = r.lease_id, r.owner_principal_id, r.owner_client_id, r.owner_credential_id
@@ -129,8 +137,9 @@ local function plainly_whole(r)
     and r.workflow_name and r.operation_class and r.metadata and r.state
 end
 
--- validate_record validates a stored lease record in any state, and converts its numeric fields. It
--- returns nil and a reason if the record is corrupt or belongs to another lock.
+-- validate_record validates a stored lease record in any state against the counter record "fence",
+-- and converts its numeric fields to numbers. It returns the record, or nil and a reason if the
+-- record is corrupt or belongs to another lock.
 local function validate_record(what, r, fence)
   local looked, whole = pcall(plainly_whole, r)
   local flaw = not (looked and whole) and malformed(r)

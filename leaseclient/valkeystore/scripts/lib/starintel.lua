@@ -1,27 +1,30 @@
--- The lock in the keys of StarIntel's own lease service. In names and comments, "there" means
--- those keys, and "here" this store's. Only a store with the StarIntel prefix links these
--- definitions. Together with joint.lua they replace hooks.lua.
+-- Reads and writes the Valkey keys of StarIntel's own lease service, which shares locks with this
+-- store. In names, "there" refers to StarIntel's keys. These definitions are only linked for a
+-- store that is configured with StarIntel's key prefix. Together with joint.lua, they replace
+-- hooks.lua.
 --
--- A lease that this store grants is copied to StarIntel, and is lost if the copy disappears
--- before its expiry. A lease that StarIntel has granted keeps its id and its token when it is
--- adopted. If a key of StarIntel is corrupt, the script refuses and leaves the key unchanged.
+-- A lease that this store grants is copied to StarIntel's keys, and the lease is lost if that copy
+-- disappears before it expires. A lease that StarIntel granted keeps its ID and token when this
+-- store adopts it. If one of StarIntel's keys is corrupt, the script returns an error and leaves
+-- the key unchanged.
 
--- MAX_THERE is the highest fencing token that StarIntel's scripts write without rounding it.
+-- STARINTEL is StarIntel's key prefix, which the linker fills in. MAX_THERE is the highest fencing
+-- token that StarIntel's scripts can write without rounding it.
 local STARINTEL, MAX_THERE = '@STARINTEL@', 99999999999999
 
--- key_there names a key of StarIntel's for this lock.
+-- key_there returns the full name of one of StarIntel's Valkey keys for the current lock.
 local function key_there(name) return STARINTEL .. ':{' .. digest_there() .. '}:' .. name end
 
--- joint_key names the hash in which this store notes the lease that it last wrote to
--- StarIntel.
+-- joint_key returns the name of the hash that records which of the lock's leases this store last
+-- copied to StarIntel or adopted from it.
 local function joint_key() return PREFIX .. 'joint:' .. digest_there() end
 
--- granted_there reports whether StarIntel has granted a lease. This store's lease ids begin
--- with their shard.
+-- granted_there reports whether a lease was granted by StarIntel. It can tell from the lease ID,
+-- because only this store's IDs start with a shard number.
 local function granted_there(lease_id) return not string.find(lease_id, '^lease_%x%x%x_') end
 
--- get_there reads a string key of StarIntel. It returns false if the key is missing, and nil
--- if it has another type.
+-- get_there reads one of StarIntel's string keys for the current lock. It returns false if the key
+-- doesn't exist, and nil if the key has another type.
 local function get_there(name)
   local value = redis.pcall('GET', key_there(name))
   if type(value) ~= 'table' then return value end
@@ -50,7 +53,8 @@ local function validate_there()
   return r
 end
 
--- record_there is validate_there, cached for each lock.
+-- record_there returns StarIntel's unexpired lease record for the current lock, or nil and a reason
+-- if the record is corrupt. It caches the result of validate_there for each lock.
 local READ_THERE = {}
 local function record_there()
   local known = READ_THERE[DIGEST]
@@ -62,8 +66,8 @@ local function record_there()
   return known[1], known[2]
 end
 
--- counter_there reads StarIntel's counter, which is 0 if it is missing. It returns nil and a
--- reason if the counter is corrupt.
+-- counter_there returns StarIntel's token counter for the current lock, or 0 if it doesn't exist.
+-- It returns nil and a reason if the counter is corrupt.
 local function counter_there()
   local value = get_there('fence')
   if value == false then return 0 end
@@ -73,8 +77,8 @@ local function counter_there()
   return n
 end
 
--- written_there returns the id and the expiry of the lease that this store last wrote to
--- StarIntel.
+-- written_there returns the ID and expiry time of the lease that this store last recorded as being
+-- in StarIntel's keys. The third result is a reason if that record is corrupt.
 local function written_there()
   if not is(joint_key(), 'hash') then return nil, nil, 'joint: wrong type' end
   local lease_id, stands = unpack(redis.call('HMGET', joint_key(), 'lease_id', 'until'))
@@ -87,31 +91,35 @@ end
 local function note_there(lease_id, expires)
   redis.call('HSET', joint_key(), 'lease_id', lease_id, 'until', text(expires))
   redis.call('PEXPIREAT', joint_key(), text(expires + DAY_MS))
-  -- The field "starintel" of the first marker keeps stores without the prefix from taking tokens from the clock.
+  -- Set the "starintel" flag in the marker of shard 0. The flag stops stores that lack StarIntel's
+  -- key prefix from using clock-derived tokens, which are too large for StarIntel.
   local first = string.gsub(KEYS[1], ':s%d+}:marker$', ':s0}:marker')
   local marker = redis.pcall('HMGET', first, 'version', 'starintel')
   if marker[1] and not marker[2] then redis.call('HSET', first, 'starintel', '1') end
 end
 
--- same_there reports whether StarIntel's record is of exactly this lease.
+-- same_there reports whether StarIntel's lease record f has the same lease ID and fencing token as
+-- this store's record r.
 local function same_there(f, r) return f ~= nil and f.lease_id == r.lease_id and f.fencing_token == r.fencing_token end
 
--- hook_raise raises StarIntel's counter to a token of this store, so that StarIntel's next
--- token is higher.
+-- hook_raise raises StarIntel's token counter to a token that this store has used, so that
+-- StarIntel's next token is higher.
 local function hook_raise(token)
   local c = counter_there()
   if c and c < token and token <= MAX_THERE then redis.call('SET', key_there('fence'), text(token)) end
 end
 
--- hook_write copies a lease to StarIntel, in StarIntel's format and with this store's expiry.
--- An adopted lease keeps StarIntel's strings and TTL, and StarIntel's expiry if that is later.
+-- hook_write copies a lease to StarIntel's keys, in StarIntel's format and with this store's expiry
+-- time. For an adopted lease, it preserves StarIntel's string fields and TTL, and also StarIntel's
+-- expiry time if that is later.
 local function hook_write(r)
   local expires, f = r.expires_at, record_there()
   local adopted = same_there(f, r) and granted_there(r.lease_id)
   if adopted then expires = math.max(expires, f.expires_at) end
   local identity, parts = {}, {}
   for i, name in ipairs(COMPONENTS) do identity[i] = '"' .. name .. '":' .. cjson.encode(r[name]) end
-  -- Version, lock key and components are the first fields.
+  -- Skip the version, the lock key and the identity components, which come first in FIELDS and are
+  -- encoded separately.
   for i = 3 + #COMPONENTS, #FIELDS do
     local name = FIELDS[i]
     local v = NUMBERS[name] and text(r[name]) or r[name]
@@ -126,9 +134,9 @@ local function hook_write(r)
   hook_raise(r.fencing_token)
 end
 
--- other_there returns StarIntel's lease on the lock, unless it is the lease r. It ignores the
--- leftover copy of a lease that a sidecar without the StarIntel prefix has ended. The second
--- result is a reason if a key is corrupt.
+-- other_there returns the lease that StarIntel has on the lock, unless that is the lease r. It
+-- ignores a leftover copy of one of this store's leases, which remains when a sidecar without
+-- StarIntel's key prefix ends the lease. The second result is a reason if a key is corrupt.
 local function other_there(r)
   local f, corruption = record_there()
   if corruption or not f or (r and same_there(f, r)) then return nil, corruption end
@@ -137,8 +145,8 @@ local function other_there(r)
   return f
 end
 
--- hook_acquire returns a conflict while StarIntel holds the lock, unless the acquisition
--- replaces exactly that lease, by id and token.
+-- hook_acquire returns a conflict reply if StarIntel holds the lock. The exception is an
+-- acquisition that asks to replace StarIntel's lease, by passing its ID and token in "replaces".
 local function hook_acquire(replaces)
   local f, corruption = other_there(nil)
   if corruption then return corrupt(corruption) end
@@ -147,8 +155,9 @@ local function hook_acquire(replaces)
   end
 end
 
--- hook_counter returns the higher of this store's counter and StarIntel's. The second result
--- is a refusal if a higher token cannot be granted.
+-- hook_counter returns the higher of this store's token counter and StarIntel's. The second result
+-- is an error reply if StarIntel's counter is corrupt, or if the next token would be too large for
+-- StarIntel.
 local function hook_counter(counter)
   local c, corruption = counter_there()
   if corruption then return counter, corrupt(corruption) end
@@ -161,8 +170,8 @@ end
 -- hook_corruption returns a reason if one of StarIntel's keys is corrupt.
 local function hook_corruption() return select(2, record_there()) or select(2, counter_there()) end
 
--- ended_there returns the state in which StarIntel has ended a lease, or nil if it has not.
--- The second result is a reason if a key is corrupt.
+-- ended_there returns 'released' or 'revoked' if StarIntel has ended the lease r, and nil if it
+-- hasn't. The second result is a reason if a key is corrupt.
 local function ended_there(r)
   if not r then return nil end
   local f, corruption = record_there()
@@ -171,11 +180,13 @@ local function ended_there(r)
   local mine, stands
   mine, stands, corruption = written_there()
   if corruption then return nil, corruption end
-  -- A sidecar without the StarIntel prefix acquired the lease, so StarIntel never had a copy.
+  -- If the lease was never copied to StarIntel, its absence there means nothing. This happens when
+  -- a sidecar without StarIntel's key prefix acquired the lease.
   if mine ~= r.lease_id then return nil end
   if not f and stands <= NOW then
-    -- The copy has expired because a sidecar without the StarIntel prefix renewed the lease
-    -- only here. The lease is still valid unless StarIntel has granted the lock since.
+    -- StarIntel's copy has expired, because a sidecar without StarIntel's key prefix renewed the
+    -- lease only in this store. The lease is still valid unless StarIntel has granted the lock
+    -- since.
     local c
     c, corruption = counter_there()
     if corruption then return nil, corruption end
@@ -184,8 +195,9 @@ local function ended_there(r)
   return granted_there(r.lease_id) and 'released' or 'revoked'
 end
 
--- hook_retire deletes StarIntel's copy of a lease that ends here. A lease that StarIntel
--- granted is deleted only if it was released or revoked, not if it expired or was voided.
+-- hook_retire deletes StarIntel's record of a lease that has ended in this store. If StarIntel
+-- granted the lease, the record is only deleted on a release or revocation, and not when the lease
+-- expired in this store or was invalidated by a recovery.
 local function hook_retire(r, state, by)
   if same_there(record_there(), r) and not (granted_there(r.lease_id) and (state == 'expired' or by == 'recovery')) then
     redis.call('DEL', key_there('lease'))

@@ -1,6 +1,7 @@
--- The digest under which StarIntel keeps a lock. StarIntel escapes letters outside ASCII before
--- it hashes an identity, so its digest of such an identity differs from this store's. Scripts
--- compute that digest themselves, since many of them learn the identity only from the store.
+-- Computes the digest that StarIntel uses in the names of a lock's keys. StarIntel escapes
+-- non-ASCII characters before it hashes an identity, so for such identities its digest differs from
+-- this store's. The scripts compute the digest themselves, because many of them only learn the
+-- identity by reading it from Valkey.
 
 -- sha256_constants returns the first 32 bits of the fractional parts of the square roots and of
 -- the cube roots of the first 64 primes (FIPS 180-4).
@@ -17,7 +18,8 @@ local function sha256_constants()
   return square, cube
 end
 
--- sha256 returns the 32 bytes of the hash. The server offers scripts SHA-1 only.
+-- sha256 returns the 32-byte SHA-256 hash of s. It is implemented here because Valkey only provides
+-- SHA-1 to scripts.
 local function sha256(s)
   local band, bxor, ror, shift = bit.band, bit.bxor, bit.ror, bit.rshift
   local state, k = sha256_constants()
@@ -39,7 +41,7 @@ local function sha256(s)
   return struct.pack('>' .. string.rep('I4', 8), unpack(state, 1, 8))
 end
 
--- digest_text writes a hash as lock keys have it: in base64url, without padding.
+-- digest_text encodes a hash as unpadded base64url, the form that lock keys use.
 local function digest_text(sum)
   local alphabet, out = 'ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_', {}
   for at = 1, 33, 3 do
@@ -49,7 +51,8 @@ local function digest_text(sum)
   return string.char(unpack(out, 1, 43))
 end
 
--- json_escape writes one character of UTF-8 as StarIntel does, with upper-case digits.
+-- json_escape converts one multibyte UTF-8 character to a JSON \u escape with upper-case hex
+-- digits, as StarIntel does.
 local function json_escape(char)
   local code = string.byte(char) % 2 ^ (7 - #char)
   for i = 2, #char do code = code * 64 + string.byte(char, i) % 64 end
@@ -57,8 +60,8 @@ local function json_escape(char)
   return string.format('\\u%04X\\u%04X', 0xD800 + bit.rshift(code - 0x10000, 10), 0xDC00 + code % 0x400)
 end
 
--- digest_there returns StarIntel's digest of this lock. It takes the identity from the caller, or
--- else from the counter record.
+-- digest_there returns StarIntel's digest of the current lock. It uses the identity that the caller
+-- sent, if any, and otherwise the identity in the lock's counter record.
 local DIGESTS_THERE, PRESENTED = {}, DIGEST
 local function digest_there()
   if not DIGESTS_THERE[DIGEST] then

@@ -1,30 +1,40 @@
--- The order of the jobs that wait for a lock, in the hash "turns". No lease depends on it, so
--- corrupt fields are ignored. Times of delivery are in microseconds.
+-- Orders the jobs that wait for a lock across sidecars, using the lock's "turns" hash. Lease safety
+-- doesn't depend on this hash, so corrupt fields are ignored. A job's position is <since>, its
+-- delivery time in microseconds. The hash has these fields:
 --
---   w:<waiter>   "<since> <ends>"    the oldest job of a process, until the process stops reporting
+--   w:<waiter>   "<since> <ends>"
+--                The oldest waiting job of one sidecar (a waiter). The field expires at <ends>
+--                unless the sidecar reports again.
 --   r:<id>       "<since> <waited> <digest> <note>"
---                                    a requeued job. waited is 1 while later jobs wait for it.
---                                    The next receiver deletes the field.
---   patience     "<ends>"            until when later jobs wait for jobs that nobody reports
---   m:<since>    "<ends>"            the patience during which a job was told that a requeued job is missing
+--                The requeue marker of a requeued job. <waited> is 1 while later jobs must wait for
+--                that job. The sidecar that receives the redelivery deletes the field.
+--   patience     "<ends>"
+--                The end of the grace period during which later jobs wait for earlier jobs that no
+--                sidecar is reporting.
+--   m:<since>    "<ends>"
+--                The grace period in which the job at <since> was notified that an earlier,
+--                requeued job is missing.
 
--- TURNS_MS is how long the hash "turns" outlives its last change. No job waits longer than this
--- in one sidecar.
+-- TURNS_MS is the TTL of the "turns" hash, which orders the waiting jobs, counted from its last
+-- change. No job waits longer than this in one sidecar.
 local TURNS_MS = 15 * 60 * 1000
 
--- PATIENCE_MS is how long a free lock is kept for jobs that nobody reports. That gives a queue
--- time to redeliver a requeued job, and a sidecar time to reconnect after an outage.
+-- PATIENCE_MS is the grace period for which a free lock is held back for an earlier job that no
+-- sidecar is reporting. It gives the broker time to redeliver a requeued job, and a sidecar time to
+-- reconnect after an outage.
 local PATIENCE_MS = 2000
 
--- MISSING_MS is the part of PATIENCE_MS after which a requeued job counts as missing.
+-- MISSING_MS is how far into the grace period (PATIENCE_MS) a requeued job counts as missing if no
+-- sidecar has received it.
 local MISSING_MS = 500
 
--- AHEAD_MS is the longest time that a waiter's place can have left. A later expiry was written by
--- a clock that was ahead.
+-- AHEAD_MS is the furthest in the future that a waiting job's report can validly expire. A later
+-- expiry time must have been written while the server's clock was ahead.
 local AHEAD_MS = 60 * 1000
 
--- earlier_than reports whether another waiter has an earlier job. If not, its second result lists
--- the fields of earlier jobs that nobody reports.
+-- earlier_than reports whether another sidecar is currently reporting a job that was delivered
+-- before "since". If not, the second result lists the fields of earlier jobs that no sidecar is
+-- reporting: expired reports, and requeued jobs that later jobs still wait for.
 local function earlier_than(all, own, since)
   local absent = {}
   for name, value in pairs(all) do
@@ -39,9 +49,10 @@ local function earlier_than(all, own, since)
   return false, absent
 end
 
--- tell_missing reports whether to tell a job that an earlier, requeued job is missing. The job's
--- sidecar may then requeue it, and its claim starts the patience again. So each job is told during
--- one patience only, or it would wait for ever for a message that the queue has dropped.
+-- tell_missing reports whether to notify a waiting job that an earlier, requeued job hasn't been
+-- redelivered. The sidecar may respond by requeuing the waiting job too, and claiming that job's
+-- requeue marker restarts the grace period. Each job is therefore only notified during one grace
+-- period. Otherwise it could wait forever for a message that the queue has dropped.
 local function tell_missing(all, absent, turn, ends) -- rare
   if ends - NOW > PATIENCE_MS - MISSING_MS then return false end
   local told = 'm:' .. string.match(turn, '^%d+')
@@ -55,7 +66,9 @@ local function tell_missing(all, absent, turn, ends) -- rare
   return false
 end
 
--- behind_others is the slow part of wait_for_turn, for a hash "turns" that is not empty.
+-- behind_others implements wait_for_turn for the uncommon case that the "turns" hash isn't empty.
+-- It also starts the grace period for earlier jobs that no sidecar is reporting, and stops waiting
+-- for them when that period is over.
 local function behind_others(all, turn) -- rare
   local since, waiter = string.match(turn, '^(%d+)%+? (.*)$')
   local key = lock('turns')
@@ -85,8 +98,9 @@ local function behind_others(all, turn) -- rare
   return false
 end
 
--- wait_for_turn reports whether a job must leave the free lock to an earlier one. turn is
--- "<since> <waiter>", with a "+" behind since for will_report. The second result is that of tell_missing.
+-- wait_for_turn reports whether a job must leave a free lock to an earlier job. "turn" is the job's
+-- position, as "<since> <waiter>", with a "+" after <since> if will_report applies. The second
+-- result is true if the job should be notified that an earlier, requeued job is missing.
 local function wait_for_turn(turn)
   local all, n = hash(lock('turns'))
   if not all or n == 0 then return false end

@@ -1,4 +1,5 @@
--- usual_fence asserts that the counter of a lock is valid, see load_fence. It returns nothing if there is none.
+-- usual_fence asserts that a lock's counter record is valid, as load_fence would check it, and
+-- returns its fields. It returns nothing if the record doesn't exist.
 local function usual_fence(key, own_lock_key)
   local n = call('HLEN', key)
   if n == 0 then return end

@@ -1,5 +1,7 @@
--- Asserts that the active lease is valid and the caller's (see load_lease), and that it may commit (see check_registration). A
--- script has validated the record in the lease's receipt, so a record that equals the receipt is valid and active.
+-- Asserts that the active lease is valid, belongs to the caller (see load_lease), and may commit
+-- (see check_registration). The caller sends the lease's receipt, which is a copy of the record
+-- that an earlier script validated. A stored record that equals the receipt is therefore well
+-- formed and active.
 local record = call('HMGET', lease_key, unpack(FIELDS))
 assert(table.concat(record, '\0') == lease_receipt and call('HLEN', lease_key) == #FIELDS)
 local _, lock_key, _, _, _, _, _, _, _, holder, owner, client, credential, instance,

@@ -1,6 +1,7 @@
--- Asserts that the log has no outcomes, quarantine or claim, and has only the entry "ended", or no entry if that is nil. The
--- store wrote the receipt, so an entry that equals the receipt is valid. The including script sets "ended" and
--- "receipt".
+-- Asserts that the commit log has no recorded outcomes, quarantined commits or claim. The log's
+-- only entry must be the commit "ended", or the log must be empty if "ended" is nil. The including
+-- script sets "ended" and that commit's "receipt". The receipt is the entry's text as the store
+-- wrote it, so an entry that equals the receipt needs no further validation.
 local ended_seq, ended_token, ended_accepted, ended_bytes, ended_attempt
 if ended then
   local order = call('ZRANGE', logq, '0', '1', 'WITHSCORES')

@@ -1,5 +1,5 @@
--- Asserts that the marker is valid and open (see open_marker), has format 3, and has a reservation of the
--- present history.
+-- Asserts that the shard's marker is valid and ready for use (see open_marker), is in format 3, and
+-- has a token reservation for the Valkey history that it records.
 local version, marker_format, shards, seal, spread, phase, why, generation, epoch, changed_at, history, trusted, tokens = unpack(
   call('HMGET', KEYS[1], 'version', 'format', 'shards', 'state', 'spread', 'phase', 'why', 'generation', 'epoch', 'changed_at',
     'history', 'trusted', 'tokens'))

@@ -1,5 +1,6 @@
--- Asserts that the reservation is of the client's kind, that the deadline has not passed, that the server
--- has lost no data, and that enough replicas are in sync.
+-- Asserts that the token reservation comes from the source that the client uses (the clock or a
+-- registry), that the deadline hasn't passed, that the server hasn't restarted or failed over, and
+-- that enough replicas are in sync.
 assert(registry_mode == (by_clock and 'clock' or 'reserving_registry'))
 local info = call('INFO', 'replication')
 local replication_id = history_of(info)
