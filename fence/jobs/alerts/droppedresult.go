@@ -87,6 +87,22 @@ func (r DroppedResult) Authors() string {
 	return cmp.Or(cmp.Or(names...), Label{Queue: r.Queue, Kind: r.Kind}.String())
 }
 
+// ShortenAuthors prepares the result of [DroppedResult.Authors] for display. Jobs without a kind or
+// an ID have identical labels, so it turns "one of 3 jobs: q or q or q" into "one of 3 jobs from q".
+// It returns any other text unchanged.
+func ShortenAuthors(authors string) string {
+	count, list, found := strings.Cut(authors, " jobs: ")
+	if !found || !strings.HasPrefix(count, "one of ") {
+		return authors
+	}
+	all := strings.Split(list, " or ")
+	labels := slices.Compact(all)
+	if len(labels) == 1 && len(all) > 1 {
+		return count + " jobs from " + labels[0]
+	}
+	return count + " jobs: " + strings.Join(labels, " or ")
+}
+
 // reportDropped reports a refused write as a dropped result in the log, the metrics and the status.
 // It does nothing if the refusal has already been reported.
 func (b *Board) reportDropped(p *Refusal) {
@@ -102,7 +118,7 @@ func (b *Board) reportDropped(p *Refusal) {
 	b.opts.OnAlert(KindLostResult)
 	b.opts.Logger.Error("a result is lost: the sidecar refused a job's write, and the job will not be retried",
 		zap.String("do", "fix the cause of the refusal, then resend the job; see docs/dead-letters.md"),
-		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", r.Authors()),
+		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", ShortenAuthors(r.Authors())),
 		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
 	b.opts.OnDropped(r)
 	b.droppedResults = append(b.droppedResults, r)
