@@ -95,7 +95,7 @@ func (t table) attempt(indent string, r journal.Row, about ...string) {
 func (t table) attempts(indent string, rows []journal.Row) {
 	for _, r := range rows {
 		sidecar := Who{Host: r.Host, PID: r.PID}
-		t.attempt(indent, r, cmp.Or(r.Job(), "no job"), sidecar.String())
+		t.attempt(indent, r, cmp.Or(DetailText(r.Job()), "no job"), sidecar.String())
 	}
 }
 
