@@ -39,3 +39,25 @@ func TestStatusPrintsEachAdviceOnce(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(out.String(), listed))
 	assert.Equal(t, 1, strings.Count(out.String(), ofEarlierPolicy))
 }
+
+func printedStatus(t *testing.T, response string) string {
+	t.Helper()
+	var v control.Status
+	require.NoError(t, json.Unmarshal([]byte(response), &v))
+	var out strings.Builder
+	showStatus(&out, v)
+	return out.String()
+}
+
+func TestStatusLeadsWithAStaleAttempt(t *testing.T) {
+	out := printedStatus(t, `{"ready":true,"jobs":[{"state":"lost","queue":"q"}]}`)
+
+	assert.Regexp(t, `(?s)^[^\n]*ready; a stale attempt may still be running\n.*fencerider why KEY.*q +stale for`, out)
+}
+
+func TestStatusShowsMissingLeaseIDsOnlyIfTheyMatter(t *testing.T) {
+	for missing, want := range map[uint64]bool{0: true, 1: true, 2: false} {
+		v := control.Status{UnnamedWrites: &missing, Verdicts: []control.ResultCount{{Adapter: "couch", Code: "accepted", Count: 2}}}
+		assert.Equal(t, want, missingLeaseIDsMatter(v), "%d of 2 writes have no lease ID", missing)
+	}
+}
