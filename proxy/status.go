@@ -157,6 +157,7 @@ var pageFiles embed.FS
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": display.Duration, "join": strings.Join, "count": display.Count, "ending": why.OutcomeText, "reason": why.Reason, "chart": chartOf,
 	"exactly": preciseDuration, "word": display.ShellWord,
+	"detail": why.DetailText, "jobState": why.StateText, "decision": why.DecisionText,
 	"waitNote":      func() string { return why.WaitNote },
 	"resendAdvice":  func() string { return why.ResendAdvice },
 	"keylessAdvice": func() string { return crashloop.KeylessAdvice },
