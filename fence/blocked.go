@@ -85,8 +85,8 @@ const (
 type lockWait struct {
 	Blocked
 	since, seen time.Duration
-	// own is set if the lock is waiting for this process to settle its own abandoned commits. Such
-	// a wait blocks only one kind of commit (documents or messages).
+	// own is set if the lock is waiting for this process to finish commits that it passed to
+	// [Gate.Abandon]. Such a wait blocks only one kind of commit (documents or messages).
 	own bool
 }
 
@@ -97,8 +97,9 @@ type lockWaits struct {
 	byLock map[string]*lockWait
 }
 
-// record marks a lock as blocked for the given cause. own says whether the wait is for this
-// process's own abandoned commits.
+// record marks a lock as blocked for the given cause. own is true if the lock is waiting for writes
+// that this process accepted and then passed to [Gate.Abandon], as opposed to another process's
+// writes.
 func (l *lockWaits) record(lockKey string, id leaseclient.Identity, cause BlockReason, own bool) {
 	now := l.clock.Boot()
 	l.mu.Lock()
@@ -111,8 +112,9 @@ func (l *lockWaits) record(lockKey string, id leaseclient.Identity, cause BlockR
 		w = &lockWait{Blocked: Blocked{LockKey: lockKey, For: cause}, since: now}
 		l.byLock[lockKey] = w
 	}
-	// When settlement fails repeatedly, the sidecars alternate in holding the claim. Don't
-	// overwrite the cause of the failure with the less informative BlockedBySidecar.
+	// If the lock's unfinished commits keep failing, the sidecars take turns retrying them. While
+	// another sidecar has its turn, this one only sees BlockedBySidecar. Don't let that overwrite
+	// the real cause of the failure.
 	if cause != BlockedBySidecar {
 		w.For = cause
 	}
@@ -128,15 +130,16 @@ func (l *lockWaits) refresh(lockKey string) {
 	}
 }
 
-// onSettled marks a lock as unblocked after its settlement has made progress. A lock with a full
-// quarantine remains blocked, because settlement frees no space in the quarantine.
+// onSettled marks a lock as unblocked after some of its unfinished commits have been finished. A
+// lock stays blocked if its quarantine (where undeliverable writes wait for an operator) is full,
+// because finishing commits frees no space there.
 func (l *lockWaits) onSettled(lockKey string) {
 	l.clearIf(lockKey, func(w *lockWait) bool { return w.For != BlockedByQuarantine })
 }
 
-// onAccepted marks a lock as unblocked after the store has accepted one of its commits. A lock that
-// is waiting for this process's own abandoned commits remains blocked, because that wait may affect
-// only the other kind of commit.
+// onAccepted marks a lock as unblocked after the store has accepted one of its commits. The lock
+// stays blocked if it is waiting for commits that this process passed to [Gate.Abandon]. That wait
+// affects only documents or only messages, and the accepted commit may be of the other kind.
 func (l *lockWaits) onAccepted(lockKey string) {
 	l.clearIf(lockKey, func(w *lockWait) bool { return !w.own || w.For == BlockedByQuarantine })
 }
@@ -157,10 +160,10 @@ type storeCall struct {
 	since    time.Duration
 }
 
-// slowCalls returns, by lock key, the locks that have been waiting for at least blockedAfter for
-// the store to answer a Begin or to record a refusal. That can happen even with a healthy store:
-// after a restart, the store delays a Begin under an adopted lease until the lease's holder has
-// renewed it.
+// slowCalls returns, by lock key, the locks whose current call to the store has been waiting for at
+// least blockedAfter. The call is either a Begin, or an End that records a refused write. Even a
+// healthy store can be this slow. After a restart, it delays a Begin under an adopted lease (one
+// that another process acquired) until that process has renewed the lease.
 func (c *Coordinator) slowCalls(now time.Duration) map[string]Blocked {
 	c.mu.Lock()
 	defer c.mu.Unlock()

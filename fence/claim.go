@@ -41,9 +41,10 @@ func (c Claim) Late() bool {
 // expired reports whether the claim's expiry time has passed.
 func (c Claim) expired() bool { return c.clock != nil && c.clock.Boot() >= c.until }
 
-// claimCheck verifies that the store still has the log entries of a claim. A store that has lost
-// the entries pauses for only the arrival bound before it lets the next lease holder write. A reply
-// that contains the entries therefore makes it safe to send them for only that long.
+// claimCheck verifies that the store still has the commit log entries that this process has claimed
+// and is about to send. If the store loses those entries, it pauses for the arrival bound
+// ([Options].Bound) and then lets the next lease holder write. So after a reply that lists the
+// entries, sending them is safe for only that long.
 type claimCheck struct {
 	clock    leaseclient.Clock
 	validFor time.Duration
@@ -55,10 +56,10 @@ type claimCheck struct {
 	checkedAt time.Duration
 }
 
-// valid reports whether the store has confirmed the claimed entries recently enough for the settler
-// to send them. If the last confirmation is too old, valid asks the store again, so that settlement
-// can make progress even when a server takes longer than the arrival bound. This is rule PROOF in
-// e2e/model.
+// valid reports whether the store has confirmed the claimed entries recently enough for this
+// process to send them. If the last confirmation is too old, valid asks the store again. That lets
+// the remaining entries be sent even when a slow server outlasts one confirmation. The model in
+// e2e/model calls this rule PROOF.
 func (p *claimCheck) valid() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -62,9 +62,10 @@ type Accepted struct {
 	// Both are boot-clock times.
 	begunAt, repliedAt time.Duration
 	clock              leaseclient.Clock
-	// lockKey identifies the commit log that contains the entry, ref is the entry's lease, and
-	// attempt is the ID of the request that created the entry. receipt is the store's receipt for
-	// the entry, which is empty if a copy of the Begin request may still be in flight.
+	// lockKey identifies the commit log that contains the entry. ref is the entry's lease. attempt
+	// is the ID of the request that created the entry. receipt is a copy of the entry that the
+	// store returned, and that End sends back. It is empty if a duplicate of the Begin request may
+	// still be in flight.
 	lockKey, attempt, receipt string
 	ref                       leaseclient.Ref
 	// handedBack is set by the first call to End or Abandon, so that further calls have no effect.

@@ -30,9 +30,10 @@ type JobOrigin struct {
 	// CommitID is the commit ID of the originally published message. It stays the same across retry
 	// messages and redeliveries.
 	CommitID string `json:"commit_id,omitempty"`
-	// RetryLock is set if the sidecar couldn't tell whether a worker published the message as a
-	// delayed retry or forwarded it to another worker. It is the lock key of the publishing job.
-	// The message counts as a retry if the receiving job has the same lock key.
+	// RetryLock is the lock key of the job that published the message. It is set only if the
+	// sidecar couldn't tell whether that job was scheduling its own retry or forwarding the message
+	// to another worker. The receiving sidecar decides: the message is a retry if the receiving job
+	// has the same lock key.
 	RetryLock string `json:"retry_lock_key,omitempty"`
 	// Gap explains why the job has no origin even though its message is stamped. It is empty
 	// otherwise.
@@ -55,8 +56,9 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 	var o JobOrigin
 	switch carried := text(HeaderOrigin); {
 	case !d.OnePerKey || !d.WithJob:
-		// Origins need both settings. Without OnePerKey, a write's lease doesn't identify a single
-		// job. Without WithJob, a retry message loses the origin.
+		// The rule must set both OnePerKey and WithJob for a job to have an origin. Without
+		// OnePerKey, jobs can share a lease, so a write's lease doesn't identify a single job.
+		// Without WithJob, the origin isn't copied to a retry message.
 		o.Gap = NoOriginRule
 	case carried != "":
 		_ = json.Unmarshal([]byte(carried), &o) // a malformed header counts as no origin

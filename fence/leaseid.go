@@ -60,10 +60,10 @@ func mayBeFromLeasedJob(d policy.Decision, h policy.WorkerJobs) bool {
 	return h.Leased || h.Stale
 }
 
-// HintForMissingLeaseID is the counterpart of [Hint] for a write that was refused with
-// [ErrMissingLeaseID]. It returns the advice that the write would get without "unnamed: deny". It
-// omits any suggested policy change that weakens fencing, because the write would be refused even
-// with that change.
+// HintForMissingLeaseID returns policy advice, as [Hint] does, for a write that was refused with
+// [ErrMissingLeaseID]. The advice is what the write would get if the rule didn't say "unnamed:
+// deny". It leaves out any suggested policy change that weakens fencing, because the write would be
+// refused even with that change.
 func HintForMissingLeaseID(l Leases, p *policy.Policy, d policy.Decision, creates bool) policy.Hint {
 	h := l.WorkerJobs(d.Identity)
 	h.Unleased = h.Unleased && RestrictionOf(l) == nil

@@ -31,9 +31,9 @@ type lockOutcomes struct {
 	state  outcomesState
 	// queue holds the commit outcomes that the store hasn't recorded yet, oldest first.
 	queue []queuedOutcome
-	// needsOwnRequest is set when a call that piggybacked the outcomes has failed to store them.
-	// They must then be sent in a request of their own, because a series of refused Begins could
-	// otherwise delay them indefinitely.
+	// needsOwnRequest is set when the outcomes were attached to a Begin or a lease release, and
+	// that call failed to store them. They must then be sent in a separate request. Otherwise a
+	// series of refused Begin calls could delay them indefinitely.
 	needsOwnRequest bool
 	// timer flushes the queued outcomes at the time until, when the piggyback delay or the backoff
 	// is over.
@@ -54,9 +54,10 @@ func (q *outcomeQueue) forLock(key string) *lockOutcomes {
 	return q.locks[key]
 }
 
-// isUrgent reports whether a commit outcome must be sent to the store immediately. If such an
-// outcome were delayed and the process crashed, a settler could send a write that the worker was
-// told had been refused.
+// isUrgent reports whether a commit's outcome must be sent to the store immediately. Until the
+// store has the outcome, the commit stays in the log. If this process crashed during a delay,
+// another process could send the write from the log, even though the worker was told that it was
+// refused.
 func isUrgent(v queuedOutcome) bool { return !v.Forget || v.Outcome != leaseclient.OutcomeConfirmed }
 
 // enqueue appends outcomes to the lock's queue. An urgent outcome cuts a piggyback delay short.
@@ -70,9 +71,10 @@ func (l *lockOutcomes) enqueue(items []queuedOutcome) {
 	}
 }
 
-// afterCall decides whether to delay or flush the outcomes of a lock that has no store call in
-// flight. A busy lock enters the delayed state even if its queue is empty, so that the outcomes
-// that follow are batched.
+// afterCall decides whether to send a lock's queued commit outcomes now or after a short delay. The
+// lock must have no store call in flight. busy means that more outcomes are likely to follow. A
+// busy lock starts the delay even if its queue is empty, so that those outcomes are sent as one
+// batch.
 func (l *lockOutcomes) afterCall(busy bool) {
 	batching := l.batch != nil
 	delay := batching && len(l.queue) > 0 || !batching && busy

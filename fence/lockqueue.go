@@ -22,15 +22,16 @@ type lockQueue struct {
 	// is set while one Begin is the leader, which builds and sends the next request.
 	pending   []*pendingBegin
 	hasLeader bool
-	// held counts, for each kind of commit, the settlements that must finish before new commits of
-	// that kind can begin. changed is closed and replaced whenever a count drops.
+	// held counts the holds that block new commits, for each kind of commit (documents or
+	// messages). A hold lasts while earlier commits are being finished or cancelled; see
+	// [lockQueue.hold]. changed is closed and replaced whenever a count drops.
 	held    map[leaseclient.Kind]int
 	changed chan struct{}
 	// settling is closed when the most recently queued settlement of abandoned commits has
 	// finished.
 	settling chan struct{}
-	// takeover is the settlement of earlier writers' commits that is in progress, or nil. All
-	// Begins of the lock wait for the same takeover.
+	// takeover is the running background task that finishes the commits that earlier writers left
+	// in the log, or nil. All of the lock's Begin calls wait for that same task.
 	takeover *takeover
 }
 

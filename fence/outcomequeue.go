@@ -23,8 +23,9 @@ const (
 	outcomeRetryFirst  = 50 * time.Millisecond
 	outcomeRetryMax    = 2 * time.Second
 	outcomeCallTimeout = 5 * time.Second
-	// maxRecentOutcomes is how many recent commit outcomes are kept in memory. It is more than a
-	// busy sidecar produces in the window of writes that a killed lease store can lose.
+	// maxRecentOutcomes is how many recent commit outcomes are kept in memory. A lease store that
+	// is killed can lose its last moments of writes. This limit is higher than the number of
+	// outcomes that a busy sidecar produces in that time.
 	maxRecentOutcomes = 32_768
 )
 
@@ -41,8 +42,9 @@ type queuedOutcome struct {
 type outcomeWaiter struct {
 	// onStored is called once the store has recorded all of the outcomes.
 	onStored func()
-	// needsSettlement is signaled whenever the store declines one of the outcomes because a settler
-	// has to finish that commit. The channel buffers one signal.
+	// needsSettlement is signaled whenever the store declines one of the outcomes because the
+	// commit needs settlement (being claimed and finished from the commit log). The channel buffers
+	// one signal.
 	needsSettlement chan struct{}
 }
 
@@ -265,8 +267,8 @@ func (q *outcomeQueue) work() {
 		case err == nil:
 			q.dequeue(l.key, len(batch), nil, len(batch) >= busyOutcomeBatch && len(batch) < maxOutcomeBatch)
 		case settling != nil:
-			// A settler holds the claim on these commits. Retry until the settler has ended them or
-			// its claim has expired.
+			// A settler (a process that finishes leftover commits) has claimed these commits, and
+			// may be sending them. Retry until it has ended them or its claim has expired.
 			q.dequeue(l.key, len(batch), settling.IDs, false)
 		case isPermanent(err):
 			// Drop the outcomes, because retrying an invalid request would block the lock's queue

@@ -32,8 +32,9 @@ func (a *Accepted) AwaitOutcomeStored(ctx context.Context) bool {
 		leave()
 		return true
 	}
-	// Block new commits until the outcome is stored, as withdraw does. A settler could otherwise
-	// send this commit after newer commits, out of order.
+	// Block new commits until the store has this commit's outcome, as withdraw does. Until then the
+	// commit is still in the log, so another process could send it after newer commits, out of
+	// order.
 	release := q.hold(a.Commit.Kind)
 	rest := func() {
 		r.await(r.c.work)

@@ -12,11 +12,13 @@ import (
 // log. All Begins of the lock wait for it.
 type takeover struct {
 	done chan struct{}
-	// token is the fencing token of the lease that started the takeover. The takeover settles
-	// earlier leases only if their tokens are lower, so a later lease may need another takeover.
+	// token is the fencing token of the lease that started the takeover. The takeover only finishes
+	// the commits of earlier leases, which have lower tokens. A lease with a higher token may
+	// therefore need another takeover.
 	token uint64
-	// upTo is the commit log position up to which the takeover also settles other writers' commits
-	// under the same lease. It is zero until the store has reported the position.
+	// upTo is a position in the commit log. Other processes may have written under the same lease,
+	// and the takeover also finishes their commits up to this position. It is zero until the store
+	// has reported the position.
 	upTo uint64
 	// settled reports whether the takeover settled all of its commits. It is set before done is
 	// closed.
@@ -105,8 +107,9 @@ func (c *Coordinator) runTakeover(q *lockQueue, j *takeover, id leaseclient.Iden
 	})
 	defer func() {
 		q.finish(j)
-		// Release the claim explicitly, because the log may contain newer entries from other
-		// writers, which need the claim to be free.
+		// Release the claim (the exclusive right to finish this lock's commits) instead of letting
+		// it expire. The log may contain newer commits from other processes, and they need the
+		// claim to be free.
 		s.unclaim()
 		// Retain and release the queue to delete it if only this takeover was keeping it alive.
 		c.releaseQueue(c.retainQueue(q.lockKey))

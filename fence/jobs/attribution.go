@@ -49,9 +49,10 @@ func (t *Table) WriteFailed(w FailedWrite) {
 		if len(writers) == 0 && t.staleLeases.has(w.LeaseID) {
 			return // The write came from a stale attempt, whose job is already being retried.
 		}
-		// If the worker still has a job under this lease, the write was refused by the store or
-		// because of a document's stamp. That isn't the job's fault, so the job is retried. Without
-		// such a job, the refusal is permanent.
+		// The refusal counts as permanent, unless the worker still has a job under this lease. In
+		// that case the store refused the write, or the document's stamp (its record of the lease
+		// that last wrote it) caused the refusal. Neither is the job's fault, so the job is
+		// retried.
 		w.Fault = Permanent
 		if len(writers) > 0 {
 			w.Fault = Refused
@@ -145,8 +146,8 @@ func (t *Table) attributeToLastFinished(w FailedWrite) {
 	if n := len(t.finished.all); n > 0 {
 		since = min(since, time.Since(t.finished.all[n-1].at))
 	}
-	// A stale attempt may have made the write, even though the write wasn't assigned to that
-	// attempt's lease.
+	// A stale attempt (one that lost its lease but may still be running) may have made the write,
+	// even if the sidecar didn't match the write to that attempt's lease.
 	mayBeStale := func() bool {
 		return w.SentLeaseID == "" && (len(t.byState[stale]) > 0 || t.staleLeases.mayWrite(w.TargetID, t.now()))
 	}

@@ -16,9 +16,9 @@ const (
 	// hungAlertEvery is how often the job_hung alert is repeated while a stale attempt is blocking
 	// other jobs.
 	hungAlertEvery = 5 * time.Minute
-	// blockedPositionTimeout is how long a job keeps its position, counted from its first delivery,
-	// in a sidecar that is locked out of the job's key. After that, later jobs on other replicas
-	// can overtake it.
+	// blockedPositionTimeout is how long a job keeps its position in its key's order while this
+	// sidecar is locked out of the key, for example by a revoked lease. The time counts from the
+	// job's first delivery. After that, later jobs on other replicas can overtake the job.
 	blockedPositionTimeout = 15 * time.Second
 )
 
@@ -33,8 +33,9 @@ var (
 	ErrKeyStalled = errors.New("no replica is running jobs for this key")
 )
 
-// lockedOutTooLong reports whether this sidecar has been unable to run j for so long, because of a
-// stale attempt or a revoked lease, that other replicas should stop waiting for j.
+// lockedOutTooLong reports whether other replicas should stop waiting for j. They should if a stale
+// attempt or a revoked lease keeps this sidecar from running j, and j has waited for
+// blockedPositionTimeout.
 func (j *job) lockedOutTooLong() bool {
 	blocked := j.waitReason == whyStaleAttempt || j.t.now() < j.pausedUntil
 	return blocked && j.state < ready && time.Since(j.Since) >= blockedPositionTimeout

@@ -12,9 +12,10 @@ import (
 // have completed.
 const positionPollInterval = 2 * time.Millisecond
 
-// stalePositionTimeout is how long a cancelled consumer's job keeps its position after becoming
-// stale, if it isn't requeued. It allows time for the poll for a cancel request that can precede
-// the requeue.
+// stalePositionTimeout applies to a job of a cancelled consumer whose attempt has become stale. It
+// is how long that job keeps its position in the key's order while it hasn't been requeued. The
+// sidecar may poll for a cancel request before the requeue, so the timeout leaves room for that
+// poll.
 const stalePositionTimeout = cancelPollTimeout + time.Second
 
 // RetainPositions implements [Scheduler].
@@ -50,9 +51,10 @@ func (w *waitReporter) oldestOfCancelledConsumers() (since time.Time) {
 	return since
 }
 
-// positionReleased reports whether j, a job of a cancelled consumer, no longer needs its position
-// reported to the store. A stale attempt keeps its position until a requeue marker replaces it,
-// because a later job could otherwise acquire the free key in between.
+// positionReleased reports whether the sidecar can stop reporting j's position to the store. j is a
+// job of a cancelled consumer. A stale attempt keeps its position until a requeue marker (the
+// store's placeholder for a requeued job) replaces it. A later job could otherwise acquire the free
+// key in between.
 func (j *job) positionReleased() bool {
 	isOverdue := j.state == stale && j.t.now() >= j.since+stalePositionTimeout
 	return j.requeued || j.state == over || isOverdue || j.countsAsRequeued()

@@ -110,8 +110,9 @@ func (t *Table) checkKeys(now time.Duration) {
 	}
 }
 
-// markWaitingJobs sets the waited flag on new jobs that didn't get their leases promptly, which
-// makes them eligible to be reported to the store.
+// markWaitingJobs sets the waited flag on new jobs that didn't get their leases promptly. The
+// sidecar can then report those jobs to the store, so that later jobs on other replicas wait for
+// them.
 func (t *Table) markWaitingJobs(now time.Duration) {
 	for _, j := range slices.Clone(t.fresh) {
 		timeout := checkEvery

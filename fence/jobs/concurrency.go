@@ -7,9 +7,9 @@ import "slices"
 // until then. The job therefore lets others overtake it: its position isn't reported to the store,
 // and a free key goes to the oldest job whose worker can start it.
 
-// busyRequestsPerThread limits how long a job can be overtaken by jobs on other replicas. Once the
-// job's lease requests have found the key busy busyRequestsPerThread × [Request.Concurrency] times,
-// the job starts reporting its position.
+// busyRequestsPerThread limits how long jobs on other replicas can overtake a job. The job counts
+// how often its lease requests find the key busy. When that count reaches busyRequestsPerThread ×
+// [Request.Concurrency], the job reports its position to the store, and later jobs wait for it.
 const busyRequestsPerThread = 16
 
 // mayBeOvertaken reports whether later jobs with the same key may overtake j on other replicas. It
@@ -22,15 +22,15 @@ func (j *job) mayBeOvertaken() bool {
 	if j.Redelivered || j.ran {
 		return false
 	}
-	// The key's holder can't see a job whose position isn't reported. Under yield_after, a hung
-	// attempt would then keep its lease for as long as this worker is busy, so report the job once
-	// it has waited that long.
+	// Under yield_after, the key's holder only times out if it sees someone waiting, and it can't
+	// see a job that isn't reported to the store. A hung holder would keep its lease for as long as
+	// this worker is busy. So report the job once it has waited for the yield_after time.
 	if limit := j.Decision.YieldAfter; limit > 0 && j.t.now() >= j.since+limit {
 		return false
 	}
-	// Await is called for a job only while its worker has a free thread. Even then, the job's
-	// position needs reporting only after it has found its key busy, because until then the lease
-	// request itself carries the position.
+	// Don't report the job unless Await is in progress, which means that its worker has a free
+	// thread. Even then, wait until the job has found its key busy. Until that point, the lease
+	// request itself tells the store the job's position.
 	return !j.awaited || j.busyRequests == 0
 }
 

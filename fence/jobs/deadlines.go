@@ -14,8 +14,9 @@ import (
 //     read.
 //   - The periodic check skips a job until the earliest time at which it could time out.
 
-// deadlineRestart is a recorded restart of job timeouts. It sets a new deadline for every job that
-// was at the worker at the time, and whose job.entry is greater than the after field.
+// deadlineRestart records that the timeouts of a range of jobs started over, with a new deadline.
+// It applies to the jobs that were at the worker at that moment, but only if their sequence number
+// (job.entry) is greater than the after field.
 type deadlineRestart struct {
 	after    uint64
 	deadline time.Duration
@@ -25,8 +26,9 @@ type deadlineRestart struct {
 
 // deadlineRestarts holds the timeout restarts that some jobs may not have applied yet.
 type deadlineRestarts struct {
-	// pending is sorted by after and by number at the same time. The two orders agree, because a
-	// new restart replaces every earlier restart whose jobs it fully covers.
+	// pending lists the restarts, sorted by their after field. That is also the order of their
+	// sequence numbers, because a new restart replaces every earlier restart whose jobs it fully
+	// covers.
 	pending []deadlineRestart
 	count   uint64
 }

@@ -58,9 +58,9 @@ type deferredRequeue struct {
 	// cancelAcquire cancels the job's wait for the lease. It is nil while the job is waiting for
 	// earlier jobs instead.
 	cancelAcquire context.CancelFunc
-	// overtakes is set once the Idle timeout has passed without any consumer taking the earlier
-	// job. That job may no longer exist, and the store stops waiting for it only after granting the
-	// lease to a later job.
+	// overtakes is set once this job stops waiting for an earlier, requeued job, because no
+	// consumer fetched that job within the Idle timeout. The earlier job may no longer exist. The
+	// store keeps expecting it until a later job has been granted the lease.
 	overtakes bool
 }
 
@@ -74,9 +74,9 @@ type deferredJobs struct {
 	// missing is the delivery time of the earlier, requeued job that the deferred jobs are waiting
 	// for.
 	missing time.Time
-	// foundAt is when the missing job was first seen in the store, and lastInUse is when the key
-	// was last in use. lastUncontended is the last time at which the key was in use or had no later
-	// job waiting for it. All are on the boot clock.
+	// foundAt is when the store first listed the missing job. lastInUse is when the key was last in
+	// use. lastUncontended is the last time at which either the key was in use, or no later job was
+	// waiting for it. All are on the boot clock.
 	foundAt, lastInUse, lastUncontended time.Duration
 }
 
@@ -117,9 +117,9 @@ func (j *job) awaitDeferredRequeue(ctx context.Context, s *deferredRequeue) erro
 	}
 }
 
-// awaitLeaseOrMissingJob waits for j's lease, whose grant shows that j is next in line. It gives
-// up, and sets missing, if the store is reserving the key for an earlier job that no sidecar has
-// received.
+// awaitLeaseOrMissingJob waits for j's lease. Getting the lease shows that j is the key's next job.
+// The store may instead be reserving the key for an earlier job that no sidecar has received. In
+// that case the wait ends, and missing is true.
 func (j *job) awaitLeaseOrMissingJob(ctx context.Context, s *deferredRequeue) (missing bool, err error) {
 	acquireCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -229,9 +229,10 @@ func (j *job) checkEarlier(ctx context.Context, s *deferredRequeue) (time.Durati
 	return pause, nil
 }
 
-// updateMissing finds the oldest requeued job that was delivered before since, and returns its
-// delivery time, or zero if there is none. A job that has already been overtaken may no longer
-// exist, so it counts only if it is the deferred job that this sidecar requeued last.
+// updateMissing finds the oldest requeued job that was delivered before since. It returns that
+// job's delivery time, or zero if there is none. It skips jobs that a later job has already
+// overtaken, because they may no longer exist. The exception is the job whose postponed requeue
+// this sidecar carried out last.
 func (all *deferredJobs) updateMissing(places leaseclient.Places, since time.Time, now time.Duration) (missing time.Time) {
 	foreign := func(r leaseclient.ReturnedJob) bool { return r.Digest != all.lastRequeued }
 	// The store also lists the deferred job's own requeue marker, with its time rounded to

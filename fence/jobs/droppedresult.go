@@ -42,17 +42,19 @@ func (t *Table) hasJobFor(w FailedWrite) bool {
 	return slices.ContainsFunc(t.byState[atWorker], hasKey) || t.finished.recent(w.Lock) != nil
 }
 
-// mayBeOfBatch reports whether each key in w's bulk request could belong to a separate job whose
-// key is unknown. It returns false if a job with a lease could have made the write, because that is
-// more likely. t.mu must be held.
+// mayBeOfBatch reports whether w's bulk request could hold the results of several jobs, one job for
+// each key in the request. It considers only jobs without a lease whose keys are unknown. It
+// returns false if a job with a lease could have made the write, because that is more likely. t.mu
+// must be held.
 func (t *Table) mayBeOfBatch(w FailedWrite) bool {
 	hasLeasedWriter := w.SentLeaseID != "" || len(t.byState[atWorker]) > 0
 	return w.TargetID != "" && !hasLeasedWriter && w.Bulk.MayBeBatchOf(t.jobsOfUnknownKeys())
 }
 
-// jobsOfUnknownKeys counts the jobs without a lease that may have made a write, and whose messages
-// can't be searched for the write's key. Jobs that a rule exempts from leases aren't counted,
-// because they aren't supposed to make fenced writes. t.mu must be held.
+// jobsOfUnknownKeys counts the jobs without a lease that may have made a write to any key. The
+// table can't rule these jobs out, because it can't search their messages for the key. It skips
+// jobs that a rule exempts from leases, because they aren't supposed to make fenced writes. t.mu
+// must be held.
 func (t *Table) jobsOfUnknownKeys() (n int) {
 	all := &t.unleased
 	for _, u := range all.atWorker {

@@ -8,9 +8,9 @@ type equalJobs map[string]*equalGroup
 // equalGroup is a set of redelivered jobs with the same digest.
 type equalGroup struct {
 	jobs int
-	// isDecided is set once further interruptions of this group shouldn't count as crashes: either
-	// one has already been counted, or the worker has acknowledged an identical message, which
-	// shows that the message doesn't crash the worker.
+	// isDecided is set once a closed channel should no longer count as a crash caused by this
+	// group's message. That happens when one crash has already been counted. It also happens when
+	// the worker acknowledges an identical message, which shows that the message doesn't crash it.
 	isDecided bool
 }
 
@@ -37,9 +37,9 @@ func (e *equalJobs) remove(u *unleasedJob) {
 	}
 }
 
-// recordEnd updates u's group with the outcome in r, and returns the digest to store in u's record.
-// The digest is empty if u isn't in a group, such as on a first delivery, or if u was interrupted
-// and that must not count as a crash.
+// recordEnd updates u's group of identical messages with the outcome in r. It returns the digest to
+// store in u's record. It returns "" if u isn't in a group, as on a first delivery. It also returns
+// "" if u's channel closed and that must not count as a crash.
 func (e *equalJobs) recordEnd(u *unleasedJob, r Record) (digest string) {
 	if group := (*e)[u.Digest]; group != nil && r.Outcome == Acknowledged {
 		group.isDecided = true

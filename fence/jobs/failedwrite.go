@@ -54,8 +54,9 @@ func (w Write) Failed(fault Fault, cause string) FailedWrite {
 	if !ofAnyJob {
 		f.Identity = key
 	}
-	// If any job could have made the write, the lease that it used may belong to a different job.
-	// Attribute the write by its lease in that case only if the lease was lost.
+	// If any job could have made the write, the lease that the write used may belong to a different
+	// job. So don't use that lease to identify the writer, unless the write failed because the
+	// lease was lost.
 	if !ofAnyJob || fault == LeaseRefused {
 		f.LeaseID = w.Lease.LeaseID
 	}

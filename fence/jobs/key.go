@@ -10,9 +10,10 @@ import (
 )
 
 const (
-	// maxStreak is how long consecutive jobs may hold a key before the sidecar leaves it free for
-	// [fence.YieldPause]. That pause gives clients that don't take part in job ordering a chance to
-	// acquire the lease: lease API clients, standalone writes, and sidecars of earlier releases.
+	// maxStreak is how long this sidecar's jobs may hold a key back to back. The sidecar then
+	// leaves the key free for [fence.YieldPause]. Some clients don't queue up with the jobs, and
+	// would starve without that pause: lease API clients, standalone writes, and sidecars of
+	// earlier releases.
 	maxStreak = time.Second
 	// keyRetention is how long the table keeps the state of a key that has no jobs left.
 	keyRetention = time.Second
@@ -95,9 +96,9 @@ func (j *job) fairnessPause(now time.Duration) time.Duration {
 		return 0
 	}
 	left := k.releasedAt + fence.YieldPause - now
-	// Under FENCERIDER_CONCURRENCY, skip the pause until the store has refused another client's
-	// request for the key. This isn't the default, because a client that tries only once would
-	// almost never find the key free.
+	// Under FENCERIDER_CONCURRENCY, pause only if the store has recently refused the key to another
+	// client. Without that setting the sidecar always pauses, because a client that tries only once
+	// would otherwise almost never find the key free.
 	if left > 0 && (now < k.streakEnds || j.Concurrency > 0 && j.t.opts.Pool.Uncontested(k.id)) {
 		return 0
 	}

@@ -10,9 +10,9 @@ import (
 // leaseHistory tracks who has held a key since a given job's lease, to detect whether another
 // replica has taken the key over.
 type leaseHistory struct {
-	// lastLease is the last in the unbroken series of leases that this sidecar has held on the key,
-	// starting with the job's own. takenOver is set if someone else may have held the key since the
-	// job's lease.
+	// lastLease starts as the ID of the job's own lease. It advances to each later lease of this
+	// sidecar, as long as nobody else held the key in between. takenOver is set if someone else may
+	// have held the key since the job's lease.
 	lastLease string
 	takenOver bool
 	// othersLease is the latest known lease that another replica held on the key. That replica is
@@ -36,8 +36,9 @@ func (s *leaseHistory) recordGrant(leaseID, predecessor string) bool {
 	return false
 }
 
-// recordQueryResult records the result of asking the store for the key's latest lease from another
-// sidecar. before is the value that lastLease had when the query started.
+// recordQueryResult records the store's answer to [Pool.LatestForeignLease]. latest is that answer:
+// the ID of the key's latest lease, if another sidecar acquired it. before is the value that
+// lastLease had when the query started.
 func (s *leaseHistory) recordQueryResult(before, latest string, err error, servedUntil time.Duration) {
 	if err != nil {
 		s.nextQuery = 0
@@ -48,9 +49,10 @@ func (s *leaseHistory) recordQueryResult(before, latest string, err error, serve
 	}
 }
 
-// checkTakeovers asks the store, for each stale attempt that may block j, whether another sidecar
-// has held that attempt's key since. Acquiring the lease would also reveal this, but a lease that
-// goes unused would make other replicas mark their own stale attempts as taken over.
+// checkTakeovers looks at each stale attempt that may block j, and asks the store whether another
+// sidecar has held the attempt's key since it lost its lease. Acquiring the lease would also answer
+// that. But other replicas would see the new lease, and conclude that their own stale attempts had
+// been taken over, even if the lease was never used.
 func (t *Table) checkTakeovers(ctx context.Context, j *job) error {
 	// lastLease can change during the query, so the reply is compared with both its old and its new value.
 	lastLeases := map[*job]string{}

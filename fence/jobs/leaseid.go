@@ -16,8 +16,8 @@ import (
 // attempt, and isn't restarted. Two things can then go wrong, and each raises an alert: a write
 // omits the lease ID, or the stale attempt blocks the worker's only thread.
 
-// leaseIDUsage records whether the worker's jobs have been sending lease IDs with their writes. The
-// value only increases, until it is reset for a new worker process.
+// leaseIDUsage records whether the worker's jobs have been sending lease IDs with their writes. It
+// only moves forward through the values below, and is reset when a new worker process starts.
 type leaseIDUsage uint8
 
 const (
@@ -74,10 +74,11 @@ func (t *Table) outlivesJobs(leaseID string) bool {
 	return held && !t.opts.Pool.EndsOnJobTimeout(leaseID)
 }
 
-// attributeToSuccessors handles a write that was refused under a stale attempt's lease. It records
-// a permanent refusal on the key's later jobs that were delivered only because the worker was
-// expected to send lease IDs. One of those jobs may have made the write, because any write without
-// a lease ID is assigned to the stale attempt's lease. t.mu must be held.
+// attributeToSuccessors handles a write that was refused under a stale attempt's lease. The sidecar
+// assigns any write without a lease ID to that lease, so a later job for the same key may really
+// have made the write. attributeToSuccessors therefore records a permanent refusal on those later
+// jobs. This affects only jobs that were delivered because the worker was expected to send lease
+// IDs. t.mu must be held.
 func (t *Table) attributeToSuccessors(holders []*job, w FailedWrite) {
 	if len(holders) == 0 {
 		return

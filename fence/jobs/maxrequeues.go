@@ -138,8 +138,9 @@ func (j *job) checkMaxRequeues() error {
 	return &leaseclient.Error{Code: leaseclient.CodePolicyDenied, Op: "deliver", Err: ErrMaxRequeues}
 }
 
-// announceDelayedMarker calls j.OnWait if j's key is blocked by a held-back requeue marker, so that
-// the caller of Await can let jobs for other keys go first.
+// announceDelayedMarker calls j.OnWait if j's key is blocked while the table decides whether a
+// requeue counts toward max_requeues; see [delayedMarker]. The caller of Await can then let jobs
+// for other keys go first.
 func (j *job) announceDelayedMarker() {
 	if j.Decision.MaxRequeues == 0 {
 		return

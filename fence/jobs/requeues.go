@@ -95,7 +95,8 @@ type pendingRequeue struct {
 	// clock, and is [never] until the attempt has ended.
 	began time.Time
 	due   time.Duration
-	// atMost is the highest classification that this requeue can still receive.
+	// atMost limits how this requeue can still be counted. For example, [countedForAlert] means
+	// that it can no longer count toward max_requeues.
 	atMost requeueCounting
 	// jobEnded is set if a later delivery of the job was acknowledged or rejected while this
 	// requeue was pending.

@@ -27,8 +27,9 @@ const (
 	// maxRefusalsBeforeAlert is how many attempts of a job can have a refused write before the
 	// job_refused alert is raised.
 	maxRefusalsBeforeAlert = 3
-	// maxOutageRetries is how many times a server outage can cause a retry of a job that the worker
-	// rejected. It is limited because the job's own write may be what brings the server down.
+	// maxOutageRetries limits how often the sidecar retries a job that the worker rejected during a
+	// server outage. The limit exists because the job's own write may be what brings the server
+	// down.
 	maxOutageRetries = 3
 	// probeEvery is the interval between checks of whether a failed server has recovered.
 	probeEvery = time.Second

@@ -132,16 +132,18 @@ func (j *job) logFields(why string) []zap.Field {
 }
 
 // mayRetryLocally reports whether the worker that has the stale attempt j may run a retry of the
-// same job. That is allowed once j's channel has closed, or once j has gone unacknowledged for a
-// full job timeout, provided that nobody else has held the key and no such retry has finished. Both
-// attempts then share the retry's lease.
+// same job. Both attempts would then share the retry's lease. All of these must be true:
+//   - j's channel has closed, or j has gone unacknowledged for a full job timeout.
+//   - Nobody else has held the key since j lost its lease.
+//   - The worker hasn't already finished a retry of j.
 func (j *job) mayRetryLocally() bool {
 	return j.ack != ackExpected && !j.history.takenOver && j.localRetry != retried
 }
 
 // isLocalRetryOf reports whether j is a redelivery of the stale attempt l, and the same worker may
-// run it. If l has no digest, because it came from a stream or from a state file written by v0.16.0
-// or earlier, the next job for its key counts as its redelivery.
+// run it. Normally their digests must match. l has no digest if it came from a stream, or from a
+// state file written by v0.16.0 or earlier. In that case, the next job for l's key counts as the
+// redelivery.
 func (j *job) isLocalRetryOf(l *job) bool {
 	sameMessage := l.Digest == "" || l.Digest == j.Digest
 	return l.state == stale && l.key == j.key && l.mayRetryLocally() && sameMessage
@@ -178,10 +180,12 @@ func (k *keyState) endLocalRetry(digest string) {
 	}
 }
 
-// isPresumedStopped reports whether later jobs can stop waiting for the stale attempt j. That is
-// the case if the worker cancelled its consumer and closed the channel itself, has since finished a
-// retry of the job, and has no supervisor to restart it. If j is in fact still running, it can then
-// write under the leases of later jobs.
+// isPresumedStopped reports whether later jobs can stop waiting for the stale attempt j. If j is in
+// fact still running, it can then write under their leases. All of these must be true:
+//   - The worker itself cancelled j's consumer and closed the channel.
+//   - The worker has since finished a retry of the job.
+//   - The worker has no supervisor to restart it.
+//   - Nobody else has held the key since j lost its lease.
 func (j *job) isPresumedStopped() bool {
 	return j.localRetry == retried && j.closedGracefully && !j.t.supervised && !j.history.takenOver
 }
@@ -208,9 +212,9 @@ func (j *job) leaseUsableBy(l *job) bool {
 	return l.key == j.key || j.t.opts.Policy().UsesJobAtWorker() && j.MayUse(l.key.id)
 }
 
-// staleBlocksAllKeys reports whether a stale attempt also blocks jobs for other keys, if it could
-// write under their leases. If it doesn't, those jobs run, and any write that specifies no key is
-// refused as ambiguous.
+// staleBlocksAllKeys reports whether a stale attempt blocks jobs for other keys when it could write
+// under their leases. If the result is false, those jobs run anyway. A write that specifies no key
+// could then come from either side, so it is refused as ambiguous.
 func (t *Table) staleBlocksAllKeys() bool {
 	return t.supervised || t.sawKeylessWrite || t.opts.Policy().NeedsSingleKeyAtWorker()
 }

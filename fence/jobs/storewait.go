@@ -27,8 +27,8 @@ func (t *Table) RecordServerWait(server string) (end func()) { return t.waits.Be
 
 // AwaitStore implements [Results].
 func (t *Table) AwaitStore(ctx context.Context, call func(context.Context) error) error {
-	// Don't retry if the sidecar is passive. It then refuses lease requests with the same error
-	// code as an unavailable store, but waiting wouldn't help.
+	// Don't retry if the sidecar is passive (not taking new work). A passive sidecar refuses lease
+	// requests with the same error code as an unavailable store, but waiting wouldn't help.
 	return t.waits.Retry(ctx, func() bool { return t.HasJobAtWorker() && !t.opts.Pool.Passive() }, call)
 }
 

@@ -67,8 +67,9 @@ func suspectsAmong(w FailedWrite, writers []*job) (all []Label) {
 	return all
 }
 
-// leasedSuspects is like suspectsAmong, but leaves out the jobs in leased that are less likely to
-// have made w than the worker's jobs without a lease.
+// leasedSuspects returns the labels of the jobs in leased that may have made the failed write w.
+// Unlike suspectsAmong, it leaves a job out if one of the worker's jobs without a lease is more
+// likely to have made the write.
 func (all *unleasedJobs) leasedSuspects(w FailedWrite, leased []*job) []Label {
 	if !all.mayWrite() || w.carriesLeaseID() {
 		return suspectsAmong(w, leased)
@@ -95,9 +96,9 @@ func (all *unleasedJobs) haveKey(targetID string) bool {
 	return slices.ContainsFunc(all.atWorker, func(u *unleasedJob) bool { return u.Keyless.Has(targetID) })
 }
 
-// unsuspectIfUnleasedWriter removes j as a suspect from the refused writes that a job without a
-// lease may have made. It is called when j sends its lease ID for the first time. t.mu must be
-// held.
+// unsuspectIfUnleasedWriter is called when j sends its lease ID for the first time. Each of j's
+// refused writes has a list of suspects (the jobs that may have made it). If that list includes a
+// job without a lease, j is removed from the list. t.mu must be held.
 func (j *job) unsuspectIfUnleasedWriter() {
 	j.writes.permanent.RemoveSuspect(j.label(), j.key.id.TargetID, (*alerts.Refusal).SuspectsUnleased)
 }

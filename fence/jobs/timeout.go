@@ -80,10 +80,10 @@ func (j *job) WithinTimeout() bool {
 	return j.state == atWorker && !j.limit.RunsLong(j.t.now()) && j.t.opts.Pool.EndsOnJobTimeout(j.ref.LeaseID)
 }
 
-// extendTimeoutIfLongRunning is called when j's channel closes. If the attempt had already
-// outlasted its timeout, as yield_after allows, the retry gets a longer one. Otherwise a worker
-// that sends no heartbeats during a job would lose its connection on every attempt. t.mu must be
-// held.
+// extendTimeoutIfLongRunning is called when j's channel closes. Under yield_after, an attempt may
+// run past its timeout while nobody waits for its key. If j did so, its retry gets a longer
+// timeout. Otherwise a worker that sends no heartbeats during a job would lose its connection on
+// every attempt. t.mu must be held.
 func (j *job) extendTimeoutIfLongRunning() {
 	j.applyRestarts()
 	if j.state == atWorker && j.limit.RunsLong(j.t.now()) {

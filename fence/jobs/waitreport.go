@@ -41,9 +41,10 @@ const (
 	// requeue marker for a redelivered job.
 	reportEvery      = leaseclient.TurnLifetime / 3
 	reportRetryDelay = 200 * time.Millisecond
-	// outageCatchUp is how long a key's jobs keep waiting after a store outage, counted from the
-	// first reply, so that the other sidecars' reports can arrive too. A report counts as an outage
-	// if it fails or takes at least [outage.Latency.OutageThreshold].
+	// outageCatchUp is how long a key's jobs keep waiting once the store replies again after an
+	// outage. It gives the other sidecars time to report their own waiting jobs. The sidecar
+	// assumes an outage if one of its reports fails, or takes at least
+	// [outage.Latency.OutageThreshold].
 	outageCatchUp = time.Second
 	// slowGrant is how long a lease request can be pending before its job counts as waiting and is
 	// reported to the store.
@@ -105,10 +106,13 @@ type waitReporter struct {
 	running  bool
 	err      error
 	failures uint64
-	// next is when the next periodic report is due, sent is when the latest report was started, and
-	// replied is when a report last succeeded, all on the boot clock. sent is set before waiting
-	// for a free slot, because the store doesn't know the position during that wait either. replied
-	// starts out as the arrival time of the key's first job.
+	// These times are on the boot clock:
+	//   - next is when the next periodic report is due.
+	//   - sent is when the latest report was started. It is set before the report waits for a free
+	//     slot (see maxReports), because the store doesn't know the job's position during that wait
+	//     either.
+	//   - replied is when a report last succeeded. It starts out as the arrival time of the key's
+	//     first job.
 	next, sent, replied time.Duration
 	// caughtUp is when the outageCatchUp wait after a store outage is over, on the boot clock. It
 	// is zero if there is no such wait.
@@ -168,8 +172,9 @@ func (j *job) shouldClaimMarker() bool {
 	return j.t.opts.Order != nil && j.Redelivered && !j.ran && j.marker.Digest == "" && j.blocksLaterJobs()
 }
 
-// mayGetMarker reports whether a current or future report could still claim a requeue marker for j.
-// Once it returns false for a job, it always does.
+// mayGetMarker reports whether j may still get a requeue marker from the store, which would restore
+// its position from before the requeue. Once it has returned false for a job, it never returns true
+// again.
 func (j *job) mayGetMarker() bool {
 	markerPending := j.Redelivered && !j.ran && j.marker.Digest == "" && j.Digest != ""
 	return markerPending && !(j.markerRequested && j.claimExpired(j.t.now()))
@@ -362,9 +367,9 @@ func (t *Table) reportOnce(k *keyState) {
 	}
 }
 
-// claimants returns the jobs whose requeue markers the next report should claim, in arrival order.
-// If they don't all fit in one report, jobs that have never asked take precedence over jobs that
-// are asking again.
+// claimants returns, in arrival order, the redelivered jobs whose requeue markers the next report
+// should fetch from the store. If they don't all fit in one report, jobs that have never asked for
+// a marker go before jobs that are asking again.
 func (k *keyState) claimants(now time.Duration) []*job {
 	for _, j := range slices.Clone(k.markerPending[:k.expiredClaims(now)]) {
 		j.relist()
@@ -416,14 +421,14 @@ func (j *job) applyRequeueMarker(earlier leaseclient.ReturnedJob) {
 		j.key.interruptFrom(j)
 	}
 	if j.Digest == j.key.deferred.lastRequeued {
-		// This sidecar deferred j's requeue until j was next in line for its key, so no other job
-		// belongs ahead of it.
+		// This sidecar requeued j only once j was next in line for its key, so no other job needs
+		// to move ahead of it.
 		return
 	}
-	// A job can be redelivered without a requeue marker, for example if its acknowledgment was
-	// lost. If the queue delivered such a job before j, move it forward too, so that j doesn't
-	// overtake it. Don't move deferred jobs, because they may already have left a marker under
-	// their current position.
+	// A redelivered job can lack a requeue marker, for example if its acknowledgment was lost. j's
+	// marker has just moved j forward. If the queue delivered such a job before j, move that job
+	// forward too, so that j doesn't overtake it. Skip jobs whose requeue is postponed, because
+	// they may already have left a marker with their current position.
 	for _, o := range j.key.jobs {
 		markerPending := o.Redelivered && o.marker.Digest == "" && !o.ran && o.deferred == nil
 		if markerPending && o.number < j.number && j.before(o) {

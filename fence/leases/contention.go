@@ -16,11 +16,14 @@ const (
 	// another sidecar is waiting for it. It is long enough for a worker to reread a document after
 	// a conflict and retry its write.
 	contendedIdle = 25 * time.Millisecond
-	// minHoldTime is how long a contended lease continues to accept new writes after it is
-	// acquired, and again after each unsuccessful attempt to drain it.
+	// minHoldTime is how long a lease keeps accepting new writes after it is acquired, even if
+	// another sidecar is waiting for it. After that, the sidecar drains the lease: it delays new
+	// writes so that the lease can be released. If draining fails, the lease accepts writes for
+	// this long again.
 	minHoldTime = 100 * time.Millisecond
-	// firstDrain is how long new writes are delayed during the first attempt to drain a contended
-	// lease. The time doubles with each further attempt, up to a quarter of [PoolOptions].Wait.
+	// firstDrain is how long the sidecar delays new writes the first time it tries to free a lease
+	// that another sidecar is waiting for. The delay lets the writes in flight finish. It doubles
+	// with each further try, up to a quarter of [PoolOptions].Wait.
 	firstDrain = 250 * time.Millisecond
 )
 

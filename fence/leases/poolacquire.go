@@ -108,9 +108,10 @@ func (m *Manager) startAcquire(ctx context.Context, r fence.PoolRequest) *pendin
 	return own
 }
 
-// acquire obtains a lease for a job or write. It first tries to adopt the StarIntel lease attached
-// to the message. If there is none or it can't be adopted, acquire requests a new lease, which
-// replaces the message's lease once nobody else is using that lease.
+// acquire obtains a lease for a job or write. If the message carries a lease that StarIntel
+// granted, acquire first tries to adopt that lease (take it over). If there is none, or adopting it
+// fails, acquire requests a new lease. The new lease replaces the message's lease once nobody else
+// is using that one.
 func (m *Manager) acquire(ctx context.Context, r fence.PoolRequest) (*handle, error) {
 	a, err := m.adopt(ctx, r)
 	from := StarIntel

@@ -120,9 +120,9 @@ func (m *Manager) Held(id leaseclient.Identity) (leaseclient.Ref, bool) {
 	return m.latest[id].expose()
 }
 
-// ByID implements [fence.LeaseTable]. It treats a stale attempt's lease as unknown until its
-// release begins, because the store would still accept writes under it. The release is delayed
-// until the last write in flight has completed.
+// ByID implements [fence.LeaseTable]. It hides the lease of a stale attempt until the lease's
+// release begins, because until then the store would still accept the attempt's writes. That gap
+// exists because the release waits for the last write in flight.
 func (m *Manager) ByID(leaseID string) (leaseclient.Ref, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -6,14 +6,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// contestedFor is how long a key counts as contested after the store has refused its lease to a
-// caller other than a queued job. It is long enough to span the backoff of a caller that retries
-// periodically instead of waiting.
+// contestedFor is how long the sidecar assumes that another client wants a key, after the store has
+// refused that client's lease request. Jobs that queue for the key don't count as such clients. The
+// time is long enough to span the backoff of a client that retries periodically instead of waiting.
 const contestedFor = time.Minute
 
-// demand records whether callers other than queued jobs have been trying to acquire a key, as
-// reported by the store when a job's lease is released. Each lease passes contestedUntil on to the
-// key's next lease.
+// demand records whether a key is contested: some client other than a job that queues for the key
+// has been trying to acquire it. The store reports this when a job's lease is released. Each lease
+// passes contestedUntil on to the key's next lease.
 type demand struct {
 	// uncontested is the value of [leaseclient.Released].Uncontested from when
 	// [Manager.ReleaseFinished] released this lease.

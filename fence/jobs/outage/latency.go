@@ -16,8 +16,9 @@ type Latency struct {
 	// firstSlow and lastSlow are the times of the first and last reply in the current series of
 	// slow replies.
 	firstSlow, lastSlow time.Duration
-	// usual is the highest latency among the slow calls that were sent after firstSlow. It remains
-	// zero after a single stall, because the calls that follow a stall are fast again.
+	// usual is the latency to expect while the store is consistently slow. It is the highest
+	// latency among the slow calls that were sent after firstSlow. A single stall leaves it at
+	// zero, because the calls that follow a stall are fast again.
 	usual time.Duration
 }
 

@@ -152,8 +152,9 @@ func (g retryingGate) Begin(ctx context.Context, ref leaseclient.Ref, commits []
 	begin := func(ctx context.Context) (err error) {
 		accepted, err = g.Gate.Begin(ctx, ref, commits)
 		if leaseclient.CodeOf(err) == leaseclient.CodeOutcomeUnknown {
-			// The store may have accepted these commits, and another process may apply them before
-			// they are withdrawn. The store recognizes them by their IDs on the retry.
+			// The reply was lost, so the store may have accepted these commits. Another process may
+			// even apply them before the gate can cancel them. Make the store look up the commit
+			// IDs on the retry, so that it recognizes them.
 			unknown, commits = err, fence.ForRetry(commits)
 		}
 		return err

@@ -7,10 +7,10 @@ import (
 
 func linkFingerprint(taskID string) fingerprint { return fingerprintOf("link", taskID, "") }
 
-// FailedChain recognizes the failure results that Celery publishes for the remaining tasks of a
-// chain when one task fails. If m is such a result, it returns the attempt that failed, provided
-// that the attempt is still at the worker and had a write refused. Otherwise it returns nil. may
-// reports which leases the worker may use; nil allows all.
+// FailedChain checks whether m is one of the failure results that Celery publishes for the
+// remaining tasks of a chain when one task fails. If so, it returns the attempt that failed. That
+// attempt must still be at the worker, and the sidecar must have refused one of its writes. In all
+// other cases FailedChain returns nil. may reports which leases the worker may use; nil allows all.
 func (t *Table) FailedChain(m Message, may func(leaseclient.Identity) bool) *Match {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -73,9 +73,9 @@ func (t *Table) IsRedundant(m *Match) bool {
 	return !m.Other && !m.mayBeOtherReply && !(m.matchesOnlyByID && t.hasOtherSender(m.Attempt))
 }
 
-// hasOtherSender reports whether a message with the IDs of attempt r may have come from somewhere
-// else. That is the case if r stopped a while ago, or if a later job with the same key and ID has
-// an attempt that isn't stale. t.mu must be held.
+// hasOtherSender reports whether a message that carries the job IDs of attempt r may have been
+// published by something other than r. That is the case if r stopped a while ago. It is also the
+// case if a later job has the same key and ID, and its attempt isn't stale. t.mu must be held.
 func (t *Table) hasOtherSender(r *Attempt) bool {
 	stopped := t.endedBefore(r, EndedRetention) && r.Stopped != nil && r.Stopped()
 	laterJob := func(o *Attempt) bool {

@@ -29,8 +29,8 @@ import "time"
 // KeyLimits remembers the extended timeouts that recent jobs with one key have needed, so that
 // later jobs with that key can inherit them.
 type KeyLimits struct {
-	// until[n] is the time until which new jobs start with the timeout of a job that has already
-	// timed out n+1 times.
+	// until has one deadline for each length of extended timeout. Before until[n], a new job starts
+	// with the timeout that it would have after timing out n+1 times.
 	until       [maxOverruns]time.Duration
 	retainUntil time.Duration
 }

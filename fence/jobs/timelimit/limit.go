@@ -63,8 +63,8 @@ func New(r Rule) Limit { return Limit{rule: r} }
 func (l *Limit) Hard() bool { return l.rule.YieldAfter == 0 || l.rule.HardLimit }
 
 // Timeout returns the timeout of the current attempt. If the limit isn't [Limit.Hard], the attempt
-// may run longer, and the value only limits how long the worker may be silent and how long the
-// sidecar waits for a stale attempt.
+// may run longer. The value then has only two uses. It limits how long the worker may miss
+// heartbeats, and it limits how long the sidecar waits for a stale attempt to stop.
 func (l *Limit) Timeout() time.Duration {
 	timeout := scaledLimit(l.rule.Timeout, l.overruns)
 	if l.Hard() {
