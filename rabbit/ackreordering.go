@@ -25,10 +25,12 @@ const (
 // ackReordering detects whether a worker waits for its publisher confirms before it acknowledges a
 // job. If it does, the acknowledgement can't overtake the job's own messages, and needs no delay.
 //
-// If the worker publishes on a second channel without confirms, the acknowledgement is delayed, and
-// the job keeps its lease, until the connection has been idle for initialQuietPeriod. If more
-// messages arrive, the delay grows to at most fullQuietPeriod of idle time or sendBuffer bytes. For
-// a channel with confirms, these delays apply only once acksBeforeConfirm is set.
+// If the worker publishes on a second channel without confirms, the sidecar delays the
+// acknowledgement until the connection has been idle for initialQuietPeriod. The job keeps its
+// lease meanwhile. If more messages arrive, the delay continues. It ends at the latest after
+// fullQuietPeriod of idle time, or after sendBuffer bytes have been read.
+//
+// For a channel with confirms, these delays apply only once acksBeforeConfirm is set.
 type ackReordering struct {
 	// endingLeases lists the leases that will be released by the acknowledgements currently being
 	// processed.
@@ -74,9 +76,9 @@ func (l *loop) ackMayHaveOvertaken(commands []command, ack int) (quiet time.Dura
 	return 0, true
 }
 
-// quietPeriodFor returns how long to delay the acknowledgement commands[0], based on the publishes
-// on other channels that arrived just before or after it. It considers only the channels for which
-// counts returns true.
+// quietPeriodFor returns how long to delay the acknowledgement commands[0]. The delay depends on
+// the publishes that arrived on other channels just before or after the acknowledgement. The counts
+// function selects which channels to consider.
 func (l *loop) quietPeriodFor(commands []command, counts func(*session.Channel) bool) time.Duration {
 	onOtherChannel := func(id, own uint16) bool {
 		ch := l.session.Channel(id) // nil if the batch's channel.open hasn't run yet

@@ -82,12 +82,14 @@ func (j *trackedJob) end(how runs.Outcome) {
 	}
 }
 
-// Complete implements [jobs.Job]. If the worker's ack or reject was forwarded to the broker,
-// [completeAttempts] has already ended the attempt. Otherwise Complete invalidates the attempt.
+// Complete implements [jobs.Job]. It invalidates the current attempt, unless the worker's ack or
+// reject was forwarded to the broker. In that case, [completeAttempts] has already ended the
+// attempt.
 func (j *trackedJob) Complete() {
 	if j.attempt != nil && j.info.WithJob {
-		// Marking the job adds a delay before its retry. Any message that the worker publishes just
-		// after its acknowledgement can then arrive before the next attempt starts.
+		// Mark the job for retry, which delays its next attempt. The worker may publish a message
+		// just after its acknowledgement, and the delay lets that message arrive before the next
+		// attempt starts.
 		j.MarkForRetry(jobs.AckRefused)
 	}
 	j.end(runs.Invalidated)
@@ -131,8 +133,8 @@ func completeAttempts(ackGroup *dispatch.AckGroup) {
 	}
 }
 
-// maxComparedBody is the size of the largest delivery body that is compared with recorded job
-// attempts.
+// maxComparedBody limits the size of the deliveries that the sidecar compares with the job attempts
+// that it has recorded. A larger body isn't compared.
 const maxComparedBody = 1 << 20
 
 // partialDelivery is a delivery whose frames are still arriving.

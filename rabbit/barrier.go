@@ -12,14 +12,17 @@ const (
 	// sendBuffer is an upper bound on the bytes that a worker has written but that haven't reached
 	// the sidecar's socket yet. It is twice the largest TCP send buffer under Linux's defaults.
 	sendBuffer = 8 << 20
-	// partialMessageWait is how long a barrier waits for the remaining frames of a partly received
-	// message. If they take longer, the message is treated as sent after the barrier.
+	// partialMessageWait is how long the sidecar waits for the rest of a partly received message
+	// when it positions a [barrier]. If the rest takes longer, the message counts as sent after the
+	// barrier, so the barrier doesn't wait for it.
 	partialMessageWait = 500 * time.Millisecond
 )
 
-// barrier marks the point in a connection's byte stream that follows everything the worker had sent
-// when the barrier was added. A job's acknowledgement is delayed until all publishes before the
-// barrier have been accepted or refused, because they may need the job's lease.
+// barrier marks a position in a connection's byte stream. Everything that the worker had sent when
+// the barrier was added lies before that position.
+//
+// The sidecar delays a job's acknowledgement until every publish before the barrier has been
+// accepted or refused, because those publishes may need the job's lease.
 type barrier struct {
 	in *intake
 	// bytes is an upper bound on the barrier's byte offset in the connection. publishes is the
@@ -30,8 +33,9 @@ type barrier struct {
 	// intake.decided when the barrier was added.
 	quiet, idle   time.Duration
 	decidedBefore int64
-	// forDocument is set if a CouchDB write is waiting for the barrier. Such a barrier is passed as
-	// soon as all bytes before it have been read; see documentwait.go.
+	// forDocument is set if a CouchDB write is waiting for the barrier. Such a write only needs the
+	// bytes before the barrier to have been read, so the barrier doesn't wait for the publishes to
+	// be accepted or refused; see documentwait.go.
 	forDocument bool
 	// passed is closed once all publishes and tx.commits before the barrier have been accepted or
 	// refused.
@@ -73,18 +77,19 @@ func (in *intake) addQuietBarrier(of *workers.Worker, quiet time.Duration) *barr
 	return in.requestBarrier(&barrier{quiet: quiet})
 }
 
-// addDocumentBarrier adds a barrier that is passed once the bytes the worker has sent so far have
-// been read. It returns nil if the connection has neither fire-and-forget channels nor pending
-// fire-and-forget messages.
+// addDocumentBarrier adds a barrier for a CouchDB write. The barrier's wait ends once the sidecar
+// has read the bytes that the worker has sent so far. It returns nil if the connection has no
+// fire-and-forget channel (one without confirms or transactions), and no pending message from such
+// a channel.
 func (in *intake) addDocumentBarrier() *barrier {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if len(in.plainChannels) == 0 && len(in.fireAndForget) == 0 {
 		return nil
 	}
-	// Move the last document barrier forward instead of adding another, so that a blocked reader
-	// doesn't accumulate one barrier per request. A barrier can't be moved while the reader is
-	// positioning it.
+	// Reuse the last barrier that was added for a CouchDB write, by moving it forward. Otherwise,
+	// barriers would pile up, one per request, while the reader is blocked. A barrier can't be
+	// moved while the reader is determining its position.
 	if n := len(in.pending); n > in.positioning && in.pending[n-1].forDocument {
 		in.pending[n-1].bytes = in.sentUpperBound()
 		return in.pending[n-1]
@@ -127,8 +132,9 @@ func (in *intake) stillDrained() bool {
 	return in.drainedAt != 0 && in.drainedAt == in.received(in.conn)
 }
 
-// drain reads bytes that the worker may have sent before the oldest pending barriers were added. If
-// no such bytes remain, it fixes the position of those barriers and returns (0, nil).
+// drain reads from the socket to find the position of the oldest pending barriers. It returns bytes
+// that the worker may have sent before those barriers were added. Once no such bytes remain, it
+// records the barriers' position and returns (0, nil).
 func (in *intake) drain(p []byte, barriers int) (int, error) {
 	in.mu.Lock()
 	in.positioning = barriers

@@ -22,16 +22,19 @@ type batch struct {
 	decision policy.Decision
 	// leaseDeadline is when the commands stop waiting for leases that another owner holds.
 	leaseDeadline time.Time
-	// presence is the name of the connection's presence queue, as recorded in the batch's commits.
+	// presence is the name of the connection's presence queue (see [presence]), which is recorded
+	// in the batch's commits.
 	presence string
 	groups   []*group
 	// completed counts the batch's Begin calls that have returned.
 	completed int
-	// retriesBegin is set if a Begin that is slow or times out should be retried. That is the case
-	// when refusing the message or closing the connection could force a job to be retried, or lose
-	// a fire-and-forget message.
+	// retriesBegin is set if a call to the gate's Begin should be retried when it is slow or times
+	// out. The alternative is to refuse the message or close the connection. The flag is set when
+	// that could force a job to be retried, or could lose a message that was published without
+	// confirms.
 	retriesBegin bool
-	// deadline is when the batch stops retrying commits that the store accepts too late to be sent.
+	// deadline limits the retries of late commits. A commit is late if the store accepts it with
+	// too little time left to send the message. After deadline, such a message is refused.
 	deadline time.Time
 }
 
@@ -47,8 +50,8 @@ type group struct {
 	// cancel aborts the group's Begin call. done is set once the call has returned.
 	cancel context.CancelFunc
 	done   bool
-	// withdrawn is set if the group's commits were cancelled before their deadline. Begin is called
-	// again when the loop reaches the group's next command.
+	// withdrawn is set if the sidecar cancelled the group's accepted commits because they were
+	// running out of time. The loop calls Begin again when it reaches the group's next command.
 	withdrawn bool
 }
 

@@ -7,11 +7,13 @@ import "sync/atomic"
 const (
 	// readAhead is the number of batches that can always be queued, regardless of their size.
 	readAhead = 3
-	// More than readAhead batches can be queued while their total stays below readAheadCommands and
-	// readAheadBytes. A worker that publishes one message at a time thus gets about as much
-	// read-ahead as one that publishes in bursts. This matters because a CouchDB write may have to
-	// wait for unread messages of any lease, but waits only for its own lease's messages once they
-	// have been read (see documentwait.go).
+	// More than readAhead batches can be queued while their total stays below both
+	// readAheadCommands and readAheadBytes. A worker that publishes one message at a time thus gets
+	// about as much read-ahead as one that publishes in bursts.
+	//
+	// Reading ahead shortens the waits of CouchDB writes (see documentwait.go). A write may have to
+	// wait for every unread message, because the message's lease isn't known yet. Once the messages
+	// have been read, the write waits only for those of its own lease.
 	readAheadCommands = readAhead * batchCommands
 	readAheadBytes    = 256 << 10
 )

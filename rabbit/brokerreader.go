@@ -35,9 +35,9 @@ func (c *conn) readBroker() {
 }
 
 // readFrames blocks until one frame arrives, and returns it with any other complete frames in the
-// buffer. fills reports whether the frames add to the worker's queue enough to need backpressure.
-// It is false if they are all frames that the sidecar itself waits for, such as confirms, which a
-// slow worker must not delay.
+// buffer. fills reports whether the caller should apply backpressure, by waiting for space in the
+// queue to the worker. It is false if the sidecar itself is waiting for all of these frames, as it
+// does for confirms. A slow worker must not delay such frames.
 func (c *conn) readFrames() (frames []wire.Frame, fills bool, err error) {
 	for more := true; more; more = hasFrame(c.ur) {
 		f, err := wire.ReadFrame(c.ur, c.upFrameMax+wire.Overhead)

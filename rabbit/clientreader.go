@@ -94,8 +94,8 @@ type partialPublish struct {
 	raw     []byte
 	want    uint64
 	body    []byte
-	// got is the number of body bytes received so far. reserved and dropped become the reserved and
-	// dropErr fields of the finished [command].
+	// got is the number of body bytes received so far. When the publish is complete, reserved is
+	// copied to the [command]'s reserved field, and dropped to its dropErr field.
 	got      uint64
 	reserved int64
 	dropped  error
@@ -207,8 +207,8 @@ func (a *assembler) finish(ch uint16, c *partialPublish) (command, bool, error) 
 }
 
 // readBatch blocks until one command arrives, and returns it with any further commands that are
-// already buffered. It may return both commands and an error. It calls before ahead of each read
-// that may block.
+// already buffered. It may return both commands and an error. The callback named before runs ahead
+// of each read that may block.
 func readBatch(r *bufio.Reader, a *assembler, frameMax int, before func() error) ([]command, error) {
 	var commands []command
 	size := 0

@@ -110,9 +110,10 @@ func (w *clientWriter) push(f wire.Frame) {
 // isFull reports whether the broker reader must pause until the worker catches up. w.mu must be
 // held.
 func (w *clientWriter) isFull() bool {
-	// Deliveries that the dispatcher holds while they wait for leases don't count toward the limit;
-	// the prefetch bounds them instead. Counting them could deadlock, because the worker that holds
-	// such a lease may need a reply from the broker before it can release the lease.
+	// The limit ignores deliveries that are waiting in the dispatcher for their leases. The
+	// prefetch limits those instead. Counting them could deadlock: the worker may itself hold the
+	// lease that they are waiting for, and may need a reply from the broker before it can release
+	// that lease.
 	return w.size+w.pendingBytes > clientQueueHard || w.overSoftLimit() && !w.confirmPending.Load()
 }
 

@@ -40,24 +40,27 @@ func (l *loop) alertConsumerCancel(c dispatch.ConsumerCancelAlert) {
 // store.
 const cancelWait = time.Second
 
-// awaitRequeuedJob delays a basic.cancel while the consumer is about to receive a job that has been
-// requeued many times. Without the sidecar, the job would have been delivered before the cancel.
-// Without this delay, a consumer that is cancelled faster than a lease can be acquired would never
-// receive the job.
+// awaitRequeuedJob delays a basic.cancel if the consumer is about to receive a job that has been
+// requeued many times. Without the sidecar, the worker would have received that job before the
+// cancel.
 //
-// A job that arrives between this wait and the broker's cancel-ok is requeued once more.
+// Some workers cancel their consumer in less time than it takes to acquire a lease. Without the
+// delay, they would never receive the job. A job that arrives after this wait, but before the
+// broker's cancel-ok, is requeued once more.
 func (l *loop) awaitRequeuedJob(c dispatch.ConsumerCancel) {
 	l.awaitWithin(cancelWait, func() bool { return !c.StartsSoon() })
 }
 
-// savePositions delays a basic.cancel until the store has recorded the positions of the consumer's
-// jobs. This preserves their order, because after the cancel the broker sends later jobs with the
-// same keys to the next single active consumer.
+// savePositions delays a basic.cancel until the store has recorded the position of each of the
+// consumer's jobs among the jobs of its key. After the cancel, the broker sends later jobs with the
+// same keys to the next single active consumer. The recorded positions keep those jobs from running
+// first.
 //
-// It first waits up to 0.1 s for deliveries in transit, unless the channel declared its queue
-// without a single active consumer. It then waits up to cancelWait for the lease store. A job that
-// RabbitMQ dispatches just as it receives the cancel is redelivered without a requeue marker, and
-// can overtake earlier jobs.
+// It first waits up to 0.1 s for deliveries in transit. It skips that wait if the channel declared
+// its queue without a single active consumer. It then waits up to cancelWait for the lease store.
+//
+// RabbitMQ may dispatch a job just as it receives the cancel. No position is recorded for that job,
+// so it can overtake earlier jobs when it is redelivered.
 func (l *loop) savePositions(ch *session.Channel, c dispatch.ConsumerCancel) {
 	l.awaitWithin(c.QuietAt.Sub(l.host.now()), c.Complete)
 	ctx, cancel := context.WithTimeout(l.ctx, cancelWait)

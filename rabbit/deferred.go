@@ -14,8 +14,8 @@ import (
 // ever running, and so risks reaching the queue's delivery limit.
 const AlertJobAtRisk = "job_at_risk"
 
-// orphanedConnDivisor limits the broker connections that stay open after their worker has
-// disconnected to [Options.MaxConnections] divided by this number.
+// orphanedConnDivisor limits how many broker connections can stay open after their workers have
+// disconnected. The limit is [Options.MaxConnections] / orphanedConnDivisor.
 const orphanedConnDivisor = 4
 
 // alertJobAtRisk raises AlertJobAtRisk for a job that is close to its queue's delivery limit.
@@ -42,8 +42,8 @@ func (l *loop) orphanChannel(ch *session.Channel) {
 }
 
 // awaitChannelsDrained waits until the broker has processed everything that the worker sent on the
-// given channels before leaving them. An orphaned channel that hasn't drained within closeWait is
-// closed.
+// given channels before leaving them. The channels are orphaned: closed for the worker, but still
+// open at the broker. If a channel takes longer than closeWait, it is closed at the broker too.
 func (l *loop) awaitChannelsDrained(channels ...*session.Channel) {
 	pending := func(ch *session.Channel) bool { return !dispatch.Of(ch).Drained() }
 	l.awaitWithin(closeWait, func() bool { return !slices.ContainsFunc(channels, pending) })
@@ -54,9 +54,10 @@ func (l *loop) awaitChannelsDrained(channels ...*session.Channel) {
 	}
 }
 
-// orphanConnection is called when the worker leaves, and reports whether the broker connection
-// stays open to hold jobs whose requeue is deferred. If so, it orphans or closes every channel, and
-// the caller must then call [loop.serveDeferredRequeues].
+// orphanConnection is called when the worker leaves. It reports whether the broker connection stays
+// open to hold jobs that the sidecar will requeue later. If so, it keeps the channels with such
+// jobs open at the broker where possible, and closes the others. The caller must then call
+// [loop.serveDeferredRequeues].
 func (l *loop) orphanConnection() bool {
 	if l.orphaned || !l.dispatch.MustOutliveWorker() || !l.server.admitOrphanedConn() {
 		return l.orphaned

@@ -18,8 +18,8 @@ import (
 // whether it still needs to wait.
 const documentPollInterval = 50 * time.Millisecond
 
-// errMessageFailed refuses a CouchDB write because an earlier fire-and-forget message failed. The
-// document might otherwise record that message as sent.
+// errMessageFailed refuses a CouchDB write because an earlier message failed, and the worker
+// published that message without confirms. The document might otherwise record the message as sent.
 var errMessageFailed = errors.New("an earlier message published without confirms was refused or dropped")
 
 // fireAndForget tracks a message that was published without confirms or transactions, from when it
@@ -73,8 +73,9 @@ func (t *connParams) leasesOf(m *fireAndForget) func(leaseclient.Ref) bool {
 // failWaitingDocuments fails the CouchDB writes that are waiting for message m, which has been
 // refused or dropped. m may be nil.
 //
-// If m was refused with lease_lost, writes that already have a lease aren't failed here. The gate
-// will refuse them if they use the lost lease, and a newer lease belongs to a different attempt.
+// If m was refused with lease_lost, only the writes that have no lease yet are failed here. A write
+// that uses the lost lease will be refused by the gate. A write that uses a newer lease belongs to
+// a different attempt.
 func (t *connParams) failWaitingDocuments(m *fireAndForget, refusal error) {
 	if m == nil {
 		return
@@ -164,8 +165,8 @@ func (w *documentWait) awaitConnection(ctx context.Context, c *conn, m *barrier)
 	return nil
 }
 
-// await blocks until event is closed, connection c closes, or concerns no longer matches any of w's
-// leases.
+// await blocks until event is closed or connection c closes. It also returns once the concerns
+// function is false for all of w's remaining leases.
 func (w *documentWait) await(ctx context.Context, c *conn, event <-chan struct{}, concerns func(leaseclient.Ref) bool) error {
 	for slices.ContainsFunc(w.leases, concerns) {
 		if w.ticks == nil {
@@ -205,10 +206,13 @@ func (c *conn) mayUse(ref leaseclient.Ref) bool {
 	return worker == nil || worker.Allows(ref.Identity)
 }
 
-// mayHaveUnreadFor reports whether a CouchDB write under ref must wait for the connection's unread
-// bytes. While the reader is blocked on the loop or on memory, the write waits only if the
-// connection has carried a fenced fire-and-forget message before. This keeps a worker's consumer
-// channel, or a backlog of its log messages, from delaying its writes.
+// mayHaveUnreadFor reports whether a CouchDB write under the lease ref must wait for the
+// connection's unread bytes.
+//
+// The client reader may be blocked, waiting for the loop or for memory. In that case, the write
+// waits only if the connection has already carried a fenced message without confirms or
+// transactions. A worker's consumer channel, or a backlog of its log messages, therefore doesn't
+// delay its writes.
 func (c *conn) mayHaveUnreadFor(ref leaseclient.Ref) bool {
 	readsOn := !c.batches.isFull() && !c.account.IsWaiting()
 	return c.mayUse(ref) && (readsOn || c.intake.omitsConfirms.Load())

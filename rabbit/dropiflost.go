@@ -10,18 +10,19 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// headerDropIfLost asks the sidecar to discard an unfenced message if its lease ID belongs to a
-// stale attempt. Fenced messages don't need the header, because the gate refuses them.
+// headerDropIfLost asks the sidecar to discard a message if the message's lease ID belongs to a
+// stale attempt (one that has lost its lease). It is meant for unfenced messages, because the gate
+// already refuses such a message if it is fenced.
 //
 // The header has no effect under fence: off, or for the kinds of lease listed in
 // fence/jobs/discard.go. The lease store isn't consulted, so the header works only if this sidecar
 // already knows that the lease is lost.
 const headerDropIfLost = "x-fencerider-drop-if-lost"
 
-// discardUnfenced reports whether an unfenced message must be discarded because it has
-// headerDropIfLost and comes from a stale attempt. If so, it records the discard in the metrics,
-// the audit log and the log. The discard doesn't count as a job's failed write, because the attempt
-// has already lost its lease.
+// discardUnfenced reports whether an unfenced message must be discarded. That is the case if it has
+// headerDropIfLost and comes from an attempt that has lost its lease. The discard is then recorded
+// in the metrics, the audit log and the log. It doesn't count as a failed write of the job, because
+// the lease is already lost.
 func (l *loop) discardUnfenced(p *settle.Message) bool {
 	headers := directivesOf(p)
 	if !headers.dropIfLost || headers.lease == "" || l.opts.Observe != nil {

@@ -30,8 +30,11 @@ func isFireAndForgetChannel(ch *session.Channel) bool {
 func (cmd command) lacksConfirm() bool { return cmd.fireAndForget != nil }
 
 // isTemporaryRefusal reports whether a failed Begin call may succeed if it is retried. Three errors
-// with retryable codes don't qualify. A full quarantine needs an operator, and so do commits that
-// wouldn't fit even in an empty commit log. lease_conflict means that the lease is no longer held.
+// aren't temporary even though their codes are retryable:
+//
+//   - The quarantine for undeliverable commits is full. That needs an operator.
+//   - The commits wouldn't fit even in an empty commit log. That needs an operator too.
+//   - The code is lease_conflict, which means that the lease is no longer held.
 func isTemporaryRefusal(err error) bool {
 	code := leaseclient.CodeOf(err)
 	full, isFull := errors.AsType[*leaseclient.LogFullError](err)
@@ -52,18 +55,19 @@ func (l *loop) shouldRetryBegin(b *batch, g *group) bool {
 	return canBeSent && !l.opts.Jobs.BlockIfLost(adm.ref)
 }
 
-// mayBorrowLater reports whether a temporary error kept a message from borrowing the StarIntel
-// lease that its content refers to.
+// mayBorrowLater reports whether a message failed to borrow a lease because of a temporary error.
+// To borrow means to use the existing StarIntel lease that the message's content refers to.
 func (a *admission) mayBorrowLater() bool {
 	return a.err != nil && a.decision.Borrows() && leaseclient.CodeOf(a.err).Info().Retryable
 }
 
-// shouldRetryBorrow reports whether a fire-and-forget message should try again to borrow its
-// StarIntel lease, and pauses before returning true. The message is always the last in its batch.
+// shouldRetryBorrow reports whether a message without confirms or transactions should try again to
+// borrow the StarIntel lease that its content refers to. It pauses before returning true. The
+// message is always the last in its batch.
 //
-// Giving up would be unsafe: a borrowed lease survives a store outage, so the worker could still
-// write a document that records the message as sent. The retries have no time limit, and stop only
-// when the store responds or the channel closes.
+// The retries have no time limit, and stop only when the store responds or the channel closes.
+// Giving up would be unsafe. A borrowed lease survives a store outage, so the worker could still
+// write a document that records the message as sent.
 func (l *loop) shouldRetryBorrow(cmd command, adm *admission) bool {
 	if !cmd.lacksConfirm() || !adm.mayBorrowLater() {
 		return false

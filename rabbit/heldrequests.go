@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// noticeableDelay is how long the sidecar must have held a request before the request excuses a
-// worker's missed heartbeats.
+// noticeableDelay is how long the sidecar must have held a worker's request before it tolerates
+// missed heartbeats because of that request.
 const noticeableDelay = time.Second
 
 // heldRequests records the start time of each worker request that the sidecar is holding. A

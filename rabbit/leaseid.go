@@ -37,10 +37,10 @@ func (r *resolver) resolveWithLeaseID(p *settle.Message, transacted bool) (adm a
 	return r.admitByDisposition(p, sender, disposition, transacted)
 }
 
-// resolveLeaseMismatch fences a message that carries one lease ID, but looks like the retry message
-// or reply of a job with a different lease. The sender may be an earlier attempt that the sidecar
-// has forgotten, or a job that acquired its own lease. ok is false if the policy's rules apply
-// instead.
+// resolveLeaseMismatch fences a message whose lease ID doesn't match its content: the message looks
+// like the retry message or reply of a job that has a different lease. The sender may be an earlier
+// attempt that the sidecar has forgotten, or a job that acquired its own lease. ok is false if the
+// policy's rules apply instead.
 func (r *resolver) resolveLeaseMismatch(p *settle.Message, transacted bool) (adm admission, ok bool) {
 	w := directivesOf(p)
 	if r.server.attempts.Knows(w.lease) && (r.rulesFence(p) || r.rulesPass(p)) {

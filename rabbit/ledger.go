@@ -14,8 +14,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/settle"
 )
 
-// ledger tracks a connection's commits, from the gate's Begin until each is ended or handed over to
-// settlement. It is safe for concurrent use, because Begin calls run outside the loop's goroutine.
+// ledger tracks a connection's commits from the time the gate accepts them. A commit leaves the
+// ledger when its outcome is recorded, or when it is handed over to settlement (replay from the
+// commit log). The ledger is safe for concurrent use, because Begin calls run outside the loop's
+// goroutine.
 type ledger struct {
 	*connParams
 	mu sync.Mutex
@@ -28,10 +30,12 @@ type ledger struct {
 	payloadBytes atomic.Int64
 }
 
-// presenceEntry is a separate commit log entry that records the connection's presence queue for
-// idempotent messages. Such a message must have the same payload each time the worker sends it, so
-// the payload can't contain the queue name. The entry precedes the messages that were accepted with
-// it, and stays in the log until all of them have completed.
+// presenceEntry is an extra commit log entry that names the connection's presence queue, which
+// shows other sidecars that the connection is still open.
+//
+// Most messages carry that name in their own commit payload. An idempotent message can't, because
+// its payload must be the same each time the worker sends it. The entry precedes the idempotent
+// messages that were accepted with it, and stays in the log until all of them have completed.
 type presenceEntry struct {
 	a *fence.Accepted
 	// open counts the entry's messages whose commits haven't been ended or abandoned yet. abandoned
@@ -40,9 +44,10 @@ type presenceEntry struct {
 	abandoned bool
 }
 
-// encodePresenceEntry returns the payload of a presence entry, which is encoded as an
-// acknowledgement of zero messages. The payload also lists the commit ID and required permission of
-// each idempotent message whose user isn't yet known to have that permission.
+// encodePresenceEntry returns the payload of a [presenceEntry], which is encoded as an
+// acknowledgement of zero messages. The worker's RabbitMQ user may not yet be known to have
+// permission to publish an idempotent message. For each such message, the payload lists the commit
+// ID and the required permission.
 func (g *ledger) encodePresenceEntry(queue string, commits []leaseclient.Commit) []byte {
 	unverified := make(map[string]string)
 	for _, cm := range commits {
@@ -142,9 +147,9 @@ func (g *ledger) finish(e session.MessageResult) {
 	}
 }
 
-// abandon hands unconfirmed messages over to settlement in order, followed by any presence entries
-// that have no open messages left. connOpen is true if only the messages' channels have closed and
-// the connection is still open.
+// abandon hands unconfirmed messages over to settlement (replay from the commit log), in order. It
+// then hands over each [presenceEntry] that has no open messages left. connOpen is true if only the
+// messages' channels have closed and the connection is still open.
 func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool) {
 	var messages, presenceEntries []*fence.Accepted
 	for _, m := range all {
@@ -168,10 +173,10 @@ func (g *ledger) abandon(all []*session.Message, presence string, connOpen bool)
 	}
 }
 
-// handOver prepares a presence entry for settlement and returns its commit. The entry is settled
-// after its messages, so that other sidecars still find it in the log if this process crashes
-// partway through. This process doesn't need the entry itself, because its replayer already knows
-// each message's presence queue.
+// handOver prepares a [presenceEntry] for settlement (replay from the commit log), and returns its
+// commit. The entry is settled after its messages, so that other sidecars still find it in the log
+// if this process crashes partway through. This process doesn't need the entry itself, because its
+// replayer already knows each message's presence queue.
 func (g *ledger) handOver(n *presenceEntry) *fence.Accepted {
 	g.opts.Replayer.SetMetadata(n.a.Commit.ID, settle.Metadata{})
 	return n.a

@@ -56,10 +56,12 @@ func (a *admission) checkLeaseID(leases fence.Leases, p *settle.Message, d polic
 	}
 }
 
-// defersToRules reports whether an attempt's message without the lease ID header is left to a rule
-// with "unnamed: deny", instead of being handled according to disposition. The exception is a
-// Discarded message that borrows a StarIntel lease. It would satisfy the rule, so it must be
-// discarded to avoid duplicating a job that will be retried.
+// defersToRules reports whether a rule with "unnamed: deny" decides what happens to a job attempt's
+// message that has no lease ID header. If it returns false, disposition decides instead.
+//
+// Such a rule normally takes precedence. The exception is a message whose disposition is Discarded
+// and whose content refers to a StarIntel lease that it can borrow. That message would satisfy the
+// rule. It must still be discarded, or it would duplicate a job that will be retried.
 func (r *resolver) defersToRules(p *settle.Message, disposition runs.Disposition) bool {
 	if !r.requiresLeaseID(p) {
 		return false
@@ -68,9 +70,10 @@ func (r *resolver) defersToRules(p *settle.Message, disposition runs.Disposition
 	return !d.Borrows() || disposition != runs.Discarded
 }
 
-// dropWithoutLeaseID silently drops a fire-and-forget message that was refused for lacking a lease
-// ID, if the worker may have jobs. It reports whether the message was dropped. Closing the channel
-// instead would requeue the channel's jobs, and drop later messages from other jobs.
+// dropWithoutLeaseID silently drops a message that was refused for lacking a lease ID, and reports
+// whether it did. It applies only if the channel has neither confirms nor transactions, and the
+// worker may have jobs. Closing the channel instead would requeue the channel's jobs, and drop
+// later messages from other jobs.
 func (l *loop) dropWithoutLeaseID(p *settle.Message, ch *session.Channel, adm *admission) bool {
 	if !adm.lacksLeaseID() || !isFireAndForgetChannel(ch) {
 		return false

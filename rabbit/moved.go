@@ -6,9 +6,10 @@ import (
 	"github.com/starintel/fencerider/rabbit/dispatch"
 )
 
-// movedJobs collects the deliveries whose jobs have moved forward in their key's order, until the
-// dispatcher next looks at them. A loop event wouldn't work, because it could arrive after a later
-// job has been granted the lease. movedJobs is safe for concurrent use.
+// movedJobs collects the deliveries whose jobs have moved ahead of other jobs with the same key.
+// The dispatcher fetches the list when it next runs. Sending the loop an event wouldn't work,
+// because the event could arrive after a later job has been granted the lease. movedJobs is safe
+// for concurrent use.
 type movedJobs struct {
 	mu  sync.Mutex
 	all map[*dispatch.Arrival]bool

@@ -91,11 +91,12 @@ func (l *loop) chargeClosed(ch *session.Channel, p *settle.Message, adm *admissi
 }
 
 // chargeDropped records a failed write for a message that is dropped because an earlier refusal
-// closed its channel, so that the message's job is retried. The sidecar closes a channel when it
-// refuses a fire-and-forget message and retries no job for it.
+// closed its channel. As a result, the message's job is retried. The sidecar closes a channel if it
+// refuses a message that has no confirms and no job will be retried for that message.
 //
-// The job that caused a permanent refusal isn't retried, because it would only be refused again. If
-// that job can't be identified, each job is retried at most twice; see [jobs.DroppedAfterRefusal].
+// If the earlier refusal was permanent, the job that caused it isn't retried, because it would only
+// be refused again. If that job can't be identified, each job is retried at most twice; see
+// [jobs.DroppedAfterRefusal].
 func (l *loop) chargeDropped(ch *session.Channel, p *settle.Message, d policy.Decision) {
 	if ch == nil || !ch.Refused() {
 		return
@@ -112,12 +113,13 @@ func (l *loop) chargeDropped(ch *session.Channel, p *settle.Message, d policy.De
 	l.opts.Jobs.WriteFailed(w.Failed(fault, "the message was dropped because an earlier refusal had closed its channel"))
 }
 
-// retryInsteadOfAck discards the worker's ack or reject if its jobs must be retried or the gate
-// refused it, and holds the jobs in the sidecar for their next attempt. Closing the channel would
-// also redeliver them, but it would interrupt the worker's other jobs, and makes some workers exit.
+// retryInsteadOfAck discards the worker's ack or reject, and holds its jobs in the sidecar for
+// their next attempt. It does so if the jobs must be retried, or if the gate refused the ack or
+// reject.
 //
-// Under on_loss: close, and in a transaction with publishes, a refused acknowledgement does close
-// the channel.
+// Closing the channel would also redeliver the jobs, but it would interrupt the worker's other
+// jobs, and makes some workers exit. A refused acknowledgement does close the channel in two cases:
+// under on_loss: close, and in a transaction with publishes.
 func (l *loop) retryInsteadOfAck(cmd *command, ch *session.Channel, adm *admission) {
 	ackGroup, queue := cmd.ack, zap.String("queue", cmd.ack.Queue)
 	switch {

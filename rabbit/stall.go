@@ -75,9 +75,10 @@ func (s *stallDetector) check() {
 	}
 }
 
-// awaitCloses delays acknowledgements for ackDelayAfterStall after a sidecar stall, so that
-// connections closed by the broker are noticed first. Barriers alone aren't enough, because an
-// unfenced message passes even if its connection is already closed.
+// awaitCloses delays acknowledgements for ackDelayAfterStall after the sidecar process was frozen,
+// so that the sidecar first notices any connections that the broker has closed. Waiting for the
+// worker's earlier publishes (the barriers) isn't enough, because an unfenced message passes even
+// if its connection is already closed.
 func (l *loop) awaitCloses(barriers []*barrier) {
 	for _, m := range barriers {
 		l.await(func() bool { return l.session.BrokerLost() || !m.in.stall.within(ackDelayAfterStall) })
@@ -86,11 +87,11 @@ func (l *loop) awaitCloses(barriers []*barrier) {
 }
 
 // retryAffectedJobs marks jobs for retry if the sidecar itself caused the connection to close, by
-// stalling or hitting one of its limits. If a fire-and-forget message may have been lost, it marks
+// stalling or hitting one of its limits. If a message without confirms may have been lost, it marks
 // all of the worker's jobs, because any of them could have sent the message.
 //
-// It must be called before [intake.stop], which releases the acknowledgements that are waiting on
-// barriers.
+// It must be called before [intake.stop], which unblocks the acknowledgements that are waiting for
+// this connection's publishes.
 func (l *loop) retryAffectedJobs(reason error) {
 	if l.session.BrokerLost() || l.session.BrokerClosed() {
 		return

@@ -92,10 +92,10 @@ func (l *loop) inTransaction(cmd command) bool {
 	return ch != nil && ch.Transacted()
 }
 
-// commitPlaceholder returns a no-op command that barriers count in place of a deferred tx.commit.
-// The real tx.commit is queued behind its acknowledgements, which wait for barriers on other
-// connections. Without the placeholder, two connections that commit at the same time would
-// deadlock.
+// commitPlaceholder returns a no-op command that stands in for a delayed tx.commit when a [barrier]
+// counts commands. The real tx.commit is queued behind its transaction's acknowledgements, and
+// those wait for the publishes and commits of other connections. Without the placeholder, two
+// connections that commit at the same time would wait for each other forever.
 func commitPlaceholder(channel uint16) command {
 	return command{channel: channel, method: wire.TxCommit, placeholder: true}
 }

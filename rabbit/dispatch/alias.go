@@ -8,10 +8,11 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// aliasPrefix is the prefix of the substitute tag that the sidecar sends to the broker when a new
-// consumer reuses the tag of a cancelled consumer that still has deferred jobs. With the same tag,
-// a quorum queue would treat the two as one consumer and count the deferred jobs against the new
-// prefetch. Aliases sort before the tags of look-ahead consumers.
+// aliasPrefix is the prefix of the substitute consumer tags that the sidecar sends to the broker. A
+// new consumer needs a substitute if it reuses the tag of a cancelled consumer whose jobs the
+// sidecar hasn't requeued yet (deferred jobs). With the same tag, a quorum queue would treat the
+// two as one consumer, and count those jobs against the new prefetch. Aliases sort before the tags
+// of look-ahead consumers.
 const aliasPrefix = "~fencerider.alias."
 
 // aliasFor returns the tag to send to the broker for a new consumer: the worker's own tag, or an

@@ -22,13 +22,14 @@ type backlog struct {
 	// sources lists the consumers and basic.get sources that have at least one delivery in the
 	// backlog.
 	sources []*source
-	// active and withRequeueHint list the deliveries whose [indexState] has the active or
-	// hasRequeueHint flag set, respectively.
+	// active lists the deliveries that must be checked whether or not the worker can take more
+	// jobs. withRequeueHint lists the deliveries whose lease request failed for a reason that
+	// suggests a requeue. Both mirror flags in [indexState].
 	active, withRequeueHint ranked
 	// deadlines lists the deliveries that have a requeue deadline, earliest first.
 	deadlines []*Arrival
-	// keysOverRequeueLimit counts the keys with a job that has been requeued so often that the
-	// look-ahead must stop.
+	// keysOverRequeueLimit counts the keys that have a job which has been requeued too often. While
+	// there is such a key, the sidecar fetches no jobs beyond the worker's prefetch.
 	keysOverRequeueLimit int
 }
 
@@ -38,8 +39,9 @@ type sourceBacklog struct {
 	// ready and withLeaseState list the deliveries whose [indexState] has the ready or
 	// hasLeaseState flag set, respectively.
 	ready, withLeaseState ranked
-	// waiting counts the deliveries whose key is busy. keyBlocked counts the deliveries whose key
-	// is blocked by a stale attempt.
+	// waiting counts the deliveries whose key is busy (its lease isn't available to this worker).
+	// keyBlocked counts the deliveries whose key is blocked by a stale attempt (one that lost its
+	// lease but may still be running).
 	waiting, keyBlocked int
 }
 
@@ -116,8 +118,8 @@ func (b *backlog) take(a *Arrival) {
 	a.entry = entry{}
 }
 
-// setListed adds a delivery to the lists that don't depend on its state, or removes it from them if
-// is is false.
+// setListed adds a delivery to the lists that don't depend on its state. If the boolean argument is
+// false, it removes the delivery from them instead.
 func (b *backlog) setListed(a *Arrival, is bool) {
 	b.queue.update(a, !is, is)
 	b.tags = sorted.Update(b.tags, a, !is, is, byTag)
@@ -148,13 +150,14 @@ func (q *keyBacklog) setListed(a *Arrival, is bool) {
 	}
 }
 
-// count adds a key's deliveries to the counters of the backlog and its sources if sign is 1, or
-// subtracts them if sign is -1. When one delivery finds its key busy or blocked, all later
-// deliveries with that key are counted the same way.
+// count updates the counters of the backlog and its sources for one key's deliveries. sign is 1 to
+// add the deliveries, and -1 to subtract them. If one delivery has found the key busy or blocked,
+// all later deliveries with that key also count as busy or blocked.
 func (b *backlog) count(q *keyBacklog, sign int) {
 	busy, stopped, overLimit := q.busy.first(), q.keyBlocked.first(), q.overRequeueLimit.first()
-	// Jobs that are blocked by a stale attempt don't stop the look-ahead. A worker crash would also
-	// terminate the stale attempt, so these jobs risk only one more counted requeue.
+	// An often requeued job normally stops the look-ahead (fetching beyond the prefetch), but not
+	// if a stale attempt is blocking the job. A worker crash would also terminate the stale
+	// attempt, so the job's delivery count could rise by only one.
 	if overLimit != nil && (stopped == nil || overLimit.rank < stopped.rank) {
 		b.keysOverRequeueLimit += sign
 	}

@@ -9,19 +9,21 @@ import (
 )
 
 const (
-	// maxBlockedKeyJobs is how many jobs that are blocked by stale attempts a consumer can hold, on
-	// top of its normal look-ahead and within [MaxWaitingBytes]. This lets jobs with other keys
-	// continue to run. If look-ahead is disabled, the queue stalls once the blocked jobs fill the
-	// prefetch.
+	// maxBlockedKeyJobs is how many extra jobs a consumer can hold while stale attempts (attempts
+	// that lost their leases but may still be running) block their keys. This lets jobs with other
+	// keys continue to run. The allowance is in addition to the normal look-ahead, but
+	// [MaxWaitingBytes] still applies. If look-ahead is disabled, the queue stalls once the blocked
+	// jobs fill the prefetch.
 	maxBlockedKeyJobs = 1_000
-	// holdTimePerBlockedJob is how much each additional job that is blocked by a stale attempt
-	// delays the requeue of those jobs. Requeueing many of them is expensive, because the
-	// look-ahead has to fetch them all again before it reaches other keys.
+	// holdTimePerBlockedJob delays the requeue of jobs that a stale attempt is blocking. The delay
+	// grows by this much for each additional blocked job. Requeueing many jobs is expensive,
+	// because the sidecar has to fetch them all again before it reaches jobs with other keys.
 	holdTimePerBlockedJob = 100 * time.Millisecond
 )
 
-// keyBlocked reports whether the delivery is blocked by a stale attempt while no other replica is
-// known to be running jobs with its key.
+// keyBlocked reports whether a stale attempt (one that lost its lease but may still be running) is
+// blocking the delivery. It returns false if another replica is known to be running jobs with the
+// same key.
 func (a *Arrival) keyBlocked() bool { return errors.Is(a.cause, jobs.ErrKeyStalled) }
 
 // recordBlockedCounts saves, for each source, how many of its held jobs are currently blocked by
@@ -50,12 +52,15 @@ func (a *Arrival) extraHoldTime() time.Duration {
 	return time.Duration(a.from.blockedJobs-1) * holdTimePerBlockedJob
 }
 
-// requeueForOtherReplica immediately requeues the jobs of keys that another replica should run. A
-// queue serves its consumers round-robin, so a job that is requeued right away goes to another
-// consumer if one has room. Redelivered jobs are skipped, so no job is passed on twice.
+// requeueForOtherReplica immediately requeues the jobs of keys that another replica should run.
+// That is the case if:
 //
-// Another replica should run a key if an operator has revoked the key's lease in this sidecar, or
-// if a stale attempt blocks the key here while the other replica is already running it.
+//   - An operator has revoked the key's lease in this sidecar.
+//   - A stale attempt blocks the key here, and the other replica is already running jobs with that
+//     key.
+//
+// A queue serves its consumers round-robin, so a job that is requeued right away goes to another
+// consumer if one can take it. Redelivered jobs are skipped, so no job is passed on twice.
 func (s *Dispatcher) requeueForOtherReplica(ch *Channel) {
 	var keys []keyQueueID
 	for _, a := range ch.held.withRequeueHint {

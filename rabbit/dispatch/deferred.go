@@ -41,9 +41,9 @@ type AtRiskJob struct {
 }
 
 // keysToDefer returns the keys whose held jobs must not be requeued when their consumer is
-// cancelled or their channel closes. A key qualifies if its jobs are waiting for the lease and at
-// least one of them has reached requeueLimits.deferRequeue. Short-lived workers would otherwise
-// requeue those jobs until the queue drops them.
+// cancelled or their channel closes. A key qualifies if its jobs are waiting for the lease, and at
+// least one of them has a delivery count of requeueLimits.deferRequeue or more. Short-lived workers
+// would otherwise requeue those jobs until the queue drops them.
 func (s *Dispatcher) keysToDefer(ch *Channel) map[keyQueueID]bool {
 	if len(ch.held.queue)+len(ch.held.deferred) == 0 {
 		return nil
@@ -56,9 +56,9 @@ func (s *Dispatcher) keysToDefer(ch *Channel) map[keyQueueID]bool {
 		if a.Job == nil || a.from.stream {
 			continue
 		}
-		// Also count jobs whose lease hasn't been requested yet if the worker cancelled the
-		// consumer, since a worker may repeatedly cancel before the first request. If the worker
-		// crashed instead, such jobs are requeued immediately.
+		// If the worker cancelled the consumer, a job counts as waiting even if its lease hasn't
+		// been requested yet. A worker may cancel before the first request every time. If the
+		// worker crashed instead, such jobs are requeued immediately.
 		wantsLease := a.state.tried() || a.from.cancelledByWorker
 		// Check every job with this key. A redelivered job moves to the front of the key's backlog,
 		// so the job that requested the lease isn't necessarily the first.
@@ -87,9 +87,10 @@ func (s *Dispatcher) deferRequeues(ch *Channel) {
 	}
 }
 
-// advanceDeferred processes the jobs whose requeue is deferred. It tells the caller to wait until
-// the oldest such job of each key is next to run, and passes on the jobs that are ready. Once
-// maxWait has elapsed since a job's delivery, all of its key's deferred jobs are requeued.
+// advanceDeferred processes the deferred jobs, which the sidecar still holds although their
+// consumer is gone. For the oldest such job of each key, it tells the caller to wait until that job
+// is next to run. A job that is next to run moves to a new consumer or is requeued. If a job has
+// waited for maxWait since its delivery, all deferred jobs of its key are requeued.
 func (s *Dispatcher) advanceDeferred(ch *Channel, now time.Time) {
 	h := &ch.held
 	if len(h.deferred) == 0 {
@@ -162,13 +163,15 @@ func (ch *Channel) RequeueDeferred() []byte {
 	return ch.appendAcks(nil, wire.BasicNack, true, ch.s.takeDeferred(ch, anyArrival), 0)
 }
 
-// startsSoon reports whether a consumer is likely to start a held job soon that shouldn't be
-// requeued again. That applies to a job whose delivery count equals requeueLimits.deferRequeue
-// while its lease request is unanswered. It also applies to a job with a higher count, which was
-// probably requeued because it is next to run.
+// startsSoon reports whether a consumer is likely to start a held job soon, where that job
+// shouldn't be requeued again. Two kinds of job qualify:
 //
-// A job that is waiting behind another job at the worker doesn't qualify. It depends on that job's
-// acknowledgement, which the sidecar only reads after it has processed the worker's cancel.
+//   - The job's delivery count equals requeueLimits.deferRequeue, and its lease request is
+//     unanswered.
+//   - The job's delivery count is higher. It was probably requeued because it is next to run.
+//
+// A job doesn't qualify if it is waiting for the worker to acknowledge another job. The sidecar
+// reads that acknowledgement only after it has processed the worker's cancel.
 func (s *Dispatcher) startsSoon(ch *Channel, from *source) bool {
 	return ch.hasRoom(from) && slices.ContainsFunc(from.held.all, func(a *Arrival) bool {
 		unanswered := a.state.undecided() && a.deliveryCount == s.limits(a).deferRequeue

@@ -18,15 +18,16 @@ type indexState struct {
 	// active is set if every call to handOut must visit the delivery, whether or not the worker has
 	// room.
 	active bool
-	// hasLeaseState is set if the delivery has a lease, a running lease request or the result of an
-	// earlier request, which [Channel.releaseOrCancelAcquire] would have to reset.
+	// hasLeaseState is set if the delivery has a lease, a running lease request, or the result of
+	// an earlier request. [Channel.releaseOrCancelAcquire] has something to reset only for such a
+	// delivery.
 	hasLeaseState bool
 	// busy is set if the delivery's key is busy. hasRequeueHint is set if the cause also suggests a
 	// requeue: a stale attempt blocks the job, an earlier job is still in the queue, or another
 	// replica should run the key.
 	busy, hasRequeueHint bool
 	// keyBlocked caches [Arrival.keyBlocked]. overRequeueLimit is set if the delivery has been
-	// requeued so often that the look-ahead must stop.
+	// requeued so often that the sidecar must stop fetching beyond the prefetch.
 	keyBlocked, overRequeueLimit bool
 	// deadline is the earliest time at which the delivery may be requeued; see
 	// [Dispatcher.requeueDeadline].
@@ -45,9 +46,9 @@ func (a *Arrival) reindex() {
 	}
 }
 
-// reindexFirst reindexes the first held delivery of a key, and the first held delivery of the key's
-// stream, if any. Those are the deliveries that can be blocked by a job with that key that is at
-// the worker or waiting to be requeued.
+// reindexFirst reindexes the first held delivery of a key. If the key's queue is a stream, it also
+// reindexes the stream's first held delivery. These deliveries can be blocked by another job with
+// that key, while the worker has that job or while it is waiting to be requeued.
 func (b *backlog) reindexFirst(l keyQueueID) {
 	ofStream := keyQueueID{queue: l.queue}
 	for _, order := range []keyQueueID{l, ofStream} {

@@ -24,9 +24,10 @@ func isPerDeliveryHeader(header string) bool {
 	return header == headerDeliveryCount || header == headerAcquiredCount || header == headerSentTime
 }
 
-// Fingerprint returns a checksum that tells apart messages with the same digest; see
-// [jobs.Request.Fingerprint]. It covers the headers and ID properties that the digest omits, except
-// for headers that change on each delivery. It is empty unless the job's rule sets max_requeues.
+// Fingerprint returns a second checksum, which tells apart messages that have the same [Digest];
+// see [jobs.Request.Fingerprint]. It covers the headers and ID properties that the digest omits.
+// Headers that change on each delivery are left out. The result is empty unless the job's rule sets
+// max_requeues.
 func (a *Arrival) Fingerprint() string {
 	if a.Decision.MaxRequeues == 0 {
 		return ""

@@ -12,9 +12,9 @@ const (
 	// requeueOnce is the limit for requeues that the policy doesn't ask for. It allows a requeue
 	// only while the job's delivery count is zero.
 	requeueOnce = 1
-	// maxWaitRequeues is how many counted requeues a job may incur just by waiting under
-	// on_conflict: hold. It also limits the requeues that free prefetch slots for an earlier job
-	// that is still in the queue.
+	// maxWaitRequeues is the delivery count at which the sidecar stops requeueing a job that has
+	// merely waited too long under on_conflict: hold. The same limit applies when the sidecar
+	// requeues jobs to free prefetch slots for an earlier job that is still in the queue.
 	maxWaitRequeues = 2
 )
 
@@ -23,12 +23,13 @@ type requeueLimits struct {
 	// conflict is the delivery count at which a job is no longer requeued because its key is busy.
 	// longWait is the count at which it is no longer requeued after waiting for maxWait.
 	conflict, longWait int
-	// lookAhead is the delivery count at which a held job stops the look-ahead. A job that
-	// overtakes it could crash the worker, which would add a counted requeue to every held job.
+	// lookAhead is the delivery count at which a held job stops the sidecar from fetching beyond
+	// the prefetch. A job that overtakes the held job could crash the worker, which would raise the
+	// delivery count of every held job.
 	lookAhead int
 	// deferRequeue is the delivery count at which the sidecar continues to hold a job after its
-	// worker leaves. risk is the count at which a requeue raises the job_at_risk alert, and
-	// basic.get waits for the job.
+	// worker leaves, instead of requeueing it. risk is the count at which a requeue raises the
+	// job_at_risk alert. From that count on, basic.get also waits for the job.
 	deferRequeue, risk int
 }
 
@@ -43,14 +44,16 @@ func (s *Dispatcher) limits(a *Arrival) requeueLimits {
 	return l
 }
 
-// deferTimeoutsByCount lists how long a job with a deferred requeue waits for some consumer to take
-// an earlier job with its key. The index is how far the job's delivery count exceeds
-// requeueLimits.deferRequeue.
+// deferTimeoutsByCount lists timeouts for deferred jobs, which the sidecar still holds although
+// their consumer is gone. Such a job waits for some consumer to take an earlier job with the same
+// key. When the timeout expires, all of the key's deferred jobs are requeued, which raises their
+// delivery counts.
 //
-// When a timeout expires, all of the key's deferred jobs are requeued, and each requeue is counted.
-// A higher count suggests that consumers are short-lived, so the job waits longer for the next one.
-// For comparison, a consumer frees prefetch slots for a missing earlier job after 500 ms, and
-// overtakes that job after 2 s.
+// The index is the job's delivery count minus requeueLimits.deferRequeue. A higher count suggests
+// that consumers are short-lived, so the job waits longer for the next one.
+//
+// For comparison, a consumer that is waiting for a missing earlier job frees prefetch slots for it
+// after 500 ms, and overtakes it after 2 s.
 var deferTimeoutsByCount = []jobs.DeferTimeouts{
 	{Contended: 300 * time.Millisecond, Idle: 4 * time.Second},
 	{Contended: 300 * time.Millisecond, Idle: 20 * time.Second},

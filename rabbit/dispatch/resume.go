@@ -23,9 +23,9 @@ const (
 	// deferred jobs. A job whose message doesn't fit can't move to a new consumer, and is requeued
 	// instead.
 	maxResumableBytes = 8 << 20
-	// firstDeliveryWait is how long after basic.consume a deferred job waits for the new consumer's
-	// first delivery. Until that delivery arrives, the new consumer could be just a standby for a
-	// single active consumer.
+	// firstDeliveryWait is how long a job of a cancelled consumer waits for a new consumer's first
+	// delivery, counted from basic.consume. Until that delivery arrives, the new consumer could be
+	// just a standby for a single active consumer.
 	firstDeliveryWait = 500 * time.Millisecond
 )
 
@@ -94,9 +94,10 @@ func (ch *Channel) expectsConsumer(a *Arrival, now time.Time) bool {
 	return false
 }
 
-// resume moves a deferred job to a new consumer, and holds its message as if the broker had
-// redelivered it. The deferred job is abandoned, and its replacement claims the requeue marker to
-// take over its position.
+// resume moves a deferred job (one still held after its consumer was cancelled) to a new consumer,
+// as if the broker had redelivered it. The old job is abandoned, and a new job is registered for
+// the message. The new job takes over the old job's position among the jobs of its key, through the
+// requeue marker in the lease store.
 func (s *Dispatcher) resume(ch *Channel, a *Arrival, to *source) {
 	m := a.resumable
 	again := &Arrival{

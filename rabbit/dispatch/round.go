@@ -10,8 +10,9 @@ import (
 type round struct {
 	ch  *Channel
 	now time.Time
-	// acquiring counts the deliveries visited so far that are waiting for the result of a lease
-	// request, or that have a lease but are queued behind such a delivery.
+	// acquiring counts two kinds of deliveries that the round has visited so far: those that are
+	// waiting for the result of a lease request, and those that have a lease but are queued behind
+	// the first kind.
 	acquiring int
 }
 
@@ -37,9 +38,9 @@ func (r *round) next(rank int64) *Arrival {
 		return first
 	}
 	for _, from := range r.ch.held.sources {
-		// Skip sources that the worker has no room for, unless an earlier delivery is requesting
-		// its lease. In that case their deliveries must be visited, because they stop later
-		// deliveries from requesting leases.
+		// Skip a source if the worker can't take any more of its jobs. The exception is when an
+		// earlier delivery is requesting its lease. The source's deliveries must then be visited,
+		// because they stop later deliveries from requesting leases.
 		if r.acquiring == 0 && !r.ch.hasRoom(from) {
 			continue
 		}
@@ -86,8 +87,8 @@ func (r *round) visit(a *Arrival) {
 	a.reindex()
 }
 
-// recordRoom updates lastRoomAt for every source that the worker has room for and that has a held
-// delivery at or before the given rank.
+// recordRoom sets lastRoomAt to the current time for each source from which the worker can take
+// another job. It skips sources that have no held delivery at or before the given rank.
 func (r *round) recordRoom(rank int64) {
 	for _, from := range r.ch.held.sources {
 		if from.held.all.first().rank <= rank && r.ch.hasRoom(from) {

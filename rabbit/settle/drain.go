@@ -8,17 +8,18 @@ import (
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
 
-// DrainTime is the longest that settlement waits for earlier connections to close. Only time during
-// which RabbitMQ accepts messages counts.
+// DrainTime is the longest that a sidecar waits for earlier broker connections to close before it
+// replays their messages. Only time during which RabbitMQ accepts messages counts.
 //
-// A running sidecar has either cut its connection or received its confirms before the wait begins,
-// and RabbitMQ closes a stopped sidecar's connection within three heartbeats. If a connection's
-// presence queue still exists after that, the connection has no pending messages for this lock, or
-// its node is down.
+// That is long enough. If the original sidecar is running, it has cut its connection or received
+// its confirms before the wait begins. If it has stopped, RabbitMQ closes its connection within
+// three heartbeats. A connection may still appear open after that, because its presence queue still
+// exists. Such a connection either has no pending messages for this lock, or is on a node that is
+// down.
 const DrainTime = 3 * upstream.Heartbeat * time.Second
 
-// maxDrains limits how many locks have their waits for earlier connections tracked. If a lock's
-// record is evicted, its wait starts over.
+// maxDrains limits the number of locks for which [drains] records a wait. If a lock's record is
+// evicted, its wait starts over.
 const maxDrains = 10_000
 
 // drain tracks how long one lock has been waiting for earlier broker connections to close. The wait
@@ -37,8 +38,9 @@ type drains struct {
 	byLock map[string]drain
 }
 
-// start records that e's lock has been waiting since the given time, unless an existing wait
-// already covers e. now is the current time on the lease store's clock.
+// start records that the lock of log entry e has been waiting for earlier connections to close,
+// beginning at since. It does nothing if the lock already has a wait that began after e was
+// accepted. now is the current time on the lease store's clock.
 func (d *drains) start(e leaseclient.Entry, now leaseclient.StoreTime, since time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -16,8 +16,8 @@ const payloadVersion = 1
 // prefix, so that every version of the sidecar removes it before publishing.
 const headerPresence = fence.HeaderPrefix + "presence"
 
-// headerPermission stores a publish permission that the message needs and that the worker's user
-// isn't yet known to have. The header appears only in the commit log.
+// headerPermission stores the publish permission that the message needs, if the worker's RabbitMQ
+// user isn't yet known to have it. The header appears only in the commit log.
 const headerPermission = fence.HeaderPrefix + "right"
 
 // headerShort marks a message that has [Message.ShortStamp] set. The header appears only in the
@@ -147,10 +147,12 @@ func EncodeAck(vhost, queue string, last uint64, messages int) []byte {
 // IsAck reports whether a commit log payload encodes an acknowledgement.
 func IsAck(payload []byte) bool { return len(payload) > 0 && payload[0] == payloadAck }
 
-// EncodePresenceEntry encodes a presence entry, which tells settlement the presence queue of the
-// repeatable messages that follow it in the commit log. The entry has the format of an
-// acknowledgement of zero messages. unverified maps the commit IDs of those messages to the
-// permissions that haven't been verified yet.
+// EncodePresenceEntry encodes a presence entry for the commit log. The entry names the presence
+// queue of the connection that sent the idempotent messages that follow it in the log. A sidecar
+// checks that queue to tell whether the connection is still open.
+//
+// The entry has the format of an acknowledgement of zero messages. unverified maps the commit IDs
+// of those messages to the publish permissions that the worker's user isn't yet known to have.
 func EncodePresenceEntry(vhost, queue string, unverified map[string]string) []byte {
 	out := EncodeAck(vhost, queue, 0, 0)
 	for id, permission := range unverified {

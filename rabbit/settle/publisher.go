@@ -28,7 +28,8 @@ type publisher struct {
 	upstream.Client
 	log *zap.Logger
 	// declareChannelOpen is set while declareChannel is open. hasSettleQueue is set once the
-	// publisher has tried to declare the exclusive queue that serializes its lock's settlements.
+	// publisher has tried to declare the exclusive queue that lets only one connection at a time
+	// replay a lock's messages.
 	declareChannelOpen, hasSettleQueue bool
 	// ended is set when the broker has closed the connection.
 	ended bool

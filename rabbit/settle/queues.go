@@ -25,15 +25,17 @@ const (
 	// queue. Settlement can't detect when such a connection closes, so it waits for the full
 	// [DrainTime].
 	NoPresence = presenceQueuePrefix + "none"
-	// settleQueuePrefix is the prefix of the exclusive queues that serialize the settlements of one lock.
+	// settleQueuePrefix is the prefix of the exclusive queues that let only one connection at a
+	// time replay a lock's messages.
 	settleQueuePrefix = "fencerider.settle."
 	// firstPollDelay and maxPollDelay are the initial and maximum delay between two checks of
 	// whether another connection still owns a queue.
 	firstPollDelay = 5 * time.Millisecond
 	maxPollDelay   = time.Second
-	// pollTimeout limits how long one settlement attempt waits for another connection's queue to
-	// disappear. It is short because the original sidecar may still receive its confirm, and can't
-	// end the commit while a settler holds the claim.
+	// pollTimeout limits how long one settlement attempt (a replay of a lock's open commits) waits
+	// for another connection's queue to disappear. It is short because the original sidecar may
+	// still receive its confirm. That sidecar can't record the commit's outcome while this one has
+	// claimed the commit for settlement.
 	pollTimeout = 2 * time.Second
 )
 

@@ -45,9 +45,10 @@ type Replayer struct {
 	drains      drains
 
 	mu sync.Mutex
-	// metadata holds the [Metadata] that isn't stored in a message's own log entry. The map key is
-	// the commit ID for this process's messages, and [presenceEntryKey] for metadata that was read
-	// from another sidecar's presence entry.
+	// metadata holds the [Metadata] that isn't stored in a message's own log entry. For this
+	// process's messages, the map key is the commit ID. For another sidecar's messages, the
+	// metadata comes from a presence entry (see [EncodePresenceEntry]), and the key comes from
+	// [presenceEntryKey].
 	metadata map[string]Metadata
 }
 
@@ -184,9 +185,9 @@ func (s *settlement) settle(ctx context.Context, entry leaseclient.Entry) (lease
 // messages and they are already out of order.
 func (s *settlement) byOperator() bool { return s.claim == fence.Claim{} }
 
-// settlePresenceEntry records the unverified permissions that a presence entry lists, and waits
-// until the connection that wrote the entry has closed. It does nothing if the entry is an ordinary
-// acknowledgement.
+// settlePresenceEntry processes a presence entry from the commit log; see [EncodePresenceEntry]. It
+// records which permissions the entry lists as unverified, and then waits until the connection that
+// wrote the entry has closed. It does nothing if the entry is an ordinary acknowledgement.
 func (s *settlement) settlePresenceEntry(ctx context.Context, entry leaseclient.Entry) error {
 	vhost, queue, unverified, ok := DecodePresenceEntry(entry.Effect)
 	if !ok {
