@@ -48,11 +48,13 @@ type Commit struct {
 	// adapter that can complete it.
 	Kind Kind
 	// Target is the commit's destination: the database and document ID, or the exchange and routing
-	// key. It is limited to MaxTargetBytes. It is shown to operators. If the payload isn't in the
-	// commit log, a process that settles the commit uses Target to check whether the write arrived.
+	// key. It is limited to MaxTargetBytes, and is shown to operators. If the payload isn't in the
+	// commit log, another process can't resend the write. That process uses Target to check whether
+	// the write arrived.
 	Target string
-	// Effect is the payload: the data that another process would need to complete the write,
-	// excluding the lease stamp. It is empty if the payload is too large for the commit log.
+	// Effect is the payload: the data that another process would need to complete the write. It
+	// excludes the stamp (the lease and fencing token that the sidecar adds to a write). It is
+	// empty if the payload is too large for the commit log.
 	Effect []byte
 	// TraceID is the trace ID to record with the write. If it is empty, the lease's trace ID is
 	// used. It may differ between retries of Begin.
@@ -60,9 +62,9 @@ type Commit struct {
 	// Traceparent is the W3C traceparent header that the worker sent. It is used only for tracing,
 	// and isn't sent to the lease store.
 	Traceparent string
-	// Once means that ID was freshly generated and that no other attempt has used it. This lets the
-	// lease store save all commits of a Begin call in a single record, which can then be looked up
-	// only by [BeginRequest].Attempt.
+	// Once promises that ID was freshly generated and that no other attempt has used it. The lease
+	// store can then save all commits of a Begin call in a single record. That record can be looked
+	// up only by [BeginRequest].Attempt, not by commit ID.
 	Once bool
 }
 
@@ -82,10 +84,13 @@ type Entry struct {
 	TraceID     string
 	// Attempt is the [BeginRequest].Attempt of the request that created the entry. It may be empty.
 	Attempt string
-	// AcceptedAt is when the lease store accepted the commit, which is the commit's linearization
-	// point. NotAfter is the original writer's deadline for sending the payload; from then on, only
-	// a process that has claimed the commit for settlement may send it. ExpiresAt is the lease's
-	// expiry time as of AcceptedAt.
+	// AcceptedAt is when the lease store accepted the commit. The write logically happens at that
+	// moment (its linearization point).
+	//
+	// NotAfter is the original writer's deadline for sending the payload. After the deadline, a
+	// process must claim the commit with [CommitLog.Claim] before it may send the payload.
+	//
+	// ExpiresAt is the lease's expiry time as of AcceptedAt.
 	AcceptedAt StoreTime
 	NotAfter   StoreTime
 	ExpiresAt  StoreTime
@@ -97,20 +102,23 @@ type BeginRequest struct {
 	Ref      Ref
 	Deadline time.Time
 	Commits  []Commit
-	// Attempt identifies the caller's attempt to make these commits. Retrying with the same value
-	// returns the commits that were already accepted. A request for the same commit with a
-	// different value fails with an [*InFlightError] until that commit has finished. Withdrawing a
-	// commit under this value never removes an entry that another attempt created for the same
-	// commit ID.
+	// Attempt identifies the caller's attempt to make these commits. A retry with the same value
+	// returns the commits that were already accepted. A request with a different value fails with
+	// an [*InFlightError] while one of its commits is unfinished. An attempt that cancels a commit
+	// removes only its own log entry, even if another attempt used the same commit ID.
 	Attempt string
 	// Writer identifies the calling process. If it is set, Attempt must start with Writer followed
-	// by a colon, and Begin returns an [*UnsettledError] while other processes have unfinished
-	// commits under the same lease. Begin also returns that error for the caller's own commits if
-	// the server may have lost their outcomes. If Writer is empty, only unfinished commits of
-	// earlier leases block Begin.
+	// by a colon.
+	//
+	// Unfinished commits of earlier leases always make Begin return an [*UnsettledError]. If Writer
+	// is set, these commits of the current lease do too:
+	//
+	//   - Unfinished commits that other processes made.
+	//   - The caller's own commits, if the server may have lost their outcomes.
 	Writer string
-	// Settled is the sequence number up to which a Claim call found the commit log fully settled,
-	// or zero if the caller hasn't called Claim. See [UnsettledError].
+	// Settled is a sequence number in the commit log. A Claim call has reported that no commits up
+	// to this number remain to be finished. It is zero if the caller hasn't called Claim. See
+	// [UnsettledError].
 	Settled uint64
 	// After keeps pipelined requests in order. If the writer's previous request is still awaiting
 	// its reply, After is that request's Attempt. The lease store then accepts the new commits only
@@ -158,11 +166,12 @@ type Begun struct {
 type UnsettledError struct {
 	// Count is the number of entries in the commit log.
 	Count int
-	// UpTo is the sequence number of the last entry in the commit log. Once Claim reports that the
-	// log is settled up to this number, the caller retries Begin with the number in
-	// [BeginRequest].Settled.
+	// UpTo is the sequence number of the last entry in the commit log. The caller uses Claim to
+	// finish the commits up to this number. When Claim reports that none remain, the caller retries
+	// Begin with this number in [BeginRequest].Settled.
 	UpTo uint64
-	// Wait is the time remaining until other processes are allowed to settle the oldest entry.
+	// Wait is how long the oldest entry is still reserved for the process that wrote it. After
+	// that, other processes may claim the entry and finish its write.
 	Wait time.Duration
 }
 
@@ -171,13 +180,14 @@ func (e *UnsettledError) Error() string {
 	return "earlier writes under this lock must finish before new writes are accepted"
 }
 
-// InFlightError is returned by Begin when a different attempt under the same lease has an
-// unfinished commit with the same ID. No commit in the batch was accepted. Only the original
-// attempt, or a process that claims the commit for settlement, may send its payload or record its
-// outcome.
+// InFlightError is returned by Begin when another attempt is still working on a commit with the
+// same ID, under the same lease. No commit in the batch was accepted. Only that other attempt may
+// send the payload or record the outcome, unless a process takes over the commit with
+// [CommitLog.Claim].
 type InFlightError struct {
-	// Wait is the time that the original attempt has left to send the payload, or zero if that time
-	// has passed. Afterward, only a process that claims the commit for settlement may send it.
+	// Wait is how long the original attempt has left to send the payload, or zero if that time has
+	// passed. Afterward, a process must claim the commit with [CommitLog.Claim] before it may send
+	// the payload.
 	Wait time.Duration
 }
 
@@ -198,14 +208,14 @@ func (e *LogFullError) Error() string {
 	return "the commit log of this lock is full because too many writes are unfinished"
 }
 
-// SettlingError is returned by End when the caller holds no claim, and a settler (a process that
-// has claimed unfinished commits to complete them) may be sending the payloads of the commits in
-// IDs.
+// SettlingError is returned by End when it can't remove the commits in IDs, because a settler may
+// be sending their payloads. A settler is a process that has claimed unfinished commits to complete
+// them. Only a caller that holds no claim receives this error.
 //
 // Those commits remain in the commit log, because otherwise the next lease holder could write
 // before their payloads arrive. All other commits in the call were removed. The caller should retry
-// End until the settler has finished or its claim has expired. Once a document write has been
-// handed to a settler, it remains in the log until it is confirmed or a settler removes it.
+// End until the settler has finished or its claim has expired. Once a settler has claimed a
+// document write, the write remains in the log until it is confirmed or a settler removes it.
 type SettlingError struct {
 	IDs []string
 }
@@ -226,12 +236,13 @@ type Ending struct {
 	Receipt string
 	// Forget tells the lease store that it needn't record the outcome, because no caller will ask
 	// for it. Set Forget only if the Begin request was sent exactly once and its reply was
-	// received. Otherwise a delayed duplicate of that request could be accepted, since only the
-	// recorded outcome prevents that.
+	// received. Otherwise a duplicate of that request may still arrive, and the store needs the
+	// recorded outcome to avoid accepting the commit again.
 	Forget bool
 }
 
-// ClaimMode selects which commit log entries a process may claim for settlement.
+// ClaimMode selects which commit log entries a process may claim for settlement (finishing writes
+// that were accepted but have no outcome yet).
 type ClaimMode string
 
 // These are the claim modes. Every mode claims the oldest entries first. Except with ClaimOwn, an
@@ -241,9 +252,9 @@ const (
 	// [ClaimRequest].Writer is set, it also claims entries that other processes made under the
 	// caller's lease. A process uses this mode before it makes its first commit.
 	ClaimBefore ClaimMode = "before"
-	// ClaimSweep claims entries whose lease is no longer active, and entries of an active lease
-	// that are overdue by a full TTL. The background sweeper uses this mode to settle locks that no
-	// one acquires again.
+	// ClaimSweep claims entries whose lease is no longer active. It also claims entries of an
+	// active lease once they are overdue by a full TTL. The background sweeper uses this mode to
+	// finish the writes on locks that no one acquires again.
 	ClaimSweep ClaimMode = "sweep"
 	// ClaimOwn claims the entries listed in [ClaimRequest].IDs immediately. The sidecar that
 	// created the entries uses this mode, after making sure that it won't send the original writes.
@@ -261,10 +272,12 @@ type ClaimRequest struct {
 	Claimer string
 	// Token is the caller's fencing token. ClaimBefore claims entries with lower tokens.
 	Token uint64
-	// Writer and UpTo make ClaimBefore also claim entries of the caller's own lease, if those
-	// entries block new commits by Writer and their sequence numbers are at most UpTo. The caller
-	// takes UpTo from an [UnsettledError], or first sends zero and takes it from the reply. It must
-	// then use the same UpTo until the commit log is settled.
+	// Writer and UpTo extend ClaimBefore to entries of the caller's own lease. Writer identifies
+	// the calling process. An entry is claimed if it blocks that process's new commits and its
+	// sequence number is at most UpTo.
+	//
+	// The caller takes UpTo from an [UnsettledError], or first sends zero and takes it from the
+	// reply. It must use the same UpTo until [Claimed].Settled is true.
 	Writer string
 	UpTo   uint64
 	// IDs lists the commits to claim in ClaimOwn mode, and Attempts lists the attempt that created
@@ -299,8 +312,9 @@ type Claimed struct {
 	Wait time.Duration
 	// Settled is true if no entries remain to be settled in the requested claim mode.
 	Settled bool
-	// UpTo is the highest sequence number that ClaimBefore settles among the entries of the
-	// caller's own lease. It is zero if no such entry blocks the caller.
+	// UpTo is the value for [ClaimRequest].UpTo in the caller's next requests. Among the entries of
+	// the caller's own lease, ClaimBefore claims only those with a sequence number up to UpTo. It
+	// is zero if no entry of that lease blocks the caller's new commits.
 	UpTo uint64
 	// Ended maps the commit IDs of a ClaimOwn request to their outcomes, for commits that have
 	// already been removed from the commit log. IDs that were never in the log are omitted.
@@ -309,8 +323,9 @@ type Claimed struct {
 	// The caller must not send any claimed payload after this time.
 	Until time.Duration
 	Now   StoreTime
-	// Tried is the highest sequence number up to which document writes were handed out under
-	// earlier claims. CouchDB requests sent under those claims may still be in flight.
+	// Tried is the sequence number of the last document write that an earlier Claim call returned.
+	// The earlier caller may have sent the writes up to this number to CouchDB, and those requests
+	// may still be in flight.
 	Tried uint64
 }
 
@@ -342,9 +357,9 @@ type LogReader interface {
 	// longest, and returns the total number of such logs. It lists at most [MaxLoggedLocks] logs,
 	// with at most [MaxLoggedEntries] entries each.
 	Logged(ctx context.Context, shard int) (logs []Logged, total int, err error)
-	// LoggedOf returns up to [MaxOpen] of the oldest entries in one lock's commit log. The result's
-	// Identity is empty only if the lease store has no fencing token counter for the lock. The
-	// counter outlives the lock's leases.
+	// LoggedOf returns the oldest entries in one lock's commit log, at most [MaxOpen] of them. It
+	// reads the result's Identity from the lock's fencing token counter, which outlives the lock's
+	// leases. Identity is empty only if the lease store has no such counter.
 	LoggedOf(ctx context.Context, lockKey string) (Logged, error)
 	// Shards returns the number of shards.
 	Shards(ctx context.Context) (int, error)
@@ -370,11 +385,13 @@ type CommitLog interface {
 	Claim(ctx context.Context, r ClaimRequest) (*Claimed, error)
 	// Unclaim releases a claim before it expires.
 	Unclaim(ctx context.Context, lockKey, claimer string) error
-	// Unsettled lists the lock keys in one shard whose oldest commit log entry is past its NotAfter
-	// deadline, starting with the lock that has waited longest. A page contains at most limit keys,
-	// and never more than [MaxUnsettled]. Pass the zero cursor to get the first page; next is zero
-	// on the last page. Pagination isn't a snapshot, so a lock whose position changes between calls
-	// may be skipped or listed twice.
+	// Unsettled lists the locks in one shard that have an overdue commit, meaning that the oldest
+	// commit log entry is past its NotAfter deadline. It returns their lock keys, starting with the
+	// lock that has waited longest.
+	//
+	// A page contains at most limit keys. A limit above [MaxUnsettled] has no further effect. Pass
+	// the zero cursor to get the first page; next is zero on the last page. Pagination isn't a
+	// snapshot, so a lock whose position changes between calls may be skipped or listed twice.
 	Unsettled(ctx context.Context, shard int, after UnsettledCursor, limit int) (keys []string, next UnsettledCursor, err error)
 	// Shards returns the number of shards in the namespace.
 	Shards(ctx context.Context) (int, error)

@@ -20,17 +20,18 @@ var (
 	// ErrNoWaitAOF means that the WAITAOF command is unavailable, so the server can't confirm that
 	// a lease has been written to disk.
 	ErrNoWaitAOF = errors.New("the lease store does not support WAITAOF or does not allow this user to run it; use Valkey 8.0 or later")
-	// ErrNoWait means that a server without an append-only file can't be used safely: either it
-	// can't confirm that a lease has reached its replicas, or its INFO output doesn't reveal
+	// ErrNoWait means that a server without an append-only file can't be used safely. Either the
+	// server can't confirm that a lease has reached its replicas, or its INFO output doesn't reveal
 	// failovers.
 	ErrNoWait = errors.New("the lease store does not allow the WAIT command, " +
 		"or its INFO output lacks run_id, master_replid or master_replid2")
 	// ErrNeedsUpgrade means that the namespace uses an older storage format, which isn't safe on a
 	// server without an append-only file.
 	ErrNeedsUpgrade = errors.New("FENCERIDER_VALKEY_DURABILITY=replicas requires the namespace to be upgraded to the latest storage format")
-	// ErrUnproved means that the server may have lost data in a restart or failover, and that there
-	// is no registry to verify its fencing tokens against. No lease is granted and no write is
-	// accepted until an operator runs a recovery.
+	// ErrUnproved means that the server may have lost data in a restart or failover, and that its
+	// fencing tokens can't be verified. Verification needs a [Registry] (a second record of the
+	// tokens), and there is none. No lease is granted and no write is accepted until an operator
+	// runs a recovery.
 	ErrUnproved = errors.New("the lease store restarted or failed over and may have lost data, and FENCERIDER_REGISTRY is off: " +
 		"jobs and writes are blocked until you run `fencerider recover --reason restart`")
 	// ErrReplicas means that a primary has too few in-sync replicas to grant leases and accept
@@ -79,9 +80,8 @@ const (
 	// fencing token counters and accepted writes.
 	ReplayPartial Replay = "partial"
 	// ReplayHidden means that the lease store's user isn't allowed to check the permissions of the
-	// "default" user. This suggests that the server uses the ACL file from Fencerider's first
-	// release, which forbids the check and also causes writes made by scripts to be lost on
-	// restart.
+	// "default" user. The server probably uses the ACL file from Fencerider's first release, which
+	// forbids that check. With that file, a restart loses all writes made by scripts.
 	ReplayHidden Replay = "hidden"
 	// ReplayNone means that the operator chose to run the server without an append-only file,
 	// relying on replicas for durability.
@@ -132,7 +132,7 @@ type Examination struct {
 }
 
 // Replicas gives the replica counts of a Valkey primary. In a cluster, it describes the primary
-// with the fewest spare replicas.
+// that can least afford to lose a replica.
 type Replicas struct {
 	// InSync is the number of replicas that are in sync. Needed is the number that must be in sync
 	// to grant a lease or accept a write, or zero if the server doesn't report it.

@@ -46,8 +46,9 @@ type KeeperOptions struct {
 	// Adopted means that another process owns the lease. Unless Renewable is set, the Keeper only
 	// polls the lease's state, and never renews or releases the lease.
 	Adopted bool
-	// Renewable means that the adopted lease was granted by StarIntel (see [Adopted].Renewable).
-	// The Keeper then renews the lease and can release it, as if this process had acquired it.
+	// Renewable means that the adopted lease was granted by StarIntel, an external lease service
+	// (see [Adopted].Renewable). The Keeper then renews the lease and can release it, as if this
+	// process had acquired it.
 	Renewable bool
 	// Notices, if set, notifies the Keeper immediately when its lease is revoked or released.
 	Notices *Notices
@@ -105,8 +106,8 @@ func StartKeeper(ctx context.Context, o KeeperOptions) *Keeper {
 }
 
 // localExpiry converts a lease's expiry time from the lease store's clock to the local boot clock.
-// It measures the remaining time from when the request was sent. The store processed the request
-// later than that, so the lease never expires earlier than the result.
+// It counts the remaining time from when the request was sent. The store processed the request
+// later than that, so the result is never later than the real expiry.
 func localExpiry(expires, now StoreTime, sent time.Duration) time.Duration {
 	return sent + expires.Sub(now)
 }

@@ -14,8 +14,8 @@ type Adopted struct {
 	// Sent is the local boot clock reading (see [Clock]) from when the request was sent.
 	Sent time.Duration
 	// Renewable is true if the lease was granted by StarIntel, an external service that can share
-	// locks with Fencerider. StarIntel is unaware of the adopting process's lease store, so that
-	// process must renew the lease itself, and may release it.
+	// locks with Fencerider. StarIntel doesn't know about Fencerider's record of the lease. The
+	// adopting process must therefore renew the lease itself, and may also release it.
 	Renewable bool
 	// Predecessor is the ID of the lock's previous lease. See [Acquired].Predecessor.
 	Predecessor string
@@ -41,8 +41,9 @@ type AdoptRequest struct {
 	// Identity is set instead of LockKey for a lease that StarIntel granted. In that case,
 	// ExpiresAt, ExecutionID and TraceID are optional.
 	Identity Identity
-	// Borrow asks to use a lease that StarIntel granted without taking over responsibility for it.
-	// The caller may commit under the lease, but must not renew or release it.
+	// Borrow asks to write under a lease from StarIntel (an external lease service) without
+	// becoming its renewer. The caller may commit under the lease, but must not renew or release
+	// it.
 	Borrow bool
 }
 
@@ -198,8 +199,8 @@ type Notice struct {
 	// all other fields are empty.
 	Gap bool
 	// Turn means that the lock is free and that one of this process's jobs is next in line for it.
-	// If Turn is true, the only other field that is set is LockKey. A process receives these
-	// notices only if it subscribed under the name that it uses in [Turn].Waiter.
+	// If Turn is true, the only other field that is set is LockKey. To receive these notices, a
+	// process must subscribe with the same name that it sends in [Turn].Waiter.
 	Turn bool
 }
 

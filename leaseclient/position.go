@@ -14,32 +14,38 @@ type Turn struct {
 	Waiter string
 	// Since is when the job was delivered.
 	Since time.Time
-	// WillReport promises that if this acquisition is refused, the caller will immediately report
-	// its position with [Turns.ReportTurn]. The lease store can then notify only the first waiter
-	// when the lock is released, and that waiter can retry at once. If a job is refused without
-	// this promise and hasn't been reported, all waiters are notified, and each retries after a
-	// random delay.
+	// WillReport is the caller's promise to call [Turns.ReportTurn] immediately if this acquisition
+	// is refused. The promise lets the lease store know the order of the waiters. On release, the
+	// store then notifies only the first waiter, which retries at once.
+	//
+	// If a refused job made no such promise and hasn't been reported, the store notifies all
+	// waiters instead. Each of them retries after a random delay.
 	WillReport bool
 }
 
-// ErrJobMissing means that the lock is free but reserved for an earlier job that was requeued, and
-// that no process has claimed that job for half a second. It is wrapped in the conflict error of an
-// acquisition that includes a [Turn].
+// ErrJobMissing means that the lock is free, but is reserved for an earlier job that was requeued.
+// No process has reported receiving that job for half a second. The error is wrapped in the
+// conflict error of an acquisition that includes a [Turn].
 var ErrJobMissing = errors.New("the lock is reserved for an earlier job that was requeued and has not been redelivered yet")
 
-// ErrWaitKnown is wrapped in a conflict error when the caller doesn't need to report that it is
-// waiting for the lock. That is the case if the lease store has already notified the holder, if no
-// holder would receive the report, or if a sidecar with an earlier job is already reporting.
+// ErrWaitKnown is wrapped in a conflict error when the caller doesn't need to tell the lease holder
+// that it is waiting for the lock. That is so in each of these cases:
+//
+//   - The lease store has already notified the holder.
+//   - No holder would receive the report.
+//   - A sidecar with an earlier job is already reporting that it is waiting.
 var ErrWaitKnown = errors.New("the lock is held by another owner or reserved for an earlier job")
 
 // Turns tracks the order of the jobs that are waiting for each lock, across processes. The order is
 // advisory, and lease safety doesn't depend on it. A process that stops reporting loses its
 // position.
 type Turns interface {
-	// ReportTurn updates the caller's position among the processes that are waiting for a lock. For
-	// each digest in r.Claims, it returns the requeued job with that digest, or the zero value if
-	// there is no such job. If a claimed job's position is earlier than the reported position, the
-	// caller takes the earlier position.
+	// ReportTurn updates the caller's position among the processes that are waiting for a lock.
+	//
+	// r.Claims lists the digests of jobs that were redelivered to the caller. For each digest,
+	// ReportTurn returns the record that was saved when the job was requeued, or the zero value if
+	// there is none. If such a job was ahead of the reported position, the caller moves up to that
+	// job's position.
 	ReportTurn(ctx context.Context, r TurnReport) ([]ReturnedJob, error)
 }
 
@@ -69,14 +75,14 @@ type TurnReport struct {
 type Places struct {
 	// Waiting contains the oldest job of each waiting process.
 	Waiting []Turn
-	// Returned contains the requeued jobs that later jobs are still waiting for. Overtaken contains
-	// the requeued jobs that a later job has already overtaken.
+	// Returned contains the requeued jobs that still hold their position, so that later jobs wait
+	// for them. Overtaken contains the requeued jobs that a later job has already overtaken.
 	Returned, Overtaken []ReturnedJob
 }
 
 // ReturnedJob is a requeue marker: a record that a sidecar leaves in the lease store when it
-// requeues a message, so that the sidecar that receives the redelivery knows the job's position and
-// earlier attempts.
+// requeues a message. The sidecar that receives the redelivery reads the marker to learn the job's
+// position in line and its earlier attempts.
 type ReturnedJob struct {
 	// Digest is the hex-encoded checksum that identifies the message.
 	Digest string
@@ -86,9 +92,9 @@ type ReturnedJob struct {
 	Fresh bool
 	// Overruns is the number of attempts that exceeded the job's timeout.
 	Overruns int
-	// NeverTimedOut is true if Overruns is positive even though no attempt of this job actually
-	// timed out. That happens when the job inherits a longer timeout from its key, or when a
-	// long-running attempt is interrupted.
+	// NeverTimedOut is true if no attempt of this job actually timed out, although Overruns is
+	// positive. Overruns is also raised when the job inherits a longer timeout from its key, and
+	// when a long-running attempt is interrupted.
 	NeverTimedOut bool
 	// Requeues records the job's failed attempts. The lease store saves it only if Requeues.Count
 	// is positive.
@@ -114,7 +120,7 @@ type Waiters struct {
 	// Any is true if a job has been reported as waiting for the lock, or if acquisitions are being
 	// refused repeatedly, less than a minute apart.
 	Any bool
-	// Complete is true if the lease store can't have missed a waiter, because it records the
-	// refused acquisitions of every connected process.
+	// Complete is true if the lease store can't have missed a waiter. That is the case when it
+	// records the refused acquisitions of every connected process.
 	Complete bool
 }

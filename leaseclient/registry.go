@@ -11,13 +11,14 @@ type Registered struct {
 	// Token and LeaseID identify the most recent lease under which a write was committed.
 	Token   uint64
 	LeaseID string
-	// RevokedThrough is the highest fencing token whose lease was revoked or released, or zero if
-	// there is no such token. Releases of leases acquired with [AcquireRequest].Brief or
-	// [AcquireRequest].Local aren't counted.
+	// RevokedThrough is the fencing token of the newest lease that was revoked or released, or zero
+	// if there is none. Releases of per-job leases ([AcquireRequest].Brief) and local leases
+	// ([AcquireRequest].Local) aren't counted.
 	RevokedThrough uint64
-	// Requests identifies the acquire requests of the most recent leases that committed a write,
-	// oldest first, up to [MaxRegisteredRequests]. If the lease store loses its record of these
-	// requests, this list prevents it from granting them a second time.
+	// Requests identifies the acquire requests behind the most recent leases that committed a
+	// write. It holds at most [MaxRegisteredRequests] items, oldest first. If the lease store loses
+	// its own record of such a request, this list stops a retry of the request from being granted a
+	// second lease.
 	Requests []string
 }
 

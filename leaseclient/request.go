@@ -37,9 +37,10 @@ type AcquireRequest struct {
 	// Metadata is an optional, size-limited JSON object to store with the lease. It must not
 	// contain secrets.
 	Metadata map[string]any
-	// Replaces identifies a lease that StarIntel granted and passed along with the caller's job.
-	// Unless a process has adopted that lease, it doesn't cause a conflict. Instead, the new lease
-	// atomically replaces it and receives a higher fencing token.
+	// Replaces identifies a lease that StarIntel (an external lease service) granted and passed
+	// along with the caller's job. The new lease atomically replaces that lease, and receives a
+	// higher fencing token. If a process has already adopted StarIntel's lease, the request fails
+	// with a conflict instead.
 	Replaces StarIntelLease
 	// Brief requests a per-job lease, which covers a single job or write that starts immediately.
 	// The caller must not retry the request after receiving its reply. Only the process that
@@ -91,9 +92,10 @@ type ReleaseRequest struct {
 	Brief *BriefRelease
 }
 
-// BriefRelease contains the options for releasing a per-job lease. Only its holder would ever look
-// up such a lease, so the lease store discards the results of its requests a minute after the
-// release, and retains only a short entry in the lease history.
+// BriefRelease contains the options for releasing a per-job lease (see [AcquireRequest].Brief).
+// Only the holder ever looks up such a lease, so the lease store retains little about it. The saved
+// results of the lease's requests are discarded a minute after the release. Only a short entry
+// remains in the lease history.
 type BriefRelease struct {
 	// AcquiredBy is the ID of the request that acquired the lease.
 	AcquiredBy string

@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// ErrRegistryBehind means that the registry is missing fencing token reservations that the lease
-// store has on record, which indicates that the registry has lost data.
+// ErrRegistryBehind means that the registry has lost data. The lease store has reserved a range of
+// fencing tokens (see [Reservation]), but the registry has no record of that.
 var ErrRegistryBehind = errors.New("the registry has lost its records of reserved fencing token ranges")
 
 // Shard identifies a shard by its number and by the total number of shards in the namespace. The
@@ -19,8 +19,8 @@ type Shard struct{ Number, Of int }
 type Reservation struct {
 	// Ceiling is the highest fencing token that the shard may have granted.
 	Ceiling uint64
-	// History identifies the Valkey history that made the latest reservation. A history is the
-	// lease store's data since its last restart, failover or recovery.
+	// History identifies the period in which the latest reservation was made. A new period, called
+	// a Valkey history, starts with each restart, failover or recovery of the lease store.
 	History string
 	// Floor is the highest fencing token that may have been granted before the lease store's last
 	// restart, failover or recovery.

@@ -57,9 +57,9 @@ type Released struct {
 	Lease    Lease
 	Replayed bool
 	Now      StoreTime
-	// Uncontested is true if the lease store knows that no one was waiting for the lock, apart from
-	// jobs that report their position (see [Turn]). The store can determine this only for a lease
-	// that was acquired for a job.
+	// Uncontested is true if the lease store knows that no one was waiting for the lock. Waiting
+	// jobs that report their position in line (see [Turn]) don't count. The store can determine
+	// this only for a lease that was acquired for a job.
 	Uncontested bool
 }
 

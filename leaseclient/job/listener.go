@@ -209,9 +209,9 @@ func (l *listener) queryAllLeases() {
 	}
 }
 
-// queryLease asks the sidecar about the lease of an attempt started by [LeaseContext], if that
-// lease isn't known to be held. If the sidecar doesn't hold the lease, its reply says whether the
-// lease is lost or is being resumed after a restart.
+// queryLease asks the sidecar for the state of an attempt's lease. It asks only if [LeaseContext]
+// started the attempt and the lease isn't known to be held. If the sidecar doesn't hold the lease,
+// its reply says whether the lease is lost or is being resumed after a restart.
 func (l *listener) queryLease(a *attempt) {
 	if a.kind == workerLease && a.lossReason() == "" && !l.holds(a.lease) {
 		l.send(request{Alive: a.lease})

@@ -9,9 +9,9 @@ import (
 )
 
 const (
-	// silenceStep is the read timeout used to measure how long the sidecar has been silent. Silence
-	// is counted in timeouts rather than elapsed time, so a pause of the worker process adds only
-	// one step, however long the pause lasts.
+	// silenceStep is the read timeout on the sidecar's socket. The listener measures the sidecar's
+	// silence by counting these timeouts, not by reading a clock. If the worker process itself is
+	// paused, the whole pause therefore counts as only one timeout.
 	silenceStep = time.Second
 	// heartbeatTime is the interval between the sidecar's heartbeats. A sidecar that hangs may have
 	// continued to renew leases for this long after its last event.

@@ -43,8 +43,8 @@ func New(client Client) *Store {
 	return &Store{server: client.journalServer()}
 }
 
-// Gaps is the name of the journal list that counts the attempt outcomes for which no entry was
-// stored.
+// Gaps is the name of the journal list that tracks missing records. It counts the job attempts
+// whose outcome wasn't stored as an entry.
 const Gaps = "gaps"
 
 // MaxTokens is the maximum number of fencing tokens stored in a journal entry.
@@ -86,7 +86,7 @@ func (h Hour) Start() time.Time {
 // day returns the day that contains h, as the number of days since the Unix epoch.
 func (h Hour) day() int64 { return int64(h) / hoursPerDay }
 
-// Count is the number of attempt outcomes in one journal list, for one owner and one hour.
+// Count is the number of job attempts that one journal list recorded for one owner in one hour.
 type Count struct {
 	Hour Hour
 	List string

@@ -27,9 +27,9 @@ type Batch struct {
 	// is low on memory, or if its hour already has [MaxSums] records.
 	Sums []Sum
 
-	// Dropped is the number of attempt outcomes that the writer discarded without creating an
-	// entry. The count is added to the [Gaps] list, in an entry whose name is OwnerName and whose
-	// row is Owner.
+	// Dropped is the number of job attempts whose outcomes the writer discarded without creating an
+	// entry. The count is added to an entry in the [Gaps] list. OwnerName is that entry's Name, and
+	// Owner is its Row.
 	Dropped   int64
 	Owner     string
 	OwnerName string

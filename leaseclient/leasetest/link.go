@@ -44,8 +44,8 @@ type Link struct {
 	// The link starts dropping replies once a request contains dropReplyText. It drops any request
 	// that contains dropRequestText.
 	dropReplyText, dropRequestText []byte
-	// failIn counts down the requests until the one that [Link.FailAt] makes fail. If lose is true,
-	// that request reaches the server and only its reply is dropped.
+	// failIn is the number of requests left until the one that [Link.FailAt] selected to fail. If
+	// lose is true, that request reaches the server and only its reply is dropped.
 	failIn int
 	lose   bool
 	// late is the pending call to [Link.DeliverLate], or nil.

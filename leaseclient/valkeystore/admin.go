@@ -70,10 +70,11 @@ func (s *Store) Invalidate(ctx context.Context, r leaseclient.InvalidateRequest)
 }
 
 // invalidateAgain repeats a revocation or force-release in Valkey after the registry has recorded
-// it. That closes a race: Valkey may have lost the first attempt, and the lease holder may have
-// checked the registry just before the revocation was recorded there. The repeat doesn't wait for
-// the disk, because the holder checks the registry again after any later restart or failover. This
-// is rule SECOND_REVOKE of e2e/model.
+// it. This closes a race in which Valkey loses the first revocation, and the lease holder checks
+// the registry just before the revocation is recorded there.
+//
+// The repeat doesn't wait for the disk, because the holder checks the registry again after any
+// later restart or failover. The model in e2e/model calls this rule SECOND_REVOKE.
 func (s *Store) invalidateAgain(ctx context.Context, c call) error {
 	c.durable = false
 	a, err := s.do(ctx, c)

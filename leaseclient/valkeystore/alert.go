@@ -30,8 +30,8 @@ const (
 	// AlertReplay reports that Valkey will lose the store's writes when it next starts, because its
 	// ACL prevents it from replaying the append-only file. No data has been lost yet.
 	AlertReplay AlertKind = "replay"
-	// AlertRegistryLost reports that the registry lost fencing token reservations, and that they
-	// were restored from Valkey.
+	// AlertRegistryLost reports that the registry lost its record of which fencing token ranges are
+	// reserved, and that the record was restored from Valkey.
 	AlertRegistryLost AlertKind = "registry_lost"
 )
 

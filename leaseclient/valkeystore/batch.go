@@ -23,9 +23,9 @@ type batch struct {
 	count   int
 }
 
-// batchable reports whether the commits of r can be stored as a single log entry. They must all be
-// of the same kind, and none may need to be looked up by commit ID, because a batch is identified
-// only by the request's attempt ID.
+// batchable reports whether the commits of r can be stored as a single log entry, called a batch.
+// The commits must all be of the same kind. A batch can be found only by the request's attempt ID,
+// so it can't contain a commit that must be found by its commit ID.
 func batchable(r leaseclient.BeginRequest) bool {
 	if len(r.Commits) < 2 || r.Attempt == "" {
 		return false
@@ -40,8 +40,9 @@ func batchable(r leaseclient.BeginRequest) bool {
 	return r.Commits[0].Kind != leaseclient.KindDocument || size <= maxDocumentBatch
 }
 
-// maxDocumentBatch limits the total size in bytes of the documents in one batch. Documents are
-// settled one at a time, and a script has to read the whole batch for each of them.
+// maxDocumentBatch limits the total size in bytes of the documents in one batch. A process that
+// finishes another writer's batch handles one document at a time, and a script has to read the
+// whole batch for each document.
 const maxDocumentBatch = 1 << 20
 
 // batchKind returns the entry kind for a batch of commits of kind k.
@@ -158,8 +159,8 @@ var outcomeByMark = map[byte]leaseclient.Outcome{
 	'x': leaseclient.OutcomeCancelled, 'q': leaseclient.OutcomeQuarantined,
 }
 
-// markOf returns the character that represents outcome o in a batch. It returns zero for an outcome
-// that only end.lua can apply, such as quarantine.
+// markOf returns the character that represents outcome o in a batch. It returns zero if o has to go
+// through the general script end.lua instead, as quarantining a commit does.
 func markOf(o leaseclient.Outcome) byte {
 	switch o {
 	case leaseclient.OutcomeConfirmed:
@@ -173,16 +174,16 @@ func markOf(o leaseclient.Outcome) byte {
 	}
 }
 
-// batchOutcomes holds the outcomes of batched commits, encoded as script arguments. It contains one
-// outcome character per commit for each batch, and the outcomes that must also be recorded for
-// later lookups.
+// batchOutcomes holds the outcomes of batched commits, encoded as script arguments. Each outcome is
+// one character in its batch's string. An outcome that the store must remember for later lookups is
+// also listed in recorded.
 type batchOutcomes struct {
 	// batches holds two values per batch: its ID, and a string with one outcome character per
 	// commit.
 	batches  []string
 	recorded []string
-	// rest holds the outcomes that can't be applied through a batch, because the commit has no
-	// valid batch receipt or [markOf] has no character for the outcome.
+	// rest holds the outcomes that can't be encoded as a character in a batch. Either the commit
+	// has no valid receipt that identifies its batch, or [markOf] has no character for the outcome.
 	rest []leaseclient.Ending
 }
 
@@ -220,8 +221,9 @@ func groupByBatch(outcomes []leaseclient.Ending) (m batchOutcomes) {
 	return m
 }
 
-// endBatched applies the outcomes of batched commits, using their receipts to skip validation. It
-// returns the outcomes that it couldn't apply, which the store must handle individually.
+// endBatched reports the outcomes of batched commits to Valkey. It uses the receipts that Begin
+// returned, which let the script skip validation. It returns the outcomes that it couldn't apply,
+// which the store must handle individually.
 func (s *Store) endBatched(ctx context.Context, lockKey string, outcomes []leaseclient.Ending) ([]leaseclient.Ending, error) {
 	m := groupByBatch(outcomes)
 	if len(m.batches) == 0 {

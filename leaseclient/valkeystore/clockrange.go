@@ -18,9 +18,11 @@ const tokensPerMilli = 1000
 const clockHistoryPrefix = "clock:"
 
 // usesClock reports whether the server's clock, rather than a registry, keeps fencing tokens
-// increasing after data loss. The clock isn't used for namespaces shared with StarIntel, which
-// can't handle such large tokens. It isn't used with AllowVolatile either: a volatile server offers
-// no guarantees anyway, and small tokens let a database move from development to production.
+// increasing after data loss. Clock-based tokens are very large, so they aren't used in two cases:
+//
+//   - The namespace is shared with StarIntel, which can't handle such large tokens.
+//   - AllowVolatile is set. A volatile server offers no guarantees anyway, and small tokens let a
+//     database move from development to production.
 func (s *Store) usesClock() bool {
 	return s.opts.Registry == nil && s.starIntel == nil && !s.sharedWithStarIntel.Load() && !s.opts.AllowVolatile
 }
@@ -30,9 +32,9 @@ func (s *Store) usesClock() bool {
 func (s *Store) reservesByClock() bool { return s.opts.TrustHistory && s.usesClock() }
 
 // reserveByClock is the counterpart of [Store.reserve] for a store without a registry. It raises
-// the shard's token floor above the server's clock. If the floor had to be raised, it immediately
-// does the same for the other shards in the background, because older sidecars respect a floor but
-// never raise it.
+// the shard's token floor (the value that all new fencing tokens must exceed), based on the
+// server's clock. If the floor changed, it also raises the other shards' floors in the background.
+// That helps older sidecars, which respect a floor but never raise it.
 func (s *Store) reserveByClock(ctx context.Context, l *layout, shard int) error {
 	raised, err := s.raiseFloor(ctx, shard)
 	if !raised || !s.raisingOthers.CompareAndSwap(false, true) {
@@ -49,8 +51,9 @@ func (s *Store) reserveByClock(ctx context.Context, l *layout, shard int) error 
 	return nil
 }
 
-// raiseFloor runs scripts/clock.lua, which moves a shard's future fencing tokens above the server's
-// clock if Valkey may have lost data. It reports whether the shard's token floor was raised.
+// raiseFloor runs scripts/clock.lua. If Valkey may have lost data, that script makes the shard's
+// future fencing tokens start above a value derived from the server's clock. raiseFloor reports
+// whether that lower bound was raised.
 func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err error) {
 	c := call{op: "reserve", script: scripts.clock, shard: shard, success: "reserved"}
 	var seenTime leaseclient.StoreTime
@@ -84,8 +87,9 @@ func (s *Store) raiseFloor(ctx context.Context, shard int) (raised bool, err err
 	return true, nil
 }
 
-// errBehindTokens returns the alert error for a shard whose token floor had to be estimated,
-// because the server's clock was behind the shard's existing fencing tokens.
+// errBehindTokens returns the alert error for a shard whose clock-based fencing tokens are ahead of
+// the server's clock. The starting point for new tokens then had to be estimated from the highest
+// known token.
 func errBehindTokens(shard int) error {
 	return fmt.Errorf("%w: it is behind the clock-based fencing tokens of shard %d, "+
 		"so new tokens start above the highest known token; "+

@@ -411,9 +411,10 @@ func (s *Store) Unclaim(ctx context.Context, lockKey, claimer string) error {
 	return err
 }
 
-// reportCorrupt adds a lock to the list of corrupt locks and releases the caller's claim on its
-// commit log. It is used for corruption that the client detects but scripts can't, such as a
-// SHA-256 mismatch. It returns the error that the operation should fail with.
+// reportCorrupt adds a lock to the list of corrupt locks. It also releases the caller's claim (the
+// exclusive right to finish the lock's open commits). It is used for corruption that the client
+// detects but scripts can't, such as a SHA-256 mismatch. It returns the error that the operation
+// should fail with.
 func (s *Store) reportCorrupt(ctx context.Context, op, lockKey, claimer, what string) error {
 	_, err := s.do(ctx, call{
 		op: op, script: scripts.unclaim, lockKey: lockKey,

@@ -10,9 +10,9 @@ import (
 )
 
 // WatchAs is like [Store.WatchContention], for a process that only needs notices about locks that
-// it holds or is waiting for. The store may skip notices about the release of other per-job leases.
-// instance must be the name that the process uses in its leases and in its [leaseclient.Turn]
-// values.
+// it holds or is waiting for. When a per-job lease on any other lock is released, the store may not
+// notify this process. instance must be the name that the process uses in its leases and in its
+// [leaseclient.Turn] values.
 func (s *Store) WatchAs(
 	ctx context.Context, instance string, onNotice func(leaseclient.Notice), onContention func(lockKey, waiter string),
 ) error {

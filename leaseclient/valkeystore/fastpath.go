@@ -6,8 +6,9 @@ import (
 	"regexp"
 )
 
-// fastFrame is the Lua template that wraps a script's fast path. If the fast path raises an error
-// before its first write, execution falls through to the general script.
+// fastFrame is the Lua template that wraps a script's fast path, a shortcut that handles the common
+// case. If the fast path raises an error before its first write, execution falls through to the
+// rest of the script.
 const fastFrame = `do
 local writing = false
 local done, reply = pcall(function()
@@ -21,9 +22,9 @@ end
 // with the named file from scripts/fast/steps.
 var include = regexp.MustCompile(`(?m)^include '(\w+)'\n`)
 
-// fastPath returns the Lua code that handles the common case before the named general script runs;
-// see scripts/fast/steps/start.lua. It returns "" if the script has no fast path, or if the linker
-// includes the StarIntel hooks.
+// fastPath returns the Lua code that handles the common case before the rest of the named script
+// runs; see scripts/fast/steps/start.lua. It returns "" if the script has no such code, or if the
+// scripts are built to share locks with StarIntel.
 func (l *linker) fastPath(name string) string {
 	file := "fast/" + name + ".lua"
 	if _, err := fs.Stat(scriptFiles, "scripts/"+file); err != nil || l.starIntel != "" {

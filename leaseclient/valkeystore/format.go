@@ -69,10 +69,10 @@ func (s *Store) UpgradeWithProgress(ctx context.Context, dry bool, progress func
 	return moved, nil
 }
 
-// upgradeShard upgrades one shard, provided that its Valkey history ID still equals history, which
-// means that Valkey hasn't restarted or failed over since that ID was read. If history is empty,
-// the call is a dry run. It returns whether the shard was in an older format, and the shard's
-// current history ID.
+// upgradeShard upgrades one shard. history is the shard's history ID from an earlier call. That ID
+// changes when Valkey restarts or fails over, and the shard is upgraded only if it hasn't changed.
+// If history is empty, the call is a dry run. upgradeShard returns whether the shard was in an
+// older format, and the shard's current history ID.
 func (s *Store) upgradeShard(ctx context.Context, shard int, history, highest string) (earlier bool, has string, err error) {
 	a, err := s.do(ctx, call{
 		op: "upgrade", script: scripts.upgrade, shard: shard, success: "upgraded",

@@ -8,8 +8,8 @@ import (
 	"github.com/valkey-io/valkey-go"
 )
 
-// These values in the reply of marker.lua indicate whether the Valkey server has changed since the
-// shard's marker was written.
+// marker.lua returns one of these values to say whether the Valkey server has changed since the
+// shard's marker (its metadata hash) was written.
 const (
 	// changeNone means that the shard's marker already records the current Valkey server.
 	changeNone = "none"
@@ -22,10 +22,10 @@ const (
 // or failover.
 const recordChangeWorkers = 16
 
-// recordServerChange updates a shard's marker to record the Valkey server that now hosts the shard.
-// If that server may have lost data, commits on the shard pause briefly. In that case, all other
-// shards are updated right away too, so that their pauses overlap instead of happening one after
-// another.
+// recordServerChange records in a shard's marker (its metadata hash) which Valkey server now hosts
+// the shard. If that server may have lost data, commits on the shard pause briefly. In that case,
+// all other shards are updated right away too, so that their pauses overlap instead of happening
+// one after another.
 func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error {
 	shard := l.shardOf(c)
 	first, err := s.recordServer(ctx, c.op, l, shard)
@@ -39,8 +39,9 @@ func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error
 	return err
 }
 
-// recordServer updates a shard's marker to record the Valkey server that now hosts the shard. It
-// returns true if the server may have lost data and this call was the first to record that.
+// recordServer records in a shard's marker (its metadata hash) which Valkey server now hosts the
+// shard. It returns true if the server may have lost data and this call was the first to record
+// that.
 func (s *Store) recordServer(ctx context.Context, op string, l *layout, shard int) (first bool, err error) {
 	a, err := s.run(ctx, call{op: op, script: scripts.note, shard: shard}, l)
 	switch {

@@ -170,8 +170,9 @@ func (l *linker) link(body string) string {
 }
 
 // assignment returns the Lua source of definition f without the "local" keyword, because link has
-// already declared its names. If f is marked as rare, it is wrapped in a function that first
-// defines those of its dependencies that aren't in front, the set of top-level names.
+// already declared its names. front is the set of names that the script defines at the top level.
+// If f is marked as rarely called, it may depend on names outside front. f is then wrapped in a
+// function that defines those names first.
 func (l *linker) assignment(f definition, front map[string]bool) string {
 	text := strings.TrimPrefix(f.text, "local ")
 	if !f.rare {

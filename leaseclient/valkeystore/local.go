@@ -7,9 +7,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// errAwaitingHolderRenewal means that a commit has to wait for the lease holder to renew its local
-// lease. The lease was granted before Valkey restarted or failed over, and only the holder knows
-// whether it has been released. See "Local leases" in the package documentation.
+// errAwaitingHolderRenewal means that a commit has to wait until the lease holder renews the lease.
+// The lease is local, so its release wouldn't be recorded in the registry. Valkey has restarted or
+// failed over since the grant, so only the holder knows whether the lease was released. See "Local
+// leases" in the package documentation.
 var errAwaitingHolderRenewal = errors.New("the lease store has restarted, " +
 	"so this lease cannot be used until the sidecar that holds it has renewed it")
 
@@ -41,9 +42,10 @@ func (s *Store) roleOf(leaseID string) string {
 	return "other"
 }
 
-// renew runs renew.lua. For a local lease that predates a Valkey restart, the script asks the
-// holder to confirm that it hasn't released the lease. renew then stops treating the lease as
-// local, and runs the script again.
+// renew runs renew.lua. A local lease (whose release isn't recorded in the registry) needs an extra
+// step if Valkey has restarted since the grant. The script asks the holder to confirm that it
+// hasn't released the lease. renew then stops treating the lease as local, and runs the script
+// again.
 func (s *Store) renew(ctx context.Context, leaseID string, c call) (*reply, error) {
 	a, err := s.do(ctx, c)
 	if err != nil || a.code != "unvouched" {

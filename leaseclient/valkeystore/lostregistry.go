@@ -17,9 +17,10 @@ var errRegistryLost = errors.New("the registry has lost data")
 // registry.
 type reservationFaults struct {
 	layout *layout
-	// lost lists the shards whose reservation is missing from the registry. earlier lists the other
-	// shards that haven't reserved tokens since Valkey last restarted. If the registry lost the
-	// reservation of such a shard, it couldn't safely be restored from Valkey.
+	// lost lists the shards whose token reservation is missing from the registry. earlier lists the
+	// other shards whose latest reservation predates Valkey's last restart. Those shards need a new
+	// reservation, because Valkey's copy of the old one isn't safe to restore if the registry loses
+	// it.
 	lost, earlier []int
 }
 
@@ -52,8 +53,9 @@ func (s *Store) RestoreReservations(ctx context.Context) error {
 	return err
 }
 
-// compareReservations compares the token reservation in each shard's marker with the registry. If
-// some shards can't be read, it returns an error along with the results for the other shards.
+// compareReservations compares each shard's reserved range of fencing tokens in Valkey with the
+// range in the registry. If some shards can't be read, it returns an error along with the results
+// for the other shards.
 func (s *Store) compareReservations(ctx context.Context) (faults reservationFaults, unread error) {
 	const op = "compare reservations"
 	if s.reserver == nil {

@@ -11,8 +11,8 @@ import (
 // registry with which to check for data loss.
 const noRegistryText = "the lease store may have forgotten, and there is no registry to prove it by"
 
-// errShardLost returns the error for a shard whose marker is missing from an initialized namespace,
-// which means that Valkey has lost the shard's data.
+// errShardLost returns the error for a shard whose data Valkey has lost. The namespace was
+// initialized, but the shard's marker (its metadata hash) is missing.
 func errShardLost(shard int) error {
 	return fmt.Errorf("%w: %s for shard %d; run \"fencerider recover --reason data-loss\"", ErrForgotten, noMarkerText, shard)
 }
@@ -34,8 +34,8 @@ func (s *Store) refusalOf(op string, shard int, a *reply) error {
 }
 
 // alertLostShard raises an alert for a shard that needs to be recovered, and makes the next
-// readiness check start with that shard. It alerts at most once per namespace generation, and only
-// if this store has previously seen the namespace open.
+// readiness check start with that shard. It doesn't alert again until the namespace has been
+// recovered or recreated. It also doesn't alert if this store has never seen the namespace open.
 func (s *Store) alertLostShard(op string, shard int, cause error) {
 	s.mu.Lock()
 	first := s.generationLost != s.generationSeen

@@ -94,9 +94,13 @@ func parseReceipt(e leaseclient.Ending) (r receipt, ok bool) {
 	return receipt{Ending: e, seq: seq, size: size, position: p[1], times: strings.Join(p[3:6], " "), digest: p[8]}, seqErr == nil && sizeErr == nil
 }
 
-// receiptArgs builds the arguments for scripts/receipts.lua, which applies commit outcomes cheaply
-// by comparing receipts. It returns nil if the outcomes need the slower end.lua: when they come
-// from a settlement (claimer is set), or when any commit has no receipt or is being quarantined.
+// receiptArgs builds the arguments for scripts/receipts.lua. That script removes finished commits
+// cheaply, by comparing each log entry with its receipt (the copy that Begin returned). receiptArgs
+// returns nil if the slower end.lua is needed, which is so in these cases:
+//
+//   - claimer is set, so the caller took over the commits with Claim.
+//   - A commit has no receipt.
+//   - A commit is being quarantined.
 func receiptArgs(claimer string, outcomes []leaseclient.Ending) []string {
 	if claimer != "" {
 		return nil
@@ -122,13 +126,13 @@ func receiptArgs(claimer string, outcomes []leaseclient.Ending) []string {
 	return append(args, recorded...)
 }
 
-// piggybackArgs builds the script arguments that attach commit outcomes to a Begin or a release,
-// which saves a call; see end_batches in scripts/lib/batch.lua. It returns nil if the outcomes have
-// to be sent in a separate call.
+// piggybackArgs builds the script arguments that report finished commits as part of a Begin or a
+// release, which saves a separate End call; see end_batches in scripts/lib/batch.lua. It returns
+// nil if the outcomes have to be sent in a separate call.
 func piggybackArgs(outcomes []leaseclient.Ending) []string {
 	m := groupByBatch(outcomes)
-	// Outcomes that must be recorded for later lookups can't be piggybacked. Large numbers of
-	// unbatched commits aren't piggybacked either, because receipts.lua handles them faster.
+	// Use a separate call if the store must remember any outcome for later lookups. Also use one
+	// for a large number of unbatched commits, because receipts.lua handles them faster.
 	if len(m.recorded) > 0 || len(m.rest) > maxPiggybacked {
 		return nil
 	}

@@ -13,8 +13,8 @@ const (
 	// the larger tolerance that applies while the anchor is pinned by [Store.pinAnchor].
 	anchorSlack = 2 * time.Millisecond
 	pinnedSlack = 250 * time.Millisecond
-	// pinTime is how long a clockAnchor stays pinned. It equals the longest time that a job can
-	// wait in one sidecar.
+	// pinTime is how long [Store.pinAnchor] keeps the conversion between the local clock and the
+	// server's clock stable. It equals the longest time that a job can wait in one sidecar.
 	pinTime = 15 * time.Minute
 )
 
@@ -50,11 +50,14 @@ func (s *Store) positionAnchor() clockAnchor {
 	return k.anchor
 }
 
-// pinAnchor returns the clock anchor for converting the delivery time in a requeue marker, and pins
-// that anchor for pinTime. A key's requeue markers are written and claimed over several calls, so
-// switching anchors in between could reorder their jobs, even if the new anchor is more accurate.
-// The trade-off is that this process's job positions can be off by up to pinnedSlack relative to
-// other processes.
+// pinAnchor returns the clock anchor (a matching pair of local and server times) for converting a
+// requeued job's delivery time. It also pins the anchor: for the next pinTime, the anchor is
+// replaced only if it is off by more than pinnedSlack.
+//
+// The positions of a key's requeued jobs are saved and read back over several calls. Switching
+// anchors in between could reorder those jobs, even if the new anchor is more accurate. The
+// trade-off is that this process's job positions can be off by up to pinnedSlack relative to other
+// processes.
 func (s *Store) pinAnchor() clockAnchor {
 	s.positionAnchor()
 	s.mu.Lock()

@@ -17,14 +17,15 @@ type registration struct {
 	// requestID is the ID of the request that acquired the lease. It is empty if that request will
 	// never be retried.
 	requestID string
-	// exempt is set for a per-job lease that survived a Valkey restart and doesn't need to be
-	// recorded in the registry. The registry is only checked for a revocation or a newer lease.
+	// exempt means that the registry is only read, to check for a revocation or a newer lease. It
+	// is set for a per-job lease that survived a Valkey restart and doesn't need to be recorded in
+	// the registry.
 	exempt bool
 	// survivedRestart is set for any per-job lease that was granted before Valkey last restarted or
 	// failed over.
 	survivedRestart bool
-	// awaitsHolder is set for a local lease that survived a Valkey restart and that its holder
-	// hasn't renewed since.
+	// awaitsHolder is set if Valkey has restarted and the holder hasn't renewed the lease since. It
+	// applies only to a local lease, whose release isn't recorded in the registry.
 	awaitsHolder bool
 	// format is the storage format of the shard.
 	format int
@@ -33,7 +34,7 @@ type registration struct {
 
 // register checks that a lease may commit, using both the registry and this process's own records,
 // and caches a successful result. It refuses a lease that this process has released, even if Valkey
-// has lost that release. This is rule RELEASED of e2e/model.
+// has lost that release. The model in e2e/model calls this rule RELEASED.
 func (s *Store) register(ctx context.Context, op string, r registration) error {
 	if err := s.checkFormat(ctx, op, r); err != nil {
 		return err
@@ -59,9 +60,9 @@ func (s *Store) register(ctx context.Context, op string, r registration) error {
 	return nil
 }
 
-// registerOrLookUp records a lease in the registry. If the lease is exempt from registration, it
-// only checks that the registry has no revocation and no newer lease for the lock. This is rule ASK
-// of e2e/model.
+// registerOrLookUp records a lease in the registry. If r.exempt is set, it writes nothing, and only
+// checks that the registry has no revocation and no newer lease for the lock. The model in
+// e2e/model calls this rule ASK.
 func (s *Store) registerOrLookUp(ctx context.Context, r registration) error {
 	ref := r.ref
 	if s.opts.Registry == nil {
@@ -111,8 +112,9 @@ func (s *Store) checkFormat(ctx context.Context, op string, r registration) erro
 	return nil
 }
 
-// recordRegistration remembers that a lease passed the registry check in the given Valkey history,
-// so that the check isn't repeated until Valkey restarts or fails over.
+// recordRegistration remembers that a lease passed the registry check, so that the check isn't
+// repeated until Valkey restarts or fails over. history is the ID of the period between two such
+// events in which the check ran.
 func (s *Store) recordRegistration(leaseID, history string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -9,12 +9,14 @@ import (
 )
 
 // recordRelease records a release outside Valkey, so that the lease still can't commit if Valkey
-// loses the release. end is the boot clock time at which the lease would have expired.
+// loses the release. end is the boot clock time at which the lease would have expired. Where the
+// release is recorded depends on who may commit under the lease:
 //
-// Only the holder commits under a per-job lease, so it is enough for the holder to remember the
-// release in memory. After a restart, the same is true of a lease that has always been local. Any
-// process may commit under other leases, so their release is written to the registry. If that write
-// fails, it is retried in the background.
+//   - Only the holder commits under a per-job lease, so the holder's memory is enough.
+//   - After a Valkey restart, only the holder may commit under a lease that has always been local
+//     (see [leaseclient.AcquireRequest].Local). The holder's memory is enough here too.
+//   - Any process may commit under other leases, so their release is written to the registry. If
+//     that write fails, it is retried in the background.
 func (s *Store) recordRelease(ctx context.Context, r leaseclient.ReleaseRequest, end time.Duration, local bool) error {
 	registered := s.forgetRegistration(r.LeaseID)
 	if r.Brief == nil || registered || s.sharesLock(r.Identity) {
@@ -26,10 +28,10 @@ func (s *Store) recordRelease(ctx context.Context, r leaseclient.ReleaseRequest,
 	return s.releaseInRegistry(ctx, r.Identity, r.Token)
 }
 
-// recordLeaseEnd remembers that a lease is no longer active. If there is no registry and Valkey
-// later loses that fact, this process still refuses commits under the lease. The entry is kept for
-// the longest possible lease lifetime, because a holder that is unaware of the lease's end could
-// keep renewing it for that long.
+// recordLeaseEnd remembers that a lease is no longer active. Without a registry, Valkey could lose
+// data and show the lease as active again. This process then still refuses commits under it. The
+// entry is kept for the longest possible lease lifetime, because an unaware holder could keep
+// renewing the lease for that long.
 func (s *Store) recordLeaseEnd(leaseID string) {
 	s.refuseFor(leaseID, s.opts.Policy.MaxLifetimeCeiling)
 }

@@ -16,12 +16,12 @@ const (
 	// advances that lock's token by one, and a Valkey restart skips to the end of the window. The
 	// next window is reserved once half of the current window has been used.
 	reservationWindow = 1_000_000
-	// maxRequesters limits how many Valkey histories (periods between restarts or failovers) a
-	// shard's marker remembers as having requested tokens. If more histories than this request
-	// tokens without completing a reservation, the shard's leases are invalidated.
+	// maxRequesters limits a list in each shard's metadata. The list names the Valkey histories
+	// (periods between restarts or failovers) in which the shard asked to reserve fencing tokens.
+	// If the list overflows before a reservation completes, the shard's leases are invalidated.
 	maxRequesters = 16
-	// originNew is the placeholder for a reservation's History field in a shard that has never
-	// reserved tokens and hasn't been compared with the registry yet.
+	// originNew is the value of a reservation's History field for a new shard. Such a shard has
+	// never reserved fencing tokens, and hasn't been compared with the registry yet.
 	originNew = "new"
 )
 
@@ -31,9 +31,10 @@ var errReserved = errors.New("the fencing tokens are already reserved")
 
 // shardView is a shard's token reservation state, decoded from the reply of scripts/reserving.lua.
 type shardView struct {
-	// history identifies the current Valkey history (the data since the last restart, failover or
-	// recovery). requesters lists the histories in this shard's own past that requested tokens, any
-	// of which may have made the last reservation.
+	// history identifies the current Valkey history (the period since the last restart, failover or
+	// recovery). requesters lists the periods in which this copy of the shard asked to reserve
+	// tokens. If the registry's reservation comes from any other period, it was made with data that
+	// this server doesn't have.
 	history    string
 	requesters []string
 	// recorded is the latest token reservation stored in the shard's marker.
@@ -50,8 +51,8 @@ func (v shardView) covers(token uint64) bool {
 // that the shard can grant token.
 func (v shardView) next(known leaseclient.Reservation, token uint64) leaseclient.Reservation {
 	if known.Ceiling < v.recorded.Ceiling {
-		// The registry has lost a reservation. Valkey hasn't restarted since making it, so continue
-		// from Valkey's copy.
+		// The registry has lost a reservation. Valkey hasn't restarted since that reservation was
+		// made, so Valkey's copy is reliable. Continue from that copy.
 		known = v.recorded
 	}
 	next := known
@@ -122,9 +123,8 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 	return s.recordReservation(ctx, c, next)
 }
 
-// viewShard returns a shard's token reservation state. It also records in the shard's marker that
-// tokens were requested in the current Valkey history (since the last restart, failover or
-// recovery).
+// viewShard returns a shard's token reservation state. It also notes in the shard's metadata that
+// the shard has asked to reserve tokens since Valkey's last restart, failover or recovery.
 func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err error) {
 	c.script, c.success = scripts.reserving, "reserving"
 	c.args = func(*layout, int) []string { return []string{strconv.Itoa(maxRequesters)} }
@@ -136,8 +136,8 @@ func (s *Store) viewShard(ctx context.Context, c call) (view shardView, err erro
 	view.history, view.requesters = v.text(), strings.Fields(v.text())
 	view.recorded = leaseclient.Reservation{History: v.text(), Ceiling: v.unsigned(), Floor: v.unsigned(), Voided: v.unsigned()}
 	if strings.HasPrefix(view.recorded.History, clockHistoryPrefix) {
-		// Until now, the namespace took its tokens from the clock and had no registry. Treat the
-		// shard as new, but keep its token floor.
+		// Until now, the namespace had no registry and derived its fencing tokens from the clock.
+		// Treat the shard as new, but keep its Floor, so that new tokens stay above the old ones.
 		view.recorded.History, view.recorded.Ceiling = originNew, 0
 	}
 	return view, v.end()

@@ -45,9 +45,9 @@ func (s *Store) tokensOf(shard int) *shardTokens {
 	return s.shards[shard]
 }
 
-// mayLoseGrant reports whether it is safe for Valkey to lose a grant, so that the acquisition
-// doesn't have to wait for the disk. That is the case for per-job leases when fencing tokens are
-// reserved in advance.
+// mayLoseGrant reports whether it is safe for Valkey to lose a newly granted lease in a crash. If
+// so, the acquisition doesn't have to wait for the disk. It is safe for a per-job lease if fencing
+// tokens are reserved in advance, because the lost token won't be issued again.
 func (s *Store) mayLoseGrant(perJob bool, l *layout) bool {
 	return perJob && (s.reserver != nil || s.reservesByClock()) && l.format >= reservedFormat
 }
@@ -55,9 +55,9 @@ func (s *Store) mayLoseGrant(perJob bool, l *layout) bool {
 // tokenArgs returns the arguments of the acquire script that relate to token reservations.
 func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []string {
 	idleLocks, replicas := "", 0
-	// A per-job lease can skip registration only if its token is reserved. That isn't the case if
-	// the registry doesn't support reservations, or if the lock is shared with StarIntel, whose
-	// tokens ignore reservations.
+	// A per-job lease needs no registry entry if its token comes from a range that was reserved in
+	// advance. There is no such range if the registry doesn't support reservations. There is also
+	// none if the lock is shared with StarIntel, whose tokens ignore reservations.
 	if unreserved := s.opts.Registry != nil && s.reserver == nil; r.Brief && !s.sharesLock(r.Identity) && !unreserved {
 		idleLocks = strconv.Itoa(max(1, s.opts.MaxIdleLocks/l.shards))
 	}

@@ -8,9 +8,9 @@ import "github.com/starintel/fencerider/leaseclient"
 // is_unshared in scripts/lib/idle.lua.
 const unsharedNamespace = "sidecars-only"
 
-// sharesLock reports whether the lock for id is shared with StarIntel. If sharing is enabled, a
-// call with an empty identity counts as shared. That is safe, because the StarIntel hooks ignore
-// leases that StarIntel has no copy of.
+// sharesLock reports whether the lock for id is shared with StarIntel. If sharing is enabled, an
+// empty identity counts as shared. That is safe, because the Lua code for sharing ignores leases
+// that StarIntel has no copy of.
 func (s *Store) sharesLock(id leaseclient.Identity) bool {
 	return s.starIntel != nil && id.TargetNamespace != unsharedNamespace
 }

@@ -46,10 +46,10 @@ func (s *Store) registryMode() string {
 	return "none"
 }
 
-// quietPeriod returns how long new commits are paused after Valkey may have lost data. The pause
-// lets the writes of any lost commits either arrive or time out. It is longer when replicas are
-// required, because the old primary keeps accepting commits for as long as it considers its
-// replicas in sync.
+// quietPeriod returns how long new commits are paused after Valkey may have lost data. Valkey may
+// have forgotten commits whose writes are still in flight, and the pause lets those writes arrive
+// or time out. The pause is longer when replicas are required, because the old primary keeps
+// accepting commits for as long as it considers its replicas in sync.
 func (s *Store) quietPeriod() time.Duration {
 	if s.opts.MinReplicas > 0 {
 		return s.opts.Bound + replicaLag
@@ -57,15 +57,17 @@ func (s *Store) quietPeriod() time.Duration {
 	return s.opts.Bound
 }
 
-// acquire runs an acquisition script. If the script finds the lock's counter unverified,
-// acquire reads the registry and retries.
+// acquire runs an acquisition script. After possible data loss, the script requires the lock's
+// fencing token counter to be checked against the registry. acquire then reads the registry and
+// retries.
 func (s *Store) acquire(ctx context.Context, c call, id leaseclient.Identity) (*reply, error) {
 	args, history, known := c.args, "", leaseclient.Registered{}
 	c.args = func(l *layout, shard int) []string {
 		highest := known.Highest()
 		if s.reservesByClock() {
-			// Read the token before calling args, so that the Valkey history ID that args reports
-			// is at least as recent as this token.
+			// Read the highest token before calling args, which reads the ID of Valkey's current
+			// history (the period since its last restart or failover). In this order, the token
+			// can't come from a later period than that ID.
 			highest = s.highestGranted(shard)
 		}
 		return append(append(args(l, shard), s.registryMode(), history, strconv.FormatUint(highest, 10)), known.Requests...)
