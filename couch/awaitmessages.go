@@ -9,13 +9,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// A document may record that a message was sent. A document write therefore must not overtake a
-// message that was published earlier under the same lease without publisher confirms, and waits for
-// such messages first.
+// A document may record that a message was sent, so a document write must not overtake an earlier
+// message. The write therefore waits for messages that were published under the same lease without
+// publisher confirms.
 //
-// If the sidecar already holds the write's lease, the lease is chosen before the wait, so that
-// waiting can't move the write to a newer lease. If the lease must be acquired from the pool, it is
-// acquired after the wait, because the message may be waiting for the pool to release that lease.
+// If the sidecar already holds the write's lease, it chooses the lease first and then waits.
+// Otherwise the write could end up under a newer lease. If the sidecar has to acquire the lease
+// from its lease pool, it waits first, because the message may itself be waiting for the pool to
+// release that lease.
 
 // findLeaseAfterMessages calls [Handler.findLease], and also waits for earlier messages that were
 // published under the write's lease without publisher confirms.

@@ -19,8 +19,9 @@ const (
 	responseCopies = 2
 	// rowBytes is the estimated memory overhead of one _bulk_docs row, excluding its document.
 	rowBytes = 3 << 10
-	// smallBody is the number of body bytes that can be read before reserving memory from the
-	// budget. [Options].MaxWrites limits how many such unreserved reads exist at once.
+	// smallBody is how many bytes of a request body can be read without reserving memory from the
+	// budget. The unreserved total is still bounded, because at most [Options].MaxWrites writes run
+	// at once.
 	smallBody = budget.SmallWriteBytes / 4
 )
 

@@ -186,8 +186,9 @@ func isPreflight(r *http.Request) bool {
 }
 
 // passPreflight forwards a CORS preflight to CouchDB. If CORS is disabled, CouchDB treats a
-// preflight as an ordinary request, which might write. The preflight is therefore sent to the
-// server's root path, unless its own path is known to be a read of an unreserved database.
+// preflight as an ordinary request, which might write. The preflight therefore keeps its path only
+// if that path is known to be read-only and isn't in one of the sidecar's own databases. Any other
+// preflight is sent to the server's root path.
 func (h *Handler) passPreflight(w http.ResponseWriter, r *http.Request) {
 	t, err := request.ParseTarget(r.RequestURI)
 	class := request.Classify(http.MethodOptions, t)

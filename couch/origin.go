@@ -7,9 +7,10 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// originOf returns the origin (the stamp on the job's message) of the job that makes a write under
-// "origin: ordered". If the job has no usable origin, it returns the zero value and logs a warning,
-// once for each distinct reason.
+// originOf returns the origin of the job that makes the write x. The origin is the lock and fencing
+// token under which the job's message was published, and "origin: ordered" uses it to refuse
+// outdated results. If the job has no usable origin, originOf returns the zero value. It logs one
+// warning for each distinct reason.
 func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	var o fence.JobOrigin
 	if h.opts.Observe != nil {
@@ -28,12 +29,13 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	return fence.Origin{}
 }
 
-// markSupersededStored treats writes that were refused as superseded as if they had been stored.
-// The document already holds a newer result, so nothing is lost, and a retry of the job would be
-// refused too.
+// markSupersededStored counts a write as stored if it was refused as superseded, which means that
+// the document already holds a newer result. Nothing is lost in that case, and a retry of the job
+// would be refused too.
 //
-// A write under the lease of a stale attempt still counts as a failure. It may really have come
-// from a later job, whose own origin isn't superseded.
+// The exception is a write attributed to a stale attempt (a job that has lost its lease), which
+// still counts as a failure. That write may really have come from a later job, whose result isn't
+// outdated.
 func (h *Handler) markSupersededStored(req *exchange, all []writeResult) {
 	for i, x := range all {
 		superseded := x.write != nil && leaseclient.CodeOf(x.err) == leaseclient.CodeSuperseded

@@ -38,10 +38,10 @@ func (h *Handler) checkReplication(r *http.Request, req *exchange) error {
 	return nil
 }
 
-// usesReservedDatabase reports whether the next JSON value in d uses a reserved database as a
-// replication target. If workers use the sidecar's credentials, replication sources are checked
-// too. The target parameter is true if the value itself is in a position that specifies such a
-// database.
+// usesReservedDatabase reports whether the next JSON value in d replicates into one of the
+// sidecar's own databases. If workers use the sidecar's credentials, replicating from such a
+// database counts too. The target parameter is true if the value is expected to name a database, as
+// the value of a "target" field does.
 //
 // A database can be given as a name, a URL or an object with a "url" field, and replications can be
 // nested inside documents. If a field name occurs twice, both values are checked, because CouchDB

@@ -23,9 +23,10 @@ func (h *Handler) interpretResult(x *documentWrite, res docwrite.Result) error {
 	return fence.Correlate(guardRefusal(res.Response.Status, res.Response.Body))
 }
 
-// reportWrite records the result of one write in the metrics and the audit log. A write that the
-// gate accepted counts as accepted even if it failed afterwards, unless the guard or the stored
-// document's stamp refused it. x is nil for a row that needs no lease.
+// reportWrite records the result of one write in the metrics and the audit log. A write that passed
+// the lease check counts as accepted, even if it failed afterward. The exception is a later refusal
+// with lease_lost or lock_mismatch, which comes from the stored document's stamp or from the guard
+// (our CouchDB validation function). x is nil for a row that needs no lease.
 func (h *Handler) reportWrite(x *documentWrite, err error) {
 	code := leaseclient.CodeOf(err)
 	fencedOff := code == leaseclient.CodeLost || code == leaseclient.CodeLockMismatch

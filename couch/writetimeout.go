@@ -65,9 +65,9 @@ func (h *Handler) isResponsive(ctx context.Context) bool {
 // the timeout is extended for as long as CouchDB is slow. Without the sidecar, the worker would
 // simply wait, whereas a timeout error could cause the job to be retried.
 //
-// With the default settings, a job's write times out only if CouchDB leaves it unanswered for 25 s
-// while still responding to /_up within a second, or leaves a streamed attachment unanswered for 15
-// s.
+// A job's write therefore times out only while CouchDB is otherwise responsive, that is, while it
+// answers /_up within a second. With the default settings, the timeout is then 25 s for an ordinary
+// write, and 15 s for the response to a streamed attachment.
 func (h *Handler) withWriteTimeout(parent context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	if !h.opts.Results.HasJobAtWorker() {
 		return context.WithTimeout(parent, d)
@@ -101,8 +101,8 @@ func (h *Handler) awaitWriteTimeout(write, worker context.Context, d time.Durati
 			}
 		}
 		if !extended && h.opts.Results.RecentOutage() {
-			// Commits are paused for a while after a lease store outage, and the gate may wait up
-			// to another write timeout for that pause. Extend the deadline once to match.
+			// After a lease store outage, the gate pauses new writes for a while. It may hold this
+			// write for up to one more write timeout, so extend the deadline once by that amount.
 			end, extended = end.Add(h.opts.Timeout), true
 		}
 		select {

@@ -30,9 +30,9 @@ func nearDeadline(ctx context.Context) bool {
 // limitKey is the context key under which [WithLimit] stores its limit context.
 type limitKey struct{}
 
-// WithLimit returns a child of ctx that is also cancelled when limit is done. Unlike the
-// cancellation of ctx, limit interrupts even writes that have already been accepted. Use it for a
-// timeout that can be extended, which a context deadline can't express.
+// WithLimit returns a child of ctx that is also cancelled when limit is done. Use it for a timeout
+// that can be extended, which a context deadline can't express. A write that is already in the
+// commit log ignores the cancellation of ctx, but limit still interrupts it.
 func WithLimit(ctx, limit context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(context.WithValue(ctx, limitKey{}, limit))
 	stop := context.AfterFunc(limit, cancel)

@@ -76,11 +76,14 @@ func (d *Document) isResolutionTombstone(stampPath policy.StampPath) bool {
 	return d.Deleted && found
 }
 
-// isRival reports whether leaf d is either the write itself or a competing write that other
-// replicas may have stored instead. A competing write was made through a sidecar and replaces the
-// same revision. Any other leaf came from replication, and is left for the application to merge.
-// Two creations compete only if they have the same lock and different fencing tokens, because
-// otherwise the other worker may have received a 201.
+// isRival reports whether the leaf revision d is either the write itself or a competing write that
+// other replicas may have stored instead. A competing write was made through a sidecar and replaces
+// the same revision. Any other leaf came from replication, and is left for the application to
+// merge.
+//
+// Two writes that both create the document compete only if they have the same lock and different
+// fencing tokens. In any other case, the other worker may already have been told that its write
+// succeeded (201).
 func (n Resolution) isRival(d *Document) bool {
 	switch {
 	case d.Stamp == nil:
@@ -115,8 +118,9 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			if d == best || d.Deleted || !n.isRival(d) {
 				continue
 			}
-			// Copy the survivor's origins into the tombstone, which can become the winning revision
-			// if the document is deleted later.
+			// Copy the surviving revision's origins (the leases that published the writing jobs)
+			// into the tombstone. If the document is deleted later, this tombstone can become the
+			// winning revision.
 			n.Stamp.Origins = best.origins()
 			status, err := c.remove(ctx, n, d.Rev, best.Rev)
 			switch {
@@ -125,8 +129,8 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 			case status == http.StatusConflict:
 				again = true
 			case status >= http.StatusBadRequest && status != http.StatusForbidden:
-				// A 403 isn't an error here, because the guard may forbid this lease to delete a
-				// later lease's write.
+				// A 403 isn't treated as an error. The guard (our CouchDB validation function) may
+				// refuse to let this lease delete a revision that a later lease wrote.
 				return nil, fmt.Errorf("resolve conflict: CouchDB returned HTTP %d when deleting the losing revision", status)
 			}
 		}
@@ -137,8 +141,9 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 	return nil, errors.New("resolve conflict: gave up because other writers keep changing the document")
 }
 
-// remove deletes the losing leaf rev with a stamped tombstone that records stands as the surviving
-// revision. It returns CouchDB's HTTP status.
+// remove deletes the losing leaf revision rev by writing a tombstone, and returns CouchDB's HTTP
+// status. The parameter stands is the surviving revision, which is recorded in the tombstone's
+// stamp.
 func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.Revision) (int, error) {
 	if n.Late() {
 		return 0, ErrLate
@@ -159,7 +164,7 @@ func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.R
 }
 
 // resolvingStamp encodes the stamp for a tombstone that removes the losing leaf of a conflict. The
-// stamp records stands as the surviving revision.
+// parameter stands is the surviving revision, which is recorded in the stamp.
 func resolvingStamp(s fence.Stamp, stands request.Revision) ([]byte, error) {
 	stamp, err := jsonedit.ParseObject(s.Document(), jsonedit.Limits{})
 	if err != nil {

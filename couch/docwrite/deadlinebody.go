@@ -18,8 +18,8 @@ var ErrLate = errors.New("the deadline for sending this write to CouchDB has pas
 type DeadlineBody struct {
 	Accepted []*fence.Accepted
 	R        *bytes.Reader
-	// claim supplies the deadline when the write is being sent by settlement instead of by its
-	// original writer.
+	// claim is a replayer's time-limited right to finish an abandoned write. It supplies the
+	// deadline when the replayer sends the write instead of the original writer.
 	claim   fence.Claim
 	checked bool
 }

@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// maxFailures is how many error responses from CouchDB the settlement of one commit tolerates
-	// before it quarantines the write.
+	// maxFailures is how many error responses CouchDB may send while the replayer tries to finish
+	// one write. After that, the write is quarantined (set aside for an operator).
 	maxFailures = 10
-	// maxFailureDuration is how long the settlement of one commit may keep failing, for any reason,
-	// before the write is quarantined. The time restarts whenever CouchDB as a whole is
+	// maxFailureDuration is how long attempts to finish one write may keep failing, for any reason,
+	// before the write is quarantined. The clock restarts whenever CouchDB as a whole is
 	// unavailable.
 	maxFailureDuration = time.Minute
 	// maxTrackedCommits is the maximum number of commits whose failures are counted. All counts are

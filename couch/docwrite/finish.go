@@ -38,8 +38,8 @@ func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, boo
 		x.replayable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
 		return r, true
 	}
-	// Once the send deadline has passed, settlement may have replayed the write, so a failure of
-	// our own request no longer proves that nothing was stored.
+	// Once the send deadline has passed, a replayer may have sent this write too. From then on, a
+	// failure of our own request doesn't prove that nothing was stored.
 	m, late := ClassifyResponse(a), x.Accepted.Late()
 	switch {
 	case m == Done, m == MissedQuorum && x.Loser != nil:
@@ -104,9 +104,9 @@ func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
 	return out
 }
 
-// settledResult builds the worker's result for a commit whose outcome o was recorded by settlement
-// or by an earlier request. If this process replayed the write, repeated is CouchDB's response to
-// the replay. Otherwise it is nil.
+// settledResult builds the worker's result for a write whose outcome o was recorded elsewhere,
+// either by a replayer or by an earlier request. If this process replayed the write, repeated is
+// CouchDB's response to the replay. Otherwise it is nil.
 func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Response) Result {
 	if o != leaseclient.OutcomeConfirmed && o != leaseclient.OutcomeRefused {
 		return Result{Err: OutcomeUnknown()}
@@ -128,9 +128,11 @@ func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outc
 }
 
 // supersededError returns the error for a write whose base revision has been replaced by another
-// write. That is normally [ErrConflict], but lease_lost if a later lease wrote the winning
-// revision. An idempotent write that was only blocked by its own barrier is reported as safe to
-// retry.
+// revision. That is normally [ErrConflict]. It is lease_lost if a later lease wrote the winning
+// revision.
+//
+// The winning revision may also be a barrier, an unchanged copy that was written only to block this
+// write. If the request has an Idempotency-Key, the error then says that a retry is safe.
 func (x *Write) supersededError(winner *Document) error {
 	if x.Digest != nil && winner.isBarrierFor(x.Commit.ID) {
 		return notWritten()

@@ -115,8 +115,9 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 		return nil, OutcomeUnknown()
 	case memo == "",
 		kept == "" && f.writeState != stateStored && f.writeState != stateUnknown && last != leaseclient.OutcomeConfirmed && last != leaseclient.OutcomeUnknown:
-		// If an earlier attempt was blocked by a barrier revision, base the retry on that barrier.
-		// It has the same content as the revision that the worker read.
+		// An earlier attempt may have been blocked by a barrier, a revision that was written only
+		// to make that attempt conflict. If so, base the retry on the barrier, which has the same
+		// content as the revision that the worker read.
 		if x.Rev != "" && hasMemo && f.winner.isBarrierFor(x.Commit.ID) {
 			x.Rev, x.Winner = f.winner.Rev.String(), f.winner
 		}
@@ -150,9 +151,10 @@ func (w *Writer) parseResponseMemo(x *Write, memo string) (*Response, error) {
 	return &Response{status, responseHeader(), []byte(text)}, nil
 }
 
-// nextAttempt sets x.Commit.ID to the request's first attempt ID that hasn't been refused or
-// quarantined, because the commit log accepts each ID only once. It returns the outcome of the
-// latest attempt, or an empty outcome if there was none.
+// nextAttempt chooses the commit ID for a request that may be a retry, and stores it in
+// x.Commit.ID. The commit log accepts each ID only once, so each attempt has its own numbered ID.
+// nextAttempt skips the IDs of attempts that were refused or quarantined. It returns the outcome of
+// the latest attempt, or an empty outcome if there was none.
 func (w *Writer) nextAttempt(ctx context.Context, x *Write) (last leaseclient.Outcome, err error) {
 	x.Commit.ID = firstAttempt(x.Commit.ID)
 	for n, polls := 1, 0; n <= maxAttempts; {

@@ -7,8 +7,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// unboundMemo is the memo text for an Idempotency-Key that isn't bound to any request. The next
-// request that the commit log accepts under that key replaces the memo with its own digest.
+// unboundMemo is a placeholder that is stored under an Idempotency-Key while the key doesn't belong
+// to any particular request. The next request that the commit log accepts under that key replaces
+// the placeholder with its own digest.
 const unboundMemo = "-"
 
 // idempotencyMemo describes the record in the [MemoStore] that binds an Idempotency-Key to one
@@ -17,15 +18,17 @@ type idempotencyMemo struct {
 	// text is the request's digest, followed by a space and, if the write recreates a deleted
 	// document, the tombstone's revision.
 	text string
-	// deferred is set if the Idempotency-Key already had a different memo, so that text can be
-	// stored only after the write has been accepted.
+	// deferred is set if a different record was already stored under the Idempotency-Key. The text
+	// field is then stored only after the commit log has accepted the write.
 	deferred bool
 }
 
 // bindIdempotencyKey stores the request's digest under its Idempotency-Key. If the key already
-// holds the digest of a different request that the commit log has accepted, it returns an
-// idempotency conflict. If the log hasn't accepted that other request, it may have been refused or
-// may still be in flight, so the key is marked as unbound until the log accepts one of the two.
+// holds the digest of a different request, the result depends on that other request:
+//
+//   - If the commit log has accepted it, bindIdempotencyKey returns an idempotency conflict.
+//   - Otherwise it was refused or is still in flight. The key then belongs to neither request until
+//     the commit log accepts one of them.
 func (w *Writer) bindIdempotencyKey(ctx context.Context, x *Write) error {
 	if x.Digest == nil {
 		return nil
@@ -94,9 +97,9 @@ func (w *Writer) replaceIdempotencyMemo(ctx context.Context, x *Write, old, text
 	return w.Memos.ReplaceMemo(ctx, x.Ref.LockKey, firstAttempt(x.Commit.ID), old, text, idempotencyTTL)
 }
 
-// recallUnbound returns the result for a retry when a write under its Idempotency-Key is confirmed,
-// but the key isn't bound to a request digest. It uses the saved response if there is one, and
-// otherwise compares the request with the stored revision.
+// recallUnbound returns the result for a retry whose Idempotency-Key has no stored request digest,
+// although a write with that key has succeeded. It uses the saved response if there is one.
+// Otherwise it compares the request with the stored revision.
 func (w *Writer) recallUnbound(ctx context.Context, x *Write, f searchResult) (*Response, error) {
 	digest, err := x.Digest()
 	if err != nil {

@@ -36,8 +36,9 @@ const deletionBlockTTL = time.Minute
 // though CouchDB is healthy.
 var ErrDeletionBlocked = errors.New("an earlier request to create the document may still reach CouchDB")
 
-// doubtScope returns the memo scope that lists a database's creations with an unknown outcome. The
-// scope is per database and not per lock, because a shared document can be deleted under any lock.
+// doubtScope returns the [MemoStore] scope that lists a database's unanswered requests to create a
+// document. There is one scope per database instead of per lock, because "locks: shared" allows a
+// document to be deleted under any lock.
 func doubtScope(database string) string { return "creations in doubt " + database }
 
 // Admit runs the last checks before a write is accepted. It refuses to delete a document if a
@@ -64,8 +65,9 @@ func (w *Writer) admit(ctx context.Context, x *Write, checksDoubt bool) error {
 }
 
 // BulkAdmitter returns a function that does the work of [Writer.Admit] for each document of a
-// _bulk_docs request. If the database has no creations with an unknown outcome, a single store call
-// covers all the deletions. The function is safe for concurrent use.
+// _bulk_docs request. It first checks whether the database has any unanswered request to create a
+// document. If there is none, that one call to the store covers all the deletions. The function is
+// safe for concurrent use.
 func (w *Writer) BulkAdmitter(ctx context.Context, database string) func(*Write) error {
 	anyInDoubt := sync.OnceValues(func() (bool, error) { return w.Memos.HasMemos(ctx, doubtScope(database)) })
 	return func(x *Write) error {

@@ -58,8 +58,8 @@ func (e Payload) base() request.Revision {
 }
 
 // Encode serializes the payload as one line of JSON followed by the document. The line contains up
-// to two values. The first is the header, whose fields every release must know. The second is the
-// [Plan], in which a release ignores unknown fields.
+// to two JSON values. The first is the header, and a sidecar can decode it only if it knows every
+// field. The second is the [Plan], in which a sidecar ignores fields that it doesn't know.
 func (e Payload) Encode() ([]byte, error) {
 	head, err := json.Marshal(e)
 	if err != nil {

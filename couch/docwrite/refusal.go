@@ -18,19 +18,23 @@ func withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFun
 	return context.WithTimeout(context.WithoutCancel(ctx), outcomeWaitTimeout)
 }
 
-// settlerCouldWrite reports whether settlement could still replay and store a write that failed
-// with response a (nil if there was none). It can't if the commit log lacks the document. It also
-// can't after a conflict or a lease_lost error from the guard, because both are permanent.
+// settlerCouldWrite reports whether a replayer could still store a write that has failed. a is
+// CouchDB's response, or nil if there was none. A replay needs the document, so the result is false
+// if the commit log omits it. The result is also false after a permanent failure: a conflict, or
+// lease_lost from the guard (our CouchDB validation function).
 func (x *Write) settlerCouldWrite(a *Response) bool {
 	m := ClassifyResponse(a)
 	final := m == Conflict || m == MissedQuorum || m == Refused && refusedFor(a, leaseLostPrefix)
 	return !final && !x.Plan.BodyOmitted
 }
 
-// verifyRefusal waits until settlement can no longer store a refused write, and then returns
-// refusal. If settlement finished the commit first with a different outcome, it returns that result
+// verifyRefusal makes sure that a replayer can't store a write after the worker has been told that
+// it failed. It waits until the lease store has recorded the write's outcome, and then returns
+// refusal. If a replayer finished the write first with a different outcome, it returns that result
 // instead. If the lease store doesn't confirm the outcome in time, it returns
-// lease_outcome_unknown. This implements the STORED_REFUSAL rule of the model in e2e/model.
+// lease_outcome_unknown.
+//
+// This implements the STORED_REFUSAL rule of the model in e2e/model.
 func (w *Writer) verifyRefusal(ctx context.Context, x *Write, refusal Result) Result {
 	if !x.Accepted.AwaitOutcomeStored(ctx) {
 		return Result{Err: cancellationUnconfirmed()}
@@ -38,8 +42,8 @@ func (w *Writer) verifyRefusal(ctx context.Context, x *Write, refusal Result) Re
 	if !x.Accepted.Late() {
 		return refusal
 	}
-	// The send deadline has passed, so settlement may have finished the commit first. Settlement
-	// always records its outcome, so the refusal stands if there is no record.
+	// The send deadline has passed, so a replayer may have finished the write first. A replayer
+	// always records the outcome, so the refusal is still correct if there is no record.
 	switch o, err := w.Memos.Outcome(ctx, x.Ref.LockKey, x.Commit.ID); {
 	case err != nil:
 		return Result{Err: cancellationUnconfirmed()}

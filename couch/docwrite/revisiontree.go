@@ -23,11 +23,12 @@ const (
 	// stateSuperseded means that another write replaced this write's base revision, so this write
 	// can never be stored.
 	stateSuperseded
-	// stateQuarantined means that an earlier settlement blocked the write with a barrier revision
-	// in order to quarantine it.
+	// stateQuarantined means that a replayer has already decided to set the write aside for an
+	// operator. It has written a barrier, a revision that makes CouchDB refuse the write.
 	stateQuarantined
-	// stateStrayCreation means that the write is a creation that isn't stored. The document has
-	// changed since, but it is deleted or missing, so CouchDB would still accept the creation.
+	// stateStrayCreation means that the write would create the document, but isn't stored. The
+	// document has changed since the writer read it, and is now deleted or missing. CouchDB would
+	// therefore still accept the write if it arrived late.
 	stateStrayCreation
 	// stateUnknown means that a revision that might be the write can't be read, for example because
 	// compaction removed it.
@@ -98,8 +99,9 @@ func (c *Client) searchBranch(ctx context.Context, e Payload, commitID string, l
 		case d.WrittenBy(barrierID(commitID, leaseclient.OutcomeQuarantined)):
 			f.writeState = stateQuarantined
 		case e.Rev != "" && !d.isBarrier() && whole:
-			// Stop searching this branch. Only barrier revisions can lie between an update and its
-			// base revision, and this revision is an ordinary write.
+			// Stop searching this branch, because this revision is someone else's ordinary write.
+			// Only barriers (revisions written to block a delayed update) can lie between an update
+			// and its base revision.
 			return nil
 		}
 	}

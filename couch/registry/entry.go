@@ -105,8 +105,8 @@ func mergeEntries(a, b leaseclient.Registered) leaseclient.Registered {
 	return out
 }
 
-// ambiguous is stored in place of a lease ID or a Valkey history ID when two conflicting revisions
-// disagree about it. It matches no real ID.
+// ambiguous replaces an ID on which two conflicting revisions disagree, and matches no real ID. It
+// is used for lease IDs and for history IDs, which change whenever Valkey restarts or fails over.
 const ambiguous = "-"
 
 // encodeEntry converts a registry entry to the CouchDB document that replaces revision rev.

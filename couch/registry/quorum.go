@@ -48,10 +48,12 @@ func (r *Registry) recordSize(about *kivik.DBStats) {
 	}
 }
 
-// isReplicated reports whether CouchDB keeps more than one replica of each entry. A cluster serves
-// listings from a single replica, and does the same for reads if the other replicas are slow. That
-// replica may have missed a write. An entry read from a cluster is therefore trusted only after it
-// has been rewritten, which succeeds only if most replicas have the revision that was read.
+// isReplicated reports whether CouchDB keeps more than one replica of each entry. If so, a read may
+// be out of date. A cluster serves every listing from a single replica, which may have missed a
+// write. It also serves a document from a single replica if the others are slow.
+//
+// An entry read from a cluster is therefore trusted only after it has been rewritten. The rewrite
+// succeeds only if most replicas have the revision that was read.
 func (r *Registry) isReplicated(ctx context.Context) (bool, error) {
 	if r.replicas.Load() == 0 {
 		if err := r.checkDatabase(ctx); err != nil {

@@ -64,7 +64,8 @@ func (r *Registry) decodeReservation(d *reservation) (leaseclient.Reservation, e
 }
 
 // mergeReservations merges two conflicting revisions of a token reservation by taking the maximum
-// of each number. If they were made by different Valkey histories, the result belongs to neither.
+// of each number. Each revision has a history ID, which changes whenever Valkey restarts or fails
+// over. If those IDs differ, the result gets an ID that matches neither.
 func mergeReservations(a, b leaseclient.Reservation) leaseclient.Reservation {
 	if a.History != b.History {
 		a.History = ambiguous
