@@ -6,8 +6,9 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Borrows reports whether the write carries the ID of a lease that StarIntel holds. Such a write is
-// checked against that lease only, and the sidecar never substitutes another lease.
+// Borrows reports whether the write carries the ID of a lease held by StarIntel, an external system
+// that acquires leases for its workers. Such a write is checked against that lease only, and the
+// sidecar never substitutes another lease.
 func (d Decision) Borrows() bool { return d.OnWrite && d.MessageLease != MessageLease{} }
 
 // borrow adds the StarIntel lease that a write carries, if any, to the decision d.
@@ -18,9 +19,9 @@ func (t *messageLeaseTemplate) borrow(d Decision, get lookup) Decision {
 	return d
 }
 
-// sent returns a copy of w that exposes only the document in the worker's request, not the stored
-// document. Otherwise a former lease holder that deletes or copies a document could borrow the
-// lease that its successor wrote into the stored document.
+// sent returns a copy of w in which rules see only the document in the worker's request, not the
+// stored document. The stored document may contain the ID of the current lease. If rules could read
+// that ID, a former lease holder could delete or copy the document under its successor's lease.
 func (w DocumentWrite) sent() DocumentWrite {
 	w.Doc = w.Sent
 	return w

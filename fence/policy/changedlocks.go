@@ -30,12 +30,12 @@ func (p *Policy) ChangedLocks(earlier *Policy) []string {
 	return warnings
 }
 
-// changedComponents returns the names of the identity components that differ between the job rules
-// a (from p, the earlier policy) and b (from the new policy).
+// changedComponents returns the names of the identity components that differ between two job rules.
+// Rule a is from the earlier policy p, and rule b is from the new policy.
 //
-// A new key source that one of p's hints recommended doesn't count as a change, because the jobs
-// that it applies to had no lock before. It does count if b takes over jobs for which a has already
-// found keys.
+// Reading the key from a new field doesn't count as a change if one of p's hints recommended that
+// field, because the affected jobs had no lock before. It does count if b also applies to jobs in
+// which a has already found keys.
 func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	if a == nil || b == nil || !a.onDelivery || !b.onDelivery || a.identity == nil || b.identity == nil {
 		return nil

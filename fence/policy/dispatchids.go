@@ -21,8 +21,8 @@ func (t dispatchTemplate) read(get lookup) DispatchIDs {
 }
 
 // identifier renders the template as an execution or trace ID, or returns "" if it has no value.
-// Text that isn't a valid ID is hashed the same way that the store hashes the IDs of an adopted
-// lease, so a job has the same IDs whether its lease was adopted or acquired by the sidecar.
+// Text that isn't a valid ID is hashed. The lease store applies the same hash when it adopts a
+// lease that another process acquired, so a job has the same IDs whoever acquired its lease.
 func (t Template) identifier(get lookup) string {
 	text, _, err := t.render(get)
 	if err != nil || text == "" {

@@ -49,8 +49,8 @@ func (t *identityTemplate) fromBody() bool {
 }
 
 // render returns the component's value, or "" if the value must come from the worker's current job.
-// A fallback key (see [IsFallbackKey]) is used only if no other source has a value, but takes
-// precedence over a constant and over {in_hand}.
+// Values that make poor keys, such as floats and dates, are used only if no other field has a
+// value; see [IsFallbackKey]. They still take precedence over a constant and over {in_hand}.
 func (c component) render(get lookup) (string, *ResolveError) {
 	if c.byPosition {
 		get = get.orByPosition
@@ -139,8 +139,8 @@ func indexHint(source string) string {
 	return ""
 }
 
-// decide builds the identity of a write or job from the template t. The verdict is [AtWorker] if
-// any component must come from the worker's current job.
+// decide builds the identity of a write or job from the template t. If any component must be copied
+// from the worker's current job, the identity is incomplete and the verdict is [AtWorker].
 func (p *Policy) decide(rule string, t *identityTemplate, get lookup) (Decision, error) {
 	deny := func(e *ResolveError) (Decision, error) {
 		e.Rule = rule

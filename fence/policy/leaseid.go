@@ -85,8 +85,8 @@ func (p *Policy) rabbitRuleOf(exchange, key string) *rabbitRule {
 func (d Decision) Unfenced() bool { return d.Verdict == Off || d.Verdict == Pass }
 
 // LacksLeaseID reports whether the write was sent without a lease ID. leaseID is the value of its
-// lease ID header. A write that borrows a StarIntel lease carries the ID in its content, so it
-// needs no header.
+// lease ID header. A write needs no header if its content carries the ID of an externally acquired
+// lease; see [Decision.Borrows].
 func (d Decision) LacksLeaseID(leaseID string) bool { return leaseID == "" && !d.Borrows() }
 
 // LacksRequiredLeaseID reports whether the write must be refused because it has no lease ID and its

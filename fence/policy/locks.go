@@ -60,9 +60,9 @@ func (p *Policy) Locks(key string) []Pattern {
 	return out
 }
 
-// appendLocks appends the patterns that one rule produces for a given key. name is the rule's
-// queue, database or exchange pattern, and place is the corresponding source kind. If name has no
-// wildcards, it supplies the value of that source.
+// appendLocks appends the identity patterns that one rule produces for a given key. name is the
+// rule's queue, database or exchange pattern, and place says which of the three it is. If name has
+// no wildcards, it supplies the value of the matching placeholder, such as {queue}.
 func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourceKind, name Glob) []Pattern {
 	if t == nil {
 		return out
