@@ -2,9 +2,9 @@ package traffic
 
 import "cmp"
 
-// consecutiveJobs counts the writes that contain a given value while jobs with that value run back
-// to back. In that situation, a write that arrives after its job was acknowledged looks like a
-// write of the next job. Such a late write can be detected only because the total number of writes
+// consecutiveJobs counts writes in order to detect those that arrive after their job was
+// acknowledged. When jobs with the same field value run back to back, such a late write looks like
+// a write of the next job. The only sign of it is that the total number of writes with that value
 // is too high.
 type consecutiveJobs struct {
 	// jobs is the number of jobs in the sequence. overlapped is set if any of them was delivered
