@@ -36,10 +36,11 @@ func (o *Observer) ForgetStaleAttempts() {
 	o.staleUntil = time.Time{}
 }
 
-// mayBeFromStaleAttempt reports whether a write could come from a stale attempt. That is the case
-// if the write's key has a stale attempt and no current job, or if the write has no key while any
-// stale attempt is still within the job timeout. The observer can't see a stale attempt stop, so it
-// relies on [Observer.ForgetStaleAttempts].
+// mayBeFromStaleAttempt reports whether a write could come from a stale attempt, a job that was
+// requeued but may still be running. For a write with a key, that is the case if the key has a
+// stale attempt and no current job. For a write without a key, it is the case while any stale
+// attempt is within the job timeout. The observer can't see a stale attempt stop, so it relies on
+// [Observer.ForgetStaleAttempts].
 func (o *Observer) mayBeFromStaleAttempt(d policy.Decision) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
