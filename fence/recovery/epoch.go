@@ -12,9 +12,9 @@ var errLastEpoch = &leaseclient.InvalidError{
 	Field: "epoch", Reason: fmt.Sprintf("the recovery needs a higher epoch, but %d is the maximum", leaseclient.MaxEpoch),
 }
 
-// readClock determines where fencing tokens can continue according to the lease store's clock, and
-// adds a warning to the report if the clock can't be relied on. It does nothing if there is a
-// registry, because the clock isn't used then.
+// readClock derives a starting point for new fencing tokens from the lease store's clock. It adds a
+// warning to the report if the clock can't be relied on. It does nothing if there is a registry of
+// used tokens, because the clock isn't used then.
 func (r *recoveryRun) readClock() {
 	if r.Registry != nil {
 		return
@@ -44,8 +44,9 @@ func (r *recoveryRun) chooseEpoch() (uint64, error) {
 		known = max(known, (highest-1)/epochTokens)
 	}
 	epoch := max(known, r.Epoch, r.report.EpochBefore)
-	// Avoid moving to an epoch above the clock unless it is necessary. If a backup from before that
-	// epoch were restored later, clock-based tokens would be lower than tokens already granted.
+	// An epoch is a range of 2^40 tokens. Unless it is necessary, don't move to an epoch whose
+	// tokens are higher than the clock-based tokens. If an older backup were restored later, tokens
+	// would continue from the clock, below tokens that were already granted.
 	passesClock := clockSuffices && (known+1)*epochTokens > clock
 	if r.NextEpoch || len(r.losses) > 0 && !passesClock {
 		epoch = max(known+1, epoch)

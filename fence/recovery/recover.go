@@ -146,8 +146,8 @@ type recoveryRun struct {
 	// token recorded in the lease store or the registry.
 	markers  []leaseclient.ShardState
 	reserved uint64
-	// usedEpoch is the highest epoch in which the lease store may have granted tokens and then lost
-	// the record of them.
+	// usedEpoch is the highest epoch (range of 2^40 tokens) that may contain tokens which the lease
+	// store granted but no longer remembers.
 	usedEpoch uint64
 }
 
@@ -290,12 +290,13 @@ func (r *recoveryRun) raiseFromRegistry(ctx context.Context) error {
 	return nil
 }
 
-// compareReservations compares the token reservations in the registry with those in the lease
-// store, records any data loss, and returns the number of reservations in the registry.
+// compareReservations compares the registry's token reservations with the lease store's, and
+// records any data loss. A reservation is an upper bound on the tokens that a shard may grant. It
+// returns the number of reservations in the registry.
 //
-// A store that is behind the registry doesn't need a new epoch, because its next reservation will
-// be above all earlier reservations. The exception is a store in an old format that doesn't reserve
-// tokens.
+// A store whose reservation is lower than the registry's doesn't need a new epoch, because its next
+// reservation will be above all earlier ones. The exception is a store in an old format that
+// doesn't reserve tokens.
 func (r *recoveryRun) compareReservations(ctx context.Context) (int, error) {
 	reserver, ok := r.Registry.(leaseclient.Reserver)
 	if !ok {

@@ -15,9 +15,10 @@ const (
 	compareRetryInterval = 5 * time.Second // Used after a comparison has failed.
 )
 
-// RegistryWatch periodically restores token reservations that the registry has lost, using the
-// lease store's copy. That must happen before the lease store next restarts, because its copy can't
-// be trusted afterward. Create a RegistryWatch with [NewRegistryWatch].
+// RegistryWatch periodically restores token reservations (upper bounds on the granted fencing
+// tokens) that the registry has lost. It copies them from the lease store. That must happen before
+// the lease store next restarts, because the store's copy can't be trusted afterward. Create a
+// RegistryWatch with [NewRegistryWatch].
 type RegistryWatch struct {
 	requested chan struct{}
 	behind    atomic.Bool

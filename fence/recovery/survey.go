@@ -131,8 +131,9 @@ func (r *recoveryRun) checkPreconditions(ctx context.Context) error {
 	}
 	epoch, err := r.chooseEpoch()
 	if epoch == leaseclient.MaxEpoch && !r.DryRun {
-		// There is no epoch left above this one, so the recovery would fail if the registry or the
-		// documents revealed further data loss. Check that with a dry run before changing anything.
+		// Tokens can't move to an epoch above this one, because it is the last. The recovery would
+		// therefore fail if the registry or the documents revealed further data loss. Check for
+		// that with a dry run before changing anything.
 		dry := r.Options
 		dry.DryRun, dry.Progress = true, nil
 		_, err = Run(ctx, dry)
