@@ -36,7 +36,8 @@ func (b *Bulk) MayBeBatchOf(jobs int) bool { return b.keys <= jobs }
 type bulkGroup struct {
 	reported bool
 	// added counts the refusals added to the group. missing holds those that haven't been retried
-	// successfully, indexed by [Write].Key, until a job with a lease finishes and reports them.
+	// successfully, indexed by [Write].Key. They stay there until a job that holds a lease finishes
+	// and reports them.
 	added   int
 	missing map[string]*Refusal
 }

@@ -76,9 +76,9 @@ type failing struct {
 }
 
 // RecordRequeue records that the worker requeued a job, and schedules an alert if the job keeps
-// failing. latest.Requeues is the count to start from if the board has no valid count for the job.
-// isFirst marks the job's first attempt, in which case any existing count belongs to an earlier,
-// identical message.
+// failing. If the board has no recent count of the job's requeues, it starts from latest.Requeues.
+// isFirst is set for the job's first attempt. An existing count is then discarded, because it
+// belongs to an earlier message with the same content.
 func (b *Board) RecordRequeue(latest FailingJob, isFirst bool) {
 	f := &b.failing
 	latest.At = time.Now().UTC()

@@ -16,8 +16,9 @@ func (p *Refusal) SuspectsUnleased() bool { return p.suspectLacksLease }
 // is running without one.
 func (p *Refusal) MarkUnleased() { p.suspectLacksLease = true }
 
-// RemoveSuspect stops listing job as a possible source of each refused write for which
-// hasLikelierWriter returns true. The job remains listed for writes to its own key, targetID.
+// RemoveSuspect stops listing job as a possible source of the refused writes that another job more
+// likely made, according to hasLikelierWriter. The job remains listed for writes to its own key,
+// targetID.
 func (all Refusals) RemoveSuspect(job Label, targetID string, hasLikelierWriter func(*Refusal) bool) {
 	clearIn := func(p *Refusal) {
 		if !p.isReported() && p.result.TargetID != targetID && hasLikelierWriter(p) {
