@@ -199,7 +199,7 @@ func TestObserveModeNeverExitsBecauseOfLease(t *testing.T) {
 	events := r.reader(t)
 	// The second attempt comes after the wait of the fixed target has ended.
 	leasetest.Eventually(t, "the sidecar has met the other holder twice", func() bool {
-		return seen.FilterMessage("the configured lease cannot be acquired yet").Len() >= 2
+		return seen.FilterMessage("cannot acquire the fixed key's lease yet; retrying").Len() >= 2
 	})
 	r.endLease(t, other.Lease.LeaseID)
 	e := events.next(control.EventAcquired)

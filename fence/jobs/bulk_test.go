@@ -48,7 +48,7 @@ func TestBulkOfForeignKeysIsOneDroppedResult(t *testing.T) {
 			second()
 
 			require.Equal(t, []string{"order-0", "bill-1"}, s.droppedKeys())
-			assert.Contains(t, s.table.DroppedResults()[1].Cause, "one of 30 refused documents")
+			assert.Contains(t, s.table.DroppedResults()[1].Cause, "one of 30 documents refused")
 		})
 	}
 }

@@ -126,7 +126,7 @@ func TestExceededTimeoutIsDescribed(t *testing.T) {
 		j := s.deliver("a")
 		s.want(s.table.ExceededTimeout(j.Ref()) == "", "no overrun yet")
 		time.Sleep(hold + time.Second)
-		const limit = "longer than 1m0s, the limit from FENCERIDER_JOB_TIMEOUT; its next run gets 3m0s"
+		const limit = "exceeded its timeout of 1m0s (FENCERIDER_JOB_TIMEOUT); its next attempt is allowed 3m0s"
 		s.want(strings.Contains(s.table.ExceededTimeout(j.Ref()), limit) && strings.Contains(s.table.Status()[0].Detail, limit), limit)
 	})
 }

@@ -285,7 +285,7 @@ func TestLeaseIsRetainedUntilItsJobIsReported(t *testing.T) {
 		advanceTime(hold)
 		s.requireEvents("the overrun", "1m0s: no place, returns 1 of 0s with 1 overruns")
 		advanceTime(time.Second - tick)
-		assert.Contains(t, s.status("a").Detail, "the job has taken longer than 1m0s", "the status")
+		assert.Contains(t, s.status("a").Detail, "the job exceeded its timeout of 1m0s", "the status")
 		assert.True(t, s.accepts("a", "", false), "the lease within the second")
 		advanceTime(tick)
 		assert.False(t, s.accepts("a", "", false), "the lease afterwards")

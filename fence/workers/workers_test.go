@@ -88,7 +88,7 @@ func TestParseRefuses(t *testing.T) {
 	many := func(n int, each string) string { return "[" + strings.Repeat(each+",", n) + "]" }
 	for text, want := range map[string]string{
 		"":                                                 "the file is empty",
-		line("uid: 7, leases: [{target_id: *}]"):           "begins with * needs quotes",
+		line("uid: 7, leases: [{target_id: *}]"):           "put quotes around any value that begins with *",
 		line("user: 7, leases: [{}]"):                      `line 3: workers[0]: unknown field "user"`,
 		line("uid: 7, uid: 8"):                             `duplicate field "uid"`,
 		line("uid: 7, leases: {target_id: x}"):             "line 3: workers[0].leases: must be a list",

@@ -45,15 +45,15 @@ func TestDoctorFailsForWhatRunRefuses(t *testing.T) {
 		return path
 	}
 	for want, setting := range map[string]string{
-		"":                        "MODE=enforce",
-		`unknown key "user"`:      "WORKERS_FILE=" + file("workers", "version: 1\nworkers: [{name: w, user: 1}]", 0o600),
-		"others can read it":      "AUDIT_FILE=" + file("audit", "", 0o644),
-		"no such file":            "AUDIT_FILE=" + dir + "/missing/audit",
-		"not a regular file":      "STATE_FILE=" + dir,
-		"longer than 100 bytes":   "SOCKET_DIR=" + dir + "/" + strings.Repeat("s", 100),
-		"not a directory":         "SOCKET_DIR=" + file("plain", "", 0o600),
-		"invalid port":            "COUCH_LISTEN=127.0.0.1:99999",
-		"no file of API keys at ": "API_KEYS_FILE=" + dir + "/keys " + config.Prefix + "API_PEPPER=" + strings.Repeat("p", 32),
+		"":                           "MODE=enforce",
+		`unknown field "user"`:       "WORKERS_FILE=" + file("workers", "version: 1\nworkers: [{name: w, user: 1}]", 0o600),
+		"gives other users access":   "AUDIT_FILE=" + file("audit", "", 0o644),
+		"no such file":               "AUDIT_FILE=" + dir + "/missing/audit",
+		"not a regular file":         "STATE_FILE=" + dir,
+		"exceeds the 100-byte limit": "SOCKET_DIR=" + dir + "/" + strings.Repeat("s", 100),
+		"not a directory":            "SOCKET_DIR=" + file("plain", "", 0o600),
+		"invalid port":               "COUCH_LISTEN=127.0.0.1:99999",
+		"keys does not exist":        "API_KEYS_FILE=" + dir + "/keys " + config.Prefix + "API_PEPPER=" + strings.Repeat("p", 32),
 	} {
 		c, err := config.LoadPartial(strings.Fields(config.Prefix + "SOCKET_DIR=" + dir + " " + config.Prefix + setting))
 		require.NoError(t, err)

@@ -45,7 +45,7 @@ func TestKeyIsRotatedAndItsAuditFound(t *testing.T) {
 	assert.Equal(t, 1, strings.Count(out, " until "), out)
 	assert.Equal(t, 1, strings.Count(out, " revoked "), out)
 	assert.Equal(t, 1, strings.Count(out, " active "), out)
-	for args, want := range map[string]string{"": "expected exactly one argument, an API key ID", "key_none": "no key of that id", second: "is revoked", id + " --overlap -1s": "overlap"} {
+	for args, want := range map[string]string{"": "expected exactly one argument, an API key ID", "key_none": "no API key has that ID", second: "is revoked", id + " --overlap -1s": "overlap"} {
 		code, out, errs := exec(t, env, append([]string{"key", "rotate"}, strings.Fields(args)...)...)
 		assert.Equal(t, exitUsage, code, "%s: %s %s", args, out, errs)
 		assert.Contains(t, errs, want, "%s: %s", args, out)
@@ -69,7 +69,7 @@ func TestKeyIsRotatedAndItsAuditFound(t *testing.T) {
 	require.NoError(t, os.WriteFile(events, []byte(readFile(t, events)+"{broken\n"), 0o600))
 	code, _, errs = exec(t, env, "audit", "search")
 	assert.Equal(t, exitOK, code, errs)
-	assert.Contains(t, errs, "audit.log:6 is no event")
+	assert.Contains(t, errs, "audit.log:6 is not a valid audit event")
 	assert.Contains(t, errs, "skipped 1 lines that are not valid audit events")
 	for args, want := range map[string]string{
 		"search --since tomorrow": "--since must be", "search --since 1h --until 2h": "--since is after --until", "tail -n -1": "--lines must be", "tail extra": "extra",

@@ -32,7 +32,7 @@ couch: {rules: [{database: results, key: id, origin: ordered}, {database: others
 	assert.Contains(t, explained("--couch", "PUT /results/a"), "origin:   ordered;")
 	assert.NotContains(t, explained("--couch", "PUT /others/a"), "origin:")
 	assert.Contains(t, stamped(other), "origin:   token 5 of "+other+"\n")
-	assert.Contains(t, stamped(own), "another actor_name")
+	assert.Contains(t, stamped(own), "a different actor_name")
 	assert.Contains(t, stamped(""), "stamp: full")
 	assert.Contains(t, explained("--delivery", "results"), "origin:   none: the message has no valid stamp")
 	assert.Contains(t, explained("--delivery", "batches"), "per_target: one")

@@ -132,9 +132,9 @@ func TestInvalidKeyCommandsChangeNothing(t *testing.T) {
 		{env, []string{"key", "create", "--client", "c"}, "principal_id"}, {env, []string{"key", "create", "--principal", "p"}, "client_id"},
 		{env, create("--may", "everything"), "capabilities"}, {env, create("--allow", "a:b:c"), "--allow must have the form"}, {env, create("--deny", "x"), "--deny must have the form"},
 		{env, create("--deny", "*:*:*:ns/https://a"), "never match"}, {env, create("--allow", "${T}:*:*:*"), "never match"},
-		{env, create("--allow", "A:*:*:*"), "lower case"}, {env, create("--allow", "*:*:*:x"), "target"}, {env, create("--allow", "*a:*:*:*"), "at its end"},
+		{env, create("--allow", "A:*:*:*"), "must be lowercase"}, {env, create("--allow", "*:*:*:x"), "target"}, {env, create("--allow", "*a:*:*:*"), "only at the end"},
 		{env, create("--note", "a\nb"), "note"}, {env, create("extra"), "extra"}, {env, []string{"key", "revoke"}, "an API key ID"},
-		{env, []string{"key", "revoke", "key_unknown"}, "no key of that id"}, {env, []string{"key", "revoke", "x", "--reason", "a\nb"}, "reason"},
+		{env, []string{"key", "revoke", "key_unknown"}, "no API key has that ID"}, {env, []string{"key", "revoke", "x", "--reason", "a\nb"}, "reason"},
 		{without("FENCERIDER_API_KEYS_FILE"), create(), "only one of them is set"}, {without("FENCERIDER_API_PEPPER"), create(), "only one of them is set"},
 		{append(without("FENCERIDER_API_PEPPER"), "FENCERIDER_API_PEPPER=short"), create(), "32 bytes"},
 		// What cannot be recorded is not done.

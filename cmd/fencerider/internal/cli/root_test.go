@@ -144,7 +144,7 @@ func TestPolicyCheck(t *testing.T) {
 	bad := write("version: 1\ncouhc: {}\n")
 	code, _, errs := exec(t, nil, "policy", "check", bad)
 	assert.Equal(t, exitUsage, code, errs)
-	assert.Contains(t, errs, `line 2: unknown key "couhc", did you mean "couch"`)
+	assert.Contains(t, errs, `line 2: unknown field "couhc" (did you mean "couch"?)`)
 	env := []string{"FENCERIDER_VALKEY_URL=valkey://127.0.0.1:1", "FENCERIDER_AMQP_URL=amqp://127.0.0.1:1/", "FENCERIDER_REGISTRY=off", "FENCERIDER_POLICY_FILE=" + bad}
 	if code, _, errs := exec(t, env, "run"); code != exitUsage || !strings.Contains(errs, "couhc") {
 		t.Errorf("run with a bad policy: %d %s", code, errs)
@@ -189,9 +189,9 @@ func TestConfiguredOperationClassMustBeAllowed(t *testing.T) {
 func TestPolicyCheckSaysWhenAllWritesOfAKindAreRefused(t *testing.T) {
 	const jobs = `acks: [{queue: q, identity: {target_id: "{body.id}"}, acquire: on_delivery, retry_and_reply: with_job}]`
 	for text, want := range map[string][]string{
-		"rabbit: {unmatched: pass, " + jobs + "}":                                    {"all documents"},
-		"couch: {rules: [{database: d, lease: in_hand}]}":                            {"all messages"},
-		"rabbit: {" + jobs + "}":                                                     {"all documents", "all messages except the retries and replies of jobs"},
+		"rabbit: {unmatched: pass, " + jobs + "}":                                    {"all document writes"},
+		"couch: {rules: [{database: d, lease: in_hand}]}":                            {"all published messages"},
+		"rabbit: {" + jobs + "}":                                                     {"all document writes", "all published messages except jobs' retry messages and replies"},
 		"couch: {unmatched: pass}\nrabbit: {rules: [{exchange: e, lease: in_hand}]}": nil,
 	} {
 		file := filepath.Join(t.TempDir(), "policy.yaml")

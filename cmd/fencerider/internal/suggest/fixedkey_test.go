@@ -41,7 +41,7 @@ func TestEveryWriteKeepsTheLeaseOfTheFixedKey(t *testing.T) {
 		}
 		d, _ := p.ResolvePublish(policy.Publish{RoutingKey: "unseen"})
 		assert.Equal(t, want, d.Identity)
-		assert.Equal(t, []string{`couch.open[0]: database "db": _local is opened`}, p.Unprotected())
+		assert.Equal(t, []string{`couch.open[0]: database "db": _local is allowed without a lease`}, p.Unprotected())
 		assert.Contains(t, Report(text), "2 sampled writes: 2 are fenced")
 	}
 }
