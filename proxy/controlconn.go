@@ -19,9 +19,9 @@ type controlConn struct {
 	// hasBoundLease is set once a lease has been bound to the connection. The idle timeout no
 	// longer applies from then on.
 	hasBoundLease atomic.Bool
-	// idle is set when the next call to SetReadDeadline will be for the HTTP server's idle timeout.
-	// Only that deadline may be ignored: without the others, the server could neither time out a
-	// stalled request nor shut down.
+	// idle is set when the HTTP server is about to apply its idle timeout by calling
+	// SetReadDeadline. The connection may ignore only that deadline. The server needs the other
+	// deadlines to time out a stalled request and to shut down.
 	idle atomic.Bool
 	// closed is set once Close has been called.
 	closed atomic.Bool

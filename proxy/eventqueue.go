@@ -19,8 +19,9 @@ type eventQueue struct {
 	changed sync.Cond
 	lines   []queuedLine
 	closed  bool
-	// heartbeats counts the heartbeat events published so far. For each queued line that reports a
-	// lost lease, losses holds the value of heartbeats at the time the line was queued.
+	// heartbeats counts the heartbeat events published so far. losses has one entry for each queued
+	// line that reports a lost lease. The entry is the heartbeat count at which the line was
+	// queued, which shows how long the line has been waiting.
 	heartbeats int
 	losses     []int
 }

@@ -17,8 +17,9 @@ const halfClosePollInterval = 250 * time.Millisecond
 // serveHalfClosed keeps a request running when the client has closed only its sending side, as `nc
 // -N` does. By default, the HTTP server cancels a request as soon as it reads EOF.
 //
-// The request is still cancelled if the client has disconnected completely. Otherwise its write
-// could wait in the sidecar and later be accepted under the lease of a different job.
+// If the client has disconnected completely, serveHalfClosed still cancels the request. An
+// abandoned write could otherwise wait in the sidecar, and later be accepted under a different
+// job's lease.
 func serveHalfClosed(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		conn, _ := r.Context().Value(connKey{}).(net.Conn)

@@ -36,8 +36,8 @@ type Login struct {
 	next time.Time
 	// backoff is the current retry delay if the last login was refused, and zero otherwise.
 	backoff time.Duration
-	// reached is set once the server has accepted or refused a login. lastErr is the error of the
-	// latest attempt, not counting a refusal.
+	// reached is set once the server has accepted or refused a login. lastErr is the error from the
+	// latest login attempt. A refusal is stored in refusalErr instead.
 	reached bool
 	lastErr error
 	// refusalErr is the error that Try returned when the login was last refused.

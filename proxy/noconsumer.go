@@ -15,9 +15,10 @@ import (
 const (
 	// consumerCheckInterval is how often the sidecar checks whether the worker has a consumer.
 	consumerCheckInterval = 500 * time.Millisecond
-	// brokerProbeDivisor sets how often the broker is probed while the worker has no consumer: the
-	// interval is the time counted so far, divided by this number. A broker outage that falls
-	// entirely between two probes goes unnoticed and counts against the worker.
+	// brokerProbeDivisor sets how often the sidecar probes the broker while the worker has no
+	// consumer. The probe interval is the time spent without a consumer so far, divided by this
+	// number. If a broker outage starts and ends between two probes, the sidecar misses it and
+	// counts that time against the worker.
 	brokerProbeDivisor = 10
 	// minReportedNoConsumer is how long the worker must be without a consumer before the status and
 	// the metric show it. It gives a worker time to start or reconnect.
@@ -28,10 +29,10 @@ const (
 	noConsumerStateAfter = 20 * time.Second
 )
 
-// noConsumerTimer measures how long the worker has had no consumer and no job, and hasn't polled
-// for messages. It counts only time between two successful broker probes, so that a broker outage
-// isn't blamed on the worker. Its methods are safe for concurrent use, but run must be called only
-// once.
+// noConsumerTimer measures how long the worker has not been consuming. A worker counts as consuming
+// if it has a consumer, has a job or polls for messages. The timer counts only time between two
+// successful broker probes, so that a broker outage isn't blamed on the worker. Its methods are
+// safe for concurrent use, but run must be called only once.
 type noConsumerTimer struct {
 	// consuming is [Rabbit.Consuming]. reachable probes the broker and reports whether it
 	// responded.
@@ -115,9 +116,9 @@ func (s *Sidecar) expectsConsumer(seen bool) bool {
 	return !s.leases.Passive() && (seen || s.opts.NoConsumerTimeout > 0 || s.opts.Policy().FencesAcks())
 }
 
-// brokerReachable reports whether a worker could connect to RabbitMQ. Because RabbitMQ logs every
-// handshake, it forces a new handshake only if the result could lead to a worker restart, and
-// otherwise accepts a cached result.
+// brokerReachable reports whether a worker could connect to RabbitMQ. It normally accepts a cached
+// result, because RabbitMQ logs every handshake. If NoConsumerTimeout is set, the result could lead
+// to a worker restart, so it performs a new handshake.
 func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 	i := slices.IndexFunc(s.opts.Checks, func(c Check) bool { return c.Handshake != nil })
 	if i < 0 {

@@ -51,16 +51,16 @@ type Rabbit interface {
 	// Consuming reports whether a worker has a consumer or an unacknowledged job, or has sent
 	// basic.consume or basic.get since the previous call.
 	Consuming() bool
-	// LeaseLost handles the deliveries for which a lost lease was acquired: depending on the
+	// LeaseLost handles the deliveries that depended on a lease that is now lost. Depending on the
 	// policy, it requeues them or closes their channels. If consumers is true, it also closes the
 	// channels that could receive further messages for the lease.
 	LeaseLost(ref leaseclient.Ref, consumers bool)
 	// JobFinished is called instead of LeaseLost when a lease was released because its only job was
 	// acknowledged.
 	JobFinished(ref leaseclient.Ref)
-	// StoreLost is called when the lease store is unreachable. This sidecar can't record the
-	// outcomes of its commits then, and the call spares the next lease holders from waiting for
-	// those outcomes.
+	// StoreLost is called when the lease store is unreachable. During the outage, this sidecar
+	// can't record the outcomes of its commits (accepted writes) in the store. The call ensures
+	// that the next lease holders don't have to wait for those outcomes.
 	StoreLost()
 	// Flush blocks until every message that workers have published so far has been accepted or
 	// refused.
@@ -92,8 +92,8 @@ type Check struct {
 type Options struct {
 	Store leases.Store
 	Gate  Gate
-	// Leases is the lease manager, which must not have been started yet. Its store reports the
-	// result of each acquisition to Waits.
+	// Leases is the lease manager, which must not have been started yet. The lease store that the
+	// manager uses must report the result of each acquire request to the Waits field.
 	Leases *leases.Manager
 	Waits  *roster.Waits
 	Jobs   *jobs.Table
@@ -127,8 +127,8 @@ type Options struct {
 	// ErrorTypesOnly makes the sidecar record only the type of an error that a worker reports, and
 	// discard the error message.
 	ErrorTypesOnly bool
-	// StopConsumers makes the sidecar stop the worker's consumers that receive messages for a lease
-	// when that lease is lost.
+	// StopConsumers controls what happens to the worker's consumers when a lease is lost. If it is
+	// set, the sidecar stops the consumers that receive messages for that lease.
 	StopConsumers bool
 	// DrainTimeout limits how long a shutdown waits for accepted commits to finish. ShutdownTimeout
 	// limits the shutdown as a whole.
@@ -201,8 +201,9 @@ type Reports struct {
 	// goes into the report.
 	Roster roster.Writer
 	About  func() roster.About
-	// Scope, if set, returns the identity under which this sidecar reports jobs that have no key.
-	// The identity's own key is empty, and its other components determine who can see those jobs.
+	// Scope, if set, returns the lock identity under which this sidecar reports jobs that have no
+	// key. The key in that identity is empty. The other components, such as the tenant, determine
+	// who can see those jobs.
 	Scope func() leaseclient.Identity
 	// Why answers diagnostic queries about keys and sidecars, such as `fencerider why`.
 	Why *why.Explainer

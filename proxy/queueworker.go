@@ -37,9 +37,9 @@ func (s *Sidecar) hasQueueWorker() bool {
 }
 
 // beginQueueWorker handles a supervisor's request to start a queue worker. It waits until the
-// sidecar is ready, and returns the event that allows the start. With a workers file, the request
-// doesn't count as a replacement of the old worker, because no single supervisor controls all
-// workers.
+// sidecar is ready, and returns the event that allows the start. The request normally means that
+// the new worker replaces the old one. That doesn't apply if a workers file lets several workers
+// share the sidecar, because no single supervisor controls them all.
 func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *control.Event {
 	s.queueWorker.Leave(conn)
 	if s.opts.Workers == nil && !s.queueWorker.Begin(ctx) {
@@ -60,8 +60,9 @@ func (s *Sidecar) beginQueueWorker(ctx context.Context, conn leases.Conn) *contr
 }
 
 // registerSupervisor handles a supervisor's announcement that it runs a queue worker and can
-// restart it. If that worker started before this sidecar process, the reply asks for a restart,
-// unless a state file recorded which jobs the worker had.
+// restart it. If the worker started before this sidecar process, the sidecar may not know which
+// jobs the worker is running. The reply then asks for a restart, unless a state file recorded those
+// jobs.
 func (s *Sidecar) registerSupervisor(conn leases.Conn) *control.Event {
 	if s.fixed != nil || s.opts.Observe {
 		return nil

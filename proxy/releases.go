@@ -10,9 +10,11 @@ import (
 const releaseFlushTimeout = 5 * time.Second
 
 // Releases tracks lease releases that the lease store has accepted but that haven't been written to
-// the registry yet. A release waits up to one second for the registry, and then continues in the
-// background. Releases can be pending for up to 100,000 locks. A shutdown logs a warning if any are
-// still pending.
+// the registry yet. The registry is the CouchDB database that protects against data loss in the
+// store.
+//
+// A release waits up to one second for the registry, and then continues in the background. Releases
+// can be pending for up to 100,000 locks. A shutdown logs a warning if any are still pending.
 type Releases interface {
 	// UntoldReleases returns the number of locks with a release that hasn't been written to the
 	// registry yet.

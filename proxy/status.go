@@ -170,8 +170,8 @@ type pageView struct {
 	Word, Tone, Now string
 	More, MoreJobs  int
 	Host            string
-	// FleetWord summarizes the problems across all sidecars for the headline. It is empty if the
-	// other sidecars add no problems.
+	// FleetWord is the part of the headline that summarizes the problems across all sidecars. It is
+	// empty if the other sidecars have no further problems to show.
 	FleetWord string
 	// NoConsumerAdvice is set if this sidecar's worker has stopped consuming.
 	NoConsumerAdvice string

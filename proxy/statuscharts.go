@@ -33,8 +33,8 @@ type bar struct {
 	Height int64
 	Mean   time.Duration
 
-	// WaitedFrom is the position at which the dashed line starts that shows how long a job waited
-	// for the lease.
+	// WaitedFrom is the position where the bar's dashed line starts. That line shows how long a job
+	// waited for the lease.
 	WaitedFrom float64
 	// Failure is the CSS class that sets the color of a lease's bar. It is empty if the lease has
 	// no known failure.
@@ -71,8 +71,9 @@ func chartOf(d journal.Day) []lane {
 	return lanes
 }
 
-// hourlyLane builds a chart row with one bar per hour. Each row is scaled independently, so that
-// the many requeues of a deploy don't hide a single dropped result in another row.
+// hourlyLane builds a chart row with one bar per hour. Each row has its own scale. On a shared
+// scale, the many requeues of a deploy would hide a single dropped result (a permanently refused
+// write) in another row.
 func hourlyLane(name string, start time.Time, counts [journal.Hours]int64) lane {
 	const step = 100.0 / journal.Hours
 	highest := max(1, slices.Max(counts[:]))

@@ -50,8 +50,8 @@ type leaseFields struct {
 func errLeaseLost(op string) error { return &leaseclient.Error{Code: leaseclient.CodeLost, Op: op} }
 
 // resolveLease parses a renew or release request, looks up its lease, and checks that the caller
-// may modify the lease. The returned keeper is nil unless the request comes from the local worker
-// and this sidecar holds the lease.
+// may modify the lease. If the request comes from the local worker and this sidecar holds the
+// lease, it also returns the lease's keeper (its background renewer). Otherwise the keeper is nil.
 func (s *Server) resolveLease(ctx context.Context, e *exchange) (leaseclient.Call, leaseFields, *leaseclient.Lease, *leaseclient.Keeper, error) {
 	var in struct {
 		callFields
@@ -125,9 +125,10 @@ func (s *Server) resolveLease(ctx context.Context, e *exchange) (leaseclient.Cal
 	return call, in.leaseFields, l, nil, nil
 }
 
-// findFormerLease looks up a lease that this sidecar no longer holds, in case a control socket
-// request is a retry of an earlier renew or release. It sets call.Repeated, so that the store only
-// returns the original result and never modifies a lease that another process holds.
+// findFormerLease looks up a lease that this sidecar no longer holds. A control socket request for
+// such a lease may be a retry of an earlier renew or release. findFormerLease sets call.Repeated,
+// which tells the store to return only the original result. The request therefore can't modify a
+// lease that another process holds.
 func (s *Server) findFormerLease(ctx context.Context, e *exchange, call *leaseclient.Call, in *leaseFields, hasRequestID bool) (*leaseclient.Lease, error) {
 	if !hasRequestID {
 		e.event.BackendHealth = audit.BackendNotAsked
@@ -236,10 +237,12 @@ func (s *Server) release(ctx context.Context, e *exchange) (*Success, error) {
 // is short because the check delays the release, and with it the notification to workers.
 const reuseCheckTimeout = 250 * time.Millisecond
 
-// isReusedRelease reports whether a release's request ID was already used with different inputs.
-// This has to be checked in advance: a keeper stops renewing before it sends a release, so the
-// lease would be lost even if the store then refused the request. The check is read-only. If it
-// times out, the result is false and the release proceeds.
+// isReusedRelease reports whether a release's request ID was already used with different inputs, in
+// which case the store would refuse the release. This has to be checked in advance, because the
+// sidecar stops renewing a lease before it sends the release. Even a refused release would
+// therefore lose the lease.
+//
+// The check is read-only. If it times out, the result is false and the release proceeds.
 func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l leaseclient.Lease) bool {
 	ctx, cancel := context.WithTimeout(ctx, min(reuseCheckTimeout, time.Until(call.Deadline)/2))
 	defer cancel()
@@ -250,9 +253,9 @@ func (s *Server) isReusedRelease(ctx context.Context, call leaseclient.Call, l l
 	return leaseclient.CodeOf(err) == leaseclient.CodeIdempotencyConflict
 }
 
-// adopt verifies a lease that another process acquired and passed along in a job's dispatch
-// envelope. If the request came over the control socket, the sidecar then accepts writes under that
-// lease.
+// adopt verifies a lease that another process acquired and sent along with a job, in the job's
+// dispatch envelope. If the request came over the control socket, the sidecar then accepts writes
+// under that lease.
 func (s *Server) adopt(ctx context.Context, e *exchange) (*Success, error) {
 	var in struct {
 		callFields

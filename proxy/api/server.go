@@ -30,8 +30,8 @@ const HeaderCorrelation = "X-Correlation-Id"
 type HeldLeases interface {
 	// Keep starts renewing a lease in the background, for as long as the worker meets the liveness
 	// conditions in b. If the lease is already being renewed, Keep only binds it to the additional
-	// connection, and fails with [leaseclient.CodeIdempotencyConflict] if b has a different
-	// heartbeat.
+	// connection. In that case b must have the same heartbeat as before, or Keep fails with
+	// [leaseclient.CodeIdempotencyConflict].
 	Keep(ctx context.Context, a *leaseclient.Acquired, b Liveness) error
 	// Adopt starts monitoring a lease that another process acquired.
 	Adopt(a *leaseclient.Adopted)
@@ -102,10 +102,10 @@ type Options struct {
 	// CursorKey is the secret that encrypts pagination cursors. If it is empty, a random secret is
 	// used, and cursors become invalid when the process exits.
 	CursorKey []byte
-	// Events, if set, subscribes to the sidecar's lease events, filtered to the identities for
-	// which may returns true. Each value on lines is one line in the format of the event socket.
-	// The channel is closed when the stream ends, and is nil if no stream could be opened. Calling
-	// leave unsubscribes.
+	// Events, if set, subscribes to the sidecar's lease events. The subscriber receives only the
+	// events of identities that the predicate may accepts. Each value on lines is one line in the
+	// format of the event socket. The channel is closed when the stream ends, and is nil if no
+	// stream could be opened. Calling leave unsubscribes.
 	Events func(may func(id leaseclient.Identity) bool) (lines <-chan []byte, leave func())
 	// OnOperation, if set, is called with the operation name and result code of each request, for
 	// metrics.

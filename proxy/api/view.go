@@ -6,8 +6,9 @@ import "github.com/starintel/fencerider/leaseclient"
 // metadata.
 type Lease struct {
 	Identity leaseclient.Identity `json:"lock_identity"`
-	// LockKey is included only in responses to the lease's holder. The holder passes it along in a
-	// job's dispatch envelope, because the receiver needs it to adopt the lease.
+	// LockKey is the name of the lock's record in the lease store. Only responses to the lease's
+	// holder include it. The holder sends it along with a job, because the receiver needs it to
+	// adopt the lease (work under it).
 	LockKey     string                `json:"lock_key,omitempty"`
 	LeaseID     string                `json:"lease_id,omitempty"`
 	Token       uint64                `json:"fencing_token"`

@@ -41,7 +41,8 @@ func openListed(path string, entries []os.DirEntry) (files []auditFile, err erro
 		}
 	}()
 	_, base := filepath.Split(path)
-	// Always try 1, in case the first rotation happens after the directory was listed.
+	// Always try the suffix ".1", in case the first rotation happens after the directory was
+	// listed.
 	numbers := []int{0, 1}
 	for _, e := range entries {
 		suffix, ok := strings.CutPrefix(e.Name(), base+".")

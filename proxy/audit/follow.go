@@ -64,8 +64,8 @@ func (r *Reader) Follow(ctx context.Context, path string, caughtUp func() error)
 	return nil
 }
 
-// readRotated reads the rotated audit files. It skips the file open, which the caller is about to
-// read and which may have been rotated since it was opened.
+// readRotated reads the rotated audit files. The argument open is the file that the caller will
+// read next. readRotated skips that file, even if it has been rotated since the caller opened it.
 func (r *Reader) readRotated(ctx context.Context, path string, open *os.File) error {
 	files, err := openFiles(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -78,9 +78,9 @@ func (r *Reader) readRotated(ctx context.Context, path string, open *os.File) er
 	return r.readFiles(ctx, slices.DeleteFunc(slices.Clone(files), func(f auditFile) bool { return f.current || open != nil && sameFile(f.File, open) }))
 }
 
-// readBetween reads the rotated files that are newer than after and older than next. Such files
-// exist if the audit file was rotated more than once between two polls. If after is nil,
-// readBetween does nothing.
+// readBetween reads the rotated files that lie between two audit files: after, which the caller has
+// finished reading, and next, which it will read next. Such files exist if the audit file was
+// rotated more than once between two polls. If after is nil, readBetween does nothing.
 func (r *Reader) readBetween(ctx context.Context, path string, after os.FileInfo, next *os.File) error {
 	if ctx.Err() != nil || after == nil {
 		return nil

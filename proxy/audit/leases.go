@@ -17,7 +17,7 @@ func (s LeaseRecorder) event(t Type, l leaseclient.Lease, code leaseclient.Code)
 	return e
 }
 
-// Renewal records the result of a keeper's background renewal of a lease.
+// Renewal records the result of one of the sidecar's background lease renewals.
 func (s LeaseRecorder) Renewal(a leaseclient.Attempt) {
 	code := leaseclient.CodeRenewed
 	if a.Err != nil {

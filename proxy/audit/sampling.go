@@ -11,10 +11,10 @@ type refusal struct {
 	code    leaseclient.Code
 }
 
-// refusals is a bounded set of the leases that recently had a write refused. When newer fills up,
-// it replaces older, whose entries are evicted. After an eviction, a lease's next refusal is
-// treated as its first again, so an extra refusal may be logged but a first refusal is never
-// missed.
+// refusals is a bounded set of the leases that recently had a write refused. When the map newer is
+// full, it replaces the map older, whose entries are evicted. The next refusal for an evicted lease
+// counts as its first again. The log may therefore contain an extra refusal, but never misses a
+// first one.
 type refusals struct{ newer, older map[refusal]bool }
 
 // recordFirst adds a refusal to the set, and reports whether it is the first with its lease ID and

@@ -11,8 +11,8 @@ import (
 	"github.com/starintel/fencerider/proxy/why"
 )
 
-// Question returns a query for the jobs of a key. The query also finds jobs that a sidecar would
-// normally omit because its roster report is full.
+// Question returns a query for all jobs of a key. The query also finds jobs that a sidecar would
+// normally leave out because its status report has reached the size limit.
 func Question(key string) why.Question { return why.Question{Text: key, AllJobs: true} }
 
 // selectJob returns the started job of l that matches the operator's --job and --token flags, and

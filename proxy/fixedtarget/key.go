@@ -22,9 +22,9 @@ const (
 	// checkInterval is how often the sidecar rechecks whether it may acquire the lease, while it is
 	// passive or an operator has revoked or force-released the lease.
 	checkInterval = 100 * time.Millisecond
-	// standbyTakeoverDelay caps the reacquire delay under [OnLossStay] after an operator has
-	// revoked or force-released the lease. It is long enough for a standby sidecar, which retries
-	// every few seconds, to take over.
+	// standbyTakeoverDelay limits how long the sidecar waits before it reacquires a lease that an
+	// operator revoked or force-released. It applies under [OnLossStay]. The delay is long enough
+	// for a standby sidecar, which retries every few seconds, to take over.
 	standbyTakeoverDelay = 2 * acquireBackoffMax
 )
 
@@ -150,8 +150,9 @@ func (t *Key) afterLoss(ctx context.Context, k *leaseclient.Keeper) (again bool,
 }
 
 // nextLease acquires a lease and makes it available to the worker. If the worker has to be
-// restarted first, nextLease doesn't acquire the lease until a supervisor is available to restart
-// it, so that other sidecars can take the key in the meantime. It gives up when acquireCtx is done.
+// restarted first, nextLease waits for a supervisor that can restart it. It doesn't acquire the
+// lease during that wait, so that other sidecars can take the key. It gives up when acquireCtx is
+// done.
 func (t *Key) nextLease(ctx, acquireCtx context.Context) (*leaseclient.Keeper, error) {
 	m, h := t.opts.Leases, t.opts.Handover
 	for {

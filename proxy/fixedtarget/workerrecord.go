@@ -71,10 +71,10 @@ func (w *workerRecord) usedOwnListener(l leaseclient.Lease) bool {
 	})
 }
 
-// record applies set to the worker record. Once a worker has connected and the lease has been held,
-// it saves that fact in the state file, so that the next sidecar process knows about any worker
-// that may have read data under the lease. It returns false if the state file could neither be
-// updated nor removed.
+// record calls set to update the worker record. Once a worker has connected and the sidecar has
+// held the lease, that worker may have read data under the lease. record then saves this in the
+// state file, so that the next sidecar process knows about the worker. It returns false if the
+// state file could neither be updated nor removed.
 func (t *Key) record(set func(w *workerRecord)) bool {
 	w := &t.worker
 	w.mu.Lock()

@@ -116,10 +116,13 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 			return resume, err
 		}
 	}
-	// Decide which of the held connections to serve. If a supervisor announced the new worker, that
-	// worker is still waiting for the lease and hasn't connected, so close them all. If the kubelet
-	// restarted the container, the new container may already have connected, so close only the
-	// connections whose socket no longer has an owner, which are the old container's.
+	// Decide which of the held connections to serve.
+	//
+	// If a supervisor announced the new worker, close them all. That worker is still waiting for
+	// the lease and hasn't connected yet.
+	//
+	// If the kubelet restarted the container, the new container may already have connected. Close
+	// only the old container's connections, whose sockets no longer have an owner.
 	if keep = func(c net.Conn) bool { _, err := workers.PeerOf(c).UID(); return err == nil }; announced {
 		keep = nobody
 	}

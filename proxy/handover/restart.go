@@ -54,8 +54,8 @@ type restartState struct {
 	lastProbe time.Time
 	// heldSince is when the lease for the new worker was acquired, or zero if it isn't held yet.
 	heldSince time.Time
-	// failedAt is the time of the first liveness probe that the sidecar deliberately failed, or
-	// zero if it hasn't failed any. The failing signal fires at that probe.
+	// failedAt is when the sidecar first failed a liveness probe on purpose, to make the kubelet
+	// restart the worker. It is zero until then. failing fires at the same probe.
 	failedAt time.Time
 	failing  signal
 	// restarted fires when a startup probe shows that a new container started after the failed
@@ -117,9 +117,9 @@ func (r *restartState) markLeaseHeld() {
 	r.failing, r.restarted = newSignal(), newSignal()
 }
 
-// HandleLivenessProbe reports whether a liveness probe that the kubelet sent at the given time
-// should succeed. It fails the probe to trigger a restart once the lease for the new worker is
-// held.
+// HandleLivenessProbe reports whether a liveness probe should succeed. sent is when the kubelet
+// sent the probe. If the worker must be restarted, probes start to fail once the sidecar holds the
+// lease for the new worker. The failure makes the kubelet restart the worker.
 func (r *restartState) HandleLivenessProbe(sent time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

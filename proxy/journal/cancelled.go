@@ -13,10 +13,10 @@ type attemptID struct {
 	token uint64
 }
 
-// withoutCancelledAttempts removes attempts that an operator cancelled from rows with the outcome
-// "repeated", so that each is shown only as rejected. A cancelled attempt can be recorded under
-// both outcomes: its own sidecar may notice the lost lease before it sees the cancel request, and
-// another sidecar may then reject the job.
+// withoutCancelledAttempts makes sure that an attempt that an operator cancelled is shown only as
+// rejected. Such an attempt can be recorded twice. Its own sidecar may notice the lost lease before
+// it sees the cancel request, and record the outcome "repeated". Another sidecar may then reject
+// the job. The function removes these attempts from the "repeated" rows.
 func withoutCancelledAttempts(rows []Row) []Row {
 	cancelled := map[attemptID]bool{}
 	for _, r := range rows {

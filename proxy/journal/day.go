@@ -47,8 +47,8 @@ func LastDay(ctx context.Context, s *journalstore.Store, visible Visibility) (Da
 	return day, nil
 }
 
-// ownerVisible reports whether the caller is allowed to see the counters of an owner, given in the
-// form that [Writer.encodeOwner] produces.
+// ownerVisible reports whether the caller is allowed to see an owner's counters. encoded identifies
+// the owner, and is a result of [Writer.encodeOwner].
 func (visible Visibility) ownerVisible(encoded string) bool {
 	owner, ok := decode(encoded)
 	return ok && visible(owner.Principal, owner.Lock)

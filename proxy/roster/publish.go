@@ -20,7 +20,8 @@ const (
 	refreshInterval = 10 * time.Second
 	activityTTL     = 3 * refreshInterval
 	// bytesPerCheck throttles large reports, because every write goes into Valkey's append-only
-	// file. Each multiple of this size delays the next update by one more checkInterval.
+	// file. For every bytesPerCheck bytes in a report, the sidecar waits one more checkInterval
+	// before the next update.
 	bytesPerCheck = 16 << 10
 	// maxItems is the maximum number of items in a report.
 	maxItems = 500
@@ -33,8 +34,8 @@ const (
 // MaxReportDelay is the longest that a running sidecar can take to publish a change in its report.
 const MaxReportDelay = refreshInterval
 
-// Writer is the part of the lease store that [Publish] uses to store reports and to read which keys
-// a full report must include.
+// Writer is the part of the lease store that [Publish] uses. Publish stores reports through it.
+// When a report reaches its size limit, Publish also reads which keys must not be left out.
 type Writer interface {
 	MemoReader
 	PutReport(ctx context.Context, process, about, activity string, keep time.Duration) error

@@ -67,9 +67,10 @@ func EndsSoon(detail string) bool {
 	return strings.HasPrefix(detail, jobs.DetailStaleStopping) || strings.HasPrefix(detail, jobs.DetailStaleUntilRestart)
 }
 
-// occupiesWorker reports whether item is a stale attempt that may block a worker thread
-// indefinitely: its channel is still open, and no client library is stopping it. LeftMS identifies
-// open channels, because a stale attempt has a remaining time only after its channel has closed.
+// occupiesWorker reports whether item is a stale attempt (a job that lost its lease) that may block
+// a worker thread indefinitely. That is the case if its channel is still open and no client library
+// is stopping it. A zero LeftMS means that the channel is open, because a stale attempt has a
+// remaining time only after its channel has closed.
 func occupiesWorker(item roster.Item) bool {
 	return item.Kind == roster.Stale && item.LeftMS == 0 && !strings.HasPrefix(item.Detail, jobs.DetailStaleStopping)
 }

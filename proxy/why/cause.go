@@ -8,13 +8,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// The reason why a write was quarantined is saved as a memo (a small expiring value) in the lease
-// store. All these memos share one scope, whose size the store limits.
+// A write that can't be delivered is quarantined (set aside for an operator). The reason is saved
+// as a memo, which is a small expiring value in the lease store. All these memos are stored in one
+// group, causeScope, and the store limits the size of that group.
 const (
 	causeScope     = "causes of quarantine"
 	causeRetention = 30 * 24 * time.Hour
-	// causeTimeout limits how long saving a quarantine cause may take, because settlement is
-	// blocked in the meantime.
+	// causeTimeout is the timeout for saving the reason why a write is quarantined. The save blocks
+	// settlement (finishing the writes that a sidecar left open), so it must be quick.
 	causeTimeout = 2 * time.Second
 )
 

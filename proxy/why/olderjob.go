@@ -11,8 +11,8 @@ import (
 // may be healthy, and merely waiting behind an older job in the worker's prefetch buffer. This file
 // finds that older job.
 
-// oldestJobBefore returns the oldest job at the worker of sidecar s. found is false if own is
-// itself the oldest job.
+// oldestJobBefore returns the oldest job at the worker of sidecar s. own is the job that is being
+// diagnosed. found is false if that job is itself the oldest.
 func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, found bool) {
 	// Treat a stale attempt as the oldest job. Its age is measured from when it lost its lease, so
 	// it can't be compared with the ages of other jobs.
@@ -31,8 +31,9 @@ func oldestJobBefore(s roster.Sidecar, own roster.Item) (oldest roster.Item, fou
 	return oldest, oldest.Identity != own.Identity
 }
 
-// adviseOnOldestJob returns advice that points to the worker's oldest job, which may be keeping the
-// job own from starting. It returns nil if own is the oldest job.
+// adviseOnOldestJob returns advice that points to the worker's oldest job. own is the job that is
+// being diagnosed, and the oldest job may be keeping it from starting. The result is nil if own is
+// itself the oldest job.
 func (in *query) adviseOnOldestJob(s roster.Sidecar, own roster.Item) *Advice {
 	oldest, found := oldestJobBefore(s, own)
 	if !found {

@@ -7,15 +7,17 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Origin identifies the most recent lease of one lock whose result was stored in a document. The
-// sidecar uses origins to refuse results that arrive out of order.
+// Origin identifies a lease under which a job sent a result that was then stored in a document. For
+// each lock, the document records only the most recent such lease. The sidecar uses origins to
+// refuse results that arrive out of order.
 type Origin struct {
 	Token uint64 `json:"fencing_token"`
 	// Identity is the origin's lock. It is zero if the lock is unknown in this namespace or outside
 	// the requester's scope.
 	Identity leaseclient.Identity `json:"lock_identity,omitzero"`
 	// Sender is the lease under which the result was sent, or nil if the lease store has no record
-	// of it. A stamp includes the lease ID only for its most recent origin.
+	// of it. A document's stamp (the lease data that the sidecar adds to it) can list several
+	// origins, but includes a lease ID only for the most recent one.
 	Sender *Lease `json:"sender,omitempty"`
 }
 

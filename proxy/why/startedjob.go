@@ -83,8 +83,9 @@ func (l *Lock) addUnreportedJobs() {
 	}
 }
 
-// addOnce adds b to l.Begun unless a job with the same digest is already listed. This keeps an
-// earlier job's failure from being attributed to an identical job that is on its first attempt.
+// addOnce adds b to l.Begun unless a job with the same message digest is already listed. Identical
+// messages have the same digest. Without this check, a job on its first attempt could be blamed for
+// the failure of an earlier, identical job.
 func (l *Lock) addOnce(b StartedJob) {
 	if b.Digest != "" && !slices.ContainsFunc(l.Begun, func(o StartedJob) bool { return o.Digest == b.Digest }) {
 		l.Begun = append(l.Begun, b)

@@ -12,7 +12,8 @@ import (
 // operator's attention.
 const StaleSummary = "a stale attempt may still be running"
 
-// StaleAdvice tells an operator what to do about such an attempt.
+// StaleAdvice tells an operator what to do about a stale attempt: a job that lost its lease but may
+// still be running.
 const StaleAdvice = "A job lost its lease, but the worker may still be running it, which can block later jobs. " +
 	"Run `fencerider why KEY` for advice."
 
