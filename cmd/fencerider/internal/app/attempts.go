@@ -56,8 +56,8 @@ func (s *sidecar) openAttemptRecorders() (onAttempt func(jobs.Record), onRetry f
 	}, crashes.AddSuspect
 }
 
-// ownScope returns a lease identity with an empty key that this sidecar's own principal
-// ([Parts.localPrincipal]) is authorized to access.
+// ownScope returns a lease identity that the sidecar's own principal ([Parts.localPrincipal]) is
+// authorized to access. The identity's key (TargetID) is left empty.
 func (s *sidecar) ownScope() leaseclient.Identity {
 	p := s.Policy()
 	id := s.identity

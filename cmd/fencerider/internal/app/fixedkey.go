@@ -2,8 +2,8 @@ package app
 
 import "go.uber.org/zap"
 
-// warnIfFixedLeaseMismatch logs a warning if the policy requires a different lease than the one
-// that the sidecar holds for its fixed key. The fixed key's lease then doesn't fence the worker's
+// warnIfFixedLeaseMismatch logs a warning if the sidecar holds a lease for a fixed key (--target),
+// but the policy requires a different lease. The fixed key's lease then doesn't fence the worker's
 // writes. This isn't an error, because the worker can acquire the required lease itself.
 func (s *sidecar) warnIfFixedLeaseMismatch() {
 	if s.fixed == nil {

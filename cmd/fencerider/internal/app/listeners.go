@@ -86,8 +86,8 @@ func apiKeys(c *config.Config) apikey.File {
 }
 
 // probesOf returns the rules for recognizing Kubernetes probes. A request without the probe token
-// is trusted by its User-Agent only if it could really come from a kubelet: the sidecar runs in a
-// pod, or its admin listener is exposed to other machines.
+// can be recognized by its User-Agent, but only where it could really come from a kubelet. That is
+// the case if the sidecar runs in a pod, or if its admin listener is exposed to other machines.
 func probesOf(c *config.Config) proxy.Probes {
 	inPod := os.Getenv("KUBERNETES_SERVICE_HOST") != ""
 	return proxy.Probes{Token: c.ProbeToken.Reveal(), TrustUserAgent: inPod || slices.Contains(c.Expose, "admin")}

@@ -32,8 +32,9 @@ func (w waitNotifier) Acquire(ctx context.Context, r fence.PoolRequest) (fence.H
 	return w.s.opts.Jobs.Acquire(ctx, r)
 }
 
-// awaitMessages delays a document write until the outcome is known for all messages that were
-// published earlier, under the same leases, without publisher confirms.
+// awaitMessages makes a document write wait for the messages that the worker published earlier
+// under the same leases. It covers only messages published without publisher confirms, and waits
+// until it is known whether each of them arrived.
 func (w waitNotifier) awaitMessages(ctx context.Context, leases []leaseclient.Ref) (waited bool, err error) {
 	if messages, on := w.s.opts.Rabbit.(*rabbit.Server); on {
 		defer messages.TrackHeldRequest()()

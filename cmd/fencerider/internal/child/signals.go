@@ -75,8 +75,9 @@ func (p *process) forward(s syscall.Signal) {
 	}
 }
 
-// forwardBelow recursively sends s to the children of parent, if parent won't forward the signal
-// itself because it is a shell or a wrapper that ignores s.
+// forwardBelow sends s to the children of parent, and then recursively to their children. It does
+// so only where a parent won't forward the signal itself, which is the case for a shell and for a
+// wrapper that ignores s.
 func (p *process) forwardBelow(parent member, group []member, s syscall.Signal) {
 	for _, m := range group {
 		if m.parent != parent.pid || !parent.shell && (!parent.ignores(s) || m.forked) {

@@ -58,8 +58,9 @@ func (f *brokerFlags) usableManagementFromEnv() string {
 	return api
 }
 
-// withPasswordAdvice adds a hint to err if rabbitmqctl is unavailable and the command fell back to
-// it only because the management API URL in the environment lacks a password.
+// withPasswordAdvice adds a hint to err if the command couldn't use the management API URL from the
+// environment, because that URL lacks a password. The command then falls back to rabbitmqctl, so
+// the hint is added only if err says that rabbitmqctl is unavailable.
 func (f *brokerFlags) withPasswordAdvice(err error) error {
 	const advice = setup.ManagementVariable + " contains no password and there is no terminal to prompt on; " +
 		"pass --rabbitmq-password-file to use it"

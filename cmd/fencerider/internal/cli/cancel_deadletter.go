@@ -50,10 +50,11 @@ func (l cancelDeadLetter) checkDeadLetterQueue(ctx context.Context, reported, qu
 	return l.flags.withPasswordAdvice(err)
 }
 
-// withBrokerFlags appends cancel's own RabbitMQ access flags to a suggested `dead-letters` command
-// line. It also prefixes VHOST=..., unless both the settings and the environment already select the
-// job's virtual host. The environment alone isn't enough, because VHOST may have been set for this
-// one invocation.
+// withBrokerFlags adds the RabbitMQ access flags of this `cancel` command to a suggested
+// `dead-letters` command line. It also adds the prefix VHOST=... to select the job's virtual host.
+// The prefix is omitted only if the settings and the environment both select that virtual host
+// already. The environment alone isn't enough, because VHOST may have been set for this one
+// invocation.
 func (l cancelDeadLetter) withBrokerFlags(reported, command string) string {
 	for _, name := range []string{deadQueueFlag, "rabbitmqctl", managementFlag, "rabbitmq-password-file"} {
 		if value := l.cmd.Flag(name).Value.String(); value != "" {

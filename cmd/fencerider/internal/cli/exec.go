@@ -134,8 +134,9 @@ func (w *supervisor) check(cmd *cobra.Command, args []string) error {
 // run runs the sidecar and its worker.
 func (w *supervisor) run(cmd *cobra.Command, c *config.Config, args []string) error {
 	// A worker that is being stopped must not write under the next lease, or share a lease with its
-	// replacement. --restart therefore restarts the whole sidecar, and the state file is disabled
-	// so that a killed sidecar doesn't resume its lease.
+	// replacement. --restart therefore restarts the whole sidecar. The state file is disabled for
+	// the same reason: a sidecar that was killed must not resume its old lease when it starts
+	// again.
 	c.LeaseOnLoss, c.StateFile, c.WorkerEndsWithSidecar = "stay", "off", true
 	signals, stop := forwardedSignals()
 	defer stop()

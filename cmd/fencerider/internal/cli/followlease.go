@@ -101,17 +101,18 @@ func jobContext(ctx context.Context, lease, events string, environ []string) con
 	own, _ := job.LeaseContext(context.WithoutCancel(ctx), lease)
 	delivered, _ := job.Context(context.WithoutCancel(ctx), map[string]any{jobs.HeaderJobLease: lease})
 	isOwn := isOwnLease(ctx, lease, events, environ)
-	// The lease may have been lost before this process started. The library checks for that only in
-	// a context from LeaseContext, and Token waits for the result of the check.
+	// The lease may have been lost before this process started. The client library checks for that
+	// only in a context from job.LeaseContext. Calling job.Token on that context waits for the
+	// result of the check.
 	if _, held := job.Token(own); held && !isOwn && !job.Lost(own) {
 		return delivered
 	}
 	return own
 }
 
-// isOwnLease reports whether a lease is known to have been acquired directly, and not for a
-// delivered message. Such a lease survives a sidecar restart, and its job is over when the lease is
-// released.
+// isOwnLease reports whether a lease is known to have been acquired directly, as opposed to by the
+// sidecar for a delivered message. A directly acquired lease survives a sidecar restart, and
+// releasing it ends the job.
 func isOwnLease(ctx context.Context, lease, events string, environ []string) bool {
 	if slices.Contains(environ, config.Prefix+"LEASE_ID="+lease) {
 		return true

@@ -100,8 +100,9 @@ type bodyBudget struct {
 	// acceptsAny allows any message to be buffered. It is set for the first scan of a resend, when
 	// the selection isn't known yet.
 	acceptsAny bool
-	// wanted and sizes describe the messages that a repeated scan is looking for. wanted counts
-	// them by [Message.Name], and sizes is the set of their body sizes.
+	// wanted and sizes are used when a resend scans the queue again, for selected messages whose
+	// bodies it couldn't buffer before. wanted counts those messages by [Message.Name], and sizes
+	// is the set of their body sizes.
 	wanted map[string]int
 	sizes  map[int]bool
 	bytes  int
@@ -263,8 +264,9 @@ func (sc *amqpScan) rescan(ctx context.Context, remaining []Message) (found []Me
 	return found, err
 }
 
-// applyToBuffered drops the messages if out is nil, and otherwise resends them. A resend stops at
-// the first message whose body isn't in memory, and returns the messages from there on.
+// applyToBuffered resends the messages through out, or drops them if out is nil. A resend stops at
+// the first message whose body isn't in memory. That message and all later ones are returned in
+// remaining.
 func (sc *amqpScan) applyToBuffered(ctx context.Context, t scanTask, out *sender, messages []Message) (remaining []Message, err error) {
 	end := slices.IndexFunc(messages, func(msg Message) bool { return out != nil && !sc.held[msg.position].isBuffered })
 	if end < 0 {

@@ -117,8 +117,9 @@ func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb 
 	return terms, nil
 }
 
-// checkOtherClients returns an error if consumers that appear to have crashed may in fact be alive.
-// A live consumer also takes no messages while its prefetch is full.
+// checkOtherClients double-checks the assumption that the dead-letter queue's other clients have
+// crashed, and returns an error if one of their consumers may be alive. A consumer that takes no
+// messages isn't necessarily dead, because its prefetch may just be full.
 func (b Broker) checkOtherClients(ctx context.Context, q Queues, suspects otherClients) error {
 	if suspects == (otherClients{}) {
 		return nil

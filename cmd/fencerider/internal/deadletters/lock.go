@@ -53,8 +53,8 @@ func (r otherClients) cause() error {
 // leaves no message ready. If messages stay ready for long enough, the other client must therefore
 // be dead.
 type lockWait struct {
-	// ready is the number of ready messages at the previous poll. untouchedSince is when that
-	// number last fell or was zero, measured from the start of the wait.
+	// ready is the number of ready messages at the previous poll. untouchedSince is the last time
+	// that this number decreased or was zero. It is an offset from the start of the wait.
 	ready          int
 	untouchedSince time.Duration
 }

@@ -63,13 +63,13 @@ type Message struct {
 	// expiredOrOverflowed is set if the job was dead-lettered by a TTL or a queue length limit, so
 	// it may never have run.
 	expiredOrOverflowed bool
-	// mayBeRepublished is set if x-death shows only that the message expired in other queues. It
-	// may still belong to the job queue, if a worker published it to the dead-letter queue; see
-	// republished.go.
+	// mayBeRepublished is set if the x-death header records only expirations in queues other than
+	// the job queue. The message may still belong to the job queue, because a worker may have
+	// published it to the dead-letter queue itself; see republished.go.
 	mayBeRepublished bool
-	// diedOnce is set if the job was dead-lettered exactly once, so x-death has the routing key of
-	// its last attempt. diedAgain is set if it was dead-lettered repeatedly from the same queue for
-	// the same reason, in which case DiedAt is the time of the first occurrence.
+	// diedOnce is set if the job was dead-lettered exactly once, so the x-death header has the
+	// routing key of its last attempt. diedAgain is set if the job was dead-lettered repeatedly
+	// from the same queue for the same reason. DiedAt is then the first time that this happened.
 	diedOnce, diedAgain bool
 }
 
@@ -267,10 +267,12 @@ func (all deaths) latest() death {
 	return all[0]
 }
 
-// owningDeath returns the x-death entry that identifies the job's own queue. That is normally the
-// most recent entry whose reason isn't "expired", because jobs also expire in delay queues that
-// they only pass through. It returns the most recent entry instead if that entry names the given
-// queue, or if all entries are expirations.
+// owningDeath returns the x-death entry that identifies the queue to which the job belongs. It
+// normally skips entries whose reason is "expired", because jobs also expire in delay queues that
+// they only pass through, and returns the most recent of the others.
+//
+// If the most recent entry of all names the given queue, owningDeath returns that entry regardless
+// of its reason. It does the same if every entry is an expiration.
 func (all deaths) owningDeath(queue string) death {
 	i := slices.IndexFunc(all, func(d death) bool { return d.reason != "expired" })
 	if i < 0 || all[0].queue == queue {

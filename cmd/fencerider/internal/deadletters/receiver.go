@@ -51,9 +51,9 @@ type receiver struct {
 	consumers, received int
 }
 
-// newReceiver returns a receiver that consumes on conns.source. It calls awaitConfirms before it
-// checks the queue length on conns.target, because a request on that connection would discard any
-// pending publisher confirms.
+// newReceiver returns a receiver that consumes on conns.source, and checks the queue length on
+// conns.target. The receiver calls awaitConfirms before each check, because a request on
+// conns.target would discard any pending publisher confirms.
 func newReceiver(conns connPair, q Queues, isAutoDelete bool, awaitConfirms func() error) *receiver {
 	return &receiver{conn: conns.source, queue: q.deadQueue(), usesGet: isAutoDelete, isEmpty: func() (bool, error) {
 		if err := awaitConfirms(); err != nil {

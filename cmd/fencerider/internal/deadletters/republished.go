@@ -15,9 +15,10 @@ import (
 // maxDelayQueues limits how many possible delay queues one command looks up in RabbitMQ.
 const maxDelayQueues = 20
 
-// attributeByTopology uses RabbitMQ's bindings to decide whether messages that expired in another
-// queue belong to the job queue. They do if the other queue dead-letters only to the job queue.
-// They definitely don't if its dead-letter destinations exclude the job queue.
+// attributeByTopology uses RabbitMQ's bindings to decide whether a message that expired in another
+// queue belongs to the job queue. If the other queue dead-letters only to the job queue, the
+// message belongs to the job queue. If the other queue never dead-letters to the job queue, the
+// message definitely doesn't.
 func (s Scan) attributeByTopology(ctx context.Context, messages []Message) {
 	receivers := map[string][]string{}
 	for i := range messages {
@@ -40,9 +41,10 @@ func (s Scan) attributeByTopology(ctx context.Context, messages []Message) {
 	}
 }
 
-// attributeByJournal assigns a message that expired in another queue to the job queue, if the
-// failure journal shows that a job with the same ID failed in the job queue afterwards. A message
-// that expired directly into the dead-letter queue would have no such attempt.
+// attributeByJournal uses the failure journal to decide whether a message that expired in another
+// queue belongs to the job queue. It does if a job with the same ID failed in the job queue after
+// the expiry. A message that expired directly into the dead-letter queue would have no such
+// failure.
 func (s Queues) attributeByJournal(l *Message, index failedAttempts) {
 	attempts := index.rows[index.idOf(Message{MessageID: l.MessageID}, s.Queue)]
 	if l.mayBeRepublished && slices.ContainsFunc(attempts, func(r journal.Row) bool { return r.At >= l.DiedAt }) {

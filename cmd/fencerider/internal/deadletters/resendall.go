@@ -40,8 +40,8 @@ func (b Broker) ResendAll(ctx context.Context, all []Queues) error {
 	return errors.Join(failures...)
 }
 
-// resendAll resends the dead-lettered messages of one job queue. refused reports individual jobs
-// that couldn't be resent, which doesn't stop the command. A non-nil err does.
+// resendAll resends the dead-lettered messages of one job queue. refused describes individual jobs
+// that couldn't be resent, and the command continues despite them. A non-nil err stops the command.
 func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	conns, err := b.Login.connectPair(ctx)
 	if err != nil {
@@ -152,8 +152,8 @@ func (r *bulkResend) moveBatch() error {
 func (r *bulkResend) skippedInPrefetch() int { return r.out.skipped - r.skippedBefore }
 
 // renewConsumer replaces the consumer with a new one whose prefetch slots are all free. The old
-// consumer's prefetch must be full, so that no delivery is in transit. If endsTrial is set, the
-// prefetch count grows from one to a full batch.
+// consumer's prefetch must be full, so that no delivery is in transit. A resend starts by fetching
+// one job at a time; if endsTrial is set, the new consumer prefetches a full batch instead.
 func (r *bulkResend) renewConsumer(endsTrial bool) error {
 	if endsTrial {
 		r.prefetch = min(batchSize, r.total-r.in.received)

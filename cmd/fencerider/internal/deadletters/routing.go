@@ -33,12 +33,13 @@ type route struct {
 	// mayNeedKeys is set if the dead-letter exchange may route by these keys. Without them,
 	// RabbitMQ could drop the job the next time it is rejected.
 	mayNeedKeys bool
-	// needsDefaultExchange rules out the fanout exchange for this job. It is set for Celery tasks,
-	// whose workers publish retries to the exchange of the delivery.
+	// needsDefaultExchange is set if the job must not be resent through the fanout exchange that
+	// [router] declares. That is the case for Celery tasks, because a Celery worker publishes a
+	// retry to the exchange that delivered the task.
 	needsDefaultExchange bool
 	// exchange and originalKeys are the exchange and routing keys with which the job was originally
-	// published. exchange is empty if it is unknown, the default exchange, or the fanout exchange
-	// of an earlier resend.
+	// published. exchange is empty if the original exchange is unknown. It is also empty if the job
+	// came through the default exchange, or through the fanout exchange of an earlier resend.
 	exchange     string
 	originalKeys []string
 }
@@ -61,8 +62,9 @@ func routeOf(j *job, queue string) route {
 	case len(keys) == 0, slices.ContainsFunc(keys, func(key string) bool { return len(key) > maxKeyBytes }):
 		return route{keys: []string{queue}}
 	case own.queue != queue && (keys[0] == own.queue || own.reason == "expired" && keys[0] != j.RoutingKey):
-		// The recorded routing key only led to another queue, such as a delay queue, which replaced
-		// the key when it dead-lettered the job. Use the job queue's name instead.
+		// The recorded routing key routed the job to another queue, such as a delay queue. That
+		// queue replaced the routing key when it dead-lettered the job, so use the job queue's name
+		// instead.
 		return route{keys: []string{queue}}
 	}
 

@@ -31,12 +31,12 @@ const (
 
 // Revocation is the request body for [Gate.Revoke]. Only one of its fields is set.
 type Revocation struct {
-	// HeldAt requests revocation of the leases acquired up to this time. Newer leases are spared,
-	// because this dev session may have acquired them as a result of the same command revoking
-	// another session's lease.
+	// HeldAt, if set, revokes the leases that were acquired up to this time. Newer leases are
+	// spared. The same command may have just revoked another dev session's lease, and this session
+	// may have acquired that key as a result.
 	HeldAt time.Time `json:"held_at,omitzero"`
-	// TicketDir requests revocation of the next write's lease, provided that this directory still
-	// contains a [TicketFile] when the write arrives.
+	// TicketDir, if set, revokes the lease of the next write. That happens only if this directory
+	// still contains a [TicketFile] when the write arrives.
 	TicketDir string `json:"ticket_dir,omitempty"`
 }
 

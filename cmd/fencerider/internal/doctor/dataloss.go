@@ -36,8 +36,9 @@ func checkShards(ctx context.Context, o Options) []Finding {
 	return []Finding{newFinding(check, Failed, found, "run `fencerider recover --reason data-loss`")}
 }
 
-// checkReservations checks that the registry still has all the fencing token reservations that the
-// lease store relies on. It ignores other errors, because both servers have checks of their own.
+// checkReservations checks that the registry hasn't lost any reservations that the lease store
+// relies on. A reservation records which fencing tokens may have been used. Other errors are
+// ignored, because the registry and the lease store have checks of their own.
 func checkReservations(ctx context.Context, o Options) []Finding {
 	const check = "registry: reservations"
 	if o.Store == nil || o.Registry.URL == nil {

@@ -132,10 +132,10 @@ func (h virtualHost) countDeadLetters() (out []Finding) {
 	return out
 }
 
-// unrelatedDeadLetterQueues returns the queues whose binding keys are all names of queues without
-// leased jobs. Such queues belong to other services that share a dead-letter exchange. This works
-// because a dead-lettered message keeps its routing key, which is usually the name of its original
-// queue.
+// unrelatedDeadLetterQueues returns the dead-letter queues of other services that share a
+// dead-letter exchange. A queue counts as unrelated if each of its binding keys is the name of a
+// queue whose jobs get no leases. This works because a dead-lettered message keeps its routing key,
+// which is usually the name of its original queue.
 func (h virtualHost) unrelatedDeadLetterQueues() map[string]bool {
 	unleased := map[string]bool{}
 	for _, q := range h.queues {

@@ -126,8 +126,8 @@ type Options struct {
 	// shares its locks with StarIntel.
 	StarIntelPrefix string
 	// Registry is the CouchDB server that hosts the fencing token registry. Its URL is nil if the
-	// registry is disabled. TrustStore is set if, in that case, the lease store is trusted never to
-	// lose data.
+	// registry is disabled. TrustStore is set if the deployment runs without a registry and instead
+	// trusts the lease store never to lose data.
 	Registry         client.Couch
 	RegistryDatabase string
 	TrustStore       bool

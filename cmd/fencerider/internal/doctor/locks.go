@@ -35,8 +35,9 @@ func checkLocks(ctx context.Context, s Store) []Finding {
 	return out
 }
 
-// overdueLocks reports the locks in a shard that are corrupt, or whose oldest accepted write is
-// still unfinished after its arrival bound.
+// overdueLocks reports the locks in a shard that are corrupt or have an overdue write. A lock's
+// oldest accepted write is overdue if it is still unfinished after the arrival bound (the time that
+// the write's own sidecar has to deliver it).
 func overdueLocks(ctx context.Context, s Store, shard int) ([]Finding, error) {
 	logs, total, err := s.Logged(ctx, shard)
 	if err != nil || len(logs) == 0 {

@@ -2,9 +2,9 @@ package doctor
 
 import "context"
 
-// checkStaleAttempts points out the risk of a policy under which a stale attempt (one that has lost
-// its lease) may keep running after its channel closes. The state is "not checked", because only
-// the running sidecar knows whether anything supervises its worker.
+// checkStaleAttempts reports a risk if the policy lets a stale attempt (a job that has lost its
+// lease) keep running after its AMQP channel closes. The finding's state is "not checked", because
+// only the running sidecar knows whether anything supervises its worker.
 func checkStaleAttempts(_ context.Context, o Options) []Finding {
 	if o.UnderDev || !o.Policy.StaleAttemptsMayRun() {
 		return nil

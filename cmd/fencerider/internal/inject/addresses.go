@@ -60,8 +60,9 @@ func (s server) appearsIn(value string) bool {
 	return slices.ContainsFunc(found, func(address string) bool { return !strings.Contains(address, "://"+sidecarHost) })
 }
 
-// findVariables returns the names of the variables whose values are URLs of this server, followed
-// by usual, the server's standard variable. It fails if the URLs point at different hosts.
+// findVariables returns the names of the variables whose values are URLs of this server. It appends
+// usual, which is the name of the server's standard variable, such as AMQP_URL. It fails if the
+// URLs point at different hosts.
 func (s server) findVariables(env variables, usual string) ([]string, error) {
 	var names, hosts, expandedHosts []string
 	for _, v := range env.items() {
@@ -133,8 +134,8 @@ func (w *workload) redirect(worker node, s server, usual node) error {
 	// firstShown is the first URL that is visible in the manifest. If Celery's broker URL isn't
 	// visible, this URL is the best guess for its virtual host.
 	var firstShown *redirect.Address
-	// Redirect the port variables first, because having a port variable is what identifies a value
-	// from a secret as a host and not a URL.
+	// Redirect the port variables first. A value that comes from a secret isn't visible, and it is
+	// treated as a host instead of a URL only if it has a matching port variable.
 	addresses := w.redirectPorts(worker, s, names)
 	env := variablesOf(worker)
 	for _, name := range addresses {

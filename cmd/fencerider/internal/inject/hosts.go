@@ -146,17 +146,18 @@ func (s server) hasOtherUse(env variables, host string) bool {
 	})
 }
 
-// additionalVariables finds more variables to redirect besides those in known: variables that hold
-// a host of server s, and variables that become a URL once their references are expanded. It
-// returns nil unless all of them, including the known ones, seem to point at the same cluster.
+// additionalVariables returns the variables that should be redirected in addition to those in
+// known. It finds variables that hold a host of server s, and variables that become a URL once
+// their $(NAME) references are expanded. It returns nil if the new and the known variables don't
+// all seem to point at the same cluster.
 func (w *workload) additionalVariables(env variables, s server, known []string) (names []string) {
 	for _, v := range env.items() {
 		name := v.str("name")
 		a, isURL := redirect.Parse(env.values[name])
 		base, _ := cutBase(v.str("value"))
 		followsBase := slices.Contains(known, base) || slices.Contains(names, base)
-		// Leave a variable alone if an earlier injection did. Upgrading the sidecar must not start
-		// fencing a direct connection that already works.
+		// Skip a variable that an earlier `fencerider inject` left unchanged. Upgrading the sidecar
+		// must not start fencing a direct connection that already works.
 		leftBefore := w.isInjected() && w.replaced.get("env").index(name) < 0
 		switch {
 		case slices.Contains(known, name), leftBefore:

@@ -38,8 +38,9 @@ func (w *workload) setProbeToken(token string) {
 	}
 }
 
-// workerProbes returns the httpGet field of each worker probe that the sidecar answers in order to
-// restart the worker, including probes that the user wrote by hand.
+// workerProbes returns the httpGet field of each of the worker's probes that points at the sidecar.
+// The sidecar uses these probes to make the kubelet restart the worker. Probes that the user wrote
+// by hand are included.
 func (w *workload) workerProbes() []node {
 	var found []node
 	worker := w.pod.get("containers").named(w.replaced.str("container"))

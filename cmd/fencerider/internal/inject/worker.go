@@ -10,9 +10,9 @@ import (
 // probeFields lists the probes whose failure makes the kubelet restart a container.
 var probeFields = []string{"startupProbe", "livenessProbe"}
 
-// chooseWorker returns the container that runs the worker. A pod can have only one worker, because
-// the sidecar takes that container's restart as the signal to let the whole pod write under the
-// next lease.
+// chooseWorker returns the container that runs the worker. A pod can have only one worker
+// container. When that container restarts, the sidecar lets the whole pod write under the next
+// lease, which would include a second worker that hadn't restarted.
 func (w *workload) chooseWorker() (node, error) {
 	containers := w.pod.get("containers")
 	var names []string

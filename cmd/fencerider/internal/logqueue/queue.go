@@ -45,8 +45,9 @@ type Queue struct {
 	lines  [][]byte
 	size   int
 	closed bool
-	// urgent is the number of calls to Urgently whose log function is running. lastUrgent is the
-	// value that written will reach once the most recent urgent line has been written.
+	// urgent is the number of [Queue.Urgently] calls that are currently running their log function.
+	// lastUrgent is the position of the most recent urgent line in the output. That line has been
+	// written once the counter written reaches lastUrgent.
 	urgent     int
 	lastUrgent uint64
 	// written and dropped are the total numbers of lines written and dropped. reported is how many

@@ -17,8 +17,8 @@ const MaxLeases = 128
 // Limits for acquiring and tracking leases.
 const (
 	leaseCallTimeout = 5 * time.Second
-	// maxRemembered limits how many locks a run remembers as having timed out, either waiting for
-	// the lease or waiting for open commits.
+	// maxRemembered limits how many timed-out locks a run remembers. A lock times out if the run
+	// waits too long for its lease, or for its unfinished writes.
 	maxRemembered = 10_000
 	// reacquireBlockTime is how long a revoked or force-released lease is blocked from being
 	// acquired again. It is longer than any run, so the block is effectively permanent.
@@ -144,8 +144,9 @@ func (l *leaseCache) dropLostLease(ctx context.Context, key, leaseID string) err
 	return l.acquirer.CheckAllowed(ctx, lease.Identity)
 }
 
-// acquire acquires the lease for id and starts renewing it in the background. If the lease is held,
-// acquire waits up to [Options].Wait, unless waited says that an earlier wait timed out.
+// acquire acquires the lease for id and starts renewing it in the background. If another process
+// holds the lease, acquire waits for up to [Options].Wait. It doesn't wait if waited is set, which
+// means that an earlier wait for this lock timed out.
 func (l *leaseCache) acquire(ctx context.Context, id leaseclient.Identity, waited bool) (*leaseclient.Keeper, error) {
 	r := acquire.Request{AcquireRequest: leaseclient.AcquireRequest{
 		Identity: id, Owner: l.o.Owner, ExecutionID: l.o.Execution, JobID: leaseclient.NewID("job"), TraceID: leaseclient.NewID("trace"),

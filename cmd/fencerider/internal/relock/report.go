@@ -39,15 +39,15 @@ const (
 	ReasonUnreadable Reason = "unreadable_stamp"
 	// ReasonTooLong means that the document exceeds a size limit.
 	ReasonTooLong Reason = "too_long"
-	// ReasonChanged means that another writer changed the document before every attempt to move it,
-	// or changed its key.
+	// ReasonChanged means that another writer interfered with the move. Either it changed the
+	// document before every attempt to move it, or it changed the document's key.
 	ReasonChanged Reason = "changed"
 	// ReasonHeld means that another process holds the lease on the document's new lock.
 	ReasonHeld Reason = "lock_held"
 	// ReasonTaken means that an operator revoked or force-released relock's lease on the new lock.
 	ReasonTaken Reason = "lease_taken"
-	// ReasonUnfinished means that an open commit blocks the move: either a commit for this document
-	// under the old lock, or any commit under the new lock.
+	// ReasonUnfinished means that an accepted but unfinished write blocks the move. This is either
+	// a write of this document under the old lock, or any write under the new lock.
 	ReasonUnfinished Reason = "unfinished"
 	// ReasonDamaged means that the lease store's records for the new lock are corrupt.
 	ReasonDamaged Reason = "lock_damaged"

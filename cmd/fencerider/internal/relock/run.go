@@ -159,9 +159,9 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	err := r.processPages(ctx)
 	after := context.WithoutCancel(ctx)
 	if o.Drain != nil {
-		// Drain's error can be ignored. If a lease is released with open commits, the only
-		// consequence is that its next holder has to wait out the arrival bound before settling
-		// them.
+		// Drain's error can be ignored, because releasing a lease with unfinished writes only
+		// causes a delay. The next holder must wait for the arrival bound (the time reserved for
+		// the original writer) before it can finish those writes.
 		drain, cancel := context.WithTimeout(after, leaseCallTimeout)
 		_ = o.Drain(drain)
 		cancel()
@@ -406,8 +406,8 @@ type openCommits struct {
 	truncated bool
 }
 
-// mayInclude reports whether the given document may have an open commit with a sequence number of
-// at most last.
+// mayInclude reports whether the document target may have an open (accepted but unfinished) commit.
+// Commits with a sequence number above last don't count.
 func (u openCommits) mayInclude(target string, last uint64) bool {
 	seq, ok := u.oldest[target]
 	return u.truncated || ok && seq <= last
@@ -536,10 +536,10 @@ func (r *relocker) acquireLease(ctx context.Context, l *lockGroup, m *move) (ref
 	return ref, err
 }
 
-// awaitOpenCommits waits until the document's open commits under its old lock have finished, and
-// reports whether they did so in time. It ignores commits that start during the wait, because their
-// sidecar is alive and a busy worker could prolong the wait forever. If an earlier wait for the
-// same lock timed out, it checks the log only once.
+// awaitOpenCommits waits for the document's open commits (accepted but unfinished writes) under its
+// old lock, and reports whether they finished in time. It ignores commits that start during the
+// wait, because their sidecar is alive and a busy worker could prolong the wait forever. If an
+// earlier wait for the same lock timed out, it checks the commit log only once.
 func (r *relocker) awaitOpenCommits(ctx context.Context, m *move) (done bool, err error) {
 	from, target := m.oldLockKey(), couch.CommitTarget(r.o.Database, m.doc.ID)
 	r.mu.Lock()

@@ -73,10 +73,11 @@ func (r *runner) createNamespace(ctx context.Context, name string) error {
 	return r.log.Apply(func() error { return appendLines(file, lines...) }, "%s: added %s", file, name)
 }
 
-// warnIfNamespaceShared warns if other sidecars' users can write to databases or exchanges that
-// this deployment's user can't. Any sidecar in a namespace may have to finish a dead sidecar's
-// writes, and it quarantines a write that the server refuses. This is only a warning, because no
-// server records which users share a namespace.
+// warnIfNamespaceShared warns if the users of other deployments can write to databases or exchanges
+// that this deployment's user can't. That is a problem if the deployments share a namespace. Any
+// sidecar in a namespace may have to finish a dead sidecar's writes, and a write that the server
+// refuses is quarantined until an operator handles it. This is only a warning, because no server
+// records which users share a namespace.
 func (r *runner) warnIfNamespaceShared(ctx context.Context, name string) {
 	var lacks []string
 	if r.couchdb.isGiven() {

@@ -227,9 +227,9 @@ func (r *runner) finish(ctx context.Context) error {
 	return nil
 }
 
-// needsAction reports whether a doctor finding requires the operator to act. Warnings about
-// optional protection don't, and neither do warnings about missing queues and exchanges that the
-// sidecars' user is allowed to declare.
+// needsAction reports whether a doctor finding requires the operator to act. Failures and warnings
+// do, with two exceptions: warnings about optional protection, and warnings about a missing queue
+// or exchange that the sidecars' user is allowed to declare.
 func (r *runner) needsAction(f doctor.Finding) bool {
 	for kind, patterns := range map[string][]string{"rabbitmq: queue ": r.queues, "rabbitmq: exchange ": r.exchanges} {
 		if name, isName := strings.CutPrefix(f.Check, kind); isName && patterns != nil {

@@ -11,9 +11,9 @@ import (
 // worker that waits for a reply may therefore hold the lease on any key of its queues, so neither
 // the request nor the reply can be allowed to need such a lease.
 
-// isNestedCall reports whether other jobs waited for the jobs of q while sharing keys with them.
-// With leases, a job of q could wait forever for the lease of its caller, or of another job in the
-// caller's queue.
+// isNestedCall reports whether q's jobs serve requests from other jobs (the callers), which wait
+// for the reply and use the same keys. With leases, a job of q could wait forever for a lease that
+// its caller holds, or that another job in the caller's queue holds.
 func (s *suggestion) isNestedCall(q *queueRule) bool {
 	return slices.ContainsFunc(s.Nestings, func(n traffic.Nesting) bool {
 		outer, inner := n[0], n[1]
@@ -27,16 +27,17 @@ func (s *suggestion) isNestedCall(q *queueRule) bool {
 	})
 }
 
-// blocksReplies reports whether leases could make a reply wait behind an earlier message in the
-// same queue. That happens if the earlier message is the job that sent the request, or if the
-// worker never acknowledges the queue's messages.
+// blocksReplies reports whether leases could make a reply in q wait behind an earlier message in
+// the same queue. That happens if the earlier message is the job that sent the request. It also
+// happens if the worker never acknowledges the queue's messages.
 func (s *suggestion) blocksReplies(q *queueRule) bool {
 	fromItself := func(t traffic.Topic) bool { return s.callerOf(t) == q && s.ruleOf[t.Through] == q }
 	return q.usage.Inbox && (q.usage.Batch == 0 || slices.ContainsFunc(s.Topics, fromItself))
 }
 
-// callerOf returns the queue rule of the job whose key appeared in the request that t describes. It
-// returns nil if the value in the request came from a field other than the job's key.
+// callerOf returns the queue rule of the job that sent the request t. The request was traced to
+// that job because both contain the same value. callerOf returns nil if that value isn't the job's
+// key.
 func (s *suggestion) callerOf(t traffic.Topic) *queueRule {
 	if q := s.ruleOf[t.Queue]; q != nil && slices.Contains(q.key.sources, t.Source) {
 		return q
@@ -44,8 +45,9 @@ func (s *suggestion) callerOf(t traffic.Topic) *queueRule {
 	return nil
 }
 
-// mayWaitForReplies reports whether jobs may block on replies: a reply arrived while its caller was
-// unacknowledged, or a caller seems to keep working after its acknowledgement.
+// mayWaitForReplies reports whether jobs may block while they wait for replies. One sign is a reply
+// that arrived while the job that sent the request was unacknowledged. The other is a job that sent
+// a request and seems to keep working after its acknowledgement.
 func (s *suggestion) mayWaitForReplies() bool {
 	return s.Calls || slices.ContainsFunc(s.Topics, func(t traffic.Topic) bool {
 		caller := s.callerOf(t)
@@ -58,8 +60,9 @@ func (s *suggestion) mayWaitForReplies() bool {
 }
 
 // awaitedAfterAck reports whether q carries requests or replies for jobs that keep working after
-// their acknowledgement. Late writes count as evidence only if they are at least as frequent as
-// timely writes, because a few may come from something other than the job.
+// they are acknowledged. Writes after the acknowledgement are a sign of this, but only if there are
+// at least as many as before the acknowledgement. A few such writes may come from something other
+// than the job.
 func (s *suggestion) awaitedAfterAck(q *queueRule) bool {
 	return slices.ContainsFunc(s.Topics, func(t traffic.Topic) bool {
 		caller := s.callerOf(t)

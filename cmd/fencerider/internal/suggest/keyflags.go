@@ -182,9 +182,9 @@ func (k keyFlag) findIn(j *traffic.Job) (source, conflicting string) {
 	return source, ""
 }
 
-// wasObserved reports whether any sampled job has the key that k describes. A job or a write must
-// spell the name exactly as the user did, so that typos are caught. The exception is a full path to
-// a Celery keyword argument, which doesn't have to appear in the samples.
+// wasObserved reports whether any sampled job has the key that the --key flag k describes. To catch
+// typos, it requires a field of a job or a write to be spelled exactly like the name in the flag. A
+// full path to a Celery keyword argument is exempt, and doesn't have to appear in the samples.
 func (s *suggestion) wasObserved(k keyFlag) bool {
 	for name, q := range s.ruleOf {
 		named := slices.ContainsFunc(s.Queues[name].Jobs, func(j *traffic.Job) bool {

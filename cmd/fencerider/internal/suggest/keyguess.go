@@ -60,9 +60,9 @@ type writeLink struct {
 	isDedupRecord bool
 }
 
-// samplesFor collects the jobs of the given queues and the writes that share values with them.
-// Writes that came after the job's acknowledgement are included only if late is set, because small
-// numbers often match finished jobs by coincidence.
+// samplesFor collects the jobs of the given queues, and the writes that contain a value from one of
+// those jobs. It includes writes that came after the job's acknowledgement only if late is set.
+// Such writes are unreliable, because small numbers often match finished jobs by coincidence.
 func (s *suggestion) samplesFor(late bool, queues ...string) jobSamples {
 	e := jobSamples{links: map[string][]writeLink{}}
 	for _, name := range queues {
@@ -147,8 +147,11 @@ func (e jobSamples) namesAgree(source string) bool {
 }
 
 // looksLikeJobID reports whether a field seems to identify the job itself, and not the entity that
-// the job works on. The signs are the field's name in the job or in the writes, being the ID of an
-// envelope around serialized arguments, or repeating the message ID or correlation ID.
+// the job works on. It looks for these signs:
+//
+//   - The field has a name such as job_id, either in the job or in the writes.
+//   - The field is the ID of an envelope around serialized arguments.
+//   - The field repeats the message ID or the correlation ID.
 func (e jobSamples) looksLikeJobID(source string, t keyPlan) bool {
 	if hint := nameScore(source); hint == perJobScore || hint >= idScore {
 		return hint == perJobScore
@@ -232,7 +235,8 @@ func (e jobSamples) guessKey() keyPlan {
 		}
 		for _, source := range order {
 			if source != first && e.sameSmallValues(first, source) && all[source].byName >= all[first].byName && !sameName(first, source) {
-				// Don't guess: the wrong field would cause refused writes as soon as the two differ.
+				// Two fields are equal in all samples, so don't guess between them. Choosing the
+				// wrong field would cause refused writes as soon as their values differ.
 				return keyPlan{ambiguity: first + " and " + source + " are equal in all sampled jobs, so either could be the key"}
 			}
 			// Don't guess if kinds of job would be keyed by different entities. Two jobs for the
@@ -300,8 +304,9 @@ func (e jobSamples) withAlternatives(best keyPlan, others []string) keyPlan {
 	for _, source := range others {
 		for _, sources := range [][]string{slices.Concat(best.sources, []string{source}), slices.Concat([]string{source}, best.sources)} {
 			t, ok := e.evaluate(sources...)
-			// A field may take precedence over the best guess only if both are written to the same
-			// field, because small numbers often match by coincidence.
+			// Put the new field ahead of the current best guess only if the writes store both
+			// values in the same field. The new field could otherwise be a false match, because
+			// small numbers are often equal by coincidence.
 			plausible := nameScore(source) >= 0 && (sources[0] != source || e.writtenToSameField(first, source))
 			if ok && plausible && len(sources) <= maxSources && t.values >= best.values && t.shared > best.shared {
 				best = t

@@ -39,9 +39,10 @@ func (r *extractor) extract(j *traffic.Job) (string, traffic.Value) {
 
 func (r *extractor) parameterName() string { return strings.TrimPrefix(r.parameter, keywordArguments) }
 
-// keyLocation is the path at which one job carries the key from a --key flag. For a positional
-// argument that is known only by its parameter name, namedSource is the equivalent keyword path. If
-// a flag or a write confirms the position, namedSource equals source.
+// keyLocation says where one job carries the key that a --key flag describes. source is the key's
+// path in the job, and namedSource is normally the same path. They differ for a positional argument
+// that was found only by its parameter name, with no flag or write to confirm the position.
+// namedSource is then the path of the equivalent keyword argument.
 type keyLocation struct{ source, prefix, namedSource string }
 
 // misreads reports whether the rule would extract the wrong key from j, whose real key is at own.
@@ -108,8 +109,8 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 			}
 			// Read keyword arguments before positional ones, because a Celery chain passes the
 			// previous task's result by position. Reorder only this flag's paths, to preserve the
-			// user's order of flags. Keywords that were matched by value aren't moved up, because
-			// their names may mean something else in other tasks.
+			// user's order of flags. Don't move a keyword argument that was found by its value
+			// instead of its name, because the name may mean something else in other tasks.
 			if isNamed := pass == 0; isNamed {
 				moveLast(order[ofEarlierKeys:], isPositionalArg)
 			}
@@ -126,8 +127,8 @@ func (e jobSamples) planFromFlags(keys []keyFlag) keyPlan {
 	}
 	t.orderSources(locations)
 	for _, j := range e.jobs {
-		// A parameter's position in one task doesn't carry over to other tasks, so a key that is
-		// known only by that position needs a rule for this kind of job.
+		// The same parameter can have different positions in different tasks. If the key can be
+		// found only by its position in this task, the task needs its own rule.
 		onlyItsPosition := locations[j].namedSource != locations[j].source && t.common.parameter == ""
 		if onlyItsPosition || t.common.misreads(j, locations[j]) {
 			t.addKindRule(j, "")
@@ -246,9 +247,10 @@ func (t *keyPlan) orderSources(locations map[*traffic.Job]keyLocation) {
 	}
 }
 
-// sharedParameter returns the Celery parameter that holds the key in all of the jobs, for use as
-// [extractor.parameter]. It returns "" if there is no such parameter, or if no job needs the name
-// to locate a positional argument.
+// sharedParameter returns the name of the Celery parameter that holds the key in all of the jobs,
+// for use as [extractor.parameter]. It returns "" if there is no such parameter. It also returns ""
+// if the name isn't needed, because no job's key is a positional argument that was found only by
+// that name.
 func sharedParameter(locations map[*traffic.Job]keyLocation) string {
 	var names []string
 	byPosition := false

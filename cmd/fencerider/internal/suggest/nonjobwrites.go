@@ -13,9 +13,10 @@ func (s *suggestion) mayBeOutsideJobs(w *traffic.Write) bool {
 	return unleased || len(keys) == 0
 }
 
-// ruleWithNonJobWrites is like [suggestion.ruleFor], but also handles documents of which only some
-// contain a job's key. It then suggests "acquire: on_write", so that the other writes acquire their
-// own leases. It leaves the documents unfenced if jobs would often have to wait for those leases.
+// ruleWithNonJobWrites is like [suggestion.ruleFor], but also handles the case in which only some
+// of the document writes contain a job's key. It then suggests "acquire: on_write", so that the
+// other writes acquire their own leases. It leaves the documents unfenced if jobs would often have
+// to wait for those leases.
 func (s *suggestion) ruleWithNonJobWrites(writes []*traffic.Write) *rule {
 	strict := s.ruleFor(true, writes)
 	if !strict.off() {
@@ -51,9 +52,10 @@ func (s *suggestion) ruleWithNonJobWrites(writes []*traffic.Write) *rule {
 	return r
 }
 
-// everyJobWritesLate reports whether every job with a matching write also had one after its
-// acknowledgement. Such late writes come from the jobs themselves and must not acquire their own
-// leases, or two replicas could deadlock on each other's prefetched jobs.
+// everyJobWritesLate looks at the jobs whose keys appear in the writes, and reports whether each of
+// them has such a write after its acknowledgement. If so, the late writes come from the jobs
+// themselves. They must not acquire their own leases, because two replicas could then deadlock on
+// the leases of each other's prefetched jobs.
 func (s *suggestion) everyJobWritesLate(writes []*traffic.Write) bool {
 	all, late := map[*traffic.Job]bool{}, map[*traffic.Job]bool{}
 	for _, w := range writes {

@@ -96,9 +96,10 @@ func (s Server) prepareDatabase(ctx context.Context, name string, w Spec, a Acce
 	return err
 }
 
-// otherPrincipals returns the users and roles that have access to a database but whose writes our
-// validation function would refuse. The reader role is included only if that function isn't
-// installed (hasFunction is false), because readers can then write too.
+// otherPrincipals returns the users and roles that have access to a database, but whose writes
+// setup's validation function would refuse. hasFunction says whether that function is already
+// installed. If it isn't, the result can include the reader role, because readers can then write
+// too.
 func otherPrincipals(security object, sidecar string, hasFunction bool) (found []string) {
 	for _, group := range []object{field[object](security, "members"), field[object](security, "admins")} {
 		found = append(found, slices.DeleteFunc(field[[]string](group, "names"), func(name string) bool { return name == sidecar })...)

@@ -80,16 +80,17 @@ Say([[version, list_to_binary(rabbit_misc:version())]] ++
 
 // query specifies which queues and exchanges [factsStep] reads from the broker.
 type query struct {
-	// queues lists the queues whose declarations are read. For the queues in counted, the message
-	// counts and consumers are read as well.
+	// queues lists the queues whose type and arguments are read. For the queues in counted, the
+	// message counts and consumers are read as well.
 	queues, counted []string
 	// followed lists the queues whose dead-letter exchanges should be prefetched.
 	followed  []string
 	exchanges []string
-	// validates requests a check of which keys in the matching policies the broker would refuse in
-	// a new policy.
+	// validates is set if the broker should check the policies that match the queues, and report
+	// each key that it would refuse in a new policy.
 	validates bool
-	// readsUpstream requests the exchanges that route to the listed queues.
+	// readsUpstream is set if the snapshot should also include every exchange that routes to one of
+	// the queues in the queues field.
 	readsUpstream bool
 }
 

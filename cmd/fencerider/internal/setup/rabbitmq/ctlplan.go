@@ -150,8 +150,8 @@ func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, er
 	return rest, nil
 }
 
-// definitions returns d, which contains only users and permissions, extended with the snapshot's
-// policies, queues, exchanges and bindings.
+// definitions adds the snapshot's policies, queues, exchanges and bindings to d, and returns the
+// result. The caller passes a d that contains only users and permissions.
 func (s *snapshot) definitions(d Definitions) *Definitions {
 	d.Version, d.Policies, d.operatorPolicies = s.policies.version, s.policies.users, s.policies.operators
 	for _, q := range s.queues {

@@ -104,8 +104,8 @@ func (f *Facts) DeadLetterDestinations(ctx context.Context, queue string) ([]str
 }
 
 // destinationsOf returns the queues to which a queue with settings s may dead-letter messages. If
-// the queue has no dead-letter routing key, so that messages keep their original routing keys, it
-// also returns the bindings along the route.
+// the queue has no dead-letter routing key, its messages keep their original routing keys. Only in
+// that case, byOwnKey holds the bindings along the route.
 func (f *Facts) destinationsOf(ctx context.Context, s queueSettings) (names []string, byOwnKey Bindings, err error) {
 	exchange, key, err := s.deadLetterAddress()
 	if err != nil || exchange == nil {
@@ -201,9 +201,10 @@ func (f *Facts) destinationsOfOthers(ctx context.Context, queue string, all Bind
 			if err != nil && !errors.Is(err, ErrNoQueue) {
 				return nil, err
 			}
-			// A binding key counts as a job queue's name if that queue has a dead-letter exchange.
-			// Exclude a queue that is bound with its own name: that is common for dead-letter
-			// queues, and a catch-all policy can give them a dead-letter exchange too.
+			// Treat a binding key as a job queue's name if the queue with that name has a
+			// dead-letter exchange. Skip a binding whose key is the name of its own destination
+			// queue. Dead-letter queues are often bound that way, and a catch-all policy can give
+			// them a dead-letter exchange too.
 			others[b.RoutingKey] = s.isSet(exchangeKey) && b.RoutingKey != b.Destination
 		}
 	}

@@ -58,9 +58,9 @@ func (p *Plan) save(ctx context.Context, log change.Log) (unsaved []Unsaved) {
 	return unsaved
 }
 
-// lacksUser reports whether the sidecars' user must still be added to the files. If the user has
-// survived a restart, it is assumed to be in an unreadable file. Declaring a user twice would
-// prevent Valkey from starting.
+// lacksUser reports whether the sidecars' user must still be added to Valkey's configuration or ACL
+// files. If the user has survived a restart and some file is unreadable, the user is assumed to be
+// declared in that file. Declaring a user twice would prevent Valkey from starting.
 func (p *Plan) lacksUser(files conf) bool {
 	isInHiddenFile := p.KeepsUser && files.unreadable != nil
 	return !isInHiddenFile && !files.hasUser(p.user)
