@@ -34,7 +34,9 @@ var errBlocked = &fence.BlockedError{Reason: fence.BlockedByAlarm}
 // connection.
 type RefusedError struct{ wire.Close }
 
-func (e *RefusedError) Error() string { return fmt.Sprintf("the broker refused the request with AMQP reply code %d", e.Code) }
+func (e *RefusedError) Error() string {
+	return fmt.Sprintf("the broker refused the request with AMQP reply code %d", e.Code)
+}
 
 // Login performs the client's side of the AMQP handshake, using the credentials and virtual host in
 // uri. The protocol header must already have been sent.
