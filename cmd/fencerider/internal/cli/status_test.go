@@ -2,6 +2,7 @@ package cli
 
 import (
 	"encoding/json"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -59,5 +60,10 @@ func TestStatusShowsMissingLeaseIDsOnlyIfTheyMatter(t *testing.T) {
 	for missing, want := range map[uint64]bool{0: true, 1: true, 2: false} {
 		v := control.Status{UnnamedWrites: &missing, Verdicts: []control.ResultCount{{Adapter: "couch", Code: "accepted", Count: 2}}}
 		assert.Equal(t, want, missingLeaseIDsMatter(v), "%d of 2 writes have no lease ID", missing)
+
+		// Operators read the count before they set "unnamed: deny", so it is never hidden.
+		var out strings.Builder
+		showStatus(&out, v)
+		assert.Contains(t, out.String(), "client library): "+strconv.FormatUint(missing, 10))
 	}
 }
