@@ -126,7 +126,7 @@ func nextJobAfterStoppedAttempt(t *testing.T, s *harness.Sidecar) amqp091.Delive
 
 func TestWorkThatOutlivesAStoppedAttemptWritesUnlessLeaseIDIsRequired(t *testing.T) {
 	t.Parallel()
-	const warning = "the worker reports lost runs as stopped"
+	const warning = "the worker reports that jobs have stopped after losing their lease"
 	for line, writes := range map[string]bool{"unnamed: allow": true, denyUnnamed: false} {
 		t.Run(line, func(t *testing.T) {
 			t.Parallel()
@@ -276,7 +276,7 @@ func TestMessageWithoutLeaseIDClosesNoChannelWithJobs(t *testing.T) {
 	requireOnlyResult(w, `{"t":"own","result":"new"}`)
 	status := statusOfSidecar(t, s)
 	require.Len(t, status.LostResults, 1)
-	assert.Regexp(t, "forgotten that header, or a thread or a tool has outlived a lost run$", status.LostResults[0].Cause)
+	assert.Regexp(t, "omitted the lease ID header, or a thread or subprocess of a stale attempt is still running$", status.LostResults[0].Cause)
 	assert.Empty(t, status.Hints)
 }
 
@@ -401,7 +401,7 @@ func TestStatusCountsFencedWritesWithoutLeaseID(t *testing.T) {
 			says := func(count int) {
 				t.Helper()
 				_, out := s.RunCommand("status")
-				assert.Contains(t, out, fmt.Sprintf("fenced writes that have named no lease: %d\n", count))
+				assert.Contains(t, out, fmt.Sprintf("fenced writes without a lease ID (normal without a client library): %d\n", count))
 			}
 			if lease := leaseOfJob(job); lease != "" {
 				requestWithLeaseID(s, lease, http.MethodPut, "/named", `{"t":"own"}`)
@@ -416,7 +416,7 @@ func TestStatusCountsFencedWritesWithoutLeaseID(t *testing.T) {
 			says(3)
 			assert.EqualValues(t, 1, s.Metric(`fencerider_unnamed_writes_total{adapter="couch"}`))
 			assert.EqualValues(t, 2, s.Metric(`fencerider_unnamed_writes_total{adapter="rabbit"}`))
-			waitForCommandOutput(s, "sidecars", "unnamed writes: 3")
+			waitForCommandOutput(s, "sidecars", "writes without a lease ID: 3")
 			if c.mode == "enforce" {
 				waitForCommandOutput(s, "status", "database "+w.DB+" ship 1 time", "the default exchange ship 2 times")
 			}
@@ -447,8 +447,8 @@ rabbit: {rules: [{exchange: "", %[1]s, unnamed: deny}], acks: [{queue: "*-jobs",
 
 			assert.Equal(t, http.StatusForbidden, answer.Code)
 			assert.Regexp(t, "policy_denied.*usr_id", answer.Body)
-			status := waitForCommandOutput(s, "status", "lost results", "advice")
-			assert.Regexp(t, "advice.*spelling|advice.*user_id", status)
+			status := waitForCommandOutput(s, "status", "dropped results (", "how to fix")
+			assert.Regexp(t, "how to fix.*spelling|how to fix.*user_id", status)
 			assert.NotRegexp(t, "header|on_write", answer.Body+status+waitForCommandOutput(s, "failures", "usr_id"))
 		})
 	}

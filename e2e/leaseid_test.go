@@ -107,8 +107,8 @@ func TestLeaseIDInTheWrongHeaderIsLogged(t *testing.T) {
 	_, err = w.Send(r)
 	require.NoError(t, err)
 
-	leasetest.Eventually(t, "the log names the header of requests", func() bool { return strings.Contains(s.Logs(), "use Fencerider-Lease") })
-	assert.Regexp(t, `use x-fencerider-lease.*"header":"Fencerider-Lease"`, s.Logs())
+	leasetest.Eventually(t, "the log names the header of requests", func() bool { return strings.Contains(s.Logs(), "use the Fencerider-Lease header") })
+	assert.Regexp(t, `send it in x-fencerider-lease.*"header":"Fencerider-Lease"`, s.Logs())
 }
 
 func TestRetryMessageWithLeaseIDPassesAfterTheAck(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 
 func TestWorkerThatSendsLeaseIDOnlyInMessagesIsWarned(t *testing.T) {
 	t.Parallel()
-	const warning = "a document names no lease, although messages do"
+	const warning = "a document write has no lease ID, although the worker's messages do"
 	l := newFaultFixture(t, 1)
 	w := l.World
 	require.Equal(t, http.StatusCreated, l.put(`"state":"begun"`))

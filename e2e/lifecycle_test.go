@@ -108,10 +108,10 @@ func TestPolicyExplainSeesWhoHoldsTheLease(t *testing.T) {
 		return text
 	}
 	text := ask()
-	assert.Contains(t, text, "lease:    held by fencerider as instance_")
+	assert.Contains(t, text, "lease:    held by fencerider on instance instance_")
 	assert.Contains(t, text, "fencing token 1")
 	s.Stop()
-	assert.Contains(t, ask(), "lease:    nobody holds it")
+	assert.Contains(t, ask(), "lease:    not held")
 }
 
 // TestHungCommandExits checks that one signal ends a command that waits for its input.

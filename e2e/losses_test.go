@@ -51,7 +51,7 @@ func TestLostRegistryIsRestoredBeforeTheNextRestart(t *testing.T) {
 	s.Stop()
 	lose()
 	by, _ := doctor(w, nil)
-	assertFinding(t, by, "registry: reservations", "failed", "would close the namespace", "writes them again")
+	assertFinding(t, by, "registry: reservations", "failed", "would close the namespace", "restores the reservations")
 
 	s = w.Start("guarded")
 	waitForAlert(s, "registry_lost")

@@ -70,7 +70,7 @@ func TestManagedStoreKeepsTheGuaranteesUnderFailovers(t *testing.T) {
 	w.WithPolicy("delivery.yaml")
 	by, _ := doctor(w, nil)
 	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "", "")
-	assertFinding(t, by, "lease store: restart", "ok", "keeps nothing", "")
+	assertFinding(t, by, "lease store: restart", "ok", "has no append-only file", "")
 	s, stale := w.Start("guarded"), w.Start("guarded", "FENCERIDER_VALKEY_URL="+first.URL().String())
 	s.WaitReady()
 	stale.WaitReady()

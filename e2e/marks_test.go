@@ -33,7 +33,7 @@ func TestMarkedEventArrivesAfterAnOutageOfTheStore(t *testing.T) {
 	l.store.SetDown(true)
 	sendEvent(l.World, events)
 	marked := harness.Async(t, func() int { return l.put(`"event":"published"`) })
-	waitForJobStatus(l.Sidecar, "waits for an earlier message without a confirm and the lease store")
+	waitForJobStatus(l.Sidecar, "is waiting for an earlier message without a confirm and the lease store")
 	<-time.After(12 * time.Second) // the outage is longer than a write waits
 	l.store.SetDown(false)
 
@@ -51,7 +51,7 @@ func TestMarkWaitsUnderAFixedKey(t *testing.T) {
 	store.SetDown(true)
 	sendEvent(w, events)
 	marked := harness.Async(t, func() error { _, err := s.Put("mark", `{}`); return err })
-	waitForJobStatus(s, "a write waits for an earlier message without a confirm and the lease store")
+	waitForJobStatus(s, "a write is waiting for an earlier message without a confirm and the lease store")
 	store.SetDown(false)
 
 	require.NoError(t, marked())

@@ -101,7 +101,7 @@ func TestJobThatAlwaysFailsIsDeadLettered(t *testing.T) {
 			assertAttempts(t, 2, runs)
 			assert.Equal(t, "bad", deadLetter(w).MessageId)
 			assert.EqualValues(t, 1, alertsOfKind(second.Sidecar, "job_given_up"))
-			waitForCommandOutput(second.Sidecar, "failures", "rejected (given_up) order-7", "id bad", "in 5 runs")
+			waitForCommandOutput(second.Sidecar, "failures", "rejected (given_up) order-7", "id bad", "requeued the job 5 times")
 
 			sendJob(w, "order-7", "bad")
 			sendJob(w, "order-7", "last")
@@ -316,7 +316,7 @@ func TestJobThatKeepsFailingIsReported(t *testing.T) {
 			if c.advice != "" {
 				assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "").Body, `class="bad">policy_denied`)
 				assert.Contains(t, pageFor(t, k.Sidecar, "status.example.com", "").Body, `data-name="cause" class="bad"></td>`)
-				why := waitForCommandOutput(k.Sidecar, "why order-7", "reject it", c.advice, "in hand")
+				why := waitForCommandOutput(k.Sidecar, "why order-7", "reject it", c.advice, "at worker")
 				assert.NotContains(t, why, "force-release")
 				assert.Equal(t, strings.Contains(c.advice, "max_requeues"), strings.Contains(why, "max_requeues"))
 			}

@@ -31,7 +31,7 @@ func TestRefusalKeepsAPooledChannelOpenForTheNextAttempt(t *testing.T) {
 	for cause, fault := range map[string]func(*faultFixture){
 		"lease_lost": func(l *faultFixture) {
 			l.World.InvalidateLease(harness.Identity(l.World.T, "x"), leaseclient.StateRevoked)
-			waitForJobStatus(l.Sidecar, "may still run")
+			waitForJobStatus(l.Sidecar, "may still be running")
 		},
 		"lease_expired": func(l *faultFixture) { l.store.SetDown(true) },
 	} {
@@ -77,6 +77,6 @@ func TestRejectedJobIsADroppedResult(t *testing.T) {
 	assert.Zero(t, l.Metric(alerts), "after a requeue and a good run")
 
 	fail(next, false)
-	waitForJobStatus(l.Sidecar, "lost results")
+	waitForJobStatus(l.Sidecar, "dropped results (")
 	assert.InDelta(t, 1, l.Metric(alerts), 0)
 }

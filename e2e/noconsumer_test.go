@@ -41,7 +41,7 @@ func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
 	waitWithoutConsumer(s, 3)
 
 	_, status := s.RunCommand("status")
-	assert.Contains(t, status, "ready; the worker has had no consumer and no job for ")
+	assert.Contains(t, status, "ready; the worker has had no consumer or job for ")
 	assert.Equal(t, http.StatusOK, s.Probe("/readyz"))
 	assert.Equal(t, "start\n", out.String())
 
@@ -68,7 +68,7 @@ func TestWorkerThatHasLostItsConsumerIsRestarted(t *testing.T) {
 			require.NoError(t, ch.Close())
 
 			s.WaitForOutput(out, before+"start\n")
-			assert.Contains(t, s.Logs(), "the worker is restarted, since the worker has had no consumer")
+			assert.Contains(t, s.Logs(), "restarting the worker because the worker has had no consumer")
 			leasetest.Eventually(t, "the lost job ends with its worker", func() bool { return s.Metric(`fencerider_jobs{state="lost"}`) == 0 })
 			assert.Less(t, s.Metric(noConsumerMetric), 6.0, "the new worker gets the whole time")
 		})
@@ -84,7 +84,7 @@ func TestFixedKeyOfAWorkerWithoutAConsumerGoesToItsStandby(t *testing.T) {
 	standby, standbyOut := w.StartExec("target", idleWorker, nil, limit)
 
 	assert.Equal(t, 5, first.WaitExitCode())
-	assert.Contains(t, first.Logs(), "the lease is released, since the worker has had no consumer")
+	assert.Contains(t, first.Logs(), "releasing the lease on the fixed key because the worker has had no consumer")
 	standby.WaitForOutput(standbyOut, "start")
 }
 
@@ -141,7 +141,7 @@ func TestWorkerIsNotRestartedForAMissingConsumer(t *testing.T) {
 			})
 
 			assert.Equal(t, 1, strings.Count(out.String(), "start"))
-			assert.NotContains(t, s.Logs(), "the worker is restarted")
+			assert.NotContains(t, s.Logs(), "restarting the worker")
 		})
 	}
 }
@@ -160,7 +160,7 @@ func TestWorkerThatHasStoppedConsumingIsNotListedAsReady(t *testing.T) {
 	listed := waitForCommandOutput(publisher, "sidecars", " no consumer ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
 	assert.Contains(t, listed, " 0 0 ready ", "a worker that only publishes")
 	assert.Contains(t, waitForPageText(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
-	waitForPageText(t, publisher, "ready; in the fleet: 1 other worker without a consumer")
+	waitForPageText(t, publisher, "ready; across all sidecars: 1 other worker without a consumer")
 	assert.Equal(t, http.StatusOK, k.Probe("/readyz"))
 
 	startConsumer(k.Sidecar, w.Queue+"-jobs", 1)

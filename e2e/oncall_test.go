@@ -48,23 +48,23 @@ func TestDroppedResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 
 	s := startWithDroppedResults(w, orders...)
 
-	waitForCommandOutput(s, "status", ", ready; results lost: 30", "order-11 ", "and 10 earlier ones")
+	waitForCommandOutput(s, "status", ", ready; dropped results: 30", "order-11 ", "and 10 earlier results")
 	code, text := s.RunCommand("status", "--json")
 	assert.Zero(t, code, "the exit code")
 	assert.Contains(t, text, `"lost_results_total":30`)
-	waitForPageText(t, s, "ready, 30 results lost</span></h1>")
+	waitForPageText(t, s, "ready, 30 results dropped</span></h1>")
 
 	neighbour := w.Start("plain")
-	waitForCommandOutput(neighbour, "sidecars", "has lost results: 30")
-	waitForCommandOutput(neighbour, "why order-30", "lost results "+processLabel(s), "tasks.refund", "one of 30 jobs", "If nobody has done so", "send the job again")
-	waitForCommandOutput(neighbour, "why order-1", "no earlier lease was found", "has lost more results than it reports")
+	waitForCommandOutput(neighbour, "sidecars", ", dropped results: 30")
+	waitForCommandOutput(neighbour, "why order-30", "dropped results "+processLabel(s), "tasks.refund", "one of 30 jobs", "resend the job", "unless that has already been done")
+	waitForCommandOutput(neighbour, "why order-1", "no earlier lease was found", "Some dropped results may be missing")
 
 	stranger := w.Start("plain", "FENCERIDER_PRINCIPAL_ID=stranger")
-	assert.NotContains(t, waitForCommandOutput(stranger, "why order-30", "lost results another owner"), "tasks.refund")
+	assert.NotContains(t, waitForCommandOutput(stranger, "why order-30", "dropped results another owner"), "tasks.refund")
 
 	elsewhere := w.Start("plain", "FENCERIDER_LEASE_TENANT_ID=elsewhere")
 	assert.NotContains(t, waitForCommandOutput(elsewhere, "sidecars --json", "lost_results"), "order-30")
-	waitForCommandOutput(elsewhere, "why order-30", "no earlier lease was found")
+	waitForCommandOutput(elsewhere, "why order-30", "found no lease holder, waiting jobs, unfinished writes or earlier leases")
 }
 
 func TestStatusOfAnEmptiedStoreSuggestsTheFix(t *testing.T) {
@@ -109,12 +109,12 @@ func TestStatusShowsASlowStore(t *testing.T) {
 	require.NoError(t, json.NewDecoder(strings.NewReader(text)).Decode(&status))
 	require.GreaterOrEqual(t, status.Calls["lease_store"].SlowestMS, float64(delay.Milliseconds()))
 	waitForCommandOutput(s, "status", "calls in the last minute", "couchdb mean", "lease_store mean", "rabbitmq mean", "registry mean")
-	waitForPageText(t, s, "Calls in the last minute")
+	waitForPageText(t, s, "Server latency in the last minute")
 }
 
 func TestLoadingStoreOnlyRequiresWaiting(t *testing.T) {
 	t.Parallel()
-	const wait = "wait; the sidecars continue by themselves"
+	const wait = "wait for Valkey to finish loading; the sidecars resume automatically"
 	own := harness.NewStore(t)
 	w := own.World()
 	s := w.Start("plain")

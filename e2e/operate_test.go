@@ -53,8 +53,8 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	ca.Issue("front", leasetest.WithCommonName("second"))
 	n, text := s.RunCommand("reload")
 	assert.Zero(t, n, text)
-	assert.Contains(t, text, "policy: read anew")
-	assert.Contains(t, text, "workers' way to RabbitMQ: read anew")
+	assert.Contains(t, text, "policy: reloaded")
+	assert.Contains(t, text, "workers' way to RabbitMQ: reloaded")
 	if a, err := s.Put("b1", `{}`); err != nil || a.Code != http.StatusCreated {
 		t.Errorf("under the new policy: %v %v", a.Code, err)
 	}
@@ -72,12 +72,12 @@ func TestReloadDisturbsNothing(t *testing.T) {
 	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
 	assert.Contains(t, text, `did you mean "rules"`)
-	assert.Contains(t, text, "stays as it was")
-	assert.Contains(t, text, "workers' way to RabbitMQ: read anew")
+	assert.Contains(t, text, "the previous version is still in use")
+	assert.Contains(t, text, "workers' way to RabbitMQ: reloaded")
 	write("couch: {stamp: other}\n")
 	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
-	assert.Contains(t, text, "needs a restart")
+	assert.Contains(t, text, "requires a sidecar restart")
 	require.NoError(t, os.Remove(front.KeyFile))
 	n, text = s.RunCommand("reload")
 	assert.Equal(t, 2, n, text)
@@ -162,7 +162,7 @@ func TestLogLevelChangesAtRunTime(t *testing.T) {
 	<-s.Exited
 	n, text = s.RunCommand("reload")
 	assert.Equal(t, 3, n, text)
-	assert.Contains(t, text, "Nobody answers at")
+	assert.Contains(t, text, "No sidecar is listening at")
 }
 
 // TestServiceManagerIsNotified checks the notifications to systemd. The test reads them in its place.
@@ -319,7 +319,7 @@ func TestWorkerIsNotifiedBeforeItsLeaseEnds(t *testing.T) {
 	}
 	e = harness.WaitForEvent(t, events, "lease_lost")
 	assert.Equal(t, "max_lifetime", e["reason"], "%v", e)
-	if n := strings.Count(s.Logs(), "comes to the end"); n != 1 {
+	if n := strings.Count(s.Logs(), "is about to reach its maximum lifetime"); n != 1 {
 		t.Errorf("told %d times", n)
 	}
 	s.Stop()

@@ -78,7 +78,7 @@ func (q *jobQueue) assertIdle(jobs <-chan amqp091.Delivery, d time.Duration) {
 	}
 }
 
-const behindAnotherReplica = "somebody else holds the target"
+const behindAnotherReplica = "another client holds the key's lease"
 
 // The successor's prefetch is full of later jobs by the time that the earlier ones are back in the queue.
 func TestSingleActiveConsumerKeepsTheOrderThroughAGracefulStop(t *testing.T) {

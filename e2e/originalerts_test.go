@@ -58,10 +58,10 @@ func TestStoringWorkerThatSharesTheSendersLockRaisesAnAlert(t *testing.T) {
 
 	assert.Equal(t, "stored, stored", c.store(later["a"], old["a"]))
 	assert.Equal(t, 1.0, alertsOfKind(c.sidecar, "origin_shared_lock"))
-	waitForCommandOutput(c.sidecar, "status", "origin_shared_lock a "+c.queue, "another actor_name")
+	waitForCommandOutput(c.sidecar, "status", "origin_shared_lock a "+c.queue, "a different actor_name")
 	r, err := http.NewRequest(http.MethodGet, "http://"+c.sidecar.Admin+"/", nil)
 	require.NoError(t, err)
 	page, err := p.Send(r)
 	require.NoError(t, err)
-	assert.Contains(t, page.Body, "another actor_name")
+	assert.Contains(t, page.Body, "a different actor_name")
 }

@@ -25,7 +25,7 @@ func TestWhyNamesTheOriginsOfADocument(t *testing.T) {
 	assert.Regexp(t, `origin +b \(actor scanner\), token 1, `+sender+`, sent by .*\n +origin +a \(actor scanner\), token 2\n`, out)
 
 	onlyStorer := p.startWith(storerPolicy, "FENCERIDER_LEASE_ACTOR_NAME=storer")
-	shown := waitForCommandOutput(onlyStorer, "why --document "+p.DB+"/page", "out of scope, token 1", "out of scope, token 2")
+	shown := waitForCommandOutput(onlyStorer, "why --document "+p.DB+"/page", "unknown or outside your scope, token 1", "unknown or outside your scope, token 2")
 	assert.NotContains(t, shown, sender)
 	assert.NotContains(t, shown, "scanner")
 }

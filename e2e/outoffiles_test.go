@@ -31,7 +31,7 @@ func TestSidecarSurvivesFileDescriptorExhaustion(t *testing.T) {
 		require.NoError(t, err)
 		leasetest.Eventually(t, "the log names the listener "+l.name, func() bool {
 			require.NotContains(t, s.Logs(), "cannot continue")
-			return strings.Contains(s.Logs(), `can accept them","listener":"`+l.name)
+			return strings.Contains(s.Logs(), `have run out; retrying","listener":"`+l.name)
 		})
 		require.NoError(t, c.Close())
 	}

@@ -44,7 +44,7 @@ func TestReleasesWithAKeyShowInTheStatusAndAreFinishedAtShutdown(t *testing.T) {
 		post("release", fmt.Sprintf(`{"lease_id":%q,"fencing_token":%.0f,"service_instance_id":"i"}`, l["lease_id"], l["fencing_token"]))
 	}
 	_, status := s.RunCommand("status")
-	assert.Contains(t, status, "releases that wait for the registry: 20")
+	assert.Contains(t, status, "lease releases not yet recorded in the registry: 20")
 
 	s.Signal(syscall.SIGTERM)
 	waitForLogs(t, s, "shutdown phase", "close sockets")

@@ -46,7 +46,7 @@ func TestJobWithItsKeyInAPropertyWritesAndRetries(t *testing.T) {
 			retry, err := s.Worker().Channel.PublishWithDeferredConfirm("", w.Queue, false, false, job)
 			require.NoError(t, err)
 			require.True(t, retry.Wait(), "the retry needs no rule")
-			waitForJobStatus(s, "an earlier job of x")
+			waitForJobStatus(s, "an earlier job for key x")
 		})
 	}
 }

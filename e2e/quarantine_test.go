@@ -61,7 +61,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	// Without its exchange, the message stays in quarantine.
 	c, text := harness.ExitCode(w.Command(env, "quarantine", "retry", first))
 	assert.Equal(t, 1, c, text)
-	assert.Contains(t, text, "cannot be delivered still")
+	assert.Contains(t, text, "still cannot be delivered")
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "retry", "commit_nobody"))
 	assert.Equal(t, 8, c, text)
 	assert.Contains(t, text, "no such quarantined commit")
@@ -77,7 +77,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	declare()
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "retry", first))
 	assert.Zero(t, c, text)
-	assert.Contains(t, text, first+" is delivered")
+	assert.Contains(t, text, first+" was delivered")
 	ms := w.DrainQueue()
 	if assert.Len(t, ms, 1, harness.Bodies(ms)) {
 		assert.Equal(t, "one", string(ms[0].Body), harness.Bodies(ms))
@@ -86,7 +86,7 @@ func TestQuarantinedMessagesAreListedDeliveredAndDropped(t *testing.T) {
 	}
 	c, text = harness.ExitCode(w.Command(env, "quarantine", "drop", second, "--reason", "of no use"))
 	assert.Zero(t, c, text)
-	assert.Contains(t, text, second+" is dropped")
+	assert.Contains(t, text, second+" was dropped")
 	assert.Empty(t, w.Quarantined())
 	ms = w.DrainQueue()
 	assert.Empty(t, ms, harness.Bodies(ms))

@@ -70,8 +70,8 @@ func TestKilledRecoveryStaysClosedAndCanBeResumed(t *testing.T) {
 	sc := bufio.NewScanner(out)
 	generation := ""
 	for generation == "" && sc.Scan() {
-		if _, rest, ok := strings.Cut(sc.Text(), "closed under generation "); ok {
-			generation, _, _ = strings.Cut(rest, ";")
+		if _, rest, ok := strings.Cut(sc.Text(), "namespace closed (generation "); ok {
+			generation, _, _ = strings.Cut(rest, ")")
 		}
 	}
 
@@ -177,7 +177,7 @@ func TestWithoutARegistryAnyRestartRequiresANewEpoch(t *testing.T) {
 	cmd := w.Command(nil, "recover", "--reason", "a test", "--shards", "2")
 	n, out := harness.ExitCode(cmd)
 	assert.Equal(t, 2, n, out)
-	assert.Contains(t, out, "higher than ever before")
+	assert.Contains(t, out, "higher than any used before")
 
 	report = runRecover(w, "--epoch", "7")
 	if report["epoch"] != 7.0 {
@@ -219,7 +219,7 @@ func TestRecoveryIsAuditedAndRequiresAReason(t *testing.T) {
 	out, err := w.Command([]string{"FENCERIDER_AUDIT_FILE=" + file}, "recover", "--incident", "inc-7", "--shards", "2").CombinedOutput()
 	if assert.NoError(t, err, "%s", out) {
 		assert.Contains(t, string(out), "the namespace is open")
-		assert.Contains(t, string(out), "counter from 0 to 1")
+		assert.Contains(t, string(out), "token counter 0 -> 1")
 	}
 
 	var codes []string

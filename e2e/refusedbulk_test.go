@@ -24,12 +24,12 @@ func TestRefusedBulkIsOneDroppedResult(t *testing.T) {
 
 	sendThrough(s, http.MethodPost, "/_bulk_docs", `{"docs":[`+strings.Join(docs, ",")+`]}`)
 	require.NoError(t, job.Ack(false))
-	waitForCommandOutput(s, "status", "results lost")
+	waitForCommandOutput(s, "status", "; dropped results")
 
 	var status control.Status
 	_, out := runSocketCommand(s, "status --json")
 	require.NoError(t, json.Unmarshal([]byte(out), &status), out)
 	require.Equal(t, 1, status.LostTotal)
 	assert.Equal(t, "item-0", status.LostResults[0].TargetID)
-	assert.Contains(t, status.LostResults[0].Cause, "one of 200 refused documents")
+	assert.Contains(t, status.LostResults[0].Cause, "one of 200 documents refused")
 }

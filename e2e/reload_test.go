@@ -12,8 +12,8 @@ import (
 
 func TestReloadSaysWhetherAFileHasChanged(t *testing.T) {
 	t.Parallel()
-	const policy, certificate = "policy: read anew\n  ", "RabbitMQ: read anew\n  "
-	const changed, same = "its content has changed", "its content has not changed"
+	const policy, certificate = "policy: reloaded\n  ", "RabbitMQ: reloaded\n  "
+	const changed, same = "the content has changed", "the content has not changed"
 	ca := leasetest.NewAuthority(t)
 	front := ca.Issue("front")
 	s := startWithPolicy(t, keyedPolicy, "FENCERIDER_AMQP_LISTEN_CERT_FILE="+front.CertFile, "FENCERIDER_AMQP_LISTEN_KEY_FILE="+front.KeyFile)

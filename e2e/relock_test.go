@@ -478,7 +478,7 @@ func TestRelockOfManyThatIsKilledAndInterrupted(t *testing.T) {
 	if assert.Zero(t, r.code, "%v %s", r.report, r.stderr) {
 		if assert.Equal(t, true, r.report["finished"], "%v %s", r.report, r.stderr) {
 			assert.Less(t, r.report["read"].(float64), float64(n), "%v %s", r.report, r.stderr)
-			assert.Contains(t, r.stderr, "going on behind", "%v", r.report)
+			assert.Contains(t, r.stderr, "resuming after document", "%v", r.report)
 		}
 	}
 	took := time.Since(begin)
@@ -578,7 +578,7 @@ func TestRelockIsAudited(t *testing.T) {
 	policyOf(w, "third")
 	broken := relockWith(w, []string{"FENCERIDER_AUDIT_DATABASE=audit", "FENCERIDER_COUCHDB_URL=http://127.0.0.1:1", "FENCERIDER_REGISTRY_URL=" + w.Couch.String()})
 	assert.NotZero(t, broken.code, broken.stderr)
-	assert.Contains(t, broken.stderr, "nothing was begun", "%d", broken.code)
+	assert.Contains(t, broken.stderr, "relock was not started", "%d", broken.code)
 	assert.Equal(t, before, seq(w), "%d %s", broken.code, broken.stderr)
 	for _, args := range [][]string{{"relock"}, {"relock", "--database", "NO"}, {"relock", "--database", w.DB, "--dry-run", "--continue", "x"}, {"relock", "--database", "fencerider-registry"}, {"relock", "--database", w.DB, "--documents", `a\`}} {
 		n, out := harness.ExitCode(w.Command(nil, args...))

@@ -149,7 +149,7 @@ func TestOnlyTheFirstJobOfAShardWaitsForTheRegistry(t *testing.T) {
 
 	registry.SetDown(true)
 	publishJobs(w, w.Queue, "first")
-	waitForJobStatus(s, "the lease cannot be acquired")
+	waitForJobStatus(s, "failed to acquire the lease")
 
 	registry.SetDown(false)
 	require.NoError(t, awaitJob(w, jobs).Ack(false))
@@ -165,7 +165,7 @@ func TestNoJobOfFormat2IsDeliveredWhileTheRegistryIsUnreachable(t *testing.T) {
 	s, registry, jobs := cutRegistryBetweenJobs(t, w)
 
 	leasetest.Eventually(t, "the job waits for the registry", func() bool {
-		waits := strings.Contains(s.StatusJSON(t), "the lease cannot be acquired")
+		waits := strings.Contains(s.StatusJSON(t), "failed to acquire the lease")
 		select {
 		case <-jobs:
 			t.Fatal("the worker gets a job that cannot write")
@@ -191,7 +191,7 @@ func TestTimedOutJobGetsALongerTimeout(t *testing.T) {
 	first := awaitJob(w, jobs)
 	w.WaitForRelease("x")
 
-	const limit = "longer than 3s, the limit from FENCERIDER_LEND_HOLD"
+	const limit = "exceeded its timeout of 3s (FENCERIDER_LEND_HOLD)"
 	if r, err := s.Put("x", `{"target":"x"}`); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" || !strings.Contains(r.Body, limit) {
 		t.Errorf("the refusal does not name the limit: %v %+v", err, r)
 	}
@@ -203,7 +203,7 @@ func TestTimedOutJobGetsALongerTimeout(t *testing.T) {
 
 	require.NoError(t, first.Ack(false), "acknowledge")
 	awaitJob(w, jobs)
-	if status := s.StatusJSON(t); !strings.Contains(status, "this run has 9s") {
+	if status := s.StatusJSON(t); !strings.Contains(status, "the timeout is extended to 9s") {
 		t.Errorf("the second run has no more time: %s", status)
 	}
 }

@@ -278,7 +278,7 @@ func TestStarIntelOnAClusterIsRefusedAtTheStart(t *testing.T) {
 	u.RawQuery = "cluster=true"
 	out, err := w.Command([]string{"FENCERIDER_VALKEY_URL=" + u.String(), w.setting, "FENCERIDER_SOCKET_DIR=" + t.TempDir()}, "run").CombinedOutput()
 	assert.Error(t, err, "%s", out)
-	assert.Contains(t, string(out), "different slots", "%v", err)
+	assert.Contains(t, string(out), "different hash slots", "%v", err)
 	// The user of the list without StarIntel's keys.
 	plain := leasetest.Service(t, "FENCERIDER_TEST_VALKEY_URL")
 	out, _ = w.Command([]string{"FENCERIDER_VALKEY_URL=" + plain, w.setting}, "doctor").CombinedOutput()

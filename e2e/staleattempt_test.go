@@ -100,7 +100,7 @@ func TestStaleAttemptNeverWritesUnderALaterLease(t *testing.T) {
 
 			publishJobs(w, w.Queue, "x")
 			_, jobs = startConsumer(a, w.Queue, 1)
-			waitForJobStatus(a, "a lost job may still run")
+			waitForJobStatus(a, "blocked by a stale attempt")
 			if r, err := incrementCounter(a, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 				t.Errorf("the late write: %v %+v", err, r)
 			}
@@ -155,7 +155,7 @@ func TestStaleAttemptNeverWritesAfterAReplicaThatGotItsToken(t *testing.T) {
 	startConsumer(a, w.Queue, 1)
 	leasetest.Eventually(t, "the next job is handed out or barred", func() bool {
 		status := a.StatusJSON(t)
-		return strings.Contains(status, "a lost job may still run") || strings.Contains(status, `"state":"in_hand"`)
+		return strings.Contains(status, "blocked by a stale attempt") || strings.Contains(status, `"state":"in_hand"`)
 	})
 	if r, err := incrementCounter(a, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("the late write: %v %+v", err, r)
@@ -180,11 +180,11 @@ func TestSingleReplicaRetriesOnlyTheJobThatLostItsLease(t *testing.T) {
 	_, jobs = startConsumer(s, w.Queue, 1)
 	finishJob(s, awaitJob(w, jobs))
 
-	waitForJobStatus(s, "a lost job may still run")
+	waitForJobStatus(s, "blocked by a stale attempt")
 	if r, err := incrementCounter(s, decodeJob(t, old), 0); err != nil || r.Header.Get("Fencerider-Code") != "lease_lost" {
 		t.Errorf("the late write: %v %+v", err, r)
 	}
-	if !strings.Contains(s.Logs(), "nobody restarts this worker") {
+	if !strings.Contains(s.Logs(), "this worker has no supervisor to restart it") {
 		t.Error("the log does not say why jobs wait")
 	}
 
@@ -255,7 +255,7 @@ func TestStaleAttemptRestartsItsWorker(t *testing.T) {
 
 			publishJobs(w, w.Queue, "x")
 			startConsumer(a, w.Queue, 1)
-			waitForJobStatus(a, "the worker is restarted when its other jobs have ended")
+			waitForJobStatus(a, "the worker will be restarted once its other jobs have finished")
 			if out.String() != "start\n" {
 				t.Fatal("the worker was restarted under a job")
 			}
@@ -288,7 +288,7 @@ func TestFollowExitsWithoutALeaseOrAPolicy(t *testing.T) {
 	s := w.Start("guarded")
 	n, text := harness.ExitCode(w.Command(clientSettings(s), "follow", "--", "true"))
 	assert.Equal(t, 2, n, text)
-	assert.Contains(t, text, "no lease of its own")
+	assert.Contains(t, text, "this sidecar has no fixed key")
 }
 
 // The acknowledgement of a lost job ends it, and with it the refusal of its writes. The messages that the worker has sent

@@ -43,7 +43,7 @@ func TestKilledSidecarResumesItsLease(t *testing.T) {
 	// A second sidecar must refuse a state file in use, since both would hold the same lease.
 	n, out := harness.ExitCode(w.Command(append(same, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "run"))
 	assert.Equal(t, 2, n, out)
-	assert.Contains(t, out, "another process has it")
+	assert.Contains(t, out, "in use by another process")
 
 	a.Signal(syscall.SIGKILL)
 	<-a.Exited
@@ -94,7 +94,7 @@ func TestLeaseThatWasLostMeanwhileIsNotResumed(t *testing.T) {
 	b := w.StartWithLease("guarded", "target")
 
 	c := w.Start("guarded", append(same, "FENCERIDER_LEASE_TARGET_ID=target")...)
-	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "a lease of before is lost") })
+	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "cannot resume a lease held by the previous sidecar process") })
 	if r, err := c.Put("stale", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 	}
@@ -148,7 +148,7 @@ func TestMismatchedStateFileIsIgnored(t *testing.T) {
 		harness.MustWrite(t, file, text)
 		s := w.Start("guarded", "FENCERIDER_STATE_FILE="+file, "FENCERIDER_LEASE_TARGET_ID=other-"+strings.ReplaceAll(name, " ", "-"))
 		s.WaitReady()
-		if !strings.Contains(s.Logs(), "is left aside") {
+		if !strings.Contains(s.Logs(), "ignoring the contents of the state file") {
 			t.Errorf("%s: nothing was told", name)
 		}
 		s.Stop()

@@ -111,7 +111,7 @@ func TestWaitAsksTheSidecarOfItsSocket(t *testing.T) {
 	wait := func(s *harness.Sidecar, admin, most string) (int, string) {
 		return harness.ExitCode(w.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s", "FENCERIDER_ADMIN_LISTEN=" + admin}, "wait", "--max", most))
 	}
-	if n, text := wait(standby, holder.Admin, "1s"); n != 3 || !strings.Contains(text, "nobody answers") {
+	if n, text := wait(standby, holder.Admin, "1s"); n != 3 || !strings.Contains(text, "no sidecar is responding") {
 		t.Errorf("before the start: %d %s", n, text)
 	}
 	standby.Launch()

@@ -42,7 +42,7 @@ func TestStatusPageChartsFailedAttempts(t *testing.T) {
 	w := harness.NewWorld(t)
 	w.WithJobs()
 	first := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
-	assert.Contains(t, waitForPageText(t, first.Sidecar, "No failed run is recorded"), "Failed runs in the last 24 hours")
+	assert.Contains(t, waitForPageText(t, first.Sidecar, "No failed attempts have been recorded"), "Failed attempts in the last 24 hours")
 	hung := first.receive("order-7", "shop.ship", "3e4d5f49-41b2-4bdc-96ea-26b0e251f08c")
 	require.NoError(t, first.channel.Cancel(hung.ConsumerTag, false)) // the next run must not begin here
 	waitForCommandOutput(first.Sidecar, "failures", "time_exceeded")
@@ -52,22 +52,22 @@ func TestStatusPageChartsFailedAttempts(t *testing.T) {
 	require.NoError(t, awaitJob(w, k.jobs).Ack(false))
 	k.dropResult("order-7", "shop.bill", "52123d27-2a07-4d06-bb58-fdf00b802af8", "user-1")
 	k.reject("order-8", "shop.ship", "2586d3ab-d8c1-4aaa-ba39-aa8822b6684b")
-	page := waitForPageText(t, k.Sidecar, "rejected by hour: 1 in all")
+	page := waitForPageText(t, k.Sidecar, "rejected by hour: 1 in total")
 	assert.Regexp(t, `^\d\d:00 [01] [01] 0 1 0$`, rowWith(page, `>1</td><td class="number">0</td></tr>`), "an hour of the table")
 
 	const markup = "<b>bold</b>\x1b[2J"
 	k.reject("order-7", markup, markup+strings.Repeat("long", 50))
-	waitForPageText(t, k.Sidecar, "rejected by hour: 2 in all")
-	waitForPageText(t, k.Sidecar, "shop.ship by hour: 1 runs in all")
+	waitForPageText(t, k.Sidecar, "rejected by hour: 2 in total")
+	waitForPageText(t, k.Sidecar, "shop.ship by hour: 1 attempts in total")
 
 	thrice := func(text string) []string { return []string{text, text, text} }
 	page = pageFor(t, k.Sidecar, "localhost", "?paused").Body
 	assert.Equal(t, thrice("drawn: rejected repeated result_lost timed, 0 wide, 0 injected"), renderedLayout(t, page))
-	assert.Contains(t, page, "<h2>Time in hand since the start</h2>")
+	assert.Contains(t, page, "<h2>Job processing time since the sidecar started</h2>")
 	assert.Contains(t, page, `">ready`, "no row changes the headline")
 	ofKey := pageFor(t, k.Sidecar, "localhost", "?key="+url.QueryEscape("order-7")).Body
 	assert.Equal(t, thrice("drawn: healthy rejected repeated result_lost, 0 wide, 0 injected"), renderedLayout(t, ofKey))
-	assert.Contains(t, ofKey, `aria-label="leases of `+processLabel(first.Sidecar))
+	assert.Contains(t, ofKey, `aria-label="leases held by `+processLabel(first.Sidecar))
 	assert.Contains(t, rowWith(ofKey, `class="number">1</td><td data-name="held for"`), "repeated (time_exceeded)")
 	assert.NotContains(t, waitForCommandOutput(k.Sidecar, "failures", "<b>bold")+waitForCommandOutput(k.Sidecar, "why order-7", "<b>bold"), "\x1b")
 }
@@ -99,10 +99,10 @@ func TestStatusPageKeepsChartAboveManyDroppedResultsWithLongNames(t *testing.T) 
 	}
 	gets(0)
 
-	waitForPageText(t, s, "result_lost by hour: 25 in all")
+	waitForPageText(t, s, "result_lost by hour: 25 in total")
 	page := pageFor(t, s, "localhost", "?paused").Body
 	ofKey := pageFor(t, s, "localhost", "?key="+long+"-0").Body
-	assert.Less(t, strings.Index(page, "<h2>Failed runs"), strings.Index(page, "<h2>Lost results"))
+	assert.Less(t, strings.Index(page, "<h2>Failed attempts"), strings.Index(page, "<h2>Dropped results"))
 	assert.Contains(t, page, w.Queue+`\u001b[2J\u202e`)
 	assert.NotRegexp(t, `[\x{1b}\x{202e}]`, page+ofKey)
 	assert.Equal(t, slices.Repeat([]string{"drawn: result_lost timed, 0 wide, 0 injected"}, 3), renderedLayout(t, page))

@@ -89,7 +89,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 		give(fleet[1+i], order)
 	}
 
-	waitForPageText(t, holder, `warn">ready, others wait</span></h1>`)
+	waitForPageText(t, holder, `warn">ready, but other sidecars are waiting for keys held here</span></h1>`)
 	for _, s := range []*harness.Sidecar{bystander, holder} {
 		leasetest.Eventually(t, "all sidecars have reported", func() bool {
 			page := pageFor(t, s, "localhost", "").Body
@@ -107,7 +107,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	assert.Equal(t, 10, strings.Count(page, `<td data-name="host">`))
 	assert.Regexp(t, ` ready \S+ \w+ 1 0$`, rowOf(holder))
 	assert.Regexp(t, ` ready \S+ \w+ 0 1$`, rowOf(fleet[1]))
-	assert.Contains(t, rowOf(bystander), "this one")
+	assert.Contains(t, rowOf(bystander), "this sidecar")
 	assert.Contains(t, rowOf(odd), "differs")
 	assert.Equal(t, 1, strings.Count(page, "differs"))
 	hung := rowWith(page, `data-name="key"`)
@@ -119,7 +119,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	link := regexp.MustCompile(`href="(\?key=.*?)"`).FindStringSubmatch(page)[1]
 	answer := inBrowser(t, "http://"+bystander.Admin+"/"+link)
 	assert.Contains(t, answer, "order-7 is held by "+processLabel(holder))
-	assert.Contains(t, answer, "what helps")
+	assert.Contains(t, answer, "what to do")
 }
 
 func TestStatusPageHidesTheFleetFromOtherCallers(t *testing.T) {
@@ -131,7 +131,7 @@ func TestStatusPageHidesTheFleetFromOtherCallers(t *testing.T) {
 	s.MustPut("document", `{}`)
 
 	waitForPageText(t, s, "of-a-colleague")
-	page := waitForPageText(t, s, "1 sidecar of another owner is left out")
+	page := waitForPageText(t, s, "1 sidecar of another owner is hidden")
 	assert.NotContains(t, page, "of-a-stranger")
 	assert.NotContains(t, page, fmt.Sprint("pid ", stranger.Cmd.Process.Pid))
 
@@ -140,11 +140,11 @@ func TestStatusPageHidesTheFleetFromOtherCallers(t *testing.T) {
 	assert.NotContains(t, foreign.Body, "of-a-colleague")
 	assert.Equal(t, http.StatusForbidden, pageFor(t, s, "status.example.com", "?key=own").Code)
 
-	assert.Contains(t, pageFor(t, s, "localhost", "?key="+w.DB+"/document").Body, "no earlier lease was found", "the page reads no document")
+	assert.Contains(t, pageFor(t, s, "localhost", "?key="+w.DB+"/document").Body, "found no lease holder, waiting jobs, unfinished writes or earlier leases", "the page reads no document")
 	const markup = `"><b>x</b>`
 	answer := pageFor(t, stranger, "localhost", "?key="+url.QueryEscape(markup))
 	assert.NotContains(t, answer.Body, "<b>")
-	assert.Contains(t, html.UnescapeString(answer.Body), markup+": no holder")
+	assert.Contains(t, html.UnescapeString(answer.Body), markup+": found no lease holder")
 }
 
 func TestStatusPageShowsItsOwnPartWithoutValkey(t *testing.T) {
@@ -159,7 +159,7 @@ func TestStatusPageShowsItsOwnPartWithoutValkey(t *testing.T) {
 
 	link.SetDown(true)
 
-	page := waitForPageText(t, s, "The lease store does not answer")
+	page := waitForPageText(t, s, "the lease store is unreachable")
 	assert.Contains(t, page, "<strong>own</strong>")
-	assert.Regexp(t, `(?s)<h2>Lost leases</h2>.*>taken<.*<h2>Released leases</h2>.*>finished<`, page)
+	assert.Regexp(t, `(?s)<h2>Lost leases</h2>.*>taken<.*<h2>Recently released leases</h2>.*>finished<`, page)
 }

@@ -72,11 +72,11 @@ func TestStatusPageShowsJobKindsAndADroppedResult(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, refusal.Code)
 	require.NoError(t, withoutRule.Ack(false))
-	page := waitForPageText(t, s, `bad">ready, 1 result lost</span></h1>`)
+	page := waitForPageText(t, s, `bad">ready, 1 result dropped</span></h1>`)
 	assert.Equal(t, 2, strings.Count(page, kind+"tasks.refund"), "the lost result and the job without a lease")
 	neighbour := w.Start("plain")
 	neighbour.WaitReady()
-	assert.Contains(t, waitForPageText(t, neighbour, `bad">ready, 1 result lost</td>`), `bad">ready; in the fleet: 1 result lost</span></h1>`)
+	assert.Contains(t, waitForPageText(t, neighbour, `bad">ready, 1 result dropped</td>`), `bad">ready; across all sidecars: 1 result dropped</span></h1>`)
 
 	run("tasks.ship")
 	waitForPageText(t, s, kind+"tasks.ship")
@@ -91,7 +91,7 @@ func TestStatusPageWrapsOnlyLongKeys(t *testing.T) {
 	for range 3 {
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
 	}
-	waitForPageText(t, s, "an earlier job of mug is running")
+	waitForPageText(t, s, "an earlier job for key mug is running")
 	page := pageFor(t, s, "localhost", "?paused").Body
 
 	// Each frame counts its short keys of more than one line, and what would have to be scrolled sideways.

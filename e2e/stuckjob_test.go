@@ -50,7 +50,7 @@ func TestRestartWithoutASupervisorNamesTheWorker(t *testing.T) {
 
 	assert.NotContains(t, advice, "--restart-worker")
 	assert.Zero(t, code)
-	assert.Regexp(t, `(?s)--restart-worker has no effect.*restart the worker of \S+ \(pid \d+\)`, said)
+	assert.Regexp(t, `(?s)--restart-worker had no effect.*restart the worker of \S+ \(pid \d+\)`, said)
 }
 
 func TestJobThatCrashesItsWorkerIsReported(t *testing.T) {
@@ -71,8 +71,8 @@ func TestJobThatCrashesItsWorkerIsReported(t *testing.T) {
 	first.Stop()
 
 	assert.Contains(t, first.Logs(), `"alert":"job_failing"`, "a sidecar that ends with its worker")
-	waitForCommandOutput(bystander, "sidecars", "one of them crashes its worker", "order-7")
-	waitForPageText(t, bystander, `class="state bad">ready; in the fleet: 1 job keeps failing`)
+	waitForCommandOutput(bystander, "sidecars", "jobs that may be crashing their workers", "order-7")
+	waitForPageText(t, bystander, `class="state bad">ready; across all sidecars: 1 job keeps failing`)
 
 	next := startJobConsumer(w, "plain")
 	job := awaitJob(w, next.jobs)
@@ -120,7 +120,7 @@ func TestStatusPageCountsTheRejectionsOfOtherSidecars(t *testing.T) {
 	k.reject("order-8", "", "two")
 
 	page := waitForPageText(t, bystander, "2 jobs were rejected in the last 24 hours")
-	assert.Contains(t, page, `class="state warn">ready; in the fleet: 2 jobs rejected since`)
+	assert.Contains(t, page, `class="state warn">ready; across all sidecars: 2 jobs rejected since`)
 	assert.Contains(t, page, "fencerider dead-letters list "+w.Queue+"-jobs")
 	assert.NotContains(t, pageFor(t, bystander, "status.example.com", "").Body, "rejected since")
 }

@@ -179,7 +179,7 @@ func TestFollowStopsAWorkerOnLeaseLoss(t *testing.T) {
 	s = restartSidecar(s)
 	s.WaitReady()
 	before := len(tokensByWorkerProcess(w))
-	leasetest.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "sidecar is away") })
+	leasetest.Eventually(t, "the sidecar's return is noted", func() bool { return strings.Contains(f.Logs(), "lost the connection to the sidecar") })
 	s.MustPut("same", `{}`)
 	if n := w.DocumentToken("same"); n != 1 || len(tokensByWorkerProcess(w)) != before {
 		t.Errorf("a short absence of the sidecar cost the worker its life or its lease: token %d, lives %v", n, tokensByWorkerProcess(w))
@@ -328,7 +328,7 @@ func TestOrphansOfAKilledExecAreStopped(t *testing.T) {
 	s = restartSidecar(s)
 	leasetest.Eventually(t, "the next one writes", func() bool { return wroteUnder(w, 2) })
 	assertOneLeasePerProcess(w)
-	if !strings.Contains(s.Logs(), "has left processes") {
+	if !strings.Contains(s.Logs(), "killing processes left behind") {
 		t.Error("nothing is said of what was left")
 	}
 	s.Signal(syscall.SIGTERM)

@@ -142,6 +142,6 @@ func TestEveryCouchDBClientUsesConfiguredNodesAndCAs(t *testing.T) {
 	by, _ := doctor(w, []string{"FENCERIDER_AUDIT_FILE="}, "--database", w.DB)
 	assertFinding(t, by, "registry", "ok", "", "")
 	assertFinding(t, by, "couchdb: reach", "ok", "version", "")
-	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
+	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
 	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
 }

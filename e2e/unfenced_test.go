@@ -47,7 +47,7 @@ rabbit: {rules: [{exchange: "", lease: in_hand, unidentified: pass}]}
 		}
 	}
 	s.Stop()
-	if n := strings.Count(s.Logs(), "a write passes without a lease"); n != 2 {
+	if n := strings.Count(s.Logs(), "a write was forwarded without a lease"); n != 2 {
 		t.Errorf("the log has %d lines about unfenced writes, want one for each adapter", n)
 	}
 }
@@ -96,7 +96,7 @@ func TestHealthyStartHasNoWarningAndAGapHasOne(t *testing.T) {
 	require.NoError(t, worker.Channel.Publish(control, "", false, false, amqp091.Publishing{Body: []byte("hello")}))
 	worker.MustPublish("a result without a rule")
 	s.Stop()
-	assert.Equal(t, 2, strings.Count(s.Logs(), "a write passes without a lease"))
+	assert.Equal(t, 2, strings.Count(s.Logs(), "a write was forwarded without a lease"))
 	if lines := warnings(s); assert.Len(t, lines, 1) {
 		assert.Contains(t, lines[0], `"routing_key":"`+w.Queue+`"`)
 	}

@@ -52,7 +52,7 @@ func TestRefusalNamesTheKeyThatTheJobLacks(t *testing.T) {
 	refusal, err := s.Put("result", `{"target":"x"}`)
 
 	require.NoError(t, err)
-	assert.Regexp(t, `lease_lost.*a job in hand has got no lease.*header\.target`, refusal.Body)
+	assert.Regexp(t, `lease_lost.*a job at the worker has no lease.*header\.target`, refusal.Body)
 	assert.NotContains(t, refusal.Body, "a-private-value")
 }
 
@@ -74,7 +74,7 @@ func TestKindThatMatchesNoWhenShowsInLogStatusAndMetrics(t *testing.T) {
 	assert.Equal(t, 2.0, s.Metric(`fencerider_unleased_jobs_by_kind_total{kind="tasks.refund"}`))
 	_, status := s.RunCommand("status")
 	assert.Contains(t, status, "(tasks.ship)")
-	assert.Regexp(t, `\(tasks.refund\) +2 times +no "when"`, status)
+	assert.Regexp(t, `\(tasks.refund\) +2 times +the job doesn't match the "when" conditions`, status)
 	leasetest.Eventually(t, "the log names the kind", func() bool { return strings.Contains(s.Logs(), `"kind":"tasks.refund"`) })
 }
 
@@ -93,7 +93,7 @@ func TestRefusedWriteOfAJobWithoutALeaseRaisesTheAlert(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, answer.Code)
 	require.NoError(t, job.Ack(false))
 
-	waitForJobStatus(s, "lost results")
+	waitForJobStatus(s, "dropped results (")
 	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
 
@@ -115,7 +115,7 @@ func TestMisspelledQueueLogsAWarningAndADroppedResult(t *testing.T) {
 		assert.Zero(t, s.Metric(lostResults), "for a job that comes back")
 
 		require.NoError(t, refusedJob("-josb").Ack(false))
-		waitForCommandOutput(s, "status", "lost results", "-josb a job has no rule")
+		waitForCommandOutput(s, "status", "dropped results (", "-josb a job has no rule")
 		assert.InDelta(t, 1, s.Metric(lostResults), 0)
 	}
 }
@@ -157,7 +157,7 @@ func TestWorkerThatDeclaresLeaseIDsButSendsNoneIsWarned(t *testing.T) {
 	expectNextJob(w, jobs, 0)
 
 	s.MustPut("first", `{"target":"x"}`)
-	leasetest.Eventually(t, "the log warns", func() bool { return strings.Contains(s.Logs(), "a write names no lease") })
+	leasetest.Eventually(t, "the log warns", func() bool { return strings.Contains(s.Logs(), "a write has no lease ID header") })
 
 	require.NoError(t, ch.Close())
 	_, jobs = startConsumer(s, w.Queue+"-jobs", 1)
@@ -166,7 +166,7 @@ func TestWorkerThatDeclaresLeaseIDsButSendsNoneIsWarned(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusForbidden, answer.Code, "beside the lost job")
 	require.NoError(t, again.Ack(false))
-	waitForCommandOutput(s, "status", "lost results", "does not name its leases")
+	waitForCommandOutput(s, "status", "dropped results (", "does not send the lease ID with every write")
 }
 
 func TestDroppedResultListsTheJobsThatMayHaveWritten(t *testing.T) {

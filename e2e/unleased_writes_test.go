@@ -132,8 +132,8 @@ rabbit: {acks: [{queue: "*-jobs", identity: {target_id: "{body.t}"}, acquire: on
 
 	logs := func(message, target string) bool { return strings.Contains(s.Logs(), message+`","target_id":"`+target) }
 	leasetest.Eventually(t, "both runs have ended", func() bool { return logs("lease ended", "saves-a-result") && logs("lease ended", "sends-a-mail") })
-	assert.True(t, logs("a job runs again", "saves-a-result"), "the job that has written runs again")
-	assert.False(t, logs("a job runs again", "sends-a-mail"), "the other job runs again")
+	assert.True(t, logs("job will be retried", "saves-a-result"), "the job that has written runs again")
+	assert.False(t, logs("job will be retried", "sends-a-mail"), "the other job runs again")
 }
 
 func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
@@ -142,7 +142,7 @@ func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
 	s := startWithUnleasedWrites(t, w)
 	lost := takeFromNewQueue(t, s, "-jobs", `{"t":"lost"}`)
 	require.NoError(t, lost.Acknowledger.(*amqp091.Channel).Close())
-	waitForJobStatus(s, "may still run")
+	waitForJobStatus(s, "may still be running")
 
 	ch, queue := s.Worker().Channel, w.Queue+"-nightly"
 	_, err := ch.QueueDeclare(queue, true, false, false, false, amqp091.Table{"x-expires": int32(120_000)})

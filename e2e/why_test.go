@@ -78,7 +78,7 @@ func TestWhyNamesHolderWaiterAndWriter(t *testing.T) {
 	if age, awaited := a.Metric("fencerider_lease_oldest_seconds"), b.Metric("fencerider_targets_awaited"); age < 1.5 || awaited != 1 {
 		t.Errorf("the lease is %v s old, and %v targets are waited for", age, awaited)
 	}
-	waitForCommandOutput(b, "status", "ready; has waited", "waiting for other holders", "(id m-2)")
+	waitForCommandOutput(b, "status", "ready; the sidecar has been waiting", "waiting for leases held by others", "(id m-2)")
 	waitForCommandOutput(b, "why "+target, "is held by "+processLabel(a), "a job from the queue "+w.Queue+" (tasks.ship, id t-1)", "waiting "+processLabel(b),
 		"1 job from "+w.Queue+":", "; oldest job (id m-2)",
 		fmt.Sprintf("fencerider lease force-release %s --token 1", first.Headers["x-fencerider-job-lease"]))
@@ -128,10 +128,10 @@ func TestWhyHidesOtherOwnersAndScopes(t *testing.T) {
 		_, text := s.RunCommand("why", "target", "--all-owners")
 		return strings.Count(text, "is held by "+processLabel(other)) == 2 && strings.Contains(text, lease) && strings.Contains(text, w.Queue)
 	})
-	shown := waitForCommandOutput(s, "why target", "is held by another owner", "waiting "+processLabel(s), "unfinished -", "token 1 another owner") +
+	shown := waitForCommandOutput(s, "why target", "is held by another owner", "waiting "+processLabel(s), "unfinished writes -", "token 1 another owner") +
 		waitForCommandOutput(s, "why --json --document "+w.DB+"/page", `"writer":{"other_owner":true`) +
 		waitForCommandOutput(s, "why --document "+w.DB+"/foreign", "there is no document") +
-		waitForCommandOutput(s, "why target --tenant secret-tenant", "no holder") +
+		waitForCommandOutput(s, "why target --tenant secret-tenant", "no lease holder") +
 		waitForCommandOutput(s, "sidecars --json", `"of_other_owners":1`)
 	for _, private := range []string{"secret", lease, w.Queue, processLabel(other), "starintel:target-lease"} {
 		if strings.Contains(shown, private) {
@@ -157,7 +157,7 @@ func TestWhyFindsAQuarantinedDocumentWithoutItsIdentity(t *testing.T) {
 	dead := w.InvalidateLease(harness.Identity(t, "target"), leaseclient.StateRevoked)
 	b := w.Start("guarded", "FENCERIDER_LEASE_TENANT_ID=", "FENCERIDER_INSTANCE_ID="+dead.InstanceID)
 	b.WaitReady()
-	waitForCommandOutput(b, "why TARGET", "target is free", "in quarantine", "its database does not exist", "revoked after")
+	waitForCommandOutput(b, "why TARGET", "target is free", "quarantined writes", "its database does not exist", "revoked after")
 }
 
 func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
@@ -171,6 +171,6 @@ func TestWhyFindsATaskByTheLastWordOfItsName(t *testing.T) {
 	harness.Receive(t, "the job", jobs)
 
 	waitForCommandOutput(s, "why nightly", "tasks.nightly is held by "+processLabel(s))
-	waitForCommandOutput(s, "why ightly", "no holder")
-	waitForCommandOutput(stranger, "why nightly", "no holder")
+	waitForCommandOutput(s, "why ightly", "no lease holder")
+	waitForCommandOutput(stranger, "why nightly", "no lease holder")
 }

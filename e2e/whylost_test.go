@@ -25,9 +25,9 @@ func TestRefusalSaysWhyTheLeaseIsNotHeld(t *testing.T) {
 	w.WaitForRelease("acknowledged")
 	w.InvalidateLease(harness.Identity(t, "revoked"), leaseclient.StateRevoked)
 	for target, cause := range map[string]string{
-		"acknowledged": "has acknowledged or rejected it before this write",
+		"acknowledged": "ended before this write: the worker had acknowledged or rejected it",
 		"revoked":      "an operator has revoked the lease",
-		"never":        "has no job of that target",
+		"never":        "has neither received a job for that key",
 	} {
 		leasetest.Eventually(t, "the refusal for the target "+target+" says: "+cause, func() bool {
 			a, err := s.Put(target, `{"target":"`+target+`"}`)

@@ -44,7 +44,7 @@ func TestLongJobKeepsItsLeaseUntilSomebodyWaits(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, http.StatusForbidden, late.Code)
 			w.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
-			assert.Contains(t, holder.StatusJSON(t), "the limit from yield_after")
+			assert.Contains(t, holder.StatusJSON(t), "(yield_after); its next attempt")
 		})
 	}
 }
