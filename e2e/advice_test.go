@@ -56,15 +56,15 @@ func TestAdviceForAWrongAddress(t *testing.T) {
 		"valkey without TLS":   {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", w.Valkey.Host), "does not speak TLS", "use valkey://"},
 		"valkey with TLS":      {"VALKEY", withSchemeAndHost(w.Valkey, "valkey", withTLS(w.Valkey)), "expects TLS", "use valkeys://"},
 		"valkey's CA":          {"VALKEY", withSchemeAndHost(w.Valkey, "valkeys", withTLS(w.Valkey)), "not trusted", "FENCERIDER_VALKEY_CA_FILE"},
-		"valkey's password":    {"VALKEY", withCredentials(w.Valkey, "nobody", "wrong-password"), "refuses the user or its password", "_PASSWORD"},
+		"valkey's password":    {"VALKEY", withCredentials(w.Valkey, "nobody", "wrong-password"), "refused the username or password", "_PASSWORD"},
 		"couchdb without TLS":  {"COUCHDB", withSchemeAndHost(w.Couch, "https", w.Couch.Host), "does not speak TLS", "use http://"},
 		"couchdb with TLS":     {"COUCHDB", withSchemeAndHost(w.Couch, "http", withTLS(w.Couch)), "expects TLS", "use https://"},
 		"couchdb's CA":         {"COUCHDB", withSchemeAndHost(w.Couch, "https", withTLS(w.Couch)), "not trusted", "FENCERIDER_COUCHDB_CA_FILE"},
-		"couchdb is rabbitmq":  {"COUCHDB", withSchemeAndHost(w.Couch, "http", w.AMQP.Host), "RabbitMQ listens at its port", "correct the port"},
+		"couchdb is rabbitmq":  {"COUCHDB", withSchemeAndHost(w.Couch, "http", w.AMQP.Host), "RabbitMQ is listening on the configured port", "correct the port"},
 		"rabbitmq without TLS": {"AMQP", withSchemeAndHost(w.AMQP, "amqps", w.AMQP.Host), "does not speak TLS", "use amqp://"},
 		"rabbitmq with TLS":    {"AMQP", withSchemeAndHost(w.AMQP, "amqp", withTLS(w.AMQP)), "expects TLS", "use amqps://"},
 		"rabbitmq's CA":        {"AMQP", withSchemeAndHost(w.AMQP, "amqps", withTLS(w.AMQP)), "not trusted", "FENCERIDER_AMQP_CA_FILE"},
-		"rabbitmq is down":     {"AMQP", withSchemeAndHost(w.AMQP, "amqp", harness.FreeAddr(t)), "nothing listens", "start RabbitMQ"},
+		"rabbitmq is down":     {"AMQP", withSchemeAndHost(w.AMQP, "amqp", harness.FreeAddr(t)), "nothing is listening", "start RabbitMQ"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -85,10 +85,10 @@ func TestAdviceForAWrongAddress(t *testing.T) {
 		})
 	}
 	by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB).String(), "FENCERIDER_REGISTRY_URL=" + gateway.URL})
-	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
-	assertFinding(t, by, "registry", "failed", "answers 502", "a proxy cannot reach it")
+	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
+	assertFinding(t, by, "registry", "failed", "returned HTTP 502", "a proxy cannot reach it")
 	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + w.Couch.JoinPath(w.DB+"-missing").String()})
-	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not name a database")
+	assertFinding(t, by, "couchdb: reach", "failed", "root of a CouchDB", "must not include a database name")
 	by, _ = doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"sidecar"}}`})})
 	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "") // behind a gateway that hides the root
 	s := w.Start("guarded", "FENCERIDER_AMQP_URL="+withCredentials(w.AMQP, "nobody", "wrong-password"), "FENCERIDER_AMQP_LOGIN=sidecar")
@@ -102,9 +102,9 @@ func TestAdviceFitsTheStateOfTheLeaseStore(t *testing.T) {
 		command       []string
 		cause, remedy string
 	}{
-		"full memory":   {[]string{"CONFIG", "SET", "maxmemory", "1"}, "memory is full", "raise its maxmemory"},
-		"full disk":     {[]string{"SET", "ballast", strings.Repeat("x", 3<<20)}, "cannot write to its disk", "free disk space"},
-		"replica":       {[]string{"REPLICAOF", "127.0.0.1", nobody}, "is a replica", "name the primary"},
+		"full memory":   {[]string{"CONFIG", "SET", "maxmemory", "1"}, "memory is full", "raise Valkey's maxmemory"},
+		"full disk":     {[]string{"SET", "ballast", strings.Repeat("x", 3<<20)}, "cannot write to its disk", "free up disk space"},
+		"replica":       {[]string{"REPLICAOF", "127.0.0.1", nobody}, "is a replica", "point FENCERIDER_VALKEY_URL at the primary"},
 		"no permission": {[]string{"ACL", "SETUSER", "default", "-eval", "-evalsha"}, "lacks a permission", "users.acl"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -134,7 +134,7 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	assertFinding(t, by, check, "warning", "no configuration file", "command line")
 	assert.Error(t, store.Try("CONFIG", "REWRITE"))
 	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "failed", "CONFIG REWRITE has failed", "with a configuration file")
+	assertFinding(t, by, check, "failed", "CONFIG REWRITE has failed", "with a writable configuration file")
 
 	store.Kill()
 	file := filepath.Join(store.Dir, "valkey.conf")
@@ -146,10 +146,10 @@ func TestDoctorKnowsWhatARestartUndoes(t *testing.T) {
 	assertFinding(t, by, check, "ok", "only after ACL SAVE", "")
 	store.Do("CONFIG", "SET", "maxmemory", "1gb")
 	by, _ = doctor(w, nil)
-	assertFinding(t, by, check, "not checked", "is not known", "CONFIG REWRITE")
+	assertFinding(t, by, check, "not checked", "could not determine whether", "CONFIG REWRITE")
 	store.Do("CONFIG", "REWRITE")
 	by, _ = doctor(w, nil)
-	assert.Equal(t, finding{Check: check, State: "ok", Found: "keeps everything"}, by[check])
+	assert.Equal(t, finding{Check: check, State: "ok", Found: "data, settings and users survive a restart"}, by[check])
 }
 
 func TestPendingUpgradeIsReported(t *testing.T) {

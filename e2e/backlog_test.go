@@ -32,7 +32,7 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 
 	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0")
 	findings, _ := doctor(w, nil)
-	assert.Equal(t, "is there, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
+	assert.Equal(t, "exists, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
 
 	ch, _ := startConsumer(s, queue, 4)
 	waitForCommandOutput(asked, "sidecars", queue+" / 17 0 4")
@@ -90,7 +90,7 @@ func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
 		k.receive(key, "", "hanging")
 		k.receive("order-8", "", "healthy")
 
-		waitForCommandOutput(k.Sidecar, "why order-8", "what helps The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
+		waitForCommandOutput(k.Sidecar, "why order-8", "what to do The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
 		assert.NotContains(t, waitForCommandOutput(k.Sidecar, "why order-7"), "oldest job")
 	}
 }

@@ -67,7 +67,7 @@ func TestBadInputDoesNotAffectOtherClients(t *testing.T) {
 	}
 
 	for body, field := range map[string]string{
-		`{`: "body", `[]`: "body", `{"target_id":7}`: "target_id", `{"target_id":"x","nonsense":1}`: "nonsense", `{"target_id":"x","target_id":"y"}`: "twice",
+		`{`: "body", `[]`: "body", `{"target_id":7}`: "target_id", `{"target_id":"x","nonsense":1}`: "nonsense", `{"target_id":"x","target_id":"y"}`: "duplicate field",
 		`{"target_id":"a b"}`: "target_id", `{"target_id":"x","deadline_at":"soon"}`: "deadline_at", `{"target_id":"x","ttl_ms":1}`: "ttl_ms",
 	} {
 		a := s.Control("/v1/leases/acquire", body)

@@ -37,7 +37,7 @@ func TestBrokerSettings(t *testing.T) {
 	t.Run("limit of queues", func(t *testing.T) {
 		w := in(t, "limit")
 		by, _ := doctor(w, nil)
-		assertFinding(t, by, "rabbitmq: presence queue", "warning", "max-queues", "one queue for each connection")
+		assertFinding(t, by, "rabbitmq: presence queue", "warning", "max-queues", "one extra queue per publishing connection")
 		successorWaitsForLateMessage(t, w)
 	})
 	t.Run("first burst", func(t *testing.T) { firstBurst(t, in(t, "")) })
@@ -50,7 +50,7 @@ func TestBrokerSettings(t *testing.T) {
 		defer b.RunServicesScript("ctl", "set_disk_free_limit", "1MB")
 		var by map[string]finding
 		leasetest.Eventually(t, "doctor sees the alarm", func() bool { by, _ = doctor(w, nil); return by["rabbitmq: alarm"].State != "" })
-		assertFinding(t, by, "rabbitmq: alarm", "failed", "short of disk space", "disk_free_limit")
+		assertFinding(t, by, "rabbitmq: alarm", "failed", "low on disk space", "disk_free_limit")
 	})
 	t.Run("handover in an alarm", func(t *testing.T) { handoverInAlarm(t, in(t, ""), b) })
 }
@@ -191,7 +191,7 @@ func publishInAlarm(t *testing.T, w *harness.World, b *harness.DedicatedBroker) 
 		}
 	})
 	by, _ := doctor(w, nil)
-	assertFinding(t, by, "rabbitmq: alarm", "failed", "short of memory", "vm_memory_high_watermark")
+	assertFinding(t, by, "rabbitmq: alarm", "failed", "low on memory", "vm_memory_high_watermark")
 	late, err := k.Publish("waits")
 	require.NoError(t, err)
 	b.RunServicesScript("ctl", "set_vm_memory_high_watermark", "0.4")

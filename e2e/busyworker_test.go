@@ -73,7 +73,7 @@ func TestJobOutlastsTheHeartbeatsOfItsWorker(t *testing.T) {
 	_, err := idle.Consume(s.World.Queue, "", false, false, false, false, nil)
 	require.NoError(t, err)
 	leasetest.Eventually(t, "the idle consumer loses its connection", idle.IsClosed)
-	assert.Contains(t, s.Logs(), "has missed its heartbeats")
+	assert.Contains(t, s.Logs(), "the worker missed its heartbeats")
 
 	answer, err := s.Put("x", `{"target":"x"}`)
 	require.NoError(t, err)
@@ -93,6 +93,6 @@ func TestJobTimeoutClosesTheConnectionOfASilentWorker(t *testing.T) {
 
 	leasetest.Eventually(t, "the worker loses its connection", ch.IsClosed)
 
-	beforeClose, _, _ := strings.Cut(s.Logs(), "has missed its heartbeats")
-	assert.Contains(t, beforeClose, "the job has taken longer than 6s")
+	beforeClose, _, _ := strings.Cut(s.Logs(), "the worker missed its heartbeats")
+	assert.Contains(t, beforeClose, "the job exceeded its timeout of 6s")
 }

@@ -122,7 +122,7 @@ func TestCancelledAttemptCannotWriteAndItsKeyIsUnblocked(t *testing.T) {
 			code, out = o.cancel(words)
 			assert.Equal(t, 8, code, "the repeated command: %s", out)
 			assert.ElementsMatch(t, []string{"cancel_requested operator stuck", "lease_released operator stuck", "job_rejected operator stuck"}, o.auditEvents())
-			waitForCommandOutput(worker.Sidecar, "failures", "rejected (cancelled) order-7", "an operator has cancelled the job: stuck")
+			waitForCommandOutput(worker.Sidecar, "failures", "rejected (cancelled) order-7", "an operator cancelled the job: stuck")
 			assert.Equal(t, []string{"bad"}, failedIDs(worker.Sidecar, "--all"))
 		})
 	}
@@ -208,8 +208,8 @@ func TestRequestedRestartLetsNoStaleWritePassAndLosesNoJob(t *testing.T) {
 
 	assert.ElementsMatch(t, []string{"buffered", "next", "other"}, done)
 	o.Direct(http.MethodGet, "/late", "", http.StatusNotFound)
-	assert.Contains(t, outcome(), "\nthe run is over\n")
-	assert.Equal(t, 1, strings.Count(s.Logs(), "the worker is restarted, since a cancelled run goes on"))
+	assert.Contains(t, outcome(), "\nthe cancelled attempt has stopped\n")
+	assert.Equal(t, 1, strings.Count(s.Logs(), "restarting the worker because a job that an operator cancelled with --restart-worker may still be running"))
 }
 
 func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
@@ -226,7 +226,7 @@ func TestJobThatIsRequeuedForEverIsCancelled(t *testing.T) {
 		}
 		return ""
 	})
-	waitForCommandOutput(worker.Sidecar, "why order-7", "in every run")
+	waitForCommandOutput(worker.Sidecar, "why order-7", "on every attempt")
 
 	code, out := o.cancel([]string{"cancel", "order-7", "--job", "bad", "--reason", "it fails"})
 

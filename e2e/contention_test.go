@@ -88,7 +88,7 @@ rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_i
 			waitForCommandOutput(called, "status", c.says)
 			waitForCommandOutput(caller, "why order-7", "1 job from "+prices+": "+c.says, "its own actor_name")
 			leasetest.Eventually(t, "the log names the wait", func() bool {
-				return strings.Contains(called.Logs(), "a job waits for the lease of the job that called it")
+				return strings.Contains(called.Logs(), "a job is blocked because the job that called it holds the lease")
 			})
 
 			// The advice helps while the caller still runs, also for the caller's document.

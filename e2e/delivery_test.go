@@ -192,7 +192,9 @@ func TestDeliveryWaitsForAnotherHolder(t *testing.T) {
 
 		does("free")
 		if queue != w.Queue {
-			leasetest.Eventually(t, "the other job goes back", func() bool { return strings.Contains(a.Logs(), "a message goes back to its queue") })
+			leasetest.Eventually(t, "the other job goes back", func() bool {
+				return strings.Contains(a.Logs(), "a message because the lease on its key could not be acquired")
+			})
 		}
 
 		r := other.Control("/v1/leases/release", `{"lease_id":"`+busy+`"}`)

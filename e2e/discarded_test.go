@@ -76,13 +76,13 @@ func TestChildOfAnAttemptWithARefusedWriteIsDiscarded(t *testing.T) {
 
 	requireOnlyResult(x.World, "link")
 	assert.InDelta(t, 1, x.Metric(discardedMessagesMetric), 0)
-	assert.Regexp(t, `withheld the child task.*"target_id":"x".*has refused a write of this run`, x.Logs())
+	assert.Regexp(t, `discarded the child task.*"target_id":"x".*refused a write from this attempt`, x.Logs())
 }
 
 func TestChildOfAStaleAttemptArrivesIfTheRetryHasNothingToDo(t *testing.T) {
 	t.Parallel()
 	for when, awaitLoss := range map[string]func(*staleTask){
-		"the sidecar knows of the loss": func(x *staleTask) { waitForJobStatus(x.Sidecar, "may still run") },
+		"the sidecar knows of the loss": func(x *staleTask) { waitForJobStatus(x.Sidecar, "may still be running") },
 		"the gate finds the loss":       func(*staleTask) {},
 	} {
 		t.Run(when, func(t *testing.T) {

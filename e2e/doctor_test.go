@@ -69,18 +69,18 @@ func TestDoctorOnAHealthyDeployment(t *testing.T) {
 	})}
 	by, exit := doctor(w, env, "--database", "results")
 	assertFinding(t, by, "lease store: reach", "ok", "Valkey", "")
-	assertFinding(t, by, "lease store: clock", "ok", "from this machine's", "")
-	assertFinding(t, by, "lease store: rights", "ok", "a user of its own", "")
-	assertFinding(t, by, "lease store: restart", "ok", "keeps everything", "")
+	assertFinding(t, by, "lease store: clock", "ok", "from this machine's clock", "")
+	assertFinding(t, by, "lease store: rights", "ok", "has restricted permissions", "")
+	assertFinding(t, by, "lease store: restart", "ok", "survive a restart", "")
 	assertFinding(t, by, "lease store: namespace "+w.Namespace, "ok", "open", "")
 	assertFinding(t, by, "registry", "ok", "", "")
 	assertFinding(t, by, "couchdb: reach", "ok", "version 3.5.2", "")
 	assertFinding(t, by, "couchdb: login", "ok", "as sidecar", "")
-	assertFinding(t, by, "couchdb: database results", "ok", "is there", "")
-	assertFinding(t, by, "couchdb: database results: guard", "warning", "is not installed", "fencerider guard install results")
+	assertFinding(t, by, "couchdb: database results", "ok", "exists", "")
+	assertFinding(t, by, "couchdb: database results: guard", "warning", "no guard is installed", "fencerider guard install results")
 	assertFinding(t, by, "couchdb: database results: members", "ok", "1 roles", "")
 	assertFinding(t, by, "rabbitmq: login", "ok", "RabbitMQ", "")
-	assertFinding(t, by, "rabbitmq: rights", "ok", "may publish", "")
+	assertFinding(t, by, "rabbitmq: rights", "ok", "can publish", "")
 	assertFinding(t, by, "going round: couchdb", "not checked", "", "--worker-couchdb-url")
 	assertFinding(t, by, "going round: rabbitmq", "not checked", "", "--worker-amqp-url")
 	assertFinding(t, by, "policy", "ok", "", "")
@@ -93,7 +93,7 @@ func TestDoctorOnAHealthyDeployment(t *testing.T) {
 	}
 	out, err := w.Command(append(env, "FENCERIDER_SOCKET_DIR="+t.TempDir()), "doctor", "--database", "results").Output()
 	if assert.NoError(t, err, "%s", out) {
-		assert.Contains(t, string(out), "warning      couchdb: database results: guard: is not installed")
+		assert.Contains(t, string(out), "warning      couchdb: database results: guard: no guard is installed")
 		assert.Contains(t, string(out), "-> fencerider guard install")
 		assert.Contains(t, string(out), " 0 failed (")
 	}
@@ -130,7 +130,7 @@ func TestDoctorLeavesNothingBehind(t *testing.T) {
 	by, _ := doctor(w, nil, "--worker-couchdb-url", "@"+file, "--worker-amqp-url", w.AMQP.String())
 	f := by["going round: couchdb"]
 	assert.NotEqual(t, "not checked", f.State, "%+v", f)
-	assertFinding(t, by, "couchdb: database "+w.DB, "ok", "is there", "")
+	assertFinding(t, by, "couchdb: database "+w.DB, "ok", "exists", "")
 	if after := seq(); after != before {
 		t.Errorf("the database was written: %v, before %v", after, before)
 	}
@@ -157,30 +157,30 @@ func TestDoctorFindsWhatIsWrong(t *testing.T) {
 		flags                   []string
 		check, state, found, do string
 	}{
-		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider init"},
-		"a lost namespace":     {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "is not made", "fencerider recover"},
-		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "does not answer", "VALKEY_URL"},
-		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + withCredentials(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refuses the user", "users.acl"},
-		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "not to be reached", "COUCHDB_URL"},
+		"no namespace":         {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "does not exist", "fencerider init"},
+		"a lost namespace":     {[]string{"FENCERIDER_NAMESPACE=fencerider-never-made"}, nil, "lease store: namespace fencerider-never-made", "failed", "does not exist", "fencerider recover"},
+		"store is away":        {[]string{"FENCERIDER_VALKEY_URL=valkey://" + harness.FreeAddr(t)}, nil, "lease store: reach", "failed", "nothing is listening", "VALKEY_URL"},
+		"store's password":     {[]string{"FENCERIDER_VALKEY_URL=" + withCredentials(w.Valkey, "nobody", "wrong-password")}, nil, "lease store: reach", "failed", "refused the username", "users.acl"},
+		"couchdb is away":      {[]string{"FENCERIDER_COUCHDB_URL=" + nobody}, nil, "couchdb: reach", "failed", "cannot reach CouchDB", "COUCHDB_URL"},
 		"couchdb's password":   {[]string{"FENCERIDER_COUCHDB_URL=" + turnsAway}, nil, "couchdb: login", "failed", "password is wrong", "COUCHDB_PASSWORD"},
-		"registry's password":  {[]string{"FENCERIDER_REGISTRY_URL=" + turnsAway}, nil, "registry", "failed", "answers 401", "REGISTRY_URL"},
+		"registry's password":  {[]string{"FENCERIDER_REGISTRY_URL=" + turnsAway}, nil, "registry", "failed", "returned HTTP 401", "REGISTRY_URL"},
 		"no registry":          {[]string{"FENCERIDER_REGISTRY=off"}, nil, "registry", "warning", "off", "REGISTRY=couchdb"},
 		"the store's word":     {[]string{"FENCERIDER_REGISTRY=trust-store"}, nil, "registry", "warning", "tokens can repeat", "REGISTRY=couchdb"},
-		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + harness.FreeAddr(t)}, nil, "rabbitmq: reach", "failed", "not to be reached", "AMQP_URL"},
+		"rabbitmq is away":     {[]string{"FENCERIDER_AMQP_URL=amqp://a:b@" + harness.FreeAddr(t)}, nil, "rabbitmq: reach", "failed", "cannot reach RabbitMQ", "AMQP_URL"},
 		"rabbitmq's password":  {[]string{"FENCERIDER_AMQP_URL=" + withCredentials(w.AMQP, w.AMQP.User.Username(), "wrong-password")}, nil, "rabbitmq: login", "failed", "password is wrong", "AMQP_PASSWORD"},
 		"virtual host":         {[]string{"FENCERIDER_AMQP_URL=" + strings.TrimSuffix(w.AMQP.String(), "/") + "/nowhere"}, nil, "rabbitmq: login", "failed", "virtual host", "deploy/rabbitmq"},
-		"no database":          {[]string{policy("couch: {rules: [{database: nowhere, identity: {target_id: x}}]}\n")}, nil, "couchdb: database nowhere", "failed", "is not there", "create it"},
-		"no members":           {nil, []string{"--database", w.DB}, "couchdb: database " + w.DB + ": members", "warning", "has none", "deploy/couchdb"},
+		"no database":          {[]string{policy("couch: {rules: [{database: nowhere, identity: {target_id: x}}]}\n")}, nil, "couchdb: database nowhere", "failed", "does not exist", "create the database"},
+		"no members":           {nil, []string{"--database", w.DB}, "couchdb: database " + w.DB + ": members", "warning", "has no members", "deploy/couchdb"},
 		"database by pattern":  {[]string{policy("couch: {rules: [{database: 'a*', identity: {target_id: x}}]}\n")}, nil, "couchdb: databases", "not checked", "by pattern", "--database"},
-		"a rule that is off":   {[]string{policy("couch: {rules: [{database: scratch, fence: off}]}\n")}, nil, `policy: couch.rules[0]: database "scratch" documents "*": off`, "warning", "without a lease", "if that is meant"},
-		"observe mode":         {[]string{"FENCERIDER_MODE=observe"}, nil, "mode", "warning", "nothing is protected", "MODE=enforce"},
+		"a rule that is off":   {[]string{policy("couch: {rules: [{database: scratch, fence: off}]}\n")}, nil, `policy: couch.rules[0]: database "scratch", documents "*": writes aren't fenced`, "warning", "without a lease", "if this is intentional"},
+		"observe mode":         {[]string{"FENCERIDER_MODE=observe"}, nil, "mode", "warning", "nothing is fenced", "MODE=enforce"},
 		"everybody reaches it": {[]string{"FENCERIDER_COUCH_LISTEN=0.0.0.0:0", "FENCERIDER_EXPOSE=couch"}, nil, "listener couch", "warning", "other machines", "WORKERS_FILE"},
-		"no audit":             {[]string{"FENCERIDER_AUDIT_FILE="}, nil, "audit", "warning", "in the log only", "AUDIT_FILE"},
+		"no audit":             {[]string{"FENCERIDER_AUDIT_FILE="}, nil, "audit", "warning", "only to the sidecar's log", "AUDIT_FILE"},
 		"worker goes round":    {nil, []string{"--worker-couchdb-url", fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"root","roles":["_admin"]}}`})}, "going round: couchdb", "failed", "administrator", "COUCH_LOGIN=sidecar"},
-		"worker has no user":   {nil, []string{"--worker-couchdb-url", turnsAway}, "going round: couchdb", "ok", "of no use", ""},
-		"nobody is there":      {nil, []string{"--worker-couchdb-url", nobody}, "going round: couchdb", "not checked", "does not answer", "look at the address"},
-		"worker publishes":     {nil, []string{"--worker-amqp-url", w.AMQP.String()}, "going round: rabbitmq", "failed", "may publish", "AMQP_LOGIN=sidecar"},
-		"worker cannot log in": {nil, []string{"--worker-amqp-url", withCredentials(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "of no use", ""},
+		"worker has no user":   {nil, []string{"--worker-couchdb-url", turnsAway}, "going round: couchdb", "ok", "refuses the worker's credentials", ""},
+		"nobody is there":      {nil, []string{"--worker-couchdb-url", nobody}, "going round: couchdb", "not checked", "is not reachable", "check the URL"},
+		"worker publishes":     {nil, []string{"--worker-amqp-url", w.AMQP.String()}, "going round: rabbitmq", "failed", "can publish", "AMQP_LOGIN=sidecar"},
+		"worker cannot log in": {nil, []string{"--worker-amqp-url", withCredentials(w.AMQP, "nobody", "wrong-password")}, "going round: rabbitmq", "ok", "refuses the worker's credentials", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			by, exit := doctor(w, tc.env, tc.flags...)
@@ -253,10 +253,10 @@ func TestDoctorChecksRoles(t *testing.T) {
 		answers                 map[string]string
 		check, state, found, do string
 	}{
-		"lends its administrator": {map[string]string{"/": about, "/_session": session(`"sidecar"`, `"_admin"`)}, "couchdb: login", "warning", "administrator and lends", "deploy/couchdb"},
+		"lends its administrator": {map[string]string{"/": about, "/_session": session(`"sidecar"`, `"_admin"`)}, "couchdb: login", "warning", "administrator credentials for its workers' requests", "deploy/couchdb"},
 		"a user of its own":       {map[string]string{"/": about, "/_session": session(`"sidecar"`, `"fencerider"`)}, "couchdb: login", "ok", "as sidecar", ""},
-		"admin party":             {map[string]string{"/": about, "/_session": session("null", `"_admin"`)}, "couchdb: login", "failed", "everybody", "administrator"},
-		"nobody":                  {map[string]string{"/": about, "/_session": session("null", "")}, "couchdb: login", "failed", "no credentials", "COUCHDB_URL"},
+		"admin party":             {map[string]string{"/": about, "/_session": session("null", `"_admin"`)}, "couchdb: login", "failed", "anonymous users", "administrator"},
+		"nobody":                  {map[string]string{"/": about, "/_session": session("null", "")}, "couchdb: login", "failed", "no CouchDB credentials", "COUCHDB_URL"},
 		"members":                 {map[string]string{"/": about, "/_session": session(`"sidecar"`, ""), "/results": db, "/results/_security": closed}, "couchdb: database results: members", "ok", "1 roles", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -267,12 +267,12 @@ func TestDoctorChecksRoles(t *testing.T) {
 	// The worker can log in to CouchDB directly. Once the database has a guard, and once it has none.
 	url := fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/results": db})
 	by, _ := doctor(w, nil, "--database", "results", "--worker-couchdb-url", url)
-	assertFinding(t, by, "going round: couchdb: results", "failed", "no guard", "guard install results")
+	assertFinding(t, by, "going round: couchdb: results", "failed", "no up-to-date guard", "guard install results")
 	w.Direct(http.MethodGet, "", "", http.StatusOK)
 	out, err := w.Command(nil, "guard", "install", w.DB).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	url = fakeCouchDB(t, map[string]string{"/": about, "/_session": session(`"worker"`, `"workers"`), "/" + w.DB: db})
 	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", url)
 	assertFinding(t, by, "going round: couchdb: "+w.DB, "ok", "the guard refuses", "")
-	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "is installed", "")
+	assertFinding(t, by, "couchdb: database "+w.DB+": guard", "ok", "installed", "")
 }

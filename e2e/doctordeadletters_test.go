@@ -39,8 +39,8 @@ func TestDoctorCountsDeadLettersWithoutTheManagementAPI(t *testing.T) {
 	})
 
 	by, _ = doctor(w, settings)
-	assertFinding(t, by, check, "warning", "2 wait", "dead-letters list "+w.Queue)
-	assertFinding(t, by, check, "warning", "2 wait", "dead-letters resend "+w.Queue)
+	assertFinding(t, by, check, "warning", "2 messages", "dead-letters list "+w.Queue)
+	assertFinding(t, by, check, "warning", "2 messages", "dead-letters resend "+w.Queue)
 }
 
 // RabbitMQ refuses such a declaration from 4.2.6 on, and no earlier version does. So a link gives the broker's answer.
@@ -54,7 +54,7 @@ func TestDoctorSaysThatItMayNotCountDeadLetters(t *testing.T) {
 
 	by, _ := doctor(w, []string{"FENCERIDER_POLICY_FILE=" + policy, "FENCERIDER_AMQP_URL=" + refusing.String()})
 
-	assertFinding(t, by, "rabbitmq: dead letters in "+dead, "not checked", "may not ask", "--rabbitmq-management-url")
+	assertFinding(t, by, "rabbitmq: dead letters in "+dead, "not checked", "lacks permission to check", "--rabbitmq-management-url")
 }
 
 // refuseMissingQueues returns a link to a broker that turns each close of a channel into the refusal of a permission.

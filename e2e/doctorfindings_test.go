@@ -33,13 +33,13 @@ func TestRestartWithoutARegistryNamesRecoverEverywhere(t *testing.T) {
 		assert.False(t, ready)
 		for _, text := range []string{checks, status, s.Logs()} {
 			assert.Contains(t, text, remedy)
-			assert.NotContains(t, text, "checked against the registry")
+			assert.NotContains(t, text, "verified against the registry")
 		}
 	}
 	by, _ := doctor(w, nil)
 	assertFinding(t, by, "lease store: namespace "+w.Namespace, "failed", "has restarted", remedy)
 	assert.NotContains(t, by, "lease store: shards")
-	assert.Contains(t, runRecover(w, "--dry-run")["closed"], "has restarted")
+	assert.Contains(t, runRecover(w, "--dry-run")["closed"], "restarted or failed over")
 
 	publishJobs(w, w.Queue, "x")
 	_, jobs := startConsumer(idle, w.Queue, 1)
@@ -73,7 +73,7 @@ func TestInitCanBeRepeatedAfterItsRemedyHasRaisedTheEpoch(t *testing.T) {
 	assert.Greater(t, w.DocumentToken("one"), uint64(3*epochTokens))
 
 	own.Do("DEL", "{"+w.Namespace+":s0}:marker")
-	requireExit(2, "lacks its first shard", "init")
+	requireExit(2, "its first shard is missing", "init")
 }
 
 func TestDoctorSkipsChecksThatAProviderHides(t *testing.T) {
@@ -88,9 +88,9 @@ func TestDoctorSkipsChecksThatAProviderHides(t *testing.T) {
 		by, _ := doctor(w, []string{address})
 
 		assert.NotContains(t, s.Logs(), `"alert":"replay"`)
-		assertFinding(t, by, "lease store: restart", "not checked", "is not known", "")
-		assertFinding(t, by, "lease store: rights", "not checked", "may be able to empty the store", "users.acl")
-		assertFinding(t, by, "lease store: notices", "warning", "may not publish", "SUBSCRIBE")
+		assertFinding(t, by, "lease store: restart", "not checked", "could not determine what survives", "")
+		assertFinding(t, by, "lease store: rights", "not checked", "whether the sidecar's Valkey user can erase the lease store", "users.acl")
+		assertFinding(t, by, "lease store: notices", "warning", "cannot use pub/sub", "SUBSCRIBE")
 	}
 }
 
@@ -99,11 +99,11 @@ func TestDoctorWarnsWithoutAReplicaToSpare(t *testing.T) {
 	primary := newManagedNode(t)
 	primary.addReplica(t)
 	w := primary.World("FENCERIDER_VALKEY_DURABILITY=replicas")
-	awaitFinding(w, nil, "lease store: replicas", "warning", "1 in sync, 1 needed")
+	awaitFinding(w, nil, "lease store: replicas", "warning", "in sync: 1, required: 1")
 
 	primary.addReplica(t)
-	awaitFinding(w, nil, "lease store: replicas", "ok", "2 in sync, 1 needed")
-	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "stops all work")
+	awaitFinding(w, nil, "lease store: replicas", "ok", "in sync: 2, required: 1")
+	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "would stop all work")
 }
 
 func TestDoctorDoesNotGuessHowManyReplicasTheServerDemands(t *testing.T) {
@@ -115,10 +115,10 @@ func TestDoctorDoesNotGuessHowManyReplicasTheServerDemands(t *testing.T) {
 		harness.NewStore(t, "--replicaof", primary.URL().Hostname(), primary.URL().Port())
 	}
 	primary.Do("CONFIG", "SET", "min-replicas-to-write", "2")
-	awaitFinding(w, nil, check, "warning", "2 in sync, 2 needed")
+	awaitFinding(w, nil, check, "warning", "in sync: 2, required: 2")
 
 	primary.Do("CONFIG", "SET", "min-replicas-to-write", "1")
-	awaitFinding(w, nil, check, "ok", "2 in sync, 1 needed")
+	awaitFinding(w, nil, check, "ok", "in sync: 2, required: 1")
 
 	primary.Do("ACL", "SETUSER", "default", "-config")
 	awaitFinding(w, nil, check, "not checked", "min-replicas-to-write")
@@ -132,7 +132,7 @@ func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
 
 	withoutDatabase := fakeCouchDB(t, map[string]string{"/_session": `{"userCtx":{"name":"worker","roles":[]}}`})
 	by, _ := doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutDatabase)
-	assertFinding(t, by, check+": "+w.DB, "not checked", "is not there", "look at the address")
+	assertFinding(t, by, check+": "+w.DB, "not checked", "does not exist", "check --worker-couchdb-url")
 
 	withoutSession := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/_session" {
@@ -142,7 +142,7 @@ func TestDoctorPassesNoWorkerWhoseAccessItCannotSee(t *testing.T) {
 	}))
 	defer withoutSession.Close()
 	by, _ = doctor(w, nil, "--database", w.DB, "--worker-couchdb-url", withoutSession.URL)
-	assertFinding(t, by, check, "not checked", "whose the credentials are", "")
+	assertFinding(t, by, check, "not checked", "which user the worker's credentials belong to", "")
 	assert.NotContains(t, by, check+": "+w.DB)
 }
 
@@ -163,7 +163,7 @@ func TestDoctorKnowsOfTheRunningSidecar(t *testing.T) {
 	w.WithPolicy("delivery.yaml")
 	file := w.Policy
 	w.Policy = ""
-	awaitFinding(w, nil, "policy", "ok", "none")
+	awaitFinding(w, nil, "policy", "ok", "no policy is configured")
 
 	link, via := harness.Link(t, w.Valkey)
 	s := w.StartWith("guarded", nil, []string{"run", "--policy", file}, "FENCERIDER_VALKEY_URL="+via)
@@ -173,7 +173,7 @@ func TestDoctorKnowsOfTheRunningSidecar(t *testing.T) {
 	assert.NotContains(t, by, "policy in force")
 
 	harness.MustWrite(t, file, "version: 1\nrabbit: {unmatched: pass}\n")
-	awaitFinding(w, []string{"FENCERIDER_POLICY_FILE=" + file}, "policy in force", "not checked", "another policy")
+	awaitFinding(w, []string{"FENCERIDER_POLICY_FILE=" + file}, "policy in force", "not checked", "differs from this file")
 
 	link.SetDown(true)
 	link.Cut()

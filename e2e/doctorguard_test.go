@@ -30,19 +30,19 @@ func TestDoctorAdvisesAGuardThatSuitsThePolicy(t *testing.T) {
 	}
 	const exempt = `rules: [{database: "*", documents: "note:*", fence: off}, {database: "*", key: id}]`
 
-	assertFinding(t, examine(exempt), check, "warning", "is not installed", "guard install "+w.DB+" --adopt,")
+	assertFinding(t, examine(exempt), check, "warning", "no guard is installed", "guard install "+w.DB+" --adopt,")
 
 	follow("fencerider guard install --late --skew 5s " + w.DB)
 	assertFinding(t, examine(`rules: [{database: "*", key: id, locks: shared}]`), check, "warning", "may refuse", "--shared --late")
 	assertFinding(t, examine(`unmatched: pass`), check, "warning", "may refuse", "--adopt --late")
 	assertFinding(t, examine(`rules: [{database: "*", key: id, unidentified: pass}]`), check, "warning", "may refuse", "--adopt --late")
 	by := examine(exempt)
-	assertFinding(t, by, check, "failed", "refuses the documents", "--adopt --late --skew 5s,")
+	assertFinding(t, by, check, "failed", "refuses documents", "--adopt --late --skew 5s,")
 
 	follow(by[check].Do)
 	worker := fakeCouchDB(t, map[string]string{"/_session": `{"ok":true,"userCtx":{"name":"worker"}}`, "/" + w.DB: `{"db_name":"results"}`})
 	by = examine(exempt, "--worker-couchdb-url", worker)
-	assertFinding(t, by, check, "ok", "is installed", "")
+	assertFinding(t, by, check, "ok", "installed", "")
 	assertFinding(t, by, "going round: couchdb: "+w.DB, "warning", "only documents that have a stamp", "COUCH_LOGIN")
 
 	s := w.Start("plain")

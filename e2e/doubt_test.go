@@ -61,7 +61,7 @@ func TestDoctorTellsWhereSettlementCanWrite(t *testing.T) {
 	require.NoError(t, err)
 	for _, c := range []struct{ function, role, state, found, do string }{
 		{string(writers), "fencerider", "ok", "can finish", ""},
-		{string(writers), "fencerider-reader", "failed", "may not write", "role fencerider"},
+		{string(writers), "fencerider-reader", "failed", "cannot write", "role fencerider"},
 		{"function (n, o, user) { if (n.by !== user.name) throw 'no'; }", "fencerider", "warning", "_design/rules", "FENCERIDER_COUCH_LOGIN"},
 	} {
 		by, _ := doctor(w, []string{"FENCERIDER_COUCHDB_URL=" + fakeCouchDB(t, map[string]string{

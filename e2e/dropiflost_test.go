@@ -41,7 +41,7 @@ func TestUnfencedDropIfLostMessageOfStaleAttemptIsDiscarded(t *testing.T) {
 			t.Parallel()
 			x := newStaleTask(t)
 			w, ch := x.World, plainChannel(x.Sidecar)
-			waitForJobStatus(x.Sidecar, "may still run")
+			waitForJobStatus(x.Sidecar, "may still be running")
 			require.NoError(t, x.lost.Ack(false))
 			second := awaitJob(w, x.jobs)
 
@@ -56,7 +56,7 @@ func TestUnfencedDropIfLostMessageOfStaleAttemptIsDiscarded(t *testing.T) {
 			assert.NotContains(t, arrived[1].Headers, "x-fencerider-drop-if-lost")
 			assert.InDelta(t, 1, x.Metric(discardedMessagesMetric), 0)
 			assert.InDelta(t, 2, x.Metric(`fencerider_unfenced_writes_total{adapter="rabbit"}`), 0)
-			x.waitForLog(t, `withheld a message of a lost run.*"target_id":"x"`)
+			x.waitForLog(t, `discarded a message because its job lost its lease.*"target_id":"x"`)
 			x.waitForLog(t, `target_lease_commit_rejected.*"adapter":"rabbit"`)
 		})
 	}
@@ -72,7 +72,7 @@ func TestMessageIsDiscardedIfLeaseIsLostBeforeCommit(t *testing.T) {
 	t.Parallel()
 	x := newStaleTask(t)
 	w, ch := x.World, plainChannel(x.Sidecar)
-	waitForJobStatus(x.Sidecar, "may still run")
+	waitForJobStatus(x.Sidecar, "may still be running")
 	require.NoError(t, x.lost.Ack(false))
 	second := awaitJob(w, x.jobs)
 	require.NoError(t, ch.Tx())

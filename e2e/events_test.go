@@ -38,7 +38,7 @@ func createKey(w *harness.World, t *testing.T, settings []string, flags ...strin
 	if err != nil {
 		t.Fatalf("key create: %v %s", err, &said)
 	}
-	name, _, _ := strings.Cut(strings.TrimPrefix(said.String(), "key "), " ")
+	name, _, _ := strings.Cut(strings.TrimPrefix(said.String(), "created API key "), " ")
 	return name, strings.TrimSpace(string(out))
 }
 

@@ -158,9 +158,9 @@ func TestExecThatCannotStart(t *testing.T) {
 		want int
 		text string
 	}{
-		"no command":        {[]string{"exec"}, []string{"FENCERIDER_LEASE_TARGET_ID=x"}, 2, "needs a command behind --"},
+		"no command":        {[]string{"exec"}, []string{"FENCERIDER_LEASE_TARGET_ID=x"}, 2, "requires the worker's command after --"},
 		"no lease":          {[]string{"exec", "--", "true"}, nil, 2, "FENCERIDER_LEASE_TARGET_ID"},
-		"held by another":   {[]string{"exec", "--", "true"}, []string{"FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_WAIT=300ms"}, 4, "could not be acquired"},
+		"held by another":   {[]string{"exec", "--", "true"}, []string{"FENCERIDER_LEASE_TARGET_ID=target", "FENCERIDER_LEASE_WAIT=300ms"}, 4, "could not acquire"},
 		"no such program":   {[]string{"exec", "--", "/no/such/program"}, []string{"FENCERIDER_LEASE_TARGET_ID=free"}, 127, "/no/such/program: no such file"},
 		"no such command":   {[]string{"exec", "--", "no-such-command"}, []string{"FENCERIDER_LEASE_TARGET_ID=free"}, 127, "no-such-command: executable file not found"},
 		"not executable":    {[]string{"exec", "--", "/etc/passwd"}, []string{"FENCERIDER_LEASE_TARGET_ID=free"}, 126, "/etc/passwd: permission denied"},
@@ -202,7 +202,7 @@ func TestExecOnTheSocketsOfAnotherSidecarStartsNoWorker(t *testing.T) {
 	first, out := w.StartExec("target", "echo up; sleep 60", nil)
 	first.WaitForOutput(out, "up")
 	second, _ := w.StartExec("target", "true", nil, "FENCERIDER_SOCKET_DIR="+filepath.Join(first.Dir, "s"))
-	if n := second.WaitExitCode(); n != 1 || !strings.Contains(second.Logs(), "needs a FENCERIDER_SOCKET_DIR of its own") {
+	if n := second.WaitExitCode(); n != 1 || !strings.Contains(second.Logs(), "a different FENCERIDER_SOCKET_DIR") {
 		t.Errorf("status %d, want 1 and the name of the setting:\n%s", n, second.Logs())
 	}
 	if strings.Contains(second.Logs(), "worker started") {
@@ -252,7 +252,7 @@ func TestNothingOfTheWorkerOfExecOutlivesIt(t *testing.T) {
 	s, out = w.StartExec("atonce", fmt.Sprintf(escape+`trap "" TERM; echo $$ > %[1]s/worker; echo up; while :; do sleep 0.1; done`, third), nil)
 	s.WaitForOutput(out, "up")
 	s.Signal(syscall.SIGTERM)
-	leasetest.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "worker is asked to end") })
+	leasetest.Eventually(t, "the first signal is noted", func() bool { return strings.Contains(s.Logs(), "stopping the worker") })
 	leasetest.Eventually(t, "a second one ends it", func() bool {
 		s.Signal(syscall.SIGTERM)
 		select {

@@ -64,11 +64,11 @@ func TestStatusAndFleetListJobsRejectedForMaxRequeues(t *testing.T) {
 		k.requeueUntil("next")
 	}
 
-	status := waitForCommandOutput(k.Sidecar, "status", "ready; jobs given up in 24 hours: 2", "id bad-order-7", "id bad-order-8")
+	status := waitForCommandOutput(k.Sidecar, "status", "ready; jobs rejected for exceeding max_requeues in the last 24 hours: 2", "id bad-order-7", "id bad-order-8")
 	assert.NotContains(t, status, "id next")
-	assert.Contains(t, waitForPageText(t, k.Sidecar, "ready, 2 jobs given up</span></h1>"), "Jobs given up in the last 24 hours")
-	waitForCommandOutput(other, "sidecars", "ready, jobs given up in 24 hours: 2")
-	waitForPageText(t, other, "ready, 2 jobs given up</td>")
+	assert.Contains(t, waitForPageText(t, k.Sidecar, "ready, 2 jobs reached max_requeues</span></h1>"), "Jobs that reached max_requeues in the last 24 hours")
+	waitForCommandOutput(other, "sidecars", "ready, jobs rejected by max_requeues in the last 24 hours: 2")
+	waitForPageText(t, other, "ready, 2 jobs reached max_requeues</td>")
 }
 
 func TestJobThatKeepsClosingItsChannelIsAFailure(t *testing.T) {
@@ -86,8 +86,8 @@ func TestJobThatKeepsClosingItsChannelIsAFailure(t *testing.T) {
 	awaitJob(w, k.jobs)
 
 	waitForCommandOutput(k.Sidecar, "failures", "id too-large", "11 times since", "prefetched")
-	waitForCommandOutput(k.Sidecar, "why order-7", "id too-large) keep ending with their channels", "fencerider cancel order-7 --job")
-	waitForPageText(t, k.Sidecar, "crashes the worker")
+	waitForCommandOutput(k.Sidecar, "why order-7", "id too-large) are repeatedly interrupted by a closed channel", "fencerider cancel order-7 --job")
+	waitForPageText(t, k.Sidecar, "may be crashing the worker")
 	assert.Zero(t, alertsOfKind(k.Sidecar, "job_given_up"))
 }
 
@@ -115,14 +115,14 @@ func TestReloadAndWhyNameTheSidecarThatLacksTheNewLimit(t *testing.T) {
 
 	sendJob(w, "order-7", "bad")
 	first.requeue(8)
-	answer := waitForCommandOutput(first.Sidecar, "why order-7", "whose policy lacks that field: "+processLabel(second.Sidecar))
-	assert.NotContains(t, answer, "rejects it after")
+	answer := waitForCommandOutput(first.Sidecar, "why order-7", "whose policy doesn't set max_requeues: "+processLabel(second.Sidecar))
+	assert.NotContains(t, answer, "rejects the job after")
 	assert.NotContains(t, answer, processLabel(onPurpose))
 
 	addToRule(t, secondPath, "max_requeues: 50")
 	_, said = runSocketCommand(second.Sidecar, "reload")
 	assert.NotContains(t, said, "previous policy")
-	waitForCommandOutput(first.Sidecar, "why order-7", "rejects it after 51 runs")
+	waitForCommandOutput(first.Sidecar, "why order-7", "rejects the job after 51 attempts")
 }
 
 func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
@@ -140,10 +140,10 @@ func TestEverySidecarNamesAJobThatFailsAtOthers(t *testing.T) {
 	first.closeChannel()
 	second.requeue(7)
 
-	list := waitForCommandOutput(bystander, "sidecars", "requeue in every run", processLabel(first.Sidecar), processLabel(second.Sidecar))
+	list := waitForCommandOutput(bystander, "sidecars", "requeued on every attempt", processLabel(first.Sidecar), processLabel(second.Sidecar))
 	assert.Equal(t, 1, strings.Count(list, "id bad"))
-	page := waitForPageText(t, bystander, "Jobs that the workers requeue in every run")
-	assert.Contains(t, rowWith(page, `data-name="at"`), "order-7")
+	page := waitForPageText(t, bystander, "Jobs that workers requeue on every attempt")
+	assert.Contains(t, rowWith(page, `data-name="sidecars"`), "order-7")
 	assert.NotContains(t, waitForCommandOutput(bystander, "why order-7", "14 times since"), "times in a row")
 }
 
@@ -163,7 +163,7 @@ func TestNoSidecarNamesAnotherTenantsFailingJobWithoutAKey(t *testing.T) {
 
 	k.requeue(14)
 
-	waitForCommandOutput(sameTenant, "sidecars", "requeue in every run", "no key", "id bad")
+	waitForCommandOutput(sameTenant, "sidecars", "requeued on every attempt", "no key", "id bad")
 	assert.NotContains(t, waitForCommandOutput(otherTenant, "sidecars", fmt.Sprint(k.Cmd.Process.Pid)), "id bad")
 	assert.NotContains(t, waitForCommandOutput(otherTenant, "sidecars --json", fmt.Sprint(k.Cmd.Process.Pid)), `"bad"`)
 }

@@ -112,7 +112,7 @@ func TestFollowStopsProcessGroupOfStaleAttemptAndReportsNoStop(t *testing.T) {
 
 	tool.expectOutput("asked")
 	tool.expectExit(5)
-	assert.Contains(t, tool.errors.String(), "the job is lost: ")
+	assert.Contains(t, tool.errors.String(), "the job lost its lease: ")
 	startFollowedProcess(t, x.events, x.lease, "echo starts").expectExit(5)
 	assert.Contains(t, x.StatusJSON(t), `"acknowledged":[]`)
 }
@@ -179,8 +179,8 @@ func TestFollowPassesOnStreamsSignalsAndTheExitCodeWithoutASidecar(t *testing.T)
 func TestFollowRefusesABadLeaseAndARestart(t *testing.T) {
 	t.Parallel()
 	for want, tool := range map[string]*followedProcess{
-		"--lease: must start": startFollowedProcess(t, "", "b'lease_a'", "echo starts"),
-		"takes no --restart":  startFollowedProcess(t, "", "lease_a", "echo starts", "--restart"),
+		"--lease: must start":                       startFollowedProcess(t, "", "b'lease_a'", "echo starts"),
+		"--restart cannot be combined with --lease": startFollowedProcess(t, "", "lease_a", "echo starts", "--restart"),
 	} {
 		tool.expectExit(2)
 		assert.Contains(t, tool.errors.String(), want)

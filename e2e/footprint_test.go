@@ -145,7 +145,7 @@ func TestJobFootprintUnderEveryOption(t *testing.T) {
 			defer func() { _ = reg.Close() }()
 			entries, _, err := reg.Page(t.Context(), "", 1)
 			require.NoError(t, err)
-			assert.Empty(t, entries, "entries of the registry")
+			assert.Empty(t, entries, "registry entries")
 		})
 	}
 }

@@ -31,7 +31,7 @@ func TestDroppedResultNamesADatabaseWithASlash(t *testing.T) {
 	require.NoError(t, job.Ack(false))
 
 	waitForLogs(t, s, "refused a request", `"database":"shop/orders"`)
-	waitForLogs(t, s, "a result is lost", "a write to shop/orders was refused")
+	waitForLogs(t, s, "a result is lost", "a write to database shop/orders was refused")
 }
 
 func TestObserveModeNamesAWholeDocument(t *testing.T) {

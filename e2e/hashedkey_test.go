@@ -38,7 +38,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "host-{sha256:body}"}, acquir
 		waitForCommandOutput(s, "lease history --target "+key, fmt.Sprint("released ", ended+1))
 	}
 
-	_, cursor, _ := strings.Cut(waitForCommandOutput(s, "lease history --limit 1 --target "+key, "more: "), "more: ")
+	_, cursor, _ := strings.Cut(waitForCommandOutput(s, "lease history --limit 1 --target "+key, "next page: "), "next page: ")
 	waitForCommandOutput(s, "lease history --target "+key+" "+cursor, "released 1")
 	waitForCommandOutput(s, "audit search --target "+key, target)
 	assert.NotContains(t, waitForCommandOutput(s, "lease history --target other.org", "ENDED"), "released")

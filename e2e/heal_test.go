@@ -64,7 +64,7 @@ func TestJobsContinueAfterTheStoreHasLostGrants(t *testing.T) {
 	own.Restore(before)
 	assert.Greater(t, work(), lost, "the token after the loss")
 	assertCounter(w, 4)
-	waitForRecoveryReport(t, s, file, "has forgotten its last 2 grants")
+	waitForRecoveryReport(t, s, file, "lost at least its last 2 lease grants")
 }
 
 func TestJobAtWorkerSurvivesAStoreRestart(t *testing.T) {
@@ -104,5 +104,5 @@ func TestFixedKeyResumesAfterABackupIsRestored(t *testing.T) {
 	waitUntilWritable(s, "three")
 
 	assertTokenIncreased(w, "two", "three")
-	waitForRecoveryReport(t, s, file, "the lease store has lost data")
+	waitForRecoveryReport(t, s, file, "the lease store lost data")
 }

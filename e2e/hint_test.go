@@ -23,17 +23,17 @@ import (
 
 // hintedPolicy has a comment at each place to which a hint can point.
 const hintedPolicy = `version: 2
-# the top of the file
+# the top level of the policy file
 couch:
   rules:
-    # a new first rule of couch.rules
+    # a new rule at the top of couch.rules
     - database: "*"
       documents: "fenced-*"
       identity: {target_id: "{doc.t}"}
       # couch.rules[0]
 rabbit:
   rules:
-    # a new first rule of rabbit.rules
+    # a new rule at the top of rabbit.rules
     - exchange: ""
       identity: {target_id: "{body.t}"}
       # rabbit.rules[0]
@@ -47,8 +47,8 @@ var keyedPolicy = hintedPolicy[:strings.Index(hintedPolicy, "  acks:")] + `  ack
 `
 
 var (
-	advisedLine = regexp.MustCompile("; or else add `(.+)` (?:in|at) (.+?)( that matches only such writes)?, at this price: .+$")
-	advisedCopy = regexp.MustCompile("put a copy of (\\S+) before it, remove the copy's key, and set `(.+)`$")
+	advisedLine = regexp.MustCompile("; alternatively, add `(.+)` (?:in|at) (.+?)( that matches only these writes)?, which weakens fencing: .+$")
+	advisedCopy = regexp.MustCompile("insert a copy of (\\S+) above that rule; in the copy, remove the key field and set `(.+)`$")
 )
 
 // followAdvice edits keyedPolicy as some advice says. selector is the part of a new rule that selects the refused write.
@@ -151,16 +151,16 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 		"keys in a list":       {job: `{"all":["x","y"]}`, write: ofX, says: "one job for each key"},
 		"a key in a header":    {job: keyless, headers: amqp091.Table{"order": "x"}, write: ofX, says: "at header.order"},
 
-		"the call gets a keyword":   {job: byPosition, headers: task, write: ofX, says: "by keyword", newJob: `[[100],{"t":"x"},{}]`},
-		"the job gets a key":        {job: keyless, write: ofX, says: "t is absent; give the job and its writes one key", newJob: x},
-		"another job writes":        {write: ofY, rival: y, says: "a job of its own key", newJob: y},
-		"the new write gets a key":  {write: ofNone, says: "put the job's key into the write", newWrite: ofX},
-		"the change gets a key":     {write: put("fenced-a", keyless, keyless), says: "give the write its job's key", newWrite: put("fenced-a", keyless, x)},
-		"the key gets its document": {write: put("fenced-b", y, x), says: "its own documents", newWrite: ofX},
+		"the call gets a keyword":   {job: byPosition, headers: task, write: ofX, says: "as a keyword argument", newJob: `[[100],{"t":"x"},{}]`},
+		"the job gets a key":        {job: keyless, write: ofX, says: "t is absent; put the same key in the job and its writes", newJob: x},
+		"another job writes":        {write: ofY, rival: y, says: "a job with the same key", newJob: y},
+		"the new write gets a key":  {write: ofNone, says: "include the job's key in the document or message", newWrite: ofX},
+		"the change gets a key":     {write: put("fenced-a", keyless, keyless), says: "include the job's key in the write", newWrite: put("fenced-a", keyless, x)},
+		"the key gets its document": {write: put("fenced-b", y, x), says: "each document is written under only one key", newWrite: ofX},
 
-		"a misspelt queue":    {typo: []string{"*-jobs", "*-job"}, write: ofX, says: "rabbit.acks[0] has given no job a lease"},
-		"a misspelt field":    {typo: []string{"doc.t", "doc.u"}, write: ofX, says: "couch.rules[0] has found no valid key"},
-		"a misspelt document": {typo: []string{"fenced-", "fence-"}, write: ofX, says: "couch.rules[0] has matched nothing"},
+		"a misspelt queue":    {typo: []string{"*-jobs", "*-job"}, write: ofX, says: "rabbit.acks[0] has not found a key in any job"},
+		"a misspelt field":    {typo: []string{"doc.t", "doc.u"}, write: ofX, says: "couch.rules[0] has not found a valid key"},
+		"a misspelt document": {typo: []string{"fenced-", "fence-"}, write: ofX, says: "couch.rules[0] has not matched any write"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -191,10 +191,10 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 
 			job, passed := run(cmp.Or(c.job, x), c.write)
 			require.False(t, passed, "the write passes at once")
-			waitForCommandOutput(s, "status", "advice for", c.says)
+			waitForCommandOutput(s, "status", "how to fix the refused writes", c.says)
 			advice := adviceOf(s)[0]
 			require.NoError(t, job.Ack(false))
-			leasetest.Eventually(t, "the log has the advice", func() bool { return strings.Contains(s.Logs(), "follow this advice") })
+			leasetest.Eventually(t, "the log has the advice", func() bool { return strings.Contains(s.Logs(), "apply the suggested fix") })
 
 			changed, paysPrice := keyedPolicy, false
 			if c.newWrite != nil {
@@ -205,7 +205,7 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 			harness.MustWrite(t, w.Policy, changed)
 			code, out := runSocketCommand(s, "reload")
 			require.Zero(t, code, out)
-			assert.NotContains(t, out, "get other locks")
+			assert.NotContains(t, out, "now use different locks")
 			_, passed = run(cmp.Or(c.newJob, c.job, x), c.write)
 			require.True(t, passed, "the write passes after this advice: %s", advice)
 			assert.Empty(t, adviceOf(s))
@@ -217,10 +217,10 @@ func TestFollowingAdviceLetsTheWritePassWithStatedTradeoff(t *testing.T) {
 				case _, overlaps = <-jobs:
 					return true
 				default:
-					return statusHas(s, "an earlier job of")
+					return statusHas(s, "an earlier job for")
 				}
 			})
-			assert.Equal(t, paysPrice && strings.Contains(advice, "can overlap"), overlaps, advice)
+			assert.Equal(t, paysPrice && strings.Contains(advice, "at the same time"), overlaps, advice)
 		})
 	}
 }
@@ -270,8 +270,8 @@ func TestObserveModeGivesTheAdviceOfEnforcing(t *testing.T) {
 		takeTask(s, "tasks.bill", `[["z"],{},{}]`)
 		advisedDocument("fenced-z", "", `{"t":"z"}`)(s, "")
 
-		waitForLogs(t, s, "runs without a lease", "tasks.bill", "t is no keyword argument")
-		waitForLogs(t, s, "follow this advice", "tasks.bill has the write's key")
+		waitForLogs(t, s, "are running without a lease", "tasks.bill", "t is not a keyword argument")
+		waitForLogs(t, s, "apply the suggested fix", "tasks.bill contains the write's key")
 		_, out := runSocketCommand(s, "status --json")
 		require.NoError(t, json.NewDecoder(strings.NewReader(out)).Decode(&status), out)
 		require.Len(t, status.Unleased, 1)
@@ -294,8 +294,8 @@ func TestObserveModeNamesWritesThatNoRuleFences(t *testing.T) {
 
 	require.True(t, advisedDocument("a", "", `{}`)(s, "") && advisedMessage("", `{}`)(s, ""))
 
-	waitForLogs(t, s, "a write passes without a lease", "couch.unmatched")
-	waitForLogs(t, s, "a write passes without a lease", "rabbit.unmatched")
+	waitForLogs(t, s, "a write was forwarded without a lease", "couch.unmatched")
+	waitForLogs(t, s, "a write was forwarded without a lease", "rabbit.unmatched")
 }
 
 func TestObserveModePredictsThatUnleasedWritesPass(t *testing.T) {
@@ -306,7 +306,7 @@ func TestObserveModePredictsThatUnleasedWritesPass(t *testing.T) {
 
 		require.True(t, advisedDocument("fenced-a", "", `{}`)(s, ""))
 
-		waitForLogs(t, s, "a write passes without a lease", "unleased_writes")
+		waitForLogs(t, s, "a write was forwarded without a lease", "unleased_writes")
 		assert.False(t, statusHas(s, "latest refusals"), queue)
 	}
 }
@@ -334,7 +334,7 @@ func TestBuiltInCeleryTasksLogNoWarning(t *testing.T) {
 	require.True(t, confirm.Wait())
 	takeTask(s, "celery.starmap", `[[],{},{}]`)
 
-	waitForLogs(t, s, "runs without a lease", "celery.starmap")
+	waitForLogs(t, s, "are running without a lease", "celery.starmap")
 	assert.NotContains(t, s.Logs(), "backend_cleanup")
-	assert.NotContains(t, s.Logs(), "a write passes without a lease")
+	assert.NotContains(t, s.Logs(), "a write was forwarded without a lease")
 }

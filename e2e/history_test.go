@@ -148,7 +148,7 @@ func TestFlushedStoreIsClosedExplainedAndRecovered(t *testing.T) {
 	}
 
 	// The pauses between renewals grow, so the recovery ends well before the next one, and before the lease does.
-	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "a renewal failed") >= 6 })
+	leasetest.Eventually(t, "renewals have failed", func() bool { return strings.Count(s.Logs(), "lease renewal failed") >= 6 })
 	runRecover(w)
 	// The recovery has ended the lease, so the sidecar is ready only with a new one.
 	s.WaitReady()
@@ -270,7 +270,7 @@ func TestRestoredStoreIsDetectedWithoutAnAcquisition(t *testing.T) {
 	own.Restore(yesterday)
 	// This sidecar has a new target, which the old data does not affect.
 	b := w.Start("guarded", "FENCERIDER_LEASE_TARGET_ID=fresh")
-	leasetest.Eventually(t, "the proof fails", func() bool { return strings.Contains(b.Logs(), "the proof of counters was not finished") })
+	leasetest.Eventually(t, "the proof fails", func() bool { return strings.Contains(b.Logs(), "could not finish verifying fencing tokens") })
 	requireNamespaceClosed(b, "refused")
 }
 
@@ -324,7 +324,7 @@ func TestLeasesSurviveStoreRestarts(t *testing.T) {
 	if got := w.DocumentToken("after"); got != 1 {
 		t.Errorf("token %d: the lease was lost on the way", got)
 	}
-	if !strings.Contains(s.Logs(), "every registered counter is proved") {
+	if !strings.Contains(s.Logs(), "all fencing token counters have been verified") {
 		t.Error("nothing was proved after the restarts")
 	}
 }
@@ -372,8 +372,8 @@ func TestRevokedLeaseStaysRevokedWhenTheStoreForgetsIt(t *testing.T) {
 			t.Fatalf("a revoked lease has written: %+v", a)
 		}
 		// If the sidecar has reserved tokens since the backup, the lost reservation shows the loss before the lock does.
-		return strings.Contains(s.Logs(), "the registry refuses everything up to fencing token 1") ||
-			strings.Contains(s.Logs(), "has come back in a state from before its last reservation")
+		return strings.Contains(s.Logs(), "the registry has invalidated all fencing tokens up to 1") ||
+			strings.Contains(s.Logs(), "was rolled back to a state from before its last token reservation")
 	})
 	w.Direct(http.MethodGet, "/two", "", http.StatusNotFound)
 }

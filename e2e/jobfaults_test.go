@@ -109,7 +109,7 @@ func TestShortStoreOutageOnlyPausesAJob(t *testing.T) {
 	pause := func(begin func()) {
 		l.store.SetDown(true)
 		begin()
-		waitForJobStatus(l.Sidecar, "waits for the lease store")
+		waitForJobStatus(l.Sidecar, "is waiting for the lease store")
 		l.store.SetDown(false)
 	}
 
@@ -136,7 +136,7 @@ func TestSlowCouchDBOnlyDelaysAJob(t *testing.T) {
 	release := l.couch.HoldReplies()
 	defer release()
 	stored := harness.Async(t, func() int { return l.put(`"state":"done"`) })
-	waitForJobStatus(l.Sidecar, "waits for CouchDB, which is slow")
+	waitForJobStatus(l.Sidecar, "is waiting for CouchDB, which is slow")
 	time.AfterFunc(14*time.Second, release) // CouchDB is slower than the write's time limit
 	assert.Equal(t, http.StatusCreated, stored(), "the document")
 	require.NoError(t, l.first.Ack(false))
@@ -156,7 +156,7 @@ func TestSlowBrokerOnlyDelaysAJob(t *testing.T) {
 	newConnection := harness.Async(t, l.Worker)
 	leasetest.Eventually(t, "the status shows the wait", func() bool {
 		require.False(t, results.IsClosed(), "the worker has lost its channel")
-		return statusHas(l.Sidecar, "waits for RabbitMQ")
+		return statusHas(l.Sidecar, "is waiting for RabbitMQ")
 	})
 
 	require.True(t, second.Wait(), "the second message is confirmed")
@@ -248,7 +248,7 @@ func TestDroppedResultIsShown(t *testing.T) {
 	require.Equal(t, http.StatusForbidden, answer.Code)
 	require.NoError(t, l.first.Ack(false))
 	expectNextJob(l.World, l.jobs, 1)
-	waitForJobStatus(l.Sidecar, "lost results")
+	waitForJobStatus(l.Sidecar, "dropped results")
 	assert.InDelta(t, 1, l.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 	leasetest.Eventually(t, "the log names the loss", func() bool { return strings.Contains(l.Logs(), "a result is lost") })
 }

@@ -128,7 +128,7 @@ func TestFailedAttemptsAreFoundAfterADeploy(t *testing.T) {
 		assert.Equal(t, want, failedIDs(s, flags), flags)
 	}
 	waitForCommandOutput(s, "failures", "result_lost (rejected) order-7", "(ship, id lost)", "a write for user-1 was refused: lease_lost")
-	waitForCommandOutput(s, "why order-7", "lost results "+processLabel(old.Sidecar)+", gone)", "id lost", "run: result_lost (rejected)", "run: repeated (time_exceeded)")
+	waitForCommandOutput(s, "why order-7", "dropped results "+processLabel(old.Sidecar)+", gone)", "id lost", "attempt: result_lost (rejected)", "attempt: repeated (time_exceeded)")
 	waitForCommandOutput(s, "why user-1", "lost results", "id lost", "order-7")
 	assert.Contains(t, harness.MustRun(t, w.Command(nil, "failures")), "id lost", "without a sidecar")
 }
@@ -152,7 +152,7 @@ func TestErrorThatComesAfterTheRowIsShownWithoutItsSecret(t *testing.T) {
 		k := startJobConsumer(w, "plain", "FENCERIDER_JOB_ERRORS="+setting)
 		job := k.receive("order-7", "ship", "late")
 		require.NoError(t, job.Reject(false))
-		waitForCommandOutput(k.Sidecar, "failures", "its log may say why")
+		waitForCommandOutput(k.Sidecar, "failures", "check the worker's log for the reason")
 
 		k.reportError(job, "KeyError", "no user for token=hunter2 <b>")
 
@@ -178,9 +178,9 @@ func TestJobThatItsWorkerRequeuesIsListedAndClosedChannelsAreCounted(t *testing.
 	k.receive("order-8", "tasks.bill", "deployed")
 	k.closeChannel()
 
-	listed := waitForCommandOutput(k.Sidecar, "failures", "3 1 requeued tasks.ship the worker has requeued the job", "1 row of a closed channel is left out", "--all")
+	listed := waitForCommandOutput(k.Sidecar, "failures", "3 1 requeued tasks.ship the worker requeued the job", "1 row about a closed channel is hidden", "--all")
 	assert.NotContains(t, listed, "deployed")
-	waitForCommandOutput(k.Sidecar, "failures --id deployed", "no failed run was found", "1 row of a closed channel")
+	waitForCommandOutput(k.Sidecar, "failures --id deployed", "no failed attempts were found", "1 row about a closed channel")
 	assert.Equal(t, []string{"deployed", "always-fails"}, failedIDs(k.Sidecar, "--all --kind tasks.* --since 2d"))
 	assert.NotContains(t, waitForPageText(t, k.Sidecar, "always-fails"), "id deployed")
 }
@@ -198,11 +198,11 @@ func TestChannelThatRabbitMQClosesHasItsReasonInTheRowAndTheLog(t *testing.T) {
 	_, err := k.channel.QueueDeclarePassive(w.Queue+"-missing", false, false, false, false, nil)
 
 	require.Error(t, err)
-	waitForCommandOutput(k.Sidecar, "failures", "RabbitMQ itself has closed the channel in 2 of them")
+	waitForCommandOutput(k.Sidecar, "failures", "In 2 of the hidden rows, the channel was closed by RabbitMQ")
 	for _, id := range []string{"keyed", "keyless"} {
-		waitForCommandOutput(k.Sidecar, "failures --all --id "+id, "RabbitMQ has closed the channel: NOT_FOUND - no queue")
+		waitForCommandOutput(k.Sidecar, "failures --all --id "+id, "RabbitMQ closed the channel: NOT_FOUND - no queue")
 	}
-	assert.Regexp(t, `RabbitMQ has closed a channel.*"jobs":2.*NOT_FOUND - no queue`, k.Logs())
+	assert.Regexp(t, `RabbitMQ closed a channel.*"jobs":2.*NOT_FOUND - no queue`, k.Logs())
 }
 
 func TestWhyFindsAJobByItsID(t *testing.T) {
@@ -215,11 +215,11 @@ func TestWhyFindsAJobByItsID(t *testing.T) {
 	k.reject("", "mail", "39272adf-keyless")
 	k.receive("order-8", "ship", "c81d5a36-running")
 
-	waitForCommandOutput(k.Sidecar, "why 2d94839c-rejected", "is the id of a job", "order-7 is free", "run: rejected")
-	waitForCommandOutput(k.Sidecar, "why 39272adf", "is the id of a job", "rejected no key", "id 39272adf-keyless")
-	waitForCommandOutput(k.Sidecar, "why c81d5a36-running", "is the id of a job", "order-8 is held by")
-	waitForCommandOutput(k.Sidecar, "why 2d94839", "no holder")
-	assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "?key=2d94839c").Body, "The latest leases of <strong>order-7")
+	waitForCommandOutput(k.Sidecar, "why 2d94839c-rejected", "is a job ID", "order-7 is free", "attempt: rejected")
+	waitForCommandOutput(k.Sidecar, "why 39272adf", "is a job ID", "rejected no key", "id 39272adf-keyless")
+	waitForCommandOutput(k.Sidecar, "why c81d5a36-running", "is a job ID", "order-8 is held by")
+	waitForCommandOutput(k.Sidecar, "why 2d94839", "no lease holder")
+	assert.Contains(t, pageFor(t, k.Sidecar, "localhost", "?key=2d94839c").Body, "Recent leases on <strong>order-7")
 }
 
 func TestDroppedResultInReportAndJournalIsShownOnce(t *testing.T) {
@@ -232,7 +232,7 @@ func TestDroppedResultInReportAndJournalIsShownOnce(t *testing.T) {
 		k.dropResult("order-7", "ship", "twice", "user-1")
 	}
 
-	waitForCommandOutput(k.Sidecar, "sidecars", "has lost results: 2")
+	waitForCommandOutput(k.Sidecar, "sidecars", "dropped results: 2")
 	assert.Equal(t, 1, strings.Count(waitForCommandOutput(k.Sidecar, "why user-1", "2 times"), "id twice"))
 	var answer why.Answer
 	require.NoError(t, json.Unmarshal([]byte(waitForCommandOutput(k.Sidecar, "why --json user-1")), &answer))
@@ -266,9 +266,9 @@ func TestNobodyReadsTheRowsOfAnotherOwnerOrTenant(t *testing.T) {
 
 	for name, s := range sidecars {
 		page := waitForPageText(t, s, "keyless-of-"+name)
-		assert.Contains(t, page, "rejected by hour: 2 in all")
+		assert.Contains(t, page, "rejected by hour: 2 in total")
 		shown := page + pageFor(t, s, "localhost", "?key=order-7").Body + waitForCommandOutput(s, "why --json order-7", "keyed-of-"+name) + waitForCommandOutput(s, "failures --all --json")
-		shown += waitForCommandOutput(s, "why keyed-of-alice") + waitForCommandOutput(s, "why keyless-of-stranger") + waitForCommandOutput(s, "failures", "4 rows are of other owners or scopes")
+		shown += waitForCommandOutput(s, "why keyed-of-alice") + waitForCommandOutput(s, "why keyless-of-stranger") + waitForCommandOutput(s, "failures", "4 rows are hidden because of a different owner or scope")
 		shown = strings.NewReplacer("keyed-of-alice:", "", "keyless-of-stranger:", "").Replace(shown) // the question of an empty answer
 		assert.NotRegexp(t, `(keyed|keyless)-of-`, strings.ReplaceAll(shown, "-of-"+name, ""), name)
 		assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "-of-", "a remote caller")
@@ -309,8 +309,8 @@ func TestFloodOfFailuresDoesNotFillASmallValkey(t *testing.T) {
 		}
 	}
 
-	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", flood+1))
-	waitForCommandOutput(k.Sidecar, "failures --id before", "id before", "Rows are missing")
+	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in total", flood+1))
+	waitForCommandOutput(k.Sidecar, "failures --id before", "id before", "Some failed attempts were not recorded")
 	assert.Equal(t, flood+1, len(failedIDs(k.Sidecar, ""))+int(k.Metric("fencerider_journal_dropped_total")))
 	assert.EqualValues(t, flood/100+1, k.Metric(`fencerider_job_runs_total{outcome="acknowledged"}`))
 	assert.Zero(t, k.Metric(`fencerider_job_runs_total{outcome="repeated"}`))
@@ -342,17 +342,17 @@ func TestNoJobWaitsForTheJournalInAFrozenValkey(t *testing.T) {
 	})
 	require.NoError(t, own.Cmd.Process.Signal(syscall.SIGCONT))
 
-	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in all", rejected))
+	waitForPageText(t, k.Sidecar, fmt.Sprintf("rejected by hour: %d in total", rejected))
 	leasetest.Eventually(t, "each run has a row, or is counted as dropped", func() bool {
 		return len(failedIDs(k.Sidecar, ""))+int(k.Metric("fencerider_journal_dropped_total")) == rejected
 	})
-	assert.NotContains(t, waitForCommandOutput(k.Sidecar, "failures", "Rows are missing"), "times since")
+	assert.NotContains(t, waitForCommandOutput(k.Sidecar, "failures", "Some failed attempts were not recorded"), "times since")
 
 	require.NoError(t, own.Cmd.Process.Signal(syscall.SIGSTOP))
 	k.reject("", "mail", "last")
 	k.closeChannel()
 	k.Stop()
-	assert.Contains(t, k.Logs(), "has not taken the last failed runs")
+	assert.Contains(t, k.Logs(), "the failure journal is missing the latest failures")
 }
 
 func TestJournalWritesNoKeyIntoAnEmptiedValkey(t *testing.T) {
@@ -367,7 +367,7 @@ func TestJournalWritesNoKeyIntoAnEmptiedValkey(t *testing.T) {
 	own.Do("FLUSHALL")
 	k.reject("", "mail", "meanwhile")
 	leasetest.Eventually(t, "the sidecar has tried to write", func() bool {
-		return strings.Contains(k.Logs(), "the journal of failed runs was not written") || journalKeys(t, own) != ""
+		return strings.Contains(k.Logs(), "cannot write the failure journal") || journalKeys(t, own) != ""
 	})
 
 	assert.Empty(t, journalKeys(t, own))
@@ -389,7 +389,7 @@ func TestHealthyAndObservedJobsLeaveNoRow(t *testing.T) {
 	observer.reject("order-7", "ship", "observed")
 	observer.reject("", "ship", "keyless")
 	observer.closeChannel()
-	waitForCommandOutput(healthy.Sidecar, "failures", "no failed run was found", "1 sidecar records no failed runs")
+	waitForCommandOutput(healthy.Sidecar, "failures", "no failed attempts were found", "1 sidecar is in observe mode, in which failed attempts are not recorded")
 
 	healthy.Stop()
 	observer.Stop()
@@ -414,7 +414,7 @@ func TestStatusPageHasFleetDurationsByKindAfterADeploy(t *testing.T) {
 	s := w.Start("plain")
 	s.WaitReady()
 
-	assert.NotContains(t, waitForPageText(t, s, "ship by hour: 4 runs in all"), "bill by hour")
+	assert.NotContains(t, waitForPageText(t, s, "ship by hour: 4 attempts in total"), "bill by hour")
 	assert.NotContains(t, pageFor(t, s, "status.example.com", "").Body, "ship", "a remote caller")
 }
 
@@ -427,6 +427,6 @@ func TestJournalWorksOnACluster(t *testing.T) {
 	k.dropResult("order-7", "ship", "lost", "user-1")
 
 	waitForCommandOutput(k.Sidecar, "failures", "id lost")
-	waitForCommandOutput(k.Sidecar, "why order-7", "run: result_lost")
-	waitForPageText(t, k.Sidecar, "result_lost by hour: 1 in all")
+	waitForCommandOutput(k.Sidecar, "why order-7", "attempt: result_lost")
+	waitForPageText(t, k.Sidecar, "result_lost by hour: 1 in total")
 }

@@ -241,7 +241,7 @@ func TestKubeletRestartsAWorkerWhoseLeaseWasLost(t *testing.T) {
 			t.Logf("back at work after %v", time.Since(lost).Round(time.Second))
 			s.WaitReady()
 			assertOneLeasePerProcess(w)
-			if warned := strings.Contains(s.Logs(), "pose as the kubelet"); warned != (tc.token == "") {
+			if warned := strings.Contains(s.Logs(), "impersonate the kubelet"); warned != (tc.token == "") {
 				t.Errorf("the sidecar must warn of probes without a token, and of no others; it has warned: %v", warned)
 			}
 			k.mu.Lock()
