@@ -304,15 +304,16 @@ func TestCancelRequiresAPIKeyAndDeadLetterQueue(t *testing.T) {
 	assert.Contains(t, o.auditEvents(), "invalid_credential  stuck")
 }
 
-func TestCancelRefusesAQueueWithItsOwnExchange(t *testing.T) {
+func TestCancelFindsTheQueueBehindACustomDeadLetterExchange(t *testing.T) {
 	t.Parallel()
 	o := newOperator(t, nil)
 	startJobConsumer(o.World, "plain").receive("order-7", "", "bad")
 
 	code, out := o.run(o.withKey(o.suggestedCancelCommand())...)
 
-	assert.Equal(t, 1, code, out)
-	assert.Contains(t, out, "has its own dead-letter exchange")
+	require.Zero(t, code, out)
+	assert.Contains(t, out, "using the dead-letter queue "+o.Queue)
+	leasetest.Eventually(t, "the job is dead-lettered", func() bool { return o.QueueDepth(o.Queue) == 1 })
 }
 
 func TestStatusPageAndJSONShowTheCancelCommand(t *testing.T) {

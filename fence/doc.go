@@ -1,6 +1,6 @@
-// Package fence implements fenced writes. It is the only package that has the lease store accept a
-// write, tracks that write until its outcome is known, and finishes writes that another process
-// left behind.
+// Package fence implements fenced writes for the CouchDB and RabbitMQ adapters. It is the only
+// package that has the lease store accept a write, tracks that write until its outcome is known,
+// and finishes writes that another process left behind.
 //
 // This package and its subpackages may change in any version, so other programs must not import
 // them.

@@ -1,6 +1,6 @@
-// Package proxy runs the sidecar. It provides the listeners, the two Unix sockets that workers talk
-// to, health checks, metrics and the status page, and it controls the order of startup and
-// shutdown.
+// Package proxy runs the sidecar process from startup to shutdown. It provides the listeners, the
+// two Unix sockets that workers talk to, health checks, metrics and the status page, and it
+// controls the order in which they start and stop.
 //
 // Related packages do the rest. Package leases renews the leases, package fixedtarget manages the
 // lease on a fixed key (a key that the configuration names), and package handover replaces a
