@@ -1,32 +1,41 @@
-// Package e2e tests the whole sidecar as a process, with a real Valkey, a real RabbitMQ and a
-// server with CouchDB's API. Tests stop and kill sidecars at the most dangerous points of a write,
-// and check what the stores hold afterwards.
+// Package e2e tests the sidecar end to end, as a separate process, against a real Valkey, a real
+// RabbitMQ and a CouchDB-compatible server. The tests pause and kill sidecars at the most dangerous
+// points of a write, and then check what the servers have stored.
 //
-// The scenarios are here, their fixture is in e2e/harness, and each other kind of test has a folder.
-// No mock may take the place of a service, and a missing service fails the run.
+// This package holds the scenarios, e2e/harness holds their fixture, and every other kind of test
+// has its own subdirectory. Tests must not replace a server with a mock, and a missing server fails
+// the run.
 //
-// The checks are tested, too: the same scenario runs with a build whose gate accepts every write,
-// and must fail.
+// The checks themselves are tested too: a scenario is repeated with a build that accepts every
+// write, and the checks must then fail.
 //
 // # Which command runs a test
 //
-// e2e/plan.txt gives each file below e2e its stage, and a reason if that is the night. A new file fails `make test` until it has a
-// row. A test that needs a real CouchDB or root also goes on the list deploy/test-needs.txt.
+// e2e/plan.txt assigns each test file below e2e to a stage, and gives a reason for each file that
+// runs only nightly. `make test` fails if a new file isn't covered by a row there. A test that
+// needs a real CouchDB or root must also be listed in deploy/test-needs.txt.
 //
-// `make test` installs the three servers, compiles once, and runs without the race detector. It runs every package outside
-// e2e, too.
+// `make test` installs the three servers, compiles the project once, and runs the first stage
+// without the race detector. It also tests every package outside e2e.
 //
-// `make test-gate` adds its rows, with the same build. It fails unless the test of each planted bug has passed.
+// `make test-gate` runs the pre-merge tests: `make test` plus the rows of the "gate" stage, with
+// the same build. It fails unless every test that e2e/mutate relies on to catch an injected bug has
+// passed.
 //
-// `make test-all` fails if a test belongs to no command. It uses the race detector, except for the fuzzing, the simulation,
-// the models, the long tables, and the sidecars of one nemesis, which so run the socket code that ships.
+// `make test-all` runs the nightly tests, and fails if any test isn't run by some command. It uses
+// the race detector, except for fuzzing, simulations, models and long table tests. One of the fault
+// injection (nemesis) runs also builds its sidecars without the race detector, so that they
+// exercise the same socket code as a release.
 //
 // # Servers and tools
 //
-// A test that fails a login at CouchDB does so with a user of its own, and at most four times. CouchDB 3.4 and later then
-// lock that user out for five minutes.
+// A test of failed CouchDB logins must use its own user, and fail at most four times. After more
+// failures, CouchDB 3.4 and later lock the user out for five minutes.
 //
-// A test gets its server from leasetest.Service, and asks for a tool with leasetest.RequireTool. If that is missing, a plain
-// `go test` skips the test. Under make, or once the servers are started, the test fails. deploy/services.sh says which CouchDB
-// the tests take. Servers keep their data in /dev/shm if 8 GiB are free, unless TMPDIR is set.
+// A test looks up a server with leasetest.Service, and declares a tool that it needs with
+// leasetest.RequireTool. If the server or tool is missing, a plain `go test` skips the test. Under
+// make, or once the test servers have been started, the test fails instead.
+//
+// deploy/services.sh explains how the CouchDB implementation is chosen. The servers keep their data
+// in /dev/shm if 8 GiB are free there and TMPDIR isn't set.
 package e2e

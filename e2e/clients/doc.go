@@ -1,2 +1,2 @@
-// Package clients runs real client libraries, on their default settings, through the sidecar.
+// Package clients tests the sidecar with real client libraries, using their default settings.
 package clients

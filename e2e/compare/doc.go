@@ -1,65 +1,88 @@
-// Package compare runs the same jobs twice on real servers: directly, and through sidecars with the default time limits.
-// A seed decides the queue, the workers, the jobs and the faults.
+// Package compare is a differential test. It runs the same jobs twice on real servers, once
+// directly and once through sidecars with the default timeouts, and compares the outcomes. A seed
+// determines the queue, the workers, the jobs and the faults.
 //
 //	make compare SEEDS=200
 //	make compare SEED=17 SEEDS=1 RELEASE=v0.6.0
 //
-// # The rule
+// # What is checked
 //
-// Each run sends mails, which no sidecar can fence. For each job, the runs, mails, results and dead letters through the
-// sidecars equal the direct ones. A job may have one more run, with its mails and its result, if
+// Each attempt at a job sends emails, a side effect that no sidecar can fence. Every job must have
+// the same number of attempts, emails, results and dead-lettered messages with sidecars as without.
+// A job may have one extra attempt, with its emails and its result, in these cases:
 //
-//   - its lease is revoked;
-//   - an outage of Valkey lasts longer than a write waits;
-//   - the direct way loses the job to a fault. If its worker merely acknowledges after the error, that run is required; or
-//   - its worker rejects it in an outage of CouchDB. That run is required, and takes the place of the dead letter.
+//   - Its lease is revoked.
+//   - A Valkey outage lasts longer than a write waits for Valkey.
+//   - Without sidecars, a fault causes the job to be dropped. If the job is dropped only because
+//     its worker acknowledges it after the error, the extra attempt is required.
+//   - Its worker rejects it during a CouchDB outage. The extra attempt is then required, and the
+//     job isn't dead-lettered.
 //
-// A revoked run stores no result, and the jobs of a target start in the order of their delivery. In a wave without
-// a fault, a first run has the flag redelivered only if it has that flag directly.
+// An attempt whose lease was revoked must not store a result, and jobs with the same key must start
+// in delivery order. If no fault is injected, a first attempt may be marked as redelivered only if
+// it is also marked that way without sidecars.
 //
-// In half of the seeds, the worker names its lease. The result of a run that has lost its connection then never follows a later run's.
+// For half of the seeds, the worker sends its lease ID with each write. The result of an attempt
+// that has lost its connection must then never arrive after the result of a later attempt.
 //
-// Every third seed has a second scenario, with a single active consumer. There the jobs of a target start in the order of
-// their publishing: in bursts, while a worker stops gracefully, and while Valkey restarts or fails over for 12 s.
-// A job whose delivery crosses the worker's basic.cancel has no place in that order.
+// Every third seed adds a scenario with a single active consumer. Jobs with the same key must start
+// in publish order: in bursts, while a worker shuts down gracefully, and while Valkey restarts or
+// fails over for 12 s. A job whose delivery races with the worker's basic.cancel is exempt.
 //
-// Every second seed also has a pipeline. Its workers keep their state outside the fence, and skip a job that a run has begun.
-// They consume, block their connection, poll, or cancel after each job. Each job sends a result, and a job of another kind with
-// the same body. The first job runs long, or is revoked. Each message that arrives directly must arrive through the sidecars.
+// Every second seed adds a pipeline. Its workers keep their state in an unfenced store, and skip
+// any job that an earlier attempt has started. They variously consume, block their connection,
+// poll, or cancel their consumer after each job. Each job publishes a result and a follow-up job of
+// another kind with the same body. The first job either runs for a long time or has its lease
+// revoked. Every message that arrives without sidecars must also arrive with them.
 //
-// Every fourth seed also has an outbox. Its worker publishes an event without a confirm during an outage of Valkey, and marks the
-// event as published in CouchDB. The marked event must arrive.
+// Every fourth seed adds an outbox. During a Valkey outage, its worker publishes an event without
+// publisher confirms, and then marks the event as published in CouchDB. An event that has been
+// marked must arrive.
 //
-// Every third seed also pauses a sidecar for 8 to 20 s, while its jobs publish without confirms and acknowledge. Each message
-// must arrive, at the cost of at most one more run.
+// Every third seed also pauses a sidecar for 8 to 20 s while its jobs publish without confirms and
+// acknowledge. Every message must arrive, at the cost of at most one extra attempt.
 //
-// # The libraries
+// # Client libraries
 //
-// Every odd seed also has a shop: a worker with a library, under `fencerider exec`. RELEASE takes that release's libraries, too.
-// Most shops use Celery, in each version that is installed. Its task returns if its order is shipped. Otherwise it may write a document, ships
-// the order in SQLite, and sends a subtask that no rule fences, with or without confirms. The task or its base class commits.
-// The workers of the other libraries send a fenced document and message in every run, and then ship the order in the test's memory.
+// Every odd seed adds a shop scenario, in which a worker that uses one of our client libraries
+// ships orders under `fencerider exec`. If RELEASE is set, the libraries come from that release
+// too.
 //
-// Some runs stop before one of these steps until the fault has begun, or until its end. The fault is a short or a long outage of Valkey,
-// a stalled sidecar, a reconnect, a revocation, or `quit` with a long grace. The rule is:
+// Most shops use Celery, in each installed version. The task returns at once if its order has
+// already been shipped. Otherwise it may write a document, marks the order as shipped in SQLite,
+// and publishes an unfenced subtask, with or without confirms. Either the task or its base class
+// commits the SQLite transaction. Workers for the other libraries send a fenced document and a
+// fenced message in every attempt, and then mark the order as shipped in the test's memory.
 //
-//   - Each document, message and shipment that arrives directly arrives through the sidecar.
-//   - No healthy run is cancelled or repeated. A fault that ends leases may cancel one run of each job that it meets.
-//   - A lost run ships and sends nothing once its library has had the time to hear of the loss.
+// Some attempts pause before one of these steps until the fault has started, or until it is over.
+// The fault is a short or long Valkey outage, a paused sidecar, a reconnect, a revocation, or
+// `quit` with a long grace period. The test checks that:
 //
-// The three exceptions are sentences of docs/celery.md, which librarycheck_test.go quotes. A subtask can be missing if its run was stopped
-// behind its commit, or if it went to a stalled sidecar without a confirm. And it can arrive once for each run.
+//   - Every document, message and shipment that arrives without a sidecar also arrives with one.
+//   - No healthy attempt is interrupted or repeated. A fault that causes leases to be lost may
+//     interrupt one attempt of each job that it affects.
+//   - A stale attempt (one that has lost its lease) ships and publishes nothing once its library
+//     has had time to learn of the loss.
 //
-// A fault lasts for a fixed time, so a shop needs a machine on which a library hears of a loss within about 9 s.
-// A shop does not check the last acknowledgements after `quit`, since Celery 5.2 can drop them at a shutdown.
+// There are three exceptions, each documented by a sentence in docs/celery.md that
+// librarycheck_test.go quotes. A subtask can be missing if its attempt was interrupted after the
+// SQLite commit. It can also be missing if it was published without a confirm to a paused sidecar.
+// Finally, it can arrive once per attempt.
+//
+// Faults last a fixed time, so the shop scenario needs a machine on which a library learns of a
+// lost lease within about 9 s. The scenario doesn't check the last acknowledgements after `quit`,
+// because Celery 5.2 can drop them during shutdown.
 //
 // # Waves
 //
-// The counts do not depend on the speed of the machine, unless it needs 3 s for its calls after an outage of 12 s.
-// Jobs come in waves, each with one fault. The first jobs of a wave
-// are struck: they stop before their write or before their acknowledgement, until the fault has begun. The other jobs
-// follow them. The next wave begins when RabbitMQ has the acknowledgement of every job.
+// Jobs are published in waves, with one fault per wave. The first jobs of a wave pause before their
+// write or their acknowledgement until the fault has started, so that it is sure to hit them. The
+// remaining jobs follow. The next wave starts once RabbitMQ has received every job's
+// acknowledgement. The counts therefore don't depend on the speed of the machine, unless it takes 3
+// s to complete its calls after a 12 s outage.
 //
-// Faults of CouchDB, RabbitMQ and the worker strike both sides. Faults of Valkey and the registry, and revocations, strike
-// only the sidecars. Each seed has its own Valkey. CouchDB and RabbitMQ are shared, so relays produce their faults.
+// Faults in CouchDB, RabbitMQ and the worker are injected both with and without sidecars.
+// Revocations, and faults in Valkey and the registry, apply only to the run with sidecars. Each
+// seed has its own Valkey server. CouchDB and RabbitMQ are shared, so their faults are simulated by
+// proxies.
 package compare

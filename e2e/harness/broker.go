@@ -14,20 +14,22 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// DedicatedBroker is a RabbitMQ that only one test uses. The test can configure, kill and restart it.
+// DedicatedBroker is a RabbitMQ server that only one test uses, so that test can configure, kill
+// and restart it.
 type DedicatedBroker struct {
 	T   testing.TB
 	dir string
 	URL *url.URL
 }
 
-// NewDedicatedBroker starts a broker with lines of configuration and, unless it is empty, a plugin. It
-// copies files into the broker's folder. In the lines, @DIR@ stands for that folder.
+// NewDedicatedBroker starts a RabbitMQ server with the configuration text conf, and enables plugin
+// unless it is empty. The given files are copied into the broker's directory, which conf can refer
+// to as @DIR@.
 func NewDedicatedBroker(t testing.TB, conf, plugin string, files ...string) *DedicatedBroker {
 	t.Helper()
 	SkipUnlessPrepared(t, "a RabbitMQ of its own")
-	// RabbitMQ needs a short path, and that of t.TempDir is long.
-	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // said above
+	// The path from t.TempDir is too long for RabbitMQ.
+	dir, err := os.MkdirTemp("", "broker") //nolint:usetesting // t.TempDir's path is too long
 	require.NoError(t, err)
 	b := &DedicatedBroker{T: t, dir: dir}
 	t.Cleanup(func() {
@@ -52,10 +54,11 @@ func NewDedicatedBroker(t testing.TB, conf, plugin string, files ...string) *Ded
 	return b
 }
 
-// Dir is the folder that deploy/services.sh has for the broker.
+// Dir returns the directory in which deploy/services.sh keeps the broker's files.
 func (b *DedicatedBroker) Dir() string { return b.dir }
 
-// RunServicesScript runs deploy/services.sh for the broker's folder.
+// RunServicesScript runs a subcommand of deploy/services.sh on the broker's directory, and fails
+// the test if the script fails.
 func (b *DedicatedBroker) RunServicesScript(command string, more ...string) {
 	b.T.Helper()
 	out, err := exec.Command("deploy/services.sh", append([]string{command, b.dir}, more...)...).CombinedOutput()
@@ -65,13 +68,13 @@ func (b *DedicatedBroker) RunServicesScript(command string, more ...string) {
 	}
 }
 
-// Start starts the broker again, with its data.
+// Start starts a stopped or killed broker again, with its existing data.
 func (b *DedicatedBroker) Start() { b.T.Helper(); b.RunServicesScript("broker") }
 
-// Stop ends the broker in order.
+// Stop shuts the broker down gracefully.
 func (b *DedicatedBroker) Stop() { b.T.Helper(); b.RunServicesScript("stop") }
 
-// Kill ends the broker with SIGKILL.
+// Kill sends SIGKILL to the broker.
 func (b *DedicatedBroker) Kill() {
 	b.T.Helper()
 	raw, err := os.ReadFile(filepath.Join(b.dir, "rabbitmq", "pid"))
@@ -81,7 +84,8 @@ func (b *DedicatedBroker) Kill() {
 	require.NoError(b.T, syscall.Kill(pid, syscall.SIGKILL))
 }
 
-// UseBroker makes the world use this broker, and declares the world's queue there.
+// UseBroker switches the world from the shared RabbitMQ server to b, and declares the world's queue
+// on b.
 func (w *World) UseBroker(b *DedicatedBroker) {
 	w.T.Helper()
 	w.AMQP, w.brokerDir = b.URL, b.dir

@@ -15,9 +15,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// builds maps the builds that tests run to flags of go build. "guarded" has fail points, "open"
-// also has its gate switched off, and "plain" is the shipped build. "portable" has the code of macOS in
-// place of that of Linux, and "static" needs no C library. Every other name of a build is that of a release.
+// builds maps the name of each variant of the fencerider binary to its go build flags. A name that
+// isn't in this map refers to a past release.
+//
+//   - "guarded" has failpoints and the race detector.
+//   - "open" is like "guarded", but with fencing disabled, so that it accepts every write.
+//   - "plain" is the build that we ship.
+//   - "portable" uses the macOS code paths instead of the Linux ones.
+//   - "quick" has failpoints, but no race detector.
+//   - "static" is built without cgo, so it needs no C library.
 var builds = map[string][]string{
 	"guarded":  {"-race", "-tags", "failpoint"},
 	"open":     {"-race", "-tags", "failpoint,gateoff"},
@@ -27,18 +33,20 @@ var builds = map[string][]string{
 	"static":   nil,
 }
 
-// oneBuildVariable is set by `make test` and `make test-gate`, which compile the project once. The build "quick" then stands in for
-// "guarded" and "plain", and no build has the race detector.
+// oneBuildVariable is the environment variable that `make test` and `make test-gate` set so that
+// the project is compiled only once. When it is set, the "quick" build replaces the "guarded" and
+// "plain" builds, and no build uses the race detector.
 const oneBuildVariable = "FENCERIDER_TEST_ONE_BUILD"
 
-// run holds the folder with the binaries of this test run, and which of them are built.
+// run is the state shared by all tests in this process: the directory that holds their binaries,
+// and which binaries have been built.
 var run struct {
 	dir   string
-	built sync.Map // name of a build: func() error
+	built sync.Map // maps a build name to a func() error that compiles it once
 }
 
-// Main runs the tests of a package in the top folder of the checkout, so that every package names a file
-// by the same path. It returns the exit status.
+// Main runs a package's tests and returns the exit status. It first changes to the repository root,
+// so that all test packages can refer to a file by the same relative path.
 func Main(m *testing.M) int {
 	for range 2 {
 		if _, err := os.Stat("go.mod"); err != nil {
@@ -52,12 +60,12 @@ func Main(m *testing.M) int {
 	}
 	run.dir = dir
 	if counters := os.Getenv("FENCERIDER_TEST_COVERDIR"); counters != "" {
-		// The sidecars count their coverage, too. GOCOVERDIR tells them where. go test uses this
-		// variable itself, so the tests get the folder by another one.
+		// Make the sidecar processes write coverage data too, which they do to GOCOVERDIR. go test
+		// sets that variable for its own use, so the directory is passed in under a different name.
 		_ = os.Setenv("GOCOVERDIR", counters)
 	}
-	// A process that was built with the race detector waits at its end for reports, for a second. A tenth
-	// is enough for one that is under way.
+	// By default, a binary built with the race detector sleeps for a second at exit to wait for
+	// race reports. 100 ms is enough for a report that is already being written.
 	if os.Getenv("GORACE") == "" {
 		_ = os.Setenv("GORACE", "atexit_sleep_ms=100")
 	}
@@ -65,7 +73,8 @@ func Main(m *testing.M) int {
 	return m.Run()
 }
 
-// Binary returns the path of a build. The first test that needs a build compiles it.
+// Binary returns the path of the fencerider binary for the named build (see [builds]). The binary
+// is compiled the first time that a test asks for it.
 func Binary(t testing.TB, name string) string {
 	t.Helper()
 	switch {
@@ -80,7 +89,9 @@ func Binary(t testing.TB, name string) string {
 	return path
 }
 
-// SkipUnlessPrepared skips the test in a plain `go test`, which must not start servers, install clients or compile for minutes.
+// SkipUnlessPrepared skips the test under a plain `go test`, which shouldn't start servers, install
+// client libraries or spend minutes compiling. The skip message mentions what, which describes the
+// test's requirement.
 func SkipUnlessPrepared(t testing.TB, what string) {
 	t.Helper()
 	if !leasetest.SkipsForbidden() {
@@ -88,9 +99,9 @@ func SkipUnlessPrepared(t testing.TB, what string) {
 	}
 }
 
-// makeBinary compiles a build. The binary stays in the project's cache, so Go links it again only
-// after a change. Each test run has its own hard link to the file, since another run may replace
-// it.
+// makeBinary compiles the named build and makes it available at path. The binary is kept in
+// .cache/e2e, so Go relinks it only after a source change. path is a hard link to the cached file,
+// because a concurrent test run may replace that file.
 func makeBinary(name, path string) error {
 	source := "."
 	flags, ok := builds[name]
@@ -125,7 +136,7 @@ func makeBinary(name, path string) error {
 	switch {
 	case name == "static":
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	case slices.Contains(flags, "-race") && os.Getenv("CGO_ENABLED") == "0": // as under make bench
+	case slices.Contains(flags, "-race") && os.Getenv("CGO_ENABLED") == "0": // make bench disables cgo, which -race needs
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
 	}
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -134,13 +145,14 @@ func makeBinary(name, path string) error {
 	if os.Link(cached, path) == nil {
 		return nil
 	}
-	// A hard link is not possible where the cache is on another file system. A file that this process
-	// writes stays busy in each child that is forked meanwhile, so another process copies it.
+	// Hard-linking fails if the cache is on another file system, so fall back to copying. Use cp
+	// rather than copying in this process: a child forked during the copy would inherit the open
+	// file, and executing the binary would then fail with "text file busy".
 	return exec.Command("cp", cached, path).Run()
 }
 
-// Module is the beginning of every import path of the project.
+// Module is the prefix of all the project's import paths.
 const Module = "github.com/starintel/fencerider/"
 
-// GoPackages lists the packages that other programs may import.
+// GoPackages lists the project's public Go packages, which other programs may import.
 var GoPackages = []string{Module + "leaseclient", Module + "leaseclient/valkeystore", Module + "leaseclient/job"}

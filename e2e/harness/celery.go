@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// installCeleries prints the folders of its installations, or nothing on a machine without conda. Python 3.10 is the
-// oldest one that the library supports.
+// installCeleries is a shell script that installs several Celery versions with conda, and prints
+// the directory of each installation. It prints nothing if conda isn't available. The older
+// versions run on Python 3.10, the oldest Python that our client library supports.
 const installCeleries = `. deploy/programs.sh
 conda >/dev/null || exit 0
 for version in 5.5 ${FENCERIDER_TEST_CELERIES:-}; do
@@ -18,8 +19,11 @@ done
 conda_install celery-latest 'celery>=5.6.3' pika pip django gevent
 echo "folder $cache/celery-latest"`
 
-// Pythons returns an interpreter for each version of Celery, by its name. Call it before t.Parallel, so that no test with a
-// lease runs during the first installation. FENCERIDER_TEST_CELERIES="5.3 5.4" adds versions.
+// Pythons returns the path of a Python interpreter for each Celery version under test, keyed by the
+// name of the installation. Set FENCERIDER_TEST_CELERIES="5.3 5.4" to test more versions.
+//
+// Call Pythons before t.Parallel. The first call installs the versions, and that load shouldn't
+// coincide with tests that hold leases.
 func Pythons(t *testing.T) map[string]string {
 	t.Helper()
 	SkipUnlessPrepared(t, "libraries that it installs")

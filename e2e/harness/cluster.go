@@ -14,7 +14,8 @@ import (
 // DedicatedCluster is a Valkey Cluster that only one test uses.
 type DedicatedCluster []*DedicatedStore
 
-// NewCluster starts three primaries without replicas. Each gets args.
+// NewCluster starts a Valkey Cluster of three primaries and no replicas. args are extra
+// command-line arguments for every node.
 func NewCluster(t testing.TB, args ...string) (nodes DedicatedCluster) {
 	t.Helper()
 	const size, slots = 3, 16384
@@ -43,7 +44,7 @@ func (c DedicatedCluster) URL() *url.URL {
 	return u
 }
 
-// World creates a world on the cluster.
+// World creates a test fixture that uses the cluster as its lease store.
 func (c DedicatedCluster) World() *World {
 	c[0].T.Helper()
 	return NewWorldOn(c[0].T, c.URL(), c.URL())
@@ -51,7 +52,8 @@ func (c DedicatedCluster) World() *World {
 
 func isCluster(store *url.URL) bool { return store.Query().Get("cluster") == "true" }
 
-// shards returns the number of shards in the world's namespace. A cluster needs many to spread its load.
+// shards returns the number of shards in the world's namespace. On a Valkey Cluster the namespace
+// needs many shards to spread the load over the nodes.
 func (w *World) shards() int {
 	if isCluster(w.Valkey) {
 		return 64

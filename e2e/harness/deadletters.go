@@ -15,13 +15,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// DeadLetters is a world whose queue sends rejected jobs to a quorum queue.
+// DeadLetters is a [World] whose queue dead-letters rejected jobs to the quorum queue named Dead.
 type DeadLetters struct {
 	*World
 	Dead string
 }
 
-// NewDeadLetters declares the world's queue again, with further arguments.
+// NewDeadLetters declares a dead-letter queue, and recreates the world's queue so that it
+// dead-letters into that queue. arguments are extra queue arguments for the world's queue.
 func NewDeadLetters(t testing.TB, w *World, arguments amqp091.Table) *DeadLetters {
 	t.Helper()
 	d := &DeadLetters{w, w.Queue + ".dead"}
@@ -37,7 +38,9 @@ func NewDeadLetters(t testing.TB, w *World, arguments amqp091.Table) *DeadLetter
 	return d
 }
 
-// Fill adds dead letters to the empty queue. Each has its number as its id. change may be nil.
+// Fill publishes the given number of jobs straight to the dead-letter queue, which must be empty.
+// Each job's message ID is its index. If change isn't nil, it can modify each job before the job is
+// published.
 func (d *DeadLetters) Fill(jobs int, change func(number int, job *amqp091.Publishing)) {
 	d.T.Helper()
 	for number := range jobs {
@@ -50,7 +53,7 @@ func (d *DeadLetters) Fill(jobs int, change func(number int, job *amqp091.Publis
 	d.WaitForDepth(d.Dead, jobs)
 }
 
-// WaitForDepth waits until a number of messages wait in a queue.
+// WaitForDepth waits until the queue holds exactly the given number of ready messages.
 func (d *DeadLetters) WaitForDepth(queue string, messages int) {
 	d.T.Helper()
 	leasetest.Eventually(d.T, fmt.Sprint(queue, " has ", messages, " messages"), func() bool {
@@ -60,7 +63,8 @@ func (d *DeadLetters) WaitForDepth(queue string, messages int) {
 	})
 }
 
-// Command returns a subcommand of `fencerider dead-letters` for the queue. It has the world's login, with the password as its input.
+// Command returns a `fencerider dead-letters` command that runs the named subcommand on the world's
+// queue. The command logs in as the world's RabbitMQ user, and reads the password from stdin.
 func (d *DeadLetters) Command(name string, flags ...string) *exec.Cmd {
 	login := []string{"dead-letters", name, d.Queue, "--rabbitmq-user", d.AMQP.User.Username(), "--rabbitmq-password-file", "/dev/stdin"}
 	cmd := exec.Command(Binary(d.T, "plain"), append(login, flags...)...)
@@ -69,15 +73,17 @@ func (d *DeadLetters) Command(name string, flags ...string) *exec.Cmd {
 	return cmd
 }
 
-// AllowScans gives the dead letters the delivery limit that the commands for single letters demand.
-// services is the folder that deploy/services.sh has for the broker.
+// AllowScans raises the delivery limit of the dead-letter queue, as the subcommands that work on
+// individual messages require. services is the broker's directory, as passed to deploy/services.sh.
 func (d *DeadLetters) AllowScans(services string) {
 	d.T.Helper()
 	MustRun(d.T, exec.Command("deploy/services.sh", "ctl", services,
 		"set_policy", "--apply-to", "queues", d.Dead, "^"+d.Dead, `{"delivery-limit": 1000000}`))
 }
 
-// RabbitmqctlCommand returns a subcommand of `fencerider dead-letters` for the queue. It uses the rabbitmqctl of a broker's folder.
+// RabbitmqctlCommand returns a `fencerider dead-letters` command that runs the named subcommand on
+// the world's queue, using rabbitmqctl. services is the broker's directory, as passed to
+// deploy/services.sh.
 func (d *DeadLetters) RabbitmqctlCommand(services, name string, flags ...string) *exec.Cmd {
 	words := []string{"dead-letters", name, d.Queue, "--rabbitmqctl", "deploy/services.sh ctl " + services}
 	cmd := exec.Command(Binary(d.T, "plain"), append(words, flags...)...)
@@ -85,8 +91,9 @@ func (d *DeadLetters) RabbitmqctlCommand(services, name string, flags ...string)
 	return cmd
 }
 
-// ManagementAPICommand returns a subcommand of `fencerider dead-letters` for the queue. It uses the management API at an address with the
-// world's login, and finds no other program.
+// ManagementAPICommand returns a `fencerider dead-letters` command that runs the named subcommand
+// on the world's queue, using the RabbitMQ management API at the address management. The command
+// has no PATH, so it can't fall back on rabbitmqctl.
 func (d *DeadLetters) ManagementAPICommand(management, name string, flags ...string) *exec.Cmd {
 	cmd := exec.Command(Binary(d.T, "plain"), append([]string{"dead-letters", name, d.Queue}, flags...)...)
 	cmd.Env = []string{
@@ -97,7 +104,8 @@ func (d *DeadLetters) ManagementAPICommand(management, name string, flags ...str
 	return cmd
 }
 
-// NewBrokerWithManagementAPI starts a broker with further lines of configuration, and returns the address of its management API, too.
+// NewBrokerWithManagementAPI starts a RabbitMQ server with the management plugin and the extra
+// configuration text conf. It returns the broker and the address of its management API.
 func NewBrokerWithManagementAPI(t testing.TB, conf string) (*DedicatedBroker, string) {
 	t.Helper()
 	address := FreeAddr(t)

@@ -1,6 +1,9 @@
-// Package harness starts sidecars and servers for the tests of e2e and of its folders.
+// Package harness starts sidecars and servers for the tests in e2e and its subpackages.
 //
-// A [World] is the fixture of one test: a namespace, a database and a queue of its own on the
-// shared servers. It starts each [Sidecar] as a process, and reads the stores past the sidecars. A test that
-// harms a server starts its own: an [DedicatedStore] or an [DedicatedBroker]. Everything ends with its test.
+// A [World] is the fixture of one test: its own Valkey namespace, CouchDB database and RabbitMQ
+// queue on the shared test servers. A World starts each [Sidecar] as a separate process, and reads
+// the servers directly to check what the sidecars did.
+//
+// A test that needs to kill or reconfigure a server starts its own, as a [DedicatedStore] or a
+// [DedicatedBroker]. Everything that a test starts is cleaned up when the test finishes.
 package harness

@@ -14,7 +14,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// SetCredentials adds a login to a request: the administrator's where it goes to CouchDB itself, else a worker's.
+// SetCredentials adds basic authentication to r. It uses the administrator's credentials if r goes
+// directly to CouchDB, and the worker's credentials otherwise.
 func (w *World) SetCredentials(r *http.Request) {
 	u := w.WorkerCouch().User
 	if r.Host == w.Couch.Host {
@@ -26,21 +27,22 @@ func (w *World) SetCredentials(r *http.Request) {
 	}
 }
 
-// Response is an HTTP response with its whole body.
+// Response is an HTTP response whose body has been read in full.
 type Response struct {
 	Code   int
 	Header http.Header
 	Body   string
 }
 
-// JSON decodes the body as an object. It returns nil for another body.
+// JSON decodes the body as a JSON object. It returns nil if the body isn't a JSON object.
 func (a Response) JSON() map[string]any {
 	var m map[string]any
 	_ = json.Unmarshal([]byte(a.Body), &m)
 	return m
 }
 
-// Do sends a request about the world's database to base, which is CouchDB or a sidecar.
+// Do sends an HTTP request to the world's database. base is the URL of CouchDB or of a sidecar, and
+// path is relative to the database.
 func (w *World) Do(base, method, path, body string) (Response, error) {
 	r, err := http.NewRequest(method, strings.TrimSuffix(base, "/")+"/"+w.DB+path, strings.NewReader(body))
 	if err != nil {
@@ -63,7 +65,8 @@ func (w *World) Send(r *http.Request) (Response, error) {
 	return Response{res.StatusCode, res.Header, string(b)}, err
 }
 
-// Direct sends a request to CouchDB without a sidecar, and fails the test at another status than want.
+// Direct sends a request straight to the world's CouchDB database, bypassing the sidecars. It fails
+// the test unless the response status is want.
 func (w *World) Direct(method, path, body string, want int) Response {
 	w.T.Helper()
 	bare := *w.Couch
@@ -74,8 +77,8 @@ func (w *World) Direct(method, path, body string, want int) Response {
 	return a
 }
 
-// DeleteDatabase deletes the world's database, and waits until CouchDB's cache of shards has followed. Until then
-// CouchDB responds with 500 to requests for that database.
+// DeleteDatabase deletes the world's database, and waits until CouchDB's shard cache reflects the
+// deletion. Until then, CouchDB answers requests for the database with status 500.
 func (w *World) DeleteDatabase() {
 	w.T.Helper()
 	w.Direct(http.MethodDelete, "", "", http.StatusOK)
@@ -90,7 +93,8 @@ func (s *Sidecar) Put(id, body string) (Response, error) {
 	return s.World.Do("http://"+s.Couch, http.MethodPut, "/"+id, body)
 }
 
-// StampToken reads the fencing token of a document.
+// StampToken returns the fencing token that the sidecar stamped on the document in a's body, or 0
+// if the document has no stamp.
 func StampToken(a Response) int64 {
 	var m struct {
 		Fence struct {
@@ -101,21 +105,23 @@ func StampToken(a Response) int64 {
 	return m.Fence.Token
 }
 
-// BasicAuthHeader returns the header Authorization with CouchDB's user and password.
+// BasicAuthHeader returns the value of the Authorization header that a worker sends to CouchDB.
 func (w *World) BasicAuthHeader() string {
 	r := &http.Request{Header: make(http.Header)}
 	w.SetCredentials(r)
 	return r.Header.Get("Authorization")
 }
 
-// Change is a line of the database's feed: a document and the fencing token of its last write.
+// Change is an entry in the database's changes feed: a document's ID and the fencing token of its
+// latest write.
 type Change struct {
 	ID    string
 	Token int64
 	By    string
 }
 
-// Changes returns documents in the order of their last write.
+// Changes returns the documents in the world's database, in the order in which they were last
+// written.
 func (w *World) Changes() []Change {
 	w.T.Helper()
 	var feed struct {
@@ -140,7 +146,8 @@ func (w *World) Changes() []Change {
 	return out
 }
 
-// DocumentToken returns the fencing token of a document.
+// DocumentToken reads a document directly from CouchDB, and returns the fencing token of its latest
+// write.
 func (w *World) DocumentToken(id string) uint64 {
 	w.T.Helper()
 	var doc struct {
@@ -152,7 +159,8 @@ func (w *World) DocumentToken(id string) uint64 {
 	return s.Token
 }
 
-// MustPut writes a document and expects success.
+// MustPut writes a document through the sidecar, and fails the test unless the response is 201
+// Created.
 func (s *Sidecar) MustPut(id, body string) {
 	s.World.T.Helper()
 	a, err := s.Put(id, body)
@@ -161,7 +169,7 @@ func (s *Sidecar) MustPut(id, body string) {
 	}
 }
 
-// Get reads a document from CouchDB, without a sidecar.
+// Get reads a document directly from CouchDB, bypassing the sidecars.
 func (w *World) Get(id string) map[string]any {
 	w.T.Helper()
 	return w.Direct(http.MethodGet, "/"+id, "", http.StatusOK).JSON()
@@ -174,7 +182,8 @@ func (w *World) CouchURLWithoutAuth() string {
 	return u.String()
 }
 
-// OutOfOrderChanges lists changes with a lower fencing token than an earlier change.
+// OutOfOrderChanges describes each change whose fencing token is lower than the token of an earlier
+// change in cs.
 func OutOfOrderChanges(cs []Change) []string {
 	var out []string
 	high := int64(0)

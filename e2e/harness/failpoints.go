@@ -9,13 +9,13 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// ArmFailpoint makes the sidecar stop at a fail point, once.
+// ArmFailpoint makes the sidecar pause the next time that it reaches the named failpoint.
 func (s *Sidecar) ArmFailpoint(point string) {
 	s.World.T.Helper()
 	require.NoError(s.World.T, os.WriteFile(filepath.Join(s.FailpointDir, point+".armed"), nil, 0o600))
 }
 
-// WaitForFailpoint waits until the sidecar has stopped at the point.
+// WaitForFailpoint waits until the sidecar has paused at the named failpoint.
 func (s *Sidecar) WaitForFailpoint(point string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the sidecar reaches "+point, func() bool {
@@ -24,7 +24,7 @@ func (s *Sidecar) WaitForFailpoint(point string) {
 	})
 }
 
-// ReleaseFailpoint lets the sidecar continue from a fail point.
+// ReleaseFailpoint lets a sidecar that is paused at the named failpoint continue.
 func (s *Sidecar) ReleaseFailpoint(point string) {
 	s.World.T.Helper()
 	require.NoError(s.World.T, os.WriteFile(filepath.Join(s.FailpointDir, point+".release"), nil, 0o600))

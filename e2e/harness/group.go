@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// Group runs parts of one test side by side. t.Fatal ends only the goroutine that calls it. So ctx ends
-// when a part fails and when the test ends, and every loop of a part must check ctx.
+// Group runs parts of one test in concurrent goroutines. t.Fatal stops only the goroutine that
+// calls it, so the group cancels Ctx when any part calls t.Fatal, and when the test finishes. Every
+// loop in a part must therefore check Ctx.
 type Group struct {
 	t       testing.TB
 	Ctx     context.Context
@@ -15,14 +16,14 @@ type Group struct {
 	running sync.WaitGroup
 }
 
-// NewGroup returns a group of goroutines of a test.
+// NewGroup returns an empty [Group] for the test t.
 func NewGroup(t testing.TB) *Group {
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
 	return &Group{t: t, Ctx: ctx, cancel: cancel}
 }
 
-// Go starts a part.
+// Go runs part in a new goroutine. If part calls t.Fatal, the group's context is cancelled.
 func (g *Group) Go(part func()) {
 	g.running.Go(func() {
 		returned := false
@@ -36,7 +37,7 @@ func (g *Group) Go(part func()) {
 	})
 }
 
-// Wait waits for all parts, and ends the test if a part has called t.Fatal.
+// Wait waits for all of the group's goroutines, and stops the test if any of them called t.Fatal.
 func (g *Group) Wait() {
 	g.t.Helper()
 	g.running.Wait()
@@ -45,8 +46,8 @@ func (g *Group) Wait() {
 	}
 }
 
-// Async runs f beside the test. The returned function waits for the result of f, and ends the test
-// if f has called t.Fatal.
+// Async runs f in a new goroutine. The returned function waits for f and returns its result, or
+// stops the test if f called t.Fatal.
 func Async[T any](t testing.TB, f func() T) (result func() T) {
 	done := make(chan T, 1)
 	go func() {

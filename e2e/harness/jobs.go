@@ -23,8 +23,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// WithJobs gives the world a queue of jobs, and a policy by which each job gets the lease of its target.
-// Results go to the world's queue. more has further keys of the queue's rule.
+// WithJobs declares a job queue, and sets a policy under which the sidecar acquires the lease on
+// each job's key before it delivers the job. Workers publish their results to the world's main
+// queue. more lists extra YAML fields for the job queue's rule.
 func (w *World) WithJobs(more ...string) {
 	w.T.Helper()
 	_, err := w.Channel.QueueDeclare(w.jobQueue(), true, false, false, false, nil)
@@ -43,12 +44,13 @@ rabbit:
 
 func (w *World) jobQueue() string { return w.Queue + "-jobs" }
 
-// messageForKey is a persistent message that names its target.
+// messageForKey returns a persistent message that carries the given key in its "target" header.
 func messageForKey(target string, body []byte) amqp091.Publishing {
 	return amqp091.Publishing{Headers: amqp091.Table{"target": target}, DeliveryMode: amqp091.Persistent, Body: body}
 }
 
-// QueueJobs publishes a job for each target.
+// QueueJobs publishes one job for each of the given keys, and waits until all the jobs are in the
+// job queue.
 func (w *World) QueueJobs(targets ...string) {
 	w.T.Helper()
 	for _, target := range targets {
@@ -57,13 +59,15 @@ func (w *World) QueueJobs(targets ...string) {
 	leasetest.EventuallyIn(w.T, time.Minute, "the jobs are in their queue", func() bool { return w.QueueDepth(w.jobQueue()) == len(targets) })
 }
 
-// Job does one job. It calls before, if that is set, before the write, the publish and the acknowledgement.
+// Job processes one job. If before isn't nil, it is called three times: before the document write,
+// before the publish and before the acknowledgement.
 type Job func(before func(effect []byte) error) error
 
-// JobWorker does whole jobs. It reads the target's document of 1 KiB, counts its member "jobs" up, writes it,
-// publishes it with a confirm, and acknowledges the job.
+// JobWorker is a queue worker that runs a typical job from start to finish. It reads the 1 KiB
+// document of the job's key, increments the "jobs" field, writes the document back, publishes it
+// with a publisher confirm, and acknowledges the job.
 type JobWorker struct {
-	// Around runs each job, for a worker that takes locks by itself.
+	// Around wraps each job. Replace it to model a worker that does its own locking.
 	Around   func(target string, job Job) error
 	w        *World
 	couch    string
@@ -71,7 +75,8 @@ type JobWorker struct {
 	channels []*amqp091.Channel
 }
 
-// JobWorker connects consumers with a prefetch of one to the addresses of CouchDB and RabbitMQ, or of a sidecar.
+// JobWorker connects a worker with the given number of consumers, each with a prefetch count of 1.
+// couch and amqp are the addresses of either the real servers or a sidecar's listeners.
 func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
 	w.T.Helper()
 	k := &JobWorker{
@@ -94,7 +99,7 @@ func (w *World) JobWorker(couch, amqp string, consumers int) *JobWorker {
 	return k
 }
 
-// Work does the n jobs that are in the queue.
+// Work processes the n jobs that are waiting in the job queue, and fails the test if any job fails.
 func (k *JobWorker) Work(n int) {
 	k.w.T.Helper()
 	ctx, finish := context.WithTimeout(k.w.T.Context(), 2*time.Minute)
@@ -105,7 +110,7 @@ func (k *JobWorker) Work(n int) {
 		group.Go(func() error {
 			jobs, err := ch.ConsumeWithContext(ctx, k.w.jobQueue(), "", false, false, false, false, nil)
 			if err != nil && ctx.Err() != nil {
-				return nil //nolint:nilerr // the other consumers have done all jobs, or tell why not
+				return nil //nolint:nilerr // the other consumers finished all jobs, or report their own error
 			}
 			for err == nil {
 				d, more := <-jobs
@@ -126,7 +131,8 @@ func (k *JobWorker) Work(n int) {
 	}
 }
 
-// job does one job.
+// job processes the delivery d: it updates the key's document, publishes the result and
+// acknowledges d.
 func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Delivery, target string, before func([]byte) error) error {
 	if before == nil {
 		before = func([]byte) error { return nil }
@@ -170,7 +176,8 @@ func (k *JobWorker) job(ctx context.Context, ch *amqp091.Channel, d amqp091.Deli
 	return d.Ack(false)
 }
 
-// request reads or writes a document. One that is missing is no error for a read.
+// request reads or writes a document, and returns the response body. A 404 response to a read isn't
+// treated as an error.
 func (k *JobWorker) request(ctx context.Context, method, id string, body []byte) ([]byte, error) {
 	r, err := http.NewRequestWithContext(ctx, method, "http://"+k.couch+"/"+k.w.DB+"/"+id, bytes.NewReader(body))
 	if err != nil {
@@ -189,7 +196,8 @@ func (k *JobWorker) request(ctx context.Context, method, id string, body []byte)
 	return io.ReadAll(res.Body)
 }
 
-// CountRegistryRequests returns a setting with which a sidecar's requests for entries of the registry are counted.
+// CountRegistryRequests starts a proxy in front of CouchDB that counts requests for registry
+// documents. It returns the setting that points a sidecar at the proxy, and the counter.
 func (w *World) CountRegistryRequests() (setting string, requests *atomic.Int64) {
 	requests = new(atomic.Int64)
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: w.Couch.Scheme, Host: w.Couch.Host})
@@ -206,7 +214,8 @@ func (w *World) CountRegistryRequests() (setting string, requests *atomic.Int64)
 	return "FENCERIDER_REGISTRY_URL=" + WithHost(w.Couch, front.Listener.Addr().String()), requests
 }
 
-// LongLivedBytes returns the memory of the world's keys that the lease store will still have in five minutes.
+// LongLivedBytes returns the memory used by those of the world's Valkey keys that won't expire
+// within five minutes.
 func (w *World) LongLivedBytes() int64 {
 	w.T.Helper()
 	n, err := w.Admin.Do(w.T.Context(), w.Admin.B().Eval().Script(`
@@ -220,7 +229,7 @@ return sum`).Numkeys(0).Arg("{"+w.Namespace+":*").Build()).AsInt64()
 	return n
 }
 
-// WaitForRelease waits until nobody holds the targets.
+// WaitForRelease waits until none of the given keys has an active lease.
 func (w *World) WaitForRelease(targets ...string) {
 	w.T.Helper()
 	for _, name := range targets {
@@ -231,7 +240,7 @@ func (w *World) WaitForRelease(targets ...string) {
 	}
 }
 
-// LeaseHistory returns the ended leases of a target, the latest first.
+// LeaseHistory returns the past leases of a key, newest first.
 func (w *World) LeaseHistory(target string) []leaseclient.Ended {
 	w.T.Helper()
 	page, err := w.Store.History(w.T.Context(), leaseclient.HistoryRequest{Identity: Identity(w.T, target), Deadline: time.Now().Add(time.Minute)})

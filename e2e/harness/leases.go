@@ -15,7 +15,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// HasUnsettledCommits reports whether any lock of the namespace has open commits.
+// HasUnsettledCommits reports whether any lock in the world's namespace has commits (writes that
+// Valkey has accepted) that aren't finished yet.
 func (w *World) HasUnsettledCommits() bool {
 	w.T.Helper()
 	for shard := range w.shards() {
@@ -29,7 +30,7 @@ func (w *World) HasUnsettledCommits() bool {
 	return false
 }
 
-// OpenCommitCount returns the number of open commits of a lock, from the lease store.
+// OpenCommitCount returns the number of unfinished commits in the commit log of id's lock.
 func (w *World) OpenCommitCount(id leaseclient.Identity) int {
 	w.T.Helper()
 	l, err := w.Store.LoggedOf(w.T.Context(), id.LockKey())
@@ -37,7 +38,8 @@ func (w *World) OpenCommitCount(id leaseclient.Identity) int {
 	return l.Total
 }
 
-// Identity returns the identity of the target with this name, as the sidecars of a world build it.
+// Identity returns the full lease identity for the key name, with the same tenant, program,
+// namespace and actor that the test sidecars use.
 func Identity(t testing.TB, name string) leaseclient.Identity {
 	t.Helper()
 	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: name, ActorName: "actor"}.Normalize()
@@ -45,8 +47,9 @@ func Identity(t testing.TB, name string) leaseclient.Identity {
 	return id
 }
 
-// ValkeyKeys returns the possible keys for a part of a lock in the lease store. The lock is in one of two
-// shards, so there is one key for each.
+// ValkeyKeys returns the Valkey keys under which one part of a lock's state, such as "fence", might
+// be stored. The lock can be in either of the namespace's two shards, so the result has one
+// candidate per shard.
 func (w *World) ValkeyKeys(part string, id leaseclient.Identity) []string {
 	var out []string
 	for shard := range 2 {
@@ -55,7 +58,8 @@ func (w *World) ValkeyKeys(part string, id leaseclient.Identity) []string {
 	return out
 }
 
-// LastToken reads the last fencing token of an identity from the lease store.
+// LastToken returns the latest fencing token that the lease store has issued for id, or 0 if it has
+// issued none.
 func (w *World) LastToken(id leaseclient.Identity) uint64 {
 	w.T.Helper()
 	for _, key := range w.ValkeyKeys("fence", id) {
@@ -70,21 +74,23 @@ func (w *World) LastToken(id leaseclient.Identity) uint64 {
 	return 0
 }
 
-// Inspect reads a lease from the lease store.
+// Inspect reads the lease with the given ID from the lease store.
 func (w *World) Inspect(id string) leaseclient.Lease {
 	w.T.Helper()
-	// A worker of the test may still ask while the test ends.
+	// Ignore cancellation, because a worker goroutine may still call Inspect while the test is
+	// shutting down.
 	ctx := context.WithoutCancel(w.T.Context())
 	in, err := w.Store.Inspect(ctx, leaseclient.InspectRequest{LeaseID: id, Deadline: time.Now().Add(5 * time.Second)})
 	require.NoError(w.T, err)
 	return in.Lease
 }
 
-// Quarantined returns the output of `fencerider quarantine list`.
+// Quarantined runs `fencerider quarantine list --json` and returns the decoded rows.
 func (w *World) Quarantined() []map[string]any {
 	w.T.Helper()
 	var out []byte
-	// The command has 5 s to reach the store, and a nemesis can starve the link to it for longer.
+	// Retry on timeouts. The command has only 5 s to reach Valkey, and a fault injection test can
+	// slow the connection down for longer than that.
 	leasetest.Eventually(w.T, "the store answers in time", func() (err error) {
 		out, err = w.Command(nil, "quarantine", "list", "--json").Output()
 		if late := strings.Contains(Stderr(err), "deadline exceeded"); !late {
@@ -97,8 +103,8 @@ func (w *World) Quarantined() []map[string]any {
 	return rows
 }
 
-// InvalidateLease force-releases or revokes the lease of an identity, as an administrator would, and returns
-// the lease.
+// InvalidateLease force-releases or revokes the current lease of id, as an administrator would. to
+// selects the operation. It returns the lease as it was beforehand.
 func (w *World) InvalidateLease(id leaseclient.Identity, to leaseclient.State) leaseclient.Lease {
 	w.T.Helper()
 	l, err := w.TryInvalidateLease(id, to)
@@ -106,7 +112,8 @@ func (w *World) InvalidateLease(id leaseclient.Identity, to leaseclient.State) l
 	return *l
 }
 
-// TryInvalidateLease does the same as take, but returns an error when the lease has ended.
+// TryInvalidateLease is like [World.InvalidateLease], but returns an error instead of failing the
+// test, for example if the lease is no longer active.
 func (w *World) TryInvalidateLease(id leaseclient.Identity, to leaseclient.State) (*leaseclient.Lease, error) {
 	call := leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(10 * time.Second)}
 	seen, err := w.Store.Inspect(w.T.Context(), leaseclient.InspectRequest{Identity: id, Deadline: call.Deadline})

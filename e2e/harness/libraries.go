@@ -12,21 +12,28 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Library is a worker of e2e/testdata/libraries, in a folder outside the checkout where its library is installed.
+// Library is a test worker from e2e/testdata/libraries, copied to a temporary directory and
+// installed there along with the Fencerider client library that it uses.
 //
-// A job without a director writes a document and a message for its target. A job with a director connects to that port, sends
-// its process id and fencing token, and answers these commands until the connection ends:
+// By default, a job writes a document and publishes a message for its key. If the job has a
+// "director" field, the test controls it instead: the worker connects to that TCP port, sends its
+// process ID and fencing token, and executes these commands until the connection closes:
 //
-//	wait          says "waiting", and "cancelled" when the library cancels the job
-//	check         says "ok" or "cancelled"
-//	write TARGET  sends a document and a message, even if the job is cancelled, and says the document's status
-//	send TARGET Q sends only a message, to the queue Q; only Celery knows this command
-//	leave         leaves the further commands to a thread without the job, and ends at the loss; only Celery
-//	ack           acknowledges the job, and goes on
-//	fail          ends with the error "out of stock: token=hunter2", and acknowledges; only pika, Node and Go
-//	close         closes the job's channel, and says "cancelled" when the library cancels the job
+//	wait        reply "waiting", then "cancelled" once the library interrupts the job
+//	check       reply "ok", or "cancelled" if the job has been interrupted
+//	write KEY   write a document and publish a message, even if the job has been interrupted,
+//	            and reply with the HTTP status of the write
+//	send KEY Q  publish a message to the queue Q (Celery only)
+//	leave       hand the remaining commands to a thread outside the job, and return from the
+//	            task once its lease is lost (Celery only)
+//	ack         acknowledge the job, but keep running
+//	fail        report the error "out of stock: token=hunter2" and acknowledge the job (pika,
+//	            Node and Go only)
+//	close       close the job's channel, and reply "cancelled" once the library interrupts the job
 //
-// With WORKER_PLAIN, the worker neither names leases nor listens. With WORKER_STAYS, it works on after SIGTERM; Celery ends after its tasks.
+// If WORKER_PLAIN is set, the worker neither sends lease IDs nor listens for lost leases. If
+// WORKER_STAYS is set, the worker keeps running after SIGTERM, except that Celery still exits once
+// its tasks have finished.
 type Library struct {
 	Name    string
 	Command []string
@@ -34,23 +41,26 @@ type Library struct {
 	dir     string
 }
 
-// Libraries has the names for [InstallLibrary].
+// Libraries lists the names that [InstallLibrary] accepts.
 var Libraries = []string{"pika", "aio-pika", "Celery", "Node", "Go"}
 
-// InstallLibrary installs a library as its users do. `make release-check` names a folder of released files in
-// FENCERIDER_TEST_LIBRARIES, which then take the place of the checkout.
+// InstallLibrary installs the named client library the way a user would, along with its test
+// worker. The library comes from this checkout, unless FENCERIDER_TEST_LIBRARIES points to a
+// directory of release artifacts, as it does under `make release-check`.
 func InstallLibrary(t testing.TB, name string) Library {
 	t.Helper()
 	return InstallLibraryWithWorkerFrom(t, name, ".")
 }
 
-// InstallLibraryWithWorkerFrom installs the present library for the worker of another checkout, such as that of a release.
+// InstallLibraryWithWorkerFrom installs the current client library along with the test worker from
+// the checkout at source, such as that of a past release.
 func InstallLibraryWithWorkerFrom(t testing.TB, name, source string) Library {
 	t.Helper()
 	return installLibrary(t, name, source, ".")
 }
 
-// InstallLibraryFrom installs the library of another checkout for the present worker.
+// InstallLibraryFrom installs the client library from the checkout at source, along with the
+// current test worker.
 func InstallLibraryFrom(t testing.TB, name, source string) Library {
 	t.Helper()
 	return installLibrary(t, name, ".", source)
@@ -83,7 +93,8 @@ func installLibrary(t testing.TB, name, workerSource, librarySource string) Libr
 		script = npm + `"./$(npm pack --silent "$ROOT/leaseclient/node")"`
 	case "Go":
 		l.Command = []string{"./worker"}
-		// The versions of the other modules are the checkout's, so they are in Go's cache.
+		// Reuse the checkout's go.mod and go.sum, so that all dependencies are already in the
+		// module cache.
 		script = `cp "$ROOT"/go.mod "$ROOT"/go.sum .; go mod edit -module worker -require "$MODULE@v0.0.0" -replace "$MODULE=$ROOT"
 			go build -buildvcs=false -ldflags='-s -w' -o worker .`
 	}
@@ -100,7 +111,8 @@ func installLibrary(t testing.TB, name, workerSource, librarySource string) Libr
 	return l
 }
 
-// LibraryPaths returns the variables with which the examples find the libraries of the checkout. Node also looks into modules.
+// LibraryPaths returns the environment variables that let the example workers import the Python and
+// Node client libraries from this checkout. modules are extra directories for NODE_PATH.
 func LibraryPaths(t testing.TB, modules ...string) []string {
 	t.Helper()
 	libraries, err := filepath.Abs("leaseclient")

@@ -20,10 +20,12 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// LibraryPolicy has additions to the policy of [World.WithLibraryJobs]: at its top, to the queue's rule, and to each rule for writes.
+// LibraryPolicy holds extra YAML for the policy that [World.WithLibraryJobs] writes. Top is added
+// at the top level, Queue to the job queue's rule, and Writes to each write rule.
 type LibraryPolicy struct{ Top, Queue, Writes string }
 
-// WithLibraryJobs gives the world a queue of jobs with the arguments, and a policy for a [Library].
+// WithLibraryJobs declares a job queue with the given queue arguments, and sets a policy that suits
+// a [Library] worker.
 func (w *World) WithLibraryJobs(more LibraryPolicy, arguments amqp091.Table) {
 	w.T.Helper()
 	_, err := w.Channel.QueueDeclare(w.jobQueue(), true, false, false, false, arguments)
@@ -41,16 +43,16 @@ rabbit:
 `, more.Top, w.DB, more.Writes, w.Queue, more.Writes, w.jobQueue(), more.Queue))
 }
 
-// LibraryWorker is a [Library] that runs.
+// LibraryWorker is a running [Library] worker.
 type LibraryWorker struct {
 	Output
 	w       *World
 	library Library
-	// Process is that of the worker, or of its `fencerider exec`.
+	// Process is the worker's process, or the `fencerider exec` process that supervises the worker.
 	Process *os.Process
 }
 
-// WorkerEnv returns the variables that lead a worker to the sidecar.
+// WorkerEnv returns the environment variables that point a worker at this sidecar.
 func (s *Sidecar) WorkerEnv() []string {
 	return []string{
 		"COUCHDB_URL=" + WithHost(s.World.Couch, s.Couch), "AMQP_URL=" + WithHost(s.World.AMQP, s.AMQP),
@@ -58,7 +60,8 @@ func (s *Sidecar) WorkerEnv() []string {
 	}
 }
 
-// Start runs the worker until the test ends. Unless env says otherwise, it has no sidecar.
+// Start starts the worker, which runs until the test finishes. The worker connects directly to the
+// servers, unless env points it at a sidecar.
 func (l Library) Start(w *World, env ...string) *LibraryWorker {
 	w.T.Helper()
 	k := &LibraryWorker{w: w, library: l}
@@ -77,7 +80,8 @@ func (l Library) Start(w *World, env ...string) *LibraryWorker {
 	return k
 }
 
-// Exec runs the worker under `fencerider exec` until the test ends. The sidecar's log has the worker's output.
+// Exec starts the worker under `fencerider exec`, where it runs until the test finishes. The
+// worker's output is captured in the sidecar's log.
 func (l Library) Exec(w *World, flags []string, env ...string) (*LibraryWorker, *Sidecar) {
 	w.T.Helper()
 	args := slices.Concat([]string{"exec"}, flags, []string{"--"}, l.Command)
@@ -87,24 +91,27 @@ func (l Library) Exec(w *World, flags []string, env ...string) (*LibraryWorker, 
 	return &LibraryWorker{w: w, library: l, Process: s.Cmd.Process}, s
 }
 
-// variables lead the worker to the world's servers.
+// variables returns the environment variables that point the worker directly at the world's
+// servers, database and queue.
 func (l Library) variables(w *World) []string {
 	return slices.Concat(l.Env, []string{
 		"COUCHDB_URL=" + w.Couch.String(), "AMQP_URL=" + w.AMQP.String(), "CELERY_BROKER_URL=", "WORKER_DATABASE=" + w.DB, "WORKER_QUEUE=" + w.Queue,
 	})
 }
 
-// LibraryJob is a job for a [Library].
+// LibraryJob is the body of a job for a [Library] worker.
 type LibraryJob struct {
 	Target string `json:"target"`
-	// Own is a lease under which the job runs, in place of its message's.
+	// Own, if set, is the ID of a lease that the job should run under instead of the lease in its
+	// message headers.
 	Own      string `json:"own,omitempty"`
 	Director string `json:"director,omitempty"`
-	// Lease is the lease of a message that passes no sidecar.
+	// Lease, if set, is put in the x-fencerider-job-lease header, for a message that doesn't pass
+	// through a sidecar on its way to the worker.
 	Lease string `json:"-"`
 }
 
-// Send queues a job.
+// Send publishes a job to the worker's job queue.
 func (k *LibraryWorker) Send(job LibraryJob) {
 	t := k.w.T
 	t.Helper()
@@ -125,7 +132,8 @@ func (k *LibraryWorker) Send(job LibraryJob) {
 	require.NoError(t, k.w.Channel.Publish("", k.w.jobQueue(), false, false, message))
 }
 
-// SendControlled queues a job whose runs obey the test. The result waits for the job's next run.
+// SendControlled publishes a job that the test controls command by command (see [Library]). The
+// returned function waits for the job's next attempt to start, and returns that attempt.
 func (k *LibraryWorker) SendControlled(job LibraryJob) (next func() *Attempt) {
 	t := k.w.T
 	t.Helper()
@@ -148,7 +156,7 @@ func (k *LibraryWorker) SendControlled(job LibraryJob) (next func() *Attempt) {
 	}
 }
 
-// Attempt is one run of a job that obeys the test.
+// Attempt is a single execution of a job that the test controls by sending it commands.
 type Attempt struct {
 	Pid   int
 	Token int64
@@ -157,10 +165,10 @@ type Attempt struct {
 	lines *bufio.Scanner
 }
 
-// Send sends a command.
+// Send sends a command to the attempt without waiting for a reply.
 func (r *Attempt) Send(command string) { fmt.Fprintln(r.conn, command) }
 
-// ReadLine returns the run's next line, or "" if its process has exited.
+// ReadLine returns the next line that the attempt sends, or "" if its process has exited.
 func (r *Attempt) ReadLine() string {
 	r.t.Helper()
 	require.NoError(r.t, r.conn.SetReadDeadline(time.Now().Add(time.Minute)))
@@ -169,14 +177,15 @@ func (r *Attempt) ReadLine() string {
 	return r.lines.Text()
 }
 
-// Do sends a command, and checks the answer.
+// Do sends a command to the attempt, and fails the test unless the reply is want.
 func (r *Attempt) Do(command, want string) {
 	r.t.Helper()
 	r.Send(command)
 	require.Equal(r.t, want, r.ReadLine(), command)
 }
 
-// RequireInterruptedBy checks that a fault cancels the run while it waits.
+// RequireInterruptedBy makes the attempt wait, calls fault, and fails the test unless the client
+// library then interrupts the attempt.
 func (r *Attempt) RequireInterruptedBy(fault func()) {
 	r.t.Helper()
 	r.Do("wait", "waiting")
@@ -184,5 +193,5 @@ func (r *Attempt) RequireInterruptedBy(fault func()) {
 	require.Equal(r.t, "cancelled", r.ReadLine())
 }
 
-// End lets the run finish.
+// End closes the control connection, which lets the attempt finish.
 func (r *Attempt) End() { _ = r.conn.Close() }

@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Passwords returns the passwords of a world's servers, by the names that the manual gives their files.
+// Passwords returns the passwords of the world's servers, keyed by the password file names that the
+// manual uses.
 func Passwords(w *World) map[string]string {
 	passwords := map[string]string{}
 	for name, server := range map[string]*url.URL{"valkey-password": w.Valkey, "couchdb-password": w.Couch, "amqp-password": w.AMQP} {
@@ -21,14 +22,15 @@ func Passwords(w *World) map[string]string {
 	return passwords
 }
 
-// WithoutPassword returns a URL with its user alone.
+// WithoutPassword returns the URL with the password removed and the user name kept.
 func WithoutPassword(server *url.URL) string {
 	u := *server
 	u.User = url.User(u.User.Username())
 	return u.String()
 }
 
-// matchInPage returns the groups of a pattern in a page of the manual.
+// matchInPage returns the capture groups of the first match of pattern in a page of the manual. It
+// fails the test if there is no match.
 func matchInPage(t testing.TB, page, pattern string) []string {
 	t.Helper()
 	text, err := os.ReadFile(page)
@@ -38,7 +40,8 @@ func matchInPage(t testing.TB, page, pattern string) []string {
 	return m[1:]
 }
 
-// CreateOperatorKey runs the commands of docs/api-keys.md that create the pepper and the operator's key, in a directory.
+// CreateOperatorKey creates the pepper file and an operator's API key in dir, by running the
+// commands printed in docs/api-keys.md.
 func CreateOperatorKey(t testing.TB, dir string) {
 	t.Helper()
 	const page = "docs/api-keys.md"
@@ -52,8 +55,9 @@ func CreateOperatorKey(t testing.TB, dir string) {
 	MustRun(t, cmd)
 }
 
-// TroubleshootingCommands returns how docs/troubleshooting.md runs a command under systemd or Kubernetes, without and with
-// the operator's key.
+// TroubleshootingCommands returns two functions that build the command line that
+// docs/troubleshooting.md gives for running a fencerider command under systemd or Kubernetes. plain
+// builds it without the operator's API key, and withKey builds it with that key.
 func TroubleshootingCommands(t testing.TB, under string) (plain, withKey func(command string) string) {
 	t.Helper()
 	row := matchInPage(t, "docs/troubleshooting.md", `(?m)^\| \[`+under+"\\].*?`(.* status\\b.*?)`.*`(--env-file .*?)`")

@@ -16,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence"
 )
 
-// DrainQueue takes all messages out of the world's queue, without a sidecar.
+// DrainQueue removes and returns all messages in the world's queue, reading directly from RabbitMQ.
 func (w *World) DrainQueue() []amqp091.Delivery {
 	w.T.Helper()
 	var out []amqp091.Delivery
@@ -30,7 +30,7 @@ func (w *World) DrainQueue() []amqp091.Delivery {
 	}
 }
 
-// Worker is a client of RabbitMQ that talks through a sidecar, in confirm mode.
+// Worker is a RabbitMQ client with a channel in confirm mode, normally connected through a sidecar.
 type Worker struct {
 	T       testing.TB
 	World   *World
@@ -38,7 +38,7 @@ type Worker struct {
 	Channel *amqp091.Channel
 }
 
-// Worker connects a client to the sidecar.
+// Worker connects a new RabbitMQ client to the sidecar.
 func (s *Sidecar) Worker() *Worker {
 	s.World.T.Helper()
 	u := s.World.WorkerAMQP()
@@ -49,7 +49,7 @@ func (s *Sidecar) Worker() *Worker {
 	return s.World.WorkerOn(conn)
 }
 
-// WorkerOn returns a worker on an open connection.
+// WorkerOn opens a channel in confirm mode on conn, and returns a [Worker] that uses the channel.
 func (w *World) WorkerOn(conn *amqp091.Connection) *Worker {
 	w.T.Helper()
 	ch, err := conn.Channel()
@@ -58,27 +58,29 @@ func (w *World) WorkerOn(conn *amqp091.Connection) *Worker {
 	return &Worker{w.T, w, conn, ch}
 }
 
-// DialTLS connects a client over TLS that trusts the authorities in pool.
+// DialTLS opens an AMQP connection to the sidecar over TLS, trusting the certificate authorities in
+// pool.
 func (s *Sidecar) DialTLS(pool *x509.CertPool) (*amqp091.Connection, error) {
 	u := s.World.WorkerAMQP()
 	u.Scheme, u.Host = "amqps", s.AMQP
 	return amqp091.DialTLS(u.String(), &tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12})
 }
 
-// Publish publishes a message and does not wait for the confirm.
+// Publish publishes a message to the world's queue without waiting for the confirm.
 func (k *Worker) Publish(body string) (*amqp091.DeferredConfirmation, error) {
 	return k.Channel.PublishWithDeferredConfirmWithContext(context.Background(), "", k.World.Queue, false, false, amqp091.Publishing{Body: []byte(body), DeliveryMode: amqp091.Persistent})
 }
 
-// IdempotentMessage is a message that may be published again under its id. The store keeps a record of
-// how such a message has ended.
+// IdempotentMessage returns a message that is marked as idempotent. The lease store records the
+// outcome of such a publish, so that publishing the same message ID again doesn't create a
+// duplicate.
 func IdempotentMessage(id string) amqp091.Publishing {
 	return amqp091.Publishing{
 		Body: []byte(id), MessageId: id, DeliveryMode: amqp091.Persistent, Headers: amqp091.Table{"x-fencerider-idempotent": true},
 	}
 }
 
-// MustPublish publishes a message and fails the test when it is not confirmed.
+// MustPublish publishes a message, and fails the test unless the message is confirmed.
 func (k *Worker) MustPublish(body string) {
 	k.T.Helper()
 	d, err := k.Publish(body)
@@ -90,7 +92,8 @@ func (k *Worker) MustPublish(body string) {
 	}
 }
 
-// PublishFails publishes a message and reports whether it was not confirmed, for whatever reason.
+// PublishFails publishes a message and reports whether the publish failed for any reason: an error,
+// a nack or a timeout.
 func (k *Worker) PublishFails(body string) bool {
 	d, err := k.Publish(body)
 	if err != nil {
@@ -102,19 +105,20 @@ func (k *Worker) PublishFails(body string) bool {
 	return err != nil || !ok
 }
 
-// Token returns the fencing token in a message's stamp.
+// Token returns the fencing token that the sidecar stamped on a message, or 0 if there is none.
 func Token(d amqp091.Delivery) int64 {
-	n, _ := strconv.ParseInt(fmt.Sprint(d.Headers[fence.HeaderToken]), 10, 64) // a policy can make it a text
+	n, _ := strconv.ParseInt(fmt.Sprint(d.Headers[fence.HeaderToken]), 10, 64) // a policy can make this header a string
 	return n
 }
 
-// CommitID returns the commit id in a message's stamp.
+// CommitID returns the commit ID that the sidecar stamped on a message, or "" if there is none.
 func CommitID(d amqp091.Delivery) string {
 	s, _ := d.Headers[fence.HeaderCommitID].(string)
 	return s
 }
 
-// QueueDepth returns the number of messages in a queue that no consumer has.
+// QueueDepth returns the number of ready messages in a queue, which excludes unacknowledged
+// deliveries.
 func (w *World) QueueDepth(queue string) int {
 	w.T.Helper()
 	q, err := w.Channel.QueueDeclarePassive(queue, true, false, false, false, nil)
@@ -122,8 +126,10 @@ func (w *World) QueueDepth(queue string) int {
 	return q.Messages
 }
 
-// FencingViolations checks messages, in the order of arrival, by the rules of the fence. first is the body
-// of the successor's first message.
+// FencingViolations checks messages, given in order of arrival, and describes each violation of the
+// fencing guarantees. Every message must be stamped, fencing tokens must never decrease, and the
+// new lease holder's first message, whose body is first, must be present. If lateDuplicates is set,
+// a duplicate of an earlier message may arrive after a higher token.
 func FencingViolations(messages []amqp091.Delivery, first string, lateDuplicates bool) []string {
 	var out []string
 	seen := map[string]bool{}
@@ -149,7 +155,7 @@ func FencingViolations(messages []amqp091.Delivery, first string, lateDuplicates
 	return out
 }
 
-// Bodies describes messages for the text of a failure.
+// Bodies formats each message's body and fencing token, for use in a test failure message.
 func Bodies(ms []amqp091.Delivery) string {
 	var out []string
 	for _, m := range ms {

@@ -10,14 +10,15 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// FreeAddr returns an address that nothing listens on. Its port is below the range from which the
-// kernel takes ports for clients, so no client gets it before the sidecar does.
+// FreeAddr returns a loopback address that nothing is listening on. The port is below the kernel's
+// ephemeral range, so an outgoing connection can't take it before the caller starts listening.
 func FreeAddr(t testing.TB) string {
 	t.Helper()
 	for range 1000 {
-		// Node's fetch refuses the port 10080.
+		// Start above port 10080, which Node's fetch refuses to connect to.
 		addr := net.JoinHostPort("127.0.0.1", strconv.Itoa(10_100+rand.IntN(9_900)))
-		// An abstract socket reserves the port among all test processes, until the test ends.
+		// Listening on an abstract Unix socket named after the address reserves the port against
+		// other test processes until this test finishes.
 		reserved, err := net.Listen("unix", "@fencerider-test-"+addr)
 		if err != nil {
 			continue
@@ -32,7 +33,8 @@ func FreeAddr(t testing.TB) string {
 	return ""
 }
 
-// Link starts a relay to a service that the test can cut. It returns the relay and its URL.
+// Link starts a TCP proxy to the service at u, so that the test can cut the connection. It returns
+// the proxy and the URL that reaches the service through the proxy.
 func Link(t testing.TB, u *url.URL) (*leasetest.Link, string) {
 	t.Helper()
 	l := leasetest.NewLink(t, u.Host)
@@ -41,7 +43,8 @@ func Link(t testing.TB, u *url.URL) (*leasetest.Link, string) {
 	return l, via.String()
 }
 
-// WithHost returns the URL of a service with the sidecar's address in place of the service's.
+// WithHost returns the service's URL with its host and port replaced by host, which is typically a
+// sidecar's address.
 func WithHost(service *url.URL, host string) string {
 	u := *service
 	u.Host = host

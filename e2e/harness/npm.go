@@ -12,11 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// installing is locked while a test installs packages.
+// installing serializes npm installations within this test process.
 var installing sync.Mutex
 
-// NpmInstall installs the packages of a folder's lock file in the user's cache, and returns the place. The named files are
-// copied there, too.
+// NpmInstall installs the packages listed in from/package-lock.json into a directory in the user's
+// cache, and returns that directory. It also copies the named files there. Later calls with the
+// same lock file reuse the installation.
 func NpmInstall(t testing.TB, from string, files ...string) string {
 	t.Helper()
 	SkipUnlessPrepared(t, "packages of npm")

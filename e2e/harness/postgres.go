@@ -14,14 +14,14 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Postgres starts a private server of Debian's PostgreSQL, and returns its URL.
+// Postgres starts a PostgreSQL server for this test, using Debian's binaries, and returns its URL.
 func Postgres(t testing.TB) string {
 	t.Helper()
 	installed, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(installed) == 0 {
 		leasetest.SkipOrFail(t, "PostgreSQL")
 	}
-	dir, err := os.MkdirTemp("", "pg") //nolint:usetesting // another user must reach the directory
+	dir, err := os.MkdirTemp("", "pg") //nolint:usetesting // the server may run as another user, who can't access t.TempDir
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 

@@ -16,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/fence/atomicfile"
 )
 
-// AMQPFile returns the path of a RabbitMQ client in testdata.
+// AMQPFile returns the absolute path of a RabbitMQ client script in e2e/testdata/amqp.
 func AMQPFile(t testing.TB, name string) string {
 	t.Helper()
 	path, err := filepath.Abs(filepath.Join("e2e", "testdata", "amqp", name))
@@ -24,10 +24,11 @@ func AMQPFile(t testing.TB, name string) string {
 	return path
 }
 
-// Python is Debian's Python. Only this one finds the packages that Debian has installed.
+// Python is the path of Debian's Python interpreter. Another interpreter on PATH wouldn't find the
+// packages that apt has installed.
 const Python = "/usr/bin/python3"
 
-// MustRun runs a command and returns its output. The test fails when the command fails.
+// MustRun runs cmd and returns its standard output. It fails the test if the command fails.
 func MustRun(t testing.TB, cmd *exec.Cmd) string {
 	t.Helper()
 	var errs strings.Builder
@@ -39,10 +40,10 @@ func MustRun(t testing.TB, cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// Examples is the folder of the example workers.
+// Examples is the directory of the example workers, relative to the repository root.
 const Examples = "deploy/examples"
 
-// ExampleFile returns the absolute path of a file of the example workers.
+// ExampleFile returns the absolute path of a file in the [Examples] directory.
 func ExampleFile(t testing.TB, name string) string {
 	t.Helper()
 	path, err := filepath.Abs(filepath.Join(Examples, name))
@@ -50,7 +51,7 @@ func ExampleFile(t testing.TB, name string) string {
 	return path
 }
 
-// Output collects the output of a process while it runs.
+// Output collects the output of a running process. It is safe for concurrent use.
 type Output struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -59,22 +60,23 @@ type Output struct {
 // Write implements [io.Writer].
 func (o *Output) Write(p []byte) (int, error) { o.mu.Lock(); defer o.mu.Unlock(); return o.b.Write(p) }
 
-// String returns the output so far.
+// String returns the output collected so far.
 func (o *Output) String() string { o.mu.Lock(); defer o.mu.Unlock(); return o.b.String() }
 
-// MustWrite replaces a file in one step.
+// MustWrite atomically replaces the file at path with text, and fails the test on error.
 func MustWrite(t testing.TB, path, text string) {
 	t.Helper()
 	require.NoError(t, atomicfile.Write(path, []byte(text)))
 }
 
-// LimitFileSize sets the largest size of files that a running process may write.
+// LimitFileSize limits the size of the files that a running process can write (RLIMIT_FSIZE).
 func LimitFileSize(t *testing.T, pid int, bytes uint64) {
 	t.Helper()
 	require.NoError(t, unix.Prlimit(pid, unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: bytes, Max: unix.RLIM_INFINITY}, nil))
 }
 
-// Stderr returns the standard error of a command that has failed.
+// Stderr returns the standard error output captured in err if err is an [exec.ExitError], and ""
+// otherwise.
 func Stderr(err error) string {
 	if e, ok := errors.AsType[*exec.ExitError](err); ok {
 		return string(e.Stderr)
@@ -94,7 +96,8 @@ func ExitCode(cmd *exec.Cmd) (int, string) {
 	return 0, string(out)
 }
 
-// UseQueueExample gives sidecars the example's policy, with the world's queue in the place of one of its queues.
+// UseQueueExample makes the world's sidecars use deploy/examples/queue/policy.yaml. In that policy,
+// the world's queue replaces the given queue, and the world's database replaces "results".
 func (w *World) UseQueueExample(queue string) {
 	t := w.T
 	t.Helper()
@@ -103,6 +106,6 @@ func (w *World) UseQueueExample(queue string) {
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
 	policy := strings.NewReplacer("database: results", "database: "+w.DB, "queue: "+queue, "queue: "+w.Queue).Replace(string(b))
 	require.NoError(t, os.WriteFile(w.Policy, []byte(policy), 0o600))
-	// Celery creates an exchange with the name of its queue.
+	// Celery declares an exchange with the same name as its queue, so delete that exchange too.
 	t.Cleanup(func() { _ = w.Channel.ExchangeDelete(w.Queue, false, false) })
 }

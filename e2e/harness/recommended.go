@@ -17,25 +17,27 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Login says whose user a worker's writes have.
+// Login selects whose credentials the sidecar uses for a worker's requests to CouchDB and RabbitMQ:
+// the worker's or its own.
 type Login string
 
-// The logins, as the settings spell them.
+// These are the values of the FENCERIDER_COUCH_LOGIN and FENCERIDER_AMQP_LOGIN settings.
 const (
 	WorkerLogin  Login = "worker"
 	SidecarLogin Login = "sidecar"
 )
 
-// AlternateLogin returns one login for an even number and the other for an odd one.
+// AlternateLogin returns [WorkerLogin] if n is even and [SidecarLogin] if n is odd.
 func AlternateLogin(n int) Login { return []Login{WorkerLogin, SidecarLogin}[n%2] }
 
-// Settings returns the settings of a sidecar for the login.
+// Settings returns the sidecar settings that select l for both CouchDB and RabbitMQ.
 func (l Login) Settings() []string {
 	return []string{"FENCERIDER_COUCH_LOGIN=" + string(l), "FENCERIDER_AMQP_LOGIN=" + string(l)}
 }
 
-// The users that deploy/rabbitmq/setup.sh creates for all worlds of a broker: a pair for workers that
-// log in, and one for sidecars that log in for their workers.
+// These RabbitMQ users are created by deploy/rabbitmq/setup.sh, and shared by all tests on a
+// broker. brokerSidecar and brokerWorker are used when workers have their own credentials.
+// brokerSidecarOnly is used when the sidecar logs in on its worker's behalf.
 const (
 	brokerSidecar     = "recommended-sidecar"
 	brokerWorker      = "recommended-worker"
@@ -43,13 +45,15 @@ const (
 	userPassword      = "recommended-password"
 )
 
-// WritersDocument is the design document that deploy/couchdb/setup.sh writes.
+// WritersDocument is the ID of the design document that deploy/couchdb/setup.sh creates.
 const WritersDocument = "_design/fencerider-writers"
 
-// users are the names with which sidecars and workers log in. An empty name means the administrator.
+// users holds the user names with which sidecars and workers log in to CouchDB and RabbitMQ. An
+// empty name stands for the administrator.
 type users struct{ sidecarCouch, workerCouch, sidecarAMQP, workerAMQP string }
 
-// NewRecommendedWorld creates a world as [World.ApplyRecommendedSetup] describes it, whose sidecars all have one login.
+// NewRecommendedWorld creates a [World] and calls [World.ApplyRecommendedSetup] on it. All of the
+// world's sidecars use the given login mode.
 func NewRecommendedWorld(t testing.TB, login Login) *World {
 	t.Helper()
 	w := NewWorld(t)
@@ -58,9 +62,12 @@ func NewRecommendedWorld(t testing.TB, login Login) *World {
 	return w
 }
 
-// ApplyRecommendedSetup runs the shipped set-up scripts. From then on the world's sidecars and workers have the
-// users that the scripts create, whatever the addresses in their settings say. The test itself stays
-// administrator. PouchDB Server has no users, so there everybody does.
+// ApplyRecommendedSetup runs the RabbitMQ and CouchDB setup scripts that we ship. Afterwards, the
+// world's sidecars and workers log in as the restricted users that the scripts create, overriding
+// any credentials in their URLs. The test itself still connects as the administrator.
+//
+// PouchDB Server doesn't support users, so with PouchDB Server all clients stay administrators of
+// the database.
 func (w *World) ApplyRecommendedSetup() {
 	w.T.Helper()
 	w.setUpBroker()
@@ -69,7 +76,8 @@ func (w *World) ApplyRecommendedSetup() {
 	}
 }
 
-// setUpBroker creates the users once for each broker, since that takes ten starts of rabbitmqctl.
+// setUpBroker creates the RabbitMQ users for sidecars and workers. It does so only once per broker,
+// because the setup takes ten slow invocations of rabbitmqctl.
 func (w *World) setUpBroker() {
 	w.users.sidecarAMQP, w.users.workerAMQP = brokerSidecar, brokerWorker
 	dir := w.brokerDir
@@ -90,7 +98,8 @@ func (w *World) setUpBroker() {
 	MustWrite(w.T, done, "")
 }
 
-// setUpCouchDB creates users for the world, and gives its database their rights and the validation function.
+// setUpCouchDB creates CouchDB users for the world's sidecars and workers, grants them access to
+// the world's database, and installs the validation function in that database.
 func (w *World) setUpCouchDB() {
 	sidecar, worker, netrc := w.DB+"-sidecar", w.DB+"-worker", filepath.Join(w.T.TempDir(), "netrc")
 	secret, _ := w.Couch.User.Password()
@@ -106,7 +115,8 @@ func (w *World) setUpCouchDB() {
 	})
 }
 
-// setUp runs the shipped script of a server. It creates a worker's user unless that name is empty.
+// setUp runs deploy/SERVER/setup.sh, which creates the user named sidecar and, unless worker is
+// empty, the user named worker.
 func (w *World) setUp(server, sidecar, worker string, env []string, args ...string) {
 	password := filepath.Join(w.T.TempDir(), "password")
 	MustWrite(w.T, password, userPassword)
@@ -120,7 +130,8 @@ func (w *World) setUp(server, sidecar, worker string, env []string, args ...stri
 	}
 }
 
-// withUser returns a server's address with a user, or with its own for an empty name.
+// withUser returns the server's URL with the credentials of the given test user. If user is empty,
+// the URL keeps its own credentials.
 func withUser(server url.URL, user string) *url.URL {
 	if user != "" {
 		server.User = url.UserPassword(user, userPassword)
@@ -128,13 +139,14 @@ func withUser(server url.URL, user string) *url.URL {
 	return &server
 }
 
-// WorkerCouch returns CouchDB's address with the login of workers.
+// WorkerCouch returns CouchDB's URL with the credentials that workers use.
 func (w *World) WorkerCouch() *url.URL { return withUser(*w.Couch, w.users.workerCouch) }
 
-// WorkerAMQP returns RabbitMQ's address with the login of workers.
+// WorkerAMQP returns RabbitMQ's URL with the credentials that workers use.
 func (w *World) WorkerAMQP() *url.URL { return withUser(*w.AMQP, w.users.workerAMQP) }
 
-// applyTo puts the sidecar's users into the addresses among its settings.
+// applyTo rewrites the CouchDB and RabbitMQ URLs in settings, in place, to use the sidecar's
+// credentials.
 func (u users) applyTo(settings []string) {
 	if u.sidecarAMQP != "" && slices.Contains(settings, "FENCERIDER_AMQP_LOGIN=sidecar") {
 		u.sidecarAMQP = brokerSidecarOnly

@@ -11,10 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEvent is a line of `go test -json` about a test or a subtest. Package is relative to the module.
+// TestEvent is one line of `go test -json` output about a test or subtest. Package is the import
+// path without the module prefix.
 type TestEvent struct{ Action, Package, Test string }
 
-// RecordedEvents returns the events in the file that FENCERIDER_TEST_RESULTS names. isRecorded is false without that variable.
+// RecordedEvents reads the `go test -json` events from the file named by FENCERIDER_TEST_RESULTS.
+// isRecorded is false if that variable isn't set.
 func RecordedEvents(t *testing.T) (events []TestEvent, isRecorded bool) {
 	t.Helper()
 	path := os.Getenv("FENCERIDER_TEST_RESULTS")
@@ -27,7 +29,8 @@ func RecordedEvents(t *testing.T) (events []TestEvent, isRecorded bool) {
 	return readEvents(t, file), true
 }
 
-// Results returns the outcomes of the [RecordedEvents], or nil if there is no record.
+// Results returns the outcome ("pass", "fail" or "skip") of each test in [RecordedEvents], keyed by
+// PACKAGE.TEST. It returns nil if no events were recorded.
 func Results(t *testing.T) map[string]string {
 	t.Helper()
 	events, isRecorded := RecordedEvents(t)
@@ -63,7 +66,8 @@ func outcomesOf(events []TestEvent) map[string]string {
 	for _, e := range events {
 		name, sub, _ := strings.Cut(e.Test, "/")
 		key := e.Package + "." + name
-		// A skipped or failed subtest counts for its test, whatever the test's own outcome is.
+		// If a subtest was skipped or failed, count the top-level test as skipped or failed, even
+		// if go test reports that it passed.
 		if e.Action == "skip" || e.Action == "fail" || (e.Action == "pass" && sub == "" && out[key] == "") {
 			out[key] = e.Action
 		}

@@ -18,7 +18,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-// Sidecar is one running sidecar.
+// Sidecar is a fencerider process that a test has started.
 type Sidecar struct {
 	World        *World
 	Cmd          *exec.Cmd
@@ -34,27 +34,29 @@ type Sidecar struct {
 	log bytes.Buffer
 }
 
-// Write implements [io.Writer] for the sidecar's log.
+// Write implements [io.Writer] by appending p to the sidecar's captured log.
 func (s *Sidecar) Write(p []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.log.Write(p)
 }
 
-// Logs returns what the sidecar has logged.
+// Logs returns everything that the sidecar has logged so far.
 func (s *Sidecar) Logs() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.log.String()
 }
 
-// Start starts a sidecar of a build. It is killed at the end of the test.
+// Start runs `fencerider run` from the named build, with the extra NAME=value settings in more. The
+// process is killed when the test finishes.
 func (w *World) Start(build string, more ...string) *Sidecar {
 	w.T.Helper()
 	return w.StartWith(build, nil, []string{"run"}, more...)
 }
 
-// StartWith starts a command of a build in place of `run`. Its standard output goes to out.
+// StartWith is like [World.Start], but runs fencerider with args instead of `run`, and sends its
+// standard output to out.
 func (w *World) StartWith(build string, out io.Writer, args []string, more ...string) *Sidecar {
 	w.T.Helper()
 	s := w.Prepare(build, out, args, more...)
@@ -62,10 +64,10 @@ func (w *World) StartWith(build string, out io.Writer, args []string, more ...st
 	return s
 }
 
-// Prepare returns a sidecar whose process is not started yet. Call [Sidecar.Launch] to start it.
+// Prepare sets up a sidecar without starting its process. Call [Sidecar.Launch] to start it.
 func (w *World) Prepare(build string, out io.Writer, args []string, more ...string) *Sidecar {
 	w.T.Helper()
-	// The path of a unix socket must be short, and that of t.TempDir is long.
+	// The path from t.TempDir is too long for a Unix socket.
 	dir, err := os.MkdirTemp("", "fr")
 	require.NoError(w.T, err)
 	s := &Sidecar{World: w, Dir: dir, Couch: FreeAddr(w.T), AMQP: FreeAddr(w.T), Admin: FreeAddr(w.T), FailpointDir: filepath.Join(dir, "points"), Exited: make(chan struct{})}
@@ -79,7 +81,8 @@ func (w *World) Prepare(build string, out io.Writer, args []string, more ...stri
 	return s
 }
 
-// Launch starts a prepared sidecar. It is killed at the end of the test.
+// Launch starts a sidecar returned by [World.Prepare]. The process is killed when the test
+// finishes.
 func (s *Sidecar) Launch() {
 	w := s.World
 	w.T.Helper()
@@ -102,7 +105,8 @@ func (s *Sidecar) Launch() {
 	})
 }
 
-// StartWithLease starts a sidecar for a target and waits until it holds its lease.
+// StartWithLease starts a sidecar with the given fixed key, and waits until the sidecar has
+// acquired the lease on that key.
 func (w *World) StartWithLease(build, target string, more ...string) *Sidecar {
 	w.T.Helper()
 	s := w.Start(build, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...)
@@ -110,10 +114,10 @@ func (w *World) StartWithLease(build, target string, more ...string) *Sidecar {
 	return s
 }
 
-// Signal sends a signal to the sidecar. It ignores a process that has ended.
+// Signal sends a signal to the sidecar. It does nothing if the process has already exited.
 func (s *Sidecar) Signal(sig syscall.Signal) { _ = s.Cmd.Process.Signal(sig) }
 
-// Stop sends SIGTERM and fails the test when the sidecar does not exit with 0.
+// Stop sends SIGTERM to the sidecar, and fails the test unless the sidecar exits with status 0.
 func (s *Sidecar) Stop() {
 	s.World.T.Helper()
 	s.Signal(syscall.SIGTERM)
@@ -127,7 +131,8 @@ func (s *Sidecar) Stop() {
 	}
 }
 
-// Readiness returns whether /readyz says that the sidecar is ready, and its answer.
+// Readiness requests /readyz, and returns whether the sidecar is ready, along with the response
+// body or the error text.
 func (s *Sidecar) Readiness() (bool, string) {
 	cl := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: 5 * time.Second}
 	res, err := cl.Get("http://" + s.Admin + "/readyz")
@@ -139,7 +144,8 @@ func (s *Sidecar) Readiness() (bool, string) {
 	return res.StatusCode == http.StatusOK, string(b)
 }
 
-// WaitReady waits until the sidecar is ready.
+// WaitReady waits until /readyz reports that the sidecar is ready. It fails the test if the sidecar
+// exits first.
 func (s *Sidecar) WaitReady() {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the sidecar is ready", func() bool {
@@ -153,7 +159,9 @@ func (s *Sidecar) WaitReady() {
 	})
 }
 
-// WaitForSavedLease waits until the state file has a lease. The sidecar writes that file after it has answered the worker.
+// WaitForSavedLease waits until the sidecar's state file contains the given lease. The sidecar
+// writes that file only after it has responded to the worker, so the lease may not be there right
+// away.
 func (s *Sidecar) WaitForSavedLease(leaseID string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the state file has the lease", func() bool {
@@ -162,7 +170,8 @@ func (s *Sidecar) WaitForSavedLease(leaseID string) {
 	})
 }
 
-// StartExec runs a shell script with `fencerider exec` and the lease of a target.
+// StartExec runs a Bash script as the worker under `fencerider exec`, with the given fixed key. It
+// returns the sidecar and the script's standard output.
 func (w *World) StartExec(target, script string, flags []string, more ...string) (*Sidecar, *Output) {
 	w.T.Helper()
 	out := &Output{}
@@ -170,13 +179,13 @@ func (w *World) StartExec(target, script string, flags []string, more ...string)
 	return w.StartWith("guarded", out, args, append(more, "FENCERIDER_LEASE_TARGET_ID="+target)...), out
 }
 
-// WaitForOutput waits until the output of the worker contains a text.
+// WaitForOutput waits until the worker's output, collected in out, contains text.
 func (s *Sidecar) WaitForOutput(out *Output, text string) {
 	s.World.T.Helper()
 	leasetest.Eventually(s.World.T, "the worker says "+text, func() bool { return strings.Contains(out.String(), text) })
 }
 
-// WaitExitCode waits for the end of the sidecar and returns its exit status.
+// WaitExitCode waits for the sidecar to exit, and returns its exit status.
 func (s *Sidecar) WaitExitCode() int {
 	s.World.T.Helper()
 	select {
@@ -191,7 +200,7 @@ func (s *Sidecar) WaitExitCode() int {
 	return 0
 }
 
-// SignalAndWait sends a signal to the sidecar and waits for its end.
+// SignalAndWait sends a signal to the sidecar, and waits for the process to exit.
 func (s *Sidecar) SignalAndWait(sig syscall.Signal) {
 	s.Signal(sig)
 	<-s.Exited

@@ -17,14 +17,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// ControlTransport returns a transport to the control socket that opens a connection for each request.
+// ControlTransport returns an HTTP transport that opens a new connection to the sidecar's control
+// socket for each request.
 func (s *Sidecar) ControlTransport() *http.Transport {
 	return &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", filepath.Join(s.Dir, "s", "control.sock"))
 	}}
 }
 
-// Control sends a request to the control socket.
+// Control sends a POST request with a JSON body to the sidecar's control socket.
 func (s *Sidecar) Control(path, body string) Response {
 	s.World.T.Helper()
 	res, err := (&http.Client{Transport: s.ControlTransport(), Timeout: 30 * time.Second}).Post("http://control"+path, "application/json", strings.NewReader(body))
@@ -35,15 +36,17 @@ func (s *Sidecar) Control(path, body string) Response {
 	return Response{res.StatusCode, res.Header, string(b)}
 }
 
-// Events reads the event socket until the test ends, and returns a channel with the events. It waits
-// for the first event, since the sidecar sends nothing to a reader that it has not accepted yet.
+// Events connects to the sidecar's event socket, and returns a channel that delivers events until
+// the test finishes. It returns only after the first event has arrived, because the caller would
+// miss any event emitted before the sidecar accepted the connection.
 func (s *Sidecar) Events() <-chan map[string]any {
 	s.World.T.Helper()
 	events, _ := s.DialEvents()
 	return events
 }
 
-// DialEvents returns the events and the connection, on which a worker can send lines.
+// DialEvents is like [Sidecar.Events], but also returns the connection, so that the test can send
+// lines to the sidecar as a worker would.
 func (s *Sidecar) DialEvents() (<-chan map[string]any, net.Conn) {
 	s.World.T.Helper()
 	c, err := net.Dial("unix", filepath.Join(s.Dir, "s", "events.sock"))
@@ -68,7 +71,8 @@ func (s *Sidecar) DialEvents() (<-chan map[string]any, net.Conn) {
 	return out, c
 }
 
-// Probe returns the status of a path of the admin listener, or 0 when nobody answers.
+// Probe requests path from the sidecar's admin listener, and returns the HTTP status, or 0 if the
+// request fails.
 func (s *Sidecar) Probe(path string) int {
 	s.World.T.Helper()
 	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+path, nil)
@@ -80,7 +84,7 @@ func (s *Sidecar) Probe(path string) int {
 	return a.Code
 }
 
-// StatusJSON returns the answer of GET /v1/status.
+// StatusJSON returns the response body of GET /v1/status on the sidecar's control socket.
 func (s *Sidecar) StatusJSON(t *testing.T) string {
 	t.Helper()
 	res, err := (&http.Client{Transport: s.ControlTransport(), Timeout: 20 * time.Second}).Get("http://control/v1/status")
@@ -91,7 +95,8 @@ func (s *Sidecar) StatusJSON(t *testing.T) string {
 	return string(b)
 }
 
-// MustAcquire acquires a lease over the control socket and returns its id.
+// MustAcquire acquires a lease through the control socket, and returns the lease ID. body is the
+// JSON request.
 func (s *Sidecar) MustAcquire(body string) string {
 	s.World.T.Helper()
 	r := s.Control("/v1/leases/acquire", body)
@@ -102,12 +107,14 @@ func (s *Sidecar) MustAcquire(body string) string {
 	return id
 }
 
-// RunCommand runs a command against the sidecar's control socket, and returns its exit code and output.
+// RunCommand runs a fencerider command against the sidecar's control socket, and returns the
+// command's exit code and output.
 func (s *Sidecar) RunCommand(args ...string) (int, string) {
 	return ExitCode(s.World.Command([]string{"FENCERIDER_CONTROL_SOCKET=" + filepath.Join(s.Dir, "s", "control.sock")}, args...))
 }
 
-// Metric returns a value from /metrics, or 0 when it is missing.
+// Metric returns the value of the named series on the sidecar's /metrics page, or 0 if the series
+// isn't there.
 func (s *Sidecar) Metric(name string) float64 {
 	s.World.T.Helper()
 	r, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/metrics", nil)

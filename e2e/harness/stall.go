@@ -21,29 +21,35 @@ import (
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
-// StallBehavior says what becomes of a connection through a [HeartbeatRelay] while its sidecar stalls. It is the connection's name.
+// StallBehavior selects what happens to a connection through a [HeartbeatRelay] while the sidecar's
+// process is paused. The client passes the value to the relay as its AMQP connection name.
 type StallBehavior string
 
-// The relay sends heartbeats for a Kept connection. RabbitMQ closes an Exposed one after 10 to 15 s of silence.
+// The relay sends heartbeats on behalf of a KeptAliveInStall connection, so that connection
+// survives while the sidecar is paused. It sends none for a ClosedInStall connection, which
+// RabbitMQ closes after 10 to 15 s of silence.
 const (
 	KeptAliveInStall StallBehavior = "kept in a stall"
 	ClosedInStall    StallBehavior = "exposed to a stall"
 )
 
-// HeartbeatRelay stands between a sidecar and RabbitMQ. Without it, chance decides which connections survive a stall.
+// HeartbeatRelay is a proxy between a sidecar and RabbitMQ that lets a test decide which
+// connections survive while the sidecar's process is paused. Without the relay, that would depend
+// on timing.
 type HeartbeatRelay struct {
-	// Setting points a sidecar at the relay.
+	// Setting is the NAME=value setting that points a sidecar at the relay.
 	Setting string
-	// Closed is closed when the first exposed connection has ended.
+	// Closed is closed as soon as any [ClosedInStall] connection has been closed.
 	Closed <-chan struct{}
-	// Cut ends the exposed connections, as the death of their node would.
+	// Cut drops all [ClosedInStall] connections, as if their RabbitMQ node had crashed.
 	Cut func()
 
 	cut          context.Context
 	signalClosed func()
 }
 
-// HeartbeatRelay relays to the world's broker until the test ends.
+// HeartbeatRelay starts a relay to the world's RabbitMQ server. The relay runs until the test
+// finishes.
 func (w *World) HeartbeatRelay() *HeartbeatRelay {
 	w.T.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -71,7 +77,8 @@ func (w *World) HeartbeatRelay() *HeartbeatRelay {
 	return r
 }
 
-// relay carries one connection. Each frame is one write, so a heartbeat splits no other frame.
+// relay forwards one client connection to the broker. It sends each frame in a single write, so
+// that an injected heartbeat can't land in the middle of another frame.
 func (r *HeartbeatRelay) relay(ctx context.Context, client net.Conn, broker string) {
 	defer func() { _ = client.Close() }()
 	server, err := net.Dial("tcp", broker)
@@ -112,7 +119,7 @@ func (r *HeartbeatRelay) relay(ctx context.Context, client net.Conn, broker stri
 	}
 }
 
-// Stall stops the sidecar's process until resume is called.
+// Stall pauses the sidecar's process with SIGSTOP until resume is called.
 func (s *Sidecar) Stall() (resume func()) {
 	s.Signal(syscall.SIGSTOP)
 	leasetest.Eventually(s.World.T, "the sidecar stands still", func() bool {
@@ -122,7 +129,8 @@ func (s *Sidecar) Stall() (resume func()) {
 	return func() { s.Signal(syscall.SIGCONT) }
 }
 
-// WithJobsAndMessages is [World.WithJobs] for jobs that only send messages to the world's queue, fenced or not.
+// WithJobsAndMessages is like [World.WithJobs], for jobs that write no documents and only publish
+// messages to the world's queue. fenced selects whether the policy fences those messages.
 func (w *World) WithJobsAndMessages(fenced bool) {
 	w.WithJobs("lost_job: ends_with_channel")
 	if !fenced {
@@ -134,7 +142,9 @@ rabbit:
 	}
 }
 
-// ChannelWith opens a channel on a new connection to a host. The client has RabbitMQ's default heartbeat, and so outlasts a stall.
+// ChannelWith opens a channel on a new AMQP connection to host, and labels the connection with
+// behavior for a [HeartbeatRelay]. The client uses RabbitMQ's default heartbeat timeout of 60 s, so
+// the client itself doesn't time out while the sidecar is paused.
 func (w *World) ChannelWith(behavior StallBehavior, host string) *amqp091.Channel {
 	w.T.Helper()
 	config := amqp091.Config{Heartbeat: time.Minute, Properties: amqp091.Table{"connection_name": string(behavior)}}

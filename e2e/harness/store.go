@@ -21,21 +21,25 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// DedicatedStore is a Valkey that only one test uses. The test can kill it and change its data.
+// DedicatedStore is a Valkey server that only one test uses, so that test can kill it and tamper
+// with its data.
 type DedicatedStore struct {
 	T    testing.TB
 	Addr string
 	Dir  string
 	Args []string
 	env  []string
-	// Wrap is shell code that runs before the server starts.
+	// Wrap, if set, is shell code that runs just before the server, in the shell that then executes
+	// the server.
 	Wrap string
-	// clock is the file that sets the server's clock, see [DedicatedStore.EnableFakeClock].
+	// clock is the path of the file that controls the server's fake clock. See
+	// [DedicatedStore.EnableFakeClock].
 	clock string
 	Cmd   *exec.Cmd
 }
 
-// NewStore starts a durable lease store, unless args make it volatile.
+// NewStore starts a Valkey server that syncs every write to disk. args are extra command-line
+// arguments, which can override that default.
 func NewStore(t testing.TB, args ...string) *DedicatedStore {
 	t.Helper()
 	s := PrepareStore(t, args...)
@@ -43,7 +47,7 @@ func NewStore(t testing.TB, args ...string) *DedicatedStore {
 	return s
 }
 
-// PrepareStore returns a lease store that is not started yet.
+// PrepareStore is like [NewStore], but doesn't start the server.
 func PrepareStore(t testing.TB, args ...string) *DedicatedStore {
 	t.Helper()
 	leasetest.Service(t, "FENCERIDER_TEST_VALKEY_SERVER")
@@ -57,7 +61,8 @@ func PrepareStore(t testing.TB, args ...string) *DedicatedStore {
 	return s
 }
 
-// EnableFakeClock gives the server a clock that [DedicatedStore.SetClock] can change. Call it before the start.
+// EnableFakeClock gives the server a fake clock that [DedicatedStore.SetClock] controls. Call it
+// before starting the server.
 func (s *DedicatedStore) EnableFakeClock() {
 	s.T.Helper()
 	shim := filepath.Join(s.Dir, "clock.so")
@@ -69,11 +74,12 @@ func (s *DedicatedStore) EnableFakeClock() {
 	s.env = []string{"LD_PRELOAD=" + shim, "TEST_CLOCK=" + s.clock}
 }
 
-// SetClock sets the server's clock. The text is a number of seconds to add to the real time, or "="
-// and the second at which the clock stops.
+// SetClock sets the server's fake clock. text is either an offset from the real time in seconds, or
+// "=" followed by a Unix time at which to freeze the clock.
 func (s *DedicatedStore) SetClock(text string) { s.T.Helper(); MustWrite(s.T, s.clock, text) }
 
-// Start starts the server, also after it was killed.
+// Start starts the server and waits until it responds. It can also restart a server that was
+// killed.
 func (s *DedicatedStore) Start() {
 	s.T.Helper()
 	server := leasetest.Service(s.T, "FENCERIDER_TEST_VALKEY_SERVER")
@@ -82,14 +88,15 @@ func (s *DedicatedStore) Start() {
 		s.Cmd = exec.Command("/bin/sh", append([]string{"-c", s.Wrap + ` exec "$0" "$@"`, server}, s.Args...)...)
 	}
 	s.Cmd.Env = append(os.Environ(), s.env...)
-	// Wait returns when nobody holds the output any more: neither the server nor a child of it that
-	// still writes a file into its folder.
+	// Setting Stdout creates a pipe, and Cmd.Wait blocks until every process has closed that pipe.
+	// Kill therefore also waits for any forked child of the server that is still writing to the
+	// data directory.
 	s.Cmd.Stdout = io.Discard
 	require.NoError(s.T, s.Cmd.Start())
 	leasetest.Eventually(s.T, "the lease store answers", func() bool { return s.Try("PING") == nil })
 }
 
-// Kill ends the server with SIGKILL.
+// Kill sends SIGKILL to the server and waits for it to exit.
 func (s *DedicatedStore) Kill() {
 	if s.Cmd != nil {
 		_ = s.Cmd.Process.Signal(syscall.SIGCONT)
@@ -102,19 +109,21 @@ func (s *DedicatedStore) Kill() {
 // URL returns the server's URL.
 func (s *DedicatedStore) URL() *url.URL { return &url.URL{Scheme: "valkey", Host: s.Addr} }
 
-// World creates a world on this lease store.
+// World creates a test fixture that uses this server as its lease store.
 func (s *DedicatedStore) World(settings ...string) *World {
 	s.T.Helper()
 	return NewWorldOn(s.T, s.URL(), s.URL(), settings...)
 }
 
-// WorldWithBuild creates a world on this lease store whose namespace is initialized by the given build.
+// WorldWithBuild creates a test fixture that uses this server as its lease store. The named build
+// initializes the fixture's namespace.
 func (s *DedicatedStore) WorldWithBuild(build string) *World {
 	s.T.Helper()
 	return worldOn(s.T, build, s.URL(), s.URL())
 }
 
-// WorldWithFormat is World with a namespace of an earlier format.
+// WorldWithFormat is like [DedicatedStore.World], but initializes the namespace with the given,
+// older storage format.
 func (s *DedicatedStore) WorldWithFormat(format int) *World {
 	s.T.Helper()
 	w := s.World()
@@ -124,7 +133,7 @@ func (s *DedicatedStore) WorldWithFormat(format int) *World {
 	return w
 }
 
-// Client opens a new connection.
+// Client opens a new connection to the server.
 func (s *DedicatedStore) Client() (valkey.Client, error) {
 	return valkey.NewClient(valkey.ClientOption{
 		InitAddress: []string{s.Addr}, DisableCache: true, ForceSingleClient: true, DisableRetry: true, Dialer: net.Dialer{Timeout: time.Second},
@@ -132,7 +141,7 @@ func (s *DedicatedStore) Client() (valkey.Client, error) {
 	})
 }
 
-// Try runs a command and returns its error.
+// Try runs a Valkey command and returns its error, if any.
 func (s *DedicatedStore) Try(args ...string) error {
 	c, err := s.Client()
 	if err != nil {
@@ -142,7 +151,7 @@ func (s *DedicatedStore) Try(args ...string) error {
 	return c.Do(context.Background(), c.B().Arbitrary(args...).Build()).Error()
 }
 
-// Do runs a command, and fails the test when it fails.
+// Do runs a Valkey command, and fails the test if the command fails. A nil reply isn't a failure.
 func (s *DedicatedStore) Do(args ...string) {
 	s.T.Helper()
 	err := s.Try(args...)
@@ -151,14 +160,15 @@ func (s *DedicatedStore) Do(args ...string) {
 	}
 }
 
-// Restart kills the server and starts it again with its data.
+// Restart kills the server and starts it again with its existing data.
 func (s *DedicatedStore) Restart() {
 	s.T.Helper()
 	s.Kill()
 	s.Start()
 }
 
-// BackupAndRestart restarts the server, and copies its data to a folder meanwhile.
+// BackupAndRestart kills the server, backs up its data and starts it again. It returns the backup
+// directory.
 func (s *DedicatedStore) BackupAndRestart() string {
 	s.T.Helper()
 	s.Kill()
@@ -166,7 +176,8 @@ func (s *DedicatedStore) BackupAndRestart() string {
 	return s.Backup()
 }
 
-// Backup copies the data of the server to a folder. The server must not rewrite its files meanwhile.
+// Backup copies the server's append-only files to a new directory, and returns that directory. The
+// server must not rewrite those files during the copy.
 func (s *DedicatedStore) Backup() string {
 	s.T.Helper()
 	to := s.T.TempDir()
@@ -174,7 +185,8 @@ func (s *DedicatedStore) Backup() string {
 	return to
 }
 
-// Restore restarts the server with older data from a folder.
+// Restore kills the server, replaces its data with the backup in the directory from, and starts the
+// server again.
 func (s *DedicatedStore) Restore(from string) {
 	s.T.Helper()
 	s.Kill()
@@ -183,7 +195,7 @@ func (s *DedicatedStore) Restore(from string) {
 	CopyTree(s.T, filepath.Join(from, "appendonlydir"), filepath.Join(s.Dir, "appendonlydir"))
 }
 
-// CopyTree copies a folder.
+// CopyTree copies a directory recursively, and sets the mode of each copied file to 0600.
 func CopyTree(t testing.TB, from, to string) {
 	t.Helper()
 	require.NoError(t, os.CopyFS(to, os.DirFS(from)))
@@ -196,7 +208,7 @@ func CopyTree(t testing.TB, from, to string) {
 	require.NoError(t, err)
 }
 
-// DoString runs a command whose answer is a text.
+// DoString runs a Valkey command and returns its string reply.
 func (s *DedicatedStore) DoString(args ...string) (string, error) {
 	c, err := s.Client()
 	if err != nil {
@@ -206,7 +218,7 @@ func (s *DedicatedStore) DoString(args ...string) (string, error) {
 	return c.Do(context.Background(), c.B().Arbitrary(args...).Build()).ToString()
 }
 
-// Time returns the server's time.
+// Time returns the current time according to the server's clock.
 func (s *DedicatedStore) Time() (time.Time, error) {
 	c, err := s.Client()
 	if err != nil {

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// WaitForEvent reads events up to the first one with the given name, and returns that one.
+// WaitForEvent returns the next event with the given name, discarding any events before it. It
+// fails the test after 30 s.
 func WaitForEvent(t testing.TB, events <-chan map[string]any, name string) map[string]any {
 	t.Helper()
 	limit := time.After(30 * time.Second)
@@ -24,7 +25,8 @@ func WaitForEvent(t testing.TB, events <-chan map[string]any, name string) map[s
 	}
 }
 
-// Receive waits for a value from a channel, and fails the test when none comes in time.
+// Receive returns the next value from a channel, and fails the test if none arrives within 40 s.
+// what describes the value in the failure message.
 func Receive[T any](t testing.TB, what string, from <-chan T) T {
 	t.Helper()
 	select {
@@ -36,11 +38,12 @@ func Receive[T any](t testing.TB, what string, from <-chan T) T {
 	}
 }
 
-// FaultTimeout is how long a fault waits for work that it can disturb. When a fault begins, the lease
-// store may be closed and its clock may jump.
+// FaultTimeout is how long a fault injection test waits for some work that it can disrupt. The
+// timeout is generous because, at that point, the lease store may still be refusing requests and
+// its clock may be jumping.
 const FaultTimeout = 2 * time.Minute
 
-// WaitForSignal waits for a signal, at most for patience.
+// WaitForSignal waits up to [FaultTimeout] to receive from ch, and reports whether it did.
 func WaitForSignal(ch <-chan struct{}) bool {
 	select {
 	case <-ch:

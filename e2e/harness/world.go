@@ -23,8 +23,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// World is the part of the services that one test uses: a namespace of the lease store, a database
-// and a queue.
+// World is the fixture of one end-to-end test. It gives the test its own Valkey namespace, CouchDB
+// database and RabbitMQ queue, with clients that reach them directly.
 type World struct {
 	T         testing.TB
 	Namespace string
@@ -37,42 +37,47 @@ type World struct {
 	Store     *valkeystore.Store
 	Channel   *amqp091.Channel
 	Policy    string
-	// Build names the build of the binary that runs commands, see [builds].
+	// Build selects the build of the fencerider binary that [World.Command] runs. See [builds].
 	Build string
-	// Settings are NAME=value pairs for every run of the binary.
+	// Settings are NAME=value environment variables for every fencerider process that the world
+	// starts.
 	Settings []string
 
 	users users
-	// brokerDir is the folder of the world's own broker, if it has one.
+	// brokerDir is the directory of the world's [DedicatedBroker], or empty if the world uses the
+	// shared RabbitMQ server.
 	brokerDir string
 }
 
-// Short times for the sidecars under test, so that tests do not wait long for a lease to expire. A broker
-// that is silent for the arrival bound ends a worker's connection, and on a busy machine it can be for a second.
+// The sidecars under test use these short durations, so that tests don't wait long for a lease to
+// expire. ArrivalBound can't be much shorter: the sidecar closes a worker's connection if RabbitMQ
+// doesn't respond for that long, and on a busy machine RabbitMQ can take a second.
 const (
 	LeaseTTL     = 3 * time.Second
 	ArrivalBound = 2 * time.Second
 )
 
-// NewWorld creates a world with the present build.
+// NewWorld creates a test fixture on the shared servers, for the current version of Fencerider.
 func NewWorld(t testing.TB) *World {
 	t.Helper()
 	return NewWorldWithBuild(t, "guarded")
 }
 
-// NewWorldWithBuild creates a world whose namespace is initialized by the given build.
+// NewWorldWithBuild creates a test fixture on the shared servers. The named build initializes the
+// fixture's namespace and runs its commands.
 func NewWorldWithBuild(t testing.TB, build string) *World {
 	t.Helper()
 	return worldOn(t, build, leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_URL"), leasetest.ServiceURL(t, "FENCERIDER_TEST_VALKEY_ADMIN_URL"))
 }
 
-// NewWorldOn creates a world on a lease store that the test has started.
+// NewWorldOn creates a test fixture on a Valkey server that the test has started. store is the URL
+// for the sidecars, and admin is the URL for the test's own client.
 func NewWorldOn(t testing.TB, store, admin *url.URL, settings ...string) *World {
 	t.Helper()
 	return worldOn(t, "guarded", store, admin, settings...)
 }
 
-// worldOn creates a world on a lease store, with a build.
+// worldOn creates a test fixture that uses the given Valkey server and the named build.
 func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...string) *World {
 	t.Helper()
 	w := &World{
@@ -83,8 +88,8 @@ func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...stri
 	w.Queue = leaseclient.NewID("q")
 	co, err := valkey.ParseURL(admin.String())
 	require.NoError(t, err)
-	// With retries, valkey-go returns a command to its pool while the writer of the broken
-	// connection may still read it, which the race detector reports.
+	// Disable retries to avoid a data race in valkey-go. When it retries, it returns a command to
+	// its pool while the broken connection's writer may still be reading that command.
 	co.DisableCache, co.ForceSingleClient, co.DisableRetry = true, !isCluster(admin), true
 	w.Admin, err = valkey.NewClient(co)
 	require.NoError(t, err)
@@ -107,17 +112,17 @@ func worldOn(t testing.TB, build string, store, admin *url.URL, settings ...stri
 	_, err = w.Channel.QueueDeclare(w.Queue, true, false, false, false, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(w.Queue, false, false, false) })
-	// The tests read the order of writes from the feed of changes. Only a database with one shard
-	// keeps that order.
+	// Create the database with a single shard (q=1). Tests read the order of writes from the
+	// changes feed, and CouchDB preserves that order only within a shard.
 	w.Direct(http.MethodPut, "?q=1", "", http.StatusCreated)
 	t.Cleanup(func() { w.Direct(http.MethodDelete, "", "", http.StatusOK) })
 	w.init()
 	return w
 }
 
-// init makes the world's namespace. For a sidecar of the present build with the harness's settings, the
-// test does what `fencerider init` does, since a process of a build with the race detector costs more than
-// the rest of a new world.
+// init creates the world's namespace in the lease store, normally by running `fencerider init`.
+// With the default build and settings it does the same work in-process, because starting a binary
+// built with the race detector takes longer than all the rest of the fixture's setup.
 func (w *World) init() {
 	w.T.Helper()
 	shards := w.shards()
@@ -131,7 +136,8 @@ func (w *World) init() {
 	}
 }
 
-// Command prepares a run of the binary with the world's settings, followed by more.
+// Command returns a command that runs fencerider with args and the world's settings. The NAME=value
+// settings in more take precedence.
 func (w *World) Command(more []string, args ...string) *exec.Cmd {
 	w.T.Helper()
 	cmd := exec.Command(Binary(w.T, w.Build), args...)
@@ -149,7 +155,8 @@ func (w *World) Command(more []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// WithPolicy makes the sidecars of the world use a policy from testdata.
+// WithPolicy makes the world's sidecars use the named policy file from e2e/testdata, with its
+// DATABASE, EXCHANGE and QUEUE placeholders filled in.
 func (w *World) WithPolicy(name string) {
 	w.T.Helper()
 	b, err := os.ReadFile(filepath.Join("e2e", "testdata", name))

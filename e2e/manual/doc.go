@@ -1,2 +1,3 @@
-// Package manual runs the commands and examples of the manual as they are printed.
+// Package manual tests the user documentation by running its commands and examples exactly as they
+// are printed.
 package manual

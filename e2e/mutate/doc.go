@@ -1,24 +1,35 @@
-// Package mutate plants bugs, one at a time, and demands that a test notices each of them.
+// Package mutate does mutation testing. It injects bugs into the code, one at a time, and requires
+// a test to catch each of them.
 //
-// The files in testdata list the bugs by room. A bug is planted by an overlay of the build, so no file
-// of the checkout changes. Its test must pass without the bug, and fail with it by an assertion: a
-// panic, a time-out and an error of the compiler do not count. The bugs in functions and Lua scripts share one build, in which
-// a variable wakes one of them. So one that does not compile fails the others, too. A bug whose test reads the source
-// or clears the environment needs `own_build: true`.
+// # Handwritten mutants
 //
-// `make mutate` plants the bugs. `make test` only checks that each of them still fits the source, and that its
-// test exists. `make test-gate` demands that this test has passed.
+// The files in testdata list handwritten bugs, grouped by package. Each bug is injected through a
+// build overlay, so no file in the checkout changes. The bug's test must pass without the bug, and
+// must fail an assertion with it. A panic, a timeout or a compile error doesn't count.
 //
-// `make mutants` tries bugs that nobody has chosen. A mutant changes one operator of a package that search_test.go
-// lists. The package's own tests must notice 90 % of the mutants that compile; of the larger packages, a sample of 200
-// is tried, and SEED selects another. RUN=PACKAGE/REGEXP selects mutants by name, also outside the sample.
+// Bugs in Go functions and Lua scripts are all compiled into one build, in which an environment
+// variable activates one bug at a time. A bug that doesn't compile therefore makes the others fail
+// too. A bug whose test reads the source code or clears the environment needs `own_build: true`.
 //
-// Each test first runs alone, for its coverage and its duration. A mutant then runs with the tests that reach its
-// line, the cheapest first, but not with the long tables and models. A failure counts if it repeats and the test passes
-// without the mutant. So does a run that takes twice as long as one without it. The output has the line of each
-// survivor: it needs a test, or it does not change what the package does. The Lua scripts have only planted bugs.
+// `make mutate` injects the bugs. `make test` only checks that each bug still applies to the source
+// and that its test exists. `make test-gate` also requires that test to have passed.
 //
-// If the servers run already, a new test is tried with some survivors like this:
+// # Generated mutants
+//
+// `make mutants` generates mutants automatically, by changing one operator in one of the packages
+// listed in search_test.go. The package's own tests must catch 90% of the mutants that compile. For
+// larger packages, a sample of 200 mutants is tried, and SEED selects a different sample.
+// RUN=PACKAGE/REGEXP selects mutants by name, including those outside the sample. No mutants are
+// generated for the Lua scripts.
+//
+// Each test first runs alone, to measure its coverage and duration. Each mutant then runs against
+// the tests that cover its line, fastest first, except for the long table tests and models. A
+// mutant counts as caught if a test fails repeatably with the mutant and passes without it, or if a
+// run takes twice as long as without the mutant. The output lists the line of each surviving
+// mutant. A survivor either needs a new test or doesn't change the package's behavior.
+//
+// If the test servers are already running, you can try a new test against selected survivors like
+// this:
 //
 //	go test -tags mutate -v -parallel 4 ./e2e/mutate -run 'TestMutantsAreNoticed/rabbit/(loop.go:12:|link.go:34:)' \
 //		-mutants.tests TestNew -mutants.skip '^TestModel$'

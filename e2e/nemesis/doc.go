@@ -1,43 +1,64 @@
-// Package nemesis runs workers under random faults, on single servers and on clusters, and judges what the
-// stores hold afterwards. Each checker has a test that plants what the checker must find.
+// Package nemesis runs workers under randomly injected faults, on single servers and on clusters,
+// and then checks what the servers have stored. Each checker has its own test, which feeds it the
+// kind of violation that it must detect.
 //
 // # Workers and faults
 //
-// Five sidecars have three workers each, and no worker checks whether it still has its lease. One worker reads a
-// document that all sidecars share, waits, and overwrites whatever revision is there. One publishes under one lock in
-// the same way. One writes documents, attachments and messages under 60 locks. Every five seconds a worker and its
-// sidecar are paused until their successor has begun. A run fails if one of its faults did not really happen:
+// Five sidecars have three workers each, and no worker checks whether it still holds its lease. The
+// first worker reads a document that all sidecars share, waits, and then overwrites whichever
+// revision is current. The second publishes messages under a single lock in the same way. The third
+// writes documents, attachments and messages under 60 locks. Every five seconds, a worker and its
+// sidecar are paused until another sidecar has taken over.
 //
-//   - Workers, sidecars, the lease store and the broker are stopped, starved, suspended and killed.
-//   - Links are cut, slow, half open, or lose one direction. Clocks are set, frozen, and jump.
-//   - Writes reach CouchDB up to five seconds after their connection was cut, and nobody hears the answer.
-//   - The lease store runs out of memory and disk, evicts, is flushed, loses the end of its log, fails over to a
-//     lagging or empty replica, and is restored from a backup.
-//   - Leases are revoked in the middle of a write, two sidecars share a name, and workers without a lease try to
-//     bypass the fence.
+// The test injects these faults, and fails if one of them didn't actually take effect:
+//
+//   - Workers, sidecars, Valkey and RabbitMQ are stopped, starved, suspended and killed.
+//   - Network connections are cut, slowed down, left half open, or blocked in one direction. Clocks
+//     are reset, frozen, and made to jump.
+//   - Writes reach CouchDB up to five seconds after their connection was cut, so the sender never
+//     sees the response.
+//   - Valkey runs out of memory or disk space, evicts keys, is flushed, loses the tail of its
+//     append-only file, fails over to a lagging or empty replica, and is restored from a backup.
+//   - Leases are revoked in the middle of a write, two sidecars use the same name, and workers
+//     without a lease try to bypass fencing.
 //
 // # Checks
 //
-//   - Fencing tokens rise, no two leases of a target overlap, and nothing was accepted outside its lease.
-//   - No lower token follows a higher one in the database's feed, in the shared document's history or in the queue.
-//   - No acknowledged write is missing, and no write is there that did not pass the fence.
-//   - Every target is linearizable as a register of fencing tokens.
-//   - After the last fault every lock takes a write within 40 s, and the quarantine holds only writes with a
-//     documented cause.
+//   - Fencing tokens increase, no two leases on a key overlap, and no write is accepted outside its
+//     lease.
+//   - A lower token never follows a higher one in the database's changes feed, in the shared
+//     document's history or in the queue.
+//   - No acknowledged write is missing, and no stored write has bypassed fencing.
+//   - Every key is linearizable when viewed as a register of fencing tokens.
+//   - After the last fault, every lock accepts a write within 40 s, and every quarantined write has
+//     a documented cause.
 //
-// The checks excuse three exceptions of docs/known-limits.md. A late copy of a message needs an earlier one with its commit id.
-// A late first copy needs a loss that has put this very commit back into the log, and a worker that got no confirmation.
-// A repeated token must be unused, and needs a running store that has lost keys.
+// The checks allow three exceptions, which are documented in docs/known-limits.md:
 //
-// Four unchanged queue workers, of pika and Celery, lose their servers or are paused, restarted and killed in the
-// middle of a job. Their checkers look for a stale result, a lost job, and a job that waits for another target.
-// FENCERIDER_TEST_NEMESIS_RELEASE runs them against a release.
+//   - A duplicate of a message may arrive late, if an earlier copy with the same commit ID has
+//     arrived.
+//   - The first copy of a message may arrive late, if data loss in Valkey put that same commit back
+//     into the commit log and the worker never received a confirm.
+//   - A token may be issued twice, if it wasn't used the first time and Valkey lost keys while
+//     running.
 //
-// In the cluster, a node of CouchDB also misses writes behind a load balancer. Creations, bulk writes and ordered origins
-// must then end as on a single node. The same variable runs this against a release.
+// # Queue workers
 //
-// Queue workers on the cluster wait for a busy key while their node of RabbitMQ crashes and returns. The manual's remedy must free
-// the job that is stuck then.
+// Four unmodified pika and Celery workers lose their servers, or are paused, restarted and killed
+// in the middle of a job. Their checkers look for stale results, for jobs that disappear, and for
+// jobs that wait behind a different key. Set FENCERIDER_TEST_NEMESIS_RELEASE to run these workers
+// against a release.
 //
-// The report, nemesis-report.md, has the seed, how often each fault happened, and what a run cannot test.
+// # Clusters
+//
+// In the cluster tests, one CouchDB node behind a load balancer also misses writes. Document
+// creations, bulk writes and writes under `origin: ordered` must still have the same outcome as on
+// a single node. FENCERIDER_TEST_NEMESIS_RELEASE applies to this test too.
+//
+// In another test, queue workers wait for a busy key while their RabbitMQ node crashes and comes
+// back. That leaves a job stuck, and the remedy given in the manual must unblock it.
+//
+// # The report
+//
+// nemesis-report.md lists the seed, how often each fault occurred, and what the run couldn't test.
 package nemesis

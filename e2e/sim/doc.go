@@ -1,61 +1,83 @@
-// Package sim runs the code of production in virtual time, under seeded faults.
+// Package sim runs the production code in virtual time, with faults chosen by a seed.
 //
-// Each of three sidecars has the real lease manager, job table, gate, CouchDB handler, store client and registry.
-// The real scripts run on an in-memory Valkey, and documents go to the model of package couchtest. RabbitMQ
-// is not imitated: a message arrives when its sender calls the judge. Two targets are always contended. Others are used
-// for a few seconds each, so that their calls take the fast path of the scripts.
+// Each of three simulated sidecars uses the real lease manager, job table, gate, CouchDB handler,
+// store client and registry. The real Lua scripts run on an in-memory Valkey, and documents go to
+// the CouchDB model in package couchtest. RabbitMQ isn't simulated: a message counts as arrived
+// when its sender reports it to the checker. Two keys are always contended. Other keys are used for
+// a few seconds each, so that their calls take the scripts' fast path.
 //
 // # Faults
 //
-// Requests and answers of both servers are late or lost. A sender stands still in front of its last
-// look at the clock. A sidecar is cut off, or killed while its worker goes on. A worker loses its
-// channel. The lease store restarts with its data. With an even seed it also comes back without its last
-// seconds. Every fourth seed has a namespace of format 2, which an operator recovers once a sidecar has
-// closed it. Timers of a sidecar never stand still: the nemesis has that fault.
+//   - Requests to Valkey and CouchDB, and their responses, are delayed or lost.
+//   - A sender pauses just before it checks the clock for the last time.
+//   - A sidecar is cut off from the network, or is killed while its worker keeps running.
+//   - A worker loses its channel.
+//   - Valkey restarts with its data. With an even seed, it also restarts without its last few
+//     seconds of data.
+//
+// Every fourth seed uses a namespace in storage format 2, which a simulated operator recovers once
+// a sidecar has closed it. A sidecar's timers are never paused; package nemesis covers that fault.
 //
 // # What is checked
 //
-//   - No two leases write with one token.
-//   - No write arrives behind one of a later lease, and every accepted write arrives.
-//   - A writer sends before not_after, and another settler after it.
-//   - A job begins when the writes of earlier leases have arrived.
-//   - No run of a job writes after another worker has had its target.
-//   - Half of the runs publish without confirms. If such a message is given up, no later document passes under its lease.
-//   - After the last fault, a job of every target is completed within 30 s, and no write of
-//     a job is refused from then on.
+//   - No two leases write with the same fencing token.
+//   - No write arrives after a write made under a later lease, and every accepted write arrives.
+//   - The sidecar that accepted a write sends it before its not_after deadline. Another sidecar
+//     that settles the write sends it only after that deadline.
+//   - A job starts only after the writes of earlier leases have arrived.
+//   - No attempt at a job writes after another worker has held its key.
+//   - Half of the attempts publish without confirms. If the sidecar abandons such a message, it
+//     accepts no later document under the same lease.
+//   - After the last fault, a job completes for every key within 30 s, and no job's write is
+//     refused from then on.
 //
-// A write that the store has forgotten may be lost, arrive after the next job has begun, or be held up by its
-// server beyond that job's writes. A write whose ending the store has forgotten may arrive late. A forgotten
-// job counts only if it has written.
+// Data loss in Valkey weakens these checks. A write that Valkey has forgotten may be lost, may
+// arrive after the next job has started, or may be delayed by its server until after that job's
+// writes. A write whose outcome Valkey has forgotten may arrive late. A job whose lease Valkey has
+// forgotten counts only if it has written something.
 //
 // # Reserved tokens
 //
-// TestTokensAfterStoreRollback has only store clients, the scripts and the registry. The store restarts into any
-// earlier state of any history, many times, between jobs, leases of the API, releases and revocations of the same
-// locks. Tokens must rise, a predecessor must hide no lease that has written,
-// no commit may follow one with a higher token, a revocation or a release, a restart that
-// loses nothing must end no lease, and nobody recovers anything.
+// TestTokensAfterStoreRollback uses only store clients, the Lua scripts and the registry. It runs
+// jobs, lease API acquisitions, releases and revocations on the same locks, and in between
+// repeatedly rolls Valkey back to any state that it has ever had. The test checks that:
 //
-// TestAPILeasesAfterStoreRollback does the same with mostly local leases, which any process tries to renew. After
-// a restart that loses nothing, the holder's renewal must also make a lease usable for every process.
-// There a successor usually hides a lost release. So TestReleasedLocalLeaseCommitsInNoEarlierState takes one lease through
-// every pair of events, releases it, and tries it in each state that the store has had.
+//   - Fencing tokens increase.
+//   - The predecessor reported for a new lease doesn't skip a lease that has written.
+//   - No commit follows a commit with a higher token, or the revocation or release of its lease.
+//   - A restart that loses no data invalidates no lease.
+//   - No manual recovery is needed.
+//
+// TestAPILeasesAfterStoreRollback does the same with mostly local leases, which any process may try
+// to renew. After a restart that loses no data, a renewal by the holder must also make the lease
+// usable by every process.
+//
+// In that test, a later lease usually masks a release that Valkey has forgotten.
+// TestReleasedLocalLeaseCommitsInNoEarlierState covers that gap. It takes one lease through every
+// pair of events, releases it, and then tries to commit under it in each state that Valkey has had.
 //
 // # Tokens from the clock
 //
-// TestTokensWithoutARegistry has no registry. The store restarts into any earlier state, with or without its processes, and
-// continues by itself or after a recovery. Tokens must rise, also in an epoch above the clock, and no lease that its
-// holder has released may commit. TestLaggingClockDoesNotLowerTokens sets the clock back at such a restart.
+// TestTokensWithoutARegistry runs without a registry. Valkey is rolled back to any earlier state,
+// with or without a restart of the client processes, and resumes either by itself or after a
+// recovery. Tokens must increase, even in an epoch that is ahead of the clock, and a lease that its
+// holder has released must not commit. TestLaggingClockDoesNotLowerTokens also sets the clock back
+// during such a restart.
 //
 // # Borrowed leases
 //
-// TestWritesUnderBorrowedLeases has StarIntel's lease service, a server that borrows its leases, and two actors that adopt or
-// replace them. Leases are renewed, released, revoked and abandoned, and the store restarts with or without its last states.
-// The server writes only under StarIntel's current lease, and always under that one, unless the store has lost data or the
-// adopter is silent. A lease has one adopter, no actor waits for a borrower, and no two leases write with one token.
+// TestWritesUnderBorrowedLeases simulates StarIntel's lease service, a server that borrows that
+// service's leases, and two actors that adopt or replace them. Leases are renewed, released,
+// revoked and abandoned, and Valkey restarts with or without its latest data. The test checks that:
+//
+//   - The server writes only under StarIntel's current lease. It can always write under that lease,
+//     unless Valkey has lost data or the adopter has stopped responding.
+//   - A lease has only one adopter.
+//   - No actor waits for a borrower.
+//   - No two leases write with the same fencing token.
 //
 // # Seeds
 //
-// A seed chooses the faults. Go's scheduler and the jitter of retries are not seeded, so two runs of a
-// seed can differ. A failure therefore prints its history.
+// The seed determines the faults, but not goroutine scheduling or retry jitter, so two runs with
+// the same seed can differ. A failing test therefore prints the history of its events.
 package sim

@@ -10,7 +10,7 @@ import (
 	"net/http"
 )
 
-// statusError is the status of a request that has failed.
+// statusError is the HTTP status code of a failed CouchDB request.
 type statusError int
 
 func (e statusError) Error() string { return http.StatusText(int(e)) }
@@ -21,13 +21,14 @@ const (
 	errConflict  = statusError(http.StatusConflict)
 )
 
-// Database is a database of CouchDB.
+// Database is a client for one CouchDB database.
 type Database struct {
 	URL  string
 	HTTP *http.Client
 }
 
-// read returns a document, or the zero value if it is missing. Like the server, it does not escape the id.
+// read returns the document with the given ID, or the zero value if the document doesn't exist.
+// Like the real StarIntel server, it doesn't URL-escape the ID.
 func read[Doc stored](ctx context.Context, db Database, id string) (doc Doc, err error) {
 	body, err := db.request(ctx, http.MethodGet, "/"+id, nil)
 	if errors.Is(err, errNotFound) {
@@ -47,7 +48,8 @@ func write[Doc stored](ctx context.Context, db Database, doc Doc) error {
 	return err
 }
 
-// change reads a document, and writes it if edit has changed it. After a conflict it begins again.
+// change reads a document, passes it to edit, and writes it back if edit reports a change. After a
+// revision conflict it starts over, for up to eight attempts.
 func change[Doc stored](ctx context.Context, db Database, id string, edit func(*Doc) (changed bool, err error)) (doc Doc, err error) {
 	const attempts = 8
 	for range attempts {
@@ -64,7 +66,8 @@ func change[Doc stored](ctx context.Context, db Database, id string, edit func(*
 	return doc, err
 }
 
-// request returns the body of CouchDB's answer. The path follows the database's URL.
+// request sends an HTTP request to CouchDB and returns the response body. path is appended to the
+// database's URL.
 func (db Database) request(ctx context.Context, method, path string, body []byte) ([]byte, error) {
 	r, err := http.NewRequestWithContext(ctx, method, db.URL+path, bytes.NewReader(body))
 	if err != nil {

@@ -1,51 +1,73 @@
-// Package starintel is a model of StarIntel's server and actors, and tests them together under random faults. Policies, settings
-// and prefetch are read from deploy/starintel. The test adds its own addresses, and shortens the TTL and some pauses.
+// Package starintel models StarIntel's server and actors, and tests them together under random
+// faults. The policies, settings and prefetch counts are read from deploy/starintel. The test
+// substitutes its own addresses, and shortens the lease TTL and some delays.
+//
+// In this package, a "target" is StarIntel's own term for a document that describes something for
+// an actor to scan.
 //
 // # The model
 //
-// The model sends the requests that the real server sends at its commit 06163db:
+// The model sends the same requests as the real server at its commit 06163db:
 //
-//   - A start logs in by a cookie, creates the databases, writes the design documents, and recovers targets and pending events.
-//     If one of these fails, the process exits with 0.
-//   - Each of 14 consumers has its own connection and one thread. If one of them is lost, the process exits with 1.
-//   - documents.ingest only creates a document, and documents.update replaces it. Both store a pending event, publish that event
-//     without confirms on a connection of its own, and mark it as published.
-//   - A failure is retried four times by a copy, and a 403 is quarantined at once. A target is retried without end.
-//   - An acceptance names a made-up lease. One timer dispatches all targets, and a target's first error ends its schedule.
+//   - On startup, the server logs in with a session cookie, creates the databases, writes the
+//     design documents, and recovers targets and pending events. If any of these steps fails, the
+//     process exits with status 0.
+//   - Each of the 14 consumers has its own connection and one thread. If any consumer is lost, the
+//     process exits with status 1.
+//   - A message on documents.ingest only creates a document, and a message on documents.update
+//     replaces one. Both handlers store a pending event, publish that event without confirms on a
+//     separate connection, and mark it as published.
+//   - A failed message is retried four times by publishing a copy, except that a 403 quarantines it
+//     immediately. A target is retried indefinitely.
+//   - The document that records a target's acceptance contains a made-up lease ID. A single timer
+//     dispatches all targets, and the first error for a target stops that target's schedule.
 //
-// An actor publishes results with confirms, and never consumes again after a broken connection.
-// Two servers and two actors are processes under `fencerider exec`. Before each step they ask the test, which causes its faults there.
+// An actor publishes its results with confirms, and never resumes consuming after its connection
+// breaks.
+//
+// Two servers and two actors run as processes under `fencerider exec`. They call back to the test
+// before each step, which is where the test injects its faults.
 //
 // # Where the model differs
 //
-// The model lacks the two faults of the manual's section "Restarting the server": it starts beside accepted targets, and each
-// start sets a timer for every recurring one. It also retries a design document after a conflict with another replica.
-// It has no HTTP API, no messages without an id, four design documents, and only the fields that policies and verdicts read.
-// Its HTTP client has no timeout, where the real one gives up after 10 s.
-// Its AMQP library announces other capabilities, and takes the broker's heartbeat where the real server has none.
+//   - It doesn't have the two bugs described in the manual's section "Restarting the server". It
+//     can start while accepted targets exist, and each start sets a timer for every recurring
+//     target.
+//   - It retries writing a design document after a conflict with another replica.
+//   - It has no HTTP API, no messages without an ID, just four design documents, and only the
+//     fields that the policies and checks read.
+//   - Its HTTP client has no timeout, whereas the real client gives up after 10 s.
+//   - Its AMQP library announces different capabilities, and accepts the broker's heartbeat
+//     interval, whereas the real server uses no heartbeats.
 //
-// # Verdicts
+// # Violations
 //
-// The documents keep a list of their writes, and a queue keeps all results, events and dispatches. These decide:
+// Each document keeps a list of its writes, and a queue collects all results, events and
+// dispatches. From those records, the test detects these violations:
 //
-//	stale result     a document stored a result after one with a higher token
-//	lost result      a result is in the queue, and its document has neither it nor a later one
-//	ended lease      a write to an acceptance was sent after its job's lease had ended, and has arrived
-//	missing event    an event is marked as published, and is not in the queue
-//	pending event    an event is not marked when the system has come to rest
+//	stale result     a document stored a result after another result with a higher token
+//	lost result      a result is in the queue, but its document has neither it nor a later result
+//	ended lease      a write to an acceptance document was sent after its job's lease was gone,
+//	                 and still arrived
+//	missing event    an event is marked as published, but isn't in the queue
+//	pending event    an event still isn't marked as published once the system is idle
 //	ended schedule   a target was never scheduled, or a running server has stopped dispatching it
-//	failed start     a server has exited during its start
+//	failed start     a server exited during startup
 //
-// The verdicts allow what the manual names as limits. The event of a superseded result may lack its mark, but must be in the queue.
-// A start may fail while Valkey is down or slow, beside a superseded result, or beside the start of another replica. A later
-// start must succeed.
+// The checks tolerate the limitations that the manual documents. The event of a superseded result
+// may be left unmarked, but must be in the queue. Startup may fail while Valkey is down or slow,
+// because of a superseded result, or while another replica is starting. A later start must then
+// succeed.
 //
-// Each verdict has a test that demands it under a changed policy; for a failed start, that is the policy of v0.11.0. The test
-// for a missing event runs v0.10.0, which has none of the rules for messages without confirms, so it cannot tell those rules apart.
-// e2e/marks_test.go does that.
+// For each kind of violation, a test provokes it with a modified policy, to show that the check
+// works. The test for a failed start uses the policy of v0.11.0. The test for a missing event runs
+// v0.10.0, which has none of the protections for messages published without confirms, so that test
+// can't tell those protections apart. e2e/marks_test.go tests them individually.
 //
-// The seed decides the order of the faults, and their steps. `make test-all SEED=7` runs another one, and so does this command,
-// with the servers of CONTRIBUTING.md. Append -starintel.cluster for a Valkey Cluster of three primaries with 64 shards.
+// The seed determines the order of the faults and the steps at which they occur. To try another
+// seed, run `make test-all SEED=7`, or start the test servers as described in CONTRIBUTING.md and
+// run the command below. Append -starintel.cluster to use a Valkey Cluster of three primaries with
+// 64 shards.
 //
 //	FENCERIDER_TEST_SEED=7 go test -count=1 -v -run WholeSystem ./e2e/starintel
 package starintel

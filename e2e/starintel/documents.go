@@ -1,19 +1,22 @@
 package starintel
 
-// Message is a document on its way through RabbitMQ: a result of an actor, or a target.
+// Message is a StarIntel document as it is sent through RabbitMQ. It is either an actor's result or
+// a scan target.
 type Message struct {
 	ID   string `json:"_id"`
 	Type string `json:"dtype"`
-	// Event is unique to the content, and names the event that announces it.
+	// Event is the ID of the event that announces this message. It is unique to the message's
+	// content.
 	Event string `json:"event"`
 	Text  string `json:"text,omitempty"`
-	// Data is set in a target.
+	// Data is set only if the message is a scan target.
 	Data struct {
 		Actor     string `json:"actor"`
 		Recurring bool   `json:"recurring"`
 	} `json:"data,omitzero"`
 	Extensions struct {
-		// Server is set in a result, EventID in an event, and the other fields in a dispatch.
+		// Server is set only in an actor's result. EventID is set only in an event, and the
+		// remaining fields only in a message that dispatches a scan target to an actor.
 		Server struct {
 			Target string `json:"parent_id"`
 		} `json:"star_server,omitzero"`
@@ -24,22 +27,23 @@ type Message struct {
 	} `json:"extensions"`
 }
 
-// Document is a stored message.
+// Document is a [Message] as it is stored in CouchDB.
 type Document struct {
 	Message
 	Rev string `json:"_rev,omitempty"`
-	// Outbox has an entry for each message that the document has stored, in their order.
+	// Outbox has one event for each message that has been stored in this document, oldest first.
 	Outbox []Entry `json:"outbox,omitempty"`
 }
 
-// Entry is an event in an outbox.
+// Entry is an event in a document's outbox. It records whether the event has been published.
 type Entry struct {
 	Event      string `json:"event"`
 	RoutingKey string `json:"routing_key"`
 	Published  bool   `json:"published"`
 }
 
-// acceptance is the acceptance and the scheduler's state of a target.
+// acceptance is the CouchDB document that records that the server has accepted a scan target, along
+// with the scheduler's state for that target.
 type acceptance struct {
 	ID        string `json:"_id"`
 	Rev       string `json:"_rev,omitempty"`
@@ -48,11 +52,11 @@ type acceptance struct {
 	LeaseID   string `json:"lease_id"`
 	Token     int64  `json:"fencing_token"`
 	Scheduled bool   `json:"scheduled"`
-	// Writes has a random id for each write of the document.
+	// Writes lists a random ID for each write to this document.
 	Writes []string `json:"writes"`
 }
 
-// design is a design document.
+// design is a CouchDB design document.
 type design struct {
 	ID    string          `json:"_id"`
 	Rev   string          `json:"_rev,omitempty"`
@@ -63,7 +67,7 @@ type view struct {
 	Map string `json:"map"`
 }
 
-// stored is a document of CouchDB.
+// stored is the set of document types that the model stores in CouchDB.
 type stored interface {
 	Document | acceptance | design
 }

@@ -6,14 +6,16 @@ import (
 	"slices"
 )
 
-// The steps of an ingestion or an update, in their order.
+// These are the steps of creating or updating a document, in order: store it with a pending event,
+// publish the event, and mark the event as published.
 const (
 	Store   Step = "store"
 	Publish Step = "publish"
 	Mark    Step = "mark"
 )
 
-// operation is what a message does to its document, and the second word of its event's routing key.
+// operation says whether a message creates or replaces its document. The value is also the second
+// word in the routing key of the resulting event.
 type operation string
 
 const (
@@ -23,13 +25,14 @@ const (
 
 var errWrongOperation = errors.New("a new document exists with other content, or an updated one is missing")
 
-// Ingest creates a document, and announces it.
+// Ingest creates a document from m, and publishes an event that announces the new document.
 func (s *Server) Ingest(ctx context.Context, m Message) error { return s.mutate(ctx, create, m) }
 
-// Update replaces a whole document, and announces that.
+// Update replaces an existing document with m, and publishes an event that announces the update.
 func (s *Server) Update(ctx context.Context, m Message) error { return s.mutate(ctx, replace, m) }
 
-// mutate stores a message with a pending event, and sends that event. A repeated message does only what is left.
+// mutate stores m in its document along with a pending event, and then publishes that event. If m
+// is a redelivery, mutate skips the steps that are already done.
 func (s *Server) mutate(ctx context.Context, op operation, m Message) error {
 	doc, err := change(ctx, s.DB, m.ID, func(doc *Document) (bool, error) {
 		if doc.entryOf(m.Event) >= 0 {
@@ -48,12 +51,14 @@ func (s *Server) mutate(ctx context.Context, op operation, m Message) error {
 	return s.sendEvent(ctx, m, doc.Outbox[doc.entryOf(m.Event)])
 }
 
-// entryOf returns the index of an event in the outbox, or -1.
+// entryOf returns the index of the given event in the document's outbox, or -1 if the event isn't
+// there.
 func (d Document) entryOf(event string) int {
 	return slices.IndexFunc(d.Outbox, func(e Entry) bool { return e.Event == event })
 }
 
-// sendEvent publishes an event of a document if it is pending, and marks it as published.
+// sendEvent publishes the outbox event e and marks it as published in its document. It does nothing
+// if e is already marked.
 func (s *Server) sendEvent(ctx context.Context, m Message, e Entry) error {
 	if e.Published {
 		return nil
@@ -66,7 +71,8 @@ func (s *Server) sendEvent(ctx context.Context, m Message, e Entry) error {
 		return err
 	}
 	_, err := change(ctx, s.DB, m.ID, func(doc *Document) (bool, error) {
-		// The outbox lacks the event only if another write has wrongly replaced the document. The verdicts find that.
+		// The event can be missing from the outbox only if another write has wrongly overwritten
+		// the document. The test's final checks report that case.
 		i := doc.entryOf(e.Event)
 		if i < 0 || doc.Outbox[i].Published {
 			return false, nil

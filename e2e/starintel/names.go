@@ -7,32 +7,35 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 )
 
-// The exchanges of StarIntel.
+// These are the names of StarIntel's RabbitMQ exchanges.
 const (
 	DocumentsExchange  = "documents"
 	eventsExchange     = "events"
 	quarantineExchange = "starintel.quarantine"
 )
 
-// Queue is a queue with its binding, under StarIntel's names.
+// Queue describes a RabbitMQ queue and its binding, using StarIntel's original names.
 type Queue struct{ Name, Exchange, RoutingKey string }
 
 var (
-	// IngestQueue has the documents that the server is to create.
+	// IngestQueue receives the documents that the server should create.
 	IngestQueue     = Queue{"documents.ingest", DocumentsExchange, "documents.ingest.#"}
 	quarantineQueue = Queue{"starintel-quarantine", quarantineExchange, "quarantine.#"}
 )
 
-// Names keeps one system apart from others on the same servers.
+// Names gives one simulated StarIntel installation its own database, exchange and queue names, so
+// that several tests can share the same servers.
 type Names struct {
-	// Database takes the place of "starintel". Unique is part of the name of each exchange and queue.
+	// Database is used instead of the database name "starintel". Unique is appended to the name of
+	// each exchange and queue.
 	Database, Unique string
 }
 
-// Of returns this system's name for one of StarIntel's exchanges or queues.
+// Of returns the name that this installation uses for the given StarIntel exchange or queue.
 func (n Names) Of(name string) string { return name + "." + n.Unique }
 
-// Policy returns a shipped policy with these names.
+// Policy rewrites the text of a policy from deploy/policies to use this installation's database,
+// exchange and queue names.
 func (n Names) Policy(shipped string) string {
 	return strings.NewReplacer(
 		"exchange: documents", "exchange: "+n.Of(DocumentsExchange),
@@ -47,7 +50,7 @@ func (n Names) declareExchange(ch *amqp091.Channel, name string) error {
 	return ch.ExchangeDeclare(n.Of(name), "topic", true, false, false, false, nil)
 }
 
-// Declare creates a queue with its exchange and its binding.
+// Declare declares the queue and the exchange of q, and binds the queue to the exchange.
 func (n Names) Declare(ch *amqp091.Channel, q Queue) error {
 	if err := n.declareExchange(ch, q.Exchange); err != nil {
 		return err
@@ -56,7 +59,7 @@ func (n Names) Declare(ch *amqp091.Channel, q Queue) error {
 	return errors.Join(err, ch.QueueBind(n.Of(q.Name), q.RoutingKey, n.Of(q.Exchange), false, nil))
 }
 
-// Remove deletes queues and the quarantine, with their exchanges.
+// Remove deletes the given queues and StarIntel's quarantine queue, along with their exchanges.
 func (n Names) Remove(ch *amqp091.Channel, queues ...Queue) {
 	for _, q := range append(queues, quarantineQueue) {
 		_, _ = ch.QueueDelete(n.Of(q.Name), false, false, false)

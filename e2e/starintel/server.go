@@ -19,43 +19,48 @@ import (
 
 const (
 	retries = 4
-	// retryPause is shorter than the real server's pauses, which grow from 250 ms.
+	// retryPause is the delay before a failed message is retried. It is shorter than the real
+	// server's backoff, which starts at 250 ms.
 	retryPause = 100 * time.Millisecond
-	// retriesHeader counts the copies of a message.
+	// retriesHeader is the message header that counts how often a message has been retried.
 	retriesHeader = "x-starintel-attempt"
 	jsonType      = "application/json"
 )
 
-// errNotAccepted marks the failure of a target, which the server retries without end.
+// errNotAccepted means that the server failed to accept a scan target. The server retries such a
+// message indefinitely.
 var errNotAccepted = errors.New("the target is not accepted")
 
-// Step names a place in the server or in an actor, directly before an effect.
+// Step identifies a point just before a side effect in the server or an actor, where the test can
+// inject a fault.
 type Step string
 
-// Quarantine is the step in which the server gives up a message.
+// Quarantine is the step in which the server stops retrying a failed message and quarantines it.
 const Quarantine Step = "quarantine"
 
-// Handler does the work of a message.
+// Handler processes one message from a queue.
 type Handler func(context.Context, Message) error
 
-// Server is one replica of StarIntel's server.
+// Server models one replica of StarIntel's server.
 type Server struct {
 	Names
 	DB Database
-	// AMQP is a URL with a login.
+	// AMQP is the RabbitMQ URL, including credentials.
 	AMQP     string
 	Prefetch int
-	// Before is called before each step, with the id of its document. Its error is that of the step.
+	// Before is called before each step, with the ID of the document involved. If it returns an
+	// error, the step fails with that error.
 	Before func(step Step, subject string) error
 }
 
-// Publishing returns the message with the properties that StarIntel sets.
+// Publishing encodes m as an AMQP message, with the same properties that StarIntel sets.
 func (m Message) Publishing() amqp091.Publishing {
-	body, _ := json.Marshal(m) // strings, numbers and booleans always encode
+	body, _ := json.Marshal(m) // can't fail: m has only strings, numbers and booleans
 	return amqp091.Publishing{ContentType: jsonType, DeliveryMode: amqp091.Persistent, MessageId: m.Extensions.EventID, Body: body}
 }
 
-// connect opens a channel on a connection of its own. It returns the socket, since the server sends no connection.close.
+// connect opens a new AMQP connection and a channel on it. It returns the raw socket for the caller
+// to close, because the real server disconnects without sending connection.close.
 func (s *Server) connect() (ch *amqp091.Channel, socket io.Closer, err error) {
 	conn, err := amqp091.DialConfig(s.AMQP+"?heartbeat=0", amqp091.Config{
 		Locale: "en_US", Properties: amqp091.Table{"product": "cl-rabbit"},
@@ -74,7 +79,8 @@ func (s *Server) connect() (ch *amqp091.Channel, socket io.Closer, err error) {
 	return ch, socket, err
 }
 
-// Consume is one consumer, with its own connection and one thread. It runs until ctx ends or the consumer is lost.
+// Consume handles the messages of q one at a time, on its own connection. It returns when ctx is
+// done, or when the connection or the consumer fails.
 func (s *Server) Consume(ctx context.Context, q Queue, handle Handler) error {
 	ch, socket, err := s.connect()
 	if err != nil {
@@ -103,7 +109,8 @@ func (s *Server) Consume(ctx context.Context, q Queue, handle Handler) error {
 	return err
 }
 
-// work handles a message and acknowledges it. After a failure, it first retries or quarantines the message.
+// work passes a delivery to handle and then acknowledges it. If handle fails, work publishes a
+// retry message or quarantines the message before acknowledging.
 func (s *Server) work(ctx context.Context, ch *amqp091.Channel, d amqp091.Delivery, handle Handler) error {
 	var m Message
 	if err := json.Unmarshal(d.Body, &m); err != nil {
@@ -128,7 +135,8 @@ func (s *Server) work(ctx context.Context, ch *amqp091.Channel, d amqp091.Delive
 	return d.Ack(false)
 }
 
-// quarantineClass returns why a failed message is quarantined, or the empty text if it is retried.
+// quarantineClass returns the reason for quarantining a failed message, or "" if the message should
+// be retried instead.
 func quarantineClass(failure error, tried int32) string {
 	switch {
 	case errors.Is(failure, errNotAccepted):
@@ -143,7 +151,8 @@ func quarantineClass(failure error, tried int32) string {
 	return ""
 }
 
-// copyOf returns a retry. It has the headers of its original, and new ids where that has none.
+// copyOf returns the retry message for d. It keeps d's headers, and generates a message ID and a
+// correlation ID if d lacks them.
 func copyOf(d amqp091.Delivery, attempt int32) amqp091.Publishing {
 	headers := amqp091.Table{}
 	maps.Copy(headers, d.Headers)
@@ -154,7 +163,8 @@ func copyOf(d amqp091.Delivery, attempt int32) amqp091.Publishing {
 	}
 }
 
-// quarantine stores and publishes a record of a message. Nobody replays it.
+// quarantine writes a record of the failed message m to CouchDB, and publishes the record to the
+// quarantine exchange. Quarantined messages are never replayed.
 func (s *Server) quarantine(ctx context.Context, ch *amqp091.Channel, m Message, class string) error {
 	if err := s.Before(Quarantine, m.ID); err != nil {
 		return err
@@ -168,7 +178,8 @@ func (s *Server) quarantine(ctx context.Context, ch *amqp091.Channel, m Message,
 	return ch.Publish(s.Of(quarantineExchange), "quarantine."+class, false, false, message)
 }
 
-// announce publishes an event or a dispatch: without confirms, on a connection of its own.
+// announce publishes an event or a dispatch message the way the real server does: on a new
+// connection, and without publisher confirms.
 func (s *Server) announce(routingKey string, m Message) error {
 	ch, socket, err := s.connect()
 	if err != nil {
@@ -180,7 +191,8 @@ func (s *Server) announce(routingKey string, m Message) error {
 		return err
 	}
 	err = errors.Join(ch.Publish(s.Of(DocumentsExchange), routingKey, false, false, m.Publishing()), ch.Close())
-	// Close hides a refusal that has come before it. The server's library raises that refusal.
+	// ch.Close doesn't return a channel error that arrived before the call. The real server's AMQP
+	// library does raise that error, so return it here.
 	if refusal := <-refusals; refusal != nil {
 		return refusal
 	}

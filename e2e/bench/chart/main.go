@@ -1,4 +1,4 @@
-// Command chart draws the figures of BenchmarkContentionKeys as an SVG image:
+// Command chart plots the results of BenchmarkContentionKeys as an SVG image:
 //
 //	make bench BENCH=Contention
 //	go run ./e2e/bench/chart <.cache/bench.json >docs/contention.svg
@@ -13,10 +13,11 @@ import (
 	"strings"
 )
 
-// labeledName is a name in the benchmark's output, with its text in the chart.
+// labeledName pairs a name in the benchmark's output with its label in the chart.
 type labeledName struct{ name, label string }
 
-// The chart has a row of panels for each load, a column for each shape, and a bar for each contender.
+// The chart is a grid of panels, with a row for each workload (loads) and a column for each worker
+// configuration (shapes). Each panel has a bar for each locking approach (contenders).
 var (
 	loads = []labeledName{
 		{"bursts", "A burst for one key: latency of the other keys"},
@@ -35,7 +36,7 @@ var (
 	}
 )
 
-// The layout, in pixels.
+// These are the dimensions of the chart, in pixels.
 const (
 	margin      = 16
 	labelWidth  = 210
@@ -47,7 +48,7 @@ const (
 
 const caption = "Multiples of the latency under an ideal scheduler (dashed). Shorter is better."
 
-// metrics has the figures of each benchmark by their units.
+// metrics holds the benchmark results, indexed by benchmark name and then by unit.
 type metrics map[string]map[string]float64
 
 func main() {
@@ -61,7 +62,7 @@ func main() {
 	}
 }
 
-// draw returns the image for the content of bench.json.
+// draw reads the contents of bench.json from input, and returns the chart as SVG.
 func draw(input io.Reader) (string, error) {
 	var rows []struct {
 		Benchmark string             `json:"benchmark"`
@@ -88,7 +89,8 @@ func draw(input io.Reader) (string, error) {
 	return c.String() + "</svg>\n", nil
 }
 
-// of returns the figures of a load by shape and contender, and the largest of them.
+// of returns the results for one workload, indexed by worker configuration and then by locking
+// approach. It also returns the largest of those values.
 func (f metrics) of(load labeledName) (panels [][]float64, largest float64, err error) {
 	for _, shape := range shapes {
 		benchmark := "ContentionKeys/" + shape.name + "/" + load.name
@@ -105,7 +107,7 @@ func (f metrics) of(load labeledName) (panels [][]float64, largest float64, err 
 	return panels, largest, nil
 }
 
-// canvas collects the elements of the image.
+// canvas accumulates the SVG elements of the chart.
 type canvas struct{ strings.Builder }
 
 func (c *canvas) open(width, height int) {
@@ -121,7 +123,8 @@ func (c *canvas) text(x, y int, text string) {
 	fmt.Fprintf(c, `<text x="%d" y="%d">%s</text>`+"\n", x, y, text)
 }
 
-// row draws the panels of one load. They share a scale, which is the length of the ideal.
+// row draws the panels for one workload. All of the panels use the same scale, which is the length
+// in pixels of a bar for the ideal latency.
 func (c *canvas) row(top int, title string, panels [][]float64, scale float64) {
 	c.text(margin, top, `<tspan font-weight="bold">`+title+`</tspan>`)
 	for i, contender := range contenders {

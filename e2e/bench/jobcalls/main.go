@@ -1,7 +1,9 @@
-// Command jobcalls sends the lease store the calls of whole jobs, and does nothing else. Two cores cannot run enough
-// real jobs to saturate a Valkey. The benchmarks compile this file against the present source and against a release.
+// Command jobcalls is a load generator that makes the lease store calls that real jobs would make,
+// and nothing else. It exists because two cores can't run enough real jobs to saturate Valkey. The
+// benchmarks compile this file against both the current source and a past release.
 //
-// Each line of the input is a number of jobs. The command runs them, and then prints the line "done".
+// Each line of standard input is a number of jobs. The command runs that many jobs, and then prints
+// "done".
 package main
 
 import (
@@ -24,7 +26,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// patience is the deadline of a call. A server under callgrind is some fifty times slower than usual.
+// patience is the timeout for each lease store call. It is long because Valkey runs about 50 times
+// slower under callgrind.
 const patience = time.Minute
 
 var (
@@ -46,7 +49,7 @@ func main() {
 	}
 }
 
-// run creates a namespace, and runs the jobs that the input asks for.
+// run creates a namespace, and then runs the batches of jobs requested on standard input.
 func run(ctx context.Context) error {
 	couch, err := url.Parse(*couchURL)
 	if err != nil {
@@ -83,17 +86,18 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-// worker makes the calls of one sidecar.
+// worker makes the lease store calls that a single sidecar would make.
 type worker struct {
 	store    *valkeystore.Store
 	owner    leaseclient.Owner
 	writer   string
 	attempts atomic.Int64
-	// rounds counts the jobs that each of the parallel consumers has run.
+	// rounds is the number of jobs that each of the parallel consumers has run so far.
 	rounds int
 }
 
-// jobs runs n jobs. Each consumer has its own targets, so no job waits for another.
+// jobs runs n jobs, split evenly among the parallel consumers. Each consumer uses its own keys, so
+// no job waits for another.
 func (w *worker) jobs(ctx context.Context, n int) error {
 	group, ctx := errgroup.WithContext(ctx)
 	first := w.rounds
@@ -115,10 +119,11 @@ func (w *worker) jobs(ctx context.Context, n int) error {
 	return group.Wait()
 }
 
-// kibibyte is the effect of a document or a message of 1 KiB, with its headers.
+// kibibyte stands in for the commit payload of a 1 KiB document or message, including its headers.
 var kibibyte = bytes.Repeat([]byte("x"), 1200)
 
-// job acquires a lease, commits a document and a message, and releases the lease. Each call takes the last ending along.
+// job acquires a lease, commits a document and a message, and releases the lease. The outcome of
+// each commit is sent along with the next call, instead of in a call of its own.
 func (w *worker) job(ctx context.Context, target string) error {
 	id, err := leaseclient.Identity{TenantID: "tenant", ProgramID: "program", TargetNamespace: "ns", TargetID: target, ActorName: "actor"}.Normalize()
 	if err != nil {
@@ -160,7 +165,7 @@ func (w *worker) job(ctx context.Context, target string) error {
 	return err
 }
 
-// newCall names a new request.
+// newCall returns the request ID and deadline for a new lease store call.
 func newCall() leaseclient.Call {
 	return leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(patience)}
 }

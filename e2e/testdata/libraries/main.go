@@ -1,4 +1,6 @@
-// Command worker runs jobs with amqp091 and one shared client of kivik. harness.Library describes jobs and commands.
+// Command worker is the test worker for the Go client library. It consumes jobs with amqp091, and
+// writes documents with one shared Kivik client. See harness.Library for the job format and the
+// commands that it accepts.
 package main
 
 import (

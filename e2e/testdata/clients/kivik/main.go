@@ -1,5 +1,5 @@
-// Command kivik runs the kivik client through the sidecar. The client sends every body compressed
-// and in chunks.
+// Command kivik exercises the sidecar with the Kivik CouchDB client, which sends every request body
+// compressed and with chunked encoding.
 package main
 
 import (
@@ -21,10 +21,13 @@ func main() {
 	}
 }
 
-// run makes the requests of all client tests, and prints their results and errors.
+// run makes the standard sequence of requests that every client test uses, and prints the results
+// as JSON. holder is the URL of a sidecar that holds the lease, and lost is the URL of a sidecar
+// that doesn't.
 func run(ctx context.Context, holder, lost, name string) error {
 	out := map[string]string{}
-	// With credentials in the URL, kivik would open a session, which PouchDB Server does not know.
+	// Use basic authentication. With credentials in the URL, Kivik would open a session, which
+	// PouchDB Server doesn't support.
 	user := couchdb.BasicAuth(os.Getenv("COUCH_USER"), os.Getenv("COUCH_PASSWORD"))
 	client, err := kivik.New("couch", holder, user)
 	if err != nil {
@@ -43,7 +46,7 @@ func run(ctx context.Context, holder, lost, name string) error {
 	out["conflict"] = fmt.Sprint(kivik.HTTPStatus(err))
 	plain := db
 	if os.Getenv("FENCERIDER_TEST_COUCHDB_KIND") == "pouchdb" {
-		// PouchDB Server accepts no compressed attachments.
+		// PouchDB Server doesn't accept compressed attachments.
 		c, err := kivik.New("couch", holder, user, couchdb.OptionNoRequestCompression())
 		if err != nil {
 			return err

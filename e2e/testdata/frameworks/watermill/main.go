@@ -1,5 +1,6 @@
-// Command watermill is a worker of Watermill. It puts a job back after a passing failure, and sends it to the poison queue
-// after any other one. A second handler reads the results directly from RabbitMQ.
+// Command watermill is a queue worker built on the Watermill framework. It requeues a job after a
+// temporary failure, and sends the job to the poison queue after any other failure. A second
+// handler reads the results directly from RabbitMQ.
 package main
 
 import (
@@ -19,7 +20,8 @@ import (
 
 var errPassing = errors.New("try again")
 
-// call tells the test of the order that a message names.
+// call reports the order ID in m to the test's HTTP server, and returns that ID. The server's
+// response decides whether the job succeeds, fails temporarily or fails permanently.
 func call(path string, m *message.Message) (order string, err error) {
 	var body struct {
 		Order string `json:"order_id"`
