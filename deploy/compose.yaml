@@ -1,11 +1,12 @@
-# The three servers, and two replicas of a queue worker with its sidecar:
+# Runs Valkey, CouchDB, RabbitMQ, and two replicas of a queue worker, each with its own sidecar:
 #
 #   docker compose -f deploy/compose.yaml up --build
 #
-# docs/containers.md explains this file. Set the three passwords and PROBE_TOKEN in the environment.
+# Set VALKEY_PASSWORD, COUCHDB_PASSWORD, RABBITMQ_PASSWORD and PROBE_TOKEN in the environment.
+# See docs/containers.md for details.
 name: fencerider
 
-# How long a worker may take to finish its job after SIGTERM. Set it above your longest job.
+# How long a worker may take to finish its job after SIGTERM. Set it higher than the duration of your longest job.
 x-grace: &grace 5m
 
 x-servers: &servers
@@ -16,8 +17,9 @@ x-servers: &servers
   FENCERIDER_AMQP_URL: amqp://worker@rabbitmq:5672
   FENCERIDER_AMQP_PASSWORD: ${RABBITMQ_PASSWORD:-change-me}
 
-# A sidecar and its worker share the network of a third container, as in a pod. So the worker reaches
-# the sidecar at localhost. The network of the sidecar's own container would end with each restart.
+# As in a Kubernetes pod, a sidecar and its worker share the network of a third container, so the worker
+# reaches the sidecar on localhost. Sharing the sidecar's own network wouldn't work, because that network
+# is destroyed whenever the sidecar restarts.
 x-pod: &pod
   image: busybox:1.37
   command: [sleep, infinity]
@@ -29,31 +31,33 @@ x-sidecar: &sidecar
   build: {context: ..}
   restart: unless-stopped
   stop_grace_period: 25s
-  # The log has an audit event for each request to the lease API. Docker rotates no log by default.
+  # Rotate the log, which Docker doesn't do by default. The sidecar logs an audit event for every lease API request.
   logging: {driver: json-file, options: {max-size: 64m, max-file: "10"}}
   environment:
     <<: *servers
     FENCERIDER_POLICY_FILE: /etc/fencerider/policy.yaml
-    # The hard limit of a job. Set it above your longest job.
+    # A job loses its lease after this timeout. Set it higher than the duration of your longest job.
     FENCERIDER_JOB_TIMEOUT: 15m
-    # The sidecar logs in for its worker, which so has no password for the servers.
+    # The sidecar logs in to CouchDB and RabbitMQ on the worker's behalf, so the worker needs no passwords.
     FENCERIDER_COUCH_LOGIN: sidecar
     FENCERIDER_AMQP_LOGIN: sidecar
-    # The sockets admit the worker's user, and no other besides root and the sidecar's own.
+    # The worker's user ID. Only this user, root and the sidecar's own user can connect to the sidecar's sockets.
     FENCERIDER_WORKER_UID: "1000"
-    # A published port does not reach the loopback address of a container. Other containers then reach
-    # the status page, too. The token keeps them from posing as a kubelet that has restarted the worker.
+    # Listen on all interfaces, because a published port can't reach a container's loopback address. This also
+    # exposes the status page to other containers. The probe token stops them from impersonating a kubelet
+    # and making the sidecar believe that its worker has been restarted.
     FENCERIDER_ADMIN_LISTEN: 0.0.0.0:9464
     FENCERIDER_EXPOSE: admin
     FENCERIDER_SERVICE_PROBE_TOKEN: ${PROBE_TOKEN:-change-me}
-    # An operator needs an API key to take a lease away. The file must exist when the sidecar starts.
+    # An operator needs an API key to revoke or force-release a lease. If set, the file must exist when the sidecar starts.
     FENCERIDER_API_KEYS_FILE: ${API_KEYS_FILE:-}
     FENCERIDER_API_PEPPER: ${API_PEPPER:-}
   depends_on:
     init: {condition: service_completed_successfully}
     setup: {condition: service_completed_successfully}
 
-# `fencerider follow` starts the worker when the sidecar is ready, and restarts it when a lost job hangs.
+# `fencerider follow` starts the worker once the sidecar is ready, and restarts the worker if a job hangs
+# after losing its lease.
 x-worker: &worker
   build: {context: .., target: worker}
   restart: unless-stopped
@@ -67,9 +71,9 @@ x-worker: &worker
   command: [python3, named_worker.py]
 
 services:
-  # A replica's volume has the sockets, and the state file with which a restarted sidecar resumes its work.
-  # The policy is mounted with its folder: a mounted file keeps its old content when an editor replaces it.
-  # With `restart: true`, Compose stops a worker before it replaces that worker's sidecar.
+  # Each replica has a volume for the sidecar's sockets and for the state file from which a restarted sidecar resumes.
+  # The policy's whole directory is mounted, because a single mounted file keeps its old content when an editor
+  # replaces it. `restart: true` makes Compose stop a worker before replacing that worker's sidecar.
   pod-a:
     <<: *pod
     hostname: replica-a
@@ -98,7 +102,7 @@ services:
     volumes: ["sockets-b:/run/fencerider:ro"]
     depends_on: {sidecar-b: {condition: service_started, restart: true}}
 
-  # Creates the namespace in the lease store. It is safe to repeat.
+  # Creates Fencerider's namespace in Valkey. This step is idempotent.
   init:
     build: {context: ..}
     command: [init]
@@ -108,8 +112,8 @@ services:
       valkey: {condition: service_healthy}
       couchdb: {condition: service_healthy}
 
-  # Creates the databases and the queue directly at the servers. It is safe to repeat.
-  # Without _users, CouchDB logs an error every few seconds.
+  # Creates the databases and the queue, connecting directly to the servers. This step is idempotent.
+  # It also creates the _users database, without which CouchDB logs an error every few seconds.
   setup:
     build: {context: .., target: worker}
     environment:
@@ -158,16 +162,16 @@ services:
   rabbitmq:
     image: rabbitmq:4.2.5
     restart: unless-stopped
-    # RabbitMQ stores its data under its host name. Without a fixed name, it would start empty
-    # after `down` and `up`.
+    # RabbitMQ stores its data under its host name. Without a fixed host name, it would start with no data
+    # after `docker compose down` and `up`.
     hostname: rabbitmq
-    # A health check as root could create the Erlang cookie first, which the server then cannot read.
+    # Don't run as root: a health check could then create the Erlang cookie first, and the server couldn't read it.
     user: rabbitmq
     environment:
       RABBITMQ_DEFAULT_USER: worker
       RABBITMQ_DEFAULT_PASS: ${RABBITMQ_PASSWORD:-change-me}
-    # `fencerider dead-letters` on the host moves messages over this port. Workers must not use it,
-    # because it bypasses the sidecars.
+    # This port is for running `fencerider dead-letters` on the host. Workers must not use it, because it
+    # bypasses the sidecars.
     ports: ["127.0.0.1:5680:5672"]
     volumes:
       - rabbitmq:/var/lib/rabbitmq

@@ -1,6 +1,8 @@
-// Package deploy holds files for running the binary: settings, users and roles for the
-// lease store, CouchDB and RabbitMQ, container files, manifests and units, a dashboard
-// and alerts, policies, example workers, the script that starts real services, and the
-// demo. Its Go files are tests that these files fit the code, and examples. Only the
-// packages helm, valkey, couchdb and rabbitmq are built into the binary.
+// Package deploy holds the files for deploying Fencerider: configuration, users and roles for
+// Valkey, CouchDB and RabbitMQ; container files, Kubernetes manifests and systemd units; a
+// dashboard and alerts; policies and example workers; the demo; and the script that starts real
+// servers for the tests.
+//
+// Its Go files are examples, and tests that check these files against the code. Only the
+// subpackages helm, valkey and couchdb are compiled into the binary.
 package deploy

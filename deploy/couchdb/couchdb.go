@@ -1,9 +1,10 @@
-// Package couchdb gives the shipped validation function of CouchDB to `fencerider setup`.
+// Package couchdb embeds our CouchDB validation function, for use by `fencerider setup`.
 package couchdb
 
-import _ "embed" // for the function
+import _ "embed" // for go:embed
 
-// Writers is writers.js, which lets only the roles of sidecars and workers write.
+// Writers is the content of writers.js, a CouchDB validation function that allows writes only from
+// users with the sidecar role or the worker role.
 //
 //go:embed writers.js
 var Writers string

@@ -1,8 +1,8 @@
-"""Counts once in the document of each target that it is given, each time under a lease that it acquires itself.
+"""For each key on the command line, acquires a lease through the lease API and increments the counter in that key's document.
 
     PYTHONPATH=../../leaseclient/python python3 own_leases.py page-3 page-4
 
-Runs beside `fencerider run`. COUCHDB_URL names the sidecar's listener, FENCERIDER_CONTROL_SOCKET and FENCERIDER_EVENTS_SOCKET its sockets.
+Needs a running `fencerider run`. Point COUCHDB_URL, FENCERIDER_CONTROL_SOCKET and FENCERIDER_EVENTS_SOCKET at that sidecar.
 """
 import http.client
 import json
@@ -19,14 +19,14 @@ LOGIN = b64encode(f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '
 
 
 class Control(http.client.HTTPConnection):
-    """A connection to the control socket. The sidecar releases the leases that are bound to it when it closes."""
+    """An HTTP connection to the control socket. When the connection closes, the sidecar releases the leases that are bound to it."""
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.connect(os.environ['FENCERIDER_CONTROL_SOCKET'])
 
 
-# Answer has the members that this worker reads in answers of the lease API and of CouchDB.
+# Answer lists the fields that this worker reads from the responses of the lease API and CouchDB.
 Answer = TypedDict('Answer', {'lease': dict[str, str], 'code': str, 'msg': str, 'reason': str, 'count': int}, total=False)
 
 
@@ -46,14 +46,14 @@ def count(target: str, job: fencerider.Job) -> None:
     doc['count'] += 1
     status, answer = ask(couch, 'PUT', path, doc, **headers)
     if status not in (201, 202):
-        sys.exit(f"{target}: {answer['reason']}")  # lease_lost: others may have changed the document, so start over
+        sys.exit(f"{target}: {answer['reason']}")  # after lease_lost, start over: another worker may have changed the document
 
 
 for name in sys.argv[1:]:
     control = Control('control', timeout=60)
     status, answer = ask(control, 'POST', '/v1/leases/acquire', {'target_id': name, 'bind': 'connection', 'wait_ms': 10_000})
     if status != 200:
-        sys.exit(f"{name}: {answer['code']}: {answer['msg']}")  # lease_conflict: another worker has the target
+        sys.exit(f"{name}: {answer['code']}: {answer['msg']}")  # lease_conflict: another worker holds the lease on this key
     with fencerider.Job(answer['lease']['lease_id']) as job:
         count(name, job)
     ask(control, 'POST', '/v1/leases/release', {'lease_id': job.lease})

@@ -1,12 +1,12 @@
-// Counts in a document for as long as the lease is held.
+// Increments a counter in a document for as long as the lease is held.
 //
 //     fencerider exec -- node deploy/examples/worker.js
 //
-// Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker exits with 5 when the
-// lease is lost, and with 0 after a SIGTERM.
+// To use a separate `fencerider run`, replace `fencerider exec` with `fencerider follow`. The worker exits with status 5
+// if the lease is lost, and with status 0 after a SIGTERM.
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const fencerider = require('../../leaseclient/node'); // 'fencerider', once it is installed
+const fencerider = require('../../leaseclient/node'); // use require('fencerider') once the library is installed
 
 const env = process.env;
 const url = new URL(`${env.WORKER_DATABASE || 'starintel'}/${encodeURIComponent(env.WORKER_DOCUMENT || 'target:1')}`, env.COUCHDB_URL);
@@ -17,13 +17,13 @@ const headers = { 'Content-Type': 'application/json', Authorization: 'Basic ' + 
 
 const stopping = new AbortController();
 /** @param {number} status @param {string} why */
-const stop = (status, why) => stopping.abort({ status, why }); // the first reason counts
+const stop = (status, why) => stopping.abort({ status, why }); // only the first call has an effect
 
-/** Reads the document, counts in it, and returns how many seconds to pause. @param {import('fencerider').Job} job */
+/** Increments the document's counter, and returns how many seconds to sleep. @param {import('fencerider').Job} job */
 async function work(job) {
   let answer = await job.fetch(url, { headers });
   if (answer.ok || answer.status === 404) {
-    const doc = answer.ok ? await answer.json() : {}; // the revision is in it
+    const doc = answer.ok ? await answer.json() : {}; // includes _rev, which the update needs
     doc.count = (doc.count || 0) + 1;
     answer = await job.fetch(url, { method: 'PUT', headers, body: JSON.stringify(doc) });
   }
@@ -38,7 +38,7 @@ async function main(job) {
   job.signal.addEventListener('abort', () => stop(5, 'the lease is lost'));
   while (!stopping.signal.aborted) {
     const pause = await work(job).catch(async (err) => {
-      await sleep(2000); // when the sidecar ends, connections break first, and the events say why it ended
+      await sleep(2000); // if the sidecar is exiting, its connections break first, so wait for the event that says why
       stop(1, String(err.cause || err));
       return 0;
     });

@@ -1,10 +1,10 @@
-;;; Counts in a document for as long as the lease is held. Run it with
+;;; Increments a counter in a document for as long as the lease is held. Run it with
 ;;;     fencerider exec -- sbcl --script deploy/examples/worker.lisp
-;;; or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker exits with 5 when
-;;; the lease is lost, and with 0 after a SIGTERM.
+;;; To use a separate `fencerider run`, replace `fencerider exec` with `fencerider follow`. The worker exits with
+;;; status 5 if the lease is lost, and with status 0 after a SIGTERM.
 (require :sb-bsd-sockets)
 (use-package :sb-bsd-sockets)
-(defvar *reason* nil "The reason to stop: an exit status and a text. The first one counts.")
+(defvar *reason* nil "Why the worker must stop: an exit status and a message. Only the first reason is kept.")
 (defun stop (&rest reason) (sb-ext:compare-and-swap (symbol-value '*reason*) nil reason))
 (defun env (name &optional (default "")) (or (sb-ext:posix-getenv name) default))
 (defun after (mark text &aux (at (search mark text))) (and at (+ at (length mark))))
@@ -38,7 +38,7 @@
       (let ((answer (with-output-to-string (out) (loop for c = (read-char couch nil) while c do (write-char c out)))))
         (values answer (parse-integer answer :start 9 :end 12) (subseq answer (after (format nil "~a~:*~a" eol) answer)))))))
 
-(defun work () ; reads the document, writes it back with another count, and returns how long to pause
+(defun work () ; increments the document's counter, and returns how many seconds to sleep
   (multiple-value-bind (answer code doc) (ask "GET")
     (when (member code '(200 404))
       (let ((at (after "\"count\":" doc)))
@@ -53,7 +53,7 @@
 
 (sb-sys:enable-interrupt sb-unix:sigterm (lambda (&rest arguments) (declare (ignore arguments)) (stop 0 "SIGTERM")))
 (sb-thread:make-thread #'follow :arguments (list (open-socket 'local-socket (env "FENCERIDER_EVENTS_SOCKET"))))
-;; When the sidecar ends, connections break first. The events say why it ended.
+;; If the sidecar is exiting, its connections break first, so wait 2 s after an error for the event that says why.
 (loop until *reason* do (sleep (handler-case (work) (error (broken) (sleep 2) (stop 1 broken) 0))))
 (format t "~a~%" (second *reason*))
 (sb-ext:exit :code (first *reason*))

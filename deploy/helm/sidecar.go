@@ -1,9 +1,11 @@
-// Package helm holds the Helm chart, and gives the chart's definition of the sidecar to `fencerider inject`.
+// Package helm contains the Helm chart. It embeds the chart's definition of the sidecar container,
+// for use by `fencerider inject`.
 package helm
 
-import _ "embed" // for the definition
+import _ "embed" // for go:embed
 
-// Sidecar is the only definition of a pod's sidecar, as YAML with placeholders.
+// Sidecar is the definition of the sidecar in a Kubernetes pod, as YAML with placeholders. The Helm
+// chart and `fencerider inject` both use this one definition.
 //
 //go:embed fencerider/sidecar.yaml
 var Sidecar string

@@ -1,4 +1,4 @@
-"""Follows the changes feed of a database, writes an invoice for each order, and keeps its position in a local document.
+"""Follows a database's changes feed, writes an invoice for each order, and saves its checkpoint in a _local document.
 
     fencerider dev --target invoices --policy policy.yaml -- python3 follower.py
 """
@@ -19,12 +19,12 @@ HEADERS = {'Content-Type': 'application/json', 'Authorization': f'Basic {LOGIN}'
 CHECKPOINT = '_local/invoices'
 
 Change = TypedDict('Change', {'id': str, 'seq': str | int, 'deleted': bool}, total=False)
-# Answer has the fields that this worker reads in CouchDB's answers.
+# Answer lists the fields that this worker reads from CouchDB's responses.
 Answer = TypedDict('Answer', {'results': list[Change], 'seq': str | int, '_rev': str, 'rev': str, 'error': str}, total=False)
 
 
 def ask(method: str, path: str, body: object = None, allow: str = '') -> Answer:
-    """Sends a request. Any error but the allowed one stops the follower, so the checkpoint never passes a refused write."""
+    """Sends a request to CouchDB. Exits on any error other than `allow`, so the checkpoint never moves past a refused write."""
     with closing(http.client.HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)) as couch:
         couch.request(method, f'/{DATABASE}/{path}', json.dumps(body) if body else None, HEADERS)
         answer: Answer = json.load(couch.getresponse())
@@ -33,7 +33,7 @@ def ask(method: str, path: str, body: object = None, allow: str = '') -> Answer:
     return answer
 
 
-signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the next follower repeats an unfinished change
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # safe at any point: the next follower redoes an unfinished change
 checkpoint = ask('GET', CHECKPOINT, allow='not_found')
 if 'error' in checkpoint:
     checkpoint = {'seq': 0}
@@ -42,7 +42,7 @@ while True:
         order = change['id']
         is_order = order.startswith('order-') and not change.get('deleted')
         if is_order:
-            # A change can come again after a takeover. The id of the invoice makes that a conflict.
+            # After a takeover, a change can be processed twice. The invoice's fixed ID turns the duplicate into a harmless conflict.
             ask('PUT', 'invoice-' + quote(order, safe=''), {'order_id': order}, allow='conflict')
         checkpoint['seq'] = change['seq']
         checkpoint['_rev'] = ask('PUT', CHECKPOINT, checkpoint)['rev']

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/job"
 )
 
-// worker holds ordinary clients of CouchDB and RabbitMQ, with the sidecar's addresses.
+// worker holds ordinary CouchDB and RabbitMQ clients that are connected to the sidecar.
 type worker struct {
 	db *kivik.DB
 	ch *amqp091.Channel
@@ -27,7 +27,7 @@ func connect() (*worker, error) {
 	}
 	user := cmp.Or(u.User, url.UserPassword(os.Getenv("COUCHDB_USER"), os.Getenv("COUCHDB_PASSWORD")))
 	password, _ := user.Password()
-	u.User = nil // kivik would open a session for a user in the URL
+	u.User = nil // with credentials in the URL, Kivik would use session authentication
 	naming := couchdb.OptionHTTPClient(&http.Client{Transport: job.Transport{}})
 	couch, wrong := kivik.New("couch", u.String(), naming, couchdb.BasicAuth(user.Username(), password))
 	conn, err := amqp091.Dial(os.Getenv("AMQP_URL"))

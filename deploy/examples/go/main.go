@@ -1,9 +1,9 @@
-// Command go counts in a document and publishes each count, for as long as the lease is held.
+// Command go increments a counter in a document and publishes each value while it holds the lease.
 //
 //	go build -o worker ./deploy/examples/go && fencerider exec -- ./worker
 //
-// Or beside `fencerider run`, with `fencerider follow` in place of `fencerider exec`. The worker
-// exits with 5 when the lease is lost, and with 0 after a SIGTERM.
+// To use a separate `fencerider run`, replace `fencerider exec` with `fencerider follow`. The worker
+// exits with status 5 if the lease is lost, and with status 0 after a SIGTERM.
 package main
 
 import (
@@ -27,7 +27,7 @@ func main() {
 	w, err := connect()
 	for err == nil && running.Err() == nil {
 		var pause time.Duration
-		pause, err = judge(w.work(leased)) // a SIGTERM lets the item finish
+		pause, err = judge(w.work(leased)) // SIGTERM doesn't cancel leased, so the current iteration can finish
 		select {
 		case <-running.Done():
 		case <-time.After(pause):
@@ -43,7 +43,7 @@ func main() {
 	}
 }
 
-// judge returns how long to pause after an item. It returns an error only when the worker must stop.
+// judge returns the delay before the next iteration, or an error if err means the worker must stop.
 func judge(err error) (time.Duration, error) {
 	refusal, ok := errors.AsType[*chttp.HTTPError](err)
 	if !ok {

@@ -1,4 +1,4 @@
-// Takes jobs with amqplib. At SIGTERM, the worker finishes its jobs and takes no further one.
+// Consumes jobs with amqplib. On SIGTERM, the worker stops taking new jobs and finishes the ones that it has started.
 'use strict'
 const { once } = require('node:events')
 const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises')
@@ -15,7 +15,7 @@ process.on('SIGTERM', () => stopping.abort())
 async function consume (channel, queue, work) {
   /** @type {Set<Promise<void>>} */
   const running = new Set()
-  await channel.prefetch(10) // jobs of different keys run side by side
+  await channel.prefetch(10) // jobs with different keys run concurrently
   const { consumerTag } = await channel.consume(queue, (job) => {
     if (!job) { // RabbitMQ has cancelled the consumer
       process.exitCode = 1
@@ -28,17 +28,17 @@ async function consume (channel, queue, work) {
   await stopped
   await channel.cancel(consumerTag)
   await Promise.all(running)
-  await channel.close() // the last acknowledgements go out first
+  await channel.close() // flushes the last acknowledgements before closing
 }
 
-/** Ends a job that has failed. @param {Channel} channel @param {Job} job @param {boolean} final @returns {Promise<void>} */
+/** Rejects a job that has failed permanently, or else requeues it after a delay. @param {Channel} channel @param {Job} job @param {boolean} final @returns {Promise<void>} */
 async function giveUp (channel, job, final) {
-  // Node can handle an answer before an earlier signal. It polls for signals between two turns.
+  // Node may handle a response before a signal that arrived earlier. Yield to the event loop twice, so that a pending SIGTERM is seen.
   await nextTurn()
   await nextTurn()
-  // Under a fixed key, SIGTERM means that the lease is lost, which is not the job's fault.
+  // With a fixed key, SIGTERM means that the lease was lost. That isn't the job's fault, so requeue the job instead of rejecting it.
   if (final && !stopping.signal.aborted) return reject(channel, job)
-  // On a quorum queue the pause grows to a minute, since each requeue counts towards the delivery limit.
+  // On a quorum queue, back off exponentially up to 64 s, because each requeue counts toward the delivery limit.
   const returns = Number(job.properties.headers?.['x-delivery-count'] ?? 0)
   await sleep(1000 * 2 ** Math.min(returns, 6), null, { signal: stopping.signal }).catch(() => {})
   channel.nack(job)

@@ -1,4 +1,4 @@
-"""Takes jobs with pika, one at a time. At SIGTERM, the worker finishes its job and takes no further one."""
+"""Consumes jobs with pika, one at a time. On SIGTERM, the worker finishes its current job and then stops."""
 import contextlib
 import signal
 import threading
@@ -31,9 +31,9 @@ def consume(channel: BlockingChannel, queue: str, work: Work) -> None:
 
 
 def give_up(channel: BlockingChannel, method: Basic.Deliver, properties: BasicProperties, refusal: Exception) -> None:
-    """Ends a job after a refusal. A ConnectionError is a document's refusal that asks for a retry."""
+    """Rejects a job whose write was refused permanently, or else requeues it after a delay. A ConnectionError counts as temporary."""
     final = is_final(refusal) if isinstance(refusal, NackError) else not isinstance(refusal, ConnectionError)
-    # Under a fixed key, SIGTERM means that the lease is lost, which is not the job's fault.
+    # With a fixed key, SIGTERM means that the lease was lost. That isn't the job's fault, so requeue the job instead of rejecting it.
     if final and not stopping.is_set():
         return reject(channel, method, properties)
     end = time.monotonic() + pause(properties.headers)

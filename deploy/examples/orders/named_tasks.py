@@ -17,7 +17,7 @@ app.conf.update(task_acks_late=True, task_reject_on_worker_lost=True)
 app.conf.update(broker_transport_options={'confirm_publish': True})
 fencerider.install(app, dead_letters=True)
 
-# A task outlasts an outage of about 8 hours. Any other exception makes it a dead letter.
+# Retry connection errors for about 8 hours. Any other exception dead-letters the task.
 RETRY = dict(autoretry_for=[ConnectionError], retry_backoff=True, retry_backoff_max=60, max_retries=1000)
 NO_ANSWER = requests.ConnectionError, requests.Timeout, requests.exceptions.ChunkedEncodingError, json.JSONDecodeError
 
@@ -45,7 +45,7 @@ def ship(order_id: str, seconds: float = 0) -> None:
     print(f'worker {os.getpid()} ships {order_id}')
     order = ask('GET', order_id)
     task_id, done = ship.request.id or celery.uuid(), cast(list[str], order.get('counted_by', []))
-    if task_id in done:  # an earlier run has stored its result
+    if task_id in done:  # an earlier attempt has already stored this task's result
         return
     time.sleep(seconds)  # the work
     count = int(str(order.get('count', 0))) + 1

@@ -1,4 +1,4 @@
-"""Takes jobs {"order_id": "..."}, and builds an order's index entry once for each state of that order, however many jobs ask for it.
+"""Consumes jobs like {"order_id": "..."} and debounces them: each revision of an order is indexed once, however many jobs request it.
 
     PYTHONPATH=../../../leaseclient/python fencerider dev --policy policy.yaml -- python3 reindex.py
 """
@@ -22,8 +22,8 @@ def reindex(order_id: str, job: fencerider.Job) -> str:
     order = ask('GET', order_id, None, {})
     entry = ask('GET', f'index:{order_id}', None, {})
     if entry.get('source_rev') == order.get('_rev'):
-        return 'skipped'  # an earlier run has seen this state
-    entry |= build(order, job)  # publish here, with confirms
+        return 'skipped'  # an earlier job has already indexed this revision
+    entry |= build(order, job)  # publish any messages here, with publisher confirms
     entry |= {'order_id': order_id, 'source_rev': order.get('_rev')}
     ask('PUT', f'index:{order_id}', json.dumps(entry), job.http)
     return 'indexed'

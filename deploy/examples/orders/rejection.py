@@ -1,4 +1,4 @@
-"""The rule for a refused job: requeue it if the refusal's code asks for a retry, and reject it otherwise."""
+"""Decides what to do with a job whose write was refused: requeue it if the error code is retryable, and reject it otherwise."""
 from __future__ import annotations
 
 from collections.abc import Mapping
@@ -16,25 +16,25 @@ TEMPORARY = (
 
 
 def is_final(nack: NackError) -> bool:
-    """Tells whether the sidecar has refused a message for good. It returns such a message with 'ACCESS_REFUSED - code: ...'."""
+    """Reports whether the sidecar refused a message permanently, judging by the reply text 'ACCESS_REFUSED - CODE: ...'."""
     reasons = [returned.method.reply_text.partition(' - ')[2] for returned in nack.messages]
     return any(not reason.startswith(TEMPORARY) for reason in reasons)
 
 
 def pause(headers: Mapping[str, object] | None) -> int:
-    """Returns the seconds before a requeue. They grow to 64 on a quorum queue, where each requeue counts towards the delivery limit."""
+    """Returns the delay before a requeue, in seconds. On a quorum queue it doubles up to 64, as requeues count toward the delivery limit."""
     returns = int(str((headers or {}).get('x-delivery-count', 0)))
     return 1 << min(returns, 6)
 
 
 def may_reject(headers: Mapping[str, object] | None) -> bool:
-    """Allows five rejections, since a dead-letter exchange for retries would bring a refused job back for ever."""
+    """Reports whether the job has been rejected fewer than five times. Without a limit, a retrying dead-letter exchange would loop forever."""
     deaths = (headers or {}).get('x-death')
     return not isinstance(deaths, list) or sum(int(d['count']) for d in deaths if d['reason'] == 'rejected') < 5
 
 
 def reject(channel: BlockingChannel, method: Basic.Deliver, properties: BasicProperties) -> None:
-    """Makes a refused job a dead letter. If a second run can succeed, the sidecar runs the job again instead."""
+    """Rejects a job so that it is dead-lettered, unless the sidecar decides to retry it. After five rejections, acknowledges it instead."""
     if may_reject(properties.headers):
         channel.basic_reject(method.delivery_tag, requeue=False)
     else:

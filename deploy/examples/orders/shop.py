@@ -1,4 +1,4 @@
-"""The work of a job: reads the document of its order, counts in it and writes it back."""
+"""The application logic of the example jobs: read an order's document, increment its counter and write it back."""
 import json
 import os
 import time
@@ -8,25 +8,25 @@ from http.client import HTTPConnection
 from urllib.parse import quote, unquote, urlsplit
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
-DONE = f'{QUEUE}.done'  # the routing key with which a worker announces a result
+DONE = f'{QUEUE}.done'  # the routing key for the message that announces a finished job
 COUCH = urlsplit(os.environ['COUCHDB_URL'])
 LOGIN = 'Basic ' + b64encode(f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}".encode()).decode()
 
 
 class Refused(OSError):
-    """The sidecar has refused a write."""
+    """The sidecar refused a write."""
 
 
 class Unavailable(ConnectionError):
-    """The sidecar asks for a retry of a request."""
+    """The sidecar can't handle the request right now, and the request should be retried."""
 
 
 class LeaseLost(Refused):
-    """The sidecar has refused a write, because the job has lost its lease, or has got none."""
+    """The sidecar refused a write because the job has lost its lease or never had one."""
 
 
 def ask(method: str, order_id: str, body: str | None, headers: dict[str, str]) -> dict[str, object]:
-    """Sends one request for an order's document in the database "results". A missing document is empty."""
+    """Reads or writes an order's document in the database "results". Reading a missing document returns {}."""
     path = f"/{os.environ.get('WORKER_DATABASE', 'results')}/{quote(order_id, safe='')}"
     with closing(HTTPConnection(COUCH.hostname or '', COUCH.port, timeout=60)) as couch:
         couch.request(method, path, body, {'Authorization': LOGIN, **headers})
@@ -46,7 +46,7 @@ def ask(method: str, order_id: str, body: str | None, headers: dict[str, str]) -
 
 
 def count(order_id: str, seconds: float = 0, headers: dict[str, str] | None = None) -> None:
-    """Adds one to the order's count, and takes some seconds for it. Two calls that overlap would conflict."""
+    """Increments the order's counter, sleeping between the read and the write. Overlapping calls for one order would conflict."""
     doc = ask('GET', order_id, None, {})
     time.sleep(seconds)
     doc.update(order_id=order_id, count=int(str(doc.get('count', 0))) + 1)

@@ -1,4 +1,4 @@
-"""Takes jobs {"order_id": "...", "seconds": 2} from the queue "jobs" with pika. It knows nothing of leases.
+"""Consumes jobs like {"order_id": "...", "seconds": 2} from the queue "jobs" with pika. It doesn't use the Fencerider library.
 
     fencerider dev --policy policy.yaml -- python3 worker.py
 """

@@ -1,4 +1,4 @@
-// Takes jobs {"target_id": "..."} from the queue "jobs" with amqplib, and acknowledges each when its result is written.
+// Consumes jobs like {"target_id": "..."} from the queue "jobs" with amqplib, and acknowledges each job after writing its result.
 //
 //     COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672 node amqplib_worker.js
 'use strict'
@@ -13,9 +13,9 @@ const ask = (method, id, doc) => fetch(`${couch.origin}/${process.env.WORKER_DAT
   method, body: doc && JSON.stringify(doc), headers: { 'Content-Type': 'application/json', Authorization: login }
 })
 
-/** Adds one to a target's count. @param {string} targetId @returns {Promise<{ response: Response, isWrite: boolean }>} the last response */
+/** Increments a key's counter. @param {string} targetId @returns {Promise<{ response: Response, isWrite: boolean }>} the last response */
 async function count (targetId) {
-  const id = encodeURIComponent(targetId.replace(/^_/, 'target:_')) // CouchDB reserves ids with _
+  const id = encodeURIComponent(targetId.replace(/^_/, 'target:_')) // CouchDB reserves IDs that start with _
   const stored = await ask('GET', id)
   if (!stored.ok && stored.status !== 404) return { response: stored, isWrite: false }
   const doc = stored.ok ? await stored.json() : { target_id: targetId, count: 0 }

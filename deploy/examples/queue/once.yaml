@@ -1,4 +1,4 @@
-# Policy for once_worker.py. The sidecar recognizes a repeated message only if a rule fences that message.
+# Policy for once_worker.py. The sidecar can deduplicate a message only if a rule fences that message.
 version: 2
 defaults: {tenant_id: tenant-main, program_id: program-a, actor_name: counter, target_namespace: counters}
 couch:

@@ -1,6 +1,6 @@
-"""Sends jobs of one target to once_worker.py, one for each message id.
+"""Sends jobs for one key to once_worker.py, one job per message ID.
 
-    python3 once_send.py TARGET ID...
+    python3 once_send.py KEY ID...
 """
 import json
 import os

@@ -1,4 +1,4 @@
-"""Counts each job once and announces it once, however often the job runs. The producer gives each job its own message id.
+"""An idempotent worker: each job is counted once and announced once, even if it is retried. Every job needs a unique message ID.
 
     fencerider dev --policy once.yaml -- python3 once_worker.py
 """
@@ -13,11 +13,11 @@ from consumer import consume, give_up
 from results import LeaseLost, Refused, Unavailable, ask, read
 
 QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
-REMEMBERED = 100  # other jobs of the target can run between two runs of one job
+REMEMBERED = 100  # job IDs to keep per key, because other jobs with that key can run before a retry
 
 
 def count_once(target_id: str, job_id: str) -> None:
-    """Stores the job's id in the same write as the result. A second run finds the id, and changes nothing."""
+    """Increments the counter and records the job's ID in a single write. A retry finds the ID and changes nothing."""
     doc = read(target_id)
     done = cast(list[str], doc.get('done', []))
     if job_id not in done:
@@ -25,7 +25,7 @@ def count_once(target_id: str, job_id: str) -> None:
 
 
 def announce(channel: BlockingChannel, target_id: str, job_id: str) -> None:
-    """Publishes the same message in every run. The sidecar delivers only the first one."""
+    """Publishes the same idempotent message in every attempt. The sidecar forwards only the first copy."""
     once = pika.BasicProperties(message_id=f'{job_id}-counted', headers={'x-fencerider-idempotent': True}, delivery_mode=2)
     channel.basic_publish('', f'{QUEUE}.counted', json.dumps({'counted': target_id}), once)
 

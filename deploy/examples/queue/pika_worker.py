@@ -1,5 +1,5 @@
-"""Takes jobs {"target_id": "..."} from the queue "jobs" with pika, and acknowledges each when its result is written.
-A job with "seconds": 2 takes that long.
+"""Consumes jobs like {"target_id": "..."} from the queue "jobs" with pika, and acknowledges each job after writing its result.
+Add "seconds": 2 to a job to make it take two seconds.
 
     COUCHDB_URL=http://user:password@127.0.0.1:5984 AMQP_URL=amqp://user:password@127.0.0.1:5672 python3 pika_worker.py
 """

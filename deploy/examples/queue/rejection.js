@@ -1,4 +1,4 @@
-// The rule for a refused job: requeue it if the refusal's code asks for a retry, and reject it otherwise.
+// Decides what to do with a job whose write was refused: requeue it if the error code is retryable, and reject it otherwise.
 'use strict'
 
 const TEMPORARY = [
@@ -6,15 +6,15 @@ const TEMPORARY = [
   'lease_outcome_unknown', 'lease_rate_limited', 'upstream_unavailable'
 ]
 
-/** Tells whether the sidecar has refused a message for good. @param {import('amqplib').Message} returned @returns {boolean} */
+/** Reports whether the sidecar refused a returned message permanently. @param {import('amqplib').Message} returned @returns {boolean} */
 function isFinal (returned) {
   const reason = String(Reflect.get(returned.fields, 'replyText'))
   return !TEMPORARY.some((code) => reason.startsWith(`ACCESS_REFUSED - ${code}`))
 }
 
 /**
- * Makes a refused job a dead letter. If a second run can succeed, the sidecar runs the job again instead.
- * A dead-letter exchange for retries would bring the job back for ever, so five rejections are the limit.
+ * Rejects a job so that it is dead-lettered. If a retry could succeed, the sidecar retries the job instead. After five
+ * rejections the job is acknowledged, because a dead-letter exchange that routes it back for retries would loop forever.
  * @param {import('amqplib').Channel} channel @param {import('amqplib').Message} job @returns {void}
  */
 function reject (channel, job) {

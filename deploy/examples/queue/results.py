@@ -1,4 +1,4 @@
-"""The work of a job: reads the document of its target, counts in it and writes it back."""
+"""The application logic of the example jobs: read a key's document, increment its counter and write it back."""
 import json
 import os
 import time
@@ -12,20 +12,20 @@ USER = f"{unquote(COUCH.username or '')}:{unquote(COUCH.password or '')}"
 
 
 class Refused(urllib.error.HTTPError):
-    """The sidecar has refused a write, as under a wrong policy."""
+    """The sidecar refused a write permanently, for example because the policy doesn't allow it."""
 
 
 class Unavailable(urllib.error.HTTPError, ConnectionError):
-    """The sidecar asks for a retry of a request."""
+    """The sidecar can't handle the request right now, and the request should be retried."""
 
 
 class LeaseLost(Exception):
-    """The sidecar has refused a write, because the job has lost its lease, or has got none."""
+    """The sidecar refused a write because the job has lost its lease or never had one."""
 
 
 def ask(method: str, document: str, body: dict[str, object] | None = None) -> dict[str, object]:
-    """Sends one request to the database "results"; a status of 400 or more raises LeaseLost or HTTPError."""
-    document = quote('target:' + document if document.startswith('_') else document, safe='')  # CouchDB reserves ids with _
+    """Reads or writes a document in the database "results". Raises LeaseLost or an HTTPError if the status is 400 or higher."""
+    document = quote('target:' + document if document.startswith('_') else document, safe='')  # CouchDB reserves IDs that start with _
     url = f"{COUCH.scheme}://{COUCH.hostname}:{COUCH.port}/{os.environ.get('WORKER_DATABASE', 'results')}/{document}"
     headers = {'Content-Type': 'application/json', 'Authorization': 'Basic ' + b64encode(USER.encode()).decode()}
     request = urllib.request.Request(url, json.dumps(body).encode() if body else None, headers, method=method)
@@ -43,7 +43,7 @@ def ask(method: str, document: str, body: dict[str, object] | None = None) -> di
 
 
 def read(target_id: str) -> dict[str, object]:
-    """Returns the target's document, or a new one."""
+    """Returns the key's document, or a new document with a count of 0 if there is none."""
     try:
         return ask('GET', target_id)
     except urllib.error.HTTPError as missing:
@@ -53,7 +53,7 @@ def read(target_id: str) -> dict[str, object]:
 
 
 def count(target_id: str, seconds: float = 0) -> None:
-    """Adds one to the target's count, and takes some seconds for it. Two calls that overlap would conflict."""
+    """Increments the key's counter, sleeping between the read and the write. Overlapping calls for one key would conflict."""
     doc = read(target_id)
     time.sleep(seconds)
     ask('PUT', target_id, {**doc, 'count': int(str(doc['count'])) + 1})

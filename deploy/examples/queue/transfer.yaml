@@ -1,7 +1,7 @@
-# Policy for transfer_worker.py. A job has the lease of one account, and changes only that account's document.
+# Policy for transfer_worker.py. Each job holds the lease on one account, and changes only that account's document.
 version: 2
 rabbit:
   acks: [{queue: jobs, key: account}]
-  unmatched: pass  # the job that credits the other account
+  unmatched: pass  # lets a job publish the follow-up job that credits the other account
 couch:
   rules: [{database: results, key: _id}]

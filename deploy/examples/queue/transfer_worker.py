@@ -1,4 +1,4 @@
-"""Moves money between two accounts, in one job for each. A job without "to" is a credit. No amount may be negative.
+"""Transfers money with two jobs: a debit, which then publishes a credit (a job without "to"). Amounts must not be negative.
 
     {"id": "transfer-1", "account": "alice", "to": "bob", "amount": 30}
 
@@ -18,7 +18,7 @@ QUEUE = os.environ.get('WORKER_QUEUE', 'jobs')
 
 
 def book(account: str, job_id: str, change: int) -> bool:
-    """Changes the balance once for each id, and tells whether the funds have sufficed. One write stores both."""
+    """Applies a change at most once per job ID, and reports whether the funds were sufficient. One write stores the balance and the ID."""
     doc = read(account)
     entries = cast(dict[str, bool], doc.get('entries', {}))
     if job_id not in entries:
@@ -36,7 +36,7 @@ def work(channel: BlockingChannel, method: pika.spec.Basic.Deliver, properties: 
         if 'to' not in job:
             book(job['account'], job['id'], job['amount'])
         elif book(job['account'], job['id'], -job['amount']):
-            # Every run sends the credit, since an earlier one may have stopped behind its write.
+            # Publish the credit in every attempt, because an earlier attempt may have stopped right after writing the debit.
             credit = {'id': job['id'] + ':credit', 'account': job['to'], 'amount': job['amount']}
             channel.basic_publish('', QUEUE, json.dumps(credit), pika.BasicProperties(delivery_mode=2))
         channel.basic_ack(method.delivery_tag)

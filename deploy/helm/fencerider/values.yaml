@@ -1,12 +1,12 @@
-# Name of the config maps. Another name needs `fencerider inject --name`.
+# Name of the ConfigMaps. If you change it, pass the same name to `fencerider inject --name`.
 name: fencerider
 
-# The image that you have built and pushed, with its tag. Without it: fencerider, with the chart's version as its tag.
+# The Fencerider image that you have built and pushed, including its tag. Defaults to fencerider:<chart version>.
 image: ""
-# For the job that runs `fencerider init`. A sidecar uses those of its pod.
+# Pull secrets for the Job that runs `fencerider init`. A sidecar uses the pull secrets of its own pod.
 imagePullSecrets: []
 
-# Addresses with the sidecars' users, without passwords. Valkey is needed, and CouchDB or RabbitMQ or both.
+# Server URLs, with the sidecars' user names but no passwords. Valkey is required, plus at least one of CouchDB and RabbitMQ.
 valkey:
   url: "" # valkey://fencerider@valkey:6379
 couchdb:
@@ -15,48 +15,50 @@ amqp:
   url: "" # amqp://fencerider@rabbitmq:5672
 
 auth:
-  # Your secret with the keys valkey-password, couchdb-password and amqp-password. Another name needs `fencerider inject --secret`.
-  # The secret of this name plus -api-keys can hold the API keys: docs/containers.md#kubernetes.
+  # Name of your Secret with the keys valkey-password, couchdb-password and amqp-password. If you change it, pass the same
+  # name to `fencerider inject --secret`. An optional second Secret, named <existingSecret>-api-keys, holds the API keys.
+  # See docs/containers.md#kubernetes.
   existingSecret: fencerider
 
-# Further settings of all sidecars. `fencerider config --table` lists them.
+# Additional settings for all sidecars. Run `fencerider config --table` to list the available settings.
 config:
   FENCERIDER_LEASE_MAX_LIFETIME: 24h
 
-# The policy of queue workers, as text (--set-file policy=policy.yaml) or as YAML.
+# The policy for queue workers, either as a string (--set-file policy=policy.yaml) or as inline YAML.
 policy: ""
-# Further files in /etc/fencerider of each sidecar, by name: policies of single workloads, certificates of authorities.
+# Additional files to mount in /etc/fencerider in each sidecar, keyed by file name, such as per-workload policies or CA certificates.
 files: {}
 
 init:
-  # Runs `fencerider init` at the installation, and again when image or settings change.
+  # Run `fencerider init` in a Job on installation, and again whenever the image or the settings change.
   enabled: true
   args: []
 
-# Fields that replace those of sidecar.yaml in the job and in the template fencerider.pod, such as resources.
+# Overrides for container fields in sidecar.yaml, such as resources. They apply to the init Job and the fencerider.pod template.
 sidecar: {}
-# For the job. A private key in the secret needs fsGroup.
+# Pod security context for the init Job. Set fsGroup if the Secret contains a private key.
 podSecurityContext: {}
 
 networkPolicy:
-  # Lets only pods with a sidecar, a server's own pods, and the peers in `also` reach the servers of this namespace.
+  # Restrict access to the servers in this namespace to pods with a sidecar, each server's own pods, and the peers in `also`.
   enabled: false
-  # Peers as in a network policy: producers of jobs, operators, backups, monitoring.
+  # Additional NetworkPolicy peers that may reach the servers, such as job producers, operators, backups and monitoring.
   also: []
-  # Compare the labels with `kubectl get pods --show-labels`.
+  # The server pods to protect. Check these labels against `kubectl get pods --show-labels`.
   servers:
     - {name: valkey, labels: {app.kubernetes.io/name: valkey}, ports: [6379, 26379]}
     - {name: couchdb, labels: {app.kubernetes.io/name: couchdb}, ports: [5984, 6984]}
     - {name: couchdb-chart, labels: {app: couchdb}, ports: [5984, 6984]}
     - {name: rabbitmq, labels: {app.kubernetes.io/name: rabbitmq}, ports: [5672, 5671]}
     - {name: rabbitmq-operator, labels: {app.kubernetes.io/component: rabbitmq}, ports: [5672, 5671]}
-  # With peers here, only these reach the port of metrics and status, and other ports of pods with a sidecar are closed.
+  # If you list NetworkPolicy peers here, only they can reach the sidecars' metrics and status port. All other ports of pods
+  # with a sidecar are then closed.
   monitoring: []
 
-# For the Prometheus Operator.
+# Resources for the Prometheus Operator.
 metrics:
   podMonitor: false
-  # Alerts: --set-file metrics.prometheusRule=deploy/prometheus/fencerider.rules.yaml
+  # To install the alert rules, use --set-file metrics.prometheusRule=deploy/prometheus/fencerider.rules.yaml
   prometheusRule: ""
-  # Labels by which your Prometheus selects both.
+  # Labels that your Prometheus uses to select the PodMonitor and the PrometheusRule.
   labels: {}
