@@ -1,5 +1,5 @@
-"""Shows on real services how a worker loses its lease and its late writes are refused. Each claim is
-checked by what the stores hold. The exit status is 1 when a claim does not hold.
+"""Demonstrates on real servers that a worker's late writes are refused after it has lost its lease.
+Each claim is checked against what CouchDB and RabbitMQ have stored. Exits with status 1 if a check fails.
 """
 
 import json
@@ -27,82 +27,82 @@ def stored(doc_id: str) -> tuple[object, object]:
 
 
 def fixed_target(channel: BlockingChannel) -> Replica:
-    """Shows two workers that want one target. Returns the replica that holds the target at the end."""
-    lease = dict(LEASE_TENANT_ID="tenant-main", LEASE_PROGRAM_ID="demo", LEASE_TARGET_NAMESPACE="demo", LEASE_TARGET_ID="target-1",
+    """Shows two workers competing for one fixed key. Returns the replica that holds the lease at the end."""
+    lease = dict(LEASE_TENANT_ID="tenant-main", LEASE_PROGRAM_ID="demo", LEASE_TARGET_NAMESPACE="demo", LEASE_TARGET_ID="key-1",
                  LEASE_ACTOR_NAME="worker", LEASE_TTL=f"{TTL}s", LEASE_ON_LOSS="stay")
-    step("Worker A holds the lease of target-1 and works")
+    step("Worker A acquires the lease on key-1 and starts working")
     a = Replica("A", "worker.py", **lease)
     a.wait_for("/readyz")
-    claim("A's document write goes through", *a.do("write target-1 first draft by A"))
+    claim("A's document write succeeds", *a.do("write key-1 first draft by A"))
     claim("A's publish is confirmed", *a.do("publish result 1 by A"))
 
-    step("Worker B wants the same target")
+    step("Worker B tries to work on the same key")
     b = Replica("B", "worker.py", **lease)
     time.sleep(TTL)
     held, answer = b.probe("/readyz")
-    claim("B's sidecar runs and does not get the lease while A renews it", not held and "not held" in answer)
-    hasty = b.do("write target-1 hasty draft by B")
-    claim("a write by B is refused until it has the lease", hasty.reason.startswith("403"), hasty.reason)
+    claim("B's sidecar can't acquire the lease while A keeps renewing it", not held and "not held" in answer)
+    hasty = b.do("write key-1 hasty draft by B")
+    claim("B's write is refused, because B doesn't hold the lease", hasty.reason.startswith("403"), hasty.reason)
 
-    step(f"A and its sidecar are paused, as by a long pause of the machine, for longer than the lease of {TTL} s")
+    step(f"A and its sidecar freeze, as in a VM pause, for longer than the lease's TTL of {TTL} s")
     a.pause()
     b.wait_for("/readyz")
-    tell("A's lease has run out, B has acquired it")
-    claim("B's document write goes through", *b.do("write target-1 second draft by B"))
+    tell("A's lease has expired, and B has acquired the lease on key-1")
+    claim("B's document write succeeds", *b.do("write key-1 second draft by B"))
     claim("B's publish is confirmed", *b.do("publish result 2 by B"))
 
-    step("A wakes up. It does not know that it has lost the lease, and goes on")
+    step("A wakes up and keeps writing, unaware that it has lost the lease")
     a.wake()
-    late = a.do("write target-1 late draft by A")
+    late = a.do("write key-1 late draft by A")
     claim("A's late document write is refused with lease_lost", late.reason.startswith("403 lease_lost"), late.reason)
     late = a.do("publish late result by A")
     claim("A's late publish is refused", not late.ok, late.reason)
     lost = a.event("lease_lost")
-    claim("A was told over its event socket", lost["code"] == "lease_lost", json.dumps({k: lost[k] for k in ("event", "reason", "code")}))
+    claim("A is notified of the lost lease on its event socket", lost["code"] == "lease_lost", json.dumps({k: lost[k] for k in ("event", "reason", "code")}))
 
-    step("What the stores hold")
-    document = stored("target-1")
+    step("Checking what CouchDB and RabbitMQ have stored")
+    document = stored("key-1")
     messages: list[tuple[int, str]] = []
     while (message := channel.basic_get("results", auto_ack=True))[0]:
         messages.append((int(message[1].headers["x-fence-fencing-token"]), message[2].decode()))
-        tell(f"RabbitMQ, message of token {messages[-1][0]}: {messages[-1][1]}")
-    claim("the document is B's and carries B's higher fencing token", document == ("second draft by B", 2))
-    claim("the queue has what was confirmed, once and in order, and no late result", messages == [(1, "result 1 by A"), (2, "result 2 by B")])
+        tell(f"RabbitMQ, message with fencing token {messages[-1][0]}: {messages[-1][1]}")
+    claim("the document has B's text and B's higher fencing token", document == ("second draft by B", 2))
+    claim("the queue has each confirmed message once, in order, and doesn't have A's late message", messages == [(1, "result 1 by A"), (2, "result 2 by B")])
     a.stop()
     b.stop_worker()
     return b
 
 
 def queue_workers(channel: BlockingChannel) -> None:
-    """Shows two unchanged queue workers that get jobs of one target."""
+    """Shows two unmodified queue workers that receive jobs with the same key."""
     policy = str(HERE.parent / "examples/orders/policy.yaml")
-    step("Queue worker C, which knows nothing of leases, takes job 1 of order-1")
+    step("Worker C, an unmodified queue worker, receives job 1 for the key order-1")
     channel.basic_publish("", "jobs", json.dumps({"name": "job 1", "order_id": "order-1"}))
     c = Replica("C", "queue_worker.py", POLICY_FILE=policy)
-    claim("C begins job 1", c.next_job() == "job 1")
+    claim("C starts job 1", c.next_job() == "job 1")
 
-    step("C and its sidecar are paused in the middle of the job. Queue worker D takes job 2 of order-1")
+    step("C and its sidecar freeze in the middle of job 1, and job 2 for the same key goes to worker D")
     c.pause()
     d = Replica("D", "queue_worker.py", POLICY_FILE=policy)
     channel.basic_publish("", "jobs", json.dumps({"name": "job 2", "order_id": "order-1"}))
-    claim("D begins job 2 when C's lease has run out", d.next_job() == "job 2")
-    claim("D's result goes through", *d.do("fresh result by D"))
+    claim("D starts job 2 once C's lease has expired", d.next_job() == "job 2")
+    claim("D's result for job 2 is stored", *d.do("fresh result by D"))
 
-    step("C wakes up, stores its old result and acknowledges job 1")
+    step("C wakes up, tries to store its stale result, and acknowledges job 1")
     c.wake()
     late = c.do("stale result by C")
     claim("C's late result is refused with lease_lost", late.reason.startswith("403 lease_lost"), late.reason)
-    claim("the document is D's", stored("order-1") == ("fresh result by D", 2))
+    claim("the document still has D's result", stored("order-1") == ("fresh result by D", 2))
     c.stop()
-    claim("job 1 is not lost: D gets it", d.next_job() == "job 1")
-    claim("its new result goes through", *d.do("result of job 1 by D"))
+    claim("job 1 isn't dropped: it is redelivered to D", d.next_job() == "job 1")
+    claim("D's result for job 1 is stored", *d.do("result of job 1 by D"))
     d.stop()
 
 
 def export_line() -> str:
-    """Returns the command that gives a shell the binary and the servers, with logins that may create databases and queues."""
+    """Returns a shell command that puts the binary on PATH and exports the server URLs, with credentials that can create databases and queues."""
     binaries = str(HERE.parent.parent / "bin")
-    # amqp-tools take a final slash for the name of another virtual host.
+    # Strip the trailing slash, which amqp-tools would read as the name of a different virtual host.
     couch, amqp = (shlex.quote(url.rstrip("/")) for url in (os.environ["FENCERIDER_TEST_COUCHDB_URL"], AMQP))
     return f'export PATH={shlex.quote(binaries)}:"$PATH" COUCHDB_URL={couch} AMQP_URL={amqp}'
 
@@ -114,10 +114,10 @@ def main() -> None:
             channel.queue_declare(queue, durable=True)
         b = fixed_target(channel)
         queue_workers(channel)
-        channel.queue_purge("jobs")  # the workers of "Try it" use this queue next
+        channel.queue_purge("jobs")  # leave the queue empty for the README's "Try it" section
     if failures:
-        raise Failure(f"claims that do not hold: {len(failures)}; the first one: {failures[0]}")
-    step("Still running, for you to try (the lease of target-1 is held by B):")
+        raise Failure(f"{len(failures)} of the demo's checks failed; the first failed check is: {failures[0]}")
+    step("The servers and B's sidecar, which holds the lease on key-1, are still running for you to try:")
     say(f"  CouchDB  through the sidecar  {b.couch_url}/demo")
     say(f"  RabbitMQ through the sidecar  {b.amqp_url}")
     say(f"  Valkey                        {os.environ['FENCERIDER_VALKEY_URL']}")
@@ -125,8 +125,8 @@ def main() -> None:
     say(f"  events                        nc -U {b.dir}/events.sock")
     say(f"  leases                        curl --unix-socket {b.dir}/control.sock http://x/v1/status")
     say("  stop everything               make demo-down")
-    say("\nall claims hold")
-    say('\nFor your first own job, paste this line and go on with "Try it" in README.md:\n')
+    say("\nAll checks passed.")
+    say('\nTo run your own jobs, paste this line into your shell and continue with "Try it" in README.md:\n')
     say(export_line())
 
 

@@ -1,5 +1,5 @@
-"""An ordinary queue worker that knows nothing of leases. The work of a job is to read a line from
-standard input, so the demo decides how long a job takes.
+"""An ordinary queue worker that doesn't know about leases. Each job blocks until it has read a line
+from standard input, which lets the demo control how long the job takes.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Starts, pauses and stops one sidecar with its worker."""
+"""Starts, pauses and stops a sidecar together with its worker."""
 
 import json
 import os
@@ -19,7 +19,7 @@ from worker import Result
 STATE = pathlib.Path(os.environ["DEMO_STATE"])
 HERE = pathlib.Path(__file__).parent
 TTL = 3
-# PATIENCE is the longest wait for a sidecar or a worker, in seconds.
+# PATIENCE is the timeout, in seconds, for every wait on a sidecar or a worker.
 PATIENCE = 60
 
 
@@ -30,13 +30,13 @@ def free_address() -> str:
 
 
 def through(url: str, address: str) -> str:
-    """Returns a URL with the same login at another address."""
+    """Returns the URL with its host and port replaced by address, keeping the credentials."""
     parts = urlsplit(url)
     return parts._replace(netloc=f"{parts.username}:{parts.password}@{address}").geturl()
 
 
 class Replica:
-    """A sidecar with a worker behind it and a reader of its events."""
+    """A sidecar, the worker that uses it, and a process that reads the sidecar's event socket."""
 
     def __init__(self, name: str, worker: str, **settings: str) -> None:
         self.name, self.dir = name, STATE / name
@@ -51,7 +51,7 @@ class Replica:
         self.worker = self.start("worker", [sys.executable, str(HERE / worker)], {"COUCHDB_URL": self.couch_url, "AMQP_URL": self.amqp_url})
 
     def start(self, role: str, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:
-        """Starts a process, and leaves its id and its start time where run.sh finds them."""
+        """Starts a process, and writes its PID and start time to a file so that run.sh can stop it later."""
         with open(self.dir / f"{role}.log", "wb") as log:
             process = subprocess.Popen(command, env=os.environ | environment, bufsize=0, start_new_session=True,
                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
@@ -61,10 +61,10 @@ class Replica:
 
     def failure(self, role: str, what: str) -> Failure:
         last = (self.dir / f"{role}.log").read_text().splitlines()[-1:]
-        return Failure(": ".join([f"the {role} of {self.name} {what}", *last]))
+        return Failure(": ".join([f"{self.name}'s {role} process {what}", *last]))
 
     def probe(self, path: str) -> tuple[bool, str]:
-        """Returns whether a health check passes, and the sidecar's answer."""
+        """Requests a health endpoint of the sidecar. Returns whether the check passed, and the response body or error."""
         try:
             with urllib.request.urlopen(f"http://{self.admin}{path}", timeout=5) as answer:
                 return True, answer.read().decode()
@@ -77,7 +77,7 @@ class Replica:
         limit = time.monotonic() + PATIENCE
         while not self.probe(path)[0]:
             if time.monotonic() > limit or self.sidecar.poll() is not None:
-                raise self.failure("sidecar", f"does not pass {path}")
+                raise self.failure("sidecar", f"exited or timed out before its {path} check passed")
             time.sleep(0.1)
 
     def read(self, role: str, process: subprocess.Popen[bytes]) -> bytes:
@@ -85,20 +85,20 @@ class Replica:
         assert process.stdout
         if select.select([process.stdout], [], [], PATIENCE)[0] and (line := process.stdout.readline()):
             return line
-        raise self.failure(role, f"has ended, or printed nothing in {PATIENCE} s")
+        raise self.failure(role, f"exited, or printed nothing for {PATIENCE} s")
 
     def next_job(self) -> str:
-        """Returns the name of the job that a queue worker begins."""
+        """Waits for the queue worker to start its next job, and returns the job's name."""
         return self.read("worker", self.worker).decode().strip()
 
     def do(self, line: str) -> Result:
-        """Gives the worker a line of input, and returns the result of its write."""
+        """Sends a line to the worker's standard input, and returns the result of the write that the line triggers."""
         assert self.worker.stdin
         self.worker.stdin.write(f"{line}\n".encode())
         return Result(*json.loads(self.read("worker", self.worker)))
 
     def event(self, name: str) -> dict[str, object]:
-        """Returns the next event with a name."""
+        """Returns the sidecar's next event with the given name, skipping other events."""
         while True:
             event: dict[str, object] = json.loads(self.read("events", self.events))
             if event["event"] == name:

@@ -1,4 +1,4 @@
-"""Prints the steps of the demo and the verdict on each claim."""
+"""Prints the demo's steps and the result of each check."""
 
 import time
 
@@ -7,7 +7,7 @@ failures: list[str] = []
 
 
 class Failure(Exception):
-    """The demo cannot go on. The text says why, in one line."""
+    """An error that stops the demo. Its message is a one-line explanation."""
 
 
 def say(text: str) -> None:
@@ -15,7 +15,7 @@ def say(text: str) -> None:
 
 
 def tell(text: str) -> None:
-    """Prints a line with the time since the start."""
+    """Prints a line, prefixed with the seconds since the demo started."""
     say(f"{time.monotonic() - BEGAN:6.1f} s  {text}")
 
 
@@ -25,7 +25,7 @@ def step(text: str) -> None:
 
 
 def claim(text: str, holds: bool, detail: str = "") -> None:
-    """Prints whether a claim holds, and records a claim that does not."""
+    """Prints PASS or FAIL for a check, and adds a failed check to `failures`."""
     if not holds:
         failures.append(text)
     tell(f"{'PASS' if holds else 'FAIL'}  {text}")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The demo on real services.
+# Runs the demo on real Valkey, CouchDB and RabbitMQ servers.
 #
-#   run.sh up     install what is missing, start everything, run the demo
+#   run.sh up     install any missing programs, start the servers and run the demo
 #   run.sh down   stop everything that `up` started
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -9,10 +9,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 . deploy/programs.sh
 state=$cache/demo
 
-# ours PID START: succeeds when the process runs and has this start time. Another process may have got the id.
+# ours PID START succeeds if the process PID is running and has the start time START. The start time guards against PID reuse.
 ours() { [ "$(awk '$3 != "Z" { print $22 }' "/proc/$1/stat" 2>/dev/null)" = "${2:-none}" ]; }
 
-# stop ends the sidecars, the workers and the servers, also paused ones. Their logs stay.
+# stop terminates the sidecars, workers and servers, including paused ones. It keeps their logs.
 stop() {
   local file pid start i
   for file in "$state"/*/*.pid; do
@@ -35,9 +35,9 @@ down() {
   rm -rf "$state"
 }
 
-# make_users sets the servers up as the manual recommends, and exports the addresses with the logins of
-# sidecars and workers. PouchDB Server has no users, and those of a CouchDB that the demo has not started
-# stay as they are. There the administrator's login serves.
+# make_users creates the users that the manual recommends, and exports server URLs with the sidecar's and the
+# worker's credentials. It uses the CouchDB administrator instead in two cases: with PouchDB Server, which has
+# no users, and with an existing CouchDB, whose users the demo must not change.
 make_users() {
   local sidecar worker couch=${FENCERIDER_TEST_COUCHDB_URL%/} amqp=${FENCERIDER_TEST_AMQP_URL#*@}
   amqp=${amqp%/}
@@ -59,7 +59,7 @@ make_users() {
 
 up() {
   local name
-  # The settings of the quick start may still be in the user's shell.
+  # Unset any Fencerider settings that are left in the user's shell from the quick start.
   for name in "${!FENCERIDER_@}"; do [[ $name == FENCERIDER_TEST_* ]] || unset "$name"; done
   [ ! -e "$state" ] || down
   install_services
@@ -72,7 +72,7 @@ up() {
 
   mkdir -p "$state"
   chmod 700 "$state"
-  trap 'stop; echo "demo: everything is stopped; the logs are in $state" >&2' EXIT
+  trap 'stop; echo "demo: stopped all servers, sidecars and workers; their logs are in $state" >&2' EXIT
   trap 'exit 130' INT
   trap 'exit 143' TERM
   deploy/services.sh start "$state/services"

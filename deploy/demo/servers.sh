@@ -1,18 +1,19 @@
-# Read this file with a dot, in the checkout and after `make demo`. It gives the shell what `fencerider setup` needs to
-# reach the demo's servers: the addresses $valkey, $couchdb and $rabbitmq, and RABBITMQCTL. The administrators' passwords
-# go into the files $demo/valkey-admin and $demo/couchdb-admin.
-# shellcheck shell=bash disable=SC2034 # the reader's shell uses the variables
+# Source this file from the repository root after `make demo`. It sets the variables that `fencerider setup` needs to reach
+# the demo's servers: $valkey, $couchdb, $rabbitmq and RABBITMQCTL. It also writes the administrator passwords to the files
+# $demo/valkey-admin and $demo/couchdb-admin.
+# shellcheck shell=bash disable=SC2034 # the variables are used by the shell that sources this file
 
 demo=$PWD/.cache/demo
 
-# demo_url NAME prints a URL of the demo. A subshell reads the file, since its variables would mislead the next `make demo`.
+# demo_url NAME prints the URL of one of the demo's servers. It sources the env file in a subshell, because that file's
+# variables would interfere with the next `make demo` in the user's shell.
 demo_url() (
   # shellcheck disable=SC1091
   . "$demo/services/env" && printenv "FENCERIDER_TEST_$1_URL"
 )
 
 if [ ! -e "$demo/services/env" ]; then
-  echo "the demo does not run in $PWD: run 'make demo' first" >&2
+  echo "the demo isn't running in $PWD: run 'make demo' first" >&2
   return 1
 fi
 valkey=$(demo_url VALKEY_ADMIN | sed -E 's#.*//([^:]*):.*@#\1@#')

@@ -1,5 +1,5 @@
-"""An ordinary worker that knows nothing of leases. It writes documents with curl and publishes with
-pika.
+"""An ordinary worker that doesn't know about leases. It writes documents with curl and publishes
+messages with pika.
 
 Each line of standard input is a job: "write ID TEXT" or "publish TEXT". The worker prints the result
 of each job as one line of JSON.
@@ -23,7 +23,7 @@ class Result(NamedTuple):
 
 
 def curl(method: str, url: str, body: dict[str, object] | None = None) -> tuple[int, dict[str, object]]:
-    """Sends one request with curl, and returns the status and the answer."""
+    """Sends an HTTP request with curl, and returns the status code and the decoded JSON body."""
     command = ["curl", "-s", "-S", "--max-time", "60", "-X", method, "-w", "\n%{http_code}", url]
     if body is not None:
         command += ["-H", "Content-Type: application/json", "-d", json.dumps(body)]
@@ -35,7 +35,7 @@ def curl(method: str, url: str, body: dict[str, object] | None = None) -> tuple[
 
 
 def write(doc_id: str, text: str) -> Result:
-    """Writes a document the way every CouchDB client does: read, change, put."""
+    """Updates a document with the usual CouchDB read-modify-write."""
     url = f"{os.environ['COUCHDB_URL']}/demo/{doc_id}"
     status, doc = curl("GET", url)
     status, answer = curl("PUT", url, {**(doc if status == 200 else {}), "order_id": doc_id, "text": text})
@@ -43,7 +43,7 @@ def write(doc_id: str, text: str) -> Result:
 
 
 class Publisher:
-    """Publishes on one connection that stays open."""
+    """Publishes messages over one long-lived connection, reconnecting after an error."""
 
     channel: BlockingChannel | None = None
 
