@@ -54,7 +54,7 @@ const runsOfANight = `tests:
 func TestDashboardShowsFirstAttemptOfKindAndMean(t *testing.T) {
 	leasetest.RequireTool(t, "promtool", "--version")
 	file := filepath.Join(t.TempDir(), "test.yaml")
-	text := fmt.Sprintf(runsOfANight, queryOfPanel(t, "Mean time in hand by kind of job"), queryOfPanel(t, "Time in hand by kind of job"))
+	text := fmt.Sprintf(runsOfANight, queryOfPanel(t, "Mean attempt duration by job kind"), queryOfPanel(t, "Attempt duration by job kind"))
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 
 	out, err := exec.Command("promtool", "test", "rules", file).CombinedOutput()

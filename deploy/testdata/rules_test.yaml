@@ -15,8 +15,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: a, check: couchdb}
             exp_annotations:
-              summary: "a: the check couchdb fails"
-              description: "For two minutes. Its workers' writes are refused or wait. /readyz of the sidecar says more."
+              summary: "a: the readiness check couchdb is failing"
+              description: "The check has been failing for two minutes, so writes through this sidecar are refused or delayed. The sidecar's /readyz endpoint shows the cause."
       - {eval_time: 8m, alertname: FenceriderNotReady}
       - {eval_time: 3m, alertname: FenceriderStoreForgot}
       - eval_time: 5m
@@ -24,8 +24,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: f, kind: forgotten}
             exp_annotations:
-              summary: "the lease store has lost data, or has restarted without a registry, and the namespace is closed"
-              description: "Every write is refused until `fencerider recover` has run. Look at the log first."
+              summary: "Valkey has lost data or restarted without a registry, so Fencerider is refusing writes in this namespace"
+              description: "Writes are refused until you run `fencerider recover`. Check the sidecar logs first to see what was lost."
   - name: leases that are given back or taken away are no loss
     interval: 1m
     input_series:
@@ -39,8 +39,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, reason: expired}
             exp_annotations:
-              summary: "leases are lost: expired"
-              description: "Pauses of the machine, or a lease store that is slow or unreachable. Workers stop and start over."
+              summary: "sidecars are losing leases unexpectedly (reason: expired)"
+              description: "The affected workers have to stop and redo their work. Check whether the machine is pausing, and whether Valkey is slow or unreachable."
   - name: commits that come and go are none that stay
     interval: 1m
     input_series:
@@ -53,16 +53,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stuck}
             exp_annotations:
-              summary: "accepted writes stay unfinished"
-              description: "`fencerider log list` shows them. CouchDB or RabbitMQ may refuse them to the sidecars' user."
+              summary: "there have been accepted but undelivered writes for more than 15 minutes"
+              description: "Run `fencerider log list` to see the writes. Check that the sidecars' user has permission to make them in CouchDB or RabbitMQ."
       - {eval_time: 15m, alertname: FenceriderQuarantine}
       - eval_time: 30m
         alertname: FenceriderQuarantine
         exp_alerts:
           - exp_labels: {severity: critical, job: f}
             exp_annotations:
-              summary: "accepted writes are in quarantine and not delivered"
-              description: "`fencerider quarantine list` shows them; retry them when what was missing is there again, or drop them."
+              summary: "accepted writes can't be delivered and have been quarantined"
+              description: "Run `fencerider quarantine list` to see the writes. Fix the cause, such as a missing database or exchange, and then retry the writes, or drop them."
   - name: a slow job idles another worker, a lost job idles a third one, and short waits are no fault
     interval: 1m
     input_series:
@@ -81,22 +81,22 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: waiter}
             exp_annotations:
-              summary: "waiter waits for a target that somebody else holds"
-              description: "`fencerider status` names the target, and `fencerider why TARGET` its holder."
+              summary: "waiter has been waiting for over a minute for a key whose lease is held by another worker"
+              description: "Run `fencerider status` to see the key, and `fencerider why KEY` to see who holds its lease."
       - eval_time: 2m
         alertname: FenceriderWorkerIdle
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: idle}
             exp_annotations:
-              summary: "idle: jobs wait while the worker has none"
-              description: "A lost job or a revocation may be in the way. `fencerider status` says what each job waits for."
+              summary: "idle: the worker is idle although jobs are waiting in its sidecar"
+              description: "The jobs may be blocked by a revocation, or by a stale attempt (one that lost its lease but may still be running). `fencerider status` shows what each job is waiting for."
       - eval_time: 8m
         alertname: FenceriderJobSlow
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: holder}
             exp_annotations:
               summary: "holder: a job has held its lease for eight minutes"
-              description: "It may hang. `fencerider status` shows whether others wait, and the time that is left. Set this rule above your longest job."
+              description: "The job may be hung. `fencerider status` shows whether other jobs are waiting for its key, and how long it has until it times out. If your jobs normally take this long, raise this alert's threshold."
   - name: one worker has lost its consumer, and another one polls every two minutes
     interval: 1m
     input_series:
@@ -109,8 +109,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: deaf}
             exp_annotations:
-              summary: "deaf: the worker has had no consumer and no job for six minutes"
-              description: "Restart it, or set FENCERIDER_NO_CONSUMER_TIMEOUT. Exempt workers that only publish, or that poll less often."
+              summary: "deaf: the worker has had no RabbitMQ consumer and no job for six minutes"
+              description: "Restart the worker, or set FENCERIDER_NO_CONSUMER_TIMEOUT to have it restarted automatically. Exclude workers from this alert if they only publish, or if they poll less often than every five minutes."
   - name: one worker keeps requeuing a job, and the sidecar of another one gives a job up
     interval: 1m
     input_series:
@@ -124,15 +124,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: looping}
             exp_annotations:
-              summary: "looping: a job is requeued in every run, keeps timing out, or keeps crashing its worker"
-              description: "Later jobs of its key wait. `fencerider failures` and the sidecar's log name the job. Remove the cause, or end the job: docs/when-a-job-fails.md"
+              summary: "looping: a job keeps being requeued, timing out or crashing its worker"
+              description: "Later jobs with the same key are blocked. Find the job with `fencerider failures` or in the sidecar's log, and then fix the cause or cancel the job. See docs/when-a-job-fails.md"
       - eval_time: 4m
         alertname: FenceriderJobGivenUp
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: limited}
             exp_annotations:
-              summary: "limited: a job was rejected under max_requeues"
-              description: "`fencerider failures` names the job and its last error. Remove the cause, and send the job again: docs/dead-letters.md"
+              summary: "limited: a job was rejected because it exceeded max_requeues"
+              description: "`fencerider failures` shows the job and its last error. Fix the cause, and then resend the job from the dead-letter queue. See docs/dead-letters.md"
   - name: one storing worker requeues a superseded job, and another one shares the lock of its results
     interval: 1m
     input_series:
@@ -146,15 +146,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: looping}
             exp_annotations:
-              summary: "looping: a job comes back again and again after superseded"
-              description: "Let the worker acknowledge a job after that refusal. `fencerider status` names the queue."
+              summary: "looping: a job keeps being retried although a newer result has superseded its write"
+              description: "Retrying can't succeed, because a newer result is already stored. Change the worker to acknowledge a job whose write is refused with 403 superseded. `fencerider status` shows the queue."
       - eval_time: 4m
         alertname: FenceriderResultsUnordered
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: sharing}
             exp_annotations:
-              summary: "sharing: the storing worker shares the lock of its results, so they are not ordered"
-              description: "Give it another actor_name than the sender. `fencerider status` names the queue."
+              summary: "sharing: results can't be ordered, because the worker that stores them uses the same lock as the worker that publishes them"
+              description: "In the policy, give the worker that stores the results a different actor_name from the worker that publishes them. `fencerider status` shows the queue."
   - name: a certificate comes to its end
     interval: 1m
     input_series:
@@ -167,8 +167,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: f, holder: couchdb}
             exp_annotations:
-              summary: "the certificate of couchdb expires in 13 days"
-              description: "Renew it. `fencerider reload` reads the sidecar's own certificates again."
+              summary: "the TLS certificate of couchdb expires in 13 days"
+              description: "Renew the certificate. If it is the sidecar's own certificate, run `fencerider reload` afterwards."
   - name: a lock stays blocked, and another one has short waits
     interval: 1m
     input_series:
@@ -180,8 +180,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: f, lock_key: long, waits_for: rabbitmq_alarm}
             exp_annotations:
-              summary: "the lock long takes no writes: it waits for rabbitmq_alarm"
-              description: "`fencerider status` and `fencerider doctor` name its target; docs/troubleshooting.md says what ends the wait."
+              summary: "writes under the lock long are blocked, waiting for rabbitmq_alarm"
+              description: "Run `fencerider status` or `fencerider doctor` to see which key the lock belongs to. docs/troubleshooting.md explains how to unblock it."
   - name: dead letters wait, by each endpoint of RabbitMQ
     interval: 1m
     input_series:
@@ -198,12 +198,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: r, vhost: /, queue: jobs.dead}
             exp_annotations:
-              summary: "dead letters wait in jobs.dead: 3"
-              description: "These jobs are not done. Remove the cause, and choose those to send again with `fencerider dead-letters list`: docs/dead-letters.md"
+              summary: "the dead-letter queue jobs.dead has 3 message(s)"
+              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letters.md"
           - exp_labels: {severity: warning, job: r, vhost: shop, queue: mails.dead}
             exp_annotations:
-              summary: "dead letters wait in mails.dead: 1"
-              description: "These jobs are not done. Remove the cause, and choose those to send again with `fencerider dead-letters list`: docs/dead-letters.md"
+              summary: "the dead-letter queue mails.dead has 1 message(s)"
+              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letters.md"
   - name: each kind of trouble before the first scrape is reported, for a while
     interval: 1m
     input_series:
