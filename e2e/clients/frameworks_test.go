@@ -148,7 +148,7 @@ func tryFramework(t *testing.T, f framework) {
 			t.Errorf("the job %s is left in its queue", left.Body)
 		}
 	}
-	if !strings.Contains(x.sidecar.Logs(), "withheld the") {
+	if !strings.Contains(x.sidecar.Logs(), "discarded the") {
 		t.Error("the log names no message of the lost run")
 	}
 }

@@ -100,7 +100,7 @@ func TestCeleryReportsNoTaskWithItsOwnStrategyAsStopped(t *testing.T) {
 		x.awaitWorkerOutput(2, "] received")
 
 		require.Len(t, x.snapshot("lost_jobs"), 1)
-		assert.NotContains(t, x.sidecar.Logs(), "a worker says that it has stopped")
-		x.awaitWorkerOutput(1, "does not cover the task work, which has its own Strategy: its writes may name no lease")
+		assert.NotContains(t, x.sidecar.Logs(), "a worker confirmed that it has stopped")
+		x.awaitWorkerOutput(1, "does not cover the task work, which has a custom Strategy: its writes may carry no lease ID")
 	})
 }

@@ -266,7 +266,7 @@ func (e *terminatingTask) loseLease() {
 // awaitLoss reads the log, since a task that stops quickly leaves the snapshot's lost jobs between two looks.
 func (e *terminatingTask) awaitLoss() {
 	leasetest.Eventually(e.T, "the sidecar knows of the loss", func() bool {
-		return strings.Contains(e.sidecar.Logs(), "a job is lost and may still run")
+		return strings.Contains(e.sidecar.Logs(), "job lost its lease but may still be running in the worker")
 	})
 	e.isLost = true
 }

@@ -99,7 +99,7 @@ func TestComposeFile(t *testing.T) {
 		p.exec("worker-a", p.services["worker-a"].User, "fencerider", "status").requireSuccess()
 
 		assert.NotZero(t, p.exec("worker-a", stranger, "fencerider", "quit").exitCode())
-		sidecar.expectOutput("refused another user's process")
+		sidecar.expectOutput("refused a socket connection from a Unix user that is not authorized")
 		p.exec("worker-a", stranger, "fencerider", "follow", "--", "true").expectOutput("FENCERIDER_WORKER_UID=2000")
 		p.awaitHealth("sidecar-a")
 	})
@@ -120,7 +120,7 @@ func TestComposeFile(t *testing.T) {
 		assert.Len(t, p.Direct(http.MethodGet, "/order-7/picture", "", http.StatusOK).Body, len(picture))
 
 		p.exec("worker-a", s.User, "fencerider", "follow", "--", "true").requireSuccess()
-		p.up("worker-a").expectOutput("may not open its event socket; start the sidecar with FENCERIDER_WORKER_UID=1000")
+		p.up("worker-a").expectOutput("has no permission to open its event socket; start the sidecar with FENCERIDER_WORKER_UID=1000")
 	})
 
 	t.Run("the image knows its version", func(t *testing.T) {

@@ -82,10 +82,10 @@ func TestChartRefusesWithTheReason(t *testing.T) {
 		"does not match pattern":    servers + "config: {LOG_LEVEL: debug}",
 		"LOG_LEVL is not a setting": servers + "config: {FENCERIDER_LOG_LEVL: debug}",
 		"one of enforce, observe":   servers + "config: {FENCERIDER_MODE: watch}",
-		"must be a time":            servers + "config: {FENCERIDER_JOB_TIMEOUT: 600}",
+		"must be a duration":        servers + "config: {FENCERIDER_JOB_TIMEOUT: 600}",
 		"from 1 to 65535":           servers + "config: {FENCERIDER_LEND_PREFETCH: 0}",
 		"nor among its files":       servers + "config: {FENCERIDER_WORKERS_FILE: /etc/fencerider/workers.yaml}",
-		"with its scheme":           strings.Replace(servers, "http://", "", 1),
+		"with a supported scheme":   strings.Replace(servers, "http://", "", 1),
 		"AMQP_URL needs a user":     strings.Replace(servers, "f@rabbitmq", "rabbitmq", 1),
 	} {
 		if _, err := render(t, values); err == nil || !strings.Contains(err.Error(), reason) || strings.Contains(err.Error(), "hunter2") {

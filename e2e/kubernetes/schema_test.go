@@ -104,6 +104,6 @@ func TestInjectPrintsNothingAfterARefusal(t *testing.T) {
 	out, err := cmd.Output()
 	if said := harness.Stderr(err); assert.Empty(t, out, "%v: %s", err, said) {
 		assert.Equal(t, 2, cmd.ProcessState.ExitCode(), "%v: %s %s", err, said, out)
-		assert.Contains(t, said, "standard input: Deployment crawler: has hostNetwork", "%v: %s", err, out)
+		assert.Contains(t, said, "standard input: Deployment crawler: hostNetwork isn't supported", "%v: %s", err, out)
 	}
 }

@@ -205,7 +205,7 @@ active proctype world() {
   do
   :: atomic { if :: MAY_END(0) -> c = 0 :: MAY_END(1) -> c = 1 :: MAY_END(2) -> c = 2 fi;      /* End */
        printf("commit %d is ended\n", c);
-       if :: DOCUMENTS && until_not_after[c] > 0 && !HAS(may_be_late) -> ADD(refused) :: else fi; /* provenRefusal */
+       if :: DOCUMENTS && until_not_after[c] > 0 && !HAS(may_be_late) -> ADD(refused) :: else fi; /* verifyRefusal */
        DROP(endings); take_out(); c = 0 }
   :: atomic { LEASED -> s = store.holder;
        if

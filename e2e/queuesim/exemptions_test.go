@@ -45,11 +45,11 @@ var (
 	sidecarStops  = newExemption("lost job: the sidecar stops with its worker", "a sidecar that stops")
 	crossesCancel = newExemption("lost job: it crosses a cancel", "a delivery during a cancel")
 	waitsTooLong  = newExemption("lost job: it waits for 15 minutes", "15 minutes of waiting")
-	behindOwnJob  = newExemption("lost job: the worker leaves with an earlier job", "also returns the jobs that wait behind that job")
-	cannotStay    = newExemption("lost job: it cannot stay", "No job can stay")
+	behindOwnJob  = newExemption("lost job: the worker leaves with an earlier job", "also requeues the jobs that wait behind that job")
+	cannotStay    = newExemption("lost job: it cannot stay", "No requeue can be deferred after basic.recover")
 	tooHasty      = newExemption("lost job, idle worker: a hasty consumer", "A consumer must wait at least as long as a lease takes")
 	usualReturn   = newExemption("lost job: the limit is below the usual returns", "2 in total; then the job stays with its sidecar")
-	endOfStay     = newExemption("lost job: the limit is below the returns of a backlog", "a backlog that stays, while no worker takes its first job")
+	endOfStay     = newExemption("lost job: the limit is below the returns of a backlog", "a deferred backlog whose first job no up to 5, after timeouts")
 
 	leaseTaken   = newExemption("second run: lease lost", "An operator took the lease away, or Valkey lost it.")
 	timeExceeded = newExemption("second run: time limit", "The run [took too long]")
@@ -59,24 +59,24 @@ var (
 	returnedTwice   = newExemption("order: two returns", "A job has come back to a quorum queue twice")
 	sidecarReturned = newExemption("order: two returns by the sidecar", "A job has come back to a quorum queue twice").inAtMost(0.015)
 	crossedClose    = newExemption("order: a delivery crosses a close", "is on its way to the sidecar when the worker closes its channel").inAtMost(0.005)
-	requeuedLast    = newExemption("order: no delivery limit", "puts a returned job last")
-	otherQueue      = newExemption("order: another queue", "Another queue has jobs of the same target.")
+	requeuedLast    = newExemption("order: no delivery limit", "puts a requeued job last")
+	otherQueue      = newExemption("order: another queue", "Another queue has jobs with the same key.")
 
 	serverDown  = newExemption("idle worker, method: outage", "While Valkey is down, no job starts")
 	noLookAhead = newExemption("idle worker: single active consumer", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
 	behindBusy  = newExemption("idle worker: the look-ahead ends", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
-	behindGone  = newExemption("idle worker: an earlier job is gone", "A returned job that is purged or dropped delays its key")
-	placeLost   = newExemption("idle worker: a return during an outage", "A job that goes back while Valkey is down")
+	behindGone  = newExemption("idle worker: an earlier job is gone", "A requeued job that is purged or dropped delays its key")
+	placeLost   = newExemption("idle worker: a return during an outage", "A job that is requeued while Valkey is down")
 	behindLost  = newExemption("idle worker: a lost job may run", "worker gets no later job of the key until the old run is over")
 
 	namesLease = newExemption("no restart: the worker names its lease", "No job ever waits for a lost one.")
 
-	lostFreesPlace = newExemption("prefetch: a lost job", "A lost job does not count towards the prefetch")
+	lostFreesPlace = newExemption("prefetch: a lost job", "A stale attempt does not count towards the prefetch")
 
 	equalMessage = newExemption("cancel: an equal message has come back", "can reject that one instead")
 
 	heldOutlivesPurge = newExemption("method: purge", "A purge misses the jobs that wait in a sidecar.")
-	pollWaits         = newExemption("method: basic.get waits", "After four returns, basic.get waits")
+	pollWaits         = newExemption("method: basic.get waits", "After four requeues, basic.get waits")
 	refusalCloses     = newExemption("method: a refusal closes the channel", "The channel stays open, unless the worker has no consumer and no other job left.")
 )
 

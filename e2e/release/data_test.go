@@ -66,7 +66,7 @@ func openData(t *testing.T, release string, upgraded bool) {
 		nextToken = 2
 	}
 	if upgraded {
-		require.Contains(t, harness.MustRun(t, w.Command(nil, "upgrade")), "has format 3")
+		require.Contains(t, harness.MustRun(t, w.Command(nil, "upgrade")), "was upgraded to format 3")
 	}
 
 	// Every view prints the same as with the release.

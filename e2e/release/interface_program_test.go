@@ -47,12 +47,17 @@ func settingsOf(t *testing.T, p harness.Program) []string {
 		words = append(words, row[1]+"=x")
 	}
 	complaints, _ := runProgram(p, t, words, "config")
-	forms := map[string]string{"must be a number": "number", "must be a time such as": "time", "must be an address such as scheme": "address", "must be true or false": "truth value"}
+	forms := map[string]*regexp.Regexp{
+		"number":      regexp.MustCompile(`^must be a number`),
+		"time":        regexp.MustCompile(`^must be a (duration|time) such as`),         // v0.18.0 says "time"
+		"address":     regexp.MustCompile(`^must be (a URL|an address) such as scheme`), // v0.18.0 says "an address"
+		"truth value": regexp.MustCompile(`^must be true or false`),
+	}
 	form := make(map[string]string)
 	for line := range strings.Lines(complaints) {
 		name, complaint, _ := strings.Cut(strings.TrimPrefix(line, "fencerider: "), " ")
-		for text, f := range forms {
-			if strings.HasPrefix(complaint, text) {
+		for f, message := range forms {
+			if message.MatchString(complaint) {
 				form[strings.TrimSuffix(name, ":")] = f
 			}
 		}
@@ -60,6 +65,8 @@ func settingsOf(t *testing.T, p harness.Program) []string {
 	if found := slices.Compact(slices.Sorted(maps.Values(form))); len(found) != len(forms) {
 		t.Fatalf("no setting is complained about in one of the forms, only in %q:\n%s", found, complaints)
 	}
+	// A description may also say "Required unless ...", which is not the marker of a required setting.
+	required := regexp.MustCompile(`\. Required(\.|$)`)
 	var out []string
 	for _, row := range rows {
 		name, def, meaning := row[1], row[2], row[3]
@@ -70,7 +77,7 @@ func settingsOf(t *testing.T, p harness.Program) []string {
 		if def != "" {
 			out = append(out, fmt.Sprintf("%s is %s by default", name, def))
 		}
-		if !strings.Contains(meaning, ". Required") {
+		if !required.MatchString(meaning) {
 			out = append(out, name+" may be left out")
 		}
 		if strings.Contains(meaning, ". Also as `"+name+"_FILE`") {

@@ -36,7 +36,7 @@ const (
 
 var (
 	// underLoad matches the tests whose workers take what the processors give, and would starve the leases of other tests.
-	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|RollingUpdateUnderLoad`)
+	underLoad = regexp.MustCompile(`Nemesis|UnderLoadAndFaults|TheSameLoad|AuditDetectsViolationsWithoutTheGate|RollingUpdateUnderLoad`)
 	// buildsLong matches the tests that build an image, or a binary within a time limit of their own. Beside other tests, that
 	// can take too long.
 	buildsLong = regexp.MustCompile(`^Test(ComposeFile|SetupScriptFindsABinaryWhereverItIsInstalled)$`)
@@ -45,7 +45,8 @@ var (
 	// sharesUser matches the tests that create one user of RabbitMQ, and agree on that only within a process.
 	sharesUser = regexp.MustCompile(`^TestDeadLettersOf(Celery|Pika)AsPrinted$`)
 	// slow matches the tests that are started first, so that the run does not end with them alone.
-	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|FollowEnds|WaysATaskEnds`)
+	slow = regexp.MustCompile(`Amqp091|BrokerInTrouble|ExampleIn|RestartsCost|SurviveStoreRestarts|` +
+		`FollowEnds|FollowExitsWithout|FollowStopsAWorkerOnLeaseLoss|WaysATaskEnds|TaskTerminationModes`)
 )
 
 // verdict is the result of a test, as the progress shows it.

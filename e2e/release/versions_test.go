@@ -103,7 +103,7 @@ func upgradeAlongside(t *testing.T, release string) {
 	leasetest.Eventually(t, "the release's sidecar is counted, and its lease is shown", func() bool {
 		out := harness.MustRun(t, later.Command([]string{"FENCERIDER_SOCKET_DIR=" + s.Dir + "/s"}, "why", "one"))
 		// From v0.3.0 on a sidecar reports itself.
-		counted := strings.Contains(out, "1 further process is connected") || release == "550a4fb"
+		counted := strings.Contains(out, "1 other process is connected") || release == "550a4fb"
 		return counted && strings.Contains(out, "one is held by ")
 	})
 	if n, out := harness.ExitCode(later.Command(nil, "upgrade", "--strict")); n != 1 || markers(w)["1 format"] != format {
@@ -114,7 +114,7 @@ func upgradeAlongside(t *testing.T, release string) {
 	require.NoError(t, err)
 	<-broker.DroppedRequests()
 	out := upgrade()
-	assert.Contains(t, out, "has format 3")
+	assert.Contains(t, out, "was upgraded to format 3")
 	assert.Contains(t, out, "warning")
 	requireRefusesLaterFormat(w, s, "kept in format 3, which needs a later version of Fencerider")
 	s.Signal(syscall.SIGKILL)

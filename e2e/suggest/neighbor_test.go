@@ -126,7 +126,7 @@ func (p *supervised) runWithKeylessJob(of suggestion, unharmed []job) {
 		assert.True(p.t, k.write(interrupted) != nil || p.reportsUnfenced(of, interrupted), "a lost run that the worker still has is refused")
 		lost.finish()
 		if k.write(interrupted) == nil && !p.reportsUnfenced(of, interrupted) {
-			assert.Contains(p.t, sentencesOf(of), "So do those of a run that has lost its lease, once the worker has acknowledged",
+			assert.Contains(p.t, sentencesOf(of), "an attempt that has lost its lease can write too, if the worker has acknowledged",
 				"the write of a lost run has passed beside a job without a key")
 		}
 	}
