@@ -17,12 +17,12 @@ var serverSynonyms = strings.NewReplacer("_RABBITMQ_", "_AMQP_", "_RABBIT_", "_A
 // names are very similar.
 func suggestSetting(name string, known []string) string {
 	plain := serverSynonyms.Replace(strings.ToUpper(name))
-	meant := slices.DeleteFunc(slices.Clone(known), func(setting string) bool {
+	candidates := slices.DeleteFunc(slices.Clone(known), func(setting string) bool {
 		same := serverSynonyms.Replace(setting)
 		return !policy.WithinOneEdit(name, setting) && !policy.WithinOneEdit(plain, same) && plain+"_FILE" != same
 	})
-	if len(meant) != 1 {
+	if len(candidates) != 1 {
 		return ""
 	}
-	return meant[0]
+	return candidates[0]
 }

@@ -18,12 +18,12 @@ func (h *Handler) originOf(req *exchange, x *documentWrite) fence.Origin {
 	} else {
 		o = h.opts.Results.OriginOf(x.Ref, req.leaseID)
 	}
-	if o.Gap == "" {
+	if o.MissingReason == "" {
 		return o.Origin
 	}
-	if _, warned := h.originGaps.LoadOrStore(o.Gap, true); !warned {
+	if _, warned := h.originGaps.LoadOrStore(o.MissingReason, true); !warned {
 		h.opts.Logger.Warn("cannot enforce \"origin: ordered\" for a write because its job has no usable origin stamp, "+
-			"so the write could overwrite a newer result", zap.String("why", string(o.Gap)),
+			"so the write could overwrite a newer result", zap.String("why", string(o.MissingReason)),
 			zap.String("database", req.class.Database), zap.String("target_id", x.Ref.Identity.TargetID))
 	}
 	return fence.Origin{}

@@ -68,8 +68,8 @@ type Accepted struct {
 	// still be in flight.
 	lockKey, attempt, receipt string
 	ref                       leaseclient.Ref
-	// handedBack is set by the first call to End or Abandon, so that further calls have no effect.
-	handedBack atomic.Bool
+	// finished is set by the first call to End or Abandon, so that further calls have no effect.
+	finished atomic.Bool
 	// refusal lets [Accepted.AwaitOutcomeStored] wait for the store. End sets it if the outcome
 	// means that the write didn't arrive.
 	refusal *refusal

@@ -13,8 +13,8 @@ import (
 // only to show that the fencing tests fail without fencing.
 const gateOff = true
 
-// waveThrough accepts every commit without asking the store, as a proxy without fencing would.
-func (c *Coordinator) waveThrough(ref leaseclient.Ref, commits []leaseclient.Commit) []*Accepted {
+// acceptUnchecked accepts every commit without asking the store, as a proxy without fencing would.
+func (c *Coordinator) acceptUnchecked(ref leaseclient.Ref, commits []leaseclient.Commit) []*Accepted {
 	out := make([]*Accepted, len(commits))
 	now := leaseclient.StoreTime(time.Now().UnixMilli())
 	for i, cm := range commits {

@@ -8,5 +8,5 @@ import "github.com/starintel/fencerider/leaseclient"
 // fencing tests fail without fencing.
 const gateOff = false
 
-// waveThrough is a stub that is never called. Only builds with the gateoff tag use it.
-func (c *Coordinator) waveThrough(leaseclient.Ref, []leaseclient.Commit) []*Accepted { return nil }
+// acceptUnchecked is a stub that is never called. Only builds with the gateoff tag use it.
+func (c *Coordinator) acceptUnchecked(leaseclient.Ref, []leaseclient.Commit) []*Accepted { return nil }

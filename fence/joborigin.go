@@ -35,9 +35,9 @@ type JobOrigin struct {
 	// to another worker. The receiving sidecar decides: the message is a retry if the receiving job
 	// has the same lock key.
 	RetryLock string `json:"retry_lock_key,omitempty"`
-	// Gap explains why the job has no origin even though its message is stamped. It is empty
+	// MissingReason explains why the job has no origin even though its message is stamped. It is empty
 	// otherwise.
-	Gap NoOriginReason `json:"-"`
+	MissingReason NoOriginReason `json:"-"`
 }
 
 // OriginOfJob reads a job's origin from the headers of its message. It returns nil if no policy
@@ -59,7 +59,7 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 		// The rule must set both OnePerKey and WithJob for a job to have an origin. Without
 		// OnePerKey, jobs can share a lease, so a write's lease doesn't identify a single job.
 		// Without WithJob, the origin isn't copied to a retry message.
-		o.Gap = NoOriginRule
+		o.MissingReason = NoOriginRule
 	case carried != "":
 		_ = json.Unmarshal([]byte(carried), &o) // a malformed header counts as no origin
 		if own := d.Identity.LockKey(); o.RetryLock != "" && o.RetryLock != own && text(HeaderLockKey) != own {
@@ -67,9 +67,9 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 		}
 	case text(HeaderToken) == "":
 	case text(HeaderLockKey) == "":
-		o.Gap = NoOriginShortStamp
+		o.MissingReason = NoOriginShortStamp
 	case text(HeaderLockKey) == d.Identity.LockKey():
-		o.Gap = NoOriginOwnLock
+		o.MissingReason = NoOriginOwnLock
 	default:
 		o.Origin = Origin{LockKey: text(HeaderLockKey), Token: token}
 		o.LeaseID, o.ExecutionID, o.TraceID = text(HeaderLeaseID), text(HeaderExecution), text(HeaderTrace)
@@ -84,7 +84,7 @@ func OriginOfJob(p *policy.Policy, d policy.Decision, header func(name string) p
 // header should be omitted. For a job without an origin it returns "{}", so that the copy's own
 // stamp isn't mistaken for an origin. o may be nil.
 func (o *JobOrigin) ForCopy() string {
-	if o == nil || o.Gap == NoOriginRule {
+	if o == nil || o.MissingReason == NoOriginRule {
 		return ""
 	}
 	b, _ := json.Marshal(o) // strings and numbers always encode

@@ -93,8 +93,8 @@ couch: {rules: [{database: results, identity: {target_id: own}, origin: ordered}
 		"a copy of none":    {headers{HeaderOrigin: new(JobOrigin).ForCopy(), HeaderLockKey: lockNumber(2), HeaderToken: "9"}, JobOrigin{}},
 		"a damaged copy":    {headers{HeaderOrigin: "{", HeaderLockKey: lockNumber(2), HeaderToken: "9"}, JobOrigin{}},
 		"no stamp":          {nil, JobOrigin{}},
-		"a short stamp":     {headers{HeaderToken: "5"}, JobOrigin{Gap: NoOriginShortStamp}},
-		"the job's lock":    {headers{HeaderToken: "5", HeaderLockKey: d.Identity.LockKey()}, JobOrigin{Gap: NoOriginOwnLock}},
+		"a short stamp":     {headers{HeaderToken: "5"}, JobOrigin{MissingReason: NoOriginShortStamp}},
+		"the job's lock":    {headers{HeaderToken: "5", HeaderLockKey: d.Identity.LockKey()}, JobOrigin{MissingReason: NoOriginOwnLock}},
 		"a damaged lock":    {headers{HeaderToken: "5", HeaderLockKey: "lock"}, JobOrigin{}},
 		"a negative token":  {headers{HeaderToken: "-5", HeaderLockKey: lockNumber(1)}, JobOrigin{}},
 		"too large a token": {headers{HeaderToken: strings.Repeat("9", 30), HeaderLockKey: lockNumber(1)}, JobOrigin{}},
@@ -103,8 +103,8 @@ couch: {rules: [{database: results, identity: {target_id: own}, origin: ordered}
 	}
 
 	assert.Empty(t, read(nil, d, stamp).ForCopy(), "a policy without the field adds no header")
-	assert.Equal(t, &JobOrigin{Gap: NoOriginRule}, read(p, policy.Decision{WithJob: true}, stamp))
-	assert.Equal(t, &JobOrigin{Gap: NoOriginRule}, read(p, policy.Decision{OnePerKey: true}, stamp))
+	assert.Equal(t, &JobOrigin{MissingReason: NoOriginRule}, read(p, policy.Decision{WithJob: true}, stamp))
+	assert.Equal(t, &JobOrigin{MissingReason: NoOriginRule}, read(p, policy.Decision{OnePerKey: true}, stamp))
 }
 
 func TestOnlyAJobThatWasPassedOnHasASecondLock(t *testing.T) {

@@ -25,7 +25,7 @@ const startupRecheckDelay = time.Second
 // monitor runs the readiness checks periodically until ctx is done. It logs failures, and updates
 // the metrics for the checks, the store's memory and the quarantine.
 func (s *Sidecar) monitor(ctx context.Context) {
-	reminded, log, checkFormat := time.Now(), newReadinessLogger(s.log, s.opts.Checks), s.opts.CheckFormat
+	lastWarning, log, checkFormat := time.Now(), newReadinessLogger(s.log, s.opts.Checks), s.opts.CheckFormat
 	failsAtStart := slices.ContainsFunc(s.runChecks(ctx, log), func(c control.Check) bool { return c.Err != nil })
 	if failsAtStart && retry.Sleep(ctx, startupRecheckDelay) {
 		s.runChecks(ctx, log)
@@ -38,8 +38,8 @@ func (s *Sidecar) monitor(ctx context.Context) {
 		if !retry.Sleep(ctx, monitorInterval) {
 			return
 		}
-		if s.opts.Observe && time.Since(reminded) > observeWarningInterval {
-			reminded = time.Now()
+		if s.opts.Observe && time.Since(lastWarning) > observeWarningInterval {
+			lastWarning = time.Now()
 			s.log.Warn(observeModeWarning)
 		}
 	}

@@ -173,8 +173,8 @@ func (s *Sidecar) onNewWorker() {
 }
 
 // watchNoConsumer registers the gauge that reports how long the worker has been without a consumer.
-func (m *Metrics) watchNoConsumer(shown func() time.Duration) {
+func (m *Metrics) watchNoConsumer(reported func() time.Duration) {
 	m.gauge("no_consumer_seconds",
 		"How long the worker has had no consumer and no job while RabbitMQ was reachable, or 0 if it is consuming.",
-		func() float64 { return shown().Seconds() })
+		func() float64 { return reported().Seconds() })
 }

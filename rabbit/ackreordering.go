@@ -54,16 +54,16 @@ func (l *loop) ackMayHaveOvertaken(commands []command, ack int) (quiet time.Dura
 		return 0, false
 	}
 	commands = commands[ack:]
-	amid := slices.ContainsFunc(commands, func(cmd command) bool { return cmd.partialChannel != 0 })
+	midMessage := slices.ContainsFunc(commands, func(cmd command) bool { return cmd.partialChannel != 0 })
 	if l.product != interleavingClient {
-		return 0, amid
+		return 0, midMessage
 	}
 	unawaited := func(ch *session.Channel) bool { return l.reordering.acksBeforeConfirm || !ch.Confirms() }
 	if quiet = l.quietPeriodFor(commands, unawaited); quiet > 0 {
 		return quiet, true
 	}
 	if l.quietPeriodFor(commands, (*session.Channel).Confirms) == 0 {
-		return 0, amid
+		return 0, midMessage
 	}
 	var acks []wire.Frame
 	for _, cmd := range commands {

@@ -60,9 +60,9 @@ func (j *trackedJob) Deliver() bool {
 	if !j.Job.Deliver() {
 		return false
 	}
-	about, job := j.info, j.Job
-	about.Ref, about.MarkForRetry, about.WriteRefused, about.Stopped = job.Ref(), job.MarkForRetry, job.WriteRefused, job.Stopped
-	about.NeedsRetry = func() bool {
+	info, job := j.info, j.Job
+	info.Ref, info.MarkForRetry, info.WriteRefused, info.Stopped = job.Ref(), job.MarkForRetry, job.WriteRefused, job.Stopped
+	info.NeedsRetry = func() bool {
 		select {
 		case <-job.Lost():
 			return true
@@ -70,7 +70,7 @@ func (j *trackedJob) Deliver() bool {
 			return job.NeedsRetry()
 		}
 	}
-	j.attempt = j.table.Start(about, j.fingerprints)
+	j.attempt = j.table.Start(info, j.fingerprints)
 	return true
 }
 

@@ -98,7 +98,7 @@ type partialPublish struct {
 	// copied to the [command]'s reserved field, and dropped to its dropErr field.
 	got      uint64
 	reserved int64
-	dropped  error
+	dropErr  error
 }
 
 // assembler assembles a worker's frames into commands. Only the client reader uses it.
@@ -161,7 +161,7 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 			}
 		}
 		c.header, c.raw, c.want = true, h.Properties, h.BodySize
-		c.reserved, c.dropped = a.reserve(int(c.want)+len(c.raw), mayWait && len(a.open) == 1)
+		c.reserved, c.dropErr = a.reserve(int(c.want)+len(c.raw), mayWait && len(a.open) == 1)
 		return a.finish(ch, c)
 	default:
 		if c == nil || !c.header {
@@ -178,7 +178,7 @@ func (a *assembler) add(f wire.Frame, mayWait bool) (cmd command, ok bool, err e
 			return command{}, false, &protocolError{506, fmt.Sprintf("RESOURCE_ERROR - more than %d bytes of unfinished messages", limit)}
 		}
 		switch {
-		case c.dropped != nil:
+		case c.dropErr != nil:
 		case c.body == nil && c.got == c.want:
 			c.body = p
 		case c.body == nil && len(a.open) == 1:
@@ -203,7 +203,7 @@ func (a *assembler) finish(ch uint16, c *partialPublish) (command, bool, error) 
 		return command{}, false, err
 	}
 	m := &settle.Message{Publish: c.publish, Props: props, Raw: c.raw, Body: c.body}
-	return command{channel: ch, method: wire.BasicPublish, publish: m, began: c.began, reserved: c.reserved, dropErr: c.dropped}, true, nil
+	return command{channel: ch, method: wire.BasicPublish, publish: m, began: c.began, reserved: c.reserved, dropErr: c.dropErr}, true, nil
 }
 
 // readBatch blocks until one command arrives, and returns it with any further commands that are

@@ -154,8 +154,8 @@ func (w *clientWriter) inContent(channel uint16) bool {
 
 // setConfirmPending records whether the sidecar is waiting for a confirm. While it is, the broker
 // reader ignores the queue's soft limit.
-func (w *clientWriter) setConfirmPending(eager bool) {
-	if was := w.confirmPending.Swap(eager); eager && !was {
+func (w *clientWriter) setConfirmPending(pending bool) {
+	if was := w.confirmPending.Swap(pending); pending && !was {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.size > clientQueueLowMemory {

@@ -81,22 +81,22 @@ func (l *loop) serveDeferredRequeues() {
 	channels := l.session.Channels()
 	l.awaitChannelsDrained(channels...)
 	l.await(func() bool { return l.drained(nil) })
-	brokerStays := func() bool { return !l.session.BrokerLost() && !l.closing.Load() }
-	if !brokerStays() {
+	brokerOpen := func() bool { return !l.session.BrokerLost() && !l.closing.Load() }
+	if !brokerOpen() {
 		return
 	}
 	if l.awaitsCloseOK {
 		_ = l.toWorker.inject(0, wire.AppendMethod(nil, 0, wire.ConnectionCloseOK, nil))
 	}
 	l.hangUp()
-	for brokerStays() && !l.server.shuttingDown() {
+	for brokerOpen() && !l.server.shuttingDown() {
 		l.betweenBatches()
 		if channels = slices.DeleteFunc(channels, (*session.Channel).Released); len(channels) == 0 {
 			break
 		}
 		l.step(wakeup{closed: l.server.shutdown})
 	}
-	if brokerStays() {
+	if brokerOpen() {
 		l.endAllChannels()
 		l.outbox.add(outbound{bytes: wire.Close{Code: 200}.Append(nil, 0, wire.ConnectionClose), last: true})
 	}

@@ -123,8 +123,8 @@ func (t *tap) fromBroker(f wire.Frame) {
 		h, _ := wire.ParseHeader(f.Payload()) // a malformed header yields no properties or size
 		if props, err := wire.ParseProperties(h.Properties); err == nil {
 			d.Full, d.Headers = attemptMessage(d.Exchange, d.RoutingKey, props, nil), headerTexts(props)
-			d.AddUnleased = func(m policy.Delivery, reason string, lack error) func(bool) {
-				return t.recordUnleased(jobs.UnleasedJob{Reason: reason}, m, props, lack)
+			d.AddUnleased = func(m policy.Delivery, reason string, policyErr error) func(bool) {
+				return t.recordUnleased(jobs.UnleasedJob{Reason: reason}, m, props, policyErr)
 			}
 		}
 		if ch.left = h.BodySize; ch.left <= maxObservedBody {

@@ -118,8 +118,8 @@ func (t *connParams) recordWouldRefuse(kind string, err error, subject ...zap.Fi
 	v := refusalOf(kind, err)
 	v.Observed = true
 	t.opts.OnResult(v)
-	if target := v.Ref.Identity.TargetID; target != "" {
-		subject = append(subject, zap.String("target_id", target))
+	if key := v.Ref.Identity.TargetID; key != "" {
+		subject = append(subject, zap.String("target_id", key))
 	}
 	t.log.Warn("observe mode: allowed this "+kind+", which would be refused with fencing enabled",
 		append(refusalFields(leaseclient.AsError(err), v.Correlation), subject...)...)

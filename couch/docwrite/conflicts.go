@@ -144,11 +144,11 @@ func (c *Client) Resolve(ctx context.Context, n Resolution) (*Document, error) {
 // remove deletes the losing leaf revision rev by writing a tombstone, and returns CouchDB's HTTP
 // status. The parameter stands is the surviving revision, which is recorded in the tombstone's
 // stamp.
-func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.Revision) (int, error) {
+func (c *Client) remove(ctx context.Context, n Resolution, rev, survivor request.Revision) (int, error) {
 	if n.Late() {
 		return 0, ErrLate
 	}
-	marked, err := resolvingStamp(n.Stamp, stands)
+	marked, err := resolvingStamp(n.Stamp, survivor)
 	if err != nil {
 		return 0, err
 	}
@@ -165,12 +165,12 @@ func (c *Client) remove(ctx context.Context, n Resolution, rev, stands request.R
 
 // resolvingStamp encodes the stamp for a tombstone that removes the losing leaf of a conflict. The
 // parameter stands is the surviving revision, which is recorded in the stamp.
-func resolvingStamp(s fence.Stamp, stands request.Revision) ([]byte, error) {
+func resolvingStamp(s fence.Stamp, survivor request.Revision) ([]byte, error) {
 	stamp, err := jsonedit.ParseObject(s.Document(), jsonedit.Limits{})
 	if err != nil {
 		return nil, fmt.Errorf("stamp tombstone: %w", err)
 	}
-	marked, err := stamp.With(jsonedit.Field{Name: fieldResolves, Value: jsonedit.Quote(stands.String())})
+	marked, err := stamp.With(jsonedit.Field{Name: fieldResolves, Value: jsonedit.Quote(survivor.String())})
 	if err != nil {
 		return nil, fmt.Errorf("stamp tombstone: %w", err)
 	}

@@ -35,7 +35,7 @@ func (w *Writer) finish(ctx context.Context, x *Write, a *Response) (*Response, 
 func (w *Writer) tryEnd(ctx context.Context, x *Write, a *Response) (Result, bool) {
 	as := func(o leaseclient.Outcome, r Result) (Result, bool) {
 		w.Gate.End(x.Accepted, o)
-		x.replayable = o != leaseclient.OutcomeConfirmed && x.settlerCouldWrite(a)
+		x.replayable = o != leaseclient.OutcomeConfirmed && x.replayCouldStore(a)
 		return r, true
 	}
 	// Once the send deadline has passed, a replayer may have sent this write too. From then on, a
@@ -107,15 +107,15 @@ func (w *Writer) abandon(ctx context.Context, xs ...*Write) []Result {
 // settledResult builds the worker's result for a write whose outcome o was recorded elsewhere,
 // either by a replayer or by an earlier request. If this process replayed the write, repeated is
 // CouchDB's response to the replay. Otherwise it is nil.
-func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outcome, repeated *Response) Result {
+func (w *Writer) settledResult(ctx context.Context, x *Write, o leaseclient.Outcome, replayed *Response) Result {
 	if o != leaseclient.OutcomeConfirmed && o != leaseclient.OutcomeRefused {
 		return Result{Err: OutcomeUnknown()}
 	}
-	if repeated != nil && (repeated.Status < http.StatusMultipleChoices) == (o == leaseclient.OutcomeConfirmed) {
+	if replayed != nil && (replayed.Status < http.StatusMultipleChoices) == (o == leaseclient.OutcomeConfirmed) {
 		// The replay may have used the sidecar's credentials, whose session cookie must not leak to
 		// the worker.
-		repeated.Header.Del("Set-Cookie")
-		return Result{Response: repeated}
+		replayed.Header.Del("Set-Cookie")
+		return Result{Response: replayed}
 	}
 	switch f, err := w.Client.findWrite(ctx, x.Payload, x.Commit.ID, x.Login); {
 	case err != nil:

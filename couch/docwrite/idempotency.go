@@ -94,9 +94,9 @@ func (w *Writer) Recall(ctx context.Context, x *Write) (*Response, error) {
 	if memo == unboundMemo {
 		memo = ""
 	}
-	first, over, _ := strings.Cut(memo, " ")
+	first, tombstone, _ := strings.Cut(memo, " ")
 	e := x.Payload
-	e.Plan = Plan{Checked: memo != "", Tombstone: over}
+	e.Plan = Plan{Checked: memo != "", Tombstone: tombstone}
 	// This read also makes CouchDB authenticate the retry before any saved result is returned.
 	f, err := w.Client.findWrite(ctx, e, x.Commit.ID, x.Login)
 	if err != nil {

@@ -136,8 +136,8 @@ func (e Payload) Stamped(s fence.Stamp) ([]byte, error) {
 	if e.Plan.StandingWinner == "" {
 		return e.WithEncodedStamp(s.Document())
 	}
-	stands, _ := request.ParseRevision(e.Plan.StandingWinner)
-	marked, err := resolvingStamp(s, stands)
+	survivor, _ := request.ParseRevision(e.Plan.StandingWinner)
+	marked, err := resolvingStamp(s, survivor)
 	if err != nil {
 		return nil, err
 	}

@@ -18,11 +18,11 @@ func withOutcomeTimeout(ctx context.Context) (context.Context, context.CancelFun
 	return context.WithTimeout(context.WithoutCancel(ctx), outcomeWaitTimeout)
 }
 
-// settlerCouldWrite reports whether a replayer could still store a write that has failed. a is
+// replayCouldStore reports whether a replayer could still store a write that has failed. a is
 // CouchDB's response, or nil if there was none. A replay needs the document, so the result is false
 // if the commit log omits it. The result is also false after a permanent failure: a conflict, or
 // lease_lost from the guard (our CouchDB validation function).
-func (x *Write) settlerCouldWrite(a *Response) bool {
+func (x *Write) replayCouldStore(a *Response) bool {
 	m := ClassifyResponse(a)
 	final := m == Conflict || m == MissedQuorum || m == Refused && refusedFor(a, leaseLostPrefix)
 	return !final && !x.Plan.BodyOmitted

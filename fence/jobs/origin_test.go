@@ -54,7 +54,7 @@ func TestOnlyAttemptsOfOneMessageCountAsSuperseded(t *testing.T) {
 func TestStatusKeepsTheLatestAlertsAboutOrigins(t *testing.T) {
 	run(t, "queues", byIdentity, func(s *sidecar) {
 		for n := range 25 {
-			j := s.getsResult(fmt.Sprint("results-", n), fence.JobOrigin{Gap: fence.NoOriginOwnLock})
+			j := s.getsResult(fmt.Sprint("results-", n), fence.JobOrigin{MissingReason: fence.NoOriginOwnLock})
 			s.table.OriginOf(j.Ref(), "")
 			j.Complete()
 		}

@@ -146,9 +146,9 @@ func pauseAfter(refused int) time.Duration {
 func (j *job) awaitServer(ctx context.Context) bool {
 	t := j.t
 	t.mu.Lock()
-	responds := j.retryState().probe
+	probe := j.retryState().probe
 	t.mu.Unlock()
-	for responds != nil && !responds(ctx) {
+	for probe != nil && !probe(ctx) {
 		if !retry.Sleep(ctx, probeEvery) {
 			return false
 		}

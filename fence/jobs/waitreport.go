@@ -124,8 +124,8 @@ type waitReporter struct {
 
 // inOutage reports whether the store is unavailable or has only just recovered. In either case, it
 // may not know about earlier jobs that are waiting in other sidecars.
-func (w *waitReporter) inOutage(now time.Duration, pace *outage.Latency) bool {
-	return w.err != nil || w.running && now >= w.sent+pace.OutageThreshold(now) || now < w.caughtUp
+func (w *waitReporter) inOutage(now time.Duration, latency *outage.Latency) bool {
+	return w.err != nil || w.running && now >= w.sent+latency.OutageThreshold(now) || now < w.caughtUp
 }
 
 // idle reports whether there is nothing left to send, and the store no longer lists this sidecar as

@@ -40,9 +40,9 @@ type Listener interface {
 	Acquired(l leaseclient.Lease)
 	// Expiring is called once when a lease is approaching its maximum lifetime.
 	Expiring(l leaseclient.Lease, left time.Duration)
-	// JobLost is called once when a sidecar-managed lease is given up while its job may still be
+	// AttemptStale is called once when a sidecar-managed lease is given up while its job may still be
 	// running, which makes the attempt stale. A call to Lost follows.
-	JobLost(l leaseclient.Lease)
+	AttemptStale(l leaseclient.Lease)
 	// Lost is called when a lease that was announced to workers has ended. l.State says whether it
 	// expired, was released or was revoked.
 	Lost(l leaseclient.Lease, loss leaseclient.Loss)

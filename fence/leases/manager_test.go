@@ -87,7 +87,7 @@ func (s *sidecar) record(what string) {
 func (s *sidecar) Admitted(l leaseclient.Lease, before string) { s.jobs.RecordGrant(l.Ref(), before) }
 func (s *sidecar) Acquired(leaseclient.Lease)                  { s.record("acquired") }
 func (s *sidecar) Expiring(leaseclient.Lease, time.Duration)   { s.record("expiring") }
-func (s *sidecar) JobLost(leaseclient.Lease)                   { s.record("job_lost") }
+func (s *sidecar) AttemptStale(leaseclient.Lease)              { s.record("job_lost") }
 func (*sidecar) Renewed(bool)                                  {}
 
 func (s *sidecar) Lost(_ leaseclient.Lease, l leaseclient.Loss) {

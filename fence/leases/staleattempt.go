@@ -30,7 +30,7 @@ func (m *Manager) MarkStale(leaseID string) {
 	}
 }
 
-// notifyStale calls [Listener.JobLost] at most once per lease, and waits for that call to return.
+// notifyStale calls [Listener.AttemptStale] at most once per lease, and waits for that call to return.
 // It skips adopted leases: the job's retry has the same lease ID, so a worker that remembers lost
 // lease IDs would stop every retry.
 func (m *Manager) notifyStale(l *lease) {
@@ -40,7 +40,7 @@ func (m *Manager) notifyStale(l *lease) {
 	l.usage.notifyStaleOnce.Do(func() {
 		last := l.keeper.Lease()
 		last.State = leaseclient.StateReleased
-		m.listener.JobLost(last)
+		m.listener.AttemptStale(last)
 	})
 }
 

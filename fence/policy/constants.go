@@ -38,12 +38,12 @@ type constantKey struct {
 
 // recordKey collects the input for [parser.warnOfBareFields]: a rule's key if it is constant, or
 // else the field paths that the key is read from.
-func (p *parser) recordKey(n *yaml.Node, at string, target component, where side) {
-	if text, ok := target.constant(); ok {
+func (p *parser) recordKey(n *yaml.Node, at string, key component, where side) {
+	if text, ok := key.constant(); ok {
 		payload := ifElse(where == couchSide, "doc", "body")
 		p.constantKeys = append(p.constantKeys, constantKey{n, at + ".target_id", strings.TrimSpace(text), payload, where == deliverySide})
 	}
-	for _, t := range target.templates {
+	for _, t := range key.templates {
 		for _, part := range t.parts {
 			if part.source != nil {
 				p.keyFields = append(p.keyFields, strings.Join(part.source.path, "."))

@@ -49,8 +49,8 @@ func (p *Policy) MismatchWith(fixed leaseclient.Identity) string {
 			continue
 		}
 		reason := r.at + ": " + strings.Join(differences, "; ")
-		target, _ := r.identity[keyIndex].constant()
-		if leaseclient.ComponentOf(target) == fixed.TargetID && !r.acquires && !r.adopts {
+		key, _ := r.identity[keyIndex].constant()
+		if leaseclient.ComponentOf(key) == fixed.TargetID && !r.acquires && !r.adopts {
 			nearMisses = append(nearMisses, reason)
 		} else {
 			others = append(others, reason)

@@ -97,7 +97,7 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 	if where == couchSide {
 		roots = []string{"doc"}
 	}
-	target := component{key: field, byPosition: where == deliverySide}
+	keyComponent := component{key: field, byPosition: where == deliverySide}
 	var sources []string
 	for _, root := range roots {
 		source := "{any:" + root + "." + field + "}"
@@ -106,12 +106,12 @@ func (p *parser) keyIdentity(n *yaml.Node, rule string, where side) *identityTem
 			p.problem(n, at, "must be a field name or path, such as order_id or order.id; for any other source, use identity instead")
 			return &t
 		}
-		target.templates, sources = append(target.templates, template), append(sources, fmt.Sprintf("%q", source))
+		keyComponent.templates, sources = append(keyComponent.templates, template), append(sources, fmt.Sprintf("%q", source))
 	}
 	p.warnOfSpelling(n, at, field, roots[0])
-	p.recordKey(n, at, target, where)
+	p.recordKey(n, at, keyComponent, where)
 	p.recordLongForm(rule, "identity", "{target_id: ["+strings.Join(sources, ", ")+"]}")
-	t[keyIndex] = target
+	t[keyIndex] = keyComponent
 	return p.completeIdentity(t, nil, n, at, where)
 }
 
@@ -184,21 +184,21 @@ func (p *parser) warnOfSpelling(n *yaml.Node, at, field, root string) {
 // keyError builds the error for a "key" field that wasn't found. missing holds one error for each
 // location that was searched, and the first error that says more than "not there" is reported.
 func keyError(key string, missing []ResolveError, mayBePositional, ofJob bool) *ResolveError {
-	var telling string
+	var specific string
 	for _, e := range missing {
 		inOtherPlace := strings.HasPrefix(e.Problem, string(problemAbsent)) || strings.HasPrefix(e.Problem, string(problemNotObject))
 		if !inOtherPlace && e.Source != "" {
-			telling = cmp.Or(telling, e.Problem)
+			specific = cmp.Or(specific, e.Problem)
 		}
 	}
 	if mayBePositional {
-		telling = cmp.Or(telling, problemPositional)
+		specific = cmp.Or(specific, problemPositional)
 	}
 	if ofJob && isIDProperty(key) {
-		telling = cmp.Or(telling, fmt.Sprintf("%s from the body; to read the AMQP property instead, use an identity with {%s}",
+		specific = cmp.Or(specific, fmt.Sprintf("%s from the body; to read the AMQP property instead, use an identity with {%s}",
 			problemAbsent, key))
 	}
-	return &ResolveError{Problem: key + " " + cmp.Or(telling, string(problemAbsent)), missing: true}
+	return &ResolveError{Problem: key + " " + cmp.Or(specific, string(problemAbsent)), missing: true}
 }
 
 // readsAllSourcesOf reports whether c uses the "key" shorthand and includes every template of

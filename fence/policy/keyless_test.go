@@ -43,10 +43,10 @@ func (c call) adviceUnder(p *policy.Policy, orders ...string) string {
 
 func (c call) hintUnder(p *policy.Policy, orders ...string) (advice policy.Hint) {
 	_, lack := p.ResolveAck(c.delivery())
-	hand := policy.WorkerJobs{Unleased: true, Keyless: p.KeylessOf(c.delivery(), lack, traffic.Message{Body: []byte(c.body)}.ValuesFunc())}
+	jobs := policy.WorkerJobs{Unleased: true, Keyless: p.KeylessOf(c.delivery(), lack, traffic.Message{Body: []byte(c.body)}.ValuesFunc())}
 	for _, order := range orders {
 		write, _ := p.ResolveDocument(policy.DocumentWrite{Database: "results", ID: "a", Doc: []byte(`{"order_id":"` + order + `"}`)})
-		advice = p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, hand, true)
+		advice = p.Hint(write, &leaseclient.Error{Code: leaseclient.CodeLost}, jobs, true)
 	}
 	return advice
 }

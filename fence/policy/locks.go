@@ -63,7 +63,7 @@ func (p *Policy) Locks(key string) []Pattern {
 // appendLocks appends the identity patterns that one rule produces for a given key. name is the
 // rule's queue, database or exchange pattern, and place says which of the three it is. If name has
 // no wildcards, it supplies the value of the matching placeholder, such as {queue}.
-func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourceKind, name Glob) []Pattern {
+func (t *identityTemplate) appendLocks(out []Pattern, key string, place sourceKind, name Glob) []Pattern {
 	if t == nil {
 		return out
 	}
@@ -84,13 +84,13 @@ func (t *identityTemplate) appendLocks(out []Pattern, target string, place sourc
 	}
 	// Also try the key as given, since the operator may have copied an already rendered key from
 	// the status or a log.
-	targets := []string{leaseclient.ComponentOf(leaseclient.ExpandTarget(target))}
+	keys := []string{leaseclient.ComponentOf(leaseclient.ExpandTarget(key))}
 	for _, template := range t[keyIndex].templates {
 		if render(template, "") == "" {
-			targets = append(targets, render(template, target))
+			keys = append(keys, render(template, key))
 		}
 	}
-	for _, lock.TargetID = range targets {
+	for _, lock.TargetID = range keys {
 		if lock.TargetID != "" && !slices.Contains(out, lock) {
 			out = append(out, lock)
 		}

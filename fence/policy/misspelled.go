@@ -37,10 +37,10 @@ func (k *KeylessJob) correction(keyValue string) Hint {
 }
 
 // replacement returns a hint to replace the misspelled source in the job's rule with source.
-func (k *KeylessJob) replacement(misspelt, source string) Hint {
-	from, to, advised := misspelt, source, source
+func (k *KeylessJob) replacement(misspelled, source string) Hint {
+	from, to, advised := misspelled, source, source
 	if key := k.rule.identity[keyIndex].key; key != "" {
-		misspelt, from, to = key, key, KeyFor(source)
+		misspelled, from, to = key, key, KeyFor(source)
 		advised = ifElse(to != "", "body."+to, source)
 		if to == "" {
 			from, to = keyField+": "+key, k.keyFields(source, "")
@@ -49,8 +49,8 @@ func (k *KeylessJob) replacement(misspelt, source string) Hint {
 	k.policy.advisedSources.slot(advised).Store(true)
 	return Hint{
 		Advice: fmt.Sprintf("%s has not found %s in any job yet, but %s contains the write's key at %s",
-			k.rule.at, misspelt, cmp.Or(k.task, "the job"), source),
-		Change: fmt.Sprintf("unless other jobs do contain %s, fix the typo in %s: replace `%s` with `%s`", misspelt, k.rule.at, from, to),
+			k.rule.at, misspelled, cmp.Or(k.task, "the job"), source),
+		Change: fmt.Sprintf("unless other jobs do contain %s, fix the typo in %s: replace `%s` with `%s`", misspelled, k.rule.at, from, to),
 	}
 }
 

@@ -34,14 +34,14 @@ func Changes(data []byte, o ParseOptions) ([]string, error) {
 	}
 	for i, r := range now.rabbit.acks {
 		later := next.rabbit.acks[i]
-		tell := func(key, before, after string) {
+		report := func(key, before, after string) {
 			if r.onDelivery && before != after {
 				out = append(out, fmt.Sprintf("%s: %s would default to %s instead of %s", r.at, key, after, before))
 			}
 		}
-		tell("on_loss", ifElse(r.keepChannel, "requeue", "close"), ifElse(later.keepChannel, "requeue", "close"))
-		tell("per_target", ifElse(r.onePerKey, "one", "many"), ifElse(later.onePerKey, "one", "many"))
-		tell("unidentified", r.unidentified.String(), later.unidentified.String())
+		report("on_loss", ifElse(r.keepChannel, "requeue", "close"), ifElse(later.keepChannel, "requeue", "close"))
+		report("per_target", ifElse(r.onePerKey, "one", "many"), ifElse(later.onePerKey, "one", "many"))
+		report("unidentified", r.unidentified.String(), later.unidentified.String())
 	}
 	return out, nil
 }

@@ -102,11 +102,11 @@ func (m *masker) isUserinfoWithoutScheme(start, behindColon int) bool {
 	if strings.HasPrefix(password, " ") || strings.Contains(password, "://") {
 		return false
 	}
-	return hasHost || m.isCutAt(end) && !validHosts.MatchString(m.text[start:m.indexOrEnd(start, end, "/?# ")])
+	return hasHost || m.isTruncatedAt(end) && !validHosts.MatchString(m.text[start:m.indexOrEnd(start, end, "/?# ")])
 }
 
-// isCutAt reports whether position is the end of a text that the worker may have truncated.
-func (m *masker) isCutAt(position int) bool { return m.mayBeCut && position == len(m.text) }
+// isTruncatedAt reports whether position is the end of a text that the worker may have truncated.
+func (m *masker) isTruncatedAt(position int) bool { return m.mayBeTruncated && position == len(m.text) }
 
 // markUserinfo marks the credentials of one address as secret, and returns the end offset of its
 // host. start is the offset just after the scheme.
@@ -153,7 +153,7 @@ func (m *masker) markUserinfo(start, end int, hasScheme bool) (hostEnd int) {
 			// in app:12/secret@db, and db/ada@example.org looks like app/secret@db. Leave the
 			// apparent host visible, and mask the path up to the @.
 			m.mark(hostEnd+1, at)
-		case !hasUserinfo && m.isCutAt(hostEnd):
+		case !hasUserinfo && m.isTruncatedAt(hostEnd):
 			m.mark(start, hostEnd) // The @ may have been truncated, so this could be credentials.
 		}
 		break
@@ -209,7 +209,7 @@ func (m *masker) findAtSignInPath(hostEnd, end int) (at int, found bool) {
 // app:secret. Such addresses occur because Go's error messages truncate a URL at a # in its
 // password.
 func (m *masker) markPasswordWithoutHost(start, end int) string {
-	if m.mayBeCut && !strings.ContainsAny(m.text[end:], quotes) {
+	if m.mayBeTruncated && !strings.ContainsAny(m.text[end:], quotes) {
 		end = len(m.text) // The password may contain spaces, so mask the rest of the text.
 	}
 	password := min(m.indexOrEnd(start, end, ":")+1, end)

@@ -77,9 +77,9 @@ var secrets = []*regexp.Regexp{
 // masker records which bytes of a text are secret.
 type masker struct {
 	text string
-	// mayBeCut is set if the worker may have truncated the text.
-	mayBeCut bool
-	isSecret []bool
+	// mayBeTruncated is set if the worker may have truncated the text.
+	mayBeTruncated bool
+	isSecret       []bool
 	// secretWords is the set of lowercased words from passwords, which are masked wherever they
 	// occur.
 	secretWords map[string]bool
@@ -88,13 +88,13 @@ type masker struct {
 	queriesInUserinfo []int
 }
 
-// Text replaces each recognized secret in text with "***". Set mayBeCut if the text may have been
+// Text replaces each recognized secret in text with "***". Set mayBeTruncated if the text may have been
 // truncated.
 //
 // Every rule searches the original, unmasked text. Otherwise one rule could mask a field name that
 // another rule needs in order to find its secret.
-func Text(text string, mayBeCut bool) string {
-	m := newMasker(text, mayBeCut)
+func Text(text string, mayBeTruncated bool) string {
+	m := newMasker(text, mayBeTruncated)
 	m.markAllUserinfo()
 	m.markSecretWords()
 	m.markQueries()
@@ -106,8 +106,8 @@ func Text(text string, mayBeCut bool) string {
 	return m.masked()
 }
 
-func newMasker(text string, mayBeCut bool) *masker {
-	return &masker{text: text, mayBeCut: mayBeCut, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
+func newMasker(text string, mayBeTruncated bool) *masker {
+	return &masker{text: text, mayBeTruncated: mayBeTruncated, isSecret: make([]bool, len(text)), secretWords: map[string]bool{}}
 }
 
 // masked returns the text with each run of secret bytes replaced by "***".

@@ -17,11 +17,11 @@ var (
 // URLs masks the credentials, secret parameters and webhook tokens in the URLs that text contains.
 // It is meant for identifying text such as a job title, which must remain recognizable. Unlike
 // [Text], it therefore doesn't mask ordinary words or other query values.
-func URLs(text string, mayBeCut bool) string {
+func URLs(text string, mayBeTruncated bool) string {
 	if !strings.ContainsAny(text, "/@=") {
 		return text
 	}
-	m := newMasker(text, mayBeCut)
+	m := newMasker(text, mayBeTruncated)
 	if strings.Contains(text, "://") || addressWithoutScheme.MatchString(text) {
 		m.markAllUserinfo()
 	}

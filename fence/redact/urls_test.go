@@ -45,8 +45,8 @@ func TestStoredTextThatWasCutInASecretIsMasked(t *testing.T) {
 
 func FuzzURLs(f *testing.F) {
 	f.Add("https://app:hunter2@hooks.test/webhook/a?token=b", true)
-	f.Fuzz(func(t *testing.T, text string, mayBeCut bool) {
-		if masked := URLs(text, mayBeCut); masked != text {
+	f.Fuzz(func(t *testing.T, text string, mayBeTruncated bool) {
+		if masked := URLs(text, mayBeTruncated); masked != text {
 			assert.Contains(t, masked, "***")
 		}
 	})

@@ -82,7 +82,7 @@ func (m *masker) markWebhooks() {
 func (m *masker) markTokens(start, end int) {
 	for _, match := range pathSegment.FindAllStringIndex(m.text[start:end], -1) {
 		from, to := start+match[0], start+match[1]
-		isCutOff := m.mayBeCut && strings.Trim(m.text[to:], ".") == ""
+		isCutOff := m.mayBeTruncated && strings.Trim(m.text[to:], ".") == ""
 		if isCutOff || to-from >= minTokenBytes && !ordinarySegment.MatchString(m.text[from:to]) {
 			m.mark(from, to)
 		}

@@ -20,7 +20,7 @@ const maxProblems = 20
 type shapeChecker struct{ problems []string }
 
 // explain returns a readable error for a workers file that the YAML decoder failed to decode.
-func explain(data []byte, refusal error) error {
+func explain(data []byte, decodeErr error) error {
 	var doc yaml.Node
 	if yaml.Unmarshal(data, &doc) == nil && len(doc.Content) > 0 {
 		var s shapeChecker
@@ -28,7 +28,7 @@ func explain(data []byte, refusal error) error {
 			return errors.New(strings.Join(s.problems, "\n"))
 		}
 	}
-	return errors.New("invalid YAML: " + policy.NotYAML(string(data), refusal))
+	return errors.New("invalid YAML: " + policy.NotYAML(string(data), decodeErr))
 }
 
 func (s *shapeChecker) problem(n *yaml.Node, at, text string) {

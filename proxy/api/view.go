@@ -43,14 +43,14 @@ func envelopeOf(l leaseclient.Lease) Lease {
 // another principal, the trace, execution and job IDs are omitted. So is the lease ID, unless the
 // caller supplied it or is allowed to force-release leases.
 func (e *exchange) auditLease(l leaseclient.Lease) {
-	named := e.event.LeaseID
+	requestedID := e.event.LeaseID
 	e.event.SetLease(l)
 	if e.principal.Owner.PrincipalID == l.PrincipalID {
 		return
 	}
 	e.event.TraceID, e.event.ExecutionID, e.event.JobID = "", "", ""
 	if !e.principal.HasCapability(capForceRelease) {
-		e.event.LeaseID = named
+		e.event.LeaseID = requestedID
 	}
 }
 

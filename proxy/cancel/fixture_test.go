@@ -37,7 +37,7 @@ type fixture struct {
 
 	mu       sync.Mutex
 	reported []why.StartedJob
-	runs     []why.Attempt
+	attempts []why.Attempt
 	waiting  []why.SidecarItem
 	said     []string
 	events   []audit.Event
@@ -80,7 +80,7 @@ func (f *fixture) locked(do func()) {
 
 func (f *fixture) explain(context.Context, why.Question) (a why.Answer, _ error) {
 	f.locked(func() {
-		a.Locks = []why.Lock{{Identity: lock, Begun: f.reported, Attempts: f.runs, Waiting: f.waiting}}
+		a.Locks = []why.Lock{{Identity: lock, Begun: f.reported, Attempts: f.attempts, Waiting: f.waiting}}
 	})
 	return a, nil
 }

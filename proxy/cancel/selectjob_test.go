@@ -26,7 +26,7 @@ func TestHealthyJobIsNotSuggestedInsteadOfAnother(t *testing.T) {
 		runWithFakeTime(t, name, func(t *testing.T, f *fixture) {
 			f.startAttempt(false)
 			f.waiting = []why.SidecarItem{{Job: roster.Job{MessageID: idLikeADigest}}}
-			f.runs = []why.Attempt{{Who: why.Who{Host: "vm", PID: 7}, Stale: true}}
+			f.attempts = []why.Attempt{{Who: why.Who{Host: "vm", PID: 7}, Stale: true}}
 			f.options.Job = c.job
 			f.options.RestartWorker = c.restart
 
@@ -43,23 +43,23 @@ func TestHealthyJobIsNotSuggestedInsteadOfAnother(t *testing.T) {
 }
 
 func TestSuggestionIncludesCommandForHungAttempt(t *testing.T) {
-	var said []string
+	var printed []string
 	l := why.Lock{Identity: lock, Begun: []why.StartedJob{{Digest: "d1"}}, CancelAdvice: &why.Advice{Text: "or", Command: "with the flag"}}
 
-	err := SuggestCommands(why.Answer{Locks: []why.Lock{l}}, func(line string) { said = append(said, line) })
+	err := SuggestCommands(why.Answer{Locks: []why.Lock{l}}, func(line string) { printed = append(printed, line) })
 
 	require.NoError(t, err)
-	assert.Equal(t, []string{"  fencerider cancel order-7 --job d1 --reason stuck", "or", "  with the flag"}, said[1:])
+	assert.Equal(t, []string{"  fencerider cancel order-7 --job d1 --reason stuck", "or", "  with the flag"}, printed[1:])
 }
 
 func TestJobThatMayPauseIsShownAndStillCountsAsNotFound(t *testing.T) {
-	var said []string
+	var printed []string
 	l := why.Lock{Identity: lock, Begun: []why.StartedJob{{Digest: "d1", MayHaveEnded: true}}}
 
-	err := SuggestCommands(why.Answer{Locks: []why.Lock{l}}, func(line string) { said = append(said, line) })
+	err := SuggestCommands(why.Answer{Locks: []why.Lock{l}}, func(line string) { printed = append(printed, line) })
 
 	assert.Equal(t, leaseclient.CodeNotFound, leaseclient.CodeOf(err))
-	assert.Contains(t, said, "  fencerider cancel order-7 --job d1 --reason stuck")
+	assert.Contains(t, printed, "  fencerider cancel order-7 --job d1 --reason stuck")
 }
 
 func TestRefusalNamesAFullReportThatLacksTheKey(t *testing.T) {

@@ -89,7 +89,7 @@ func (l leaseListener) Lost(leaseclient.Lease, leaseclient.Loss)          { l.s.
 func (leaseListener) Acquired(leaseclient.Lease)                          {}
 func (leaseListener) Expiring(leaseclient.Lease, time.Duration)           {}
 func (leaseListener) Renewed(bool)                                        {}
-func (leaseListener) JobLost(leaseclient.Lease)                           {}
+func (leaseListener) AttemptStale(leaseclient.Lease)                      {}
 func (leaseListener) JobLeft(leaseclient.Ref) (left, whole time.Duration) { return 0, 0 }
 func (leaseListener) Overrun(leaseclient.Ref) string                      { return "" }
 

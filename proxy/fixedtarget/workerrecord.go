@@ -112,9 +112,9 @@ func (t *Key) previousWorkerMayRun(ctx context.Context) bool {
 	}
 	pauses := retry.Backoff{First: acquireBackoffMin, Max: acquireBackoffMax}
 	for {
-		left, err := t.storeHasPreviousWorker(ctx)
+		mayRun, err := t.storeHasPreviousWorker(ctx)
 		if err == nil {
-			return left
+			return mayRun
 		}
 		t.log.Info("waiting for the lease store, to check whether a previous worker may still run", zap.Error(err))
 		if !pauses.Wait(ctx) {

@@ -74,7 +74,7 @@ var errCancelled = errors.New("stopped waiting before a new worker started")
 // connections are closed, and new connections are held unread until resume is called. The caller
 // must call resume even if awaitWorker returns an error.
 func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (resume func(), err error) {
-	nobody := func(net.Conn) bool { return false }
+	keepNone := func(net.Conn) bool { return false }
 	keep := func(net.Conn) bool { return true }
 	resume = func() {
 		for _, d := range h.listeners {
@@ -124,7 +124,7 @@ func (h *Handover) awaitWorker(ctx context.Context, cancelled <-chan struct{}) (
 	// If the kubelet restarted the container, the new container may already have connected. Close
 	// only the old container's connections, whose sockets no longer have an owner.
 	if keep = func(c net.Conn) bool { _, err := workers.PeerOf(c).UID(); return err == nil }; announced {
-		keep = nobody
+		keep = keepNone
 	}
 	return resume, nil
 }

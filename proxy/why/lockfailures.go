@@ -90,7 +90,7 @@ func (in *query) addFailed(ctx context.Context, l *Lock) {
 			continue
 		}
 		if r.Outcome == jobs.ResultLost {
-			in.addLostResult(l, r)
+			in.addDroppedResult(l, r)
 		} else {
 			l.Failed = append(l.Failed, r)
 		}
@@ -118,9 +118,9 @@ func isWorse(a, b jobs.Outcome) bool {
 	return slices.Index(journal.Outcomes, a) < slices.Index(journal.Outcomes, b)
 }
 
-// addLostResult links failure journal row r to the matching dropped results that sidecars have
+// addDroppedResult links failure journal row r to the matching dropped results that sidecars have
 // reported. If none matches, it adds r to l.LostResults as a new entry.
-func (in *query) addLostResult(l *Lock, r journal.Row) {
+func (in *query) addDroppedResult(l *Lock, r journal.Row) {
 	now := leaseclient.StoreTime(time.Now().UnixMilli())
 	var covered int64
 	for i, reported := range l.LostResults {

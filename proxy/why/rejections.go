@@ -39,11 +39,11 @@ type RejectingQueue struct {
 // Rejections summarizes the rejected jobs, including those that the failure journal lists as
 // dropped results.
 func (r Recent) Rejections() Rejections {
-	const firstLateHour = journal.Hours - recentHours
-	sum := Rejections{Since: r.Start.Add(firstLateHour * time.Hour)}
+	const firstRecentHour = journal.Hours - recentHours
+	sum := Rejections{Since: r.Start.Add(firstRecentHour * time.Hour)}
 	for hour, n := range r.Counts[jobs.Rejected] {
 		sum.Total += int(n)
-		if hour >= firstLateHour {
+		if hour >= firstRecentHour {
 			sum.Recent += int(n)
 		}
 	}

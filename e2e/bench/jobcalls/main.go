@@ -26,9 +26,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-// patience is the timeout for each lease store call. It is long because Valkey runs about 50 times
+// callTimeout is the timeout for each lease store call. It is long because Valkey runs about 50 times
 // slower under callgrind.
-const patience = time.Minute
+const callTimeout = time.Minute
 
 var (
 	valkeyURL = flag.String("valkey", "", "URL of the lease store")
@@ -61,7 +61,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	store, err := valkeystore.Open(valkeystore.Options{
-		URL: *valkeyURL, Namespace: namespace, Registry: reg, MaxIdleLocks: *idleLocks, MinReplicas: *replicas, CallTimeout: patience,
+		URL: *valkeyURL, Namespace: namespace, Registry: reg, MaxIdleLocks: *idleLocks, MinReplicas: *replicas, CallTimeout: callTimeout,
 	})
 	if err != nil {
 		return err
@@ -144,28 +144,28 @@ func (w *worker) job(ctx context.Context, target string) error {
 	if *withJob {
 		commits = append(commits, leaseclient.Commit{Kind: leaseclient.KindPublish, Target: "acknowledgement jobs", Effect: kibibyte[:32]})
 	}
-	var endings []leaseclient.Ending
+	var outcomes []leaseclient.Ending
 	for _, c := range commits {
 		c.ID, c.Once = leaseclient.NewID("commit"), true
 		attempt := w.writer + ":" + strconv.FormatInt(w.attempts.Add(1), 36)
 		begun, err := w.store.Begin(ctx, leaseclient.BeginRequest{
-			Ref: lease.Ref(), Deadline: time.Now().Add(patience), Commits: []leaseclient.Commit{c}, Writer: w.writer, Attempt: attempt, Endings: endings,
+			Ref: lease.Ref(), Deadline: time.Now().Add(callTimeout), Commits: []leaseclient.Commit{c}, Writer: w.writer, Attempt: attempt, Endings: outcomes,
 		})
 		if err != nil {
 			return err
 		}
-		endings = []leaseclient.Ending{{
+		outcomes = []leaseclient.Ending{{
 			ID: c.ID, Outcome: leaseclient.OutcomeConfirmed, Attempt: attempt, Receipt: begun.Commits[0].Receipt, Forget: true,
 		}}
 	}
 	_, err = w.store.Release(ctx, leaseclient.ReleaseRequest{
 		Call: newCall(), Identity: id, LeaseID: lease.LeaseID, PrincipalID: lease.PrincipalID, InstanceID: lease.InstanceID, Token: lease.Token,
-		Brief: &leaseclient.BriefRelease{AcquiredBy: lease.RequestID, IfIdle: true, Endings: endings},
+		Brief: &leaseclient.BriefRelease{AcquiredBy: lease.RequestID, IfIdle: true, Endings: outcomes},
 	})
 	return err
 }
 
 // newCall returns the request ID and deadline for a new lease store call.
 func newCall() leaseclient.Call {
-	return leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(patience)}
+	return leaseclient.Call{RequestID: leaseclient.NewID("request"), Deadline: time.Now().Add(callTimeout)}
 }

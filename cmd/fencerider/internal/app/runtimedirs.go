@@ -22,11 +22,11 @@ type runtimeDir struct {
 }
 
 func runtimeDirs(c *config.Config) []runtimeDir {
-	folders := []runtimeDir{{config.Prefix + "SOCKET_DIR", c.SocketDir}}
+	dirs := []runtimeDir{{config.Prefix + "SOCKET_DIR", c.SocketDir}}
 	if c.StateFile != "" && c.StateFile != "off" {
-		folders = append(folders, runtimeDir{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile)})
+		dirs = append(dirs, runtimeDir{config.Prefix + "STATE_FILE", filepath.Dir(c.StateFile)})
 	}
-	return folders
+	return dirs
 }
 
 // createRuntimeDirs creates the directories for the sockets and the state file. It fails if another

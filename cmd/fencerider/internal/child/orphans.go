@@ -103,7 +103,7 @@ func KillOrphans(events string, log *zap.Logger) error {
 	}
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()
-	for said := false; ; <-tick.C {
+	for warned := false; ; <-tick.C {
 		pids, err := orphans(events)
 		if err != nil {
 			return fmt.Errorf("search for processes left behind by earlier workers: %w", err)
@@ -120,8 +120,8 @@ func KillOrphans(events string, log *zap.Logger) error {
 		if len(left) == 0 {
 			return nil
 		}
-		if !said {
-			said = true
+		if !warned {
+			warned = true
 			log.Warn("killing processes left behind by an earlier worker whose sidecar was killed", zap.Ints("pids", left))
 		}
 	}

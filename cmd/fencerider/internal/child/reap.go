@@ -175,14 +175,14 @@ const leftoverLogInterval = 10 * time.Second
 func killRemaining(log *zap.Logger) {
 	tick := time.NewTicker(reapEvery)
 	defer tick.Stop()
-	said := time.Now()
+	lastWarning := time.Now()
 	for {
 		pids, err := killLeftovers()
 		if err == nil && len(pids) == 0 {
 			return
 		}
-		if time.Since(said) > leftoverLogInterval {
-			said = time.Now()
+		if time.Since(lastWarning) > leftoverLogInterval {
+			lastWarning = time.Now()
 			log.Warn("processes left behind by the worker are still running after SIGKILL", zap.Ints("pids", pids), zap.Error(err))
 		}
 		<-tick.C

@@ -143,15 +143,15 @@ func (x explainFlags) run(cmd *cobra.Command, environ, args []string) error {
 		}
 		return nil
 	}
-	method, target, ok := strings.Cut(x.couch, " ")
-	if !ok || !strings.HasPrefix(target, "/") {
+	method, path, ok := strings.Cut(x.couch, " ")
+	if !ok || !strings.HasPrefix(path, "/") {
 		return usage.Errorf("--couch requires an HTTP method and a path, such as 'PUT /database/document'")
 	}
 	var own []string
 	if configured == nil {
 		own = []string{c.AuditDatabase, c.RegistryDatabase}
 	}
-	e, err := couch.Explain(p, method, target, header, body, own...)
+	e, err := couch.Explain(p, method, path, header, body, own...)
 	if err != nil {
 		return usage.Wrap(err)
 	}

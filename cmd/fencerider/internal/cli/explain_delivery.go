@@ -83,8 +83,8 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 // explains why the job has none.
 func describeOrigin(o *fence.JobOrigin) string {
 	switch {
-	case o.Gap != "":
-		return "none: " + string(o.Gap)
+	case o.MissingReason != "":
+		return "none: " + string(o.MissingReason)
 	case o.Token == 0:
 		return "none: the message has no valid stamp in " + fence.HeaderLockKey + " and " + fence.HeaderToken
 	}

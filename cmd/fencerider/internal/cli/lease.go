@@ -132,8 +132,8 @@ func (a *leaseFlags) call(cmd *cobra.Command, path string, body map[string]any, 
 		ans, err = cl.Operation(ctx, path, body)
 	}
 	if err == nil && a.searchKey.TargetID != "" && foundNothing(ans.Success, ans.Failure) {
-		for _, target := range a.searchKey.derivedKeys(ctx, c, cl, cmd.ErrOrStderr()) {
-			body["target_id"] = target
+		for _, key := range a.searchKey.derivedKeys(ctx, c, cl, cmd.ErrOrStderr()) {
+			body["target_id"] = key
 			// Keep the original response unless the derived key produces a result. "Access denied"
 			// isn't a result, because the API key's scopes may not cover the derived key.
 			other, failed := cl.Operation(ctx, path, body)
@@ -318,22 +318,22 @@ func printNextCursor(w io.Writer, cursor string) {
 
 // listCommand builds `lease list`, which lists active leases.
 func (a *leaseFlags) listCommand() *cobra.Command {
-	var by, tenant, program, owner, namespace, target string
+	var by, tenant, program, owner, namespace, key string
 	var p pageFlags
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the active leases of a program, an owner or a key", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			switch {
-			case by == "" && target != "":
+			case by == "" && key != "":
 				by = string(leaseclient.ListByTarget)
 			case by == "" && owner != "":
 				by = string(leaseclient.ListByOwner)
 			}
 			setNonEmpty(body, "by", by, "tenant_id", tenant, "program_id", program, "owner_principal_id", owner, "target_namespace", namespace,
-				"target_id", keyComponent(target))
+				"target_id", keyComponent(key))
 			p.addTo(body)
-			a.searchKey = identityFlags{TenantID: tenant, ProgramID: program, TargetNamespace: namespace, TargetID: target}
+			a.searchKey = identityFlags{TenantID: tenant, ProgramID: program, TargetNamespace: namespace, TargetID: key}
 			return a.call(cmd, "/v1/leases/list", body, func(w io.Writer, s api.Success) {
 				if s.Leases != nil {
 					showLeases(w, *s.Leases)
@@ -348,7 +348,7 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 	f.StringVar(&program, "program", "", "program (project) whose leases to list")
 	f.StringVar(&owner, "owner", "", "principal (owner identity) whose leases to list")
 	f.StringVar(&namespace, "namespace", "", "type of key, such as orders; unrelated to FENCERIDER_NAMESPACE")
-	f.StringVar(&target, "target", "", "key whose leases to list, written as it appears in the job")
+	f.StringVar(&key, "target", "", "key whose leases to list, written as it appears in the job")
 	p.register(f)
 	return cmd
 }

@@ -93,7 +93,7 @@ func (i *identityFlags) derivedKeys(ctx context.Context, c *config.Config, cl *c
 		}
 	}
 	slices.Sort(keys)
-	return slices.DeleteFunc(slices.Compact(keys), func(target string) bool { return target == typed })
+	return slices.DeleteFunc(slices.Compact(keys), func(key string) bool { return key == typed })
 }
 
 // keysFromPolicy returns the keys that the rules of the configured policy file derive from key.

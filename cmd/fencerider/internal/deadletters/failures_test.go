@@ -72,7 +72,7 @@ func TestMessageShowsNoFailureOfAnotherJob(t *testing.T) {
 	t.Run("a job that is no letter has its id", func(t *testing.T) {
 		f := newFixture(t, testMessage{id: "1", deaths: rejected("jobs", noon)})
 		f.addFailure("order-1", "of a later job", "1", "another digest")
-		f.addFailure("order-1", "its own", "1", f.letters[0].Digest)
+		f.addFailure("order-1", "its own", "1", f.messages[0].Digest)
 
 		assert.Equal(t, []string{"order-1 its own"}, f.listedFailures(t))
 	})
@@ -87,7 +87,7 @@ func TestMessageShowsNoFailureOfAnotherJob(t *testing.T) {
 			return testMessage{headers: []string{"x-key", key}, deaths: rejected("jobs", noon)}
 		}
 		f := newFixture(t, withKey("order-1"), withKey("order-2"))
-		f.addFailure("order-1", "of the first", "", f.letters[0].Digest)
+		f.addFailure("order-1", "of the first", "", f.messages[0].Digest)
 
 		assert.Equal(t, []string{"", ""}, f.listedFailures(t))
 	})
@@ -98,7 +98,7 @@ func TestIDFindsAttemptsAfterDelay(t *testing.T) {
 	again.count = 2
 	f := newFixture(t, testMessage{id: "1", deaths: []death{again, died("wait", "expired", noon)}})
 	f.addFailure("order-1", "after the delay", "1", "digest with another routing key")
-	f.addFailure("order-1", "before the delay", "1", f.letters[0].Digest)
+	f.addFailure("order-1", "before the delay", "1", f.messages[0].Digest)
 
 	assert.Equal(t, []string{"order-1 after the delay"}, f.listedFailures(t))
 }
@@ -106,7 +106,7 @@ func TestIDFindsAttemptsAfterDelay(t *testing.T) {
 func TestErrorOfAnotherJobWithSameIDSelectsNoMessage(t *testing.T) {
 	f := newFixture(t, testMessage{id: "7", body: "poison", deaths: rejected("jobs", noon)})
 	f.addFailure("order-7", "KeyError", "7", "digest of a later job")
-	f.addFailure("order-7", "ValueError", "7", f.letters[0].Digest)
+	f.addFailure("order-7", "ValueError", "7", f.messages[0].Digest)
 
 	assert.Equal(t, []string{"order-7 ValueError"}, f.listedFailures(t))
 	assert.ErrorContains(t, f.ResendMatching(t.Context(), Filter{Error: "KeyError"}), "no dead-lettered message matches the selection")

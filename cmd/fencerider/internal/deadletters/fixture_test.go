@@ -77,7 +77,7 @@ func (g testMessage) message(t testing.TB) *messageDigester {
 // fixture is a scan of the queue jobs, whose source has its letters in memory.
 type fixture struct {
 	Scan
-	letters []Message
+	messages []Message
 	// leadsTo has the queues to which each queue dead-letters its messages.
 	leadsTo map[string][]string
 	// rows is the journal, which fails with journalErr.
@@ -94,7 +94,7 @@ func newFixture(t *testing.T, messages ...testMessage) *fixture {
 	for place, g := range messages {
 		l := g.message(t).describe(noon)
 		l.position = place
-		f.letters = append(f.letters, l)
+		f.messages = append(f.messages, l)
 	}
 	f.Scan = Scan{
 		Queues:   Queues{VHost: "/", Queue: "jobs"},
@@ -111,7 +111,7 @@ func (f *fixture) deadLetterDestinations(_ context.Context, queue string) ([]str
 }
 
 func (f *fixture) scan(_ context.Context, _ Queues, t scanTask) error {
-	chosen, err := t.choose(slices.Clone(f.letters))
+	chosen, err := t.choose(slices.Clone(f.messages))
 	if len(chosen) > 0 {
 		f.changed = append(f.changed, positions(chosen)...)
 		t.onApplied(chosen)

@@ -67,10 +67,10 @@ type Message struct {
 	// the job queue. The message may still belong to the job queue, because a worker may have
 	// published it to the dead-letter queue itself; see republished.go.
 	mayBeRepublished bool
-	// diedOnce is set if the job was dead-lettered exactly once, so the x-death header has the
-	// routing key of its last attempt. diedAgain is set if the job was dead-lettered repeatedly
+	// deadLetteredOnce is set if the job was dead-lettered exactly once, so the x-death header has the
+	// routing key of its last attempt. deadLetteredAgain is set if the job was dead-lettered repeatedly
 	// from the same queue for the same reason. DiedAt is then the first time that this happened.
-	diedOnce, diedAgain bool
+	deadLetteredOnce, deadLetteredAgain bool
 }
 
 // label identifies the message in command output and audit events, by its name and its ID if it has
@@ -179,8 +179,8 @@ func (m *messageDigester) describe(now time.Time) Message {
 		contentDigest:       truncate(own.exchange) + " " + truncate(own.routingKey()) + " " + m.sumWithout(isAttemptHeader),
 		expiredOrOverflowed: own.reason == "expired" || own.reason == "maxlen",
 		mayBeRepublished:    own.reason == "expired" && own.queue != m.queue && own.queue != "",
-		diedOnce:            len(m.deaths) == 1 && latest.count == 1,
-		diedAgain:           latest.count > 1,
+		deadLetteredOnce:    len(m.deaths) == 1 && latest.count == 1,
+		deadLetteredAgain:   latest.count > 1,
 	}
 	if len(m.digests) > 0 {
 		msg.Digest = m.digests[0].String()

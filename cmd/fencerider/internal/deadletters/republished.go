@@ -57,7 +57,7 @@ func (s Queues) attributeByJournal(l *Message, index failedAttempts) {
 func (s Queues) attribute(l *Message) {
 	l.DiedIn = s.Queue
 	l.Digest, l.otherDigest = "", ""
-	l.mayBeRepublished, l.expiredOrOverflowed, l.diedOnce = false, false, false
+	l.mayBeRepublished, l.expiredOrOverflowed, l.deadLetteredOnce = false, false, false
 }
 
 func anyMayBeRepublished(messages []Message) bool {

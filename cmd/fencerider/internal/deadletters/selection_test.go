@@ -57,7 +57,7 @@ func TestFilterSkipsAndCountsUncertainMessage(t *testing.T) {
 		f := newFixture(t, testMessage{id: "sure", deaths: rejected("jobs", hour(10))}, c.letter)
 		f.addFailure("key", "KeyError", "sure", "")
 		if c.letter.id == "failed before" {
-			f.addFailure("key", "KeyError", c.letter.id, f.letters[1].Digest)
+			f.addFailure("key", "KeyError", c.letter.id, f.messages[1].Digest)
 		}
 
 		require.NoError(t, f.ResendMatching(t.Context(), c.filter), name)
@@ -126,7 +126,7 @@ func TestIDsSelectOneMessageEachInQueueOrder(t *testing.T) {
 	equal := testMessage{id: "equal", deaths: rejected("jobs", noon)}
 	f := newFixture(t, testMessage{body: "a"}, testMessage{body: "b", deaths: rejected("jobs", noon)}, equal, equal, testMessage{id: "stays"})
 
-	err := f.ApplyToIDs(t.Context(), Resend, []string{"equal", f.letters[2].Name, f.letters[1].Digest, f.letters[0].Name})
+	err := f.ApplyToIDs(t.Context(), Resend, []string{"equal", f.messages[2].Name, f.messages[1].Digest, f.messages[0].Name})
 
 	require.NoError(t, err)
 	assert.Equal(t, []int{0, 1, 2}, f.changed)
@@ -136,7 +136,7 @@ func TestUnknownOrAmbiguousIDChangesNothing(t *testing.T) {
 	f := newFixture(t, testMessage{id: "good"}, testMessage{id: "twice", body: "a"}, testMessage{id: "twice", body: "b"},
 		testMessage{deaths: rejected("jobs", hour(8))}, testMessage{deaths: rejected("jobs", hour(9))})
 
-	for id, want := range map[string]error{"typo": errUnknownID, "goo": errUnknownID, "twice": errSharedID, f.letters[3].Digest: errSharedID} {
+	for id, want := range map[string]error{"typo": errUnknownID, "goo": errUnknownID, "twice": errSharedID, f.messages[3].Digest: errSharedID} {
 		require.ErrorIs(t, f.ApplyToIDs(t.Context(), Drop, []string{"good", id}), want, id)
 	}
 
@@ -227,7 +227,7 @@ func TestResendSelectsSameMessagesAsList(t *testing.T) {
 			}
 		}
 		f := newFixture(t, messages...)
-		for _, msg := range f.letters {
+		for _, msg := range f.messages {
 			f.addFailure("key", one("KeyError", "poison"), msg.MessageID, msg.Digest)
 		}
 		filter := Filter{Since: hour(random.IntN(6)), Kind: one("", "s*"), Error: one("", "key")}
