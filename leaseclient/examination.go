@@ -90,14 +90,14 @@ const (
 
 // ReplayRemedy tells an operator how to fix [ReplayPartial] and [ReplayHidden]. It is worded to
 // follow a phrase such as "before the server restarts,".
-const ReplayRemedy = "install the ACL file deploy/valkey/users.acl, or run these commands on each server: " +
-	"`ACL SETUSER default off ~* &* +@all`, `ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof` and `ACL SAVE`"
+const ReplayRemedy = "give the server the user list of deploy/valkey/users.acl, or run ACL SETUSER default off ~* &* +@all, " +
+	"ACL SETUSER <the sidecars' user> +acl|dryrun +bgrewriteaof and ACL SAVE on each server"
 
 // StarIntelReplayRemedy replaces [ReplayRemedy] on a server where StarIntel logs in as the
 // "default" user.
-const StarIntelReplayRemedy = "install the ACL file deploy/valkey/users-starintel.acl, or run these commands on each server: " +
-	"`ACL SETUSER default ~* &* +@all`, `ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof` and `ACL SAVE`; " +
-	"if a container generates the ACL file at startup, make the change in the container's configuration"
+const StarIntelReplayRemedy = "give the server the user list of deploy/valkey/users-starintel.acl, or run ACL SETUSER default ~* &* +@all, " +
+	"ACL SETUSER <the sidecars' user> +acl|dryrun +acl|getuser +bgrewriteaof and ACL SAVE on each server; " +
+	"where a container writes the list at its start, change it there"
 
 // Login indicates who can log in as the server's "default" user. It matters because StarIntel can't
 // log in as any other user.

@@ -41,7 +41,7 @@ var Options = []Option{
 		patternHelp: "an image reference, such as registry.example.com/fencerider:v1.2.3",
 	},
 	{
-		Name: "target", Usage: "run as a singleton under this fixed `KEY`; {pod} expands to the pod's name and {index} to its ordinal " +
+		Name: "target", Usage: "run as a singleton under the fixed key `TARGET`; {pod} expands to the pod's name and {index} to its ordinal " +
 			"(default: each job has its own key)",
 	},
 	{
