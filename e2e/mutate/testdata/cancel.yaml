@@ -90,8 +90,8 @@
   test: TestOnlyTheReplyAfterARejectionConfirmsIt
 - rule: A request is complete only with its proof.
   file: fence/jobs/cancel.go
-  from: 'j.recordCancellation(assignment.Request)'
-  to: 'j.recordCancellation(assignment.Request); t.retryInBackground(assignment.Complete)'
+  from: 'j.recordCancellation(claim.Request)'
+  to: 'j.recordCancellation(claim.Request); t.retryInBackground(claim.Complete)'
   package: fence/jobs
   test: TestCancelledAttemptIsRejectedInPlaceOfItsRequeue
 - rule: The command succeeds only with the proof.

@@ -600,7 +600,7 @@
   test: TestCommitThatTheLogHasForgotten
 - rule: an entry leaves the log only with an outcome
   file: fence/settle.go
-  from: "case leaseclient.OutcomeUnknown:\n\t\t\treturn outcomes[:i], errors.Join(err, errors.New(\"effector could not tell an outcome\"))"
+  from: "case leaseclient.OutcomeUnknown:\n\t\t\treturn outcomes[:i], errors.Join(err, errors.New(\"replayer could not determine whether a write was applied\"))"
   to: "case leaseclient.OutcomeUnknown:\n\t\t\toutcomes[i] = leaseclient.OutcomeRefused"
   package: fence
   test: TestInvalidReplayerOutcomesAreNotTrusted

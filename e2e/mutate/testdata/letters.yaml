@@ -42,7 +42,7 @@
   test: TestFilterSelectsMessagesMatchingAllFields
 - rule: The time of a letter that has died again is in doubt.
   file: cmd/fencerider/internal/deadletters/selection.go
-  from: 'case msg.diedAgain && ('
+  from: 'case msg.deadLetteredAgain && ('
   to: 'case false && ('
   package: cmd/fencerider/internal/deadletters
   test: TestFilterSkipsAndCountsUncertainMessage
@@ -72,7 +72,7 @@
   test: TestMessageShowsNoFailureOfAnotherJob
 - rule: A letter shows no failure of another job with its id.
   file: cmd/fencerider/internal/deadletters/failures.go
-  from: 'return msg.expiredOrOverflowed || msg.diedOnce && msg.Digest != "" && r.Digest != ""'
+  from: 'return msg.expiredOrOverflowed || msg.deadLetteredOnce && msg.Digest != "" && r.Digest != ""'
   to: 'return false'
   package: cmd/fencerider/internal/deadletters
   test: TestMessageShowsNoFailureOfAnotherJob
