@@ -69,8 +69,8 @@ func TestEachCeleryTaskGetsItsKeyAsPrinted(t *testing.T) {
 	delay("invoice", `"ada",7`)
 	delay("welcome", "7")
 	delay("nightly", "")
-	run.waitForOutput("released (target user:7", "released (target tasks.nightly")
+	run.waitForOutput("released (key user:7", "released (key tasks.nightly")
 
 	x.write("shipped", "")
-	run.waitForOutput("invoice 7, shipped: True", "released (target order:7, token 2)")
+	run.waitForOutput("invoice 7, shipped: True", "released (key order:7, token 2)")
 }

@@ -101,7 +101,7 @@ func operatorNeedsOnlyTheDocumentedPermissions(r hostedQueue) {
 	r.AMQP = &url.URL{Scheme: "amqp", Host: r.AMQP.Host, User: url.UserPassword(r.Queue, "word")}
 	r.fillAlternating(1250)
 
-	assert.Contains(r.T, r.expectExit(0, "list"), "read 1000 of 1250 dead letters")
+	assert.Contains(r.T, r.expectExit(0, "list"), "read 1000 of 1250 dead-lettered messages")
 	r.expectExit(0, "drop", "--id", "0")
 	r.expectExit(0, "resend", "--kind", "odd")
 
@@ -140,7 +140,7 @@ func fullQueueLeavesEachMessageInOneQueue(r hostedQueue) {
 
 	output := r.expectExit(1, "resend", "--kind", "*")
 
-	assert.Regexp(r.T, "(?s)is full.*130 of 300 were sent again", output)
+	assert.Regexp(r.T, "(?s)is full.*130 of 300 messages were resent", output)
 	r.assertQueue(r.Queue, numberRange(0, 130, 1)...)
 	r.assertQueue(r.Dead, numberRange(130, 300, 1)...)
 }
@@ -155,9 +155,9 @@ func selectionOutlastsASecondOperatorAndCtrlC(r hostedQueue) {
 	require.NoError(r.T, full.Close())
 	r.WaitForDepth(r.Queue, 100)
 
-	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "200"), "another command looks at its letters")
+	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "200"), "another command is scanning or resending")
 	_, inside := harness.ExitCode(r.RabbitmqctlCommand(r.broker.Dir(), "drop", "--id", "200"))
-	assert.Contains(r.T, inside, "another command looks at its letters")
+	assert.Contains(r.T, inside, "another command is scanning or resending")
 	require.NoError(r.T, r.Channel.Publish("", r.Dead, false, false, amqp091.Publishing{MessageId: "2000"}))
 	require.NoError(r.T, first.Process.Signal(os.Interrupt))
 	require.NoError(r.T, output.Close())
@@ -201,7 +201,7 @@ func waitsOutTheLockOfACrashedNode(r hostedQueue) {
 	_, err := r.otherClient().QueueDeclare(r.Dead+".lock", false, false, true, false, nil)
 	require.NoError(r.T, err)
 
-	assert.Contains(r.T, r.expectExit(0, "drop", "--id", "1"), "whether its node has crashed")
+	assert.Contains(r.T, r.expectExit(0, "drop", "--id", "1"), "whether that client's RabbitMQ node has crashed")
 
 	r.assertQueue(r.Dead, 0, 2)
 }
@@ -214,7 +214,7 @@ func liveConsumerIsNotTakenForACrashedOne(r hostedQueue) {
 	require.NoError(r.T, err)
 	r.WaitForDepth(r.Dead, 2)
 
-	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "1"), "another client consumes its letters")
+	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "1"), "another client is consuming from this queue")
 
 	r.assertQueue(r.Dead, 1, 2)
 }
@@ -244,8 +244,8 @@ func customDeadLetterQueueIsFound(r hostedQueue) {
 
 	assert.Regexp(r.T, "(?s)"+notice+".*dead letters: 3", r.expectExit(0, "count"))
 	assert.Regexp(r.T, "(?s)"+notice+".*"+mails, r.expectExit(0, "list"))
-	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "1"), "has died in the queue "+mails)
-	assert.Contains(r.T, harness.MustRun(r.T, r.RabbitmqctlCommand(r.broker.Dir(), "resend", "--dry-run")), "(id 2): would be sent again")
+	assert.Contains(r.T, r.expectExit(1, "drop", "--id", "1"), "was dead-lettered from a different queue, "+mails)
+	assert.Contains(r.T, harness.MustRun(r.T, r.RabbitmqctlCommand(r.broker.Dir(), "resend", "--dry-run")), "(id 2): would be resent")
 	harness.MustRun(r.T, r.RabbitmqctlCommand(r.broker.Dir(), "drop", "--id", "0"))
 	assert.Contains(r.T, harness.MustRun(r.T, r.RabbitmqctlCommand(r.broker.Dir(), "count", "--dead-queue", shared)), "dead letters: 2")
 	assert.Contains(r.T, r.expectExit(0, "resend"), notice)
@@ -283,7 +283,7 @@ func sharedQueueKeepsForeignMessages(r hostedQueue) {
 	mails, shared := r.shareDeadLetterQueue()
 
 	assert.Contains(r.T, r.expectExit(0, "list", "--dead-queue", shared), mails)
-	assert.Contains(r.T, r.expectExit(1, "drop", "--dead-queue", shared, "--id", "1"), "has died in the queue "+mails)
+	assert.Contains(r.T, r.expectExit(1, "drop", "--dead-queue", shared, "--id", "1"), "was dead-lettered from a different queue, "+mails)
 	r.expectExit(0, "resend", "--dead-queue", shared)
 
 	r.assertQueue(r.Queue, 0, 2)
@@ -301,8 +301,8 @@ func plainResendNamesForeignAndExpiredJobs(r hostedQueue) {
 
 	output := r.expectExit(0, "resend")
 
-	assert.Equal(r.T, 1, strings.Count(output, "died in another queue"), output)
-	assert.Equal(r.T, 1, strings.Count(output, "expires has passed"), output)
+	assert.Equal(r.T, 1, strings.Count(output, "dead-lettered from a different queue"), output)
+	assert.Equal(r.T, 1, strings.Count(output, "an expired Celery task"), output)
 	r.assertQueue(r.Queue, 0, 1)
 }
 
@@ -322,7 +322,7 @@ func plainResendWaitsForAManagementAPIScan(r hostedQueue) {
 	require.NoError(r.T, resend.Start())
 	output := bufio.NewReader(pipe)
 	first, _ := output.ReadString('\n')
-	require.Contains(r.T, first, "waiting for a command")
+	require.Contains(r.T, first, "waiting for another command")
 	require.NoError(r.T, holder.Close())
 	r.WaitForDepth(r.Dead, 3)
 	_, err = look.QueueDelete(r.Dead+".lock", false, false, false)

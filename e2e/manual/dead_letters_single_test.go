@@ -39,7 +39,7 @@ func TestSingleLettersOfCeleryAsPrinted(t *testing.T) {
 	})
 	worker.stop()
 
-	s.start(withID(printed[1], "5d1ba08a-8")).expectExit(0, "(id 5d1ba08a-8): sent again")
+	s.start(withID(printed[1], "5d1ba08a-8")).expectExit(0, "(id 5d1ba08a-8): resent")
 	s.start(withID(printed[2], "5d1ba08a-7")).expectExit(0, "(id 5d1ba08a-7): deleted")
 
 	assert.Zero(t, s.queueDepth(s.dead))

@@ -130,20 +130,20 @@ func (s deadLetterShop) checkRecoveryFromWrongPolicy(worker, wrongRule string, r
 	wrong := s.work(worker, wrongRule)
 	s.awaitDeadLetters(2)
 
-	s.runStep("3. Send the jobs again", "dead letters: 2", "sent again: 2")
+	s.runStep("3. Send the jobs again", "dead letters: 2", "jobs resent: 2")
 	s.awaitDeadLetters(2)
 	wrong.stop()
 	assert.Equal(s.T, 2*(runs+1), strings.Count(wrong.out.String(), "starts order-"), "runs under the wrong policy")
 	assert.Contains(s.T, wrong.out.String(), pageOfDeadLetters, "the advice of lost_result")
 
 	right := s.work(worker, "")
-	s.runStep("3. Send the jobs again", "sent again: 2")
+	s.runStep("3. Send the jobs again", "jobs resent: 2")
 	s.checkStamped("order-7", `"count":1`)
 	s.checkStamped("order-8", `"count":1`)
 
 	s.start("fencerider dev revoke").expectExit(0)
 	send("order-9")
-	right.waitForOutput("released (target order-9, token 2)")
+	right.waitForOutput("released (key order-9, token 2)")
 	s.checkStamped("order-9", `"count":1`)
 	assert.Zero(s.T, s.queueDepth(s.dead), "a run that only loses its lease is a dead letter")
 	return right

@@ -26,10 +26,10 @@ func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
 	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'")
 	run.waitForOutput("not for production")
 	x.send(`{"target_id":"a"}`)
-	run.waitForOutput("released (target a, token 1)", "acquired (target a", "write    "+x.DB+"/a (target a", "ack      queue "+x.Queue)
-	x.start("fencerider status; fencerider dev revoke").expectExit(0, "accepted", "the next write loses its lease")
+	run.waitForOutput("released (key a, token 1)", "acquired (key a", "write    "+x.DB+"/a (key a", "ack      queue "+x.Queue)
+	x.start("fencerider status; fencerider dev revoke").expectExit(0, "accepted", "the lease of the next write will be revoked")
 	x.send(`{"target_id":"b"}`)
-	run.waitForOutput("LOST (target b, token 1): revoked", "REFUSED", "lease_lost")
+	run.waitForOutput("LOST (key b, token 1): revoked", "REFUSED", "lease_lost")
 	x.checkStamped("b", `"fencing_token":2`)
 	x.checkStamped("b", `"count":1`)
 }
@@ -74,12 +74,12 @@ func TestDevWithAPolicyTakesOverTheQuickStart(t *testing.T) {
 	run := x.start(x.addresses() + "fencerider dev --policy deploy/examples/queue/policy.yaml -- sh -c 'while :; do python3 deploy/examples/queue/pika_worker.py; done'")
 	x.send(`{"target_id":"tried"}`)
 	x.checkStamped("tried", `"count":2`)
-	x.start("fencerider doctor").expectExit(0, "couchdb: database "+x.DB+": is there", "rabbitmq: login", "namespace "+x.Namespace)
+	x.start("fencerider doctor").expectExit(0, "couchdb: database "+x.DB+": exists", "rabbitmq: login", "namespace "+x.Namespace)
 	x.send(`{"target_id":"foreign"}`)
 	run.waitForOutput("lock_mismatch")
 	x.start("fencerider relock --database "+x.DB).expectExit(0, "moved:    1")
 	x.send(`{"target_id":"foreign"}`)
-	run.waitForOutput("write    " + x.DB + "/foreign (target foreign")
+	run.waitForOutput("write    " + x.DB + "/foreign (key foreign")
 
 	password, _ := x.Couch.User.Password()
 	assert.NotContains(t, x.read(filepath.Join(x.dir, "fencerider", "1", "env")), password)
@@ -89,7 +89,7 @@ func TestDevTakesCelerysBrokerAndANamedStore(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.start(fmt.Sprintf(`CELERY_BROKER_URL='py%s/?heartbeat=9' FENCERIDER_VALKEY_URL=%s fencerider dev --target t -- sh -c 'echo $CELERY_BROKER_URL; amqp-publish -u ${AMQP_URL%%//*} -r jobs -b hi'`,
-		x.AMQP, x.Valkey)).expectExit(0, "//?heartbeat=9", "publish ", "(target t, token 1)")
+		x.AMQP, x.Valkey)).expectExit(0, "//?heartbeat=9", "publish ", "(key t, token 1)")
 	if got := harness.Bodies(x.DrainQueue()); got != "hi/1" {
 		t.Errorf("the queue has %s", got)
 	}
@@ -99,7 +99,7 @@ func TestDevNamesWhatIsMissing(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.start("fencerider dev -- true").expectExit(2, "set COUCHDB_URL")
-	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").expectExit(2, "AMQP_URL: must be an address")
+	x.start("AMQP_URL=rabbit:5672 fencerider dev -- true").expectExit(2, "AMQP_URL: must be a URL")
 	x.start("COUCHDB_URL=http://"+harness.FreeAddr(t)+" fencerider dev -- true").expectExit(3, "cannot reach COUCHDB_URL")
 	x.start("AMQP_URL=amqp://"+harness.FreeAddr(t)+" fencerider dev -- true").expectExit(3, "cannot reach AMQP_URL")
 	x.start("fencerider dev revoke").expectExit(3, "no `fencerider dev`")
@@ -113,8 +113,8 @@ func TestDevExplainsWhyNoJobCanArrive(t *testing.T) {
 	require.NoError(t, err)
 	defer silent.Close()
 
-	x.start("AMQP_URL=amqp://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply of RabbitMQ")
-	x.start("COUCHDB_URL=http://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply of CouchDB")
+	x.start("AMQP_URL=amqp://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply from RabbitMQ")
+	x.start("COUCHDB_URL=http://" + silent.Addr().String() + " fencerider dev -- true").waitForOutput("waiting for a reply from CouchDB")
 
 	const withQueues = "fencerider dev --policy deploy/examples/queue/policy.yaml -- true"
 	x.start("COUCHDB_URL="+x.Couch.String()+" "+withQueues).expectExit(0, "AMQP_URL is not set")
@@ -140,7 +140,7 @@ func TestExecPassesItsAssignedPortToTheWorker(t *testing.T) {
 			assert.Equal(t, uint64(1), x.DocumentToken(fmt.Sprint(i)), "%s: %+v", at, a)
 		}
 	}
-	x.start(settings+"fencerider follow --env-file fencerider.env -- true").expectExit(2, "has the port 0")
+	x.start(settings+"fencerider follow --env-file fencerider.env -- true").expectExit(2, "uses port 0")
 }
 
 func TestDevRevokeCostsOneAttempt(t *testing.T) {
@@ -154,7 +154,7 @@ func TestDevRevokeCostsOneAttempt(t *testing.T) {
 		return err == nil && queue.Consumers == 2
 	})
 
-	x.start("fencerider dev revoke").expectExit(0, "the next write loses its lease")
+	x.start("fencerider dev revoke").expectExit(0, "the lease of the next write will be revoked")
 	for _, target := range []string{"a", "b"} {
 		x.send(`{"target_id":"` + target + `"}`)
 	}
@@ -197,7 +197,7 @@ func TestCommandsThatAreAdvisedWorkUnderDev(t *testing.T) {
 		x.start("fencerider " + command).expectExit(0)
 	}
 	why := x.start("fencerider why default")
-	why.expectExit(0, "what helps")
+	why.expectExit(0, "what to do")
 	x.start(regexp.MustCompile(`(?m)^ +fencerider .*`).FindString(why.out.String())).expectExit(0, "revoked the lease of default")
 	run.expectExit(5)
 }
@@ -213,7 +213,7 @@ rabbit: {acks: [{queue: jobs, identity: {target_id: "{any:body.target_id}"}, acq
 `)
 	x.start(x.addresses() + "fencerider dev --policy policy.yaml -- sh -c 'echo started; sleep 600'").waitForOutput("started")
 
-	x.start("fencerider doctor --strict").expectExit(0, "0 not checked, 0 warnings, 0 failed", "checks for production are left out")
+	x.start("fencerider doctor --strict").expectExit(0, "0 not checked, 0 warnings, 0 failed", "the production checks are skipped")
 }
 
 func TestPolicyWithSeveralOpenRulesStartsWithOneWarning(t *testing.T) {

@@ -23,7 +23,7 @@ func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
 	followers.waitForOutput("has billed order-1")
 
 	x.start(x.addresses() + steps[1]).expectExit(0)
-	followers.waitForOutput("LOST (target invoices, token 1)", "has billed order-2")
+	followers.waitForOutput("LOST (key invoices, token 1)", "has billed order-2")
 
 	x.checkStamped("invoice-order-1", `"fencing_token":1`)
 	x.checkStamped("invoice-order-2", `"fencing_token":2`)
@@ -69,5 +69,5 @@ func TestPolicySuggestedUnderAFixedKeyRefusesTheLateWrite(t *testing.T) {
 	x.Direct(http.MethodGet, "/_local/b", "", http.StatusOK)
 	x.checkStamped("b", `"fencing_token":2`)
 	run.waitForOutput("lease_lost")
-	assert.NotContains(t, run.out.String(), "another lease")
+	assert.NotContains(t, run.out.String(), "a different lease")
 }

@@ -48,20 +48,20 @@ def ship(parcels: int, order_id: str) -> None:
 	}
 	const worker = "python3 -m celery -A tasks worker task.acks_late=true task.reject_on_worker_lost=true"
 	lines := strings.Split(strings.ReplaceAll(x.codeBlocks("docs/policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
-	x.start(lines[1]).expectExit(3, "no sidecar has observed")
+	x.start(lines[1]).expectExit(3, "no traffic has been recorded in observe mode")
 	task("a")
 	task("b")
 	run := x.start(x.addresses() + lines[0])
-	run.waitForOutput("finished a", "finished b", "saw      a job")
+	run.waitForOutput("finished a", "finished b", "observed a job")
 	run.stop()
 	x.start(lines[1]+"; cat policy.yaml; ! grep on_write policy.yaml").expectExit(0, "{any:body.1.order_id}")
 	task("c")
 	run = x.start(x.addresses() + lines[2])
-	run.waitForOutput("released (target c")
+	run.waitForOutput("released (key c")
 	x.checkStamped("c", `"count":1`)
 	x.start("fencerider dev revoke").expectExit(0)
 	task("d")
-	run.waitForOutput("REFUSED", "document=d", "released (target d, token 2)")
+	run.waitForOutput("REFUSED", "document=d", "released (key d, token 2)")
 	x.checkStamped("d", `"count":1`)
 }
 

@@ -55,6 +55,6 @@ func TestPortableBuildIsNotForProduction(t *testing.T) {
 	x := portableTerminal(t, harness.NewWorld(t))
 	x.start(x.production()).expectExit(0)
 	for _, command := range []string{"run", "exec --target t -- true", "follow -- true"} {
-		x.start(fmt.Sprintf("fencerider --env-file fencerider.env %s", command)).expectExit(2, "needs Linux")
+		x.start(fmt.Sprintf("fencerider --env-file fencerider.env %s", command)).expectExit(2, "requires Linux")
 	}
 }

@@ -94,7 +94,7 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	worker.waitForOutput("ships order-0")
 	x.start(observe[2]).expectExit(0, "observe")
 	worker.stop()
-	assert.NotContains(t, worker.out.String(), "would be refused and passes")
+	assert.NotContains(t, worker.out.String(), "would be refused with fencing enabled")
 	assert.NotContains(t, x.Direct(http.MethodGet, "/order-0", "", http.StatusOK).Body, "fencing_token", "the first job is only observed")
 
 	worker = x.enforce()
@@ -275,7 +275,7 @@ func (s *site) fixEmptiedValkey(valkey *valkeyServer) {
 
 	// The registry alone keeps the setup from creating the namespace again.
 	s.start("rm fencerider/namespaces").expectExit(0)
-	s.setUp("").expectSlowExit(1, "has existed")
+	s.setUp("").expectSlowExit(1, "existed before")
 
 	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
 	s.start(asOperator + remedy + "\nfencerider wait").expectSlowExit(0)

@@ -41,7 +41,7 @@ func tryQueueExample(x *terminal, readme, firstLines string) {
 	})
 
 	x.write("next", "")
-	run.waitForOutput("released (target order-7, token 2)", "released (target order-8, token 2)")
+	run.waitForOutput("released (key order-7, token 2)", "released (key order-8, token 2)")
 	x.checkStamped("order-7", `"count":2`)
 	x.checkStamped("order-8", `"count":2`)
 

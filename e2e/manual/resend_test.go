@@ -46,7 +46,7 @@ func TestResendKeepsEveryByteOfAJob(t *testing.T) {
 	require.NoError(t, err)
 	d.WaitForDepth(d.Dead, 2)
 
-	assert.Contains(t, harness.MustRun(t, d.Command("resend")), "sent again: 2")
+	assert.Contains(t, harness.MustRun(t, d.Command("resend")), "jobs resent: 2")
 
 	again := take(d)
 	again.DeliveryTag, again.MessageCount = sent.DeliveryTag, sent.MessageCount
@@ -127,21 +127,21 @@ func TestResendLeavesOnlyTheJobsThatRabbitMQRefuses(t *testing.T) {
 		return string(output)
 	}
 	assert.Contains(t, asOperator("wrong", 1), "the password is wrong")
-	assert.Contains(t, asOperator("secret", 1), "may not use it")
+	assert.Contains(t, asOperator("secret", 1), "has no access to it")
 	broker.RunServicesScript("ctl", "set_permissions", "operator", ".*", "", ".*")
-	assert.Contains(t, asOperator("secret", 1), "write to amq.default")
+	assert.Contains(t, asOperator("secret", 1), "write permission on the exchange amq.default")
 	broker.RunServicesScript("ctl", "set_permissions", "operator", "^"+d.Queue, `^amq\.default$`, "^"+d.Queue)
 
 	output := asOperator("secret", 1)
 
-	assert.Contains(t, output, "234; each has the user-id of another user, which needs the tag impersonator")
-	assert.Contains(t, output, "1; each is larger than")
-	assert.Contains(t, output, fmt.Sprint("sent again: ", len(accepted)))
+	assert.Contains(t, output, "234; their user-id property names another user, so resending them requires the RabbitMQ user tag impersonator")
+	assert.Contains(t, output, "1; they are larger than")
+	assert.Contains(t, output, fmt.Sprint("jobs resent: ", len(accepted)))
 	assert.ElementsMatch(t, accepted, drain(d, d.Queue))
 	d.WaitForDepth(d.Dead, len(refused))
 
 	broker.RunServicesScript("ctl", "set_user_tags", "operator", "impersonator")
-	assert.Contains(t, asOperator("secret", 1), "sent again: 234")
+	assert.Contains(t, asOperator("secret", 1), "jobs resent: 234")
 	d.WaitForDepth(d.Dead, 1)
 	assert.Equal(t, []int{500}, drain(d, d.Dead))
 }
@@ -155,7 +155,7 @@ func TestResendStopsAtAFullQueue(t *testing.T) {
 	output, err := d.Command("resend").CombinedOutput()
 
 	require.Error(t, err)
-	assert.Contains(t, string(output), "is full, or cannot store a job; 120 of 300 were sent again")
+	assert.Contains(t, string(output), "is full or cannot store the job; 120 of 300 messages were resent")
 	d.WaitForDepth(d.Dead, 180)
 	moved := drain(d, d.Queue)
 	assert.True(t, slices.IsSorted(moved), "the jobs have changed places: %v", moved)

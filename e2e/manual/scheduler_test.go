@@ -24,7 +24,7 @@ func TestReplicasOfASchedulerRunAsPrinted(t *testing.T) {
 	assert.Equal(t, []int64{1, 1}, []int64{nextToken(), nextToken()}, "the first replica sends")
 
 	x.start(x.addresses() + steps[1]).expectExit(0)
-	replicas.waitForOutput("LOST (target scheduler, token 1)")
+	replicas.waitForOutput("LOST (key scheduler, token 1)")
 	leasetest.Eventually(t, "the other replica sends", func() bool { return nextToken() == 2 })
 	assert.EqualValues(t, 2, nextToken(), "the first replica has stopped")
 }

@@ -75,7 +75,7 @@ func TestSetupWithoutAnAdministratorOfRabbitMQSaysHowToContinue(t *testing.T) {
 	setup := printed + passwordFiles + " --user " + s.user + " --set FENCERIDER_COUCH_LISTEN=" + s.couchListen
 
 	refused := s.start(setup+" --queue "+s.Queue+" --rabbitmq "+s.AMQP.Host+" --rabbitmq-password-file tenant"+
-		" --rabbitmq-management-url http://tenant@"+api.Listener.Addr().String()+"/api").expectSlowExit(2, "lacks the tag administrator")
+		" --rabbitmq-management-url http://tenant@"+api.Listener.Addr().String()+"/api").expectSlowExit(2, "lacks the administrator tag")
 
 	own := strings.NewReplacer("USER@", s.AMQP.User.Username()+"@", "/PATH/TO/PASSWORD", s.dir+"/tenant", "127.0.0.1:5673", s.amqpListen)
 	s.start(setup + " " + own.Replace(regexp.MustCompile(`--set .*`).FindString(refused))).expectSlowExit(0)
@@ -211,5 +211,5 @@ func TestDeadLetterQueueIsConfiguredThroughTheManagementAPI(t *testing.T) {
 	h.runKeep(h.management, "short").expectSlowExit(0, "warning: the message-ttl of the operator policy brief")
 	h.write("policy.yaml", "{version: 2, rabbit: {acks: [{queue: short, key: id}]}}")
 	h.start(h.production() + "until fencerider doctor --env-file fencerider.env --policy policy.yaml --rabbitmq-management-url http://guest:guest@" + h.management +
-		" | grep 'warning .*short.dead: under the operator policy brief'; do sleep 0.5; done").expectSlowExit(0)
+		" | grep 'warning .*short.dead: the operator policy brief applies'; do sleep 0.5; done").expectSlowExit(0)
 }

@@ -180,6 +180,13 @@ func (s *usedSite) checkLogins() {
 	s.start(`curl -fsS -u "$SIDECAR_USER-web:$(cat new-password)" http://couchdb.internal:5984/results`).expectSlowExit(0)
 }
 
+// reworded translates the messages of the released scripts into the current wording.
+var reworded = strings.NewReplacer(
+	"for commands such as status and why, first run:", "to use commands such as `fencerider status`, first load this deployment into your shell:",
+	": has a copy of your policy", ": uses a copy of your policy",
+	"; repeat this command when you change that one", "; run this command again whenever you change that policy",
+)
+
 func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 	t.Parallel()
 	released, old := harness.Released(t, lastScripts), newUsedSite(t)
@@ -223,7 +230,7 @@ func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 			messages := func(s *usedSite, text string) []string {
 				return regexp.MustCompile(`(?m)^setup: [^{\n]*`).FindAllString(s.withoutNames(text), -1)
 			}
-			assert.Subset(t, messages(s, output), messages(old, said))
+			assert.Subset(t, messages(s, output), messages(old, reworded.Replace(said)))
 		})
 	}
 }

@@ -81,14 +81,14 @@ func TestTeamsCannotWriteToEachOthersDatabases(t *testing.T) {
 	s.setUp("b", "").expectSlowExit(0, "created without the role")
 	repeated := s.setUp("a", "").expectSlowExit(0) + s.setUp("b", "").expectSlowExit(0)
 
-	assert.NotRegexp(t, "created|added|[ab]: stays open", repeated)
+	assert.NotRegexp(t, "created|added|[ab]: (stays open|is also accessible)", repeated)
 	for pair, status := range map[[2]string]string{{"a", "a"}: "201", {"a", "b"}: "403", {"b", "a"}: "403", {"b", "b"}: "201"} {
 		assert.Equal(t, status, s.tryWriteTo(pair[0], pair[1]), "the user of %s in the database of %s", pair[0], pair[1])
 	}
 }
 
 // joinsOtherTeams begins the warning about a shared namespace.
-const joinsOtherTeams = "warning: another setup has made the namespace"
+const joinsOtherTeams = "already existed and might be shared with other sidecars"
 
 func TestSetupWarnsOfANamespaceWhoseWritesItsUserCannotFinish(t *testing.T) {
 	t.Parallel()
@@ -116,7 +116,7 @@ func TestSetupWarnsOfAnotherTeamsExchanges(t *testing.T) {
 	options := "--rabbitmq " + broker.URL.Host + " --rabbitmqctl '" + strings.Fields(s.rabbitmqctl)[0] + " ctl " + broker.Dir() + "' --exchanges "
 	s.setUp("a", options+"orders").expectSlowExit(0)
 
-	s.setUp("b", options+"invoices").expectSlowExit(0, "publish wherever the users "+s.user+"a can")
+	s.setUp("b", options+"invoices").expectSlowExit(0, "publish to all exchanges that the users "+s.user+"a can")
 
 	assert.NotContains(t, s.setUp("b", options+"orders --database "+s.DB+"a").expectSlowExit(0), joinsOtherTeams)
 }
@@ -126,8 +126,8 @@ func TestSetupSaysWhereTeamsShareADatabase(t *testing.T) {
 	s := newTeams(t)
 	s.setUp("a", "").expectSlowExit(0)
 
-	s.setUp("b", "--database "+s.DB+"a").expectSlowExit(0, `that role also opens the databases of "`+s.user+`a"`)
-	s.setUp("a", "").expectSlowExit(0, "database "+s.DB+`a: stays open to "`+s.user+`b"`)
+	s.setUp("b", "--database "+s.DB+"a").expectSlowExit(0, `the role also gives it access to the databases of "`+s.user+`a"`)
+	s.setUp("a", "").expectSlowExit(0, "database "+s.DB+`a: is also accessible to "`+s.user+`b"`)
 
 	assert.Equal(t, "201", s.tryWriteTo("a", "a"))
 	assert.Equal(t, "201", s.tryWriteTo("b", "a"))
@@ -143,7 +143,7 @@ func TestLaterUserGetsTheRoleThatItsDatabaseAdmits(t *testing.T) {
 	own.Direct(http.MethodPut, "/_design/own", `{"validate_doc_update":
 		"function (doc, old, user) { if (user.roles.indexOf('fencerider') < 0) throw({forbidden: 'role'}) }"}`, http.StatusCreated)
 
-	s.setUp("b", "").expectSlowExit(0, "that role also opens the databases of")
+	s.setUp("b", "").expectSlowExit(0, "the role also gives it access to the databases of")
 
 	assert.Equal(t, "201", s.tryWriteTo("b", "b"))
 }

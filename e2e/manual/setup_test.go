@@ -108,37 +108,37 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	before, closed := state(), harness.FreeAddr(t)
 
 	for _, c := range []struct{ options, cause string }{
-		{"--databse a", "--databse is no option"},
-		{"--password=hidden-word", "--password is no option"},
+		{"--databse a", "unknown flag --databse"},
+		{"--password=hidden-word", "unknown flag --password"},
 		{"--policy", "--policy needs a value"},
-		{"--database a b", "repeat an option"},
+		{"--database a b", "repeat a flag"},
 		{"--database Orders", "--database takes"},
-		{"--queue 'a|b'", "--queues takes a pattern"},
+		{"--queue 'a|b'", "for a pattern, use --queues"},
 		{"--exchanges 'a('", "a regular expression"},
 		{`--queues 'shop\orders'`, "a regular expression"},
 		{"--epoch 8192", "0 to 8191"},
-		{"--couchdb http://admin:hidden-word@" + closed, "without a password"},
+		{"--couchdb http://admin:hidden-word@" + closed, "must not contain a password"},
 		{"--valkey valkey://" + closed + "?master_set=leases", "For Sentinel"},
-		{"--valkey valkeys://" + valkey.address + " --set FENCERIDER_VALKEY_URL=valkey://" + s.user + "@" + valkey.address, "asks for TLS"},
+		{"--valkey valkeys://" + valkey.address + " --set FENCERIDER_VALKEY_URL=valkey://" + s.user + "@" + valkey.address, "uses TLS, but"},
 		{"--couchdb https://" + s.Couch.Host, "does not speak TLS"},
-		{"--rabbitmq-management-url http://admin:hidden-word@" + closed, "without a password"},
-		{"--rabbitmq-management-url http://admin@" + closed, "either --rabbitmqctl or"},
+		{"--rabbitmq-management-url http://admin:hidden-word@" + closed, "must not contain a password"},
+		{"--rabbitmq-management-url http://admin@" + closed, "--rabbitmqctl and --rabbitmq-management-url cannot be used together"},
 		{"-phidden-word", "two dashes"},
 		{"--set FENCERIDER_WORKER_PASSWORD=hidden-word", "FENCERIDER_WORKER_PASSWORD_FILE"},
 		{"--set FENCERIDER_JOB_TIMEOUT=soon", "FENCERIDER_JOB_TIMEOUT"},
 		{"--set FENCERIDER_SOCKET_DIR=$HOME/" + strings.Repeat("a", 90), "87 bytes"},
 		{"--policy missing.yaml", "the policy missing.yaml"},
-		{"--valkey-password-file missing", "cannot read the file"},
-		{"--valkey-password-file spaced", "WRONGPASS; the password begins or ends with white space"},
+		{"--valkey-password-file missing", "cannot read the password file"},
+		{"--valkey-password-file spaced", "WRONGPASS; the password begins or ends with whitespace"},
 		{"--valkey-password-file empty", "the password is empty"},
 		{"--couchdb-password-file empty --couchdb " + s.user + "-nobody@" + s.Couch.Host, "the password is empty"},
 		{"--valkey-password-file wrong", "WRONGPASS"},
-		{"--valkey " + closed, "Valkey at " + closed + ": the connection is refused"},
-		{"--couchdb " + closed, "CouchDB at " + closed + ": the connection is refused"},
-		{"--rabbitmq " + closed, "RabbitMQ at " + closed + ": the connection is refused"},
-		{"--couchdb-password-file wrong --couchdb " + s.user + "-nobody@" + s.Couch.Host, "answered 401"},
+		{"--valkey " + closed, "Valkey at " + closed + ": connection refused"},
+		{"--couchdb " + closed, "CouchDB at " + closed + ": connection refused"},
+		{"--rabbitmq " + closed, "RabbitMQ at " + closed + ": connection refused"},
+		{"--couchdb-password-file wrong --couchdb " + s.user + "-nobody@" + s.Couch.Host, "returned HTTP 401"},
 		{"--rabbitmq " + s.Couch.Host, "cannot reach RabbitMQ"},
-		{"--rabbitmqctl false", "must reach a running RabbitMQ"},
+		{"--rabbitmqctl false", "can connect to a running RabbitMQ"},
 		{"--rabbitmq " + s.AMQP.Host + "/missing", "no virtual host missing"},
 	} {
 		output := s.setUp(c.options).expectSlowExit(2, c.cause, "nothing was changed")
@@ -146,7 +146,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		assert.NotContains(t, output, "hidden-word")
 		require.NoDirExists(t, s.dir+"/fencerider", c.options)
 	}
-	s.start(s.setupCommand()).expectSlowExit(2, "without a terminal")
+	s.start(s.setupCommand()).expectSlowExit(2, "no terminal to prompt on")
 	planned := s.setUp("--dry-run").expectSlowExit(0, "nothing was changed")
 
 	require.NoDirExists(t, s.dir+"/fencerider")
@@ -169,16 +169,16 @@ func TestSetupIsIdempotent(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "secret")
 	s.write("failing", `[ "$1" != add_user ] && exec `+s.rabbitmqctl+` "$@"; echo "Error: $(cat) is too weak" >&2; exit 70`)
-	refused := s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "Error: PASSWORD is too weak", "RabbitMQ is not prepared")
-	assert.NotContains(t, refused, "must reach a running RabbitMQ")
+	refused := s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "Error: PASSWORD is too weak", "could not finish setting up RabbitMQ")
+	assert.NotContains(t, refused, "can connect to a running RabbitMQ")
 	s.write("failing", `case $2 in *set_permissions*) exit 70; esac; exec `+s.rabbitmqctl+` "$@"`)
-	s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "RabbitMQ: user "+s.user+": created", "RabbitMQ is not prepared")
+	s.setUp("--rabbitmqctl 'sh failing'").expectSlowExit(1, "RabbitMQ: user "+s.user+": created", "could not finish setting up RabbitMQ")
 	s.setUp("").expectSlowExit(0, " 0 failed")
 	s.start("sed -i s/=15m/=2h/ fencerider/fencerider.env; echo '# mine' >>fencerider/policy.yaml").expectExit(0)
 	s.runValkeyCommand(valkey, "config set maxmemory 1gb")
 	before := s.checksums()
 
-	output := s.setUp("--set FENCERIDER_JOB_TIMEOUT=1h").expectSlowExit(0, "kept its own FENCERIDER_JOB_TIMEOUT", "policy.yaml: kept", " 0 failed")
+	output := s.setUp("--set FENCERIDER_JOB_TIMEOUT=1h").expectSlowExit(0, "already defines FENCERIDER_JOB_TIMEOUT", "policy.yaml: not overwritten", " 0 failed")
 
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may)\b`, output)
 	assert.Equal(t, before, s.checksums())
@@ -187,23 +187,23 @@ func TestSetupIsIdempotent(t *testing.T) {
 	// Neither another address, nor a second machine, nor a stale file locks the sidecars out.
 	s.setUp("--valkey "+harness.FreeAddr(t)).expectSlowExit(2, "FENCERIDER_VALKEY_URL")
 	s.start("mv fencerider first").expectExit(0)
-	s.setUp("").expectSlowExit(2, "Valkey has the user")
+	s.setUp("").expectSlowExit(2, "Valkey already has a user")
 	for file, server := range map[string]string{"valkey": "Valkey", "couchdb": "CouchDB", "amqp": "RabbitMQ"} {
 		s.start("cp -a first fencerider; printf stale >fencerider/" + file + "-password").expectExit(0)
-		s.setUp("").expectSlowExit(2, server+" has the user")
+		s.setUp("").expectSlowExit(2, server+" already has a user")
 		s.start("rm -r fencerider").expectExit(0)
 	}
 	s.start("mv first fencerider; . fencerider/operator.sh; fencerider doctor").expectSlowExit(0, " 0 failed")
 
 	s.runValkeyCommand(valkey, "flushall")
-	s.setUp("").expectSlowExit(1, "has existed", "fencerider recover")
+	s.setUp("").expectSlowExit(1, "existed before", "fencerider recover")
 	assert.Equal(t, "0\n", s.runValkeyCommand(valkey, "dbsize"))
 }
 
 func TestSetupTakesCelerysURLAndLeadsTheOperatorToTheDeadLetters(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
-	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").expectSlowExit(2, "must reach a running RabbitMQ")
+	s.setUp("--rabbitmq amqp://rabbit.internal:5672/%2F --rabbitmqctl false").expectSlowExit(2, "can connect to a running RabbitMQ")
 
 	s.setUp("--rabbitmq amqp://rabbit.internal:5672//").expectSlowExit(0, " 0 failed")
 
@@ -303,7 +303,7 @@ func TestSetupScriptFindsABinaryWhereverItIsInstalled(t *testing.T) {
 	s.env = append(s.env, "real_home="+os.Getenv("HOME"))
 
 	for files, isBuilt := range map[string]bool{"archive": false, "usr/share/fencerider": false, "module": true} {
-		output := s.start(fmt.Sprintf(setUp, files)).expectSlowExit(2, "there are two directories")
+		output := s.start(fmt.Sprintf(setUp, files)).expectSlowExit(2, "expected only one directory")
 
 		assert.Equal(t, isBuilt, strings.Contains(output, "Go builds it"), files)
 	}
@@ -313,7 +313,7 @@ func TestHealthySetupEndsWithItsChangesAndTheNextStep(t *testing.T) {
 	t.Parallel()
 	s, _ := emptySite(t, "secret")
 
-	healthy := s.setUpWithoutRabbitMQ("").expectSlowExit(0, "doctor: 0 failed, 0 warnings", "next, observe your worker")
+	healthy := s.setUpWithoutRabbitMQ("").expectSlowExit(0, "doctor: 0 failed, 0 warnings", "next, run your worker in observe mode")
 	unprotected := s.setUpWithoutRabbitMQ("--set FENCERIDER_MODE=observe").expectSlowExit(0, "doctor: 0 failed, 1 warnings")
 
 	assert.NotRegexp(t, `(?m)^(ok|warning|not checked) `, healthy)
@@ -331,7 +331,7 @@ func TestGuardIsInstalledAsDoctorAdvises(t *testing.T) {
 
 	login := strings.NewReplacer("ADMIN@HOST:PORT", "admin@couchdb.internal:5984", "=FILE", "=couchdb-admin").Replace(advice[2])
 
-	s.start(asOperator+login+" "+advice[1]).expectSlowExit(0, "is installed")
+	s.start(asOperator+login+" "+advice[1]).expectSlowExit(0, "was installed")
 }
 
 func TestSetupReadsFilesAsEditorsSaveThem(t *testing.T) {
@@ -374,5 +374,5 @@ func TestDoctorReportsBlankLinesAfterAPassword(t *testing.T) {
 
 	s.start(`printf '\n\n' >>fencerider/valkey-password`).expectExit(0)
 
-	s.start(asOperator+"fencerider doctor").expectSlowExit(1, "ends with white space or a blank line")
+	s.start(asOperator+"fencerider doctor").expectSlowExit(1, "ends with whitespace or a blank line")
 }

@@ -45,7 +45,7 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	for _, name := range []string{"VALKEY", "AMQP"} {
 		setup += " --set FENCERIDER_" + name + "_CERT_FILE=" + sidecar.CertFile + " --set FENCERIDER_" + name + "_KEY_FILE=" + sidecar.KeyFile
 	}
-	s.start(setup+" --rabbitmq-password-file valkey-admin").expectSlowExit(2, "the management API refuses guest")
+	s.start(setup+" --rabbitmq-password-file valkey-admin").expectSlowExit(2, "the management API refused the user guest")
 
 	s.start(setup).expectSlowExit(0, " 0 failed")
 
@@ -63,7 +63,7 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").expectExit(0)
 	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").expectSlowExit(1, "--rabbitmq-user", "--rabbitmq-password-file")
 	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs --rabbitmq-user guest --rabbitmq-password-file guest").expectSlowExit(0, "dead letters: 2")
-	s.start(onlyBinary+asOperator+s.commandsUnder(pageOfDeadLetters, "With a login")).expectSlowExit(0, "2 of 2 dead letters are selected", "sent again")
+	s.start(onlyBinary+asOperator+s.commandsUnder(pageOfDeadLetters, "With a login")).expectSlowExit(0, "selected 2 of 2 dead-lettered messages", "resent")
 
 	s.checkStamped("order-1", `"count":2`)
 	s.checkStamped("order-2", `"count":1`)
@@ -106,7 +106,7 @@ func (s *site) onCallInAPod() {
 	advice := inPod(pasted("cancel", inPod("until fencerider why order-7 | grep 'fencerider cancel'; do sleep 0.5; done")))
 	messages.awaitDeadLetters(13)
 	selection := commands[strings.Index(commands, "fencerider dead-letters list"):]
-	assert.Contains(s.T, inPod(strings.ReplaceAll(selection, "KeyError", "order_di")), "12 of 13 dead letters are selected")
+	assert.Contains(s.T, inPod(strings.ReplaceAll(selection, "KeyError", "order_di")), "selected 12 of 13 dead-lettered messages")
 
 	assert.Equal(s.T, 1, s.QueueDepth(messages.dead))
 	inPod(pasted("dead-letters drop", advice))

@@ -80,10 +80,10 @@ func TestValkeyStartsAgainAfterTheSetup(t *testing.T) {
 			if c.isSaved {
 				s.setUpWithoutRabbitMQ("").expectSlowExit(0, " 0 failed")
 			} else {
-				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "you would have to add some lines to "+conf)
-				output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, " 0 failed", conf+" is unchanged")
+				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "a real run would ask you to add lines to "+conf)
+				output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, " 0 failed", conf+" was not updated")
 				require.Equal(t, before, s.read(conf))
-				repeated := s.setUpWithoutRabbitMQ("").expectSlowExit(1, conf+" is unchanged", "first run `CONFIG SET appendonly yes`")
+				repeated := s.setUpWithoutRabbitMQ("").expectSlowExit(1, conf+" was not updated", "first run `CONFIG SET appendonly yes`")
 				require.Equal(t, linesToAdd(output), linesToAdd(repeated))
 				appendTo(t, conf, linesToAdd(output))
 				s.setUpWithoutRabbitMQ("").expectSlowExit(0)
@@ -112,11 +112,11 @@ func TestSetupFindsAnIncludeThatOverridesItsSettings(t *testing.T) {
 			valkey.restartWith()
 
 			if isOverridden {
-				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "you would have to add some lines to "+second)
-				s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" is unchanged")
+				s.setUpWithoutRabbitMQ("--dry-run").expectSlowExit(0, "a real run would ask you to add lines to "+second)
+				s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" was not updated")
 				valkey.restartWith()
 				s.runValkeyCommand(valkey, "config set appendonly yes")
-				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" is unchanged")))
+				appendTo(t, second, linesToAdd(s.setUpWithoutRabbitMQ("").expectSlowExit(1, second+" was not updated")))
 			}
 			s.setUpWithoutRabbitMQ("").expectSlowExit(0)
 
@@ -141,7 +141,7 @@ func TestValkeyStartsAgainAfterASetupThatCannotReadItsFiles(t *testing.T) {
 			s.write("valkey-admin", c.password)
 			setUp := func() *script { return s.setUpWithoutTheFilesOf(valkey) }
 
-			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().expectSlowExit(1, "valkey.conf is unchanged")))
+			appendTo(t, valkey.dir+"/second", linesToAdd(setUp().expectSlowExit(1, "valkey.conf was not updated")))
 			setUp().expectSlowExit(1)
 			valkey.restartWith()
 
@@ -174,7 +174,7 @@ func TestDebiansValkeyIsSavedAfterTheStepOfProduction(t *testing.T) {
 func TestRepeatedSetupListsRemainingStepsForAnUnreadableFile(t *testing.T) {
 	t.Parallel()
 	s, valkey := emptySite(t, "")
-	const left = "If you have, one step is left: restart Valkey, or remove "
+	const left = "If you have added them, restart Valkey or delete "
 	first := s.setUpWithoutTheFilesOf(valkey).expectSlowExit(1, "valkey-unsaved: created")
 	assert.NotContains(t, first, left)
 	settings, user, _ := strings.Cut(linesToAdd(first), "\nuser ")
@@ -228,7 +228,7 @@ func TestLinesThatAreAddedAfterARestartOfValkeyCostNoData(t *testing.T) {
 }
 
 func linesToAdd(output string) string {
-	return regexp.MustCompile(`(?s)Add these lines to it:\n\n(.*?)\n\n`).FindStringSubmatch(output)[1]
+	return regexp.MustCompile(`(?s)Add these lines to that file:\n\n(.*?)\n\n`).FindStringSubmatch(output)[1]
 }
 
 func TestSetupPrintsTheLinesThatValkeyCannotWrite(t *testing.T) {
@@ -240,7 +240,7 @@ func TestSetupPrintsTheLinesThatValkeyCannotWrite(t *testing.T) {
 	valkey.restartWith("--aclfile", folder+"/users")
 	require.NoError(t, os.Rename(folder, folder+"-away"))
 
-	output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, folder+"/users is unchanged, since Valkey cannot write it")
+	output := s.setUpWithoutRabbitMQ("").expectSlowExit(1, folder+"/users was not updated, because Valkey cannot write to the file")
 
 	require.NoError(t, os.Rename(folder+"-away", folder))
 	appendTo(t, folder+"/users", linesToAdd(output))
@@ -269,7 +269,7 @@ func TestSetupRefusesAValkeyThatItWouldHarm(t *testing.T) {
 		"a cache that is empty":   {[]string{cache, "get page"}, "as a cache"},
 		"a restricted default":    {[]string{"acl setuser default -incr", "set page 1"}, "a restart would drop data"},
 		"a provider's, no CONFIG": {[]string{"acl setuser default -config"}, "docs/setup.md#by-hand"},
-		"a replica":               {[]string{"replicaof " + strings.Replace(harness.FreeAddr(t), ":", " ", 1)}, "one of several nodes"},
+		"a replica":               {[]string{"replicaof " + strings.Replace(harness.FreeAddr(t), ":", " ", 1)}, "uses replication or cluster mode"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -311,11 +311,11 @@ func TestSetupWaitsForTheAppendOnlyFileOrRevertsItsSettings(t *testing.T) {
 	before := s.read(valkey.dir + "/valkey.conf")
 
 	setup := s.setUpWithoutRabbitMQ("")
-	setup.waitForOutput("waiting for the append-only file")
+	setup.waitForOutput("waiting for Valkey to write its append-only file")
 	require.Equal(t, before, s.read(valkey.dir+"/valkey.conf"), "a restart would find no data")
 	s.start(fmt.Sprintf("kill -9 $(cat /proc/%[1]d/task/%[1]d/children)", valkey.process.Process.Pid)).expectExit(0)
 
-	setup.expectSlowExit(1, "append-only file of Valkey cannot be written")
+	setup.expectSlowExit(1, "writing Valkey's append-only file failed")
 	assert.Equal(t, "appendonly\nno\n", s.runValkeyCommand(valkey, "config get appendonly"))
 	assert.Equal(t, "appendfsync\neverysec\n", s.runValkeyCommand(valkey, "config get appendfsync"))
 	assert.NotContains(t, s.runValkeyCommand(valkey, "acl users"), s.user)

@@ -70,7 +70,7 @@ func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 	x.start(steps[1]).expectExit(0)
 	x.sendOrder(7)
 
-	x.start(x.addresses() + steps[2]).waitForOutput("released (target order-7")
+	x.start(x.addresses() + steps[2]).waitForOutput("released (key order-7")
 	x.checkStamped("invoice-7", "order-7")
 }
 
@@ -81,7 +81,7 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	run := x.start(storingWorker + x.addresses() + dev)
 
 	x.sendOrder(7)
-	run.waitForOutput("released (target order-7, token 1)")
+	run.waitForOutput("released (key order-7, token 1)")
 	stored := x.Direct(http.MethodGet, "/invoice-7", "", http.StatusOK).Body
 	fields := regexp.MustCompile(`("\w+"): ("?[\w-]+|\{)`).FindAllStringSubmatch(x.codeBlocks(page, "One job")[0], -1)
 	require.NotEmpty(t, fields)
@@ -93,7 +93,7 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	x.send(`{"_id":"receipt-7","order_id":"order-7"}`)
 	leasetest.Eventually(t, "the next job runs", func() bool { return strings.Count(run.out.String(), "job begins") == 2 })
 	x.start("fencerider dev revoke; rm hold").expectExit(0)
-	run.waitForOutput("LOST (target order-7, token 2)")
+	run.waitForOutput("LOST (key order-7, token 2)")
 	x.checkStamped("receipt-7", `"fencing_token":3`)
 }
 

@@ -96,7 +96,7 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 
 	command, withKey := harness.TroubleshootingCommands(t, "systemd")
 	x.start(command("status")).expectExit(0, "target-1")
-	x.start(command("doctor")).expectExit(0, "couchdb: login: as", " 0 failed")
+	x.start(command("doctor")).expectExit(0, "couchdb: login: logged in as", " 0 failed")
 	why := x.start(command("why target-1"))
 	why.expectExit(0, "is held by")
 	release := regexp.MustCompile(`lease force-release .*`).FindString(why.out.String())
@@ -122,11 +122,11 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 
 	as(worker, "status").expectExit(0, "target-1")
 	as(worker, "follow -- echo it has the lease").expectExit(0, "it has the lease")
-	as(stranger, "status").expectExit(3, "this user may not use the socket", "FENCERIDER_WORKER_UID")
+	as(stranger, "status").expectExit(3, "this user is not allowed to use the socket", "FENCERIDER_WORKER_UID")
 
 	x.start("chmod 700 /run/fencerider/a").expectExit(0)
-	as(worker, "status").expectExit(3, "This user may not use the socket")
-	as(worker, "lease list").expectExit(3, "This user may not use the socket")
+	as(worker, "status").expectExit(3, "This user is not allowed to use the socket")
+	as(worker, "lease list").expectExit(3, "This user is not allowed to use the socket")
 }
 
 // startWorkerUnit does what systemd does for queue-worker@a.service.
@@ -225,7 +225,7 @@ func TestUnitsWithoutCouchDBRestartAWorkerWhoseStaleAttemptBlocksJobs(t *testing
 	_, jobs = consume()
 	require.NoError(t, harness.Receive(t, "the first job again", jobs).Ack(false))
 	x.send(`{"id": "x", "n": 2}`)
-	unit.expectExit(5, "a lost job may still run")
+	unit.expectExit(5, "a job that lost its lease may still be running")
 
 	x.startUnit().waitForOutput("the unit is active")
 	_, jobs = x.startQueueWorker()()
