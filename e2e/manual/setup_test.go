@@ -110,7 +110,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 	for _, c := range []struct{ options, cause string }{
 		{"--databse a", "unknown flag --databse"},
 		{"--password=hidden-word", "unknown flag --password"},
-		{"--policy", "--policy needs a value"},
+		{"--policy", "--policy requires a value"},
 		{"--database a b", "repeat a flag"},
 		{"--database Orders", "--database takes"},
 		{"--queue 'a|b'", "for a pattern, use --queues"},
@@ -317,7 +317,7 @@ func TestHealthySetupEndsWithItsChangesAndTheNextStep(t *testing.T) {
 	unprotected := s.setUpWithoutRabbitMQ("--set FENCERIDER_MODE=observe").expectSlowExit(0, "doctor: 0 failed, 1 warnings")
 
 	assert.NotRegexp(t, `(?m)^(ok|warning|not checked) `, healthy)
-	assert.Regexp(t, `(?m)^warning +mode: observe`, unprotected)
+	assert.Regexp(t, `(?m)^warning +mode: the sidecar is in observe mode`, unprotected)
 }
 
 func TestGuardIsInstalledAsDoctorAdvises(t *testing.T) {
