@@ -275,7 +275,7 @@ func (s *site) fixEmptiedValkey(valkey *valkeyServer) {
 
 	// The registry alone keeps the setup from creating the namespace again.
 	s.start("rm fencerider/namespaces").expectExit(0)
-	s.setUp("").expectSlowExit(1, "existed before")
+	s.setUp("").expectSlowExit(1, "is missing from")
 
 	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
 	s.start(asOperator + remedy + "\nfencerider wait").expectSlowExit(0)

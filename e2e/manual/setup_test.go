@@ -121,7 +121,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		{"--valkey valkey://" + closed + "?master_set=leases", "For Sentinel"},
 		{"--valkey valkeys://" + valkey.address + " --set FENCERIDER_VALKEY_URL=valkey://" + s.user + "@" + valkey.address, "uses TLS, but"},
 		{"--couchdb https://" + s.Couch.Host, "does not speak TLS"},
-		{"--rabbitmq-management-url http://admin:hidden-word@" + closed, "without a password"},
+		{"--rabbitmq-management-url http://admin:hidden-word@" + closed, "must not contain a password"},
 		{"--rabbitmq-management-url http://admin@" + closed, "--rabbitmqctl and --rabbitmq-management-url cannot be used together"},
 		{"-phidden-word", "two dashes"},
 		{"--set FENCERIDER_WORKER_PASSWORD=hidden-word", "FENCERIDER_WORKER_PASSWORD_FILE"},
