@@ -275,7 +275,7 @@ func (s *site) fixEmptiedValkey(valkey *valkeyServer) {
 
 	// The registry alone keeps the setup from creating the namespace again.
 	s.start("rm fencerider/namespaces").expectExit(0)
-	s.setUp("").expectSlowExit(1, "is missing from")
+	s.setUp("").expectSlowExit(1, "is recorded in the registry but is missing")
 
 	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
 	s.start(asOperator + remedy + "\nfencerider wait").expectSlowExit(0)

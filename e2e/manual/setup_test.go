@@ -146,7 +146,7 @@ func TestSetupChecksItsInputBeforeTheFirstChange(t *testing.T) {
 		assert.NotContains(t, output, "hidden-word")
 		require.NoDirExists(t, s.dir+"/fencerider", c.options)
 	}
-	s.start(s.setupCommand()).expectSlowExit(2, "no terminal to prompt on")
+	s.start(s.setupCommand()).expectSlowExit(2, "without a terminal")
 	planned := s.setUp("--dry-run").expectSlowExit(0, "nothing was changed")
 
 	require.NoDirExists(t, s.dir+"/fencerider")
