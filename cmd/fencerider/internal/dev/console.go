@@ -96,7 +96,7 @@ func (l consoleCore) Write(e zapcore.Entry, fields []zap.Field) error {
 	switch {
 	case kind == "refused":
 		kind = "REFUSED"
-	case kind == "saw", kind == "withheld":
+	case kind == "observed", kind == "discarded":
 	case !l.level.Enabled(e.Level), l.console.OnlyTraffic && strings.Contains(text, "would be refused"):
 		return nil
 	default:

@@ -43,3 +43,13 @@ func TestHomeThatOthersCanWriteIsRefused(t *testing.T) {
 		t.Error("a home that others can write is used")
 	}
 }
+
+func TestConsolePrintsObservedAndDiscardedMessagesAtAnyLogLevel(t *testing.T) {
+	var out strings.Builder
+	log := NewConsole(&out, func() time.Time { return time.Time{} }).Logger(zap.WarnLevel)
+
+	log.Debug("observed a job delivery")
+	log.Info("discarded a message")
+
+	require.Equal(t, "00:00:00 fencerider observed a job delivery\n00:00:00 fencerider discarded a message\n", out.String())
+}
