@@ -27,7 +27,8 @@ func TestDevRefusesTheJobWhoseLeaseIsRevoked(t *testing.T) {
 	run.waitForOutput("not for production")
 	x.send(`{"target_id":"a"}`)
 	run.waitForOutput("released (key a, token 1)", "acquired (key a", "write    "+x.DB+"/a (key a", "ack      queue "+x.Queue)
-	x.start("fencerider status; fencerider dev revoke").expectExit(0, "accepted", "the lease of the next write will be revoked")
+	x.start("fencerider status; fencerider dev revoke").expectExit(0, "accepted", "allowed by the sidecar",
+		"the lease of the next write will be revoked")
 	x.send(`{"target_id":"b"}`)
 	run.waitForOutput("LOST (key b, token 1): revoked", "REFUSED", "lease_lost")
 	x.checkStamped("b", `"fencing_token":2`)
