@@ -195,5 +195,6 @@ func (h *Handler) passPreflight(w http.ResponseWriter, r *http.Request) {
 	if err != nil || class.Kind != request.Read || slices.Contains(h.opts.Reserved, class.Database) {
 		t = request.Target{}
 	}
-	h.passThrough(w, r, &exchange{method: http.MethodOptions, target: t, address: addressOf(r), class: request.Class{Kind: request.Read}, policy: h.opts.Policy()})
+	h.passThrough(w, r, &exchange{method: http.MethodOptions, target: t, address: addressOf(r),
+		class: request.Class{Kind: request.Read}, policy: h.opts.Policy()})
 }

@@ -90,7 +90,7 @@ func TestRecoverAfterAnAcknowledgementOfAllRefusesTheTransaction(t *testing.T) {
 	s.polls(ch)
 	must(t, sendResult(ch, "", results, "result"))
 	must(t, ch.Ack(0, true))
-	must(t, ch.Recover(true))
+	must(t, ch.Recover(true)) //nolint:staticcheck // workers still use it
 
 	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag")
 

@@ -192,7 +192,7 @@ func (w *txWorker) transaction() {
 		require.GreaterOrEqual(w.t, w.pool.inUse(), len(w.hand)-len(w.stale), "a rollback has released a lease")
 	}
 	if w.random.IntN(4) == 0 {
-		must(w.t, w.ch.Recover(true))
+		must(w.t, w.ch.Recover(true)) //nolint:staticcheck // workers still use it
 		n := len(w.hand)
 		clear(w.hand)
 		clear(w.stale)

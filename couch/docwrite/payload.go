@@ -178,5 +178,6 @@ func (e Payload) WithEncodedStamp(stamp []byte) ([]byte, error) {
 // StampCheck combines the lease of a commit log entry with the payload's policy options, for
 // checking a stored document's stamp.
 func (e Payload) StampCheck(entry leaseclient.Entry) StampCheck {
-	return StampCheck{LockKey: entry.LockKey, LeaseID: entry.LeaseID, Token: entry.Token, Shared: e.Shared, StampedOnly: e.StampedOnly, FormerLock: e.FormerLock}
+	return StampCheck{LockKey: entry.LockKey, LeaseID: entry.LeaseID, Token: entry.Token, Shared: e.Shared,
+		StampedOnly: e.StampedOnly, FormerLock: e.FormerLock}
 }

@@ -155,7 +155,8 @@ type recoveryRun struct {
 // and calling Run again resumes the recovery.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	start := time.Now()
-	r := &recoveryRun{Options: o, report: &Report{DryRun: o.DryRun, Shards: make(map[string]int), StillDamaged: make(map[string]string)}, seen: make(map[string]bool)}
+	r := &recoveryRun{Options: o, report: &Report{DryRun: o.DryRun, Shards: make(map[string]int),
+		StillDamaged: make(map[string]string)}, seen: make(map[string]bool)}
 	err := r.run(ctx)
 	r.report.Took = time.Since(start)
 	return r.report, err

@@ -242,8 +242,8 @@ func (l *Link) Redirect(target string) {
 	l.target = target
 }
 
-// SetDown(true) simulates an outage by closing all connections and refusing new connections.
-// SetDown(false) ends the outage.
+// SetDown starts or ends a simulated outage. The outage closes all connections, and refuses new
+// connections until it ends.
 func (l *Link) SetDown(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

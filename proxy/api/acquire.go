@@ -111,7 +111,8 @@ func (s *Server) acquire(ctx context.Context, e *exchange) (*Success, error) {
 // within its quota. A retry of a request that was already granted bypasses both checks and returns
 // the original result. hasRequestID reports whether the caller supplied the request ID; a request
 // without one can't be a retry.
-func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclient.AcquireRequest, hasRequestID bool, wait time.Duration) (*leaseclient.Acquired, error) {
+func (s *Server) acquireIfAdmitted(ctx context.Context, e *exchange, r leaseclient.AcquireRequest, hasRequestID bool,
+	wait time.Duration) (*leaseclient.Acquired, error) {
 	done, ok := s.quota.admit(r.Owner.PrincipalID, r.RequestID)
 	defer done()
 	var refusal error

@@ -261,7 +261,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *exchange) (*Su
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	default:
-		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: defaultRetryAfter, Detail: "too many requests are in progress"}
+		return nil, &leaseclient.Error{Code: leaseclient.CodeRateLimited, Op: e.op.name, RetryAfter: defaultRetryAfter,
+			Detail: "too many requests are in progress"}
 	}
 	if r.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)

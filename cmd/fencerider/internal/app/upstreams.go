@@ -116,7 +116,8 @@ func (p *Parts) checks(u *Upstreams) []proxy.Check {
 	}
 	if b := u.amqp; b.url != nil {
 		rabbit := &brokerCheck{
-			dial: brokerDialCheck(b.url, p.watchExpiry(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.CheckHandshake, login: u.messages.TryLogin,
+			dial: brokerDialCheck(b.url, p.watchExpiry(certs.RabbitMQ, b.url, b.tls), p.AMQPHosts...), greet: u.rabbit.CheckHandshake,
+			login: u.messages.TryLogin,
 		}
 		check := proxy.Check{Name: "rabbitmq", Probe: rabbit.probe, Handshake: rabbit.handshake, Explain: explainerOf(servers.AMQP)}
 		if b.url.User != nil {

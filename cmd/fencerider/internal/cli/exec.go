@@ -140,7 +140,8 @@ func (w *supervisor) run(cmd *cobra.Command, c *config.Config, args []string) er
 	c.LeaseOnLoss, c.StateFile, c.WorkerEndsWithSidecar = "stay", "off", true
 	signals, stop := forwardedSignals()
 	defer stop()
-	o := child.Options{Args: args, EventsSocket: filepath.Join(c.SocketDir, "events.sock"), QueueWorker: c.LeaseTargetID == "", Grace: w.grace, Signals: signals}
+	o := child.Options{Args: args, EventsSocket: filepath.Join(c.SocketDir, "events.sock"), QueueWorker: c.LeaseTargetID == "",
+		Grace: w.grace, Signals: signals}
 	return runWithRestarts(cmd, w.restart, func() error { return w.runOnce(cmd, c, o) })
 }
 

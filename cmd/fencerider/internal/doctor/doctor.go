@@ -187,8 +187,10 @@ func Examine(ctx context.Context, o Options) []Finding {
 		check func(ctx context.Context, o Options) []Finding
 		time  time.Duration
 	}{
-		{checkStore, checkTimeout}, {checkShards, checkTimeout}, {checkRegistry, checkTimeout}, {checkReservations, checkTimeout}, {checkCouchDB, checkTimeout}, {checkRabbitMQ, checkTimeout},
-		{checkJobQueues, listTimeout}, {checkDeadLetters, listTimeout}, {checkStaleAttempts, checkTimeout}, {checkBypass, checkTimeout}, {checkPolicy, checkTimeout}, {checkLocalSidecar, checkTimeout},
+		{checkStore, checkTimeout}, {checkShards, checkTimeout}, {checkRegistry, checkTimeout}, {checkReservations, checkTimeout},
+		{checkCouchDB, checkTimeout}, {checkRabbitMQ, checkTimeout},
+		{checkJobQueues, listTimeout}, {checkDeadLetters, listTimeout}, {checkStaleAttempts, checkTimeout}, {checkBypass, checkTimeout},
+		{checkPolicy, checkTimeout}, {checkLocalSidecar, checkTimeout},
 		{checkArrivalBounds, checkTimeout},
 	}
 	out := make([][]Finding, len(groups))

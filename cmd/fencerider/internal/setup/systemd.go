@@ -171,4 +171,5 @@ var operatorCommand = regexp.MustCompile(`local run=\(command .*\)`)
 // systemdOperatorCommand is the line in operator.sh that runs fencerider through sudo with the
 // installed env file. It preserves the variables that `dead-letters` needs, and the variables that
 // `doctor` suggests for logging in as CouchDB's administrator.
-const systemdOperatorCommand = "local run=(sudo --preserve-env=RABBITMQCTL,VHOST,FENCERIDER_COUCHDB_URL,FENCERIDER_COUCHDB_PASSWORD_FILE fencerider --env-file %s)"
+const systemdOperatorCommand = "local run=(sudo --preserve-env=RABBITMQCTL,VHOST,FENCERIDER_COUCHDB_URL,FENCERIDER_COUCHDB_PASSWORD_FILE " +
+	"fencerider --env-file %s)"
