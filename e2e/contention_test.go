@@ -56,8 +56,8 @@ func TestJobThatWaitsForItsCallerIsReported(t *testing.T) {
 couch: {rules: [{database: DATABASE, identity: {target_id: "{doc.order}"}, locks: shared}]},
 rabbit: {unmatched: pass, rules: [RULE], acks: [{queue: "*", identity: {target_id: "{body.order}"}, acquire: on_delivery}]}}`
 	for name, c := range map[string]struct{ rule, says string }{
-		"stamped":   {`{exchange: "", identity: {target_id: "{body.order}"}}`, "the job that called this one holds the target"},
-		"unstamped": {``, "the job that called this one probably holds the target"},
+		"stamped":   {`{exchange: "", identity: {target_id: "{body.order}"}}`, "the job that called this one holds the key"},
+		"unstamped": {``, "the job that called this one probably holds the key"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

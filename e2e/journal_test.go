@@ -129,7 +129,7 @@ func TestFailedAttemptsAreFoundAfterADeploy(t *testing.T) {
 	}
 	waitForCommandOutput(s, "failures", "result_lost (rejected) order-7", "(ship, id lost)", "a write for user-1 was refused: lease_lost")
 	waitForCommandOutput(s, "why order-7", "dropped results "+processLabel(old.Sidecar)+", gone)", "id lost", "attempt: result_lost (rejected)", "attempt: repeated (time_exceeded)")
-	waitForCommandOutput(s, "why user-1", "lost results", "id lost", "order-7")
+	waitForCommandOutput(s, "why user-1", "dropped results", "id lost", "order-7")
 	assert.Contains(t, harness.MustRun(t, w.Command(nil, "failures")), "id lost", "without a sidecar")
 }
 

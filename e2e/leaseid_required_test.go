@@ -448,7 +448,7 @@ rabbit: {rules: [{exchange: "", %[1]s, unnamed: deny}], acks: [{queue: "*-jobs",
 			assert.Equal(t, http.StatusForbidden, answer.Code)
 			assert.Regexp(t, "policy_denied.*usr_id", answer.Body)
 			status := waitForCommandOutput(s, "status", "dropped results (", "how to fix")
-			assert.Regexp(t, "how to fix.*spelling|how to fix.*user_id", status)
+			assert.Regexp(t, "how to fix.*(spelling|user_id).* no lease is held", status)
 			assert.NotRegexp(t, "header|on_write", answer.Body+status+waitForCommandOutput(s, "failures", "usr_id"))
 		})
 	}

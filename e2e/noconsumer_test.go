@@ -41,7 +41,7 @@ func TestWorkerWithoutAConsumerShowsAndIsLeftAloneByDefault(t *testing.T) {
 	waitWithoutConsumer(s, 3)
 
 	_, status := s.RunCommand("status")
-	assert.Contains(t, status, "ready; the worker has had no consumer or job for ")
+	assert.Contains(t, status, "ready; a stale attempt may still be running; the worker has had no consumer or job for ")
 	assert.Equal(t, http.StatusOK, s.Probe("/readyz"))
 	assert.Equal(t, "start\n", out.String())
 
@@ -157,7 +157,7 @@ func TestWorkerThatHasStoppedConsumingIsNotListedAsReady(t *testing.T) {
 	waitWithoutConsumer(k.Sidecar, 20)
 	waitWithoutConsumer(publisher, 20)
 
-	listed := waitForCommandOutput(publisher, "sidecars", " no consumer ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
+	listed := waitForCommandOutput(publisher, "sidecars", " no consumer, a stale attempt may still be running ", "FENCERIDER_NO_CONSUMER_TIMEOUT")
 	assert.Contains(t, listed, " 0 0 ready ", "a worker that only publishes")
 	assert.Contains(t, waitForPageText(t, k.Sidecar, `class="state warn">no consumer`), "FENCERIDER_NO_CONSUMER_TIMEOUT")
 	waitForPageText(t, publisher, "ready; across all sidecars: 1 other worker without a consumer")

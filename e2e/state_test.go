@@ -94,7 +94,9 @@ func TestLeaseThatWasLostMeanwhileIsNotResumed(t *testing.T) {
 	b := w.StartWithLease("guarded", "target")
 
 	c := w.Start("guarded", append(same, "FENCERIDER_LEASE_TARGET_ID=target")...)
-	leasetest.Eventually(t, "the loss is told", func() bool { return strings.Contains(c.Logs(), "cannot resume a lease held by the previous sidecar process") })
+	leasetest.Eventually(t, "the loss is told", func() bool {
+		return strings.Contains(c.Logs(), "cannot resume a lease held by the previous sidecar process")
+	})
 	if r, err := c.Put("stale", `{}`); assert.NoError(t, err) {
 		assert.Equal(t, http.StatusForbidden, r.Code, "%+v", r)
 	}

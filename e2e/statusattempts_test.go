@@ -72,7 +72,7 @@ func TestStatusPageChartsFailedAttempts(t *testing.T) {
 	assert.NotContains(t, waitForCommandOutput(k.Sidecar, "failures", "<b>bold")+waitForCommandOutput(k.Sidecar, "why order-7", "<b>bold"), "\x1b")
 }
 
-func TestStatusPageKeepsChartAboveManyDroppedResultsWithLongNames(t *testing.T) {
+func TestStatusPageShowsManyDroppedResultsWithLongNamesAboveTheChart(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)
 	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
@@ -102,7 +102,7 @@ func TestStatusPageKeepsChartAboveManyDroppedResultsWithLongNames(t *testing.T) 
 	waitForPageText(t, s, "result_lost by hour: 25 in total")
 	page := pageFor(t, s, "localhost", "?paused").Body
 	ofKey := pageFor(t, s, "localhost", "?key="+long+"-0").Body
-	assert.Less(t, strings.Index(page, "<h2>Failed attempts"), strings.Index(page, "<h2>Dropped results"))
+	assert.Regexp(t, `(?s)<h2>Dropped results.*<h2>Failed attempts`, page)
 	assert.Contains(t, page, w.Queue+`\u001b[2J\u202e`)
 	assert.NotRegexp(t, `[\x{1b}\x{202e}]`, page+ofKey)
 	assert.Equal(t, slices.Repeat([]string{"drawn: result_lost timed, 0 wide, 0 injected"}, 3), renderedLayout(t, page))

@@ -84,7 +84,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	}
 
 	give(holder, "7")
-	waitForJobStatus(holder, " in_hand ")
+	waitForJobStatus(holder, " at worker ")
 	for i, order := range []string{"7", "7", "12", "31"} {
 		give(fleet[1+i], order)
 	}

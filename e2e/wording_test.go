@@ -27,15 +27,15 @@ func TestAckIsNotCountedAsAWriteAndEachLeaseShowsItsKey(t *testing.T) {
 	leasetest.Eventually(t, "the lease ends", func() bool { return strings.Contains(s.Logs(), `"lease ended"`) })
 
 	_, status := harness.ExitCode(w.Command(clientSettings(s), "status"))
-	assert.Regexp(t, `acknowledgements and rejections from the worker, by the sidecar's decision\n +accepted +1\n`, status)
-	assert.NotRegexp(t, `rabbit +accepted`, status)
+	assert.Regexp(t, `acknowledgements and rejections from the worker \(.* rejected jobs\)\n +allowed by the sidecar +1\n`, status)
+	assert.NotRegexp(t, `rabbit +(accepted|allowed)`, status)
 	assert.Contains(t, s.StatusJSON(t), `{"adapter":"rabbit","code":"accepted","count":1,"acknowledgements":1}`)
 	request, err := http.NewRequest(http.MethodGet, "http://"+s.Admin+"/", nil)
 	require.NoError(t, err)
 	page, err := w.Send(request)
 	require.NoError(t, err)
 	assert.Contains(t, page.Body, "<h2>Acknowledgements and rejections from the worker</h2>")
-	assert.NotContains(t, page.Body, "<td>rabbit</td><td>accepted")
+	assert.NotRegexp(t, `<td>rabbit</td><td>(accepted|allowed)`, page.Body)
 
 	for line := range strings.Lines(s.Logs()) {
 		if strings.Contains(line, `"lease_id"`) {
