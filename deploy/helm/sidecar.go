@@ -1,5 +1,5 @@
-// Package helm contains the Helm chart. It embeds the chart's definition of the sidecar container,
-// for use by `fencerider inject`.
+// Package helm contains the Helm chart that deploys a worker with its sidecar. It embeds the
+// chart's definition of the sidecar container, for use by `fencerider inject`.
 package helm
 
 import _ "embed" // for go:embed

@@ -1,6 +1,6 @@
-// Package compare is a differential test. It runs the same jobs twice on real servers, once
-// directly and once through sidecars with the default timeouts, and compares the outcomes. A seed
-// determines the queue, the workers, the jobs and the faults.
+// Package compare is a differential test of workers with and without sidecars. It runs the same
+// jobs twice on real servers, once directly and once through sidecars with the default timeouts,
+// and compares the outcomes. A seed determines the queue, the workers, the jobs and the faults.
 //
 //	make compare SEEDS=200
 //	make compare SEED=17 SEEDS=1 RELEASE=v0.6.0

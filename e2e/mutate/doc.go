@@ -1,5 +1,5 @@
-// Package mutate does mutation testing. It injects bugs into the code, one at a time, and requires
-// a test to catch each of them.
+// Package mutate does mutation testing, which checks the tests themselves. It injects bugs into the
+// code, one at a time, and requires a test to catch each of them.
 //
 // # Handwritten mutants
 //
