@@ -61,12 +61,12 @@ func openData(t *testing.T, release string, upgraded bool) {
 	w, d := restore(t, dataOf(release))
 	keeps(w, t, d)
 	// A store of format 3 skips its reserved tokens at a restart.
-	nextToken := uint64(1_000_001)
+	nextToken, upgradeSays := uint64(1_000_001), "already uses format 3"
 	if slices.Contains(beforeFormat3, release) {
-		nextToken = 2
+		nextToken, upgradeSays = 2, "was upgraded to format 3"
 	}
 	if upgraded {
-		require.Contains(t, harness.MustRun(t, w.Command(nil, "upgrade")), "was upgraded to format 3")
+		require.Contains(t, harness.MustRun(t, w.Command(nil, "upgrade")), upgradeSays)
 	}
 
 	// Every view prints the same as with the release.
