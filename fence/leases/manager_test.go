@@ -122,6 +122,8 @@ func (s *sidecar) requireLeaseAfter(d time.Duration, name, want string) {
 func (s *sidecar) requireEvents(want string) {
 	s.t.Helper()
 	synctest.Wait()
+	s.hearing.Lock()
+	defer s.hearing.Unlock()
 	is(s, strings.Join(s.heard, " "), want)
 }
 
