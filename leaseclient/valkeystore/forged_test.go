@@ -294,7 +294,7 @@ func TestForgedReplyIsNeverAcceptedAsAResult(t *testing.T) {
 	var open *connection
 	defer func() {
 		if open != nil {
-			open.client.Close()
+			open.close()
 		}
 	}()
 	all := maps.Clone(ops)
