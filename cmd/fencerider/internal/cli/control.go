@@ -61,7 +61,9 @@ func reloadCommand(environ []string) *cobra.Command {
 			"continues to use the previous version. Connections stay open. Changes to API keys take effect\n" +
 			"without a reload.\n\n" +
 			"The command reloads only one sidecar. It lists the other sidecars on the same queues that are still\n" +
-			"using the previous policy, so that you can reload them too.",
+			"using the previous policy, so that you can reload them too.\n\n" +
+			"See docs/troubleshooting.md#a-reload-changes-nothing.",
+		Example: "  fencerider reload",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
 			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
@@ -112,6 +114,8 @@ func passiveCommand(environ []string) *cobra.Command {
 			"reports that it isn't ready, and notifies its workers not to start new work. It continues to renew\n" +
 			"the leases that it holds and to accept their writes, so that running jobs can finish.\n\n" +
 			"Use --off to return the sidecar to service.",
+		Example: "  fencerider passive\n" +
+			"  fencerider passive --off",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			path, word := "/passive", "passive"
 			if off {
@@ -133,6 +137,8 @@ func passiveCommand(environ []string) *cobra.Command {
 func logLevelCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "log-level [debug|info|warn|error]", Short: "Show or change the local sidecar's log level",
+		Example: "  fencerider log-level\n" +
+			"  fencerider log-level debug",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				args[0] = strings.ToLower(args[0])
@@ -172,8 +178,9 @@ func quitCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: noArgs,
 		Long: "Starts a graceful shutdown of the local sidecar, as SIGTERM does, and returns without waiting for it\n" +
-			"to finish. Under `fencerider exec` and `fencerider dev`, the worker's leases stay valid during its\n" +
-			"grace period.",
+			"to finish. Under `fencerider exec` and `fencerider dev`, the worker's leases stay valid during the\n" +
+			"--grace period that the worker has to exit.",
+		Example: "  fencerider quit",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/quitquitquit", nil, nil)
 			return err

@@ -27,7 +27,7 @@ func (f *deadLetterFlags) listCommand() *cobra.Command {
 		"Each scan counts as a delivery, so don't poll this command. Use `fencerider dead-letters count` for\n" +
 		"monitoring. A scan can read at most 10,000 messages.\n\n" +
 		"The command connects to FENCERIDER_AMQP_URL, and also requires rabbitmqctl or the management API."
-	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
+	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the output as JSON")
 	f.selection.addFilters(cmd)
 	return cmd

@@ -26,13 +26,14 @@ func devCommand(environ []string) *cobra.Command {
 		Long: "Runs a worker behind a sidecar, like `fencerider exec`, and prints a line for each lease, write and\n" +
 			"refusal. Use it for development only.\n\n" +
 			"The command reads the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), at least one of\n" +
-			"which must be set, and replaces them with the sidecar's addresses. With --policy, each job runs\n" +
-			"under the lease of its own key. Without --policy or --observe, the whole worker holds the lease of\n" +
-			"one fixed key, which is \"default\" unless you set --target.\n\n" +
+			"which must be set, and points them at the sidecar. With --policy, each job runs under the lease of\n" +
+			"its own key. Without --policy or --observe, the whole worker holds the lease of one fixed key, which\n" +
+			"is \"default\" unless you set --target.\n\n" +
 			"Leases are stored in a private valkey-server, or in an embedded store if valkey-server isn't\n" +
-			"installed. Set FENCERIDER_VALKEY_URL to use another server.\n\n" +
-			"While it is running, commands such as `fencerider status` and `fencerider why` find this sidecar\n" +
-			"automatically.",
+			"installed. Set FENCERIDER_VALKEY_URL to use another server. All other settings apply as well.\n\n" +
+			"While `fencerider dev` is running, commands such as `fencerider status` and `fencerider why` find\n" +
+			"its sidecar automatically.\n\n" +
+			"See docs/local-development.md.",
 		Example: "  fencerider dev --policy policy.yaml -- ./worker\n  fencerider dev --observe -- ./worker\n  fencerider dev -- ./worker",
 		Args:    requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {

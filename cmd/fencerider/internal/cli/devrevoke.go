@@ -24,6 +24,7 @@ func devRevokeCommand(environ []string) *cobra.Command {
 		Long: "Revokes the leases held by all of your running `fencerider dev` processes, so that you can see how\n" +
 			"the worker handles losing a lease. If no lease is held, the lease of the next write is revoked just\n" +
 			"before that write is checked.",
+		Example: "  fencerider dev revoke",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dirs := devHome(environ).Runs("control.sock")
 			if dir := config.Lookup(environ, config.Prefix+"SOCKET_DIR"); dir != "" {

@@ -33,7 +33,8 @@ func doctorCommand(environ []string) *cobra.Command {
 	var f doctorFlags
 	cmd := &cobra.Command{
 		Use: "doctor", Short: "Check the servers, policy and settings, and suggest fixes", Args: noArgs,
-		Example: "  fencerider doctor --env-file fencerider.env --policy policy.yaml",
+		Example: "  fencerider doctor --env-file fencerider.env\n" +
+			"  fencerider doctor --env-file fencerider.env --policy policy.yaml",
 		Long: "Uses a sidecar's settings to check the lease store, the registry, CouchDB (including its databases\n" +
 			"and guards), RabbitMQ, the policy and the settings themselves. It suggests a fix for each problem,\n" +
 			"and leaves no data behind.\n\n" +

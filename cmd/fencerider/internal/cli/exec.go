@@ -151,18 +151,21 @@ func execCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker and its sidecar as one service",
 		Long: "Runs the sidecar, and starts COMMAND as the worker once the sidecar is ready. Requires Linux.\n\n" +
-			"With --policy, each job from RabbitMQ runs under the lease of its own key. The worker is restarted\n" +
-			"if a job that lost its lease may still be running and is blocking other jobs.\n\n" +
+			"With --policy, each job from RabbitMQ runs under the lease of its own key. A job that hangs loses\n" +
+			"its lease when it times out, but its code may still be running. If that job is blocking other jobs,\n" +
+			"the command restarts the worker.\n\n" +
 			"With --target, the whole worker holds the lease of one fixed key instead, as in leader election. The\n" +
 			"worker starts once that lease is acquired, with FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN in\n" +
 			"its environment. If the lease is lost, the worker's process group receives SIGTERM, and then SIGKILL\n" +
-			"after --grace. --tenant, --program and the other identity flags qualify the key, and override the\n" +
-			"corresponding FENCERIDER_LEASE_* settings.\n\n" +
+			"after --grace. The identity flags, such as --tenant and --program, distinguish unrelated keys that\n" +
+			"have the same name. They override the corresponding FENCERIDER_LEASE_* settings.\n\n" +
 			"In the worker's environment, COUCHDB_URL, AMQP_URL and CELERY_BROKER_URL point at the sidecar, with\n" +
 			"their database and virtual host unchanged. FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET\n" +
 			"are added, and the sidecar's own settings are removed.\n\n" +
-			"The command exits with the worker's exit code, or with 5 if the lease of the fixed key was lost.",
-		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
+			"The command exits with the worker's exit code, or with 5 if the lease of the fixed key was lost.\n\n" +
+			"See docs/without-a-library.md#a-job-that-hangs and docs/without-a-queue.md#one-fixed-key.",
+		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- ./worker\n" +
+			"  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
 			"  fencerider exec --env-file fencerider.env --target nightly-report -- ./report",
 		Args: requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -47,9 +47,9 @@ func explainCommand(environ []string) *cobra.Command {
 			"Nothing is written or published.\n\n" +
 			"Describe the write or job with exactly one of --couch, --publish and --delivery, and add --body and\n" +
 			"--header as needed. Exits with 7 if the policy would refuse it.",
-		Example: "  fencerider policy explain --couch 'PUT /starintel/target:1' --body @doc.json\n" +
+		Example: `  fencerider policy explain --policy policy.yaml --delivery jobs --body '{"order_id": "order-7"}'` + "\n" +
+			"  fencerider policy explain --policy policy.yaml --couch 'PUT /results/invoice-7' --body @doc.json\n" +
 			"  fencerider policy explain --publish documents documents.new.page --header x-target-id=1\n" +
-			`  fencerider policy explain --delivery jobs --body '{"target_id": "1"}'` + "\n" +
 			"  fencerider policy explain --delivery celery --header fencerider-parameters=order_id --body '[[7], {}, {}]'",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if left := slices.DeleteFunc([]string{"couch", "publish", "delivery"}, cmd.Flags().Changed); len(left) != 2 {

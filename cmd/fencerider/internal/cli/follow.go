@@ -28,17 +28,19 @@ func followCommand(environ []string) *cobra.Command {
 	var restart bool
 	cmd := &cobra.Command{
 		Use: "follow [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker whose sidecar is a separate container or service",
-		Long: "Starts COMMAND as the worker once the sidecar, which you start separately with `fencerider run`, is\n" +
-			"ready. The sidecar is located through FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR. Requires\n" +
-			"Linux, except with --lease.\n\n" +
-			"A queue worker is restarted if a job that lost its lease may still be running and is blocking other\n" +
-			"jobs.\n\n" +
+		Long: "Supervises a worker whose sidecar you start separately with `fencerider run`. The command waits\n" +
+			"until the sidecar is ready, and then starts COMMAND as the worker. The sidecar is located through\n" +
+			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR. Requires Linux, except with --lease.\n\n" +
+			"When a job loses its lease, the job's code may still be running. If that job is blocking other jobs,\n" +
+			"the command restarts the worker.\n\n" +
 			"If the sidecar holds one fixed key, the worker starts once that lease is acquired. If the lease is\n" +
 			"lost, the worker's process group receives SIGTERM, and then SIGKILL after --grace. The worker keeps\n" +
 			"running if the sidecar restarts quickly enough to resume the same lease.\n\n" +
 			"The command exits with the worker's exit code, or with 5 if the lease was lost.",
-		Example: "  fencerider follow --restart -- celery -A shop worker",
-		Args:    requireCommandAfterDash,
+		Example: "  fencerider follow --restart -- ./worker\n" +
+			"  fencerider follow --restart -- celery -A shop worker\n" +
+			"  fencerider follow --lease LEASE_ID -- ./convert input.pdf",
+		Args: requireCommandAfterDash,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := config.LoadPartial(environ)
 			if err != nil {
@@ -116,12 +118,12 @@ func beginCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "begin", Short: "Tell the sidecar that the previous worker has exited, and wait until a new one may start", Args: noArgs,
 		Long: "Use this command in scripts that start the worker without `fencerider follow`. Run it only after the\n" +
-			"previous worker has exited:\n\n" +
-			"    fencerider begin && ./worker\n\n" +
+			"previous worker has exited.\n\n" +
 			"After a lease is lost, the sidecar refuses writes until it knows that the old worker is gone. This\n" +
 			"command tells the sidecar that the previous worker has exited and none of its jobs is still running.\n" +
 			"It then waits until the sidecar is ready for a new worker.\n\n" +
 			"Exits with 0 when the sidecar is ready, or with 3 if it isn't ready within --max.",
+		Example: "  fencerider begin && ./worker",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response struct {
 				Message string `json:"msg"`

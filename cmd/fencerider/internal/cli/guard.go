@@ -33,7 +33,8 @@ func guardCommand(environ []string) *cobra.Command {
 			"    - its stamp belongs to a different lock than the stored document's.\n\n" +
 			"FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB administrator.\n\n" +
 			"CouchDB doesn't run the guard for design documents, local documents or purges. When a deleted\n" +
-			"document is recreated, the guard can't compare it with the deleted revision.",
+			"document is recreated, the guard can't compare it with the deleted revision.\n\n" +
+			"See docs/security.md#the-guard.",
 	}
 	cmd.AddCommand(guardInstall(environ), guardStatus(environ), guardRemove(environ))
 	return cmd
@@ -114,9 +115,10 @@ func guardInstall(environ []string) *cobra.Command {
 		Long: "Installs or updates the guard, a validation function that makes CouchDB refuse writes that lack a\n" +
 			"valid stamp (the lease and fencing token that the sidecar adds). The guard adds about a millisecond\n" +
 			"to each write. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB administrator.\n\n" +
-			"With --late, the guard also refuses writes that reach CouchDB after their deadline. That includes\n" +
-			"writes that a sidecar replays after another sidecar has failed, so those writes are quarantined\n" +
-			"instead of arriving late.",
+			"With --late, the guard also refuses writes that reach CouchDB after their deadline. When a sidecar\n" +
+			"fails, another sidecar normally delivers its unfinished writes. The guard refuses those late writes\n" +
+			"too, so they are quarantined (set aside for an operator).",
+		Example: "  fencerider guard install results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseOwnDatabases(environ, args); err != nil && !o.Adopt {
 				return err
@@ -167,6 +169,7 @@ func guardStatus(environ []string) *cobra.Command {
 		Long: "Shows the state of the guard in each database. The guard is a validation function that makes CouchDB\n" +
 			"refuse writes that bypass the sidecar. Exits with 1 unless every database has the guard of this\n" +
 			"Fencerider version.",
+		Example: "  fencerider guard status results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			missing := false
 			err := forEachGuard(cmd, environ, args,
@@ -199,6 +202,7 @@ func guardRemove(environ []string) *cobra.Command {
 		Long: "Removes the guard, so that CouchDB no longer refuses writes that bypass the sidecar. Writes through\n" +
 			"the sidecar are still fenced. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB\n" +
 			"administrator.",
+		Example: "  fencerider guard remove results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeGuards(cmd, environ, args,
 				"remove the guard from database", func(ctx context.Context, _ *config.Config, g *couch.Guard, name string) error {

@@ -5,19 +5,22 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
-func TestHelpOfTheMainCommandsHasAnExample(t *testing.T) {
-	for _, name := range []string{"dev", "exec", "run", "follow", "init", "doctor", "inject", "why"} {
-		cmd, _, err := newRoot(nil).Find([]string{name})
-		require.NoError(t, err)
-
-		assert.Contains(t, cmd.Example, "fencerider "+name)
-		for line := range strings.Lines(cmd.Example) {
-			own, _, _ := strings.Cut(line, " -- ")
-			assert.Empty(t, unknownFlag(cmd, strings.Fields(own)), line)
+func TestHelpOfEveryCommandHasAnExample(t *testing.T) {
+	for _, cmd := range subcommands(newRoot(nil)) {
+		if onlyGroups(cmd) {
+			continue
 		}
+		found := false
+		for line := range strings.Lines(strings.ReplaceAll(cmd.Example, "\\\n", "")) {
+			if _, args, ok := strings.Cut(line, cmd.CommandPath()); ok {
+				found = true
+				own, _, _ := strings.Cut(args, " -- ")
+				assert.Empty(t, unknownFlag(cmd, strings.Fields(own)), line)
+			}
+		}
+		assert.True(t, found, "`%s` needs an example", cmd.CommandPath())
 	}
 }
 

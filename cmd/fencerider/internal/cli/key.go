@@ -23,11 +23,12 @@ import (
 func keyCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "key", Short: "Create, list, rotate and revoke API keys",
-		Long: "Manages the API keys in " + config.Prefix + "API_KEYS_FILE. You need an API key to cancel a job, to revoke or\n" +
+		Long: "Manages the API keys in FENCERIDER_API_KEYS_FILE. You need an API key to cancel a job, to revoke or\n" +
 			"force-release a lease, and to use the lease API over TCP.\n\n" +
 			"Sidecars that read the same file apply a change on their next request. If each sidecar has its own\n" +
 			"copy of the file, as with the systemd units and the Helm chart, update the copies and restart the\n" +
-			"sidecars.",
+			"sidecars.\n\n" +
+			"See docs/api-keys.md.",
 	}
 	cmd.AddCommand(keyCreateCommand(environ), keyListCommand(environ), keyRotateCommand(environ), keyRevokeCommand(environ))
 	return cmd
@@ -76,9 +77,12 @@ func keyCreateCommand(environ []string) *cobra.Command {
 			"FENCERIDER_API_KEYS_FILE and FENCERIDER_API_PEPPER.\n\n" +
 			"An API key has no permissions by default. Use --may to grant capabilities, and --allow to choose the\n" +
 			"leases that they apply to.\n\n" +
-			"A scope has the form tenant:program:actor:namespace/target, where the last part is the lease's key.\n" +
-			"Each part may end in * to match a prefix, and * alone matches anything.",
-		Example: "  fencerider key create --principal scheduler --client dispatcher \\\n" +
+			"The value of --allow or --deny is a scope. A scope has the form\n" +
+			"`tenant:program:actor:namespace/target`, where the last part is the lease's key. Each part may end\n" +
+			"in * to match a prefix, and * alone matches anything.\n\n" +
+			"See docs/api-keys.md#what-a-key-may-do.",
+		Example: "  fencerider key create --principal operator --client shell --may targets:force-release --allow '*:*:*:*'\n" +
+			"  fencerider key create --principal scheduler --client dispatcher \\\n" +
 			"      --may targets:lease --may targets:read --allow 'tenant-main:program-a:*:*'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, file, err := openKeys(environ)
@@ -174,6 +178,7 @@ func parseScopes(flag string, texts []string) ([]apikey.Rule, error) {
 func keyListCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "list", Short: "List API keys, without their secrets", Args: noArgs,
+		Example: "  fencerider key list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, file, err := openKeys(environ)
 			if err != nil {
@@ -211,7 +216,8 @@ func keyRotateCommand(environ []string) *cobra.Command {
 		Long: "Creates an API key with the same principal and permissions as KEY_ID, and prints it once. The old\n" +
 			"API key remains valid for the --overlap period, so that clients can switch without downtime. The\n" +
 			"principal's leases aren't affected.",
-		Args: requireKeyID,
+		Example: "  fencerider key rotate KEY_ID --overlap 1h",
+		Args:    requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, file, err := openKeys(environ)
 			if err != nil {
@@ -257,7 +263,8 @@ func keyRevokeCommand(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use: "revoke KEY_ID", Short: "Revoke an API key immediately, without revoking the leases that it acquired",
-		Args: requireKeyID,
+		Example: "  fencerider key revoke KEY_ID --reason 'left the team'",
+		Args:    requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := leaseclient.ValidateText("reason", reason); err != nil {
 				return err

@@ -40,9 +40,9 @@ func leaseCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "lease", Short: "Manage leases through a running sidecar",
 		Long: "Manages leases through the lease API of a running sidecar. By default, the commands use the local\n" +
-			"sidecar's control socket. To connect over TCP, set --url or " + config.Prefix + "API_URL, and provide an API\n" +
-			"key in " + config.Prefix + "API_KEY_FILE.\n\n" +
-			"A lease is for an identity, which consists of the key (--target) and six qualifiers, such as\n" +
+			"sidecar's control socket. To connect over TCP, set --url or FENCERIDER_API_URL, and provide an API\n" +
+			"key in FENCERIDER_API_KEY_FILE.\n\n" +
+			"Each lease belongs to a lock, which is identified by the key (--target) and six other parts, such as\n" +
 			"--tenant. Two leases exclude each other only if all seven parts are equal.\n\n" +
 			"Exit codes:\n\n" +
 			"    0  success\n" +
@@ -53,7 +53,9 @@ func leaseCommand(environ []string) *cobra.Command {
 			"    5  the lease was lost\n" +
 			"    6  the outcome is unknown\n" +
 			"    7  access was denied\n" +
-			"    8  the lease was not found",
+			"    8  the lease was not found\n\n" +
+			"See docs/without-a-queue.md#own-leases.",
+		Example: "  fencerider lease inspect --target order-7 --socket /run/fencerider/a/control.sock",
 	}
 	f := cmd.PersistentFlags()
 	f.StringVar(&a.address, "url", "", "URL of the lease API, to connect over TCP instead of the control socket")
@@ -66,8 +68,8 @@ func leaseCommand(environ []string) *cobra.Command {
 		a.acquireCommand(), a.ownerCommand("renew", "Extend a lease by its TTL"), a.ownerCommand("release",
 			"Release a lease that you hold"), a.adoptCommand(),
 		a.inspectCommand(), a.listCommand(), a.historyCommand(),
-		a.invalidateCommand("force-release", "Invalidate someone else's lease for operational reasons, such as a hung job"),
-		a.invalidateCommand("revoke", "Invalidate someone else's lease for security reasons, such as stolen credentials"),
+		a.invalidateCommand("force-release", "Invalidate someone else's lease for operational reasons, such as a hung job", "the job hangs"),
+		a.invalidateCommand("revoke", "Invalidate someone else's lease for security reasons, such as stolen credentials", "stolen credentials"),
 	)
 	return cmd
 }
@@ -173,6 +175,7 @@ func (a *leaseFlags) acquireCommand() *cobra.Command {
 			"become free within --wait, the command exits with 4.\n\n" +
 			"Over the control socket, the sidecar renews the lease automatically. Over TCP, you must renew it\n" +
 			"yourself with `fencerider lease renew`, using the same --instance.",
+		Example: "  fencerider lease acquire --target order-7 --wait 10s",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			id.addTo(body)
@@ -217,6 +220,7 @@ func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 	var instance string
 	cmd := &cobra.Command{
 		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
+		Example: "  fencerider lease " + name + " LEASE_ID",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0]}
 			if token != 0 {
@@ -233,7 +237,7 @@ func (a *leaseFlags) ownerCommand(name, short string) *cobra.Command {
 
 // invalidateCommand builds `lease force-release` or `lease revoke`, which invalidate another
 // owner's lease.
-func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
+func (a *leaseFlags) invalidateCommand(name, short, exampleReason string) *cobra.Command {
 	var token uint64
 	var reason, incident string
 	var drain time.Duration
@@ -241,12 +245,14 @@ func (a *leaseFlags) invalidateCommand(name, short string) *cobra.Command {
 		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
 		Long: short + ".\n\n" +
 			"Later writes under the lease are refused. If the lease belongs to a job, the job is retried; to\n" +
-			"dead-letter the job instead, use `fencerider cancel`. force-release and revoke differ in how they\n" +
-			"are recorded in the lease history and the audit log.\n\n" +
+			"dead-letter the job instead, use `fencerider cancel`.\n\n" +
+			"`force-release` and `revoke` differ in how they are recorded. After `revoke`, the lease history and\n" +
+			"the audit log show the lease as \"revoked\".\n\n" +
 			"Pass the lease ID and --token as `fencerider lease inspect` shows them, so that a newer lease on the\n" +
 			"same key can't be affected, and explain the action with --reason.\n\n" +
 			"The command requires an API key with the targets:force-release capability, even on the control\n" +
 			"socket. An API key can't invalidate a lease that it acquired itself.",
+		Example: "  fencerider lease " + name + " LEASE_ID --token 7 --reason '" + exampleReason + "'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
 			setNonEmpty(body, "reason", reason, "incident_id", incident)
@@ -271,6 +277,8 @@ func (a *leaseFlags) inspectCommand() *cobra.Command {
 	var id identityFlags
 	cmd := &cobra.Command{
 		Use: "inspect [LEASE_ID]", Short: "Show a lease, selected by its ID or by its key and other identity flags",
+		Example: "  fencerider lease inspect --target order-7\n" +
+			"  fencerider lease inspect LEASE_ID",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return nil
@@ -322,6 +330,7 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 	var p pageFlags
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the active leases of a program, an owner or a key", Args: noArgs,
+		Example: "  fencerider lease list --tenant main --program shop",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			switch {
@@ -359,6 +368,7 @@ func (a *leaseFlags) historyCommand() *cobra.Command {
 	var p pageFlags
 	cmd := &cobra.Command{
 		Use: "history", Short: "List a key's past leases, newest first, with who ended each lease and why", Args: noArgs,
+		Example: "  fencerider lease history --target order-7",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
 			id.addTo(body)

@@ -48,8 +48,9 @@ func logList(environ []string) *cobra.Command {
 		Long: "Lists the writes in the commit log, grouped by key. These writes passed the lease check, but CouchDB\n" +
 			"or RabbitMQ hasn't confirmed them yet. Either they are still in flight, or the sidecar that accepted\n" +
 			"them has died.\n\n" +
-			"Any sidecar finishes an overdue write automatically. If a write stays in the list, check the CouchDB\n" +
-			"or RabbitMQ server that it is addressed to.",
+			"If a write takes too long, one of the running sidecars finishes it automatically. If a write stays\n" +
+			"in the list, check the CouchDB or RabbitMQ server that it is addressed to.",
+		Example: "  fencerider log list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {

@@ -94,6 +94,7 @@ func unknownFlag(cmd *cobra.Command, words []string) string {
 func TestSettingsOfTheManualExist(t *testing.T) {
 	// What a sidecar tells its worker is no setting.
 	known := append(config.Names(), "FENCERIDER_LEASE_ID", "FENCERIDER_FENCING_TOKEN", "FENCERIDER_EVENTS_SOCKET")
+	known = append(known, "FENCERIDER_NAME") // The help of `setup --set` uses this placeholder.
 	for path, text := range manual(t) {
 		for _, name := range regexp.MustCompile(`FENCERIDER_[A-Z0-9_]*[A-Z0-9]\b`).FindAllString(text, -1) {
 			ignored := strings.HasPrefix(name, "FENCERIDER_TEST") || strings.HasPrefix(name, "FENCERIDER_SERVICE") || strings.HasPrefix(name, "FENCERIDER_PORT")

@@ -68,7 +68,7 @@ func policyCommand(environ []string) *cobra.Command {
 		"operation classes that the policy may use, as in FENCERIDER_OPERATION_CLASSES")
 	schema := &cobra.Command{
 		Use: "schema", Short: "Print the JSON Schema for policy files, for use in editors", Args: noArgs,
-		Example: "  fencerider policy schema >policy.schema.json",
+		Example: "  fencerider policy schema > policy.schema.json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := cmd.OutOrStdout().Write(policy.Schema())
 			return err

@@ -29,7 +29,8 @@ func quarantineCommand(environ []string) *cobra.Command {
 			"longer exists, it is quarantined so that it doesn't block later writes for its key. Fix the cause\n" +
 			"and retry the write, or drop it.\n\n" +
 			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
-			"document is written only if the stored document hasn't changed in the meantime.",
+			"document is written only if the stored document hasn't changed in the meantime.\n\n" +
+			"See docs/recovery.md#quarantine.",
 	}
 	cmd.AddCommand(quarantineList(environ), quarantineRetry(environ), quarantineDrop(environ))
 	return cmd
@@ -86,6 +87,7 @@ func quarantineList(environ []string) *cobra.Command {
 		Long: "Lists the writes that were accepted but couldn't be delivered to CouchDB or RabbitMQ. Pass their\n" +
 			"commit IDs to `fencerider quarantine retry` or `fencerider quarantine drop`. To see why a write was\n" +
 			"quarantined, run `fencerider why KEY`.",
+		Example: "  fencerider quarantine list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -199,6 +201,7 @@ func quarantineRetry(environ []string) *cobra.Command {
 			"is confirmed. Pass commit IDs from `fencerider quarantine list`, or --all.\n\n" +
 			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
 			"document is written only if the stored document hasn't changed in the meantime.",
+		Example: "  fencerider quarantine retry --all",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			p, s, err := loadStore(environ)
 			if err != nil {
@@ -281,6 +284,7 @@ func quarantineDrop(environ []string) *cobra.Command {
 		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: requireIDsOrAll(&all),
 		Long: "Permanently deletes quarantined writes without delivering them. Pass commit IDs from `fencerider\n" +
 			"quarantine list`, or --all.",
+		Example: "  fencerider quarantine drop COMMIT_ID --reason 'the queue is retired'",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if reason == "" {
 				return usage.Errorf("--reason is required; it is recorded in the audit log")

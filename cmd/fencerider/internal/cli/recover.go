@@ -44,12 +44,14 @@ func recoverCommand(environ []string) *cobra.Command {
 		Use: "recover", Short: "Repair the lease store after it has lost data", Args: noArgs,
 		Long: "Repairs the namespace after the lease store (Valkey) has lost data, so that no fencing token is\n" +
 			"issued twice. The command closes the namespace to all sidecars, raises each fencing token counter to\n" +
-			"the value recorded in the registry, invalidates all leases, and reopens the namespace.\n\n" +
+			"the value recorded in the registry database, invalidates all leases, and reopens the namespace.\n\n" +
 			"If any data was lost, new tokens start in the next epoch (a range of 2^40 tokens), above every token\n" +
-			"issued before. Without a registry, they also start above a value derived from the lease store's\n" +
-			"clock.\n\n" +
+			"issued before. If the deployment has no registry, new tokens also start above a value derived from\n" +
+			"the lease store's clock.\n\n" +
 			"It is safe to interrupt the command and run it again, but the namespace stays closed until a\n" +
-			"recovery finishes. --reason or --incident is required, except with --dry-run.",
+			"recovery finishes. --reason or --incident is required, except with --dry-run.\n\n" +
+			"See docs/recovery.md#when-you-must-run-recover.",
+		Example: "  fencerider recover --reason 'replaced the disk'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !f.dryRun && f.reason == "" && f.incident == "" {
 				return usage.Errorf("--reason or --incident is required for the audit log, unless you use --dry-run")

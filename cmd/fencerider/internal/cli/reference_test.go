@@ -2,15 +2,11 @@ package cli
 
 import (
 	"encoding/json"
-	"maps"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
-	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -33,63 +29,6 @@ func rows(t *testing.T, page, heading string) map[string]string {
 		}
 	}
 	return found
-}
-
-// subcommands returns all commands below a command that users see.
-func subcommands(parent *cobra.Command) (all []*cobra.Command) {
-	for _, cmd := range parent.Commands() {
-		if !cmd.Hidden {
-			all = append(append(all, cmd), subcommands(cmd)...)
-		}
-	}
-	return all
-}
-
-// commandSections returns the text of docs/commands.md for each command.
-func commandSections(t *testing.T) map[string]string {
-	t.Helper()
-	text := manual(t)[filepath.Join("..", "..", "..", "..", "docs", "commands.md")]
-	found := map[string]string{}
-	for _, section := range strings.Split(text, "\n### `")[1:] {
-		name, rest, _ := strings.Cut(section, "`\n")
-		found[name], _, _ = strings.Cut(rest, "\n##")
-	}
-	return found
-}
-
-func TestReferenceHasAnExampleOfEveryCommand(t *testing.T) {
-	sections := commandSections(t)
-	require.NotEmpty(t, sections)
-	for name, text := range sections {
-		assert.Regexp(t, `^\n    fencerider `+name+`\s`, text)
-	}
-}
-
-func TestReferenceHasEveryCommandAndFlag(t *testing.T) {
-	reference := commandSections(t)
-	const identityFlags = "`--target` `--namespace` `--tenant` `--program` `--actor` `--workflow` `--class`"
-
-	commands := []string{"completion"} // Cobra adds that command when it runs.
-	for _, cmd := range subcommands(newRoot(nil)) {
-		name := strings.TrimPrefix(cmd.CommandPath(), "fencerider ")
-		var flags, documented []string
-		cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {
-			if !flag.Hidden {
-				flags = append(flags, flag.Name)
-			}
-		})
-		if onlyGroups := cmd.HasSubCommands() && len(flags) == 0; onlyGroups {
-			continue
-		}
-		commands = append(commands, name)
-		text := strings.ReplaceAll(reference[name], "the identity flags", identityFlags)
-		for _, flag := range regexp.MustCompile("`--([a-z-]+)").FindAllStringSubmatch(text, -1) {
-			documented = append(documented, flag[1])
-		}
-		assert.ElementsMatch(t, flags, documented, "the flags of `%s` in docs/commands.md", name)
-	}
-
-	assert.ElementsMatch(t, commands, slices.Collect(maps.Keys(reference)), "the headings of docs/commands.md")
 }
 
 // schemaNode has the parts of a JSON Schema that say which fields and keywords a policy has.

@@ -32,8 +32,15 @@ func setupCommand(environ []string) *cobra.Command {
 			"running the checks of `fencerider doctor`.\n\n" +
 			"The command is idempotent, and preserves existing passwords, API keys and settings. It reads the env\n" +
 			"file in DIRECTORY, and ignores --env-file. Flags marked with * can be repeated.\n\n" +
-			"Exits with 2 if the input is invalid and nothing was changed, or with 1 if a later step failed.",
-		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
+			"CouchDB's port defaults to 5984, or to 6984 if you use HTTPS.\n\n" +
+			"To configure RabbitMQ, the command runs rabbitmqctl. If you need a different command for that, pass\n" +
+			"it with --rabbitmqctl or set the RABBITMQCTL environment variable. To use the management API\n" +
+			"instead, pass --rabbitmq-management-url with the name of an administrator in the URL. The URL may\n" +
+			"contain the password only if you store the URL in a file and pass it as @FILE.\n\n" +
+			"Exits with 2 if the input is invalid and nothing was changed, or with 1 if a later step failed.\n\n" +
+			"See docs/setup.md.",
+		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --database results\n" +
+			"  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
 			"      --policy policy.yaml --database results --queue jobs --exchanges 'amq\\.topic'",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			switch {

@@ -38,6 +38,7 @@ func waitCommand(environ []string) *cobra.Command {
 			"FENCERIDER_SOCKET_DIR selects the sidecar. If its control socket isn't accessible, the command\n" +
 			"queries the admin listener (FENCERIDER_ADMIN_LISTEN) instead.\n\n" +
 			"Exits with 0 when the sidecar is ready, or with 3 if it isn't ready within --max.",
+		Example: "  fencerider wait --max 2m",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return waitReady(cmd.Context(), environ, timeout)
 		},
