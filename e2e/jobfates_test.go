@@ -1,0 +1,175 @@
+package e2e
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+)
+
+// The tests in this file each follow one job through an event of docs/what-happens-when.md.
+
+const orderDocument = `{"target":"order-7"}`
+
+// requireRefusedAsStale checks that a write for order-7 is refused with lease_lost and isn't stored.
+func requireRefusedAsStale(s *harness.Sidecar, id string) {
+	t := s.World.T
+	t.Helper()
+	answer, err := s.Put(id, orderDocument)
+	require.NoError(t, err)
+	require.Equal(t, http.StatusForbidden, answer.Code, "%+v", answer)
+	require.Equal(t, "lease_lost", answer.Header.Get("Fencerider-Code"))
+	s.World.Direct(http.MethodGet, "/"+id, "", http.StatusNotFound)
+}
+
+func TestRejectedJobIsDeadLetteredAndKeepsItsEarlierWrites(t *testing.T) {
+	t.Parallel()
+	w := worldWithMaxRequeues(t, 100, nil)
+	worker := startJobConsumer(w, "plain")
+	job := worker.receive("order-7", "ship", "bad")
+	sendJob(w, "order-7", "next")
+	worker.MustPut("early", orderDocument)
+
+	require.NoError(t, job.Reject(false))
+
+	assert.Equal(t, "bad", deadLetter(w).MessageId)
+	assert.Equal(t, "next", awaitJob(w, worker.jobs).MessageId)
+	worker.MustPut("next", orderDocument)
+	assertTokenIncreased(w, "early", "next")
+	waitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id bad")
+}
+
+func TestJobThatIsAcknowledgedBeforeItsWorkDropsItsResult(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	worker := startJobConsumer(w, "plain")
+
+	require.NoError(t, worker.receive("order-7", "ship", "early").Ack(false))
+	w.WaitForRelease("order-7")
+
+	requireRefusedAsStale(worker.Sidecar, "result")
+	leasetest.Eventually(t, "the alert is raised", func() bool { return alertsOfKind(worker.Sidecar, "lost_result") == 1 })
+
+	// The sidecar can't tell a late write without a lease ID from a write of the key's next job.
+	assert.Equal(t, "next", worker.receive("order-7", "ship", "next").MessageId)
+	worker.MustPut("result", orderDocument)
+}
+
+func TestJobThatAlwaysHangsBlocksItsKeyAndRaisesAnAlert(t *testing.T) {
+	t.Parallel()
+	w := worldWithMaxRequeues(t, 1, nil)
+	worker := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=1s")
+	require.NoError(t, worker.channel.Close())
+	_, jobs := startConsumer(worker.Sidecar, w.Queue+"-jobs", 10)
+	events := worker.Events()
+	harness.WaitForEvent(t, events, "snapshot")
+	sendJob(w, "order-7", "hangs")
+	sendJob(w, "order-7", "next")
+
+	// As with a client library, the worker stops each attempt that loses its lease, and requeues it.
+	for range 2 {
+		job := awaitJob(w, jobs)
+		require.Equal(t, "hangs", job.MessageId)
+		harness.WaitForEvent(t, events, "lease_lost")
+		require.NoError(t, job.Nack(false, true))
+	}
+
+	assert.Equal(t, "hangs", awaitJob(w, jobs).MessageId)
+	leasetest.Eventually(t, "the alert is raised", func() bool { return alertsOfKind(worker.Sidecar, "job_failing") == 1 })
+	assert.Zero(t, w.QueueDepth(w.Queue), "timeouts don't count toward max_requeues")
+}
+
+func TestStalledWorkerCannotOverwriteTheWorkerThatTookOver(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	stalled := startJobConsumer(w, "plain", "FENCERIDER_JOB_TIMEOUT=2s")
+	job := stalled.receive("order-7", "ship", "job")
+	// Without a consumer, the stalled worker can't receive the retry itself.
+	require.NoError(t, stalled.channel.Cancel(job.ConsumerTag, false))
+
+	other := startJobConsumer(w, "plain")
+	retry := awaitJob(w, other.jobs)
+	require.Equal(t, "job", retry.MessageId)
+	other.MustPut("fresh", orderDocument)
+	require.NoError(t, retry.Ack(false))
+
+	requireRefusedAsStale(stalled.Sidecar, "stale")
+	w.Direct(http.MethodGet, "/fresh", "", http.StatusOK)
+	waitForCommandOutput(other.Sidecar, "failures", "repeated (time_exceeded) order-7")
+}
+
+func TestJobIsRetriedAfterAStoreOutageThatOutlastsItsLease(t *testing.T) {
+	t.Parallel()
+	l := newFaultFixture(t, 10, "FENCERIDER_TTL_DEFAULT=5s")
+	events := l.Events()
+	harness.WaitForEvent(t, events, "snapshot")
+
+	l.store.SetDown(true)
+	harness.WaitForEvent(t, events, "lease_lost")
+	assert.Contains(t, []int{http.StatusForbidden, http.StatusServiceUnavailable}, l.put(`"state":"done"`))
+	require.NoError(t, l.first.Ack(false))
+	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
+	l.store.SetDown(false)
+
+	retry := expectNextJob(l.World, l.jobs, 0)
+	require.Equal(t, http.StatusCreated, l.put(`"state":"done"`))
+	require.NoError(t, retry.Ack(false))
+	expectNextJob(l.World, l.jobs, 1)
+	assert.Greater(t, l.World.DocumentToken("x"), uint64(1))
+	assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="lease_expired"}`), 0)
+}
+
+func TestJobIsNotRetriedAfterAValidationFunctionFails(t *testing.T) {
+	t.Parallel()
+	l := newFaultFixture(t, 1)
+	const validation = `{"validate_doc_update":"function (doc) { if (doc._id == 'x') doc.a.b }"}`
+	l.World.Direct(http.MethodPut, "/_design/v", validation, http.StatusCreated)
+
+	require.Equal(t, http.StatusInternalServerError, l.put(`"state":"done"`))
+	require.NoError(t, l.first.Ack(false))
+
+	expectNextJob(l.World, l.jobs, 1)
+	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
+	assert.Zero(t, alertsOfKind(l.Sidecar, "lost_result"))
+}
+
+func TestJobsSurviveARestartOfRabbitMQ(t *testing.T) {
+	t.Parallel()
+	broker := harness.NewDedicatedBroker(t, "", "")
+	w := harness.NewWorld(t)
+	w.UseBroker(broker)
+	w.WithJobs()
+	worker := startJobConsumer(w, "plain")
+	sendJob(w, "order-7", "interrupted")
+	sendJob(w, "order-7", "next")
+	awaitJob(w, worker.jobs)
+	worker.MustPut("early", orderDocument)
+
+	broker.Stop()
+	leasetest.Eventually(t, "the worker loses its connection", worker.channel.IsClosed)
+	w.WaitForRelease("order-7")
+	requireRefusedAsStale(worker.Sidecar, "stale")
+	broker.Start()
+
+	// The worker reconnects without a restart, so it may still be running the interrupted attempt.
+	worker.WaitReady()
+	_, jobs := startConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
+	retry := awaitJob(w, jobs)
+	require.Equal(t, "interrupted", retry.MessageId)
+	assert.True(t, retry.Redelivered)
+	worker.MustPut("retry", orderDocument)
+	require.NoError(t, retry.Ack(false))
+	assertTokenIncreased(w, "early", "retry")
+	waitForJobStatus(worker.Sidecar, "blocked by a stale attempt")
+
+	code, out := harness.ExitCode(w.Command(clientSettings(worker.Sidecar), "begin"))
+	require.Zero(t, code, out)
+	_, jobs = startConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
+	assert.Equal(t, "next", awaitJob(w, jobs).MessageId)
+}
