@@ -11,5 +11,5 @@ if [ -z "$fencerider" ]; then
   trap 'rm -rf "$built"' EXIT
   echo "setup: no installed fencerider has this command, so Go builds it" >&2
   (cd "$root" && PATH=$PATH:/usr/local/go/bin CGO_ENABLED=0 go build -buildvcs=false -o "$fencerider" ./cmd/fencerider) >&2 </dev/null ||
-    { echo "setup: Go is missing, or cannot build it; install fencerider first: docs/production.md#install" >&2; exit 1; }
+    { echo "setup: Go is missing, or cannot build it; install fencerider first: docs/install.md" >&2; exit 1; }
 fi

@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose.yaml up --build
 #
 # Set VALKEY_PASSWORD, COUCHDB_PASSWORD, RABBITMQ_PASSWORD and PROBE_TOKEN in the environment.
-# See docs/containers.md for details.
+# See docs/docker-compose.md for details.
 name: fencerider
 
 # How long a worker may take to finish its job after SIGTERM. Set it higher than the duration of your longest job.

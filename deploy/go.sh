@@ -6,7 +6,7 @@ if ! command -v go >/dev/null 2>&1 && [ -x /usr/local/go/bin/go ]; then
   PATH=$PATH:/usr/local/go/bin
 fi
 if ! command -v go >/dev/null 2>&1; then
-  echo "Go is not installed and could not be installed; see docs/production.md#install" >&2
+  echo "Go is not installed and could not be installed; see docs/install.md" >&2
   exit 1
 fi
 go_wanted=$(awk '$1 == "go" { print $2 }' go.mod)

@@ -31,7 +31,7 @@ func (l *loop) alertConsumerCancel(c dispatch.ConsumerCancelAlert) {
 	cmp.Or(l.opts.AlertLogger, l.log).Error("RabbitMQ cancelled a consumer while its jobs were waiting in the sidecar; "+
 		"if the queue was deleted, those jobs were deleted with it",
 		zap.String("do", "if the queue was deleted, republish the listed jobs; "+
-			"to change a queue safely, see docs/operations.md#changing-a-queue"),
+			"to change a queue safely, see docs/maintenance.md#change-a-queues-type-or-arguments"),
 		zap.String("alert", AlertConsumerCancelled), zap.String("queue", c.Queue), zap.Int("jobs", len(c.Jobs)),
 		zap.Int("listed", len(ids)), zap.Strings("target_ids", keys), zap.Strings("message_ids", ids))
 }

@@ -1,5 +1,5 @@
 # A pod for each of the targets page-0 to page-9, two at a time, for `kubectl create`.
-# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/containers.md#kubernetes.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,5 +1,5 @@
 # A worker that ends by itself, for `kubectl create`.
-# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/containers.md#kubernetes.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,5 +1,5 @@
 # Three workers that take jobs from a queue, under the policy of the chart.
-# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/containers.md#kubernetes.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

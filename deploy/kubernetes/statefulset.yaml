@@ -1,5 +1,5 @@
 # Many targets, one for each pod: the target of pod shard-0 is shard-0.
-# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/containers.md#kubernetes.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,5 +1,5 @@
 # A worker of one fixed target.
-# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/containers.md#kubernetes.
+# `fencerider inject` has added the sidecar, which needs the Helm chart; see docs/kubernetes.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

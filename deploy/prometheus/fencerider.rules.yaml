@@ -1,5 +1,5 @@
 # Prometheus alert rules for Fencerider sidecars. List this file under rule_files in prometheus.yml.
-# docs/troubleshooting.md explains each alert in more detail.
+# docs/runbook.md explains each alert in more detail.
 groups:
   - name: fencerider
     rules:
@@ -46,7 +46,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Valkey will lose leases and fencing token counters at its next restart"
-          description: "Nothing has been lost yet. Fix Valkey's ACL file before Valkey restarts. See docs/production.md#valkey"
+          description: "Nothing has been lost yet. Fix Valkey's ACL file before Valkey restarts. See docs/setup.md#valkeys-requirements"
       - alert: FenceriderQuarantine
         expr: max by (job) (fencerider_locks_quarantined) > 0
         for: 1m
@@ -61,7 +61,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }}: a job's result was dropped: one of its writes was refused, and the job won't be retried"
-          description: "`fencerider status` shows the job's key and why the write was refused. Fix the cause, and then resend the job. See docs/dead-letters.md"
+          description: "`fencerider status` shows the job's key and why the write was refused. Fix the cause, and then resend the job. See docs/dead-letter-queues.md"
       # This alert needs per-queue metrics from RabbitMQ's rabbitmq_prometheus plugin. On each node, scrape either
       # /metrics/per-object or /metrics/detailed?family=queue_coarse_metrics.
       - alert: FenceriderDeadLetters
@@ -72,7 +72,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the dead-letter queue {{ $labels.queue }} has {{ $value }} message(s)"
-          description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letters.md"
+          description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letter-queues.md"
       - alert: FenceriderJobRefused
         expr: >-
           sum by (job, instance) (increase(fencerider_alerts_total{kind="job_refused"}[15m]) > 0
@@ -88,7 +88,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a job keeps being requeued, timing out or crashing its worker"
-          description: "Later jobs with the same key are blocked. Find the job with `fencerider failures` or in the sidecar's log, and then fix the cause or cancel the job. See docs/when-a-job-fails.md"
+          description: "Later jobs with the same key are blocked. Find the job with `fencerider failures` or in the sidecar's log, and then fix the cause or cancel the job. See docs/runbook.md"
       - alert: FenceriderJobGivenUp
         expr: >-
           sum by (job, instance) (increase(fencerider_alerts_total{kind="job_given_up"}[15m]) > 0
@@ -96,7 +96,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: a job was rejected because it exceeded max_requeues"
-          description: "`fencerider failures` shows the job and its last error. Fix the cause, and then resend the job from the dead-letter queue. See docs/dead-letters.md"
+          description: "`fencerider failures` shows the job and its last error. Fix the cause, and then resend the job from the dead-letter queue. See docs/dead-letter-queues.md"
       - alert: FenceriderJobSuperseded
         expr: >-
           sum by (job, instance) (increase(fencerider_alerts_total{kind="job_superseded"}[15m]) > 0
@@ -120,7 +120,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a sidecar reported a problem that needs an operator: {{ $labels.kind }}"
-          description: "Look for error-level entries in the sidecar logs. docs/troubleshooting.md#alerts explains each kind of problem."
+          description: "Look for error-level entries in the sidecar logs. docs/runbook.md#alerts explains each kind of problem."
       - alert: FenceriderLeasesLost
         expr: >-
           sum by (job, reason) (increase(fencerider_lease_losses_total{reason!~"released|revoked|force_released|max_lifetime|shutting_down"}[10m]) > 0
@@ -149,7 +149,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "writes under the lock {{ $labels.lock_key }} are blocked, waiting for {{ $labels.waits_for }}"
-          description: "Run `fencerider status` or `fencerider doctor` to see which key the lock belongs to. docs/troubleshooting.md explains how to unblock it."
+          description: "Run `fencerider status` or `fencerider doctor` to see which key the lock belongs to. docs/runbook.md explains how to unblock it."
       - alert: FenceriderTargetBusy
         expr: max by (job, instance) (fencerider_target_wait_seconds) > 60
         for: 1m
@@ -223,7 +223,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Valkey is using {{ $value | humanizePercentage }} of its memory"
-          description: "Once Valkey is full, no lease can be acquired and no fenced write is accepted. Give Valkey more memory. See docs/operations.md#sizing"
+          description: "Once Valkey is full, no lease can be acquired and no fenced write is accepted. Give Valkey more memory. See docs/sizing.md#size-valkey"
       - alert: FenceriderSlowStore
         expr: histogram_quantile(0.99, sum by (job, le) (rate(fencerider_begin_seconds_bucket[5m]))) > 0.5
         for: 10m

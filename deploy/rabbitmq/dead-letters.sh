@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs `fencerider dead-letters` with rabbitmqctl. docs/dead-letters.md has the workers' side.
+# Runs `fencerider dead-letters` with rabbitmqctl. docs/dead-letter-queues.md has the workers' side.
 #
 #   dead-letters.sh keep QUEUE...     keep the rejected jobs of QUEUE in the queue QUEUE.dead
 #   dead-letters.sh count QUEUE...    print how many jobs are there

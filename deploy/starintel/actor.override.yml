@@ -1,4 +1,4 @@
-# Puts star-bbpd behind a sidecar: deploy/starintel/README.md#an-actor-in-a-container. FENCE_DIR is the directory that the setup
+# Puts star-bbpd behind a sidecar: docs/starintel.md#run-an-actor-in-a-container. FENCE_DIR is the directory that the setup
 # has written. It also has the server's passwords, so the container gets the folder "actor" in its place.
 services:
   bbpd:

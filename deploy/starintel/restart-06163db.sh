@@ -32,7 +32,7 @@ read_acceptances() {
   targets=$(jq '{keys: [.[].target_id | strings]}' <<<"$acceptances" | post '_all_docs?include_docs=true' |
     jq -ce '[.rows[] | select(.doc.dtype == "target") | {key: .id, value: true}] | from_entries') || return
   orphans=$(jq -cs '.[0] as $stored | .[1][] | select($stored[(.target_id | strings) // ""] | not) | {_id, target_id}' <<<"$targets $acceptances") || return
-  problem="the targets of these acceptances have no document; see deploy/starintel/README.md#an-acceptance-without-a-target"$'\n'$orphans
+  problem="the targets of these acceptances have no document; see docs/starintel.md#an-acceptance-without-a-target"$'\n'$orphans
   [ -z "$orphans" ]
 }
 

@@ -60,7 +60,7 @@ share() {
 
 # A dynamically linked binary names its loader in its first bytes. StarIntel's images have no such loader.
 is_static() { [ "$(head -c 4 "$fencerider")" = $'\x7fELF' ] && ! grep -qaE '/ld[-.][a-z0-9_.-]*so' < <(head -c 4096 "$fencerider"); }
-not_static="is dynamically linked or no binary for Linux, and would not start in a container. Build it with CGO_ENABLED=0: docs/production.md#install"
+not_static="is dynamically linked or no binary for Linux, and would not start in a container. Build it with CGO_ENABLED=0: docs/install.md"
 
 # refresh_for_containers copies the binary, and the hashes of the API keys. A sidecar refuses a key file of another
 # user, so a container gets its content.

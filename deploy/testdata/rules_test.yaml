@@ -125,14 +125,14 @@ tests:
           - exp_labels: {severity: warning, job: f, instance: looping}
             exp_annotations:
               summary: "looping: a job keeps being requeued, timing out or crashing its worker"
-              description: "Later jobs with the same key are blocked. Find the job with `fencerider failures` or in the sidecar's log, and then fix the cause or cancel the job. See docs/when-a-job-fails.md"
+              description: "Later jobs with the same key are blocked. Find the job with `fencerider failures` or in the sidecar's log, and then fix the cause or cancel the job. See docs/runbook.md"
       - eval_time: 4m
         alertname: FenceriderJobGivenUp
         exp_alerts:
           - exp_labels: {severity: warning, job: f, instance: limited}
             exp_annotations:
               summary: "limited: a job was rejected because it exceeded max_requeues"
-              description: "`fencerider failures` shows the job and its last error. Fix the cause, and then resend the job from the dead-letter queue. See docs/dead-letters.md"
+              description: "`fencerider failures` shows the job and its last error. Fix the cause, and then resend the job from the dead-letter queue. See docs/dead-letter-queues.md"
   - name: one storing worker requeues a superseded job, and another one shares the lock of its results
     interval: 1m
     input_series:
@@ -181,7 +181,7 @@ tests:
           - exp_labels: {severity: critical, job: f, lock_key: long, waits_for: rabbitmq_alarm}
             exp_annotations:
               summary: "writes under the lock long are blocked, waiting for rabbitmq_alarm"
-              description: "Run `fencerider status` or `fencerider doctor` to see which key the lock belongs to. docs/troubleshooting.md explains how to unblock it."
+              description: "Run `fencerider status` or `fencerider doctor` to see which key the lock belongs to. docs/runbook.md explains how to unblock it."
   - name: dead letters wait, by each endpoint of RabbitMQ
     interval: 1m
     input_series:
@@ -199,11 +199,11 @@ tests:
           - exp_labels: {severity: warning, job: r, vhost: /, queue: jobs.dead}
             exp_annotations:
               summary: "the dead-letter queue jobs.dead has 3 message(s)"
-              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letters.md"
+              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letter-queues.md"
           - exp_labels: {severity: warning, job: r, vhost: shop, queue: mails.dead}
             exp_annotations:
               summary: "the dead-letter queue mails.dead has 1 message(s)"
-              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letters.md"
+              description: "These jobs were dead-lettered and haven't been completed. List them with `fencerider dead-letters list`, fix the cause, and resend the jobs that you still need. See docs/dead-letter-queues.md"
   - name: each kind of trouble before the first scrape is reported, for a while
     interval: 1m
     input_series:

@@ -161,7 +161,7 @@ func (j *job) RejectForMaxRequeues() {
 	earlier := j.requeues()
 	t.opts.OnAlert(AlertJobGivenUp)
 	t.opts.Logger.Error("job exceeded max_requeues; its message is dead-lettered, or discarded if the queue has no dead-letter exchange",
-		zap.String("do", "fix the cause of the failures, then resend the job; see docs/dead-letters.md"),
+		zap.String("do", "fix the cause of the failures, then resend the job; see docs/dead-letter-queues.md"),
 		zap.String("alert", AlertJobGivenUp),
 		zap.String("target_id", j.key.id.TargetID),
 		zap.String("queue", j.Queue),

@@ -48,7 +48,7 @@ var explanations = map[string]explanation{
 	},
 	"OOM": {
 		"the lease store refuses writes, because its memory is full",
-		"raise Valkey's maxmemory, but do not enable eviction; see Sizing in docs/operations.md",
+		"raise Valkey's maxmemory, but do not enable eviction; see docs/sizing.md",
 	},
 	"LOADING": {"the lease store is loading its data", "wait for Valkey to finish loading; the sidecars resume automatically"},
 	"BUSY ": {

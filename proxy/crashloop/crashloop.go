@@ -44,7 +44,7 @@ const (
 
 // KeylessAdvice tells the operator how to stop the crash loop of a job that has no key.
 const KeylessAdvice = "A job without a key can't be cancelled. Make the worker catch the error and reject the message " +
-	"without requeue, or remove the message in RabbitMQ: docs/when-a-job-fails.md#a-crashing-job-without-a-key"
+	"without requeue, or remove the message in RabbitMQ: docs/runbook.md#a-crashing-job-without-a-key"
 
 // AnyKeyless reports whether any of the rows shows a crash loop of a job that has no key.
 func AnyKeyless(rows []journal.Row) bool {

@@ -248,7 +248,7 @@ func (s *sidecar) addRecord(r jobs.Record) {
 }
 
 func TestCrashLoopRaisesTheAlertWithAdviceThatFitsItsJob(t *testing.T) {
-	const cancelAdvice = "fix the cause of the crash, or stop the job with `fencerider cancel`; see docs/when-a-job-fails.md"
+	const cancelAdvice = "fix the cause of the crash, or stop the job with `fencerider cancel`; see docs/runbook.md"
 	order := fencetest.Ref("order-7", 0).Identity
 	for name, c := range map[string]struct {
 		job    jobs.Record

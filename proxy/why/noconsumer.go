@@ -11,7 +11,7 @@ const NoConsumerAdvice = "A worker has no RabbitMQ consumer, so it receives no j
 	"It may have exited, or it may be stuck in a job and have lost its connection. " +
 	"Restart the worker, unless it is still working on a job that it has already acknowledged. " +
 	"To restart it automatically under `exec` or `follow`, set FENCERIDER_NO_CONSUMER_TIMEOUT: " +
-	"docs/operations.md#a-worker-without-a-consumer"
+	"docs/runbook.md#a-worker-has-no-consumer"
 
 // noConsumerNotes returns [NoConsumerAdvice] if the worker of any sidecar in l has stopped
 // consuming.

@@ -17,7 +17,7 @@ amqp:
 auth:
   # Name of your Secret with the keys valkey-password, couchdb-password and amqp-password. If you change it, pass the same
   # name to `fencerider inject --secret`. An optional second Secret, named <existingSecret>-api-keys, holds the API keys.
-  # See docs/containers.md#kubernetes.
+  # See docs/kubernetes.md.
   existingSecret: fencerider
 
 # Additional settings for all sidecars. Run `fencerider config --table` to list the available settings.

@@ -117,7 +117,7 @@ func (b *Board) reportDropped(p *Refusal) {
 	p.reported, r.Number, r.At = true, b.droppedCount, time.Now().UTC().Truncate(time.Second)
 	b.opts.OnAlert(KindLostResult)
 	b.opts.Logger.Error("a result is lost: the sidecar refused a job's write, and the job will not be retried",
-		zap.String("do", "fix the cause of the refusal, then resend the job; see docs/dead-letters.md"),
+		zap.String("do", "fix the cause of the refusal, then resend the job; see docs/dead-letter-queues.md"),
 		zap.String("alert", KindLostResult), zap.String("what", p.summary), FieldIfSet("job", ShortenAuthors(r.Authors())),
 		zap.String("target_id", r.TargetID), FieldIfSet("queue", r.Queue), FieldIfSet("kind", r.Kind), zap.String("why", r.Cause))
 	b.opts.OnDropped(r)

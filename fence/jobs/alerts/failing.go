@@ -174,7 +174,7 @@ func (b *Board) logFailing(j FailingJob, jobs int) {
 	b.failing.alerted = time.Now()
 	b.opts.OnAlert(KindFailing)
 	b.opts.Logger.Error("a job keeps failing: the worker requeues it on every attempt",
-		zap.String("do", "fix the error, or reject the job instead of requeuing it; see docs/when-a-job-fails.md"),
+		zap.String("do", "fix the error, or reject the job instead of requeuing it; see docs/runbook.md"),
 		zap.String("alert", KindFailing),
 		FieldIfSet("target_id", j.TargetID),
 		zap.String("queue", j.Queue),

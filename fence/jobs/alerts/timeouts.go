@@ -70,7 +70,7 @@ func (b *Board) logTimeouts() {
 	b.opts.OnAlert(KindFailing)
 	b.opts.Logger.Error("a job keeps timing out: it hangs, or it waits behind a hanging job in the worker's prefetch buffer",
 		zap.String("do", "run `fencerider why KEY`, then fix or cancel the hanging job; "+
-			"see docs/when-a-job-fails.md#a-job-that-keeps-timing-out"),
+			"see docs/runbook.md#a-job-that-keeps-timing-out"),
 		zap.String("alert", KindFailing),
 		zap.String("target_id", j.TargetID),
 		zap.String("queue", j.Queue),

@@ -12,7 +12,7 @@
 //
 // # Signals
 //
-// docs/without-a-queue.md#stopping describes which processes receive a signal. SIGHUP is also
+// docs/leader-election.md#stop-the-leader describes which processes receive a signal. SIGHUP is also
 // forwarded. Ctrl-Z suspends the sidecar as well as the worker, so the lease may expire. Messages
 // that the worker sent before it exited are still forwarded.
 //

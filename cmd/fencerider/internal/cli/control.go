@@ -62,7 +62,7 @@ func reloadCommand(environ []string) *cobra.Command {
 			"without a reload.\n\n" +
 			"The command reloads only one sidecar. It lists the other sidecars on the same queues that are still\n" +
 			"using the previous policy, so that you can reload them too.\n\n" +
-			"See docs/troubleshooting.md#a-reload-changes-nothing.",
+			"See docs/runbook.md#a-reload-changes-nothing.",
 		Example: "  fencerider reload",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var response control.Reload
@@ -100,7 +100,7 @@ func showReloaded(out io.Writer, r control.Reloaded) {
 	case *r.Changed:
 		fmt.Fprintln(out, "  the content has changed")
 	default:
-		fmt.Fprintln(out, "  the content has not changed; if you edited the file, see docs/troubleshooting.md#a-reload-changes-nothing")
+		fmt.Fprintln(out, "  the content has not changed; if you edited the file, see docs/runbook.md#a-reload-changes-nothing")
 	}
 }
 

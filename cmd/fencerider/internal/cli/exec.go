@@ -163,7 +163,7 @@ func execCommand(environ []string) *cobra.Command {
 			"their database and virtual host unchanged. FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET\n" +
 			"are added, and the sidecar's own settings are removed.\n\n" +
 			"The command exits with the worker's exit code, or with 5 if the lease of the fixed key was lost.\n\n" +
-			"See docs/without-a-library.md#a-job-that-hangs and docs/without-a-queue.md#one-fixed-key.",
+			"See docs/without-a-library.md#a-job-that-hangs and docs/leader-election.md#run-a-worker-with-a-fixed-key.",
 		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- ./worker\n" +
 			"  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +
 			"  fencerider exec --env-file fencerider.env --target nightly-report -- ./report",

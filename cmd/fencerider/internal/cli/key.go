@@ -80,7 +80,7 @@ func keyCreateCommand(environ []string) *cobra.Command {
 			"The value of --allow or --deny is a scope. A scope has the form\n" +
 			"`tenant:program:actor:namespace/target`, where the last part is the lease's key. Each part may end\n" +
 			"in * to match a prefix, and * alone matches anything.\n\n" +
-			"See docs/api-keys.md#what-a-key-may-do.",
+			"See docs/api-keys.md#restrict-what-an-api-key-can-do.",
 		Example: "  fencerider key create --principal operator --client shell --may targets:force-release --allow '*:*:*:*'\n" +
 			"  fencerider key create --principal scheduler --client dispatcher \\\n" +
 			"      --may targets:lease --may targets:read --allow 'tenant-main:program-a:*:*'",

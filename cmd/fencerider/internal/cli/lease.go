@@ -54,7 +54,7 @@ func leaseCommand(environ []string) *cobra.Command {
 			"    6  the outcome is unknown\n" +
 			"    7  access was denied\n" +
 			"    8  the lease was not found\n\n" +
-			"See docs/without-a-queue.md#own-leases.",
+			"See docs/without-a-queue.md#acquire-your-own-leases.",
 		Example: "  fencerider lease inspect --target order-7 --socket /run/fencerider/a/control.sock",
 	}
 	f := cmd.PersistentFlags()

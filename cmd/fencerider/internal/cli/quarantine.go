@@ -30,7 +30,7 @@ func quarantineCommand(environ []string) *cobra.Command {
 			"and retry the write, or drop it.\n\n" +
 			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
 			"document is written only if the stored document hasn't changed in the meantime.\n\n" +
-			"See docs/recovery.md#quarantine.",
+			"See docs/backup-and-recovery.md#quarantine.",
 	}
 	cmd.AddCommand(quarantineList(environ), quarantineRetry(environ), quarantineDrop(environ))
 	return cmd

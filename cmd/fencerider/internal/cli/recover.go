@@ -50,7 +50,7 @@ func recoverCommand(environ []string) *cobra.Command {
 			"the lease store's clock.\n\n" +
 			"It is safe to interrupt the command and run it again, but the namespace stays closed until a\n" +
 			"recovery finishes. --reason or --incident is required, except with --dry-run.\n\n" +
-			"See docs/recovery.md#when-you-must-run-recover.",
+			"See docs/backup-and-recovery.md#when-you-must-run-recover.",
 		Example: "  fencerider recover --reason 'replaced the disk'",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !f.dryRun && f.reason == "" && f.incident == "" {

@@ -35,7 +35,7 @@ func checkQueues(c *connection, q Queues, needsJobs bool) error {
 // missingDeadQueue returns the error for a dead-letter queue that doesn't exist. Its advice is a
 // best guess, because AMQP exposes neither a queue's arguments nor its policy.
 func missingDeadQueue(c *connection, q Queues) error {
-	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letters.md#your-own-dead-letter-exchange; " +
+	remedy := "if the queue has its own dead-letter exchange, see docs/dead-letter-queues.md#use-your-own-dead-letter-exchange; " +
 		"otherwise, create the dead-letter queue with `fencerider dead-letters keep`"
 	switch _, err := c.state(q.Queue); {
 	case q.deadQueue() != rabbitmq.DeadQueue(q.Queue):

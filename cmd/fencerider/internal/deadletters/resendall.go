@@ -188,7 +188,7 @@ func (r *bulkResend) warnIfForeignOrExpired(j *job) {
 		}
 	}
 	if diedIn := deathsOf(j.properties).owningDeath(r.queues.Queue).queue; diedIn != "" && diedIn != r.queues.Queue {
-		sayOnce("a job that was dead-lettered from a different queue; see docs/dead-letters.md#your-own-dead-letter-exchange")
+		sayOnce("a job that was dead-lettered from a different queue; see docs/dead-letter-queues.md#use-your-own-dead-letter-exchange")
 	}
 	if celery.HasExpired(headersOf(j.properties), r.now()) {
 		sayOnce("an expired Celery task, which the worker will discard")

@@ -99,7 +99,7 @@ const (
 	// keyAdvice is the remedy that is appended to messages about jobs whose routing key can't be
 	// preserved.
 	keyAdvice = "to preserve routing keys, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
-		"see docs/dead-letters.md#the-routing-key"
+		"see docs/dead-letter-queues.md#routing-keys-of-resent-jobs"
 )
 
 // publish resends j. If only this job can't be resent, publish counts it as skipped and returns

@@ -23,5 +23,5 @@
 //
 // # macOS
 //
-// docs/commands.md#macos describes how signals and acknowledgements differ on macOS.
+// docs/local-development.md#macos describes how signals and acknowledgements differ on macOS.
 package dev

@@ -43,13 +43,13 @@ var storeProblems = []struct {
 		"use Valkey 8.0 or later, and configure the user as in deploy/valkey/users.acl",
 	}},
 	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(),
-		"allow the sidecar's Valkey user to run WAIT and INFO, or use a different Valkey service; see docs/recovery.md#clusters"}},
+		"allow the sidecar's Valkey user to run WAIT and INFO, or use a different Valkey service; see docs/high-availability.md#run-three-nodes-of-each-server"}},
 	{leaseclient.ErrNeedsUpgrade, Problem{leaseclient.ErrNeedsUpgrade.Error(), "run `fencerider upgrade`"}},
 	{leaseclient.ErrReplicas, Problem{
 		"writes are refused because a Valkey primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or " +
 			"min-replicas-to-write requires",
 		"bring a replica back online; to survive the loss of a node, run two replicas per primary and require only one; " +
-			"see docs/recovery.md#clusters",
+			"see docs/high-availability.md#run-three-nodes-of-each-server",
 	}},
 	{leaseclient.ErrVolatile, Problem{
 		"the lease store is configured so that it can lose or evict acknowledged writes",

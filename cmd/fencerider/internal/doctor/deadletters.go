@@ -86,7 +86,7 @@ func (h virtualHost) checkDroppedJobs() (out []Finding) {
 				"the queue has no dead-letter exchange, so a job that is rejected, "+
 					"for example because of a mistake in the policy, cannot be resent",
 				"run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, "+
-					"and have the worker reject jobs whose writes are refused; see docs/dead-letters.md"))
+					"and have the worker reject jobs whose writes are refused; see docs/dead-letter-queues.md"))
 		}
 	}
 	if unsure {
@@ -179,7 +179,7 @@ const deadLetterCheckPrefix = "rabbitmq: dead letters in "
 // deadLetterFinding returns the warning for a dead-letter queue that contains count messages.
 func deadLetterFinding(name string, count int, advice string) Finding {
 	return newFinding(deadLetterCheckPrefix+name, Warning, display.Count(count, "message", "messages"),
-		"fix the cause of the failures, then "+advice+"; see docs/dead-letters.md")
+		"fix the cause of the failures, then "+advice+"; see docs/dead-letter-queues.md")
 }
 
 // shellSafeName matches names that need no shell quoting and can't be mistaken for a flag.

@@ -35,7 +35,7 @@ func TestLeasedQueueWithoutDeadLetterExchangeGetsAWarning(t *testing.T) {
 		assert.Len(t, found, warnings, fields)
 		for _, f := range found {
 			assert.Equal(t, Warning, f.State)
-			assert.Contains(t, f.Do, "docs/dead-letters.md")
+			assert.Contains(t, f.Do, "docs/dead-letter-queues.md")
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 const (
 	OldFormat = "the namespace uses an older format: jobs are slower, idle keys are never cleaned up, " +
 		"and a Valkey failover that loses data requires `fencerider recover`"
-	OldFormatRemedy = "once every sidecar runs this version, run `fencerider upgrade --strict`; see docs/operations.md#upgrading"
+	OldFormatRemedy = "once every sidecar runs this version, run `fencerider upgrade --strict`; see docs/upgrading.md#upgrade-the-storage-format"
 )
 
 // checkFormat checks whether the namespace uses the latest data format.

@@ -12,7 +12,7 @@ import (
 const maxRequeuesCheck = "rabbitmq: max_requeues"
 
 const maxRequeuesRemedy = "run `fencerider dead-letters keep` for this queue, with rabbitmqctl or --rabbitmq-management-url, " +
-	"or remove max_requeues from the queue's policy rule; see docs/dead-letters.md"
+	"or remove max_requeues from the queue's policy rule; see docs/dead-letter-queues.md"
 
 // maxRequeuesNotChecked returns the "not checked" finding to use when the queues with max_requeues
 // can't be inspected. It returns nil if no policy rule sets max_requeues.
@@ -45,7 +45,7 @@ func (h virtualHost) checkMaxRequeues() (out []Finding) {
 				"found no queue that stores the messages dead-lettered to "+q.deadLetterRoute()+
 					"; if there is none, RabbitMQ deletes every job that exceeds max_requeues",
 				"check that a queue receives the dead-lettered messages, or remove max_requeues from the policy rule; "+
-					"see docs/dead-letters.md"))
+					"see docs/dead-letter-queues.md"))
 		}
 	}
 	return out

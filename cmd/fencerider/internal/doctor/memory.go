@@ -23,7 +23,7 @@ func checkMemory(ctx context.Context, store Store) Finding {
 	found := fmt.Sprintf("%.0f %% full: %.1f of %.1f MiB (%s)", 100*m.Share(), float64(m.Used)/mib, float64(m.Limit)/mib, limit)
 	if m.Share() >= nearlyFull {
 		return newFinding(check, Warning, found,
-			"give Valkey more memory, because a full lease store refuses all new leases and writes; see Sizing in docs/operations.md")
+			"give Valkey more memory, because a full lease store refuses all new leases and writes; see docs/sizing.md")
 	}
 	return okFinding(check, "%s", found)
 }

@@ -19,7 +19,7 @@ func checkReplicas(r leaseclient.Replicas) []Finding {
 		return []Finding{newFinding(check, Warning,
 			found+"; losing one replica, or a failover, would stop all work until the node is back",
 			"add a replica; a primary with two replicas and FENCERIDER_VALKEY_MIN_REPLICAS=1 survives the loss of a node; "+
-				"see docs/recovery.md#clusters")}
+				"see docs/high-availability.md#run-three-nodes-of-each-server")}
 	case r.MayNeedMore:
 		return []Finding{newFinding(check, NotChecked,
 			fmt.Sprintf("replicas in sync: %d; the required number is unknown, "+

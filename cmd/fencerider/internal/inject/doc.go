@@ -46,5 +46,5 @@
 //
 // # Workloads that are refused
 //
-// See deploy/kubernetes/README.md#what-inject-changes for the list.
+// See docs/kubernetes.md#what-inject-changes for the list.
 package inject

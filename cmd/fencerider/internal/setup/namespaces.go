@@ -55,7 +55,7 @@ func (r *runner) createNamespace(ctx context.Context, name string) error {
 	case isRegistered:
 		return fmt.Errorf("namespace %s is recorded in the registry but is missing from this Valkey. "+
 			"If another deployment uses it, choose "+
-			"a different name with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost its data, see docs/recovery.md",
+			"a different name with --set FENCERIDER_NAMESPACE=fencerider-NAME. If this Valkey has lost its data, see docs/backup-and-recovery.md",
 			name)
 	default:
 		create := func() error {

@@ -61,7 +61,7 @@ func (r *runner) planUnits(context.Context) error {
 	workers, workerErr := r.variablesOf(r.path("worker.env"))
 	if err := cmp.Or(sidecarErr, workerErr); err != nil || config.Lookup(workers, "WORKER_COMMAND") == "" {
 		return errors.Join(err, errors.New("--systemd requires a directory prepared by `fencerider setup` "+
-			"that contains a worker.env with WORKER_COMMAND; see docs/production.md#systemd"))
+			"that contains a worker.env with WORKER_COMMAND; see docs/systemd.md"))
 	}
 	for _, pair := range slices.Backward(r.givenSettings) {
 		variables = append(variables, config.Prefix+pair)

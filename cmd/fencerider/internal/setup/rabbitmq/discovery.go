@@ -75,7 +75,7 @@ func (f *Facts) FindDeadQueue(ctx context.Context, queue string) (DeadQueueChoic
 		return choice, fmt.Errorf("%w; run `fencerider dead-letters keep` to create the dead-letter queue", missing)
 	}
 
-	const manual = "see docs/dead-letters.md#your-own-dead-letter-exchange"
+	const manual = "see docs/dead-letter-queues.md#use-your-own-dead-letter-exchange"
 	found, err := f.customDeadQueues(ctx, queue, jobs)
 	switch {
 	case err != nil:

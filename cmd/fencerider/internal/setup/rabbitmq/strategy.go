@@ -70,7 +70,7 @@ func (p *plan) permitsAtLeastOnce(name string, keys table) bool {
 	}
 	if string(overflow) != `"reject-publish"` {
 		p.logf("queue %s: on a RabbitMQ cluster, a job that is rejected while a node is stopping can be lost; "+
-			"see docs/dead-letters.md#on-a-cluster", name)
+			"see docs/dead-letter-queues.md#avoid-losing-jobs-on-a-cluster", name)
 		return false
 	}
 	return true

@@ -193,7 +193,7 @@ func (p *Plan) check() error {
 			"Use a separate Valkey for the sidecars, or set noeviction yourself", p.URL.Host, p.currentConfig["maxmemory-policy"])
 	case replayWouldDrop && p.state.isUsed():
 		return fmt.Errorf("another program uses Valkey at %s, and the user \"default\" has restricted permissions. Leases require an "+
-			"append-only file, which Valkey replays as that user, so a restart would drop data; see docs/production.md#valkey", p.URL.Host)
+			"append-only file, which Valkey replays as that user, so a restart would drop data; see docs/setup.md#valkeys-requirements", p.URL.Host)
 	case p.state["config_file"] == "":
 		return errors.New("the Valkey server was started without a configuration file, so it would lose the changes on restart; " +
 			"start it with a configuration file")
