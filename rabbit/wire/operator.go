@@ -22,11 +22,11 @@ const (
 	queueBind       Method = 50<<16 | 20
 )
 
-// AppendFanoutExchange appends an exchange.declare for a durable, auto-delete fanout exchange. The
+// AppendDirectExchange appends an exchange.declare for a durable, auto-delete direct exchange. The
 // broker deletes the exchange when its last binding is removed.
-func AppendFanoutExchange(dst []byte, channel uint16, name string) []byte {
+func AppendDirectExchange(dst []byte, channel uint16, name string) []byte {
 	const durable, autoDelete = 2, 4
-	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "fanout"), durable|autoDelete)
+	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "direct"), durable|autoDelete)
 	return AppendMethod(dst, channel, exchangeDeclare, appendLong(args, nil))
 }
 
@@ -35,9 +35,9 @@ func AppendDeleteExchange(dst []byte, channel uint16, name string) []byte {
 	return AppendMethod(dst, channel, exchangeDelete, append(AppendShort([]byte{0, 0}, name), 0))
 }
 
-// AppendBind appends a queue.bind frame with an empty routing key.
-func AppendBind(dst []byte, channel uint16, queue, exchange string) []byte {
-	args := append(AppendShort(AppendShort(AppendShort([]byte{0, 0}, queue), exchange), ""), 0)
+// AppendBind appends a queue.bind frame.
+func AppendBind(dst []byte, channel uint16, queue, exchange, key string) []byte {
+	args := append(AppendShort(AppendShort(AppendShort([]byte{0, 0}, queue), exchange), key), 0)
 	return AppendMethod(dst, channel, queueBind, appendLong(args, nil))
 }
 

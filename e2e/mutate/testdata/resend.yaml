@@ -22,6 +22,12 @@
   to: 'case true:'
   package: cmd/fencerider/internal/deadletters
   test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt
+- rule: A job is resent through the resend exchange only if its workers may publish retries to it.
+  file: cmd/fencerider/internal/deadletters/routing.go
+  from: 'if !suitsWorkers {'
+  to: 'if !suitsWorkers && false {'
+  package: cmd/fencerider/internal/deadletters
+  test: TestWorkerWithoutPermissionForTheResendExchangeCanRetry
 - rule: An unfiltered resend waits for a scan.
   file: cmd/fencerider/internal/deadletters/lock.go
   from: 'if err != nil || !r.isLocked {'

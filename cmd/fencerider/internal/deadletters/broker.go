@@ -125,6 +125,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		mayHaveQueue:       func(string) bool { return true },
 		mayDeadLetterByKey: func() bool { return true },
 		reachesOnlyQueue:   func(string, []string) bool { return false },
+		suitsWorkers:       func() (bool, error) { return false, errUnknownPermissions },
 		mayRefuseKeys:      !b.Login.IsTemporary,
 	}
 	if b.Facts == nil {
@@ -147,6 +148,12 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		reachesOnly := b.Facts.ReachesOnly(steady, q.Queue)
 		isTrusted := sync.OnceValue(func() bool { return isSameBroker || b.checkSameBroker(steady, q) == nil })
 		t.reachesOnlyQueue = func(exchange string, keys []string) bool { return reachesOnly(exchange, keys) && isTrusted() }
+		t.suitsWorkers = sync.OnceValues(func() (bool, error) {
+			if !isTrusted() {
+				return false, errUnknownPermissions
+			}
+			return b.Facts.CanReplaceDefaultExchange(steady, q.Queue, resendExchange(q))
+		})
 	}
 	return newSender(conn, q, t, copiesRefused || err != nil)
 }

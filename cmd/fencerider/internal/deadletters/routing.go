@@ -3,6 +3,7 @@ package deadletters
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"slices"
 	"strings"
 
@@ -23,6 +24,9 @@ const (
 	// maxKnownNames limits the size of the caches of queue name lookups and of exchanges that have
 	// accepted a publish.
 	maxKnownNames = 10_000
+	// maxBoundKeys is how many different routing keys one resend binds to the resend exchange. The
+	// bindings stay in the broker for as long as the job queue does.
+	maxBoundKeys = 1000
 )
 
 // route describes the exchange and routing keys with which a resent job should reach its queue.
@@ -33,13 +37,13 @@ type route struct {
 	// mayNeedKeys is set if the dead-letter exchange may route by these keys. Without them,
 	// RabbitMQ could drop the job the next time it is rejected.
 	mayNeedKeys bool
-	// needsDefaultExchange is set if the job must not be resent through the fanout exchange that
+	// needsDefaultExchange is set if the job must not be resent through the resend exchange that
 	// [router] declares. That is the case for Celery tasks, because a Celery worker publishes a
 	// retry to the exchange that delivered the task.
 	needsDefaultExchange bool
 	// exchange and originalKeys are the exchange and routing keys with which the job was originally
 	// published. exchange is empty if the original exchange is unknown. It is also empty if the job
-	// came through the default exchange, or through the fanout exchange of an earlier resend.
+	// came through the default exchange, or through the resend exchange.
 	exchange     string
 	originalKeys []string
 }
@@ -77,7 +81,7 @@ func routeOf(j *job, queue string) route {
 		r.keys = keys
 	}
 	// Route Celery tasks by queue name. Celery dispatches on a header, so it doesn't need the
-	// original routing key, but it publishes retries using the route of the delivery. The fanout
+	// original routing key, but it publishes retries using the route of the delivery. The resend
 	// exchange could be gone by then, and on the default exchange Celery treats the routing key as
 	// a queue name.
 	if _, isTask := celery.TaskOf(headersOf(j.properties)); isTask {
@@ -133,6 +137,9 @@ type topology struct {
 	// reachesOnlyQueue returns true if exchange is known to route the given keys to the job queue
 	// and nowhere else.
 	reachesOnlyQueue func(exchange string, keys []string) bool
+	// suitsWorkers reports whether the queue's workers may publish to the resend exchange if they
+	// may publish to the default exchange. It returns an error if their permissions are unknown.
+	suitsWorkers func() (bool, error)
 	// mayRefuseKeys is set if the RabbitMQ user may have topic permissions, which can forbid
 	// individual routing keys.
 	mayRefuseKeys bool
@@ -142,13 +149,16 @@ type topology struct {
 // routing keys if possible.
 //
 // Many workers publish retry messages to the exchange and routing key of the delivery, so that
-// route has to keep working. The router therefore prefers the job's original exchange, and then a
-// fanout exchange that stays bound to the queue.
+// route has to keep working. The router therefore prefers the job's original exchange, and then the
+// resend exchange, which it declares and leaves bound to the queue. That is a direct exchange, so
+// that a worker's message with an unrelated routing key doesn't come back as a job. The router uses
+// it if the workers are known to have permission for it, because a refused retry can lose a job.
 //
-// If the user may use neither, the router falls back to the default exchange, with the queue's name
-// as the routing key, because a retry with any other key wouldn't reach the queue there. The
-// original keys then go into the BCC header. The default exchange also delivers to any queue that
-// is named like a BCC key, so the router first checks that no such queue exists.
+// Otherwise, the router falls back to the default exchange, with the queue's name as the routing
+// key, because a retry with any other key wouldn't reach the queue there. The original keys then go
+// into the BCC header. The default exchange also delivers to any queue that is named like a BCC
+// key, so the router first checks that no such queue exists. If one does and the job needs its
+// keys, the resend exchange is the last resort for workers whose permissions are unknown.
 type router struct {
 	conn     *connection
 	queues   Queues
@@ -157,7 +167,9 @@ type router struct {
 	// conn, which would otherwise discard them.
 	awaitConfirms func() error
 
-	isDeclared, isBound, isForbidden bool
+	isDeclared, isForbidden bool
+	// isBound is the set of routing keys that this command has bound to the resend exchange.
+	isBound map[string]bool
 	// isQueue caches, for each routing key that was looked up, whether a queue with that name may
 	// exist.
 	isQueue map[string]bool
@@ -166,12 +178,14 @@ type router struct {
 	isRefused map[string]bool
 }
 
-// exchange returns the name of the fanout exchange for resent jobs. The name depends only on the
-// job queue and the dead-letter queue, so repeated resends reuse the same exchange.
-func (r *router) exchange() string {
-	sum := sha256.Sum256([]byte(r.queues.Queue + "\x00" + r.queues.deadQueue()))
+// resendExchange returns the name of the resend exchange. The name depends only on the job queue
+// and the dead-letter queue, so repeated resends reuse the same exchange.
+func resendExchange(q Queues) string {
+	sum := sha256.Sum256([]byte(q.Queue + "\x00" + q.deadQueue()))
 	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
 }
+
+const errUnknownPermissions knownError = "the permissions of the queue's workers are unknown"
 
 // Errors that [router.find] returns when a job's routing keys can't be preserved.
 const (
@@ -187,15 +201,27 @@ func (r *router) find(wanted route) (address, error) {
 	if wanted.exchange != "" && !r.isRefused[wanted.exchange] && r.topology.reachesOnlyQueue(wanted.exchange, wanted.originalKeys) {
 		return wanted.original(), nil
 	}
-	direct := address{key: queue}
 	if slices.Equal(wanted.keys, []string{queue}) {
-		return direct, nil
+		return address{key: queue}, nil
 	}
-	if !wanted.needsDefaultExchange {
-		if err := r.bindExchange(); err != nil || !r.isForbidden {
-			return wanted.through(r.exchange()), err
+	if wanted.needsDefaultExchange {
+		return r.findOnDefaultExchange(wanted)
+	}
+	suitsWorkers, unknown := r.topology.suitsWorkers()
+	if !suitsWorkers {
+		if to, err := r.findOnDefaultExchange(wanted); unknown == nil || !errors.Is(err, errKeyNeeded) {
+			return to, err
 		}
 	}
+	if isBound, err := r.bind(wanted.keys[0]); err != nil || isBound {
+		return wanted.through(resendExchange(r.queues)), err
+	}
+	return r.findOnDefaultExchange(wanted)
+}
+
+// findOnDefaultExchange is like [router.find], but considers only the default exchange.
+func (r *router) findOnDefaultExchange(wanted route) (address, error) {
+	queue := r.queues.Queue
 	var keyLost error
 	if wanted.keys[0] != queue {
 		keyLost = errKeyLost
@@ -208,38 +234,43 @@ func (r *router) find(wanted route) (address, error) {
 		case isTaken && r.topology.mayDeadLetterByKey():
 			return address{}, errKeyNeeded
 		case isTaken:
-			return direct, keyLost
+			return address{key: queue}, keyLost
 		}
 	}
 	return wanted.through(""), keyLost
 }
 
-// bindExchange binds the job queue to the fanout exchange, and declares the exchange if necessary.
-// If RabbitMQ doesn't allow that, it sets r.isForbidden and returns nil.
-func (r *router) bindExchange() error {
-	if r.isBound || r.isForbidden {
-		return nil
+// bind binds the job queue to the resend exchange with a routing key, and declares the exchange if
+// necessary. It returns false if RabbitMQ doesn't allow that, or if [maxBoundKeys] is reached.
+func (r *router) bind(key string) (isBound bool, err error) {
+	if r.isForbidden {
+		return false, nil
+	}
+	if r.isBound[key] || len(r.isBound) == maxBoundKeys {
+		return r.isBound[key], nil
 	}
 	if err := r.awaitConfirms(); err != nil {
-		return err
+		return false, err
 	}
 	// Try to bind before declaring, to find out whether the exchange already exists. [router.close]
 	// must never delete an exchange that an earlier resend created.
-	bind := wire.AppendBind(nil, channel, r.queues.Queue, r.exchange())
-	_, err := r.conn.tryCall(bind, wire.QueueBindOK)
+	bind := wire.AppendBind(nil, channel, r.queues.Queue, resendExchange(r.queues), key)
+	_, err = r.conn.tryCall(bind, wire.QueueBindOK)
 	if closeCode(err) == amqp091.NotFound {
-		_, err = r.conn.tryCall(wire.AppendFanoutExchange(nil, channel, r.exchange()), wire.ExchangeDeclareOK)
+		_, err = r.conn.tryCall(wire.AppendDirectExchange(nil, channel, resendExchange(r.queues)), wire.ExchangeDeclareOK)
 		if r.isDeclared = err == nil; r.isDeclared {
 			_, err = r.conn.tryCall(bind, wire.QueueBindOK)
 		}
 	}
-	r.isBound = err == nil
+	if err == nil {
+		r.isBound[key] = true
+	}
 	// RabbitMQ answers PRECONDITION_FAILED when its limit on the number of exchanges is reached.
 	// Treat that like a missing permission.
 	if r.isForbidden = closeCode(err) == amqp091.AccessRefused || closeCode(err) == amqp091.PreconditionFailed; r.isForbidden {
-		return nil
+		return false, nil
 	}
-	return err
+	return err == nil, err
 }
 
 // mayReachOtherQueue reports whether the default exchange might deliver a message with this routing
@@ -273,11 +304,11 @@ func (r *router) mayReachOtherQueue(key string) (bool, error) {
 	return isQueue, nil
 }
 
-// close deletes the fanout exchange if this command declared it but couldn't bind it. A bound
+// close deletes the resend exchange if this command declared it but couldn't bind it. A bound
 // exchange is left in place, because workers may publish retry messages to it. RabbitMQ deletes it
 // when the job queue is deleted.
 func (r *router) close() {
-	if r.isDeclared && !r.isBound && r.conn.reopen() == nil {
-		_, _ = r.conn.tryCall(wire.AppendDeleteExchange(nil, channel, r.exchange()), wire.ExchangeDeleteOK)
+	if r.isDeclared && len(r.isBound) == 0 && r.conn.reopen() == nil {
+		_, _ = r.conn.tryCall(wire.AppendDeleteExchange(nil, channel, resendExchange(r.queues)), wire.ExchangeDeleteOK)
 	}
 }

@@ -1,6 +1,8 @@
 package deadletters
 
 import (
+	"fmt"
+	"net/url"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -108,7 +110,7 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	require.NoError(t, job.Reject(false))
 	r.awaitLength(r.deadQueue(), 1)
 
-	// Without the fanout exchange, the job stays: its next failure would delete it.
+	// Without the resend exchange, the job stays: its next failure would delete it.
 	r.withDocumentedPermissions()
 	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
 		assert.ErrorContains(t, eachResend[kind](r.liveFixture), "RabbitMQ could drop them the next time they fail", kind)
@@ -117,7 +119,7 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	r.assertIDs(r.key)
 	r.assertIDs(r.Queue)
 
-	// The fanout exchange is deleted together with the queue.
+	// The resend exchange is deleted together with the queue.
 	_, err := r.channel.QueueDelete(r.Queue, false, false, false)
 	require.NoError(t, err)
 	conn, err := amqp091.Dial(r.url.String())
@@ -125,7 +127,7 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	defer conn.Close()
 	probe, err := conn.Channel()
 	require.NoError(t, err)
-	assert.ErrorContains(t, probe.ExchangeDeclarePassive(job.Exchange, "fanout", false, true, false, false, nil), "NOT_FOUND")
+	assert.ErrorContains(t, probe.ExchangeDeclarePassive(job.Exchange, "direct", false, true, false, false, nil), "NOT_FOUND")
 }
 
 func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
@@ -224,9 +226,9 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 
 	// This user may not write to the original exchange.
 	r.logInWith(".*", "^(fencerider.*|"+r.Queue+"(?!.))", ".*")
-	fanout := resend("unfiltered", r.exchange, sent, nil).Exchange
-	assert.Contains(t, fanout, rabbitmq.ResendExchangePrefix)
-	require.NoError(t, r.channel.ExchangeDeclare(fanout, "fanout", true, true, false, false, nil), "the exchange must be durable")
+	own := resend("unfiltered", r.exchange, sent, nil).Exchange
+	assert.Contains(t, own, rabbitmq.ResendExchangePrefix)
+	require.NoError(t, r.channel.ExchangeDeclare(own, "direct", true, true, false, false, nil), "the exchange must be durable")
 
 	// A job whose binding was removed after the facts were read stays dead-lettered.
 	r.liveFixture = r.operator()
@@ -249,5 +251,64 @@ func TestWorkerCanRetryAJobThatWasResentThroughTheDefaultExchange(t *testing.T) 
 	require.NoError(t, r.resendAll(t.Context()))
 
 	r.retries(r.get(r.Queue))
-	assert.Contains(t, r.output.String(), "fencerider.resend.*")
+	assert.Contains(t, r.output.String(), keyAdvice)
+}
+
+func TestWorkerWithoutPermissionForTheResendExchangeCanRetry(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"selection", "unfiltered", "unfiltered without facts"} {
+		r := newRoutingFixture(t, "classic")
+		worker := r.operator()
+		worker.logInWith("", "amq.default", r.Queue)
+		login := *r.url
+		login.User = url.UserPassword(r.Queue, "word")
+		conn, err := amqp091.Dial(login.String())
+		require.NoError(t, err)
+		defer conn.Close()
+		channel, err := conn.Channel()
+		require.NoError(t, err)
+		r.failsFirst(r.key, nil)
+
+		require.NoError(t, eachResend[kind](r.liveFixture), kind)
+
+		job := r.get(r.Queue)
+		require.NoError(t, job.Ack(false))
+		require.NoError(t, channel.Publish(job.Exchange, job.RoutingKey, false, false, amqp091.Publishing{MessageId: "retry"}))
+		r.awaitLength(r.Queue, 1)
+		r.assertIDs(r.Queue, "retry")
+	}
+}
+
+func TestNextEventOfAResentJobDoesNotComeBackAsAJob(t *testing.T) {
+	t.Parallel()
+	r := newRoutingFixture(t, "classic")
+	r.failsFirst(r.key, nil)
+	require.NoError(t, r.resendAll(t.Context()))
+	job := r.get(r.Queue)
+	require.Equal(t, r.key, job.RoutingKey)
+
+	require.NoError(t, r.channel.Publish(job.Exchange, r.Queue+".shipped", false, false, amqp091.Publishing{MessageId: "event"}))
+
+	r.retries(job)
+}
+
+func TestResendBindsALimitedNumberOfRoutingKeys(t *testing.T) {
+	t.Parallel()
+	r := newRoutingFixture(t, "classic")
+	const jobs = maxBoundKeys + 2
+	for i := range jobs {
+		require.NoError(t, r.channel.Publish(r.exchange, fmt.Sprintf("%s-%d.paid", r.Queue, i), false, false, amqp091.Publishing{}))
+	}
+	r.awaitLength(r.Queue, jobs)
+	for range jobs {
+		job, _, err := r.channel.Get(r.Queue, false)
+		require.NoError(t, err)
+		require.NoError(t, job.Reject(false))
+	}
+	r.awaitLength(r.deadQueue(), jobs)
+
+	require.NoError(t, r.resendAll(t.Context()))
+
+	r.awaitLength(r.Queue, jobs)
+	assert.Contains(t, r.output.String(), "instead of their original routing key: 2")
 }

@@ -64,7 +64,10 @@ func newSender(conn *connection, q Queues, t topology, mayCopyRefused bool) *sen
 		userIDs:        map[string]bool{},
 		skipReasons:    map[string]int{},
 	}
-	s.router = &router{conn: conn, queues: q, topology: t, awaitConfirms: s.awaitConfirms, isQueue: map[string]bool{}, isRefused: map[string]bool{}}
+	s.router = &router{
+		conn: conn, queues: q, topology: t, awaitConfirms: s.awaitConfirms,
+		isBound: map[string]bool{}, isQueue: map[string]bool{}, isRefused: map[string]bool{},
+	}
 	return s
 }
 
@@ -96,10 +99,8 @@ func isAttemptHeader(header string) bool { return attemptHeaders.MatchString(hea
 
 const (
 	foreignUser = "their user-id property names another user, so resending them requires the RabbitMQ user tag impersonator"
-	// keyAdvice is the remedy that is appended to messages about jobs whose routing key can't be
-	// preserved.
-	keyAdvice = "to preserve routing keys, the RabbitMQ user needs permissions for the exchanges fencerider.resend.*; " +
-		"see docs/dead-letter-queues.md#routing-keys-of-resent-jobs"
+	// keyAdvice is appended to messages about jobs whose routing key can't be preserved.
+	keyAdvice = "to preserve routing keys, see docs/dead-letter-queues.md#routing-keys-of-resent-jobs"
 )
 
 // publish resends j. If only this job can't be resent, publish counts it as skipped and returns
@@ -207,7 +208,7 @@ func (s *sender) awaitConfirms() (failure error) {
 		f, err := s.conn.await(wire.BasicAck, wire.BasicNack, wire.BasicReturn)
 		// Stop at a basic.return. RabbitMQ also confirms a returned message, so later confirms
 		// wouldn't prove that a job was delivered. A missing exchange is handled the same way,
-		// because the fanout exchange is deleted along with the job queue.
+		// because the resend exchange is deleted along with the job queue.
 		if closeCode(err) == amqp091.NotFound || err == nil && f.Method() == wire.BasicReturn {
 			if s.usedOriginal {
 				return errUnrouted // later jobs may have reached the queue through other bindings

@@ -33,6 +33,8 @@ func (s topology) exchange(_ context.Context, name string) (exchange, error) {
 	return exchange{}, errNotFound
 }
 
+func (topology) permissions(context.Context) ([]permission, error) { return nil, nil }
+
 func (s topology) upstreamExchange(ctx context.Context, name string) (exchange, error) {
 	return s.exchange(ctx, name)
 }

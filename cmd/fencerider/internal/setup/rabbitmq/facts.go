@@ -32,6 +32,8 @@ type source interface {
 	// exchange that doesn't route to any job queue.
 	upstreamExchange(ctx context.Context, name string) (exchange, error)
 	policies(ctx context.Context) (Policies, error)
+	// permissions returns the permissions of each user of the virtual host.
+	permissions(ctx context.Context) ([]permission, error)
 }
 
 // detail selects how much information about a queue a caller needs, and how fresh it must be.
