@@ -13,8 +13,10 @@ import (
 )
 
 const (
-	replyTimeout  = 30 * time.Second
-	frameMax      = 128 << 10
+	replyTimeout = 30 * time.Second
+	// maxProperties is the size of the largest frame that a connection reads. It is also the frame
+	// size that a connection proposes, because a resent job's properties must fit in one frame.
+	// RabbitMQ's frame_max applies if it is lower.
 	maxProperties = 16 << 20
 	// channel is the number of the only AMQP channel that a connection opens.
 	channel = 1

@@ -65,8 +65,8 @@
 //   - If a command is killed or disconnected before its last window, a quorum queue puts the
 //     messages read so far behind those that an earlier scan requeued.
 //   - RabbitMQ doesn't record the routing keys of a BCC header, so a resent job loses them.
-//   - A job can be listed and dropped, but not resent, if its headers exceed one frame or are
-//     nested deeper than rabbit/wire can parse.
+//   - A job can be listed and dropped, but not resent, if its headers exceed RabbitMQ's frame_max
+//     or are nested deeper than rabbit/wire can parse.
 //   - The bindings of a job's original exchange are read only once, so a resend doesn't notice
 //     later changes to them.
 //   - With the management API, `dead-letters keep` and `fencerider setup` refuse a virtual host if

@@ -43,7 +43,7 @@ func (l Login) logIn(ctx context.Context) (upstream.Client, error) {
 	if err != nil {
 		return upstream.Client{}, err
 	}
-	client := upstream.Client{Conn: socket, Reader: reader, FrameMax: frameMax}
+	client := upstream.Client{Conn: socket, Reader: reader, FrameMax: maxProperties}
 	if err = client.Login(l.Broker.URI); err == nil {
 		err = client.OpenChannel(channel)
 	}
