@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 	"github.com/starintel/fencerider/rabbit/upstream"
 )
@@ -221,8 +222,9 @@ func TestScanOfTooManyMessagesGivesAdviceThatWorks(t *testing.T) {
 	require.ErrorContains(t, err, "at most 10000; move some of them")
 }
 
-func TestScanNamesTheLimitOfTheVirtualHostThatStopsIt(t *testing.T) {
-	t.Parallel()
+// newLiveFixtureInOwnVHost declares only a dead-letter queue, in a new virtual host.
+func newLiveFixtureInOwnVHost(t *testing.T) *liveFixture {
+	t.Helper()
 	l := newLiveFixture(t, nil, nil)
 	l.VHost = l.Queue
 	l.broker.Login.Broker.URI.Vhost = l.VHost
@@ -231,10 +233,35 @@ func TestScanNamesTheLimitOfTheVirtualHostThatStopsIt(t *testing.T) {
 	l.rabbitmqctl("set_permissions", "-p", l.VHost, l.url.User.Username(), ".*", ".*", ".*")
 	conn, err := amqp091.DialConfig(l.url.String(), amqp091.Config{Vhost: l.VHost})
 	require.NoError(t, err)
-	defer conn.Close()
+	t.Cleanup(func() { _ = conn.Close() })
 	l.channel, err = conn.Channel()
 	require.NoError(t, err)
 	l.declare(l.deadQueue(), nil)
+	l.broker.Facts = l.control.Facts(l.VHost, rabbitmq.QueuePair{Queue: l.Queue})
+	return l
+}
+
+func TestScanAsATemporaryUserWorksAtTheQueueLimit(t *testing.T) {
+	t.Parallel()
+	l := newLiveFixtureInOwnVHost(t)
+	l.fill(3, 10)
+	l.rabbitmqctl("set_vhost_limits", "-p", l.VHost, `{"max-queues": 1}`)
+
+	_, err := l.List(t.Context(), Filter{})
+	require.NoError(t, err)
+	require.NoError(t, l.ApplyToIDs(t.Context(), Drop, []string{"1"}))
+	l.assertIDs(l.deadQueue(), "0", "2")
+
+	_, err = l.channel.Consume(l.deadQueue(), "", false, false, false, false, nil)
+	require.NoError(t, err)
+	_, err = l.List(t.Context(), Filter{})
+	assert.ErrorIs(t, err, errConsumed)
+}
+
+func TestScanNamesTheLimitOfTheVirtualHostThatStopsIt(t *testing.T) {
+	t.Parallel()
+	l := newLiveFixtureInOwnVHost(t)
+	l.broker.Login.IsTemporary = false
 
 	for want, limits := range map[string]string{"max-queues": `{"max-queues": 1}`, "max-connections": `{"max-connections": 1}`} {
 		l.rabbitmqctl("set_vhost_limits", "-p", l.VHost, limits)

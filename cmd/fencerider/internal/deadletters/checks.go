@@ -83,7 +83,8 @@ func (b Broker) prepareScan(ctx context.Context, conns connPair, q Queues, verb 
 	if err := checkQueues(conns.target, q, verb == Resend); err != nil {
 		return terms, err
 	}
-	suspects, err := lock{conns, q, b.Printer}.awaitForScan(ctx)
+	// With any user but a temporary one, checkSameBroker needs the lock queue.
+	suspects, err := lock{conns: conns, queues: q, printer: b.Printer, isOptional: b.Login.IsTemporary}.awaitForScan(ctx)
 	if err != nil {
 		return terms, err
 	}

@@ -35,6 +35,9 @@
 //   - An exclusive queue, named after the dead-letter queue with the suffix ".lock", serves as a
 //     lock against other scans and unfiltered resends. [lockWait] detects a lock that a crashed
 //     node has left behind.
+//   - If the virtual host is at its max-queues limit, a temporary user scans without the lock, and
+//     relies on the checks for other consumers. Any other user's scan fails, because the lock queue
+//     is also the proof that [rabbitmq.Facts] describes the same broker.
 //
 // # Routing
 //

@@ -79,7 +79,7 @@ func describeFailure(err error) string {
 		return "the RabbitMQ user lacks a permission; the required permissions are listed in docs/dead-letter-queues.md#use-the-management-api"
 	case code == amqp091.ConnectionForced:
 		return "RabbitMQ closed the connection, either because it is shutting down or at an administrator's request"
-	case closeReasonContains(err, "queue limit"):
+	case isQueueLimit(err):
 		return "the virtual host has reached its queue limit; raise max-queues"
 	case code != 0:
 		return fmt.Sprintf("RabbitMQ refused a request with AMQP code %d; see RabbitMQ's log for the reason", code)

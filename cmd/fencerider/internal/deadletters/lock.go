@@ -94,6 +94,9 @@ type lock struct {
 	conns   connPair
 	queues  Queues
 	printer Printer
+	// isOptional is set if a scan may run without the lock when the virtual host has no room for
+	// the lock queue. The checks for other consumers still apply.
+	isOptional bool
 }
 
 // poll tries to acquire the lock, unless an earlier call has acquired it, and updates r with the
@@ -101,7 +104,8 @@ type lock struct {
 func (l lock) poll(r *otherClients) (err error) {
 	if r.isLocked {
 		_, err = l.conns.source.tryCall(wire.AppendExclusiveQueue(nil, channel, l.queues.lockQueue()), wire.QueueDeclareOK)
-		if r.isLocked = closeCode(err) == amqp091.ResourceLocked; err != nil && !r.isLocked {
+		r.isLocked = closeCode(err) == amqp091.ResourceLocked
+		if isSkipped := l.isOptional && isQueueLimit(err); err != nil && !r.isLocked && !isSkipped {
 			return queueError{l.queues.lockQueue(), err}
 		}
 	}
@@ -110,6 +114,8 @@ func (l lock) poll(r *otherClients) (err error) {
 	}
 	return nil
 }
+
+func isQueueLimit(err error) bool { return closeReasonContains(err, "queue limit") }
 
 // backOff sleeps before the next attempt to acquire the lock. The delay grows with the time waited,
 // because RabbitMQ logs every failed attempt.

@@ -49,7 +49,7 @@ func (b Broker) resendAll(ctx context.Context, q Queues) (refused, err error) {
 	}
 	defer conns.close()
 	m := &bulkResend{queues: q, printer: b.Printer, now: b.Now, warned: map[string]bool{}}
-	if err = (lock{conns, q, b.Printer}).awaitForResend(ctx); err == nil {
+	if err = (lock{conns: conns, queues: q, printer: b.Printer}).awaitForResend(ctx); err == nil {
 		if m.total, err = conns.target.length(q.deadQueue()); err != nil {
 			err = queueError{q.deadQueue(), err}
 		}
