@@ -50,6 +50,9 @@ func (f *deadLetterFlags) withBroker(cmd *cobra.Command, names []string, need br
 		Printer:        deadletters.Printer{Out: cmd.OutOrStdout(), Progress: cmd.ErrOrStderr()},
 		Now:            time.Now,
 	}
+	if f.resends(cmd) {
+		b.Facts.ExpectResend()
+	}
 
 	switch backend := admin.Admin.(type) {
 	case rabbitmq.Management:
@@ -103,7 +106,11 @@ func (f *deadLetterFlags) withTemporaryUser(
 		return err
 	}
 	markUninterruptible() // The temporary user must be deleted even after a signal.
-	user, facts, err := control.CreateUser(ctx, all[0].VHost, routesOf(all)...)
+	create := control.CreateScanUser
+	if f.resends(cmd) {
+		create = control.CreateUser
+	}
+	user, facts, err := create(ctx, all[0].VHost, routesOf(all)...)
 	if err != nil {
 		return err
 	}
@@ -123,6 +130,11 @@ func (f *deadLetterFlags) withTemporaryUser(
 		return err
 	}
 	return work(b, all)
+}
+
+// resends reports whether the command publishes jobs, and so needs the bindings of the job queues.
+func (f *deadLetterFlags) resends(cmd *cobra.Command) bool {
+	return cmd.Name() == "resend" && !f.dryRun
 }
 
 func routesOf(all []deadletters.Queues) (routes []rabbitmq.QueuePair) {

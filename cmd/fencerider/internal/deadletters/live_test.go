@@ -87,6 +87,7 @@ func (l *liveFixture) operator() *liveFixture {
 		Printer: other.Printer,
 		Now:     time.Now,
 	}
+	other.broker.Facts.ExpectResend()
 	other.Source = &other.broker
 	other.Failures = func(context.Context) ([]journal.Row, error) { return nil, nil }
 	other.Record = func(Verb, []Message) {}

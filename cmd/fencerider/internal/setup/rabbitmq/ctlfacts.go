@@ -243,12 +243,27 @@ type ctlSource struct {
 	current   *snapshot
 }
 
-// Facts returns a read-only view of a virtual host. On first use, the view loads everything about
-// the given queue pairs in a single rabbitmqctl call.
+// Facts returns a read-only view of a virtual host. On first use, the view loads the given queue
+// pairs and their dead-letter exchanges in a single rabbitmqctl call.
 func (c Ctl) Facts(vhost string, routes ...QueuePair) *Facts {
-	s := c.newSource(vhost, routes)
-	s.query.readsUpstream = true
-	return &Facts{vhost: vhost, source: s}
+	return &Facts{vhost: vhost, source: c.newSource(vhost, routes)}
+}
+
+// ExpectResend makes the first rabbitmqctl call also read the exchanges that route to the job
+// queues, which saves a resend a second call. Other commands shouldn't call it, because reading
+// 100,000 bindings takes half a minute. It has no effect with the management API.
+func (f *Facts) ExpectResend() {
+	if s, isCtl := f.source.(*ctlSource); isCtl {
+		s.includeUpstream()
+	}
+}
+
+// includeUpstream adds the exchanges that route to the job queues to the query, and discards a
+// snapshot that lacks them.
+func (s *ctlSource) includeUpstream() {
+	if !s.query.readsUpstream {
+		s.query.readsUpstream, s.current = true, nil
+	}
 }
 
 func (c Ctl) newSource(vhost string, routes []QueuePair) *ctlSource {
@@ -339,6 +354,7 @@ func (s *ctlSource) exchange(ctx context.Context, name string) (exchange, error)
 }
 
 func (s *ctlSource) upstreamExchange(ctx context.Context, name string) (exchange, error) {
+	s.includeUpstream()
 	if err := s.loadUnless(ctx, func(*snapshot) bool { return true }); err != nil {
 		return exchange{}, err
 	}

@@ -56,6 +56,41 @@ func TestOneCallOfRabbitmqctlReadsTheExactStateOfQueues(t *testing.T) {
 	assert.ErrorContains(t, err, "no virtual host absent")
 }
 
+func TestExchangesThatRouteToAJobQueueAreReadOnlyForAResend(t *testing.T) {
+	t.Parallel()
+	b := newRealBroker(t)
+	b.declare(b.queue, nil)
+	front, pair := b.queue+".front", QueuePair{Queue: b.queue}
+	require.NoError(t, b.ExchangeDeclare(front, "direct", false, true, false, false, nil))
+	require.NoError(t, b.QueueBind(b.queue, "key", front, false, nil))
+	hasRead := func(f *Facts) bool {
+		_, err := f.Queue(t.Context(), b.queue)
+		require.NoError(t, err)
+		return f.source.(*ctlSource).current.exchanges[front] != nil
+	}
+	isRouted := func(f *Facts) bool { return f.ReachesOnly(t.Context(), b.queue)(front, []string{"key"}) }
+
+	facts := b.control.Facts("/", pair)
+	assert.False(t, hasRead(facts))
+	assert.True(t, isRouted(facts), "the exchange is read on demand")
+	assert.Equal(t, 2, b.callCount())
+
+	facts = b.control.Facts("/", pair)
+	facts.ExpectResend()
+	assert.True(t, hasRead(facts) && isRouted(facts))
+	assert.Equal(t, 3, b.callCount())
+
+	scanner, facts, err := b.control.CreateScanUser(t.Context(), "/", pair)
+	require.NoError(t, err)
+	assert.False(t, hasRead(facts))
+	resender, facts, err := b.control.CreateUser(t.Context(), "/", pair)
+	require.NoError(t, err)
+	assert.True(t, hasRead(facts) && isRouted(facts))
+	assert.Equal(t, 5, b.callCount())
+	require.NoError(t, scanner.Delete(t.Context()))
+	require.NoError(t, resender.Delete(t.Context()))
+}
+
 // Debian's rabbitmqctl passes root's arguments through a second shell.
 func TestProgramsHaveNothingThatAShellChanges(t *testing.T) {
 	for _, program := range []string{

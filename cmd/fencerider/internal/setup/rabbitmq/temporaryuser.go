@@ -60,22 +60,30 @@ type TemporaryUser struct {
 	Name, Password string
 	source         *ctlSource
 	routes         []QueuePair
+	// resends is set if the user may publish to the exchanges that route to the job queues.
+	resends bool
 }
 
 // CreateUser creates a temporary user that can scan and resend the dead-lettered messages of the
 // given queue pairs. The same rabbitmqctl call loads the [Facts] for those queues and deletes
 // abandoned temporary users. On success, the caller must call [TemporaryUser.Delete].
 func (c Ctl) CreateUser(ctx context.Context, vhost string, routes ...QueuePair) (*TemporaryUser, *Facts, error) {
-	return c.createUser(ctx, time.Now(), vhost, routes)
+	return c.createUser(ctx, time.Now(), vhost, routes, true)
 }
 
-func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes []QueuePair) (*TemporaryUser, *Facts, error) {
+// CreateScanUser is like [Ctl.CreateUser], for a command that resends nothing. It doesn't read the
+// bindings that lead to the job queues, which is slow if there are many.
+func (c Ctl) CreateScanUser(ctx context.Context, vhost string, routes ...QueuePair) (*TemporaryUser, *Facts, error) {
+	return c.createUser(ctx, time.Now(), vhost, routes, false)
+}
+
+func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes []QueuePair, resends bool) (*TemporaryUser, *Facts, error) {
 	nameAt := func(t time.Time) string { return temporaryPrefix + t.UTC().Format(temporaryTimeLayout) }
 	u := &TemporaryUser{
 		Name: nameAt(now) + "-" + rand.Text()[:8], Password: rand.Text() + rand.Text(),
-		source: c.newSource(vhost, routes), routes: slices.Clone(routes),
+		source: c.newSource(vhost, routes), routes: slices.Clone(routes), resends: resends,
 	}
-	u.source.query.readsUpstream = true
+	u.source.query.readsUpstream = resends
 	create := fmt.Sprintf(createStep, erlangBinaries(u.Name, saltedHash(u.Password), temporaryName, nameAt(now.Add(-abandonedAfter))))
 
 	// Let the call finish even if ctx is cancelled. If it were aborted, the broker might still
@@ -116,7 +124,9 @@ func (u *TemporaryUser) permitStep(routes []QueuePair) string {
 		configure = append(configure, r.Queue, r.dead(), r.dead()+".lock")
 		write = append(write, r.Queue) // binding a queue requires write permission on it
 		read = append(read, r.dead())
-		jobs = append(jobs, r.Queue)
+		if u.resends {
+			jobs = append(jobs, r.Queue)
+		}
 	}
 	fixed := []string{u.Name, permissionFor(configure), permissionFor(write), permissionFor(read)}
 	return fmt.Sprintf(permitStep, erlangList(append(fixed, jobs...)))

@@ -87,7 +87,7 @@ func TestCreateUserDeletesOnlyAbandonedTemporaryUsers(t *testing.T) {
 	// All three users are younger than a day by the real clock, so no other test deletes them.
 	now := time.Now().Add(2 * time.Hour)
 	create := func(at time.Time) *TemporaryUser {
-		u, _, err := b.control.createUser(t.Context(), at, "/", []QueuePair{{Queue: b.queue}})
+		u, _, err := b.control.createUser(t.Context(), at, "/", []QueuePair{{Queue: b.queue}}, false)
 		require.NoError(t, err)
 		return u
 	}
