@@ -54,9 +54,9 @@ func (c Ctl) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// maxArgument is Linux's size limit for a single command-line argument. It is enough for about 600
-// queues in one rabbitmqctl call.
-const maxArgument = 128 << 10
+// maxArgument limits the size of an Erlang program. Linux allows 128 KiB in a single command-line
+// argument, and wrappers such as Debian's need some of that for their quoting.
+const maxArgument = 120 << 10
 
 // eval runs an Erlang program with `rabbitmqctl eval`, and passes every line of output to the
 // callback each.

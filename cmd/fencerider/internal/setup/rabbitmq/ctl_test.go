@@ -96,5 +96,5 @@ func TestProgramThatExceedsAnArgumentNamesTheLimit(t *testing.T) {
 
 	err := Ctl{Line: "true"}.eval(t.Context(), ignore, strings.Repeat("a", maxArgument))
 
-	assert.ErrorContains(t, err, "must be under 128 KiB. Pass fewer queues")
+	assert.ErrorContains(t, err, "must be under 120 KiB. Pass fewer queues")
 }

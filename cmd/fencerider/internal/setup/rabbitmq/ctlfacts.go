@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // upstreamFun is Erlang code that defines the function Upstream. Given a list of queues, Upstream
@@ -291,15 +292,29 @@ func (s *ctlSource) include(routes []QueuePair) {
 	}
 }
 
-// load runs the given Erlang steps and then takes a new snapshot, in a single rabbitmqctl call. It
-// returns all the rows that were printed.
-func (s *ctlSource) load(ctx context.Context, steps ...string) (rows []row, err error) {
+// run runs Erlang steps in a single rabbitmqctl call, and discards the cached snapshot.
+func (s *ctlSource) run(ctx context.Context, steps ...string) (rows []row, err error) {
 	s.current = nil
 	err = withReplyTimeout(ctx, func(ctx context.Context) (err error) {
-		rows, err = s.ctl.call(ctx, s.vhost, append(steps, s.query.step())...)
+		rows, err = s.ctl.call(ctx, s.vhost, steps...)
 		return err
 	})
-	if err != nil {
+	return rows, err
+}
+
+// load runs the given Erlang steps and then takes a new snapshot. It returns all the rows that were
+// printed. It makes a single rabbitmqctl call unless the program would be large, so a query that
+// fits in a dry run also fits when there are steps to run.
+func (s *ctlSource) load(ctx context.Context, steps ...string) (rows []row, err error) {
+	read := s.query.step()
+	if len(steps) > 0 && len(strings.Join(steps, ""))+len(read) > maxArgument/2 {
+		if rows, err = s.run(ctx, steps...); err != nil {
+			return rows, err
+		}
+		steps = nil
+	}
+	more, err := s.run(ctx, append(steps, read)...)
+	if rows = append(rows, more...); err != nil {
 		return rows, err
 	}
 	loaded, err := parseSnapshot(s.vhost, rows)

@@ -85,8 +85,8 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 		s.query.queues = append(s.query.queues, queue, DeadQueue(queue))
 		s.query.exchanges = append(s.query.exchanges, deadLetterExchange(queue))
 	}
-	// planAfter runs the given steps and reads the broker's state in one rabbitmqctl call, then
-	// plans the changes that are still missing.
+	// planAfter runs the given steps and reads the broker's state, then plans the changes that are
+	// still missing.
 	planAfter := func(steps ...string) (*plan, []row, error) {
 		if len(w.JobQueues) == 0 {
 			p, err := newPlan(users, w).complete(w)
@@ -110,7 +110,14 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 	users.Users = append(users.Users, p.added.Users...)
 	users.Permissions = slices.Concat(p.added.Permissions, users.Permissions)
 
-	rest, err := makeChanges(p.steps(), planAfter)
+	rest, err := makeChanges(p.steps(), func(isLast bool, steps ...string) (*plan, []row, error) {
+		if isLast {
+			return planAfter(steps...)
+		}
+		defer b.Log.ReportWait("RabbitMQ to respond")()
+		rows, err := s.run(ctx, steps...)
+		return nil, rows, err
+	})
 	if err == nil {
 		return p, nil
 	}
@@ -127,15 +134,16 @@ func (c Ctl) prepare(ctx context.Context, b Broker, w Spec, dryRun bool) (p *pla
 
 // makeChanges runs the steps in as few rabbitmqctl calls as possible, and then verifies that no
 // change is missing. On error, rest holds the changes that are still missing, or is nil if they are
-// unknown.
-func makeChanges(steps []changeStep, planAfter func(...string) (*plan, []row, error)) (rest *plan, err error) {
+// unknown. apply runs one batch of steps. It needs to return a plan only for the last batch, because
+// reading the state of many queues is slow.
+func makeChanges(steps []changeStep, apply func(isLast bool, steps ...string) (*plan, []row, error)) (rest *plan, err error) {
 	for len(steps) > 0 {
 		var batch []string
 		for size := 0; len(batch) < len(steps) && size < maxStepBytes; size += len(batch[len(batch)-1]) {
 			batch = append(batch, steps[len(batch)].erlang)
 		}
 		var rows []row
-		if rest, rows, err = planAfter(batch...); err != nil {
+		if rest, rows, err = apply(len(batch) == len(steps), batch...); err != nil {
 			made := len(slices.DeleteFunc(rows, func(r row) bool { return r.kind != "changed" }))
 			if refused, isRefused := errors.AsType[refusedError](err); isRefused && made < len(batch) {
 				err = fmt.Errorf("RabbitMQ refused %s: %w", steps[made].subject, refused)

@@ -1,9 +1,12 @@
 package rabbitmq
 
 import (
+	"bytes"
 	"cmp"
+	"compress/zlib"
 	"context"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"strconv"
@@ -106,9 +109,23 @@ func (c Ctl) call(ctx context.Context, vhost string, steps ...string) (rows []ro
 }
 
 // erlangList formats strings as an Erlang expression that decodes a list of binaries from base64.
-// The result is about a third as long as that of [erlangBinaries], which matters because the whole
-// program must fit in one 128 KiB command-line argument.
+// A long list is compressed, because the whole program must fit in one command-line argument.
+// Standard input doesn't reach rabbitmqctl through every wrapper, and several arguments wouldn't
+// help, because Debian's wrapper joins them into one.
 func erlangList(texts []string) string {
+	const maxUncompressed = 1 << 10
+	var packed []byte
+	for _, text := range texts {
+		packed = append(binary.BigEndian.AppendUint32(packed, uint32(len(text))), text...)
+	}
+	if len(packed) > maxUncompressed {
+		var compressed bytes.Buffer
+		w := zlib.NewWriter(&compressed)
+		_, _ = w.Write(packed) // writing to a buffer can't fail
+		_ = w.Close()
+		return fmt.Sprintf("[Item || <<ItemSize:32, Item:ItemSize/binary>> <= zlib:uncompress(base64:decode(%q))]",
+			base64.StdEncoding.EncodeToString(compressed.Bytes()))
+	}
 	encoded := make([]string, len(texts))
 	for i, text := range texts {
 		encoded[i] = strconv.Quote(base64.StdEncoding.EncodeToString([]byte(text)))

@@ -247,7 +247,7 @@ func TestChangesForManyQueuesAreSplitIntoCallsThatLinuxAccepts(t *testing.T) {
 		want = append(want, step.erlang)
 	}
 
-	_, err = makeChanges(p.steps(), func(steps ...string) (*plan, []row, error) {
+	_, err = makeChanges(p.steps(), func(_ bool, steps ...string) (*plan, []row, error) {
 		assert.Less(t, len(strings.Join(steps, ", ")), 64<<10)
 		got = append(got, steps...)
 		return p, nil, nil // as if the broker had ignored all of them

@@ -40,12 +40,18 @@ Say([[creating, Name]]),
 rabbit_auth_backend_internal:put_user(#{name => Name, password_hash => Hash, tags => <<"impersonator">>,
   hashing_algorithm => <<"rabbit_password_hashing_sha256">>}, Actor)`
 
-	// permitStep sets a temporary user's permissions, and extends the write permission to every
-	// exchange that routes to the job queues. It hex-escapes each byte of the exchange names. The
-	// numbers 92 and 36 stand for a backslash and a dollar sign, which a shell would interpret.
+	// permitStep sets a temporary user's permissions, and extends the write permission to the job
+	// queues, which binding them requires, and to every exchange that routes to them. It hex-escapes
+	// each byte of those names. The numbers 92 and 36 stand for a backslash and a dollar sign, which
+	// a shell would interpret.
+	//
+	// If the names don't fit in one pattern, the user may write to the whole virtual host. The user
+	// can publish to every queue through the default exchange in any case.
 	permitStep = upstreamFun + `[Name, Configure, Write, Read | Jobs] = %s,
-Further = [["|^", [io_lib:format("~cx~2.16.0b", [92, C]) || <<C>> <= X], 36] || X <- Upstream(Jobs)],
-ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, iolist_to_binary([Write, Further]), Read, Actor)`
+Further = [["|^", [io_lib:format("~cx~2.16.0b", [92, C]) || <<C>> <= X], 36] || X <- lists:usort(Jobs ++ Upstream(Jobs))],
+Exact = iolist_to_binary([Write, Further]),
+Granted = case re:compile(Exact) of {ok, _} -> Exact; {error, _} -> <<".*">> end,
+ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, Granted, Read, Actor)`
 
 	deleteStep = `[rabbit_auth_backend_internal:delete_user(Get(user, U), Actor) ||
   U <- rabbit_auth_backend_internal:list_users(), Get(user, U) =:= %s]`
@@ -84,13 +90,17 @@ func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes
 		source: c.newSource(vhost, routes), routes: slices.Clone(routes), resends: resends,
 	}
 	u.source.query.readsUpstream = resends
+	permit, err := u.permitStep(routes)
+	if err != nil {
+		return nil, nil, err
+	}
 	create := fmt.Sprintf(createStep, erlangBinaries(u.Name, saltedHash(u.Password), temporaryName, nameAt(now.Add(-abandonedAfter))))
 
 	// Let the call finish even if ctx is cancelled. If it were aborted, the broker might still
 	// create the user after the cleanup below has tried to delete it.
 	steady, cancel := withGrace(ctx)
 	defer cancel()
-	rows, err := u.source.load(steady, create, u.permitStep(routes))
+	rows, err := u.source.load(steady, create, permit)
 	if ctx.Err() != nil {
 		err = errInterrupted
 	}
@@ -117,29 +127,64 @@ const ResendExchangePrefix = "fencerider.resend."
 
 // permitStep returns the Erlang step that grants the user only the permissions needed to scan and
 // resend the messages of the given queue pairs.
-func (u *TemporaryUser) permitStep(routes []QueuePair) string {
-	var configure, read, jobs []string
-	write := []string{"amq.default"}
-	for _, r := range routes {
-		configure = append(configure, r.Queue, r.dead(), r.dead()+".lock")
-		write = append(write, r.Queue) // binding a queue requires write permission on it
-		read = append(read, r.dead())
-		if u.resends {
-			jobs = append(jobs, r.Queue)
-		}
+func (u *TemporaryUser) permitStep(routes []QueuePair) (string, error) {
+	if err := CheckTemporaryUser(routes); err != nil {
+		return "", err
 	}
-	fixed := []string{u.Name, permissionFor(configure), permissionFor(write), permissionFor(read)}
-	return fmt.Sprintf(permitStep, erlangList(append(fixed, jobs...)))
+	// A pattern's size is limited, so each pattern names a queue only once.
+	usual, customJobs, customDead := groupNames(routes)
+	dead := regexp.QuoteMeta(DeadQueue(""))
+	configure := permissionFor(anyOf(usual, `(`+dead+`(\.lock)?)?`), anyOf(customJobs, ""), anyOf(customDead, `(\.lock)?`))
+	read := permissionFor(anyOf(usual, dead), anyOf(customDead, ""))
+	values := []string{u.Name, configure, permissionFor(`|amq\.default`), read}
+	if u.resends {
+		values = slices.Concat(values, usual, customJobs)
+	}
+	return fmt.Sprintf(permitStep, erlangList(values)), nil
 }
 
-// permissionFor returns a permission pattern that matches exactly the given names, plus any name
-// that starts with [ResendExchangePrefix].
-func permissionFor(names []string) string {
-	alternatives := []string{regexp.QuoteMeta(ResendExchangePrefix) + ".*"}
-	for _, name := range names {
-		alternatives = append(alternatives, regexp.QuoteMeta(name))
+// groupNames returns the job queues whose dead-letter queue is QUEUE.dead, the other job queues,
+// and the dead-letter queues of those other job queues.
+func groupNames(routes []QueuePair) (usual, customJobs, customDead []string) {
+	for _, r := range routes {
+		if r.dead() == DeadQueue(r.Queue) {
+			usual = appendMissing(usual, r.Queue)
+		} else {
+			customJobs, customDead = appendMissing(customJobs, r.Queue), appendMissing(customDead, r.Dead)
+		}
 	}
-	return "^(" + strings.Join(alternatives, "|") + ")$"
+	return usual, customJobs, customDead
+}
+
+// CheckTemporaryUser returns an error if the queue pairs are too many for the permissions of one
+// temporary user. RabbitMQ refuses a permission pattern that compiles to more than 64 KiB.
+func CheckTemporaryUser(routes []QueuePair) error {
+	const maxCompiled, perByte, perName = 65_000, 2, 3
+	names := slices.Concat(groupNames(routes))
+	if perByte*len(strings.Join(names, ""))+perName*len(names) > maxCompiled {
+		return fmt.Errorf("the names of these %d queues don't fit in the permissions of a temporary RabbitMQ user, "+
+			"which hold about 30,000 characters. Pass fewer queues at a time, or use --rabbitmq-user", len(routes))
+	}
+	return nil
+}
+
+// anyOf returns an alternative for [permissionFor], with its leading "|", that matches each of the
+// names followed by the pattern suffix. It returns "" if there are no names.
+func anyOf(names []string, suffix string) string {
+	if len(names) == 0 {
+		return ""
+	}
+	quoted := make([]string, len(names))
+	for i, name := range names {
+		quoted[i] = regexp.QuoteMeta(name)
+	}
+	return "|(" + strings.Join(quoted, "|") + ")" + suffix
+}
+
+// permissionFor returns a permission pattern that matches exactly the given alternatives, plus any
+// name that starts with [ResendExchangePrefix].
+func permissionFor(alternatives ...string) string {
+	return "^(" + regexp.QuoteMeta(ResendExchangePrefix) + ".*" + strings.Join(alternatives, "") + ")$"
 }
 
 // Permit grants the user access to additional queue pairs, and adds them to the [Facts] that
@@ -155,8 +200,12 @@ func (u *TemporaryUser) Permit(ctx context.Context, routes ...QueuePair) error {
 	if len(all) == len(u.routes) {
 		return nil
 	}
+	permit, err := u.permitStep(all)
+	if err != nil {
+		return err
+	}
 	u.source.include(all)
-	if _, err := u.source.load(ctx, u.permitStep(all)); err != nil {
+	if _, err := u.source.load(ctx, permit); err != nil {
 		return err
 	}
 	u.routes = all
