@@ -40,15 +40,29 @@ func manual(t *testing.T) map[string]string {
 	return pages
 }
 
-// shownCommands returns the command lines of the program in a page's examples and tables.
+// shownCommands returns the program's command lines in a page's indented blocks, fenced shell
+// blocks and inline code.
 func shownCommands(text string) []string {
 	var lines []string
 	text = strings.ReplaceAll(text, "\\\n", " ")
-	for _, m := range regexp.MustCompile("(?m)^    .*?(?:^|[ /])fencerider ([a-z].*)$|`fencerider ([a-z][^`]*)`").FindAllStringSubmatch(text, -1) {
+	text = regexp.MustCompile("(?ms)^ *```(?:sh|bash|shell|console)\n.*?```").ReplaceAllStringFunc(text, func(block string) string {
+		return strings.ReplaceAll(block, "\n", "\n    ")
+	})
+	for _, m := range regexp.MustCompile("(?m)^    (?:.*?[ /])??fencerider ([a-z].*)$|`fencerider ([a-z][^`]*)`").FindAllStringSubmatch(text, -1) {
 		line, _, _ := strings.Cut(m[1]+m[2], " #")
 		lines = append(lines, line)
 	}
 	return lines
+}
+
+func TestShownCommandsAreFoundInEveryKindOfExample(t *testing.T) {
+	const page = "Run `fencerider status`.\n\n" +
+		"    fencerider init \\\n--json # a comment\n" +
+		"    NAME=value bin/fencerider run\n\n" +
+		"```sh\nfencerider doctor\n```\n\n" +
+		"```text\n10:12:03 fencerider lease    LOST\n```\n"
+
+	assert.Equal(t, []string{"status", "init  --json", "run", "doctor"}, shownCommands(page))
 }
 
 func TestCommandsOfTheManualExist(t *testing.T) {
@@ -61,6 +75,7 @@ func TestCommandsOfTheManualExist(t *testing.T) {
 				words = words[:i] // what follows is the worker's
 			}
 			root := newRoot(nil)
+			root.InitDefaultCompletionCmd() // Cobra otherwise adds this command only at run time.
 			cmd, rest, err := root.Find(words)
 			if err != nil || cmd == root {
 				t.Errorf("%s shows `fencerider %s`: there is no such command", path, line)
