@@ -16,7 +16,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// Bytes that a job may leave in the lease store for longer than five minutes, as in the sizing of docs/operations.md.
+// Bytes that a job may leave in the lease store for longer than five minutes, as in
+// docs/sizing.md#what-uses-valkeys-memory.
 const (
 	rowBytes          = 600 // of the history, which keeps 20 rows for each target
 	keyedWriteBytes   = 1000

@@ -67,7 +67,7 @@ func TestLogNamesTheWaitingJobsOfEachOfManyDeletedQueues(t *testing.T) {
 	}
 }
 
-// The steps are those of docs/operations.md#changing-a-queue.
+// The steps are those of docs/maintenance.md#change-a-queues-type-or-arguments.
 func TestQueueChangesItsTypeWithoutLosingAJob(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)

@@ -35,7 +35,7 @@ func BenchmarkPileUp(b *testing.B) {
 type backlogStrategy struct {
 	*harness.World
 	work time.Duration
-	// skips follows docs/jobs-that-pile-up.md. locks takes a lock in Valkey before it sends a job, and has no sidecar.
+	// skips follows docs/debouncing.md. locks takes a lock in Valkey before it sends a job, and has no sidecar.
 	skips, locks bool
 	couch        string
 }

@@ -14,8 +14,9 @@ const cancelWait = 100 * time.Millisecond
 // workerStop has the times of a graceful stop, and of the last acknowledgement before it.
 type workerStop struct{ at, lastAck time.Time }
 
-// racedWithCancel reports whether a job's first delivery has crossed the basic.cancel of a graceful stop. docs/order.md
-// gives such a job no place. Either RabbitMQ has taken the delivery back by itself, or the sidecar could not wait for it.
+// racedWithCancel reports whether a job's first delivery crossed the basic.cancel of a graceful
+// stop. Such a job can run out of order (docs/fifo-per-key.md#restarts), because either RabbitMQ
+// took the delivery back by itself, or the sidecar couldn't wait for it.
 func (o outcome) racedWithCancel(j *job) bool {
 	if j.wave.fault != deploy {
 		return false

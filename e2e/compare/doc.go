@@ -64,10 +64,11 @@
 //   - A stale attempt (one that has lost its lease) ships and publishes nothing once its library
 //     has had time to learn of the loss.
 //
-// There are three exceptions, each documented by a sentence in docs/celery.md that
-// librarycheck_test.go quotes. A subtask can be missing if its attempt was interrupted after the
-// SQLite commit. It can also be missing if it was published without a confirm to a paused sidecar.
-// Finally, it can arrive once per attempt.
+// There are four exceptions, and librarycheck_test.go names the section of the manual that
+// documents each of them. A subtask can be missing if its attempt was interrupted after the SQLite
+// commit. It can also be missing if it was published without a confirm to a paused sidecar. It can
+// arrive once per attempt. Finally, it can arrive up to three times if its connection broke before
+// the confirm.
 //
 // Faults last a fixed time, so the shop scenario needs a machine on which a library learns of a
 // lost lease within about 9 s. The scenario doesn't check the last acknowledgements after `quit`,

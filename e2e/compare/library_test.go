@@ -172,8 +172,8 @@ func (s libraryScenario) compare(t *testing.T, worker harness.Library) {
 		for _, problem := range problems {
 			t.Errorf("%s, %s: %s: %s", s.library, s.fault.kind, o.target, problem)
 		}
-		for _, sentence := range exceptions {
-			t.Logf("%s, %s: the manual says: %s", s.fault.kind, o.target, sentence)
+		for _, exception := range exceptions {
+			t.Logf("%s, %s: documented exception: %s", s.fault.kind, o.target, exception)
 		}
 	}
 }

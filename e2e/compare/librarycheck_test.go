@@ -1,24 +1,21 @@
 package compare
 
 import (
-	"os"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 )
 
-// These sentences of docs/celery.md are the exceptions to the rule for shops.
+// These are the exceptions to the rule for shops. Each names the section of the manual that
+// documents it. TestEveryLinkInTheTreeResolves in e2e/manual checks that the sections exist.
 const (
-	stoppedBehindCommit = "If a task commits to SQL and is lost before it sends its subtask, a second run that finds the commit must still send it."
-	unconfirmedInStall  = "Without confirms, a subtask can be lost if the sidecar stalls"
-	subtaskOfEachRun    = "a lost run's subtask can arrive beside that of the second run."
+	stoppedBehindCommit = "no subtask after an SQL commit (docs/celery.md#subtasks-of-a-stale-attempt)"
+	unconfirmedInStall  = "an unconfirmed subtask is lost in a stall (docs/celery.md#publisher-confirms)"
+	subtaskOfEachRun    = "one subtask per attempt (docs/celery.md#subtasks-of-a-stale-attempt)"
+	sentAgainAfterBreak = "copies after a broken connection (docs/known-limits.md#a-subtask-can-arrive-three-times)"
 )
-
-// sentAgainAfterBreak is one more exception, of docs/known-limits.md.
-const sentAgainAfterBreak = "If its connection breaks before the confirm, a subtask can arrive three times"
 
 // copiesAfterBreak are those of Celery and of settlement.
 const copiesAfterBreak = 2
@@ -93,18 +90,6 @@ func (s libraryScenario) stoppedBeforeSend(f jobOutcome) bool {
 	hadTime := !r.sendBegan.IsZero() && r.ended.Sub(r.sendBegan) > sendTime
 	refused := r.failed && s.fault.kind != reconnect
 	return !hadTime && !refused || s.fault.kind == sidecarStalls
-}
-
-func TestEachLibraryScenarioExceptionIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("docs/celery.md")
-	require.NoError(t, err)
-	limits, err := os.ReadFile("docs/known-limits.md")
-	require.NoError(t, err)
-
-	assert.Contains(t, string(page), stoppedBehindCommit)
-	assert.Contains(t, string(page), unconfirmedInStall)
-	assert.Contains(t, string(page), subtaskOfEachRun)
-	assert.Contains(t, string(limits), sentAgainAfterBreak)
 }
 
 var wholeRun = taskAttempt{finished: true, sent: true, sendBegan: time.Unix(1, 0)}

@@ -79,7 +79,7 @@ type wave struct {
 // scenario describes the work of both sides.
 type scenario struct {
 	queue queueKind
-	// singleActive is set if the queue has a single active consumer, as each queue of docs/order.md has.
+	// singleActive is set if the queue has a single active consumer, as each queue of docs/fifo-per-key.md has.
 	singleActive bool
 	// Each replica has a worker with connections, each connection has consuming channels, and each channel has threads.
 	replicas, connections, channels, threads int

@@ -19,7 +19,7 @@
 //   - Disabling any one rule breaks a guarantee. Each rule refers to the function or script that
 //     implements it, and to the mutant in e2e/mutate that removes it from that code.
 //   - Removing any one exception makes the check of a guarantee fail. Each exception refers to the
-//     sentence in docs/known-limits.md that documents it, and to a test that reproduces it on real
+//     section of docs/known-limits.md that documents it, and to a test that reproduces it on real
 //     servers.
 //
 // When you change the protocol, change the model first. A failing test prints the steps of its

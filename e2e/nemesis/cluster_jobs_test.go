@@ -27,7 +27,8 @@ const (
 	visitsToStay = 3
 )
 
-// queueWorkers crashes a node of RabbitMQ whose workers wait for a busy key, and follows "A RabbitMQ cluster" in docs/recovery.md.
+// queueWorkers crashes a node of RabbitMQ whose workers wait for a busy key, and follows
+// docs/high-availability.md#stuck-jobs-after-a-rabbitmq-node-crashes.
 // No job is lost, and no stale write passes.
 func (w *clusterWorld) queueWorkers() {
 	t := w.T

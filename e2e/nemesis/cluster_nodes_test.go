@@ -176,7 +176,8 @@ func (c *clusters) addCouchDB(t *testing.T, i int) *clusterNode {
 	return n
 }
 
-// addValkey prepares a server and its sentinel, as docs/recovery.md#clusters describes them.
+// addValkey prepares a server and its sentinel, as described in
+// docs/high-availability.md#valkey-with-sentinel.
 func (c *clusters) addValkey(t *testing.T, i int) *clusterNode {
 	shipped := func(name string) string {
 		b, err := os.ReadFile("deploy/valkey/" + name)

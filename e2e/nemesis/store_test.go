@@ -301,7 +301,7 @@ const (
 
 // loseStoreData makes the lease store lose data. Before that it cuts everybody off and reads what the
 // store knows of leases. Afterwards it calls then, and recovers a store that has closed, as
-// docs/recovery.md says. want says whether the store has to close.
+// docs/backup-and-recovery.md says. want says whether the store has to close.
 func (c *campaign) loseStoreData(want aftermath, how func(s *harness.DedicatedStore) string, then ...func()) string {
 	release := c.quiesce()
 	defer func() { release() }()

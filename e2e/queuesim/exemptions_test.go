@@ -3,7 +3,6 @@ package queuesim
 import (
 	"math"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -14,15 +13,17 @@ import (
 
 // exemption is a difference to the plain broker that the manual admits, or the documentation of package dispatch.
 type exemption struct {
-	name, sentence string
+	name string
+	// section is the file and the anchor of the heading under which the difference is documented.
+	section string
 	// share is the highest share of the seeds that may need the excuse.
 	share float64
 }
 
 var excuses []*exemption
 
-func newExemption(name, sentence string) *exemption {
-	e := &exemption{name, sentence, 1}
+func newExemption(name, section string) *exemption {
+	e := &exemption{name, section, 1}
 	excuses = append(excuses, e)
 	return e
 }
@@ -40,57 +41,63 @@ func (e *exemption) mostSeeds(seeds uint64) int {
 }
 
 var (
-	workerReturns = newExemption("lost job: the worker returns it", "A quorum queue drops or dead-letters a message that comes back too often")
-	channelEnds   = newExemption("lost job: the broker ends its channel", "end of a channel")
-	sidecarStops  = newExemption("lost job: the sidecar stops with its worker", "a sidecar that stops")
-	crossesCancel = newExemption("lost job: it crosses a cancel", "a delivery during a cancel")
-	waitsTooLong  = newExemption("lost job: it waits for 15 minutes", "15 minutes of waiting")
-	behindOwnJob  = newExemption("lost job: the worker leaves with an earlier job", "also requeues the jobs that wait behind that job")
-	cannotStay    = newExemption("lost job: it cannot stay", "No requeue can be deferred after basic.recover")
-	tooHasty      = newExemption("lost job, idle worker: a hasty consumer", "A consumer must wait at least as long as a lease takes")
-	usualReturn   = newExemption("lost job: the limit is below the usual returns", "2 in total; then the job stays with its sidecar")
-	endOfStay     = newExemption("lost job: the limit is below the returns of a backlog", "a deferred backlog whose first job no up to 5, after timeouts")
+	workerReturns = newExemption("lost job: the worker returns it", "docs/delivery-limits.md#why-the-limit-matters")
+	channelEnds   = newExemption("lost job: the broker ends its channel", "docs/delivery-limits.md#choose-a-limit")
+	sidecarStops  = newExemption("lost job: the sidecar stops with its worker", "docs/delivery-limits.md#choose-a-limit")
+	crossesCancel = newExemption("lost job: it crosses a cancel", "docs/delivery-limits.md#choose-a-limit")
+	waitsTooLong  = newExemption("lost job: it waits for 15 minutes", "docs/delivery-limits.md#why-the-limit-matters")
+	behindOwnJob  = newExemption("lost job: the worker leaves with an earlier job", "rabbit/dispatch/doc.go#counted-requeues")
+	cannotStay    = newExemption("lost job: it cannot stay", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
+	tooHasty      = newExemption("lost job, idle worker: a hasty consumer", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
+	usualReturn   = newExemption("lost job: the limit is below the usual returns", "rabbit/dispatch/doc.go#counted-requeues")
+	endOfStay     = newExemption("lost job: the limit is below the returns of a backlog", "rabbit/dispatch/doc.go#counted-requeues")
 
-	leaseTaken   = newExemption("second run: lease lost", "An operator took the lease away, or Valkey lost it.")
-	timeExceeded = newExemption("second run: time limit", "The run [took too long]")
-	storeOutage  = newExemption("second run: long outage of Valkey", "The lease was not renewed in time: Valkey was unreachable")
-	channelLost  = newExemption("second run, method: connection lost", "a job runs again when its worker requeues it, crashes, or loses its channel")
+	leaseTaken   = newExemption("second run: lease lost", "docs/retries.md#automatic-retries")
+	timeExceeded = newExemption("second run: time limit", "docs/retries.md#automatic-retries")
+	storeOutage  = newExemption("second run: long outage of Valkey", "docs/retries.md#automatic-retries")
+	channelLost  = newExemption("second run, method: connection lost", "docs/retries.md#automatic-retries")
 
-	returnedTwice   = newExemption("order: two returns", "A job has come back to a quorum queue twice")
-	sidecarReturned = newExemption("order: two returns by the sidecar", "A job has come back to a quorum queue twice").inAtMost(0.015)
-	crossedClose    = newExemption("order: a delivery crosses a close", "is on its way to the sidecar when the worker closes its channel").inAtMost(0.005)
-	requeuedLast    = newExemption("order: no delivery limit", "puts a requeued job last")
-	otherQueue      = newExemption("order: another queue", "Another queue has jobs with the same key.")
+	returnedTwice   = newExemption("order: two returns", "docs/fifo-per-key.md#restarts")
+	sidecarReturned = newExemption("order: two returns by the sidecar", "docs/fifo-per-key.md#restarts").inAtMost(0.015)
+	crossedClose    = newExemption("order: a delivery crosses a close", "docs/fifo-per-key.md#restarts").inAtMost(0.005)
+	requeuedLast    = newExemption("order: no delivery limit", "docs/fifo-per-key.md#create-the-queues")
+	otherQueue      = newExemption("order: another queue", "docs/fifo-per-key.md#routing-and-priorities")
 
-	serverDown  = newExemption("idle worker, method: outage", "While Valkey is down, no job starts")
-	noLookAhead = newExemption("idle worker: single active consumer", "An exclusive or single active consumer with its own prefetch gets no look-ahead.")
-	behindBusy  = newExemption("idle worker: the look-ahead ends", "The look-ahead stops at a job that a quorum queue has counted twice, and starts over with each consumer.")
-	behindGone  = newExemption("idle worker: an earlier job is gone", "A requeued job that is purged or dropped delays its key")
-	placeLost   = newExemption("idle worker: a return during an outage", "A job that is requeued while Valkey is down")
-	behindLost  = newExemption("idle worker: a lost job may run", "worker gets no later job of the key until the old run is over")
+	serverDown  = newExemption("idle worker, method: outage", "docs/what-happens-when.md#valkey-is-down")
+	noLookAhead = newExemption("idle worker: single active consumer", "docs/prefetch.md#how-jobs-wait-for-a-busy-key")
+	behindBusy  = newExemption("idle worker: the look-ahead ends", "rabbit/dispatch/doc.go#look-ahead-limitations")
+	behindGone  = newExemption("idle worker: an earlier job is gone", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
+	placeLost   = newExemption("idle worker: a return during an outage", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
+	behindLost  = newExemption("idle worker: a lost job may run", "docs/without-a-library.md#how-the-sidecar-matches-a-write-to-a-lease")
 
-	namesLease = newExemption("no restart: the worker names its lease", "No job ever waits for a lost one.")
+	namesLease = newExemption("no restart: the worker names its lease", "docs/without-a-library.md#when-the-worker-isnt-restarted")
 
-	lostFreesPlace = newExemption("prefetch: a lost job", "A stale attempt does not count towards the prefetch")
+	lostFreesPlace = newExemption("prefetch: a lost job", "docs/without-a-library.md#when-the-worker-isnt-restarted")
 
-	equalMessage = newExemption("cancel: an equal message has come back", "can reject that one instead")
+	equalMessage = newExemption("cancel: an equal message has come back", "docs/known-limits.md#an-identical-message-can-be-cancelled-instead")
 
-	heldOutlivesPurge = newExemption("method: purge", "A purge misses the jobs that wait in a sidecar.")
-	pollWaits         = newExemption("method: basic.get waits", "After four requeues, basic.get waits")
-	refusalCloses     = newExemption("method: a refusal closes the channel", "The channel stays open, unless the worker has no consumer and no other job left.")
+	heldOutlivesPurge = newExemption("method: purge", "docs/known-limits.md#a-purge-misses-the-jobs-that-wait-in-a-sidecar")
+	pollWaits         = newExemption("method: basic.get waits", "rabbit/dispatch/doc.go#counted-requeues")
+	refusalCloses     = newExemption("method: a refusal closes the channel", "docs/known-limits.md#the-worker-isnt-notified-of-a-refused-message")
 )
 
+// TestEachExemptionIsDocumented checks that each exemption names a section of the manual or of
+// package dispatch. It looks up only the latter, because TestEveryLinkInTheTreeResolves in
+// e2e/manual checks that the manual's sections exist.
 func TestEachExemptionIsDocumented(t *testing.T) {
-	var words []string
-	for _, page := range append(must(filepath.Glob("../../docs/*.md")), "../../README.md", "../../rabbit/dispatch/doc.go") {
-		text := strings.ReplaceAll(string(must(os.ReadFile(page))), "\n//", "\n")
-		words = append(words, strings.Fields(text)...)
+	const dispatchDoc = "rabbit/dispatch/doc.go"
+	var dispatchSections []string
+	for line := range strings.Lines(string(must(os.ReadFile("../../" + dispatchDoc)))) {
+		if heading, ok := strings.CutPrefix(line, "// # "); ok {
+			anchor := strings.Join(strings.Fields(strings.ToLower(heading)), "-")
+			dispatchSections = append(dispatchSections, dispatchDoc+"#"+anchor)
+		}
 	}
-	manual := strings.Join(words, " ")
 
 	for _, e := range excuses {
-		if !strings.Contains(manual, e.sentence) {
-			t.Errorf("the manual lacks %q, for the excuse %q", e.sentence, e.name)
+		inManual := strings.HasPrefix(e.section, "docs/") && strings.Contains(e.section, ".md#")
+		if !inManual && !slices.Contains(dispatchSections, e.section) {
+			t.Errorf("the exemption %q names %s, which is not a section of the manual or of package dispatch", e.name, e.section)
 		}
 	}
 }
