@@ -115,9 +115,10 @@ func (t *Table) ExceededTimeout(ref leaseclient.Ref) string {
 //     by that much. A failed poll counts as having found no waiter.
 //   - Time is counted separately for each job in the client's prefetch buffer. A job without
 //     yield_after keeps its deadline even if it is stuck behind a long job.
-//   - The worker may miss heartbeats only for the longer of yield_after and the job timeout,
-//     because a frozen worker must eventually lose its connection. The same time limits the wait
-//     for a stale attempt whose channel has closed.
+//   - The worker may miss heartbeats only for the length of the job timeout, because a frozen
+//     worker must eventually lose its connection. Without a job timeout, the limit is the longer of
+//     10 minutes and yield_after. The same time limits the wait for a stale attempt whose channel
+//     has closed.
 //   - While the worker is waiting to be restarted, all of its jobs count as having a waiter; see
 //     countWaiterTime.
 
