@@ -69,7 +69,7 @@ func TestComposeFileIsValid(t *testing.T) {
 	require.Len(t, file.Services["rabbitmq"].Ports, 1)
 	onHost := strings.TrimSuffix(file.Services["rabbitmq"].Ports[0], ":5672")
 	assert.Regexp(t, `^127\.0\.0\.1:\d+$`, onHost, "other machines could publish past the sidecars")
-	assert.Contains(t, read(t, "../docs/docker-compose.md"), "FENCERIDER_AMQP_URL=amqp://"+onHost)
+	assert.Contains(t, read(t, "../docs/runbook.md"), "FENCERIDER_AMQP_URL=amqp://"+onHost)
 	if file.Services["rabbitmq"].Hostname == "" {
 		t.Error("the broker forgets everything with its container")
 	}

@@ -53,7 +53,7 @@ func TestComposeFile(t *testing.T) {
 	t.Run("the worker stops a job whose lease is taken away as printed", func(t *testing.T) {
 		t.Parallel()
 		p := newProject(t, r)
-		steps, variables := documentedCommands(t, "Take a lease away"), map[string]string{}
+		steps, variables := documentedCommands(t, runbookPage, "Force-release a lease in Docker Compose"), map[string]string{}
 		require.Len(t, steps, 7)
 		variables["pepper"] = strings.TrimSpace(harness.MustRun(t, exec.Command("sh", "-ec", steps[0]+"; echo $pepper")))
 		sidecar := p.startSidecar("sidecar-a")
@@ -63,7 +63,7 @@ func TestComposeFile(t *testing.T) {
 
 		p.runCommands(variables, steps[3])
 		worker.expectOutput("starts order-8")
-		p.runCommands(variables, documentedCommands(t, "See all sidecars")[:2]...)
+		p.runCommands(variables, documentedCommands(t, runbookPage, "See all sidecars from a container")[:2]...)
 		p.runCommands(variables, steps[4], steps[5])
 
 		worker.expectOutput("has lost order-8, which will run again")
@@ -81,7 +81,8 @@ func TestComposeFile(t *testing.T) {
 		p.mountInSidecars(file + ":/password:ro")
 		// The file takes the place of the terminal.
 		own := strings.NewReplacer(" jobs ", " "+p.Queue+" ", "-user worker", "-user "+p.AMQP.User.Username()+" --rabbitmq-password-file /password")
-		steps := slices.DeleteFunc(documentedCommands(t, "On call"), func(line string) bool { return !strings.Contains(line, "--rabbitmq-user") })
+		steps := documentedCommands(t, runbookPage, "Run the commands in a container")
+		steps = slices.DeleteFunc(steps, func(line string) bool { return !strings.Contains(line, "--rabbitmq-user") })
 		require.Len(t, steps, 2, "count and resend")
 
 		p.runCommands(map[string]string{}, own.Replace(steps[0]), own.Replace(steps[1]))
@@ -146,7 +147,7 @@ func revokeRunningJob(p *project) string {
 	p.startSidecar("sidecar-a")
 	a := p.up("worker-a")
 
-	p.runCommands(map[string]string{}, documentedCommands(p.T, "Run the example")[2])
+	p.runCommands(map[string]string{}, documentedCommands(p.T, composePage, "Run the example")[2])
 	require.True(t, harness.WaitForSignal(reading), "worker a does not begin the job")
 	assert.Contains(t, p.statusPage("pod-a"), "order-7")
 

@@ -10,22 +10,20 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const (
-	page = "docs/containers.md"
-	// pageBesideFiles has the steps that few readers need.
-	pageBesideFiles = "deploy/README.md"
-)
+const composePage, runbookPage = "docs/docker-compose.md", "docs/runbook.md"
 
-// documentedCommands returns the command lines below a heading of one of these pages.
-func documentedCommands(t testing.TB, heading string) (lines []string) {
+// documentedCommands returns the command lines of a page's section, including its subsections. It
+// fails the test if the section is missing or has no commands.
+func documentedCommands(t testing.TB, page, heading string) (lines []string) {
 	t.Helper()
-	_, section, found := strings.Cut(read(t, page)+read(t, pageBesideFiles), "\n## "+heading+"\n")
-	require.True(t, found, "neither %s nor %s has the heading %q", page, pageBesideFiles, heading)
+	_, section, found := strings.Cut(read(t, page), "\n## "+heading+"\n")
+	require.True(t, found, "%s has no heading %q", page, heading)
 	section, _, _ = strings.Cut(section, "\n## ")
 	section = regexp.MustCompile(`\\\n +`).ReplaceAllString(section, "")
 	for _, line := range regexp.MustCompile(`(?m)^    (.*)`).FindAllStringSubmatch(section, -1) {
 		lines = append(lines, line[1])
 	}
+	require.NotEmpty(t, lines, "%s shows no commands below %q", page, heading)
 	return lines
 }
 

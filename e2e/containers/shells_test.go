@@ -22,7 +22,8 @@ docker() {
   case "$*" in *' why '*) echo 'fencerider lease force-release --target order-8' ;; *) echo word ;; esac
 }
 `
-	commands := recorder + strings.Join(slices.Concat(documentedCommands(t, "Run the example"), documentedCommands(t, "Take a lease away")), "\n")
+	commands := recorder + strings.Join(slices.Concat(documentedCommands(t, composePage, "Run the example"),
+		documentedCommands(t, runbookPage, "Force-release a lease in Docker Compose")), "\n")
 
 	fromBash := harness.MustRun(t, exec.Command("bash", "-ec", commands))
 	fromZsh := harness.MustRun(t, exec.Command("zsh", "-fec", commands))

@@ -56,11 +56,11 @@ func CreateOperatorKey(t testing.TB, dir string) {
 }
 
 // TroubleshootingCommands returns two functions that build the command line that
-// docs/troubleshooting.md gives for running a fencerider command under systemd or Kubernetes. plain
+// docs/runbook.md gives for running a fencerider command under systemd or Kubernetes. plain
 // builds it without the operator's API key, and withKey builds it with that key.
 func TroubleshootingCommands(t testing.TB, under string) (plain, withKey func(command string) string) {
 	t.Helper()
-	row := matchInPage(t, "docs/troubleshooting.md", `(?m)^\| \[`+under+"\\].*?`(.* status\\b.*?)`.*`(--env-file .*?)`")
+	row := matchInPage(t, "docs/runbook.md", `(?m)^\| \[`+under+"\\].*?`(.* status\\b.*?)`.*`(--env-file .*?)`")
 	plain = func(command string) string { return strings.Replace(row[0], "status", command, 1) }
 	return plain, func(command string) string { return plain(command) + " " + row[1] }
 }

@@ -33,7 +33,8 @@ func TestCluster(t *testing.T) {
 	})
 }
 
-// runDocumentedSteps runs the commands of docs/containers.md#kubernetes with the test's servers. In between it does the work of a node.
+// runDocumentedSteps runs the commands of docs/kubernetes.md with the test's servers. Between the
+// commands, it does the work of a node.
 func (c cluster) runDocumentedSteps() {
 	t, n := c.t, newNode(c.t)
 	for name, password := range n.passwords {
@@ -43,12 +44,16 @@ func (c cluster) runDocumentedSteps() {
 	harness.CreateOperatorKey(t, c.dir)
 	n.createKeySecret(c.dir)
 	page := strings.NewReplacer("\\\n", "", "valkey://fencerider@valkey:6379", harness.WithoutPassword(n.Valkey), "http://fencerider@couchdb:5984", harness.WithoutPassword(n.Couch),
-		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/containers.md") + read(t, "deploy/kubernetes/README.md"))
+		"amqp://fencerider@rabbitmq:5672", harness.WithoutPassword(n.AMQP)).Replace(read(t, "docs/kubernetes.md"))
 	isInjected := false
 	follow := func(heading, image string) {
 		_, section, _ := strings.Cut(page, "\n### "+heading+"\n")
 		section, _, _ = strings.Cut(section, "\n##")
-		for _, line := range regexp.MustCompile(`(?m)^    .*`).FindAllString(section, -1) {
+		lines := regexp.MustCompile(`(?m)^    .*`).FindAllString(section, -1)
+		if len(lines) == 0 {
+			t.Fatalf("docs/kubernetes.md shows no commands below %q", heading)
+		}
+		for _, line := range lines {
 			c.run(line)
 			// The page's first injection must protect nothing yet.
 			if strings.Contains(line, "fencerider inject") && !isInjected {
@@ -72,7 +77,7 @@ func (c cluster) runDocumentedSteps() {
 	const show = "kubectl get deploy crawler -o jsonpath={.spec.template.spec}"
 	before := c.run(show)
 
-	follow("Install the chart", firstImage)
+	follow("Install the chart and inject the sidecar", firstImage)
 	c.pod("app=crawler", firstImage)
 	n.work(c.template("crawler"), "installed")
 	once := c.run(show)

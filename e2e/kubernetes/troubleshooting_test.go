@@ -15,7 +15,7 @@ import (
 
 // createKeySecret does what the page's `kubectl create secret` does with the files of the operator's key.
 func (n *node) createKeySecret(dir string) {
-	line := regexp.MustCompile(`kubectl create secret generic (\S+-api-keys)((?: --from-file=\S+)+)`).FindStringSubmatch(read(n.t, "docs/containers.md"))
+	line := regexp.MustCompile(`kubectl create secret generic (\S+-api-keys)((?: --from-file=\S+)+)`).FindStringSubmatch(read(n.t, "docs/kubernetes.md"))
 	require.NotNil(n.t, line)
 	secret := map[string]string{}
 	for flag := range strings.FieldsSeq(line[2]) {
@@ -25,7 +25,8 @@ func (n *node) createKeySecret(dir string) {
 	n.secrets[line[1]] = secret
 }
 
-// TestTroubleshootingWorksUnderTheChart runs the page's commands as `kubectl exec` does: with the container's variables.
+// TestTroubleshootingWorksUnderTheChart runs the commands of docs/runbook.md#run-the-commands with
+// the container's variables, as `kubectl exec` does.
 func TestTroubleshootingWorksUnderTheChart(t *testing.T) {
 	t.Parallel()
 	n, dir := newNode(t), t.TempDir()

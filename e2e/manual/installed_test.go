@@ -29,7 +29,7 @@ func TestInstalledRelease(t *testing.T) {
 	t.Run("quick start", func(t *testing.T) {
 		x := newTerminalOf(t, harness.NewWorld(t), binary, files)
 		x.send(`{"target_id":"page-1"}`)
-		x.start(pikaWorker + x.addresses() + x.codeBlocks(files+"/docs/commands.md", "More about dev")[0])
+		x.start(pikaWorker + x.addresses() + x.codeBlocks(files+"/docs/local-development.md", "Run your worker")[0])
 		x.checkStamped("page-1", `"count":1`)
 	})
 	t.Run("queue worker", func(t *testing.T) {

@@ -50,7 +50,7 @@ func TestToolRunsAsPrintedUntilItsLeaseIsReleasedAsPrinted(t *testing.T) {
 	lease := x.leaseID(x.start(client + acquire).expectSlowExit(0))
 
 	worker := "export FENCERIDER_EVENTS_SOCKET=$PWD/run/events.sock; host=target-2 lease=" + lease + "\n"
-	tool := x.start(worker + x.commandsUnder("docs/libraries.md", "Any other language"))
+	tool := x.start(worker + x.commandsUnder("docs/libraries.md", "Other languages"))
 	tool.waitForOutput("scans target-2")
 	assert.Empty(t, tool.ended, "the tool runs while its lease is held")
 

@@ -10,7 +10,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
-const pageOfOperations = "docs/operations.md"
+const monitoringPage = "docs/monitoring.md"
 
 // deployedSite is what the setup leaves. It has no RabbitMQ, whose setup takes the longest.
 func deployedSite(t *testing.T) (*site, *valkeyServer) {
@@ -38,7 +38,7 @@ func TestChecksOfHealthRunAsPrinted(t *testing.T) {
 	x.start(x.production()).expectSlowExit(0)
 	x.runSidecar("fencerider run --env-file fencerider.env")
 
-	x.start(x.firstExample(pageOfOperations)).expectSlowExit(0, " 0 failed", ", ready")
+	x.start(x.codeBlocks(monitoringPage, "Health checks")[0]).expectSlowExit(0, " 0 failed", ", ready")
 }
 
 // runSidecar starts a command, and waits until the sidecar of fencerider.env is ready.
@@ -57,7 +57,7 @@ func TestRecipeForRelockRunsAsPrinted(t *testing.T) {
 	}
 	update().expectSlowExit(0, "lock_mismatch")
 
-	s.start(s.commandsUnder(pageOfOperations, "Moving documents to other locks")).expectSlowExit(0)
+	s.start(s.commandsUnder("docs/maintenance.md", "Move documents to other locks")).expectSlowExit(0)
 
 	update().expectSlowExit(0, `"ok":true`)
 }
@@ -66,7 +66,7 @@ func TestRecipeForTheAuditRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	s, _ := deployedSite(t)
 	s.storeUnder("order-1", `{"_id":"invoice-7","order_id":"order-7"}`).expectSlowExit(0, "lease_lost")
-	recipe := s.commandsUnder(pageOfOperations, "Audit")
+	recipe := s.commandsUnder(monitoringPage, "Search the audit log")
 	require.Regexp(t, `audit tail .*\n$`, recipe, "the command that never ends comes last")
 
 	reader := s.start(recipe)
@@ -81,7 +81,7 @@ func TestRecipeForTheLatestFormatRunsAsPrinted(t *testing.T) {
 	s, valkey := deployedSite(t)
 	store := s.useNamespaceOfFormat(valkey, 2)
 
-	s.start(s.commandsUnder("docs/upgrading.md", "The format of the namespace")).expectSlowExit(0)
+	s.start(s.commandsUnder("docs/upgrading.md", "Upgrade the storage format")).expectSlowExit(0)
 
 	shards, err := store.Survey(t.Context(), 1)
 	require.NoError(t, err)
@@ -106,7 +106,7 @@ func TestRecipeForRecoveryRunsAsPrinted(t *testing.T) {
 	s.storeUnder("order-7", `{"_id":"before","order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)
 	s.runValkeyCommand(valkey, "flushall")
 
-	s.start(s.commandsUnder("docs/recovery.md", "When you must run recover")).expectSlowExit(0)
+	s.start(s.commandsUnder("docs/backup-and-recovery.md", "When you must run `recover`")).expectSlowExit(0)
 
 	s.start(asOperator + "fencerider doctor").expectSlowExit(0)
 	s.storeUnder("order-7", `{"_id":"after","order_id":"order-7"}`).expectSlowExit(0, `"ok":true`)

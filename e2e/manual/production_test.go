@@ -20,6 +20,8 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
+const productionPage, runbookPage = "docs/production.md", "docs/runbook.md"
+
 // emptyValkey starts a Valkey with its defaults and an administrator's password, and returns its address.
 func emptyValkey(t *testing.T, password string) *valkeyServer {
 	t.Helper()
@@ -100,13 +102,15 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	worker = x.enforce()
 	x.ship("order-1")
 	x.checkStamped("order-1", `"count":1`)
+	x.start(x.inlineCommand(productionPage, "Enforce", "curl ")).expectExit(0, `"fence"`, "fencing_token")
 	assert.Positive(t, x.DocumentToken("order-1")>>40, "the epoch is above that of dev")
 	worker.stop()
 
-	worker = x.startWorker(x.step("Stop a lost run")[0])
-	x.start(x.step("Stop a lost run")[1]).expectExit(0)
+	worker = x.startWorker(x.step("Stop a stale attempt")[0])
+	x.start(x.step("Stop a stale attempt")[1]).expectExit(0)
 	worker.waitForOutput("exitcode 75")
 	x.checkStamped("order-2", `"count":1`)
+	x.start(x.inlineCommand(productionPage, "Stop a stale attempt", "curl ")).expectExit(0, `"count":1`)
 	assert.Greater(t, x.DocumentToken("order-2"), x.DocumentToken("order-1"), "the first run of order-2 has written")
 	worker.stop()
 
@@ -143,24 +147,47 @@ func TestRehearsalOfProductionRunsAsPrinted(t *testing.T) {
 // asOperator begins the shell of an operator.
 const asOperator = ". ~/fencerider/operator.sh\n"
 
-// step returns the blocks below a heading of "Production".
+// step returns the blocks below a heading of docs/production.md.
 func (s *site) step(heading string) []string {
-	return s.codeBlocks(s.files+"/docs/production.md", heading)
+	return s.codeBlocks(s.files+"/"+productionPage, heading)
 }
 
-func (s *site) setUpAtATerminal() {
+// inlineCommand returns the first code span that starts with prefix below a heading of a page. It
+// fails the test if the heading or the code span is missing.
+func (s *site) inlineCommand(page, heading, prefix string) string {
+	s.T.Helper()
+	_, section, _ := strings.Cut(s.read(s.files+"/"+page), "## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
+	span := regexp.MustCompile("`(" + regexp.QuoteMeta(prefix) + "[^`]*)`").FindStringSubmatch(section)
+	require.NotNil(s.T, span, "%s shows no %q below %q", page, prefix, heading)
+	return span[1]
+}
+
+// passwordPrompt is a part of a password prompt, and the password to type at that prompt.
+type passwordPrompt struct{ text, password string }
+
+// startWithPrompts runs commands on a pseudo-terminal, and answers the prompts in the given order.
+func (s *site) startWithPrompts(commands string, prompts ...passwordPrompt) *script {
+	s.T.Helper()
 	keyboard, tty, err := pty.Open()
 	require.NoError(s.T, err)
 	s.T.Cleanup(func() { _, _ = keyboard.Close(), tty.Close() })
-	setup := s.start(s.setupCommand() + " <" + tty.Name())
-	answer := func(question, password string) {
-		setup.waitForOutput(question)
-		_, err := keyboard.WriteString(password + "\n")
+	run := s.start("exec <" + tty.Name() + "\n" + commands)
+	for _, prompt := range prompts {
+		run.waitForOutput(prompt.text)
+		_, err := keyboard.WriteString(prompt.password + "\n")
 		require.NoError(s.T, err)
 	}
+	return run
+}
 
-	answer("at Valkey: ", "secret")
-	answer("at CouchDB: ", s.couchPassword())
+// adminPrompts returns the prompts of `fencerider setup` for Valkey and CouchDB.
+func (s *site) adminPrompts() []passwordPrompt {
+	return []passwordPrompt{{"at Valkey: ", "secret"}, {"at CouchDB: ", s.couchPassword()}}
+}
+
+func (s *site) setUpAtATerminal() {
+	setup := s.startWithPrompts(s.setupCommand(), s.adminPrompts()...)
 
 	setup.expectSlowExit(0, "database "+s.DB+": created", "user "+s.user+": may read", " 0 failed")
 }
@@ -189,12 +216,13 @@ func (x *terminal) followWhy(shell, why string) {
 	x.start(shell+regexp.MustCompile(`fencerider lease force-release .*`).FindString(output)).expectSlowExit(0, "released")
 }
 
-// cancelHungJob follows "When a job fails". The task hangs in every run, so it is cancelled again, and deleted.
+// cancelHungJob follows docs/runbook.md#a-job-has-failed. The task hangs in every attempt, so the
+// resent job is cancelled again and then deleted.
 func (s *site) cancelHungJob(worker *script) {
 	lines := func(heading string) []string {
-		return strings.Split(s.commandsUnder(s.files+"/docs/when-a-job-fails.md", heading), "\n")
+		return strings.Split(s.commandsUnder(s.files+"/"+runbookPage, heading), "\n")
 	}
-	see, send := lines("See it"), lines("Send it again")
+	see, send := lines("Find out what happened"), lines("Resend the job")
 	shell, failures, why := see[0], see[1], see[2]
 	run := func(command string, says ...string) string {
 		return s.start(shell+"\n"+command).expectSlowExit(0, says...)
@@ -208,7 +236,7 @@ func (s *site) cancelHungJob(worker *script) {
 	runs := func(n int) {
 		leasetest.Eventually(s.T, "the runs of order-7", func() bool { return strings.Count(worker.out.String(), "ships order-7") == n })
 	}
-	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])).expectExit(0)
+	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a stale attempt")[1])).expectExit(0)
 	runs(1)
 	s.ship("order-7")
 
@@ -232,15 +260,15 @@ func (s *site) cancelHungJob(worker *script) {
 
 // revokeTask revokes a task that hangs, and takes its lease away. The key's next job can run only if the hung one is gone.
 func (s *site) revokeTask(worker *script) {
-	page := s.files + "/docs/operations.md"
-	shell, why, _ := strings.Cut(strings.TrimSpace(s.commandsUnder(page, "Taking a lease away")), "\n")
-	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a lost run")[1])
+	page := s.files + "/" + runbookPage
+	shell, why, _ := strings.Cut(strings.TrimSpace(s.commandsUnder(page, "Force-release a lease")), "\n")
+	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a stale attempt")[1])
 	s.start(hang).expectExit(0)
 	worker.waitForOutput("ships order-3")
 	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").expectSlowExit(0)
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
-	revoke := strings.Replace(s.commandsUnder(s.files+"/docs/celery.md", "A task that retries for ever"), "ID", id, 1)
+	revoke := strings.Replace(s.commandsUnder(s.files+"/docs/celery.md", "Revoke a task that retries forever"), "ID", id, 1)
 	s.start("unset COUCHDB_URL AMQP_URL\n" + asOperator + revoke).expectSlowExit(0)
 	s.followWhy(shell+"\n", why)
 
@@ -261,7 +289,7 @@ func (s *site) fixWrongPolicy() {
 	s.start(asOperator+"fencerider status").expectSlowExit(0, "order-4")
 
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").expectExit(0)
-	resend := regexp.MustCompile("fencerider dead-letters resend [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	resend := s.inlineCommand(runbookPage, "Fix the cause", "fencerider dead-letters resend ")
 	s.start(asOperator + resend).expectSlowExit(0)
 
 	s.checkStamped("order-4", `"count":1`)
@@ -277,7 +305,7 @@ func (s *site) fixEmptiedValkey(valkey *valkeyServer) {
 	s.start("rm fencerider/namespaces").expectExit(0)
 	s.setUp("").expectSlowExit(1, "is recorded in the registry but is missing")
 
-	remedy := regexp.MustCompile("fencerider recover [^`]*").FindString(s.read(s.files + "/docs/production.md"))
+	remedy := s.inlineCommand(runbookPage, "Valkey has lost its data", "fencerider recover ")
 	s.start(asOperator + remedy + "\nfencerider wait").expectSlowExit(0)
 	s.ship("order-1")
 
@@ -290,9 +318,10 @@ func (x *terminal) sidecarUser() string {
 	return regexp.MustCompile(`amqp://(.*)@`).FindStringSubmatch(x.read(x.dir + "/fencerider/fencerider.env"))[1]
 }
 
-// changePasswords follows deploy/README.md. One job runs before the sidecar's restart, and one when the old logins are gone.
+// changePasswords follows docs/maintenance.md#change-the-passwords. One job runs before the
+// sidecar restarts, and another after the old users have been deleted.
 func (s *site) changePasswords(worker *script, round int) (restarted *script) {
-	steps := s.codeBlocks(s.files+"/deploy/README.md", "Changing a password")
+	steps := s.codeBlocks(s.files+"/docs/maintenance.md", "Change the passwords")
 	require.Len(s.T, steps, 5)
 	oldUser, before, after := s.sidecarUser(), fmt.Sprint("before-", round), fmt.Sprint("after-", round)
 
@@ -320,7 +349,8 @@ func (s *site) runSecondSidecar() {
 	const fixedWorker = `cd fencerider; sed -i /FENCERIDER_POLICY_FILE/d fencerider.env
 printf '#!/bin/sh\ncurl -sf -X PUT ${COUCHDB_URL%%/}/results/fixed -d {}' >worker; chmod +x worker
 `
-	s.start(s.step("Several sidecars on one machine")[0] + fixedWorker + s.firstExample(s.files+"/docs/without-a-queue.md")).expectExit(0)
+	ports := s.codeBlocks(s.files+"/"+pageOfUnits, "Several sidecars on one machine")[0]
+	s.start(ports + fixedWorker + s.firstExample(s.files+"/docs/leader-election.md")).expectExit(0)
 
 	s.checkStamped("fixed", "fixed")
 }

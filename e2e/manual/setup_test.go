@@ -233,13 +233,13 @@ func TestSetupCompletesADirectoryThatWasWrittenByHand(t *testing.T) {
 	s, _ := emptySite(t, "secret")
 	s.start("umask 077; mkdir fencerider; cd fencerider; cp ~/" + examplePolicy + ` .
 		for name in valkey couchdb amqp; do printf "my $name" >$name-password; done
-` + s.commandsUnder("deploy/README.md", "The settings") + "sha256sum $PWD/*-password >~/sums").expectExit(0)
+` + s.commandsUnder("docs/setup.md", "Write the settings") + "sha256sum $PWD/*-password >~/sums").expectExit(0)
 
 	// The page gives Valkey's user another name than the others, so the setup must take each from the env file.
 	setup := strings.Replace(s.setupCommand(), "--rabbitmqctl rabbitmqctl", "--rabbitmqctl '"+s.rabbitmqctl+"'", 1)
 	s.start(setup+passwordFiles+" --audit; sha256sum -c sums").expectSlowExit(0, "added FENCERIDER_API_KEYS_FILE ", " 0 failed")
 
-	s.start("cd fencerider\n"+s.commandsUnder("deploy/README.md", "The namespace")).expectSlowExit(0, "already exists", " 0 failed")
+	s.start("cd fencerider\n"+s.commandsUnder("docs/setup.md", "Create the namespace")).expectSlowExit(0, "already exists", " 0 failed")
 	s.start(". fencerider/operator.sh; fencerider recover --reason trial; fencerider audit search").expectSlowExit(0, "trial")
 }
 

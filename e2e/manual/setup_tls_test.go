@@ -63,7 +63,7 @@ func TestWayWithOnlyTheBinaryOverTLSRunsAsPrinted(t *testing.T) {
 	s.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").expectExit(0)
 	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs").expectSlowExit(1, "--rabbitmq-user", "--rabbitmq-password-file")
 	s.start(onlyBinary+asOperator+"fencerider dead-letters count jobs --rabbitmq-user guest --rabbitmq-password-file guest").expectSlowExit(0, "dead letters: 2")
-	s.start(onlyBinary+asOperator+s.commandsUnder(pageOfDeadLetters, "With a login")).expectSlowExit(0, "selected 2 of 2 dead-lettered messages", "resent")
+	s.start(onlyBinary+asOperator+s.commandsUnder(pageOfDeadLetters, "Use the management API")).expectSlowExit(0, "selected 2 of 2 dead-lettered messages", "resent")
 
 	s.checkStamped("order-1", `"count":2`)
 	s.checkStamped("order-2", `"count":1`)
@@ -82,7 +82,7 @@ func (s *site) onCallInAPod() {
 		until [ "$1" = /fencerider ]; do shift; done; shift
 		PATH= exec "$HOME/bin/fencerider" --env-file "$HOME/fencerider/fencerider.env" "$@"`)
 	s.start("chmod +x bin/kubectl").expectExit(0)
-	printed := s.codeBlocks(s.files+"/docs/containers.md", "On call")
+	printed := s.codeBlocks(s.files+"/"+runbookPage, "In Kubernetes")
 	s.start("cat >>fencerider/operator.env <<EOF\n" + strings.TrimSpace(printed[0]) + "\nEOF").expectExit(0)
 	function, commands, _ := strings.Cut(printed[1], "\n")
 	inPod := func(command string) string {

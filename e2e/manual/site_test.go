@@ -61,7 +61,8 @@ func (s *site) ownOptions() string {
 	return " --user " + s.user + " --set FENCERIDER_COUCH_LISTEN=" + s.couchListen + " --set FENCERIDER_AMQP_LISTEN=" + s.amqpListen
 }
 
-// useServers puts the test's servers in place of those that "Production" names. Further pairs of texts take precedence.
+// useServers puts the test's servers in place of those that docs/production.md names.
+// Further pairs of texts take precedence.
 func (s *site) useServers(valkey *valkeyServer, further ...string) {
 	admin, policy := s.Couch.User.Username(), s.dir+"/"+examplePolicy
 	s.names = strings.NewReplacer(append(further,
@@ -78,7 +79,7 @@ func (s *site) useServers(valkey *valkeyServer, further ...string) {
 	)...)
 }
 
-// setupCommand returns the command of "Production", to which options can be added.
+// setupCommand returns the command of docs/production.md#set-it-up, to which flags can be added.
 func (s *site) setupCommand() string {
 	return strings.TrimSpace(s.commandsUnder(s.files+"/docs/production.md", "Set it up"))
 }

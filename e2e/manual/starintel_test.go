@@ -15,8 +15,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const starIntelDetails = "deploy/starintel/README.md"
-
 // starIntelUser is the only user of StarIntel's Valkey.
 const starIntelUser = "user default on >theirs ~starintel:target-lease:v1:* +auth +del +eval +get +incr +ping +pttl +scan +set +time\n"
 
@@ -96,7 +94,7 @@ func TestSidecarJoinsStarIntelsNetworkAsPrinted(t *testing.T) {
 	x.start(asStarIntel+create).expectExit(3, "users-starintel.acl")
 
 	// StarIntel's entrypoint appends the container's command to its own arguments.
-	steps := x.codeBlocks(starIntelDetails, "Share StarIntel's Valkey")
+	steps := x.codeBlocks(starIntelPage, "Share StarIntel's Valkey")
 	x.start(strings.ReplaceAll(steps[0], "/usr/share/fencerider", files)).expectExit(0)
 	valkey.restartWith(x.serviceCommand(steps[1], "valkey", x.dir+"/starintel-server")...)
 
@@ -116,7 +114,7 @@ func (x *terminal) serversOfStarIntel(valkey string) (env []string) {
 	var compose struct {
 		Servers map[string]string `yaml:"x-servers"`
 	}
-	require.NoError(x.T, yaml.Unmarshal([]byte(x.commandsUnder(starIntelDetails, "Join StarIntel's network")), &compose))
+	require.NoError(x.T, yaml.Unmarshal([]byte(x.commandsUnder(starIntelPage, "Join StarIntel's network")), &compose))
 	passwords := harness.Passwords(x.World)
 	known := map[string]string{
 		"valkey://fencerider@valkey:6379": "valkey://fencerider@" + valkey,

@@ -16,7 +16,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const pageOfUnits = "deploy/systemd/README.md"
+const pageOfUnits = "docs/systemd.md"
 
 // unitValues returns the values of a setting in a unit file.
 func unitValues(unit, setting string) (values []string) {
@@ -26,13 +26,13 @@ func unitValues(unit, setting string) (values []string) {
 	return values
 }
 
-// startUnit does what systemd does for fencerider@a.service, below the terminal's directory. The unit's user cannot read
-// root's secrets, so they are hidden until the sidecar has started.
-func (x *terminal) startUnit() *script {
-	credentials, secrets := x.dir+"/credentials", x.dir+"/etc/fencerider/a"
-	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", x.dir+"/bin/").
+// startUnit does what systemd does for fencerider@INSTANCE.service, below the terminal's directory.
+// The unit's user can't read root's secrets, so they are hidden until the sidecar has started.
+func (x *terminal) startUnit(instance string) *script {
+	credentials, secrets := x.dir+"/credentials-"+instance, x.dir+"/etc/fencerider/"+instance
+	unit := strings.NewReplacer("%i", instance, "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", x.dir+"/bin/").
 		Replace(x.read("deploy/systemd/fencerider@.service"))
-	dropIn, _ := os.ReadFile(x.dir + "/etc/systemd/system/fencerider@a.service.d/credentials.conf")
+	dropIn, _ := os.ReadFile(x.dir + "/etc/systemd/system/fencerider@" + instance + ".service.d/credentials.conf")
 	unit += string(dropIn)
 	commands := "rm -rf " + credentials + "; mkdir " + credentials + "\n"
 	for _, credential := range unitValues(unit, "LoadCredential") {
@@ -54,7 +54,8 @@ func (x *terminal) startUnit() *script {
 	return x.start(commands)
 }
 
-// terminalForUnits returns a terminal that has the secrets and the files for the manual's section on systemd.
+// terminalForUnits returns a terminal that has the secrets and the files that
+// docs/systemd.md#a-worker-with-a-fixed-key needs.
 func terminalForUnits(t *testing.T) *terminal {
 	t.Helper()
 	x := newTerminal(t)
@@ -83,7 +84,7 @@ func terminalForUnits(t *testing.T) *terminal {
 func (x *terminal) installUnits() {
 	x.T.Helper()
 	x.start("install -D -m 600 -t /etc/fencerider/a pepper keys.json").expectExit(0)
-	x.start(strings.Join(x.codeBlocks(pageOfUnits, "A worker of a fixed key"), "")).expectExit(0, "was created")
+	x.start(strings.Join(x.codeBlocks(pageOfUnits, "A worker with a fixed key"), "")).expectExit(0, "was created")
 }
 
 // TestTroubleshootingWorksUnderTheUnits installs the units as the manual says, and takes their lease away.
@@ -91,7 +92,7 @@ func TestTroubleshootingWorksUnderTheUnits(t *testing.T) {
 	t.Parallel()
 	x := terminalForUnits(t)
 	x.installUnits()
-	unit := x.startUnit()
+	unit := x.startUnit("a")
 	unit.waitForOutput("the unit is active")
 
 	command, withKey := harness.TroubleshootingCommands(t, "systemd")
@@ -117,8 +118,8 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 
 	// The test creates no user on this machine.
 	users := strings.NewReplacer("useradd --system worker-a", "", "$(id -u worker-a)", worker)
-	x.start(users.Replace(x.commandsUnder(pageOfUnits, "A worker that uses the sockets"))).expectExit(0)
-	x.startUnit().waitForOutput("the unit is active")
+	x.start(users.Replace(x.commandsUnder(pageOfUnits, "Give the worker access to the sidecar's sockets"))).expectExit(0)
+	x.startUnit("a").waitForOutput("the unit is active")
 
 	as(worker, "status").expectExit(0, "target-1")
 	as(worker, "follow -- echo it has the lease").expectExit(0, "it has the lease")
@@ -129,13 +130,30 @@ func TestUnitsAdmitAWorkerToTheSockets(t *testing.T) {
 	as(worker, "lease list").expectExit(3, "This user is not allowed to use the socket")
 }
 
-// startWorkerUnit does what systemd does for queue-worker@a.service.
-func (x *terminal) startWorkerUnit(user string) *script {
-	unit := strings.NewReplacer("%i", "a", "%t", x.dir+"/run", "/usr/local/bin/fencerider", "./shared").
+// startWorkerUnit does what systemd does for queue-worker@INSTANCE.service. It runs the worker as
+// the user that installAsRoot has created.
+func (x *terminal) startWorkerUnit(instance string) *script {
+	user := regexp.MustCompile(`(?m)^worker-` + instance + `:x:(\d+)`).FindStringSubmatch(x.read(x.dir + "/etc/passwd"))[1]
+	unit := strings.NewReplacer("%i", instance, "%t", x.dir+"/run", "/usr/local/bin/fencerider", "./shared").
 		Replace(x.read("deploy/systemd/queue-worker@.service"))
 	return x.start("set -a\n" + strings.Join(unitValues(unit, "Environment"), "\n") +
 		"\n. " + unitValues(unit, "EnvironmentFile")[0] +
 		"\nexec setpriv --clear-groups --reuid " + user + " --regid " + user + " " + unitValues(unit, "ExecStart")[0])
+}
+
+// sudoStandIn runs every command except systemctl. Like sudo, it removes DEAD_LETTERS_API from the
+// environment unless --preserve-env lists that variable.
+const sudoStandIn = `#!/bin/sh
+case $1 in --preserve-env=*DEAD_LETTERS_API*) ;; *) unset DEAD_LETTERS_API ;; esac
+case $1 in systemctl) exit ;; --preserve-env=*) shift ;; esac
+exec "$@"`
+
+// prepareForUnits installs sudoStandIn. It also copies the binary and the client library into the
+// terminal's directory, because a worker's user may be unable to read the checkout.
+func (s *site) prepareForUnits() {
+	s.write("bin/sudo", sudoStandIn)
+	s.start(`chmod +x bin/sudo; chmod 755 .; install -m 755 bin/fencerider shared
+		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).expectExit(0)
 }
 
 // installAsRoot runs commands with a private /etc, whose changes are kept below the terminal's directory.
@@ -151,7 +169,6 @@ func (s *site) installAsRoot(commands string) {
 func TestQueueWorkerUnitsStopAStaleAttempt(t *testing.T) {
 	t.Parallel()
 	leasetest.RequireTool(t, harness.Python, "-c", "import kombu, celery")
-	const page = "docs/production.md"
 	s, valkey := emptySite(t, "secret")
 	ca := leasetest.NewAuthority(t)
 	server, sidecar := ca.Issue("server"), ca.Issue("sidecar")
@@ -163,20 +180,15 @@ func TestQueueWorkerUnitsStopAStaleAttempt(t *testing.T) {
 		options += " --set FENCERIDER_VALKEY_" + setting + "_FILE=$HOME/tls/" + file
 	}
 	s.setUp(options).expectSlowExit(0)
-	// The worker's user may be unable to read the checkout.
-	s.start(`chmod 755 .; install -m 755 bin/fencerider shared
-		mv leaseclient linked; mkdir leaseclient; cp -r linked/python leaseclient; chmod -R a+rX leaseclient deploy`).expectExit(0)
-	s.write("bin/sudo", "#!/bin/sh\ncase $1 in systemctl) exit ;; --preserve-env=*) shift ;; esac\nexec \"$@\"")
-	s.start("chmod +x bin/sudo").expectExit(0)
+	s.prepareForUnits()
 
-	s.installAsRoot(strings.ReplaceAll(s.commandsUnder(page, "systemd"), "$files", s.dir))
+	s.installAsRoot(strings.ReplaceAll(s.commandsUnder(pageOfUnits, "Start a Celery worker"), "$files", s.dir))
 
 	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").expectExit(0)
-	ship := strings.Replace(s.names.Replace(s.step("Stop a lost run")[1]), "amqp://", "amqp://worker:guarded@", 1)
+	ship := strings.Replace(s.names.Replace(s.step("Stop a stale attempt")[1]), "amqp://", "amqp://worker:guarded@", 1)
 	s.names = strings.NewReplacer(s.dir+"/etc/", s.dir+"/etc/", "/etc/", s.dir+"/etc/")
-	s.startUnit().waitForOutput("the unit is active")
-	user := regexp.MustCompile(`(?m)^worker-a:x:(\d+)`).FindStringSubmatch(s.read(s.dir + "/etc/passwd"))[1]
-	worker := s.startWorkerUnit(user)
+	s.startUnit("a").waitForOutput("the unit is active")
+	worker := s.startWorkerUnit("a")
 	s.start(strings.Replace(ship, ": 8", ": 3", 1)).expectExit(0)
 
 	worker.waitForOutput("exitcode 75")
@@ -213,7 +225,7 @@ func TestUnitsWithoutCouchDBRestartAWorkerWhoseStaleAttemptBlocksJobs(t *testing
 	require.NoError(t, os.MkdirAll(x.dir+"/etc/fencerider", 0o700))
 	x.write("etc/fencerider/policy.yaml", "version: 2\nrabbit: {acks: [{queue: "+x.Queue+`, identity: {target_id: "{body.id}"}, acquire: on_delivery}]}`)
 	x.installUnits()
-	unit := x.startUnit()
+	unit := x.startUnit("a")
 	unit.waitForOutput("the unit is active")
 
 	// The worker connects again by itself, so its first run may go on.
@@ -227,7 +239,7 @@ func TestUnitsWithoutCouchDBRestartAWorkerWhoseStaleAttemptBlocksJobs(t *testing
 	x.send(`{"id": "x", "n": 2}`)
 	unit.expectExit(5, "a job that lost its lease may still be running")
 
-	x.startUnit().waitForOutput("the unit is active")
+	x.startUnit("a").waitForOutput("the unit is active")
 	_, jobs = x.startQueueWorker()()
 	require.Contains(t, string(harness.Receive(t, "the job that was blocked", jobs).Body), `"n": 2`)
 }

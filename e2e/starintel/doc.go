@@ -30,7 +30,7 @@
 //
 // # Where the model differs
 //
-//   - It doesn't have the two bugs described in the manual's section "Restarting the server". It
+//   - It doesn't have the two bugs described in docs/starintel.md#restart-the-server. It
 //     can start while accepted targets exist, and each start sets a timer for every recurring
 //     target.
 //   - It retries writing a design document after a conflict with another replica.

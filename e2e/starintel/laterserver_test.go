@@ -35,7 +35,8 @@ func TestRuleForLaterServersLetsAnAcceptancePassWithoutValkey(t *testing.T) {
 		return answer.Code
 	}
 	shipped := textOf(t, "deploy/policies/starintel-server.yaml")
-	printed := acceptanceRule.FindString(textOf(t, "deploy/starintel/README.md"))
+	printed := acceptanceRule.FindString(textOf(t, "docs/starintel.md"))
+	require.NotEmpty(t, printed, "docs/starintel.md shows no rule for acceptances")
 	fenced, later := start(shipped), start(acceptanceRule.ReplaceAllLiteralString(shipped, printed))
 	fenced.MustPut(id, `{"target_id": "target-7"}`)
 
