@@ -23,6 +23,8 @@ const (
 	// originNew is the value of a reservation's History field for a new shard. Such a shard has
 	// never reserved fencing tokens, and hasn't been compared with the registry yet.
 	originNew = "new"
+	// originRecovered is the value of that field from a recovery until the next reservation.
+	originRecovered = "recovered"
 )
 
 // errReserved aborts a token reservation because another client has already reserved the needed
@@ -80,6 +82,14 @@ func (v shardView) isUnverifiable(known leaseclient.Reservation) bool {
 	return known.Ceiling < v.recorded.Ceiling && v.recorded.History != v.history
 }
 
+// mayHaveEarlierTokens reports whether the registry's entries may hold fencing tokens that its
+// reservation doesn't cover. That applies to a new shard. It also applies to a recovered shard
+// without a reservation, which may have had an older format and may be recovered into a used epoch.
+func (v shardView) mayHaveEarlierTokens(known leaseclient.Reservation) bool {
+	isUncompared := v.recorded.History == originNew || v.recorded.History == originRecovered && known.Ceiling == 0
+	return isUncompared && known.History != v.history
+}
+
 // reserve reserves a shard's fencing tokens in the registry, at least up to token, and then records
 // the reservation in Valkey.
 func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64) error {
@@ -98,7 +108,7 @@ func (s *Store) reserve(ctx context.Context, l *layout, shard int, token uint64)
 			return known, errReserved
 		case view.isUnverifiable(known):
 			return known, nil // Write the reservation back unchanged to confirm that the registry read wasn't stale.
-		case view.recorded.History == originNew && known.History != view.history:
+		case view.mayHaveEarlierTokens(known):
 			earlier, err := s.earlierTokens(ctx, l, shard)
 			if err != nil {
 				return latest, err

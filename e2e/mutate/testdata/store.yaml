@@ -202,3 +202,9 @@
   to: 's.opts.Bound'
   package: leaseclient/valkeystore
   test: TestPauseIsLongerWhereReplicasCount
+- rule: A recovered shard without a reservation grants only tokens above those in the registry.
+  file: leaseclient/valkeystore/reserve.go
+  from: 'v.recorded.History == originRecovered && known.Ceiling == 0'
+  to: 'false'
+  package: leaseclient/valkeystore
+  test: TestRecoveryIntoAUsedEpochRepeatsNoTokenOfAnOlderFormat
