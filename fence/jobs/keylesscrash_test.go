@@ -1,9 +1,12 @@
 package jobs_test
 
 import (
+	"slices"
+	"strconv"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
@@ -56,6 +59,29 @@ func TestClosedChannelInterruptsEqualKeylessMessagesOnlyOnce(t *testing.T) {
 			assert.Equal(t, c.want, digests)
 		})
 	}
+}
+
+// A row for each message of a large prefetch would evict other jobs' rows from the failure journal.
+func TestOnlyTheOldestKeylessMessagesOfEachQueueGetTheirOwnRecords(t *testing.T) {
+	runScripted(t, "400 are prefetched", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		all := s.keepsRecords()
+		other := keyless("other", "")
+		other.Queue = "mails"
+		for range 2 {
+			*all = nil
+			var ends []func(bool)
+			for i := range 400 {
+				ends = append(ends, s.table.AddUnleased(keyless(strconv.Itoa(i), "")))
+			}
+			for _, end := range append(ends, s.table.AddUnleased(other)) {
+				end(false)
+			}
+
+			named := slices.DeleteFunc(*all, func(r jobs.Record) bool { return r.Digest == "" })
+			require.Len(t, named, 65)
+			assert.Equal(t, []string{"0", "63", "other"}, []string{named[0].Digest, named[63].Digest, named[64].Digest})
+		}
+	})
 }
 
 // Under `exec`, a crash also ends the sidecar, so the next sidecar must check the journal.

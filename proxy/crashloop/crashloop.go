@@ -21,6 +21,8 @@
 //   - Identical messages with neither a key nor an ID look like a single crashing job if more than
 //     ten workers in a row are stopped while holding a redelivery, each before it has acknowledged
 //     an identical message.
+//   - Of the messages with neither a key nor an ID, a sidecar tracks only the 64 oldest different
+//     redeliveries of each queue.
 //   - A job with neither an ID nor a digest is never detected.
 package crashloop
 
