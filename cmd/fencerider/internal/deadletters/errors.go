@@ -76,7 +76,7 @@ func describeFailure(err error) string {
 	const broken = "the connection to RabbitMQ was lost"
 	switch code := closeCode(err); {
 	case code == amqp091.AccessRefused:
-		return "the RabbitMQ user lacks a permission; the required permissions are listed in docs/dead-letter-queues.md#use-the-management-api"
+		return "the RabbitMQ user lacks a permission; the required permissions are listed in docs/dead-letter-queues.md#permissions-for-the-rabbitmq-user"
 	case code == amqp091.ConnectionForced:
 		return "RabbitMQ closed the connection, either because it is shutting down or at an administrator's request"
 	case isQueueLimit(err):
