@@ -61,8 +61,12 @@ func (k *keyState) inUse(j *job) bool {
 	return !joins && k.hasEarlier(j)
 }
 
-// hasEarlier reports whether a job for this key that was delivered before j has yet to start.
+// hasEarlier reports whether a job for this key that was delivered before j has yet to start. A
+// requeued or deferred job counts only until the store has its requeue marker.
 func (k *keyState) hasEarlier(j *job) bool {
+	if j.Digest != "" && k.reporter.hasUnsentMarkerBefore(j.Since) {
+		return true
+	}
 	for _, o := range k.byPosition {
 		if !o.before(j) {
 			break

@@ -29,6 +29,7 @@ import (
 //     timeout and requeue counts. The sidecar that receives the redelivery claims the marker before
 //     it requests the lease. If the marker moves the job forward, any pending request with a later
 //     position starts over.
+//   - Later jobs in the sidecar that leaves a requeue marker wait until the store has that marker.
 //
 // Clients that don't take part in this ordering, such as users of the lease API, could starve on a
 // busy key. A sidecar therefore leaves a busy key free for a moment once a second; see maxStreak.
@@ -132,6 +133,14 @@ func (w *waitReporter) inOutage(now time.Duration, latency *outage.Latency) bool
 // waiting for the key.
 func (w *waitReporter) idle() bool {
 	return !w.running && w.err == nil && w.reported.IsZero() && len(w.markers)+len(w.retainedLeases)+w.delayedMarkers == 0
+}
+
+// hasUnsentMarkerBefore reports whether the store has yet to confirm the requeue marker of a job
+// that was delivered before since. Until then, later jobs in this sidecar must not request the
+// lease. Their requests could reach the store before the marker, and the store doesn't make a
+// sidecar wait for its own reported position.
+func (w *waitReporter) hasUnsentMarkerBefore(since time.Time) bool {
+	return slices.ContainsFunc(w.markers, func(m leaseclient.ReturnedJob) bool { return m.Since.Before(since) })
 }
 
 // retainUntilReported postpones the release of a job's lease until the store has recorded the job's

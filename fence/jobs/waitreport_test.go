@@ -50,6 +50,8 @@ type replica struct {
 	passive  atomic.Bool
 	// failsReports has reports fail, while all other requests reach the store.
 	failsReports atomic.Bool
+	// orderDelay delays reports and queries of positions, so that a lease request can overtake them.
+	orderDelay time.Duration
 	// ends has the function that ends each lease.
 	ends sync.Map
 }
@@ -88,7 +90,14 @@ func (r *replica) ReportTurn(ctx context.Context, report leaseclient.TurnReport)
 	if r.failsReports.Load() {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "report"}
 	}
+	time.Sleep(r.orderDelay)
 	return r.Store.ReportTurn(ctx, report)
+}
+
+// Places queries the store after orderDelay.
+func (r *replica) Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error) {
+	time.Sleep(r.orderDelay)
+	return r.Store.Places(ctx, id)
 }
 
 // pool implements [jobs.Pool].
@@ -318,6 +327,31 @@ func TestRequeuedJobRetainsItsLeaseUntilItsPositionIsStored(t *testing.T) {
 
 		all.wantOrder("1", "2")
 	})
+}
+
+func TestLaterJobInTheSameSidecarWaitsUntilARequeueMarkerIsStored(t *testing.T) {
+	for name, leave := range map[string]func(delivery){
+		"requeued": delivery.requeue,
+		"deferred": func(d delivery) {
+			d.DeferRequeue(jobs.DeferTimeouts{Contended: time.Minute, Idle: time.Minute})
+			assert.NoError(d.r.t, d.Await(d.r.t.Context()))
+			d.requeue()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withReplicas(t, func(all *replicas, a, _ *replica) {
+				a.orderDelay = 5 * time.Millisecond
+				first := a.gets("1", false)
+				a.gets("2", false).runs()
+				synctest.Wait()
+
+				leave(first)
+				a.gets("1", true).runs()
+
+				all.wantOrder("1", "2")
+			})
+		})
+	}
 }
 
 func TestLateMarkerRestartsTheLeaseRequestWithItsPosition(t *testing.T) {
