@@ -1,11 +1,13 @@
 package rabbit
 
 import (
+	"sync/atomic"
 	"testing"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 )
 
@@ -53,17 +55,64 @@ func TestRequeuedJobKeepsItsLeaseUntilItsTransactionIsAccepted(t *testing.T) {
 func TestRefusedTransactionWithoutPublishesKeepsTheConnection(t *testing.T) {
 	t.Parallel()
 	s, _ := newFencedResultSetup(t)
-	s.jobs("x")
-	conn, ch, msgs := s.transactedConsumer(1)
+	s.gate.Refuse = func(ref leaseclient.Ref, _ []leaseclient.Commit) error {
+		if ref.Identity.TargetID == "y" {
+			return &leaseclient.Error{Code: leaseclient.CodeAccessDenied, Op: "begin"}
+		}
+		return nil
+	}
+	s.jobs("x", "y")
+	conn, ch, msgs := s.transactedConsumer(2)
 	must(t, gets(t, msgs, "0").Reject(false))
-	must(t, ch.Ack(99, false))
+	must(t, gets(t, msgs, "1").Reject(false))
 
-	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag")
+	refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, string(leaseclient.CodeAccessDenied))
 
-	s.queueHas(1, 0)
+	s.queueHas(2, 0)
 	s.requireCommitsEnded()
 	_, err := conn.Channel()
 	assert.NoError(t, err)
+}
+
+// requeueWatcher notes whether any job has recorded a requeue, which preserves the job's position.
+type requeueWatcher struct {
+	jobs.Scheduler
+	recorded atomic.Bool
+}
+
+func (w *requeueWatcher) Add(r jobs.Request) jobs.Job { return watchedJob{w.Scheduler.Add(r), w} }
+
+type watchedJob struct {
+	jobs.Job
+	w *requeueWatcher
+}
+
+func (j watchedJob) RecordRequeue() {
+	j.w.recorded.Store(true)
+	j.Job.RecordRequeue()
+}
+
+func TestJobKeepsItsPositionIfAnUnknownTagFailsItsTransaction(t *testing.T) {
+	t.Parallel()
+	for name, tag := range map[string]uint64{"double ack": 1, "unknown tag": 99} {
+		t.Run(name, func(t *testing.T) {
+			s, _ := newFencedResultSetup(t)
+			requeues := &requeueWatcher{Scheduler: s.server.opts.Jobs}
+			s.server.opts.Jobs = requeues
+			s.jobs("x")
+			conn, ch, msgs := s.transactedConsumer(1)
+			must(t, gets(t, msgs, "0").Ack(false))
+			must(t, ch.Ack(tag, false))
+
+			refusedWith(t, ch.TxCommit(), amqp091.PreconditionFailed, "unknown delivery tag")
+
+			s.queueHas(1, 0)
+			_, err := conn.Channel()
+			must(t, err)
+			assert.Empty(t, s.gate.Begun(), "the valid acknowledgement must not be accepted")
+			assert.True(t, requeues.recorded.Load(), "the job records its requeue")
+		})
+	}
 }
 
 // A worker can send such a tag by mistake, for example one that it received on an earlier channel.

@@ -20,7 +20,8 @@ import (
 // At tx.commit, the acknowledgements are handled in one of two ways:
 //
 //   - If the transaction has no publishes, they are checked as on any other channel. They may
-//     belong to different keys, and a job that must be retried stays in the sidecar.
+//     belong to different keys, and a job that must be retried stays in the sidecar. If one of them
+//     has an unknown delivery tag, the channel is closed before any of them is accepted.
 //   - If the transaction has publishes, the store must accept the acknowledgements and the
 //     publishes together, under one lease. If it can't, the channel is closed, and the broker rolls
 //     the transaction back.
@@ -84,6 +85,36 @@ func splitDeferred(ch *dispatch.Channel, cmd command) []dispatch.AckPart {
 		return ch.SplitAck(f)
 	}
 	return nil
+}
+
+// refuseUnknownTags closes the channel of each transaction without publishes that acknowledges an
+// unknown delivery tag. It returns the commands that remain to be decided.
+//
+// The broker rolls such a transaction back, so its valid acknowledgements must not complete their
+// jobs, or later jobs with the same keys would overtake the redeliveries. Once the channel is
+// closed, those acknowledgements are dropped and their jobs keep their positions.
+func (l *loop) refuseUnknownTags(commands []command) []command {
+	failsTransaction := func(cmd command) bool {
+		if !cmd.deferred || cmd.ack == nil || !cmd.ack.Unknown {
+			return false
+		}
+		ch := l.session.Channel(cmd.channel)
+		return ch != nil && !ch.Ended() && !ch.HasUncommitted()
+	}
+	for {
+		i := slices.IndexFunc(commands, failsTransaction)
+		if i < 0 {
+			return commands
+		}
+		// Move the refusal ahead of its own transaction's acknowledgements, but of nothing else.
+		first := i
+		for first > 0 && commands[first-1].deferred && commands[first-1].channel == commands[i].channel {
+			first--
+		}
+		l.decide(commands[:first])
+		l.decide(commands[i : i+1])
+		commands = slices.Concat(commands[first:i], commands[i+1:])
+	}
 }
 
 // inTransaction reports whether a command was sent on a channel in transaction mode.
