@@ -49,7 +49,7 @@ func TestEachCeleryTaskGetsItsKeyAsPrinted(t *testing.T) {
 		}))
 	}
 	const worker = " -- python3 -m celery -A tasks worker -P threads -c 3"
-	shown := x.codeBlocks("docs/celery.md", "A key for each task")
+	shown := x.codeBlocks("docs/celery.md", "Generate a rule for each task")
 
 	delay("nightly", "")
 	for n := 1; n <= 3; n++ {

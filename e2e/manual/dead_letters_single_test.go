@@ -27,8 +27,8 @@ func TestSingleLettersOfCeleryAsPrinted(t *testing.T) {
 	s.write("send.py", tasksToSend)
 	s.start(harness.Python + " send.py").expectExit(0)
 	s.awaitDeadLetters(2)
-	export, _, _ := strings.Cut(s.commandsOf("3. Send the jobs again"), "\n")
-	printed := strings.Split(s.commandsOf("Single letters"), "\n")
+	export, _, _ := strings.Cut(s.commandsOf("Resend all jobs"), "\n")
+	printed := strings.Split(s.commandsOf("Resend or delete individual jobs"), "\n")
 	withID := func(line, id string) string { return export + "\n" + line[:strings.Index(line, "--id")] + "--id " + id }
 
 	leasetest.Eventually(t, "the list has each task with its key", func() bool {

@@ -15,7 +15,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const pageOfDeadLetters = "docs/dead-letters.md"
+const pageOfDeadLetters = "docs/dead-letter-queues.md"
 
 const tasksThatMayFail = `
 import os, time, celery, fencerider, kombu, shop
@@ -63,7 +63,7 @@ func newDeadLetterShop(t *testing.T, queueArguments func(queue string) amqp091.T
 		x.write("password", "secret")
 		x.start(`CELERY=true SIDECAR_USER=letters SIDECAR_PASSWORD_FILE=password ` + root + `/deploy/rabbitmq/setup.sh 'amq\.topic' 'q_[^.]*'`).expectExit(0)
 	})
-	s.runStep("1. Keep rejected jobs")
+	s.runStep("Configure a dead-letter queue")
 	return s
 }
 
@@ -130,14 +130,14 @@ func (s deadLetterShop) checkRecoveryFromWrongPolicy(worker, wrongRule string, r
 	wrong := s.work(worker, wrongRule)
 	s.awaitDeadLetters(2)
 
-	s.runStep("3. Send the jobs again", "dead letters: 2", "jobs resent: 2")
+	s.runStep("Resend all jobs", "dead letters: 2", "jobs resent: 2")
 	s.awaitDeadLetters(2)
 	wrong.stop()
 	assert.Equal(s.T, 2*(runs+1), strings.Count(wrong.out.String(), "starts order-"), "runs under the wrong policy")
 	assert.Contains(s.T, wrong.out.String(), pageOfDeadLetters, "the advice of lost_result")
 
 	right := s.work(worker, "")
-	s.runStep("3. Send the jobs again", "jobs resent: 2")
+	s.runStep("Resend all jobs", "jobs resent: 2")
 	s.checkStamped("order-7", `"count":1`)
 	s.checkStamped("order-8", `"count":1`)
 

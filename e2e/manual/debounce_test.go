@@ -7,7 +7,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const pageOfPileUps = "docs/jobs-that-pile-up.md"
+const pageOfPileUps = "docs/debouncing.md"
 
 func TestJobsThatPileUpAreSkippedAsPrinted(t *testing.T) {
 	t.Parallel()

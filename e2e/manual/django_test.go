@@ -34,9 +34,7 @@ func TestRecipeForDjangoCancelsItsStatementAndChecksItsToken(t *testing.T) {
 	}
 	query(`CREATE TABLE orders (id text, token bigint, packed int DEFAULT 0);
 		INSERT INTO orders VALUES ('slow', 0), ('unleased', 0), ('overtaken', 9000000000000000000)`)
-	_, recipe, _ := strings.Cut(x.read("docs/sql-databases.md"), "```python\n")
-	recipe, _, _ = strings.Cut(recipe, "```")
-	x.write("recipe.py", recipe)
+	x.write("recipe.py", fencedBlock(t, "docs/sql-databases.md", "Celery and Django", "python"))
 	x.write("shop.py", x.read("e2e/testdata/libraries/django_worker.py"))
 	x.write("policy.yaml", `version: 2
 rabbit: {unmatched: pass, acks: [{queue: jobs, key: order_id}]}`)

@@ -98,7 +98,9 @@ func TestEveryPartQuotesOneExamplePolicy(t *testing.T) {
 		for _, policy := range printedPolicies(text) {
 			isOfTheExample := strings.HasPrefix(path, "docs/") && strings.Contains(policy, "queue: jobs")
 			exemptsATask := strings.Contains(policy, "named_tasks.report") // the test of that page runs it
-			if isOfTheExample && !exemptsATask {
+			// The guide to policies develops an application of its own, which has a different database.
+			isOfTheGuide := path == "docs/writing-a-policy.md" && strings.Contains(policy, "database: shop")
+			if isOfTheExample && !exemptsATask && !isOfTheGuide {
 				assert.Subset(t, lines(example), lines(policy), "%s may only leave lines out", path)
 			}
 		}

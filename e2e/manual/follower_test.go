@@ -14,7 +14,7 @@ import (
 
 func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
 	t.Parallel()
-	const page = "docs/without-a-queue.md"
+	const page = "docs/leader-election.md"
 	x := newTerminal(t)
 	require.Contains(t, x.read(page), x.read("deploy/examples/follower/policy.yaml"))
 	steps := x.codeBlocks(page, "Try a takeover")
@@ -33,7 +33,7 @@ func TestFollowersOfAChangesFeedRunAsPrinted(t *testing.T) {
 func TestRelayOfAnOutboxRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	events, blocks := x.announcements(), x.codeBlocks("docs/without-a-queue.md", "A relay of an outbox")
+	events, blocks := x.announcements(), x.codeBlocks("docs/leader-election.md", "An outbox relay")
 	x.write("relay.yaml", blocks[0])
 	x.write("policy.yaml", x.examplePolicyWith(blocks[1]))
 	x.write("relay", `amqp-publish -u "$AMQP_URL" -e amq.topic -r $WORKER_QUEUE.done -b shipped

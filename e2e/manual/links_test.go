@@ -17,8 +17,13 @@ var (
 	// markdownLink is a link whose path is relative to its file.
 	markdownLink = regexp.MustCompile(`\]\(([^)\s:]+)\)`)
 	// pagePath is how code, comments, alerts and units name a page.
-	pagePath = regexp.MustCompile(`\b(?:docs/[\w-]+|deploy/(?:\w+/)?README)\.md(?:#[\w-]+)?`)
+	pagePath = regexp.MustCompile(`\b(?:docs/(?:design/)?[\w-]+|deploy/(?:\w+/)?README)\.md(?:#[\w-]+)?`)
+	// codeFence matches a fenced code block, including its fences.
+	codeFence = regexp.MustCompile("(?ms)^ *```.*?^ *```")
 )
+
+// indexPage lists all other pages of the manual.
+const indexPage = "docs/README.md"
 
 // sourceFiles returns the text of each file of the checkout. Recorded releases keep the names of their own pages.
 func sourceFiles(t *testing.T) map[string]string {
@@ -41,9 +46,11 @@ func sourceFiles(t *testing.T) map[string]string {
 	return files
 }
 
-// anchors returns the names by which links reach the headings of a page.
+// anchors returns the names by which links reach the headings of a page. A line in a code block,
+// such as a shell comment, is not a heading.
 func anchors(page string) (names []string) {
 	odd := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
+	page = codeFence.ReplaceAllString(page, "")
 	for _, h := range regexp.MustCompile(`(?m)^#+ (.*)$`).FindAllStringSubmatch(page, -1) {
 		names = append(names, strings.ReplaceAll(odd.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
 	}
@@ -66,6 +73,13 @@ func linksOf(path, text string) []string {
 	return links
 }
 
+func TestCommentsInCodeBlocksAreNotAnchors(t *testing.T) {
+	t.Parallel()
+	const page = "# Title\n```sh\n# fenced\n```\n## Run `dev`\n    # indented\n```\n# fenced again\n```\n"
+
+	assert.Equal(t, []string{"title", "run-dev"}, anchors(page))
+}
+
 func TestEveryLinkInTheTreeResolves(t *testing.T) {
 	t.Parallel()
 	files, found := sourceFiles(t), 0
@@ -85,16 +99,21 @@ func TestEveryLinkInTheTreeResolves(t *testing.T) {
 	assert.Greater(t, found, 300)
 }
 
-func TestReadmeListsEachOfFewPages(t *testing.T) {
+func TestIndexListsEveryPage(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)
 	pages, err := filepath.Glob("docs/*.md")
 	require.NoError(t, err)
-	_, contents, _ := strings.Cut(files["README.md"], "\n## Manual\n")
+	require.Contains(t, pages, indexPage)
+	// A link in the index's introduction doesn't count as an entry.
+	entries := regexp.MustCompile(`(?m)^- \[.*?\)`).FindAllString(files[indexPage], -1)
+	listed := linksOf(indexPage, strings.Join(entries, "\n"))
 
-	assert.LessOrEqual(t, len(pages), 36)
+	assert.Contains(t, files["README.md"], "("+indexPage+")")
 	for _, page := range pages {
-		assert.Contains(t, contents, "("+page+")")
+		if page != indexPage {
+			assert.Contains(t, listed, page, "%s has no entry for %s", indexPage, page)
+		}
 		assert.NotRegexp(t, `go doc \./`, files[page], "%s sends its reader to a tool that needs Go", page)
 		assert.NotContains(t, files[page], "doc.go)", "%s continues in the source", page)
 	}
@@ -108,18 +127,21 @@ func TestPagesAreNamedAfterTheirTitles(t *testing.T) {
 	require.NotEmpty(t, pages)
 
 	for _, page := range pages {
+		if page == indexPage {
+			continue
+		}
 		title, name := anchors(files[page])[0], strings.TrimSuffix(filepath.Base(page), ".md")
 		assert.Subset(t, strings.Split(title, "-"), strings.Split(name, "-"), page)
 	}
 }
 
-func TestTroubleshootingExplainsEveryAlert(t *testing.T) {
+func TestRunbookExplainsEveryAlert(t *testing.T) {
 	t.Parallel()
 	files := sourceFiles(t)
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(files["deploy/prometheus/fencerider.rules.yaml"], -1)
 	require.NotEmpty(t, alerts)
 
 	for _, alert := range alerts {
-		assert.Contains(t, files["docs/troubleshooting.md"], "`"+alert[1]+"`")
+		assert.True(t, strings.Contains(files["docs/runbook.md"], "`"+alert[1]+"`"), "docs/runbook.md lacks the alert %s", alert[1])
 	}
 }

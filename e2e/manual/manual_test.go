@@ -19,7 +19,7 @@ func TestOwnWorkerRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
 	x.send(`{"target_id":"page-1"}`)
-	x.start(pikaWorker + x.addresses() + x.codeBlocks("docs/commands.md", "More about dev")[0])
+	x.start(pikaWorker + x.addresses() + x.codeBlocks("docs/local-development.md", "Run your worker")[0])
 	x.checkStamped("page-1", `"count":1`)
 }
 
@@ -47,7 +47,7 @@ def ship(parcels: int, order_id: str) -> None:
 		require.NoError(t, err)
 	}
 	const worker = "python3 -m celery -A tasks worker task.acks_late=true task.reject_on_worker_lost=true"
-	lines := strings.Split(strings.ReplaceAll(x.codeBlocks("docs/policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
+	lines := strings.Split(strings.ReplaceAll(x.codeBlocks("docs/writing-a-policy.md", "Let the sidecar suggest a policy")[0], "./worker", worker), "\n")
 	x.start(lines[1]).expectExit(3, "no traffic has been recorded in observe mode")
 	task("a")
 	task("b")

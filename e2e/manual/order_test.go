@@ -41,7 +41,7 @@ channel.start_consuming()
 func TestRecipeForOrderRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
-	const page, targets = "docs/order.md", 12
+	const page, targets = "docs/fifo-per-key.md", 12
 	x := newTerminal(t)
 	create, replicas := x.codeBlocks(page, "Create the queues"), x.codeBlocks(page, "Give each replica its queue")
 	x.UseBroker(harness.NewDedicatedBroker(t, "", strings.TrimPrefix(strings.TrimSpace(create[0]), "rabbitmq-plugins enable ")))

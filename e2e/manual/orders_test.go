@@ -24,7 +24,7 @@ func TestExcerptsOfTheManualAreInTheirExamples(t *testing.T) {
 		page, heading string
 		excerpts      int
 	}{
-		{"README.md", "Stop a lost run", 1},
+		{"README.md", "Stop a stale attempt", 1},
 		{"docs/libraries.md", "Python", 1},
 		{"docs/libraries.md", "Node", 1},
 		{pageOfDeadLetters, "Other workers", 1},
@@ -55,7 +55,18 @@ func readExample(t *testing.T, name string) string {
 func TestPrintedApplicationIsTheExample(t *testing.T) {
 	t.Parallel()
 
-	assert.Equal(t, readExample(t, "orders/named_tasks.py"), printedApplication(sourceFiles(t)[pageOfYourWorker]))
+	assert.Equal(t, readExample(t, "orders/named_tasks.py"), printedApplication(t))
+}
+
+func TestPrintedPikaWorkersAreTheExamples(t *testing.T) {
+	t.Parallel()
+
+	for heading, example := range map[string]string{
+		"A plain pika worker":    "orders/worker.py",
+		"Add the client library": "orders/named_worker.py",
+	} {
+		assert.Contains(t, readExample(t, example), fencedBlock(t, pageOfYourWorker, heading, "py"), heading)
+	}
 }
 
 func TestExamplesKnowTheCodesThatAskForARetry(t *testing.T) {

@@ -63,7 +63,7 @@ func TestExampleOfResultsOnce(t *testing.T) {
 	t.Cleanup(func() { _, _ = x.Channel.QueueDelete(announcements, false, false, false) })
 	const policy, worker = "deploy/examples/queue/once.yaml", "deploy/examples/queue/once_worker.py"
 	x.write(policy, x.read(policy))
-	send, dev, _ := strings.Cut(x.commandsUnder("docs/results-once.md", "Try it"), "\n")
+	send, dev, _ := strings.Cut(x.commandsUnder("docs/idempotent-jobs.md", "Try it"), "\n")
 	command := x.addresses() + dev
 
 	x.start(x.addresses() + send).expectExit(0)

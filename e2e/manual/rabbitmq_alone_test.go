@@ -38,7 +38,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	// The page's two runs of dev must not share one address.
 	x.env = append(x.env, "FENCERIDER_ADMIN_LISTEN=127.0.0.1:0")
 
-	production := strings.Replace(x.commandsUnder(page, "Production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
+	production := strings.Replace(x.commandsUnder(page, "Run in production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
 	query := func(sql string) string { return harness.MustRun(t, exec.Command("psql", database, "-XAtc", sql)) }
 	// jobChangesTheRow needs a token above the row's.
 	jobChangesTheRow := func() {
@@ -48,7 +48,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 		leasetest.Eventually(t, "a job changes the row with token "+before, func() bool { return query(token) != before })
 	}
 
-	run := x.start(x.commandsUnder(page, "The first job", "A late write changes nothing") + production + "wait")
+	run := x.start(x.commandsUnder(page, "Run a first job", "See a late write change nothing") + production + "wait")
 	run.waitForOutput("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
 	run.waitForOutput("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
 	run.waitForOutput("user "+x.user, "user "+x.user+": may read", " 0 failed")

@@ -14,7 +14,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const pageOfResults = "docs/results.md"
+const pageOfResults = "docs/out-of-order-results.md"
 
 // replacingWorker replaces a document with each result. It follows a function with_origin.
 const replacingWorker = `
@@ -57,7 +57,7 @@ func withLateResult(t *testing.T) *terminal {
 func TestPolicyForOrderedResultsRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := withLateResult(t)
-	blocks := x.codeBlocks(pageOfResults, "The policy")
+	blocks := x.codeBlocks(pageOfResults, "Configure the policy")
 	x.write("policy.yaml", strings.Replace(blocks[0], "queue: results", "queue: "+x.Queue, 1))
 	x.write("worker", "#!/usr/bin/env python3\ndef with_origin(doc, headers): return doc"+replacingWorker)
 
@@ -66,10 +66,27 @@ func TestPolicyForOrderedResultsRunsAsPrinted(t *testing.T) {
 	assert.Equal(t, 3.0, x.Get("page")["run"])
 }
 
+func TestStoringWorkerAcknowledgesASupersededResultAsPrinted(t *testing.T) {
+	t.Parallel()
+	x := withLateResult(t)
+	blocks := x.codeBlocks(pageOfResults, "Configure the policy")
+	x.write("policy.yaml", strings.Replace(blocks[0], "queue: results", "queue: "+x.Queue, 1))
+	worker := fencedBlock(t, pageOfResults, "Handle `superseded` in the worker", "python")
+	x.write("worker", strings.Replace(worker, "consume('results')", "consume('"+x.Queue+"')", 1))
+
+	run := x.start(x.addresses() + "chmod +x worker\n" + blocks[1])
+
+	run.waitForOutput("a newer result is already stored for page")
+	leasetest.Eventually(t, "all three results are acknowledged", func() bool {
+		return strings.Count(run.out.String(), "ack      queue") == 3
+	})
+	assert.Equal(t, 3.0, x.Get("page")["run"])
+}
+
 func TestRecipeForResultsWithoutASidecarRunsAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := withLateResult(t)
-	blocks := x.codeBlocks(pageOfResults, "Without a sidecar")
+	blocks := x.codeBlocks(pageOfResults, "If the storing worker has no sidecar")
 	indentation := regexp.MustCompile(`(?m)^    `)
 	x.write("worker.py", indentation.ReplaceAllString(blocks[0], "")+replacingWorker)
 

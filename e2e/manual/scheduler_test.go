@@ -18,7 +18,7 @@ func TestReplicasOfASchedulerRunAsPrinted(t *testing.T) {
 	ticks, err := x.Channel.Consume(x.Queue, "", true, false, false, false, nil)
 	require.NoError(t, err)
 	nextToken := func() int64 { return harness.Token(harness.Receive(t, "a tick", ticks)) }
-	steps := x.codeBlocks("docs/without-a-queue.md", "Try two replicas")
+	steps := x.codeBlocks("docs/leader-election.md", "Try two replicas")
 
 	replicas := x.start(x.addresses() + steps[0] + "wait")
 	assert.Equal(t, []int64{1, 1}, []int64{nextToken(), nextToken()}, "the first replica sends")

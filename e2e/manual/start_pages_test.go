@@ -26,7 +26,7 @@ func (x *terminal) firstExample(page string) string {
 func TestPageOfInstallBuildsTheBinary(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	commands := strings.ReplaceAll(x.firstExample("docs/production.md"), "~", x.dir)
+	commands := strings.ReplaceAll(x.firstExample("docs/install.md"), "~", x.dir)
 	install := exec.Command("bash", "-ec", commands)
 	install.Env = x.env
 
@@ -38,7 +38,7 @@ func TestPageOfAFixedKeyRunsAsPrinted(t *testing.T) {
 	x := newTerminal(t)
 	x.send(`{"target_id":"order-1"}`)
 
-	x.start(pikaWorker + x.production() + x.firstExample("docs/without-a-queue.md")).waitForOutput(`"target_id":"target-1"`)
+	x.start(pikaWorker + x.production() + x.firstExample("docs/leader-election.md")).waitForOutput(`"target_id":"target-1"`)
 
 	x.checkStamped("order-1", `"count":1`)
 }
@@ -59,7 +59,7 @@ func (x *terminal) sendOrder(n int) {
 func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	steps := strings.Split(x.codeBlocks("docs/policy.md", "Let the sidecar suggest a policy")[0], "\n")
+	steps := strings.Split(x.codeBlocks("docs/writing-a-policy.md", "Let the sidecar suggest a policy")[0], "\n")
 	for n := 1; n <= 3; n++ {
 		x.sendOrder(n)
 	}
@@ -76,7 +76,7 @@ func TestThreeStepsForAnyWorkerRunAsPrinted(t *testing.T) {
 
 func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	const page, dev = "docs/how-it-works.md", "fencerider dev --policy " + examplePolicy + " -- ./worker"
+	const page, dev = "docs/concepts.md", "fencerider dev --policy " + examplePolicy + " -- ./worker"
 	x := newTerminal(t)
 	run := x.start(storingWorker + x.addresses() + dev)
 
@@ -100,7 +100,7 @@ func TestPageOfHowItWorksRunsAsPrinted(t *testing.T) {
 func TestRuleForAPositionalArgumentWorksAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.write("policy.yaml", "version: 2\nrabbit:\n"+x.codeBlocks("docs/celery.md", "Keys")[0])
+	x.write("policy.yaml", "version: 2\nrabbit:\n"+x.codeBlocks("docs/celery.md", "How the sidecar finds a task's key")[0])
 
 	for _, body := range []string{`[["order-7"], {}, {}]`, `[[], {"order_id": "order-7"}, {}]`} {
 		x.start("fencerider policy explain --policy policy.yaml --delivery celery --body '"+body+"'").expectExit(0, `"order-7"`, "yields")

@@ -97,6 +97,20 @@ func (x *terminal) codeBlocks(page, heading string) []string {
 	return blocks
 }
 
+// fencedBlock returns the first fenced block of the given language between a heading of a page and
+// the next heading. It fails the test if there is no such block.
+func fencedBlock(t testing.TB, page, heading, language string) string {
+	t.Helper()
+	text, err := os.ReadFile(page)
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(text), "## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
+	_, block, _ := strings.Cut(section, "```"+language+"\n")
+	block, _, _ = strings.Cut(block, "```")
+	require.NotEmpty(t, block, "%s has no %s block below %q", page, language, heading)
+	return block
+}
+
 // addresses returns the first lines of the quick start, which name the binary and the servers.
 func (x *terminal) addresses() string { return x.codeBlocks("README.md", "Quick start")[0] }
 

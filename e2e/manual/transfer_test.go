@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	pageOfTransfers = "docs/two-things.md"
+	pageOfTransfers = "docs/jobs-with-two-keys.md"
 	transferPolicy  = "deploy/examples/queue/transfer.yaml"
 	transferWorker  = "deploy/examples/queue/transfer_worker.py"
 )

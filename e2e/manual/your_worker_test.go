@@ -18,17 +18,88 @@ const pageOfYourWorker = "docs/your-worker.md"
 // celeryCommand replaces the command celery, which not every package of Celery has.
 var celeryCommand = strings.NewReplacer("celery -A", "python3 -m celery -A")
 
-func printedApplication(page string) string {
-	_, application, _ := strings.Cut(page, "```python\n")
-	application, _, _ = strings.Cut(application, "```")
-	return application
+// printedApplication returns the Celery application that the tutorial prints.
+func printedApplication(t testing.TB) string {
+	t.Helper()
+	return fencedBlock(t, pageOfYourWorker, "A Celery worker", "python")
 }
 
 // saveApplication saves the page's application and its policy.
 func (x *terminal) saveApplication() {
-	x.write("named_tasks.py", printedApplication(x.read(pageOfYourWorker))+"app.conf.worker_concurrency = 2\n")
+	x.write("named_tasks.py", printedApplication(x.T)+"app.conf.worker_concurrency = 2\n")
 	x.write("policy.yaml", x.commandsUnder(pageOfYourWorker, "A task without a key"))
 	x.T.Cleanup(func() { _ = x.Channel.ExchangeDelete(x.Queue, false, false) })
+}
+
+func TestPlainWorkerIsRetriedAsPrinted(t *testing.T) {
+	t.Parallel()
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
+	const heading = "Try the plain worker"
+	x := newTerminalOf(t, worldWithoutDatabase(t), harness.Binary(t, "guarded"), ".")
+	steps := x.codeBlocks(pageOfYourWorker, heading)
+	require.Len(t, steps, 3)
+	addresses, start, revoke := steps[0], steps[1], steps[2]
+
+	run := x.start(addresses + start + "wait")
+	run.waitForOutput("has finished order-7", "released (key order-7, token 1)")
+	x.checkStamped("order-7", `"count":1`)
+
+	x.start(addresses + revoke).expectExit(0)
+	for line := range strings.Lines(fencedBlock(t, pageOfYourWorker, heading, "text")) {
+		_, withoutTime, _ := strings.Cut(line, " ")
+		run.waitForOutput(strings.ReplaceAll(withoutTime, "results", x.DB))
+	}
+	run.waitForOutput("released (key order-7, token 3)")
+	x.checkStamped("order-7", `"count":2`)
+	assert.NotContains(t, run.out.String(), "Traceback")
+}
+
+// reportingWorker fails every job. It calls report_failure, which must be defined before it.
+const reportingWorker = `
+import pika
+channel = pika.BlockingConnection(pika.URLParameters(os.environ['AMQP_URL'])).channel()
+for method, properties, body in channel.consume(os.environ['WORKER_QUEUE']):
+    try:
+        raise LookupError(json.loads(body)['error'])
+    except Exception as error:
+        report_failure(properties, error)
+        channel.basic_reject(method.delivery_tag, requeue=False)
+`
+
+func TestWorkerWithoutALibraryReportsItsErrorAsPrinted(t *testing.T) {
+	t.Parallel()
+	leasetest.RequireTool(t, harness.Python, "-c", "import pika")
+	const page, heading = "docs/without-a-library.md", "Report why a job failed"
+	sendsPrintedLine := `import json, os, socket
+def report_failure(properties, error):
+    line = """` + fencedBlock(t, page, heading, "json") + `"""
+    with socket.socket(socket.AF_UNIX) as events:
+        events.connect(os.environ['FENCERIDER_EVENTS_SOCKET'])
+        events.sendall(line.replace('lease_...', properties.headers['x-fencerider-job-lease']).encode())
+`
+	function := fencedBlock(t, page, heading, "python")
+
+	for name, c := range map[string]struct{ code, message, want string }{
+		"line":         {sendsPrintedLine, "", "KeyError: no such order"},
+		"function":     {function, "no such customer", "LookupError: no such customer"},
+		"long message": {function, strings.Repeat("é", 2000), "LookupError: éé"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newTerminal(t)
+			x.write("worker.py", c.code+reportingWorker)
+			x.send(`{"order_id":"order-7","error":"` + c.message + `"}`)
+
+			run := x.start(x.addresses() + "fencerider dev --policy " + examplePolicy + " -- python3 worker.py")
+			run.waitForOutput("released (key order-7, token 1)")
+
+			leasetest.Eventually(t, "failures lists "+c.want, func() bool {
+				failures := x.start("fencerider failures --target order-7")
+				failures.expectExit(0)
+				return strings.Contains(failures.out.String(), c.want)
+			})
+		})
+	}
 }
 
 func TestTaskIsStoppedAsPrinted(t *testing.T) {
@@ -37,7 +108,7 @@ func TestTaskIsStoppedAsPrinted(t *testing.T) {
 	x := newTerminal(t)
 	x.saveApplication()
 	x.env = append(x.env, "PYTHONUNBUFFERED=1")
-	commands := x.codeBlocks(pageOfYourWorker, "Try it")
+	commands := x.codeBlocks(pageOfYourWorker, "Try the Celery worker")
 
 	run := x.start(x.addresses() + celeryCommand.Replace(commands[0]) + "wait")
 	run.waitForOutput("ships order-9")
@@ -84,7 +155,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 	t.Parallel()
 	const job, storeOrder = `{"order_id":7}`, `curl -sf -X PUT $COUCHDB_URL/results/a -d '{"order_id":7}'`
 
-	for row, id := range map[string]string{"the key is the document": "7", "the id of order 7": "order:7"} {
+	for row, id := range map[string]string{"The key is the document": "7", "The ID of order 7": "order:7"} {
 		t.Run(row, func(t *testing.T) {
 			t.Parallel()
 			x := newTerminal(t)
@@ -99,7 +170,7 @@ func TestVariantsOfThePolicyWorkAsPrinted(t *testing.T) {
 	t.Run("result backend", func(t *testing.T) {
 		t.Parallel()
 		x, backend := newTerminal(t), harness.NewWorld(t)
-		policy := x.examplePolicyWith(x.codeOfRow(pageOfYourWorker, "another database"))
+		policy := x.examplePolicyWith(x.codeOfRow(pageOfYourWorker, "Another database"))
 
 		x.runOneJob(policy, job, storeOrder+"; curl -sf -X PUT -d {} $COUCHDB_URL/"+backend.DB+"/celery-task-meta-1")
 
