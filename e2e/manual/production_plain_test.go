@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -220,16 +221,31 @@ func (h *hostedSite) runWithoutAnAdministrator() {
 }
 
 // createDeadLetterQueue follows docs/production.md#create-a-dead-letter-queue-without-an-administrator.
+// It runs the page's checks before and after the job queue gets its dead-letter exchange.
 func (h *hostedSite) createDeadLetterQueue() {
+	const heading = "Create a dead-letter queue without an administrator"
 	exchange, dead := h.Queue+".dead-letters", h.Queue+".dead"
 	require.NoError(h.T, h.Channel.ExchangeDeclare(exchange, amqp091.ExchangeFanout, true, false, false, false, nil))
 	_, err := h.Channel.QueueDeclare(dead, true, false, false, false, nil)
 	require.NoError(h.T, err)
 	require.NoError(h.T, h.Channel.QueueBind(dead, "", exchange, false, nil))
+	address := h.names.Replace(strings.Replace(h.inlineCommand(productionPage, heading, "https://USER:"), ":PASSWORD", "", 1))
+	h.write("management-url", strings.Replace(address, "@", ":"+hostedPassword+"@", 1)+"\n")
+	checks := h.commandsUnder(productionPage, heading)
+	warning := h.names.Replace(fencedBlock(h.T, h.files+"/"+productionPage, heading, "text"))
+
+	// The count succeeds without a dead-letter exchange, so only doctor reveals the mistake.
+	h.runAsAccount(checks, "dead letters: 0", warning)
+
 	h.inConsole(http.MethodPut, "policies/"+h.vhost+"/dead-letters",
 		map[string]any{"pattern": "^" + h.Queue + "$", "definition": map[string]any{"dead-letter-exchange": exchange}})
 
-	h.runAsAccount(h.commandsUnder(productionPage, "Create a dead-letter queue without an administrator"), "dead letters: 0")
+	// The management API reports a new policy only after it has refreshed the queue's statistics.
+	leasetest.EventuallyIn(h.T, time.Minute, "doctor finds the dead-letter exchange", func() bool {
+		output := h.runAsAccount(checks, "dead letters: 0", "no job queue is a quorum queue")
+		return !strings.Contains(output, "rabbitmq: dead letters: "+h.Queue)
+	})
+	h.start(fencedBlock(h.T, h.files+"/"+productionPage, heading, "sh")).expectSlowExit(0, "dead letters: 0")
 }
 
 // resendRejectedJob makes the worker reject a job because of a mistake in the policy. It then
