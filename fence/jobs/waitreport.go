@@ -139,8 +139,11 @@ func (w *waitReporter) idle() bool {
 // that was delivered before since. Until then, later jobs in this sidecar must not request the
 // lease. Their requests could reach the store before the marker, and the store doesn't make a
 // sidecar wait for its own reported position.
+//
+// It returns false while a lease is retained, because that lease already keeps later jobs out.
 func (w *waitReporter) hasUnsentMarkerBefore(since time.Time) bool {
-	return slices.ContainsFunc(w.markers, func(m leaseclient.ReturnedJob) bool { return m.Since.Before(since) })
+	isEarlier := func(m leaseclient.ReturnedJob) bool { return m.Since.Before(since) }
+	return len(w.retainedLeases) == 0 && slices.ContainsFunc(w.markers, isEarlier)
 }
 
 // retainUntilReported postpones the release of a job's lease until the store has recorded the job's
