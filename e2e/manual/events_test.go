@@ -63,6 +63,6 @@ func TestEveryEventHasFiveAnswersAndAnExistingTest(t *testing.T) {
 		}
 
 		row := "](#" + anchors("### " + heading)[0] + ") |"
-		assert.True(t, strings.Contains(overview, row), "the overview has no row for %q", heading)
+		assert.Contains(t, overview, row, "the overview has no row for %q", heading)
 	}
 }

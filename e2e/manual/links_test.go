@@ -142,6 +142,6 @@ func TestRunbookExplainsEveryAlert(t *testing.T) {
 	require.NotEmpty(t, alerts)
 
 	for _, alert := range alerts {
-		assert.True(t, strings.Contains(files["docs/runbook.md"], "`"+alert[1]+"`"), "docs/runbook.md lacks the alert %s", alert[1])
+		assert.Contains(t, files["docs/runbook.md"], "`"+alert[1]+"`", "docs/runbook.md lacks the alert %s", alert[1])
 	}
 }

@@ -43,7 +43,8 @@ var storeProblems = []struct {
 		"use Valkey 8.0 or later, and configure the user as in deploy/valkey/users.acl",
 	}},
 	{leaseclient.ErrNoWait, Problem{leaseclient.ErrNoWait.Error(),
-		"allow the sidecar's Valkey user to run WAIT and INFO, or use a different Valkey service; see docs/high-availability.md#run-three-nodes-of-each-server"}},
+		"allow the sidecar's Valkey user to run WAIT and INFO, or use a different Valkey service; " +
+			"see docs/high-availability.md#run-three-nodes-of-each-server"}},
 	{leaseclient.ErrNeedsUpgrade, Problem{leaseclient.ErrNeedsUpgrade.Error(), "run `fencerider upgrade`"}},
 	{leaseclient.ErrReplicas, Problem{
 		"writes are refused because a Valkey primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or " +
