@@ -17,7 +17,7 @@ func TestReachesOnlyIsFalseWhenUncertain(t *testing.T) {
 		}
 		return x
 	}
-	facts := &Facts{source: &ctlSource{current: &snapshot{exchanges: map[string]*exchange{
+	facts := &Facts{source: &ctlSource{query: query{readsUpstream: true}, current: &snapshot{exchanges: map[string]*exchange{
 		"topic":    with("topic", false, "a.* queue jobs", "*.b queue other"),
 		"direct":   with("direct", false, "a queue jobs", "b exchange topic", "b queue jobs", "c exchange internal"),
 		"internal": with("fanout", true, "x queue jobs"),

@@ -53,7 +53,7 @@ func TestAtLeastOnceIsSetOnlyWhereTheQueueAlreadyRejectsPublishes(t *testing.T) 
 			p, err := newPlan(have, w).complete(w)
 
 			require.NoError(t, err)
-			assert.Equal(t, c.isAdvised, strings.Contains(strings.Join(p.lines, "\n"), "#on-a-cluster"))
+			assert.Equal(t, c.isAdvised, strings.Contains(strings.Join(p.lines, "\n"), "#avoid-losing-jobs-on-a-cluster"))
 			if !c.isSet {
 				assert.True(t, p.addsNothing(), p.lines)
 				return
