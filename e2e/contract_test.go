@@ -167,7 +167,7 @@ func contractRules(t *testing.T) []string {
 	b, err := os.ReadFile("leaseclient/CONTRACT.md")
 	require.NoError(t, err)
 	var out []string
-	for _, m := range regexp.MustCompile(`(?m)^- \*\*([A-Z]{2}-\d+)\*\*`).FindAllSubmatch(b, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^- \*\*Rule ([A-Z]{2}-\d+):\*\*`).FindAllSubmatch(b, -1) {
 		out = append(out, string(m[1]))
 	}
 	return out

@@ -16,7 +16,7 @@ const pageOfEvents = "docs/what-happens-when.md"
 
 var (
 	// eventQuestions are the labels of the bullets that each event must have, in this order.
-	eventQuestions = []string{"Writes", "The job", "Other jobs of its key", "What you see", "What to do"}
+	eventQuestions = []string{"Writes", "The job", "Other jobs with the same key", "What you see", "What to do"}
 	// eventAnswer matches a bullet with a label and some text.
 	eventAnswer = regexp.MustCompile(`(?m)^- \*\*([^*]+):\*\* \S`)
 	// eventTest matches the comment that gives the directory and the name of a test for an event.
