@@ -111,8 +111,8 @@ func passiveCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "passive", Short: "Stop the local sidecar from taking new work", Args: noArgs,
 		Long: "Drains the local sidecar, for example before a restart. A passive sidecar acquires no new leases,\n" +
-			"reports that it isn't ready, and notifies its workers not to start new work. It continues to renew\n" +
-			"the leases that it holds and to accept their writes, so that running jobs can finish.\n\n" +
+			"reports that it isn't ready, and notifies its workers not to start new work. So that running jobs\n" +
+			"can finish, the sidecar still renews the leases that it holds, and accepts writes that use them.\n\n" +
 			"Use --off to return the sidecar to service.",
 		Example: "  fencerider passive\n" +
 			"  fencerider passive --off",
@@ -178,8 +178,8 @@ func quitCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
 		Use: "quit", Short: "Shut the local sidecar down gracefully", Args: noArgs,
 		Long: "Starts a graceful shutdown of the local sidecar, as SIGTERM does, and returns without waiting for it\n" +
-			"to finish. Under `fencerider exec` and `fencerider dev`, the worker's leases stay valid during the\n" +
-			"--grace period that the worker has to exit.",
+			"to finish. Under `fencerider exec` and `fencerider dev`, the worker is given the --grace period to\n" +
+			"exit. Its leases stay valid during that time.",
 		Example: "  fencerider quit",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/quitquitquit", nil, nil)

@@ -21,11 +21,12 @@ const exampleMessageID = "c93e60f47a12d5b8"
 func (f *deadLetterFlags) listCommand() *cobra.Command {
 	cmd := f.scanCommand("list", "List the dead-lettered messages of QUEUE, without their bodies", f.list)
 	cmd.Long = "Lists the messages in the dead-letter queue of the job queue QUEUE, with the time each was\n" +
-		"dead-lettered, its kind of job and its ID. If a local sidecar or the sidecar's settings are\n" +
-		"available, it also shows each job's key, title and latest failure.\n\n" +
+		"dead-lettered, its kind of job and its ID. The command also shows each job's key, title and latest\n" +
+		"failure, if it can reach a local sidecar or has the sidecar's settings.\n\n" +
 		"The command scans the queue: it briefly holds all messages unacknowledged, and then requeues them.\n" +
-		"Each scan counts as a delivery, so don't poll this command. Use `fencerider dead-letters count` for\n" +
-		"monitoring. A scan can read at most 10,000 messages.\n\n" +
+		"Don't poll this command, because RabbitMQ counts each scan as another delivery of every message. Use\n" +
+		"`fencerider dead-letters count` for monitoring. The command can read at most 10,000 messages in one\n" +
+		"scan of the queue.\n\n" +
 		"The command connects to FENCERIDER_AMQP_URL, and also requires rabbitmqctl or the management API."
 	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the output as JSON")

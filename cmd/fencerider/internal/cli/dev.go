@@ -26,11 +26,12 @@ func devCommand(environ []string) *cobra.Command {
 		Long: "Runs a worker behind a sidecar, like `fencerider exec`, and prints a line for each lease, write and\n" +
 			"refusal. Use it for development only.\n\n" +
 			"The command reads the worker's COUCHDB_URL and AMQP_URL (or CELERY_BROKER_URL), at least one of\n" +
-			"which must be set, and points them at the sidecar. With --policy, each job runs under the lease of\n" +
-			"its own key. Without --policy or --observe, the whole worker holds the lease of one fixed key, which\n" +
-			"is \"default\" unless you set --target.\n\n" +
+			"which must be set, and points them at the sidecar. With --policy, the sidecar acquires a lease on\n" +
+			"each job's key. Without --policy or --observe, the sidecar holds a single lease for the whole\n" +
+			"worker. That lease's key is \"default\" unless you set --target.\n\n" +
 			"Leases are stored in a private valkey-server, or in an embedded store if valkey-server isn't\n" +
-			"installed. Set FENCERIDER_VALKEY_URL to use another server. All other settings apply as well.\n\n" +
+			"installed. Set FENCERIDER_VALKEY_URL to use another server. The sidecar's other settings also work\n" +
+			"with this command.\n\n" +
 			"While `fencerider dev` is running, commands such as `fencerider status` and `fencerider why` find\n" +
 			"its sidecar automatically.\n\n" +
 			"See docs/local-development.md.",

@@ -20,10 +20,10 @@ import (
 // `fencerider dev` processes.
 func devRevokeCommand(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "revoke", Short: "Revoke the leases held under `fencerider dev`, to test how the worker reacts", Args: noArgs,
+		Use: "revoke", Short: "Revoke the leases that `fencerider dev` holds, to test how the worker reacts", Args: noArgs,
 		Long: "Revokes the leases held by all of your running `fencerider dev` processes, so that you can see how\n" +
-			"the worker handles losing a lease. If no lease is held, the lease of the next write is revoked just\n" +
-			"before that write is checked.",
+			"the worker handles losing a lease. If no lease is held, the sidecar waits for the worker's next\n" +
+			"write. It revokes that write's lease just before it checks the write.",
 		Example: "  fencerider dev revoke",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			dirs := devHome(environ).Runs("control.sock")

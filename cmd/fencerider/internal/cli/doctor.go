@@ -35,9 +35,10 @@ func doctorCommand(environ []string) *cobra.Command {
 		Use: "doctor", Short: "Check the servers, policy and settings, and suggest fixes", Args: noArgs,
 		Example: "  fencerider doctor --env-file fencerider.env\n" +
 			"  fencerider doctor --env-file fencerider.env --policy policy.yaml",
-		Long: "Uses a sidecar's settings to check the lease store, the registry, CouchDB (including its databases\n" +
-			"and guards), RabbitMQ, the policy and the settings themselves. It suggests a fix for each problem,\n" +
-			"and leaves no data behind.\n\n" +
+		Long: "Checks a sidecar's settings and policy, and uses those settings to check Valkey, CouchDB and\n" +
+			"RabbitMQ. In CouchDB, it also checks your databases, Fencerider's validation functions (guards) and\n" +
+			"Fencerider's own database (the registry). The command suggests a fix for each problem, and leaves no\n" +
+			"data behind.\n\n" +
 			"With --worker-couchdb-url or --worker-amqp-url, it also checks whether a worker's credentials would\n" +
 			"let it bypass the sidecar.\n\n" +
 			"Exits with 0 if no check failed, and with 1 otherwise. With --strict, warnings count as failures,\n" +

@@ -151,18 +151,21 @@ func execCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "exec [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker and its sidecar as one service",
 		Long: "Runs the sidecar, and starts COMMAND as the worker once the sidecar is ready. Requires Linux.\n\n" +
-			"With --policy, each job from RabbitMQ runs under the lease of its own key. A job that hangs loses\n" +
-			"its lease when it times out, but its code may still be running. If that job is blocking other jobs,\n" +
-			"the command restarts the worker.\n\n" +
-			"With --target, the whole worker holds the lease of one fixed key instead, as in leader election. The\n" +
-			"worker starts once that lease is acquired, with FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN in\n" +
-			"its environment. If the lease is lost, the worker's process group receives SIGTERM, and then SIGKILL\n" +
-			"after --grace. The identity flags, such as --tenant and --program, distinguish unrelated keys that\n" +
-			"have the same name. They override the corresponding FENCERIDER_LEASE_* settings.\n\n" +
+			"With --policy, the sidecar acquires a lease on the key of each job from RabbitMQ. A job that hangs\n" +
+			"loses its lease when it times out, but its code may still be running. If that job is blocking other\n" +
+			"jobs, the command restarts the worker.\n\n" +
+			"With --target, the sidecar instead holds a single lease for the whole worker, as in leader election.\n" +
+			"The flag's value is that lease's key. The worker starts once that lease is acquired, with\n" +
+			"FENCERIDER_LEASE_ID and FENCERIDER_FENCING_TOKEN in its environment. If the lease is lost, the\n" +
+			"worker's process group receives SIGTERM, and then SIGKILL after --grace. Use flags such as --tenant\n" +
+			"and --program to tell apart unrelated keys that have the same name. They override the corresponding\n" +
+			"FENCERIDER_LEASE_* settings.\n\n" +
 			"In the worker's environment, COUCHDB_URL, AMQP_URL and CELERY_BROKER_URL point at the sidecar, with\n" +
-			"their database and virtual host unchanged. FENCERIDER_EVENTS_SOCKET and FENCERIDER_CONTROL_SOCKET\n" +
-			"are added, and the sidecar's own settings are removed.\n\n" +
-			"The command exits with the worker's exit code, or with 5 if the lease of the fixed key was lost.\n\n" +
+			"their database and virtual host unchanged. The command adds FENCERIDER_EVENTS_SOCKET and\n" +
+			"FENCERIDER_CONTROL_SOCKET to the worker's environment, and removes the sidecar's own settings from\n" +
+			"it.\n\n" +
+			"The command exits with the worker's exit code. If one lease covered the whole worker and that lease\n" +
+			"was lost, the command exits with 5 instead.\n\n" +
 			"See docs/without-a-library.md#a-job-that-hangs and docs/leader-election.md#run-a-worker-with-a-fixed-key.",
 		Example: "  fencerider exec --env-file fencerider.env --policy policy.yaml -- ./worker\n" +
 			"  fencerider exec --env-file fencerider.env --policy policy.yaml -- celery -A shop worker\n" +

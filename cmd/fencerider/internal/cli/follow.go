@@ -29,13 +29,15 @@ func followCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "follow [flags] -- COMMAND [ARGUMENT...]", Short: "Run a worker whose sidecar is a separate container or service",
 		Long: "Supervises a worker whose sidecar you start separately with `fencerider run`. The command waits\n" +
-			"until the sidecar is ready, and then starts COMMAND as the worker. The sidecar is located through\n" +
-			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR. Requires Linux, except with --lease.\n\n" +
+			"until the sidecar is ready, and then starts COMMAND as the worker. The command uses\n" +
+			"FENCERIDER_EVENTS_SOCKET or FENCERIDER_SOCKET_DIR to find the sidecar. Requires Linux, except with\n" +
+			"--lease.\n\n" +
 			"When a job loses its lease, the job's code may still be running. If that job is blocking other jobs,\n" +
 			"the command restarts the worker.\n\n" +
-			"If the sidecar holds one fixed key, the worker starts once that lease is acquired. If the lease is\n" +
-			"lost, the worker's process group receives SIGTERM, and then SIGKILL after --grace. The worker keeps\n" +
-			"running if the sidecar restarts quickly enough to resume the same lease.\n\n" +
+			"If the sidecar is configured to hold a single lease for the whole worker, the worker starts once the\n" +
+			"sidecar has acquired that lease. If the lease is lost, the worker's process group receives SIGTERM,\n" +
+			"and then SIGKILL after --grace. If the sidecar restarts and is back quickly enough to keep its\n" +
+			"lease, the worker keeps running.\n\n" +
 			"The command exits with the worker's exit code, or with 5 if the lease was lost.",
 		Example: "  fencerider follow --restart -- ./worker\n" +
 			"  fencerider follow --restart -- celery -A shop worker\n" +

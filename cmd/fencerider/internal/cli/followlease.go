@@ -30,9 +30,9 @@ func withLeaseFlag(follow *cobra.Command, environ []string) *cobra.Command {
 	lease := follow.Flags().String("lease", "",
 		"run COMMAND as a subprocess of the job with this lease `id`; if empty, run it unsupervised")
 	follow.Long += "\n\n" +
-		"With --lease, COMMAND is a subprocess of one job instead of a worker. It is stopped if that job\n" +
-		"loses its lease, and isn't started if the lease is no longer held. The caller must still acknowledge\n" +
-		"or reject the job."
+		"With --lease, COMMAND isn't a worker. It is a subprocess that one job starts. It is stopped if that\n" +
+		"job loses its lease, and isn't started if the lease is no longer held. The caller must still\n" +
+		"acknowledge or reject the job."
 	runWorker := follow.RunE
 	follow.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("lease") {

@@ -24,9 +24,9 @@ const guardTimeout = 30 * time.Second
 func guardCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "guard", Short: "Make CouchDB itself refuse writes that bypass the sidecar",
-		Long: "The guard is an optional design document with a validate_doc_update function. It makes CouchDB check\n" +
-			"each document's stamp, which is the lease and fencing token that the sidecar adds to a write. With\n" +
-			"the guard, CouchDB refuses a write from any client if:\n\n" +
+		Long: "The guard is an optional design document with a validate_doc_update function. The sidecar records\n" +
+			"the lease and fencing token in each document that it checks. This record is called the stamp, and\n" +
+			"the guard makes CouchDB check it. With the guard, CouchDB refuses a write from any client if:\n\n" +
 			"    - the document has no stamp,\n" +
 			"    - its fencing token is lower than the stored document's,\n" +
 			"    - it has the same token as the stored document but a different lease, or\n" +
@@ -111,13 +111,15 @@ func guardInstall(environ []string) *cobra.Command {
 	var field string
 	var skew time.Duration
 	cmd := &cobra.Command{
-		Use: "install DATABASE...", Short: "Install or update the guard in databases", Args: requireDatabases,
-		Long: "Installs or updates the guard, a validation function that makes CouchDB refuse writes that lack a\n" +
-			"valid stamp (the lease and fencing token that the sidecar adds). The guard adds about a millisecond\n" +
-			"to each write. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB administrator.\n\n" +
-			"With --late, the guard also refuses writes that reach CouchDB after their deadline. When a sidecar\n" +
-			"fails, another sidecar normally delivers its unfinished writes. The guard refuses those late writes\n" +
-			"too, so they are quarantined (set aside for an operator).",
+		Use: "install DATABASE...", Short: "Install or update Fencerider's validation function in CouchDB databases", Args: requireDatabases,
+		Long: "Installs or updates the guard, Fencerider's validation function for CouchDB. The guard refuses\n" +
+			"writes that lack a valid stamp, which is the lease information that the sidecar adds to a document.\n" +
+			"The guard adds about a millisecond to each write. FENCERIDER_COUCHDB_URL must contain the\n" +
+			"credentials of a CouchDB administrator.\n\n" +
+			"With --late, CouchDB also refuses a write that arrives after the deadline that the sidecar recorded\n" +
+			"in the document. When a sidecar fails, another sidecar normally delivers its unfinished writes.\n" +
+			"Those writes are late, so CouchDB refuses them too. The sidecar then sets them aside (quarantines\n" +
+			"them) for you to retry or drop.",
 		Example: "  fencerider guard install results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseOwnDatabases(environ, args); err != nil && !o.Adopt {
@@ -165,10 +167,10 @@ func guardInstall(environ []string) *cobra.Command {
 func guardStatus(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "status DATABASE...", Short: "Show whether the guard is installed in databases", Args: requireDatabases,
+		Use: "status DATABASE...", Short: "Show whether CouchDB databases have Fencerider's validation function", Args: requireDatabases,
 		Long: "Shows the state of the guard in each database. The guard is a validation function that makes CouchDB\n" +
-			"refuse writes that bypass the sidecar. Exits with 1 unless every database has the guard of this\n" +
-			"Fencerider version.",
+			"refuse writes that bypass the sidecar. Exits with 1 if the guard is missing from any of the\n" +
+			"databases, or doesn't match this version of Fencerider.",
 		Example: "  fencerider guard status results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			missing := false
@@ -198,10 +200,10 @@ func guardStatus(environ []string) *cobra.Command {
 // guardRemove builds `fencerider guard remove`, which removes the guard from databases.
 func guardRemove(environ []string) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove DATABASE...", Short: "Remove the guard from databases", Args: requireDatabases,
-		Long: "Removes the guard, so that CouchDB no longer refuses writes that bypass the sidecar. Writes through\n" +
-			"the sidecar are still fenced. FENCERIDER_COUCHDB_URL must contain the credentials of a CouchDB\n" +
-			"administrator.",
+		Use: "remove DATABASE...", Short: "Remove Fencerider's validation function from CouchDB databases", Args: requireDatabases,
+		Long: "Removes the guard, so that CouchDB no longer refuses writes that bypass the sidecar. The sidecar\n" +
+			"still checks the leases of the writes that go through it. FENCERIDER_COUCHDB_URL must contain the\n" +
+			"credentials of a CouchDB administrator.",
 		Example: "  fencerider guard remove results",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return changeGuards(cmd, environ, args,

@@ -25,9 +25,9 @@ func keyCommand(environ []string) *cobra.Command {
 		Use: "key", Short: "Create, list, rotate and revoke API keys",
 		Long: "Manages the API keys in FENCERIDER_API_KEYS_FILE. You need an API key to cancel a job, to revoke or\n" +
 			"force-release a lease, and to use the lease API over TCP.\n\n" +
-			"Sidecars that read the same file apply a change on their next request. If each sidecar has its own\n" +
-			"copy of the file, as with the systemd units and the Helm chart, update the copies and restart the\n" +
-			"sidecars.\n\n" +
+			"If a sidecar reads this same file, your change takes effect on the next request that the sidecar\n" +
+			"receives. If each sidecar has its own copy of the file, as with the systemd units and the Helm\n" +
+			"chart, update the copies and restart the sidecars.\n\n" +
 			"See docs/api-keys.md.",
 	}
 	cmd.AddCommand(keyCreateCommand(environ), keyListCommand(environ), keyRotateCommand(environ), keyRevokeCommand(environ))
@@ -75,9 +75,9 @@ func keyCreateCommand(environ []string) *cobra.Command {
 		Use: "create", Short: "Create an API key and print it once", Args: noArgs,
 		Long: "Creates an API key and prints it. Only its hash is stored, so it can't be shown again. Requires\n" +
 			"FENCERIDER_API_KEYS_FILE and FENCERIDER_API_PEPPER.\n\n" +
-			"An API key has no permissions by default. Use --may to grant capabilities, and --allow to choose the\n" +
-			"leases that they apply to.\n\n" +
-			"The value of --allow or --deny is a scope. A scope has the form\n" +
+			"An API key has no permissions by default. Use --may to say what the API key can do, and --allow to\n" +
+			"say which leases it can access.\n\n" +
+			"Both --allow and --deny take a scope, which is a pattern that selects leases. A scope has the form\n" +
 			"`tenant:program:actor:namespace/target`, where the last part is the lease's key. Each part may end\n" +
 			"in * to match a prefix, and * alone matches anything.\n\n" +
 			"See docs/api-keys.md#restrict-what-an-api-key-can-do.",
@@ -212,10 +212,10 @@ func keyListCommand(environ []string) *cobra.Command {
 func keyRotateCommand(environ []string) *cobra.Command {
 	var overlap time.Duration
 	cmd := &cobra.Command{
-		Use: "rotate KEY_ID", Short: "Replace an API key with a new one for the same principal",
-		Long: "Creates an API key with the same principal and permissions as KEY_ID, and prints it once. The old\n" +
-			"API key remains valid for the --overlap period, so that clients can switch without downtime. The\n" +
-			"principal's leases aren't affected.",
+		Use: "rotate KEY_ID", Short: "Replace an API key with a new one for the same user or service",
+		Long: "Creates an API key with the same principal (user or service) and permissions as KEY_ID, and prints\n" +
+			"it once. The old API key remains valid for the --overlap period, so that clients can switch without\n" +
+			"downtime. The leases that this user or service holds aren't affected.",
 		Example: "  fencerider key rotate KEY_ID --overlap 1h",
 		Args:    requireKeyID,
 		RunE: func(cmd *cobra.Command, args []string) error {

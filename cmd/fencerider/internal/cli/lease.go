@@ -42,8 +42,8 @@ func leaseCommand(environ []string) *cobra.Command {
 		Long: "Manages leases through the lease API of a running sidecar. By default, the commands use the local\n" +
 			"sidecar's control socket. To connect over TCP, set --url or FENCERIDER_API_URL, and provide an API\n" +
 			"key in FENCERIDER_API_KEY_FILE.\n\n" +
-			"Each lease belongs to a lock, which is identified by the key (--target) and six other parts, such as\n" +
-			"--tenant. Two leases exclude each other only if all seven parts are equal.\n\n" +
+			"Seven values say what a lease locks: the key (--target) and six others, such as --tenant. One lease\n" +
+			"blocks another only if all seven values are the same for both.\n\n" +
 			"Exit codes:\n\n" +
 			"    0  success\n" +
 			"    1  any error not listed below\n" +
@@ -173,8 +173,9 @@ func (a *leaseFlags) acquireCommand() *cobra.Command {
 		Use: "acquire", Short: "Acquire a lease if it is free", Args: noArgs,
 		Long: "Acquires a lease on the key given with --target. If someone else holds the lease and it doesn't\n" +
 			"become free within --wait, the command exits with 4.\n\n" +
-			"Over the control socket, the sidecar renews the lease automatically. Over TCP, you must renew it\n" +
-			"yourself with `fencerider lease renew`, using the same --instance.",
+			"If you acquire the lease through the sidecar's local control socket, the sidecar renews it\n" +
+			"automatically. Over TCP, you must renew it yourself with `fencerider lease renew`, using the same\n" +
+			"--instance.",
 		Example: "  fencerider lease acquire --target order-7 --wait 10s",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}
@@ -244,14 +245,16 @@ func (a *leaseFlags) invalidateCommand(name, short, exampleReason string) *cobra
 	cmd := &cobra.Command{
 		Use: name + " LEASE_ID", Short: short, Args: requireLeaseID,
 		Long: short + ".\n\n" +
-			"Later writes under the lease are refused. If the lease belongs to a job, the job is retried; to\n" +
-			"dead-letter the job instead, use `fencerider cancel`.\n\n" +
-			"`force-release` and `revoke` differ in how they are recorded. After `revoke`, the lease history and\n" +
-			"the audit log show the lease as \"revoked\".\n\n" +
-			"Pass the lease ID and --token as `fencerider lease inspect` shows them, so that a newer lease on the\n" +
-			"same key can't be affected, and explain the action with --reason.\n\n" +
-			"The command requires an API key with the targets:force-release capability, even on the control\n" +
-			"socket. An API key can't invalidate a lease that it acquired itself.",
+			"The sidecar refuses any later write that uses the lease. If the lease belongs to a job, the job is\n" +
+			"retried; to dead-letter the job instead, use `fencerider cancel`.\n\n" +
+			"Fencerider records a `force-release` differently from a `revoke`. After `revoke`, the lease history\n" +
+			"and the audit log show the lease as \"revoked\".\n\n" +
+			"Copy the lease ID and the value for --token from `fencerider lease inspect`. They ensure that the\n" +
+			"command can't affect a newer lease on the same key. Use --reason to say why you are ending the\n" +
+			"lease.\n\n" +
+			"You need an API key with the targets:force-release capability, even if you connect through the\n" +
+			"sidecar's local control socket. You can't invalidate a lease with the same API key that was used to\n" +
+			"acquire it.",
 		Example: "  fencerider lease " + name + " LEASE_ID --token 7 --reason '" + exampleReason + "'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}
@@ -276,7 +279,7 @@ func (a *leaseFlags) invalidateCommand(name, short, exampleReason string) *cobra
 func (a *leaseFlags) inspectCommand() *cobra.Command {
 	var id identityFlags
 	cmd := &cobra.Command{
-		Use: "inspect [LEASE_ID]", Short: "Show a lease, selected by its ID or by its key and other identity flags",
+		Use: "inspect [LEASE_ID]", Short: "Show a lease, given its ID or its key (with --tenant and similar flags)",
 		Example: "  fencerider lease inspect --target order-7\n" +
 			"  fencerider lease inspect LEASE_ID",
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -329,7 +332,7 @@ func (a *leaseFlags) listCommand() *cobra.Command {
 	var by, tenant, program, owner, namespace, key string
 	var p pageFlags
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the active leases of a program, an owner or a key", Args: noArgs,
+		Use: "list", Short: "List the active leases for one key, one lease owner or one program (project)", Args: noArgs,
 		Example: "  fencerider lease list --tenant main --program shop",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			body := map[string]any{}

@@ -11,14 +11,16 @@ func (a *leaseFlags) adoptCommand() *cobra.Command {
 	var token uint64
 	var lockKey, expires, execution, trace string
 	cmd := &cobra.Command{
-		Use: "adopt LEASE_ID", Short: "Let this sidecar write under a lease that another process acquired", Args: requireLeaseID,
+		Use: "adopt LEASE_ID", Short: "Let this sidecar use a lease that another process acquired", Args: requireLeaseID,
 		Long: "Verifies a lease that another process acquired, such as a lease that was passed along with a job. If\n" +
-			"you run the command over the control socket, the sidecar then accepts writes under that lease.\n\n" +
+			"the command connects through the sidecar's local control socket, the sidecar then accepts writes\n" +
+			"that use that lease.\n\n" +
 			"Pass --lock-key, --token, --expires, --execution-id and --trace-id exactly as they appear in the\n" +
 			"response that the other process received when it acquired the lease.\n\n" +
-			"For a lease acquired by StarIntel, omit --lock-key and pass --target and --token. StarIntel's job\n" +
-			"message contains the lease ID in extensions.target_lease_id and the token in\n" +
-			"extensions.target_fencing_token. The sidecar renews an adopted StarIntel lease.",
+			"If the lease was acquired by StarIntel (a separate system), omit --lock-key and pass --target and\n" +
+			"--token. StarIntel's job message contains the lease ID in extensions.target_lease_id and the token\n" +
+			"in extensions.target_fencing_token. After you run this command for a lease that StarIntel acquired,\n" +
+			"the sidecar renews that lease.",
 		Example: "  fencerider lease adopt LEASE_ID --token 7 --target order-7",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			body := map[string]any{"lease_id": args[0], "fencing_token": token}

@@ -14,7 +14,7 @@ import (
 // logCommand builds the `fencerider log` command group, which shows the commit logs: writes that
 // were accepted but haven't finished.
 func logCommand(environ []string) *cobra.Command {
-	cmd := &cobra.Command{Use: "log", Short: "Inspect the commit log of accepted writes that haven't finished"}
+	cmd := &cobra.Command{Use: "log", Short: "Inspect accepted writes that CouchDB or RabbitMQ hasn't confirmed yet"}
 	cmd.AddCommand(logList(environ))
 	return cmd
 }
@@ -44,10 +44,10 @@ type commitRow struct {
 func logList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List accepted writes that haven't finished, without their content", Args: noArgs,
-		Long: "Lists the writes in the commit log, grouped by key. These writes passed the lease check, but CouchDB\n" +
-			"or RabbitMQ hasn't confirmed them yet. Either they are still in flight, or the sidecar that accepted\n" +
-			"them has died.\n\n" +
+		Use: "list", Short: "List accepted writes that CouchDB or RabbitMQ hasn't confirmed, without their content", Args: noArgs,
+		Long: "Lists the unfinished writes that are recorded in Valkey (the commit log), grouped by key. These\n" +
+			"writes passed the lease check, but CouchDB or RabbitMQ hasn't confirmed them yet. Either they are\n" +
+			"still in flight, or the sidecar that accepted them has died.\n\n" +
 			"If a write takes too long, one of the running sidecars finishes it automatically. If a write stays\n" +
 			"in the list, check the CouchDB or RabbitMQ server that it is addressed to.",
 		Example: "  fencerider log list",

@@ -19,9 +19,9 @@ func policyCommand(environ []string) *cobra.Command {
 	var classes []string
 	check := &cobra.Command{
 		Use: "check FILE", Short: "Validate a policy file, and list what it refuses or leaves unprotected",
-		Long: "Validates a policy file without contacting any server. For a valid file, it also warns about likely\n" +
-			"mistakes, and lists the writes that the policy always refuses and the traffic that it doesn't fence.\n" +
-			"Exits with 2 if the file is invalid.",
+		Long: "Validates a policy file without contacting any server. If the file is valid, the command also warns\n" +
+			"about likely mistakes. It lists the writes that the policy always refuses, and the traffic that\n" +
+			"passes without a lease check. Exits with 2 if the file is invalid.",
 		Example: "  fencerider policy check policy.yaml",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) != 1 {

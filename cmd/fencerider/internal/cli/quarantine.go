@@ -25,11 +25,12 @@ const retryTimeout = 30 * time.Second
 func quarantineCommand(environ []string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "quarantine", Short: "List, retry or drop accepted writes that could not be delivered",
-		Long: "If an accepted write can't be delivered, for example because its exchange, queue or database no\n" +
-			"longer exists, it is quarantined so that it doesn't block later writes for its key. Fix the cause\n" +
-			"and retry the write, or drop it.\n\n" +
-			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
-			"document is written only if the stored document hasn't changed in the meantime.\n\n" +
+		Long: "Sometimes the sidecar accepts a write but can't deliver it, for example because the exchange, queue\n" +
+			"or database no longer exists. The sidecar sets such a write aside (quarantines it), so that it\n" +
+			"doesn't block later writes for the same key. Fix the cause and retry the write, or drop it.\n\n" +
+			"When you retry a message, it keeps its original fencing token, and arrives after newer messages.\n" +
+			"When you retry a document write, it is applied only if the document in CouchDB hasn't changed in the\n" +
+			"meantime.\n\n" +
 			"See docs/backup-and-recovery.md#quarantine.",
 	}
 	cmd.AddCommand(quarantineList(environ), quarantineRetry(environ), quarantineDrop(environ))
@@ -84,9 +85,9 @@ func quarantineList(environ []string) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use: "list", Short: "List quarantined writes, without their content", Args: noArgs,
-		Long: "Lists the writes that were accepted but couldn't be delivered to CouchDB or RabbitMQ. Pass their\n" +
-			"commit IDs to `fencerider quarantine retry` or `fencerider quarantine drop`. To see why a write was\n" +
-			"quarantined, run `fencerider why KEY`.",
+		Long: "Lists the writes that were accepted but couldn't be delivered to CouchDB or RabbitMQ. You can pass\n" +
+			"the listed IDs to `fencerider quarantine retry` or `fencerider quarantine drop`. To see why a write\n" +
+			"was quarantined, run `fencerider why KEY`.",
 		Example: "  fencerider quarantine list",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			p, s, err := loadStore(environ)
@@ -197,10 +198,12 @@ func quarantineRetry(environ []string) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: "retry [COMMIT...]", Short: "Retry the delivery of quarantined writes", Args: requireIDsOrAll(&all),
-		Long: "Delivers quarantined writes to CouchDB or RabbitMQ, and removes each write from quarantine once it\n" +
-			"is confirmed. Pass commit IDs from `fencerider quarantine list`, or --all.\n\n" +
-			"A retried message has its original fencing token, and arrives after newer messages. A retried\n" +
-			"document is written only if the stored document hasn't changed in the meantime.",
+		Long: "Sends quarantined writes to CouchDB or RabbitMQ. Once the server confirms a write, the command\n" +
+			"removes that write from quarantine. Pass the IDs that `fencerider quarantine list` shows for the\n" +
+			"writes, or pass --all.\n\n" +
+			"When you retry a message, it keeps its original fencing token, and arrives after newer messages.\n" +
+			"When you retry a document write, it is applied only if the document in CouchDB hasn't changed in the\n" +
+			"meantime.",
 		Example: "  fencerider quarantine retry --all",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			p, s, err := loadStore(environ)
@@ -282,8 +285,8 @@ func quarantineDrop(environ []string) *cobra.Command {
 	var reason string
 	cmd := &cobra.Command{
 		Use: "drop [COMMIT...]", Short: "Delete quarantined writes permanently", Args: requireIDsOrAll(&all),
-		Long: "Permanently deletes quarantined writes without delivering them. Pass commit IDs from `fencerider\n" +
-			"quarantine list`, or --all.",
+		Long: "Permanently deletes quarantined writes without delivering them. Pass the IDs that `fencerider\n" +
+			"quarantine list` shows for the writes, or pass --all.",
 		Example: "  fencerider quarantine drop COMMIT_ID --reason 'the queue is retired'",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if reason == "" {

@@ -42,14 +42,16 @@ func recoverCommand(environ []string) *cobra.Command {
 	var f recoverFlags
 	cmd := &cobra.Command{
 		Use: "recover", Short: "Repair the lease store after it has lost data", Args: noArgs,
-		Long: "Repairs the namespace after the lease store (Valkey) has lost data, so that no fencing token is\n" +
-			"issued twice. The command closes the namespace to all sidecars, raises each fencing token counter to\n" +
-			"the value recorded in the registry database, invalidates all leases, and reopens the namespace.\n\n" +
-			"If any data was lost, new tokens start in the next epoch (a range of 2^40 tokens), above every token\n" +
-			"issued before. If the deployment has no registry, new tokens also start above a value derived from\n" +
-			"the lease store's clock.\n\n" +
-			"It is safe to interrupt the command and run it again, but the namespace stays closed until a\n" +
-			"recovery finishes. --reason or --incident is required, except with --dry-run.\n\n" +
+		Long: "Repairs the deployment's data in Valkey after a data loss, so that no fencing token is issued twice.\n" +
+			"The command first blocks all sidecars from using that data. It raises each fencing token counter to\n" +
+			"the value recorded in Fencerider's own CouchDB database (the registry). It then invalidates all\n" +
+			"leases, and unblocks the sidecars.\n\n" +
+			"If any data was lost, new fencing tokens skip ahead to the next range of 2^40 tokens (the next\n" +
+			"epoch). They are then higher than every token issued before. If the deployment has no registry\n" +
+			"database, the command also calculates a minimum from Valkey's clock, and new tokens start above that\n" +
+			"minimum.\n\n" +
+			"It is safe to interrupt the command and run it again, but the sidecars stay blocked until a recovery\n" +
+			"finishes. --reason or --incident is required, except with --dry-run.\n\n" +
 			"See docs/backup-and-recovery.md#when-you-must-run-recover.",
 		Example: "  fencerider recover --reason 'replaced the disk'",
 		RunE: func(cmd *cobra.Command, _ []string) error {

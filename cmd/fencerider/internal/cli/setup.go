@@ -27,9 +27,9 @@ func setupCommand(environ []string) *cobra.Command {
 		Use:   "setup DIRECTORY --valkey ADDRESS [--couchdb ADDRESS] [--rabbitmq ADDRESS]",
 		Short: "Prepare the servers, and generate a deployment's passwords and settings", Args: cobra.ArbitraryArgs,
 		Long: "Sets up a deployment. The command writes passwords, settings and the operator's API key to\n" +
-			"DIRECTORY, creates a user on each server, configures dead-letter queues, and creates the namespace\n" +
-			"in Valkey. It validates its input before changing anything, prints each change, and finishes by\n" +
-			"running the checks of `fencerider doctor`.\n\n" +
+			"DIRECTORY. It also creates a user on each server, configures dead-letter queues, and initializes the\n" +
+			"deployment's data in Valkey. It validates its input before changing anything, prints each change,\n" +
+			"and finishes by running the checks of `fencerider doctor`.\n\n" +
 			"The command is idempotent, and preserves existing passwords, API keys and settings. It reads the env\n" +
 			"file in DIRECTORY, and ignores --env-file. Flags marked with * can be repeated.\n\n" +
 			"CouchDB's port defaults to 5984, or to 6984 if you use HTTPS.\n\n" +

@@ -32,11 +32,12 @@ func waitCommand(environ []string) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use: "wait", Short: "Wait until the local sidecar is ready", Args: noArgs,
-		Long: "Polls the local sidecar until it is ready, which means that the lease store is available, CouchDB\n" +
-			"and RabbitMQ are reachable, and the lease of the fixed key (if one is configured) is held. Use it in\n" +
-			"a worker's entrypoint, or as a health check in an image without a shell.\n\n" +
-			"FENCERIDER_SOCKET_DIR selects the sidecar. If its control socket isn't accessible, the command\n" +
-			"queries the admin listener (FENCERIDER_ADMIN_LISTEN) instead.\n\n" +
+		Long: "Polls the local sidecar until it is ready. The sidecar is ready when Valkey is available and CouchDB\n" +
+			"and RabbitMQ are reachable. If you configured a single lease for the whole worker, the sidecar must\n" +
+			"also hold that lease. Use this command in a worker's entrypoint, or as a health check in an image\n" +
+			"without a shell.\n\n" +
+			"FENCERIDER_SOCKET_DIR selects the sidecar. If the command can't access the sidecar's control socket,\n" +
+			"it queries the sidecar's admin address (FENCERIDER_ADMIN_LISTEN) instead.\n\n" +
 			"Exits with 0 when the sidecar is ready, or with 3 if it isn't ready within --max.",
 		Example: "  fencerider wait --max 2m",
 		RunE: func(cmd *cobra.Command, _ []string) error {
