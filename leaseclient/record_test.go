@@ -47,7 +47,7 @@ func TestContractDocumentHasTheVersionOfTheCode(t *testing.T) {
 		t.Errorf("CONTRACT.md is not of version %s", leaseclient.ContractVersion)
 	}
 	seen := map[string]bool{}
-	for _, m := range regexp.MustCompile(`(?m)^- \*\*([A-Z]{2}-\d+)\*\* \S`).FindAllStringSubmatch(text, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^- \*\*Rule ([A-Z]{2}-\d+):\*\* \S`).FindAllStringSubmatch(text, -1) {
 		if seen[m[1]] {
 			t.Errorf("rule %s is there twice", m[1])
 		}
