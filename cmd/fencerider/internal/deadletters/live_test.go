@@ -102,6 +102,9 @@ func (l *liveFixture) rabbitmqctl(args ...string) {
 }
 
 // logInWith makes the commands use a new user, which has the given permissions.
+//
+// The tests share a virtual host. A user who may write to amq.default must not be able to read other
+// tests' queues, or those tests' resends avoid the resend exchange.
 func (l *liveFixture) logInWith(configure, write, read string) {
 	l.t.Helper()
 	name := `<<"` + l.Queue + `">>`

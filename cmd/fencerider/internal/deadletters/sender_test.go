@@ -129,7 +129,7 @@ func TestUnfilteredResendWarnsOfDuplicatesWhenItsConnectionIsCut(t *testing.T) {
 func TestUnfilteredResendNeedsNoPermissionForTheLock(t *testing.T) {
 	t.Parallel()
 	l := newLiveFixture(t, amqp091.Table{}, amqp091.Table{})
-	l.logInWith("^"+l.Queue+"([.]dead)?(?!.)", "amq.default", ".*")
+	l.logInWith("^"+l.Queue+"([.]dead)?(?!.)", "amq.default", l.deadQueue())
 	l.fill(3, 10)
 
 	require.NoError(t, eachResend["unfiltered without facts"](l))
