@@ -257,6 +257,10 @@ func (h *hostedSite) resendRejectedJob() {
 	h.Direct(http.MethodGet, "/order-4", "", http.StatusNotFound)
 	h.start(asOperator + "sed -i s/order_di/order_id/ fencerider/policy.yaml; fencerider reload").expectExit(0)
 
+	// list takes the job's key from the failure journal, which the sidecar writes in batches.
+	leasetest.Eventually(h.T, "the failure journal has the job", func() bool {
+		return strings.Contains(h.start(asOperator+"fencerider failures").expectSlowExit(0), "order-4")
+	})
 	h.runAsAccount(asOperator+"fencerider dead-letters list jobs", "order-4")
 	h.runAsAccount(asOperator+"fencerider dead-letters resend jobs", "resent")
 

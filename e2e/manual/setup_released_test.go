@@ -185,6 +185,7 @@ var reworded = strings.NewReplacer(
 	"for commands such as status and why, first run:", "to use commands such as `fencerider status`, first load this deployment into your shell:",
 	": has a copy of your policy", ": uses a copy of your policy",
 	"; repeat this command when you change that one", "; run this command again whenever you change that policy",
+	"dead-letters.md#your-own-dead-letter-exchange", "dead-letter-queues.md#use-your-own-dead-letter-exchange",
 )
 
 func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
