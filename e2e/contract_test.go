@@ -132,7 +132,7 @@ var contractIndex = map[string][]string{
 	"RA-14": {"leaseclient/valkeystore.TestRace14CorruptRecordIsNeverAcquiredOver"},
 	"RA-15": {"leaseclient/valkeystore.TestRace15PartitionedHolderLosesItsLeaseAndIsRefused"},
 	"RA-16": {"leaseclient/valkeystore.TestRace16CounterAtItsLimitRefusesAndAlerts"},
-	"RA-17": {"leaseclient/valkeystore.TestHistoriesAreLinearizable", "leaseclient/valkeystore.TestModelDetectsInjectedBugs"},
+	"RA-17": {"leaseclient/valkeystore.TestHistoriesAreLinearizable", "leaseclient/valkeystore.TestLockModelDetectsInjectedBugs"},
 
 	"HT-1":  {"proxy/api.TestEveryRowOfTheStatusTableIsReached", "proxy/api.TestCorrelationIDIsEchoedOrReplaced"},
 	"HT-2":  {"proxy/api.TestOpenAPISpecMatchesRoutes", "proxy/api.TestOpenAPISpecNeedsNoCredentials"},

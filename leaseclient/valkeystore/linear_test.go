@@ -262,7 +262,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 }
 
 // A checker that finds nothing proves nothing unless it finds what is there.
-func TestModelDetectsInjectedBugs(t *testing.T) {
+func TestLockModelDetectsInjectedBugs(t *testing.T) {
 	t.Parallel()
 	one, two := leaseclient.Lease{LeaseID: "lease_1", Token: 1}, leaseclient.Lease{LeaseID: "lease_2", Token: 2}
 	same := leaseclient.Lease{LeaseID: "lease_2", Token: 1}
