@@ -164,6 +164,8 @@ func FuzzPasswordThatGoCannotParse(f *testing.F) {
 		f.Add(middle)
 	}
 	f.Fuzz(func(t *testing.T, middle string) {
+		// Masking takes quadratic time, and the fuzzer takes an input of several kilobytes for a hang.
+		middle = middle[:min(len(middle), MaxBytes)]
 		if _, err := url.Parse("amqp://app:hunter2" + middle + "hunter2@mq:5672/"); err != nil {
 			assert.NotContains(t, New("*url.Error", err.Error()).Text, "hunter2", err)
 		}
