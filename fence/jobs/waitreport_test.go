@@ -90,13 +90,13 @@ func (r *replica) ReportTurn(ctx context.Context, report leaseclient.TurnReport)
 	if r.failsReports.Load() {
 		return nil, &leaseclient.Error{Code: leaseclient.CodeUnavailable, Op: "report"}
 	}
-	time.Sleep(r.orderDelay)
+	time.Sleep(r.orderDelay) // virtual time: the store is slow to reply
 	return r.Store.ReportTurn(ctx, report)
 }
 
 // Places queries the store after orderDelay.
 func (r *replica) Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error) {
-	time.Sleep(r.orderDelay)
+	time.Sleep(r.orderDelay) // virtual time: the store is slow to reply
 	return r.Store.Places(ctx, id)
 }
 
