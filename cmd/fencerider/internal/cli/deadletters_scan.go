@@ -24,9 +24,9 @@ func (f *deadLetterFlags) listCommand() *cobra.Command {
 		"dead-lettered, its kind of job and its ID. The command also shows each job's key, title and latest\n" +
 		"failure, if it can reach a local sidecar or has the sidecar's settings.\n\n" +
 		"The command scans the queue: it briefly holds all messages unacknowledged, and then requeues them.\n" +
-		"Don't poll this command, because RabbitMQ counts each scan as another delivery of every message. Use\n" +
-		"`fencerider dead-letters count` for monitoring. The command can read at most 10,000 messages in one\n" +
-		"scan of the queue.\n\n" +
+		"Don't poll this command, because RabbitMQ counts each scan as another delivery of every message that\n" +
+		"it reads. Use `fencerider dead-letters count` for monitoring. The command can read at most 10,000\n" +
+		"messages in one scan of the queue.\n\n" +
 		"The command connects to FENCERIDER_AMQP_URL, and also requires rabbitmqctl or the management API."
 	cmd.Example += "\n  fencerider dead-letters list jobs --since 2h\n  fencerider dead-letters list jobs --since 2h --kind 'orders.*'"
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print the output as JSON")
