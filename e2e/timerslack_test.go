@@ -20,7 +20,11 @@ func TestWorkerInheritsNoTimerSlack(t *testing.T) {
 	require.NoError(t, err)
 	w := harness.NewWorld(t)
 	out := &harness.Output{}
-	const script = `echo "worker $(cat /proc/self/timerslack_ns), sidecar $(cat /proc/$PPID/timerslack_ns)."`
+	// The thread that starts the worker gets its original slack back, and that can be any thread, including the main
+	// one. So the script reads every thread of the sidecar, and reports the second-lowest slack.
+	const script = `
+		sidecar=$(for thread in $(ls /proc/$PPID/task); do cat /proc/$thread/timerslack_ns; done | sort -n | sed -n 2p)
+		echo "worker $(cat /proc/self/timerslack_ns), sidecar $sidecar."`
 
 	s := w.StartWith("static", out, []string{"exec", "--", "sh", "-c", script}, "FENCERIDER_LEASE_TARGET_ID=target")
 
