@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -93,7 +94,21 @@ func (s *DedicatedStore) Start() {
 	// data directory.
 	s.Cmd.Stdout = io.Discard
 	require.NoError(s.T, s.Cmd.Start())
-	leasetest.Eventually(s.T, "the lease store answers", func() bool { return s.Try("PING") == nil })
+	leasetest.Eventually(s.T, "the lease store answers", s.ping)
+}
+
+// ping returns nil if the server responds. Otherwise the error includes the end of the server's
+// log, which is the only record of why a server didn't start.
+func (s *DedicatedStore) ping() error {
+	err := s.Try("PING")
+	if err == nil {
+		return nil
+	}
+	log, readErr := os.ReadFile(filepath.Join(s.Dir, "log"))
+	if readErr != nil {
+		return errors.Join(err, readErr)
+	}
+	return fmt.Errorf("%w; the server's log ends with:\n%s", err, log[max(0, len(log)-4096):])
 }
 
 // Kill sends SIGKILL to the server and waits for it to exit.
