@@ -6,7 +6,7 @@
 ARG VERSION=devel
 ARG REVISION=
 
-FROM golang:1.26.8 AS build
+FROM golang:1.27.5 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

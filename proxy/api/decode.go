@@ -37,10 +37,7 @@ func decode(body []byte, into any, known ...string) error {
 	}
 	if err := json.Unmarshal(body, into); err != nil {
 		if te, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && te.Field != "" {
-			// Report only the JSON field name. The path before it names embedded Go structs, which
-			// mean nothing to the caller.
-			field := te.Field[strings.LastIndexByte(te.Field, '.')+1:]
-			return &leaseclient.InvalidError{Field: field, Reason: "has the wrong JSON type or is out of range"}
+			return &leaseclient.InvalidError{Field: topLevelField(te.Field), Reason: "has the wrong JSON type or is out of range"}
 		}
 		return &leaseclient.InvalidError{Field: "body", Reason: "must be a JSON object"}
 	}

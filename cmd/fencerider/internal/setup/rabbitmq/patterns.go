@@ -8,12 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dlclark/regexp2"
+	"github.com/dlclark/regexp2/v2"
 )
 
-// possessive matches a possessive PCRE quantifier such as "*+", which neither regexp nor regexp2
-// supports. [Matches] substitutes the plain quantifier, which matches the same names and possibly
-// more.
+// possessive matches a possessive PCRE quantifier such as "*+", which regexp doesn't support.
+// [Matches] substitutes the plain quantifier, which matches the same names and possibly more.
 var possessive = regexp.MustCompile(`([^\\][*+?}])\+`)
 
 // escape matches either a \Q...\E quoted section, whose \E is optional at the end of the pattern,
