@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # Tests kill processes whose children must be reaped, and set the clock of a running sidecar.
       # Those of the compose file create network and mount namespaces, which Docker's capabilities, seccomp and AppArmor forbid.
       options: --init --privileged --shm-size 2g
@@ -36,6 +36,9 @@ jobs:
         uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: ${{ inputs.command }}
         run: bash -c "$COMMAND"
         env:

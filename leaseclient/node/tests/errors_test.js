@@ -46,7 +46,9 @@ test('the sidecar hears why a run has failed', async (t) => {
     }))
     const all = []
     for (;;) {
-      const line = JSON.parse((await lines.next()).value)
+      const next = await lines.next()
+      assert.ok(!next.done, 'the library closed its connection')
+      const line = JSON.parse(next.value)
       if (line.ack === lease) return all
       all.push(line)
     }
