@@ -3,9 +3,8 @@ package couch
 import (
 	"io"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // slowList is a list whose rows arrive at a steady pace. A read returns all rows that have arrived.
@@ -52,7 +51,7 @@ func TestListIsReadInFewPieces(t *testing.T) {
 		{"a fast list", 50_000_000, 20_000, 3000, 64 << 10, 5 * time.Millisecond},
 		{"a list that arrives at once", 1_000_000, 1_000_000, 32, 1_000_000, time.Millisecond},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			l := &slowList{begun: time.Now(), size: tc.size, rate: tc.rate}
 			b := &pacedBody{ReadCloser: l, begun: l.begun}
 			buf := make([]byte, 32<<10)

@@ -12,7 +12,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -290,7 +289,7 @@ func TestTimeToSendEndsAMarginBeforeTheArrivalBound(t *testing.T) {
 		{store: 2 * time.Second, sidecar: 3 * time.Second, want: 1700 * time.Millisecond},
 		{store: 3 * time.Second, sidecar: 2 * time.Second, want: 1800 * time.Millisecond},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			b := virtualFixture(t, valkeystore.LatestFormat, c.store)
 			gate, _ := runs(t, Options{Log: b.store, Clock: b.options.Clock, Bound: c.sidecar, SweepInterval: -1})
 			l := b.acquire(t, "one")
@@ -314,7 +313,7 @@ func TestCancelledBeginIsWithdrawnOnlyIfStoreDoesNotReply(t *testing.T) {
 		{repliesAfter: bound / 3, returnsAfter: bound / 3},
 		{repliesAfter: bound, returnsAfter: bound / 2, code: leaseclient.CodeOutcomeUnknown},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			b := virtualFixture(t, valkeystore.LatestFormat, bound)
 			l, start := b.acquire(t, "one"), time.Now()
 			log := &repliesFrom{CommitLog: b.store, at: start.Add(tc.repliesAfter)}

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // TestPiggybackedOutcomesSurviveStoreDataLoss: the store comes back without the Begin that took endings
@@ -17,7 +17,7 @@ import (
 func TestPiggybackedOutcomesSurviveStoreDataLoss(t *testing.T) {
 	for format := 1; format <= 2; format++ {
 		t.Run(fmt.Sprint("format=", format), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				b := virtualFixture(t, format, bound)
 				r := &recorder{}
 				c, _ := b.coordinator(t, r, -1)

@@ -4,17 +4,17 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestEventsReportBeginAndCommitDurations(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := new(tap).attach(t)
 		log.begin = func(context.Context, leaseclient.BeginRequest) error {
 			advance(10 * time.Millisecond)
@@ -43,7 +43,7 @@ func TestEventsReportBeginAndCommitDurations(t *testing.T) {
 }
 
 func TestSettlementThatSucceedsReportsItsCommitsAndNoFailure(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := new(tap).attach(t)
 		var settled []string
 		rounds := 0
@@ -74,7 +74,7 @@ func (l lateReplies) Begin(ctx context.Context, r leaseclient.BeginRequest) (*le
 }
 
 func TestSlowStoreDoesNotCountAsTheTimeOfAPublish(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := new(tap).attach(t)
 		var got []time.Duration
 		events := Events{Published: func(took time.Duration) { got = append(got, took) }}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -14,7 +15,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -83,7 +83,7 @@ type fixture struct {
 // virtual runs a test in virtual time, with the real scripts on an in-memory server.
 func virtual(t *testing.T, f func(t *testing.T, b *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) { f(t, virtualFixture(t, valkeystore.LatestFormat, bound)) })
+	synctest.Test(t, func(t *testing.T) { f(t, virtualFixture(t, valkeystore.LatestFormat, bound)) })
 }
 
 // virtualFixture makes a namespace inside a bubble.

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // outage has the store refuse every call of some kinds, and counts the calls of the first kind.
@@ -48,7 +47,7 @@ func TestOutcomeIsRepeatedAboutEveryTwoSecondsDuringAnOutage(t *testing.T) {
 }
 
 func TestSettlementIsRepeatedAboutEverySecondAndReportsEachFailure(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := new(tap).attach(t)
 		var reported atomic.Int64
 		c, _ := runs(t, Options{Log: log, Clock: log.options.Clock, SweepInterval: -1, Events: Events{

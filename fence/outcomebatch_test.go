@@ -14,7 +14,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // callLog accepts everything, and notes each call with its time and the number of its endings.
@@ -56,7 +55,7 @@ func TestOutcomeBatchPiggybacksOnNextCallOfJob(t *testing.T) {
 		{"refused writes", time.Millisecond, leaseclient.OutcomeRefused, true, "begin+0@0 end+1@0 begin+0@1 end+1@4 release+0@4"},
 		{"failed release", time.Millisecond, leaseclient.OutcomeConfirmed, false, "begin+0@0 begin+1@1 release+1@4 end+1@4"},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, err := New(Options{Log: log, SweepInterval: -1})
 			require.NoError(t, err)
@@ -95,7 +94,7 @@ func TestOutcomeOfFailedWriteIsNotDelayed(t *testing.T) {
 		{leaseclient.OutcomeRefused, false, "end+16@0 end+2@0"},
 		{leaseclient.OutcomeCancelled, true, "end+16@0 end+1@0"},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, err := New(Options{Log: log, SweepInterval: -1})
 			require.NoError(t, err)
@@ -144,7 +143,7 @@ func TestOutcomePiggybackedOnRefusedBeginIsResent(t *testing.T) {
 // The endings of a busy lock rest after a call. A Begin takes one of them along, and no Begin follows.
 func TestOutcomeWaitsForTheNextBeginFor20ms(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, err := New(Options{Log: log, SweepInterval: -1})
 		require.NoError(t, err)
@@ -177,7 +176,7 @@ func TestOutcomeCarriesItsReceipt(t *testing.T) {
 
 func TestOutcomeQueueDropsIdleLocksAndBoundsRecentOutcomes(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c, _ := runs(t, Options{Log: &callLog{}, SweepInterval: -1})
 		confirmed := slices.Repeat([]leaseclient.Ending{{Outcome: leaseclient.OutcomeConfirmed, Forget: true}}, busyOutcomeBatch)
 		for n := range 2 * maxRecentOutcomes / busyOutcomeBatch {
@@ -244,7 +243,7 @@ func TestNilOutcomeBatchDoesNotDelayRelease(t *testing.T) {
 // The next job of a lock may begin before the last one has stopped its gathering.
 func TestOnlyStoppingLatestBatchFlushesDelayedOutcomes(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, _ := runs(t, Options{Log: log, SweepInterval: -1})
 		earlier, latest := c.BatchOutcomes("lock"), c.BatchOutcomes("lock")
@@ -271,7 +270,7 @@ func (l slowEnds) End(ctx context.Context, lockKey, claimer string, outcomeList 
 // The store would refuse a release that overtakes an ending.
 func TestReleaseWaitsForOutcomesThatAreInFlight(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		log := &callLog{start: time.Now()}
 		c, _ := runs(t, Options{Log: slowEnds{log}, SweepInterval: -1})
 		g := c.BatchOutcomes("lock")
@@ -292,7 +291,7 @@ func TestOutcomesAreDelayedOnlyForBusyLockWithoutBacklog(t *testing.T) {
 	for first, want := range map[int]string{
 		busyOutcomeBatch - 1: "end+15@0 end+1@0", maxOutcomeBatch - 1: "end+255@0 end+1@20", maxOutcomeBatch: "end+256@0 end+1@0",
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			log := &callLog{start: time.Now()}
 			c, _ := runs(t, Options{Log: log, SweepInterval: -1})
 			for _, n := range []int{first, 1} {

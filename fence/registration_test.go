@@ -5,12 +5,12 @@ import (
 	"context"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -50,7 +50,7 @@ func (c distantConn) Write(p []byte) (int, error) {
 // The registration ends at each moment around the deadline of the first request.
 func TestFirstWriteIsAcceptedWhenItsRegistrationUsesUpTheBound(t *testing.T) {
 	for takes := bound - 5*roundTrip; takes <= bound+roundTrip; takes += roundTrip / 2 {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			b := virtualFixture(t, valkeystore.LatestFormat, bound)
 			b.options.Registry, b.options.TrustHistory = slowRegistry{takes: takes}, false
 			b.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -31,7 +31,7 @@ func TestDocumentThatASettlerHasTriedIsSettledUnlessItHasArrived(t *testing.T) {
 	for _, outcome := range []leaseclient.Outcome{leaseclient.OutcomeCancelled, leaseclient.OutcomeRefused, leaseclient.OutcomeConfirmed} {
 		for _, e := range []lateOutcome{{outcome, false, false}, {outcome, false, true}, {outcome, true, false}, {outcome, true, true}} {
 			t.Run(fmt.Sprintf("%+v", e), func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					var want []string
 					if e.tried && outcome != leaseclient.OutcomeConfirmed {
 						want = []string{"a", "b"}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // requireSuccessorCommits has the next lease commit, and looks whether everything before it was ended in order,
@@ -93,7 +92,7 @@ func everyWay(t *testing.T, name string, f func(t *testing.T, l *tap, way leasec
 	t.Helper()
 	for _, way := range ways {
 		t.Run(name+", "+string(way), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) { f(t, new(tap).attach(t), way) })
+			synctest.Test(t, func(t *testing.T) { f(t, new(tap).attach(t), way) })
 		})
 	}
 }
@@ -158,7 +157,7 @@ func TestSettlementSurvivesTheFailureOfEveryCall(t *testing.T) {
 			for step, reached := int64(1), true; reached; step++ {
 				var n atomic.Int64
 				t.Run(fmt.Sprintf("%s, call %d, done %v", way, step, done), func(t *testing.T) {
-					bubble.Test(t, func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
 						new(tap).attach(t).finishes(t, &recorder{}, way, func(string) (bool, bool) { return n.Add(1) == step, done })
 					})
 				})
@@ -171,7 +170,7 @@ func TestSettlementSurvivesTheFailureOfEveryCall(t *testing.T) {
 // TestSettlementLeavesUnknownKindsToOthers: one that knows no documents finishes messages up to
 // the first document, and nothing behind it.
 func TestSettlementLeavesUnknownKindsToOthers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		l.accepts(t)
 		c, stop := runs(t, Options{Log: l, Clock: l.options.Clock, SweepInterval: time.Second, Replayers: map[leaseclient.Kind]Replayer{leaseclient.KindPublish: &recorder{}}})
@@ -261,7 +260,7 @@ func TestCancelledWaitLeaksNoState(t *testing.T) {
 	} {
 		for _, ends := range []string{"caller", "sidecar"} {
 			t.Run(name+", the "+ends+" goes", func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
 					s := &scene{log: new(tap).attach(t)}
 					s.log.fault = func(string) (bool, bool) { return s.storeDown.Load(), true }
 					broker := &recorder{answer: func(leaseclient.Entry) (leaseclient.Outcome, error) {

@@ -17,7 +17,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -131,7 +130,7 @@ func (*manyLocks) Unsettled(_ context.Context, _ int, after leaseclient.Unsettle
 // next one goes on behind them.
 func TestSweeperRoundIsBounded(t *testing.T) {
 	log := &manyLocks{}
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		_, stop := runs(t, Options{Log: log, Clock: &leasetest.Clock{}, SweepInterval: time.Second})
 		for _, want := range []int64{sweepLocks, listedLocks} {
 			advance(time.Second)
@@ -147,7 +146,7 @@ func TestSweeperRoundIsBounded(t *testing.T) {
 // TestStoppedSweeperDoesNotBlockOthers has it end while it finishes the first of two commits, when
 // the second may still be on its way.
 func TestStoppedSweeperDoesNotBlockOthers(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := new(tap).attach(t)
 		c, stop := l.sidecar(t, nil, -1)
 		begin(t, c, l.lease(1), "old")
@@ -210,7 +209,7 @@ func (l *shardedLocks) Unsettled(_ context.Context, shard int, _ leaseclient.Uns
 // sweepsFor runs a sweeper for a while. It returns the locks that each round has counted, the number of reported failures,
 // and the blocked locks.
 func sweepsFor(t *testing.T, d time.Duration, log leaseclient.CommitLog) (rounds []int, failures int, blocked []Blocked) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c, stop := runs(t, Options{Log: log, Clock: &leasetest.Clock{}, SweepInterval: time.Second, Events: Events{
 			Swept:  func(locks int) { rounds = append(rounds, locks) },
 			Failed: func(string, error) { failures++ },

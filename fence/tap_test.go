@@ -6,12 +6,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -50,7 +50,7 @@ func (l *tap) attach(t *testing.T) *tap {
 // tapped runs a test with a coordinator behind a tap.
 func tapped(t *testing.T, l *tap, e Replayer, f func(t *testing.T, c *Coordinator)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		c, _ := l.attach(t).sidecar(t, e, -1)
 		f(t, c)
 	})

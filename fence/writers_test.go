@@ -7,12 +7,12 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // TestResumedLeaseFinishesItsOwnCommitsFirst: the process before has died with
@@ -125,7 +125,7 @@ func TestLateEndDoesNotLetASuccessorOvertakeASettler(t *testing.T) {
 func TestCommitThatTheLogHasForgotten(t *testing.T) {
 	for name, over := range map[string]bool{"is accepted anew": false, "is told as unknown": true} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				l, r := new(tap).attach(t), &recorder{}
 				var forgotten []string
 				c, stop := runs(t, Options{
@@ -162,7 +162,7 @@ func TestCommitThatTheLogHasForgotten(t *testing.T) {
 
 // TestOutcomeThatTheLogHasForgotten: the entry is back, and nothing is sent for it.
 func TestOutcomeThatTheLogHasForgotten(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l, r := new(tap).attach(t), &recorder{}
 		c, stop := l.sidecar(t, r, -1)
 		defer stop()

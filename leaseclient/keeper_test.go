@@ -13,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // scriptedStore is a store whose renewals are scripted. It keeps its own time.
@@ -86,7 +85,7 @@ func advance(d time.Duration) { <-time.After(d) }
 // withKeeper runs a keeper inside a bubble.
 func withKeeper(t *testing.T, ttl, life time.Duration, s *scriptedStore, f func(k *leaseclient.Keeper)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s.clock = &leasetest.Clock{}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{Store: s, Clock: s.clock, Acquired: s.acquired(ttl, life)})
 		f(k)
@@ -121,7 +120,7 @@ func TestKeeperRenewsAfterAThirdOfTheTTL(t *testing.T) {
 
 // TestKeepersOfOneProcessRenewTogether: most of what a renewal costs is to wake up for it.
 func TestKeepersOfOneProcessRenewTogether(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		clock := &leasetest.Clock{}
 		stores := make([]*scriptedStore, 1000)
 		var keepers []*leaseclient.Keeper
@@ -200,7 +199,7 @@ func TestKeeperLosses(t *testing.T) {
 // keepers that sleep through as by one that looks by itself, and that OnLost is called
 // once.
 func TestKeepersShareOneClockWatcher(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		clock := &leasetest.Clock{}
 		var notices leaseclient.Notices
@@ -308,7 +307,7 @@ func TestLossIsReportedOnTimeDespiteCallsInFlight(t *testing.T) {
 // the lease included.
 func TestKeeperReportsEveryRenewal(t *testing.T) {
 	var told []leaseclient.Attempt
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &scriptedStore{clock: &leasetest.Clock{}}
 		s.renew = func(n int) error {
 			advance(20 * time.Millisecond)

@@ -13,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fakeWatcher is a watcher whose notices the test sends.
@@ -33,7 +32,7 @@ func (w fakeWatcher) Watch(ctx context.Context, f func(leaseclient.Notice)) erro
 // withNotices runs notices inside a bubble until the test function ends.
 func withNotices(t *testing.T, f func(t *testing.T, h *leaseclient.Notices, notify func(leaseclient.Notice))) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		h, w := new(leaseclient.Notices), fakeWatcher{make(chan leaseclient.Notice)}
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -98,7 +97,7 @@ func TestKeeperRenewsAfterANoticeGap(t *testing.T) {
 }
 
 func TestAdoptedLeaseIsInspectedAndNeverRenewed(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &scriptedStore{clock: &leasetest.Clock{}}
 		looks := 0
 		s.inspect = func() error { looks++; return nil }
@@ -138,7 +137,7 @@ func TestAdoptedLeaseIsInspectedAndNeverRenewed(t *testing.T) {
 
 // TestAdoptedLeaseOfStarIntelIsRenewedAndReleased: nobody else does it.
 func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &scriptedStore{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true, Renewable: true,
@@ -159,7 +158,7 @@ func TestAdoptedLeaseOfStarIntelIsRenewedAndReleased(t *testing.T) {
 }
 
 func TestAdoptedLeaseEndsWithItsRecord(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &scriptedStore{clock: &leasetest.Clock{}}
 		k := leaseclient.StartKeeper(t.Context(), leaseclient.KeeperOptions{
 			Store: s, Clock: s.clock, Acquired: s.acquired(30*time.Second, time.Hour), Adopted: true,
@@ -269,7 +268,7 @@ func TestWaitIsBounded(t *testing.T) {
 		}, "", -1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
 				w := leaseclient.NewWaiter(&contendedStore{answer: c.answer}, nil, 0, 0)
 				_, err := w.Acquire(t.Context(), waitRequest(c.deadline), c.wait)
@@ -285,7 +284,7 @@ func TestWaitIsBounded(t *testing.T) {
 }
 
 func TestWaitersAreBoundedAndEndWithTheirContext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := leaseclient.NewWaiter(&contendedStore{answer: func(int) error { return conflict() }}, nil, time.Minute, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 3)

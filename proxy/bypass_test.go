@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -12,7 +13,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/fence/policy"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // stubRabbit closes one connection, and returns.
@@ -46,7 +46,7 @@ func TestWorkerThatNeverConnectsGetsOneWarning(t *testing.T) {
 		"a short connection": {rules: forJobs, connects: true},
 		"no rule for jobs":   {rules: forWrites},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			rules, err := policy.Parse([]byte(c.rules), policy.ParseOptions{})
 			require.NoError(t, err)
 			core, logs := observer.New(zap.WarnLevel)

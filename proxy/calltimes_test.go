@@ -5,17 +5,17 @@ import (
 	"net/http/httptest"
 	"testing"
 	"testing/fstest"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
 func TestCallTimesCoverTheLastMinute(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var times CallTimes
 		times.Add("couchdb", 70*time.Millisecond)
 

@@ -5,13 +5,13 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
@@ -58,7 +58,7 @@ func TestSlowReaderGetsLossOrEOFInTime(t *testing.T) {
 		"a restart":                     {hubLeases, control.Event{Event: control.EventRestart}, false},
 		"a loss beyond the backlog":     {2 * eventsPerLease * hubLeases, control.Event{Event: control.EventLost}, false},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			heard, after := readBehindBurst(t, c.burst, c.loss)
 
 			assert.Equal(t, c.heard, heard, name)
@@ -68,7 +68,7 @@ func TestSlowReaderGetsLossOrEOFInTime(t *testing.T) {
 }
 
 func TestSlowReaderKeepsItsStreamWhileNoLossWaits(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		heard, _ := readBehindBurst(t, hubLeases, control.Event{Event: control.EventAcquired})
 
 		assert.True(t, heard)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -18,7 +19,6 @@ import (
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
@@ -156,7 +156,7 @@ func TestWorkerThatDoesNotReadStaysConnected(t *testing.T) {
 }
 
 func TestReaderThatKeepsReadingSurvivesABurst(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		snapshot := func(func(leaseclient.Identity) bool) control.Event { return newEvent(control.EventSnapshot) }
 		h := newHub(zap.NewNop(), hubLeases, snapshot, nil, nil, func() { t.Error("a reader was dropped") })
 		worker, sidecar := net.Pipe()

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -12,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 )
 
@@ -25,7 +25,7 @@ type watchedWorker struct {
 
 // withWatchedWorker runs a test in virtual time. The worker is expected to consume once it has done so, and has just stopped.
 func withWatchedWorker(t *testing.T, test func(t *testing.T, m *watchedWorker)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		m := &watchedWorker{}
 		m.consuming, m.expected = m.consumes.Load, func(seen bool) bool { return seen }
 		m.reachable = func(context.Context) bool { m.probes.Add(1); return !m.brokerDown.Load() }

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,7 +17,6 @@ import (
 
 	"github.com/starintel/fencerider/fence/workers"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/control"
 	"github.com/starintel/fencerider/proxy/roster"
@@ -84,7 +84,7 @@ func TestStatusPageIsCachedForFiveSeconds(t *testing.T) {
 		callers.Wait()
 	}
 
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		manyLook(func(int) string { return "" })
 		assert.EqualValues(t, 3, readings.Swap(0))
 		assert.EqualValues(t, 3, probes.Swap(0))

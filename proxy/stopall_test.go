@@ -4,18 +4,17 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestShutdownDoesNotWaitForAServerThatOverrunsItsPhase(t *testing.T) {
 	const limit = 10 * time.Second
 	errAborted := errors.New("aborted")
 	for cleanUp, want := range map[time.Duration]error{abortTimeout / 2: errAborted, time.Minute: context.DeadlineExceeded} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			s, start := &Sidecar{}, time.Now()
 			defer s.group.Wait()
 			ctx, cancel := context.WithTimeout(t.Context(), limit)

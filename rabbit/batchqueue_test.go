@@ -3,11 +3,10 @@ package rabbit
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestBatchesThatWaitAreJoinedWithinBounds(t *testing.T) {
@@ -33,7 +32,7 @@ func TestReaderWaitsOnceItsBatchesReachALimit(t *testing.T) {
 		"full batches":             {batchCommands, 1, 3},
 		"large messages":           {1, batchBytes, 3},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			q, batch := newBatchQueue(), slices.Repeat([]command{{frame: make([]byte, c.size)}}, c.commands)
 			for range c.batches {
 				require.False(t, q.isFull(), name)

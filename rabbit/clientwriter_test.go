@@ -13,13 +13,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/budget"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // queueing runs a test in virtual time with the queue to a worker, and that worker's socket. Nothing writes the queue yet.
 func queueing(t *testing.T, test func(t *testing.T, w *clientWriter, worker net.Conn)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		w := newClientWriter(near, func(int, int) {})
 		defer func() { _, _ = near.Close(), far.Close() }()
@@ -157,7 +156,7 @@ func TestLastInputOfAWorkerIsDiscardedWithinBounds(t *testing.T) {
 		"a slow worker":   {pause: 1500 * time.Millisecond, takes: 5 * time.Second, mib: 3},
 		"a silent worker": {pause: 3 * time.Second, takes: linger},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			near, far := net.Pipe()
 			sent := make(chan int)
 			go func() {

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence/workers"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/settle"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -58,7 +57,7 @@ func (s lateSocket) SetReadDeadline(t time.Time) error {
 // reading runs a test in virtual time. The worker writes to the socket, and a reader takes every byte from the intake.
 // between says whether the reader is between two messages.
 func reading(t *testing.T, between bool, test func(t *testing.T, in *intake, worker net.Conn)) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		defer func() { _ = far.Close() }()
 		in := &intake{conn: lateSocket{near}, onBytes: func(int, int) {}, received: received}

@@ -2,18 +2,18 @@ package rabbit
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestFinishedJobWakesConnectionsOnlyDuringAnAlarm(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, _ := unconfirmed()
 		s, c := w.l.server, &conn{}
 		w.clock, s.conns = time.Now(), map[*conn]struct{}{c: {}}

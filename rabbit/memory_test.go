@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -13,7 +14,6 @@ import (
 	"github.com/starintel/fencerider/fence/budget"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -149,7 +149,7 @@ func TestDeliveriesThatAWorkerDoesNotReadCountAsJobs(t *testing.T) {
 
 func TestMessageWaitsForMemoryAsLongAsTheBrokerHasAnAlarm(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		memory := budget.New(budget.SmallWriteBytes)
 		memory.Open().Add(budget.SmallWriteBytes)
 		s := &Server{opts: Options{Timeout: time.Second}}
@@ -174,7 +174,7 @@ func TestLargeUnfencedMessageReturnsItsMemoryOnceItIsWritten(t *testing.T) {
 
 func TestMessageIsNotDroppedForMemoryThatAWaitingDocumentHolds(t *testing.T) {
 	t.Parallel()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		memory := budget.New(budget.SmallWriteBytes)
 		memory.Open().Add(budget.SmallWriteBytes)
 		s := &Server{opts: Options{Timeout: time.Second}}

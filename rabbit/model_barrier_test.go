@@ -15,7 +15,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
@@ -25,7 +24,7 @@ func TestBarrierPassesNoEarlierPublishInTheModel(t *testing.T) {
 	t.Parallel()
 	unwoken := 0
 	for seed := range uint64(300) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := newBarrierWorld(seed)
 			defer close(w.turn)
 			steps := []func(){w.send, w.decide, w.acknowledge, w.acknowledge, w.passTime}

@@ -6,9 +6,8 @@ import (
 	"net"
 	"net/http"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // oneConn is a listener with a single connection.
@@ -37,7 +36,7 @@ func TestTransportFailsOverOnlyFromAnUnresponsiveNode(t *testing.T) {
 		"every node is slow": {func(string, string) bool { return true }, "a"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				tr := NewTransport(Options{Hosts: []string{"a", "b", "c"}})
 				defer tr.CloseIdleConnections()
 				tr.nodes.Connect = func(_ context.Context, _, node string) (net.Conn, error) {

@@ -8,13 +8,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/couch/request"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const lockoutTime = 5 * time.Minute
@@ -74,7 +74,7 @@ func statusFor(t *testing.T, c Couch, method, database string) int {
 func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 	for _, method := range []string{http.MethodGet, http.MethodHead, http.MethodPut} {
 		for _, wasRight := range []bool{false, true} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var logins LoginThrottle
 				server := &lockingServer{password: "new"}
 				ask := func() int { return statusFor(t, logins.Wrap(server.client("old")), method, "db") }
@@ -103,7 +103,7 @@ func TestWrongPasswordLocksNobodyOutAndRecovers(t *testing.T) {
 }
 
 func TestLockoutIsReportedAndItsEndDetectedQuickly(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		server := &lockingServer{password: "right"}
 		healthy := new(LoginThrottle).Wrap(server.client("right"))
 		start := time.Now()
@@ -122,7 +122,7 @@ func TestLockoutIsReportedAndItsEndDetectedQuickly(t *testing.T) {
 }
 
 func TestOnlySidecarCredentialsStartABackoff(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		server := &lockingServer{password: "right"}
 		own, worker := new(LoginThrottle).Wrap(server.client("right")), server.client("wrong")
 		worker.Transport = own.Transport
@@ -145,7 +145,7 @@ func TestLongBackoffOnlyIfServerMayLockOut(t *testing.T) {
 		"4.0":                {header: "CouchDB/4.0.0 (Erlang OTP/27)"},
 		"a proxy's version":  {header: "nginx/1.26.3", welcome: `{"version":"1.26.3"}`},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			server.password = "other"
 			sidecar := new(LoginThrottle).Wrap(server.client("own"))
 			for start := time.Now(); time.Since(start) < time.Minute; time.Sleep(time.Second) { // virtual time: one request a second

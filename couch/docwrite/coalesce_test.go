@@ -17,7 +17,6 @@ import (
 	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // revsDiffServer answers _revs_diff, and records who has asked for which documents.
@@ -70,7 +69,7 @@ func (l *revsDiffServer) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // TestWinnerIsQueriedOnceForEachDocument: an answer for another document is left out.
 func TestWinnerIsQueriedOnceForEachDocument(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		way := &revsDiffServer{asked: make(map[string][]string), surplus: true}
 		c := &Client{Couch: client.Couch{URL: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}}
 		ids := []string{"ü/<b>", "a", "a", `"`}
@@ -89,7 +88,7 @@ func TestWinnerIsQueriedOnceForEachDocument(t *testing.T) {
 // another user.
 func TestWinnerQueriesAreSharedWithinALogin(t *testing.T) {
 	for _, fails := range []bool{false, true} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			way := &revsDiffServer{asked: make(map[string][]string), fails: fails}
 			w := &Writer{Client: &Client{Couch: client.Couch{URL: &url.URL{Scheme: "http", Host: "couch"}, Transport: way}}, Cache: NewCache()}
 			var group sync.WaitGroup

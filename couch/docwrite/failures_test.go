@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,7 +16,6 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // faultyTransport answers writes, or all requests, with one status. Without a status they get no answer.
@@ -41,7 +41,7 @@ func TestSettlementWaitsIndefinitelyOnlyInAnOutage(t *testing.T) {
 	require.NoError(t, err)
 	for _, status := range []int{0, 401, 408, 409, 425, 429, 500, 502, 503, 504, 507} {
 		for _, all := range []bool{false, true} {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				e := &Replayer{
 					Client: &Client{Couch: client.Couch{URL: &url.URL{}, Transport: faultyTransport{status, all}}}, Login: login("admin"), Memos: &fencetest.MemoStore{}, Logger: zap.NewNop(),
 				}
@@ -63,7 +63,7 @@ func TestSettlementWaitsIndefinitelyOnlyInAnOutage(t *testing.T) {
 func TestSettlementTriesAnErrorTenTimes(t *testing.T) {
 	effect, err := Payload{Version: PayloadVersion, Database: "db", ID: "doc", StampPath: "fence", Doc: []byte(`{}`), Plan: Plan{Checked: true}}.Encode()
 	require.NoError(t, err)
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		e := &Replayer{
 			Client: &Client{Couch: client.Couch{URL: &url.URL{}, Transport: faultyTransport{status: 507}}}, Login: login("admin"), Memos: &fencetest.MemoStore{}, Logger: zap.NewNop(),
 		}

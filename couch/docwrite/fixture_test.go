@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -19,7 +20,6 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fixture is a writer and an effector in front of a model of CouchDB, in virtual time. The scene is also
@@ -49,7 +49,7 @@ type memo struct {
 // withFixture runs a test in a new scene.
 func withFixture(t *testing.T, f func(t *testing.T, s *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &fixture{
 			t: t, start: time.Now(), gate: fencetest.Gate{Bound: time.Hour}, memos: map[[2]string]memo{},
 			server: couchtest.Server{Rule: couchtest.Anybody, Docs: map[string]*couchtest.Document{}},

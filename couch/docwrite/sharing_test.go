@@ -6,8 +6,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // flightLog records the groups that were sent. Each of them takes some time.
@@ -45,7 +43,7 @@ func TestCallsThatWaitShareARequest(t *testing.T) {
 		{"so have its bytes", 10 * time.Millisecond, 4, maxSharedBytes/2 + 1, []int{1, 1, 1, 1}, 40 * time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var s sharedRequests[int]
 				f := &flightLog{takes: c.takes}
 				answers, start := make([]int, c.calls), time.Now()
@@ -74,7 +72,7 @@ func TestCallsThatWaitShareARequest(t *testing.T) {
 
 // TestSlowRequestDelaysOneGroup: later calls wait for the next request.
 func TestSlowRequestDelaysOneGroup(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var s sharedRequests[int]
 		var group sync.WaitGroup
 		defer group.Wait()

@@ -19,7 +19,6 @@ import (
 	"github.com/starintel/fencerider/couch/client"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // slowCouch is a CouchDB with one replica, in virtual time. It reads at once, and responds after a delay.
@@ -120,7 +119,7 @@ func TestRealCouchDBReportsMissingEntries(t *testing.T) {
 }
 
 func TestLookupsThatArriveDuringAReadShareTheNext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newLookups(t, &slowCouch{delay: time.Millisecond})
 
 		for i := range 1 + 2*maxSharedIDs {
@@ -133,7 +132,7 @@ func TestLookupsThatArriveDuringAReadShareTheNext(t *testing.T) {
 }
 
 func TestLookupSeesAnEntryThatWasWrittenDuringAnEarlierRead(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newLookups(t, &slowCouch{delay: time.Millisecond})
 		l.start("first", 0)
 		l.start("late", 0)
@@ -149,7 +148,7 @@ func TestLookupSeesAnEntryThatWasWrittenDuringAnEarlierRead(t *testing.T) {
 }
 
 func TestLookupsReadByThemselvesIfTheSharedReadFails(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newLookups(t, &slowCouch{delay: time.Millisecond, refusesLists: true})
 		l.store("known", 7)
 
@@ -162,7 +161,7 @@ func TestLookupsReadByThemselvesIfTheSharedReadFails(t *testing.T) {
 }
 
 func TestSlowReadDelaysTheNextByNoMoreThanTheBound(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l, start := newLookups(t, &slowCouch{delay: time.Second}), time.Now()
 
 		l.start("first", 0)

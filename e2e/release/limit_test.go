@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const (
@@ -65,7 +65,7 @@ func runsTooLong(ctx context.Context, compilers string, subtests *progress) bool
 func TestCompilationDoesNotCountTowardsTheLimitOfATest(t *testing.T) {
 	t.Parallel()
 	compilers := t.TempDir()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const compilation = compileTime - time.Second/2
 		mark := filepath.Join(compilers, "1")
 		harness.MustWrite(t, mark, "")
@@ -88,7 +88,7 @@ func TestLimitOfATestCountsFromItsLastPassedSubtest(t *testing.T) {
 	}
 	for action, want := range limits {
 		compilers := t.TempDir()
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var subtests progress
 			time.AfterFunc(eventTime, func() {
 				_, _ = fmt.Fprintf(&subtests, `{"Action":%q,"Test":"TestMany/one"}`+"\n", action)

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/url"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +17,6 @@ import (
 	"github.com/starintel/fencerider/couch/registry"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -311,7 +311,7 @@ func (w *borrowWorld) writesAgain() {
 func TestWritesUnderBorrowedLeases(t *testing.T) {
 	seen := map[string]int{}
 	for seed := *firstSeed; seed < *firstSeed+*seeds && !t.Failed(); seed++ {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := newBorrowWorld(t, seed, seen)
 			w.losesData = seed%2 == 0
 			for i := 0; i < borrowSteps && !t.Failed(); i++ {
@@ -327,7 +327,7 @@ func TestWritesUnderBorrowedLeases(t *testing.T) {
 
 // inBorrowWorld runs one history that few seeds reach.
 func inBorrowWorld(t *testing.T, history func(*testing.T, *borrowWorld)) {
-	bubble.Test(t, func(t *testing.T) { history(t, newBorrowWorld(t, 0, map[string]int{})) })
+	synctest.Test(t, func(t *testing.T) { history(t, newBorrowWorld(t, 0, map[string]int{})) })
 }
 
 func TestBorrowedLeaseWhenStoreLosesItsAdopter(t *testing.T) {

@@ -13,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/fence/recovery"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -123,7 +122,7 @@ func TestTokensWithoutARegistry(t *testing.T) {
 		for _, epoch := range []uint64{0, 1, epochAboveClock} {
 			t.Run(fmt.Sprintf("trusted %v, epoch %d", trusts, epoch), func(t *testing.T) {
 				for seed := *firstSeed; seed < *firstSeed+(*seeds+3)/4 && !t.Failed(); seed++ {
-					bubble.Test(t, func(t *testing.T) {
+					synctest.Test(t, func(t *testing.T) {
 						w := newClockWorld(t, seed+epoch, trusts, epoch)
 						w.ofAPI = true
 						first, _ := w.work(w.locks[0], true)
@@ -141,7 +140,7 @@ func TestTokensWithoutARegistry(t *testing.T) {
 }
 
 func TestJobWithoutARegistrySurvivesARestartAndTakesTheFastPath(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const fastCallsOfAJob = 3 // grant, begin and release
 		w := newClockWorld(t, 0, true, 0)
 		w.stores = w.stores[:1]
@@ -188,14 +187,14 @@ func TestLaggingClockDoesNotLowerTokens(t *testing.T) {
 	}
 
 	t.Run("by the store", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w, sinceRestart := begin(t)
 			w.startProcesses()
 			finish(w, sinceRestart)
 		})
 	})
 	t.Run("by a process that has had no lease", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w, _ := begin(t)
 			w.valkey.SetClockError(0)
 			w.startProcesses()
@@ -205,7 +204,7 @@ func TestLaggingClockDoesNotLowerTokens(t *testing.T) {
 		})
 	})
 	t.Run("by a process that comes second", func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w, _ := begin(t)
 			w.valkey.SetClockError(0)
 			last, _ := w.work(w.locks[0], true)

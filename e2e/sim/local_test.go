@@ -3,10 +3,10 @@ package sim
 import (
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -30,7 +30,7 @@ func TestReleasedLocalLeaseCommitsInNoEarlierState(t *testing.T) {
 	for firstName, first := range localEvents {
 		for secondName, second := range localEvents {
 			t.Run(firstName+", then "+secondName, func(t *testing.T) {
-				bubble.Test(t, func(t *testing.T) { useAndRelease(t, first, second).tryEachState() })
+				synctest.Test(t, func(t *testing.T) { useAndRelease(t, first, second).tryEachState() })
 			})
 		}
 	}

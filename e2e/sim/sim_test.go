@@ -8,12 +8,12 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/starintel/fencerider/couch/couchtest"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -171,7 +171,7 @@ func TestSimulation(t *testing.T) {
 	var runs, writes, settlements, recoveries, fastCalls int
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		var j *checker
-		bubble.Test(t, func(t *testing.T) { j = simulate(t, seed) })
+		synctest.Test(t, func(t *testing.T) { j = simulate(t, seed) })
 		if len(j.violations) > 0 {
 			t.Fatalf("history:\n%s\n\nseed %d:\n%s", strings.Join(j.history, "\n"), seed, strings.Join(j.violations, "\n"))
 		}

@@ -22,7 +22,6 @@ import (
 	"github.com/starintel/fencerider/couch/registry"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -362,7 +361,7 @@ func TestAPILeasesAfterStoreRollback(t *testing.T) { runTokenWorlds(t, true) }
 func runTokenWorlds(t *testing.T, ofAPI bool) {
 	var all []string
 	for seed := *firstSeed * tokenSeeds; seed < (*firstSeed+*seeds)*tokenSeeds && !t.Failed(); seed++ {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			w := newTokenWorld(t, seed)
 			w.ofAPI = ofAPI
 			w.logf("seed %d", seed/tokenSeeds)

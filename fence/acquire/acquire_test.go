@@ -3,6 +3,7 @@ package acquire
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -11,7 +12,6 @@ import (
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -31,7 +31,7 @@ type fixture struct {
 
 func virtual(t *testing.T, test func(f *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f, clock := &fixture{t: t, link: leasetest.NewValkey(t).Link(t), incident: "incident"}, &leasetest.Clock{}
 		store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: clock, TrustHistory: true})
 		require.NoError(t, err, "open the store")

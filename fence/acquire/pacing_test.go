@@ -13,7 +13,6 @@ import (
 
 	"github.com/starintel/fencerider/fence/fencetest"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // slowConflicts is a store in which every lock is busy, and each reply takes a second.
@@ -30,7 +29,7 @@ func (s *slowConflicts) Acquire(context.Context, leaseclient.AcquireRequest) (*l
 }
 
 func TestOnlyRepeatedRequestsWaitForASlot(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const callers = 2 * maxPolls
 		store := &slowConflicts{}
 		q := New(Options{Store: store, Deadline: 5 * time.Second, MaxWaiters: callers})

@@ -9,7 +9,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const limit = 64 * SmallWriteBytes
@@ -24,7 +23,7 @@ func taking(t *testing.T, b *Budget, bytes int64) *Account {
 }
 
 func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		first, second := taking(t, b, limit/2), taking(t, b, limit/2)
 		third, small := taking(t, b, 2*SmallWriteBytes), taking(t, b, SmallWriteBytes)
@@ -47,7 +46,7 @@ func TestLargeWritesWaitInOrderAndSmallOnesPass(t *testing.T) {
 }
 
 func TestJobsNeverBlockWrites(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		jobs := b.Open()
 		if jobs.SetJobs(2 * limit); !b.JobShareExhausted() || !b.ShouldSpillJobs() {
@@ -63,7 +62,7 @@ func TestJobsNeverBlockWrites(t *testing.T) {
 }
 
 func TestWaitEndsWithARetryableRefusalAndFreesThoseBehind(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		taking(t, b, limit/2)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -110,7 +109,7 @@ func TestJobsAreSpilledAtAnEighthOfTheBudgetAndStopAtAQuarter(t *testing.T) {
 }
 
 func TestSmallWritesMayUseEveryByteThatJobsLeave(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		b.Open().SetJobs(SmallWriteBytes)
 		b.Open().Add(limit - 2*SmallWriteBytes)
@@ -129,7 +128,7 @@ func TestNilBudgetHasNoLimit(t *testing.T) {
 }
 
 func TestBudgetIsOverdrawnByOneWrite(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := New(limit)
 		b.Open().Add(limit)
 		first, second := taking(t, b, SmallWriteBytes), taking(t, b, SmallWriteBytes)

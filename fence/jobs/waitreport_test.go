@@ -21,7 +21,6 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -58,7 +57,7 @@ type replica struct {
 
 func withReplicas(t *testing.T, f func(all *replicas, a, b *replica)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		all := &replicas{t: t, valkey: leasetest.NewValkey(t), wait: time.Second}
 		a := all.start("a")
 		_, err := a.Init(t.Context(), valkeystore.InitOptions{Shards: 1})

@@ -16,7 +16,6 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // timed returns how much virtual time a function takes.
@@ -122,7 +121,7 @@ func (w stoppingWatcher) WatchAs(ctx context.Context, _ string, _ func(leaseclie
 
 func TestLogSaysWhenNoticesEndBeforeTheManager(t *testing.T) {
 	for w, warnings := range map[stoppingWatcher]int{{true, io.EOF}: 1, {false, io.EOF}: 0} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			m := NewManager(Options{Watcher: w, Audit: &watched{}, Clock: &leasetest.Clock{}, Logger: zap.New(core)})
 			m.Start(m.ctx, nil)

@@ -21,7 +21,6 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/state"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy/audit"
 )
 
@@ -45,7 +44,7 @@ type sidecar struct {
 // virtual runs a test with one sidecar in virtual time.
 func virtual(t *testing.T, f func(s *sidecar)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f((&sidecar{t: t, store: newStore(t)}).another(nil))
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,7 +17,6 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/state"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 const earlyRelease = "its accepted writes are still pending"
@@ -135,7 +135,7 @@ func TestDrainReturnsTheLastReplyOfTheStore(t *testing.T) {
 		"the store stops answering": {[]int{2, -1}, 2},
 		"the store never answers":   {[]int{-1}, -1},
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			start, log := time.Now(), &commitLog{answers: c.answers}
 			assert.Equal(t, c.left, Drain(t.Context(), log, identityOf("a"), time.Minute, time.Second), name)
 			assert.Less(t, log.asked, 600, "%s: the questions in a minute", name)
@@ -278,7 +278,7 @@ func TestFinishRepeatsAnUnconfirmedReleaseWhileThatCanHelp(t *testing.T) {
 }
 
 func TestEachOfManyLeasesEndsWithItsOwnWorker(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newLivenessFixture()
 		want := map[string]leaseclient.LossReason{}
 		for n := range 20 {
@@ -299,7 +299,7 @@ func TestEachOfManyLeasesEndsWithItsOwnWorker(t *testing.T) {
 
 func TestOnlyAPauseOfTheSidecarGivesAWorkerMoreTime(t *testing.T) {
 	for late, silent := range map[time.Duration]bool{time.Second: true, time.Second + 1: false} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			l := newLivenessFixture()
 			require.NoError(t, l.register("a", time.Second, false, nil), "tie a lease")
 			l.start("a", false)

@@ -4,14 +4,13 @@ import (
 	"context"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestDialSkipsSlowNodeAndRetriesItLast(t *testing.T) {
 	for other, want := range map[string]string{"works": "works", "dead": "slow"} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			n, reached := New("slow", other), ""
 			n.Connect = func(ctx context.Context, _, node string) (net.Conn, error) {
 				switch reached = node; node {

@@ -10,11 +10,10 @@ import (
 
 	"github.com/starintel/fencerider/fence/recovery"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestRegistryWatchFailsUntilTheReservationsAreRestored(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, results, failures := recovery.NewRegistryWatch(), make(chan error), 0
 		restore := func(ctx context.Context) error {
 			select {

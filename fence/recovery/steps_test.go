@@ -7,13 +7,13 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence/recovery"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // errStep is what a call fails with.
@@ -225,7 +225,7 @@ func TestVerifierRetriesUntilConclusive(t *testing.T) {
 		"it does not answer": {answers: []error{context.DeadlineExceeded}, asked: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				asked, done, failed := 0, 0, 0
 				p := recovery.NewVerifier(recovery.VerifierEvents{HistoryChanged: func(int) {}, Done: func(leaseclient.Proof) { done++ }, Failed: func(error) { failed++ }})
 				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

@@ -8,12 +8,11 @@ import (
 	"net/http/httptest"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestWritesCarryOnlyTheLeaseIDOfTheirJob(t *testing.T) {
@@ -47,7 +46,7 @@ func watchAttempt(l *listener, lease string, k leaseKind) (context.Context, *att
 }
 
 func TestAbsentSidecarCancelsOnlyTheLeasesItHeld(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newListener()
 		l.handle(event{Event: "snapshot", Leases: []leaseView{{ID: "message"}, {ID: "own"}}})
 		message, _ := watchAttempt(l, "message", deliveryLease)

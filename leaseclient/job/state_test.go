@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func ExampleTestLease() {
@@ -66,7 +64,7 @@ func TestContextWithoutALeaseHasNoState(t *testing.T) {
 
 func TestTokenOfAWorkerLeaseWaitsForItsEvent(t *testing.T) {
 	l := testListener()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		lease := leaseView{ID: testPrefix + "late", Token: 4}
 		ctx, r := newAttempt(t.Context(), lease.ID, workerLease)
 		_, ok := Token(ctx)
@@ -102,7 +100,7 @@ func TestCallbacksRunOnceAtTheLossAndDoneWaitsForThem(t *testing.T) {
 }
 
 func TestNoCallbackRunsAfterTheJob(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, r := newAttempt(t.Context(), "a", deliveryLease)
 		OnLost(ctx, func() { t.Error("an early callback runs") })
 
@@ -125,7 +123,7 @@ func TestStaleAttemptLeavesItsHeadersUnchanged(t *testing.T) {
 }
 
 func TestSilenceCancelsAnAttemptOnceItsLeaseMustHaveExpired(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newListener()
 		sidecar, conn := net.Pipe()
 		defer sidecar.Close()
@@ -177,7 +175,7 @@ func (c *pausedConn) Read(p []byte) (int, error) {
 }
 
 func TestWorkerPauseDoesNotCountAsSilence(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newListener()
 		l.handle(event{Event: "lease_acquired", Lease: leaseView{ID: "a", TTLMillis: 1000}})
 		ctx, _ := watchAttempt(l, "a", deliveryLease)

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // failure is a test that records the text with which it fails.
@@ -25,7 +23,7 @@ func (f *failure) Fatalf(format string, args ...any) {
 }
 
 func TestEventuallyFailsWithTheLastError(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		after := func(d time.Duration) func() error {
 			return func() error {

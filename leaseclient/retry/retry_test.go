@@ -3,9 +3,8 @@ package retry
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestBackoffDoublesUpToItsLimit(t *testing.T) {
@@ -26,7 +25,7 @@ func TestBackoffDoublesUpToItsLimit(t *testing.T) {
 }
 
 func TestSleepEndsWithItsContext(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		start := time.Now()

@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // backlogFixture is the order of one lock's jobs in a real store.
@@ -121,7 +121,7 @@ func TestJobThatNobodyReportsIsWaitedForOnce(t *testing.T) {
 }
 
 func TestMissingJobIsReportedOnlyUntilTheWaiterHasMadeRoom(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		link := leasetest.NewValkey(t).Link(t)
 		s, err := Open(Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
 		require.NoError(t, err)
@@ -202,7 +202,7 @@ func TestPositionsAreBoundedAndSurviveCorruption(t *testing.T) {
 }
 
 func TestPositionDoesNotMoveWithTheClockEstimate(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &Store{opts: Options{Clock: &leasetest.Clock{}}}
 		s.time.lo, s.time.hi = time.Hour, time.Hour+time.Millisecond
 		delivered := time.Now()
@@ -217,7 +217,7 @@ func TestPositionDoesNotMoveWithTheClockEstimate(t *testing.T) {
 }
 
 func TestRequeuedJobsKeepTheirOrderWhileTheClockEstimateImproves(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		leaver, successor := &Store{opts: Options{Clock: &leasetest.Clock{}}}, &Store{opts: Options{Clock: &leasetest.Clock{}}}
 		for _, s := range []*Store{leaver, successor} {
 			s.time.lo, s.time.hi = time.Hour, time.Hour+time.Second

@@ -11,7 +11,6 @@ import (
 
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // heldBacklog returns a lock that a job holds, in a store that runs in virtual time.
@@ -40,7 +39,7 @@ func (l *backlogFixture) waiters() leaseclient.Waiters {
 func TestCallerWaitsWhileItRepeatsItsRequest(t *testing.T) {
 	for format := 1; format <= LatestFormat; format++ {
 		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				l := heldBacklog(t, format)
 				require.False(t, l.waiters().Any, "before a request")
 
@@ -64,7 +63,7 @@ func TestCallerWaitsWhileItRepeatsItsRequest(t *testing.T) {
 }
 
 func TestJobWaitsWhileItIsReportedOrRetries(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := heldBacklog(t, LatestFormat)
 
 		l.report(leaseclient.TurnReport{Turn: *l.position("a", 1)})
@@ -81,7 +80,7 @@ func TestJobWaitsWhileItIsReportedOrRetries(t *testing.T) {
 }
 
 func TestWaitersAreCompleteWhileOnlySidecarsOfThisVersionListen(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := heldBacklog(t, LatestFormat)
 
 		go func() { _ = l.WatchAs(t.Context(), "a", func(leaseclient.Notice) {}, func(string, string) {}) }()

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -10,7 +11,6 @@ import (
 
 	"github.com/starintel/fencerider/fence/leases"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/retry"
 )
 
@@ -27,7 +27,7 @@ func (endlessListing) List(ctx context.Context, r leaseclient.ListRequest) (*lea
 }
 
 func TestListingBehindManyOtherLeasesEndsWithACursorBeforeItsDeadline(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := &Server{opts: Options{Store: endlessListing{}}}
 		// As in the handler, the request has the deadline and the context has none.
 		r := leaseclient.ListRequest{Deadline: time.Now().Add(5 * time.Second)}

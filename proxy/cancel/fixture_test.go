@@ -16,7 +16,6 @@ import (
 	"github.com/starintel/fencerider/fence/jobs/cancellation"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/apikey"
 	"github.com/starintel/fencerider/proxy/audit"
@@ -48,7 +47,7 @@ type fixture struct {
 func runWithFakeTime(t *testing.T, name string, test func(t *testing.T, f *fixture)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			f := &fixture{t: t, options: Options{Key: "order-7", Job: "d1", Reason: "stuck", Wait: 20 * time.Second}}
 			f.link = leasetest.NewValkey(t).Link(t)
 			store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: f.link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})

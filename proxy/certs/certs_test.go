@@ -6,6 +6,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -16,7 +17,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // serve answers TLS with a certificate, or anything else with text, and returns the address.
@@ -58,7 +58,7 @@ func TestSlowServerRefusalIsDetected(t *testing.T) {
 	ca, now := leasetest.NewAuthority(t), time.Now()
 	pair := ca.Issue("server").Pair
 	clock := func() time.Time { return now }
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		go func() {
 			_ = tls.Server(slowConn{server}, &tls.Config{

@@ -17,7 +17,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/journal"
 )
@@ -33,7 +32,7 @@ type fleet struct {
 func runWithFakeTime(t *testing.T, name string, test func(t *testing.T, f *fleet)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			link := leasetest.NewValkey(t).Link(t)
 			store, err := valkeystore.Open(valkeystore.Options{URL: "valkey://valkey.invalid:1", Dial: link.Dial, Clock: &leasetest.Clock{}, TrustHistory: true})
 			require.NoError(t, err, "open the store")

@@ -16,7 +16,6 @@ import (
 	"github.com/starintel/fencerider/fence/state"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 	"github.com/starintel/fencerider/proxy/audit"
 	"github.com/starintel/fencerider/proxy/handover"
@@ -31,7 +30,7 @@ type fixture struct {
 
 func runWithFakeTime(t *testing.T, test func(w *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := &fixture{t: t}
 		var err error
 		w.store, err = valkeystore.Open(valkeystore.Options{

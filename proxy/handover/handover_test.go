@@ -15,8 +15,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fixture is a handover without listeners, which notes its steps.
@@ -32,7 +30,7 @@ type fixture struct {
 
 func runWithFakeTime(t *testing.T, test func(f *fixture)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		f := &fixture{t: t}
 		f.Handover = New(Options{Logger: zap.NewNop(), OnNewWorker: func() { f.recordStep("new") }, Disconnect: func(context.Context) error {
 			f.recordStep("disconnect")

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -12,7 +13,6 @@ import (
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // dayOf adds up the hours of a kind.
@@ -80,7 +80,7 @@ func (s *sumsStore) Write(_ context.Context, b journalstore.Batch) (int64, error
 }
 
 func TestDurationsAreWrittenEveryMinuteAndAtShutdown(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := &sumsStore{began: time.Now()}
 		f := writerOn(t, store)
 		ctx, stop := context.WithCancel(t.Context())

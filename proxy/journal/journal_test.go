@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -21,7 +22,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/minivalkey"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
@@ -333,7 +333,7 @@ func (s *downStore) Write(context.Context, journalstore.Batch) (int64, error) {
 }
 
 func TestWriterCallsOnlyForFailuresAndBacksOff(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		store := &downStore{}
 		attempts := func(outcome jobs.Outcome) {
 			f := writerOn(t, store)

@@ -14,7 +14,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // memoStore is a board with one memo.
@@ -70,7 +69,7 @@ func (b *memoStore) report(t *testing.T) Sidecar {
 }
 
 func TestFullReportIncludesTheKeysOfConcurrentRequests(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b, keys := publishJobs(t, 2000), []string{"1999", "700", "1200"}
 		require.False(t, b.report(t).Includes(keys))
 		start := time.Now()
@@ -106,7 +105,7 @@ func TestNewRequestEvictsOldest(t *testing.T) {
 }
 
 func TestNoRequestUnlessReportIsFull(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := publishJobs(t, maxItems)
 
 		RequestKeys(t.Context(), b, []string{"7"}, everySidecar)
@@ -118,7 +117,7 @@ func TestNoRequestUnlessReportIsFull(t *testing.T) {
 }
 
 func TestRequestToASidecarThatIgnoresItTimesOut(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b, start := &memoStore{}, time.Now()
 		b.last = leaseclient.Report{About: `{"service_instance_id":"a"}`, Activity: `{"omitted":1}`}
 

@@ -16,7 +16,6 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fakeStore keeps one report in the first of two shards. The second shard has a report that is no sidecar's.
@@ -51,7 +50,7 @@ func (b *fakeStore) Reports(_ context.Context, shard int) ([]leaseclient.Report,
 }
 
 func TestPublishWritesChangesAndRefreshesRarely(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b, start := &fakeStore{}, time.Now()
 		var jobs atomic.Int32
 		ctx, cancel := context.WithCancel(t.Context())
@@ -113,7 +112,7 @@ func TestReadReportsIncompleteResults(t *testing.T) {
 }
 
 func TestWaitsLastFromTheFirstConflictToTheGrantOrTheLastAttempt(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w, conflict := Waits{Fixed: leaseclient.Identity{TargetID: "fixed"}}, &leaseclient.Error{Code: leaseclient.CodeConflict}
 		for i, step := range []struct {
 			target string

@@ -2,16 +2,16 @@ package roster
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestWaitOfAJobCountsFromItsArrivalWhileItsLockIsHeld(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		id := leaseclient.Identity{TargetID: "a"}
 		w := Waits{OwnPrincipal: "sidecar", JobWait: func(leaseclient.Identity) time.Duration { return time.Minute }}
 		caller := leaseclient.AcquireRequest{Identity: id, Owner: leaseclient.Owner{PrincipalID: "caller"}}

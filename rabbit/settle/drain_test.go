@@ -3,18 +3,18 @@ package settle
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 func TestDrainCoversWhatWasAcceptedBeforeItsStart(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var d drains
 		at := func(accepted leaseclient.StoreTime) leaseclient.Entry {
 			return leaseclient.Entry{LockKey: "lock", AcceptedAt: accepted}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 var ship, bill = Label{Queue: "q", Kind: "ship"}, Label{Queue: "q", Kind: "bill", MessageID: "7"}
@@ -30,7 +29,7 @@ type testBoard struct {
 
 func withBoard(t *testing.T, name string, test func(*testing.T, *testBoard)) {
 	t.Run(name, func(t *testing.T) {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			core, logs := observer.New(zap.WarnLevel)
 			b := &testBoard{logs: logs}
 			b.Board = New(Options{

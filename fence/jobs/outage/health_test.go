@@ -2,11 +2,10 @@ package outage
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestEarlierAttemptsRequestCountsAsDegradedWhileItsServerIsSilent(t *testing.T) {
@@ -21,7 +20,7 @@ func TestEarlierAttemptsRequestCountsAsDegradedWhileItsServerIsSilent(t *testing
 		"it turns out to be a feed":   {func(_ *Health, r *Request) { r.End(Healthy) }, Healthy},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				var signs Health
 				signs.BeginRequest().RecordResponse()
 				time.Sleep(time.Millisecond)

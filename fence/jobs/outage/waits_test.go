@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/leaseclient"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // downStore fails all reads until one time, and all commits until another.
@@ -52,7 +52,7 @@ func TestHowLongACommitWaits(t *testing.T) {
 		"a refusal":                {code: leaseclient.CodeLost, noCommits: 3 * s, fails: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				w, start := New(t.Context(), 10*s), time.Now()
 				store := downStore{reads: start.Add(c.noReads), commits: start.Add(c.noCommits), err: &leaseclient.Error{Code: c.code}}
 				gate := w.Gate(store, func(leaseclient.Ref) bool { return !c.noJob }, store.read)
@@ -124,7 +124,7 @@ func TestHowTheWaitOfACommitEnds(t *testing.T) {
 		"the second wait ends when the caller leaves":  {replies: replies{down}, leave: 15 * s, waits: 15 * s, want: down},
 	} {
 		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
 				start := time.Now()
 				probe := downStore{reads: start.Add(c.noReads), err: &leaseclient.Error{Code: down}}.read
 				gate := New(t.Context(), 10*s).Gate(&scriptedStore{replies: c.replies}, func(leaseclient.Ref) bool { return true }, probe)
@@ -156,7 +156,7 @@ func retryUntilTimeout(t *testing.T, w *Waits) (attempts int) {
 }
 
 func TestRetriesDoNotFloodTheStore(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		attempts := retryUntilTimeout(t, New(t.Context(), 10*time.Second))
 
 		assert.Greater(t, attempts, 10)
@@ -165,7 +165,7 @@ func TestRetriesDoNotFloodTheStore(t *testing.T) {
 }
 
 func TestOutageIsRecentForTwoWriteTimeouts(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		w := New(t.Context(), 10*time.Second)
 		retryUntilTimeout(t, w)
 

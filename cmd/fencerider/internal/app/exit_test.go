@@ -2,17 +2,16 @@ package app
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"go.uber.org/zap"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 func TestExitWaitsForASlowPartButNotForAStalledOne(t *testing.T) {
 	for _, takes := range []time.Duration{time.Second, time.Hour} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			p, began := &Parts{Log: zap.NewNop()}, time.Now()
 			p.onClose(func() { time.Sleep(takes) }) // virtual time: the part is slow to close
 

@@ -3,17 +3,17 @@ package app
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/proxy"
 )
 
 func TestBackgroundFailureIsLoggedOnceWhileItLasts(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		core, lines := observer.New(zap.InfoLevel)
 		events := fenceEvents(zap.New(core), proxy.NewMetrics("test"))
 		for range 2 {

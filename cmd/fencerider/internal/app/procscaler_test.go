@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // fakeLoad is a process whose load a test chooses, in virtual time.
@@ -56,7 +54,7 @@ func (l *fakeLoad) simulate(load float64, d time.Duration) bool {
 }
 
 func TestProcessorsFollowTheLoad(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := &fakeLoad{hasAll: true}
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()

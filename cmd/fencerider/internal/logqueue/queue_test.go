@@ -7,12 +7,11 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 )
 
 // slowReader takes each line after wait has returned.
@@ -27,7 +26,7 @@ func (r *slowReader) Write(line []byte) (int, error) {
 }
 
 func TestFullQueueDropsLinesAndSaysSo(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		reads := make(chan struct{})
 		r := &slowReader{wait: func() { <-reads }}
 		q := New(r)
@@ -54,7 +53,7 @@ func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 		700 * time.Millisecond: closeRounds * closeStall,
 		time.Hour:              closeStall,
 	} {
-		bubble.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			q, began := New(&slowReader{wait: func() { time.Sleep(perLine) }}), time.Now() // virtual time: a slow reader
 			for range 100 {
 				fmt.Fprintln(q, "line")
@@ -69,7 +68,7 @@ func TestCloseWaitsOnlyForAReaderThatReads(t *testing.T) {
 }
 
 func TestSyncWriterWaitsOnceForAStalledReader(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		defer r.Close()
 		q, began := New(w), time.Now()
@@ -84,7 +83,7 @@ func TestSyncWriterWaitsOnceForAStalledReader(t *testing.T) {
 }
 
 func TestUrgentLineOvertakesTheBacklogOfASlowReader(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		r := &slowReader{wait: func() { time.Sleep(time.Millisecond) }} // virtual time: a slow reader
 		q, began := New(r), time.Now()
 		for q.Dropped() == 0 {

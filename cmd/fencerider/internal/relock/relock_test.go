@@ -25,7 +25,6 @@ import (
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
-	"github.com/starintel/fencerider/leaseclient/leasetest/bubble"
 	"github.com/starintel/fencerider/leaseclient/valkeystore"
 )
 
@@ -282,7 +281,7 @@ func (s *setup) run(mod ...func(*Options)) *Report {
 }
 
 func TestEveryReason(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-move", `{"target":"x"}`, "old")
 		s.docs.put("b-current", `{"target":"x"}`, "x")
@@ -318,7 +317,7 @@ func TestEveryReason(t *testing.T) {
 }
 
 func TestADocumentThatChangesIsReadAgain(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for _, id := range []string{"a-once", "b-always", "c-gone", "d-other", "e-moved"} {
 			s.docs.put(id, `{"target":"x"}`, "old")
@@ -358,7 +357,7 @@ func TestADocumentThatChangesIsReadAgain(t *testing.T) {
 }
 
 func TestHeldLockIsAwaitedOnlyOnce(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 9 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -386,7 +385,7 @@ func TestHeldLockIsAwaitedOnlyOnce(t *testing.T) {
 }
 
 func TestManyLocksAreAcquiredOnceWithinLeaseLimit(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		const n = 2 * MaxLeases
 		for i := range n {
@@ -408,7 +407,7 @@ func TestManyLocksAreAcquiredOnceWithinLeaseLimit(t *testing.T) {
 }
 
 func TestLeaseLossDuringRelock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for state, want := range map[leaseclient.State]Reason{leaseclient.StateExpired: "", leaseclient.StateRevoked: ReasonTaken, leaseclient.StateReleased: ReasonTaken} {
 			s := newSetup(t)
 			for i := range 6 {
@@ -440,7 +439,7 @@ func TestLeaseLossDuringRelock(t *testing.T) {
 }
 
 func TestAnOpenCommitOfTheOldLockIsWaitedFor(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 3 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -487,7 +486,7 @@ func (l *busyLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, e
 }
 
 func TestWaitForBusyWorkerOfOldLockIsBounded(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
 		log := &busyLog{target: couch.CommitTarget("db", "a-1")}
@@ -506,7 +505,7 @@ func (longLog) LoggedOf(_ context.Context, key string) (leaseclient.Logged, erro
 }
 
 func TestRelockResumesAfterInterruption(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		for i := range 10 {
 			s.docs.put(fmt.Sprintf("a-%d", i), `{"target":"x"}`, "old")
@@ -539,7 +538,7 @@ func TestRelockResumesAfterInterruption(t *testing.T) {
 }
 
 func TestInterruptionWaitsForMoveThatFollowedAnOpenCommit(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		key := identity(t, "old").LockKey()
 		for _, id := range []string{"a-0", "a-1", "a-2"} {
@@ -573,7 +572,7 @@ func TestInterruptionWaitsForMoveThatFollowedAnOpenCommit(t *testing.T) {
 }
 
 func TestUnavailableServerIsRetriedThenFailsRelock(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		s.docs.put("a-1", `{"target":"x"}`, "old")
 		n := 0
@@ -610,7 +609,7 @@ func TestUnavailableServerIsRetriedThenFailsRelock(t *testing.T) {
 
 // TestHungServerDoesNotBlockInterruption: the end of a run does not wait for the answer of a server.
 func TestHungServerDoesNotBlockInterruption(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s := newSetup(t)
 		ctx, stop := context.WithCancel(t.Context())
 		s.docs.paged = func(ctx context.Context) error {
@@ -628,7 +627,7 @@ func TestHungServerDoesNotBlockInterruption(t *testing.T) {
 }
 
 func TestCouchDBErrorsDuringMove(t *testing.T) {
-	bubble.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		for want, err := range map[Reason]error{
 			ReasonRefused:    fmt.Errorf("%w: it answered 413", couch.ErrRefused),
 			ReasonTooLong:    &leaseclient.Error{Code: leaseclient.CodeTooLarge, Op: "move"},
