@@ -149,6 +149,7 @@ func TestClientIsToldWhichLimitItExceeded(t *testing.T) {
 	for want, header := range map[string]string{
 		`^413 .*too_large.*COUCH_MAX_BODY_BYTES`: "",
 		`^431 .*too_large.*headers`:              "X-Long: " + strings.Repeat("x", 100_000) + "\r\n",
+		`^431 .*too_large.*headers together`:     strings.Repeat("X-Many: "+strings.Repeat("x", 100)+"\r\n", 1000),
 	} {
 		got, err := sendWhole(s, http.MethodPut, "/doc", header, bytes.Repeat([]byte(" "), 30*mib))
 		if !regexp.MustCompile(want).MatchString(got) {

@@ -186,6 +186,8 @@ func (s *Sidecar) httpServer(name string, ln net.Listener, h http.Handler, state
 		srv.Handler, srv.MaxHeaderBytes = serveHalfClosed(h), maxCouchHeaderBytes
 		srv.ReadHeaderTimeout, srv.IdleTimeout = couchIdleTimeout, couchIdleTimeout
 	}
+	// Limit only the size of the headers. By default, net/http also refuses more than 500 values.
+	srv.MaxHeaderValueCount = srv.MaxHeaderBytes
 	v := server{
 		name: name, ln: ln,
 		serve: func() error {
