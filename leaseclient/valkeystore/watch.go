@@ -109,7 +109,7 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	// Report a gap, because any notices published before the subscription started were missed.
 	pass(func() { f.notice(leaseclient.Notice{Gap: true}) })
 	select {
-	case <-broken: // The caller resubscribes regardless of the error.
+	case <-broken: //nolint:errcheck // The caller resubscribes regardless of the error.
 	case <-c.retired:
 	case <-ctx.Done():
 	case <-s.ctx.Done():
