@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"strings"
 	"unicode"
+
+	"github.com/starintel/fencerider/leaseclient/unicode15"
 )
 
 // These constants set the lengths of the readable prefix and of the hash that [ComponentOf]
@@ -38,6 +40,9 @@ func readablePrefix(text string) string {
 	var b strings.Builder
 	gap := ""
 	for _, r := range text {
+		if unicode15.Lacks(r) {
+			r = unicode.ReplacementChar
+		}
 		switch {
 		case b.Len() >= readableBytes:
 			return b.String()

@@ -67,3 +67,14 @@ func TestTypedKeyAcceptsArbitraryTextOnlyInAnyForm(t *testing.T) {
 		}
 	}
 }
+
+// Every build must give a key the same lock, whichever Unicode version its Go has. The digest is the
+// result of v0.18.0, whose Go has Unicode 15.
+func TestComponentOfIsStableForEveryCharacter(t *testing.T) {
+	h := sha256.New()
+	// The planes above U+3FFFF have no letters or digits.
+	for r := range rune(0x40000) {
+		_, _ = fmt.Fprintln(h, ComponentOf("a"+string(r)+"b"), ComponentOf(string(r)+"/x"))
+	}
+	assert.Equal(t, "44fff638f160d9a1f9d734d33c4995ace7ea78de978c653af8c15e64d58d1d91", fmt.Sprintf("%x", h.Sum(nil)))
+}

@@ -11,6 +11,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/text/unicode/norm"
+
+	"github.com/starintel/fencerider/leaseclient/unicode15"
 )
 
 // LockKeyPrefix is the prefix of every lock key. Its last segment is the version of the key
@@ -105,6 +107,12 @@ func normalizeComponent(s string) (string, error) {
 	}
 	if !utf8.ValidString(s) {
 		return "", fmt.Errorf("must be valid UTF-8")
+	}
+	// Check this first, because normalization can turn a later character into an earlier one.
+	for _, r := range s {
+		if unicode15.Lacks(r) {
+			return "", fmt.Errorf("contains the character %U, which isn't in Unicode 15.0", r)
+		}
 	}
 	s = norm.NFC.String(strings.TrimSpace(s))
 	s = strings.Map(unicode.ToLower, s)
