@@ -3,12 +3,12 @@ package couch
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"io"
 	"net/http"
 	"sync"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/unicode15"
 )
 
 // hasIdempotencyKey reports whether a request has an Idempotency-Key header, which means that it
@@ -43,7 +43,8 @@ func idempotentDocumentID(r *http.Request, database, part string) string {
 // that the sidecar read from CouchDB.
 func (x *documentWrite) digest() func() (string, error) {
 	h := sha256.New()
-	fmt.Fprintf(h, "%q %s", x.Rev, x.digestInput)
+	h.Write([]byte(unicode15.Sprintf("%q ", x.Rev)))
+	h.Write(x.digestInput)
 	if x.digestInput == nil {
 		h.Write(x.Doc)
 	}

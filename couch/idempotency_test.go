@@ -1,6 +1,8 @@
 package couch
 
 import (
+	"crypto/sha256"
+	"fmt"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -268,4 +270,13 @@ func TestIdempotencyKeyIsReusableAfterGuardRefusal(t *testing.T) {
 	d.must(d.via("PUT", "/doc", `{"v":"2"}`, key("k")...), 201)
 	d.refused(d.via("PUT", "/doc", `{"v":"1"}`, key("k")...), leaseclient.CodeIdempotencyConflict)
 	d.requireValue("/doc", "2")
+}
+
+// A retry may reach a sidecar that was built with another version of Go.
+func TestDigestEscapesCharactersThatUnicode15Lacks(t *testing.T) {
+	t.Parallel()
+	x := &documentWrite{Rev: "1-é\U0001FAE9", digestInput: []byte("\xff\U0001FAE9")}
+	got, err := x.digest()()
+	assert.NoError(t, err)
+	assert.Equal(t, fmt.Sprintf("%.16x", sha256.Sum256([]byte(`"1-é\U0001fae9" `+"\xff\U0001FAE9"))), got)
 }

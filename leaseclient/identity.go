@@ -108,7 +108,7 @@ func normalizeComponent(s string) (string, error) {
 	if !utf8.ValidString(s) {
 		return "", fmt.Errorf("must be valid UTF-8")
 	}
-	// Check this first, because normalization can turn a later character into an earlier one.
+	// Check this first, because normalization can replace such a character with one that 15.0 has.
 	for _, r := range s {
 		if unicode15.Lacks(r) {
 			return "", fmt.Errorf("contains the character %U, which isn't in Unicode 15.0", r)

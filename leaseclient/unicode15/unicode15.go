@@ -21,7 +21,8 @@ var assigned = rangetable.Assigned("15.0.0")
 func Lacks(r rune) bool { return r > unicode.MaxASCII && !unicode.Is(assigned, r) }
 
 // Sprintf is like [fmt.Sprintf], but escapes the characters that Unicode 15.0 lacks, as %q does for
-// an unassigned character. Use it to quote text that is hashed.
+// an unassigned character. Use it to quote text that is hashed. It changes the whole result and
+// replaces invalid UTF-8, so don't pass binary data to %s.
 func Sprintf(format string, args ...any) string {
 	var b strings.Builder
 	for _, r := range fmt.Sprintf(format, args...) {
