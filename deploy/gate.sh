@@ -6,7 +6,7 @@ mapfile -t concurrent < <(planned_packages again race)
 
 # compile_ahead compiles the stage with the race detector while the other stages wait for their leases.
 compile_ahead() {
-  GOFLAGS="$GOFLAGS $race" GOGC=400 GOMEMLIMIT=1GiB nice -n 19 go list -export -test -deps "${concurrent[@]}" >/dev/null
+  GOFLAGS="$GOFLAGS -race" GOGC=400 GOMEMLIMIT=1GiB nice -n 19 go list -export -test -deps "${concurrent[@]}" >/dev/null
 }
 
 # gate is `make test-gate`. It adds to the results of `make test`.
@@ -37,8 +37,8 @@ gate() {
   stage "the race detector"
   # At its low priority, the compiler would hardly advance on a busy machine.
   kill -- "-$ahead" 2>/dev/null || true
-  GOFLAGS="$GOFLAGS $race" GOGC=400 GOMEMLIMIT=1GiB go list -export -test -deps "${concurrent[@]}" >/dev/null
-  GOFLAGS="$GOFLAGS $race" planned_tests 4 4 "$(single_tests gate 'tables|models|slow' | paste -sd'|')" again race
+  GOFLAGS="$GOFLAGS -race" GOGC=400 GOMEMLIMIT=1GiB go list -export -test -deps "${concurrent[@]}" >/dev/null
+  GOFLAGS="$GOFLAGS -race" planned_tests 4 4 "$(single_tests gate 'tables|models|slow' | paste -sd'|')" again race
 
   stage "the test of each planted bug has passed, and so has each subtest that the plan names"
   read_results "$indexes_of_ci"
