@@ -47,6 +47,8 @@ type replica struct {
 	acquirer *acquire.Acquirer
 	reports  atomic.Int64
 	passive  atomic.Bool
+	// leaseRequests counts the calls to the pool's Acquire.
+	leaseRequests atomic.Int64
 	// failsReports has reports fail, while all other requests reach the store.
 	failsReports atomic.Bool
 	// orderDelay delays reports and queries of positions, so that a lease request can overtake them.
@@ -117,6 +119,7 @@ func (p pool) ReleaseOnTimeout(leaseID string) {
 
 func (p pool) Acquire(ctx context.Context, want fence.PoolRequest) (fence.Handle, error) {
 	r := p.r
+	r.leaseRequests.Add(1)
 	owner := leaseclient.Owner{PrincipalID: "worker", ClientID: "client", CredentialID: "credential", InstanceID: r.name}
 	a, err := r.acquirer.Acquire(ctx, acquire.Request{Wait: r.wait, OnBusy: want.OnBusy, AcquireRequest: leaseclient.AcquireRequest{
 		Identity: want.Identity, Owner: owner, Turn: want.Position, ExecutionID: "execution", JobID: "job", TraceID: "trace",
@@ -351,6 +354,26 @@ func TestLaterJobInTheSameSidecarWaitsUntilARequeueMarkerIsStored(t *testing.T) 
 			})
 		})
 	}
+}
+
+func TestLaterJobDoesNotWaitForARequeueMarkerWhileTheLeaseIsRetained(t *testing.T) {
+	withReplicas(t, func(all *replicas, a, _ *replica) {
+		a.orderDelay = 5 * time.Millisecond
+		first := a.gets("1", false).starts()
+		a.gets("2", false).runs()
+		synctest.Wait()
+		require.EqualValues(all.t, 1, a.leaseRequests.Load(), "lease requests while the first job runs")
+
+		// No virtual time passes here, so the marker can't reach the store.
+		first.RecordRequeue()
+		first.Complete()
+		synctest.Wait()
+		assert.EqualValues(all.t, 2, a.leaseRequests.Load(), "lease requests before the marker is stored")
+
+		// The early request must not let the later job overtake the requeued job.
+		a.gets("1", true).runs()
+		all.wantOrder("1", "1", "2")
+	})
 }
 
 func TestLateMarkerRestartsTheLeaseRequestWithItsPosition(t *testing.T) {
