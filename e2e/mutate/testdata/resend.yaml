@@ -28,6 +28,12 @@
   to: 'if !suitsWorkers && false {'
   package: cmd/fencerider/internal/deadletters
   test: TestWorkerWithoutPermissionForTheResendExchangeCanRetry
+- rule: A job is resent without its key if the queue's name routes it to the dead-letter queue.
+  file: cmd/fencerider/internal/setup/rabbitmq/route.go
+  from: 'r.key = cmp.Or(r.key, &key)'
+  to: 'r.key = cmp.Or(r.key, nil)'
+  package: cmd/fencerider/internal/deadletters
+  test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt
 - rule: An unfiltered resend waits for a scan.
   file: cmd/fencerider/internal/deadletters/lock.go
   from: 'if err != nil || !r.isLocked {'

@@ -138,7 +138,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		_, err := b.Facts.Queue(steady, name)
 		return !errors.Is(err, rabbitmq.ErrNoQueue)
 	}
-	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return b.Facts.CheckDeadLetterRoute(steady, q.Queue, q.deadQueue()) != nil })
+	t.mayDeadLetterByKey = sync.OnceValue(func() bool { return !b.Facts.DeadLettersKey(steady, q.Queue, q.deadQueue(), q.Queue) })
 	copiesRefused, err := b.Facts.DeadLettersRefusedJobs(ctx, q.Queue)
 	if err != nil {
 		// The lookup failed, so don't trust b.Facts to say that a queue is missing. A wrong

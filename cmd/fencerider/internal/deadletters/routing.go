@@ -131,8 +131,8 @@ func (r route) through(exchange string) address {
 // AMQP. The fields whose names start with "may" report true when the answer is unknown.
 type topology struct {
 	mayHaveQueue func(name string) bool
-	// mayDeadLetterByKey returns false if the job queue's rejected jobs are known to reach the
-	// dead-letter queue regardless of their routing key.
+	// mayDeadLetterByKey returns false if a rejected job is known to reach the dead-letter queue
+	// without its original routing keys, with only the job queue's name as its key.
 	mayDeadLetterByKey func() bool
 	// reachesOnlyQueue returns true if exchange is known to route the given keys to the job queue
 	// and nowhere else.

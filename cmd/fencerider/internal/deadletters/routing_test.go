@@ -132,17 +132,37 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 
 func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
 	t.Parallel()
-	r := newRoutingFixture(t, "classic")
-	require.NoError(t, r.channel.QueueBind(r.deadQueue(), "#", r.Queue+"-out", false, nil))
-	r.declare(r.key, nil)
-	r.withDocumentedPermissions()
-	r.failsFirst(r.key, nil)
+	for name, bind := range map[string]func(routingFixture){
+		"every key is bound":        func(r routingFixture) { r.bindToDeadExchange(r.deadQueue(), "#") },
+		"the queue's name is bound": func(r routingFixture) { r.bindToDeadExchange(r.deadQueue(), r.Queue) },
+		"the dead-letter queue has a TTL": func(r routingFixture) {
+			r.rabbitmqctl("set_policy", "--apply-to", "queues", r.Queue, "^"+r.deadQueue(), `{"message-ttl": 3600000}`)
+			r.bindToDeadExchange(r.deadQueue(), "#")
+		},
+		"another queue is bound too": func(r routingFixture) {
+			r.bindToDeadExchange(r.deadQueue(), "#")
+			r.bindToDeadExchange(r.other, "*.refunded")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRoutingFixture(t, "classic")
+			bind(r)
+			r.declare(r.key, nil)
+			r.withDocumentedPermissions()
+			r.failsFirst(r.key, nil)
 
-	job := r.failsAgain("selection")
+			job := r.failsAgain("unfiltered")
 
-	assert.Equal(t, r.Queue, job.RoutingKey)
-	assert.Contains(t, r.output.String(), "instead of their original routing key: 1")
-	r.assertIDs(r.key)
+			assert.Equal(t, r.Queue, job.RoutingKey)
+			assert.Contains(t, r.output.String(), "instead of their original routing key: 1")
+			r.assertIDs(r.key)
+		})
+	}
+}
+
+func (r routingFixture) bindToDeadExchange(queue, key string) {
+	r.t.Helper()
+	require.NoError(r.t, r.channel.QueueBind(queue, key, r.Queue+"-out", false, nil))
 }
 
 func TestRouteIsTheOneOnWhichAJobReachedItsQueue(t *testing.T) {

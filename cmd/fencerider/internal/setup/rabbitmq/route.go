@@ -1,11 +1,13 @@
 package rabbitmq
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -39,6 +41,21 @@ func (f *Facts) CheckDeadLetterRoute(ctx context.Context, queue, dead string) er
 		return fmt.Errorf("queue %s: %w", queue, err)
 	}
 	return r.checkLeadsOnlyTo(queue, dead)
+}
+
+// DeadLettersKey reports whether a job that queue rejects is certain to be routed to the dead-letter
+// queue dead if key is the job's only routing key. It returns false if a lookup fails.
+func (f *Facts) DeadLettersKey(ctx context.Context, queue, dead, key string) bool {
+	jobs, err := f.settingsOf(ctx, queue)
+	if err != nil {
+		return false
+	}
+	r, err := f.routeOf(ctx, jobs)
+	r.key = cmp.Or(r.key, &key)
+	return err == nil && slices.ContainsFunc(r.bindings, func(b Binding) bool {
+		each, _ := r.matches(b)
+		return each && b.DestinationType == "queue" && b.Destination == dead
+	})
 }
 
 // deadLetterRoute describes how a queue's dead-letter exchange routes rejected jobs.
