@@ -104,11 +104,13 @@ func (d *DeadLetters) ManagementAPICommand(management, name string, flags ...str
 	return cmd
 }
 
-// NewBrokerWithManagementAPI starts a RabbitMQ server with the management plugin and the extra
-// configuration text conf. It returns the broker and the address of its management API.
-func NewBrokerWithManagementAPI(t testing.TB, conf string) (*DedicatedBroker, string) {
+// NewBrokerWithManagementAPI starts a RabbitMQ server with the management plugin, any other given
+// plugins, and the extra configuration text conf. It returns the broker and the address of its
+// management API.
+func NewBrokerWithManagementAPI(t testing.TB, conf string, plugins ...string) (*DedicatedBroker, string) {
 	t.Helper()
 	address := FreeAddr(t)
 	_, port, _ := strings.Cut(address, ":")
-	return NewDedicatedBroker(t, conf+"\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = "+port+"\n", "rabbitmq_management"), address
+	conf += "\nmanagement.tcp.ip = 127.0.0.1\nmanagement.tcp.port = " + port + "\n"
+	return NewDedicatedBroker(t, conf, strings.Join(append(plugins, "rabbitmq_management"), ",")), address
 }

@@ -84,6 +84,7 @@ func TestDeadLettersOnAHostedBroker(t *testing.T) {
 		"a plain resend names what it has moved": plainResendNamesForeignAndExpiredJobs,
 		"the user's own queue is found":          customDeadLetterQueueIsFound,
 		"a temporary user":                       rabbitmqctlNeedsAnAddressAndLeavesNoUser,
+		"an administrator keeps a routing key":   administratorKeepsTheRoutingKeyOfASharedJob,
 		"a plain resend beside a look":           plainResendWaitsForAManagementAPIScan,
 	} {
 		t.Run(name, func(t *testing.T) {

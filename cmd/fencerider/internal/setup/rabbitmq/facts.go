@@ -32,7 +32,8 @@ type source interface {
 	// exchange that doesn't route to any job queue.
 	upstreamExchange(ctx context.Context, name string) (exchange, error)
 	policies(ctx context.Context) (Policies, error)
-	// permissions returns the permissions of each user of the virtual host.
+	// permissions returns the permissions of each user of the virtual host, or errOtherBackend if the
+	// list could be incomplete.
 	permissions(ctx context.Context) ([]permission, error)
 }
 
