@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"net/http"
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -102,6 +103,38 @@ func TestStalledWorkerCannotOverwriteTheWorkerThatTookOver(t *testing.T) {
 	requireRefusedAsStale(stalled.Sidecar, "stale")
 	w.Direct(http.MethodGet, "/fresh", "", http.StatusOK)
 	waitForCommandOutput(other.Sidecar, "failures", "repeated (time_exceeded) order-7")
+}
+
+func TestJobThatOutlastsTheGracePeriodIsRedeliveredAndNotCounted(t *testing.T) {
+	t.Parallel()
+	const neverFinishes = `trap '' TERM; echo runs; exec tail -f /dev/null`
+	w := worldWithMaxRequeues(t, 1, nil)
+	out := &harness.Output{}
+	args := []string{"exec", "--grace", "300ms", "--", "sh", "-c", neverFinishes}
+	old := jobConsumer{Sidecar: w.StartWith("plain", out, args, "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
+	old.WaitForOutput(out, "runs")
+	old.channel, old.jobs = startConsumer(old.Sidecar, w.Queue+"-jobs", 1)
+	old.receive("order-7", "ship", "long")
+	old.MustPut("early", orderDocument)
+
+	old.Signal(syscall.SIGTERM)
+	require.Equal(t, 128+int(syscall.SIGKILL), old.WaitExitCode(), "the worker is killed")
+
+	deployed := startJobConsumer(w, "plain")
+	retry := awaitJob(w, deployed.jobs)
+	require.Equal(t, "long", retry.MessageId)
+	assert.True(t, retry.Redelivered)
+	waitForCommandOutput(deployed.Sidecar, "failures --all", "requeued (channel_closed) order-7", "id long")
+
+	// The rule allows one requeue. If the deploy had counted too, the job would now be dead-lettered.
+	require.NoError(t, retry.Nack(false, true))
+	retry = awaitJob(w, deployed.jobs)
+	deployed.MustPut("retry", orderDocument)
+	require.NoError(t, retry.Ack(false))
+
+	w.WaitForRelease("order-7")
+	assertTokenIncreased(w, "early", "retry")
+	assert.Zero(t, w.QueueDepth(w.Queue), "dead-lettered jobs")
 }
 
 func TestJobIsRetriedAfterAStoreOutageThatOutlastsItsLease(t *testing.T) {
