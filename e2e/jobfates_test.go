@@ -158,6 +158,25 @@ func TestJobIsRetriedAfterAStoreOutageThatOutlastsItsLease(t *testing.T) {
 	assert.InDelta(t, 1, l.Metric(`fencerider_job_reruns_total{cause="lease_expired"}`), 0)
 }
 
+func TestJobThatIsRejectedAfterAFailedReadIsDeadLettered(t *testing.T) {
+	t.Parallel()
+	w := worldWithMaxRequeues(t, 100, nil)
+	couch, url := harness.Link(t, w.Couch)
+	worker := startJobConsumer(w, "plain", "FENCERIDER_COUCHDB_URL="+url, "FENCERIDER_REGISTRY_URL="+w.Couch.String())
+	job := worker.receive("order-7", "ship", "reader")
+	sendJob(w, "order-7", "next")
+
+	couch.SetDown(true)
+	read := sendThrough(worker.Sidecar, http.MethodGet, "/order", "")
+	require.Equal(t, "upstream_unavailable", read.Header.Get("Fencerider-Code"), "%+v", read)
+	require.NoError(t, job.Reject(false))
+
+	assert.Equal(t, "reader", deadLetter(w).MessageId)
+	couch.SetDown(false)
+	assert.Equal(t, "next", awaitJob(w, worker.jobs).MessageId)
+	waitForCommandOutput(worker.Sidecar, "failures", "rejected order-7", "id reader")
+}
+
 func TestJobIsNotRetriedAfterAValidationFunctionFails(t *testing.T) {
 	t.Parallel()
 	l := newFaultFixture(t, 1)
