@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -189,6 +191,75 @@ func TestJobIsNotRetriedAfterAValidationFunctionFails(t *testing.T) {
 	expectNextJob(l.World, l.jobs, 1)
 	l.World.Direct(http.MethodGet, "/x", "", http.StatusNotFound)
 	assert.Zero(t, alertsOfKind(l.Sidecar, "lost_result"))
+}
+
+// failInternally sends a 500 that doesn't come from a validation function. A gateway has to send
+// it, because a test can't cause such a fault in the CouchDB that all tests share.
+func failInternally(out http.ResponseWriter) {
+	http.Error(out, `{"error":"internal_server_error","reason":"No DB shards could be opened."}`, http.StatusInternalServerError)
+}
+
+func TestWriteThatIsStoredDespiteA500Succeeds(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	worker := startJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, r *http.Request, couch http.Handler) {
+		couch.ServeHTTP(httptest.NewRecorder(), r)
+		failInternally(out)
+	}))
+
+	worker.complete("order-7", "ship", "stored")
+
+	assert.Equal(t, "next", worker.receive("order-7", "ship", "next").MessageId)
+	assert.Regexp(t, "^1-", w.Get("stored")["_rev"])
+	assert.Empty(t, w.Quarantined())
+}
+
+func TestWriteThatKeepsFailingWithA500IsQuarantinedAndItsJobRetriedOnce(t *testing.T) {
+	t.Parallel()
+	w := worldWithMaxRequeues(t, 100, nil)
+	var tries atomic.Int64
+	worker := startJobConsumer(w, "plain", interceptWrites(w, func(out http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		tries.Add(1)
+		failInternally(out)
+	}))
+	var failed []string
+	failWrite := func(id string) {
+		answer := sendThrough(worker.Sidecar, http.MethodPut, "/"+id, `{"target":"order-7","state":"done"}`)
+		require.Equal(t, "lease_outcome_unknown", answer.Header.Get("Fencerider-Code"), "%+v", answer)
+		failed = append(failed, id)
+		leasetest.Eventually(t, "the write is quarantined", func() bool { return alertsOfKind(worker.Sidecar, "quarantined") == float64(len(failed)) })
+		// On a busy machine, the time limit for retries can pass before the tenth retry.
+		retries := tries.Swap(0) - 1
+		assert.True(t, retries >= 1 && retries <= 10, "the write was retried %d times", retries)
+		w.Direct(http.MethodGet, "/"+id, "", http.StatusNotFound)
+	}
+	job := worker.receive("order-7", "ship", "acked")
+	sendJob(w, "order-7", "rejected")
+
+	failWrite("first-attempt")
+	require.NoError(t, job.Ack(false))
+	job = awaitJob(w, worker.jobs)
+	require.Equal(t, "acked", job.MessageId)
+	waitForCommandOutput(worker.Sidecar, "failures", "repeated (acked_after_server_error) order-7")
+
+	failWrite("retry")
+	require.NoError(t, job.Ack(false))
+	job = awaitJob(w, worker.jobs)
+	require.Equal(t, "rejected", job.MessageId, "the acknowledged job is retried only once")
+
+	failWrite("next-job")
+	require.NoError(t, job.Reject(false))
+	assert.Equal(t, "rejected", deadLetter(w).MessageId)
+	require.Len(t, w.Quarantined(), len(failed))
+
+	// The command connects to CouchDB directly, so its writes succeed.
+	harness.MustRun(t, w.Command(nil, "quarantine", "retry", "--all"))
+	assert.Empty(t, w.Quarantined())
+	for _, id := range failed {
+		assert.Equal(t, "done", w.Get(id)["state"], id)
+	}
+	assertTokenIncreased(w, "first-attempt", "retry")
 }
 
 func TestJobsSurviveARestartOfRabbitMQ(t *testing.T) {

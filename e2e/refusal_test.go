@@ -15,8 +15,9 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// busyCouchDB returns the setting of a gateway that responds to each write with 429, after it has called before.
-func busyCouchDB(w *harness.World, before func()) string {
+// interceptWrites starts a gateway to CouchDB, and returns the setting that points a sidecar at it.
+// The gateway passes each write to the world's database to intercept, which can forward it to couch.
+func interceptWrites(w *harness.World, intercept func(out http.ResponseWriter, r *http.Request, couch http.Handler)) string {
 	couch := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: w.Couch.Scheme, Host: w.Couch.Host})
 	gateway := httptest.NewServer(http.HandlerFunc(func(out http.ResponseWriter, r *http.Request) {
 		writes := r.Method == http.MethodPut || strings.HasSuffix(r.URL.Path, "/_bulk_docs")
@@ -24,11 +25,18 @@ func busyCouchDB(w *harness.World, before func()) string {
 			couch.ServeHTTP(out, r)
 			return
 		}
-		before()
-		http.Error(out, `{"error":"too_many_requests","reason":"busy"}`, http.StatusTooManyRequests)
+		intercept(out, r, couch)
 	}))
 	w.T.Cleanup(gateway.Close)
 	return "FENCERIDER_COUCHDB_URL=" + harness.WithHost(w.Couch, gateway.Listener.Addr().String())
+}
+
+// busyCouchDB returns the setting of a gateway that responds to each write with 429, after it has called before.
+func busyCouchDB(w *harness.World, before func()) string {
+	return interceptWrites(w, func(out http.ResponseWriter, _ *http.Request, _ http.Handler) {
+		before()
+		http.Error(out, `{"error":"too_many_requests","reason":"busy"}`, http.StatusTooManyRequests)
+	})
 }
 
 func TestWriteIsRefusedOnlyWhenNoSettlerCanStoreIt(t *testing.T) {
