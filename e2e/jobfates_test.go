@@ -1,8 +1,11 @@
 package e2e
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -11,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
@@ -295,4 +299,38 @@ func TestJobsSurviveARestartOfRabbitMQ(t *testing.T) {
 	require.Zero(t, code, out)
 	_, jobs = startConsumer(worker.Sidecar, w.Queue+"-jobs", 1)
 	assert.Equal(t, "next", awaitJob(w, jobs).MessageId)
+}
+
+func TestStaleAttemptOverwritesNewerDataThroughAnUnfencedWrite(t *testing.T) {
+	t.Parallel()
+	for name, edits := range map[string][]string{
+		"a rule with fence off": {`identity: {target_id: "{doc.target}"}`, "fence: off"},
+		"a misspelled database": {"couch:", "couch:\n  unmatched: pass", "database: ", "database: not-"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			w.WithJobs()
+			policy, err := os.ReadFile(w.Policy)
+			require.NoError(t, err)
+			harness.MustWrite(t, w.Policy, strings.NewReplacer(edits...).Replace(string(policy)))
+			stale := startJobConsumer(w, "plain")
+			job := stale.receive("order-7", "ship", "old")
+			// Without a consumer, the stale attempt's sidecar can't receive the newer job.
+			require.NoError(t, stale.channel.Cancel(job.ConsumerTag, false))
+			w.InvalidateLease(harness.Identity(t, "order-7"), leaseclient.StateRevoked)
+
+			other := startJobConsumer(w, "plain")
+			other.receive("order-7", "ship", "new")
+			other.MustPut("order", `{"target":"order-7","by":"new"}`)
+
+			// CouchDB's revision check doesn't stop an attempt that reads the document again.
+			rev := sendThrough(stale.Sidecar, http.MethodGet, "/order", "").JSON()["_rev"]
+			stale.MustPut("order", fmt.Sprintf(`{"_rev":%q,"target":"order-7","by":"old"}`, rev))
+
+			stored := w.Get("order")
+			assert.Equal(t, "old", stored["by"])
+			assert.NotContains(t, stored, "fence")
+		})
+	}
 }
