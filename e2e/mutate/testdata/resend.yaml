@@ -24,8 +24,8 @@
   test: TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt
 - rule: A job is resent through the resend exchange only if its workers may publish retries to it.
   file: cmd/fencerider/internal/deadletters/routing.go
-  from: 'if !suitsWorkers {'
-  to: 'if !suitsWorkers && false {'
+  from: ' || !r.topology.suitsWorkers() {'
+  to: ' {'
   package: cmd/fencerider/internal/deadletters
   test: TestWorkerWithoutPermissionForTheResendExchangeCanRetry
 - rule: A job is resent without its key if the queue's name routes it to the dead-letter queue.

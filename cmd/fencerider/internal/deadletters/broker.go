@@ -125,7 +125,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		mayHaveQueue:       func(string) bool { return true },
 		mayDeadLetterByKey: func() bool { return true },
 		reachesOnlyQueue:   func(string, []string) bool { return false },
-		suitsWorkers:       func() (bool, error) { return false, errUnknownPermissions },
+		suitsWorkers:       func() bool { return false },
 		mayRefuseKeys:      !b.Login.IsTemporary,
 	}
 	if b.Facts == nil {
@@ -148,11 +148,8 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		reachesOnly := b.Facts.ReachesOnly(steady, q.Queue)
 		isTrusted := sync.OnceValue(func() bool { return isSameBroker || b.checkSameBroker(steady, q) == nil })
 		t.reachesOnlyQueue = func(exchange string, keys []string) bool { return reachesOnly(exchange, keys) && isTrusted() }
-		t.suitsWorkers = sync.OnceValues(func() (bool, error) {
-			if !isTrusted() {
-				return false, errUnknownPermissions
-			}
-			return b.Facts.CanReplaceDefaultExchange(steady, q.Queue, resendExchange(q))
+		t.suitsWorkers = sync.OnceValue(func() bool {
+			return isTrusted() && b.Facts.CanReplaceDefaultExchange(steady, q.Queue, resendExchange(q))
 		})
 	}
 	return newSender(conn, q, t, copiesRefused || err != nil)

@@ -3,7 +3,6 @@ package deadletters
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"slices"
 	"strings"
 
@@ -137,9 +136,9 @@ type topology struct {
 	// reachesOnlyQueue returns true if exchange is known to route the given keys to the job queue
 	// and nowhere else.
 	reachesOnlyQueue func(exchange string, keys []string) bool
-	// suitsWorkers reports whether the queue's workers may publish to the resend exchange if they
-	// may publish to the default exchange. It returns an error if their permissions are unknown.
-	suitsWorkers func() (bool, error)
+	// suitsWorkers returns true if those of the queue's workers that may publish to the default
+	// exchange are known to have permission for the resend exchange as well.
+	suitsWorkers func() bool
 	// mayRefuseKeys is set if the RabbitMQ user may have topic permissions, which can forbid
 	// individual routing keys.
 	mayRefuseKeys bool
@@ -158,7 +157,7 @@ type topology struct {
 // key, because a retry with any other key wouldn't reach the queue there. The original keys then go
 // into the BCC header. The default exchange also delivers to any queue that is named like a BCC
 // key, so the router first checks that no such queue exists. If one does and the job needs its
-// keys, the resend exchange is the last resort for workers whose permissions are unknown.
+// keys, the job stays in the dead-letter queue.
 type router struct {
 	conn     *connection
 	queues   Queues
@@ -185,8 +184,6 @@ func resendExchange(q Queues) string {
 	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
 }
 
-const errUnknownPermissions knownError = "the permissions of the queue's workers are unknown"
-
 // Errors that [router.find] returns when a job's routing keys can't be preserved.
 const (
 	errKeyLost   knownError = "the job can only be resent without its original routing keys"
@@ -204,14 +201,8 @@ func (r *router) find(wanted route) (address, error) {
 	if slices.Equal(wanted.keys, []string{queue}) {
 		return address{key: queue}, nil
 	}
-	if wanted.needsDefaultExchange {
+	if wanted.needsDefaultExchange || !r.topology.suitsWorkers() {
 		return r.findOnDefaultExchange(wanted)
-	}
-	suitsWorkers, unknown := r.topology.suitsWorkers()
-	if !suitsWorkers {
-		if to, err := r.findOnDefaultExchange(wanted); unknown == nil || !errors.Is(err, errKeyNeeded) {
-			return to, err
-		}
 	}
 	if isBound, err := r.bind(wanted.keys[0]); err != nil || isBound {
 		return wanted.through(resendExchange(r.queues)), err

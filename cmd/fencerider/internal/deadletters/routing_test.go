@@ -130,6 +130,21 @@ func TestQueueNamedLikeTheRoutingKeyGetsNoCopy(t *testing.T) {
 	assert.ErrorContains(t, probe.ExchangeDeclarePassive(job.Exchange, "direct", false, true, false, false, nil), "NOT_FOUND")
 }
 
+// The operator may use the resend exchange, but a worker's retry through it could be refused.
+func TestJobWhoseKeyIsTakenStaysIfTheWorkersPermissionsAreUnknown(t *testing.T) {
+	t.Parallel()
+	r := newRoutingFixture(t, "classic")
+	r.declare(r.key, nil)
+	r.failsFirst(r.key, nil)
+
+	err := eachResend["unfiltered without facts"](r.liveFixture)
+
+	require.ErrorContains(t, err, "RabbitMQ could drop them the next time they fail")
+	r.awaitLength(r.deadQueue(), 1)
+	r.assertIDs(r.key)
+	r.assertIDs(r.Queue)
+}
+
 func TestJobGetsTheQueuesNameIfItsKeyIsTakenAndNoExchangeNeedsIt(t *testing.T) {
 	t.Parallel()
 	for name, bind := range map[string]func(routingFixture){

@@ -58,17 +58,14 @@ func (s *apiSource) permissions(ctx context.Context) (all []permission, err erro
 // the default exchange may also publish to exchange. If so, a worker that republishes a job to the
 // exchange that delivered it is never refused just because the job arrived through exchange.
 //
-// It returns an error if the broker may have other users than its internal ones. With the
-// management API, it also returns an error unless the caller is an administrator.
-func (f *Facts) CanReplaceDefaultExchange(ctx context.Context, queue, exchange string) (bool, error) {
+// It returns false if the permissions can't be read. That is the case if the broker may have other
+// users than its internal ones, and with the management API, unless the caller is an administrator.
+func (f *Facts) CanReplaceDefaultExchange(ctx context.Context, queue, exchange string) bool {
 	all, err := f.source.permissions(ctx)
-	if err != nil {
-		return false, err
-	}
 	isRefused := func(p permission) bool {
 		return permits(p.Read, queue, true) && permits(p.Write, "amq.default", true) && !permits(p.Write, exchange, false)
 	}
-	return !slices.ContainsFunc(all, isRefused), nil
+	return err == nil && !slices.ContainsFunc(all, isRefused)
 }
 
 // permits reports whether a permission pattern covers a name. It returns inDoubt if it can't
