@@ -127,6 +127,9 @@ var storeFaults = []fault{
 	}},
 	{no: 19, name: "lease store waits for another's script", store: true, do: func(c *campaign, _ *rand.Rand, _ *sidecarSlot) string {
 		s := c.ownStore()
+		// The script runs for one second of CPU time. On a busy machine, that can outlast the client's
+		// timeout, and the next fault would find the server still blocked.
+		defer retryUntilSuccess(s, "PING")
 		var busy sync.WaitGroup
 		busy.Go(func() { _ = s.Try("EVAL", "local e = os.clock() + 1 while os.clock() < e do end", "0") })
 		defer busy.Wait()
