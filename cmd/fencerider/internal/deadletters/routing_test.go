@@ -308,7 +308,10 @@ func TestWorkerWithoutPermissionForTheResendExchangeCanRetry(t *testing.T) {
 
 		job := r.get(r.Queue)
 		require.NoError(t, job.Ack(false))
-		require.NoError(t, channel.Publish(job.Exchange, job.RoutingKey, false, false, amqp091.Publishing{MessageId: "retry"}))
+		require.NoError(t, channel.Confirm(false))
+		retry, err := channel.PublishWithDeferredConfirm(job.Exchange, job.RoutingKey, false, false, amqp091.Publishing{MessageId: "retry"})
+		require.NoError(t, err)
+		require.True(t, retry.Wait(), "%s: RabbitMQ refused the retry through the exchange %q", kind, job.Exchange)
 		r.awaitLength(r.Queue, 1)
 		r.assertIDs(r.Queue, "retry")
 	}
