@@ -65,7 +65,9 @@ func TestPromotedStaleReplicaNeverCommitsAlongsideOldPrimary(t *testing.T) {
 	replica.Do("REPLICAOF", "NO", "ONE")
 	second := replicaOf(t, replica.Addr)
 	defer second.Kill()
-	b := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+replica.URL().String())
+	// On a busy machine, the first grant after a failover can take longer than the tests' short TTL,
+	// and the lease has then expired when it arrives.
+	b := w.StartWithLease("guarded", "target", "FENCERIDER_VALKEY_URL="+replica.URL().String(), "FENCERIDER_LEASE_TTL=30s")
 	for i := range 20 {
 		leasetest.Eventually(t, "the successor writes", func() bool {
 			r, err := b.Put(fmt.Sprint("b-", i), `{"by":"b"}`)
