@@ -112,10 +112,14 @@ func (j *trackedJob) Abandon() {
 // message (a copy of itself).
 func allSentRetryMessage(ackGroup *dispatch.AckGroup) bool {
 	all := ackGroup.Jobs()
-	return len(all) > 0 && !slices.ContainsFunc(all, func(job jobs.Job) bool {
-		j, ok := job.(*trackedJob)
-		return !ok || j.attempt == nil || !j.table.SentCopy(j.attempt)
-	})
+	return len(all) > 0 && !slices.ContainsFunc(all, func(job jobs.Job) bool { return !sentRetryMessage(job) })
+}
+
+// sentRetryMessage reports whether the current attempt of job, which may be nil, has published a
+// retry message.
+func sentRetryMessage(job jobs.Job) bool {
+	j, ok := job.(*trackedJob)
+	return ok && j.attempt != nil && j.table.SentCopy(j.attempt)
 }
 
 // completeAttempts ends the current attempts of the jobs in ackGroup, whose ack or reject is being

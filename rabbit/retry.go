@@ -55,8 +55,12 @@ func (l *loop) identityOf(p *settle.Message) leaseclient.Identity {
 // or error report.
 func (l *loop) recordAccepted(p *settle.Message) {
 	l.opts.Jobs.WriteAccepted(func() jobs.AcceptedWrite {
-		concerned := l.server.attempts.RelatedKeys(attemptMessageOf(p), l.opts.Policy(), fence.RestrictionOf(l.leases()))
-		return jobs.AcceptedWrite{Key: l.messageFingerprint(p), JobKeys: append(concerned, l.identityOf(p))}
+		m := attemptMessageOf(p)
+		concerned := l.server.attempts.RelatedKeys(m, l.opts.Policy(), fence.RestrictionOf(l.leases()))
+		return jobs.AcceptedWrite{
+			Key: l.messageFingerprint(p), JobKeys: append(concerned, l.identityOf(p)),
+			MessageID: policy.Delivery{MessageID: m.MessageID, Header: m.Header}.ID(), Body: m.Body,
+		}
 	})
 }
 

@@ -60,6 +60,9 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			line("if it fails", fmt.Sprintf("the sidecar rejects the job when its worker has requeued it %d times (max_requeues: %d)",
 				d.MaxRequeues+1, d.MaxRequeues))
 		}
+		if d.AckOnRefusal {
+			line("if refused", "the job's acknowledgment is forwarded even after a permanently refused write (on_refusal: ack)")
+		}
 		if d.WithJob {
 			line("retry",
 				"the job's retry message and reply are published, but discarded if the attempt lost its lease or must be retried")

@@ -1,0 +1,172 @@
+package e2e
+
+import (
+	"net/http"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/rabbitmq/amqp091-go"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/starintel/fencerider/e2e/harness"
+	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs"
+)
+
+// refusedJobs is a worker whose job queue has a dead-letter queue. Jobs and documents have their key
+// in the field order_id.
+type refusedJobs struct {
+	*harness.Sidecar
+	channel *amqp091.Channel
+	jobs    <-chan amqp091.Delivery
+}
+
+// startRefusedJobs starts the worker. more is added to the queue's rule.
+func startRefusedJobs(t *testing.T, more string) refusedJobs {
+	t.Helper()
+	w := worldWithMaxRequeues(t, 1, nil)
+	w.Policy = filepath.Join(t.TempDir(), "policy.yaml")
+	harness.MustWrite(t, w.Policy, `version: 2
+couch: {rules: [{database: "*", key: order_id}]}
+rabbit: {unmatched: pass, acks: [{queue: "*-jobs", key: order_id`+more+`}]}`)
+	k := refusedJobs{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
+	k.WaitReady()
+	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 8)
+	return k
+}
+
+func (k refusedJobs) receive(id, body string) amqp091.Delivery {
+	w := k.World
+	w.T.Helper()
+	require.NoError(w.T, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{MessageId: id, Body: []byte(body)}))
+	return awaitJob(w, k.jobs)
+}
+
+// writeIsRefused writes a document, with the job's lease ID if it has one.
+func (k refusedJobs) writeIsRefused(job amqp091.Delivery, doc string) {
+	w := k.World
+	w.T.Helper()
+	request, err := http.NewRequestWithContext(w.T.Context(), http.MethodPut, "http://"+k.Couch+"/"+w.DB+"/refused", strings.NewReader(doc))
+	require.NoError(w.T, err)
+	w.SetCredentials(request)
+	if lease, ok := job.Headers[jobs.HeaderJobLease].(string); ok {
+		request.Header.Set(fence.HTTPHeaderLease, lease)
+	}
+	response, err := w.Send(request)
+	require.NoError(w.T, err)
+	require.NotEqual(w.T, http.StatusCreated, response.Code)
+}
+
+// deadLettered returns the IDs of all jobs that have been dead-lettered so far. It rejects one more
+// job, which marks the end of the dead-letter queue.
+func (k refusedJobs) deadLettered(commit func() error) (ids []string) {
+	w := k.World
+	w.T.Helper()
+	require.NoError(w.T, k.receive("last", `{"order_id": "last"}`).Reject(false))
+	if commit != nil {
+		require.NoError(w.T, commit())
+	}
+	for id := deadLetter(w).MessageId; id != "last"; id = deadLetter(w).MessageId {
+		ids = append(ids, id)
+	}
+	return ids
+}
+
+func TestAcknowledgedJobIsDeadLetteredIfItsWriteWasRefused(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ job, doc string }{
+		"the write has the job's lease ID":       {`{"order_id": "a"}`, `{"total": 20}`},
+		"the write has another key":              {`{"order_id": "a"}`, `{"order_id": "b"}`},
+		"a job without a lease contains the key": {`{"order": "a"}`, `{"order_id": "a"}`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			k := startRefusedJobs(t, "")
+			k.receive("before", `{"order_id": "before"}`)
+			job := k.receive("refused", c.job)
+			after := k.receive("after", `{"other": "after"}`)
+
+			k.writeIsRefused(job, c.doc)
+			require.NoError(t, after.Ack(true))
+
+			assert.Equal(t, []string{"refused"}, k.deadLettered(nil))
+			waitForCommandOutput(k.Sidecar, "failures", "result_lost (rejected)", "id refused")
+		})
+	}
+}
+
+func TestRefusedJobIsDeadLetteredWhenItsTransactionCommits(t *testing.T) {
+	t.Parallel()
+	k := startRefusedJobs(t, "")
+	require.NoError(t, k.channel.Tx())
+	job := k.receive("refused", `{"order_id": "a"}`)
+	k.writeIsRefused(job, `{}`)
+
+	require.NoError(t, job.Ack(false))
+	require.NoError(t, k.channel.TxRollback())
+	require.NoError(t, job.Ack(false))
+	require.NoError(t, k.channel.TxCommit())
+
+	assert.Equal(t, []string{"refused"}, k.deadLettered(k.channel.TxCommit))
+}
+
+func TestRefusedJobStaysAcknowledged(t *testing.T) {
+	t.Parallel()
+	const leased, unleased = `{"order_id": "a"}`, `{"order": "a"}`
+	// retry publishes a copy of the job, to a queue that doesn't exist.
+	retry := func(k refusedJobs, job amqp091.Delivery) {
+		require.NoError(k.World.T, k.channel.Publish("", "retries", false, false, amqp091.Publishing{MessageId: job.MessageId, Body: job.Body}))
+	}
+	for name, c := range map[string]struct {
+		rule, id, job, doc string
+		then               func(refusedJobs, amqp091.Delivery)
+	}{
+		"its rule says so":                          {rule: ", on_refusal: ack", job: leased, doc: `{}`},
+		"its rule says so, and it has no lease":     {rule: ", on_refusal: ack", job: unleased, doc: leased},
+		"the write could be a timer's":              {job: unleased, doc: `{"order_id": "b"}`},
+		"it sent a retry message":                   {job: leased, doc: `{}`, then: retry},
+		"it has no lease, and sent a retry message": {id: "7", job: unleased, doc: leased, then: retry},
+		"it has no ID, and sent a retry message":    {job: unleased, doc: leased, then: retry},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			k := startRefusedJobs(t, c.rule)
+			job := k.receive(c.id, c.job)
+			k.writeIsRefused(job, c.doc)
+			if c.then != nil {
+				c.then(k, job)
+			}
+
+			require.NoError(t, job.Ack(false))
+
+			assert.Empty(t, k.deadLettered(nil))
+		})
+	}
+}
+
+// A dead-letter exchange may send jobs back to their queue, which must not become an endless loop.
+func TestRefusedJobIsDeadLetteredOnlyOnceByAQueue(t *testing.T) {
+	t.Parallel()
+	k := startRefusedJobs(t, "")
+	w := k.World
+	refuseAndAck := func(death amqp091.Table) []string {
+		job := amqp091.Publishing{MessageId: "job", Headers: amqp091.Table{"x-death": []any{death}}, Body: []byte(`{"order_id": "a"}`)}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, job))
+		delivery := awaitJob(w, k.jobs)
+		k.writeIsRefused(delivery, `{}`)
+		require.NoError(t, delivery.Ack(false))
+		return k.deadLettered(nil)
+	}
+	death := func(queue, reason string) amqp091.Table {
+		return amqp091.Table{
+			"queue": queue, "reason": reason, "count": int64(1), "time": time.Now(), "exchange": "", "routing-keys": []any{"order.rejected"},
+		}
+	}
+
+	assert.Empty(t, refuseAndAck(death(w.Queue+"-jobs", "rejected")))
+	assert.Equal(t, []string{"job"}, refuseAndAck(death("delay", "expired")))
+	assert.Equal(t, []string{"job"}, refuseAndAck(death("earlier-step", "rejected")))
+}
