@@ -14,6 +14,7 @@ import (
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // refusedJobs is a worker whose job queue has a dead-letter queue. Jobs and documents have their key
@@ -169,4 +170,32 @@ func TestRefusedJobIsDeadLetteredOnlyOnceByAQueue(t *testing.T) {
 	assert.Empty(t, refuseAndAck(death(w.Queue+"-jobs", "rejected")))
 	assert.Equal(t, []string{"job"}, refuseAndAck(death("delay", "expired")))
 	assert.Equal(t, []string{"job"}, refuseAndAck(death("earlier-step", "rejected")))
+}
+
+func TestResultInATransactionIsFencedEvenIfItRepeatsItsJobsFields(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	harness.MustWrite(t, w.Policy, `version: 2
+rabbit: {rules: [{exchange: "", key: order_id}], acks: [{queue: "*-jobs", key: order_id}]}`)
+	k := refusedJobs{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
+	k.WaitReady()
+	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 2)
+	require.NoError(t, k.channel.Tx())
+	publishResult := func(job amqp091.Delivery) error {
+		headers := amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease]}
+		body := strings.Replace(string(job.Body), "}", `, "total": 60}`, 1)
+		require.NoError(t, k.channel.Publish("", w.Queue, false, false, amqp091.Publishing{Headers: headers, Body: []byte(body)}))
+		return k.channel.TxCommit()
+	}
+
+	require.NoError(t, publishResult(k.receive("", `{"order_id": "healthy", "items": 3}`)))
+	stale := k.receive("", `{"order_id": "stale", "items": 3}`)
+	w.InvalidateLease(w.Inspect(stale.Headers[jobs.HeaderJobLease].(string)).Identity, leaseclient.StateRevoked)
+	require.Error(t, publishResult(stale))
+
+	results := w.DrainQueue()
+	require.Len(t, results, 1)
+	assert.Contains(t, string(results[0].Body), "healthy")
+	assert.Positive(t, harness.Token(results[0]))
 }

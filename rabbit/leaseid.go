@@ -31,7 +31,7 @@ func (r *resolver) resolveWithLeaseID(p *settle.Message, transacted bool) (adm a
 		return r.resolveLeaseMismatch(p, transacted)
 	}
 	disposition := r.server.attempts.DispositionWithLeaseID(sender)
-	if disposition == runs.Passes && r.rulesFence(p) && !sender.ContinuesJob(attemptMessageOf(p)) {
+	if disposition == runs.Passes && r.mayBeResult(p, sender) {
 		return r.commitOf(p, sender.Ref, directivesOf(p)), true
 	}
 	return r.admitByDisposition(p, sender, disposition, transacted)
