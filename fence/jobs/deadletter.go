@@ -107,20 +107,21 @@ func (t *Table) addMissingWrite(writers []*job, w FailedWrite) {
 
 // addMissingWriteOfUnleased records w, whose key no job with a lease has, on the jobs without a
 // lease whose messages contain that key. It records nothing if those jobs are of several kinds,
-// because only one kind may write. t.mu must be held.
-func (t *Table) addMissingWriteOfUnleased(w FailedWrite) {
+// because only one kind may write. It returns the jobs on which it recorded w. t.mu must be held.
+func (t *Table) addMissingWriteOfUnleased(w FailedWrite) []*unleasedJob {
 	if !w.mayIdentifyJob() || w.carriesLeaseID() {
-		return
+		return nil
 	}
 	lacksKey := func(u *unleasedJob) bool { return !u.Keyless.Has(w.TargetID) }
 	writers := slices.DeleteFunc(slices.Clone(t.unleased.atWorker), lacksKey)
 	if slices.ContainsFunc(writers, func(u *unleasedJob) bool { return u.Kind != writers[0].Kind }) {
-		return
+		return nil
 	}
 	for _, u := range writers {
 		u.Missing.add(w)
 		t.anyFailed.Store(true)
 	}
+	return writers
 }
 
 // acceptMissingWrites applies the successful write w to all jobs at the worker, and reports whether

@@ -48,8 +48,8 @@
   test: TestRefusedCopyWithoutLeaseIDRetriesNoJob
 - rule: a retry in a transaction is fenced where names are demanded
   file: rabbit/jobmessages.go
-  from: 'transacted && !r.requiresLeaseID(p),'
-  to: 'transacted,'
+  from: 'transacted && !r.requiresLeaseID(p) &&'
+  to: 'transacted &&'
   package: e2e
   test: TestRetryInATransactionNeedsACurrentLeaseIfLeaseIDIsRequired
 - rule: a borrowed lease counts as a name
