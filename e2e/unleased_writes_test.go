@@ -161,3 +161,32 @@ func TestJobOfAnExpiringQueueDropsNoResultSilently(t *testing.T) {
 	require.NoError(t, ch.Qos(1, 0, false), "the sidecar has the acknowledgement")
 	assert.InDelta(t, 1, s.Metric(`fencerider_alerts_total{kind="lost_result"}`), 0)
 }
+
+// A private queue carries replies or events for as long as the worker runs. One such message must
+// not let late writes pass for the rest of that time.
+func TestPrivateQueueLetsWritesPassOnlyAroundItsMessages(t *testing.T) {
+	t.Parallel()
+	for name, isExclusive := range map[string]bool{"named by the broker": false, "exclusive": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := harness.NewWorld(t)
+			s := startWithUnleasedWrites(t, w)
+			worker, queue := s.Worker().Channel, map[bool]string{true: w.Queue + "-replies"}[isExclusive]
+			declared, err := worker.QueueDeclare(queue, !isExclusive, true, isExclusive, false, nil)
+			require.NoError(t, err)
+			replies, err := worker.Consume(declared.Name, "", false, false, false, false, nil)
+			require.NoError(t, err)
+			require.NoError(t, w.Channel.Publish("", declared.Name, false, false, amqp091.Publishing{}))
+
+			reply := harness.Receive(t, "a reply", replies)
+			assert.NotEmpty(t, acceptedWrites(t, s, "during"))
+			require.NoError(t, reply.Ack(false))
+
+			leasetest.Eventually(t, "writes are refused again", func() bool {
+				response, err := s.Put(leaseclient.NewID("late"), `{}`)
+				return err == nil && response.Code == http.StatusForbidden
+			})
+			assert.Empty(t, acceptedWrites(t, s, "after"))
+		})
+	}
+}
