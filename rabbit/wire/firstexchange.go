@@ -1,0 +1,33 @@
+package wire
+
+// HeaderFirstExchange holds the exchange that first routed a job, if Fencerider has since published
+// the job through an exchange of its own.
+const HeaderFirstExchange = "x-fencerider-exchange"
+
+// HeaderCopies counts how often sidecars have republished a waiting job.
+const HeaderCopies = "x-fencerider-copies"
+
+const (
+	// ResendExchangePrefix starts the names of the exchanges that `dead-letters resend` declares.
+	ResendExchangePrefix = "fencerider.resend."
+	// RepublishExchangePrefix, followed by a queue's name, names the fanout exchange through which
+	// sidecars republish the waiting jobs of that queue. The queue's name isn't hashed, so that a
+	// permission can cover only one team's queues.
+	RepublishExchangePrefix = "fencerider.republish."
+)
+
+// WithExchange returns a copy of a delivery frame with its exchange replaced. The frame must already
+// have been validated by [ParseDelivery], and the name must fit in a short string.
+func WithExchange(f Frame, exchange string) Frame {
+	p := f.Payload()
+	r := &reader{b: p}
+	r.u32()
+	if f.Method() == BasicDeliver {
+		r.short()
+	}
+	r.u64()
+	r.u8()
+	head := p[:len(p)-len(r.b)]
+	r.short()
+	return AppendFrame(nil, FrameMethod, f.Channel(), head, AppendShort(nil, exchange), r.b)
+}
