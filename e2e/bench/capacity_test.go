@@ -21,7 +21,7 @@ import (
 )
 
 // lastRelease is the release with which jobs and single writes are compared.
-const lastRelease = "v0.18.0"
+const lastRelease = "v0.19.0"
 
 // storeRows are the kinds of jobs, as flags of jobcalls. After the warm-up each new target replaces an idle one.
 var storeRows = []struct {

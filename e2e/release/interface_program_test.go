@@ -49,8 +49,8 @@ func settingsOf(t *testing.T, p harness.Program) []string {
 	complaints, _ := runProgram(p, t, words, "config")
 	forms := map[string]*regexp.Regexp{
 		"number":      regexp.MustCompile(`^must be a number`),
-		"time":        regexp.MustCompile(`^must be a (duration|time) such as`),         // v0.18.0 says "time"
-		"address":     regexp.MustCompile(`^must be (a URL|an address) such as scheme`), // v0.18.0 says "an address"
+		"time":        regexp.MustCompile(`^must be a duration such as`),
+		"address":     regexp.MustCompile(`^must be a URL such as scheme`),
 		"truth value": regexp.MustCompile(`^must be true or false`),
 	}
 	form := make(map[string]string)
