@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"encoding/json"
 	"net/http"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +17,8 @@ import (
 	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
+	"github.com/starintel/fencerider/proxy/journal"
 )
 
 // refusedJobs is a worker whose job queue has a dead-letter queue. Jobs and documents have their key
@@ -199,4 +203,73 @@ rabbit: {rules: [{exchange: "", key: order_id}], acks: [{queue: "*-jobs", key: o
 	require.Len(t, results, 1)
 	assert.Contains(t, string(results[0].Body), "healthy")
 	assert.Positive(t, harness.Token(results[0]))
+}
+
+// failedAttempts waits until the failure journal has a row for each of the given job IDs, and returns
+// all rows.
+func (k refusedJobs) failedAttempts(ids ...string) (rows []journal.Row) {
+	t := k.World.T
+	t.Helper()
+	leasetest.Eventually(t, "the journal lists every job", func() bool {
+		var listed struct {
+			Rows []journal.Row `json:"failed_runs"`
+		}
+		_, out := runSocketCommand(k.Sidecar, "failures --json")
+		require.NoError(t, json.Unmarshal([]byte(out), &listed), out)
+		rows = listed.Rows
+		return !slices.ContainsFunc(ids, func(id string) bool {
+			return !slices.ContainsFunc(rows, func(r journal.Row) bool { return r.MessageID == id })
+		})
+	})
+	return rows
+}
+
+func TestJournalListsJobsThatAreRejectedForLackOfAKey(t *testing.T) {
+	t.Parallel()
+	k := startRefusedJobs(t, ", unidentified: dead_letter")
+	w := k.World
+
+	require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{MessageId: "keyless", Body: []byte(`{}`)}))
+
+	assert.Equal(t, "keyless", deadLetter(w).MessageId)
+	row := k.failedAttempts("keyless")[0]
+	assert.Equal(t, jobs.Rejected, row.Outcome)
+	assert.Equal(t, jobs.Unidentified, row.Cause)
+	assert.Contains(t, row.Refusal, "order_id")
+}
+
+func TestJournalHasTheRefusalOfEachDeadLetteredJobWithTheSameKey(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(amqp091.Delivery) error{
+		"rejected":     func(job amqp091.Delivery) error { return job.Reject(false) },
+		"acknowledged": func(job amqp091.Delivery) error { return job.Ack(false) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			k := startRefusedJobs(t, "")
+			ids := []string{"a", "b", "c"}
+			healthy := k.receive("healthy", `{"order": "other"}`)
+			var all []amqp091.Delivery
+			for _, id := range ids {
+				all = append(all, k.receive(id, `{"order": "big"}`))
+			}
+
+			for _, job := range all {
+				k.writeIsRefused(job, `{"order_id": "big"}`)
+			}
+			for _, job := range slices.Backward(all) {
+				require.NoError(t, end(job))
+			}
+			require.NoError(t, healthy.Ack(false))
+
+			assert.ElementsMatch(t, ids, k.deadLettered(nil))
+			for _, row := range k.failedAttempts(append(ids, "last")...) {
+				if row.MessageID != "last" {
+					assert.Contains(t, []string{string(row.Outcome), row.Cause}, string(jobs.Rejected), "%+v", row)
+					assert.Contains(t, row.Refusal, string(leaseclient.CodeLost))
+					assert.Empty(t, row.Suspects)
+				}
+			}
+		})
+	}
 }

@@ -63,11 +63,13 @@ func (m *MissingWrites) accept(w AcceptedWrite, isRetryMessage bool) (left bool)
 	})
 }
 
-// endAttempt resets m for the job's next attempt. It reports whether the sidecar rejected the
-// finished attempt, and why.
+// endAttempt resets m for the job's next attempt. It returns the cause of the latest refusal if a
+// write is still missing, and reports whether the sidecar rejected the finished attempt.
 func (m *MissingWrites) endAttempt() (cause string, rejected bool) {
 	m.update(func() {
-		cause, rejected = m.cause, m.rejected
+		if rejected = m.rejected; rejected || len(m.keys) > 0 {
+			cause = m.cause
+		}
 		m.keys, m.cause, m.rejected = nil, "", false
 	})
 	return cause, rejected
@@ -107,8 +109,9 @@ func (t *Table) addMissingWrite(writers []*job, w FailedWrite) {
 
 // addMissingWriteOfUnleased records w, whose key no job with a lease has, on the jobs without a
 // lease whose messages contain that key. It records nothing if those jobs are of several kinds,
-// because only one kind may write. It returns the jobs on which it recorded w. t.mu must be held.
-func (t *Table) addMissingWriteOfUnleased(w FailedWrite) []*unleasedJob {
+// because only one kind may write. It returns the sequence numbers of the jobs on which it recorded
+// w. t.mu must be held.
+func (t *Table) addMissingWriteOfUnleased(w FailedWrite) (numbers []uint64) {
 	if !w.mayIdentifyJob() || w.carriesLeaseID() {
 		return nil
 	}
@@ -120,8 +123,9 @@ func (t *Table) addMissingWriteOfUnleased(w FailedWrite) []*unleasedJob {
 	for _, u := range writers {
 		u.Missing.add(w)
 		t.anyFailed.Store(true)
+		numbers = append(numbers, u.number)
 	}
-	return writers
+	return numbers
 }
 
 // acceptMissingWrites applies the successful write w to all jobs at the worker, and reports whether
@@ -138,14 +142,22 @@ func (t *Table) acceptMissingWrites(w AcceptedWrite) (left bool) {
 	return left
 }
 
-// recordSidecarRejection corrects the record r of an acknowledged attempt, and logs the rejection,
-// if the sidecar rejected the job because of missing. t.mu must be held.
-func (t *Table) recordSidecarRejection(r *Record, missing *MissingWrites) {
+// recordMissingWrites completes the record r of an attempt that was rejected, by the worker or by
+// the sidecar, after the refusals in missing. It reports whether that is the case. t.mu must be held.
+func (t *Table) recordMissingWrites(r *Record, missing *MissingWrites) bool {
 	cause, rejected := missing.endAttempt()
-	if !rejected || r.Outcome != Acknowledged {
-		return
+	bySidecar := rejected && r.Outcome == Acknowledged
+	if !bySidecar && (cause == "" || r.Outcome != Rejected) {
+		return false
 	}
 	r.Outcome, r.Refusal = Rejected, withoutAdvice(cause)
+	if bySidecar {
+		t.logSidecarRejection(r)
+	}
+	return true
+}
+
+func (t *Table) logSidecarRejection(r *Record) {
 	t.opts.Logger.Warn("rejected a job that the worker acknowledged, because one of its writes was refused permanently; "+
 		"its message is dead-lettered, or discarded if the queue has no dead-letter exchange",
 		zap.String("do", "correct the policy or the worker first, then resend the job; its accepted writes are already stored and will be repeated; "+

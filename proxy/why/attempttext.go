@@ -47,7 +47,7 @@ func Reason(r journal.Row) string {
 func sidecarReason(r journal.Row) string {
 	what := jobs.RetryCause(r.Cause).Text()
 	switch {
-	case r.Cause == jobs.GivenUp:
+	case r.Cause == jobs.GivenUp, r.Cause == jobs.Unidentified:
 		what = "the sidecar rejected the job"
 	case r.Cause == jobs.Cancelled:
 		what = "an operator cancelled the job"
