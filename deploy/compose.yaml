@@ -39,6 +39,7 @@ x-sidecar: &sidecar
     # A job loses its lease after this timeout. Set it higher than the duration of your longest job.
     FENCERIDER_JOB_TIMEOUT: 15m
     # The sidecar logs in to CouchDB and RabbitMQ on the worker's behalf, so the worker needs no passwords.
+    # Only the containers of its pod can connect. On the host's network, also set FENCERIDER_WORKER_PASSWORD.
     FENCERIDER_COUCH_LOGIN: sidecar
     FENCERIDER_AMQP_LOGIN: sidecar
     # The worker's user ID. Only this user, root and the sidecar's own user can connect to the sidecar's sockets.

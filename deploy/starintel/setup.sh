@@ -67,7 +67,7 @@ not_static="is dynamically linked or no binary for Linux, and would not start in
 refresh_for_containers() {
   if is_static; then refresh fencerider/fencerider 755 <"$fencerider"; else say "not copied: $fencerider $not_static" >&2; fi
   refresh fencerider/keys.env 600 <<<"FENCERIDER_API_KEYS='$(sed "s/'/\\\\u0027/g" fencerider/keys.json | tr -d '\n')'"
-  share actor fencerider starintel.yaml {valkey,couchdb,amqp}-password pepper
+  share actor fencerider starintel.yaml {valkey,couchdb,amqp,worker}-password pepper
   share leases valkey.conf users.acl
 }
 

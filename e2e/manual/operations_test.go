@@ -35,7 +35,7 @@ func (s *site) storeUnder(key, document string) *script {
 func TestChecksOfHealthRunAsPrinted(t *testing.T) {
 	t.Parallel()
 	x := newTerminal(t)
-	x.start(x.production()).expectSlowExit(0)
+	x.start(x.production() + "fencerider setup . --add-worker-password").expectSlowExit(0)
 	x.runSidecar("fencerider run --env-file fencerider.env")
 
 	x.start(x.codeBlocks(monitoringPage, "Health checks")[0]).expectSlowExit(0, " 0 failed", ", ready")

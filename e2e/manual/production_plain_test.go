@@ -36,9 +36,9 @@ func TestPlainWorkerOfProductionRunsAsPrinted(t *testing.T) {
 
 	const heading = "Stop a plain worker's stale attempt"
 	worker := s.startPlainWorker(s.step(heading)[0])
-	s.start(s.step(heading)[1]).expectExit(0)
+	s.start(asOperator + s.step(heading)[1]).expectExit(0)
 	worker.waitForOutput("has lost order-2, which will run again", "has finished order-2")
-	s.start(s.inlineCommand(productionPage, heading, "curl ")).expectExit(0, `"count":1`)
+	s.start(asOperator+s.inlineCommand(productionPage, heading, "curl ")).expectExit(0, `"count":1`)
 	assert.Equal(t, 2, strings.Count(worker.out.String(), "starts order-2"))
 	assert.Greater(t, s.DocumentToken("order-2"), s.DocumentToken("order-1"))
 }
@@ -65,7 +65,7 @@ func (s *site) observePlainWorker() {
 	worker := s.startPlainWorker(steps[0])
 	s.start(steps[1]).expectExit(0)
 	worker.waitForOutput("starts order-0", "has finished order-0")
-	s.start(steps[2]).expectExit(0, "observe")
+	s.start(asOperator+steps[2]).expectExit(0, "observe")
 	worker.stop()
 
 	assert.NotContains(s.T, worker.out.String(), "would be refused")
@@ -77,9 +77,9 @@ func (s *site) observePlainWorker() {
 func (s *site) enforcePlainWorker() *script {
 	const heading = "Enforce with a plain worker"
 	worker := s.startPlainWorker(s.step(heading)[0])
-	s.start(s.step(heading)[1]).expectExit(0)
+	s.start(asOperator + s.step(heading)[1]).expectExit(0)
 	worker.waitForOutput("has finished order-1")
-	s.start(s.inlineCommand(productionPage, heading, "curl ")).expectExit(0, `"fence"`, "fencing_token", `"count":1`)
+	s.start(asOperator+s.inlineCommand(productionPage, heading, "curl ")).expectExit(0, `"fence"`, "fencing_token", `"count":1`)
 	return worker
 }
 
@@ -130,8 +130,7 @@ func newHostedSite(t *testing.T, broker *harness.DedicatedBroker, management str
 	api := h.account + "@" + leasetest.NewTLSLink(t, management, secured).Addr()
 	h.useServers(emptyValkey(t, "secret"),
 		"admin@rabbit.internal:15671", api, "USER@rabbit.internal:15671", api, "USER@", h.account+"@",
-		"rabbit.internal:5671/VHOST", leasetest.NewTLSLink(t, address.Host, secured).Addr()+address.Path,
-		"amqp://127.0.0.1:5673", "amqp://"+h.amqpListen+address.Path)
+		"rabbit.internal:5671/VHOST", leasetest.NewTLSLink(t, address.Host, secured).Addr()+address.Path)
 	h.write("bin/rabbitmqctl", "#!/bin/sh\necho a hosted broker has no rabbitmqctl; exit 1")
 	h.start("chmod +x bin/rabbitmqctl").expectExit(0)
 	return h

@@ -94,7 +94,7 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	worker := x.startWorker(observe[0])
 	x.start(observe[1]).expectExit(0)
 	worker.waitForOutput("ships order-0")
-	x.start(observe[2]).expectExit(0, "observe")
+	x.start(asOperator+observe[2]).expectExit(0, "observe")
 	worker.stop()
 	assert.NotContains(t, worker.out.String(), "would be refused with fencing enabled")
 	assert.NotContains(t, x.Direct(http.MethodGet, "/order-0", "", http.StatusOK).Body, "fencing_token", "the first job is only observed")
@@ -102,15 +102,15 @@ func TestPageOfProductionRunsAsPrinted(t *testing.T) {
 	worker = x.enforce()
 	x.ship("order-1")
 	x.checkStamped("order-1", `"count":1`)
-	x.start(x.inlineCommand(productionPage, "Enforce", "curl ")).expectExit(0, `"fence"`, "fencing_token")
+	x.start(asOperator+x.inlineCommand(productionPage, "Enforce", "curl ")).expectExit(0, `"fence"`, "fencing_token")
 	assert.Positive(t, x.DocumentToken("order-1")>>40, "the epoch is above that of dev")
 	worker.stop()
 
 	worker = x.startWorker(x.step("Stop a stale attempt")[0])
-	x.start(x.step("Stop a stale attempt")[1]).expectExit(0)
+	x.start(asOperator + x.step("Stop a stale attempt")[1]).expectExit(0)
 	worker.waitForOutput("exitcode 75")
 	x.checkStamped("order-2", `"count":1`)
-	x.start(x.inlineCommand(productionPage, "Stop a stale attempt", "curl ")).expectExit(0, `"count":1`)
+	x.start(asOperator+x.inlineCommand(productionPage, "Stop a stale attempt", "curl ")).expectExit(0, `"count":1`)
 	assert.Greater(t, x.DocumentToken("order-2"), x.DocumentToken("order-1"), "the first run of order-2 has written")
 	worker.stop()
 
@@ -206,7 +206,7 @@ func (s *site) startWorker(commands string) *script {
 func (s *site) enforce() *script { return s.startWorker(s.step("Enforce")[0]) }
 
 func (s *site) ship(order string) {
-	s.start(strings.ReplaceAll(s.step("Enforce")[1], "order-1", order)).expectExit(0)
+	s.start(asOperator + strings.ReplaceAll(s.step("Enforce")[1], "order-1", order)).expectExit(0)
 }
 
 // followWhy waits until `why` names a holder, and runs the command that it prints.
@@ -236,7 +236,7 @@ func (s *site) cancelHungJob(worker *script) {
 	runs := func(n int) {
 		leasetest.Eventually(s.T, "the runs of order-7", func() bool { return strings.Count(worker.out.String(), "ships order-7") == n })
 	}
-	s.start(strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a stale attempt")[1])).expectExit(0)
+	s.start(asOperator + strings.NewReplacer("order-2", "order-7", ": 8", ": 3600").Replace(s.step("Stop a stale attempt")[1])).expectExit(0)
 	runs(1)
 	s.ship("order-7")
 
@@ -263,13 +263,13 @@ func (s *site) revokeTask(worker *script) {
 	page := s.files + "/" + runbookPage
 	shell, why, _ := strings.Cut(strings.TrimSpace(s.commandsUnder(page, "Force-release a lease")), "\n")
 	hang := strings.NewReplacer("order-2", "order-3", ": 8", ": 3600").Replace(s.step("Stop a stale attempt")[1])
-	s.start(hang).expectExit(0)
+	s.start(asOperator + hang).expectExit(0)
 	worker.waitForOutput("ships order-3")
 	holder := s.start(shell + "\nuntil " + why + " | grep ', id '; do sleep 0.5; done").expectSlowExit(0)
 	id := regexp.MustCompile(`, id ([\w-]+)`).FindStringSubmatch(holder)[1]
 
 	revoke := strings.Replace(s.commandsUnder(s.files+"/docs/celery.md", "Revoke a task that retries forever"), "ID", id, 1)
-	s.start("unset COUCHDB_URL AMQP_URL\n" + asOperator + revoke).expectSlowExit(0)
+	s.start("unset COUCHDB_URL AMQP_URL\n" + revoke).expectSlowExit(0)
 	s.followWhy(shell+"\n", why)
 
 	s.Direct(http.MethodGet, "/order-3", "", http.StatusNotFound)

@@ -104,7 +104,8 @@ func (s *usedSite) setUpWith(setup, scripts string) (output string) {
 	return s.start(setup+` fencerider --valkey valkey.internal:6379 --couchdb `+s.couchAlone+` --rabbitmq rabbit.internal:5672/shop \
 		--policy `+examplePolicy+` --database results --database results-shared --database results-open --celery --audit \
 		--queue fast --queues 'mail\..*' --queue safe --queue plain.1 --queue own --queue late --exchanges 'amq\.topic' --exchanges events \
-		--set 'FENCERIDER_LEASE_JOB_ID=a-b' --second-namespace fencerider-second --epoch 3`+s.ownOptions()+passwordFiles+`
+		--set 'FENCERIDER_LEASE_JOB_ID=a-b' --set FENCERIDER_WORKER_PASSWORD_FILE=$HOME/new-password \
+		--second-namespace fencerider-second --epoch 3`+s.ownOptions()+passwordFiles+`
 		export SIDECAR_PASSWORD_FILE=new-password WORKER_PASSWORD_FILE=new-password
 		VHOST=shop SIDECAR_USER=settler WORKER_USER=web IMPERSONATE=true DECLARE=true CONFIGURE=more bash `+scripts+`/rabbitmq/setup.sh events 'fast|safe'
 		COUCHDB_URL=http://couchdb.internal:5984 COUCHDB_NETRC=netrc WORKER_USER=$SIDECAR_USER-web bash `+scripts+"/couchdb/setup.sh results results-shared",
@@ -129,7 +130,8 @@ func (s *usedSite) snapshot() map[string]string {
 		all[name] = s.read(s.dir + "/fencerider/" + name)
 	}
 	all["operator.sh"] = regexp.MustCompile(`RABBITMQCTL='.*'`).ReplaceAllString(all["operator.sh"], "")
-	// The scripts are older than the command cancel.
+	// The scripts are older than the sidecar's URLs in that file, and than the command cancel.
+	all["operator.sh"] = regexp.MustCompile(`.*AMQP_URL.*\n`).ReplaceAllString(all["operator.sh"], "")
 	all["operator.sh"] = strings.NewReplacer("'cancel '* | ", "", "Only three", "Only two").Replace(all["operator.sh"])
 	var exported map[string]json.RawMessage
 	require.NoError(s.T, json.Unmarshal([]byte(s.start(s.definitions()).expectSlowExit(0)), &exported))

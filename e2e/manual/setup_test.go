@@ -80,7 +80,7 @@ func TestSetupTakesOddPasswordsAndShowsNoSecret(t *testing.T) {
 		"an administrator's password": word,
 		"the login at CouchDB":        base64.StdEncoding.EncodeToString([]byte(admin + ":" + odd)),
 	}
-	for _, file := range []string{"valkey-password", "couchdb-password", "amqp-password", "pepper", "operator.env"} {
+	for _, file := range []string{"valkey-password", "couchdb-password", "amqp-password", "worker-password", "pepper", "operator.env"} {
 		secrets[file] = strings.TrimSpace(strings.TrimPrefix(s.read(s.dir+"/"+directory+"/"+file), "FENCERIDER_API_KEY="))
 	}
 	for name, secret := range secrets {

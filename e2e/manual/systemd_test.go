@@ -32,8 +32,10 @@ func (x *terminal) startUnit(instance string) *script {
 	credentials, secrets := x.dir+"/credentials-"+instance, x.dir+"/etc/fencerider/"+instance
 	unit := strings.NewReplacer("%i", instance, "%t", x.dir+"/run", "%S", x.dir+"/state", "%d", credentials, "/usr/local/bin/", x.dir+"/bin/").
 		Replace(x.read("deploy/systemd/fencerider@.service"))
-	dropIn, _ := os.ReadFile(x.dir + "/etc/systemd/system/fencerider@" + instance + ".service.d/credentials.conf")
-	unit += string(dropIn)
+	dropIns, _ := filepath.Glob(x.dir + "/etc/systemd/system/fencerider@" + instance + ".service.d/*.conf")
+	for _, dropIn := range dropIns {
+		unit += x.read(dropIn)
+	}
 	commands := "rm -rf " + credentials + "; mkdir " + credentials + "\n"
 	for _, credential := range unitValues(unit, "LoadCredential") {
 		name, file, _ := strings.Cut(credential, ":")
@@ -185,7 +187,7 @@ func TestQueueWorkerUnitsStopAStaleAttempt(t *testing.T) {
 	s.installAsRoot(strings.ReplaceAll(s.commandsUnder(pageOfUnits, "Start a Celery worker"), "$files", s.dir))
 
 	s.start("rm -r tls worker-password fencerider/*-password fencerider/{pepper,keys.json,policy.yaml,fencerider.env}").expectExit(0)
-	ship := strings.Replace(s.names.Replace(s.step("Stop a stale attempt")[1]), "amqp://", "amqp://worker:guarded@", 1)
+	ship := asOperator + s.names.Replace(s.step("Stop a stale attempt")[1])
 	s.names = strings.NewReplacer(s.dir+"/etc/", s.dir+"/etc/", "/etc/", s.dir+"/etc/")
 	s.startUnit("a").waitForOutput("the unit is active")
 	worker := s.startWorkerUnit("a")

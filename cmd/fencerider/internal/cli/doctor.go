@@ -14,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/app"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/doctor"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup"
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/config"
 	"github.com/starintel/fencerider/proxy/control"
@@ -60,6 +61,10 @@ func doctorCommand(environ []string) *cobra.Command {
 			}
 			for _, text := range exposedEnvFiles(cmd) {
 				o.Settings = append(o.Settings, doctor.Finding{Check: "env file", State: doctor.Warning, Found: text})
+			}
+			if !o.UnderDev {
+				envFiles, _ := cmd.Flags().GetStringArray(envFileFlag)
+				o.Settings = append(o.Settings, setup.CheckOpenPorts(c, envFiles...)...)
 			}
 			found := doctor.Examine(cmd.Context(), o)
 			if cmd.Context().Err() != nil {

@@ -41,7 +41,8 @@ func setupCommand(environ []string) *cobra.Command {
 			"See docs/setup.md.",
 		Example: "  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --database results\n" +
 			"  fencerider setup ~/fencerider --valkey valkey:6379 --couchdb couchdb:5984 --rabbitmq rabbitmq:5672 \\\n" +
-			"      --policy policy.yaml --database results --queue jobs --exchanges 'amq\\.topic'",
+			"      --policy policy.yaml --database results --queue jobs --exchanges 'amq\\.topic'\n" +
+			"  fencerider setup ~/fencerider --add-worker-password",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			switch {
 			case len(args) == 0 && cmd.Flags().NFlag() == 0:
@@ -69,6 +70,8 @@ func setupCommand(environ []string) *cobra.Command {
 	flags.StringVar(&management, managementFlag, "", managementHelp)
 	flags.BoolVar(&o.Celery, "celery", false, "also grant access to the exchanges and queues that Celery uses internally")
 	flags.BoolVar(&o.Audit, "audit", false, "write every audit event to an audit log file")
+	flags.BoolVar(&o.AddWorkerPassword, "add-worker-password", false,
+		"only add a worker password to an existing DIRECTORY, and to its units with --systemd; needs no server flags")
 	flags.BoolVar(&o.DryRun, "dry-run", false, "print the changes without making them")
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return reportSetup(cmd, usage.Wrap(withoutValue(err))) })
 	return cmd

@@ -18,6 +18,8 @@ import (
 type Options struct {
 	Dir                   string
 	Celery, Audit, DryRun bool
+	// AddWorkerPassword makes setup only add a worker password to an existing deployment.
+	AddWorkerPassword bool
 	// Management is the URL of RabbitMQ's management API. If it is nil, setup uses rabbitmqctl.
 	Management *url.URL
 
@@ -44,6 +46,11 @@ func (a address) hostAndPath() string {
 }
 
 const plainName = `[A-Za-z0-9_][A-Za-z0-9_.-]*`
+
+const defaultEnvName, envFileName = "fencerider.env", `\.?` + plainName
+
+// instanceName matches the instance name of the systemd units.
+const instanceName = `[a-z0-9][a-z0-9_-]{0,19}`
 
 // vhostName matches a RabbitMQ virtual host name. The name may contain slashes, as in /prod,
 // written either literally or as %2F.
@@ -169,13 +176,13 @@ func (o *Options) Flags() []Flag {
 		{"user", "`name` of the user that the sidecars log in as on each server (default fencerider)",
 			form(plainName, name, text(&o.user))},
 		{"epoch", "initial epoch `number` of a newly created namespace (default 1)", o.setEpoch},
-		{"env-name", "`name` of the env file (default fencerider.env)", form(plainName, name, text(&o.envName))},
+		{"env-name", "`name` of the env file (default fencerider.env)", form(envFileName, name, text(&o.envName))},
 		{"second-namespace", "`name` of an additional namespace to create",
 			form(`fencerider[a-z0-9-]+`, "a name that starts with fencerider, followed by a-z, 0-9 and -", text(&o.secondNamespace))},
 		{"start-valkey", "bash `command` that starts a new Valkey; setup first writes valkey.conf and users.acl to DIRECTORY",
 			text(&o.startValkey)},
 		{"systemd", "install a prepared DIRECTORY for the systemd units with this instance `name`; run as root, without server flags",
-			form(`[a-z0-9][a-z0-9_-]{0,19}`, "a name of up to 20 characters from a-z, 0-9, _ and -", text(&o.systemd))},
+			form(instanceName, "a name of up to 20 characters from a-z, 0-9, _ and -", text(&o.systemd))},
 	}
 }
 
@@ -204,13 +211,17 @@ func (o *Options) setEpoch(number string) error {
 // check returns an error if a required flag is missing or if the given flags conflict.
 func (o *Options) check() error {
 	hasCouch, hasBroker, hasNames := o.couchdb.isGiven(), o.rabbitmq.isGiven(), len(o.queues)+len(o.exchanges) > 0
+	preparesServers := o.valkey.isGiven() || hasCouch || hasBroker || hasNames || o.databases != nil || o.policy != "" || o.Audit
 	switch {
 	case o.Dir == "":
 		return errors.New("missing DIRECTORY argument: specify where to write the passwords and settings")
-	case o.systemd != "" && (o.valkey.isGiven() || hasCouch || hasBroker || hasNames || o.databases != nil || o.policy != "" || o.Audit):
+	case o.AddWorkerPassword && (preparesServers || o.givenSettings != nil):
+		return errors.New("--add-worker-password changes a directory that is already set up, " +
+			"so it can only be combined with --env-name, --systemd and --dry-run")
+	case o.systemd != "" && preparesServers:
 		return errors.New("--systemd installs a directory that is already set up, so it cannot be combined with flags for " +
 			"servers, databases, queues, exchanges, the policy or the audit log; use --set to change a setting")
-	case o.systemd != "":
+	case o.systemd != "", o.AddWorkerPassword:
 	case !o.valkey.isGiven():
 		return errors.New("--valkey is required")
 	case !hasCouch && !hasBroker:

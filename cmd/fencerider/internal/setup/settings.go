@@ -24,6 +24,8 @@ type envDraft struct {
 	// couchPrefix is the prefix of the CouchDB setting names. It is REGISTRY if CouchDB stores only
 	// the registry, and COUCHDB otherwise.
 	couchPrefix string
+	// generatesWorkerPassword is set if the new settings name the directory's own worker password.
+	generatesWorkerPassword bool
 }
 
 func envLine(name, value string) string { return variableLine(config.Prefix+name, value) }
@@ -44,6 +46,13 @@ func (d *envDraft) has(name string) bool {
 
 func (d *envDraft) isSet(name string) bool {
 	return config.Lookup(d.environ, config.Prefix+name) != ""
+}
+
+func (d *envDraft) sidecarLogsIn() bool {
+	// The draft can't be loaded yet, so allow for the spellings that loading normalizes.
+	return slices.ContainsFunc([]string{"COUCH_LOGIN", "AMQP_LOGIN"}, func(name string) bool {
+		return strings.Contains(strings.ToLower(config.Lookup(d.environ, config.Prefix+name)), "sidecar")
+	})
 }
 
 func (d *envDraft) add(name, value string) {
@@ -74,6 +83,7 @@ const amqpListen = "127.0.0.1:5673"
 func (r *runner) draftSettings() {
 	d := &r.draft
 	urlOf := func(a address) string { return a.scheme + "://" + cmp.Or(r.user, "fencerider") + "@" + a.hostAndPath() }
+	hadLogin := d.old != "" && d.sidecarLogsIn()
 	for _, pair := range r.givenSettings {
 		name, value, _ := strings.Cut(pair, "=")
 		d.add(name, value)
@@ -101,6 +111,11 @@ func (r *runner) draftSettings() {
 		r.addSecret("AMQP_PASSWORD", amqpPassword)
 		d.add("AMQP_LOGIN", "sidecar")
 		d.add("AMQP_LISTEN", amqpListen)
+	}
+	// Where the sidecar already logs in, workers may depend on its open ports.
+	if !hadLogin && d.sidecarLogsIn() && !slices.ContainsFunc([]string{"WORKER_PASSWORD", "WORKER_PASSWORD_FILE", "WORKERS_FILE"}, d.isSet) {
+		d.generatesWorkerPassword = !d.has("WORKER_PASSWORD")
+		r.addSecret("WORKER_PASSWORD", workerPassword)
 	}
 	if d.old == "" {
 		d.add("SOCKET_DIR", r.path("run"))

@@ -124,6 +124,7 @@ type runner struct {
 		found   rabbitmq.CheckResult
 	}
 	units          []unitFile
+	targets        []passwordTarget
 	newDirectories []string
 	closers        []func()
 }
@@ -139,6 +140,9 @@ func Run(ctx context.Context, o Options, p Process) error {
 	}()
 	if err := r.inspect(ctx); err != nil {
 		return usage.Wrap(err)
+	}
+	if r.AddWorkerPassword {
+		return r.addWorkerPassword(ctx)
 	}
 	if r.systemd != "" {
 		return r.installUnits(ctx)
@@ -173,7 +177,10 @@ func (r *runner) inspect(ctx context.Context) (err error) {
 	if r.Dir, err = filepath.Abs(r.Dir); err != nil {
 		return err
 	}
-	r.envFile = r.path(cmp.Or(r.envName, "fencerider.env"))
+	r.envFile = r.path(cmp.Or(r.envName, defaultEnvName))
+	if r.AddWorkerPassword {
+		return r.planWorkerPassword(ctx)
+	}
 	if r.systemd != "" {
 		return r.planUnits(ctx)
 	}
@@ -183,14 +190,15 @@ func (r *runner) inspect(ctx context.Context) (err error) {
 // prepare makes all changes. It writes the password files first, so that a rerun after a failure
 // uses the same passwords that the servers already received.
 func (r *runner) prepare(ctx context.Context) error {
-	return runSteps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.createOperatorShell,
+	return runSteps(ctx, r.createSecrets, r.writePolicy, r.writeSettings, r.createOperatorKey, r.writeOperatorShell,
 		r.prepareValkey, r.prepareCouchDB, r.prepareRabbitMQ, r.createNamespaces)
 }
 
 func (r *runner) finish(ctx context.Context) error {
 	if r.DryRun {
+		err := r.reportOpenPorts(r.settings)
 		r.log.Printf("nothing was changed")
-		return nil
+		return err
 	}
 	args := []string{"doctor", "--json"}
 	for _, name := range r.databases {
@@ -216,7 +224,7 @@ func (r *runner) finish(ctx context.Context) error {
 		"run `fencerider doctor` to see all findings, including %d optional warnings\n",
 		counts[doctor.Failed], counts[doctor.Warning], optional)
 	r.log.Printf("to use commands such as `fencerider status`, first load this deployment into your shell: . %s",
-		display.ShellWord(r.path("operator.sh")))
+		display.ShellWord(r.path(operatorFile)))
 	if failure != nil {
 		return ErrDoctor
 	}
@@ -225,6 +233,16 @@ func (r *runner) finish(ctx context.Context) error {
 			display.ShellWord(r.envFile))
 	}
 	return nil
+}
+
+// reportOpenPorts prints doctor's finding about open ports, for a run that doesn't end with doctor.
+// It returns [ErrDoctor] if a port is open, except in a dry run.
+func (r *runner) reportOpenPorts(c *config.Config) error {
+	if !isOpen(c) {
+		return nil
+	}
+	fmt.Fprint(r.Stdout, openPorts(c, closingCommand(r.Dir, filepath.Base(r.envFile), r.systemd)).Lines())
+	return r.log.Do(func() error { return ErrDoctor })
 }
 
 // needsAction reports whether a doctor finding requires the operator to act. Failures and warnings

@@ -67,15 +67,18 @@ func (r *runner) planUnits(context.Context) error {
 		variables = append(variables, config.Prefix+pair)
 	}
 	variables = append(variables, config.Prefix+"SOCKET_DIR=/run/fencerider/"+r.systemd, config.Prefix+"WORKER_UID="+worker.Uid)
-	settings, err := app.LoadRunnable(variables)
-	if err != nil {
+	if r.settings, err = app.LoadRunnable(variables); err != nil {
 		return err
 	}
 	if err := r.planSidecarUnit(variables); err != nil {
 		return err
 	}
+	// The worker needs the password that its sidecar demands, which the directory may lack.
+	if password := r.installedSettings().WorkerPassword; password.Reveal() != "" {
+		r.settings.WorkerPassword = password
+	}
 	command := strings.Fields(config.Lookup(workers, "WORKER_COMMAND"))
-	r.units = append(r.units, unitFile{r.unitPath(".worker.env"), envText(r.WorkerEnv(workers, command, settings)), 0o600})
+	r.units = append(r.units, unitFile{r.unitPath(".worker.env"), envText(r.WorkerEnv(workers, command, r.settings)), 0o600})
 	for _, folder := range []string{filepath.Dir(r.unitPath("")), r.unitPath("")} {
 		if about, err := os.Stat(folder); err == nil && about.Mode()&0o001 == 0 {
 			return fmt.Errorf("the sidecar's system user would be unable to read the policy under %[1]s; run: sudo chmod o+x %[1]s",
@@ -85,7 +88,9 @@ func (r *runner) planUnits(context.Context) error {
 	return checkWritable(r.unitPath(""))
 }
 
-func (r *runner) unitPath(suffix string) string { return "/etc/fencerider/" + r.systemd + suffix }
+const unitDirectory = "/etc/fencerider"
+
+func (r *runner) unitPath(suffix string) string { return unitDirectory + "/" + r.systemd + suffix }
 
 // planSidecarUnit plans the sidecar unit's env file and credentials. It plans a copy of every file
 // that a setting refers to, and points the setting at the copy.
@@ -153,17 +158,31 @@ func (r *runner) installUnits(context.Context) error {
 			return err
 		}
 	}
-	old, _ := readFile(r.path("operator.sh")) // a manually created directory has no operator.sh
-	if next := operatorCommand.ReplaceAllLiteralString(old, fmt.Sprintf(systemdOperatorCommand, r.unitPath(".env"))); next != old {
-		// Overwrite the file in place, so that its owner doesn't change to root.
-		write := func() error { return os.WriteFile(r.path("operator.sh"), []byte(next), 0o600) }
-		if err := r.log.Apply(write, "%s: updated to use %s; source it again in your shell",
-			r.path("operator.sh"), r.unitPath(".env")); err != nil {
-			return err
+	installed := r.installedSettings()
+	err := r.editOperatorShell(func(script string) string {
+		script = operatorCommand.ReplaceAllLiteralString(script, fmt.Sprintf(systemdOperatorCommand, r.unitPath(".env")))
+		if urlLines.MatchString(script) && loadsEnvFile(script, r.unitPath(".env")) {
+			return r.withURLs(script, installed)
 		}
+		return script
+	})
+	if err != nil {
+		return err
 	}
 	r.log.Printf("next: sudo systemctl enable --now fencerider@%[1]s queue-worker@%[1]s", r.systemd)
-	return nil
+	return r.reportOpenPorts(installed)
+}
+
+// installedSettings returns the settings that the sidecar's unit reads, which differ from the
+// planned ones if an earlier run installed them. If they can't be loaded, as in a dry run, it
+// returns the planned settings.
+func (r *runner) installedSettings() *config.Config {
+	if variables, err := r.variablesOf(r.unitPath(".env")); err == nil {
+		if c, err := config.LoadPartial(variables); err == nil {
+			return c
+		}
+	}
+	return r.settings
 }
 
 var operatorCommand = regexp.MustCompile(`local run=\(command .*\)`)
