@@ -73,6 +73,10 @@ func TestAdvisedRuleFindsKeyWithoutWarning(t *testing.T) {
 		"digits in a name":    {body: `{"b2b_ref":{"iso3166":"x"}}`},
 		"MongoDB's id":        {body: `{"_id":{"$oid":"x"}}`},
 		"a plain text":        {body: `x`},
+		"an envelope":         {body: `[{"order_id":"x"},true]`},
+		"another field in it": {body: `["ship",{"n":1},{"order_id":"x"}]`},
+		"another name in it":  {body: `[{"number":"x"},"no_reply"]`},
+		"a list of one":       {body: `{"Records":[{"order":{"id":"x"}}]}`},
 	} {
 		before := shopPolicy(t, "")
 
@@ -104,6 +108,8 @@ func TestOneKeyOfManyIsNotAdvisedAndNoDataIsShown(t *testing.T) {
 		{"ship_all", "ids", `[[["x"]],{},{}]`}:                 {"x"},
 		{"merge", "from,to", `[["x","y"],{},{}]`}:              {"x", "y"},
 		{body: `[{"order_id":"w"},{"order":"x"}]`}:             {"x"},
+		{body: `[{"order_id":"x"},7,{"order_id":"y"}]`}:        {"x"},
+		{body: `{"a":[{"b":[{"id":"x"}]},{"b":[{"id":1}]}]}`}:  {"x"},
 		{body: `{"args":[["x","y"]]}`}:                         {"x"},
 		{body: `{"ids":[1,2,3,4,5,6,7,8,9]}`}:                  {"1", "9"},
 		{body: `{"to":{"secret@example.org":"x"}}`}:            {"x"},
