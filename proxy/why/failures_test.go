@@ -2,6 +2,7 @@ package why
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -76,6 +77,29 @@ func TestRowsOfOneCauseAreOneLineOfTheSummary(t *testing.T) {
 		"2500 2500 result_lost (rejected) ship a write for * was refused: policy_denied",
 		"30 1 requeued - the worker requeued the job; check the worker's log for the reason",
 		"1 1 raised ship KeyError: 'address'",
+	}, summaryOf(t, rows))
+}
+
+func TestSummaryKeepsFrequentMessagesApart(t *testing.T) {
+	var rows []journal.Row
+	add := func(n int, text string) {
+		rows = append(rows, slices.Repeat([]journal.Row{{Outcome: jobs.Raised, Times: 1, Error: text}}, n)...)
+	}
+	add(40, "KeyError: 'currency'")
+	add(9, "KeyError: 'iban'")
+	for n := range 5 {
+		add(1, fmt.Sprint("KeyError: ", n))
+	}
+	add(2, "TypeError: 'a'")
+	add(1, "TypeError: 'b'")
+
+	assert.Equal(t, []string{
+		"ATTEMPTS ROWS OUTCOME KIND REASON",
+		"40 40 raised - KeyError: 'currency'",
+		"9 9 raised - KeyError: 'iban'",
+		"5 5 raised - KeyError: *",
+		"2 2 raised - TypeError: 'a'",
+		"1 1 raised - TypeError: 'b'",
 	}, summaryOf(t, rows))
 }
 
