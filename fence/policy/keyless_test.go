@@ -124,6 +124,10 @@ func TestOneKeyOfManyIsNotAdvisedAndNoDataIsShown(t *testing.T) {
 	}
 }
 
+func TestAdviceForAPossibleListNamesTheKeysPath(t *testing.T) {
+	assert.Contains(t, call{body: `["ship","x"]`}.adviceUnder(shopPolicy(t, ""), "x"), "at body.1)")
+}
+
 func TestUnreadableBodyIsNoTypo(t *testing.T) {
 	const pickle, laravel = "\x80\x04\x95x", `{"data":{"commandName":"Ship","command":"O:4:\"Ship\":0:{}"}}`
 	p := shopPolicy(t, "")
