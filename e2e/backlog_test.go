@@ -30,7 +30,7 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 		sendJob(w, "order-"+strconv.Itoa(n), "")
 	}
 
-	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0")
+	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0 -")
 	findings, _ := doctor(w, nil)
 	assert.Equal(t, "exists, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
 
@@ -93,4 +93,26 @@ func TestWhyNamesTheJobThatAHealthyJobWaitsBehind(t *testing.T) {
 		waitForCommandOutput(k.Sidecar, "why order-8", "what to do The worker's oldest job "+want, "hanging", "order-8 may be waiting behind it")
 		assert.NotContains(t, waitForCommandOutput(k.Sidecar, "why order-7"), "oldest job")
 	}
+}
+
+// The failure journal lists such a job as requeued, so only this count shows where it is.
+func TestBacklogCountsAJobThatExceededItsDeliveryLimit(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	queue, dead := w.Queue+"-jobs", w.Queue+"-jobs.dead"
+	_, err := w.Channel.QueueDelete(queue, false, false, false)
+	require.NoError(t, err)
+	limited := amqp091.Table{"x-queue-type": "quorum", "x-delivery-limit": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}
+	for name, arguments := range map[string]amqp091.Table{queue: limited, dead: nil} {
+		_, err = w.Channel.QueueDeclare(name, true, false, false, false, arguments)
+		require.NoError(t, err)
+	}
+	t.Cleanup(func() { _, _ = w.Channel.QueueDelete(dead, false, false, false) })
+	k := startJobConsumer(w, "plain")
+
+	require.NoError(t, k.receive("order-7", "ship", "poison").Reject(true))
+	require.NoError(t, awaitJob(w, k.jobs).Reject(true))
+
+	waitForCommandOutput(k.Sidecar, "sidecars", queue+" / 0 0 0 1")
 }

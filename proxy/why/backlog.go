@@ -39,6 +39,9 @@ type Backlog struct {
 	ReadyCount
 	Waiting   int `json:"waiting_in_sidecars"`
 	AtWorkers int `json:"at_workers"`
+	// DeadLettered is the number of ready messages in QUEUE.dead, or nil if that queue doesn't exist
+	// or can't be asked.
+	DeadLettered *int `json:"dead_lettered"`
 }
 
 // backlogs returns the backlog of every job queue that a sidecar reports or the policy lists,
@@ -113,8 +116,8 @@ func queuesOf(s roster.Sidecar) []roster.Queue {
 	return queues
 }
 
-// countReady fetches the ready message count of each backlog from RabbitMQ, using one connection
-// per virtual host.
+// countReady fetches each backlog's counts of ready and dead-lettered messages from RabbitMQ, using
+// one connection per virtual host.
 func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 	byVHost := map[string][]*Backlog{}
 	for i := range all {
@@ -133,12 +136,15 @@ func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 	group.SetLimit(maxBrokerConnections)
 	for vhost, backlogs := range byVHost {
 		group.Go(func() error {
-			names := make([]string, len(backlogs))
+			// Ask for the job queues first, in case the time runs out.
+			n := len(backlogs)
+			names := make([]string, 2*n)
 			for i, b := range backlogs {
-				names[i] = b.Queue
+				names[i], names[n+i] = b.Queue, e.Broker.DeadQueue(b.Queue)
 			}
-			for i, count := range e.Broker.CountReady(ctx, vhost, names) {
-				backlogs[i].ReadyCount = count
+			counts := e.Broker.CountReady(ctx, vhost, names)
+			for i, b := range backlogs {
+				b.ReadyCount, b.DeadLettered = counts[i], counts[n+i].Ready
 			}
 			return nil
 		})
@@ -179,7 +185,7 @@ func (t table) backlogs(all []Backlog) {
 		return
 	}
 	t.row()
-	t.row("QUEUE", "VHOST", "READY IN RABBITMQ", "WAITING IN SIDECARS", "AT WORKERS")
+	t.row("QUEUE", "VHOST", "READY IN RABBITMQ", "WAITING IN SIDECARS", "AT WORKERS", "DEAD-LETTERED")
 	var problems []string
 	for _, b := range all {
 		ready := "unknown"
@@ -188,7 +194,11 @@ func (t table) backlogs(all []Backlog) {
 		} else {
 			problems = append(problems, "The number of ready messages in queue "+b.Queue+" is unknown: "+b.Problem+".")
 		}
-		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers))
+		dead := "-"
+		if b.DeadLettered != nil {
+			dead = strconv.Itoa(*b.DeadLettered)
+		}
+		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers), dead)
 	}
 	for _, problem := range problems {
 		t.row(problem)

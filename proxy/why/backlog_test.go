@@ -16,11 +16,12 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 	p, err := policy.Parse([]byte("version: 2\nrabbit: {acks: [{queue: jobs, key: id}, {queue: replies, fence: off}, {queue: 'mail.*', key: id}]}"), policy.ParseOptions{})
 	require.NoError(t, err)
 	broker := &Broker{VHost: "/", CountReady: func(_ context.Context, vhost string, queues []string) (counts []ReadyCount) {
-		for range queues {
-			counts = append(counts, ReadyCount{Ready: new(map[string]int{"/": 310, "shop": 7}[vhost])})
+		for _, queue := range queues {
+			ready := map[string]*int{"/ jobs": new(310), "shop jobs": new(7), "shop jobs.dead": new(5)}
+			counts = append(counts, ReadyCount{Ready: ready[vhost+" "+queue]})
 		}
 		return counts
-	}}
+	}, DeadQueue: func(queue string) string { return queue + ".dead" }}
 	current := func(vhost string, waiting, atWorker int) roster.Activity {
 		return roster.Activity{Queues: []roster.Queue{{Name: "jobs", VHost: vhost, Waiting: waiting, AtWorker: atWorker}}}
 	}
@@ -40,24 +41,24 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 		noBroker bool
 		want     string
 	}{
-		"no sidecar":            {want: "jobs / 310 0 0"},
-		"two sidecars":          {reports: []roster.Activity{current("/", 600, 1), current("/", 2, 4)}, want: "jobs / 310 602 5"},
-		"two virtual hosts":     {reports: []roster.Activity{current("shop", 1, 2), current("/", 3, 4)}, want: "jobs / 310 3 4 jobs shop 7 1 2"},
-		"only another host":     {reports: []roster.Activity{current("shop", 1, 2)}, want: "jobs shop 7 1 2"},
-		"an idle older sidecar": {reports: []roster.Activity{current("shop", 1, 2), older(0)}, want: "jobs shop 7 1 2"},
-		"a busy older sidecar":  {reports: []roster.Activity{current("shop", 1, 2), older(0, atWorker("shop"), waiting)}, want: "jobs shop 7 4 3"},
+		"no sidecar":            {want: "jobs / 310 0 0 -"},
+		"two sidecars":          {reports: []roster.Activity{current("/", 600, 1), current("/", 2, 4)}, want: "jobs / 310 602 5 -"},
+		"two virtual hosts":     {reports: []roster.Activity{current("shop", 1, 2), current("/", 3, 4)}, want: "jobs / 310 3 4 - jobs shop 7 1 2 5"},
+		"only another host":     {reports: []roster.Activity{current("shop", 1, 2)}, want: "jobs shop 7 1 2 5"},
+		"an idle older sidecar": {reports: []roster.Activity{current("shop", 1, 2), older(0)}, want: "jobs shop 7 1 2 5"},
+		"a busy older sidecar":  {reports: []roster.Activity{current("shop", 1, 2), older(0, atWorker("shop"), waiting)}, want: "jobs shop 7 4 3 5"},
 		"an older sidecar whose jobs all wait": {
-			reports: []roster.Activity{current("/", 1, 2), older(0, waiting)}, want: "jobs unknown unknown 3 0 jobs / 310 1 2" + noVHost,
+			reports: []roster.Activity{current("/", 1, 2), older(0, waiting)}, want: "jobs unknown unknown 3 0 - jobs / 310 1 2 -" + noVHost,
 		},
 		"an older sidecar in two virtual hosts": {
-			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 jobs / 310 0 0" + noVHost,
+			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 - jobs / 310 0 0 -" + noVHost,
 		},
 		"a full report of an older sidecar": {
-			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1" + incomplete + "1 older sidecar whose report is truncated.",
+			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1 -" + incomplete + "1 older sidecar whose report is truncated.",
 		},
-		"observe mode": {reports: []roster.Activity{{State: roster.StateObserving}}, want: "jobs / 310 0 0" + incomplete + "1 sidecar in observe mode."},
+		"observe mode": {reports: []roster.Activity{{State: roster.StateObserving}}, want: "jobs / 310 0 0 -" + incomplete + "1 sidecar in observe mode."},
 		"no address of RabbitMQ": {
-			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
+			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 - The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
 		},
 	} {
 		e := &Explainer{Policy: func() *policy.Policy { return p }, Broker: broker}
@@ -73,7 +74,7 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 
 		var out strings.Builder
 		require.NoError(t, o.Print(&out))
-		_, rows, _ := strings.Cut(out.String(), "AT WORKERS")
+		_, rows, _ := strings.Cut(out.String(), "DEAD-LETTERED")
 		assert.Equal(t, c.want, strings.Join(strings.Fields(rows), " "), name)
 	}
 }

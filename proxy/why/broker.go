@@ -11,6 +11,9 @@ type Broker struct {
 	// queue with x-expires from expiring, and makes RabbitMQ log errors if a queue has been
 	// deleted.
 	CountReady func(ctx context.Context, vhost string, queues []string) []ReadyCount
+	// DeadQueue returns the name that `fencerider dead-letters keep` gives to a job queue's
+	// dead-letter queue.
+	DeadQueue func(queue string) string
 }
 
 // ReadyCount is the number of messages that RabbitMQ has not yet delivered from a queue.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/doctor"
+	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/couch/docwrite"
 	"github.com/starintel/fencerider/leaseclient/journalstore"
 	"github.com/starintel/fencerider/proxy/why"
@@ -41,6 +42,7 @@ func (p *Parts) explainer(up *Upstreams, h leaseOwner) *why.Explainer {
 			CountReady: func(ctx context.Context, vhost string, queues []string) []why.ReadyCount {
 				return doctor.CountReady(ctx, o, vhost, queues)
 			},
+			DeadQueue: rabbitmq.DeadQueue,
 		}
 	}
 	if d := up.Documents; d != nil {
