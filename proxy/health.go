@@ -15,6 +15,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 	"github.com/starintel/fencerider/proxy/api"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/condition"
 	"github.com/starintel/fencerider/proxy/control"
 )
 
@@ -27,7 +28,11 @@ const probeTimeout = 3 * time.Second
 // checkReadiness runs all readiness checks. It returns their results and whether all of them
 // passed.
 func (s *Sidecar) checkReadiness(ctx context.Context) ([]control.Check, bool) {
-	return s.addOwnChecks(s.checkServers(ctx))
+	checks, ready := s.addOwnChecks(s.checkServers(ctx))
+	if ready {
+		s.wasReady.Store(true)
+	}
+	return checks, ready
 }
 
 // checkServers runs the readiness checks of all upstream servers concurrently.
@@ -75,14 +80,8 @@ func (s *Sidecar) checkServers(ctx context.Context) []control.Check {
 		})
 	}
 	wg.Wait()
-	var failing []string
-	for _, c := range out {
-		if !c.OK {
-			failing = append(failing, c.Name)
-		}
-	}
 	if !errors.Is(ctx.Err(), context.Canceled) {
-		s.failing.Store(&failing)
+		s.lastChecks.Store(&out)
 	}
 	return out
 }
@@ -100,31 +99,27 @@ func (s *Sidecar) addOwnChecks(servers []control.Check) ([]control.Check, bool) 
 		if ok && !slices.ContainsFunc(servers, fails) && s.fixed.Unconfirmed() {
 			state, ok = "waits for the lease store to confirm it", false
 		}
-		out = append(out, control.Check{Name: "lease", OK: ok, State: state})
+		out = append(out, control.Check{Name: control.CheckLease, OK: ok, State: state})
 	}
-	service := control.Check{Name: "service", OK: true, State: "active"}
+	service := control.Check{Name: control.CheckService, OK: true, State: "active"}
 	switch {
 	case s.isShuttingDown():
-		service = control.Check{Name: "service", State: "shutting down"}
+		service = control.Check{Name: control.CheckService, State: condition.StateShuttingDown}
 	case s.leases.Passive():
-		service = control.Check{Name: "service", State: "passive"}
+		service = control.Check{Name: control.CheckService, State: condition.StatePassive}
 	}
 	out = append(out, service)
 	if s.opts.Observe {
 		// Observe mode doesn't need a lease, the lease store or the registry, so a failure of those
 		// checks must not prevent workers from starting.
 		for i := range out {
-			if slices.Contains([]string{"lease", "lease_store", "registry"}, out[i].Name) && !out[i].OK {
+			if slices.Contains([]string{control.CheckLease, "lease_store", "registry"}, out[i].Name) && !out[i].OK {
 				out[i].OK, out[i].Err, out[i].State = true, nil, out[i].State+", not needed in observe mode"
 			}
 		}
 		out = append(out, control.Check{Name: "protection", OK: true, State: observeModeWarning})
 	}
-	ready := !slices.ContainsFunc(out, fails)
-	if ready {
-		s.wasReady.Store(true)
-	}
-	return out, ready
+	return out, !slices.ContainsFunc(out, fails)
 }
 
 // adminHandler returns the handler of the admin listener, which serves health probes, metrics and

@@ -23,10 +23,6 @@ const (
 	// minReportedNoConsumer is how long the worker must be without a consumer before the status and
 	// the metric show it. It gives a worker time to start or reconnect.
 	minReportedNoConsumer = 2 * time.Second
-	// noConsumerStateAfter is how long the worker must be without a consumer before the sidecar's
-	// state changes from "ready" to "no consumer". It is long enough that a normal worker restart
-	// doesn't change the state.
-	noConsumerStateAfter = 20 * time.Second
 )
 
 // noConsumerTimer measures how long the worker has not been consuming. A worker counts as consuming
@@ -140,13 +136,6 @@ func (s *Sidecar) brokerReachable(ctx context.Context) bool {
 func (s *Sidecar) noConsumerTimedOut() bool {
 	limit := s.opts.NoConsumerTimeout
 	return limit > 0 && !s.opts.Observe && s.noConsumer.elapsed() >= limit
-}
-
-// hasStoppedConsuming reports whether the worker has received jobs with leases in the past, but has
-// now had no consumer for [noConsumerStateAfter]. The first condition excludes workers that only
-// publish.
-func (s *Sidecar) hasStoppedConsuming() bool {
-	return s.noConsumer.elapsed() >= noConsumerStateAfter && len(s.jobs.Queues()) > 0
 }
 
 // releaseIfNoConsumer releases the lease on the fixed key if the worker has had no consumer for

@@ -73,6 +73,7 @@ func (s *Sidecar) warnIfUnprotected() {
 func (s *Sidecar) currentStatus(ctx context.Context) control.Status {
 	status := s.buildStatus(s.checkServers(ctx))
 	status.PolicyEdited = s.isPolicyEdited(ctx)
+	status.Conditions = status.Evaluate()
 	return status
 }
 
@@ -92,6 +93,7 @@ func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 		})
 	}
 	out.Waits, out.Memory = s.opts.Waits.All(), s.opts.Budget.Status()
+	out.Queues, out.OmittedQueues = s.reportedQueues()
 	out.CallTimes = s.opts.Metrics.Calls.lastMinute()
 	out.Waiting = cmp.Or(longestWait(out), s.jobs.WaitDetail())
 	out.NoConsumerMS = s.noConsumer.reported().Milliseconds()
@@ -158,10 +160,12 @@ var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": display.Duration, "join": strings.Join, "count": display.Count, "ending": why.OutcomeText, "reason": why.Reason, "chart": chartOf,
 	"exactly": preciseDuration, "word": display.ShellWord,
 	"detail": why.DetailText, "jobState": why.StateText, "decision": why.DecisionText,
-	"waitNote":      func() string { return why.WaitNote },
-	"resendAdvice":  func() string { return why.ResendAdvice },
-	"keylessAdvice": func() string { return crashloop.KeylessAdvice },
-	"share":         func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
+	"waitNote":         func() string { return why.WaitNote },
+	"noConsumerAdvice": func() string { return why.NoConsumerAdvice },
+	"tone":             toneOf,
+	"resendAdvice":     func() string { return why.ResendAdvice },
+	"keylessAdvice":    func() string { return crashloop.KeylessAdvice },
+	"share":            func(percent float64) string { return strconv.FormatFloat(percent, 'f', 2, 64) + "%" },
 }).ParseFS(pageFiles, "*.html"))
 
 // pageView is the data passed to the status page's templates.
@@ -173,8 +177,6 @@ type pageView struct {
 	// FleetWord is the part of the headline that summarizes the problems across all sidecars. It is
 	// empty if the other sidecars have no further problems to show.
 	FleetWord string
-	// NoConsumerAdvice is set if this sidecar's worker has stopped consuming.
-	NoConsumerAdvice string
 	// Holders describes the current lease holder of each key that this sidecar has been waiting for
 	// the longest.
 	Holders map[leaseclient.Identity]string
@@ -208,7 +210,7 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	read := s.readOverview(r.Context())
 	v := pageView{Status: s.buildStatus(read.servers), Holders: read.holders}
 	v.PolicyEdited = read.policyEdited
-	s.setHeadline(&v, read.fleet)
+	v.setHeadline(read.fleet)
 	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
 	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
 	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]

@@ -43,7 +43,7 @@ func TestHeadlineShowsFleetProblems(t *testing.T) {
 			want:  `bad">ready; across all sidecars: 1 job keeps failing<`,
 		},
 		"a hung worker": {
-			fleet: beside("other", roster.Activity{State: roster.StateNoConsumer}),
+			fleet: beside("other", roster.Activity{State: "no consumer"}),
 			want:  `warn">ready; across all sidecars: 1 other worker without a consumer<`,
 		},
 		"another sidecar": {

@@ -150,6 +150,7 @@ func (i *Item) copyJobFrom(o Item) {
 // with every job.
 func (s Sidecar) isEquivalent(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
+		slices.Equal(s.Conditions, o.Conditions) &&
 		slices.Equal(s.Failing, o.Failing) && s.GivenUp == o.GivenUp && slices.Equal(s.Queues, o.Queues) &&
 		s.OmittedQueues == o.OmittedQueues && s.Keyless.withoutTimes() == o.Keyless.withoutTimes() &&
 		(s.UnnamedWrites > 0) == (o.UnnamedWrites > 0) && slices.Equal(s.Requested, o.Requested) &&

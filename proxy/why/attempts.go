@@ -3,7 +3,6 @@ package why
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/roster"
@@ -42,7 +41,7 @@ func (in *query) addAttempt(l *Lock, s roster.Sidecar, item roster.Item) {
 		Who:            whoOf(s),
 		LeaseID:        item.LeaseID,
 		Stale:          item.Kind == roster.Stale,
-		EndsSoon:       EndsSoon(item.Detail),
+		EndsSoon:       item.Reason.EndsSoon(),
 		restartable:    item.Restartable,
 		olderJobAdvice: in.adviseOnOldestJob(s, item),
 	}
@@ -61,18 +60,12 @@ func (in *query) addAttempt(l *Lock, s roster.Sidecar, item roster.Item) {
 	l.Attempts = append(l.Attempts, attempt)
 }
 
-// EndsSoon reports whether the detail text of a stale attempt says that the attempt is being
-// stopped, or that its worker is about to be restarted.
-func EndsSoon(detail string) bool {
-	return strings.HasPrefix(detail, jobs.DetailStaleStopping) || strings.HasPrefix(detail, jobs.DetailStaleUntilRestart)
-}
-
 // occupiesWorker reports whether item is a stale attempt (a job that lost its lease) that may block
 // a worker thread indefinitely. That is the case if its channel is still open and no client library
 // is stopping it. A zero LeftMS means that the channel is open, because a stale attempt has a
 // remaining time only after its channel has closed.
 func occupiesWorker(item roster.Item) bool {
-	return item.Kind == roster.Stale && item.LeftMS == 0 && !strings.HasPrefix(item.Detail, jobs.DetailStaleStopping)
+	return item.Kind == roster.Stale && item.LeftMS == 0 && item.Reason != jobs.ReasonStaleStopping
 }
 
 // AttemptOf returns the current attempt of job b, or the zero value if b doesn't hold a lease.

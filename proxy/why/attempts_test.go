@@ -47,7 +47,7 @@ func TestJobBehindStaleAttemptMayNotHaveStarted(t *testing.T) {
 		"on an open channel":  {roster.Item{Identity: order8}, "may not have started yet, because its worker may still be running a stale attempt for order-8"},
 		"out of scope":        {roster.Item{Identity: leaseclient.Identity{TenantID: "other", TargetID: "order-8"}}, "a stale attempt for another key"},
 		"on a closed channel": {roster.Item{Identity: order8, LeftMS: 1000}, offer},
-		"a library stops it":  {roster.Item{Identity: order8, Detail: jobs.DetailStaleStopping}, offer},
+		"a library stops it":  {roster.Item{Identity: order8, Reason: jobs.ReasonStaleStopping}, offer},
 	} {
 		c.lost.Kind = roster.Stale
 

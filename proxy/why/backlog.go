@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/proxy/condition"
 	"github.com/starintel/fencerider/proxy/display"
 	"github.com/starintel/fencerider/proxy/roster"
 )
@@ -160,7 +161,7 @@ func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
 		if !reportsCounts(s) && s.Omitted > 0 {
 			partial++
 		}
-		if s.State == roster.StateObserving {
+		if s.State == condition.StateObserving {
 			observing++
 		}
 	}

@@ -56,7 +56,7 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 		"a full report of an older sidecar": {
 			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1 -" + incomplete + "1 older sidecar whose report is truncated.",
 		},
-		"observe mode": {reports: []roster.Activity{{State: roster.StateObserving}}, want: "jobs / 310 0 0 -" + incomplete + "1 sidecar in observe mode."},
+		"observe mode": {reports: []roster.Activity{{State: "observing"}}, want: "jobs / 310 0 0 -" + incomplete + "1 sidecar in observe mode."},
 		"no address of RabbitMQ": {
 			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 - The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
 		},

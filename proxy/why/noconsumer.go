@@ -3,6 +3,7 @@ package why
 import (
 	"slices"
 
+	"github.com/starintel/fencerider/proxy/condition"
 	"github.com/starintel/fencerider/proxy/roster"
 )
 
@@ -16,7 +17,7 @@ const NoConsumerAdvice = "A worker has no RabbitMQ consumer, so it receives no j
 // noConsumerNotes returns [NoConsumerAdvice] if the worker of any sidecar in l has stopped
 // consuming.
 func noConsumerNotes(l roster.List) []string {
-	if slices.ContainsFunc(l.Sidecars, func(s roster.Sidecar) bool { return s.State == roster.StateNoConsumer }) {
+	if slices.ContainsFunc(l.Sidecars, func(s roster.Sidecar) bool { return s.AllConditions().Has(condition.NoConsumer) }) {
 		return []string{NoConsumerAdvice}
 	}
 	return nil

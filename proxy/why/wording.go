@@ -8,10 +8,6 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// StaleSummary is the headline for a sidecar or key with a stale attempt that may need an
-// operator's attention.
-const StaleSummary = "a stale attempt may still be running"
-
 // StaleAdvice tells an operator what to do about a stale attempt: a job that lost its lease but may
 // still be running.
 const StaleAdvice = "A job lost its lease, but the worker may still be running it, which can block later jobs. " +
@@ -50,15 +46,4 @@ func DecisionText(code leaseclient.Code) string {
 		return "allowed by the sidecar"
 	}
 	return string(code)
-}
-
-// NeedsAttention reports whether j is a stale attempt that is not known to be harmless or about to
-// stop.
-func NeedsAttention(j jobs.Status) bool { return j.State == jobs.Lost && !isStaleHandled(j.Detail) }
-
-// isStaleHandled reports whether a stale attempt with the given detail needs no operator action.
-func isStaleHandled(detail string) bool {
-	return strings.HasPrefix(detail, jobs.DetailStaleWithLeaseID) ||
-		strings.HasPrefix(detail, jobs.DetailStaleStopping) ||
-		strings.HasPrefix(detail, jobs.DetailStaleUntilRestart)
 }

@@ -32,7 +32,7 @@ func TestPrintLeadsWithAStaleAttemptAndOmitsADefaultIdentity(t *testing.T) {
 		return out.String()
 	}
 
-	assert.Contains(t, printed(), "k is free, but "+StaleSummary)
+	assert.Contains(t, printed(), "k is free, but a stale attempt may still be running")
 	assert.NotContains(t, printed(), "identity")
 
 	l.Identity.TenantID = "acme"
