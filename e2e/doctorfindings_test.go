@@ -104,6 +104,11 @@ func TestDoctorWarnsWithoutAReplicaToSpare(t *testing.T) {
 	primary.addReplica(t)
 	awaitFinding(w, nil, "lease store: replicas", "ok", "in sync: 2, required: 1")
 	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=2"}, "lease store: replicas", "warning", "would stop all work")
+
+	primary.addReplica(t)
+	awaitFinding(w, nil, "lease store: replicas", "ok", "in sync: 3, required: 2")
+	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=1"}, "lease store: replicas", "warning", "two primaries")
+	awaitFinding(w, []string{"FENCERIDER_VALKEY_MIN_REPLICAS=4"}, "lease store: replicas", "warning", "in sync: 3, required: 4")
 }
 
 func TestDoctorDoesNotGuessHowManyReplicasTheServerDemands(t *testing.T) {

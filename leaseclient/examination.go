@@ -137,6 +137,9 @@ type Replicas struct {
 	// InSync is the number of replicas that are in sync. Needed is the number that must be in sync
 	// to grant a lease or accept a write, or zero if the server doesn't report it.
 	InSync, Needed int
+	// Majority is zero unless a primary with several replicas requires too few of them to form a
+	// majority of its nodes. It is then the number of replicas that the primary should require.
+	Majority int
 	// MayNeedMore is true if a primary enforces min-replicas-to-write but doesn't report its value,
 	// so Needed may be too low.
 	MayNeedMore bool

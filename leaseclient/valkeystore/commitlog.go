@@ -53,7 +53,7 @@ func (s *Store) Begin(ctx context.Context, r leaseclient.BeginRequest) (*leasecl
 				r.Ref.LeaseID, r.Ref.OwnerPrincipalID, strconv.FormatUint(r.Ref.Token, 10),
 				millis(s.opts.Bound), strconv.Itoa(s.opts.MaxEntries), strconv.FormatInt(s.opts.MaxBytes, 10), strconv.Itoa(s.opts.MaxQuarantined),
 				attempt, strconv.Itoa(len(commits)),
-				s.registryMode(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.opts.MinReplicas), millis(s.quietPeriod()),
+				s.registryMode(), s.registeredUnder(r.Ref.LeaseID), strconv.Itoa(s.requiredReplicas()), millis(s.quietPeriod()),
 				r.Writer, strconv.FormatUint(r.Settled, 10), strconv.Itoa(size), r.After, strconv.Itoa(width),
 				millis(outcomeRetention), strconv.Itoa(maxOutcomes), strconv.Itoa(len(piggybacked)/2), s.receipts.get(r.Ref.LeaseID))
 			args = slices.Grow(args, 3*len(commits))

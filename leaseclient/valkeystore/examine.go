@@ -15,8 +15,8 @@ import (
 )
 
 // Examine collects diagnostic information about the Valkey server, such as its version, clock
-// offset and permissions. It changes nothing, and returns the same typed errors as other
-// operations.
+// offset and permissions. It changes nothing but the recorded number of nodes, and returns the same
+// typed errors as other operations.
 func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	const op = "examine"
 	ctx, cancel := context.WithTimeout(ctx, s.opts.CallTimeout)
@@ -42,6 +42,7 @@ func (s *Store) Examine(ctx context.Context) (leaseclient.Examination, error) {
 	}
 	x.Server = serverOf(info)
 	x.Rights = s.rightsOf(ctx, client)
+	_ = s.countNodes(ctx, op, client) // Ready reports a namespace that can't be read.
 	x.Replicas = s.replicas(ctx, client)
 	x.Replay = s.worstReplay(ctx, client)
 	x.ConfigFile = configFile(ctx, client)

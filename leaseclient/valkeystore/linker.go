@@ -27,12 +27,12 @@ func library(starIntel bool) []string {
 	if starIntel {
 		return []string{
 			"values", "marker", "record", "starintel_digest", "starintel", "history", "joint",
-			"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters", "notices",
+			"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters", "notices", "nodes",
 		}
 	}
 	return []string{
 		"values", "marker", "record", "hooks", "history",
-		"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters", "notices",
+		"lease", "log", "batch", "tokens", "clock", "grant", "idle", "turns", "waiters", "notices", "nodes",
 	}
 }
 

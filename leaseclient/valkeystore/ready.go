@@ -80,7 +80,7 @@ func (s *Store) probeShards(ctx context.Context, op string, l *layout, cluster b
 // explains why not.
 func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard int) error {
 	c := call{op: op, script: scripts.writable, shard: shard, args: func(*layout, int) []string {
-		return []string{strconv.Itoa(s.opts.MinReplicas), s.registryMode()}
+		return []string{strconv.Itoa(s.requiredReplicas()), s.registryMode()}
 	}}
 	a, err := s.run(ctx, c, l)
 	if err == nil && a.code == "history_changed" {
@@ -105,7 +105,7 @@ func (s *Store) checkWritable(ctx context.Context, op string, l *layout, shard i
 	case err != nil || a.code == "writable":
 		return err
 	case a.code == "lacks_replicas":
-		return fmt.Errorf("%w: MinReplicas (FENCERIDER_VALKEY_MIN_REPLICAS) requires %d", leaseclient.ErrReplicas, s.opts.MinReplicas)
+		return fmt.Errorf("%w: %d must be in sync; see MinReplicas (FENCERIDER_VALKEY_MIN_REPLICAS)", leaseclient.ErrReplicas, s.requiredReplicas())
 	default:
 		return fmt.Errorf("%w: %w", errShardNotOpen, s.refusalOf(op, shard, a))
 	}

@@ -19,6 +19,7 @@ func (s *Store) replicas(ctx context.Context, client valkey.Client) (fewest leas
 		nodes = client.Nodes()
 	}
 	var mayNeedMore, partial bool
+	var majority int
 	for _, node := range nodes {
 		info, err := serverInfo(ctx, node)
 		partial = partial || err != nil
@@ -27,18 +28,21 @@ func (s *Store) replicas(ctx context.Context, client valkey.Client) (fewest leas
 		}
 		r := s.replicasOf(ctx, node, info)
 		mayNeedMore = mayNeedMore || r.MayNeedMore
+		if m := majorityReplicas(1 + r.InSync); r.InSync > 1 && r.Needed < m && !r.MayNeedMore {
+			majority = max(majority, m)
+		}
 		if r.Needed > 0 && (fewest.Needed == 0 || r.InSync-r.Needed < fewest.InSync-fewest.Needed) {
 			fewest = r
 		}
 	}
-	fewest.MayNeedMore, fewest.Partial = mayNeedMore, partial
+	fewest.MayNeedMore, fewest.Partial, fewest.Majority = mayNeedMore, partial, majority
 	return fewest
 }
 
 // replicasOf counts a primary's in-sync and required replicas from its INFO fields. It uses the
 // same definition of "in sync" as the Lua function lacks_replicas.
 func (s *Store) replicasOf(ctx context.Context, primary valkey.Client, info map[string]string) leaseclient.Replicas {
-	r := leaseclient.Replicas{Needed: s.opts.MinReplicas}
+	r := leaseclient.Replicas{Needed: s.requiredReplicas()}
 	// INFO shows whether min-replicas-to-write is set, but not its value. Try CONFIG GET, which can
 	// fail because the user in the shipped ACL file isn't allowed to run it.
 	if _, demanded := info["min_slaves_good_slaves"]; demanded {

@@ -40,10 +40,10 @@ func (s *Store) checkFormatOfReplicasOnly(op string, format int) error {
 	return unavailable(op, leaseclient.ErrNeedsUpgrade)
 }
 
-// waitForReplicas waits until MinReplicas replicas have acknowledged all writes made on connection
+// waitForReplicas waits until the required replicas have acknowledged all writes made on connection
 // c. The replicas don't need to have written them to disk.
 func (s *Store) waitForReplicas(ctx context.Context, c valkey.DedicatedClient, limit time.Duration) error {
-	need := int64(s.opts.MinReplicas)
+	need := int64(s.requiredReplicas())
 	replicas, err := c.Do(ctx, c.B().Wait().Numreplicas(need).Timeout(limit.Milliseconds()).Build()).AsInt64()
 	switch {
 	case err != nil:

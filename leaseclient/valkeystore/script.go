@@ -43,6 +43,7 @@ var scripts = struct {
 	reserving, reserved, clock       *script
 	memo, memos, outcome             *script
 	turn, waiters                    *script
+	nodes, noteNodes                 *script
 	// adoptThere adopts a lease that StarIntel granted. It can only be linked for stores that share
 	// their locks with StarIntel.
 	adoptThere *script
@@ -60,6 +61,7 @@ var scripts = struct {
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
 	memo: mustScript("memo"), memos: mustScript("memos"), outcome: mustScript("outcome"),
 	turn: mustScript("turn"), waiters: mustScript("waiters"),
+	nodes: mustScript("nodes"), noteNodes: mustScript("note_nodes"),
 	reserving: mustScript("reserving"), reserved: mustScript("reserved"), clock: mustScript("clock"),
 	adoptThere: &script{name: "adopt_there"},
 }

@@ -62,7 +62,7 @@ func (s *Store) tokenArgs(r leaseclient.AcquireRequest, l *layout, shard int) []
 		idleLocks = strconv.Itoa(max(1, s.opts.MaxIdleLocks/l.shards))
 	}
 	if s.mayLoseGrant(r.Brief, l) && !s.opts.AllowVolatile {
-		replicas = s.opts.MinReplicas
+		replicas = s.requiredReplicas()
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

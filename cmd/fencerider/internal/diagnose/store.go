@@ -49,8 +49,9 @@ var storeProblems = []struct {
 	{leaseclient.ErrReplicas, Problem{
 		"writes are refused because a Valkey primary has fewer replicas than FENCERIDER_VALKEY_MIN_REPLICAS or " +
 			"min-replicas-to-write requires",
-		"bring a replica back online; to survive the loss of a node, run two replicas per primary and require only one; " +
-			"see docs/high-availability.md#run-three-nodes-of-each-server",
+		"bring a replica back online; the default with Sentinel requires a majority of the nodes, so if you removed " +
+			"half or more of them permanently, set FENCERIDER_VALKEY_MIN_REPLICAS; " +
+			"see docs/high-availability.md#choose-how-many-replicas-to-require",
 	}},
 	{leaseclient.ErrVolatile, Problem{
 		"the lease store is configured so that it can lose or evict acknowledged writes",

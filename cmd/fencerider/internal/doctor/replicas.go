@@ -6,14 +6,22 @@ import (
 	"github.com/starintel/fencerider/leaseclient"
 )
 
-// checkReplicas warns if losing one Valkey replica would leave fewer replicas than writes require.
-// If there are too few already, it reports nothing, because the namespace check in [checkStore]
-// fails.
+const replicasPage = "docs/high-availability.md#choose-how-many-replicas-to-require"
+
+// checkReplicas warns if losing one Valkey replica would leave fewer replicas than writes require,
+// or if writes require so few that a partition can leave two primaries. If there are too few
+// already, it only adds the numbers, because the namespace check in [checkStore] fails.
 func checkReplicas(r leaseclient.Replicas) []Finding {
 	const check = "lease store: replicas"
 	found := fmt.Sprintf("replicas in sync: %d, required: %d", r.InSync, r.Needed)
 	switch {
-	case r.Needed == 0 || r.InSync < r.Needed:
+	case r.InSync < r.Needed:
+		return []Finding{newFinding(check, Warning, found, "bring the missing replicas back online; see "+replicasPage)}
+	case r.Majority > 0:
+		return []Finding{newFinding(check, Warning,
+			"a primary does not need a majority of its nodes, so after a failover two primaries could grant the same lease",
+			fmt.Sprintf("if a replica can be promoted, set FENCERIDER_VALKEY_MIN_REPLICAS=%d; see %s", r.Majority, replicasPage))}
+	case r.Needed == 0:
 		return nil
 	case r.InSync == r.Needed:
 		return []Finding{newFinding(check, Warning,

@@ -136,14 +136,14 @@ end
 
 -- lacks_replicas reports whether the INFO text shows fewer than "need" replicas that are online and
 -- at most 2 s behind. A primary that has lost contact with its replicas may already have been
--- replaced by one of them.
+-- replaced by one of them. If replicas are lacking, the second result is how many.
 local function lacks_replicas(info, need)
   if need == 0 then return false end
   for lag in string.gmatch(info, 'slave%d+:[^\r\n]*state=online[^\r\n]*lag=(%d+)') do
     if tonumber(lag) <= 2 then need = need - 1 end
     if need == 0 then return false end -- Scanning the rest of the text is slow.
   end
-  return true
+  return true, need
 end
 
 -- seen_before reports whether the marker already knows the replication ID in the INFO text. That is
