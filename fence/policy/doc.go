@@ -37,6 +37,8 @@
 //     [IsFallbackKey]).
 //   - YAML anchors, aliases and merge keys are refused, so that a reviewer can understand each rule
 //     on its own.
+//   - Typographic quotes and invisible characters are refused unless they are escaped, because a
+//     name with such a character looks right but matches nothing.
 //
 // # Corner cases
 //
