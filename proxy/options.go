@@ -212,7 +212,7 @@ type Reports struct {
 // Hooks are callbacks from a sidecar to the code that created it.
 type Hooks struct {
 	// Reload reloads the policy and the certificates. It must be safe for concurrent use.
-	Reload func() control.Reload
+	Reload func(control.ReloadOptions) control.Reload
 	// ReplacedPolicies, if set, returns the digests of earlier policies that a reload has replaced.
 	ReplacedPolicies func() []string
 	// IsPolicyEdited, if set, reports whether the policy file differs from the loaded policy.

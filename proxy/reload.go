@@ -17,7 +17,8 @@ const stalePolicyTimeout = 2 * time.Second
 
 // apiReload handles POST /reload, which reloads the policy and the certificates.
 func (s *Sidecar) apiReload(w http.ResponseWriter, r *http.Request) {
-	code, out := http.StatusOK, s.opts.Reload()
+	o := control.ReloadOptions{AllowKeyChange: r.URL.Query().Get(control.AllowKeyChangeParam) == "true"}
+	code, out := http.StatusOK, s.opts.Reload(o)
 	if out.Failed() {
 		code = http.StatusUnprocessableEntity
 	}

@@ -46,10 +46,29 @@ func (p *Policy) changedComponents(a, b *ackRule) (names []string) {
 	for i, name := range componentNames {
 		before, after := a.identity[i], b.identity[i]
 		advised := i == keyIndex && after.templates[0].uses(func(s source) bool { return wasAdvised(s.raw) })
-		corrected := i == keyIndex && !matched && slices.ContainsFunc(after.sources(), wasAdvised)
-		if (replaces || !advised) && !corrected && !reflect.DeepEqual(before, after) && !after.readsAllSourcesOf(before) {
+		corrected := i == keyIndex && !matched && (slices.ContainsFunc(after.sources(), wasAdvised) || p.isCorrectedBy(a, b))
+		same := reflect.DeepEqual(before, after) || after.readsAllSourcesOf(before) || i == keyIndex && p.findsSameKeys(a, b)
+		if (replaces || !advised) && !corrected && !same {
 			names = append(names, name)
 		}
 	}
 	return names
+}
+
+// findsSameKeys reports whether p's rule a has found keys in jobs, and the rule b would find the
+// same keys in all of them.
+func (p *Policy) findsSameKeys(a, b *ackRule) bool {
+	keyed := slices.DeleteFunc(p.seen.of(a), func(j seenJob) bool { return j.keyless })
+	return len(keyed) > 0 && !slices.ContainsFunc(keyed, func(j seenJob) bool {
+		_, same := j.under(b)
+		return !same
+	})
+}
+
+// isCorrectedBy reports whether p's rule a has only seen jobs without a key, and the rule b reads a
+// field with almost the same name.
+func (p *Policy) isCorrectedBy(a, b *ackRule) bool {
+	seen := p.seen.of(a)
+	return len(seen) > 0 && !slices.ContainsFunc(seen, func(j seenJob) bool { return !j.keyless }) &&
+		len(a.keySources) > 0 && slices.EqualFunc(a.keySources, b.keySources, looksMisspelled)
 }

@@ -5,6 +5,17 @@ import "slices"
 // PolicyFile is the [Reloaded].Name that identifies the policy file.
 const PolicyFile = "policy"
 
+// AllowKeyChangeParam is the query parameter of /reload that, if it is "true", sets
+// [ReloadOptions].AllowKeyChange.
+const AllowKeyChangeParam = "allow_key_change"
+
+// ReloadOptions holds the options of a reload. SIGHUP uses the zero value.
+type ReloadOptions struct {
+	// AllowKeyChange applies a policy even if it changes the key of jobs that the sidecar has
+	// received.
+	AllowKeyChange bool
+}
+
 // Reload is the response to /reload.
 type Reload struct {
 	Reloaded []Reloaded `json:"reloaded"`

@@ -13,6 +13,7 @@ import (
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/usage"
 	"github.com/starintel/fencerider/proxy/certs"
+	"github.com/starintel/fencerider/proxy/control"
 )
 
 // certificate loads a certificate and its private key into a TLS configuration, and registers them
@@ -33,7 +34,7 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 		return before == nil || !slices.EqualFunc(before.Certificate, c.Certificate, bytes.Equal)
 	}
 	use(first)
-	p.files = append(p.files, reloadable{"certificate of " + of, func() (func() bool, error) {
+	p.files = append(p.files, reloadable{"certificate of " + of, func(control.ReloadOptions) (activate, error) {
 		next, err := readCertificate(of, certFile, keyFile)
 		if err != nil {
 			return nil, err
@@ -41,7 +42,7 @@ func (p *Parts) certificate(of string, holder certs.Holder, certFile, keyFile st
 		if err := checkReplacement(now.Load().Leaf, next.Leaf, time.Now()); err != nil {
 			return nil, err
 		}
-		return func() bool { return use(next) }, nil
+		return func() (bool, []string) { return use(next), nil }, nil
 	}})
 	return &tls.Config{
 		MinVersion:           tls.VersionTLS12,

@@ -30,7 +30,7 @@ func TestReloadKeepsAValidCertificate(t *testing.T) {
 			require.NoError(t, err)
 			require.NoError(t, os.WriteFile(to, b, 0o600))
 		}
-		return live.reload().Reloaded[0]
+		return live.reload(control.ReloadOptions{}).Reloaded[0]
 	}
 	end := func() time.Time {
 		shown, err := c.GetCertificate(&tls.ClientHelloInfo{})

@@ -54,19 +54,25 @@ func callSidecar(ctx context.Context, environ []string, method, path string, bod
 // reloadCommand builds `fencerider reload`, which makes the sidecar reread its policy and
 // certificates.
 func reloadCommand(environ []string) *cobra.Command {
-	return &cobra.Command{
+	var allowKeyChange bool
+	cmd := &cobra.Command{
 		Use: "reload", Short: "Reload the local sidecar's policy and certificates", Args: noArgs,
 		Long: "Makes the local sidecar reread its policy file and TLS certificates, as SIGHUP does, and reports\n" +
 			"whether each file changed. If a file is invalid, the command reports the error and the sidecar\n" +
 			"continues to use the previous version. Connections stay open. Changes to API keys take effect\n" +
 			"without a reload.\n\n" +
+			"The sidecar refuses a policy that changes the key of jobs that it has received, because a misspelled\n" +
+			"key lets jobs run without a lease. To change a key on purpose, use --allow-key-change, as described\n" +
+			"in docs/maintenance.md#change-the-key-of-jobs.\n\n" +
 			"The command reloads only one sidecar. It lists the other sidecars on the same queues that are still\n" +
 			"using the previous policy, so that you can reload them too.\n\n" +
 			"See docs/runbook.md#a-reload-changes-nothing.",
-		Example: "  fencerider reload",
+		Example: "  fencerider reload\n" +
+			"  fencerider reload --allow-key-change",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			path := fmt.Sprintf("/reload?%s=%t", control.AllowKeyChangeParam, allowKeyChange)
 			var response control.Reload
-			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, "/reload", nil, &response); err != nil {
+			if _, err := callSidecar(cmd.Context(), environ, http.MethodPost, path, nil, &response); err != nil {
 				return err
 			}
 			if len(response.Reloaded) == 0 {
@@ -90,6 +96,8 @@ func reloadCommand(environ []string) *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&allowKeyChange, "allow-key-change", false, "apply the policy even if it changes the key of jobs that the sidecar has received")
+	return cmd
 }
 
 // showReloaded reports that a file was reloaded, and whether its content changed.
