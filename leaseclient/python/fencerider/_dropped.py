@@ -13,14 +13,13 @@ from __future__ import annotations
 import collections
 import contextlib
 import json
-import os
-import socket
 import threading
 import weakref
 from typing import TYPE_CHECKING
 
+from . import _snapshot
 from ._job import lease_of
-from ._listener import MAX_REMEMBERED, lines
+from ._listener import MAX_REMEMBERED
 
 if TYPE_CHECKING:
     from billiard.pool import ApplyResult
@@ -32,8 +31,6 @@ if TYPE_CHECKING:
 DROPPED = 'fencerider_dropped'
 # Seconds between polls of the sidecar's list of stale attempts.
 POLL_INTERVAL = 1.0
-# How many seconds each poll waits for the sidecar's snapshot event.
-SNAPSHOT_TIMEOUT = 1.0
 # Polling stops after this many consecutive polls find no stale attempt of this worker. One poll
 # isn't enough, because the sidecar may detect a lost lease late.
 MAX_IDLE_POLLS = 60
@@ -115,10 +112,7 @@ class Reporter:
     def _poll(self, connection: int) -> None:
         if connection != self._connection or not self._polls_left or not self._leases:
             return
-        with contextlib.suppress(OSError, ValueError), socket.socket(socket.AF_UNIX) as stream:
-            stream.settimeout(SNAPSHOT_TIMEOUT)
-            stream.connect(os.environ.get('FENCERIDER_EVENTS_SOCKET', ''))
-            snapshot = json.loads(next(lines(stream, _raise_on_timeout), b''))
+        with contextlib.suppress(OSError, ValueError), _snapshot.connect() as (stream, snapshot):
             stopped = self._stopped(snapshot.get('lost_jobs') or [])
             stream.sendall(''.join(json.dumps({'ack': lease}) + '\n' for lease in stopped[:MAX_REPORTS]).encode())
         self._consumer.timer.call_after(POLL_INTERVAL, self._next_poll, (connection,))
@@ -169,8 +163,3 @@ def has_custom_strategy(consumer: Consumer, task_name: str) -> bool:
 
 def _result_of(request: Request) -> ApplyResult | None:
     return request._apply_result and request._apply_result()
-
-
-def _raise_on_timeout(timed_out: bool) -> None:
-    if timed_out:
-        raise TimeoutError
