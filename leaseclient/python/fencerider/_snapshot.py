@@ -14,6 +14,7 @@ TIMEOUT = 1.0
 
 class Snapshot(TypedDict, total=False):
     lost_jobs: list[str]
+    mode: str
 
 
 @contextlib.contextmanager
