@@ -45,7 +45,7 @@ func (s *Sidecar) watchBlockedCalls(ctx context.Context) {
 // its caller's lease, the job's Detail says so.
 func (s *Sidecar) jobStatus() []jobs.Status {
 	all, blocked := s.jobs.Status(), s.blockedCalls.Load()
-	if blocked == nil {
+	if blocked == nil || len(*blocked) == 0 {
 		return all
 	}
 	for i, j := range all {

@@ -74,6 +74,7 @@ func (s *Sidecar) currentStatus(ctx context.Context) control.Status {
 	status := s.buildStatus(s.checkServers(ctx))
 	status.PolicyEdited = s.isPolicyEdited(ctx)
 	status.Conditions = status.Evaluate()
+	status.Summarize()
 	return status
 }
 

@@ -17,7 +17,7 @@ import (
 )
 
 // maxResponse is the maximum number of bytes that the client reads from a response body.
-const maxResponse = 16 << 20
+const maxResponse = 64 << 20
 
 // Client sends HTTP requests to a sidecar. It opens a new connection for each request, and doesn't
 // follow redirects.
@@ -60,7 +60,13 @@ func (c Client) Do(ctx context.Context, method, path string, body any) (status i
 		return 0, nil, err
 	}
 	defer func() { _ = res.Body.Close() }()
-	response, err = io.ReadAll(io.LimitReader(res.Body, maxResponse))
+	response, err = io.ReadAll(io.LimitReader(res.Body, maxResponse+1))
+	if len(response) > maxResponse {
+		return res.StatusCode, nil, &leaseclient.Error{
+			Code: leaseclient.CodeUnavailable, Op: "read the sidecar's response",
+			Detail: fmt.Sprintf("The response is larger than %d MiB; run `fencerider sidecars` for a summary", maxResponse>>20),
+		}
+	}
 	return res.StatusCode, bytes.TrimSpace(response), err
 }
 

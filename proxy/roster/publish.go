@@ -1,7 +1,6 @@
 package roster
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -113,38 +112,6 @@ func sleepUntilRequest(ctx context.Context, store MemoReader, pause time.Duratio
 	return known
 }
 
-// mergeItems returns the items sorted oldest first. Jobs that differ only in their times, job kinds
-// and IDs are merged into a single item.
-func mergeItems(items []Item) []Item {
-	var out []Item
-	indexes := map[Item]int{}
-	for _, item := range oldestFirst(items) {
-		alike := item.withoutTimes()
-		alike.copyJobFrom(Item{})
-		if i, found := indexes[alike]; found {
-			out[i].Jobs += item.Jobs
-			if out[i].Digest == "" && item.Digest != "" {
-				out[i].copyJobFrom(item) // show the job awaiting a retry, since it runs next
-			}
-			continue
-		}
-		indexes[alike], out = len(out), append(out, item)
-	}
-	return out
-}
-
-func oldestFirst(items []Item) []Item {
-	return slices.SortedStableFunc(slices.Values(items), func(a, b Item) int { return cmp.Compare(b.AgeMS, a.AgeMS) })
-}
-
-// copyJobFrom copies from o the fields that identify an individual job within a merged item.
-func (i *Item) copyJobFrom(o Item) {
-	i.Job = o.Job
-	i.VHost = o.VHost
-	i.Digest = o.Digest
-	i.Repeats = o.Repeats
-}
-
 // isEquivalent reports whether two reports are similar enough that the stored report needn't be
 // rewritten. It ignores times, and the exact count of writes without a lease ID, which can increase
 // with every job.
@@ -152,9 +119,9 @@ func (s Sidecar) isEquivalent(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
 		slices.Equal(s.Conditions, o.Conditions) &&
 		slices.Equal(s.Failing, o.Failing) && s.GivenUp == o.GivenUp && slices.Equal(s.Queues, o.Queues) &&
-		s.OmittedQueues == o.OmittedQueues && s.Keyless.withoutTimes() == o.Keyless.withoutTimes() &&
+		s.OmittedQueues == o.OmittedQueues && s.Keyless.isEquivalent(o.Keyless) &&
 		(s.UnnamedWrites > 0) == (o.UnnamedWrites > 0) && slices.Equal(s.Requested, o.Requested) &&
-		slices.EqualFunc(s.Items, o.Items, func(a, b Item) bool { return a.withoutTimes() == b.withoutTimes() })
+		slices.EqualFunc(s.Items, o.Items, Item.isEquivalent)
 }
 
 // encode returns the JSON for the two parts of a report. It includes as many items as fit within
@@ -165,14 +132,23 @@ func (s Sidecar) encode() (about, activity []byte, omitted int, err error) {
 	}
 	candidates, requested := s.requestedFirst()
 	all := len(s.Items)
+	fits := func() bool { return len(about)+len(activity) <= leaseclient.MaxReportBytes }
 	for n := min(max(all, len(s.Failing)), maxItems); ; n /= 2 {
-		s.Items = oldestFirst(candidates[:min(all, n)])
+		s.Items = copyOf(byAge(candidates[:min(all, n)]))
 		s.Omitted = all - len(s.Items)
 		if len(s.Items) < requested {
 			s.Requested = nil
 		}
 		s.Failing = s.Failing[:min(len(s.Failing), n)]
-		if activity, err = json.Marshal(s.Activity); n == 0 || len(about)+len(activity) <= leaseclient.MaxReportBytes {
+		activity, err = json.Marshal(s.Activity)
+		// Give up the lists of waiting jobs before any item.
+		if !fits() && slices.ContainsFunc(s.Items, func(i Item) bool { return i.Oldest != nil }) {
+			for i := range s.Items {
+				s.Items[i].Oldest = nil
+			}
+			activity, err = json.Marshal(s.Activity)
+		}
+		if n == 0 || fits() {
 			return about, activity, s.Omitted, err
 		}
 	}

@@ -68,7 +68,8 @@ func TestPublishWritesChangesAndRefreshesRarely(t *testing.T) {
 			synctest.Wait()
 			puts -= b.puts
 			l, err := Read(ctx, b)
-			if err != nil || puts != 0 || len(l.Sidecars) != 1 || l.Sidecars[0].Items[0] != (Item{Kind: Waiting, Jobs: jobs, Job: Job{MessageID: "0"}, AgeMS: time.Since(start).Milliseconds()}) {
+			if err != nil || puts != 0 || len(l.Sidecars) != 1 || l.Sidecars[0].Items[0].Jobs != jobs || l.Sidecars[0].Items[0].Job.MessageID != "0" ||
+				l.Sidecars[0].Items[0].AgeMS != time.Since(start).Milliseconds() {
 				t.Fatalf("after %v and %d reports: %+v, %v", time.Since(start), b.puts, l, err)
 			}
 		}
@@ -148,5 +149,21 @@ func TestMergedItemNamesTheJobThatHasRunBefore(t *testing.T) {
 
 	all := mergeItems([]Item{older, back})
 
-	assert.Equal(t, []Item{{Kind: Waiting, Jobs: 2, AgeMS: 9, Job: back.Job, Digest: "d1", Repeats: true}}, all)
+	oldest := []WaitingJob{{older.Job, 9}, {back.Job, 2}}
+	assert.Equal(t, []Item{{Kind: Waiting, Jobs: 2, AgeMS: 9, Job: back.Job, Oldest: oldest, Digest: "d1", Repeats: true}}, all)
+}
+
+func TestListsOfWaitingJobsDisplaceNoItem(t *testing.T) {
+	s := Sidecar{About: About{Instance: "a"}, Running: true}
+	for i := range 2 * MaxListedJobs * 300 {
+		s.Items = append(s.Items, Item{Kind: Waiting, Jobs: 1, Queue: strconv.Itoa(i % 300), Job: Job{Title: strings.Repeat("t", 550)}})
+	}
+	s.Items = mergeItems(s.Items)
+	assert.Len(t, s.Items[0].Oldest, MaxListedJobs)
+	assert.Empty(t, s.Items[maxListingItems].Oldest)
+
+	_, _, omitted, err := s.encode()
+
+	assert.NoError(t, err)
+	assert.Zero(t, omitted)
 }

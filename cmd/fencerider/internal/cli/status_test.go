@@ -67,3 +67,30 @@ func TestStatusShowsMissingLeaseIDsOnlyIfTheyMatter(t *testing.T) {
 		assert.Contains(t, out.String(), "client library): "+strconv.FormatUint(missing, 10))
 	}
 }
+
+func TestStatusSummarizesManyWaitingJobs(t *testing.T) {
+	summarized := func(waiting int) (control.Status, string) {
+		v := control.Status{Jobs: []jobs.Status{{State: jobs.InHand, MessageID: "running"}}}
+		for n := range waiting {
+			j := jobs.Status{State: jobs.Waiting, Queue: "jobs", MessageID: "m" + strconv.Itoa(n), AgeMS: 9000}
+			j.Identity.TargetID = "order-" + strconv.Itoa(min(n, 30))
+			v.Jobs = append(v.Jobs, j)
+		}
+		v.Summarize()
+		var out strings.Builder
+		showStatus(&out, v)
+		return v, out.String()
+	}
+
+	_, text := summarized(maxWaitingListed)
+	assert.Contains(t, text, "id m199")
+	assert.NotContains(t, text, "by key")
+
+	v, _ := summarized(control.MaxListedWaiting)
+	assert.Zero(t, v.OmittedJobs)
+
+	v, text = summarized(42_000)
+	assert.Len(t, v.Jobs, 1+control.MaxListedWaiting)
+	assert.Equal(t, 40_000, v.OmittedJobs)
+	assert.Regexp(t, `(?s)id running.*and 41990 more waiting jobs.*by key\n +order-30 +jobs +41970 jobs +for up to 9s.*and 11 more keys`, text)
+}
