@@ -38,7 +38,8 @@ func mergeItems(items []Item) []Item {
 	for _, item := range byAge(items) {
 		first := merged[item.group()]
 		if first == nil {
-			merged[item.group()], firsts = item, append(firsts, item)
+			first = new(*item)
+			merged[item.group()], firsts = first, append(firsts, first)
 			continue
 		}
 		first.Jobs += item.Jobs

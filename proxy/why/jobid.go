@@ -43,7 +43,7 @@ func (in *query) addJobByID(ctx context.Context, q Question) bool {
 
 	known := jobsOf(rows)
 	for _, item := range items {
-		known = append(known, jobs.Label{MessageID: item.Job.MessageID})
+		known = append(known, jobIDsOf(item)...)
 	}
 	isAsked := idMatcher(strings.TrimSpace(q.Text), known)
 	rows = slices.DeleteFunc(rowsWith(rows, isAsked), func(r journal.Row) bool { return !within.Fits(r.Lock) })
@@ -55,7 +55,7 @@ func (in *query) addJobByID(ctx context.Context, q Question) bool {
 		}
 	}
 	for _, item := range items {
-		if isAsked(jobs.Label{MessageID: item.Job.MessageID}) {
+		if slices.ContainsFunc(jobIDsOf(item), isAsked) {
 			add(item.Identity)
 		}
 	}
@@ -75,6 +75,15 @@ func (in *query) addJobByID(ctx context.Context, q Question) bool {
 	in.answer.Job = &Job{Failed: latest}
 	in.addLocks(ctx, locks)
 	return true
+}
+
+// jobIDsOf returns a label with the ID of each job that a report item names.
+func jobIDsOf(item roster.Item) []jobs.Label {
+	all := []jobs.Label{{MessageID: item.Job.MessageID}}
+	for _, j := range item.Oldest {
+		all = append(all, jobs.Label{MessageID: j.MessageID})
+	}
+	return all
 }
 
 // visibleItems returns the items in the sidecars' reports that belong to the requester and are

@@ -146,7 +146,7 @@ func (l Lock) isOftenInterrupted(b StartedJob) bool {
 // such job can be cancelled.
 func adviseCancel(l Lock) []Advice {
 	b, found := l.Blocker()
-	if !found {
+	if !found || l.justStarted {
 		return nil
 	}
 	return []Advice{{"To cancel " + b.String() + " and dead-letter it, run:", b.CancelCommand(l.Identity)}}
