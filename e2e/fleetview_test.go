@@ -66,9 +66,9 @@ func TestStatusAndFleetListJobsRejectedForMaxRequeues(t *testing.T) {
 
 	status := waitForCommandOutput(k.Sidecar, "status", "ready; jobs rejected for exceeding max_requeues in the last 24 hours: 2", "id bad-order-7", "id bad-order-8")
 	assert.NotContains(t, status, "id next")
-	assert.Contains(t, waitForPageText(t, k.Sidecar, "ready, 2 jobs reached max_requeues</span></h1>"), "Jobs that reached max_requeues in the last 24 hours")
+	assert.Contains(t, waitForPageText(t, k.Sidecar, "max_requeues in the last 24 hours: 2</a>"), "Jobs that reached max_requeues in the last 24 hours")
 	waitForCommandOutput(other, "sidecars", "ready, jobs rejected for exceeding max_requeues in the last 24 hours: 2")
-	waitForPageText(t, other, "ready, 2 jobs reached max_requeues</td>")
+	waitForPageText(t, other, "ready, jobs rejected for exceeding max_requeues in the last 24 hours: 2")
 }
 
 func TestJobThatKeepsClosingItsChannelIsAFailure(t *testing.T) {

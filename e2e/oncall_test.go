@@ -52,7 +52,7 @@ func TestDroppedResultsAreCountedAndFoundByTheirKeys(t *testing.T) {
 	code, text := s.RunCommand("status", "--json")
 	assert.Zero(t, code, "the exit code")
 	assert.Contains(t, text, `"lost_results_total":30`)
-	waitForPageText(t, s, "ready, 30 results dropped</span></h1>")
+	waitForPageText(t, s, "dropped results: 30</a>")
 
 	neighbour := w.Start("plain")
 	waitForCommandOutput(neighbour, "sidecars", ", dropped results: 30")

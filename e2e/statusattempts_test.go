@@ -53,7 +53,7 @@ func TestStatusPageChartsFailedAttempts(t *testing.T) {
 	k.dropResult("order-7", "shop.bill", "52123d27-2a07-4d06-bb58-fdf00b802af8", "user-1")
 	k.reject("order-8", "shop.ship", "2586d3ab-d8c1-4aaa-ba39-aa8822b6684b")
 	page := waitForPageText(t, k.Sidecar, "rejected by hour: 1 in total")
-	assert.Regexp(t, `^\d\d:00 [01] [01] 0 1 0$`, rowWith(page, `>1</td><td class="number">0</td></tr>`), "an hour of the table")
+	assert.Regexp(t, `^\d\d:00 1 [01] [01]$`, rowWith(page, `:00</td><td class="number">1</td>`), "an hour of the table")
 
 	const markup = "<b>bold</b>\x1b[2J"
 	k.reject("order-7", markup, markup+strings.Repeat("long", 50))

@@ -93,7 +93,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	for _, s := range []*harness.Sidecar{bystander, holder} {
 		leasetest.Eventually(t, "all sidecars have reported", func() bool {
 			page := pageFor(t, s, "localhost", "").Body
-			return strings.Count(page, `class="good">ready<`) == len(fleet) && strings.Contains(page, `"number warn">2<`) &&
+			return strings.Count(page, `<td data-name="host">`) == len(fleet) && strings.Contains(page, `"number warn">2<`) &&
 				strings.Contains(page, "order-12") && strings.Contains(page, "order-31")
 		})
 	}
@@ -106,7 +106,7 @@ rabbit: {acks: [{queue: "*", identity: {target_id: "order-{body.id}"}, acquire: 
 	rowOf := func(s *harness.Sidecar) string { return rowWith(page, fmt.Sprint(">pid ", s.Cmd.Process.Pid)) }
 	assert.Equal(t, 10, strings.Count(page, `<td data-name="host">`))
 	assert.Regexp(t, ` ready \S+ \w+ 1 0$`, rowOf(holder))
-	assert.Regexp(t, ` ready \S+ \w+ 0 1$`, rowOf(fleet[1]))
+	assert.Regexp(t, ` ready.* \w+ 0 1$`, rowOf(fleet[1]))
 	assert.Contains(t, rowOf(bystander), "this sidecar")
 	assert.Contains(t, rowOf(odd), "differs")
 	assert.Equal(t, 1, strings.Count(page, "differs"))

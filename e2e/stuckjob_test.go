@@ -120,9 +120,16 @@ func TestStatusPageCountsTheRejectionsOfOtherSidecars(t *testing.T) {
 	k.reject("order-8", "", "two")
 
 	page := waitForPageText(t, bystander, "2 jobs were rejected in the last 24 hours")
-	assert.Contains(t, page, `class="state warn">ready; across all sidecars: 2 jobs rejected since`)
+	assert.Contains(t, page, `href="#past">2 jobs rejected since`)
 	assert.Contains(t, page, "fencerider dead-letters list "+w.Queue+"-jobs")
 	assert.NotContains(t, pageFor(t, bystander, "status.example.com", "").Body, "rejected since")
+	waitForPageText(t, bystander, `class="state warn">ready; across all sidecars: 1 other worker whose jobs are failing`)
+
+	for range 2 {
+		require.NoError(t, k.receive("order-9", "", "repaired").Ack(false))
+	}
+
+	assert.Contains(t, waitForPageText(t, bystander, `class="state good">ready</span></h1>`), "2 jobs were rejected in the last 24 hours")
 }
 
 func TestTitleNamesAJobWhoseKeyIsAHash(t *testing.T) {

@@ -27,6 +27,8 @@ type AttemptMetrics struct {
 	dropped  prometheus.Counter
 	waits    prometheus.Observer
 	atWorker *prometheus.HistogramVec
+	// recent counts the jobs that have finished in the last minute, for the status.
+	recent throughput
 
 	mu    sync.Mutex
 	kinds map[string]kindDurations
@@ -65,9 +67,10 @@ type kindDurations struct {
 	Longest time.Duration
 }
 
-// Observe records a finished attempt and returns the metric label used for the job's kind. It
-// ignores records that don't describe an attempt.
+// Observe records a finished attempt and returns the metric label used for the job's kind. A
+// record that doesn't describe an attempt affects no metric.
 func (m *AttemptMetrics) Observe(r jobs.Record) (kind string) {
+	m.recent.add(r, time.Now())
 	if !r.IsAttempt {
 		return ""
 	}

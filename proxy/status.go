@@ -111,6 +111,7 @@ func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 	out.Interrupted = interrupted[:min(len(interrupted), maxFailingShown)]
 	out.InterruptedTotal = len(interrupted)
 	out.GivenUp, out.GivenUpTotal = s.jobs.MaxRequeuesJobs()
+	out.FailingNow = s.opts.Metrics.Attempts.recent.failingNow(time.Now())
 	out.UnnamedWrites = new(s.opts.LeaseIDs.MissingIDCount())
 	out.LatestUnnamed = s.opts.LeaseIDs.LatestMissingID()
 	out.OriginAlerts = s.jobs.OriginAlerts()
@@ -211,10 +212,6 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 	read := s.readOverview(r.Context())
 	v := pageView{Status: s.buildStatus(read.servers), Holders: read.holders}
 	v.PolicyEdited = read.policyEdited
-	v.setHeadline(read.fleet)
-	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
-	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
-	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
 	v.Kinds = s.opts.Metrics.Attempts.slowestKinds()
 	v.Lost, v.Released = s.opts.Recent.endedLeases()
 	v.Released = v.Released[:min(len(v.Released), maxPageReleases)]
@@ -222,7 +219,6 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 		v.Fleet = &read.fleet
 		v.Failed = read.failed
 		v.FleetKinds = read.kinds
-		v.addFleetToHeadline()
 		for i, j := range v.Failing {
 			v.Failing[i].Requeues = read.failed.RequeuesOf(j)
 		}
@@ -234,6 +230,10 @@ func (s *Sidecar) servePage(w http.ResponseWriter, r *http.Request) {
 			v.GivenUp[i].Error = ""
 		}
 	}
+	v.setHeadline(read.fleet)
+	v.More, v.MoreJobs = max(0, len(v.Leases)-maxPageLeases), max(0, len(v.Jobs)-maxPageLeases)
+	v.Leases, v.Jobs = v.Leases[:len(v.Leases)-v.More], v.Jobs[:len(v.Jobs)-v.MoreJobs]
+	v.Waits = v.Waits[:min(len(v.Waits), maxPageLeases)]
 	if !query.Has("paused") {
 		v.Refresh = int(pageCacheTTL.Seconds())
 	}

@@ -62,11 +62,14 @@ type lane struct {
 	Bars  []bar
 }
 
-// chartOf builds the chart of a day's failed attempts, with one row for each outcome.
+// chartOf builds the chart of a day's failed attempts, with one row for each outcome that
+// occurred.
 func chartOf(d journal.Day) []lane {
 	var lanes []lane
 	for _, outcome := range journal.Outcomes {
-		lanes = append(lanes, hourlyLane(string(outcome), d.Start, d.Counts[outcome]))
+		if l := hourlyLane(string(outcome), d.Start, d.Counts[outcome]); l.Total > 0 {
+			lanes = append(lanes, l)
+		}
 	}
 	return lanes
 }

@@ -26,14 +26,14 @@ func TestHeadlineShowsFleetProblems(t *testing.T) {
 		return why.Recent{Day: journal.Day{Start: start, Counts: map[jobs.Outcome][journal.Hours]int64{jobs.Rejected: hours}}}
 	}
 	for name, c := range map[string]struct {
-		fleet  why.Fleet
-		failed why.Recent
-		want   string
+		fleet         why.Fleet
+		failed        why.Recent
+		want, earlier string
 	}{
 		"nothing":           {want: `good">ready<`},
 		"its own report":    {fleet: beside("me", roster.Activity{State: "not ready: couchdb"}), want: `good">ready<`},
 		"an old rejection":  {failed: rejectedAt(21), want: `good">ready<`},
-		"recent rejections": {failed: rejectedAt(22), want: `warn">ready; across all sidecars: 3 jobs rejected since 22:00 UTC<`},
+		"recent rejections": {failed: rejectedAt(22), want: `good">ready<`, earlier: "3 jobs rejected since 22:00 UTC"},
 		"a requeued job": {
 			fleet: why.Fleet{Failing: []why.FailingJob{{}}},
 			want:  `bad">ready; across all sidecars: 1 job keeps failing<`,
@@ -47,16 +47,34 @@ func TestHeadlineShowsFleetProblems(t *testing.T) {
 			want:  `warn">ready; across all sidecars: 1 other worker without a consumer<`,
 		},
 		"another sidecar": {
-			fleet: beside("other", roster.Activity{State: "not ready: couchdb", GivenUp: 2, LostResults: 1}),
-			want:  `bad">ready; across all sidecars: 2 jobs reached max_requeues, 1 result dropped, 1 other sidecar not ready<`,
+			fleet:   beside("other", roster.Activity{State: "not ready: couchdb", GivenUp: 2, LostResults: 1}),
+			want:    `warn">ready; across all sidecars: 1 other sidecar not ready<`,
+			earlier: "jobs rejected for exceeding max_requeues in the last 24 hours: 2; dropped results: 1",
 		},
 	} {
-		v := pageView{Status: control.Status{Instance: "me"}, Word: "ready", Tone: toneGood, Fleet: &c.fleet, Failed: c.failed}
+		v := pageView{Status: control.Status{Instance: "me"}, Fleet: &c.fleet, Failed: c.failed}
 		var html strings.Builder
 
-		v.addFleetToHeadline()
+		v.setHeadline(c.fleet)
 
 		require.NoError(t, page.Execute(&html, v), name)
 		assert.Contains(t, html.String(), `<h1>Fencerider <span class="state `+c.want, name)
+		assert.Equal(t, c.earlier, v.Earlier().Join("; "), name)
 	}
+}
+
+func TestStatusPageLeadsWithThePresent(t *testing.T) {
+	queue := roster.Queue{Name: "jobs", Waiting: 3, AtWorker: 1, OldestMS: 9000, Finished: 20, Failed: 2}
+	fleet := why.Fleet{Members: []why.Member{{Sidecar: roster.Sidecar{Activity: roster.Activity{State: "ready", Queues: []roster.Queue{queue}}}}}}
+	day := journal.Day{Start: time.Now(), Counts: map[jobs.Outcome][journal.Hours]int64{jobs.Rejected: {1}}}
+	v := pageView{Fleet: &fleet, Failed: why.Recent{Day: day}, Status: control.Status{
+		Instance: "me", Queues: []roster.Queue{queue}, Hints: []string{"correct the key"}, LostResults: []jobs.DroppedResult{{}}, LostTotal: 1,
+	}}
+	var html strings.Builder
+
+	v.setHeadline(fleet)
+
+	require.NoError(t, page.Execute(&html, v))
+	assert.Regexp(t, `(?s)good">ready<.*correct the key.*<h2>Stuck.*<h2>Queues.*>6<.*>2<.*>9s<.*>40<.*>4<.*Past failures.*<h2>Dropped results`, html.String())
+	assert.Equal(t, 1, strings.Count(html.String(), " by hour: "), "the rows of the chart")
 }

@@ -30,6 +30,7 @@ const (
 	BlockedWrites  Code = "blocked_writes"
 	Waiting        Code = "waiting"
 	StaleAttempt   Code = "stale_attempt"
+	FailingNow     Code = "recent_failures"
 	NotConsuming   Code = "not_consuming"
 	UnleasedJobs   Code = "unleased_jobs"
 	PolicyEdited   Code = "policy_edited"
