@@ -33,23 +33,30 @@ func (s *Status) Summarize() {
 		lock  leaseclient.Identity
 		queue string
 	}
-	var all []Backlog
-	indexes := map[id]int{}
-	for _, j := range s.Jobs {
+	// There can be tens of thousands of keys, so avoid copying their identities.
+	type sum struct {
+		first *jobs.Status
+		jobs  int
+		ageMS int64
+	}
+	all, indexes := make([]sum, 0, len(s.Jobs)), make(map[id]int, len(s.Jobs))
+	for n := range s.Jobs {
+		j := &s.Jobs[n]
 		if j.State != jobs.Waiting {
 			continue
 		}
 		i, known := indexes[id{j.Identity, j.Queue}]
 		if !known {
-			i = len(all)
+			i, all = len(all), append(all, sum{first: j})
 			indexes[id{j.Identity, j.Queue}] = i
-			all = append(all, Backlog{Identity: j.Identity, Queue: j.Queue, Detail: j.Detail})
 		}
-		all[i].Jobs++
-		all[i].AgeMS = max(all[i].AgeMS, j.AgeMS)
+		all[i].jobs++
+		all[i].ageMS = max(all[i].ageMS, j.AgeMS)
 	}
-	slices.SortFunc(all, func(a, b Backlog) int { return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(b.AgeMS, a.AgeMS)) })
-	s.Backlogs = all[:min(len(all), maxBacklogs)]
+	slices.SortStableFunc(all, func(a, b sum) int { return cmp.Or(cmp.Compare(b.jobs, a.jobs), cmp.Compare(b.ageMS, a.ageMS)) })
+	for _, b := range all[:min(len(all), maxBacklogs)] {
+		s.Backlogs = append(s.Backlogs, Backlog{Identity: b.first.Identity, Queue: b.first.Queue, Jobs: b.jobs, AgeMS: b.ageMS, Detail: b.first.Detail})
+	}
 	s.OmittedBacklogs = len(all) - len(s.Backlogs)
 	s.LimitWaiting(MaxListedWaiting)
 }

@@ -22,6 +22,9 @@ const (
 	// file. For every bytesPerCheck bytes in a report, the sidecar waits one more checkInterval
 	// before the next update.
 	bytesPerCheck = 16 << 10
+	// itemsPerCheck limits the CPU time that checking for changes takes. For every itemsPerCheck jobs
+	// and leases, the sidecar waits one more checkInterval before the next check.
+	itemsPerCheck = 5000
 	// maxItems is the maximum number of items in a report.
 	maxItems = 500
 	// putTimeout is the timeout for writing a report. lastPutTimeout replaces it for the final
@@ -63,17 +66,19 @@ func Publish(ctx context.Context, store Writer, current func() (About, Activity)
 	var isFull bool
 	var requested []string
 	for {
-		s, pause := Sidecar{Running: true}, checkInterval
+		s := Sidecar{Running: true}
 		s.About, s.Activity = current()
+		pause := checkInterval * time.Duration(1+len(s.Items)/itemsPerCheck)
 		s.Items = mergeItems(s.Items)
 		s.Requested = requested
 		if !s.isEquivalent(written) || !time.Now().Before(due) {
 			if size, omits, err := put(s, putTimeout); err == nil {
 				isFull = omits
 				written, due = s, time.Now().Add(refreshInterval)
-				pause = min(checkInterval*time.Duration(1+size/bytesPerCheck), refreshInterval)
+				pause = max(pause, checkInterval*time.Duration(1+size/bytesPerCheck))
 			}
 		}
+		pause = min(pause, refreshInterval)
 		if isFull {
 			requested = sleepUntilRequest(ctx, store, pause, soon, requested)
 		} else {
