@@ -43,7 +43,13 @@ type sourceBacklog struct {
 	// keyBlocked counts the deliveries whose key is blocked by a stale attempt (one that lost its
 	// lease but may still be running).
 	waiting, keyBlocked int
+	// unblocked counts the deliveries whose [indexState] has the flag of that name set.
+	unblocked int
 }
+
+// mayStart returns how many of the deliveries the worker could receive at once, as far as is known.
+// Unlike notBusy, it leaves out the jobs that must wait for an earlier job with the same key.
+func (q *sourceBacklog) mayStart() int { return min(q.unblocked, q.notBusy()) }
 
 // notBusy returns the number of deliveries whose key isn't known to be busy.
 func (q *sourceBacklog) notBusy() int { return len(q.all) - q.waiting }

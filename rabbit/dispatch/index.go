@@ -26,6 +26,9 @@ type indexState struct {
 	// requeue: a stale attempt blocks the job, an earlier job is still in the queue, or another
 	// replica should run the key.
 	busy, hasRequeueHint bool
+	// unblocked is set unless the delivery has found its key busy, or must wait until an earlier job
+	// with the same key has finished.
+	unblocked bool
 	// keyBlocked caches [Arrival.keyBlocked]. overRequeueLimit is set if the delivery has been
 	// requeued so often that the sidecar must stop fetching beyond the prefetch.
 	keyBlocked, overRequeueLimit bool
@@ -67,9 +70,10 @@ func (ch *Channel) indexStateOf(a *Arrival) indexState {
 		overRequeueLimit: a.deliveryCount >= ch.s.limits(a).lookAhead,
 		deadline:         ch.s.requeueDeadline(a),
 	}
+	f.unblocked = !f.busy
 	switch {
 	case ch.behindEarlier(a):
-		f.active = f.hasLeaseState || !a.idle()
+		f.active, f.unblocked = f.hasLeaseState || !a.idle(), !f.busy && !a.Decision.OnePerKey
 	case a.idle():
 		f.ready = true
 	default:
@@ -108,6 +112,12 @@ func (b *backlog) updateIndexes(a *Arrival, is indexState) {
 	from.withLeaseState.update(a, was.hasLeaseState, is.hasLeaseState)
 	b.active.update(a, was.active, is.active)
 	b.withRequeueHint.update(a, was.hasRequeueHint, is.hasRequeueHint)
+	switch {
+	case is.unblocked && !was.unblocked:
+		from.unblocked++
+	case was.unblocked && !is.unblocked:
+		from.unblocked--
+	}
 
 	b.count(q, -1)
 	switch {

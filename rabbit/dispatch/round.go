@@ -75,6 +75,7 @@ func (r *round) visit(a *Arrival) {
 		r.recordRoom(a.rank)
 		if s.tryHandOut(ch, a, r.now) {
 			ch.held.take(a)
+			a.from.progressAt = r.now
 			return
 		}
 		if a.state.undecided() {

@@ -14,6 +14,8 @@ type QueueDeclareArgs struct {
 	// argument. If the broker accepts such a declaration, the queue has ordinary competing
 	// consumers.
 	Competing bool
+	// SingleActive is set if the declaration sets x-single-active-consumer to true.
+	SingleActive bool
 	// Temporary is set if the broker deletes the queue when it is no longer in use, because it is
 	// exclusive, auto-delete or has x-expires.
 	Temporary bool
@@ -30,6 +32,7 @@ func ParseQueueDeclare(payload []byte) (QueueDeclareArgs, error) {
 	bits := r.u8()
 	q.Exclusive, q.NoWait = bits&exclusive != 0, bits&noWait != 0
 	q.Competing = bits&passive == 0 && !bytes.Contains(payload, []byte("x-single-active-consumer"))
+	q.SingleActive = bytes.Contains(payload, []byte("x-single-active-consumert\x01"))
 	q.Temporary = bits&(exclusive|autoDelete) != 0 || bytes.Contains(payload, []byte("x-expires"))
 	return q, r.done("queue.declare")
 }
