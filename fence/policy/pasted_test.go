@@ -85,6 +85,19 @@ func TestEscapedNameLoadsAndMatches(t *testing.T) {
 	}
 }
 
+func TestAdvisedRuleLoadsForNamesThatLookPasted(t *testing.T) {
+	p := withJobRules(t, `{queue: jobs, when: {type: "today\u2019s"}, key: id}`)
+	job := Delivery{Queue: "jobs", Type: "today’s", Body: []byte(`{"order":7}`)}
+	_, lack := p.ResolveAck(job)
+	advice := p.KeylessOf(job, lack, func() (map[string]string, bool) { return map[string]string{"body.order": "7"}, false }).hint("7").String()
+	_, fields, _ := strings.Cut(strings.TrimSuffix(advice, "`"), "and set `")
+
+	d, err := withJobRules(t, "{queue: jobs, "+fields+"}").ResolveAck(job)
+
+	require.NoError(t, err)
+	assert.Equal(t, "7", d.Identity.TargetID)
+}
+
 func TestOrdinaryNamesAreNotPasted(t *testing.T) {
 	for _, name := range []string{"aufträge", "cafe\u0301", "заказы", "「注文」", "نامه\u200cها", "ශ්\u200dරී", "❤\ufe0f", "👩\u200d💻", "a–b"} {
 		assert.True(t, withJobRules(t, "{queue: "+name+", key: id}").OnDelivery(name), name)
