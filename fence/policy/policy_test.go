@@ -270,6 +270,8 @@ func TestParseRefuses(t *testing.T) {
 		{"star without quotes", rule + "couch: {rules: [{database: *, fence: off}]}\n", "quotes around any value that begins with *"},
 		{"source without quotes", rule + "couch: {rules: [{database: x, identity: {target_id: {doc._id}}}]}\n", "quotes around a value that begins with {"},
 		{"list", "- a\n", "must be a mapping"},
+		{"a line that is indented less than the first", "  version: 2\n  rabbit: {unmatched: pass}\ncouch: {rules: [{database: a, key: id}]}\n", "not a YAML document"},
+		{"text after the closing brace", "{version: 2}\ncouch: {rules: [{database: a, key: id}]}\n", "not a YAML document"},
 		{"two documents", "version: 1\n---\nversion: 1\n", "second YAML document"},
 		{"anchor", "version: 1\ndefaults: &x {tenant_id: a}\n", "anchors"},
 		{"both", rule + "couch: {rules: [{database: x, fence: off, identity: {target_id: a}}]}\n", "both identity and fence"},
