@@ -138,7 +138,8 @@ func TestRefusedWriteEndsInARetryARetryOrOneAlert(t *testing.T) {
 		{ofHand, "start a, start keyless, fail briefly, ack keyless, ack a", "a runs again, lost_result"},
 
 		// Writes that name a lease.
-		{byKey, "start a, name a, lose a, start a2, omit the name, fail as stale, ack a2, ack a", "a runs again, lost_result"},
+		{byKey, "start a, name a, lose a, start a2, omit the name, fail as stale, ack a2, ack a", "a2 runs again, a runs again"},
+		{byKey, "start a, name a, lose a, start a2, name a2, omit the name, fail as stale, ack a2, ack a", "a runs again, lost_result"},
 		{onWrite, "start a, start b, start keyless, name b, fail briefly, ack a, ack b, ack keyless", "b runs again"},
 		{byKey, "start a, start b, name b, fail for good, ack b", "lost_result"},
 		{byKey, "start a, start b, name b, lose b, ack b, fail for good, ack a", "b runs again"},

@@ -8,7 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/zap"
 
+	"github.com/starintel/fencerider/fence"
 	"github.com/starintel/fencerider/fence/jobs"
+	"github.com/starintel/fencerider/fence/policy"
 )
 
 func TestWriteWithLeaseIDForAnotherKeyNeedsAHealthyJob(t *testing.T) {
@@ -49,6 +51,37 @@ func (s *scriptedSidecar) makeStaleJobWithLeaseID() jobs.Job {
 	s.ReleaseOnTimeout(j.Ref().LeaseID)
 	advanceTime(tick)
 	return j
+}
+
+func TestJobThatOmitsItsLeaseIDIsRetriedOnce(t *testing.T) {
+	omit := func(s *scriptedSidecar) {
+		w := jobs.Write{Leases: s.table, Decision: policy.Decision{Verdict: policy.Fenced, Identity: identity("a")}, Key: "result"}
+		w.Lease, _ = fence.Choose(s.table, w.Decision, "")
+		s.table.WriteFailed(w.Failed(jobs.LeaseRefused, "stale"))
+	}
+
+	runScripted(t, "after the stale attempt", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		stale := s.makeStaleJobWithLeaseID()
+		j := s.deliver("a")
+		omit(s)
+		require.True(t, j.NeedsRetry() && j.ScheduleRetry())
+		require.ErrorIs(t, s.awaitFor(j, hold/2), jobs.ErrBlockedByStaleAttempt)
+
+		stale.Complete()
+
+		s.timeToLease(j)
+		assert.True(t, s.accepts("a", "", false))
+		assert.False(t, j.NeedsRetry())
+	})
+	runScripted(t, "but not if the retry would be refused too", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		s.rule = policy.SendsLeaseID
+		s.makeStaleJobWithLeaseID()
+		j := s.deliver("a")
+
+		omit(s)
+
+		assert.False(t, j.NeedsRetry())
+	})
 }
 
 func TestWriteWithLeaseIDDoesNotUnblockCeleryTasks(t *testing.T) {
