@@ -85,6 +85,19 @@ func checkFollowsEvents(t *testing.T, library harness.Library) {
 	x.expectMessage("alive", "own")
 	own.Do("check", "ok")
 	own.RequireInterruptedBy(func() { fmt.Fprintln(x.conn, `{"event":"refused","code":"lease_lost","lease_id":"own"}`) })
+
+	// A job is announced when it begins, and again with its report. One that never begins is only reported.
+	x.run(harness.LibraryJob{Lease: "signal"}).RequireInterruptedBy(func() {
+		x.reconnectAndSend(`{"event":"snapshot","takes_interrupts":true,"lost_jobs":["signal","unstarted"]}` + "\n")
+	})
+	x.worker.SendControlled(harness.LibraryJob{Lease: "unstarted"})
+	x.expectMessage("ack", "unstarted")
+	announced := x.run(harness.LibraryJob{Lease: "announced"})
+	x.expectMessage("interrupts", "announced")
+	announced.RequireInterruptedBy(func() { x.sendEvent("lease_lost", "announced") })
+	announced.End()
+	x.expectMessage("interrupts", "announced")
+	x.expectMessage("ack", "announced")
 }
 
 // eventFixture is a worker of one process, whose event socket belongs to the test.

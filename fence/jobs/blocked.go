@@ -42,15 +42,20 @@ func (j *job) lockedOutTooLong() bool {
 }
 
 // errWaits returns the lease_conflict error that explains why j is waiting. If a stale attempt
-// blocks j and the worker has no supervisor, the error may also wrap [ErrNeedsOtherReplica] or
+// blocks j and no restart is going to end that, the error may also wrap [ErrNeedsOtherReplica] or
 // [ErrKeyStalled], which tell the caller whether a requeue would help.
 func (j *job) errWaits(why waitReason, err error) error {
 	t := j.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	served := func(l *job) bool { return l.state == stale && t.now() < l.history.servedUntil }
-	switch {
-	case why != whyStaleAttempt || t.supervised:
+	switch left := j.blockingLeftover(); {
+	case why != whyStaleAttempt:
+	case left != nil && t.now() < left.history.servedUntil:
+		err = errors.Join(err, ErrNeedsOtherReplica)
+	case left != nil:
+		err = errors.Join(err, ErrKeyStalled)
+	case t.supervised:
 	case slices.ContainsFunc(j.key.active, served):
 		err = errors.Join(err, ErrNeedsOtherReplica)
 	case !t.staleBlocksAllKeys() || !t.opts.Policy().UsesJobAtWorker():

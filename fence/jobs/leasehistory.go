@@ -49,13 +49,22 @@ func (s *leaseHistory) recordQueryResult(before, latest string, err error, serve
 	}
 }
 
-// checkTakeovers looks at each stale attempt that may block j, and asks the store whether another
-// sidecar has held the attempt's key since it lost its lease. Acquiring the lease would also answer
-// that. But other replicas would see the new lease, and conclude that their own stale attempts had
-// been taken over, even if the lease was never used.
+// checkTakeovers looks at each stale attempt or leftover that may block j, and asks the store
+// whether another sidecar has held the attempt's key since it lost its lease. Acquiring the lease
+// would also answer that. But other replicas would see the new lease, and conclude that their own
+// stale attempts had been taken over, even if the lease was never used.
 func (t *Table) checkTakeovers(ctx context.Context, j *job) error {
 	// lastLease can change during the query, so the reply is compared with both its old and its new value.
-	lastLeases := map[*job]string{}
+	type query struct {
+		id        leaseclient.Identity
+		lastLease string
+	}
+	queries := map[*leaseHistory]query{}
+	ask := func(id leaseclient.Identity, h *leaseHistory) {
+		if j.state == waiting && t.now() >= h.nextQuery {
+			queries[h], h.nextQuery = query{id, h.lastLease}, t.now()+takeoverQueryInterval
+		}
+	}
 	t.mu.Lock()
 	candidates := j.key.stale
 	if len(t.byState[stale]) > 0 && t.opts.Policy().UsesJobAtWorker() {
@@ -65,16 +74,18 @@ func (t *Table) checkTakeovers(ctx context.Context, j *job) error {
 		if matters := (l.key == j.key || l.localRetry == retried) && j.leaseUsableBy(l); !matters {
 			continue
 		}
-		due := (!l.history.takenOver || l.key == j.key && !t.supervised) && t.now() >= l.history.nextQuery
-		if j.state == waiting && due {
-			lastLeases[l], l.history.nextQuery = l.history.lastLease, t.now()+takeoverQueryInterval
+		if !l.history.takenOver || l.key == j.key && !t.supervised {
+			ask(l.key.id, &l.history)
 		}
 	}
+	if l := j.blockingLeftover(); l != nil {
+		ask(j.key.id, &l.history)
+	}
 	t.mu.Unlock()
-	for l, end := range lastLeases {
-		latest, err := t.pacing.query(ctx, func() (string, error) { return t.opts.Pool.LatestForeignLease(ctx, l.key.id) })
+	for history, q := range queries {
+		latest, err := t.pacing.query(ctx, func() (string, error) { return t.opts.Pool.LatestForeignLease(ctx, q.id) })
 		t.mu.Lock()
-		l.history.recordQueryResult(end, latest, err, t.now()+t.opts.JobTimeout)
+		history.recordQueryResult(q.lastLease, latest, err, t.now()+t.opts.JobTimeout)
 		t.mu.Unlock()
 		if err != nil {
 			return j.recordAcquireError(err)
@@ -98,6 +109,9 @@ func (t *Table) RecordGrant(ref leaseclient.Ref, predecessor string) {
 	defer t.mu.Unlock()
 	if f := t.finished.latest[ref.Identity]; f != nil {
 		f.history.recordGrant(ref.LeaseID, predecessor)
+	}
+	if l := t.leftovers[ref.Identity]; l != nil {
+		l.history.recordGrant(ref.LeaseID, predecessor)
 	}
 	for _, l := range t.jobsOf(ref.Identity) {
 		if l.state.leased() && l.history.recordGrant(ref.LeaseID, predecessor) {

@@ -182,6 +182,7 @@ func (j *job) ScheduleRetry() bool {
 		return false
 	}
 	j.checkLeaseLoss()
+	j.recordLeftover()
 	j.restartLaterDeadlines(j.limit.OwnTimeout())
 	j.backOff()
 	j.recordAttempt(NoRetry)

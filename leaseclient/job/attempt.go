@@ -28,6 +28,9 @@ type attempt struct {
 	// released is true if the lease was released while the attempt was running, which means that
 	// the lease can no longer expire. It is guarded by the listener's mutex.
 	released bool
+	// started is true if the lease wasn't already lost when the attempt began. It is guarded by the
+	// listener's mutex.
+	started bool
 
 	mu    sync.Mutex
 	token uint64

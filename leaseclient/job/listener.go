@@ -29,8 +29,8 @@ type listener struct {
 	ready    chan struct{}
 	setReady func()
 	warned   atomic.Bool
-	// unsent queues the "ack" and "alive" requests for the sidecar. They are sent ahead of the
-	// error reports in the reports channel.
+	// unsent queues the requests about leases for the sidecar. They are sent ahead of the error
+	// reports in the reports channel.
 	unsent  chan request
 	reports chan request
 
@@ -44,6 +44,8 @@ type listener struct {
 	// takesErrors is true if the sidecar's most recent snapshot said that it accepts job error
 	// reports.
 	takesErrors bool
+	// takesInterrupts is true if that snapshot said that the sidecar accepts "interrupts" requests.
+	takesInterrupts bool
 	// silence is how long it has been since any data arrived from the sidecar.
 	silence time.Duration
 }
@@ -77,6 +79,16 @@ func (l *listener) watch(a *attempt) {
 		a.markStale(reasonSilent)
 	}
 	l.queryLease(a)
+	a.started = a.lossReason() == ""
+	l.announce(a)
+}
+
+// announce tells the sidecar that the attempt's goroutines can outlive it, because the library won't
+// end the process.
+func (l *listener) announce(a *attempt) {
+	if l.takesInterrupts && a.started && a.kind == deliveryLease {
+		l.send(request{Interrupts: a.lease})
+	}
 }
 
 // forget stops tracking a finished attempt. If the attempt lost its lease and was the last attempt
@@ -90,6 +102,7 @@ func (l *listener) forget(a *attempt) {
 	}
 	delete(l.attempts, a.lease)
 	if a.lossReason() != "" {
+		l.announce(a) // Repeat the announcement, because the sidecar may have been restarted.
 		l.send(request{Ack: a.lease})
 	}
 }
@@ -124,7 +137,7 @@ func (l *listener) handle(e event) {
 }
 
 func (l *listener) applySnapshot(e event) {
-	l.takesErrors = e.TakesErrors
+	l.takesErrors, l.takesInterrupts = e.TakesErrors, e.TakesInterrupts
 	before := l.held
 	l.held = map[string]leaseView{}
 	for _, held := range e.Leases {

@@ -27,16 +27,17 @@ const (
 
 // event is one line of JSON received from the sidecar's event socket.
 type event struct {
-	Event       string      `json:"event"`
-	Lease       leaseView   `json:"lease"`
-	Leases      []leaseView `json:"leases"`
-	LostJobs    []string    `json:"lost_jobs"`
-	Resuming    []string    `json:"resuming"`
-	JobLost     bool        `json:"job_lost"`
-	LeaseID     string      `json:"lease_id"`
-	Code        string      `json:"code"`
-	Reason      string      `json:"reason"`
-	TakesErrors bool        `json:"takes_errors"`
+	Event           string      `json:"event"`
+	Lease           leaseView   `json:"lease"`
+	Leases          []leaseView `json:"leases"`
+	LostJobs        []string    `json:"lost_jobs"`
+	Resuming        []string    `json:"resuming"`
+	JobLost         bool        `json:"job_lost"`
+	LeaseID         string      `json:"lease_id"`
+	Code            string      `json:"code"`
+	Reason          string      `json:"reason"`
+	TakesErrors     bool        `json:"takes_errors"`
+	TakesInterrupts bool        `json:"takes_interrupts"`
 }
 
 type leaseView struct {
@@ -47,9 +48,10 @@ type leaseView struct {
 
 // request is one line of JSON sent to the sidecar's event socket.
 type request struct {
-	Ack    string   `json:"ack,omitempty"`
-	Alive  string   `json:"alive,omitempty"`
-	Failed *failure `json:"failed,omitempty"`
+	Ack        string   `json:"ack,omitempty"`
+	Alive      string   `json:"alive,omitempty"`
+	Interrupts string   `json:"interrupts,omitempty"`
+	Failed     *failure `json:"failed,omitempty"`
 }
 
 // processListener returns the process-wide listener, starting it on first use. The first call waits

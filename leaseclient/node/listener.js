@@ -42,6 +42,7 @@ const MAX_LINE = 64 << 20
  * @property {number} [token]
  * @property {boolean} [released] True if the lease was released during the attempt, so that it can
  *   no longer expire.
+ * @property {boolean} [started] True if the lease wasn't already lost when the attempt began.
  * @property {AbortSignal} signal
  * @property {(reason: string) => void} markStale
  * @property {() => void} [tokenReady] Stops waiting for the lease_acquired event that carries the
@@ -50,7 +51,8 @@ const MAX_LINE = 64 << 20
 
 /**
  * @typedef {{lease_id: string, fencing_token?: number, ttl_ms?: number}} Lease
- * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[], takes_errors?: boolean}} Snapshot
+ * @typedef {{event: 'snapshot', leases?: Lease[], lost_jobs?: string[], resuming?: string[], takes_errors?: boolean,
+ *   takes_interrupts?: boolean}} Snapshot
  * @typedef {{event: 'lease_acquired' | 'lease_released' | 'lease_lost', lease: Lease, reason?: string, job_lost?: boolean}} Change
  * @typedef {{lease_id: string, type: string, message: string}} Failure
  * @typedef {{event: 'refused', code: string, lease_id: string}} Refusal
@@ -81,6 +83,7 @@ class Listener {
   #setReady = () => {}
   #warned = false
   #takesErrors = false
+  #takesInterrupts = false
   #unanswered = 0
   #backoff = MIN_BACKOFF_MS
   #lastContact = 0
@@ -101,6 +104,17 @@ class Listener {
     if (reason) attempt.markStale(reason)
     else if (this.#silenceExceedsTTL(attempt.lease)) attempt.markStale('sidecar_silent')
     else if (attempt.workerLease && !held && this.#stream) await this.#awaitEvent(attempt)
+    attempt.started = !attempt.signal.aborted
+    this.#announce(attempt)
+  }
+
+  /**
+   * Tells the sidecar that the attempt's work can outlive it, because the library won't end the
+   * process.
+   * @param {Attempt} attempt
+   */
+  #announce (attempt) {
+    if (this.#takesInterrupts && attempt.started && !attempt.workerLease) this.#send({ interrupts: attempt.lease })
   }
 
   /**
@@ -127,7 +141,10 @@ class Listener {
     attempts.delete(attempt)
     if (attempts.size > 0) return
     this.#attempts.delete(attempt.lease)
-    if (attempt.signal.aborted) this.#send({ ack: attempt.lease })
+    if (!attempt.signal.aborted) return
+    // Repeat the announcement, because the sidecar may have been restarted.
+    this.#announce(attempt)
+    this.#send({ ack: attempt.lease })
   }
 
   /**
@@ -304,6 +321,7 @@ class Listener {
   /** @param {Snapshot} snapshot */
   #applySnapshot (snapshot) {
     this.#takesErrors = snapshot.takes_errors === true
+    this.#takesInterrupts = snapshot.takes_interrupts === true
     // Discard unsent failure reports, because the snapshot may come from a restarted sidecar.
     this.#dropReports()
     const before = this.#held
@@ -396,7 +414,7 @@ class Listener {
     if (inDoubt && this.#stream) this.#send({ alive: attempt.lease })
   }
 
-  /** @param {{ack: string} | {alive: string}} line */
+  /** @param {{ack: string} | {alive: string} | {interrupts: string}} line */
   #send (line) {
     if (this.#unsent.length < MAX_REMEMBERED) this.#unsent.push(JSON.stringify(line) + '\n')
     this.#flush()
