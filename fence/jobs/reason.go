@@ -21,6 +21,8 @@ const (
 	ReasonStaleStopping Reason = "stale_stopping"
 	// ReasonStaleUntilRestart means that an operator has asked for the worker to be restarted.
 	ReasonStaleUntilRestart Reason = "stale_until_restart"
+	// ReasonStaleLeftover means that an interrupted attempt may have left a thread running.
+	ReasonStaleLeftover Reason = "stale_leftover"
 )
 
 // Or returns r unless it is empty. Sidecars running v0.19.0 report no codes, so Or then derives the
@@ -35,6 +37,8 @@ func (r Reason) Or(detail string) Reason {
 		return ReasonStaleStopping
 	case strings.HasPrefix(detail, DetailStaleUntilRestart):
 		return ReasonStaleUntilRestart
+	case strings.HasPrefix(detail, DetailLeftover):
+		return ReasonStaleLeftover
 	case strings.HasPrefix(detail, "the job that called this one "):
 		return ReasonCallerHoldsKey
 	}
