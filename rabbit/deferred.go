@@ -23,7 +23,7 @@ func (l *loop) alertJobAtRisk(r dispatch.AtRiskJob) {
 	if l.opts.OnAlert != nil {
 		l.opts.OnAlert(AlertJobAtRisk)
 	}
-	l.log.Error("a waiting job is being requeued again, and its quorum queue will drop it at the delivery limit; "+
+	l.log.Error("a waiting job is being requeued again, and its quorum queue may drop it at the delivery limit; "+
 		"keep the worker's sidecar running, use a classic queue, or set delivery-limit to -1 "+
 		"(but before RabbitMQ 4.3, a queue with a single active consumer needs a delivery limit to keep jobs in order)",
 		zap.String("alert", AlertJobAtRisk), zap.String("target_id", r.Key), zap.String("queue", r.Queue),

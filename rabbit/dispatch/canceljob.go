@@ -33,7 +33,8 @@ func (a *Arrival) cancelledByOperator() bool { return errors.Is(a.cause, jobs.Er
 // mayReject reports whether an operator has cancelled a held job and this sidecar is able to reject
 // it. A cancelled job that can't be rejected here is requeued instead.
 func (s *Dispatcher) mayReject(a *Arrival) bool {
-	return a.heldBy != nil && !s.session.EndedAtBroker(a.heldBy.Channel) && !a.from.mayHaveTimedOut() && a.Job.Cancelled()
+	isHeld := a.heldBy != nil && !a.copies.inFlight && !s.session.EndedAtBroker(a.heldBy.Channel)
+	return isHeld && !a.from.mayHaveTimedOut() && a.Job.Cancelled()
 }
 
 // mayHaveTimedOut reports whether the broker, rather than the worker, cancelled the consumer.

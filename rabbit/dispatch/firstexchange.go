@@ -30,8 +30,13 @@ func isRepublished(m policy.Delivery) bool {
 }
 
 // restoreExchange shows the policy and the worker the exchange that first routed a job. Many
-// workers publish a retry message to the exchange of the delivery, and may write to no other.
+// workers publish a retry message to the exchange of the delivery, and may write to no other. A
+// republished job also counts as a redelivery, so that it finds the requeue marker of its original.
 func (a *Arrival) restoreExchange() {
+	if isRepublished(a.message) {
+		copies, _ := a.intHeader(wire.HeaderCopies)
+		a.copies.earlier, a.redelivered = max(copies, 0), true
+	}
 	if first := FirstExchange(a.message); first != a.message.Exchange {
 		a.message.Exchange, a.frames[0] = first, wire.WithExchange(a.frames[0], first)
 	}

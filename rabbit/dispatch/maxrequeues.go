@@ -26,8 +26,8 @@ func isPerDeliveryHeader(header string) bool {
 
 // Fingerprint returns a second checksum, which tells apart messages that have the same [Digest];
 // see [jobs.Request.Fingerprint]. It covers the headers and ID properties that the digest omits.
-// Headers that change on each delivery are left out. The result is empty unless the job's rule sets
-// max_requeues.
+// Headers that change on each delivery or copy are left out. The result is empty unless the job's
+// rule sets max_requeues.
 func (a *Arrival) Fingerprint() string {
 	if a.Decision.MaxRequeues == 0 {
 		return ""
@@ -38,7 +38,7 @@ func (a *Arrival) Fingerprint() string {
 	}
 	var headers uint64
 	props.Headers(func(f wire.Field) {
-		if !isPerDeliveryHeader(f.Key) {
+		if !isPerDeliveryHeader(f.Key) && !isCopyHeader(f.Key) {
 			headers += crc64.Checksum(f.Raw, digestTable)
 		}
 	})

@@ -108,7 +108,7 @@ func (s *Dispatcher) resume(ch *Channel, a *Arrival, to *source) {
 		tag: a.tag, consumer: to.workerTag(), origin: to, redelivered: true,
 		// Keep the original times, because the broker's consumer timeout still runs from the first
 		// delivery.
-		since: a.since, delivered: a.delivered, deliveryCount: a.deliveryCount,
+		since: a.since, delivered: a.delivered, deliveryCount: a.deliveryCount, copies: a.copies,
 	}
 	again.message.Body = bodyOf(m.frames)
 

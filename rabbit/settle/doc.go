@@ -3,6 +3,8 @@
 // log and how their stamps are encoded. It has no access to workers' connections. Package rabbit
 // documents the states of a message and the meaning of the broker's confirms and returns.
 //
+// [Republisher] uses the same kind of connection to move waiting jobs to the back of their queue.
+//
 // This package may change in any version, so other programs must not import it.
 //
 // # Why a previous holder's messages arrive first

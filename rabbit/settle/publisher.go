@@ -1,8 +1,10 @@
 package settle
 
 import (
+	"bufio"
 	"context"
 	"errors"
+	"net"
 	"strings"
 	"time"
 
@@ -23,7 +25,7 @@ const (
 	probeChannel   = 3
 )
 
-// publisher is a broker connection on which the [Replayer] publishes messages.
+// publisher is a broker connection on which a [Replayer] or a [Republisher] publishes messages.
 type publisher struct {
 	upstream.Client
 	log *zap.Logger
@@ -62,27 +64,36 @@ func vhostGone(err error) bool {
 	return ok && e.Code == amqp091.NotAllowed && strings.HasSuffix(e.Text, "not found")
 }
 
-// connect logs in to a virtual host, checks that the broker has no memory or disk alarm, and opens
-// a channel in confirm mode.
+// connect returns a publisher that is ready to publish in a virtual host.
 func (e *Replayer) connect(ctx context.Context, vhost string) (*publisher, error) {
 	nc, r, err := e.up.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrameMax}, log: e.opts.Logger}
-	uri := e.up.URI
-	uri.Vhost = vhost
-	if err = p.Login(uri); err == nil {
-		err = p.probeAlarm()
-	}
-	if err == nil {
-		err = p.OpenChannel(publishChannel)
-	}
-	if err != nil {
+	p := newPublisher(nc, r)
+	p.log = e.opts.Logger
+	if err := p.open(e.up.URI, vhost); err != nil {
 		p.end(false)
 		return nil, err
 	}
 	return p, nil
+}
+
+func newPublisher(nc net.Conn, r *bufio.Reader) *publisher {
+	return &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrameMax}}
+}
+
+// open logs in to a virtual host, checks that the broker has no memory or disk alarm, and opens a
+// channel in confirm mode.
+func (p *publisher) open(uri amqp091.URI, vhost string) error {
+	uri.Vhost = vhost
+	if err := p.Login(uri); err != nil {
+		return err
+	}
+	if err := p.probeAlarm(); err != nil {
+		return err
+	}
+	return p.OpenChannel(publishChannel)
 }
 
 // TryLogin reports whether the broker refuses the credentials that settlement uses. If err is
@@ -93,7 +104,7 @@ func (e *Replayer) TryLogin(ctx context.Context) (refused bool, err error) {
 		return false, err
 	}
 	defer context.AfterFunc(ctx, func() { upstream.Reset(nc) })()
-	p := &publisher{Client: upstream.Client{Conn: nc, Reader: r, FrameMax: upstream.InitialFrameMax}}
+	p := newPublisher(nc, r)
 	err = p.Login(e.up.URI)
 	p.end(err == nil)
 	if closed, ok := errors.AsType[*upstream.RefusedError](err); ok {

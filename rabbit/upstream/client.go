@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/rabbitmq/amqp091-go"
@@ -115,14 +116,14 @@ func (c *Client) Next() (wire.Frame, error) {
 	}
 }
 
-// Expect reads the next frame and checks that it is method m. If the broker closes the channel or
-// the connection instead, the error is a [*RefusedError].
-func (c *Client) Expect(m wire.Method) (wire.Frame, error) {
+// Expect reads the next frame and checks that it is one of the given methods. If the broker closes
+// the channel or the connection instead, the error is a [*RefusedError].
+func (c *Client) Expect(methods ...wire.Method) (wire.Frame, error) {
 	f, err := c.Next()
 	switch {
 	case err != nil:
 		return nil, err
-	case f.Method() == m:
+	case slices.Contains(methods, f.Method()):
 		return f, nil
 	case f.Method() == wire.ConnectionClose, f.Method() == wire.ChannelClose:
 		cl, err := wire.ParseClose(f.Payload())

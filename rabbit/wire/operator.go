@@ -7,7 +7,7 @@ import (
 )
 
 // This file contains the AMQP methods that are used only by the operator commands for dead-letter
-// queues.
+// queues, and for republishing waiting jobs.
 
 // The broker's replies to exchange.declare, exchange.delete and queue.bind.
 const (
@@ -25,8 +25,17 @@ const (
 // AppendDirectExchange appends an exchange.declare for a durable, auto-delete direct exchange. The
 // broker deletes the exchange when its last binding is removed.
 func AppendDirectExchange(dst []byte, channel uint16, name string) []byte {
+	return appendExchange(dst, channel, name, "direct")
+}
+
+// AppendFanoutExchange is like [AppendDirectExchange], but declares a fanout exchange.
+func AppendFanoutExchange(dst []byte, channel uint16, name string) []byte {
+	return appendExchange(dst, channel, name, "fanout")
+}
+
+func appendExchange(dst []byte, channel uint16, name, kind string) []byte {
 	const durable, autoDelete = 2, 4
-	args := append(AppendShort(AppendShort([]byte{0, 0}, name), "direct"), durable|autoDelete)
+	args := append(AppendShort(AppendShort([]byte{0, 0}, name), kind), durable|autoDelete)
 	return AppendMethod(dst, channel, exchangeDeclare, appendLong(args, nil))
 }
 
