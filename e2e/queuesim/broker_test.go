@@ -68,7 +68,11 @@ type channel struct {
 	confirms, closing  bool
 	lastTag, published uint64
 	unacked            []*delivery
-	routingKey         string
+	// publish and properties belong to the message that is arriving.
+	publish    wire.Publish
+	properties *wire.Properties
+	// hasDeclared is set once the channel has declared a queue of jobs, and not passively.
+	hasDeclared bool
 	// hasPlainConsumer is set once the channel has consumed a queue without jobs.
 	hasPlainConsumer bool
 }
@@ -209,8 +213,10 @@ func (b *broker) onChannelFrame(c *connection, f wire.Frame) {
 		ch.reply(m)
 	case f.Type() == wire.FrameMethod:
 		b.onMethod(ch, m, f.Payload())
+	case f.Type() == wire.FrameHeader:
+		_, ch.properties = wire.ParseContent(f)
 	case f.Type() == wire.FrameBody:
-		b.publish(ch.routingKey, f.Payload())
+		b.onPublish(ch.publish, ch.properties, f.Payload())
 		if ch.confirms {
 			ch.published++
 			c.Write(wire.AppendAck(nil, ch.id, ch.published))
@@ -222,7 +228,9 @@ func (b *broker) onMethod(ch *channel, m wire.Method, payload []byte) {
 	wantsReply := payload[len(payload)-1] == 0
 	switch m {
 	case wire.BasicPublish:
-		ch.routingKey = must(wire.ParsePublish(payload)).RoutingKey
+		ch.publish = must(wire.ParsePublish(payload))
+	case exchangeDeclare, queueBind:
+		ch.reply(m)
 	case wire.QueueDeclare:
 		b.onDeclare(ch, must(wire.ParseQueueDeclare(payload)))
 	case wire.QueueDelete:
@@ -286,6 +294,8 @@ func (b *broker) onDeclare(ch *channel, d wire.QueueDeclareArgs) {
 	case q.owner != nil && q.owner != ch.conn:
 		b.refuse(ch, 405, wire.QueueDeclare)
 	case !d.NoWait:
+		ch.hasDeclared = ch.hasDeclared || d.Competing && !d.Exclusive
+		b.recordBacklog(ch.conn, q)
 		args := binary.BigEndian.AppendUint32(wire.AppendShort(nil, q.name), uint32(q.ready()))
 		ch.reply(wire.QueueDeclare, binary.BigEndian.AppendUint32(args, uint32(len(q.consumers)))...)
 	}

@@ -52,6 +52,9 @@ var (
 	usualReturn   = newExemption("lost job: the limit is below the usual returns", "rabbit/dispatch/doc.go#counted-requeues")
 	endOfStay     = newExemption("lost job: the limit is below the returns of a backlog", "rabbit/dispatch/doc.go#counted-requeues")
 
+	copyWouldBeLate = newExemption("lost job: later jobs would overtake its copy", "docs/delivery-limits.md#when-a-job-isnt-republished")
+	copiedTooOften  = newExemption("lost job: it has been republished too often", "docs/delivery-limits.md#when-a-job-isnt-republished")
+
 	leaseTaken   = newExemption("second run: lease lost", "docs/retries.md#automatic-retries")
 	timeExceeded = newExemption("second run: time limit", "docs/retries.md#automatic-retries")
 	storeOutage  = newExemption("second run: long outage of Valkey", "docs/retries.md#automatic-retries")
@@ -66,6 +69,7 @@ var (
 	serverDown  = newExemption("idle worker, method: outage", "docs/what-happens-when.md#valkey-is-down")
 	noLookAhead = newExemption("idle worker: single active consumer", "docs/prefetch.md#how-jobs-wait-for-a-busy-key")
 	behindBusy  = newExemption("idle worker: the look-ahead ends", "rabbit/dispatch/doc.go#look-ahead-limitations")
+	pollsNoMore = newExemption("idle worker: the worker has stopped polling", "rabbit/dispatch/doc.go#look-ahead-limitations")
 	behindGone  = newExemption("idle worker: an earlier job is gone", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
 	placeLost   = newExemption("idle worker: a return during an outage", "rabbit/dispatch/doc.go#limitations-of-deferred-requeues")
 	behindLost  = newExemption("idle worker: a lost job may run", "docs/without-a-library.md#how-the-sidecar-matches-a-write-to-a-lease")
@@ -123,8 +127,9 @@ func (w *world) outageExemption(waited, permitted time.Duration) *exemption {
 // hasty reports whether a worker gives up within a few round trips to the lease store.
 func hasty(behavior plan) bool { return behavior.duration("patience") <= 10*time.Millisecond }
 
+// keyAtWorker reports whether a run has the lease on a job's key. A stale attempt may hang beside a free key.
 func (w *world) keyAtWorker(j *job) bool {
-	return slices.ContainsFunc(w.runs, func(r *attempt) bool { return r.running() && r.job.target == j.target })
+	return slices.ContainsFunc(w.runs, func(r *attempt) bool { return r.running() && w.leased(r) && r.job.target == j.target })
 }
 
 // retryExemption returns the reason why a run may not count.
@@ -218,6 +223,14 @@ func (w *world) idleExemption(j *job, idleFor time.Duration) *exemption {
 	}
 	if barred(j) {
 		return behindLost
+	}
+	// A sidecar requeues the jobs that it has fetched for basic.get only once, even if the worker consumes by now.
+	leftByPoller := func(d *delivery) bool {
+		isPolled := d.consumer.tag == "" && d.message.count > 0 && w.jobs[parseBody(d.message.body).Job].target == j.target
+		return isPolled && slices.ContainsFunc(d.message.queue.consumers, func(c *consumer) bool { return c.ch == d.consumer.ch })
+	}
+	if w.holds(j.queue, leftByPoller) {
+		return pollsNoMore
 	}
 	stillFetches := time.Since(w.fetchedAt[j.queue]) <= idleTime
 	if hasty(w.plan) && time.Since(w.fetchedAt["jobs"]) <= idleTime {

@@ -34,7 +34,7 @@ func (w *world) checkRequeue(j *job, m *message) {
 		w.reportViolation(extraReturn, nil, "%s goes back with the count %d", j, m.count)
 	}
 	j.returns[cause]++
-	j.lastCause = cause
+	j.lastCause, j.notCopied = cause, whyNotCopied(j, m, cause)
 }
 
 // checkRejection demands that the worker's basic.reject of a failed run reaches the broker as such. RabbitMQ 4.3 counts no
@@ -111,6 +111,9 @@ func (w *world) boundedCause(j *job, m *message) *exemption {
 
 // dropExemption returns the excuse for a job that has exceeded the delivery limit. Each of its returns has been judged.
 func (w *world) dropExemption(j *job, m *message) *exemption {
+	if m.queue.limit >= defaultLimit {
+		return j.notCopied
+	}
 	comesAndGoes := func(k *worker) bool { return k.queue == j.queue && k.lives > 0 }
 	safe := m.queue.limit >= safeLimit && !slices.ContainsFunc(w.workers, comesAndGoes)
 	return j.lastCause.when(!safe)
