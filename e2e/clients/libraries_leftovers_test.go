@@ -52,6 +52,10 @@ func TestLeftoverThreadOverwritesNoLaterJob(t *testing.T) {
 			assert.Equal(t, http.StatusForbidden, x.putWithoutLeaseID("leftover"))
 			x.Direct(http.MethodGet, "/leftover", "", http.StatusNotFound)
 			require.Contains(t, x.sidecar.StatusJSON(t), "may have left a thread running")
+			leasetest.Eventually(t, "why explains the wait", func() bool {
+				_, out := x.sidecar.RunCommand("why", "a")
+				return strings.Contains(out, "may have left a thread running")
+			})
 
 			otherKey, _ := x.job("b")
 			x.requireWriteAccepted(otherKey, "b")
