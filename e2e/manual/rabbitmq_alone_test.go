@@ -25,7 +25,6 @@ func (x *terminal) commandsUnder(page string, headings ...string) string {
 
 func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	t.Parallel()
-	const page = "docs/sql-databases.md"
 	leasetest.RequireTool(t, "/usr/bin/python3", "-c", "import pika, psycopg2")
 	x, database, valkey := newSite(newTerminal(t), "."), harness.Postgres(t), emptyValkey(t, "secret")
 	t.Cleanup(func() {
@@ -38,7 +37,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 	// The page's two runs of dev must not share one address.
 	x.env = append(x.env, "FENCERIDER_ADMIN_LISTEN=127.0.0.1:0")
 
-	production := strings.Replace(x.commandsUnder(page, "Run in production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
+	production := strings.Replace(x.commandsUnder(sqlPage, "Run in production"), "kill $!", "until [ -e ../restored ]; do sleep 0.2; done; kill $!", 1)
 	query := func(sql string) string { return harness.MustRun(t, exec.Command("psql", database, "-XAtc", sql)) }
 	// jobChangesTheRow needs a token above the row's.
 	jobChangesTheRow := func() {
@@ -48,7 +47,7 @@ func TestPageOfRabbitMQAloneRunsAsPrinted(t *testing.T) {
 		leasetest.Eventually(t, "a job changes the row with token "+before, func() bool { return query(token) != before })
 	}
 
-	run := x.start(x.commandsUnder(page, "Run a first job", "See a late write change nothing") + production + "wait")
+	run := x.start(x.commandsUnder(sqlPage, "Run a first job", "See a late write change nothing") + production + "wait")
 	run.waitForOutput("a ends order-1, rows changed: 1", "b ends order-1, rows changed: 1")
 	run.waitForOutput("b ends order-2, rows changed: 1", "a ends order-2, rows changed: 0")
 	run.waitForOutput("user "+x.user, "user "+x.user+": may read", " 0 failed")

@@ -8,6 +8,7 @@ import fencerider
 from celery import Celery
 from django.conf import settings
 from django.db import connection, models, transaction
+from kombu import Exchange, Queue
 
 DATABASE = urlsplit(os.environ['DATABASE_URL'])
 settings.configure(DATABASES={'default': {
@@ -16,9 +17,10 @@ settings.configure(DATABASES={'default': {
 }})
 django.setup()
 app = Celery('shop', broker=os.environ['AMQP_URL'])
-app.conf.update(
-    task_default_queue=os.environ['WORKER_QUEUE'], task_acks_late=True, task_reject_on_worker_lost=True, worker_enable_remote_control=False,
-)
+QUEUE = os.environ['WORKER_QUEUE']
+# task_acks_late is left out, because the recipe must not depend on it.
+app.conf.update(task_queues=[Queue(QUEUE, Exchange(''), QUEUE, no_declare=True)], task_default_queue=QUEUE)
+app.conf.update(task_reject_on_worker_lost=True, worker_enable_remote_control=False)
 fencerider.install(app, grace=3600)
 
 
