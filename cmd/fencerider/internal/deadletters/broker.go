@@ -125,6 +125,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		mayHaveQueue:       func(string) bool { return true },
 		mayDeadLetterByKey: func() bool { return true },
 		reachesOnlyQueue:   func(string, []string) bool { return false },
+		reachesQueue:       func(string, string) bool { return false },
 		suitsWorkers:       func() bool { return false },
 		mayRefuseKeys:      !b.Login.IsTemporary,
 	}
@@ -148,6 +149,7 @@ func (b Broker) newSender(ctx context.Context, conn *connection, q Queues, isSam
 		reachesOnly := b.Facts.ReachesOnly(steady, q.Queue)
 		isTrusted := sync.OnceValue(func() bool { return isSameBroker || b.checkSameBroker(steady, q) == nil })
 		t.reachesOnlyQueue = func(exchange string, keys []string) bool { return reachesOnly(exchange, keys) && isTrusted() }
+		t.reachesQueue = b.Facts.Reaches(steady, q.Queue)
 		t.suitsWorkers = sync.OnceValue(func() bool {
 			return isTrusted() && b.Facts.CanReplaceDefaultExchange(steady, q.Queue, resendExchange(q))
 		})

@@ -216,9 +216,10 @@ func headersOf(p *wire.Properties) func(name string) string {
 // time, exchange and routing keys of the first time that the message was dead-lettered that way.
 type death struct {
 	queue, reason string
-	exchange      string
-	at            leaseclient.StoreTime
-	count         int64
+	// exchange is the one that the sidecar shows for the job; see [dispatch.FirstExchange].
+	exchange string
+	at       leaseclient.StoreTime
+	count    int64
 	// keys lists the message's routing key, followed by the keys from its CC header.
 	keys []string
 }
@@ -237,7 +238,9 @@ func deathsOf(p *wire.Properties) (all deaths) {
 	p.Headers(func(f wire.Field) {
 		if f.Key == "x-death" && all == nil {
 			for _, entry := range f.Tables() {
-				all = append(all, parseDeath(entry))
+				d := parseDeath(entry)
+				d.exchange = dispatch.FirstExchange(policy.Delivery{Queue: d.queue, Exchange: d.exchange, Header: dispatch.Headers(p)})
+				all = append(all, d)
 			}
 		}
 	})

@@ -3,12 +3,12 @@ package deadletters
 import (
 	"crypto/sha256"
 	"encoding/hex"
+	"net/url"
 	"slices"
 	"strings"
 
 	"github.com/rabbitmq/amqp091-go"
 
-	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
 	"github.com/starintel/fencerider/fence/celery"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -16,7 +16,8 @@ import (
 const (
 	// keysHeader is the header that lists all routing keys of a job that was resent with some of
 	// them in BCC. RabbitMQ uses BCC keys when it dead-letters the job again, but omits them from
-	// x-death, so the next resend reads them from this header.
+	// x-death, so the next resend reads them from this header. The value is a query string, because
+	// some consumers accept only headers that are strings.
 	keysHeader = "x-resend-routing-keys"
 	// maxKeyBytes is the maximum length of an AMQP routing key.
 	maxKeyBytes = 255
@@ -42,9 +43,23 @@ type route struct {
 	needsDefaultExchange bool
 	// exchange and originalKeys are the exchange and routing keys with which the job was originally
 	// published. exchange is empty if the original exchange is unknown. It is also empty if the job
-	// came through the default exchange, or through the resend exchange.
+	// came through the default exchange.
 	exchange     string
 	originalKeys []string
+	// isRepeatable is set if exchange took the job to the job queue by a single routing key. A retry
+	// message with the exchange and key of that delivery would then take the same route.
+	isRepeatable bool
+}
+
+// storedKeys returns the routing keys in a [keysHeader], or nil if it is malformed. Messages that
+// v0.19.0 resent have an array in that header.
+func storedKeys(header wire.Field) []string {
+	if text, isText := header.Text(); isText {
+		values, _ := url.ParseQuery(text)
+		return values["key"]
+	}
+	keys, _ := header.Texts()
+	return keys
 }
 
 // routeOf reconstructs from a job's headers the route by which it last reached its queue. If the
@@ -57,7 +72,7 @@ func routeOf(j *job, queue string) route {
 		if f.Key != keysHeader || len(keys) == 0 {
 			return
 		}
-		if earlier, _ := f.Texts(); len(earlier) > 0 && earlier[0] == keys[0] {
+		if earlier := storedKeys(f); len(earlier) > 0 && earlier[0] == keys[0] {
 			keys = earlier
 		}
 	})
@@ -73,8 +88,10 @@ func routeOf(j *job, queue string) route {
 
 	wasKeyReplaced := len(all) == 1 && j.RoutingKey != keys[0]
 	r := route{keys: keys[:1], mayNeedKeys: !wasKeyReplaced && j.Exchange != queue+".dead-letters"}
-	if len(own.exchange) <= maxKeyBytes && !strings.HasPrefix(own.exchange, rabbitmq.ResendExchangePrefix) {
+	isPrivate := strings.HasPrefix(own.exchange, wire.ResendExchangePrefix) || strings.HasPrefix(own.exchange, wire.RepublishExchangePrefix)
+	if own.exchange != "" && len(own.exchange) <= maxKeyBytes && !isPrivate {
 		r.exchange, r.originalKeys = own.exchange, keys
+		r.isRepeatable = own.queue == queue && len(keys) == 1
 	}
 	if r.mayNeedKeys {
 		r.keys = keys
@@ -120,7 +137,7 @@ func (r route) original() address {
 func (r route) through(exchange string) address {
 	a := address{exchange: exchange, key: r.keys[0]}
 	if len(r.keys) > 1 {
-		a.headers = wire.AppendTextsField(nil, keysHeader, r.keys)
+		a.headers = wire.AppendTextField(nil, keysHeader, url.Values{"key": r.keys}.Encode())
 		a.headers = wire.AppendTextsField(a.headers, "BCC", r.keys[1:])
 	}
 	return a
@@ -136,6 +153,8 @@ type topology struct {
 	// reachesOnlyQueue returns true if exchange is known to route the given keys to the job queue
 	// and nowhere else.
 	reachesOnlyQueue func(exchange string, keys []string) bool
+	// reachesQueue returns true if bindings lead from exchange to the job queue for the given key.
+	reachesQueue func(exchange, key string) bool
 	// suitsWorkers returns true if those of the queue's workers that may publish to the default
 	// exchange are known to have permission for the resend exchange as well.
 	suitsWorkers func() bool
@@ -181,7 +200,7 @@ type router struct {
 // and the dead-letter queue, so repeated resends reuse the same exchange.
 func resendExchange(q Queues) string {
 	sum := sha256.Sum256([]byte(q.Queue + "\x00" + q.deadQueue()))
-	return rabbitmq.ResendExchangePrefix + hex.EncodeToString(sum[:8])
+	return wire.ResendExchangePrefix + hex.EncodeToString(sum[:8])
 }
 
 // Errors that [router.find] returns when a job's routing keys can't be preserved.
@@ -205,9 +224,20 @@ func (r *router) find(wanted route) (address, error) {
 		return r.findOnDefaultExchange(wanted)
 	}
 	if isBound, err := r.bind(wanted.keys[0]); err != nil || isBound {
-		return wanted.through(resendExchange(r.queues)), err
+		return r.throughResendExchange(wanted), err
 	}
 	return r.findOnDefaultExchange(wanted)
+}
+
+// throughResendExchange returns the job's address on the resend exchange. It names the original
+// exchange in a header, and a sidecar shows that exchange to the policy and the worker, which may
+// allow a retry message nowhere else. The header is omitted if such a retry would miss the queue.
+func (r *router) throughResendExchange(wanted route) address {
+	a := wanted.through(resendExchange(r.queues))
+	if wanted.isRepeatable && r.topology.reachesQueue(wanted.exchange, a.key) {
+		a.headers = wire.AppendTextField(a.headers, wire.HeaderFirstExchange, wanted.exchange)
+	}
+	return a
 }
 
 // findOnDefaultExchange is like [router.find], but considers only the default exchange.

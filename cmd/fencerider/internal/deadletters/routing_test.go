@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/starintel/fencerider/cmd/fencerider/internal/setup/rabbitmq"
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // routingFixture is a job queue that shares a topic exchange with another queue. Its dead-letter exchange
@@ -262,7 +263,7 @@ func TestWorkerCanRetryAResentJobOnTheRouteOfItsDelivery(t *testing.T) {
 	// This user may not write to the original exchange.
 	r.logInWith(".*", "^(fencerider.*|"+r.Queue+"(?!.))", ".*")
 	own := resend("unfiltered", r.exchange, sent, nil).Exchange
-	assert.Contains(t, own, rabbitmq.ResendExchangePrefix)
+	assert.Contains(t, own, wire.ResendExchangePrefix)
 	require.NoError(t, r.channel.ExchangeDeclare(own, "direct", true, true, false, false, nil), "the exchange must be durable")
 
 	// A job whose binding was removed after the facts were read stays dead-lettered.
@@ -349,4 +350,29 @@ func TestResendBindsALimitedNumberOfRoutingKeys(t *testing.T) {
 
 	r.awaitLength(r.Queue, jobs)
 	assert.Contains(t, r.output.String(), "instead of their original routing key: 2")
+}
+
+// Watermill's consumers, for example, fail on any other header.
+func TestResendAddsOnlyHeadersThatAreStrings(t *testing.T) {
+	t.Parallel()
+	r := newRoutingFixture(t, "classic")
+	r.failsFirst(r.Queue+" &=%+é.paid", nil)
+
+	for range 2 {
+		job := r.failsAgain("unfiltered without facts")
+
+		require.Contains(t, job.Headers, keysHeader)
+		for name, value := range job.Headers {
+			assert.IsType(t, "", value, name)
+		}
+	}
+}
+
+func TestRoutingKeysThatAResendStoredAsAnArrayAreRead(t *testing.T) {
+	keys := []string{"jobs", "order.paid"}
+	stored := testMessage{deaths: rejected("jobs", noon), fields: wire.AppendTextsField(nil, keysHeader, keys)}
+	j := &job{properties: stored.message(t).properties}
+	j.Exchange, j.RoutingKey = "dlx", "jobs"
+
+	assert.Equal(t, keys, routeOf(j, "jobs").keys)
 }

@@ -92,8 +92,9 @@ func (s *sender) send(count int, next func() (*job, error)) (confirmed []*job, e
 }
 
 // attemptHeaders matches the headers that a resend removes: those that workers and sidecars use to
-// count a job's attempts, and those that carry additional routing keys.
-var attemptHeaders = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` + keysHeader + `)$`)
+// count a job's attempts, and those that describe its route.
+var attemptHeaders = regexp.MustCompile(`^(x-(death|delivery-count|acquired-count|(first|last)-death-.*)|B?CC|` +
+	keysHeader + `|` + wire.HeaderFirstExchange + `|` + wire.HeaderCopies + `)$`)
 
 func isAttemptHeader(header string) bool { return attemptHeaders.MatchString(header) }
 

@@ -34,4 +34,12 @@ func TestReachesOnlyIsFalseWhenUncertain(t *testing.T) {
 		parts := strings.Fields(route)
 		assert.Equal(t, want, reachesOnly(parts[0], parts[1:]), route)
 	}
+
+	reaches := facts.Reaches(t.Context(), "jobs")
+	for route, want := range map[string]bool{
+		"topic a.b": true, "topic c.b": false, "direct c": true, "direct d": false, "headers b": true, "cycle a": false, "absent a": false,
+	} {
+		exchange, key, _ := strings.Cut(route, " ")
+		assert.Equal(t, want, reaches(exchange, key), "at least the queue: %s", route)
+	}
 }
