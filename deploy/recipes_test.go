@@ -319,12 +319,18 @@ func TestRabbitMQSetup(t *testing.T) {
 		_, err := ch.QueueDeclare("other", true, false, false, false, nil)
 		return err
 	}
+	bindRepublish := func(ch *amqp091.Channel) error {
+		if err := ch.ExchangeDeclare("fencerider.republish.jobs", "fanout", true, true, false, false, nil); err != nil {
+			return err
+		}
+		return ch.QueueBind("jobs", "", "fencerider.republish.jobs", false, nil)
+	}
 	get := func(ch *amqp091.Channel) error {
 		_, _, err := ch.Get("jobs", true)
 		return err
 	}
 	require.Zero(t, as("guest:guest", func(ch *amqp091.Channel) error {
-		for _, name := range []string{"documents", "documents-2"} {
+		for _, name := range []string{"documents", "documents-2", "fencerider.republish.other"} {
 			if err := ch.ExchangeDeclare(name, "fanout", true, false, false, false, nil); err != nil {
 				return err
 			}
@@ -343,6 +349,9 @@ func TestRabbitMQSetup(t *testing.T) {
 		{"and consumes nothing", sidecar, get, 403},
 		{"and declares nothing", sidecar, declare, 403},
 		{"and speaks for nobody", sidecar, publish("documents", "worker"), 406},
+		{"the sidecar binds its republish exchange", sidecar, bindRepublish, 0},
+		{"and publishes to it", sidecar, publish("fencerider.republish.jobs", ""), 0},
+		{"but not to that of another queue", sidecar, publish("fencerider.republish.other", ""), 403},
 		{"the worker publishes", worker, publish("documents", "worker"), 0},
 		{"and nowhere else", worker, publish("documents-2", ""), 403},
 		{"and consumes", worker, get, 0},

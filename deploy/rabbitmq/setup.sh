@@ -10,9 +10,12 @@
 #   user fencerider  The sidecar uses it for settlement, and for its workers with
 #                    FENCERIDER_AMQP_LOGIN=sidecar. It may publish to EXCHANGES and consume from
 #                    QUEUES. It may declare and read queues named fencerider.*, which show when
-#                    RabbitMQ has finished with a connection.
+#                    RabbitMQ has finished with a connection. To republish waiting jobs, it may
+#                    write to QUEUES and to their exchanges fencerider.republish.QUEUE. RabbitMQ
+#                    applies the former to exchanges with the same names, too.
 #   user worker      This user exists only with WORKER_PASSWORD_FILE, for workers that log in
-#                    themselves. It has the rights above, and the user fencerider may not consume.
+#                    themselves. It has the rights above except to republish, and the user fencerider
+#                    may not consume.
 #
 # CONFIGURE is a regular expression of more queues and exchanges that both users may declare. Some
 # clients use passive declarations to find out whether a queue exists. RabbitMQ 4.2.6 and 4.3.0
@@ -36,6 +39,8 @@ vhost=${VHOST:-/}
 exchanges=${1:?EXCHANGES}
 queues=${2:?QUEUES}
 presence='fencerider\..*'
+# A ^ at the start of an alternative couldn't match after the prefix.
+republish="^((fencerider\\.republish\\.)?($(sed -E 's/(^|[|(])\^/\1/g' <<<"$queues")))\$"
 configure=$presence${CONFIGURE:+|$CONFIGURE}
 # Workers have all three rights on what they declare: a binding writes to its queue and reads its exchange.
 declared=
@@ -82,25 +87,47 @@ if [ "${IMPERSONATE:-false}" = true ] && [[ " ${tags[*]:-} " != *' impersonator 
   echo "setup: user $sidecar: added the tag impersonator"
 fi
 
-# permit USER READ DECLARED: adds to the permissions to configure, write and read.
+# widen USER INDEX PATTERN: adds a pattern to one of the permissions in $all, and a line to $added.
+widen() {
+  local verbs=(configure write read) old=${all[$2]}
+  if [ "$old" != '.*' ] && [[ "|$old|" != *"|$3|"* ]]; then
+    all[$2]=${old:+$old|}$3
+    added+="setup: user $1: may ${verbs[$2]} $3 in $vhost${old:+, besides $old}"$'\n'
+  fi
+}
+
+# permit USER READ DECLARED [REPUBLISH]: adds to the permissions to configure, write and read.
 permit() {
-  local wanted=("^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$") verbs=(configure write read) all=() added='' i old
+  local wanted=("^($configure$3)\$" "^($exchanges$3)\$" "^($2$3)\$") all=() added='' long='' i
   for i in 0 1 2; do
-    old=$(column "$permissions" "$1" $((i + 2)))
-    all[i]=$old
-    if [ "$old" != '.*' ] && [[ "|$old|" != *"|${wanted[i]}|"* ]]; then
-      all[i]=${old:+$old|}${wanted[i]}
-      added+="setup: user $1: may ${verbs[i]} ${wanted[i]} in $vhost${old:+, besides $old}"$'\n'
-    fi
+    all[i]=$(column "$permissions" "$1" $((i + 2)))
+    widen "$1" "$i" "${wanted[i]}"
   done
-  [ -z "$added" ] || "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "${all[@]}" </dev/null
-  printf %s "${added:-"setup: user $1: permissions unchanged"$'\n'}"
+  [ -z "${4:-}" ] || widen "$1" 1 "$4"
+  if [ -z "$added" ]; then
+    echo "setup: user $1: permissions unchanged"
+    return
+  fi
+  for i in 0 1 2; do
+    [ "$(printf %s "${all[i]}" | wc -c)" -le 1024 ] || long="a permission pattern is longer than 1,024 bytes, which RabbitMQ 4.2.8, 4.3.2 and later versions can refuse. Use shorter expressions, and shorten the user's existing patterns with rabbitmqctl set_permissions"
+  done
+  if "${ctl[@]}" -q set_permissions -p "$vhost" "$1" "${all[@]}" </dev/null; then
+    printf %s "$added"
+    [ -z "$long" ] || echo "setup: warning: user $1: $long"
+  elif [ -n "$long" ] && [ -n "${4:-}" ]; then
+    # Sidecars work without the permission to republish.
+    permit "$1" "$2" "$3"
+    echo "setup: warning: user $1 cannot republish waiting jobs: $long"
+  else
+    echo "setup.sh: the permissions of the user $1 were not changed${long:+: $long}" >&2
+    exit 1
+  fi
 }
 
 if [ -n "${WORKER_PASSWORD_FILE:-}" ]; then
   user "$worker" "$WORKER_PASSWORD_FILE"
   permit "$worker" "$presence|$queues" "$declared"
-  permit "$sidecar" "$presence" ''
+  permit "$sidecar" "$presence" '' "$republish"
 else
-  permit "$sidecar" "$presence|$queues" "$declared"
+  permit "$sidecar" "$presence|$queues" "$declared" "$republish"
 fi

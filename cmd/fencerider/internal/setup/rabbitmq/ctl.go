@@ -284,7 +284,11 @@ func (c Ctl) addUsers(ctx context.Context, b Broker, added Definitions) (made *p
 		permit := func(ctx context.Context) error {
 			return c.eval(ctx, ignore, "ok = rabbit_auth_backend_internal:set_permissions("+texts+").")
 		}
-		if err := b.withTimeout(ctx, permit); err != nil {
+		err := b.withTimeout(ctx, permit)
+		if err != nil && m.isTooLong() && strings.Contains(err.Error(), "invalid_regexp") {
+			err = fmt.Errorf("RabbitMQ refused the permissions of the user %s: %w", m.User, errPatternTooLong)
+		}
+		if err != nil {
 			return made, err
 		}
 	}

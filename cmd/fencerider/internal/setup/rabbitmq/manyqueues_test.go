@@ -89,14 +89,3 @@ func TestTemporaryUserTakesMoreThanAThousandQueues(t *testing.T) {
 	b.assertLength(b.queue, 1)
 	require.NoError(t, u.Delete(t.Context()))
 }
-
-func TestTemporaryUserForTooManyQueuesNamesTheLimit(t *testing.T) {
-	var routes []QueuePair
-	for i := range 5000 {
-		routes = append(routes, QueuePair{Queue: fmt.Sprint("queue-", i)})
-	}
-
-	_, _, err := Ctl{Line: "false"}.CreateUser(t.Context(), "/", routes...)
-
-	assert.ErrorContains(t, err, "the names of these 5000 queues don't fit in the permissions of a temporary RabbitMQ user")
-}

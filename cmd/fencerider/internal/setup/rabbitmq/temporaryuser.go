@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 const (
@@ -41,16 +43,17 @@ rabbit_auth_backend_internal:put_user(#{name => Name, password_hash => Hash, tag
   hashing_algorithm => <<"rabbit_password_hashing_sha256">>}, Actor)`
 
 	// permitStep sets a temporary user's permissions, and extends the write permission to the job
-	// queues, which binding them requires, and to every exchange that routes to them. It hex-escapes
-	// each byte of those names. The numbers 92 and 36 stand for a backslash and a dollar sign, which
-	// a shell would interpret.
+	// queues, which binding them requires, and to every exchange that routes to them. The numbers 92
+	// and 36 stand for a backslash and a dollar sign, which a shell would interpret.
 	//
 	// If the names don't fit in one pattern, the user may write to the whole virtual host. The user
 	// can publish to every queue through the default exchange in any case.
 	permitStep = upstreamFun + `[Name, Configure, Write, Read | Jobs] = %s,
-Further = [["|^", [io_lib:format("~cx~2.16.0b", [92, C]) || <<C>> <= X], 36] || X <- lists:usort(Jobs ++ Upstream(Jobs))],
-Exact = iolist_to_binary([Write, Further]),
-Granted = case re:compile(Exact) of {ok, _} -> Exact; {error, _} -> <<".*">> end,
+Quote = fun(C) when C < 33; C > 126 -> io_lib:format("~cx~2.16.0b", [92, C]);
+  (C) -> [[92 || lists:member(C, [36, 92 | "^.|?*+()[]{}"])], C] end,
+Further = [[Quote(C) || <<C>> <= X] || X <- lists:usort(Jobs ++ Upstream(Jobs))],
+Exact = iolist_to_binary([Write, [["|^(", lists:join("|", Further), ")", 36] || Further =/= []]]),
+Granted = if byte_size(Exact) > %d -> <<".*">>; true -> Exact end,
 ok = rabbit_auth_backend_internal:set_permissions(Name, VHost, Configure, Granted, Read, Actor)`
 
 	deleteStep = `[rabbit_auth_backend_internal:delete_user(Get(user, U), Actor) ||
@@ -90,17 +93,13 @@ func (c Ctl) createUser(ctx context.Context, now time.Time, vhost string, routes
 		source: c.newSource(vhost, routes), routes: slices.Clone(routes), resends: resends,
 	}
 	u.source.query.readsUpstream = resends
-	permit, err := u.permitStep(routes)
-	if err != nil {
-		return nil, nil, err
-	}
 	create := fmt.Sprintf(createStep, erlangBinaries(u.Name, saltedHash(u.Password), temporaryName, nameAt(now.Add(-abandonedAfter))))
 
 	// Let the call finish even if ctx is cancelled. If it were aborted, the broker might still
 	// create the user after the cleanup below has tried to delete it.
 	steady, cancel := withGrace(ctx)
 	defer cancel()
-	rows, err := u.source.load(steady, create, permit)
+	rows, err := u.source.load(steady, create, u.permitStep(routes))
 	if ctx.Err() != nil {
 		err = errInterrupted
 	}
@@ -121,26 +120,26 @@ func saltedHash(password string) string {
 	return base64.StdEncoding.EncodeToString(slices.Concat(salt, sum[:]))
 }
 
-// ResendExchangePrefix is the name prefix of the exchanges that a temporary user may create in
-// order to resend a job with its original routing key.
-const ResendExchangePrefix = "fencerider.resend."
-
 // permitStep returns the Erlang step that grants the user only the permissions needed to scan and
-// resend the messages of the given queue pairs.
-func (u *TemporaryUser) permitStep(routes []QueuePair) (string, error) {
-	if err := CheckTemporaryUser(routes); err != nil {
-		return "", err
-	}
-	// A pattern's size is limited, so each pattern names a queue only once.
+// resend the messages of the given queue pairs. If the names don't fit in a pattern, it uses
+// wildcards, which is acceptable because only this process can log in as the user.
+func (u *TemporaryUser) permitStep(routes []QueuePair) string {
 	usual, customJobs, customDead := groupNames(routes)
 	dead := regexp.QuoteMeta(DeadQueue(""))
-	configure := permissionFor(anyOf(usual, `(`+dead+`(\.lock)?)?`), anyOf(customJobs, ""), anyOf(customDead, `(\.lock)?`))
-	read := permissionFor(anyOf(usual, dead), anyOf(customDead, ""))
+	configure := firstThatFits(permissionFor(anyOf(usual, `(`+dead+`(\.lock)?)?`), anyOf(customJobs, ""), anyOf(customDead, `(\.lock)?`)))
+	read := firstThatFits(permissionFor(anyOf(usual, dead), anyOf(customDead, "")), permissionFor("|.*"+dead, anyOf(customDead, "")))
 	values := []string{u.Name, configure, permissionFor(`|amq\.default`), read}
 	if u.resends {
 		values = slices.Concat(values, usual, customJobs)
 	}
-	return fmt.Sprintf(permitStep, erlangList(values)), nil
+	return fmt.Sprintf(permitStep, erlangList(values), maxPatternBytes)
+}
+
+// firstThatFits returns the first of the patterns that every RabbitMQ version accepts, or else a
+// pattern that matches all names.
+func firstThatFits(patterns ...string) string {
+	fitting, _ := find(append(patterns, ".*"), func(pattern string) bool { return len(pattern) <= maxPatternBytes })
+	return fitting
 }
 
 // groupNames returns the job queues whose dead-letter queue is QUEUE.dead, the other job queues,
@@ -154,18 +153,6 @@ func groupNames(routes []QueuePair) (usual, customJobs, customDead []string) {
 		}
 	}
 	return usual, customJobs, customDead
-}
-
-// CheckTemporaryUser returns an error if the queue pairs are too many for the permissions of one
-// temporary user. RabbitMQ refuses a permission pattern that compiles to more than 64 KiB.
-func CheckTemporaryUser(routes []QueuePair) error {
-	const maxCompiled, perByte, perName = 65_000, 2, 3
-	names := slices.Concat(groupNames(routes))
-	if perByte*len(strings.Join(names, ""))+perName*len(names) > maxCompiled {
-		return fmt.Errorf("the names of these %d queues don't fit in the permissions of a temporary RabbitMQ user, "+
-			"which hold about 30,000 characters. Pass fewer queues at a time, or use --rabbitmq-user", len(routes))
-	}
-	return nil
 }
 
 // anyOf returns an alternative for [permissionFor], with its leading "|", that matches each of the
@@ -182,9 +169,9 @@ func anyOf(names []string, suffix string) string {
 }
 
 // permissionFor returns a permission pattern that matches exactly the given alternatives, plus any
-// name that starts with [ResendExchangePrefix].
+// name that starts with [wire.ResendExchangePrefix].
 func permissionFor(alternatives ...string) string {
-	return "^(" + regexp.QuoteMeta(ResendExchangePrefix) + ".*" + strings.Join(alternatives, "") + ")$"
+	return "^(" + regexp.QuoteMeta(wire.ResendExchangePrefix) + ".*" + strings.Join(alternatives, "") + ")$"
 }
 
 // Permit grants the user access to additional queue pairs, and adds them to the [Facts] that
@@ -200,12 +187,8 @@ func (u *TemporaryUser) Permit(ctx context.Context, routes ...QueuePair) error {
 	if len(all) == len(u.routes) {
 		return nil
 	}
-	permit, err := u.permitStep(all)
-	if err != nil {
-		return err
-	}
 	u.source.include(all)
-	if _, err := u.source.load(ctx, permit); err != nil {
+	if _, err := u.source.load(ctx, u.permitStep(all)); err != nil {
 		return err
 	}
 	u.routes = all
@@ -223,10 +206,9 @@ func (u *TemporaryUser) Delete(ctx context.Context) error {
 			return err
 		})
 	}
-	wasInterrupted := ctx.Err() != nil
 	err := remove()
-	if err != nil && !wasInterrupted && ctx.Err() != nil {
-		err = remove() // retry, because Ctrl-C also kills the rabbitmqctl that was running
+	if err != nil && ctx.Err() != nil {
+		err = remove() // retry, because Ctrl-C or a hangup also kills the rabbitmqctl that was running
 	}
 	if err != nil {
 		return fmt.Errorf("the temporary RabbitMQ user %s may still exist. Nobody knows its password; "+

@@ -3,6 +3,7 @@ package rabbitmq
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net/url"
 	"os"
@@ -132,4 +133,51 @@ func TestTemporaryUserThatCannotBeDeletedIsNamed(t *testing.T) {
 
 	require.ErrorContains(t, err, "rabbitmqctl delete_user fencerider-letters-x")
 	assert.NotContains(t, err.Error(), "hidden")
+}
+
+// permissionsOf returns a user's patterns for configure, write and read.
+func (b *realBroker) permissionsOf(user string) []string {
+	b.t.Helper()
+	return b.eval(fmt.Sprintf(`Say([[permission, Get(configure, P), Get(write, P), Get(read, P)] ||
+	  P <- rabbit_auth_backend_internal:list_user_permissions(%s)])`, erlangBinaries(user)))[0].fields
+}
+
+func TestPatternsOfATemporaryUserFitRabbitMQsLimit(t *testing.T) {
+	t.Parallel()
+	b := newRealBroker(t)
+	b.declare(b.queue, nil)
+	b.declare(b.dead, nil)
+	var exchange string
+	for i := range 8 {
+		exchange = fmt.Sprint(b.queue, ".Acme.Shop.Contracts:Order", i)
+		require.NoError(t, b.ExchangeDeclare(exchange, "fanout", false, true, false, false, nil))
+		require.NoError(t, b.QueueBind(b.queue, "", exchange, false, nil))
+	}
+	publishes := func(exchange string) func(*amqp091.Channel) error {
+		return func(ch *amqp091.Channel) error {
+			return errors.Join(ch.Tx(), ch.Publish(exchange, "", false, false, amqp091.Publishing{}), ch.TxCommit())
+		}
+	}
+	u, _, err := b.control.CreateUser(t.Context(), "/", QueuePair{Queue: b.queue})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, u.Delete(t.Context())) }()
+	assertFits := func() {
+		for _, pattern := range b.permissionsOf(u.Name) {
+			assert.LessOrEqual(t, len(pattern), 1024)
+		}
+		assert.NoError(t, b.as(u, publishes(exchange)))
+		assert.NoError(t, b.as(u, reads(b.dead)))
+		assert.ErrorContains(t, b.as(u, reads(b.queue)), "ACCESS_REFUSED")
+	}
+
+	assertFits()
+	assert.Error(t, b.as(u, publishes("amq.fanout")), "an exchange that doesn't route to the queue")
+
+	var more []QueuePair
+	for range 50 {
+		more = append(more, QueuePair{Queue: rand.Text()})
+	}
+	require.NoError(t, u.Permit(t.Context(), more...))
+
+	assertFits()
 }

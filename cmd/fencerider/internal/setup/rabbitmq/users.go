@@ -2,6 +2,7 @@ package rabbitmq
 
 import (
 	"encoding/json"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -11,6 +12,8 @@ import (
 type User struct {
 	Name, Password         string
 	configure, write, read string
+	// republish is a further write pattern, with which a sidecar republishes waiting jobs.
+	republish string
 }
 
 // Access describes the exchanges and queues that the workers use, as regular expressions.
@@ -21,8 +24,12 @@ type Access struct {
 }
 
 // presenceQueuePattern matches the sidecars' presence queues. RabbitMQ deletes a presence queue
-// with its connection, which tells other sidecars that the connection is closed.
+// with its connection, which tells other sidecars that the connection is closed. The pattern also
+// lets sidecars declare and bind their republish exchanges.
 const presenceQueuePattern = `fencerider\..*`
+
+// startAnchor matches a "^" at the start of an alternative, which couldn't match after a prefix.
+var startAnchor = regexp.MustCompile(`(^|[|(])\^`)
 
 // Worker returns u with all the permissions that the workers need. The patterns are identical to
 // those that deploy/rabbitmq/setup.sh writes, so running both doesn't add them twice.
@@ -36,6 +43,7 @@ func (a Access) Worker(u User) User {
 	// Declaring and binding needs all three permissions: configure to declare, write on the bound
 	// queue, and read on the exchange.
 	u.configure, u.write, u.read = presenceQueuePattern+declared, published+declared, presenceQueuePattern+"|"+a.Queues+declared
+	u.republish = republishGroup + startAnchor.ReplaceAllString(a.Queues, "$1") + ")"
 	return u
 }
 
@@ -58,7 +66,8 @@ func (p *plan) grantPermissions(u User) {
 	isChanged := false
 	widen := func(verb, present, names string) string {
 		wanted := "^(" + names + ")$"
-		if present == ".*" || strings.Contains("|"+present+"|", "|"+wanted+"|") {
+		if present == ".*" || strings.Contains("|"+present+"|", "|"+wanted+"|") ||
+			withoutRepetitions(present+"|"+wanted) == withoutRepetitions(present) {
 			return present
 		}
 		isChanged = true
@@ -70,11 +79,22 @@ func (p *plan) grantPermissions(u User) {
 		return present + "|" + wanted
 	}
 	next := permission{u.Name, p.vhost, widen("configure", old.Configure, u.configure), widen("write", old.Write, u.write), widen("read", old.Read, u.read)}
-	if isChanged {
-		p.added.Permissions = append(p.added.Permissions, next)
-	} else {
+	next.Write = widen("write", next.Write, u.republish)
+	if !isChanged {
 		p.logf("user %s: permissions unchanged", u.Name)
+		return
 	}
+	// Shorten a pattern only if necessary, because deploy/rabbitmq/setup.sh recognizes its own
+	// patterns by their text.
+	for _, pattern := range []*string{&next.Configure, &next.Write, &next.Read} {
+		if len(*pattern) > maxPatternBytes {
+			*pattern = withoutRepetitions(*pattern)
+		}
+	}
+	if next.isTooLong() {
+		p.logf("warning: user %s: %v", u.Name, errPatternTooLong)
+	}
+	p.added.Permissions = append(p.added.Permissions, next)
 }
 
 // usersWithWiderAccess returns other deployments' sidecar users that can publish to an exchange
@@ -87,20 +107,12 @@ func (p *plan) usersWithWiderAccess(user string) (wider []string) {
 			continue
 		}
 		own, _ := find(planned, func(m permission) bool { return m.User == user && m.VHost == other.VHost })
-		isLacking := func(part string) bool { return !slices.Contains(alternatives(own.Write), part) }
-		if own.Write != ".*" && slices.ContainsFunc(alternatives(other.Write), isLacking) {
+		mine, theirs := parseGrant(own.Write), parseGrant(other.Write)
+		granted := slices.Concat(mine.names, mine.jobQueues, mine.others)
+		isLacking := func(part string) bool { return !slices.Contains(granted, part) }
+		if own.Write != ".*" && slices.ContainsFunc(slices.Concat(theirs.names, theirs.others), isLacking) {
 			wider = append(wider, other.User)
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(wider)))
-}
-
-// alternatives splits a permission pattern of the form "^(a|b)$|^(c)$", as written by
-// grantPermissions, into its alternatives a, b and c.
-func alternatives(pattern string) []string {
-	parts := strings.Split(pattern, "|")
-	for i, part := range parts {
-		parts[i] = strings.TrimSuffix(strings.TrimPrefix(part, "^("), ")$")
-	}
-	return parts
 }
