@@ -45,7 +45,7 @@ func TestCheckJobQueues(t *testing.T) {
 	defer api.Close()
 	management, err := url.Parse(api.URL)
 	require.NoError(t, err)
-	o := Options{AMQP: &url.URL{Scheme: "amqp", Host: "broker", Path: "/"}, Policy: jobsWith(t, ", on_conflict: requeue"), MaxConflictRequeues: 5}
+	o := Options{AMQP: &url.URL{Path: "/"}, Policy: jobsWith(t, ", on_conflict: requeue"), MaxConflictRequeues: 5}
 	states := func() string {
 		var out []string
 		for _, f := range checkJobQueues(t.Context(), o) {
@@ -63,7 +63,7 @@ func TestCheckJobQueues(t *testing.T) {
 	management.User = url.User("monitor")
 	for v, want := range map[string]string{
 		"":       "=not checked",
-		"3.13.7": ": jobs.few=failed : jobs.dead=warning : jobs.default=ok : jobs.ever=ok",
+		"3.13.7": ": jobs.few=failed : jobs.dead=warning : jobs.default=ok : jobs.ever=failed",
 		"4.2.5":  ": jobs.few=failed : jobs.dead=warning : jobs.default=warning : jobs.ever=ok",
 		"4.3.1":  ": jobs.few=warning : jobs.dead=ok : jobs.default=warning : jobs.ever=ok",
 	} {

@@ -123,11 +123,10 @@ func (s Policies) Effective(queue, queueType string) (keys map[string]json.RawMe
 	keys = map[string]json.RawMessage{}
 	maps.Copy(keys, users.Keys)
 	for key, value := range operators.Keys {
-		// If both policies set a numeric limit, the lower limit applies. A negative value means
-		// unlimited.
+		// If both policies set a numeric limit, the lower limit applies.
 		ofUser, usersErr := strconv.Atoi(string(keys[key]))
 		ofOperator, operatorsErr := strconv.Atoi(string(value))
-		if usersErr != nil || operatorsErr != nil || ofUser < 0 || ofOperator >= 0 && ofOperator < ofUser {
+		if usersErr != nil || operatorsErr != nil || lowestLimit(ofUser, ofOperator) == ofOperator {
 			keys[key] = value
 		}
 	}
