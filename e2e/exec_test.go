@@ -396,3 +396,16 @@ func TestExecOutlivesTheReaderOfItsLog(t *testing.T) {
 		t.Errorf("status %d\n%s", n, out)
 	}
 }
+
+func TestExecForwardsAHangupAndKeepsRunning(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	s, out := w.StartExec("target", `trap "echo hung up; n=\$((n + 1))" HUP; echo up; until [ "$n" = 2 ]; do sleep 0.1; done; exit 7`, nil)
+	s.WaitForOutput(out, "up")
+
+	s.Signal(syscall.SIGHUP)
+	s.WaitForOutput(out, "hung up")
+	s.Signal(syscall.SIGHUP)
+
+	assert.Equal(t, 7, s.WaitExitCode())
+}

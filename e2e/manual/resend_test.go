@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -214,15 +215,20 @@ type killer struct {
 	remaining int
 	process   *os.Process
 	relays    sync.WaitGroup
+	// hangsUp makes the killer send SIGHUP to the command's process group instead, before that frame
+	// and each later one. It then relays every frame.
+	hangsUp bool
 }
 
 func (k *killer) passes() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.remaining--; k.remaining == -1 {
+	if k.remaining--; k.remaining < 0 && k.hangsUp {
+		_ = syscall.Kill(-k.process.Pid, syscall.SIGHUP)
+	} else if k.remaining == -1 {
 		_ = k.process.Kill()
 	}
-	return k.remaining >= 0
+	return k.remaining >= 0 || k.hangsUp
 }
 
 func (k *killer) relay(client net.Conn, broker string) {
@@ -246,9 +252,12 @@ func (k *killer) relay(client net.Conn, broker string) {
 
 // resendUpTo reports whether the command was killed before it has sent more than some frames.
 func resendUpTo(d *harness.DeadLetters, cmd *exec.Cmd, frames int) (isKilled bool) {
+	return (&killer{remaining: frames}).run(d, cmd)
+}
+
+func (k *killer) run(d *harness.DeadLetters, cmd *exec.Cmd) (isKilled bool) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(d.T, err)
-	k := &killer{remaining: frames}
 	cmd.Env = append(cmd.Env, "FENCERIDER_AMQP_URL=amqp://"+listener.Addr().String())
 	require.NoError(d.T, cmd.Start())
 	k.process = cmd.Process
@@ -286,6 +295,30 @@ func TestResendLosesNoJobWhereverItIsKilled(t *testing.T) {
 		doubled += len(found) - jobs
 	}
 	assert.Positive(t, doubled, "no kill came between a publish and its acknowledgement")
+}
+
+func TestClosedTerminalDuplicatesNoJobAndLeavesNoUser(t *testing.T) {
+	t.Parallel()
+	d, services := harness.NewDeadLetters(t, harness.NewWorld(t), nil), leasetest.Service(t, "FENCERIDER_TEST_SERVICES_DIR")
+	const jobs = 400
+	d.Fill(jobs, nil)
+	reader, closed, err := os.Pipe()
+	require.NoError(t, err)
+	defer closed.Close()
+	require.NoError(t, reader.Close())
+	cmd := d.RabbitmqctlCommand(services, "resend")
+	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = closed, closed, &syscall.SysProcAttr{Setpgid: true}
+
+	require.True(t, (&killer{remaining: 150, hangsUp: true}).run(d, cmd))
+
+	assert.Equal(t, 1, cmd.ProcessState.ExitCode())
+	var found []int
+	leasetest.Eventually(t, "each job is in a queue", func() bool {
+		found = slices.Concat(found, drain(d, d.Dead), drain(d, d.Queue))
+		return len(slices.Compact(slices.Sorted(slices.Values(found)))) == jobs
+	})
+	assert.Len(t, found, jobs)
+	assert.NotContains(t, harness.MustRun(t, exec.Command("deploy/services.sh", "ctl", services, "list_permissions")), d.Queue)
 }
 
 func TestResendNeedsNoMoreMemoryForManyJobs(t *testing.T) {

@@ -212,6 +212,7 @@ func checkExecutable(cmd *cobra.Command, name string) error {
 
 // forwardedSignals subscribes to the signals that are forwarded to a worker.
 func forwardedSignals() (signals chan os.Signal, stop func()) {
+	usesHangup.Store(true)
 	signals = make(chan os.Signal, 8)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGWINCH)
 	return signals, func() { signal.Stop(signals) }

@@ -56,6 +56,7 @@ func setupCommand(environ []string) *cobra.Command {
 				o.Management, err = managementURL(management)
 			}
 			if err == nil {
+				surviveClosedOutput()
 				process := setup.Process{Environ: environ, Stdout: cmd.OutOrStdout(), Stderr: cmd.ErrOrStderr(), Execute: execute, WorkerEnv: childEnv}
 				err = setup.Run(cmd.Context(), o, process)
 			}
