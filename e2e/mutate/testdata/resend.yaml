@@ -58,3 +58,9 @@
   to: 'case false:'
   package: cmd/fencerider/internal/setup/rabbitmq
   test: TestReachesOnlyIsFalseWhenUncertain
+- rule: A resent job names its first exchange only if a retry through that exchange reaches its queue.
+  file: cmd/fencerider/internal/deadletters/routing.go
+  from: 'if wanted.isRepeatable && r.topology.reachesQueue(wanted.exchange, a.key) {'
+  to: 'if wanted.isRepeatable {'
+  package: cmd/fencerider/internal/deadletters
+  test: TestResentJobNamesItsFirstExchangeWhileARetryWouldReachTheQueue
