@@ -23,6 +23,7 @@ func TestAdviceNamesTheCommandThatHelps(t *testing.T) {
 		"with a library":   {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleFenced}}}, ""},
 		"stopping":         {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleStopping}}, Waiting: []SidecarItem{{}}}, ";"},
 		"restart planned":  {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleUntilRestart}}, Waiting: []SidecarItem{{}}}, ";"},
+		"leftover thread":  {Lock{Lost: []SidecarItem{{Reason: jobs.ReasonStaleLeftover}}, Waiting: []SidecarItem{{}}}, ";"},
 		"free and awaited": {Lock{Waiting: []SidecarItem{{}}}, "fencerider status;"},
 		"write on its way": {Lock{Unfinished: Writes{1, []Write{{}}}}, ""},
 		"overdue write":    {Lock{Unfinished: Writes{1, []Write{{Overdue: true}}}}, "fencerider doctor;"},
