@@ -52,7 +52,7 @@ func pageFor(t *testing.T, s *harness.Sidecar, host, query string) harness.Respo
 	return a
 }
 
-// TestStatusPageShowsTenSidecarsAndTheirHungKey saves a screenshot, as for docs/status.png, if FENCERIDER_TEST_SCREENSHOT names a file.
+// TestStatusPageShowsTenSidecarsAndTheirHungKey saves a screenshot if FENCERIDER_TEST_SCREENSHOT names a file.
 func TestStatusPageShowsTenSidecarsAndTheirHungKey(t *testing.T) {
 	t.Parallel()
 	w := harness.NewWorld(t)

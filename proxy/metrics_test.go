@@ -36,6 +36,7 @@ func metrics(t *testing.T) []metricDesc {
 	m.watchWritesWithoutLeaseID(nil)
 	m.watchWaits(nil)
 	m.watchNoConsumer(nil)
+	m.watchStalls(nil)
 	m.WatchLog(nil)
 	m.WatchCertificates(certs.NewWatch(certs.Options{}))
 	m.watchConnections("amqp", func() int { return 0 })

@@ -25,6 +25,7 @@ import (
 	"github.com/starintel/fencerider/proxy/fixedtarget"
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
+	"github.com/starintel/fencerider/rabbit"
 )
 
 // Gate is a [fence.Gate] plus the methods that the sidecar needs to run, monitor and drain it. It
@@ -51,6 +52,9 @@ type Rabbit interface {
 	// Consuming reports whether a worker has a consumer or an unacknowledged job, or has sent
 	// basic.consume or basic.get since the previous call.
 	Consuming() bool
+	// Stalls returns the queues from which a limit keeps the proxy from fetching more jobs, although
+	// the worker has room.
+	Stalls() []rabbit.Stall
 	// LeaseLost handles the deliveries that depended on a lease that is now lost. Depending on the
 	// policy, it requeues them or closes their channels. If consumers is true, it also closes the
 	// channels that could receive further messages for the lease.

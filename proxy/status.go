@@ -98,6 +98,7 @@ func (s *Sidecar) buildStatus(servers []control.Check) control.Status {
 	out.CallTimes = s.opts.Metrics.Calls.lastMinute()
 	out.Waiting = cmp.Or(longestWait(out), s.jobs.WaitDetail())
 	out.NoConsumerMS = s.noConsumer.reported().Milliseconds()
+	out.Stalls = s.stalls.current()
 	out.Blocked = blockedLocks(s.opts.Gate, maxBlockedShown)
 	out.ReleasesWaiting = s.pendingReleases()
 	out.LostResults, out.Hints = s.jobs.DroppedResults(), s.jobs.Hints()
@@ -160,7 +161,7 @@ var pageFiles embed.FS
 // its input field.
 var page = template.Must(template.New("status.html").Funcs(template.FuncMap{
 	"seconds": display.Duration, "join": strings.Join, "count": display.Count, "ending": why.OutcomeText, "reason": why.Reason, "chart": chartOf,
-	"exactly": preciseDuration, "word": display.ShellWord,
+	"exactly": preciseDuration, "word": display.ShellWord, "split": strings.Split, "odd": func(n int) bool { return n%2 == 1 },
 	"detail": why.DetailText, "jobState": why.StateText, "decision": why.DecisionText,
 	"waitNote":         func() string { return why.WaitNote },
 	"noConsumerAdvice": func() string { return why.NoConsumerAdvice },

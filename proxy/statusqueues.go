@@ -7,6 +7,7 @@ import (
 
 	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/proxy/roster"
+	"github.com/starintel/fencerider/proxy/why"
 )
 
 // QueueTotals returns the status page's row for each queue, sorted by name. The rows cover all
@@ -31,4 +32,21 @@ func (v pageView) QueueTotals() []roster.Queue {
 	return slices.SortedFunc(maps.Values(totals), func(a, b roster.Queue) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.VHost, b.VHost))
 	})
+}
+
+// ShownStalls returns the stalls that the status page describes: this sidecar's, and then those of the
+// other sidecars if the caller may see them.
+func (v pageView) ShownStalls() (all []why.Stall) {
+	for _, s := range v.Stalls {
+		all = append(all, why.Stall{Stall: s})
+	}
+	if v.Fleet != nil {
+		for _, s := range v.Fleet.Stalls {
+			isShown := slices.ContainsFunc(all, func(o why.Stall) bool { return o.Queue == s.Queue && o.Identity == s.Identity })
+			if s.Instance != v.Instance && !isShown {
+				all = append(all, s)
+			}
+		}
+	}
+	return why.FirstStalls(all)
 }

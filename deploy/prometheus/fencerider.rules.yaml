@@ -166,6 +166,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the worker is idle although jobs are waiting in its sidecar"
           description: "The jobs may be blocked by a revocation, or by a stale attempt (one that lost its lease but may still be running). `fencerider status` shows what each job is waiting for."
+      - alert: FenceriderQueueStalled
+        expr: max by (job, instance, queue) (fencerider_queue_stalled_seconds) > 120
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: one key has stalled the queue {{ $labels.queue }} for three minutes"
+          description: "Jobs for other keys are waiting in RabbitMQ although the worker has room. `fencerider status` shows the key, its holder and the limit that was reached."
       - alert: FenceriderNoConsumer
         expr: max by (job, instance) (fencerider_no_consumer_seconds) > 300
         for: 1m

@@ -97,6 +97,22 @@ tests:
             exp_annotations:
               summary: "holder: a job has held its lease for eight minutes"
               description: "The job may be hung. `fencerider status` shows whether other jobs are waiting for its key, and how long it has until it times out. If your jobs normally take this long, raise this alert's threshold."
+  - name: a hung job stalls one queue, and the backlogs of two others drain
+    interval: 1m
+    input_series:
+      - {series: 'fencerider_queue_stalled_seconds{job="f",instance="a",queue="hung",limit="look_past"}', values: '5+60x5 stale'}
+      - {series: 'fencerider_queue_stalled_seconds{job="f",instance="a",queue="burst",limit="look_past"}', values: '0.3x9'}
+      - {series: 'fencerider_queue_stalled_seconds{job="f",instance="a",queue="slow",limit="look_past"}', values: '30 90 150 30 90 150 30 90 150 30'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: FenceriderQueueStalled}
+      - eval_time: 5m
+        alertname: FenceriderQueueStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: f, instance: a, queue: hung}
+            exp_annotations:
+              summary: "a: one key has stalled the queue hung for three minutes"
+              description: "Jobs for other keys are waiting in RabbitMQ although the worker has room. `fencerider status` shows the key, its holder and the limit that was reached."
+      - {eval_time: 8m, alertname: FenceriderQueueStalled}
   - name: one worker has lost its consumer, and another one polls every two minutes
     interval: 1m
     input_series:

@@ -24,6 +24,8 @@ const (
 	NotReady       Code = "not_ready"
 	NoLease        Code = "no_lease"
 	NoConsumer     Code = "no_consumer"
+	Stalled        Code = "stalled"
+	Draining       Code = "draining"
 	JobsFailing    Code = "jobs_keep_failing"
 	MaxRequeues    Code = "max_requeues"
 	DroppedResults Code = "dropped_results"

@@ -28,6 +28,9 @@ func (s Status) Evaluate() condition.List {
 	for _, state := range s.states() {
 		all = append(all, condition.OfState(state))
 	}
+	if len(s.Stalls) > 0 && !s.Stalls[0].Draining {
+		all = append(all, condition.Condition{Code: condition.Stalled, Level: condition.Critical, Text: "stalled", Detail: "stalled; " + s.Stalls[0].Summary()})
+	}
 	if len(all) == 0 {
 		all = append(all, condition.OfState(condition.StateReady))
 	}
@@ -52,6 +55,9 @@ func (s Status) Evaluate() condition.List {
 	addIf(s.GivenUpTotal > 0, condition.Rejected(s.GivenUpTotal))
 	addIf(s.LostTotal > 0, condition.Dropped(s.LostTotal))
 	addIf(len(s.Blocked) > 0, warning(condition.BlockedWrites, "writes are blocked", "locks: "+strconv.Itoa(len(s.Blocked))+" blocked"))
+	if len(s.Stalls) > 0 && s.Stalls[0].Draining {
+		all = append(all, warning(condition.Draining, "a queue is waiting for one key's backlog to drain", s.Stalls[0].Summary()))
+	}
 	addIf(s.Waiting != "", warning(condition.Waiting, "jobs or writes are waiting", s.Waiting))
 	addIf(slices.ContainsFunc(s.Jobs, jobs.Status.NeedsAttention), condition.Stale())
 	addIf(s.FailingNow > 0, warning(condition.FailingNow, "jobs are failing",

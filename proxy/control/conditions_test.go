@@ -25,6 +25,8 @@ func TestConditionsKeepTheStoredStates(t *testing.T) {
 		{Status{NoConsumerMS: 20_000, Queues: queues}, "no consumer", "no consumer"},
 		{Status{NoConsumerMS: 19_000, Queues: queues}, "ready", "ready"},
 		{Status{NoConsumerMS: 20_000}, "ready", "ready"},
+		{Status{Stalls: []roster.Stall{{Queue: "jobs"}}}, "ready", "stalled"},
+		{Status{Stalls: []roster.Stall{{Draining: true}}}, "ready", "ready, a queue is waiting for one key's backlog to drain"},
 		{Status{Waiting: "for key secret", LostTotal: 2}, "ready", "ready, dropped results: 2, jobs or writes are waiting"},
 		{Status{Jobs: []jobs.Status{{State: jobs.Lost}}}, "ready", "ready, a stale attempt may still be running"},
 		{Status{Jobs: []jobs.Status{{State: jobs.Lost, Detail: jobs.DetailStaleStopping + ", soon"}}}, "ready", "ready"},

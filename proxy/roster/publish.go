@@ -122,7 +122,7 @@ func sleepUntilRequest(ctx context.Context, store MemoReader, pause time.Duratio
 // with every job.
 func (s Sidecar) isEquivalent(o Sidecar) bool {
 	return s.About == o.About && s.State == o.State && s.Leases == o.Leases && s.LostResults == o.LostResults &&
-		slices.Equal(s.Conditions, o.Conditions) &&
+		slices.Equal(s.Conditions, o.Conditions) && slices.EqualFunc(s.Stalls, o.Stalls, Stall.isEquivalent) &&
 		slices.Equal(s.Failing, o.Failing) && s.GivenUp == o.GivenUp && slices.EqualFunc(s.Queues, o.Queues, Queue.isEquivalent) &&
 		s.OmittedQueues == o.OmittedQueues && s.Keyless.isEquivalent(o.Keyless) &&
 		(s.UnnamedWrites > 0) == (o.UnnamedWrites > 0) && slices.Equal(s.Requested, o.Requested) &&

@@ -10,6 +10,7 @@
 //	Which attempts failed?                        failures, status page   failures.go, summary.go, recent.go, rejections.go
 //	What are all the sidecars doing?              sidecars, status page   fleet.go, overview.go
 //	How many jobs are queued?                     sidecars                backlog.go, broker.go
+//	Which key stalls a queue?                     all of the above        stalls.go, stalllimits.go
 //	Which sidecars still use the old policy?      reload                  stalepolicy.go
 //
 // # Rules

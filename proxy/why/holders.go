@@ -28,10 +28,32 @@ func (e *Explainer) Holders(ctx context.Context, waits []roster.Wait) map[leasec
 		if !e.inScope(w.Identity) {
 			continue
 		}
-		r, err := e.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: w.Identity, Deadline: in.deadline})
-		if err == nil && r.Lease.State == leaseclient.StateActive {
-			holders[w.Identity] = in.describeLease(ctx, r.Lease, r.Now).Who.String()
+		if l, _ := in.activeLease(ctx, w.Identity); l != nil {
+			holders[w.Identity] = l.Who.String()
 		}
 	}
 	return holders
+}
+
+// ActiveLease describes the active lease of a lock, or returns nil if the lock is free. ctx must have
+// a deadline. The holder of a lock outside the requester's scope counts as another owner.
+func (e *Explainer) ActiveLease(ctx context.Context, id leaseclient.Identity) (*Lease, error) {
+	in := &query{Explainer: e, ended: map[leaseclient.Owner]Who{}}
+	in.deadline, _ = ctx.Deadline()
+	l, err := in.activeLease(ctx, id)
+	if l != nil && !e.inScope(id) {
+		l.Who, l.LeaseID = Who{Other: true}, ""
+	}
+	return l, err
+}
+
+func (in *query) activeLease(ctx context.Context, id leaseclient.Identity) (*Lease, error) {
+	switch r, err := in.Store.Inspect(ctx, leaseclient.InspectRequest{Identity: id, Deadline: in.deadline}); {
+	case err == nil && r.Lease.State == leaseclient.StateActive:
+		return new(in.describeLease(ctx, r.Lease, r.Now)), nil
+	case leaseclient.CodeOf(err) == leaseclient.CodeNotFound:
+		return nil, nil
+	default:
+		return nil, err
+	}
 }

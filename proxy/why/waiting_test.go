@@ -1,6 +1,7 @@
 package why
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -52,4 +53,20 @@ func TestOnlyAHealthyJobCountsAsJustStarted(t *testing.T) {
 		assert.Equal(t, c.want, c.lock.justStarted, name)
 		assert.Equal(t, c.want, len(commandsOf(new(Explainer).advise(c.lock))) == 1, name)
 	}
+}
+
+func TestStallHidesAKeyOutsideTheScope(t *testing.T) {
+	secret := roster.Stall{Queue: "jobs", Identity: leaseclient.Identity{TenantID: "other", TargetID: "secret"}, Holder: "secret"}
+	in := &query{
+		Explainer: &Explainer{Principal: "me", Covers: func(id leaseclient.Identity) bool { return id.TenantID == "" }},
+		answer:    Answer{Locks: []Lock{{Identity: order7}}},
+		sidecars:  []roster.Sidecar{{About: roster.About{Principal: "me"}, Activity: roster.Activity{Stalls: []roster.Stall{secret}}}},
+	}
+	var out strings.Builder
+
+	in.addStalls()
+
+	assert.NoError(t, in.answer.Print(&out, "order-7"))
+	assert.Contains(t, out.String(), "order-7 is free, but queue jobs is stalled by a key outside your scope")
+	assert.NotContains(t, out.String(), "secret")
 }
