@@ -50,7 +50,7 @@ func (s *Sidecar) jobStatus() []jobs.Status {
 	}
 	for i, j := range all {
 		if detail := (*blocked)[why.CallIDOf(j)]; detail != "" && j.State == jobs.Waiting {
-			all[i].Detail = detail
+			all[i].Reason, all[i].Detail = jobs.ReasonCallerHoldsKey, detail
 		}
 	}
 	return all

@@ -82,7 +82,8 @@ func (j *job) recordLeftover() {
 	l.since, l.until = since, max(l.until, until)
 	l.process, l.history, l.unretried[j.Digest] = j.process, j.history, true
 	l.latest = Status{
-		State: Lost, Identity: j.key.id, Queue: j.Queue, Kind: j.Kind, LeaseID: j.ref.LeaseID, MessageID: j.MessageID, Title: j.Decision.Title,
+		State: Lost, Reason: ReasonStaleLeftover, Identity: j.key.id, Queue: j.Queue, Kind: j.Kind,
+		LeaseID: j.ref.LeaseID, MessageID: j.MessageID, Title: j.Decision.Title,
 	}
 }
 

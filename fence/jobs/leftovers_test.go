@@ -60,7 +60,7 @@ func TestInterruptedAttemptHoldsBackLaterJobsOfItsKey(t *testing.T) {
 				assert.False(t, s.accepts("a", "", false), "the leftover thread writes")
 				assert.False(t, s.table.RestartDue())
 				assert.Equal(t, jobs.DetailLeftover+"; this worker receives no later jobs for the key for another 1s", s.status("a").Detail)
-				assert.Equal(t, jobs.ReasonStaleLeftover, jobs.Reason("").Or(s.status("a").Detail))
+				assert.Equal(t, jobs.ReasonStaleLeftover, s.status("a").Reason)
 				s.deliver("b").Complete()
 
 				assert.InDelta(t, time.Second, s.timeToLease(next), float64(3*tick))

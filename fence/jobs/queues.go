@@ -1,6 +1,9 @@
 package jobs
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // maxQueues limits how many queues a table remembers.
 const maxQueues = 32
@@ -15,6 +18,8 @@ type QueueLoad struct {
 	// worker has received but not yet acknowledged. Stale attempts aren't counted, because their
 	// jobs are requeued.
 	Waiting, AtWorker int
+	// Oldest is the longest time that one of those jobs has been waiting or at the worker.
+	Oldest time.Duration
 }
 
 // recordQueue remembers that a job arrived from the given queue, evicting the oldest queue if the
@@ -53,15 +58,21 @@ func (t *Table) QueueLoads() (loads []QueueLoad) {
 	for _, queue := range t.queues {
 		loadOf(queue)
 	}
+	now := t.now()
+	loadWith := func(queue QueueID, since time.Duration) *QueueLoad {
+		load := loadOf(queue)
+		load.Oldest = max(load.Oldest, now-since)
+		return load
+	}
 	for _, j := range slices.Concat(t.byState[:atWorker]...) {
-		loadOf(QueueID{j.VHost, j.Queue}).Waiting++
+		loadWith(QueueID{j.VHost, j.Queue}, j.since).Waiting++
 	}
 	for _, j := range t.byState[atWorker] {
-		loadOf(QueueID{j.VHost, j.Queue}).AtWorker++
+		loadWith(QueueID{j.VHost, j.Queue}, j.since).AtWorker++
 	}
 	for _, u := range t.unleased.atWorker {
 		if u.VHost != "" {
-			loadOf(QueueID{u.VHost, u.Queue}).AtWorker++
+			loadWith(QueueID{u.VHost, u.Queue}, u.began).AtWorker++
 		}
 	}
 	return loads

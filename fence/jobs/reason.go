@@ -9,12 +9,61 @@ type Reason string
 
 // The reasons why a job is waiting.
 const (
+	// ReasonKeyRunning and ReasonBehindEarlierJob mean that an earlier job for the key is at this
+	// sidecar's worker, or is itself waiting in this sidecar.
+	ReasonKeyRunning       Reason = "key_running"
+	ReasonBehindEarlierJob Reason = "behind_earlier_job"
+	// ReasonKeyBusy means that another client holds the key or is ahead in line for it.
+	ReasonKeyBusy Reason = "key_busy"
 	// ReasonCallerHoldsKey means that the job that called this job holds its key.
 	ReasonCallerHoldsKey Reason = "caller_holds_key"
+	// ReasonWorkerBusy means that the worker has no room, and ReasonUndelivered that the job is only
+	// waiting for its delivery to an idle worker.
+	ReasonWorkerBusy  Reason = "worker_busy"
+	ReasonUndelivered Reason = "undelivered"
+	// The remaining reasons correspond to the constants of waitReason.
+	ReasonRetryBackoff    Reason = "retry_backoff"
+	ReasonServerDown      Reason = "server_down"
+	ReasonStaleAttempt    Reason = "stale_attempt"
+	ReasonAttemptStopping Reason = "attempt_stopping"
+	ReasonRequeueDeferred Reason = "requeue_deferred"
+	ReasonRevoked         Reason = "revoked"
+	ReasonCancelling      Reason = "cancelling"
+	ReasonAcquireFailed   Reason = "acquire_failed"
 )
+
+// code returns the [Reason] for a job that is waiting because of why.
+func (why waitReason) code() Reason {
+	switch why {
+	case whyQueued:
+		return ReasonWorkerBusy
+	case whyKeyAtWorker:
+		return ReasonKeyRunning
+	case whyKeyBusy:
+		return ReasonKeyBusy
+	case whyRetryBackoff:
+		return ReasonRetryBackoff
+	case whyServerDown:
+		return ReasonServerDown
+	case whyStaleAttempt:
+		return ReasonStaleAttempt
+	case whyAttemptStopping:
+		return ReasonAttemptStopping
+	case whyRequeueDeferred:
+		return ReasonRequeueDeferred
+	case whyRevoked:
+		return ReasonRevoked
+	case whyCancelling:
+		return ReasonCancelling
+	default:
+		return ReasonAcquireFailed
+	}
+}
 
 // The reasons of a stale attempt.
 const (
+	// ReasonStaleRunning means that the attempt may still be running, and can block later jobs.
+	ReasonStaleRunning Reason = "stale_running"
 	// ReasonStaleFenced means that the attempt's writes carry its lease ID, so they are refused.
 	ReasonStaleFenced Reason = "stale_fenced"
 	// ReasonStaleStopping means that a client library is stopping the attempt.
@@ -37,8 +86,6 @@ func (r Reason) Or(detail string) Reason {
 		return ReasonStaleStopping
 	case strings.HasPrefix(detail, DetailStaleUntilRestart):
 		return ReasonStaleUntilRestart
-	case strings.HasPrefix(detail, DetailLeftover):
-		return ReasonStaleLeftover
 	case strings.HasPrefix(detail, "the job that called this one "):
 		return ReasonCallerHoldsKey
 	}
@@ -53,4 +100,4 @@ func (r Reason) IsHandled() bool { return r == ReasonStaleFenced || r.EndsSoon()
 
 // NeedsAttention reports whether s is a stale attempt that isn't known to be harmless or about to
 // stop.
-func (s Status) NeedsAttention() bool { return s.State == Lost && !Reason("").Or(s.Detail).IsHandled() }
+func (s Status) NeedsAttention() bool { return s.State == Lost && !s.Reason.Or(s.Detail).IsHandled() }

@@ -222,7 +222,7 @@ func TestWaitingJobStartsOnceAStaleAttemptStopsBlocking(t *testing.T) {
 			s.ReleaseOnTimeout(old.Ref().LeaseID)
 			advanceTime(tick)
 			assert.Equal(t, jobs.Status{
-				State: jobs.Lost, Identity: identity("a"), LeaseID: old.Ref().LeaseID,
+				State: jobs.Lost, Reason: jobs.ReasonStaleRunning, Identity: identity("a"), LeaseID: old.Ref().LeaseID,
 				Detail: "may still be running; later jobs are blocked until the worker acknowledges this job or is restarted",
 			}, s.status("a"), "the status of the lost job")
 			result := s.awaits(s.addWith("b", func(r *jobs.Request) { r.NoPrefetch = false }))
