@@ -29,7 +29,7 @@ func startWithPrefetch(w *harness.World, prefetch int) jobConsumer {
 	return k
 }
 
-// saveStatusPage saves a screenshot, as for docs/status.png, if FENCERIDER_TEST_PAGES names a directory.
+// saveStatusPage saves a screenshot if FENCERIDER_TEST_PAGES names a directory.
 func saveStatusPage(t *testing.T, s *harness.Sidecar, name string) {
 	if dir := os.Getenv("FENCERIDER_TEST_PAGES"); dir != "" {
 		inBrowser(t, "http://"+s.Admin+"/?paused", "--window-size=1100,1500", "--hide-scrollbars", "--screenshot="+filepath.Join(dir, name+".png"))
