@@ -138,6 +138,8 @@ func (s *usedSite) snapshot() map[string]string {
 	for _, kind := range []string{"users", "vhosts", "permissions", "topic_permissions", "policies", "parameters", "queues", "exchanges", "bindings"} {
 		all["RabbitMQ's "+kind] = s.sortedJSON(string(exported[kind]))
 	}
+	// The scripts are older than the permission to republish.
+	all["RabbitMQ's permissions"] = regexp.MustCompile(`\|\^\(\(fencerider[\\.]+republish[^$]*\$`).ReplaceAllString(all["RabbitMQ's permissions"], "")
 	for _, database := range []string{s.DB, s.DB + "-shared", s.DB + "-open", s.registry.DB} {
 		design, err := s.couch(database).Do(s.CouchURLWithoutAuth(), http.MethodGet, "/_design/fencerider-writers", "")
 		require.NoError(s.T, err)
@@ -210,6 +212,7 @@ func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 
 	// rabbitmq/setup.sh cannot read the passwords of its two users, so it sets them each time.
 	repeated = regexp.MustCompile(`setup: user (settler|web): set the password\n`).ReplaceAllString(repeated, "")
+	repeated = regexp.MustCompile(`setup: user \S+: may write \S+republish.*\n`).ReplaceAllString(repeated, "")
 	assert.NotRegexp(t, `(?m)^setup: .* (created|set|added|replaced|may|wrote|removed|bound|saved)\b`, repeated)
 	assert.Equal(t, files, old.checksums())
 	assert.Equal(t, want, old.snapshot())
