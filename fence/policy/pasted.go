@@ -28,6 +28,8 @@ func describePasted(previous, r rune) (what, fix string) {
 	case r <= unicode.MaxASCII, isPartOfSpelling(previous, r):
 	case strings.ContainsRune(typographicQuotes, r):
 		return fmt.Sprintf("the typographic quote %c", r), "replace it with a straight quote"
+	case r == '\u2010', r == '\u2011':
+		return "a typographic hyphen", "replace it with a regular hyphen"
 	case r == '\u00a0', r == '\u2007', r == '\u202f':
 		return "a non-breaking space", useSpace
 	case unicode.Is(unicode.Zs, r), r == '\u2800': // U+2800 is the blank Braille pattern.

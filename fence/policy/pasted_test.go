@@ -17,7 +17,7 @@ import (
 
 // pastedRunes is independent of the implementation's tables.
 var pastedRunes = []rune("“”„‘’‚«»‹›″＂\u00a0\u202f\u2007\u2003\u2009\u3000\u200b\u200c\u200d\u200e\u202a\u2060\u2066\ufeff\u00ad" +
-	"\u0085\u2028\u2029\u3164\u034f\ufe0f\u2800\U000e0041")
+	"\u0085\u2028\u2029\u3164\u034f\ufe0f\u2800\U000e0041\u2010\u2011")
 
 // everyYAMLStyle has each style of scalar and of collection. A comment begins with "# ".
 const everyYAMLStyle = `# The shop's policy
