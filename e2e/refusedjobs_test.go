@@ -104,6 +104,17 @@ func TestAcknowledgedJobIsDeadLetteredIfItsWriteWasRefused(t *testing.T) {
 	}
 }
 
+func TestRefusedJobIsDeadLetteredIfNoConditionMatchesIt(t *testing.T) {
+	t.Parallel()
+	k := startRefusedJobs(t, `, when: {body.kind: shpi}`)
+	job, other := k.receive("refused", `{"kind": "ship", "order_id": "a"}`), k.receive("other", `{"kind": "ship", "order_id": "b"}`)
+
+	k.writeIsRefused(job, `{"order_id": "a"}`)
+	require.NoError(t, other.Ack(true))
+
+	assert.Equal(t, []string{"refused"}, k.deadLettered(nil))
+}
+
 func TestRefusedJobIsDeadLetteredWhenItsTransactionCommits(t *testing.T) {
 	t.Parallel()
 	k := startRefusedJobs(t, "")
