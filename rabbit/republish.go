@@ -22,6 +22,8 @@ const (
 	republishGrace = 3 * time.Second
 	// refillWait is how long the broker may take to refill a prefetch after an acknowledgement.
 	refillWait = 100 * time.Millisecond
+	// markerWait limits the wait for the copies that come back to find their requeue markers.
+	markerWait = time.Second
 )
 
 var errRepublishTooSlow = fmt.Errorf("RabbitMQ did not take the copies within %s", republishWait)
@@ -46,6 +48,7 @@ func (l *loop) republishAll(ch *session.Channel, all []*dispatch.Republication, 
 	defer l.dispatch.Pause(false)
 	defer l.server.TrackHeldRequest()()
 
+	start := l.host.now()
 	for _, r := range all {
 		selected := r.Left
 		err := l.publishCopies(ch, r, deadline)
@@ -71,12 +74,13 @@ func (l *loop) republishAll(ch *session.Channel, all []*dispatch.Republication, 
 		}
 		l.awaitWithin(closeWait, func() bool { return d.Answered() || l.session.EndedAtBroker(ch) })
 		l.awaitWithin(refillWait, func() bool { return false })
+		l.awaitWithin(markerWait, func() bool { return d.CopiesHavePositions(start) })
 	}
 	return movedAny
 }
 
-// publishCopies publishes the copies for one queue, and acknowledges each original once its copy is
-// confirmed.
+// publishCopies publishes the copies for one queue, and acknowledges the originals of those that
+// the broker has confirmed.
 func (l *loop) publishCopies(ch *session.Channel, r *dispatch.Republication, deadline time.Time) (err error) {
 	left := deadline.Sub(l.host.now())
 	if left <= 0 {
@@ -100,14 +104,16 @@ func (l *loop) publishCopies(ch *session.Channel, r *dispatch.Republication, dea
 	defer l.call(to.Close)
 	for err == nil && r.HasNext() {
 		if l.host.now().After(deadline) {
-			return errRepublishTooSlow
+			err = errRepublishTooSlow
+			break
 		}
 		copies := r.Next()
 		var isConfirmed []bool
 		l.call(func() { isConfirmed, err = to.Publish(copies) })
-		l.outbox.add(framesFor(ch, r.Confirmed(isConfirmed)))
-		l.advance(ch)
+		r.Confirmed(isConfirmed)
 	}
+	l.outbox.add(framesFor(ch, r.Finish()))
+	l.advance(ch)
 	return err
 }
 

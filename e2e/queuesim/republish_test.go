@@ -89,11 +89,12 @@ func whyNotCopied(j *job, m *message, cause *exemption) *exemption {
 func TestWaitingJobOutlivesTheDefaultDeliveryLimit(t *testing.T) {
 	const scheduled = "holder=long backlog=1 patience=300ms pause=1s "
 	for name, text := range map[string]string{
-		"a scheduled worker":       scheduled + "ends=sidecar",
-		"a worker that recovers":   scheduled + "ends=nothing leftovers=recover",
-		"a scheduled batch":        "backlog=24 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work ends=sidecar",
-		"a single active consumer": "backlog=24 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work ends=sidecar queue=single",
-		"a declared backlog":       scheduled + "backlog=30 ends=sidecar beside=own-declare earlierReturns=15",
+		"a scheduled worker":        scheduled + "ends=sidecar",
+		"a worker that recovers":    scheduled + "ends=nothing leftovers=recover",
+		"a scheduled batch":         "backlog=24 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work ends=sidecar",
+		"a single active consumer":  "backlog=24 prefetch=30 jobsPerLife=1 patience=2s cancels=before-work ends=sidecar queue=single",
+		"several windows of copies": scheduled + "backlog=200 prefetch=200 jobTime=10ms ends=sidecar earlierReturns=20 later=settles",
+		"a declared backlog":        scheduled + "backlog=30 ends=sidecar beside=own-declare earlierReturns=15",
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := simulateAndCheck(t, parsePlan(text))

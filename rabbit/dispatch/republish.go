@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"slices"
+	"time"
 
 	"github.com/starintel/fencerider/rabbit/wire"
 )
@@ -34,7 +35,8 @@ type copyState struct {
 	// selected is set once the sidecar has tried to republish this delivery. It tries only once,
 	// because an unconfirmed copy may have arrived.
 	selected bool
-	// inFlight is set while the copy is waiting for its confirm. The job must then stay held.
+	// inFlight is set from the copy's publish until it fails, or until the original is acknowledged.
+	// The job must stay held during that time.
 	inFlight bool
 }
 
@@ -93,7 +95,8 @@ func (s *Dispatcher) TakeOverdue() (has bool) {
 func (s *Dispatcher) Pause(paused bool) { s.paused = paused }
 
 // Republication is a list of held jobs from one queue that the caller should republish, in order.
-// The caller alternates between [Republication.Next] and [Republication.Confirmed].
+// The caller alternates between [Republication.Next] and [Republication.Confirmed], and then calls
+// [Republication.Finish].
 type Republication struct {
 	Queue string
 	// MayBeOrdered is set unless the queue is known to have no single active consumer.
@@ -101,8 +104,8 @@ type Republication struct {
 	// Left counts the jobs whose originals haven't been acknowledged.
 	Left int
 
-	ch             *Channel
-	unsent, window []*Arrival
+	ch                        *Channel
+	unsent, window, confirmed []*Arrival
 }
 
 // Republications selects the keys that have a due job and a job near the delivery limit, and returns
@@ -161,24 +164,51 @@ func (r *Republication) Next() (copies []wire.Copy) {
 	return copies
 }
 
+// CopiesHavePositions reports whether each held copy that has arrived since start has taken over the
+// position of its original. A copy that is requeued before then leaves a requeue marker with its
+// time of arrival, and later jobs of its key overtake it.
+func (ch *Channel) CopiesHavePositions(start time.Time) bool {
+	return !slices.ContainsFunc(ch.held.queue, func(a *Arrival) bool {
+		if a.Job == nil || a.copies.earlier == 0 || a.since.Before(start) {
+			return false
+		}
+		position, _ := a.Job.Position()
+		return !position.Before(a.since)
+	})
+}
+
 // isCopyHeader reports whether the sidecar sets the header on a republished job.
 func isCopyHeader(header string) bool {
 	return header == wire.HeaderFirstExchange || header == wire.HeaderCopies
 }
 
-// Confirmed takes the outcome for each copy of the latest call to Next, and returns the frames that
-// acknowledge the originals of the confirmed copies. The other jobs remain held.
-func (r *Republication) Confirmed(isConfirmed []bool) []byte {
+// Confirmed takes the outcome for each copy of the latest call to Next.
+func (r *Republication) Confirmed(isConfirmed []bool) {
+	for i, a := range r.window {
+		if a.copies.inFlight = isConfirmed[i]; isConfirmed[i] {
+			r.confirmed = append(r.confirmed, a)
+		}
+	}
+	r.window = nil
+}
+
+// Finish returns the frames that acknowledge the originals of the confirmed copies. The other jobs
+// remain held.
+//
+// The originals must leave together. When a copy comes back and claims the requeue marker of its
+// original, package jobs moves every earlier delivery without a marker ahead of it, which would
+// include the later originals.
+func (r *Republication) Finish() []byte {
 	ch := r.ch
 	var originals []span
-	for i, a := range r.window {
-		if a.copies.inFlight = false; isConfirmed[i] && a.heldBy != nil {
+	for _, a := range r.confirmed {
+		if a.heldBy != nil {
 			ch.held.take(a)
 			original := ch.s.forget(ch, a)
 			original.abandon()
 			originals = append(originals, original)
 		}
 	}
-	r.window, r.Left = nil, r.Left-len(originals)
+	r.confirmed, r.Left = nil, r.Left-len(originals)
 	return ch.withOwnCommit(ch.appendAcks(nil, wire.BasicAck, false, originals, 0))
 }

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -72,7 +73,9 @@ func TestOnlyConfirmedCopiesReplaceTheirJobs(t *testing.T) {
 	r := Of(o.ch).Republications(AllJobs)[0]
 	require.Len(t, r.Next(), 3)
 
-	o.write("broker", r.Confirmed([]bool{false, true, false}))
+	r.Confirmed([]bool{false, true, false})
+	o.expectCalls("a2")
+	o.write("broker", r.Finish())
 
 	o.expect("one original", "broker: ack 2")
 	o.expectCalls("a2", "Requeuing", "Abandon")
@@ -115,6 +118,20 @@ func TestCopyIsARedeliveryOfItsOriginal(t *testing.T) {
 	assert.Equal(t, 1, again.copies.earlier)
 	assert.Equal(t, original.digest, again.digest)
 	assert.Equal(t, original.Fingerprint(), again.Fingerprint())
+}
+
+func TestCopyThatComesBackWaitsForItsPosition(t *testing.T) {
+	o := holding(t, republished("a1", 1))
+	o.pass(time.Second)
+	start := o.now
+	o.deliver("b1")
+	require.True(t, Of(o.ch).CopiesHavePositions(start), "an earlier copy and a new job")
+
+	o.deliverMessage(republished("c1", 1))
+	require.False(t, Of(o.ch).CopiesHavePositions(start))
+
+	o.move("c1", start.Add(-time.Minute))
+	require.True(t, Of(o.ch).CopiesHavePositions(start))
 }
 
 func TestCopiesAreLoadedOneWindowAtATime(t *testing.T) {
