@@ -37,7 +37,7 @@ func startRefusedJobs(t *testing.T, more string) refusedJobs {
 	harness.MustWrite(t, w.Policy, `version: 2
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
 couch: {rules: [{database: "*", key: order_id}]}
-rabbit: {unmatched: pass, acks: [{queue: "*-jobs", key: order_id`+more+`}]}`)
+rabbit: {unmatched: pass, rules: [{exchange: amq.topic, key: order_id}], acks: [{queue: "*-jobs", key: order_id`+more+`}]}`)
 	k := refusedJobs{Sidecar: w.Start("plain", "FENCERIDER_TTL_DEFAULT=2m", "FENCERIDER_ARRIVAL_BOUND=30s")}
 	k.WaitReady()
 	k.channel, k.jobs = startConsumer(k.Sidecar, w.Queue+"-jobs", 8)
@@ -128,6 +128,21 @@ func TestRefusedJobIsDeadLetteredWhenItsTransactionCommits(t *testing.T) {
 	require.NoError(t, k.channel.TxCommit())
 
 	assert.Equal(t, []string{"refused"}, k.deadLettered(k.channel.TxCommit))
+}
+
+func TestEventThatRepeatsItsJobsFieldsIsNoRetryMessage(t *testing.T) {
+	t.Parallel()
+	k := startRefusedJobs(t, "")
+	job := k.receive("refused", `{"order_id": "a"}`)
+	event := amqp091.Publishing{
+		Headers: amqp091.Table{fence.HeaderLease: job.Headers[jobs.HeaderJobLease]}, Body: []byte(`{"order_id": "a", "status": "started"}`),
+	}
+	require.NoError(t, k.channel.Publish("amq.topic", k.World.Queue, false, false, event))
+	k.writeIsRefused(job, `{}`)
+
+	require.NoError(t, job.Ack(false))
+
+	assert.Equal(t, []string{"refused"}, k.deadLettered(nil))
 }
 
 func TestRefusedJobStaysAcknowledged(t *testing.T) {

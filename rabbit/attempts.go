@@ -112,14 +112,18 @@ func (j *trackedJob) Abandon() {
 // message (a copy of itself).
 func allSentRetryMessage(ackGroup *dispatch.AckGroup) bool {
 	all := ackGroup.Jobs()
-	return len(all) > 0 && !slices.ContainsFunc(all, func(job jobs.Job) bool { return !sentRetryMessage(job) })
+	return len(all) > 0 && !slices.ContainsFunc(all, func(job jobs.Job) bool {
+		j, ok := job.(*trackedJob)
+		return !ok || j.attempt == nil || !j.table.SentCopy(j.attempt)
+	})
 }
 
 // sentRetryMessage reports whether the current attempt of job, which may be nil, has published a
-// retry message.
+// retry message. A message that may be the job's result doesn't count, because it doesn't preserve
+// the job's work.
 func sentRetryMessage(job jobs.Job) bool {
 	j, ok := job.(*trackedJob)
-	return ok && j.attempt != nil && j.table.SentCopy(j.attempt)
+	return ok && j.attempt != nil && j.table.SentRetryMessage(j.attempt)
 }
 
 // completeAttempts ends the current attempts of the jobs in ackGroup, whose ack or reject is being

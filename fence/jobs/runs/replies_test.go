@@ -15,7 +15,7 @@ func (s *fixture) dropsReply(text string) bool {
 	if s.Disposition(of) == Discarded && s.IsRedundant(of) {
 		return true
 	}
-	s.RecordSent(of)
+	s.RecordSent(of, false)
 	return false
 }
 
