@@ -2,12 +2,16 @@ package jobs
 
 import (
 	"bytes"
+	"cmp"
+	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"go.uber.org/zap"
 
 	"github.com/starintel/fencerider/fence/jobs/alerts"
+	"github.com/starintel/fencerider/leaseclient"
 )
 
 // A worker that ignores a permanent refusal and acknowledges its job would make RabbitMQ delete the
@@ -17,14 +21,14 @@ import (
 // A dead-lettered job is meant to be resent, so a wrong guess would repeat a complete job. The
 // sidecar therefore rejects a job only if the write identifies it.
 
-// MissingWrites holds an attempt's permanently refused writes, until the worker repeats them
-// successfully or publishes a retry message. It is safe for concurrent use, and a nil
+// MissingWrites holds an attempt's permanently refused writes, until the worker repeats or replaces
+// them, or publishes a retry message. It is safe for concurrent use, and a nil
 // *MissingWrites stays empty.
 type MissingWrites struct {
 	mu sync.Mutex
-	// keys holds the [FailedWrite.Key] of each write. The empty key stands for all writes beyond
-	// maxTrackedRefusals, and no successful write clears it.
-	keys map[string]bool
+	// keys maps the [FailedWrite.Key] of each write to its [FailedWrite.replacedBy]. The empty key
+	// stands for all writes beyond maxTrackedRefusals, and no successful write clears it.
+	keys map[string]string
 	// cause describes the latest refusal.
 	cause string
 	// rejected is set once the attempt's acknowledgment has been forwarded as a rejection.
@@ -41,24 +45,44 @@ func (m *MissingWrites) RecordRejection() { m.update(func() { m.rejected = true 
 func (m *MissingWrites) add(w FailedWrite) {
 	m.update(func() {
 		if m.keys == nil {
-			m.keys = map[string]bool{}
+			m.keys = map[string]string{}
 		}
-		if len(m.keys) >= maxTrackedRefusals {
-			w.Key = ""
+		if m.cause = w.Cause; len(m.keys) < maxTrackedRefusals {
+			m.keys[w.Key] = w.replacedBy()
+		} else {
+			m.keys[""] = ""
 		}
-		m.keys[w.Key], m.cause = true, w.Cause
 	})
 }
 
-// accept clears the write that w repeats, or all writes if w is the job's retry message. It reports
-// whether any write is still missing.
-func (m *MissingWrites) accept(w AcceptedWrite, isRetryMessage bool) (left bool) {
+// anyMessage stands in for the document of a write that publishes a message.
+const anyMessage = "message"
+
+// replacedBy returns the document whose next write by the same job shows that the job has handled
+// the refusal of w. It returns anyMessage for a message that was too large, and "" if only the same
+// write will do.
+func (w FailedWrite) replacedBy() string {
+	switch _, id, _ := strings.Cut(w.Document, "/"); {
+	case id != "":
+		return w.Document
+	case w.Document == "" && w.Code == leaseclient.CodeTooLarge:
+		return anyMessage
+	}
+	return ""
+}
+
+// accept clears the write that w repeats, those that it replaces if isOwn says that the job made w,
+// and all writes if w is the job's retry message. It reports whether any write is still missing.
+func (m *MissingWrites) accept(w AcceptedWrite, isOwn, isRetryMessage bool) (left bool) {
 	return m.update(func() {
-		switch {
+		if w.Key != "" {
+			delete(m.keys, w.Key)
+		}
+		switch written := cmp.Or(w.Document, anyMessage); {
 		case isRetryMessage:
 			m.keys = nil
-		case w.Key != "":
-			delete(m.keys, w.Key)
+		case isOwn:
+			maps.DeleteFunc(m.keys, func(_, replacedBy string) bool { return replacedBy == written })
 		}
 	})
 }
@@ -133,11 +157,11 @@ func (t *Table) addMissingWriteOfUnleased(w FailedWrite) (numbers []uint64) {
 func (t *Table) acceptMissingWrites(w AcceptedWrite) (left bool) {
 	hasID := func(id string) bool { return id != "" && id == w.MessageID }
 	for _, j := range t.byState[atWorker] {
-		left = j.Missing.accept(w, hasID(j.MessageID)) || left
+		left = j.Missing.accept(w, slices.Contains(w.JobKeys, j.key.id), hasID(j.MessageID)) || left
 	}
 	for _, u := range t.unleased.atWorker {
 		hasBody := len(u.Body) > 0 && bytes.Equal(u.Body, w.Body)
-		left = u.Missing.accept(w, hasID(u.MessageID) || hasBody) || left
+		left = u.Missing.accept(w, false, hasID(u.MessageID) || hasBody) || left
 	}
 	return left
 }
