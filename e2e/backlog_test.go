@@ -30,7 +30,7 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 		sendJob(w, "order-"+strconv.Itoa(n), "")
 	}
 
-	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0 -")
+	waitForCommandOutput(asked, "sidecars", queue+" / 21 0 0 unknown")
 	findings, _ := doctor(w, nil)
 	assert.Equal(t, "exists, with 21 ready messages", findings["rabbitmq: queue "+queue].Found)
 
@@ -39,6 +39,9 @@ func TestSidecarsShowsTheBacklogOfEachJobQueue(t *testing.T) {
 	var o why.Overview
 	_, out := runSocketCommand(asked, "sidecars --json")
 	require.NoError(t, json.Unmarshal([]byte(out), &o), out)
+	require.Len(t, o.Backlogs, 1)
+	assert.NotEmpty(t, o.Backlogs[0].DeadLetteredProblem)
+	o.Backlogs[0].DeadLetteredProblem = ""
 	assert.Equal(t, []why.Backlog{{Queue: queue, VHost: "/", ReadyCount: why.ReadyCount{Ready: new(17)}, AtWorkers: 4}}, o.Backlogs)
 
 	release := link.HoldReplies()

@@ -40,9 +40,10 @@ type Backlog struct {
 	ReadyCount
 	Waiting   int `json:"waiting_in_sidecars"`
 	AtWorkers int `json:"at_workers"`
-	// DeadLettered is the number of ready messages in QUEUE.dead, or nil if that queue doesn't exist
-	// or can't be asked.
-	DeadLettered *int `json:"dead_lettered"`
+	// DeadLettered is the number of ready messages in QUEUE.dead. If it is nil although Ready is
+	// known, DeadLetteredProblem explains why.
+	DeadLettered        *int   `json:"dead_lettered"`
+	DeadLetteredProblem string `json:"dead_lettered_problem,omitempty"`
 }
 
 // backlogs returns the backlog of every job queue that a sidecar reports or the policy lists,
@@ -146,6 +147,9 @@ func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 			counts := e.Broker.CountReady(ctx, vhost, names)
 			for i, b := range backlogs {
 				b.ReadyCount, b.DeadLettered = counts[i], counts[n+i].Ready
+				if b.Ready != nil && b.DeadLettered == nil {
+					b.DeadLetteredProblem = names[n+i] + ": " + counts[n+i].Problem
+				}
 			}
 			return nil
 		})
@@ -195,9 +199,12 @@ func (t table) backlogs(all []Backlog) {
 		} else {
 			problems = append(problems, "The number of ready messages in queue "+b.Queue+" is unknown: "+b.Problem+".")
 		}
-		dead := "-"
+		dead := "unknown"
 		if b.DeadLettered != nil {
 			dead = strconv.Itoa(*b.DeadLettered)
+		} else if b.DeadLetteredProblem != "" {
+			problems = append(problems, "Dead-lettered messages weren't counted in "+b.DeadLetteredProblem+
+				". Run `fencerider dead-letters count "+display.ShellWord(b.Queue)+"`.")
 		}
 		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers), dead)
 	}

@@ -18,7 +18,7 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 	broker := &Broker{VHost: "/", CountReady: func(_ context.Context, vhost string, queues []string) (counts []ReadyCount) {
 		for _, queue := range queues {
 			ready := map[string]*int{"/ jobs": new(310), "shop jobs": new(7), "shop jobs.dead": new(5)}
-			counts = append(counts, ReadyCount{Ready: ready[vhost+" "+queue]})
+			counts = append(counts, ReadyCount{Ready: ready[vhost+" "+queue], Problem: "no access"})
 		}
 		return counts
 	}, DeadQueue: func(queue string) string { return queue + ".dead" }}
@@ -41,24 +41,24 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 		noBroker bool
 		want     string
 	}{
-		"no sidecar":            {want: "jobs / 310 0 0 -"},
-		"two sidecars":          {reports: []roster.Activity{current("/", 600, 1), current("/", 2, 4)}, want: "jobs / 310 602 5 -"},
-		"two virtual hosts":     {reports: []roster.Activity{current("shop", 1, 2), current("/", 3, 4)}, want: "jobs / 310 3 4 - jobs shop 7 1 2 5"},
+		"no sidecar":            {want: "jobs / 310 0 0 unknown"},
+		"two sidecars":          {reports: []roster.Activity{current("/", 600, 1), current("/", 2, 4)}, want: "jobs / 310 602 5 unknown"},
+		"two virtual hosts":     {reports: []roster.Activity{current("shop", 1, 2), current("/", 3, 4)}, want: "jobs / 310 3 4 unknown jobs shop 7 1 2 5"},
 		"only another host":     {reports: []roster.Activity{current("shop", 1, 2)}, want: "jobs shop 7 1 2 5"},
 		"an idle older sidecar": {reports: []roster.Activity{current("shop", 1, 2), older(0)}, want: "jobs shop 7 1 2 5"},
 		"a busy older sidecar":  {reports: []roster.Activity{current("shop", 1, 2), older(0, atWorker("shop"), waiting)}, want: "jobs shop 7 4 3 5"},
 		"an older sidecar whose jobs all wait": {
-			reports: []roster.Activity{current("/", 1, 2), older(0, waiting)}, want: "jobs unknown unknown 3 0 - jobs / 310 1 2 -" + noVHost,
+			reports: []roster.Activity{current("/", 1, 2), older(0, waiting)}, want: "jobs unknown unknown 3 0 unknown jobs / 310 1 2 unknown" + noVHost,
 		},
 		"an older sidecar in two virtual hosts": {
-			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 - jobs / 310 0 0 -" + noVHost,
+			reports: []roster.Activity{older(0, atWorker("shop"), atWorker("/"))}, want: "jobs unknown unknown 0 2 unknown jobs / 310 0 0 unknown" + noVHost,
 		},
 		"a full report of an older sidecar": {
-			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1 -" + incomplete + "1 older sidecar whose report is truncated.",
+			reports: []roster.Activity{older(9, atWorker("/"))}, want: "jobs / 310 0 1 unknown" + incomplete + "1 older sidecar whose report is truncated.",
 		},
-		"observe mode": {reports: []roster.Activity{{State: "observing"}}, want: "jobs / 310 0 0 -" + incomplete + "1 sidecar in observe mode."},
+		"observe mode": {reports: []roster.Activity{{State: "observing"}}, want: "jobs / 310 0 0 unknown" + incomplete + "1 sidecar in observe mode."},
 		"no address of RabbitMQ": {
-			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 - The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
+			reports: []roster.Activity{current("/", 1, 2)}, noBroker: true, want: "jobs / unknown 1 2 unknown The number of ready messages in queue jobs is unknown: " + problemNoBroker + ".",
 		},
 	} {
 		e := &Explainer{Policy: func() *policy.Policy { return p }, Broker: broker}
@@ -75,6 +75,9 @@ func TestBacklogSumsTheReportsOfEachQueue(t *testing.T) {
 		var out strings.Builder
 		require.NoError(t, o.Print(&out))
 		_, rows, _ := strings.Cut(out.String(), "DEAD-LETTERED")
+		uncounted := "Dead-lettered messages weren't counted in jobs.dead: no access. Run `fencerider dead-letters count jobs`."
+		assert.Equal(t, strings.Contains(c.want, "jobs / 310"), strings.Contains(rows, uncounted), name)
+		rows = strings.Replace(rows, uncounted, "", 1)
 		assert.Equal(t, c.want, strings.Join(strings.Fields(rows), " "), name)
 	}
 }
