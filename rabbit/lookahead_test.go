@@ -32,10 +32,11 @@ func TestRuleSetsTheLookAhead(t *testing.T) {
 	}
 }
 
-// TestNoLookAheadBehindTheWorkersOwnJob: a job that crashes the worker takes no more jobs along than the prefetch.
+// TestNoLookAheadBehindTheWorkersOwnJob: with look_past: 0, a job that crashes the worker takes no more jobs along than the prefetch.
 func TestNoLookAheadBehindTheWorkersOwnJob(t *testing.T) {
 	t.Parallel()
 	eachPrefetch(t, func(t *testing.T, s *setup, _ *testPool, shared bool) {
+		s.latest(", look_past: 0")
 		s.jobs(slices.Repeat([]string{"x"}, 10)...)
 		ch, msgs := s.consumer(2, shared)
 		gets(t, msgs, "0")

@@ -34,7 +34,7 @@ func TestStallNamesItsKeyAndEndsWithIt(t *testing.T) {
 		s.jobs("z", "y", "y", "x")
 		_, msgs := s.consumer(1, shared)
 
-		stall := s.stallsAt(dispatch.LimitLookAhead, 2, 3)
+		stall := s.stallsAt(dispatch.LimitLookPast, 0, 3)
 		assert.Equal(t, []string{"/", s.queue, "y"}, []string{stall.VHost, stall.Queue, stall.Key.TargetID})
 
 		l.occupy("y", false)

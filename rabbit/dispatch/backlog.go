@@ -31,6 +31,9 @@ type backlog struct {
 	// keysOverRequeueLimit counts the keys that have a job which has been requeued too often. While
 	// there is such a key, the sidecar fetches no jobs beyond the worker's prefetch.
 	keysOverRequeueLimit int
+	// oftenRequeued counts the deliveries whose delivery count has reached maxWaitRequeues. While
+	// there is one, the sidecar looks past no backlog.
+	oftenRequeued int
 }
 
 // sourceBacklog is the part of a channel's backlog that came from one consumer or basic.get source.
@@ -130,6 +133,9 @@ func (b *backlog) setListed(a *Arrival, is bool) {
 	b.queue.update(a, !is, is)
 	b.tags = sorted.Update(b.tags, a, !is, is, byTag)
 	a.from.held.all.update(a, !is, is)
+	if a.deliveryCount >= maxWaitRequeues {
+		b.oftenRequeued += change(!is, is)
+	}
 
 	b.count(a.keyBacklog, -1)
 	a.keyBacklog.setListed(a, is)

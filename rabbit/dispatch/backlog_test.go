@@ -64,9 +64,16 @@ func checkCounts(ch *Channel) error {
 		}
 	}
 	for _, from := range ch.held.sources {
+		if n := len(slices.DeleteFunc(slices.Clone(from.held.all), func(a *Arrival) bool { return !a.index.unblocked })); n != from.held.unblocked {
+			return fmt.Errorf("%d are unblocked, want %d", from.held.unblocked, n)
+		}
 		if q := from.held; q.waiting != waiting[from] || q.keyBlocked != stopped[from] {
 			return fmt.Errorf("%d wait and %d are stopped, want %d and %d", q.waiting, q.keyBlocked, waiting[from], stopped[from])
 		}
+	}
+	often := slices.DeleteFunc(slices.Clone(ch.held.queue), func(a *Arrival) bool { return a.deliveryCount < maxWaitRequeues })
+	if ch.held.oftenRequeued != len(often) {
+		return fmt.Errorf("%d jobs were requeued often, want %d", ch.held.oftenRequeued, len(often))
 	}
 	if ch.held.keysOverRequeueLimit != len(wornLines) {
 		return fmt.Errorf("%d lines stop the look-ahead, want %d", ch.held.keysOverRequeueLimit, len(wornLines))

@@ -186,12 +186,12 @@ func (s *Dispatcher) startsSoon(ch *Channel, from *source) bool {
 //
 // A worker that has an unacknowledged job on any channel of the connection never waits, because
 // that job may hold the lease on the same key.
-func (s *Dispatcher) getMustWait(from *source, now time.Time) bool {
+func (s *Dispatcher) getMustWait(ch *Channel, from *source, now time.Time) bool {
 	awaitable := func(a *Arrival) bool {
 		startsHere := a.history != ranHere && !a.refusedPermanently() && !errors.Is(a.cause, jobs.ErrBlockedByStaleAttempt)
 		return s.atRisk(a) && startsHere && now.Sub(a.since) < maxWait
 	}
-	if !slices.ContainsFunc(from.held.all, awaitable) {
+	if ch.held.oftenRequeued == 0 || !slices.ContainsFunc(from.held.all, awaitable) {
 		return false
 	}
 	for other := range s.channels {

@@ -101,6 +101,17 @@ func (a *Arrival) leadsGroup() bool { return a.group == nil || a.group.first() =
 // idle reports whether the delivery's key may be free but no lease request is running for it.
 func (a *Arrival) idle() bool { return a.state.undecided() && a.acquire == acquireIdle }
 
+// change returns how a count changes if one of the counted flags changes from was to is.
+func change(was, is bool) int {
+	switch {
+	case was == is:
+		return 0
+	case is:
+		return 1
+	}
+	return -1
+}
+
 // updateIndexes adds a delivery to the backlog's index lists, or removes it from them, to match its
 // new [indexState].
 func (b *backlog) updateIndexes(a *Arrival, is indexState) {
@@ -112,21 +123,13 @@ func (b *backlog) updateIndexes(a *Arrival, is indexState) {
 	from.withLeaseState.update(a, was.hasLeaseState, is.hasLeaseState)
 	b.active.update(a, was.active, is.active)
 	b.withRequeueHint.update(a, was.hasRequeueHint, is.hasRequeueHint)
-	switch {
-	case is.unblocked && !was.unblocked:
-		from.unblocked++
-	case was.unblocked && !is.unblocked:
-		from.unblocked--
-	}
+	from.unblocked += change(was.unblocked, is.unblocked)
 
 	b.count(q, -1)
-	switch {
-	case a.keyQueue != keyQueueID{}:
+	if a.keyQueue != (keyQueueID{}) {
 		q.busy.update(a, was.busy, is.busy)
-	case is.busy && !was.busy:
-		from.waiting++ // a delivery without a key blocks no others, so it counts only itself
-	case was.busy && !is.busy:
-		from.waiting--
+	} else {
+		from.waiting += change(was.busy, is.busy) // a delivery without a key blocks no others
 	}
 	q.keyBlocked.update(a, was.keyBlocked, is.keyBlocked)
 	q.overRequeueLimit.update(a, was.overRequeueLimit, is.overRequeueLimit)

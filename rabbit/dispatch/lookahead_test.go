@@ -32,7 +32,7 @@ func (o *testLoop) deliverLookAhead(name string) {
 
 // hasLookAheadConsumer reports whether the first consumer of jobs has a spare one.
 func (o *testLoop) hasLookAheadConsumer() bool {
-	return Of(o.ch).consumers.leased[0].lookAheadTag != ""
+	return Of(o.ch).consumers.leased[0].lookAheadConsumer.tag != ""
 }
 
 // fill delivers jobs of the busy target a for as long as the sidecar asks for more, and returns their number.

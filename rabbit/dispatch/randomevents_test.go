@@ -57,7 +57,7 @@ func newRandomLoop(t *testing.T, seed uint64) *randomLoop {
 func (o *randomLoop) step() { pick(o, o.events...)() }
 
 func (o *randomLoop) reload() {
-	o.rule = policy.Decision{OnePerKey: !o.oneIn(4), Requeue: o.oneIn(3), KeepChannel: true, LookAhead: pick(o, 0, 3, 100)}
+	o.rule = policy.Decision{OnePerKey: !o.oneIn(4), Requeue: o.oneIn(3), KeepChannel: true, LookAhead: pick(o, 0, 3, 100), LookPast: pick(o, 0, 1000)}
 	o.rule.Unidentified = pick(o, o.rule.Unidentified, policy.Deliver, policy.DeadLetter)
 }
 

@@ -79,12 +79,14 @@ func (ch *Channel) wantsJob(from *source, now time.Time) bool {
 func (ch *Channel) stallingLimit(from *source) Limit {
 	v, global := ch.s.summarizeHeld(ch), int(ch.consumers.globalPrefetch)
 	prefetchFull := from.saturated() || global > 0 && ch.held.consumedAtWorker+v.consumed >= global
+	isOnly := ch.isOnlyConsumer(from) || from.lookAheadConsumer.passedOver >= unservedProof && !ch.mayCompete(from)
+	looksAhead := ch.shouldFetch(v, from) || v.tooShallow
 	switch {
 	case from.held.mayStart() > 0, from.empty, !from.get && !prefetchFull:
 		return Limit{}
-	case from.prefetch > 0 && ch.isOnlyConsumer(from):
-		return Limit{LimitSingleConsumer, int64(from.prefetch)}
-	case ch.shouldFetch(v, from), v.tooShallow:
+	case isOnly && (from.prefetch > 0 || !looksAhead):
+		return Limit{LimitSingleConsumer, int64(from.brokerPrefetch())}
+	case looksAhead:
 		return Limit{}
 	}
 	return ch.lookPastLimit(from)

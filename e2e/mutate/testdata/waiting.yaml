@@ -36,8 +36,8 @@
   test: TestKnownFaultsLoseNoJob/requeue
 - rule: a poller waits for a job at risk
   file: rabbit/dispatch/deferred.go
-  from: "if !slices.ContainsFunc(from.held.all, awaitable) {"
-  to: "if true || !slices.ContainsFunc(from.held.all, awaitable) {"
+  from: "|| !slices.ContainsFunc(from.held.all, awaitable) {"
+  to: "|| true || !slices.ContainsFunc(from.held.all, awaitable) {"
   package: e2e/queuesim
   test: TestKnownFaultsLoseNoJob/poller
 - rule: a requeue leaves a note
