@@ -13,6 +13,8 @@ const (
 	usualReturns = 2
 	// lendReturns takes the place of usualReturns under on_conflict: requeue.
 	lendReturns = 5
+	// passOnReturns takes their place if another replica runs the target of a stale attempt.
+	passOnReturns = 4
 	// stayReturns are those of a backlog that stays, and those at the job's turn.
 	stayReturns = 5 + 2
 	// safeLimit is the lowest delivery limit that loses no job beside long-lived consumers, if no job waits for longestWait.
@@ -92,7 +94,12 @@ func (w *world) boundedCause(j *job, m *message) *exemption {
 	if w.plan["onConflict"] == "requeue" {
 		usual = lendReturns
 	}
-	if j.counted < usual {
+	// A stale attempt keeps its sidecar from the target.
+	k := w.sidecarOf(m.out.consumer.ch).worker
+	lostHere := func(r *attempt) bool {
+		return r.client.k == k && r.job.target == j.target && !r.answered && (w.lostLeases[r.lease] || !slices.Contains(r.client.hand, r))
+	}
+	if j.counted < usual || j.counted < passOnReturns && slices.ContainsFunc(w.runs, lostHere) {
 		return usualReturn
 	}
 	// A stay ends with a requeue, and not while a valid run has the target.
@@ -101,10 +108,6 @@ func (w *world) boundedCause(j *job, m *message) *exemption {
 		return r.job.target == j.target && slices.Contains(r.client.hand, r) && w.leased(r) && time.Since(r.received) > inFlight
 	}
 	// A backlog goes back at any time if a lost job keeps its sidecar from the target.
-	k := w.sidecarOf(m.out.consumer.ch).worker
-	lostHere := func(r *attempt) bool {
-		return r.client.k == k && r.job.target == j.target && !r.answered && (w.lostLeases[r.lease] || !slices.Contains(r.client.hand, r))
-	}
 	inTurn := !slices.ContainsFunc(w.runs, hasTarget) || slices.ContainsFunc(w.runs, lostHere)
 	return endOfStay.when(stayed && inTurn && j.returns[endOfStay] < stayReturns)
 }

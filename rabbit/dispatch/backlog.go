@@ -34,6 +34,9 @@ type backlog struct {
 	// oftenRequeued counts the deliveries whose delivery count has reached maxWaitRequeues. While
 	// there is one, the sidecar looks past no backlog.
 	oftenRequeued int
+	// servedElsewhere counts the deliveries whose [indexState] has the flag of that name set.
+	servedElsewhere int
+	passedOn        passedOn
 }
 
 // sourceBacklog is the part of a channel's backlog that came from one consumer or basic.get source.
@@ -68,6 +71,8 @@ type keyBacklog struct {
 	// of the key's deliveries.
 	redelivered []*Arrival
 	size        int
+	// servedElsewhere is the key's part of the backlog's count.
+	servedElsewhere int
 }
 
 // entry records where a delivery is stored in a backlog. It is the zero value if the delivery isn't
@@ -170,7 +175,7 @@ func (b *backlog) count(q *keyBacklog, sign int) {
 	// An often requeued job normally stops the look-ahead (fetching beyond the prefetch), but not
 	// if a stale attempt is blocking the job. A worker crash would also terminate the stale
 	// attempt, so the job's delivery count could rise by only one.
-	if overLimit != nil && (stopped == nil || overLimit.rank < stopped.rank) {
+	if overLimit != nil && q.servedElsewhere == 0 && (stopped == nil || overLimit.rank < stopped.rank) {
 		b.keysOverRequeueLimit += sign
 	}
 	if busy == nil && stopped == nil {

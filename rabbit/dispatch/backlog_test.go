@@ -63,6 +63,11 @@ func checkCounts(ch *Channel) error {
 			wornLines[a.keyQueue] = true
 		}
 	}
+	for _, a := range ch.held.queue {
+		if a.servedElsewhere() {
+			delete(wornLines, a.keyQueue)
+		}
+	}
 	for _, from := range ch.held.sources {
 		if n := len(slices.DeleteFunc(slices.Clone(from.held.all), func(a *Arrival) bool { return !a.index.unblocked })); n != from.held.unblocked {
 			return fmt.Errorf("%d are unblocked, want %d", from.held.unblocked, n)

@@ -19,6 +19,11 @@ const (
 	// grows by this much for each additional blocked job. Requeueing many jobs is expensive,
 	// because the sidecar has to fetch them all again before it reaches jobs with other keys.
 	holdTimePerBlockedJob = 100 * time.Millisecond
+	// maxPassOns is the delivery count at which a job is no longer requeued for a replica that is
+	// running its key. It is half of the lowest safe delivery limit, and raises no job_at_risk alert.
+	maxPassOns = 4
+	// passOnPause is how long such a job is held after every second requeue.
+	passOnPause = 5 * time.Second
 )
 
 // keyBlocked reports whether a stale attempt (one that lost its lease but may still be running) is
@@ -52,6 +57,18 @@ func (a *Arrival) extraHoldTime() time.Duration {
 	return time.Duration(a.from.blockedJobs-1) * holdTimePerBlockedJob
 }
 
+// servedElsewhere reports whether a stale attempt blocks the delivery's key here, while another
+// replica is running jobs with that key.
+func (a *Arrival) servedElsewhere() bool {
+	return a.state == busy && errors.Is(a.cause, jobs.ErrNeedsOtherReplica) && errors.Is(a.cause, jobs.ErrBlockedByStaleAttempt)
+}
+
+// passedOn records a channel's latest requeue of redelivered jobs for another replica.
+type passedOn struct {
+	at            time.Time
+	deliveryCount int
+}
+
 // requeueForOtherReplica immediately requeues the jobs of keys that another replica should run.
 // That is the case if:
 //
@@ -60,15 +77,45 @@ func (a *Arrival) extraHoldTime() time.Duration {
 //     key.
 //
 // A queue serves its consumers round-robin, so a job that is requeued right away goes to another
-// consumer if one can take it. Redelivered jobs are skipped, so no job is passed on twice.
+// consumer if one can take it. Redelivered jobs are requeued only if mayPassOnAgain allows it.
 func (s *Dispatcher) requeueForOtherReplica(ch *Channel) {
 	var keys []keyQueueID
+	again := make(map[keyQueueID]bool)
 	for _, a := range ch.held.withRequeueHint {
-		hasFirstDelivery := a.keyQueue != keyQueueID{} && a.keyBacklog.size > len(a.keyBacklog.redelivered)
-		if hasFirstDelivery && errors.Is(a.cause, jobs.ErrNeedsOtherReplica) && !a.from.get && !a.from.stream {
+		if a.keyQueue == (keyQueueID{}) || !errors.Is(a.cause, jobs.ErrNeedsOtherReplica) || a.from.get || a.from.stream {
+			continue
+		}
+		if now := s.rules.Now(); ch.mayPassOnAgain(a, now) {
+			again[a.keyQueue], ch.held.passedOn = true, passedOn{now, a.keyBacklog.highestDeliveryCount()}
+		}
+		if again[a.keyQueue] || a.keyBacklog.size > len(a.keyBacklog.redelivered) {
 			keys = append(keys, a.keyQueue)
 		}
 	}
-	going := slices.DeleteFunc(ch.held.deliveriesOf(keys...), func(a *Arrival) bool { return a.redelivered })
+	going := slices.DeleteFunc(ch.held.deliveriesOf(keys...), func(a *Arrival) bool { return a.redelivered && !again[a.keyQueue] })
 	ch.held.toRequeue = append(ch.held.toRequeue, s.takeAndAbandon(ch, going)...)
+}
+
+// mayPassOnAgain reports whether to requeue a key's jobs although the queue has counted a requeue of
+// one of them. Requeues come in pairs: the second one follows at once, while it is the other
+// consumers' turn. If the jobs still come back, those consumers are probably full, so the next pair
+// waits for passOnPause.
+func (ch *Channel) mayPassOnAgain(a *Arrival, now time.Time) bool {
+	count, last := a.keyBacklog.highestDeliveryCount(), ch.held.passedOn
+	if !a.servedElsewhere() || count == 0 || count >= maxPassOns || ch.isOnlyConsumer(a.from) {
+		return false
+	}
+	if count%2 == 0 && now.Sub(a.since) < passOnPause {
+		return false
+	}
+	// Not every queue counts these requeues, so a count that hasn't risen must not cause a tight loop.
+	return count > last.deliveryCount || now.Sub(last.at) >= minHoldTime
+}
+
+// highestDeliveryCount returns the highest delivery count among the key's held jobs.
+func (q *keyBacklog) highestDeliveryCount() int {
+	if len(q.redelivered) == 0 {
+		return 0
+	}
+	return q.redelivered[len(q.redelivered)-1].deliveryCount
 }

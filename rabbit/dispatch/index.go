@@ -32,6 +32,8 @@ type indexState struct {
 	// keyBlocked caches [Arrival.keyBlocked]. overRequeueLimit is set if the delivery has been
 	// requeued so often that the sidecar must stop fetching beyond the prefetch.
 	keyBlocked, overRequeueLimit bool
+	// servedElsewhere caches [Arrival.servedElsewhere].
+	servedElsewhere bool
 	// deadline is the earliest time at which the delivery may be requeued; see
 	// [Dispatcher.requeueDeadline].
 	deadline time.Time
@@ -67,6 +69,7 @@ func (ch *Channel) indexStateOf(a *Arrival) indexState {
 		busy:             a.state == busy,
 		hasRequeueHint:   a.state == busy && isRequeueHint(a.cause),
 		keyBlocked:       a.keyBlocked(),
+		servedElsewhere:  a.servedElsewhere(),
 		overRequeueLimit: a.deliveryCount >= ch.s.limits(a).lookAhead,
 		deadline:         ch.s.requeueDeadline(a),
 	}
@@ -133,6 +136,8 @@ func (b *backlog) updateIndexes(a *Arrival, is indexState) {
 	}
 	q.keyBlocked.update(a, was.keyBlocked, is.keyBlocked)
 	q.overRequeueLimit.update(a, was.overRequeueLimit, is.overRequeueLimit)
+	q.servedElsewhere += change(was.servedElsewhere, is.servedElsewhere)
+	b.servedElsewhere += change(was.servedElsewhere, is.servedElsewhere)
 	b.count(q, 1)
 
 	moves := !was.deadline.Equal(is.deadline)

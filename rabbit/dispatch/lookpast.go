@@ -102,6 +102,9 @@ func (ch *Channel) lookPastLimit(from *source) Limit {
 		return Limit{LimitDelayedJobs, MaxCountdowns}
 	case ch.tooManyBlockedByStale():
 		return Limit{LimitStaleAttempts, int64(from.brokerPrefetch() + maxKeysBlockedByStale)}
+	case h.servedElsewhere > 0:
+		// Leave the backlog to the replica that can run it. Here it would only collect requeues.
+		return Limit{LimitStaleAttempts, 0}
 	case h.oftenRequeued > 0:
 		// Unlike the ordinary look-ahead, make no exception for on_conflict: requeue or for jobs behind
 		// a stale attempt. Each restart would add to the delivery count of the whole backlog.

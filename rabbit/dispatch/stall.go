@@ -25,7 +25,8 @@ const (
 	// LimitSingleConsumer means that the broker serves no second consumer, because the worker's
 	// consumer is exclusive or the single active one. The value is the worker's prefetch.
 	LimitSingleConsumer LimitCode = "single_active_consumer"
-	// LimitStaleAttempts is how many keys stale attempts may block; see maxKeysBlockedByStale.
+	// LimitStaleAttempts is how many keys stale attempts may block; see maxKeysBlockedByStale. It is
+	// zero if another replica is running the jobs of such a key.
 	LimitStaleAttempts LimitCode = "stale_attempts"
 	// LimitDelayedJobs is [MaxCountdowns].
 	LimitDelayedJobs LimitCode = "delayed_jobs"
