@@ -19,8 +19,11 @@ import (
 type trackedJob struct {
 	jobs.Job
 	table        *runs.Table
-	info         runs.Job
 	fingerprints *runs.Fingerprints
+	// These fields are the part of [runs.Job] that is known while the job waits.
+	queue, exchange, routingKey, rule string
+	withJob                           bool
+	origin                            *fence.JobOrigin
 	// attempt is the current attempt, or nil while the job isn't at the worker.
 	attempt *runs.Attempt
 }
@@ -38,9 +41,7 @@ func (l *loop) addTrackedJob(r jobs.Request, a *dispatch.Arrival) jobs.Job {
 	}
 	return &trackedJob{
 		Job: job, table: l.server.attempts, fingerprints: runs.FingerprintsOf(attemptMessage(m.Exchange, m.RoutingKey, props, m.Body)),
-		info: runs.Job{
-			Queue: a.Queue, Exchange: m.Exchange, RoutingKey: m.RoutingKey, Rule: a.Decision.Rule, WithJob: a.Decision.WithJob, Origin: r.Origin,
-		},
+		queue: a.Queue, exchange: m.Exchange, routingKey: m.RoutingKey, rule: a.Decision.Rule, withJob: a.Decision.WithJob, origin: r.Origin,
 	}
 }
 
@@ -60,7 +61,8 @@ func (j *trackedJob) Deliver() bool {
 	if !j.Job.Deliver() {
 		return false
 	}
-	info, job := j.info, j.Job
+	job := j.Job
+	info := runs.Job{Queue: j.queue, Exchange: j.exchange, RoutingKey: j.routingKey, Rule: j.rule, WithJob: j.withJob, Origin: j.origin}
 	info.Ref, info.MarkForRetry, info.WriteRefused, info.Stopped = job.Ref(), job.MarkForRetry, job.WriteRefused, job.Stopped
 	info.NeedsRetry = func() bool {
 		select {
@@ -86,7 +88,7 @@ func (j *trackedJob) end(how runs.Outcome) {
 // reject was forwarded to the broker. In that case, [completeAttempts] has already ended the
 // attempt.
 func (j *trackedJob) Complete() {
-	if j.attempt != nil && j.info.WithJob {
+	if j.attempt != nil && j.withJob {
 		// Mark the job for retry, which delays its next attempt. The worker may publish a message
 		// just after its acknowledgement, and the delay lets that message arrive before the next
 		// attempt starts.

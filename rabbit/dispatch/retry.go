@@ -31,7 +31,7 @@ func (s *Dispatcher) keepForRetry(a *Arrival) {
 
 // dropMessage releases a delivery's frames and message for garbage collection. The Arrival itself
 // can live much longer, because the record of a stale attempt may refer to it for minutes.
-func (a *Arrival) dropMessage() { a.frames, a.message = nil, policy.Delivery{} }
+func (a *Arrival) dropMessage() { a.frames, a.props, a.message = nil, nil, policy.Delivery{} }
 
 // takeKept removes and returns the message that was retained for retrying a job, or nil if there is
 // none.
