@@ -54,8 +54,9 @@ type Turns interface {
 const TurnLifetime = 3 * time.Second
 
 // MaxTurns is the maximum number of waiting positions that the lease store tracks per lock. It also
-// limits the length of Returned and Claims in a [TurnReport].
-const MaxTurns = 256
+// limits the length of Returned and Claims in a [TurnReport]. It covers the backlog that a sidecar
+// holds by default, so that those jobs keep their order when they are requeued together.
+const MaxTurns = 1280
 
 // TurnReport tells the lease store about a process's waiting and requeued jobs for one lock.
 type TurnReport struct {

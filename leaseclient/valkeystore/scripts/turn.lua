@@ -33,7 +33,7 @@ local function remove(name)
   redis.call('HDEL', key, name)
 end
 
--- A report can have up to 256 claims and requeued jobs, and the hash can have as many fields. To
+-- A report can have up to 1280 claims and requeued jobs, and the hash can have as many fields. To
 -- avoid quadratic work, by_digest and evict each scan the hash only once per call.
 
 -- by_digest indexes the requeue markers by message digest. Each digest maps to a table of field
