@@ -68,6 +68,7 @@ type channel struct {
 	confirms, closing  bool
 	lastTag, published uint64
 	unacked            []*delivery
+	burst              commandBurst
 	// publish and properties belong to the message that is arriving.
 	publish    wire.Publish
 	properties *wire.Properties
@@ -105,15 +106,19 @@ func (b *broker) dial(client string) (net.Conn, error) {
 }
 
 func (b *broker) serve(c *connection) {
-	const start = "\x00\x09\x00\x00\x00\x00\x00\x00\x00\x05PLAIN\x00\x00\x00\x05en_US"
+	version := wire.AppendTextField(nil, "version", b.version+".0")
+	start := slices.Concat(binary.BigEndian.AppendUint32([]byte{0, 9}, uint32(len(version))), version, []byte("\x00\x00\x00\x05PLAIN\x00\x00\x00\x05en_US"))
 	r := bufio.NewReader(c)
 	_, err := io.ReadFull(r, make([]byte, len(wire.ProtocolHeader)))
-	c.Write(wire.AppendMethod(nil, 0, wire.ConnectionStart, []byte(start)))
+	c.Write(wire.AppendMethod(nil, 0, wire.ConnectionStart, start))
 	for err == nil {
 		var f wire.Frame
 		f, err = wire.ReadFrame(r, 1<<20)
 		b.locked(func() {
 			c.silentChecks = 0
+			if err != nil || f.Method() != wire.BasicNack && f.Method() != wire.BasicReject {
+				b.endBursts(c)
+			}
 			switch {
 			case err != nil || !b.connections[c]:
 				b.disconnect(c)
@@ -121,6 +126,9 @@ func (b *broker) serve(c *connection) {
 				b.onConnectionFrame(c, f)
 			default:
 				b.onChannelFrame(c, f)
+			}
+			if r.Buffered() == 0 {
+				b.endBursts(c)
 			}
 			b.dispatch()
 		})
@@ -162,7 +170,14 @@ func (b *broker) disconnect(c *connection) {
 	c.Close()
 }
 
+func (b *broker) endBursts(c *connection) {
+	for _, id := range slices.Sorted(maps.Keys(c.channels)) {
+		b.endBurst(c.channels[id])
+	}
+}
+
 func (b *broker) endChannel(ch *channel) {
+	b.endBurst(ch)
 	b.cancel(func(c *consumer) bool { return c.ch == ch })
 	b.requeueAll(ch, wire.ChannelClose)
 }
@@ -315,13 +330,15 @@ func (b *broker) onAck(ch *channel, m wire.Method, a wire.Ack) {
 		b.refuse(ch, 406, m)
 		return
 	}
-	for _, d := range b.take(ch, a) {
-		switch {
-		case m == wire.BasicAck:
+	taken := b.take(ch, a)
+	if m != wire.BasicAck && a.Requeue {
+		b.requeueFrame(ch, taken, m)
+		return
+	}
+	for _, d := range taken {
+		if m == wire.BasicAck {
 			b.observe(acknowledged, d.message)
-		case a.Requeue:
-			b.requeue(d.message, m)
-		default:
+		} else {
 			b.observe(dropped, d.message)
 		}
 	}
