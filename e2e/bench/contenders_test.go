@@ -74,6 +74,8 @@ type arena struct {
 	b      *testing.B
 	broker *url.URL
 	delay  time.Duration
+	// rule is added to the sidecars' rule for jobs.
+	rule string
 }
 
 // direct returns a contender whose workers have no sidecar.
@@ -117,14 +119,14 @@ func (a arena) hashExchange() contender {
 const crewPolicy = `version: 2
 defaults: {tenant_id: tenant, program_id: program, target_namespace: ns, actor_name: actor}
 rabbit:
-  acks: [{queue: "crew*", identity: {target_id: "{header.key}"}, acquire: on_delivery}]
+  acks: [{queue: "crew*", identity: {target_id: "{header.key}"}, acquire: on_delivery%s}]
 `
 
 // sidecars starts n sidecars of a build, in a namespace with the default number of shards.
 func (a arena) sidecars(name, build string, n int, settings ...string) (contender, *harness.DedicatedStore) {
 	w, store := a.ownWorld()
 	w.Build, w.Policy = build, filepath.Join(a.b.TempDir(), "policy.yaml")
-	harness.MustWrite(a.b, w.Policy, crewPolicy)
+	harness.MustWrite(a.b, w.Policy, fmt.Sprintf(crewPolicy, a.rule))
 	w.Settings = []string{
 		"FENCERIDER_NAMESPACE=" + w.Namespace + "-fleet",
 		"FENCERIDER_AMQP_URL=" + withLatency(a.b, a.broker, a.delay).String(),

@@ -16,8 +16,11 @@
 // BENCH=Contention covers what the other benchmarks leave out: network latency to the servers, a
 // fleet of sidecars, and contended keys. The chart command plots the results for contended keys.
 //
-// BENCH=Release compares only with the last release, in longer rounds. It measures short jobs, a
-// burst after an idle minute, a revocation, and jobs and renewals that run alongside large writes.
+// BENCH=^BenchmarkBacklog measures how long other keys wait behind one key's backlog.
+//
+// BENCH=Release compares only with the last release, in longer rounds. It measures short jobs, hot
+// keys, a burst after an idle minute, a revocation, and jobs and renewals that run alongside large
+// writes.
 // BenchmarkMaxRequeues compares a healthy job with and without the policy field max_requeues.
 //
 // # What a job costs the lease store

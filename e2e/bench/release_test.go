@@ -2,6 +2,7 @@ package bench
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/starintel/fencerider/e2e/harness"
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
 // comparedSidecar is a sidecar of a comparison with the last release.
@@ -56,6 +58,26 @@ func BenchmarkReleaseJobs(b *testing.B) {
 	for _, row := range []jobRow{{1, 150, "known", 0}, {16, 400, "known", 0}} {
 		b.Run(row.String(), func(b *testing.B) {
 			againstRelease(b, row.jobs, "job", func(r comparedSidecar, p *peer) func() { return r.jobRunner(p, row.consumers, row.jobs) })
+		})
+	}
+}
+
+// BenchmarkReleaseHotKeys compares the CPU time of four sidecars whose workers share busy keys.
+func BenchmarkReleaseHotKeys(b *testing.B) {
+	shape := poolShape{workers: 4, threads: 4, prefetch: 4}
+	a := arena{b: b, broker: leasetest.ServiceURL(b, "FENCERIDER_TEST_AMQP_URL")}
+	released, _ := a.sidecars(lastRelease, lastRelease, shape.workers)
+	present, _ := a.sidecars("sidecar", "plain", shape.workers)
+	crews := []*workerPool{released.startWorkers(b, shape), present.startWorkers(b, shape)}
+	for _, traffic := range keyLoads {
+		b.Run(traffic.name, func(b *testing.B) {
+			plan := traffic.plan(rand.New(rand.NewPCG(1, 0)))
+			var peers []*peer
+			for _, k := range crews {
+				peers = append(peers, &peer{name: k.name, pids: k.pids, work: func() { k.run(b, plan) }})
+			}
+			rounds(b, peers, len(plan), "job", func(p *peer, _ int) { p.work() })
+			b.ReportMetric(peers[1].cpu.Seconds()/peers[0].cpu.Seconds(), "sidecar_cpu_of_"+lastRelease)
 		})
 	}
 }

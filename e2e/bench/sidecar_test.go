@@ -30,6 +30,21 @@ func residentMemory(b *testing.B, pid int) float64 {
 	return float64(pages*os.Getpagesize()) / (1 << 20)
 }
 
+// peakMemory returns the highest resident memory that any of some processes has had, in MiB.
+func peakMemory(b *testing.B, pids []int) (peak float64) {
+	b.Helper()
+	for _, pid := range pids {
+		raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+		require.NoError(b, err)
+		_, rest, _ := strings.Cut(string(raw), "VmHWM:")
+		var kibibytes float64
+		_, err = fmt.Sscan(rest, &kibibytes)
+		require.NoError(b, err)
+		peak = max(peak, kibibytes/1024)
+	}
+	return peak
+}
+
 // oneRound keeps the testing package from calling a benchmark without rounds a second time.
 func oneRound(b *testing.B) {
 	for b.Loop() {

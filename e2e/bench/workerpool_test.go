@@ -77,14 +77,16 @@ func (k *workerPool) declare(b *testing.B, queue string, arguments amqp091.Table
 	b.Cleanup(func() { _, _ = k.producer.QueueDelete(queue, false, false, false) })
 }
 
-func (k *workerPool) startWorker(b *testing.B, entry, queue string, shape poolShape) {
+// startWorker starts a worker that runs until stop is called or the benchmark ends.
+func (k *workerPool) startWorker(b *testing.B, entry, queue string, shape poolShape) (stop func()) {
 	conn, err := amqp091.Dial(entry)
 	require.NoError(b, err)
 	var threads sync.WaitGroup
-	b.Cleanup(func() {
+	stop = sync.OnceFunc(func() {
 		_ = conn.Close()
 		threads.Wait()
 	})
+	b.Cleanup(stop)
 	ch, err := conn.Channel()
 	require.NoError(b, err)
 	require.NoError(b, ch.Qos(shape.prefetch, 0, false))
@@ -94,12 +96,16 @@ func (k *workerPool) startWorker(b *testing.B, entry, queue string, shape poolSh
 		locks := k.open(b)
 		threads.Go(func() {
 			for d := range deliveries {
+				if conn.IsClosed() {
+					return
+				}
 				if err := k.handle(ch, d, locks); err != nil {
 					k.results <- jobResult{err: err}
 				}
 			}
 		})
 	}
+	return stop
 }
 
 // handle runs a job under its lock, or requeues it.
