@@ -41,7 +41,7 @@ type secondCounts struct {
 	finished, failed int
 }
 
-// add counts a record, unless its job is going to be delivered again.
+// add counts a record, unless its message is going to be delivered again.
 func (t *throughput) add(r jobs.Record, now time.Time) {
 	if r.Outcome == jobs.Requeued || r.Outcome == jobs.Repeated || r.Amends && r.Outcome != jobs.Acknowledged {
 		return
@@ -61,6 +61,7 @@ func (t *throughput) add(r jobs.Record, now time.Time) {
 		second.finished++
 	}
 	switch {
+	case r.DisplayOutcome() == jobs.Retried && r.Error == "": // A job that polls isn't failing.
 	case r.DisplayOutcome() == jobs.Acknowledged:
 		q.successes++
 	case r.Cause != jobs.Cancelled: // Cancelling a job is a repair.

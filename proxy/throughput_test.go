@@ -39,3 +39,14 @@ func TestQueueIsFailingUntilItsJobsSucceedOrAMinutePasses(t *testing.T) {
 	finished, _ = counts.lastMinute(jobs.QueueID{Name: "jobs"}, now)
 	assert.Zero(t, finished+counts.failingNow(now))
 }
+
+func TestRetryMakesAQueueFailOnlyIfItHadAnError(t *testing.T) {
+	var counts throughput
+	now := time.Unix(1000, 0)
+
+	counts.add(jobs.Record{Outcome: jobs.Acknowledged, Retried: true, IsAttempt: true}, now)
+	assert.Zero(t, counts.failingNow(now))
+
+	counts.add(jobs.Record{Outcome: jobs.Acknowledged, Retried: true, Error: "down", IsAttempt: true}, now)
+	assert.Equal(t, 1, counts.failingNow(now))
+}

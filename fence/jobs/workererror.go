@@ -26,6 +26,9 @@ type WorkerError struct {
 	// Text is the error type followed by the first line of the error message. A setting can exclude
 	// the message.
 	Text string
+	// Retried is set if the worker has published a retry message. Type and Text are then empty if
+	// the job asked for the retry without an error.
+	Retried bool
 }
 
 // ErrorReport is a worker's report that an attempt failed with an error.
@@ -81,6 +84,26 @@ type reportedAttempt struct {
 	ended     *endedAttempt
 }
 
+// isRetried reports whether the worker has already reported a retry message for the attempt.
+func (a reportedAttempt) isRetried() bool {
+	if a.open != nil {
+		return a.open.own.Retried
+	}
+	return a.ended.Retried
+}
+
+// senderOf selects the attempt that reported e from the attempts of one job, which are ordered as
+// [Table.reportedAttempts] returns them. That is normally the most recent attempt. However, a retry
+// message has the same ID as its job, and can be delivered before the report arrives. The report
+// then belongs to the attempt that was acknowledged last.
+func senderOf(e WorkerError, attempts []reportedAttempt) reportedAttempt {
+	i := slices.IndexFunc(attempts, func(a reportedAttempt) bool { return a.ended != nil })
+	if e.Retried && i >= 0 && attempts[i].ended.DisplayOutcome() == Acknowledged {
+		return attempts[i]
+	}
+	return attempts[0]
+}
+
 // RecordError adds an error that the worker reported to the record of the attempt that failed. It
 // has no effect on how the job is handled.
 func (t *Table) RecordError(report ErrorReport) {
@@ -94,12 +117,14 @@ func (t *Table) RecordError(report ErrorReport) {
 		shareError(attempts, report.Error)
 		return
 	}
-	// Attempts with the same message ID belong to the same job, so the report refers to the most
-	// recent one.
-	if latest := attempts[0]; latest.open != nil {
-		latest.open.setOwn(report.Error)
+	// A retry is an attempt's last report, so any later report comes from another attempt.
+	if attempts = slices.DeleteFunc(attempts, reportedAttempt.isRetried); len(attempts) == 0 {
+		return
+	}
+	if sender := senderOf(report.Error, attempts); sender.open != nil {
+		sender.open.setOwn(report.Error)
 	} else {
-		t.amend(latest.ended, report.Error)
+		t.amend(sender.ended, report.Error)
 	}
 }
 

@@ -33,6 +33,10 @@ func (s *scriptedSidecar) reportError(leaseID, messageID, text string) {
 	s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "E", Text: text}, LeaseID: leaseID, MessageID: messageID})
 }
 
+func (s *scriptedSidecar) reportRetry(leaseID, messageID string) {
+	s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "E", Text: "down", Retried: true}, LeaseID: leaseID, MessageID: messageID})
+}
+
 func acknowledge(j jobs.Job) {
 	j.RecordAck()
 	j.Complete()
@@ -60,6 +64,10 @@ func TestErrorReachesItsAttemptBeforeAndAfterTheAck(t *testing.T) {
 		"reject, foreign error":         "rejected j",
 		"reject, next job, error":       "rejected j; acknowledged next; rejected j boom (amends)",
 		"error, foreign recover, close": "requeued j boom",
+		"retry, acknowledge":            "retried j down",
+		"acknowledge, retry":            "acknowledged j; retried j down (amends)",
+		"retry, close":                  "requeued j down",
+		"retry, hang":                   "repeated j",
 	} {
 		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
 			all := s.keepsRecords()
@@ -69,6 +77,7 @@ func TestErrorReachesItsAttemptBeforeAndAfterTheAck(t *testing.T) {
 			steps := map[string]func(){
 				"error":   func() { s.reportError(lease, "", "boom") },
 				"recover": func() { s.table.RecordRecovery(lease, nil) },
+				"retry":   func() { s.reportRetry(lease, "") },
 				"exit": func() {
 					s.table.RecordError(jobs.ErrorReport{Error: jobs.WorkerError{Type: "WorkerLostError", Text: "exit"}, LeaseID: lease})
 				},
@@ -180,6 +189,34 @@ func TestErrorOfAJobWithoutALeaseIsFoundByItsID(t *testing.T) {
 
 		assert.Equal(t, "raised first early; acknowledged second; raised second late (amends)", all.withErrors())
 	})
+}
+
+func TestRetryMessageThatOvertakesTheReportKeepsItsOwnError(t *testing.T) {
+	for story, want := range map[string]string{
+		"deliver, deliver, retry, error, ack, ack": "retried j down; raised j boom",
+		"deliver, ack, deliver, retry, ack, error": "acknowledged j; retried j down (amends); acknowledged j; raised j boom (amends)",
+		"deliver, retry, ack, deliver, retry, ack": "retried j down; retried j down",
+	} {
+		runScripted(t, story, byIdentity, func(t *testing.T, s *scriptedSidecar) {
+			all := s.keepsRecords()
+			var ends []func(bool)
+			answer := func() jobs.Outcome { return jobs.Acknowledged }
+			steps := map[string]func(){
+				"deliver": func() {
+					ends = append(ends, s.table.AddUnleased(jobs.UnleasedJob{MessageID: "j", Reason: policy.NoWhenMatches, Answer: answer}))
+				},
+				"ack":   func() { ends[0](true); ends = ends[1:] },
+				"retry": func() { s.reportRetry("", "j") },
+				"error": func() { s.reportError("", "j", "boom") },
+			}
+
+			for step := range strings.SplitSeq(story, ", ") {
+				steps[step]()
+			}
+
+			assert.Equal(t, want, all.withErrors())
+		})
+	}
 }
 
 func TestOnlyTheLatestAttemptsAreRemembered(t *testing.T) {

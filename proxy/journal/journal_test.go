@@ -188,6 +188,29 @@ func TestFloodEvictsOnlySameOutcomeAndIsFullyCounted(t *testing.T) {
 	assert.EqualValues(t, rounds*perRound+1, f.counted(jobs.Rejected))
 }
 
+func TestStormOfRetriesEvictsNoOtherOutcome(t *testing.T) {
+	f := newFixture(t)
+	f.write(newRecord(jobs.ResultLost, "a", 1), newRecord(jobs.Rejected, "a", 2), lateError(newRecord(jobs.Acknowledged, "a", 3), "boom"))
+	retry := func(key string, token uint64) jobs.Record {
+		r := newRecord(jobs.Acknowledged, key, token)
+		r.Retried, r.Cancellable, r.Digest = true, true, fmt.Sprint(token)
+		return r
+	}
+
+	for n := range MaxRows + maxPending {
+		if f.Add(retry(fmt.Sprint("storm-", n), 1)); (n+1)%maxPending == 0 {
+			f.write()
+		}
+	}
+	f.write(retry("z", 1), lateError(retry("z", 2), "down"))
+
+	assert.Equal(t, []jobs.Outcome{jobs.Retried}, f.read().Full)
+	assert.Len(t, f.read("a").Rows, 3)
+	rows := f.read("z").Rows
+	require.Len(t, rows, 1)
+	assert.Equal(t, "retried down 2", fmt.Sprint(rows[0].Outcome, " ", rows[0].Error, " ", rows[0].Times))
+}
+
 // lostReply is a store whose next write takes effect, and fails.
 type lostReply struct {
 	*journalstore.Store

@@ -36,6 +36,8 @@ func Reason(r journal.Row) string {
 		return "the channel closed during every attempt; this job or another job on the same worker may be crashing the worker"
 	case r.Outcome == jobs.Rejected:
 		return "the worker rejected the job; check the worker's log for the reason"
+	case r.Outcome == jobs.Retried:
+		return "the job asked to be retried, and reported no error"
 	case r.Outcome == jobs.Requeued && r.Cause == "":
 		return "the worker requeued the job; check the worker's log for the reason"
 	}

@@ -15,6 +15,7 @@ class Failure(TypedDict, total=False):
     message_id: str
     type: str
     message: str
+    retried: bool
 
 
 def failure_of(type_name: str, error: object) -> Failure:

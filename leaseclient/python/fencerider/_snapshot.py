@@ -15,6 +15,7 @@ TIMEOUT = 1.0
 class Snapshot(TypedDict, total=False):
     lost_jobs: list[str]
     mode: str
+    takes_retries: bool
 
 
 @contextlib.contextmanager

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/starintel/fencerider/fence/jobs"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/proxy/journal"
 	"github.com/starintel/fencerider/rabbit/dispatch"
@@ -32,6 +33,7 @@ func TestMessageGetsLatestFailureByID(t *testing.T) {
 	f.addFailure("other", "in another virtual host", "a", "").VHost = "shop"
 	f.addFailure("other", "suspected", "a", "").Suspects = "a or b"
 	f.addFailure("other", "nameless", "", "")
+	f.addFailure("order-1", "of a retry on a host whose clock is ahead", "a", "").Outcome = jobs.Retried
 	f.addFailure("order-1", "latest", "a", "")
 	f.addFailure("order-2", "cut", "a long"+journal.Ellipsis, "")
 	f.addFailure("", "under a wrong policy", "a", "")
