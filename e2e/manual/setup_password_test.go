@@ -62,7 +62,9 @@ func TestRepeatedSetupPrintsTheCommandThatClosesOpenPorts(t *testing.T) {
 	s.start(removeWorkerPassword).expectExit(0)
 	sidecar := s.start(runSetupSidecar)
 	s.start(asOperator + "fencerider wait").expectSlowExit(0)
-	checksums := func() string { return s.start("find fencerider -maxdepth 1 -type f | sort | xargs sha256sum").expectSlowExit(0) }
+	checksums := func() string {
+		return s.start("find fencerider -maxdepth 1 -type f | sort | xargs sha256sum").expectSlowExit(0)
+	}
 	before := checksums()
 
 	command := s.closingCommand(s.setUpWithoutRabbitMQ("").expectSlowExit(1, "CouchDB at "+s.couchListen))
