@@ -16,10 +16,10 @@ import (
 // deferred or requeued like any other.
 
 const (
-	// republishAt is the delivery count from which a waiting job is republished. It is above the 9
+	// RepublishAt is the delivery count from which a waiting job is republished. It is above the 9
 	// requeues that deferring can cost. It is below the default delivery limit of 20, to leave room
 	// for real attempts, and for requeues that the sidecar can't intercept.
-	republishAt = 15
+	RepublishAt = 15
 	// maxCopies limits how often a job is republished. A job that kills its sidecar waits for its
 	// own expired lease, just like a healthy job, and would never reach the delivery limit.
 	maxCopies = 10
@@ -46,14 +46,14 @@ func (ch *Channel) mayCopy(a *Arrival) bool {
 	if a.Job == nil || a.from.stream || a.from.mayHaveTimedOut() || a.reachedMaxRequeues() || a.cancelledByOperator() {
 		return false
 	}
-	hasFailedHere := a.deliveryCount >= republishAt && slices.Contains(ch.held.triedNearLimit, a.digest)
+	hasFailedHere := a.deliveryCount >= RepublishAt && slices.Contains(ch.held.triedNearLimit, a.digest)
 	return !a.copies.selected && a.copies.earlier < maxCopies && !hasFailedHere
 }
 
 // nearsLimit reports whether a key's held jobs should be republished instead of requeued.
 func (ch *Channel) nearsLimit(q *keyBacklog) bool {
 	for _, a := range slices.Backward(q.redelivered) {
-		if a.deliveryCount < republishAt {
+		if a.deliveryCount < RepublishAt {
 			break
 		}
 		if ch.mayCopy(a) {
@@ -65,7 +65,7 @@ func (ch *Channel) nearsLimit(q *keyBacklog) bool {
 
 // recordTry records that the worker is receiving a job; see [Channel.mayCopy].
 func (h *held) recordTry(a *Arrival) {
-	if a.deliveryCount >= republishAt-1 {
+	if a.deliveryCount >= RepublishAt-1 {
 		h.triedNearLimit = append(h.triedNearLimit[max(0, len(h.triedNearLimit)-maxTracked):], a.digest)
 	}
 }

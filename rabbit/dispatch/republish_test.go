@@ -14,7 +14,7 @@ import (
 
 // republished is a copy that has been requeued until it is near the delivery limit again.
 func republished(name string, copies int) message {
-	m := withRequeues(name, republishAt)
+	m := withRequeues(name, RepublishAt)
 	m.exchange = new(wire.RepublishExchangePrefix + "jobs")
 	m.headers = slices.Concat(m.headers, text(wire.HeaderFirstExchange, "exchange"), wire.AppendIntField(nil, wire.HeaderCopies, int64(copies)))
 	return m
@@ -41,14 +41,14 @@ func (o *testLoop) copied(due Due) (names []string) {
 }
 
 func TestWhichJobsAreRepublished(t *testing.T) {
-	near := func(name string) message { return withRequeues(name, republishAt) }
+	near := func(name string) message { return withRequeues(name, RepublishAt) }
 	for name, c := range map[string]struct {
 		held []message
 		want []string
 	}{
-		"below the threshold":          {[]message{withRequeues("a1", republishAt-1)}, nil},
+		"below the threshold":          {[]message{withRequeues("a1", RepublishAt-1)}, nil},
 		"all jobs of the key":          {[]message{{name: "a1"}, {name: "b1"}, near("a2"), {name: "a3"}}, []string{"a1", "a2", "a3"}},
-		"a count that a producer set":  {[]message{{name: "a1", headers: deliveryCount(republishAt)}}, nil},
+		"a count that a producer set":  {[]message{{name: "a1", headers: deliveryCount(RepublishAt)}}, nil},
 		"a message without a key":      {[]message{near("?1")}, nil},
 		"the last copy":                {[]message{republished("a1", maxCopies-1)}, []string{"a1"}},
 		"a job that was copied enough": {[]message{republished("a1", maxCopies)}, nil},
@@ -58,18 +58,18 @@ func TestWhichJobsAreRepublished(t *testing.T) {
 }
 
 func TestJobThatFailsIsNotRepublished(t *testing.T) {
-	o := holding(t, withRequeues("a1", republishAt-1))
+	o := holding(t, withRequeues("a1", RepublishAt-1))
 	o.grant("a1")
 	o.sendAnswer(requeue(1))
 
-	o.deliverMessage(withRequeues("a1", republishAt))
-	o.deliverMessage(withRequeues("a2", republishAt))
+	o.deliverMessage(withRequeues("a1", RepublishAt))
+	o.deliverMessage(withRequeues("a2", RepublishAt))
 
 	assert.Equal(t, []string{"a2"}, o.copied(AllJobs))
 }
 
 func TestOnlyConfirmedCopiesReplaceTheirJobs(t *testing.T) {
-	o := holding(t, withRequeues("a1", republishAt), message{name: "a2"}, message{name: "a3"})
+	o := holding(t, withRequeues("a1", RepublishAt), message{name: "a2"}, message{name: "a3"})
 	r := Of(o.ch).Republications(AllJobs)[0]
 	require.Len(t, r.Next(), 3)
 
@@ -86,7 +86,7 @@ func TestOnlyConfirmedCopiesReplaceTheirJobs(t *testing.T) {
 }
 
 func TestJobStaysHeldWhileItsCopyIsInFlight(t *testing.T) {
-	o := holding(t, withRequeues("a1", republishAt), withRequeues("b1", republishAt))
+	o := holding(t, withRequeues("a1", RepublishAt), withRequeues("b1", RepublishAt))
 	o.busy("a1")
 	o.forget()
 	o.Pause(true)
@@ -103,7 +103,7 @@ func TestJobStaysHeldWhileItsCopyIsInFlight(t *testing.T) {
 func TestCopyIsARedeliveryOfItsOriginal(t *testing.T) {
 	o := consuming(t, "jobs", consumerPrefetch(2))
 	o.rule.MaxRequeues = 3
-	o.deliverMessage(withRequeues("a1", republishAt))
+	o.deliverMessage(withRequeues("a1", RepublishAt))
 	original := o.jobs["a1"].arrival
 	properties, err := wire.ParseProperties(Of(o.ch).Republications(AllJobs)[0].Next()[0].Properties)
 	require.NoError(t, err)
@@ -135,7 +135,7 @@ func TestCopyThatComesBackWaitsForItsPosition(t *testing.T) {
 }
 
 func TestCopiesAreLoadedOneWindowAtATime(t *testing.T) {
-	small, large := withRequeues("a1", republishAt), withRequeues("a1", republishAt)
+	small, large := withRequeues("a1", RepublishAt), withRequeues("a1", RepublishAt)
 	large.size = windowBytes / 2
 	for perWindow, m := range map[int]message{windowJobs: small, 2: large} {
 		r := Of(holding(t, slices.Repeat([]message{m}, perWindow+1)...).ch).Republications(AllJobs)[0]
@@ -149,7 +149,7 @@ func TestCopiesAreLoadedOneWindowAtATime(t *testing.T) {
 }
 
 func TestLongWaitEndsInARequeueOrACopy(t *testing.T) {
-	for _, count := range []int{republishAt - 1, republishAt} {
+	for _, count := range []int{RepublishAt - 1, RepublishAt} {
 		o := holding(t, withRequeues("a1", count))
 		o.rules.MaxConflictRequeues = 5
 		o.pass(maxWait - 1)
@@ -159,7 +159,7 @@ func TestLongWaitEndsInARequeueOrACopy(t *testing.T) {
 		o.pass(1)
 		o.pass(creditPause)
 
-		assert.Equal(t, count < republishAt, slices.Contains(o.lines, "broker: requeue 1"), "requeued at a count of %d", count)
-		assert.Equal(t, count == republishAt, o.TakeOverdue() && len(o.copied(o.Overdue)) == 1, "republished at a count of %d", count)
+		assert.Equal(t, count < RepublishAt, slices.Contains(o.lines, "broker: requeue 1"), "requeued at a count of %d", count)
+		assert.Equal(t, count == RepublishAt, o.TakeOverdue() && len(o.copied(o.Overdue)) == 1, "republished at a count of %d", count)
 	}
 }

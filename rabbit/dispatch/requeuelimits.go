@@ -36,7 +36,7 @@ type requeueLimits struct {
 // limits returns the requeue limits that apply to a held job under its policy rule.
 func (s *Dispatcher) limits(a *Arrival) requeueLimits {
 	n := s.rules.MaxConflictRequeues
-	l := requeueLimits{conflict: requeueOnce, longWait: max(2*n, republishAt), lookAhead: maxWaitRequeues, deferRequeue: maxWaitRequeues}
+	l := requeueLimits{conflict: requeueOnce, longWait: max(2*n, RepublishAt), lookAhead: maxWaitRequeues, deferRequeue: maxWaitRequeues}
 	if a.Decision.Requeue {
 		l.conflict, l.lookAhead, l.deferRequeue = n, max(2*n, requeueOnce), max(n, maxWaitRequeues)
 	}

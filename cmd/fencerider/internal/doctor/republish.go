@@ -9,16 +9,13 @@ import (
 	"github.com/rabbitmq/amqp091-go"
 
 	"github.com/starintel/fencerider/leaseclient"
+	"github.com/starintel/fencerider/rabbit/dispatch"
 	"github.com/starintel/fencerider/rabbit/wire"
 )
 
 // republishCheck is the name of the check that sidecars may republish a waiting job before it
 // reaches its queue's delivery limit.
 const republishCheck = "rabbitmq: republishing"
-
-// republishAt is the delivery count at which package dispatch republishes a waiting job. The
-// permission doesn't help a queue with a lower limit.
-const republishAt = 15
 
 // checkRepublishingOfLimitedQueues checks the permission to republish the jobs of queues that are
 // known to need it.
@@ -72,7 +69,7 @@ func checkRepublishing(conn *amqp091.Connection, queues []string) Finding {
 		}
 	}
 	if len(refused) == 0 {
-		return okFinding(republishCheck, "the sidecar's user can republish a waiting job that has been requeued %d times", republishAt)
+		return okFinding(republishCheck, "the sidecar's user can republish a waiting job that has been requeued %d times", dispatch.RepublishAt)
 	}
 	which := "the queue " + refused[0]
 	if len(refused) > 1 {
