@@ -28,6 +28,9 @@ func describeLimit(s roster.Stall) (limit, remedy string) {
 		return fmt.Sprintf("the worker is the queue's single active or exclusive consumer, and its prefetch of %d is full", n),
 			"To let other keys pass a longer backlog, raise the worker's prefetch."
 	case dispatch.LimitStaleAttempts:
+		if n == 0 {
+			return "a stale attempt blocks that key here, so the backlog is left to other replicas", "Restarting the worker unblocks the key."
+		}
 		return fmt.Sprintf("stale attempts block the limit of %d keys", n), "Restarting the worker unblocks all of them."
 	case dispatch.LimitDelayedJobs:
 		return fmt.Sprintf("more than %d of them are waiting for their countdown or ETA", n), ""
