@@ -88,7 +88,7 @@ func TestWaitingJobsOutliveTheDeliveryLimit(t *testing.T) {
 	}{
 		"cancel":                  {false, func(v *transientWorker) error { return v.ch.Cancel("c", false) }},
 		"cancel in a transaction": {true, func(v *transientWorker) error { return v.ch.Cancel("c", false) }},
-		"recover":                 {false, func(v *transientWorker) error { return v.ch.Recover(true) }},
+		"recover":                 {false, func(v *transientWorker) error { return v.ch.Recover(true) }}, //nolint:staticcheck // older workers use it
 		"channel.close":           {false, func(v *transientWorker) error { return v.ch.Close() }},
 		"connection.close":        {false, func(v *transientWorker) error { return v.conn.Close() }},
 		"exit":                    {false, func(v *transientWorker) error { return v.socket.Close() }},

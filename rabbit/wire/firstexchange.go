@@ -10,9 +10,9 @@ const HeaderCopies = "x-fencerider-copies"
 const (
 	// ResendExchangePrefix starts the names of the exchanges that `dead-letters resend` declares.
 	ResendExchangePrefix = "fencerider.resend."
-	// RepublishExchangePrefix, followed by a queue's name, names the fanout exchange through which
-	// sidecars republish the waiting jobs of that queue. The queue's name isn't hashed, so that a
-	// permission can cover only one team's queues.
+	// RepublishExchangePrefix starts the name of the fanout exchange through which sidecars republish
+	// a queue's waiting jobs. The queue's name follows, and isn't hashed, so that a permission can
+	// cover only one team's queues.
 	RepublishExchangePrefix = "fencerider.republish."
 )
 
