@@ -61,7 +61,7 @@ func (l *Lock) addStartedJob(item roster.Item) {
 // of current jobs: a failing job whose attempts are too short to be reported, and jobs that have
 // been requeued to RabbitMQ.
 func (l *Lock) addUnreportedJobs() {
-	if f := l.Failing; f != nil && !l.wasRejected(f.Digest) && (l.Holder == nil || l.isHeldByFailingJob()) {
+	if f := l.Failing; f != nil && (l.Holder == nil || l.isHeldByFailingJob()) {
 		l.addOnce(StartedJob{Digest: f.Digest, Queue: f.Queue, VHost: f.VHost, Job: f.Job, Repeats: true})
 	}
 	hasLaterRow := map[string]bool{}
@@ -92,12 +92,16 @@ func (l *Lock) addOnce(b StartedJob) {
 	}
 }
 
-// wasRejected reports whether the newest failure journal row for the message with this digest is a
-// rejection. The check is needed because a sidecar may still report a message as failing after
-// another sidecar has rejected it.
-func (l *Lock) wasRejected(digest string) bool {
-	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == digest })
-	return i >= 0 && l.Failed[i].Outcome == jobs.Rejected
+// forgetRejectedJob clears l.Failing if the newest failure journal row for that job is a rejection.
+// A sidecar may still report a job as failing after another sidecar has rejected it.
+func (l *Lock) forgetRejectedJob() {
+	if l.Failing == nil || l.Failing.Digest == "" {
+		return
+	}
+	i := slices.IndexFunc(l.Failed, func(r journal.Row) bool { return r.Digest == l.Failing.Digest })
+	if i >= 0 && l.Failed[i].Outcome == jobs.Rejected {
+		l.Failing = nil
+	}
 }
 
 // isLatestAttempt reports whether failure journal row r includes the attempt that ran under the

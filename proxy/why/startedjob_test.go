@@ -24,6 +24,7 @@ func withReports(l Lock, owner string, items ...roster.Item) Lock {
 			in.addItem(&l, report, item)
 		}
 	}
+	l.forgetRejectedJob()
 	l.addUnreportedJobs()
 	l.Advice = in.advise(l)
 	l.CancelAdvice = adviseBeforeCancel(l)
@@ -140,4 +141,16 @@ func TestStartedJobGetsVHostFromEachSource(t *testing.T) {
 		vhosts = append(vhosts, b.VHost)
 	}
 	assert.Equal(t, []string{"item", "failing", "journal"}, vhosts)
+}
+
+func TestRejectedJobIsNoLongerSaidToBlockItsKey(t *testing.T) {
+	requeued := journal.Row{Lock: order7, Outcome: jobs.Requeued, Digest: "d1"}
+	cancelled := journal.Row{Lock: order7, Outcome: jobs.Rejected, Cause: jobs.Cancelled, Digest: "d1"}
+	adviceAfter := func(digest string, newestFirst ...journal.Row) string {
+		return fmt.Sprint(withReports(Lock{Failing: &roster.FailingJob{Digest: digest, Requeues: 9}, Failed: newestFirst}, "me").Advice)
+	}
+
+	assert.NotContains(t, adviceAfter("d1", cancelled, requeued), "on every attempt")
+	assert.Contains(t, adviceAfter("d1", requeued, cancelled), "on every attempt", "it was resent, and fails again")
+	assert.Contains(t, adviceAfter("", journal.Row{Lock: order7, Outcome: jobs.Rejected}), "on every attempt", "it may be another job")
 }
