@@ -61,7 +61,7 @@ func (s Status) Evaluate() condition.List {
 	addIf(s.Waiting != "", warning(condition.Waiting, "jobs or writes are waiting", s.Waiting))
 	addIf(slices.ContainsFunc(s.Jobs, jobs.Status.NeedsAttention), condition.Stale())
 	addIf(s.FailingNow > 0, warning(condition.FailingNow, "jobs are failing",
-		display.Count(s.FailingNow, "job", "jobs")+" failed in the last minute, see `fencerider failures`"))
+		display.Count(s.FailingNow, "attempt", "attempts")+" failed in the last minute, see `fencerider failures`"))
 	addIf(s.NoConsumerMS > 0, notice(condition.NotConsuming, "the worker has had no consumer or job for "+display.Duration(s.NoConsumerMS)))
 	addIf(unleased > 0, notice(condition.UnleasedJobs, "jobs without a lease: "+strconv.FormatUint(unleased, 10)))
 	addIf(s.PolicyEdited, notice(condition.PolicyEdited, "the policy file was edited, run `fencerider reload` to apply it"))

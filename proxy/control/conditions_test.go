@@ -1,6 +1,7 @@
 package control
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -36,4 +37,9 @@ func TestConditionsKeepTheStoredStates(t *testing.T) {
 		assert.Equal(t, c.state, all.State())
 		assert.Equal(t, c.text, all.Brief().Join(", "))
 	}
+}
+
+// One job that is retried fails many times a minute.
+func TestRecentFailuresAreCountedAsAttempts(t *testing.T) {
+	assert.Contains(t, fmt.Sprintf("%#v", Status{FailingNow: 39}.Evaluate()), "39 attempts failed in the last minute")
 }
