@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -118,4 +119,18 @@ func TestBacklogCountsAJobThatExceededItsDeliveryLimit(t *testing.T) {
 	require.NoError(t, awaitJob(w, k.jobs).Reject(true))
 
 	waitForCommandOutput(k.Sidecar, "sidecars", queue+" / 0 0 0 1")
+}
+
+func TestBacklogCountsTasksThatAreNotYetDue(t *testing.T) {
+	t.Parallel()
+	w := harness.NewWorld(t)
+	w.WithJobs()
+	k := startJobConsumer(w, "plain")
+
+	for _, id := range []string{"a", "b", "c"} {
+		headers := amqp091.Table{"target": "order-7", "task": "ship", "id": id, "eta": time.Now().Add(time.Hour).Format(time.RFC3339)}
+		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers}))
+	}
+
+	waitForCommandOutput(k.Sidecar, "sidecars --json", `"waiting_in_sidecars": 0, "at_workers": 0, "delayed": 3`)
 }

@@ -55,6 +55,8 @@ type Rabbit interface {
 	// Stalls returns the queues from which a limit keeps the proxy from fetching more jobs, although
 	// the worker has room.
 	Stalls() []rabbit.Stall
+	// DelayedJobs returns how many jobs of each queue are waiting for their countdown or ETA.
+	DelayedJobs() map[jobs.QueueID]int
 	// LeaseLost handles the deliveries that depended on a lease that is now lost. Depending on the
 	// policy, it requeues them or closes their channels. If consumers is true, it also closes the
 	// channels that could receive further messages for the lease.

@@ -26,7 +26,7 @@ func (v pageView) QueueTotals() []roster.Queue {
 		id := jobs.QueueID{VHost: q.VHost, Name: q.Name}
 		sum := totals[id]
 		q.Waiting, q.AtWorker, q.OldestMS = q.Waiting+sum.Waiting, q.AtWorker+sum.AtWorker, max(q.OldestMS, sum.OldestMS)
-		q.Finished, q.Failed = q.Finished+sum.Finished, q.Failed+sum.Failed
+		q.Finished, q.Failed, q.Delayed = q.Finished+sum.Finished, q.Failed+sum.Failed, q.Delayed+sum.Delayed
 		totals[id] = q
 	}
 	return slices.SortedFunc(maps.Values(totals), func(a, b roster.Queue) int {

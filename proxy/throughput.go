@@ -16,6 +16,9 @@ const (
 	// successesToRecover is how many jobs in a row must succeed before a queue whose jobs have failed
 	// counts as healthy again. Fewer are enough if fewer jobs have failed.
 	successesToRecover = 10
+	// quietSecondsToRecover is how long after the latest failure a single success is enough, so that
+	// a queue with little traffic recovers too.
+	quietSecondsToRecover = 15
 )
 
 // throughput counts the jobs of each queue that have finished in the last minute. The zero value is
@@ -30,7 +33,9 @@ type queueThroughput struct {
 	seconds [throughputSeconds]secondCounts
 	// latest is the Unix time of the latest record.
 	latest int64
-	// successes is the number of jobs that have succeeded since the latest failure.
+	// failedAt is the Unix time of the latest failure, and successes is the number of jobs that have
+	// succeeded since.
+	failedAt  int64
 	successes int
 }
 
@@ -66,7 +71,7 @@ func (t *throughput) add(r jobs.Record, now time.Time) {
 		q.successes++
 	case r.Cause != jobs.Cancelled: // Cancelling a job is a repair.
 		second.failed++
-		q.successes = 0
+		q.successes, q.failedAt = 0, q.latest
 	}
 }
 
@@ -112,7 +117,8 @@ func (t *throughput) failingNow(now time.Time) (n int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, q := range t.queues {
-		if _, failed := q.sum(now); q.successes < min(failed, successesToRecover) {
+		isQuiet := q.successes > 0 && now.Unix()-q.failedAt >= quietSecondsToRecover
+		if _, failed := q.sum(now); !isQuiet && q.successes < min(failed, successesToRecover) {
 			n += failed
 		}
 	}

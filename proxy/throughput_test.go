@@ -40,6 +40,21 @@ func TestQueueIsFailingUntilItsJobsSucceedOrAMinutePasses(t *testing.T) {
 	assert.Zero(t, finished+counts.failingNow(now))
 }
 
+func TestQueueWithLittleTrafficRecoversAfterOneSuccess(t *testing.T) {
+	var counts throughput
+	now := time.Unix(1000, 0)
+	for range 20 {
+		counts.add(jobs.Record{Outcome: jobs.Rejected, IsAttempt: true}, now)
+	}
+	later := now.Add(quietSecondsToRecover * time.Second)
+	assert.Equal(t, 20, counts.failingNow(later), "without a success")
+
+	counts.add(jobs.Record{Outcome: jobs.Acknowledged, IsAttempt: true}, now)
+
+	assert.Equal(t, 20, counts.failingNow(later.Add(-time.Second)))
+	assert.Zero(t, counts.failingNow(later))
+}
+
 func TestRetryMakesAQueueFailOnlyIfItHadAnError(t *testing.T) {
 	var counts throughput
 	now := time.Unix(1000, 0)

@@ -40,6 +40,8 @@ type Backlog struct {
 	ReadyCount
 	Waiting   int `json:"waiting_in_sidecars"`
 	AtWorkers int `json:"at_workers"`
+	// Delayed counts the further jobs that wait in sidecars for their countdown or ETA.
+	Delayed int `json:"delayed"`
 	// DeadLettered is the number of ready messages in QUEUE.dead. If it is nil although Ready is
 	// known, DeadLetteredProblem explains why.
 	DeadLettered        *int   `json:"dead_lettered"`
@@ -53,7 +55,9 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 	add := func(q roster.Queue) {
 		id := jobs.QueueID{VHost: q.VHost, Name: q.Name}
 		sum := byQueue[id]
-		byQueue[id] = Backlog{Queue: q.Name, VHost: q.VHost, Waiting: sum.Waiting + q.Waiting, AtWorkers: sum.AtWorkers + q.AtWorker}
+		byQueue[id] = Backlog{
+			Queue: q.Name, VHost: q.VHost, Waiting: sum.Waiting + q.Waiting, AtWorkers: sum.AtWorkers + q.AtWorker, Delayed: sum.Delayed + q.Delayed,
+		}
 	}
 	// located is the set of queue names whose virtual host is known.
 	located := map[string]bool{}
@@ -199,6 +203,10 @@ func (t table) backlogs(all []Backlog) {
 		} else {
 			problems = append(problems, "The number of ready messages in queue "+b.Queue+" is unknown: "+b.Problem+".")
 		}
+		waiting := strconv.Itoa(b.Waiting)
+		if b.Delayed > 0 {
+			waiting += " (and " + strconv.Itoa(b.Delayed) + " not yet due)"
+		}
 		dead := "unknown"
 		if b.DeadLettered != nil {
 			dead = strconv.Itoa(*b.DeadLettered)
@@ -206,7 +214,7 @@ func (t table) backlogs(all []Backlog) {
 			problems = append(problems, "Dead-lettered messages weren't counted in "+b.DeadLetteredProblem+
 				". Run `fencerider dead-letters count "+display.ShellWord(b.Queue)+"`.")
 		}
-		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, strconv.Itoa(b.Waiting), strconv.Itoa(b.AtWorkers), dead)
+		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, waiting, strconv.Itoa(b.AtWorkers), dead)
 	}
 	for _, problem := range problems {
 		t.row(problem)
