@@ -94,13 +94,16 @@ func (w *stallWatch) update(found []rabbit.Stall, now time.Time, lookup leaseLoo
 	w.latest.Store(&all)
 }
 
-// watchStalls keeps s.stalls up to date until ctx is done.
+// watchStalls keeps s.stalls up to date, and reports them to the job table, until ctx is done.
 func (s *Sidecar) watchStalls(ctx context.Context) {
 	defer s.stalls.latest.Store(nil)
 	for s.opts.Rabbit != nil && s.opts.Why != nil && retry.Sleep(ctx, stallCheckInterval) {
 		check, cancel := context.WithTimeout(ctx, stallCheckInterval)
 		s.stalls.update(s.opts.Rabbit.Stalls(), time.Now(), func(id leaseclient.Identity) (*why.Lease, error) { return s.opts.Why.ActiveLease(check, id) })
 		cancel()
+		for _, stall := range s.stalls.current() {
+			s.jobs.RecordQueueStalled(stall.Identity)
+		}
 	}
 }
 

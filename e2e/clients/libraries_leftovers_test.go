@@ -70,6 +70,23 @@ func TestLeftoverThreadOverwritesNoLaterJob(t *testing.T) {
 	}
 }
 
+func TestHeldBackKeyDoesNotStallItsQueue(t *testing.T) {
+	t.Parallel()
+	const prefetch = 16
+	noLookAhead := harness.LibraryPolicy{Queue: "look_ahead: 0, look_past: 0"}
+	x := newFixture(t, harness.InstallLibrary(t, "Node"), libraryScenario{policy: noLookAhead})
+	x.interruptAndRetry()
+	next := x.worker.SendControlled(harness.LibraryJob{Target: "a"})
+	for range prefetch - 1 {
+		x.worker.SendControlled(harness.LibraryJob{Target: "a"})
+	}
+	otherKey := x.worker.SendControlled(harness.LibraryJob{Target: "b"})
+
+	next().End()
+
+	x.requireWriteAccepted(otherKey(), "b")
+}
+
 func TestCeleryTaskWhoseProcessExitsHoldsBackNoJob(t *testing.T) {
 	t.Parallel()
 	x := newFixture(t, harness.InstallLibrary(t, "Celery"), libraryScenario{flags: []string{"-c", "1"}})

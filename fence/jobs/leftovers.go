@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -15,7 +17,8 @@ import (
 // the attempt was waiting for then keeps running, and its writes look like those of the key's next
 // job unless they carry a lease ID. If the worker has made a write without a lease ID, it therefore
 // receives no later job for that key until the job timeout has passed since the loss. Those jobs are
-// requeued for other replicas. The wait is over sooner if the worker is restarted or exits.
+// requeued for other replicas. The wait is over sooner if the worker is restarted or exits, or if the
+// waiting jobs stall their queue.
 //
 // The library announces an interruptible attempt when it starts, because the worker's requeue can
 // overtake anything that the library sends after the loss.
@@ -112,6 +115,24 @@ func (j *job) recordLeftoverRetried() {
 	if l := j.t.leftovers[j.key.id]; l != nil {
 		delete(l.unretried, j.Digest)
 	}
+}
+
+// RecordQueueStalled records that the waiting jobs of a key keep the sidecar from fetching jobs for
+// other keys. If only a leftover holds them back, and no other replica is running them, the leftover
+// ends early, because it may cost no more than its own key.
+func (t *Table) RecordQueueStalled(id leaseclient.Identity) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l, all := t.leftovers[id], t.jobsOf(id)
+	isHeldBack := func(j *job) bool { return j.waitReason == whyStaleAttempt && j.blockingLeftover() != nil }
+	hasStarted := func(j *job) bool { return j.state >= ready }
+	if l == nil || t.now() < l.history.servedUntil || !slices.ContainsFunc(all, isHeldBack) || slices.ContainsFunc(all, hasStarted) {
+		return
+	}
+	t.opts.Logger.Warn("no longer holding back a key after an interrupted attempt, because its jobs have stalled their queue; "+
+		"a thread of that attempt could still overwrite their results, so send the lease ID with every write",
+		zap.String("target_id", id.TargetID), zap.String("queue", l.latest.Queue))
+	t.endLeftovers(func(o *leftover) bool { return o == l })
 }
 
 // endLeftovers forgets the leftovers for which ended returns true, and wakes the jobs that they held

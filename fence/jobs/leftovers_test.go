@@ -150,6 +150,22 @@ func TestLeftoverHoldsBackJobs(t *testing.T) {
 		s.interrupt(s.startInterruptible(s.delivers("1")))
 		s.latestOfOthers = func() (string, error) { return "lease_of_another_replica", nil }
 
-		assert.ErrorIs(t, s.awaitFor(s.delivers("2"), time.Second), jobs.ErrNeedsOtherReplica)
+		next := s.delivers("2")
+		assert.ErrorIs(t, s.awaitFor(next, time.Second), jobs.ErrNeedsOtherReplica)
+		s.table.RecordQueueStalled(s.status("a").Identity)
+		assert.ErrorIs(t, s.awaitFor(next, time.Second), jobs.ErrNeedsOtherReplica, "even if they stall the queue")
+	})
+	runScripted(t, "until they stall their queue", byIdentity, func(t *testing.T, s *scriptedSidecar) {
+		s.interrupt(s.startInterruptible(s.delivers("1")))
+		retry, key := s.startInterruptible(s.redelivers("1")), s.status("a").Identity
+		next := s.delivers("2")
+		require.Error(t, s.awaitFor(next, time.Second))
+		s.table.RecordQueueStalled(key) // the retry is the cause
+		retry.Complete()
+		require.ErrorIs(t, s.awaitFor(next, time.Second), jobs.ErrBlockedByStaleAttempt)
+
+		s.table.RecordQueueStalled(key)
+
+		assert.Less(t, s.timeToLease(next), time.Second)
 	})
 }

@@ -22,3 +22,9 @@
   to: 'case j.sentLeaseID'
   package: fence/jobs
   test: TestJobThatOmitsItsLeaseIDIsRetriedOnce
+- rule: a held-back key doesn't stall its queue
+  file: fence/jobs/leftovers.go
+  from: 'return o == l }'
+  to: 'return o == nil }'
+  package: fence/jobs
+  test: TestLeftoverHoldsBackJobs
