@@ -133,7 +133,7 @@ func TestRepublishedJobKeepsItsMessageAndReachesNoOtherQueue(t *testing.T) {
 	_, jobs := n.consumer(1, false)
 	d := gets(t, jobs, "0")
 	assert.Equal(t, []string{"amq.topic", key, "m", "r", sent.UserId}, []string{d.Exchange, d.RoutingKey, d.MessageId, d.ReplyTo, d.UserId})
-	assert.EqualValues(t, 1, d.Headers[wire.HeaderCopies])
+	assert.Equal(t, "1", d.Headers[wire.HeaderCopies], "some consumers accept only strings")
 	other, err := n.direct.QueueDeclarePassive(sibling, false, false, false, false, nil)
 	must(t, err)
 	assert.Equal(t, 1, other.Messages, "the messages of the other subscriber")

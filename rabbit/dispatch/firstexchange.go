@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"math"
+	"strconv"
 	"strings"
 
 	"github.com/starintel/fencerider/fence/policy"
@@ -34,8 +35,11 @@ func isRepublished(m policy.Delivery) bool {
 // republished job also counts as a redelivery, so that it finds the requeue marker of its original.
 func (a *Arrival) restoreExchange() {
 	if isRepublished(a.message) {
-		copies, _ := a.intHeader(wire.HeaderCopies)
-		a.copies.earlier, a.redelivered = max(copies, 0), true
+		a.redelivered = true
+		if a.message.Header != nil {
+			copies, _ := strconv.Atoi(a.message.Header(wire.HeaderCopies).Text)
+			a.copies.earlier = max(copies, 0)
+		}
 	}
 	if first := FirstExchange(a.message); first != a.message.Exchange {
 		a.message.Exchange, a.frames[0] = first, wire.WithExchange(a.frames[0], first)

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/starintel/fencerider/rabbit/wire"
@@ -157,7 +158,7 @@ func (r *Republication) Next() (copies []wire.Copy) {
 			continue
 		}
 		added := wire.AppendTextField(nil, wire.HeaderFirstExchange, m.Exchange)
-		added = wire.AppendIntField(added, wire.HeaderCopies, int64(a.copies.earlier+1))
+		added = wire.AppendTextField(added, wire.HeaderCopies, strconv.Itoa(a.copies.earlier+1))
 		copies = append(copies, wire.Copy{RoutingKey: m.RoutingKey, Properties: props.Rewrite(isReplaced, added, ""), Body: m.Body})
 		a.copies.inFlight, r.window, size = true, append(r.window, a), size+a.size
 	}

@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"slices"
+	"strconv"
 	"testing"
 	"time"
 
@@ -16,7 +17,7 @@ import (
 func republished(name string, copies int) message {
 	m := withRequeues(name, RepublishAt)
 	m.exchange = new(wire.RepublishExchangePrefix + "jobs")
-	m.headers = slices.Concat(m.headers, text(wire.HeaderFirstExchange, "exchange"), wire.AppendIntField(nil, wire.HeaderCopies, int64(copies)))
+	m.headers = slices.Concat(m.headers, text(wire.HeaderFirstExchange, "exchange"), text(wire.HeaderCopies, strconv.Itoa(copies)))
 	return m
 }
 

@@ -4,7 +4,8 @@ package wire
 // the job through an exchange of its own.
 const HeaderFirstExchange = "x-fencerider-exchange"
 
-// HeaderCopies counts how often sidecars have republished a waiting job.
+// HeaderCopies counts how often sidecars have republished a waiting job. It is text, because some
+// consumers accept only headers that are strings.
 const HeaderCopies = "x-fencerider-copies"
 
 const (

@@ -45,7 +45,7 @@ func TestRepublishedJobIsResentLikeItsOriginal(t *testing.T) {
 		{"amq.direct", r.key, "amq.direct", nil},
 		{r.exchange, r.key, resendExchange(r.Queues), amqp091.Table{wire.HeaderFirstExchange: r.exchange}},
 	} {
-		copied := amqp091.Publishing{Headers: amqp091.Table{wire.HeaderFirstExchange: c.first, wire.HeaderCopies: int64(10)}}
+		copied := amqp091.Publishing{Headers: amqp091.Table{wire.HeaderFirstExchange: c.first, wire.HeaderCopies: "10"}}
 		require.NoError(t, r.channel.Publish(republish, c.key, false, false, copied))
 		require.NoError(t, r.get(r.Queue).Reject(false))
 		r.awaitLength(r.deadQueue(), 1)
