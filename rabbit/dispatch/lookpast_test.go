@@ -176,3 +176,29 @@ func TestPollIsAnsweredWhileABacklogIsStillArriving(t *testing.T) {
 		o.forget()
 	}
 }
+
+func TestDelayedJobBecomesDueBesideABacklog(t *testing.T) {
+	o := behindOwnJob(t, 1_000, message{name: "a1"})
+	o.due["b"] = o.now.Add(time.Minute)
+	o.deliverLookAhead("b")
+	o.fillBatches(2_000)
+
+	o.pass(time.Minute)
+
+	assert.Contains(t, o.awaited, "b")
+}
+
+func TestDelayedJobsOfOneKeyAreLookedPastUpToTheLimit(t *testing.T) {
+	const limit = 200
+	o := consuming(t, "jobs", consumerPrefetch(2))
+	o.rule.LookAhead, o.rule.LookPast, o.rule.OnePerKey = 32, limit, true
+	o.due["a"], o.due["b"] = o.now.Add(time.Minute), o.now.Add(time.Minute)
+	o.deliver(slices.Repeat([]string{"a"}, limit)...)
+	o.deliver("b")
+	o.deliver(slices.Repeat([]string{"a"}, limit)...)
+
+	o.pass(time.Minute)
+
+	assert.Contains(t, o.awaited, "b")
+	assert.Len(t, Of(o.ch).held.queue, limit+maxDueHeld+1)
+}
