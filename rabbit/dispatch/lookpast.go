@@ -140,6 +140,13 @@ func (s *Dispatcher) lookPastBatch(ch *Channel, v *heldSummary, from *source) in
 	return min(max(needed, followers-p.base), maxLookPastBatch, fits, spare)
 }
 
+// overshoots reports whether a new delivery is part of a batch that has got past its backlog, and
+// has already brought enough jobs to fill the worker. Idle replicas should get such a job.
+func (ch *Channel) overshoots(a *Arrival) bool {
+	inBatch := a.viaLookAhead || ch.consumers.lookPastCredit > 0 && ch.consumers.globalPrefetch > 0 && !a.from.get
+	return inBatch && ch.held.followers() > 0 && a.from.held.mayStart() >= ch.prefetchRoom(a.from)
+}
+
 // observe records that a backlog is keeping the worker idle.
 func (p *lookPast) observe(now time.Time, followers, spare int) {
 	if now.Sub(p.lastIdleAt) > lookPastResetAfter {

@@ -202,3 +202,31 @@ func TestDelayedJobsOfOneKeyAreLookedPastUpToTheLimit(t *testing.T) {
 	assert.Contains(t, o.awaited, "b")
 	assert.Len(t, Of(o.ch).held.queue, limit+maxDueHeld+1)
 }
+
+// The last batch reaches beyond the backlog, and takes jobs that idle replicas could run.
+func TestJobsThatABatchFetchedInExcessAreRequeued(t *testing.T) {
+	for name, prefetch := range map[string]wire.Qos{"per consumer": consumerPrefetch(2), "global": globalPrefetch(2)} {
+		o := consuming(t, "jobs", prefetch)
+		o.rule.LookAhead, o.rule.LookPast, o.rule.OnePerKey = 32, 1_000, true
+		o.handOut("a0")
+		o.deliver("a1")
+		o.pass(lookPastDelay)
+		o.fillBatches(4)
+		consumer := when(!prefetch.Global, o.spare)
+
+		// The messages arrive in one read, so the loop doesn't call ToBroker between them.
+		for _, job := range []string{"b", "c", "d"} {
+			for _, f := range o.frames(message{name: job, consumer: consumer}) {
+				_, err := o.FromBroker(f)
+				require.NoError(t, err)
+			}
+		}
+		o.advance()
+		o.grant("b")
+		o.pass(minHoldTime)
+		o.pass(creditPause)
+
+		assert.Subset(t, o.lines, []string{"broker: requeue 8", "broker: requeue 9"}, name)
+		assert.Len(t, Of(o.ch).held.queue, 5, "%s: the backlog stays", name)
+	}
+}
