@@ -132,5 +132,5 @@ func TestBacklogCountsTasksThatAreNotYetDue(t *testing.T) {
 		require.NoError(t, w.Channel.Publish("", w.Queue+"-jobs", false, false, amqp091.Publishing{Headers: headers}))
 	}
 
-	waitForCommandOutput(k.Sidecar, "sidecars --json", `"waiting_in_sidecars": 0, "at_workers": 0, "delayed": 3`)
+	waitForCommandOutput(k.Sidecar, "sidecars --json", `"waiting_in_sidecars":0,"at_workers":0,"delayed":3`)
 }
