@@ -175,10 +175,10 @@ func (h *hostedSite) runAsAccount(commands string, texts ...string) string {
 // hostedSetup returns the setup command below a heading, plus the page's flag for a private
 // certificate authority.
 func (h *hostedSite) hostedSetup(heading string) string {
-	return strings.TrimSpace(h.step(heading)[0]) + " " + h.inlineCommand(productionPage, "On a hosted broker", "--set FENCERIDER_AMQP_CA_FILE=")
+	return strings.TrimSpace(h.codeBlocks(h.files+"/"+setupPage, heading)[0]) + " " + h.inlineCommand(setupPage, "On a hosted broker", "--set FENCERIDER_AMQP_CA_FILE=")
 }
 
-// setUpAsAdministrator follows docs/production.md#on-a-hosted-broker.
+// setUpAsAdministrator follows docs/setup.md#on-a-hosted-broker.
 func (h *hostedSite) setUpAsAdministrator() {
 	h.grant("administrator", ".*", ".*", ".*")
 	setup := h.hostedSetup("On a hosted broker") + h.ownOptions()
@@ -193,7 +193,7 @@ func (h *hostedSite) runWithAnAdministrator() {
 }
 
 // runWithoutAnAdministrator gives the account only the permissions in the table of
-// docs/production.md#on-a-hosted-broker-without-an-administrator, one column after the other.
+// docs/setup.md#on-a-hosted-broker-without-an-administrator, one column after the other.
 func (h *hostedSite) runWithoutAnAdministrator() {
 	jobs, dead := regexp.QuoteMeta(h.Queue), regexp.QuoteMeta(h.Queue+".dead")
 	only := func(names ...string) string { return "^(" + strings.Join(names, "|") + ")$" }
@@ -219,7 +219,7 @@ func (h *hostedSite) runWithoutAnAdministrator() {
 	h.cancelAndDrop(worker)
 }
 
-// createDeadLetterQueue follows docs/production.md#create-a-dead-letter-queue-without-an-administrator.
+// createDeadLetterQueue follows docs/setup.md#create-a-dead-letter-queue-without-an-administrator.
 // It runs the page's checks before and after the job queue gets its dead-letter exchange.
 func (h *hostedSite) createDeadLetterQueue() {
 	const heading = "Create a dead-letter queue without an administrator"
@@ -228,10 +228,10 @@ func (h *hostedSite) createDeadLetterQueue() {
 	_, err := h.Channel.QueueDeclare(dead, true, false, false, false, nil)
 	require.NoError(h.T, err)
 	require.NoError(h.T, h.Channel.QueueBind(dead, "", exchange, false, nil))
-	address := h.names.Replace(strings.Replace(h.inlineCommand(productionPage, heading, "https://USER:"), ":PASSWORD", "", 1))
+	address := h.names.Replace(strings.Replace(h.inlineCommand(setupPage, heading, "https://USER:"), ":PASSWORD", "", 1))
 	h.write("management-url", strings.Replace(address, "@", ":"+hostedPassword+"@", 1)+"\n")
-	checks := h.commandsUnder(productionPage, heading)
-	warning := h.names.Replace(fencedBlock(h.T, h.files+"/"+productionPage, heading, "text"))
+	checks := h.commandsUnder(setupPage, heading)
+	warning := h.names.Replace(fencedBlock(h.T, h.files+"/"+setupPage, heading, "text"))
 
 	// The count succeeds without a dead-letter exchange, so only doctor reveals the mistake.
 	h.runAsAccount(checks, "dead letters: 0", warning)
@@ -244,7 +244,7 @@ func (h *hostedSite) createDeadLetterQueue() {
 		output := h.runAsAccount(checks, "dead letters: 0", "no job queue is a quorum queue")
 		return !strings.Contains(output, "rabbitmq: dead letters: "+h.Queue)
 	})
-	h.start(fencedBlock(h.T, h.files+"/"+productionPage, heading, "sh")).expectSlowExit(0, "dead letters: 0")
+	h.start(fencedBlock(h.T, h.files+"/"+setupPage, heading, "sh")).expectSlowExit(0, "dead letters: 0")
 }
 
 // resendRejectedJob makes the worker reject a job because of a mistake in the policy. It then

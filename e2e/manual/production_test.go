@@ -20,7 +20,7 @@ import (
 	"github.com/starintel/fencerider/leaseclient/leasetest"
 )
 
-const productionPage, runbookPage = "docs/production.md", "docs/runbook.md"
+const productionPage, setupPage, runbookPage = "docs/production.md", "docs/setup.md", "docs/runbook.md"
 
 // emptyValkey starts a Valkey with its defaults and an administrator's password, and returns its address.
 func emptyValkey(t *testing.T, password string) *valkeyServer {

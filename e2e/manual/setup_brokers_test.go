@@ -71,7 +71,7 @@ func TestSetupWithoutAnAdministratorOfRabbitMQSaysHowToContinue(t *testing.T) {
 	password, _ := s.AMQP.User.Password()
 	s.write("tenant", password)
 	s.start("cp " + examplePolicy + " policy.yaml").expectExit(0)
-	printed, _, _ := strings.Cut(s.commandsUnder(productionPage, "On a hosted broker without an administrator"), "--set")
+	printed, _, _ := strings.Cut(s.commandsUnder(setupPage, "On a hosted broker without an administrator"), "--set")
 	setup := printed + passwordFiles + " --user " + s.user + " --set FENCERIDER_COUCH_LISTEN=" + s.couchListen
 
 	refused := s.start(setup+" --queue "+s.Queue+" --rabbitmq "+s.AMQP.Host+" --rabbitmq-password-file tenant"+

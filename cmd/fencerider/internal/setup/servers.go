@@ -320,7 +320,7 @@ func (r *runner) checkRabbitMQ(ctx context.Context) error {
 // adviceWithoutAdministrator returns instructions for setting up a deployment with an existing
 // RabbitMQ user, for operators who have no administrator account on the broker.
 func (r *runner) adviceWithoutAdministrator() string {
-	const manual = "docs/production.md#on-a-hosted-broker-without-an-administrator"
+	const manual = "docs/setup.md#on-a-hosted-broker-without-an-administrator"
 	if r.databases == nil { // with no --database, setup can't be rerun without --rabbitmq
 		return "If you have no RabbitMQ administrator account, let the sidecars use an existing user " +
 			"and write their settings by hand: " + manual
