@@ -17,6 +17,9 @@ var (
 // URLs masks the credentials, secret parameters and webhook tokens in the URLs that text contains.
 // It is meant for identifying text such as a job title, which must remain recognizable. Unlike
 // [Text], it therefore doesn't mask ordinary words or other query values.
+//
+// Harmless text around an @ can look like credentials, and is masked too. For example,
+// docker://nginx@sha256:ab12cd becomes docker://***@sha256:***.
 func URLs(text string, mayBeTruncated bool) string {
 	if !strings.ContainsAny(text, "/@=") {
 		return text
