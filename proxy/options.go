@@ -26,6 +26,7 @@ import (
 	"github.com/starintel/fencerider/proxy/roster"
 	"github.com/starintel/fencerider/proxy/why"
 	"github.com/starintel/fencerider/rabbit"
+	"github.com/starintel/fencerider/rabbit/dispatch"
 )
 
 // Gate is a [fence.Gate] plus the methods that the sidecar needs to run, monitor and drain it. It
@@ -55,6 +56,8 @@ type Rabbit interface {
 	// Stalls returns the queues from which a limit keeps the proxy from fetching more jobs, although
 	// the worker has room.
 	Stalls() []rabbit.Stall
+	// PossibleStalls returns the consumers whose queue is either stalled or empty.
+	PossibleStalls() []dispatch.Stall
 	// DelayedJobs returns how many jobs of each queue are waiting for their countdown or ETA.
 	DelayedJobs() map[jobs.QueueID]int
 	// LeaseLost handles the deliveries that depended on a lease that is now lost. Depending on the

@@ -104,6 +104,12 @@ func (s *Sidecar) watchStalls(ctx context.Context) {
 		for _, stall := range s.stalls.current() {
 			s.jobs.RecordQueueStalled(stall.Identity)
 		}
+		// These aren't reported to operators, but holding back one key must not risk stopping others.
+		for _, stall := range s.opts.Rabbit.PossibleStalls() {
+			if time.Since(stall.Since) >= roster.StalledAfter {
+				s.jobs.RecordQueueStalled(stall.Key)
+			}
+		}
 	}
 }
 

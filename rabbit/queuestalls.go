@@ -41,7 +41,20 @@ func (s *Server) Stalls() (all []Stall) {
 	return all
 }
 
-// publishStalls makes the connection's stalls available to [Server.Stalls].
+// PossibleStalls returns the consumers that, as of the latest tick, were either stalled behind a
+// single active consumer's backlog or had emptied their queue; see [dispatch.Dispatcher.PossibleStalls].
+func (s *Server) PossibleStalls() (all []dispatch.Stall) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		if stalls := c.possibleStalls.Load(); stalls != nil {
+			all = append(all, *stalls...)
+		}
+	}
+	return all
+}
+
+// publishStalls makes the connection's stalls available to [Server.Stalls] and [Server.PossibleStalls].
 func (c *conn) publishStalls() {
 	var all []Stall
 	for _, stall := range c.loop.dispatch.Stalls() {
@@ -51,4 +64,5 @@ func (c *conn) publishStalls() {
 		all = append(all, Stall{c.vhost, stall})
 	}
 	c.stalls.Store(&all)
+	c.possibleStalls.Store(new(c.loop.dispatch.PossibleStalls()))
 }

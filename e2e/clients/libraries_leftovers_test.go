@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -73,18 +74,25 @@ func TestLeftoverThreadOverwritesNoLaterJob(t *testing.T) {
 func TestHeldBackKeyDoesNotStallItsQueue(t *testing.T) {
 	t.Parallel()
 	const prefetch = 16
-	noLookAhead := harness.LibraryPolicy{Queue: "look_ahead: 0, look_past: 0"}
-	x := newFixture(t, harness.InstallLibrary(t, "Node"), libraryScenario{policy: noLookAhead})
-	x.interruptAndRetry()
-	next := x.worker.SendControlled(harness.LibraryJob{Target: "a"})
-	for range prefetch - 1 {
-		x.worker.SendControlled(harness.LibraryJob{Target: "a"})
+	for name, scenario := range map[string]libraryScenario{
+		"no look-ahead":                        {policy: harness.LibraryPolicy{Queue: "look_ahead: 0, look_past: 0"}},
+		"an undeclared single active consumer": {queue: amqp091.Table{"x-single-active-consumer": true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			x := newFixture(t, harness.InstallLibrary(t, "Node"), scenario)
+			x.interruptAndRetry()
+			next := x.worker.SendControlled(harness.LibraryJob{Target: "a"})
+			for range prefetch - 1 {
+				x.worker.SendControlled(harness.LibraryJob{Target: "a"})
+			}
+			otherKey := x.worker.SendControlled(harness.LibraryJob{Target: "b"})
+
+			next().End()
+
+			x.requireWriteAccepted(otherKey(), "b")
+		})
 	}
-	otherKey := x.worker.SendControlled(harness.LibraryJob{Target: "b"})
-
-	next().End()
-
-	x.requireWriteAccepted(otherKey(), "b")
 }
 
 func TestCeleryTaskWhoseProcessExitsHoldsBackNoJob(t *testing.T) {

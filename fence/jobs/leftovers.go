@@ -129,7 +129,7 @@ func (t *Table) RecordQueueStalled(id leaseclient.Identity) {
 	if l == nil || t.now() < l.history.servedUntil || !slices.ContainsFunc(all, isHeldBack) || slices.ContainsFunc(all, hasStarted) {
 		return
 	}
-	t.opts.Logger.Warn("no longer holding back a key after an interrupted attempt, because its jobs have stalled their queue; "+
+	t.opts.Logger.Warn("no longer holding back a key after an interrupted attempt, because its jobs may have stalled their queue; "+
 		"a thread of that attempt could still overwrite their results, so send the lease ID with every write",
 		zap.String("target_id", id.TargetID), zap.String("queue", l.latest.Queue))
 	t.endLeftovers(func(o *leftover) bool { return o == l })

@@ -68,6 +68,21 @@ func (s *Dispatcher) Stalls() (all []Stall) {
 	return all
 }
 
+// PossibleStalls returns the consumers that may be stalled although [Dispatcher.Stalls] can't tell.
+// Their prefetch is full of jobs that can't start, and no look-ahead consumer has received anything.
+// Their queue is then either empty, or has a single active consumer. Limit is always zero.
+func (s *Dispatcher) PossibleStalls() (all []Stall) {
+	for ch := range s.channels {
+		for _, from := range ch.consumers.leased {
+			isFull := from.hasHeld() && from.saturated() && from.held.mayStart() == 0
+			if isFull && !ch.mayCompete(from) && ch.wantsJob(from, s.rules.Now()) {
+				all = append(all, Stall{Queue: from.Name, Key: ch.held.busiestKey(from), Waiting: len(from.held.all), Since: from.progressAt})
+			}
+		}
+	}
+	return all
+}
+
 // wantsJob reports whether the worker has room for a job of a consumer, or keeps polling for one.
 func (ch *Channel) wantsJob(from *source, now time.Time) bool {
 	if from.get {
