@@ -192,7 +192,7 @@ func TestRequestAtALimitIsSentAndOneBeyondItIsRefused(t *testing.T) {
 		"time of a memo":         {1e6, 1e6 - 1, func(n int) error { return errorOf(s.KeepMemo(ctx, "scope", "a", "b", time.Duration(n))) }},
 		"bytes of a report":      {256<<10 - 1, 256 << 10, func(n int) error { return s.PutReport(ctx, "p", "a", text(n), time.Hour) }},
 		"time of a report":       {1e6, 1e6 - 1, func(n int) error { return s.PutReport(ctx, "p", "a", "b", time.Duration(n)) }},
-		"claimed turns":          {256, 257, func(n int) error { return turn(ids(n)...) }},
+		"claimed turns":          {1280, 1281, func(n int) error { return turn(ids(n)...) }},
 		"longest digest":         {64, 65, func(n int) error { return turn(text(n)) }},
 		"shortest digest":        {1, 0, func(n int) error { return turn(text(n)) }},
 		"last shard of a list":   {4095, 4096, func(n int) error { return list(strconv.Itoa(n) + ".") }},
