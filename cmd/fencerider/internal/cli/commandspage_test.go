@@ -47,6 +47,19 @@ func TestHelpTextSurvivesAsMarkdown(t *testing.T) {
 	}
 }
 
+func TestOnlyAWholeGroupOfSharedFlagsBecomesALink(t *testing.T) {
+	identity := sharedFlags()[0].rows
+	const ownRow = "| `--json` | print JSON |"
+
+	rows, links := withoutSharedFlags(append([]string{ownRow}, identity...))
+	assert.Equal(t, []string{ownRow}, rows)
+	assert.Equal(t, []string{"the [identity flags](#identity-flags)"}, links)
+
+	rows, links = withoutSharedFlags(identity[1:])
+	assert.Equal(t, identity[1:], rows)
+	assert.Empty(t, links)
+}
+
 // subcommands returns all visible commands below parent. Each is followed by its own subcommands.
 func subcommands(parent *cobra.Command) (all []*cobra.Command) {
 	for _, cmd := range parent.Commands() {
@@ -61,10 +74,43 @@ func subcommands(parent *cobra.Command) (all []*cobra.Command) {
 // subcommands too, but it also takes arguments.
 func onlyGroups(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
 
+// A flagGroup is a set of flags that several commands accept, and that the page describes once.
+type flagGroup struct {
+	name string // as it appears in a sentence
+	rows []string
+}
+
+// sharedFlags returns the flags that the page describes once. The identity flags omit --target,
+// whose meaning depends on the command.
+func sharedFlags() []flagGroup {
+	var identity, broker cobra.Command
+	new(identityFlags).register(identity.Flags())
+	identity.Flags().Lookup("target").Hidden = true
+	new(brokerFlags).addTo(&broker)
+	return []flagGroup{{"identity flags", flagRows(&identity)}, {"RabbitMQ access flags", flagRows(&broker)}}
+}
+
+// withoutSharedFlags removes each group of shared flags from a command's rows, and returns links to
+// the groups that it removed. A group stays in the rows if the command lacks one of its flags or
+// describes one differently.
+func withoutSharedFlags(rows []string) (own, links []string) {
+	for _, group := range sharedFlags() {
+		rest := slices.DeleteFunc(slices.Clone(rows), func(row string) bool { return slices.Contains(group.rows, row) })
+		if len(rows)-len(rest) == len(group.rows) {
+			rows = rest
+			links = append(links, fmt.Sprintf("the [%s](#%s)", group.name, anchor(group.name)))
+		}
+	}
+	return rows, links
+}
+
 // commandReference returns the generated part of docs/commands.md. It has one section for each
-// group in `fencerider --help`.
+// group in `fencerider --help`, after a section for the shared flags.
 func commandReference(root *cobra.Command) string {
-	var blocks []string
+	blocks := []string{"## Shared flags"}
+	for _, group := range sharedFlags() {
+		blocks = append(blocks, "### "+strings.ToUpper(group.name[:1])+group.name[1:], flagTable(group.rows))
+	}
 	addGroup := func(title, id string, order []string) {
 		commands := slices.DeleteFunc(slices.Clone(root.Commands()), func(c *cobra.Command) bool { return c.Hidden || c.GroupID != id })
 		slices.SortStableFunc(commands, func(a, b *cobra.Command) int { return slices.Index(order, a.Name()) - slices.Index(order, b.Name()) })
@@ -109,11 +155,15 @@ func commandSection(cmd *cobra.Command) []string {
 		}
 		blocks = append(blocks, title, codeBlock("sh", cmd.Example, "  "))
 	}
-	if rows := flagRows(cmd); rows != "" {
-		blocks = append(blocks, "| Flag | Description |\n|---|---|"+rows)
+	rows, shared := withoutSharedFlags(flagRows(cmd))
+	if len(rows) > 0 {
+		blocks = append(blocks, flagTable(rows))
 	}
 	if parent := cmd.Parent(); parent.HasParent() && parent.HasAvailablePersistentFlags() {
-		blocks = append(blocks, "This command also accepts the flags of "+commandLink(parent)+".")
+		shared = append(shared, "the flags of "+commandLink(parent))
+	}
+	if len(shared) > 0 {
+		blocks = append(blocks, "This command also accepts "+strings.Join(shared, " and ")+".")
 	}
 	return blocks
 }
@@ -123,13 +173,18 @@ func commandName(cmd *cobra.Command) string {
 }
 
 func commandLink(cmd *cobra.Command) string {
-	return fmt.Sprintf("[`%s`](#%s)", commandName(cmd), strings.ReplaceAll(commandName(cmd), " ", "-"))
+	return fmt.Sprintf("[`%s`](#%s)", commandName(cmd), anchor(commandName(cmd)))
+}
+
+func anchor(heading string) string { return strings.ToLower(strings.ReplaceAll(heading, " ", "-")) }
+
+func flagTable(rows []string) string {
+	return "| Flag | Description |\n|---|---|\n" + strings.Join(rows, "\n")
 }
 
 // flagRows returns a table row for each of the command's own flags. Like --help, it omits defaults
 // that are empty or zero.
-func flagRows(cmd *cobra.Command) string {
-	var rows strings.Builder
+func flagRows(cmd *cobra.Command) (rows []string) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Hidden || f.Name == "help" {
 			return
@@ -143,9 +198,9 @@ func flagRows(cmd *cobra.Command) string {
 		if !slices.Contains([]string{"", "false", "0", "0s", "[]"}, f.DefValue) {
 			usage += " (default `" + strings.Trim(f.DefValue, "[]") + "`)"
 		}
-		fmt.Fprintf(&rows, "\n| `%s` | %s |", name, usage)
+		rows = append(rows, fmt.Sprintf("| `%s` | %s |", name, usage))
 	})
-	return rows.String()
+	return rows
 }
 
 // codeBlock returns text as a fenced code block, with indent removed from the start of each line.
