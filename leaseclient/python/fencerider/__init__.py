@@ -15,6 +15,27 @@ the lease ID itself, or its writes could be accepted under a later job's lease. 
 or Job.call, the lease ID is added automatically, but only to HTTP requests for the host and port of
 COUCHDB_URL (localhost:5984 by default).
 
+Cleaning up after a Celery task, in the prefork pool with task_reject_on_worker_lost:
+
+- The task's finally blocks run first, and then the worker_process_shutdown handlers. task_postrun
+  handlers run if Celery terminated the task (SystemExit), but not after LeaseLost.
+- After a lost lease, all of this must finish within install's grace period. If a finally block is
+  still waiting for a subprocess by then, LeaseLost is raised again and the task has 1 more second.
+- If Celery terminates a task that holds its lease, the subprocesses are killed one grace period
+  after the finally blocks have finished. Shutdown handlers that are still running then have another
+  grace period, plus one second. After a second SIGTERM, all remaining cleanup must finish within
+  one grace period.
+- os._exit first waits for the task's subprocesses or kills them, so it can take as long as the
+  grace period.
+- A shutdown handler that awaits a stale task's coroutine must use asyncio.gather with
+  return_exceptions=True. Otherwise, the CancelledError keeps the remaining handlers from running.
+- After revoke(terminate=True), the subprocesses are suspended while the shutdown handlers run. A
+  handler that waits for one is blocked for the whole grace period. A handler that needs a response
+  from one, as multiprocessing's Pool.terminate does, doesn't finish before the process exits.
+- If a task replaces SystemExit with another exception, its process keeps running after the
+  subprocesses have been killed. If they belonged to a multiprocessing pool, a later call to the
+  pool's terminate method can hang.
+
 Limitations:
 
 - Python 3.10 doesn't count task cancellations. On that version, if you cancel() a task inside
