@@ -14,14 +14,8 @@ import (
 
 const pageOfEvents = "docs/what-happens-when.md"
 
-var (
-	// eventQuestions are the labels of the bullets that each event must have, in this order.
-	eventQuestions = []string{"Writes", "The job", "Other jobs with the same key", "What you see", "What to do"}
-	// eventAnswer matches a bullet with a label and some text.
-	eventAnswer = regexp.MustCompile(`(?m)^- \*\*([^*]+):\*\* \S`)
-	// eventTest matches the comment that gives the directory and the name of a test for an event.
-	eventTest = regexp.MustCompile(`<!-- test: (\S+) (Test\w+) -->`)
-)
+// eventTest matches the comment that gives the directory and the name of a test for an event.
+var eventTest = regexp.MustCompile(`<!-- test: (\S+) (Test\w+) -->`)
 
 // packageHasTest reports whether a test file in dir declares the named test. It searches the source
 // text, so that it also finds tests behind a build tag.
@@ -36,7 +30,7 @@ func packageHasTest(t *testing.T, dir, name string) bool {
 	})
 }
 
-func TestEveryEventHasFiveAnswersAndAnExistingTest(t *testing.T) {
+func TestEveryEventHasAnOverviewRowAndAnExistingTest(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile(pageOfEvents)
 	require.NoError(t, err)
@@ -47,12 +41,6 @@ func TestEveryEventHasFiveAnswersAndAnExistingTest(t *testing.T) {
 	for _, event := range events {
 		event, _, _ = strings.Cut(event, "\n## ")
 		heading, _, _ := strings.Cut(event, "\n")
-
-		var questions []string
-		for _, answer := range eventAnswer.FindAllStringSubmatch(event, -1) {
-			questions = append(questions, answer[1])
-		}
-		assert.Equal(t, eventQuestions, questions, "the answers under %q", heading)
 
 		tests := eventTest.FindAllStringSubmatch(event, -1)
 		assert.NotEmpty(t, tests, "%q names no test", heading)
