@@ -57,7 +57,6 @@ jobs:
           name: output-${{ job.check_run_id }}
           path: |
             .cache/tests.json
-            .cache/released
             nemesis-report.*
             **/testdata/fuzz
           include-hidden-files: true

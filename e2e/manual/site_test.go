@@ -73,7 +73,7 @@ func (s *site) useServers(valkey *valkeyServer, further ...string) {
 		"=rabbitmqctl", "='"+s.rabbitmqctl+"'", "--rabbitmqctl rabbitmqctl", "--rabbitmqctl '"+s.rabbitmqctl+"'"+s.ownOptions(),
 		"127.0.0.1:5985", s.couchListen, "127.0.0.1:5673", s.amqpListen,
 		"127.0.0.1:5986", harness.FreeAddr(s.T), "127.0.0.1:5674", harness.FreeAddr(s.T), "127.0.0.1:9465", harness.FreeAddr(s.T),
-		"celery -A", "python3 -m celery -A", "celery call", "python3 -m celery call",
+		"celery -A", "python3 -m celery -A", "celery -b", "python3 -m celery -b", "celery call", "python3 -m celery call",
 		"_user=fencerider", "_user="+s.user, "http://fencerider@", "http://"+s.user+"@", "amqp://fencerider@", "amqp://"+s.user+"@",
 		"results", s.DB, "jobs", s.Queue,
 	)...)
