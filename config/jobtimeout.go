@@ -1,5 +1,10 @@
 package config
 
+import "time"
+
+// CappedJobTimeout returns the job timeout, limited to the maximum lifetime of a lease.
+func (c *Config) CappedJobTimeout() time.Duration { return min(c.JobTimeout, c.MaxLifetimeCeiling) }
+
 // JobTimeoutName returns the name of the variable that sets [Config.JobTimeout]:
 // FENCERIDER_JOB_TIMEOUT or its alias FENCERIDER_LEND_HOLD. Messages must use this name, so that
 // they refer to the variable that the user actually set.

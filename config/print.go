@@ -67,7 +67,7 @@ func (c *Config) describeUnset(variable string) string {
 	case name == "JOB_TIMEOUT" && !c.IsJobTimeoutSet():
 		return fmt.Sprintf("the timeout is %v for jobs whose policy rule has yield_after (which the key field implies), "+
 			"and %v for other jobs",
-			c.MaxLifetimeCeiling, min(c.JobTimeout, c.MaxLifetimeCeiling))
+			c.MaxLifetimeCeiling, c.CappedJobTimeout())
 	case name == "LEND_HOLD" && !c.IsJobTimeoutSet():
 		return "it is an alias of " + Prefix + "JOB_TIMEOUT"
 	case name == "EFFECT_MAX_BYTES":

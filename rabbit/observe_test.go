@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs/timelimit"
 	"github.com/starintel/fencerider/fence/observe"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/fence/traffic"
@@ -50,7 +51,7 @@ func newObserved(t *testing.T, section string, mod ...func(*Options)) *observed 
 	o.dialogue = newScripted(t, script{policy: p, gate: lostGate(), options: func(to *Options) {
 		to.Observe = observe.New(observe.Options{
 			Leases: knownLeases{leasesOf("held", "lost")}, Policy: to.Policy, Traffic: o.traffic,
-			JobTimeout: time.Hour, Now: time.Now, Logger: zap.NewNop(),
+			Timeouts: timelimit.Settings{Timeout: time.Hour}, Now: time.Now, Logger: zap.NewNop(),
 		})
 		to.Logger, to.Jobs = zap.New(core), &otherJobs{}
 		to.OnResult = func(v fence.WriteResult) {

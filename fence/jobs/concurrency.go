@@ -25,7 +25,7 @@ func (j *job) mayBeOvertaken() bool {
 	// Under yield_after, the key's holder only times out if it sees someone waiting, and it can't
 	// see a job that isn't reported to the store. A hung holder would keep its lease for as long as
 	// this worker is busy. So report the job once it has waited for the yield_after time.
-	if limit := j.Decision.YieldAfter; limit > 0 && j.t.now() >= j.since+limit {
+	if limit := j.limit.Rule().YieldAfter; limit > 0 && j.t.now() >= j.since+limit {
 		return false
 	}
 	// Don't report the job unless Await is in progress, which means that its worker has a free

@@ -56,7 +56,7 @@ func TestWriteOfJobAtWorkerGetsNoAdviceWhileStaleAttemptMayRun(t *testing.T) {
 	w.Close()
 	assert.Empty(t, w.adviceFor(t, "hand", "x"))
 
-	w.now = w.now.Add(w.o.opts.JobTimeout)
+	w.now = w.now.Add(w.o.opts.Timeouts.Timeout)
 	assert.Contains(t, w.adviceFor(t, "hand", "x"), "unleased_writes: pass")
 }
 

@@ -22,7 +22,7 @@ func (o *Observer) recordStale(all []*job) {
 	for _, j := range all {
 		if j.elem != nil {
 			o.stale[maphash.Comparable(o.seed, j.id)] = true
-			o.staleUntil = o.opts.Now().Add(o.opts.JobTimeout)
+			o.staleUntil = o.opts.Now().Add(j.timeouts.Timeout)
 		}
 	}
 }

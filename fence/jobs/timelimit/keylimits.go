@@ -42,7 +42,7 @@ func (k *KeyLimits) RetainUntil() time.Duration { return k.retainUntil }
 // RecordFinished records which extended timeout, if any, a finished job needed. l is the job's
 // limit, and took is the duration of its final attempt.
 func (k *KeyLimits) RecordFinished(l *Limit, now, took time.Duration) {
-	ordinary := l.rule.shortestLimit()
+	ordinary := l.rule.Shortest()
 	for n := range min(l.overruns, maxOverruns) {
 		if took > scaledLimit(ordinary, n) {
 			k.until[n], k.retainUntil = now+scaledLimit(ordinary, n+1), now+ordinary
@@ -58,15 +58,4 @@ func (l *Limit) Inherit(k *KeyLimits, now time.Duration) {
 			l.overruns = max(l.overruns, n+1)
 		}
 	}
-}
-
-// shortestLimit returns the shortest time after which a job's first attempt can time out.
-func (r Rule) shortestLimit() time.Duration {
-	switch {
-	case r.YieldAfter == 0:
-		return r.Timeout
-	case r.HardLimit:
-		return min(r.Timeout, r.YieldAfter)
-	}
-	return r.YieldAfter
 }

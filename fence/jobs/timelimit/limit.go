@@ -23,19 +23,6 @@ const (
 	maxOverruns = 5
 )
 
-// Rule configures the timeouts of a job's first attempt.
-type Rule struct {
-	// Timeout is how long the attempt may run. Setting is the name of the environment variable that
-	// configures Timeout, for use in messages.
-	Timeout time.Duration
-	Setting string
-	// YieldAfter is how long others may wait for the job's key before the attempt times out, or
-	// zero for no such limit. If YieldAfter is set, Timeout is enforced only if HardLimit is also
-	// set.
-	YieldAfter time.Duration
-	HardLimit  bool
-}
-
 // Limit tracks the timeout of one job across all its attempts.
 type Limit struct {
 	rule Rule
@@ -59,8 +46,11 @@ type Limit struct {
 // New returns the Limit for a job that hasn't run yet.
 func New(r Rule) Limit { return Limit{rule: r} }
 
+// Rule returns the timeouts of the job's first attempt.
+func (l *Limit) Rule() Rule { return l.rule }
+
 // Hard reports whether an attempt times out at its deadline even if nobody is waiting for its key.
-func (l *Limit) Hard() bool { return l.rule.YieldAfter == 0 || l.rule.HardLimit }
+func (l *Limit) Hard() bool { return l.rule.Hard() }
 
 // Timeout returns the timeout of the current attempt. If the limit isn't [Limit.Hard], the attempt
 // may run longer. The value then has only two uses. It limits how long the worker may miss

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/starintel/fencerider/fence"
+	"github.com/starintel/fencerider/fence/jobs/timelimit"
 	"github.com/starintel/fencerider/fence/policy"
 	"github.com/starintel/fencerider/leaseclient"
 )
@@ -52,9 +53,10 @@ func explainDelivery(w io.Writer, p *policy.Policy, m policy.Delivery, leaseStat
 			line("ids", "execution "+cmp.Or(d.Dispatch.Execution, "generated")+", trace "+cmp.Or(d.Dispatch.Trace, "generated"))
 		}
 		either("if busy", d.Requeue, "the job is requeued after FENCERIDER_LEND_WAIT", "the job waits in the sidecar")
-		if d.YieldAfter > 0 {
+		// The sidecar's settings are unknown here, so describe the rule under the defaults.
+		if timeouts := (timelimit.Settings{}).RuleFor(d); !timeouts.Hard() {
 			line("yields", "the job loses its lease once other jobs have waited for "+
-				"its key for "+d.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
+				"its key for "+timeouts.YieldAfter.String()+"; FENCERIDER_JOB_TIMEOUT applies only if it is set")
 		}
 		if d.MaxRequeues > 0 {
 			line("if it fails", fmt.Sprintf("the sidecar rejects the job when its worker has requeued it %d times (max_requeues: %d)",
