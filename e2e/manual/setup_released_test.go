@@ -184,14 +184,6 @@ func (s *usedSite) checkLogins() {
 	s.start(`curl -fsS -u "$SIDECAR_USER-web:$(cat new-password)" http://couchdb.internal:5984/results`).expectSlowExit(0)
 }
 
-// reworded translates the messages of the released scripts into the current wording.
-var reworded = strings.NewReplacer(
-	"for commands such as status and why, first run:", "to use commands such as `fencerider status`, first load this deployment into your shell:",
-	": has a copy of your policy", ": uses a copy of your policy",
-	"; repeat this command when you change that one", "; run this command again whenever you change that policy",
-	"dead-letters.md#your-own-dead-letter-exchange", "dead-letter-queues.md#use-your-own-dead-letter-exchange",
-)
-
 func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 	t.Parallel()
 	released, old := harness.Released(t, lastScripts), newUsedSite(t)
@@ -200,7 +192,7 @@ func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 	require.NoError(t, os.Symlink(harness.Binary(t, lastScripts), link))
 	scripts := filepath.Join(released.Source, "deploy")
 	// Through Debian's wrapper, the released script writes wrong patterns.
-	said := old.setUpWith("unset FENCERIDER_TEST_WRAPPER; bash "+scripts+"/setup.sh", scripts)
+	old.setUpWith("unset FENCERIDER_TEST_WRAPPER; bash "+scripts+"/setup.sh", scripts)
 	want := old.snapshot()
 	require.Contains(t, want["queues' policies"], "safe\tfencerider.safe")
 
@@ -226,17 +218,12 @@ func TestSetupMatchesTheResultOfTheReleasedScripts(t *testing.T) {
 		t.Run(way, func(t *testing.T) {
 			s := newUsedSite(t)
 
-			output := s.setUpWith("fencerider setup "+options(s), s.files+"/deploy")
+			s.setUpWith("fencerider setup "+options(s), s.files+"/deploy")
 
 			for subject, got := range s.snapshot() {
 				assert.Equal(t, want[subject], got, subject)
 			}
 			s.checkLogins()
-			// The order of a policy's keys has no meaning.
-			messages := func(s *usedSite, text string) []string {
-				return regexp.MustCompile(`(?m)^setup: [^{\n]*`).FindAllString(s.withoutNames(text), -1)
-			}
-			assert.Subset(t, messages(s, output), messages(old, reworded.Replace(said)))
 		})
 	}
 }

@@ -80,8 +80,7 @@ const msgNotStarted = "A job can't be cancelled before it starts. Run `fenceride
 
 var msgReportFull = "the job was not found, but a sidecar has more jobs than fit in its status report (at most 500).\n" +
 	"That sidecar was asked for this key's jobs, but did not report them within " +
-	display.Duration(roster.RequestTimeout.Milliseconds()) +
-	". Run the command again, or upgrade the sidecar if it runs v0.18.0 or earlier"
+	display.Duration(roster.RequestTimeout.Milliseconds()) + ". Run the command again"
 
 // SuggestCommands prints a `fencerider cancel` command for each job in a that is blocking its key.
 // If no job is known to be blocking the key, it returns an error that explains why.

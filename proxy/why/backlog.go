@@ -24,18 +24,15 @@ const (
 	maxBrokerConnections = 4
 )
 
-// These values of [ReadyCount.Problem] explain why RabbitMQ could not be asked for a count at all.
-const (
-	problemNoBroker = "FENCERIDER_AMQP_URL is not set"
-	problemNoVHost  = "its sidecar runs an older version that doesn't report the virtual host"
-)
+// problemNoBroker is the [ReadyCount.Problem] if RabbitMQ could not be asked for a count at all.
+const problemNoBroker = "FENCERIDER_AMQP_URL is not set"
 
 // Backlog counts the unfinished jobs of one queue: those ready in RabbitMQ, waiting in sidecars and
 // at workers. The three counts don't overlap, except that the sidecars' reports can be a few
 // seconds older than RabbitMQ's count.
 type Backlog struct {
 	Queue string `json:"queue"`
-	// VHost is the queue's virtual host. It is empty if the sidecar doesn't report one.
+	// VHost is the queue's virtual host.
 	VHost string `json:"vhost,omitempty"`
 	ReadyCount
 	Waiting   int `json:"waiting_in_sidecars"`
@@ -62,9 +59,9 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 	// located is the set of queue names whose virtual host is known.
 	located := map[string]bool{}
 	for _, s := range sidecars {
-		for _, q := range queuesOf(s) {
+		for _, q := range s.Queues {
 			add(q)
-			located[q.Name] = located[q.Name] || q.VHost != ""
+			located[q.Name] = true
 		}
 	}
 	// Add the queues listed in the policy too. If all workers of a queue are down, no sidecar
@@ -80,46 +77,8 @@ func (e *Explainer) backlogs(ctx context.Context, sidecars []roster.Sidecar) []B
 	all := slices.SortedFunc(maps.Values(byQueue), func(a, b Backlog) int {
 		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.VHost, b.VHost))
 	})
-	all = slices.DeleteFunc(all, func(b Backlog) bool { return b.VHost == "" && b.Waiting+b.AtWorkers == 0 && located[b.Queue] })
 	e.countReady(ctx, all)
 	return all
-}
-
-// reportsCounts reports whether a sidecar's report includes job counts per queue. Reports from
-// v0.18.0 don't.
-func reportsCounts(s roster.Sidecar) bool { return len(s.Queues) == 0 || s.Queues[0].VHost != "" }
-
-// queuesOf returns a sidecar's queues with their job counts. For an older sidecar that reports no
-// counts, it derives them from the items in the report. In such a report, only jobs that have
-// started include their virtual host.
-func queuesOf(s roster.Sidecar) []roster.Queue {
-	if reportsCounts(s) {
-		return s.Queues
-	}
-	queues := slices.Clone(s.Queues)
-	for i := range queues {
-		q := &queues[i]
-		vhosts := map[string]bool{}
-		for _, item := range s.Items {
-			if item.Queue != q.Name {
-				continue
-			}
-			if item.VHost != "" {
-				q.VHost, vhosts[item.VHost] = item.VHost, true
-			}
-			switch item.Kind {
-			case roster.Waiting:
-				q.Waiting += item.Jobs
-			case roster.AtWorker:
-				q.AtWorker += item.Jobs
-			default:
-			}
-		}
-		if len(vhosts) > 1 {
-			q.VHost = ""
-		}
-	}
-	return queues
 }
 
 // countReady fetches each backlog's counts of ready and dead-lettered messages from RabbitMQ, using
@@ -127,12 +86,9 @@ func queuesOf(s roster.Sidecar) []roster.Queue {
 func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 	byVHost := map[string][]*Backlog{}
 	for i := range all {
-		switch b := &all[i]; {
-		case e.Broker == nil:
+		if b := &all[i]; e.Broker == nil {
 			b.Problem = problemNoBroker
-		case b.VHost == "":
-			b.Problem = problemNoVHost
-		default:
+		} else {
 			byVHost[b.VHost] = append(byVHost[b.VHost], b)
 		}
 	}
@@ -163,12 +119,9 @@ func (e *Explainer) countReady(ctx context.Context, all []Backlog) {
 
 // backlogNotes returns a note for each reason why the backlog counts may be too low.
 func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
-	var omitted, partial, observing int
+	var omitted, observing int
 	for _, s := range sidecars {
 		omitted += s.OmittedQueues
-		if !reportsCounts(s) && s.Omitted > 0 {
-			partial++
-		}
 		if s.State == condition.StateObserving {
 			observing++
 		}
@@ -178,7 +131,6 @@ func backlogNotes(sidecars []roster.Sidecar) (notes []string) {
 		one, many string
 	}{
 		{omitted, "queue omitted from a truncated sidecar report", "queues omitted from truncated sidecar reports"},
-		{partial, "older sidecar whose report is truncated", "older sidecars whose reports are truncated"},
 		{observing, "sidecar in observe mode", "sidecars in observe mode"},
 	} {
 		if gap.n > 0 {
@@ -214,7 +166,7 @@ func (t table) backlogs(all []Backlog) {
 			problems = append(problems, "Dead-lettered messages weren't counted in "+b.DeadLetteredProblem+
 				". Run `fencerider dead-letters count "+display.ShellWord(b.Queue)+"`.")
 		}
-		t.row(b.Queue, cmp.Or(b.VHost, "unknown"), ready, waiting, strconv.Itoa(b.AtWorkers), dead)
+		t.row(b.Queue, b.VHost, ready, waiting, strconv.Itoa(b.AtWorkers), dead)
 	}
 	for _, problem := range problems {
 		t.row(problem)

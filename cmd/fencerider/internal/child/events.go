@@ -234,7 +234,9 @@ func (s *stream) awaitLease(ctx context.Context, o Options) (*api.Lease, error) 
 			case e.Event == control.EventAcquired && e.Lease != nil && (e.Configured || !asks):
 				return e.Lease, nil
 			case e.Event == control.EventRefused && shown != nil:
-				return shown, nil // The sidecar is an older release that doesn't support the Begin message.
+				// The sidecar has no fixed key for this worker, but it holds a lease that was acquired
+				// through the control socket.
+				return shown, nil
 			case e.Event == control.EventRefused:
 				return nil, fmt.Errorf("%w: %s", ErrNoLease, e.Detail)
 			case e.Event == control.EventStart:
