@@ -221,7 +221,7 @@ active proctype world() {
   :: atomic { crashes < CRASHES -> crashes++; select (s : 0 .. SIDECARS - 1); printf("sidecar %d dies\n", s);
        dead[s] = true; endings = endings & ~COMMITS_OF(s); in_hand = in_hand & ~COMMITS_OF(s); s = 0 }
   :: d_step { history < FAILOVERS -> printf("the replica catches up\n"); copy(store, replica) }
-  :: d_step { history < FAILOVERS -> printf("failover\n"); excuse_losses();                    /* note.lua */
+  :: d_step { history < FAILOVERS -> printf("failover\n"); excuse_losses();                    /* record_restart.lua */
        copy(replica, store); history++; pause_left = BOUND; claimer = NOBODY; claim_left = 0; inherited = store.log;
        if :: history == FAILOVERS -> copy(no_store, replica) :: else fi }
   :: d_step { store.reserved != history ->                                                     /* reserved.lua, clock.lua */

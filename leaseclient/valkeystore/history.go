@@ -43,7 +43,7 @@ func (s *Store) recordServerChange(ctx context.Context, c call, l *layout) error
 // shard. It returns true if the server may have lost data and this call was the first to record
 // that.
 func (s *Store) recordServer(ctx context.Context, op string, l *layout, shard int) (first bool, err error) {
-	a, err := s.run(ctx, call{op: op, script: scripts.note, shard: shard}, l)
+	a, err := s.run(ctx, call{op: op, script: scripts.recordRestart, shard: shard}, l)
 	switch {
 	case err != nil:
 		// The caller's operation hasn't run yet, so report the store as unavailable rather than the

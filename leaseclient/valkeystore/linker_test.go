@@ -46,7 +46,7 @@ func TestLinkedScriptsUseOnlyTheGlobalsOfLuaAndValkey(t *testing.T) {
 	for _, l := range []*linker{plainScripts(), newLinker("starintel")} {
 		for _, file := range files {
 			name := strings.TrimSuffix(path.Base(file), ".lua")
-			if name == scripts.adoptThere.name && l.starIntel == "" {
+			if name == scripts.adoptStarIntel.name && l.starIntel == "" {
 				continue
 			}
 			read, set := globalsOf(t, name, l.script(name).source)

@@ -13,7 +13,7 @@ import (
 // [leaseclient.Turns]. Corrupt entries are skipped.
 func (s *Store) Places(ctx context.Context, id leaseclient.Identity) (leaseclient.Places, error) {
 	var all leaseclient.Places
-	a, err := s.read(ctx, call{op: "read job positions", script: scripts.places, lockKey: id.LockKey(), identity: id, success: "read"})
+	a, err := s.read(ctx, call{op: "read job positions", script: scripts.positions, lockKey: id.LockKey(), identity: id, success: "read"})
 	if err != nil {
 		return all, err
 	}

@@ -33,7 +33,7 @@ func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]lea
 		return nil, err
 	}
 	a, err := s.do(ctx, call{
-		op: "report job position", script: scripts.turn, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
+		op: "report job position", script: scripts.reportPosition, lockKey: r.Identity.LockKey(), identity: r.Identity, success: "turn",
 		args: func(*layout, int) []string { return s.reportArguments(r) },
 	})
 	if err != nil {
@@ -46,7 +46,7 @@ func (s *Store) ReportTurn(ctx context.Context, r leaseclient.TurnReport) ([]lea
 	return claimed, nil
 }
 
-// validateReport checks the parts of a report that turn.lua does not validate.
+// validateReport checks the parts of a report that report_position.lua does not validate.
 func validateReport(r leaseclient.TurnReport) error {
 	if max(len(r.Returned), len(r.Claims)) > leaseclient.MaxTurns {
 		return &leaseclient.InvalidError{
@@ -68,7 +68,7 @@ func validateReport(r leaseclient.TurnReport) error {
 	return nil
 }
 
-// reportArguments returns the arguments of turn.lua.
+// reportArguments returns the arguments of report_position.lua.
 func (s *Store) reportArguments(r leaseclient.TurnReport) []string {
 	since := ""
 	if !r.Turn.Since.IsZero() {

@@ -23,7 +23,7 @@ func (s *Store) Aside(ctx context.Context, shard int, after string, limit int) (
 		digest = digestText(after)
 	}
 	a, err := s.read(ctx, call{
-		op: op, script: scripts.aside, shard: shard, success: "listed",
+		op: op, script: scripts.quarantinedLocks, shard: shard, success: "listed",
 		args: func(*layout, int) []string { return []string{strconv.Itoa(limit), digest} },
 	})
 	if err != nil {

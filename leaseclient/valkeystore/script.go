@@ -35,35 +35,36 @@ var scripts = struct {
 	invalidate, inflight             *script
 	begin, end, receipts, batches    *script
 	claim, unclaim, unsettled        *script
-	aside, quarantined, unquarantine *script
-	note, prove, shut                *script
+	quarantinedLocks                 *script
+	quarantined, unquarantine        *script
+	recordRestart, prove, shut       *script
 	recovering, raise, recovered     *script
 	damaged, logged, open            *script
-	upgrade, writable, places        *script
+	upgrade, writable, positions     *script
 	reserving, reserved, clock       *script
 	memo, memos, outcome             *script
-	turn, waiters                    *script
+	reportPosition, waiters          *script
 	nodes, noteNodes                 *script
-	// adoptThere adopts a lease that StarIntel granted. It can only be linked for stores that share
+	// adoptStarIntel adopts a lease that StarIntel granted. It can only be linked for stores that share
 	// their locks with StarIntel.
-	adoptThere *script
+	adoptStarIntel *script
 }{
 	marker: mustScript("marker"), init: mustScript("init"), floor: mustScript("floor"),
 	acquire: mustScript("acquire"), renew: mustScript("renew"), release: mustScript("release"), inspect: mustScript("inspect"),
 	adopt: mustScript("adopt"), list: mustScript("list"), history: mustScript("history"),
 	invalidate: mustScript("invalidate"), inflight: mustScript("inflight"),
 	begin: mustScript("begin"), end: mustScript("end"), receipts: mustScript("receipts"),
-	batches: mustScript("batches"), upgrade: mustScript("upgrade"), writable: mustScript("writable"), places: mustScript("places"),
+	batches: mustScript("batches"), upgrade: mustScript("upgrade"), writable: mustScript("writable"), positions: mustScript("positions"),
 	claim: mustScript("claim"), unclaim: mustScript("unclaim"), unsettled: mustScript("unsettled"),
-	aside: mustScript("aside"), quarantined: mustScript("quarantined"), unquarantine: mustScript("unquarantine"),
-	note: mustScript("note"), prove: mustScript("prove"), shut: mustScript("close"),
+	quarantinedLocks: mustScript("quarantined_locks"), quarantined: mustScript("quarantined"), unquarantine: mustScript("unquarantine"),
+	recordRestart: mustScript("record_restart"), prove: mustScript("prove"), shut: mustScript("close"),
 	recovering: mustScript("recovering"), raise: mustScript("raise"), recovered: mustScript("recovered"),
 	damaged: mustScript("damaged"), logged: mustScript("logged"), open: mustScript("open"),
 	memo: mustScript("memo"), memos: mustScript("memos"), outcome: mustScript("outcome"),
-	turn: mustScript("turn"), waiters: mustScript("waiters"),
+	reportPosition: mustScript("report_position"), waiters: mustScript("waiters"),
 	nodes: mustScript("nodes"), noteNodes: mustScript("note_nodes"),
 	reserving: mustScript("reserving"), reserved: mustScript("reserved"), clock: mustScript("clock"),
-	adoptThere: &script{name: "adopt_there"},
+	adoptStarIntel: &script{name: "adopt_starintel"},
 }
 
 // mustScript returns a script that is linked without the StarIntel hooks.

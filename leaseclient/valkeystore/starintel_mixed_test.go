@@ -210,7 +210,7 @@ func TestPlainScriptsContainNoStarIntelCode(t *testing.T) {
 		if trace.MatchString(sc.linked().source) {
 			touched++
 		}
-		if name == scripts.adoptThere.name {
+		if name == scripts.adoptStarIntel.name {
 			continue
 		}
 		if found := trace.FindString(mustScript(name).linked().source); found != "" {

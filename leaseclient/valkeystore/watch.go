@@ -117,7 +117,7 @@ func (s *Store) watchOnce(ctx context.Context, f watchHandlers) (subscribed bool
 	return true
 }
 
-// restartNotice is the message that scripts/note.lua publishes when it detects that a shard's
+// restartNotice is the message that scripts/record_restart.lua publishes when it detects that a shard's
 // server has restarted or failed over. Older versions ignore it.
 const restartNotice = "restarted"
 

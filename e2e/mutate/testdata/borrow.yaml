@@ -5,31 +5,31 @@
   package: e2e/sim
   test: TestWritesUnderBorrowedLeases
 - rule: a borrower writes beside the adopter
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "if not borrows and redis.pcall"
   to: "if redis.pcall"
   package: e2e/sim
   test: TestWritesUnderBorrowedLeases
 - rule: a borrowed lease has one adopter
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "if not borrows and only_borrowed(lease) then"
   to: "if not borrows then"
   package: e2e/sim
   test: TestWritesUnderBorrowedLeases
 - rule: a borrowed lease is not adopted after a restart
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "    if may_have_rival then\n"
   to: "    if false then\n"
   package: e2e/sim
   test: TestBorrowedLeaseWhenStoreLosesItsAdopter
 - rule: a borrowed lease that cannot be adopted makes room for its replacement
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "corruption = lapse(lease, fence, true)"
   to: ""
   package: e2e/sim
   test: TestBorrowedLeaseLastsFromRestartUntilActorAdoptsIt
 - rule: a restart costs no borrower its lease
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "not borrows and r.acquired_at"
   to: "r.acquired_at"
   package: e2e/sim
@@ -65,7 +65,7 @@
   package: e2e/sim
   test: TestBorrowedLeaseEndsWithStarIntelsAfterRenewals
 - rule: a borrower gets no token that another lease has written with
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "if r.fencing_token <= counter then"
   to: "if r.fencing_token <= counter and not borrows then"
   package: e2e/sim
@@ -101,7 +101,7 @@
   package: fence
   test: TestBorrowedLeaseIsNeverOptional
 - rule: reclaimed unshared locks refuse no lease of StarIntel
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "sharable_top(m)"
   to: "RECLAIMED"
   package: leaseclient/valkeystore

@@ -53,7 +53,7 @@
   package: leaseclient/valkeystore
   test: TestTokensStayLowWhereTheClockGivesNoRange
 - rule: holders hear of the restart of a shard
-  file: leaseclient/valkeystore/scripts/note.lua
+  file: leaseclient/valkeystore/scripts/record_restart.lua
   from: "if first then redis.pcall"
   to: "if false then redis.pcall"
   package: leaseclient/valkeystore

@@ -137,13 +137,13 @@
   package: leaseclient/valkeystore
   test: TestEndingALeaseAlsoEndsItAtStarIntel
 - rule: a lease of StarIntel has one adopter
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: "'adopter') ~= adopter"
   to: "'adopter') == nil"
   package: leaseclient/valkeystore
   test: TestAdoptedLeaseHasOneAdopter
 - rule: an old token of StarIntel is not adopted
-  file: leaseclient/valkeystore/scripts/adopt_there.lua
+  file: leaseclient/valkeystore/scripts/adopt_starintel.lua
   from: 'r.fencing_token <= counter'
   to: 'false'
   package: leaseclient/valkeystore

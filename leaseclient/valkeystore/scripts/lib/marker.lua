@@ -155,7 +155,7 @@ local function seen_before(m, info)
 end
 
 -- history_changed returns an error reply if the server may have lost data since the marker was
--- written, because its replication ID has changed. The client then records the change with note.lua
+-- written, because its replication ID has changed. The client then records the change with record_restart.lua
 -- and retries.
 local function history_changed(m)
   if not seen_before(m, replication()) then return { 'history_changed', text(NOW) } end
